@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 
 use clap::{Arg, ArgAction, Command};
-use mos::sys::abilities::{self, Ability, State};
+use mos::sys::abilities::{self, Ability, Presence};
 
-use crate::common::{fail, parse};
+use crate::common::{fail, parse, pretty};
 
 pub fn command() -> Command {
     Command::new("check")
@@ -27,14 +27,14 @@ pub fn run(args: &[OsString]) -> i32 {
     };
     let all = abilities::all();
     if matches.get_flag("ron") {
-        match ron::ser::to_string_pretty(&all, ron::ser::PrettyConfig::default()) {
-            Ok(text) => println!("{text}"),
+        match pretty(&all) {
+            Ok(text) => print!("{text}"),
             Err(error) => return fail("check", error),
         }
     } else {
         print!("{}", table(&all));
     }
-    i32::from(all.iter().any(|one| one.state == State::Needed))
+    i32::from(all.iter().any(|one| one.state == Presence::Needed))
 }
 
 fn table(all: &[Ability]) -> String {
@@ -46,9 +46,9 @@ fn table(all: &[Ability]) -> String {
     );
     for one in all {
         let mark = match one.state {
-            State::Here => "ok",
-            State::Lacking => "- ",
-            State::Needed => "!!",
+            Presence::Here => "ok",
+            Presence::Lacking => "- ",
+            Presence::Needed => "!!",
         };
         let line = format!(
             "{mark} {:name$}  {:found$}  {}",

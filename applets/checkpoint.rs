@@ -2,11 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::{self, Write};
 use std::path::Path;
 
-use mos::home::saved::files::{OpenFile, What};
-use mos::home::saved::{Head, Saved};
+use mos::home::launch::Checkpoints;
+use mos::home::saved::files::What as Single;
+use mos::home::saved::tree::{Descriptor, Thing, Tree, What};
+use mos::home::saved::{Checkpoint, Head};
 use mos::sys::launch::plain;
+use mos::sys::unix;
+
+use crate::common::{pretty, visible};
 
 /// Descriptors and files, as `1=out,2=errors`; with another sign in front, that one is between them.
 ///
@@ -27,21 +33,39 @@ pub fn others(text: &str) -> Result<BTreeMap<i32, String>, String> {
     })
 }
 
+/// Says at once where checkpoints are wanted and cannot be written (manual).
+pub fn warn(name: &str, wanted: &Checkpoints) {
+    let file = wanted.file.as_deref().unwrap_or_default();
+    let directory = match file.rsplit_once('/') {
+        Some(("", _)) => "/",
+        Some((directory, _)) => directory,
+        None => ".",
+    };
+    let are_wanted = wanted.file.is_some() || wanted.interval > 0;
+    if are_wanted && !unix::may_write(directory) {
+        // Who has closed it does not want to know.
+        let _ = writeln!(
+            io::stderr(),
+            "{name}: WARNING: no write-access in checkpoint directory!"
+        );
+    }
+}
+
 /// Shows what a checkpoint has open, or in RON all that it says of its program.
 pub fn inspect(name: &str, file: &Path, ron: bool) -> i32 {
     let shown = file.display();
-    let head = match File::open(file) {
-        Ok(file) => Saved::open(file).map(|saved| saved.head),
+    let kept = match File::open(file) {
+        Ok(file) => Checkpoint::open(file),
         Err(error) => {
             eprintln!("{name}: checkpoint file {shown}: {}", plain(&error));
             return 1;
         }
     };
-    let text = head.and_then(|head| match ron {
-        true => ron::ser::to_string_pretty(&head, ron::ser::PrettyConfig::default())
-            .map(|text| text + "\n")
-            .map_err(std::io::Error::other),
-        false => Ok(table(&head)),
+    let text = kept.and_then(|kept| match (&kept, ron) {
+        (Checkpoint::One(saved), true) => pretty(&saved.head),
+        (Checkpoint::Tree(saved), true) => pretty(&saved.tree),
+        (Checkpoint::One(saved), false) => Ok(table(&saved.head)),
+        (Checkpoint::Tree(saved), false) => Ok(of_tree(&saved.tree)),
     });
     match text {
         Ok(text) => {
@@ -55,24 +79,63 @@ pub fn inspect(name: &str, file: &Path, ron: bool) -> i32 {
     }
 }
 
+/// All processes, and what each has open.
+fn of_tree(tree: &Tree) -> String {
+    let mut lines = format!("Processes: {}\n", tree.members.len());
+    for member in &tree.members {
+        let (pid, parent) = (member.pid, member.parent);
+        if member.ended.is_some() {
+            lines += &format!("\nProcess {pid}, made by {parent}, which has ended\n");
+            continue;
+        }
+        lines += &format!(
+            "\nProcess {pid}, made by {parent}: {}\nDirectory: {}\n{HEADS}",
+            visible(&member.command),
+            visible(&member.directory)
+        );
+        for Descriptor { fd, opened, .. } in &member.descriptors {
+            let opened = &tree.opened[*opened];
+            let Thing { name, what } = &tree.things[opened.thing];
+            let name = visible(name);
+            let what = match what {
+                What::Held { bytes, .. } => {
+                    format!("{name}, {bytes} bytes long, in the checkpoint")
+                }
+                What::Pipe { bytes, .. } | What::NamedPipe { bytes } => {
+                    format!("{name}, with {bytes} bytes on their way")
+                }
+                What::Outside { .. } => format!("{name}, or what mosrun has there"),
+                What::Socket(socket) => {
+                    let bytes: u64 = socket.waiting.iter().sum();
+                    format!("{name}, with {bytes} bytes that were not read")
+                }
+                _ => name,
+            };
+            lines += &row(*fd, opened.flags, opened.position, &what);
+        }
+    }
+    lines
+}
+
+const HEADS: &str = "  FD MODE             OFFSET FILE\n";
+
+fn row(fd: i32, flags: u32, position: u64, what: &str) -> String {
+    format!("{fd:>4} {:<10} {position:>12} {what}\n", mode(flags))
+}
+
 fn table(head: &Head) -> String {
-    let visible = |text: &str| text.escape_debug().to_string();
     let needs = head.earlier.as_ref();
     let needs = needs.map(|file| format!("Needs:     {}, beside it\n", visible(file)));
     let mut lines = format!(
-        "Program:   {} (process {})\nDirectory: {}\n{}{:>4} {:<10} {:>12} {}\n",
+        "Program:   {} (process {})\nDirectory: {}\n{}{HEADS}",
         visible(&head.command),
         head.pid,
         visible(&head.directory),
         needs.unwrap_or_default(),
-        "FD",
-        "MODE",
-        "OFFSET",
-        "FILE",
     );
     for file in &head.files {
         let path = visible(&file.path);
-        if let What::Private { bytes, .. } = file.what {
+        if let Single::Private { bytes, .. } = file.what {
             lines += &format!(
                 "{:>4} {:<10} {bytes:>12} {path}, all of it in the checkpoint\n",
                 "-", "private"
@@ -80,28 +143,26 @@ fn table(head: &Head) -> String {
             continue;
         }
         let what = match file.what {
-            What::Unlinked { bytes } => format!("{path}, {bytes} bytes of it in the checkpoint"),
-            What::Special => format!("{path}, or what mosrun has there"),
+            Single::Unlinked { .. } if let Some(first) = file.contents_of => {
+                format!("{path}, the same file as {first}")
+            }
+            Single::Unlinked { bytes } => format!("{path}, {bytes} bytes of it in the checkpoint"),
+            Single::Special => format!("{path}, or what mosrun has there"),
             _ => path,
         };
-        lines += &format!(
-            "{:>4} {:<10} {:>12} {what}\n",
-            file.fd,
-            mode(file),
-            file.position
-        );
+        lines += &row(file.fd, file.flags, file.position, &what);
     }
     lines
 }
 
-fn mode(file: &OpenFile) -> String {
+fn mode(flags: u32) -> String {
     const APPEND: u32 = 0o2000;
-    let access = match (file.reads(), file.writes()) {
-        (true, true) => "read+write",
-        (false, true) => "write",
-        _ => "read",
+    let access = match flags & 3 {
+        0 => "read",
+        1 => "write",
+        _ => "read+write",
     };
-    match file.flags & APPEND {
+    match flags & APPEND {
         0 => access.to_owned(),
         _ => "append".to_owned(),
     }

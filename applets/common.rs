@@ -5,6 +5,9 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use mos::home::launch::Options;
+use mos::sys::process;
+use serde::Serialize;
 
 /// An option of one letter without a value, known by that letter.
 pub fn flag(letter: &'static str, help: &'static str) -> Arg {
@@ -28,9 +31,12 @@ pub const USAGE: i32 = 2;
 /// Reads the command line; otherwise the exit status, the help or the mistake having been shown.
 pub fn parse(command: Command, args: &[OsString]) -> Result<ArgMatches, i32> {
     command.try_get_matches_from(args).map_err(|error| {
-        // Nothing can be done when not even this can be written.
-        let _ = error.print();
-        if error.use_stderr() { USAGE } else { 0 }
+        if error.use_stderr() {
+            eprint!("{error}");
+            return USAGE;
+        }
+        print!("{error}");
+        0
     })
 }
 
@@ -47,7 +53,26 @@ pub fn announce(what: &str) {
     }
 }
 
+/// Before files of the caller are opened: the group that a wrapper (`-p`) has lent is only for starting mosrun.
+pub fn leave_wrapper(options: &mut Options) -> io::Result<()> {
+    match std::mem::take(&mut options.wrapped) {
+        true => process::give_up_group(),
+        false => Ok(()),
+    }
+}
+
 /// An error that names the file that it is about.
 pub fn named(path: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// What `--ron` prints.
+pub fn pretty(what: &impl Serialize) -> io::Result<String> {
+    let text = ron::ser::to_string_pretty(what, ron::ser::PrettyConfig::default());
+    text.map(|text| text + "\n").map_err(io::Error::other)
+}
+
+/// A user's text as it is shown: a terminal obeys nothing in it.
+pub fn visible(text: &str) -> String {
+    text.escape_debug().to_string()
 }

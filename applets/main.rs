@@ -1,5 +1,8 @@
 //! The multi-call binary: acts by `argv[0]`, or by its first argument when called as `mos`.
 
+#[macro_use]
+mod output;
+
 mod at;
 mod attributes;
 mod bench;
@@ -36,6 +39,8 @@ use std::path::Path;
 use clap::Command;
 use mos::sys::{process, unix};
 
+use common::{USAGE, fail};
+
 /// Given all arguments, the name first; gives the exit status.
 type Run = fn(&[OsString]) -> i32;
 
@@ -45,17 +50,6 @@ struct Applet {
     command: fn() -> Command,
     run: Run,
 }
-
-/// Commands that only ask and show: they end when nobody reads what they write.
-const SHOWING: &[&str] = &[
-    "mosps",
-    "mosctl",
-    "mossetpe",
-    "mostimeof",
-    "check",
-    "syscalls",
-    "attributes",
-];
 
 /// Commands that write what all users read, and so whatever the mask of who calls them.
 const CONFIGURING: &[&str] = &["mosconf", "mos_autoconf", "mos_in_job"];
@@ -69,9 +63,7 @@ impl Applet {
     }
 
     fn start(&self, args: &[OsString]) -> i32 {
-        if SHOWING.contains(&self.name) {
-            unix::end_by_closed_pipes();
-        }
+        output::is_of(self.name);
         if CONFIGURING.contains(&self.name) {
             unix::umask(PUBLIC);
         }
@@ -205,12 +197,12 @@ const APPLETS: &[Applet] = &[
 
 fn main() {
     // MOSIX's manual has mosrun installed set-user-ID where only some may call it. It needs no right that its caller has not.
-    if let Err(error) = process::give_up_set_id() {
+    let is_set_id = process::give_up_set_id().unwrap_or_else(|error| {
         eprintln!("mos: cannot give up the rights of its file's owner: {error}");
-        std::process::exit(1);
-    }
+        std::process::exit(1)
+    });
     let args: Vec<OsString> = std::env::args_os().collect();
-    std::process::exit(dispatch(&args));
+    std::process::exit(dispatch(&args, is_set_id));
 }
 
 /// Programs that mos starts itself, by `argv[0]` only.
@@ -222,8 +214,11 @@ const INTERNAL: &[(&str, Run)] = &[
     (bench::makespan::NAME, bench::makespan::run),
 ];
 
-/// Finds the applet that is meant and runs it.
-fn dispatch(args: &[OsString]) -> i32 {
+/// The only one whose file may be set-user-ID or set-group-ID.
+const FOR_WRAPPERS: &str = "mosrun";
+
+/// Finds the applet that is meant and runs it. `is_set_id`: this program's file is set-user-ID or set-group-ID.
+fn dispatch(args: &[OsString], is_set_id: bool) -> i32 {
     let called = args
         .first()
         .map(Path::new)
@@ -236,11 +231,22 @@ fn dispatch(args: &[OsString]) -> i32 {
     if let Some(status) = internal::run(&called, &args[1.min(args.len())..]) {
         return status;
     }
-    if called != "mos"
-        && let Some(applet) = APPLETS.iter().find(|applet| applet.name == called)
-    {
-        return applet.start(args);
+    let meant = meant(&called, args);
+    let name = meant.map_or("mos", |(applet, _)| applet.name);
+    if is_set_id && name != FOR_WRAPPERS {
+        return fail(
+            name,
+            "its file is set-user-ID or set-group-ID, which only that of mosrun may be",
+        );
     }
+    match meant {
+        Some((applet, args)) => applet.start(args),
+        None => about_all(args),
+    }
+}
+
+/// What `mos` does itself.
+fn about_all(args: &[OsString]) -> i32 {
     let Some(word) = args.get(1).map(|word| word.to_string_lossy()) else {
         list();
         return 0;
@@ -258,14 +264,20 @@ fn dispatch(args: &[OsString]) -> i32 {
             println!("mos {}", env!("CARGO_PKG_VERSION"));
             0
         }
-        _ => match find(&word) {
-            Some(applet) => applet.start(&args[1..]),
-            None => {
-                eprintln!("mos: there is no command \"{word}\" (\"mos\" lists all)");
-                2
-            }
-        },
+        _ => {
+            eprintln!("mos: there is no command \"{word}\" (\"mos\" lists all)");
+            USAGE
+        }
     }
+}
+
+/// The applet that is called by its own name, or named by the first argument; its arguments.
+fn meant<'a>(called: &str, args: &'a [OsString]) -> Option<(&'static Applet, &'a [OsString])> {
+    if let Some(applet) = APPLETS.iter().find(|applet| applet.name == called) {
+        return Some((applet, args));
+    }
+    let applet = find(&args.get(1)?.to_string_lossy())?;
+    Some((applet, &args[1..]))
 }
 
 /// The applet of this name, with or without its "mos".

@@ -23,6 +23,7 @@ use crate::common::{fail, parse};
 use crate::mos_in_job::ranges;
 use crate::mosconf::Dialog;
 use crate::mosctl::order;
+use crate::output::Output;
 
 /// How long an address may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -43,7 +44,7 @@ pub fn run(args: &[OsString]) -> i32 {
     if let Err(status) = parse(command(), args) {
         return status;
     }
-    match converse(&mut Dialog::new(io::stdin().lock(), io::stdout())) {
+    match converse(&mut Dialog::new(io::stdin().lock(), Output)) {
         Ok(()) => 0,
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => fail(
             "mos_autoconf",

@@ -33,7 +33,7 @@ pub fn run(args: &[OsString]) -> i32 {
     let word = args.get(1).map(|word| word.to_string_lossy());
     let signal = match (word.as_deref(), args.len()) {
         (None, _) => Some(SIGTERM),
-        (Some("--help" | "--version"), _) => {
+        (Some("--help" | "-h" | "--version" | "-V"), _) => {
             return crate::common::parse(command(), args).err().unwrap_or(0);
         }
         (Some(word), 2) => word.strip_prefix('-').and_then(signal_number),

@@ -2,6 +2,8 @@
 
 mod help;
 mod instead;
+#[cfg(test)]
+mod tests;
 mod wanted;
 
 use std::ffi::{OsStr, OsString};
@@ -10,19 +12,18 @@ use std::os::unix::ffi::OsStrExt;
 
 use clap::Command;
 use mos::config::{BestNode, MosrunConf, Paths, journal};
-use mos::home::launch::{self, Checkpoints, Options, Start};
+use mos::home::launch::{self, Checkpoints, Location, Options};
 use mos::home::restart::restart;
+use mos::sys::launch::{NOT_STARTED, plain};
 use mos::sys::unix;
 
 use crate::checkpoint;
+use crate::common::{fail, leave_wrapper};
 use crate::queue::{self, MOST};
 pub use help::{command, command_env, command_native};
 use instead::Instead;
 use wanted::Wanted;
 pub use wanted::{Mistake, mistake};
-
-/// Exit status when the program was not started, as shells have it.
-const NOT_STARTED: i32 = 127;
 
 /// What the program interface takes, by which the commands of a queue say what they need.
 const MOST_MEMORY: u32 = 262_143;
@@ -37,8 +38,8 @@ pub fn run_env(args: &[OsString]) -> i32 {
 
 pub fn run_native(args: &[OsString]) -> i32 {
     match args.get(1).map(|word| word.as_bytes()) {
-        Some(b"--help") => show_help(command_native()),
-        Some(b"--version") => show_version("mosnative"),
+        Some(b"--help" | b"-h") => show_help(command_native()),
+        Some(b"--version" | b"-V") => show_version("mosnative"),
         Some(b"--") if args.len() > 2 => failed("mosnative", launch::exec_native(&args[2..])),
         Some(word) if !word.starts_with(b"-") => {
             failed("mosnative", launch::exec_native(&args[1..]))
@@ -59,17 +60,25 @@ fn start(name: &str, command: Command, args: &[OsString]) -> i32 {
     match wanted {
         Ok(Wanted::Run(options)) => {
             journal::note(&paths, &said(name, &args[1..]));
+            checkpoint::warn(name, &options.checkpoints);
             failed(name, launch::exec(options))
         }
         Ok(Wanted::Queue(most, options)) => {
             journal::note(&paths, &said(name, &args[1..]));
+            checkpoint::warn(name, &options.checkpoints);
             queue::run(name, most, options)
         }
-        Ok(Wanted::Restart(file, others, place)) => {
+        Ok(Wanted::Restart(file, others, mut place)) => {
             journal::note(&paths, &said(name, &args[1..]));
-            failed(name, restart(&file, &others, &place))
+            leave_wrapper(&mut place)
+                .map_err(|error| (NOT_STARTED, plain(&error)))
+                .and_then(|()| restart(&file, &others, &place))
+                .unwrap_or_else(|why| failed(name, why))
         }
-        Ok(Wanted::Inspect(file, ron)) => checkpoint::inspect(name, &file, ron),
+        Ok(Wanted::Inspect(file, ron, mut place)) => match leave_wrapper(&mut place) {
+            Ok(()) => checkpoint::inspect(name, &file, ron),
+            Err(error) => fail(name, plain(&error)),
+        },
         Ok(Wanted::Help) => show_help(command),
         Ok(Wanted::Version) => show_version(name),
         Err(Mistake(what)) => usage(name, &what),
@@ -97,11 +106,12 @@ pub fn said(name: &str, args: &[OsString]) -> String {
 pub fn beginning(wishes: &MosrunConf) -> Options {
     Options {
         start: match wishes.best {
-            BestNode::User => Start::Home,
-            BestNode::Default | BestNode::Force => Start::Best,
+            BestNode::User => Location::Home,
+            BestNode::Default | BestNode::Force => Location::Best,
         },
         unsupported: wishes.unsupported,
         portable: wishes.portable.then_some(true),
+        no_learning: wishes.no_learning,
         ..Options::default()
     }
 }
@@ -112,7 +122,7 @@ pub fn insist(wishes: &MosrunConf, options: &mut Options) -> Result<(), Mistake>
         return Ok(());
     }
     if wishes.best == BestNode::Force {
-        options.start = Start::Best;
+        options.start = Location::Best;
     }
     if wishes.need_memory {
         options.needmem = options.needmem.or_else(launch::inherited_memory);
@@ -134,8 +144,7 @@ pub fn usage(name: &str, what: &str) -> i32 {
 }
 
 pub fn show_help(mut command: Command) -> i32 {
-    // Nothing can be done when standard output is closed.
-    let _ = command.print_help();
+    print!("{}", command.render_help());
     0
 }
 
@@ -152,11 +161,13 @@ fn parse_with(mut options: Options, args: &[OsString]) -> Result<Wanted, Mistake
         let bytes = word.as_bytes();
         match bytes {
             b"--help" => return Ok(Wanted::Help),
-            b"--version" => return Ok(Wanted::Version),
+            b"--version" | b"-V" => return Ok(Wanted::Version),
             b"--portable" | b"--no-portable" => {
                 options.portable = Some(bytes == b"--portable");
                 rest = after;
             }
+            b"--survive" => (options.survives, rest) = (true, after),
+            b"--tree" => (options.checkpoints.tree, rest) = (true, after),
             b"--ron" => (instead.ron, rest) = (true, after),
             b"--" => {
                 rest = after;
@@ -166,7 +177,7 @@ fn parse_with(mut options: Options, args: &[OsString]) -> Result<Wanted, Mistake
                 return mistake(format!("there is no option {}", word.to_string_lossy()));
             }
             [b'-', first, ..] if first.is_ascii_digit() => {
-                options.start = Start::Node(node_name(&bytes[1..])?);
+                options.start = Location::Node(node_name(&bytes[1..])?);
                 rest = after;
             }
             // Standard input, and another file for commands that fail.
@@ -178,10 +189,14 @@ fn parse_with(mut options: Options, args: &[OsString]) -> Result<Wanted, Mistake
     let place = Options {
         start: options.start.clone(),
         force: options.force,
+        wrapped: options.wrapped,
         ..before.clone()
     };
     if let Some(wanted) = instead.of_checkpoints((options == place).then_some(place), rest)? {
         return Ok(wanted);
+    }
+    if options.checkpoints.tree && !options.private.are_none() {
+        return mistake("private files (-X) are not kept with --tree");
     }
     options.program = rest.to_vec();
     match (instead.queue, rest) {
@@ -297,7 +312,7 @@ fn of_checkpoints(how: &mut Checkpoints, letter: u8, value: String) -> Result<()
 
 fn with_value(options: &mut Options, letter: u8, value: &str) -> Result<(), Mistake> {
     match (letter, value.parse::<u32>()) {
-        (b'r', _) => options.start = Start::Node(value.to_string()),
+        (b'r', _) => options.start = Location::Node(value.to_string()),
         (b'm', Ok(megabytes)) => options.needmem = Some(megabytes),
         (b'm', Err(_)) => {
             return mistake(format!(
@@ -316,8 +331,8 @@ fn with_value(options: &mut Options, letter: u8, value: &str) -> Result<(), Mist
 
 pub fn set_flag(options: &mut Options, letter: u8) -> Result<(), Mistake> {
     match letter {
-        b'h' => options.start = Start::Home,
-        b'b' => options.start = Start::Best,
+        b'h' => options.start = Location::Home,
+        b'b' => options.start = Location::Best,
         b'F' => options.force = true,
         b'L' => options.lock = Some(true),
         b'l' => options.lock = Some(false),
@@ -335,145 +350,4 @@ pub fn set_flag(options: &mut Options, letter: u8) -> Result<(), Mistake> {
         other => return mistake(format!("there is no option -{}", char::from(other))),
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parsed(line: &str) -> Result<Options, Mistake> {
-        let args: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-        match parse_with(Options::default(), &args)? {
-            Wanted::Run(options) => Ok(options),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn node(line: &str) -> Start {
-        parsed(line).unwrap().start
-    }
-
-    #[test]
-    fn nodes_are_named_in_many_ways() {
-        let named = |name: &str| Start::Node(name.into());
-        assert_eq!(node("-rbig prog"), named("big"));
-        assert_eq!(node("-r big prog"), named("big"));
-        assert_eq!(node("-10.0.0.7 prog"), named("10.0.0.7"));
-        assert_eq!(node("-3 prog"), named("3"));
-        assert_eq!(node("-3 -h prog"), Start::Home);
-        assert_eq!(node("-b prog"), Start::Best);
-        assert!(parsed("-70000 prog").is_err());
-        assert!(parsed("-1.2.3 prog").is_err());
-    }
-
-    #[test]
-    fn what_follows_the_program_is_the_programs() {
-        let options = parsed("-e -L prog -l -5 --help").unwrap();
-        assert_eq!((options.unsupported, options.lock), (Some(1), Some(true)));
-        assert_eq!(options.program, ["prog", "-l", "-5", "--help"]);
-        assert_eq!(parsed("-F -- -odd").unwrap().program, ["-odd"]);
-    }
-
-    #[test]
-    fn the_administrators_wishes_give_way_to_what_is_said() {
-        let wishes = MosrunConf {
-            best: BestNode::Default,
-            unsupported: Some(2),
-            need_memory: false,
-            portable: true,
-        };
-        let with = |line: &str| {
-            let args: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-            match parse_with(beginning(&wishes), &args) {
-                Ok(Wanted::Run(options)) => options,
-                other => panic!("{other:?}"),
-            }
-        };
-        let silent = with("prog");
-        assert_eq!((silent.start, silent.unsupported), (Start::Best, Some(2)));
-        assert_eq!(silent.portable, Some(true));
-        assert_eq!(with("--no-portable prog").portable, Some(false));
-        let loud = with("-h -u prog");
-        assert_eq!((loud.start, loud.unsupported), (Start::Home, Some(0)));
-    }
-
-    #[test]
-    fn letters_can_share_a_word() {
-        let options = parsed("-Fewm100 -d 50 -zcG prog").unwrap();
-        assert!(options.force && options.args_from_zero);
-        assert_eq!(
-            (options.unsupported, options.needmem, options.decay),
-            (Some(2), Some(100), Some(50))
-        );
-        assert_eq!(
-            (options.cpujob, options.freezable),
-            (Some(true), Some(true))
-        );
-        assert_eq!(parsed("-n -g -l prog").unwrap().cpujob, Some(false));
-        let private = parsed("-eX/a -X /b/ prog").unwrap().private;
-        assert_eq!(private.names(), ["/a", "/b"]);
-    }
-
-    #[test]
-    fn checkpoints_are_named_and_gone_on_from() {
-        let options = parsed("-Crun.4 -N3 -A 60 prog").unwrap();
-        let how = options.checkpoints;
-        assert_eq!(how.file.as_deref(), Some("run.4"));
-        assert_eq!((how.limit, how.interval), (3, 60));
-        let args = ["-2", "-R", "run.4", "-O1=out"].map(OsString::from);
-        let Ok(Wanted::Restart(file, others, place)) = parse_with(Options::default(), &args) else {
-            panic!("-R");
-        };
-        assert_eq!((file, others[&1].as_str()), ("run.4".into(), "out"));
-        assert_eq!(place.start, Start::Node("2".into()));
-    }
-
-    #[test]
-    fn mistakes_are_named() {
-        for line in [
-            "",
-            "-e",
-            "-q prog",
-            "-mlots prog",
-            "-d 10001 prog",
-            "-m",
-            "-S0 list",
-            "-S30001 list",
-            "-S list",
-            "-S2",
-            "-S2 list more",
-            "-S2 -m262144 list",
-            "-N x prog",
-            "-A10000001 prog",
-            "-O1=a prog",
-            "-R file prog",
-            "-R file -L",
-            "-I file -S2 list",
-            "-X tmp prog",
-            "-X /etc prog",
-        ] {
-            assert!(parsed(line).is_err(), "{line}");
-        }
-    }
-
-    #[test]
-    fn a_queue_has_the_options_of_its_commands() {
-        for line in [
-            "-b -S20 -m5 list,failed",
-            "-bS20 -m5 list,failed",
-            "-bm5 -S 20 list,failed",
-        ] {
-            let args: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-            let Ok(Wanted::Queue(20, options)) = parse_with(Options::default(), &args) else {
-                panic!("{line}")
-            };
-            assert_eq!((options.start, options.needmem), (Start::Best, Some(5)));
-            assert_eq!(options.program, ["list,failed"]);
-        }
-        let from_input = ["-S2", "-,failed"].map(OsString::from);
-        assert!(matches!(
-            parse_with(Options::default(), &from_input),
-            Ok(Wanted::Queue(2, _))
-        ));
-    }
 }

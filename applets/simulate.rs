@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use mos::gossip::UNIT;
 use mos::simulate::gossip::{self, Outcome, Setting};
-use mos::simulate::picture::{Chart, Line};
+use mos::simulate::picture::{Chart, Curve};
 use mos::simulate::workload::{self, Workload};
 use mos::simulate::{balance, workload::STANDARD};
 
@@ -247,7 +247,7 @@ fn print_row(setting: &Setting, outcome: &Outcome) {
 }
 
 /// Share of reports by age: as measured and as expected.
-fn age_lines(setting: &Setting, outcome: &Outcome, colour: usize) -> [Line; 2] {
+fn age_lines(setting: &Setting, outcome: &Outcome, colour: usize) -> [Curve; 2] {
     let theory = gossip::expectation(setting);
     let unit = UNIT as f64 / 1000.0;
     let most = outcome
@@ -257,7 +257,7 @@ fn age_lines(setting: &Setting, outcome: &Outcome, colour: usize) -> [Line; 2] {
     let ages: Vec<f64> = (0..=120)
         .map(|at| 0.1 * (most / 0.1).powf(f64::from(at) / 120.0))
         .collect();
-    let line = |name: &str, dashed: bool, share: &dyn Fn(f64) -> f64| Line {
+    let line = |name: &str, dashed: bool, share: &dyn Fn(f64) -> f64| Curve {
         name: format!(
             "{} nodes, {:.0} %{name}",
             setting.nodes,
@@ -273,7 +273,7 @@ fn age_lines(setting: &Setting, outcome: &Outcome, colour: usize) -> [Line; 2] {
     ]
 }
 
-fn draw(file: &Path, lines: Vec<Line>) -> io::Result<()> {
+fn draw(file: &Path, lines: Vec<Curve>) -> io::Result<()> {
     let chart = Chart {
         title: "How old is what a node knows of another? (share of reports, by loss of datagrams)"
             .into(),

@@ -6,7 +6,7 @@
 //! - `config`: the files of `/etc/mosix`, read and written.
 //! - `image`: a stopped process as data: capture and restore.
 //! - `syscall`: what a call means: one table, one row a call; how its arguments travel.
-//! - `mail`: messages between processes: mailboxes, filters, room (pure).
+//! - `mail`: messages between processes: mailboxes, filters, room, shortcuts of pipes (pure).
 //! - `migrate`: moving one process: the phases and who owns the process in each.
 //! - `home`: mosrun, warden, mover: the home half of every process.
 //! - `guest`: the host of a process that came from elsewhere.

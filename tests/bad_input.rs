@@ -5,7 +5,8 @@
 #[allow(dead_code, reason = "each test uses a part of the support")]
 mod guests;
 
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use guests::Scratch;
 
 const MOS: &str = env!("CARGO_BIN_EXE_mos");
 const LIMIT: Duration = Duration::from_secs(60);
+const SIGPIPE: i32 = 13;
 
 /// Runs this command with these files as the node's; gives status and messages.
 fn run(root: &Path, words: &[&str]) -> (Option<i32>, String) {
@@ -90,6 +92,72 @@ fn wrong_command_lines_are_refused() {
     refuses(at, &["--install", "/no/such/dir"], 1, &["/no/such/dir"]);
     refuses(at, &["mosps", "-u", "root,nosuch"], 1, &["\"nosuch\""]);
     refuses(at, &["mosps", "-G", "nosuch"], 1, &["\"nosuch\""]);
+}
+
+/// The disk may be full, and who reads may have seen enough.
+#[test]
+fn output_that_nobody_takes_ends_a_command() {
+    let root = root("full");
+    let full = || std::fs::File::create("/dev/full").unwrap();
+    let start = |words: &[&str], out: Stdio| {
+        let mut command = fresh(MOS);
+        command.args(words).env("MOSIX_ROOT", root.path());
+        let Output { status, stderr, .. } = command.stdout(out).output().unwrap();
+        (status, String::from_utf8(stderr).unwrap())
+    };
+    for (words, name) in [
+        (&["--help"][..], "mos"),
+        (&["mosrun", "--version"], "mosrun"),
+        (&["mospipe", "--help"], "mospipe"),
+        (&["mosps", "--help"], "mosps"),
+        (&["check"], "check"),
+        (&["syscalls"], "syscalls"),
+        (&["mostestload", "--cpu=1", "-r"], "mostestload"),
+    ] {
+        let (status, said) = start(words, full().into());
+        assert_eq!(status.code(), Some(1), "{words:?}: {said}");
+        let expected = format!("{name}: cannot write: No space left on device\n");
+        assert_eq!(said, expected, "{words:?}");
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let (status, said) = start(words, writer.into());
+        assert_eq!(status.signal(), Some(SIGPIPE), "{words:?}: {said}");
+        assert_eq!(said, "", "{words:?}");
+    }
+    // A message that cannot be written changes nothing.
+    let mut mosps = fresh(MOS);
+    mosps.arg("mosps").env("MOSIX_ROOT", root.path());
+    let status = mosps.stderr(full()).status().unwrap();
+    assert_eq!(status.code(), Some(1));
+}
+
+/// Its file's owner lends mosrun to the users of a wrapper; nothing else of this program is for that.
+#[test]
+fn only_mosrun_can_be_set_user_id() {
+    let scratch = Scratch::new("set-id");
+    let program = scratch.path().join("mos");
+    std::fs::copy(MOS, &program).unwrap();
+    if chown(&program, Some(65532), None).is_err() {
+        // Only root can give files away.
+        return;
+    }
+    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o4755)).unwrap();
+    for (words, name) in [
+        (&[][..], "mos"),
+        (&["--install"], "mos"),
+        (&["mosps", "--help"], "mosps"),
+        (&["mosctl", "localstatus"], "mosctl"),
+        (&["mosnative", "true"], "mosnative"),
+        (&["mostestload", "--cpu=1"], "mostestload"),
+    ] {
+        let out = fresh(&program).args(words).output().unwrap();
+        let said = String::from_utf8(out.stderr).unwrap();
+        assert_eq!(out.status.code(), Some(1), "{words:?}: {said}");
+        let expected = format!("{name}: its file is set-user-ID");
+        assert!(said.starts_with(&expected), "{words:?}: {said}");
+    }
+    let mosrun = fresh(&program).args(["mosrun", "--version"]).output();
+    assert!(mosrun.unwrap().status.success());
 }
 
 #[test]

@@ -34,7 +34,7 @@ struct Figure {
     curve: Vec<f64>,
 }
 
-const NAMES: [&str; 43] = [
+const NAMES: [&str; 62] = [
     "getppid",
     "read",
     "write",
@@ -49,6 +49,10 @@ const NAMES: [&str; 43] = [
     "away-write",
     "messages",
     "messages-stream",
+    "shortcut",
+    "shortcut-stream",
+    "homeward",
+    "homeward-stream",
     "scratch",
     "migrate",
     "return",
@@ -61,6 +65,7 @@ const NAMES: [&str; 43] = [
     "return-bytes",
     "checkpoint",
     "checkpoint-pause",
+    "checkpoint-criu",
     "checkpoint-again",
     "restart",
     "threads",
@@ -68,11 +73,25 @@ const NAMES: [&str; 43] = [
     "small-return",
     "away-fork",
     "away-true",
+    "away-configure",
+    "away-libraries",
     "start",
     "makespan",
-    "jobs",
-    "jobs-make",
+    "jobs-long",
     "jobs-short",
+    "jobs-parallel",
+    "jobs-scripts",
+    "jobs-whole",
+    "jobs-make",
+    "jobs-distcc",
+    "jobs-ninja",
+    "jobs-cargo",
+    "jobs-workflow",
+    "jobs-r",
+    "jobs-perl",
+    "jobs-true",
+    "mospipe",
+    "queue",
     "memory",
     "idle",
     "crowd-memory",
@@ -102,14 +121,20 @@ fn every_figure_is_taken_and_can_be_read() {
     // Not every machine has the namespaces for one of them, or the other program, or two CPUs.
     let skipped = |name: &str| found.skipped.iter().any(|(other, _)| other == name);
     assert!(
-        found.skipped.iter().all(|(name, _)| [
-            "link",
-            "freeze-criu",
-            "jobs",
-            "jobs-make",
-            "jobs-short"
-        ]
-        .contains(&name.as_str())),
+        found
+            .skipped
+            .iter()
+            .all(|(name, _)| name.starts_with("jobs-")
+                || [
+                    "link",
+                    "freeze-criu",
+                    "checkpoint-criu",
+                    "away-configure",
+                    "away-libraries",
+                    "mospipe",
+                    "queue"
+                ]
+                .contains(&name.as_str())),
         "{:?}",
         found.skipped
     );

@@ -39,7 +39,7 @@ for thread in threads: thread.join()
 unlinked.seek(0); rows.seek(0)
 print(total, unlinked.read(), len(rows.readlines()), os.getcwd() == sys.argv[1], os.umask(0))
 END
-        python=$(python3 -c 'import sys; print(sys.executable)'); umask 027
+        python=$(python); umask 027
         $python work.py $PWD >native; mv rows rows.native
         mosrun -C kept $python work.py $PWD >out & p=$!
         until_ok grep -q 5 rows; saved $p chkexit; wait $p
@@ -139,9 +139,15 @@ fn names_and_orders_are_those_of_the_manual() {
         until_ok known $p; until_ok test -e /proc/$p/fd/7; cp name.7 name.1
         save $p && fail "a pipe was kept"
         grep -q "descriptor 7 is a pipe" said || fail "$(cat said)"
+        mosps | grep -q "UNSAVED" && mosps | grep -q "descriptor 7 is a pipe" || fail "it is not listed"
         cmp name.7 name.1 || fail "a good one was lost"
-        [ -z "$(ls *.part 2>/dev/null)" ] || fail "$(ls)"
+        [ -z "$(ls *.part* 2>/dev/null)" ] || fail "$(ls)"
+        touch go; until_ok test ! -e /proc/$p/fd/7; saved $p
+        mosps | grep "UNSAVED" && fail "it is still listed"
         end $p
+        # Who cannot have any is told at once.
+        warned() { mosrun "$@" true 2>&1 | grep -q "WARNING: no write-access in checkpoint directory!"; }
+        warned -C none/name || fail "no warning"; warned -C name -A1 && fail "a warning without need"
         "#,
     );
 }
@@ -163,8 +169,58 @@ fn other_files_can_be_given() {
         word="No such file"; refuses mosrun -R none.1
         word="no checkpoint"; refuses mosrun -R in
         size=$(stat -c %s c.1)
-        for at in 100 5000 $((size / 2)) $((size - 3)); do
+        for at in 10 100 5000 $((size / 2)) $((size - 3)); do
             head -c $at c.1 >cut; word="damaged"; refuses mosrun -R cut
+        done
+        # A byte of memory, which is found when nothing is left of mosrun.
+        cp c.1 changed; chmod u+w changed
+        printf '\377\376\375' | dd of=changed bs=1 seek=$((size / 2)) conv=notrunc 2>/dev/null
+        word="its memory: it is damaged"; refuses mosrun -R changed; refuses mosrun -2 -R changed
+        [ -z "$(mosps | grep -v PID)" ] || fail "$(mosps)"
+        "#,
+    );
+}
+
+/// Each descriptor has its own position and flags, and what one writes the others read.
+#[test]
+fn an_unlinked_file_is_one_again() {
+    script(
+        r#"
+        cat >both.py <<'END'
+import fcntl, os, time
+write, read = os.open("file", os.O_WRONLY | os.O_APPEND | os.O_CREAT), os.open("file", os.O_RDONLY)
+again = os.dup(read)
+os.unlink("file")
+os.write(write, b"one two")
+first = os.read(read, 3)
+open("ready", "w").close()
+while not os.path.exists("go"): time.sleep(0.01)
+os.write(write, b" three")
+mode = lambda fd: fcntl.fcntl(fd, fcntl.F_GETFL) & (os.O_ACCMODE | os.O_APPEND)
+print(first, os.read(again, 5), os.read(read, 99), mode(write) == os.O_WRONLY | os.O_APPEND, mode(read) == os.O_RDONLY)
+END
+        mosrun -C c $(python) both.py >out & p=$!
+        until_ok test -e ready; until_ok known $p; saved $p; end $p
+        mosrun -I c.1 | grep -q "the same file as 3" || fail "$(mosrun -I c.1)"
+        touch go; mosrun -R c.1 || fail "its status"
+        [ "$(cat out)" = "b'one' b' two ' b'three' True True" ] || fail "$(cat out)"
+        "#,
+    );
+}
+
+/// It comes home only for that, wherever it was.
+#[test]
+fn who_was_away_goes_back_when_it_is_saved() {
+    script(
+        r#"
+        for tree in "" --tree; do
+            mosrun $tree -L -2 -C c sh -c 'while :; do :; done' & p=$!
+            until_ok at_node $p 2
+            for round in 1 2; do saved $p; until_ok at_node $p 2; done
+            # A later order counts.
+            saved $p; move $p home; saved $p
+            mosmigrate --wait $p checkpoint; at_node $p here || fail "it left home"
+            end $p
         done
         "#,
     );
@@ -196,7 +252,7 @@ touch stop; ./writes >native || fail native
 begin() { rm -f stop ready; mosrun "$@" ./writes >out & p=$!; until_ok test -e ready; until_ok known $p; }
 end_well() { touch stop; wait $p || fail "its status"; cmp out native || fail "it is not as it was"; }
 goes_on() { : >out; mosrun -R $1 || fail "$1: status $?"; cmp out native || fail "$1: its memory"; }
-refuses() { why=$(mosrun -R $1 2>&1) && fail "$1 goes on"; case $why in *"$2"*) ;; *) fail "$why";; esac; }
+refuses() { why=$(mosrun -R $1 2>&1) && fail "$1 goes on"; [ $? = 127 ] || fail "$1: status $?"; case $why in *"$2"*) ;; *) fail "$why";; esac; }
 size() { stat -c %s $1; }
 "#;
 
@@ -220,7 +276,7 @@ fn a_later_one_has_what_is_the_same_of_an_earlier_one() {
         r#"{WRITES}
         begin -C c
         for round in 1 2 3; do saved $p; done; end_well
-        needed=$(ls c.3.earlier-*) || exit 0
+        needed=$(ls c.3.earlier-*) || {{ finish; exit; }}
         for number in 2 3; do
             [ $(($(size c.$number) * 10)) -lt $(size c.1) ] || fail "$(ls -l c.*)"
             mosrun -I c.$number | grep -q "^Needs: *c.$number.earlier-" || fail "$(mosrun -I c.$number)"
@@ -275,7 +331,9 @@ fn those_of_all_versions_go_on() {
     let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/checkpoints");
     script(&format!(
         r#"
-        for file in {kept}/version-*; do
+        for file in {kept}/version-[1-9]*; do
+            # Only root's mosd chooses numbers of processes.
+            case $file in */version-3) [ $(id -u) = 0 ] || continue;; esac
             mosrun -R $file >out; [ $? = 7 ] || fail "$file: status $?: $(cat out)"
             [ "$(cat out)" = "goes on" ] || fail "$file: $(cat out)"
         done

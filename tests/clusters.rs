@@ -416,3 +416,29 @@ fn what_another_cluster_sends_away_is_frozen_at_home() {
         ),
     );
 }
+
+#[test]
+fn who_orders_a_guest_on_is_told_what_became_of_it() {
+    playground(
+        3,
+        r#"
+        spin; p=$pid
+        guest() { mos at $1 mosps -V | awk -v pid=$p '$4 == pid { print $1 }' | grep .; }
+        goes_on() { mos at $1 mosmigrate --wait $(guest $1) $2 2>&1; }
+        move $p 2
+        mos at 3 mosctl block
+        why=$(goes_on 2 3) && fail "$why"
+        case $why in *"stays where it is: "*blocked*) ;; *) fail "$why";; esac
+        mos at 3 mosctl noblock
+        # Each order comes as soon as the one before is carried out.
+        for round in $(seq 10); do
+            for way in "2 3" "3 2"; do
+                said=$(goes_on $way) || fail "$said"
+                case $said in *"has moved: stopped for"*) ;; *) fail "$said";; esac
+            done
+        done
+        goes_on 2 out >/dev/null || fail out
+        until_ok at_node $p here
+        "#,
+    );
+}

@@ -174,6 +174,12 @@ fn messages_outlive_a_cut_cable_and_daemons() {
 }
 
 #[test]
+fn a_shortcut_outlives_a_cut_cable_and_daemons() {
+    let text = run_in("two_networks", "pipes", "counter", 300);
+    assert_eq!(text, "all has arrived\n");
+}
+
+#[test]
 fn what_is_scarce_stops_no_program() {
     let text = run("scarce", "counter", 300);
     assert_eq!(

@@ -4,7 +4,8 @@
 #[allow(dead_code, reason = "each test uses a part of the support")]
 mod scripts;
 
-use scripts::{playground, shaken};
+use mos::migrate::fault::{FAMILY_POINTS, POINTS};
+use scripts::{faulty, playground, shaken};
 
 /// What a script does by forks, pipes, signals and programs of all kinds. Whether a shell says that a job was terminated, which may be over before it
 /// waits for it, is chance natively, too.
@@ -108,4 +109,134 @@ fn a_killed_host_takes_its_family_and_no_other() {
         at_node $pid 2 || fail "another one has ended"
         "#,
     );
+}
+
+#[test]
+fn a_child_is_whole_or_never_was() {
+    for point in FAMILY_POINTS {
+        let expected = if point.starts_with("fork") {
+            "11 -1"
+        } else {
+            "child 1"
+        };
+        faulty(
+            point,
+            &format!(
+                r#"
+        said=$(mosrun -L -2 perl -e '$p = fork; exec "/bin/echo", "-n", "child" if $p eq "0"; print $p ? " " . (wait == $p) : ($! + 0) . " " . wait')
+        [ "$said" = "{expected}" ] || fail "$MOS_FAULT: $said"
+        "#
+            ),
+        );
+    }
+}
+
+/// A child that was made away, and then its parent, are sent on and home.
+#[test]
+fn no_failed_move_of_a_member_harms_its_family() {
+    for point in POINTS {
+        let faults = match point.starts_with("source.") {
+            true => vec![format!("mos-host/{point}")],
+            false => vec![
+                format!("node-3/{point}:die"),
+                format!("mos-mover/{point}:die"),
+            ],
+        };
+        // One that runs there already is lost with its host.
+        for fault in faults
+            .iter()
+            .filter(|fault| *fault != "node-3/target.running:die")
+        {
+            faulty(
+                fault,
+                r#"
+        cd $MOSIX_ROOT; mkfifo words; exec 3<>words
+        mosrun -L -2 sh -c '(read word <&3; echo $word; exit 5) & echo $!; wait $!; echo $?; (exit 7)' >said 2>&1 & root=$!
+        until_ok test -s said; read child <said
+        for to in 3 home; do for one in $child $root; do mosmigrate --wait $one $to; done; done
+        echo heard >&3; wait $root
+        [ "$? $(xargs <said)" = "7 $child heard 5" ] || fail "$MOS_FAULT: $(cat said)"
+        "#,
+            );
+        }
+    }
+}
+
+#[test]
+fn five_hundred_of_one_family_are_on_one_node() {
+    playground(
+        2,
+        r#"
+        said=$(mosrun -L -2 perl -e 'pipe R, W; $where = "/proc/self/whereami";
+            for (1 .. 500) { fork // die and next; close W; <R>; syscall 231, syscall 2, $where, 0 }
+            close W; $n{$? >> 8}++ while wait > 0; print "@{[%n]}"')
+        [ "$said" = "2 500" ] || fail "$said"
+        "#,
+    );
+}
+
+/// The parent has opened the file there, and has read ahead in it.
+#[test]
+fn parent_and_child_read_no_byte_twice() {
+    playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT; seq 100000 119999 >numbers
+        mosrun -L -2 perl -e 'open F, "numbers"; sysread F, $all, 7, length $all for 1 .. 50; $p = fork or $all = "";
+            while (sysread F, $all, 7, length $all) { getppid unless ++$n % 21 } wait; print $all' | sort | cmp - numbers || fail "other lines"
+        "#,
+    );
+}
+
+/// Else a pool of workers would take its memory at home as many times over as it has workers.
+#[test]
+fn a_child_that_is_read_keeps_its_memory_in_common_with_its_parent() {
+    playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT
+        mosrun perl -e '$data = "x"; $data x= 40 << 20; fork; select undef, undef, undef, 0.05 until -e "stop"; wait' & p=$!
+        until_ok pgrep -P $p perl; child=$(pgrep -P $p perl); until_ok known $child
+        mosmigrate --wait $child checkpoint >/dev/null || fail "it is not saved"
+        shared=$(awk '/^Shared_Dirty/ { print $2 }' /proc/$p/smaps_rollup)
+        touch stop; wait $p
+        [ $shared -gt 30000 ] || fail "they have $shared kB in common"
+        "#,
+    );
+}
+
+#[test]
+fn the_time_of_a_child_is_counted_whenever_it_ends() {
+    let script = concat!(
+        "cd $MOSIX_ROOT; gcc -O1 -o ends ",
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/families/ends.c && mosrun -L -2 ./ends || fail its children"
+    );
+    playground(2, script);
+}
+
+/// Its host does not know that it has sent the descriptor, and no other process has that yet.
+#[test]
+fn nothing_is_read_ahead_of_a_file_that_is_on_its_way_to_another_process() {
+    let script = r#"
+        cd $MOSIX_ROOT; seq 200000 >numbers
+        cat >sends.py <<'END'
+import os, socket, sys, time
+def until(name):
+    while not os.path.exists(name): time.sleep(0.01)
+own, other = socket.socketpair()
+if os.fork() == 0:
+    until("end"); os._exit(0)
+other.close(); fd = os.open("numbers", os.O_RDONLY)
+socket.send_fds(own, [b"x"], [fd]); open("sent", "w").close(); until("moved")
+calls = lambda: int(open("/proc/self/io").read().split("syscr:")[1].split()[0])
+before = calls()
+for _ in range(1000): os.read(fd, 100)
+print(calls() - before); open("end", "w").close(); os.wait()
+END
+        mosrun -h $(python) sends.py >reads & p=$!
+        until_ok test -e sent; move $p 2; touch moved; wait $p || fail "its status"
+        [ $(cat reads) -ge 1000 ] || fail "home has made $(cat reads) reads"
+        "#;
+    playground(2, script);
 }

@@ -400,11 +400,36 @@ fn whatever_fails_it_runs_or_is_frozen() {
     }
 }
 
+/// Gives orders that nobody waits for, and kills somebody who may be in the middle of them.
+fn orders_and_a_blow(cluster: &mut Cluster, counters: &[Counter], random: &mut Random) -> String {
+    let mut done = String::new();
+    for counter in counters {
+        let to =
+            [FREEZE, Target::Continue, Target::Node(cluster.address(2))][random.below(3) as usize];
+        let (pid, wait) = (counter.pid() as i32, false);
+        let given = Client::connect(&cluster.paths(1)).and_then(|mut client| {
+            client.set_timeout(Some(Duration::from_secs(10)))?;
+            client.ask(&ToMosd::Move { pid, to, wait })
+        });
+        done += &format!("{pid} {to:?}: {}; ", given.is_ok());
+    }
+    std::thread::sleep(Duration::from_micros(random.below(60_000)));
+    let what = ["mos-mover", "mos-mover", "mos-mover", "guarded", "mosd"][random.below(5) as usize];
+    if what == "mosd" {
+        cluster.kill_node(1);
+        cluster.start_node(1);
+    } else if let Some(pid) = parts::find(cluster, what).first() {
+        parts::kill(*pid);
+    } else {
+        return done;
+    }
+    done + "killed " + what
+}
+
 #[test]
 fn killed_movers_wardens_and_daemons_lose_no_frozen_process() {
     let mut cluster = Cluster::start(2);
-    let seed = random::seed("MOS_SEED");
-    let mut random = Random::new(seed);
+    let mut random = Random::new(random::seed("MOS_SEED"));
     let counters: Vec<Counter> = (0..3).map(|_| Counter::start(&cluster)).collect();
     // A mover that is killed in the microseconds in which it first maps a stub loses the process (docs/LIMITS.md).
     for counter in &counters {
@@ -412,52 +437,29 @@ fn killed_movers_wardens_and_daemons_lose_no_frozen_process() {
         done(&cluster, counter.pid(), Target::Continue);
     }
     let until = Instant::now() + Duration::from_secs(12);
-    let (mut killed, mut orders) = (Vec::new(), 0);
+    // In short rounds, for a later blow may set right what an earlier one has left wrong.
     while Instant::now() < until {
+        let blows = 0..=random.below(8);
+        let blows = blows.map(|_| orders_and_a_blow(&mut cluster, &counters, &mut random));
+        let round = blows.collect::<Vec<_>>().join("\n");
         for counter in &counters {
-            // Nobody waits: the next blow may come in the middle of it.
-            let to = [FREEZE, Target::Continue, Target::Node(cluster.address(2))]
-                [random.below(3) as usize];
-            let pid = counter.pid() as i32;
-            let (wait, order) = (false, Client::connect(&cluster.paths(1)));
-            let given = order.and_then(|mut client| {
-                client.set_timeout(Some(Duration::from_secs(10)))?;
-                client.ask(&ToMosd::Move { pid, to, wait })
-            });
-            orders += u32::from(given.is_ok());
+            let (pid, patience) = (counter.pid(), Instant::now() + Duration::from_secs(15));
+            let mut answer = order(&cluster, pid as i32, Target::Continue);
+            while !counter.grows() {
+                assert!(counter.runs(), "{round}\n{pid}: {}", counter.said());
+                assert!(
+                    Instant::now() < patience,
+                    "{round}\n{pid} does not go on: {answer:?}, {}\n{}\n{:?}",
+                    counter.said(),
+                    parts::doings(&cluster, pid),
+                    list(&cluster)
+                );
+                answer = order(&cluster, pid as i32, Target::Continue);
+            }
         }
-        std::thread::sleep(Duration::from_micros(random.below(60_000)));
-        let what =
-            ["mos-mover", "mos-mover", "mos-mover", "guarded", "mosd"][random.below(5) as usize];
-        if what == "mosd" {
-            cluster.kill_node(1);
-            cluster.start_node(1);
-            killed.push(what);
-        } else if let Some(pid) = parts::find(&cluster, what).first() {
-            parts::kill(*pid);
-            killed.push(what);
-        }
-        for counter in &counters {
-            assert!(
-                counter.runs(),
-                "seed {seed}, killed {killed:?}: {}",
-                counter.said()
-            );
-        }
-    }
-    println!("{orders} orders, killed {}", killed.len());
-    for counter in &counters {
-        wait_until("it goes on", || {
-            order(&cluster, counter.pid() as i32, Target::Continue);
-            counter.grows()
-        });
-        counter.tell_to_stop();
     }
     for counter in counters {
-        assert_eq!(
-            counter.wait(),
-            Ended::Well,
-            "seed {seed}, killed {killed:?}"
-        );
+        counter.tell_to_stop();
+        assert_eq!(counter.wait(), Ended::Well);
     }
 }

@@ -32,7 +32,7 @@ fn natively(guest: &Guest) -> &'static Output {
 
 fn text(output: &Output) -> String {
     format!(
-        "{}\n--- output\n{}--- errors\n{}",
+        "{}\n--- output\n{}\n--- errors\n{}",
         output.status,
         String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr)
@@ -100,12 +100,32 @@ fn moved(guest: &Guest, ms: Option<&str>, variables: &[(&str, &str)]) -> Output 
     guests::run(command, LIMIT)
 }
 
-/// What differs from the native run, in words.
+/// What differs from the native run, in words: so few that a log which is cut short still has them.
 fn difference(native: &Output, other: &Output) -> Option<String> {
     let same = native.status == other.status
         && native.stdout == other.stdout
         && native.stderr == other.stderr;
-    (!same).then(|| format!("{}\nnatively: {}", text(other), text(native)))
+    let pairs = native
+        .stdout
+        .split(is_line_end)
+        .zip(other.stdout.split(is_line_end));
+    let alike = pairs.take_while(|(one, other)| one == other).count();
+    let from_there = |output: &Output| {
+        let lines = output
+            .stdout
+            .split(is_line_end)
+            .skip(alike.saturating_sub(3));
+        let stdout = lines.take(10).collect::<Vec<_>>().join(&b'\n');
+        text(&Output {
+            stdout,
+            ..output.clone()
+        })
+    };
+    (!same).then(|| format!("{}\nnatively: {}", from_there(other), from_there(native)))
+}
+
+fn is_line_end(byte: &u8) -> bool {
+    *byte == b'\n'
 }
 
 fn compare_all(ms: Option<&str>) {

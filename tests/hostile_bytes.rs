@@ -7,6 +7,8 @@ mod cluster;
 #[path = "kills/counter.rs"]
 #[allow(dead_code, reason = "each test uses a part of the support")]
 mod counter;
+#[path = "hostile_bytes/hosts.rs"]
+mod hosts;
 #[path = "hostile_bytes/messages.rs"]
 mod messages;
 #[path = "hostile_bytes/node.rs"]

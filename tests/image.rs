@@ -12,13 +12,14 @@ use mos::image::calls::{Calls, Injected};
 use mos::image::capture;
 use mos::image::copier::{Copier, Files};
 use mos::image::restore::{Built, GuestBuilder, gadget};
-use mos::image::{Area, HomeId, Kind, Meta, Resume, areas, check, vdso};
+use mos::image::{Area, HomeId, Kind, Logbook, Meta, Program, Seat, areas, check, vdso};
 use mos::sys::inject::Injector;
 use mos::sys::ptrace::{EXITKILL, Now, Running, Stopped, wait_for};
 use mos::sys::seccomp::{Response, Rule, Verdict, program};
 use mos::sys::spawn::fresh;
 use mos::sys::status::Status;
 use mos::sys::{mem, process, procfs};
+use mos::syscall::Resume;
 
 const STUB: u64 = 0x2f00_0000_0000;
 const SCRATCH: u64 = STUB + 0x1000;
@@ -98,52 +99,64 @@ fn capture_home(pid: i32) -> Meta {
     mm.brk = inner.brk;
     let real = process::realtime_ns();
     Meta {
-        memory_limits: [u64::MAX; 2],
-        home: HomeId {
-            uid: process::uid(),
-            gid: process::gid(),
-            pid,
-            ..HomeId::default()
+        program: Program {
+            memory_limits: [u64::MAX; 2],
+            stub: STUB,
+            threads: vec![thread],
+            vdso_hash: vdso::hash(pid, &areas).unwrap(),
+            areas,
+            mm,
+            actions,
+            stack_limit: inner.stack_limit,
+            sent: mos::image::Moment::now(0),
+            comm: "state".to_owned(),
+            ..Program::default()
         },
-        stub: STUB,
-        threads: vec![thread],
-        vdso_hash: vdso::hash(pid, &areas).unwrap(),
-        areas,
-        mm,
-        actions,
-        stack_limit: inner.stack_limit,
-        sent: mos::image::Moment::now(0),
-        monotonic_offset_ns: process::monotonic_ns() - real,
-        boottime_offset_ns: process::boottime_ns() - real,
-        comm: "state".to_owned(),
-        ..Meta::default()
+        seat: Seat {
+            home: HomeId {
+                uid: process::uid(),
+                gid: process::gid(),
+                pid,
+                ..HomeId::default()
+            },
+            ..Seat::default()
+        },
+        journey: Logbook {
+            monotonic_offset_ns: process::monotonic_ns() - real,
+            boottime_offset_ns: process::boottime_ns() - real,
+            ..Logbook::default()
+        },
     }
 }
 
 /// What a host does when its guest moves on.
 fn capture_guest(pid: i32, meta: &Meta) -> Meta {
-    let areas = areas::of_guest(pid, &meta.areas).unwrap();
+    let areas = areas::of_guest(pid, &meta.program.areas).unwrap();
     let mut thread = capture::thread_state(pid, &areas).unwrap();
     let injector = Injector::new(Stopped::known(pid), gadget(STUB)).unwrap();
     let mut calls = Injected::new(injector, SCRATCH);
     let inner = capture::local_state(&mut calls).unwrap();
     thread.altstack = inner.altstack;
     let own = |area: &Area| area.end <= STUB || STUB + 0x80000 <= area.start;
-    let mut mm = meta.mm;
+    let mut mm = meta.program.mm;
     mm.brk = inner.brk;
     Meta {
-        threads: vec![thread],
-        areas: areas.into_iter().filter(own).collect(),
-        actions: actions(&mut calls),
-        mm,
-        ..meta.clone()
+        program: Program {
+            threads: vec![thread],
+            areas: areas.into_iter().filter(own).collect(),
+            actions: actions(&mut calls),
+            mm,
+            ..meta.program.clone()
+        },
+        seat: meta.seat.clone(),
+        journey: meta.journey.clone(),
     }
 }
 
 /// Sends the contents and builds a guest from them.
 fn build(from: i32, meta: &Meta, inside: bool) -> Built {
     let (mut here, mut there) = UnixStream::pair().unwrap();
-    let areas = meta.areas.clone();
+    let areas = meta.program.areas.clone();
     let send = move || {
         let mut copier = Copier::new(from, Files::Send, None);
         let look = copier.look_stopped(&areas).unwrap();
@@ -151,7 +164,7 @@ fn build(from: i32, meta: &Meta, inside: bool) -> Built {
     };
     let sender = std::thread::spawn(send);
     let conn = inside.then(|| here.as_fd());
-    let mut builder = GuestBuilder::create(meta, conn, None).unwrap();
+    let mut builder = GuestBuilder::create(meta, conn, None, &[]).unwrap();
     builder.receive(&mut here).unwrap();
     sender.join().unwrap();
     let rules = LOCAL.map(|nr| Rule {
@@ -297,7 +310,7 @@ fn contents_may_come_through_the_builder() {
 
 #[test]
 fn another_kernels_vdso_is_replaced() {
-    two_hops(|meta| meta.vdso_hash = "another".to_owned(), true);
+    two_hops(|meta| meta.program.vdso_hash = "another".to_owned(), true);
 }
 
 #[test]
@@ -306,9 +319,9 @@ fn clocks_go_on_as_at_home() {
     let home = Home::start();
     let _stopped = stop(Running::seize(home.pid(), EXITKILL).unwrap());
     let mut meta = capture_home(home.pid());
-    meta.sent.home_ns += DAY;
-    meta.monotonic_offset_ns += DAY;
-    meta.boottime_offset_ns += DAY;
+    meta.program.sent.home_ns += DAY;
+    meta.journey.monotonic_offset_ns += DAY;
+    meta.journey.boottime_offset_ns += DAY;
     let built = build(home.pid(), &meta, true);
     hop(built.pid, home.hop, 1);
     let _running = Stopped::known(built.pid).cont(0).unwrap();
@@ -428,18 +441,30 @@ fn an_image_that_cannot_be_is_refused() {
     let _stopped = stop(Running::seize(home.pid(), EXITKILL).unwrap());
     let meta = capture_home(home.pid());
     let overlapping = Meta {
-        areas: [meta.areas.clone(), meta.areas.clone()].concat(),
-        ..meta.clone()
+        program: Program {
+            areas: [meta.program.areas.clone(), meta.program.areas.clone()].concat(),
+            ..meta.program.clone()
+        },
+        seat: meta.seat.clone(),
+        journey: meta.journey.clone(),
     };
     let threadless = Meta {
-        threads: vec![],
-        ..meta.clone()
+        program: Program {
+            threads: vec![],
+            ..meta.program.clone()
+        },
+        seat: meta.seat.clone(),
+        journey: meta.journey.clone(),
     };
     let short = Meta {
-        actions: vec![],
-        ..meta
+        program: Program {
+            actions: vec![],
+            ..meta.program.clone()
+        },
+        seat: meta.seat.clone(),
+        journey: meta.journey.clone(),
     };
     for wrong in [overlapping, threadless, short] {
-        assert!(GuestBuilder::create(&wrong, None, None).is_err());
+        assert!(GuestBuilder::create(&wrong, None, None, &[]).is_err());
     }
 }

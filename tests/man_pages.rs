@@ -113,6 +113,18 @@ fn pages_and_commands_have_the_same_options() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// mosps and mosmon have another use for the letter.
+#[test]
+fn both_names_of_the_option_show_the_version() {
+    let help = |name: &str| mos(&[name, "--help"]);
+    let mut names = applets();
+    names.retain(|name| help(name).contains("-V, --version"));
+    assert!(names.iter().any(|name| name == "mosrun"), "{names:?}");
+    for name in names {
+        assert_eq!(mos(&[&name, "-V"]), mos(&[&name, "--version"]), "{name}");
+    }
+}
+
 #[test]
 fn references_between_pages_lead_somewhere() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("man");

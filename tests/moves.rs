@@ -364,3 +364,34 @@ END
         "#,
     );
 }
+
+#[test]
+fn a_program_that_a_node_has_is_not_sent_again_until_it_changes() {
+    playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT; mkfifo words; exec 3<>words
+        build() {
+            echo "const char text[4 << 20] = {[0 ... (4 << 20) - 1] = $1}; char own[4096] = {7};
+                int main() { char c; own[0]++; write(1, text, 1); read(0, &c, 1); return text[c << 15] + own[0]; }" | gcc -w -x c -o built -
+            # It stays the same file.
+            cat built >program; chmod +x program
+            is_old() { [ $(($(date +%s) - $(stat -c %Z program))) -gt 2 ]; }
+            until_ok is_old
+        }
+        # Sets the megabytes that its move takes; it must end with $1.
+        visit() {
+            rm -f begun; mosrun ./program <&3 >begun & p=$!
+            until_ok test -s begun
+            sent=$(mosmigrate --wait $p 2 | sed 's/.* \([0-9]*\)\.[0-9] MB.*/\1/')
+            printf x >&3; wait $p; status=$?
+            [ $status = $1 ] || fail "it has ended with $status, not $1"
+        }
+        build 1
+        for n in 1 2 3; do visit 9; [ $sent -ge 4 ] || fail "only $sent MB"; done
+        visit 9; [ $sent = 0 ] || fail "$sent MB once more"
+        build 2
+        visit 10; [ $sent -ge 4 ] || fail "only $sent MB of the new one"
+        "#,
+    );
+}

@@ -1,24 +1,21 @@
-//! Programs of Open MPI as Debian has it, where that is installed: its processes are moved while they talk to each other.
+//! Programs of Open MPI and MPICH as Debian has them, where they are installed: their processes are moved while they talk to each other. With the
+//! settings of `mosrun(1)`, they share no memory.
 
 #[path = "support/scripts.rs"]
 #[allow(dead_code, reason = "each test uses a part of the support")]
 mod scripts;
 
-/// With the settings of `mosrun(1)`, they share no memory.
-#[test]
-fn its_processes_go_where_they_are_told() {
+fn processes_go_where_they_are_told(library: &str, settings: &str) {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mpi/ring.c");
     let script = format!(
         r#"
         cd $MOSIX_ROOT
-        command -v mpicc >/dev/null || {{ echo "There is no Open MPI here."; finish; exit; }}
-        mpicc -O1 -o ring {source} || fail mpicc
-        export OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 OMPI_MCA_rmaps_base_oversubscribe=1
-        export PMIX_MCA_gds=hash OMPI_MCA_btl=self,tcp OMPI_MCA_btl_tcp_if_include=lo
-        mosrun mpirun -np 3 ./ring >told & job=$!
+        command -v mpicc.{library} >/dev/null || {{ echo "There is no {library} here."; finish; exit; }}
+        mpicc.{library} -O1 -o ring {source} || fail mpicc
+        export {settings}
+        mosrun mpirun.{library} -np 3 ./ring & job=$!
         workers() {{ mosps | awk '/ring/ && !/mpirun/ {{print $1}}'; }}
-        all_there() {{ [ $(workers | wc -l) = 3 ]; }}
-        until_ok all_there
+        until_ok test -e begun; [ $(workers | wc -l) = 3 ] || fail "not all are listed"
         for place in 2 home 2; do
             for p in $(workers); do move $p $place; done
         done
@@ -29,4 +26,17 @@ fn its_processes_go_where_they_are_told() {
         "#
     );
     scripts::playground(2, &script);
+}
+
+#[test]
+fn open_mpi() {
+    let settings = "PMIX_MCA_gds=hash OMPI_MCA_btl=self,tcp OMPI_MCA_btl_tcp_if_include=lo \
+        OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 OMPI_MCA_rmaps_base_oversubscribe=1";
+    processes_go_where_they_are_told("openmpi", settings);
+}
+
+#[test]
+fn mpich() {
+    let settings = "MPIR_CVAR_NOLOCAL=1 UCX_TLS=self,tcp UCX_NET_DEVICES=lo";
+    processes_go_where_they_are_told("mpich", settings);
 }

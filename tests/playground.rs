@@ -93,6 +93,7 @@ fn start(temp: &Path, script: &str) -> (Child, String) {
     BufReader::new(child.stdout.take().unwrap())
         .read_line(&mut line)
         .unwrap();
+    assert!(line.ends_with('\n'), "it did not begin");
     (child, line)
 }
 
@@ -115,7 +116,9 @@ fn whatever_ends_it_nothing_is_left() {
         let temp = Scratch::new("ended");
         let (mut child, _) = start(
             temp.path(),
-            "mosrun -2 sleep 1000 & setsid sleep 1000 & echo ready",
+            r#"mosrun -2 sleep 1000 & setsid sleep 1000 &
+            echo "O $TMPDIR" >"$MOSIX_ROOT/etc/mosix/private.conf"
+            mosrun -X /scratch sh -c 'echo a >/scratch/a; echo ready; sleep 1000' & true"#,
         );
         // Keys of the terminal go to the whole group, and are the command's to answer.
         let group = if name == "INT" { "-" } else { "" };

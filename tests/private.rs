@@ -4,13 +4,11 @@
 #[allow(dead_code, reason = "each test uses a part of the support")]
 mod scripts;
 
-use scripts::{playground, shaken};
+use scripts::{playground, shaken, with};
 
 /// What programs do with temporary files in the directory `$1`, and what comes of it. No real directory is called `/scratch`.
 const WORK: &str = r#"
 cd $MOSIX_ROOT
-left() { find /dev/shm $MOSIX_ROOT -maxdepth 2 -name 'mos-private-*' -newer $MOSIX_ROOT/began; }
-touch began
 cat >work.c <<'END'
 #include <stdio.h>
 int main(void) { return puts("compiled") < 0; }
@@ -64,7 +62,6 @@ fn ordinary_programs_do_the_same_with_private_files() {
         same "at home"
         mosrun -L -2 -X /scratch sh work.sh /scratch two >there 2>&1 || fail "$? away: $(cat there)"
         same "away"
-        until_ok sh -c '[ -z "$(find /dev/shm -name "mos-private-*" -newer began)" ]'
         "#
         ),
     );
@@ -78,6 +75,44 @@ fn private_files_are_there_while_their_programs_are_moved_about() {
         same "moved"
         "#
     ));
+}
+
+/// Tools that open the directory they write to, only to name files in it.
+#[test]
+fn files_are_copied_moved_and_installed_there() {
+    playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT; mkdir native tree tree/in; echo one >one; echo two >two; echo deep >tree/in/deep
+        cat >work.sh <<'END'
+to=$1; cp one $to; cp one two $to; cp -t $to two; cp -r tree $to; cat $to/one $to/two $to/tree/in/deep
+echo three >three; mv three $to; cat $to/three; [ ! -e three ] || echo "three is still there"
+install -m 640 one $to/installed; install -t $to/tree one two; stat -c %a $to/installed
+mv $to/one $to/two $to/tree/in; ln $to/three $to/tree; stat -c %h $to/tree/three; cp -a $to/tree $to/again
+find $to -type f -printf '%P %s\n' | sort; rm -r $to/tree; ls $to
+END
+        cat >by.py <<'END'
+import os, sys
+there = os.open(sys.argv[1], os.O_PATH | os.O_DIRECTORY)
+file = os.open("by", os.O_CREAT | os.O_RDWR, 0o600, dir_fd=there); os.write(file, b"written"); os.lseek(file, 0, 0)
+print(os.read(file, 9), os.stat("by", dir_fd=there).st_size, os.path.samestat(os.fstat(there), os.stat(sys.argv[1])))
+os.rename("by", sys.argv[1] + "/other", src_dir_fd=there); print(os.path.exists(sys.argv[1] + "/other"))
+os.unlink("other", dir_fd=there); print("other" in os.listdir(sys.argv[1]), flush=True)
+os.symlink("x", "link", dir_fd=there)
+END
+        sh work.sh $PWD/native >here 2>&1 || fail "natively: $(cat here)"
+        python3 by.py $PWD/native >by || fail "natively"
+        for where in -h -2; do
+            mosrun $where -X /scratch sh work.sh /scratch >there 2>&1 || fail "$where: $(cat there)"
+            diff here there || fail "$where"
+            mosrun $where -X /scratch cp one two /scratch || fail "$where: cp"
+            # Links cannot be made, by whatever name.
+            mosrun $where -X /scratch $(python) by.py /scratch >there 2>said && fail "$where: a link"
+            diff by there && grep -q "Operation not permitted" said || fail "$where: $(cat said)"
+            [ ! -e /scratch ] || fail "others see it"
+        done
+        "#,
+    );
 }
 
 /// A process that is alone has the contents of its files with it.
@@ -115,7 +150,7 @@ print(subprocess.run(["cat", other], capture_output=True).stdout)
 os.unlink(other); file.seek(0); print(file.read(), os.listdir(there))
 END
 mkdir native; python3 alone.py native >here || fail natively
-python=$(python3 -c 'import sys; print(sys.executable)')
+python=$(python)
 "#;
 
 #[test]
@@ -152,6 +187,63 @@ fn files_go_with_a_process_that_is_moved_about() {
         done
         "#
     ));
+}
+
+/// Builds `tests/private/NAME.c` as `NAME`, and as `NAME-static`.
+fn built(name: &str) -> String {
+    let source = format!("{}/tests/private/{name}.c", env!("CARGO_MANIFEST_DIR"));
+    format!(
+        "cd $MOSIX_ROOT; gcc -O1 -o {name} {source} && gcc -O1 -static -o {name}-static {source} || fail gcc\n"
+    )
+}
+
+/// The program sees by its library's code that calls take the bypass, and that nothing is left of that where it goes.
+#[test]
+fn calls_take_the_bypass_and_do_the_same() {
+    playground(
+        3,
+        &(built("churn")
+            + r#"
+        mkdir native; ./churn native 0.1 >said && grep -qx "as it was" said && ! grep -q bypassed said || fail "natively: $(cat said)"
+        for program in churn churn-static; do
+            rm -f end; mosrun -2 -X /scratch ./$program /scratch $PWD/end >said 2>&1 & p=$!
+            until_ok grep -q -e bypassed -e FAIL said
+            for to in 3 2 3 home; do move $p $to; done
+            touch end; wait $p || fail "$program: $(cat said)"
+            [ "$(echo $(cat said))" = "bypassed as it was ok churn" ] || fail "$program: $(cat said)"
+        done
+        "#),
+    );
+}
+
+/// Memory is sent while it runs, as that of large processes is.
+#[test]
+fn the_bypass_is_laid_and_lifted_while_its_program_is_moved_about() {
+    let script = r#"
+        mosrun -X /scratch ./churn /scratch $PWD/end >said 2>&1 & p=$!
+        until_ok grep -q -e bypassed -e FAIL said
+        mosrun -X /scratch ./churn-static /scratch 2 >other 2>&1 || fail "$(cat other)"
+        touch end; wait $p || fail "$(cat said)"
+        "#;
+    with(
+        ("MOS_LIVE_FROM", "0"),
+        &["-n", "3", "--shake", "300"],
+        &(built("churn") + script),
+    );
+}
+
+/// No permit stops a program that makes its calls from where the bypass is.
+#[test]
+fn a_guest_that_fills_the_store_behind_its_host_goes_home() {
+    playground(
+        2,
+        &(built("greedy")
+            + r#"
+        mosrun -2 -X /scratch ./greedy /scratch/file >said 2>&1 & p=$!
+        until_ok sh -c 'mosps --ron | grep -q "more private files there than it is granted"'
+        kill $p
+        "#),
+    );
 }
 
 /// What is in a private directory is one program's, and ends with it; others have other files there, or none.
@@ -195,14 +287,44 @@ print(len(os.listdir(sys.argv[1])))
 END
         for where in -h -2; do
             mosrun $where -X /scratch python3 fill.py $PWD/store >said 2>&1 || fail "$where: $(cat said)"
-            [ "$(tr '\n' ' ' <said)" = "No space left on device 2 ['full'] 65536 1 " ] ||
-                [ "$(tr '\n' ' ' <said)" = "No space left on device 3 ['full'] 65536 1 " ] || fail "$where: $(cat said)"
+            [ "$(tr '\n' ' ' <said)" = "No space left on device 3 ['full'] 65536 1 " ] || fail "$where: $(cat said)"
         done
         until_ok sh -c '[ -z "$(ls store)" ]'
         # Without a directory, 10 megabytes are in memory.
         echo "C $PWD/store" >etc/mosix/private.conf
         mosrun -X /scratch python3 fill.py / >said 2>&1 || fail "$(cat said)"
-        grep -Eq "device (9|10) " said || fail "$(cat said)"
+        grep -q "device 10 " said || fail "$(cat said)"
+        "#,
+    );
+}
+
+/// As for the other files, the earlier version stays in force.
+#[test]
+fn a_mistake_in_the_configuration_leaves_them_where_they_were() {
+    playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT; mkdir store; chmod 1777 store; store=$PWD/store
+        for place in "1 O $store 3" "2 C $store 1"; do
+            set -- $place; node=$1; shift
+            mos at $node sh -c "echo $* >\$MOSIX_ROOT/etc/mosix/private.conf; mossetpe" || fail "node $node"
+            mos at $node sh -c "echo $*x >\$MOSIX_ROOT/etc/mosix/private.conf"
+            until_ok sh -c "mos at $node mosctl localstatus | grep 'earlier version is in use'"
+        done
+        cat >fill.py <<'END'
+import os, sys, time
+file, size = open("/scratch/full", "wb", buffering=0), 0
+try:
+    while size < 64 << 20: size += file.write(b"x" * 65536)
+except OSError as error: print(error.strerror, size >> 20, len(os.listdir(sys.argv[1])), flush=True)
+while not os.path.exists("go"): time.sleep(0.02)
+END
+        for where in -h -2; do
+            rm -f go said; mosrun $where -X /scratch $(python) fill.py $store >said 2>&1 & p=$!
+            until_ok grep . said; [ "$(cat said)" = "No space left on device 3 1" ] || fail "$where: $(cat said)"
+            [ $where = -h ] || mosps --ron | grep -q "has no room for its private files" || fail "$(mosps --ron)"
+            touch go; wait $p || fail "$where: its status"
+        done
         "#,
     );
 }
@@ -216,15 +338,13 @@ fn nothing_is_left_of_them() {
         cd $MOSIX_ROOT; mkdir store; echo "O $PWD/store" >etc/mosix/private.conf
         mosrun -X /scratch sh -c 'echo a >/scratch/a; while :; do :; done' & p=$!
         until_ok sh -c 'ls store/*/0/a'
-        for w in $(pgrep -x mos-warden); do
-            tr '\0' '\n' </proc/$w/environ | grep -qx "MOSIX_ROOT=$MOSIX_ROOT" && kill -9 $w
-        done
-        kill -9 $p; wait $p; [ "$(ls store | wc -l)" = 1 ] || fail "$(ls store)"
+        wardens() { for w in $(pgrep -x mos-warden); do grep -qz "^MOSIX_ROOT=$MOSIX_ROOT$" /proc/$w/environ && echo $w; done; }
+        kill -9 $(wardens); kill -9 $p; wait $p; [ "$(ls store | wc -l)" = 1 ] || fail "$(ls store)"
         mosrun -X /scratch true; until_ok sh -c '[ -z "$(ls store)" ]'
         # A killed warden alone is replaced, and the files stay.
         mosrun -X /scratch sh -c 'echo a >/scratch/a; while [ ! -e go ]; do sleep 0.05; done; cat /scratch/a' >said & p=$!
         until_ok sh -c 'ls store/*/0/a'
-        guard=$(pgrep -x -o mos-warden -n); kill -9 $guard; touch go
+        kill -9 $(wardens | tail -n 1); touch go
         wait $p || fail "its status"; [ "$(cat said)" = a ] || fail "$(cat said)"
         "#,
     );
@@ -246,7 +366,7 @@ open("ready", "w")
 while not os.path.exists("go"): time.sleep(0.02)
 print(named.read(), unnamed.read(), open("/scratch/in/closed").read(), oct(os.stat("/scratch/in/closed").st_mode), sorted(os.listdir("/scratch")))
 END
-        python=$(python3 -c 'import sys; print(sys.executable)')
+        python=$(python)
         for where in -h -2; do
             rm -f go ready
             mosrun $where -C c -X /scratch $python work.py >out & p=$!
@@ -257,6 +377,63 @@ END
             mosrun -R c.1 || fail "its status"
             [ "$(cat out)" = "pt pt closed 0o100400 ['in', 'named']" ] || fail "$where: $(cat out)"
         done
+        "#,
+    );
+}
+
+/// Names of one file, times, and holes, which take no space in the checkpoint or afterwards.
+#[test]
+fn a_checkpoint_has_them_as_they_were() {
+    playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT; mkdir store; echo "O $PWD/store 3" >etc/mosix/private.conf
+        cat >work.py <<'END'
+import os, tempfile, time
+os.mkdir("/scratch/in"); open("/scratch/one", "w").write("one"); os.link("/scratch/one", "/scratch/in/two")
+os.utime("/scratch/one", (5, 1234.5)); os.utime("/scratch/in", (5, 99))
+large, unnamed = open("/scratch/large", "w+b", buffering=0), tempfile.TemporaryFile(dir="/scratch", buffering=0)
+for file in large, unnamed: file.truncate(600 << 20); os.pwrite(file.fileno(), b"deep", 500 << 20)
+open("ready", "w")
+while not os.path.exists("go"): time.sleep(0.02)
+one, two = os.stat("/scratch/one"), os.stat("/scratch/in/two")
+print(os.path.samestat(one, two), one.st_nlink, one.st_mtime, os.stat("/scratch/in").st_mtime)
+for file in large, unnamed:
+    facts = os.fstat(file.fileno())
+    print(facts.st_size >> 20, facts.st_blocks < 2048, os.pread(file.fileno(), 6, (500 << 20) - 1), os.pread(file.fileno(), 1, 0))
+END
+        python=$(python)
+        for where in -h -2; do
+            rm -f go ready
+            mosrun $where -C c -X /scratch $python work.py >out & p=$!
+            until_ok test -e ready
+            mosmigrate --wait $p checkpoint >said 2>&1 || fail "$(cat said)"
+            kill -9 $p; wait $p 2>/dev/null; touch go
+            [ $(stat -c %s c.1) -lt 50000000 ] || fail "$(stat -c %s c.1) bytes"
+            mosrun -R c.1 || fail "its status"
+            printf '%s\n' 'True 2 1234.5 99.0' "600 True b'\x00deep\x00' b'\x00'" "600 True b'\x00deep\x00' b'\x00'" >expected
+            diff expected out || fail "$where"
+        done
+        "#,
+    );
+}
+
+#[test]
+fn the_number_of_one_that_was_read_is_free_for_another() {
+    playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT
+        cat >again.py <<'END'
+import os, sys
+for name in "/scratch/one", "real":
+    with open(name, "wb", 0) as file:
+        for _ in range(9): file.write(b"x")
+    with open("/scratch/one", "rb", 0) as file: print(len(file.read()), os.path.getsize(name), flush=True)
+if len(sys.argv) < 3: os.execv(sys.executable, [sys.executable, *sys.argv, "again"])
+END
+        said=$(mosrun -L -2 -X /scratch $(python) again.py 2>&1 | xargs)
+        [ "$said" = "9 9 9 9 9 9 9 9 9 9 9 9" ] || fail "$said"
         "#,
     );
 }

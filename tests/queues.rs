@@ -26,6 +26,29 @@ fn each_line_is_a_command() {
     );
 }
 
+/// The one that runs them has nothing to go on with.
+#[test]
+fn checkpoints_are_of_the_commands() {
+    scripts::playground(
+        1,
+        r#"
+        compute='exec sh -c "while [ ! -e end ]; do :; done; echo'
+        printf '%s one"\n\n%s three"\n' "$compute" "$compute" >list
+        mosrun -S2 -C run list >out & queue=$!
+        pid_of() { pgrep -P $queue -f "echo $1"; }
+        for word in one three; do
+            until_ok pid_of $word; until_ok known $(pid_of $word)
+            mosmigrate --wait $(pid_of $word) checkpoint || fail "$word is not saved"
+        done
+        [ "$(echo run*)" = "run-1.1 run-3.1" ] || fail "$(ls)"
+        mosmigrate --wait $queue checkpoint && fail "the queue was saved"
+        touch end; wait $queue || fail "its status"
+        : >out; mosrun -R run-3.1 || fail "its status later"
+        [ "$(cat out)" = three ] || fail "the third line does not go on: $(cat out)"
+        "#,
+    );
+}
+
 /// As many as wanted run at a time: each waits for the others of its three, and no fourth is ever there.
 #[test]
 fn so_many_run_at_a_time() {
@@ -62,7 +85,7 @@ fn what_cannot_be_begun_is_named() {
         { cat list; head -c 131072 /dev/zero | tr '\0' ' '; echo true; } >long; refused long 'long: line 2 has 131076 bytes'
         [ ! -e ran ] || fail "something was started"
         # Where lines come one by one, the others run.
-        cat binary | mosrun -S1 -,failed 2>/dev/null; [ $? = 1 ] || fail "status of a pipe"
+        cat binary | mosrun -S1 -,failed 2>/dev/full; [ $? = 1 ] || fail "status of a pipe"
         [ -e ran ] && printf 'a\0b\n' | cmp - failed || fail "a pipe with a line that is no command"
         "#,
     );
@@ -152,6 +175,14 @@ fn a_wrapper_lends_nothing_to_a_queue() {
         out=$($user $dir/mosrun -p -S1 $dir/list 2>&1); [ $? = 127 ] || fail "it was read: $out"
         chmod 644 $dir/list
         out=$($user $dir/mosrun -p -S1 $dir/list 2>&1); [ "$out" = 65533 ] || fail "the group of a command: $out"
+        # Nor is a checkpoint, which the manual's wrapper asks for with -p as well.
+        mosrun -C $dir/run perl -e 'select undef, undef, undef, 0.05 until -e $ARGV[0]; print $( + 0' $dir/go > >(cat) 2>&1 & p=$!
+        until_ok known $p; mosmigrate --wait $p chkexit >/dev/null || fail "no checkpoint"; touch $dir/go
+        chown 0:65532 $dir/run.1; chmod 640 $dir/run.1
+        for letter in I R; do $user $dir/mosrun -p -$letter $dir/run.1 2>&1 | grep -q "Permission denied" || fail "-$letter reads it"; done
+        chmod 644 $dir/run.1
+        $user $dir/mosrun -p -I $dir/run.1 | grep -q '^Program: *perl' || fail "-p -I"
+        out=$($user $dir/mosrun -p -R $dir/run.1 2>&1); [ "$out" = 65533 ] || fail "-p -R: $out"
         rm -r $dir
         "#,
     );
@@ -172,6 +203,12 @@ fn progress_is_shown() {
         [ ! -s errors ] || fail "$(cat errors)"
         script -qec 'mosrun -S1 list' seen >/dev/null </dev/null
         grep -q '4 of 4 done, 1 failed' seen || fail "$(cat -v seen)"
+        # Where a terminal has a last line to spare, the cursor goes back from there to where commands write, and in the end all lines are theirs.
+        echo 'echo out' >>list
+        TERM=xterm script -qec 'stty rows 9 cols 70; mosrun -S1 list' seen >/dev/null </dev/null
+        grep -qaF $'\e[9;1H\e[K0 of 5 done, 0 failed, 1 running\e8' seen || fail "$(cat -v seen)"
+        grep -qa $'running[^\e]' seen && fail "something follows: $(cat -v seen)"
+        grep -a $'\e\\[1;8r' -A99 seen | grep -qaF $'\e[r\e[9;1H\e[K' || fail "it keeps the line: $(cat -v seen)"
         "#,
     );
 }
@@ -203,7 +240,18 @@ fn a_test_load_does_what_it_is_told() {
         mostestload --noiosyscall=7,3 -r | grep -q 'calls: 21' || fail "--noiosyscall"
         mkdir dir; mostestload -d dir --read 1,10,1 || fail "--dir"; [ -z "$(ls dir)" ] || fail "it has left a file"
         mostestload -l 0.02 -h 0.05 -r | grep -q '^CPU time: 0.0' || fail "-l -h"
-        mostestload -f none/file --read 2>/dev/null; [ $? = 1 ] || fail "status"
+        # Memory that there is no time to fill and look at is left out.
+        for how in "" --random-mem; do
+            mostestload -t 1 -m 900 $how -r >said 2>&1 || fail "-t -m $how"
+            grep -q 'units of work: [^0]' said || fail "nothing is done: $(cat said)"
+            grep -Eq '^CPU time: (0\.[89]|1\.[0-3])' said || fail "too short or long: $(cat said)"
+        done
+        faulty() { why=$(mostestload "$@" 2>&1) && fail "$*"; case $why in *"$word"*) ;; *) fail "$why, not: $word";; esac; }
+        word='"none/file": No such'; faulty -f none/file --read
+        word='"dir": Is a dir'; faulty -f dir --read
+        word='"/dev/full": No space'; faulty -f /dev/full --write 1,1,1
+        word='not so much memory'; faulty --write 99999999999,1,1
+        word='larger file'; faulty -f file --write 2000,3,1 --maxiosize 1
         mosrun mostestload -t 0 --report-migrations >said & load=$!
         until_ok known $load; move $load 2; until_ok grep -q 'at node 2$' said
         move $load home; until_ok grep -q 'at home$' said; kill $load

@@ -41,7 +41,8 @@ fn a_library_that_has_been_changed_is_had_anew() {
         is_old() { [ $(($(date +%s) - $(stat -c %Z libanswer.so))) -gt 3 ]; }
         until_ok is_old
         mosd=$(mos at 2 sh -c 'cat $MOSIX_ROOT/etc/mosix/var/mosd.pid')
-        kept() { ls -l /proc/$mosd/fd | grep -c mos-file; }
+        # Libraries of about its size: the loader and the C library are kept, too.
+        kept() { for fd in $(find /proc/$mosd/fd -lname '*mos-file*'); do [ $(head -c 4 $fd | tail -c 3) = ELF ] && stat -L -c %s $fd; done | awk '$1 > 80000 && $1 < 120000' | wc -l; }
         mosrun -2 ./main; [ $? = 1 ] || fail "the first time"
         before=$(kept); [ $before -gt 0 ] || fail "nothing is kept"
         mosrun -2 ./main; [ $? = 1 ] || fail "the second time"
@@ -73,6 +74,8 @@ END
         # Nothing is known of them: they stay, as they do not run for long.
         [ "$(several short 0 | sort -u)" = 0 ] || fail "a new one started elsewhere"
         mosrun -b sh -c './work 0.3; ./work 0.3; ./short 0'; remembered() { grep -q "work$" $MOS_PROGRAMS; }; until_ok remembered
+        mosctl programs /work | grep -q "^ *[0-9.]* .* where it ends soonest .*/work$" || fail "$(mosctl programs)"
+        mosctl programs --ron short | grep -q "starts: Short" || fail "$(mosctl programs --ron)"
         # Where mosd is too busy to say a word in time, programs start here.
         spread() { several work 0.3 >where; grep -q 2 where && grep -q 0 where; }; until_ok spread
         [ "$(several short 0 | sort -u)" = 0 ] || fail "a short one started elsewhere"
@@ -129,6 +132,28 @@ END
 }
 
 /// As in an upgrade: who starts a program just then does not notice it.
+/// What it has from home before it asks is what home would have told it then.
+#[test]
+fn a_program_opens_files_as_others_did_before() {
+    const OPENS: &str = include_str!("starts/opens.py");
+    scripts::playground(
+        2,
+        &format!(
+            r#"
+        cd $MOSIX_ROOT; python=$(python)
+        cat >opens.py <<'END'
+{OPENS}
+END
+        files() {{ for i in $(seq 0 29); do seq $i $((i * i * 7)) >file-$i; done; }}
+        runs="for i in 0 1 2 3 4 5; do $python opens.py \$i; done"
+        files; sh -c "$runs" >here || fail "natively"
+        files; mosrun -L -2 sh -c "$runs" >there || fail "$?"
+        diff here there || fail "away"
+        "#
+        ),
+    );
+}
+
 #[test]
 fn programs_start_while_mosd_is_started_again() {
     scripts::playground(
@@ -335,12 +360,10 @@ fn a_set_user_id_mosrun_gives_no_rights() {
         user="setpriv --reuid 65533 --rgid 65533 --egid 65532 --clear-groups"
         $user mos --version >/dev/null 2>&1 || { finish; exit; }
         dir=$(mktemp -d); chmod 755 $dir $MOSIX_ROOT $MOSIX_ROOT/..
-        cp "$(readlink -f "$(which mos)")" $dir/mosrun; ln -s mosrun $dir/mosnative
+        cp "$(readlink -f "$(which mos)")" $dir/mosrun
         chown 0:65532 $dir/mosrun; chmod 4755 $dir/mosrun
         natively=$($user id -g 2>&1)
-        for run in mosrun mosnative; do
-            [ "$($user $dir/$run id -u) $($user $dir/$run id -g)" = "65533 $natively" ] || fail "$run: $($user $dir/$run id)"
-        done
+        [ "$($user $dir/mosrun id -u) $($user $dir/mosrun id -g)" = "65533 $natively" ] || fail "$($user $dir/mosrun id)"
         for run in "mosrun -p" "mosrun -p -2"; do
             [ "$($user $dir/$run id -u) $($user $dir/$run id -g)" = "65533 65533" ] || fail "$run: $($user $dir/$run id)"
         done
@@ -361,6 +384,64 @@ fn a_program_has_its_signal_when_it_has_moved() {
                 syscall(2, $move, 65, $_ % 3 + 1) == 0 or die "migrate: $!";
                 $had == $before + 1 or die "move $_: $had signals, $before before";
             }' || fail "no signal"
+        "#,
+    );
+}
+
+/// No program is executed for them, and they end before the balancer would look.
+#[test]
+fn forked_workers_spread_unless_nothing_is_to_be_learnt() {
+    scripts::balanced(
+        &["-n", "2", "--cpus", "0/0"],
+        r#"
+        cd $MOSIX_ROOT
+        cat >pool <<'END'
+$where = "/proc/self/whereami";
+for (1 .. 4) { fork and next; do { $n++ for 1 .. 1e5 } until (times)[0] > 0.15; exit syscall 2, $where, 0 }
+print $? >> 8 while wait > 0;
+END
+        echo "learn no" >etc/mosix/mosrun.conf
+        mosrun -b perl pool >where; [ ! -e $MOS_PROGRAMS ] || fail "something was learnt"
+        rm etc/mosix/mosrun.conf
+        spread() { mosrun -b sh -c 'perl pool; true' >where; grep -q 2 where && grep -q 0 where; }; until_ok spread
+        until_ok grep -q "perl (forked)$" $MOS_PROGRAMS
+        "#,
+    );
+}
+
+/// The others go on, and make says and does what it does when somebody has killed those compilers.
+#[test]
+fn a_node_that_dies_takes_only_its_compilers_from_make() {
+    scripts::playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT; other=$(mos at 2 sh -c 'echo $MOSIX_ROOT')
+        printf 'all: a.o b.o c.o d.o e.o\n%%.o: %%.c\n\t@gcc -c $<\n' >Makefile
+        # Each of the first four waits for its header.
+        for f in a b c d; do mkfifo $f.h; printf '#include "%s.h"\n' $f >$f.c; done; echo 'int e;' >e.c
+        drivers() { pgrep -P $make; }
+        compiler() { pgrep -P $(drivers | paste -sd,) -f "/cc1 .* $1\.c "; }
+        four() { [ $(compiler '[a-d]' | wc -l) = 4 ]; }
+        ends() {
+            for f in c d; do echo "int $f;" >$f.h; done
+            wait $make; echo "status $?"; ls *.o; rm *.o
+            # Lines of two drivers may be mixed.
+            grep -o 'Killed signal terminated program cc1' said; grep '^make' said | sort
+        }
+        make -k -j4 2>said & make=$!
+        until_ok four; kill -9 $(compiler '[ab]'); ends >native
+        grep -q 'status 2' native && grep -q Killed native && grep -q e.o native || fail "natively: $(cat native)"
+
+        mosrun -b make -k -j4 2>said & make=$!
+        until_ok four; there=$(compiler '[ab]'); here="$make $(drivers) $(compiler '[cd]')"
+        put() { at_node $1 $2 || { mosmigrate --wait $1 ${2/here/home}; false; }; }
+        for p in $here; do until_ok put $p here; done
+        for p in $there; do until_ok put $p 2; done
+        kill -9 $(grep -lsz "^MOSIX_ROOT=$other\$" /proc/[0-9]*/environ | cut -d/ -f3)
+        ends >ours
+        cmp native ours || fail "$(cat native ours said)"
+        [ $(grep -c "Lost communication" said) = 2 ] || fail "nobody is told: $(cat said)"
+        for p in $here $there; do until_ok sh -c "! kill -0 $p"; done
         "#,
     );
 }

@@ -93,10 +93,11 @@ fn leaves_before_its_parent(more: &[&str]) {
     wait_until("its parent waits", || {
         tracked::current_call(parent).is_ok_and(|call| call == Some(WAIT4))
     });
-    // Its warden has let the wait begin before it answers the second of two questions.
-    place(&cluster, parent)
-        .zip(place(&cluster, parent))
-        .unwrap();
+    // A wait that its warden hears of only after the order would be held until the parent's mover goes on.
+    wait_until("its warden has let the wait begin", || {
+        let waits_in = fs::read_to_string(format!("/proc/{parent}/wchan")).unwrap();
+        !waits_in.contains("seccomp")
+    });
     let _parent_leaves = order(&cluster, parent, 2);
     wait_until("its mover stops", || {
         !stopped_movers(&cluster, parent).is_empty()

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use super::lab::{Lab, Worker, progress, warm};
-use super::live::{RATE, begin_writing, longest_pause};
+use super::pauses::{RATE, begin_writing, longest_pause};
 use super::report::{About, Figure, Placement};
 use super::stats::{Pairs, Spread};
 use super::taking::{anywhere, memory_to_move, one, timed};
@@ -82,13 +82,18 @@ pub fn pause(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     let mut pauses = Vec::new();
     for round in lab.few_rounds() {
         progress(round);
-        let mut ours = Saved::start(lab)?;
-        begin_writing(&mut ours.worker, bytes, RATE)?;
-        ours.save(lab)?;
-        pauses.push(longest_pause(&mut ours.worker)?);
+        pauses.push(one_pause(lab, bytes)?);
     }
     let figure = |pause| Figure::alone(about, Placement::Any, pause);
     Ok(one(Spread::of(pauses).map(figure)))
+}
+
+/// Of one checkpoint, in milliseconds.
+pub fn one_pause(lab: &mut Lab, bytes: u64) -> io::Result<f64> {
+    let mut ours = Saved::start(lab)?;
+    begin_writing(&mut ours.worker, bytes, RATE)?;
+    ours.save(lab)?;
+    longest_pause(&mut ours.worker)
 }
 
 /// Until the program answers, compared with the same file read into memory.

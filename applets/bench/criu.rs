@@ -1,4 +1,4 @@
-//! The same pause beside that of CRIU, where that is installed: it writes the process to memory and makes it anew from there.
+//! Pauses beside those of CRIU, where that is installed. It writes the process to memory; in place of a move, it makes it anew from there.
 
 use std::fs;
 use std::io::{self, PipeReader, PipeWriter};
@@ -10,8 +10,9 @@ use std::process::{Command, Stdio};
 use mos::sys::process::{SIGKILL, kill};
 use mos::sys::unix;
 
+use super::checkpoints;
 use super::lab::{Lab, Worker, progress};
-use super::live::{AROUND, RATE, begin_writing, longest_pause, pause};
+use super::pauses::{AROUND, RATE, begin_writing, longest_pause, pause};
 use super::report::{About, Figure, Placement};
 use super::stats::Pairs;
 use super::taking::{anywhere, lacks, memory_to_move};
@@ -19,7 +20,7 @@ use super::worker;
 
 const PROGRAM: &str = "criu";
 
-pub fn freeze(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
+pub fn measure(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     if !std::env::split_paths(&path).any(|dir| dir.join(PROGRAM).is_file()) {
         return Err(lacks("there is no criu here".to_owned()));
@@ -32,15 +33,18 @@ pub fn freeze(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     let mut pairs = Pairs::default();
     for round in lab.few_rounds() {
         progress(round);
-        let worker = lab.at_home()?;
-        let ours = pause(lab, worker, bytes, RATE)?;
-        pairs.add(ours, theirs(bytes)?);
+        let moves = about.name == "freeze-criu";
+        let ours = match moves {
+            true => pause(lab, lab.at_home()?, bytes, RATE)?,
+            false => checkpoints::one_pause(lab, bytes)?,
+        };
+        pairs.add(ours, theirs(bytes, moves)?);
     }
     Ok(anywhere(about, &pairs))
 }
 
-/// The longest pause of a writer that CRIU takes away and brings back, in milliseconds.
-fn theirs(bytes: u64) -> io::Result<f64> {
+/// The longest pause of a writer that CRIU saves, and if it `moves` ends and brings back, in milliseconds.
+fn theirs(bytes: u64, moves: bool) -> io::Result<f64> {
     let (orders, to_worker) = io::pipe()?;
     let (from_worker, answers) = io::pipe()?;
     let mut command = Command::new("/proc/self/exe");
@@ -53,10 +57,14 @@ fn theirs(bytes: u64) -> io::Result<f64> {
     begin_writing(&mut ours, bytes, RATE)?;
     std::thread::sleep(AROUND);
     let images = Images::new()?;
-    images.criu("dump", pid, &orders, &answers)?;
+    if !moves {
+        images.criu(&["dump", "--leave-running"], pid, &orders, &answers)?;
+        return longest_pause(&mut ours);
+    }
+    images.criu(&["dump"], pid, &orders, &answers)?;
     // Its number must be free.
     ours.reap()?;
-    images.criu("restore", pid, &orders, &answers)?;
+    images.criu(&["restore"], pid, &orders, &answers)?;
     let _restored = Restored(pid);
     drop((orders, answers));
     longest_pause(&mut ours)
@@ -75,17 +83,16 @@ impl Images {
     /// Has it do something with a process that has these pipes as input and output.
     fn criu(
         &self,
-        what: &str,
+        words: &[&str],
         pid: i32,
         input: &PipeReader,
         output: &PipeWriter,
     ) -> io::Result<()> {
         // It wants its own input and output for itself.
         const MOVED: &str = "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >/dev/null";
-        let mut command = Command::new("sh");
-        command
-            .args(["-c", MOVED, PROGRAM, what, "-D"])
-            .arg(&self.0);
+        let (what, mut command) = (words[0], Command::new("sh"));
+        command.args(["-c", MOVED, PROGRAM]).args(words);
+        command.arg("-D").arg(&self.0);
         command.args(["--shell-job", "-v1", "-o", "log"]);
         if what == "dump" {
             command.args(["-t", &pid.to_string()]);

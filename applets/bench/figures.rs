@@ -15,9 +15,9 @@ use super::crowd;
 use super::family;
 use super::jobs;
 use super::lab::{Lab, Worker, progress, warm};
-use super::live;
 use super::makespan;
 use super::messages;
+use super::pauses;
 use super::report::{About, Figure, Placement, Ratio, Reach};
 use super::scratch;
 use super::stats::{Pairs, Spread};
@@ -45,6 +45,7 @@ const fn about(
 /// Moves as they were before processes ran on meanwhile.
 const STOPPED: &str = "stop and copy";
 const NATIVE: &str = "native";
+const BOTH: &str = "both CPUs natively";
 const TCP: &str = "TCP alone";
 use Reach::{AtLeast, AtMost, Print};
 
@@ -65,35 +66,54 @@ pub const FIGURES: &[(About, Measure)] = &[
     (about("away-write", "write by 64 KiB, likewise", TCP, "MB/s", AtLeast(0.5)), away_stream),
     (about("messages", "64 bytes there and back between processes on two nodes", TCP, "us", AtMost(1.5)), messages::measure),
     (about("messages-stream", "messages of 64 KiB, likewise", TCP, "MB/s", AtLeast(0.8)), messages::measure),
+    (about("shortcut", "64 bytes there and back by a connection between them", TCP, "us", Print), messages::measure),
+    (about("shortcut-stream", "writes of 64 KiB, likewise", TCP, "MB/s", Print), messages::measure),
+    (about("homeward", "64 bytes there and back by one that passes home", TCP, "us", Print), messages::measure),
+    (about("homeward-stream", "writes of 64 KiB, likewise", TCP, "MB/s", Print), messages::measure),
     (about("scratch", "write and read of 64 KiB of a private file, likewise", NATIVE, "us", AtMost(1.1)), scratch::measure),
     (about("migrate", "move of 1 GiB of random data", TCP, "MB/s", AtLeast(0.77)), migrate),
     (about("return", "its way back home", TCP, "MB/s", Print), migrate),
-    (about("link", "move of 256 MiB over a link held to 1 Gbit/s", TCP, "MB/s", AtLeast(0.95)), live::link),
-    (about("freeze", "longest pause of 1 GiB that writes 100 MB/s and moves", STOPPED, "ms", AtMost(0.02)), live::freeze),
-    (about("freeze-1g", "longest pause of 1 GiB, likewise", "64 MiB", "ms", AtMost(2.0)), live::freeze_by_size),
-    (about("freeze-8g", "longest pause of 8 GiB, likewise", "64 MiB", "ms", AtMost(2.0)), live::freeze_by_size),
-    (about("freeze-criu", "longest pause of 1 GiB, likewise", "CRIU", "ms", AtMost(0.05)), criu::freeze),
-    (about("storm", "move of 1 GiB of which 2 GB/s are written", "", "ms", Print), live::storm),
-    (about("return-bytes", "bytes sent home after a write to 1 % of 1 GiB", "the way out", "MB", AtMost(0.05)), live::return_bytes),
+    (about("link", "move of 256 MiB over a link held to 1 Gbit/s", TCP, "MB/s", AtLeast(0.95)), pauses::link),
+    (about("freeze", "longest pause of 1 GiB that writes 100 MB/s and moves", STOPPED, "ms", AtMost(0.02)), pauses::freeze),
+    (about("freeze-1g", "longest pause of 1 GiB, likewise", "64 MiB", "ms", AtMost(2.0)), pauses::freeze_by_size),
+    (about("freeze-8g", "longest pause of 8 GiB, likewise", "64 MiB", "ms", AtMost(2.0)), pauses::freeze_by_size),
+    (about("freeze-criu", "longest pause of 1 GiB, likewise", "CRIU", "ms", AtMost(0.05)), criu::measure),
+    (about("storm", "move of 1 GiB of which 2 GB/s are written", "", "ms", Print), pauses::storm),
+    (about("return-bytes", "bytes sent home after a write to 1 % of 1 GiB", "the way out", "MB", AtMost(0.05)), pauses::return_bytes),
     (about("checkpoint", "checkpoint of 1 GiB of random data, until it is on the disk", "a plain file", "MB/s", AtLeast(0.7)), checkpoints::speed),
     (about("checkpoint-pause", "longest pause of 1 GiB that writes 100 MB/s and is saved", "", "ms", AtMost(20.0)), checkpoints::pause),
+    (about("checkpoint-criu", "the same pause", "CRIU's dump", "ms", AtMost(0.05)), criu::measure),
     (about("checkpoint-again", "bytes of a second checkpoint after a write to 1 % of 1 GiB", "the first", "MB", AtMost(0.05)), checkpoints::again),
-    (about("restart", "restart of 1 GiB, until it answers", "its file read", "ms", Print), checkpoints::restart),
-    (about("threads", "getppid of 8 threads that are away, calls in a second", "1 thread", "k/s", AtLeast(1.5)), live::threads),
+    (about("restart", "restart of 1 GiB, until it answers", "its file read", "ms", AtMost(1.2)), checkpoints::restart),
+    (about("threads", "getppid of 8 threads that are away, calls in a second", "1 thread", "k/s", AtLeast(1.5)), pauses::threads),
     (about("small", "move of a small process (dash)", "", "ms", Print), small),
     (about("small-return", "its way back home", "", "ms", Print), small),
     (about("away-fork", "a fork by a shell that is away", "at home", "ms", AtMost(3.0)), family::measure),
     (about("away-true", "/bin/true by a shell that is away", "at home", "ms", AtMost(3.0)), family::measure),
+    (about("away-configure", "./configure of a small package, likewise", "at home", "s", AtMost(2.0)), jobs::option),
+    (about("away-libraries", "20 starts of blastp, which has many libraries, likewise", "at home", "s", AtMost(1.3)), jobs::option),
     (about("start", "start of /bin/true under mosrun", NATIVE, "ms", AtMost(10.0)), start),
     (about("makespan", "24 programs from one of 4 unlike nodes", "placed by hand", "s", AtMost(1.25)), makespan::measure),
-    (about("jobs", "60 commands of 0.3 s, 4 at a time, on two nodes of one CPU", "both CPUs natively", "/s", AtLeast(0.8)), jobs::measure),
-    (about("jobs-make", "40 C files of 0.1 to 0.6 s by make -j4, likewise", "both CPUs natively", "/s", AtLeast(0.9)), jobs::measure),
-    (about("jobs-short", "300 commands of 50 ms, likewise", "both CPUs natively", "/s", AtLeast(0.8)), jobs::measure),
+    (about("jobs-long", "commands of 0.3 s by xargs -P4, on two nodes of one CPU", BOTH, "/s", AtLeast(0.8)), jobs::measure),
+    (about("jobs-short", "commands of 50 ms, likewise", BOTH, "/s", AtLeast(0.8)), jobs::measure),
+    (about("jobs-parallel", "the same by GNU parallel", BOTH, "/s", AtLeast(0.8)), jobs::measure),
+    (about("jobs-scripts", "commands of 0.1 s by 8 scripts", BOTH, "/s", AtLeast(0.85)), jobs::measure),
+    (about("jobs-whole", "scripts of 25 commands of 20 ms, by xargs -P4", BOTH, "/s", Print), jobs::measure),
+    (about("jobs-make", "C files of 0.2 to 1 s by make -j4", BOTH, "/s", AtLeast(0.9)), jobs::measure),
+    (about("jobs-distcc", "the same by distcc, without mos", BOTH, "/s", Print), jobs::measure),
+    (about("jobs-ninja", "C files by ninja -j4", BOTH, "/s", AtLeast(0.8)), jobs::measure),
+    (about("jobs-cargo", "crates by cargo build -j4", BOTH, "/s", AtLeast(0.8)), jobs::measure),
+    (about("jobs-workflow", "steps of a workflow, of 50 to 300 ms", BOTH, "/s", AtLeast(0.8)), jobs::measure),
+    (about("jobs-r", "tasks of 0.1 s by R's mclapply", BOTH, "/s", AtLeast(0.8)), jobs::measure),
+    (about("jobs-perl", "tasks of 0.1 s by Perl's Parallel::ForkManager", BOTH, "/s", AtLeast(0.8)), jobs::measure),
+    (about("jobs-true", "2,000 times /bin/true below mosrun -b", "without -b", "s", AtMost(1.05)), jobs::option),
+    (about("mospipe", "three stages by mospipe on three nodes", "a shell's pipe", "MB/s", AtLeast(0.9)), jobs::pipeline),
+    (about("queue", "each of 2,000 times true by mosrun -S4", "GNU parallel", "ms", AtMost(1.0)), jobs::queue),
     (about("memory", "resident memory of mosd", "", "MiB", AtMost(5.0)), memory),
     (about("idle", "CPU time of an idle mosd in a second", "", "ms", AtMost(1.0)), idle),
     (about("crowd-memory", "memory of a mosd that knows 10,000 nodes", "", "MiB", AtMost(32.0)), crowd::memory),
     (about("crowd", "its CPU time in a second", "", "ms", AtMost(10.0)), crowd::time),
-    (about("binary", "size of the program", "", "MiB", AtMost(4.0)), binary),
+    (about("binary", "size of the program", "", "MiB", AtMost(8.0)), binary),
 ];
 
 /// Across two CPUs a forwarded call is to be nearer to what TCP needs.

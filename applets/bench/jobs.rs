@@ -1,139 +1,166 @@
 //! Many commands, four at a time, as `make` and `xargs` start them: on two nodes of one CPU each, against both CPUs natively.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::io;
-use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use mos::sys::affinity;
-use mos::sys::unix::random_u64;
 
 use super::lab::{Lab, progress};
-use super::report::{About, Figure, Placement};
+use super::link;
+use super::report::{About, Figure, Placement, Ratio, Reach};
 use super::stats::Pairs;
 use super::taking::{anywhere, lacks};
-use crate::playground::spin;
+use super::works::Work;
 
-/// How many commands there are, and how many seconds each computes; `None`: each compiles a file, which takes 0.1 to 0.6 s.
-const LONG: (u32, Option<f64>) = (60, Some(0.3));
-const SHORT: (u32, Option<f64>) = (300, Some(0.05));
-const FILES: (u32, Option<f64>) = (40, None);
-const QUICK: u32 = 8;
+/// The name of each in `works.sh`, its commands in one turn, and what it needs.
+const WORKS: [(&str, u32, &str); 12] = [
+    ("long", 60, ""),
+    ("short", 400, ""),
+    ("parallel", 400, "parallel --version"),
+    ("scripts", 200, ""),
+    ("whole", 32, ""),
+    ("make", 60, "make -v && gcc -v"),
+    ("distcc", 60, "make -v && gcc -v && distccd --version"),
+    ("ninja", 40, "ninja --version && gcc -v"),
+    ("cargo", 24, "cargo -V"),
+    ("workflow", 120, "python3 -V && bash --version"),
+    ("r", 160, "Rscript --version"),
+    ("perl", 160, "perl -MParallel::ForkManager -e 1"),
+];
+/// Commands that do nothing.
+const NOTHING: u32 = 2000;
+const FEW: u32 = 4;
 const TURNS: usize = 3;
+/// A single node is to take 3 % longer than no mos at most.
+const ALONE: Reach = Reach::AtLeast(0.97);
 
-/// Takes the figure, each time in a playground of its own.
-pub fn measure(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
+/// Commands before those that are timed, these, and turns.
+fn extent(lab: &Lab, count: u32) -> (u32, u32, usize) {
+    match lab.quick() {
+        true => (0, 1, 1),
+        false => (FEW, count, TURNS),
+    }
+}
+
+fn two_cpus(lab: &mut Lab) -> io::Result<[usize; 2]> {
     lab.place(Placement::Any)?;
-    let cpus = affinity::allowed()?;
-    let [one, other, ..] = cpus[..] else {
-        return Err(lacks("it takes two CPUs".to_owned()));
+    let cpus = affinity::allowed()?.first_chunk().copied();
+    cpus.ok_or_else(|| lacks("it takes two CPUs".to_owned()))
+}
+
+/// Runs a command in a new playground whose nodes have these CPUs.
+fn playground(cpus: &str, words: &[&str]) -> Command {
+    let nodes = cpus.split('/').count().to_string();
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .args(["playground", "-n", &nodes, "--cpus", cpus, "--"])
+        .args(words);
+    command
+}
+
+fn natively(cpus: &str) -> Command {
+    let mut command = Command::new("taskset");
+    command.args(["-c", cpus]);
+    command
+}
+
+pub fn measure(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
+    let [one, other] = two_cpus(lab)?;
+    let (apart, both) = (format!("{one}/{other}"), format!("{one},{other}"));
+    let mut works = WORKS.into_iter();
+    let work = works.find(|(name, ..)| about.name.strip_prefix("jobs-") == Some(name));
+    let (name, count, needs) = work.ok_or(io::ErrorKind::NotFound)?;
+    let (few, count, turns) = extent(lab, count);
+    let work = Work::prepare(name, count, needs)?;
+    let rate = |by| Ok::<_, io::Error>(f64::from(count) / work.seconds(by, few, count)?);
+    let spread = || match name {
+        "distcc" => {
+            let mut client = natively(&one.to_string());
+            client.env("SERVER_CPU", other.to_string());
+            rate(client)
+        }
+        _ => rate(playground(&apart, &["mosrun", "-b"])),
     };
-    let (count, seconds) = match about.name {
-        "jobs" => LONG,
-        "jobs-make" => FILES,
-        _ => SHORT,
+    let placements = [Placement::Two].iter().chain(&lab.besides);
+    let placements = placements.filter(|at| name != "distcc" || **at != Placement::OneNode);
+    let mut sides: Vec<_> = placements.map(|at| (*at, Pairs::default())).collect();
+    for turn in 1..=turns {
+        progress(turn);
+        let theirs = rate(natively(&both))?;
+        for (placement, pairs) in &mut sides {
+            let ours = match placement {
+                Placement::Link => link::behind(spread)?,
+                Placement::OneNode => rate(playground(&both, &["mosrun", "-b"]))?,
+                _ => spread()?,
+            };
+            pairs.add(ours, theirs);
+        }
+    }
+    let figure = |(placement, pairs): (Placement, Pairs)| {
+        let reach = match placement {
+            Placement::Link => Reach::Print,
+            Placement::OneNode => ALONE,
+            _ => about.reach,
+        };
+        Figure::compared(About { reach, ..about }, placement, Ratio::Of, &pairs)
     };
-    let (count, turns) = match lab.quick() {
-        true => (QUICK, 1),
-        false => (count, TURNS),
+    Ok(sides.into_iter().filter_map(figure).collect())
+}
+
+/// What one option of mosrun costs a command that runs alone, against mosrun without it.
+pub fn option(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
+    const AWAY: &[&str] = &["mosrun", "-L", "-2"];
+    let (name, count, needs, words) = match about.name {
+        "away-configure" => ("configure", 2, "autoconf -V && gcc -v", AWAY),
+        "away-libraries" => ("libraries", 20, "blastp -version", AWAY),
+        _ => ("nothing", NOTHING, "", &["mosrun", "-b"][..]),
     };
-    let program = Program::new()?;
-    let [first, all] = match seconds {
-        Some(seconds) => program.computes(count, seconds),
-        None => program.compiles(count)?,
-    };
+    let [one, other] = two_cpus(lab)?;
+    let (few, count, turns) = extent(lab, count);
+    let work = Work::prepare(name, count, needs)?;
+    let seconds = |words| work.seconds(playground(&format!("{one}/{other}"), words), few, count);
     let mut pairs = Pairs::default();
     for turn in 1..=turns {
         progress(turn);
-        let mut ours = Command::new("/proc/self/exe");
-        ours.args(["playground", "-n", "2", "--cpus"]);
-        ours.arg(format!("{one}/{other}")).arg("--");
-        ours.args(["mosrun", "-b", "sh", "-c"]);
-        let ours = taken(&mut ours, &format!("{first}; {}", timed(&all)))?;
-        let both = format!("{one},{other}");
-        let mut natively = Command::new("taskset");
-        natively.args(["-c", &both, "sh", "-c"]);
-        let theirs = taken(&mut natively, &timed(&all))?;
-        pairs.add(f64::from(count) / ours, f64::from(count) / theirs);
+        pairs.add(seconds(words)?, seconds(&["mosrun", "-L"])?);
     }
     Ok(anywhere(about, &pairs))
 }
 
-/// Says in nanoseconds how long something takes.
-fn timed(script: &str) -> String {
-    format!("a=$(date +%s%N); {script} && echo $(($(date +%s%N) - a))")
+/// What a queue of commands needs for each that does nothing.
+pub fn queue(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
+    let [one, other] = two_cpus(lab)?;
+    let both = format!("{one},{other}");
+    let (_, count, turns) = extent(lab, NOTHING);
+    let work = Work::prepare("nothing", count, "parallel --version")?;
+    fs::write(work.dir().join("commands"), "true\n".repeat(count as usize))?;
+    let mut pairs = Pairs::default();
+    for turn in 1..=turns {
+        progress(turn);
+        let ours = work.time(playground(&both, &[]), "", "mosrun -S4 commands")?;
+        let theirs = work.time(natively(&both), "", "parallel --will-cite -j4 <commands")?;
+        pairs.add(ours, theirs);
+    }
+    Ok(anywhere(about, &pairs.scaled(1e3 / f64::from(count))))
 }
 
-/// Seconds that a script has said.
-fn taken(shell: &mut Command, script: &str) -> io::Result<f64> {
-    let out = shell.arg(OsStr::new(script)).output()?;
-    let text = String::from_utf8_lossy(&out.stdout);
-    let taken = text.trim().parse::<f64>().map(|taken| taken / 1e9);
-    taken.map_err(|_| io::Error::other(String::from_utf8_lossy(&out.stderr).into_owned()))
-}
-
-/// A name of this program by which it computes, in a directory of its own.
-struct Program(PathBuf);
-
-impl Program {
-    fn new() -> io::Result<Program> {
-        let name = format!("mos-bench-{:x}", random_u64());
-        let dir = std::env::temp_dir().join(name);
-        fs::create_dir(&dir)?;
-        let program = Program(dir.join(spin::NAME));
-        symlink(std::env::current_exe()?, &program.0)?;
-        Ok(program)
+/// Text is unpacked, packed anew and summed up. The middle stage has a CPU of its own; so have the others, where there are three.
+pub fn pipeline(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
+    const STAGES: [&str; 3] = ["gzip -dc text.gz", "gzip -3", "md5sum"];
+    let [one, other] = two_cpus(lab)?;
+    let third = affinity::allowed()?.get(2).copied().unwrap_or(one);
+    let (_, megabytes, turns) = extent(lab, 100);
+    let work = Work::prepare("text", megabytes, "gzip -V")?;
+    let [first, second, last] = STAGES;
+    let spread = format!("mospipe -L -2 '{first}' -L -3 '{second}' -L -4 '{last}'");
+    let mut pairs = Pairs::default();
+    for turn in 1..=turns {
+        progress(turn);
+        let nodes = playground(&format!("{one}/{one}/{other}/{third}"), &[]);
+        let ours = work.time(nodes, "", &spread)?;
+        let all = natively(&format!("{one},{other},{third}"));
+        pairs.add(1.0 / ours, 1.0 / work.time(all, "", &STAGES.join(" | "))?);
     }
-
-    fn dir(&self) -> &Path {
-        self.0.parent().unwrap_or(Path::new("/"))
-    }
-
-    /// Scripts: few commands of this length, by which is learnt what they use, and so many.
-    fn computes(&self, count: u32, seconds: f64) -> [String; 2] {
-        let rounds = (spin::rounds_per_second() as f64 * seconds) as u64;
-        let program = self.0.display();
-        [2, count]
-            .map(|count| format!("seq {count} | xargs -P4 -I{{}} {program} {rounds} >/dev/null"))
-    }
-
-    /// The same for the compilation of so many files.
-    fn compiles(&self, count: u32) -> io::Result<[String; 2]> {
-        for tool in ["make", "gcc"] {
-            if Command::new(tool).arg("--version").output().is_err() {
-                return Err(lacks(format!("it takes {tool}")));
-            }
-        }
-        let dir = self.dir();
-        for number in 0..count {
-            fs::write(dir.join(format!("f{number}.c")), source(number))?;
-        }
-        let rules = "all: $(patsubst %.c,%.o,$(wildcard f*.c))\n%.o: %.c\n\t@gcc -O2 -c $< -o $@\n";
-        fs::write(dir.join("Makefile"), rules)?;
-        let make = format!("cd {} && rm -f *.o && make -s -j4", dir.display());
-        Ok([format!("{make} f0.o f1.o"), make])
-    }
-}
-
-/// A file of 8 to 50 functions, the same each time.
-fn source(number: u32) -> String {
-    let head = "#include <stdio.h>\n#include <stdlib.h>\n#include <string.h>\n";
-    let function = |at: u32| {
-        let loops = format!(
-            "for(int i=0;i<n;i++){{s+=a[i]*{at};if(s&1)s^=a[(i*7)%n];a[i]=s%{};}}",
-            at + 3
-        );
-        format!("int f{number}_{at}(int*a,int n){{int s={at};{loops}return s;}}\n")
-    };
-    let functions = (0..8 + number * 17 % 43).map(function);
-    head.to_owned() + &functions.collect::<String>()
-}
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        // It is a temporary directory all the same.
-        let _ = fs::remove_dir_all(self.dir());
-    }
+    Ok(anywhere(about, &pairs.scaled(f64::from(megabytes))))
 }

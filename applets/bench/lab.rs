@@ -38,19 +38,25 @@ pub struct Lab {
     /// The CPUs that this process may use.
     cpus: Vec<usize>,
     quick: bool,
+    /// Where jobs are measured besides on two nodes.
+    pub besides: Vec<Placement>,
     /// Where things run now.
     placement: Placement,
 }
 
+fn far(playground: &Path) -> Paths {
+    Paths::under(playground.join("node-2"))
+}
+
 impl Lab {
     /// Inside of a playground, as its environment says.
-    pub fn open(quick: bool) -> io::Result<Lab> {
+    pub fn open(quick: bool, besides: Vec<Placement>) -> io::Result<Lab> {
         let dir = std::env::var_os("MOS_PLAYGROUND")
             .ok_or_else(|| io::Error::other("there is no playground"))?;
         let dir = PathBuf::from(dir);
         let mut client = tools::connect()?;
         let other = client.resolve("2")?.address;
-        let far = Client::connect(&Paths::under(dir.join("node-2")))?;
+        let far = Client::connect(&far(&dir))?;
         Ok(Lab {
             daemons: [socket::peer_pid(&client)?, socket::peer_pid(&far)?],
             client,
@@ -58,6 +64,7 @@ impl Lab {
             other,
             cpus: affinity::allowed()?,
             quick,
+            besides,
             placement: Placement::Any,
         })
     }
@@ -80,6 +87,11 @@ impl Lab {
         &self.dir
     }
 
+    /// The files of the other node.
+    pub fn far(&self) -> Paths {
+        far(&self.dir)
+    }
+
     /// The command of that name of this playground.
     pub fn command(&self, name: &str) -> PathBuf {
         self.dir.join("bin").join(name)
@@ -95,16 +107,16 @@ impl Lab {
 
     fn home_cpus(&self) -> &[usize] {
         match self.placement {
-            Placement::One | Placement::Two => &self.cpus[..1],
-            Placement::Any => &self.cpus,
+            Placement::One | Placement::Two | Placement::Link => &self.cpus[..1],
+            Placement::Any | Placement::OneNode => &self.cpus,
         }
     }
 
     fn far_cpus(&self) -> &[usize] {
         match self.placement {
             Placement::One => &self.cpus[..1],
-            Placement::Two => &self.cpus[1..2],
-            Placement::Any => &self.cpus,
+            Placement::Two | Placement::Link => &self.cpus[1..2],
+            Placement::Any | Placement::OneNode => &self.cpus,
         }
     }
 
@@ -151,10 +163,7 @@ impl Lab {
     /// Two workers with a TCP connection: one at home, one where the other node runs.
     pub fn connected(&self) -> io::Result<[Worker; 2]> {
         let (mut home, mut far) = (self.native()?, self.native_far()?);
-        let port = home.ask("listen")?;
-        home.tell("accept")?;
-        far.ask(&format!("connect {port}"))?;
-        home.answer()?;
+        home.connect(&mut far)?;
         Ok([home, far])
     }
 
@@ -301,6 +310,14 @@ impl Worker {
 
     pub fn pid(&self) -> i32 {
         self.child.id() as i32
+    }
+
+    /// Has both talk by TCP from now on.
+    pub fn connect(&mut self, other: &mut Worker) -> io::Result<()> {
+        let port = self.ask("listen")?;
+        self.tell("accept")?;
+        other.ask(&format!("connect {port}"))?;
+        self.answer().map(drop)
     }
 
     /// Gives an order and waits for the answer.

@@ -1,4 +1,4 @@
-//! Messages between processes on two nodes, against a connection between the same CPUs.
+//! Messages and connections between processes on two nodes, against a native connection between the same CPUs.
 
 use std::io;
 
@@ -10,13 +10,20 @@ const SHORT: u64 = 64;
 const LONG: u64 = 64 << 10;
 
 pub fn measure(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
-    let streams = about.name == "messages-stream";
+    let streams = about.name.ends_with("-stream");
     placed(lab, |lab, placement| {
         let (mut here, mut there) = (lab.at_home()?, lab.at_home()?);
         let [mut home, mut far] = lab.connected()?;
         here.ask(&format!("messages {}", there.pid()))?;
         there.ask(&format!("messages {}", here.pid()))?;
         lab.send_out(there.pid())?;
+        // For their mailboxes both have a host, also the one at home.
+        if !about.name.starts_with("messages") {
+            here.connect(&mut there)?;
+        }
+        if about.name.starts_with("homeward") {
+            here.ask("time-out")?;
+        }
         let talk = |one: &mut Worker, other: &mut Worker, count: u64| {
             let (asks, answers) = match streams {
                 true => ("send", "receive"),

@@ -12,15 +12,17 @@ mod family;
 mod figures;
 mod jobs;
 mod lab;
-mod live;
+mod link;
 pub mod makespan;
 mod messages;
+mod pauses;
 mod peer;
 mod report;
 mod scratch;
 mod stats;
 mod taking;
 pub mod worker;
+mod works;
 
 use std::ffi::OsString;
 use std::io;
@@ -28,11 +30,11 @@ use std::io;
 use clap::{Arg, ArgAction, Command};
 use serde::Serialize;
 
-use crate::common::{USAGE, announce, fail, parse};
+use crate::common::{USAGE, announce, fail, parse, pretty};
 use crate::playground;
 use figures::FIGURES;
 use lab::Lab;
-use report::Figure;
+use report::{Figure, Placement};
 
 /// The name under which it measures, inside of its playground.
 pub const INSIDE: &str = "mos-bench-inside";
@@ -54,6 +56,18 @@ pub fn command() -> Command {
                 .help("Few short rounds and little memory: shows that it works, not how fast"),
         )
         .arg(
+            Arg::new("slow-link")
+                .long("slow-link")
+                .action(ArgAction::SetTrue)
+                .help("Measure jobs with a network of 1 Gbit/s and 0.2 ms as well (root)"),
+        )
+        .arg(
+            Arg::new("one-node")
+                .long("one-node")
+                .action(ArgAction::SetTrue)
+                .help("Measure jobs on a single node as well"),
+        )
+        .arg(
             Arg::new("names")
                 .value_name("NAME")
                 .num_args(0..)
@@ -64,7 +78,13 @@ pub fn command() -> Command {
 struct Options {
     ron: bool,
     quick: bool,
+    besides: Vec<Placement>,
     names: Vec<String>,
+}
+
+/// `jobs` stands for all figures of jobs.
+fn selects(name: &str, figure: &str) -> bool {
+    name == figure || name == "jobs" && figure.starts_with("jobs-")
 }
 
 fn options(args: &[OsString]) -> Result<Options, i32> {
@@ -76,7 +96,7 @@ fn options(args: &[OsString]) -> Result<Options, i32> {
         .collect();
     if let Some(name) = names
         .iter()
-        .find(|name| FIGURES.iter().all(|(about, _)| about.name != **name))
+        .find(|name| FIGURES.iter().all(|(about, _)| !selects(name, about.name)))
     {
         let all: Vec<&str> = FIGURES.iter().map(|(about, _)| about.name).collect();
         eprintln!(
@@ -85,7 +105,15 @@ fn options(args: &[OsString]) -> Result<Options, i32> {
         );
         return Err(USAGE);
     }
+    let besides = [
+        ("slow-link", Placement::Link),
+        ("one-node", Placement::OneNode),
+    ];
+    let besides = besides
+        .into_iter()
+        .filter(|(flag, _)| matches.get_flag(flag));
     Ok(Options {
+        besides: besides.map(|(_, placement)| placement).collect(),
         ron: matches.get_flag("ron"),
         quick: matches.get_flag("quick"),
         names,
@@ -140,9 +168,10 @@ fn measure(options: &Options) -> io::Result<i32> {
         println!("{} CPUs, Linux {}", findings.cpus, findings.kernel);
         println!("{}", report::heading());
     }
-    let mut lab = Lab::open(options.quick)?;
+    let mut lab = Lab::open(options.quick, options.besides.clone())?;
     for (about, take) in FIGURES {
-        if !options.names.is_empty() && !options.names.iter().any(|name| name == about.name) {
+        if !options.names.is_empty() && !options.names.iter().any(|name| selects(name, about.name))
+        {
             continue;
         }
         announce(about.name);
@@ -166,11 +195,7 @@ fn measure(options: &Options) -> io::Result<i32> {
         }
     }
     if options.ron {
-        let pretty = ron::ser::PrettyConfig::default();
-        println!(
-            "{}",
-            ron::ser::to_string_pretty(&findings, pretty).map_err(io::Error::other)?
-        );
+        print!("{}", pretty(&findings)?);
     }
     Ok(i32::from(!findings.failed.is_empty()))
 }

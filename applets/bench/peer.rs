@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
+use std::time::Duration;
 
 /// Makes the mailbox; others do not create what they only read.
 const O_CREAT: i32 = 0o100;
@@ -19,6 +20,12 @@ impl Peer {
         let output = OwnedFd::from(stream.try_clone()?).into();
         let input = OwnedFd::from(stream).into();
         Ok(Peer { input, output })
+    }
+
+    /// A connection with a time-out has no shortcut.
+    pub fn set_time_out(&self) -> io::Result<()> {
+        let stream = TcpStream::from(OwnedFd::from(self.input.try_clone()?));
+        stream.set_read_timeout(Some(Duration::from_secs(3600)))
     }
 
     /// The own mailbox, and an end to that of another process of this home.

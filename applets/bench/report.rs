@@ -32,6 +32,10 @@ pub enum Placement {
     Two,
     /// It makes no difference.
     Any,
+    /// As `Two`, with a network of 1 Gbit/s between them.
+    Link,
+    /// A single node has both CPUs.
+    OneNode,
 }
 
 /// What a figure is a ratio of.
@@ -130,6 +134,8 @@ impl Figure {
             Placement::One => "one CPU",
             Placement::Two => "two CPUs",
             Placement::Any => "",
+            Placement::Link => "1 Gbit/s",
+            Placement::OneNode => "one node",
         };
         let unit = match self.kind {
             Ratio::Of => "",

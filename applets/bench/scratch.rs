@@ -1,5 +1,6 @@
 //! A program that uses a temporary file of its own while it is away, against one that knows nothing of mos.
 
+use std::fs;
 use std::io;
 use std::process::Command;
 
@@ -10,7 +11,11 @@ use super::taking::placed;
 use super::worker;
 
 pub fn measure(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
-    std::fs::create_dir_all(directory())?;
+    fs::create_dir_all(directory())?;
+    // File systems differ by more than is looked for: the other node keeps them in the same one.
+    let store = lab.directory().join("store");
+    fs::create_dir_all(&store)?;
+    fs::write(lab.far().private(), format!("C {}\n", store.display()))?;
     placed(lab, |lab, placement| {
         let mut command = Command::new(lab.command("mosrun"));
         command.arg("-X").arg(directory());

@@ -55,7 +55,8 @@ struct Worker {
     /// What the last writer wrote in each tenth of a second.
     written: Vec<u64>,
     listener: Option<TcpListener>,
-    peer: Option<Peer>,
+    /// It talks with the last one.
+    peers: Vec<Peer>,
 }
 
 impl Worker {
@@ -96,9 +97,10 @@ impl Worker {
             "accept" => self.accept(),
             "connect" => self.connect(next()),
             "messages" => {
-                self.peer = Some(Peer::by_messages(next())?);
+                self.peers.push(Peer::by_messages(next())?);
                 Ok(0)
             }
+            "time-out" => self.peer()?.set_time_out().map(|()| 0),
             "ping" => self.ping(next(), next(), next()),
             "pong" => self.pong(next(), next(), next()),
             "send" => self.send(next(), next()),
@@ -219,20 +221,20 @@ impl Worker {
         let listener = self.listener.take().ok_or(io::ErrorKind::NotConnected)?;
         let (peer, _) = listener.accept()?;
         socket::tune_tcp(&peer)?;
-        self.peer = Some(Peer::connected(peer)?);
+        self.peers.push(Peer::connected(peer)?);
         Ok(0)
     }
 
     fn connect(&mut self, port: u64) -> io::Result<u64> {
         let peer = TcpStream::connect((Ipv4Addr::LOCALHOST, port as u16))?;
         socket::tune_tcp(&peer)?;
-        self.peer = Some(Peer::connected(peer)?);
+        self.peers.push(Peer::connected(peer)?);
         Ok(0)
     }
 
     fn peer(&mut self) -> io::Result<&mut Peer> {
-        self.peer
-            .as_mut()
+        self.peers
+            .last_mut()
             .ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
@@ -274,7 +276,7 @@ impl Worker {
     }
 
     fn send_memory(&mut self) -> io::Result<u64> {
-        let peer = self.peer.as_mut().ok_or(io::ErrorKind::NotConnected)?;
+        let peer = self.peers.last_mut().ok_or(io::ErrorKind::NotConnected)?;
         times(MONOTONIC, 1, &mut |_| {
             peer.write_all(&self.memory)?;
             peer.read_exact(&mut [0])

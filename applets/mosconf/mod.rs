@@ -15,6 +15,7 @@ use mos::wire::client::Client;
 use mos::wire::control::{Admin, FromMosd, ToMosd};
 
 use crate::common::{fail, parse};
+use crate::output::Output;
 pub use ask::Dialog;
 
 /// What can be configured, in the order in which it is best done.
@@ -40,7 +41,7 @@ pub fn run(args: &[OsString]) -> i32 {
     if let Err(status) = parse(command(), args) {
         return status;
     }
-    match converse(io::stdin().lock(), io::stdout()) {
+    match converse(io::stdin().lock(), Output) {
         Ok(()) => 0,
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => fail(
             "mosconf",

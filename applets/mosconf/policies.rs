@@ -264,6 +264,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
             unsupported,
             need_memory,
             portable,
+            ..old
         };
         self.write_kept(&file, &conf.to_string(), |_| Ok(()))
     }

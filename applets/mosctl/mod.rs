@@ -1,6 +1,7 @@
 //! mosctl: what an administrator asks and orders of this node, and what everybody may ask of all.
 
 mod doctor;
+mod programs;
 mod status;
 
 use std::ffi::OsString;
@@ -16,6 +17,7 @@ use mos::wire::control::{Admin, FromMosd, Mode, ON_ITS_WAY, Outcome, Place, ToMo
 use crate::cluster;
 use crate::common::{USAGE, fail, parse};
 use doctor::doctor;
+use programs::programs;
 use status::{local_status, raw_status, status, whois};
 
 /// Guests from other clusters for each processor, where nothing else is said.
@@ -81,6 +83,11 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("localstatus", 0, "this node's state, and more of it"),
     ("rstatus", 1, "a node's state as numbers"),
     (
+        "programs",
+        1,
+        "what mosrun -b expects of your programs, or of those with this in their names",
+    ),
+    (
         "doctor",
         0,
         "looks for what is wrong in the cluster, and tells what helps",
@@ -115,7 +122,7 @@ pub fn command() -> Command {
             Arg::new("ron")
                 .long("ron")
                 .action(ArgAction::SetTrue)
-                .help("With doctor: print what was found in RON, for programs"),
+                .help("With doctor and programs: print what was found in RON, for programs"),
         )
         .after_help(format!("Functions:\n{}", list.join("\n")))
 }
@@ -142,6 +149,7 @@ pub fn run(args: &[OsString]) -> i32 {
     }
     let done = match name {
         "doctor" => doctor(matches.get_flag("ron")).map(|healthy| i32::from(!healthy)),
+        "programs" => programs(words.first().copied(), matches.get_flag("ron")).map(|()| 0),
         _ => call(name, &words).map(|()| 0),
     };
     done.unwrap_or_else(|error| fail("mosctl", error))

@@ -8,7 +8,7 @@ mod view;
 mod words;
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
@@ -16,9 +16,10 @@ use mos::config::Paths;
 use mos::wire::client::Client;
 
 use crate::cluster;
-use crate::common::{fail, flag, parse};
+use crate::common::{fail, flag, parse, pretty};
 use figures::{Figures, Node, Shown};
-use screen::{Ability, Input, Screen};
+pub use screen::Ability;
+use screen::{Input, Screen};
 use view::{Next, Numbering, View};
 
 /// How often the figures are asked for.
@@ -95,22 +96,12 @@ pub fn run(args: &[OsString]) -> i32 {
     }
 }
 
-fn print(text: &str) -> io::Result<i32> {
-    match io::stdout().write_all(text.as_bytes()) {
-        // Whoever reads has seen enough.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(0),
-        written => written.map(|()| 0),
-    }
-}
-
 /// Does it; the status to end with.
 fn show(matches: &ArgMatches) -> io::Result<i32> {
     let mut client = cluster::connect()?;
     if matches.get_flag("ron") {
-        let config = ron::ser::PrettyConfig::default();
-        let text =
-            ron::ser::to_string_pretty(&nodes(&mut client)?, config).map_err(io::Error::other)?;
-        return print(&(text + "\n"));
+        print!("{}", pretty(&nodes(&mut client)?)?);
+        return Ok(0);
     }
     let view = view_of(matches);
     let terminal = io::stdout().is_terminal() && io::stdin().is_terminal();
@@ -120,7 +111,8 @@ fn show(matches: &ArgMatches) -> io::Result<i32> {
         if view.count {
             text += &(figures::count(&all) + "\n");
         }
-        return print(&text);
+        print!("{text}");
+        return Ok(0);
     }
     // What mosd has to tell is asked for before the terminal is taken: a mistake is then still readable.
     let first = numbered(&mut client)?;

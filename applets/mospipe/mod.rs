@@ -9,20 +9,20 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use clap::{Arg, Command};
 use mos::config::{Paths, journal};
 use mos::home::launch;
-use mos::sys::launch::{give, plain};
+use mos::sys::launch::{NOT_STARTED, give, plain};
 use mos::sys::poll::{self, Interest};
 use mos::sys::unix::{
     self, Ended, Fork, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SignalFd, SignalMask,
 };
-use mos::sys::{limits, process, procfs};
+use mos::sys::{limits, pipe, process, procfs};
 
 use crate::common::{flag, value};
 use crate::mosrun::{self, Mistake};
 use words::{Stage, Wanted};
 
 const NAME: &str = "mospipe";
-/// Exit status when nothing was started, as shells have it.
-const NOT_STARTED: i32 = 127;
+/// Of each pipe, where the user may have that: so much can be on its way between two nodes.
+const ROOM: u64 = 1 << 20;
 
 pub fn command() -> Command {
     Command::new(NAME)
@@ -89,7 +89,7 @@ fn connect(stages: Vec<Stage>) -> io::Result<i32> {
     let ignored = procfs::status(std::process::id() as i32)?.ignored;
     if ignored & 1 << (SIGCHLD - 1) != 0 {
         // Nobody would be told how they end.
-        process::reset_signals()?;
+        unix::heed_children();
     }
     let mut signals = SignalFd::new(&[SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM])?;
     let mut running = Vec::new();
@@ -129,6 +129,7 @@ fn start(stages: Vec<Stage>, mask: SignalMask, running: &mut Vec<i32>) -> io::Re
             true => (None, None),
             false => {
                 let (next, output) = io::pipe()?;
+                pipe::make_room(&output, ROOM);
                 (Some(next.into()), Some(output.into()))
             }
         };

@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-use mos::home::launch::{Options, Start};
+use mos::home::launch::{Location, Options};
 
 use crate::mosrun::{self, Mistake, mistake};
 
@@ -34,7 +34,7 @@ pub fn parse(beginning: &Options, args: &[OsString]) -> Result<Wanted, Mistake> 
     while let Some((word, after)) = rest.split_first() {
         rest = match word.as_bytes() {
             b"--help" => return Ok(Wanted::Help),
-            b"--version" => return Ok(Wanted::Version),
+            b"--version" | b"-V" => return Ok(Wanted::Version),
             b"--" => {
                 let Some((program, after)) = after.split_first() else {
                     return mistake("-- is followed by no program");
@@ -44,7 +44,7 @@ pub fn parse(beginning: &Options, args: &[OsString]) -> Result<Wanted, Mistake> 
             }
             [b'-', first, ..] => {
                 if first.is_ascii_digit() {
-                    options.start = Start::Node(mosrun::node_name(&word.as_bytes()[1..])?);
+                    options.start = Location::Node(mosrun::node_name(&word.as_bytes()[1..])?);
                     after
                 } else {
                     letters(&mut stages, &mut options, &word.as_bytes()[1..], after)?
@@ -151,11 +151,11 @@ mod tests {
             panic!("{stages:?}")
         };
         assert_eq!(a.options.program, ["a", "b"]);
-        assert_eq!(a.options.start, Start::Node("3".into()));
+        assert_eq!(a.options.start, Location::Node("3".into()));
         assert_eq!((a.options.lock, a.with_errors), (Some(true), true));
         assert_eq!((c.options.needmem, c.options.lock), (Some(7), None));
-        assert_eq!((&c.options.start, c.with_errors), (&Start::Home, false));
-        assert_eq!(d.options.start, Start::Node("big".into()));
+        assert_eq!((&c.options.start, c.with_errors), (&Location::Home, false));
+        assert_eq!(d.options.start, Location::Node("big".into()));
         assert_eq!(
             (d.options.lock, d.options.freezable),
             (Some(false), Some(false))

@@ -6,15 +6,15 @@ mod select;
 mod table;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io;
 
 use clap::{Arg, ArgAction, Command};
-use mos::sys::{process, unix};
+use mos::sys::{accounts, process, unix};
 use mos::wire::control::{Expected, Frozen, Place, ProcInfo, Returns};
 use serde::Serialize;
 
 use crate::cluster::{self, Names};
-use crate::common::{USAGE, fail, flag, value};
+use crate::common::{USAGE, fail, flag, pretty, value};
 use crate::proc::{self, Stat};
 use crate::queue::progress::Counts;
 use options::{Options, Wanted};
@@ -80,8 +80,6 @@ pub fn run(args: &[OsString]) -> i32 {
         }
         Ok(Wanted::List(options)) => match show(&options) {
             Ok(()) => 0,
-            // Whoever read our output has had enough.
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => 0,
             Err(error) => fail("mosps", error),
         },
         Err(what) => {
@@ -111,13 +109,9 @@ fn show(options: &Options) -> io::Result<()> {
             row.queue.is_some()
         });
     }
-    let mut out = io::stdout().lock();
     if options.ron {
-        let text = ron::ser::to_string_pretty(
-            &rows.iter().map(record).collect::<Vec<_>>(),
-            ron::ser::PrettyConfig::new(),
-        );
-        return writeln!(out, "{}", text.map_err(io::Error::other)?);
+        print!("{}", pretty(&rows.iter().map(record).collect::<Vec<_>>())?);
+        return Ok(());
     }
     let names = Names::new(options.naming, cluster::status(&mut client)?.nodes);
     // What goes to a file or a pipe is not cut.
@@ -128,8 +122,8 @@ fn show(options: &Options) -> io::Result<()> {
     };
     for line in table::lines(options, &names, &rows) {
         match width {
-            Some(width) => writeln!(out, "{}", line.chars().take(width).collect::<String>())?,
-            None => writeln!(out, "{line}")?,
+            Some(width) => println!("{}", line.chars().take(width).collect::<String>()),
+            None => println!("{line}"),
         }
     }
     Ok(())
@@ -143,10 +137,10 @@ fn check_names(options: &Options) -> Result<(), String> {
             .find(|name| name.parse::<u32>().is_err() && !is_there(name))
             .cloned()
     };
-    if let Some(user) = unknown(&options.users, unix::has_user) {
+    if let Some(user) = unknown(&options.users, accounts::has_user) {
         return Err(format!("there is no user \"{user}\" in /etc/passwd"));
     }
-    match unknown(&options.groups, unix::has_group) {
+    match unknown(&options.groups, accounts::has_group) {
         Some(group) => Err(format!("there is no group \"{group}\" in /etc/group")),
         None => Ok(()),
     }
@@ -184,6 +178,7 @@ struct Record {
     command: String,
     returns: Option<Returns>,
     expected: Option<Expected>,
+    unsaved: Option<String>,
     queue: Option<Counts>,
 }
 
@@ -203,6 +198,7 @@ fn record(row: &Row) -> Record {
         command: proc::command_line(row.info.pid, &row.stat.comm),
         returns: row.info.returns.clone(),
         expected: row.info.expected,
+        unsaved: row.info.unsaved.clone(),
         queue: row.queue,
     }
 }

@@ -65,6 +65,11 @@ pub enum Wanted {
     Version,
 }
 
+/// Letters that mean the same behind a dash as without, if "x" is among them.
+const PLAIN: &str = "axuwf";
+/// Letters that ps does not have, or not so.
+const OWN: &str = "IhMLOVnPS";
+
 /// Reads the words behind the command's name.
 ///
 /// # Errors
@@ -104,9 +109,13 @@ impl Options {
         letters: &'a str,
         words: &mut std::iter::Peekable<impl Iterator<Item = &'a str>>,
     ) -> Result<(), String> {
-        // As ps has it, "-ax" and "-aux" mean "ax" and "aux".
-        let dash = dash && !(letters.contains('x') && letters.chars().all(|c| "axuwf".contains(c)));
+        // As ps has it, "-ax" and "-aux" mean "ax" and "aux"; so they do behind letters of our own.
+        let without = letters.contains('x')
+            && letters
+                .chars()
+                .all(|c| PLAIN.contains(c) || OWN.contains(c));
         for (index, letter) in letters.char_indices() {
+            let dash = dash && !(without && PLAIN.contains(letter));
             let takes_list = if dash {
                 "GUptu".contains(letter)
             } else {
@@ -247,6 +256,7 @@ mod tests {
         );
         assert_eq!(parsed("-ax"), parsed("ax"));
         assert_eq!(parsed("-aux"), parsed("aux"));
+        assert_eq!(parsed("-Sax"), parsed("-S ax"));
         assert_eq!(
             parsed("-a"),
             Options {

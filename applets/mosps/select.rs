@@ -1,6 +1,6 @@
 //! Which processes are listed.
 
-use mos::sys::unix;
+use mos::sys::{accounts, unix};
 use mos::wire::control::Place;
 
 use super::options::Options;
@@ -60,7 +60,7 @@ fn chosen(options: &Options, caller: &Caller, row: &Row) -> bool {
         !options.groups.is_empty(),
     ];
     if options.this_tty || lists.contains(&true) {
-        let user = unix::user_name(row.info.uid);
+        let user = accounts::user_name(row.info.uid);
         let same = |name: &String| *name == user || *name == row.info.uid.to_string();
         return options.pids.contains(&row.info.pid)
             || options
@@ -69,7 +69,8 @@ fn chosen(options: &Options, caller: &Caller, row: &Row) -> bool {
                 .any(|name| *name == tty || format!("tty{name}") == tty)
             || options.users.iter().any(same)
             || options.groups.contains(&row.gid.to_string())
-            || (!options.groups.is_empty() && options.groups.contains(&unix::group_name(row.gid)))
+            || (!options.groups.is_empty()
+                && options.groups.contains(&accounts::group_name(row.gid)))
             || (options.this_tty && row.stat.tty == caller.tty && row.stat.tty != 0);
     }
     if options.no_leaders {
@@ -141,6 +142,7 @@ mod tests {
             cpu_away_ns: 0,
             returns: None,
             expected: None,
+            unsaved: None,
         };
         Row {
             info,

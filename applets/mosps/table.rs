@@ -1,6 +1,6 @@
 //! The columns of a listing.
 
-use mos::sys::unix;
+use mos::sys::accounts;
 use mos::wire::control::{Begins, Expected, Frozen, Place, Returns};
 
 use super::options::{Format, Options};
@@ -109,6 +109,11 @@ fn columns<'a>(options: &'a Options, names: &'a Names, rows: &'a [Row]) -> Vec<C
     if rows.iter().any(|row| row.info.expected.is_some()) {
         columns.push(left("EXPECTED", expected));
     }
+    if rows.iter().any(|row| row.info.unsaved.is_some()) {
+        columns.push(left("UNSAVED", |row| {
+            row.info.unsaved.clone().unwrap_or("-".into())
+        }));
+    }
     columns.push(left("CMD", |row| command(options, row, rows)));
     columns
 }
@@ -134,7 +139,7 @@ fn format_columns<'a>(format: Format) -> Vec<Column<'a>> {
     let ppid = || right("PPID", |row| row.stat.ppid.to_string());
     let tty = || left("TTY", |row| proc::tty_name(row.stat.tty));
     let uid = || right("UID", |row| row.info.uid.to_string());
-    let user = |title| left(title, |row| unix::user_name(row.info.uid));
+    let user = |title| left(title, |row| accounts::user_name(row.info.uid));
     match format {
         Format::Plain => vec![pid(), tty()],
         Format::Full => vec![user("UID"), pid(), ppid(), tty()],
@@ -269,6 +274,7 @@ mod tests {
             cpu_away_ns: 0,
             returns: None,
             expected: None,
+            unsaved: None,
         };
         let stat = Stat {
             comm: "prog".into(),
@@ -340,6 +346,20 @@ mod tests {
                 "    PID TTY   WHERE FROM FRZ STAYS RETURNS  CMD",
                 "4000001 pts/1 here  here -   -     -        [prog]",
                 "4000022 pts/1 here  here -   -     3: forks [prog]",
+            ]
+        );
+    }
+
+    #[test]
+    fn why_there_is_no_checkpoint_is_shown() {
+        let mut rows = [4_000_001, 4_000_022].map(|pid| row(pid, Place::Home, None, None));
+        rows[0].info.unsaved = Some("no room".into());
+        assert_eq!(
+            shown(Options::default(), &rows),
+            [
+                "    PID TTY   WHERE FROM FRZ STAYS UNSAVED CMD",
+                "4000001 pts/1 here  here -   -     no room [prog]",
+                "4000022 pts/1 here  here -   -     -       [prog]",
             ]
         );
     }

@@ -118,7 +118,9 @@ fn describe(name: &'static str, about: &'static str) -> Command {
             "DIRECTORY",
             "A directory for temporary files that nobody else sees; up to 10 times",
         ))
+        .arg(long("tree", "Checkpoints are of all that the program starts, too"))
         .arg(long("ron", "With -I: in RON, for programs to read"))
+        .arg(long("survive", "Go on at home if the node dies that the program runs on"))
         .arg(long("portable", "The program uses no more of the processor than all nodes have"))
         .arg(long("no-portable", "It uses all that is here (reverses --portable)"))
         .arg(program())

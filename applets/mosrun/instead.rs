@@ -20,7 +20,7 @@ pub struct Instead {
 }
 
 impl Instead {
-    /// `place`: where it is to run, if nothing else was said.
+    /// `place`: where it is to run, and whether a wrapper has called mosrun, if nothing else was said.
     pub fn of_checkpoints(
         &self,
         place: Option<Options>,
@@ -42,7 +42,9 @@ impl Instead {
         };
         Ok(match (&self.inspect, &self.restart) {
             (None, Some(file)) => Some(Wanted::Restart(file.clone(), self.others.clone(), place)),
-            (file, _) => file.clone().map(|file| Wanted::Inspect(file, self.ron)),
+            (file, _) => file
+                .clone()
+                .map(|file| Wanted::Inspect(file, self.ron, place)),
         })
     }
 }

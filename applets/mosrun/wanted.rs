@@ -14,7 +14,7 @@ pub enum Wanted {
     /// `-R`, `-O`: what a checkpoint holds, with other files for some descriptors.
     Restart(PathBuf, BTreeMap<i32, String>, Options),
     /// `-I`: what it has open; in RON, if that is so.
-    Inspect(PathBuf, bool),
+    Inspect(PathBuf, bool, Options),
     Help,
     Version,
 }

@@ -2,14 +2,16 @@
 
 use std::fs::{File, remove_file};
 use std::io::{self, Read, Seek, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use mos::sys::launch::plain;
 use mos::sys::unix::random_u64;
 
-use super::options::{Calls, Kind, Place, Plan};
+use super::memory::room;
+use super::options::{Calls, Kind, Plan, Position};
 
 pub struct Target {
+    path: PathBuf,
     file: File,
     reads: bool,
     /// What one call reads or writes.
@@ -28,17 +30,18 @@ impl Target {
     pub fn new(plan: &Plan, calls: &Calls) -> io::Result<Target> {
         let size = calls.size as u64;
         let chunk = size.saturating_mul(calls.count);
-        let limit = plan.file_limit.unwrap_or(chunk).max(size);
+        let limit = plan.file_limit.unwrap_or(chunk);
         let reads = calls.kind == Kind::Read;
-        let piece = vec![b'm'; calls.size];
+        let mut piece = room(calls.size)?;
+        piece.resize(calls.size, b'm');
         let (path, file) = match &plan.place {
-            Place::In(dir) => {
+            Position::In(dir) => {
                 let path = dir.join(format!("mostestload.{:x}", random_u64()));
                 let file = own(&path);
                 (path, file)
             }
-            Place::File(path) if reads && path.exists() => (path.clone(), File::open(path)),
-            Place::File(path) => {
+            Position::File(path) if reads && path.exists() => (path.clone(), File::open(path)),
+            Position::File(path) => {
                 let file = File::options()
                     .read(true)
                     .write(true)
@@ -48,26 +51,41 @@ impl Target {
                 (path.clone(), file)
             }
         };
-        let about = |error: io::Error| io::Error::other(format!("{path:?}: {}", plain(&error)));
         let mut target = Target {
-            file: file.map_err(about)?,
+            file: file.map_err(|error| about(&path, &error))?,
+            path,
             reads: false,
             piece,
             limit,
             at: 0,
         };
-        if reads && target.file.metadata().map_err(about)?.len() == 0 {
+        if reads && target.is_empty()? {
             while target.at < limit.min(chunk) {
-                target.call().map_err(about)?;
+                target.call()?;
             }
-            target.rewind()?;
+            // The first call begins again.
+            target.at = limit;
         }
         target.reads = reads;
         Ok(target)
     }
 
+    fn is_empty(&self) -> io::Result<bool> {
+        let meta = self.file.metadata();
+        meta.map(|meta| meta.len() == 0)
+            .map_err(|error| about(&self.path, &error))
+    }
+
     /// Reads or writes one piece.
+    ///
+    /// # Errors
+    ///
+    /// In words, with the file.
     pub fn call(&mut self) -> io::Result<()> {
+        self.transfer().map_err(|error| about(&self.path, &error))
+    }
+
+    fn transfer(&mut self) -> io::Result<()> {
         if self.at + self.piece.len() as u64 > self.limit {
             self.rewind()?;
         }
@@ -88,6 +106,10 @@ impl Target {
         self.at = 0;
         self.file.rewind()
     }
+}
+
+fn about(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::other(format!("{path:?}: {}", plain(error)))
 }
 
 /// A new file that is gone when nobody has it open any more.

@@ -3,6 +3,7 @@
 mod file;
 mod memory;
 mod options;
+mod time;
 
 use std::ffi::OsString;
 use std::io;
@@ -11,7 +12,6 @@ use std::time::{Duration, Instant};
 
 use mos::sys::launch::{interface_open, plain};
 use mos::sys::process;
-use mos::sys::tracked::clock_ns;
 
 use crate::common::{USAGE, fail, parse};
 use file::Target;
@@ -24,8 +24,6 @@ const UNIT: u64 = 1 << 22;
 const PART: u64 = 1 << 18;
 /// System calls between two looks at the clock.
 const SOME: u64 = 16;
-/// The kernel's number of the clock.
-const PROCESS_CPU: i32 = 2;
 /// How often it is looked where the program is.
 const OFTEN: Duration = Duration::from_millis(50);
 
@@ -78,7 +76,15 @@ impl Load<'_> {
         if plan.memory > 0 {
             say(plan, || format!("fills {} MB", plan.memory / MEGABYTE));
         }
-        let memory = Memory::fill(plan.memory, plan.random_memory)?;
+        let memory = Memory::fill(
+            plan.memory,
+            plan.random_memory,
+            plan.time.map(|time| time / 2),
+        )?;
+        if memory.size() < plan.memory {
+            let (size, wanted) = (memory.size() / MEGABYTE, plan.memory / MEGABYTE);
+            eprintln!("mostestload: uses only {size} of {wanted} MB, for lack of time");
+        }
         let files = plan.calls.iter().filter(|calls| calls.kind != Kind::Other);
         let target = files.map(|calls| Target::new(plan, calls)).next();
         say(plan, || match plan.time {
@@ -151,10 +157,7 @@ impl Load<'_> {
             self.looked = Instant::now();
             self.look_where()?;
         }
-        Ok(match self.plan.time {
-            Some(time) => cpu_time()? >= time,
-            None => false,
-        })
+        self.memory.is_time_over(self.plan.time)
     }
 
     /// Says if it has moved.
@@ -180,10 +183,10 @@ impl Load<'_> {
 
     fn report(&self) -> io::Result<()> {
         println!("time: {:.2} s", self.begun.elapsed().as_secs_f64());
-        println!("CPU time: {:.2} s", cpu_time()?.as_secs_f64());
+        println!("CPU time: {:.2} s", time::used()?.as_secs_f64());
         println!("units of work: {}, result {:016x}", self.units, self.result);
         println!("system calls: {}", self.calls);
-        println!("memory: {} MB", self.plan.memory / MEGABYTE);
+        println!("memory: {} MB", self.memory.size() / MEGABYTE);
         if let Ok(moves) = interface_open("nmigs", 0, 0) {
             println!("migrations: {moves}");
         }
@@ -197,10 +200,6 @@ fn work(rounds: u64, state: u64) -> u64 {
         let next = (state ^ round).wrapping_mul(0xd134_2543_de82_ef95);
         next ^ (next >> 32)
     })
-}
-
-fn cpu_time() -> io::Result<Duration> {
-    clock_ns(PROCESS_CPU).map(Duration::from_nanos)
 }
 
 fn say(plan: &Plan, what: impl FnOnce() -> String) {

@@ -149,7 +149,7 @@ pub struct Calls {
 
 /// Where is read or written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Position {
     /// A file of its own in this directory.
     In(PathBuf),
     File(PathBuf),
@@ -166,7 +166,7 @@ pub struct Plan {
     pub random_memory: bool,
     pub units: Option<u64>,
     pub calls: Option<Calls>,
-    pub place: Place,
+    pub place: Position,
     /// Bytes.
     pub file_limit: Option<u64>,
     pub verbose: bool,
@@ -188,6 +188,17 @@ pub fn plan(matches: &ArgMatches) -> Result<Plan, String> {
         None => units.is_some(),
     };
     let own = || text("dir").map_or_else(std::env::temp_dir, PathBuf::from);
+    let file_limit = text("maxiosize")
+        .map(|text| size("maxiosize", text, MEGABYTE))
+        .transpose()?;
+    if let (Some(limit), Some(calls)) = (file_limit, &calls)
+        && calls.size > limit
+    {
+        let (one, most) = (calls.size / KILOBYTE, limit / KILOBYTE);
+        return Err(format!(
+            "a call of {one} KB needs a larger file than --maxiosize allows ({most} KB)"
+        ));
+    }
     Ok(Plan {
         sleep: text("sleep").map_or(Ok(Duration::ZERO), |text| seconds("sleep", text))?,
         time: time(&text, ends)?,
@@ -195,11 +206,8 @@ pub fn plan(matches: &ArgMatches) -> Result<Plan, String> {
         random_memory: matches.get_flag("random-mem"),
         units,
         calls,
-        place: text("file").map_or_else(|| Place::In(own()), |file| Place::File(file.into())),
-        file_limit: match text("maxiosize") {
-            Some(text) => Some(size("maxiosize", text, MEGABYTE)? as u64),
-            None => None,
-        },
+        place: text("file").map_or_else(|| Position::In(own()), |file| Position::File(file.into())),
+        file_limit: file_limit.map(|limit| limit as u64),
         verbose: matches.get_flag("verbose"),
         migrations: matches.get_flag("report-migrations"),
         report: matches.get_flag("report"),
@@ -345,6 +353,7 @@ mod tests {
             "--read=0",
             "--noiosyscall 1,2,3",
             "--read x",
+            "--write 2000 --maxiosize 1",
             "-d a -f b",
         ] {
             assert!(planned(wrong).is_err(), "{wrong}");

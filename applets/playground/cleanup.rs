@@ -3,19 +3,34 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
+use mos::sys::procfs;
 use mos::sys::unix::{self, SIGKILL, SIGSTOP};
 
 /// How long processes may take to die.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// How long the wardens of killed trees may put away what these had outside, such as private files.
+const TIDYING: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(2);
 
-/// Kills all processes below this one. They are stopped first, so that none sees another go and complains on the terminal.
-/// This process must adopt orphans, or some would be out of sight.
+/// Kills all processes below this one. This process must adopt orphans, or some would be out of sight.
 pub fn kill_descendants() {
+    let warden = |pid: &i32| procfs::comm(*pid).is_ok_and(|comm| comm == "mos-warden");
+    kill_all(|pid| !warden(pid));
+    let until = Instant::now() + TIDYING;
+    while !descendants().is_empty() && Instant::now() < until {
+        std::thread::sleep(PAUSE);
+        reap_all();
+    }
+    kill_all(|_| true);
+}
+
+/// They are stopped first, so that none sees another go and complains on the terminal.
+fn kill_all(concerned: impl Fn(&i32) -> bool) {
     let until = Instant::now() + PATIENCE;
     let mut stopped = HashSet::new();
     loop {
         reap_all();
-        let found = descendants();
+        let found: Vec<i32> = descendants().into_iter().filter(&concerned).collect();
         if found.is_empty() || Instant::now() > until {
             return;
         }
@@ -31,7 +46,7 @@ pub fn kill_descendants() {
             for pid in found {
                 let _ = unix::kill(pid, SIGKILL);
             }
-            std::thread::sleep(Duration::from_millis(2));
+            std::thread::sleep(PAUSE);
         }
     }
 }

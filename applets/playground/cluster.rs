@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use mos::config::Paths;
-use mos::home::launch::HABITS_VARIABLE;
+use mos::home::habits;
 use mos::sys::unix::{self, AbstractListener, SIGKILL, SignalMask, random_u64};
 use mos::sys::{affinity, spawn};
 use mos::wire::client::Client;
@@ -49,7 +49,7 @@ impl Cluster {
         }
         command
             .env("MOSIX_ROOT", self.root(1))
-            .env(HABITS_VARIABLE, self.dir().join("programs"))
+            .env(habits::VARIABLE, self.dir().join("programs"))
             .env("MOS_PLAYGROUND", self.dir());
     }
 

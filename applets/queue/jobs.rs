@@ -7,7 +7,8 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
 
-use mos::home::launch::{self, Options};
+use mos::home::launch::{self, Checkpoints, Options};
+use mos::home::saved::series::Series;
 use mos::sys::launch::interface_open;
 use mos::sys::unix::{self, Ended, Fork, SignalMask};
 use mos::sys::{process, procfs};
@@ -41,8 +42,10 @@ impl Jobs {
     pub fn new(options: &Options, mask: SignalMask) -> io::Result<Jobs> {
         let input = File::open("/dev/null")?;
         launch::enter(&Options {
-            start: launch::Start::Home,
+            start: launch::Location::Home,
             lock: None,
+            // They are of the commands.
+            checkpoints: Checkpoints::default(),
             ..options.clone()
         })?;
         let inherited = interface_open("lock", 0, 0)? != 0;
@@ -65,6 +68,7 @@ impl Jobs {
                 force: options.force,
                 needmem: options.needmem,
                 lock: Some(options.lock.unwrap_or(inherited)),
+                checkpoints: options.checkpoints.clone(),
                 quiet: true,
                 ..Options::default()
             },
@@ -109,6 +113,9 @@ impl Jobs {
             return (1, error.to_string());
         }
         let mut options = std::mem::take(&mut self.options);
+        if let Some(name) = &mut options.checkpoints.file {
+            *name = Series::named(name).of_line(line.number);
+        }
         let words = [OsStr::new(self.shell), OsStr::new("-c")];
         options.program = words.map(OsStr::to_owned).to_vec();
         options.program.push(OsString::from_vec(line.text));

@@ -1,5 +1,6 @@
 //! `mosrun -S`: runs the lines of a file as commands, so many at a time.
 
+mod bottom;
 mod files;
 mod jobs;
 mod lines;
@@ -10,11 +11,12 @@ use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use mos::home::launch::Options;
-use mos::sys::launch::plain;
+use mos::sys::launch::{NOT_STARTED, plain};
 use mos::sys::poll::{self, Interest};
+use mos::sys::procfs;
 use mos::sys::unix::{self, SIGCHLD, SIGHUP, SIGINT, SIGKILL, SIGTERM, SignalFd};
-use mos::sys::{process, procfs};
 
+use crate::common::leave_wrapper;
 use files::{Failures, about, names, shown};
 use jobs::Jobs;
 use lines::{Line, Lines, Next};
@@ -22,8 +24,6 @@ use progress::Progress;
 
 /// Most commands at a time.
 pub const MOST: usize = 30_000;
-/// Exit status when nothing was started.
-const NOT_STARTED: i32 = 127;
 /// The highest exit status there is.
 const HIGHEST: u64 = 255;
 /// How soon a start is tried again when processes have run out, even if none of ours ends.
@@ -36,15 +36,12 @@ pub fn run(name: &str, most: usize, mut options: Options) -> i32 {
     let files = options.program.pop().unwrap_or_default();
     let (commands, failures) = names(&files);
     let mut begin = || {
-        if std::mem::take(&mut options.wrapped) {
-            // The files are the caller's, not those of who has wrapped this program.
-            process::give_up_group()?;
-        }
+        leave_wrapper(&mut options)?;
         let ignored = procfs::status(std::process::id() as i32)?.ignored;
         let ignores = |signal: &i32| ignored & 1 << (signal - 1) != 0;
         if ignores(&SIGCHLD) {
             // Nobody would be told how commands end.
-            process::reset_signals()?;
+            unix::heed_children();
         }
         let mut lines = Lines::open(commands).map_err(|error| about(commands, &error))?;
         let total = lines.check().map_err(|error| about(commands, &error))?;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use mos::sys::{process, unix};
 use serde::Serialize;
 
-use crate::common::announce;
+use super::bottom::{Bottom, last_word};
 use crate::proc::Stat;
 
 /// The name of the process, and of a file in memory that it has open: mosps finds them.
@@ -64,7 +64,8 @@ impl Counts {
 pub struct Progress {
     counts: Counts,
     page: File,
-    /// When the line was written last, if it was.
+    /// The terminal's last line, and when it was written last.
+    bottom: Bottom,
     shown: Option<Instant>,
     /// It does not say what is so now.
     old: bool,
@@ -76,6 +77,7 @@ impl Progress {
         let mut progress = Progress {
             counts: Counts::default(),
             page: unix::memfd(c"mosrun-queue")?,
+            bottom: Bottom::default(),
             shown: None,
             old: false,
         };
@@ -104,21 +106,24 @@ impl Progress {
             return Some(rest);
         }
         (self.shown, self.old) = (Some(Instant::now()), false);
-        if in_foreground() {
-            let how = match ends {
-                true => "still run (Ctrl-C again ends them)",
-                false => "running",
-            };
-            announce(&format!("{}, {running} {how}", self.line()));
+        if !in_foreground() {
+            self.bottom.leave();
+            return None;
         }
+        let how = match ends {
+            true => "still run (Ctrl-C again ends them)",
+            false => "running",
+        };
+        let line = format!("{}, {running} {how}", self.line());
+        self.bottom.show(&line);
         None
     }
 
     /// Leaves the terminal to others, with the last word on it.
-    pub fn finish(&self) {
-        if io::stderr().is_terminal() && in_foreground() {
-            announce(&self.line());
-            eprintln!();
+    pub fn finish(&mut self) {
+        self.bottom.leave();
+        if in_foreground() {
+            last_word(&self.line());
         }
     }
 

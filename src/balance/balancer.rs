@@ -3,9 +3,11 @@
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
-use super::model::{Costs, MEMORY_RESERVE, Place, Process};
+use super::model::{Costs, MEMORY_RESERVE, Process, Site};
 use super::promises::{Answer, Ask, Promises};
+use super::stream::Stream;
 use crate::gossip::Time;
+use crate::wire::refusal::Retry;
 
 mod starting;
 
@@ -19,6 +21,8 @@ const ANSWER_WAIT: Time = 1500;
 const MOVE_WAIT: Time = 60_000;
 /// After a move, or a refusal of the kernel to have it moved, a process is let be for so many milliseconds.
 const REST: Time = 30_000;
+/// The same after a refusal whose reason passes.
+const SHORT_REST: Time = 2000;
 /// A process must have been here for so many times of what its move costs.
 const STAY_FACTOR: f64 = 3.0;
 /// The gain must be so many times the cost of the move, and such a share of the time that is left.
@@ -37,7 +41,7 @@ const SWAPPING: f64 = 0.1;
 
 /// What an open question is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum Subject {
     /// A running process.
     Move(u64),
     /// A program that waits for its start; the caller's number of it.
@@ -54,7 +58,7 @@ pub struct Asking {
 /// What was agreed, or not.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Granted {
-    pub what: What,
+    pub what: Subject,
     pub to: Ipv4Addr,
     pub yes: bool,
     /// Processes that run there, and its free megabytes, as the target says itself.
@@ -73,11 +77,13 @@ pub enum Choice {
 
 #[derive(Clone, Copy, Debug)]
 struct Open {
-    what: What,
+    what: Subject,
     to: Ipv4Addr,
     home: Ipv4Addr,
     id: u32,
     until: Time,
+    /// Of a young process: seconds for which it would be on its way.
+    way: Option<f64>,
 }
 
 /// What a node has said of itself when it was asked for a program: newer than its report.
@@ -104,6 +110,7 @@ pub struct Balancer {
     shut: HashMap<(Ipv4Addr, Ipv4Addr), Time>,
     /// What nodes have said lately when they were asked for programs of this node.
     heard: HashMap<Ipv4Addr, Heard>,
+    stream: Stream,
     last: u32,
     /// Not all that runs here is known yet.
     unaware: bool,
@@ -119,6 +126,7 @@ impl Balancer {
             resting: HashMap::new(),
             shut: HashMap::new(),
             heard: HashMap::new(),
+            stream: Stream::default(),
             last: 0,
             unaware: false,
         }
@@ -143,7 +151,7 @@ impl Balancer {
     }
 
     /// This node as it will be when all who are to come have come, and those have gone who are to go.
-    pub fn expected(&self, here: &Place) -> Place {
+    pub fn expected(&self, here: &Site) -> Site {
         let mut place = self.promises.upon(here);
         for (demand, memory, _) in self.leaving.values() {
             place.running = (place.running - demand).max(0.0);
@@ -155,9 +163,9 @@ impl Balancer {
     /// What to ask others, some processes being better off with them. `view`: other nodes, by fresh reports.
     pub fn consider(
         &mut self,
-        here: &Place,
+        here: &Site,
         processes: &[Process],
-        view: &[Place],
+        view: &[Site],
         now: Time,
     ) -> Vec<Asking> {
         self.expire(now);
@@ -165,7 +173,7 @@ impl Balancer {
             return Vec::new();
         }
         let mut here = self.expected(here);
-        let mut view: Vec<Place> = view.to_vec();
+        let mut view: Vec<Site> = view.to_vec();
         let mut candidates: Vec<&Process> = processes
             .iter()
             .filter(|process| self.may_move(process))
@@ -180,7 +188,7 @@ impl Balancer {
             let least = self
                 .least_worth(self.worth_here(&here), &here, process, &place)
                 .max(place.worth(0.0) * AS_REPORTED);
-            asking.push(self.ask(What::Move(process.id), &place, process, least, now));
+            asking.push(self.ask(Subject::Move(process.id), &place, process, least, now));
             view[to].running += process.demand;
             view[to].mem_free -= process.size();
             here.running -= process.demand;
@@ -193,7 +201,7 @@ impl Balancer {
         let asked = self
             .asked
             .iter()
-            .any(|open| open.what == What::Move(process.id));
+            .any(|open| open.what == Subject::Move(process.id));
         let busy = asked
             || self.leaving.contains_key(&process.id)
             || self.resting.contains_key(&process.id);
@@ -203,14 +211,14 @@ impl Balancer {
     }
 
     /// What one of the processes is worth at this node; next to nothing when memory is exhausted.
-    fn worth_here(&self, here: &Place) -> f64 {
+    fn worth_here(&self, here: &Site) -> f64 {
         let share = if swaps(here) { SWAPPING } else { 1.0 };
         here.worth(-1.0) * share
     }
 
     /// What a process must be worth there at least, for its move to make sense, being worth `stay` here. Its calls will travel, or do no
     /// longer; when this node has no memory left, that is the lesser evil.
-    fn least_worth(&self, stay: f64, here: &Place, process: &Process, there: &Place) -> f64 {
+    fn least_worth(&self, stay: f64, here: &Site, process: &Process, there: &Site) -> f64 {
         let ratio = if swaps(here) {
             1.0
         } else {
@@ -220,12 +228,7 @@ impl Balancer {
     }
 
     /// The process and the place with the greatest gain.
-    fn best(
-        &self,
-        here: &Place,
-        candidates: &[&Process],
-        view: &[Place],
-    ) -> Option<(usize, usize)> {
+    fn best(&self, here: &Site, candidates: &[&Process], view: &[Site]) -> Option<(usize, usize)> {
         let short = MEMORY_RESERVE * here.mem_total - here.mem_free;
         // Logarithms are taken once, however many processes there are.
         let stay = self.worth_here(here);
@@ -259,9 +262,9 @@ impl Balancer {
     /// Seconds that a process gains by a move, if that is worth it. Each place comes with what the process is worth there.
     fn gain(
         &self,
-        (here, stay): (&Place, f64),
+        (here, stay): (&Site, f64),
         process: &Process,
-        (place, go): (&Place, f64),
+        (place, go): (&Site, f64),
     ) -> Option<f64> {
         let swapping = swaps(here);
         if go < self.least_worth(stay, here, process, place)
@@ -284,8 +287,8 @@ impl Balancer {
 
     fn ask(
         &mut self,
-        what: What,
-        place: &Place,
+        what: Subject,
+        place: &Site,
         process: &Process,
         worth: f64,
         now: Time,
@@ -297,6 +300,7 @@ impl Balancer {
             home: process.home,
             id: self.last,
             until: now + ANSWER_WAIT,
+            way: process.is_young().then(|| process.way(&self.costs)),
         });
         Asking {
             to: place.node,
@@ -304,7 +308,7 @@ impl Balancer {
                 id: self.last,
                 demand: (process.demand * 1000.0) as u16,
                 memory: process.size().ceil() as u32,
-                start: matches!(what, What::Start(_)),
+                start: matches!(what, Subject::Start(_)) && !process.is_young(),
                 home: process.home,
                 worth: (worth * 1000.0) as u32,
             },
@@ -312,7 +316,7 @@ impl Balancer {
     }
 
     /// As far as is known, the process may go to that node, and there is room.
-    fn takes(&self, place: &Place, process: &Process) -> bool {
+    fn takes(&self, place: &Site, process: &Process) -> bool {
         let shut = || self.shut.contains_key(&(place.node, process.home));
         (self.shut.is_empty() || !shut())
             && !place.blocked
@@ -322,11 +326,10 @@ impl Balancer {
     }
 
     /// Another node asks.
-    pub fn asked(&mut self, from: Ipv4Addr, ask: &Ask, here: &Place, now: Time) -> Answer {
+    pub fn asked(&mut self, from: Ipv4Addr, ask: &Ask, here: &Site, now: Time) -> Answer {
         let most = if self.unaware { 0.0 } else { here.most };
         // Those who are to leave are not gone yet: they may have to stay.
-        self.promises
-            .asked(from, ask, &Place { most, ..*here }, now)
+        self.promises.asked(from, ask, &Site { most, ..*here }, now)
     }
 
     /// Another node answers; `None` if nobody has asked it, or no longer waits.
@@ -336,8 +339,11 @@ impl Balancer {
             .iter()
             .position(|open| open.id == answer.id && open.to == from)?;
         let open = self.asked.swap_remove(at);
-        if let What::Start(start) = open.what {
+        if let Subject::Start(start) = open.what {
             self.hear(start, from, answer, now);
+        }
+        if let Some(seconds) = open.way.filter(|_| answer.yes) {
+            self.stream.leaves(seconds, now);
         }
         if answer.shut {
             self.shut.insert((from, open.home), now + SHUT);
@@ -357,12 +363,19 @@ impl Balancer {
         self.leaving.insert(process.id, leaving);
     }
 
-    /// It has left, or could not: then it is let be for a while.
-    pub fn left(&mut self, process: u64, gone: bool, now: Time) {
+    /// A process that was to leave is gone.
+    pub fn left(&mut self, process: u64) {
         self.leaving.remove(&process);
-        if !gone {
-            self.resting.insert(process, now + REST);
-        }
+    }
+
+    /// A process that was to leave has refused.
+    pub fn stayed(&mut self, process: u64, retry: Retry, now: Time) {
+        self.leaving.remove(&process);
+        let rest = match retry {
+            Retry::Soon => SHORT_REST,
+            Retry::AfterChange => REST,
+        };
+        self.resting.insert(process, now + rest);
     }
 
     /// A process has come, or was started here: a promise is kept.
@@ -371,7 +384,7 @@ impl Balancer {
     }
 
     /// Forgets what is no longer valid; the starts that wait for an answer in vain.
-    pub fn expire(&mut self, now: Time) -> Vec<What> {
+    pub fn expire(&mut self, now: Time) -> Vec<Subject> {
         self.promises.expire(now);
         self.leaving.retain(|_, (.., until)| *until > now);
         self.resting.retain(|_, until| *until > now);
@@ -390,12 +403,12 @@ impl Balancer {
 }
 
 /// Memory is as good as used up.
-fn swaps(here: &Place) -> bool {
+fn swaps(here: &Site) -> bool {
     here.mem_total > 0.0 && here.mem_free < MEMORY_RESERVE / 2.0 * here.mem_total
 }
 
 /// It can be there, and the memory suffices, as far as it is known.
-fn fits(place: &Place, process: &Process) -> bool {
+fn fits(place: &Site, process: &Process) -> bool {
     let room = place.mem_total == 0.0 || process.size() <= place.room();
     room && (process.home == place.node || place.suits(process.bound.as_ref()))
 }

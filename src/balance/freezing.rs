@@ -49,7 +49,7 @@ pub enum FreezeOrder {
 
 /// What is remembered of a process.
 #[derive(Clone, Copy, Debug)]
-struct Known {
+struct History {
     frozen: bool,
     /// When it became that; of one that runs, at the earliest when others were frozen.
     since: Time,
@@ -63,7 +63,7 @@ struct Known {
 /// The policy with its memory.
 #[derive(Debug, Default)]
 pub struct Freezer {
-    known: HashMap<u64, Known>,
+    known: HashMap<u64, History>,
 }
 
 /// A decision under way.
@@ -128,7 +128,7 @@ impl Freezer {
             .retain(|id, _| procs.iter().any(|proc| proc.id == *id));
         let nobody_frozen = procs.iter().all(|proc| !proc.frozen);
         for proc in procs {
-            let fresh = Known {
+            let fresh = History {
                 frozen: proc.frozen,
                 since: now,
                 changed: now,

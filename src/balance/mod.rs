@@ -11,11 +11,12 @@ mod balancer;
 mod freezing;
 mod model;
 mod promises;
+mod stream;
 
-pub use balancer::{Asking, Balancer, Choice, Granted, What};
+pub use balancer::{Asking, Balancer, Choice, Granted, Subject};
 pub use freezing::{Candidate, FreezeOrder, FreezeRules, Freezer};
-pub use model::{Bound, Costs, Place, Process};
-pub use promises::{Answer, Ask, Word};
+pub use model::{Bound, Costs, Process, Site};
+pub use promises::{Answer, Ask, Bargain};
 
 /// Milliseconds, as in `gossip`.
 pub use crate::gossip::Time;

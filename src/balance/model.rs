@@ -42,7 +42,7 @@ impl Costs {
 
 /// A node as the policy sees it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Place {
+pub struct Site {
     pub node: Ipv4Addr,
     /// Of one processor; 1 is standard.
     pub speed: f64,
@@ -66,9 +66,9 @@ pub struct Place {
 /// With less of its memory free than this share, a node does not take more, and begins to give away.
 pub const MEMORY_RESERVE: f64 = 0.05;
 
-impl Place {
-    pub fn new(node: Ipv4Addr, load: &Load) -> Place {
-        Place {
+impl Site {
+    pub fn new(node: Ipv4Addr, load: &Load) -> Site {
+        Site {
             node,
             speed: f64::from(load.speed) / f64::from(Load::STANDARD_SPEED),
             cpus: f64::from(load.cpus.max(1)),
@@ -131,7 +131,7 @@ pub struct Process {
     /// Whatever the caller knows it by.
     pub id: u64,
     pub home: Ipv4Addr,
-    /// The cluster of its home, as in [`Place::cluster`].
+    /// The cluster of its home, as in [`Site::cluster`].
     pub cluster: u16,
     /// Standard processor seconds that it has used.
     pub used: f64,
@@ -174,28 +174,52 @@ impl Process {
         self.used.clamp(LEAST_WORK, MOST_WORK)
     }
 
+    /// Whether it is placed as a program that starts, though it has just begun at home and has memory there.
+    pub fn is_young(&self) -> bool {
+        self.work.is_some() && self.memory > 0.0
+    }
+
+    /// By what a place is chosen for it, if `more` processes run there, itself included. One that runs already counts what the others lose, as all
+    /// that move do: else it would rather halve another's speed than stand still for its memory.
+    pub fn finds(&self, at: &Site, more: f64) -> f64 {
+        match self.is_young() {
+            true => at.worth(more - 1.0),
+            false => at.rate(more),
+        }
+    }
+
     pub fn size(&self) -> f64 {
         self.memory.max(self.needs)
     }
 
     /// What a program gets at that place, from when it is told to start there to its end: a short one loses more by the start.
-    pub fn started(&self, at: &Place, rate: f64, costs: &Costs) -> f64 {
+    pub fn started(&self, at: &Site, rate: f64, costs: &Costs) -> f64 {
         let rate = rate * self.abroad(at);
         self.work
-            .map_or(rate, |work| work / (work / rate + costs.start_s))
+            .map_or(rate, |work| work / (work / rate + self.delay(work, costs)))
+    }
+
+    /// Seconds until a program computes elsewhere: for the start, and for memory that it has already.
+    pub fn way(&self, costs: &Costs) -> f64 {
+        costs.start_s + self.memory / costs.move_mb_per_s
+    }
+
+    /// Seconds that so much work takes longer elsewhere: for its way there, and for its calls.
+    fn delay(&self, work: f64, costs: &Costs) -> f64 {
+        self.way(costs) + work * (self.stretched(costs) - 1.0)
     }
 
     /// The rate that a program must find at a place, so that it gets so much.
-    pub fn must_find(&self, at: &Place, gets: f64, costs: &Costs) -> f64 {
+    pub fn must_find(&self, at: &Site, gets: f64, costs: &Costs) -> f64 {
         let rate = match self.work {
-            Some(work) => work / (work / gets - costs.start_s).max(f64::MIN_POSITIVE),
+            Some(work) => work / (work / gets - self.delay(work, costs)).max(f64::MIN_POSITIVE),
             None => gets,
         };
         rate / self.abroad(at)
     }
 
     /// What is left of a rate where other clusters' processes may need the place.
-    pub fn abroad(&self, at: &Place) -> f64 {
+    pub fn abroad(&self, at: &Site) -> f64 {
         if at.cluster == self.cluster {
             1.0
         } else {
@@ -204,7 +228,7 @@ impl Process {
     }
 
     /// What is left of a rate when calls travel home, as they do everywhere else, and of a place in another cluster.
-    pub fn away(&self, at: &Place, costs: &Costs) -> f64 {
+    pub fn away(&self, at: &Site, costs: &Costs) -> f64 {
         if at.node == self.home {
             return 1.0;
         }
@@ -217,7 +241,7 @@ impl Process {
     }
 
     /// Share of its time that it would compute if its calls did not travel: one that waits for these is not idle.
-    pub fn busy(&self, at: &Place, costs: &Costs) -> f64 {
+    pub fn busy(&self, at: &Site, costs: &Costs) -> f64 {
         if at.node == self.home {
             return self.demand;
         }
@@ -226,7 +250,7 @@ impl Process {
 
     /// Its cluster and the place's agree that it may go there. A guest stays with us or goes back to its own cluster: only its home knows
     /// where else it may be.
-    pub fn may_go(&self, place: &Place) -> bool {
+    pub fn may_go(&self, place: &Site) -> bool {
         if self.cluster == 0 {
             place.ours
         } else {
@@ -244,7 +268,7 @@ mod tests {
 
     #[test]
     fn processes_share_processors() {
-        let mut place = Place::new(
+        let mut place = Site::new(
             HOME,
             &Load {
                 speed: 20_000,
@@ -280,9 +304,9 @@ mod tests {
             work: None,
         };
         let costs = Costs::default();
-        let at = |node, cluster| Place {
+        let at = |node, cluster| Site {
             cluster,
-            ..Place::new(node, &Load::default())
+            ..Site::new(node, &Load::default())
         };
         assert_eq!(process.away(&at(HOME, 0), &costs), 1.0);
         assert!((process.away(&at(OTHER, 0), &costs) - 0.5).abs() < 1e-9);

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use super::model::Place;
+use super::model::Site;
 use crate::gossip::Time;
 use crate::wire::cpu::Cpu;
 
@@ -26,7 +26,7 @@ pub struct Ask {
     pub start: bool,
     /// Its home: whose guest it would be.
     pub home: Ipv4Addr,
-    /// What it must get there at least ([`Place::rate`]), or be worth ([`Place::worth`]); in thousandths.
+    /// What it must get there at least ([`Site::rate`]), or be worth ([`Site::worth`]); in thousandths.
     pub worth: u32,
 }
 
@@ -45,7 +45,7 @@ pub struct Answer {
 
 /// What the policies of two nodes say to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Word {
+pub enum Bargain {
     Ask(Ask),
     Answer(Answer),
     /// What the sender's processor offers; and whether it wants to know the same of the receiver.
@@ -65,7 +65,7 @@ pub struct Promises(Vec<Promise>);
 
 impl Promises {
     /// This node as it will be when all have come who were promised a place.
-    pub fn upon(&self, here: &Place) -> Place {
+    pub fn upon(&self, here: &Site) -> Site {
         let mut place = *here;
         for promise in &self.0 {
             place.running += f64::from(promise.ask.demand) / 1000.0;
@@ -76,7 +76,7 @@ impl Promises {
 
     /// Says yes or no; a yes is a promise. The same question again gets the same answer. `here`: this node as processes of that home find
     /// it, and blocked if they may not come.
-    pub fn asked(&mut self, from: Ipv4Addr, ask: &Ask, here: &Place, now: Time) -> Answer {
+    pub fn asked(&mut self, from: Ipv4Addr, ask: &Ask, here: &Site, now: Time) -> Answer {
         self.expire(now);
         let same = |promise: &&mut Promise| promise.to == from && promise.ask.id == ask.id;
         if let Some(promise) = self.0.iter_mut().find(same) {
@@ -99,7 +99,7 @@ impl Promises {
         self.answer(ask, yes, here)
     }
 
-    fn answer(&self, ask: &Ask, yes: bool, here: &Place) -> Answer {
+    fn answer(&self, ask: &Ask, yes: bool, here: &Site) -> Answer {
         let place = self.upon(here);
         Answer {
             id: ask.id,
@@ -137,8 +137,8 @@ mod tests {
     const A: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
     const B: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 2);
 
-    fn here() -> Place {
-        Place {
+    fn here() -> Site {
+        Site {
             node: B,
             speed: 1.0,
             cpus: 2.0,
@@ -191,7 +191,7 @@ mod tests {
             !promises.asked(A, &ask(2, 20, 0), &here(), 0).yes,
             "promised already"
         );
-        let blocked = Place {
+        let blocked = Site {
             blocked: true,
             ..here()
         };
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn nobody_comes_to_have_others_frozen() {
-        let marked = Place {
+        let marked = Site {
             most: 1.5,
             ..here()
         };

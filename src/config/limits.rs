@@ -121,6 +121,8 @@ pub struct MosrunConf {
     pub need_memory: bool,
     /// `--portable` where the user says nothing.
     pub portable: bool,
+    /// Nothing is learnt of programs: `-b` places the first one only.
+    pub no_learning: bool,
 }
 
 impl MosrunConf {
@@ -142,10 +144,12 @@ impl MosrunConf {
                 ["unsupported", "w"] => conf.unsupported = Some(2),
                 ["memory", "optional"] => conf.need_memory = false,
                 ["memory", "required"] => conf.need_memory = true,
+                ["learn", "no"] => conf.no_learning = true,
+                ["learn", "yes"] => conf.no_learning = false,
                 ["portable", "no"] => conf.portable = false,
                 ["portable", "yes"] => conf.portable = true,
                 _ => {
-                    let what = "must be \"best user|default|force\", \"unsupported user|e|w\", \"memory optional|required\" or \"portable no|yes\"";
+                    let what = "must be \"best user|default|force\", \"unsupported user|e|w\", \"memory optional|required\", \"portable no|yes\" or \"learn yes|no\"";
                     return Err(ConfigError::new(file, line, what));
                 }
             }
@@ -176,7 +180,12 @@ impl fmt::Display for MosrunConf {
         writeln!(
             f,
             "best {best}\nunsupported {unsupported}\nmemory {memory}\nportable {portable}"
-        )
+        )?;
+        // Only where it is needed: releases that do not know it may read the same file.
+        if self.no_learning {
+            writeln!(f, "learn no")?;
+        }
+        Ok(())
     }
 }
 
@@ -237,6 +246,7 @@ mod tests {
             unsupported: Some(2),
             need_memory: true,
             portable: true,
+            no_learning: true,
         };
         assert_eq!(
             MosrunConf::read(&Temp::new(&conf.to_string()).0).unwrap(),

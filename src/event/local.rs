@@ -34,11 +34,11 @@ pub struct LocalConn {
     /// Who is at the other end.
     pub by: Release,
     input: FrameBuffer,
-    output: VecDeque<Outgoing>,
+    output: VecDeque<Unsent>,
     queued: usize,
 }
 
-struct Outgoing {
+struct Unsent {
     bytes: Vec<u8>,
     sent: usize,
     /// Goes with the first byte.
@@ -112,7 +112,7 @@ impl LocalConn {
         if self.queued > MAX_QUEUED {
             return Err(io::Error::other("it does not read what it is sent"));
         }
-        self.output.push_back(Outgoing { bytes, sent: 0, fd });
+        self.output.push_back(Unsent { bytes, sent: 0, fd });
         self.flush()
     }
 

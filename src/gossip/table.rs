@@ -52,7 +52,7 @@ struct Hot {
 
 /// What an item has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum Update {
     Nothing,
     Newer,
     /// It was not up before.
@@ -144,41 +144,41 @@ impl<I: Copy + Default> Table<I> {
     }
 
     /// Takes an item that `item.age` and `now` date. `index` is its node.
-    pub fn merge(&mut self, index: u32, item: &Item<I>, now: Time) -> Change {
+    pub fn merge(&mut self, index: u32, item: &Item<I>, now: Time) -> Update {
         let made = stamp(now).saturating_sub(u32::from(item.age));
         let old = self.entries[index as usize];
         let newer = (item.life, item.count) > (old.life, old.count);
         let change = match (old.standing, item.down) {
-            _ if item.life < old.life => Change::Nothing,
-            (Standing::Unknown, false) => Change::Appeared,
+            _ if item.life < old.life => Update::Nothing,
+            (Standing::Unknown, false) => Update::Appeared,
             // Nothing is lost with a node that was never seen.
-            (Standing::Unknown, true) => Change::Nothing,
-            (Standing::Up, false) if newer => Change::Newer,
+            (Standing::Unknown, true) => Update::Nothing,
+            (Standing::Up, false) if newer => Update::Newer,
             // The same report on another way: the greater age is right, for what waited on its way was not counted.
             (Standing::Up, false) => {
                 if (item.life, item.count) == (old.life, old.count) {
                     let entry = &mut self.entries[index as usize];
                     entry.stamp = entry.stamp.min(made);
                 }
-                Change::Nothing
+                Update::Nothing
             }
             // It does not answer since after its last report.
-            (Standing::Up, true) if made > old.stamp || newer => Change::Vanished,
+            (Standing::Up, true) if made > old.stamp || newer => Update::Vanished,
             // It has reported after it was missed.
             (Standing::Down, false) if item.life > old.life || (newer && made > old.stamp) => {
-                Change::Appeared
+                Update::Appeared
             }
-            _ => Change::Nothing,
+            _ => Update::Nothing,
         };
-        if change != Change::Nothing {
+        if change != Update::Nothing {
             self.store(index, item, made, change);
         }
         change
     }
 
-    fn store(&mut self, index: u32, item: &Item<I>, made: u32, change: Change) {
+    fn store(&mut self, index: u32, item: &Item<I>, made: u32, change: Update) {
         let entry = &mut self.entries[index as usize];
-        let standing = if change == Change::Vanished {
+        let standing = if change == Update::Vanished {
             Standing::Down
         } else {
             Standing::Up
@@ -197,7 +197,7 @@ impl<I: Copy + Default> Table<I> {
             listed: entry.listed,
             known: entry.known,
             name: Some(item.node),
-            info: if change == Change::Vanished {
+            info: if change == Update::Vanished {
                 entry.info
             } else {
                 item.info
@@ -210,7 +210,7 @@ impl<I: Copy + Default> Table<I> {
         if standing == Standing::Down {
             self.lacks(index);
         }
-        if change != Change::Newer {
+        if change != Update::Newer {
             self.heat(index);
         }
     }
@@ -404,18 +404,18 @@ mod tests {
     #[test]
     fn later_reports_win() {
         let mut table = table(3);
-        assert_eq!(table.merge(1, &item(1, 5, 100), NOW), Change::Appeared);
-        assert_eq!(table.merge(1, &item(1, 4, 0), NOW), Change::Nothing);
-        assert_eq!(table.merge(1, &item(1, 6, 50), NOW), Change::Newer);
+        assert_eq!(table.merge(1, &item(1, 5, 100), NOW), Update::Appeared);
+        assert_eq!(table.merge(1, &item(1, 4, 0), NOW), Update::Nothing);
+        assert_eq!(table.merge(1, &item(1, 6, 50), NOW), Update::Newer);
         assert_eq!((*table.info(1), table.age(1, NOW)), (60, 50 * AGE_UNIT));
-        assert_eq!(table.merge(1, &item(1, 6, 70), NOW), Change::Nothing);
+        assert_eq!(table.merge(1, &item(1, 6, 70), NOW), Update::Nothing);
         assert_eq!(table.age(1, NOW), 70 * AGE_UNIT, "the greater age is right");
         let restarted = Item {
             life: 2,
             ..item(1, 1, 0)
         };
-        assert_eq!(table.merge(1, &restarted, NOW), Change::Newer);
-        assert_eq!(table.merge(1, &item(1, 99, 0), NOW), Change::Nothing);
+        assert_eq!(table.merge(1, &restarted, NOW), Update::Newer);
+        assert_eq!(table.merge(1, &item(1, 99, 0), NOW), Update::Nothing);
     }
 
     #[test]
@@ -423,15 +423,15 @@ mod tests {
         let mut table = table(3);
         table.merge(1, &item(1, 5, 100), NOW);
         // Missed before the report that we have.
-        assert_eq!(table.merge(1, &down(1, 4, 200), NOW), Change::Nothing);
-        assert_eq!(table.merge(1, &down(1, 4, 20), NOW), Change::Vanished);
+        assert_eq!(table.merge(1, &down(1, 4, 200), NOW), Update::Nothing);
+        assert_eq!(table.merge(1, &down(1, 4, 20), NOW), Update::Vanished);
         assert_eq!((table.up(), table.standing(1)), (0, Standing::Down));
         // Reports from before, known elsewhere.
-        assert_eq!(table.merge(1, &item(1, 6, 40), NOW), Change::Nothing);
-        assert_eq!(table.merge(1, &down(1, 6, 10), NOW), Change::Nothing);
-        assert_eq!(table.merge(1, &item(1, 7, 3), NOW), Change::Appeared);
+        assert_eq!(table.merge(1, &item(1, 6, 40), NOW), Update::Nothing);
+        assert_eq!(table.merge(1, &down(1, 6, 10), NOW), Update::Nothing);
+        assert_eq!(table.merge(1, &item(1, 7, 3), NOW), Update::Appeared);
         assert_eq!((table.up(), *table.info(1)), (1, 70));
-        assert_eq!(table.merge(2, &down(2, 1, 0), NOW), Change::Nothing);
+        assert_eq!(table.merge(2, &down(2, 1, 0), NOW), Update::Nothing);
     }
 
     #[test]

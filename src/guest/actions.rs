@@ -43,10 +43,10 @@ impl Guest {
     }
 
     fn mirror_action(&mut self, t: usize, signo: i32, action: [u64; 4]) -> io::Result<()> {
-        let wanted = mirrored(signo, action, self.meta.stub);
+        let wanted = mirrored(signo, action, self.meta.program.stub);
         // One that ignores the signal throws away what waits there.
         let ignores = action[0] == SIG_IGN || action[0] == SIG_DFL;
-        if !ignores && wanted == mirrored(signo, self.action_of(signo), self.meta.stub) {
+        if !ignores && wanted == mirrored(signo, self.action_of(signo), self.meta.program.stub) {
             return Ok(());
         }
         let input: Vec<u8> = wanted.iter().flat_map(|word| word.to_le_bytes()).collect();
@@ -65,7 +65,7 @@ impl Guest {
         if mem::read_exact(self.threads[t].tid, new, &mut bytes).is_err() {
             return self.complete(t, notification, -i64::from(EFAULT));
         }
-        let set = u64::from_le_bytes(bytes) & !(abi::bit(abi::SIGKILL) | abi::bit(abi::SIGSTOP));
+        let set = u64::from_le_bytes(bytes) & abi::BLOCKABLE;
         let mask = match how {
             SIG_BLOCK => self.threads[t].mask | set,
             SIG_UNBLOCK => self.threads[t].mask & !set,

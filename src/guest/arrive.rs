@@ -11,27 +11,26 @@ use crate::guest::filter;
 use crate::guest::heard::Heard;
 use crate::guest::host;
 use crate::guest::inbox::Inbox;
-use crate::guest::looks::Looks;
 use crate::guest::machine::{Machine, unfit};
 use crate::guest::memory::LateMemory;
 use crate::guest::memory::Marked;
 use crate::guest::process::{Beginning, Ending, Guest};
 use crate::guest::thread::Thread;
 use crate::image::Moment;
+use crate::image::backing::AtHand;
 use crate::image::restore::{Built, GuestBuilder};
-use crate::image::{HomeId, Meta, layout, seed};
-use crate::migrate::deputy::Meanwhile;
+use crate::image::{FileArea, HomeId, Meta, layout, seed, shelved};
 use crate::migrate::outgoing::Stage;
 use crate::migrate::rounds::MOST_STAGES;
 use crate::migrate::source::FRAME_LIMIT;
 use crate::migrate::{fault, limit_silence, target};
+use crate::sys::backing::Backing;
 use crate::sys::errno::is_gone;
 use crate::sys::holes;
 use crate::sys::missing::Device;
 use crate::sys::procfs::Maps;
 use crate::sys::unix::{SIGCHLD, SignalFd};
 use crate::sys::{namespace, process};
-use crate::syscall::Fds;
 use crate::wire::client::{Client, Welcome};
 use crate::wire::control::ToMosd;
 use crate::wire::frame::{read_frame, write_frame};
@@ -71,7 +70,9 @@ pub fn run(
         None => Verdict::Accept,
     };
     write_frame(&mut conn, &verdict)?;
-    let built = build(&mut conn, &offer, device.as_ref(), &*desk);
+    // mosd finds them by their descriptors, before it gives the channels.
+    let mut ready = Vec::new();
+    let built = build(&mut conn, &offer, device.as_ref(), &desk, &mut ready);
     let (meta, built, mail) = match built {
         Ok(all) => all,
         Err(error) => {
@@ -85,6 +86,9 @@ pub fn run(
         }
     };
     let mut guest = assemble(&mut conn, desk, &welcome, meta, built, children)?;
+    drop(ready);
+    let (me, nmigs) = (guest.machine.me, guest.meta.journey.nmigs);
+    guest.desk().receives(guest.group, me, nmigs);
     let owned = guest.mail_arrives(&mail).and_then(|()| own(&mut guest));
     if let Err(error) = owned {
         // The process may have ended on its way.
@@ -94,8 +98,7 @@ pub fn run(
     }
     // The sender needs no word once the deputy is ours, unless it has more to send; it may be gone.
     let _ = write_frame(&mut conn, &Started::Yes);
-    let (me, nmigs) = (guest.machine.me, guest.meta.nmigs);
-    guest.desk().has(guest.group, me, nmigs);
+    guest.desk().tell_running();
     if let Err(error) = guest
         .open_window(conn, from)
         .and_then(|()| start(&mut guest))
@@ -128,32 +131,36 @@ fn refuse(conn: &mut TcpStream, why: String) -> io::Result<Ending> {
     Err(io::Error::other(why))
 }
 
-/// Receives the process, stage by stage.
+/// Receives the process, stage by stage. `ready` gets the files that this node has of it.
 fn build(
     conn: &mut TcpStream,
     offer: &Offer,
     device: Option<&Device>,
-    meanwhile: &dyn Meanwhile,
+    mut desk: &Mutex<Desk>,
+    ready: &mut Vec<(FileArea, Backing)>,
 ) -> io::Result<(Meta, Built, Vec<u8>)> {
     let (mut begun, mut mail) = (None, Vec::new());
     for _ in 0..MOST_STAGES {
-        target::await_word(conn, meanwhile)?;
+        target::await_word(conn, desk)?;
         match read_frame(conn, FRAME_LIMIT)? {
             Stage::Early(meta) => {
                 fault::point("target.round")?;
-                meta.check_sketch()?;
-                let builder = continued(begun, (conn, device), offer, &meta, false)?;
+                meta.program.check_sketch()?;
+                let builder = continued(begun, (conn, device, ready), offer, &meta, false)?;
                 begun = Some((builder, meta));
             }
             Stage::Last(meta) => {
                 fault::point("target.meta")?;
                 meta.check()?;
-                let builder = continued(begun, (conn, device), offer, &meta, true)?;
-                let held = !meta.held.is_empty();
-                let built = builder.finish(|clock| filter::program(meta.stub, held, clock))?;
+                let builder = continued(begun, (conn, device, ready), offer, &meta, true)?;
+                let built = builder.finish(|clock| filter::program(&meta, clock))?;
                 return Ok((*meta, built, mail));
             }
             Stage::Mail(part) => mail.extend(part),
+            Stage::Files(asked) if begun.is_none() && ready.is_empty() => {
+                *ready = shelved::take(conn, (asked, offer.home), &mut desk)?;
+            }
+            Stage::Files(_) => return Err(invalid("files come out of their turn")),
         }
     }
     Err(invalid("the image comes in too many parts"))
@@ -173,12 +180,12 @@ fn offer_home(offer: &Offer) -> HomeId {
 /// The guest as one more stage makes it.
 fn continued(
     begun: Option<(GuestBuilder, Box<Meta>)>,
-    (conn, device): (&mut TcpStream, Option<&Device>),
+    (conn, device, ready): (&mut TcpStream, Option<&Device>, &AtHand),
     offer: &Offer,
     meta: &Meta,
     last: bool,
 ) -> io::Result<GuestBuilder> {
-    if meta.home != offer_home(offer) {
+    if meta.seat.home != offer_home(offer) {
         // What was admitted is the offer.
         return Err(invalid(
             "the image is of another process than the one offered",
@@ -186,15 +193,15 @@ fn continued(
     }
     let mut builder = match begun {
         Some((mut builder, before)) if layout::continues(&before, meta) => {
-            builder.adopt(meta, last)?;
+            builder.adopt(&meta.program, last, ready)?;
             builder
         }
         other => {
             drop(other);
             fault::point("target.build")?;
             match last {
-                true => GuestBuilder::create(meta, Some(conn.as_fd()), device)?,
-                false => GuestBuilder::sketch(meta, Some(conn.as_fd()), device)?,
+                true => GuestBuilder::create(meta, Some(conn.as_fd()), device, ready)?,
+                false => GuestBuilder::sketch(meta, Some(conn.as_fd()), device, ready)?,
             }
         }
     };
@@ -217,16 +224,15 @@ fn assemble(
 ) -> io::Result<Guest> {
     // Its sender still has it: better late than back in time.
     std::thread::sleep(meta.arrived(Moment::now(built.ahead.0)));
-    let (deputies, _) = target::take_deputies(conn, &mut desk, here.port, &meta.threads)?;
-    let mut held = Fds::default();
-    meta.held.iter().for_each(|fd| held.insert(*fd));
+    let (deputies, _) = target::take_deputies(conn, &mut desk, here.port, &meta.program.threads)?;
+
     let tids = std::iter::once(built.pid).chain(built.others);
-    let threads = meta.threads.iter().zip(tids).zip(deputies);
+    let threads = meta.program.threads.iter().zip(tids).zip(deputies);
     let arrived = |((image, tid), deputy)| Thread::arrived(image, tid, deputy);
     let threads: Vec<Thread> = threads.map(arrived).collect();
-    meta.nmigs += 1;
+    meta.journey.nmigs += 1;
     // What its programs are followed by begins with that.
-    let seed = built.has_own_vdso.then(|| seed::program(meta.stub));
+    let seed = built.has_own_vdso.then(|| seed::program(meta.program.stub));
     let mut machine = Machine::new((built.listener, children), here, built.numbers);
     machine.seed = seed.transpose()?;
     let (machine, inbox) = (Arc::new(machine), Arc::new(Inbox::new()?));
@@ -243,19 +249,19 @@ fn assemble(
         numbered: built.numbered,
         ahead: built.ahead,
         maps: Arc::new(Maps::open(built.pid)?),
-        files: FileMaps::new(built.files, &meta.areas),
+        files: FileMaps::new(built.files, &meta.program.areas),
         missing: built.missing,
         written: built.watch,
         heard: Heard::new(built.pid, built.clock),
         meta,
     };
-    let looks = Looks::new(&beginning.meta.looks, beginning.meta.home.pid);
-    Ok(Guest {
-        held,
-        late: LateMemory::new(built.puller, built.late),
-        looks,
-        ..Guest::new(beginning)
-    })
+    let mut guest = Guest::new(beginning);
+    guest.late = LateMemory::new(built.puller, built.late);
+    for fd in &guest.meta.seat.held {
+        guest.descriptors.common.insert(*fd);
+    }
+    guest.looks_arrive();
+    Ok(guest)
 }
 
 /// Makes the hand-over final.
@@ -264,8 +270,13 @@ fn own(guest: &mut Guest) -> io::Result<()> {
     if guest.threads.len() > 1 {
         // Until now the sender would have gone on, had this host ended.
         guest.threads[0].deputy.settle_all()?;
-        // A part of the threads must never go back alone: from here on none does.
-        guest.threads[0].deputy.commit()?;
+        if !guest.has_way_back() {
+            // A part of the threads must never go back alone: from here on none does.
+            guest.threads[0].deputy.commit()?;
+        }
+    }
+    if guest.has_way_back() {
+        guest.hears_sooner()?;
     }
     // Final: until now the sender would have gone on, had this host ended.
     let mut threads = guest.threads.iter_mut();
@@ -284,7 +295,7 @@ fn start(guest: &mut Guest) -> io::Result<()> {
         if !guest.holds_all_back(t)? {
             guest.sync_mask(t)?;
         }
-        for info in std::mem::take(&mut guest.meta.threads[t].pending) {
+        for info in std::mem::take(&mut guest.meta.program.threads[t].pending) {
             let info = Box::new(
                 info.try_into()
                     .map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?,

@@ -26,7 +26,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 /// Whether a thread's call, if it is in one, neither makes a descriptor nor ends the thread from now on.
 fn is_settled(thread: &Thread) -> bool {
-    match &thread.phase {
+    match thread.phase() {
         Phase::InCall(call) => {
             let takes = matches!(
                 call.notification.nr as u64,
@@ -109,11 +109,11 @@ impl Guest {
     fn try_put_aside(&mut self, t: usize) -> io::Result<()> {
         let began = Instant::now();
         self.aside.at = None;
-        if self.meta.memory_limits != [u64::MAX; 2] {
+        if self.meta.program.memory_limits != [u64::MAX; 2] {
             // It takes as many addresses again, which the program may need.
             return Ok(());
         }
-        let first = self.meta.stub;
+        let first = self.meta.program.stub;
         let place = first + ASIDE;
         let stays = self.stays();
         let deputy = &mut self.threads[t].deputy;
@@ -153,6 +153,8 @@ impl Guest {
     /// Puts it back, by the deputy of thread `t`, which serves no call.
     pub fn put_back(&mut self, t: usize) -> io::Result<()> {
         if !self.aside.is {
+            // Who maps one file is likely to map more.
+            self.aside.at = self.aside.at.map(|at| at.max(Instant::now() + SOON));
             return Ok(());
         }
         self.aside = Aside::default();
@@ -165,9 +167,9 @@ impl Guest {
         if lacks != 0 {
             log::warn!(
                 "home has lost its copy of the memory of {}",
-                self.meta.home.pid
+                self.meta.seat.home.pid
             );
-            deputy.commit()?;
+            self.has_no_way_back(t, Some("home was short of memory"))?;
             lock(&self.outgoing).forget_home();
         }
         Ok(())
@@ -181,7 +183,7 @@ impl Guest {
     /// What is to stay where it is, as the warden reads it: arguments and environment, which others look at, and what home's kernel writes whenever
     /// a thread has been off its processor.
     fn stays(&self) -> Vec<u8> {
-        let mm = &self.meta.mm;
+        let mm = &self.meta.program.mm;
         let registered = self.threads.iter().filter(|thread| thread.rseq.0 != 0);
         let registered = registered.map(|thread| {
             let (address, size, _) = thread.rseq;

@@ -21,7 +21,7 @@ impl Guest {
             Follows::Nothing => Ok(false),
             Follows::Same => {
                 let known = &mut self.threads[t].words;
-                words::noted(nr, args, &mut self.meta.words, known);
+                words::noted(nr, args, &mut self.meta.program.words, known);
                 self.let_in(t)?;
                 self.let_through(t, &call.notification)?;
                 Ok(true)
@@ -48,9 +48,9 @@ impl Guest {
         }
         let limit = u128::from_le_bytes(limit);
         let (soft, hard) = (limit as u64, (limit >> 64) as u64);
-        self.meta.stack_limit = (soft, hard);
+        self.meta.program.stack_limit = (soft, hard);
         let areas = areas::areas(self.guest())?;
-        let Some(more) = layout::more_stack(&areas, &self.meta) else {
+        let Some(more) = layout::more_stack(&areas, &self.meta.program) else {
             return Ok(false);
         };
         if !self.take_out(t, notification)? {

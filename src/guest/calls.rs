@@ -4,17 +4,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::guest::descriptors::Medium;
 use crate::guest::journey::Order;
 use crate::guest::process::{Ending, Guest};
 use crate::guest::reads::Ahead;
-use crate::guest::repeat::unheard_code;
 use crate::guest::thread::{Awaits, Call};
-use crate::image::Resume;
 use crate::sys::abi::{self, ERESTARTNOINTR};
 use crate::sys::seccomp::{NATIVE, Notification, Response};
 use crate::sys::tracked;
+use crate::syscall::interrupted::codes::unheard_code;
 use crate::syscall::{
-    self, Fds, Forward, Home, HostCall, MappedMemory, PIECE, Plan, ProcessMemory, SHORT_PIECE,
+    self, Forward, Home, HostCall, MappedMemory, PIECE, Plan, ProcessMemory, Resume, SHORT_PIECE,
     SocketWait,
 };
 use crate::wire::ctl::FromHost;
@@ -76,9 +76,8 @@ impl Guest {
 
     /// Where marshalling may put things at home for this call.
     pub fn home_for(&self, t: usize, notification: &Notification) -> Home {
-        let pipes = &self.readahead.known.pipes;
-        let short =
-            syscall::sends(notification.nr as u64) && pipes.contains(notification.args[0] as i32);
+        let medium = self.descriptors.learnt(notification.args[0] as i32).medium;
+        let short = syscall::sends(notification.nr as u64) && medium == Some(Medium::Stream);
         Home {
             piece: if short { SHORT_PIECE } else { PIECE },
             ..self.home_view(t)
@@ -91,8 +90,8 @@ impl Guest {
             piece: PIECE,
             stub: self.threads[t].deputy.base,
             big: self.threads[t].big.filter(|_| !self.threads[t].lent),
-            channels: self.channels,
-            held: self.held,
+            channels: self.descriptors.hidden,
+            held: self.descriptors.common,
             pid: self.home_pid(),
         }
     }
@@ -103,7 +102,13 @@ impl Guest {
         }
         let nr = notification.nr as u64;
         self.threads[t].call_begins(nr);
-        if self.mail_call(t, &notification)? || self.is_told(t, &notification)? {
+        self.keep_way_back(t, &notification)?;
+        self.doubt_permits(&notification)?;
+        if self.mail_call(t, &notification)? || self.shortcut_call(t, &notification)? {
+            self.disturb();
+            return Ok(());
+        }
+        if self.is_told(t, &notification)? {
             return Ok(());
         }
         self.position_before(t, &notification)?;
@@ -251,10 +256,9 @@ impl Guest {
             steady,
             ..
         } = carried;
-        let files = &self.readahead.known.files;
+        let medium = self.descriptors.learnt(notification.args[0] as i32).medium;
         let steady = steady
-            || syscall::is_long_write(nr, &notification.args)
-                && files.contains(notification.args[0] as i32);
+            || syscall::is_long_write(nr, &notification.args) && medium == Some(Medium::File);
         self.threads[t].just_asked = done == 0;
         self.issue(
             t,
@@ -275,9 +279,7 @@ impl Guest {
     /// Before a long write: whether it goes to a file, whose transfers nothing interrupts, or to a pipe, in short pieces then.
     fn know_target(&mut self, t: usize, notification: &Notification) -> io::Result<()> {
         let fd = notification.args[0];
-        if syscall::is_long_write(notification.nr as u64, &notification.args)
-            && (fd as i32) < Fds::END
-        {
+        if syscall::is_long_write(notification.nr as u64, &notification.args) {
             self.is_file(t, fd)?;
             self.take_queued_signals(t)?;
         }

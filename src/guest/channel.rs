@@ -4,36 +4,30 @@ use std::io;
 use std::time::Instant;
 
 use crate::guest::calls::Carried;
+use crate::guest::informed::Informed;
 use crate::guest::process::{Ending, Guest};
-use crate::guest::repeat::unheard_code;
 use crate::guest::step::sends_signals;
 use crate::guest::thread::Holds;
 use crate::guest::thread::{Awaits, Call, Phase, Thread};
-use crate::image::Resume;
-use crate::migrate::deputy::Frame;
-use crate::migrate::sockets;
-use crate::sys::abi::{self, EINTR, ERESTARTNOINTR, ERESTARTSYS};
+use crate::migrate::deputy::StubFrame;
+use crate::sys::abi::{EINTR, ENOENT, ERESTARTSYS};
 use crate::sys::errno::is_cut;
 use crate::sys::regs::is_to_repeat;
 use crate::sys::seccomp::{Notification, Response};
-use crate::syscall::{self, After, Change, SHORT_PIECE, Step};
+use crate::syscall::{self, After, Change, Portion};
 use crate::wire::channel::{ABORTABLE, ABORTED, HEARD_SHIFT, INTERRUPTED, PROGRAM};
 
 impl Guest {
     pub fn channel_readable(&mut self, t: usize) -> io::Result<()> {
         match self.threads[t].deputy.read_frame() {
-            Ok(Frame::Signal(info)) => {
-                self.readahead.disturb();
-                self.names.disturb();
-                if let Some(opened) = &mut self.opened {
-                    opened.disturb();
-                }
-                if let Phase::InCall(call) = &mut self.threads[t].phase {
+            Ok(StubFrame::Signal(info)) => {
+                self.disturb();
+                if let Some(call) = self.threads[t].call_mut() {
                     call.signalled = true;
                 }
                 self.signal_from_home(t, info)
             }
-            Ok(Frame::Reply { value, out }) => {
+            Ok(StubFrame::Reply { value, out }) => {
                 self.weight.bytes += out.len() as u64;
                 self.answered(t, value, &out)?;
                 if let Some(out) = self.readahead.keep(out)
@@ -43,7 +37,7 @@ impl Guest {
                 }
                 Ok(())
             }
-            Err(error) if is_cut(&error) && matches!(self.threads[t].phase, Phase::Ending(_)) => {
+            Err(error) if is_cut(&error) && matches!(self.threads[t].phase(), Phase::Ending(_)) => {
                 self.thread_ended(t)
             }
             Err(error) if is_cut(&error) => {
@@ -51,6 +45,16 @@ impl Guest {
                 Ok(())
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// Something has happened of which the program may learn: what home has told before that holds no longer.
+    pub fn disturb(&mut self) {
+        self.readahead.disturb();
+        self.names.disturb();
+        self.foreseen.disturb();
+        if let Some(opened) = &mut self.opened {
+            opened.disturb();
         }
     }
 
@@ -74,8 +78,7 @@ impl Guest {
     }
 
     fn answered(&mut self, t: usize, value: i64, out: &[u8]) -> io::Result<()> {
-        let Phase::InCall(call) = std::mem::replace(&mut self.threads[t].phase, Phase::Running)
-        else {
+        let Phase::InCall(call) = self.threads[t].enter(Phase::Running) else {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "an answer to no call",
@@ -95,7 +98,7 @@ impl Guest {
         match syscall::after(&call.forward, nr, args, &memory, &home, value) {
             After::Done(result) => self.complete_call(t, &call, result),
             After::More(plan) => {
-                let moved = matches!(call.forward.step, Step::Piece { .. });
+                let moved = matches!(call.forward.step, Portion::Piece { .. });
                 let done = call.done + if moved { value.max(0) as u64 } else { 0 };
                 let steady = call.steady || moved && self.is_file(t, args[0])?;
                 let left = call.left;
@@ -129,133 +132,46 @@ impl Guest {
         }
         let Notification { nr, args, .. } = call.notification;
         let result = self.threads[t].result_of_wait(nr as u64, args[0], result);
-        self.has_called(call, result);
+        self.doubt_descriptors(&call.notification);
         self.has_not_started(t)?;
         if self.post.is_parked {
             self.mail_stays(t)?;
         }
         if result >= 0 {
             let change = Change::of(nr as u64, &args, result);
-            if let Some(change) = &change
-                && self.mail_follows(change)?
-            {
-                return self.complete_and_go_home(t, call, result);
+            let change = change.filter(|change| self.is_real(&call.notification, change));
+            let was_private = self.descriptors.is_private(args[0] as i32);
+            if let Some(change) = &change {
+                self.descriptors.follow(change);
+                if self.mail_follows(change)? {
+                    return self.complete_and_go_home(t, call, result);
+                }
             }
             self.add_cpu_time(t, call, result)?;
             self.has_opened_or_looked(t, call, result);
-            if let Some(change) = &change {
-                self.looks.follow(change);
+
+            if let Some(Change::Opened(fd)) = change {
+                self.has_opened_on_the_way(t, fd)?;
+                self.may_have_reopened(t, call, fd)?;
             }
             if self.has_opened(t, call, result)? {
                 return self.complete_and_go_home(t, call, result);
             }
             if let Some(change) = &change
-                && self.private_follows(t, call, result, change)?
+                && self.private_follows(t, call, result, (change, was_private))?
             {
                 return Ok(());
             }
             if self.follow_home(t, call, result)? {
                 return Ok(());
             }
+        } else if result == -i64::from(ENOENT) {
+            self.has_not_found(t, call);
         }
         if self.journey.is_leaving() || sends_signals(call) {
             self.begin_step(t);
         }
         self.complete(t, &call.notification, result)
-    }
-
-    /// A blocking transfer that was interrupted by a move (no signal was caught) and made a part: the rest is made where the guest
-    /// arrives.
-    fn rest_of_transfer(&mut self, t: usize, call: &Call, result: i64) -> Option<io::Result<()>> {
-        if call.signalled || !call.disturbed || result <= 0 {
-            return None;
-        }
-        let (nr, args) = (call.notification.nr as u64, &call.notification.args);
-        let wanted = syscall::whole_transfer(nr, args, &self.memory(t))?;
-        if result as u64 >= wanted || !self.journey.is_leaving() {
-            return None;
-        }
-        if syscall::copies(nr) && !self.is_file(t, args[0]).unwrap_or(false) {
-            return None;
-        }
-        self.threads[t].resume = Resume::Written {
-            nr,
-            bytes: result as u64,
-        };
-        Some(self.complete(t, &call.notification, -ERESTARTNOINTR))
-    }
-
-    /// The call did not run to its end: a signal, a move, or both.
-    fn interrupted(&mut self, t: usize, call: Box<Call>, value: i64) -> io::Result<()> {
-        if value != ABORTED {
-            let Notification { nr, args, .. } = call.notification;
-            self.threads[t].waited = Some((nr as u64, args[0]));
-        }
-        let (nr, mask) = (call.notification.nr as u64, self.temporary_mask(t, &call));
-        let in_force = mask.unwrap_or(self.threads[t].mask);
-        let by_signal = call.signalled && self.deliverable_under(t, in_force);
-        if by_signal && call.done > 0 {
-            // Part of a divided transfer has been made: that part is the result, as the kernel would have it.
-            return self.complete(t, &call.notification, call.done as i64);
-        }
-        if by_signal && let Some(mask) = mask {
-            return self.interrupted_with_mask(t, &call.notification, mask);
-        }
-        if by_signal {
-            if value == ABORTED {
-                self.send_shorter(t, &call)?;
-            }
-            let code = if value == ABORTED {
-                unheard_code(nr, &call.notification.args)
-            } else {
-                self.code_of_wait(t, &call.notification)?
-            };
-            return self.complete(t, &call.notification, code);
-        }
-        if self.journey.is_leaving() {
-            return self.abandon(t, &call);
-        }
-        if value == -i64::from(EINTR) && !call.signalled && call.halted {
-            // The home kernel itself says EINTR, as it does after a stop for some calls.
-            return self.complete(t, &call.notification, value);
-        }
-        self.issue_again(t, *call)
-    }
-
-    /// A signal has come while much data was on its way: on a stream they go in short pieces from now on, which get through between two signals.
-    fn send_shorter(&mut self, t: usize, call: &Call) -> io::Result<()> {
-        let (nr, fd) = (call.notification.nr as u64, call.notification.args[0]);
-        let long = call.forward.input.len() as u64 > SHORT_PIECE && syscall::sends(nr);
-        let known = &self.readahead.known;
-        if !long || known.pipes.contains(fd as i32) || known.files.contains(fd as i32) {
-            return Ok(());
-        }
-        if sockets::is_stream(&mut self.threads[t].deputy, fd)? {
-            self.readahead.known.pipes.insert(fd as i32);
-        }
-        self.take_queued_signals(t)
-    }
-
-    fn temporary_mask(&self, t: usize, call: &Call) -> Option<u64> {
-        syscall::temporary_mask(
-            call.notification.nr as u64,
-            &call.notification.args,
-            &self.memory(t),
-        )
-    }
-
-    fn issue_again(&mut self, t: usize, mut call: Call) -> io::Result<()> {
-        let nr = call.notification.nr as u64;
-        call.left = self.time_left(t, &call)?;
-        if let (Some(wait), Some(left), 0) = (syscall::socket_wait(nr), call.left, call.done) {
-            return self.await_socket(t, call.notification, wait, left);
-        }
-        if let Some(left) = call.left {
-            syscall::with_time_left(nr, &mut call.forward, left.as_nanos() as u64);
-        }
-        call.signalled = false;
-        call.halted = false;
-        self.issue(t, call)
     }
 
     /// Sends a program's call to the deputy. Signals that have come first, with the answer to a request of the host's own, come before it: the
@@ -271,7 +187,9 @@ impl Guest {
         let abortable = if call.steady { 0 } else { ABORTABLE };
         let flags = &mut call.forward.request.flags;
         *flags &= !(u64::from(u16::MAX) << HEARD_SHIFT);
-        *flags |= PROGRAM | abortable | self.threads[t].deputy.heard();
+        // What leaves nothing at home does not end the way back.
+        let program = if self.has_way_back() { 0 } else { PROGRAM };
+        *flags |= program | abortable | self.threads[t].deputy.heard();
         self.threads[t].lent |= call.forward.is_lent();
         self.weight.bytes += call.forward.input.len() as u64;
         match self.threads[t]
@@ -281,7 +199,7 @@ impl Guest {
             Err(error) if is_cut(&error) => self.ending = Some(Ending::HomeGone),
             other => other?,
         }
-        self.threads[t].phase = Phase::InCall(Box::new(call));
+        self.threads[t].enter(Phase::InCall(Box::new(call)));
         Ok(())
     }
 
@@ -331,28 +249,11 @@ impl Guest {
         if self.is_halted() || self.journey.is_leaving() && self.threads[t].step.is_none() {
             self.interrupt(t)?;
         }
-        self.threads[t].phase = Phase::Running;
+        self.threads[t].enter(Phase::Running);
+        self.informed = Informed::at(Instant::now());
         self.machine.runs(&self.inbox)?;
         // False: the guest is gone, which its wait status tells.
         let listener = &self.machine.listener;
         listener.send(notification.id, response).map(drop)
-    }
-
-    /// The guest leaves in the middle of a call that has had no effect: it is made again where the guest arrives.
-    fn abandon(&mut self, t: usize, call: &Call) -> io::Result<()> {
-        let nr = call.notification.nr as u64;
-        if call.done > 0 {
-            self.threads[t].resume = Resume::Written {
-                nr,
-                bytes: call.done,
-            };
-        } else if call.forward.request.nr == abi::SYS_RESTART_SYSCALL {
-            // It is still in the home kernel's restart block.
-            self.threads[t].resume = Resume::RestartBlock { nr };
-        } else if let Some(left) = self.time_left(t, call)? {
-            self.threads[t].resume = Resume::until(nr, left);
-        }
-        let code = self.code_of_wait(t, &call.notification)?;
-        self.complete(t, &call.notification, code)
     }
 }

@@ -1,21 +1,31 @@
 //! Contents of programs and libraries that a guest maps. They come from home once for all guests of a user at this node: those of one host have
 //! them by its machine, others by mosd.
 
+use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::sync::Mutex;
 
+use crate::guest::desk::Desk;
+use crate::guest::mutex::lock;
 use crate::guest::process::Guest;
 use crate::image::calls::Calls;
+use crate::image::shelved::{self, BUILT, LEAST};
 use crate::sys::abi;
 use crate::sys::backing::Backing;
 use crate::wire::control::HomeFile;
 
-/// Shorter ones come faster than mosd finds them.
-const LEAST: u64 = 32 << 10;
-/// How many seconds ago a file was changed at least: what is changed after it was read has another time then.
-const PAST: u64 = 2;
-/// So begin programs and libraries. Other files may be written by processes that map them, of which their times do not tell.
-const PROGRAM: &[u8] = b"\x7fELF";
+/// The node's shelf, to the host of a process that arrives.
+impl shelved::Shelf for &Mutex<Desk> {
+    fn find(&mut self, file: &HomeFile) -> (Option<File>, bool) {
+        let mut desk = lock(self);
+        (desk.contents(file), desk.is_popular(file))
+    }
+
+    fn keep(&mut self, file: &HomeFile, contents: &Backing) {
+        lock(self).keep(file, contents.as_raw_fd());
+    }
+}
 
 impl Guest {
     /// The contents of a file that this node has, if they reach as far as `end`.
@@ -35,9 +45,18 @@ impl Guest {
         Ok(Some(backing).filter(|backing| backing.reaches(end)))
     }
 
+    /// Whether all of a large file is to come now, and be kept. Home has mapped its beginning `at` this address.
+    pub fn is_for_shelf(&mut self, t: usize, file: &HomeFile, at: u64) -> io::Result<bool> {
+        if !self.desk().is_popular(file) {
+            return Ok(false);
+        }
+        let beginning = self.threads[t].deputy.read_memory(at, abi::PAGE)?;
+        Ok(shelved::is_built(&beginning))
+    }
+
     /// Keeps what has been had of a file from its beginning on, if that can be relied on.
     pub fn to_shelf(&mut self, t: usize, file: &HomeFile, backing: &Backing) -> io::Result<()> {
-        if !backing.begins_with(PROGRAM) || !self.is_past(t, file)? {
+        if !BUILT.iter().any(|mark| backing.begins_with(mark)) || !self.is_past(t, file)? {
             return Ok(());
         }
         backing.close()?;
@@ -58,6 +77,6 @@ impl Guest {
         let seconds = now
             .first_chunk()
             .map_or(0, |word| u64::from_le_bytes(*word));
-        Ok(result == 0 && seconds > file.changed[0].saturating_add(PAST))
+        Ok(result == 0 && shelved::is_past(file, seconds))
     }
 }

@@ -1,67 +1,212 @@
-//! What is known of a guest's descriptors, so that it is asked once.
+//! The table of a guest's descriptors: for each number where it lives, what is known of it, and whether others have it.
+//!
+//! Every descriptor is open at home. One without a row lives there, and nothing is known of it. Only this table follows the calls that close and
+//! copy numbers, so no part of the host can keep what it knew of a number that has been used again.
 
-use crate::sys::abi;
-use crate::syscall::Fds;
+use std::collections::BTreeMap;
 
-/// What is known of the process's descriptors.
-#[derive(Debug, Default)]
-pub struct KnownFds {
-    /// Those that no other process has.
-    pub alone: Fds,
-    /// Those of regular files that are only read: nobody waits for their ends.
-    pub plain: Fds,
-    /// Those of files that can be read ahead, and those that are not to be.
-    pub stored: Fds,
-    pub unfit: Fds,
-    /// Those of regular files, of what is written in short pieces (pipes, and sockets on which a signal has broken off a long message), and
-    /// of anything else, where that was asked.
-    pub files: Fds,
-    pub pipes: Fds,
-    pub others: Fds,
-    /// The process may have sent some, which others do not have yet.
-    pub sends: bool,
+use crate::guest::borrowed::Open;
+use crate::guest::looks::Look;
+use crate::guest::writes::Writes;
+use crate::syscall::{Change, Fds};
+use crate::wire::shortcut::Key;
+
+/// Who makes the calls that read and write a descriptor.
+#[derive(Clone, Debug, Default)]
+pub enum Lives {
+    /// The deputy.
+    #[default]
+    Home,
+    /// The guest's kernel: a private file whose contents are here.
+    Private(Open),
+    /// The host: a file of `/proc` in which the guest reads of itself.
+    Look(Look),
+    /// The host: a mailbox or an end to send by, known by the inode of what home has for it.
+    Plug(u64),
+    /// The host, as soon as the shortcut has begun: a pipe or a connection whose other end is away, too.
+    Shortcut(Key),
 }
 
-impl KnownFds {
-    /// One of a regular file that the process has opened to read; `stored`: its contents are somewhere.
-    pub fn opened(&mut self, fd: i32, stored: bool) {
-        let sets = [&mut self.alone, &mut self.plain, &mut self.files];
-        sets.into_iter().for_each(|set| set.insert(fd));
-        if stored {
-            self.stored.insert(fd);
+/// How long transfers on a descriptor are made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Medium {
+    /// A regular file: nothing interrupts them.
+    File,
+    /// A pipe, or a socket on which a signal has broken one off: in short pieces.
+    Stream,
+    Other,
+}
+
+/// What has been learnt of a descriptor, so that home is asked once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Learnt {
+    pub medium: Option<Medium>,
+    /// A regular file that is only read: nobody waits for it to be closed.
+    pub only_read: bool,
+    pub can_read_ahead: Option<bool>,
+    /// No other descriptor, in this process or another, has its position.
+    pub alone: bool,
+    /// The warden has said that it is no private file.
+    pub public: bool,
+    /// How often it was read or written while it might be one.
+    pub uses: u32,
+    pub writes: Writes,
+}
+
+#[derive(Debug, Default)]
+struct Descriptor {
+    lives: Lives,
+    learnt: Learnt,
+}
+
+#[derive(Debug, Default)]
+pub struct Descriptors {
+    rows: BTreeMap<i32, Descriptor>,
+    /// Those of mos, which the program must not see: channels, and handles of private files and shortcuts.
+    pub hidden: Fds,
+    /// Those of its common memory: it goes home for any call on them.
+    pub common: Fds,
+    /// It may have sent some that their receiver has not taken yet: the warden cannot see who has those.
+    has_sent: bool,
+}
+
+impl Descriptors {
+    pub fn learnt(&self, fd: i32) -> Learnt {
+        self.rows.get(&fd).map(|row| row.learnt).unwrap_or_default()
+    }
+
+    pub fn learn(&mut self, fd: i32) -> &mut Learnt {
+        &mut self.rows.entry(fd).or_default().learnt
+    }
+
+    pub fn has_sent(&self) -> bool {
+        self.has_sent
+    }
+
+    pub fn lives(&self, fd: i32) -> &Lives {
+        self.rows.get(&fd).map_or(&Lives::Home, |row| &row.lives)
+    }
+
+    pub fn settle(&mut self, fd: i32, lives: Lives) {
+        self.rows.entry(fd).or_default().lives = lives;
+    }
+
+    /// A call is under way that may do this. Other threads must not rely on what was learnt, whether it succeeds or not.
+    pub fn doubt(&mut self, change: &Change) {
+        let numbers = match change {
+            Change::Closed(range) => range.clone(),
+            Change::Copied { to, .. } | Change::Opened(to) => *to..=*to,
+            Change::Sent => return self.follow(change),
+        };
+        let from_there = self.rows.range_mut(numbers.start()..);
+        for (_, row) in from_there.take_while(|(fd, _)| numbers.contains(fd)) {
+            row.learnt = Learnt::default();
         }
     }
 
-    /// A call is about to be made, or has been: a descriptor may be somebody else's after it, or its number another one's.
-    pub fn forget(&mut self, nr: u64, args: &[u64; 6]) {
-        let gone = match nr {
-            abi::SYS_CLOSE => args[0] as i32,
-            abi::SYS_DUP2 | abi::SYS_DUP3 => args[1] as i32,
-            abi::SYS_SENDMSG | abi::SYS_SENDMMSG => {
-                (self.alone, self.sends) = (Fds::default(), true);
-                return;
+    /// A call has done this.
+    pub fn follow(&mut self, change: &Change) {
+        match change {
+            Change::Closed(range) if range.start() == range.end() => {
+                drop(self.rows.remove(range.start()))
             }
-            abi::SYS_CLOSE_RANGE => {
-                *self = KnownFds {
-                    sends: self.sends,
-                    ..KnownFds::default()
-                };
-                return;
+            Change::Closed(range) => self.rows.retain(|fd, _| !range.contains(fd)),
+            Change::Opened(fd) => {
+                self.rows.remove(fd);
+                self.learn(*fd).alone = true;
             }
-            _ => return,
-        };
-        let KnownFds {
-            alone,
-            plain,
-            stored,
-            unfit,
-            files,
-            pipes,
-            others,
-            ..
-        } = self;
-        for set in [alone, plain, stored, unfit, files, pipes, others] {
-            set.remove(gone);
+            Change::Copied { from, to } => {
+                self.rows.remove(to);
+                if let Some(row) = self.rows.get_mut(from) {
+                    row.learnt.alone = false;
+                    if let Lives::Private(open) = &mut row.lives {
+                        open.shared = true;
+                    }
+                    let copy = row.lives.clone();
+                    self.settle(*to, copy);
+                }
+            }
+            Change::Sent => {
+                self.has_sent = true;
+                self.share_all();
+            }
+        }
+    }
+
+    /// Another process has all of them, too, or may have.
+    pub fn share_all(&mut self) {
+        for row in self.rows.values_mut() {
+            row.learnt.alone = false;
+        }
+    }
+
+    pub fn private(&mut self, fd: i32) -> Option<&mut Open> {
+        self.rows.get_mut(&fd)?.lives.private()
+    }
+
+    pub fn privates(&mut self) -> impl Iterator<Item = (i32, &mut Open)> {
+        let rows = self.rows.iter_mut();
+        rows.filter_map(|(fd, row)| Some((*fd, row.lives.private()?)))
+    }
+
+    pub fn is_private(&self, fd: i32) -> bool {
+        matches!(self.lives(fd), Lives::Private(_))
+    }
+
+    pub fn look(&self, fd: i32) -> Option<&Look> {
+        match self.lives(fd) {
+            Lives::Look(look) => Some(look),
+            _ => None,
+        }
+    }
+
+    pub fn look_mut(&mut self, fd: i32) -> Option<&mut Look> {
+        self.rows.get_mut(&fd)?.lives.look()
+    }
+
+    pub fn looks(&self) -> impl Iterator<Item = (i32, &Look)> {
+        self.rows
+            .keys()
+            .filter_map(|fd| Some((*fd, self.look(*fd)?)))
+    }
+
+    pub fn looks_mut(&mut self) -> impl Iterator<Item = &mut Look> {
+        self.rows.values_mut().filter_map(|row| row.lives.look())
+    }
+
+    pub fn shortcut(&self, fd: i32) -> Option<Key> {
+        match self.lives(fd) {
+            Lives::Shortcut(key) => Some(*key),
+            _ => None,
+        }
+    }
+
+    pub fn plug(&self, fd: i32) -> Option<u64> {
+        match self.lives(fd) {
+            Lives::Plug(inode) => Some(*inode),
+            _ => None,
+        }
+    }
+
+    pub fn plugs(&self) -> impl Iterator<Item = (i32, u64)> {
+        self.rows
+            .keys()
+            .filter_map(|fd| Some((*fd, self.plug(*fd)?)))
+    }
+}
+
+impl Lives {
+    fn private(&mut self) -> Option<&mut Open> {
+        match self {
+            Lives::Private(open) => Some(open),
+            _ => None,
+        }
+    }
+
+    fn look(&mut self) -> Option<&mut Look> {
+        match self {
+            Lives::Look(look) => Some(look),
+            _ => None,
         }
     }
 }
@@ -69,20 +214,42 @@ impl KnownFds {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sys::abi;
 
     #[test]
     fn what_others_may_have_is_no_longer_its_own() {
-        let mut known = KnownFds::default();
+        let mut table = Descriptors::default();
         let mut left = |nr, args: [u64; 2]| {
-            (3..6).for_each(|fd| known.alone.insert(fd));
-            known.forget(nr, &[args[0], args[1], 0, 0, 0, 0]);
-            (3..6).filter(|fd| known.alone.contains(*fd)).count()
+            (3..6).for_each(|fd| table.follow(&Change::Opened(fd)));
+            if let Some(change) = Change::intended(nr, &[args[0], args[1], 0, 0, 0, 0]) {
+                table.doubt(&change);
+            }
+            (3..6).filter(|fd| table.learnt(*fd).alone).count()
         };
         assert_eq!(left(abi::SYS_CLOSE, [4, 0]), 2);
+        assert_eq!(left(abi::SYS_CLOSE_RANGE, [4, 9]), 1);
+        assert_eq!(left(abi::SYS_CLOSE_RANGE, [5, 3]), 3);
         assert_eq!(left(abi::SYS_DUP2, [9, 4]), 2);
         assert_eq!(left(abi::SYS_DUP2, [4, 9]), 3);
         assert_eq!(left(abi::SYS_SENDMSG, [9, 0]), 0);
         assert_eq!(left(abi::SYS_READ, [4, 0]), 3);
-        assert!(known.sends);
+        assert!(table.has_sent());
+    }
+
+    #[test]
+    fn copies_of_descriptors_are_followed() {
+        let mut table = Descriptors::default();
+        table.settle(3, Lives::Plug(30));
+        table.settle(4, Lives::Plug(40));
+        let mut follow = |change| {
+            table.follow(&change);
+            table.plugs().collect::<Vec<_>>()
+        };
+        let copied = |from, to| Change::Copied { from, to };
+        assert_eq!(follow(copied(3, 5)), [(3, 30), (4, 40), (5, 30)]);
+        assert_eq!(follow(copied(9, 5)), [(3, 30), (4, 40)]);
+        assert_eq!(follow(copied(3, 4)), [(3, 30), (4, 30)]);
+        assert_eq!(follow(Change::Closed(4..=i32::MAX)), [(3, 30)]);
+        assert!(follow(Change::Opened(3)).is_empty());
     }
 }

@@ -3,26 +3,28 @@
 
 mod awaited;
 mod halted;
+mod meanwhile;
+mod notes;
+mod orders;
+pub mod shortcuts;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::fd::{OwnedFd, RawFd};
-use std::sync::Mutex;
+use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use crate::config::Paths;
 use crate::guest::ctl::Ctl;
-use crate::guest::mutex::lock;
+use crate::guest::desk::shortcuts::Shortcuts;
+use crate::guest::journey::{Asker, Order};
 use crate::image::HomeId;
-use crate::migrate::deputy::Meanwhile;
 use crate::sys::errno::gone;
-use crate::sys::poll::{self, Interest, Source};
+use crate::sys::poll::Source;
 use crate::sys::tracked::CpuClock;
+use crate::wire::channel::Token;
 use crate::wire::client::Client;
-use crate::wire::control::{
-    FromMosd, Frozen, HomeFile, Outcome, Place, ProcInfo, Target, ToMosd, Weighed,
-};
+use crate::wire::control::{FromMosd, Frozen, HomeFile, Place, ProcInfo, Target, ToMosd, Weighed};
 use crate::wire::ctl::{FromHost, ToHost};
 
 /// How often a mosd that ended is looked for.
@@ -36,12 +38,12 @@ pub const STOPPED: &str = "it is stopped";
 
 /// What somebody has said that the host's loop is to act on.
 #[derive(Debug)]
-pub enum Word {
+pub enum Notice {
     Warden(ToHost),
     /// There is a warden again, which knows of nothing.
     NewWarden,
-    /// mosd has the guest go there.
-    Go(Target),
+    /// The warden or mosd has the guest move.
+    Go(Order),
     /// mosd sends it away.
     Evacuate,
 }
@@ -69,6 +71,8 @@ pub struct Desk {
     mosd_at: Option<Instant>,
     /// When mosd and the warden hear of the guest, which has just been made; they do earlier if there is something to tell.
     told_at: Option<Instant>,
+    /// The warden has known of this host before the guest ran. Of others it may not know yet when they end, though they are no longer quiet.
+    pub was_expected: bool,
     ctl: Ctl,
     /// The warden was lost since that was last asked.
     lost: bool,
@@ -79,12 +83,18 @@ pub struct Desk {
     halted: bool,
     /// Addresses of pages that somebody at home reads while it is.
     read: Vec<u64>,
-    words: VecDeque<Word>,
+    words: VecDeque<Notice>,
+    /// The orders whose outcome mosd has not been told yet.
+    unanswered: BTreeMap<u64, Target>,
     /// Channels of deputies that have come, and why one will not.
     channels: BTreeMap<String, OwnedFd>,
     refused: Option<String>,
     /// What mosd has said of the contents of a file.
     found: Option<(HomeFile, Option<OwnedFd>)>,
+    popular: Option<HomeFile>,
+    pub shortcuts: Shortcuts,
+    /// By which the links of shortcuts come.
+    door: Option<Token>,
 }
 
 impl Desk {
@@ -95,7 +105,7 @@ impl Desk {
     /// Why home cannot be reached: then the guest is not to come.
     pub fn new(client: Client, home: HomeId) -> io::Result<Desk> {
         let mut desk = Desk::quiet(home);
-        (desk.told_at, desk.registered) = (None, true);
+        (desk.told_at, desk.registered, desk.was_expected) = (None, true, true);
         desk.ctl.open(&client, &desk.home)?;
         desk.mosd = Source::new(&client);
         desk.client = Some(client);
@@ -110,6 +120,7 @@ impl Desk {
             registered: false,
             mosd_at: None,
             told_at: Some(Instant::now() + SHORT),
+            was_expected: false,
             ctl: Ctl::new(),
             lost: false,
             home,
@@ -117,14 +128,26 @@ impl Desk {
             halted: false,
             read: Vec::new(),
             words: VecDeque::new(),
+            unanswered: BTreeMap::new(),
             channels: BTreeMap::new(),
             refused: None,
             found: None,
+            popular: None,
+            shortcuts: Shortcuts::default(),
+            door: None,
         }
     }
 
     /// The guest is here from now on, as process `group`.
     pub fn has(&mut self, group: i32, node: Ipv4Addr, nmigs: u32) {
+        self.receives(group, node, nmigs);
+        if !self.is_quiet() {
+            self.tell_running();
+        }
+    }
+
+    /// It is on its way to here: who asks is told of it, as others may know that it has arrived before this host does.
+    pub fn receives(&mut self, group: i32, node: Ipv4Addr, nmigs: u32) {
         self.guest = Some(Guest {
             group,
             node,
@@ -133,9 +156,6 @@ impl Desk {
             stays: None,
             weighed: None,
         });
-        if self.told_at.is_none() {
-            self.tell_running();
-        }
     }
 
     /// Whether nobody has heard of the guest yet.
@@ -201,7 +221,7 @@ impl Desk {
     }
 
     /// The next thing to do.
-    pub fn next_word(&mut self) -> Option<Word> {
+    pub fn next_word(&mut self) -> Option<Notice> {
         self.words.pop_front()
     }
 
@@ -242,24 +262,12 @@ impl Desk {
     /// mosd has ended.
     pub fn lose_mosd(&mut self) {
         self.mosd_at = Some(Instant::now() + MOSD_AGAIN);
+        // The next one has other orders by the same numbers.
+        self.unanswered.clear();
     }
 
     pub fn has_mosd(&self) -> bool {
         self.mosd_at.is_none()
-    }
-
-    /// Why an order is not obeyed now, or is already.
-    pub fn refusal(&self, to: Target) -> Option<Outcome> {
-        let here = self.guest.as_ref().map(|guest| guest.node);
-        match to {
-            Target::Node(node) if Some(node) == here => Some(Outcome::Done),
-            Target::Best | Target::Hosted => Some(Outcome::Done),
-            Target::Freeze { .. } | Target::Continue | Target::Save(_) => Some(Outcome::Stayed(
-                "guest processes are frozen at home only".to_owned(),
-            )),
-            _ if self.halted => Some(Outcome::Stayed(STOPPED.to_owned())),
-            _ => None,
-        }
     }
 
     /// What is to be watched: the warden, and mosd.
@@ -274,7 +282,7 @@ impl Desk {
 
     /// How long the host's loop need do nothing if nothing comes.
     pub fn patience(&self) -> Option<Duration> {
-        if self.words.is_empty() {
+        if self.words.is_empty() && !self.shortcuts.has_news {
             self.retry_in()
         } else {
             Some(Duration::ZERO)
@@ -294,7 +302,7 @@ impl Desk {
             Some(at) => Some(till(at)),
             None => self.ctl.retry_in(),
         };
-        let others = [mosd, read, warden];
+        let others = [mosd, read, warden, self.shortcuts.due().map(till)];
         others.into_iter().flatten().min()
     }
 
@@ -317,7 +325,7 @@ impl Desk {
         let is_new = !self.is_quiet() && self.advance();
         if is_new && self.guest.is_some() {
             self.tell_running();
-            self.words.push_back(Word::NewWarden);
+            self.words.push_back(Notice::NewWarden);
         }
         if self.mosd_at.is_some_and(|at| at <= Instant::now()) {
             let home = self.home.node;
@@ -336,10 +344,11 @@ impl Desk {
         if !self.read.is_empty() {
             self.show();
         }
+        self.send_notes();
     }
 
     /// The warden says in return if home is stopped, or no longer.
-    fn tell_running(&mut self) {
+    pub fn tell_running(&mut self) {
         let Some(guest) = &self.guest else {
             return;
         };
@@ -365,9 +374,19 @@ impl Desk {
                     self.read.push(at);
                     continue;
                 }
+                ToHost::Move {
+                    id, to, patient, ..
+                } => {
+                    self.ordered(Order::by(Asker::Warden(id), to, patient));
+                    continue;
+                }
+                ToHost::Note(note) => {
+                    self.shortcuts.hear_note(note);
+                    continue;
+                }
                 _ => {}
             }
-            self.words.push_back(Word::Warden(message));
+            self.words.push_back(Notice::Warden(message));
         }
         self.lost |= !self.has_warden();
     }
@@ -393,16 +412,21 @@ impl Desk {
                     let procs = procs.into_iter().collect();
                     self.answer(&ToMosd::Weights { id, procs });
                 }
-                Ok((FromMosd::Move { id, to, .. }, _)) => {
-                    let outcome = Outcome::Done;
-                    self.answer(&ToMosd::Moved { id, outcome });
-                    self.words.push_back(Word::Go(to));
+                Ok((
+                    FromMosd::Move {
+                        id, to, patient, ..
+                    },
+                    _,
+                )) => {
+                    self.ordered(Order::by(Asker::Mosd(id), to, patient));
                 }
-                Ok((FromMosd::Evacuate, _)) => self.words.push_back(Word::Evacuate),
+                Ok((FromMosd::Evacuate, _)) => self.words.push_back(Notice::Evacuate),
                 Ok((FromMosd::Channel { token }, Some(fd))) => {
                     self.channels.insert(token, fd);
                 }
+                Ok((FromMosd::Enters, Some(fd))) => self.shortcuts.enters(fd),
                 Ok((FromMosd::Error(why), _)) => self.refused = Some(why),
+                Ok((FromMosd::Popular { file }, _)) => self.popular = Some(file),
                 Ok((FromMosd::Contents { file }, fd)) => self.found = Some((file, fd)),
                 Ok(_) => {}
                 Err(_) => self.lose_mosd(),
@@ -441,27 +465,7 @@ impl Desk {
             cpu_away_ns: guest.cpu.nanoseconds(),
             returns: None,
             expected: None,
+            unsaved: None,
         })
-    }
-}
-
-impl Meanwhile for Mutex<Desk> {
-    fn wait(&self, fds: &[(RawFd, Interest)], limit: Option<Duration>) -> io::Result<Vec<bool>> {
-        let until = limit.map(|limit| Instant::now() + limit);
-        loop {
-            let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-            let (ours, patience) = {
-                let desk = lock(self);
-                (desk.sources().map(Source::to_read), desk.retry_in())
-            };
-            let wait = left.into_iter().chain(patience).min();
-            let mut ready = poll::wait(&[fds, &ours[..]].concat(), wait)?;
-            let of_ours = [ready[fds.len()], ready[fds.len() + 1]];
-            ready.truncate(fds.len());
-            if ready.contains(&true) || left.is_some_and(|left| left.is_zero()) {
-                return Ok(ready);
-            }
-            lock(self).serve(of_ours);
-        }
     }
 }

@@ -2,32 +2,46 @@
 
 use std::io;
 
+use crate::guest::descriptors::Medium;
 use crate::guest::files::FileFacts;
 use crate::guest::process::Guest;
 use crate::image::calls::Calls;
 use crate::sys::abi;
+use crate::sys::seccomp::Notification;
+use crate::syscall::streams::Transfer;
+use crate::syscall::{Change, ProcessMemory};
 use crate::wire::control::HomeFile;
 
 impl Guest {
+    /// Forgets what a call may make untrue: before it is made, and after it, as other threads may have learnt it again meanwhile.
+    pub fn doubt_descriptors(&mut self, call: &Notification) {
+        if let Some(change) =
+            Change::intended(call.nr as u64, &call.args).filter(|change| self.is_real(call, change))
+        {
+            self.descriptors.doubt(&change);
+        }
+    }
+
+    /// A message that has nothing but bytes gives nobody a descriptor.
+    pub fn is_real(&self, call: &Notification, change: &Change) -> bool {
+        *change != Change::Sent
+            || Transfer::of(call.nr as u64, &call.args, &ProcessMemory(call.pid)).is_none()
+    }
+
     /// Whether a descriptor is of a regular file, whose transfers the kernel does not interrupt. Home is asked once.
     pub fn is_file(&mut self, t: usize, fd: u64) -> io::Result<bool> {
-        let (number, known) = (fd as i32, &self.readahead.known);
-        if known.files.contains(number) {
-            return Ok(true);
-        }
-        if known.pipes.contains(number) || known.others.contains(number) {
-            return Ok(false);
+        if let Some(medium) = self.descriptors.learnt(fd as i32).medium {
+            return Ok(medium == Medium::File);
         }
         // One that is not open may be anything later.
         let Ok(facts) = self.file_facts(t, fd)? else {
             return Ok(false);
         };
-        let known = &mut self.readahead.known;
-        match (facts.regular, facts.pipe) {
-            (true, _) => known.files.insert(number),
-            (_, true) => known.pipes.insert(number),
-            _ => known.others.insert(number),
-        }
+        self.descriptors.learn(fd as i32).medium = Some(match (facts.regular, facts.pipe) {
+            (true, _) => Medium::File,
+            (_, true) => Medium::Stream,
+            _ => Medium::Other,
+        });
         Ok(facts.regular)
     }
 
@@ -39,14 +53,14 @@ impl Guest {
 
     /// Which file of home's is behind a descriptor, if one is.
     pub fn home_file(&mut self, t: usize, fd: u64) -> io::Result<Option<HomeFile>> {
-        let home = self.meta.home.node;
+        let home = self.meta.seat.home.node;
         let facts = self.file_facts(t, fd)?.ok();
         Ok(facts.map(|facts| facts.at(home)))
     }
 
     /// What `fstat` says of a descriptor, or `-errno`.
     pub fn file_facts(&mut self, t: usize, fd: u64) -> io::Result<Result<FileFacts, i64>> {
-        if self.channels.contains(fd as i32) {
+        if self.descriptors.hidden.contains(fd as i32) {
             return Ok(Err(-i64::from(abi::EBADF)));
         }
         let len = FileFacts::STAT as u64;

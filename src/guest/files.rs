@@ -17,6 +17,7 @@ pub struct FileFacts {
     pub dev: u64,
     pub inode: u64,
     pub regular: bool,
+    pub directory: bool,
     pub pipe: bool,
     pub size: u64,
     pub blocks: u64,
@@ -34,18 +35,25 @@ impl FileFacts {
     pub fn of(stat: &[u8]) -> FileFacts {
         const KIND: u32 = 0o170_000;
         const REGULAR: u32 = 0o100_000;
+        const DIRECTORY: u32 = 0o040_000;
         const PIPE: u32 = 0o010_000;
         let mode = word32(stat, 24);
         FileFacts {
             dev: word64(stat, 0),
             inode: word64(stat, 8),
             regular: mode & KIND == REGULAR,
+            directory: mode & KIND == DIRECTORY,
             pipe: mode & KIND == PIPE,
             size: word64(stat, 48),
             blocks: word64(stat, 64),
             mode,
             changed: [word64(stat, 104), word64(stat, 112)],
         }
+    }
+
+    /// A file or a directory: whoever opens it to read does nothing else by that.
+    pub fn is_plain(&self) -> bool {
+        self.regular || self.directory
     }
 
     /// Which file it is, for all who have it from that home.
@@ -73,6 +81,15 @@ pub struct FileMaps {
     pub(super) has_tied: bool,
     /// The descriptor that was mapped last, how many requests home had had then, and what was behind it.
     pub(super) last: Option<(u64, u64, FileFacts)>,
+    pub(super) given: Option<Given>,
+}
+
+/// The file that the guest was last given, to map one part after the other: by which number, and how much of it.
+#[derive(Clone, Debug)]
+pub struct Given {
+    pub fd: u64,
+    pub file: HomeFile,
+    pub len: u64,
 }
 
 impl FileMaps {
@@ -86,6 +103,7 @@ impl FileMaps {
             files: files.into_iter().collect(),
             has_tied: areas.iter().any(tied),
             last: None,
+            given: None,
         }
     }
 

@@ -1,7 +1,8 @@
 //! The guest's seccomp filter: memory, time and private futexes are its own kernel's; everything else is notified to the host.
 
-use crate::sys::abi;
+use crate::image::Meta;
 use crate::sys::seccomp::{self, Arg, CALLER_HIGH, CALLER_LOW, Rule, Verdict};
+use crate::sys::{abi, bypass};
 use crate::syscall;
 
 /// Calls that the guest's kernel makes, but of which the host must know: the signal mask changes, or files are mapped elsewhere.
@@ -13,7 +14,7 @@ const CLOCK_PROCESS_CPUTIME_ID: u32 = 2;
 const UNMAPPING: [u64; 2] = [abi::SYS_MMAP, abi::SYS_MUNMAP];
 
 /// What a host makes in a guest by the page of code that is its own there ([`gadget`](crate::image::gadget)), and what the kernel of the guest may do for
-/// it. A program that jumps there has no descriptors, and nothing but its own memory to change.
+/// it. A program that jumps there has no descriptors but of its private files, and nothing but its own memory to change.
 const OURS: [u64; 11] = [
     abi::SYS_MMAP,
     abi::SYS_MUNMAP,
@@ -41,10 +42,10 @@ fn equal(at: usize, equals: u32) -> Arg {
     }
 }
 
-/// The filter's program, ready to be installed by injection. `stub`: where the host has its code in the guest. `held`: descriptors at home are of the
-/// guest's common memory. `clock`: where the call ends by which the guest asks its own kernel for the clock of its CPU time, to which it adds what was
-/// used elsewhere.
-pub fn program(stub: u64, held: bool, clock: Option<u64>) -> Vec<u8> {
+/// The filter's program, ready to be installed by injection. `clock`: where the call ends by which the guest asks its own kernel for the clock of its
+/// CPU time, to which it adds what was used elsewhere.
+pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
+    let (stub, held) = (meta.program.stub, !meta.seat.held.is_empty());
     let followed = |nr: u64| FOLLOWED.contains(&nr) || (held && UNMAPPING.contains(&nr));
     let own_clock = clock.map(|at| Rule {
         nr: abi::SYS_CLOCK_GETTIME,
@@ -77,11 +78,16 @@ pub fn program(stub: u64, held: bool, clock: Option<u64>) -> Vec<u8> {
         mask: !(abi::PAGE as u32 - 1),
         ..equal(CALLER_LOW, stub as u32)
     };
-    rules.extend(OURS.map(|nr| Rule {
+    let from_ours = |nr| Rule {
         nr,
         tests: vec![low, equal(CALLER_HIGH, (stub >> 32) as u32)],
         verdict: Verdict::Allow,
-    }));
+    };
+    rules.extend(OURS.map(from_ours));
+    if meta.seat.private {
+        // Rules are tried in their order, and these calls are in a hurry.
+        rules.splice(..0, bypass::CALLS.map(from_ours));
+    }
     // Calls of 32-bit programs (`int 0x80`) are notified too: the host brings the process home for them.
     seccomp::program(&rules, Verdict::Notify, Verdict::Notify)
 }

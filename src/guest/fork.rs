@@ -10,6 +10,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex};
 
+use crate::guest::descriptors::{Descriptors, Lives};
 use crate::guest::desk::Desk;
 use crate::guest::heard::Heard;
 use crate::guest::host;
@@ -20,9 +21,9 @@ use crate::guest::thread::{Phase, Thread};
 use crate::guest::threads::NewChannel;
 use crate::image::calls::{Calls, Question};
 use crate::image::restore::{TRACED, gadget};
-use crate::image::{self, HomeId, Meta, areas};
+use crate::image::{self, HomeId, Logbook, Meta, Program, Seat, areas};
 use crate::migrate::deputy::{Deputy, checked};
-use crate::migrate::tracee;
+use crate::migrate::{fault, tracee};
 use crate::sys::abi::{self, EAGAIN};
 use crate::sys::errno::gone;
 use crate::sys::procfs::Maps;
@@ -41,7 +42,7 @@ const MOST_MISSING: u64 = 64 << 20;
 /// It takes as long as so many other calls, which counts where its node decides who is better at home.
 const WEIGHS: u64 = 100;
 /// No call has this number.
-pub const WAITS: u64 = 0xfff;
+const WAITS: u64 = 0xfff;
 
 /// A guest that has just been made, for the thread that is to serve it.
 struct Newborn {
@@ -88,7 +89,7 @@ impl Guest {
         }
         let child = self.make_process(t, asked, channel)?;
         if asked.flags & CLONE_VFORK != 0 && child > 0 {
-            self.threads[t].phase = Phase::Lending(child as i32);
+            self.threads[t].enter(Phase::Lending(child as i32));
         } else {
             self.go_on_with(t, child)?;
         }
@@ -97,11 +98,11 @@ impl Guest {
 
     /// A child needs the memory that it was lent no longer.
     pub fn has_memory_back(&mut self, child: i32) -> io::Result<()> {
-        let lends = |thread: &Thread| matches!(thread.phase, Phase::Lending(to) if to == child);
+        let lends = |thread: &Thread| matches!(thread.phase(), Phase::Lending(to) if *to == child);
         let Some(t) = self.threads.iter().position(lends) else {
             return Ok(());
         };
-        self.threads[t].phase = Phase::Running;
+        self.threads[t].enter(Phase::Running);
         self.go_on_with(t, child.into())
     }
 
@@ -110,7 +111,7 @@ impl Guest {
         if asked.flags & (CLONE_PIDFD | CLONE_CLEAR_SIGHAND) != 0 {
             return Ok(Some("forks in an unusual way"));
         }
-        if self.threads[t].deputy.base != self.meta.stub {
+        if self.threads[t].deputy.base != self.meta.program.stub {
             return Ok(Some("forks by a further thread"));
         }
         if let Some(missing) = &self.missing
@@ -118,11 +119,11 @@ impl Guest {
         {
             return Ok(Some("forks, and has not all of its files here"));
         }
-        if self.looks.any() {
+        if self.descriptors.looks().next().is_some() {
             return Ok(Some("forks, and reads of itself"));
         }
-        let areas = areas::of_guest(self.guest(), &self.meta.areas)?;
-        let shares = !self.held.is_empty() || self.files.are_shared(&areas);
+        let areas = areas::areas(self.guest())?;
+        let shares = !self.descriptors.common.is_empty() || self.files.are_shared(&areas);
         Ok(shares.then_some("forks, and shares memory with its child"))
     }
 
@@ -135,6 +136,9 @@ impl Guest {
     ) -> io::Result<i64> {
         self.put_back(t)?;
         self.shares_ends(t)?;
+        // Home knows that of this process only.
+        self.keeps_programs(t)?;
+        self.descriptors.share_all();
         self.weight.calls += WEIGHS;
         // What is caught from now on is the parent's, or the child's.
         self.set_home_mask(t, !0)?;
@@ -150,7 +154,7 @@ impl Guest {
         deputy.call(abi::SYS_CLOSE, [fd, 0, 0, 0, 0, 0])?;
         let result = match made {
             Ok(number) => {
-                let deputy = Deputy::new(channel, self.meta.stub, fd as i32);
+                let deputy = Deputy::new(channel, self.meta.program.stub, fd as i32);
                 self.child(t, asked, deputy, number as i32)?
             }
             Err(error) => -i64::from(error.raw_os_error().unwrap_or(EAGAIN)),
@@ -172,6 +176,7 @@ impl Guest {
     }
 
     fn half_here(&mut self, t: usize, asked: &Fork, deputy: Deputy, number: i32) -> io::Result<()> {
+        fault::point("fork.home")?;
         let inbox = Arc::new(Inbox::new()?);
         let flags = CLONE_PARENT | asked.flags & !CLONE_VFORK;
         let tid = self.twin(t, &Fork { flags, ..*asked }, number)?;
@@ -201,17 +206,40 @@ impl Guest {
         };
         let home = HomeId {
             pid: number,
-            ..self.meta.home.clone()
+            ..self.meta.seat.home.clone()
         };
         let meta = Meta {
-            home,
-            cpu_away_ns: 0,
-            nmigs: 0,
-            home_has: Some(Vec::new()),
-            actions: self.actions.clone(),
-            ..self.meta.clone()
+            program: Program {
+                actions: self.actions.clone(),
+                ..self.meta.program.clone()
+            },
+            seat: Seat {
+                home,
+                ..self.meta.seat.clone()
+            },
+            journey: Logbook {
+                cpu_away_ns: 0,
+                nmigs: 0,
+                home_has: Some(Vec::new()),
+                ..self.meta.journey.clone()
+            },
         };
         (image, meta)
+    }
+
+    /// A child knows its channel, and the ends by which its parent sends.
+    fn descriptors_of_child(&self, channel: i32) -> Descriptors {
+        let mut descriptors = Descriptors::default();
+        descriptors.hidden.insert(channel);
+        for (fd, inode) in self.descriptors.plugs().filter(|(fd, _)| self.is_end(*fd)) {
+            descriptors.settle(fd, Lives::Plug(inode));
+        }
+        descriptors
+    }
+
+    /// Registers with which a new process makes a call in which it waits for its host.
+    pub fn waiting(&self, regs: &Regs) -> Regs {
+        regs.with_call(gadget(self.meta.program.stub), WAITS, [0; 6])
     }
 
     /// Lets go of a child that is stopped at its first instruction, and gives all that it inherits.
@@ -222,8 +250,9 @@ impl Guest {
         (deputy, number): (Deputy, i32),
         (tid, inbox): (i32, &Arc<Inbox>),
     ) -> io::Result<Newborn> {
+        fault::point("fork.here")?;
         let (image, meta) = self.inheritance(t, asked, number);
-        let home = meta.home.clone();
+        let home = meta.seat.home.clone();
         let closed = |thread: &Thread| Question {
             nr: abi::SYS_CLOSE,
             args: [thread.deputy.channel_fd as u64, 0, 0, 0, 0, 0],
@@ -239,7 +268,7 @@ impl Guest {
             false => self.heard.of_child(tid),
         };
         let regs = tracee::regs(tid)?;
-        tracee::set_regs(tid, &regs.with_call(gadget(self.meta.stub), WAITS, [0; 6]))?;
+        tracee::set_regs(tid, &self.waiting(&regs))?;
         let maps = Arc::new(Maps::open(tid)?);
         let (machine, own) = (Arc::clone(&self.machine), Arc::clone(inbox));
         let inbox = Arc::clone(inbox);
@@ -254,6 +283,8 @@ impl Guest {
         let (marked, weight) = (self.marked.inherited(), self.weight.inherited());
         let (lends, lookout) = (lender.clone(), self.lookout);
         let post = self.post.inherited();
+        let descriptors = self.descriptors_of_child(deputy.channel_fd);
+        let trail = machine.trails.begin_child(&meta.program.comm);
         let make = move |desk, deputy: Deputy| Guest {
             journey,
             reached_at,
@@ -261,6 +292,8 @@ impl Guest {
             lookout,
             weight,
             post,
+            descriptors,
+            trail,
             ..Guest::new(Beginning {
                 machine,
                 inbox,
@@ -302,7 +335,7 @@ impl Guest {
 
     /// Has a guest that was just made run.
     fn begin(&mut self) -> io::Result<()> {
-        let (me, nmigs) = (self.machine.me, self.meta.nmigs);
+        let (me, nmigs) = (self.machine.me, self.meta.journey.nmigs);
         self.desk().has(self.group, me, nmigs);
         self.sync_mask(0)?;
         self.take_queued_signals(0)?;

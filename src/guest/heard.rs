@@ -15,15 +15,15 @@ const TICK: Duration = Duration::from_millis(10);
 
 /// Which call was answered: number, first argument if that is no address, and thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Question {
+pub struct ClockCall {
     nr: u64,
     of: u64,
     tid: i32,
 }
 
-impl Question {
+impl ClockCall {
     /// `None` for calls that must be made at home each time: they tell of others.
-    pub fn of(nr: u64, args: &[u64; 6], tid: i32, whose: Whose) -> Option<Question> {
+    pub fn of(nr: u64, args: &[u64; 6], tid: i32, whose: Whose) -> Option<ClockCall> {
         let of = if nr == abi::SYS_TIMES { 0 } else { args[0] };
         let tid = if matches!(whose, Whose::Thread(_)) {
             tid
@@ -31,7 +31,7 @@ impl Question {
             0
         };
         let own = !matches!(whose, Whose::Waited | Whose::Of(_));
-        own.then_some(Question { nr, of, tid })
+        own.then_some(ClockCall { nr, of, tid })
     }
 
     /// Where its answer goes, and how long that is.
@@ -46,8 +46,8 @@ impl Question {
 
 /// Home's answer to a call.
 #[derive(Clone, Debug)]
-pub struct Answer {
-    pub question: Question,
+pub struct ClockAnswer {
+    pub question: ClockCall,
     pub result: i64,
     pub bytes: Vec<u8>,
     /// Nanoseconds that children have used away from home.
@@ -57,7 +57,7 @@ pub struct Answer {
     pub came: Instant,
 }
 
-impl Answer {
+impl ClockAnswer {
     /// Whether it holds still.
     fn holds(&self, requests: u64) -> bool {
         self.requests == requests || self.came.elapsed() < SOON
@@ -77,7 +77,7 @@ impl Answer {
 
 #[derive(Debug)]
 pub struct Heard {
-    answers: Vec<Answer>,
+    answers: Vec<ClockAnswer>,
     clock: Option<Clock>,
 }
 
@@ -116,13 +116,13 @@ impl Heard {
         heard
     }
 
-    pub fn find(&self, question: Question, requests: u64) -> Option<&Answer> {
+    pub fn find(&self, question: ClockCall, requests: u64) -> Option<&ClockAnswer> {
         let mut answers = self.answers.iter();
         let answer = answers.find(|answer| answer.question == question)?;
         answer.holds(requests).then_some(answer)
     }
 
-    pub fn keep(&mut self, answer: Answer) {
+    pub fn keep(&mut self, answer: ClockAnswer) {
         self.answers
             .retain(|old| old.question != answer.question && old.holds(answer.requests));
         self.answers.push(answer);
@@ -159,10 +159,10 @@ impl Heard {
 mod tests {
     use super::*;
 
-    fn answer(nr: u64, requests: u64, age: Duration) -> Answer {
+    fn answer(nr: u64, requests: u64, age: Duration) -> ClockAnswer {
         let args = [7, 8, 0, 0, 0, 0];
-        Answer {
-            question: Question::of(nr, &args, 5, Whose::Own).unwrap(),
+        ClockAnswer {
+            question: ClockCall::of(nr, &args, 5, Whose::Own).unwrap(),
             result: 100,
             bytes: Vec::new(),
             children: 0,
@@ -190,6 +190,6 @@ mod tests {
         assert!(times.result() >= 105);
         assert_eq!(times.question.place(&[9, 0, 0, 0, 0, 0]), (9, 32));
         assert_eq!(answer(abi::SYS_GETRUSAGE, 3, 5 * TICK).result(), 100);
-        assert_eq!(Question::of(61, &[0; 6], 5, Whose::Waited), None);
+        assert_eq!(ClockCall::of(61, &[0; 6], 5, Whose::Waited), None);
     }
 }

@@ -84,7 +84,7 @@ impl Guest {
         self.put_back(t)?;
         if self.home_copy.rest.is_none() {
             // There is no way back to it any more, and all must be sent when the guest goes home.
-            self.threads[t].deputy.commit()?;
+            self.has_no_way_back(t, Some("home was short of memory"))?;
             lock(&self.outgoing).forget_home();
             self.home_copy.rest = Some(self.copied());
         }
@@ -99,9 +99,14 @@ impl Guest {
 
     /// Anonymous memory as the process brought it, but for arguments and environment, which others look at.
     fn copied(&self) -> Vec<Range> {
-        let areas = self.meta.areas.iter().filter(|area| is_anonymous(area));
+        let areas = self
+            .meta
+            .program
+            .areas
+            .iter()
+            .filter(|area| is_anonymous(area));
         let all = sorted(areas.map(|area| (area.start, area.end)).collect());
-        let mm = &self.meta.mm;
+        let mm = &self.meta.program.mm;
         let end = mm.env_end.next_multiple_of(PAGE);
         minus(&all, &[(mm.arg_start / PAGE * PAGE, end)])
     }

@@ -22,6 +22,7 @@ pub fn serve(mut guest: Guest) -> io::Result<Ending> {
         if !matches!(served, Ok(Ending::Moved)) {
             guest.tell_left();
         }
+        guest.end_orders();
         guest.program_ends();
         let next = match served {
             Ok(Ending::Vacant) => guest.next_in_place(),
@@ -36,6 +37,7 @@ pub fn serve(mut guest: Guest) -> io::Result<Ending> {
         let _ = tracee::kill(guest.group);
         guest.reap();
         guest.machine.leaves(&guest.inbox);
+        guest.desk().shortcuts.abandon();
         if let Some(office) = guest.post.office.take() {
             let moved = matches!(served, Ok(Ending::Moved));
             office.close(moved.then_some(guest.journey.went_to()).flatten());
@@ -55,19 +57,27 @@ fn serve_until_end(guest: &mut Guest) -> io::Result<Ending> {
             return Ok(ending);
         }
         ready.clear();
+        let mut connections = Vec::new();
         if guest.is_answered_soon() {
             ready.extend([false; COMMON + OWN].into_iter().chain([true]));
         } else {
             sources.clear();
-            let runs = |thread: &Thread| matches!(thread.phase, Phase::Running);
+            let runs = |thread: &Thread| matches!(thread.phase(), Phase::Running);
             let rests = !guest.threads.iter().any(runs);
-            sources.extend(guest.machine.sources(&guest.inbox, rests));
+            let (common, patience) = guest.machine.sources(&guest.inbox, rests);
+            sources.extend(common);
             guest.add_sources(&mut sources);
-            watch.wait(&sources, guest.patience(), &mut ready)?;
+            let (others, attended) = (sources.len(), guest.attended());
+            sources.extend(attended.iter().map(|one| one.source));
+            watch.wait(&sources, patience.min(guest.patience()), &mut ready)?;
+            let with_news = ready.drain(others..).zip(attended).filter(|(is, _)| *is);
+            connections.extend(with_news.map(|(_, one)| one.source));
             guest.add_begun(&mut ready[COMMON + OWN..]);
         }
         let (common, own) = ready.split_at(COMMON);
         let (own, channels) = own.split_at(OWN);
+        let (channels, links) = channels.split_at(guest.threads.len());
+        guest.desk().serve_shortcuts(links.contains(&true));
         guest.hear_deputies(channels)?;
         let stopped = guest
             .machine
@@ -77,7 +87,7 @@ fn serve_until_end(guest: &mut Guest) -> io::Result<Ending> {
             guest.tracee_events()?;
         }
         guest.have_memory_back()?;
-        guest.serve([own[0], own[1], own[2], own[3]])?;
+        guest.serve([own[0], own[1], own[2], own[3]], &connections)?;
     }
 }
 

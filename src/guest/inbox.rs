@@ -11,7 +11,7 @@ use crate::sys::poll::{self, Source};
 use crate::sys::seccomp::Notification;
 
 pub struct Inbox {
-    kept: Mutex<Kept>,
+    kept: Mutex<Unserved>,
     came: Condvar,
     /// Wakes who waits for the source.
     bell: File,
@@ -21,7 +21,7 @@ pub struct Inbox {
 }
 
 #[derive(Default)]
-struct Kept {
+struct Unserved {
     notifications: Vec<Notification>,
     /// Somebody waits for one.
     awaited: bool,
@@ -93,7 +93,7 @@ impl Inbox {
     /// The notification of a thread, if it comes in time.
     pub fn wait_for(&self, tid: i32, limit: Duration) -> Option<Notification> {
         let is_its = |notification: &Notification| notification.pid == tid;
-        let there = |kept: &mut Kept| !kept.notifications.iter().any(is_its);
+        let there = |kept: &mut Unserved| !kept.notifications.iter().any(is_its);
         let mut kept = lock(&self.kept);
         kept.awaited = true;
         let waited = self.came.wait_timeout_while(kept, limit, there);

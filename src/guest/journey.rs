@@ -6,15 +6,21 @@ use std::os::unix::net::UnixStream;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-use crate::migrate::source::Stayed;
 use crate::sys::poll::Source;
 use crate::wire::control::Target;
+use crate::wire::refusal::Refusal;
+
+/// Who waits for the outcome of an order, and by which number he knows it.
+#[derive(Clone, Copy, Debug)]
+pub enum Asker {
+    Warden(u64),
+    Mosd(u64),
+}
 
 /// An order to leave.
 #[derive(Clone, Copy, Debug)]
 pub struct Order {
-    /// Set when somebody waits for the outcome.
-    pub id: Option<u64>,
+    pub asker: Option<Asker>,
     pub to: Target,
     /// Whether it is to be obeyed after a move that is under way.
     pub patient: bool,
@@ -25,18 +31,27 @@ pub struct Order {
 impl Order {
     /// To go home at once.
     pub const HOME: Order = Order {
-        id: None,
+        asker: None,
         to: Target::Home,
         patient: false,
         must: true,
     };
+
+    pub fn by(asker: Asker, to: Target, patient: bool) -> Order {
+        Order {
+            asker: Some(asker),
+            to,
+            patient,
+            must: false,
+        }
+    }
 }
 
 /// The part of a move in which the guest runs on.
 pub struct Live {
     pub order: Order,
     pub conn: TcpStream,
-    pub thread: JoinHandle<Result<(), Stayed>>,
+    pub thread: JoinHandle<Result<(), Refusal>>,
     /// Ends when the thread does.
     pub end: UnixStream,
     pub source: Source,
@@ -50,13 +65,13 @@ impl Live {
         let _ = self.sent();
     }
 
-    pub fn sent(self) -> Result<(Order, TcpStream), (Order, Stayed)> {
+    pub fn sent(self) -> Result<(Order, TcpStream), (Order, Refusal)> {
         let order = self.order;
         drop(self.end);
         match self.thread.join() {
             Ok(Ok(())) => Ok((order, self.conn)),
             Ok(Err(why)) => Err((order, why)),
-            Err(_) => Err((order, Stayed("its memory could not be sent".to_owned()))),
+            Err(_) => Err((order, Refusal::lasting("its memory could not be sent"))),
         }
     }
 }

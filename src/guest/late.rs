@@ -70,16 +70,17 @@ impl Guest {
     /// needed; it is about to run.
     pub fn open_window(&mut self, conn: TcpStream, from: IpAddr) -> io::Result<()> {
         if let Some(missing) = &mut self.missing {
-            missing.start(self.group, asks_home(&self.meta.home))?;
+            missing.start(self.group, asks_home(&self.meta.seat.home))?;
         }
         let late = std::mem::take(&mut self.late.coming);
         let Some(puller) = self.late.puller.as_mut().filter(|_| !late.is_empty()) else {
             return Ok(());
         };
         fault::point("target.late")?;
-        let (home, bytes) = (self.meta.home.pid, ranges::total(&late));
+        let (home, bytes) = (self.meta.seat.home.pid, ranges::total(&late));
         log::info!("process {home} runs; {bytes} bytes of its memory are still to come");
-        let again = is_from(from, self.meta.home.node).then(|| from_home(&self.meta.home));
+        let again =
+            is_from(from, self.meta.seat.home.node).then(|| from_home(&self.meta.seat.home));
         self.late.window = Some(puller.open(conn, again)?);
         self.tell_window();
         Ok(())

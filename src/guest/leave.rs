@@ -13,18 +13,19 @@ use crate::image::Moment;
 use crate::image::calls::{Calls, Injected};
 use crate::image::commons::{self, Present};
 use crate::image::ranges::Range;
-use crate::image::{self, Area, Meta, areas, capture, restore};
+use crate::image::{self, Area, Logbook, Meta, Program, Seat, areas, capture, restore};
 use crate::migrate::deputy::{Deputy, Meanwhile};
 use crate::migrate::mirror::mirrored_all;
 use crate::migrate::outgoing::{Late, send_mail};
 use crate::migrate::rounds::PATIENCE_AWAY;
-use crate::migrate::source::{self, Rest, Stayed, Takes};
+use crate::migrate::source::{self, Rest, Takes};
 use crate::migrate::{limit_silence, tracee};
 use crate::sys::inject::Injector;
 use crate::sys::ptrace::Stopped;
 use crate::wire::channel::{DATA, STUB_SIZE};
 use crate::wire::control::{Figures, Outcome, Target};
 use crate::wire::node::{Offer, Opening};
+use crate::wire::refusal::Refusal;
 
 /// How soon a guest that has to go home tries again, at first and at last: home may be busy, or its mosd about to be restarted.
 const AGAIN: Duration = Duration::from_millis(5);
@@ -55,7 +56,7 @@ impl Guest {
             while left.is_err() && self.home_is_there() {
                 // Others may be on their way home, too, and none would get there if all kept what has come of them.
                 self.free_home_now()?;
-                self.capture().map_err(|why| io::Error::other(why.0))?;
+                self.capture().map_err(io::Error::other)?;
                 self.desk.wait(&[], Some(pause))?;
                 pause = (pause * 2).min(AGAIN_AT_LEAST);
                 left = self.try_leave(order.to);
@@ -69,7 +70,7 @@ impl Guest {
                     self.cpu.nanoseconds() / 1_000_000
                 );
                 // The warden may already have closed: that it moved is known at home from the receiver too.
-                let _ = self.report(&order, Outcome::Moved(figures));
+                self.report(&order, Outcome::Moved(figures));
                 self.journey.left(self.goal(order.to));
                 self.ending = Some(Ending::Moved);
                 Ok(())
@@ -86,17 +87,16 @@ impl Guest {
             .is_ok()
     }
 
-    fn stay(&mut self, order: &Order, why: Stayed) -> io::Result<()> {
-        log::info!("process {} stays: {why}", self.home_pid());
+    fn stay(&mut self, order: &Order, why: Refusal) -> io::Result<()> {
         self.journey.stays();
-        self.report(order, Outcome::Stayed(why.0))?;
+        self.report(order, Outcome::Stayed(why));
         if order.to == Target::Home {
             // Home may have got as far as making the program's own actions its own again.
-            let mirrored = mirrored_all(&self.actions, self.meta.stub);
+            let mirrored = mirrored_all(&self.actions, self.meta.program.stub);
             let t = self.any();
             self.threads[t].deputy.set_actions(&mirrored)?;
             self.place_looks(t, false)?;
-            self.meta.home_marks = None;
+            self.meta.journey.home_marks = None;
             // Nor is what has come there of any use.
             self.home_copy.give_up();
         }
@@ -121,7 +121,7 @@ impl Guest {
         }
     }
 
-    fn try_leave(&mut self, to: Target) -> Result<Figures, Stayed> {
+    fn try_leave(&mut self, to: Target) -> Result<Figures, Refusal> {
         let (node, to_home) = (self.goal(to), self.comes_home(to));
         let mut conn = match self.journey.take_sent() {
             Some(conn) => conn,
@@ -138,21 +138,23 @@ impl Guest {
                 conn
             }
         };
+        self.end_all_shortcuts(self.any())?;
         self.save_position(self.any())?;
         self.place_looks(self.any(), to_home)?;
         self.give_back_private(self.any())?;
         let mail = match to_home {
             true => {
+                self.settle_mail()?;
                 self.park_mail(self.any(), false)?;
                 Vec::new()
             }
             false => self.mail_leaves(),
         };
         let mut meta = self.capture()?;
-        meta.fit_frames(self.guest(), !to_home)?;
+        meta.program.fit_frames(self.guest(), !to_home)?;
         match to_home {
-            true => meta.cut_state(),
-            false => meta.fit_state()?,
+            true => meta.program.cut_state(),
+            false => meta.program.fit_state()?,
         }
         // It may have been told to leave since it was connected.
         let lasts = || {
@@ -168,14 +170,14 @@ impl Guest {
     pub fn goal(&self, to: Target) -> Ipv4Addr {
         match to {
             Target::Node(node) => node,
-            _ => self.meta.home.node,
+            _ => self.meta.seat.home.node,
         }
     }
 
     /// Whether that means that it runs without a host. One that has to do with messages can have one at its home, too.
     pub fn comes_home(&self, to: Target) -> bool {
         let hosted = matches!(to, Target::Node(_)) && !self.post.is_empty();
-        self.goal(to) == self.meta.home.node && !hosted
+        self.goal(to) == self.meta.seat.home.node && !hosted
     }
 
     /// When memory comes late at a node that `takes` such.
@@ -184,11 +186,11 @@ impl Guest {
     }
 
     /// A connection to a node that takes the guest, whether that is distant, and what may come late there.
-    pub fn connect(&mut self, to: Target) -> Result<(TcpStream, bool, Takes), Stayed> {
+    pub fn connect(&mut self, to: Target) -> Result<(TcpStream, bool, Takes), Refusal> {
         let (node, to_home) = (self.goal(to), self.comes_home(to));
         // Whoever receives the process finds home as it was.
         self.put_back(self.idle().unwrap_or(self.any()))?;
-        let home = self.meta.home.node;
+        let home = self.meta.seat.home.node;
         let connected = match self.desk().client()? {
             client if to_home => client.connect_to_return(node),
             client => client.connect_to_send(node, home),
@@ -199,7 +201,7 @@ impl Guest {
         // From now on the memory at home is written: there is no way back to the state at departure. If all threads are in calls,
         // there was none before.
         if to_home && let Some(t) = self.idle() {
-            self.threads[t].deputy.commit()?;
+            self.has_no_way_back(t, Some("it was on its way home"))?;
             self.take_queued_signals(t)?;
         }
         Ok((conn, distant, takes))
@@ -207,18 +209,18 @@ impl Guest {
 
     fn opening(&self, to_home: bool) -> io::Result<Opening> {
         let offer = Offer {
-            home: self.meta.home.node,
-            home_pid: self.meta.home.pid,
-            tree: self.meta.home.tree,
-            uid: self.meta.home.uid,
-            gid: self.meta.home.gid,
+            home: self.meta.seat.home.node,
+            home_pid: self.meta.seat.home.pid,
+            tree: self.meta.seat.home.tree,
+            uid: self.meta.seat.home.uid,
+            gid: self.meta.seat.home.gid,
             bytes: areas::areas(self.guest())?
                 .iter()
                 .map(|area| area.end - area.start)
                 .sum(),
-            needs: self.meta.needs,
+            needs: self.meta.program.needs,
             begins: false,
-            nmigs: self.meta.nmigs,
+            nmigs: self.meta.journey.nmigs,
         };
         let (tree, pid) = (offer.tree, offer.home_pid);
         Ok(if !to_home {
@@ -231,7 +233,7 @@ impl Guest {
     }
 
     /// The image of the stopped guest. Signals that home delivers from now on wait there.
-    fn capture(&mut self) -> Result<Meta, Stayed> {
+    fn capture(&mut self) -> Result<Meta, Refusal> {
         self.give_back_window(self.any())?;
         for thread in &mut self.threads {
             thread.deputy.set_mask(!0)?;
@@ -240,13 +242,13 @@ impl Guest {
                 thread.pending.push_back(info);
             }
         }
-        let mut areas = areas::of_guest(self.guest(), &self.meta.areas)?;
-        let ours = self.meta.stub..self.meta.stub + STUB_SIZE;
+        let mut areas = areas::of_guest(self.guest(), &self.meta.program.areas)?;
+        let ours = self.meta.program.stub..self.meta.program.stub + STUB_SIZE;
         areas.retain(|area| !ours.contains(&area.start));
         let mut brk = 0;
         let mut threads = Vec::with_capacity(self.threads.len());
         for thread in &self.threads {
-            let (image, inner) = thread.capture(self.meta.stub, &areas)?;
+            let (image, inner) = thread.capture(self.meta.program.stub, &areas)?;
             brk = inner.brk;
             threads.push(image);
         }
@@ -258,27 +260,39 @@ impl Guest {
             image.cpu_away_ns = thread.cpu_away();
         }
         Ok(Meta {
-            threads,
-            areas,
-            marks,
-            common,
-            locked: self.locked()?,
-            mm: crate::image::MmLayout {
-                brk,
-                ..self.meta.mm
+            program: Program {
+                threads,
+                areas,
+                marks,
+                common,
+                locked: self.locked()?,
+                mm: crate::image::MmLayout {
+                    brk,
+                    ..self.meta.program.mm
+                },
+                actions: self.actions.clone(),
+                sent: Moment::now(self.ahead.0),
+                ..self.meta.program.clone()
             },
-            actions: self.actions.clone(),
-            looks: self.looks.files(),
-            cpu_away_ns: self.cpu_away(),
-            sent: Moment::now(self.ahead.0),
-            ..self.meta.clone()
+            seat: Seat {
+                looks: self
+                    .descriptors
+                    .looks()
+                    .map(|(fd, look)| look.image(fd))
+                    .collect(),
+                ..self.meta.seat.clone()
+            },
+            journey: Logbook {
+                cpu_away_ns: self.cpu_away(),
+                ..self.meta.journey.clone()
+            },
         })
     }
 
     fn common_memory(&self, areas: &[Area]) -> io::Result<Present> {
         let tid = self.threads[0].tid;
-        let injector = Injector::new(Stopped::known(tid), restore::gadget(self.meta.stub))?;
-        let mut calls = Injected::new(injector, self.meta.stub + DATA);
+        let injector = Injector::new(Stopped::known(tid), restore::gadget(self.meta.program.stub))?;
+        let mut calls = Injected::new(injector, self.meta.program.stub + DATA);
         commons::present(&mut calls, tid, areas)
     }
 
@@ -287,10 +301,10 @@ impl Guest {
         mut conn: TcpStream,
         node: Ipv4Addr,
         late: Vec<Range>,
-    ) -> Result<Figures, Stayed> {
+    ) -> Result<Figures, Refusal> {
         let since = self.journey.order().map(|(_, since)| since);
         let toll = lock(&self.outgoing).toll(since.unwrap_or_else(Instant::now));
-        let there = if node == self.meta.home.node {
+        let there = if node == self.meta.seat.home.node {
             node
         } else {
             self.threads[0].deputy.reaches(node)?
@@ -300,7 +314,7 @@ impl Guest {
             .iter_mut()
             .map(|thread| &mut thread.deputy)
             .collect();
-        let first = self.meta.stub;
+        let first = self.meta.program.stub;
         let (figures, heard) = source::hand_over(&mut conn, &mut deputies, (there, first), toll)?;
         if !late.is_empty() {
             let distant = lock(&self.outgoing).is_distant();

@@ -11,13 +11,14 @@ use crate::guest::mutex::lock;
 use crate::guest::process::Guest;
 use crate::guest::thread::{self, Phase};
 use crate::image::Moment;
-use crate::image::{Meta, Resume, Thread, areas};
+use crate::image::{Logbook, Meta, Program, Thread, areas};
 use crate::migrate::outgoing::worthwhile;
-use crate::migrate::source::Stayed;
 use crate::sys::abi;
 use crate::sys::poll::Source;
+use crate::syscall::Resume;
 use crate::wire::channel::{BIG_AREAS, STUB_SIZE};
 use crate::wire::control::{Outcome, Target};
+use crate::wire::refusal::Refusal;
 
 impl Guest {
     /// Begins a move while the guest runs on, if that is worth while. False: it is to be stopped at once.
@@ -32,7 +33,7 @@ impl Guest {
         }
         match self.try_begin(order, guest) {
             Ok(live) => self.journey.runs_on(live),
-            Err(why) => self.report(&order, Outcome::Stayed(why.0))?,
+            Err(why) => self.report(&order, Outcome::Stayed(why)),
         }
         Ok(true)
     }
@@ -40,7 +41,7 @@ impl Guest {
     /// Whether the deputies use the program's own memory at home, which would be written meanwhile: for a call that began there, or
     /// because there is not room for all behind the stubs.
     pub fn home_is_in_use(&self) -> bool {
-        let began_there = |thread: &thread::Thread| match &thread.phase {
+        let began_there = |thread: &thread::Thread| match thread.phase() {
             Phase::InCall(call) => call.forward.request.nr == abi::SYS_RESTART_SYSCALL,
             _ => matches!(thread.resume, Resume::RestartBlock { .. }),
         };
@@ -53,7 +54,7 @@ impl Guest {
         self.journey.live().is_some_and(home)
     }
 
-    fn try_begin(&mut self, order: Order, guest: i32) -> Result<Live, Stayed> {
+    fn try_begin(&mut self, order: Order, guest: i32) -> Result<Live, Refusal> {
         let (conn, distant, takes) = self.connect(order.to)?;
         let late = self.late_at(takes);
         let to_home = self.comes_home(order.to);
@@ -70,13 +71,12 @@ impl Guest {
             outgoing.set_late(late);
             let sketch = || {
                 let sent = Moment::now(ahead);
-                Ok(Meta {
-                    sent,
-                    ..sketch(guest, &meta, &files)?
-                })
+                let mut sketch = sketch(guest, &meta, &files)?;
+                sketch.program.sent = sent;
+                Ok(sketch)
             };
             let rounds = |()| outgoing.rounds(&mut theirs, sketch);
-            let sent = told.map_err(Stayed::from).and_then(rounds);
+            let sent = told.map_err(Refusal::from).and_then(rounds);
             drop((outgoing, till_then));
             sent
         })?;
@@ -97,36 +97,43 @@ impl Guest {
         };
         match live.sent() {
             Ok((order, _)) if self.is_halted() => {
-                self.report(&order, Outcome::Stayed(STOPPED.to_owned()))
+                self.report(&order, Outcome::Stayed(Refusal::lasting(STOPPED)));
             }
             Ok((order, conn)) => {
                 self.journey.stops_for(order, conn);
-                self.stop_all(None)
+                return self.stop_all(None);
             }
             Err((order, why)) => {
                 if order.to == Target::Home {
                     self.home_copy.give_up();
                 }
-                self.report(&order, Outcome::Stayed(why.0))
+                self.report(&order, Outcome::Stayed(why));
             }
         }
+        Ok(())
     }
 }
 
 /// The image of the guest that runs on.
-fn sketch(guest: i32, came: &Meta, files: &FileMaps) -> Result<Meta, Stayed> {
-    let ours = came.stub..came.stub + STUB_SIZE;
-    let mut areas = areas::ascending(areas::of_guest(guest, &came.areas)?);
+fn sketch(guest: i32, came: &Meta, files: &FileMaps) -> Result<Meta, Refusal> {
+    let ours = came.program.stub..came.program.stub + STUB_SIZE;
+    let mut areas = areas::ascending(areas::of_guest(guest, &came.program.areas)?);
     areas.retain(|area| !ours.contains(&area.start));
     files.label_known(&mut areas);
     let first = Thread {
-        tid: came.threads[0].tid,
+        tid: came.program.threads[0].tid,
         ..Thread::default()
     };
     Ok(Meta {
-        threads: vec![first],
-        areas,
-        home_has: None,
-        ..came.clone()
+        program: Program {
+            threads: vec![first],
+            areas,
+            ..came.program.clone()
+        },
+        seat: came.seat.clone(),
+        journey: Logbook {
+            home_has: None,
+            ..came.journey.clone()
+        },
     })
 }

@@ -23,7 +23,7 @@ pub struct Lookout {
 
 /// An answer that is waited for.
 #[derive(Debug)]
-pub struct Look {
+pub struct Vigil {
     begun: Instant,
     looks: bool,
 }
@@ -35,14 +35,14 @@ impl Lookout {
         &mut self,
         to_spare: impl FnOnce() -> bool,
         mut is_there: impl FnMut() -> bool,
-    ) -> Look {
+    ) -> Vigil {
         let looks = self.looks(to_spare);
         let begun = Instant::now();
         while looks && !is_there() && begun.elapsed() < LOOK {}
-        Look { begun, looks }
+        Vigil { begun, looks }
     }
 
-    pub fn learn(&mut self, Look { begun, looks }: Look) {
+    pub fn learn(&mut self, Vigil { begun, looks }: Vigil) {
         self.spent[usize::from(looks)] += begun.elapsed().min(LOOK);
     }
 

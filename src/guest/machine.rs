@@ -28,8 +28,8 @@ use crate::wire::cpu::Cpu;
 
 /// How long a guest's notification is waited for before it is seen whether another thread has taken it.
 const SOON: Duration = Duration::from_millis(2);
-/// How often it is seen whether guests have ended that wait.
-const LOOK: Duration = Duration::from_millis(100);
+/// How often those that wait are looked at while another guest runs.
+const LOOK: Duration = Duration::from_millis(20);
 
 pub struct Machine {
     pub listener: Listener,
@@ -66,7 +66,7 @@ struct Crowd {
     post: Option<UnixStream>,
     /// It hands out what comes.
     hands_out: bool,
-    /// When those that wait were last looked at, and whether one may have ended since.
+    /// When those that wait were last looked at, and whether one may have stopped or ended since: then whoever was told of that is to look again.
     looked_at: Instant,
     unseen: bool,
 }
@@ -79,18 +79,37 @@ impl Crowd {
         first.is_none_or(|first| all.all(|other| Arc::ptr_eq(first, other)))
     }
 
-    /// Looks who has stopped or ended, but for `own`, who sees for himself. Beside one who runs, others only wait, and are looked at now and then.
+    /// Looks who has stopped or ended, but for `own`, who sees for himself.
     fn look(&mut self, own: Option<&Inbox>) {
-        self.unseen = own.is_some() && self.looked_at.elapsed() < LOOK;
-        if self.unseen {
-            return;
-        }
-        self.looked_at = Instant::now();
+        (self.looked_at, self.unseen) = (Instant::now(), false);
         for (tid, inbox) in &self.inboxes {
             let is_own = own.is_some_and(|own| std::ptr::eq(own, &**inbox));
             if !is_own && ptrace::stop_is_there(*tid).unwrap_or(true) {
                 inbox.ring_for_stop();
             }
+        }
+    }
+
+    /// Some thread has stopped or ended: `own` is told. Beside one who runs, others only wait, and are looked at now and then.
+    fn is_told(&mut self, own: &Inbox) {
+        match self.looked_at.elapsed() < LOOK {
+            true => self.unseen = true,
+            false => self.look(Some(own)),
+        }
+    }
+
+    /// Looks at those who were not looked at then: also at the one who does this now.
+    fn look_again(&mut self) {
+        if self.patience().is_zero() {
+            self.look(None);
+        }
+    }
+
+    /// How long nobody need look again.
+    fn patience(&self) -> Duration {
+        match self.unseen {
+            true => LOOK.saturating_sub(self.looked_at.elapsed()),
+            false => Duration::MAX,
         }
     }
 }
@@ -164,9 +183,12 @@ impl Machine {
     /// A guest is here no longer.
     pub fn leaves(&self, inbox: &Arc<Inbox>) {
         self.rests(inbox);
-        lock(&self.crowd)
-            .inboxes
-            .retain(|_, other| !Arc::ptr_eq(other, inbox));
+        let mut crowd = lock(&self.crowd);
+        crowd.inboxes.retain(|_, other| !Arc::ptr_eq(other, inbox));
+        if crowd.unseen {
+            crowd.look(None);
+        }
+        drop(crowd);
         self.left.notify_all();
     }
 
@@ -211,22 +233,21 @@ impl Machine {
         }
     }
 
-    /// What the guest of this inbox watches beside what is its own. `rests`: all of its threads are in calls.
-    pub fn sources(&self, inbox: &Inbox, rests: bool) -> [Source; 3] {
+    /// What the guest of this inbox watches beside what is its own, and for how long at most. `rests`: all of its threads are in calls.
+    pub fn sources(&self, inbox: &Inbox, rests: bool) -> ([Source; 3], Duration) {
         if rests {
             self.rests(inbox);
         }
         let [listener, children] = self.sources;
         let mut crowd = lock(&self.crowd);
-        if crowd.unseen {
-            crowd.look(Some(inbox));
-        }
+        crowd.look_again();
+        let patience = crowd.patience();
         // Nobody else runs: whatever comes, comes for this one.
         if crowd.running == usize::from(!rests) {
             crowd.hands_out = false;
-            return [listener, children, inbox.source()];
+            return ([listener, children, inbox.source()], patience);
         }
-        [Source::NONE, Source::NONE, inbox.source()]
+        ([Source::NONE, Source::NONE, inbox.source()], patience)
     }
 
     /// Takes what [`Machine::sources`] tell of. Whether a thread of the guest may have stopped or ended.
@@ -282,7 +303,10 @@ impl Machine {
     fn children_changed(&self, own: Option<&Inbox>) {
         let mut crowd = lock(&self.crowd);
         while crowd.children.take().is_some() {}
-        crowd.look(own);
+        match own {
+            Some(own) => crowd.is_told(own),
+            None => crowd.look(None),
+        }
     }
 
     fn post(self: &Arc<Self>) -> io::Result<UnixStream> {
@@ -375,5 +399,47 @@ impl Notified for Own<'_> {
 
     fn answer(&self, id: u64, response: Response) -> io::Result<()> {
         self.0.listener.send(id, response).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sys::{process, trial};
+
+    /// Whoever is told, and whoever looks again: the one that has stopped may be the same.
+    #[test]
+    fn a_stop_that_another_was_told_of_is_seen_soon() {
+        let [own, other] = [(); 2].map(|()| Arc::new(Inbox::new().unwrap()));
+        let pid = trial::child(|| {
+            loop {
+                std::thread::park();
+            }
+        });
+        let mut crowd = Crowd {
+            children: SignalFd::new(&[libc::SIGCHLD]).unwrap(),
+            inboxes: HashMap::from([(pid, other.clone())]),
+            running: 1,
+            post: None,
+            hands_out: false,
+            looked_at: Instant::now(),
+            unseen: false,
+        };
+        process::kill(pid, libc::SIGSTOP).unwrap();
+        while !ptrace::stop_is_there(pid).unwrap() {
+            std::thread::yield_now();
+        }
+        crowd.looked_at = Instant::now() + LOOK;
+        crowd.is_told(&own);
+        crowd.look_again();
+        assert!(!other.hush() && crowd.patience() <= LOOK);
+        crowd.looked_at = Instant::now() - LOOK;
+        crowd.look_again();
+        assert!(other.hush());
+        assert_eq!(crowd.patience(), Duration::MAX);
+        crowd.looked_at = Instant::now() - LOOK;
+        crowd.is_told(&other);
+        assert!(!other.hush(), "it sees for itself");
+        process::kill(pid, libc::SIGKILL).unwrap();
     }
 }

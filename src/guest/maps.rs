@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use crate::guest::files::{FileFacts, is_tied};
+use crate::guest::files::{FileFacts, Given, is_tied};
 use crate::guest::process::Guest;
 use crate::guest::thread::{Phase, Thread};
 use crate::image::calls::Calls;
@@ -50,7 +50,7 @@ impl Guest {
     /// `mmap` of a file: the deputy maps it too, at the same address, and the contents come from there.
     pub fn map_file(&mut self, t: usize, notification: &Notification) -> io::Result<()> {
         let [_, len, prot, flags, fd, offset] = notification.args;
-        if self.meta.code_is_fixed && prot & abi::PROT_EXEC != 0 {
+        if self.meta.program.code_is_fixed && prot & abi::PROT_EXEC != 0 {
             // It is mapped in steps here, which would add code.
             return self.go_home_for(t, notification, "maps code, and allows none to be added");
         }
@@ -75,7 +75,7 @@ impl Guest {
                 };
             }
             let (pid, tid) = (self.home_pid(), self.threads[t].home_tid);
-            self.threads[t].phase = Phase::Asking(*notification);
+            self.threads[t].enter(Phase::Asking(*notification));
             self.tell(&FromHost::View {
                 pid,
                 tid,
@@ -88,7 +88,7 @@ impl Guest {
 
     /// The warden says whether a file may be mapped shared: nobody writes it, and whoever wants to waits for this guest.
     pub fn view_answered(&mut self, home_tid: i32, lent: bool) -> io::Result<()> {
-        let asked = |thread: &Thread| match thread.phase {
+        let asked = |thread: &Thread| match *thread.phase() {
             Phase::Asking(notification) if thread.home_tid == home_tid => Some(notification),
             _ => None,
         };
@@ -108,7 +108,7 @@ impl Guest {
 
     /// Nobody can say it: it is so at home in any case.
     pub fn views_unanswered(&mut self) -> io::Result<()> {
-        let asking = |thread: &&Thread| matches!(thread.phase, Phase::Asking(_));
+        let asking = |thread: &&Thread| matches!(thread.phase(), Phase::Asking(_));
         match self
             .threads
             .iter()
@@ -132,15 +132,27 @@ impl Guest {
             // It is mapped at home as well, where memory is being written.
             return self.go_home_for(t, notification, "maps a file while it is on its way home");
         }
-        let (file, fd) = (facts.at(self.meta.home.node), notification.args[4]);
+        let (file, fd) = (facts.at(self.meta.seat.home.node), notification.args[4]);
+        let end = facts.mapped(&notification.args).1;
+        let is_given = |given: &Given| (given.fd, &given.file) == (fd, &file) && end <= given.len;
+        if self.is_plain_mapping(notification) && self.files.given.as_ref().is_some_and(is_given) {
+            return self.map_given(t, notification, (facts, &file));
+        }
         let kept = match notification.args[3] & abi::MAP_SHARED {
-            0 => self.from_shelf(&file, facts.mapped(&notification.args).1)?,
+            0 => self.from_shelf(&file, end)?,
             _ => None,
         };
         let whole = kept.is_some();
         let backing = kept.map_or_else(Backing::new, Ok)?;
-        if whole && counters.is_none() && self.map_whole(t, notification, facts, &backing)? {
-            return Ok(());
+        if whole && self.is_plain_mapping(notification) {
+            self.machine
+                .give(notification.id, backing.as_fd(), fd as i32)?;
+            self.knows_file(&backing, facts, None)?;
+            let len = backing.size();
+            // A private file may take its place.
+            let given = Given { fd, file, len };
+            self.files.given = Some(given.clone()).filter(|_| !self.private.are_there);
+            return self.map_given(t, notification, (facts, &given.file));
         }
         let there =
             self.machine
@@ -170,39 +182,38 @@ impl Guest {
         self.go_on_with(t, result)
     }
 
+    /// Whether the guest's kernel can make this `mmap` as it is, if it has the file.
+    fn is_plain_mapping(&self, notification: &Notification) -> bool {
+        const UNUSUAL: u64 = abi::MAP_SHARED | abi::MAP_FIXED_NOREPLACE;
+        let [_, _, prot, flags, ..] = notification.args;
+        flags & UNUSUAL == 0 && prot & abi::PROT_READ != 0 && self.threads.len() == 1
+    }
+
     /// Maps a file of which all is here: by a descriptor of the same number as home's, which stays open. The guest's kernel makes the call itself; where that
     /// chooses the place, it does so by injection, and home follows.
-    fn map_whole(
+    fn map_given(
         &mut self,
         t: usize,
         notification: &Notification,
-        facts: &FileFacts,
-        backing: &Backing,
-    ) -> io::Result<bool> {
-        const UNUSUAL: u64 = abi::MAP_SHARED | abi::MAP_FIXED_NOREPLACE;
+        (facts, file): (&FileFacts, &HomeFile),
+    ) -> io::Result<()> {
         let [addr, len, prot, flags, fd, offset] = notification.args;
-        if flags & UNUSUAL != 0 || prot & abi::PROT_READ == 0 || self.threads.len() > 1 {
-            return Ok(false);
-        }
-        self.machine
-            .give(notification.id, backing.as_fd(), fd as i32)?;
-        self.knows_file(backing, facts, None)?;
         self.put_back(t)?;
         let fixed = flags & abi::MAP_FIXED != 0;
         let mut args = [addr, len, prot, flags | abi::MAP_FIXED, fd, offset];
         if !fixed {
             if !self.take_out(t, notification)? {
-                return Ok(true);
+                return Ok(());
             }
             match self.inject(t, abi::SYS_MMAP, notification.args) {
                 Ok(at) => args[0] = at,
                 Err(error) => {
                     let errno = error.raw_os_error().unwrap_or(ENOMEM);
-                    return self.go_on_with(t, -i64::from(errno)).map(|()| true);
+                    return self.go_on_with(t, -i64::from(errno));
                 }
             }
         }
-        let home = self.threads[t].deputy.raw_call(abi::SYS_MMAP, args)?;
+        let home = self.map_at_home(t, args, file)?;
         if home >= 0
             && let Some(fetched) = &self.missing
         {
@@ -219,7 +230,20 @@ impl Guest {
                 self.go_on_with(t, home)?;
             }
         }
-        self.take_queued_signals(t).map(|()| true)
+        self.take_queued_signals(t)
+    }
+
+    /// Has home follow. Nobody waits for what it has done before.
+    fn map_at_home(&mut self, t: usize, args: [u64; 6], file: &HomeFile) -> io::Result<i64> {
+        let (deputy, prot) = (&mut self.threads[t].deputy, args[2]);
+        if self.machine.shelf.is_mapped(file, prot) {
+            return deputy.call_later(abi::SYS_MMAP, args).map(|()| 0);
+        }
+        let home = deputy.raw_call(abi::SYS_MMAP, args)?;
+        if home >= 0 {
+            self.machine.shelf.has_mapped(file, prot);
+        }
+        Ok(home)
     }
 
     /// What a part of a copy of a file stands for. `counters`: the name of a file that only monitors look at.
@@ -278,7 +302,10 @@ impl Guest {
             return Ok(home);
         }
         let own = flags & abi::MAP_SHARED == 0;
-        let missing = own && !copy.whole && self.may_be_fetched(len)?;
+        let missing = own
+            && !copy.whole
+            && self.may_be_fetched(len)?
+            && !(offset == 0 && self.is_for_shelf(t, &copy.file, at)?);
         let (from, to) = facts.mapped(&args);
         if missing {
             copy.backing.extend(to)?;
@@ -371,14 +398,14 @@ impl Guest {
         let [start, len, _, flags, ..] = notification.args;
         let maps = notification.nr as u64 == abi::SYS_MMAP;
         let unmaps = !maps || flags & abi::MAP_FIXED != 0;
-        Ok(unmaps && !self.held.is_empty() && self.maps_file(start, len)?)
+        Ok(unmaps && !self.descriptors.common.is_empty() && self.maps_file(start, len)?)
     }
 
     /// `mremap`: what maps a file moves, grows and shrinks at home.
     pub fn remap(&mut self, t: usize, notification: &Notification) -> io::Result<()> {
         let [start, len, ..] = notification.args;
         let [_, _, new_len, flags, new, _] = notification.args;
-        let over = flags & abi::MREMAP_FIXED != 0 && !self.held.is_empty();
+        let over = flags & abi::MREMAP_FIXED != 0 && !self.descriptors.common.is_empty();
         if self.maps_file(start, len.max(1))? || (over && self.maps_file(new, new_len)?) {
             return self.go_home_for(t, notification, "moves a mapped file");
         }
@@ -395,7 +422,7 @@ impl Guest {
 
     /// A call injected into the stopped guest, of those that its filter allows its host ([`filter::program`](crate::guest::filter::program)).
     pub fn inject(&mut self, t: usize, nr: u64, args: [u64; 6]) -> io::Result<u64> {
-        let gadget = crate::image::restore::gadget(self.meta.stub);
+        let gadget = crate::image::restore::gadget(self.meta.program.stub);
         let mut injector = Injector::new(Stopped::known(self.threads[t].tid), gadget)?;
         injector.call(nr, args)
     }
@@ -404,7 +431,7 @@ impl Guest {
     pub fn grow_big(&mut self, t: usize, len: u64) -> io::Result<Result<(), i64>> {
         let len = len.div_ceil(PAGE) * PAGE;
         // The stub stands where nothing is mapped for a long way, so no mapping of the guest collides with this one.
-        let own = big_area(self.meta.stub, self.threads[t].deputy.base);
+        let own = big_area(self.meta.program.stub, self.threads[t].deputy.base);
         let own = own.filter(|_| len < BIG_SIZE);
         let thread = &mut self.threads[t];
         // What the kernel still reads stays there for it.

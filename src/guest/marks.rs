@@ -18,10 +18,14 @@ const UNKNOWN: &str = "wants of its memory what only home's kernel keeps";
 impl Marked {
     /// Of a guest that has come with this image.
     pub fn new(came: &Meta) -> Marked {
-        let droppable = came.areas.iter().any(|area| area.kind == Kind::Droppable);
+        let droppable = came
+            .program
+            .areas
+            .iter()
+            .any(|area| area.kind == Kind::Droppable);
         Marked {
-            any: droppable || came.keys != 0 || !came.marks.is_empty(),
-            locks: !came.locked.is_empty(),
+            any: droppable || came.program.keys != 0 || !came.program.marks.is_empty(),
+            locks: !came.program.locked.is_empty(),
             known: Vec::new(),
         }
     }
@@ -69,7 +73,7 @@ impl Guest {
             if freed < 0 {
                 return self.complete(t, notification, freed);
             }
-            self.meta.keys &= !(1 << (args[0] & 15));
+            self.meta.program.keys &= !(1 << (args[0] & 15));
             return self.let_through(t, notification);
         }
         if !cpu::has_keys() {
@@ -81,7 +85,7 @@ impl Guest {
         let result = match self.inject(t, nr, args) {
             Ok(key) if self.home_gives(t, key)? => {
                 self.marked.any = true;
-                self.meta.keys |= 1 << key;
+                self.meta.program.keys |= 1 << key;
                 key as i64
             }
             Ok(key) => {
@@ -149,7 +153,7 @@ impl Guest {
             return deputy.raw_call(nr, [0, 0, kind, 0, 0, 0]);
         }
         // There is nothing for a long way.
-        let place = self.meta.stub + BIG - PAGE;
+        let place = self.meta.program.stub + BIG - PAGE;
         let flags = kind | abi::MAP_ANONYMOUS | abi::MAP_FIXED;
         let mapped = deputy.raw_call(nr, [place, PAGE, abi::PROT_NONE, flags, u64::MAX, 0])?;
         if mapped > 0 {
@@ -163,10 +167,10 @@ impl Guest {
         if !self.marked.any {
             return Ok(Marks::default());
         }
-        let mut marks = Marks::look(self.guest(), areas, self.meta.keys)?;
+        let mut marks = Marks::look(self.guest(), areas, self.meta.program.keys)?;
         if !advice::is_known(abi::MADV_GUARD_INSTALL) {
-            let guards = self.meta.marks.at(Mark::Guarded);
-            marks.uncover(areas, &self.meta.areas, guards);
+            let guards = self.meta.program.marks.at(Mark::Guarded);
+            marks.uncover(areas, &self.meta.program.areas, guards);
         }
         Ok(marks)
     }

@@ -1,24 +1,16 @@
 //! The host of a process that came from elsewhere: builds the guest, serves its calls, moves it on.
 //!
 //! A host has one guest, and those that this one makes; each is served by a thread of the host. Where one has ended, another program of its home can
-//! begin. The states of a guest's thread, and what moves it between them:
-//!
-//! ```text
-//!            notification                answer of the deputy
-//!  Running ───────────────▶ InCall ─────────────────────────▶ Running
-//!     │                        │  Interrupt, ABORTED
-//!     │ order to move          ▼
-//!     └──────────────▶ (stopped, leaving) ──▶ moved: it is served no more │ stayed: Running
-//!  Running ──sleep──▶ Sleeping ──deadline or signal──▶ Running
-//!  Running ──vfork──▶ Lending ──its child executes a program or ends──▶ Running
-//! ```
+//! begin. A [`process::Guest`] has threads, each in one [`thread::Phase`], a table of `descriptors` and a `journey`. What all guests of a host share is
+//! the `machine`.
 
 pub mod actions;
 pub mod arrive;
 mod aside;
 mod borrowed;
 mod both;
-pub mod calls;
+mod bypass;
+mod calls;
 pub mod channel;
 mod contents;
 pub mod ctl;
@@ -27,12 +19,14 @@ pub mod desk;
 mod facts;
 mod files;
 pub mod filter;
+mod foreseen;
 mod fork;
 mod heard;
-mod hold;
 mod home_copy;
 pub mod host;
 mod inbox;
+mod informed;
+mod interrupted;
 mod journey;
 pub mod late;
 pub mod leave;
@@ -58,9 +52,9 @@ pub mod process;
 mod program;
 mod readahead;
 mod reads;
-pub mod repeat;
 mod serve;
 mod shelf;
+mod shortcut;
 pub mod signals;
 pub mod sleep;
 mod step;
@@ -68,10 +62,11 @@ pub mod stop;
 pub mod successors;
 pub mod thread;
 pub mod threads;
-mod timed;
 mod told;
 mod trail;
 mod usage;
 mod vacant;
 pub mod wait;
+mod way_back;
 pub mod weight;
+mod writes;

@@ -43,14 +43,14 @@ pub struct Found {
 }
 
 /// What the program asks, and where it wants the answer.
-pub struct Asked {
+pub struct NameQuery {
     pub name: Name,
     pub to: u64,
     pub room: u64,
 }
 
 #[derive(Debug)]
-struct Known {
+struct Remembered {
     name: Name,
     times: u32,
     found: Option<Found>,
@@ -60,13 +60,22 @@ struct Known {
 #[derive(Debug, Default)]
 pub struct Names {
     /// The last one is behind the others.
-    known: Vec<Known>,
+    known: Vec<Remembered>,
     count: u32,
     /// When home has answered, and how many requests it had been sent then.
     at: Option<(Instant, u64)>,
 }
 
 impl Name {
+    /// Whether there is such a name at all.
+    pub fn itself(path: &[u8]) -> Name {
+        Name {
+            nr: abi::SYS_NEWFSTATAT,
+            how: abi::AT_SYMLINK_NOFOLLOW,
+            path: path.to_vec(),
+        }
+    }
+
     /// Bytes that the call stores at most.
     pub fn room(&self) -> usize {
         match self.nr {
@@ -93,9 +102,9 @@ impl Found {
     }
 }
 
-impl Asked {
+impl NameQuery {
     /// What a call asks, if it asks only about a name. What `/proc` tells is told anew each time.
-    pub fn of(nr: u64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<Asked> {
+    pub fn of(nr: u64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<NameQuery> {
         const NO_FOLLOW: u64 = abi::AT_SYMLINK_NOFOLLOW;
         let [first, second, third, fourth, ..] = *args;
         let at = first as i32 == abi::AT_FDCWD;
@@ -110,10 +119,14 @@ impl Asked {
             _ => return None,
         };
         let path = memory.read_cstr(path, LONGEST).ok()?;
-        let usual = path.len() > 1 && !path.starts_with(b"/proc");
+        let usual = is_usual(&path);
         let name = Name { nr, how, path };
-        usual.then_some(Asked { name, to, room })
+        usual.then_some(NameQuery { name, to, room })
     }
+}
+
+pub fn is_usual(path: &[u8]) -> bool {
+    path.len() > 1 && !path.starts_with(b"/proc")
 }
 
 impl Names {
@@ -122,7 +135,7 @@ impl Names {
         if !self.holds(requests) {
             return None;
         }
-        let same = |known: &Known| known.name == *name;
+        let same = |known: &Remembered| known.name == *name;
         if let Some(at) = self.known.iter().rposition(same) {
             let mut known = self.known.remove(at);
             known.times += 1;
@@ -140,7 +153,7 @@ impl Names {
 
     /// Whether home has said just now that there is no such name, or nothing that would lead there.
     pub fn is_missing(&self, path: &[u8], requests: u64) -> bool {
-        let missing = |known: &Known| {
+        let missing = |known: &Remembered| {
             let name = known.name.path.strip_suffix(&[0]).unwrap_or_default();
             let rest = path.strip_prefix(name);
             let leads = rest.is_some_and(|rest| matches!(rest.first(), Some(0 | b'/')));
@@ -164,7 +177,7 @@ impl Names {
     /// The program asks for a name that has no answer: for which home is to be asked, this one first; empty if it has not asked often.
     pub fn next(&mut self, name: &Name) -> Vec<Name> {
         self.count = self.count.saturating_add(1);
-        let same = |known: &Known| known.name == *name;
+        let same = |known: &Remembered| known.name == *name;
         let times = match self.known.iter().rposition(same) {
             Some(at) => self.known.remove(at).times + 1,
             None => 1,
@@ -172,7 +185,7 @@ impl Names {
         if self.known.len() == REMEMBERED {
             self.forget_one();
         }
-        self.known.push(Known {
+        self.known.push(Remembered {
             name: name.clone(),
             times,
             found: None,
@@ -199,7 +212,7 @@ impl Names {
             known.found = at.map(|at| found.swap_remove(at).1);
         }
         // For these the program has not asked yet: they come before all others.
-        let new = found.into_iter().map(|(name, found)| Known {
+        let new = found.into_iter().map(|(name, found)| Remembered {
             name,
             times: 0,
             found: Some(found),
@@ -213,7 +226,7 @@ impl Names {
 
     /// Those that were never repeated go first.
     fn forget_one(&mut self) {
-        let idle = |known: &Known| known.times <= 1 && known.found.is_none();
+        let idle = |known: &Remembered| known.times <= 1 && known.found.is_none();
         let at = self.known.iter().position(idle);
         let at = at.or_else(|| self.known.iter().position(|known| known.times <= 1));
         self.known.remove(at.unwrap_or_default());

@@ -17,6 +17,8 @@ const SOON: Duration = Duration::from_millis(20);
 const MANY: usize = 4096;
 /// Longer beginnings are read when they are asked for.
 const LONGEST: u64 = 64 << 10;
+/// Beginnings are whole pieces of this size: the loader reads 832 bytes of the C library, and then 16 more.
+const PIECE: u64 = 1 << 10;
 
 /// Names of regular files that guests have opened to read, and how many bytes of each they wanted first.
 #[derive(Default)]
@@ -37,13 +39,13 @@ impl Openings {
         if all.len() == MANY {
             all.clear();
         }
-        all.insert(path, first);
+        all.insert(path, first.next_multiple_of(PIECE));
     }
 }
 
 /// The file that a guest has opened last.
 #[derive(Debug)]
-pub struct Opened {
+pub struct LastOpened {
     pub fd: i32,
     path: Vec<u8>,
     is_regular: bool,
@@ -53,12 +55,12 @@ pub struct Opened {
     told: Option<(Vec<u8>, Instant, u64)>,
 }
 
-impl Opened {
+impl LastOpened {
     /// Of an open that has succeeded. What looks like a file, but is none, is left out by its name.
-    pub fn new(fd: i32, path: &[u8]) -> Option<Opened> {
+    pub fn new(fd: i32, path: &[u8]) -> Option<LastOpened> {
         let others = [&b"/proc"[..], b"/sys", b"/dev"];
         let is_one = path.starts_with(b"/") && !others.iter().any(|dir| path.starts_with(dir));
-        is_one.then(|| Opened {
+        is_one.then(|| LastOpened {
             fd,
             path: path.to_vec(),
             is_regular: false,
@@ -111,6 +113,19 @@ pub fn opens(nr: u64, args: &[u64; 6]) -> Option<(u64, u64)> {
     }
 }
 
+/// Pointer to the name of what a call opens or executes, if there is to be such a file.
+pub fn finds(nr: u64, args: &[u64; 6]) -> Option<u64> {
+    match nr {
+        abi::SYS_EXECVE => Some(args[0]),
+        _ => opens(nr, args).and_then(|(path, flags)| (!makes(flags)).then_some(path)),
+    }
+}
+
+/// Whether an open with these flags makes the file if there is none.
+fn makes(flags: u64) -> bool {
+    flags & (abi::O_CREAT | abi::O_TMPFILE) != 0
+}
+
 /// Where a call wants to be told what is behind its descriptor, if it asks that.
 pub fn asks_what_is_open(nr: u64, args: &[u64; 6]) -> Option<u64> {
     match nr {
@@ -139,7 +154,7 @@ mod tests {
     fn what_was_read_first_is_expected_again() {
         let openings = Openings::default();
         let open = |path: &[u8], mode, read: Option<(u64, u64)>| {
-            let mut opened = Opened::new(3, path).unwrap();
+            let mut opened = LastOpened::new(3, path).unwrap();
             opened.hears(&stat(mode), None);
             if let Some((wanted, got)) = read {
                 opened.is_read(wanted, got);
@@ -148,9 +163,12 @@ mod tests {
             opened.remember(&openings);
             openings.first(path)
         };
-        assert_eq!(open(b"/lib/a.so\0", 0o100_644, Some((832, 832))), Some(832));
+        assert_eq!(
+            open(b"/lib/a.so\0", 0o100_644, Some((832, 832))),
+            Some(1024)
+        );
         // Its end is to be seen, too.
-        assert_eq!(open(b"/etc/b\0", 0o100_644, Some((4096, 70))), Some(71));
+        assert_eq!(open(b"/etc/b\0", 0o100_644, Some((4096, 1024))), Some(2048));
         assert_eq!(open(b"/map\0", 0o100_644, None), Some(0));
         assert_eq!(
             open(b"/long\0", 0o100_644, Some((1 << 20, 1 << 20))),
@@ -159,12 +177,14 @@ mod tests {
         assert_eq!(open(b"/fifo\0", 0o010_644, Some((9, 9))), None);
         openings.forget(b"/etc/b\0");
         assert_eq!(openings.first(b"/etc/b\0"), None);
-        assert!(Opened::new(3, b"b\0").is_none() && Opened::new(3, b"/proc/stat\0").is_none());
+        assert!(
+            LastOpened::new(3, b"b\0").is_none() && LastOpened::new(3, b"/proc/stat\0").is_none()
+        );
     }
 
     #[test]
     fn what_home_has_told_holds_until_it_is_asked_again() {
-        let mut opened = Opened::new(3, b"/a\0").unwrap();
+        let mut opened = LastOpened::new(3, b"/a\0").unwrap();
         let stat = stat(0o100_644);
         opened.hears(&stat, Some(7));
         assert_eq!(opened.stat(7), Some(&stat[..]));

@@ -3,15 +3,17 @@
 use std::io;
 use std::time::Instant;
 
+use crate::guest::descriptors::{Lives, Medium};
 use crate::guest::files::FileFacts;
+use crate::guest::foreseen::{File, MOST_BYTES};
 use crate::guest::lookups::{line, told};
-use crate::guest::names::LONGEST;
-use crate::guest::openings::{Opened, asks_what_is_open, only_reads, opens};
+use crate::guest::names::{LONGEST, Name, is_usual};
+use crate::guest::openings::{LastOpened, asks_what_is_open, finds, only_reads, opens};
 use crate::guest::process::{Ending, Guest};
-use crate::guest::readahead::{Read, Run, Window};
+use crate::guest::readahead::{Read, Streak, Window};
 use crate::guest::thread::Call;
 use crate::image::calls::Calls;
-use crate::migrate::deputy::listed::{Done, Given, Line};
+use crate::migrate::deputy::listed::{Done, Given, ListedCall};
 use crate::sys::abi;
 use crate::sys::errno::is_cut;
 use crate::sys::seccomp::Notification;
@@ -21,7 +23,7 @@ use crate::syscall::{Change, GuestMemory, PAST_WARDEN};
 const OWN: usize = 4;
 
 /// What home does to open a file and read so much of it. It must not wait for whoever would write to what has that name now.
-fn open_and_read(path: &[u8], flags: u64, first: u64) -> [Line<'_>; OWN] {
+fn open_and_read(path: &[u8], flags: u64, first: u64) -> [ListedCall<'_>; OWN] {
     let call = |nr, given: &[Given<'static>]| {
         let given = |at| given.get(at).copied().unwrap_or(Given::Word(0));
         (nr, std::array::from_fn(given))
@@ -35,12 +37,12 @@ fn open_and_read(path: &[u8], flags: u64, first: u64) -> [Line<'_>; OWN] {
             abi::SYS_OPENAT,
             [at, Given::Text(path), how, none, none, none],
         ),
-        call(abi::SYS_FCNTL, &[Given::First, Given::Word(abi::F_SETFL)]),
+        call(abi::SYS_FCNTL, &[Given::Opened, Given::Word(abi::F_SETFL)]),
         call(
             abi::SYS_FSTAT,
-            &[Given::First, Given::Room(FileFacts::STAT)],
+            &[Given::Opened, Given::Room(FileFacts::STAT)],
         ),
-        call(abi::SYS_READ, &[Given::First, room, Given::Word(first)]),
+        call(abi::SYS_READ, &[Given::Opened, room, Given::Word(first)]),
     ]
 }
 
@@ -53,41 +55,120 @@ impl Guest {
         (path, flags): (&[u8], u64),
     ) -> io::Result<bool> {
         let first = self.machine.openings.first(path);
-        let Some(first) = first.filter(|_| only_reads(flags)) else {
+        // It is asked in a way that ends the way back.
+        let plain = only_reads(flags) && !self.has_way_back();
+        let Some(first) = first.filter(|_| plain) else {
             return Ok(false);
         };
         self.trail.opens(path);
-        let mut names = self.trail.coming();
+        let requests = self.threads[t].deputy.requests;
+        let (done, told) = match self.take_foreseen(t, path, flags) {
+            Some(file) => (file.done, (file.first, requests)),
+            None => match self.open_with_others(t, (path, flags), first)? {
+                Some((done, requests)) => (done, (first, requests)),
+                None => return Ok(self.ending.is_some()),
+            },
+        };
+        match self.has_opened_known(t, path, &done, told)? {
+            Some(fd) => self.complete(t, notification, fd.into()).map(|()| true),
+            None => Ok(false),
+        }
+    }
+
+    /// Home opens a file, and with it what the program is likely to want next: what the calls for the file have given, and how many requests home had had then.
+    /// `None`: home cannot do that, or is gone.
+    fn open_with_others(
+        &mut self,
+        t: usize,
+        (path, flags): (&[u8], u64),
+        first: u64,
+    ) -> io::Result<Option<(Vec<Done>, u64)>> {
+        let ahead = self.next_files();
+        let mut names = self.trail.coming_with(ahead.len());
         if names.is_empty() {
             names = self.names.again();
         }
         let mut lines = open_and_read(path, flags, first).to_vec();
+        let others = ahead.iter();
+        lines.extend(others.flat_map(|(path, first)| open_and_read(path, flags, *first)));
         lines.extend(names.iter().map(line));
         let pid = self.home_pid();
         let deputy = &mut self.threads[t].deputy;
-        let mut done = match deputy.list_by_first(pid, &lines) {
+        let mut done = match deputy.list_by_opened(pid, &lines) {
             Err(error) if is_cut(&error) => {
                 self.ending = Some(Ending::HomeGone);
-                return Ok(true);
+                return Ok(None);
             }
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 self.machine.openings.forget(path);
-                return Ok(false);
+                return Ok(None);
             }
             done => done?.into_iter(),
         };
         let requests = deputy.requests;
         let own: Vec<Done> = done.by_ref().take(OWN).collect();
+        self.has_foreseen(t, ahead, (done.by_ref(), flags));
         let found = names.into_iter().zip(done);
         let found = found.map(|(name, done)| (told(&name, done), name));
         let found = found.map(|(found, name)| (name, found)).collect();
         self.names.heard(found, requests);
         self.take_queued_signals(t)?;
-        let is_open = self.has_opened_known(t, path, &own, (first, requests))?;
-        match is_open {
-            Some(fd) => self.complete(t, notification, fd.into()).map(|()| true),
-            None => Ok(false),
+        Ok(Some((own, requests)))
+    }
+
+    /// What the program is likely to open next, and how much of each it wants first.
+    fn next_files(&self) -> Vec<(Vec<u8>, u64)> {
+        let next = self.trail.files().take(self.foreseen.wanted());
+        let known = next.map_while(|path| {
+            let first = self.machine.openings.first(path)?;
+            Some((path.to_vec(), first))
+        });
+        let mut room = MOST_BYTES;
+        let fit = known.take_while(|(_, first)| {
+            let rest = room.checked_sub(*first);
+            room = rest.unwrap_or_default();
+            rest.is_some()
+        });
+        fit.collect()
+    }
+
+    /// Home has opened these, too, or tried to.
+    fn has_foreseen(
+        &mut self,
+        t: usize,
+        ahead: Vec<(Vec<u8>, u64)>,
+        (done, flags): (&mut impl Iterator<Item = Done>, u64),
+    ) {
+        let (mut files, mut opened) = (Vec::new(), Vec::new());
+        for (path, first) in ahead {
+            let done: Vec<Done> = done.take(OWN).collect();
+            let Some(fd) = done.first().map(|(fd, _)| *fd as i32).filter(|fd| *fd >= 0) else {
+                continue;
+            };
+            opened.push(fd);
+            if FileFacts::of(&done[2].1).regular && done[2].0 == 0 {
+                files.push(File {
+                    path,
+                    fd,
+                    done,
+                    first,
+                });
+            }
         }
+        let deputy = &mut self.threads[t].deputy;
+        deputy.spare(opened.clone());
+        self.foreseen.come(files, (opened, flags), deputy.requests);
+    }
+
+    /// The file that the program opens, by its number there, if home has done so before.
+    fn take_foreseen(&mut self, t: usize, path: &[u8], flags: u64) -> Option<File> {
+        let deputy = &mut self.threads[t].deputy;
+        let kept = |fd: i32| deputy.has_spare(fd);
+        let taken = self.foreseen.take(path, (flags, deputy.requests), kept);
+        let (mut file, number) = taken?;
+        deputy.give(file.fd, number, flags);
+        file.done[0].0 = number.into();
+        Some(file)
     }
 
     /// Home has opened a file, and told of it; `None`: there is none of that kind any more.
@@ -111,13 +192,15 @@ impl Guest {
             return Ok(None);
         }
         let fd = *fd as i32;
-        self.looks.follow(&Change::Opened(fd));
+        self.descriptors.follow(&Change::Opened(fd));
         self.is_open(fd, path);
         if let Some(opened) = &mut self.opened {
             opened.hears(stat, Some(requests));
         }
         self.files.last = Some((fd as u64, requests, facts));
-        self.readahead.known.opened(fd, facts.blocks > 0);
+        let learnt = self.descriptors.learn(fd);
+        (learnt.medium, learnt.only_read) = (Some(Medium::File), true);
+        learnt.can_read_ahead = (facts.blocks > 0).then_some(true);
         if *read > 0 {
             self.has_begun_to_read(fd, &beginning[..*read as usize], (first, requests));
         }
@@ -133,7 +216,7 @@ impl Guest {
             len: 0,
             offset: 0,
         };
-        self.readahead.run = Some(Run::new(read, requests));
+        self.readahead.run = Some(Streak::new(read, requests));
         self.readahead.window = Some(Window {
             read,
             answer: beginning.to_vec(),
@@ -147,7 +230,7 @@ impl Guest {
 
     /// The program has opened a file.
     fn is_open(&mut self, fd: i32, path: &[u8]) {
-        if let Some(before) = std::mem::replace(&mut self.opened, Opened::new(fd, path)) {
+        if let Some(before) = std::mem::replace(&mut self.opened, LastOpened::new(fd, path)) {
             before.remember(&self.machine.openings);
         }
     }
@@ -161,7 +244,10 @@ impl Guest {
             return Ok(false);
         }
         let fd = args[0] as i32;
-        if nr == abi::SYS_CLOSE && self.readahead.known.plain.contains(fd) {
+        if nr == abi::SYS_CLOSE
+            && self.descriptors.learnt(fd).only_read
+            && matches!(self.descriptors.lives(fd), Lives::Home)
+        {
             return self.closes_plain(t, notification).map(|()| true);
         }
         let Some(to) = asks_what_is_open(nr, args) else {
@@ -186,12 +272,25 @@ impl Guest {
         let fd = args[0] as i32;
         // Others may have the same open file, and its position.
         self.give_back_window(t)?;
-        self.readahead.known.forget(abi::SYS_CLOSE, &args);
+        self.descriptors.follow(&Change::Closed(fd..=fd));
         if let Some(opened) = self.opened.take_if(|opened| opened.fd == fd) {
             opened.remember(&self.machine.openings);
         }
-        self.threads[t].deputy.call_later(abi::SYS_CLOSE, args)?;
+        self.threads[t].deputy.close_later(args[0])?;
+        let requests = self.threads[t].deputy.requests;
+        self.foreseen.closed(fd, requests);
         self.complete(t, notification, 0)
+    }
+
+    /// A call has found no such file.
+    pub fn has_not_found(&mut self, t: usize, call: &Call) {
+        let (nr, args) = (call.notification.nr as u64, &call.notification.args);
+        if let Some(path) = finds(nr, args)
+            && let Ok(path) = self.memory(t).read_cstr(path, LONGEST)
+            && is_usual(&path)
+        {
+            self.trail.asks(&Name::itself(&path));
+        }
     }
 
     /// A call has succeeded: whether the guest has opened a file that it reads, or looked what it is.
@@ -218,7 +317,7 @@ impl Guest {
         if let Ok(stat) = memory.read_vec(to, FileFacts::STAT) {
             opened.hears(&stat, None);
             if opened.is_regular() {
-                self.readahead.known.plain.insert(fd);
+                self.descriptors.learn(fd).only_read = true;
             }
         }
     }

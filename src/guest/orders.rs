@@ -3,15 +3,17 @@
 use std::io;
 use std::sync::MutexGuard;
 
-use crate::guest::desk::{Desk, Word};
+use crate::guest::desk::{Desk, Notice};
 use crate::guest::journey::Order;
 use crate::guest::mutex::lock;
 use crate::guest::process::Guest;
+use crate::guest::stop::alive;
 use crate::guest::thread::{Phase, Thread};
 use crate::guest::weight::Weight;
 use crate::sys::abi::ERESTARTNOINTR;
 use crate::wire::control::Outcome;
 use crate::wire::ctl::{FromHost, ToHost};
+use crate::wire::refusal::Refusal;
 
 impl Guest {
     /// Where others reach it. Not to be held while a deputy is asked, whose wait serves it.
@@ -50,28 +52,19 @@ impl Guest {
         Ok(())
     }
 
-    fn heard(&mut self, word: Word) -> io::Result<()> {
-        let order = |id, to, patient| Order {
-            id,
-            to,
-            patient,
-            must: false,
-        };
+    fn heard(&mut self, word: Notice) -> io::Result<()> {
         match word {
-            Word::Go(to) => self.ordered(order(None, to, false)),
-            Word::Evacuate => {
+            Notice::Go(order) => self.ordered(order),
+            Notice::Evacuate => {
                 self.journey.is_sent_away = true;
                 self.ordered(Order::HOME)
             }
-            Word::NewWarden => {
+            Notice::NewWarden => {
                 self.cpu_told = 0;
                 self.report_cpu();
                 Ok(())
             }
-            Word::Warden(message) => match message {
-                ToHost::Move {
-                    id, to, patient, ..
-                } => self.ordered(order(Some(id), to, patient)),
+            Notice::Warden(message) => match message {
                 ToHost::Stop { .. } => {
                     self.halt();
                     Ok(())
@@ -99,8 +92,8 @@ impl Guest {
                     self.home_copy.give_up();
                     Ok(())
                 }
-                // The desk has it.
-                ToHost::Show { .. } => Ok(()),
+                // The desk has them.
+                ToHost::Move { .. } | ToHost::Show { .. } | ToHost::Note(_) => Ok(()),
                 ToHost::View { tid, lent, .. } => self.view_answered(tid, lent),
                 ToHost::Letters { stream, from, .. } => {
                     self.meet_sender(stream, from);
@@ -128,22 +121,32 @@ impl Guest {
     /// Why an order cannot even be tried.
     fn refuse(&self, order: &Order) -> Option<Outcome> {
         if self.journey.has_begun() || self.journey.postponed.is_some() {
-            return Some(Outcome::Stayed("another move is under way".to_owned()));
+            return Some(Outcome::Stayed(Refusal::passing(
+                "another move is under way",
+            )));
         }
         if self.lender.is_some() {
             // Elsewhere its parent would not see what it does there.
             let why = "it has its parent's memory until it executes a program";
-            return Some(Outcome::Stayed(why.to_owned()));
+            return Some(Outcome::Stayed(Refusal::passing(why)));
         }
         self.desk().refusal(order.to)
     }
 
-    pub fn report(&mut self, order: &Order, outcome: Outcome) -> io::Result<()> {
-        let pid = self.home_pid();
-        if let Some(id) = order.id {
-            self.tell(&FromHost::Moved { pid, id, outcome });
+    pub fn report(&mut self, order: &Order, outcome: Outcome) {
+        if let Outcome::Stayed(why) = &outcome {
+            log::info!("process {} stays: {why}", self.home_pid());
         }
-        Ok(())
+        self.desk().report(order, outcome);
+    }
+
+    /// It is here no longer: what has become of the orders that were not carried out.
+    pub fn end_orders(&mut self) {
+        self.desk().end_orders(|to| match self.journey.went_to() {
+            Some(node) if node == self.goal(to) => Outcome::Done,
+            Some(node) => Outcome::Stayed(Refusal::passing(format!("it has gone to {node} first"))),
+            None => Outcome::Gone,
+        });
     }
 
     /// An order to leave arrived.
@@ -154,10 +157,11 @@ impl Guest {
             return Ok(());
         }
         if let Some(refused) = self.refuse(&order) {
-            return self.report(&order, refused);
+            self.report(&order, refused);
+            return Ok(());
         }
         let meets = !order.must && self.post.contact.holds_until().is_some();
-        if self.late.window.is_some() || meets {
+        if self.late.window.is_some() || meets || !self.lifts_bypass()? {
             self.journey.postponed = Some(order);
             return Ok(());
         }
@@ -168,7 +172,16 @@ impl Guest {
         self.stop_all(None)
     }
 
-    /// What had to wait for another move, or for late memory, is done now.
+    /// Memory is sent without the bypass. False: the thread may be on it, and is to stop first.
+    fn lifts_bypass(&mut self) -> io::Result<bool> {
+        let thread = &self.threads[self.any()];
+        if self.bypass.is_laid() && matches!(thread.phase(), Phase::Running) && !thread.stopped {
+            return self.interrupt(self.any()).map(|()| false);
+        }
+        alive(self.bypass.lift()).map(|()| true)
+    }
+
+    /// What had to wait for another move, for late memory or for the bypass, is done now.
     pub fn obey_postponed(&mut self) -> io::Result<()> {
         match self.journey.postponed.take() {
             Some(order) => self.ordered(order),
@@ -180,13 +193,16 @@ impl Guest {
     pub fn stop_all(&mut self, told: Option<usize>) -> io::Result<()> {
         for t in (0..self.threads.len()).filter(|t| Some(*t) != told) {
             let thread = &mut self.threads[t];
-            match &mut thread.phase {
+            if let Some(call) = thread.call_mut() {
+                call.disturbed = true;
+            }
+            match thread.phase() {
                 // It stops at the end of its step.
                 Phase::Running if thread.step.is_some() => {}
                 Phase::Running => self.interrupt(t)?,
                 Phase::Sleeping(_) => self.interrupt_sleep(t)?,
                 // The loop asks for the interruption.
-                Phase::InCall(call) => call.disturbed = true,
+                Phase::InCall(_) => {}
                 Phase::Asking(notification) => {
                     let notification = *notification;
                     self.complete(t, &notification, -ERESTARTNOINTR)?;
@@ -196,6 +212,7 @@ impl Guest {
                 // It will not be there when the others leave.
                 Phase::Ending(_) => {}
                 Phase::Mail(_) => self.interrupt_mail(t)?,
+                Phase::Shortcut { .. } => self.interrupt_shortcut(t)?,
             }
         }
         self.leave_if_stopped()

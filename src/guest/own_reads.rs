@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::guest::descriptors::Lives;
 use crate::guest::journey::Order;
 use crate::guest::looks::Look;
 use crate::guest::process::Guest;
@@ -54,9 +55,25 @@ impl Read {
 }
 
 impl Guest {
+    /// Takes those that were open when the process came.
+    pub fn looks_arrive(&mut self) {
+        for own in std::mem::take(&mut self.meta.seat.looks) {
+            if let Some(look) = Look::arrived(&own, self.home_pid()) {
+                self.add_look(own.fd, look);
+            }
+        }
+    }
+
+    fn add_look(&mut self, fd: i32, look: Look) {
+        self.looks.last += 1;
+        let id = self.looks.last;
+        self.descriptors
+            .settle(fd, Lives::Look(Look { id, ..look }));
+    }
+
     /// Answers a call by which the guest reads of itself; false: it is another call.
     pub fn look(&mut self, t: usize, notification: &Notification) -> io::Result<bool> {
-        if self.looks.open.is_empty() {
+        if self.looks.last == 0 {
             return Ok(false);
         }
         let from = match notification.nr as u64 {
@@ -64,18 +81,18 @@ impl Guest {
             abi::SYS_SPLICE => Some(notification.args[0]),
             _ => None,
         };
-        if from.is_some_and(|fd| self.looks.open.contains_key(&(fd as i32))) {
+        if from.is_some_and(|fd| self.descriptors.look(fd as i32).is_some()) {
             self.go_home_for(t, notification, WHY)?;
             return Ok(true);
         }
         let memory = self.memory(t);
         let read = Read::of(notification, &memory);
-        let Some(read) = read.filter(|read| self.looks.open.contains_key(&read.fd)) else {
+        let Some(read) = read.filter(|read| self.descriptors.look(read.fd).is_some()) else {
             return Ok(false);
         };
         let result = self.read_look(t, &read, &memory)?;
         self.take_queued_signals(t)?;
-        if self.looks.open.get(&read.fd).is_some_and(Look::is_begun) {
+        if self.descriptors.look(read.fd).is_some_and(Look::is_begun) {
             // Most read on at once.
             self.begin_step(t);
         }
@@ -85,13 +102,14 @@ impl Guest {
 
     /// Whether a call reads on in what the guest was told here: it is answered here, too, if the guest is about to leave.
     pub fn reads_on(&self, notification: &Notification) -> bool {
-        let look = self.looks.open.get(&(notification.args[0] as i32));
+        let look = self.descriptors.look(notification.args[0] as i32);
         notification.nr as u64 == abi::SYS_READ && look.is_some_and(Look::is_begun)
     }
 
     /// The result of a read.
     fn read_look(&mut self, t: usize, read: &Read, memory: &dyn GuestMemory) -> io::Result<i64> {
-        let known = self.looks.open.get(&read.fd).filter(|look| look.alone);
+        let alone = self.descriptors.learnt(read.fd).alone;
+        let known = self.descriptors.look(read.fd).filter(|_| alone);
         let at = match read.offset.or(known.and_then(|look| look.at)) {
             Some(at) => at,
             None => {
@@ -103,7 +121,7 @@ impl Guest {
                 }
             }
         };
-        let Some(look) = self.looks.open.get(&read.fd).cloned() else {
+        let Some(look) = self.descriptors.look(read.fd).cloned() else {
             return Ok(-i64::from(abi::EBADF));
         };
         let text = match at > 0 && at == look.end {
@@ -126,13 +144,13 @@ impl Guest {
             given += part.len() as u64;
             rest = after;
         }
-        let copies = self.looks.open.values_mut();
+        let copies = self.descriptors.looks_mut();
         for copy in copies.filter(|copy| copy.id == look.id) {
             (copy.text, copy.end) = (text.clone(), at + given);
         }
         if read.offset.is_none() {
             // Whoever else reads on there may be told another text.
-            let ends = !look.alone && given > 0 && at + given == text.len() as u64;
+            let ends = !alone && given > 0 && at + given == text.len() as u64;
             let now = if ends { own_text::behind(at) } else { at };
             self.has_position(t, read.fd, now + given)?;
         }
@@ -142,8 +160,8 @@ impl Guest {
     /// The guest goes home, or stays after all: where it has read of what it was told, it is to read on in what home tells, or here.
     pub fn place_looks(&mut self, t: usize, at_home: bool) -> io::Result<()> {
         let wrong = |look: &Look| look.is_read() && look.placed != at_home;
-        let read = self.looks.open.iter().filter(|(_, look)| wrong(look));
-        let read: Vec<(i32, Look)> = read.map(|(fd, look)| (*fd, look.clone())).collect();
+        let read = self.descriptors.looks().filter(|(_, look)| wrong(look));
+        let read: Vec<(i32, Look)> = read.map(|(fd, look)| (fd, look.clone())).collect();
         for (fd, look) in read {
             let deputy = &mut self.threads[t].deputy;
             let now = deputy.raw_call(abi::SYS_LSEEK, [fd as u64, 0, abi::SEEK_CUR, 0, 0, 0])?;
@@ -159,7 +177,7 @@ impl Guest {
                 false => look.end,
             };
             deputy.raw_call(abi::SYS_LSEEK, [fd as u64, place, abi::SEEK_SET, 0, 0, 0])?;
-            if let Some(look) = self.looks.open.get_mut(&fd) {
+            if let Some(look) = self.descriptors.look_mut(fd) {
                 look.placed = at_home;
             }
         }
@@ -169,8 +187,9 @@ impl Guest {
     /// The file's position has changed: home is told at once if others may look at it, otherwise before anything else is asked there.
     fn has_position(&mut self, t: usize, fd: i32, at: u64) -> io::Result<()> {
         self.looks.unsaved = Some((fd, at));
-        match self.looks.open.get_mut(&fd) {
-            Some(look) if look.alone => {
+        let alone = self.descriptors.learnt(fd).alone;
+        match self.descriptors.look_mut(fd) {
+            Some(look) if alone => {
                 look.at = Some(at);
                 Ok(())
             }
@@ -201,7 +220,7 @@ impl Guest {
                 Ok(())
             }
             _ => {
-                if let Some(look) = self.looks.open.get_mut(&fd) {
+                if let Some(look) = self.descriptors.look_mut(fd) {
                     // It may be about to change.
                     look.at = None;
                 }
@@ -229,7 +248,7 @@ impl Guest {
         };
         let listed = own_files::descriptor_in(&path);
         let path = String::from_utf8_lossy(path.strip_suffix(&[0]).unwrap_or(&path));
-        let again = listed.is_some_and(|fd| self.looks.open.contains_key(&fd));
+        let again = listed.is_some_and(|fd| self.descriptors.look(fd).is_some());
         let named = File::named(&path).is_some() || own_files::is_named_for_home(&path);
         if flags & O_PATH != 0 || !named && !again {
             return Ok(false);
@@ -239,7 +258,7 @@ impl Guest {
             // Whoever opens it need not be who reads it, or be there.
             let own = format!("/proc/{pid}/task/{}/", self.threads[t].home_tid);
             let path = path.replace("/proc/thread-self/", &own);
-            self.looks.insert(fd, Look::new(&path, file, true));
+            self.add_look(fd, Look::new(&path, file));
             return Ok(false);
         }
         if path.starts_with("/proc/") && !again {
@@ -249,7 +268,7 @@ impl Guest {
         let path = self.threads[t].deputy.file_behind(fd)?;
         self.take_queued_signals(t)?;
         if let Some(file) = File::of(&path, pid) {
-            self.looks.insert(fd, Look::new(&path, file, true));
+            self.add_look(fd, Look::new(&path, file));
         }
         Ok(own_files::is_for_home(&path, pid))
     }

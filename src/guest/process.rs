@@ -5,10 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::guest::borrowed::Private;
+use crate::guest::bypass::Bypass;
+use crate::guest::descriptors::Descriptors;
 use crate::guest::desk::Desk;
 use crate::guest::files::FileMaps;
+use crate::guest::foreseen::Foreseen;
 use crate::guest::heard::Heard;
 use crate::guest::inbox::Inbox;
+use crate::guest::informed::Informed;
 use crate::guest::journey::Journey;
 use crate::guest::lookout::Lookout;
 use crate::guest::looks::Looks;
@@ -18,7 +22,7 @@ use crate::guest::memory::HomeCopy;
 use crate::guest::memory::LateMemory;
 use crate::guest::memory::Marked;
 use crate::guest::names::Names;
-use crate::guest::openings::Opened;
+use crate::guest::openings::LastOpened;
 use crate::guest::post::Post;
 use crate::guest::readahead::Readahead;
 use crate::guest::thread::{Phase, Thread};
@@ -31,7 +35,6 @@ use crate::sys::procfs::Maps;
 use crate::sys::seccomp::Notification;
 use crate::sys::tracked::CpuClock;
 use crate::sys::writes::WriteWatch;
-use crate::syscall::Fds;
 
 /// How often home is told of the CPU time used here.
 pub const CPU_REPORT: Duration = Duration::from_secs(1);
@@ -90,10 +93,7 @@ pub struct Guest {
     pub departed: Vec<i32>,
     /// Stubs at home of threads that have ended, or are about to: base and number there.
     pub retired: Vec<(u64, i32)>,
-    /// The channels' descriptors at home.
-    pub channels: Fds,
-    /// Those of its common memory.
-    pub held: Fds,
+    pub descriptors: Descriptors,
     /// The kernel here knows the threads by the numbers that they have at home.
     pub numbered: bool,
     pub actions: Vec<[u64; 4]>,
@@ -128,11 +128,14 @@ pub struct Guest {
     pub readahead: Readahead,
     pub looks: Looks,
     /// The file that it has opened last.
-    pub opened: Option<Opened>,
+    pub opened: Option<LastOpened>,
     /// Likewise.
     pub names: Names,
     pub trail: Trail,
+    pub foreseen: Foreseen,
     pub private: Private,
+    pub bypass: Bypass,
+    pub informed: Informed,
     pub post: Post,
 }
 
@@ -143,19 +146,19 @@ impl Guest {
         let (missing, written) = (beginning.missing, beginning.written);
         let parts = missing.as_ref().map(Missing::parts).unwrap_or_default();
         let outgoing = Outgoing::of_guest(group, &meta, written.clone(), parts);
-        let mut channels = Fds::default();
+        let mut descriptors = Descriptors::default();
         for thread in &beginning.threads {
-            channels.insert(thread.deputy.channel_fd);
+            descriptors.hidden.insert(thread.deputy.channel_fd);
         }
-        let trail = beginning.machine.trails.begin(&meta.comm);
+        let trail = beginning.machine.trails.begin(&meta.program.comm);
         Guest {
             machine: beginning.machine,
             inbox: beginning.inbox,
             desk: beginning.desk,
             marked: beginning.marked,
             unconnected: Vec::new(),
-            actions: meta.actions.clone(),
-            private: Private::new(meta.private),
+            actions: meta.program.actions.clone(),
+            private: Private::new(meta.seat.private),
             meta,
             group,
             threads: beginning.threads,
@@ -163,8 +166,7 @@ impl Guest {
             lender: None,
             departed: Vec::new(),
             retired: Vec::new(),
-            channels,
-            held: Fds::default(),
+            descriptors,
             numbered: beginning.numbered,
             ahead: beginning.ahead,
             maps: beginning.maps,
@@ -188,18 +190,21 @@ impl Guest {
             opened: None,
             names: Names::default(),
             trail,
+            foreseen: Foreseen::default(),
             post: Post::default(),
+            bypass: Bypass::default(),
+            informed: Informed::at(Instant::now()),
         }
     }
 
     /// The program that it was has ended.
     pub fn program_ends(&mut self) {
         let trail = std::mem::take(&mut self.trail);
-        self.machine.trails.keep(&self.meta.comm, trail);
+        self.machine.trails.keep(trail);
     }
 
     pub fn home_pid(&self) -> i32 {
-        self.meta.home.pid
+        self.meta.seat.home.pid
     }
 
     /// Which thread has this number here.
@@ -214,7 +219,8 @@ impl Guest {
 
     /// A thread whose deputy serves no call.
     pub fn idle(&self) -> Option<usize> {
-        let serves = |thread: &Thread| matches!(thread.phase, Phase::InCall(_) | Phase::Ending(_));
+        let serves =
+            |thread: &Thread| matches!(thread.phase(), Phase::InCall(_) | Phase::Ending(_));
         self.threads.iter().position(|thread| !serves(thread))
     }
 

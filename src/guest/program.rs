@@ -8,11 +8,11 @@ use crate::guest::files::FileFacts;
 use crate::guest::process::Guest;
 use crate::guest::successors::LONGEST;
 use crate::guest::thread::Awaits;
-use crate::migrate::deputy::listed::{Given, Line};
+use crate::migrate::deputy::listed::{Given, ListedCall};
 use crate::sys::abi;
 use crate::sys::seccomp::Notification;
 use crate::syscall::GuestMemory;
-use crate::wire::ctl::{EXECUTES, SUCCEEDS};
+use crate::wire::ctl::{EXECUTES, SUCCEEDS, WHOLE};
 
 const LONGEST_PATH: usize = 4096;
 const MAY_EXECUTE: u32 = 0o111;
@@ -24,12 +24,15 @@ impl Guest {
     /// Has home await the program that a thread is about to execute, if that is to start here.
     pub fn starts_here(&mut self, t: usize, notification: &Notification) -> io::Result<()> {
         let first = self.threads[t].home_tid == self.home_pid();
-        let wanted = self.weight.locked && first && self.threads[t].awaited.is_none();
-        if !wanted || notification.nr as u64 != abi::SYS_EXECVE {
+        let may = first && self.threads[t].awaited.is_none();
+        if !may || notification.nr as u64 != abi::SYS_EXECVE {
             return Ok(());
         }
+        if !self.keeps_programs(t)? {
+            return self.take_queued_signals(t);
+        }
         let Ok(path) = self.memory(t).read_cstr(notification.args[0], LONGEST_PATH) else {
-            return Ok(());
+            return self.take_queued_signals(t);
         };
         if let Some(size) = self.program_at(t, &path)? {
             self.threads[t].awaited = self.awaits(t, size)?;
@@ -37,10 +40,19 @@ impl Guest {
         self.take_queued_signals(t)
     }
 
+    /// Whether the programs that it and its children execute are to start here.
+    pub fn keeps_programs(&mut self, t: usize) -> io::Result<bool> {
+        if !self.weight.locked && self.weight.whole.is_none() {
+            let answer = self.threads[t].deputy.ask_warden(WHOLE, 0, 0)?;
+            self.weight.whole = Some(answer == 1);
+        }
+        Ok(self.weight.locked || self.weight.whole == Some(true))
+    }
+
     /// How long the program of this name is, if there is one, and it can be traced. Many look for one in one directory after the other.
     fn program_at(&mut self, t: usize, path: &[u8]) -> io::Result<Option<u64>> {
         let (path, none) = (Given::Text(path), Given::Word(0));
-        let asked: [Line<'_>; 2] = [
+        let asked: [ListedCall<'_>; 2] = [
             (
                 abi::SYS_STAT,
                 [path, Given::Room(FileFacts::STAT), none, none, none, none],

@@ -7,7 +7,6 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use crate::guest::descriptors::KnownFds;
 use crate::sys::abi;
 use crate::sys::seccomp::Notification;
 
@@ -61,7 +60,7 @@ impl Read {
 
 /// Reads that follow each other.
 #[derive(Debug)]
-pub struct Run {
+pub struct Streak {
     pub last: Read,
     pub reads: u32,
     /// How many requests the deputy had been sent with the last one that read.
@@ -71,9 +70,9 @@ pub struct Run {
     pub served: u32,
 }
 
-impl Run {
-    pub fn new(last: Read, requests: u64) -> Run {
-        Run {
+impl Streak {
+    pub fn new(last: Read, requests: u64) -> Streak {
+        Streak {
             last,
             reads: 0,
             requests,
@@ -101,8 +100,7 @@ pub struct Window {
 /// What is known of how a guest reads.
 #[derive(Debug)]
 pub struct Readahead {
-    pub known: KnownFds,
-    pub run: Option<Run>,
+    pub run: Option<Streak>,
     pub window: Option<Window>,
     /// How many reads have to follow each other before any is made ahead.
     pub patience: u32,
@@ -111,7 +109,6 @@ pub struct Readahead {
 impl Default for Readahead {
     fn default() -> Readahead {
         Readahead {
-            known: KnownFds::default(),
             run: None,
             window: None,
             patience: FEWEST,
@@ -136,14 +133,27 @@ impl Readahead {
         }
     }
 
+    /// The window and its run, if home has had no other request since, and it is not too old.
+    fn fresh(&self, requests: u64) -> Option<(&Streak, &Window)> {
+        let (run, window) = (self.run.as_ref()?, self.window.as_ref()?);
+        (run.requests == requests && window.came.elapsed() < 2 * SOON).then_some((run, window))
+    }
+
     /// What of the window answers a read, if it follows: a range of the window's answer.
     pub fn serves(&self, read: &Read, requests: u64) -> Option<Range<usize>> {
-        let (run, window) = (self.run.as_ref()?, self.window.as_ref()?);
-        let fresh = run.requests == requests && window.came.elapsed() < 2 * SOON;
+        let (run, window) = self.fresh(requests)?;
         let rest = &window.rest;
         let enough = rest.len() as u64 >= read.len || window.ends && !rest.is_empty();
         let end = rest.end.min(rest.start + read.len as usize);
-        (fresh && enough && read.follows(&run.last)).then_some(rest.start..end)
+        (enough && read.follows(&run.last)).then_some(rest.start..end)
+    }
+
+    /// The part of a file's beginning that a `pread64` asks for, if it came with the open: loaders read their headers twice.
+    pub fn serves_again(&self, read: &Read, requests: u64) -> Option<&[u8]> {
+        let (_, window) = self.fresh(requests)?;
+        let meant = window.is_first && (read.nr, read.fd) == (abi::SYS_PREAD64, window.read.fd);
+        let rest = window.answer.get(read.offset as usize..)?;
+        rest.get(..read.len as usize).filter(|_| meant)
     }
 
     /// It has answered this read with so many bytes.
@@ -187,11 +197,11 @@ mod tests {
 
     /// After so many reads of 100 bytes, each of which took so long, and with a window of so many bytes behind the last one.
     fn readahead(reads: u32, pace: Duration, window: usize, ends: bool) -> Readahead {
-        let run = Run {
+        let run = Streak {
             reads,
             since: Instant::now() - pace,
             served: 1,
-            ..Run::new(pread(900, 100), 7)
+            ..Streak::new(pread(900, 100), 7)
         };
         let window = Window {
             read: run.last,

@@ -4,12 +4,11 @@ use std::io;
 use std::time::Instant;
 
 use crate::guest::process::Guest;
-use crate::guest::readahead::{FEWEST, PATIENCE, Read, Run, Window};
+use crate::guest::readahead::{FEWEST, PATIENCE, Read, Streak, Window};
 use crate::guest::thread::Call;
 use crate::sys::abi;
 use crate::sys::seccomp::Notification;
-use crate::syscall::{Fds, GuestMemory};
-use crate::wire::ctl::HAS_ALONE;
+use crate::syscall::GuestMemory;
 
 /// After so many the warden is asked whether the file is the process's alone: it has to look at all processes.
 const LONG: u32 = 32;
@@ -34,8 +33,7 @@ impl Guest {
             return Ok(Ahead::Answered);
         }
         self.give_back_window(t)?;
-        let nr = notification.nr as u64;
-        self.readahead.known.forget(nr, &notification.args);
+        self.doubt_descriptors(notification);
         match read {
             Some(read) => self.begin_read(t, read).map(Ahead::More),
             None => Ok(Ahead::More(0)),
@@ -50,6 +48,13 @@ impl Guest {
         if !thread.pending.is_empty() {
             return None;
         }
+        if let Some(data) = self.readahead.serves_again(read, thread.deputy.requests) {
+            return self
+                .memory(t)
+                .write(read.to, data)
+                .ok()
+                .map(|()| data.len());
+        }
         let part = self.readahead.serves(read, thread.deputy.requests)?;
         let window = self.readahead.window.as_ref()?;
         let data = window.answer.get(part.clone())?;
@@ -61,9 +66,9 @@ impl Guest {
     /// How many bytes more than it asks for this read is to take along.
     fn begin_read(&mut self, t: usize, read: Read) -> io::Result<u64> {
         let requests = self.threads[t].deputy.requests;
-        let goes_on = |run: &Run| run.requests == requests && read.follows(&run.last);
+        let goes_on = |run: &Streak| run.requests == requests && read.follows(&run.last);
         if !self.readahead.run.as_ref().is_some_and(goes_on) {
-            self.readahead.run = Some(Run::new(read, requests));
+            self.readahead.run = Some(Streak::new(read, requests));
             return Ok(0);
         }
         let more = self.readahead.more(&read);
@@ -76,29 +81,26 @@ impl Guest {
     /// Whether the file may be read ahead. Some that only look like files, as those in `/proc`, give something else each time: they have no
     /// blocks.
     fn is_fit(&mut self, t: usize, read: &Read) -> io::Result<bool> {
-        let (known, fd) = (&self.readahead.known, read.fd as i32);
-        let alone = read.nr == abi::SYS_PREAD64 || known.alone.contains(fd);
+        let fd = read.fd as i32;
+        let learnt = self.descriptors.learnt(fd);
+        let alone = read.nr == abi::SYS_PREAD64 || learnt.alone;
         let long = self
             .readahead
             .run
             .as_ref()
             .is_some_and(|run| run.reads >= LONG);
-        if known.unfit.contains(fd) || !alone && (known.sends || !long) || fd >= Fds::END {
+        if learnt.can_read_ahead == Some(false) || !alone && (self.descriptors.has_sent() || !long)
+        {
             return Ok(false);
         }
-        if alone && known.stored.contains(fd) {
+        if alone && learnt.can_read_ahead == Some(true) {
             return Ok(true);
         }
-        let fit = self.is_stored_file(t, read.fd)?
-            && (alone || self.threads[t].deputy.ask_warden(HAS_ALONE, 0, read.fd)? == 1);
-        let known = &mut self.readahead.known;
-        match fit {
-            true => known.stored.insert(fd),
-            false => known.unfit.insert(fd),
-        }
-        if fit && !alone {
-            known.alone.insert(fd);
-        }
+        let fit =
+            self.is_stored_file(t, read.fd)? && (alone || self.threads[t].deputy.has_alone(fd)?);
+        let learnt = self.descriptors.learn(fd);
+        learnt.can_read_ahead = Some(fit);
+        learnt.alone |= fit && !alone;
         self.take_queued_signals(t)?;
         Ok(fit)
     }
@@ -168,14 +170,5 @@ impl Guest {
             self.threads[t].deputy.call_later(abi::SYS_LSEEK, args)?;
         }
         Ok(())
-    }
-
-    /// A call has been made. What others of the process's threads have asked of a descriptor meanwhile no longer holds if it is closed.
-    pub fn has_called(&mut self, call: &Call, result: i64) {
-        let (nr, known) = (call.notification.nr as u64, &mut self.readahead.known);
-        known.forget(nr, &call.notification.args);
-        if result >= 0 && matches!(nr, abi::SYS_OPEN | abi::SYS_OPENAT) {
-            known.alone.insert(result as i32);
-        }
     }
 }

@@ -7,6 +7,7 @@ use crate::guest::process::{CPU_REPORT, Guest};
 use crate::guest::thread::{Phase, Thread};
 use crate::guest::wait::OWN;
 use crate::sys::errno::is_cut;
+use crate::sys::poll::Source;
 use crate::wire::control::{Frozen, Weighed};
 use crate::wire::ctl::FromHost;
 
@@ -28,18 +29,23 @@ impl Guest {
         Ok(())
     }
 
-    /// Does what its own sources tell of, and what is due.
-    pub fn serve(&mut self, [warden, mosd, moves, mail]: [bool; OWN]) -> io::Result<()> {
+    /// Does what its own sources and these connections for messages tell of, and what is due.
+    pub fn serve(
+        &mut self,
+        [warden, mosd, moves, mail]: [bool; OWN],
+        connections: &[Source],
+    ) -> io::Result<()> {
         if moves {
             match self.late.window.take() {
                 Some(_) => self.all_is_there()?,
                 None => self.live_over()?,
             }
         }
-        if mail {
-            self.mail_came()?;
+        if mail || !connections.is_empty() {
+            self.mail_came(mail, connections)?;
         }
         self.serve_others([warden, mosd])?;
+        self.serve_shortcuts()?;
         self.do_what_is_due()?;
         self.take_all_queued_signals()
     }
@@ -66,6 +72,7 @@ impl Guest {
             let computes = told > 0 && self.cpu_told > told;
             if computes && !self.journey.is_leaving() && self.ending.is_none() {
                 self.follow_scheduling()?;
+                self.watch_store()?;
                 self.notified()?;
             }
         }
@@ -95,7 +102,7 @@ impl Guest {
         let now = Instant::now();
         // One that is asked has it with that.
         let idle =
-            |thread: &&mut Thread| !matches!(thread.phase, Phase::InCall(_) | Phase::Ending(_));
+            |thread: &&mut Thread| !matches!(thread.phase(), Phase::InCall(_) | Phase::Ending(_));
         let deputies = self.threads.iter_mut().filter(idle);
         let deputies = deputies.map(|thread| &mut thread.deputy);
         for deputy in deputies.filter(|deputy| deputy.later_due().is_some_and(|due| due <= now)) {
@@ -111,7 +118,7 @@ impl Guest {
     /// An interruption can come just before the call that it is meant for; it is asked for again until the call is answered.
     fn nudge(&mut self, t: usize) {
         let thread = &mut self.threads[t];
-        let waits = self.journey.is_leaving() && matches!(thread.phase, Phase::InCall(_));
+        let waits = self.journey.is_leaving() && matches!(thread.phase(), Phase::InCall(_));
         match thread.nudge_at {
             _ if !waits => thread.nudge_at = None,
             Some(at) if Instant::now() < at => {}
@@ -141,7 +148,7 @@ impl Guest {
             frozen: Frozen::NotApplicable,
             freezable: false,
             pid: self.group,
-            home: Some(self.meta.home.node),
+            home: Some(self.meta.seat.home.node),
             movable: !self.weight.locked && !self.journey.has_begun() && self.late.window.is_none(),
             needmem: self.weight.needmem,
             decay: self.weight.decay,
@@ -149,7 +156,9 @@ impl Guest {
             count_calls: !self.weight.cpujob,
             calls: self.weight.calls,
             bytes: self.weight.bytes,
-            needs: Some(self.meta.needs),
+            needs: Some(self.meta.program.needs),
+            // Its commands have been born here.
+            whole: self.weight.whole == Some(true) && self.meta.journey.nmigs > 0,
         }
     }
 }

@@ -4,7 +4,6 @@ use std::io;
 
 use crate::guest::journey::Order;
 use crate::guest::process::Guest;
-use crate::guest::repeat::unheard_code;
 use crate::guest::stop::{alive, number_of};
 use crate::guest::thread::Holds;
 use crate::guest::thread::{Phase, Thread};
@@ -16,7 +15,7 @@ use crate::sys::mem;
 use crate::sys::process::tgkill;
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::status::Status;
-use crate::syscall;
+use crate::syscall::interrupted::codes::unheard_code;
 
 /// Offset in a kernel's `rt_sigframe` of the mask that `rt_sigreturn` restores: return address, `uc_flags`, `uc_link`,
 /// `uc_stack` and the machine context come before it.
@@ -25,6 +24,9 @@ pub const FRAME_MASK: u64 = 8 + 8 + 8 + 24 + 256;
 impl Guest {
     /// A signal was delivered at home: the home kernel has decided that the program takes it now.
     pub fn signal_from_home(&mut self, t: usize, info: Box<SigInfo>) -> io::Result<()> {
+        if let Some(way_back) = &mut self.meta.journey.way_back {
+            way_back.signals += 1;
+        }
         let signo = number_of(&info[..]);
         match self.action_of(signo)[0] {
             SIG_IGN => Ok(()),
@@ -39,7 +41,7 @@ impl Guest {
             DefaultAction::Stop => {
                 // A handler that was there when home delivered it has been reset since.
                 let args = [self.home_pid() as u64, abi::SIGSTOP as u64, 0, 0, 0, 0];
-                match self.threads[t].phase {
+                match *self.threads[t].phase() {
                     Phase::InCall(_) => Ok(()),
                     _ => self.threads[t]
                         .deputy
@@ -111,7 +113,7 @@ impl Guest {
                 self.complete(t, notification, -ERESTARTNOINTR)?;
                 return Ok(true);
             }
-            let mask = syscall::temporary_mask(nr, &notification.args, &self.memory(t));
+            let mask = self.temporary_mask(t, notification);
             let mask =
                 mask.filter(|mask| !self.journey.is_leaving() && self.deliverable_under(t, *mask));
             if let Some(mask) = mask {
@@ -151,7 +153,7 @@ impl Guest {
         temporary: u64,
     ) -> io::Result<()> {
         let before = self.threads[t].mask;
-        self.threads[t].phase = Phase::Running;
+        self.threads[t].enter(Phase::Running);
         let tid = self.threads[t].tid;
         alive(tracee::interrupt(tid))?;
         self.machine
@@ -214,6 +216,7 @@ impl Guest {
             match tracee::wait(self.threads[t].tid)? {
                 Status::Event(..) | Status::GroupStop(_) => {
                     self.threads[t].stopped = true;
+                    alive(self.bypass.stopped())?;
                     return Ok(true);
                 }
                 // Not now: it is sent again when the guest may take it.
@@ -254,9 +257,8 @@ impl Guest {
 
     /// Gives the deputy this mask.
     pub fn set_home_mask(&mut self, t: usize, mask: u64) -> io::Result<()> {
-        const NEVER: u64 = abi::bit(abi::SIGKILL) | abi::bit(abi::SIGSTOP);
         let thread = &mut self.threads[t];
-        if (thread.home_mask ^ mask) & !NEVER != 0 {
+        if (thread.home_mask ^ mask) & abi::BLOCKABLE != 0 {
             thread.deputy.set_mask(mask)?;
             thread.home_mask = mask;
         }

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use crate::guest::process::Guest;
 use crate::guest::thread::{Phase, Sleep};
-use crate::image::Resume;
 use crate::sys::abi::{EFAULT, EINVAL, ERESTARTNOHAND};
 use crate::sys::mem;
 use crate::sys::seccomp::Notification;
 use crate::sys::tracked::clock_ns;
+use crate::syscall::Resume;
 
 const TIMER_ABSTIME: u64 = 1;
 const CLOCK_MONOTONIC: u64 = 1;
@@ -40,12 +40,12 @@ impl Guest {
             None => wanted,
         };
         let until = Instant::now() + left.min(Duration::from_secs(1 << 32));
-        self.threads[t].phase = Phase::Sleeping(Sleep {
+        self.threads[t].enter(Phase::Sleeping(Sleep {
             notification,
             until,
             remainder,
             absolute,
-        });
+        }));
         self.wake_sleeper(t)
     }
 
@@ -62,7 +62,7 @@ impl Guest {
 
     /// Ends a sleep whose time is over.
     pub fn check_sleep(&mut self, t: usize) -> io::Result<()> {
-        match &self.threads[t].phase {
+        match self.threads[t].phase() {
             Phase::Sleeping(sleep) if Instant::now() >= sleep.until => {
                 let notification = sleep.notification;
                 self.complete(t, &notification, 0)
@@ -73,15 +73,13 @@ impl Guest {
 
     /// Interrupts a sleep if a handler is to run. It goes on if none does after all, here or where the guest arrives.
     pub fn wake_sleeper(&mut self, t: usize) -> io::Result<()> {
-        if matches!(self.threads[t].phase, Phase::Mail(_)) && self.has_deliverable(t) {
-            return self.interrupt_mail(t);
-        }
-        let Phase::Sleeping(sleep) = &self.threads[t].phase else {
-            return Ok(());
+        let sleep = match self.threads[t].phase() {
+            _ if !self.has_deliverable(t) => return Ok(()),
+            Phase::Sleeping(sleep) => sleep,
+            Phase::Mail(_) => return self.interrupt_mail(t),
+            Phase::Shortcut { .. } => return self.interrupt_shortcut(t),
+            _ => return Ok(()),
         };
-        if !self.has_deliverable(t) {
-            return Ok(());
-        }
         let (notification, remainder) = (sleep.notification, sleep.remainder);
         let left = sleep.until.saturating_duration_since(Instant::now());
         if !sleep.absolute
@@ -95,7 +93,7 @@ impl Guest {
 
     /// Stops a sleep; the rest is slept when the call is made again, here or where the guest arrives.
     pub fn interrupt_sleep(&mut self, t: usize) -> io::Result<()> {
-        let Phase::Sleeping(sleep) = &self.threads[t].phase else {
+        let Phase::Sleeping(sleep) = self.threads[t].phase() else {
             return Ok(());
         };
         let (notification, left) = (
@@ -104,16 +102,6 @@ impl Guest {
         );
         self.threads[t].resume = Resume::until(notification.nr as u64, left);
         self.complete(t, &notification, -ERESTARTNOHAND)
-    }
-}
-
-impl Resume {
-    /// The time left of a call that is made again, if this is that call.
-    pub fn take_time(&mut self, nr: u64) -> Option<Duration> {
-        match *self {
-            Resume::TimeLeft { nr: was, .. } if was == nr => std::mem::take(self).left(),
-            _ => None,
-        }
     }
 }
 

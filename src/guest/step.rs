@@ -34,7 +34,7 @@ impl Guest {
     /// Whether a signal that has come waits for the end of a step: also the news of a child's end while its killer's call is not over.
     pub fn comes_after_step(&self, t: usize, signo: i32) -> bool {
         let thread = &self.threads[t];
-        match &thread.phase {
+        match thread.phase() {
             Phase::Running => thread.step.is_some(),
             Phase::InCall(call) => signo == abi::SIGCHLD && sends_signals(call),
             _ => false,

@@ -1,7 +1,9 @@
 //! The guest as a tracee: stops, signals at delivery, its end.
 
 use std::io;
+use std::time::Instant;
 
+use crate::guest::informed::Informed;
 use crate::guest::journey::Order;
 use crate::guest::process::{Ending, Guest};
 use crate::guest::thread::Phase;
@@ -18,7 +20,7 @@ impl Guest {
     /// Takes a thread out of its call, so that calls can be injected; false: it has ended.
     pub fn take_out(&mut self, t: usize, notification: &Notification) -> io::Result<bool> {
         tracee::interrupt(self.threads[t].tid)?;
-        self.threads[t].phase = Phase::Running;
+        self.threads[t].enter(Phase::Running);
         self.machine
             .listener
             .send(notification.id, Response::Value(0))?;
@@ -56,6 +58,9 @@ impl Guest {
     }
 
     fn tracee_event(&mut self, t: usize, status: Status) -> io::Result<()> {
+        if !status.is_end() {
+            alive(self.bypass.stopped())?;
+        }
         match status {
             Status::Continued | Status::SyscallStop => Ok(()),
             end @ (Status::Exited(_) | Status::Signaled(..)) => {
@@ -98,6 +103,7 @@ impl Guest {
     /// Lets the stopped guest run, delivering `signo` (0: none). If home is stopped, it stops again behind that.
     pub fn go_on(&mut self, t: usize, signo: i32) -> io::Result<()> {
         self.threads[t].stopped = false;
+        self.informed = Informed::at(Instant::now());
         self.machine.runs(&self.inbox)?;
         for passed in std::mem::take(&mut self.threads[t].resend) {
             alive(tgkill(self.group, self.threads[t].tid, passed))?;
@@ -149,7 +155,7 @@ impl Guest {
         let caught =
             handler != SIG_DFL && handler != SIG_IGN && self.threads[t].mask & abi::bit(signo) == 0;
         // A portable program may have found an instruction that it was not to see, and which home has.
-        let saw_more = signo == abi::SIGILL && self.meta.needs.is_portable();
+        let saw_more = signo == abi::SIGILL && self.meta.program.needs.is_portable();
         if saw_more {
             let pid = self.home_pid();
             self.tell(&FromHost::SawMore { pid });
@@ -226,7 +232,7 @@ impl Guest {
     /// The guest has been told to stop. Calls at home go on there, and may be interrupted by that.
     pub fn halt(&mut self) {
         for thread in &mut self.threads {
-            if let Phase::InCall(call) = &mut thread.phase {
+            if let Some(call) = thread.call_mut() {
                 call.halted = true;
             }
         }

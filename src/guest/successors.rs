@@ -14,6 +14,7 @@ use crate::guest::process::{Beginning, Ending, Guest};
 use crate::guest::thread::{Call, Thread};
 use crate::image::successor::{Successor, actions_after, take_over};
 use crate::image::{self, FileArea, Meta, areas};
+use crate::migrate::fault;
 use crate::migrate::mirror::mirrored_all;
 use crate::sys::abi;
 use crate::sys::backing::Backing;
@@ -33,13 +34,13 @@ const PART: u64 = 256 << 10;
 impl Guest {
     /// Whether a program can take its place.
     pub fn can_be_succeeded(&self) -> bool {
-        let known = !self.looks.any() && self.post.is_empty();
-        let plain = !self.meta.private && !self.meta.code_is_fixed && known;
+        let known = self.descriptors.looks().next().is_none() && self.post.is_empty();
+        let plain = !self.meta.seat.private && !self.meta.program.code_is_fixed && known;
         self.machine.seed.is_some()
             && !self.journey.has_begun()
             && plain
             && self.threads.len() == 1
-            && self.held.is_empty()
+            && self.descriptors.common.is_empty()
             && self.late.window.is_none()
     }
 
@@ -54,7 +55,7 @@ impl Guest {
     }
 
     fn become_successor(&mut self, call: &Call, len: u64) -> io::Result<()> {
-        let stub = self.meta.stub;
+        let stub = self.meta.program.stub;
         let mirrored = mirrored_all(&actions_after(&self.actions), stub);
         let deputy = &mut self.threads[0].deputy;
         let told = deputy.set_actions_and_read(&mirrored, (stub + SUCCESSOR_AT, len))?;
@@ -73,13 +74,14 @@ impl Guest {
         }
         let mut meta = successor.image(&self.meta);
         meta.check()?;
-        let found = areas::files(&meta.areas);
+        fault::point("exec.image")?;
+        let found = areas::files(&meta.program.areas);
         if found.len() != successor.files.len() {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let mut files = Vec::with_capacity(found.len());
         for (area, file) in found.into_iter().zip(&successor.files) {
-            let home = self.meta.home.node;
+            let home = self.meta.seat.home.node;
             let contents = self.contents_of(&area.path, HomeFile { home, ..*file })?;
             files.push((area, contents));
         }
@@ -94,14 +96,15 @@ impl Guest {
             return Ok(());
         }
         let old = &self.threads[0];
-        meta.threads[0] = image::Thread {
+        meta.program.threads[0] = image::Thread {
             mask: old.mask,
             words: old.words.clone(),
             cpu_away_ns: old.cpu_elsewhere(),
-            ..std::mem::take(&mut meta.threads[0])
+            ..std::mem::take(&mut meta.program.threads[0])
         };
         let task = Stopped::known(old.tid);
         take_over(task, seed, &meta, &given, &successor.pieces)?;
+        fault::point("exec.built")?;
         let names = files.into_iter();
         let names = names.map(|(area, contents)| Ok((contents.inode()?, area)));
         self.go_on_as(meta, names.collect::<io::Result<_>>()?)
@@ -149,7 +152,7 @@ impl Guest {
     /// The guest is the new program from now on. `files`: what it maps, by inodes here.
     fn go_on_as(&mut self, meta: Meta, files: Vec<(u64, FileArea)>) -> io::Result<()> {
         let old = self.threads.remove(0);
-        let mut thread = Thread::arrived(&meta.threads[0], old.tid, old.deputy);
+        let mut thread = Thread::arrived(&meta.program.threads[0], old.tid, old.deputy);
         thread.pending = old.pending;
         let beginning = Beginning {
             machine: Arc::clone(&self.machine),
@@ -161,7 +164,7 @@ impl Guest {
             numbered: self.numbered,
             ahead: self.ahead,
             maps: Arc::new(Maps::open(old.tid)?),
-            files: FileMaps::new(files, &meta.areas),
+            files: FileMaps::new(files, &meta.program.areas),
             missing: None,
             written: None,
             heard: Heard::new(old.tid, None),

@@ -4,13 +4,14 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::image::attributes::words::Words;
-use crate::image::{self, Resume};
+use crate::image::{self};
 use crate::migrate::deputy::{Deputy, SigInfo};
 use crate::sys::abi;
 use crate::sys::regs::Regs;
 use crate::sys::seccomp::Notification;
 use crate::sys::tracked::CpuClock;
 use crate::syscall::Forward;
+use crate::syscall::Resume;
 
 /// A program's call that the deputy executes.
 pub struct Call {
@@ -40,7 +41,19 @@ pub struct Sleep {
     pub absolute: bool,
 }
 
+/// What a thread waits for. It changes by [`Thread::enter`] only, and each wait begins and ends at `Running`:
+///
+/// ```text
+///            ┌─ call for home ──────▶ InCall ─── answer, or interruption ──┐
+///            ├─ sleep ──────────────▶ Sleeping ─ deadline, signal, move ───┤
+///  Running ──┼─ shared mmap ────────▶ Asking ─── the warden's answer ──────┼──▶ Running
+///            ├─ message not ready ──▶ Mail ───── news, signal, move ───────┤
+///            ├─ bytes not ready ────▶ Shortcut ─ news, time, signal, move ─┤
+///            ├─ vfork ──────────────▶ Lending ── child executes or ends ───┘
+///            └─ exit ───────────────▶ Ending ─── its deputy has ended ────────▶ (gone)
+/// ```
 pub enum Phase {
+    /// The host owes it nothing.
     Running,
     InCall(Box<Call>),
     Sleeping(Sleep),
@@ -52,6 +65,12 @@ pub enum Phase {
     Ending(Notification),
     /// It waits for a message, or for room for one, or for one to arrive.
     Mail(Notification),
+    /// It waits for bytes that do not pass home, or for room for them: at most `until` then. An interruption ends the call with `code`.
+    Shortcut {
+        notification: Notification,
+        code: i64,
+        until: Option<Instant>,
+    },
 }
 
 /// What a deputy blocks that its thread does not.
@@ -137,7 +156,7 @@ pub struct Thread {
     pub pending: VecDeque<Box<SigInfo>>,
     /// Delivery stops that were passed over, to be sent to it again.
     pub resend: Vec<i32>,
-    pub phase: Phase,
+    phase: Phase,
     /// The deputy has just been given a new call: what was interrupted, and further pieces, must leave turns to others.
     pub just_asked: bool,
     /// The call in front of which it has arrived, and how that is continued: both hold until it makes a call or runs a handler.
@@ -147,6 +166,9 @@ pub struct Thread {
     pub waited: Option<(u64, u64)>,
     /// When the last wait on a futex ends that had a relative time-out, if no other call came after it.
     pub timed: Option<Instant>,
+    /// The last call that waited for a shortcut, by the number of its notification, and when that came.
+    pub call_since: Option<(u64, Instant)>,
+    /// It is in a ptrace stop. The kernel says so, whatever its phase is.
     pub stopped: bool,
     /// The last call was answered with -ERESTARTSYS.
     pub told_to_restart: bool,
@@ -174,6 +196,29 @@ pub struct Thread {
 }
 
 impl Thread {
+    pub fn phase(&self) -> &Phase {
+        &self.phase
+    }
+
+    /// Goes on to the next phase, and gives the one that is over.
+    pub fn enter(&mut self, next: Phase) -> Phase {
+        let allowed = match (&self.phase, &next) {
+            (Phase::Ending(_), _) => false,
+            (Phase::Running, _) | (_, Phase::Running) => true,
+            _ => false,
+        };
+        debug_assert!(allowed, "thread {} leaves a wait unanswered", self.tid);
+        std::mem::replace(&mut self.phase, next)
+    }
+
+    /// The call that its deputy is making.
+    pub fn call_mut(&mut self) -> Option<&mut Call> {
+        match &mut self.phase {
+            Phase::InCall(call) => Some(call),
+            _ => None,
+        }
+    }
+
     /// CPU time that it has used at other nodes than home, here included, in nanoseconds.
     pub fn cpu_away(&self) -> u64 {
         self.cpu_before.saturating_add(self.cpu.nanoseconds())
@@ -215,6 +260,7 @@ impl Thread {
             resume: image.resume.clone(),
             waited: waited(image),
             timed: None,
+            call_since: None,
             stopped: true,
             told_to_restart: false,
             big: None,

@@ -49,7 +49,9 @@ impl Guest {
     pub fn fork(&mut self, t: usize, notification: &Notification) -> io::Result<()> {
         let asked = fork::parse(notification.nr as u64, &notification.args, &self.memory(t));
         match asked {
-            Ok(asked) if asked.flags & fork::CLONE_THREAD != 0 && self.meta.code_is_fixed => {
+            Ok(asked)
+                if asked.flags & fork::CLONE_THREAD != 0 && self.meta.program.code_is_fixed =>
+            {
                 // The thread's stub at home would be such memory.
                 let why = "makes a thread, and allows no memory that is writable and executable";
                 self.go_home_for(t, notification, why)
@@ -116,7 +118,7 @@ impl Guest {
                     ..image::Thread::default()
                 };
                 self.machine.add(tid, &self.inbox);
-                self.channels.insert(deputy.channel_fd);
+                self.descriptors.hidden.insert(deputy.channel_fd);
                 let mut thread = Thread::arrived(&image, tid, deputy);
                 thread.deputy.set_mask(mask)?;
                 thread.home_mask = mask;
@@ -150,7 +152,7 @@ impl Guest {
         // The number of its own channel tells how high they may be.
         let own = deputy.channel_fd as u64;
         let least = HIGH_NUMBERS.into_iter().find(|least| *least <= own);
-        let at = (self.meta.home.pid, least.unwrap_or(own));
+        let at = (self.meta.seat.home.pid, least.unwrap_or(own));
         let (mut token, greeting) = self.announced()?;
         let deputy = &mut self.threads[t].deputy;
         let fd = match deputy.open_channel_at(at, there, &greeting)? {
@@ -180,7 +182,7 @@ impl Guest {
     /// A token that mosd awaits, as text and as it is sent.
     fn announced(&mut self) -> io::Result<(String, Token)> {
         let token = target::announce_channel(&mut self.desk)?;
-        let greeting = parse_token(&token).map_err(|why| io::Error::other(why.0))?;
+        let greeting = parse_token(&token).map_err(io::Error::other)?;
         Ok((token, greeting))
     }
 
@@ -191,7 +193,7 @@ impl Guest {
         (channel, fd): (OwnedFd, u64),
     ) -> io::Result<Result<(Deputy, i32), i64>> {
         let base = self.free_stub(t)?;
-        let first = self.meta.stub;
+        let first = self.meta.program.stub;
         let deputy = &mut self.threads[t].deputy;
         write_stub(deputy, base, first, fd as i32)?;
         let request = Request {
@@ -229,7 +231,7 @@ impl Guest {
             self.threads.iter().any(|thread| thread.deputy.base == base)
                 || self.retired.iter().any(|(retired, _)| *retired == base)
         };
-        let first = self.meta.stub;
+        let first = self.meta.program.stub;
         Ok((1..)
             .map(|at| stub_of(first, at))
             .find(|base| !used(*base))
@@ -239,7 +241,7 @@ impl Guest {
     /// The thread or process here, stopped, with the registers of the program's new one; its number here.
     pub fn twin(&mut self, t: usize, asked: &Fork, number: i32) -> io::Result<i32> {
         let parent = self.threads[t].tid;
-        let mut injector = Injector::new(Stopped::known(parent), gadget(self.meta.stub))?;
+        let mut injector = Injector::new(Stopped::known(parent), gadget(self.meta.program.stub))?;
         let args = [
             asked.flags | asked.exit_signal,
             asked.stack,
@@ -257,12 +259,12 @@ impl Guest {
         wait_stop(tid)?;
         if given as i32 != number {
             self.numbered = false;
-            for (flag, place) in [
-                (fork::CLONE_PARENT_SETTID, asked.parent_tid),
-                (fork::CLONE_CHILD_SETTID, asked.child_tid),
+            for (flag, whose, place) in [
+                (fork::CLONE_PARENT_SETTID, parent, asked.parent_tid),
+                (fork::CLONE_CHILD_SETTID, tid, asked.child_tid),
             ] {
                 if asked.flags & flag != 0 {
-                    mem::write_all(parent, place, &number.to_le_bytes())?;
+                    mem::write_all(whose, place, &number.to_le_bytes())?;
                 }
             }
         }
@@ -280,7 +282,7 @@ impl Guest {
 
     /// `exit` of one of several threads: at home first.
     pub fn end_thread(&mut self, t: usize, notification: Notification) -> io::Result<()> {
-        self.threads[t].phase = Phase::Ending(notification);
+        self.threads[t].enter(Phase::Ending(notification));
         self.threads[t].deputy.end_thread(notification.args[0])
     }
 
@@ -291,7 +293,7 @@ impl Guest {
             return Ok(());
         }
         let thread = self.threads.remove(t);
-        if let Phase::Ending(notification) = thread.phase {
+        if let Phase::Ending(notification) = *thread.phase() {
             self.machine
                 .listener
                 .send(notification.id, Response::Continue)?;
@@ -299,7 +301,7 @@ impl Guest {
         self.machine.remove(thread.tid);
         self.departed.push(thread.tid);
         self.retired.push((thread.deputy.base, thread.home_tid));
-        self.channels.remove(thread.deputy.channel_fd);
+        self.descriptors.hidden.remove(thread.deputy.channel_fd);
         // What it had taken and not seen is for another.
         for info in thread.pending {
             let heir = self.any();

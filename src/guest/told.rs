@@ -9,7 +9,7 @@ use crate::guest::thread::Thread;
 use crate::image::{Area, Kind, areas};
 use crate::sys::abi::{self, SIG_DFL, SIG_IGN};
 use crate::sys::own_files::{File, thread_of};
-use crate::sys::own_text::{self, Memory, Signals};
+use crate::sys::own_text::{self, Footprint, Signals};
 use crate::sys::pagemap;
 use crate::wire::channel::STUB_SIZE;
 
@@ -71,7 +71,7 @@ impl Guest {
     fn told_areas(&self, here: &str, home: &str) -> io::Result<String> {
         let stack = self.own_areas()?;
         let stack = stack.iter().find(|area| area.kind == Kind::Stack);
-        let stub = self.meta.stub..self.meta.stub + STUB_SIZE;
+        let stub = self.meta.program.stub..self.meta.program.stub + STUB_SIZE;
         Ok(own_text::maps(
             here,
             home,
@@ -108,14 +108,14 @@ impl Guest {
 
     /// Its mappings without ours, and the kernel's that is in every process.
     fn own_areas(&self) -> io::Result<Vec<Area>> {
-        let mut areas = areas::of_guest(self.guest(), &self.meta.areas)?;
-        let stub = self.meta.stub..self.meta.stub + STUB_SIZE;
+        let mut areas = areas::of_guest(self.guest(), &self.meta.program.areas)?;
+        let stub = self.meta.program.stub..self.meta.program.stub + STUB_SIZE;
         areas.retain(|area| !stub.contains(&area.start) && area.kind != Kind::Vsyscall);
         self.files.label_known(&mut areas);
         Ok(areas)
     }
 
-    fn own_memory(&self) -> io::Result<Memory> {
+    fn own_memory(&self) -> io::Result<Footprint> {
         let areas = self.own_areas()?;
         let guest = self.guest();
         let sum = |fits: &dyn Fn(&Area) -> bool| -> u64 {
@@ -127,8 +127,8 @@ impl Guest {
         };
         let common = areas.iter().filter(|area| area.kind == Kind::Common);
         let shared = common.map(|area| present(area.start, area.end));
-        let stub = self.meta.stub;
-        Ok(Memory {
+        let stub = self.meta.program.stub;
+        Ok(Footprint {
             size: sum(&|_| true),
             data: sum(&|area| is_data(area)),
             stack: sum(&|area| area.kind == Kind::Stack),

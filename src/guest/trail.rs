@@ -10,6 +10,8 @@ use crate::guest::names::Name;
 /// Names that are asked for with an open at most, and in all of a program's trail.
 const MOST: usize = 40;
 const LONGEST: usize = 4096;
+/// Names that are asked for with several files.
+const MOST_TOGETHER: usize = 80;
 /// Programs that are remembered.
 const MANY: usize = 16;
 
@@ -27,18 +29,30 @@ pub struct Trails(Mutex<HashMap<String, Arc<[Step]>>>);
 /// That of a program, and the one that it follows.
 #[derive(Debug, Default)]
 pub struct Trail {
+    program: String,
     own: Vec<Step>,
     names: usize,
     before: Option<Arc<[Step]>>,
     /// The next step of that, and what was asked in the one before, unless home has been asked for it.
     at: usize,
     coming: Vec<Name>,
+    /// How often home may still be asked for them, if the program asks for others.
+    chances: u32,
 }
 
+/// See [`Trail::chances`].
+const CHANCES: u32 = 2;
+
 impl Trails {
+    /// For a process that a program of this name has made, and that is likely to do something else.
+    pub fn begin_child(&self, program: &str) -> Trail {
+        self.begin(&format!("{program}\0"))
+    }
+
     /// For a program of this name that begins.
     pub fn begin(&self, program: &str) -> Trail {
         let mut trail = Trail {
+            program: program.to_owned(),
             before: lock(&self.0).get(program).cloned(),
             ..Trail::default()
         };
@@ -47,15 +61,15 @@ impl Trails {
     }
 
     /// A program has ended: the next one may follow it.
-    pub fn keep(&self, program: &str, trail: Trail) {
+    pub fn keep(&self, trail: Trail) {
         if trail.names <= 1 {
             return;
         }
         let mut all = lock(&self.0);
-        if all.len() == MANY && !all.contains_key(program) {
+        if all.len() == MANY && !all.contains_key(&trail.program) {
             all.clear();
         }
-        all.insert(program.to_owned(), trail.own.into());
+        all.insert(trail.program, trail.own.into());
     }
 }
 
@@ -81,10 +95,15 @@ impl Trail {
         self.at = at + 1;
         let step = before.get(at);
         self.coming = step.map(|step| step.names.clone()).unwrap_or_default();
+        self.chances = CHANCES;
     }
 
     /// It asks for a name.
     pub fn asks(&mut self, name: &Name) {
+        if let Some(at) = self.coming.iter().position(|coming| coming == name) {
+            self.coming.remove(at);
+            self.chances = CHANCES;
+        }
         let Some(step) = self.own.last_mut() else {
             return;
         };
@@ -94,9 +113,43 @@ impl Trail {
         }
     }
 
-    /// For which names it is likely to ask before it opens another file; once.
+    /// What the program before did behind this step.
+    fn next(&self) -> &[Step] {
+        let before = self.before.as_deref().unwrap_or_default();
+        before.get(self.at..).unwrap_or_default()
+    }
+
+    /// Which files it is likely to open next.
+    pub fn files(&self) -> impl Iterator<Item = &[u8]> {
+        self.next().iter().map(|step| &step.path[..])
+    }
+
+    /// For which names it is likely to ask before it has opened so many more files.
+    pub fn coming_with(&mut self, files: usize) -> Vec<Name> {
+        let mut names = self.coming();
+        let next = self.next().iter().take(files);
+        for name in next.flat_map(|step| &step.names) {
+            if names.len() < MOST_TOGETHER && !names.contains(name) {
+                names.push(name.clone());
+            }
+        }
+        names
+    }
+
+    /// Whether it is likely to ask for this name before it opens another file.
+    pub fn expects(&self, name: &Name) -> bool {
+        self.coming.contains(name)
+    }
+
+    /// For which names it is.
     pub fn coming(&mut self) -> Vec<Name> {
-        std::mem::take(&mut self.coming)
+        match self.chances {
+            0 => Vec::new(),
+            _ => {
+                self.chances -= 1;
+                self.coming.clone()
+            }
+        }
     }
 }
 
@@ -124,7 +177,7 @@ mod tests {
                 expected.push(trail.coming().len());
                 names.iter().for_each(|path| trail.asks(&name(path)));
             }
-            trails.keep("cc1", trail);
+            trails.keep(trail);
             expected
         };
         // One of them is opened twice, and others follow then.
@@ -140,6 +193,26 @@ mod tests {
     }
 
     #[test]
+    fn names_are_expected_as_long_as_the_program_asks_for_such() {
+        let trails = Trails::default();
+        let mut trail = trails.begin("gcc");
+        for path in ["1", "2", "3"] {
+            trail.asks(&name(path));
+        }
+        trails.keep(trail);
+        let mut trail = trails.begin("gcc");
+        assert_eq!(trail.coming().len(), 3);
+        trail.asks(&name("1"));
+        assert!(trail.expects(&name("2")) && !trail.expects(&name("1")));
+        for left in [2, 2, 0] {
+            assert_eq!(trail.coming().len(), left);
+            trail.asks(&name("other"));
+        }
+        // What a process does that it has made is something else.
+        assert!(trails.begin_child("gcc").coming().is_empty());
+    }
+
+    #[test]
     fn little_is_remembered() {
         let trails = Trails::default();
         for program in 0..3 * MANY {
@@ -152,7 +225,8 @@ mod tests {
             }
             assert!(trail.own.iter().all(|step| step.names.len() <= MOST));
             assert!(trail.names <= LONGEST);
-            trails.keep(&program.to_string(), trail);
+            trail.program = program.to_string();
+            trails.keep(trail);
         }
         assert!(lock(&trails.0).len() <= MANY);
     }

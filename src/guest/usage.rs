@@ -4,7 +4,7 @@
 use std::io;
 use std::time::Instant;
 
-use crate::guest::heard::{Answer, Question};
+use crate::guest::heard::{ClockAnswer, ClockCall};
 use crate::guest::process::Guest;
 use crate::guest::thread::{Call, Thread};
 use crate::sys::abi;
@@ -26,9 +26,9 @@ const TRIFLE: u64 = 1_000_000;
 const TELL_TIME: [u64; 3] = [abi::SYS_CLOCK_GETTIME, abi::SYS_GETRUSAGE, abi::SYS_TIMES];
 
 impl Guest {
-    /// Tells home how much CPU time was used here, before somebody may be told that the process has ended: by its deputy, if nobody has heard of it.
+    /// Tells home how much CPU time was used here, before somebody may be told that the process has ended: by its deputy, if the warden may not have heard of it.
     pub fn report_last_cpu(&mut self, t: usize) -> io::Result<()> {
-        if !self.desk().is_quiet() {
+        if self.desk().was_expected {
             self.report_cpu();
             return Ok(());
         }
@@ -59,7 +59,10 @@ impl Guest {
 
     /// CPU time that the process has used at other nodes than home, here included, in nanoseconds.
     pub fn cpu_away(&self) -> u64 {
-        self.meta.cpu_away_ns.saturating_add(self.cpu.nanoseconds())
+        self.meta
+            .journey
+            .cpu_away_ns
+            .saturating_add(self.cpu.nanoseconds())
     }
 
     /// Answers a call that tells CPU time from what home has told before. False: home must be asked, or something comes before the call.
@@ -73,7 +76,7 @@ impl Guest {
         let Some(whose) = usage::whose(nr, &args, self.home_pid()) else {
             return Ok(false);
         };
-        let question = Question::of(nr, &args, thread.home_tid, whose);
+        let question = ClockCall::of(nr, &args, thread.home_tid, whose);
         let requests = self.requests();
         let Some(answer) = question.and_then(|question| self.heard.find(question, requests)) else {
             return Ok(false);
@@ -109,12 +112,12 @@ impl Guest {
     }
 
     /// Keeps home's answer, as the guest has it now, for the next time.
-    fn hear(&mut self, t: usize, call: &Call, whose: Whose, result: i64) -> Option<Answer> {
+    fn hear(&mut self, t: usize, call: &Call, whose: Whose, result: i64) -> Option<ClockAnswer> {
         let (nr, args) = (call.notification.nr as u64, call.notification.args);
-        let question = Question::of(nr, &args, self.threads[t].home_tid, whose)?;
+        let question = ClockCall::of(nr, &args, self.threads[t].home_tid, whose)?;
         let (addr, len) = question.place(&args);
         let bytes = self.memory(t).read_vec(addr, len).ok()?;
-        Some(Answer {
+        Some(ClockAnswer {
             question,
             result,
             bytes,
@@ -156,10 +159,11 @@ impl Guest {
         };
         if let Some(answer) = heard {
             if nr == abi::SYS_CLOCK_GETTIME && whose == Whose::Own {
-                let before = nanoseconds(&answer.bytes).saturating_add(self.meta.cpu_away_ns);
+                let before =
+                    nanoseconds(&answer.bytes).saturating_add(self.meta.journey.cpu_away_ns);
                 self.heard.open_clock(before);
             }
-            self.heard.keep(Answer {
+            self.heard.keep(ClockAnswer {
                 children: elsewhere.children,
                 requests: self.requests(),
                 ..answer

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use crate::guest::desk::Desk;
 use crate::guest::files::FileMaps;
-use crate::guest::fork::WAITS;
 use crate::guest::heard::Heard;
 use crate::guest::inbox::Inbox;
 use crate::guest::memory::Marked;
@@ -17,10 +16,9 @@ use crate::guest::process::{Beginning, Guest};
 use crate::guest::thread::{Phase, Thread};
 use crate::image::attributes::words::{self, Of};
 use crate::image::calls::Question;
-use crate::image::restore::gadget;
 use crate::image::successor::{Successor, clear};
-use crate::image::{self, HomeId, Meta, capture};
-use crate::migrate::deputy::{Deputy, Frame};
+use crate::image::{self, HomeId, Logbook, Meta, Program, Seat, capture};
+use crate::migrate::deputy::{Deputy, StubFrame};
 use crate::migrate::mirror::mirrored_all;
 use crate::migrate::tracee;
 use crate::sys::abi;
@@ -65,10 +63,12 @@ impl Guest {
     }
 
     fn await_next(&mut self) -> io::Result<Option<Guest>> {
-        let Phase::InCall(call) = &self.threads[0].phase else {
+        let Phase::InCall(call) = self.threads[0].phase() else {
             return Ok(None);
         };
-        let (notification, stub) = (call.notification, self.meta.stub);
+        let (notification, stub) = (call.notification, self.meta.program.stub);
+        // First of all: home asks at once whether there is room here for its next program.
+        *self.desk() = Desk::quiet(self.meta.seat.home.clone());
         let machine = Arc::clone(&self.machine);
         let seed = machine.seed.as_ref().ok_or_else(gone)?;
         let seed = machine
@@ -79,8 +79,7 @@ impl Guest {
         }
         clear(Stopped::known(self.group), seed, stub)?;
         machine.rests(&self.inbox);
-        // Nobody knows of a guest here any more.
-        *self.desk() = Desk::quiet(self.meta.home.clone());
+
         let Some(told) = self.next_is_there()? else {
             return Ok(None);
         };
@@ -94,8 +93,8 @@ impl Guest {
         let deputy = &mut self.threads[0].deputy;
         while deputy.wait(until.saturating_duration_since(Instant::now()))? {
             match deputy.read_frame() {
-                Ok(Frame::Reply { value, .. }) => return Ok(Some(value as u64)),
-                Ok(Frame::Signal(_)) => {}
+                Ok(StubFrame::Reply { value, .. }) => return Ok(Some(value as u64)),
+                Ok(StubFrame::Signal(_)) => {}
                 // Home has no more programs for this node.
                 Err(_) => return Ok(None),
             }
@@ -107,24 +106,32 @@ impl Guest {
     fn follower(&mut self, pid: i32, len: u64) -> io::Result<Guest> {
         let home = HomeId {
             pid,
-            ..self.meta.home.clone()
+            ..self.meta.seat.home.clone()
         };
         let desk = Arc::new(Mutex::new(Desk::quiet(home.clone())));
         let channel = self.threads[0].deputy.end().try_clone_to_owned()?;
-        let deputy = Deputy::new(channel, self.meta.stub, 0);
+        let deputy = Deputy::new(channel, self.meta.program.stub, 0);
         let mut deputy = deputy.attended(Arc::<Mutex<Desk>>::clone(&desk))?;
-        let told = deputy.read_memory(self.meta.stub + SUCCESSOR_AT, len)?;
+        let told = deputy.read_memory(self.meta.program.stub + SUCCESSOR_AT, len)?;
         let successor: Successor = read_frame(&mut &told[..], LIMIT)?;
         deputy.channel_fd = successor.thread.channel_fd;
         let actions = deputy.actions()?;
         self.must_be_like(&mut deputy)?;
-        deputy.set_actions(&mirrored_all(&actions, self.meta.stub))?;
+        deputy.set_actions(&mirrored_all(&actions, self.meta.program.stub))?;
         let meta = Meta {
-            home,
-            actions,
-            nmigs: successor.nmigs,
-            cpu_away_ns: successor.cpu_away_ns,
-            ..self.meta.clone()
+            program: Program {
+                actions,
+                ..self.meta.program.clone()
+            },
+            seat: Seat {
+                home,
+                ..self.meta.seat.clone()
+            },
+            journey: Logbook {
+                nmigs: successor.nmigs,
+                cpu_away_ns: successor.cpu_away_ns,
+                ..self.meta.journey.clone()
+            },
         };
         let inbox = Arc::new(Inbox::new()?);
         let tid = self.new_process_here(pid)?;
@@ -132,7 +139,7 @@ impl Guest {
             self.machine.add(tid, &inbox);
             let waits = self.awaits_program(tid, &inbox)?;
             let mut next = self.in_place(tid, &inbox, (meta, desk, deputy))?;
-            let (me, nmigs) = (next.machine.me, next.meta.nmigs);
+            let (me, nmigs) = (next.machine.me, next.meta.journey.nmigs);
             next.desk().has(tid, me, nmigs);
             next.becomes(&waits, &successor)?;
             next.desk().register();
@@ -159,7 +166,7 @@ impl Guest {
     /// Has it wait in a call, by which it can be given files.
     fn awaits_program(&self, tid: i32, inbox: &Inbox) -> io::Result<Notification> {
         let regs = tracee::regs(tid)?;
-        tracee::set_regs(tid, &regs.with_call(gadget(self.meta.stub), WAITS, [0; 6]))?;
+        tracee::set_regs(tid, &self.waiting(&regs))?;
         tracee::cont(tid, 0)?;
         loop {
             match self.machine.next_of(inbox, tid)? {
@@ -178,7 +185,7 @@ impl Guest {
         (meta, desk, deputy): (Meta, Arc<Mutex<Desk>>, Deputy),
     ) -> io::Result<Guest> {
         let image = image::Thread {
-            tid: meta.home.pid,
+            tid: meta.seat.home.pid,
             words: self.threads[0].words.clone(),
             ..image::Thread::default()
         };
@@ -215,7 +222,7 @@ impl Guest {
         let whole = capture::whole_state(deputy, &[&process[..], &thread, &[fixed]].concat())?;
         let (told, fixed) = whole.more.split_at(process.len() + thread.len());
         let (of_process, of_thread) = told.split_at(process.len());
-        let like = words::told(Of::Process, of_process) == self.meta.words
+        let like = words::told(Of::Process, of_process) == self.meta.program.words
             && words::told(Of::Thread, of_thread) == words::of_calls(&self.threads[0].words);
         if !like || whole.times_cpu || whole.has_segments || fixed[0].0 > 0 {
             return Err(io::Error::other("its process has unusual attributes"));

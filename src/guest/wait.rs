@@ -26,7 +26,7 @@ impl Guest {
         came
     }
 
-    /// What is watched for it: its own sources, then the channels of its threads.
+    /// What is watched for it: its own sources, the channels of its threads, then the links of its shortcuts.
     pub fn add_sources(&self, sources: &mut Vec<Source>) {
         let [warden, mosd] = self.desk().sources();
         let moves = match &self.late.window {
@@ -36,6 +36,7 @@ impl Guest {
         };
         sources.extend([warden, mosd, moves, self.mail_source()]);
         sources.extend(self.threads.iter().map(|thread| thread.deputy.source()));
+        sources.extend(self.desk().shortcuts.sources());
     }
 
     /// Adds to what is `ready` of the channels those of which a part of a frame has come before: no watch tells of that any more.
@@ -51,8 +52,9 @@ impl Guest {
             return Duration::ZERO;
         }
         let threads = self.threads.iter().flat_map(|thread| {
-            let sleep = match &thread.phase {
+            let sleep = match thread.phase() {
                 Phase::Sleeping(sleep) => Some(sleep.until),
+                Phase::Shortcut { until, .. } => *until,
                 _ => None,
             };
             [
@@ -66,6 +68,7 @@ impl Guest {
             .flatten()
             .chain([self.cpu_at])
             .chain(self.home_copy.at)
+            .chain(self.looks_at_shortcuts_at())
             .chain(
                 self.post
                     .contact

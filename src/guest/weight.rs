@@ -4,6 +4,8 @@
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Weight {
     pub locked: bool,
+    /// Whether it is, or is of, a script that has come with its commands; `None`: home has not been asked.
+    pub whole: Option<bool>,
     pub needmem: u32,
     pub decay: u32,
     pub cpujob: bool,

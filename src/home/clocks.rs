@@ -33,10 +33,10 @@ pub fn complete(pid: i32, meta: &Meta, deputies: &mut [Deputy]) -> io::Result<()
     };
     let mut elsewhere = Elsewhere {
         pid: deputies[0].call(abi::SYS_GETPID, [0; 6])? as i32,
-        process: meta.cpu_away_ns,
+        process: meta.journey.cpu_away_ns,
         threads: Vec::with_capacity(deputies.len()),
     };
-    for (deputy, thread) in deputies.iter_mut().zip(&meta.threads) {
+    for (deputy, thread) in deputies.iter_mut().zip(&meta.program.threads) {
         let tid = deputy.call(abi::SYS_GETTID, [0; 6])? as i32;
         elsewhere.threads.push((tid, thread.cpu_away_ns));
     }

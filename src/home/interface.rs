@@ -60,10 +60,14 @@ pub struct Settings {
     pub checkpoint_limit: u32,
     /// Minutes between checkpoints that are taken without order; 0: none are.
     pub checkpoint_interval: u32,
+    /// They are of all that the process has made, too.
+    pub checkpoint_tree: bool,
     /// How they are called; `None`: by the process's number.
     pub checkpoint_file: Option<String>,
     /// How many there have been.
     pub checkpoints: u32,
+    /// It goes on at home if the node dies that it is at.
+    pub survives: bool,
 }
 
 impl Settings {
@@ -72,6 +76,7 @@ impl Settings {
         Settings {
             checkpoint_limit: 0,
             checkpoint_interval: 0,
+            checkpoint_tree: false,
             checkpoint_file: None,
             checkpoints: 0,
             ..self.clone()
@@ -99,8 +104,10 @@ impl Default for Settings {
             nmigs: 0,
             checkpoint_limit: 0,
             checkpoint_interval: 0,
+            checkpoint_tree: false,
             checkpoint_file: None,
             checkpoints: 0,
+            survives: false,
         }
     }
 }
@@ -168,6 +175,8 @@ pub fn serve(
             file: whole as i32,
             answer: (whole >> 32) as i32,
         },
+        "survives" => flag(&mut settings.survives, mode, value),
+        "checkpointtree" => flag(&mut settings.checkpoint_tree, mode, value),
         "checkpointlimit" => number(&mut settings.checkpoint_limit, mode, value, 10_000_000),
         "checkpointinterval" => number(&mut settings.checkpoint_interval, mode, value, 10_000_000),
         "clear" if mode != 0 => {

@@ -3,13 +3,14 @@
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read, Write};
 use std::net::Ipv4Addr;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::home::habits;
 use crate::home::interface::{INSIDE, PRIVATE, Settings};
 use crate::home::mover::start::no_way;
 use crate::home::private::{self, Directories};
@@ -17,7 +18,7 @@ use crate::home::program::of_32_bits;
 use crate::home::{bound, clocks, filter};
 use crate::sys::abi::EHOSTDOWN;
 use crate::sys::launch::{self as start, interface_open, interface_tell, name_checkpoints};
-use crate::sys::{lent, process, procfs, seccomp, socket, unix};
+use crate::sys::{lent, numbers, process, procfs, seccomp, socket, unix};
 use crate::wire::again::with_mosd;
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, Starter, ToMosd};
@@ -28,12 +29,9 @@ use crate::wire::frame::{read_frame, to_frame};
 const ALL_SAY: Duration = Duration::from_secs(3);
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
-/// The file where it is kept how much processor time programs have used; empty: it is not kept.
-pub const HABITS_VARIABLE: &str = "MOS_PROGRAMS";
-
 /// Where the program starts (manual: location options).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Start {
+pub enum Location {
     #[default]
     Home,
     Best,
@@ -44,7 +42,7 @@ pub enum Start {
 /// What the command line of mosrun says; `None` keeps what is inherited, or the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    pub start: Start,
+    pub start: Location,
     /// `-F`: run here if the requested node is not available.
     pub force: bool,
     /// `-L`, `-l`.
@@ -65,7 +63,11 @@ pub struct Options {
     pub freezable: Option<bool>,
     /// `--portable`, `--no-portable`.
     pub portable: Option<bool>,
+    /// `learn no` in `mosrun.conf`.
+    pub no_learning: bool,
     pub checkpoints: Checkpoints,
+    /// It goes on at home if the node dies that it is at (`--survive`).
+    pub survives: bool,
     /// `-X`: directories whose files only this program and those that it starts see.
     pub private: Directories,
     /// It is one of many, whose terminal is not to be told what each waits for.
@@ -82,6 +84,8 @@ pub struct Checkpoints {
     pub limit: u32,
     /// `-A`: minutes between them.
     pub interval: u32,
+    /// `--tree`: of all that the program starts, too.
+    pub tree: bool,
 }
 
 /// What a warden is started with.
@@ -130,7 +134,7 @@ pub fn exec(mut options: Options) -> (i32, String) {
         let what = "is a 32-bit program - will run in native Linux mode";
         // Who has closed it does not want to know.
         let _ = writeln!(io::stderr(), "mosrun: {} {what}", program.display());
-        options.start = Start::Home;
+        options.start = Location::Home;
     }
     match prepare(&options) {
         Ok(connection) => {
@@ -150,6 +154,19 @@ pub fn exec(mut options: Options) -> (i32, String) {
 /// In words, as those of [`exec`].
 pub fn enter(options: &Options) -> io::Result<()> {
     prepare(options).map(drop)
+}
+
+/// The same for one that is to become another program, or to make others, by a checkpoint: orders wait until the connection that this gives has
+/// ended, which the warden then takes for the start of the program. All its descriptors are above `aside`.
+///
+/// # Errors
+///
+/// As those of [`enter`].
+pub fn enter_until(options: &Options, aside: i32) -> io::Result<Option<OwnedFd>> {
+    let connection = prepare(options)?;
+    connection
+        .map(|connection| numbers::above(&connection, aside))
+        .transpose()
 }
 
 /// The connection to the warden, if there is a new one.
@@ -216,6 +233,8 @@ fn settings(options: &Options) -> Settings {
         .clone_from(&options.checkpoints.file);
     settings.checkpoint_limit = options.checkpoints.limit;
     settings.checkpoint_interval = options.checkpoints.interval;
+    settings.checkpoint_tree = options.checkpoints.tree;
+    settings.survives = options.survives;
     settings
 }
 
@@ -259,9 +278,9 @@ fn resolve(
     client: &mut Client,
 ) -> io::Result<Option<Ipv4Addr>> {
     let name = match &options.start {
-        Start::Home => return Ok(None),
-        Start::Best => return best(options, needs, client).map(Some),
-        Start::Node(name) => name,
+        Location::Home => return Ok(None),
+        Location::Best => return best(options, needs, client).map(Some),
+        Location::Node(name) => name,
     };
     match client.resolve(name) {
         Ok(node) => Ok(Some(node.name)),
@@ -324,6 +343,8 @@ fn inside(options: &Options) -> io::Result<()> {
         ("decayrate", options.decay.map(i64::from)),
         ("checkpointlimit", set(options.checkpoints.limit)),
         ("checkpointinterval", set(options.checkpoints.interval)),
+        ("survives", set(options.survives.into())),
+        ("checkpointtree", set(options.checkpoints.tree.into())),
     ];
     for (name, value) in changes {
         if let Some(value) = value {
@@ -333,17 +354,17 @@ fn inside(options: &Options) -> io::Result<()> {
     let wanted = options
         .portable
         .filter(|wanted| *wanted != bound::inherited());
-    if options.start != Start::Home || wanted.is_some() {
+    if options.start != Location::Home || wanted.is_some() {
         let node = with_mosd(|mut client| {
             let needs = portable(wanted, &mut client)?;
             resolve(options, needs, &mut client)
         })?;
-        if options.start == Start::Home {
+        if options.start == Location::Home {
             return Ok(());
         }
         let number = node.map_or(0, u32::from);
         interface_open(
-            if options.start == Start::Best || options.force {
+            if options.start == Location::Best || options.force {
                 "mosstartf"
             } else {
                 "mosstart"
@@ -363,17 +384,6 @@ fn not_started(error: io::Error) -> io::Error {
     } else {
         error
     }
-}
-
-/// Where this user's habits are kept: it is nobody else's business what he runs.
-fn habits_file() -> Option<PathBuf> {
-    let set = |name| std::env::var_os(name).map(PathBuf::from);
-    if let Some(file) = set(HABITS_VARIABLE) {
-        return Some(file).filter(|file| file.is_absolute());
-    }
-    let cache = set("XDG_CACHE_HOME").or_else(|| Some(set("HOME")?.join(".cache")));
-    let file = cache?.join("mos/programs");
-    file.is_absolute().then_some(file)
 }
 
 /// What a warden says of itself, behind [`IS_THERE`].
@@ -416,10 +426,12 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
     }
     let tree = unix::random_u64();
     // Calls that name private files are looked at in another way.
-    let spreads = options.start == Start::Best && options.private.are_none();
+    let spreads =
+        options.start == Location::Best && options.private.are_none() && !options.no_learning;
     let pid = std::process::id() as i32;
-    let open = procfs::fds(pid)?.into_iter().map(|(_, what)| what);
-    let inherited: Vec<String> = open.filter(|what| !what.starts_with('/')).collect();
+    let mut open = procfs::fds(pid)?;
+    open.retain(|(fd, what)| !what.starts_with('/') && numbers::is_passed_on(*fd));
+    let inherited: Vec<String> = open.into_iter().map(|(_, what)| what).collect();
     let (node, (mut ours, warden)) = with_mosd(|mut client| {
         let needs = portable(options.portable, &mut client)?;
         let node = resolve(options, needs, &mut client)?;
@@ -428,12 +440,12 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
             pid,
             settings: settings(options),
             // The best node is a wish: without it the program runs here.
-            start: node.map(|node| (node, options.force || options.start == Start::Best)),
+            start: node.map(|node| (node, options.force || options.start == Location::Best)),
             portable: needs,
             inherited: inherited.clone(),
             private: options.private.names().to_vec(),
             spreads,
-            habits: habits_file(),
+            habits: habits::file(),
         };
         let text = ron::to_string(&job).map_err(io::Error::other)?;
         Ok((node, start_warden(&mut client, &text)?))

@@ -3,7 +3,7 @@
 pub mod bound;
 pub mod clocks;
 pub mod filter;
-mod habits;
+pub mod habits;
 pub mod interface;
 pub mod launch;
 pub mod mover;

@@ -21,7 +21,7 @@ const NAMED: &str = "[anon_shmem:";
 /// A file that `memfd_create` has made.
 pub(super) const MEMORY_FILE: &str = "/memfd:";
 /// Where `shm_open` makes files.
-pub(super) const MEMORY_DIR: &str = "/dev/shm/";
+pub const MEMORY_DIR: &str = "/dev/shm/";
 const DELETED: &str = " (deleted)";
 
 /// One area of memory.
@@ -67,6 +67,16 @@ pub enum Kind {
 /// All areas of a process, ascending. The stub's range is not told from others here.
 pub fn areas(pid: i32) -> io::Result<Vec<Area>> {
     Ok(procfs::maps(pid)?.into_iter().map(area).collect())
+}
+
+/// Areas of a process among which are those without a file at these addresses: to list all takes long.
+pub fn anonymous_at(pid: i32, places: &[u64]) -> io::Result<Vec<Area>> {
+    let maps = procfs::Maps::open(pid)?;
+    let found = places.iter().map(|place| maps.anonymous(*place));
+    match found.collect::<io::Result<Vec<_>>>() {
+        Ok(found) => Ok(found.into_iter().flatten().map(area).collect()),
+        Err(_) => areas(pid),
+    }
 }
 
 /// All areas of a guest. Those that the kernel cannot name (a copied vDSO) are named as in the image that it was built from, and

@@ -13,11 +13,14 @@ use crate::sys::backing::Backing;
 #[derive(Debug, Default)]
 pub struct Backings(Vec<(FileArea, Backing, RawFd)>);
 
+/// Files of which this node has the contents ([`shelved`](super::shelved)).
+pub type AtHand = [(FileArea, Backing)];
+
 impl Backings {
-    /// Empty ones.
-    pub fn new(files: Vec<FileArea>) -> io::Result<Backings> {
+    /// Empty ones, but for those that are `ready`.
+    pub fn new(files: Vec<FileArea>, ready: &AtHand) -> io::Result<Backings> {
         let made = files.into_iter().map(|file| {
-            let backing = Backing::new()?;
+            let backing = backing_of(&file, ready)?;
             let inherited = backing.as_raw_fd();
             Ok((file, backing, inherited))
         });
@@ -49,10 +52,16 @@ impl Backings {
         &mut self.0[backed.file].1
     }
 
+    /// Whether it has had all its contents from the beginning.
+    pub fn is_ready(&self, backed: &Backed) -> bool {
+        self.0[backed.file].1.is_final()
+    }
+
     /// From now on they can be mapped writable in private only. Contents of those that are `fetched` may still come.
     pub fn seal(&self, fetched: &[usize]) -> io::Result<()> {
-        let mut all = self.0.iter().enumerate();
-        all.try_for_each(|(at, (_, backing, _))| backing.seal(fetched.contains(&at)))
+        let all = self.0.iter().enumerate();
+        let mut open = all.filter(|(_, (_, backing, _))| !backing.is_final());
+        open.try_for_each(|(at, (_, backing, _))| backing.seal(fetched.contains(&at)))
     }
 
     /// What the guest's kernel calls each (an inode), and which file it is at home.
@@ -62,5 +71,13 @@ impl Backings {
             .into_iter()
             .map(|(file, backing, _)| Ok((backing.inode()?, file)));
         named.collect()
+    }
+}
+
+/// What stands for a file: its contents if they are `ready`, else nothing yet.
+pub fn backing_of(file: &FileArea, ready: &AtHand) -> io::Result<Backing> {
+    match ready.iter().find(|(known, _)| known.is_of(file)) {
+        Some((_, contents)) => Backing::of(contents.file()?),
+        None => Backing::new(),
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 
 use crate::image::calls::{Calls, Question, Reply};
-use crate::image::{Area, Kind, MmLayout, Resume, Thread, areas, vdso};
+use crate::image::{Area, Kind, MmLayout, Thread, areas, vdso};
 use crate::sys::abi;
 use crate::sys::errno::gone;
 use crate::sys::mem;
@@ -12,37 +12,24 @@ use crate::sys::procfs;
 use crate::sys::ptrace::{Rseq, Stopped, wait_stop};
 use crate::sys::regs::{Interrupted, Regs};
 use crate::sys::status::Status;
+use crate::syscall::ProcessMemory;
+use crate::syscall::interrupted::codes::fails_by_stop;
+use crate::syscall::interrupted::resume::{code_of, settled};
 
 /// Most instructions that a function of the vDSO may still need.
 const VDSO_STEPS: usize = 20_000;
-const EINTR: i64 = 4;
-const ERESTARTNOHAND: i64 = 514;
-const ERESTART_RESTARTBLOCK: i64 = 516;
 const SIGTRAP_BIT: u64 = 1 << 4;
 /// The mask of a thread that is stepped, as the kernel then tells it: SIGKILL and SIGSTOP are never in one.
 const STEPPING: u64 = !(SIGTRAP_BIT | 1 << 8 | 1 << 18);
 const SYSCALL: [u8; 2] = [0x0f, 0x05];
 
 const SYS_BRK: u64 = 12;
-const SYS_NANOSLEEP: u64 = 35;
-const SYS_POLL: u64 = 7;
 const SYS_GETRLIMIT: u64 = 97;
 const SYS_SIGALTSTACK: u64 = 131;
 const SYS_PRCTL: u64 = 157;
-const SYS_CLOCK_NANOSLEEP: u64 = 230;
-const SYS_RESTART_SYSCALL: u64 = 219;
 const PR_GET_TID_ADDRESS: u64 = 40;
 const RLIMIT_STACK: u64 = 3;
 const SS_ONSTACK: i32 = 1;
-
-/// Calls that the kernel continues from a restart block with a deadline in it.
-const CONTINUED: [u64; 3] = [SYS_NANOSLEEP, SYS_CLOCK_NANOSLEEP, SYS_POLL];
-/// Calls that answer `EINTR` although no signal came, merely because a tracer stopped them: `read`, `write`, `accept`, `sendto`,
-/// `recvfrom`, `sendmsg`, `recvmsg`, `semop`, `rt_sigtimedwait`, `io_getevents`, `semtimedop`, `epoll_wait`, `epoll_pwait`, `accept4`,
-/// `recvmmsg`, `io_pgetevents`, `epoll_pwait2`.
-const SPURIOUS_EINTR: [u64; 17] = [
-    0, 1, 43, 44, 45, 46, 47, 65, 128, 208, 220, 232, 281, 288, 299, 333, 441,
-];
 
 /// The state of a thread that this thread traces and that is in a ptrace stop, before anything is injected into it. It may run a few
 /// instructions on, out of the vDSO: a tracer that is killed meanwhile leaves it a trap, which kills it. `tid`, `altstack`, `clear_tid`
@@ -51,7 +38,7 @@ pub fn thread_state(tid: i32, areas: &[Area]) -> io::Result<Thread> {
     let task = leave_vdso(Stopped::known(tid), areas)?;
     let regs = task.regs()?;
     let raw = regs;
-    let (mut regs, resume) = settled(tid, &raw);
+    let (mut regs, resume) = settled(&raw, &ProcessMemory(tid));
     let mut repeats = regs.rip != raw.rip;
     if let Some(begin) = call_in_vdso(tid, areas, regs.rip)? {
         (regs.rip, repeats) = (begin, false);
@@ -69,65 +56,6 @@ pub fn thread_state(tid: i32, areas: &[Area]) -> io::Result<Thread> {
         resume,
         ..Thread::default()
     })
-}
-
-/// The kernel's code for how a call is repeated. A restart block stays behind: a call that was in one (`futex` with a time-out, other
-/// than those that are continued) is made again as it was, unless a handler comes first.
-fn code_of(code: i64, resume: &Resume) -> i64 {
-    match (code, resume) {
-        (code, Resume::Nothing) if code == -ERESTART_RESTARTBLOCK => -ERESTARTNOHAND,
-        (code, _) => code,
-    }
-}
-
-/// Registers from which a thread goes on outside of the kernel, and what its first call needs to know.
-fn settled(tid: i32, regs: &Regs) -> (Regs, Resume) {
-    match regs.interrupted() {
-        Interrupted::Repeat { nr } => (regs.repeating(nr), Resume::Nothing),
-        Interrupted::Block {
-            nr: SYS_RESTART_SYSCALL,
-        } if is_futex(tid, &regs.args()) => (regs.repeating(abi::SYS_FUTEX), Resume::Nothing),
-        Interrupted::Block {
-            nr: SYS_RESTART_SYSCALL,
-        } => {
-            let nr = begun_as(&regs.args());
-            (regs.repeating(nr), Resume::RestartBlock { nr })
-        }
-        Interrupted::Block { nr } if CONTINUED.contains(&nr) => {
-            (regs.repeating(nr), Resume::RestartBlock { nr })
-        }
-        Interrupted::Block { nr } => (regs.repeating(nr), Resume::Nothing),
-        Interrupted::No => (regs.restarted(), Resume::Nothing),
-    }
-}
-
-/// Whether a `restart_syscall` goes on with a wait on a futex: its time-out is a pointer, and the word has the value still that it
-/// waits for to change. (A descriptor of `poll` that equals the time-out, with so many of them, is not to be expected.)
-fn is_futex(tid: i32, args: &[u64; 6]) -> bool {
-    const WAIT: u64 = 0;
-    const WAIT_BITSET: u64 = 9;
-    const OPERATION: u64 = 0x7f;
-    // FUTEX_PRIVATE_FLAG | FUTEX_CLOCK_REALTIME
-    const FLAGS: u64 = 0x180;
-    let [at, operation, value, time_out, ..] = *args;
-    let mut word = [0; 4];
-    matches!(operation & OPERATION, WAIT | WAIT_BITSET)
-        && operation & !(OPERATION | FLAGS) == 0
-        && time_out != 0
-        && mem::read_exact(tid, at, &mut word).is_ok()
-        && u32::from_le_bytes(word) == value as u32
-}
-
-/// Which call a `restart_syscall` goes on with: its arguments are still in the registers. `clock_nanosleep` begins with the small number
-/// of a clock, `poll`'s second argument is a small number, `nanosleep`'s is an address or NULL (then there is nothing to tell
-/// it from a poll of no descriptors, which gives nothing either).
-fn begun_as(args: &[u64; 6]) -> u64 {
-    const SMALL: u64 = 1 << 16;
-    match args {
-        [clock, ..] if *clock < 64 => SYS_CLOCK_NANOSLEEP,
-        [_, count, ..] if (1..SMALL).contains(count) => SYS_POLL,
-        _ => SYS_NANOSLEEP,
-    }
 }
 
 /// Whether a thread that this thread traces, and that is in a ptrace stop, is inside the vDSO, which may differ elsewhere.
@@ -157,8 +85,8 @@ pub fn mend_interruption(tid: i32) -> io::Result<()> {
     let task = Stopped::known(tid);
     let mut regs = task.regs()?;
     // As the kernel sees the number: it may be marked.
-    if regs.rax as i64 == -EINTR && SPURIOUS_EINTR.contains(&u64::from(regs.orig_rax as u32)) {
-        regs.rax = -ERESTARTNOHAND as u64;
+    if regs.rax as i64 == -i64::from(abi::EINTR) && fails_by_stop(u64::from(regs.orig_rax as u32)) {
+        regs.rax = -abi::ERESTARTNOHAND as u64;
         task.set_regs(&regs)?;
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::image::areas::{is_common, is_for_monitors};
+use crate::image::areas::{MEMORY_DIR, is_common, is_for_monitors};
 use crate::image::attributes::table::{
     CLOCKS, CPU_TIMER, FILTER, NETWORK, PIDS, REAL_TIME, SHADOW_STACK, TAGS,
 };
@@ -12,6 +12,7 @@ use crate::sys::locked;
 use crate::sys::own_files;
 use crate::sys::process;
 use crate::sys::procfs;
+use crate::sys::tracked;
 
 /// Addresses from here on exist only with five levels of page tables.
 const HIGHEST: u64 = 1 << 47;
@@ -50,6 +51,17 @@ pub fn why_not(pid: i32, areas: &[Area], expected_filters: u32) -> Option<String
         .or_else(|| commons::open_elsewhere(pid, areas, expected_filters))
 }
 
+/// Why it cannot be saved now together with those that it shares memory with.
+pub fn why_not_together(pid: i32, areas: &[Area], expected_filters: u32) -> Option<String> {
+    memory_with(areas, own_area)
+        .or_else(|| state(pid, expected_filters))
+        .or_else(|| locked(pid, areas))
+        .or_else(|| shared_with_kin(pid))
+        .or_else(|| timers(pid))
+        .or_else(|| descriptors(pid, &[]))
+        .or_else(|| namespaces(pid))
+}
+
 /// As `why_not` for a list of processes: without a look at each other child of the parent, which takes 2 µs, and a thousand of them
 /// would look at each other a million times; nor at the descriptors of all processes.
 pub fn apparent(pid: i32, areas: &[Area], expected_filters: u32) -> Option<String> {
@@ -65,6 +77,10 @@ pub fn apparent(pid: i32, areas: &[Area], expected_filters: u32) -> Option<Strin
 
 /// The same of what its memory tells.
 pub fn memory(areas: &[Area]) -> Option<String> {
+    memory_with(areas, area)
+}
+
+fn memory_with(areas: &[Area], area: impl Fn(&Area) -> Option<String>) -> Option<String> {
     if areas.is_empty() {
         return Some("it has ended".to_owned());
     }
@@ -83,27 +99,38 @@ fn is_32_bit(areas: &[Area]) -> bool {
     vdso.any(|area| area.end <= 1 << 32)
 }
 
-fn area(area: &Area) -> Option<String> {
+/// What concerns it alone.
+fn own_area(area: &Area) -> Option<String> {
     if area.kind != Kind::Vsyscall && area.end > HIGHEST {
         return Some("it uses addresses above 128 TiB".to_owned());
     }
-    let path = area.file.as_ref().map_or("", |file| file.path.as_str());
+    let path = path(area);
     if path.starts_with("/anon_hugepage") {
         return Some("it uses huge pages".to_owned());
     }
     if area.kind == Kind::Common {
-        // That depends on who else has it.
         return None;
-    }
-    if !area.shared {
-        let device = path.starts_with("/dev/")
-            && !path.starts_with("/dev/zero")
-            && !path.starts_with("/dev/shm/");
-        return device.then(|| format!("it maps a device: {path}"));
     }
     if path.starts_with("/SYSV") {
         return Some("it has System V shared memory".to_owned());
     }
+    let device = path.starts_with("/dev/")
+        && !path.starts_with("/dev/zero")
+        && !path.starts_with(MEMORY_DIR);
+    device.then(|| format!("it maps a device: {path}"))
+}
+
+fn path(area: &Area) -> &str {
+    area.file.as_ref().map_or("", |file| file.path.as_str())
+}
+
+fn area(area: &Area) -> Option<String> {
+    let own = own_area(area);
+    // Common memory depends on who else has it.
+    if own.is_some() || area.kind == Kind::Common || !area.shared {
+        return own;
+    }
+    let path = path(area);
     if path.is_empty() || path.starts_with("/memfd:") {
         return Some("it has shared memory".to_owned());
     }
@@ -130,8 +157,10 @@ fn thread_state(pid: i32, tid: i32, expected_filters: u32) -> Option<String> {
         // A thread may end at any time.
         return (tid == pid).then(|| "it has ended".to_owned());
     };
-    if status.tracer != 0 && !is_ours(status.tracer) {
-        return Some(format!("it is being traced by process {}", status.tracer));
+    if status.tracer != 0
+        && let Some(tracer) = tracked::tracer(tid).filter(|tracer| !is_ours(*tracer))
+    {
+        return Some(format!("it is being traced by process {tracer}"));
     }
     if status.filters > expected_filters {
         return Some(FILTER.to_owned());
@@ -182,11 +211,10 @@ fn has_own_files(pid: i32, tid: i32) -> bool {
 }
 
 /// Whoever asks may be its tracer for the moment; and so may the warden that has started him, when the process makes another.
-fn is_ours(thread: i32) -> bool {
-    let has = |pid: i32| std::path::Path::new(&format!("/proc/{pid}/task/{thread}")).exists();
+fn is_ours(tracer: i32) -> bool {
     // A mover that has said what became of its order is there for a moment yet.
-    let started = procfs::stat(thread).is_ok_and(|stat| stat.ppid == process::pid());
-    started || has(process::pid()) || has(process::parent())
+    let started = procfs::stat(tracer).is_ok_and(|stat| stat.ppid == process::pid());
+    started || tracer == process::pid() || tracer == process::parent()
 }
 
 fn shared_with_kin(pid: i32) -> Option<String> {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use crate::image::{Meta, Moment, Resume};
+use crate::image::{Meta, Moment};
 use crate::sys::process;
+use crate::syscall::Resume;
 
 /// How much later home's clock may be, by the clocks of the two nodes, than it must be for what has come from there; a difference beyond
 /// that is one of their times of day, not of the way.
@@ -48,28 +49,31 @@ impl Clocks {
 impl Meta {
     /// What home's monotonic and boot-time clocks are ahead of those here, in nanoseconds; nothing where it is too little to be seen.
     pub fn ahead(&self, here: &Clocks) -> (i64, i64) {
-        let at_least = self.sent.home_ns.saturating_sub(here.monotonic);
+        let at_least = self.program.sent.home_ns.saturating_sub(here.monotonic);
         let difference = here.real.saturating_sub(here.monotonic);
-        let by_day = self.monotonic_offset_ns.saturating_add(difference);
+        let by_day = self.journey.monotonic_offset_ns.saturating_add(difference);
         // Clocks that agree so well are the same, however long the way was.
         let same = seen(by_day) == 0 && at_least <= 0;
         let trusted = same || (at_least..=at_least.saturating_add(TRUSTED_NS)).contains(&by_day);
         let ahead = seen(if trusted { by_day } else { at_least });
         let slept = |boottime: i64, monotonic: i64| boottime.saturating_sub(monotonic);
-        let more = slept(self.boottime_offset_ns, self.monotonic_offset_ns)
-            .saturating_sub(slept(here.boottime, here.monotonic));
+        let more = slept(
+            self.journey.boottime_offset_ns,
+            self.journey.monotonic_offset_ns,
+        )
+        .saturating_sub(slept(here.boottime, here.monotonic));
         (ahead, seen(ahead.saturating_add(more)))
     }
 
     /// The process is here: times of day that it brings along are by this node's clock from now on. How long it has to wait until its
     /// monotonic clock, which is `now` as it would see it here, is where it was.
     pub fn arrived(&mut self, now: Moment) -> Duration {
-        let on_its_way = now.home_ns.saturating_sub(self.sent.home_ns);
+        let on_its_way = now.home_ns.saturating_sub(self.program.sent.home_ns);
         let later = now
             .real_ns
-            .saturating_sub(self.sent.real_ns)
+            .saturating_sub(self.program.sent.real_ns)
             .saturating_sub(on_its_way.max(0));
-        for thread in &mut self.threads {
+        for thread in &mut self.program.threads {
             if let Resume::TimeLeft { until, .. } = &mut thread.resume {
                 *until = until.saturating_add_signed(later);
             }
@@ -87,6 +91,7 @@ fn seen(ns: i64) -> i64 {
 mod tests {
     use super::*;
     use crate::image::Thread;
+    use crate::image::{Logbook, Program, Seat};
 
     const SECOND: i64 = 1_000_000_000;
 
@@ -98,17 +103,23 @@ mod tests {
         };
         let offset = sent.home_ns - sent.real_ns;
         Meta {
-            sent,
-            monotonic_offset_ns: offset,
-            boottime_offset_ns: offset + 10 * SECOND,
-            threads: vec![Thread {
-                resume: Resume::TimeLeft {
-                    nr: 35,
-                    until: (1_000_003 * SECOND) as u64,
-                },
-                ..Thread::default()
-            }],
-            ..Meta::default()
+            program: Program {
+                sent,
+                threads: vec![Thread {
+                    resume: Resume::TimeLeft {
+                        nr: 35,
+                        until: (1_000_003 * SECOND) as u64,
+                    },
+                    ..Thread::default()
+                }],
+                ..Program::default()
+            },
+            seat: Seat::default(),
+            journey: Logbook {
+                monotonic_offset_ns: offset,
+                boottime_offset_ns: offset + 10 * SECOND,
+                ..Logbook::default()
+            },
         }
     }
 
@@ -155,7 +166,7 @@ mod tests {
 
     #[test]
     fn what_is_left_of_a_time_does_not_depend_on_the_time_of_day() {
-        let left = |meta: &Meta, real: i64| match meta.threads[0].resume {
+        let left = |meta: &Meta, real: i64| match meta.program.threads[0].resume {
             Resume::TimeLeft { until, .. } => until as i64 - real,
             _ => panic!("no time is left"),
         };

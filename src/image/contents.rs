@@ -2,8 +2,8 @@
 
 use std::io::{self, Read};
 
-use crate::image::gadget::{Call, DATA, DATA_LEN, run_list};
-use crate::image::layout::Place;
+use crate::image::gadget::{Chore, DATA, DATA_LEN, run_list};
+use crate::image::layout::Plot;
 use crate::image::pages::{self, Piece, ZEROS};
 use crate::image::ranges::{self, Range};
 use crate::image::restore::{GuestBuilder, invalid};
@@ -14,6 +14,8 @@ use crate::sys::pagemap::{PAGE, Pagemap, Want};
 
 const SYS_RECVMSG: u64 = 47;
 const MSG_WAITALL: u64 = 0x100;
+/// For a piece of so many bytes, one call that gets all of its pages is faster than a fault for each.
+const POPULATED: u32 = 16 << 10;
 
 impl GuestBuilder {
     /// Contents of the process itself.
@@ -53,7 +55,7 @@ impl GuestBuilder {
         }
     }
 
-    fn place_of(&self, addr: u64, len: u64) -> io::Result<&Place> {
+    fn place_of(&self, addr: u64, len: u64) -> io::Result<&Plot> {
         layout::holding(&self.places, addr, len)
             .ok_or_else(|| invalid("contents outside of every area"))
     }
@@ -106,11 +108,11 @@ impl GuestBuilder {
 
     /// Drops what memory of its own the process has there.
     pub(super) fn make_zero(&mut self, void: &[Range]) -> io::Result<()> {
-        let calls: Vec<Call> = void
+        let calls: Vec<Chore> = void
             .iter()
             .map(|(start, end)| {
                 let args = [*start, end - start, abi::MADV_DONTNEED, 0, 0, 0];
-                Call::must("drop contents", abi::SYS_MADVISE, args)
+                Chore::must("drop contents", abi::SYS_MADVISE, args)
             })
             .collect();
         let stub = self.stub;
@@ -173,6 +175,7 @@ impl GuestBuilder {
         let base = self.stub + DATA;
         let data = pieces.iter().filter(|piece| piece.follows());
         let vector: Vec<u64> = data
+            .clone()
             .flat_map(|piece| [piece.addr, u64::from(piece.len)])
             .collect();
         // msghdr: name, its length, vector, its length, control, its length, flags.
@@ -184,7 +187,20 @@ impl GuestBuilder {
         let args = [conn, base, MSG_WAITALL, 0, 0, 0];
         // Large pages would make this faster, but to ask for them on a part of an area divides it, and the program's `mremap` then
         // fails.
-        let calls = [Call::must("receive contents", SYS_RECVMSG, args)];
+        let long = data.filter(|piece| piece.len >= POPULATED);
+        let populate = |piece: &Piece| {
+            let args = [
+                piece.addr,
+                piece.len.into(),
+                abi::MADV_POPULATE_WRITE,
+                0,
+                0,
+                0,
+            ];
+            Chore::may(abi::SYS_MADVISE, args)
+        };
+        let mut calls: Vec<Chore> = long.map(populate).collect();
+        calls.push(Chore::must("receive contents", SYS_RECVMSG, args));
         let stub = self.stub;
         match run_list(self.injector()?, stub, &calls)?.pop() {
             Some(got) if got > 0 => Ok(got as usize),

@@ -16,7 +16,8 @@ use crate::image::commons::Present;
 use crate::image::fetch::Parts;
 use crate::image::marks::Mark;
 use crate::image::ranges::{Range, common, minus, push, sorted, total, union, within};
-use crate::image::send::{Sender, Source};
+use crate::image::send::{Provenance, Sender};
+use crate::image::shelved::Candidate;
 use crate::image::squeeze::Squeeze;
 use crate::image::{Area, FileArea, Kind, Meta};
 use crate::sys::abi;
@@ -41,14 +42,14 @@ const USED: u64 = 16 << 20;
 
 /// What a look has found of anonymous memory, and what there is of common memory.
 #[derive(Debug, Default)]
-pub struct Look {
+pub struct Survey {
     send: Vec<Range>,
     kept: Vec<Range>,
     late: Vec<Range>,
     pub common: Present,
 }
 
-impl Look {
+impl Survey {
     /// Bytes that the receiver lacks.
     pub fn bytes(&self) -> u64 {
         total(&self.send)
@@ -69,7 +70,7 @@ impl Look {
 }
 
 /// A file of which the receiver has something.
-struct Known {
+struct SentFile {
     file: FileArea,
     /// As it was then; `None`: that cannot be told.
     stamp: Option<Stamp>,
@@ -91,7 +92,9 @@ pub struct Copier {
     there: Vec<Range>,
     /// Anonymous memory of which home has what was there at the last look.
     home: Vec<Range>,
-    known: Vec<Known>,
+    known: Vec<SentFile>,
+    /// Files of which the receiver needs nothing, whatever becomes of the layout.
+    shelved: Vec<Candidate>,
     rounds: u32,
     /// The receiver can have contents of files come when they are needed.
     fetches: bool,
@@ -113,6 +116,7 @@ impl Copier {
             there: Vec::new(),
             home: Vec::new(),
             known: Vec::new(),
+            shelved: Vec::new(),
             rounds: 0,
             fetches: false,
             parts: Parts::default(),
@@ -149,6 +153,7 @@ impl Copier {
     pub fn begin(&mut self, pid: i32, files: Files) {
         (self.pid, self.files) = (pid, files);
         self.forget();
+        self.shelved.clear();
         if files == Files::There {
             self.there.clone_from(&self.home);
         }
@@ -187,7 +192,7 @@ impl Copier {
     }
 
     /// Looks at a process that runs; memory that is not watched yet is from now on.
-    pub fn look(&mut self, areas: &[Area]) -> io::Result<Look> {
+    pub fn look(&mut self, areas: &[Area]) -> io::Result<Survey> {
         let map = Pagemap::open(self.pid)?;
         let (mut void, mut present) = (Vec::new(), Vec::new());
         for area in areas.iter().filter(|area| is_anonymous(area)) {
@@ -205,7 +210,7 @@ impl Copier {
     }
 
     /// Looks at a process that has stopped: the last look.
-    pub fn look_stopped(&mut self, areas: &[Area]) -> io::Result<Look> {
+    pub fn look_stopped(&mut self, areas: &[Area]) -> io::Result<Survey> {
         let map = Pagemap::open(self.pid)?;
         let (mut void, mut present) = (Vec::new(), Vec::new());
         for area in areas.iter().filter(|area| is_anonymous(area)) {
@@ -227,13 +232,13 @@ impl Copier {
     }
 
     /// What has changed, and has contents now.
-    fn found(&mut self, void: &[Range], present: &[Range]) -> Look {
+    fn found(&mut self, void: &[Range], present: &[Range]) -> Survey {
         self.there = minus(&self.there, void);
         self.home = minus(&self.home, void);
-        Look {
+        Survey {
             send: minus(present, &self.there),
             kept: common(present, &self.there),
-            ..Look::default()
+            ..Survey::default()
         }
     }
 
@@ -258,7 +263,7 @@ impl Copier {
     pub fn send_round(
         &mut self,
         areas: &[Area],
-        look: &Look,
+        look: &Survey,
         out: &mut impl Write,
     ) -> io::Result<u64> {
         let mut squeeze = self.squeeze;
@@ -267,9 +272,9 @@ impl Copier {
         // Fresh memory is zeros. What came before, or is at home, must be told that it is now.
         let fresh = self.rounds == 0 && self.files != Files::There;
         let source = if fresh {
-            Source::Anonymous
+            Provenance::Anonymous
         } else {
-            Source::Own
+            Provenance::Own
         };
         for area in areas.iter().filter(|area| is_anonymous(area)) {
             for (start, end) in within(&look.send, area.start, area.end) {
@@ -289,7 +294,7 @@ impl Copier {
     pub fn send_last(
         &mut self,
         areas: &[Area],
-        look: &Look,
+        look: &Survey,
         out: &mut impl Write,
     ) -> io::Result<u64> {
         let map = Pagemap::open(self.pid)?;
@@ -300,22 +305,24 @@ impl Copier {
         self.send_common(areas, &look.common, &mut sender)?;
         for area in areas.iter().filter(|area| !area.shared) {
             if area.kind == Kind::Vdso {
-                sender.range(area.start, area.end, Source::Own)?;
+                sender.range(area.start, area.end, Provenance::Own)?;
             } else if area.is_program() && area.file.is_some() && area.kind != Kind::Common {
                 for (start, end) in map.ranges(area.start, area.end, Want::Own)? {
-                    sender.range(start, end, Source::Own)?;
+                    sender.range(start, end, Provenance::Own)?;
                 }
             }
         }
+        // In batches without those, a guest receives its memory by itself.
+        sender.flush()?;
         for area in areas.iter().filter(|area| is_anonymous(area)) {
             for (start, end) in within(&look.send, area.start, area.end) {
-                sender.range(start, end, Source::Anonymous)?;
+                sender.range(start, end, Provenance::Anonymous)?;
             }
             for (start, end) in within(&look.kept, area.start, area.end) {
-                sender.mention(start, end, Source::Kept)?;
+                sender.mention(start, end, Provenance::Kept)?;
             }
             for (start, end) in within(&look.late, area.start, area.end) {
-                sender.mention(start, end, Source::Late)?;
+                sender.mention(start, end, Provenance::Late)?;
             }
         }
         sender.finish()?;
@@ -343,13 +350,13 @@ impl Copier {
         let mut common: Vec<(&Area, &FileArea)> = common
             .filter_map(|area| Some((area, area.file.as_ref()?)))
             .collect();
-        let mut source = Source::Own;
+        let mut source = Provenance::Own;
         if self.files != Files::There {
             // Where it is made anew it is zeros, and as long as is said first.
-            source = Source::Anonymous;
+            source = Provenance::Anonymous;
             for (area, _) in &common {
                 for (start, end) in within(&present.inside, area.start, area.end) {
-                    sender.mention(start, end, Source::Covered)?;
+                    sender.mention(start, end, Provenance::Covered)?;
                 }
             }
             sender.flush()?;
@@ -376,12 +383,12 @@ impl Copier {
 
 /// Sends all memory of a stopped process to one who has its files and vDSO.
 pub fn send_own(pid: i32, meta: &Meta, out: &mut impl Write) -> io::Result<()> {
-    let mut own = meta.areas.clone();
+    let mut own = meta.program.areas.clone();
     own.retain(Area::is_program);
     let mut copier = Copier::new(pid, Files::There, None);
     let mut look = copier.look_stopped(&own)?;
-    look.leave_out(meta.marks.at(Mark::Guarded));
-    look.common = meta.common.clone();
+    look.leave_out(meta.program.marks.at(Mark::Guarded));
+    look.common = meta.program.common.clone();
     copier.send_last(&own, &look, out).map(drop)
 }
 

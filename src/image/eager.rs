@@ -1,11 +1,12 @@
 //! What of a process's memory its threads, or the kernel for them, need first: it does not come late.
 
+use crate::image::Thread;
 use crate::image::ranges::{self, Range};
-use crate::image::{Resume, Thread};
 use crate::sys::abi;
 use crate::sys::pagemap::PAGE;
 use crate::sys::regs::REGS;
 use crate::sys::regs::index::{FS_BASE, R8, R10, RDI, RIP, RSI, RSP};
+use crate::syscall::Resume;
 
 /// Behind a pointer to the middle of a structure, so much is needed with it, and before it.
 const AROUND: u64 = 512;

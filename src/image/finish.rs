@@ -3,10 +3,11 @@
 use std::io;
 
 use crate::image::attributes::words;
-use crate::image::gadget::{Call, DATA, SCRATCH, TIMES, run_list};
-use crate::image::layout::Place;
+use crate::image::gadget::{Chore, DATA, PERMITS, SCRATCH, run_list};
+use crate::image::layout::Plot;
 use crate::image::marks::Marks;
 use crate::image::restore::{Built, GuestBuilder, gadget, invalid};
+use crate::image::sandbox::Numbers;
 use crate::image::vdso::{self, clock::Detour};
 use crate::image::{Kind, MmLayout, Thread, ranges};
 use crate::sys::cpu_clock::Elsewhere;
@@ -18,7 +19,7 @@ use crate::sys::regs::{REGS, Regs};
 use crate::sys::scheduling::Scheduling;
 use crate::sys::seccomp::{self, Listener};
 use crate::sys::tracked;
-use crate::sys::{abi, advice};
+use crate::sys::{abi, advice, process};
 
 const SYS_MMAP: u64 = 9;
 const SYS_MPROTECT: u64 = 10;
@@ -125,11 +126,18 @@ impl GuestBuilder {
 
     /// Step 8 for one thread, which stays stopped: its number here, and in the guest's namespace.
     fn another_thread(&mut self, at: usize) -> io::Result<(i32, i32)> {
-        if let Some(numbers) = &mut self.empty.numbers {
-            numbers.next(self.threads[at].tid)?;
-        }
+        let wanted = self.threads[at].tid;
+        let number = match self.numbered_thread(wanted)? {
+            Some(number) => number,
+            None => {
+                if let Some(numbers) = &mut self.empty.numbers {
+                    numbers.next(wanted)?;
+                }
+                let args = [THREAD_FLAGS, 0, 0, 0, 0, 0];
+                self.injector()?.call(SYS_CLONE, args)? as i32
+            }
+        };
         let injector = self.injector()?;
-        let number = injector.call(SYS_CLONE, [THREAD_FLAGS, 0, 0, 0, 0, 0])? as i32;
         let tid = injector.take_child().ok_or_else(crate::sys::errno::gone)?;
         wait_stop(tid)?;
         let mut inside = Injector::new(Stopped::known(tid), gadget(self.stub))?;
@@ -140,7 +148,7 @@ impl GuestBuilder {
             .flat_map(u64::to_le_bytes)
             .collect();
         mem::write_all(tid, self.stub + SCRATCH, &altstack)?;
-        let mut calls = vec![Call::may(
+        let mut calls = vec![Chore::may(
             SYS_SIGALTSTACK,
             [self.stub + SCRATCH, 0, 0, 0, 0, 0],
         )];
@@ -152,14 +160,33 @@ impl GuestBuilder {
         Ok((tid, number))
     }
 
+    /// A thread with this number, if the process may choose that. Nobody else's next one is changed by it.
+    fn numbered_thread(&mut self, number: i32) -> io::Result<Option<i32>> {
+        if !matches!(self.empty.numbers, Some(Numbers::Here)) {
+            return Ok(None);
+        }
+        let place = self.stub + SCRATCH;
+        let args = process::numbered(THREAD_FLAGS, 0, place);
+        let words = args.iter().flat_map(|word| word.to_le_bytes());
+        let bytes: Vec<u8> = [i64::from(number)]
+            .iter()
+            .flat_map(|word| word.to_le_bytes())
+            .chain(words)
+            .collect();
+        mem::write_all(self.empty.pid, place, &bytes)?;
+        let args = [place + 8, size_of_val(&args) as u64, 0, 0, 0, 0];
+        let made = self.injector()?.raw_call(abi::SYS_CLONE3, args)? as i64;
+        Ok((made > 0).then_some(made as i32))
+    }
+
     /// What a thread's kernel side has beyond registers, mask and alternate stack.
-    fn thread_calls(&mut self, thread: &Thread) -> io::Result<Vec<Call>> {
+    fn thread_calls(&mut self, thread: &Thread) -> io::Result<Vec<Chore>> {
         let mut calls = Vec::new();
         if thread.robust.0 != 0 {
             let (head, len) = thread.robust;
-            calls.push(Call::may(SYS_SET_ROBUST_LIST, [head, len, 0, 0, 0, 0]));
+            calls.push(Chore::may(SYS_SET_ROBUST_LIST, [head, len, 0, 0, 0, 0]));
         }
-        calls.push(Call::may(
+        calls.push(Chore::may(
             SYS_SET_TID_ADDRESS,
             [thread.clear_tid, 0, 0, 0, 0, 0],
         ));
@@ -170,7 +197,7 @@ impl GuestBuilder {
     }
 
     /// A guest gets no more of the processors than its host, which has what mosd was started with.
-    fn scheduling(&self, thread: &Thread) -> io::Result<Option<Call>> {
+    fn scheduling(&self, thread: &Thread) -> io::Result<Option<Chore>> {
         const PLACE: u64 = SCRATCH + 0x100;
         let Some(wanted) = words::scheduling(&thread.words) else {
             return Ok(None);
@@ -178,21 +205,21 @@ impl GuestBuilder {
         let wanted = wanted.no_better_than(&Scheduling::of(self.empty.pid)?);
         mem::write_all(self.empty.pid, self.stub + PLACE, &wanted.encode())?;
         let args = [0, self.stub + PLACE, 0, 0, 0, 0];
-        Ok(Some(Call::may(abi::SYS_SCHED_SETATTR, args)))
+        Ok(Some(Chore::may(abi::SYS_SCHED_SETATTR, args)))
     }
 
     /// A view of a file whose contents are complete.
-    fn view(&self, place: &Place) -> Option<Call> {
+    fn view(&self, place: &Plot) -> Option<Chore> {
         let backed = place.file.as_ref().filter(|_| place.shared)?;
         let (len, prot) = (place.end - place.start, u64::from(place.prot));
         let fd = self.files.descriptor(backed) as u64;
         let args = [place.start, len, prot, MAP_VIEW_HERE, fd, backed.offset];
-        Some(Call::must("map a file", SYS_MMAP, args))
+        Some(Chore::must("map a file", SYS_MMAP, args))
     }
 
     /// What is locked at home is locked here too, and all in memory. Where some is still to come, that cannot be waited for: so each page is
     /// when it is touched.
-    fn locking(&self) -> impl Iterator<Item = Call> {
+    fn locking(&self) -> impl Iterator<Item = Chore> {
         let how = if self.late.is_empty() {
             0
         } else {
@@ -202,27 +229,27 @@ impl GuestBuilder {
         own.flat_map(|place| ranges::within(&self.locked, place.start, place.end))
             .map(move |(start, end)| {
                 let args = [start, end - start, how, 0, 0, 0];
-                Call::must("lock memory", abi::SYS_MLOCK2, args)
+                Chore::must("lock memory", abi::SYS_MLOCK2, args)
             })
     }
 
     /// The keys that it has at home, by their numbers: the kernel gives the first that is free.
-    fn key_calls(&self) -> Vec<Call> {
+    fn key_calls(&self) -> Vec<Chore> {
         let most = u16::BITS - self.keys.leading_zeros();
         let taken = (1..most).map(|_| {
             let what = "give it its protection keys";
-            Call::must(what, abi::SYS_PKEY_ALLOC, [0; 6])
+            Chore::must(what, abi::SYS_PKEY_ALLOC, [0; 6])
         });
         let free = (1..most).filter(|key| self.keys & 1 << key == 0);
         let given_back = free.map(|key| {
             let args = [key.into(), 0, 0, 0, 0, 0];
-            Call::may(abi::SYS_PKEY_FREE, args)
+            Chore::may(abi::SYS_PKEY_FREE, args)
         });
         taken.chain(given_back).collect()
     }
 
     /// What its kernel is to keep of its memory, but for seals.
-    fn mark_calls(&self) -> Vec<Call> {
+    fn mark_calls(&self) -> Vec<Chore> {
         let places = self.places.iter();
         let protections: Vec<_> = places
             .map(|place| ((place.start, place.end), place.prot))
@@ -232,13 +259,13 @@ impl GuestBuilder {
         let calls = set.into_iter().map(|(nr, args)| match (nr, args[2]) {
             (abi::SYS_MADVISE, abi::MADV_GUARD_INSTALL) if !guards => {
                 let [start, len, ..] = args;
-                Call::must("guard memory", SYS_MPROTECT, [start, len, 0, 0, 0, 0])
+                Chore::must("guard memory", SYS_MPROTECT, [start, len, 0, 0, 0, 0])
             }
             (abi::SYS_MADVISE, abi::MADV_GUARD_INSTALL) | (abi::SYS_PKEY_MPROTECT, _) => {
-                Call::must("guard memory", nr, args)
+                Chore::must("guard memory", nr, args)
             }
             // It matters where the process forks, or is for its kernel to follow or not.
-            _ => Call::may(nr, args),
+            _ => Chore::may(nr, args),
         });
         calls.collect()
     }
@@ -257,7 +284,7 @@ impl GuestBuilder {
     }
 
     /// Step 7; descriptors with these numbers are closed.
-    pub(super) fn last_calls(&mut self, closed: &[(u32, u32)]) -> io::Result<Vec<Call>> {
+    pub(super) fn last_calls(&mut self, closed: &[(u32, u32)]) -> io::Result<Vec<Chore>> {
         let base = self.stub + DATA;
         let mut data: Vec<u64> = self.actions.iter().flatten().copied().collect();
         let place = |data: &mut Vec<u64>, words: &[u64]| {
@@ -295,50 +322,51 @@ impl GuestBuilder {
         calls.extend(self.locking());
         let copied = self.places.iter().find(|place| place.kind == Kind::Vdso);
         // A vDSO of this kernel's is protected as it must be already, and cannot be changed.
-        calls.extend(copied.map(|place| Call {
+        calls.extend(copied.map(|place| Chore {
             must: None,
             ..protection(place)
         }));
-        calls.push(Call::must(
+        calls.push(Chore::must(
             "set up the heap",
             SYS_PRCTL,
             [PR_SET_MM, PR_SET_MM_MAP, mm, layout.len() as u64 * 8, 0, 0],
         ));
         for signo in (1..=64).filter(|signo| !FIXED_SIGNALS.contains(signo)) {
             let args = [signo, self.action_at(signo), 0, 8, 0, 0];
-            calls.push(Call::must("set a signal's action", SYS_RT_SIGACTION, args));
+            calls.push(Chore::must("set a signal's action", SYS_RT_SIGACTION, args));
         }
         // Commands by which one registers; a kernel may lack the newer ones.
         let commands = [1 << 2, 1 << 4, 1 << 6, 1 << 8];
         let registered = commands
             .into_iter()
             .filter(|command| self.barriers & command != 0);
-        calls
-            .extend(registered.map(|command| {
-                Call::may(abi::SYS_MEMBARRIER, [u64::from(command), 0, 0, 0, 0, 0])
-            }));
-        calls.push(Call::may(SYS_SIGALTSTACK, [altstack, 0, 0, 0, 0, 0]));
+        calls.extend(
+            registered.map(|command| {
+                Chore::may(abi::SYS_MEMBARRIER, [u64::from(command), 0, 0, 0, 0, 0])
+            }),
+        );
+        calls.push(Chore::may(SYS_SIGALTSTACK, [altstack, 0, 0, 0, 0, 0]));
         calls.extend(self.thread_calls(&first)?);
         for ((resource, _), at) in self.limits.iter().zip(limits) {
             let args = [u64::from(*resource), at, 0, 0, 0, 0];
-            calls.push(Call::must("set a limit", SYS_SETRLIMIT, args));
+            calls.push(Chore::must("set a limit", SYS_SETRLIMIT, args));
         }
         calls.extend(words::calls(&self.words));
         calls.extend(closed.iter().map(|(first, last)| {
             let args = [u64::from(*first), u64::from(*last), 0, 0, 0, 0];
-            Call::must("close descriptors", SYS_CLOSE_RANGE, args)
+            Chore::must("close descriptors", SYS_CLOSE_RANGE, args)
         }));
         if self.code_is_fixed {
             let args = [abi::PR_SET_MDWE, abi::PR_MDWE_REFUSE_EXEC_GAIN, 0, 0, 0, 0];
-            calls.push(Call::must("keep its code as it is", SYS_PRCTL, args));
+            calls.push(Chore::must("keep its code as it is", SYS_PRCTL, args));
         }
         let seals = self.marks.seal(&Marks::default()).into_iter();
-        calls.extend(seals.map(|(nr, args)| Call::must("seal memory", nr, args)));
+        calls.extend(seals.map(|(nr, args)| Chore::must("seal memory", nr, args)));
         Ok(calls)
     }
 
     /// The kernel wants the area as it was before its first registration.
-    fn rseq(&mut self, thread: &Thread) -> io::Result<Vec<Call>> {
+    fn rseq(&mut self, thread: &Thread) -> io::Result<Vec<Chore>> {
         let (address, size, signature) = thread.rseq;
         if address == 0 {
             return Ok(Vec::new());
@@ -347,11 +375,11 @@ impl GuestBuilder {
         self.write(address, &unregistered)?;
         let of = |size: u32| [address, u64::from(size), 0, u64::from(signature), 0, 0];
         if size == RSEQ_SIZE {
-            return Ok(vec![Call::must("register rseq", SYS_RSEQ, of(size))]);
+            return Ok(vec![Chore::must("register rseq", SYS_RSEQ, of(size))]);
         }
         // An older kernel knows the first size alone. Where the larger one was taken, the second call finds the area registered.
         let sizes = [size, RSEQ_SIZE].into_iter();
-        Ok(sizes.map(|size| Call::may(SYS_RSEQ, of(size))).collect())
+        Ok(sizes.map(|size| Chore::may(SYS_RSEQ, of(size))).collect())
     }
 
     /// Step 9. What is left of the room for building goes first.
@@ -399,7 +427,7 @@ impl GuestBuilder {
 
 /// What of the room for building a guest is not for later is taken away, and the program cannot change the code by which its host makes calls in it.
 fn close_room(injector: &mut Injector, stub: u64) -> io::Result<()> {
-    let (rest, len) = (stub + 2 * SCRATCH, TIMES - 2 * SCRATCH);
+    let (rest, len) = (stub + 2 * SCRATCH, PERMITS - 2 * SCRATCH);
     // Kernels before 6.10 have no seals.
     let _ = injector.call(abi::SYS_MSEAL, [gadget(stub), SCRATCH, 0, 0, 0, 0]);
     injector.call(abi::SYS_MADVISE, [rest, len, abi::MADV_DONTNEED, 0, 0, 0])?;
@@ -416,7 +444,7 @@ pub(super) fn registers(thread: &Thread) -> io::Result<Regs> {
     Ok(Regs::from_array(words))
 }
 
-fn protection(place: &Place) -> Call {
+fn protection(place: &Plot) -> Chore {
     let args = [
         place.start,
         place.end - place.start,
@@ -425,7 +453,7 @@ fn protection(place: &Place) -> Call {
         0,
         0,
     ];
-    Call::must("protect memory", SYS_MPROTECT, args)
+    Chore::must("protect memory", SYS_MPROTECT, args)
 }
 
 /// `struct prctl_mm_map` without auxiliary vector and program.

@@ -5,8 +5,8 @@
 use std::io;
 use std::ops::Range;
 
-use crate::image::meta::KERNELS;
-use crate::image::{Area, Meta};
+use crate::image::program::KERNELS;
+use crate::image::{Area, Program};
 use crate::sys::regs::Regs;
 use crate::sys::regs::index::RSP;
 use crate::sys::{cpu, errand, mem};
@@ -33,7 +33,7 @@ const STATE_AT: usize = 23 * 8;
 /// What a frame was changed to: offset and bytes.
 type Change = (usize, Vec<u8>);
 
-impl Meta {
+impl Program {
     /// Takes what the process is not bound to out of the frames of its handlers, in the memory of process `pid`, which is stopped. With
     /// `careful`, only if nothing is lost by it.
     ///

@@ -3,13 +3,15 @@
 //! It lies at the base of the range that is the stub's in the process at home:
 //!
 //! ```text
-//! 0x0000  code: `syscall; int3`, and at 0x40 a loop that makes a list of calls
+//! 0x0000  code: `syscall; int3`, and at 0x40 a loop that makes a list of calls; from 0x80 on, the bypass
 //! 0x1000  one page that can be written, for output of single calls
-//! 0x2000  nothing to the end of the range; while the guest is built: lists of calls, and what they point to
+//! 0x2000  nothing; while the guest is built: lists of calls, and what they point to
+//! at last permits for the bypass, and times that threads wait
 //! ```
 
 use std::io;
 
+use crate::sys::bypass;
 use crate::sys::errno::from_raw;
 use crate::sys::inject::Injector;
 use crate::sys::mem;
@@ -20,14 +22,18 @@ use crate::wire::channel::STUB_SIZE;
 pub const SCRATCH: u64 = 0x1000;
 /// Offset of room for times that threads wait, which stays while the guest runs.
 pub const TIMES: u64 = STUB_SIZE - 0x4000;
+/// Offset of the code of the bypass, which ends with its page.
+pub const BYPASS: u64 = 0x80;
+/// Offset of the permits for it, which stay as well.
+pub const PERMITS: u64 = TIMES - (bypass::PERMITS * bypass::PERMIT_LEN) as u64;
 /// Offset of the list of calls, while the guest is built.
 const LIST: u64 = 0x2000;
 /// Most calls in a list.
 const LIST_CALLS: usize = 1024;
 /// Offset of what calls point to, while the guest is built.
 pub const DATA: u64 = LIST + (LIST_CALLS * CALL_LEN) as u64;
-/// Bytes from [`DATA`] to the end of the range.
-pub const DATA_LEN: u64 = TIMES - DATA;
+/// Bytes from [`DATA`] to what stays.
+pub const DATA_LEN: u64 = PERMITS - DATA;
 const LOOP: u64 = 0x40;
 /// Number, six arguments, result.
 const CALL_LEN: usize = 64;
@@ -60,17 +66,17 @@ pub fn code() -> Vec<u8> {
 
 /// One call of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct Chore {
     pub nr: u64,
     pub args: [u64; 6],
     /// What it was for, in words, if it must not fail.
     pub must: Option<&'static str>,
 }
 
-impl Call {
+impl Chore {
     /// A call without which the guest cannot be built; `what` completes "could not …".
-    pub fn must(what: &'static str, nr: u64, args: [u64; 6]) -> Call {
-        Call {
+    pub fn must(what: &'static str, nr: u64, args: [u64; 6]) -> Chore {
+        Chore {
             nr,
             args,
             must: Some(what),
@@ -78,8 +84,8 @@ impl Call {
     }
 
     /// A call that may fail.
-    pub fn may(nr: u64, args: [u64; 6]) -> Call {
-        Call {
+    pub fn may(nr: u64, args: [u64; 6]) -> Chore {
+        Chore {
             nr,
             args,
             must: None,
@@ -88,11 +94,11 @@ impl Call {
 }
 
 /// Makes all calls in order, a thousand per stop, and gives their results. (`SIGTRAP` of the process gets its default action.)
-pub fn run_list(injector: &mut Injector, base: u64, calls: &[Call]) -> io::Result<Vec<u64>> {
+pub fn run_list(injector: &mut Injector, base: u64, calls: &[Chore]) -> io::Result<Vec<u64>> {
     let pid = injector.pid()?;
     let mut results = Vec::with_capacity(calls.len());
     for chunk in calls.chunks(LIST_CALLS) {
-        let words = |call: &Call| -> [u64; 8] {
+        let words = |call: &Chore| -> [u64; 8] {
             let [a, b, c, d, e, f] = call.args;
             [call.nr, a, b, c, d, e, f, 0]
         };
@@ -118,7 +124,7 @@ pub fn run_list(injector: &mut Injector, base: u64, calls: &[Call]) -> io::Resul
     Ok(results)
 }
 
-fn check(call: &Call, result: u64) -> io::Result<()> {
+fn check(call: &Chore, result: u64) -> io::Result<()> {
     match (call.must, from_raw(result)) {
         (Some(what), Err(error)) => Err(io::Error::new(
             error.kind(),
@@ -137,6 +143,6 @@ mod tests {
         let jump = LIST_LOOP.len() - 3;
         assert_eq!(LIST_LOOP[jump], 0x75);
         assert_eq!(jump as i64 + 2 + i64::from(LIST_LOOP[jump + 1] as i8), 0);
-        assert!(code().len() <= SCRATCH as usize && DATA < STUB_SIZE);
+        assert!(code().len() <= BYPASS as usize && DATA < STUB_SIZE);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use crate::image::areas::{TASK_END, files};
-use crate::image::{Area, FileArea, Kind, Meta, ranges};
+use crate::image::{Area, FileArea, Kind, Meta, Program, ranges};
 use crate::sys::pagemap::PAGE;
 use crate::wire::channel::STUB_SIZE;
 
@@ -51,7 +51,7 @@ pub fn fetched_files(areas: &[Area]) -> Vec<FileArea> {
 }
 
 /// The same in a guest: what maps these files, and which part of them.
-pub fn fetched_places(places: &[Place]) -> Vec<(Backed, ranges::Range)> {
+pub fn fetched_places(places: &[Plot]) -> Vec<(Backed, ranges::Range)> {
     let backed = || places.iter().filter_map(|place| Some((place, place.file?)));
     let maps: Vec<Mapped> = backed()
         .map(|(place, of)| (of.file, place.kind, place.shared, place.end - place.start))
@@ -83,7 +83,7 @@ fn fetched(maps: &[Mapped]) -> Vec<usize> {
 
 /// One area to be mapped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Plot {
     pub start: u64,
     pub end: u64,
     pub prot: u32,
@@ -102,7 +102,7 @@ pub struct Backed {
     pub offset: u64,
 }
 
-impl Place {
+impl Plot {
     /// Protection while contents arrive. What is not accessible at all is often huge, and is never made accessible here; but common
     /// memory cannot be written by force.
     pub fn first_prot(&self) -> u32 {
@@ -114,13 +114,13 @@ impl Place {
     }
 
     /// The part of it between two addresses.
-    fn part(&self, start: u64, end: u64) -> Place {
+    fn part(&self, start: u64, end: u64) -> Plot {
         let skipped = start - self.start;
         let file = self.file.map(|backed| Backed {
             offset: backed.offset + skipped,
             ..backed
         });
-        Place {
+        Plot {
             start,
             end,
             file,
@@ -137,7 +137,7 @@ impl Place {
         own && !self.shared && self.file.is_none()
     }
 
-    fn maps_the_same(&self, other: &Place) -> bool {
+    fn maps_the_same(&self, other: &Plot) -> bool {
         let is = |kind: Kind| (self.kind == kind) == (other.kind == kind);
         let same = is(Kind::Stack) && is(Kind::Common) && is(Kind::Droppable);
         self.file == other.file && same
@@ -147,39 +147,45 @@ impl Place {
 /// Whether a guest that is being built from one image can be made that of another of the same process, later: not if another program
 /// was started meanwhile, or mos got another place in it.
 pub fn continues(before: &Meta, after: &Meta) -> bool {
-    let kernels = |meta: &Meta| -> Vec<Area> {
-        let mut areas = meta.areas.clone();
+    let same_home = before.seat.home == after.seat.home;
+    let (before, after) = (&before.program, &after.program);
+    let kernels = |program: &Program| -> Vec<Area> {
+        let mut areas = program.areas.clone();
         areas.retain(|area| matches!(area.kind, Kind::Vdso | Kind::Vvar));
         areas
     };
-    let fixed = |meta: &Meta| (meta.stub, meta.stack_limit, meta.vdso_hash.clone());
-    (&before.home, &before.comm, fixed(before)) == (&after.home, &after.comm, fixed(after))
+    let fixed = |program: &Program| (program.stub, program.stack_limit, program.vdso_hash.clone());
+    same_home
+        && (&before.comm, fixed(before)) == (&after.comm, fixed(after))
         && kernels(before) == kernels(after)
 }
 
 /// The program's areas of a guest, ascending; checked, so that nothing from the wire can touch anything but them.
-pub fn places(meta: &Meta) -> io::Result<Vec<Place>> {
+pub fn places(program: &Program) -> io::Result<Vec<Plot>> {
     let bad = |what: &str| {
         io::Error::new(
             io::ErrorKind::InvalidData,
             format!("the image's areas {what}"),
         )
     };
-    if meta.areas.len() > MAX_AREAS {
+    if program.areas.len() > MAX_AREAS {
         return Err(bad("are too many"));
     }
-    if !meta.stub.is_multiple_of(PAGE) || meta.stub == 0 || meta.stub >= TASK_END - STUB_ROOM {
+    if !program.stub.is_multiple_of(PAGE)
+        || program.stub == 0
+        || program.stub >= TASK_END - STUB_ROOM
+    {
         return Err(bad("have no place for calls"));
     }
-    let files = files(&meta.areas);
-    let mut places: Vec<Place> = Vec::with_capacity(meta.areas.len());
-    for area in meta.areas.iter().filter(|area| mapped(area)) {
+    let files = files(&program.areas);
+    let mut places: Vec<Plot> = Vec::with_capacity(program.areas.len());
+    for area in program.areas.iter().filter(|area| mapped(area)) {
         let after = places.last().map_or(PAGE, |last| last.end);
         let aligned = area.start.is_multiple_of(PAGE) && area.end.is_multiple_of(PAGE);
         if !aligned || area.start >= area.end || area.start < after || area.end > TASK_END {
             return Err(bad("overlap or have no size"));
         }
-        if area.start < meta.stub + STUB_SIZE && meta.stub < area.end {
+        if area.start < program.stub + STUB_SIZE && program.stub < area.end {
             return Err(bad("overlap the stub"));
         }
         let file = match &area.file {
@@ -200,10 +206,10 @@ pub fn places(meta: &Meta) -> io::Result<Vec<Place>> {
             return Err(bad("share memory"));
         }
         let start = match area.kind {
-            Kind::Stack => stack_start(area, after, meta),
+            Kind::Stack => stack_start(area, after, program),
             _ => area.start,
         };
-        places.push(Place {
+        places.push(Plot {
             start,
             end: area.end,
             prot: area.prot & 7,
@@ -220,23 +226,23 @@ fn mapped(area: &Area) -> bool {
 }
 
 /// What a guest's stack lacks of all that it may grow to. `areas`: those that it has.
-pub fn more_stack(areas: &[Area], meta: &Meta) -> Option<(u64, u64)> {
+pub fn more_stack(areas: &[Area], program: &Program) -> Option<(u64, u64)> {
     let stack = areas.iter().find(|area| area.kind == Kind::Stack)?;
     let below = areas.iter().filter(|area| area.end <= stack.start);
     let after = below.map(|area| area.end).max().unwrap_or_default();
-    let start = stack_start(stack, after, meta);
+    let start = stack_start(stack, after, program);
     (start < stack.start).then_some((start, stack.start))
 }
 
 /// The stack gets all that it may grow to at once: unlike at home, the kernel would place new mappings there.
-fn stack_start(area: &Area, after: u64, meta: &Meta) -> u64 {
-    let may = meta
+fn stack_start(area: &Area, after: u64, program: &Program) -> u64 {
+    let may = program
         .stack_limit
         .0
         .clamp(area.len(), MAX_STACK.max(area.len()))
         / PAGE
         * PAGE;
-    let stub_end = meta.stub + STUB_SIZE;
+    let stub_end = program.stub + STUB_SIZE;
     let floor = if stub_end <= area.start {
         after.max(stub_end)
     } else {
@@ -249,7 +255,7 @@ fn stack_start(area: &Area, after: u64, meta: &Meta) -> u64 {
 }
 
 /// The place that holds a whole range.
-pub fn holding(places: &[Place], start: u64, len: u64) -> Option<&Place> {
+pub fn holding(places: &[Plot], start: u64, len: u64) -> Option<&Plot> {
     let at = places.partition_point(|place| place.end <= start);
     let end = start.checked_add(len)?;
     places
@@ -261,18 +267,18 @@ pub fn holding(places: &[Place], start: u64, len: u64) -> Option<&Place> {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     pub unmap: Vec<(u64, u64)>,
-    pub map: Vec<Place>,
+    pub map: Vec<Plot>,
     /// To be accessible while contents arrive, or no longer.
-    pub protect: Vec<Place>,
+    pub protect: Vec<Plot>,
     /// What stays, and may keep what it has.
     pub kept: Vec<(u64, u64)>,
 }
 
 /// Compares two layouts. Views of files are mapped last of all, and the kernel's areas never change: neither is considered.
-pub fn changes(now: &[Place], wanted: &[Place]) -> Changes {
-    let here = |place: &&Place| !place.shared && !matches!(place.kind, Kind::Vdso | Kind::Vvar);
-    let now: Vec<&Place> = now.iter().filter(here).collect();
-    let wanted: Vec<&Place> = wanted.iter().filter(here).collect();
+pub fn changes(now: &[Plot], wanted: &[Plot]) -> Changes {
+    let here = |place: &&Plot| !place.shared && !matches!(place.kind, Kind::Vdso | Kind::Vvar);
+    let now: Vec<&Plot> = now.iter().filter(here).collect();
+    let wanted: Vec<&Plot> = wanted.iter().filter(here).collect();
     let mut points: Vec<u64> = now
         .iter()
         .chain(&wanted)
@@ -282,7 +288,7 @@ pub fn changes(now: &[Place], wanted: &[Place]) -> Changes {
     points.dedup();
     let mut changes = Changes::default();
     for pair in points.windows(2) {
-        let at = |places: &[&Place]| {
+        let at = |places: &[&Plot]| {
             let next = places.partition_point(|place| place.end <= pair[0]);
             let place = places.get(next).filter(|place| place.start <= pair[0]);
             place.map(|place| place.part(pair[0], pair[1]))
@@ -326,7 +332,7 @@ pub fn outside(kept: &[(u64, u64)]) -> Vec<(u64, u64)> {
 mod tests {
     use super::*;
 
-    fn meta(areas: &[(u64, u64, Kind)]) -> Meta {
+    fn program(areas: &[(u64, u64, Kind)]) -> Program {
         let areas = areas.iter().map(|(start, end, kind)| Area {
             start: *start,
             end: *end,
@@ -334,27 +340,39 @@ mod tests {
             kind: *kind,
             ..Area::default()
         });
-        Meta {
+        Program {
             stub: 0x2f00_0000_0000,
             areas: areas.collect(),
             stack_limit: (8 << 20, u64::MAX),
-            ..Meta::default()
+            ..Program::default()
         }
     }
 
     #[test]
     fn areas_from_the_wire_are_checked() {
         let normal = Kind::Normal;
-        assert!(places(&meta(&[(0x1000, 0x2000, normal), (0x2000, 0x3000, normal)])).is_ok());
-        assert!(places(&meta(&[(0x1000, 0x3000, normal), (0x2000, 0x4000, normal)])).is_err());
-        assert!(places(&meta(&[(0, 0x1000, normal)])).is_err());
-        assert!(places(&meta(&[(0x1000, 0x1800, normal)])).is_err());
-        assert!(places(&meta(&[(0x1000, u64::MAX - 0xfff, normal)])).is_err());
-        assert!(places(&meta(&[(0x2f00_0000_0000, 0x2f00_0000_1000, normal)])).is_err());
         assert!(
-            places(&Meta {
+            places(&program(&[
+                (0x1000, 0x2000, normal),
+                (0x2000, 0x3000, normal)
+            ]))
+            .is_ok()
+        );
+        assert!(
+            places(&program(&[
+                (0x1000, 0x3000, normal),
+                (0x2000, 0x4000, normal)
+            ]))
+            .is_err()
+        );
+        assert!(places(&program(&[(0, 0x1000, normal)])).is_err());
+        assert!(places(&program(&[(0x1000, 0x1800, normal)])).is_err());
+        assert!(places(&program(&[(0x1000, u64::MAX - 0xfff, normal)])).is_err());
+        assert!(places(&program(&[(0x2f00_0000_0000, 0x2f00_0000_1000, normal)])).is_err());
+        assert!(
+            places(&Program {
                 stub: 0,
-                ..Meta::default()
+                ..Program::default()
             })
             .is_err()
         );
@@ -376,10 +394,10 @@ mod tests {
     #[test]
     fn the_stack_gets_its_room() {
         let end = 0x7ffc_0000_0000;
-        let alone = places(&meta(&[(end - 0x21000, end, Kind::Stack)])).unwrap();
+        let alone = places(&program(&[(end - 0x21000, end, Kind::Stack)])).unwrap();
         assert_eq!(alone[0].start, end - (8 << 20));
         let below = end - (2 << 20);
-        let near = places(&meta(&[
+        let near = places(&program(&[
             (below - 0x1000, below, Kind::Normal),
             (end - 0x21000, end, Kind::Stack),
         ]))
@@ -389,7 +407,7 @@ mod tests {
 
     #[test]
     fn ranges_lie_in_one_place() {
-        let places = places(&meta(&[
+        let places = places(&program(&[
             (0x1000, 0x2000, Kind::Normal),
             (0x2000, 0x3000, Kind::Heap),
         ]))
@@ -403,7 +421,7 @@ mod tests {
 
     #[test]
     fn a_layout_becomes_another() {
-        let of = |areas: &[(u64, u64, Kind)]| places(&meta(areas)).unwrap();
+        let of = |areas: &[(u64, u64, Kind)]| places(&program(areas)).unwrap();
         let (a, b, c) = (0x10_0000, 0x20_0000, 0x30_0000);
         let before = of(&[(a, b, Kind::Normal)]);
         let mut after = of(&[(a, a + 0x1000, Kind::Normal), (b - 0x1000, c, Kind::Heap)]);

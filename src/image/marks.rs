@@ -10,7 +10,7 @@ use crate::image::calls::Calls;
 use crate::image::ranges::{self, Range};
 use crate::image::{Area, Kind};
 use crate::sys::abi;
-use crate::sys::errand::Call;
+use crate::sys::errand::RawCall;
 use crate::sys::pagemap::{PAGE, Pagemap};
 use crate::sys::smaps::{self, Noted};
 
@@ -245,7 +245,7 @@ impl Marks {
 
     /// What makes the marks of memory that has those of `before` these, but for seals, which must come behind all else. Keys are given together
     /// with the protection, which is as in `areas`.
-    pub fn set(&self, before: &Marks, areas: &[Protection]) -> Vec<Call> {
+    pub fn set(&self, before: &Marks, areas: &[Protection]) -> Vec<RawCall> {
         let mut calls = Vec::new();
         for (mark, list) in &self.0 {
             for (start, end) in ranges::minus(list, before.at(*mark)) {
@@ -261,7 +261,7 @@ impl Marks {
     }
 
     /// What undoes the marks of memory that are not among `after`.
-    pub fn undo(&self, after: &Marks, areas: &[Protection]) -> Vec<Call> {
+    pub fn undo(&self, after: &Marks, areas: &[Protection]) -> Vec<RawCall> {
         let mut calls = Vec::new();
         for (mark, list) in &self.0 {
             for range in ranges::minus(list, after.at(*mark)) {
@@ -279,7 +279,7 @@ impl Marks {
     }
 
     /// The last calls of all.
-    pub fn seal(&self, before: &Marks) -> Vec<Call> {
+    pub fn seal(&self, before: &Marks) -> Vec<RawCall> {
         let seal = |(start, end): Range| (abi::SYS_MSEAL, [start, end - start, 0, 0, 0, 0]);
         let fresh = ranges::minus(self.at(Mark::Sealed), before.at(Mark::Sealed));
         fresh.into_iter().map(seal).collect()
@@ -308,11 +308,11 @@ fn part(area: &Area, start: u64, end: u64) -> Option<Area> {
     (start < end).then_some(part)
 }
 
-fn advise((start, end): Range, advice: u64) -> Call {
+fn advise((start, end): Range, advice: u64) -> RawCall {
     (abi::SYS_MADVISE, [start, end - start, advice, 0, 0, 0])
 }
 
-fn keyed((start, end): Range, key: u8, areas: &[Protection]) -> impl Iterator<Item = Call> {
+fn keyed((start, end): Range, key: u8, areas: &[Protection]) -> impl Iterator<Item = RawCall> {
     let first = areas.partition_point(|((_, last), _)| *last <= start);
     let inside = areas[first..].iter();
     let inside = inside.take_while(move |((from, _), _)| *from < end);
@@ -410,7 +410,7 @@ mod tests {
     }
 
     /// Makes the calls in this process.
-    fn make(calls: Vec<Call>) {
+    fn make(calls: Vec<RawCall>) {
         for (nr, args) in calls {
             assert_eq!(trial::call(nr, args), 0, "{nr} {args:x?}");
         }

@@ -1,191 +1,73 @@
-//! All of a process but the contents of its memory.
+//! All of a moving process but the contents of its memory.
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::image::areas::{Area, TASK_END};
-use crate::image::attributes::words::Words;
-use crate::image::commons::Present;
 use crate::image::marks::Marks;
+use crate::image::program::{Program, incomplete};
 use crate::image::ranges::{Range, ascend};
-use crate::sys::cpu;
-use crate::sys::process::{monotonic_ns, realtime_ns};
-use crate::sys::regs::REGS;
-use crate::wire::channel::SIGINFO_LEN;
-use crate::wire::channel::{BIG, THREADS};
-use crate::wire::cpu::Cpu;
+use crate::image::way_back::WayBack;
 
-/// Register state that is in use in every process, because the kernel sets it: access by memory protection keys.
-pub(super) const KERNELS: u64 = 1 << 9;
-/// Processes with more threads stay at home.
-pub const MAX_THREADS: usize = 500;
-
-/// All of a process but the contents of its memory. Encoded as one length-prefixed frame before the pages. Checkpoints have it as text, by names: what
-/// is added to it later has a default, and what a name says does not change.
+/// What a move sends, in one frame before the pages. A checkpoint has the program alone.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Meta {
+    pub program: Program,
+    pub seat: Seat,
+    pub journey: Logbook,
+}
+
+/// What ties a process to its home.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Seat {
     pub home: HomeId,
-    /// Base of the first stub's range, the same at home and in every guest.
-    pub stub: u64,
-    pub threads: Vec<Thread>,
-    pub areas: Vec<Area>,
-    pub mm: MmLayout,
-    /// Entry `n` is the action of signal `n + 1`, as `rt_sigaction` gives it: handler, flags, restorer, mask.
-    pub actions: Vec<[u64; 4]>,
-    /// Soft and hard RLIMIT_STACK, needed where the stack grows.
-    pub stack_limit: (u64, u64),
-    /// Soft RLIMIT_DATA and RLIMIT_AS, in bytes.
-    pub memory_limits: [u64; 2],
-    /// Memory of its own that it has locked at home, in ascending order.
-    pub locked: Vec<Range>,
-    /// Memory for which it has asked for huge pages, in ascending order; known of processes that move while they run.
-    pub huge: Vec<Range>,
-    /// What its kernel keeps of its memory besides.
-    pub marks: Marks,
-    /// What home's kernel keeps; `None`: to be found there.
-    pub home_marks: Option<Marks>,
-    /// A bit for each protection key that it has.
-    pub keys: u16,
-    /// It has no memory become executable that is or was not (`PR_SET_MDWE`).
-    pub code_is_fixed: bool,
-    /// `membarrier` commands by which it has registered.
-    pub barriers: u32,
-    /// Attributes of all its threads together that are other than usual.
-    pub words: Words,
-    /// CLOCK_MONOTONIC and CLOCK_BOOTTIME of the home node minus CLOCK_REALTIME, in nanoseconds.
-    pub monotonic_offset_ns: i64,
-    pub boottime_offset_ns: i64,
-    /// When it was made.
-    pub sent: Moment,
-    /// SHA-256 of the vDSO's code that the process has seen at home.
-    pub vdso_hash: String,
-    /// CPU time at other nodes so far, in nanoseconds.
-    pub cpu_away_ns: u64,
-    pub nmigs: u32,
-    /// What it may have come to depend on.
-    pub needs: Cpu,
-    /// Name (`/proc/PID/comm`).
-    pub comm: String,
-    /// User's word on the program interface (`-e`, `-w`, …) that the host must know.
+    /// What its user wants done about unsupported calls (`-e`, `-w`, …).
     pub unsupported: u8,
-    /// Descriptors at home of its common memory, which is not what they show while it is away.
+    /// Descriptors of its common memory. At home they show stale contents while it is away.
     pub held: Vec<i32>,
     /// Open files in which it reads of itself.
     pub looks: Vec<OwnFile>,
-    /// What there is of that memory: for who sends it.
-    #[serde(skip)]
-    pub common: Present,
-    /// Anonymous memory of which home has the same contents as this image, in ascending order; `None`: all of it.
-    pub home_has: Option<Vec<Range>>,
     /// Its tree has private files (`mosrun -X`).
     pub private: bool,
 }
 
+/// What is recorded of a process's journey, from leaving home until it is back.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Logbook {
+    /// CLOCK_MONOTONIC and CLOCK_BOOTTIME of the home node minus CLOCK_REALTIME, in nanoseconds.
+    pub monotonic_offset_ns: i64,
+    pub boottime_offset_ns: i64,
+    /// CPU time at other nodes so far, in nanoseconds.
+    pub cpu_away_ns: u64,
+    pub nmigs: u32,
+    /// The properties that its memory still has at home; `None`: to be looked up there.
+    pub home_marks: Option<Marks>,
+    /// Anonymous memory of which home has the same contents as this image, in ascending order; `None`: all of it.
+    pub home_has: Option<Vec<Range>>,
+    /// How it goes on from what home has, if it is to survive its node.
+    pub way_back: Option<WayBack>,
+}
+
 impl Meta {
-    /// Takes register state out that the process does not depend on: the receiver may not have it.
-    pub fn cut_state(&mut self) {
-        let keys = if self.keys == 0 { 0 } else { KERNELS };
-        let state = self.needs.state() | keys;
-        for thread in &mut self.threads {
-            cpu::keep_components(&mut thread.xsave, state);
-        }
-    }
-
-    /// As [`Meta::cut_state`], if nothing is lost by it.
-    ///
-    /// # Errors
-    ///
-    /// In words, when the process uses register state that it was not to see.
-    pub fn fit_state(&mut self) -> io::Result<()> {
-        let state = self.needs.state() | KERNELS;
-        let mut used = self
-            .threads
-            .iter()
-            .map(|thread| cpu::xsave_in_use(&thread.xsave));
-        if let Some(more) = used.find(|used| used & !state != 0) {
-            let component = (more & !state).trailing_zeros();
-            return Err(io::Error::other(format!(
-                "it uses register state {component}, which it was not to see"
-            )));
-        }
-        self.cut_state();
-        Ok(())
-    }
-
-    /// What can be told of an early image by itself: of its threads, it has but the first one's number.
-    ///
-    /// # Errors
-    ///
-    /// `InvalidData` when it cannot be the image of a process.
-    pub fn check_sketch(&self) -> io::Result<()> {
-        match self.stub < TASK_END && self.threads.len() == 1 {
-            true => Ok(()),
-            false => Err(incomplete()),
-        }
-    }
-
-    /// What can be told of an image from the wire by itself.
+    /// Checks an image from the wire.
     ///
     /// # Errors
     ///
     /// `InvalidData` when it cannot be the image of a process.
     pub fn check(&self) -> io::Result<()> {
-        let signal =
-            |info: &Vec<u8>| info.len() == SIGINFO_LEN && matches!(info[..4], [1..=64, 0, 0, 0]);
-        if !ascend(self.home_has.as_deref().unwrap_or_default())
-            || !ascend(&self.locked)
-            || !ascend(&self.huge)
-            || !self.marks.can_be()
-            || !self.home_marks.as_ref().is_none_or(Marks::can_be)
+        let journey = &self.journey;
+        if !ascend(journey.home_has.as_deref().unwrap_or_default())
+            || !journey.home_marks.as_ref().is_none_or(Marks::can_be)
         {
             return Err(incomplete());
         }
-        let first = self.stub;
-        let stub = |stub: u64| stub == first || (first + THREADS..first + BIG).contains(&stub);
-        let whole = |thread: &Thread| {
-            let state = thread.regs.len() == REGS && thread.pending.iter().all(signal);
-            state && stub(thread.stub) && thread.channel_fd >= 0
-        };
-        let number = (1..=MAX_THREADS).contains(&self.threads.len());
-        // The stub and what lies behind it must not wrap around.
-        if first < TASK_END && number && self.threads.iter().all(whole) && self.actions.len() == 64
-        {
-            return Ok(());
-        }
-        Err(incomplete())
-    }
-}
-
-fn incomplete() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the image is not complete")
-}
-
-/// When an image was made, all its threads having stopped if it is the last one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Moment {
-    /// Home's CLOCK_MONOTONIC in nanoseconds, as the process sees it.
-    pub home_ns: i64,
-    /// The sender's CLOCK_REALTIME.
-    pub real_ns: i64,
-}
-
-impl Moment {
-    /// Now; `ahead`: how much the process's monotonic clock is ahead of this node's.
-    pub fn now(ahead: i64) -> Moment {
-        Moment {
-            home_ns: monotonic_ns().saturating_add(ahead),
-            real_ns: realtime_ns(),
-        }
+        self.program.check()
     }
 }
 
 /// Whose process it is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct HomeId {
     pub node: Ipv4Addr,
     pub pid: i32,
@@ -206,76 +88,8 @@ impl Default for HomeId {
     }
 }
 
-/// One thread, stopped outside of the kernel: a call that was interrupted is set up to be made again.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Thread {
-    /// As home numbers it.
-    pub tid: i32,
-    /// Base of its stub's range at home.
-    pub stub: u64,
-    /// Number of its channel's descriptor in the deputy.
-    pub channel_fd: i32,
-    /// `user_regs_struct`: 27 words in the kernel's order (r15 … gs).
-    pub regs: Vec<u64>,
-    /// XSAVE area in the standard (uncompacted) format, as NT_X86_XSTATE gives it.
-    #[serde(with = "crate::wire::bytes")]
-    pub xsave: Vec<u8>,
-    pub mask: u64,
-    /// `stack_t`: pointer, flags, size.
-    pub altstack: (u64, i32, u64),
-    /// rseq: address, size, signature; address 0 when not registered.
-    pub rseq: (u64, u32, u32),
-    /// The home kernel knows that too: the thread was not made elsewhere.
-    pub rseq_at_home: bool,
-    /// Robust list head and its length; 0 when none.
-    pub robust: (u64, u64),
-    pub clear_tid: u64,
-    /// Attributes of its own that are other than usual.
-    pub words: Words,
-    /// Signals taken at home, not yet delivered: `siginfo_t` of 128 bytes each.
-    pub pending: Vec<Vec<u8>>,
-    pub resume: Resume,
-    /// The call that it will repeat, and the kernel's code for how (512 … 516, negative): a handler that runs first may
-    /// make it fail with `EINTR` instead.
-    pub interrupted: Option<(u64, i64)>,
-    /// CPU time at other nodes so far, in nanoseconds.
-    pub cpu_away_ns: u64,
-}
-
-impl Thread {
-    /// The registers, complete.
-    ///
-    /// # Errors
-    ///
-    /// `InvalidData` when they are not.
-    pub fn registers(&self) -> io::Result<[u64; REGS]> {
-        let all = self.regs.as_slice().try_into();
-        all.map_err(|_| {
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the image has no complete registers",
-            )
-        })
-    }
-}
-
-/// How the call that a thread will repeat first is to be continued rather than begun.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Resume {
-    #[default]
-    Nothing,
-    /// The kernel's restart block at home holds it: the first call is continued by `restart_syscall` in the deputy.
-    RestartBlock { nr: u64 },
-    /// A call with a time-out that ends at this time: CLOCK_REALTIME in nanoseconds, so that the time on the way counts.
-    TimeLeft { nr: u64, until: u64 },
-    /// A transfer that has made this many bytes already.
-    Written { nr: u64, bytes: u64 },
-}
-
 /// An open file of `/proc` in which a process reads of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct OwnFile {
     pub fd: i32,
     /// As home names it.
@@ -283,52 +97,4 @@ pub struct OwnFile {
     /// What it was told away from home, and how much of that it has read. Home's kernel has the same of what it was told there.
     pub text: Vec<u8>,
     pub read: u64,
-}
-
-/// `prctl_mm_map` without its pointers to auxv and exe; read from `/proc/PID/stat` and, for brk, from the process.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct MmLayout {
-    pub start_code: u64,
-    pub end_code: u64,
-    pub start_data: u64,
-    pub end_data: u64,
-    pub start_brk: u64,
-    pub brk: u64,
-    pub start_stack: u64,
-    pub arg_start: u64,
-    pub arg_end: u64,
-    pub env_start: u64,
-    pub env_end: u64,
-}
-
-impl Resume {
-    /// Call `nr` has this much time left, now.
-    pub fn until(nr: u64, left: Duration) -> Resume {
-        let now = realtime_ns().max(0) as u64;
-        Resume::TimeLeft {
-            nr,
-            until: now.saturating_add(left.as_nanos().min(u128::from(u64::MAX)) as u64),
-        }
-    }
-
-    /// The call that it is about.
-    pub fn nr(&self) -> Option<u64> {
-        match self {
-            Resume::Nothing => None,
-            Resume::RestartBlock { nr }
-            | Resume::TimeLeft { nr, .. }
-            | Resume::Written { nr, .. } => Some(*nr),
-        }
-    }
-
-    /// The time that is left now.
-    pub fn left(&self) -> Option<Duration> {
-        match self {
-            Resume::TimeLeft { until, .. } => Some(Duration::from_nanos(
-                until.saturating_sub(realtime_ns().max(0) as u64),
-            )),
-            _ => None,
-        }
-    }
 }

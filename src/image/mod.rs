@@ -1,42 +1,53 @@
 //! A stopped process as data: what capture makes, what restore builds, what a migration sends and a checkpoint writes.
 
+// Format: what an image holds, and how that is read from a process.
+pub mod alarms;
 pub mod areas;
 pub mod attributes;
-pub mod backing;
 pub mod calls;
 pub mod capture;
 pub mod check;
 pub mod clocks;
 pub mod commons;
-mod contents;
+pub mod frames;
+pub mod marks;
+mod meta;
+mod program;
+pub mod ranges;
+pub mod vdso;
+pub mod way_back;
+
+// Transport: contents of memory on their way to a node or a file.
+pub mod ahead;
 pub mod copier;
 pub mod depot;
 pub mod eager;
 pub mod fetch;
-mod finish;
-pub mod frames;
-pub mod gadget;
-mod gate;
 mod late;
-pub mod layout;
-pub mod marks;
-mod meta;
 mod pace;
 pub mod pages;
 pub mod pull;
 pub mod push;
-pub mod ranges;
+mod send;
+pub mod shelved;
+mod squeeze;
+pub mod store;
+
+// Building: a process is made from an image.
+pub mod backing;
+mod contents;
+mod finish;
+pub mod gadget;
+mod gate;
+pub mod layout;
 pub mod relayout;
 pub mod replace;
 pub mod restore;
 pub mod sandbox;
 pub mod seed;
-mod send;
-mod squeeze;
-pub mod store;
 pub mod successor;
 mod track;
-pub mod vdso;
 
 pub use areas::{Area, FileArea, Kind};
-pub use meta::{HomeId, MAX_THREADS, Meta, MmLayout, Moment, OwnFile, Resume, Thread};
+pub use meta::{HomeId, Logbook, Meta, OwnFile, Seat};
+pub use program::{MAX_THREADS, MmLayout, Moment, Program, Thread};

@@ -47,7 +47,7 @@ pub type Again = Box<dyn FnMut(&[Range]) -> io::Result<TcpStream> + Send>;
 #[derive(Debug)]
 pub struct Puller {
     watch: Arc<WriteWatch>,
-    orders: Sender<Order>,
+    orders: Sender<Feed>,
     /// Wakes it for an order; and its end is the thread's.
     control: Option<UnixStream>,
     thread: Option<JoinHandle<()>>,
@@ -75,7 +75,7 @@ impl Window {
 }
 
 /// Contents come from now on.
-struct Order {
+struct Feed {
     conn: TcpStream,
     again: Option<Again>,
     /// Closed when all is there.
@@ -129,7 +129,7 @@ impl Puller {
         let (end, theirs) = UnixStream::pair()?;
         self.opened = true;
         let (taken, is_taken) = mpsc::channel();
-        let order = Order {
+        let order = Feed {
             conn,
             again,
             end: theirs,
@@ -180,7 +180,7 @@ struct Server {
     pid: i32,
     watch: Arc<WriteWatch>,
     control: UnixStream,
-    orders: Receiver<Order>,
+    orders: Receiver<Feed>,
     /// What is still to come.
     late: Late,
     open: Option<Box<Open>>,

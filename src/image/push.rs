@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::image::late::Late;
 use crate::image::ranges::Range;
-use crate::image::send::{Sender, Source};
+use crate::image::send::{Provenance, Sender};
 use crate::sys::pagemap::PAGE;
 use crate::sys::poll::{self, Interest};
 
@@ -72,7 +72,7 @@ pub fn push(pid: i32, ranges: &[Range], conn: &TcpStream, distant: bool) -> io::
         }
         match next(&mut left, at) {
             Some((start, end)) => {
-                sender.range(start, end, Source::Own)?;
+                sender.range(start, end, Provenance::Own)?;
                 sender.flush()?;
                 at = end;
             }

@@ -3,11 +3,11 @@
 use std::io;
 use std::os::fd::AsFd;
 
-use crate::image::gadget::{Call, DATA, run_list};
-use crate::image::layout::{self, Backed, Place};
+use crate::image::backing::{AtHand, backing_of};
+use crate::image::gadget::{Chore, DATA, run_list};
+use crate::image::layout::{self, Backed, Plot};
 use crate::image::restore::{GuestBuilder, invalid};
-use crate::image::{FileArea, Meta, areas};
-use crate::sys::backing::Backing;
+use crate::image::{FileArea, Program, areas};
 use crate::sys::mem;
 
 const SYS_MPROTECT: u64 = 10;
@@ -20,14 +20,14 @@ impl GuestBuilder {
     /// # Errors
     ///
     /// As for `create`: the guest is of no use any more.
-    pub fn adopt(&mut self, meta: &Meta, last: bool) -> io::Result<()> {
-        let mut places = layout::places(meta)?;
-        let files = areas::files(&meta.areas);
+    pub fn adopt(&mut self, program: &Program, last: bool, ready: &AtHand) -> io::Result<()> {
+        let mut places = layout::places(program)?;
+        let files = areas::files(&program.areas);
         let mut numbers = Vec::with_capacity(files.len());
         for file in files {
             let number = match self.files.of(&file) {
                 Some(number) => number,
-                None => self.add_file(file)?,
+                None => self.add_file(file, ready)?,
             };
             numbers.push(number);
         }
@@ -39,35 +39,35 @@ impl GuestBuilder {
         }
         let changes = layout::changes(&self.places, &places);
         let unmap = changes.unmap.iter().map(|(start, end)| {
-            Call::must(
+            Chore::must(
                 "clear memory",
                 SYS_MUNMAP,
                 [*start, end - start, 0, 0, 0, 0],
             )
         });
-        let mut calls: Vec<Call> = unmap.collect();
+        let mut calls: Vec<Chore> = unmap.collect();
         calls.extend(changes.map.iter().map(|place| self.mapping(place)));
         calls.extend(changes.protect.iter().map(accessible));
         self.kept = changes.kept;
         self.places = places;
-        self.huge.clone_from(&meta.huge);
+        self.huge.clone_from(&program.huge);
         calls.extend(self.advice());
         let stub = self.stub;
         run_list(self.injector()?, stub, &calls)?;
         match last {
-            true => self.set_state(meta),
+            true => self.set_state(program),
             false => Ok(()),
         }
     }
 
     /// Makes a file that the process has mapped since it was begun, and gives it to the guest.
-    fn add_file(&mut self, file: FileArea) -> io::Result<usize> {
+    fn add_file(&mut self, file: FileArea, ready: &AtHand) -> io::Result<usize> {
         const VECTOR: u64 = 56;
         const BYTE: u64 = 72;
         const CONTROL: u64 = 80;
         // Length, level and type, descriptor; and what fills the last word.
         const CONTROL_LEN: usize = 24;
-        let backing = Backing::new()?;
+        let backing = backing_of(&file, ready)?;
         self.gate.put(backing.as_fd())?;
         let base = self.stub + DATA;
         let message = [
@@ -84,7 +84,7 @@ impl GuestBuilder {
         let pid = self.pid();
         mem::write_all(pid, base, &bytes)?;
         let args = [self.gate.inner() as u64, base, 0, 0, 0, 0];
-        let call = [Call::must("receive a file", SYS_RECVMSG, args)];
+        let call = [Chore::must("receive a file", SYS_RECVMSG, args)];
         let stub = self.stub;
         run_list(self.injector()?, stub, &call)?;
         let mut control = [0; CONTROL_LEN];
@@ -97,8 +97,8 @@ impl GuestBuilder {
     }
 }
 
-fn accessible(place: &Place) -> Call {
+fn accessible(place: &Plot) -> Chore {
     let (len, prot) = (place.end - place.start, u64::from(place.first_prot()));
     let args = [place.start, len, prot, 0, 0, 0];
-    Call::must("protect memory", SYS_MPROTECT, args)
+    Chore::must("protect memory", SYS_MPROTECT, args)
 }

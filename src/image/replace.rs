@@ -7,18 +7,21 @@ use std::io::{self, Read};
 
 use serde::{Deserialize, Serialize};
 
+use crate::image::alarms::Alarms;
 use crate::image::backing::Backings;
-use crate::image::gadget::{SCRATCH, run_list};
+use crate::image::gadget::{Chore, SCRATCH, run_list};
 use crate::image::gate::Gate;
 use crate::image::restore::{GuestBuilder, gadget};
-use crate::image::sandbox::Empty;
-use crate::image::{Meta, areas, layout, vdso};
+use crate::image::sandbox::{Empty, Numbers};
+use crate::image::{Program, areas, layout, vdso};
 use crate::sys::inject::Injector;
+use crate::sys::launch::NOT_STARTED;
 use crate::sys::limits::{RLIMIT_AS, RLIMIT_DATA};
+use crate::sys::locks::Lock;
 use crate::sys::process::tgkill;
 use crate::sys::ptrace::Stopped;
 use crate::sys::{abi, mem};
-use crate::wire::channel::STUB_SIZE;
+use crate::wire::channel::{STUB_SIZE, stub_of};
 
 /// What a thread has besides its image.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,51 +32,124 @@ pub struct Besides {
     pub signals: u64,
 }
 
-/// Has process `pid`, which waits, go on as the image says, with this for each thread; its descriptors in these ranges are closed. It is
-/// traced by the caller until then, and killed if this fails after it has lost what it was.
+/// What a process is to become.
+#[derive(Clone, Copy)]
+pub struct Replacement<'a> {
+    pub program: &'a Program,
+    /// In the order of the image.
+    pub threads: &'a [Besides],
+    /// Memory that it shares.
+    pub shared: &'a [Shared],
+    /// Signals that it is to get after a time.
+    pub alarms: &'a Alarms,
+    /// Locks that it has, by its descriptors.
+    pub locks: &'a [(i32, Lock)],
+    /// Ranges of descriptors that it does not have.
+    pub closed: &'a [(u32, u32)],
+    /// Its threads get the numbers that they had.
+    pub numbers: bool,
+    /// So many of them get room for a stub where they had it.
+    pub stubs: u64,
+}
+
+/// Shared memory, and the descriptor by which it is to be mapped.
+#[derive(Clone, Copy, Debug)]
+pub struct Shared {
+    pub start: u64,
+    pub end: u64,
+    pub prot: u32,
+    pub fd: i32,
+    pub offset: u64,
+}
+
+/// A process that has become another one, and stands still. It ends with the thread that has made it so, if it is not let go before.
+pub struct Replaced {
+    first: Stopped,
+    others: Vec<i32>,
+}
+
+impl Replaced {
+    /// Its threads, in the order of the image.
+    pub fn threads(&self) -> Vec<i32> {
+        let others = self.others.iter().copied();
+        std::iter::once(self.first.pid()).chain(others).collect()
+    }
+
+    /// It goes on.
+    ///
+    /// # Errors
+    ///
+    /// When it has ended.
+    pub fn go_on(self) -> io::Result<()> {
+        for tid in self.others {
+            Stopped::known(tid).detach(0)?;
+        }
+        self.first.detach(0)
+    }
+}
+
+/// Has process `pid`, which waits, become that program. It is traced by the caller, and ends if this fails after it has lost what it was.
 ///
 /// # Errors
 ///
 /// What could not be done.
 pub fn replace(
     pid: i32,
-    (meta, threads): (&Meta, &[Besides]),
+    replacement: Replacement<'_>,
     memory: &mut impl Read,
-    closed: &[(u32, u32)],
-) -> io::Result<()> {
-    let places = layout::places(meta)?;
-    let files = Backings::new(areas::files(&meta.areas))?;
+) -> io::Result<Replaced> {
+    let program = replacement.program;
+    let places = layout::places(program)?;
+    let files = Backings::new(areas::files(&program.areas), &[])?;
     let empty = Empty {
         pid,
+        numbers: replacement.numbers.then_some(Numbers::Here),
         ..Empty::default()
     };
-    let mut builder = GuestBuilder::of(empty, meta, places, (files, Gate::new()?))?;
-    let [data, space] = meta.memory_limits;
+    let mut builder = GuestBuilder::of(empty, program, places, (files, Gate::new()?))?;
+    let [data, space] = program.memory_limits;
     builder.limits = [(RLIMIT_DATA, data), (RLIMIT_AS, space)];
     if let Err(error) = builder.seize() {
         // It is as it was.
         builder.empty = Empty::default();
         return Err(error);
     }
-    builder.clear_and_map(meta)?;
-    builder.receive(memory)?;
-    builder.run_here((meta, threads), closed)
+    let filled = builder
+        .clear_and_map(program)
+        .and_then(|()| builder.receive(memory));
+    if filled.is_err()
+        && let Ok(injector) = builder.injector()
+    {
+        // It is killed if it cannot even do that.
+        let _ = injector.call(abi::SYS_EXIT_GROUP, [NOT_STARTED as u64, 0, 0, 0, 0, 0]);
+    }
+    filled?;
+    builder.run_here(replacement)
 }
 
 impl GuestBuilder {
-    fn run_here(
-        mut self,
-        (meta, threads): (&Meta, &[Besides]),
-        closed: &[(u32, u32)],
-    ) -> io::Result<()> {
+    fn run_here(mut self, replacement: Replacement<'_>) -> io::Result<Replaced> {
+        let Replacement {
+            program, threads, ..
+        } = replacement;
         self.drop_the_rest()?;
         self.write_copy()?;
-        let calls = self.last_calls(closed)?;
+        let mut calls: Vec<Chore> = replacement.shared.iter().map(Shared::mapping).collect();
+        calls.extend(self.last_calls(replacement.closed)?);
         let stub = self.stub;
         run_list(self.injector()?, stub, &calls)?;
+        // To close any descriptor of a file gives up the locks on it.
+        for (fd, lock) in replacement.locks {
+            let (nr, args) = lock.call(*fd, stub + SCRATCH);
+            mem::write_all(self.pid(), stub + SCRATCH, &lock.encode())?;
+            self.injector()?.call(nr, args).map_err(|error| {
+                let why = format!("its lock on descriptor {fd}: {error}");
+                io::Error::new(error.kind(), why)
+            })?;
+        }
         let (others, _) = self.other_threads()?;
         let pid = self.pid();
-        for (thread, tid) in meta
+        for (thread, tid) in program
             .threads
             .iter()
             .zip(std::iter::once(&pid).chain(&others))
@@ -93,19 +169,45 @@ impl GuestBuilder {
                 tgkill(pid, *tid, signo)?;
             }
         }
-        let there = areas::of_guest(pid, &meta.areas)?;
+        let before = program.threads.iter().map(|thread| thread.tid);
+        let numbers = before.zip(std::iter::once(pid).chain(others.iter().copied()));
+        let numbers: Vec<(i32, i32)> = numbers.collect();
+        replacement
+            .alarms
+            .set(self.injector()?, stub + SCRATCH, &numbers)?;
+        let there = areas::of_guest(pid, &program.areas)?;
         let injector = self.injector()?;
         if let Some(call) = vdso::find_syscall(pid, &there) {
             injector.set_gadget(call);
             injector.call(abi::SYS_MUNMAP, [stub, STUB_SIZE, 0, 0, 0, 0])?;
+            let flags = abi::MAP_PRIVATE | abi::MAP_ANONYMOUS | abi::MAP_NORESERVE;
+            let prot = abi::PROT_READ | abi::PROT_WRITE | abi::PROT_EXEC;
+            for at in 0..replacement.stubs {
+                let args = [
+                    stub_of(stub, at),
+                    STUB_SIZE,
+                    prot,
+                    flags | abi::MAP_FIXED,
+                    u64::MAX,
+                    0,
+                ];
+                injector.call(abi::SYS_MMAP, args)?;
+            }
         }
         let first = self.let_go()?;
         // From here on it is not ours to end.
         self.empty = Empty::default();
-        for tid in others {
-            Stopped::known(tid).detach(0)?;
-        }
-        first.detach(0)
+        Ok(Replaced { first, others })
+    }
+}
+
+impl Shared {
+    /// In the place of whatever room the stack was given there.
+    fn mapping(&self) -> Chore {
+        const SHARED_FIXED: u64 = 0x01 | 0x10;
+        let (len, prot, fd) = (self.end - self.start, self.prot.into(), self.fd as u64);
+        let args = [self.start, len, prot, SHARED_FIXED, fd, self.offset];
+        Chore::must("map shared memory", abi::SYS_MMAP, args)
     }
 }
 

@@ -24,16 +24,16 @@ use std::sync::Arc;
 
 use crate::image::areas::TASK_END;
 use crate::image::attributes::words::Words;
-use crate::image::backing::Backings;
+use crate::image::backing::{AtHand, Backings};
 use crate::image::fetch::Missing;
-use crate::image::gadget::{self, Call, SCRATCH, run_list};
+use crate::image::gadget::{self, Chore, SCRATCH, run_list};
 use crate::image::gate::Gate;
-use crate::image::layout::{self, Backed, Place};
+use crate::image::layout::{self, Backed, Plot};
 use crate::image::marks::Marks;
 use crate::image::pull::Puller;
 use crate::image::ranges::Range;
 use crate::image::sandbox::{self, Empty, Numbers};
-use crate::image::{Area, FileArea, Kind, Meta, MmLayout, Thread, areas, vdso};
+use crate::image::{Area, FileArea, Kind, Meta, MmLayout, Program, Thread, areas, vdso};
 use crate::sys::inject::Injector;
 use crate::sys::limits;
 use crate::sys::mem::{self, ProcMem};
@@ -113,7 +113,7 @@ pub struct GuestBuilder {
     pub(super) empty: Empty,
     pub(super) injector: Option<Injector>,
     pub(super) stub: u64,
-    pub(super) places: Vec<Place>,
+    pub(super) places: Vec<Plot>,
     pub(super) files: Backings,
     /// The copy of home's vDSO that is to be patched, when this kernel's is not used: its address and bytes.
     pub(super) copy: Option<(u64, Vec<u8>)>,
@@ -162,14 +162,15 @@ pub struct GuestBuilder {
 
 impl GuestBuilder {
     /// Steps 1 to 5. With `conn`, the connection on which the contents will come, [`GuestBuilder::receive`] is fast.
-    /// With the `device`, some of it may come when the guest runs.
+    /// With the `device`, some of it may come when the guest runs. Nothing comes of the files that are `ready`.
     pub fn create(
         meta: &Meta,
         conn: Option<BorrowedFd<'_>>,
         device: Option<&Device>,
+        ready: &AtHand,
     ) -> io::Result<GuestBuilder> {
-        check_whole(meta)?;
-        GuestBuilder::sketch(meta, conn, device)
+        check_whole(&meta.program)?;
+        GuestBuilder::sketch(meta, conn, device, ready)
     }
 
     /// As `create`, from an image without the state of its threads, which a later one will have.
@@ -177,34 +178,35 @@ impl GuestBuilder {
         meta: &Meta,
         conn: Option<BorrowedFd<'_>>,
         device: Option<&Device>,
+        ready: &AtHand,
     ) -> io::Result<GuestBuilder> {
-        let places = layout::places(meta)?;
-        let files = Backings::new(areas::files(&meta.areas))?;
+        let places = layout::places(&meta.program)?;
+        let files = Backings::new(areas::files(&meta.program.areas), ready)?;
         let gate = Gate::new()?;
         let mut kept = files.descriptors();
         kept.extend(conn.map(|fd| fd.as_raw_fd()));
         kept.push(gate.inner());
         kept.extend(device.map(AsRawFd::as_raw_fd));
         let empty = sandbox::start(meta, kept)?;
-        let mut builder = GuestBuilder::of(empty, meta, places, (files, gate))?;
+        let mut builder = GuestBuilder::of(empty, &meta.program, places, (files, gate))?;
         builder.conn = conn.map(|fd| fd.as_raw_fd());
         builder.seize()?;
         builder.open_watch(device)?;
-        builder.clear_and_map(meta)?;
+        builder.clear_and_map(&meta.program)?;
         Ok(builder)
     }
 
     /// With what an image says, for a process that is still to be emptied.
     pub(super) fn of(
         empty: Empty,
-        meta: &Meta,
-        places: Vec<Place>,
+        program: &Program,
+        places: Vec<Plot>,
         (files, gate): (Backings, Gate),
     ) -> io::Result<GuestBuilder> {
         let forced = ProcMem::open(empty.pid);
         Ok(GuestBuilder {
             injector: None,
-            stub: meta.stub,
+            stub: program.stub,
             files,
             copy: None,
             has_own_vdso: false,
@@ -228,17 +230,17 @@ impl GuestBuilder {
             mentioned: Vec::new(),
             came: Vec::new(),
             earlier: Vec::new(),
-            threads: meta.threads.clone(),
-            actions: meta.actions.clone(),
-            mm: meta.mm,
-            limits: limits(meta, &places),
-            locked: meta.locked.clone(),
-            huge: meta.huge.clone(),
-            marks: meta.marks.clone(),
-            keys: meta.keys,
-            code_is_fixed: meta.code_is_fixed,
-            barriers: meta.barriers,
-            words: meta.words.clone(),
+            threads: program.threads.clone(),
+            actions: program.actions.clone(),
+            mm: program.mm,
+            limits: limits(program, &places),
+            locked: program.locked.clone(),
+            huge: program.huge.clone(),
+            marks: program.marks.clone(),
+            keys: program.keys,
+            code_is_fixed: program.code_is_fixed,
+            barriers: program.barriers,
+            words: program.words.clone(),
             places,
         })
     }
@@ -285,14 +287,14 @@ impl GuestBuilder {
     }
 
     /// Steps 4 and 5.
-    pub(super) fn clear_and_map(&mut self, meta: &Meta) -> io::Result<()> {
+    pub(super) fn clear_and_map(&mut self, program: &Program) -> io::Result<()> {
         let own = areas::areas(self.empty.pid)?;
-        let same_code = vdso::hash(self.empty.pid, &own)? == meta.vdso_hash;
+        let same_code = vdso::hash(self.empty.pid, &own)? == program.vdso_hash;
         let taken = Some(&own).filter(|_| same_code && self.empty.clock_offsets == (0, 0));
-        let (mut calls, has_own) = cleared(taken, &meta.areas, self.stub);
+        let (mut calls, has_own) = cleared(taken, &program.areas, self.stub);
         self.has_own_vdso = has_own;
         if !has_own {
-            let vdso = meta.areas.iter().find(|area| area.kind == Kind::Vdso);
+            let vdso = program.areas.iter().find(|area| area.kind == Kind::Vdso);
             self.copy = vdso.map(|area| (area.start, vec![0; area.len() as usize]));
         }
         let program = self
@@ -307,23 +309,23 @@ impl GuestBuilder {
     }
 
     /// What does not concern the layout is as this image has it, which is the last one.
-    pub(super) fn set_state(&mut self, meta: &Meta) -> io::Result<()> {
-        check_whole(meta)?;
-        self.threads = meta.threads.clone();
-        self.actions = meta.actions.clone();
-        self.mm = meta.mm;
-        self.limits = limits(meta, &self.places);
-        self.locked.clone_from(&meta.locked);
-        self.marks.clone_from(&meta.marks);
-        self.keys = meta.keys;
-        self.code_is_fixed = meta.code_is_fixed;
-        self.barriers = meta.barriers;
-        self.words.clone_from(&meta.words);
+    pub(super) fn set_state(&mut self, program: &Program) -> io::Result<()> {
+        check_whole(program)?;
+        self.threads = program.threads.clone();
+        self.actions = program.actions.clone();
+        self.mm = program.mm;
+        self.limits = limits(program, &self.places);
+        self.locked.clone_from(&program.locked);
+        self.marks.clone_from(&program.marks);
+        self.keys = program.keys;
+        self.code_is_fixed = program.code_is_fixed;
+        self.barriers = program.barriers;
+        self.words.clone_from(&program.words);
         Ok(())
     }
 
     /// Fresh memory where the process has some, or its copy of a file's.
-    pub(super) fn mapping(&self, place: &Place) -> Call {
+    pub(super) fn mapping(&self, place: &Plot) -> Chore {
         mapping(place, place.first_prot(), |backed| {
             self.files.descriptor(backed)
         })
@@ -331,7 +333,7 @@ impl GuestBuilder {
 }
 
 /// The same with this protection; `descriptor` gives the files their numbers.
-pub(super) fn mapping(place: &Place, prot: u32, descriptor: impl Fn(&Backed) -> RawFd) -> Call {
+pub(super) fn mapping(place: &Plot, prot: u32, descriptor: impl Fn(&Backed) -> RawFd) -> Chore {
     let grows = if place.kind == Kind::Stack {
         MAP_GROWSDOWN
     } else {
@@ -353,12 +355,15 @@ pub(super) fn mapping(place: &Place, prot: u32, descriptor: impl Fn(&Backed) -> 
     };
     let (len, prot) = (place.end - place.start, u64::from(prot));
     let args = [place.start, len, prot, flags, fd, offset];
-    Call::must("map memory", SYS_MMAP, args)
+    Chore::must("map memory", SYS_MMAP, args)
 }
 
-fn check_whole(meta: &Meta) -> io::Result<()> {
+fn check_whole(program: &Program) -> io::Result<()> {
     let whole = |thread: &Thread| thread.regs.len() == REGS;
-    if meta.threads.is_empty() || !meta.threads.iter().all(whole) || meta.actions.len() != 64 {
+    if program.threads.is_empty()
+        || !program.threads.iter().all(whole)
+        || program.actions.len() != 64
+    {
         return Err(invalid("the image is not complete"));
     }
     Ok(())
@@ -375,13 +380,13 @@ pub(super) fn invalid(what: &str) -> io::Error {
 }
 
 /// The program's limits, and above them what is only here: the room for calls, and the stack that is mapped before it is used.
-fn limits(meta: &Meta, places: &[Place]) -> [(u32, u64); 2] {
+fn limits(program: &Program, places: &[Plot]) -> [(u32, u64); 2] {
     let stack = |kind: Kind| kind == Kind::Stack;
     let whole = places.iter().filter(|place| stack(place.kind));
-    let used = meta.areas.iter().filter(|area| stack(area.kind));
+    let used = program.areas.iter().filter(|area| stack(area.kind));
     let whole: u64 = whole.map(|place| place.end - place.start).sum();
     let more = STUB_SIZE + whole.saturating_sub(used.map(Area::len).sum());
-    let [data, space] = meta.memory_limits;
+    let [data, space] = program.memory_limits;
     [
         (limits::RLIMIT_DATA, data.saturating_add(STUB_SIZE)),
         (limits::RLIMIT_AS, space.saturating_add(more)),
@@ -402,7 +407,7 @@ fn same_shape(here: &[&Area], home: &[&Area]) -> bool {
 }
 
 /// Takes away all that a process has but the room at its stub; true: its vDSO goes where `home` has it. `own`: its areas, if it may keep that.
-pub(super) fn cleared(own: Option<&Vec<Area>>, home: &[Area], stub: u64) -> (Vec<Call>, bool) {
+pub(super) fn cleared(own: Option<&Vec<Area>>, home: &[Area], stub: u64) -> (Vec<Chore>, bool) {
     let is_kernels = |area: &&Area| matches!(area.kind, Kind::Vdso | Kind::Vvar);
     let here: Vec<&Area> = own.into_iter().flatten().filter(is_kernels).collect();
     let home: Vec<&Area> = home.iter().filter(is_kernels).collect();
@@ -413,7 +418,7 @@ pub(super) fn cleared(own: Option<&Vec<Area>>, home: &[Area], stub: u64) -> (Vec
     let aside = stub + STUB_SIZE + ASIDE;
     let by = |area: &Area| aside + (area.start - here[0].start);
     let last = here[here.len() - 1];
-    let mut calls: Vec<Call> = here
+    let mut calls: Vec<Chore> = here
         .iter()
         .map(|area| moved(area, area.start, by(area)))
         .collect();
@@ -423,17 +428,17 @@ pub(super) fn cleared(own: Option<&Vec<Area>>, home: &[Area], stub: u64) -> (Vec
     (calls, true)
 }
 
-fn moved(area: &Area, from: u64, to: u64) -> Call {
+fn moved(area: &Area, from: u64, to: u64) -> Chore {
     let args = [from, area.len(), area.len(), MREMAP_MAYMOVE_FIXED, to, 0];
-    Call::must("move the vDSO", SYS_MREMAP, args)
+    Chore::must("move the vDSO", SYS_MREMAP, args)
 }
 
-fn unmapped(kept: &[(u64, u64)]) -> Vec<Call> {
+fn unmapped(kept: &[(u64, u64)]) -> Vec<Chore> {
     debug_assert!(kept.iter().all(|(_, end)| *end <= TASK_END));
     let ranges = layout::outside(kept).into_iter();
     ranges
         .map(|(start, end)| {
-            Call::must("clear memory", SYS_MUNMAP, [start, end - start, 0, 0, 0, 0])
+            Chore::must("clear memory", SYS_MUNMAP, [start, end - start, 0, 0, 0, 0])
         })
         .collect()
 }

@@ -14,6 +14,7 @@ use crate::sys::namespace::{
 };
 use crate::sys::process::{self, SIGKILL};
 use crate::sys::ptrace::wait_for;
+use crate::wire::again::next_number;
 
 /// For guests of root.
 const NOBODY: u32 = 65534;
@@ -47,24 +48,24 @@ fn attempt(meta: &Meta, kept: &[RawFd], own_users: bool) -> io::Result<Empty> {
     let (asks, serves) = UnixStream::pair()?;
     let offsets = meta.ahead(&Clocks::here());
     let plan = Plan {
-        uid: if meta.home.uid == 0 {
+        uid: if meta.seat.home.uid == 0 {
             NOBODY
         } else {
-            meta.home.uid
+            meta.seat.home.uid
         },
-        gid: if meta.home.gid == 0 {
+        gid: if meta.seat.home.gid == 0 {
             NOBODY
         } else {
-            meta.home.gid
+            meta.seat.home.gid
         },
-        name: &meta.comm,
-        stack: meta.stack_limit.0,
+        name: &meta.program.comm,
+        stack: meta.program.stack_limit.0,
         offsets,
         own_users,
         kept,
-        first: meta.threads.first().map_or(0, |thread| thread.tid),
+        first: meta.program.threads.first().map_or(0, |thread| thread.tid),
     };
-    let mut numbers = Numbers(asks);
+    let mut numbers = Numbers::Anchor(asks);
     let helper = process::fork(|| exit_code(help(&plan, &writer, &mut numbers, &serves)))?;
     drop(writer);
     drop(serves);
@@ -114,15 +115,25 @@ struct Plan<'a> {
     first: i32,
 }
 
-/// Asks process 1 of a guest's pid namespace to number its next thread.
+/// Who numbers the next thread.
 #[derive(Debug)]
-pub struct Numbers(UnixStream);
+pub enum Numbers {
+    /// Process 1 of a guest's pid namespace.
+    Anchor(UnixStream),
+    /// Whoever may do so at this node.
+    Here,
+}
 
 impl Numbers {
     /// The next thread that is made in the namespace gets `number`, if the kernel allows that (it is for the caller to check).
     pub fn next(&mut self, number: i32) -> io::Result<()> {
-        self.0.write_all(&number.to_le_bytes())?;
-        self.0.read_exact(&mut [0])
+        match self {
+            Numbers::Anchor(stream) => {
+                stream.write_all(&number.to_le_bytes())?;
+                stream.read_exact(&mut [0])
+            }
+            Numbers::Here => next_number(number),
+        }
     }
 }
 

@@ -75,7 +75,7 @@ pub(super) fn execute(injector: &mut Injector, stub: u64, seed: i32) -> io::Resu
 mod tests {
     use super::*;
     use crate::image::areas;
-    use crate::sys::process::{fork, kill, pause};
+    use crate::sys::process::{kill, pause};
     use crate::sys::ptrace::{EXITKILL, Now, Running, wait_for};
     use crate::sys::{procfs, trial};
 
@@ -83,7 +83,7 @@ mod tests {
     fn nothing_is_left_but_the_room_for_calls() {
         let stub = 0x5500_0000_0000;
         let file = program(stub).unwrap();
-        let pid = fork(|| {
+        let pid = trial::child(|| {
             const PRIVATE_FIXED: u64 = 0x32;
             let args = [stub, SCRATCH * 2, 7, PRIVATE_FIXED, u64::MAX, 0];
             assert_eq!(trial::call(abi::SYS_MMAP, args), stub as i64);
@@ -92,8 +92,7 @@ mod tests {
             loop {
                 pause();
             }
-        })
-        .unwrap();
+        });
         let mut there = [0];
         while mem::read_exact(pid, stub + SCRATCH, &mut there).is_err() || there == [0] {
             std::thread::yield_now();

@@ -12,18 +12,20 @@ use crate::image::ranges::Range;
 use crate::image::squeeze::Squeeze;
 use crate::sys::errno::EFAULT;
 use crate::sys::mem::{self, Buffer, ProcMem};
-use crate::sys::pagemap::PAGE;
+use crate::sys::pagemap::{PAGE, Pagemap};
 
 /// Of the levels of packing, the fastest.
 const LEVEL: u8 = 1;
 /// Contents of files go in smaller batches, as the receiver has to copy them: so both work at the same time, and in few pages of their own.
-const FILE_BYTES: usize = 256 << 10;
+const SMALL_BATCH: usize = 256 << 10;
+/// So do the first so many batches of any kind: a small process is gone before a larger buffer has paid for its pages.
+const FIRST_BATCHES: u64 = 64;
 /// Less is sent as it is.
 const LEAST_PACKED: usize = 16 << 10;
 
 /// Whose the bytes of a range are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum Provenance {
     Anonymous,
     /// The process's, over a file: zeros count.
     Own,
@@ -38,9 +40,12 @@ pub(super) enum Source {
     Late,
 }
 
-impl Source {
+impl Provenance {
     fn is_read(self) -> bool {
-        matches!(self, Source::Anonymous | Source::Own | Source::File)
+        matches!(
+            self,
+            Provenance::Anonymous | Provenance::Own | Provenance::File
+        )
     }
 }
 
@@ -51,7 +56,7 @@ struct Part {
     len: usize,
     /// Offset in the buffer.
     at: usize,
-    source: Source,
+    source: Provenance,
 }
 
 /// Contents on their way out, in batches.
@@ -64,6 +69,9 @@ pub(super) struct Sender<'a, W> {
     parts: Vec<Part>,
     fill: usize,
     forced: Option<ProcMem>,
+    map: Option<Pagemap>,
+    /// The last batch had pages in common with another process.
+    inherits: bool,
     /// What could not be read.
     pub unread: Vec<Range>,
     /// Bytes of contents so far, as they were sent.
@@ -83,19 +91,23 @@ impl<'a, W: Write> Sender<'a, W> {
             parts: Vec::new(),
             fill: 0,
             forced: None,
+            map: None,
+            inherits: false,
             unread: Vec::new(),
             bytes: 0,
             batches: 0,
         }
     }
 
-    pub(super) fn range(&mut self, start: u64, end: u64, source: Source) -> io::Result<()> {
-        let most = match source {
-            Source::File => FILE_BYTES,
-            _ => BATCH_BYTES,
-        };
+    pub(super) fn range(&mut self, start: u64, end: u64, source: Provenance) -> io::Result<()> {
         let mut addr = start;
         while addr < end {
+            // What a distant link carries is learnt from large ones.
+            let first = self.batches < FIRST_BATCHES && self.squeeze.is_none();
+            let most = match source == Provenance::File || first {
+                true => SMALL_BATCH,
+                false => BATCH_BYTES,
+            };
             if self.fill >= most || self.parts.len() == BATCH_PIECES {
                 self.flush()?;
             }
@@ -107,7 +119,7 @@ impl<'a, W: Write> Sender<'a, W> {
         Ok(())
     }
 
-    fn add(&mut self, addr: u64, len: usize, source: Source) {
+    fn add(&mut self, addr: u64, len: usize, source: Provenance) {
         let at = self.fill;
         self.parts.push(Part {
             addr,
@@ -118,7 +130,7 @@ impl<'a, W: Write> Sender<'a, W> {
     }
 
     /// Mentions a range without its contents.
-    pub(super) fn mention(&mut self, start: u64, end: u64, source: Source) -> io::Result<()> {
+    pub(super) fn mention(&mut self, start: u64, end: u64, source: Provenance) -> io::Result<()> {
         const MOST: usize = 1 << 30;
         for addr in (start..end).step_by(MOST) {
             if self.parts.len() == BATCH_PIECES {
@@ -135,11 +147,11 @@ impl<'a, W: Write> Sender<'a, W> {
         self.flush()?;
         let mut addr = range.0;
         while addr < range.1 {
-            let most = (range.1 - addr).min(FILE_BYTES as u64) as usize;
+            let most = (range.1 - addr).min(SMALL_BATCH as u64) as usize;
             let got = file.read_at(&mut self.buffer[..most], offset + (addr - range.0))?;
             let len = got.next_multiple_of(PAGE as usize);
             self.buffer[got..len].fill(0);
-            let (at, source) = (0, Source::File);
+            let (at, source) = (0, Provenance::File);
             self.send(&[Part {
                 addr,
                 len,
@@ -159,6 +171,9 @@ impl<'a, W: Write> Sender<'a, W> {
         let parts = std::mem::take(&mut self.parts);
         let wanted = std::mem::take(&mut self.fill);
         let read = parts.iter().filter(|part| part.source.is_read());
+        if wanted > 0 && self.read_inherited(read.clone()).unwrap_or(false) {
+            return self.send(&parts);
+        }
         let ranges: Vec<(u64, usize)> = read.map(|part| (part.addr, part.len)).collect();
         let got = match mem::read_many(self.pid, &ranges, &mut self.buffer[..wanted]) {
             Ok(got) => got,
@@ -171,6 +186,39 @@ impl<'a, W: Write> Sender<'a, W> {
             self.force(parts, got)?
         };
         self.send(&parts)
+    }
+
+    /// Reads parts by `/proc` if the longest has pages in common with a parent or a child. That is slower, but the usual call has the kernel copy each such
+    /// page for the process: a pool of workers would take its memory as many times over as it has workers. False: they are not read.
+    fn read_inherited<'p>(
+        &mut self,
+        parts: impl Iterator<Item = &'p Part> + Clone,
+    ) -> io::Result<bool> {
+        let own = parts.clone().filter(|part| part.source != Provenance::File);
+        let Some(longest) = own.max_by_key(|part| part.len) else {
+            return Ok(false);
+        };
+        // Of a small batch it takes about as long to find that out as the other way would save.
+        if !self.inherits || longest.len > SMALL_BATCH {
+            let map = self
+                .map
+                .take()
+                .map_or_else(|| Pagemap::open(self.pid), Ok)?;
+            let end = longest.addr + longest.len as u64;
+            self.inherits = self.map.insert(map).has_inherited(longest.addr, end)?;
+        }
+        if !self.inherits {
+            return Ok(false);
+        }
+        let memory = self
+            .forced
+            .take()
+            .map_or_else(|| ProcMem::open(self.pid), Ok)?;
+        let memory = self.forced.insert(memory);
+        for part in parts {
+            memory.read_exact(part.addr, &mut self.buffer[part.at..][..part.len])?;
+        }
+        Ok(true)
     }
 
     /// Reads page by page what could not be read at once: areas that the program itself may not read, and pages behind the
@@ -197,12 +245,12 @@ impl<'a, W: Write> Sender<'a, W> {
                         at,
                         ..part
                     });
-                } else if part.source == Source::File {
+                } else if part.source == Provenance::File {
                     readable.push(Part {
                         addr,
                         len: part.len - offset,
                         at,
-                        source: Source::Ended,
+                        source: Provenance::Ended,
                     });
                     break;
                 } else {
@@ -309,14 +357,17 @@ fn as_they_are<'a>(
 
 /// Divides a part where pages of zeros begin and end.
 fn divide(part: &Part, buffer: &[u8], pieces: &mut Vec<(Piece, usize)>) {
-    let file = matches!(part.source, Source::File | Source::Covered | Source::Ended);
+    let file = matches!(
+        part.source,
+        Provenance::File | Provenance::Covered | Provenance::Ended
+    );
     if !part.source.is_read() {
         let piece = Piece {
             addr: part.addr,
             len: part.len as u32,
             file,
-            kept: matches!(part.source, Source::Kept | Source::Covered),
-            late: matches!(part.source, Source::Late | Source::Ended),
+            kept: matches!(part.source, Provenance::Kept | Provenance::Covered),
+            late: matches!(part.source, Provenance::Late | Provenance::Ended),
             ..Piece::default()
         };
         return pieces.push((piece, part.at));
@@ -326,7 +377,7 @@ fn divide(part: &Part, buffer: &[u8], pieces: &mut Vec<(Piece, usize)>) {
         let len = (part.len - offset).min(PAGE as usize);
         let at = part.at + offset;
         let zero = is_zero(&buffer[at..at + len]);
-        if zero && part.source == Source::Anonymous {
+        if zero && part.source == Provenance::Anonymous {
             continue;
         }
         let addr = part.addr + offset as u64;

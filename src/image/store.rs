@@ -19,6 +19,8 @@ use super::pace::Pace;
 pub const FROZEN: &[u8; 8] = b"MOSFRZ02";
 pub const SAVED_1: &[u8; 8] = b"MOSCKPT1";
 pub const SAVED: &[u8; 8] = b"MOSCKPT2";
+/// So begins a checkpoint of several processes.
+pub const SAVED_TREE: &[u8; 8] = b"MOSCKPT3";
 /// Bytes that are written at once.
 const CHUNK: usize = 1 << 20;
 /// Set in the length of a chunk that is packed.
@@ -137,26 +139,7 @@ impl<R: Read> Reader<R> {
         Ok(Reader { file, chunk, at: 0 })
     }
 
-    /// Reads up to the end, and looks at nothing but the checksums.
-    ///
-    /// # Errors
-    ///
-    /// `InvalidData` when it is damaged; those of the file.
-    pub fn check(mut self) -> io::Result<()> {
-        while !self.next_raw()?.1 {}
-        Ok(())
-    }
-
     fn next_chunk(&mut self) -> io::Result<()> {
-        let (packed, _) = self.next_raw()?;
-        if packed {
-            self.chunk = decompress_to_vec_with_limit(&self.chunk, CHUNK).map_err(|_| bad())?;
-        }
-        Ok(())
-    }
-
-    /// The next chunk as it is in the file: whether it is packed, and whether it is the end.
-    fn next_raw(&mut self) -> io::Result<(bool, bool)> {
         let mut len = [0; 4];
         self.file.read_exact(&mut len)?;
         let word = u32::from_le_bytes(len);
@@ -167,7 +150,7 @@ impl<R: Read> Reader<R> {
         self.chunk.resize(len, 0);
         self.at = 0;
         if len == 0 {
-            return Ok((false, true));
+            return Ok(());
         }
         let mut sum = [0; 4];
         self.file.read_exact(&mut sum)?;
@@ -175,7 +158,10 @@ impl<R: Read> Reader<R> {
         if crc32fast::hash(&self.chunk) != u32::from_le_bytes(sum) {
             return Err(bad());
         }
-        Ok((word & PACKED != 0, false))
+        if word & PACKED != 0 {
+            self.chunk = decompress_to_vec_with_limit(&self.chunk, CHUNK).map_err(|_| bad())?;
+        }
+        Ok(())
     }
 }
 

@@ -12,9 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::image::capture;
 use crate::image::finish::{PR_SET_MM, PR_SET_MM_MAP, mm_map, registers};
-use crate::image::gadget::{Call, DATA, SCRATCH, run_list};
+use crate::image::gadget::{Chore, DATA, SCRATCH, run_list};
 use crate::image::restore::{cleared, gadget, mapping};
-use crate::image::{Area, Kind, Meta, MmLayout, Thread, areas, layout, seed};
+use crate::image::{
+    Area, Kind, Logbook, Meta, MmLayout, Program, Thread, areas, layout, seed, shelved,
+};
 use crate::sys::inject::Injector;
 use crate::sys::pagemap::{PAGE, Pagemap, Want};
 use crate::sys::ptrace::Stopped;
@@ -38,7 +40,7 @@ pub struct Successor {
     pub begins: bool,
     /// The files that it maps, in the order of [`areas::files`]. Whose they are is for the receiver to say.
     pub files: Vec<HomeFile>,
-    pub pieces: Vec<Piece>,
+    pub pieces: Vec<Overlay>,
     /// Of one that was at home: how often its process has moved, now included, and the CPU time that it has used elsewhere.
     pub nmigs: u32,
     pub cpu_away_ns: u64,
@@ -46,7 +48,7 @@ pub struct Successor {
 
 /// Memory that is not as its file has it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Piece {
+pub struct Overlay {
     pub start: u64,
     pub len: u64,
     /// Up to the last byte that is not zero.
@@ -91,20 +93,26 @@ impl Successor {
     /// The image of the process, of whose last program it was `before`.
     pub fn image(&self, before: &Meta) -> Meta {
         Meta {
-            threads: vec![self.thread.clone()],
-            areas: self.areas.clone(),
-            mm: self.mm,
-            comm: self.comm.clone(),
-            needs: self.needs,
-            actions: actions_after(&before.actions),
-            locked: Vec::new(),
-            huge: Vec::new(),
-            marks: Default::default(),
-            home_marks: Some(Default::default()),
-            keys: 0,
-            barriers: 0,
-            home_has: Some(Vec::new()),
-            ..before.clone()
+            program: Program {
+                threads: vec![self.thread.clone()],
+                areas: self.areas.clone(),
+                mm: self.mm,
+                comm: self.comm.clone(),
+                needs: self.needs,
+                actions: actions_after(&before.program.actions),
+                locked: Vec::new(),
+                huge: Vec::new(),
+                marks: Default::default(),
+                keys: 0,
+                barriers: 0,
+                ..before.program.clone()
+            },
+            seat: before.seat.clone(),
+            journey: Logbook {
+                home_marks: Some(Default::default()),
+                home_has: Some(Vec::new()),
+                ..before.journey.clone()
+            },
         }
     }
 }
@@ -123,17 +131,12 @@ fn home_file(pid: i32, path: &str, inode: u64) -> io::Result<HomeFile> {
     if found.ino() != inode {
         return Err(io::Error::other(format!("{path} has been replaced")));
     }
-    Ok(HomeFile {
-        home: Ipv4Addr::UNSPECIFIED,
-        name: (found.dev(), found.ino()),
-        size: found.len(),
-        changed: [found.ctime() as u64, found.ctime_nsec() as u64],
-    })
+    Ok(shelved::known_as(&found, Ipv4Addr::UNSPECIFIED))
 }
 
 /// What stands between two addresses.
-fn told(pieces: &[Piece], (start, end): (u64, u64)) -> &[u8] {
-    let holds = |piece: &&Piece| piece.start <= start && end <= piece.start + piece.len;
+fn told(pieces: &[Overlay], (start, end): (u64, u64)) -> &[u8] {
+    let holds = |piece: &&Overlay| piece.start <= start && end <= piece.start + piece.len;
     let Some(piece) = pieces.iter().find(holds) else {
         return &[];
     };
@@ -142,7 +145,7 @@ fn told(pieces: &[Piece], (start, end): (u64, u64)) -> &[u8] {
 }
 
 /// Its arguments, and what its kernel has written into copies of its files.
-fn pieces(pid: i32, areas: &[Area], rsp: u64) -> io::Result<Vec<Piece>> {
+fn pieces(pid: i32, areas: &[Area], rsp: u64) -> io::Result<Vec<Overlay>> {
     let map = Pagemap::open(pid)?;
     let mut pieces = Vec::new();
     for area in areas.iter().filter(|area| area.is_program()) {
@@ -155,7 +158,7 @@ fn pieces(pid: i32, areas: &[Area], rsp: u64) -> io::Result<Vec<Piece>> {
             let mut bytes = mem::read_vec(pid, start, (end - start) as usize)?;
             let used = bytes.iter().rposition(|byte| *byte != 0);
             bytes.truncate(used.map_or(0, |last| last + 1));
-            pieces.push(Piece {
+            pieces.push(Overlay {
                 start,
                 len: end - start,
                 bytes,
@@ -187,44 +190,44 @@ pub fn take_over(
     seed: RawFd,
     meta: &Meta,
     files: &[RawFd],
-    pieces: &[Piece],
+    pieces: &[Overlay],
 ) -> io::Result<()> {
-    let (pid, stub) = (task.pid(), meta.stub);
+    let (pid, stub) = (task.pid(), meta.program.stub);
     let mut injector = Injector::new(task, gadget(stub))?;
     seed::execute(&mut injector, stub, seed)?;
     let own = areas::areas(pid)?;
-    let (mut calls, has_own_vdso) = cleared(Some(&own), &meta.areas, stub);
+    let (mut calls, has_own_vdso) = cleared(Some(&own), &meta.program.areas, stub);
     if !has_own_vdso {
         return Err(io::Error::other("its kernel has another vDSO than home's"));
     }
-    let places = layout::places(meta)?;
+    let places = layout::places(&meta.program)?;
     let program = places.iter();
     let program = program.filter(|place| !matches!(place.kind, Kind::Vdso | Kind::Vvar));
     calls.extend(program.map(|place| mapping(place, place.prot, |backed| files[backed.file])));
-    let layout = mm_map(&meta.mm);
+    let layout = mm_map(&meta.program.mm);
     let name = layout.len() * 8;
     let mut data: Vec<u8> = layout.into_iter().flat_map(u64::to_le_bytes).collect();
-    data.extend(meta.comm.bytes().chain([0]));
+    data.extend(meta.program.comm.bytes().chain([0]));
     mem::write_all(pid, stub + DATA, &data)?;
     let whole = [PR_SET_MM, PR_SET_MM_MAP, stub + DATA, name as u64, 0, 0];
-    calls.push(Call::must("set up the heap", abi::SYS_PRCTL, whole));
+    calls.push(Chore::must("set up the heap", abi::SYS_PRCTL, whole));
     let named = [abi::PR_SET_NAME, stub + DATA + name as u64, 0, 0, 0, 0];
-    calls.push(Call::may(abi::SYS_PRCTL, named));
+    calls.push(Chore::may(abi::SYS_PRCTL, named));
     let all = [0, u64::from(u32::MAX), 0, 0, 0, 0];
-    calls.push(Call::must("close descriptors", abi::SYS_CLOSE_RANGE, all));
+    calls.push(Chore::must("close descriptors", abi::SYS_CLOSE_RANGE, all));
     // The program cannot change the code by which its host makes calls in it. Kernels before 6.10 have no seals.
-    calls.push(Call::may(abi::SYS_MSEAL, [stub, SCRATCH, 0, 0, 0, 0]));
+    calls.push(Chore::may(abi::SYS_MSEAL, [stub, SCRATCH, 0, 0, 0, 0]));
     run_list(&mut injector, stub, &calls)?;
     for piece in pieces {
         write(pid, piece)?;
     }
-    let first = &meta.threads[0];
+    let first = &meta.program.threads[0];
     *injector.saved_mut() = registers(first)?;
     injector.set_mask(first.mask);
     injector.finish()?.set_xsave(&first.xsave)
 }
 
-fn write(pid: i32, piece: &Piece) -> io::Result<()> {
+fn write(pid: i32, piece: &Overlay) -> io::Result<()> {
     if piece.len > MOST {
         return Err(io::ErrorKind::InvalidData.into());
     }

@@ -5,8 +5,8 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use crate::image::fetch::{Missing, Part};
-use crate::image::gadget::Call;
-use crate::image::layout::{self, Backed, Place};
+use crate::image::gadget::Chore;
+use crate::image::layout::{self, Backed, Plot};
 use crate::image::pull::Puller;
 use crate::image::ranges::{self, Range};
 use crate::image::restore::{GuestBuilder, invalid};
@@ -89,7 +89,7 @@ impl GuestBuilder {
         self.puller = Some(Puller::start(watch, self.pid(), &self.late)?);
         let map = Pagemap::open(self.pid())?;
         let mut touched = Vec::new();
-        let waits = |place: &&Place| {
+        let waits = |place: &&Plot| {
             let mut inside = ranges::within(&self.late, place.start, place.end);
             place.is_anonymous() && inside.next().is_some()
         };
@@ -107,10 +107,12 @@ impl GuestBuilder {
 
     /// The files of which contents may come when they are needed, and what maps them.
     pub(super) fn fetched(&self) -> Vec<(Backed, Range)> {
-        match self.missing {
+        let mut parts = match self.missing {
             Some(_) => layout::fetched_places(&self.places),
             None => Vec::new(),
-        }
+        };
+        parts.retain(|(backed, _)| !self.files.is_ready(backed));
+        parts
     }
 
     /// Holes of these files are missing contents from now on.
@@ -131,14 +133,14 @@ impl GuestBuilder {
     }
 
     /// Whether a place is to have huge pages: all of it, else the kernel would divide it.
-    fn is_huge(&self, place: &Place) -> bool {
+    fn is_huge(&self, place: &Plot) -> bool {
         place.is_anonymous() && ranges::holds(&self.huge, place.start, place.end)
     }
 
     /// Asks for huge pages, before there are contents.
-    pub(super) fn advice(&self) -> Vec<Call> {
+    pub(super) fn advice(&self) -> Vec<Chore> {
         let huge = self.places.iter().filter(|place| self.is_huge(place));
-        let advise = |place: &Place| {
+        let advise = |place: &Plot| {
             let args = [
                 place.start,
                 place.end - place.start,
@@ -147,7 +149,7 @@ impl GuestBuilder {
                 0,
                 0,
             ];
-            Call::may(abi::SYS_MADVISE, args)
+            Chore::may(abi::SYS_MADVISE, args)
         };
         huge.map(advise).collect()
     }

@@ -6,7 +6,7 @@ use super::mailbox::Mailbox;
 use super::room::Amount;
 use super::{Address, Message, Sender};
 use crate::wire::channel::Token;
-use crate::wire::mail::{Place, Plug, Stream};
+use crate::wire::mail::{Doorway, Plug, Stream};
 
 /// All of one process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -19,14 +19,14 @@ pub struct Carried {
     pub lines: Vec<Line>,
     pub mailbox: Option<Mailbox>,
     pub door: Option<Token>,
-    pub known: Vec<(Stream, Known)>,
+    pub known: Vec<(Stream, Correspondent)>,
     /// Where the program has the filter that its reads look at; 0: nowhere.
     pub filter: u64,
 }
 
 /// What a mailbox knows of one who sends to it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Known {
+pub struct Correspondent {
     pub sender: Sender,
     /// The number of the last message that came.
     pub got: u64,
@@ -39,7 +39,7 @@ pub struct Known {
 pub struct Line {
     pub to: Address,
     /// Where that was when it was last heard of.
-    pub place: Option<Place>,
+    pub place: Option<Doorway>,
     pub stream: Stream,
     /// The number of the next message.
     pub next: u64,

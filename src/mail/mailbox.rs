@@ -50,7 +50,7 @@ pub struct Seen {
 
 /// What a read comes to.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Read<'a> {
+pub enum Reading<'a> {
     /// These bytes, of the message at this place: to be confirmed by [`Mailbox::has_read`].
     Text(&'a [u8], usize),
     /// An end of the file.
@@ -122,9 +122,9 @@ impl Mailbox {
     }
 
     /// What a read of at most `room` bytes gets.
-    pub fn read(&self, filter: &Filter, room: usize) -> Read<'_> {
+    pub fn read(&self, filter: &Filter, room: usize) -> Reading<'_> {
         if self.ended {
-            return Read::End;
+            return Reading::End;
         }
         let home = u32::from(self.owner.address.home);
         let fits = |message: &Message| {
@@ -135,16 +135,16 @@ impl Mailbox {
         let at = match filter.number {
             None => self.messages.iter().position(is_wanted),
             Some(number) => match self.messages.get(number) {
-                Some(message) if !is_wanted(message) => return Read::Unfit,
+                Some(message) if !is_wanted(message) => return Reading::Unfit,
                 message => message.map(|_| number),
             },
         };
         let Some(at) = at else {
-            return Read::Nothing;
+            return Reading::Nothing;
         };
         let text = &self.messages[at].text;
         let text = &text[filter.offset.min(text.len())..];
-        Read::Text(&text[..room.min(text.len())], at)
+        Reading::Text(&text[..room.min(text.len())], at)
     }
 
     /// The message at this place was looked at; its length.

@@ -1,7 +1,9 @@
-//! Messages between processes (`direct_communication(7)`): what a mailbox holds, which message a read gets, and who may send how much. Pure: no I/O.
+//! Messages between processes (`direct_communication(7)`): what a mailbox holds, which message a read gets, and who may send how much; and pipes
+//! and connections that go the same way. Pure: no I/O.
 
 pub mod carried;
 pub mod filter;
+pub mod flow;
 pub mod mailbox;
 pub mod names;
 pub mod outgoing;

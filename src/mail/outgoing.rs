@@ -6,7 +6,7 @@ use super::carried::Line;
 use super::room::Amount;
 use super::words::Word;
 use super::{Address, Message};
-use crate::wire::mail::{Place, Stream};
+use crate::wire::mail::{Doorway, Stream};
 
 /// Whether a message can be sent now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,9 +18,9 @@ pub enum Room {
     None,
 }
 
-pub struct Outgoing {
+pub struct Outbox {
     pub to: Address,
-    pub place: Option<Place>,
+    pub place: Option<Doorway>,
     pub stream: Stream,
     next: u64,
     sent: VecDeque<Message>,
@@ -30,11 +30,13 @@ pub struct Outgoing {
     is_full: bool,
     /// The receiver has said on this connection what it has.
     is_met: bool,
+    /// It has been asked to say so since the last message.
+    is_asked: bool,
 }
 
-impl Outgoing {
-    pub fn new(to: Address, stream: Stream) -> Outgoing {
-        Outgoing::of(Line {
+impl Outbox {
+    pub fn new(to: Address, stream: Stream) -> Outbox {
+        Outbox::of(Line {
             to,
             place: None,
             stream,
@@ -44,8 +46,8 @@ impl Outgoing {
     }
 
     /// One that has come from elsewhere.
-    pub fn of(line: Line) -> Outgoing {
-        Outgoing {
+    pub fn of(line: Line) -> Outbox {
+        Outbox {
             to: line.to,
             place: line.place,
             stream: line.stream,
@@ -55,6 +57,7 @@ impl Outgoing {
             wants: None,
             is_full: false,
             is_met: false,
+            is_asked: false,
         }
     }
 
@@ -124,8 +127,15 @@ impl Outgoing {
         let room = Amount::one(message.text.len() as u64);
         self.promised = self.promised.minus(room);
         put(self.next, &message, out);
-        self.next += 1;
+        (self.next, self.is_asked) = (self.next + 1, false);
         self.sent.push_back(message);
+    }
+
+    /// Has the receiver say at once what has arrived.
+    pub fn ask(&mut self, out: &mut Vec<u8>) {
+        if self.is_met && !self.is_settled() && !std::mem::replace(&mut self.is_asked, true) {
+            Word::Asks.encode(out);
+        }
     }
 
     /// Hears the receiver; the error number if that refuses.
@@ -154,7 +164,7 @@ impl Outgoing {
                 Word::Returns(unused).encode(out);
             }
             Word::Moves(node) => {
-                let place = self.place.map(|place| Place { node, ..place });
+                let place = self.place.map(|place| Doorway { node, ..place });
                 self.place = place;
             }
             Word::Refused { errno } => {

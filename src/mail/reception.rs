@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::carried::Known;
+use super::carried::Correspondent;
 use super::mailbox::Mailbox;
 use super::room::{Amount, left, promise};
 use super::words::{Nonsense, Word};
@@ -10,11 +10,16 @@ use super::{MOST_BYTES, MOST_MESSAGES, Message, Sender};
 use crate::wire::mail::Stream;
 
 const EACCES: i32 = 13;
+/// A sender is told of more than this at once: it keeps all until then.
+const UNTOLD: Amount = Amount {
+    messages: 64,
+    bytes: 256 << 10,
+};
 
 #[derive(Default)]
 pub struct Reception {
     pub mailbox: Option<Mailbox>,
-    known: HashMap<Stream, Known>,
+    known: HashMap<Stream, Correspondent>,
     /// By the number of the connection.
     senders: BTreeMap<u64, Incoming>,
     /// How many have wanted room so far.
@@ -32,6 +37,9 @@ struct Incoming {
     is_recalled: bool,
     /// Something came that it has not been told of.
     is_behind: bool,
+    /// How much that is, and whether it waits to be told.
+    untold: Amount,
+    is_waiting: bool,
     out: Vec<u8>,
 }
 
@@ -42,7 +50,7 @@ struct Wants {
 }
 
 impl Reception {
-    pub fn new(mailbox: Option<Mailbox>, known: Vec<(Stream, Known)>) -> Reception {
+    pub fn new(mailbox: Option<Mailbox>, known: Vec<(Stream, Correspondent)>) -> Reception {
         Reception {
             mailbox,
             known: known.into_iter().collect(),
@@ -52,14 +60,14 @@ impl Reception {
 
     /// A sender is about to come with this stream.
     pub fn introduce(&mut self, stream: Stream, sender: Sender) {
-        self.known.entry(stream).or_insert(Known {
+        self.known.entry(stream).or_insert(Correspondent {
             sender,
             got: 0,
             promised: Amount::default(),
         });
     }
 
-    pub fn known(&self) -> Vec<(Stream, Known)> {
+    pub fn known(&self) -> Vec<(Stream, Correspondent)> {
         let known = self.known.iter();
         known.map(|(stream, known)| (*stream, *known)).collect()
     }
@@ -72,6 +80,8 @@ impl Reception {
             wants: None,
             is_recalled: false,
             is_behind: false,
+            untold: Amount::default(),
+            is_waiting: false,
             out: Vec::new(),
         };
         self.senders.insert(id, incoming);
@@ -115,7 +125,9 @@ impl Reception {
     /// When it says what cannot be: the connection is to be ended.
     pub fn hear(&mut self, id: u64, word: Word, text: Vec<u8>) -> Result<bool, Nonsense> {
         let incoming = self.senders.get_mut(&id).ok_or(Nonsense)?;
+        incoming.notes(word);
         match word {
+            Word::Asks => {}
             Word::Begins {
                 stream,
                 next,
@@ -189,12 +201,22 @@ impl Reception {
         Ok(false)
     }
 
+    /// Whether a sender waits to be told what has come of it, or soon would for lack of room.
+    pub fn is_pressing(&self, id: u64) -> bool {
+        self.senders.get(&id).is_some_and(|incoming| {
+            let known = incoming.stream.and_then(|stream| self.known.get(&stream));
+            let has_room = known.is_some_and(|known| known.promised.holds(incoming.untold));
+            incoming.is_waiting || !has_room || !UNTOLD.holds(incoming.untold)
+        })
+    }
+
     /// Tells a sender what has come of it, and how much more it may send.
     pub fn confirm(&mut self, id: u64) {
         let left = self.left();
         let (Some(mailbox), Some(incoming)) = (&self.mailbox, self.senders.get_mut(&id)) else {
             return;
         };
+        (incoming.untold, incoming.is_waiting) = (Amount::default(), false);
         let known = incoming
             .stream
             .and_then(|stream| self.known.get_mut(&stream));
@@ -281,12 +303,20 @@ impl Reception {
 }
 
 impl Incoming {
+    /// A message may be told of later; after any other word the sender waits.
+    fn notes(&mut self, word: Word) {
+        match word {
+            Word::Text { len, .. } => self.untold = self.untold.plus(Amount::one(len as u64)),
+            _ => self.is_waiting = true,
+        }
+    }
+
     /// Whether all has come that was on its way when it connected.
-    fn has_all(&self, known: &Known) -> bool {
+    fn has_all(&self, known: &Correspondent) -> bool {
         known.got + 1 >= self.next
     }
 
-    fn say_got(&mut self, known: &mut Known, more: Amount) {
+    fn say_got(&mut self, known: &mut Correspondent, more: Amount) {
         known.promised = known.promised.plus(more);
         let number = known.got;
         Word::Got { number, more }.encode(&mut self.out);

@@ -1,8 +1,8 @@
 use std::net::Ipv4Addr;
 
 use super::filter::{Filter, Impossible, SIZE};
-use super::mailbox::{Flags, Mailbox, Read};
-use super::outgoing::{Outgoing, Room};
+use super::mailbox::{Flags, Mailbox, Reading};
+use super::outgoing::{Outbox, Room};
 use super::reception::Reception;
 use super::room::{Amount, left, promise};
 use super::words::{WORD_LEN, Word};
@@ -47,10 +47,10 @@ fn interested(conditions: u8, words: [i32; 5], pattern: &[u8], last: [i32; 2]) -
 /// Reads as a program does, and gives the text.
 fn take(mailbox: &mut Mailbox, filter: &Filter, room: usize) -> Result<String, &'static str> {
     let (text, at) = match mailbox.read(filter, room) {
-        Read::Text(text, at) => (String::from_utf8_lossy(text).into_owned(), at),
-        Read::End => return Err("end"),
-        Read::Nothing => return Err("nothing"),
-        Read::Unfit => return Err("unfit"),
+        Reading::Text(text, at) => (String::from_utf8_lossy(text).into_owned(), at),
+        Reading::End => return Err("end"),
+        Reading::Nothing => return Err("nothing"),
+        Reading::Unfit => return Err("unfit"),
     };
     mailbox.has_read(at, filter.keeps);
     Ok(text)
@@ -248,7 +248,7 @@ fn nothing_is_lost_doubled_or_reordered() {
 
 struct Play {
     random: u64,
-    senders: Vec<Outgoing>,
+    senders: Vec<Outbox>,
     /// What is under way to the mailbox and back; `None`: there is no connection.
     under_way: Vec<Option<[Vec<u8>; 2]>>,
     reception: Reception,
@@ -268,7 +268,7 @@ impl Play {
         }
         Play {
             random: seed * 2 + 1,
-            senders: (1..=3).map(|stream| Outgoing::new(to, stream)).collect(),
+            senders: (1..=3).map(|stream| Outbox::new(to, stream)).collect(),
             under_way: vec![None; 3],
             reception,
             next: vec![[0, 0]; 3],
@@ -290,7 +290,7 @@ impl Play {
                 0 => self.cut(one),
                 1 => {
                     self.cut(one);
-                    self.senders[one] = Outgoing::of(self.senders[one].line());
+                    self.senders[one] = Outbox::of(self.senders[one].line());
                 }
                 2 => self.mailbox_moves(),
                 3..16 => self.send(one),
@@ -304,7 +304,7 @@ impl Play {
             (0..3).for_each(|one| self.travel(one));
             while self.read() {}
         }
-        assert!(self.senders.iter().all(Outgoing::is_settled));
+        assert!(self.senders.iter().all(Outbox::is_settled));
         assert!(
             self.next.iter().all(|[sent, read]| sent == read),
             "{:?}",
@@ -398,7 +398,7 @@ impl Play {
 
     fn read(&mut self) -> bool {
         let mailbox = self.reception.mailbox.as_mut().unwrap();
-        let Read::Text(text, at) = mailbox.read(&Filter::default(), 4) else {
+        let Reading::Text(text, at) = mailbox.read(&Filter::default(), 4) else {
             return false;
         };
         let number = u32::from_le_bytes(text.try_into().unwrap());

@@ -26,6 +26,8 @@ pub enum Word {
     Wants { room: Amount, impatient: bool },
     /// From a sender: it does not need that.
     Returns(Amount),
+    /// From a sender: it waits to be told what has come.
+    Asks,
     /// From a sender: there are no more.
     Ends,
     /// From a mailbox: it has all messages up to this number, and room for so much more.
@@ -61,6 +63,8 @@ impl Word {
                 (3, [room.messages, room.bytes, u64::from(impatient)])
             }
             Word::Returns(room) => (4, [room.messages, room.bytes, 0]),
+            // The release before reads that nothing is returned, and tells of each message anyway.
+            Word::Asks => (4, [0, 0, 1]),
             Word::Ends => (5, [0; 3]),
             Word::Got { number, more } => (6, [number, more.messages, more.bytes]),
             Word::Full => (7, [0; 3]),
@@ -70,6 +74,14 @@ impl Word {
         };
         let all = [kind].into_iter().chain(words);
         out.extend(all.flat_map(u64::to_le_bytes));
+    }
+
+    /// A word, and how many bytes follow it; `None` if it is none.
+    pub fn with_length(bytes: &[u8; WORD_LEN]) -> Option<(Word, usize)> {
+        match Word::decode(bytes).ok()? {
+            word @ Word::Text { len, .. } => Some((word, len)),
+            word => Some((word, 0)),
+        }
     }
 
     /// # Errors
@@ -96,6 +108,7 @@ impl Word {
                 room: amount(messages, bytes),
                 impatient: impatient != 0,
             },
+            (4, 0, 0, 1) => Word::Asks,
             (4, messages, bytes, _) => Word::Returns(amount(messages, bytes)),
             (5, ..) => Word::Ends,
             (6, number, messages, bytes) => Word::Got {

@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 
 use crate::sys::socket;
-use crate::wire::channel::{ANSWER_LEN, Answer};
+use crate::wire::channel::{ANSWER_LEN, AnswerHeader};
 
 /// Room that is held ready for what a frame carries; a larger one gets its room when its length is known.
 const READY_ROOM: usize = 128 << 10;
@@ -12,12 +12,12 @@ const READY_ROOM: usize = 128 << 10;
 const KEPT_ROOM: usize = (1 << 20) + 4096;
 
 /// What has come of a frame: bytes in all, those of its header, those of what it carries (and perhaps of further frames).
-type Begun = (usize, [u8; ANSWER_LEN], Vec<u8>);
+type PartialFrame = (usize, [u8; ANSWER_LEN], Vec<u8>);
 
 /// What was received and not taken yet, and room that is used again.
 #[derive(Debug, Default)]
 pub struct Answers {
-    begun: Option<Begun>,
+    begun: Option<PartialFrame>,
     spare: Vec<u8>,
 }
 
@@ -69,9 +69,9 @@ impl Answers {
         &mut self,
         stream: &impl AsRawFd,
         expected: usize,
-        length: impl FnOnce(&Answer) -> io::Result<usize>,
+        length: impl FnOnce(&AnswerHeader) -> io::Result<usize>,
         idle: impl Fn() -> io::Result<()>,
-    ) -> io::Result<(Answer, Vec<u8>)> {
+    ) -> io::Result<(AnswerHeader, Vec<u8>)> {
         while !self.begin(stream, expected)? {
             idle()?;
         }
@@ -83,7 +83,7 @@ impl Answers {
             }
             header.copy_from_slice(&whole);
         }
-        let answer = Answer::decode(&header);
+        let answer = AnswerHeader::decode(&header);
         let len = length(&answer)?;
         if body.len() > len {
             self.begun = Some(beginning(&body[len..]));
@@ -97,7 +97,7 @@ impl Answers {
 }
 
 /// These bytes as those of a frame.
-fn beginning(bytes: &[u8]) -> Begun {
+fn beginning(bytes: &[u8]) -> PartialFrame {
     let got = bytes.len().min(ANSWER_LEN);
     let mut header = [0; ANSWER_LEN];
     header[..got].copy_from_slice(&bytes[..got]);
@@ -158,7 +158,7 @@ mod tests {
             let (near, mut far) = UnixStream::pair().unwrap();
             far.write_all(&frame(1, b"abc")[..cut]).unwrap();
             drop(far);
-            let length = |answer: &Answer| Ok(answer.len as usize);
+            let length = |answer: &AnswerHeader| Ok(answer.len as usize);
             let cut_off = Answers::default().next(&near, 10, length, || Ok(()));
             assert_eq!(cut_off.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
         }

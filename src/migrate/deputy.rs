@@ -18,14 +18,14 @@ use crate::migrate::deputy::later::Later;
 use crate::sys::abi;
 use crate::sys::poll::{self, Interest, Source};
 use crate::sys::socket::{self, wait_readable};
-use crate::wire::channel::{self, Answer, REQUEST_LEN, Request, SIGINFO_LEN};
+use crate::wire::channel::{self, AnswerHeader, REQUEST_LEN, Request, SIGINFO_LEN};
 
 /// A `siginfo_t` as the home kernel delivered it.
 pub type SigInfo = [u8; SIGINFO_LEN];
 
 /// One frame from the stub.
 #[derive(Debug)]
-pub enum Frame {
+pub enum StubFrame {
     Reply { value: i64, out: Vec<u8> },
     Signal(Box<SigInfo>),
 }
@@ -221,14 +221,14 @@ impl Deputy {
     }
 
     /// Reads one frame; blocks until it is complete. `UnexpectedEof` when the deputy has closed the channel.
-    pub fn read_frame(&mut self) -> io::Result<Frame> {
+    pub fn read_frame(&mut self) -> io::Result<StubFrame> {
         let bad = |what: &str| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!("the deputy sent a {what} that cannot be"),
             )
         };
-        let length = |answer: &Answer| match (answer.kind, answer.len as usize) {
+        let length = |answer: &AnswerHeader| match (answer.kind, answer.len as usize) {
             (channel::KIND_SIGNAL, SIGINFO_LEN) => Ok(SIGINFO_LEN),
             (channel::KIND_REPLY, len) if len <= MAX_OUT => Ok(len),
             _ => Err(bad("frame")),
@@ -240,11 +240,11 @@ impl Deputy {
         if answer.kind == channel::KIND_REPLY {
             self.heard = answer.signals;
             let value = answer.value;
-            return Ok(Frame::Reply { value, out });
+            return Ok(StubFrame::Reply { value, out });
         }
         self.heard = self.heard.wrapping_add(1);
         match SigInfo::try_from(&out[..]) {
-            Ok(info) if is_signal(&info) => Ok(Frame::Signal(Box::new(info))),
+            Ok(info) if is_signal(&info) => Ok(StubFrame::Signal(Box::new(info))),
             _ => Err(bad("signal")),
         }
     }
@@ -259,8 +259,8 @@ impl Deputy {
     pub fn answer(&mut self) -> io::Result<(i64, Vec<u8>)> {
         loop {
             match self.read_frame()? {
-                Frame::Reply { value, out } => return Ok((value, out)),
-                Frame::Signal(info) => self.signals.push_back(info),
+                StubFrame::Reply { value, out } => return Ok((value, out)),
+                StubFrame::Signal(info) => self.signals.push_back(info),
             }
         }
     }

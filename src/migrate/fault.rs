@@ -16,6 +16,7 @@ pub const POINTS: &[&str] = &[
     "source.connect",
     "source.offer",
     "source.watch",
+    "source.files",
     "source.round",
     "source.stop",
     "source.stub",
@@ -54,12 +55,19 @@ pub const FREEZE_POINTS: &[&str] = &[
     "freeze.file",
     "freeze.image",
     "freeze.park",
+    "freeze.sent",
     "freeze.parked",
     "freeze.drop",
     "thaw.begin",
     "thaw.pages",
     "thaw.resume",
 ];
+
+/// Those of a fork away from home, which fails then, and of a program that is to take a guest's place, which runs at home then.
+pub const FAMILY_POINTS: &[&str] = &["fork.home", "fork.here", "exec.image", "exec.built"];
+
+/// The link of a shortcut breaks, with bytes on it.
+pub const LINK_POINT: &str = "shortcut.link";
 
 /// Those of a checkpoint, and of going on from one.
 pub const SAVE_POINTS: &[&str] = &[
@@ -126,9 +134,16 @@ fn is_us(who: &str) -> bool {
 /// Fails (or ends the process) when this point is armed.
 pub fn point(name: &'static str) -> io::Result<()> {
     debug_assert!(
-        [POINTS, FREEZE_POINTS, LATE_POINTS, SAVE_POINTS]
-            .iter()
-            .any(|points| points.contains(&name)),
+        [
+            POINTS,
+            FAMILY_POINTS,
+            FREEZE_POINTS,
+            LATE_POINTS,
+            SAVE_POINTS,
+            &[LINK_POINT]
+        ]
+        .iter()
+        .any(|points| points.contains(&name)),
         "fault point {name} is not listed"
     );
     match armed().filter(|fault| fault.name == name) {

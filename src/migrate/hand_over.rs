@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use crate::image::calls::Calls;
-use crate::migrate::deputy::listed::{Given, Line};
-use crate::migrate::deputy::{Deputy, Frame, Spare, checked};
+use crate::migrate::deputy::listed::{Given, ListedCall};
+use crate::migrate::deputy::{Deputy, Spare, StubFrame, checked};
 use crate::sys::socket::TCP_OPTIONS;
 use crate::sys::{abi, stub};
 use crate::wire::channel::{self, Request, Token};
@@ -45,33 +45,43 @@ impl Deputy {
         let call = |nr, [a, b, c, d, e]: [Given<'static>; 5]| (nr, [a, b, c, d, e, none]);
         let kind = abi::SOCK_STREAM | abi::SOCK_CLOEXEC;
         let socket = [word(abi::AF_INET), word(kind), none, none, none];
-        let mut calls: Vec<Line<'_>> = vec![call(abi::SYS_SOCKET, socket)];
+        let mut calls: Vec<ListedCall<'_>> = vec![call(abi::SYS_SOCKET, socket)];
         let values = TCP_OPTIONS.map(|(.., value)| value.to_le_bytes());
         let options = TCP_OPTIONS.iter().zip(&values);
         calls.extend(options.map(|((level, name, _), value)| {
             let (level, name) = (word(*level as u64), word(*name as u64));
-            let given = [Given::First, level, name, Given::Text(value), word(4), none];
+            let given = [
+                Given::Opened,
+                level,
+                name,
+                Given::Text(value),
+                word(4),
+                none,
+            ];
             (abi::SYS_SETSOCKOPT, given)
         }));
         let (address, greeting) = (address(node, port), greeting(token));
         let (to, len) = (Given::Text(&address), word(address.len() as u64));
-        calls.push((abi::SYS_CONNECT, [Given::First, to, len, none, none, none]));
+        calls.push((abi::SYS_CONNECT, [Given::Opened, to, len, none, none, none]));
         let (text, len) = (Given::Text(&greeting), word(greeting.len() as u64));
         let quiet = word(abi::MSG_NOSIGNAL);
         calls.push((
             abi::SYS_SENDTO,
-            [Given::First, text, len, quiet, none, none],
+            [Given::Opened, text, len, quiet, none, none],
         ));
         let copied = [
-            Given::First,
+            Given::Opened,
             word(abi::F_DUPFD_CLOEXEC),
             word(least),
             none,
             none,
         ];
         calls.push(call(abi::SYS_FCNTL, copied));
-        calls.push(call(abi::SYS_CLOSE, [Given::First, none, none, none, none]));
-        let done = match self.list_by_first(pid, &calls) {
+        calls.push(call(
+            abi::SYS_CLOSE,
+            [Given::Opened, none, none, none, none],
+        ));
+        let done = match self.list_by_opened(pid, &calls) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(None),
             done => done?,
         };
@@ -243,13 +253,15 @@ impl Deputy {
                 Ok(Some(Handed::Over))
             }
             Err(error) => Err(error),
-            Ok(Frame::Signal(info)) => {
+            Ok(StubFrame::Signal(info)) => {
                 self.signals.push_back(info);
                 Ok(None)
             }
-            Ok(Frame::Reply { value, .. }) if value == channel::FELL_BACK => Ok(Some(Handed::Back)),
+            Ok(StubFrame::Reply { value, .. }) if value == channel::FELL_BACK => {
+                Ok(Some(Handed::Back))
+            }
             // The receiver, which waits for the answer in vain, sees the end of its channel.
-            Ok(Frame::Reply { value, .. }) => {
+            Ok(StubFrame::Reply { value, .. }) => {
                 self.drop_spare(spare)?;
                 let why = checked(value).err().unwrap_or_else(|| wrong("answer"));
                 Ok(Some(Handed::Never(why)))
@@ -260,7 +272,7 @@ impl Deputy {
     /// The other half of `switch`: on the new owner's side, takes the answer to the `dup3`.
     pub fn take_over(&mut self, spare: Spare) -> io::Result<()> {
         match self.read_frame()? {
-            Frame::Reply { value, .. } if value == i64::from(self.channel_fd) => {
+            StubFrame::Reply { value, .. } if value == i64::from(self.channel_fd) => {
                 self.spare = Some(spare);
                 Ok(())
             }

@@ -4,6 +4,7 @@
 //! sender (mover at home, or host)          receiver (host, or mover at home)
 //!   Opening::Migrate / Return   ──────▶
 //!                               ◀──────   Verdict
+//!   Stage::Files                ◀─────▶   which of them are here     (from home only)
 //!   Stage::Early, pages         ──────▶   begin to build             (as often as that helps, while the process runs on)
 //!   stop the process
 //!   Stage::Last, pages          ──────▶   build

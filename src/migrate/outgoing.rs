@@ -11,14 +11,16 @@ use crate::image::copier::{Copier, Files, is_anonymous};
 use crate::image::fetch::Parts;
 use crate::image::marks::Mark;
 use crate::image::ranges::{self, Range};
+use crate::image::shelved::Candidate;
 use crate::image::{Meta, eager, layout};
 use crate::migrate::fault;
 use crate::migrate::rounds::{LITTLE, Next, Rounds, WORTHWHILE};
-use crate::migrate::source::{Stayed, Toll, reason};
+use crate::migrate::source::{Toll, reason};
 use crate::sys::writes::WriteWatch;
 use crate::sys::{procfs, socket};
 use crate::wire::control::Figures;
 use crate::wire::frame::write_frame;
+use crate::wire::refusal::Refusal;
 
 /// Says how large a process must be to be moved while it runs, in bytes: for tests, which have little time.
 pub const WORTHWHILE_VARIABLE: &str = "MOS_LIVE_FROM";
@@ -75,6 +77,8 @@ pub enum Stage {
     Last(Box<Meta>),
     /// A part of what the process has of messages (`mail::carried`), before the last stage.
     Mail(#[serde(with = "crate::wire::bytes")] Vec<u8>),
+    /// Before all others, from home: files that the receiver may have ([`shelved`](crate::image::shelved)).
+    Files(Vec<Candidate>),
 }
 
 /// Sends what a process has of messages.
@@ -139,10 +143,11 @@ impl Outgoing {
         watch: Option<Arc<WriteWatch>>,
         parts: Parts,
     ) -> Outgoing {
-        let home = match &came.home_has {
+        let home = match &came.journey.home_has {
             _ if watch.is_none() => Vec::new(),
             Some(home) => home.clone(),
             None => came
+                .program
                 .areas
                 .iter()
                 .filter(|area| is_anonymous(area))
@@ -207,17 +212,28 @@ impl Outgoing {
         self.copier.is_watched()
     }
 
+    /// Finds out which of these files the receiver has: they are not sent with the process.
+    pub fn ask_for(&mut self, conn: &mut TcpStream, files: Vec<Candidate>) -> Result<(), Refusal> {
+        fault::point("source.files")?;
+        if !files.is_empty() {
+            write_frame(conn, &Stage::Files(files.clone()))?;
+            let given = self.copier.shelve(conn, files);
+            self.sent.bytes += given.map_err(|error| reason(conn, error))?;
+        }
+        Ok(())
+    }
+
     /// Sends memory while its process runs on, until it is better stopped; none if what is written is not known. `sketch` gives its image
     /// as it is now.
     pub fn rounds(
         &mut self,
         conn: &mut TcpStream,
-        mut sketch: impl FnMut() -> Result<Meta, Stayed>,
-    ) -> Result<(), Stayed> {
+        mut sketch: impl FnMut() -> Result<Meta, Refusal>,
+    ) -> Result<(), Refusal> {
         while self.copier.is_watched() {
             let meta = sketch()?;
             self.follow(&meta)?;
-            let look = self.copier.look(&meta.areas)?;
+            let look = self.copier.look(&meta.program.areas)?;
             log::debug!("live: {} bytes to be sent", look.bytes());
             if self.rounds.next(look.bytes(), self.late.patience()) == Next::Stop {
                 return Ok(());
@@ -227,7 +243,7 @@ impl Outgoing {
             fault::point("source.round")?;
             write_frame(conn, &stage)?;
             let Stage::Early(meta) = stage else { continue };
-            let sent = self.copier.send_round(&meta.areas, &look, conn);
+            let sent = self.copier.send_round(&meta.program.areas, &look, conn);
             let sent = sent.map_err(|error| reason(conn, error))?;
             self.rounds.sent(sent, began.elapsed());
             self.sent.bytes += sent;
@@ -244,16 +260,19 @@ impl Outgoing {
         conn: &mut TcpStream,
         mut meta: Meta,
         lasts: impl FnOnce() -> bool,
-    ) -> Result<(Meta, Vec<Range>), Stayed> {
+    ) -> Result<(Meta, Vec<Range>), Refusal> {
         fault::point("source.meta")?;
+        if let Some(path) = self.copier.outdated(&meta.program.areas) {
+            return Err(Refusal::passing(format!("{path} has changed meanwhile")));
+        }
         self.follow(&meta)?;
-        let mut look = self.copier.look_stopped(&meta.areas)?;
-        look.leave_out(meta.marks.at(Mark::Guarded));
+        let mut look = self.copier.look_stopped(&meta.program.areas)?;
+        look.leave_out(meta.program.marks.at(Mark::Guarded));
         if self.copier.files() == Files::SendCopies {
             let home = self.copier.home_has();
-            meta.home_has = Some(home[..home.len().min(HOME_RANGES)].to_vec());
+            meta.journey.home_has = Some(home[..home.len().min(HOME_RANGES)].to_vec());
         }
-        look.common = std::mem::take(&mut meta.common);
+        look.common = std::mem::take(&mut meta.program.common);
         log::debug!("live: {} bytes are the last", look.bytes());
         let too_long = match self.late {
             Late::Never => false,
@@ -263,17 +282,20 @@ impl Outgoing {
         let mut late = Vec::new();
         if too_long && lasts() {
             // The kernel has no one wait for what it may drop.
-            let droppable = meta.marks.at(Mark::Droppable);
-            late = look.hold_back(&ranges::union(&eager::pages(&meta.threads), droppable));
+            let droppable = meta.program.marks.at(Mark::Droppable);
+            late = look.hold_back(&ranges::union(
+                &eager::pages(&meta.program.threads),
+                droppable,
+            ));
             self.sent.late = ranges::total(&late);
         }
         let stage = Stage::Last(Box::new(meta));
         write_frame(conn, &stage)?;
         fault::point("source.pages")?;
         let (Stage::Last(meta) | Stage::Early(meta)) = stage else {
-            return Err(Stayed("its last stage is none".to_owned()));
+            return Err(Refusal::lasting("its last stage is none"));
         };
-        let sent = self.copier.send_last(&meta.areas, &look, conn);
+        let sent = self.copier.send_last(&meta.program.areas, &look, conn);
         self.sent.bytes += sent.map_err(|error| reason(conn, error))? + self.sent.late;
         Ok((*meta, late))
     }
@@ -287,7 +309,10 @@ impl Outgoing {
     fn follow(&mut self, meta: &Meta) -> io::Result<()> {
         match &self.early {
             Some(early) if layout::continues(early, meta) => {
-                let (before, now) = (layout::places(early)?, layout::places(meta)?);
+                let (before, now) = (
+                    layout::places(&early.program)?,
+                    layout::places(&meta.program)?,
+                );
                 self.copier.limit(&layout::changes(&before, &now).kept);
             }
             Some(_) => self.copier.forget(),

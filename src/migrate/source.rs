@@ -1,52 +1,23 @@
 //! The sending end, from the offer to the switch of the channel; the same for a mover at home and for a host.
 
-use std::fmt;
-use std::io;
-use std::net::{Ipv4Addr, TcpStream};
-use std::os::fd::AsRawFd;
-use std::time::Instant;
-
 use crate::image::push;
 use crate::image::ranges::{self, Range};
 use crate::migrate::deputy::{Deputy, Spare};
 use crate::migrate::fault;
 use crate::migrate::hand_over::Handed;
-use crate::sys::errno::is_gone;
 use crate::sys::poll::Interest;
 use crate::wire::channel::{TOKEN_LEN, Token};
 use crate::wire::control::Figures;
 use crate::wire::frame::{read_frame, write_frame};
 use crate::wire::node::{Built, Opening, Started, Switching, Verdict};
+use crate::wire::refusal::Refusal;
+use std::io;
+use std::net::{Ipv4Addr, TcpStream};
+use std::os::fd::AsRawFd;
+use std::time::Instant;
 
 /// The most that a frame of a migration other than pages may take.
 pub const FRAME_LIMIT: usize = 16 << 20;
-
-/// Why a move did not happen; the process runs on where it was.
-#[derive(Debug)]
-pub struct Stayed(pub String);
-
-impl fmt::Display for Stayed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl From<io::Error> for Stayed {
-    fn from(error: io::Error) -> Stayed {
-        if is_gone(&error) {
-            return Stayed("it was about to end, or one of its threads".to_owned());
-        }
-        Stayed(match error.kind() {
-            io::ErrorKind::UnexpectedEof
-            | io::ErrorKind::ConnectionReset
-            | io::ErrorKind::BrokenPipe => "the connection was lost".to_owned(),
-            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
-                "the other node does not answer".to_owned()
-            }
-            _ => error.to_string(),
-        })
-    }
-}
 
 /// What a move takes, as it goes on.
 #[derive(Clone, Copy, Debug)]
@@ -81,13 +52,13 @@ pub struct Takes {
 }
 
 /// Asks whether the receiver takes the process; nothing has been stopped yet.
-pub fn offer(conn: &mut TcpStream, opening: &Opening) -> Result<Takes, Stayed> {
+pub fn offer(conn: &mut TcpStream, opening: &Opening) -> Result<Takes, Refusal> {
     fault::point("source.offer")?;
     write_frame(conn, opening)?;
     match read_frame(conn, FRAME_LIMIT)? {
         Verdict::Accept => Ok(Takes::default()),
         Verdict::AcceptLate { files } => Ok(Takes { late: true, files }),
-        Verdict::Refuse(why) => Err(Stayed(why)),
+        Verdict::Refuse(why) => Err(Refusal::lasting(why)),
     }
 }
 
@@ -100,7 +71,7 @@ pub fn hand_over(
     deputies: &mut [&mut Deputy],
     (node, first): (Ipv4Addr, u64),
     toll: Toll,
-) -> Result<(Figures, bool), Stayed> {
+) -> Result<(Figures, bool), Refusal> {
     let fds = prepare(conn, deputies, node)?;
     deputies[0].begin_hand_over(first)?;
     let mut spares = Vec::with_capacity(deputies.len());
@@ -125,17 +96,17 @@ pub fn hand_over(
     for (deputy, spare) in deputies.iter_mut().zip(&spares) {
         deputy.switch(spare.opened)?;
     }
-    let mut why = Stayed("it ended there before the process ran".to_owned());
+    let mut why = Refusal::lasting("it ended there before the process ran");
     let mut heard = false;
     match await_word(conn, deputies[0]) {
         Ok(None) => {}
         Ok(Some(Started::Yes)) => heard = true,
-        Ok(Some(Started::No(reason))) => why = Stayed(reason),
+        Ok(Some(Started::No(reason))) => why = Refusal::lasting(reason),
         Err(error) => why = error,
     }
     let (all, error) = all_handed_over(deputies, &spares)?;
     if let Some(error) = error {
-        why = Stayed(format!("its deputy cannot change its channel: {error}"));
+        why = Refusal::lasting(format!("its deputy cannot change its channel: {error}"));
     }
     if all {
         Ok((toll.figures(), heard))
@@ -185,7 +156,7 @@ fn ready(deputies: &[&mut Deputy], which: &[usize]) -> io::Result<Vec<bool>> {
 }
 
 /// What the receiver says, until the deputy says more.
-fn await_word(conn: &mut TcpStream, deputy: &Deputy) -> Result<Option<Started>, Stayed> {
+fn await_word(conn: &mut TcpStream, deputy: &Deputy) -> Result<Option<Started>, Refusal> {
     fault::point("source.started")?;
     if deputy.has_begun() {
         return Ok(None);
@@ -222,12 +193,12 @@ impl Rest {
         }
     }
 
-    fn try_send(&mut self, pid: i32) -> Result<(), Stayed> {
+    fn try_send(&mut self, pid: i32) -> Result<(), Refusal> {
         fault::point("source.late")?;
         if !self.heard
             && let Started::No(why) = read_frame(&mut self.conn, FRAME_LIMIT)?
         {
-            return Err(Stayed(why));
+            return Err(Refusal::lasting(why));
         }
         fault::point("source.push")?;
         push::push(pid, &self.ranges, &self.conn, self.distant)?;
@@ -236,13 +207,13 @@ impl Rest {
 }
 
 /// Why the receiver does not read on: it may have said so before it closed.
-pub fn reason(conn: &mut TcpStream, error: io::Error) -> Stayed {
+pub fn reason(conn: &mut TcpStream, error: io::Error) -> Refusal {
     let closed = matches!(
         error.kind(),
         io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
     );
     match closed.then(|| read_frame(conn, FRAME_LIMIT)) {
-        Some(Ok(Built::Failed(why))) => Stayed(why),
+        Some(Ok(Built::Failed(why))) => Refusal::lasting(why),
         _ => error.into(),
     }
 }
@@ -252,16 +223,16 @@ fn prepare(
     conn: &mut TcpStream,
     deputies: &mut [&mut Deputy],
     node: Ipv4Addr,
-) -> Result<Vec<u64>, Stayed> {
+) -> Result<Vec<u64>, Refusal> {
     fault::point("source.built")?;
     let (port, tokens) = match read_frame(conn, FRAME_LIMIT)? {
         Built::Ready { port, tokens } if tokens.len() == deputies.len() => (port, tokens),
         Built::Ready { .. } => {
-            return Err(Stayed(
-                "the receiver wants other threads than there are".to_owned(),
+            return Err(Refusal::lasting(
+                "the receiver wants other threads than there are",
             ));
         }
-        Built::Failed(why) => return Err(Stayed(why)),
+        Built::Failed(why) => return Err(Refusal::lasting(why)),
     };
     fault::point("source.channel")?;
     let mut fds = Vec::with_capacity(tokens.len());
@@ -284,15 +255,15 @@ fn close_all(deputies: &mut [&mut Deputy], fds: &[u64]) -> io::Result<()> {
     opened.try_for_each(|(deputy, fd)| deputy.close_next(*fd))
 }
 
-fn announce(conn: &mut TcpStream, switching: Switching) -> Result<(), Stayed> {
+fn announce(conn: &mut TcpStream, switching: Switching) -> Result<(), Refusal> {
     fault::point("source.switch")?;
     write_frame(conn, &switching)?;
     Ok(())
 }
 
 /// A token travels as hexadecimal text.
-pub fn parse_token(text: &str) -> Result<Token, Stayed> {
-    let bad = || Stayed("the receiver sent a token that cannot be".to_owned());
+pub fn parse_token(text: &str) -> Result<Token, Refusal> {
+    let bad = || Refusal::lasting("the receiver sent a token that cannot be");
     let mut token = [0; TOKEN_LEN];
     if text.len() != 2 * TOKEN_LEN || !text.is_ascii() {
         return Err(bad());

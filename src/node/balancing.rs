@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use super::admission::Origin;
 use super::profiles::Profiles;
-use super::state::{Balancing, Begun, Server, Starts, Weighing};
-use crate::balance::{Ask, Asking, Balancer, Costs, Granted, Place, Process, What, Word};
+use super::state::{Balancing, Newcomers, Server, Starts, Weighing};
+use crate::balance::{Ask, Asking, Balancer, Bargain, Costs, Granted, Process, Site, Subject};
 use crate::config::Member;
 use crate::gossip::{Known, Load, Note};
 use crate::sys::process;
@@ -38,7 +38,7 @@ impl Balancing {
             balancer,
             starts: Starts::default(),
             profiles: Profiles::default(),
-            begun: Begun::default(),
+            begun: Newcomers::default(),
             started: now,
             known_from,
             next: now + WEIGH_EVERY,
@@ -75,6 +75,27 @@ impl Balancing {
         self.balancer.arrived();
     }
 
+    /// A process of this warden is not to be in its own way, nor is the place that was kept for the first one of its tree.
+    pub fn is_to_be_placed(&mut self, warden: usize, pid: i32) {
+        self.begun.own.remove(&pid);
+        self.profiles.forget(pid);
+        let weighed = self.weighed.iter().any(|(owner, _)| *owner == warden);
+        if !weighed && self.begun.wardens.insert(warden) {
+            self.balancer.arrived();
+        }
+    }
+
+    /// The guest of this host is gone. Its process may still be there, for the next program.
+    pub fn guest_goes(&mut self, host: usize) {
+        self.begun.hosts.remove(&host);
+        for (_, guest) in self.weighed.extract_if(.., |(owner, _)| *owner == host) {
+            self.profiles.forget(guest.pid);
+        }
+        if let Some(weighing) = &mut self.weighing {
+            weighing.procs.retain(|(owner, _)| *owner != host);
+        }
+    }
+
     /// Measures what was found when wardens and hosts were `asked`.
     fn measure(&mut self, found: &[(usize, Weighed)], asked: Instant, now: Instant) {
         let here: Vec<Weighed> = found.iter().map(|(_, weighed)| *weighed).collect();
@@ -85,7 +106,9 @@ impl Balancing {
             }
         }
         for (owner, weighed) in found {
-            self.begun.own.remove(&weighed.pid);
+            if self.begun.own.remove(&weighed.pid).is_some() {
+                self.profiles.computes(weighed.pid);
+            }
             self.begun.hosts.remove(owner);
         }
         // Who began before and was not found computes no more.
@@ -117,7 +140,7 @@ impl Server {
         let place = self
             .balancing
             .balancer
-            .expected(&Place::new(self.config.address, &load));
+            .expected(&Site::new(self.config.address, &load));
         Load {
             load: Load::standardized((place.running * 100.0) as u32, load.speed, load.cpus),
             mem_free: place.mem_free.max(0.0) as u32,
@@ -126,18 +149,18 @@ impl Server {
     }
 
     /// This node as it is.
-    pub(super) fn own_place(&self) -> Place {
-        let place = Place::new(self.config.address, &self.load());
-        Place {
+    pub(super) fn own_place(&self) -> Site {
+        let place = Site::new(self.config.address, &self.load());
+        Site {
             most: self.red_mark(&place),
             ..place
         }
     }
 
     /// This node as processes of `home` find it: guests of lower priority leave when they come.
-    fn own_place_for(&self, home: Ipv4Addr) -> Place {
+    fn own_place_for(&self, home: Ipv4Addr) -> Site {
         let place = self.own_place();
-        Place {
+        Site {
             running: (place.running - self.yielding_to(self.origin(home))).max(0.0),
             blocked: self.refusal(home).is_some(),
             ..place
@@ -179,11 +202,11 @@ impl Server {
     }
 
     /// Another node by its report.
-    fn place_of(&self, known: &Known<Load>) -> Place {
-        let place = Place::new(known.node, &known.info);
+    fn place_of(&self, known: &Known<Load>) -> Site {
+        let place = Site::new(known.node, &known.info);
         let cluster = self.cluster_of(known.node);
         let yielding = if cluster == 0 { known.info.yielding } else { 0 };
-        Place {
+        Site {
             running: (place.running - f64::from(yielding) / 100.0).max(0.0),
             cluster,
             ours: self.forbidden(known.node).is_none(),
@@ -193,7 +216,7 @@ impl Server {
     }
 
     /// At most `most` other nodes that can be reached, by fresh reports.
-    pub(super) fn view(&mut self, most: usize, now: Instant) -> Vec<Place> {
+    pub(super) fn view(&mut self, most: usize, now: Instant) -> Vec<Site> {
         let foreign = |(_, process): &(usize, Process)| process.cluster != 0;
         let guests = self.balancing.processes.values().any(foreign);
         let usable = |node: Ipv4Addr| {
@@ -220,7 +243,7 @@ impl Server {
         self.balancing.next = now + WEIGH_EVERY;
         let time = self.balancing.time(now);
         for lost in self.balancing.balancer.expire(time) {
-            if let What::Start(start) = lost {
+            if let Subject::Start(start) = lost {
                 self.start_unanswered(start, now);
             }
         }
@@ -289,7 +312,7 @@ impl Server {
             .procs
             .extend(before.filter(|(owner, _)| self.clients.contains_key(owner)));
         self.balancing.weighed.clone_from(&weighing.procs);
-        let time = self.balancing.time(now);
+
         let own = |(_, weighed): &&(usize, Weighed)| weighed.home.is_none();
         let own: Vec<(usize, Weighed)> = weighing.procs.iter().filter(own).copied().collect();
         weighing
@@ -324,8 +347,10 @@ impl Server {
             .copied()
             .collect();
         for id in gone {
-            self.balancing.balancer.left(id, true, time);
+            self.balancing.balancer.left(id);
         }
+        let orders = &mut self.balancing.orders;
+        orders.retain(|_, id| processes.contains_key(id));
         self.balancing.processes = processes;
         // Those who came after the questions were sent have not been asked.
         if weighing.until >= self.balancing.known_from + WEIGH_WAIT {
@@ -339,7 +364,7 @@ impl Server {
         }
     }
 
-    fn consider(&mut self, place: &Place, now: Instant) {
+    fn consider(&mut self, place: &Site, now: Instant) {
         let view = self.view(LOOK_AT, now);
         let me = self.config.address;
         let (own_may, guests_may) = self.policy.modes.may_leave();
@@ -372,28 +397,28 @@ impl Server {
             home: self.name(asking.ask.home),
             ..asking.ask
         };
-        let note = codec::encode(&Word::Ask(ask));
+        let note = codec::encode(&Bargain::Ask(ask));
         self.neighbours.send_note(asking.to, note, now);
     }
 
     /// Another node's policy speaks to ours.
     pub(super) fn note(&mut self, note: &Note, now: Instant) {
         // One that cannot be understood is of another version; its sender asks others then.
-        let Ok(word) = codec::decode::<Word>(&note.bytes) else {
+        let Ok(word) = codec::decode::<Bargain>(&note.bytes) else {
             return;
         };
         let time = self.balancing.time(now);
         match word {
-            Word::Ask(ask) => {
+            Bargain::Ask(ask) => {
                 let home = self.here(ask.home);
                 let ask = Ask { home, ..ask };
                 let place = self.own_place_for(ask.home);
                 let answer = self.balancing.balancer.asked(note.from, &ask, &place, time);
-                let bytes = codec::encode(&Word::Answer(answer));
+                let bytes = codec::encode(&Bargain::Answer(answer));
                 self.neighbours.send_note(note.from, bytes, now);
             }
-            Word::Cpu(cpu, asks) => self.processor_of(note.from, cpu, asks, now),
-            Word::Answer(answer) => {
+            Bargain::Cpu(cpu, asks) => self.processor_of(note.from, cpu, asks, now),
+            Bargain::Answer(answer) => {
                 if let Some(granted) = self.balancing.balancer.answered(note.from, &answer, time) {
                     self.granted(&granted, now);
                 }
@@ -403,9 +428,9 @@ impl Server {
 
     fn granted(&mut self, granted: &Granted, now: Instant) {
         match granted.what {
-            What::Start(start) => self.start_answered(start, granted, now),
-            What::Move(process) if granted.yes => self.order_out(process, granted.to, now),
-            What::Move(_) => {}
+            Subject::Start(start) => self.start_answered(start, granted, now),
+            Subject::Move(process) if granted.yes => self.order_out(process, granted.to, now),
+            Subject::Move(_) => {}
         }
     }
 
@@ -426,7 +451,7 @@ impl Server {
         self.order(owner, order, (id as i32, target), false);
     }
 
-    /// What became of an order of the policy. A host answers before it moves: that a process is gone shows in the next weighing.
+    /// What became of an order of the policy. That a process is gone shows in the next weighing.
     pub(super) fn balance_moved(&mut self, order: u64, outcome: &Outcome) {
         let Some(id) = self.balancing.orders.remove(&order) else {
             return;
@@ -434,7 +459,7 @@ impl Server {
         if let Outcome::Stayed(why) = outcome {
             log::debug!("process {id} stays: {why}");
             let time = self.balancing.time(Instant::now());
-            self.balancing.balancer.left(id, false, time);
+            self.balancing.balancer.stayed(id, why.retry, time);
         }
     }
 }

@@ -8,16 +8,15 @@ use std::time::Instant;
 use mio::net::UnixStream;
 use mio::{Interest, Token};
 
-use super::incoming::Opener;
 use super::questions::{self, Listing, Owned, Purpose};
 use super::starts::starting;
-use super::state::{Asker, LocalClient, Role, Server};
+use super::state::{Inquirer, LocalClient, Role, Server};
 use crate::balance::Bound;
 use crate::event::local::{LocalConn, Turn};
-use crate::sys::socket::{self};
-use crate::sys::unix;
+use crate::sys::{process, socket, unix};
 use crate::wire::codec;
 use crate::wire::control::{FromMosd, Outcome, ProcInfo, Target, ToMosd};
+use crate::wire::refusal::Refusal;
 use crate::wire::release::Release;
 
 /// Most connections of one user other than root and mosd's own.
@@ -73,6 +72,7 @@ impl Server {
                 conn: LocalConn::new(stream),
                 peer,
                 greeted: false,
+                nested: Default::default(),
                 role: Role::Tool,
             },
         );
@@ -130,13 +130,14 @@ impl Server {
         let Some(client) = self.clients.get_mut(&token) else {
             return;
         };
-        if let Err(error) = client.conn.send(message, fd) {
+        let translated = client.translated(message);
+        if let Err(error) = client.conn.send(translated.as_ref().unwrap_or(message), fd) {
             log::info!("client {token} dropped: {error}");
             self.drop_client(token);
         }
     }
 
-    fn drop_client(&mut self, token: usize) {
+    pub(super) fn drop_client(&mut self, token: usize) {
         let Some(mut client) = self.clients.remove(&token) else {
             return;
         };
@@ -144,8 +145,9 @@ impl Server {
         self.channels.owner_gone(token);
         self.forget_waits(token);
         self.lender_gone(token);
+        self.balancing.begun.wardens.remove(&token);
         if let Role::Host { home } = client.role {
-            self.balancing.begun.hosts.remove(&token);
+            self.balancing.guest_goes(token);
             self.guest_gone(home);
         }
         self.balancing.starts.client_gone(token);
@@ -158,10 +160,11 @@ impl Server {
         }
     }
 
-    fn message(&mut self, token: usize, message: ToMosd) {
+    fn message(&mut self, token: usize, mut message: ToMosd) {
         let Some(client) = self.clients.get(&token) else {
             return;
         };
+        client.understand(&mut message);
         let uid = client.peer.uid;
         match message {
             ToMosd::Warden { tree, .. } => self.register_warden(token, tree, uid),
@@ -191,7 +194,7 @@ impl Server {
             ToMosd::List { local, guests } => self.list(token, Purpose::List, local, guests),
             ToMosd::Move { pid, to, wait } => match self.check_target(to) {
                 Ok(to) => self.list(token, Purpose::Move { pid, to, wait }, true, true),
-                Err(why) => self.send(token, &FromMosd::Result(Outcome::Stayed(why)), None),
+                Err(why) => self.tell_refused(token, why),
             },
             ToMosd::Shake => self.shake(token, uid),
             ToMosd::Status => self.status(token),
@@ -218,7 +221,7 @@ impl Server {
                 self.connect_to_send(token, id, (node, home), uid);
             }
             ToMosd::Admin(order) => self.admin(token, uid, order),
-            ToMosd::Report => self.asks_report(Asker::Tool(token)),
+            ToMosd::Report => self.asks_report(Inquirer::Tool(token)),
             ToMosd::World => self.world(token),
             ToMosd::Relation { node } => self.relation(token, node),
             ToMosd::Common => self.common(token),
@@ -231,11 +234,22 @@ impl Server {
             ToMosd::Keep { file, fd } => self.keep(token, file, fd),
             ToMosd::Mailbox { pid } => drop(self.mailboxes.insert(pid, token)),
             ToMosd::Door { door } => drop(self.doors.insert(door, token)),
-            ToMosd::Starts {
-                id,
-                pid,
-                milliseconds,
-            } => self.begins(token, id, (pid, milliseconds)),
+            ToMosd::Note(note) => self.pass_note(token, uid, note),
+            ToMosd::Private => self.private_conf(token),
+            ToMosd::Number { next } => self.number_next(token, next),
+            ToMosd::Starts { id, pid, forecast } => self.begins(token, id, (pid, forecast)),
+        }
+    }
+
+    fn tell_refused(&mut self, token: usize, why: impl std::fmt::Display) {
+        let outcome = Outcome::Stayed(Refusal::lasting(why));
+        self.send(token, &FromMosd::Result(outcome), None);
+    }
+
+    fn number_next(&mut self, token: usize, next: i32) {
+        match process::number_next(next) {
+            Ok(()) => self.send(token, &FromMosd::Result(Outcome::Done), None),
+            Err(error) => self.tell_refused(token, error),
         }
     }
 
@@ -246,7 +260,7 @@ impl Server {
         owners.map(|(token, _)| *token).collect()
     }
 
-    fn welcome(&mut self, token: usize, role: Role) {
+    pub(super) fn welcome(&mut self, token: usize, role: Role) {
         if let Some(client) = self.clients.get_mut(&token) {
             client.role = role;
             client.conn.trust();
@@ -262,46 +276,6 @@ impl Server {
                 self.list(early.asker, early.purpose, true, true);
             }
         }
-    }
-
-    fn register_warden(&mut self, token: usize, tree: u64, uid: u32) {
-        let role = Role::Warden { tree };
-        let other = self
-            .clients
-            .iter()
-            .find(|(other, client)| **other != token && client.role == role);
-        match other.map(|(other, client)| (*other, client.peer.uid)) {
-            Some((_, owner)) if owner != uid && uid != 0 => {
-                self.send(
-                    token,
-                    &FromMosd::Error(format!("tree {tree:x} is another user's")),
-                    None,
-                );
-            }
-            // A warden that connects again is faster than the end of its old connection.
-            Some((old, _)) => {
-                self.drop_client(old);
-                self.welcome(token, role);
-                self.warden_came();
-            }
-            None => {
-                self.welcome(token, role);
-                self.warden_came();
-            }
-        }
-    }
-
-    /// The warden of `tree`, if it is of the user for whom the other node opened the connection, and of his program's release.
-    pub(super) fn warden_for(&self, tree: u64, opener: Opener) -> Option<usize> {
-        let (token, client) = self
-            .clients
-            .iter()
-            .find(|(_, client)| client.role == Role::Warden { tree })?;
-        let its = Opener {
-            uid: client.peer.uid,
-            by: client.conn.by,
-        };
-        (its == opener).then_some(*token)
     }
 
     fn mine(&mut self, token: usize, id: u64, mut procs: Vec<ProcInfo>) {
@@ -444,6 +418,7 @@ impl Server {
             | Target::Freeze { .. }
             | Target::Continue
             | Target::Save(_) => Ok(to),
+            Target::Gather => Err("it is done to processes that are saved together".into()),
             Target::Best => Err("there is no placement policy: name a node".into()),
             Target::Node(node) => {
                 let address = self

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use super::state::Server;
-use crate::balance::{Candidate, FreezeOrder, FreezeRules, Place};
+use crate::balance::{Candidate, FreezeOrder, FreezeRules, Site};
 use crate::config::Member;
 use crate::config::freeze::{FreezePolicy, LoadUnit};
 use crate::sys::nameless::{self, as_user};
@@ -24,7 +24,7 @@ fn rules(policy: &FreezePolicy) -> FreezeRules {
 }
 
 /// What one process that computes adds to the load, in the unit of the marks.
-fn unit(policy: &FreezePolicy, place: &Place) -> f64 {
+fn unit(policy: &FreezePolicy, place: &Site) -> f64 {
     match policy.unit {
         LoadUnit::Processes => 1.0,
         LoadUnit::Standard => 1.0 / (place.cpus * place.speed),
@@ -44,14 +44,14 @@ impl Server {
     }
 
     /// So many processes that compute are as much as this node may have without freezing some.
-    pub(super) fn red_mark(&self, place: &Place) -> f64 {
+    pub(super) fn red_mark(&self, place: &Site) -> f64 {
         let policy = self.config.freeze.policy.as_ref();
         let red = policy.and_then(|policy| Some(policy.red? / unit(policy, place)));
         red.unwrap_or(f64::INFINITY)
     }
 
     /// Guests leave rather than have processes of this node frozen, those of the lowest priority first, and of these those that came last. The number of processes that compute less.
-    fn guests_leave(&mut self, place: &Place) -> f64 {
+    fn guests_leave(&mut self, place: &Site) -> f64 {
         let mut guests = self.guests_by_host();
         guests.sort_unstable_by_key(|(host, origin, _)| (origin.priority(), *host));
         let mut less = 0.0;
@@ -68,7 +68,7 @@ impl Server {
     pub(super) fn consider_freezing(
         &mut self,
         own: &[(usize, Weighed)],
-        place: &Place,
+        place: &Site,
         now: Instant,
     ) {
         let count = own.iter().filter(|(_, weighed)| weighed.frozen.is_frozen());

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use mio::{Registry, Token, Waker};
 
-use crate::sys::openers::{self, Asker, Desk, is_of_system, own_path};
+use crate::sys::openers::{self, Desk, FileOpener, is_of_system, own_path};
 use crate::sys::turn;
 use crate::wire::control::FileName;
 
@@ -30,7 +30,7 @@ pub struct Hall {
 #[derive(Default)]
 pub struct State {
     pub files: HashMap<FileName, Lent>,
-    held: Vec<Held>,
+    held: Vec<Lenders>,
 }
 
 pub struct Lent {
@@ -40,9 +40,9 @@ pub struct Lent {
     by: Vec<usize>,
 }
 
-pub struct Held {
+pub struct Lenders {
     name: FileName,
-    asker: Asker,
+    asker: FileOpener,
     pub until: Instant,
     told: bool,
 }
@@ -123,7 +123,7 @@ impl Hall {
         }
     }
 
-    pub fn release(&self, which: impl Fn(&Held) -> bool) {
+    pub fn release(&self, which: impl Fn(&Lenders) -> bool) {
         let mut state = self.state();
         for held in state.held.extract_if(.., |held| which(held)) {
             self.desk.answer(&held.asker, true);
@@ -152,7 +152,7 @@ impl Hall {
         }
     }
 
-    fn asked(&self, asker: Asker) {
+    fn asked(&self, asker: FileOpener) {
         let facts = asker.file.metadata().ok();
         let name = facts.map(|facts| (facts.dev(), facts.ino()));
         let name = name.filter(|_| asker.writes_impatiently());
@@ -160,7 +160,7 @@ impl Hall {
         match name.filter(|name| state.files.contains_key(name)) {
             None => self.desk.answer(&asker, true),
             Some(name) => {
-                state.held.push(Held {
+                state.held.push(Lenders {
                     name,
                     asker,
                     until: Instant::now() + PATIENCE,

@@ -16,7 +16,7 @@ pub struct Meter {
     share: Option<u32>,
     /// Other processes of this machine that run or want to, smoothed; `None` before the first look.
     others: Option<f64>,
-    memory: load::Memory,
+    memory: load::NodeMemory,
 }
 
 impl Meter {
@@ -29,7 +29,7 @@ impl Meter {
             own_only: cpus.is_some(),
             share,
             others: None,
-            memory: load::Memory::default(),
+            memory: load::NodeMemory::default(),
         }
     }
 

@@ -19,6 +19,7 @@ mod measure;
 mod modes;
 mod names;
 mod neighbours;
+mod nested;
 mod options;
 mod orders;
 mod outgoing;
@@ -34,6 +35,7 @@ mod settle;
 mod shelf;
 mod starts;
 mod state;
+mod wardens;
 
 use std::io::Write;
 

@@ -125,6 +125,12 @@ impl Server {
         adopted
     }
 
+    /// Which private.conf is in force.
+    pub(super) fn private_conf(&mut self, token: usize) {
+        let text = self.config.private.to_string();
+        self.send(token, &FromMosd::Private(text), None);
+    }
+
     /// This node waits for its first map: then others that know the password may give it one.
     pub(super) fn awaits_map(&self) -> bool {
         self.policy.await_map && !self.config.paths.map().exists()

@@ -15,7 +15,7 @@ use crate::wire::unreached::{Unreached, Why};
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A connection under way.
-pub struct Outgoing {
+pub struct Dialing {
     pub stream: TcpStream,
     /// Who asked, and under which number.
     pub client: usize,
@@ -27,7 +27,7 @@ pub struct Outgoing {
     handshake: Option<Handshake>,
 }
 
-impl Outgoing {
+impl Dialing {
     /// Begins to connect from `own` to `to`, on behalf of user `uid` and of a program `by` a release.
     ///
     /// # Errors
@@ -38,10 +38,10 @@ impl Outgoing {
         to: SocketAddrV4,
         (client, id): (usize, u64),
         (uid, by): (u32, Release),
-    ) -> io::Result<Outgoing> {
+    ) -> io::Result<Dialing> {
         let stream = socket::connect_from(SocketAddrV4::new(own, 0), to)?;
         socket::tune_tcp(&stream)?;
-        Ok(Outgoing {
+        Ok(Dialing {
             stream: TcpStream::from_std(stream),
             client,
             id,

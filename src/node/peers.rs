@@ -10,9 +10,9 @@ use mio::{Interest, Token};
 
 use super::admission::Origin;
 use super::incoming::{Incoming, Opener, Progress};
-use super::outgoing::{self, Outgoing};
+use super::outgoing::{self, Dialing};
 use super::reach;
-use super::state::{Asker, LocalClient, Server};
+use super::state::{Inquirer, LocalClient, Server};
 use crate::config::journal;
 use crate::sys::{socket, spawn, unix};
 use crate::wire::control::FromMosd;
@@ -154,7 +154,7 @@ impl Server {
                 }
             },
             Opening::Ask => {
-                self.asks_report(Asker::Node(stream, from, opener.by));
+                self.asks_report(Inquirer::Node(stream, from, opener.by));
                 Ok(())
             }
             Opening::Letters { pid, .. } => self.asked_for_mailbox(stream, *pid, &opening, uid),
@@ -251,7 +251,7 @@ impl Server {
         let to = SocketAddrV4::new(node, port);
         let by = self.clients.get(&client).map(LocalClient::release);
         let whose = (uid, by.unwrap_or(Release::This));
-        let begun = Outgoing::begin(self.source(node), to, (client, id), whose).and_then(
+        let begun = Dialing::begin(self.source(node), to, (client, id), whose).and_then(
             |mut connection| {
                 let token = self.new_token();
                 let interest = Interest::READABLE | Interest::WRITABLE;

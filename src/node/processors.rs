@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use super::state::{Processors, Server};
-use crate::balance::Word;
+use crate::balance::Bargain;
 use crate::config::Config;
 use crate::wire::codec;
 use crate::wire::control::FromMosd;
@@ -85,7 +85,7 @@ impl Server {
             .filter(|node| self.processors.asks(*node, now))
             .take(AT_ONCE)
             .collect();
-        let note = codec::encode(&Word::Cpu(self.processors.own, true));
+        let note = codec::encode(&Bargain::Cpu(self.processors.own, true));
         for node in unknown {
             self.neighbours.send_note(node, note.clone(), now);
         }
@@ -95,7 +95,7 @@ impl Server {
     pub(super) fn processor_of(&mut self, node: Ipv4Addr, cpu: Cpu, asks: bool, now: Instant) {
         self.processors.learn(node, cpu, now);
         if asks {
-            let note = codec::encode(&Word::Cpu(self.processors.own, false));
+            let note = codec::encode(&Bargain::Cpu(self.processors.own, false));
             self.neighbours.send_note(node, note, now);
         }
     }

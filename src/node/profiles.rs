@@ -14,6 +14,8 @@ const DEMAND_WEIGHT: f64 = 0.4;
 const LEAST_RAN: f64 = 0.01;
 /// Of this many seconds of processor time, statistics are kept however fast they decay: one that mostly waits would have none.
 const KEPT_RAN: f64 = 2.0 * LEAST_RAN;
+/// A script that is woken so often in a second has a command running all the time.
+const BUSY_TURNS: f64 = 10.0;
 const PAGE_MB: f64 = 4096.0 / 1_048_576.0;
 
 /// Counters of one process, and what was made of them.
@@ -25,6 +27,8 @@ struct Profile {
     at: Instant,
     ran: u64,
     waited: u64,
+    /// How often it was given a processor, if it is a script that stands for its commands.
+    turns: u64,
     calls: u64,
     bytes: u64,
     /// As it was last told: when it changes, the sums begin anew.
@@ -67,6 +71,17 @@ impl Profiles {
         there.map(|(_, profile)| profile.demand).sum()
     }
 
+    pub fn forget(&mut self, pid: i32) {
+        self.0.remove(&pid);
+    }
+
+    /// A process is expected to compute, whatever its first thread did when it was seen first.
+    pub fn computes(&mut self, pid: i32) {
+        if let Some(profile) = self.0.get_mut(&pid) {
+            profile.demand = 1.0;
+        }
+    }
+
     /// Megabytes of all processes.
     pub fn memory(&self) -> f64 {
         self.0.values().map(|profile| profile.memory).sum()
@@ -100,7 +115,8 @@ impl Profiles {
             calls: rate(profile.decayed_calls),
             call_mb: rate(profile.decayed_bytes) / 1e6,
             stayed: now.saturating_duration_since(profile.since).as_secs_f64(),
-            movable: weighed.movable,
+            // Its commands might not follow.
+            movable: weighed.movable && !weighed.whole,
             bound: weighed.needs.map(|needs| Bound {
                 needs,
                 begins: false,
@@ -127,11 +143,16 @@ fn count(weighed: &Weighed, now: Instant) -> Option<Profile> {
         // Of several threads only the first is scheduled under this pid.
         ran: ran.max(cpu),
         waited,
+        turns: weighed
+            .whole
+            .then(|| procfs::turns(weighed.pid).ok())
+            .flatten()
+            .unwrap_or(0),
         calls,
         bytes,
         cleared: weighed.cleared,
         // A guest may still be stopped by its host, and it came because it computes.
-        demand: if stat.state == b'R' || weighed.home.is_some() {
+        demand: if stat.state == b'R' || weighed.whole || weighed.home.is_some() {
             1.0
         } else {
             0.0
@@ -153,7 +174,10 @@ impl Profile {
             .max(1e-3);
         let ran = now.ran.saturating_sub(self.ran) as f64 / 1e9;
         let waited = now.waited.saturating_sub(self.waited) as f64 / 1e9;
-        let demand = ((ran + waited) / seconds).min(1.0);
+        let demand = match now.turns.saturating_sub(self.turns) as f64 >= BUSY_TURNS * seconds {
+            true => 1.0,
+            false => ((ran + waited) / seconds).min(1.0),
+        };
         // What was taken for granted at first counts no longer when it has been measured.
         let first = self.at == self.since;
         let weight = if first {
@@ -200,6 +224,7 @@ mod tests {
             calls: 0,
             bytes: 0,
             needs: None,
+            whole: false,
         }
     }
 
@@ -210,6 +235,7 @@ mod tests {
             at,
             ran: 0,
             waited: 0,
+            turns: 0,
             calls: 0,
             bytes: 0,
             cleared: 0,
@@ -219,6 +245,19 @@ mod tests {
             decayed_ran: 0.0,
             memory: 1.0,
         }
+    }
+
+    #[test]
+    fn a_script_computes_for_as_long_as_it_starts_commands() {
+        let begin = Instant::now();
+        let demand = |turns| {
+            let later = Profile {
+                turns,
+                ..profile(begin + Duration::from_secs(2))
+            };
+            profile(begin).advanced(&later, &weighed(0)).demand
+        };
+        assert_eq!((demand(100), demand(4)), (1.0, 0.0));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::sys::tracked;
 use crate::wire::control::{Outcome, ProcInfo, Target};
+use crate::wire::refusal::Refusal;
 
 /// How long wardens and hosts may take to list their processes for mosd, which looks again soon.
 const LOOK_WAIT: Duration = Duration::from_secs(1);
@@ -71,18 +72,18 @@ pub fn not_found(pid: i32, all_answered: bool) -> String {
 
 /// An order that `owner` carries out and `asker` waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Order {
+pub struct Relayed {
     pub asker: usize,
     pub owner: usize,
     pub pid: i32,
 }
 
-impl Order {
+impl Relayed {
     /// What became of it when its owner has ended without a word: a warden ends with the last of its processes.
     pub fn unheard(&self) -> Outcome {
         match tracked::ends(self.pid) {
             true => Outcome::Gone,
-            false => Outcome::Stayed("its warden or host was killed".into()),
+            false => Outcome::Stayed(Refusal::passing("its warden or host was killed")),
         }
     }
 }
@@ -103,7 +104,7 @@ pub struct Questions {
     /// How many wardens have registered.
     came: u64,
     listings: HashMap<u64, Listing>,
-    orders: HashMap<u64, Order>,
+    orders: HashMap<u64, Relayed>,
     /// What each owner has said last.
     said: HashMap<usize, Vec<ProcInfo>>,
 }
@@ -225,7 +226,7 @@ impl Questions {
     /// `asker` waits for what becomes of an order to `owner` for process `pid`; its number.
     pub fn order(&mut self, asker: usize, owner: usize, pid: i32) -> u64 {
         self.last += 1;
-        self.orders.insert(self.last, Order { asker, owner, pid });
+        self.orders.insert(self.last, Relayed { asker, owner, pid });
         self.last
     }
 
@@ -244,7 +245,7 @@ impl Questions {
     }
 
     /// `client` is gone: its orders for which somebody waits, who is to be told.
-    pub fn client_gone(&mut self, client: usize) -> Vec<Order> {
+    pub fn client_gone(&mut self, client: usize) -> Vec<Relayed> {
         self.said.remove(&client);
         self.early.retain(|early| early.asker != client);
         self.listings.retain(|_, listing| listing.asker != client);
@@ -290,6 +291,7 @@ mod tests {
             cpu_away_ns: 0,
             returns: None,
             expected: None,
+            unsaved: None,
         }
     }
 

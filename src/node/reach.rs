@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 
-use super::outgoing::Outgoing;
-use super::state::{Asked, Reach, Server};
+use super::outgoing::Dialing;
+use super::state::{Probed, Reach, Server};
 use crate::sys::unix::random_u64;
 use crate::wire::control::{Place, ProcInfo};
 use crate::wire::frame::{self, FrameBuffer};
@@ -105,7 +105,7 @@ impl Reach {
     }
 }
 
-impl Asked {
+impl Probed {
     /// The answer, when it has come.
     fn hear(&mut self) -> io::Result<Option<Report>> {
         let open = self.answer.fill(&mut self.stream)?;
@@ -126,7 +126,7 @@ impl Server {
         let Server { reach, config, .. } = self;
         reach.keep(|node| config.member(node).is_some());
         reach.asked.take_if(|asked| asked.until <= now);
-        let under_way = |other: &Outgoing| other.client == NOBODY;
+        let under_way = |other: &Dialing| other.client == NOBODY;
         let busy = reach.asked.is_some() || self.outgoing.values().any(under_way);
         if self.policy.modes.off || busy {
             return;
@@ -155,7 +155,7 @@ impl Server {
     pub(super) fn ask_reached(&mut self, node: Ipv4Addr, token: usize, mut stream: TcpStream) {
         // Who has ended meanwhile is noticed the next time.
         if stream.write_all(&frame::to_frame(&Opening::Ask)).is_ok() {
-            self.reach.asked = Some(Asked {
+            self.reach.asked = Some(Probed {
                 node,
                 token,
                 stream,

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use super::admission::{self, Origin};
-use super::state::{Asker, Role, Server};
-use crate::balance::Place;
+use super::state::{Inquirer, Role, Server};
+use crate::balance::Site;
 use crate::config::Member;
 use crate::sys::process::realtime_ns;
 use crate::sys::procfs;
@@ -20,11 +20,11 @@ const MAX_ASKERS: usize = 256;
 
 impl Server {
     /// Notes that somebody asks: it is answered after the next look at the processes.
-    pub(super) fn asks_report(&mut self, asker: Asker) {
+    pub(super) fn asks_report(&mut self, asker: Inquirer) {
         if self.policy.askers.len() < MAX_ASKERS {
             self.policy.askers.push(asker);
             self.policy.hurry();
-        } else if let Asker::Tool(token) = asker {
+        } else if let Inquirer::Tool(token) = asker {
             let what = "too many ask at the same time: try again";
             self.send(token, &FromMosd::Error(what.into()), None);
         }
@@ -37,11 +37,11 @@ impl Server {
         }
         for asker in std::mem::take(&mut self.policy.askers) {
             match asker {
-                Asker::Tool(token) => {
+                Inquirer::Tool(token) => {
                     let report = self.report(self.config.address);
                     self.send(token, &FromMosd::Report(Box::new(report)), None);
                 }
-                Asker::Node(mut stream, from, by) => {
+                Inquirer::Node(mut stream, from, by) => {
                     let from = self.here(from);
                     // One small frame on a connection that nothing was written to: there is room, or nobody is there.
                     let report = frame::to_frame_for(by, &self.report(from));
@@ -144,7 +144,7 @@ impl Server {
             (here.guests.len(), if blocked { Load::BLOCKED } else { 0 })
         });
         let load = self.meter.load(self.balancing.running());
-        let place = Place::new(self.config.address, &load);
+        let place = Site::new(self.config.address, &load);
         let aware = self.balancing.balancer.is_aware();
         if !aware {
             flags |= Load::UNKNOWN;

@@ -21,7 +21,7 @@ use super::shelf::Shelf;
 use super::state::{Balancing, Freezing, Policy, Processors, Reach, Server};
 use crate::config::Config;
 use crate::event::local::Turn;
-use crate::sys::abilities::{self, State};
+use crate::sys::abilities::{self, Presence};
 use crate::sys::unix::{self, SIGCHLD, SIGHUP, SIGINT, SIGTERM, SignalFd};
 use crate::wire::auth::AuthError;
 use crate::wire::control::NodeInfo;
@@ -148,7 +148,7 @@ impl Server {
     /// Only when the kernel cannot be waited on.
     pub fn serve(&mut self, _lock: Lock) -> Result<(), String> {
         for one in abilities::all() {
-            if one.state != State::Here {
+            if one.state != Presence::Here {
                 let (name, found) = (one.name, &one.found);
                 log::info!(
                     "{name}: {found}: {} (to be had by {})",
@@ -165,6 +165,8 @@ impl Server {
         );
         let mut events = Events::with_capacity(256);
         loop {
+            // First of all: before its first report a node would tell whoever asks that it has no processors and no memory.
+            self.tick(Instant::now());
             match self
                 .poll
                 .poll(&mut events, Some(self.timeout(Instant::now())))
@@ -192,7 +194,6 @@ impl Server {
             for token in std::mem::take(&mut self.unread) {
                 self.client_ready(token);
             }
-            self.tick(Instant::now());
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::admission::{self, Here, Origin, Recent, Rules};
 use super::modes::Modes;
 use super::questions::{Listing, Purpose};
-use super::state::{Asker, Found, Policy, Role, Server, Wait, Which};
+use super::state::{Census, Inquirer, Policy, Role, Server, Waiter, Which};
 use crate::config::{Fingerprint, Member};
 use crate::sys::procfs;
 use crate::wire::control::{FromMosd, Outcome, Place, Target};
@@ -37,7 +37,7 @@ impl Policy {
             looks: 0,
             looking: false,
             unsettled_until: 0,
-            found: Found::default(),
+            found: Census::default(),
             cpu: HashMap::new(),
         }
     }
@@ -168,7 +168,7 @@ impl Server {
     /// `asker` is answered when these guests have left, and these processes of this node are where they may be.
     pub(super) fn wait_settled(&mut self, asker: usize, guests: Which, own: Which) {
         let since = self.policy.looks;
-        self.policy.waits.push(Wait {
+        self.policy.waits.push(Waiter {
             asker,
             guests,
             own,
@@ -191,7 +191,7 @@ impl Server {
         self.policy.waits.retain(|wait| wait.asker != client);
         self.policy
             .askers
-            .retain(|asker| !matches!(asker, Asker::Tool(token) if *token == client));
+            .retain(|asker| !matches!(asker, Inquirer::Tool(token) if *token == client));
     }
 
     /// A guest has left, or has died: its priority is kept for a while.
@@ -270,7 +270,7 @@ impl Server {
     pub(super) fn looked(&mut self, listing: &Listing) {
         self.policy.looking = false;
         let now = Instant::now();
-        let mut found = Found::default();
+        let mut found = Census::default();
         let mut home = Vec::new();
         let bring = self.policy.waits.iter().any(|wait| wait.own == Which::All);
         for owned in &listing.procs {
@@ -348,7 +348,7 @@ impl Server {
         }
         let here = self.guests().len();
         let unwanted = self.with_here(admission::to_leave).len();
-        let done = |wait: &Wait| {
+        let done = |wait: &Waiter| {
             let guests = match wait.guests {
                 Which::None => 0,
                 Which::Misplaced => unwanted,
@@ -356,7 +356,7 @@ impl Server {
             };
             guests == 0 && (wait.own_settled || wait.own == Which::None)
         };
-        let (done, open): (Vec<Wait>, Vec<Wait>) = std::mem::take(&mut self.policy.waits)
+        let (done, open): (Vec<Waiter>, Vec<Waiter>) = std::mem::take(&mut self.policy.waits)
             .into_iter()
             .partition(done);
         self.policy.waits = open;

@@ -9,14 +9,20 @@ use crate::wire::control::HomeFile;
 /// What nobody has asked for in this time is given up.
 const IDLE: Duration = Duration::from_secs(900);
 
+/// A file is worth fetching whole when so many hosts have lacked it. Of so many files that is remembered.
+const POPULAR: usize = 3;
+const LACKED: usize = 1024;
+
 /// What users' guests have mapped. Nobody finds what is another user's: he would learn what that runs.
 #[derive(Default)]
 pub struct Shelf {
-    files: HashMap<(u32, HomeFile), Kept>,
+    files: HashMap<(u32, HomeFile), Shelved>,
+    /// The hosts that have asked for a file in vain.
+    lacked: HashMap<(u32, HomeFile), Vec<usize>>,
 }
 
 /// The contents of one.
-pub struct Kept {
+pub struct Shelved {
     pub contents: File,
     pub bytes: u64,
     pub used: Instant,
@@ -29,8 +35,24 @@ impl Shelf {
         Some(&kept.contents)
     }
 
+    /// A host has not found a file: whether it is to fetch all of it for those to come.
+    pub fn lacks(&mut self, name: (u32, HomeFile), host: usize) -> bool {
+        if self.lacked.len() == LACKED {
+            self.lacked.clear();
+        }
+        let hosts = self.lacked.entry(name).or_default();
+        if !hosts.contains(&host) {
+            hosts.push(host);
+        }
+        let popular = hosts.len() == POPULAR;
+        if popular {
+            hosts.clear();
+        }
+        popular
+    }
+
     /// Takes them in, in the place of those that have not been used for longest, if `most` bytes leave room for them.
-    pub fn keep(&mut self, name: (u32, HomeFile), kept: Kept, most: u64) {
+    pub fn keep(&mut self, name: (u32, HomeFile), kept: Shelved, most: u64) {
         if kept.bytes > most {
             return;
         }
@@ -50,7 +72,7 @@ impl Shelf {
 
     /// Gives up what was not used for long.
     pub fn tidy(&mut self, now: Instant) {
-        let is_used = |kept: &Kept| now.saturating_duration_since(kept.used) < IDLE;
+        let is_used = |kept: &Shelved| now.saturating_duration_since(kept.used) < IDLE;
         self.files.retain(|_, kept| is_used(kept));
     }
 }
@@ -70,7 +92,7 @@ mod tests {
             size: 0,
             changed: [0; 2],
         };
-        let kept = |bytes: u64, second: u64| Kept {
+        let kept = |bytes: u64, second: u64| Shelved {
             contents: File::open("/dev/null").unwrap(),
             bytes,
             used: at(second),
@@ -89,5 +111,7 @@ mod tests {
         assert_eq!(shelf.bytes(), 100);
         shelf.tidy(at(4) + IDLE);
         assert_eq!((shelf.files.len(), shelf.bytes()), (1, 60));
+        let told = [1, 1, 2, 3, 4].map(|host| shelf.lacks((7, file(9)), host));
+        assert_eq!(told, [false, false, false, true, false]);
     }
 }

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use super::questions::Purpose;
 use super::state::{Beginning, Server, Start, Starts};
-use crate::balance::{Bound, Choice, Granted, Place, Process};
+use crate::balance::{Bound, Choice, Granted, Process, Site};
 use crate::sys::{process, procfs};
-use crate::wire::control::{self, FromMosd, Frozen, ProcInfo, Starter};
+use crate::wire::control::{self, Forecast, FromMosd, Frozen, ProcInfo, Starter};
 
 /// How old a process is at most that is taken for a mosrun which has not registered yet.
 const STARTING: Duration = Duration::from_secs(3);
@@ -53,14 +53,20 @@ impl Server {
         self.place_start(id, now);
     }
 
-    /// A program of a warden's tree is about to begin, and will use so much processor time.
-    pub(super) fn begins(&mut self, asker: usize, id: u64, (pid, milliseconds): (i32, u32)) {
+    /// A program of a warden's tree is about to begin, or has just.
+    pub(super) fn begins(&mut self, asker: usize, id: u64, (pid, forecast): (i32, Forecast)) {
+        let runs = forecast.runs_with.is_some();
+        if runs && !(self.balancing.moves && self.policy.modes.may_leave().0) {
+            let node = self.config.address;
+            return self.send(asker, &FromMosd::StartsAt { id, node }, None);
+        }
+        self.balancing.is_to_be_placed(asker, pid);
         let bound = Bound {
             needs: self.processors.own(),
-            begins: true,
+            begins: !runs,
         };
-        let seconds = f64::from(milliseconds) / 1000.0;
-        let beginning = Some(Beginning { id, pid, seconds });
+
+        let beginning = Some(Beginning { id, pid, forecast });
         self.best(asker, (0, bound), false, Starter::Asker, beginning);
     }
 
@@ -166,6 +172,7 @@ impl Server {
                 cpu_away_ns: 0,
                 returns: None,
                 expected: None,
+                unsaved: None,
             })
         };
         programs.filter_map(info).collect()
@@ -195,28 +202,32 @@ impl Start {
 }
 
 /// How many run at each of these nodes, in words.
-fn reported(view: &[Place]) -> String {
-    let running = |place: &Place| format!("{} {:.2}", place.node, place.running);
+fn reported(view: &[Site]) -> String {
+    let running = |place: &Site| format!("{} {:.2}", place.node, place.running);
     let all: Vec<String> = view.iter().map(running).collect();
     all.join(", ")
 }
 
 /// A program of which little is known yet; `speed` is that of its home.
 fn program(home: Ipv4Addr, start: &Start, speed: f64) -> Process {
+    let forecast = start.beginning.map(|beginning| beginning.forecast);
+    let work = forecast.map(|it| f64::from(it.milliseconds.max(1)) / 1000.0 * speed);
+    let forecast = forecast.unwrap_or_default();
+    let rate = |sum: u32| work.map_or(0.0, |work| f64::from(sum) / work);
     Process {
         id: 0,
         home,
         cluster: 0,
         used: 0.0,
         demand: 1.0,
-        memory: 0.0,
+        memory: f64::from(forecast.runs_with.unwrap_or(0)) / 1000.0,
         needs: f64::from(start.memory),
-        calls: 0.0,
-        call_mb: 0.0,
+        calls: rate(forecast.calls),
+        call_mb: rate(forecast.kilobytes) / 1000.0,
         stayed: 0.0,
         movable: true,
         bound: Some(start.bound),
-        work: start.beginning.map(|beginning| beginning.seconds * speed),
+        work,
     }
 }
 

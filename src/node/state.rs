@@ -1,5 +1,6 @@
 //! What mosd holds.
 
+use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::time::Instant;
@@ -15,17 +16,17 @@ use super::incoming::Incoming;
 use super::measure::Meter;
 use super::modes::Modes;
 use super::neighbours::Neighbours;
-use super::outgoing::Outgoing;
+use super::outgoing::Dialing;
 use super::profiles::Profiles;
 use super::questions::Questions;
 use super::shelf::Shelf;
-use crate::balance::{Balancer, Bound, Freezer, Place, Process};
+use crate::balance::{Balancer, Bound, Freezer, Process, Site};
 use crate::config::{Config, Fingerprint};
 use crate::event::local::LocalConn;
 use crate::sys::socket::Peer;
 use crate::sys::unix::SignalFd;
 use crate::wire::channel::Token as Door;
-use crate::wire::control::{Starter, Weighed};
+use crate::wire::control::{Forecast, Starter, Weighed};
 use crate::wire::cpu::Cpu;
 use crate::wire::frame::FrameBuffer;
 use crate::wire::release::Release;
@@ -46,7 +47,7 @@ pub struct Balancing {
     pub balancer: Balancer,
     pub starts: Starts,
     pub profiles: Profiles,
-    pub begun: Begun,
+    pub begun: Newcomers,
     pub started: Instant,
     /// From then on all that runs here is known.
     pub known_from: Instant,
@@ -63,11 +64,13 @@ pub struct Balancing {
 
 /// Who computes here and was not weighed yet: short programs never are.
 #[derive(Default)]
-pub struct Begun {
+pub struct Newcomers {
     /// Processes of this node, and since when.
     pub own: HashMap<i32, Instant>,
     /// The hosts of guests.
     pub hosts: HashSet<usize>,
+    /// Wardens that have asked where a program is to begin.
+    pub wardens: HashSet<usize>,
     /// Processes of this node whose programs began at others, and where.
     pub away: HashMap<i32, Ipv4Addr>,
 }
@@ -78,8 +81,7 @@ pub struct Beginning {
     /// The warden's number of it.
     pub id: u64,
     pub pid: i32,
-    /// Processor time of this node that it will use.
-    pub seconds: f64,
+    pub forecast: Forecast,
 }
 
 /// A program that waits for the node where it is to start.
@@ -92,7 +94,7 @@ pub struct Start {
     /// Others are to know that it will be there soon.
     pub starts: Starter,
     pub beginning: Option<Beginning>,
-    pub view: Vec<Place>,
+    pub view: Vec<Site>,
     pub questions: u32,
     /// An answer is due; otherwise no node has the memory.
     pub asked: Option<Ipv4Addr>,
@@ -120,6 +122,8 @@ pub struct LocalClient {
     /// Its first message has come.
     pub greeted: bool,
     pub peer: Peer,
+    /// Its pid namespace, if that is not ours.
+    pub nested: OnceCell<Option<String>>,
     pub role: Role,
 }
 
@@ -149,14 +153,14 @@ pub struct Reach {
     pub last: HashMap<Ipv4Addr, (Instant, Option<Unreached>)>,
     /// What others say of their attempts to connect to this node, where they could not.
     pub inward: HashMap<Ipv4Addr, Unreached>,
-    pub asked: Option<Asked>,
+    pub asked: Option<Probed>,
     /// To be tried next.
     pub wanted: Option<Ipv4Addr>,
     pub next: Instant,
 }
 
 /// A node that is to say whether it can reach this one.
-pub struct Asked {
+pub struct Probed {
     pub node: Ipv4Addr,
     pub token: usize,
     pub stream: TcpStream,
@@ -165,7 +169,7 @@ pub struct Asked {
 }
 
 /// Who wants to know what this node tells of itself.
-pub enum Asker {
+pub enum Inquirer {
     Tool(usize),
     Node(TcpStream, Ipv4Addr, Release),
 }
@@ -180,7 +184,7 @@ pub enum Which {
 }
 
 /// Someone who waits until guests have left and processes of this node are home.
-pub struct Wait {
+pub struct Waiter {
     pub asker: usize,
     pub guests: Which,
     pub own: Which,
@@ -203,23 +207,23 @@ pub struct Policy {
     /// Hosts that were started and have not registered yet: their pids, and the homes of their guests.
     pub arriving: HashMap<i32, Ipv4Addr>,
     /// Those who wait for a report.
-    pub askers: Vec<Asker>,
+    pub askers: Vec<Inquirer>,
     pub recent: Recent,
-    pub waits: Vec<Wait>,
+    pub waits: Vec<Waiter>,
     pub at: Instant,
     pub looks: u64,
     pub looking: bool,
     /// The first look that counts after the last change.
     pub unsettled_until: u64,
     /// What the last look has found.
-    pub found: Found,
+    pub found: Census,
     /// CPU time of the processes that run here, and when it was read.
     pub cpu: HashMap<i32, (u64, Instant)>,
 }
 
 /// The processes of the last look.
 #[derive(Default)]
-pub struct Found {
+pub struct Census {
     pub local: u32,
     pub away: u32,
     pub frozen: u32,
@@ -239,7 +243,7 @@ pub struct Server {
     pub config: Config,
     pub clients: HashMap<usize, LocalClient>,
     pub incoming: HashMap<usize, Incoming>,
-    pub outgoing: HashMap<usize, Outgoing>,
+    pub outgoing: HashMap<usize, Dialing>,
     pub channels: Channels<TcpStream>,
     pub questions: Questions,
     pub policy: Policy,

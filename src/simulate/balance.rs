@@ -105,6 +105,14 @@ mod tests {
     }
 
     #[test]
+    fn a_flood_of_commands_is_spread_evenly() {
+        let workload = standard("flood", 2).unwrap();
+        let [mos, bound] =
+            [Some(Policy::Started), None].map(|policy| simulate(&workload, "", policy, 2).makespan);
+        assert!(mos <= 1.2 * bound, "{mos}, the bound is {bound}");
+    }
+
+    #[test]
     fn in_bursts_it_does_as_well_as_who_knows_everything() {
         let workload = standard("bursts", 2).unwrap();
         let [mos, placed] = [Policy::Balanced, Policy::Placed]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::gossip::address;
 use super::random::Random;
 use super::workload::Workload;
-use crate::balance::{Balancer, Costs, Place, Process};
+use crate::balance::{Balancer, Costs, Process, Site};
 use crate::gossip::{Gossip, Load, UNIT};
 
 /// Milliseconds between two considerations of a node.
@@ -268,6 +268,10 @@ impl<'a> Cluster<'a> {
         let version = node.version;
         for job in ended {
             self.ends[job] = now;
+            let job = &self.workload.jobs[job];
+            if job.command && job.home != at {
+                self.nodes[job.home].balancer.ended_at(address(at));
+            }
             self.ended += 1;
         }
         let rate = self.rate(at);
@@ -300,9 +304,9 @@ impl<'a> Cluster<'a> {
         node.speed * share * swapping
     }
 
-    fn place(&self, at: usize) -> Place {
+    fn place(&self, at: usize) -> Site {
         let node = &self.nodes[at];
-        Place {
+        Site {
             node: address(at),
             speed: node.speed,
             cpus: node.cpus,
@@ -318,11 +322,11 @@ impl<'a> Cluster<'a> {
     }
 
     /// A node as its daemon sees it.
-    fn own_place(&self, at: usize) -> Place {
+    fn own_place(&self, at: usize) -> Site {
         let place = self.place(at);
         match self.nodes[at].found {
             true => place,
-            false => Place {
+            false => Site {
                 running: 0.0,
                 mem_free: place.mem_total,
                 ..place
@@ -376,7 +380,7 @@ fn index(node: Ipv4Addr) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulate::workload::{Job, NodeSpec, Restart};
+    use crate::simulate::workload::{NodeSpec, Restart, Task};
 
     #[test]
     fn a_daemon_that_begins_anew_draws_no_herd() {
@@ -385,12 +389,13 @@ mod tests {
             cpus: 1,
             memory_mb: 16_000.0,
         };
-        let job = |at: usize| Job {
+        let job = |at: usize| Task {
             arrival: 0.01 * at as f64,
             home: 0,
             work: 100.0,
             memory_mb: 10.0,
             calls: 0.0,
+            command: false,
         };
         for node_restarted in [0, 1] {
             let workload = Workload {

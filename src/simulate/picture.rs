@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 /// One line of a chart.
 #[derive(Clone, Debug)]
-pub struct Line {
+pub struct Curve {
     pub name: String,
     /// Expectations are dashed.
     pub dashed: bool,
@@ -20,7 +20,7 @@ pub struct Chart {
     pub x: String,
     pub y: String,
     pub top: f64,
-    pub lines: Vec<Line>,
+    pub lines: Vec<Curve>,
 }
 
 const COLOURS: [&str; 6] = [
@@ -115,7 +115,7 @@ impl Chart {
 
 fn draw(
     svg: &mut String,
-    line: &Line,
+    line: &Curve,
     x: &dyn Fn(f64) -> f64,
     y: &dyn Fn(f64) -> f64,
     legend: (f64, f64),
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn lines_are_drawn_inside() {
-        let line = Line {
+        let line = Curve {
             name: "a < b".into(),
             dashed: true,
             colour: 0,

@@ -13,7 +13,7 @@ pub struct NodeSpec {
 
 /// A program.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Job {
+pub struct Task {
     /// Seconds after the beginning.
     pub arrival: f64,
     pub home: usize,
@@ -22,6 +22,8 @@ pub struct Job {
     pub memory_mb: f64,
     /// Calls that travel home when it is elsewhere, in a processor second.
     pub calls: f64,
+    /// A command below `mosrun -b`: its work is known from earlier runs, and a host stands ready for it.
+    pub command: bool,
 }
 
 /// A node that is off for some time.
@@ -45,13 +47,13 @@ pub struct Workload {
     pub name: String,
     pub nodes: Vec<NodeSpec>,
     /// In the order of arrival.
-    pub jobs: Vec<Job>,
+    pub jobs: Vec<Task>,
     pub outages: Vec<Outage>,
     pub restarts: Vec<Restart>,
 }
 
 /// Names of the standard workloads, and what they are.
-pub const STANDARD: [(&str, &str); 10] = [
+pub const STANDARD: [(&str, &str); 12] = [
     ("batch", "24 programs started at once on one of 4 nodes"),
     ("login", "16 nodes, and all programs started on the first"),
     ("offices", "100 nodes, programs started everywhere"),
@@ -77,6 +79,14 @@ pub const STANDARD: [(&str, &str); 10] = [
         "thousand",
         "1000 nodes, and programs of up to five minutes started on 20 of them",
     ),
+    (
+        "commands",
+        "16 nodes, and commands of 30 ms to 2 s started on 4 of them",
+    ),
+    (
+        "flood",
+        "1000 commands of 0.1 to 0.3 s at once on one of 10 nodes",
+    ),
 ];
 
 /// The lives of processes: many short, few long, and these make up most of the work.
@@ -87,24 +97,15 @@ struct Maker {
     /// The longest life, in standard processor seconds.
     longest: f64,
     nodes: Vec<NodeSpec>,
-    jobs: Vec<Job>,
+    jobs: Vec<Task>,
 }
 
 /// One of the standard workloads; `None` when there is none of this name.
 pub fn standard(name: &str, seed: u64) -> Option<Workload> {
-    let equal = |count: usize, cpus: u16| {
-        vec![
-            NodeSpec {
-                speed: 1.0,
-                cpus,
-                memory_mb: 16_000.0
-            };
-            count
-        ]
-    };
     let nodes = match name {
         "batch" => equal(4, 1),
-        "login" => equal(16, 4),
+        "flood" => equal(10, 2),
+        "login" | "commands" => equal(16, 4),
         "offices" => equal(100, 4),
         "unequal" => unequal(),
         "bursts" => equal(64, 2),
@@ -130,6 +131,8 @@ pub fn standard(name: &str, seed: u64) -> Option<Workload> {
             (0, random.pareto(1.5, 20.0, 500.0), 0.0)
         }),
         "bursts" => maker.bursts(),
+        "commands" => maker.commands(10_000, 4, 0.0025, (0.03, 2.0)),
+        "flood" => maker.commands(1000, 1, 0.0002, (0.1, 0.3)),
         "memory" => maker.stream(0.6, 1500.0, |random| {
             (random.below(20), random.pareto(0.8, 100.0, 12_000.0), 0.0)
         }),
@@ -172,6 +175,15 @@ pub fn standard(name: &str, seed: u64) -> Option<Workload> {
     })
 }
 
+fn equal(count: usize, cpus: u16) -> Vec<NodeSpec> {
+    let node = NodeSpec {
+        speed: 1.0,
+        cpus,
+        memory_mb: 16_000.0,
+    };
+    vec![node; count]
+}
+
 fn unequal() -> Vec<NodeSpec> {
     let node = |at: usize| NodeSpec {
         speed: [0.5, 1.0, 1.0, 2.0][at % 4],
@@ -193,12 +205,13 @@ impl Maker {
     fn batch(&mut self) {
         for at in 0..24 {
             let work = 20.0 + 10.0 * at as f64 + self.random.unit();
-            self.jobs.push(Job {
+            self.jobs.push(Task {
                 arrival: 0.01 * at as f64,
                 home: 0,
                 work,
                 memory_mb: 50.0,
                 calls: 0.0,
+                command: false,
             });
         }
     }
@@ -220,12 +233,29 @@ impl Maker {
         for work in works {
             arrival += self.random.exponential(between);
             let (home, memory_mb, calls) = draw(&mut self.random);
-            self.jobs.push(Job {
+            self.jobs.push(Task {
                 arrival,
                 home,
                 work,
                 memory_mb,
                 calls,
+                command: false,
+            });
+        }
+    }
+
+    /// So many commands on the first nodes, with this mean time between them, and work in this range.
+    fn commands(&mut self, count: usize, homes: usize, between: f64, (least, most): (f64, f64)) {
+        let mut arrival = 0.0;
+        for _ in 0..count {
+            arrival += self.random.exponential(between);
+            self.jobs.push(Task {
+                arrival,
+                home: self.random.below(homes),
+                work: self.random.pareto(LIVES.0, least, most),
+                memory_mb: 10.0,
+                calls: 300.0,
+                command: true,
             });
         }
     }
@@ -237,12 +267,13 @@ impl Maker {
             let home = self.random.below(self.nodes.len());
             for at in 0..20 + self.random.below(41) {
                 let work = self.random.pareto(1.1, 2.0, 500.0);
-                self.jobs.push(Job {
+                self.jobs.push(Task {
                     arrival: arrival + 0.02 * at as f64,
                     home,
                     work,
                     memory_mb: 60.0,
                     calls: 0.0,
+                    command: false,
                 });
             }
         }
@@ -264,7 +295,7 @@ impl Maker {
     }
 }
 
-/// Reads a workload: lines `node SPEED CPUS MB [COUNT]` and `job SECONDS HOME WORK MB [CALLS]`, nodes counted from 1; `#` begins a comment.
+/// Reads a workload: lines `node SPEED CPUS MB [COUNT]` and `job|command SECONDS HOME WORK MB [CALLS]`, nodes counted from 1; `#` begins a comment.
 ///
 /// # Errors
 ///
@@ -317,20 +348,21 @@ fn parse_line(workload: &mut Workload, line: &str) -> Result<(), String> {
             let count = count.first().map_or(1, |count| *count as usize).min(10_000);
             workload.nodes.extend(std::iter::repeat_n(node, count));
         }
-        ("job", [arrival, home, work, memory, calls @ ..])
+        ("job" | "command", [arrival, home, work, memory, calls @ ..])
             if *home >= 1.0 && *work > 0.0 && calls.len() <= 1 =>
         {
-            workload.jobs.push(Job {
+            workload.jobs.push(Task {
                 arrival: *arrival,
                 home: *home as usize - 1,
                 work: *work,
                 memory_mb: *memory,
                 calls: calls.first().copied().unwrap_or(0.0),
+                command: kind == "command",
             });
         }
         _ => {
             return Err(
-                "must be \"node SPEED CPUS MB [COUNT]\" or \"job SECONDS HOME WORK MB [CALLS]\""
+                "must be \"node SPEED CPUS MB [COUNT]\" or \"job|command SECONDS HOME WORK MB [CALLS]\""
                     .into(),
             );
         }

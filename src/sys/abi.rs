@@ -72,6 +72,11 @@ words! {
     SYS_CLOCK_NANOSLEEP = libc::SYS_clock_nanosleep;
     SYS_RESTART_SYSCALL = libc::SYS_restart_syscall;
     SYS_GETITIMER = libc::SYS_getitimer;
+    SYS_SETITIMER = libc::SYS_setitimer;
+    SYS_TIMER_CREATE = libc::SYS_timer_create;
+    SYS_TIMER_SETTIME = libc::SYS_timer_settime;
+    SYS_TIMER_GETTIME = libc::SYS_timer_gettime;
+    SYS_TIMER_DELETE = libc::SYS_timer_delete;
     SYS_GETPID = libc::SYS_getpid;
     SYS_SOCKET = libc::SYS_socket;
     SYS_CONNECT = libc::SYS_connect;
@@ -114,6 +119,8 @@ words! {
     SYS_CLONE = libc::SYS_clone;
     SYS_RSEQ = libc::SYS_rseq;
     SYS_TGKILL = libc::SYS_tgkill;
+    SYS_TKILL = libc::SYS_tkill;
+    SYS_RT_SIGQUEUEINFO = libc::SYS_rt_sigqueueinfo;
     SYS_CLONE3 = libc::SYS_clone3;
     SYS_FORK = libc::SYS_fork;
     SYS_VFORK = libc::SYS_vfork;
@@ -162,8 +169,20 @@ words! {
     SO_SNDTIMEO = libc::SO_SNDTIMEO;
     TCP_NODELAY = libc::TCP_NODELAY;
     MSG_NOSIGNAL = libc::MSG_NOSIGNAL;
+    MSG_DONTWAIT = libc::MSG_DONTWAIT;
+    TCGETS = libc::TCGETS;
+    F_SETFD = libc::F_SETFD;
+    FIONREAD = libc::FIONREAD;
+    SIOCOUTQ = libc::TIOCOUTQ;
     MSG_CMSG_CLOEXEC = libc::MSG_CMSG_CLOEXEC;
+    O_RDWR = libc::O_RDWR;
+    O_ASYNC = libc::O_ASYNC;
+    O_DIRECT = libc::O_DIRECT;
+    O_DIRECTORY = libc::O_DIRECTORY;
+    O_NOFOLLOW = libc::O_NOFOLLOW;
     O_CREAT = libc::O_CREAT;
+    O_TRUNC = libc::O_TRUNC;
+    O_ACCMODE = libc::O_ACCMODE;
     O_TMPFILE = libc::O_TMPFILE & !libc::O_DIRECTORY;
     AT_SYMLINK_NOFOLLOW = libc::AT_SYMLINK_NOFOLLOW;
     O_APPEND = libc::O_APPEND;
@@ -172,6 +191,8 @@ words! {
     /// As programs give it on this architecture: the C library has none.
     O_LARGEFILE = 0o100_000;
     AT_EMPTY_PATH = libc::AT_EMPTY_PATH;
+    F_GETFD = libc::F_GETFD;
+    F_SETPIPE_SZ = libc::F_SETPIPE_SZ;
     F_GETFL = libc::F_GETFL;
     F_SETFL = libc::F_SETFL;
     F_DUPFD_CLOEXEC = libc::F_DUPFD_CLOEXEC;
@@ -238,6 +259,8 @@ pub const ETIMEDOUT: i32 = libc::ETIMEDOUT;
 pub const ECONNREFUSED: i32 = libc::ECONNREFUSED;
 pub const ECONNABORTED: i32 = libc::ECONNABORTED;
 pub const EHOSTDOWN: i32 = libc::EHOSTDOWN;
+pub const EADDRINUSE: i32 = libc::EADDRINUSE;
+pub const ENXIO: i32 = libc::ENXIO;
 pub const EPERM: i32 = libc::EPERM;
 pub const EXDEV: i32 = libc::EXDEV;
 pub const EOPNOTSUPP: i32 = libc::EOPNOTSUPP;
@@ -295,6 +318,9 @@ pub const SIGIO: i32 = libc::SIGIO;
 pub const fn bit(signo: i32) -> u64 {
     1 << (signo - 1)
 }
+
+/// The signals that a mask can hold back.
+pub const BLOCKABLE: u64 = !(bit(SIGKILL) | bit(SIGSTOP));
 
 pub const SIG_DFL: u64 = 0;
 pub const SIG_IGN: u64 = 1;

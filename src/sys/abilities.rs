@@ -15,7 +15,7 @@ use super::seccomp;
 
 /// How much depends on something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum State {
+pub enum Presence {
     Here,
     /// All works, but something is slower or less comfortable.
     Lacking,
@@ -27,7 +27,7 @@ pub enum State {
 #[derive(Clone, Debug, Serialize)]
 pub struct Ability {
     pub name: &'static str,
-    pub state: State,
+    pub state: Presence,
     /// What was found.
     pub found: String,
     /// What one loses without it.
@@ -36,9 +36,14 @@ pub struct Ability {
 }
 
 /// A yes or no with its words.
-fn has(name: &'static str, here: bool, lack: State, [without, how]: [&'static str; 2]) -> Ability {
+fn has(
+    name: &'static str,
+    here: bool,
+    lack: Presence,
+    [without, how]: [&'static str; 2],
+) -> Ability {
     let (state, found) = match here {
-        true => (State::Here, "yes"),
+        true => (Presence::Here, "yes"),
         false => (lack, "no"),
     };
     Ability {
@@ -63,19 +68,19 @@ pub fn all() -> Vec<Ability> {
         has(
             "waking the other side of a notification on its CPU",
             is_at_least(6, 6),
-            State::Lacking,
+            Presence::Lacking,
             ["calls from away are slower", "Linux 6.6"],
         ),
         has(
             "finding changed pages (PAGEMAP_SCAN)",
             pagemap::finds_changes(),
-            State::Lacking,
+            Presence::Lacking,
             ["a process stands still during its whole move", "Linux 6.7"],
         ),
         has(
             "/dev/userfaultfd",
             Device::open().is_some(),
-            State::Lacking,
+            Presence::Lacking,
             [
                 "guests here have all of their memory and files sent before they run",
                 "Linux 6.7 and a mosd of root's, or leave to open the device",
@@ -84,7 +89,7 @@ pub fn all() -> Vec<Ability> {
         has(
             "writing closed pages of others",
             mem::yields_to_force(),
-            State::Lacking,
+            Presence::Lacking,
             [
                 "processes with memory that they have closed move more slowly, and guests ask their host for their CPU clocks",
                 "the kernel's parameter proc_mem.force_override=always",
@@ -93,7 +98,7 @@ pub fn all() -> Vec<Ability> {
         has(
             "user namespaces",
             has_user_namespaces(),
-            State::Lacking,
+            Presence::Lacking,
             [
                 "guests of a mosd that is not root's are held by their filter alone",
                 "sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone, kernel.apparmor_restrict_unprivileged_userns",
@@ -102,7 +107,7 @@ pub fn all() -> Vec<Ability> {
         has(
             "comparing processes (kcmp)",
             process::same_memory(process::pid(), process::pid()).is_some(),
-            State::Lacking,
+            Presence::Lacking,
             [
                 "processes that might share memory or descriptors stay at home",
                 "a kernel with CONFIG_KCMP",
@@ -118,7 +123,7 @@ fn notifications() -> Ability {
     let mut ability = has(
         "system calls that are notified (WAIT_KILLABLE_RECV)",
         seccomp::can_wait_killable(),
-        State::Needed,
+        Presence::Needed,
         ["mosrun refuses", "Linux 5.19"],
     );
     ability.found = release();
@@ -128,10 +133,10 @@ fn notifications() -> Ability {
 fn tracing() -> Ability {
     let scope = lent::ptrace_scope();
     let state = match scope {
-        0 => State::Here,
-        lent::DECLARED | 2 if lent::may_trace() => State::Here,
-        lent::DECLARED | 2 => State::Lacking,
-        _ => State::Needed,
+        0 => Presence::Here,
+        lent::DECLARED | 2 if lent::may_trace() => Presence::Here,
+        lent::DECLARED | 2 => Presence::Lacking,
+        _ => Presence::Needed,
     };
     let (without, how) = match scope {
         0..=2 => (
@@ -158,7 +163,11 @@ fn clock() -> Ability {
     let slow = ["hpet", "acpi_pm", "jiffies", "refined-jiffies"].contains(&found.as_str());
     Ability {
         name: "a clock that programs read themselves",
-        state: if slow { State::Lacking } else { State::Here },
+        state: if slow {
+            Presence::Lacking
+        } else {
+            Presence::Here
+        },
         found,
         without: "each look at the clock takes a microsecond, here and for guests",
         how: "the clock source tsc (or the one of the hypervisor)",
@@ -170,7 +179,7 @@ fn groups() -> Ability {
     has(
         "processors shared by processes, not by sessions",
         !grouped,
-        State::Lacking,
+        Presence::Lacking,
         [
             "a daemon may answer late while a session keeps all processors busy",
             "sysctl kernel.sched_autogroup_enabled=0",
@@ -184,8 +193,8 @@ fn descriptors() -> Ability {
     Ability {
         name: "open files (ulimit -Hn)",
         state: match hard < ENOUGH {
-            true => State::Lacking,
-            false => State::Here,
+            true => Presence::Lacking,
+            false => Presence::Here,
         },
         found: hard.to_string(),
         without: "mosd serves fewer processes at a time",
@@ -235,7 +244,7 @@ mod tests {
     #[test]
     fn what_the_tests_need_is_here() {
         let all = all();
-        assert_eq!(all[0].state, State::Here, "{all:?}");
+        assert_eq!(all[0].state, Presence::Here, "{all:?}");
         assert!(all.iter().all(|one| !one.found.is_empty()));
     }
 }

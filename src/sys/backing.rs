@@ -43,9 +43,13 @@ impl Backing {
         Ok(Backing { file, size })
     }
 
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
     /// Whether it is at least so long, in whole pages.
     pub fn reaches(&self, end: u64) -> bool {
-        self.size >= end.next_multiple_of(PAGE)
+        self.size / PAGE >= end.div_ceil(PAGE)
     }
 
     /// Whether its contents begin so.
@@ -96,6 +100,10 @@ impl Backing {
         // SAFETY: takes no pointers.
         let result = unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_ADD_SEALS, seals) };
         check(i64::from(result)).map(drop)
+    }
+
+    pub fn is_final(&self) -> bool {
+        is_final(&self.file)
     }
 
     /// Nobody can change it any more: see [`is_final`].

@@ -92,7 +92,7 @@ pub fn xsave_size() -> usize {
 
 /// Bytes of an uncompacted XSAVE area that ends with the outermost of `components`, which need not have the highest number.
 pub fn standard_size(components: u64) -> usize {
-    let extended = (2..63).filter(|component| has_xsave() && components & (1 << component) != 0);
+    let extended = (2..63).filter(|component| components & (1 << component) != 0 && has_xsave());
     let ends = extended.map(|component| {
         let leaf = __cpuid_count(LEAF_XSAVE, component);
         (leaf.eax + leaf.ebx) as usize
@@ -116,7 +116,9 @@ fn xgetbv0() -> u64 {
 }
 
 fn has_xsave() -> bool {
-    __cpuid_count(LEAF_FEATURES, 0).ecx & OSXSAVE != 0
+    // The library remembers it: in a virtual machine each CPUID is a trap.
+    std::arch::is_x86_feature_detected!("xsave")
+        || __cpuid_count(LEAF_FEATURES, 0).ecx & OSXSAVE != 0
 }
 
 /// Takes all components but these out of an XSAVE area in the standard format, as if they were in their initial state.

@@ -6,7 +6,7 @@ use std::arch::global_asm;
 use super::regs::{REGS, Regs, index};
 
 /// A call: number and arguments.
-pub type Call = (u64, [u64; 6]);
+pub type RawCall = (u64, [u64; 6]);
 
 /// An errand has no more calls than this.
 pub const MOST_CALLS: usize = 2;
@@ -33,7 +33,7 @@ pub fn len() -> usize {
 
 /// The code, which runs wherever it is put. `back`: the registers with which the thread goes on when the calls are made (see
 /// [`Regs::restarted`]), and `mask` the signals that it blocks then. Of `calls`, only the first [`MOST_CALLS`] are made.
-pub fn code(back: &Regs, mask: u64, calls: &[Call]) -> Vec<u8> {
+pub fn code(back: &Regs, mask: u64, calls: &[RawCall]) -> Vec<u8> {
     let (begin, data) = (&raw const mos_errand_begin, &raw const mos_errand_data);
     // SAFETY: the symbols bound one piece of code in this binary's text, which is never written.
     let mut code = unsafe { std::slice::from_raw_parts(begin, len()) }.to_vec();
@@ -77,7 +77,7 @@ mod tests {
 
     use super::*;
     use crate::image::{areas, frames};
-    use crate::sys::process::{fork, kill};
+    use crate::sys::process::kill;
     use crate::sys::ptrace::{Now, Running, wait_for};
     use crate::sys::regs::NO_CALL;
     use crate::sys::status::Status;
@@ -107,20 +107,21 @@ mod tests {
         0
     }
 
-    /// Runs `passes` entries and returns, sends `signo` (0: none), then lets go.
+    /// Runs `passes` entries and returns, sends `signo` (0: none), then lets go: when the thread is back from the last errand, and from the handler that
+    /// has interrupted that.
     fn send(pid: i32, at: u64, passes: usize, signo: i32) {
-        let mut task = Running::seize(pid, 0)
-            .unwrap()
-            .stop_past_signals()
-            .unwrap()
-            .unwrap();
-        let was = task.regs().unwrap();
-        if (at..at + 4096).contains(&was.rip) {
-            // Not yet back from the last one.
-            return task.detach(0).unwrap();
-        }
+        let (mut task, was, mask) = loop {
+            let task = Running::seize(pid, 0).unwrap().stop_past_signals();
+            let task = task.unwrap().unwrap();
+            let (was, mask) = (task.regs().unwrap(), task.sigmask().unwrap());
+            if !(at..at + 4096).contains(&was.rip) && mask == 0 {
+                break (task, was, mask);
+            }
+            task.detach(0).unwrap();
+            std::thread::yield_now();
+        };
         let calls = [(libc::SYS_getpid as u64, [0; 6]); MOST_CALLS];
-        let code = code(&was.restarted(), task.sigmask().unwrap(), &calls);
+        let code = code(&was.restarted(), mask, &calls);
         mem::write_all(pid, at, &code).unwrap();
         let there = Regs {
             rip: at,
@@ -144,7 +145,7 @@ mod tests {
     #[test]
     fn a_thread_goes_on_as_it_was_wherever_its_tracer_leaves_it() {
         let (at, end) = (trial::map(4096, 7), trial::map(4096, 3));
-        let pid = fork(|| steady(end, 0)).unwrap();
+        let pid = trial::child(|| steady(end, 0));
         for round in 0..60 {
             send(pid, at, round % (stops(MOST_CALLS - 1) + 3), 0);
         }
@@ -180,14 +181,13 @@ mod tests {
     fn a_handler_returns_though_the_errand_that_it_interrupted_is_gone() {
         let (at, end) = (trial::map(4096, 7), trial::map(4096, 3));
         WORDS.store(end + 64, Ordering::Relaxed);
-        let pid = fork(|| {
+        let pid = trial::child(|| {
             let caught: extern "C" fn(i32) = handler;
             // SAFETY: the handler makes system calls only.
             unsafe { libc::signal(libc::SIGUSR1, caught as libc::sighandler_t) };
             mem::write_all(std::process::id() as i32, end + 8, &[1]).unwrap();
             steady(end, -i64::from(libc::EINTR))
-        })
-        .unwrap();
+        });
         await_word(pid, end + 8, 1);
         let mut strayed = 0;
         for round in 0..60 {

@@ -230,9 +230,9 @@ impl Drop for Injector {
 mod tests {
     use super::*;
     use crate::sys::errno::is_gone;
-    use crate::sys::process::{self, fork, kill};
+    use crate::sys::process::{self, kill};
     use crate::sys::ptrace::{EXITKILL, Now, wait_for};
-    use crate::sys::{mem, procfs};
+    use crate::sys::{mem, procfs, trial};
 
     fn gadget(pid: i32) -> u64 {
         let maps = procfs::maps(pid).unwrap();
@@ -243,12 +243,11 @@ mod tests {
     }
 
     fn sleeping_child() -> Injector {
-        let pid = fork(|| {
+        let pid = trial::child(|| {
             loop {
                 process::pause();
             }
-        })
-        .unwrap();
+        });
         let Now::Stopped(task, _) = Running::seize(pid, EXITKILL).unwrap().stop().unwrap() else {
             panic!("it ended")
         };

@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 
 use super::{spawn, unix};
 
+/// Exit status of a program that was not started, as shells have it.
+pub const NOT_STARTED: i32 = 127;
+
 /// SIGPIPE's disposition when this process was started (the runtime ignores it).
 static SIGPIPE_WAS: AtomicUsize = AtomicUsize::new(libc::SIG_DFL);
 /// Which of descriptors 0, 1 and 2 were closed then (the runtime opens them), as bits.

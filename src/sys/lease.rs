@@ -54,15 +54,15 @@ mod tests {
     use std::os::unix::fs::OpenOptionsExt;
 
     use super::*;
-    use crate::sys::process::fork;
     use crate::sys::ptrace::wait_for;
     use crate::sys::status::Status;
+    use crate::sys::trial;
     use crate::sys::unix::SignalFd;
 
     /// In a process of its own, whose threads all block the signal.
     #[test]
     fn a_writer_is_heard_of() {
-        let child = fork(|| {
+        let child = trial::child(|| {
             let mut signals = SignalFd::new(&[WANTED]).unwrap();
             let path = std::env::temp_dir().join(format!("mos-lease-{}", std::process::id()));
             let writer = File::create(&path).unwrap();
@@ -83,6 +83,6 @@ mod tests {
             std::fs::remove_file(&path).unwrap();
             0
         });
-        assert_eq!(wait_for(child.unwrap()).unwrap(), Status::Exited(0));
+        assert_eq!(wait_for(child).unwrap(), Status::Exited(0));
     }
 }

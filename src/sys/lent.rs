@@ -132,14 +132,14 @@ impl Drop for Raised {
 }
 
 /// A process that may be traced: its directory in `/proc`, which is of no other process when this one has ended.
-struct Known(OwnedFd);
+struct Traceable(OwnedFd);
 
-impl Known {
+impl Traceable {
     /// Looks whether thread `tid` is of such a process.
-    fn open(tid: i32) -> io::Result<Known> {
+    fn open(tid: i32) -> io::Result<Traceable> {
         let mut directory = OpenOptions::new();
         directory.read(true).custom_flags(libc::O_PATH);
-        let known = Known(directory.open(format!("/proc/{tid}"))?.into());
+        let known = Traceable(directory.open(format!("/proc/{tid}"))?.into());
         let mut before = Vec::new();
         loop {
             let mut threads = Vec::new();
@@ -175,14 +175,14 @@ impl Known {
 }
 
 /// Calls `act` with what is known of the process of thread `tid`.
-fn with_known<T>(tid: i32, act: impl FnOnce(&Known) -> io::Result<T>) -> io::Result<T> {
-    static KNOWN: Mutex<Option<HashMap<i32, Known>>> = Mutex::new(None);
+fn with_known<T>(tid: i32, act: impl FnOnce(&Traceable) -> io::Result<T>) -> io::Result<T> {
+    static KNOWN: Mutex<Option<HashMap<i32, Traceable>>> = Mutex::new(None);
     let mut all = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
     let all = all.get_or_insert_default();
-    let stale = |known: &Known| known.check().is_err();
+    let stale = |known: &Traceable| known.check().is_err();
     if all.get(&tid).is_none_or(stale) {
         all.remove(&tid);
-        let known = Known::open(tid).map_err(|error| match error.kind() {
+        let known = Traceable::open(tid).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => gone(),
             _ => error,
         })?;

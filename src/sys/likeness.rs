@@ -210,9 +210,10 @@ fn become_user(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sys::process::{fork, kill};
+    use crate::sys::process::kill;
     use crate::sys::ptrace::wait_for;
     use crate::sys::status::Status;
+    use crate::sys::trial;
 
     #[test]
     fn a_process_becomes_like_another() {
@@ -225,7 +226,7 @@ mod tests {
             std::thread::yield_now();
         }
         limits::set_own(limits::RLIMIT_CORE, (0, 0)).unwrap();
-        let like = fork(|| {
+        let like = trial::child(|| {
             let uid = effective_uid();
             let environment = take_on(pid, uid).unwrap();
             let variable = (OsString::from("MOS_LIKENESS"), OsString::from("a=b"));
@@ -233,7 +234,7 @@ mod tests {
             assert!(take_on(pid, uid + 1).is_err());
             0
         });
-        let status = wait_for(like.unwrap()).unwrap();
+        let status = wait_for(like).unwrap();
         kill(pid, libc::SIGKILL).unwrap();
         model.wait().unwrap();
         assert_eq!(status, Status::Exited(0));

@@ -5,7 +5,7 @@ use std::io;
 
 /// Memory and swap space in megabytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Memory {
+pub struct NodeMemory {
     pub total: u32,
     /// What programs can have without swapping.
     pub available: u32,
@@ -18,12 +18,12 @@ pub struct Memory {
 /// # Errors
 ///
 /// Where `/proc` is not mounted.
-pub fn memory() -> io::Result<Memory> {
+pub fn memory() -> io::Result<NodeMemory> {
     Ok(parse_memory(&fs::read_to_string("/proc/meminfo")?))
 }
 
-fn parse_memory(text: &str) -> Memory {
-    let mut memory = Memory::default();
+fn parse_memory(text: &str) -> NodeMemory {
+    let mut memory = NodeMemory::default();
     for line in text.lines() {
         let Some((key, value)) = line.split_once(':') else {
             continue;
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn files_are_parsed() {
         let text = "MemTotal:       24684084 kB\nMemFree: 1 kB\nMemAvailable:   23440992 kB\nSwapTotal: 2048 kB\nSwapFree: 1024 kB\n";
-        let memory = Memory {
+        let memory = NodeMemory {
             total: 24105,
             available: 22891,
             swap_total: 2,

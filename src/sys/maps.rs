@@ -60,7 +60,10 @@ struct MapQuery {
 }
 
 const PROCMAP_QUERY: u64 = 0xc068_6611;
+const READABLE: u64 = 0x01;
 const WRITABLE: u64 = 0x02;
+const EXECUTABLE: u64 = 0x04;
+const SHARED: u64 = 0x08;
 const COVERING_OR_NEXT: u64 = 0x10;
 const FILE_BACKED: u64 = 0x20;
 
@@ -87,6 +90,20 @@ impl Maps {
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// The mapping that `addr` is in, if that is of no file, without its name; an error where the kernel cannot tell.
+    pub fn anonymous(&self, addr: u64) -> io::Result<Option<Mapping>> {
+        let found = self.query(addr, 0)?.filter(|map| map.inode == 0);
+        Ok(found.map(|map| Mapping {
+            start: map.start,
+            end: map.end,
+            read: map.vma_flags & READABLE != 0,
+            write: map.vma_flags & WRITABLE != 0,
+            exec: map.vma_flags & EXECUTABLE != 0,
+            shared: map.vma_flags & SHARED != 0,
+            ..Mapping::default()
+        }))
     }
 
     /// The writable mapping that `addr` is in, if it is in one; an error where the kernel cannot tell.

@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 
 use super::errno::{check, is_gone};
 use super::lent;
+use super::looks::noted;
 use super::procfs::living;
 use super::ptrace;
 
@@ -116,6 +117,10 @@ pub fn read_vec(pid: i32, addr: u64, len: usize) -> io::Result<Vec<u8>> {
 
 /// Writes `data` into memory of `pid` that is writable to it; gives how much could be written.
 pub fn write(pid: i32, addr: u64, data: &[u8]) -> io::Result<usize> {
+    noted(|| write_once(pid, addr, data))
+}
+
+fn write_once(pid: i32, addr: u64, data: &[u8]) -> io::Result<usize> {
     if lent::is_held() {
         // What was written cannot be taken back: it must be certain before whose memory it is.
         return match ProcMem::open(pid)?.file.write_at(data, addr) {
@@ -229,6 +234,10 @@ impl ProcMem {
 
     /// Writes all of `data` at `addr`, into a private copy of pages that are not writable.
     pub fn write_all(&self, addr: u64, data: &[u8]) -> io::Result<()> {
+        noted(|| self.write_once(addr, data))
+    }
+
+    fn write_once(&self, addr: u64, data: &[u8]) -> io::Result<()> {
         match self.file.write_all_at(data, addr) {
             Err(error) if error.raw_os_error() == Some(libc::EIO) => {
                 ptrace::poke(self.pid, addr, data).map_err(|_| error)
@@ -303,14 +312,13 @@ mod tests {
         let at = trial::map(LEN, 3);
         let own = std::process::id() as i32;
         write_all(own, at, b"closed to all").unwrap();
-        let pid = process::fork(|| {
+        let pid = trial::child(|| {
             let closed = trial::call(libc::SYS_mprotect as u64, [at, LEN, 0, 0, 0, 0]);
             loop {
                 assert_eq!(closed, 0);
                 process::pause();
             }
-        })
-        .unwrap();
+        });
         let mut bytes = [0; 13];
         while read_exact(pid, at, &mut bytes).is_ok() {
             std::thread::yield_now();

@@ -62,6 +62,13 @@ impl Named {
         let stores = Some(Data(at, len));
         Named { stores, ..self }
     }
+
+    /// Which argument is the directory that a name belongs to which does not begin with a slash; `None`: the call knows the working directory only.
+    pub fn directory_of(&self, name: usize) -> Option<usize> {
+        let plain = [libc::SYS_rename, libc::SYS_link, libc::SYS_symlink];
+        name.checked_sub(1)
+            .filter(|_| !plain.contains(&(self.nr as libc::c_long)))
+    }
 }
 
 const STAT: usize = size_of::<libc::stat>();
@@ -157,12 +164,16 @@ pub fn closes_on_exec(flags: i32) -> bool {
     flags & libc::O_CLOEXEC != 0
 }
 
-/// Opens a file as another process wants it.
+/// Opens a file as another process wants it. With `O_PATH` it can be read, too: the kernel gives no other process a descriptor that only names a file.
 ///
 /// # Errors
 ///
 /// Those of `open`.
 pub fn open(name: &CString, (flags, mode): (i32, u32)) -> io::Result<File> {
+    let flags = match flags & libc::O_PATH {
+        0 => flags,
+        _ => flags & (libc::O_DIRECTORY | libc::O_NOFOLLOW),
+    };
     let flags = flags | libc::O_CLOEXEC | libc::O_NOCTTY;
     // SAFETY: the name is a C string.
     let fd = check(i64::from(unsafe { libc::open(name.as_ptr(), flags, mode) }))?;
@@ -205,6 +216,8 @@ pub fn make(pid: i32, call: &Named, mut args: [u64; 6], names: &[CString]) -> io
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+
     use super::*;
 
     #[test]
@@ -224,5 +237,9 @@ mod tests {
         let (flags, mode) = flags(pid, opens, &[0, 0o600, 0, 0, 0, 0]).unwrap();
         assert!(flags & libc::O_CREAT != 0 && mode == 0o600 && !closes_on_exec(flags));
         assert!(open(&name("/proc/self/exe"), (0, 0)).is_ok());
+        let place = libc::O_PATH | libc::O_CREAT | libc::O_DIRECTORY;
+        let read = open(&name("/proc"), (place, 0)).unwrap().read(&mut [0]);
+        assert_eq!(read.unwrap_err().raw_os_error(), Some(libc::EISDIR));
+        assert!(open(&name("/proc/self/exe"), (place, 0)).is_err());
     }
 }

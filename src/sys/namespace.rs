@@ -32,6 +32,43 @@ pub fn unshare_user() -> io::Result<()> {
     fs::write("/proc/self/gid_map", format!("{gid} {gid} 1"))
 }
 
+/// Has `/proc` show the pid namespace of the calling process, to it and its children. What others mount later is seen here, too.
+pub fn mount_own_proc() -> io::Result<()> {
+    unshare(NEW_MOUNT)?;
+    let (null, proc) = (std::ptr::null(), c"proc".as_ptr());
+    let follows = libc::MS_REC | libc::MS_SLAVE;
+    // SAFETY: the string is live; the other pointers may be null.
+    check(i64::from(unsafe {
+        libc::mount(null, c"/".as_ptr(), null, follows, null.cast())
+    }))?;
+    let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
+    // SAFETY: the strings are live; there need be no data.
+    let result = unsafe { libc::mount(proc, c"/proc".as_ptr(), proc, flags, null.cast()) };
+    check(i64::from(result)).map(drop)
+}
+
+/// Of all capabilities in a new user namespace, keeps the one to choose numbers of processes, also for programs that are executed.
+pub fn keep_choice_of_numbers() -> io::Result<()> {
+    const VERSION_3: u32 = 0x2008_0522;
+    const CAP_CHECKPOINT_RESTORE: u64 = 40;
+    let bit = 1u32 << (CAP_CHECKPOINT_RESTORE - 32);
+    let (mut header, sets) = ([VERSION_3, 0], [0, 0, 0, bit, bit, bit]);
+    // SAFETY: a live header, and the two triples of sets that its version has.
+    check(unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_ptr()) })?;
+    let raise = libc::PR_CAP_AMBIENT_RAISE as u64;
+    // SAFETY: no pointers.
+    let result = unsafe {
+        libc::prctl(
+            libc::PR_CAP_AMBIENT,
+            raise,
+            CAP_CHECKPOINT_RESTORE,
+            0u64,
+            0u64,
+        )
+    };
+    check(i64::from(result)).map(drop)
+}
+
 /// Sets what the clocks of a new time namespace show beyond this one's, in nanoseconds. Before its first process is made.
 pub fn set_time_offsets(monotonic_ns: i64, boottime_ns: i64) -> io::Result<()> {
     const SECOND: i64 = 1_000_000_000;

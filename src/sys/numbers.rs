@@ -11,6 +11,12 @@ pub fn is_open(fd: RawFd) -> bool {
     unsafe { libc::fcntl(fd, libc::F_GETFD) != -1 }
 }
 
+/// Whether the next program of this process has what is open there.
+pub fn is_passed_on(fd: RawFd) -> bool {
+    // SAFETY: takes no pointers.
+    unsafe { libc::fcntl(fd, libc::F_GETFD) & libc::FD_CLOEXEC == 0 }
+}
+
 /// Gives an open file this number, whatever had it.
 ///
 /// # Errors
@@ -49,6 +55,16 @@ pub fn above(file: &impl AsRawFd, least: RawFd) -> io::Result<OwnedFd> {
     }))?;
     // SAFETY: it was just made, and nobody else has it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
+}
+
+/// Sets how calls on what is open there behave, as `open` takes that (`O_NONBLOCK` and the like).
+///
+/// # Errors
+///
+/// When nothing is open.
+pub fn set_flags(fd: RawFd, flags: u32) -> io::Result<()> {
+    // SAFETY: takes no pointers.
+    check(i64::from(unsafe { libc::fcntl(fd, libc::F_SETFL, flags) })).map(drop)
 }
 
 /// Sets the position of what is open there.

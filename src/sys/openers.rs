@@ -23,7 +23,7 @@ pub struct Desk(File);
 
 /// Somebody who opens a file.
 #[derive(Debug)]
-pub struct Asker {
+pub struct FileOpener {
     /// The file, open for reading. Whatever is done by this descriptor, nobody who watches the file is told.
     pub file: File,
     pub tid: i32,
@@ -79,7 +79,7 @@ impl Desk {
     /// # Errors
     ///
     /// When a file cannot be opened here; the kernel has then refused it itself.
-    pub fn asked(&self) -> io::Result<Asker> {
+    pub fn asked(&self) -> io::Result<FileOpener> {
         let mut event = [0; EVENT];
         loop {
             match (&self.0).read(&mut event) {
@@ -91,13 +91,13 @@ impl Desk {
             if fd >= 0 {
                 // SAFETY: the kernel has made this descriptor for who reads the event.
                 let file = unsafe { File::from_raw_fd(fd) };
-                return Ok(Asker { file, tid });
+                return Ok(FileOpener { file, tid });
             }
         }
     }
 
     /// Lets somebody open the file, or has that fail with `EPERM`.
-    pub fn answer(&self, asker: &Asker, may: bool) {
+    pub fn answer(&self, asker: &FileOpener, may: bool) {
         let response = if may { libc::FAN_ALLOW } else { libc::FAN_DENY };
         let fd = asker.file.as_raw_fd().to_le_bytes();
         let answer = [fd, response.to_le_bytes()].concat();
@@ -107,7 +107,7 @@ impl Desk {
     }
 }
 
-impl Asker {
+impl FileOpener {
     /// Whether he wants to write, and not to wait for that (`O_NONBLOCK`).
     pub fn writes_impatiently(&self) -> bool {
         const OPENAT2: u64 = 437;

@@ -15,7 +15,7 @@ const NAMES: usize = 72;
 
 /// The memory of a process, in bytes: `hidden` is ours, and is taken from what the kernel here tells of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Memory {
+pub struct Footprint {
     /// Address space.
     pub size: u64,
     /// Private memory that can be written, without the stack.
@@ -64,7 +64,7 @@ pub fn had_children(stat: &str) -> bool {
 }
 
 /// `statm`, from that of here.
-pub fn statm(here: &str, memory: &Memory) -> String {
+pub fn statm(here: &str, memory: &Footprint) -> String {
     let word = |at: usize| -> u64 {
         let word = here.split_ascii_whitespace().nth(at);
         word.and_then(|word| word.parse().ok()).unwrap_or(0)
@@ -108,7 +108,7 @@ fn changed(home: &str, statm: &str, signals: &Signals, away: [u64; 2]) -> Option
 }
 
 /// `status`, from home's and that of here. One filter of system calls is ours.
-pub fn status(home: &str, here: &str, memory: &Memory, signals: &Signals) -> String {
+pub fn status(home: &str, here: &str, memory: &Footprint, signals: &Signals) -> String {
     let count = |line: &str| line.strip_prefix("Seccomp_filters:\t")?.parse::<u64>().ok();
     let filters = home
         .lines()
@@ -131,7 +131,7 @@ pub fn status(home: &str, here: &str, memory: &Memory, signals: &Signals) -> Str
 }
 
 /// A line about memory, in bytes, from home's and all lines of here.
-fn of_memory(key: &str, (home, here): (u64, &str), memory: &Memory) -> u64 {
+fn of_memory(key: &str, (home, here): (u64, &str), memory: &Footprint) -> u64 {
     let of = |key: &str| -> u64 {
         let value = |line: &str| Some(kilobytes(line.strip_prefix(key)?.strip_prefix(':')?));
         here.lines().find_map(value).unwrap_or(0)
@@ -307,7 +307,7 @@ pub fn rollup(here: &str, (start, end): (u64, u64)) -> String {
 mod tests {
     use super::*;
 
-    const MEMORY: Memory = Memory {
+    const MEMORY: Footprint = Footprint {
         size: 0x8000,
         data: 0x2000,
         stack: 0x1000,

@@ -8,6 +8,7 @@ use std::thread::{self, ScopedJoinHandle};
 
 use super::affinity::allowed;
 use super::errno::check;
+use super::looks::Looking;
 use super::procfs::living;
 use super::{abi, advice};
 
@@ -80,6 +81,7 @@ const REGIONS: usize = 512;
 const MAP_PRESENT: u64 = 1 << 63;
 const MAP_SWAPPED: u64 = 1 << 62;
 const MAP_FILE: u64 = 1 << 61;
+const MAP_EXCLUSIVE: u64 = 1 << 56;
 
 /// `/proc/PID/pagemap`, open; and of which process.
 pub struct Pagemap(File, i32);
@@ -99,6 +101,16 @@ impl Pagemap {
         let living = living(pid);
         let map = File::open(format!("/proc/{living}/pagemap"))?;
         Ok(Pagemap(map, living))
+    }
+
+    /// Whether any page between two addresses is the same as another process's since a fork.
+    pub fn has_inherited(&self, start: u64, end: u64) -> io::Result<bool> {
+        let mut words = vec![[0; 8]; (end.div_ceil(PAGE) - start / PAGE) as usize];
+        self.0
+            .read_exact_at(words.as_flattened_mut(), start / PAGE * 8)?;
+        let kind =
+            |word: &[u8; 8]| u64::from_le_bytes(*word) & (MAP_PRESENT | MAP_FILE | MAP_EXCLUSIVE);
+        Ok(words.iter().any(|word| kind(word) == MAP_PRESENT))
     }
 
     /// Ranges (start, end) of wanted pages between two addresses, ascending and merged. Where nothing is mapped, there may seem to be
@@ -175,6 +187,7 @@ impl Pagemap {
     /// Pages with contents between two addresses of watched memory that were written since this was last asked; from now on they
     /// count as not written. `None`: not all of it is watched (see [`WriteWatch`](super::writes::WriteWatch)).
     pub fn take_written(&self, start: u64, end: u64) -> io::Result<Option<Vec<(u64, u64)>>> {
+        let _looking = Looking::begin();
         let flags = PROTECT_MATCHING | CHECK_WATCHED;
         match self.scan_for(start, end, (IS_WRITTEN, IS_PFNZERO), flags) {
             Err(error) if error.raw_os_error() == Some(libc::EPERM) => Ok(None),

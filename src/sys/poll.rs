@@ -194,16 +194,23 @@ impl Watch {
 
     /// Watches these instead of what was watched before.
     fn watch(&mut self, sources: &[Source]) -> io::Result<()> {
-        for old in self.watched.drain(..).filter(|old| old.fd >= 0) {
+        let before = std::mem::take(&mut self.watched);
+        for old in only_in(&before, sources) {
             // One that was closed is no longer in the list; another that has got its number is not yet.
             let _ = change(&self.epoll, libc::EPOLL_CTL_DEL, old.fd, 0);
         }
-        for source in sources.iter().filter(|source| source.fd >= 0) {
+        for source in only_in(sources, &before) {
             change(&self.epoll, libc::EPOLL_CTL_ADD, source.fd, source.serial)?;
         }
         self.watched.extend_from_slice(sources);
         Ok(())
     }
+}
+
+/// Those that the other list has not at the same place.
+fn only_in<'a>(list: &'a [Source], other: &'a [Source]) -> impl Iterator<Item = &'a Source> {
+    let differs = |(at, one): &(usize, &Source)| one.fd >= 0 && other.get(*at) != Some(*one);
+    list.iter().enumerate().filter(differs).map(|(_, one)| one)
 }
 
 fn new_list() -> io::Result<OwnedFd> {

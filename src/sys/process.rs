@@ -34,6 +34,28 @@ pub fn exists(pid: i32) -> bool {
     !matches!(kill(pid, 0), Err(error) if error.raw_os_error() == Some(libc::ESRCH))
 }
 
+/// The number that was given last.
+///
+/// # Errors
+///
+/// Where the kernel does not tell.
+pub fn last_number() -> io::Result<i32> {
+    let text = std::fs::read_to_string("/proc/sys/kernel/ns_last_pid")?;
+    text.trim()
+        .parse()
+        .map_err(|_| io::ErrorKind::InvalidData.into())
+}
+
+/// Has the kernel look for the number of the next process or thread from `number` on.
+///
+/// # Errors
+///
+/// `PermissionDenied` without that right (`CAP_CHECKPOINT_RESTORE`).
+pub fn number_next(number: i32) -> io::Result<()> {
+    let last = number.saturating_sub(1).to_string();
+    std::fs::write("/proc/sys/kernel/ns_last_pid", last)
+}
+
 /// The number of the calling thread.
 pub fn gettid() -> i32 {
     // SAFETY: the call touches no memory and cannot fail.
@@ -151,30 +173,34 @@ pub fn give_up_group() -> io::Result<()> {
     set_dumpable(true)
 }
 
-/// Gives up the user and the group that this very program has from its file, for good. What a caller has given it stays.
-pub fn give_up_set_id() -> io::Result<()> {
+/// Gives up the user and the group that this very program has from its file, for good; whether it had any. What a caller has given it stays.
+pub fn give_up_set_id() -> io::Result<bool> {
     const SET_UID: u32 = 0o4000;
     const SET_GID: u32 = 0o2000;
     // SAFETY: they cannot fail.
     let (euid, egid) = unsafe { (libc::geteuid(), libc::getegid()) };
     if (euid, egid) == (uid(), gid()) {
-        return Ok(());
+        return Ok(false);
     }
     let (mode, owner, group) = match std::fs::metadata("/proc/self/exe") {
         Ok(file) => (file.mode(), file.uid(), file.gid()),
         // Whoever cannot know gives up all.
         Err(_) => (SET_UID | SET_GID, euid, egid),
     };
-    if mode & SET_GID != 0 && group == egid {
+    let (has_group, has_user) = (
+        mode & SET_GID != 0 && group == egid,
+        mode & SET_UID != 0 && owner == euid,
+    );
+    if has_group {
         give_up_group()?;
     }
-    if mode & SET_UID != 0 && owner == euid {
+    if has_user {
         let uid = uid();
         // SAFETY: no pointers.
         check(i64::from(unsafe { libc::setresuid(uid, uid, uid) }))?;
         set_dumpable(true)?;
     }
-    Ok(())
+    Ok(has_group || has_user)
 }
 
 /// Becomes that user and group, in all respects and for good, without supplementary groups.
@@ -240,12 +266,35 @@ pub fn realtime_ns() -> i64 {
 /// processes with one thread: in a child of a process with more, locks that other threads held stay held.
 pub fn fork(child: impl FnOnce() -> i32) -> io::Result<i32> {
     // SAFETY: the child has its own copy of everything; a panic in it must not unwind into the parent's frames, so it ends it.
-    let pid = check(i64::from(unsafe { libc::fork() }))? as i32;
+    let pid = check(i64::from(unsafe { libc::fork() }))?;
+    Ok(forked(pid, child))
+}
+
+/// Behind a fork: the child's number in its parent; the child does not come back.
+fn forked(pid: i64, child: impl FnOnce() -> i32) -> i32 {
     if pid > 0 {
-        return Ok(pid);
+        return pid as i32;
     }
     let code = std::panic::catch_unwind(std::panic::AssertUnwindSafe(child)).unwrap_or(101);
     exit_now(code)
+}
+
+/// What `clone3` takes to make a process or thread with the number at address `number`.
+pub fn numbered(flags: u64, exit_signal: i32, number: u64) -> [u64; 10] {
+    [flags, 0, 0, 0, exit_signal as u64, 0, 0, 0, number, 1]
+}
+
+/// The same with a number of its own, if this process may choose one.
+///
+/// # Errors
+///
+/// `PermissionDenied` without that right (`CAP_CHECKPOINT_RESTORE`), `AlreadyExists` when another process has the number.
+pub fn fork_numbered(number: i32, child: impl FnOnce() -> i32) -> io::Result<i32> {
+    let numbers = [number];
+    let args = numbered(0, libc::SIGCHLD, numbers.as_ptr() as u64);
+    // SAFETY: without CLONE_VM the child has its own copy of everything, as after `fork`. Both arrays are live, and as long as said.
+    let pid = check(unsafe { libc::syscall(libc::SYS_clone3, args.as_ptr(), size_of_val(&args)) })?;
+    Ok(forked(pid, child))
 }
 
 /// Ends the process at once: no handlers, no flushing.
@@ -258,6 +307,24 @@ pub fn exit_now(code: i32) -> ! {
 pub fn pause() {
     // SAFETY: no pointers.
     unsafe { libc::pause() };
+}
+
+/// The process group of this process.
+pub fn group() -> i32 {
+    // SAFETY: takes no pointers and cannot fail.
+    unsafe { libc::getpgrp() }
+}
+
+/// Enters a process group of its session; 0: leads one of its own.
+pub fn join_group(group: i32) -> io::Result<()> {
+    // SAFETY: takes no pointers.
+    check(i64::from(unsafe { libc::setpgid(0, group) })).map(drop)
+}
+
+/// Makes a child the leader of a process group.
+pub fn lead_group(child: i32) -> io::Result<()> {
+    // SAFETY: no pointers.
+    check(i64::from(unsafe { libc::setpgid(child, child) })).map(drop)
 }
 
 /// Own session, own process group, no terminal.

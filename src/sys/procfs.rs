@@ -1,6 +1,8 @@
 //! What `/proc` tells of a process.
 
 mod descriptors;
+mod sockets;
+mod timers;
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -10,8 +12,11 @@ use super::errno::gone;
 pub use super::maps::{Mapping, Maps, file_mapping, maps, swapped_shared};
 use super::turn;
 pub use descriptors::{
-    blocks, descriptor, descriptors, fds, open_file, transfers_directly, writes,
+    Listed, blocks, descriptor, descriptors, facts, fds, how_open, listed, open_file,
+    transfers_directly, writes,
 };
+pub use sockets::tcp_socket;
+pub use timers::{Timer, timers};
 
 /// Kernel's unit of process times towards user space, the same on every x86-64: 100 a second.
 const NS_PER_TICK: u64 = 10_000_000;
@@ -27,12 +32,18 @@ pub struct Stat {
     pub ppid: i32,
     pub pgrp: i32,
     pub session: i32,
+    /// The device of its session's terminal, and the process group that has that.
+    pub terminal: u64,
+    pub foreground: i32,
     /// It is on its way out, or out: what it had is being given up.
     pub exiting: bool,
     /// Page faults of children that have been waited for (and of theirs).
     pub child_faults: u64,
     pub utime_ns: u64,
     pub stime_ns: u64,
+    /// The same of children that have been waited for.
+    pub child_utime_ns: u64,
+    pub child_stime_ns: u64,
     pub threads: u32,
     /// Ticks after boot: tells two processes with the same pid apart.
     pub start_time: u64,
@@ -47,6 +58,8 @@ pub struct Stat {
     pub arg_end: u64,
     pub env_start: u64,
     pub env_end: u64,
+    /// As `wait` tells it of a process that has ended.
+    pub exit_status: i32,
     /// Scheduled before all ordinary threads: `SCHED_FIFO`, `SCHED_RR` or `SCHED_DEADLINE`.
     pub real_time: bool,
 }
@@ -60,7 +73,7 @@ impl Stat {
 
 /// The fields of `/proc/PID/status` that somebody here uses. Signal sets: bit `n` is signal `n + 1`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct ProcStatus {
     /// Number of the process that the thread belongs to.
     pub group: i32,
     pub threads: u32,
@@ -82,14 +95,6 @@ pub struct Status {
     /// A part of the bits of its addresses are its own (LAM).
     pub tagged: bool,
     pub umask: u32,
-}
-
-/// One line group of `/proc/PID/timers`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Timer {
-    pub id: i32,
-    /// Negative for clocks that count CPU time.
-    pub clock: i32,
 }
 
 pub(super) fn bad(what: &str) -> io::Error {
@@ -167,10 +172,14 @@ fn parse_stat(line: &str) -> Option<Stat> {
         ppid: pid(4)?,
         pgrp: pid(5)?,
         session: pid(6)?,
+        terminal: device(pid(7)? as u32),
+        foreground: pid(8)?,
         exiting: number(9)? & PF_EXITING != 0,
         child_faults: number(11)?,
         utime_ns: number(14)? * NS_PER_TICK,
         stime_ns: number(15)? * NS_PER_TICK,
+        child_utime_ns: number(16)? * NS_PER_TICK,
+        child_stime_ns: number(17)? * NS_PER_TICK,
         threads: number(20)? as u32,
         start_time: number(22)?,
         rss_pages: number(24)?,
@@ -184,14 +193,21 @@ fn parse_stat(line: &str) -> Option<Stat> {
         arg_end: number(49)?,
         env_start: number(50)?,
         env_end: number(51)?,
+        exit_status: pid(52)?,
         real_time: turn::is_real_time(number(41)? as u32),
     })
+}
+
+/// A device as `stat` has it, from how the kernel writes it in 32 bits.
+fn device(number: u32) -> u64 {
+    let (major, minor) = (number >> 8 & 0xfff, number & 0xff | number >> 12 & 0xf_ff00);
+    libc::makedev(major, minor)
 }
 
 /// # Errors
 ///
 /// As [`stat`].
-pub fn status(pid: i32) -> io::Result<Status> {
+pub fn status(pid: i32) -> io::Result<ProcStatus> {
     let status = parse_status(&text(pid, "status")?);
     if status.threads == 0 {
         return Err(gone());
@@ -199,8 +215,8 @@ pub fn status(pid: i32) -> io::Result<Status> {
     Ok(status)
 }
 
-fn parse_status(text: &str) -> Status {
-    let mut status = Status::default();
+fn parse_status(text: &str) -> ProcStatus {
+    let mut status = ProcStatus::default();
     for line in text.lines() {
         let Some((key, value)) = line.split_once(':') else {
             continue;
@@ -321,34 +337,6 @@ pub fn comm(pid: i32) -> io::Result<String> {
     Ok(text(pid, "comm")?.trim_end_matches('\n').to_owned())
 }
 
-/// POSIX timers of a process. Empty where the kernel does not tell.
-pub fn timers(pid: i32) -> io::Result<Vec<Timer>> {
-    match text(pid, "timers") {
-        Ok(text) => Ok(parse_timers(&text)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
-}
-
-fn parse_timers(text: &str) -> Vec<Timer> {
-    let mut timers: Vec<Timer> = Vec::new();
-    for line in text.lines() {
-        let Some((key, value)) = line.split_once(':') else {
-            continue;
-        };
-        let value = value.trim().parse().unwrap_or(0);
-        match (key, timers.last_mut()) {
-            ("ID", _) => timers.push(Timer {
-                id: value,
-                clock: 0,
-            }),
-            ("ClockID", Some(timer)) => timer.clock = value,
-            _ => {}
-        }
-    }
-    timers
-}
-
 /// Pages that a process has in memory.
 pub fn resident_pages(pid: i32) -> io::Result<u64> {
     resident(pid).map(|(all, _)| all)
@@ -454,14 +442,5 @@ mod tests {
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(listed.unwrap().contains(&(child.id() as i32)));
-    }
-
-    #[test]
-    fn timers_are_listed() {
-        let text = "ID: 3\nsignal: 14/0\nnotify: signal/pid.1\nClockID: -6\nID: 4\nClockID: 1\n";
-        assert_eq!(
-            parse_timers(text),
-            [Timer { id: 3, clock: -6 }, Timer { id: 4, clock: 1 }]
-        );
     }
 }

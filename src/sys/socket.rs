@@ -233,6 +233,18 @@ pub const TCP_OPTIONS: [(i32, i32, i32); 6] = [
     (libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, 45_000),
 ];
 
+/// Has a connection end after 20 to 25 seconds of silence, until [`tune_tcp`] is called again: this end knows of that before the other one does, which
+/// has heard this one ask in the last 5.
+///
+/// # Errors
+///
+/// When it is no TCP socket.
+pub fn end_sooner(socket: &impl AsRawFd) -> io::Result<()> {
+    let fd = socket.as_raw_fd();
+    set_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, 5)?;
+    set_option(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, 20_000)
+}
+
 fn inet(address: SocketAddrV4) -> libc::sockaddr_in {
     libc::sockaddr_in {
         sin_family: libc::AF_INET as libc::sa_family_t,

@@ -160,6 +160,22 @@ pub fn tgid(tid: i32) -> io::Result<i32> {
     }
 }
 
+/// The process that traces a thread. The kernel names a thread of it, which may end before it is asked for its process: it has let go then.
+pub fn tracer(tid: i32) -> Option<i32> {
+    let named = || Some(procfs::status(tid).ok()?.tracer).filter(|tracer| *tracer != 0);
+    let mut thread = named()?;
+    loop {
+        if let Ok(process) = tgid(thread) {
+            return Some(process);
+        }
+        match named()? {
+            // It is there, but hidden from this user.
+            same if same == thread => return Some(thread),
+            next => thread = next,
+        }
+    }
+}
+
 /// Whether the process is there and not a zombie.
 pub fn alive(pid: i32) -> bool {
     procfs::stat(pid).is_ok_and(|stat| !stat.is_over())
@@ -229,4 +245,36 @@ fn pidfd_of_thread(tid: i32) -> io::Result<OwnedFd> {
     const PIDFD_THREAD: i32 = libc::O_EXCL;
     // SAFETY: no pointers.
     check(unsafe { libc::syscall(libc::SYS_pidfd_open, tid, PIDFD_THREAD) }).map(process::owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::sync_channel;
+
+    use super::*;
+    use crate::sys::ptrace::Running;
+    use crate::sys::spawn::fresh;
+
+    #[test]
+    fn a_tracer_that_ends_as_it_is_asked_for_is_not_taken_for_another() {
+        let mut child = fresh("sleep").arg("1000").spawn().unwrap();
+        let pid = child.id() as i32;
+        let mut seen = Vec::new();
+        for _ in 0..300 {
+            let (say, hear) = sync_channel(0);
+            std::thread::spawn(move || {
+                let seized = Running::seize(pid, 0);
+                (0..2).try_for_each(|_| say.send(seized.is_ok()))
+            });
+            assert!(hear.recv().unwrap());
+            seen.push(tracer(pid));
+            // Now it ends.
+            hear.recv().unwrap();
+            seen.extend(std::iter::from_fn(|| tracer(pid)).map(Some));
+        }
+        child.kill().unwrap();
+        child.wait().unwrap();
+        seen.dedup();
+        assert_eq!(seen, [Some(process::pid())]);
+    }
 }

@@ -2,6 +2,8 @@
 
 use std::arch::asm;
 
+use super::{mem, process};
+
 /// Makes a system call; the kernel's raw result.
 pub fn call(nr: u64, args: [u64; 6]) -> i64 {
     let value: i64;
@@ -32,6 +34,18 @@ pub fn map(len: u64, prot: u64) -> u64 {
     let addr = call(MMAP, [0, len, prot, PRIVATE_ANONYMOUS, u64::MAX, 0]);
     assert!(addr > 0, "mmap: {addr}");
     addr as u64
+}
+
+/// Forks a child, which ends with its test at the latest. What is looked up once is looked up before: another test's thread may be at it just now,
+/// and would never end that in the child.
+pub fn child(work: impl FnOnce() -> i32) -> i32 {
+    let mut own = [0];
+    mem::write_all(process::pid(), own.as_mut_ptr() as u64, &[1]).unwrap();
+    process::fork(|| {
+        process::set_parent_death_signal(libc::SIGKILL).unwrap();
+        work()
+    })
+    .unwrap()
 }
 
 /// Takes over a descriptor that a call gave.

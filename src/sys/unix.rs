@@ -6,7 +6,10 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-pub use libc::{SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP};
+pub use libc::{
+    SIGALRM, SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP,
+    SIGTTOU, SIGUSR1, SIGUSR2, SIGWINCH,
+};
 
 pub use super::socket::{AbstractListener, peer_pid};
 
@@ -101,6 +104,32 @@ pub fn reap(pid: i32, wait: bool) -> io::Result<Option<(i32, Ended)>> {
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Whether a child has stopped or ended since this was last asked; `None`: it has not.
+///
+/// # Errors
+///
+/// `ECHILD` when there is no such child.
+pub fn changed(pid: i32) -> io::Result<Option<Changed>> {
+    let mut status = 0;
+    // SAFETY: `status` outlives the call.
+    let changed = unsafe { libc::waitpid(pid, &raw mut status, libc::WNOHANG | libc::WUNTRACED) };
+    Ok(match check(changed)? {
+        0 => None,
+        _ if libc::WIFSTOPPED(status) => Some(Changed::Stopped),
+        _ if libc::WIFSIGNALED(status) => {
+            Some(Changed::Ended(Ended::Killed(libc::WTERMSIG(status))))
+        }
+        _ => Some(Changed::Ended(Ended::Exited(libc::WEXITSTATUS(status)))),
+    })
+}
+
+/// What has become of a child, from [`changed`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Changed {
+    Stopped,
+    Ended(Ended),
 }
 
 /// From now on orphans below this process become its children.
@@ -402,10 +431,21 @@ pub fn exec_with(
         .exec()
 }
 
-/// A tool that writes into a pipe which nobody reads any more ends, as programs usually do; Rust's own way is an error.
-pub fn end_by_closed_pipes() {
+/// Ends as programs usually do that write into a pipe which nobody reads any more; Rust's own way is an error.
+pub fn end_by_closed_pipe() -> ! {
+    // SAFETY: no pointers, and no handler is involved.
+    unsafe {
+        libc::signal(libc::SIGPIPE, libc::SIG_DFL);
+        libc::raise(libc::SIGPIPE);
+    }
+    // The signal is blocked: the status says the same.
+    std::process::exit(128 + libc::SIGPIPE)
+}
+
+/// This process is told of the ends of its children, also if who has started it does not have it told.
+pub fn heed_children() {
     // SAFETY: sets a disposition; no handler is involved.
-    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
+    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
 }
 
 /// Writing beyond the limit of a file's size is an error and does not end this process.
@@ -416,55 +456,18 @@ pub fn ignore_file_limit() {
 
 /// Width in columns of the terminal at descriptor `fd`; `None` when it is none.
 pub fn terminal_width(fd: RawFd) -> Option<usize> {
+    terminal_size(fd).map(|(_, columns)| columns)
+}
+
+/// Rows and columns of the terminal at descriptor `fd`; `None` when it is none, or has not said how wide it is.
+pub fn terminal_size(fd: RawFd) -> Option<(usize, usize)> {
     // SAFETY: `size` is a `winsize` as TIOCGWINSZ writes it, and outlives the call.
     let size = unsafe {
         let mut size: libc::winsize = std::mem::zeroed();
         check(libc::ioctl(fd, libc::TIOCGWINSZ, &raw mut size)).ok()?;
         size
     };
-    Some(usize::from(size.ws_col)).filter(|&columns| columns > 0)
-}
-
-/// The name of user `uid` in `/etc/passwd`; its number when it has none there.
-pub fn user_name(uid: u32) -> String {
-    name_in("/etc/passwd", uid)
-}
-
-/// The name of group `gid` in `/etc/group`; its number when it has none there.
-pub fn group_name(gid: u32) -> String {
-    name_in("/etc/group", gid)
-}
-
-/// Whether `/etc/passwd` has a user of this name.
-pub fn has_user(name: &str) -> bool {
-    has_name("/etc/passwd", name)
-}
-
-/// Whether `/etc/group` has a group of this name.
-pub fn has_group(name: &str) -> bool {
-    has_name("/etc/group", name)
-}
-
-fn has_name(table: &str, name: &str) -> bool {
-    let table = read_table(table);
-    let mut names = table.lines().filter_map(|line| line.split(':').next());
-    names.any(|other| other == name)
-}
-
-/// Full names may be in any encoding.
-fn read_table(file: &str) -> String {
-    String::from_utf8_lossy(&std::fs::read(file).unwrap_or_default()).into_owned()
-}
-
-/// The name of the entry with this number in its third field.
-fn name_in(table: &str, id: u32) -> String {
-    let table = read_table(table);
-    let entry = table
-        .lines()
-        .find(|line| line.split(':').nth(2).and_then(|n| n.parse().ok()) == Some(id));
-    entry
-        .and_then(|line| line.split(':').next())
-        .map_or_else(|| id.to_string(), str::to_string)
+    Some((size.ws_row.into(), size.ws_col.into())).filter(|&(_, columns)| columns > 0)
 }
 
 #[cfg(test)]

@@ -103,6 +103,7 @@ mod tests {
     use crate::sys::errno::check;
     use crate::sys::namespace::is_root;
     use crate::sys::process::owned;
+    use crate::sys::trial;
 
     fn watch(path: &Path) -> File {
         let path = CString::new(path.as_os_str().as_bytes()).unwrap();
@@ -117,7 +118,13 @@ mod tests {
     #[test]
     fn who_watches_a_file_is_told_nothing() {
         let path = std::env::temp_dir().join(format!("mos-unseen-{}", std::process::id()));
-        std::fs::write(&path, "text").unwrap();
+        // A child of another test would inherit the descriptor, and close it while the file is watched.
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                trial::own_files();
+                std::fs::write(&path, "text").unwrap();
+            });
+        });
         let mut watch = watch(&path);
         for _ in 0..20 {
             let mut text = String::new();

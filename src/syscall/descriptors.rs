@@ -37,6 +37,15 @@ pub enum Change {
 }
 
 impl Change {
+    /// What a call will do to descriptors that are open now, if it succeeds.
+    pub fn intended(nr: u64, args: &[u64; 6]) -> Option<Change> {
+        match Change::of(nr, args, args[1] as i64)? {
+            Change::Opened(_) => None,
+            Change::Copied { .. } if !matches!(nr, abi::SYS_DUP2 | abi::SYS_DUP3) => None,
+            change => Some(change),
+        }
+    }
+
     /// `None`: nothing that is known of any has changed.
     pub fn of(nr: u64, args: &[u64; 6], result: i64) -> Option<Change> {
         const F_DUPFD: u64 = 0;

@@ -22,48 +22,52 @@
 //! A pointer that the guest itself cannot use is replaced by one that no process can use: the home kernel finds the fault, in its
 //! own order among the errors, and before any effect.
 
-mod children;
 mod classify;
 mod descriptors;
 mod entries;
+pub mod epoll;
 pub mod errno;
 mod exec;
 mod filter;
 mod follows;
 pub mod fork;
 mod grows;
+pub mod interrupted;
 mod memory;
 pub mod nr;
 mod pack;
 mod plan;
 pub mod print;
+pub mod readiness;
 mod row;
 mod shape;
 mod shapes;
-mod sockets;
+pub mod streams;
 pub mod strict;
 pub mod table;
 #[cfg(test)]
 mod tests;
-mod timeouts;
-mod transfers;
+pub mod traces;
 mod unpack;
 pub mod usage;
 
-pub use children::{look_for_child, waits_for_child};
 pub use descriptors::{Change, descriptors};
 pub use exec::plan_exec;
 pub use filter::{Rule, filter_rules, is_allowed};
 pub use follows::{Follows, follows};
 pub use grows::{GROWING, Growth, grows};
+pub use interrupted::children::{look_for_child, waits_for_child};
+pub use interrupted::resume::Resume;
+pub use interrupted::sockets::{SocketWait, poll_input, socket_wait, until_ready};
+pub use interrupted::timeouts::{
+    held_back, is_timed_futex, temporary_mask, time_out_ns, with_time_left,
+};
+pub use interrupted::transfers::{SHORT_PIECE, copies, is_long_write, sends, whole_transfer};
 pub use memory::{Fault, Fds, GuestMemory, Home, MappedMemory, ProcessMemory, StrError};
 pub use pack::PIECE;
-pub use plan::{After, Forward, HostCall, Plan, Step};
+pub use plan::{After, Forward, HostCall, Plan, Portion};
 pub use row::{Class, Local, Restart, Row, Test, TimeOut};
 pub use shapes::vectors::vector as segments;
-pub use sockets::{SocketWait, poll_input, socket_wait, until_ready};
-pub use timeouts::{held_back, is_timed_futex, temporary_mask, time_out_ns, with_time_left};
-pub use transfers::{SHORT_PIECE, copies, is_long_write, sends, whole_transfer};
 pub use unpack::{Unpack, When};
 
 use crate::wire::channel::Request;
@@ -90,7 +94,7 @@ impl Forward {
             input: Vec::new(),
             base: 0,
             unpack: Unpack::whole(out),
-            step: Step::Only,
+            step: Portion::Only,
         }
     }
 }
@@ -175,11 +179,11 @@ pub fn after(
     value: i64,
 ) -> After {
     match forwarded.step {
-        Step::Only => After::Done(value),
-        Step::Piece { done, .. } if value < 0 => {
+        Portion::Only => After::Done(value),
+        Portion::Piece { done, .. } if value < 0 => {
             After::Done(if done > 0 { done as i64 } else { value })
         }
-        Step::Piece { done, len, more } => {
+        Portion::Piece { done, len, more } => {
             let moved = done + value as u64;
             if more && value as u64 == len {
                 After::More(Box::new(forward(nr, args, mem, home, moved)))
@@ -187,18 +191,18 @@ pub fn after(
                 After::Done(moved as i64)
             }
         }
-        Step::AskPipe if value < 0 => After::Done(-errno::EBADF),
-        Step::AskPipe => {
+        Portion::AskPipe if value < 0 => After::Done(-errno::EBADF),
+        Portion::AskPipe => {
             let room = value as u64;
             After::More(Box::new(shapes::vectors::vmsplice_write(
                 args, mem, home, room,
             )))
         }
-        Step::TryWrite { .. } if value == -errno::EBADF => {
+        Portion::TryWrite { .. } if value == -errno::EBADF => {
             After::More(Box::new(shapes::vectors::vmsplice_read(args, mem, home)))
         }
         // Full; or a pipe that something was spliced into, which cannot be asked to take what it can.
-        Step::TryWrite { room }
+        Portion::TryWrite { room }
             if value == -errno::EOPNOTSUPP
                 || value == -errno::EAGAIN && shapes::vectors::waits(&args) =>
         {
@@ -206,20 +210,20 @@ pub fn after(
                 args, mem, home, room,
             )))
         }
-        Step::TryWrite { .. } => After::Done(value),
-        Step::AskLevel { .. } if value < 0 => After::Done(value),
+        Portion::TryWrite { .. } => After::Done(value),
+        Portion::AskLevel { .. } if value < 0 => After::Done(value),
         // An empty pipe takes all that it can hold at once; of one that is not, only a page is known to go in as a whole.
-        Step::AskLevel { room } => {
+        Portion::AskLevel { room } => {
             let most = if value == 0 { room } else { memory::PAGE };
             After::More(Box::new(shapes::vectors::vmsplice_wait(
                 args, mem, home, most,
             )))
         }
-        Step::AwaitReady if value == 0 => After::Done(-errno::EAGAIN),
-        Step::AwaitReady if value < 0 => After::Done(value),
-        Step::AwaitReady => After::More(Box::new(plan(nr, args, mem, home))),
-        Step::CountSemaphores if value < 0 => After::Done(value),
-        Step::CountSemaphores => After::More(Box::new(shapes::semaphores(
+        Portion::AwaitReady if value == 0 => After::Done(-errno::EAGAIN),
+        Portion::AwaitReady if value < 0 => After::Done(value),
+        Portion::AwaitReady => After::More(Box::new(plan(nr, args, mem, home))),
+        Portion::CountSemaphores if value < 0 => After::Done(value),
+        Portion::CountSemaphores => After::More(Box::new(shapes::semaphores(
             nr,
             args,
             mem,

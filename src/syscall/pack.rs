@@ -17,7 +17,7 @@ use std::ops::Range;
 
 use super::memory::{BAD, GuestMemory, Home, LOWEST, PAGE, StrError, TASK_END, bytes};
 use super::unpack::{Copy, Count, Unpack, When};
-use super::{Forward, Plan, Step};
+use super::{Forward, Plan, Portion};
 use crate::sys::own_files;
 use crate::syscall::Fds;
 use crate::wire::channel::{
@@ -69,19 +69,19 @@ impl Piece {
 pub(super) struct Id(usize);
 
 /// Where a pointer stands.
-enum Place {
+enum PointerAt {
     Arg(usize),
     Inside(Id, usize),
 }
 
 struct Link {
-    place: Place,
+    place: PointerAt,
     to: Id,
     offset: u64,
 }
 
 /// An output before the layout is known: as [`Copy`], with offsets relative to pieces.
-struct Wanted {
+struct PendingCopy {
     from: Id,
     copy: Copy,
     counter: Option<Id>,
@@ -96,7 +96,7 @@ pub(super) struct Pack<'a> {
     pub done: u64,
     /// Bytes that are read beyond those that were asked for.
     pub ahead: u64,
-    pub step: Step,
+    pub step: Portion,
     pub hide: Option<Box<Fds>>,
     /// The kernel goes on reading the data when the call is over.
     pub lent: bool,
@@ -110,7 +110,7 @@ pub(super) struct Pack<'a> {
     unit: u32,
     pieces: Vec<Piece>,
     links: Vec<Link>,
-    wanted: Vec<Wanted>,
+    wanted: Vec<PendingCopy>,
 }
 
 /// Can this be an address that the guest may use? All others go to the home kernel as they are.
@@ -127,7 +127,7 @@ impl<'a> Pack<'a> {
             args,
             done: 0,
             ahead: 0,
-            step: Step::Only,
+            step: Portion::Only,
             hide: None,
             lent: false,
             fenced: None,
@@ -181,7 +181,7 @@ impl<'a> Pack<'a> {
 
     pub fn point_arg(&mut self, arg: usize, to: Id) {
         self.links.push(Link {
-            place: Place::Arg(arg),
+            place: PointerAt::Arg(arg),
             to,
             offset: 0,
         });
@@ -190,7 +190,7 @@ impl<'a> Pack<'a> {
     /// Sets the pointer at `at` inside of piece `holder` to `offset` in piece `to`.
     pub fn point_inside(&mut self, holder: Id, at: usize, to: Id, offset: u64) {
         self.links.push(Link {
-            place: Place::Inside(holder, at),
+            place: PointerAt::Inside(holder, at),
             to,
             offset,
         });
@@ -230,7 +230,7 @@ impl<'a> Pack<'a> {
             when,
             lenient: false,
         };
-        self.wanted.push(Wanted {
+        self.wanted.push(PendingCopy {
             from,
             copy,
             counter: None,
@@ -260,7 +260,7 @@ impl<'a> Pack<'a> {
             when,
             lenient: false,
         };
-        self.wanted.push(Wanted {
+        self.wanted.push(PendingCopy {
             from,
             copy,
             counter: Some(counter.0),
@@ -443,8 +443,8 @@ impl<'a> Pack<'a> {
                 false => base + self.pieces[link.to.0].at + link.offset,
             };
             match link.place {
-                Place::Arg(arg) => self.args[arg] = addr,
-                Place::Inside(holder, at) => {
+                PointerAt::Arg(arg) => self.args[arg] = addr,
+                PointerAt::Inside(holder, at) => {
                     self.pieces[holder.0].bytes[at..at + 8].copy_from_slice(&addr.to_le_bytes());
                 }
             }
@@ -469,7 +469,7 @@ impl<'a> Pack<'a> {
 
     /// The outputs with offsets in the answer, where `offset` says that pieces are.
     fn copies(&self, offset: impl Fn(Id) -> usize) -> Vec<Copy> {
-        let place = |wanted: &Wanted| {
+        let place = |wanted: &PendingCopy| {
             let mut copy = wanted.copy.clone();
             copy.from += offset(wanted.from);
             if let (Some(id), Count::At { offset: at, width }) = (wanted.counter, copy.count) {

@@ -80,12 +80,12 @@ pub struct Forward {
     /// Address of the input in the deputy.
     pub base: u64,
     pub unpack: Unpack,
-    pub step: Step,
+    pub step: Portion,
 }
 
 /// Which part of a call a request is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum Portion {
     /// All of it.
     Only,
     /// `len` bytes of a transfer of which `done` were made before, and not the last ones if `more`.

@@ -5,8 +5,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::client::Client;
+use super::control::{FromMosd, Outcome, ToMosd};
 use crate::config::Paths;
 use crate::sys::errno::is_cut;
+use crate::sys::process;
 
 /// How long after its end it is awaited.
 const RESTART: Duration = Duration::from_secs(10);
@@ -40,6 +42,23 @@ pub fn with_mosd<T>(ask: impl Fn(Client) -> io::Result<T>) -> io::Result<T> {
             return Err(error);
         }
         std::thread::sleep(ASK_AGAIN);
+    }
+}
+
+/// The next process or thread that is made at this node gets this number, if it is free and nobody else makes one before.
+///
+/// # Errors
+///
+/// In words, where neither this process nor mosd may say so.
+pub fn next_number(number: i32) -> io::Result<()> {
+    if process::number_next(number).is_ok() {
+        return Ok(());
+    }
+    match with_mosd(|mut client| client.ask(&ToMosd::Number { next: number }))? {
+        FromMosd::Result(Outcome::Done) => Ok(()),
+        _ => Err(io::Error::other(
+            "processes get their numbers back only where mosd is root's",
+        )),
     }
 }
 

@@ -59,7 +59,7 @@ impl Request {
 
 /// The header of an answer frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct AnswerHeader {
     pub kind: u32,
     /// How many signals the stub has sent, the last 16 bits.
     pub signals: u16,
@@ -67,12 +67,12 @@ pub struct Answer {
     pub value: i64,
 }
 
-impl Answer {
-    pub fn decode(bytes: &[u8; ANSWER_LEN]) -> Answer {
+impl AnswerHeader {
+    pub fn decode(bytes: &[u8; ANSWER_LEN]) -> AnswerHeader {
         let word = |at: usize| {
             u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
         };
-        Answer {
+        AnswerHeader {
             kind: word(0) & 0xffff,
             signals: (word(0) >> 16) as u16,
             len: word(4),
@@ -101,8 +101,8 @@ mod tests {
         bytes[4] = 7;
         bytes[8..].copy_from_slice(&(-5000i64).to_le_bytes());
         assert_eq!(
-            Answer::decode(&bytes),
-            Answer {
+            AnswerHeader::decode(&bytes),
+            AnswerHeader {
                 kind: KIND_REPLY,
                 signals: 512,
                 len: 7,

@@ -13,7 +13,7 @@ use super::control::{FromMosd, NodeInfo, ToMosd};
 use super::cpu::Cpu;
 use super::frame::{self, FrameBuffer};
 use super::node::VERSION;
-use crate::config::{Hosts, Named, Paths};
+use crate::config::{Hosts, Named, Paths, PrivateConf};
 use crate::sys::socket;
 
 /// How long mosd may take to connect to another node, its own time-outs included.
@@ -176,6 +176,26 @@ impl Client {
             client.ask(&ToMosd::Lasts)
         };
         matches!(ask(), Ok(FromMosd::Lasts(true)))
+    }
+
+    /// Where private files are kept at the node of `paths`: as the file says, or, while that has a mistake, as it said before.
+    ///
+    /// # Errors
+    ///
+    /// The mistake, when mosd does not know better.
+    pub fn private_conf(paths: &Paths) -> io::Result<PrivateConf> {
+        let file = paths.private();
+        let ask = || {
+            let mut client = Client::connect(paths)?;
+            client.set_timeout(Some(SOON))?;
+            client.ask(&ToMosd::Private)
+        };
+        PrivateConf::read(&file)
+            .or_else(|mistake| match ask() {
+                Ok(FromMosd::Private(text)) => PrivateConf::parse(&text, &file),
+                _ => Err(mistake),
+            })
+            .map_err(io::Error::other)
     }
 
     /// A connection to a new warden for `job`, if mosd can start it in the place of this process. It says itself whether it is there.

@@ -12,6 +12,8 @@ pub use super::node::Figures;
 use super::report::Report;
 use super::unreached::Unreached;
 use crate::config::Named;
+use crate::wire::refusal::Refusal;
+use crate::wire::shortcut::Note;
 
 /// Where a process is to go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +33,8 @@ pub enum Target {
     Save(After),
     /// Wherever it has a host, if need be one of its own node: what has a mailbox is served there.
     Hosted,
+    /// At home, where it waits for the others that are saved with it.
+    Gather,
 }
 
 /// What a process does when a checkpoint of it has been taken.
@@ -44,7 +48,10 @@ pub enum After {
 impl Target {
     /// Whether it is done at home, where the process has to come first.
     pub fn is_at_home(self) -> bool {
-        matches!(self, Target::Home | Target::Freeze { .. } | Target::Save(_))
+        matches!(
+            self,
+            Target::Home | Target::Freeze { .. } | Target::Save(_) | Target::Gather
+        )
     }
 }
 
@@ -119,6 +126,9 @@ pub struct ProcInfo {
     /// Of programs below `mosrun -b`.
     #[serde(default)]
     pub expected: Option<Expected>,
+    /// Why the last checkpoint of it could not be taken.
+    #[serde(default)]
+    pub unsaved: Option<String>,
 }
 
 /// What a program is expected to use, and why it began where it did.
@@ -127,6 +137,19 @@ pub struct Expected {
     /// Processor time; `None`: it has not ended before.
     pub milliseconds: Option<u32>,
     pub begins: Begins,
+}
+
+/// What a program is expected to use from now on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Forecast {
+    /// Of processor time.
+    pub milliseconds: u32,
+    /// Calls that would travel home, and what they carry.
+    pub calls: u32,
+    pub kilobytes: u32,
+    /// Kilobytes of memory that would have to move, if it runs already.
+    pub runs_with: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,6 +189,9 @@ pub struct Weighed {
     pub freezable: bool,
     /// What it may have come to depend on; `None`: all that this node offers.
     pub needs: Option<Cpu>,
+    /// It is a script that is placed with its commands, which end too soon to be weighed.
+    #[serde(default)]
+    pub whole: bool,
 }
 
 /// What became of an order to move.
@@ -173,8 +199,8 @@ pub struct Weighed {
 pub enum Outcome {
     /// It runs there now.
     Done,
-    /// It runs on where it was; the reason, in words.
-    Stayed(String),
+    /// It runs on where it was.
+    Stayed(Refusal),
     /// It ended meanwhile.
     Gone,
     /// It runs there now, and this is what it took.
@@ -305,16 +331,22 @@ pub enum ToMosd {
     Contents { file: HomeFile },
     /// From a host: my descriptor `fd` has them, for other guests.
     Keep { file: HomeFile, fd: i32 },
-    /// From a warden: process `pid` is about to execute a program that will compute for so long. Answered by `FromMosd::StartsAt`.
+    /// From a warden: process `pid` is about to execute a program that will compute, or has begun to. Answered by `FromMosd::StartsAt`.
     Starts {
         id: u64,
         pid: i32,
-        milliseconds: u32,
+        forecast: Forecast,
     },
     /// From a warden: process `pid` has a mailbox.
     Mailbox { pid: i32 },
     /// From a host: connections to this door are mine.
     Door { door: Token },
+    /// From who has saved processes go on: the next process that is made here is to get this number. Answered by `FromMosd::Result`.
+    Number { next: i32 },
+    /// From a warden or host: which private.conf is in force, as the file has a mistake. Answered by `FromMosd::Private`.
+    Private,
+    /// From a warden: for the other wardens of its user, one of whom may have the process.
+    Note(Note),
 }
 
 /// A file of a node: device and inode.
@@ -451,4 +483,12 @@ pub enum FromMosd {
     },
     /// To a host: somebody has come by its door (descriptor attached).
     Enters,
+    /// The text of private.conf that is in force.
+    Private(String),
+    /// To a host, before `Contents` without any: others have lacked them, too, so all of the file is worth fetching.
+    Popular {
+        file: HomeFile,
+    },
+    /// To a warden, from another one.
+    Note(Note),
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::wire::channel::{INLINE_IN, Token};
 use crate::wire::control::{Outcome, Target};
 use crate::wire::mail::{Sender, Stream};
+use crate::wire::shortcut::Note;
 
 /// Name in the program interface by which a host asks the warden, through its deputy, for CPU time used elsewhere by other processes
 /// than its guest: an open whose access mode says by whom, whose third argument is a pid, and whose value is nanoseconds.
@@ -45,6 +46,9 @@ pub const SUCCEEDS: &str = "succeeds";
 /// Behind what a request for all signal actions has there.
 pub const SUCCESSOR_AT: u64 = INLINE_IN + 0x2000;
 
+/// Name in the program interface by which a host asks whether its guest is a script that has come with its commands, which then start there, too: 1 if it is.
+pub const WHOLE: &str = "whole";
+
 /// Name in the program interface by which a host whose guest is about to end offers its place to the next program that starts on this node: the open's third
 /// argument has the node's address and, in its lower half, the descriptor of the deputy's channel. By that the host hears of the program, as it does where a
 /// guest executes one; the upper half of that answer is the process. The value is one of these.
@@ -73,6 +77,14 @@ pub const MAIL_FILL: &str = "mailfill";
 /// Name in the program interface by which a host leaves what a process has of messages at home, as long as that has no host. Mode 2: the value is a
 /// descriptor, to which all is written; mode 1: it has a host after all.
 pub const MAIL_PARK: &str = "mailpark";
+
+/// Name in the program interface by which a host asks whether the descriptor that is the open's third argument may have a shortcut: the value is a
+/// descriptor of a file that holds its `wire::shortcut::Ends`.
+pub const ENDS: &str = "ends";
+
+/// Name in the program interface by which a host has the warden give its deputy the other end of a connection: the open's third argument has the other
+/// process, and in its lower half the descriptor there. The value is the copy.
+pub const OTHER_END: &str = "otherend";
 
 /// From the host to the warden.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +118,9 @@ pub enum FromHost {
     SawMore { pid: i32 },
     /// It goes home by itself: why, in words.
     Returns { pid: i32, why: String },
+    /// Others may have learnt of what it did since it left home, which it no longer goes back to: by what, in words, if it does not just end. It has so many bytes of
+    /// memory.
+    Seen { pid: i32, why: String, bytes: u64 },
     /// The page at this address, as was asked; empty if there is none.
     Shows { pid: i32, at: u64, page: Vec<u8> },
     /// Its mailbox, if it has one, has this door, and knows the sender of this stream.
@@ -122,6 +137,8 @@ pub enum FromHost {
         turn: u32,
         signal: bool,
     },
+    /// For the host of another process of this home.
+    Note(Note),
 }
 
 impl FromHost {
@@ -137,9 +154,11 @@ impl FromHost {
             | FromHost::View { pid, .. }
             | FromHost::SawMore { pid }
             | FromHost::Shows { pid, .. }
+            | FromHost::Seen { pid, .. }
             | FromHost::Knows { pid, .. }
             | FromHost::Mail { pid, .. }
             | FromHost::Returns { pid, .. } => *pid,
+            FromHost::Note(note) => note.from,
         }
     }
 }
@@ -196,4 +215,6 @@ pub enum ToHost {
         stream: Stream,
         from: Sender,
     },
+    /// From the host of another process of this home.
+    Note(Note),
 }

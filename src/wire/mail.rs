@@ -27,12 +27,12 @@ pub type Stream = u64;
 /// Where a mailbox is. The mosd of that node hands a connection to its host that begins with [`channel::MAIL_MAGIC`](super::channel::MAIL_MAGIC) and the
 /// `door`. Within the node, a Unix socket has that name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct Doorway {
     pub node: Ipv4Addr,
     pub door: Token,
 }
 
-impl Place {
+impl Doorway {
     /// The name of the socket.
     pub fn name(&self) -> String {
         let digits = self.door.iter().map(|byte| format!("{byte:02x}"));
@@ -43,7 +43,7 @@ impl Place {
 /// Home's answer to `Opening::Letters`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lead {
-    There(Place),
+    There(Doorway),
     /// There is none, or it is not for this sender.
     Nobody {
         errno: i32,

@@ -14,6 +14,8 @@ pub mod frame;
 pub mod load;
 pub mod mail;
 pub mod node;
+pub mod refusal;
 pub mod release;
 pub mod report;
+pub mod shortcut;
 pub mod unreached;

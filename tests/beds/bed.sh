@@ -8,7 +8,7 @@ waitfor() {
     n=0
     until "$@" >/dev/null 2>&1; do
         n=$((n + 1))
-        [ $n -lt 2000 ] || { echo "waited in vain for: $*"; exit 1; }
+        [ $n -lt 2000 ] || { echo "waited in vain for: $*"; mosps; tail -n 5 "$D"/mosd-*; exit 1; }
         sleep 0.05
     done
 }

@@ -95,5 +95,5 @@ fn users_may_have_directories_of_their_own() {
     let Some(Outcome::Stayed(why)) = order(&cluster, pid as i32, FREEZE) else {
         panic!("it was frozen");
     };
-    assert!(why.starts_with("cannot freeze to"), "{why}");
+    assert!(why.why.starts_with("cannot freeze to"), "{why}");
 }

@@ -1,6 +1,7 @@
 //! Freezing where there is no space for an image.
 
 use super::*;
+use mos::wire::refusal::Refusal;
 
 /// Nobody waits for what cannot be: an order that does not wait either is refused.
 #[test]
@@ -51,7 +52,7 @@ fn without_space_it_runs_on() {
     let mut program = Program { child, out };
     let pid = program.child.id();
     wait_until("it is there", || frozen(&cluster, pid).is_some());
-    let why = Outcome::Stayed("No space to freeze".into());
+    let why = Outcome::Stayed(Refusal::lasting("No space to freeze"));
     wait_until("it is tried", || {
         order(&cluster, pid as i32, FREEZE) == Some(why.clone())
     });

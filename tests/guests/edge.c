@@ -79,6 +79,19 @@ static long writes(int fd, int way, size_t fit, size_t len) {
     }
 }
 
+/* TCP copies in steps that end with the kernel's current page for this thread, and keeps the steps before the one that fails. How full that page is
+ * depends on other sockets and on free memory. So only this is certain: what is said to be sent lay before the edge, and just that arrives. */
+static void beginning_arrives(int ends[2], long sent, size_t lead, size_t fit) {
+    static char meant[MOST], came[MOST];
+    CHECK(sent == -1 ? errno == EFAULT : sent > 0 && (size_t)sent <= lead + fit);
+    memcpy(meant, parts[0].iov_base, lead);
+    memcpy(meant + lead, edge - fit, fit);
+    EQ(shutdown(ends[1], SHUT_WR) | fcntl(ends[0], F_SETFL, 0), 0);
+    long got = recv(ends[0], came, MOST, MSG_WAITALL);
+    EQ(got, sent == -1 ? 0 : sent);
+    EQ(memcmp(came, meant, (size_t)got), 0);
+}
+
 static void ends_of_memory(void) {
     static const size_t fits[4] = {3, 100, PAGE, 0}, lens[4] = {8, 9000, 9000, 8};
     int ends[2];
@@ -96,10 +109,10 @@ static void ends_of_memory(void) {
                 close(ends[0]), close(ends[1]);
                 open_ends(kind, ends);
                 long sent = writes(ends[1], way, fits[i], lens[i]);
-                tell("  write", sent);
-                while (kind == TCP && sent > 0 && recv(ends[0], room, (size_t)sent, MSG_PEEK) != sent)
-                    ;
-                left(ends[0]);
+                if (kind == TCP)
+                    beginning_arrives(ends, sent, way % 2 ? parts[0].iov_len : 0, fits[i]);
+                else
+                    tell("  write", sent), left(ends[0]);
                 close(ends[0]), close(ends[1]);
             }
 }

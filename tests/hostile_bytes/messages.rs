@@ -3,14 +3,12 @@
 use std::net::Ipv4Addr;
 
 use mos::home::mover::{FromMover, Job, OutJob};
-use mos::image::{Area, FileArea, HomeId, Kind, Meta, Resume, Thread, areas, layout, pages};
-use mos::mail::MOST_BYTES;
-use mos::mail::carried::Carried;
-use mos::mail::mailbox::{Flags, Mailbox};
-use mos::mail::reception::Reception;
-use mos::mail::words::{WORD_LEN, Word};
+use mos::image::{
+    Area, FileArea, HomeId, Kind, Logbook, Meta, Program, Seat, Thread, areas, layout, pages,
+};
+use mos::syscall::Resume;
 use mos::wire::auth::Handshake;
-use mos::wire::channel::{ANSWER_LEN, Answer, TOKEN_LEN};
+use mos::wire::channel::{ANSWER_LEN, AnswerHeader, TOKEN_LEN};
 use mos::wire::codec;
 use mos::wire::control::{
     self, Begins, Expected, Figures, FromMosd, Frozen, HomeFile, Outcome, ProcInfo, Returns,
@@ -19,22 +17,24 @@ use mos::wire::control::{
 use mos::wire::cpu::Cpu;
 use mos::wire::ctl::{FromHost, ToHost};
 use mos::wire::frame::{FrameBuffer, LIMIT, to_frame};
-use mos::wire::mail::{Address, Lead, Place, Plug, Sender};
+use mos::wire::mail::{Address, Plug, Sender};
 use mos::wire::node::{Built, Offer, Opening, Started, Switching, Verdict};
+use mos::wire::refusal::Refusal;
 use mos::wire::release::Release;
+use mos::wire::shortcut::{Note, Remark, Says};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::random::{self, Random};
 use crate::spoilt::{noise, spoil};
 
-const FRAMES: usize = 100_000;
+pub const FRAMES: usize = 100_000;
 
 fn address() -> Address {
     Address { home: NODE, pid: 7 }
 }
 
-fn sender() -> Sender {
+pub fn sender() -> Sender {
     Sender {
         address: address(),
         uid: 1,
@@ -43,7 +43,7 @@ fn sender() -> Sender {
 }
 
 /// As a receiver does it: in pieces, through a buffer.
-fn decodes<T: Serialize + DeserializeOwned>(random: &mut Random, examples: &[T]) {
+pub fn decodes<T: Serialize + DeserializeOwned>(random: &mut Random, examples: &[T]) {
     let good: Vec<Vec<u8>> = examples.iter().map(to_frame).collect();
     for _ in 0..FRAMES / 10 / good.len() {
         for good in &good {
@@ -97,41 +97,47 @@ pub fn meta() -> Meta {
         }),
     };
     Meta {
-        home: HomeId {
-            node: Ipv4Addr::LOCALHOST,
-            pid: 4711,
-            tree: 12345,
-            uid: 0,
-            gid: 0,
-        },
-        stub: 0x2f00_0000_0000,
-        threads: vec![Thread {
-            tid: 4711,
+        program: Program {
             stub: 0x2f00_0000_0000,
-            channel_fd: 1023,
-            regs: vec![0; 27],
-            xsave: vec![0; 2696],
-            pending: vec![{
-                let mut info = vec![0; 128];
-                info[0] = 10;
-                info
+            threads: vec![Thread {
+                tid: 4711,
+                stub: 0x2f00_0000_0000,
+                channel_fd: 1023,
+                regs: vec![0; 27],
+                xsave: vec![0; 2696],
+                pending: vec![{
+                    let mut info = vec![0; 128];
+                    info[0] = 10;
+                    info
+                }],
+                resume: Resume::TimeLeft { nr: 35, until: 7 },
+                ..Thread::default()
             }],
-            resume: Resume::TimeLeft { nr: 35, until: 7 },
-            ..Thread::default()
-        }],
-        areas: vec![
-            area(0x40_0000, 0x1000, Kind::Normal),
-            area(0x60_0000, 0x20_0000, Kind::Heap),
-            area(0x7ffc_0000_0000, 0x2_1000, Kind::Stack),
-        ],
-        actions: vec![[0; 4]; 64],
-        vdso_hash: "0".repeat(64),
-        comm: "true".into(),
-        ..Meta::default()
+            areas: vec![
+                area(0x40_0000, 0x1000, Kind::Normal),
+                area(0x60_0000, 0x20_0000, Kind::Heap),
+                area(0x7ffc_0000_0000, 0x2_1000, Kind::Stack),
+            ],
+            actions: vec![[0; 4]; 64],
+            vdso_hash: "0".repeat(64),
+            comm: "true".into(),
+            ..Program::default()
+        },
+        seat: Seat {
+            home: HomeId {
+                node: Ipv4Addr::LOCALHOST,
+                pid: 4711,
+                tree: 12345,
+                uid: 0,
+                gid: 0,
+            },
+            ..Seat::default()
+        },
+        journey: Logbook::default(),
     }
 }
 
-const NODE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
+pub const NODE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
 
 fn procs() -> Vec<ProcInfo> {
     vec![ProcInfo {
@@ -153,6 +159,7 @@ fn procs() -> Vec<ProcInfo> {
             milliseconds: Some(1),
             begins: Begins::There,
         }),
+        unsaved: Some("no room".into()),
     }]
 }
 
@@ -206,6 +213,12 @@ fn between_nodes() {
 
 #[test]
 fn between_hosts_and_wardens() {
+    let note = |says| Note {
+        from: 1,
+        to: 2,
+        key: 3,
+        says,
+    };
     let random = &mut Random::new(random::seed("MOS_SEED"));
     decodes(
         random,
@@ -219,9 +232,10 @@ fn between_hosts_and_wardens() {
             FromHost::Moved {
                 pid: 1,
                 id: 2,
-                outcome: Outcome::Stayed("no".into()),
+                outcome: Outcome::Stayed(Refusal::lasting("no")),
             },
             FromHost::Cpu { pid: 1, ns: 2 },
+            FromHost::Note(note(Says::Remark(Remark::Gone))),
             FromHost::Knows {
                 pid: 1,
                 stream: 2,
@@ -244,6 +258,7 @@ fn between_hosts_and_wardens() {
                 patient: true,
             },
             ToHost::Stop { pid: 1 },
+            ToHost::Note(note(Says::Remark(Remark::Read(1)))),
             ToHost::Letters {
                 pid: 1,
                 stream: 2,
@@ -301,7 +316,7 @@ fn with_the_daemon() {
             ToMosd::Starts {
                 id: 8,
                 pid: 9,
-                milliseconds: 10,
+                forecast: Default::default(),
             },
             ToMosd::FreezeFile {
                 tried: vec!["/freeze".into()],
@@ -332,9 +347,10 @@ fn of_movers_and_images() {
     let random = &mut Random::new(random::seed("MOS_SEED"));
     decodes(
         random,
-        &[FromMover::Seized, FromMover::Result(Outcome::Gone)],
+        &[FromMover::Seized(7), FromMover::Result(Outcome::Gone)],
     );
     let out = OutJob {
+        survives: true,
         pid: 1,
         node: NODE,
         tree: 2,
@@ -350,83 +366,31 @@ fn of_movers_and_images() {
         private: true,
         plugs: vec![(7, Plug::Mailbox(1)), (8, Plug::To(address()))],
         parked: true,
+        is_young: false,
     };
     decodes(random, &[Job::Out(out), Job::Back { pid: 1, tree: 2 }]);
     decodes(random, &[meta()]);
-}
-
-/// What comes of messages: spoilt words end their connection, and a mailbox never takes more than twice what it may hold.
-#[test]
-fn of_mailboxes() {
-    let random = &mut Random::new(random::seed("MOS_SEED"));
-    let mailbox = Mailbox::new(sender(), Flags::default());
-    let carried = Carried {
-        fds: vec![(3, 7)],
-        plugs: vec![(7, Plug::Mailbox(1))],
-        mailbox: Some(mailbox.clone()),
-        ..Carried::default()
-    };
-    decodes(random, &[carried]);
-    let place = Place {
-        node: NODE,
-        door: [3; TOKEN_LEN],
-    };
-    decodes(random, &[Lead::There(place), Lead::Nobody { errno: 3 }]);
-    let mut reception = Reception::new(Some(mailbox), Vec::new());
-    reception.introduce(5, sender());
-    let (bytes, location, len) = (1 << 40, NODE, 1 << 20);
-    let begins = Word::Begins {
-        stream: 5,
-        next: 1 << 40,
-        bytes,
-    };
-    for id in 0..FRAMES as u64 / 10 {
-        reception.connected(id);
-        for (word, len) in [
-            begins,
-            Word::Text {
-                number: id,
-                location,
-                len,
-            },
-        ]
-        .into_iter()
-        .zip([0, len])
-        {
-            let mut good = Vec::new();
-            word.encode(&mut good);
-            let mut bytes = spoil(random, &good);
-            bytes.resize(WORD_LEN, 0);
-            let Ok(word) = Word::decode(&bytes.try_into().unwrap()) else {
-                continue;
-            };
-            let _ = reception.hear(id, word, vec![0; len]);
-            reception.confirm(id);
-            reception.take_words(id);
-        }
-        reception.disconnected(id);
-    }
-    let mailbox = reception.mailbox.unwrap();
-    assert!(mailbox.bytes() <= 2 * MOST_BYTES);
 }
 
 #[test]
 fn images_are_checked_before_anything_is_done() {
     let mut random = Random::new(random::seed("MOS_SEED"));
     let good = codec::encode(&meta());
-    assert!(layout::places(&meta()).is_ok() && meta().check().is_ok());
+    assert!(layout::places(&meta().program).is_ok() && meta().check().is_ok());
     for _ in 0..FRAMES / 5 {
         let Ok(meta) = codec::decode::<Meta>(&spoil(&mut random, &good)) else {
             continue;
         };
-        if let (Ok(()), Ok(places)) = (meta.check(), layout::places(&meta)) {
+        if let (Ok(()), Ok(places)) = (meta.check(), layout::places(&meta.program)) {
             // Whatever was accepted lies in order, in the program's part, and not on what is the host's.
             let mut end = 0;
             for place in places {
                 assert!(
                     place.start >= end && place.end > place.start && place.end <= areas::TASK_END
                 );
-                assert!(place.end <= meta.stub || place.start >= meta.stub + 0x8_0000);
+                assert!(
+                    place.end <= meta.program.stub || place.start >= meta.program.stub + 0x8_0000
+                );
                 end = place.end;
             }
         }
@@ -477,6 +441,6 @@ fn contents_handshakes_and_answers() {
     for _ in 0..FRAMES / 5 {
         let mut bytes = [0; ANSWER_LEN];
         bytes.fill_with(|| random.next() as u8);
-        assert_eq!(Answer::decode(&bytes).len.to_le_bytes(), bytes[4..8]);
+        assert_eq!(AnswerHeader::decode(&bytes).len.to_le_bytes(), bytes[4..8]);
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use mos::image::Meta;
 use mos::image::pages::read_head;
+use mos::image::shelved::{Candidate, Has};
 use mos::migrate::outgoing::Stage;
 use mos::wire::auth;
 use mos::wire::codec;
@@ -23,6 +24,7 @@ use crate::random::{self, Random};
 /// What a mover sent before it was disappointed.
 struct Sent {
     offer: Offer,
+    files: Vec<Candidate>,
     meta: Meta,
     pages: Vec<u8>,
 }
@@ -35,8 +37,16 @@ fn receive(conn: &mut TcpStream) -> std::io::Result<Sent> {
         opening => panic!("{opening:?}"),
     };
     write_frame(conn, &Verdict::Accept)?;
-    let Stage::Last(meta) = read_frame(conn, LIMIT)? else {
-        panic!("a small process is moved at once")
+    let mut files = Vec::new();
+    let meta = loop {
+        match read_frame(conn, LIMIT)? {
+            Stage::Files(asked) => {
+                write_frame(conn, &vec![Has::No; asked.len()])?;
+                files = asked;
+            }
+            Stage::Last(meta) => break meta,
+            _ => panic!("a small process is moved at once"),
+        }
     };
     let mut noted = Noted {
         conn,
@@ -47,6 +57,7 @@ fn receive(conn: &mut TcpStream) -> std::io::Result<Sent> {
     }
     Ok(Sent {
         offer,
+        files,
         meta: *meta,
         pages: noted.pages,
     })
@@ -172,8 +183,10 @@ fn as_receiver(random: &mut Random, cluster: &mut Cluster, counter: &Counter) ->
 /// Sends spoilt images to node 2.
 fn as_sender(random: &mut Random, cluster: &Cluster, sent: &Sent) {
     let whole = || Box::new(sent.meta.clone());
-    let stages = [Stage::Early(whole()), Stage::Last(whole())].map(|stage| codec::encode(&stage));
-    for _ in 0..150 {
+    let files = Stage::Files(sent.files.clone());
+    let stages = [Stage::Early(whole()), Stage::Last(whole()), files];
+    let stages = stages.map(|stage| codec::encode(&stage));
+    for _ in 0..75 * stages.len() {
         let mut conn = cluster
             .client(3 - 2)
             .connect_node(cluster.address(2))
@@ -184,7 +197,7 @@ fn as_sender(random: &mut Random, cluster: &Cluster, sent: &Sent) {
         if read_frame::<Verdict>(&mut conn, LIMIT).is_err() {
             continue;
         }
-        let mut bytes = stages[random.below(2) as usize].clone();
+        let mut bytes = stages[random.below(3) as usize].clone();
         if random.below(2) == 0 {
             bytes = spoil(random, &bytes);
         }
@@ -246,7 +259,7 @@ fn as_host(random: &mut Random, cluster: &Cluster, counter: &Counter, sent: &Sen
         write_frame(&mut conn, &opening).unwrap();
         if returns {
             let mut meta = sent.meta.clone();
-            meta.threads[0].regs[16] = 0;
+            meta.program.threads[0].regs[16] = 0;
             let _ = write_frame(&mut conn, &Stage::Last(Box::new(meta)));
             let _ = conn.write_all(&sent.pages);
             let _ = write_frame(

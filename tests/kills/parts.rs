@@ -72,3 +72,25 @@ pub fn kill(pid: u32) {
     // It may have ended by itself.
     let _ = mos::sys::unix::kill(pid as i32, mos::sys::unix::SIGKILL);
 }
+
+/// What a process and the parts of mos around it are doing, for the report of a test in which it does not go on.
+#[allow(dead_code, reason = "not every test waits for one")]
+pub fn doings(cluster: &Cluster, pid: u32) -> String {
+    let names = ["mos-mover", "mos-host", "guarded"];
+    let parts = names.map(|name| find(cluster, name).into_iter().map(move |pid| (name, pid)));
+    let all = [("it", pid)].into_iter().chain(parts.into_iter().flatten());
+    let mut text = String::new();
+    for (name, pid) in all {
+        let tasks = std::fs::read_dir(format!("/proc/{pid}/task"));
+        for task in tasks.into_iter().flatten().flatten() {
+            let read = |file| std::fs::read_to_string(task.path().join(file)).unwrap_or_default();
+            let status = read("status");
+            let wanted = ["State", "Pid", "PPid", "TracerPid", "SigBlk"];
+            let facts = status.lines().filter_map(|line| line.split_once(":\t"));
+            let facts: Vec<_> = facts.filter(|(key, _)| wanted.contains(key)).collect();
+            let (waits, call) = (read("wchan"), read("syscall"));
+            text += &format!("{name}: {facts:?} in {waits} by {}\n", call.trim());
+        }
+    }
+    text
+}

@@ -50,15 +50,23 @@ fn stands_still(cluster: &Cluster, pid: i32, context: &str) {
 
 /// Where it is, its host says that it is stopped, and does not let it go.
 fn is_held(cluster: &Cluster, pid: i32, context: &str) {
-    let Some(Place::Away(node)) = place(cluster, pid as u32) else {
+    let mut node = None;
+    wait_until(&format!("{context}: its host knows"), || {
+        // Who has all of it when it is stopped is still to say so.
+        node = match place(cluster, pid as u32) {
+            Some(Place::Away(node)) => Some(node.octets()[3]),
+            _ => None,
+        };
+        let knows = |node: u8| {
+            let guests = guests(cluster, node, context);
+            let mut ours = guests.iter().filter(|guest| guest.origpid == Some(pid));
+            ours.any(|guest| guest.stays.is_some())
+        };
+        node.is_none_or(knows)
+    });
+    let Some(node) = node else {
         return;
     };
-    let node = node.octets()[3];
-    wait_until(&format!("{context}: its host knows"), || {
-        let guests = guests(cluster, node, context);
-        let mut ours = guests.iter().filter(|guest| guest.origpid == Some(pid));
-        ours.any(|guest| guest.stays.is_some())
-    });
     let other = if node == 2 { "3" } else { "2" };
     let begin = Instant::now();
     let answer = cluster.tool(1, &["mosmigrate", "--wait", &pid.to_string(), other]);

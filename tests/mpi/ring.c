@@ -1,4 +1,5 @@
-// Processes that compute, and tell each other: each round has a sum of all, and a number that goes round. It ends when a file `stop` is there.
+// Processes that compute, and tell each other: each round has a sum of all, and a number that goes round. It makes a file `begun`, and ends when `stop` is there,
+// with a word in `told`.
 #include <mpi.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,6 +13,8 @@ int main(int argc, char **argv) {
     MPI_Comm_size(MPI_COMM_WORLD, &all);
     double long_text[4096];
     while (goes_on) {
+        if (me == 0 && rounds == 1)
+            fclose(fopen("begun", "w"));
         volatile long work = 300000;
         while (work > 0)
             work--;
@@ -30,8 +33,19 @@ int main(int argc, char **argv) {
         goes_on = access("stop", F_OK) != 0;
         MPI_Bcast(&goes_on, 1, MPI_INT, 0, MPI_COMM_WORLD);
     }
+    MPI_Barrier(MPI_COMM_WORLD);
+    if (me == 0) {
+        FILE *told = fopen("told", "w");
+        fputs("right\n", told);
+        fclose(told);
+    }
+#ifdef MPICH
+    // Over TCP, MPI_Finalize of MPICH 4.0 often waits for ever, natively too: one process is in the last barrier, and another needs its answer
+    // (pmodels/mpich, pull request 6596).
     if (me == 0)
-        puts("right");
+        MPI_Abort(MPI_COMM_WORLD, 0);
+    MPI_Barrier(MPI_COMM_WORLD);
+#endif
     MPI_Finalize();
     return 0;
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use mos::sys::spawn::fresh;
 use mos::wire::client::Client;
 use mos::wire::control::{FromMosd, Frozen, Outcome, Place, ProcInfo, Target, ToMosd};
+use mos::wire::refusal::Refusal;
 
 use crate::cluster::{Cluster, errors};
 
@@ -22,6 +23,7 @@ pub fn info(pid: i32) -> ProcInfo {
         cpu_away_ns: 0,
         returns: None,
         expected: None,
+        unsaved: None,
     }
 }
 
@@ -92,13 +94,13 @@ fn an_order_finds_its_process_and_brings_back_the_outcome() {
         owner
             .send(&ToMosd::Moved {
                 id,
-                outcome: Outcome::Stayed("because".into()),
+                outcome: Outcome::Stayed(Refusal::lasting("because")),
             })
             .unwrap();
         if wait {
             assert_eq!(
                 tool.recv().unwrap().0,
-                FromMosd::Result(Outcome::Stayed("because".into()))
+                FromMosd::Result(Outcome::Stayed(Refusal::lasting("because")))
             );
         }
     }

@@ -43,6 +43,7 @@ fn info(pid: i32, uid: u32) -> ProcInfo {
         cpu_away_ns: 0,
         returns: None,
         expected: None,
+        unsaved: None,
     }
 }
 

@@ -3,6 +3,7 @@
 #[path = "guests.rs"]
 pub mod guests;
 
+use std::process::Command;
 use std::time::Duration;
 
 use mos::sys::spawn::fresh;
@@ -11,7 +12,8 @@ const MOS: &str = env!("CARGO_BIN_EXE_mos");
 const LIMIT: Duration = Duration::from_secs(300);
 
 /// What all scripts use: `fail TEXT` says where it went wrong, `until_ok COMMAND` waits for a condition, `spin` starts a process
-/// that computes, `at_node PID PLACE` says whether mosps shows it there, `address N` is a node's address.
+/// that computes, `at_node PID PLACE` says whether mosps shows it there, `address N` is a node's address. `python` is where Python itself is: `python3` may be a
+/// script that starts it.
 const PRELUDE: &str = r#"
 fail() { echo "FAILED: $*"; mosps; mosctl localstatus; exit 1; }
 until_ok() { n=0; until "$@" >/dev/null 2>&1; do n=$((n+1)); [ $n -lt 1200 ] || fail "waited for: $*"; sleep 0.05; done; }
@@ -19,6 +21,7 @@ spin() { mosrun sh -c 'while :; do :; done' & pid=$!; all="$all $pid"; until_ok 
 known() { mosps | grep -q "^ *$1 "; }
 at_node() { mosps | grep -q "^ *$1 .* $2 *here "; }
 move() { mosmigrate --wait $1 $2 >/dev/null || fail "moving $1 to $2"; }
+python() { python3 -c 'import sys; print(sys.executable)'; }
 address() { mos at $1 mosctl whois | sed 's/^node [0-9]* = \([0-9.]*\).*/\1/'; }
 refused() { why=$(mosmigrate --wait $1 $2 2>&1) && fail "$1 went to $2"; case $why in *"$3"*) ;; *) fail "$why, not: $3";; esac; }
 all_alive() { for p in $all; do kill -0 $p || fail "process $p is lost"; done; }
@@ -40,8 +43,23 @@ pub fn shaken(script: &str) {
     run(&["-n", "3", "--shake", "10"], script);
 }
 
-fn run(options: &[&str], script: &str) {
+/// As [`playground`] with three nodes, where this fault point is armed.
+pub fn faulty(fault: &str, script: &str) {
+    with(("MOS_FAULT", fault), &["-n", "3", "--no-balance"], script);
+}
+
+/// In a playground with these options, all of whose processes have this variable.
+pub fn with((name, value): (&str, &str), options: &[&str], script: &str) {
     let mut command = fresh(MOS);
+    command.env(name, value);
+    run_by(command, options, script);
+}
+
+fn run(options: &[&str], script: &str) {
+    run_by(fresh(MOS), options, script);
+}
+
+fn run_by(mut command: Command, options: &[&str], script: &str) {
     let text = format!("{PRELUDE}{script}\nfinish\n");
     command
         .arg("playground")

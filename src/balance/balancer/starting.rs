@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::net::Ipv4Addr;
 
-use super::{AS_REPORTED, BETTER, Balancer, Choice, Heard, What, fits};
-use crate::balance::model::{Place, Process};
+use super::{AS_REPORTED, BETTER, Balancer, Choice, Heard, Subject, fits};
+use crate::balance::model::{Process, Site};
 use crate::balance::promises::{Answer, Ask};
 use crate::gossip::Time;
 
@@ -19,8 +19,8 @@ const HEARD: Time = 1000;
 const FROZEN: f64 = 0.01;
 
 impl Heard {
-    fn upon(&self, place: &Place) -> Place {
-        Place {
+    fn upon(&self, place: &Site) -> Site {
+        Site {
             running: self.running,
             mem_free: self.free,
             ..*place
@@ -30,9 +30,9 @@ impl Heard {
 
 impl Balancer {
     /// The best node for a program by what is known, this one if it is as good; nobody is asked.
-    pub fn best_for(&self, here: &Place, process: &Process, view: &[Place]) -> Option<Ipv4Addr> {
+    pub fn best_for(&self, here: &Site, process: &Process, view: &[Site]) -> Option<Ipv4Addr> {
         let home = self.expected(here);
-        let at_home = rate_at_home(&home, process);
+        let at_home = rate_at_home(&home, process, 0.0);
         match self.best_start(here, process, view) {
             Some(place) if self.start_rate(place, process) > at_home * BETTER => Some(place.node),
             _ => (at_home > 0.0).then_some(here.node),
@@ -40,16 +40,11 @@ impl Balancer {
     }
 
     /// Where a program gets most, of other nodes.
-    fn best_start<'a>(
-        &self,
-        here: &Place,
-        process: &Process,
-        view: &'a [Place],
-    ) -> Option<&'a Place> {
+    fn best_start<'a>(&self, here: &Site, process: &Process, view: &'a [Site]) -> Option<&'a Site> {
         let usable = view
             .iter()
             .filter(|place| place.node != here.node && self.takes(place, process));
-        let rate = |place: &Place| self.start_rate(place, process);
+        let rate = |place: &Site| self.start_rate(place, process);
         usable.max_by(|a, b| rate(a).total_cmp(&rate(b)))
     }
 
@@ -62,11 +57,11 @@ impl Balancer {
         start: u64,
         at_home: f64,
         process: &Process,
-        (view, hopes): (&[Place], bool),
-    ) -> Option<(Place, f64)> {
+        (view, hopes): (&[Site], bool),
+    ) -> Option<(Site, f64)> {
         // Of those that promise the same, who has not been asked for the longest time.
         type Key = (f64, f64, Reverse<Time>);
-        let mut best: Option<(Place, Key)> = None;
+        let mut best: Option<(Site, Key)> = None;
         for place in view {
             let heard = self.heard.get(&place.node);
             let place = heard.map_or(*place, |heard| heard.upon(place));
@@ -79,7 +74,7 @@ impl Balancer {
             let hoped = if answer.is_some() {
                 surely
             } else {
-                process.started(&place, place.rate(0.0), &self.costs)
+                process.started(&place, process.finds(&place, 0.0), &self.costs)
             };
             let key = (hoped, surely, Reverse(heard.map_or(0, |heard| heard.until)));
             if hoped > at_home * BETTER && best.is_none_or(|(_, other)| key > other) {
@@ -111,17 +106,17 @@ impl Balancer {
     }
 
     /// What a program that starts gets at another node.
-    fn start_rate(&self, place: &Place, process: &Process) -> f64 {
-        process.started(place, place.rate(1.0), &self.costs)
+    fn start_rate(&self, place: &Site, process: &Process) -> f64 {
+        process.started(place, process.finds(place, 1.0), &self.costs)
     }
 
     /// Where a program is best started; `process` is what is known of it, `view` leaves this node out, and so many were asked already.
     pub fn place(
         &mut self,
         start: u64,
-        here: &Place,
+        here: &Site,
         process: &Process,
-        (view, asked): (&[Place], u32),
+        (view, asked): (&[Site], u32),
         now: Time,
     ) -> Choice {
         self.heard.retain(|_, heard| heard.until > now);
@@ -129,7 +124,11 @@ impl Balancer {
         if self.unaware {
             home.running = home.running.max(home.cpus);
         }
-        let at_home = rate_at_home(&home, process);
+        let burden = match process.is_young() {
+            true => self.stream.burden(&home, now),
+            false => 0.0,
+        };
+        let at_home = rate_at_home(&home, process, burden);
         // After so many questions everybody wants the same nodes.
         let chosen = (asked < QUESTIONS)
             .then(|| self.most_promising(start, at_home, process, (view, asked < HOPES)))
@@ -137,7 +136,7 @@ impl Balancer {
         if let Some((place, rate)) = chosen {
             let gets = (at_home * BETTER).max(rate * AS_REPORTED);
             let least = process.must_find(&place, gets, &self.costs);
-            return Choice::Ask(self.ask(What::Start(start), &place, process, least, now));
+            return Choice::Ask(self.ask(Subject::Start(start), &place, process, least, now));
         }
         if at_home == 0.0 {
             return Choice::Nowhere;
@@ -160,11 +159,13 @@ impl Balancer {
     }
 }
 
-/// What it gets at its home: nothing where its memory is not, next to nothing where it, or another, would be frozen.
-fn rate_at_home(home: &Place, process: &Process) -> f64 {
+/// What it gets at its home: nothing where its memory is not, next to nothing where it, or another, would be frozen. `burden`: what runs there
+/// besides what is counted.
+fn rate_at_home(home: &Site, process: &Process, burden: f64) -> f64 {
+    let rate = process.finds(home, 1.0 + burden);
     match (fits(home, process), home.below_mark(process.demand)) {
         (false, _) => 0.0,
-        (true, false) => home.rate(1.0) * FROZEN,
-        (true, true) => home.rate(1.0),
+        (true, false) => rate * FROZEN,
+        (true, true) => rate,
     }
 }

@@ -1,3 +1,5 @@
+mod workers;
+
 use super::*;
 use crate::balance::Bound;
 use crate::wire::cpu::Cpu;
@@ -6,8 +8,8 @@ const A: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
 const B: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 2);
 const C: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 3);
 
-fn place(node: Ipv4Addr, running: f64) -> Place {
-    Place {
+fn place(node: Ipv4Addr, running: f64) -> Site {
+    Site {
         node,
         speed: 1.0,
         cpus: 1.0,
@@ -40,7 +42,7 @@ fn process(id: u64, used: f64) -> Process {
     }
 }
 
-fn moves(here: &Place, processes: &[Process], view: &[Place]) -> Vec<(u64, Ipv4Addr)> {
+fn moves(here: &Site, processes: &[Process], view: &[Site]) -> Vec<(u64, Ipv4Addr)> {
     let mut balancer = Balancer::new(Costs::default());
     let asking = balancer.consider(here, processes, view, 0);
     let what = |asking: &Asking| {
@@ -52,8 +54,8 @@ fn moves(here: &Place, processes: &[Process], view: &[Place]) -> Vec<(u64, Ipv4A
             free: 0,
         };
         match balancer.answered(asking.to, &answer, 0).unwrap().what {
-            What::Move(id) => (id, asking.to),
-            What::Start(_) => panic!("nothing starts"),
+            Subject::Move(id) => (id, asking.to),
+            Subject::Start(_) => panic!("nothing starts"),
         }
     };
     asking.iter().map(what).collect()
@@ -78,17 +80,17 @@ fn load_is_evened_out_and_then_left_alone() {
 #[test]
 fn speed_draws_and_memory_and_blocking_keep_away() {
     let one = [process(1, 5.0)];
-    let fast = Place {
+    let fast = Site {
         speed: 2.0,
         ..place(B, 0.0)
     };
     assert_eq!(moves(&place(A, 1.0), &one, &[fast]), [(1, B)]);
-    let full = Place {
+    let full = Site {
         mem_free: 40.0,
         ..fast
     };
     assert_eq!(moves(&place(A, 1.0), &one, &[full]), []);
-    let blocked = Place {
+    let blocked = Site {
         blocked: true,
         ..fast
     };
@@ -103,7 +105,7 @@ fn nobody_is_asked_who_would_have_to_refuse() {
         bound: Some(Bound { needs, begins }),
         ..process(1, 10.0)
     };
-    let with = |node: Ipv4Addr, cpu: Option<Cpu>| Place {
+    let with = |node: Ipv4Addr, cpu: Option<Cpu>| Site {
         cpu,
         ..place(node, 0.0)
     };
@@ -174,7 +176,7 @@ fn what_cannot_gain_stays() {
 
 #[test]
 fn a_node_without_memory_gives_away_what_suffices() {
-    let starved = Place {
+    let starved = Site {
         mem_free: 10.0,
         ..place(A, 3.0)
     };
@@ -200,7 +202,7 @@ fn a_node_without_memory_gives_away_what_suffices() {
 fn questions_and_moves_are_limited_and_forgotten() {
     let mut balancer = Balancer::new(Costs::default());
     let many: Vec<Process> = (0..40).map(|id| process(id, 1.0)).collect();
-    let view: Vec<Place> = (10..50)
+    let view: Vec<Site> = (10..50)
         .map(|n| place(Ipv4Addr::new(10, 0, 1, n), 0.0))
         .collect();
     assert_eq!(
@@ -211,7 +213,10 @@ fn questions_and_moves_are_limited_and_forgotten() {
     assert_eq!(balancer.expire(ANSWER_WAIT).len(), MAX_OPEN);
     balancer.leaves(&many[0], 0);
     assert_eq!(balancer.expected(&place(A, 40.0)).running, 39.0);
-    balancer.left(0, false, 0);
+    balancer.stayed(0, Retry::AfterChange, 0);
+    balancer.stayed(1, Retry::Soon, 0);
+    assert!(!balancer.may_move(&many[1]));
+    balancer.expire(SHORT_REST);
     assert!(!balancer.may_move(&many[0]) && balancer.may_move(&many[1]));
     balancer.expire(REST);
     assert!(balancer.may_move(&many[0]));
@@ -334,7 +339,7 @@ fn who_has_ended_makes_room_where_he_was() {
 #[test]
 fn clusters_keep_to_their_relations() {
     let crowded = place(A, 4.0);
-    let abroad = |ours| Place {
+    let abroad = |ours| Site {
         cluster: 1,
         ours,
         ..place(B, 0.0)
@@ -353,7 +358,7 @@ fn clusters_keep_to_their_relations() {
     };
     assert_eq!(moves(&crowded, &[guest], &[abroad(true)]), []);
     assert_eq!(moves(&crowded, &[guest], &[place(C, 0.0)]), [(1, C)]);
-    let own = Place {
+    let own = Site {
         cluster: 2,
         ours: false,
         ..place(B, 0.0)
@@ -383,7 +388,7 @@ fn who_takes_none_is_not_asked_again_at_once() {
 
 #[test]
 fn where_processes_would_be_frozen_nothing_goes_and_little_starts() {
-    let marked = |node, running| Place {
+    let marked = |node, running| Site {
         most: 2.0,
         ..place(node, running)
     };
@@ -435,4 +440,21 @@ fn a_node_that_does_not_know_its_own_yet_takes_and_gives_nothing() {
         1
     );
     assert!(balancer.asked(A, &ask, &empty, 0).yes);
+}
+
+#[test]
+fn a_command_with_many_calls_or_bytes_starts_at_home() {
+    let choice = |calls, call_mb| {
+        let command = Process {
+            work: Some(0.2),
+            memory: 0.0,
+            calls,
+            call_mb,
+            ..process(0, 0.0)
+        };
+        Balancer::new(Costs::default()).place(1, &place(A, 1.0), &command, (&[place(B, 0.0)], 0), 0)
+    };
+    assert!(matches!(choice(500.0, 1.0), Choice::Ask(_)));
+    assert!(matches!(choice(50_000.0, 1.0), Choice::Here));
+    assert!(matches!(choice(500.0, 500.0), Choice::Here));
 }

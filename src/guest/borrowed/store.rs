@@ -6,8 +6,9 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use crate::config::private::Whose;
-use crate::config::{Hosts, NodeMap, Paths, PrivateConf};
+use crate::config::{Hosts, NodeMap, Paths};
 use crate::sys::{nameless, unix};
+use crate::wire::client::Client;
 
 const MEGABYTE: u64 = 1 << 20;
 /// So much of each process is kept in memory where there is no directory.
@@ -30,7 +31,7 @@ impl Store {
             true => Whose::Cluster,
             false => Whose::Others,
         };
-        let conf = PrivateConf::read(&paths.private()).ok();
+        let conf = Client::private_conf(&paths).ok();
         let place = conf.as_ref().and_then(|conf| conf.place(whose));
         let limit = place.map_or(MOST_IN_MEMORY, |place| u64::from(place.limit) * MEGABYTE);
         match place.filter(|place| nameless::create(&place.dir).is_ok()) {

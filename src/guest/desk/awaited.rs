@@ -28,6 +28,11 @@ impl Desk {
         contents.map(File::from)
     }
 
+    /// Whether mosd has just said that many guests lack this file.
+    pub fn is_popular(&self, file: &HomeFile) -> bool {
+        self.popular.as_ref() == Some(file)
+    }
+
     /// Other guests may have these, which are in a descriptor of this host's.
     pub fn keep(&mut self, file: &HomeFile, fd: RawFd) {
         let file = file.clone();

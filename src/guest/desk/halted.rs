@@ -1,10 +1,10 @@
 //! What a host does while home is stopped.
 
-use super::{Desk, Word};
+use super::Desk;
 use crate::migrate::tracee;
 use crate::sys::pagemap::PAGE;
 use crate::sys::{mem, procfs};
-use crate::wire::ctl::{FromHost, ToHost};
+use crate::wire::ctl::FromHost;
 
 impl Desk {
     /// Stops the guest: threads in a call do so behind it.
@@ -38,25 +38,6 @@ impl Desk {
             let page = mem::read_vec(procfs::living(group), at, PAGE as usize).unwrap_or_default();
             let pid = self.home.pid;
             self.tell(&FromHost::Shows { pid, at, page });
-        }
-    }
-
-    /// Orders that came before it was known that home is stopped. Whoever waits is told.
-    pub(super) fn refuse_orders(&mut self) {
-        for word in std::mem::take(&mut self.words) {
-            let order = match word {
-                Word::Warden(ToHost::Move { id, to, .. }) => Some((Some(id), to)),
-                Word::Go(to) => Some((None, to)),
-                _ => None,
-            };
-            match order.and_then(|(id, to)| Some((id, self.refusal(to)?))) {
-                None => self.words.push_back(word),
-                Some((None, _)) => {}
-                Some((Some(id), outcome)) => {
-                    let pid = self.home.pid;
-                    self.tell(&FromHost::Moved { pid, id, outcome });
-                }
-            }
         }
     }
 }

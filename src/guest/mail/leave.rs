@@ -1,8 +1,10 @@
 //! What a guest has of messages goes with it. Where it goes home, or executes a program there, home keeps that until it has a host again.
 
 use std::io;
+use std::time::Duration;
 
-use crate::guest::post::{Held, Post};
+use crate::guest::descriptors::Lives;
+use crate::guest::post::{PlugState, Post};
 use crate::guest::process::Guest;
 use crate::image::calls::Question;
 use crate::mail::carried::Carried;
@@ -11,9 +13,12 @@ use crate::sys::{abi, plug};
 use crate::wire::codec;
 use crate::wire::ctl::MAIL_PARK;
 use crate::wire::mail::Plug;
+use crate::wire::refusal::Refusal;
 
 /// So much is written at once.
 const PART: usize = 256 << 10;
+/// Messages that are under way arrive sooner, unless a node is out of reach.
+const SETTLES: Duration = Duration::from_secs(1);
 
 impl Guest {
     /// It has come with this.
@@ -27,7 +32,7 @@ impl Guest {
         }
         let carried: Carried = codec::decode(carried)?;
         let held = |(inode, what): &(u64, Plug)| {
-            let held = Held {
+            let held = PlugState {
                 what: *what,
                 impatient: carried.impatient.contains(inode),
                 // Ends are left full.
@@ -37,15 +42,17 @@ impl Guest {
             };
             (*inode, held)
         };
+        if carried.fds.is_empty() {
+            return Ok(());
+        }
+        for (fd, inode) in &carried.fds {
+            self.descriptors.settle(*fd, Lives::Plug(*inode));
+        }
         self.post = Post {
-            fds: carried.fds.iter().copied().collect(),
             plugs: carried.plugs.iter().map(held).collect(),
             filter: carried.filter,
             ..Post::default()
         };
-        if self.post.is_empty() {
-            return Ok(());
-        }
         self.office_with(carried)?;
         self.forget_closed()
     }
@@ -63,7 +70,7 @@ impl Guest {
         let carried = post.office.as_ref().map(|office| office.freeze());
         let impatient = post.plugs.iter().filter(|(_, held)| held.impatient);
         Carried {
-            fds: post.fds.iter().map(|(fd, inode)| (*fd, *inode)).collect(),
+            fds: self.descriptors.plugs().collect(),
             plugs: post
                 .plugs
                 .iter()
@@ -72,6 +79,21 @@ impl Guest {
             impatient: impatient.map(|(inode, _)| *inode).collect(),
             filter: post.filter,
             ..carried.unwrap_or_default()
+        }
+    }
+
+    /// Waits until all that was sent has arrived: at home, the process may end, or do what others learn of, before it has a host again.
+    ///
+    /// # Errors
+    ///
+    /// When it takes too long.
+    pub fn settle_mail(&self) -> Result<(), Refusal> {
+        let office = self.post.office.as_ref();
+        match office.is_none_or(|office| office.settle(SETTLES)) {
+            true => Ok(()),
+            false => Err(Refusal::passing(
+                "messages that it has sent have not arrived yet",
+            )),
         }
     }
 
@@ -128,6 +150,6 @@ impl Guest {
             args: [fd as u64, 0, 0, 0, 0, 0],
             at: None,
         };
-        self.post.mailboxes().map(close).collect()
+        self.mailboxes().map(close).collect()
     }
 }

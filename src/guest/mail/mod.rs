@@ -11,13 +11,15 @@ use std::io;
 
 use crate::guest::inbox::Inbox;
 use crate::guest::mutex::lock;
+use crate::guest::post::connection::Attended;
 use crate::guest::process::Guest;
-use crate::guest::repeat::unheard_code;
 use crate::guest::thread::Phase;
 use crate::sys::abi::{self, EINVAL, ERESTARTSYS};
 use crate::sys::poll::Source;
 use crate::sys::seccomp::Notification;
-use crate::syscall::{GuestMemory, segments};
+use crate::syscall::interrupted::codes::unheard_code;
+use crate::syscall::segments;
+use crate::syscall::streams::Parts;
 use crate::wire::ctl::FromHost;
 use crate::wire::mail::Plug;
 
@@ -61,18 +63,18 @@ impl Guest {
             return Ok(false);
         }
         let fd = args[0] as i32;
-        if let Some(held) = self.post.held(fd).copied() {
+        if let Some(held) = self.plug(fd).copied() {
             let done = match (nr, held.what) {
                 (abi::SYS_READ, Plug::Mailbox(_)) => {
-                    self.read_mail(t, notification, vec![(args[1], args[2])])
+                    self.read_mail(t, notification, &Parts(vec![(args[1], args[2])]))
                 }
                 (abi::SYS_READV, Plug::Mailbox(_)) => match self.parts(t, args) {
-                    Some(parts) => self.read_mail(t, notification, parts),
+                    Some(parts) => self.read_mail(t, notification, &parts),
                     None => self.complete(t, notification, -i64::from(EINVAL)),
                 },
                 (abi::SYS_WRITE, Plug::To(to)) => {
-                    let part = (args[1], args[2]);
-                    self.send_mail(t, notification, (to, held.impatient), &[part])
+                    let parts = Parts(vec![(args[1], args[2])]);
+                    self.send_mail(t, notification, (to, held.impatient), &parts)
                 }
                 (abi::SYS_WRITEV, Plug::To(to)) => match self.parts(t, args) {
                     Some(parts) => self.send_mail(t, notification, (to, held.impatient), &parts),
@@ -91,8 +93,8 @@ impl Guest {
         self.before_others(t, notification)
     }
 
-    fn parts(&self, t: usize, args: &[u64; 6]) -> Option<Vec<(u64, u64)>> {
-        segments(&self.memory(t), args[1], args[2])
+    fn parts(&self, t: usize, args: &[u64; 6]) -> Option<Parts> {
+        segments(&self.memory(t), args[1], args[2]).map(Parts)
     }
 
     /// What others may learn of comes behind what was sent before. True: it waits for that.
@@ -110,7 +112,7 @@ impl Guest {
 
     /// The call is made again when something has come of messages.
     fn await_mail(&mut self, t: usize, notification: &Notification) -> io::Result<()> {
-        self.threads[t].phase = Phase::Mail(*notification);
+        self.threads[t].enter(Phase::Mail(*notification));
         self.post.contact.seek();
         if self.journey.is_leaving() || self.has_deliverable(t) {
             return self.interrupt_mail(t);
@@ -120,11 +122,11 @@ impl Guest {
 
     /// Ends a wait for messages: the call is made again, unless a handler is to run that has it fail.
     pub fn interrupt_mail(&mut self, t: usize) -> io::Result<()> {
-        let Phase::Mail(notification) = self.threads[t].phase else {
+        let Phase::Mail(notification) = *self.threads[t].phase() else {
             return Ok(());
         };
         let (nr, args) = (notification.nr as u64, &notification.args);
-        let own = self.post.held(args[0] as i32).is_some();
+        let own = self.plug(args[0] as i32).is_some();
         let code = match nr {
             abi::SYS_READ | abi::SYS_READV | abi::SYS_WRITE | abi::SYS_WRITEV if own => {
                 -ERESTARTSYS
@@ -140,12 +142,21 @@ impl Guest {
         office.map_or(Source::NONE, |office| office.news.source())
     }
 
-    /// Something has come of messages: calls that wait for that are made again.
-    pub fn mail_came(&mut self) -> io::Result<()> {
+    /// The connections that the guest's loop watches by itself, as long as the guest is busy with messages.
+    pub fn attended(&self) -> Vec<Attended> {
+        let office = self.post.office.as_ref();
+        office.map_or_else(Vec::new, |office| office.state().attended())
+    }
+
+    /// The office has `rung`, or something has come by these connections: calls that wait for that are made again.
+    pub fn mail_came(&mut self, rung: bool, ready: &[Source]) -> io::Result<()> {
         let Some(office) = self.post.office.clone() else {
             return Ok(());
         };
-        Inbox::hush(&office.news);
+        if rung {
+            Inbox::hush(&office.news);
+        }
+        office.hear(ready);
         let (has_news, signals) = {
             let mut state = office.state();
             let mailbox = state.reception.mailbox.as_ref();
@@ -162,9 +173,9 @@ impl Guest {
             if self.ending.is_some() || self.journey.is_leaving() {
                 break;
             }
-            if let Some(Phase::Mail(notification)) = self.threads.get(t).map(|one| &one.phase) {
+            if let Some(Phase::Mail(notification)) = self.threads.get(t).map(|one| one.phase()) {
                 let notification = *notification;
-                self.threads[t].phase = Phase::Running;
+                self.threads[t].enter(Phase::Running);
                 self.inbox.put(notification);
             }
         }
@@ -173,11 +184,11 @@ impl Guest {
 
     /// Wakes who polls the mailbox at home.
     fn tell_of_mail(&mut self, signal: bool) {
-        let Some(fd) = self.post.mailbox() else {
+        let Some(fd) = self.mailboxes().next() else {
             return;
         };
-        let (pid, inode) = (self.home_pid(), self.post.fds.get(&fd));
-        let Some(held) = inode.and_then(|inode| self.post.plugs.get_mut(inode)) else {
+        let pid = self.home_pid();
+        let Some(held) = self.plug_mut(fd) else {
             return;
         };
         // It has been told so when it arrives there.
@@ -190,18 +201,5 @@ impl Guest {
             signal,
         };
         lock(&self.desk).tell(&message);
-    }
-
-    /// Writes to the parts of a guest's buffer; false if they cannot be written.
-    fn scatter(&self, t: usize, parts: &[(u64, u64)], mut text: &[u8]) -> bool {
-        let memory = self.memory(t);
-        for (addr, len) in parts {
-            let (part, rest) = text.split_at(text.len().min(*len as usize));
-            if !part.is_empty() && memory.write(*addr, part).is_err() {
-                return false;
-            }
-            text = rest;
-        }
-        true
     }
 }

@@ -4,7 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use crate::config::{Named, Paths};
-use crate::guest::post::Held;
+use crate::guest::descriptors::Lives;
+use crate::guest::post::PlugState;
 use crate::guest::post::office::Office;
 use crate::guest::post::serve::Served;
 use crate::guest::process::Guest;
@@ -24,7 +25,6 @@ use crate::wire::mail::{Plug, Stream};
 
 const WRITES: u64 = 1;
 const LONGEST: usize = 64;
-const F_SETFD: u64 = 2;
 const FD_CLOEXEC: u64 = 1;
 
 impl Guest {
@@ -80,7 +80,8 @@ impl Guest {
         let Some(of_mailbox) = Flags::of(value & u64::from(u32::MAX)) else {
             return Ok(Err(EINVAL));
         };
-        if let Some(fd) = self.post.mailbox() {
+        let open = self.mailboxes().next();
+        if let Some(fd) = open {
             let office = self.office()?;
             let mut state = office.state();
             if let Some(mailbox) = &mut state.reception.mailbox {
@@ -105,11 +106,11 @@ impl Guest {
     }
 
     fn open_end(&mut self, t: usize, flags: u64, to: Address) -> io::Result<Result<i32, i32>> {
-        if self.post.ends() >= MOST_ENDS {
+        if self.ends().count() >= MOST_ENDS {
             return Ok(Err(EMFILE));
         }
-        let home = match to.home.is_unspecified() || to.home == self.meta.home.node {
-            true => Some(self.meta.home.node),
+        let home = match to.home.is_unspecified() || to.home == self.meta.seat.home.node {
+            true => Some(self.meta.seat.home.node),
             false => {
                 Client::node(&Paths::from_env(), Named::Address(to.home)).map(|node| node.name)
             }
@@ -135,12 +136,15 @@ impl Guest {
         }
         let fd = fd as i32;
         if flags & abi::O_CLOEXEC != 0 {
-            deputy.call(abi::SYS_FCNTL, [fd as u64, F_SETFD, FD_CLOEXEC, 0, 0, 0])?;
+            deputy.call(
+                abi::SYS_FCNTL,
+                [fd as u64, abi::F_SETFD, FD_CLOEXEC, 0, 0, 0],
+            )?;
         }
         let Some(inode) = plug::inode(&deputy.file_behind(fd)?) else {
             return Ok(Err(ENOMEM));
         };
-        let held = Held {
+        let held = PlugState {
             what,
             impatient: flags & abi::O_NONBLOCK != 0,
             bytes: None,
@@ -148,12 +152,12 @@ impl Guest {
             is_shared: false,
         };
         self.post.plugs.insert(inode, held);
-        self.post.fds.insert(fd, inode);
+        self.descriptors.settle(fd, Lives::Plug(inode));
         Ok(Ok(fd))
     }
 
     fn as_sender(&self) -> Sender {
-        let home = &self.meta.home;
+        let home = &self.meta.seat.home;
         let address = Address {
             home: home.node,
             pid: home.pid,

@@ -2,22 +2,18 @@
 
 use std::io;
 
+use crate::guest::descriptors::Lives;
 use crate::guest::process::Guest;
 use crate::sys::abi;
-use crate::sys::mem::word32;
 use crate::sys::plug;
 use crate::sys::seccomp::Notification;
-use crate::syscall::GuestMemory;
+use crate::syscall::streams::{MOST_POLLED, Polled, selected};
 use crate::wire::ctl::{MAIL_FILL, MAIL_PLUG};
 use crate::wire::mail::Plug;
 
 /// The third argument of [`MAIL_FILL`] has a descriptor, bytes and a turn.
 const BYTES_AT: u32 = 32;
 const TURN_AT: u32 = 48;
-/// Bytes of a `pollfd`, and most of them that are looked at.
-const POLLED: u64 = 8;
-const MOST: u64 = 4096;
-const F_GETFD: u64 = 1;
 
 impl Guest {
     /// Before a call that waits for descriptors: those of messages look as they are.
@@ -51,32 +47,16 @@ impl Guest {
         })
     }
 
-    fn is_end(&self, fd: i32) -> bool {
-        let held = self.post.held(fd);
-        held.is_some_and(|held| matches!(held.what, Plug::To(_)))
-    }
-
     fn polls_end(&self, t: usize, at: u64, count: u64) -> bool {
-        let len = count.min(MOST) * POLLED;
-        let polled = self.memory(t).read_vec(at, len as usize);
-        let polled = polled.unwrap_or_default();
-        let mut fds = polled.chunks_exact(POLLED as usize);
-        fds.any(|one| self.is_end(word32(one, 0) as i32))
+        let count = count.min(MOST_POLLED);
+        let polled = Polled::list(&self.memory(t), at, count).unwrap_or_default();
+        polled.iter().any(|one| self.is_end(one.fd))
     }
 
     fn selects_end(&self, t: usize, count: u64, writes: u64) -> bool {
-        let len = count.min(MOST).div_ceil(8);
-        if writes == 0 {
-            return false;
-        }
-        let set = self.memory(t).read_vec(writes, len as usize);
-        let set = set.unwrap_or_default();
-        let is_in = |fd: i32| {
-            let byte = set.get(fd as usize / 8);
-            byte.is_some_and(|byte| byte >> (fd % 8) & 1 == 1)
-        };
-        let mut fds = self.post.fds.keys();
-        fds.any(|fd| is_in(*fd) && self.is_end(*fd))
+        let count = count.min(MOST_POLLED);
+        let selected = selected(&self.memory(t), count, &[writes]).unwrap_or_default();
+        selected.into_iter().any(|fd| self.is_end(fd))
     }
 
     /// What another process has as well stays full: that one may be at home, without a host, where it must wait before it writes. So this process gets
@@ -96,14 +76,15 @@ impl Guest {
             let Some(other) = plug::inode(&deputy.file_behind(new as i32)?) else {
                 continue;
             };
-            for (fd, _) in self.post.fds.iter_mut().filter(|(_, of)| **of == inode) {
-                let closes = deputy.call(abi::SYS_FCNTL, [*fd as u64, F_GETFD, 0, 0, 0, 0])?;
+            let same = self.descriptors.plugs().filter(|(_, of)| *of == inode);
+            for (fd, _) in same.collect::<Vec<_>>() {
+                self.descriptors.settle(fd, Lives::Plug(other));
+                let closes = deputy.call(abi::SYS_FCNTL, [fd as u64, abi::F_GETFD, 0, 0, 0, 0])?;
                 let flags = if closes == 1 { abi::O_CLOEXEC } else { 0 };
-                deputy.call(abi::SYS_DUP3, [new as u64, *fd as u64, flags, 0, 0, 0])?;
+                deputy.call(abi::SYS_DUP3, [new as u64, fd as u64, flags, 0, 0, 0])?;
             }
             deputy.call(abi::SYS_CLOSE, [new as u64, 0, 0, 0, 0, 0])?;
-            let renewed = self.post.fds.values_mut().filter(|of| **of == inode);
-            renewed.for_each(|of| *of = other);
+
             if let Some(mut held) = self.post.plugs.remove(&inode) {
                 (held.is_shared, held.bytes) = (false, None);
                 self.post.plugs.insert(other, held);
@@ -114,7 +95,7 @@ impl Guest {
 
     /// Has each of them hold so many bytes, by what it is and whether others have it.
     fn fill_plugs(&mut self, t: usize, wanted: impl Fn(Plug, bool) -> u16) -> io::Result<()> {
-        let fds = self.post.fds.iter().map(|(fd, inode)| (*fd, *inode));
+        let fds = self.descriptors.plugs();
         for (fd, inode) in fds.collect::<Vec<_>>() {
             let Some(held) = self.post.plugs.get_mut(&inode) else {
                 continue;

@@ -4,11 +4,12 @@ use std::io;
 
 use crate::guest::process::Guest;
 use crate::mail::filter::{Filter, MOST_STORED, SIZE};
-use crate::mail::mailbox::Read;
+use crate::mail::mailbox::Reading;
 use crate::sys::abi::{self, EAGAIN, EBADF, EFAULT, EINVAL, ENODATA};
 use crate::sys::mem::word64;
 use crate::sys::seccomp::Notification;
 use crate::syscall::GuestMemory;
+use crate::syscall::streams::Parts;
 use crate::wire::mail::Plug;
 
 /// Requests of `mosix.h`.
@@ -16,7 +17,6 @@ const INTERESTED: u64 = 0x8985;
 const STORE_INTERESTS: u64 = 0x8986;
 const WHICH: u64 = 0x8987;
 const FIONBIO: u64 = 0x5421;
-const FIONREAD: u64 = 0x541b;
 /// The count of a read that only looks.
 const LOOKS: u64 = u64::MAX;
 
@@ -26,16 +26,14 @@ impl Guest {
         &mut self,
         t: usize,
         notification: &Notification,
-        parts: Vec<(u64, u64)>,
+        parts: &Parts,
     ) -> io::Result<()> {
         if self.signals_first(t, notification)? {
             return Ok(());
         }
         let fd = notification.args[0] as i32;
-        let looks = notification.nr as u64 == abi::SYS_READ && parts[0].1 == LOOKS;
-        let room = parts
-            .iter()
-            .fold(0u64, |all, (_, len)| all.saturating_add(*len));
+        let looks = notification.nr as u64 == abi::SYS_READ && parts.len() == LOOKS;
+        let room = parts.len();
         if room == 0 || !looks && room > i64::MAX as u64 {
             return self.complete(t, notification, -i64::from(EINVAL));
         }
@@ -45,12 +43,16 @@ impl Guest {
         };
         let office = self.office()?;
         let mut state = office.state();
+        office.attend(&mut state);
         let settled = state.is_settled();
+        let mailbox = state.reception.mailbox.as_ref();
+        let impatient =
+            looks || self.is_impatient(fd) || mailbox.is_some_and(|one| one.flags.is_impatient());
         let result = match &mut state.reception.mailbox {
             None => -i64::from(EBADF),
             Some(mailbox) => match mailbox.read(&filter, room as usize) {
-                Read::Text(_, at) if looks => mailbox.has_seen(at) as i64,
-                Read::Text(text, at) => match self.scatter(t, &parts, text) {
+                Reading::Text(_, at) if looks => mailbox.has_seen(at) as i64,
+                Reading::Text(text, at) => match parts.store(&self.memory(t), text).is_ok() {
                     true => {
                         let len = text.len() as i64;
                         mailbox.has_read(at, filter.keeps);
@@ -58,16 +60,14 @@ impl Guest {
                     }
                     false => -i64::from(EFAULT),
                 },
-                Read::End => 0,
-                Read::Unfit => -i64::from(ENODATA),
+                Reading::End => 0,
+                Reading::Unfit => -i64::from(ENODATA),
                 // What it has sent to itself comes first.
-                Read::Nothing
-                    if (looks || mailbox.flags.is_impatient() || self.is_impatient(fd))
-                        && settled =>
-                {
-                    -i64::from(EAGAIN)
-                }
-                Read::Nothing => {
+                Reading::Nothing if impatient && settled => -i64::from(EAGAIN),
+                Reading::Nothing => {
+                    if impatient {
+                        office.ask_what_has_come(&mut state);
+                    }
                     state.is_awaited = true;
                     drop(state);
                     return self.await_mail(t, notification);
@@ -112,7 +112,7 @@ impl Guest {
         {
             return self.await_mail(t, notification).map(|()| true);
         }
-        let held = self.post.held(fd);
+        let held = self.plug(fd);
         let is_mailbox = held.is_some_and(|held| matches!(held.what, Plug::Mailbox(_)));
         let result = match request {
             FIONBIO => {
@@ -131,7 +131,7 @@ impl Guest {
                 Err(errno) => -i64::from(errno),
             },
             WHICH if is_mailbox => self.which_filters(t, at)?,
-            FIONREAD if is_mailbox => {
+            abi::FIONREAD if is_mailbox => {
                 let next = self.next_length(t)?;
                 match self.memory(t).write(at, &next.to_le_bytes()) {
                     Ok(()) => 0,
@@ -151,7 +151,7 @@ impl Guest {
         let mailbox = state.reception.mailbox.as_ref();
         let next = mailbox.map(|mailbox| mailbox.read(&filter, usize::MAX));
         Ok(match next {
-            Some(Read::Text(text, _)) => text.len() as i32,
+            Some(Reading::Text(text, _)) => text.len() as i32,
             _ => 0,
         })
     }

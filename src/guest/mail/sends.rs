@@ -7,8 +7,7 @@ use crate::guest::process::Guest;
 use crate::mail::{Address, MOST_BYTES};
 use crate::sys::abi::{self, EFAULT, EINVAL};
 use crate::sys::seccomp::Notification;
-use crate::syscall::GuestMemory;
-use crate::wire::mail::Plug;
+use crate::syscall::streams::Parts;
 
 impl Guest {
     /// Sends what is in these parts of the guest's memory as one message.
@@ -17,28 +16,17 @@ impl Guest {
         t: usize,
         notification: &Notification,
         to: (Address, bool),
-        parts: &[(u64, u64)],
+        parts: &Parts,
     ) -> io::Result<()> {
         if self.signals_first(t, notification)? {
             return Ok(());
         }
-        let len = parts
-            .iter()
-            .fold(0u64, |all, (_, len)| all.saturating_add(*len));
+        let len = parts.len();
         if len > MOST_BYTES {
             return self.complete(t, notification, -i64::from(EINVAL));
         }
         let (office, memory) = (self.office()?, self.memory(t));
-        let text = || {
-            let mut text = vec![0; len as usize];
-            let mut rest = &mut text[..];
-            for (addr, len) in parts {
-                let (part, others) = rest.split_at_mut(*len as usize);
-                memory.read(*addr, part).map_err(|_| EFAULT)?;
-                rest = others;
-            }
-            Ok(text)
-        };
+        let text = || parts.fetch(&memory, 0, len).map_err(|_| EFAULT);
         match office.send(to.0, (len, to.1), text) {
             Sent::Yes => {
                 self.post.contact.make();
@@ -59,9 +47,7 @@ impl Guest {
         let [_, request, value, ..] = notification.args;
         let result = match request {
             abi::F_GETFL => {
-                let held = self.post.held(fd);
-                let sends = held.is_some_and(|held| matches!(held.what, Plug::To(_)));
-                let impatient = held.is_some_and(|held| held.impatient);
+                let (sends, impatient) = (self.is_end(fd), self.is_impatient(fd));
                 i64::from(sends) | if impatient { abi::O_NONBLOCK as i64 } else { 0 }
             }
             abi::F_SETFL => {
@@ -74,14 +60,13 @@ impl Guest {
     }
 
     pub(super) fn set_impatient(&mut self, fd: i32, impatient: bool) {
-        let inode = self.post.fds.get(&fd);
-        if let Some(held) = inode.and_then(|inode| self.post.plugs.get_mut(inode)) {
+        if let Some(held) = self.plug_mut(fd) {
             held.impatient = impatient;
         }
     }
 
     /// Whether calls on a descriptor do not wait.
     pub(super) fn is_impatient(&self, fd: i32) -> bool {
-        self.post.held(fd).is_some_and(|held| held.impatient)
+        self.plug(fd).is_some_and(|held| held.impatient)
     }
 }

@@ -1,10 +1,11 @@
-//! A connection between a sender's host and a mailbox's.
+//! A connection between two hosts, for messages or for a shortcut.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
 
-use crate::mail::words::{WORD_LEN, Word};
 use crate::sys::poll::Source;
 
 /// There is always room for so much more to be read.
@@ -12,8 +13,14 @@ const PART: usize = 128 << 10;
 /// More memory than this is kept only as long as a message needs it.
 const LARGE: usize = 4 << 20;
 
+/// A connection as a thread has it that waits for it, while another one may end it: its descriptor stays open.
+pub struct Attended {
+    pub source: Source,
+    _stream: Arc<TcpStream>,
+}
+
 pub struct Connection {
-    stream: TcpStream,
+    stream: Arc<TcpStream>,
     pub source: Source,
     /// Room for what comes, how much of it is filled, and what has been taken off the front.
     input: Vec<u8>,
@@ -30,13 +37,20 @@ impl Connection {
         stream.set_nonblocking(true)?;
         Ok(Connection {
             source: Source::new(&stream),
-            stream,
+            stream: Arc::new(stream),
             input: Vec::new(),
             filled: 0,
             taken: 0,
             output: Vec::new(),
             sent: 0,
         })
+    }
+
+    pub fn attended(&self) -> Attended {
+        Attended {
+            source: self.source,
+            _stream: Arc::clone(&self.stream),
+        }
     }
 
     /// What is to be said: more can be added behind it.
@@ -49,10 +63,26 @@ impl Connection {
         !self.output.is_empty()
     }
 
+    /// Takes `more`, and sends as much as the socket takes.
+    pub fn send(&mut self, more: &mut Vec<u8>) -> io::Result<()> {
+        match self.output.is_empty() {
+            true => std::mem::swap(&mut self.output, more),
+            // The other side asks and asks, and takes no answer.
+            false if self.output.len() - self.sent > LARGE => {
+                return Err(ErrorKind::InvalidData.into());
+            }
+            false => {
+                self.output.drain(..std::mem::take(&mut self.sent));
+                self.output.append(more);
+            }
+        }
+        self.flush()
+    }
+
     /// Sends as much as the socket takes.
     pub fn flush(&mut self) -> io::Result<()> {
         while self.sent < self.output.len() {
-            match self.stream.write(&self.output[self.sent..]) {
+            match (&*self.stream).write(&self.output[self.sent..]) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(len) => self.sent += len,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
@@ -62,7 +92,7 @@ impl Connection {
         }
         self.output.clear();
         // A long message is not to take memory for ever.
-        self.output.shrink_to(PART);
+        self.output.shrink_to(LARGE);
         self.sent = 0;
         Ok(())
     }
@@ -79,7 +109,7 @@ impl Connection {
         } else if self.filled == 0 && self.input.len() > LARGE {
             self.input = vec![0; 2 * PART];
         }
-        match self.stream.read(&mut self.input[self.filled..]) {
+        match (&*self.stream).read(&mut self.input[self.filled..]) {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
             Ok(len) => {
                 self.filled += len;
@@ -94,23 +124,39 @@ impl Connection {
         }
     }
 
-    /// The next word, with its text, if that has come whole.
-    pub fn next(&mut self) -> io::Result<Option<(Word, Vec<u8>)>> {
+    /// The next word, with its text, if that has come whole. `decode` tells how long the text is, and gives nothing for what is no word.
+    pub fn next<W, const LEN: usize>(
+        &mut self,
+        decode: impl Fn(&[u8; LEN]) -> Option<(W, usize)>,
+    ) -> io::Result<Option<(W, &[u8])>> {
         let input = &self.input[self.taken..self.filled];
-        let Some((head, rest)) = input.split_first_chunk::<WORD_LEN>() else {
+        let Some((head, rest)) = input.split_first_chunk() else {
             return Ok(None);
         };
-        let word = Word::decode(head).map_err(|_| io::Error::from(ErrorKind::InvalidData))?;
-        let len = if let Word::Text { len, .. } = word {
-            len
-        } else {
-            0
-        };
+        let (word, len) = decode(head).ok_or(ErrorKind::InvalidData)?;
         let Some(text) = rest.get(..len) else {
             return Ok(None);
         };
-        let text = text.to_vec();
-        self.taken += WORD_LEN + len;
+        self.taken += LEN + len;
         Ok(Some((word, text)))
+    }
+
+    /// Sends all that is left, and waits until the other side has ended: a socket that is closed with something unread takes back what it has sent.
+    pub fn finish(mut self, patience: Duration) -> io::Result<()> {
+        self.stream.set_nonblocking(false)?;
+        self.stream.set_read_timeout(Some(patience))?;
+        self.stream.set_write_timeout(Some(patience))?;
+        self.flush()?;
+        self.stream.shutdown(Shutdown::Write)?;
+        io::copy(&mut (&*self.stream).take(LARGE as u64), &mut io::sink()).map(drop)
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if Arc::strong_count(&self.stream) > 1 {
+            // That wakes who waits for it, and the other side need not wait for him.
+            let _ = self.stream.shutdown(Shutdown::Both);
+        }
     }
 }

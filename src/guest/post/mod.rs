@@ -1,8 +1,8 @@
 //! Messages of a guest: what it has open for them, and its host's connections to senders and mailboxes.
 
-mod connection;
+pub mod connection;
 pub mod office;
-mod seek;
+pub mod seek;
 pub mod serve;
 
 use std::collections::BTreeMap;
@@ -18,9 +18,8 @@ use crate::wire::mail::Plug;
 pub struct Post {
     /// There from the first use on.
     pub office: Option<Arc<Office>>,
-    /// Its descriptors, each with the inode of what home has for it.
-    pub fds: BTreeMap<i32, u64>,
-    pub plugs: BTreeMap<u64, Held>,
+    /// By the inodes that the table of descriptors names.
+    pub plugs: BTreeMap<u64, PlugState>,
     /// Where the program has the filter that its reads look at; 0: nowhere.
     pub filter: u64,
     /// Somebody may wait for messages at home, by `poll` or the like.
@@ -74,7 +73,7 @@ impl Contact {
 
 /// What home has for a descriptor.
 #[derive(Clone, Copy, Debug)]
-pub struct Held {
+pub struct PlugState {
     pub what: Plug,
     /// Calls on it do not wait (`O_NONBLOCK`).
     pub impatient: bool,
@@ -87,29 +86,7 @@ pub struct Held {
 
 impl Post {
     pub fn is_empty(&self) -> bool {
-        self.fds.is_empty()
-    }
-
-    pub fn held(&self, fd: i32) -> Option<&Held> {
-        self.plugs.get(self.fds.get(&fd)?)
-    }
-
-    /// The mailbox's descriptors.
-    pub fn mailboxes(&self) -> impl Iterator<Item = i32> {
-        let is_one = |fd: &i32| matches!(self.held(*fd), Some(held) if matches!(held.what, Plug::Mailbox(_)));
-        self.fds.keys().copied().filter(is_one)
-    }
-
-    /// The first of them.
-    pub fn mailbox(&self) -> Option<i32> {
-        self.mailboxes().next()
-    }
-
-    /// How many descriptors there are by which it sends.
-    pub fn ends(&self) -> usize {
-        let sends =
-            |fd: &&i32| matches!(self.held(**fd), Some(held) if matches!(held.what, Plug::To(_)));
-        self.fds.keys().filter(sends).count()
+        self.plugs.is_empty()
     }
 
     /// Whether it still sends to this one.
@@ -120,15 +97,10 @@ impl Post {
     /// What a child has: no mailbox.
     #[must_use]
     pub fn inherited(&self) -> Post {
-        let sends = |held: &Held| matches!(held.what, Plug::To(_));
+        let sends = |held: &PlugState| matches!(held.what, Plug::To(_));
         let plugs = self.plugs.iter().filter(|(_, held)| sends(held));
-        let plugs: BTreeMap<u64, Held> = plugs.map(|(inode, held)| (*inode, *held)).collect();
-        let fds = self
-            .fds
-            .iter()
-            .filter(|(_, inode)| plugs.contains_key(inode));
+        let plugs: BTreeMap<u64, PlugState> = plugs.map(|(inode, held)| (*inode, *held)).collect();
         Post {
-            fds: fds.map(|(fd, inode)| (*fd, *inode)).collect(),
             plugs,
             ..Post::default()
         }

@@ -1,5 +1,5 @@
 //! The connections by which a guest's messages go and come. A thread of the host's own serves them, so that they arrive whatever the guest, its
-//! deputy or its host are at.
+//! deputy or its host are at. While the guest reads and sends one after the other, its own loop *attends* to them, and no second thread is woken.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -7,23 +7,25 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use super::connection::Connection;
+use super::connection::{Attended, Connection};
 use super::seek::{Seeker, Sought, seek};
 use crate::guest::inbox::Inbox;
 use crate::guest::mutex::lock;
 use crate::mail::carried::{self, Carried};
-use crate::mail::outgoing::{Outgoing, Room};
+use crate::mail::outgoing::{Outbox, Room};
 use crate::mail::reception::Reception;
 use crate::mail::words::Word;
 use crate::mail::{Address, Message, Sender};
 use crate::sys::abi::{EMFILE, ENOMEM, ENOSPC};
-use crate::sys::unix;
+use crate::sys::{poll, unix};
 use crate::wire::channel::Token;
-use crate::wire::mail::Place;
+use crate::wire::mail::Doorway;
 
 /// For how long messages are sent whose process has been killed.
 const LINGERS: Duration = Duration::from_secs(10);
-const LOOKS: Duration = Duration::from_millis(5);
+
+/// For how long after a call for messages the guest's loop attends to the connections.
+const ATTENDS: Duration = Duration::from_millis(5);
 
 /// What became of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,11 +61,13 @@ pub struct State {
     /// The process is on its way elsewhere: nothing is taken or said.
     pub is_frozen: bool,
     pub is_over: bool,
+    /// Until when the thread leaves the connections to the guest's loop.
+    pub attended_until: Option<Instant>,
 }
 
 /// To one receiver.
 pub struct Line {
-    pub outgoing: Outgoing,
+    pub outgoing: Outbox,
     pub link: Link,
     /// Why what was sent has not arrived.
     pub error: Option<i32>,
@@ -99,6 +103,7 @@ impl Office {
             has_news: false,
             is_frozen: false,
             is_over: false,
+            attended_until: None,
         };
         Ok(Office {
             state: Mutex::new(state),
@@ -121,6 +126,29 @@ impl Office {
         self.bell.ring();
     }
 
+    /// The guest makes a call for messages, and is likely to make more.
+    pub fn attend(&self, state: &mut State) {
+        if state
+            .attended_until
+            .replace(Instant::now() + ATTENDS)
+            .is_none()
+        {
+            self.wake();
+        }
+    }
+
+    /// Asks receivers to say what they have: one that is busy does not do so for each message.
+    pub fn ask_what_has_come(&self, state: &mut State) {
+        for line in state.lines.iter_mut().filter(|_| !state.is_frozen) {
+            if let Link::Open(connection) = &mut line.link {
+                line.outgoing.ask(connection.output());
+                if connection.flush().is_err() || connection.is_behind() {
+                    self.wake();
+                }
+            }
+        }
+    }
+
     /// Sends a message of `len` bytes, which `text` gives if there is room.
     pub fn send(
         self: &Arc<Self>,
@@ -132,6 +160,7 @@ impl Office {
         if state.is_frozen {
             return state.later();
         }
+        self.attend(&mut state);
         let me = state.me;
         let line = state.line(to);
         if let Some(errno) = line.error.take() {
@@ -190,8 +219,29 @@ impl Office {
     pub fn is_settled(&self) -> bool {
         let mut state = self.state();
         let settled = state.is_settled();
-        state.is_awaited |= !settled;
+        if !settled {
+            state.is_awaited = true;
+            self.ask_what_has_come(&mut state);
+        }
         settled
+    }
+
+    /// Waits until all that was sent has arrived. False: it has not in this time.
+    pub fn settle(&self, patience: Duration) -> bool {
+        let until = Instant::now() + patience;
+        if self.state().attended_until.take().is_some() {
+            self.wake();
+        }
+        while !self.is_settled() {
+            let left = until.saturating_duration_since(Instant::now());
+            if left.is_zero() || poll::wait(&[self.news.source().to_read()], Some(left)).is_err() {
+                return false;
+            }
+            self.news.hush();
+        }
+        // What else it has said is for the guest's loop.
+        self.news.ring();
+        true
     }
 
     /// Nothing is taken or said from now on, until [`Office::thaw`].
@@ -222,10 +272,9 @@ impl Office {
 
     /// The process is no longer here, but at that node, if it lives. What it has sent before it was killed is sent all the same.
     pub fn close(&self, to: Option<Ipv4Addr>) {
-        let until = Instant::now() + LINGERS;
-        let waits = |state: &State| !state.is_frozen && !state.is_settled();
-        while waits(&self.state()) && Instant::now() < until {
-            std::thread::sleep(LOOKS);
+        let is_frozen = self.state().is_frozen;
+        if !is_frozen && !self.settle(LINGERS) {
+            log::warn!("messages have not arrived that a process had sent before it ended");
         }
         let mut state = self.state();
         state.is_over = true;
@@ -255,7 +304,7 @@ impl State {
         let at = self.lines.iter().position(|line| line.outgoing.to == to);
         let at = at.unwrap_or_else(|| {
             self.lines.push(Line {
-                outgoing: Outgoing::new(to, unix::random_u64()),
+                outgoing: Outbox::new(to, unix::random_u64()),
                 link: Link::None,
                 error: None,
                 tries: 0,
@@ -266,7 +315,7 @@ impl State {
     }
 
     /// What has become of a search.
-    fn found(&mut self, to: Address, found: Result<(OwnedFd, Place), i32>) {
+    fn found(&mut self, to: Address, found: Result<(OwnedFd, Doorway), i32>) {
         let Some(line) = self.lines.iter_mut().find(|line| line.outgoing.to == to) else {
             return;
         };
@@ -315,17 +364,31 @@ impl State {
         }
     }
 
+    pub fn connections(&self) -> impl Iterator<Item = &Connection> {
+        let lines = self.lines.iter().filter_map(|line| match &line.link {
+            Link::Open(connection) => Some(connection),
+            _ => None,
+        });
+        self.senders.iter().map(|(_, one)| one).chain(lines)
+    }
+
+    /// Those that the guest's loop is to watch.
+    pub fn attended(&self) -> Vec<Attended> {
+        match self.attended_until.is_some() && !self.is_frozen {
+            true => self.connections().map(Connection::attended).collect(),
+            false => Vec::new(),
+        }
+    }
+
     pub fn is_behind(&self) -> bool {
-        self.senders
-            .iter()
-            .any(|(_, connection)| connection.is_behind())
+        self.connections().any(Connection::is_behind)
     }
 }
 
 impl Line {
     fn of(line: carried::Line) -> Line {
         Line {
-            outgoing: Outgoing::of(line),
+            outgoing: Outbox::of(line),
             link: Link::None,
             error: None,
             tries: 0,

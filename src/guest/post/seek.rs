@@ -12,7 +12,7 @@ use crate::sys::socket::{self, AbstractListener};
 use crate::wire::channel::MAIL_MAGIC;
 use crate::wire::client::Client;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
-use crate::wire::mail::{Lead, Place, Stream};
+use crate::wire::mail::{Doorway, Lead, Stream};
 use crate::wire::node::Opening;
 
 /// How long nodes may be out of reach.
@@ -37,7 +37,7 @@ pub struct Seeker {
 pub struct Sought {
     pub to: Address,
     pub stream: Stream,
-    pub place: Option<Place>,
+    pub place: Option<Doorway>,
     /// How often a connection has ended since at which nobody was.
     pub tries: u32,
 }
@@ -47,7 +47,7 @@ pub fn seek(
     seeker: Seeker,
     sought: Sought,
     goes_on: impl Fn() -> bool,
-) -> Result<(OwnedFd, Place), i32> {
+) -> Result<(OwnedFd, Doorway), i32> {
     let (begun, mut pause) = (Instant::now(), AGAIN);
     let Sought {
         to,
@@ -111,14 +111,19 @@ fn ask(seeker: Seeker, sought: Sought) -> io::Result<Lead> {
     read_frame(&mut home, LIMIT)
 }
 
-fn connect(seeker: Seeker, place: &Place) -> io::Result<OwnedFd> {
+fn connect(seeker: Seeker, place: &Doorway) -> io::Result<OwnedFd> {
     if place.node == seeker.node {
         return AbstractListener::connect(&place.name());
     }
+    enter(place, seeker.port, CONNECTS)
+}
+
+/// A connection to the host that has a door, by way of its node's mosd.
+pub fn enter(place: &Doorway, port: u16, patience: Duration) -> io::Result<OwnedFd> {
     let there = Client::node(&Paths::from_env(), Named::Address(place.node));
     let address = there.map_or(place.node, |there| there.address);
-    let address = SocketAddr::from((address, seeker.port));
-    let mut stream = TcpStream::connect_timeout(&address, CONNECTS)?;
+    let address = SocketAddr::from((address, port));
+    let mut stream = TcpStream::connect_timeout(&address, patience)?;
     socket::tune_tcp(&stream)?;
     stream.write_all(&[MAIL_MAGIC.as_slice(), &place.door].concat())?;
     Ok(stream.into())

@@ -3,17 +3,19 @@
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::connection::Connection;
-use super::office::{Link, Office, State};
+use super::office::{Line, Link, Office, State};
 use crate::config::Paths;
-use crate::sys::poll::{self, Events, Interest};
+use crate::mail::reception::Reception;
+use crate::mail::words::Word;
+use crate::sys::poll::{self, Interest, Source};
 use crate::sys::socket::AbstractListener;
 use crate::wire::channel::Token;
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, ToMosd};
-use crate::wire::mail::Place;
+use crate::wire::mail::Doorway;
 
 /// How soon doors are tried again that could not be opened.
 const AGAIN: Duration = Duration::from_millis(5);
@@ -28,18 +30,11 @@ pub struct Served {
     listener: Option<(AbstractListener, Token)>,
 }
 
-/// What has events.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum What {
-    Bell,
-    Mosd,
-    Listener,
-    Sender(u64),
-    Line(usize),
-}
+/// The bell, mosd and the listener come first in what is waited for.
+const OWN: usize = 3;
 
-/// Descriptors that are waited for, and what each is.
-type Sources = (Vec<(RawFd, Interest)>, Vec<What>);
+/// Descriptors that are waited for, the connections behind the first [`OWN`], and for how long at most.
+type Sources = (Vec<(RawFd, Interest)>, Vec<Source>, Option<Duration>);
 
 impl Served {
     /// Begins to serve an office.
@@ -61,119 +56,75 @@ impl Served {
 
     fn run(mut self) {
         self.open_doors();
-        loop {
-            let Some((fds, whats)) = self.sources() else {
-                return;
-            };
-            let is_open = self.client.is_some() && self.listener.is_some();
-            let lacks = !is_open && self.office.state().door.is_some();
-            let is_wanted = self.office.state().reception.is_wanted();
-            let patience = lacks.then_some(AGAIN).or(is_wanted.then_some(LONG));
-            let events = match poll::wait_events(&fds, patience) {
-                Ok(events) => events,
+        while let Some((fds, connections, patience)) = self.sources() {
+            let begun = Instant::now();
+            let ready = match poll::wait(&fds, patience) {
+                Ok(ready) => ready,
                 Err(error) => return log::error!("messages are lost: {error}"),
             };
-            let mut ready: Vec<(What, Events)> = Vec::new();
-            for (what, events) in whats.into_iter().zip(events).filter(|(_, one)| one.any()) {
-                match ready.last_mut() {
-                    Some((last, before)) if *last == what => {
-                        before.readable |= events.readable || events.hung_up;
-                    }
-                    _ => ready.push((what, events)),
-                }
-            }
-            if is_wanted && ready.is_empty() {
+            if begun.elapsed() >= LONG && self.office.state().reception.is_wanted() {
                 self.office.state().reception.forget_absent();
             }
-            self.serve(&ready);
+            let (own, others) = ready.split_at(OWN);
+            let with_events = connections.into_iter().zip(others).filter(|(_, is)| **is);
+            let ready: Vec<Source> = with_events.map(|(source, _)| source).collect();
+            self.serve([own[0], own[1], own[2]], &ready);
         }
     }
 
     /// What is waited for; `None` at the end.
     fn sources(&mut self) -> Option<Sources> {
-        let (mut fds, mut whats) = (Vec::new(), Vec::new());
-        let mut add = |(fd, interest): (RawFd, Interest), what| {
-            fds.push((fd, interest));
-            whats.push(what);
-        };
-        add(self.office.bell().source().to_read(), What::Bell);
-        if let Some((client, _)) = &self.client {
-            add((client.as_raw_fd(), Interest::Read), What::Mosd);
-        }
-        if let Some((listener, _)) = &self.listener {
-            add((listener.as_raw_fd(), Interest::Read), What::Listener);
-        }
+        let mosd = self.client.as_ref().map(|(client, _)| client.as_raw_fd());
+        let listener = self.listener.as_ref().map(|(one, _)| one.as_raw_fd());
+        let mut fds = vec![self.office.bell().source().to_read()];
+        fds.extend([mosd, listener].map(|fd| (fd.unwrap_or(-1), Interest::Read)));
         let state = self.office.state();
         if state.is_over {
             return None;
         }
-        if state.is_frozen {
-            return Some((fds, whats));
-        }
-        let mut add_connection = |connection: &Connection, what| {
+        let now = Instant::now();
+        let attended = state
+            .attended_until
+            .map(|until| until.saturating_duration_since(now));
+        let mut connections = Vec::new();
+        for connection in state.connections().filter(|_| !state.is_frozen) {
             let (fd, _) = connection.source.to_read();
-            add((fd, Interest::Read), what);
-            if connection.is_behind() {
-                add((fd, Interest::Write), what);
-            }
-        };
-        for (id, connection) in &state.senders {
-            add_connection(connection, What::Sender(*id));
-        }
-        for (at, line) in state.lines.iter().enumerate() {
-            if let Link::Open(connection) = &line.link {
-                add_connection(connection, What::Line(at));
+            let reads = attended.is_none().then_some(Interest::Read);
+            let writes = connection.is_behind().then_some(Interest::Write);
+            for interest in reads.into_iter().chain(writes) {
+                fds.push((fd, interest));
+                connections.push(connection.source);
             }
         }
-        Some((fds, whats))
+        let lacks = state.door.is_some() && (mosd.is_none() || listener.is_none());
+        let is_wanted = state.reception.is_wanted();
+        let patience = [attended, lacks.then_some(AGAIN), is_wanted.then_some(LONG)];
+        Some((fds, connections, patience.into_iter().flatten().min()))
     }
 
-    fn serve(&mut self, ready: &[(What, Events)]) {
+    fn serve(&mut self, [bell, mosd, listener]: [bool; OWN], ready: &[Source]) {
         let office = Arc::clone(&self.office);
-        if ready.iter().any(|(what, _)| *what == What::Bell) {
+        if bell {
             office.bell().hush();
         }
-        let is_ready = |what| ready.iter().any(|(one, _)| *one == what);
         let mut arrived = Vec::new();
-        if is_ready(What::Mosd) {
+        if mosd {
             self.hear_mosd(&mut arrived);
         }
-        if is_ready(What::Listener)
-            && let Some((listener, _)) = &self.listener
-        {
+        if listener && let Some((listener, _)) = &self.listener {
             arrived.extend(listener.accept(Duration::ZERO));
         }
         self.open_doors();
         let mut state = office.state();
+        state
+            .attended_until
+            .take_if(|until| *until <= Instant::now());
         if state.is_frozen || state.is_over {
             return;
         }
+        let has_changed = bell || !arrived.is_empty() || !ready.is_empty();
         arrived.into_iter().for_each(|fd| state.admit(fd));
-        let mut ended = Vec::new();
-        for (what, events) in ready {
-            let served = match what {
-                What::Sender(id) => state.hear_sender(*id, *events),
-                What::Line(at) => state.hear_receiver(*at, *events),
-                _ => continue,
-            };
-            if let Err(error) = served {
-                log::debug!("a connection for messages has ended: {error}");
-                ended.push(*what);
-            }
-        }
-        for what in ended {
-            match what {
-                What::Sender(id) => {
-                    state.senders.retain(|(other, _)| *other != id);
-                    state.reception.disconnected(id);
-                }
-                What::Line(at) => {
-                    state.lines[at].disconnected();
-                }
-                _ => {}
-            }
-        }
-        state.answer_senders();
+        state.hear(ready, Confirms::All);
         let me = state.me;
         for line in &mut state.lines {
             if matches!(line.link, Link::None) && !line.outgoing.is_settled() {
@@ -183,7 +134,9 @@ impl Served {
                 }
             }
         }
-        if std::mem::take(&mut state.is_awaited) || state.has_news {
+        // The loop has another connection to attend to, if one has come.
+        if has_changed && (state.is_awaited || state.has_news || state.attended_until.is_some()) {
+            state.is_awaited = false;
             drop(state);
             office.news.ring();
         }
@@ -213,7 +166,7 @@ impl Served {
             return;
         };
         if self.listener.is_none() {
-            let opened = AbstractListener::bind(&Place { node, door }.name());
+            let opened = AbstractListener::bind(&Doorway { node, door }.name());
             self.listener = opened.ok().map(|listener| (listener, door));
         }
         if self.client.is_none() {
@@ -240,38 +193,86 @@ impl State {
         }
     }
 
-    fn hear_sender(&mut self, id: u64, events: Events) -> io::Result<()> {
-        let gone = || io::Error::from(io::ErrorKind::NotConnected);
-        let at = self.senders.iter().position(|(other, _)| *other == id);
-        let (_, connection) = &mut self.senders[at.ok_or_else(gone)?];
-        connection.flush()?;
-        if events.readable || events.hung_up {
-            connection.fill()?;
-            while let Some((word, text)) = connection.next()? {
-                let heard = self.reception.hear(id, word, text);
-                self.has_news |= heard.map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?;
-            }
-            self.reception.confirm(id);
-        }
-        Ok(())
-    }
-
-    fn hear_receiver(&mut self, at: usize, events: Events) -> io::Result<()> {
-        let line = &mut self.lines[at];
-        let Link::Open(connection) = &mut line.link else {
-            return Ok(());
+    /// Serves these connections; whether one has ended.
+    fn hear(&mut self, ready: &[Source], confirms: Confirms) -> bool {
+        let mut has_ended = false;
+        let mut ends = |served: io::Result<()>| {
+            let ended = served
+                .inspect_err(|error| log::debug!("a connection for messages has ended: {error}"));
+            has_ended |= ended.is_err();
+            ended.is_err()
         };
-        connection.flush()?;
-        if events.readable || events.hung_up {
-            connection.fill()?;
-            while let Some((word, _)) = connection.next()? {
-                if let Err(errno) = line.outgoing.hear(word, connection.output()) {
-                    line.error = Some(errno);
-                    return Err(io::Error::from_raw_os_error(errno));
-                }
+        let (reception, has_news) = (&mut self.reception, &mut self.has_news);
+        self.senders.retain_mut(|(id, connection)| {
+            let is_ready = ready.contains(&connection.source);
+            if is_ready && ends(hear_sender(reception, (*id, connection), has_news)) {
+                reception.disconnected(*id);
+                return false;
             }
-            connection.flush()?;
+            if confirms == Confirms::All || reception.is_pressing(*id) {
+                reception.confirm(*id);
+            }
+            true
+        });
+        for line in &mut self.lines {
+            if matches!(&line.link, Link::Open(one) if ready.contains(&one.source))
+                && ends(hear_receiver(line))
+            {
+                line.disconnected();
+            }
         }
-        Ok(())
+        self.answer_senders();
+        has_ended
     }
+}
+
+/// Which senders are told what has come of them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Confirms {
+    All,
+    /// Those that wait for it; the thread tells the others soon.
+    Pressing,
+}
+
+impl Office {
+    /// The guest's loop serves these connections, to which it attends.
+    pub fn hear(&self, ready: &[Source]) {
+        let mut state = self.state();
+        if ready.is_empty() || state.attended_until.is_none() || state.is_frozen {
+            return;
+        }
+        // The thread sends the rest, and looks for mailboxes.
+        if state.hear(ready, Confirms::Pressing) || state.is_behind() {
+            self.wake();
+        }
+    }
+}
+
+fn hear_sender(
+    reception: &mut Reception,
+    (id, connection): (u64, &mut Connection),
+    has_news: &mut bool,
+) -> io::Result<()> {
+    connection.flush()?;
+    connection.fill()?;
+    while let Some((word, text)) = connection.next(Word::with_length)? {
+        let heard = reception.hear(id, word, text.to_vec());
+        *has_news |= heard.map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?;
+    }
+    Ok(())
+}
+
+fn hear_receiver(line: &mut Line) -> io::Result<()> {
+    let Link::Open(connection) = &mut line.link else {
+        return Ok(());
+    };
+    connection.flush()?;
+    connection.fill()?;
+    while let Some((word, _)) = connection.next(Word::with_length)? {
+        if let Err(errno) = line.outgoing.hear(word, connection.output()) {
+            line.error = Some(errno);
+            return Err(io::Error::from_raw_os_error(errno));
+        }
+    }
+    connection.flush()
 }

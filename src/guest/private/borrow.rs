@@ -6,9 +6,10 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::time::{Duration, Instant};
 
-use super::Place;
+use super::MadeAt;
 use crate::guest::borrowed::store::Store;
 use crate::guest::borrowed::{Borrowed, Open};
+use crate::guest::descriptors::Lives;
 use crate::guest::files::FileFacts;
 use crate::guest::process::Guest;
 use crate::guest::thread::{Call, Phase};
@@ -18,22 +19,20 @@ use crate::sys::abi;
 use crate::sys::errno::is_cut;
 use crate::sys::mem::word64;
 use crate::sys::seccomp::Notification;
-use crate::syscall::{Fds, Growth, GuestMemory};
+use crate::syscall::{Growth, GuestMemory};
 use crate::wire::ctl::{LENDS, LENT, STAYS};
 
 /// Longer files stay at home.
-const LONGEST: u64 = 64 << 20;
+pub const LONGEST: u64 = 64 << 20;
 /// So much is asked for at once.
 pub const PART: u64 = 256 << 10;
 /// Home makes space for at least so much more than is written now, and for at most so much.
 const AHEAD: std::ops::RangeInclusive<u64> = 1 << 20..=64 << 20;
 /// How long nothing is borrowed after that was refused.
 const REST: Duration = Duration::from_secs(1);
-const O_TRUNC: u64 = 0o1000;
-const O_RDWR: u64 = 2;
 const KEEP_SIZE: u64 = 1;
 /// In which space is told.
-const BLOCK: u64 = 512;
+pub const BLOCK: u64 = 512;
 
 impl Guest {
     /// Fetches the private file behind a descriptor, if it is one that may be here.
@@ -42,28 +41,26 @@ impl Guest {
         t: usize,
         notification: &Notification,
         fd: i32,
-    ) -> io::Result<Place> {
+    ) -> io::Result<MadeAt> {
         let private = &self.private;
         let rests = private
             .rests_until
             .is_some_and(|until| Instant::now() < until);
         let used = |phase: &Phase| matches!(phase, Phase::InCall(call) if call.notification.args[0] as i32 == fd);
         if rests
-            || private.others.contains(fd)
-            || self.channels.contains(fd)
-            || !(0..Fds::END).contains(&fd)
-            || self.threads.iter().any(|thread| used(&thread.phase))
+            || self.descriptors.hidden.contains(fd)
+            || self.threads.iter().any(|thread| used(thread.phase()))
         {
-            return Ok(Place::Home);
+            return Ok(MadeAt::Home);
         }
         self.give_back_window(t)?;
         let answer = self.threads[t].deputy.ask_warden(LENDS, 0, fd as u64)?;
         let place = match answer {
             LENT => match self.fetch(t, notification.id, fd)? {
-                true => Place::Here,
+                true => MadeAt::Here,
                 false => {
                     self.private.rests_until = Some(Instant::now() + REST);
-                    Place::Home
+                    MadeAt::Home
                 }
             },
             STAYS => {
@@ -71,8 +68,8 @@ impl Guest {
                 self.home_needs_private(t, notification)?
             }
             _ => {
-                self.private.others.insert(fd);
-                Place::Home
+                self.descriptors.learn(fd).public = true;
+                MadeAt::Home
             }
         };
         self.take_queued_signals(t)?;
@@ -81,7 +78,7 @@ impl Guest {
 
     /// False: it stays at home.
     fn fetch(&mut self, t: usize, id: u64, fd: i32) -> io::Result<bool> {
-        let home = self.meta.home.node;
+        let home = self.meta.seat.home.node;
         let limit = self
             .private
             .store
@@ -95,7 +92,7 @@ impl Guest {
         }
         let deputy = &mut self.threads[t].deputy;
         let path = format!("/proc/self/fd/{fd}\0");
-        let flags = O_RDWR | abi::O_CLOEXEC;
+        let flags = abi::O_RDWR | abi::O_CLOEXEC;
         let opened = open_high(deputy, |deputy| {
             deputy.call_with(abi::SYS_OPEN, [0, flags, 0, 0, 0, 0], 0, path.as_bytes())
         });
@@ -111,7 +108,7 @@ impl Guest {
                 .raw_call(abi::SYS_CLOSE, [handle as u64, 0, 0, 0, 0, 0])
                 .map(|_| false);
         };
-        self.channels.insert(handle);
+        self.descriptors.hidden.insert(handle);
         let file = Borrowed {
             here,
             handle,
@@ -188,12 +185,11 @@ impl Guest {
         };
         let open = Open {
             inode,
-            here,
+            here: here.into(),
             appends: appends != 0,
-            ahead: 0,
             shared: false,
         };
-        self.private.open.insert(fd, open);
+        self.descriptors.settle(fd, Lives::Private(open));
         Ok(true)
     }
 
@@ -211,17 +207,13 @@ impl Guest {
                 let how = self.memory(t).read_vec(args[2], size_of::<u64>());
                 how.map_or(0, |how| word64(&how, 0))
             }
-            _ => O_TRUNC,
+            _ => abi::O_TRUNC,
         };
-        if flags & O_TRUNC != 0
+        if flags & abi::O_TRUNC != 0
             && let Some(file) = self.private.files.get_mut(&inode)
         {
             file.here.set_len(0)?;
             (file.told, file.reserved, file.changed) = (0, 0, true);
-            self.private
-                .open
-                .values_mut()
-                .for_each(|open| open.ahead = 0);
         }
         self.open_here(t, call.notification.id, fd, inode)
     }
@@ -229,43 +221,24 @@ impl Guest {
     /// Sees to it that home has space for what is written here. False: there is none, here or there.
     pub(super) fn reserve(&mut self, t: usize, growth: &Growth) -> io::Result<bool> {
         let private = &mut self.private;
-        let Some(open) = private.open.get_mut(&growth.fd) else {
+        let Some(open) = self.descriptors.private(growth.fd) else {
             return Ok(false);
         };
         let Some(file) = private.files.get_mut(&open.inode) else {
             return Ok(false);
         };
         file.changed = true;
-        if growth.offset.is_none() && !open.shared && growth.bytes <= open.ahead {
-            open.ahead -= growth.bytes;
-            return Ok(true);
-        }
         let begin = match growth.offset {
             _ if open.appends => file.here.metadata()?.len(),
             Some(offset) => offset,
             None => open.here.stream_position()?,
         };
         let (inode, end) = (open.inode, begin.saturating_add(growth.bytes));
-        if end > file.reserved && !self.make_space(t, inode, end)? {
-            self.forget_removed(t, true)?;
-            if !self.make_space(t, inode, end)? {
-                return Ok(false);
-            }
+        if end <= file.reserved || self.make_space(t, inode, end)? {
+            return Ok(true);
         }
-        let reserved = self
-            .private
-            .files
-            .get(&inode)
-            .map_or(0, |file| file.reserved);
-        if let Some(open) = self
-            .private
-            .open
-            .get_mut(&growth.fd)
-            .filter(|open| growth.offset.is_none() && !open.appends)
-        {
-            open.ahead = reserved.saturating_sub(end);
-        }
-        Ok(true)
+        self.forget_removed(t, true)?;
+        self.make_space(t, inode, end)
     }
 
     /// Has home make space for a file up to `end`, and a little more if that can be.

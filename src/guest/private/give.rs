@@ -6,7 +6,9 @@ use std::os::unix::fs::FileExt;
 
 use super::borrow::PART;
 use crate::guest::borrowed::Borrowed;
+use crate::guest::descriptors::Lives;
 use crate::guest::process::Guest;
+use crate::guest::stop::alive;
 use crate::image::calls::Calls;
 use crate::migrate::deputy::{Deputy, checked};
 use crate::sys::mem::word64;
@@ -25,16 +27,21 @@ impl Guest {
         if self.private.files.is_empty() {
             return Ok(());
         }
+        alive(self.bypass.withdraw())?;
         self.forget_removed(t, true)?;
         let deputy = &mut self.threads[t].deputy;
         for file in self.private.files.values().filter(|file| file.changed) {
             write_back(deputy, file)?;
         }
-        for (fd, open) in &mut self.private.open {
+        let mut back = Vec::new();
+        for (fd, open) in self.descriptors.privates() {
+            back.push(fd);
             let at = open.here.stream_position()?;
-            deputy.call(abi::SYS_LSEEK, [*fd as u64, at, abi::SEEK_SET, 0, 0, 0])?;
+            deputy.call(abi::SYS_LSEEK, [fd as u64, at, abi::SEEK_SET, 0, 0, 0])?;
         }
-        self.private.open.clear();
+        for fd in back {
+            self.descriptors.settle(fd, Lives::Home);
+        }
         let inodes: Vec<u64> = self.private.files.keys().copied().collect();
         for inode in inodes {
             self.forget(t, inode)?;
@@ -49,7 +56,7 @@ impl Guest {
         };
         // The guest's kernel may still have it open.
         file.here.set_len(0)?;
-        self.channels.remove(file.handle);
+        self.descriptors.hidden.remove(file.handle);
         let args = [file.handle as u64, 0, 0, 0, 0, 0];
         self.threads[t]
             .deputy
@@ -59,7 +66,11 @@ impl Guest {
 
     /// Gives up files that are closed and have no name any more; unless it is for `all`, only now and then.
     pub(super) fn forget_removed(&mut self, t: usize, all: bool) -> io::Result<()> {
-        let open: HashSet<u64> = self.private.open.values().map(|open| open.inode).collect();
+        let open: HashSet<u64> = self
+            .descriptors
+            .privates()
+            .map(|(_, open)| open.inode)
+            .collect();
         let closed = self
             .private
             .files
@@ -97,10 +108,6 @@ impl Guest {
             }
         }
         if told {
-            self.private
-                .open
-                .values_mut()
-                .for_each(|open| open.ahead = 0);
             self.take_queued_signals(t)?;
         }
         Ok(())

@@ -6,15 +6,17 @@
 
 mod borrow;
 mod give;
+mod permits;
 
 use std::io;
 use std::os::fd::AsFd;
 
 use crate::guest::process::Guest;
+use crate::guest::stop::alive;
 use crate::guest::thread::Call;
 use crate::sys::abi;
 use crate::sys::seccomp::Notification;
-use crate::syscall::{self, Change, fork, grows};
+use crate::syscall::{self, Change, Fds, fork, grows};
 
 /// Calls that move contents. They begin here what is done here.
 const TRANSFERS: [u64; 10] = [
@@ -67,10 +69,11 @@ const SHARING: [u64; 6] = [
     abi::SYS_CLOSE_RANGE,
     abi::SYS_TRUNCATE,
 ];
-const TCGETS: u64 = 0x5401;
+/// A file that is used less is not worth the way.
+const FEW_USES: u32 = 4;
 
 /// Where a call is made.
-enum Place {
+enum MadeAt {
     Home,
     Here,
     /// At home, when the guest is there: it has its answer.
@@ -87,74 +90,71 @@ impl Guest {
         }
         let place = match TRANSFERS.contains(&nr) {
             true => self.transfer(t, notification)?,
-            false if self.private.files.is_empty() => Place::Home,
+            false if self.private.files.is_empty() => MadeAt::Home,
             false => self.other_call(t, notification)?,
         };
         match place {
-            Place::Home => return Ok(false),
-            Place::Later => {}
-            Place::Here => {
+            MadeAt::Home => return Ok(false),
+            MadeAt::Later => {}
+            MadeAt::Here => {
                 self.weight.calls = self.weight.calls.saturating_sub(1);
                 self.let_in(t)?;
+                alive(self.permit(notification))?;
                 self.let_through(t, notification)?;
             }
         }
         Ok(true)
     }
 
-    fn transfer(&mut self, t: usize, notification: &Notification) -> io::Result<Place> {
+    fn transfer(&mut self, t: usize, notification: &Notification) -> io::Result<MadeAt> {
         let (nr, args) = (notification.nr as u64, &notification.args);
         let fd = args[0] as i32;
-        if !self.private.open.contains_key(&fd) {
-            if !self.private.is_worthwhile(fd) {
-                return Ok(Place::Home);
+        if !self.descriptors.is_private(fd) {
+            if !(0..Fds::END).contains(&fd) {
+                return Ok(MadeAt::Home);
+            }
+            let learnt = self.descriptors.learn(fd);
+            learnt.uses = learnt.uses.saturating_add(1);
+            if learnt.public || learnt.uses <= FEW_USES {
+                return Ok(MadeAt::Home);
             }
             match self.borrow(t, notification, fd)? {
-                Place::Here => {}
+                MadeAt::Here => {}
                 other => return Ok(other),
             }
         }
         let Some(growth) = grows(nr, args, &self.memory(t)) else {
-            if let Some(open) = self.private.open.get_mut(&fd) {
-                // It moves the position.
-                open.ahead = match nr {
-                    abi::SYS_READ => open.ahead.saturating_sub(args[2]),
-                    abi::SYS_PREAD64 => open.ahead,
-                    _ => 0,
-                };
-            }
-            return Ok(Place::Here);
+            return Ok(MadeAt::Here);
         };
         if self.reserve(t, &growth)? {
-            return Ok(Place::Here);
+            return Ok(MadeAt::Here);
         }
         self.go_home_for(t, notification, "has no room for its private files there")?;
-        Ok(Place::Later)
+        Ok(MadeAt::Later)
     }
 
-    fn other_call(&mut self, t: usize, notification: &Notification) -> io::Result<Place> {
+    fn other_call(&mut self, t: usize, notification: &Notification) -> io::Result<MadeAt> {
         let (nr, args) = (notification.nr as u64, &notification.args);
         if OWN.contains(&nr)
-            && let Some(open) = self.private.open.get_mut(&(args[0] as i32))
+            && let Some(open) = self.descriptors.private(args[0] as i32)
         {
-            open.ahead = 0;
             if nr == abi::SYS_FTRUNCATE
                 && let Some(file) = self.private.files.get_mut(&open.inode)
             {
                 file.changed = true;
             }
-            return Ok(Place::Here);
+            return Ok(MadeAt::Here);
         }
         if LOOKING.contains(&nr) {
             self.tell_sizes(t)?;
-            return Ok(Place::Home);
+            return Ok(MadeAt::Home);
         }
         let outward = match nr {
             abi::SYS_FCNTL => args[1] != abi::F_SETFL,
-            abi::SYS_IOCTL => args[1] == TCGETS,
+            abi::SYS_IOCTL => args[1] == abi::TCGETS,
             _ => OUTWARD.contains(&nr),
         };
-        let is_open = |fd: i32| self.private.open.contains_key(&fd);
+        let is_open = |fd: i32| self.descriptors.is_private(fd);
         let forks = || {
             let asked = fork::parse(nr, args, &self.memory(t));
             asked.is_ok_and(|asked| asked.flags & fork::CLONE_THREAD == 0)
@@ -165,56 +165,50 @@ impl Guest {
         };
         match needed {
             true => self.home_needs_private(t, notification),
-            false => Ok(Place::Home),
+            false => Ok(MadeAt::Home),
         }
     }
 
     /// Gives everything back for a call that is made at home. Where other threads may be writing just now, the guest goes there first.
-    fn home_needs_private(&mut self, t: usize, notification: &Notification) -> io::Result<Place> {
+    fn home_needs_private(&mut self, t: usize, notification: &Notification) -> io::Result<MadeAt> {
         if self.private.files.is_empty() {
-            return Ok(Place::Home);
+            return Ok(MadeAt::Home);
         }
         if self.threads.len() > 1 {
             self.go_home_for(t, notification, "does more with private files")?;
-            return Ok(Place::Later);
+            return Ok(MadeAt::Later);
         }
         self.give_back_private(t)?;
-        Ok(Place::Home)
+        Ok(MadeAt::Home)
     }
 
-    /// Home has made a call: descriptors here follow those there. True: the call has its answer.
+    /// Home has made a call: descriptors here follow those there. `was_private`: its first argument was one of them. True: the call has its answer.
     pub fn private_follows(
         &mut self,
         t: usize,
         call: &Call,
         result: i64,
-        change: &Change,
+        (change, was_private): (&Change, bool),
     ) -> io::Result<bool> {
         if !self.private.are_there {
             return Ok(false);
         }
         let followed = match change {
-            Change::Closed(range) if call.notification.nr as u64 == abi::SYS_CLOSE => {
-                let fd = *range.start();
-                self.private.forget_number(fd);
-                if self.private.open.remove(&fd).is_none() {
-                    return Ok(false);
-                }
+            Change::Closed(_) if was_private && call.notification.nr as u64 == abi::SYS_CLOSE => {
                 self.forget_removed(t, false)?;
                 self.let_in(t)?;
                 self.let_through(t, &call.notification)?;
                 return Ok(true);
             }
             // All was given back before.
-            Change::Closed(_) => {
-                (self.private.others, self.private.uses) = Default::default();
-                true
-            }
+            Change::Closed(_) => true,
             Change::Opened(fd) => {
-                self.private.forget_number(*fd);
                 self.private.files.is_empty() || self.opened_again(t, call, *fd)?
             }
-            Change::Copied { from, to } => self.descriptor_copied(call, *from, *to),
+            Change::Copied { to, .. } => self.descriptors.private(*to).is_none_or(|copy| {
+                let id = call.notification.id;
+                self.machine.give(id, copy.here.as_fd(), *to).is_ok()
+            }),
             Change::Sent => true,
         };
         if followed {
@@ -226,22 +220,5 @@ impl Guest {
         }
         self.give_back_private(t)?;
         Ok(false)
-    }
-
-    /// A descriptor has been copied; false if it cannot be here.
-    fn descriptor_copied(&mut self, call: &Call, from: i32, to: i32) -> bool {
-        let private = &mut self.private;
-        private.forget_number(to);
-        private.open.remove(&to);
-        let Some(open) = private.open.get_mut(&from) else {
-            return true;
-        };
-        open.shared = true;
-        let copy = open.copy().and_then(|copy| {
-            self.machine
-                .give(call.notification.id, copy.here.as_fd(), to)?;
-            Ok(copy)
-        });
-        copy.map(|copy| private.open.insert(to, copy)).is_ok()
     }
 }

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 
 use crate::home::clocks;
 use crate::home::mover::closed::protect;
-use crate::home::mover::reconcile::{self, Plan};
+use crate::home::mover::reconcile::{self, Reconciliation};
 use crate::home::mover::space::Space;
 use crate::home::mover::{FromMover, marks, register, resume, stubs};
 use crate::image::Moment;
@@ -28,6 +28,7 @@ use crate::wire::client::Client;
 use crate::wire::control::{Figures, Outcome};
 use crate::wire::frame::{read_frame, write_frame};
 use crate::wire::node::{Built, Started, Verdict};
+use crate::wire::refusal::Refusal;
 
 const PAGE: u64 = 4096;
 /// PROT_READ | PROT_WRITE
@@ -49,7 +50,7 @@ pub fn back(
         Err(error) => {
             // The sender learns why; if it cannot be told, it sees the connection end.
             let _ = write_frame(&mut conn, &Built::Failed(error.to_string()));
-            Outcome::Stayed(error.to_string())
+            Outcome::Stayed(Refusal::lasting(error))
         }
     }
 }
@@ -71,7 +72,8 @@ fn try_back(
     let mut arrival = receive(pid, conn)?;
     // Better late than back in time.
     std::thread::sleep(arrival.meta.arrived(Moment::now(0)));
-    let (deputies, toll) = target::take_deputies(conn, client, port, &arrival.meta.threads)?;
+    let (deputies, toll) =
+        target::take_deputies(conn, client, port, &arrival.meta.program.threads)?;
     arrival.finish(deputies, Some(warden))?;
     let figures = toll.figures();
     // The sender's copy is void from the switch on, whether or not it hears this.
@@ -86,7 +88,7 @@ fn receive(pid: i32, conn: &mut TcpStream) -> io::Result<Arrival> {
         let (meta, last) = match read_frame(conn, FRAME_LIMIT)? {
             Stage::Early(meta) => {
                 fault::point("target.round")?;
-                meta.check_sketch()?;
+                meta.program.check_sketch()?;
                 (meta, false)
             }
             Stage::Last(meta) => {
@@ -94,6 +96,7 @@ fn receive(pid: i32, conn: &mut TcpStream) -> io::Result<Arrival> {
                 meta.check()?;
                 (meta, true)
             }
+            Stage::Files(_) => return Err(invalid("home has the files")),
             // They were left here before.
             Stage::Mail(_) => return Err(invalid("messages do not come home so")),
         };
@@ -115,7 +118,7 @@ fn receive(pid: i32, conn: &mut TcpStream) -> io::Result<Arrival> {
 pub(super) struct Arrival {
     pid: i32,
     meta: Meta,
-    plan: Plan,
+    plan: Reconciliation,
     /// Contents of areas that do not exist at home yet, page by page.
     waiting: BTreeMap<u64, Vec<u8>>,
     /// What of `plan.kept` maps no file.
@@ -139,7 +142,7 @@ impl Arrival {
     /// One more stage; what is `waiting` came in those before.
     fn of(pid: i32, meta: Meta, waiting: BTreeMap<u64, Vec<u8>>) -> io::Result<Arrival> {
         let (there, marks) = marks::there(pid, &meta)?;
-        let mut plan = reconcile::plan(&there, &meta.areas, reserved(&meta));
+        let mut plan = reconcile::plan(&there, &meta.program.areas, reserved(&meta));
         marks::leave_guarded(&mut plan, &marks);
         let own = plan.kept.iter().filter(|(_, file)| !file);
         let anonymous = ranges::sorted(own.map(|(range, _)| *range).collect());
@@ -235,11 +238,11 @@ impl Arrival {
         warden: Option<&mut UnixStream>,
     ) -> io::Result<()> {
         let deputy = &mut deputies[0];
-        deputy.call(abi::SYS_BRK, [self.meta.mm.brk, 0, 0, 0, 0, 0])?;
+        deputy.call(abi::SYS_BRK, [self.meta.program.mm.brk, 0, 0, 0, 0, 0])?;
         self.grow_stack(deputy)?;
         let mut there = areas::areas(self.pid)?;
         self.marks.name(&mut there);
-        let plan = reconcile::plan(&there, &self.meta.areas, reserved(&self.meta));
+        let plan = reconcile::plan(&there, &self.meta.program.areas, reserved(&self.meta));
         // The larger staging areas, which lie behind all stubs.
         for area in areas::areas(self.pid)? {
             if reserved(&self.meta).0 + BIG <= area.start && area.end <= reserved(&self.meta).1 {
@@ -265,7 +268,7 @@ impl Arrival {
             self.write_late(*addr, data)?;
         }
         marks::set(deputy, &self.meta, &marks)?;
-        marks::lock(deputy, self.pid, &self.meta.locked)?;
+        marks::lock(deputy, self.pid, &self.meta.program.locked)?;
         if let Err(error) = clocks::complete(self.pid, &self.meta, &mut deputies) {
             // Its clocks go back, which is no reason to lose it.
             log::warn!(
@@ -274,11 +277,11 @@ impl Arrival {
             );
         }
         if let Some(warden) = warden {
-            let threads = self.meta.threads.iter();
+            let threads = self.meta.program.threads.iter();
             let told = FromMover::Home {
-                cpu_ns: self.meta.cpu_away_ns,
+                cpu_ns: self.meta.journey.cpu_away_ns,
                 threads: threads.map(|one| (one.tid, one.cpu_away_ns)).collect(),
-                nmigs: self.meta.nmigs.saturating_add(1),
+                nmigs: self.meta.journey.nmigs.saturating_add(1),
             };
             // A warden that was killed learns nothing; the process goes on all the same.
             let _ = write_frame(warden, &told);
@@ -290,7 +293,7 @@ impl Arrival {
     /// kernel lets nobody do so (`proc_mem.force_override`) any other.
     fn write_closed(&mut self, deputy: &mut Deputy) -> io::Result<()> {
         let closed = |area: &&Area| area.prot & READ_WRITE != READ_WRITE;
-        for area in self.meta.areas.iter().filter(closed) {
+        for area in self.meta.program.areas.iter().filter(closed) {
             let (start, end) = (area.start, area.end);
             let mut rest = self.waiting.split_off(&start);
             let mut behind = rest.split_off(&end);
@@ -324,7 +327,9 @@ impl Arrival {
                 && (area.start..area.end).contains(&addr)
         };
         match force(self.pid, addr, data) {
-            Err(error) if self.meta.areas.iter().any(is_of_file) && tracked::alive(self.pid) => {
+            Err(error)
+                if self.meta.program.areas.iter().any(is_of_file) && tracked::alive(self.pid) =>
+            {
                 let pid = self.pid;
                 log::info!("process {pid}: a page of a file that was cut at {addr:#x}: {error}");
                 Ok(())
@@ -335,7 +340,13 @@ impl Arrival {
 
     /// The stack grows by being touched, so that it stays one area.
     fn grow_stack(&mut self, deputy: &mut Deputy) -> io::Result<()> {
-        let Some(stack) = self.meta.areas.iter().find(|area| area.kind == Kind::Stack) else {
+        let Some(stack) = self
+            .meta
+            .program
+            .areas
+            .iter()
+            .find(|area| area.kind == Kind::Stack)
+        else {
             return Ok(());
         };
         let there = areas::areas(self.pid)?
@@ -361,7 +372,7 @@ impl Arrival {
                     result => result?,
                 };
                 // What is locked is there all the same, if only as zeros. What nobody may write is not.
-                for (from, to) in ranges::within(&self.meta.locked, from, to) {
+                for (from, to) in ranges::within(&self.meta.program.locked, from, to) {
                     let args = [from, to - from, abi::MADV_POPULATE_WRITE, 0, 0, 0];
                     deputy.raw_call(abi::SYS_MADVISE, args)?;
                 }
@@ -376,7 +387,7 @@ fn invalid(what: &str) -> io::Error {
 }
 
 fn reserved(meta: &Meta) -> (u64, u64) {
-    (meta.stub, meta.stub + ROOM)
+    (meta.program.stub, meta.program.stub + ROOM)
 }
 
 /// Writes contents; gives the pages that cannot be written now.

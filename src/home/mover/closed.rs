@@ -12,12 +12,12 @@ const PROT_READ: u32 = 1;
 
 /// What was opened: beginning, end, and the protection that it had.
 #[derive(Debug, Default)]
-pub struct Opened(Vec<(u64, u64, u32)>);
+pub struct Unprotected(Vec<(u64, u64, u32)>);
 
-impl Opened {
+impl Unprotected {
     /// Opens what is closed and has contents, if it has to be.
-    pub fn open(pid: i32, areas: &[Area], deputy: &mut Deputy) -> io::Result<Opened> {
-        let mut opened = Opened::default();
+    pub fn open(pid: i32, areas: &[Area], deputy: &mut Deputy) -> io::Result<Unprotected> {
+        let mut opened = Unprotected::default();
         if mem::yields_to_force() {
             return Ok(opened);
         }

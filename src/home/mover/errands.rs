@@ -4,7 +4,6 @@ use std::io;
 
 use crate::home::mover::stubs::is_divided;
 use crate::image::{Area, Thread, frames, vdso};
-use crate::migrate::source::Stayed;
 use crate::migrate::{fault, tracee};
 use crate::sys::errno::gone;
 use crate::sys::ptrace::{Stopped, wait_stop};
@@ -12,6 +11,7 @@ use crate::sys::regs::{Interrupted, Regs};
 use crate::sys::status::Status;
 use crate::sys::{abi, errand, mem, process};
 use crate::wire::channel::{CODE, DATA, PARKING, STUB_SIZE, THREADS, stub_of};
+use crate::wire::refusal::Refusal;
 
 /// Maps the first stub if it is not there, and `more` others, by errands of the process's first thread, which is back where it was then. True:
 /// their code lies apart from their data.
@@ -21,9 +21,9 @@ pub fn map_stubs(
     fresh: bool,
     more: u64,
     areas: &[Area],
-) -> Result<bool, Stayed> {
+) -> Result<bool, Refusal> {
     let flags = abi::MAP_PRIVATE | abi::MAP_ANONYMOUS | abi::MAP_NORESERVE;
-    let map = |start: u64, len: u64, prot: u64, fixed: u64| -> errand::Call {
+    let map = |start: u64, len: u64, prot: u64, fixed: u64| -> errand::RawCall {
         (
             abi::SYS_MMAP,
             [start, len, prot, flags | fixed, u64::MAX, 0],
@@ -36,7 +36,7 @@ pub fn map_stubs(
         let len = more * STUB_SIZE;
         map(base + THREADS, len, read_write | exec, again)
     });
-    let calls: Vec<errand::Call> = first.into_iter().chain(others).collect();
+    let calls: Vec<errand::RawCall> = first.into_iter().chain(others).collect();
     let divided = is_divided(base, areas);
     let corner = vdso::room(thread.tid, areas);
     let rsp = tracee::regs(thread.tid)?.rsp;
@@ -60,7 +60,7 @@ pub fn map_stubs(
             let code = map(stub + CODE, DATA - CODE, abi::PROT_READ | exec, again);
             let calls = [map(stub, STUB_SIZE, read_write, fixed), code];
             if !run_errand((thread, was), None, &calls, areas, held)? {
-                return Err(Stayed("the stub could not be mapped".to_owned()));
+                return Err(Refusal::lasting("the stub could not be mapped"));
             }
         }
         Ok(true)
@@ -75,11 +75,11 @@ pub fn map_stubs(
 /// Has a stopped thread run errands, by `work`, and puts it back however they end. Left on its way back, it would take a signal there.
 fn on_errands<T>(
     thread: &Thread,
-    work: impl FnOnce(&Regs, &mut i32) -> Result<T, Stayed>,
-) -> Result<T, Stayed> {
+    work: impl FnOnce(&Regs, &mut i32) -> Result<T, Refusal>,
+) -> Result<T, Refusal> {
     let was = tracee::regs(thread.tid)?;
     if !was.is_64_bit() {
-        return Err(Stayed("it runs 32-bit code".to_owned()));
+        return Err(Refusal::lasting("it runs 32-bit code"));
     }
     let mut held = 0;
     let done = work(&was, &mut held);
@@ -110,15 +110,15 @@ pub fn put_back(tid: i32, was: &Regs, mask: u64, held: i32) -> io::Result<()> {
 fn run_errand(
     (thread, was): (&Thread, &Regs),
     place: Option<u64>,
-    calls: &[errand::Call],
+    calls: &[errand::RawCall],
     areas: &[Area],
     held: &mut i32,
-) -> Result<bool, Stayed> {
+) -> Result<bool, Refusal> {
     let pid = thread.tid;
     let code = errand::code(&was.restarted(), thread.mask, calls);
     let at = place
         .or_else(|| vdso::room(pid, areas))
-        .ok_or_else(|| Stayed("its vDSO has no room for a system call".to_owned()))?;
+        .ok_or_else(|| Refusal::lasting("its vDSO has no room for a system call"))?;
     mem::ProcMem::open(pid)?.write_all(at, &code)?;
     send(pid, at)?;
     let (mut passed, mut refused) = (0, false);
@@ -129,7 +129,7 @@ fn run_errand(
         let result = tracee::regs(pid)?.rax;
         refused |= result as i64 == -i64::from(abi::EACCES);
         if result != args[0] && !refused {
-            return Err(Stayed("the stub could not be mapped".to_owned()));
+            return Err(Refusal::lasting("the stub could not be mapped"));
         }
     }
     Ok(!refused)

@@ -4,9 +4,11 @@ use std::fs::File;
 use std::io::{self, Seek};
 use std::os::unix::net::UnixStream;
 
-use crate::home::mover::begun::Begun;
-use crate::home::mover::closed::Opened;
+use crate::home::mover::capture::complete;
+use crate::home::mover::closed::Unprotected;
 use crate::home::mover::fits::Size;
+use crate::home::mover::interrupted::begun::Begun;
+use crate::home::mover::job::outcome;
 use crate::home::mover::places::Places;
 use crate::home::mover::seize::{self, Held, HeldThread};
 use crate::home::mover::{Freeze, OutJob, out, park, register, stubs};
@@ -15,11 +17,11 @@ use crate::image::store::{self, Aim};
 use crate::image::{Area, Kind, Meta, check};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::fault;
-use crate::migrate::source::Stayed;
 use crate::sys::{abi, locked, nameless, procfs, tracked, unix};
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 use crate::wire::frame::write_frame;
+use crate::wire::refusal::Refusal;
 
 /// Said when the process dies because nobody can bring it back.
 const LOST: &str = "\nmosrun: Un-freeze failed\n";
@@ -35,14 +37,7 @@ pub fn freeze(
     warden: &mut UnixStream,
     client: &mut Client,
 ) -> Outcome {
-    match try_freeze(job, order, warden, client) {
-        Ok(()) => Outcome::Done,
-        Err(why) if tracked::ends(job.pid) => {
-            log::info!("process {} ended before it was frozen: {why}", job.pid);
-            Outcome::Gone
-        }
-        Err(why) => Outcome::Stayed(why.0),
-    }
+    outcome(job.pid, try_freeze(job, order, warden, client), "frozen")
 }
 
 fn try_freeze(
@@ -50,7 +45,7 @@ fn try_freeze(
     order: Freeze,
     warden: &mut UnixStream,
     client: &mut Client,
-) -> Result<(), Stayed> {
+) -> Result<(), Refusal> {
     let welcome = register(client)?;
     let home = welcome.address;
     // The limit of files' sizes is for the program's own files; here it is as good as a full disk.
@@ -61,10 +56,10 @@ fn try_freeze(
     stubs::must_be_here(job.pid)?;
     let before = crate::image::areas::areas(job.pid)?;
     if let Some(why) = check::why_not(job.pid, &before, job.filters) {
-        return Err(Stayed(why));
+        return Err(Refusal::lasting(why));
     }
     if !locked::ranges(job.pid)?.is_empty() {
-        return Err(Stayed("it has memory that it keeps off disks".to_owned()));
+        return Err(Refusal::lasting("it has memory that it keeps off disks"));
     }
     fault::point("freeze.file")?;
     let id = out::identity(job, home)?;
@@ -74,10 +69,10 @@ fn try_freeze(
     let Held { mut threads, areas } =
         seize::seize(job.pid, Vec::new(), job.filters, warden, LOST, begun)?;
     let (needs, _) = out::needs(job, &welcome.cpu);
-    let meta = out::complete(job, (id, needs), &mut threads, areas, None)?;
+    let meta = complete(job, (id, needs), &mut threads, areas, None)?;
     fault::point("freeze.image")?;
-    let size = Size::of(job.pid, &meta.areas)?;
-    let opened = Opened::open(job.pid, &meta.areas, &mut threads[0].deputy)?;
+    let size = Size::of(job.pid, &meta.program.areas)?;
+    let opened = Unprotected::open(job.pid, &meta.program.areas, &mut threads[0].deputy)?;
     let image = write_somewhere(job.pid, (&meta, &size), file, &mut files);
     opened.close(&mut threads[0].deputy)?;
     let image = image?.ok_or_else(|| no_space(job.pid, order))?;
@@ -92,7 +87,7 @@ fn try_freeze(
         // From now on the file is the process: there is no way back to the memory that it had.
         deputy.commit()?;
         fault::point("freeze.drop")?;
-        for (held, thread) in threads.iter_mut().zip(&meta.threads) {
+        for (held, thread) in threads.iter_mut().zip(&meta.program.threads) {
             held.deputy.give_up_rseq(thread.rseq)?;
         }
         drop_memory(&mut threads[0].deputy, &meta)
@@ -105,10 +100,10 @@ fn try_freeze(
 /// Signals that have a handler wait in the kernel; those that end or stop the process do so.
 fn still(threads: &mut [HeldThread], meta: &Meta) -> io::Result<()> {
     let handled = (1..)
-        .zip(&meta.actions)
+        .zip(&meta.program.actions)
         .filter(|(_, action)| ![abi::SIG_DFL, abi::SIG_IGN].contains(&action[0]))
         .fold(0, |mask, (signo, _)| mask | abi::bit(signo));
-    for (held, thread) in threads.iter_mut().zip(&meta.threads) {
+    for (held, thread) in threads.iter_mut().zip(&meta.program.threads) {
         held.deputy.set_mask(handled | thread.mask)?;
     }
     Ok(())
@@ -120,7 +115,7 @@ fn write_somewhere(
     (meta, size): (&Meta, &Size),
     mut file: Option<File>,
     files: &mut Places<'_>,
-) -> Result<Option<File>, Stayed> {
+) -> Result<Option<File>, Refusal> {
     while let Some(at) = file {
         match write(pid, meta, size, &at) {
             Ok(()) => return Ok(Some(at)),
@@ -171,11 +166,11 @@ fn is_own(area: &Area) -> bool {
 /// Those of the channel; what cannot be given back (because it is locked) stays.
 pub fn drop_memory(deputy: &mut Deputy, meta: &Meta) -> io::Result<()> {
     let kept = (
-        meta.mm.arg_start / PAGE * PAGE,
-        meta.mm.env_end.next_multiple_of(PAGE),
+        meta.program.mm.arg_start / PAGE * PAGE,
+        meta.program.mm.env_end.next_multiple_of(PAGE),
     );
     let mut ranges: Vec<(u64, u64)> = Vec::new();
-    for area in meta.areas.iter().filter(|area| is_own(area)) {
+    for area in meta.program.areas.iter().filter(|area| is_own(area)) {
         let parts = [
             (area.start, area.end.min(kept.0)),
             (area.start.max(kept.1), area.end),
@@ -187,7 +182,11 @@ pub fn drop_memory(deputy: &mut Deputy, meta: &Meta) -> io::Result<()> {
             }
         }
     }
-    let common = meta.areas.iter().filter(|area| area.kind == Kind::Common);
+    let common = meta
+        .program
+        .areas
+        .iter()
+        .filter(|area| area.kind == Kind::Common);
     let removed = common.map(|area| ((area.start, area.end), abi::MADV_REMOVE));
     let dropped = ranges
         .into_iter()
@@ -211,7 +210,7 @@ fn is_full(error: &io::Error) -> bool {
 }
 
 /// There is no space anywhere: what becomes of the process then.
-fn no_space(pid: i32, order: Freeze) -> Stayed {
+fn no_space(pid: i32, order: Freeze) -> Refusal {
     let memory = procfs::stat(pid).map_or(0, |stat| (stat.rss_pages * PAGE) >> 20);
     if order.kill.is_some_and(|least| memory >= u64::from(least)) {
         tracked::say(pid, &format!("\nmosrun: {NO_SPACE}\n"));
@@ -219,5 +218,5 @@ fn no_space(pid: i32, order: Freeze) -> Stayed {
             log::warn!("{pid}: {error}");
         }
     }
-    Stayed(NO_SPACE.to_owned())
+    Refusal::lasting(NO_SPACE)
 }

@@ -2,12 +2,12 @@
 //! in the thread: that would be interrupted as well, or its calls would go to the program's handler.
 
 use crate::image::attributes::table::{BREAKPOINTS, CORES, DISPATCH, PORTS, SEGMENTS, TRAPS};
-use crate::migrate::source::Stayed;
 use crate::sys::ptrace::Stopped;
 use crate::sys::scheduling::chooses_neighbours;
+use crate::wire::refusal::Refusal;
 
 /// Whether stopped threads can be taken anywhere.
-pub fn check(tids: &[i32]) -> Result<(), Stayed> {
+pub fn check(tids: &[i32]) -> Result<(), Refusal> {
     for tid in tids {
         let task = Stopped::known(*tid);
         let held = [
@@ -19,7 +19,7 @@ pub fn check(tids: &[i32]) -> Result<(), Stayed> {
             (chooses_neighbours(*tid), CORES),
         ];
         if let Some((_, why)) = held.iter().find(|(held, _)| *held) {
-            return Err(Stayed((*why).to_owned()));
+            return Err(Refusal::lasting(why));
         }
     }
     Ok(())

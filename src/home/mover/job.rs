@@ -6,10 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::home::interface::Settings;
 use crate::home::saved::private::Private;
+use crate::sys::tracked;
 use crate::wire::client::{Client, Welcome};
 use crate::wire::control::{After, Frozen, Outcome, ToMosd};
 use crate::wire::cpu::Cpu;
 use crate::wire::mail::Plug;
+use crate::wire::refusal::Refusal;
 
 /// What a mover is to do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -26,6 +28,8 @@ pub enum Job {
     Thaw { pid: i32 },
     /// Take a checkpoint of a process at home.
     Save(OutJob, Saving),
+    /// Take one of a process with these others.
+    SaveTree(OutJob, Saving, Vec<Other>),
     /// Have process `pid`, a mosrun, become what the checkpoint holds that it has open as `file`; it hears by descriptor `answer` why it has not.
     Restart { pid: i32, file: i32, answer: i32 },
 }
@@ -44,6 +48,14 @@ pub struct Saving {
     /// The tree's private files.
     #[serde(default)]
     pub private: Option<Private>,
+}
+
+/// A process that is saved with another one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Other {
+    pub pid: i32,
+    /// `None`: those that a child of the first one inherits.
+    pub settings: Option<Settings>,
 }
 
 /// How a process is to be frozen.
@@ -75,6 +87,9 @@ pub struct OutJob {
     pub portable: Option<Cpu>,
     /// The process has used more than it was to see.
     pub saw_more: bool,
+    /// It is to survive the node that it goes to.
+    #[serde(default)]
+    pub survives: bool,
     /// Its tree has private files.
     pub private: bool,
     /// Its descriptors that stand for messages, by their inodes.
@@ -83,6 +98,9 @@ pub struct OutJob {
     /// What its last host has left of them is descriptor 4.
     #[serde(default)]
     pub parked: bool,
+    /// It has just begun, and is to do its work elsewhere.
+    #[serde(default)]
+    pub is_young: bool,
 }
 
 /// From a mover to its warden.
@@ -92,18 +110,20 @@ pub enum FromMover {
     Attached,
     /// The process has shared views of these files; `Leases` is the answer.
     Views(Vec<View>),
-    /// The process has been told to stop: a notification of it that waits must be answered now.
-    Seized,
+    /// This process has been told to stop: a notification of it that waits must be answered now.
+    Seized(i32),
     /// It, or a part of its threads, runs on from now on, until it is `Seized` again.
-    RunsOn,
+    RunsOn(i32),
     /// The process goes on at home right after this: all the CPU time that it and its threads have used away, and how often it has moved.
     Home {
         cpu_ns: u64,
         threads: Vec<(i32, u64)>,
         nmigs: u32,
     },
-    /// The process, a mosrun, is right after this a program that was saved with these settings.
-    Becomes(Settings),
+    /// A process, mosrun or made by it, is right after this a program that was saved with these settings.
+    Becomes { pid: i32, settings: Settings },
+    /// Process `pid`, a mosrun, waits for the end of `first`, which it has made, and stands for it.
+    Attends { pid: i32, first: i32 },
     /// The move is over.
     Result(Outcome),
 }
@@ -126,4 +146,16 @@ pub enum Leases {
 /// Registers with mosd, which tells of this node.
 pub fn register(client: &mut Client) -> std::io::Result<Welcome> {
     client.register(&ToMosd::Mover)
+}
+
+/// What became of an order to a process that stays at home; `what` was to be done to it.
+pub(super) fn outcome(pid: i32, done: Result<(), Refusal>, what: &str) -> Outcome {
+    match done {
+        Ok(()) => Outcome::Done,
+        Err(why) if tracked::ends(pid) => {
+            log::info!("process {pid} ended before it was {what}: {why}");
+            Outcome::Gone
+        }
+        Err(why) => Outcome::Stayed(why),
+    }
 }

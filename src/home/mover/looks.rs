@@ -83,7 +83,18 @@ fn rewound(pid: i32, fd: i32, bytes: u64) -> io::Result<bool> {
     Ok(from_begin)
 }
 
-/// A thread is stopped on its way into a call: it is in front of that call again.
+/// Calls by which a thread sends a signal to itself: it asks for its numbers, and may have others where it goes on. None of them waits.
+const BY_NUMBER: [u64; 7] = [
+    abi::SYS_GETPID,
+    abi::SYS_GETTID,
+    abi::SYS_KILL,
+    abi::SYS_TKILL,
+    abi::SYS_TGKILL,
+    abi::SYS_RT_SIGQUEUEINFO,
+    abi::SYS_RT_TGSIGQUEUEINFO,
+];
+
+/// A thread is stopped on its way into a call: it is in front of that call again, unless it had better make it.
 ///
 /// # Errors
 ///
@@ -91,7 +102,7 @@ fn rewound(pid: i32, fd: i32, bytes: u64) -> io::Result<bool> {
 pub fn before_call(tid: i32) -> io::Result<()> {
     let regs = tracee::regs(tid)?;
     let enters = regs.rax as i64 == -i64::from(abi::ENOSYS) && regs.orig_rax as i32 != -1;
-    match enters {
+    match enters && !BY_NUMBER.contains(&regs.orig_rax) {
         true => tracee::set_regs(tid, &regs.repeating(regs.orig_rax)),
         false => Ok(()),
     }

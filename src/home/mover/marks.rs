@@ -2,30 +2,30 @@
 
 use std::io;
 
-use crate::home::mover::reconcile::Plan;
+use crate::home::mover::reconcile::Reconciliation;
 use crate::image::calls::Calls;
 use crate::image::marks::{Mark, Marks, Protection};
 use crate::image::ranges::{self, Range};
 use crate::image::{Area, Meta, areas};
 use crate::migrate::deputy::Deputy;
-use crate::sys::errand::Call;
+use crate::sys::errand::RawCall;
 use crate::sys::{abi, locked};
 
 /// The areas of process `pid`, with those named that may be dropped, and what its kernel keeps of them: as the image says, if that is sure.
 pub fn there(pid: i32, meta: &Meta) -> io::Result<(Vec<Area>, Marks)> {
     let mut areas = areas::areas(pid)?;
-    let marks = match &meta.home_marks {
+    let marks = match &meta.journey.home_marks {
         Some(marks) => {
             marks.name(&mut areas);
             marks.clone()
         }
-        None => Marks::look(pid, &mut areas, meta.keys)?,
+        None => Marks::look(pid, &mut areas, meta.program.keys)?,
     };
     Ok((areas, marks))
 }
 
 /// Takes out of what stays the pages that nobody can write as long as they are guarded here.
-pub fn leave_guarded(plan: &mut Plan, marks: &Marks) {
+pub fn leave_guarded(plan: &mut Reconciliation, marks: &Marks) {
     let guarded = marks.at(Mark::Guarded);
     if guarded.is_empty() {
         return;
@@ -38,18 +38,23 @@ pub fn leave_guarded(plan: &mut Plan, marks: &Marks) {
 }
 
 /// Undoes what the process has no more; to be done before contents are written. Gives what is left.
-pub fn undo(deputy: &mut Deputy, meta: &Meta, marks: &Marks, plan: &Plan) -> io::Result<Marks> {
+pub fn undo(
+    deputy: &mut Deputy,
+    meta: &Meta,
+    marks: &Marks,
+    plan: &Reconciliation,
+) -> io::Result<Marks> {
     let fresh = plan.map.iter().map(|area| (area.start, area.end));
     let fresh: Vec<Range> = fresh.chain(plan.unmap.iter().copied()).collect();
     let left = marks.outside(&ranges::sorted(fresh));
-    make(deputy, left.undo(&meta.marks, &protections(meta)))?;
+    make(deputy, left.undo(&meta.program.marks, &protections(meta)))?;
     Ok(left)
 }
 
 /// Has home's kernel keep what the image says; `left` is what it does already.
 pub fn set(deputy: &mut Deputy, meta: &Meta, left: &Marks) -> io::Result<()> {
-    make(deputy, meta.marks.set(left, &protections(meta)))?;
-    make(deputy, meta.marks.seal(left))
+    make(deputy, meta.program.marks.set(left, &protections(meta)))?;
+    make(deputy, meta.program.marks.seal(left))
 }
 
 /// Has home's kernel lock just this of the memory of process `pid`.
@@ -66,14 +71,14 @@ pub fn lock(deputy: &mut Deputy, pid: i32, wanted: &[Range]) -> io::Result<()> {
 }
 
 fn protections(meta: &Meta) -> Vec<Protection> {
-    let areas = meta.areas.iter().filter(|area| area.is_program());
+    let areas = meta.program.areas.iter().filter(|area| area.is_program());
     areas
         .map(|area| ((area.start, area.end), area.prot))
         .collect()
 }
 
 /// Makes calls, one of which may be refused: the process must come home all the same.
-fn make(deputy: &mut Deputy, calls: Vec<Call>) -> io::Result<()> {
+fn make(deputy: &mut Deputy, calls: Vec<RawCall>) -> io::Result<()> {
     for (nr, args) in calls {
         let value = deputy.raw_call(nr, args)?;
         if value < 0 {

@@ -1,15 +1,16 @@
 //! One move that touches home, in a process of its own: it may be killed at any moment without loss to the program. Where memory is still to
 //! follow one that runs elsewhere already (late memory), another one sends the rest.
 
-mod armed;
+mod alike;
 pub mod back;
-mod begun;
+mod capture;
 pub mod closed;
 pub mod errands;
 mod fits;
 mod follow;
 mod freeze;
 mod holds;
+pub mod interrupted;
 mod job;
 mod looks;
 mod mail;
@@ -18,9 +19,10 @@ pub mod out;
 pub mod park;
 mod places;
 pub mod reconcile;
-mod restart;
+pub mod restart;
 pub mod resume;
 mod save;
+mod save_tree;
 pub mod seize;
 mod sketch;
 mod space;
@@ -28,18 +30,15 @@ pub mod start;
 mod stop;
 pub mod stubs;
 mod thaw;
-mod times;
-mod transfers;
-pub mod transfers_back;
-mod waits;
 
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
-pub use self::job::{Freeze, FromMover, Job, Leases, OutJob, Saving, View, register};
+pub use self::job::{Freeze, FromMover, Job, Leases, Other, OutJob, Saving, View, register};
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 use crate::wire::frame::write_frame;
+use crate::wire::refusal::Refusal;
 
 /// The entry of `mos-mover`: does the job and tells the warden what became of it.
 pub fn run(
@@ -57,7 +56,7 @@ pub fn run(
         }
         Job::Back { pid, .. } => match connection {
             Some(conn) => back::back(pid, conn, &mut warden, &mut client),
-            None => Outcome::Stayed("no connection was given".to_owned()),
+            None => Outcome::Stayed(Refusal::lasting("no connection was given")),
         },
         Job::Follow { pid } => {
             if let Some(conn) = connection {
@@ -68,6 +67,9 @@ pub fn run(
         Job::Freeze(job, order) => freeze::freeze(&job, order, &mut warden, &mut client),
         Job::Thaw { pid } => thaw::thaw(pid),
         Job::Save(job, saving) => save::save(&job, &saving, &mut warden, &mut client),
+        Job::SaveTree(job, saving, others) => {
+            save_tree::save(&job, &saving, &others, &mut warden, &mut client)
+        }
         Job::Restart { pid, file, answer } => {
             restart::restart(pid, (file, answer), &mut warden, &mut client)
         }

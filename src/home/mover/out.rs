@@ -10,38 +10,33 @@ use std::time::Instant;
 
 use crate::config::Paths;
 use crate::home::bound;
-use crate::home::mover::begun::Begun;
-use crate::home::mover::closed::Opened;
+use crate::home::mover::capture::complete;
+use crate::home::mover::closed::Unprotected;
+use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::seize::{self, Held, HeldThread};
 use crate::home::mover::start::{self, Begins};
-use crate::home::mover::{
-    FromMover, Leases, OutJob, View, looks, mail, register, sketch, stubs, times,
-};
-use crate::image::Moment;
-use crate::image::attributes::table::{CPU_TIMER, SEGMENTS};
-use crate::image::attributes::words::{self, Of};
-use crate::image::calls::Calls;
-use crate::image::clocks::Clocks;
-use crate::image::marks::{self, Marks};
-use crate::image::{Area, HomeId, Meta, Thread, areas, capture, check, commons, vdso};
+use crate::home::mover::{FromMover, Leases, OutJob, View, mail, register, sketch, stubs};
+use crate::image::ranges::Range;
+use crate::image::{Area, HomeId, Meta, Program, Thread, areas, check, shelved};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::mirror::mirrored_all;
 use crate::migrate::outgoing::{Late, Outgoing, worthwhile};
 use crate::migrate::rounds::PATIENCE_HOME;
-use crate::migrate::source::{self, FRAME_LIMIT, Rest, Stayed, Takes};
+use crate::migrate::source::{self, FRAME_LIMIT, Rest, Takes};
 use crate::migrate::{fault, limit_silence};
-use crate::sys::limits::{self, RLIMIT_AS, RLIMIT_DATA};
-use crate::sys::pagemap::PAGE;
-use crate::sys::scheduling::Scheduling;
 use crate::sys::smaps::Noted;
 use crate::sys::writes::WriteWatch;
-use crate::sys::{abi, cpu, lent, locked, openers, procfs, tracked};
-use crate::wire::channel::{BIG, BIG_AREAS};
-use crate::wire::client::Client;
+use crate::sys::{lent, openers, procfs, tracked};
+use crate::wire::channel::BIG_AREAS;
+use crate::wire::client::{Client, Welcome};
 use crate::wire::control::{Figures, Outcome, ToMosd};
 use crate::wire::cpu::Cpu;
 use crate::wire::frame::{read_frame, write_frame};
 use crate::wire::node::{Offer, Opening};
+use crate::wire::refusal::Refusal;
+
+/// A process that has just begun is stopped for all of its move if it has fewer bytes than this.
+const AT_ONCE: u64 = 64 << 20;
 
 /// Does the job; whatever goes wrong, the process runs on at home.
 /// Memory that is still to follow is given as well.
@@ -54,7 +49,7 @@ pub fn out(job: &OutJob, warden: &mut UnixStream, client: &mut Client) -> (Outco
             log::info!("process {} ended on its way out: {why}", job.pid);
             Outcome::Gone
         }
-        (Err(why), _) => Outcome::Stayed(why.0),
+        (Err(why), _) => Outcome::Stayed(why),
     };
     (outcome, None)
 }
@@ -65,76 +60,147 @@ fn try_out(
     warden: &mut UnixStream,
     client: &mut Client,
     program: &mut Option<Begins>,
-) -> Result<(Figures, Option<Rest>), Stayed> {
-    let welcome = register(client)?;
-    let home = welcome.address;
-    let (needs, begins) = needs(job, &welcome.cpu);
-    let asks = |bytes| offer_of(job, home, needs, begins, bytes);
-    let ((mut conn, distant, takes), lent) = ask(job, warden, client, program, asks)?;
-    let starts = program.is_some();
+) -> Result<(Figures, Option<Rest>), Refusal> {
+    let here = register(client)?;
+    let (needs, begins) = needs(job, &here.cpu);
+    let asks = |bytes| offer_of(job, here.address, needs, begins, bytes);
+    let (taken, lent) = ask(job, warden, client, program, asks)?;
     let mut begun = Begun::default();
-    let watch = watch(job, warden, starts, &mut begun)?.map(Arc::new);
-    let mut outgoing = Outgoing::from_home(job.pid, watch);
-    outgoing.set_distant(&conn, distant)?;
-    outgoing.set_fetches(takes.files);
-    outgoing.set_late(Late::beyond(PATIENCE_HOME).only_if(takes.late && job.start.is_none()));
-    let huge = match outgoing.is_watched() {
-        true => sketch::huge(job.pid)?,
-        false => Vec::new(),
-    };
-    let noted = sketch::noted_early(job.pid)?;
-    outgoing.rounds(&mut conn, || {
-        let sketch = sketch::sketch(job, identity(job, home)?, needs)?;
-        let huge = huge.clone();
-        Ok(Meta { huge, ..sketch })
-    })?;
-    let there = reached(&conn)?;
-    let lost = format!("\nmosrun: Lost communication with {there}\n");
-    let stopped = if starts { vec![job.pid] } else { Vec::new() };
+    let mut departure = Departure::begin(job, (here, needs), taken, warden, &mut begun)?;
+    departure.send_while_it_runs()?;
     let since = Instant::now();
-    let Held { mut threads, areas } =
-        seize::seize(job.pid, stopped, job.filters, warden, &lost, begun)?;
-    let now = views(&areas);
-    if now.iter().any(|view| !lent.contains(view)) {
-        // It has just mapped another.
-        borrow(&now, warden)?;
+    let Held { mut threads, areas } = departure.stop(warden, begun, &lent)?;
+    let meta = departure.capture(&mut threads, areas)?;
+    let (meta, late) = departure.send_last(meta, &mut threads[0].deputy, client)?;
+    departure.hand_over(&meta.program, &mut threads, late, since)
+}
+
+/// A process that a node has agreed to take. The methods are the phases of its move, in their order.
+struct Departure<'a> {
+    job: &'a OutJob,
+    here: Welcome,
+    needs: Cpu,
+    conn: TcpStream,
+    /// The address of the other node, and whether it is distant.
+    there: Ipv4Addr,
+    distant: bool,
+    outgoing: Outgoing,
+    /// What is slow to find out about its memory, and so is asked before it stops.
+    huge: Vec<Range>,
+    noted: Option<Vec<Noted>>,
+}
+
+impl<'a> Departure<'a> {
+    fn begin(
+        job: &'a OutJob,
+        (here, needs): (Welcome, Cpu),
+        (mut conn, distant, takes): Taken,
+        warden: &mut UnixStream,
+        begun: &mut Begun,
+    ) -> Result<Departure<'a>, Refusal> {
+        let starts = job.start.is_some();
+        let watch = watch(job, warden, starts, begun)?.map(Arc::new);
+        let mut outgoing = Outgoing::from_home(job.pid, watch);
+        outgoing.set_distant(&conn, distant)?;
+        outgoing.set_fetches(takes.files);
+        outgoing.set_late(Late::beyond(PATIENCE_HOME).only_if(takes.late && !starts));
+        let files = shelved::candidates(job.pid, &areas::areas(job.pid)?, here.address);
+        outgoing.ask_for(&mut conn, files)?;
+        let huge = match outgoing.is_watched() {
+            true => sketch::huge(job.pid)?,
+            false => Vec::new(),
+        };
+        Ok(Departure {
+            job,
+            here,
+            needs,
+            there: reached(&conn)?,
+            conn,
+            distant,
+            outgoing,
+            huge,
+            noted: sketch::noted_early(job.pid)?,
+        })
     }
-    if !starts && self::needs(job, &welcome.cpu).0 != needs {
-        return Err(Stayed("it has begun another program meanwhile".to_owned()));
+
+    fn send_while_it_runs(&mut self) -> Result<(), Refusal> {
+        self.outgoing.rounds(&mut self.conn, || {
+            let id = identity(self.job, self.here.address)?;
+            let mut sketch = sketch::sketch(self.job, id, self.needs)?;
+            sketch.program.huge.clone_from(&self.huge);
+            Ok(sketch)
+        })
     }
-    let id = identity(job, home)?;
-    let mut meta = complete(job, (id, needs), &mut threads, areas, noted)?;
-    meta.huge = huge;
-    meta.fit_frames(job.pid, true)?;
-    meta.fit_state()?;
-    if keeps_home_busy(&meta.threads) {
-        outgoing.set_late(Late::Never);
+
+    /// `lent`: the views that were borrowed for it before.
+    fn stop(&self, warden: &mut UnixStream, begun: Begun, lent: &[View]) -> Result<Held, Refusal> {
+        let (job, starts) = (self.job, self.job.start.is_some());
+        let lost = format!("\nmosrun: Lost communication with {}\n", self.there);
+        let stopped = if starts { vec![job.pid] } else { Vec::new() };
+        let held = seize::seize(job.pid, stopped, job.filters, warden, &lost, begun)?;
+        let now = views(&held.areas);
+        if now.iter().any(|view| !lent.contains(view)) {
+            // It has just mapped another.
+            borrow(&now, warden)?;
+        }
+        if !starts && needs(job, &self.here.cpu).0 != self.needs {
+            return Err(Refusal::passing("it has begun another program meanwhile"));
+        }
+        Ok(held)
     }
-    let opened = Opened::open(job.pid, &meta.areas, &mut threads[0].deputy)?;
-    if !opened.is_empty() {
-        // It is open for this round only.
-        outgoing.set_late(Late::Never);
+
+    fn capture(&mut self, threads: &mut [HeldThread], areas: Vec<Area>) -> Result<Meta, Refusal> {
+        let whose = (identity(self.job, self.here.address)?, self.needs);
+        let mut meta = complete(self.job, whose, threads, areas, self.noted.take())?;
+        meta.program.huge = std::mem::take(&mut self.huge);
+        meta.program.fit_frames(self.job.pid, true)?;
+        meta.program.fit_state()?;
+        Ok(meta)
     }
-    mail::carry(job, &mut conn)?;
-    let last = outgoing.last(&mut conn, meta, || client.node_lasts());
-    opened.close(&mut threads[0].deputy)?;
-    let (meta, ranges) = last?;
-    threads[0]
-        .deputy
-        .set_actions(&mirrored_all(&meta.actions, meta.stub))?;
-    let mut deputies: Vec<&mut Deputy> = threads.iter_mut().map(|held| &mut held.deputy).collect();
-    let toll = outgoing.toll(since);
-    let first = meta.stub;
-    let (figures, heard) = source::hand_over(&mut conn, &mut deputies, (there, first), toll)?;
-    // It takes the kernel long to end the watch of much memory. That is for the end of this mover: no page that is to follow waits for it.
-    std::mem::forget(outgoing);
-    let rest = Rest {
-        conn,
-        ranges,
-        heard,
-        distant,
-    };
-    Ok((figures, Some(rest).filter(|rest| !rest.ranges.is_empty())))
+
+    /// Gives the image as it was sent, and the memory that is to follow.
+    fn send_last(
+        &mut self,
+        meta: Meta,
+        first: &mut Deputy,
+        client: &mut Client,
+    ) -> Result<(Meta, Vec<Range>), Refusal> {
+        let opened = Unprotected::open(self.job.pid, &meta.program.areas, first)?;
+        // What was opened is open for this round only.
+        if keeps_home_busy(&meta.program.threads) || !opened.is_empty() {
+            self.outgoing.set_late(Late::Never);
+        }
+        mail::carry(self.job, &mut self.conn)?;
+        let last = self
+            .outgoing
+            .last(&mut self.conn, meta, || client.node_lasts());
+        opened.close(first)?;
+        last
+    }
+
+    /// `since`: when it was stopped.
+    fn hand_over(
+        mut self,
+        program: &Program,
+        threads: &mut [HeldThread],
+        late: Vec<Range>,
+        since: Instant,
+    ) -> Result<(Figures, Option<Rest>), Refusal> {
+        let mut deputies: Vec<&mut Deputy> =
+            threads.iter_mut().map(|held| &mut held.deputy).collect();
+        deputies[0].set_actions(&mirrored_all(&program.actions, program.stub))?;
+        let (to, toll) = ((self.there, program.stub), self.outgoing.toll(since));
+        let (figures, heard) = source::hand_over(&mut self.conn, &mut deputies, to, toll)?;
+        // The kernel takes long to end the watch of much memory. That is left for the end of this mover, so that no late page waits for it.
+        std::mem::forget(self.outgoing);
+        let rest = Rest {
+            conn: self.conn,
+            ranges: late,
+            heard,
+            distant: self.distant,
+        };
+        Ok((figures, Some(rest).filter(|rest| !rest.ranges.is_empty())))
+    }
 }
 
 /// A node that takes the process, which `asks` describes by its size, and the views that were borrowed for it. One that starts there is
@@ -144,8 +210,8 @@ fn ask(
     warden: &mut UnixStream,
     client: &mut Client,
     program: &mut Option<Begins>,
-    asks: impl Fn(u64) -> Result<Offer, Stayed>,
-) -> Result<(Taken, Vec<View>), Stayed> {
+    asks: impl Fn(u64) -> Result<Offer, Refusal>,
+) -> Result<(Taken, Vec<View>), Refusal> {
     if job.start.is_some() {
         // What is not there is found while mosrun can still say so.
         let taken = offer(job, asks(0)?, client)?;
@@ -154,12 +220,14 @@ fn ask(
     }
     if let Some(why) = lent::untraceable() {
         // Whatever the node says to it.
-        return Err(Stayed(why));
+        return Err(Refusal::lasting(why));
     }
     stubs::must_be_here(job.pid)?;
     let areas = areas::areas(job.pid)?;
-    if let Some(why) = check::why_not(job.pid, &areas, job.filters) {
-        return Err(Stayed(why));
+    // At a young one its warden has just looked, and all are looked at again when they stand still.
+    let hindrance = (!job.is_young).then(|| check::why_not(job.pid, &areas, job.filters));
+    if let Some(why) = hindrance.flatten() {
+        return Err(Refusal::lasting(why));
     }
     let views = views(&areas);
     borrow(&views, warden)?;
@@ -179,15 +247,17 @@ fn watch(
     warden: &mut UnixStream,
     starts: bool,
     begun: &mut Begun,
-) -> Result<Option<WriteWatch>, Stayed> {
-    match !starts && worthwhile(job.pid)? {
+) -> Result<Option<WriteWatch>, Refusal> {
+    // In rounds it would do the work at home for which it leaves.
+    let at_once = starts || job.is_young && procfs::status(job.pid)?.vm_rss_bytes < AT_ONCE;
+    match !at_once && worthwhile(job.pid)? {
         true => sketch::watch(job.pid, warden, begun),
         false => Ok(None),
     }
 }
 
 /// Whose process it is.
-pub(super) fn identity(job: &OutJob, home: Ipv4Addr) -> Result<HomeId, Stayed> {
+pub(super) fn identity(job: &OutJob, home: Ipv4Addr) -> Result<HomeId, Refusal> {
     let status = procfs::status(job.pid)?;
     Ok(HomeId {
         node: home,
@@ -214,7 +284,7 @@ fn offer_of(
     needs: Cpu,
     begins: bool,
     bytes: u64,
-) -> Result<Offer, Stayed> {
+) -> Result<Offer, Refusal> {
     let status = procfs::status(job.pid)?;
     Ok(Offer {
         home,
@@ -233,7 +303,7 @@ fn offer_of(
 type Taken = (TcpStream, bool, Takes);
 
 /// Asks the node whether it takes the process.
-fn offer(job: &OutJob, offer: Offer, client: &mut Client) -> Result<Taken, Stayed> {
+fn offer(job: &OutJob, offer: Offer, client: &mut Client) -> Result<Taken, Refusal> {
     fault::point("source.connect")?;
     let (mut conn, distant) = client.connect_to_send(job.node, offer.home)?;
     limit_silence(&conn)?;
@@ -242,10 +312,10 @@ fn offer(job: &OutJob, offer: Offer, client: &mut Client) -> Result<Taken, Staye
 }
 
 /// Where the node at the other end is reached from here.
-fn reached(conn: &TcpStream) -> Result<Ipv4Addr, Stayed> {
+fn reached(conn: &TcpStream) -> Result<Ipv4Addr, Refusal> {
     match conn.peer_addr()? {
         SocketAddr::V4(there) => Ok(*there.ip()),
-        SocketAddr::V6(there) => Err(Stayed(format!("{there} is no IPv4 address"))),
+        SocketAddr::V6(there) => Err(Refusal::lasting(format!("{there} is no IPv4 address"))),
     }
 }
 
@@ -264,7 +334,7 @@ fn views(areas: &[Area]) -> Vec<View> {
 }
 
 /// What it sees of them elsewhere is as they are now; so they must stay as they are.
-fn borrow(views: &[View], warden: &mut UnixStream) -> Result<(), Stayed> {
+fn borrow(views: &[View], warden: &mut UnixStream) -> Result<(), Refusal> {
     if views.is_empty() {
         return Ok(());
     }
@@ -275,7 +345,7 @@ fn borrow(views: &[View], warden: &mut UnixStream) -> Result<(), Stayed> {
     write_frame(warden, &FromMover::Views(views.to_vec()))?;
     match read_frame(warden, FRAME_LIMIT)? {
         Leases::Taken => Ok(()),
-        Leases::Refused(why) => Err(Stayed(why)),
+        Leases::Refused(why) => Err(Refusal::lasting(why)),
     }
 }
 
@@ -293,104 +363,4 @@ fn hold_writers(views: &[View]) -> io::Result<()> {
     // The end of the connection would end it.
     std::mem::forget(client);
     Ok(())
-}
-
-/// Asks the threads for what only they can tell, and makes the image. `noted`: what the kernel keeps of its areas, if that is known.
-pub(super) fn complete(
-    job: &OutJob,
-    (home, needs): (HomeId, Cpu),
-    held: &mut [HeldThread],
-    mut areas: Vec<Area>,
-    noted: Option<Vec<Noted>>,
-) -> Result<Meta, Stayed> {
-    fault::point("source.inner")?;
-    let uses_keys = held.iter().any(|held| cpu::uses_keys(&held.thread.xsave));
-    let first = &mut held[0].deputy;
-    let actions = first.actions()?;
-    let whole = capture::whole_state(first, &words::questions(Of::Process))?;
-    if whole.times_cpu {
-        return Err(Stayed(CPU_TIMER.to_owned()));
-    }
-    if whole.has_segments {
-        return Err(Stayed(SEGMENTS.to_owned()));
-    }
-    let base = first.base;
-    // Kernels before 6.3 do not know it.
-    let code_is_fixed = first.raw_call(abi::SYS_PRCTL, [abi::PR_GET_MDWE, 0, 0, 0, 0, 0])? > 0;
-    let keyed = |noted: &Vec<Noted>| noted.iter().any(|area| area.key != 0);
-    let likely = uses_keys || noted.as_ref().is_some_and(keyed);
-    let noted = sketch::noted(job.pid, noted, &areas, likely)?;
-    let keys = marks::keys(first, base + BIG - PAGE, likely || keyed(&noted))?;
-    let marks = Marks::of(job.pid, &mut areas, &noted, keys)?;
-    let common = commons::present(first, job.pid, &areas)?;
-    let held_open = commons::descriptors(job.pid, &areas)?;
-    let (threads, inner) = complete_threads(job, held)?;
-    let soft_limit = |resource| limits::of(job.pid, resource).map(|(soft, _)| soft);
-    // What is told of memory is told by a thread that lives.
-    let stat = procfs::stat(threads[0].tid)?;
-    let mm = capture::layout_of(&stat, inner.brk);
-    let clocks = Clocks::here();
-    Ok(Meta {
-        home,
-        stub: base,
-        threads,
-        vdso_hash: vdso::hash(job.pid, &areas)?,
-        areas,
-        mm,
-        actions,
-        stack_limit: inner.stack_limit,
-        memory_limits: [soft_limit(RLIMIT_DATA)?, soft_limit(RLIMIT_AS)?],
-        locked: locked::ranges(job.pid)?,
-        barriers: whole.barriers,
-        words: words::told(Of::Process, &whole.more),
-        huge: Vec::new(),
-        home_marks: Some(marks.clone()),
-        marks,
-        keys,
-        code_is_fixed,
-        monotonic_offset_ns: clocks.monotonic - clocks.real,
-        boottime_offset_ns: clocks.boottime - clocks.real,
-        sent: Moment::now(0),
-        cpu_away_ns: job.cpu_away_ns,
-        nmigs: job.nmigs,
-        needs,
-        comm: procfs::comm(job.pid)?,
-        unsupported: job.unsupported as u8,
-        held: held_open,
-        looks: looks::open(job.pid)?,
-        common,
-        home_has: None,
-        private: job.private,
-    })
-}
-
-/// The image of each thread, and what the first one tells of the process.
-fn complete_threads(
-    job: &OutJob,
-    held: &mut [HeldThread],
-) -> Result<(Vec<Thread>, capture::Inner), Stayed> {
-    let mut inner = capture::Inner::default();
-    let mut threads = Vec::with_capacity(held.len());
-    let ordinary = Scheduling::of(0)?;
-    for HeldThread { deputy, thread } in held.iter_mut().rev() {
-        let told;
-        (inner, told) = capture::inner_state(deputy, &words::questions(Of::Thread))?;
-        let mut words = words::told(Of::Thread, &told);
-        words.extend(words::of_scheduling(
-            &Scheduling::of(thread.tid)?,
-            &ordinary,
-        ));
-        times::of_socket(deputy, thread)?;
-        let mut away = job.threads_away.iter();
-        let away = away.find(|(tid, _)| *tid == thread.tid);
-        threads.push(Thread {
-            cpu_away_ns: away.map_or(0, |(_, ns)| *ns),
-            altstack: inner.altstack,
-            clear_tid: inner.clear_tid,
-            words,
-            ..std::mem::take(thread)
-        });
-    }
-    threads.reverse();
-    Ok((threads, inner))
 }

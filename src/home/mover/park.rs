@@ -15,12 +15,13 @@ use crate::home::mover::seize::{self, HeldThread};
 use crate::home::mover::stubs;
 use crate::image::calls::Calls;
 use crate::migrate::deputy::{Deputy, checked};
-use crate::migrate::source::Stayed;
+use crate::migrate::fault;
 use crate::sys::socket::{self, MOST_FDS};
 use crate::sys::tracked::copy_of_descriptor;
 use crate::sys::{abi, mem, stub};
 use crate::wire::channel::{INLINE_IN, PARKING, Request};
 use crate::wire::control::Frozen;
+use crate::wire::refusal::Refusal;
 
 /// Bytes of a `cmsghdr`: length, level and type of a control message.
 const HEADER: usize = 16;
@@ -106,10 +107,10 @@ pub fn take(pid: i32, fd: u64) -> io::Result<OwnedFd> {
 }
 
 /// Makes a process hold itself. On failure it does not, and its threads are the caller's as before.
-pub fn park(pid: i32, held: &mut [HeldThread], image: &File, why: Frozen) -> Result<(), Stayed> {
+pub fn park(pid: i32, held: &mut [HeldThread], image: &File, why: Frozen) -> Result<(), Refusal> {
     let count = held.len() + 1;
     if count > MOST_FDS {
-        return Err(Stayed("it has too many threads to be frozen".to_owned()));
+        return Err(Refusal::lasting("it has too many threads to be frozen"));
     }
     // Two more for the way there.
     seize::free_descriptors(pid, count + 2)?;
@@ -117,12 +118,20 @@ pub fn park(pid: i32, held: &mut [HeldThread], image: &File, why: Frozen) -> Res
     mem::write_all(pid, base + PARKING, &[0; HEADER])?;
     mem::write_all(pid, base + stub::PARKED, &word(why).to_le_bytes())?;
     let (ours, theirs) = pair(pid, &mut held[0].deputy)?;
+    // Asked first: channels that lay in its socket unasked for would never end, and it would wait in its stubs for good.
+    ask_to_receive(&mut held[0].deputy, theirs, count as u64)?;
     let ends = held.iter().map(|thread| thread.deputy.end());
     let fds: Vec<BorrowedFd<'_>> = [image.as_fd()].into_iter().chain(ends).collect();
-    socket::send_with_fds(&ours, b"P", &fds)?;
+    let sent = socket::send_with_fds(&ours, b"P", &fds);
+    // It waits no longer for what could not be sent.
+    drop(ours);
+    if let Err(error) = fault::point("freeze.sent") {
+        log::info!("process {pid} is frozen all the same: {error}");
+    }
     let first = &mut held[0].deputy;
-    receive(first, theirs, count as u64)?;
+    let (received, _) = first.answer()?;
     first.call(abi::SYS_CLOSE, [theirs, 0, 0, 0, 0, 0])?;
+    sent.and(checked(received))?;
     let got = record(pid, base)?;
     if got.len() == count {
         return Ok(());
@@ -131,7 +140,7 @@ pub fn park(pid: i32, held: &mut [HeldThread], image: &File, why: Frozen) -> Res
     for fd in got {
         first.call(abi::SYS_CLOSE, [fd, 0, 0, 0, 0, 0])?;
     }
-    Err(Stayed("it has too many open files to be frozen".to_owned()))
+    Err(Refusal::lasting("it has too many open files to be frozen"))
 }
 
 /// A connection with the process: our end, and the number of its own.
@@ -146,8 +155,8 @@ fn pair(pid: i32, deputy: &mut Deputy) -> io::Result<(OwnedFd, u64)> {
     Ok((ours, number(4)))
 }
 
-/// Has the deputy receive the descriptors; the kernel writes the record.
-fn receive(deputy: &mut Deputy, from: u64, count: u64) -> io::Result<()> {
+/// Has the deputy begin to wait for the descriptors; the kernel writes the record.
+fn ask_to_receive(deputy: &mut Deputy, from: u64, count: u64) -> io::Result<()> {
     let at = deputy.base + INLINE_IN;
     let room = (HEADER as u64 + 4 * count).next_multiple_of(8);
     // msghdr: name, its length, vector, its length, control, its length, flags; then the vector.
@@ -170,8 +179,5 @@ fn receive(deputy: &mut Deputy, from: u64, count: u64) -> io::Result<()> {
         in_len: input.len() as u64,
         ..Request::default()
     };
-    match checked(deputy.rpc(&request, &input)?.0)? {
-        1 => Ok(()),
-        _ => Err(io::ErrorKind::UnexpectedEof.into()),
-    }
+    deputy.send(&request, &input)
 }

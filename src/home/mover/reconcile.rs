@@ -5,7 +5,7 @@ use crate::sys::abi;
 
 /// What makes the areas of a process equal to those of an image. Ranges are in ascending order.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Plan {
+pub struct Reconciliation {
     pub unmap: Vec<(u64, u64)>,
     /// New anonymous areas, replacing whatever is there.
     pub map: Vec<Area>,
@@ -25,7 +25,7 @@ fn fixed(area: &Area) -> bool {
 }
 
 /// Compares the areas of the process now with the wanted ones. `reserved` (the stub and what lies behind it) stays out.
-pub fn plan(now: &[Area], wanted: &[Area], reserved: (u64, u64)) -> Plan {
+pub fn plan(now: &[Area], wanted: &[Area], reserved: (u64, u64)) -> Reconciliation {
     let inside =
         |area: &&Area| !fixed(area) && (area.end <= reserved.0 || reserved.1 <= area.start);
     let now: Vec<&Area> = now.iter().filter(inside).collect();
@@ -37,7 +37,7 @@ pub fn plan(now: &[Area], wanted: &[Area], reserved: (u64, u64)) -> Plan {
         .collect();
     points.sort_unstable();
     points.dedup();
-    let mut plan = Plan::default();
+    let mut plan = Reconciliation::default();
     let (mut at_now, mut at_wanted) = (0, 0);
     for pair in points.windows(2) {
         let (start, end) = (pair[0], pair[1]);
@@ -59,7 +59,7 @@ fn covering<'a>(areas: &[&'a Area], cursor: &mut usize, start: u64) -> Option<&'
         .filter(|area| area.start <= start)
 }
 
-impl Plan {
+impl Reconciliation {
     fn interval(&mut self, start: u64, end: u64, is: Option<&Area>, should: Option<&Area>) {
         match (is, should) {
             (None, None) => {}
@@ -169,6 +169,6 @@ mod tests {
     #[test]
     fn the_stub_is_left_alone() {
         let plan = plan(&[area(100, 150, 7)], &[], (100, 200));
-        assert_eq!(plan, Plan::default());
+        assert_eq!(plan, Reconciliation::default());
     }
 }

@@ -1,21 +1,30 @@
-//! The other end of a checkpoint: mosrun, which has opened the files, becomes the program.
+//! The other end of a checkpoint: mosrun, which has opened the files, becomes the program; or its children do that were saved together.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 
+use crate::home::mover::interrupted::lasting;
 use crate::home::mover::{FromMover, register};
-use crate::home::saved::Saved;
-use crate::image::replace;
+use crate::home::saved::tree::record::SavedTree;
+use crate::home::saved::{Checkpoint, Saved};
+use crate::image::Program;
+use crate::image::ahead::Ahead;
+use crate::image::replace::{self, Replaced, Replacement, Shared};
 use crate::migrate::fault;
+use crate::sys::locks::Lock;
 use crate::sys::tracked::copy_of_descriptor;
-use crate::sys::{procfs, tracked};
+use crate::sys::{procfs, socket, tracked};
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
+use crate::wire::cpu::Cpu;
 use crate::wire::frame::write_frame;
+use crate::wire::refusal::Refusal;
 
 /// Said to mosrun first: this mover is there, and has both of its descriptors.
-const IS_THERE: u8 = b'M';
+pub const IS_THERE: u8 = b'M';
+/// Said to it last, if it has not become the program itself: its children have.
+pub const ARE_THERE: &str = "C";
 
 /// Has `pid` become what its descriptor `file` holds; by `answer` it hears why not, as long as it is mosrun.
 pub fn restart(
@@ -24,50 +33,147 @@ pub fn restart(
     warden: &mut UnixStream,
     client: &mut Client,
 ) -> Outcome {
-    let copy = |fd: i32| copy_of_descriptor(pid, fd).map(File::from);
-    let (Ok(mut answer), errors) = (copy(answer), copy(2)) else {
+    let Ok(mut answer) = copy_of_descriptor(pid, answer).map(UnixStream::from) else {
         return Outcome::Gone;
     };
-    let begun = copy(file).and_then(|file| {
+    let errors = socket::recv_with_fd(&answer, &mut [0]);
+    let begun = copy_of_descriptor(pid, file).and_then(|file| {
         answer.write_all(&[IS_THERE])?;
-        Ok(file)
+        Ok(file.into())
     });
     let restarted = begun.and_then(|file| try_restart(pid, file, warden, client));
-    let Err(error) = restarted else {
-        return Outcome::Done;
+    let error = match restarted {
+        Ok(false) => return Outcome::Done,
+        // Nobody is there to hear it if that fails.
+        Ok(true) => {
+            let _ = answer.write_all(ARE_THERE.as_bytes());
+            return Outcome::Done;
+        }
+        Err(error) => error,
     };
     let why = format!("restoration failed: {error}");
     // It is either still mosrun, which says it, or no more.
     match tracked::alive(pid) {
         true => drop(answer.write_all(why.as_bytes())),
-        false => drop(errors.map(|mut errors| writeln!(errors, "mosrun: {why}"))),
+        false => {
+            if let Ok((_, Some(errors))) = errors {
+                let _ = writeln!(File::from(errors), "mosrun: {why}");
+            }
+        }
     }
-    Outcome::Stayed(why)
+    Outcome::Stayed(Refusal::lasting(why))
 }
 
+/// Whether it was saved with others: then its children are the programs.
 fn try_restart(
     pid: i32,
     file: File,
     warden: &mut UnixStream,
     client: &mut Client,
-) -> io::Result<()> {
+) -> io::Result<bool> {
     fault::point("restart.begin")?;
     let here = register(client)?;
-    let mut saved = Saved::open(file)?;
-    if let Some(lacking) = here.cpu.lacks(&saved.meta.needs) {
-        let why = format!("this node {lacking}, on which it may depend");
-        return Err(io::Error::other(why));
+    match Checkpoint::open(file)? {
+        Checkpoint::One(saved) => restart_one(pid, *saved, warden, &here.cpu).map(|()| false),
+        Checkpoint::Tree(saved) => restart_tree(pid, &saved, warden, &here.cpu).map(|()| true),
     }
-    saved.contents(|_, _| Ok(()))?;
+}
+
+fn restart_one(pid: i32, saved: Saved, warden: &mut UnixStream, here: &Cpu) -> io::Result<()> {
+    suffices(here, &saved.program)?;
     let kept: Vec<i32> = saved.head.files.iter().map(|file| file.fd).collect();
-    let open = procfs::descriptors(pid)?.into_iter();
-    let closed: Vec<(u32, u32)> = open
-        .filter(|fd| !kept.contains(fd))
-        .map(|fd| (fd as u32, fd as u32))
-        .collect();
+    let closed = all_but(pid, &kept)?;
     fault::point("restart.memory")?;
-    write_frame(warden, &FromMover::Becomes(saved.head.settings.clone()))?;
-    let (meta, threads) = (saved.meta.clone(), saved.head.threads.clone());
-    let program = (&meta, &threads[..]);
-    replace::replace(pid, program, &mut saved.memory()?, &closed)
+    let settings = saved.head.settings.clone();
+    write_frame(warden, &FromMover::Becomes { pid, settings })?;
+    let (program, threads) = (saved.program.clone(), saved.head.threads.clone());
+    let locks = saved.head.files.iter();
+    let locks: Vec<(i32, Lock)> = locks
+        .flat_map(|file| file.locks.iter().map(|lock| (file.fd, *lock)))
+        .collect();
+    let replacement = Replacement {
+        program: &program,
+        threads: &threads,
+        shared: &[],
+        alarms: &saved.head.alarms.clone(),
+        locks: &locks,
+        closed: &closed,
+        numbers: false,
+        stubs: lasting::stubs_for(&program),
+    };
+    let replaced = replace::replace(pid, replacement, &mut Ahead::new(saved.memory()?)?)?;
+    lasting::go_in(&replaced, &program)?;
+    replaced.go_on()
+}
+
+/// None of them goes on before all are there.
+fn restart_tree(
+    mosrun: i32,
+    saved: &SavedTree,
+    warden: &mut UnixStream,
+    here: &Cpu,
+) -> io::Result<()> {
+    let (tree, mut stand) = (&saved.tree, Vec::new());
+    for (program, _) in &saved.programs {
+        suffices(here, program)?;
+    }
+    for (at, (member, (program, _))) in tree.living().zip(&saved.programs).enumerate() {
+        let pid = member.pid;
+        let kept = member.descriptors.iter();
+        let kept: Vec<i32> = kept.map(|descriptor| descriptor.fd).collect();
+        let shared = member.views.iter().map(|view| Shared {
+            start: view.start,
+            end: view.end,
+            prot: view.prot,
+            fd: tree.thing_at(view.thing),
+            offset: view.offset,
+        });
+        let locks = member.descriptors.iter();
+        let locks = locks.flat_map(|it| it.locks.iter().map(|lock| (it.fd, *lock)));
+        fault::point("restart.memory")?;
+        let settings = member.settings.clone();
+        write_frame(warden, &FromMover::Becomes { pid, settings })?;
+        let replacement = Replacement {
+            program,
+            threads: &member.threads,
+            shared: &shared.collect::<Vec<_>>(),
+            alarms: &member.alarms,
+            locks: &locks.collect::<Vec<_>>(),
+            closed: &all_but(pid, &kept)?,
+            numbers: true,
+            stubs: lasting::stubs_for(program),
+        };
+        let of = |error: io::Error| io::Error::new(error.kind(), format!("process {pid}: {error}"));
+        let replaced =
+            replace::replace(pid, replacement, &mut Ahead::new(saved.memory(at)?)?).map_err(of)?;
+        lasting::go_in(&replaced, program).map_err(of)?;
+        stand.push(replaced);
+    }
+    stand.into_iter().try_for_each(Replaced::go_on)?;
+    let first = tree.members[0].pid;
+    write_frame(warden, &FromMover::Attends { pid: mosrun, first })
+}
+
+fn suffices(here: &Cpu, program: &Program) -> io::Result<()> {
+    match here.lacks(&program.needs) {
+        None => Ok(()),
+        Some(lacking) => Err(io::Error::other(format!(
+            "this node {lacking}, on which it may depend"
+        ))),
+    }
+}
+
+/// The descriptors of a process that are none of these, as ranges.
+fn all_but(pid: i32, kept: &[i32]) -> io::Result<Vec<(u32, u32)>> {
+    let mut open = procfs::descriptors(pid)?;
+    open.retain(|fd| !kept.contains(fd));
+    open.sort_unstable();
+    let mut ranges: Vec<(u32, u32)> = Vec::new();
+    for fd in open.into_iter().map(|fd| fd as u32) {
+        match ranges.last_mut() {
+            Some((_, last)) if *last + 1 == fd => *last = fd,
+            _ => ranges.push((fd, fd)),
+        }
+    }
+    Ok(ranges)
 }

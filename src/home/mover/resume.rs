@@ -8,10 +8,9 @@
 use std::io;
 use std::time::Duration;
 
-use crate::home::mover::armed::Timed;
-use crate::home::mover::times::in_call;
-use crate::home::mover::{times, transfers_back, waits};
-use crate::image::{Meta, Resume, Thread};
+use crate::home::mover::interrupted::armed::Timed;
+use crate::home::mover::interrupted::{times, transfers_back, waits};
+use crate::image::{Meta, Thread};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::{fault, tracee};
 use crate::sys::ptrace::{Now, Running, Stopped};
@@ -19,6 +18,8 @@ use crate::sys::regs::index::{FS_BASE, GS_BASE, ORIG_RAX, RAX, RIP};
 use crate::sys::regs::{NO_CALL, Regs, SYSCALL_LEN};
 use crate::sys::status::Status;
 use crate::sys::{abi, mem, process, stub, tracked};
+use crate::syscall::Resume;
+use crate::syscall::interrupted::codes::in_call;
 use crate::wire::channel::{AT_HOME, CODE, FRAME, FRAME_SIZE};
 
 /// Between two looks at how many threads have come home, at first and at last: those of a stopped process come when it is continued.
@@ -63,7 +64,7 @@ struct InCall {
 ///
 /// As long as the process is its former owner's. Once it is at home nothing can keep it from going on.
 pub fn resume(pid: i32, meta: &Meta, deputies: Vec<Deputy>) -> io::Result<()> {
-    let threads = meta.threads.iter();
+    let threads = meta.program.threads.iter();
     let mut stay_traced = false;
     for thread in threads {
         let rest = matches!(thread.resume, Resume::Written { .. });
@@ -76,16 +77,16 @@ pub fn resume(pid: i32, meta: &Meta, deputies: Vec<Deputy>) -> io::Result<()> {
 }
 
 fn resume_all(pid: i32, meta: &Meta, mut deputies: Vec<Deputy>) -> io::Result<()> {
-    deputies[0].set_actions(&meta.actions)?;
+    deputies[0].set_actions(&meta.program.actions)?;
     let together = deputies.len() as u32;
-    let threads = meta.threads.iter().zip(deputies);
+    let threads = meta.program.threads.iter().zip(deputies);
     let asked = threads.map(|(thread, deputy)| Asked::of(pid, thread, deputy));
     let asked = asked.collect::<io::Result<Vec<Asked<'_>>>>()?;
     let ready = asked.into_iter().map(|one| prepare(pid, one, together));
     let mut ready = ready.collect::<io::Result<Vec<Ready<'_>>>>()?;
     fault::point("target.prepared")?;
-    decide(pid, meta.stub, &mut ready)?;
-    if let Err(error) = let_go(pid, meta.stub, &mut ready) {
+    decide(pid, meta.program.stub, &mut ready)?;
+    if let Err(error) = let_go(pid, meta.program.stub, &mut ready) {
         log::info!("process {pid} is at home, and goes on by itself: {error}");
         for Ready { thread, call, .. } in &ready {
             // What is not traced, or has ended, need not be let go.
@@ -331,7 +332,7 @@ impl InCall {
             let held;
             (task, held) = waits::to_last_call(task)?;
             self.held = self.held.max(held);
-            self.regs = waits::begun(pid, &Regs::from_array(self.regs)).to_array();
+            self.regs = waits::begun(&Regs::from_array(self.regs)).to_array();
         }
         mem::write_all(pid, base + stub::serving(), &[0; 4])?;
         task.set_xsave(&thread.xsave)?;
@@ -347,8 +348,7 @@ impl InCall {
         }
         match self {
             InCall { rest: true, .. } => transfers_back::attend(task),
-            // To let go of it would interrupt it.
-            InCall { waits: true, .. } => task.cont(0).map(drop),
+            InCall { waits: true, .. } => waits::enter(task),
             _ => task.detach(0),
         }
     }

@@ -1,15 +1,17 @@
 //! A checkpoint: all of a process at home goes to a file, and the process goes on where it was.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use crate::home::interface::Settings;
-use crate::home::mover::begun::Begun;
-use crate::home::mover::closed::Opened;
+use crate::home::mover::capture::complete;
+use crate::home::mover::closed::Unprotected;
+use crate::home::mover::interrupted::begun::Begun;
+use crate::home::mover::job::outcome;
 use crate::home::mover::seize::{self, Held, HeldThread};
 use crate::home::mover::stop::GoesOn;
 use crate::home::mover::{OutJob, Saving, out, register, sketch, stubs};
@@ -21,21 +23,41 @@ use crate::image::calls::Calls;
 use crate::image::copier::whole::{self, Whole};
 use crate::image::depot::put::Earlier;
 use crate::image::replace::Besides;
-use crate::image::{Area, HomeId, Kind, Meta, Resume, Thread, areas, check};
+use crate::image::{Area, HomeId, Kind, Program, Thread, alarms, areas, check};
 use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
 use crate::migrate::rounds::{LITTLE, Next, Rounds};
-use crate::migrate::source::Stayed;
 use crate::sys::regs::{NO_CALL, Regs, SYSCALL_LEN};
-use crate::sys::{abi, load, procfs, tracked, unix};
+use crate::sys::smaps::Noted;
+use crate::sys::{abi, load, procfs, unix};
+use crate::syscall::Resume;
 use crate::wire::client::Client;
 use crate::wire::control::{After, Outcome};
 use crate::wire::cpu::Cpu;
+use crate::wire::refusal::Refusal;
 
 /// Nobody ever hears it: the process has not left.
-const LOST: &str = "";
+pub(super) const LOST: &str = "";
 /// What little is read of any process while it stands still, besides what it has written just before.
 const A_LITTLE: u64 = 4 << 20;
+
+/// Where the memory of a process is written to.
+pub(super) trait Sink {
+    fn memory(&mut self) -> impl Write;
+
+    /// So many bytes are to wait in memory from now on, and so many are about to come.
+    fn hold(&mut self, room: u64, soon: u64);
+}
+
+impl Sink for Record {
+    fn memory(&mut self) -> impl Write {
+        Record::memory(self)
+    }
+
+    fn hold(&mut self, room: u64, soon: u64) {
+        Record::hold(self, room, soon);
+    }
+}
 
 /// Takes one; whatever goes wrong, the process runs on, and no earlier checkpoint is lost.
 pub fn save(
@@ -44,14 +66,7 @@ pub fn save(
     warden: &mut UnixStream,
     client: &mut Client,
 ) -> Outcome {
-    match try_save(job, saving, warden, client) {
-        Ok(()) => Outcome::Done,
-        Err(why) if tracked::ends(job.pid) => {
-            log::info!("process {} ended before it was saved: {why}", job.pid);
-            Outcome::Gone
-        }
-        Err(why) => Outcome::Stayed(why.0),
-    }
+    outcome(job.pid, try_save(job, saving, warden, client), "saved")
 }
 
 fn try_save(
@@ -59,7 +74,7 @@ fn try_save(
     saving: &Saving,
     warden: &mut UnixStream,
     client: &mut Client,
-) -> Result<(), Stayed> {
+) -> Result<(), Refusal> {
     let pid = job.pid;
     let welcome = register(client)?;
     // As for a freeze: it is not the program that writes.
@@ -67,39 +82,41 @@ fn try_save(
     stubs::must_be_here(pid)?;
     let before = areas::areas(pid)?;
     if let Some(why) = check::why_not(pid, &before, job.filters) {
-        return Err(Stayed(why));
+        return Err(Refusal::lasting(why));
     }
     // What cannot be kept is found before the process is stopped.
     files::of(pid, &[], &saving.inherited)?;
     fault::point("save.file")?;
-    let cannot = |error: io::Error| Stayed(format!("{}: {error}", saving.file));
+    let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
     let mut unfinished = Unfinished::create(pid, &saving.file).map_err(cannot)?;
     let file = unfinished.file.try_clone()?;
     let (earlier, at) = earlier(pid, &saving.settings)?.unzip();
     let mut record = Record::begin(&file, earlier).map_err(cannot)?;
     let goes_on = saving.then == After::GoesOn;
-    let mut begun = Begun::default();
+    let mut begun = Begun::of_sleeps();
     let watch = match goes_on && worthwhile(pid)? {
         true => sketch::watch(pid, warden, &mut begun)?.map(Arc::new),
         false => None,
     };
     let mut memory = Whole::new(pid, watch);
+    let noted = sketch::noted_early(pid)?;
     let (needs, _) = out::needs(job, &welcome.cpu);
     let id = || out::identity(job, welcome.address);
     if goes_on {
         rounds(&mut memory, &mut record, cannot, || {
-            Ok(sketch::sketch(job, id()?, needs)?.areas)
+            Ok(sketch::sketch(job, id()?, needs)?.program.areas)
         })?;
+        record.share_no_more();
     }
-    let mut stopped = stop(job, (id()?, needs), warden, begun)?;
-    let (mut head, meta) = read_last(&mut stopped, saving, &mut memory, &mut record)?;
-    let finish = || -> Result<(), Stayed> {
+    let mut stopped = stop(job, (id()?, needs), warden, (begun, noted))?;
+    let (mut head, program) = read_last(&mut stopped, saving, &mut memory, &mut record)?;
+    let finish = || -> Result<(), Refusal> {
         fault::point("save.rest")?;
         let keep = |earlier: &File| match &at {
             Some(at) => unfinished.keep(earlier, at),
             None => Err(io::ErrorKind::NotFound.into()),
         };
-        record.finish(&mut head, &meta, keep).map_err(cannot)?;
+        record.finish(&mut head, &program, keep).map_err(cannot)?;
         fault::point("save.written")?;
         unfinished.finish(head.earlier.as_deref()).map_err(cannot)
     };
@@ -124,7 +141,7 @@ fn try_save(
 /// A process that stands still; it runs on when its threads are let go.
 struct Stopped {
     threads: Vec<HeldThread>,
-    meta: Meta,
+    program: Program,
     since: Instant,
 }
 
@@ -132,9 +149,8 @@ fn stop(
     job: &OutJob,
     whose: (HomeId, Cpu),
     warden: &mut UnixStream,
-    begun: Begun,
-) -> Result<Stopped, Stayed> {
-    let noted = sketch::noted_early(job.pid)?;
+    (begun, noted): (Begun, Option<Vec<Noted>>),
+) -> Result<Stopped, Refusal> {
     let since = Instant::now();
     let Held { mut threads, areas } = seize::seize_as(
         job.pid,
@@ -145,14 +161,14 @@ fn stop(
         begun,
         GoesOn::Another,
     )?;
-    let meta = out::complete(job, whose, &mut threads, areas, noted)?;
-    if meta.areas.iter().any(|area| area.kind == Kind::Common) {
-        return Err(Stayed("it has memory that it can share".to_owned()));
+    let program = complete(job, whose, &mut threads, areas, noted)?.program;
+    if program.areas.iter().any(|area| area.kind == Kind::Common) {
+        return Err(Refusal::lasting("it has memory that it can share"));
     }
     fault::point("save.image")?;
     Ok(Stopped {
         threads,
-        meta,
+        program,
         since,
     })
 }
@@ -162,65 +178,63 @@ fn read_last(
     stopped: &mut Stopped,
     saving: &Saving,
     memory: &mut Whole,
-    record: &mut Record<'_>,
-) -> Result<(Head, Meta), Stayed> {
-    let (pid, meta) = (memory.pid(), &stopped.meta);
-    let channels = meta.threads.iter().map(|thread| thread.channel_fd);
+    record: &mut Record,
+) -> Result<(Head, Program), Refusal> {
+    let (pid, program) = (memory.pid(), &stopped.program);
+    let channels = program.threads.iter().map(|thread| thread.channel_fd);
     let files = files::of(pid, &channels.collect::<Vec<_>>(), &saving.inherited)?;
-    let head = head(pid, saving, &meta.threads, files)?;
+    let mut head = head(pid, saving, &program.threads, files)?;
+    head.alarms = alarms::of(&mut stopped.threads[0].deputy, pid)?;
     let deputy = &mut stopped.threads[0].deputy;
-    let opened = Opened::open(pid, &meta.areas, deputy)?;
-    let read = memory.send_last(meta, record.memory());
+    let opened = Unprotected::open(pid, &program.areas, deputy)?;
+    let read = memory.send_last(program, &mut record.memory());
     opened.close(deputy)?;
-    let cannot = |error: io::Error| Stayed(format!("{}: {error}", saving.file));
+    let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
     read.map_err(cannot)?;
     record.add_unlinked(&head).map_err(cannot)?;
     fault::point("save.read")?;
-    let mut meta = std::mem::take(&mut stopped.meta);
-    make_lasting(&mut meta, saving.asked)?;
-    Ok((head, meta))
+    let mut program = std::mem::take(&mut stopped.program);
+    make_lasting(&mut program, saving.asked)?;
+    Ok((head, program))
 }
 
 /// The earlier checkpoint from which this one has what is the same, and where it is. Of little memory there is none.
 fn earlier(pid: i32, settings: &Settings) -> io::Result<Option<(Earlier, PathBuf)>> {
-    let series = settings.checkpoint_file.as_deref().map(Series::named);
-    let series = series.unwrap_or_else(|| Series::of(pid));
-    let before = series.before(settings.checkpoints, settings.checkpoint_limit);
-    let before = before.filter(|_| worthwhile(pid).is_ok_and(|large| large));
-    Ok(before.and_then(|name| earlier::find(&place(pid, &name))))
+    let before = before(pid, settings).filter(|_| worthwhile(pid).is_ok_and(|large| large));
+    Ok(before.and_then(|path| earlier::find(&path)))
 }
 
-/// Writes memory while its process runs on, until little is left or further rounds do not help. `areas`: what it has now. What comes after the first
-/// round waits in memory: files may be slower than the process.
-fn rounds(
+/// Where the checkpoint before this one is, if there was one.
+pub(super) fn before(pid: i32, settings: &Settings) -> Option<PathBuf> {
+    let series = settings.checkpoint_file.as_deref().map(Series::named);
+    let series = series.unwrap_or_else(|| Series::of(pid));
+    let name = series.before(settings.checkpoints, settings.checkpoint_limit)?;
+    Some(place(pid, &name))
+}
+
+/// Writes memory while its process runs on, until little is left or further rounds do not help. `areas`: what it has now. What comes may wait in
+/// memory: files may be slower than the process, which would change most of it again meanwhile.
+pub(super) fn rounds(
     memory: &mut Whole,
-    record: &mut Record<'_>,
-    cannot: impl Fn(io::Error) -> Stayed,
-    areas: impl Fn() -> Result<Vec<Area>, Stayed>,
-) -> Result<(), Stayed> {
+    record: &mut impl Sink,
+    cannot: impl Fn(io::Error) -> Refusal,
+    areas: impl Fn() -> Result<Vec<Area>, Refusal>,
+) -> Result<(), Refusal> {
     let room = load::available_memory()? / 4;
+    record.hold(room, 0);
     let mut rounds = Rounds::new(LITTLE);
-    let mut first = true;
     while memory.is_watched() {
         let areas = areas()?;
-        let mut look = memory.look(&areas)?;
-        if !first {
-            // It takes the kernel long to find memory: then there is more.
-            record.hold(room, look.bytes() * 2 + A_LITTLE);
-            look = memory.look(&areas)?;
-        }
+        let look = memory.look(&areas)?;
         log::debug!("save: {} bytes to be written", look.bytes());
         if rounds.next(look.bytes(), None) == Next::Stop {
-            if first {
-                break;
-            }
+            record.hold(room, look.bytes() * 2 + A_LITTLE);
             return Ok(());
         }
         fault::point("save.round")?;
         let began = Instant::now();
-        let sent = memory.send_round(&areas, &look, record.memory());
+        let sent = memory.send_round(&areas, &look, &mut record.memory());
         rounds.sent(sent.map_err(&cannot)?, began.elapsed());
-        first = false;
     }
     record.hold(room, procfs::status(memory.pid())?.vm_rss_bytes);
     Ok(())
@@ -232,48 +246,60 @@ fn head(
     threads: &[Thread],
     mut files: Vec<files::OpenFile>,
 ) -> io::Result<Head> {
-    let besides = |thread: &Thread| {
-        let status = procfs::status(thread.tid)?;
-        let of_all = if thread.tid == pid {
-            status.shared_pending
-        } else {
-            0
-        };
-        Ok(Besides {
-            name: procfs::comm(thread.tid)?,
-            signals: (status.pending | of_all) & !abi::bit(abi::SIGKILL),
-        })
-    };
     if let Some(private) = &saving.private {
         private.list(&mut files)?;
     }
     let private = saving.private.as_ref().map(|private| private.names.clone());
-    let command = std::fs::read(format!("/proc/{pid}/cmdline"))?;
-    let directory = std::fs::read_link(format!("/proc/{pid}/cwd"))?;
+    let (command, directory) = command_of(pid)?;
     let taken = SystemTime::now().duration_since(UNIX_EPOCH);
     Ok(Head {
         taken: taken.map_or(0, |since| since.as_secs()),
         pid,
-        threads: threads.iter().map(besides).collect::<io::Result<_>>()?,
-        command: String::from_utf8_lossy(&command)
-            .trim_end_matches('\0')
-            .replace('\0', " "),
-        directory: directory.to_string_lossy().into_owned(),
+        threads: threads
+            .iter()
+            .map(|thread| besides(pid, thread))
+            .collect::<io::Result<_>>()?,
+        command,
+        directory,
         umask: procfs::status(pid)?.umask,
         files,
         settings: saving.settings.clone(),
         earlier: None,
+        alarms: alarms::Alarms::default(),
         private: private.unwrap_or_default(),
     })
 }
 
+/// What a thread has that its image does not tell.
+pub(super) fn besides(pid: i32, thread: &Thread) -> io::Result<Besides> {
+    let status = procfs::status(thread.tid)?;
+    let of_all = if thread.tid == pid {
+        status.shared_pending
+    } else {
+        0
+    };
+    Ok(Besides {
+        name: procfs::comm(thread.tid)?,
+        signals: (status.pending | of_all) & !abi::bit(abi::SIGKILL),
+    })
+}
+
+/// The command line of a process, and its directory.
+pub(super) fn command_of(pid: i32) -> io::Result<(String, String)> {
+    let command = std::fs::read(format!("/proc/{pid}/cmdline"))?;
+    let directory = std::fs::read_link(format!("/proc/{pid}/cwd"))?;
+    let words = String::from_utf8_lossy(&command);
+    let command = words.trim_end_matches('\0').replace('\0', " ");
+    Ok((command, directory.to_string_lossy().into_owned()))
+}
+
 /// Leaves out what the process has only here and now.
-fn make_lasting(meta: &mut Meta, asked: Option<(i32, i64)>) -> io::Result<()> {
-    let areas = std::mem::take(&mut meta.areas);
-    meta.areas = areas.into_iter().map(whole::own).collect();
-    (meta.held, meta.looks, meta.home_marks) = (Vec::new(), Vec::new(), None);
+pub(super) fn make_lasting(program: &mut Program, asked: Option<(i32, i64)>) -> io::Result<()> {
+    let areas = std::mem::take(&mut program.areas);
+    program.areas = areas.into_iter().map(whole::own).collect();
+
     match asked {
-        Some((tid, value)) => match meta.threads.iter_mut().find(|thread| thread.tid == tid) {
+        Some((tid, value)) => match program.threads.iter_mut().find(|thread| thread.tid == tid) {
             Some(thread) => answer(thread, value),
             None => Ok(()),
         },

@@ -9,14 +9,14 @@ use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
-use crate::home::mover::begun::Begun;
 use crate::home::mover::errands::{map_stubs, send};
+use crate::home::mover::interrupted::begun::Begun;
+use crate::home::mover::interrupted::{lasting, times, transfers, waits};
 use crate::home::mover::stop::{self, GoesOn};
-use crate::home::mover::{stubs, times, transfers, waits};
+use crate::home::mover::stubs;
 use crate::image::{Area, Thread, capture, check};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::fault;
-use crate::migrate::source::Stayed;
 use crate::migrate::tracee;
 use crate::sys::process::random;
 use crate::sys::socket::{AbstractListener, peer_pid};
@@ -24,6 +24,7 @@ use crate::sys::stub;
 use crate::sys::{mem, tracked};
 use crate::syscall::Fds;
 use crate::wire::channel::{DATA, FRAME, FRAME_SIZE, stub_of};
+use crate::wire::refusal::Refusal;
 
 /// An alternate stack that `rt_sigreturn` finds invalid and therefore ignores: the process keeps the one that it has, which cannot be
 /// read from outside.
@@ -50,7 +51,7 @@ pub fn seize(
     warden: &mut UnixStream,
     lost: &str,
     begun: Begun,
-) -> Result<Held, Stayed> {
+) -> Result<Held, Refusal> {
     seize_as(pid, tids, filters, warden, lost, begun, GoesOn::Itself)
 }
 
@@ -63,11 +64,19 @@ pub fn seize_as(
     lost: &str,
     mut begun: Begun,
     goes_on: GoesOn,
-) -> Result<Held, Stayed> {
+) -> Result<Held, Refusal> {
     fault::point("source.stop")?;
     let given = tids.len();
-    let entered = stop::stop(pid, &mut tids, warden, &mut begun, goes_on)
-        .and_then(|areas| enter(pid, &tids, areas, (filters, lost), &begun));
+    let may_not = match goes_on {
+        GoesOn::Together => check::why_not_together,
+        _ => check::why_not,
+    };
+    let entered = stop::stop(pid, &mut tids, warden, &mut begun, goes_on).and_then(|areas| {
+        match may_not(pid, &areas, filters) {
+            Some(why) => Err(Refusal::lasting(why)),
+            None => enter(pid, &tids, areas, (lost, goes_on), &begun),
+        }
+    });
     match entered {
         Ok(entry) => accept(entry),
         Err(why) => {
@@ -75,7 +84,7 @@ pub fn seize_as(
             for tid in tids.into_iter().skip(given) {
                 let _ = match waits::into_call(pid, tid) {
                     // It is let go when this mover ends, which is soon.
-                    Ok(Some(task)) => task.cont(0).map(drop),
+                    Ok(Some(task)) => waits::enter(task),
                     _ => tracee::detach(tid),
                 };
             }
@@ -95,12 +104,9 @@ fn enter(
     pid: i32,
     tids: &[i32],
     mut areas: Vec<Area>,
-    (filters, lost): (u32, &str),
+    (lost, goes_on): (&str, GoesOn),
     begun: &Begun,
-) -> Result<Entry, Stayed> {
-    if let Some(why) = check::why_not(pid, &areas, filters) {
-        return Err(Stayed(why));
-    }
+) -> Result<Entry, Refusal> {
     let mut threads = Vec::with_capacity(tids.len());
     for tid in tids {
         let mut thread = capture::thread_state(*tid, &areas)?;
@@ -115,6 +121,9 @@ fn enter(
     for thread in &mut threads {
         times::leaves(pid, thread, begun)?;
         times::goes_on(pid, &stubs, thread, begun)?;
+        if goes_on != GoesOn::Itself {
+            lasting::leaves(pid, thread, begun)?;
+        }
     }
     stubs::mark_ours(base, &mut areas)?;
     let channels = free_descriptors(pid, threads.len())?;
@@ -134,6 +143,13 @@ fn enter(
             let greeting = thread.tid.to_le_bytes();
             data.connect_abstract(&name).greeting(&greeting).lost(lost)
         })?;
+        if goes_on != GoesOn::Itself {
+            let (regs, at) = (
+                lasting::goes_on(pid, thread.stub, thread)?,
+                thread.stub + FRAME,
+            );
+            mem::write_all(pid, at, &frame(thread, &regs, at))?;
+        }
     }
     for thread in &threads {
         start(thread.tid, thread.stub)?;
@@ -148,9 +164,12 @@ fn enter(
 
 /// The frame in the stub at `at` by which a thread goes on where it was, without us; `None`: it has no room there.
 pub fn way_back(thread: &Thread, at: u64) -> io::Result<Option<Vec<u8>>> {
-    let (regs, place) = (transfers::ends(thread)?, at + FRAME);
-    let frame = stub::frame::build(&regs, &thread.xsave, thread.mask, KEEP_ALTSTACK, place);
+    let frame = frame(thread, &transfers::ends(thread)?, at + FRAME);
     Ok(Some(frame).filter(|frame| frame.len() as u64 <= FRAME_SIZE))
+}
+
+fn frame(thread: &Thread, regs: &[u64; 27], place: u64) -> Vec<u8> {
+    stub::frame::build(regs, &thread.xsave, thread.mask, KEEP_ALTSTACK, place)
 }
 
 /// Puts the stub of a thread in its place, where `base` is the first one's. `with` says what it is to do besides leading back.
@@ -159,10 +178,10 @@ pub fn write_stub(
     base: u64,
     thread: &Thread,
     with: impl FnOnce(stub::Data) -> stub::Data,
-) -> Result<(), Stayed> {
+) -> Result<(), Refusal> {
     let at = thread.stub;
     let frame = way_back(thread, at)?
-        .ok_or_else(|| Stayed("its processor state is larger than the stub's frame".to_owned()))?;
+        .ok_or_else(|| Refusal::lasting("its processor state is larger than the stub's frame"))?;
     let data = stub::Data::new(thread.channel_fd)
         .rollback(at + FRAME)
         .follows(base);
@@ -174,7 +193,7 @@ pub fn write_stub(
 }
 
 /// Numbers for the channels that the process does not use, under its limit.
-pub fn free_descriptors(pid: i32, wanted: usize) -> Result<Vec<i32>, Stayed> {
+pub fn free_descriptors(pid: i32, wanted: usize) -> Result<Vec<i32>, Refusal> {
     let limit = tracked::open_files_limit(pid)?.min(Fds::END as u64);
     let used = tracked::descriptors(pid)?;
     let free: Vec<i32> = (3..limit as i32)
@@ -185,8 +204,8 @@ pub fn free_descriptors(pid: i32, wanted: usize) -> Result<Vec<i32>, Stayed> {
     if free.len() == wanted {
         Ok(free)
     } else {
-        Err(Stayed(
-            "it has no free file descriptor for its channel".to_owned(),
+        Err(Refusal::lasting(
+            "it has no free file descriptor for its channel",
         ))
     }
 }
@@ -198,7 +217,7 @@ fn start(pid: i32, base: u64) -> io::Result<()> {
 }
 
 /// Takes the connections of all threads, each of which says its number.
-fn accept(entry: Entry) -> Result<Held, Stayed> {
+fn accept(entry: Entry) -> Result<Held, Refusal> {
     let Entry {
         pid,
         listener,
@@ -208,12 +227,12 @@ fn accept(entry: Entry) -> Result<Held, Stayed> {
     let mut channels = BTreeMap::new();
     for _ in &threads {
         let channel: OwnedFd = listener.accept(stop::WAIT).map_err(|error| {
-            Stayed(format!(
+            Refusal::lasting(format!(
                 "it could not connect to its mover (another network namespace?): {error}"
             ))
         })?;
         if peer_pid(&channel)? != pid {
-            return Err(Stayed("something else connected to the mover".to_owned()));
+            return Err(Refusal::lasting("something else connected to the mover"));
         }
         let mut stream = UnixStream::from(channel);
         let mut tid = [0; 4];
@@ -224,7 +243,7 @@ fn accept(entry: Entry) -> Result<Held, Stayed> {
     for thread in threads {
         let channel = channels
             .remove(&thread.tid)
-            .ok_or_else(|| Stayed("a thread did not connect to the mover".to_owned()))?;
+            .ok_or_else(|| Refusal::lasting("a thread did not connect to the mover"))?;
         held.push(HeldThread {
             deputy: Deputy::new(channel, thread.stub, thread.channel_fd),
             thread,

@@ -4,18 +4,18 @@
 use std::io;
 use std::os::unix::net::UnixStream;
 
-use crate::home::mover::begun::Begun;
 use crate::home::mover::errands;
+use crate::home::mover::interrupted::begun::Begun;
+use crate::home::mover::interrupted::{times, transfers, transfers_back, waits};
 use crate::home::mover::stop::{self, GoesOn};
-use crate::home::mover::{
-    FromMover, OutJob, seize, stubs, times, transfers, transfers_back, waits,
-};
+use crate::home::mover::{FromMover, OutJob, seize, stubs};
 use crate::image::Moment;
 use crate::image::clocks::Clocks;
 use crate::image::copier::is_anonymous;
 use crate::image::ranges::Range;
-use crate::image::{Area, HomeId, Meta, Resume, Thread, areas, capture, check, vdso};
-use crate::migrate::source::Stayed;
+use crate::image::{
+    Area, HomeId, Logbook, Meta, Program, Seat, Thread, areas, capture, check, vdso,
+};
 use crate::migrate::{fault, tracee};
 use crate::sys::limits::{self, RLIMIT_STACK};
 use crate::sys::locked;
@@ -25,9 +25,11 @@ use crate::sys::smaps::{self, Noted};
 use crate::sys::tracked;
 use crate::sys::writes::{self, WriteWatch};
 use crate::sys::{mem, procfs};
+use crate::syscall::Resume;
 use crate::wire::channel::{FRAME, STAGING, stub_of};
 use crate::wire::cpu::Cpu;
 use crate::wire::frame::write_frame;
+use crate::wire::refusal::Refusal;
 
 /// Of a process with more memory, the kernel takes milliseconds to tell what it keeps of it.
 const LONG: u64 = 32 << 20;
@@ -37,7 +39,7 @@ pub fn watch(
     pid: i32,
     warden: &mut UnixStream,
     begun: &mut Begun,
-) -> Result<Option<WriteWatch>, Stayed> {
+) -> Result<Option<WriteWatch>, Refusal> {
     fault::point("source.watch")?;
     transfers_back::apart(pid, || {
         let (mut tids, mut cut) = (Vec::new(), Vec::new());
@@ -46,11 +48,11 @@ pub fn watch(
             open(pid, &tids, &areas, cut.last())
         });
         // A warden that was killed holds no calls.
-        let _ = write_frame(warden, &FromMover::RunsOn);
+        let _ = write_frame(warden, &FromMover::RunsOn(pid));
         // The first one has to make its last call still.
         for tid in tids.iter().skip(1).chain(tids.first()).copied() {
             let back = match &opened {
-                Ok(Some(Opened { first, .. })) if first.tid == tid => first.comes_back(),
+                Ok(Some(Watching { first, .. })) if first.tid == tid => first.comes_back(),
                 _ => Ok(()),
             };
             let cut = cut.iter().find(|cut| cut.thread.tid == tid);
@@ -70,7 +72,7 @@ struct Cut {
 }
 
 /// Those of all threads `tids`.
-fn cut_short(pid: i32, tids: &[i32], areas: &[Area], begun: &Begun) -> Result<Vec<Cut>, Stayed> {
+fn cut_short(pid: i32, tids: &[i32], areas: &[Area], begun: &Begun) -> Result<Vec<Cut>, Refusal> {
     let (base, _) = stubs::place(pid, areas)?;
     let mut found = Vec::new();
     for (at, tid) in (0..).zip(tids) {
@@ -96,13 +98,13 @@ fn let_go(pid: i32, tid: i32, cut: Option<&Cut>, begun: &mut Begun) -> io::Resul
     let in_call = waits::into_call(pid, tid)?;
     begun.goes_on(pid, tid)?;
     match in_call {
-        Some(task) => task.cont(0).map(drop),
+        Some(task) => waits::enter(task),
         None => tracee::detach(tid),
     }
 }
 
 /// The watch, if there can be one, and the thread that has made it.
-struct Opened {
+struct Watching {
     watch: Option<WriteWatch>,
     first: InCode,
 }
@@ -133,7 +135,7 @@ fn open(
     tids: &[i32],
     areas: &[Area],
     last: Option<&Cut>,
-) -> Result<Option<Opened>, Stayed> {
+) -> Result<Option<Watching>, Refusal> {
     let tid = tids[0];
     let thread = capture::thread_state(tid, areas)?;
     let (settled, mask) = (thread.registers()?, thread.mask);
@@ -165,7 +167,7 @@ fn open(
         mask,
         held,
     };
-    Ok(Some(Opened { watch, first }))
+    Ok(Some(Watching { watch, first }))
 }
 
 /// Where a process that runs has asked for huge pages. To ask the kernel for that takes long, and most have none.
@@ -213,29 +215,37 @@ pub fn noted(
 }
 
 /// The image of a process that runs, as far as it can be seen from outside.
-pub fn sketch(job: &OutJob, home: HomeId, needs: Cpu) -> Result<Meta, Stayed> {
+pub fn sketch(job: &OutJob, home: HomeId, needs: Cpu) -> Result<Meta, Refusal> {
     let mut areas = areas::ascending(areas::areas(job.pid)?);
     if let Some(why) = check::why_not(job.pid, &areas, job.filters) {
-        return Err(Stayed(why));
+        return Err(Refusal::lasting(why));
     }
     let (stub, _) = stubs::place(job.pid, &areas)?;
     stubs::mark_ours(stub, &mut areas)?;
     let clocks = Clocks::here();
     Ok(Meta {
-        home,
-        stub,
-        threads: vec![Thread {
-            tid: job.pid,
-            ..Thread::default()
-        }],
-        vdso_hash: vdso::hash(job.pid, &areas)?,
-        areas,
-        stack_limit: limits::of(job.pid, RLIMIT_STACK)?,
-        monotonic_offset_ns: clocks.monotonic - clocks.real,
-        boottime_offset_ns: clocks.boottime - clocks.real,
-        sent: Moment::now(0),
-        needs,
-        comm: procfs::comm(job.pid)?,
-        ..Meta::default()
+        program: Program {
+            stub,
+            threads: vec![Thread {
+                tid: job.pid,
+                ..Thread::default()
+            }],
+            vdso_hash: vdso::hash(job.pid, &areas)?,
+            areas,
+            stack_limit: limits::of(job.pid, RLIMIT_STACK)?,
+            sent: Moment::now(0),
+            needs,
+            comm: procfs::comm(job.pid)?,
+            ..Program::default()
+        },
+        seat: Seat {
+            home,
+            ..Seat::default()
+        },
+        journey: Logbook {
+            monotonic_offset_ns: clocks.monotonic - clocks.real,
+            boottime_offset_ns: clocks.boottime - clocks.real,
+            ..Logbook::default()
+        },
     })
 }

@@ -8,16 +8,14 @@ use std::os::unix::net::UnixStream;
 
 use crate::home::mover::{FromMover, OutJob};
 use crate::image::{areas, check, vdso};
-use crate::migrate::source::Stayed;
 use crate::migrate::tracee;
+use crate::sys::launch::NOT_STARTED;
 use crate::sys::ptrace::{Running, TRACEEXEC};
 use crate::sys::status::{EVENT_EXEC, EVENT_STOP, Status};
 use crate::sys::{abi, process, tracked};
 use crate::wire::control::Outcome;
 use crate::wire::frame::write_frame;
-
-/// Exit status of what was not started, as shells have it.
-const NOT_STARTED: u64 = 127;
+use crate::wire::refusal::Refusal;
 
 /// A program that is stopped, traced by this mover, before its first instruction.
 pub struct Begins {
@@ -26,7 +24,7 @@ pub struct Begins {
 }
 
 /// Attaches to mosrun, or who else is to become the program, tells the warden, and waits until it has executed that.
-pub fn wait_for_program(job: &OutJob, warden: &mut UnixStream) -> Result<Begins, Stayed> {
+pub fn wait_for_program(job: &OutJob, warden: &mut UnixStream) -> Result<Begins, Refusal> {
     let pid = job.pid;
     let running = Running::seize(pid, TRACEEXEC)?;
     if job.executes {
@@ -40,10 +38,10 @@ pub fn wait_for_program(job: &OutJob, warden: &mut UnixStream) -> Result<Begins,
         match tracee::wait(pid)? {
             Status::Event(EVENT_STOP, _) if executed => return Ok(Begins { errors }),
             Status::Event(EVENT_STOP, _) if job.executes => {
-                return Err(Stayed("it executes no program".to_owned()));
+                return Err(Refusal::lasting("it executes no program"));
             }
             Status::Exited(_) | Status::Signaled(..) => {
-                return Err(Stayed("it has ended".to_owned()));
+                return Err(Refusal::lasting("it has ended"));
             }
             Status::GroupStop(_) => tracee::listen(pid)?,
             status => {
@@ -64,11 +62,11 @@ pub fn wait_for_program(job: &OutJob, warden: &mut UnixStream) -> Result<Begins,
 
 impl Begins {
     /// What becomes of a program that did not get to its node.
-    pub fn failed(self, job: &OutJob, why: Stayed) -> Outcome {
+    pub fn failed(self, job: &OutJob, why: Refusal) -> Outcome {
         let pid = job.pid;
         let areas = areas::areas(pid);
         let unseen = areas.as_ref().err().and_then(check::unseen);
-        let why = unseen.unwrap_or(why.0);
+        let why = unseen.unwrap_or(why.to_string());
         if job.start == Some(false) {
             self.say(&no_way(job.node, &why));
             if exit(pid).is_err() {
@@ -80,7 +78,7 @@ impl Begins {
         let _ = tracee::detach(pid);
         match tracked::ends(pid) {
             true => Outcome::Gone,
-            false => Outcome::Stayed(why),
+            false => Outcome::Stayed(Refusal::lasting(why)),
         }
     }
 
@@ -115,11 +113,11 @@ fn end(pid: i32) {
 }
 
 /// Has a program that is stopped before its first instruction end as if mosrun had not found it.
-fn exit(pid: i32) -> Result<(), Stayed> {
+fn exit(pid: i32) -> Result<(), Refusal> {
     let regs = tracee::regs(pid)?;
     let gadget = vdso::find_syscall(pid, &areas::areas(pid)?)
-        .ok_or_else(|| Stayed("it has no vDSO".to_owned()))?;
-    let args = [NOT_STARTED, 0, 0, 0, 0, 0];
+        .ok_or_else(|| Refusal::lasting("it has no vDSO"))?;
+    let args = [NOT_STARTED as u64, 0, 0, 0, 0, 0];
     tracee::set_regs(pid, &regs.with_call(gadget, abi::SYS_EXIT_GROUP, args))?;
     Ok(tracee::detach(pid)?)
 }

@@ -4,17 +4,18 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use crate::home::mover::begun::Begun;
-use crate::home::mover::{FromMover, holds, looks, stubs, times, transfers_back};
+use crate::home::mover::interrupted::begun::Begun;
+use crate::home::mover::interrupted::{times, transfers_back};
+use crate::home::mover::{FromMover, holds, looks, stubs};
 use crate::image::{Area, areas, capture};
-use crate::migrate::source::Stayed;
 use crate::migrate::tracee;
 use crate::sys::errno::is_gone;
 use crate::sys::ptrace::Running;
 use crate::sys::status::Status;
 use crate::sys::turn::undisturbed;
-use crate::sys::{lent, process, procfs, stub};
+use crate::sys::{lent, process, procfs, stub, tracked};
 use crate::wire::frame::write_frame;
+use crate::wire::refusal::Refusal;
 
 /// How long a process may stay in the kernel before a move is given up.
 pub const WAIT: Duration = Duration::from_secs(2);
@@ -34,6 +35,15 @@ pub enum GoesOn {
     Itself,
     /// As another process, by another number.
     Another,
+    /// As another process with those that it shares with, all by their numbers.
+    Together,
+}
+
+impl GoesOn {
+    /// Whether its threads may have other numbers then.
+    fn renumbers(self) -> bool {
+        self != GoesOn::Itself
+    }
 }
 
 /// Seizes and stops every thread, also those that come up meanwhile; `tids` are those seized, in the order of their numbers but
@@ -44,7 +54,7 @@ pub fn stop(
     warden: &mut UnixStream,
     begun: &mut Begun,
     goes_on: GoesOn,
-) -> Result<Vec<Area>, Stayed> {
+) -> Result<Vec<Area>, Refusal> {
     let deadline = Instant::now() + WAIT;
     let mut outings = 0;
     let areas = loop {
@@ -72,7 +82,7 @@ pub fn stop(
         seized.reverse();
         tids.extend(&seized);
         all?;
-        write_frame(warden, &FromMover::Seized)?;
+        write_frame(warden, &FromMover::Seized(pid))?;
         each(tids, seized.clone(), |tid| stopped(pid, tid, deadline))?;
         for tid in seized {
             // It may have ended instead.
@@ -82,7 +92,7 @@ pub fn stop(
         }
     };
     if tids.is_empty() {
-        return Err(Stayed("it has ended".to_owned()));
+        return Err(Refusal::lasting("it has ended"));
     }
     transfers_back::check(pid, tids, &areas)?;
     holds::check(tids)?;
@@ -91,9 +101,12 @@ pub fn stop(
 
 /// Seizes threads and tells them to stop; `seized` are those that live. None should find that it is traced: each is told at once, and the
 /// first of a process, which stands for it, comes last.
-fn seize_all(tids: &[i32], seized: &mut Vec<i32>) -> Result<(), Stayed> {
+fn seize_all(tids: &[i32], seized: &mut Vec<i32>) -> Result<(), Refusal> {
     for tid in tids.iter().rev() {
-        match Running::seize(*tid, 0) {
+        let seize = || Running::seize(*tid, 0);
+        let by_warden = || tracked::tracer(*tid) == Some(process::parent());
+        // The warden may have let go before it was seen to trace.
+        match seize().or_else(|error| if by_warden() { Err(error) } else { seize() }) {
             Ok(thread) => {
                 seized.push(*tid);
                 match thread.interrupt() {
@@ -104,9 +117,9 @@ fn seize_all(tids: &[i32], seized: &mut Vec<i32>) -> Result<(), Stayed> {
             // It ended since it was listed.
             Err(_) if has_ended(*tid) => {}
             // Its warden does for a moment, as it makes a process: it is found again.
-            Err(_) if procfs::status(*tid).is_ok_and(|it| it.tracer == process::parent()) => {}
+            Err(_) if by_warden() => {}
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                return Err(Stayed(match lent::untraceable() {
+                return Err(Refusal::lasting(match lent::untraceable() {
                     Some(why) => why,
                     None => "it may not be traced: another process does, or it was not started by this user".to_owned(),
                 }));
@@ -121,8 +134,8 @@ fn seize_all(tids: &[i32], seized: &mut Vec<i32>) -> Result<(), Stayed> {
 fn each(
     tids: &mut Vec<i32>,
     some: Vec<i32>,
-    lives: impl Fn(i32) -> Result<bool, Stayed>,
-) -> Result<(), Stayed> {
+    lives: impl Fn(i32) -> Result<bool, Refusal>,
+) -> Result<(), Refusal> {
     for tid in some {
         if !lives(tid)? {
             tids.retain(|known| *known != tid);
@@ -142,7 +155,7 @@ fn leave_stub(
     tids: &mut Vec<i32>,
     begun: &mut Begun,
     deadline: Instant,
-) -> Result<(), Stayed> {
+) -> Result<(), Refusal> {
     loop {
         let mut inside = Vec::new();
         for tid in tids.iter() {
@@ -156,7 +169,7 @@ fn leave_stub(
             return Ok(());
         }
         if Instant::now() >= deadline || stubs::is_deputy(pid)? {
-            return Err(Stayed(stubs::AWAY.to_owned()));
+            return Err(Refusal::passing(stubs::AWAY));
         }
         each(tids, inside, |tid| to_next_call(pid, tid, deadline))?;
     }
@@ -164,7 +177,7 @@ fn leave_stub(
 
 /// Lets a thread that is in its stub run to the next call there, or the end of it: not by time, which may be over before it runs at all.
 /// False: it has ended.
-fn to_next_call(pid: i32, tid: i32, deadline: Instant) -> Result<bool, Stayed> {
+fn to_next_call(pid: i32, tid: i32, deadline: Instant) -> Result<bool, Refusal> {
     tracee::to_syscall(tid)?;
     let Some(status) = tracee::wait_until(tid, deadline)? else {
         return Err(busy());
@@ -181,12 +194,12 @@ fn to_next_call(pid: i32, tid: i32, deadline: Instant) -> Result<bool, Stayed> {
     stopped(pid, tid, deadline)
 }
 
-fn busy() -> Stayed {
-    Stayed("it is busy in the kernel and cannot be stopped now".to_owned())
+fn busy() -> Refusal {
+    Refusal::passing("it is busy in the kernel and cannot be stopped now")
 }
 
-fn halted() -> Stayed {
-    Stayed("it is stopped".to_owned())
+fn halted() -> Refusal {
+    Refusal::lasting("it is stopped")
 }
 
 /// Lets threads run on a little that cannot go on elsewhere from where they are: in the vDSO, or about to use a number that they will not
@@ -197,11 +210,12 @@ fn pass(
     tids: &mut Vec<i32>,
     deadline: Instant,
     warden: &mut UnixStream,
-) -> Result<bool, Stayed> {
+) -> Result<bool, Refusal> {
     let mut inside = Vec::new();
     for tid in tids.iter() {
-        let renumbered = goes_on == GoesOn::Another;
-        if capture::is_in_vdso(*tid, areas)? || renumbered && capture::has_number(pid, *tid)? {
+        if capture::is_in_vdso(*tid, areas)?
+            || goes_on.renumbers() && capture::has_number(pid, *tid)?
+        {
             inside.push(*tid);
         }
     }
@@ -210,7 +224,7 @@ fn pass(
     }
     let ran = |tid: &i32| procfs::schedule(*tid).ok();
     let before: Vec<_> = inside.iter().map(ran).collect();
-    write_frame(warden, &FromMover::RunsOn)?;
+    write_frame(warden, &FromMover::RunsOn(pid))?;
     for tid in &inside {
         // On a busy machine it is long before this one has a turn again: it comes no further than to a call.
         tracee::to_syscall(*tid)?;
@@ -223,13 +237,13 @@ fn pass(
     for tid in &inside {
         tracee::interrupt(*tid)?;
     }
-    write_frame(warden, &FromMover::Seized)?;
+    write_frame(warden, &FromMover::Seized(pid))?;
     each(tids, inside, |tid| stopped(pid, tid, deadline))?;
     Ok(true)
 }
 
 /// Waits for the stop; signals that come first are delivered as they would have been. False: the thread has ended.
-fn stopped(pid: i32, tid: i32, deadline: Instant) -> Result<bool, Stayed> {
+fn stopped(pid: i32, tid: i32, deadline: Instant) -> Result<bool, Refusal> {
     loop {
         let Some(status) = tracee::wait_until(tid, deadline)? else {
             return Err(busy());

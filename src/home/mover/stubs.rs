@@ -4,9 +4,9 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::image::{Area, Kind, areas};
-use crate::migrate::source::Stayed;
 use crate::sys::{abi, mem, procfs, stub, tracked};
 use crate::wire::channel::{BIG, CODE, DATA, PLACES, ROOM, STUB_SIZE, THREADS};
+use crate::wire::refusal::Refusal;
 
 /// Why a deputy is left alone.
 pub const AWAY: &str = "it is away, or another mover has it";
@@ -20,11 +20,11 @@ const LEAVES: Duration = Duration::from_secs(1);
 /// # Errors
 ///
 /// When it is away, or gone.
-pub fn must_be_here(pid: i32) -> Result<(), Stayed> {
+pub fn must_be_here(pid: i32) -> Result<(), Refusal> {
     let deadline = Instant::now() + LEAVES;
     while is_deputy(pid)? {
         if Instant::now() >= deadline {
-            return Err(Stayed(AWAY.to_owned()));
+            return Err(Refusal::passing(AWAY));
         }
         std::thread::sleep(A_LOOK);
     }
@@ -48,7 +48,7 @@ pub fn deputy(pid: i32) -> io::Result<Option<u64>> {
 
 /// The base of the first stub of a process whose first thread is there.
 pub fn serving(pid: i32) -> io::Result<Option<u64>> {
-    let areas = areas::areas(pid)?;
+    let areas = areas::anonymous_at(pid, &PLACES)?;
     let Some(base) = areas.iter().find_map(|area| stub_at(pid, area)) else {
         return Ok(None);
     };
@@ -58,7 +58,7 @@ pub fn serving(pid: i32) -> io::Result<Option<u64>> {
 }
 
 /// The stub's base, and whether it must be mapped: a process that has been away before still has its range.
-pub fn place(pid: i32, areas: &[Area]) -> Result<(u64, bool), Stayed> {
+pub fn place(pid: i32, areas: &[Area]) -> Result<(u64, bool), Refusal> {
     if let Some(base) = areas.iter().find_map(|area| stub_at(pid, area)) {
         return Ok((base, false));
     }
@@ -71,7 +71,7 @@ pub fn place(pid: i32, areas: &[Area]) -> Result<(u64, bool), Stayed> {
         .into_iter()
         .find(|start| free(*start))
         .map(|start| (start, true))
-        .ok_or_else(|| Stayed("its address space has no room for the stub".to_owned()))
+        .ok_or_else(|| Refusal::lasting("its address space has no room for the stub"))
 }
 
 /// The base of the stub that is in this area.
@@ -113,7 +113,7 @@ pub fn in_stub(pid: i32) -> bool {
 }
 
 /// Tells what is ours from the program's, which may have nothing where its guest's threads get their stubs.
-pub fn mark_ours(base: u64, areas: &mut [Area]) -> Result<(), Stayed> {
+pub fn mark_ours(base: u64, areas: &mut [Area]) -> Result<(), Refusal> {
     let room = base..base + ROOM;
     let divided = is_divided(base, areas);
     for area in areas.iter_mut().filter(|area| room.contains(&area.start)) {
@@ -121,7 +121,7 @@ pub fn mark_ours(base: u64, areas: &mut [Area]) -> Result<(), Stayed> {
         let others = base + THREADS <= area.start && area.end <= base + BIG;
         let part = divided && (is_code(area) || is_own(area, abi::PROT_READ | abi::PROT_WRITE));
         if !(is_like_stub(area) || part) || !(first || others) {
-            return Err(Stayed("it has memory in the room for its stubs".to_owned()));
+            return Err(Refusal::lasting("it has memory in the room for its stubs"));
         }
         area.kind = Kind::Stub;
     }

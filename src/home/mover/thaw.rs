@@ -10,7 +10,7 @@ use crate::home::mover::back::Arrival;
 use crate::home::mover::freeze::drop_memory;
 use crate::home::mover::park::{self, Parked};
 use crate::image::{Meta, pages, store};
-use crate::migrate::deputy::{Deputy, Frame};
+use crate::migrate::deputy::{Deputy, StubFrame};
 use crate::migrate::fault;
 use crate::migrate::source::FRAME_LIMIT;
 use crate::sys::process::random;
@@ -18,6 +18,7 @@ use crate::sys::{nameless, tracked, unix};
 use crate::wire::channel::{INLINE_IN, NO_CALL, Request};
 use crate::wire::control::Outcome;
 use crate::wire::frame::read_frame;
+use crate::wire::refusal::Refusal;
 
 /// Has frozen process `pid` go on; on failure it stays frozen, unless its image cannot be read at all.
 pub fn thaw(pid: i32) -> Outcome {
@@ -25,7 +26,7 @@ pub fn thaw(pid: i32) -> Outcome {
         Ok(Some(had)) => had,
         Ok(None) => return Outcome::Done,
         Err(_) if tracked::ends(pid) => return Outcome::Gone,
-        Err(error) => return Outcome::Stayed(error.to_string()),
+        Err(error) => return Outcome::Stayed(Refusal::lasting(error)),
     };
     match try_thaw(pid, &parked, file) {
         Ok(()) => Outcome::Done,
@@ -38,11 +39,11 @@ pub fn thaw(pid: i32) -> Outcome {
             if let Err(error) = unix::kill(pid, unix::SIGKILL) {
                 log::warn!("{pid}: {error}");
             }
-            Outcome::Stayed(error.to_string())
+            Outcome::Stayed(Refusal::lasting(error))
         }
         Err(error) => {
             tracked::say(pid, "\nmosrun: Re-freezing because un-freeze failed\n");
-            Outcome::Stayed(error.to_string())
+            Outcome::Stayed(Refusal::lasting(error))
         }
     }
 }
@@ -98,14 +99,14 @@ fn has_left(end: OwnedFd) -> io::Result<()> {
 /// The threads' deputies, by copies of the ends that the process holds.
 fn deputies(pid: i32, parked: &Parked, meta: &Meta) -> io::Result<Vec<Deputy>> {
     let ends = &parked.fds[1..];
-    if ends.len() != meta.threads.len() || meta.threads.is_empty() {
+    if ends.len() != meta.program.threads.len() || meta.program.threads.is_empty() {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             "the image is not of this process's threads",
         ));
     }
     let mut deputies = Vec::with_capacity(ends.len());
-    for (thread, end) in meta.threads.iter().zip(ends) {
+    for (thread, end) in meta.program.threads.iter().zip(ends) {
         let mut deputy = Deputy::new(park::take(pid, *end)?, thread.stub, thread.channel_fd);
         synchronize(&mut deputy)?;
         deputies.push(deputy);
@@ -127,9 +128,9 @@ fn synchronize(deputy: &mut Deputy) -> io::Result<()> {
     deputy.send(&request, &mark)?;
     loop {
         match deputy.read_frame()? {
-            Frame::Reply { out, .. } if out == mark => return Ok(()),
-            Frame::Reply { .. } => {}
-            Frame::Signal(info) => deputy.signals.push_back(info),
+            StubFrame::Reply { out, .. } if out == mark => return Ok(()),
+            StubFrame::Reply { .. } => {}
+            StubFrame::Signal(info) => deputy.signals.push_back(info),
         }
     }
 }

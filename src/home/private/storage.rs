@@ -11,11 +11,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::config::Paths;
 use crate::config::private::{PrivateDir, Whose};
-use crate::config::{Paths, PrivateConf};
 use crate::home::private::{Directories, Lead};
 use crate::home::saved::private::Private;
 use crate::sys::{procfs, unix};
+use crate::wire::client::Client;
 
 /// Where there is no directory for them, they are in memory, and not more than this.
 const MEMORY: &str = "/dev/shm";
@@ -50,7 +51,7 @@ impl Storage {
     ///
     /// When there is no place for any.
     pub fn create(names: Directories) -> io::Result<Storage> {
-        let conf = PrivateConf::read(&Paths::from_env().private()).map_err(io::Error::other)?;
+        let conf = Client::private_conf(&Paths::from_env())?;
         let place = conf.place(Whose::Own);
         let granted = |place: &PrivateDir| u64::from(place.limit) * MEGABYTE;
         let on_disk = place.map(|place| {
@@ -138,7 +139,7 @@ impl Storage {
         let mut sum = 0;
         let mut count = |facts: &Metadata| {
             if counted.insert(facts.ino()) {
-                sum += facts.blocks() * BLOCK;
+                sum += contents(facts.blocks() * BLOCK, facts.len());
             }
         };
         count_below(&self.root, &mut count);
@@ -166,13 +167,25 @@ impl Drop for Storage {
     }
 }
 
+/// How much of the space of a file of this length its contents take. File systems count what they need to find them, and what they hold ready for more:
+/// that depends on how it was written. But what lies behind its end can be wanted, and has no bounds.
+fn contents(space: u64, len: u64) -> u64 {
+    const PAGE: u64 = 4096;
+    let whole = len.next_multiple_of(PAGE);
+    match (whole..=2 * whole + 4 * PAGE).contains(&space) {
+        true => whole,
+        false => space,
+    }
+}
+
 fn count_below(dir: &Path, count: &mut impl FnMut(&Metadata)) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         // It may have been removed just now.
         if let Ok(facts) = entry.metadata() {
-            count(&facts);
-            if facts.is_dir() {
-                count_below(&entry.path(), count);
+            // Space of directories is no contents.
+            match facts.is_dir() {
+                true => count_below(&entry.path(), count),
+                false => count(&facts),
             }
         }
     }
@@ -213,5 +226,23 @@ fn sweep(place: &Path) {
             // Somebody else may be at it.
             let _ = fs::remove_dir_all(&path);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_contents_count() {
+        const MANY: u64 = 3 << 20;
+        assert_eq!(
+            contents(MANY + 4096, MANY),
+            MANY,
+            "with a list of its parts"
+        );
+        assert_eq!(contents(MANY + MANY / 2, MANY - 1), MANY, "more is ready");
+        assert_eq!(contents(8192, MANY), 8192, "holes take none");
+        assert_eq!(contents(MANY, 10), MANY, "kept behind its end");
     }
 }

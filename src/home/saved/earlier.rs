@@ -2,11 +2,14 @@
 //!
 //! That is the one before it if that is complete by itself, else the one that this needs: so none needs more than one.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::home::saved::Saved;
+use crate::home::saved::tree::record::SavedTree;
+use crate::image::depot::Table;
 use crate::image::depot::put::Earlier;
 use crate::sys::unix;
 
@@ -27,9 +30,58 @@ pub fn find(path: &Path) -> Option<(Earlier, PathBuf)> {
 }
 
 fn open(path: &Path) -> Option<(Saved, File)> {
+    let file = safe(path)?;
+    let saved = Saved::open(file.try_clone().ok()?).ok()?;
+    Some((saved, file))
+}
+
+/// The file there, if nobody else can change it.
+fn safe(path: &Path) -> Option<File> {
     let file = File::open(path).ok()?;
     let facts = file.metadata().ok()?;
     let safe = facts.is_file() && facts.uid() == unix::euid() && facts.mode() & ALL_WRITE == 0;
-    let saved = safe.then(|| Saved::open(file.try_clone().ok()?).ok())??;
+    safe.then_some(file)
+}
+
+/// The same for processes that are saved together.
+pub struct Former {
+    pub file: File,
+    pub path: PathBuf,
+    /// Where the memory of each was, by its number.
+    tables: BTreeMap<i32, Table>,
+}
+
+impl Former {
+    /// As [`find`].
+    pub fn find(path: &Path) -> Option<Former> {
+        let (saved, file) = open_tree(path)?;
+        let Some(name) = saved.tree.earlier.clone() else {
+            return Some(Former::of(saved, file, path));
+        };
+        let path = path.with_file_name(Path::new(&name).file_name()?);
+        let (saved, file) = open_tree(&path)?;
+        (saved.tree.earlier.is_none()).then(|| Former::of(saved, file, &path))
+    }
+
+    fn of(saved: SavedTree, file: File, path: &Path) -> Former {
+        let pids: Vec<i32> = saved.tree.living().map(|member| member.pid).collect();
+        let tables = saved.programs.into_iter().map(|(_, table)| table);
+        Former {
+            file,
+            path: path.to_owned(),
+            tables: pids.into_iter().zip(tables).collect(),
+        }
+    }
+
+    /// What there is of one of them.
+    pub fn of_process(&mut self, pid: i32) -> Option<Earlier> {
+        let (table, file) = (self.tables.remove(&pid)?, self.file.try_clone().ok()?);
+        Some(Earlier { file, table })
+    }
+}
+
+fn open_tree(path: &Path) -> Option<(SavedTree, File)> {
+    let file = safe(path)?;
+    let saved = SavedTree::open(file.try_clone().ok()?).ok()?;
     Some((saved, file))
 }

@@ -2,22 +2,24 @@
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Seek, SeekFrom, Write};
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::io::{self, Seek, SeekFrom};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use crate::sys::{numbers, process, procfs, unix};
+use crate::sys::locks::{self, Lock};
+use crate::sys::{backing, numbers, process, procfs, unix};
 
-/// Flags of an open file that are not those of the call that made it.
-const CREATE: u32 = 0o100 | 0o200 | 0o1000;
-const CLOEXEC: u32 = 0o200_0000;
-const ACCESS: u32 = 3;
+/// Flags that were for the call by which a file was opened first: to make it, to cut it, to follow no link, to give it no name.
+pub(super) const CREATE: u32 = 0o100 | 0o200 | 0o1000 | 0o40_0000 | 0o2000_0000;
+pub(super) const CLOSE_ON_EXEC: u32 = 0o200_0000;
+pub(super) const ACCESS: u32 = 3;
 /// Standard input, output and error.
 const STANDARD: std::ops::Range<i32> = 0..3;
-const DELETED: &str = " (deleted)";
+pub(super) const DELETED: &str = " (deleted)";
 
 /// What a descriptor stands for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,8 +43,8 @@ pub enum What {
 }
 
 impl What {
-    /// How many bytes of it are in the checkpoint.
-    pub fn contents(self) -> Option<u64> {
+    /// How long the file is whose contents are in the checkpoint.
+    pub fn length(self) -> Option<u64> {
         match self {
             What::Unlinked { bytes } | What::Private { bytes, .. } => Some(bytes),
             _ => None,
@@ -62,24 +64,30 @@ pub struct OpenFile {
     pub position: u64,
     /// A lower descriptor that stands for the same open file.
     pub same_as: Option<i32>,
+    /// A lower descriptor that has the contents of the same unlinked file.
+    pub contents_of: Option<i32>,
+    pub locks: Vec<Lock>,
+    /// Which of its contents are in the checkpoint, by offset and length; the rest is zeros. `None`: all.
+    pub parts: Option<Vec<(u64, u64)>>,
+    /// When a private file was changed last.
+    pub modified: Option<SystemTime>,
+    /// The private file that this is another name of.
+    pub link_of: Option<i32>,
     /// Where the contents are that are to be saved, if not behind the descriptor.
     #[serde(skip)]
     pub source: Option<PathBuf>,
 }
 
 impl OpenFile {
-    /// Whether it can be read.
-    pub fn reads(&self) -> bool {
-        self.flags & ACCESS != 1
-    }
-
-    /// Whether it can be written.
-    pub fn writes(&self) -> bool {
-        self.flags & ACCESS != 0
-    }
-
     fn closes_on_exec(&self) -> bool {
-        self.flags & CLOEXEC != 0
+        self.flags & CLOSE_ON_EXEC != 0
+    }
+
+    /// The parts of its contents that are in the checkpoint, by offset and length.
+    pub fn parts(&self) -> Vec<(u64, u64)> {
+        let all = || self.what.length().map(|bytes| (0, bytes));
+        let parts = self.parts.clone();
+        parts.unwrap_or_else(|| all().into_iter().collect())
     }
 
     /// Opens it again, or another file in its place.
@@ -90,13 +98,42 @@ impl OpenFile {
             .read(access != 1)
             .write(access != 0)
             .create(another && access != 0)
-            .custom_flags((self.flags & !(ACCESS | CREATE | CLOEXEC)) as i32);
+            .custom_flags((self.flags & !(ACCESS | CREATE | CLOSE_ON_EXEC)) as i32);
         let mut file = options.open(path)?;
         if self.position > 0 && self.what != What::Device {
             file.seek(SeekFrom::Start(self.position))?;
         }
         Ok(file)
     }
+
+    /// The same of a file without a name.
+    fn open_unlinked(&self, contents: &File) -> io::Result<File> {
+        // The first is of files that never had a name. The other says how a disk is used, and not all kernels take it for files in memory.
+        const DIRECTORY: u32 = 0o20_0000;
+        const DIRECT: u32 = 0o4_0000;
+        let flags = self.flags & !(DIRECTORY | DIRECT);
+        let path = format!("/proc/self/fd/{}", contents.as_raw_fd());
+        OpenFile {
+            flags,
+            ..self.clone()
+        }
+        .open(&path, false)
+    }
+}
+
+/// The parts of a file of which there is something, but for small holes; `None`: that is all, or the file system does not know.
+pub(super) fn parts(path: &Path, bytes: u64) -> Option<Vec<(u64, u64)>> {
+    /// A list of smaller ones could be longer than their zeros when those are packed.
+    const SMALL: u64 = 64 << 10;
+    let data = backing::data(&File::open(path).ok()?, 0, bytes).ok()?;
+    let mut parts: Vec<(u64, u64)> = Vec::new();
+    for (from, to) in data {
+        match parts.last_mut() {
+            Some((start, len)) if from - (*start + *len) < SMALL => *len = to - *start,
+            _ => parts.push((from, to - from)),
+        }
+    }
+    Some(parts).filter(|parts| parts[..] != [(0, bytes)])
 }
 
 /// The open files of a process, but for the descriptors that are `ours`. What is `inherited` from outside can be done without.
@@ -115,9 +152,10 @@ pub fn of(pid: i32, ours: &[i32], inherited: &[String]) -> io::Result<Vec<OpenFi
                 true => What::Special,
                 false => what(pid, fd, &path)?,
             };
-            Ok((procfs::open_file(pid, fd)?, what))
+            let facts = procfs::facts(pid, fd)?;
+            Ok((procfs::how_open(&facts)?, what, locks::parse(&facts)))
         };
-        let ((flags, position), what) = match read() {
+        let ((flags, position), what, locks) = match read() {
             // Without descriptors of ours it still runs, and has closed this one since.
             Err(error) if ours.is_empty() && error.kind() == io::ErrorKind::NotFound => continue,
             read => read?,
@@ -126,14 +164,19 @@ pub fn of(pid: i32, ours: &[i32], inherited: &[String]) -> io::Result<Vec<OpenFi
             other.path == path && process::same_open_file((pid, other.fd), (pid, fd)) == Some(true)
         };
         let same_as = files.iter().find(same).map(|other| other.fd);
+        let behind = PathBuf::from(format!("/proc/{pid}/fd/{fd}"));
+        let (what, contents_of) = once(pid, fd, what, &files);
         files.push(OpenFile {
+            parts: what.length().and_then(|bytes| parts(&behind, bytes)),
             fd,
             what,
             path,
             flags,
             position,
             same_as,
-            source: None,
+            contents_of,
+            locks,
+            ..OpenFile::default()
         });
     }
     for file in &mut files {
@@ -143,6 +186,25 @@ pub fn of(pid: i32, ours: &[i32], inherited: &[String]) -> io::Result<Vec<OpenFi
         }
     }
     Ok(files)
+}
+
+/// An unlinked file is kept once, whatever number of descriptors it has: what it is, and which of `others` has its contents.
+fn once(pid: i32, fd: i32, what: What, others: &[OpenFile]) -> (What, Option<i32>) {
+    if !matches!(what, What::Unlinked { .. }) {
+        return (what, None);
+    }
+    let file = |fd: i32| {
+        let facts = std::fs::metadata(format!("/proc/{pid}/fd/{fd}")).ok()?;
+        Some((facts.dev(), facts.ino()))
+    };
+    let own = file(fd);
+    let mut first = others
+        .iter()
+        .filter(|other| matches!(other.what, What::Unlinked { .. }) && other.contents_of.is_none());
+    match first.find(|other| own.is_some() && file(other.fd) == own) {
+        Some(other) => (What::Unlinked { bytes: 0 }, Some(other.fd)),
+        None => (what, None),
+    }
 }
 
 fn what(pid: i32, fd: i32, path: &str) -> io::Result<What> {
@@ -169,45 +231,53 @@ fn what(pid: i32, fd: i32, path: &str) -> io::Result<What> {
     })
 }
 
-fn is_terminal(path: &str) -> bool {
+pub(super) fn is_terminal(path: &str) -> bool {
     let path = path.strip_suffix(DELETED).unwrap_or(path);
     ["/dev/pts/", "/dev/tty", "/dev/console"]
         .iter()
         .any(|terminal| path.starts_with(terminal))
 }
 
+/// Takes a piece of a file: its descriptor's number, the offset there, and the contents.
+pub type Take<'a> = dyn FnMut(i32, u64, &[u8]) -> io::Result<()> + 'a;
+
 /// Has this process have the files of a checkpoint, by their numbers, with `others` in place of some. `contents` gives those of unlinked
-/// files, in parts, each with its descriptor's number.
+/// files, in pieces.
 ///
 /// # Errors
 ///
 /// Which one could not be opened, and why.
 pub fn reopen(
     files: &[OpenFile],
-    contents: impl FnOnce(&mut dyn FnMut(i32, &[u8]) -> io::Result<()>) -> io::Result<()>,
+    contents: impl FnOnce(&mut Take<'_>) -> io::Result<()>,
     others: &BTreeMap<i32, String>,
 ) -> io::Result<()> {
     let highest = files.iter().map(|file| file.fd).max();
     let mut unlinked = BTreeMap::new();
     for file in files {
-        if let (What::Unlinked { .. }, None) = (file.what, others.get(&file.fd)) {
+        if let (What::Unlinked { bytes }, None) = (file.what, file.contents_of) {
             // Out of the way of those that get their numbers before.
             let contents = numbers::above(&unix::memfd(c"unlinked")?, highest.unwrap_or(0) + 1)?;
-            unlinked.insert(file.fd, File::from(contents));
+            let contents = File::from(contents);
+            contents.set_len(bytes)?;
+            unlinked.insert(file.fd, contents);
         }
     }
-    contents(&mut |fd, part| match unlinked.get(&fd) {
-        Some(file) => { file }.write_all(part),
+    contents(&mut |fd, at, part| match unlinked.get(&fd) {
+        Some(file) => file.write_all_at(part, at),
         None => Ok(()),
     })?;
     for file in files {
-        if let Some(mut contents) = unlinked.remove(&file.fd) {
-            contents.seek(SeekFrom::Start(file.position))?;
-            numbers::put(contents.into(), file.fd, file.closes_on_exec())?;
-        } else if let Some(other) = file.same_as.filter(|_| !others.contains_key(&file.fd)) {
+        let contents = unlinked.get(&file.contents_of.unwrap_or(file.fd));
+        if let Some(other) = others.get(&file.fd) {
+            place(file, Some(other))?;
+        } else if let Some(other) = file.same_as {
             numbers::copy(other, file.fd, file.closes_on_exec())?;
+        } else if let Some(contents) = contents {
+            let opened = file.open_unlinked(contents)?;
+            numbers::put(opened.into(), file.fd, file.closes_on_exec())?;
         } else {
-            place(file, others.get(&file.fd))?;
+            place(file, None)?;
         }
     }
     Ok(())

@@ -6,30 +6,30 @@
 
 pub mod earlier;
 pub mod files;
+mod parts;
 pub mod private;
 pub mod record;
 pub mod series;
+pub mod tree;
 pub mod unfinished;
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
-use std::os::fd::AsRawFd;
-use std::path::Path;
+use std::io::{self, Read, Seek};
+use std::os::unix::fs::FileExt;
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::home::interface::Settings;
 use crate::home::saved::files::OpenFile;
-use crate::image::Meta;
+use crate::home::saved::parts::{PART, Reader, damaged, end_of, needed, read_text, reader};
+use crate::home::saved::tree::record::SavedTree;
+use crate::image::Program;
+use crate::image::alarms::Alarms;
 use crate::image::depot::Table;
 use crate::image::depot::take::{Files, Outlet};
 use crate::image::replace::Besides;
 use crate::image::store;
 
-/// The longest text: an image of 65,000 areas and 500 threads has less.
-const LONGEST: u32 = 64 << 20;
-const PART: usize = 1 << 20;
 const UNLINKED: &str = "its unlinked files";
 
 /// What mosrun has to see to before the process can be what it was.
@@ -49,6 +49,8 @@ pub struct Head {
     pub settings: Settings,
     /// The file beside it that has the rest of its memory, if it needs one.
     pub earlier: Option<String>,
+    /// Signals that it is to get after a time.
+    pub alarms: Alarms,
     /// Its private directories (`mosrun -X`).
     pub private: Vec<String>,
 }
@@ -56,14 +58,33 @@ pub struct Head {
 /// A checkpoint that is being read, up to what a method gives.
 pub struct Saved {
     pub head: Head,
-    pub meta: Meta,
-    rest: Rest,
+    pub program: Program,
+    rest: Body,
 }
 
-type Reader = store::Reader<BufReader<File>>;
+/// A checkpoint of one process, or of several.
+pub enum Checkpoint {
+    One(Box<Saved>),
+    Tree(Box<SavedTree>),
+}
+
+impl Checkpoint {
+    /// # Errors
+    ///
+    /// As [`Saved::open`].
+    pub fn open(file: File) -> io::Result<Checkpoint> {
+        let mut version = [0; 8];
+        match file.read_exact_at(&mut version, 0) {
+            Ok(()) if version == *store::SAVED_TREE => {
+                SavedTree::open(file).map(|tree| Checkpoint::Tree(Box::new(tree)))
+            }
+            _ => Saved::open(file).map(|saved| Checkpoint::One(Box::new(saved))),
+        }
+    }
+}
 
 /// What is not text.
-enum Rest {
+enum Body {
     /// It follows: version 1.
     Behind(Reader),
     Apart {
@@ -82,30 +103,35 @@ impl Saved {
     /// In words, when it is none, or damaged.
     pub fn open(mut file: File) -> io::Result<Saved> {
         const NONE: &str = "it is no checkpoint, or one of a later release of mos";
+        let none = || io::Error::new(io::ErrorKind::InvalidData, NONE);
         let mut version = [0; 8];
-        file.rewind()
-            .and_then(|()| file.read_exact(&mut version))
-            .map_err(|error| damaged(&error, NONE))?;
+        match file.rewind().and_then(|()| file.read_exact(&mut version)) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(none()),
+            read => read?,
+        }
         let (what, begins) = match &version {
             store::SAVED_1 => (store::SAVED_1, 0),
             store::SAVED => {
-                let text = end_of(&mut file).map_err(|error| damaged(&error, "its end"))?;
+                let text =
+                    end_of(&mut file, store::SAVED).map_err(|error| damaged(&error, "its end"))?;
                 (store::SAVED, text)
             }
-            _ => return Err(damaged(&io::ErrorKind::InvalidData.into(), NONE)),
+            _ => return Err(none()),
         };
-        let reader = |mut file: &File, at: u64| {
-            file.seek(SeekFrom::Start(at))?;
-            store::Reader::new(BufReader::with_capacity(PART, file.try_clone()?), what)
-        };
-        let mut rest = reader(&file, begins).map_err(|error| damaged(&error, "its end"))?;
+        let mut rest = reader(&file, begins, what).map_err(|error| damaged(&error, "its end"))?;
         let head = read_text(&mut rest).map_err(|error| damaged(&error, "its list of files"))?;
-        let meta: Meta = read_text(&mut rest).map_err(|error| damaged(&error, "its registers"))?;
-        meta.check()
+        let program: Program =
+            read_text(&mut rest).map_err(|error| damaged(&error, "its registers"))?;
+        program
+            .check()
             .map_err(|error| damaged(&error, "its registers"))?;
         if what == store::SAVED_1 {
-            let rest = Rest::Behind(rest);
-            return Ok(Saved { head, meta, rest });
+            let rest = Body::Behind(rest);
+            return Ok(Saved {
+                head,
+                program,
+                rest,
+            });
         }
         let mut unlinked = [0; 8];
         let table = rest
@@ -114,86 +140,85 @@ impl Saved {
         let table = table.map_err(|error| damaged(&error, "its table of memory"))?;
         let unlinked = match u64::from_le_bytes(unlinked) {
             0 => None,
-            at => Some(reader(&file, at).map_err(|error| damaged(&error, UNLINKED))?),
+            at => Some(reader(&file, at, what).map_err(|error| damaged(&error, UNLINKED))?),
         };
-        let rest = Rest::Apart {
+        let rest = Body::Apart {
             unlinked,
             table,
             file,
         };
-        Ok(Saved { head, meta, rest })
+        Ok(Saved {
+            head,
+            program,
+            rest,
+        })
     }
 
-    /// Contents of these files, which come in parts, each with its descriptor's number.
+    /// Contents of these files, which come in pieces, each with its descriptor's number and the offset there.
     ///
     /// # Errors
     ///
     /// Those of `take`, and when the checkpoint is damaged.
     pub fn contents(
         &mut self,
-        mut take: impl FnMut(i32, &[u8]) -> io::Result<()>,
+        mut take: impl FnMut(i32, u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let from = match &mut self.rest {
-            Rest::Behind(rest) => rest,
-            Rest::Apart {
+            Body::Behind(rest) => rest,
+            Body::Apart {
                 unlinked: Some(rest),
                 ..
             } => rest,
-            Rest::Apart { unlinked: None, .. } => return Ok(()),
+            Body::Apart { unlinked: None, .. } => return Ok(()),
         };
         let mut part = vec![0; PART];
-        for open in &self.head.files {
-            let mut bytes = open.what.contents().unwrap_or(0);
-            while bytes > 0 {
-                let part = &mut part[..bytes.min(PART as u64) as usize];
+        let files = self.head.files.iter();
+        for (fd, (mut at, len)) in
+            files.flat_map(|open| open.parts().into_iter().map(|part| (open.fd, part)))
+        {
+            let end = at.saturating_add(len);
+            while at < end {
+                let part = &mut part[..(end - at).min(PART as u64) as usize];
                 from.read_exact(part)
                     .map_err(|error| damaged(&error, UNLINKED))?;
-                take(open.fd, part)?;
-                bytes -= part.len() as u64;
+                take(fd, at, part)?;
+                at += part.len() as u64;
             }
         }
         Ok(())
     }
 
-    /// Reads all that is left, to see whether it is whole.
-    ///
-    /// # Errors
-    ///
-    /// When it is not.
-    pub fn check(self) -> io::Result<()> {
-        let checked = match self.rest {
-            Rest::Behind(rest) => rest.check(),
-            Rest::Apart {
-                unlinked,
-                table,
-                file,
-            } => {
-                let unlinked = unlinked.map_or(Ok(()), store::Reader::check);
-                unlinked.map_err(|error| damaged(&error, UNLINKED))?;
-                outlet(&self.head, &table, file)?.check()
-            }
-        };
-        checked.map_err(|error| damaged(&error, "its memory"))
-    }
-
-    /// What follows the files: the memory.
+    /// The memory. The contents of files have not been read from this.
     ///
     /// # Errors
     ///
     /// Those of an earlier checkpoint that it needs.
-    pub fn memory(self) -> io::Result<Box<dyn Read>> {
+    pub fn memory(mut self) -> io::Result<Box<dyn Read + Send>> {
+        if let Body::Behind(_) = self.rest {
+            self.contents(|_, _, _| Ok(()))?;
+        }
         Ok(match self.rest {
-            Rest::Behind(rest) => Box::new(rest),
-            Rest::Apart { table, file, .. } => Box::new(outlet(&self.head, &table, file)?),
+            Body::Behind(rest) => Box::new(Memory(rest)),
+            Body::Apart { table, file, .. } => Box::new(Memory(outlet(&self.head, &table, file)?)),
         })
     }
 
     /// Where its memory is; `None`: it has no table of that.
     fn table(self) -> Option<Table> {
         match self.rest {
-            Rest::Behind(_) => None,
-            Rest::Apart { table, .. } => Some(table),
+            Body::Behind(_) => None,
+            Body::Apart { table, .. } => Some(table),
         }
+    }
+}
+
+/// Says what it is that is damaged.
+struct Memory<R>(R);
+
+impl<R: Read> Read for Memory<R> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let read = self.0.read(bytes);
+        read.map_err(|error| damaged(&error, "its memory"))
     }
 }
 
@@ -203,50 +228,4 @@ fn outlet(head: &Head, table: &Table, own: File) -> io::Result<Outlet> {
         None => None,
     };
     Ok(Outlet::new(table, Files { own, earlier }))
-}
-
-/// Opens the one that the checkpoint `file` needs: it is beside that.
-fn needed(file: &File, name: &str) -> io::Result<File> {
-    let path = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
-    let beside = path.with_file_name(Path::new(name).file_name().unwrap_or_default());
-    File::open(beside).map_err(|error| {
-        let why = format!("it needs {name}, which cannot be opened: {error}");
-        io::Error::new(error.kind(), why)
-    })
-}
-
-/// Where the texts begin: the last thing that is written.
-fn end_of(file: &mut File) -> io::Result<u64> {
-    let mut end = [0; 16];
-    file.seek(SeekFrom::End(-(end.len() as i64)))?;
-    file.read_exact(&mut end)?;
-    let (at, mark) = end.split_at(8);
-    match mark == store::SAVED {
-        true => Ok(u64::from_le_bytes(at.try_into().expect("eight bytes"))),
-        false => Err(io::ErrorKind::UnexpectedEof.into()),
-    }
-}
-
-fn read_text<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<T> {
-    let mut length = [0; 4];
-    from.read_exact(&mut length)?;
-    let length = u32::from_le_bytes(length);
-    if length > LONGEST {
-        return Err(io::ErrorKind::InvalidData.into());
-    }
-    let mut text = vec![0; length as usize];
-    from.read_exact(&mut text)?;
-    ron::de::from_bytes(&text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
-}
-
-/// The file's own errors stay as they are.
-fn damaged(error: &io::Error, what: &str) -> io::Error {
-    use io::ErrorKind::{InvalidData, UnexpectedEof};
-    match error.kind() {
-        InvalidData | UnexpectedEof => io::Error::new(
-            InvalidData,
-            format!("{what}: it is damaged or incomplete ({error})"),
-        ),
-        kind => io::Error::new(kind, format!("{what}: {error}")),
-    }
 }

@@ -29,6 +29,11 @@ impl Series {
         }
     }
 
+    /// The name of the first one of a command that is a line of a file (`mosrun -S`), where many have one name.
+    pub fn of_line(&self, line: u64) -> String {
+        format!("{}-{line}.{}", self.name, self.first)
+    }
+
     /// The number of the one behind `taken` others; `most`: after so many, the first names are taken again (0: never).
     pub fn number(&self, taken: u32, most: u32) -> u32 {
         let taken = match most {
@@ -64,6 +69,8 @@ mod tests {
             names(Series::named("save.4"), 3),
             "save.4 save.5 save.6 save.4"
         );
+        assert_eq!(Series::named("my").of_line(7), "my-7.1");
+        assert_eq!(Series::named("save.4").of_line(7), "save-7.4");
         assert_eq!(Series::named("my").before(1, 0), None);
         assert_eq!(Series::named("my").before(4, 3).as_deref(), Some("my.3"));
         assert_eq!(names(Series::named("a.b"), 1), "a.b.1 a.b.1 a.b.1 a.b.1");

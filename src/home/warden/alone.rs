@@ -1,24 +1,63 @@
 //! Open files that only one process has: nobody else can see their position, or move it.
 
-use crate::sys::{process, procfs};
+use crate::sys::{connections, process, procfs};
 
 /// Whether no other process has what is open behind descriptor `fd` of process `pid`. Another one can have it from an ancestor, or have been
-/// sent it, and nothing but a look at all of them tells. Of those that may not be looked at, only the ones in the same session are suspected.
+/// sent it, and nothing but a look at all of them tells.
 pub fn has_alone(pid: i32, fd: i32) -> bool {
-    let session = |pid| procfs::stat(pid).map(|stat| stat.session);
-    let (Ok(processes), Ok(own)) = (procfs::processes(), session(pid)) else {
+    let Ok(processes) = procfs::processes() else {
         return false;
     };
+    // First: what is taken meanwhile is found below.
+    if is_sending(pid, &processes) {
+        return false;
+    }
     let has = |other: i32| match procfs::descriptors(other) {
         Ok(fds) => fds
             .into_iter()
             .any(|theirs| process::same_open_file((pid, fd), (other, theirs)) == Some(true)),
-        Err(_) => session(other).is_ok_and(|session| session == own),
+        Err(_) => is_suspected(other, pid),
     };
     let told = process::same_open_file((pid, fd), (pid, fd)) == Some(true);
     told && !processes
         .into_iter()
         .any(|other| other != pid && has(other))
+}
+
+/// Whether descriptors wait at the other end of a Unix socket of this process. Which they are, the kernel does not tell.
+fn is_sending(pid: i32, processes: &[i32]) -> bool {
+    let other_end = |(_, name): (i32, String)| {
+        let own = inode(&name).filter(|_| name.starts_with("socket:"))?;
+        let other = connections::other_end(own).ok()?.0?;
+        Some(format!("socket:[{other}]"))
+    };
+    let table = |pid: i32| procfs::fds(pid).unwrap_or_default().into_iter();
+    let ends: Vec<String> = table(pid).filter_map(other_end).collect();
+    let have_come = |other: i32, fd: i32| {
+        let facts = procfs::facts(other, fd).unwrap_or_default();
+        let count = facts.lines().find_map(|line| line.strip_prefix("scm_fds:"));
+        count.is_some_and(|count| count.trim() != "0")
+    };
+    let is_sent =
+        |other: &i32| table(*other).any(|(fd, name)| ends.contains(&name) && have_come(*other, fd));
+    !ends.is_empty() && processes.iter().filter(|other| **other != pid).any(is_sent)
+}
+
+/// Of `pipe:[…]` or `socket:[…]`.
+pub fn inode(name: &str) -> Option<u64> {
+    let (_, number) = name.strip_suffix(']')?.split_once(":[")?;
+    number.parse().ok()
+}
+
+/// Whether a process that may not be looked at is taken to have what process `pid` has open: it lives, and is of the same session.
+pub fn is_suspected(other: i32, pid: i32) -> bool {
+    let session = |pid| {
+        procfs::stat(pid)
+            .ok()
+            .filter(|stat| !stat.is_over())
+            .map(|stat| stat.session)
+    };
+    session(other).is_some_and(|its| session(pid).is_none_or(|own| own == its))
 }
 
 #[cfg(test)]

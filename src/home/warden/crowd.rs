@@ -41,7 +41,11 @@ impl Warden {
 
     fn another_place(&self, pid: i32) -> Option<Target> {
         let proc = self.procs.get(&pid)?;
-        if proc.native || proc.moving.is_some() || proc.frozen != Frozen::No {
+        if proc.native
+            || proc.attends.is_some()
+            || proc.moving.is_some()
+            || proc.frozen != Frozen::No
+        {
             return None;
         }
         let other = |node: &&Ipv4Addr| **node != self.me && proc.place != Place::Away(**node);

@@ -4,8 +4,7 @@ use std::io::{self, Read};
 use std::net::{Ipv4Addr, TcpStream};
 
 use crate::home::interface::Settings;
-use crate::home::mover::stubs;
-use crate::home::warden::proc::{Asked, Proc};
+use crate::home::warden::proc::{OwnRequest, Proc};
 use crate::home::warden::state::{Ctl, Warden};
 use crate::sys::{procfs, tracked, unix};
 use crate::wire::control::{Outcome, Place, Target};
@@ -155,6 +154,8 @@ impl Warden {
                     proc.returned(why);
                 }
             }
+            FromHost::Seen { pid, why, bytes } => self.has_been_seen(pid, &why, bytes),
+            FromHost::Note(note) => self.pass_note(note),
             FromHost::Shows { pid, at, page } => self.show(pid, at, &page),
             FromHost::Knows { pid, stream, door } => self.mailbox_knows(pid, (stream, door)),
             FromHost::Mail {
@@ -189,6 +190,7 @@ impl Warden {
         self.order_waits(pid);
         self.see_stop(pid);
         self.has_host(pid);
+        self.survives_from_now(pid);
     }
 
     /// A host has its guest no longer. It may have left again meanwhile, for another one.
@@ -265,7 +267,10 @@ impl Warden {
     /// A process has moved. Where it has asked for that itself, its call is made again: the signal comes then, as it would interrupt the call.
     pub fn notify_migration(&mut self, pid: i32) {
         let asked = self.procs.get(&pid).and_then(|proc| proc.asked.as_ref());
-        if !matches!(asked, Some(Asked::Moving { .. } | Asked::Done { .. })) {
+        if !matches!(
+            asked,
+            Some(OwnRequest::Moving { .. } | OwnRequest::Done { .. })
+        ) {
             self.signal_migration(pid);
         }
     }
@@ -314,7 +319,7 @@ impl Warden {
     /// A process that is away as far as is known, and of which no host speaks, may have rolled back.
     fn find(&mut self, pid: i32) {
         let lost = |proc: &Proc| matches!(proc.place, Place::Away(_)) && proc.ctl.is_none();
-        if !self.procs.get(&pid).is_some_and(lost) || stubs::is_deputy(pid).unwrap_or(false) {
+        if !self.procs.get(&pid).is_some_and(lost) || self.is_deputy(pid) {
             return;
         }
         self.at_home(pid);
@@ -352,6 +357,9 @@ impl Warden {
                 false => ToHost::Continue { pid },
             };
             self.to_host(ctl, &message);
+        }
+        if stopped {
+            self.refuse_next(pid);
         }
         if let Some(tracer) = tracer.filter(|_| !stopped) {
             self.call_home(pid, &format!("process {tracer} traces it"));

@@ -4,6 +4,7 @@ use crate::home::mover::{Freeze, Job, park};
 use crate::home::warden::proc::Moving;
 use crate::home::warden::state::Warden;
 use crate::wire::control::{Frozen, Outcome, Place, Target};
+use crate::wire::refusal::Refusal;
 
 /// Whether it is an order of the policy, which the user may forbid.
 pub fn is_automatic(to: Target) -> bool {
@@ -44,11 +45,11 @@ impl Warden {
                 self.outcome(pid, &moving, outcome);
             }
             Target::Node(node) if node != self.me => {
-                let frozen = Outcome::Stayed("it is frozen".to_owned());
+                let frozen = Outcome::Stayed(Refusal::lasting("it is frozen"));
                 self.outcome(pid, &moving, frozen);
             }
             Target::Save(_) => {
-                let frozen = Outcome::Stayed("it is frozen".to_owned());
+                let frozen = Outcome::Stayed(Refusal::lasting("it is frozen"));
                 self.outcome(pid, &moving, frozen);
             }
             _ => self.outcome(pid, &moving, Outcome::Done),
@@ -72,14 +73,14 @@ impl Warden {
                 proc.frozen = why;
                 Outcome::Done
             }
-            Err(error) => Outcome::Stayed(error.to_string()),
+            Err(error) => Outcome::Stayed(Refusal::lasting(error)),
         }
     }
 
     pub(super) fn start_freezer(&mut self, pid: i32, job: &Job) {
         if let Err(error) = self.start_mover(pid, job, None, None) {
             let why = format!("no mover could be started: {error}");
-            self.moved(pid, Outcome::Stayed(why));
+            self.moved(pid, Outcome::Stayed(Refusal::lasting(why)));
         }
     }
 
@@ -88,6 +89,7 @@ impl Warden {
         self.look_frozen(pid);
         self.has_saved(pid, &outcome);
         self.moved(pid, outcome);
+        self.scatter(pid);
         self.order_again(pid);
     }
 
@@ -98,7 +100,7 @@ impl Warden {
         let wanted = ordered.is_some_and(|moving| moving.to != Target::Continue);
         let outcome = match frozen == wanted {
             true => Outcome::Done,
-            false => Outcome::Stayed("its mover was killed".to_owned()),
+            false => Outcome::Stayed(Refusal::passing("its mover was killed")),
         };
         self.froze(pid, outcome);
     }

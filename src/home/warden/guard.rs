@@ -15,7 +15,7 @@ use crate::home::warden::received::Received;
 use crate::home::warden::safe::{Lender, Safe};
 use crate::home::warden::serve;
 use crate::home::warden::sessions::{self, Sessions};
-use crate::home::warden::state::Kept;
+use crate::home::warden::state::Guarded;
 use crate::sys::poll::{self, Interest};
 use crate::sys::unix::{self, Ended, Fork};
 use crate::sys::{lent, process, socket};
@@ -96,7 +96,7 @@ fn warden(
         .try_clone()
         .and_then(|record| Sessions::new(record, above.clone(), &job.settings));
     let served = sessions.and_then(|sessions| {
-        let kept = Kept {
+        let kept = Guarded {
             lender,
             sessions,
             private,

@@ -6,6 +6,7 @@
 use std::io;
 use std::os::unix::net::UnixStream;
 
+use crate::home::warden::ctl::is_stopped;
 use crate::home::warden::state::{Interruption, Warden};
 use crate::sys::ptrace::Running;
 use crate::sys::{procfs, stub};
@@ -15,6 +16,11 @@ use crate::wire::ctl::ToHost;
 impl Warden {
     /// A host asks for an interruption. It runs on a thread of its own: the process may be in the kernel for a while.
     pub fn interrupt(&mut self, ctl: u64, pid: i32) {
+        if ctl != 0 && is_stopped(pid) {
+            // It would seem to run for a moment each time. Its host asks again.
+            self.to_host(ctl, &ToHost::Interrupted { pid });
+            return;
+        }
         // Where no host asks, it is for all of the process: any thread will do.
         let tid = match ctl {
             0 => procfs::living(pid),

@@ -5,10 +5,11 @@ use std::net::Ipv4Addr;
 use crate::config::{Hosts, Named, Paths, UserView};
 use crate::home::bound;
 use crate::home::interface::Settings;
-use crate::home::mover::{park, stubs};
+use crate::home::mover::park;
 use crate::home::warden::proc::{Onlookers, Proc, Saves};
 use crate::home::warden::sessions::Inherited;
-use crate::home::warden::state::Warden;
+use crate::home::warden::state::{Mover, Warden};
+use crate::home::warden::survival::Survival;
 use crate::image::{areas, attributes, check};
 use crate::sys::{lent, process, procfs, unix};
 use crate::wire::client::Client;
@@ -40,6 +41,8 @@ impl Warden {
             returns: None,
             onlookers: Onlookers::default(),
             saves: Saves::of(pid, settings),
+            survival: Survival::default(),
+            attends: None,
         };
         self.procs.insert(pid, proc);
     }
@@ -54,7 +57,8 @@ impl Warden {
         self.add_heir(pid, inherited);
         // Its host says so when it has lived for a while.
         let there = self.procs.get(&parent).map(|proc| proc.place);
-        if let (Some(place @ Place::Away(_)), Ok(true)) = (there, stubs::is_deputy(pid))
+        if let Some(place @ Place::Away(_)) = there
+            && self.is_deputy(pid)
             && let Some(proc) = self.procs.get_mut(&pid)
         {
             proc.place = place;
@@ -110,7 +114,8 @@ impl Warden {
             .procs
             .keys()
             .copied()
-            .filter(|pid| !self.alive(*pid))
+            // What becomes of one that ends as it is saved its mover says.
+            .filter(|pid| !self.alive(*pid) && !self.movers_of(*pid).any(Mover::is_at_it))
             .collect();
         self.find_orphans();
         let mut at = 0;
@@ -141,6 +146,9 @@ impl Warden {
         let proc = self.procs.get(&pid)?;
         if let Some(progress) = self.progress(pid) {
             return Some(progress);
+        }
+        if let Some(first) = proc.attends {
+            return Some(format!("it waits for process {first}"));
         }
         if proc.place != Place::Home {
             let held = proc.held_away.as_ref();
@@ -199,6 +207,7 @@ impl Warden {
             frozen: proc.frozen,
             freezable: proc.settings.freezable && proc.moving.is_none(),
             needs: bound::portable(pid, &self.cpu).filter(|_| !proc.saw_more),
+            whole: self.runs.as_ref().is_some_and(|runs| runs.is_whole(pid)),
         };
         let here = |proc: &Proc| proc.place == Place::Home && !proc.native;
         let procs = self.procs.iter().filter(|(_, proc)| here(proc));
@@ -231,6 +240,7 @@ impl Warden {
             cpu_away_ns: self.ledger.own(pid),
             returns: proc.returns.clone(),
             expected: self.runs.as_ref().and_then(|runs| runs.told(pid)),
+            unsaved: proc.saves.failed.clone(),
         }
     }
 

@@ -175,7 +175,9 @@ impl Warden {
     /// The host of a process says whether its mailbox knows a sender.
     pub(super) fn mailbox_knows(&mut self, pid: i32, (stream, door): (Stream, Option<Token>)) {
         let lead = match (self.procs.get(&pid).map(|proc| proc.place), door) {
-            (Some(Place::Away(node)), Some(door)) => Lead::There(wire::mail::Place { node, door }),
+            (Some(Place::Away(node)), Some(door)) => {
+                Lead::There(wire::mail::Doorway { node, door })
+            }
             (Some(Place::Away(_)), None) => Lead::Nobody { errno: EACCES },
             _ => return,
         };

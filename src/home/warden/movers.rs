@@ -6,11 +6,13 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
 use crate::home::mover::{FromMover, Job, OutJob, stubs};
-use crate::home::warden::proc::{Asked, Moving};
+use crate::home::warden::proc::{Moving, OwnRequest};
 use crate::home::warden::state::{Mover, Warden};
+use crate::sys::looks::Looking;
 use crate::sys::{spawn, tracked};
 use crate::wire::control::{FromMosd, ON_ITS_WAY, Outcome, Place, ToMosd};
 use crate::wire::frame::FrameBuffer;
+use crate::wire::refusal::Refusal;
 
 impl Warden {
     pub fn mosd_readable(&mut self) {
@@ -54,6 +56,7 @@ impl Warden {
                 },
                 _,
             ) => {
+                let pid = self.meant(pid);
                 let moving = Moving::new(Some(id), self.with_host(pid, to));
                 self.order(pid, Moving { patient, ..moving });
             }
@@ -65,6 +68,7 @@ impl Warden {
             (FromMosd::Arrived { opening }, Some(fd)) => self.arrived(&opening, fd),
             (FromMosd::Wanted { file }, _) => self.hear_wanted(file),
             (FromMosd::StartsAt { id, node }, _) => self.starts_at(id, node),
+            (FromMosd::Note(note), _) => self.take_note(note),
             _ => {}
         }
     }
@@ -93,12 +97,14 @@ impl Warden {
             unsupported: proc.settings.unsupported,
             filters: self.filters,
             start,
-            executes: proc.asked.as_ref().is_some_and(Asked::is_execution),
+            executes: proc.asked.as_ref().is_some_and(OwnRequest::is_execution),
             portable: self.portable.filter(|_| pid == self.root),
             saw_more: proc.saw_more,
+            survives: proc.settings.survives,
             private: self.private.is_some(),
             plugs: self.mail_of(pid),
             parked: self.post.parked.contains_key(&pid),
+            is_young: proc.moving.as_ref().is_some_and(|moving| moving.is_young),
         })
     }
 
@@ -132,6 +138,7 @@ impl Warden {
         let text = ron::to_string(job).map_err(io::Error::other)?;
         let mut fds = vec![OwnedFd::from(theirs)];
         fds.extend(connection);
+        let _looking = Looking::begin();
         let child = spawn::same_binary("mos-mover", &[&text], fds)?;
         // Such a one never has the process, and has nothing to say of it.
         let done = matches!(job, Job::Follow { .. });
@@ -142,9 +149,17 @@ impl Warden {
                 stream: ours,
                 buffer: FrameBuffer::new(1 << 16),
                 child,
+                _looking,
                 pid,
+                others: match job {
+                    Job::SaveTree(.., others) => others.iter().map(|other| other.pid).collect(),
+                    _ => Vec::new(),
+                },
                 out,
-                freezes: matches!(job, Job::Freeze(..) | Job::Thaw { .. } | Job::Save(..)),
+                freezes: matches!(
+                    job,
+                    Job::Freeze(..) | Job::Thaw { .. } | Job::Save(..) | Job::SaveTree(..)
+                ),
                 done,
                 brought: done,
                 leases: Vec::new(),
@@ -185,11 +200,15 @@ impl Warden {
         for message in messages {
             match message {
                 FromMover::Attached => {
-                    self.may_start(pid, Ok(()));
+                    let waits = self.may_start(pid, Ok(()));
+                    if !waits && stubs::is_deputy(pid).unwrap_or(false) {
+                        // Its program has begun elsewhere without it.
+                        self.executes_not(pid);
+                    }
                 }
                 FromMover::Views(views) => self.lend(id, &views),
-                FromMover::Seized => self.seized(pid),
-                FromMover::RunsOn => self.runs_on(pid),
+                FromMover::Seized(pid) => self.seized(pid),
+                FromMover::RunsOn(pid) => self.runs_on(pid),
                 FromMover::Home {
                     cpu_ns,
                     threads,
@@ -199,7 +218,8 @@ impl Warden {
                     self.ledger.used_by_threads(pid, threads);
                     self.comes_home(pid, nmigs);
                 }
-                FromMover::Becomes(settings) => self.becomes(pid, settings),
+                FromMover::Becomes { pid, settings } => self.becomes(pid, settings),
+                FromMover::Attends { pid, first } => self.attends(pid, first),
                 FromMover::Result(outcome) => {
                     self.mover_result(id, outcome);
                     self.let_return(pid);
@@ -318,7 +338,7 @@ impl Warden {
         let proc = self.procs.get(&mover.pid);
         let left = proc.is_some_and(|proc| proc.place != Place::Home);
         if mover.out.is_some() {
-            let killed = || Outcome::Stayed("its mover was killed".to_owned());
+            let killed = || Outcome::Stayed(Refusal::passing("its mover was killed"));
             self.moved(mover.pid, if left { Outcome::Done } else { killed() });
         }
         self.release_held(mover.pid);
@@ -344,12 +364,15 @@ impl Warden {
             return;
         };
         proc.stays = match &outcome {
-            Outcome::Stayed(why) => Some(why.clone()),
+            Outcome::Stayed(why) => Some(why.to_string()),
             _ => None,
         };
         proc.seized = false;
-        if proc.place == Place::Home && !outcome.is_done() {
-            self.set_away(pid, false);
+        if !outcome.is_done() {
+            proc.survival.stays();
+            if proc.place == Place::Home {
+                self.set_away(pid, false);
+            }
         }
         self.asked_outcome(pid, moving.to, &outcome);
         self.outcome(pid, &moving, outcome);
@@ -360,6 +383,8 @@ impl Warden {
     }
 
     pub fn outcome(&mut self, pid: i32, moving: &Moving, outcome: Outcome) {
+        self.has_not_come(moving, &outcome);
+        self.note_failure(pid, moving.to, &outcome);
         if let Some(forced) = moving.start {
             self.start_over(pid, moving.to, forced, &outcome);
         }

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use crate::config::Paths;
 use crate::home::interface::{self, Ask, DONE_AT_HOME, INSIDE, KILLS, PRIVATE, REPORTED, Wanted};
-use crate::home::warden::proc::{Asked, Moving};
+use crate::home::warden::proc::{Moving, OwnRequest};
 use crate::home::warden::received::REPEATED;
 use crate::home::warden::state::Warden;
 use crate::home::warden::{alone, births, saver};
@@ -18,16 +18,16 @@ use crate::syscall::{strict, table};
 use crate::wire::client::Client;
 use crate::wire::control::{After, FromMosd, Outcome, Place, Target, ToMosd};
 use crate::wire::ctl::{
-    ADDRESS_OF, AWAY_TIME, DEVICE, EXECUTES, HAS_ALONE, LENDS, MAIL_FILL, MAIL_PARK, MAIL_PLUG,
-    ONLOOKERS, SUCCEEDS, USED, VACANT,
+    ADDRESS_OF, AWAY_TIME, DEVICE, ENDS, EXECUTES, HAS_ALONE, LENDS, MAIL_FILL, MAIL_PARK,
+    MAIL_PLUG, ONLOOKERS, OTHER_END, SUCCEEDS, USED, VACANT, WHOLE,
 };
 
 /// Longer paths than this are not of the interface.
 const LONGEST: usize = 64;
 /// Names that mean something only where a deputy opens them.
-const OF_DEPUTIES: [&str; 13] = [
+const OF_DEPUTIES: [&str; 16] = [
     AWAY_TIME, ADDRESS_OF, HAS_ALONE, DEVICE, ONLOOKERS, EXECUTES, SUCCEEDS, USED, LENDS, VACANT,
-    MAIL_PLUG, MAIL_FILL, MAIL_PARK,
+    WHOLE, MAIL_PLUG, MAIL_FILL, MAIL_PARK, ENDS, OTHER_END,
 ];
 
 /// Whether a call may be more than the open of an ordinary file, which goes on natively.
@@ -217,10 +217,15 @@ impl Warden {
                 self.know(pid);
                 self.host_of_mail_asks(notification, (pid, name), (mode, value))
             }
+            ENDS | OTHER_END => self.host_asks_of_ends(notification, (pid, name), value),
             DEVICE => self.lend_device(notification),
             USED => {
                 self.used_away(pid, value);
                 Response::Value(0)
+            }
+            WHOLE => {
+                let is = self.runs.as_ref().is_some_and(|runs| runs.is_whole(pid));
+                Response::Value(is.into())
             }
             VACANT => self.keeps_place(pid, value),
             SUCCEEDS if value == 0 => self.succeeds_not(pid),
@@ -297,7 +302,7 @@ impl Warden {
             return Some(REPEATED);
         }
         let asked = self.procs.get_mut(&pid)?.asked.take();
-        if let Some(Asked::Done { to: asked, result }) = asked
+        if let Some(OwnRequest::Done { to: asked, result }) = asked
             && asked == to
         {
             if result == 0 {
@@ -319,12 +324,12 @@ impl Warden {
         };
         if there {
             // It has asked before it moved, and its mover has not said yet that this is over.
-            if matches!(asked, Some(Asked::Moving { .. })) {
+            if matches!(asked, Some(OwnRequest::Moving { .. })) {
                 self.signal_migration(pid);
             }
             return Some(Response::Value(0));
         }
-        proc.asked = Some(Asked::Waiting {
+        proc.asked = Some(OwnRequest::Waiting {
             notification: *notification,
             home,
             to,
@@ -340,12 +345,12 @@ impl Warden {
     /// What makes the waiting call be repeated: natively the kernel does it, away the host does when the stub says "aborted".
     pub fn release(&mut self, pid: i32) -> Response {
         let asked = self.procs.get_mut(&pid).and_then(|proc| match proc.asked {
-            Some(Asked::Waiting { home, to, .. }) => {
-                proc.asked = Some(Asked::Moving { to });
+            Some(OwnRequest::Waiting { home, to, .. }) => {
+                proc.asked = Some(OwnRequest::Moving { to });
                 Some(home)
             }
             // Asked again when it is at home.
-            Some(Asked::Start { .. }) => {
+            Some(OwnRequest::Start { .. }) => {
                 proc.asked = None;
                 Some(true)
             }
@@ -366,12 +371,12 @@ impl Warden {
         self.begins_later(pid);
         let waiting = match self.procs.get(&pid).and_then(|proc| proc.asked.as_ref()) {
             Some(
-                Asked::Waiting {
+                OwnRequest::Waiting {
                     notification,
                     home: true,
                     ..
                 }
-                | Asked::Start {
+                | OwnRequest::Start {
                     notification,
                     later: Some(_),
                 },
@@ -400,8 +405,8 @@ impl Warden {
             return;
         };
         match proc.asked {
-            Some(Asked::Start { .. }) => self.start_asked(pid),
-            Some(Asked::Waiting {
+            Some(OwnRequest::Start { .. }) => self.start_asked(pid),
+            Some(OwnRequest::Waiting {
                 notification,
                 to: asked,
                 ..
@@ -411,11 +416,11 @@ impl Warden {
                 self.answer_late(&notification, answer);
             }
             // Its host makes the call now.
-            Some(Asked::Moving { to: asked }) if asked == to && hosted => proc.asked = None,
-            Some(Asked::Moving { to: asked }) if asked == to => {
-                proc.asked = Some(Asked::Done { to, result });
+            Some(OwnRequest::Moving { to: asked }) if asked == to && hosted => proc.asked = None,
+            Some(OwnRequest::Moving { to: asked }) if asked == to => {
+                proc.asked = Some(OwnRequest::Done { to, result });
             }
-            Some(Asked::Waiting { to, .. }) => self.order(pid, Moving::new(None, to)),
+            Some(OwnRequest::Waiting { to, .. }) => self.order(pid, Moving::new(None, to)),
             _ => {}
         }
     }

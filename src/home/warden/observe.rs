@@ -7,7 +7,7 @@
 use std::io;
 use std::time::Instant;
 
-use crate::home::warden::state::{Observed, Stage, Warden};
+use crate::home::warden::state::{Observation, Observed, Warden};
 use crate::home::warden::usage::LAST_WORD;
 use crate::migrate::tracee;
 use crate::sys::ptrace::{Running, Stopped};
@@ -40,7 +40,7 @@ impl Warden {
                         notification,
                         pid,
                         whose,
-                        stage: Stage::Ending,
+                        stage: Observation::Ending,
                         wanted: false,
                     },
                 );
@@ -81,9 +81,11 @@ impl Warden {
                 self.observed.remove(&tid);
                 return;
             }
-            (Stage::Waiting { inside: false }, Status::SyscallStop) => Next::Wait { inside: true },
-            (Stage::Waiting { inside: true }, Status::SyscallStop) => observed.way_out(true),
-            (Stage::Ending, Status::Event(..) | Status::GroupStop(_)) => {
+            (Observation::Waiting { inside: false }, Status::SyscallStop) => {
+                Next::Wait { inside: true }
+            }
+            (Observation::Waiting { inside: true }, Status::SyscallStop) => observed.way_out(true),
+            (Observation::Ending, Status::Event(..) | Status::GroupStop(_)) => {
                 observed.way_out(matches!(status, Status::Event(..)))
             }
             (_, Status::SignalStop(signo)) => Next::LetGo(signo),
@@ -92,12 +94,12 @@ impl Warden {
         match next {
             Next::Wait { .. } if observed.wanted => self.detach(tid, 0),
             Next::Wait { inside } => {
-                observed.stage = Stage::Waiting { inside };
+                observed.stage = Observation::Waiting { inside };
                 // Its end, if it was killed, is reported by the next wait.
                 let _ = Stopped::known(tid).cont_to_syscall();
             }
             Next::Finish => {
-                observed.stage = Stage::Stopped {
+                observed.stage = Observation::Stopped {
                     until: Instant::now() + LAST_WORD,
                 };
                 self.finish(tid, false);
@@ -166,7 +168,7 @@ impl Warden {
         for (tid, observed) in threads.filter(|(_, observed)| observed.pid == pid) {
             observed.wanted = true;
             free = false;
-            if matches!(observed.stage, Stage::Waiting { .. }) {
+            if matches!(observed.stage, Observation::Waiting { .. }) {
                 // Its end, if it was killed, is reported by the next wait.
                 let _ = tracee::interrupt(*tid);
             }
@@ -200,8 +202,8 @@ impl Observed {
     /// Until when it stays stopped at most, if it is.
     pub fn until(&self) -> Option<Instant> {
         match self.stage {
-            Stage::Stopped { until } => Some(until),
-            Stage::Ending | Stage::Waiting { .. } => None,
+            Observation::Stopped { until } => Some(until),
+            Observation::Ending | Observation::Waiting { .. } => None,
         }
     }
 }

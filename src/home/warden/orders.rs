@@ -7,6 +7,9 @@ use crate::home::warden::proc::{Moving, Proc, Told};
 use crate::home::warden::state::Warden;
 use crate::wire::control::{Frozen, Outcome, Place, Target};
 use crate::wire::ctl::ToHost;
+use crate::wire::refusal::Refusal;
+
+const STOPPED: &str = "it is stopped";
 
 impl Warden {
     /// Has a process moved; the outcome goes to whoever asked.
@@ -22,7 +25,7 @@ impl Warden {
         let held = self.is_held(pid);
         self.look_frozen(pid);
         if let Some(why) = self.refused(pid, &moving) {
-            return self.outcome(pid, &moving, Outcome::Stayed(why.to_owned()));
+            return self.outcome(pid, &moving, Outcome::Stayed(why));
         }
         let Some(proc) = self.procs.get_mut(&pid) else {
             return;
@@ -41,7 +44,7 @@ impl Warden {
         }
         if !proc.settings.freezable && is_automatic(moving.to) {
             let why = "it is not to be frozen automatically".to_owned();
-            return self.outcome(pid, &moving, Outcome::Stayed(why));
+            return self.outcome(pid, &moving, Outcome::Stayed(Refusal::lasting(why)));
         }
         let place = proc.place;
         let leaves = place == Place::Home && matches!(moving.to, Target::Node(_) | Target::Hosted);
@@ -49,7 +52,7 @@ impl Warden {
             if let Some(proc) = self.procs.get_mut(&pid) {
                 proc.moving = Some(moving);
             }
-            return self.moved(pid, Outcome::Stayed(why));
+            return self.moved(pid, Outcome::Stayed(Refusal::lasting(why)));
         }
         let free = place != Place::Home || self.is_free_for(pid, moving.to);
         let waits = place == Place::Home && self.must_wait(pid, &moving);
@@ -61,19 +64,26 @@ impl Warden {
     }
 
     /// Why an order is refused, whatever it says.
-    fn refused(&self, pid: i32, moving: &Moving) -> Option<&'static str> {
+    fn refused(&self, pid: i32, moving: &Moving) -> Option<Refusal> {
         let proc = self.procs.get(&pid)?;
         match proc.moving {
-            _ if proc.native => Some("it runs natively (mosnative)"),
-            Some(_) if !moving.patient => Some("another move is under way"),
+            _ if proc.native => Some(Refusal::lasting("it runs natively (mosnative)")),
+            Some(_) if !moving.patient => Some(Refusal::passing("another move is under way")),
             // That other move cannot end before the process goes on.
-            Some(_) if is_stopped(pid) => Some("it is stopped"),
+            Some(_) if is_stopped(pid) => Some(Refusal::lasting(STOPPED)),
+            // No host has told of it yet, and it looks like any other process.
+            None if proc.place == Place::Home && self.successions.contains_key(&pid) => {
+                Some(Refusal::passing("it is beginning a program elsewhere"))
+            }
+            // Its host may not know that yet, and would wait for it.
+            None if proc.place != Place::Home && is_stopped(pid) => Some(Refusal::lasting(STOPPED)),
             _ => None,
         }
     }
 
     /// Begins to carry out an order; `waits`: the process cannot leave home yet.
     fn begin(&mut self, pid: i32, moving: Moving, waits: bool) {
+        self.note_way_back(pid, moving.to);
         let talks = matches!(moving.to, Target::Save(_)) && !self.mail_of(pid).is_empty();
         let Some(proc) = self.procs.get_mut(&pid) else {
             return;
@@ -86,12 +96,17 @@ impl Warden {
             }
             (Place::Home, Target::Save(_)) if talks => {
                 let why = "it has a mailbox, or sends messages (direct_communication(7))";
-                self.outcome(pid, &moving, Outcome::Stayed(why.to_owned()));
+                self.outcome(pid, &moving, Outcome::Stayed(Refusal::lasting(why)));
             }
             (Place::Home, Target::Save(then)) => {
+                let together = proc.settings.checkpoint_tree;
                 proc.moving = Some(moving);
-                self.save(pid, then);
+                match together {
+                    true => self.gather(pid, then),
+                    false => self.save(pid, then),
+                }
             }
+            (Place::Home, Target::Gather) => proc.moving = Some(moving),
             (Place::Home, Target::Home) | (_, Target::Best) => {
                 self.outcome(pid, &moving, Outcome::Done)
             }
@@ -115,7 +130,9 @@ impl Warden {
                 if let Err(error) = self.send_out(pid, node, start) {
                     self.moved(
                         pid,
-                        Outcome::Stayed(format!("no mover could be started: {error}")),
+                        Outcome::Stayed(Refusal::lasting(format!(
+                            "no mover could be started: {error}"
+                        ))),
                     );
                 }
             }
@@ -133,15 +150,23 @@ impl Warden {
         };
         if let Some(earlier) = proc.next.replace(moving) {
             let why = "another order has come".to_owned();
-            self.outcome(pid, &earlier, Outcome::Stayed(why));
+            self.outcome(pid, &earlier, Outcome::Stayed(Refusal::lasting(why)));
         }
     }
 
-    /// No move is under way any more: what was ordered meanwhile.
+    /// The process is stopped, and the move under way with it: whoever waits behind that is told so.
+    pub fn refuse_next(&mut self, pid: i32) {
+        let proc = self.procs.get_mut(&pid);
+        if let Some(next) = proc.and_then(|proc| proc.next.take_if(|next| next.id.is_some())) {
+            self.outcome(pid, &next, Outcome::Stayed(Refusal::lasting(STOPPED)));
+        }
+    }
+
+    /// No move is under way any more: what was ordered meanwhile, or the way back from where it was saved.
     pub fn order_next(&mut self, pid: i32) {
         if let Some(proc) = self.procs.get_mut(&pid)
             && proc.moving.is_none()
-            && let Some(next) = proc.next.take()
+            && let Some(next) = proc.next.take().or_else(|| proc.way_back())
         {
             self.order(pid, next);
         }
@@ -193,7 +218,10 @@ impl Warden {
                 patient,
             },
         ) {
-            self.moved(pid, Outcome::Stayed("its host does not answer".to_owned()));
+            self.moved(
+                pid,
+                Outcome::Stayed(Refusal::lasting("its host does not answer")),
+            );
         }
     }
 

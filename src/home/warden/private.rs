@@ -31,15 +31,39 @@ pub fn concerns_warden(storage: &Storage, call: &Notification) -> bool {
     let Some(named) = named::find(nr) else {
         return true;
     };
-    let private = names(call, named).any(|name| storage.names.lead(&name).is_some());
-    private || filter::may_ask(nr, &call.args) && notify::concerns_warden(call)
+    is_private(storage, call, named)
+        || filter::may_ask(nr, &call.args) && notify::concerns_warden(call)
 }
 
-/// The names in a call, as far as they can be read.
-fn names(call: &Notification, named: &'static Named) -> impl Iterator<Item = Vec<u8>> {
+/// Whether a call is made here. Names that belong to a private directory which is open lead there natively; only what may not be there is seen to.
+fn is_private(storage: &Storage, call: &Notification, named: &'static Named) -> bool {
+    names(call, named).any(|(at, name)| {
+        storage.names.lead(&name).is_some()
+            || named.does == Does::Special && beside(storage, call, named, (at, &name)).is_some()
+    })
+}
+
+/// The names in a call and which arguments they are, as far as they can be read.
+fn names(call: &Notification, named: &'static Named) -> impl Iterator<Item = (usize, Vec<u8>)> {
     let (pid, args) = (call.pid, call.args);
-    let name = move |at: &usize| mem::read_string(pid, args[*at], LONGEST_PATH).ok();
+    let name = move |at: &usize| Some((*at, mem::read_string(pid, args[*at], LONGEST_PATH).ok()?));
     named.names.iter().filter_map(name)
+}
+
+/// Where the file is whose name belongs to a private directory that the process has open.
+fn beside(
+    storage: &Storage,
+    call: &Notification,
+    named: &Named,
+    (at, name): (usize, &[u8]),
+) -> Option<CString> {
+    let directory = call.args[named.directory_of(at)?] as i32;
+    if directory < 0 || name.starts_with(b"/") {
+        return None;
+    }
+    let path = procfs::descriptor(call.pid, directory).ok()?;
+    let path = Some(path).filter(|path| storage.has(path))?;
+    CString::new([path.as_bytes(), b"/", name].concat()).ok()
 }
 
 fn failed(error: &io::Error) -> Response {
@@ -59,13 +83,14 @@ impl Warden {
         let nr = call.nr as u64;
         let response = match named::find(nr) {
             Some(named) => {
-                let paths = names(call, named).map(|name| storage.path(&name));
-                let paths: Vec<Option<CString>> = paths.collect();
-                if paths.iter().all(Option::is_none) {
+                if !is_private(&storage, call, named) {
                     return Ok(false);
                 }
-                let all: Option<Vec<CString>> = paths.into_iter().collect();
-                match all {
+                let paths = names(call, named).map(|(at, name)| {
+                    let path = storage.path(&name);
+                    path.or_else(|| beside(&storage, call, named, (at, &name)))
+                });
+                match paths.collect::<Option<Vec<CString>>>() {
                     Some(paths) => self.make_private(&storage, call, (named, &paths)),
                     None => Some(Response::Error(EXDEV)),
                 }

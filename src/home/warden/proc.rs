@@ -6,6 +6,7 @@ use std::time::Instant;
 use crate::home::interface::Settings;
 use crate::home::saved::series::Series;
 use crate::home::warden::safe::Lease;
+use crate::home::warden::survival::Survival;
 use crate::sys::abi;
 use crate::sys::seccomp::Notification;
 use crate::sys::writes::WriteWatch;
@@ -37,7 +38,7 @@ pub struct Proc {
     /// The host was told that the home process is stopped.
     pub halted: bool,
     /// A notification of `/proc/self/migrate` that waits for the move's outcome, or its outcome once the call is repeated.
-    pub asked: Option<Asked>,
+    pub asked: Option<OwnRequest>,
     /// On the files of which it has shared views, while it is away or about to leave.
     pub leases: Vec<Lease>,
     /// The second of CPU time in which it was last told that it has used too much.
@@ -51,12 +52,21 @@ pub struct Proc {
     /// Who reads its memory here while that is elsewhere.
     pub onlookers: Onlookers,
     pub saves: Saves,
+    pub survival: Survival,
+    /// It is a mosrun that waits for the end of this process, which it has had go on, and stands for it.
+    pub attends: Option<i32>,
 }
 
 impl Proc {
     /// It cannot be taken elsewhere now: something is done with it already, or it is none of ours.
     pub fn is_busy(&self) -> bool {
         self.moving.is_some() || self.asked.is_some() || self.native
+    }
+
+    /// An order to go where it was when it had to come home to be saved.
+    pub fn way_back(&mut self) -> Option<Moving> {
+        let node = self.saves.from.take()?;
+        (self.place == Place::Home).then(|| Moving::new(None, Target::Node(node)))
     }
 
     /// It comes home for what it does.
@@ -77,6 +87,8 @@ pub struct Moving {
     pub start: Option<bool>,
     /// Whether it is obeyed after another move that is under way.
     pub patient: bool,
+    /// The process has just begun, and is to do its work elsewhere.
+    pub is_young: bool,
 }
 
 impl Moving {
@@ -88,6 +100,7 @@ impl Moving {
             told: None,
             start: None,
             patient: false,
+            is_young: false,
         }
     }
 
@@ -115,7 +128,7 @@ pub struct Told {
 }
 
 /// A program's own request to move, and where to.
-pub enum Asked {
+pub enum OwnRequest {
     /// mosrun inside mosrun, which waits for leave to become its program. The node, and whether it may run here otherwise; `None`
     /// when it is waited for already.
     Start {
@@ -136,11 +149,11 @@ pub enum Asked {
     },
 }
 
-impl Asked {
+impl OwnRequest {
     /// It waits in the very call that executes the program.
     pub fn is_execution(&self) -> bool {
         let starts = |nr: i32| nr as u64 == abi::SYS_EXECVE;
-        matches!(self, Asked::Start { notification, .. } if starts(notification.nr))
+        matches!(self, OwnRequest::Start { notification, .. } if starts(notification.nr))
     }
 }
 
@@ -166,6 +179,10 @@ pub struct Saves {
     pub series: Series,
     /// When the next one is due.
     pub due: Option<Instant>,
+    /// Why the last one could not be taken.
+    pub failed: Option<String>,
+    /// From where the process has come home for one.
+    pub from: Option<Ipv4Addr>,
     /// Where the process goes when it has become what a checkpoint holds.
     pub then_at: Option<Ipv4Addr>,
 }

@@ -1,36 +1,40 @@
 //! What the programs of a tree use: a thread looks at those that run, soon after they have begun and then ever more rarely. So home's kernel
-//! need not tell of their ends.
+//! need not tell of their ends, or of their forks.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::config::{read_text, save};
-use crate::home::habits::Habits;
+use crate::home::habits::{Habits, Prospect, WORTHWHILE};
+use crate::home::warden::commands::is_shell;
+use crate::home::warden::run::Run;
 use crate::sys::seccomp::Notification;
-use crate::sys::{mem, tracked};
-use crate::wire::control::{Begins, Expected};
+use crate::sys::{mem, poll, procfs};
+use crate::wire::control::{Begins, Expected, Forecast};
 
 const LONGEST_PATH: usize = 4096;
-/// Seconds of processor time from which on a program may gain elsewhere.
-const WORTHWHILE: f64 = 0.03;
-/// How soon it is looked at what a new program has used, and how often later: after this part of its age.
-const FIRST_LOOK: Duration = Duration::from_millis(10);
-const PART: u32 = 8;
-const LAST_LOOK: Duration = Duration::from_secs(2);
+/// The least time between two looks, so that many short programs cost one wake-up.
+const PAUSE: Duration = Duration::from_millis(8);
+/// A program whose children are worth moving is looked at so often, for so long. That takes longer by every so many children.
+const FORKS_FOR: Duration = Duration::from_secs(3);
+const CHILDREN: u32 = 16;
 /// How often what was learnt is kept, besides at the end of the tree.
 const KEPT: Duration = Duration::from_secs(60);
 
 /// What runs, and what is known of it. A thread of its own looks at it.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Runs(Arc<Shared>);
 
-#[derive(Default)]
 struct Shared {
+    /// Readable when some are offered.
+    bell: File,
     state: Mutex<State>,
     begun: Condvar,
     /// Where the user's habits are kept.
@@ -43,28 +47,31 @@ struct State {
     running: HashMap<i32, Run>,
     /// When the next look is; `None`: when something runs.
     wakes: Option<Instant>,
-}
-
-struct Run {
-    program: Vec<u8>,
-    begins: Begins,
-    since: Instant,
-    /// When it was looked at, and when it is next.
-    seen: Instant,
-    next: Instant,
-    /// The process's CPU time in nanoseconds when it began, when it was looked at, and away from home.
-    before: u64,
-    used: u64,
-    away: u64,
+    /// Processes that run here and may gain elsewhere.
+    offered: Vec<i32>,
 }
 
 impl Runs {
     /// For a user who keeps his habits in this file.
-    pub fn new(file: Option<PathBuf>) -> Runs {
-        Runs(Arc::new(Shared {
+    pub fn new(file: Option<PathBuf>) -> io::Result<Runs> {
+        Ok(Runs(Arc::new(Shared {
+            bell: poll::counter()?,
+            state: Mutex::default(),
+            begun: Condvar::new(),
             file,
-            ..Shared::default()
-        }))
+        })))
+    }
+
+    /// What tells of [`Runs::offered`].
+    pub fn bell(&self) -> RawFd {
+        self.0.bell.as_raw_fd()
+    }
+
+    /// Takes the processes that run here and may gain elsewhere.
+    pub fn offered(&self) -> Vec<i32> {
+        // It may not have rung.
+        let _ = (&self.0.bell).read(&mut [0; 8]);
+        std::mem::take(&mut self.state().offered)
     }
 
     /// Begins to look at what runs.
@@ -72,7 +79,7 @@ impl Runs {
     /// # Errors
     ///
     /// When threads have run out.
-    pub fn watch(&self) -> std::io::Result<()> {
+    pub fn watch(&self) -> io::Result<()> {
         let runs = self.clone();
         let thread = std::thread::Builder::new().name("runs".to_owned());
         thread.spawn(move || runs.look_on()).map(drop)
@@ -88,30 +95,25 @@ impl Runs {
         let Some(program) = name(call) else {
             return false;
         };
-        let before = clock(pid).unwrap_or_default();
         let mut state = self.state();
-        let expected = state.habits.expected(&program);
-        let run = Run {
-            program,
-            begins: Begins::Unasked,
-            since: now,
-            seen: now,
-            next: now + FIRST_LOOK,
-            before,
-            used: before,
-            away: 0,
-        };
+        // One that was not looked at yet may have been the name of a file that is not there.
+        let mut former = state.running.remove(&pid);
+        if let Some(former) = former.as_mut().filter(|former| former.was_seen()) {
+            former.look(pid, now, true);
+            former.teach(&mut state.habits, former.used());
+        }
+        let expected = state.habits.expected_in_all(&program);
+        let run = Run::executed(program, former.as_ref(), expected);
         if state.wakes.is_none_or(|wakes| wakes > run.next) {
             state.wakes = Some(run.next);
             self.0.begun.notify_one();
         }
-        let former = state.running.insert(pid, run);
-        // One that was not looked at yet may have been the name of a file that is not there.
-        if let Some(former) = former.filter(|former| former.seen > former.since) {
-            let used = before.max(former.used);
-            state.habits.learn(&former.program, former.seconds(used));
-        }
-        expected.is_some_and(|seconds| seconds >= WORTHWHILE)
+        let gains = matches!(
+            state.habits.prospect(&run.program),
+            Prospect::MayGain | Prospect::Whole
+        );
+        state.running.insert(pid, run);
+        gains
     }
 
     /// It was decided where the program of a process begins.
@@ -121,22 +123,36 @@ impl Runs {
         }
     }
 
+    /// Whether a process is a child that has executed nothing.
+    pub fn is_worker(&self, pid: i32) -> bool {
+        let state = self.state();
+        let run = state.running.get(&pid);
+        run.is_some_and(|run| run.parent.is_some())
+    }
+
+    /// Whether a process is a script that is placed with its commands.
+    pub fn is_whole(&self, pid: i32) -> bool {
+        let state = self.state();
+        let run = state.running.get(&pid);
+        run.is_some_and(|run| state.habits.prospect(&run.program) == Prospect::Whole)
+    }
+
     /// What is told of the program of a process.
     pub fn told(&self, pid: i32) -> Option<Expected> {
         let state = self.state();
         let run = state.running.get(&pid)?;
-        let seconds = state.habits.expected(&run.program);
+        let expected = state.habits.expected_in_all(&run.program);
         Some(Expected {
-            milliseconds: seconds.map(|seconds| (seconds * 1000.0).round() as u32),
+            milliseconds: expected.map(|used| (used.seconds * 1000.0).round() as u32),
             begins: run.begins,
         })
     }
 
-    /// What the program of a process is expected to use, in seconds of processor time.
-    pub fn expected(&self, pid: i32) -> f64 {
+    /// What the program of a process is expected to use.
+    pub fn forecast(&self, pid: i32) -> Forecast {
         let state = self.state();
         let run = state.running.get(&pid);
-        run.and_then(|run| state.habits.expected(&run.program))
+        run.map(|run| run.forecast(state.habits.expected_in_all(&run.program)))
             .unwrap_or_default()
     }
 
@@ -188,6 +204,10 @@ impl Runs {
             }
             let mut state = self.state();
             state.wakes = state.look(now);
+            if !state.offered.is_empty() {
+                // One that is full wakes as well.
+                let _ = (&self.0.bell).write(&1u64.to_ne_bytes());
+            }
             let wakes = state.wakes;
             let same = |state: &mut State| state.wakes == wakes;
             // Somebody else's panic is his.
@@ -204,67 +224,111 @@ impl State {
     fn learn_all(&mut self) {
         let now = Instant::now();
         for (_, run) in std::mem::take(&mut self.running) {
-            self.habits.learn(&run.program, run.seconds_in_all(now));
+            run.teach(&mut self.habits, run.used_in_all(now));
         }
     }
 
     /// Looks at those that are due; when the next one is.
     fn look(&mut self, now: Instant) -> Option<Instant> {
         let due = self.running.iter().filter(|(_, run)| run.next <= now);
-        let due: Vec<i32> = due.map(|(pid, _)| *pid).collect();
-        for pid in due {
-            let Entry::Occupied(mut entry) = self.running.entry(pid) else {
+        for pid in due.map(|(pid, _)| *pid).collect::<Vec<i32>>() {
+            let Some(mut run) = self.running.remove(&pid) else {
                 continue;
             };
-            let run = entry.get_mut();
-            match clock(pid).filter(|used| *used >= run.used) {
-                Some(used) => {
-                    run.used = used;
-                    run.seen = now;
-                    let later = (now - run.since) / PART;
-                    run.next = now + later.clamp(FIRST_LOOK, LAST_LOOK);
+            let closely = run.needs_close_look(now);
+            if !run.look(pid, now, closely) {
+                run.teach(&mut self.habits, run.used_in_all(now));
+                continue;
+            }
+            if run.has_outgrown() {
+                if self.habits.prospect(&run.program) != Prospect::ForksWorkers {
+                    self.offered.push(pid);
                 }
-                None => {
-                    let run = entry.remove();
-                    self.habits.learn(&run.program, run.seconds_in_all(now));
+                // Others of its name need not wait for its end.
+                let known = self.habits.expected(&run.program);
+                if known.is_none() {
+                    self.habits.learn(&run.program, run.used());
+                }
+                if let Some(parent) = run.parent.and_then(|parent| self.running.get_mut(&parent)) {
+                    (parent.forked, parent.next) = (Some(now), now);
                 }
             }
+            if closely && run.is_new_script(&self.habits) {
+                // Nor need others of a script's name.
+                run.teach(&mut self.habits, run.used());
+            }
+            // Few workers have workers of their own.
+            if closely || run.parent.is_none() || run.forked.is_some() {
+                self.find_children(pid, &mut run, now);
+            }
+            self.running.insert(pid, run);
         }
-        self.running.values().map(|run| run.next).min()
+        let next = self.running.values().map(|run| run.next).min();
+        next.map(|next| next.max(now + PAUSE))
+    }
+
+    /// Whether a process is placed for itself, or something below it is.
+    fn is_placed(&self, pid: i32) -> bool {
+        self.running.get(&pid).is_some_and(|run| {
+            run.commands.are_placed()
+                || run.used().seconds >= WORTHWHILE
+                || self.habits.prospect(&run.program) != Prospect::Short
+        })
+    }
+
+    /// Those that have executed nothing are not known yet.
+    fn find_children(&mut self, pid: i32, run: &mut Run, now: Instant) {
+        let children = procfs::children(pid).unwrap_or_default();
+        let pause = PAUSE * (1 + children.len() as u32 / CHILDREN);
+        if !children.is_empty() {
+            let long = children.iter().any(|child| self.is_placed(*child));
+            run.commands
+                .seen(long, run.next.saturating_duration_since(now));
+        }
+        for child in children {
+            if self.running.contains_key(&child) {
+                continue;
+            }
+            let mut new = run.child(pid);
+            let expected = self.habits.expected(&new.program);
+            if let Some(used) = expected.filter(|used| used.seconds >= WORTHWHILE) {
+                new.is_placed_for(used.seconds);
+                self.offered.push(child);
+                run.forked = Some(now);
+            }
+            self.running.insert(child, new);
+        }
+        if run.forked.is_some_and(|at| now < at + FORKS_FOR) {
+            run.next = run.next.min(now + pause);
+        }
     }
 }
 
-impl Run {
-    fn seconds(&self, used: u64) -> f64 {
-        (used - self.before + self.away) as f64 / 1e9
-    }
-
-    /// It has ended since it was looked at: it is taken to have gone on as before for half of that time.
-    fn seconds_in_all(&self, now: Instant) -> f64 {
-        let seconds = self.seconds(self.used);
-        let age = (self.seen - self.since).as_secs_f64();
-        // A look that came late says nothing.
-        let since = (now.min(self.next) - self.seen).as_secs_f64() / 2.0;
-        let share = if age > 0.0 {
-            (seconds / age).min(1.0)
-        } else {
-            0.0
-        };
-        seconds + share * since
-    }
-}
-
-fn clock(pid: i32) -> Option<u64> {
-    tracked::clock_ns(tracked::process_clock(pid)).ok()
-}
-
-/// The name of the program that a call executes, from the root directory on.
+/// The name of the program that a call executes, from the root directory on. A shell that is given a script goes by the name of that.
 fn name(call: &Notification) -> Option<Vec<u8>> {
     let name = mem::read_string(call.pid, call.args[0], LONGEST_PATH).ok()?;
+    let name = from_root(call.pid, name)?;
+    // Many look for a program by executing it in one directory after the other.
+    let is_there = || Path::new(OsStr::from_bytes(&name)).exists();
+    match is_shell(&name).then(|| script(call)).flatten() {
+        Some(script) if is_there() => from_root(call.pid, script),
+        _ => Some(name),
+    }
+}
+
+fn from_root(pid: i32, name: Vec<u8>) -> Option<Vec<u8>> {
     if name.starts_with(b"/") {
         return Some(name);
     }
-    let directory = std::fs::read_link(format!("/proc/{}/cwd", call.pid)).ok()?;
+    let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
     let path = directory.join(OsString::from_vec(name));
     Some(path.into_os_string().into_vec())
+}
+
+/// The first argument, unless that is an option.
+fn script(call: &Notification) -> Option<Vec<u8>> {
+    let pointers = mem::read_vec(call.pid, call.args[1], 16).ok()?;
+    let first = mem::read_string(call.pid, mem::word64(&pointers, 8), LONGEST_PATH).ok()?;
+    let is_name = first.first().is_some_and(|sign| !b"-+".contains(sign));
+    is_name.then_some(first)
 }

@@ -26,7 +26,7 @@ fn message(number: u64, pid: i32, born: u64) -> [u8; MESSAGE] {
 }
 
 /// A leased file, for a process.
-pub struct Kept {
+pub struct LeasedFile {
     pub pid: i32,
     /// Its start time, as in `/proc/PID/stat`.
     pub born: u64,
@@ -35,7 +35,7 @@ pub struct Kept {
 
 /// What a guard keeps, by number.
 #[derive(Default)]
-pub struct Safe(HashMap<u64, Kept>);
+pub struct Safe(HashMap<u64, LeasedFile>);
 
 impl Safe {
     /// Does what a warden says until it ends.
@@ -54,7 +54,7 @@ impl Safe {
         let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight"));
         let (number, pid, born) = (word(0), word(8) as i32, word(16));
         match file {
-            Some(file) => self.0.insert(number, Kept { pid, born, file }),
+            Some(file) => self.0.insert(number, LeasedFile { pid, born, file }),
             None => self.0.remove(&number),
         };
     }
@@ -85,7 +85,7 @@ impl Lender {
     }
 
     /// A lease on `file` was taken for the process.
-    pub fn keep(&mut self, kept: Kept) -> Lease {
+    pub fn keep(&mut self, kept: LeasedFile) -> Lease {
         let lease = self.lease(self.next, kept.file);
         self.next += 1;
         let words = message(lease.number, kept.pid, kept.born);
@@ -188,7 +188,7 @@ mod tests {
     fn a_guard_keeps_what_is_not_given_back() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let mut lender = Lender::new(theirs, Safe::default());
-        let kept = |pid: i32| Kept {
+        let kept = |pid: i32| LeasedFile {
             pid,
             born: 70,
             file: some_file(),

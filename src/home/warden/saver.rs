@@ -4,14 +4,14 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use crate::home::interface::Settings;
-use crate::home::mover::{Job, Saving};
+use crate::home::mover::{Job, OutJob, Saving};
 use crate::home::saved::series::Series;
-use crate::home::warden::proc::{Asked, Moving, Proc, Saves};
+use crate::home::warden::proc::{Moving, OwnRequest, Proc, Saves};
 use crate::home::warden::state::Warden;
 use crate::sys::abi::{EFAULT, SYS_OPEN};
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{mem, procfs};
-use crate::wire::control::{After, Outcome, Target};
+use crate::wire::control::{After, Outcome, Place, Target};
 
 const MINUTE: Duration = Duration::from_secs(60);
 /// How soon one that is due is asked for again that could not be taken.
@@ -24,6 +24,8 @@ impl Saves {
         let mut saves = Saves {
             series: named.unwrap_or_else(|| Series::of(pid)),
             due: None,
+            failed: None,
+            from: None,
             then_at: None,
         };
         saves.every(settings.checkpoint_interval);
@@ -39,13 +41,34 @@ impl Saves {
 impl Warden {
     /// Starts a mover that takes a checkpoint of a process which is at home; its `moving` is the order.
     pub fn save(&mut self, pid: i32, then: After) {
-        let number = self.next_save(pid);
-        let (Some(job), Some(proc)) = (self.out_job(pid, self.me, None), self.procs.get(&pid))
-        else {
+        if let Some((job, saving)) = self.saving(pid, then) {
+            self.start_freezer(pid, &Job::Save(job, saving));
+        }
+    }
+
+    /// An order is about to be carried out. Who comes home only to be saved, and then runs on, goes back afterwards.
+    pub fn note_way_back(&mut self, pid: i32, to: Target) {
+        let then = match to {
+            Target::Save(then) => Some(then),
+            Target::Gather => self.gathering.as_ref().map(|gathering| gathering.then),
+            _ => None,
+        };
+        let Some(proc) = self.procs.get_mut(&pid) else {
             return;
         };
+        match proc.place {
+            _ if then != Some(After::GoesOn) => proc.saves.from = None,
+            Place::Away(node) => proc.saves.from = Some(node),
+            _ => {}
+        }
+    }
+
+    /// What a mover must know that takes one of it.
+    pub fn saving(&self, pid: i32, then: After) -> Option<(OutJob, Saving)> {
+        let number = self.next_save(pid);
+        let (job, proc) = (self.out_job(pid, self.me, None)?, self.procs.get(&pid)?);
         let asked = match &proc.asked {
-            Some(Asked::Waiting {
+            Some(OwnRequest::Waiting {
                 notification,
                 home: true,
                 to: Target::Save(_),
@@ -64,7 +87,7 @@ impl Warden {
             inherited: self.inherited.clone(),
             private: self.private.as_ref().map(|storage| storage.to_save()),
         };
-        self.start_freezer(pid, &Job::Save(job, saving));
+        Some((job, saving))
     }
 
     /// The number of the next one.
@@ -98,6 +121,19 @@ impl Warden {
         }
     }
 
+    /// Notes why one that was ordered could not be taken: nobody hears of one that was due.
+    pub fn note_failure(&mut self, pid: i32, to: Target, outcome: &Outcome) {
+        let Some(proc) = self.procs.get_mut(&pid) else {
+            return;
+        };
+        if matches!(to, Target::Save(_)) {
+            proc.saves.failed = match outcome {
+                Outcome::Stayed(why) => Some(why.to_string()),
+                _ => None,
+            };
+        }
+    }
+
     /// A program names its checkpoints.
     pub fn name_saves(&mut self, pid: i32, at: u64) -> Response {
         let (Some(name), Some(proc)) = (name_at(pid, at), self.procs.get_mut(&pid)) else {
@@ -124,11 +160,26 @@ impl Warden {
 
     /// It is that program now, with these settings.
     pub fn becomes(&mut self, pid: i32, settings: Settings) {
+        self.know(pid);
         if let Some(proc) = self.procs.get_mut(&pid) {
             proc.saves = Saves::of(pid, &settings);
             // By their number the moves of this process are told apart.
             let nmigs = proc.settings.nmigs;
             proc.settings = Settings { nmigs, ..settings };
+        }
+    }
+
+    /// A mosrun has what it was told to have go on in a process of its own, `first`.
+    pub fn attends(&mut self, pid: i32, first: i32) {
+        self.know(pid);
+        let Some(proc) = self.procs.get_mut(&pid) else {
+            return;
+        };
+        (proc.attends, proc.settings.locked) = (Some(first), true);
+        // What it was told to do waits for that.
+        if let Some(moving) = proc.moving.take() {
+            self.know(first);
+            self.order(first, moving);
         }
     }
 
@@ -139,22 +190,26 @@ impl Warden {
         Response::Value(0)
     }
 
-    /// When the next one is due.
-    pub fn saves_at(&self) -> Option<Instant> {
-        let procs = self.procs.values();
-        procs.filter_map(|proc| proc.saves.due).min()
+    /// When the next one is due, or a process is to come home to survive.
+    pub fn order_due_at(&self) -> Option<Instant> {
+        let due = |proc: &Proc| [proc.saves.due, proc.survival.due];
+        self.procs.values().flat_map(due).flatten().min()
+    }
+
+    /// The processes for which it is time, by what `due` says of each.
+    pub fn those_due(&self, now: Instant, due: impl Fn(&Proc) -> Option<Instant>) -> Vec<i32> {
+        let is_due = |proc: &Proc| due(proc).is_some_and(|due| due <= now);
+        let procs = self.procs.iter().filter(|(_, proc)| is_due(proc));
+        procs.map(|(pid, _)| *pid).collect()
     }
 
     pub fn save_those_due(&mut self, now: Instant) {
-        let due = |saves: &Saves| saves.due.is_some_and(|due| due <= now);
-        let pids = self.procs.iter().filter(|(_, proc)| due(&proc.saves));
-        let pids: Vec<i32> = pids.map(|(pid, _)| *pid).collect();
-        for pid in pids {
-            let alive = self.alive(pid);
+        for pid in self.those_due(now, |proc| proc.saves.due) {
+            let (alive, gathers) = (self.alive(pid), self.gathering.is_some());
             let Some(proc) = self.procs.get_mut(&pid) else {
                 continue;
             };
-            let busy = proc.moving.is_some();
+            let busy = proc.moving.is_some() || gathers;
             let next = match busy {
                 true => AGAIN,
                 false => MINUTE * proc.settings.checkpoint_interval,

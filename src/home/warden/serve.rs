@@ -13,7 +13,7 @@ use crate::home::warden::post::Post;
 use crate::home::warden::proc::Moving;
 use crate::home::warden::received::Received;
 use crate::home::warden::runs::Runs;
-use crate::home::warden::state::{Kept, Mover, Shaking, Warden};
+use crate::home::warden::state::{Guarded, Mover, Shaking, Warden};
 use crate::home::warden::{copies, notify, private};
 use crate::sys::abi;
 use crate::sys::lease;
@@ -43,6 +43,8 @@ enum Source {
     /// A process with an account has ended.
     Ended(i32),
     Onlookers(i32),
+    /// Processes that run here may gain elsewhere.
+    Offered,
 }
 
 /// Serves the tree of `job` from a listener that was handed over. `launch` is the connection to mosrun, when it still waits.
@@ -51,7 +53,7 @@ pub fn serve(
     hello: &Hello,
     listener: Received,
     launch: Option<UnixStream>,
-    kept: Kept,
+    kept: Guarded,
 ) -> io::Result<()> {
     let made = Warden::new(job, hello, listener, kept);
     let Some(mut launch) = launch else {
@@ -77,7 +79,12 @@ pub fn serve(
 }
 
 impl Warden {
-    fn new(job: &WardenJob, hello: &Hello, listener: Received, kept: Kept) -> io::Result<Warden> {
+    fn new(
+        job: &WardenJob,
+        hello: &Hello,
+        listener: Received,
+        kept: Guarded,
+    ) -> io::Result<Warden> {
         let (tree, log) = (job.tree, false);
         let (client, welcome) = with_mosd(|mut client| {
             let welcome = client.register(&ToMosd::Warden { tree, log })?;
@@ -117,11 +124,15 @@ impl Warden {
             root: job.pid,
             inherited: job.inherited.clone(),
             private: kept.private,
-            runs: job.spreads.then(|| Runs::new(job.habits.clone())),
+            runs: job
+                .spreads
+                .then(|| Runs::new(job.habits.clone()))
+                .transpose()?,
             undecided: HashMap::new(),
             successions: HashMap::new(),
-            seats: Vec::new(),
+            vacancies: Vec::new(),
             post: Post::default(),
+            gathering: None,
         };
         warden.add(job.pid, &job.settings);
         warden.inherit();
@@ -171,6 +182,7 @@ impl Warden {
         if self.watches() && now >= self.watch_at {
             self.watch_at = now + WATCH;
             self.watch();
+            self.call_together();
             self.answer_all_onlookers();
             self.sweep();
         }
@@ -179,6 +191,7 @@ impl Warden {
             self.free_copies();
         }
         self.save_those_due(now);
+        self.call_survivors(now);
         self.decide_late(now);
         self.tell_lent();
         self.look_for_mail(now);
@@ -211,6 +224,9 @@ impl Warden {
         };
         add(self.wanted.as_raw_fd(), Source::Wanted);
         add(self.signals.as_raw_fd(), Source::Children);
+        if let Some(runs) = &self.runs {
+            add(runs.bell(), Source::Offered);
+        }
         for (pid, fd) in &self.pidfds {
             add(fd.as_raw_fd(), Source::Ended(*pid));
         }
@@ -244,32 +260,23 @@ impl Warden {
         if self.shaking.goes_on() {
             return Some(Duration::ZERO);
         }
-        let now = Instant::now();
-        let watch = self
-            .watches()
-            .then(|| self.watch_at.saturating_duration_since(now));
-        let retry = self
-            .client
-            .is_none()
-            .then(|| self.retry_at.saturating_duration_since(now));
-        let answer = self
-            .waits_until()
-            .map(|until| until.saturating_duration_since(now));
-        let save = self.saves_at().map(|at| at.saturating_duration_since(now));
-        let others = watch.into_iter().chain(retry).chain(answer);
-        let decides = self
-            .decides_at()
-            .map(|at| at.saturating_duration_since(now));
-        let mail = self.looks_for_mail_at();
-        let mail = mail.map(|at| at.saturating_duration_since(now));
-        others.chain(save).chain(decides).chain(mail).min()
+        let times = [
+            self.watches().then_some(self.watch_at),
+            self.client.is_none().then_some(self.retry_at),
+            self.waits_until(),
+            self.order_due_at(),
+            self.decides_at(),
+            self.looks_for_mail_at(),
+        ];
+        let next = times.into_iter().flatten().min();
+        next.map(|at| at.saturating_duration_since(Instant::now()))
     }
 
     /// Whether there is anything to look at now and then.
     pub(super) fn watches(&self) -> bool {
-        self.procs
-            .values()
-            .any(|proc| matches!(proc.place, Place::Away(_)) || !proc.leases.is_empty())
+        let mut procs = self.procs.values();
+        self.gathering.is_some()
+            || procs.any(|proc| matches!(proc.place, Place::Away(_)) || !proc.leases.is_empty())
     }
 
     /// Serves the tree until its last process has ended.
@@ -288,6 +295,7 @@ impl Warden {
                     Source::Listener => {}
                     Source::Mosd => self.mosd_readable(),
                     Source::Wanted => while self.wanted.take().is_some() {},
+                    Source::Offered => self.place_offered(),
                     Source::Launch => self.launched(),
                     Source::Ctl(id) => self.ctl_readable(*id),
                     Source::Mover(id) => self.mover_readable(*id),

@@ -5,14 +5,15 @@ use std::net::Ipv4Addr;
 
 use crate::home::launch::Ready;
 use crate::home::mover::start::{no_way, refuse};
-use crate::home::warden::proc::{Asked, Moving};
+use crate::home::warden::proc::{Moving, OwnRequest};
 use crate::home::warden::received::REPEATED;
 use crate::home::warden::state::{Mover, Warden};
 use crate::sys::abi::{EBUSY, EHOSTDOWN, SYS_EXECVE};
 use crate::sys::seccomp::{Notification, Response};
-use crate::sys::{stub, tracked};
+use crate::sys::{procfs, stub, tracked};
 use crate::wire::control::{Outcome, Place, Target};
 use crate::wire::frame::write_frame;
+use crate::wire::refusal::Refusal;
 
 impl Warden {
     /// mosrun has become its program.
@@ -23,7 +24,7 @@ impl Warden {
         };
         // What was ordered before; a start is under way by itself.
         if let Some(early) = proc.moving.take_if(|moving| moving.start.is_none()) {
-            self.order(self.root, early);
+            self.order(self.meant(self.root), early);
         }
     }
 
@@ -41,7 +42,7 @@ impl Warden {
         let proc = self.procs.get_mut(&pid)?;
         if stub::is_inside(notification.ip) {
             // It starts from home. The call is repeated there.
-            proc.asked = Some(Asked::Waiting {
+            proc.asked = Some(OwnRequest::Waiting {
                 notification: *notification,
                 home: false,
                 to: Target::Home,
@@ -52,7 +53,7 @@ impl Warden {
             return Some(self.release(pid));
         }
         if held || proc.moving.is_some() || proc.place != Place::Home {
-            proc.asked = Some(Asked::Start {
+            proc.asked = Some(OwnRequest::Start {
                 notification: *notification,
                 later: Some(start),
             });
@@ -70,20 +71,41 @@ impl Warden {
         node: Ipv4Addr,
     ) -> Option<Response> {
         self.know(pid);
+        // It may also be at home, in the very call that executes the program.
+        let asks = notification.nr as u64 != SYS_EXECVE;
+        if asks && self.has_its_mover(pid) {
+            return Some(Response::Value(0));
+        }
         let proc = self.procs.get_mut(&pid)?;
+        if let Some(OwnRequest::Start {
+            notification: earlier,
+            later: None,
+        }) = &mut proc.asked
+        {
+            // A signal has come, and it asks again.
+            *earlier = *notification;
+            return None;
+        }
         if proc.is_busy() {
             return Some(Response::Error(EBUSY));
         }
-        proc.asked = Some(Asked::Start {
+        proc.asked = Some(OwnRequest::Start {
             notification: *notification,
             later: None,
         });
         proc.moving = Some(Moving::start(node, true));
         if let Err(error) = self.send_out(pid, node, Some(true)) {
             let why = format!("no mover could be started: {error}");
-            self.moved(pid, Outcome::Stayed(why));
+            self.moved(pid, Outcome::Stayed(Refusal::lasting(why)));
         }
         None
+    }
+
+    /// Whether a mover waits for its program already: a signal may have come before that could be said.
+    fn has_its_mover(&self, pid: i32) -> bool {
+        let tracer = procfs::status(pid).map_or(0, |status| status.tracer);
+        let waits = |mover: &Mover| mover.out.is_some() && mover.child.id() as i32 == tracer;
+        self.movers_of(pid).any(waits)
     }
 
     /// It has not: its mover waits for nothing.
@@ -104,10 +126,11 @@ impl Warden {
         let Some(proc) = self.procs.get_mut(&pid) else {
             return;
         };
-        let waits = |asked: &mut Asked| matches!(asked, Asked::Start { later: Some(_), .. });
+        let waits =
+            |asked: &mut OwnRequest| matches!(asked, OwnRequest::Start { later: Some(_), .. });
         if proc.place == Place::Home
             && proc.moving.is_none()
-            && let Some(Asked::Start {
+            && let Some(OwnRequest::Start {
                 notification,
                 later: Some(start),
             }) = proc.asked.take_if(waits)
@@ -118,7 +141,7 @@ impl Warden {
 
     fn start_now(&mut self, notification: &Notification, pid: i32, start: (Ipv4Addr, bool)) {
         if let Some(proc) = self.procs.get_mut(&pid) {
-            proc.asked = Some(Asked::Start {
+            proc.asked = Some(OwnRequest::Start {
                 notification: *notification,
                 later: None,
             });
@@ -144,12 +167,12 @@ impl Warden {
             }
             return true;
         }
-        let waits = |asked: &mut Asked| matches!(asked, Asked::Start { later: None, .. });
+        let waits = |asked: &mut OwnRequest| matches!(asked, OwnRequest::Start { later: None, .. });
         let asked = self
             .procs
             .get_mut(&pid)
             .map(|proc| proc.asked.take_if(waits));
-        let Some(Some(Asked::Start { notification, .. })) = asked else {
+        let Some(Some(OwnRequest::Start { notification, .. })) = asked else {
             return false;
         };
         let response = match leave {
@@ -166,7 +189,7 @@ impl Warden {
 
     /// What became of a start; a program that is not to run here ends if it is none that mosrun can still refuse.
     pub fn start_over(&mut self, pid: i32, to: Target, forced: bool, outcome: &Outcome) {
-        let (Target::Node(node), Outcome::Stayed(why)) = (to, outcome) else {
+        let (Target::Node(node), Outcome::Stayed(Refusal { why, .. })) = (to, outcome) else {
             self.may_start(pid, Ok(()));
             return;
         };

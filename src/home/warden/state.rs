@@ -14,13 +14,15 @@ use crate::home::warden::proc::Proc;
 use crate::home::warden::received::Received;
 use crate::home::warden::runs::Runs;
 use crate::home::warden::safe::{Lease, Lender};
-use crate::home::warden::seat::Seat;
 use crate::home::warden::sessions::Sessions;
+use crate::home::warden::vacancy::Vacancy;
 use crate::image::{Area, Thread};
+use crate::sys::looks::Looking;
 use crate::sys::seccomp::Notification;
 use crate::sys::unix::SignalFd;
 use crate::syscall::usage::Whose;
 use crate::wire::client::Client;
+use crate::wire::control::After;
 use crate::wire::cpu::Cpu;
 use crate::wire::frame::FrameBuffer;
 
@@ -37,6 +39,8 @@ pub struct Mover {
     pub buffer: FrameBuffer,
     pub child: std::process::Child,
     pub pid: i32,
+    /// It has these, too.
+    pub others: Vec<i32>,
     /// Until it has said what became of it: the node to which it takes the process, and the migrations before.
     pub out: Option<(Ipv4Addr, u32)>,
     /// It freezes its process, or has it go on, or takes a checkpoint.
@@ -47,6 +51,15 @@ pub struct Mover {
     pub brought: bool,
     /// On files of which its process has shared views.
     pub leases: Vec<Lease>,
+    /// It looks at what its process has written, while the warden stores results of calls there.
+    pub _looking: Looking,
+}
+
+impl Mover {
+    /// It still freezes its process, or saves it.
+    pub fn is_at_it(&self) -> bool {
+        self.freezes && !self.done
+    }
 }
 
 /// A deputy's call that is being interrupted.
@@ -71,13 +84,13 @@ pub struct Observed {
     pub notification: Notification,
     pub pid: i32,
     pub whose: Whose,
-    pub stage: Stage,
+    pub stage: Observation,
     /// Somebody else is to trace it: it does not go on waiting under the warden's eyes.
     pub wanted: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub enum Observation {
     /// It was told to stop on its way out of the call.
     Ending,
     /// It waits in the call; inside: its entry was reported.
@@ -87,18 +100,18 @@ pub enum Stage {
 }
 
 /// A call that waits for its answer.
-pub enum Held {
+pub enum HeldCall {
     /// A mover wants process `pid`.
     Mover {
         notification: Notification,
         pid: i32,
     },
     /// Another host has not said its last word.
-    Question(Question),
+    Question(HostQuestion),
 }
 
 /// What a host wants to know for its guest `pid`, at the latest then.
-pub struct Question {
+pub struct HostQuestion {
     pub notification: Notification,
     pub pid: i32,
     pub whose: Whose,
@@ -108,7 +121,8 @@ pub struct Question {
 
 /// A program that waits to be told where it starts.
 pub struct Undecided {
-    pub notification: Notification,
+    /// Its `execve`; `None`: it runs meanwhile.
+    pub notification: Option<Notification>,
     pub pid: i32,
     /// Then it starts here.
     pub until: Instant,
@@ -128,12 +142,12 @@ pub struct Succession {
     /// Tells of its end.
     pub pidfd: OwnedFd,
     /// It was at home until now.
-    pub start: Option<Start>,
+    pub start: Option<Follower>,
 }
 
 /// A program that starts on another node in the place of one that has ended.
 #[derive(Clone, Copy)]
-pub struct Start {
+pub struct Follower {
     pub node: Ipv4Addr,
     /// How often its process has moved before, and the CPU time that it has used elsewhere.
     pub nmigs: u32,
@@ -147,14 +161,25 @@ pub enum Succeeds {
     /// There is none: it is to be let go.
     Not,
     /// The program is there, and on its errand.
-    Begins(Box<Begun>),
+    Begins(Box<NewProgram>),
 }
 
 /// A new program as it was before its first instruction, and the place of the errand on which it was sent.
-pub struct Begun {
+pub struct NewProgram {
     pub thread: Thread,
     pub areas: Vec<Area>,
     pub place: u64,
+}
+
+/// An order to save a process with all that it has made.
+pub struct Gathering {
+    pub first: i32,
+    pub then: After,
+    pub until: Instant,
+    /// Why one of them has not come yet.
+    pub lacks: Option<String>,
+    /// A mover has them.
+    pub are_there: bool,
 }
 
 pub struct Warden {
@@ -188,7 +213,7 @@ pub struct Warden {
     pub pidfds: HashMap<i32, OwnedFd>,
     /// Threads whose calls tell CPU time and are observed, those that wait, and those in native waits for children.
     pub observed: HashMap<i32, Observed>,
-    pub held: Vec<Held>,
+    pub held: Vec<HeldCall>,
     pub waiters: HashSet<i32>,
     pub sessions: Sessions,
     pub signals: SignalFd,
@@ -208,12 +233,14 @@ pub struct Warden {
     /// By their processes.
     pub successions: HashMap<i32, Succession>,
     /// Where programs can begin without a mover.
-    pub seats: Vec<Seat>,
+    pub vacancies: Vec<Vacancy>,
     pub post: Post,
+    /// Processes that are being saved together.
+    pub gathering: Option<Gathering>,
 }
 
 /// What the guard keeps for its wardens.
-pub struct Kept {
+pub struct Guarded {
     pub lender: Lender,
     pub sessions: Sessions,
     pub private: Option<Arc<Storage>>,

@@ -12,9 +12,9 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::OnceLock;
 
 use crate::home::bound;
-use crate::home::mover::{errands, seize};
+use crate::home::mover::{errands, seize, stubs};
 use crate::home::warden::proc::Proc;
-use crate::home::warden::state::{Begun, Start, Succeeds, Succession, Warden};
+use crate::home::warden::state::{Follower, NewProgram, Succeeds, Succession, Warden};
 use crate::image::successor::Successor;
 use crate::image::{Area, Kind, Thread, areas, check, vdso};
 use crate::migrate::tracee;
@@ -29,6 +29,7 @@ use crate::wire::control::Outcome;
 use crate::wire::cpu::Cpu;
 use crate::wire::ctl::SUCCESSOR_AT;
 use crate::wire::frame::to_frame;
+use crate::wire::refusal::Refusal;
 
 /// The call by which an errand says that it has come so far: `getrusage` of nobody, which fails where nobody hears it.
 const HERE: (u64, u64) = (abi::SYS_GETRUSAGE, 0x006d_6f73);
@@ -36,6 +37,11 @@ const HERE: (u64, u64) = (abi::SYS_GETRUSAGE, 0x006d_6f73);
 impl Warden {
     /// A deputy is about to execute a program that goes on where its guest is; its channel is `fd`.
     pub fn succeeds(&mut self, notification: &Notification, pid: i32, fd: i32) -> Response {
+        let awaited = |succession: &Succession| matches!(succession.stage, Succeeds::Awaited);
+        if self.successions.get(&pid).is_some_and(awaited) {
+            // A signal came before it could hear that, and it asks again.
+            return Response::Value(0);
+        }
         let busy = self.procs.get(&pid).is_some_and(Proc::is_busy);
         if busy || notification.pid != pid {
             return Response::Error(abi::EBUSY);
@@ -50,6 +56,11 @@ impl Warden {
                 Response::Error(abi::EBUSY)
             }
         }
+    }
+
+    /// Whether a process is a deputy, or is between two programs that it is one of.
+    pub fn is_deputy(&self, pid: i32) -> bool {
+        self.successions.contains_key(&pid) || stubs::is_deputy(pid).unwrap_or(false)
     }
 
     /// It has not: nobody need trace it. It stops on its way out of the call by which that is said.
@@ -106,10 +117,10 @@ impl Warden {
         self.stays_here(pid, succession.and_then(|one| one.start), why);
     }
 
-    fn stays_here(&mut self, pid: i32, start: Option<Start>, why: &io::Error) {
+    fn stays_here(&mut self, pid: i32, start: Option<Follower>, why: &io::Error) {
         log::info!("the program of {pid} runs here: {why}");
         if start.is_some() {
-            self.moved(pid, Outcome::Stayed(why.to_string()));
+            self.moved(pid, Outcome::Stayed(Refusal::lasting(why)));
         }
     }
 
@@ -223,7 +234,7 @@ fn before_first_instruction(pid: i32) -> io::Result<()> {
 
 impl Succession {
     /// Sends the program, which is stopped before its first instruction, on its errand, and lets go of it.
-    fn begin(&self, pid: i32) -> io::Result<Begun> {
+    fn begin(&self, pid: i32) -> io::Result<NewProgram> {
         let areas = areas::areas(pid)?;
         if let Some(why) = check::memory(&areas) {
             return Err(io::Error::other(why));
@@ -252,7 +263,7 @@ impl Succession {
         mem::ProcMem::open(pid)?.write_all(place, &code)?;
         errands::send(pid, place)?;
         task.detach(0)?;
-        Ok(Begun {
+        Ok(NewProgram {
             thread,
             areas,
             place,
@@ -261,7 +272,7 @@ impl Succession {
 }
 
 /// What a new program does on its errand.
-fn errand_to(base: u64) -> [errand::Call; 2] {
+fn errand_to(base: u64) -> [errand::RawCall; 2] {
     let prot = abi::PROT_READ | abi::PROT_WRITE | abi::PROT_EXEC;
     let flags = abi::MAP_PRIVATE | abi::MAP_ANONYMOUS | abi::MAP_NORESERVE;
     let flags = flags | abi::MAP_FIXED_NOREPLACE;
@@ -290,17 +301,16 @@ fn room(areas: &[Area]) -> Option<u64> {
 fn put_in(
     pid: i32,
     (base, lost): (u64, &str),
-    begun: Begun,
-    start: Option<Start>,
+    begun: NewProgram,
+    start: Option<Follower>,
     needs: impl FnOnce(&[u8]) -> (Cpu, bool),
 ) -> io::Result<[u8; ANSWER_LEN]> {
-    let Begun {
+    let NewProgram {
         thread,
         areas,
         place,
     } = begun;
-    seize::write_stub(pid, base, &thread, |data| data.lost(lost))
-        .map_err(|why| io::Error::other(why.0))?;
+    seize::write_stub(pid, base, &thread, |data| data.lost(lost)).map_err(io::Error::other)?;
     let regs = Regs::from_array(thread.registers()?);
     let mut successor = Successor::of(thread, areas, needs)?;
     if let Some(start) = start {
@@ -314,6 +324,8 @@ fn put_in(
     let then = regs.at(base + stub::ENTRY);
     let code = errand::code(&then, !0, &errand_to(base));
     mem::ProcMem::open(pid)?.write_all(place, &code)?;
+    // It is a deputy from now on, and not only when it has run so far: a mover would take its stub for the program.
+    mem::write_all(pid, base + stub::serving(), &1u32.to_le_bytes())?;
     let mut answer = [0; ANSWER_LEN];
     answer[..4].copy_from_slice(&KIND_REPLY.to_le_bytes());
     let process = start.map_or(0, |_| pid as u64);

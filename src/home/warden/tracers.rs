@@ -3,13 +3,14 @@
 use std::io;
 
 use crate::home::warden::state::{Mover, Warden};
-use crate::sys::{process, procfs};
+use crate::sys::{process, procfs, tracked};
 use crate::syscall::table::process::TRACES;
 
 impl Warden {
     /// Its movers that have not ended.
     pub fn movers_of(&self, pid: i32) -> impl Iterator<Item = &Mover> {
-        self.movers.values().filter(move |mover| mover.pid == pid)
+        let movers = self.movers.values();
+        movers.filter(move |mover| mover.pid == pid || mover.others.contains(&pid))
     }
 
     pub fn has_mover(&self, pid: i32) -> bool {
@@ -41,11 +42,9 @@ impl Warden {
 
     /// Who traces a process, if that is none of us: a debugger, `strace` and the like.
     pub fn other_tracer(&self, pid: i32) -> Option<i32> {
-        let tracer = procfs::status(pid).map_or(0, |status| status.tracer);
-        let mut movers = self.movers_of(pid);
-        let ours = tracer == 0
-            || movers.any(|mover| mover.child.id() as i32 == tracer)
-            || procfs::threads(process::pid()).is_ok_and(|own| own.contains(&tracer));
+        let tracer = tracked::tracer(pid)?;
+        let is_it = |mover: &Mover| mover.child.id() as i32 == tracer;
+        let ours = tracer == process::pid() || self.movers_of(pid).any(is_it);
         (!ours).then_some(tracer)
     }
 

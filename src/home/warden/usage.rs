@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::home::warden::proc::Proc;
 use crate::home::warden::received::REPEATED;
-use crate::home::warden::state::{Held, Observed, Question, Warden};
+use crate::home::warden::state::{HeldCall, HostQuestion, Observed, Warden};
 use crate::sys::abi::{self, EFAULT};
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{mem, procfs, stub, tracked};
@@ -78,7 +78,7 @@ impl Warden {
     /// A thread that waits for its answer is not one that waits for children: who wanted to stop it would wait for ever.
     pub fn hold_for_mover(&mut self, notification: Notification, pid: i32) {
         self.waiters.remove(&notification.pid);
-        self.held.push(Held::Mover { notification, pid });
+        self.held.push(HeldCall::Mover { notification, pid });
     }
 
     /// As [`Warden::is_being_stopped`], of who makes a call that would have to wait: its mover waits for it.
@@ -194,7 +194,7 @@ impl Warden {
         self.retry_stopped(now);
         for held in std::mem::take(&mut self.held) {
             match &held {
-                Held::Question(question) if let Some(answer) = self.answer(question) => {
+                HeldCall::Question(question) if let Some(answer) = self.answer(question) => {
                     self.listener.send(question.notification.id, answer)?;
                 }
                 _ => self.held.push(held),
@@ -207,8 +207,8 @@ impl Warden {
     pub fn waits_until(&self) -> Option<Instant> {
         let stopped = self.observed.values().filter_map(Observed::until);
         let questions = self.held.iter().filter_map(|held| match held {
-            Held::Question(question) => Some(question.until),
-            Held::Mover { .. } => None,
+            HeldCall::Question(question) => Some(question.until),
+            HeldCall::Mover { .. } => None,
         });
         stopped.chain(questions).min()
     }
@@ -219,7 +219,7 @@ impl Warden {
             if self.is_being_stopped(pid, notification.pid) {
                 self.answer_late(&notification, REPEATED);
             } else {
-                self.held.push(Held::Mover { notification, pid });
+                self.held.push(HeldCall::Mover { notification, pid });
             }
         }
     }
@@ -234,11 +234,12 @@ impl Warden {
     }
 
     fn take_held(&mut self, wanted: i32) -> Vec<Notification> {
-        let waits = |held: &mut Held| matches!(held, Held::Mover { pid, .. } if *pid == wanted);
+        let waits =
+            |held: &mut HeldCall| matches!(held, HeldCall::Mover { pid, .. } if *pid == wanted);
         let taken = self.held.extract_if(.., waits);
         let notification = |held| match held {
-            Held::Mover { notification, .. } => Some(notification),
-            Held::Question(_) => None,
+            HeldCall::Mover { notification, .. } => Some(notification),
+            HeldCall::Question(_) => None,
         };
         taken.filter_map(notification).collect()
     }
@@ -258,7 +259,7 @@ impl Warden {
             _ => Whose::Waited,
         };
         let until = Instant::now() + LAST_WORD;
-        let question = Question {
+        let question = HostQuestion {
             notification: *notification,
             pid,
             whose,
@@ -267,14 +268,14 @@ impl Warden {
         };
         let answer = self.answer(&question);
         if answer.is_none() {
-            self.held.push(Held::Question(question));
+            self.held.push(HeldCall::Question(question));
         }
         answer
     }
 
     /// Nanoseconds as the value of the call; `None` while a host has not said its last word.
-    fn answer(&mut self, question: &Question) -> Option<Response> {
-        let Question {
+    fn answer(&mut self, question: &HostQuestion) -> Option<Response> {
+        let HostQuestion {
             pid,
             whose,
             of,

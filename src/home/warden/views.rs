@@ -9,7 +9,7 @@ use std::path::Path;
 use crate::home::mover::stubs::in_stub;
 use crate::home::mover::{Leases, View};
 use crate::home::warden::proc::{Moving, Proc};
-use crate::home::warden::safe::{Kept, Lease};
+use crate::home::warden::safe::{Lease, LeasedFile};
 use crate::home::warden::state::Warden;
 use crate::sys::{lease, procfs, unix, unseen};
 use crate::wire::control::{FileName, Place, Target, ToMosd};
@@ -45,7 +45,7 @@ impl Warden {
         let answer = match taken {
             Ok(files) => {
                 let kept = files.into_iter().flatten();
-                let kept = kept.map(|file| self.lender.keep(Kept { pid, born, file }));
+                let kept = kept.map(|file| self.lender.keep(LeasedFile { pid, born, file }));
                 mover.leases = kept.collect();
                 Leases::Taken
             }
@@ -101,7 +101,7 @@ impl Warden {
         match lease(&View { path, inode }) {
             Ok(file) if proc.ctl == Some(ctl) => {
                 let born = proc.born;
-                let kept = file.map(|file| self.lender.keep(Kept { pid, born, file }));
+                let kept = file.map(|file| self.lender.keep(LeasedFile { pid, born, file }));
                 proc.leases.extend(kept);
                 true
             }

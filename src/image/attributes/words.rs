@@ -2,7 +2,7 @@
 //! guest gets them before it runs. Home has them all the time: what a guest sets is set there first ([`noted`]).
 
 use crate::image::calls::{Question, Reply};
-use crate::image::gadget::Call;
+use crate::image::gadget::Chore;
 use crate::sys::abi;
 use crate::sys::scheduling::Scheduling;
 use crate::sys::turn;
@@ -126,11 +126,11 @@ pub fn told(of: Of, replies: &[Reply]) -> Words {
 }
 
 /// The calls by which a guest, or a thread of one, gets them.
-pub fn calls(given: &Words) -> impl Iterator<Item = Call> {
+pub fn calls(given: &Words) -> impl Iterator<Item = Chore> {
     let known = |(id, value): &(u8, u64)| {
         let word = WORDS.iter().find(|word| word.id == *id)?;
         let (nr, args) = (word.ask.nr, (word.set)(*value));
-        Some(Call {
+        Some(Chore {
             nr,
             args,
             must: word.must,
@@ -241,7 +241,7 @@ mod tests {
         let words = told(Of::Thread, &other.map(reply));
         let values: Vec<u64> = words.iter().map(|(_, value)| *value).collect();
         assert_eq!(values, [7, 2, 0, 8, 4, 2, 1]);
-        let calls: Vec<Call> = calls(&words).collect();
+        let calls: Vec<Chore> = calls(&words).collect();
         assert_eq!(calls.len(), words.len());
         assert_eq!(
             (calls[0].args[..2].to_vec(), calls[0].must),

@@ -1,15 +1,16 @@
 //! What the receiver of a process needs of the files that it maps, and has of them.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::{Copier, Files, Known, Stamp, shifted};
+use super::{Copier, Files, SentFile, Stamp, shifted};
 use crate::image::areas::is_for_monitors;
 use crate::image::ranges::{Range, common, minus, total, union};
-use crate::image::send::{Sender, Source};
+use crate::image::send::{Provenance, Sender};
+use crate::image::shelved::{self, Candidate};
 use crate::image::{Area, FileArea, Kind, layout};
 use crate::sys::pagemap::{Pagemap, Want};
 use crate::sys::unseen;
@@ -25,6 +26,34 @@ enum Needed {
 const STEP: Duration = Duration::from_millis(10);
 
 impl Copier {
+    /// Hears which of the files that were `asked` the receiver has, and gives it those that it wants; how many bytes these are.
+    ///
+    /// # Errors
+    ///
+    /// As [`shelved::give`].
+    pub fn shelve(
+        &mut self,
+        conn: &mut (impl Read + Write),
+        asked: Vec<Candidate>,
+    ) -> io::Result<u64> {
+        let (there, bytes) = shelved::give(conn, asked, open)?;
+        self.shelved = there;
+        Ok(bytes)
+    }
+
+    /// The path of a file on the receiver's shelf whose contents there no longer do for a process with these areas.
+    pub fn outdated(&self, areas: &[Area]) -> Option<&str> {
+        let outdated = self.shelved.iter().find(|one| !one.holds(areas));
+        outdated.map(|one| one.area.path.as_str())
+    }
+
+    /// What maps files that the receiver does not have on its shelf, and these.
+    fn unshelved<'a>(&self, areas: &'a [Area]) -> Vec<(&'a Area, &'a FileArea)> {
+        let is_there = |file: &FileArea| self.shelved.iter().any(|one| one.area.is_of(file));
+        let files = mapped_files(areas);
+        files.filter(|(_, file)| !is_there(file)).collect()
+    }
+
     /// Sends what is the files' and not known to the receiver.
     pub(super) fn send_files(
         &mut self,
@@ -37,7 +66,7 @@ impl Copier {
         let map = Pagemap::open(self.pid)?;
         let fetched = self.fetched(areas);
         let mut files = Vec::new();
-        for (area, file) in mapped_files(areas) {
+        for (area, file) in self.unshelved(areas) {
             let own = own(area, &map)?;
             let known = self.known_file(file);
             let known = &mut self.known[known];
@@ -48,13 +77,13 @@ impl Copier {
             let needed = self.needed(area, file, &fetched, &map)?;
             if matches!(needed, Needed::Likely(_)) {
                 // Where it ends is found by who looks behind it.
-                sender.mention(area.start, area.end, Source::Covered)?;
+                sender.mention(area.start, area.end, Provenance::Covered)?;
             }
             for (start, end) in self.lacking(area, file, &own, needed) {
-                sender.range(start, end, Source::File)?;
+                sender.range(start, end, Provenance::File)?;
             }
             for (start, end) in own {
-                sender.mention(start, end, Source::Covered)?;
+                sender.mention(start, end, Provenance::Covered)?;
             }
         }
         sender.flush()
@@ -72,7 +101,7 @@ impl Copier {
         }
         let map = Pagemap::open(self.pid)?;
         let fetched = self.fetched(areas);
-        for (area, file) in mapped_files(areas) {
+        for (area, file) in self.unshelved(areas) {
             let known = self.known_file(file);
             if self.known[known].stamp.is_none() {
                 continue;
@@ -142,9 +171,9 @@ impl Copier {
     }
 
     fn known_file(&mut self, file: &FileArea) -> usize {
-        let is = |known: &Known| known.file.is_of(file);
+        let is = |known: &SentFile| known.file.is_of(file);
         self.known.iter().position(is).unwrap_or_else(|| {
-            self.known.push(Known {
+            self.known.push(SentFile {
                 file: file.clone(),
                 stamp: self.stamp(file),
                 offsets: Vec::new(),

@@ -1,8 +1,9 @@
 use super::*;
 use crate::image::pages::{Piece, read_head};
+use crate::sys::missing::{Device, Event};
 use crate::sys::pagemap::PAGE;
 use crate::sys::writes::OPEN;
-use crate::sys::{mem, trial};
+use crate::sys::{mem, namespace, trial};
 
 const PAGES: u64 = 16;
 
@@ -114,6 +115,40 @@ fn rounds_bring_what_was_written_and_drop_what_is_gone() {
     copier.send_last(&areas, &look, &mut stream).unwrap();
     apply(&area, &stream, &mut have, true);
     assert_eq!(have, [(2, 2), (6, 6), (9, 9), (10, 10)]);
+}
+
+/// As when a host stores what its guest has read: the kernel holds the first page already, and waits for the second.
+#[test]
+fn a_write_from_outside_that_a_round_overtakes_is_not_lost() {
+    let Some(device) = Device::open() else {
+        // Only root has the device.
+        return assert!(!namespace::is_root());
+    };
+    trial::own_files();
+    let (nr, args) = device.call();
+    let watch = WriteWatch::with_events(trial::own(trial::call(nr, args) as i32));
+    let watch = Arc::new(watch.unwrap());
+    let (area, mut copier) = memory(Files::Send);
+    copier.watch = Some(Arc::clone(&watch));
+    let (areas, pid, start) = ([area.clone()], copier.pid, area.start);
+    write(&area, 0, 1);
+    watch.add_missing(start, area.end).unwrap();
+    let writer = std::thread::spawn(move || mem::write_all(pid, start, &[2; 2 * PAGE as usize]));
+    while watch.event().unwrap() != Some(Event::Fault(start + PAGE)) {
+        std::thread::yield_now();
+    }
+    let (mut have, mut stream) = (Vec::new(), Vec::new());
+    let look = copier.look(&areas).unwrap();
+    copier.send_round(&areas, &look, &mut stream).unwrap();
+    apply(&area, &stream, &mut have, false);
+    assert_eq!(have, [(0, 1)]);
+    watch.fill_zero(start + PAGE, PAGE).unwrap();
+    writer.join().unwrap().unwrap();
+    let mut stream = Vec::new();
+    let look = copier.look_stopped(&areas).unwrap();
+    copier.send_last(&areas, &look, &mut stream).unwrap();
+    apply(&area, &stream, &mut have, true);
+    assert_eq!(have, [(0, 2), (1, 2)]);
 }
 
 #[test]

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use super::Stamp;
 use super::files::{mapped_files, open};
-use super::{Copier, Files, Look, PROT_READ};
+use super::{Copier, Files, PROT_READ, Survey};
 use crate::image::marks::Mark;
 use crate::image::ranges::{minus, union};
 use crate::image::send::Sender;
-use crate::image::{Area, FileArea, Meta};
+use crate::image::{Area, FileArea, Program};
 use crate::sys::pagemap::{Pagemap, Want};
 use crate::sys::writes::WriteWatch;
 
@@ -38,7 +38,7 @@ impl Whole {
     }
 
     /// Looks at a process that runs.
-    pub fn look(&mut self, areas: &[Area]) -> io::Result<Look> {
+    pub fn look(&mut self, areas: &[Area]) -> io::Result<Survey> {
         self.copier.look(areas)
     }
 
@@ -46,7 +46,7 @@ impl Whole {
     pub fn send_round(
         &mut self,
         areas: &[Area],
-        look: &Look,
+        look: &Survey,
         out: &mut impl Write,
     ) -> io::Result<u64> {
         if self.files.is_empty() {
@@ -68,11 +68,11 @@ impl Whole {
     }
 
     /// Sends all that is lacking of a stopped process, and says what is there.
-    pub fn send_last(&mut self, meta: &Meta, out: &mut impl Write) -> io::Result<u64> {
-        let mut look = self.copier.look_stopped(&meta.areas)?;
-        look.leave_out(meta.marks.at(Mark::Guarded));
+    pub fn send_last(&mut self, program: &Program, out: &mut impl Write) -> io::Result<u64> {
+        let mut look = self.copier.look_stopped(&program.areas)?;
+        look.leave_out(program.marks.at(Mark::Guarded));
         let map = Pagemap::open(self.copier.pid)?;
-        for (area, file) in files(&meta.areas) {
+        for (area, file) in files(&program.areas) {
             let whole = [(area.start, area.end)];
             let changed = match self.has(area, file) {
                 true => map.ranges(area.start, area.end, Want::Own)?,
@@ -81,7 +81,7 @@ impl Whole {
             look.kept = union(&look.kept, &minus(&whole, &changed));
             look.send = union(&look.send, &changed);
         }
-        let areas: Vec<Area> = meta.areas.iter().cloned().map(own).collect();
+        let areas: Vec<Area> = program.areas.iter().cloned().map(own).collect();
         self.copier.send_last(&areas, &look, out)
     }
 

@@ -26,7 +26,7 @@ const EARLIER: u32 = 1;
 
 /// Pages one behind the other, in memory and in a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Run {
+pub struct Extent {
     pub addr: u64,
     pub offset: u64,
     /// It is another file that has them.
@@ -35,7 +35,7 @@ pub struct Run {
     sums: Vec<u32>,
 }
 
-impl Run {
+impl Extent {
     pub fn bytes(&self) -> u64 {
         self.sums.len() as u64 * PAGE
     }
@@ -45,10 +45,10 @@ impl Run {
     }
 
     /// What of it lies between two addresses.
-    fn part(&self, start: u64, end: u64) -> Run {
+    fn part(&self, start: u64, end: u64) -> Extent {
         let (start, end) = (start.max(self.addr), end.min(self.end()));
         let page = |at: u64| ((at - self.addr) / PAGE) as usize;
-        Run {
+        Extent {
             addr: start,
             offset: self.offset + (start - self.addr),
             earlier: self.earlier,
@@ -73,10 +73,10 @@ fn sums(pages: &[u8]) -> Vec<u32> {
 
 /// Where each page is, by the address at which its run begins.
 #[derive(Clone, Debug, Default)]
-pub struct Table(BTreeMap<u64, Run>);
+pub struct Table(BTreeMap<u64, Extent>);
 
 impl Table {
-    pub fn runs(&self) -> impl Iterator<Item = &Run> {
+    pub fn runs(&self) -> impl Iterator<Item = &Extent> {
         self.0.values()
     }
 
@@ -86,7 +86,7 @@ impl Table {
     }
 
     /// Pages of the earlier file become this one's, which has them at the offsets that `place` gives.
-    pub fn replace(&mut self, mut place: impl FnMut(&Run) -> io::Result<u64>) -> io::Result<()> {
+    pub fn replace(&mut self, mut place: impl FnMut(&Extent) -> io::Result<u64>) -> io::Result<()> {
         for run in self.0.values_mut().filter(|run| run.earlier) {
             run.offset = place(run)?;
             run.earlier = false;
@@ -94,8 +94,18 @@ impl Table {
         Ok(())
     }
 
+    /// The first of these pages come again to where this file has them: their offset there, and how many they are.
+    fn renew(&mut self, addr: u64, sums: &[u32]) -> Option<(u64, usize)> {
+        let (_, run) = self.0.range_mut(..=addr).next_back()?;
+        let from = ((addr - run.addr) / PAGE) as usize;
+        let known = run.sums.get_mut(from..).filter(|_| !run.earlier)?;
+        let count = known.len().min(sums.len());
+        known[..count].copy_from_slice(&sums[..count]);
+        (count > 0).then_some((run.offset + (addr - run.addr), count))
+    }
+
     /// Where this file has the first of so many pages at an address, if it does, and for how many of them that is so.
-    fn own_at(&self, addr: u64, pages: usize) -> (Option<Run>, usize) {
+    fn own_at(&self, addr: u64, pages: usize) -> (Option<Extent>, usize) {
         let end = addr + pages as u64 * PAGE;
         match self.between(addr, end).find(|run| !run.earlier) {
             Some(run) if run.addr <= addr => {
@@ -109,7 +119,7 @@ impl Table {
     }
 
     /// The runs that have pages between two addresses.
-    fn between(&self, start: u64, end: u64) -> impl Iterator<Item = &Run> {
+    fn between(&self, start: u64, end: u64) -> impl Iterator<Item = &Extent> {
         let before = self.0.range(..start).next_back();
         let before = before.filter(|(_, run)| run.end() > start);
         before
@@ -118,7 +128,7 @@ impl Table {
             .map(|(_, run)| run)
     }
 
-    fn put(&mut self, run: Run) {
+    fn put(&mut self, run: Extent) {
         self.clear(run.addr, run.end());
         self.0.insert(run.addr, run);
     }
@@ -188,7 +198,7 @@ impl Table {
             let (sums, _) = sums.as_chunks::<4>();
             table.0.insert(
                 addr,
-                Run {
+                Extent {
                     addr,
                     offset,
                     earlier: file == EARLIER,

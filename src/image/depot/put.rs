@@ -5,9 +5,10 @@ use std::fs::File;
 use std::io::{self, Write};
 
 use super::growing::Growing;
-use super::{Run, Table, bad, sums};
+use super::{Extent, Table, bad, sums};
 use crate::image::pages::{self, HEADER, PIECE, Piece};
 use crate::image::ranges::{Range, sorted};
+use crate::sys::mem;
 use crate::sys::pagemap::PAGE;
 
 /// An earlier file, of which this one can have what is the same.
@@ -16,9 +17,9 @@ pub struct Earlier {
     pub table: Table,
 }
 
-/// Takes memory as a migration sends it, in one round or several. What comes again takes the place of what was there.
-pub struct Intake<'a> {
-    pub file: Growing<'a>,
+/// The memory of one process as it comes, in one round or several. What comes again takes the place of what was there.
+#[derive(Default)]
+pub struct Intake {
     pub table: Table,
     earlier: Option<Earlier>,
     /// What this round is about, and what the one before was.
@@ -30,17 +31,20 @@ pub struct Intake<'a> {
     awaited: VecDeque<Piece>,
 }
 
-impl<'a> Intake<'a> {
-    /// `file` ends at a whole page.
-    pub fn new(file: Growing<'a>, earlier: Option<Earlier>) -> Intake<'a> {
+impl Intake {
+    pub fn new(earlier: Option<Earlier>) -> Intake {
         Intake {
-            file,
-            table: Table::default(),
             earlier,
-            mentioned: Vec::new(),
-            before: Vec::new(),
-            head: Vec::new(),
-            awaited: VecDeque::new(),
+            ..Intake::default()
+        }
+    }
+
+    /// Where the memory is sent to, so that it goes to `file`, which ends at a whole page.
+    pub fn through<'m>(&'m mut self, file: &'m mut Growing) -> Inlet<'m> {
+        Inlet {
+            intake: self,
+            file,
+            kin: Vec::new(),
         }
     }
 
@@ -91,63 +95,130 @@ impl<'a> Intake<'a> {
         }
     }
 
-    fn add(&mut self, addr: u64, bytes: &[u8]) -> io::Result<()> {
+    fn add(
+        &mut self,
+        (file, kin): (&mut Growing, &[Kin<'_>]),
+        addr: u64,
+        bytes: &[u8],
+    ) -> io::Result<()> {
         let sums = sums(bytes);
         let mut at = 0;
         while at < sums.len() {
             let from = at * PAGE as usize;
-            let (run, is_there) = self.run(addr + from as u64, &bytes[from..], &sums[at..]);
+            if let Some((offset, count)) = self.table.renew(addr + from as u64, &sums[at..]) {
+                at += count;
+                file.write_at(offset, &bytes[from..at * PAGE as usize])?;
+                continue;
+            }
+            let (run, is_there) = self.run(
+                file.end(),
+                addr + from as u64,
+                (&bytes[from..], &sums[at..]),
+                kin,
+            );
             at += run.sums.len();
             if !is_there {
                 let pages = &bytes[from..at * PAGE as usize];
-                self.file.write_at(run.offset, pages)?;
+                file.write_at(run.offset, pages)?;
             }
             self.table.put(run);
         }
         Ok(())
     }
 
-    /// Where the first of these pages are to be, and whether they are there already.
-    fn run(&self, addr: u64, bytes: &[u8], sums: &[u32]) -> (Run, bool) {
-        let run = |offset: u64, earlier: bool, count: usize| Run {
+    /// Where the first of these pages are to be, and whether they are there already; `end`: that of the file.
+    fn run(
+        &self,
+        end: u64,
+        addr: u64,
+        (bytes, sums): (&[u8], &[u32]),
+        kin: &[Kin<'_>],
+    ) -> (Extent, bool) {
+        let run = |offset: u64, earlier: bool, count: usize| Extent {
             addr,
             offset,
             earlier,
             sums: sums[..count].to_vec(),
         };
-        let (there, mut count) = self.table.own_at(addr, sums.len());
-        if let Some(there) = there {
-            return (run(there.offset, false, count), false);
-        }
-        if let Some(earlier) = &self.earlier {
-            let found;
-            (found, count) = earlier.table.own_at(addr, count);
-            if let Some(found) = found {
-                let pairs = || found.sums.iter().zip(sums);
-                let alike = pairs().take_while(|(one, other)| one == other).count();
-                if alike == 0 {
-                    count = pairs().take_while(|(one, other)| one != other).count();
-                } else {
-                    // Equal checksums alone prove nothing; and so it is known that the file has them still.
-                    count = alike;
-                    let found = found.part(addr, addr + alike as u64 * PAGE);
-                    let mut there = vec![0; alike * PAGE as usize];
-                    if found.read(&earlier.file, &mut there).is_ok() && bytes.starts_with(&there) {
-                        let earlier = true;
-                        return (Run { earlier, ..found }, true);
-                    }
+        let (_, mut count) = self.table.own_at(addr, sums.len());
+        if let Some(kin) = kin.iter().find(|kin| addr < kin.end) {
+            let border = if addr < kin.start { kin.start } else { kin.end };
+            count = count.min(((border - addr) / PAGE) as usize);
+            if kin.start <= addr {
+                let there = addr - kin.start + kin.at;
+                let read =
+                    |run: &Extent, there: &mut [u8]| mem::read_exact(kin.pid, run.addr, there);
+                if let Some(found) = alike(kin.table, read, there, (bytes, sums), &mut count) {
+                    return (Extent { addr, ..found }, true);
                 }
             }
         }
-        (run(self.file.end(), false, count), false)
+        if let Some(earlier) = &self.earlier {
+            let read = |run: &Extent, there: &mut [u8]| run.read(&earlier.file, there);
+            if let Some(found) = alike(&earlier.table, read, addr, (bytes, sums), &mut count) {
+                let earlier = true;
+                return (Extent { earlier, ..found }, true);
+            }
+        }
+        (run(end, false, count), false)
+    }
+}
+
+/// Where a table has the first of these pages, at the same address, if `read` gives the same of it; else `count` becomes how many of them it cannot have.
+fn alike(
+    table: &Table,
+    read: impl Fn(&Extent, &mut [u8]) -> io::Result<()>,
+    addr: u64,
+    (bytes, sums): (&[u8], &[u32]),
+    count: &mut usize,
+) -> Option<Extent> {
+    let found;
+    (found, *count) = table.own_at(addr, *count);
+    let found = found?;
+    let pairs = || found.sums.iter().zip(sums);
+    let alike = pairs().take_while(|(one, other)| one == other).count();
+    if alike == 0 {
+        *count = pairs().take_while(|(one, other)| one != other).count();
+        return None;
+    }
+    // Equal checksums alone prove nothing.
+    *count = alike;
+    let found = found.part(addr, addr + alike as u64 * PAGE);
+    let mut there = vec![0; alike * PAGE as usize];
+    (read(&found, &mut there).is_ok() && bytes.starts_with(&there)).then_some(found)
+}
+
+/// Memory from `start` to `end` that is likely to have the same as that of another process from `at` on, which stands still and of which all is in the
+/// same file already.
+#[derive(Clone, Copy)]
+pub struct Kin<'k> {
+    pub start: u64,
+    pub end: u64,
+    pub pid: i32,
+    pub at: u64,
+    pub table: &'k Table,
+}
+
+/// An [`Intake`] and its file.
+pub struct Inlet<'m> {
+    intake: &'m mut Intake,
+    file: &'m mut Growing,
+    kin: Vec<Kin<'m>>,
+}
+
+impl<'m> Inlet<'m> {
+    /// With what others have, by ascending addresses.
+    pub fn beside(self, kin: Vec<Kin<'m>>) -> Self {
+        Inlet { kin, ..self }
     }
 }
 
 /// Here a [`Copier`](crate::image::copier::Copier) sends the memory.
-impl Write for Intake<'_> {
+impl Write for Inlet<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let Some(piece) = self.awaited.front_mut() else {
-            return self.take_head(bytes);
+        let intake = &mut *self.intake;
+        let Some(piece) = intake.awaited.front_mut() else {
+            return intake.take_head(bytes);
         };
         let taken = bytes.len().min(piece.len as usize);
         if !(taken as u64).is_multiple_of(PAGE) {
@@ -157,9 +228,9 @@ impl Write for Intake<'_> {
         piece.addr += taken as u64;
         piece.len -= taken as u32;
         if piece.len == 0 {
-            self.awaited.pop_front();
+            intake.awaited.pop_front();
         }
-        self.add(addr, &bytes[..taken])?;
+        intake.add((self.file, &self.kin), addr, &bytes[..taken])?;
         Ok(taken)
     }
 

@@ -3,16 +3,21 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 
-use super::{Run, Table, bad};
+use super::{Extent, Table, bad};
 use crate::image::pages::{BATCH_BYTES, BATCH_PIECES, HEADER, Piece};
+
+/// More do not make it faster.
+const MOST_CHECK: usize = 8;
 
 /// Gives memory as a migration sends it.
 pub struct Outlet {
-    runs: VecDeque<Run>,
+    runs: VecDeque<Extent>,
     files: Files,
     /// Of the batch at work.
-    batch: VecDeque<Run>,
+    batch: VecDeque<Extent>,
     /// What is given before more is read.
     ready: Vec<u8>,
     at: usize,
@@ -29,7 +34,7 @@ impl Files {
     /// # Errors
     ///
     /// Those of the files, and `InvalidData` for pages that are not what they were.
-    fn read(&self, run: &Run, bytes: &mut [u8]) -> io::Result<()> {
+    fn read(&self, run: &Extent, bytes: &mut [u8]) -> io::Result<()> {
         match &self.earlier {
             _ if !run.earlier => run.read(&self.own, bytes),
             Some((name, file)) => run.read(file, bytes).map_err(|error| {
@@ -59,9 +64,27 @@ impl Outlet {
     ///
     /// As for [`Files::read`].
     pub fn check(self) -> io::Result<()> {
-        let mut bytes = vec![0; BATCH_BYTES];
-        let mut runs = self.runs.iter();
-        runs.try_for_each(|run| self.files.read(run, &mut bytes[..run.bytes() as usize]))
+        let next = AtomicUsize::new(0);
+        let check = || {
+            let mut bytes = vec![0; BATCH_BYTES];
+            while let Some(run) = self.runs.get(next.fetch_add(1, Ordering::Relaxed)) {
+                self.files.read(run, &mut bytes[..run.bytes() as usize])?;
+            }
+            Ok(())
+        };
+        // All processors have a part in it.
+        let others = thread::available_parallelism().map_or(0, |all| all.get().min(MOST_CHECK) - 1);
+        thread::scope(|scope| {
+            // Where there can be no thread, the others do its part.
+            let others: Vec<_> = (0..others)
+                .filter_map(|_| thread::Builder::new().spawn_scoped(scope, check).ok())
+                .collect();
+            let own = check();
+            let joined = others
+                .into_iter()
+                .map(|other| other.join().unwrap_or_else(|_| Err(bad())));
+            std::iter::once(own).chain(joined).collect()
+        })
     }
 
     /// The head of the next batch, or the mark of the end.

@@ -44,19 +44,18 @@ fn round(parts: &[Part]) -> Vec<u8> {
 }
 
 /// The file of these rounds, and where it has what.
-fn written(rounds: &[Vec<u8>], earlier: Option<Earlier>, held: usize) -> (File, Table) {
+fn written(rounds: &[Vec<u8>], earlier: Option<Earlier>) -> (File, Table) {
     let file = memfd(c"depot").unwrap();
-    let mut growing = Growing::new(&file);
-    growing.hold(held, 0);
-    let mut intake = Intake::new(growing, earlier);
+    let mut growing = Growing::new(&file).unwrap();
+    let mut intake = Intake::new(earlier);
     for round in rounds {
         // Whatever the pieces in which it comes.
         let (head, rest) = round.split_at(3);
-        intake.write_all(head).unwrap();
-        intake.write_all(rest).unwrap();
+        intake.through(&mut growing).write_all(head).unwrap();
+        intake.through(&mut growing).write_all(rest).unwrap();
     }
     intake.end_last();
-    intake.file.release().unwrap();
+    growing.settle().unwrap();
     let mut text = Vec::new();
     intake.table.write(&mut text).unwrap();
     (file, Table::read(&mut &text[..]).unwrap())
@@ -88,18 +87,21 @@ fn each_page_is_there_once_as_it_came_last() {
         round(&[Part::Full(2, vec![5]), Part::Zeros(3, 1)]),
         round(&[Part::Full(1, vec![6]), Part::Kept(0, 1), Part::Kept(2, 4)]),
     ];
-    for held in [0, 5000, 1 << 20] {
-        let (file, table) = written(&rounds, None, held);
-        let found = read(&table, &file, None).unwrap();
-        assert_eq!(found, [(0, 1), (1, 6), (2, 5)], "{held}");
-        assert_eq!(file.metadata().unwrap().len(), 5 * PAGE, "{held}");
-    }
+    let (file, table) = written(&rounds, None);
+    let found = read(&table, &file, None).unwrap();
+    assert_eq!(found, [(0, 1), (1, 6), (2, 5)]);
+    assert_eq!(file.metadata().unwrap().len(), 5 * PAGE);
+    assert_eq!(
+        table.runs().count(),
+        1,
+        "what came again is no run of its own"
+    );
 }
 
 #[test]
 fn what_is_the_same_is_not_written_again() {
     let first = round(&[Part::Full(0, (1..=100).collect())]);
-    let (before, table) = written(&[first], None, 0);
+    let (before, table) = written(&[first], None);
     let mut now: Vec<u8> = (1..=100).collect();
     now[50] = 0xff;
     let rounds = [
@@ -114,7 +116,7 @@ fn what_is_the_same_is_not_written_again() {
         file: before.try_clone().unwrap(),
         table,
     };
-    let (file, table) = written(&rounds, Some(earlier), 0);
+    let (file, table) = written(&rounds, Some(earlier));
     assert_eq!(file.metadata().unwrap().len(), 2 * PAGE);
     let wanted = (0..100).map(|page| match page {
         7 => (page, 0xee),

@@ -103,7 +103,7 @@ pub fn begin_of_call(code: &[u8], at: usize) -> Option<usize> {
 mod tests {
     use super::*;
     use crate::image::{areas, vdso};
-    use crate::sys::{mem, process, ptrace, status::Status};
+    use crate::sys::{mem, process, ptrace, status::Status, trial};
 
     fn here() -> (u64, Vec<u8>) {
         let pid = std::process::id() as i32;
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn clocks_show_what_was_counted_elsewhere() {
         const SECOND: u64 = 1_000_000_000;
-        let pid = process::fork(|| {
+        let pid = trial::child(|| {
             let (start, code) = here();
             let me = std::process::id() as i32;
             let elsewhere = Elsewhere {
@@ -157,6 +157,6 @@ mod tests {
             let child = ptrace::wait_for(child.unwrap()).unwrap();
             i32::from(!right || told[2] == 0 || child != Status::Exited(0))
         });
-        assert_eq!(ptrace::wait_for(pid.unwrap()).unwrap(), Status::Exited(0));
+        assert_eq!(ptrace::wait_for(pid).unwrap(), Status::Exited(0));
     }
 }

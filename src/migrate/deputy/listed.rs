@@ -1,5 +1,6 @@
 //! Several calls by one request, made one after the other.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Instant;
 
@@ -30,17 +31,17 @@ pub enum Given<'a> {
     Text(&'a [u8]),
     /// A pointer to room for so many bytes, of which a call has one at most.
     Room(usize),
-    /// What the list's first call has given.
-    First,
+    /// What the last call before that has none of these has given.
+    Opened,
 }
 
 /// A call: number and arguments.
-pub type Line<'a> = (u64, [Given<'a>; 6]);
+pub type ListedCall<'a> = (u64, [Given<'a>; 6]);
 
 /// What a call has given: its raw result, and all of its room.
 pub type Done = (i64, Vec<u8>);
 
-fn room(line: &Line<'_>) -> usize {
+fn room(line: &ListedCall<'_>) -> usize {
     let room = |given: &Given<'_>| match given {
         Given::Room(len) => *len,
         _ => 0,
@@ -48,9 +49,28 @@ fn room(line: &Line<'_>) -> usize {
     line.1.iter().map(room).sum()
 }
 
-/// Has the first call's result written to where others want it as an argument: those places (call and argument), in a list at `place`.
-fn spread(pid: i32, wants: &[(usize, usize)], place: u64) -> (u64, [u64; 6], Vec<u8>) {
-    let from = place + RESULT as u64;
+/// By the number of each call that opens something: which others want that, and as which argument.
+fn wants(lines: &[ListedCall<'_>]) -> BTreeMap<usize, Vec<(usize, usize)>> {
+    let (mut wants, mut opens) = (BTreeMap::<usize, Vec<_>>::new(), 0);
+    for (line, (_, given)) in lines.iter().enumerate() {
+        let args = given.iter().enumerate();
+        let args = args.filter(|(_, given)| matches!(given, Given::Opened));
+        let mut args = args.map(|(arg, _)| (line, arg)).peekable();
+        match args.peek() {
+            Some(_) => wants.entry(opens).or_default().extend(args),
+            None => opens = line,
+        }
+    }
+    wants
+}
+
+/// Has the result of call number `opens` written to where others want it as an argument: those places (call and argument), in a list at `place`.
+fn spread(
+    pid: i32,
+    wants: &[(usize, usize)],
+    (place, opens): (u64, usize),
+) -> (u64, [u64; 6], Vec<u8>) {
+    let from = place + (opens * LISTED_LEN + RESULT) as u64;
     let to = |(call, arg): &(usize, usize)| place + (call * LISTED_LEN + 8 + arg * 8) as u64;
     let pieces = wants.iter().map(|_| from).chain(wants.iter().map(to));
     let pieces = pieces.flat_map(|at| [at, 8]).flat_map(u64::to_le_bytes);
@@ -63,7 +83,7 @@ fn spread(pid: i32, wants: &[(usize, usize)], place: u64) -> (u64, [u64; 6], Vec
 }
 
 /// The list as it lies at `place`, with what its calls point to; and how many bytes of it tell what they have done.
-fn encode(lines: &[Line<'_>], place: u64) -> (Vec<u8>, usize) {
+fn encode(lines: &[ListedCall<'_>], place: u64) -> (Vec<u8>, usize) {
     let rooms: usize = lines.iter().map(room).sum();
     let told = lines.len() * LISTED_LEN + 8 + rooms;
     let (mut list, mut texts) = (Vec::with_capacity(told), Vec::new());
@@ -77,7 +97,7 @@ fn encode(lines: &[Line<'_>], place: u64) -> (Vec<u8>, usize) {
             *word = match given {
                 Given::Word(word) => *word,
                 // Until that is there, no descriptor.
-                Given::First => u64::MAX,
+                Given::Opened => u64::MAX,
                 Given::Text(text) => {
                     let at = first + texts.len() as u64;
                     texts.extend_from_slice(text);
@@ -108,6 +128,33 @@ impl Deputy {
             true => Ok(()),
             false => self.make_later(),
         }
+    }
+
+    /// Has it close a descriptor some time, before any other call.
+    ///
+    /// # Errors
+    ///
+    /// Those of the channel.
+    pub fn close_later(&mut self, fd: u64) -> io::Result<()> {
+        match self.later.close(fd) {
+            true => Ok(()),
+            false => self.make_later(),
+        }
+    }
+
+    /// Home has opened these, of which the program does not know: it closes them behind its next calls.
+    pub fn spare(&mut self, fds: Vec<i32>) {
+        self.later.spare(fds);
+    }
+
+    /// Whether a descriptor is one of them still.
+    pub fn has_spare(&self, fd: i32) -> bool {
+        self.later.has_spare(fd)
+    }
+
+    /// The program has what is behind one of them by this number.
+    pub fn give(&mut self, spare: i32, number: i32, flags: u64) {
+        self.later.give(spare, number, flags & abi::O_CLOEXEC);
     }
 
     /// When calls are to be made at last that were left for later.
@@ -153,7 +200,7 @@ impl Deputy {
         Some((joined, all))
     }
 
-    fn take_later<'a>(&mut self) -> Vec<Line<'a>> {
+    fn take_later<'a>(&mut self) -> Vec<ListedCall<'a>> {
         let later = self.later.take().into_iter();
         later
             .map(|(nr, args)| (nr, args.map(Given::Word)))
@@ -165,11 +212,11 @@ impl Deputy {
     /// # Errors
     ///
     /// Those of the channel.
-    pub fn list(&mut self, lines: &[Line<'_>]) -> io::Result<Vec<Done>> {
+    pub fn list(&mut self, lines: &[ListedCall<'_>]) -> io::Result<Vec<Done>> {
         self.list_with(0, lines)
     }
 
-    fn list_with(&mut self, flags: u64, lines: &[Line<'_>]) -> io::Result<Vec<Done>> {
+    fn list_with(&mut self, flags: u64, lines: &[ListedCall<'_>]) -> io::Result<Vec<Done>> {
         let mut all = self.take_later();
         let before = all.len();
         all.extend_from_slice(lines);
@@ -194,39 +241,53 @@ impl Deputy {
         Ok(done.skip(before).collect())
     }
 
-    /// The same for a list whose first call opens something for the others. `pid`: the deputy's process, for which there is no way back to its state at
+    /// The same for a list in which calls open something for others. `pid`: the deputy's process, for which there is no way back to its state at
     /// departure any more.
     ///
     /// # Errors
     ///
     /// Those of the channel; `Unsupported` where a process may not write its own memory by a call. Then what was opened is closed.
-    pub fn list_by_first(&mut self, pid: i32, lines: &[Line<'_>]) -> io::Result<Vec<Done>> {
+    pub fn list_by_opened(&mut self, pid: i32, lines: &[ListedCall<'_>]) -> io::Result<Vec<Done>> {
         // Others may come before all of them.
         let place = self.base + channel::INLINE_IN + (self.later.len() * LISTED_LEN) as u64;
-        let mut wants = Vec::new();
-        for (call, (_, given)) in lines.iter().enumerate() {
-            let its = given.iter().enumerate();
-            let its = its.filter(|(_, given)| matches!(given, Given::First));
-            // One more call comes behind the first.
-            wants.extend(its.map(|(arg, _)| (call + 1, arg)));
-        }
-        let (nr, args, pieces) = spread(pid, &wants, place);
-        let (from, to) = pieces.split_at(pieces.len() / 2);
-        let mut given = args.map(Given::Word);
-        (given[1], given[3]) = (Given::Text(from), Given::Text(to));
-        let (first, others) = lines.split_at(1);
-        let lines = [first, &[(nr, given)], others].concat();
-        let mut done = self.list_with(channel::COMMIT, &lines)?;
-        let (written, _) = done.remove(1);
-        match written == wants.len() as i64 * 8 {
-            true => Ok(done),
-            false => {
-                if let Ok(opened) = u64::try_from(done[0].0) {
-                    self.raw_call(abi::SYS_CLOSE, [opened, 0, 0, 0, 0, 0])?;
-                }
-                Err(io::ErrorKind::Unsupported.into())
+        let wants = wants(lines);
+        // Behind each that opens something comes one more call.
+        let at = |line: usize| line + wants.range(..line).count();
+        let spreads: Vec<_> = wants
+            .iter()
+            .map(|(opens, wants)| {
+                let wants: Vec<_> = wants.iter().map(|(line, arg)| (at(*line), *arg)).collect();
+                spread(pid, &wants, (place, at(*opens)))
+            })
+            .collect();
+        let mut next = spreads.iter();
+        let mut all: Vec<ListedCall<'_>> = Vec::with_capacity(lines.len() + wants.len());
+        for (line, call) in lines.iter().enumerate() {
+            all.push(*call);
+            if wants.contains_key(&line)
+                && let Some((nr, args, pieces)) = next.next()
+            {
+                let (from, to) = pieces.split_at(pieces.len() / 2);
+                let mut given = args.map(Given::Word);
+                (given[1], given[3]) = (Given::Text(from), Given::Text(to));
+                all.push((*nr, given));
             }
         }
+        let mut done = self.list_with(channel::COMMIT, &all)?;
+        let mut fine = true;
+        for (opens, wants) in wants.iter().rev() {
+            let (written, _) = done.remove(at(*opens) + 1);
+            fine &= written == wants.len() as i64 * 8;
+        }
+        if fine {
+            return Ok(done);
+        }
+        for opened in wants.keys().map(|opens| done[*opens].0) {
+            if let Ok(opened) = u64::try_from(opened) {
+                self.raw_call(abi::SYS_CLOSE, [opened, 0, 0, 0, 0, 0])?;
+            }
+        }
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     pub(super) fn ask_all(&mut self, questions: &[Question]) -> io::Result<Vec<Reply>> {
@@ -237,7 +298,7 @@ impl Deputy {
             }
             (question.nr, given)
         };
-        let lines: Vec<Line<'_>> = questions.iter().map(line).collect();
+        let lines: Vec<ListedCall<'_>> = questions.iter().map(line).collect();
         let reply = |(value, stored): Done| match stored.is_empty() {
             true => (value, [0; 4]),
             false => (value, words(&stored)),

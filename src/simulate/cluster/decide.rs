@@ -4,15 +4,18 @@ use super::{
     AWARE, CONSIDER, Cluster, Event, FOUND, FRESH, LOOK_AT, Policy, Running, START_AT, START_MB,
     SWAPPING, index,
 };
-use crate::balance::{Asking, Balancer, Choice, Granted, Place, Process, What};
+use crate::balance::{Asking, Balancer, Choice, Granted, Process, Site, Subject};
 use crate::gossip::{Gossip, Load, Message, UNIT};
 use crate::simulate::gossip::address;
-use crate::simulate::workload::Job;
+use crate::simulate::workload::Task;
 
 impl Cluster<'_> {
     pub(super) fn arrive(&mut self, job: usize) {
-        let Job {
-            home, memory_mb, ..
+        let Task {
+            home,
+            memory_mb,
+            command,
+            ..
         } = self.workload.jobs[job];
         let (to, refused) = match self.policy {
             Policy::Home | Policy::Moved => (home, 0),
@@ -29,7 +32,11 @@ impl Cluster<'_> {
         // Each question that was in vain has taken a round trip; that of the last is part of what a start elsewhere takes.
         let mut delay = f64::from(refused) * self.costs.call_s;
         if to != home {
-            delay += self.costs.of_moving(START_MB);
+            delay += if command {
+                self.costs.start_s
+            } else {
+                self.costs.of_moving(START_MB)
+            };
         }
         if delay == 0.0 {
             self.begin(job, home);
@@ -64,12 +71,15 @@ impl Cluster<'_> {
     fn ask_for_place(&mut self, job: usize, home: usize) -> (usize, u32) {
         let now = self.milliseconds();
         let here = self.own_place(home);
-        let process = self.process(&Running {
+        let mut process = self.process(&Running {
             job,
             left: self.left[job],
             came: self.now,
             share: 1.0,
         });
+        if self.workload.jobs[job].command {
+            (process.work, process.memory) = (Some(self.left[job]), 0.0);
+        }
         let mut view = self.view(home, START_AT);
         let mut asked = 0;
         loop {
@@ -88,14 +98,14 @@ impl Cluster<'_> {
     }
 
     /// Other nodes, at most so many and chosen at random, by fresh reports.
-    fn view(&mut self, at: usize, most: usize) -> Vec<Place> {
+    fn view(&mut self, at: usize, most: usize) -> Vec<Site> {
         let now = self.milliseconds();
         let random = &mut self.random;
         let gossip = &self.nodes[at].gossip;
         let known = gossip.sample(most, FRESH, now, &mut || random.bits(), |_| true);
         known
             .iter()
-            .map(|known| Place::new(known.node, &known.info))
+            .map(|known| Site::new(known.node, &known.info))
             .collect()
     }
 
@@ -140,7 +150,11 @@ impl Cluster<'_> {
         };
         let place = self.place(at);
         running.share = self.process(&running).away(&place, &self.costs);
-        self.nodes[at].balancer.arrived();
+        // Nothing was promised to a command that stays.
+        let Task { command, home, .. } = self.workload.jobs[job];
+        if !command || home != at {
+            self.nodes[at].balancer.arrived();
+        }
         self.change(at, |list| list.push(running));
     }
 
@@ -221,7 +235,7 @@ impl Cluster<'_> {
             .consider(&here, &processes, &view, now);
         for asking in asking {
             if let Ok(Granted {
-                what: What::Move(job),
+                what: Subject::Move(job),
                 to,
                 ..
             }) = self.agreed(at, &asking)

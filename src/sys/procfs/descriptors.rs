@@ -50,13 +50,51 @@ fn open_flags(pid: i32, fd: i32) -> io::Result<u32> {
     open_file(pid, fd).map(|(flags, _)| flags)
 }
 
+/// All that the kernel tells of a descriptor of a process, by lines.
+pub fn facts(pid: i32, fd: i32) -> io::Result<String> {
+    text(living(pid), &format!("fdinfo/{fd}"))
+}
+
 /// How descriptor `fd` of a process is open, as `open` takes it, and its position.
 pub fn open_file(pid: i32, fd: i32) -> io::Result<(u32, u64)> {
-    let text = text(living(pid), &format!("fdinfo/{fd}"))?;
-    let of = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
+    how_open(&facts(pid, fd)?)
+}
+
+/// The same, of what [`facts`] has given.
+pub fn how_open(facts: &str) -> io::Result<(u32, u64)> {
+    let of = |name: &str| facts.lines().find_map(|line| line.strip_prefix(name));
     let flags = of("flags:").and_then(|value| u32::from_str_radix(value.trim(), 8).ok());
     let position = of("pos:").and_then(|value| value.trim().parse().ok());
     flags.zip(position).ok_or_else(|| bad("fdinfo"))
+}
+
+/// An entry of a list for `epoll`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Listed {
+    pub fd: i32,
+    pub events: u32,
+    pub data: u64,
+    /// Of what is watched.
+    pub inode: u64,
+}
+
+/// Those of a list, by its [`facts`].
+pub fn listed(facts: &str) -> Option<Vec<Listed>> {
+    let entry = |line: &str| {
+        let behind = |key: &str| line.split_once(key)?.1.split_ascii_whitespace().next();
+        let hex = |key: &str| u64::from_str_radix(behind(key)?, 16).ok();
+        Some(Listed {
+            fd: behind("tfd:")?.parse().ok()?,
+            events: hex("events:")? as u32,
+            data: hex("data:")?,
+            inode: hex("ino:")?,
+        })
+    };
+    facts
+        .lines()
+        .filter(|line| line.starts_with("tfd:"))
+        .map(entry)
+        .collect()
 }
 
 #[cfg(test)]

@@ -70,21 +70,20 @@ impl Stopped {
 
 #[cfg(test)]
 mod tests {
-    use crate::sys::process::{self, fork};
+    use crate::sys::process;
     use crate::sys::ptrace::{EXITKILL, Running, Stopped, wait_for};
     use crate::sys::trial;
 
     /// A child that has made this call, stopped when it waits.
     fn stopped_after(nr: i64, args: [u64; 6]) -> Stopped {
         let (mut ready, done) = std::io::pipe().unwrap();
-        let pid = fork(|| {
+        let pid = trial::child(|| {
             let made = trial::call(nr as u64, args);
             std::io::Write::write_all(&mut &done, &[u8::from(made == 0)]).unwrap();
             loop {
                 process::pause();
             }
-        })
-        .unwrap();
+        });
         let mut made = [0];
         std::io::Read::read_exact(&mut ready, &mut made).unwrap();
         assert_eq!(made, [1], "call {nr}");

@@ -117,6 +117,8 @@ pub(super) struct Page {
     pub parked: u32,
     /// Address of the list of memory that was put aside, in the page where `decision` leads; 0: none was.
     pub aside: u64,
+    /// Address of the list of calls that put other things back at home, likewise ([`UNDO`]).
+    pub undo: u64,
     /// A call that came home in the middle and is made by the stub.
     pub rest: Rest,
     pub address: [u8; ADDRESS_MAX + 2],
@@ -150,6 +152,10 @@ pub fn landing(frame: u64, threads: u32) -> Vec<u8> {
 
 /// Offset of the address of the list of what was put aside (64 bits), in the range of the process's first stub.
 pub const ASIDE_AT: u64 = DATA + offset_of!(Page, aside) as u64;
+
+/// Offset of the address of the list of calls by which a rollback puts back what was changed at home meanwhile (64 bits), in the range of the process's
+/// first stub. It is one for `LIST`, whose memory of `UNDO_LEN` bytes is unmapped behind it.
+pub const UNDO: u64 = DATA + offset_of!(Page, undo) as u64;
 
 /// Offset of the count of threads that have given up their channels (32 bits), in the range of the process's first stub.
 pub const LEAVING: u64 = DATA + offset_of!(Page, leaving) as u64;

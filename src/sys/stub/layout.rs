@@ -19,6 +19,9 @@ pub const PLACES: [u64; 6] = [
 pub const ROOM: u64 = 256 << 30;
 /// Distance from the base of a process's first stub to those of its further threads, side by side.
 pub const THREADS: u64 = 2 << 30;
+/// Distance from the base of a process's first stub to the list of calls that put things back at home ([`stub::UNDO`](super::UNDO)), and bytes of that.
+pub const UNDO_LIST: u64 = 1 << 30;
+pub const UNDO_LEN: u64 = 16 << 10;
 /// Distance from the base of a process's first stub to the larger staging areas of its threads.
 pub const BIG: u64 = 4 << 30;
 /// Distance between two of those, and the most that each can have.

@@ -110,6 +110,7 @@
     call .Lstub_put_back
     test eax, eax
     jnz .Lstub_die
+    call .Lstub_undo
     lea r8, [r15 + {saved}]
     call .Lstub_write_actions
     mov rcx, [r15 + {decision}]
@@ -205,15 +206,16 @@
 2:  mov dword ptr [r15 + {parked}], 0
     ret
 
-/* One thread says it. */
+/* One thread says it, whichever that is: what the first stub has for that. */
 .Lstub_die:
     mov rcx, [r15 + {decision}]
     mov eax, {dying}
     xchg dword ptr [rcx], eax
     cmp eax, {dying}
     je 1f
-    lea rsi, [r15 + {lost}]
-    mov edx, [r15 + {lost_len}]
+    mov rcx, [r15 + {decision}]
+    lea rsi, [rcx + {lost}]
+    mov edx, [rcx + {lost_len}]
     mov edi, 2
     mov eax, {write}
     syscall

@@ -22,7 +22,7 @@ mod tests;
 pub mod timed;
 
 pub use data::{
-    ASIDE_AT, DECIDED, Data, HANDED, LANDING, LEAVING, LOST, LOST_LEN, OPENED, PARKED, SPARE,
+    ASIDE_AT, DECIDED, Data, HANDED, LANDING, LEAVING, LOST, LOST_LEN, OPENED, PARKED, SPARE, UNDO,
     landing, leads_home,
 };
 

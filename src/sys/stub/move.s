@@ -48,6 +48,38 @@
 4:  mov eax, r9d
     ret
 
+/* Put back what was changed at home, by the list of calls for that, and unmap that list. rbp and what calls take are used. */
+.Lstub_undo:
+    xor ebp, ebp
+    mov rcx, [r15 + {decision}]
+    xchg rbp, [rcx + {undo}]
+    test rbp, rbp
+    jz 1f
+    push rbp
+    call .Lstub_make_calls
+    pop rdi
+    mov esi, {undo_len}
+    mov eax, {munmap}
+    syscall
+1:  ret
+
+/* Make the calls of the list at rbp, one after the other: number, arguments, result, room. rbp ends where the list does. */
+.Lstub_make_calls:
+    mov rax, [rbp]
+    cmp rax, -1
+    je 1f
+    mov rdi, [rbp + 8]
+    mov rsi, [rbp + 16]
+    mov rdx, [rbp + 24]
+    mov r10, [rbp + 32]
+    mov r8, [rbp + 40]
+    mov r9, [rbp + 48]
+    syscall
+    mov [rbp + 56], rax
+    add rbp, {listed_len}
+    jmp .Lstub_make_calls
+1:  ret
+
 /* Receive rdx > 0 bytes to rdi. */
 .Lstub_receive_all:
     mov rsi, rdi

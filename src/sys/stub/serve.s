@@ -211,24 +211,11 @@ mos_stub_plain_end:
     call .Lstub_write_actions
 4:  test r12d, {list}
     jz 6f
-/* Calls one after the other: number, arguments, result, room. */
     mov rbp, [rbx + 72]
     test r12d, {no_call}
     jnz 5f
     mov rbp, [rbx + 104]
-5:  mov rax, [rbp]
-    cmp rax, -1
-    je 6f
-    mov rdi, [rbp + 8]
-    mov rsi, [rbp + 16]
-    mov rdx, [rbp + 24]
-    mov r10, [rbp + 32]
-    mov r8, [rbp + 40]
-    mov r9, [rbp + 48]
-    syscall
-    mov [rbp + 56], rax
-    add rbp, {listed_len}
-    jmp 5b
+5:  call .Lstub_make_calls
 6:  test r12d, {put_back}
     jz 7f
     call .Lstub_put_back

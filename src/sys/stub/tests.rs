@@ -215,6 +215,54 @@ fn the_end_of_the_channel_kills_after_a_programs_call() {
     assert_eq!(said, "its memory is lost\n");
 }
 
+/// By the list of calls for that; a process that does not come back makes none of them.
+#[test]
+fn what_was_changed_is_put_back_on_the_way_back_alone() {
+    const TEXT: usize = 2048;
+    for comes_back in [true, false] {
+        let mut child = start();
+        let map = [
+            0,
+            UNDO_LEN,
+            3,
+            (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS) as u64,
+            u64::MAX,
+            0,
+        ];
+        let place = child.call(libc::SYS_mmap, map) as u64;
+        let mut bytes = vec![0xff; UNDO_LEN as usize];
+        let mut put = |at: usize, word: u64| bytes[at..at + 8].copy_from_slice(&word.to_le_bytes());
+        let calls = [place + TEXT as u64, place + TEXT as u64 + 3];
+        for (call, text) in calls.into_iter().enumerate() {
+            let write = [libc::SYS_write as u64, 2, text, 3];
+            for (at, word) in write.into_iter().enumerate() {
+                put(call * LISTED_LEN + at * 8, word);
+            }
+        }
+        bytes[TEXT..TEXT + 6].copy_from_slice(b"onetwo");
+        for (at, with) in [(place, bytes), (BASE + UNDO, place.to_le_bytes().to_vec())] {
+            let input = Request {
+                flags: NO_CALL,
+                in_ptr: at,
+                ..Request::default()
+            };
+            child.ask(&input, &with);
+        }
+        if !comes_back {
+            let commit = Request {
+                flags: COMMIT | NO_CALL,
+                ..Request::default()
+            };
+            child.ask(&commit, &[]);
+        }
+        let mut stderr = child.take_stderr();
+        assert_eq!(child.end() == CAME_BACK, comes_back);
+        let mut said = String::new();
+        std::io::Read::read_to_string(&mut stderr, &mut said).unwrap();
+        assert_eq!(said, if comes_back { "onetwo" } else { "" });
+    }
+}
+
 #[test]
 fn a_stub_connects_and_greets_or_goes_back() {
     crate::sys::trial::own_files();

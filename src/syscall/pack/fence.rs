@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::{Id, Kind, Link, PAGE, Pack, Wanted};
+use super::{Id, Kind, Link, PAGE, Pack, PendingCopy};
 use crate::syscall::nr;
 
 impl Pack<'_> {
@@ -17,9 +17,9 @@ impl Pack<'_> {
             Some(stream) if self.nr != nr::MSGRCV => stream,
             _ => return,
         };
-        let goes = |wanted: &&Wanted| wanted.from == Id(stream) && !wanted.copy.lenient;
+        let goes = |wanted: &&PendingCopy| wanted.from == Id(stream) && !wanted.copy.lenient;
         let mut end = None;
-        for Wanted { copy, .. } in self.wanted.iter().filter(goes) {
+        for PendingCopy { copy, .. } in self.wanted.iter().filter(goes) {
             let room = self.room(copy.to, copy.max, known);
             if room < copy.max {
                 end = (room > 0).then_some(copy.from as u64 + room);
@@ -56,7 +56,7 @@ impl Pack<'_> {
     /// Whether a pointer stands for memory that the guest cannot write, or for what lies behind the fence.
     pub(super) fn is_unwritable(&self, link: &Link, known: &mut Range<u64>) -> bool {
         let piece = &self.pieces[link.to.0];
-        let fills = |wanted: &&Wanted| {
+        let fills = |wanted: &&PendingCopy| {
             (wanted.from, wanted.copy.from as u64) == (link.to, link.offset)
                 && wanted.copy.max > 0
                 && !wanted.copy.lenient

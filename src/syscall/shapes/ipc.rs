@@ -3,7 +3,7 @@
 use crate::syscall::memory::{BAD, GuestMemory, Home, bytes, word32, word64};
 use crate::syscall::pack::{PIECE, Pack, plausible};
 use crate::syscall::unpack::When;
-use crate::syscall::{Plan, Step};
+use crate::syscall::{Plan, Portion};
 
 // Commands; the kernel ignores the flag of the newer form.
 const IPC_64: u32 = 0x100;
@@ -37,7 +37,7 @@ fn count_semaphores(mut pack: Pack) -> Plan {
     let id = pack.output(STRUCTURE);
     pack.point_arg(3, id);
     pack.value_at = Some((id, COUNT));
-    pack.step = Step::CountSemaphores;
+    pack.step = Portion::CountSemaphores;
     pack.finish()
 }
 

@@ -18,7 +18,7 @@ pub const IOV: usize = 16;
 pub const IOV_LEN: usize = 24;
 pub const CONTROL: usize = 32;
 pub const CONTROL_LEN: usize = 40;
-const FLAGS: usize = 48;
+pub const FLAGS: usize = 48;
 /// `msg_len` of a `struct mmsghdr`.
 const LEN: usize = 56;
 

@@ -4,10 +4,10 @@ use crate::syscall::memory::{BAD, GuestMemory, Home, bytes, readable, word64};
 use crate::syscall::pack::{Id, PIECE, Pack, UNUSABLE, plausible};
 use crate::syscall::shape::{Arg, Size, pack_args};
 use crate::syscall::unpack::{Count, When};
-use crate::syscall::{Plan, Step, errno, nr};
+use crate::syscall::{Plan, Portion, errno, nr};
 
 /// Most bytes that the kernel moves in one call.
-const MAX_RW: u64 = 0x7fff_f000;
+pub const MAX_RW: u64 = 0x7fff_f000;
 /// Most segments of a vector.
 pub const IOV_MAX: u64 = 1024;
 /// Bytes of a `struct iovec`.
@@ -47,7 +47,7 @@ pub fn plain_data(pack: &mut Pack, at: usize, len_at: usize, len: u64) {
     let cut = (data.len() as u64) < len;
     if cut {
         // What becomes of the rest, the home kernel says.
-        pack.step = Step::Piece {
+        pack.step = Portion::Piece {
             done: pack.done,
             len,
             more: false,
@@ -81,7 +81,7 @@ fn length(pack: &mut Pack, most: u64) -> u64 {
 
 pub fn set_step(pack: &mut Pack, len: u64, more: bool) {
     if more || pack.done > 0 {
-        pack.step = Step::Piece {
+        pack.step = Portion::Piece {
             done: pack.done,
             len,
             more,
@@ -304,7 +304,7 @@ pub fn vmsplice(mut pack: Pack) -> Plan {
     pack.fd(0);
     pack.nr = nr::FCNTL;
     pack.args = [pack.args[0], F_GETPIPE_SZ, 0, 0, 0, 0];
-    pack.step = Step::AskPipe;
+    pack.step = Portion::AskPipe;
     pack.finish()
 }
 
@@ -315,7 +315,7 @@ pub fn vmsplice_write(args: [u64; 6], mem: &dyn GuestMemory, home: &Home, room: 
     let mut pack = Pack::new(nr::PWRITEV2, args, mem, home);
     vector_out(&mut pack);
     as_pipe_io(&mut pack, NOW);
-    pack.step = Step::TryWrite { room };
+    pack.step = Portion::TryWrite { room };
     pack.finish()
 }
 
@@ -328,7 +328,7 @@ pub fn vmsplice_level(args: [u64; 6], mem: &dyn GuestMemory, home: &Home, room: 
     let level = pack.in_out(vec![0; 8]);
     pack.point_arg(2, level);
     pack.value_at = Some((level, 0));
-    pack.step = Step::AskLevel { room };
+    pack.step = Portion::AskLevel { room };
     pack.finish()
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::syscall::memory::PAGE;
 use crate::syscall::nr;
 use crate::syscall::{
-    After, Fault, Forward, GuestMemory, Home, HostCall, PIECE, Plan, Step, after, forward,
+    After, Fault, Forward, GuestMemory, Home, HostCall, PIECE, Plan, Portion, after, forward,
     held_back, plan, plan_exec, socket_wait, temporary_mask, time_out_ns, until_ready,
     with_time_left,
 };
@@ -125,7 +125,7 @@ fn large_transfers_need_room_and_go_in_pieces() {
     assert_eq!(request.out_max, PIECE);
     assert_eq!(
         read.step,
-        Step::Piece {
+        Portion::Piece {
             done: 0,
             len: PIECE,
             more: true
@@ -134,7 +134,7 @@ fn large_transfers_need_room_and_go_in_pieces() {
     let second = forwarded(forward(0, args, &mem, &home, PIECE));
     assert_eq!(
         second.step,
-        Step::Piece {
+        Portion::Piece {
             done: PIECE,
             len: PIECE,
             more: true
@@ -146,7 +146,7 @@ fn large_transfers_need_room_and_go_in_pieces() {
         &mem,
         &HOME,
     ));
-    assert_eq!((small.request.in_ptr, small.step), (0, Step::Only));
+    assert_eq!((small.request.in_ptr, small.step), (0, Portion::Only));
 }
 
 /// The kernel refuses direct transfers (`O_DIRECT`) of memory that is not.

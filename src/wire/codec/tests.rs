@@ -5,11 +5,14 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::image::{Area, Meta, Resume, Thread};
+use crate::image::way_back::WayBack;
+use crate::image::{Area, Logbook, Meta, Program, Seat, Thread};
 use crate::migrate::outgoing::Stage;
+use crate::syscall::Resume;
 use crate::wire::control::{FromMosd, Frozen, Outcome, Place, ProcInfo, Target, ToMosd, Weighed};
 use crate::wire::cpu::Cpu;
 use crate::wire::node::{Offer, Opening};
+use crate::wire::refusal::Refusal;
 use crate::wire::unreached::{Unreached, Why};
 
 fn proc_info() -> ProcInfo {
@@ -26,6 +29,7 @@ fn proc_info() -> ProcInfo {
         cpu_away_ns: 1 << 40,
         returns: None,
         expected: None,
+        unsaved: None,
     }
 }
 
@@ -43,6 +47,7 @@ fn weighed() -> Weighed {
         frozen: Frozen::No,
         freezable: false,
         needs: None,
+        whole: false,
     }
 }
 
@@ -62,17 +67,29 @@ fn offer() -> Offer {
 
 fn meta() -> Meta {
     Meta {
-        threads: vec![Thread {
-            regs: (0..27).collect(),
-            xsave: vec![1; 100],
-            pending: vec![vec![9; 128]],
-            resume: Resume::TimeLeft { nr: 35, until: 5 },
-            ..Thread::default()
-        }],
-        areas: vec![Area::default(); 3],
-        actions: vec![[1, 2, 3, 4]; 64],
-        comm: "a name".into(),
-        ..Meta::default()
+        program: Program {
+            threads: vec![Thread {
+                regs: (0..27).collect(),
+                xsave: vec![1; 100],
+                pending: vec![vec![9; 128]],
+                resume: Resume::TimeLeft { nr: 35, until: 5 },
+                ..Thread::default()
+            }],
+            areas: vec![Area::default(); 3],
+            actions: vec![[1, 2, 3, 4]; 64],
+            comm: "a name".into(),
+            ..Program::default()
+        },
+        seat: Seat::default(),
+        journey: Logbook {
+            way_back: Some(WayBack {
+                listed: 2,
+                positions: vec![3],
+                opened: vec![4],
+                signals: 5,
+            }),
+            ..Logbook::default()
+        },
     }
 }
 
@@ -110,7 +127,9 @@ fn values_come_back_whole_and_only_whole() {
     same(FromMosd::Arrived {
         opening: Opening::Migrate(offer()),
     });
-    same(FromMosd::Result(Outcome::Stayed("no room".into())));
+    same(FromMosd::Result(Outcome::Stayed(Refusal::lasting(
+        "no room",
+    ))));
     same(meta());
     same((1u8, -2i16, 3.5f32, -4.25f64, 'ß', "text".to_string()));
     same(BTreeMap::from([(1u16, vec![true, false]), (2, vec![])]));
@@ -125,8 +144,8 @@ fn the_release_before_is_understood() {
     };
     let mut bytes = Vec::new();
     encode_for(Release::Before, &whole, &mut bytes);
-    // Without the bytes of each by which there are no returns, and nothing is expected.
-    assert_eq!(bytes.len(), encode(&whole).len() - 4);
+    // Without the bytes of each by which there are no returns, nothing is expected, and all are saved.
+    assert_eq!(bytes.len(), encode(&whole).len() - 6);
     assert!(decode::<ToMosd>(&bytes).is_err());
     assert_eq!(decode_from::<ToMosd>(Release::Before, &bytes), Ok(whole));
     // What wardens and hosts have always said.
@@ -174,8 +193,10 @@ fn golden_bytes() {
         "08000000feffffff010000000a01020300"
     );
     assert_eq!(
-        hex(encode(&FromMosd::Result(Outcome::Stayed("ab".into())))),
-        "0800000001000000020000006162"
+        hex(encode(&FromMosd::Result(Outcome::Stayed(
+            Refusal::lasting("ab")
+        )))),
+        "080000000100000002000000616200000000"
     );
     assert_eq!(
         hex(encode(&Opening::Ctl { tree: 3, pid: 4 })),
@@ -207,7 +228,7 @@ fn an_image_has_the_form_that_other_nodes_know() {
     let forms = [Stage::Early(early), Stage::Last(last)].map(|stage| form(encode(&stage)));
     assert_eq!(
         forms,
-        ["c52ce871542dc0b7", "00170d2639cdc624"].map(|digest| (3027, digest.to_owned()))
+        ["d22f0a50a499be00", "1119de9ad8d29faf"].map(|digest| (3056, digest.to_owned()))
     );
 }
 

@@ -99,10 +99,10 @@ impl Child {
         self.write(&[&request.encode()[..], input].concat());
     }
 
-    pub fn frame(&mut self) -> (Answer, Vec<u8>) {
+    pub fn frame(&mut self) -> (AnswerHeader, Vec<u8>) {
         let mut header = [0; ANSWER_LEN];
         self.stream.read_exact(&mut header).unwrap();
-        let answer = Answer::decode(&header);
+        let answer = AnswerHeader::decode(&header);
         let mut out = vec![0; answer.len as usize];
         self.stream.read_exact(&mut out).unwrap();
         (answer, out)

@@ -152,7 +152,7 @@ fn signals_arrive_when_idle_and_interrupt_calls() {
     take(&mut child, libc::SIGUSR2);
     assert!(matches!(
         child.frame().0,
-        Answer {
+        AnswerHeader {
             kind: KIND_REPLY,
             value: -4 | ABORTED,
             ..

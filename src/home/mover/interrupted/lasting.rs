@@ -1,0 +1,96 @@
+//! Calls in the middle of which a process is saved. It goes on with them here and, maybe years later, in another process: with the time that was left
+//! of a sleep, and with the rest of a transfer, made by its stub.
+
+use std::io;
+
+use crate::home::mover::interrupted::begun::Begun;
+use crate::home::mover::interrupted::{times, transfers, transfers_back};
+use crate::home::mover::stubs;
+use crate::image::replace::Replaced;
+use crate::image::{Program, Thread};
+use crate::migrate::tracee;
+use crate::sys::abi;
+use crate::sys::process::realtime_ns;
+use crate::sys::regs::Regs;
+use crate::sys::regs::index::RAX;
+use crate::syscall::ProcessMemory;
+use crate::syscall::Resume;
+use crate::syscall::interrupted::timeouts::sleeps_for;
+use crate::wire::channel::stub_of;
+
+/// What is left of a time that only its kernel has, if it is known since when the thread waits.
+pub fn leaves(pid: i32, thread: &mut Thread, begun: &Begun) -> io::Result<()> {
+    let Resume::RestartBlock { nr } = thread.resume else {
+        return Ok(());
+    };
+    let nr = begun.sleep(thread.tid).unwrap_or(nr);
+    let mut regs = thread.registers()?;
+    regs[RAX] = nr;
+    let args = Regs::from_array(regs).args();
+    let left = || {
+        let whole = sleeps_for(nr, &args, &ProcessMemory(pid))?;
+        Some(whole.saturating_sub(begun.waited(thread.tid, nr)?))
+    };
+    if let Some(left) = left() {
+        thread.resume = Resume::until(nr, left);
+        thread.regs = regs.to_vec();
+        thread.interrupted = Some((nr, -abi::ERESTARTNOHAND));
+    }
+    Ok(())
+}
+
+/// The registers with which a thread goes on, by the code of its stub at `base` if it is in such a call.
+pub fn goes_on(pid: i32, base: u64, thread: &Thread) -> io::Result<[u64; 27]> {
+    let regs = match thread.resume {
+        Resume::Written { .. } => {
+            transfers_back::comes(pid, base, thread)?.map(|regs| regs.to_array())
+        }
+        Resume::TimeLeft { .. } => {
+            let again = times::comes(pid, base, thread, &thread.registers()?, false);
+            again.map(|again| again.regs)
+        }
+        _ => None,
+    };
+    regs.map_or_else(|| transfers::ends(thread), Ok)
+}
+
+/// How many stubs a program needs that goes on from a checkpoint.
+pub fn stubs_for(program: &Program) -> u64 {
+    let is_in_call = |thread: &Thread| {
+        matches!(
+            thread.resume,
+            Resume::Written { .. } | Resume::TimeLeft { .. }
+        )
+    };
+    program
+        .threads
+        .iter()
+        .rposition(is_in_call)
+        .map_or(0, |last| last as u64 + 1)
+}
+
+/// Has the threads of a program that has just become what it was be in the calls in which they were.
+pub fn go_in(replaced: &Replaced, program: &Program) -> io::Result<()> {
+    let since = realtime_ns().saturating_sub(program.sent.real_ns).max(0) as u64;
+    let tids = replaced.threads();
+    let pid = tids[0];
+    for ((at, thread), tid) in (0..stubs_for(program)).zip(&program.threads).zip(tids) {
+        let base = stub_of(program.stub, at);
+        let resume = match thread.resume {
+            Resume::TimeLeft { nr, until } => Resume::TimeLeft {
+                nr,
+                until: until.saturating_add(since),
+            },
+            ref other => other.clone(),
+        };
+        stubs::write_code(pid, base)?;
+        let thread = Thread {
+            tid,
+            resume,
+            ..thread.clone()
+        };
+        let regs = goes_on(pid, base, &thread)?;
+        tracee::set_regs(tid, &Regs::from_array(regs))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,481 @@
+//! A checkpoint of several processes as they are at one instant: all of them stand still while it is taken, one after the other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Write};
+use std::net::Ipv4Addr;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use crate::home::interface::Settings;
+use crate::home::mover::alike::Common;
+use crate::home::mover::capture::complete;
+use crate::home::mover::closed::Unprotected;
+use crate::home::mover::interrupted::begun::Begun;
+use crate::home::mover::job::outcome;
+use crate::home::mover::save::{self, Sink};
+use crate::home::mover::seize::{self, Held};
+use crate::home::mover::stop::GoesOn;
+use crate::home::mover::{Other, OutJob, Saving, out, register, sketch, stubs};
+use crate::home::saved::earlier::Former;
+use crate::home::saved::tree::catalogue::Catalogue;
+use crate::home::saved::tree::record::Record;
+use crate::home::saved::tree::{Member, Tree};
+use crate::home::saved::unfinished::Unfinished;
+use crate::image::areas::MEMORY_DIR;
+use crate::image::calls::Calls;
+use crate::image::copier::whole::Whole;
+use crate::image::depot::put::Intake;
+use crate::image::{Area, Kind, Program, Thread, alarms, areas};
+use crate::migrate::fault;
+use crate::migrate::outgoing::worthwhile;
+use crate::sys::errno::gone;
+use crate::sys::{abi, connections, load, procfs, pty, tracked, unix};
+use crate::wire::client::Client;
+use crate::wire::control::{After, Outcome};
+use crate::wire::cpu::Cpu;
+use crate::wire::refusal::Refusal;
+
+/// How long it is tried to have all of them stand still: one may be making a process, or in a call that does not end at once.
+const PATIENCE: Duration = Duration::from_secs(5);
+const A_MOMENT: Duration = Duration::from_millis(1);
+/// By which a program has this done.
+const ASKS: &str = "mosmigrate";
+const PROT_WRITE: u32 = 2;
+
+/// Takes one of a process with all that it has made, and `others`; whatever goes wrong, they run on, and no earlier checkpoint is lost.
+pub fn save(
+    job: &OutJob,
+    saving: &Saving,
+    others: &[Other],
+    warden: &mut UnixStream,
+    client: &mut Client,
+) -> Outcome {
+    let done = try_save(job, saving, others, warden, client);
+    outcome(job.pid, done, "saved")
+}
+
+fn try_save(
+    job: &OutJob,
+    saving: &Saving,
+    others: &[Other],
+    warden: &mut UnixStream,
+    client: &mut Client,
+) -> Result<(), Refusal> {
+    let welcome = register(client)?;
+    unix::ignore_file_limit();
+    fault::point("save.file")?;
+    let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
+    let mut unfinished = Unfinished::create(job.pid, &saving.file).map_err(cannot)?;
+    let file = unfinished.file.try_clone()?;
+    let record = Record::begin(&file).map_err(cannot)?;
+    let mut taking = Taking {
+        job,
+        saving,
+        others,
+        here: (welcome.address, welcome.cpu),
+        record,
+        parts: BTreeMap::new(),
+        former: save::before(job.pid, &saving.settings).and_then(|path| Former::find(&path)),
+    };
+    let goes_on = saving.then == After::GoesOn;
+    if goes_on {
+        taking.write_early(warden)?;
+    }
+    let mut still = taking.stop(warden)?;
+    let since = Instant::now();
+    let (mut tree, mut programs) = taking.read(&mut still)?;
+    let count = still.len();
+    let finish = || -> Result<(), Refusal> {
+        fault::point("save.rest")?;
+        let former = taking.former.as_ref();
+        let former = former.map(|former| {
+            let keep = |file: &File| unfinished.keep(file, &former.path);
+            (&former.file, keep)
+        });
+        let finished = taking.record.finish(&mut tree, &mut programs, former);
+        finished.map_err(cannot)?;
+        fault::point("save.written")?;
+        unfinished.finish(tree.earlier.as_deref()).map_err(cannot)
+    };
+    if goes_on {
+        drop(still);
+        let stood = since.elapsed().as_micros();
+        log::info!("{count} processes stood still for {stood} us");
+        return finish();
+    }
+    finish()?;
+    if saving.then == After::Exits {
+        still.keys().for_each(|pid| end_connections(*pid));
+    }
+    for (pid, held) in &mut still {
+        match saving.then {
+            // Nobody answers.
+            After::Exits => drop(held.threads[0].deputy.raw_call(abi::SYS_EXIT_GROUP, [0; 6])),
+            _ => unix::kill(*pid, abi::SIGSTOP)?,
+        }
+    }
+    Ok(())
+}
+
+/// They may go on at once from where they are saved, with the same addresses.
+fn end_connections(pid: i32) {
+    let fds = procfs::fds(pid).unwrap_or_default();
+    for (fd, _) in fds.iter().filter(|(_, name)| name.starts_with("socket:")) {
+        if let Ok(socket) = tracked::copy_of_descriptor(pid, *fd) {
+            connections::end_at_once(&socket);
+        }
+    }
+}
+
+/// One that is being taken.
+struct Taking<'a> {
+    job: &'a OutJob,
+    saving: &'a Saving,
+    others: &'a [Other],
+    here: (Ipv4Addr, Cpu),
+    record: Record,
+    /// Of those that have memory there already.
+    parts: BTreeMap<i32, Part>,
+    /// The checkpoint before this one.
+    former: Option<Former>,
+}
+
+/// What there is of one process's memory.
+struct Part {
+    memory: Whole,
+    intake: Intake,
+    begun: Begun,
+}
+
+impl Part {
+    fn none(pid: i32) -> Part {
+        Part {
+            memory: Whole::new(pid, None),
+            intake: Intake::default(),
+            begun: Begun::of_sleeps(),
+        }
+    }
+}
+
+/// The memory of one process goes to the file of all.
+struct Into<'r> {
+    record: &'r mut Record,
+    intake: &'r mut Intake,
+}
+
+impl Sink for Into<'_> {
+    fn memory(&mut self) -> impl Write {
+        self.record.memory(self.intake)
+    }
+
+    fn hold(&mut self, room: u64, soon: u64) {
+        self.record.hold(room, soon);
+    }
+}
+
+impl<'a> Taking<'a> {
+    /// What a mover has to know of one of them.
+    fn job_of(&self, pid: i32) -> OutJob {
+        OutJob {
+            pid,
+            cpu_away_ns: 0,
+            threads_away: Vec::new(),
+            ..self.job.clone()
+        }
+    }
+
+    /// All of them, parents before their children.
+    fn family(&self) -> Vec<i32> {
+        let mut found = vec![self.job.pid];
+        let mut seen: BTreeSet<i32> = found.iter().copied().collect();
+        let (mut at, mut others) = (0, self.others.iter());
+        loop {
+            while let Some(pid) = found.get(at) {
+                let children = procfs::children(*pid).unwrap_or_default();
+                found.extend(children.into_iter().filter(|child| seen.insert(*child)));
+                at += 1;
+            }
+            // Those whose parents have ended.
+            match others.find(|other| procfs::stat(other.pid).is_ok() && seen.insert(other.pid)) {
+                Some(other) => found.push(other.pid),
+                None => return found,
+            }
+        }
+    }
+
+    /// Writes most of the memory of the large ones while they run.
+    fn write_early(&mut self, warden: &mut UnixStream) -> Result<(), Refusal> {
+        let mut large = self.family();
+        large.retain(|pid| worthwhile(*pid).unwrap_or(false) && !asks(*pid));
+        for pid in &large {
+            let mut part = Part::none(*pid);
+            let watch = sketch::watch(*pid, warden, &mut part.begun);
+            if let Ok(Some(watch)) = watch {
+                part.memory = Whole::new(*pid, Some(watch.into()));
+                let earlier = self.former.as_mut();
+                part.intake = Intake::new(earlier.and_then(|former| former.of_process(*pid)));
+                self.parts.insert(*pid, part);
+            }
+        }
+        // What one has changed while the others were written comes the second time.
+        for _ in 0..2 {
+            for (pid, part) in &mut self.parts {
+                let mut into = Into {
+                    record: &mut self.record,
+                    intake: &mut part.intake,
+                };
+                let cannot =
+                    |error: io::Error| Refusal::lasting(format!("{}: {error}", self.saving.file));
+                let written = save::rounds(&mut part.memory, &mut into, cannot, || {
+                    let mut areas = areas::ascending(areas::areas(*pid)?);
+                    let (stub, _) = stubs::place(*pid, &areas)?;
+                    stubs::mark_ours(stub, &mut areas)?;
+                    areas.retain(|area| !may_share(area));
+                    Ok(areas)
+                });
+                match written {
+                    Err(why) if !tracked::ends(*pid) => return Err(why),
+                    _ => {}
+                }
+            }
+        }
+        for part in self.parts.values_mut() {
+            // Nobody is to wait for that file.
+            part.intake.share_no_more();
+        }
+        // Others have much in common.
+        let first = procfs::status(self.job.pid)?.vm_rss_bytes;
+        let own = |pid: &i32| procfs::own_bytes(*pid).unwrap_or(0) / 4;
+        let others: u64 = self.family().iter().map(own).sum();
+        self.record
+            .hold(load::available_memory()? / 4, first + others);
+        Ok(())
+    }
+
+    /// Has all of them stand still: parents first, so that there are no more soon. Who cannot be stopped now is let run on for a moment.
+    fn stop(&mut self, warden: &mut UnixStream) -> Result<BTreeMap<i32, Held>, Refusal> {
+        let (until, mut still) = (Instant::now() + PATIENCE, BTreeMap::new());
+        loop {
+            let mut new = self.family();
+            new.retain(|pid| !still.contains_key(pid) && tracked::alive(*pid) && !asks(*pid));
+            if new.is_empty() {
+                break;
+            }
+            let mut lacks = None;
+            for pid in new {
+                match self.stop_one(pid, warden) {
+                    Ok(held) => drop(still.insert(pid, held)),
+                    Err(_) if tracked::ends(pid) => {}
+                    Err(why) => lacks = Some(why.of_process(pid)),
+                }
+            }
+            match lacks {
+                Some(why) if Instant::now() >= until => return Err(why),
+                Some(_) => std::thread::sleep(A_MOMENT),
+                None => {}
+            }
+        }
+        fault::point("save.image")?;
+        match still.contains_key(&self.job.pid) {
+            true => Ok(still),
+            false => Err(gone().into()),
+        }
+    }
+
+    fn stop_one(&mut self, pid: i32, warden: &mut UnixStream) -> Result<Held, Refusal> {
+        stubs::must_be_here(pid)?;
+        let begun = self.parts.get_mut(&pid);
+        let begun = begun.map_or_else(Begun::of_sleeps, |part| {
+            std::mem::replace(&mut part.begun, Begun::of_sleeps())
+        });
+        let filters = self.job.filters;
+        seize::seize_as(
+            pid,
+            Vec::new(),
+            filters,
+            warden,
+            save::LOST,
+            begun,
+            GoesOn::Together,
+        )
+    }
+
+    /// Reads all that is lacking of those that stand still.
+    fn read(
+        &mut self,
+        still: &mut BTreeMap<i32, Held>,
+    ) -> Result<(Tree, Vec<(Program, Intake)>), Refusal> {
+        let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", self.saving.file));
+        let mut catalogue = Catalogue::new(&self.saving.inherited);
+        let (family, mut members, mut images) = (self.family(), Vec::new(), Vec::new());
+        let written: BTreeSet<(u64, u64)> = still
+            .values()
+            .flat_map(|held| &held.areas)
+            .filter(|area| area.shared && area.prot & PROT_WRITE != 0)
+            .filter_map(|area| area.file.as_ref())
+            .map(|file| (file.dev, file.inode))
+            .collect();
+        for pid in &family {
+            let Some(held) = still.get_mut(pid) else {
+                members.extend(ended(*pid, &family));
+                continue;
+            };
+            let program = self.image(*pid, held, &written)?;
+            let channels = program.threads.iter().map(|thread| thread.channel_fd);
+            let alarms = alarms::of(&mut held.threads[0].deputy, *pid)?;
+            members.push(Member {
+                alarms,
+                descriptors: catalogue.descriptors(*pid, &channels.collect::<Vec<_>>())?,
+                ..self.member(*pid, &family, &program.threads)?
+            });
+            images.push(program);
+        }
+        catalogue.settle()?;
+        for member in &mut members {
+            let terminal = procfs::stat(member.pid).map_or(0, |stat| stat.terminal);
+            member.terminal = pty::number(terminal).and_then(|it| catalogue.master_of(it.into()));
+            member.has_outer_terminal = terminal != 0 && member.terminal.is_none();
+        }
+        let mut programs: Vec<(Program, Intake)> = Vec::new();
+        let mut common = Common::default();
+        let living = members.iter_mut().filter(|member| member.ended.is_none());
+        for (member, mut program) in living.zip(images) {
+            let Some(held) = still.get_mut(&member.pid) else {
+                continue;
+            };
+            let shared = |area: &mut Area| is_shared(area, &written);
+            let shared: Vec<Area> = program.areas.extract_if(.., shared).collect();
+            let present = (&program.common.inside[..], &program.common.contents[..]);
+            member.views = catalogue.views(member.pid, &shared, present);
+            let mut part = self
+                .parts
+                .remove(&member.pid)
+                .unwrap_or_else(|| Part::none(member.pid));
+            let deputy = &mut held.threads[0].deputy;
+            let opened = Unprotected::open(member.pid, &program.areas, deputy)?;
+            let kin = common.kin(&program.areas, member.parent, &programs);
+            let mut out = self.record.memory(&mut part.intake).beside(kin);
+            let read = part.memory.send_last(&program, &mut out);
+            opened.close(deputy)?;
+            read.map_err(cannot)?;
+            part.intake.end_last();
+            common.add(&program.areas, programs.len());
+            let asked = self.saving.asked;
+            let own =
+                asked.filter(|(tid, _)| program.threads.iter().any(|thread| thread.tid == *tid));
+            save::make_lasting(&mut program, own)?;
+            programs.push((program, part.intake));
+        }
+        self.record.add_contents(&catalogue).map_err(cannot)?;
+        fault::point("save.read")?;
+        let taken = SystemTime::now().duration_since(UNIX_EPOCH);
+        let tree = Tree {
+            taken: taken.map_or(0, |since| since.as_secs()),
+            earlier: None,
+            members,
+            things: catalogue.things,
+            opened: catalogue.opened,
+        };
+        Ok((tree, programs))
+    }
+
+    fn member(&self, pid: i32, family: &[i32], threads: &[Thread]) -> io::Result<Member> {
+        let threads = threads.iter().map(|thread| save::besides(pid, thread));
+        let settings = match self.others.iter().find(|other| other.pid == pid) {
+            _ if pid == self.job.pid => self.saving.settings.clone(),
+            Some(Other {
+                settings: Some(own),
+                ..
+            }) => own.clone(),
+            _ => inherited(&self.saving.settings),
+        };
+        let (command, directory) = save::command_of(pid)?;
+        Ok(Member {
+            threads: threads.collect::<io::Result<_>>()?,
+            command,
+            directory,
+            umask: procfs::status(pid)?.umask,
+            settings,
+            ..kin(pid, family)?
+        })
+    }
+
+    fn image(
+        &self,
+        pid: i32,
+        held: &mut Held,
+        written: &BTreeSet<(u64, u64)>,
+    ) -> Result<Program, Refusal> {
+        let job = self.job_of(pid);
+        let (address, cpu) = &self.here;
+        let (needs, _) = out::needs(&job, cpu);
+        let id = out::identity(&job, *address)?;
+        let mut areas = std::mem::take(&mut held.areas);
+        for area in areas.iter_mut().filter(|area| is_shared(area, written)) {
+            let path = area.file.as_ref().map_or("", |file| &file.path);
+            if path.starts_with(MEMORY_DIR) {
+                // What there is of it is told of such only.
+                (area.kind, area.shared) = (Kind::Common, false);
+            }
+        }
+        Ok(complete(&job, (id, needs), &mut held.threads, areas, None)?.program)
+    }
+}
+
+/// What children of the first process have that were not told otherwise.
+fn inherited(settings: &Settings) -> Settings {
+    Settings {
+        nmigs: 0,
+        ..settings.without_checkpoints()
+    }
+}
+
+/// Whether others may see what is written there.
+fn may_share(area: &Area) -> bool {
+    area.kind == Kind::Common || area.shared
+}
+
+/// Whether an area is to be of the same memory as others again. What nobody writes each has for itself.
+fn is_shared(area: &Area, written: &BTreeSet<(u64, u64)>) -> bool {
+    let file = area.file.as_ref().map(|file| (file.dev, file.inode));
+    area.kind == Kind::Common || area.shared && file.is_some_and(|file| written.contains(&file))
+}
+
+/// Whether a process is the tool by which one of them has asked for this checkpoint: where they go on it has done so.
+fn asks(pid: i32) -> bool {
+    let name = |pid: i32| {
+        let file = std::fs::metadata(format!("/proc/{pid}/exe")).ok()?;
+        Some((file.dev(), file.ino()))
+    };
+    let tool = || procfs::comm(pid).is_ok_and(|comm| comm == ASKS);
+    tool() && name(pid).is_some() && name(pid) == name(crate::sys::process::pid())
+}
+
+fn kin(pid: i32, family: &[i32]) -> io::Result<Member> {
+    let stat = procfs::stat(pid)?;
+    Ok(Member {
+        pid,
+        parent: Some(stat.ppid)
+            .filter(|parent| pid != family[0] && family.contains(parent))
+            .unwrap_or(0),
+        group: stat.pgrp,
+        session: stat.session,
+        foreground: stat.foreground,
+        ..Member::default()
+    })
+}
+
+/// One that has ended, or will have; `None`: nobody will ask for its end.
+fn ended(pid: i32, family: &[i32]) -> Option<Member> {
+    let status = match asks(pid) {
+        true => 0,
+        false => procfs::stat(pid).ok()?.exit_status,
+    };
+    let kin = kin(pid, family).ok().filter(|kin| kin.parent != 0)?;
+    Some(Member {
+        ended: Some(status),
+        ..kin
+    })
+}

@@ -1,0 +1,33 @@
+//! What mosrun asks of its warden, to have a checkpoint go on.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+
+use crate::home::interface::RESTART;
+use crate::sys::launch::interface_open;
+use crate::sys::{numbers, socket};
+
+/// Files in place of those that a program had by these descriptors.
+pub type Others = BTreeMap<i32, String>;
+
+/// Has the warden see to it, and waits for words of its mover. That writes them to `errors` when nobody waits any more.
+pub fn ask(checkpoint: OwnedFd, aside: i32, errors: Option<BorrowedFd<'_>>) -> io::Result<String> {
+    let (mut answer, ours) = UnixStream::pair()?;
+    socket::send_with_fd(&answer, &[0], errors)?;
+    let theirs = numbers::above(&ours, aside)?;
+    drop(ours);
+    let both = checkpoint.as_raw_fd() as u64 | (theirs.as_raw_fd() as u64) << 32;
+    interface_open(RESTART, 1, both as i64)?;
+    let mut there = [0];
+    // It has its own copy by then, and the end of that is the end of the mover.
+    answer.read_exact(&mut there)?;
+    drop(theirs);
+    let mut why = String::new();
+    answer.read_to_string(&mut why)?;
+    match why.is_empty() {
+        true => Ok("restoration failed: its mover was killed".to_owned()),
+        false => Ok(why),
+    }
+}

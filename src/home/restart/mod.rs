@@ -1,0 +1,120 @@
+//! `mosrun -R`: a program goes on from a checkpoint. mosrun enters a tree as for any program and opens its files; then a mover has it become that one.
+//! Processes that were saved together are made by it ([`tree`]).
+
+mod apart;
+mod asking;
+mod attend;
+mod tree;
+
+use std::fs::File;
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::path::Path;
+
+use asking::{Others, ask};
+
+use crate::home::interface::{DONE_AT_HOME, RESTART};
+use crate::home::launch::{self, Options};
+use crate::home::saved::{Checkpoint, Saved, files, private};
+use crate::sys::launch::{NOT_STARTED, interface_open, plain};
+use crate::sys::{numbers, unix};
+
+const ERRORS: i32 = 2;
+
+/// Goes on from the checkpoint `file`, with `others`, where `place` says. Returns if that was of several processes, when the first one has ended: its exit
+/// status.
+///
+/// # Errors
+///
+/// Exit status and message, when it has not gone on.
+pub fn restart(file: &Path, others: &Others, place: &Options) -> Result<i32, (i32, String)> {
+    try_restart(file, others, place).map_err(|error| (NOT_STARTED, error.to_string()))
+}
+
+fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32> {
+    let what = file.display();
+    let opened = File::open(file).map_err(|error| {
+        io::Error::other(format!("could not restart with {what}: {}", plain(&error)))
+    })?;
+    let improper = |error: io::Error| {
+        io::Error::other(format!(
+            "{what}: corrupt or improper checkpoint file: {error}"
+        ))
+    };
+    let kept = Checkpoint::open(opened.try_clone()?).map_err(improper)?;
+    let open: Vec<i32> = match &kept {
+        Checkpoint::One(saved) => saved.head.files.iter().map(|file| file.fd).collect(),
+        Checkpoint::Tree(saved) => {
+            let first = saved.tree.members[0].descriptors.iter();
+            first.map(|descriptor| descriptor.fd).collect()
+        }
+    };
+    if let Some(fd) = others.keys().find(|fd| !open.contains(fd)) {
+        return Err(io::Error::other(format!(
+            "file-descriptor {fd} was not open at the time of checkpoint"
+        )));
+    }
+    let node = launch::place(place)?;
+    let saved = match kept {
+        Checkpoint::One(saved) => *saved,
+        Checkpoint::Tree(saved) => {
+            saved.check().map_err(improper)?;
+            return tree::restart(opened, *saved, others, node);
+        }
+    };
+    let highest = saved.head.files.iter().map(|file| file.fd).max();
+    let aside = highest.unwrap_or(ERRORS).max(ERRORS) + 1;
+    // Where messages go is the program's soon.
+    let errors = numbers::above(&io::stderr(), aside);
+    let why = become_it(&opened, others, (aside, node), errors.as_ref().ok());
+    if let Ok(errors) = errors {
+        let _ = numbers::copy(errors.as_raw_fd(), ERRORS, false);
+    }
+    Err(io::Error::other(why?))
+}
+
+/// Gives up what mosrun has for what the program had. Why it has not become that, if the mover says so.
+fn become_it(
+    file: &File,
+    others: &Others,
+    (aside, node): (i32, Option<Ipv4Addr>),
+    errors: Option<&OwnedFd>,
+) -> io::Result<String> {
+    // Numbers from `aside` on are none of the program's.
+    let [checkpoint, read] = [numbers::above(file, aside)?, numbers::above(file, aside)?];
+    let mut saved = Saved::open(read.into())?;
+    let directory = &saved.head.directory;
+    std::env::set_current_dir(directory)
+        .map_err(|error| io::Error::new(error.kind(), format!("{directory}: {error}")))?;
+    let unsupported = saved.head.settings.unsupported;
+    // The rest of the settings comes with the program.
+    let options = Options {
+        unsupported: (unsupported != DONE_AT_HOME).then_some(unsupported as u8),
+        private: saved.head.private.clone().into(),
+        ..Options::default()
+    };
+    let _until_then = launch::enter_until(&options, aside)?;
+    // Private files are there only now.
+    reopen(&mut saved, others)?;
+    unix::umask(saved.head.umask);
+    if let Some(node) = node {
+        interface_open(RESTART, 2, u32::from(node).into())?;
+    }
+    ask(checkpoint, aside, errors.map(AsFd::as_fd))
+}
+
+/// Has this process have all files of the checkpoint.
+fn reopen(saved: &mut Saved, others: &Others) -> io::Result<()> {
+    let mut files = saved.head.files.clone();
+    let made = private::make(&files)?;
+    files.retain(|file| !made.contains_key(&file.fd));
+    let contents = |take: &mut files::Take<'_>| {
+        saved.contents(|fd, at, part| match made.get(&fd) {
+            Some(path) => private::add(path, at, part),
+            None => take(fd, at, part),
+        })
+    };
+    files::reopen(&files, contents, others)?;
+    private::finish(&saved.head.files)
+}

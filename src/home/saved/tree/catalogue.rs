@@ -1,0 +1,360 @@
+//! What processes that stand still have open, and what memory they share: each thing once, whoever has it.
+
+use std::fs::{File, Metadata, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use super::{Descriptor, Opened, Socket, Thing, View, What, anonymous, is_passing, sockets};
+use crate::home::saved::files::{CLOSE_ON_EXEC, DELETED, is_terminal};
+use crate::image::areas::MEMORY_DIR;
+use crate::image::ranges::{self, Range};
+use crate::image::{Area, FileArea};
+use crate::sys::{abi, backing, locks, pipe, process, procfs, pty, tracked};
+
+/// The terminal of whoever opens it.
+const SESSIONS: &str = "/dev/tty";
+const MASTER: &str = "/ptmx";
+/// In place of devices: numbers of pseudo-terminals follow.
+const TERMINALS: u64 = u64::MAX;
+const MASTERS: u64 = u64::MAX - 1;
+const ANONYMOUS_MODE: u32 = 0o600;
+/// Longer files are not kept in case that they are removed.
+const LONGEST_PASSING: u64 = 8 << 20;
+
+/// Where the contents of a thing are.
+pub(super) enum Source {
+    Nowhere,
+    File(File),
+    /// In the memory of processes that map parts of it, in the order of these parts.
+    Memory(Vec<Piece>),
+    /// Here.
+    Pieces(Vec<Vec<u8>>),
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Piece {
+    pub len: u64,
+    pub pid: i32,
+    pub at: u64,
+}
+
+pub struct Catalogue<'a> {
+    /// Pipes and sockets that they have from whoever started them, as `/proc` names them.
+    inherited: &'a [String],
+    pub things: Vec<Thing>,
+    pub opened: Vec<Opened>,
+    /// Device and inode of each thing.
+    names: Vec<(u64, u64)>,
+    pub(super) sources: Vec<Source>,
+    /// For each open file, a process and its descriptor.
+    holders: Vec<(i32, i32)>,
+}
+
+impl<'a> Catalogue<'a> {
+    pub fn new(inherited: &'a [String]) -> Catalogue<'a> {
+        Catalogue {
+            inherited,
+            things: Vec::new(),
+            opened: Vec::new(),
+            names: Vec::new(),
+            sources: Vec::new(),
+            holders: Vec::new(),
+        }
+    }
+
+    /// All descriptors of a process but `ours`.
+    ///
+    /// # Errors
+    ///
+    /// Which one cannot be kept, in words.
+    pub fn descriptors(&mut self, pid: i32, ours: &[i32]) -> io::Result<Vec<Descriptor>> {
+        let mut fds = procfs::fds(pid)?;
+        fds.retain(|(fd, _)| !ours.contains(fd));
+        fds.sort_unstable();
+        let fds = fds.into_iter();
+        fds.map(|(fd, name)| {
+            let told = procfs::facts(pid, fd)?;
+            let (flags, position) = procfs::how_open(&told)?;
+            let opened = match self.open_file(&name, (pid, fd)) {
+                Some(known) => known,
+                None => {
+                    let thing = self.thing((pid, fd), name, &told)?;
+                    let flags = flags & !CLOSE_ON_EXEC;
+                    self.opened.push(Opened {
+                        thing,
+                        flags,
+                        position,
+                    });
+                    self.holders.push((pid, fd));
+                    self.opened.len() - 1
+                }
+            };
+            Ok(Descriptor {
+                fd,
+                opened,
+                closes_on_exec: flags & CLOSE_ON_EXEC != 0,
+                locks: locks::parse(&told),
+            })
+        })
+        .collect()
+    }
+
+    /// Which of the known ones it is that stands behind a descriptor.
+    fn open_file(&self, name: &str, holder: (i32, i32)) -> Option<usize> {
+        let mut all = self.opened.iter().zip(&self.holders);
+        all.position(|(opened, other)| {
+            self.things[opened.thing].name == name
+                && process::same_open_file(*other, holder) == Some(true)
+        })
+    }
+
+    /// All descriptors of all of them are known.
+    ///
+    /// # Errors
+    ///
+    /// Which is connected with a process that is not saved, in words.
+    pub fn settle(&mut self) -> io::Result<()> {
+        for at in 0..self.things.len() {
+            if self.names[at].0 == TERMINALS
+                && let Some(master) = self.master_of(self.names[at].1)
+            {
+                self.things[at].what = What::Terminal(master);
+            }
+        }
+        let Some((thing, whom)) = sockets::strange(&self.things) else {
+            return Ok(());
+        };
+        let mut opened = self.opened.iter().zip(&self.holders);
+        let holder = opened.find(|(opened, _)| opened.thing == thing);
+        let (pid, fd) = holder.map_or((0, 0), |(_, holder)| *holder);
+        Err(io::Error::other(format!(
+            "descriptor {fd} of process {pid} is a socket that is connected with {whom}, which a checkpoint cannot hold"
+        )))
+    }
+
+    /// What is behind a descriptor, of which the kernel has `told` this.
+    fn thing(&mut self, (pid, fd): (i32, i32), name: String, told: &str) -> io::Result<usize> {
+        let path = format!("/proc/{}/fd/{fd}", procfs::living(pid));
+        let facts = std::fs::metadata(&path)?;
+        if name.starts_with("anon_inode:") {
+            // All of them have one inode.
+            let what = anonymous::parse(&name, told);
+            let what = what.ok_or_else(|| cannot((pid, fd), &name))?;
+            let own = (0, self.things.len() as u64);
+            return Ok(self.add(Thing { name, what }, own, Source::Nowhere));
+        }
+        if facts.file_type().is_char_device() && is_terminal(&name) {
+            let device = match name == SESSIONS {
+                true => procfs::stat(pid)?.terminal,
+                false => facts.rdev(),
+            };
+            if let Some(number) = pty::number(device) {
+                let own = (TERMINALS, number.into());
+                let known = self.names.iter().position(|known| *known == own);
+                let what = What::Outside { fd };
+                return Ok(
+                    known.unwrap_or_else(|| self.add(Thing { name, what }, own, Source::Nowhere))
+                );
+            }
+        }
+        if name.ends_with(MASTER) && facts.file_type().is_char_device() {
+            // All have the same file.
+            let master = File::from(tracked::copy_of_descriptor(pid, fd)?);
+            let number = told
+                .lines()
+                .find_map(|line| line.strip_prefix("tty-index:"));
+            let number = number.and_then(|number| number.trim().parse().ok());
+            let number = number.ok_or_else(|| cannot((pid, fd), &name))?;
+            let written = pty::written(&master)?;
+            let (modes, bytes) = (pty::modes(&master)?, written.len() as u64);
+            let what = What::Master { modes, bytes };
+            return Ok(self.add(
+                Thing { name, what },
+                (MASTERS, number),
+                Source::Pieces(vec![written]),
+            ));
+        }
+        if let Some(known) = self.known(&facts) {
+            return Ok(known);
+        }
+        let (what, source) = self.look((pid, fd), &name, &facts, Path::new(&path))?;
+        let own = format!("/proc/{pid}/");
+        let name = match name.strip_prefix(&own) {
+            Some(rest) => format!("/proc/self/{rest}"),
+            None => name,
+        };
+        Ok(self.add(Thing { name, what }, (facts.dev(), facts.ino()), source))
+    }
+
+    /// The master of a terminal, if one of them has it.
+    pub fn master_of(&self, terminal: u64) -> Option<usize> {
+        self.names
+            .iter()
+            .position(|name| *name == (MASTERS, terminal))
+    }
+
+    fn known(&self, facts: &Metadata) -> Option<usize> {
+        let name = (facts.dev(), facts.ino());
+        self.names.iter().position(|known| *known == name)
+    }
+
+    fn add(&mut self, thing: Thing, name: (u64, u64), source: Source) -> usize {
+        self.things.push(thing);
+        self.names.push(name);
+        self.sources.push(source);
+        self.things.len() - 1
+    }
+
+    fn look(
+        &self,
+        (pid, fd): (i32, i32),
+        name: &String,
+        facts: &Metadata,
+        path: &Path,
+    ) -> io::Result<(What, Source)> {
+        let kind = facts.file_type();
+        let nowhere = |what: What| Ok((what, Source::Nowhere));
+        if self.inherited.contains(name) || kind.is_char_device() && is_terminal(name) {
+            return nowhere(What::Outside { fd });
+        }
+        if kind.is_fifo() {
+            let both = pipe::both_ends(path)?;
+            let (room, bytes) = (pipe::room(&both)?, pipe::contents(&both)?.len() as u64);
+            let what = match name.starts_with('/') {
+                true => What::NamedPipe { bytes },
+                false => What::Pipe { bytes, room },
+            };
+            return Ok((what, Source::File(both)));
+        }
+        let held = facts.nlink() == 0 || name.ends_with(DELETED) || name.starts_with(MEMORY_DIR);
+        let passing = !held && is_passing(name) && facts.len() <= LONGEST_PASSING;
+        if kind.is_file() && (held || passing) {
+            let gone = facts.nlink() == 0 || name.ends_with(DELETED);
+            let mode = (!gone).then_some(facts.mode() & 0o7777);
+            return Ok(held_whole(File::open(path)?, facts.len(), mode, passing));
+        }
+        if kind.is_file() || kind.is_dir() || kind.is_char_device() {
+            return nowhere(What::Named);
+        }
+        if kind.is_socket() {
+            let copy = tracked::copy_of_descriptor(pid, fd)?;
+            let (socket, waiting) = Socket::look(&copy, facts.ino()).map_err(|error| {
+                io::Error::other(format!(
+                    "descriptor {fd} of process {pid} is a socket: {error}"
+                ))
+            })?;
+            return Ok((What::Socket(Box::new(socket)), Source::Pieces(waiting)));
+        }
+        Err(cannot((pid, fd), name))
+    }
+
+    /// What a process shares of its memory. `present`: of that, what may have other contents than zeros, and what lies before the ends of its files.
+    /// All descriptors of all of them are known.
+    pub fn views(
+        &mut self,
+        pid: i32,
+        areas: &[Area],
+        (inside, contents): (&[Range], &[Range]),
+    ) -> Vec<View> {
+        let mut views = Vec::new();
+        for area in areas {
+            let Some(file) = &area.file else { continue };
+            let thing = self.mapped(file);
+            if let Source::Memory(pieces) = &mut self.sources[thing]
+                && let What::Held { bytes, parts, .. } = &mut self.things[thing].what
+            {
+                let there = |address: u64| address - area.start + file.offset;
+                for (_, end) in ranges::within(inside, area.start, area.end) {
+                    *bytes = (*bytes).max(there(end));
+                }
+                for (start, end) in ranges::within(contents, area.start, area.end) {
+                    let known = parts.iter().map(|(at, len)| (*at, at + len)).collect();
+                    let new = [(there(start), there(end))];
+                    for (from, to) in ranges::minus(&new, &ranges::sorted(known)) {
+                        parts.push((from, to - from));
+                        pieces.push(Piece {
+                            len: to - from,
+                            pid,
+                            at: start + (from - there(start)),
+                        });
+                    }
+                }
+            }
+            views.push(View {
+                start: area.start,
+                end: area.end,
+                prot: area.prot,
+                thing,
+                offset: file.offset,
+            });
+        }
+        views
+    }
+
+    fn mapped(&mut self, file: &FileArea) -> usize {
+        let name = (file.dev, file.inode);
+        if let Some(known) = self.names.iter().position(|known| *known == name) {
+            return known;
+        }
+        let has_name = !file.path.ends_with(DELETED);
+        let (what, source) = match has_name.then(|| passing(file)).flatten() {
+            Some(passing) => passing,
+            None if has_name && !file.path.starts_with(MEMORY_DIR) => {
+                (What::Named, Source::Nowhere)
+            }
+            None => {
+                let mode = has_name.then(|| mode_of(&file.path));
+                let (bytes, parts) = (0, Vec::new());
+                let what = What::Held {
+                    bytes,
+                    parts,
+                    mode,
+                    passing: false,
+                };
+                (what, Source::Memory(Vec::new()))
+            }
+        };
+        let thing = Thing {
+            name: file.path.clone(),
+            what,
+        };
+        self.add(thing, name, source)
+    }
+}
+
+/// All of a file is in the checkpoint.
+fn held_whole(file: File, bytes: u64, mode: Option<u32>, passing: bool) -> (What, Source) {
+    let parts = backing::data(&file, 0, bytes).unwrap_or_else(|_| vec![(0, bytes)]);
+    let parts = parts.into_iter().map(|(from, to)| (from, to - from));
+    let what = What::Held {
+        bytes,
+        parts: parts.collect(),
+        mode,
+        passing,
+    };
+    (what, Source::File(file))
+}
+
+/// A mapped file that may be removed soon, if its name still leads to it.
+fn passing(area: &FileArea) -> Option<(What, Source)> {
+    let path = Some(&area.path).filter(|path| is_passing(path))?;
+    // Nobody is waited for if it is a pipe by now.
+    let mut options = OpenOptions::new();
+    let options = options.read(true).custom_flags(abi::O_NONBLOCK as i32);
+    let file = options.open(path).ok()?;
+    let facts = file.metadata().ok()?;
+    let same = (facts.dev(), facts.ino()) == (area.dev, area.inode);
+    let mode = Some(facts.mode() & 0o7777);
+    (same && facts.len() <= LONGEST_PASSING).then(|| held_whole(file, facts.len(), mode, true))
+}
+
+fn cannot((pid, fd): (i32, i32), name: &str) -> io::Error {
+    io::Error::other(format!(
+        "descriptor {fd} of process {pid} is {name}, which a checkpoint cannot hold"
+    ))
+}
+
+fn mode_of(path: &str) -> u32 {
+    std::fs::metadata(path).map_or(ANONYMOUS_MODE, |facts| facts.mode() & 0o7777)
+}

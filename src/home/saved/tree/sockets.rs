@@ -1,0 +1,344 @@
+//! Sockets by which saved processes talk to each other, or wait for others.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::{Duration, Instant};
+
+use super::{Socket, State, Thing, Tree, What};
+use crate::sys::abi::EADDRINUSE;
+use crate::sys::connections::{self, DATAGRAM, STREAM, UNIX};
+use crate::sys::socket;
+
+/// How long the kernel keeps the address of a connection that has ended, and how often it is asked meanwhile.
+const KEPT: Duration = Duration::from_secs(65);
+const A_LOOK: Duration = Duration::from_millis(200);
+
+impl Socket {
+    /// What there is of one by its inode, and what waits there.
+    ///
+    /// # Errors
+    ///
+    /// Why it cannot be kept now, in words.
+    pub fn look(socket: &OwnedFd, inode: u64) -> io::Result<(Socket, Vec<Vec<u8>>)> {
+        let kind @ (domain, sort, _) = connections::kind(socket)?;
+        let (address, other) = (
+            connections::own_address(socket)?,
+            connections::other_address(socket),
+        );
+        let (own, there) = (
+            connections::internet(&address),
+            connections::internet(other.as_deref().unwrap_or_default()),
+        );
+        let mut found = Socket {
+            kind,
+            address,
+            options: connections::options(socket),
+            ..Socket::default()
+        };
+        if domain != UNIX && own.is_none() {
+            return Err(io::Error::other(
+                "it is of a kind that a checkpoint cannot hold",
+            ));
+        }
+        if connections::listens(socket)? {
+            found.state = State::Listens;
+            return Ok((found, Vec::new()));
+        }
+        if domain == UNIX {
+            let (peer, shut) = connections::other_end(inode)?;
+            found.shut = shut;
+            found.names.0 = inode.to_string();
+            found.state = match (peer, &other) {
+                (Some(peer), _) => {
+                    found.names.1 = peer.to_string();
+                    State::Connected
+                }
+                (None, Some(_)) => State::Ended,
+                (None, None) => State::Idle,
+            };
+        } else if let (STREAM, Some(own), Some(there)) = (sort, own, there) {
+            let tcp = connections::tcp(socket)?;
+            if !tcp.is_through {
+                return Err(io::Error::other("it still sends"));
+            }
+            found.names = (text(own, there), text(there, own));
+            found.state = match tcp.is_ended {
+                true => State::Ended,
+                false => State::Connected,
+            };
+        } else if other.is_some() {
+            found.state = State::Connected;
+        }
+        let waiting = match domain == UNIX || sort == STREAM {
+            true => connections::waiting(socket, sort)?,
+            // Such messages may be lost anywhere.
+            false => Vec::new(),
+        };
+        found.other = other.unwrap_or_default();
+        found.waiting = waiting.iter().map(|message| message.len() as u64).collect();
+        Ok((found, waiting))
+    }
+
+    /// It is connected with a socket of another one of them.
+    fn is_with(&self, other: &Socket) -> bool {
+        let connected = [self, other]
+            .iter()
+            .all(|one| one.state == State::Connected);
+        connected && !self.names.1.is_empty() && self.names.1 == other.names.0
+    }
+
+    /// Whether it waits for connections to this address.
+    fn hears(&self, address: &[u8]) -> bool {
+        let [own, called] = [&self.address, address].map(connections::internet);
+        let fits = |own: SocketAddr, called: SocketAddr| {
+            own.port() == called.port() && (own.ip().is_unspecified() || own.ip() == called.ip())
+        };
+        self.state == State::Listens
+            && own
+                .zip(called)
+                .is_some_and(|(own, called)| fits(own, called))
+    }
+
+    /// Whether it can be connected by its address alone: nobody keeps anything of it.
+    fn is_loose(&self) -> bool {
+        self.kind.1 == DATAGRAM && self.other.len() > 2
+    }
+
+    /// With whom, in words.
+    fn with_whom(&self) -> String {
+        match connections::internet(&self.other) {
+            Some(address) => address.to_string(),
+            None => "another process".to_owned(),
+        }
+    }
+
+    fn make(&self) -> io::Result<OwnedFd> {
+        let socket = connections::new(self.kind)?;
+        connections::set_options(&socket, &self.options);
+        Ok(socket)
+    }
+
+    /// Gives it its own address, if it had one.
+    fn bind(&self, socket: &OwnedFd) -> io::Result<()> {
+        if self.address.len() <= 2 {
+            return Ok(());
+        }
+        let mut bound = connections::bind(socket, &self.address);
+        if let Some(address) = connections::internet(&self.address) {
+            let until = Instant::now() + KEPT;
+            let mut said = false;
+            while is_taken(&bound) && Instant::now() < until {
+                if !std::mem::replace(&mut said, true) {
+                    let why = "which has just been used, and the kernel keeps it for a minute";
+                    eprintln!("mosrun: waits for address {address}, {why}");
+                }
+                std::thread::sleep(A_LOOK);
+                bound = connections::bind(socket, &self.address);
+            }
+        }
+        match self.path().filter(|_| is_taken(&bound)) {
+            Some(path) => {
+                // It was left by those that were saved: who listens there still keeps what he has.
+                std::fs::remove_file(path)?;
+                connections::bind(socket, &self.address)
+            }
+            None => bound,
+        }
+    }
+
+    /// The file that stands for it, if it has one.
+    fn path(&self) -> Option<&str> {
+        let name = self.address.get(2..).filter(|_| self.kind.0 == UNIX)?;
+        let end = name
+            .iter()
+            .position(|byte| *byte == 0)
+            .unwrap_or(name.len());
+        std::str::from_utf8(&name[..end])
+            .ok()
+            .filter(|name| !name.is_empty())
+    }
+}
+
+fn is_taken(bound: &io::Result<()>) -> bool {
+    matches!(bound, Err(error) if error.raw_os_error() == Some(EADDRINUSE))
+}
+
+/// A connection as one end sees it.
+fn text(own: SocketAddr, other: SocketAddr) -> String {
+    format!("{own} {other}")
+}
+
+fn sockets(things: &[Thing]) -> impl Iterator<Item = (usize, &Socket)> {
+    let things = things.iter().enumerate();
+    things.filter_map(|(at, thing)| match &thing.what {
+        What::Socket(socket) => Some((at, &**socket)),
+        _ => None,
+    })
+}
+
+/// Which thing is connected with somebody who is none of them, and with whom.
+pub fn strange(things: &[Thing]) -> Option<(usize, String)> {
+    let mut connected = sockets(things).filter(|(_, socket)| socket.state == State::Connected);
+    let found = connected.find(|(_, socket)| {
+        !socket.is_loose() && !sockets(things).any(|(_, other)| socket.is_with(other))
+    });
+    found.map(|(at, socket)| (at, socket.with_whom()))
+}
+
+/// Sockets that were made anew: those of the things, and the other ends, by which their contents are sent.
+#[derive(Default)]
+pub struct Made {
+    pub things: BTreeMap<usize, OwnedFd>,
+    pub writers: BTreeMap<usize, OwnedFd>,
+}
+
+/// Makes all of them.
+///
+/// # Errors
+///
+/// Which of them could not be made is in the error where others have its address.
+pub fn make(tree: &Tree) -> io::Result<Made> {
+    let mut made = Made::default();
+    let about = |socket: &Socket, error: io::Error| {
+        let address = connections::internet(&socket.address);
+        let name = address.map_or_else(
+            || socket.path().unwrap_or("").to_owned(),
+            |it| it.to_string(),
+        );
+        io::Error::new(
+            error.kind(),
+            format!("a socket could not be restored: {name}: {error}"),
+        )
+    };
+    // Connections are made with those who listen.
+    let listens = |socket: &Socket| socket.state == State::Listens;
+    for (at, socket) in sockets(&tree.things).filter(|(_, socket)| listens(socket)) {
+        let make = || {
+            let new = socket.make()?;
+            socket.bind(&new)?;
+            connections::listen(&new).map(|()| new)
+        };
+        made.things
+            .insert(at, make().map_err(|error| about(socket, error))?);
+    }
+    for (at, socket) in sockets(&tree.things).filter(|(_, socket)| !listens(socket)) {
+        if made.things.contains_key(&at) {
+            continue;
+        }
+        let mut others = sockets(&tree.things);
+        let other = others.find(|(other, it)| *other != at && socket.is_with(it));
+        let ends = match (socket.state, other) {
+            (State::Connected, Some((_, other))) => {
+                connected(tree, &made, socket, Some(other)).map(Some)
+            }
+            (State::Ended, _) => connected(tree, &made, socket, None).map(Some),
+            _ => Ok(None),
+        };
+        match ends.map_err(|error| about(socket, error))? {
+            Some([own, end]) => {
+                made.writers.insert(at, end.try_clone()?);
+                if let Some((other, _)) = other {
+                    made.writers.insert(other, own.try_clone()?);
+                    made.things.insert(other, end);
+                }
+                made.things.insert(at, own);
+            }
+            None => {
+                let make = || {
+                    let new = socket.make()?;
+                    socket.bind(&new)?;
+                    if socket.state == State::Connected {
+                        connections::connect(&new, &socket.other)?;
+                    }
+                    Ok(new)
+                };
+                made.things
+                    .insert(at, make().map_err(|error| about(socket, error))?);
+            }
+        }
+    }
+    Ok(made)
+}
+
+/// Both ends of a connection; `other`: what there is of the other one.
+fn connected(
+    tree: &Tree,
+    made: &Made,
+    socket: &Socket,
+    other: Option<&Socket>,
+) -> io::Result<[OwnedFd; 2]> {
+    let (domain, kind, _) = socket.kind;
+    if domain == UNIX {
+        let ends = connections::pair(kind)?;
+        connections::set_options(&ends[0], &socket.options);
+        if let Some(other) = other {
+            connections::set_options(&ends[1], &other.options);
+        }
+        return Ok(ends);
+    }
+    // Whichever end was made by one of them who still listens there.
+    let listener = |address: &[u8]| {
+        let end = [Some(socket), other]
+            .into_iter()
+            .flatten()
+            .find(|end| end.address == address);
+        let domain = end.map_or(domain, |end| end.kind.0);
+        let mut all = sockets(&tree.things);
+        let found = all.find(|(_, it)| it.kind.0 == domain && it.hears(address));
+        found.and_then(|(at, _)| made.things.get(&at))
+    };
+    let swaps = listener(&socket.address).is_some();
+    let (from, to) = match swaps {
+        true => (&socket.other, &socket.address),
+        false => (&socket.address, &socket.other),
+    };
+    let own;
+    let listens = match listener(to) {
+        Some(listener) => listener,
+        None => {
+            let new = socket.make()?;
+            reuse(&new);
+            connections::bind(&new, to)?;
+            connections::listen(&new)?;
+            own = new;
+            &own
+        }
+    };
+    let caller = socket.make()?;
+    reuse(&caller);
+    match connections::bind(&caller, from) {
+        // For a minute the kernel keeps it for late packets of the former connection. Few look at the number of the end that called.
+        bound if is_taken(&bound) => {}
+        bound => bound?,
+    }
+    connections::connect(&caller, to)?;
+    if !socket::wait_readable(listens, KEPT)? {
+        return Err(io::ErrorKind::TimedOut.into());
+    }
+    let called = connections::accept(listens)?;
+    let mut ends = [caller, called];
+    if swaps {
+        ends.reverse();
+    }
+    connections::set_options(&ends[0], &socket.options);
+    if let Some(other) = other {
+        connections::set_options(&ends[1], &other.options);
+    }
+    Ok(ends)
+}
+
+/// Connections from before may not be over for the kernel.
+fn reuse(socket: &impl AsRawFd) {
+    connections::set_options(socket, &[connections::reusable()]);
+}
+
+/// What is known of all ends is so again: the contents are there.
+pub fn finish(tree: &Tree, made: &Made) {
+    for (at, socket) in sockets(&tree.things) {
+        if let Some(own) = made.things.get(&at) {
+            connections::shut(own, socket.shut);
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Who has the other end of a pipe or a connection, and whether its bytes may go past home (`mail::flow`).
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+use crate::home::mover::stubs;
+use crate::home::warden::alone::{inode, is_suspected};
+use crate::sys::abi::{EPERM, O_ACCMODE, O_ASYNC, O_DIRECT, O_NONBLOCK};
+use crate::sys::procfs::Listed;
+use crate::sys::{connections, pipe, plug, procfs, tracked};
+use crate::syscall::epoll::UNUSUAL;
+use crate::syscall::streams::POLLIN;
+use crate::wire::shortcut::{End, Ends, Watch};
+
+/// Descriptors of a process, and what each is.
+type Table = Vec<(i32, String)>;
+
+/// `None`: it is neither a pipe nor a connection, others have it, the other end is at home, or something is asked of it that only a kernel can do.
+pub fn ends(pid: i32, fd: i32) -> Option<Ends> {
+    let name = procfs::descriptor(pid, fd).ok()?;
+    let (other_name, room) = match plug::inode(&name) {
+        Some(_) => (name.clone(), room_of_pipe(pid, fd)?),
+        None => other_socket(pid, fd, &name)?,
+    };
+    let table = procfs::fds(pid).ok()?;
+    let (other, other_table) = only_other(pid, [&name, &other_name])?;
+    let (fds, other_fds) = (named(&table, &name), named(&other_table, &other_name));
+    let (flags, other_flags) = (flags(pid, &fds)?, flags(other, &other_fds)?);
+    let own = match (
+        name == other_name,
+        flags & O_ACCMODE,
+        other_flags & O_ACCMODE,
+    ) {
+        (true, 0, 1) => End::PipeToRead,
+        (true, 1, 0) => End::PipeToWrite,
+        (true, ..) => return None,
+        (false, ..) => End::Socket,
+    };
+    let has_both = !named(&table, &other_name).is_empty() || !named(&other_table, &name).is_empty();
+    let (inode, other_inode) = (inode(&name)?, inode(&other_name)?);
+    let fit = (own != End::Socket || !has_both)
+        && same_user(pid, other)
+        // Its own warden may be the only one who may look.
+        && stubs::is_deputy(other).unwrap_or(true)
+        && watch(other, &other_table, other_inode).is_ok();
+    let watch = watch(pid, &table, inode).ok()?;
+    fit.then_some(Ends {
+        watch,
+        own,
+        fds,
+        impatient: flags & O_NONBLOCK != 0,
+        room,
+        other,
+        other_fds,
+        inode: inode.min(other_inode),
+    })
+}
+
+/// A copy of socket `fd` of process `other`, which is connected with one of process `pid`.
+///
+/// # Errors
+///
+/// When it is not, or may not be had.
+pub fn other_end(pid: i32, (other, fd): (i32, i32)) -> io::Result<OwnedFd> {
+    let name = procfs::descriptor(other, fd)?;
+    let table = procfs::fds(pid)?;
+    let is_its = |(own, _): (String, u64)| !named(&table, &own).is_empty();
+    match same_user(pid, other) && other_socket(other, fd, &name).is_some_and(is_its) {
+        true => tracked::copy_of_descriptor(other, fd),
+        false => Err(io::Error::from_raw_os_error(EPERM)),
+    }
+}
+
+fn room_of_pipe(pid: i32, fd: i32) -> Option<u64> {
+    let path = format!("/proc/{}/fd/{fd}", procfs::living(pid));
+    pipe::room(&pipe::both_ends(Path::new(&path)).ok()?).ok()
+}
+
+/// The name of the socket with which this one is connected, and how much this one takes at once.
+fn other_socket(pid: i32, fd: i32, name: &str) -> Option<(String, u64)> {
+    let own = inode(name).filter(|_| name.starts_with("socket:"))?;
+    let socket = tracked::copy_of_descriptor(pid, fd).ok()?;
+    let room = connections::room_of_plain_stream(&socket)?;
+    let other = match connections::kind(&socket).ok()? {
+        (connections::UNIX, ..) => connections::other_end(own).ok()?.0?,
+        _ => {
+            let own = connections::internet(&connections::own_address(&socket).ok()?)?;
+            let other = connections::internet(&connections::other_address(&socket)?)?;
+            let is_near = other.ip() == own.ip() || other.ip().is_loopback();
+            is_near.then(|| procfs::tcp_socket(pid, other, own))??
+        }
+    };
+    Some((format!("socket:[{other}]"), room))
+}
+
+/// The one other process that has any of these. Older ones that may not be looked at, as the shell that has called `su`, are taken to have none.
+fn only_other(pid: i32, names: [&str; 2]) -> Option<(i32, Table)> {
+    let born = |pid| procfs::stat(pid).map(|stat| stat.start_time).ok();
+    let mut found = None;
+    let others = procfs::processes().ok()?.into_iter();
+    for other in others.filter(|other| *other != pid) {
+        match procfs::fds(other) {
+            Ok(table) if !table.iter().any(|(_, name)| names.contains(&&**name)) => {}
+            Ok(table) if found.is_none() => found = Some((other, table)),
+            Err(_) if !is_suspected(other, pid) || born(other) < born(pid) => {}
+            _ => return None,
+        }
+    }
+    found
+}
+
+fn named(table: &Table, name: &str) -> Vec<i32> {
+    let its = table.iter().filter(|(_, other)| other == name);
+    its.map(|(fd, _)| *fd).collect()
+}
+
+/// How these descriptors are open, if that is the same for all, and nothing unusual.
+fn flags(pid: i32, fds: &[i32]) -> Option<u64> {
+    let of = |fd: &i32| {
+        let (flags, _) = procfs::open_file(pid, *fd).ok()?;
+        Some(u64::from(flags) & (O_ACCMODE | O_NONBLOCK | O_ASYNC | O_DIRECT))
+    };
+    let first = of(fds.first()?)?;
+    let usual = first & (O_ASYNC | O_DIRECT) == 0;
+    (usual && fds.iter().all(|fd| of(fd) == Some(first))).then_some(first)
+}
+
+fn same_user(one: i32, other: i32) -> bool {
+    let user = |pid| procfs::status(pid).ok().map(|status| status.uid);
+    user(one).is_some_and(|its| Some(its) == user(other))
+}
+
+/// How an epoll of the process watches what has this inode; an error if a host could not follow that.
+fn watch(pid: i32, table: &Table, inode: u64) -> io::Result<Option<Watch>> {
+    let mut lists = Vec::new();
+    for list in named(table, "anon_inode:[eventpoll]") {
+        let entries = procfs::listed(&procfs::facts(pid, list)?);
+        lists.push((list, entries.ok_or(io::ErrorKind::InvalidData)?));
+    }
+    let all = lists
+        .iter()
+        .flat_map(|(list, entries)| entries.iter().map(|entry| (*list, *entry)));
+    let its: Vec<(i32, Listed)> = all
+        .clone()
+        .filter(|(_, entry)| entry.inode == inode)
+        .collect();
+    let (list, entry) = match its[..] {
+        [] => return Ok(None),
+        [only] => only,
+        _ => return Err(io::ErrorKind::Unsupported.into()),
+    };
+    let is_alike =
+        |(other, one): (i32, Listed)| other == list && one != entry && one.data == entry.data;
+    let is_open = table
+        .iter()
+        .any(|(fd, name)| *fd == entry.fd && self::inode(name) == Some(inode));
+    if entry.events & UNUSUAL != 0 || !is_open || all.clone().any(is_alike) {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    // One may be listed for nothing.
+    let waits = all.filter(|(_, one)| one.events & u32::from(POLLIN) != 0);
+    let mut found = vec![list];
+    while let Some((outer, _)) = waits
+        .clone()
+        .find(|(outer, one)| found.contains(&one.fd) && !found.contains(outer))
+    {
+        found.push(outer);
+    }
+    Ok(Some(Watch {
+        list,
+        fd: entry.fd,
+        events: entry.events,
+        data: entry.data,
+        outer: found.split_off(1),
+    }))
+}

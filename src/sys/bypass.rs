@@ -1,0 +1,93 @@
+//! Code by which a guest reads and writes some of its descriptors without its host. A filter cannot know which these are, but it can tell where a call
+//! comes from. So a call of the program is led here: with a permit it is made here, and without one where it was, from where it is notified.
+
+use std::arch::global_asm;
+
+/// Descriptors below this number can have a permit.
+pub const PERMITS: usize = 1024;
+/// Bytes of one.
+pub const PERMIT_LEN: usize = 16;
+/// Most bytes of the program's instruction that the code begins with.
+const DISPLACED: usize = 5;
+/// Bytes of the instruction that makes a call.
+pub const CALL_LEN: u64 = 2;
+/// The calls that the code makes.
+pub const CALLS: [u64; 5] = [
+    libc::SYS_read as u64,
+    libc::SYS_write as u64,
+    libc::SYS_pread64 as u64,
+    libc::SYS_pwrite64 as u64,
+    libc::SYS_lseek as u64,
+];
+
+unsafe extern "C" {
+    static mos_bypass_begin: u8;
+    static mos_bypass_called: u8;
+    static mos_bypass_data: u8;
+    static mos_bypass_end: u8;
+}
+
+global_asm!(
+    include_str!("bypass.s"),
+    displaced = const DISPLACED,
+    permits = const PERMITS,
+    permit_shift = const PERMIT_LEN.ilog2(),
+    read = const libc::SYS_read,
+    write = const libc::SYS_write,
+    pread = const libc::SYS_pread64,
+    pwrite = const libc::SYS_pwrite64,
+    lseek = const libc::SYS_lseek,
+    seek_set = const libc::SEEK_SET,
+    seek_cur = const libc::SEEK_CUR,
+);
+
+/// What may be done with a descriptor: it can be read, and written as far as there is room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Permit {
+    /// Its position is not further than this.
+    pub position: u64,
+    /// So long the file may get by it.
+    pub room: u64,
+}
+
+impl Permit {
+    /// As the code reads it. Zeros permit nothing.
+    pub fn bytes(self) -> Vec<u8> {
+        let words = [self.position, self.room.saturating_add(1)];
+        words.map(u64::to_le_bytes).concat()
+    }
+}
+
+/// Offset in the code of one of its symbols.
+fn offset(symbol: *const u8) -> usize {
+    symbol as usize - &raw const mos_bypass_begin as usize
+}
+
+/// Bytes of the code.
+pub fn len() -> usize {
+    offset(&raw const mos_bypass_end)
+}
+
+/// Where in the code a thread is that has made its call. Anywhere else it can begin again.
+pub fn called() -> usize {
+    offset(&raw const mos_bypass_called)
+}
+
+/// The code, which runs wherever it is put, for a program's call at address `call`. `displaced`: the instruction in front of that, whose place the jump
+/// to here has taken. `permits`: where those are.
+///
+/// # Panics
+///
+/// If the instruction is longer than a jump.
+pub fn code(displaced: &[u8], call: u64, permits: u64) -> Vec<u8> {
+    // SAFETY: the symbols bound one piece of code in this binary's text, which is never written.
+    let whole = unsafe { std::slice::from_raw_parts(&raw const mos_bypass_begin, len()) };
+    let mut code = whole[..offset(&raw const mos_bypass_data)].to_vec();
+    code[..DISPLACED][..displaced.len()].copy_from_slice(displaced);
+    code.extend(
+        [call, call + CALL_LEN, permits]
+            .map(u64::to_le_bytes)
+            .concat(),
+    );
+    code
+}

@@ -1,0 +1,71 @@
+/* How a guest reads and writes without its host; bypass.rs says more, and fills in the first instruction and what lies behind `mos_bypass_data`.
+   As the call that it stands for does, it changes rax, rcx, r11 and the flags only. */
+
+    .pushsection .text.mos_bypass, "ax", @progbits
+    .globl mos_bypass_begin, mos_bypass_called, mos_bypass_data, mos_bypass_end
+    .balign 16
+mos_bypass_begin:
+    .fill {displaced}, 1, 0x90
+    mov ecx, edi
+    cmp ecx, {permits}
+    jae 9f
+    shl ecx, {permit_shift}
+    add rcx, [rip + .Lbypass_permits]
+    cmp qword ptr [rcx + 8], 0
+    je 9f
+    cmp rax, {pread}
+    je 8f
+    cmp rax, {pwrite}
+    je 2f
+    cmp rax, {lseek}
+    je 3f
+    cmp rax, {read}
+    je 1f
+    cmp rax, {write}
+    jne 9f
+
+/* The position is counted as if all were transferred: it is never further than that. */
+    mov r11, [rcx]
+    add r11, rdx
+    jc 9f
+    cmp r11, [rcx + 8]
+    jb 7f
+    jmp 9f
+1:  mov r11, [rcx]
+    add r11, rdx
+    jnc 7f
+    mov r11, -1
+    jmp 7f
+
+2:  mov r11, r10
+    add r11, rdx
+    jc 9f
+    cmp r11, [rcx + 8]
+    jb 8f
+    jmp 9f
+
+/* Of seeks, those that tell the position, and those that name it. */
+3:  mov r11, rsi
+    cmp edx, {seek_set}
+    je 7f
+    cmp edx, {seek_cur}
+    jne 9f
+    test rsi, rsi
+    jz 8f
+9:  jmp qword ptr [rip + .Lbypass_call]
+
+7:  mov [rcx], r11
+8:  syscall
+mos_bypass_called:
+    jmp qword ptr [rip + .Lbypass_behind]
+
+    .balign 8
+mos_bypass_data:
+.Lbypass_call:
+    .quad 0
+.Lbypass_behind:
+    .quad 0
+.Lbypass_permits:
+    .quad 0
+mos_bypass_end:
+    .popsection

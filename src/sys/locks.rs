@@ -1,0 +1,124 @@
+//! Locks that a process has on files, as `/proc/PID/fdinfo` tells of them, and how another one gets them.
+
+use serde::{Deserialize, Serialize};
+
+use super::abi;
+
+/// Whose a lock is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Owner {
+    /// The process (`fcntl`).
+    #[default]
+    Process,
+    /// The open file (`fcntl` with `F_OFD_SETLK`).
+    OpenFile,
+    /// The same, of all of it (`flock`).
+    Whole,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lock {
+    pub owner: Owner,
+    pub writes: bool,
+    /// From there on, so many bytes; 0: all that follow.
+    pub start: i64,
+    pub len: i64,
+}
+
+/// Those of a descriptor, by what the kernel tells of it.
+pub fn parse(facts: &str) -> Vec<Lock> {
+    let lines = facts.lines().filter_map(|line| line.strip_prefix("lock:"));
+    lines.filter_map(one).collect()
+}
+
+/// `1: POSIX  ADVISORY  WRITE 359 00:13:11691 0 EOF`
+fn one(line: &str) -> Option<Lock> {
+    let words: Vec<&str> = line.split_ascii_whitespace().collect();
+    let [_, owner, _, how, _, _, start, end] = words[..] else {
+        return None;
+    };
+    let start: i64 = start.parse().ok()?;
+    Some(Lock {
+        owner: match owner {
+            "POSIX" => Owner::Process,
+            "OFDLCK" => Owner::OpenFile,
+            "FLOCK" => Owner::Whole,
+            _ => return None,
+        },
+        writes: how == "WRITE",
+        start,
+        len: end.parse::<i64>().map_or(0, |end| end - start + 1),
+    })
+}
+
+impl Lock {
+    /// The call by which a process takes it for its descriptor `fd`, with [`Lock::encode`] at address `place`.
+    pub fn call(&self, fd: i32, place: u64) -> (u64, [u64; 6]) {
+        let fd = fd as u64;
+        let command = match self.owner {
+            Owner::Whole => {
+                let how = if self.writes {
+                    libc::LOCK_EX
+                } else {
+                    libc::LOCK_SH
+                };
+                return (
+                    abi::SYS_FLOCK,
+                    [fd, (how | libc::LOCK_NB) as u64, 0, 0, 0, 0],
+                );
+            }
+            Owner::OpenFile => libc::F_OFD_SETLK,
+            Owner::Process => libc::F_SETLK,
+        };
+        (abi::SYS_FCNTL, [fd, command as u64, place, 0, 0, 0])
+    }
+
+    /// A `struct flock`.
+    pub fn encode(&self) -> Vec<u8> {
+        let kind = if self.writes {
+            libc::F_WRLCK
+        } else {
+            libc::F_RDLCK
+        };
+        let words = [
+            u64::from(kind as u16),
+            self.start as u64,
+            self.len as u64,
+            0,
+        ];
+        words.into_iter().flat_map(u64::to_le_bytes).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsRawFd;
+
+    use super::super::{nameless, procfs, trial};
+    use super::*;
+
+    #[test]
+    fn locks_are_told_as_they_were_taken() {
+        let file = nameless::create(&std::env::temp_dir()).unwrap();
+        let lock = |owner: Owner, start: i64, len: i64| Lock {
+            owner,
+            writes: true,
+            start,
+            len,
+        };
+        let all = [
+            lock(Owner::Process, 5, 10),
+            lock(Owner::OpenFile, 20, 0),
+            lock(Owner::Whole, 0, 0),
+        ];
+        for lock in all {
+            let bytes = lock.encode();
+            let (nr, args) = lock.call(file.as_raw_fd(), bytes.as_ptr() as u64);
+            assert_eq!(trial::call(nr, args), 0, "{lock:?}");
+        }
+        let mut told = parse(&procfs::facts(std::process::id() as i32, file.as_raw_fd()).unwrap());
+        told.sort_by_key(|lock| (lock.owner == Owner::Whole, lock.start));
+        assert_eq!(told, all);
+    }
+}

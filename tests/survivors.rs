@@ -1,0 +1,92 @@
+//! Processes that survive the node that they are at (`mosrun --survive`).
+
+#[path = "support/scripts.rs"]
+#[allow(dead_code, reason = "each test uses a part of the support")]
+mod scripts;
+
+use scripts::playground;
+
+/// `node_dies` ends all hosts: they have the processes that are away.
+const PRELUDE: &str = r#"
+cd $MOSIX_ROOT
+python=$(python)
+node_dies() {
+    for daemon in $(pgrep -P $PPID); do for host in $(pgrep -P $daemon); do
+        case "$(tr '\0' ' ' </proc/$host/cmdline)" in mos-host*) kill -9 $host;; esac
+    done; done
+}
+at_home() { at_node $1 here; }
+"#;
+
+fn script(text: &str) {
+    playground(2, &format!("{PRELUDE}{text}"));
+}
+
+/// What it has read and opened since it left is as it was then.
+#[test]
+fn a_process_goes_on_at_home_as_it_was_when_it_left() {
+    script(
+        r#"
+        cat >work.py <<'END'
+import hashlib, os, sys, threading
+data, found, turns = open("data", "rb", 0), hashlib.sha256(), [0] * int(sys.argv[1])
+def count(n):
+    while not os.path.exists("go"): turns[n] += 1
+threads = [threading.Thread(target=count, args=(n,)) for n in range(len(turns))]
+for thread in threads: thread.start()
+print("begins", flush=True)
+while not os.path.exists("away"): pass
+while part := data.read(1000):
+    found.update(part)
+    if data.tell() % 10000 == 0:
+        with open("work.py", "rb") as other: found.update(other.read())
+        found.update(repr(sorted(os.listdir("/usr"))).encode())
+    while data.tell() == 200000 and not os.path.exists("go"): pass
+for thread in threads: thread.join()
+print(found.hexdigest(), data.tell(), len(turns))
+END
+        head -c 300000 /dev/urandom >data
+        half() { grep -q '^pos:[^0-9]*200000$' /proc/$1/fdinfo/3; }
+        for threads in 0 3; do
+            touch away go; $python work.py $threads >native; rm -f away go out
+            mosrun --survive $python work.py $threads >out & p=$!
+            until_ok grep -q begins out; move $p 2; touch away; until_ok half $p
+            node_dies; until_ok at_home $p; until_ok half $p; touch go
+            wait $p || fail "status $? with $threads threads"
+            cmp native out || fail "$(cat native out)"
+        done
+        "#,
+    );
+}
+
+#[test]
+fn one_that_others_have_seen_ends_and_says_why() {
+    script(
+        r#"
+        mosrun --survive -2 $python -c '
+print("seen", flush=True)
+while True: pass' >out 2>errors & p=$!
+        until_ok grep -q seen out; node_dies; wait $p; [ $? = 137 ] || fail "it goes on: $(cat errors)"
+        grep -q 'It cannot go on at home: others may have seen its call .write., descriptor 1$' errors || fail "$(cat errors)"
+        "#,
+    );
+}
+
+/// It is soon as safe as before.
+#[test]
+fn one_that_others_have_seen_comes_home_and_leaves_again() {
+    script(
+        r#"
+        mosrun --survive -2 $python -c '
+import os
+print("seen", flush=True)
+while not os.path.exists("go"): pass
+print("ends")' >out 2>errors & p=$!
+        until_ok grep -q seen out
+        back() { [ $(mosps -n | awk -v p=$1 '$1 == p { print $6 }') -ge 3 ] && at_node $1 2; }
+        until_ok back $p; node_dies; until_ok at_home $p; touch go
+        wait $p || fail "status $?: $(cat errors)"
+        [ "$(tr '\n' ' ' <out)" = "seen ends " ] || fail "$(cat out)"
+        "#,
+    );
+}

@@ -1,0 +1,347 @@
+//! Processes that are saved together (`mosrun --tree`) go on together, with all that they had in common.
+
+#[path = "support/scripts.rs"]
+#[allow(dead_code, reason = "each test uses a part of the support")]
+mod scripts;
+
+use mos::migrate::fault::SAVE_POINTS;
+use scripts::playground;
+
+/// `try COMMAND` has it run natively and under mosrun, where it is saved when it has made the file `mark`, and comes to its end when there is a file `go`: it
+/// runs on, or ends and goes on from there, twice. What it prints is the same each time.
+const PRELUDE: &str = r#"
+cd $MOSIX_ROOT
+[ $(id -u) = 0 ] || unshare -Urpf --mount-proc true || { echo "Numbers of processes cannot be chosen here."; finish; exit; }
+python=$(python)
+save() { mosmigrate --wait $1 ${2:-checkpoint} >$MOSIX_ROOT/said 2>&1; }
+saved() { save "$@" || fail "it is not saved: $(cat $MOSIX_ROOT/said)"; }
+same() { cmp native out || fail "$1: $(cat out errors)"; }
+try() {
+    touch go; "$@" >native 2>/dev/null </dev/null; status=$?
+    for place in home 2; do
+        [ $place = home ] && away= || away="-2 -L"
+        for how in checkpoint chkexit; do
+            rm -f mark go keep.*
+            mosrun $away --tree -C $PWD/keep "$@" >out 2>errors </dev/null & p=$!
+            until_ok test -e mark; saved $p $how
+            if [ $how = chkexit ]; then
+                wait $p; mosrun -R keep.1 2>errors & p=$!
+                until_ok known $p; saved $p chkexit; wait $p
+                mosrun -R keep.2 2>errors & p=$!
+            fi
+            touch go; wait $p; ended=$?
+            [ $ended = $status ] || fail "$* at $place, $how: status $ended: $(cat errors)"
+            cmp native out || fail "$* at $place, $how: $(cat out errors)"
+        done
+    done
+}
+"#;
+
+fn script(text: &str) {
+    playground(2, &format!("{PRELUDE}{text}"));
+}
+
+#[test]
+fn a_shell_goes_on_with_its_children_and_traps() {
+    script(
+        r#"
+        cat >work.sh <<'END'
+trap 'echo signal' USR1
+exec 6<<<"here text"
+(sleep 0.6; kill -USR1 $$; sleep 0.4; exit 3) & child=$!
+touch mark
+until [ -e go ]; do sleep 0.03; done; sleep 0.8
+read -u 6 text; echo "$text"
+wait $child; status=$?; [ $status -lt 128 ] || { wait $child; status=$?; }
+echo "status $status"
+seq 200000 | sed 's/7/x/' | awk '{ s = (s * 31 + length($0) + $1) % 1000003 } END { print s }' | { read sum; echo "sum $sum"; }
+exit 5
+END
+        try bash work.sh
+        "#,
+    );
+}
+
+#[test]
+fn workers_find_their_locks_numbers_and_shared_memory() {
+    script(
+        r#"
+        cat >pool.py <<'END'
+import mmap, multiprocessing, os, struct, subprocess, threading, time
+shared = mmap.mmap(-1, 8192)
+def work(n):
+    s = 0
+    for i in range(30000): s = (s * 31 + i * n) % 1000003
+    shared[8 * (n % 100):8 * (n % 100) + 8] = struct.pack("q", s)
+    return s, os.getppid()
+def started(n, found): found.append(int(subprocess.run(["sh", "-c", f"sleep 0.05; echo {n * n}"], capture_output=True).stdout))
+if __name__ == "__main__":
+    total, found = 0, []
+    threads = [threading.Thread(target=started, args=(n, found)) for n in range(8)]
+    with multiprocessing.Pool(3) as pool:
+        for n, (result, parent) in enumerate(pool.imap(work, range(400))):
+            total = (total * 7 + result) % 1000003
+            assert parent == os.getpid()
+            if n == 50:
+                for thread in threads: thread.start()
+                open("mark", "w").close()
+        while not os.path.exists("go"): time.sleep(0.02)
+        for thread in threads: thread.join()
+    print(total, sum(found), sum(struct.unpack("100q", shared[:800])))
+END
+        try $python pool.py
+        "#,
+    );
+}
+
+/// Connections with each other, lists for `epoll`, children that are waited for by it, locks, an alarm, a pseudo-terminal.
+#[test]
+fn what_they_have_open_they_have_again() {
+    script(
+        r#"
+        cat >talk.py <<'END'
+import asyncio, os
+async def client(port, n):
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    total = 0
+    for i in range(30):
+        writer.write(b"%d %d\n" % (n, i)); await writer.drain()
+        total += int(await reader.readline()); await asyncio.sleep(0.02)
+        if (n, i) == (0, 8):
+            open("mark", "w").close()
+            while not os.path.exists("go"): await asyncio.sleep(0.02)
+    writer.close(); return total
+async def serve(reader, writer):
+    while line := await reader.readline():
+        a, b = line.split(); writer.write(b"%d\n" % (int(a) * 100 + int(b))); await writer.drain()
+    writer.close()
+async def main():
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    child = await asyncio.create_subprocess_shell("sleep 0.8; echo child", stdout=asyncio.subprocess.PIPE)
+    port = server.sockets[0].getsockname()[1]
+    print(await asyncio.gather(*[client(port, n) for n in range(4)]), (await child.communicate())[0], child.returncode)
+asyncio.run(main())
+END
+        cat >locks.py <<'END'
+import fcntl, multiprocessing, os, pty, signal, time
+signals = []
+signal.signal(signal.SIGALRM, lambda *all: signals.append(1))
+signal.setitimer(signal.ITIMER_REAL, 0.5, 0.2)
+file = open("lock", "w"); fcntl.lockf(file, fcntl.LOCK_EX)
+ours, theirs = multiprocessing.Pipe()
+def send():
+    for i in range(20): theirs.send(("row", i)); time.sleep(0.03)
+    theirs.send(None)
+child = multiprocessing.Process(target=send); child.start()
+shell, master = pty.fork()
+if shell == 0: os.execlp("sh", "sh", "-c", "tty -s && stty -echo && echo ready && read line </dev/tty && echo got $line")
+text = b""
+while b"ready" not in text: text += os.read(master, 1000)
+open("mark", "w").close()
+while not os.path.exists("go"): time.sleep(0.02)
+rows = [row for row in iter(ours.recv, None)]
+child.join(); os.write(master, b"words\n")
+while True:
+    try: text += os.read(master, 1000)
+    except OSError: break
+os.waitpid(shell, 0)
+while not signals: time.sleep(0.05)
+signal.setitimer(signal.ITIMER_REAL, 0)
+if os.fork() == 0:
+    try: fcntl.lockf(open("lock", "r+"), fcntl.LOCK_EX | fcntl.LOCK_NB); os._exit(1)
+    except OSError: os._exit(0)
+print(len(rows), text, os.wait()[1])
+END
+        try $python talk.py
+        try $python locks.py
+        "#,
+    );
+}
+
+/// Compilers and MPI remove theirs when they end, and the checkpoint is to be of use then.
+#[test]
+fn temporary_files_are_there_again_if_they_are_gone() {
+    script(
+        r#"
+        cat >work.sh <<'END'
+dir=$(mktemp -d /tmp/parts-XXXXXX); mkdir $dir/in; mkfifo $dir/in/pipe
+exec 7>$dir/in/text 8<$dir/in/text 9<>$dir/in/pipe
+echo one >&7; echo three >&9; touch mark
+until [ -e go ]; do sleep 0.03; done
+echo two >&7; cat <&8; read -r last <&9; echo $last; rm -r $dir
+END
+        mosrun --tree -C $PWD/keep bash work.sh >out & p=$!
+        until_ok test -e mark; saved $p; touch go; wait $p || fail "its status"
+        [ "$(cat out)" = "$(printf 'one\ntwo\nthree')" ] || fail "$(cat out)"
+        for again in 1 2; do
+            : >out; mosrun -R keep.1 || fail "status $?"
+            [ "$(cat out)" = "$(printf 'one\ntwo\nthree')" ] || fail "$(cat out)"
+        done
+        "#,
+    );
+}
+
+/// It would never end if each checkpoint had it begin anew.
+#[test]
+fn a_sleep_ends_however_often_it_is_saved() {
+    script(
+        r#"
+        ends() {
+            mosrun $tree -C $PWD/keep -N1 "$@" & p=$!
+            until_ok known $p
+            while kill -0 $p 2>/dev/null; do save $p; done; wait $p || fail "$tree $*: its status"
+            rm -f keep.*
+        }
+        for tree in "" --tree; do
+            ends sleep 1.5
+            ends $python -c 'import select; select.select([], [], [], 1); select.poll().poll(1000)'
+        done
+        # A write that is interrupted by it is whole all the same.
+        cat >write.py <<'END'
+import os, time
+ours, theirs = os.pipe()
+if os.fork() == 0:
+    os.close(theirs); size = 0
+    while part := os.read(ours, 1 << 16): size += len(part); time.sleep(0.01)
+    print("read", size, flush=True); os._exit(0)
+print("written", os.write(theirs, b"x" * 5000000), flush=True); os.close(theirs); os.wait()
+END
+        mosrun --tree -C $PWD/keep -N1 $python write.py >out & p=$!
+        until_ok known $p
+        while kill -0 $p 2>/dev/null; do save $p; done; wait $p
+        [ "$(sort out | tr '\n' ' ')" = "read 5000000 written 5000000 " ] || fail "$(cat out)"
+        : >out; mosrun -R keep.1; [ -z "$(grep -v 5000000 out | tr -d '\000')" ] || fail "later: $(cat out)"
+        "#,
+    );
+}
+
+#[test]
+fn a_later_one_has_what_is_the_same_of_an_earlier_one() {
+    script(
+        r#"
+        cat >large.py <<'END'
+import hashlib, os, time
+data = bytearray(os.urandom(40 << 20))
+child = os.fork()
+open(f"mark{child > 0}", "w").close()
+while not os.path.exists("go"): data[0] = data[-1] = (data[0] + 1) % 100; time.sleep(0.01)
+data[0] = data[-1] = 0
+os.write(1, hashlib.md5(data).hexdigest().encode() + b"\n")
+if child: os.waitpid(child, 0)
+END
+        mosrun --tree -C $PWD/keep $python large.py >out & p=$!
+        until_ok test -e markTrue; until_ok test -e markFalse
+        for round in 1 2 3; do saved $p; done; saved $p chkexit; wait $p
+        touch go; mosrun -R keep.4 || fail "its status"; cp out native
+        [ "$(sort -u out | wc -l)" = 1 ] || fail "they differ: $(cat out)"
+        needed=$(ls keep.3.earlier-*) || { finish; exit; }
+        size() { stat -c %s $1; }
+        [ $(($(size keep.3) * 5)) -lt $(size keep.1) ] || fail "$(ls -l keep.*)"
+        rm keep.1; for number in 2 3; do : >out; mosrun -R keep.$number || fail "$number: its status"; cmp out native || fail "$number"; done
+        rm $needed; mosrun -R keep.3 2>said && fail "it goes on without $needed"; grep -q "needs $needed" said || fail "$(cat said)"
+        "#,
+    );
+}
+
+#[test]
+fn who_is_called_by_a_terminal_hears_it() {
+    script(
+        r#"
+        cat >keys.py <<'END'
+import os, pty, subprocess, sys
+pid, terminal = pty.fork()
+if pid == 0: os.execvp("bash", ["bash", "--norc", "--noprofile", "--noediting", "-i"])
+text = b""
+def wait(wanted):
+    global text
+    while wanted not in text: text += os.read(terminal, 4096)
+    text = text[text.index(wanted) + len(wanted):]
+def type(keys): os.write(terminal, keys)
+type(b"PS1='$ '; echo beg''un\n"); wait(b"begun")
+type(b"mosrun --tree -C $PWD/keep bash -c '(while kill -0 $$; do sleep 0.1; done) & echo re\"\"ady; while read x; do n=$((n+1)); echo \"<$n $x>\"; done'\n")
+wait(b"ready"); type(b"one\n"); wait(b"<1 one>")
+group = os.tcgetpgrp(terminal)
+subprocess.run(["mosmigrate", "--wait", str(group), "chkexit"], check=True)
+type(b"mosrun -R keep.1; echo st''atus $?\n"); type(b"two\n"); wait(b"<2 two>")
+type(b"\x1a"); wait(b"Stopped"); type(b"echo he''re\n"); wait(b"here")
+type(b"fg\n"); wait(b"mosrun -R"); type(b"three\n"); wait(b"<3 three>")
+type(b"\x03"); wait(b"$ "); type(b"echo en''ded\n"); wait(b"ended")
+# Of another one, mosrun was the first process.
+first, other = pty.fork()
+if first == 0: os.execvp("mosrun", ["mosrun", "--tree", "-C", "first", "bash", "-c", "echo ready; while read x; do echo \"<$x>\"; done"])
+while b"ready" not in os.read(other, 4096): pass
+subprocess.run(["mosmigrate", "--wait", str(first), "chkexit"], check=True); os.waitpid(first, 0)
+type(b"mosrun -R first.1; echo st''atus $?\n"); type(b"four\n"); wait(b"<four>")
+type(b"\x03"); wait(b"$ "); type(b"echo all en''ded\n"); wait(b"all ended"); type(b"exit\n")
+os.waitpid(pid, 0)
+END
+        timeout 100 $python keys.py >said 2>&1 || fail "$(cat said)"
+        "#,
+    );
+}
+
+/// Wherever it fails, all of them run on, and an earlier checkpoint is there.
+#[test]
+fn whatever_fails_nothing_is_lost() {
+    for point in SAVE_POINTS {
+        for fault in [point.to_string(), format!("{point}:die")] {
+            script(&format!(
+                r#"
+                export MOS_LIVE_FROM=0
+                cat >lines.sh <<'END'
+while read line; do echo $line >>count; done < <(while :; do echo line; sleep 0.01; done)
+END
+                begin() {{ "$@" & p=$!; until_ok known $p; : >count; until_ok test -s count; }}
+                begin mosrun --tree -C $PWD/keep -N1 bash lines.sh; saved $p chkexit; wait $p; cp keep.1 good
+                case {fault} in save.*)
+                    begin env MOS_FAULT={fault} mosrun --tree -C $PWD/keep -N1 bash lines.sh
+                    save $p; grep -q saved said && cp -f keep.1 good
+                    : >count; until_ok test -s count
+                    pkill -9 -P $p; kill -9 $p; wait $p;;
+                *) MOS_FAULT={fault} mosrun -R keep.1 && fail "it is said to have gone on";; esac
+                cmp keep.1 good || fail "the good one is lost"
+                begin mosrun -R keep.1
+                kill -9 $p; wait $p; until_ok sh -c '! mosps | grep -q lines.sh'
+                "#
+            ));
+        }
+    }
+}
+
+#[test]
+fn what_cannot_be_kept_is_named() {
+    script(
+        r#"
+        refuses() { word=$1; shift; why=$("$@" 2>&1) && fail "$*"; case $why in *"$word"*) ;; *) fail "$why, not: $word";; esac; }
+        refuses "--tree" mosrun --tree -X /tmp -C keep true
+        cat >calls.py <<'END'
+import os, socket, time
+outside = socket.create_connection(("127.0.0.1", int(open("port").read())))
+open("mark", "w").close()
+while not os.path.exists("go"): time.sleep(0.05)
+END
+        cat >hears.py <<'END'
+import socket
+ours = socket.create_server(("127.0.0.1", 0)); print(ours.getsockname()[1], file=open("port.new", "w"), flush=True)
+import os; os.rename("port.new", "port"); theirs = ours.accept()[0]; theirs.recv(1)
+END
+        $python hears.py & hears=$!; until_ok test -e port
+        mosrun --tree -C $PWD/keep $python calls.py & p=$!; until_ok test -e mark
+        refuses "connected with 127.0.0.1:$(cat port)" mosmigrate --wait $p checkpoint
+        [ -z "$(ls keep.* 2>/dev/null)" ] || fail "$(ls)"
+        touch go; wait $p $hears
+        mosrun --tree -C $PWD/keep sh -c 'sleep 100 & wait' & p=$!; until_ok known $p; saved $p
+        # Its number is taken: the second one has it in a namespace of its own, and another one outside.
+        mosrun -R keep.1 & second=$!
+        other() { q=$(mosps | awk '$NF == 100 { print $1 }' | grep -vx "$(pgrep -P $p)"); }; until_ok other
+        [ "$(awk '/^NSpid/ { print $NF }' /proc/$q/status)" = "$(pgrep -P $p)" ] || fail "$(grep NSpid /proc/$q/status)"
+        move $q 2; at_node $q 2 || fail "it is not listed there"
+        saved $second; kill $q; wait $second || fail "its status"
+        saved $p chkexit; wait $p
+        size=$(stat -c %s keep.1)
+        for at in 100 $((size / 2)) $((size - 3)); do head -c $at keep.1 >cut; refuses damaged mosrun -R cut; done
+        cp keep.1 spoilt; chmod u+w spoilt; printf spoilt | dd of=spoilt bs=1 seek=20000 conv=notrunc 2>/dev/null
+        refuses "corrupt or improper" mosrun -R spoilt
+        "#,
+    );
+}
