@@ -15,7 +15,7 @@ cd $MOSIX_ROOT
 python=$(python)
 save() { mosmigrate --wait $1 ${2:-checkpoint} >$MOSIX_ROOT/said 2>&1; }
 saved() { save "$@" || fail "it is not saved: $(cat $MOSIX_ROOT/said)"; }
-same() { cmp native out || fail "$1: $(cat out errors)"; }
+goes_on() { known $1 || ! kill -0 $1 || [ -s errors ]; }
 try() {
     touch go; "$@" >native 2>/dev/null </dev/null; status=$?
     for place in home 2; do
@@ -26,7 +26,8 @@ try() {
             until_ok test -e mark; saved $p $how
             if [ $how = chkexit ]; then
                 wait $p; mosrun -R keep.1 2>errors & p=$!
-                until_ok known $p; saved $p chkexit; wait $p
+                until_ok goes_on $p; known $p || fail "$* at $place does not go on: $(cat errors)"
+                saved $p chkexit; wait $p
                 mosrun -R keep.2 2>errors & p=$!
             fi
             touch go; wait $p; ended=$?
@@ -154,6 +155,68 @@ print(len(rows), text, os.wait()[1])
 END
         try $python talk.py
         try $python locks.py
+        "#,
+    );
+}
+
+/// Not accepted yet, shut one way, reset, ended by a server that is none of them, and with more on its way than the receiver has room for.
+#[test]
+fn connections_are_saved_at_any_stage() {
+    script(
+        r#"
+        cat >ends.py <<'END'
+import socket, time
+server = socket.create_server(("127.0.0.1", 0)); print(server.getsockname()[1], flush=True)
+while True:
+    with server.accept()[0] as theirs: theirs.send(b"bye")
+END
+        cat >stages.py <<'END'
+import os, select, socket, struct, time
+def ended(end):
+    events = select.poll(); events.register(end, select.POLLRDHUP); events.poll()
+    return end
+def rest(end):
+    try: return b"".join(iter(lambda: end.recv(100), b""))
+    except ConnectionResetError: return b""
+server = socket.create_server(("127.0.0.1", 0))
+def pair(): return socket.create_connection(server.getsockname()), server.accept()[0]
+asks, answers = pair(); asks.send(b"question"); asks.shutdown(socket.SHUT_WR); ended(answers)
+resets, reset = pair(); resets.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)); resets.close(); ended(reset)
+outside = ended(socket.create_connection(("127.0.0.1", int(open("port").read()))))
+local = socket.socket(socket.AF_UNIX); local.bind(""); local.listen()
+def goes(): return os.path.exists("go")
+def child(work):
+    if os.fork() == 0: work(); os._exit(0)
+def call(family, address):
+    while not goes():
+        with socket.socket(family) as end: end.connect(address); end.send(b"a"); assert end.recv(1) == b"b"
+    with socket.socket(family) as end: end.connect(address)
+def serve(listener):
+    while True:
+        time.sleep(0.01)
+        with listener.accept()[0] as end:
+            if not end.recv(1): return
+            end.send(b"b")
+def fill():
+    drains.close()
+    while not goes(): fills.sendall(bytes(range(256)) * 256)
+    fills.shutdown(socket.SHUT_WR)
+def drain():
+    fills.close()
+    while part := drains.recv(1 << 16, socket.MSG_WAITALL): assert part == bytes(range(256)) * 256; time.sleep(0.002)
+fills, drains = pair(); child(fill); child(drain); fills.close(); drains.close()
+for listener in server, local:
+    family, address = listener.family, listener.getsockname()
+    child(lambda: (server.close(), local.close(), call(family, address))); child(lambda: serve(listener))
+    listener.close()
+open("mark", "w").close()
+statuses = [os.wait()[1] for child in range(6)]
+answers.send(b"answer to " + rest(answers)); answers.close()
+print(statuses, rest(asks), rest(reset), rest(outside))
+END
+        $python ends.py >port & all=$!; until_ok test -s port
+        try $python stages.py
+        [ "$(cat out)" = "[0, 0, 0, 0, 0, 0] b'answer to question' b'' b'bye'" ] || fail "$(cat out)"
         "#,
     );
 }
@@ -329,7 +392,18 @@ END
         mosrun --tree -C $PWD/keep $python calls.py & p=$!; until_ok test -e mark
         refuses "connected with 127.0.0.1:$(cat port)" mosmigrate --wait $p checkpoint
         [ -z "$(ls keep.* 2>/dev/null)" ] || fail "$(ls)"
-        touch go; wait $p $hears
+        touch go; wait $p $hears; rm mark go
+        cat >unheard.py <<'END'
+import os, socket, time
+ours = socket.socket(socket.AF_UNIX); ours.bind(""); ours.listen()
+calls = socket.socket(socket.AF_UNIX); calls.connect(ours.getsockname()); calls.send(b"word")
+open("mark", "w").close()
+while not os.path.exists("go"): time.sleep(0.05)
+assert ours.accept()[0].recv(9) == b"word"
+END
+        mosrun --tree -C $PWD/keep $python unheard.py & p=$!; until_ok test -e mark
+        refuses "has not been accepted" mosmigrate --wait $p checkpoint
+        touch go; wait $p || fail "its call is lost"
         mosrun --tree -C $PWD/keep sh -c 'sleep 100 & wait' & p=$!; until_ok known $p; saved $p
         # Its number is taken: the second one has it in a namespace of its own, and another one outside.
         mosrun -R keep.1 & second=$!

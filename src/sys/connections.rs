@@ -1,16 +1,26 @@
 //! What the kernel keeps of a socket: its addresses, with whom it is connected, and what has come and not been read. And sockets made of that.
 
+mod ends;
+
 use std::io;
 use std::mem::zeroed;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::time::Duration;
 
 use super::errno::check;
 use super::process::owned;
+use super::socket::wait_writable;
+
+pub use ends::{Tcp, other_end, tcp};
 
 pub const UNIX: i32 = libc::AF_UNIX;
 pub const STREAM: i32 = libc::SOCK_STREAM;
 pub const DATAGRAM: i32 = libc::SOCK_DGRAM;
+/// Ways of a connection, as one end sees them.
+const TO_IT: u8 = 1;
+pub const FROM_IT: u8 = 2;
+pub const BOTH_WAYS: u8 = TO_IT | FROM_IT;
 const LONGEST_ADDRESS: usize = 128;
 /// A queue of connections that is as long as the kernel allows.
 const QUEUE: i32 = 4096;
@@ -65,13 +75,7 @@ pub fn room_of_plain_stream(socket: &impl AsRawFd) -> Option<u64> {
     let (domain, kind, protocol) = self::kind(socket).ok()?;
     let is_unusual =
         |(level, name, _): &Choice| *level == libc::SOL_SOCKET && UNUSUAL.contains(name);
-    let mut entry = libc::pollfd {
-        fd: socket.as_raw_fd(),
-        events: libc::POLLRDHUP | libc::POLLPRI,
-        revents: 0,
-    };
-    // SAFETY: `entry` is one live element.
-    let is_whole = unsafe { libc::poll(&raw mut entry, 1, 0) } == 0;
+    let is_whole = is_now(socket, libc::POLLRDHUP | libc::POLLPRI) == 0;
     let is_plain = kind == STREAM
         && (domain == UNIX || protocol == libc::IPPROTO_TCP)
         && number(socket, libc::SO_RCVLOWAT).ok()? == 1
@@ -81,10 +85,32 @@ pub fn room_of_plain_stream(socket: &impl AsRawFd) -> Option<u64> {
     (is_whole && is_plain && room >= libc::PIPE_BUF as i32).then_some(room as u64)
 }
 
+/// Which of these events of `poll` it has now, and of those that are always told.
+fn is_now(socket: &impl AsRawFd, events: i16) -> i16 {
+    let mut entry = libc::pollfd {
+        fd: socket.as_raw_fd(),
+        events,
+        revents: 0,
+    };
+    // SAFETY: `entry` is one live element.
+    match unsafe { libc::poll(&raw mut entry, 1, 0) } {
+        ..0 => libc::POLLERR,
+        _ => entry.revents,
+    }
+}
+
 fn number(socket: &impl AsRawFd, name: i32) -> io::Result<i32> {
     let bytes = option(socket.as_raw_fd(), (libc::SOL_SOCKET, name))?;
     let bytes = bytes.first_chunk().ok_or(io::ErrorKind::InvalidData)?;
     Ok(i32::from_ne_bytes(*bytes))
+}
+
+fn set_number(socket: &impl AsRawFd, name: i32, value: i32) -> io::Result<()> {
+    set_option(
+        socket.as_raw_fd(),
+        (libc::SOL_SOCKET, name),
+        &value.to_ne_bytes(),
+    )
 }
 
 fn option(fd: RawFd, (level, name): (i32, i32)) -> io::Result<Vec<u8>> {
@@ -181,6 +207,21 @@ pub fn internet(address: &[u8]) -> Option<SocketAddr> {
     Some((ip, port).into())
 }
 
+/// Its own address of the Internet, and that of the other end.
+pub fn internet_ends(socket: &impl AsRawFd) -> Option<(SocketAddr, SocketAddr)> {
+    internet(&own_address(socket).ok()?).zip(internet(&other_address(socket)?))
+}
+
+/// Addresses of this machine alone for a socket of this domain, with a port that the kernel chooses. One of them may be switched off.
+pub fn loopbacks(domain: i32) -> Vec<Vec<u8>> {
+    let (family, own) = ((domain as u16).to_ne_bytes(), Ipv4Addr::LOCALHOST);
+    let six = |ip: Ipv6Addr| [&family[..], &[0; 6], &ip.octets(), &[0; 4]].concat();
+    match domain {
+        libc::AF_INET6 => vec![six(Ipv6Addr::LOCALHOST), six(own.to_ipv6_mapped())],
+        _ => vec![[&family[..], &[0; 2], &own.octets(), &[0; 8]].concat()],
+    }
+}
+
 /// What has come and not been read: one piece for a stream, else a message each.
 ///
 /// # Errors
@@ -188,7 +229,9 @@ pub fn internet(address: &[u8]) -> Option<SocketAddr> {
 /// When descriptors are among it.
 pub fn waiting(socket: &impl AsRawFd, kind: i32) -> io::Result<Vec<Vec<u8>>> {
     let (fd, mut found) = (socket.as_raw_fd(), Vec::new());
-    let mut room = vec![0; 16 << 20];
+    // A Unix socket has as much as its other end may send.
+    let most = number(socket, libc::SO_RCVBUF)? as usize;
+    let mut room = vec![0; most.max(8 << 20) * 2];
     if kind == STREAM {
         let (len, _) = peek(fd, &mut room)?;
         return Ok((len > 0)
@@ -197,7 +240,7 @@ pub fn waiting(socket: &impl AsRawFd, kind: i32) -> io::Result<Vec<Vec<u8>>> {
             .collect());
     }
     // From now on a look begins behind the last one.
-    look_from(fd, 0)?;
+    set_number(socket, libc::SO_PEEK_OFF, 0)?;
     let looked = loop {
         match peek(fd, &mut room) {
             Ok((len, true)) => found.push(room[..len].to_vec()),
@@ -205,13 +248,8 @@ pub fn waiting(socket: &impl AsRawFd, kind: i32) -> io::Result<Vec<Vec<u8>>> {
             Err(error) => break Err(error),
         }
     };
-    look_from(fd, -1)?;
+    set_number(socket, libc::SO_PEEK_OFF, -1)?;
     looked
-}
-
-fn look_from(fd: RawFd, offset: i32) -> io::Result<()> {
-    let place = (libc::SOL_SOCKET, libc::SO_PEEK_OFF);
-    set_option(fd, place, &offset.to_ne_bytes())
 }
 
 /// How many bytes there are, and whether there is anything: a message may have none.
@@ -233,98 +271,6 @@ fn peek(fd: RawFd, room: &mut [u8]) -> io::Result<(usize, bool)> {
         // Nothing is there, or it is not connected.
         Err(_) => Ok((0, false)),
     }
-}
-
-/// The end of a TCP connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tcp {
-    /// All that was written is at the other end.
-    pub is_through: bool,
-    /// The other end has been closed.
-    pub is_ended: bool,
-}
-
-/// How a TCP connection is.
-///
-/// # Errors
-///
-/// When it is none.
-pub fn tcp(socket: &impl AsRawFd) -> io::Result<Tcp> {
-    const CLOSE_WAIT: u8 = 8;
-    /// Offset of `tcpi_notsent_bytes` in `struct tcp_info`.
-    const NOT_SENT: usize = 144;
-    let info = option(socket.as_raw_fd(), (libc::IPPROTO_TCP, libc::TCP_INFO))?;
-    let not_sent = info.get(NOT_SENT..).and_then(|rest| rest.first_chunk());
-    Ok(Tcp {
-        is_through: not_sent == Some(&[0; 4]),
-        is_ended: info.first() == Some(&CLOSE_WAIT),
-    })
-}
-
-/// The other end of a Unix socket, by their inodes, and which ways are shut (1: to it, 2: from it).
-///
-/// # Errors
-///
-/// Where the kernel does not tell.
-pub fn other_end(inode: u64) -> io::Result<(Option<u64>, u8)> {
-    const SOCK_DIAG: i32 = 4;
-    const BY_FAMILY: u16 = 20;
-    const REQUEST: u16 = 1;
-    const SHOW_PEER: u32 = 4;
-    const PEER: u16 = 2;
-    const SHUT: u16 = 6;
-    /// `struct nlmsghdr` and `struct unix_diag_msg`.
-    const HEADS: usize = 16 + 16;
-    let asks = new((libc::AF_NETLINK, DATAGRAM, SOCK_DIAG))?;
-    let mut question = Vec::new();
-    question.extend_from_slice(&40u32.to_ne_bytes());
-    question.extend_from_slice(&[BY_FAMILY, REQUEST].map(u16::to_ne_bytes).concat());
-    question.extend_from_slice(&[0; 8]);
-    question.extend_from_slice(&[UNIX as u8, 0, 0, 0]);
-    let words = [u32::MAX, inode as u32, SHOW_PEER, u32::MAX, u32::MAX];
-    question.extend_from_slice(&words.map(u32::to_ne_bytes).concat());
-    // SAFETY: the buffer is live and as long as said.
-    let sent = unsafe {
-        libc::send(
-            asks.as_raw_fd(),
-            question.as_ptr().cast(),
-            question.len(),
-            0,
-        )
-    };
-    check(sent as i64)?;
-    let mut answer = [0u8; 4096];
-    // SAFETY: as above.
-    let got = unsafe {
-        libc::recv(
-            asks.as_raw_fd(),
-            answer.as_mut_ptr().cast(),
-            answer.len(),
-            0,
-        )
-    };
-    let answer = &answer[..check(got as i64)? as usize];
-    let kind = answer
-        .get(4..6)
-        .map(|kind| u16::from_ne_bytes([kind[0], kind[1]]));
-    if kind != Some(BY_FAMILY) {
-        return Err(io::Error::other(
-            "the kernel does not tell with whom it is connected (unix_diag)",
-        ));
-    }
-    let (mut peer, mut shut, mut rest) = (None, 0, answer.get(HEADS..).unwrap_or_default());
-    while let Some((head, _)) = rest.split_at_checked(4) {
-        let word = |at: usize| u16::from_ne_bytes([head[at], head[at + 1]]);
-        let (len, kind) = (usize::from(word(0)), word(2));
-        let Some(value) = rest.get(4..len) else { break };
-        match (kind, value.first_chunk::<4>()) {
-            (PEER, Some(inode)) => peer = Some(u64::from(u32::from_ne_bytes(*inode))),
-            (SHUT, _) => shut = value.first().copied().unwrap_or(0),
-            _ => {}
-        }
-        rest = rest.get(len.next_multiple_of(4)..).unwrap_or_default();
-    }
-    Ok((peer.filter(|peer| *peer != 0), shut))
 }
 
 /// A socket of this kind.
@@ -398,22 +344,47 @@ pub fn accept(socket: &impl AsRawFd) -> io::Result<OwnedFd> {
     Ok(owned(fd))
 }
 
-/// Sends it in one piece, with as much room as this user may have.
+/// Gives the end of a TCP connection room for so many bytes, as the kernel does by itself for a program that waits for that many. Whoever sets the room
+/// outright needs a privilege for it, and keeps the kernel from changing it later.
+pub fn make_room(socket: &impl AsRawFd, bytes: u64) {
+    for least in [i32::try_from(bytes).unwrap_or(i32::MAX), 1] {
+        let _ = set_number(socket, libc::SO_RCVLOWAT, least);
+    }
+}
+
+/// Sends all of it to an end at which nobody reads yet, with as much room as this user may have.
 ///
 /// # Errors
 ///
 /// Those of `send`, which does not wait.
-pub fn send(socket: RawFd, bytes: &[u8]) -> io::Result<()> {
-    let wanted = (bytes.len() as i32).saturating_mul(2).max(1 << 18);
-    let room = |name: i32| (libc::SOL_SOCKET, name, wanted.to_ne_bytes().to_vec());
-    set_options(&socket, &[libc::SO_SNDBUF, libc::SO_SNDBUFFORCE].map(room));
+pub fn send(socket: &impl AsRawFd, mut bytes: &[u8]) -> io::Result<()> {
+    /// In which TCP has acknowledged all that the other end has room for.
+    const ACKNOWLEDGED: Duration = Duration::from_millis(500);
     let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-    // SAFETY: the buffer is live and as long as said.
-    let sent = unsafe { libc::send(socket, bytes.as_ptr().cast(), bytes.len(), flags) };
-    match check(sent as i64)? as usize == bytes.len() {
-        true => Ok(()),
-        false => Err(io::ErrorKind::WriteZero.into()),
+    loop {
+        let (at, len) = (bytes.as_ptr().cast(), bytes.len());
+        // SAFETY: the buffer is live and as long as said.
+        match check(unsafe { libc::send(socket.as_raw_fd(), at, len, flags) } as i64) {
+            Ok(sent) if sent as usize == len => return Ok(()),
+            Ok(sent) => bytes = &bytes[sent as usize..],
+            Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EMSGSIZE)) => {
+                let has_room = kind(socket)?.0 != UNIX && wait_writable(socket, ACKNOWLEDGED)?;
+                if !has_room && !widen(socket)? {
+                    return Err(error);
+                }
+            }
+            Err(error) => return Err(error),
+        }
     }
+}
+
+/// Has it take more to send; false: this user may have no more.
+fn widen(socket: &impl AsRawFd) -> io::Result<bool> {
+    // The kernel doubles what it is told.
+    let before = number(socket, libc::SO_SNDBUF)?;
+    set_number(socket, libc::SO_SNDBUFFORCE, before)
+        .or_else(|_| set_number(socket, libc::SO_SNDBUF, before))?;
+    Ok(number(socket, libc::SO_SNDBUF)? > before)
 }
 
 /// Has the end of a connection be its end for the kernel, too, which keeps its address otherwise for a minute.
@@ -422,12 +393,12 @@ pub fn end_at_once(socket: &impl AsRawFd) {
     set_options(socket, &[(libc::SOL_SOCKET, libc::SO_LINGER, value)]);
 }
 
-/// Shuts these ways (1: to it, 2: from it).
+/// Shuts these ways.
 pub fn shut(socket: &impl AsRawFd, ways: u8) {
     let how = match ways {
-        1 => libc::SHUT_RD,
-        2 => libc::SHUT_WR,
-        3 => libc::SHUT_RDWR,
+        TO_IT => libc::SHUT_RD,
+        FROM_IT => libc::SHUT_WR,
+        BOTH_WAYS => libc::SHUT_RDWR,
         _ => return,
     };
     // SAFETY: takes no pointers. The other end may have shut it already.
@@ -453,7 +424,7 @@ mod tests {
             let [one, other] = pair(kind).unwrap();
             assert_eq!(other_end(inode(&one)).unwrap(), (Some(inode(&other)), 0));
             for message in [&b"one"[..], b"two!"] {
-                send(one.as_raw_fd(), message).unwrap();
+                send(&one, message).unwrap();
             }
             let whole = match kind {
                 STREAM => vec![b"onetwo!".to_vec()],
@@ -475,17 +446,30 @@ mod tests {
         let mut one = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (other, _) = listener.accept().unwrap();
         one.write_all(b"text").unwrap();
-        assert!(
-            tcp(&one).unwrap()
-                == Tcp {
-                    is_through: true,
-                    is_ended: false
-                }
-        );
+        let open = tcp(&one).unwrap();
+        assert!(open.is_through && !open.is_ended && !open.has_shut && !open.calls);
         assert_eq!(waiting(&other, STREAM).unwrap(), [b"text"]);
         let own = internet(&own_address(&one).unwrap());
         assert_eq!(own, internet(&other_address(&other).unwrap()));
         assert_eq!(own, one.local_addr().ok());
         assert!(listens(&listener).unwrap() && !listens(&one).unwrap());
+    }
+
+    #[test]
+    fn a_connection_takes_again_all_that_it_can_have_had() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let one = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (other, _) = listener.accept().unwrap();
+        let limits = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_rmem").unwrap();
+        let most: usize = limits.split_whitespace().last().unwrap().parse().unwrap();
+        let bytes: Vec<u8> = (0..most).map(|at| (at % 251) as u8).collect();
+        make_room(&other, most as u64);
+        for part in bytes.chunks(1 << 20) {
+            send(&one, part).unwrap();
+        }
+        drop(one);
+        let mut read = Vec::new();
+        (&other).read_to_end(&mut read).unwrap();
+        assert!(read == bytes);
     }
 }

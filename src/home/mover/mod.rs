@@ -15,6 +15,7 @@ mod job;
 mod looks;
 mod mail;
 mod marks;
+mod members;
 pub mod out;
 pub mod park;
 mod places;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -14,6 +13,7 @@ use crate::home::mover::capture::complete;
 use crate::home::mover::closed::Unprotected;
 use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::job::outcome;
+use crate::home::mover::members::{asks, ended, kin};
 use crate::home::mover::save::{self, Sink};
 use crate::home::mover::seize::{self, Held};
 use crate::home::mover::stop::GoesOn;
@@ -21,7 +21,7 @@ use crate::home::mover::{Other, OutJob, Saving, out, register, sketch, stubs};
 use crate::home::saved::earlier::Former;
 use crate::home::saved::tree::catalogue::Catalogue;
 use crate::home::saved::tree::record::Record;
-use crate::home::saved::tree::{Member, Tree};
+use crate::home::saved::tree::{Member, Tree, under_way};
 use crate::home::saved::unfinished::Unfinished;
 use crate::image::areas::MEMORY_DIR;
 use crate::image::calls::Calls;
@@ -40,8 +40,8 @@ use crate::wire::refusal::Refusal;
 /// How long it is tried to have all of them stand still: one may be making a process, or in a call that does not end at once.
 const PATIENCE: Duration = Duration::from_secs(5);
 const A_MOMENT: Duration = Duration::from_millis(1);
-/// By which a program has this done.
-const ASKS: &str = "mosmigrate";
+/// The longest for which some run on in between, to take what is under way to them.
+const A_WHILE: Duration = Duration::from_millis(64);
 const PROT_WRITE: u32 = 2;
 
 /// Takes one of a process with all that it has made, and `others`; whatever goes wrong, they run on, and no earlier checkpoint is lost.
@@ -107,7 +107,9 @@ fn try_save(
     }
     finish()?;
     if saving.then == After::Exits {
-        still.keys().for_each(|pid| end_connections(*pid));
+        still
+            .keys()
+            .for_each(|pid| end_connections(*pid, &saving.inherited));
     }
     for (pid, held) in &mut still {
         match saving.then {
@@ -120,13 +122,8 @@ fn try_save(
 }
 
 /// They may go on at once from where they are saved, with the same addresses.
-fn end_connections(pid: i32) {
-    let fds = procfs::fds(pid).unwrap_or_default();
-    for (fd, _) in fds.iter().filter(|(_, name)| name.starts_with("socket:")) {
-        if let Ok(socket) = tracked::copy_of_descriptor(pid, *fd) {
-            connections::end_at_once(&socket);
-        }
-    }
+fn end_connections(pid: i32, inherited: &[String]) {
+    under_way::own_sockets(pid, inherited).for_each(|socket| connections::end_at_once(&socket));
 }
 
 /// One that is being taken.
@@ -254,14 +251,42 @@ impl<'a> Taking<'a> {
         Ok(())
     }
 
-    /// Has all of them stand still: parents first, so that there are no more soon. Who cannot be stopped now is let run on for a moment.
+    /// Has all of them stand still at an instant at which the kernel shows all that they have sent each other, if one comes soon.
     fn stop(&mut self, warden: &mut UnixStream) -> Result<BTreeMap<i32, Held>, Refusal> {
-        let (until, mut still) = (Instant::now() + PATIENCE, BTreeMap::new());
+        let (until, mut still, mut time) = (Instant::now() + PATIENCE, BTreeMap::new(), A_MOMENT);
+        loop {
+            self.stop_the_rest(&mut still, warden)?;
+            let mut takers = under_way::takers(still.keys().copied(), &self.saving.inherited);
+            if self.saving.asked.is_some() {
+                // It would ask again.
+                takers.remove(&self.job.pid);
+            }
+            if takers.is_empty() || Instant::now() >= until {
+                break;
+            }
+            still.retain(|pid, _| !takers.contains(pid));
+            std::thread::sleep(time);
+            time = A_WHILE.min(2 * time);
+        }
+        fault::point("save.image")?;
+        match still.contains_key(&self.job.pid) {
+            true => Ok(still),
+            false => Err(gone().into()),
+        }
+    }
+
+    /// Parents first, so that there are no more soon. Who cannot be stopped now is let run on for a moment.
+    fn stop_the_rest(
+        &mut self,
+        still: &mut BTreeMap<i32, Held>,
+        warden: &mut UnixStream,
+    ) -> Result<(), Refusal> {
+        let until = Instant::now() + PATIENCE;
         loop {
             let mut new = self.family();
             new.retain(|pid| !still.contains_key(pid) && tracked::alive(*pid) && !asks(*pid));
             if new.is_empty() {
-                break;
+                return Ok(());
             }
             let mut lacks = None;
             for pid in new {
@@ -276,11 +301,6 @@ impl<'a> Taking<'a> {
                 Some(_) => std::thread::sleep(A_MOMENT),
                 None => {}
             }
-        }
-        fault::point("save.image")?;
-        match still.contains_key(&self.job.pid) {
-            true => Ok(still),
-            false => Err(gone().into()),
         }
     }
 
@@ -441,41 +461,4 @@ fn may_share(area: &Area) -> bool {
 fn is_shared(area: &Area, written: &BTreeSet<(u64, u64)>) -> bool {
     let file = area.file.as_ref().map(|file| (file.dev, file.inode));
     area.kind == Kind::Common || area.shared && file.is_some_and(|file| written.contains(&file))
-}
-
-/// Whether a process is the tool by which one of them has asked for this checkpoint: where they go on it has done so.
-fn asks(pid: i32) -> bool {
-    let name = |pid: i32| {
-        let file = std::fs::metadata(format!("/proc/{pid}/exe")).ok()?;
-        Some((file.dev(), file.ino()))
-    };
-    let tool = || procfs::comm(pid).is_ok_and(|comm| comm == ASKS);
-    tool() && name(pid).is_some() && name(pid) == name(crate::sys::process::pid())
-}
-
-fn kin(pid: i32, family: &[i32]) -> io::Result<Member> {
-    let stat = procfs::stat(pid)?;
-    Ok(Member {
-        pid,
-        parent: Some(stat.ppid)
-            .filter(|parent| pid != family[0] && family.contains(parent))
-            .unwrap_or(0),
-        group: stat.pgrp,
-        session: stat.session,
-        foreground: stat.foreground,
-        ..Member::default()
-    })
-}
-
-/// One that has ended, or will have; `None`: nobody will ask for its end.
-fn ended(pid: i32, family: &[i32]) -> Option<Member> {
-    let status = match asks(pid) {
-        true => 0,
-        false => procfs::stat(pid).ok()?.exit_status,
-    };
-    let kin = kin(pid, family).ok().filter(|kin| kin.parent != 0)?;
-    Some(Member {
-        ended: Some(status),
-        ..kin
-    })
 }

@@ -85,8 +85,7 @@ fn other_socket(pid: i32, fd: i32, name: &str) -> Option<(String, u64)> {
     let other = match connections::kind(&socket).ok()? {
         (connections::UNIX, ..) => connections::other_end(own).ok()?.0?,
         _ => {
-            let own = connections::internet(&connections::own_address(&socket).ok()?)?;
-            let other = connections::internet(&connections::other_address(&socket)?)?;
+            let (own, other) = connections::internet_ends(&socket)?;
             let is_near = other.ip() == own.ip() || other.ip().is_loopback();
             is_near.then(|| procfs::tcp_socket(pid, other, own))??
         }

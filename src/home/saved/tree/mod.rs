@@ -6,6 +6,7 @@ pub mod contents;
 pub mod record;
 pub mod reopen;
 pub mod sockets;
+pub mod under_way;
 
 use std::time::Duration;
 
@@ -181,7 +182,7 @@ pub enum State {
     Idle,
     Listens,
     Connected,
-    /// The other end is no more.
+    /// The other end sends no more; it may be gone.
     Ended,
 }
 

@@ -54,7 +54,7 @@ pub fn open(saved: &SavedTree, others: &BTreeMap<i32, String>) -> io::Result<()>
         numbers::copy(socket.as_raw_fd(), tree.thing_at(*number), true)?;
     }
     saved.contents(|number, offset, part| match made.writers.get(&number) {
-        Some(end) => connections::send(end.as_raw_fd(), part),
+        Some(end) => connections::send(end, part),
         None if there.contains(&number) => Ok(()),
         None => fill(tree, number, (offset, part)),
     })?;

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 
 use super::{Socket, State, Thing, Tree, What};
 use crate::sys::abi::EADDRINUSE;
-use crate::sys::connections::{self, DATAGRAM, STREAM, UNIX};
+use crate::sys::connections::{self, BOTH_WAYS, DATAGRAM, FROM_IT, STREAM, UNIX};
 use crate::sys::socket;
 
 /// How long the kernel keeps the address of a connection that has ended, and how often it is asked meanwhile.
 const KEPT: Duration = Duration::from_secs(65);
 const A_LOOK: Duration = Duration::from_millis(200);
+const NOT_ACCEPTED: &str = "its call has not been accepted";
 
 impl Socket {
     /// What there is of one by its inode, and what waits there.
@@ -55,18 +56,28 @@ impl Socket {
                     found.names.1 = peer.to_string();
                     State::Connected
                 }
+                (None, Some(_)) if sort != DATAGRAM && shut != BOTH_WAYS => {
+                    return Err(io::Error::other(NOT_ACCEPTED));
+                }
                 (None, Some(_)) => State::Ended,
                 (None, None) => State::Idle,
             };
-        } else if let (STREAM, Some(own), Some(there)) = (sort, own, there) {
+        } else if sort == STREAM {
             let tcp = connections::tcp(socket)?;
+            if tcp.calls {
+                return Err(io::Error::other(NOT_ACCEPTED));
+            }
             if !tcp.is_through {
                 return Err(io::Error::other("it still sends"));
             }
-            found.names = (text(own, there), text(there, own));
-            found.state = match tcp.is_ended {
-                true => State::Ended,
-                false => State::Connected,
+            if let Some((own, there)) = own.zip(there) {
+                found.names = (text(own, there), text(there, own));
+            }
+            found.shut = if tcp.has_shut { FROM_IT } else { 0 };
+            found.state = match (tcp.is_ended, there) {
+                (true, _) => State::Ended,
+                (false, Some(_)) => State::Connected,
+                (false, None) => State::Idle,
             };
         } else if other.is_some() {
             found.state = State::Connected;
@@ -83,10 +94,7 @@ impl Socket {
 
     /// It is connected with a socket of another one of them.
     fn is_with(&self, other: &Socket) -> bool {
-        let connected = [self, other]
-            .iter()
-            .all(|one| one.state == State::Connected);
-        connected && !self.names.1.is_empty() && self.names.1 == other.names.0
+        !self.names.1.is_empty() && self.names.1 == other.names.0
     }
 
     /// Whether it waits for connections to this address.
@@ -178,13 +186,18 @@ fn sockets(things: &[Thing]) -> impl Iterator<Item = (usize, &Socket)> {
     })
 }
 
-/// Which thing is connected with somebody who is none of them, and with whom.
+/// Which thing is connected with somebody who is none of them, or has not accepted its call, and with whom.
 pub fn strange(things: &[Thing]) -> Option<(usize, String)> {
     let mut connected = sockets(things).filter(|(_, socket)| socket.state == State::Connected);
     let found = connected.find(|(_, socket)| {
         !socket.is_loose() && !sockets(things).any(|(_, other)| socket.is_with(other))
     });
-    found.map(|(at, socket)| (at, socket.with_whom()))
+    let (at, socket) = found?;
+    let whom = socket.with_whom();
+    match sockets(things).any(|(_, other)| other.hears(&socket.other)) {
+        true => Some((at, format!("{whom} and not yet accepted"))),
+        false => Some((at, whom)),
+    }
 }
 
 /// Sockets that were made anew: those of the things, and the other ends, by which their contents are sent.
@@ -230,9 +243,7 @@ pub fn make(tree: &Tree) -> io::Result<Made> {
         let mut others = sockets(&tree.things);
         let other = others.find(|(other, it)| *other != at && socket.is_with(it));
         let ends = match (socket.state, other) {
-            (State::Connected, Some((_, other))) => {
-                connected(tree, &made, socket, Some(other)).map(Some)
-            }
+            (_, Some((_, other))) => connected(tree, &made, socket, Some(other)).map(Some),
             (State::Ended, _) => connected(tree, &made, socket, None).map(Some),
             _ => Ok(None),
         };
@@ -294,39 +305,54 @@ fn connected(
         true => (&socket.other, &socket.address),
         false => (&socket.address, &socket.other),
     };
-    let own;
-    let listens = match listener(to) {
-        Some(listener) => listener,
-        None => {
-            let new = socket.make()?;
-            reuse(&new);
-            connections::bind(&new, to)?;
-            connections::listen(&new)?;
-            own = new;
-            &own
-        }
-    };
-    let caller = socket.make()?;
-    reuse(&caller);
-    match connections::bind(&caller, from) {
-        // For a minute the kernel keeps it for late packets of the former connection. Few look at the number of the end that called.
-        bound if is_taken(&bound) => {}
-        bound => bound?,
-    }
-    connections::connect(&caller, to)?;
-    if !socket::wait_readable(listens, KEPT)? {
-        return Err(io::ErrorKind::TimedOut.into());
-    }
-    let called = connections::accept(listens)?;
-    let mut ends = [caller, called];
+    let mut ends = match listener(to) {
+        Some(listener) => call(socket, listener, from, to),
+        None => call_own(socket, from, to),
+    }?;
     if swaps {
         ends.reverse();
     }
-    connections::set_options(&ends[0], &socket.options);
-    if let Some(other) = other {
-        connections::set_options(&ends[1], &other.options);
+    for (end, was) in ends.iter().zip([socket].into_iter().chain(other)) {
+        connections::set_options(end, &was.options);
+        connections::make_room(end, was.waiting.iter().sum());
     }
     Ok(ends)
+}
+
+/// A connection between ends of the kind of `socket`, the caller's first, with these addresses if they can be had.
+fn call_own(socket: &Socket, from: &[u8], to: &[u8]) -> io::Result<[OwnedFd; 2]> {
+    let at = |from: &[u8], to: &[u8]| {
+        let listener = socket.make()?;
+        reuse(&listener);
+        connections::bind(&listener, to)?;
+        connections::listen(&listener)?;
+        let to = connections::own_address(&listener)?;
+        call(socket, &listener, from, &to)
+    };
+    // That of an end that is gone may be another machine's, or be its server's still.
+    let others = connections::loopbacks(socket.kind.0).into_iter();
+    others.fold(at(from, to), |made, to| made.or_else(|_| at(&[], &to)))
+}
+
+/// The same with who listens at `to`.
+fn call(socket: &Socket, listener: &OwnedFd, from: &[u8], to: &[u8]) -> io::Result<[OwnedFd; 2]> {
+    let from_there = |from: Option<&[u8]>| {
+        let caller = socket.make()?;
+        reuse(&caller);
+        from.map_or(Ok(()), |from| connections::bind(&caller, from))?;
+        connections::connect(&caller, to).map(|()| caller)
+    };
+    // For a minute the kernel keeps it for late packets of the former connection. Few look at the number of the end that called.
+    let caller = from_there(Some(from)).or_else(|_| from_there(None))?;
+    let ends = connections::internet_ends(&caller);
+    while socket::wait_readable(listener, KEPT)? {
+        let called = connections::accept(listener)?;
+        // Somebody else may have called first, for whom the program is not there yet.
+        if connections::internet_ends(&called).map(|(own, other)| (other, own)) == ends {
+            return Ok([caller, called]);
+        }
+    }
+    Err(io::ErrorKind::TimedOut.into())
 }
 
 /// Connections from before may not be over for the kernel.

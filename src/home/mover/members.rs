@@ -1,0 +1,48 @@
+//! What the processes that are saved together are to each other.
+
+use std::io;
+use std::os::unix::fs::MetadataExt;
+
+use crate::home::saved::tree::Member;
+use crate::sys::{process, procfs};
+
+/// By which a program has a checkpoint taken.
+const ASKS: &str = "mosmigrate";
+
+/// Whether a process is the tool by which one of them has asked for this checkpoint: where they go on it has done so.
+pub fn asks(pid: i32) -> bool {
+    let name = |pid: i32| {
+        let file = std::fs::metadata(format!("/proc/{pid}/exe")).ok()?;
+        Some((file.dev(), file.ino()))
+    };
+    let tool = || procfs::comm(pid).is_ok_and(|comm| comm == ASKS);
+    tool() && name(pid).is_some() && name(pid) == name(process::pid())
+}
+
+/// Its parent, group and session.
+pub fn kin(pid: i32, family: &[i32]) -> io::Result<Member> {
+    let stat = procfs::stat(pid)?;
+    Ok(Member {
+        pid,
+        parent: Some(stat.ppid)
+            .filter(|parent| pid != family[0] && family.contains(parent))
+            .unwrap_or(0),
+        group: stat.pgrp,
+        session: stat.session,
+        foreground: stat.foreground,
+        ..Member::default()
+    })
+}
+
+/// One that has ended, or will have; `None`: nobody will ask for its end.
+pub fn ended(pid: i32, family: &[i32]) -> Option<Member> {
+    let status = match asks(pid) {
+        true => 0,
+        false => procfs::stat(pid).ok()?.exit_status,
+    };
+    let kin = kin(pid, family).ok().filter(|kin| kin.parent != 0)?;
+    Some(Member {
+        ended: Some(status),
+        ..kin
+    })
+}
