@@ -221,6 +221,43 @@ END
     );
 }
 
+/// Signals in their number, with their senders and for whichever thread takes them; timers that are due; a file that never had a name; files that tell of them.
+#[test]
+fn what_waits_for_them_waits_again() {
+    script(
+        r#"
+        cat >waits.py <<'END'
+import ctypes, os, select, signal, struct, tempfile, threading, time
+from signal import SIGALRM, SIGRTMIN, SIGUSR1
+signal.pthread_sigmask(signal.SIG_BLOCK, {SIGALRM, SIGRTMIN, SIGUSR1})
+child = os.fork()
+if child == 0:
+    for number in [SIGUSR1] + [SIGRTMIN] * 20: os.kill(os.getppid(), number)
+    os._exit(0)
+os.wait(); signal.pthread_kill(threading.get_ident(), SIGRTMIN)
+signal.setitimer(signal.ITIMER_REAL, 0.01, 0.01)
+while SIGALRM not in signal.sigpending(): time.sleep(0.01)
+libc = ctypes.CDLL(None); clock = libc.timerfd_create(1, 0)
+libc.timerfd_settime(clock, 0, struct.pack("4q", 0, 10**7, 0, 10**7), None); select.select([clock], [], [])
+file = tempfile.TemporaryFile(); file.write(b"kept"); file.flush()
+other = os.fork()
+if other == 0: signal.pause()
+told = {pid: open(f"/proc/{pid}/stat") for pid in (os.getpid(), other)}
+open("mark", "w").close()
+while not os.path.exists("go"): time.sleep(0.02)
+assert all(file.read().split()[0] == str(pid) for pid, file in told.items())
+os.kill(other, signal.SIGKILL); os.wait()
+def senders(number): return [info.si_pid == child for info in iter(lambda: signal.sigtimedwait({number}, 0), None)]
+other = threading.Thread(target=lambda: print(senders(SIGUSR1))); other.start(); other.join()
+for again in range(3): signal.sigwait({SIGALRM}); os.read(clock, 8)
+print(senders(SIGRTMIN) == [False] + [True] * 20, os.pread(file.fileno(), 9, 0))
+END
+        try $python waits.py
+        [ "$(echo $(cat out))" = "[True] True b'kept'" ] || fail "$(cat out)"
+        "#,
+    );
+}
+
 /// Compilers and MPI remove theirs when they end, and the checkpoint is to be of use then.
 #[test]
 fn temporary_files_are_there_again_if_they_are_gone() {

@@ -72,7 +72,11 @@ pub fn of(calls: &mut impl Calls, pid: i32) -> io::Result<Alarms> {
             });
         }
     }
-    let real = decode(&real, 1000);
+    let mut real = decode(&real, 1000);
+    if real.left.is_zero() {
+        // One that repeats is set again only when its signal is taken.
+        real.left = real.interval;
+    }
     Ok(Alarms { real, timers })
 }
 
@@ -103,6 +107,13 @@ fn encode(due: Due, unit: u64) -> Vec<u8> {
 }
 
 impl Alarms {
+    /// How many of those that come once have not come yet.
+    pub fn to_come(&self) -> usize {
+        let all = self.timers.iter().map(|timer| timer.due).chain([self.real]);
+        all.filter(|due| due.interval.is_zero() && !due.left.is_zero())
+            .count()
+    }
+
     /// Has a process have them, with the numbers `threads` for those that `timer_create` was told. `room`: memory for what calls point to.
     ///
     /// # Errors

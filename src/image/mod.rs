@@ -12,6 +12,7 @@ pub mod commons;
 pub mod frames;
 pub mod marks;
 mod meta;
+pub mod pending;
 mod program;
 pub mod ranges;
 pub mod vdso;

@@ -11,6 +11,7 @@ use crate::image::alarms::Alarms;
 use crate::image::backing::Backings;
 use crate::image::gadget::{Chore, SCRATCH, run_list};
 use crate::image::gate::Gate;
+use crate::image::pending::Pending;
 use crate::image::restore::{GuestBuilder, gadget};
 use crate::image::sandbox::{Empty, Numbers};
 use crate::image::{Program, areas, layout, vdso};
@@ -30,6 +31,24 @@ pub struct Besides {
     pub name: String,
     /// Signals that wait for it, a bit each.
     pub signals: u64,
+    /// What these tell, as far as that is known.
+    pub pending: Vec<Pending>,
+}
+
+impl Besides {
+    /// Gives them to a thread of process `pid`. `room`: memory for what calls point to.
+    fn give(&self, thread: &mut Injector, pid: i32, room: u64) -> io::Result<()> {
+        let name: Vec<u8> = self.name.bytes().chain([0]).collect();
+        mem::write_all(pid, room, &name)?;
+        thread.call(abi::SYS_PRCTL, [abi::PR_SET_NAME, room, 0, 0, 0, 0])?;
+        for pending in &self.pending {
+            pending.send(thread, pid, room)?;
+        }
+        let is_known = |signo: i32| self.pending.iter().any(|it| it.signo() == signo);
+        (1..=64)
+            .filter(|signo| self.signals & abi::bit(*signo) != 0 && !is_known(*signo))
+            .try_for_each(|signo| tgkill(pid, thread.pid()?, signo))
+    }
 }
 
 /// What a process is to become.
@@ -157,17 +176,12 @@ impl GuestBuilder {
             renumber(pid, thread.clear_tid, (thread.tid, *tid))?;
         }
         if let Some(first) = threads.first() {
-            name(self.injector()?, stub, &first.name)?;
+            first.give(self.injector()?, pid, stub + SCRATCH)?;
         }
         for (tid, other) in others.iter().zip(threads.iter().skip(1)) {
             let mut inside = Injector::new(Stopped::known(*tid), gadget(stub))?;
-            name(&mut inside, stub, &other.name)?;
+            other.give(&mut inside, pid, stub + SCRATCH)?;
             inside.finish()?;
-        }
-        for (tid, thread) in std::iter::once(&pid).chain(&others).zip(threads) {
-            for signo in (1..=64).filter(|signo| thread.signals & abi::bit(*signo) != 0) {
-                tgkill(pid, *tid, signo)?;
-            }
         }
         let before = program.threads.iter().map(|thread| thread.tid);
         let numbers = before.zip(std::iter::once(pid).chain(others.iter().copied()));
@@ -209,14 +223,6 @@ impl Shared {
         let args = [self.start, len, prot, SHARED_FIXED, fd, self.offset];
         Chore::must("map shared memory", abi::SYS_MMAP, args)
     }
-}
-
-fn name(injector: &mut Injector, stub: u64, name: &str) -> io::Result<()> {
-    let place = stub + SCRATCH;
-    let text: Vec<u8> = name.bytes().chain([0]).collect();
-    mem::write_all(injector.pid()?, place, &text)?;
-    injector.call(abi::SYS_PRCTL, [abi::PR_SET_NAME, place, 0, 0, 0, 0])?;
-    Ok(())
 }
 
 /// C libraries keep a thread's number where the kernel is to clear it when the thread ends.

@@ -342,7 +342,6 @@ impl Stopped {
     /// other trap comes first, and an instruction that traps behind itself is not made again.
     pub fn has_fault(&self) -> io::Result<bool> {
         /// Room for so many; a fault comes before what others have sent.
-        const SOME: usize = 8;
         const FAULTS: [i32; 6] = [
             libc::SIGSEGV,
             libc::SIGBUS,
@@ -351,6 +350,21 @@ impl Stopped {
             libc::SIGTRAP,
             libc::SIGSYS,
         ];
+        let waiting = self.pending(false, 0)?;
+        let word = |info: &SigInfo, at: usize| {
+            i32::from_le_bytes([info[at], info[at + 1], info[at + 2], info[at + 3]])
+        };
+        let is_fault = |info: &&SigInfo| FAULTS.contains(&word(info, 0)) && word(info, 8) > 0;
+        let Some(fault) = waiting.iter().find(is_fault) else {
+            return Ok(false);
+        };
+        // Only what is no fault, but news of the hardware, can be blocked.
+        Ok(self.sigmask()? >> (word(fault, 0) - 1) & 1 == 0)
+    }
+
+    /// The next few signals that wait for this thread or, `shared`, for any of its process, from the one with this place in their row on.
+    pub fn pending(&self, shared: bool, from: usize) -> io::Result<Vec<SigInfo>> {
+        const SOME: usize = 8;
         #[repr(C)]
         struct Peek {
             offset: u64,
@@ -359,8 +373,8 @@ impl Stopped {
         }
         let mut waiting = [[0u8; 128]; SOME];
         let peek = Peek {
-            offset: 0,
-            flags: 0,
+            offset: from as u64,
+            flags: shared.into(),
             count: SOME as i32,
         };
         let found = request(
@@ -369,15 +383,7 @@ impl Stopped {
             &raw const peek as usize,
             waiting.as_mut_ptr() as usize,
         )?;
-        let word = |info: &SigInfo, at: usize| {
-            i32::from_le_bytes([info[at], info[at + 1], info[at + 2], info[at + 3]])
-        };
-        let is_fault = |info: &&SigInfo| FAULTS.contains(&word(info, 0)) && word(info, 8) > 0;
-        let Some(fault) = waiting[..found as usize].iter().find(is_fault) else {
-            return Ok(false);
-        };
-        // Only what is no fault, but news of the hardware, can be blocked.
-        Ok(self.sigmask()? >> (word(fault, 0) - 1) & 1 == 0)
+        Ok(waiting[..found as usize].to_vec())
     }
 
     /// Replaces the details of the signal of a signal-delivery stop.

@@ -19,11 +19,14 @@ use crate::home::saved::record::Record;
 use crate::home::saved::series::Series;
 use crate::home::saved::unfinished::{Unfinished, place};
 use crate::home::saved::{Head, earlier, files};
+use crate::image::alarms::Alarms;
 use crate::image::calls::Calls;
 use crate::image::copier::whole::{self, Whole};
 use crate::image::depot::put::Earlier;
+use crate::image::pending;
 use crate::image::replace::Besides;
 use crate::image::{Area, HomeId, Kind, Program, Thread, alarms, areas, check};
+use crate::migrate::deputy::Deputy;
 use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
 use crate::migrate::rounds::{LITTLE, Next, Rounds};
@@ -183,9 +186,8 @@ fn read_last(
     let (pid, program) = (memory.pid(), &stopped.program);
     let channels = program.threads.iter().map(|thread| thread.channel_fd);
     let files = files::of(pid, &channels.collect::<Vec<_>>(), &saving.inherited)?;
-    let mut head = head(pid, saving, &program.threads, files)?;
-    head.alarms = alarms::of(&mut stopped.threads[0].deputy, pid)?;
     let deputy = &mut stopped.threads[0].deputy;
+    let head = head(pid, saving, besides(pid, &program.threads, deputy)?, files)?;
     let opened = Unprotected::open(pid, &program.areas, deputy)?;
     let read = memory.send_last(program, &mut record.memory());
     opened.close(deputy)?;
@@ -243,7 +245,7 @@ pub(super) fn rounds(
 fn head(
     pid: i32,
     saving: &Saving,
-    threads: &[Thread],
+    (threads, alarms): (Vec<Besides>, Alarms),
     mut files: Vec<files::OpenFile>,
 ) -> io::Result<Head> {
     if let Some(private) = &saving.private {
@@ -255,32 +257,54 @@ fn head(
     Ok(Head {
         taken: taken.map_or(0, |since| since.as_secs()),
         pid,
-        threads: threads
-            .iter()
-            .map(|thread| besides(pid, thread))
-            .collect::<io::Result<_>>()?,
+        threads,
         command,
         directory,
         umask: procfs::status(pid)?.umask,
         files,
         settings: saving.settings.clone(),
         earlier: None,
-        alarms: alarms::Alarms::default(),
+        alarms,
         private: private.unwrap_or_default(),
     })
 }
 
-/// What a thread has that its image does not tell.
-pub(super) fn besides(pid: i32, thread: &Thread) -> io::Result<Besides> {
+/// What the threads of a process have that their images do not tell, and its alarms. Those go on while it stands still: each is either set or has come.
+pub(super) fn besides(
+    pid: i32,
+    threads: &[Thread],
+    deputy: &mut Deputy,
+) -> io::Result<(Vec<Besides>, Alarms)> {
+    let mut alarms = alarms::of(deputy, pid)?;
+    loop {
+        let all = threads.iter().map(|thread| of_thread(pid, thread));
+        let all = all.collect::<io::Result<_>>()?;
+        let to_come = alarms.to_come();
+        if to_come > 0 {
+            alarms = alarms::of(deputy, pid)?;
+        }
+        if alarms.to_come() == to_come {
+            return Ok((all, alarms));
+        }
+    }
+}
+
+fn of_thread(pid: i32, thread: &Thread) -> io::Result<Besides> {
     let status = procfs::status(thread.tid)?;
     let of_all = if thread.tid == pid {
         status.shared_pending
     } else {
         0
     };
+    let signals = (status.pending | of_all) & !abi::bit(abi::SIGKILL);
+    let pending = match signals {
+        0 => Vec::new(),
+        _ => pending::of(thread.tid, thread.tid == pid)?,
+    };
     Ok(Besides {
         name: procfs::comm(thread.tid)?,
-        signals: (status.pending | of_all) & !abi::bit(abi::SIGKILL),
+        signals,
+        pending,
     })
 }
 

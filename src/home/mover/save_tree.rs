@@ -27,7 +27,7 @@ use crate::image::areas::MEMORY_DIR;
 use crate::image::calls::Calls;
 use crate::image::copier::whole::Whole;
 use crate::image::depot::put::Intake;
-use crate::image::{Area, Kind, Program, Thread, alarms, areas};
+use crate::image::{Area, Kind, Program, areas};
 use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
 use crate::sys::errno::gone;
@@ -344,11 +344,13 @@ impl<'a> Taking<'a> {
             };
             let program = self.image(*pid, held, &written)?;
             let channels = program.threads.iter().map(|thread| thread.channel_fd);
-            let alarms = alarms::of(&mut held.threads[0].deputy, *pid)?;
+            let deputy = &mut held.threads[0].deputy;
+            let (threads, alarms) = save::besides(*pid, &program.threads, deputy)?;
             members.push(Member {
+                threads,
                 alarms,
                 descriptors: catalogue.descriptors(*pid, &channels.collect::<Vec<_>>())?,
-                ..self.member(*pid, &family, &program.threads)?
+                ..self.member(*pid, &family)?
             });
             images.push(program);
         }
@@ -401,8 +403,7 @@ impl<'a> Taking<'a> {
         Ok((tree, programs))
     }
 
-    fn member(&self, pid: i32, family: &[i32], threads: &[Thread]) -> io::Result<Member> {
-        let threads = threads.iter().map(|thread| save::besides(pid, thread));
+    fn member(&self, pid: i32, family: &[i32]) -> io::Result<Member> {
         let settings = match self.others.iter().find(|other| other.pid == pid) {
             _ if pid == self.job.pid => self.saving.settings.clone(),
             Some(Other {
@@ -413,7 +414,6 @@ impl<'a> Taking<'a> {
         };
         let (command, directory) = save::command_of(pid)?;
         Ok(Member {
-            threads: threads.collect::<io::Result<_>>()?,
             command,
             directory,
             umask: procfs::status(pid)?.umask,

@@ -14,9 +14,9 @@ use crate::sys::locks::{self, Lock};
 use crate::sys::{backing, numbers, process, procfs, unix};
 
 /// Flags that were for the call by which a file was opened first: to make it, to cut it, to follow no link, to give it no name.
-pub(super) const CREATE: u32 = 0o100 | 0o200 | 0o1000 | 0o40_0000 | 0o2000_0000;
+const CREATE: u32 = 0o100 | 0o200 | 0o1000 | 0o40_0000 | 0o2000_0000;
 pub(super) const CLOSE_ON_EXEC: u32 = 0o200_0000;
-pub(super) const ACCESS: u32 = 3;
+const ACCESS: u32 = 3;
 /// Standard input, output and error.
 const STANDARD: std::ops::Range<i32> = 0..3;
 pub(super) const DELETED: &str = " (deleted)";
@@ -92,14 +92,7 @@ impl OpenFile {
 
     /// Opens it again, or another file in its place.
     fn open(&self, path: &str, another: bool) -> io::Result<File> {
-        let access = self.flags & ACCESS;
-        let mut options = OpenOptions::new();
-        options
-            .read(access != 1)
-            .write(access != 0)
-            .create(another && access != 0)
-            .custom_flags((self.flags & !(ACCESS | CREATE | CLOSE_ON_EXEC)) as i32);
-        let mut file = options.open(path)?;
+        let mut file = open_as(path, self.flags, another)?;
         if self.position > 0 && self.what != What::Device {
             file.seek(SeekFrom::Start(self.position))?;
         }
@@ -108,10 +101,7 @@ impl OpenFile {
 
     /// The same of a file without a name.
     fn open_unlinked(&self, contents: &File) -> io::Result<File> {
-        // The first is of files that never had a name. The other says how a disk is used, and not all kernels take it for files in memory.
-        const DIRECTORY: u32 = 0o20_0000;
-        const DIRECT: u32 = 0o4_0000;
-        let flags = self.flags & !(DIRECTORY | DIRECT);
+        let flags = for_a_copy(self.flags);
         let path = format!("/proc/self/fd/{}", contents.as_raw_fd());
         OpenFile {
             flags,
@@ -119,6 +109,27 @@ impl OpenFile {
         }
         .open(&path, false)
     }
+}
+
+/// Opens a file as one was open with these flags; `makes`: it need not be there if it is to be written.
+pub(super) fn open_as(path: &str, flags: u32, makes: bool) -> io::Result<File> {
+    /// What is opened does not become the terminal of this session.
+    const NO_TERMINAL: u32 = 0o400;
+    let access = flags & ACCESS;
+    OpenOptions::new()
+        .read(access != 1)
+        .write(access != 0)
+        .create(makes && access != 0)
+        .custom_flags((flags & !(ACCESS | CREATE | CLOSE_ON_EXEC) | NO_TERMINAL) as i32)
+        .open(path)
+}
+
+/// The flags for the copy that a checkpoint has of a file.
+pub(super) fn for_a_copy(flags: u32) -> u32 {
+    // The first is of files that never had a name. The other says how a disk is used, and not all kernels take it for files in memory.
+    const DIRECTORY: u32 = 0o20_0000;
+    const DIRECT: u32 = 0o4_0000;
+    flags & !(DIRECTORY | DIRECT)
 }
 
 /// The parts of a file of which there is something, but for small holes; `None`: that is all, or the file system does not know.

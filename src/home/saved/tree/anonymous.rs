@@ -23,7 +23,11 @@ pub fn parse(name: &str, facts: &str) -> Option<What> {
             },
             "timerfd" => What::Clock {
                 clock: field("clockid:")?.parse().ok()?,
-                left: time(field("it_value:")?)?,
+                // It has been due, and nobody has read that.
+                left: match field("ticks:")? {
+                    "0" => time(field("it_value:")?)?,
+                    _ => Duration::from_nanos(1),
+                },
                 interval: time(field("it_interval:")?)?,
             },
             "signalfd" => What::Signals(hex("sigmask:")?),
@@ -33,7 +37,7 @@ pub fn parse(name: &str, facts: &str) -> Option<What> {
                                }| Watched { fd, events, data };
                 What::List(procfs::listed(facts)?.into_iter().map(watched).collect())
             }
-            "pidfd" => What::Process(field("Pid:")?.parse().ok().filter(|pid| *pid > 0)?),
+            "pidfd" => What::Process(field("Pid:")?.parse().ok().filter(|pid| *pid != 0)?),
             _ => return None,
         },
     )

@@ -179,11 +179,6 @@ impl<'a> Catalogue<'a> {
             return Ok(known);
         }
         let (what, source) = self.look((pid, fd), &name, &facts, Path::new(&path))?;
-        let own = format!("/proc/{pid}/");
-        let name = match name.strip_prefix(&own) {
-            Some(rest) => format!("/proc/self/{rest}"),
-            None => name,
-        };
         Ok(self.add(Thing { name, what }, (facts.dev(), facts.ino()), source))
     }
 

@@ -149,7 +149,7 @@ pub enum What {
     Signals(u64),
     /// A list for `epoll`.
     List(Vec<Watched>),
-    /// A `pidfd`.
+    /// A `pidfd`; -1: its process is gone.
     Process(i32),
     /// A terminal, or a pipe to somebody else…: whatever mosrun has as this descriptor, or nothing.
     Outside {

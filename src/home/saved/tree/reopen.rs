@@ -12,15 +12,13 @@ use super::record::SavedTree;
 use super::{
     Descriptor, Member, Opened, Thing, Tree, Watched, What, anonymous, is_passing, sockets,
 };
-use crate::home::saved::files::{ACCESS, CREATE, is_terminal};
+use crate::home::saved::files::{for_a_copy, is_terminal, open_as};
 use crate::sys::abi::ENXIO;
 use crate::sys::anonymous::list_add;
 use crate::sys::{connections, numbers, pipe, process, pty, unix};
 
 const TERMINAL: &str = "/dev/tty";
 const NOTHING: &str = "/dev/null";
-/// What is opened does not become the terminal of this session.
-const NO_TERMINAL: u32 = 0o400;
 
 /// Opens all, by the numbers of [`Tree::thing_at`] and [`Tree::opened_at`]; `others` are files in place of some that the first process had by
 /// these descriptors.
@@ -68,7 +66,7 @@ pub fn open(saved: &SavedTree, others: &BTreeMap<i32, String>) -> io::Result<()>
             .filter_map(|descriptor| others.get(&descriptor.fd))
             .next();
         let file = match other {
-            Some(other) => open_named(other, opened.flags, true),
+            Some(other) => open_as(other, opened.flags, true).map(OwnedFd::from),
             None => reopen(tree, opened),
         };
         let file = file.map_err(|error| about(thing, error))?;
@@ -192,13 +190,18 @@ fn reopen(tree: &Tree, opened: &Opened) -> io::Result<OwnedFd> {
             numbers::set_flags(file.as_raw_fd(), opened.flags)?;
             return Ok(file);
         }
+        What::Named if tells_of_a_process(&thing.name) => NOTHING,
         What::Named => &thing.name,
         _ => &format!("/proc/self/fd/{}", tree.thing_at(opened.thing)),
     };
-    let file = match open_named(path, opened.flags, false) {
+    let flags = match matches!(thing.what, What::Held { .. }) || path == NOTHING {
+        true => for_a_copy(opened.flags),
+        false => opened.flags,
+    };
+    let file = match open_as(path, flags, false).map(OwnedFd::from) {
         // There is no terminal this time.
         Err(error) if error.raw_os_error() == Some(ENXIO) && path == TERMINAL => {
-            open_named(NOTHING, opened.flags, false)?
+            open_as(NOTHING, flags, false)?.into()
         }
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             // Whoever has started mosrun could open it.
@@ -218,6 +221,28 @@ fn reopen(tree: &Tree, opened: &Opened) -> io::Result<OwnedFd> {
     Ok(file)
 }
 
+/// Whether a file is one of a process's in `/proc`.
+fn tells_of_a_process(name: &str) -> bool {
+    let whose = name
+        .strip_prefix("/proc/")
+        .and_then(|it| it.split('/').next());
+    whose.is_some_and(|whose| whose == "self" || whose.parse::<i32>().is_ok())
+}
+
+/// What is of a process, and so can be opened only when all are there. `None`: it is something else, or that process is gone.
+fn of_a_process(tree: &Tree, opened: &Opened) -> Option<OwnedFd> {
+    let thing = &tree.things[opened.thing];
+    match thing.what {
+        What::Process(pid) => process::pidfd_open(pid).ok(),
+        What::Named if tells_of_a_process(&thing.name) => {
+            let file = open_as(&thing.name, opened.flags, false).ok()?;
+            numbers::seek(file.as_raw_fd(), opened.position).ok()?;
+            Some(file.into())
+        }
+        _ => None,
+    }
+}
+
 /// The name of the terminal that a master has now.
 fn terminal(tree: &Tree, master: usize) -> io::Result<String> {
     pty::terminal_of(&numbers::above(&tree.thing_at(master), tree.aside())?.into())
@@ -235,17 +260,6 @@ pub fn take_terminal(tree: &Tree, member: &Member) -> io::Result<()> {
     }
 }
 
-fn open_named(path: &str, flags: u32, makes: bool) -> io::Result<OwnedFd> {
-    let access = flags & ACCESS;
-    let mut options = OpenOptions::new();
-    options
-        .read(access != 1)
-        .write(access != 0)
-        .create(makes && access != 0)
-        .custom_flags((flags & !(ACCESS | CREATE) | NO_TERMINAL) as i32);
-    options.open(path).map(OwnedFd::from)
-}
-
 /// Has this process have what one of them had, by its numbers. All of them are there.
 ///
 /// # Errors
@@ -255,14 +269,8 @@ pub fn take(tree: &Tree, member: &Member) -> io::Result<()> {
     let what = |descriptor: &Descriptor| &tree.things[tree.opened[descriptor.opened].thing].what;
     let first = tree.opened_at(0);
     for descriptor in &member.descriptors {
-        if let What::Process(pid) = what(descriptor)
-            && let Ok(process) = process::pidfd_open(*pid)
-        {
-            numbers::copy(
-                process.as_raw_fd(),
-                descriptor.fd,
-                descriptor.closes_on_exec,
-            )?;
+        if let Some(file) = of_a_process(tree, &tree.opened[descriptor.opened]) {
+            numbers::put(file, descriptor.fd, descriptor.closes_on_exec)?;
             continue;
         }
         let from = first + descriptor.opened as i32;
