@@ -138,6 +138,7 @@ impl Saved {
             .read_exact(&mut unlinked)
             .and_then(|()| Table::read(&mut rest));
         let table = table.map_err(|error| damaged(&error, "its table of memory"))?;
+        let table = table.divided(&program.areas);
         let unlinked = match u64::from_le_bytes(unlinked) {
             0 => None,
             at => Some(reader(&file, at, what).map_err(|error| damaged(&error, UNLINKED))?),

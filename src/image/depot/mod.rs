@@ -15,6 +15,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 
+use crate::image::Area;
 use crate::image::pages::BATCH_BYTES;
 use crate::image::ranges::Range;
 use crate::sys::pagemap::PAGE;
@@ -156,6 +157,14 @@ impl Table {
             self.clear(from, start);
             from = end;
         }
+    }
+
+    /// No run lies in two areas any more. An area may have been divided after its pages were written.
+    pub fn divided(mut self, areas: &[Area]) -> Table {
+        for border in areas.iter().flat_map(|area| [area.start, area.end]) {
+            self.clear(border, border);
+        }
+        self
     }
 
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {

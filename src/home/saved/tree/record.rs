@@ -106,7 +106,8 @@ impl SavedTree {
             let of = |error: io::Error| damaged(&error, &format!("process {}", member.pid));
             let program: Program = read_text(&mut text).map_err(of)?;
             program.check().map_err(of)?;
-            programs.push((program, Table::read(&mut text).map_err(of)?));
+            let table = Table::read(&mut text).map_err(of)?.divided(&program.areas);
+            programs.push((program, table));
         }
         let saved = SavedTree {
             tree,
