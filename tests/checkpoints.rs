@@ -269,6 +269,51 @@ fn a_program_that_writes_is_saved_as_it_was_at_one_moment() {
     ));
 }
 
+/// SQLite has a recursive one nearly all the time. A thread without any can still be sent a signal.
+#[test]
+fn threads_have_their_locks_again() {
+    script(
+        r#"
+        cat >locks.c <<'END'
+#define _GNU_SOURCE
+#include <pthread.h>
+#include <signal.h>
+#include <stdio.h>
+#include <unistd.h>
+static pthread_mutex_t recursive = PTHREAD_RECURSIVE_MUTEX_INITIALIZER_NP, checked = PTHREAD_ERRORCHECK_MUTEX_INITIALIZER_NP;
+static pthread_rwlock_t shared = PTHREAD_RWLOCK_INITIALIZER;
+static pthread_barrier_t all;
+static void *checks(void *) {
+    pthread_mutex_lock(&checked), pthread_barrier_wait(&all), pthread_barrier_wait(&all);
+    return (void *)(long)pthread_mutex_unlock(&checked);
+}
+static void *writes(void *) {
+    pthread_rwlock_wrlock(&shared), pthread_barrier_wait(&all), pthread_barrier_wait(&all), pthread_rwlock_unlock(&shared);
+    return (void *)(long)pthread_rwlock_trywrlock(&shared);
+}
+static void *waits(void *) { return pthread_barrier_wait(&all), pthread_barrier_wait(&all), NULL; }
+int main() {
+    void *(*works[])(void *) = {checks, writes, waits}, *failed;
+    pthread_t threads[3];
+    pthread_barrier_init(&all, 0, 4), pthread_mutex_lock(&recursive);
+    for (int at = 0; at < 3; at++) pthread_create(threads + at, 0, works[at], 0);
+    pthread_barrier_wait(&all);
+    for (fclose(fopen("ready", "w")); access("stop", F_OK);) usleep(10000);
+    if (pthread_mutex_trylock(&recursive)) return 3;
+    if (pthread_kill(threads[2], SIGCONT)) return 4;
+    pthread_barrier_wait(&all);
+    for (int at = 0; at < 3; at++)
+        if (pthread_join(threads[at], &failed) || failed) return 5 + at;
+}
+END
+        gcc -O2 -pthread -o locks locks.c || fail gcc
+        mosrun -C c ./locks & p=$!; until_ok test -e ready; saved $p chkexit; wait $p
+        mosrun -R c.1 & p=$!; until_ok known $p; saved $p chkexit; wait $p
+        touch stop; for number in 1 2; do mosrun -R c.$number || fail "$number: status $?"; done
+        "#,
+    );
+}
+
 /// Its areas come, go, move and are divided while they are written.
 #[test]
 fn a_program_that_maps_is_saved_as_it_was_at_one_moment() {

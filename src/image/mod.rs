@@ -41,6 +41,7 @@ mod finish;
 pub mod gadget;
 mod gate;
 pub mod layout;
+mod owners;
 pub mod relayout;
 pub mod replace;
 pub mod restore;

@@ -11,6 +11,7 @@ use crate::image::alarms::Alarms;
 use crate::image::backing::Backings;
 use crate::image::gadget::{Chore, SCRATCH, run_list};
 use crate::image::gate::Gate;
+use crate::image::owners::Owners;
 use crate::image::pending::Pending;
 use crate::image::restore::{GuestBuilder, gadget};
 use crate::image::sandbox::{Empty, Numbers};
@@ -128,6 +129,7 @@ pub fn replace(
     let mut builder = GuestBuilder::of(empty, program, places, (files, Gate::new()?))?;
     let [data, space] = program.memory_limits;
     builder.limits = [(RLIMIT_DATA, data), (RLIMIT_AS, space)];
+    builder.owners = Owners::among(program.threads.iter().filter(|thread| thread.tid != pid));
     if let Err(error) = builder.seize() {
         // It is as it was.
         builder.empty = Empty::default();
@@ -173,7 +175,9 @@ impl GuestBuilder {
             .iter()
             .zip(std::iter::once(&pid).chain(&others))
         {
-            renumber(pid, thread.clear_tid, (thread.tid, *tid))?;
+            if self.owners.is_free(thread.tid) {
+                renumber(pid, thread.clear_tid, (thread.tid, *tid))?;
+            }
         }
         if let Some(first) = threads.first() {
             first.give(self.injector()?, pid, stub + SCRATCH)?;
