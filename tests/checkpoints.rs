@@ -314,6 +314,38 @@ END
     );
 }
 
+/// With more files than mosrun may have at first, and without its first thread. But not with rights that it has given up, or a view that would go stale.
+#[test]
+fn it_goes_on_as_it_stood_or_is_not_saved() {
+    script(
+        r#"
+        cat >stands.py <<'END'
+import ctypes, mmap, os, resource, sys, threading, time
+def rest():
+    open("ready", "w").close()
+    while not os.path.exists("stop"): time.sleep(0.02)
+    os._exit(sys.argv[1] == "many" and (resource.getrlimit(resource.RLIMIT_NOFILE)[0], os.pread(400, 6, 0)) != (500, b"import"))
+if sys.argv[1] == "many":
+    resource.setrlimit(resource.RLIMIT_NOFILE, (500, 600)); os.dup2(os.open("stands.py", os.O_RDONLY), 400)
+    first = f"/proc/{os.getpid()}/stat"
+    def later():
+        while open(first).read().split()[2] != "Z": time.sleep(0.01)
+        rest()
+    threading.Thread(target=later).start(); ctypes.CDLL(None).syscall(60, 0)
+if sys.argv[1] == "view": file = open("viewed", "w+b", 0); file.write(b"text"); view = mmap.mmap(os.open("viewed", os.O_RDONLY), 4, prot=mmap.PROT_READ)
+if sys.argv[1] == "root": os.chroot(".")
+rest()
+END
+        begin() { rm -f ready stop; mosrun -C c $(python) stands.py $1 & p=$!; until_ok test -e ready; }
+        refuses() { begin $1; save $p && fail "$1 is saved"; grep -q "$2" said || fail "$(cat said)"; touch stop; wait $p || fail "$1: status $?"; }
+        ulimit -Sn 200
+        begin many; saved $p chkexit; wait $p; touch stop; mosrun -R c.1 || fail "status $?"
+        refuses view "maps a file that it can write"
+        [ $(id -u) != 0 ] || refuses root "its root directory"
+        "#,
+    );
+}
+
 /// Its areas come, go, move and are divided while they are written.
 #[test]
 fn a_program_that_maps_is_saved_as_it_was_at_one_moment() {

@@ -258,6 +258,46 @@ END
     );
 }
 
+/// Limits, orphans, a parent's end, a child that SIGPIPE has ended, a pipe without a reader, a view of a file that is written, closed memory.
+#[test]
+fn they_stand_as_they_stood() {
+    script(
+        r#"
+        cat >stands.py <<'END'
+import ctypes, mmap, os, resource, signal, time
+libc = ctypes.CDLL(None)
+def child(work):
+    pid = os.fork()
+    if pid == 0: work(); os._exit(0)
+    return pid
+def wait():
+    while not os.path.exists("go"): time.sleep(0.02)
+def bound(): libc.prctl(1, signal.SIGTERM); os.write(ready, b"."); signal.pause()
+libc.prctl(36, 1); hears, ready = os.pipe()
+parent = child(lambda: (child(bound), os.read(hears, 1), os.write(ready, b"!!"), wait()))
+reads, writes = os.pipe(); os.close(reads)
+broken = child(lambda: (signal.signal(signal.SIGPIPE, signal.SIG_DFL), os.write(writes, b"x")))
+os.waitid(os.P_PID, broken, os.WEXITED | os.WNOWAIT)
+file = open("viewed", "w+b", 0); file.write(b"before"); view = mmap.mmap(file.fileno(), 6, prot=mmap.PROT_READ)
+closed = mmap.mmap(-1, 4096); closed[:4] = b"kept"; at = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(closed)))
+libc.mprotect(at, 4096, 0)
+resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 30, 1 << 31)); resource.setrlimit(resource.RLIMIT_NOFILE, (200, 300))
+import fcntl, termios
+while fcntl.ioctl(hears, termios.FIONREAD, b"0000")[0] != 2: time.sleep(0.01)
+open("mark", "w").close()
+while not os.path.exists("go"):
+    try: os.write(writes, b"x"); print("somebody reads")
+    except BrokenPipeError: pass
+os.pwrite(file.fileno(), b"after!", 0); libc.mprotect(at, 4096, 3)
+print(os.waitpid(broken, 0)[1], os.waitpid(parent, 0)[1], os.wait()[1], view[:], closed[:4])
+print(resource.getrlimit(resource.RLIMIT_FSIZE), resource.getrlimit(resource.RLIMIT_NOFILE))
+END
+        try $python stands.py
+        [ "$(head -1 out)" = "13 0 15 b'after!' b'kept'" ] || fail "$(cat out)"
+        "#,
+    );
+}
+
 /// Compilers and MPI remove theirs when they end, and the checkpoint is to be of use then.
 #[test]
 fn temporary_files_are_there_again_if_they_are_gone() {

@@ -15,6 +15,7 @@ mod meta;
 pub mod pending;
 mod program;
 pub mod ranges;
+pub mod standing;
 pub mod vdso;
 pub mod way_back;
 

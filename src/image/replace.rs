@@ -15,6 +15,7 @@ use crate::image::owners::Owners;
 use crate::image::pending::Pending;
 use crate::image::restore::{GuestBuilder, gadget};
 use crate::image::sandbox::{Empty, Numbers};
+use crate::image::standing::Standing;
 use crate::image::{Program, areas, layout, vdso};
 use crate::sys::inject::Injector;
 use crate::sys::launch::NOT_STARTED;
@@ -62,6 +63,7 @@ pub struct Replacement<'a> {
     pub shared: &'a [Shared],
     /// Signals that it is to get after a time.
     pub alarms: &'a Alarms,
+    pub standing: &'a Standing,
     /// Locks that it has, by its descriptors.
     pub locks: &'a [(i32, Lock)],
     /// Ranges of descriptors that it does not have.
@@ -193,6 +195,7 @@ impl GuestBuilder {
         replacement
             .alarms
             .set(self.injector()?, stub + SCRATCH, &numbers)?;
+        replacement.standing.set(self.injector()?, stub + SCRATCH)?;
         let there = areas::of_guest(pid, &program.areas)?;
         let injector = self.injector()?;
         if let Some(call) = vdso::find_syscall(pid, &there) {

@@ -10,6 +10,7 @@ pub const RLIMIT_CPU: u32 = libc::RLIMIT_CPU;
 pub const RLIMIT_DATA: u32 = libc::RLIMIT_DATA;
 pub const RLIMIT_STACK: u32 = libc::RLIMIT_STACK;
 pub const RLIMIT_CORE: u32 = libc::RLIMIT_CORE;
+pub const RLIMIT_FSIZE: u32 = libc::RLIMIT_FSIZE;
 pub const RLIMIT_NOFILE: u32 = libc::RLIMIT_NOFILE;
 pub const RLIMIT_NPROC: u32 = libc::RLIMIT_NPROC;
 pub const RLIMIT_MEMLOCK: u32 = libc::RLIMIT_MEMLOCK;
@@ -48,20 +49,29 @@ pub fn of(pid: i32, resource: u32) -> io::Result<(u64, u64)> {
     parse(&text, resource).ok_or_else(silent)
 }
 
+/// All of a process, each with the number of its resource.
+///
+/// # Errors
+///
+/// When the kernel does not tell them.
+pub fn all(pid: i32) -> io::Result<Vec<(u32, (u64, u64))>> {
+    /// Where the kernel begins to write the values.
+    const VALUES: usize = 26;
+    let text = fs::read_to_string(format!("/proc/{pid}/limits"))?;
+    // Below the heading they stand in the order of their numbers.
+    let lines = (0..).zip(text.lines().skip(1));
+    let limit = |(resource, line): (u32, &str)| Some((resource, values(line.get(VALUES..)?)?));
+    Ok(lines.filter_map(limit).collect())
+}
+
 /// Gives this process the limits of another one, as far as it may.
 ///
 /// # Errors
 ///
 /// When the kernel does not tell them.
 pub fn take_over(pid: i32) -> io::Result<()> {
-    /// Where the kernel begins to write the values.
-    const VALUES: usize = 26;
-    let text = fs::read_to_string(format!("/proc/{pid}/limits"))?;
-    // Below the heading they stand in the order of their numbers.
-    for (resource, line) in (0..).zip(text.lines().skip(1)) {
-        let wanted = line.get(VALUES..).and_then(values);
-        if let Some((soft, hard)) = wanted
-            && set_own(resource, (soft, hard)).is_err()
+    for (resource, (soft, hard)) in all(pid)? {
+        if set_own(resource, (soft, hard)).is_err()
             && let Ok((_, most)) = own(resource)
         {
             // One that is higher than its own hard one it may not have.

@@ -82,6 +82,8 @@ pub struct ProcStatus {
     /// Real user and group id.
     pub uid: u32,
     pub gid: u32,
+    /// Real, effective and saved user id, and that for files.
+    pub users: Vec<u32>,
     /// Pid in each pid namespace, ours first.
     pub ns_pids: Vec<i32>,
     pub pending: u64,
@@ -230,7 +232,10 @@ fn parse_status(text: &str) -> ProcStatus {
             "Tgid" => status.group = number() as i32,
             "TracerPid" => status.tracer = number() as i32,
             "Seccomp_filters" => status.filters = number() as u32,
-            "Uid" => status.uid = number() as u32,
+            "Uid" => {
+                status.uid = number() as u32;
+                status.users = words.filter_map(|word| word.parse().ok()).collect();
+            }
             "Gid" => status.gid = number() as u32,
             "NSpid" => {
                 status.ns_pids = words

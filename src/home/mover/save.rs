@@ -25,6 +25,7 @@ use crate::image::copier::whole::{self, Whole};
 use crate::image::depot::put::Earlier;
 use crate::image::pending;
 use crate::image::replace::Besides;
+use crate::image::standing::{self, Standing};
 use crate::image::{Area, HomeId, Kind, Program, Thread, alarms, areas, check};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::fault;
@@ -187,7 +188,10 @@ fn read_last(
     let channels = program.threads.iter().map(|thread| thread.channel_fd);
     let files = files::of(pid, &channels.collect::<Vec<_>>(), &saving.inherited)?;
     let deputy = &mut stopped.threads[0].deputy;
-    let head = head(pid, saving, besides(pid, &program.threads, deputy)?, files)?;
+    let head = Head {
+        standing: standing::of(deputy, pid, false)?,
+        ..head(pid, saving, besides(pid, &program.threads, deputy)?, files)?
+    };
     let opened = Unprotected::open(pid, &program.areas, deputy)?;
     let read = memory.send_last(program, &mut record.memory());
     opened.close(deputy)?;
@@ -260,11 +264,12 @@ fn head(
         threads,
         command,
         directory,
-        umask: procfs::status(pid)?.umask,
+        umask: procfs::status(procfs::living(pid))?.umask,
         files,
         settings: saving.settings.clone(),
         earlier: None,
         alarms,
+        standing: Standing::default(),
         private: private.unwrap_or_default(),
     })
 }
@@ -277,7 +282,8 @@ pub(super) fn besides(
 ) -> io::Result<(Vec<Besides>, Alarms)> {
     let mut alarms = alarms::of(deputy, pid)?;
     loop {
-        let all = threads.iter().map(|thread| of_thread(pid, thread));
+        let all = threads.iter().enumerate();
+        let all = all.map(|(at, thread)| of_thread(thread, at == 0));
         let all = all.collect::<io::Result<_>>()?;
         let to_come = alarms.to_come();
         if to_come > 0 {
@@ -289,17 +295,13 @@ pub(super) fn besides(
     }
 }
 
-fn of_thread(pid: i32, thread: &Thread) -> io::Result<Besides> {
+fn of_thread(thread: &Thread, is_first: bool) -> io::Result<Besides> {
     let status = procfs::status(thread.tid)?;
-    let of_all = if thread.tid == pid {
-        status.shared_pending
-    } else {
-        0
-    };
+    let of_all = if is_first { status.shared_pending } else { 0 };
     let signals = (status.pending | of_all) & !abi::bit(abi::SIGKILL);
     let pending = match signals {
         0 => Vec::new(),
-        _ => pending::of(thread.tid, thread.tid == pid)?,
+        _ => pending::of(thread.tid, is_first)?,
     };
     Ok(Besides {
         name: procfs::comm(thread.tid)?,
@@ -310,6 +312,7 @@ fn of_thread(pid: i32, thread: &Thread) -> io::Result<Besides> {
 
 /// The command line of a process, and its directory.
 pub(super) fn command_of(pid: i32) -> io::Result<(String, String)> {
+    let pid = procfs::living(pid);
     let command = std::fs::read(format!("/proc/{pid}/cmdline"))?;
     let directory = std::fs::read_link(format!("/proc/{pid}/cwd"))?;
     let words = String::from_utf8_lossy(&command);

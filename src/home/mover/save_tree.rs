@@ -27,11 +27,11 @@ use crate::image::areas::MEMORY_DIR;
 use crate::image::calls::Calls;
 use crate::image::copier::whole::Whole;
 use crate::image::depot::put::Intake;
-use crate::image::{Area, Kind, Program, areas};
+use crate::image::{Area, FileArea, Kind, Program, areas, standing};
 use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
 use crate::sys::errno::gone;
-use crate::sys::{abi, connections, load, procfs, pty, tracked, unix};
+use crate::sys::{abi, connections, load, openers, procfs, pty, tracked, unix};
 use crate::wire::client::Client;
 use crate::wire::control::{After, Outcome};
 use crate::wire::cpu::Cpu;
@@ -346,11 +346,13 @@ impl<'a> Taking<'a> {
             let channels = program.threads.iter().map(|thread| thread.channel_fd);
             let deputy = &mut held.threads[0].deputy;
             let (threads, alarms) = save::besides(*pid, &program.threads, deputy)?;
+            let member = self.member(*pid, &family)?;
             members.push(Member {
+                standing: standing::of(deputy, *pid, member.parent != 0)?,
                 threads,
                 alarms,
                 descriptors: catalogue.descriptors(*pid, &channels.collect::<Vec<_>>())?,
-                ..self.member(*pid, &family)?
+                ..member
             });
             images.push(program);
         }
@@ -416,7 +418,7 @@ impl<'a> Taking<'a> {
         Ok(Member {
             command,
             directory,
-            umask: procfs::status(pid)?.umask,
+            umask: procfs::status(procfs::living(pid))?.umask,
             settings,
             ..kin(pid, family)?
         })
@@ -457,8 +459,10 @@ fn may_share(area: &Area) -> bool {
     area.kind == Kind::Common || area.shared
 }
 
-/// Whether an area is to be of the same memory as others again. What nobody writes each has for itself.
+/// Whether an area is to be of the same memory as others again, or as its file. Of the system's files each has a copy, unless one of them writes there.
 fn is_shared(area: &Area, written: &BTreeSet<(u64, u64)>) -> bool {
-    let file = area.file.as_ref().map(|file| (file.dev, file.inode));
-    area.kind == Kind::Common || area.shared && file.is_some_and(|file| written.contains(&file))
+    let may_change = |file: &FileArea| {
+        written.contains(&(file.dev, file.inode)) || !openers::is_of_system(file.path.as_ref())
+    };
+    area.kind == Kind::Common || area.shared && area.file.as_ref().is_some_and(may_change)
 }

@@ -18,9 +18,12 @@ use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
 use crate::home::saved::{Checkpoint, Saved, files, private};
 use crate::sys::launch::{NOT_STARTED, interface_open, plain};
+use crate::sys::limits::{self, RLIMIT_NOFILE};
 use crate::sys::{numbers, unix};
 
 const ERRORS: i32 = 2;
+/// Descriptors that mosrun and its mover may need beside those of the program.
+const OWN_FILES: u64 = 64;
 
 /// Goes on from the checkpoint `file`, with `others`, where `place` says. Returns if that was of several processes, when the first one has ended: its exit
 /// status.
@@ -65,6 +68,11 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
     };
     let highest = saved.head.files.iter().map(|file| file.fd).max();
     let aside = highest.unwrap_or(ERRORS).max(ERRORS) + 1;
+    let (soft, hard) = limits::own(RLIMIT_NOFILE)?;
+    if soft < aside as u64 + OWN_FILES {
+        // The program had raised it. It gets its own again.
+        limits::set_own(RLIMIT_NOFILE, (hard, hard))?;
+    }
     // Where messages go is the program's soon.
     let errors = numbers::above(&io::stderr(), aside);
     let why = become_it(&opened, others, (aside, node), errors.as_ref().ok());

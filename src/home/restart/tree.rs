@@ -86,6 +86,11 @@ fn restart_here(
             // Numbers should not come again soon.
             next_number(last + 1)?;
         }
+        // A pipe of which they have closed one end must be so when they go on.
+        let aside = saved.tree.aside();
+        if aside < beyond {
+            process::close_range(aside as u32, beyond as u32 - 1)?;
+        }
         let front = (first.group == first.pid).then_some(first.foreground);
         (nursery.raise()?, Attendant::new(first.pid, front)?)
     };
@@ -291,6 +296,7 @@ fn end_as(status: i32) -> i32 {
         0 => status >> 8 & 0xff,
         signal => {
             let _ = limits::set_own(limits::RLIMIT_CORE, (0, 0));
+            let _ = process::reset_signals();
             let _ = process::kill(process::pid(), signal);
             128 + signal
         }

@@ -175,7 +175,7 @@ pub fn of(pid: i32, ours: &[i32], inherited: &[String]) -> io::Result<Vec<OpenFi
             other.path == path && process::same_open_file((pid, other.fd), (pid, fd)) == Some(true)
         };
         let same_as = files.iter().find(same).map(|other| other.fd);
-        let behind = PathBuf::from(format!("/proc/{pid}/fd/{fd}"));
+        let behind = PathBuf::from(format!("/proc/{}/fd/{fd}", procfs::living(pid)));
         let (what, contents_of) = once(pid, fd, what, &files);
         files.push(OpenFile {
             parts: what.length().and_then(|bytes| parts(&behind, bytes)),
@@ -205,7 +205,7 @@ fn once(pid: i32, fd: i32, what: What, others: &[OpenFile]) -> (What, Option<i32
         return (what, None);
     }
     let file = |fd: i32| {
-        let facts = std::fs::metadata(format!("/proc/{pid}/fd/{fd}")).ok()?;
+        let facts = std::fs::metadata(format!("/proc/{}/fd/{fd}", procfs::living(pid))).ok()?;
         Some((facts.dev(), facts.ino()))
     };
     let own = file(fd);
@@ -219,7 +219,7 @@ fn once(pid: i32, fd: i32, what: What, others: &[OpenFile]) -> (What, Option<i32
 }
 
 fn what(pid: i32, fd: i32, path: &str) -> io::Result<What> {
-    let facts = std::fs::metadata(format!("/proc/{pid}/fd/{fd}"))?;
+    let facts = std::fs::metadata(format!("/proc/{}/fd/{fd}", procfs::living(pid)))?;
     let kind = facts.file_type();
     Ok(if kind.is_file() && facts.nlink() == 0 {
         What::Unlinked { bytes: facts.len() }

@@ -28,6 +28,7 @@ use crate::image::alarms::Alarms;
 use crate::image::depot::Table;
 use crate::image::depot::take::{Files, Outlet};
 use crate::image::replace::Besides;
+use crate::image::standing::Standing;
 use crate::image::store;
 
 const UNLINKED: &str = "its unlinked files";
@@ -51,6 +52,7 @@ pub struct Head {
     pub earlier: Option<String>,
     /// Signals that it is to get after a time.
     pub alarms: Alarms,
+    pub standing: Standing,
     /// Its private directories (`mosrun -X`).
     pub private: Vec<String>,
 }

@@ -10,6 +10,7 @@ use crate::image::Program;
 use crate::image::depot::growing::Growing;
 use crate::image::depot::put::{Earlier, Intake};
 use crate::image::store::{self, Aim};
+use crate::sys::procfs;
 
 pub struct Record {
     file: Growing,
@@ -65,8 +66,9 @@ impl Record {
         }
         self.unlinked = self.file.end();
         let mut writer = store::Writer::new(&mut self.file, store::SAVED, Aim::Haste)?;
+        let pid = procfs::living(head.pid);
         for (open, parts) in unlinked {
-            let behind = || format!("/proc/{}/fd/{}", head.pid, open.fd).into();
+            let behind = || format!("/proc/{pid}/fd/{}", open.fd).into();
             let mut contents = File::open(open.source.clone().unwrap_or_else(behind))?;
             for (offset, len) in parts {
                 contents.seek(SeekFrom::Start(offset))?;

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::sys::{abi, unix};
+use crate::sys::{abi, procfs, unix};
 
 /// Of a checkpoint that is being written, which nobody is to read, and of one that is complete.
 const NOT_YET: u32 = 0;
@@ -34,6 +34,7 @@ pub struct Unfinished {
 
 /// Where a process would find a file.
 pub fn place(pid: i32, name: &str) -> PathBuf {
+    let pid = procfs::living(pid);
     match name.strip_prefix('/') {
         Some(rest) => Path::new(&format!("/proc/{pid}/root")).join(rest),
         None => Path::new(&format!("/proc/{pid}/cwd")).join(name),

@@ -6,7 +6,8 @@ use std::os::unix::fs::FileExt;
 
 use super::What;
 use super::catalogue::{Catalogue, Source};
-use crate::sys::{mem, pipe};
+use crate::sys::mem::{self, ProcMem};
+use crate::sys::{pipe, procfs};
 
 /// Bytes that are copied at once.
 const PART: u64 = 1 << 20;
@@ -30,8 +31,11 @@ impl Catalogue<'_> {
                 }
                 (_, Source::Memory(pieces)) => {
                     for piece in pieces {
+                        let (pid, start) = (procfs::living(piece.pid), piece.at);
+                        // It may have closed that memory to itself.
                         let read = |at: u64, part: &mut [u8]| {
-                            mem::read_exact(piece.pid, piece.at + at, part)
+                            mem::read_exact(pid, start + at, part)
+                                .or_else(|_| ProcMem::open(pid)?.read_exact(start + at, part))
                         };
                         copy(piece.len, out, read)?;
                     }

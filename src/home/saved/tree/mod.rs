@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::home::interface::Settings;
 use crate::image::alarms::Alarms;
 use crate::image::replace::Besides;
+use crate::image::standing::Standing;
 use crate::sys::connections::Choice;
 use crate::sys::locks::Lock;
 use crate::sys::pty::Modes;
@@ -59,6 +60,7 @@ pub struct Member {
     pub umask: u32,
     pub settings: Settings,
     pub alarms: Alarms,
+    pub standing: Standing,
     pub descriptors: Vec<Descriptor>,
     pub views: Vec<View>,
 }
