@@ -72,6 +72,40 @@ while True: pass' >out 2>errors & p=$!
     );
 }
 
+/// Files that it has mapped since are gone again. If one has taken the place of its memory, home has that no more.
+#[test]
+fn mappings_are_put_back_or_end_the_way_back() {
+    script(
+        r#"
+        cat >maps.c <<'END'
+#include <fcntl.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <unistd.h>
+enum { SIZE = 1 << 16 };
+int main(int count, char **words) {
+    char *own = mmap(0, 2 * SIZE, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    memset(own, 7, SIZE), munmap(own + SIZE, SIZE), close(creat("ready", 0600));
+    while (access("away", F_OK)) usleep(1000);
+    if (own[0] != 7 || !msync(own + SIZE, SIZE, MS_ASYNC)) return 3;
+    mmap(own + (count > 1 ? 0 : SIZE), SIZE, PROT_READ, MAP_PRIVATE | MAP_FIXED, open("maps.c", O_RDONLY), 0);
+    while (access("go", F_OK)) usleep(1000);
+}
+END
+        gcc -o maps maps.c || fail gcc
+        lose() {
+            rm -f ready away go; mosrun --survive ./maps "$@" 2>errors & p=$!
+            until_ok test -e ready; move $p 2; touch away; until_ok grep -q maps.c /proc/$p/maps
+            node_dies; touch go; wait $p
+        }
+        lose || fail "status $?: $(cat errors)"
+        lose over; status=$?
+        # It ends, unless it has been home in between to be safe again.
+        [ $status = 137 ] || [ $status = 0 ] || fail "status $status: $(cat errors)"
+        "#,
+    );
+}
+
 /// It is soon as safe as before.
 #[test]
 fn one_that_others_have_seen_comes_home_and_leaves_again() {

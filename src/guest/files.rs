@@ -82,6 +82,8 @@ pub struct FileMaps {
     /// The descriptor that was mapped last, how many requests home had had then, and what was behind it.
     pub(super) last: Option<(u64, u64, FileFacts)>,
     pub(super) given: Option<Given>,
+    /// Where home had nothing when the process left, and has mapped files since: the way back unmaps them.
+    pub(super) fresh: Vec<Range>,
 }
 
 /// The file that the guest was last given, to map one part after the other: by which number, and how much of it.
@@ -104,6 +106,7 @@ impl FileMaps {
             has_tied: areas.iter().any(tied),
             last: None,
             given: None,
+            fresh: Vec::new(),
         }
     }
 

@@ -235,6 +235,7 @@ impl Guest {
 
     /// Has home follow. Nobody waits for what it has done before.
     fn map_at_home(&mut self, t: usize, args: [u64; 6], file: &HomeFile) -> io::Result<i64> {
+        self.maps_on_the_way(t, args[0], args[1])?;
         let (deputy, prot) = (&mut self.threads[t].deputy, args[2]);
         if self.machine.shelf.is_mapped(file, prot) {
             return deputy.call_later(abi::SYS_MMAP, args).map(|()| 0);
@@ -290,6 +291,7 @@ impl Guest {
             Err(error) => return Ok(-i64::from(error.raw_os_error().unwrap_or(ENOMEM))),
         };
         self.put_back(t)?;
+        self.maps_on_the_way(t, at, len)?;
         let home_flags = flags & !abi::MAP_FIXED_NOREPLACE | abi::MAP_FIXED;
         let readable = prot | abi::PROT_READ;
         let home = self.threads[t]

@@ -5,7 +5,9 @@ use std::io;
 
 use crate::guest::files::FileFacts;
 use crate::guest::process::Guest;
+use crate::image::areas::TASK_END;
 use crate::image::calls::Calls;
+use crate::image::ranges;
 use crate::image::way_back::WayBack;
 use crate::migrate::deputy::listed::Given;
 use crate::sys::mem::word32;
@@ -110,6 +112,28 @@ impl Guest {
             true => Ok(()),
             false => self.has_no_way_back(t, Some("too many open files")),
         }
+    }
+
+    /// Home is about to map a file. That can be put back only where it has nothing.
+    pub fn maps_on_the_way(&mut self, t: usize, start: u64, len: u64) -> io::Result<()> {
+        if !self.has_way_back() {
+            return Ok(());
+        }
+        let end = start.saturating_add(len).min(TASK_END);
+        let whole = [(start, end.next_multiple_of(abi::PAGE).max(start))];
+        let flags = abi::MAP_PRIVATE | abi::MAP_ANONYMOUS | abi::MAP_FIXED_NOREPLACE;
+        for (start, end) in ranges::minus(&whole, &self.files.fresh) {
+            let args = [start, end - start, abi::PROT_NONE, flags, u64::MAX, 0];
+            if self.threads[t].deputy.raw_call(abi::SYS_MMAP, args)? < 0 {
+                return self
+                    .has_no_way_back(t, Some("it has mapped a file in the place of other memory"));
+            }
+            if !self.puts_back(t, (abi::SYS_MUNMAP, args))? {
+                return self.has_no_way_back(t, Some("it has mapped many files"));
+            }
+            self.files.fresh = ranges::union(&self.files.fresh, &[(start, end)]);
+        }
+        Ok(())
     }
 
     /// Sees to it that the position of an open file can be put back. False: it has none, or others have it, too.
