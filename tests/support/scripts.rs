@@ -13,8 +13,9 @@ const LIMIT: Duration = Duration::from_secs(300);
 
 /// What all scripts use: `fail TEXT` says where it went wrong, `until_ok COMMAND` waits for a condition, `spin` starts a process
 /// that computes, `at_node PID PLACE` says whether mosps shows it there, `address N` is a node's address. `python` is where Python itself is: `python3` may be a
-/// script that starts it.
+/// script that starts it. Descriptors of whoever runs the tests are closed: programs are to get the same numbers everywhere.
 const PRELUDE: &str = r#"
+for fd in /proc/$$/fd/*; do fd=${fd##*/}; [ $fd -le 2 ] || exec {fd}>&-; done
 fail() { echo "FAILED: $*"; mosps; mosctl localstatus; exit 1; }
 until_ok() { n=0; until "$@" >/dev/null 2>&1; do n=$((n+1)); [ $n -lt 1200 ] || fail "waited for: $*"; sleep 0.05; done; }
 spin() { mosrun sh -c 'while :; do :; done' & pid=$!; all="$all $pid"; until_ok known $pid; }

@@ -32,6 +32,7 @@ pub fn open(saved: &SavedTree, others: &BTreeMap<i32, String>) -> io::Result<()>
         let why = format!("could not restore {:?}: {error}", thing.name);
         io::Error::new(error.kind(), why)
     };
+    reserve(tree)?;
     let things = tree.things.iter().enumerate();
     let there: BTreeSet<usize> = things
         .filter(|(_, thing)| is_there(thing))
@@ -73,6 +74,13 @@ pub fn open(saved: &SavedTree, others: &BTreeMap<i32, String>) -> io::Result<()>
         numbers::put(file, tree.opened_at(number), true)?;
     }
     Ok(())
+}
+
+/// Takes all these numbers, so that nothing gets one of them that is opened for a moment.
+fn reserve(tree: &Tree) -> io::Result<()> {
+    let beyond = tree.opened_at(tree.opened.len());
+    let nothing = numbers::above(&File::open(NOTHING)?, beyond)?;
+    (tree.aside()..beyond).try_for_each(|fd| numbers::copy(nothing.as_raw_fd(), fd, true))
 }
 
 /// Whether a passing file has not passed.
