@@ -95,6 +95,7 @@ impl<'a> Catalogue<'a> {
                 opened,
                 closes_on_exec: flags & CLOSE_ON_EXEC != 0,
                 locks: locks::parse(&told),
+                foreign: foreign(pid, &told),
             })
         })
         .collect()
@@ -316,6 +317,13 @@ impl<'a> Catalogue<'a> {
         };
         self.add(thing, name, source)
     }
+}
+
+/// The numbers in a list for `epoll`, of which the kernel has `told` this, by which a process has something else or nothing.
+fn foreign(pid: i32, told: &str) -> Vec<i32> {
+    let mut listed = procfs::listed(told).unwrap_or_default();
+    listed.retain(|it| !tracked::file_of(pid, it.fd).is_ok_and(|(_, inode)| inode == it.inode));
+    listed.into_iter().map(|it| it.fd).collect()
 }
 
 /// All of a file is in the checkpoint.

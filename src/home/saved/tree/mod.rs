@@ -74,6 +74,8 @@ pub struct Descriptor {
     pub opened: usize,
     pub closes_on_exec: bool,
     pub locks: Vec<Lock>,
+    /// Of a list for `epoll`: the numbers in it by which this process does not have what is watched. Another one that shares the list has.
+    pub foreign: Vec<i32>,
 }
 
 /// Memory that is shared with whoever maps the same.

@@ -286,8 +286,11 @@ pub fn take(tree: &Tree, member: &Member) -> io::Result<()> {
     }
     for descriptor in &member.descriptors {
         if let What::List(watched) = what(descriptor) {
-            for Watched { fd, events, data } in watched {
-                // Another one of them may have added it, or have closed it since.
+            let own = watched
+                .iter()
+                .filter(|it| !descriptor.foreign.contains(&it.fd));
+            for Watched { fd, events, data } in own {
+                // Another one of them may have added it.
                 let _ = list_add(descriptor.fd, *fd, *events, *data);
             }
         }

@@ -1,15 +1,18 @@
 //! Sockets by which saved processes talk to each other, or wait for others.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::env::set_current_dir;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
-use super::{Socket, State, Thing, Tree, What};
+use super::{Descriptor, Socket, State, Thing, Tree, What};
 use crate::sys::abi::EADDRINUSE;
 use crate::sys::connections::{self, BOTH_WAYS, DATAGRAM, FROM_IT, STREAM, UNIX};
-use crate::sys::socket;
+use crate::sys::{openers, socket};
 
 /// How long the kernel keeps the address of a connection that has ended, and how often it is asked meanwhile.
 const KEPT: Duration = Duration::from_secs(65);
@@ -130,28 +133,22 @@ impl Socket {
 
     /// Gives it its own address, if it had one.
     fn bind(&self, socket: &OwnedFd) -> io::Result<()> {
+        let bind = || connections::bind(socket, &self.address);
+        if let Some(address) = connections::internet(&self.address) {
+            return match address.port() {
+                0 => Ok(()),
+                _ => when_free(address, bind),
+            };
+        }
         if self.address.len() <= 2 {
             return Ok(());
         }
-        let mut bound = connections::bind(socket, &self.address);
-        if let Some(address) = connections::internet(&self.address) {
-            let until = Instant::now() + KEPT;
-            let mut said = false;
-            while is_taken(&bound) && Instant::now() < until {
-                if !std::mem::replace(&mut said, true) {
-                    let why = "which has just been used, and the kernel keeps it for a minute";
-                    eprintln!("mosrun: waits for address {address}, {why}");
-                }
-                std::thread::sleep(A_LOOK);
-                bound = connections::bind(socket, &self.address);
-            }
-        }
-        match self.path().filter(|_| is_taken(&bound)) {
-            Some(path) => {
-                // It was left by those that were saved: who listens there still keeps what he has.
-                std::fs::remove_file(path)?;
-                connections::bind(socket, &self.address)
-            }
+        let bound = bind();
+        let is_socket =
+            |path: &&str| fs::symlink_metadata(path).is_ok_and(|it| it.file_type().is_socket());
+        match self.path().filter(|_| is_taken(&bound)).filter(is_socket) {
+            // It was left by those that were saved: who listens there still keeps what he has.
+            Some(path) => fs::remove_file(path).and_then(|()| bind()),
             None => bound,
         }
     }
@@ -167,6 +164,38 @@ impl Socket {
             .ok()
             .filter(|name| !name.is_empty())
     }
+}
+
+/// Has `bind` done as soon as the kernel lets go of an address.
+fn when_free(address: SocketAddr, bind: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    let (until, mut bound) = (Instant::now() + KEPT, bind());
+    if is_taken(&bound) {
+        let why = "which has just been used, and the kernel keeps it for a minute";
+        eprintln!("mosrun: waits for address {address}, {why}");
+    }
+    while is_taken(&bound) && Instant::now() < until {
+        std::thread::sleep(A_LOOK);
+        bound = bind();
+    }
+    bound
+}
+
+/// Has `make` done in the directory of the first process that has a socket, if its name counts from there.
+fn beside_holder<T>(
+    tree: &Tree,
+    (thing, socket): (usize, &Socket),
+    make: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
+    if socket.path().is_none_or(|path| path.starts_with('/')) {
+        return make();
+    }
+    let is_it = |descriptor: &Descriptor| tree.opened[descriptor.opened].thing == thing;
+    let mut members = tree.members.iter();
+    let holder = members.find(|member| member.descriptors.iter().any(is_it));
+    let own = openers::reference(Path::new("."))?;
+    holder.map_or(Ok(()), |holder| set_current_dir(&holder.directory))?;
+    let made = make();
+    set_current_dir(openers::own_path(&own)).and(made)
 }
 
 fn is_taken(bound: &io::Result<()>) -> bool {
@@ -233,8 +262,10 @@ pub fn make(tree: &Tree) -> io::Result<Made> {
             socket.bind(&new)?;
             connections::listen(&new).map(|()| new)
         };
-        made.things
-            .insert(at, make().map_err(|error| about(socket, error))?);
+        made.things.insert(
+            at,
+            beside_holder(tree, (at, socket), make).map_err(|error| about(socket, error))?,
+        );
     }
     for (at, socket) in sockets(&tree.things).filter(|(_, socket)| !listens(socket)) {
         if made.things.contains_key(&at) {
@@ -265,8 +296,11 @@ pub fn make(tree: &Tree) -> io::Result<Made> {
                     }
                     Ok(new)
                 };
-                made.things
-                    .insert(at, make().map_err(|error| about(socket, error))?);
+                made.things.insert(
+                    at,
+                    beside_holder(tree, (at, socket), make)
+                        .map_err(|error| about(socket, error))?,
+                );
             }
         }
     }
