@@ -346,6 +346,34 @@ END
     );
 }
 
+/// A handler that ran in front of the call would leave it waiting for ever.
+#[test]
+fn a_signal_that_comes_meanwhile_ends_a_wait() {
+    script(
+        r#"
+        cat >waits.py <<'END'
+import os, signal, sys, time
+signal.signal(signal.SIGUSR1, lambda *all: os._exit(7))
+open("ready", "w").close()
+time.sleep(1000) if sys.argv[1] == "sleeps" else signal.pause()
+END
+        stopped_mover() {
+            for mover in $(pgrep -r T -x mos-mover); do grep -qxz "MOSIX_ROOT=$MOSIX_ROOT" /proc/$mover/environ && return; done
+            false
+        }
+        ends() { until_ok sh -c "! kill -0 $p"; wait $p; [ $? = 7 ] || fail "$how, $1: its status"; }
+        # Python waits by one of these calls: select, pause, clock_nanosleep, pselect6.
+        for how in sleeps "pauses --tree"; do
+            set -- $how; rm -f ready c.*; MOS_FAULT=save.image:stop mosrun $2 -C c $(python) waits.py $1 & p=$!
+            until_ok test -e ready; until_ok grep -Eq "^(23|34|230|270) " /proc/$p/syscall; saved $p & saves=$!
+            until_ok stopped_mover; kill -USR1 $p; kill -CONT $mover
+            ends "saved"; wait $saves || fail "$how"
+            mosrun -R c.1 & p=$!; ends "restarted"
+        done
+        "#,
+    );
+}
+
 /// Its areas come, go, move and are divided while they are written.
 #[test]
 fn a_program_that_maps_is_saved_as_it_was_at_one_moment() {

@@ -75,13 +75,14 @@ fn is_in_lock(bytes: &[u8], at: usize) -> bool {
 fn is_mutex([lock, _, owner, users, kind, ..]: [u32; LOCK / 4]) -> bool {
     const RECURSIVE_OR_CHECKED: u32 = 3;
     const ROBUST_OR_INHERITING: u32 = 16 | 32;
-    const KINDS: u32 = 1 << 10;
+    /// These, and whether it is shared or elided.
+    const KINDS: u32 = RECURSIVE_OR_CHECKED | ROBUST_OR_INHERITING | 128 | 256 | 512;
     const NUMBER: u32 = (1 << 30) - 1;
     let is_taken = match kind & ROBUST_OR_INHERITING {
         0 => matches!((kind & RECURSIVE_OR_CHECKED, lock), (1 | 2, 1 | 2)),
         _ => lock & NUMBER == owner,
     };
-    is_taken && kind < KINDS && (1..1 << 16).contains(&users)
+    is_taken && kind & !KINDS == 0 && (1..1 << 16).contains(&users)
 }
 
 /// A lock for readers and writers that a writer has.

@@ -124,7 +124,7 @@ fn complete_threads(
             altstack: inner.altstack,
             clear_tid: inner.clear_tid,
             words,
-            ..std::mem::take(thread)
+            ..thread.clone()
         });
     }
     threads.reverse();

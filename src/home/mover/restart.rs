@@ -10,7 +10,7 @@ use crate::home::saved::tree::record::SavedTree;
 use crate::home::saved::{Checkpoint, Saved};
 use crate::image::Program;
 use crate::image::ahead::Ahead;
-use crate::image::replace::{self, Replaced, Replacement, Shared};
+use crate::image::replace::{self, Replacement, Shared};
 use crate::migrate::fault;
 use crate::sys::locks::Lock;
 use crate::sys::tracked::copy_of_descriptor;
@@ -104,7 +104,7 @@ fn restart_one(pid: i32, saved: Saved, warden: &mut UnixStream, here: &Cpu) -> i
     };
     let replaced = replace::replace(pid, replacement, &mut Ahead::new(saved.memory()?)?)?;
     lasting::go_in(&replaced, &program)?;
-    replaced.go_on()
+    lasting::go_on(replaced, &program)
 }
 
 /// None of them goes on before all are there.
@@ -149,9 +149,11 @@ fn restart_tree(
         let replaced =
             replace::replace(pid, replacement, &mut Ahead::new(saved.memory(at)?)?).map_err(of)?;
         lasting::go_in(&replaced, program).map_err(of)?;
-        stand.push(replaced);
+        stand.push((replaced, program));
     }
-    stand.into_iter().try_for_each(Replaced::go_on)?;
+    for (replaced, program) in stand {
+        lasting::go_on(replaced, program)?;
+    }
     let first = tree.members[0].pid;
     write_frame(warden, &FromMover::Attends { pid: mosrun, first })
 }

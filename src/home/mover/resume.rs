@@ -14,12 +14,12 @@ use crate::image::{Meta, Thread};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::{fault, tracee};
 use crate::sys::ptrace::{Now, Running, Stopped};
-use crate::sys::regs::index::{FS_BASE, GS_BASE, ORIG_RAX, RAX, RIP};
-use crate::sys::regs::{NO_CALL, Regs, SYSCALL_LEN};
+use crate::sys::regs::Regs;
+use crate::sys::regs::index::{FS_BASE, GS_BASE, RIP};
 use crate::sys::status::Status;
 use crate::sys::{abi, mem, process, stub, tracked};
 use crate::syscall::Resume;
-use crate::syscall::interrupted::codes::in_call;
+use crate::syscall::interrupted::codes::{give_result, in_call};
 use crate::wire::channel::{AT_HOME, CODE, FRAME, FRAME_SIZE};
 
 /// Between two looks at how many threads have come home, at first and at last: those of a stopped process come when it is continued.
@@ -378,12 +378,6 @@ fn kernel_state(pid: i32, thread: &Thread, deputy: &mut Deputy) -> io::Result<()
         )?;
     }
     Ok(())
-}
-
-/// Registers as of a thread whose call has this result.
-fn give_result(regs: &mut [u64; 27], result: i64) {
-    (regs[RAX], regs[RIP]) = (result as u64, regs[RIP] + SYSCALL_LEN);
-    regs[ORIG_RAX] = NO_CALL;
 }
 
 fn set_altstack(thread: &Thread, deputy: &mut Deputy) -> io::Result<()> {

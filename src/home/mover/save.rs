@@ -128,7 +128,7 @@ fn try_save(
         mut threads, since, ..
     } = stopped;
     if goes_on {
-        drop(threads);
+        seize::let_go(pid, threads);
         let stood = since.elapsed().as_micros();
         log::info!("process {pid} stood still for {stood} us");
         return finish();

@@ -100,7 +100,7 @@ fn try_save(
         unfinished.finish(tree.earlier.as_deref()).map_err(cannot)
     };
     if goes_on {
-        drop(still);
+        let_go(still);
         let stood = since.elapsed().as_micros();
         log::info!("{count} processes stood still for {stood} us");
         return finish();
@@ -119,6 +119,12 @@ fn try_save(
         }
     }
     Ok(())
+}
+
+fn let_go(still: impl IntoIterator<Item = (i32, Held)>) {
+    for (pid, held) in still {
+        seize::let_go(pid, held.threads);
+    }
 }
 
 /// They may go on at once from where they are saved, with the same addresses.
@@ -264,7 +270,7 @@ impl<'a> Taking<'a> {
             if takers.is_empty() || Instant::now() >= until {
                 break;
             }
-            still.retain(|pid, _| !takers.contains(pid));
+            let_go(takers.iter().filter_map(|pid| still.remove_entry(pid)));
             std::thread::sleep(time);
             time = A_WHILE.min(2 * time);
         }

@@ -162,6 +162,23 @@ fn enter(
     })
 }
 
+/// Lets a process run on that has stood still for a checkpoint. If that fails, its threads go on as they stood.
+pub fn let_go(pid: i32, mut threads: Vec<HeldThread>) {
+    let mut all = || {
+        let tids: Vec<i32> = threads.iter().map(|held| held.thread.tid).collect();
+        let actions = threads[0].deputy.actions()?;
+        let saved = threads.iter().map(|held| &held.thread);
+        for (thread, _, regs) in lasting::woken(pid, saved.zip(tids), &actions)? {
+            let at = thread.stub + FRAME;
+            mem::write_all(pid, at, &frame(thread, &regs, at))?;
+        }
+        Ok::<(), io::Error>(())
+    };
+    if let Err(error) = all() {
+        log::debug!("process {pid} runs on as it stood: {error}");
+    }
+}
+
 /// The frame in the stub at `at` by which a thread goes on where it was, without us; `None`: it has no room there.
 pub fn way_back(thread: &Thread, at: u64) -> io::Result<Option<Vec<u8>>> {
     let frame = frame(thread, &transfers::ends(thread)?, at + FRAME);

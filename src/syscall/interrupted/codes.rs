@@ -5,8 +5,8 @@ use super::sockets::socket_wait;
 use super::timeouts::{held_back, is_timed_futex};
 use crate::sys::abi::{self, ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS};
 use crate::sys::ipc;
-use crate::sys::regs::SYSCALL_LEN;
 use crate::sys::regs::index::{ORIG_RAX, RAX, RIP};
+use crate::sys::regs::{NO_CALL, SYSCALL_LEN};
 use crate::syscall::{GuestMemory, Restart, table};
 
 /// How the kernel would mark a call that was interrupted while it waited.
@@ -55,6 +55,12 @@ pub fn comes_first(nr: u64, args: &[u64; 6], mask: u64, mem: &dyn GuestMemory) -
 pub fn in_call(mut regs: [u64; 27], nr: u64, code: i64) -> [u64; 27] {
     (regs[RAX], regs[ORIG_RAX], regs[RIP]) = (code as u64, nr, regs[RIP] + SYSCALL_LEN);
     regs
+}
+
+/// Registers as of a thread whose call has this result.
+pub fn give_result(regs: &mut [u64; 27], result: i64) {
+    (regs[RAX], regs[RIP]) = (result as u64, regs[RIP] + SYSCALL_LEN);
+    regs[ORIG_RAX] = NO_CALL;
 }
 
 #[cfg(test)]

@@ -3,18 +3,20 @@
 
 use std::io;
 
+use crate::home::filter;
 use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::interrupted::{times, transfers, transfers_back};
 use crate::home::mover::stubs;
 use crate::image::replace::Replaced;
 use crate::image::{Program, Thread};
 use crate::migrate::tracee;
-use crate::sys::abi;
 use crate::sys::process::realtime_ns;
 use crate::sys::regs::Regs;
 use crate::sys::regs::index::RAX;
+use crate::sys::{abi, procfs};
 use crate::syscall::ProcessMemory;
 use crate::syscall::Resume;
+use crate::syscall::interrupted::codes::give_result;
 use crate::syscall::interrupted::timeouts::sleeps_for;
 use crate::wire::channel::stub_of;
 
@@ -93,4 +95,61 @@ pub fn go_in(replaced: &Replaced, program: &Program) -> io::Result<()> {
         tracee::set_regs(tid, &Regs::from_array(regs))?;
     }
     Ok(())
+}
+
+/// Lets a program go on that has become what it was.
+pub fn go_on(replaced: Replaced, program: &Program) -> io::Result<()> {
+    let tids = replaced.threads();
+    for (_, tid, regs) in woken(tids[0], program.threads.iter().zip(tids), &program.actions)? {
+        tracee::set_regs(tid, &Regs::from_array(regs))?;
+    }
+    replaced.go_on()
+}
+
+/// The threads, by their images and present numbers, whose calls fail for a signal that has come while they stood still; and the registers for that. Its
+/// handler would otherwise run in front of the call, which may then wait for ever.
+pub fn woken<'t>(
+    pid: i32,
+    threads: impl Iterator<Item = (&'t Thread, i32)>,
+    actions: &[[u64; 4]],
+) -> io::Result<Vec<(&'t Thread, i32, [u64; 27])>> {
+    let (mut found, mut taken) = (Vec::new(), 0);
+    for (thread, tid) in threads {
+        // One for the process is for the first thread that lets it in.
+        let shared = !taken;
+        taken |= !thread.mask;
+        let mut regs = thread.registers()?;
+        let waits = |(nr, _): &(u64, i64)| {
+            let is_transfer = matches!(thread.resume, Resume::Written { .. });
+            !is_transfer && !filter::may_ask(*nr, &Regs::from_array(regs).args())
+        };
+        let Some((_, code)) = thread.interrupted.filter(waits) else {
+            continue;
+        };
+        let status = procfs::status(tid)?;
+        let its = (status.pending | status.shared_pending & shared) & !thread.mask;
+        let mut signals = (1..).zip(actions);
+        if signals
+            .any(|(signo, action)| its & abi::bit(signo) != 0 && interrupts(signo, action, code))
+        {
+            if let Resume::TimeLeft { .. } = thread.resume {
+                transfers_back::close(pid, thread.stub)?;
+            }
+            give_result(&mut regs, -i64::from(abi::EINTR));
+            found.push((thread, tid, regs));
+        }
+    }
+    Ok(found)
+}
+
+/// Whether a signal with this action has a call fail that the kernel has interrupted with this code.
+fn interrupts(signo: i32, [handler, flags, ..]: &[u64; 4], code: i64) -> bool {
+    const IGNORES: u64 = 1;
+    *handler > IGNORES
+        && match -code {
+            abi::ERESTARTNOINTR => false,
+            // A child that has ended meanwhile has most likely brought what is waited for, which would have come first.
+            abi::ERESTARTSYS => flags & abi::SA_RESTART == 0 && signo != abi::SIGCHLD,
+            _ => true,
+        }
 }
