@@ -16,7 +16,7 @@ cd $MOSIX_ROOT
 [ $(id -u) = 0 ] || unshare -Urpf --mount-proc true || { echo "Numbers of processes cannot be chosen here."; finish; exit; }
 python=$(python)
 save() { mosmigrate --wait $1 ${2:-checkpoint} >$MOSIX_ROOT/said 2>&1; }
-saved() { save "$@" || fail "it is not saved: $(cat $MOSIX_ROOT/said)"; }
+saved() { save "$@" || fail "it is not saved: $(cat $MOSIX_ROOT/said errors 2>/dev/null)"; }
 goes_on() { known $1 || ! kill -0 $1 || [ -s errors ]; }
 try() {
     touch go; "$@" >native 2>/dev/null </dev/null; status=$?
@@ -285,6 +285,24 @@ END
             ));
         }
     }
+}
+
+/// Nobody takes one of them away while they are being made, and an order that comes meanwhile is not lost behind another.
+#[test]
+fn they_go_on_while_all_is_shaken() {
+    let text = r#"
+        mosrun --tree -C $PWD/keep sh -c 'for n in 1 2 3 4 5; do sleep 1000 & all="$all $!"; done; touch mark; until [ -e go ]; do :; done
+            kill $all; for pid in $all; do wait $pid; echo $?; done' >out & p=$!
+        until_ok test -e mark
+        for number in 1 2 3 4; do
+            saved $p chkexit; wait $p
+            mosrun -R keep.$number 2>errors & p=$!
+            until_ok goes_on $p; known $p || fail "$(cat errors)"
+        done
+        touch go; wait $p || fail "status $?: $(cat errors)"
+        [ "$(xargs <out)" = "143 143 143 143 143" ] || fail "$(cat out)"
+        "#;
+    scripts::balanced(&["-n", "3", "--shake", "100"], &format!("{PRELUDE}{text}"));
 }
 
 #[test]

@@ -73,6 +73,8 @@ fn restart_here(
         ..Options::default()
     };
     let until_then = launch::enter_until(&options, beyond)?;
+    // Within an older tree, nothing else keeps its children here until they are what they were.
+    interface_open("lock", 1, 1)?;
     reopen::open(&saved, others)?;
     let (waiting, attendant) = {
         let nursery = Nursery::new(&saved.tree, files)?;

@@ -218,7 +218,7 @@ impl Warden {
                     self.ledger.used_by_threads(pid, threads);
                     self.comes_home(pid, nmigs);
                 }
-                FromMover::Becomes { pid, settings } => self.becomes(pid, settings),
+                FromMover::Becomes { pid, settings } => self.becomes(id, pid, settings),
                 FromMover::Attends { pid, first } => self.attends(pid, first),
                 FromMover::Result(outcome) => {
                     self.mover_result(id, outcome);
@@ -349,6 +349,10 @@ impl Warden {
         }
         self.order_again(mover.pid);
         self.let_return(mover.pid);
+        if !mover.freezes {
+            // It has restarted them.
+            mover.others.iter().for_each(|pid| self.order_again(*pid));
+        }
     }
 
     /// A move is over.

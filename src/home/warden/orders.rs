@@ -33,9 +33,9 @@ impl Warden {
         if proc.moving.is_some() {
             return self.order_later(pid, moving);
         }
-        let mosrun = self.launch.is_some() && pid == self.root && moving.start.is_none();
+        let mosrun = self.launch.is_some() && moving.start.is_none();
         if mosrun || held {
-            // It becomes its program now, or is on its way home and its mover still holds it.
+            // It becomes its program now, as all do of a job that is restarted; or it is on its way home and its mover still holds it.
             proc.moving = Some(moving);
             return;
         }

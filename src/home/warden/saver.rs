@@ -158,9 +158,12 @@ impl Warden {
         Response::Value(0)
     }
 
-    /// It is that program now, with these settings.
-    pub fn becomes(&mut self, pid: i32, settings: Settings) {
+    /// A mover has it become that program, with these settings: orders wait for its end.
+    pub fn becomes(&mut self, mover: u64, pid: i32, settings: Settings) {
         self.know(pid);
+        if let Some(mover) = self.movers.get_mut(&mover).filter(|it| it.pid != pid) {
+            mover.others.push(pid);
+        }
         if let Some(proc) = self.procs.get_mut(&pid) {
             proc.saves = Saves::of(pid, &settings);
             // By their number the moves of this process are told apart.
@@ -177,7 +180,7 @@ impl Warden {
         };
         (proc.attends, proc.settings.locked) = (Some(first), true);
         // What it was told to do waits for that.
-        if let Some(moving) = proc.moving.take() {
+        for moving in [proc.moving.take(), proc.next.take()].into_iter().flatten() {
             self.know(first);
             self.order(first, moving);
         }

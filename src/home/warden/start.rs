@@ -19,12 +19,12 @@ impl Warden {
     /// mosrun has become its program.
     pub fn launched(&mut self) {
         self.launch = None;
-        let Some(proc) = self.procs.get_mut(&self.root) else {
-            return;
-        };
         // What was ordered before; a start is under way by itself.
-        if let Some(early) = proc.moving.take_if(|moving| moving.start.is_none()) {
-            self.order(self.meant(self.root), early);
+        let early = self.procs.iter_mut().filter_map(|(pid, proc)| {
+            Some((*pid, proc.moving.take_if(|moving| moving.start.is_none())?))
+        });
+        for (pid, moving) in early.collect::<Vec<_>>() {
+            self.order(self.meant(pid), moving);
         }
     }
 
