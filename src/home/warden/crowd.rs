@@ -42,6 +42,8 @@ impl Warden {
     fn another_place(&self, pid: i32) -> Option<Target> {
         let proc = self.procs.get(&pid)?;
         if proc.native
+            // New ones would leave as fast as the others come home.
+            || self.gathering.is_some()
             || proc.attends.is_some()
             || proc.moving.is_some()
             || proc.frozen != Frozen::No
