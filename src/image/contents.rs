@@ -20,7 +20,6 @@ const POPULATED: u32 = 16 << 10;
 impl GuestBuilder {
     /// Contents of the process itself.
     pub(super) fn write(&mut self, addr: u64, data: &[u8]) -> io::Result<()> {
-        self.owners.look(data);
         let place = self.place_of(addr, data.len() as u64)?;
         match place.kind {
             Kind::Vdso => {

@@ -20,7 +20,7 @@ pub mod vdso;
 pub mod way_back;
 
 // Transport: contents of memory on their way to a node or a file.
-pub mod ahead;
+mod ahead;
 pub mod copier;
 pub mod depot;
 pub mod eager;

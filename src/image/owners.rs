@@ -1,8 +1,12 @@
 //! Threads that have a lock by their number. The GNU C library writes it into some kinds of locks, and knows by it later who has them. So where such a
 //! thread goes on with another number, its library must keep the former one.
 
+use std::io::{self, Read};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
 use crate::image::Thread;
 use crate::sys::mem::word32;
+use crate::sys::pagemap::PAGE;
 use crate::sys::regs::NO_CALL;
 use crate::sys::regs::index::ORIG_RAX;
 
@@ -12,12 +16,9 @@ const LOCK: usize = 40;
 const OWNER: usize = 8;
 const WRITER: usize = 24;
 
-/// Finds them while memory goes by.
-#[derive(Debug, Default)]
-pub struct Owners {
-    /// Threads of which no lock has been seen, in ascending order.
-    free: Vec<u32>,
-}
+/// Threads of which no lock has been seen, in ascending order.
+#[derive(Clone)]
+pub struct Owners(Arc<Mutex<Vec<u32>>>);
 
 impl Owners {
     /// For these threads. One with its number in a register may be taking a lock.
@@ -25,29 +26,59 @@ impl Owners {
         let free = threads.filter(|thread| !is_in_registers(thread));
         let mut free: Vec<u32> = free.map(|thread| thread.tid as u32).collect();
         free.sort_unstable();
-        Owners { free }
+        Owners(Arc::new(Mutex::new(free)))
     }
 
-    /// Looks at whole pages.
-    pub fn look(&mut self, bytes: &[u8]) {
-        let (Some(&least), Some(&most)) = (self.free.first(), self.free.last()) else {
-            return;
-        };
-        let (words, _) = bytes.as_chunks::<8>();
-        for (at, word) in words.iter().enumerate() {
-            let number = u64::from_le_bytes(*word) as u32;
-            if number.wrapping_sub(least) <= most - least
-                && let Ok(found) = self.free.binary_search(&number)
-                && is_in_lock(bytes, at * 8)
-            {
-                self.free.remove(found);
-            }
-        }
+    /// Looks for their locks in what is read of `memory`, where that gives whole pages.
+    pub fn in_passing<R: Read>(&self, memory: R) -> Passing<R> {
+        Passing(memory, self.clone())
     }
 
     /// Whether it is one of them, and has no lock.
     pub fn is_free(&self, tid: i32) -> bool {
-        self.free.contains(&(tid as u32))
+        self.free().contains(&(tid as u32))
+    }
+
+    fn free(&self) -> MutexGuard<'_, Vec<u32>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Memory, and who looks at it.
+pub struct Passing<R>(R, Owners);
+
+impl<R: Read> Read for Passing<R> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let len = self.0.read(bytes)?;
+        if len.is_multiple_of(PAGE as usize) {
+            look(&mut self.1.free(), &bytes[..len]);
+        }
+        Ok(len)
+    }
+}
+
+/// Takes those from `free` that have a lock in these pages.
+fn look(free: &mut Vec<u32>, pages: &[u8]) {
+    let (Some(&least), Some(&most)) = (free.first(), free.last()) else {
+        return;
+    };
+    let number = |word: &[u8; 8]| u64::from_le_bytes(*word) as u32;
+    let is_near = |word: &[u8; 8]| number(word).wrapping_sub(least) <= most - least;
+    let (lines, _) = pages.as_chunks::<8>().0.as_chunks::<8>();
+    for (line, words) in lines.iter().enumerate() {
+        // Written out, this takes a third of the time.
+        let [a, b, c, d, e, f, g, h] = words;
+        let any = |a, b, c, d| is_near(a) || is_near(b) || is_near(c) || is_near(d);
+        if !any(a, b, c, d) && !any(e, f, g, h) {
+            continue;
+        }
+        for (at, word) in (line * words.len()..).zip(words) {
+            if let Ok(found) = free.binary_search(&number(word))
+                && is_in_lock(pages, at * word.len())
+            {
+                free.remove(found);
+            }
+        }
     }
 }
 
@@ -101,12 +132,10 @@ mod tests {
         let mut page = vec![0; 128];
         page.extend(words.iter().flat_map(|word| word.to_le_bytes()));
         page.resize(4096, 0);
-        let mut owners = Owners {
-            free: vec![600, 700, 800],
-        };
-        owners.look(&page);
-        assert!(owners.is_free(600) && owners.is_free(800));
-        owners.is_free(700)
+        let mut free = vec![600, 700, 800];
+        look(&mut free, &page);
+        assert!(free.contains(&600) && free.contains(&800));
+        free.contains(&700)
     }
 
     #[test]

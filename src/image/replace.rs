@@ -7,6 +7,7 @@ use std::io::{self, Read};
 
 use serde::{Deserialize, Serialize};
 
+use crate::image::ahead::Ahead;
 use crate::image::alarms::Alarms;
 use crate::image::backing::Backings;
 use crate::image::gadget::{Chore, SCRATCH, run_list};
@@ -118,9 +119,12 @@ impl Replaced {
 pub fn replace(
     pid: i32,
     replacement: Replacement<'_>,
-    memory: &mut impl Read,
+    memory: impl Read + Send + 'static,
 ) -> io::Result<Replaced> {
     let program = replacement.program;
+    let owners = Owners::among(program.threads.iter().filter(|thread| thread.tid != pid));
+    // The thread that reads has time to spare.
+    let mut memory = Ahead::new(owners.in_passing(memory))?;
     let places = layout::places(program)?;
     let files = Backings::new(areas::files(&program.areas), &[])?;
     let empty = Empty {
@@ -131,7 +135,6 @@ pub fn replace(
     let mut builder = GuestBuilder::of(empty, program, places, (files, Gate::new()?))?;
     let [data, space] = program.memory_limits;
     builder.limits = [(RLIMIT_DATA, data), (RLIMIT_AS, space)];
-    builder.owners = Owners::among(program.threads.iter().filter(|thread| thread.tid != pid));
     if let Err(error) = builder.seize() {
         // It is as it was.
         builder.empty = Empty::default();
@@ -139,7 +142,7 @@ pub fn replace(
     }
     let filled = builder
         .clear_and_map(program)
-        .and_then(|()| builder.receive(memory));
+        .and_then(|()| builder.receive(&mut memory));
     if filled.is_err()
         && let Ok(injector) = builder.injector()
     {
@@ -147,11 +150,11 @@ pub fn replace(
         let _ = injector.call(abi::SYS_EXIT_GROUP, [NOT_STARTED as u64, 0, 0, 0, 0, 0]);
     }
     filled?;
-    builder.run_here(replacement)
+    builder.run_here(replacement, &owners)
 }
 
 impl GuestBuilder {
-    fn run_here(mut self, replacement: Replacement<'_>) -> io::Result<Replaced> {
+    fn run_here(mut self, replacement: Replacement<'_>, owners: &Owners) -> io::Result<Replaced> {
         let Replacement {
             program, threads, ..
         } = replacement;
@@ -177,7 +180,7 @@ impl GuestBuilder {
             .iter()
             .zip(std::iter::once(&pid).chain(&others))
         {
-            if self.owners.is_free(thread.tid) {
+            if owners.is_free(thread.tid) {
                 renumber(pid, thread.clear_tid, (thread.tid, *tid))?;
             }
         }

@@ -30,7 +30,6 @@ use crate::image::gadget::{self, Chore, SCRATCH, run_list};
 use crate::image::gate::Gate;
 use crate::image::layout::{self, Backed, Plot};
 use crate::image::marks::Marks;
-use crate::image::owners::Owners;
 use crate::image::pull::Puller;
 use crate::image::ranges::Range;
 use crate::image::sandbox::{self, Empty, Numbers};
@@ -141,8 +140,6 @@ pub struct GuestBuilder {
     /// Anonymous memory that earlier rounds have been about, as far as it is kept.
     pub(super) earlier: Vec<Range>,
     pub(super) threads: Vec<Thread>,
-    /// Of those that may get another number.
-    pub(super) owners: Owners,
     pub(super) actions: Vec<[u64; 4]>,
     pub(super) mm: MmLayout,
     /// Soft limits of data and of the address space.
@@ -234,7 +231,6 @@ impl GuestBuilder {
             came: Vec::new(),
             earlier: Vec::new(),
             threads: program.threads.clone(),
-            owners: Owners::default(),
             actions: program.actions.clone(),
             mm: program.mm,
             limits: limits(program, &places),

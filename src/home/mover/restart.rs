@@ -9,7 +9,6 @@ use crate::home::mover::{FromMover, register};
 use crate::home::saved::tree::record::SavedTree;
 use crate::home::saved::{Checkpoint, Saved};
 use crate::image::Program;
-use crate::image::ahead::Ahead;
 use crate::image::replace::{self, Replacement, Shared};
 use crate::migrate::fault;
 use crate::sys::locks::Lock;
@@ -102,7 +101,7 @@ fn restart_one(pid: i32, saved: Saved, warden: &mut UnixStream, here: &Cpu) -> i
         numbers: false,
         stubs: lasting::stubs_for(&program),
     };
-    let replaced = replace::replace(pid, replacement, &mut Ahead::new(saved.memory()?)?)?;
+    let replaced = replace::replace(pid, replacement, saved.memory()?)?;
     lasting::go_in(&replaced, &program)?;
     lasting::go_on(replaced, &program)
 }
@@ -146,8 +145,7 @@ fn restart_tree(
             stubs: lasting::stubs_for(program),
         };
         let of = |error: io::Error| io::Error::new(error.kind(), format!("process {pid}: {error}"));
-        let replaced =
-            replace::replace(pid, replacement, &mut Ahead::new(saved.memory(at)?)?).map_err(of)?;
+        let replaced = replace::replace(pid, replacement, saved.memory(at)?).map_err(of)?;
         lasting::go_in(&replaced, program).map_err(of)?;
         stand.push((replaced, program));
     }
