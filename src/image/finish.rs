@@ -25,7 +25,6 @@ const SYS_MMAP: u64 = 9;
 const SYS_MPROTECT: u64 = 10;
 const SYS_RT_SIGACTION: u64 = 13;
 const SYS_CLOSE: u64 = 3;
-const SYS_SETRLIMIT: u64 = 160;
 const SYS_SIGALTSTACK: u64 = 131;
 const SYS_GETPID: u64 = 39;
 const SYS_CLONE: u64 = 56;
@@ -349,7 +348,7 @@ impl GuestBuilder {
         calls.extend(self.thread_calls(&first)?);
         for ((resource, _), at) in self.limits.iter().zip(limits) {
             let args = [u64::from(*resource), at, 0, 0, 0, 0];
-            calls.push(Chore::must("set a limit", SYS_SETRLIMIT, args));
+            calls.push(Chore::must("set a limit", abi::SYS_SETRLIMIT, args));
         }
         calls.extend(words::calls(&self.words));
         calls.extend(closed.iter().map(|(first, last)| {

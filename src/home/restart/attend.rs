@@ -115,10 +115,13 @@ impl Drop for Attendant {
 fn end_as(ended: Ended) -> i32 {
     match ended {
         Ended::Exited(status) => status,
-        Ended::Killed(signal) => {
-            let _ = process::reset_signals();
-            let _ = process::kill(process::pid(), signal);
-            128 + signal
-        }
+        Ended::Killed(signal) => end_by(signal),
     }
+}
+
+/// Ends this process by a signal. Should that not end it, the status that this gives says the same.
+pub fn end_by(signal: i32) -> i32 {
+    let _ = process::reset_signals();
+    let _ = process::kill(process::pid(), signal);
+    128 + signal
 }

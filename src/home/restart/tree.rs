@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::apart;
 use super::asking::{Others, ask};
-use super::attend::Attendant;
+use super::attend::{Attendant, end_by};
 use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
 use crate::home::mover::restart::ARE_THERE;
@@ -298,9 +298,7 @@ fn end_as(status: i32) -> i32 {
         0 => status >> 8 & 0xff,
         signal => {
             let _ = limits::set_own(limits::RLIMIT_CORE, (0, 0));
-            let _ = process::reset_signals();
-            let _ = process::kill(process::pid(), signal);
-            128 + signal
+            end_by(signal)
         }
     }
 }
