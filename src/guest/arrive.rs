@@ -99,10 +99,7 @@ pub fn run(
     // The sender needs no word once the deputy is ours, unless it has more to send; it may be gone.
     let _ = write_frame(&mut conn, &Started::Yes);
     guest.desk().tell_running();
-    if let Err(error) = guest
-        .open_window(conn, from)
-        .and_then(|()| start(&mut guest))
-    {
+    if let Err(error) = guest.open_window(conn, from).and_then(|()| guest.start()) {
         guest.tell_left();
         return Err(error);
     }
@@ -283,27 +280,29 @@ fn own(guest: &mut Guest) -> io::Result<()> {
     threads.try_for_each(|thread| thread.deputy.settle())
 }
 
-/// Lets the guest run.
-fn start(guest: &mut Guest) -> io::Result<()> {
-    for t in 0..guest.threads.len() {
-        guest.threads[t].finds_removed()?;
-        let thread = &mut guest.threads[t];
-        if thread.rseq_at_home && thread.deputy.give_up_rseq(thread.rseq)? {
-            thread.rseq_at_home = false;
+impl Guest {
+    /// Lets one that has arrived run.
+    pub fn start(&mut self) -> io::Result<()> {
+        for t in 0..self.threads.len() {
+            self.threads[t].finds_removed()?;
+            let thread = &mut self.threads[t];
+            if thread.rseq_at_home && thread.deputy.give_up_rseq(thread.rseq)? {
+                thread.rseq_at_home = false;
+            }
+            self.give_time_left(t)?;
+            if !self.holds_all_back(t)? {
+                self.sync_mask(t)?;
+            }
+            for info in std::mem::take(&mut self.meta.program.threads[t].pending) {
+                let info = Box::new(
+                    info.try_into()
+                        .map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?,
+                );
+                self.signal_from_home(t, info)?;
+            }
+            self.take_queued_signals(t)?;
         }
-        guest.give_time_left(t)?;
-        if !guest.holds_all_back(t)? {
-            guest.sync_mask(t)?;
-        }
-        for info in std::mem::take(&mut guest.meta.program.threads[t].pending) {
-            let info = Box::new(
-                info.try_into()
-                    .map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?,
-            );
-            guest.signal_from_home(t, info)?;
-        }
-        guest.take_queued_signals(t)?;
+        fault::point("target.running")?;
+        (0..self.threads.len()).try_for_each(|t| self.go_on(t, 0))
     }
-    fault::point("target.running")?;
-    (0..guest.threads.len()).try_for_each(|t| guest.go_on(t, 0))
 }

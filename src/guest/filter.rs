@@ -14,8 +14,8 @@ const CLOCK_PROCESS_CPUTIME_ID: u32 = 2;
 const UNMAPPING: [u64; 2] = [abi::SYS_MMAP, abi::SYS_MUNMAP];
 
 /// What a host makes in a guest by the page of code that is its own there ([`gadget`](crate::image::gadget)), and what the kernel of the guest may do for
-/// it. A program that jumps there has no descriptors but of its private files, and nothing but its own memory to change.
-const OURS: [u64; 11] = [
+/// it. A program that jumps there has no descriptors but of its private files, and nothing but its own memory and handlers to change.
+const OURS: [u64; 13] = [
     abi::SYS_MMAP,
     abi::SYS_MUNMAP,
     abi::SYS_MREMAP,
@@ -27,6 +27,8 @@ const OURS: [u64; 11] = [
     abi::SYS_EXECVEAT,
     abi::SYS_PKEY_ALLOC,
     abi::SYS_PKEY_FREE,
+    abi::SYS_RT_SIGACTION,
+    abi::SYS_SET_TID_ADDRESS,
 ];
 
 /// Whether the kernel of every guest makes this call without the host.

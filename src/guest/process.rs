@@ -25,6 +25,7 @@ use crate::guest::names::Names;
 use crate::guest::openings::LastOpened;
 use crate::guest::post::Post;
 use crate::guest::readahead::Readahead;
+use crate::guest::template::Template;
 use crate::guest::thread::{Phase, Thread};
 use crate::guest::trail::Trail;
 use crate::guest::weight::Weight;
@@ -137,6 +138,8 @@ pub struct Guest {
     pub bypass: Bypass,
     pub informed: Informed,
     pub post: Post,
+    /// From which the next guest in its place is made.
+    pub template: Option<Template>,
 }
 
 impl Guest {
@@ -192,6 +195,7 @@ impl Guest {
             trail,
             foreseen: Foreseen::default(),
             post: Post::default(),
+            template: None,
             bypass: Bypass::default(),
             informed: Informed::at(Instant::now()),
         }

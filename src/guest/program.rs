@@ -6,8 +6,8 @@ use std::io;
 
 use crate::guest::files::FileFacts;
 use crate::guest::process::Guest;
-use crate::guest::successors::LONGEST;
 use crate::guest::thread::Awaits;
+use crate::image::successor::LONGEST;
 use crate::migrate::deputy::listed::{Given, ListedCall};
 use crate::sys::abi;
 use crate::sys::seccomp::Notification;

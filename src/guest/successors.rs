@@ -4,7 +4,7 @@
 //! Until the new program makes its first call, home has the way back to its beginning: whatever fails, it runs there.
 
 use std::io;
-use std::os::fd::{AsFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 
 use crate::guest::files::FileMaps;
@@ -12,8 +12,8 @@ use crate::guest::heard::Heard;
 use crate::guest::memory::Marked;
 use crate::guest::process::{Beginning, Ending, Guest};
 use crate::guest::thread::{Call, Thread};
-use crate::image::successor::{Successor, actions_after, take_over};
-use crate::image::{self, FileArea, Meta, areas};
+use crate::image::successor::{LONGEST, Successor, actions_after, lay_out, take_over};
+use crate::image::{self, FileArea, Meta, Program, areas};
 use crate::migrate::fault;
 use crate::migrate::mirror::mirrored_all;
 use crate::sys::abi;
@@ -26,10 +26,17 @@ use crate::wire::control::HomeFile;
 use crate::wire::ctl::SUCCESSOR_AT;
 use crate::wire::frame::{LIMIT, read_frame};
 
-/// Longer programs have their contents sent as they are used, by a mover.
-pub const LONGEST: u64 = 64 << 20;
 /// Bytes of a file that are read at once.
 const PART: u64 = 256 << 10;
+
+/// What a process has been given to become another program.
+pub struct Handed {
+    /// Its descriptors of the smallest program, and of the files that it is to map.
+    pub seed: RawFd,
+    pub fds: Vec<RawFd>,
+    /// Those files, by their inodes here.
+    pub names: Vec<(u64, FileArea)>,
+}
 
 impl Guest {
     /// Whether a program can take its place.
@@ -75,26 +82,9 @@ impl Guest {
         let mut meta = successor.image(&self.meta);
         meta.check()?;
         fault::point("exec.image")?;
-        let found = areas::files(&meta.program.areas);
-        if found.len() != successor.files.len() {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        let mut files = Vec::with_capacity(found.len());
-        for (area, file) in found.into_iter().zip(&successor.files) {
-            let home = self.meta.seat.home.node;
-            let contents = self.contents_of(&area.path, HomeFile { home, ..*file })?;
-            files.push((area, contents));
-        }
-        let seed = self.machine.seed.as_ref().ok_or_else(gone)?;
-        let (listener, id) = (&self.machine.listener, notification.id);
-        let seed = listener.add_fd(id, seed.as_fd(), None, false, false)?;
-        let given = files
-            .iter()
-            .map(|(_, contents)| listener.add_fd(id, contents.as_fd(), None, false, false));
-        let given: Vec<RawFd> = given.collect::<io::Result<_>>()?;
-        if !self.take_out(0, notification)? {
+        let Some(handed) = self.hand_files(notification, &meta.program, &successor.files)? else {
             return Ok(());
-        }
+        };
         let old = &self.threads[0];
         meta.program.threads[0] = image::Thread {
             mask: old.mask,
@@ -103,11 +93,40 @@ impl Guest {
             ..std::mem::take(&mut meta.program.threads[0])
         };
         let task = Stopped::known(old.tid);
-        take_over(task, seed, &meta, &given, &successor.pieces)?;
+        let injector = lay_out(task, handed.seed, &meta.program, &handed.fds)?;
+        take_over(injector, &meta.program.threads[0], &successor.pieces)?;
         fault::point("exec.built")?;
-        let names = files.into_iter();
-        let names = names.map(|(area, contents)| Ok((contents.inode()?, area)));
-        self.go_on_as(meta, names.collect::<io::Result<_>>()?)
+        self.go_on_as(meta, handed.names)
+    }
+
+    /// Gives its process, which waits in a call, the `files` of a program, and takes it out of that call. `None`: it has ended.
+    pub fn hand_files(
+        &mut self,
+        waits: &Notification,
+        program: &Program,
+        files: &[HomeFile],
+    ) -> io::Result<Option<Handed>> {
+        let found = areas::files(&program.areas);
+        if found.len() != files.len() {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let machine = Arc::clone(&self.machine);
+        let give =
+            |file: BorrowedFd<'_>| machine.listener.add_fd(waits.id, file, None, false, false);
+        let mut all = Vec::with_capacity(found.len());
+        for (area, file) in found.iter().zip(files) {
+            let home = self.meta.seat.home.node;
+            all.push(self.contents_of(&area.path, HomeFile { home, ..*file })?);
+        }
+        let inodes = all.iter().map(Backing::inode);
+        let inodes: Vec<u64> = inodes.collect::<io::Result<_>>()?;
+        let fds = all.iter().map(|contents| give(contents.as_fd()));
+        let handed = Handed {
+            seed: give(machine.seed.as_ref().ok_or_else(gone)?.as_fd())?,
+            fds: fds.collect::<io::Result<_>>()?,
+            names: inodes.into_iter().zip(found).collect(),
+        };
+        Ok(self.take_out(0, waits)?.then_some(handed))
     }
 
     /// The contents of a file that the program maps: those that this node has, or from home.

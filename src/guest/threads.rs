@@ -241,23 +241,8 @@ impl Guest {
     /// The thread or process here, stopped, with the registers of the program's new one; its number here.
     pub fn twin(&mut self, t: usize, asked: &Fork, number: i32) -> io::Result<i32> {
         let parent = self.threads[t].tid;
-        let mut injector = Injector::new(Stopped::known(parent), gadget(self.meta.program.stub))?;
-        let args = [
-            asked.flags | asked.exit_signal,
-            asked.stack,
-            asked.parent_tid,
-            asked.child_tid,
-            asked.tls,
-            0,
-        ];
-        let machine = &self.machine;
-        let given = machine.numbered(number, || {
-            machine.call_through(&self.inbox, &mut injector, abi::SYS_CLONE, args)
-        })?;
-        let tid = injector.take_child().ok_or(io::ErrorKind::NotFound)?;
-        injector.finish()?;
-        wait_stop(tid)?;
-        if given as i32 != number {
+        let (tid, given) = self.cloned(parent, asked, number)?;
+        if given != number {
             self.numbered = false;
             for (flag, whose, place) in [
                 (fork::CLONE_PARENT_SETTID, parent, asked.parent_tid),
@@ -278,6 +263,27 @@ impl Guest {
         thread.set_regs(&regs)?;
         thread.set_sigmask(self.threads[t].mask)?;
         Ok(tid)
+    }
+
+    /// Has a stopped thread make another one, or a process, which stops as well: its number here, and the one that it knows of, which is `number` if that can be.
+    pub fn cloned(&self, parent: i32, asked: &Fork, number: i32) -> io::Result<(i32, i32)> {
+        let mut injector = Injector::new(Stopped::known(parent), gadget(self.meta.program.stub))?;
+        let args = [
+            asked.flags | asked.exit_signal,
+            asked.stack,
+            asked.parent_tid,
+            asked.child_tid,
+            asked.tls,
+            0,
+        ];
+        let machine = &self.machine;
+        let given = machine.numbered(number, || {
+            machine.call_through(&self.inbox, &mut injector, abi::SYS_CLONE, args)
+        })?;
+        let tid = injector.take_child().ok_or(io::ErrorKind::NotFound)?;
+        injector.finish()?;
+        wait_stop(tid)?;
+        Ok((tid, given as i32))
     }
 
     /// `exit` of one of several threads: at home first.

@@ -1,5 +1,5 @@
 //! Where a guest has ended, the next program can begin: its host waits for that a little, with a process that has nothing left of the former program, and
-//! makes the next one of it.
+//! makes the next one of it. Where a young process has moved in, that is its template.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -13,10 +13,13 @@ use crate::guest::heard::Heard;
 use crate::guest::inbox::Inbox;
 use crate::guest::memory::Marked;
 use crate::guest::process::{Beginning, Guest};
+use crate::guest::stop::alive;
+use crate::guest::template::Template;
 use crate::guest::thread::{Phase, Thread};
 use crate::image::attributes::words::{self, Of};
 use crate::image::calls::Question;
 use crate::image::successor::{Successor, clear};
+use crate::image::young::Young;
 use crate::image::{self, HomeId, Logbook, Meta, Program, Seat, capture};
 use crate::migrate::deputy::{Deputy, StubFrame};
 use crate::migrate::mirror::mirrored_all;
@@ -28,11 +31,16 @@ use crate::sys::ptrace::Stopped;
 use crate::sys::seccomp::Notification;
 use crate::sys::tracked;
 use crate::syscall::fork::{CLONE_PARENT, Fork};
-use crate::wire::ctl::{KEPT, NEVER, SUCCESSOR_AT, VACANT};
+use crate::wire::ctl::{FOR_YOUNG, IS_YOUNG, KEPT, NEVER, SUCCESSOR_AT, VACANT};
 use crate::wire::frame::{LIMIT, read_frame};
 
 /// How long the next program is waited for.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Whose process comes, where others reach it, and its deputy.
+type Coming = (HomeId, Arc<Mutex<Desk>>, Deputy);
+/// Of what its guest is made: the images of its thread and of all else, and the rest likewise.
+type Parts<'a> = (&'a image::Thread, Meta, Arc<Mutex<Desk>>, Deputy);
 
 impl Guest {
     /// Its process is about to end: whether home keeps the channel for another program.
@@ -43,7 +51,11 @@ impl Guest {
         }
         let node = u64::from(u32::from(self.machine.me));
         let deputy = &mut self.threads[t].deputy;
-        let answer = deputy.ask_warden(VACANT, 0, node << 32 | deputy.channel_fd as u64)?;
+        let answer = deputy.ask_warden(
+            VACANT,
+            FOR_YOUNG.into(),
+            node << 32 | deputy.channel_fd as u64,
+        )?;
         if answer <= NEVER {
             self.machine.has_followers.store(false, Ordering::Relaxed);
         }
@@ -66,25 +78,59 @@ impl Guest {
         let Phase::InCall(call) = self.threads[0].phase() else {
             return Ok(None);
         };
-        let (notification, stub) = (call.notification, self.meta.program.stub);
+        let notification = call.notification;
         // First of all: home asks at once whether there is room here for its next program.
         *self.desk() = Desk::quiet(self.meta.seat.home.clone());
-        let machine = Arc::clone(&self.machine);
-        let seed = machine.seed.as_ref().ok_or_else(gone)?;
-        let seed = machine
-            .listener
-            .add_fd(notification.id, seed.as_fd(), None, false, false)?;
-        if !self.take_out(0, &notification)? {
-            return Ok(None);
+        let template = self.template.take();
+        match &template {
+            Some(_) => alive(tracee::kill(self.group))?,
+            None if self.is_cleared(&notification)? => {}
+            None => return Ok(None),
         }
-        clear(Stopped::known(self.group), seed, stub)?;
-        machine.rests(&self.inbox);
+        self.machine.rests(&self.inbox);
 
         let Some(told) = self.next_is_there()? else {
             return Ok(None);
         };
-        let (pid, len) = ((told >> 32) as i32, told & u64::from(u32::MAX));
-        self.follower(pid, len).map(Some)
+        let (pid, len) = ((told >> 32) as i32, told & (IS_YOUNG - 1));
+        let is_young = told & IS_YOUNG != 0;
+        // Its deputy has the channel when it has answered by that.
+        if is_young && self.next_is_there()?.is_none() {
+            return Ok(None);
+        }
+        let home = HomeId {
+            pid,
+            ..self.meta.seat.home.clone()
+        };
+        let desk = Arc::new(Mutex::new(Desk::quiet(home.clone())));
+        let channel = self.threads[0].deputy.end().try_clone_to_owned()?;
+        let deputy = Deputy::new(channel, self.meta.program.stub, 0);
+        let mut deputy = deputy.attended(Arc::<Mutex<Desk>>::clone(&desk))?;
+        let told = deputy.read_memory(self.meta.program.stub + SUCCESSOR_AT, len)?;
+        match is_young {
+            true => self.young(
+                &read_frame(&mut &told[..], LIMIT)?,
+                (home, desk, deputy),
+                template,
+            ),
+            false => self.follower(
+                &read_frame(&mut &told[..], LIMIT)?,
+                (home, desk, deputy),
+                template,
+            ),
+        }
+        .map(Some)
+    }
+
+    /// Leaves its process, which waits in a call, nothing of its program; false: it has ended.
+    fn is_cleared(&mut self, waits: &Notification) -> io::Result<bool> {
+        let (seed, listener) = (&self.machine.seed, &self.machine.listener);
+        let seed = seed.as_ref().ok_or_else(gone)?.as_fd();
+        let seed = listener.add_fd(waits.id, seed, None, false, false)?;
+        if !self.take_out(0, waits)? {
+            return Ok(false);
+        }
+        clear(Stopped::known(self.group), seed, self.meta.program.stub).map(|()| true)
     }
 
     /// What home says of the next program. What the former deputy has said late is for nobody.
@@ -102,22 +148,39 @@ impl Guest {
         Ok(None)
     }
 
-    /// The guest of process `pid`, of whose program home tells in so many bytes.
-    fn follower(&mut self, pid: i32, len: u64) -> io::Result<Guest> {
-        let home = HomeId {
-            pid,
-            ..self.meta.seat.home.clone()
-        };
-        let desk = Arc::new(Mutex::new(Desk::quiet(home.clone())));
-        let channel = self.threads[0].deputy.end().try_clone_to_owned()?;
-        let deputy = Deputy::new(channel, self.meta.program.stub, 0);
-        let mut deputy = deputy.attended(Arc::<Mutex<Desk>>::clone(&desk))?;
-        let told = deputy.read_memory(self.meta.program.stub + SUCCESSOR_AT, len)?;
-        let successor: Successor = read_frame(&mut &told[..], LIMIT)?;
+    /// The guest of a young process.
+    fn young(
+        &mut self,
+        young: &Young,
+        (home, desk, mut deputy): Coming,
+        template: Option<Template>,
+    ) -> io::Result<Guest> {
+        let mut meta = self.admits(young)?;
+        meta.seat.home = home;
+        let thread = meta.program.threads[0].clone();
+        deputy.channel_fd = thread.channel_fd;
+        let from = template.as_ref().map(|template| template.tid);
+        self.next_guest(from, (&thread, meta, desk, deputy), |next, waits| {
+            next.moves_in(waits, young, template)
+        })
+    }
+
+    /// The guest of a new program.
+    fn follower(
+        &mut self,
+        successor: &Successor,
+        (home, desk, mut deputy): Coming,
+        template: Option<Template>,
+    ) -> io::Result<Guest> {
         deputy.channel_fd = successor.thread.channel_fd;
         let actions = deputy.actions()?;
         self.must_be_like(&mut deputy)?;
         deputy.set_actions(&mirrored_all(&actions, self.meta.program.stub))?;
+        let thread = image::Thread {
+            tid: home.pid,
+            words: self.threads[0].words.clone(),
+            ..image::Thread::default()
+        };
         let meta = Meta {
             program: Program {
                 actions,
@@ -133,15 +196,31 @@ impl Guest {
                 ..self.meta.journey.clone()
             },
         };
+        let from = template.as_ref().map(|template| template.tid);
+        self.next_guest(from, (&thread, meta, desk, deputy), |next, waits| {
+            next.becomes(waits, successor)
+        })
+    }
+
+    /// A guest whose process is a copy of a template, or of this one's, and that is what `begin` makes of it while it waits in a call.
+    fn next_guest(
+        &mut self,
+        template: Option<i32>,
+        parts: Parts<'_>,
+        begin: impl FnOnce(&mut Guest, &Notification) -> io::Result<()>,
+    ) -> io::Result<Guest> {
         let inbox = Arc::new(Inbox::new()?);
-        let tid = self.new_process_here(pid)?;
+        let (from, pid) = (template.unwrap_or(self.group), parts.1.seat.home.pid);
+        self.machine.add(from, &self.inbox);
+        let (tid, given) = self.copy_of(from, pid)?;
+        self.numbered &= given == pid;
         let begun = self.machine.runs(&inbox).and_then(|()| {
             self.machine.add(tid, &inbox);
             let waits = self.awaits_program(tid, &inbox)?;
-            let mut next = self.in_place(tid, &inbox, (meta, desk, deputy))?;
+            let mut next = self.in_place(tid, &inbox, parts)?;
             let (me, nmigs) = (next.machine.me, next.meta.journey.nmigs);
             next.desk().has(tid, me, nmigs);
-            next.becomes(&waits, &successor)?;
+            begin(&mut next, &waits)?;
             next.desk().register();
             Ok(next)
         });
@@ -153,14 +232,14 @@ impl Guest {
         begun
     }
 
-    /// A process that has nothing of any program, stopped.
-    fn new_process_here(&mut self, pid: i32) -> io::Result<i32> {
+    /// A copy of a stopped process, which is a child of the host's as well: as [`Guest::cloned`].
+    pub fn copy_of(&self, process: i32, number: i32) -> io::Result<(i32, i32)> {
         let asked = Fork {
             flags: CLONE_PARENT,
             exit_signal: abi::SIGCHLD as u64,
             ..Fork::default()
         };
-        self.twin(0, &asked, pid)
+        self.cloned(process, &asked, number)
     }
 
     /// Has it wait in a call, by which it can be given files.
@@ -182,13 +261,8 @@ impl Guest {
         &self,
         tid: i32,
         inbox: &Arc<Inbox>,
-        (meta, desk, deputy): (Meta, Arc<Mutex<Desk>>, Deputy),
+        (image, meta, desk, deputy): Parts<'_>,
     ) -> io::Result<Guest> {
-        let image = image::Thread {
-            tid: meta.seat.home.pid,
-            words: self.threads[0].words.clone(),
-            ..image::Thread::default()
-        };
         Ok(Guest {
             reached_at: self.reached_at,
             lookout: self.lookout,
@@ -197,7 +271,7 @@ impl Guest {
                 inbox: Arc::clone(inbox),
                 desk,
                 group: tid,
-                threads: vec![Thread::arrived(&image, tid, deputy)],
+                threads: vec![Thread::arrived(image, tid, deputy)],
                 marked: Marked::new(&meta),
                 numbered: self.numbered,
                 ahead: self.ahead,

@@ -3,13 +3,13 @@
 use std::io;
 
 use crate::image::attributes::words;
-use crate::image::gadget::{Chore, DATA, PERMITS, SCRATCH, run_list};
+use crate::image::gadget::{Chore, PERMITS, SCRATCH, run_list};
+use crate::image::kept::{self, Data};
 use crate::image::layout::Plot;
-use crate::image::marks::Marks;
 use crate::image::restore::{Built, GuestBuilder, gadget, invalid};
 use crate::image::sandbox::Numbers;
 use crate::image::vdso::{self, clock::Detour};
-use crate::image::{Kind, MmLayout, Thread, ranges};
+use crate::image::{Kind, Thread, ranges};
 use crate::sys::cpu_clock::Elsewhere;
 use crate::sys::inject::Injector;
 use crate::sys::limits;
@@ -19,22 +19,16 @@ use crate::sys::regs::{REGS, Regs};
 use crate::sys::scheduling::Scheduling;
 use crate::sys::seccomp::{self, Listener};
 use crate::sys::tracked;
-use crate::sys::{abi, advice, process};
+use crate::sys::{abi, process};
 
 const SYS_MMAP: u64 = 9;
 const SYS_MPROTECT: u64 = 10;
-const SYS_RT_SIGACTION: u64 = 13;
 const SYS_CLOSE: u64 = 3;
 const SYS_SIGALTSTACK: u64 = 131;
 const SYS_GETPID: u64 = 39;
 const SYS_CLONE: u64 = 56;
 const SYS_PRCTL: u64 = 157;
-const SYS_SET_TID_ADDRESS: u64 = 218;
-const SYS_SET_ROBUST_LIST: u64 = 273;
 const SYS_SECCOMP: u64 = 317;
-const SYS_RSEQ: u64 = 334;
-/// With which all kernels register a thread's rseq area.
-const RSEQ_SIZE: u32 = 32;
 const SYS_CLOSE_RANGE: u64 = 436;
 /// CLONE_VM | CLONE_FS | CLONE_FILES | CLONE_SIGHAND | CLONE_THREAD | CLONE_SYSVSEM
 const THREAD_FLAGS: u64 = 0x100 | 0x200 | 0x400 | 0x800 | 0x1_0000 | 0x4_0000;
@@ -42,11 +36,6 @@ const PROT_NONE: u64 = 0;
 /// MAP_SHARED | MAP_FIXED_NOREPLACE
 const MAP_VIEW_HERE: u64 = 0x01 | 0x10_0000;
 const MLOCK_ONFAULT: u64 = 1;
-pub(super) const PR_SET_MM: u64 = 35;
-pub(super) const PR_SET_MM_MAP: u64 = 14;
-const SIGTRAP: u64 = 5;
-/// Signals whose actions cannot be set: `SIGKILL`, `SIGSTOP`.
-const FIXED_SIGNALS: [u64; 2] = [9, 19];
 
 impl GuestBuilder {
     /// Steps 7 to 10. `filter` makes the filter's program: it is told where the call for the clock of the process's CPU time ends to which
@@ -112,10 +101,8 @@ impl GuestBuilder {
             numbered &= number == self.threads[at].tid;
             others.push(tid);
         }
-        // The list's end was a trap, which takes the action of SIGTRAP away.
-        let trap = self.action_at(SIGTRAP);
-        self.injector()?
-            .call(SYS_RT_SIGACTION, [SIGTRAP, trap, 0, 8, 0, 0])?;
+        let stub = self.stub;
+        kept::mend_trap(self.injector()?, stub)?;
         Ok((others, numbered))
     }
 
@@ -180,16 +167,10 @@ impl GuestBuilder {
 
     /// What a thread's kernel side has beyond registers, mask and alternate stack.
     fn thread_calls(&mut self, thread: &Thread) -> io::Result<Vec<Chore>> {
-        let mut calls = Vec::new();
-        if thread.robust.0 != 0 {
-            let (head, len) = thread.robust;
-            calls.push(Chore::may(SYS_SET_ROBUST_LIST, [head, len, 0, 0, 0, 0]));
+        if thread.rseq.0 != 0 {
+            self.write(thread.rseq.0, &kept::UNREGISTERED)?;
         }
-        calls.push(Chore::may(
-            SYS_SET_TID_ADDRESS,
-            [thread.clear_tid, 0, 0, 0, 0, 0],
-        ));
-        calls.append(&mut self.rseq(thread)?);
+        let mut calls = kept::addresses(thread);
         calls.extend(words::calls(&thread.words));
         calls.extend(self.scheduling(thread)?);
         Ok(calls)
@@ -247,28 +228,6 @@ impl GuestBuilder {
         taken.chain(given_back).collect()
     }
 
-    /// What its kernel is to keep of its memory, but for seals.
-    fn mark_calls(&self) -> Vec<Chore> {
-        let places = self.places.iter();
-        let protections: Vec<_> = places
-            .map(|place| ((place.start, place.end), place.prot))
-            .collect();
-        let set = self.marks.set(&Marks::default(), &protections);
-        let guards = advice::is_known(abi::MADV_GUARD_INSTALL);
-        let calls = set.into_iter().map(|(nr, args)| match (nr, args[2]) {
-            (abi::SYS_MADVISE, abi::MADV_GUARD_INSTALL) if !guards => {
-                let [start, len, ..] = args;
-                Chore::must("guard memory", SYS_MPROTECT, [start, len, 0, 0, 0, 0])
-            }
-            (abi::SYS_MADVISE, abi::MADV_GUARD_INSTALL) | (abi::SYS_PKEY_MPROTECT, _) => {
-                Chore::must("guard memory", nr, args)
-            }
-            // It matters where the process forks, or is for its kernel to follow or not.
-            _ => Chore::may(nr, args),
-        });
-        calls.collect()
-    }
-
     pub(super) fn write_copy(&mut self) -> io::Result<()> {
         let Some((start, mut bytes)) = self.copy.take() else {
             return Ok(());
@@ -277,34 +236,16 @@ impl GuestBuilder {
         mem::write_all(self.empty.pid, start, &bytes)
     }
 
-    /// Address of a signal's action in the data that `last_calls` has put there.
-    fn action_at(&self, signo: u64) -> u64 {
-        self.stub + DATA + (signo - 1) * 32
-    }
-
     /// Step 7; descriptors with these numbers are closed.
     pub(super) fn last_calls(&mut self, closed: &[(u32, u32)]) -> io::Result<Vec<Chore>> {
-        let base = self.stub + DATA;
-        let mut data: Vec<u64> = self.actions.iter().flatten().copied().collect();
-        let place = |data: &mut Vec<u64>, words: &[u64]| {
-            let at = base + data.len() as u64 * 8;
-            data.extend_from_slice(words);
-            at
-        };
+        let mut data = Data::new(self.stub, &self.actions);
         let first = self.threads[0].clone();
-        let (stack, flags, size) = first.altstack;
-        let altstack = place(&mut data, &[stack, u64::from(flags as u32), size]);
-        let layout = mm_map(&self.mm);
-        let mm = place(&mut data, &layout);
         let mut limits = Vec::new();
         for (resource, soft) in self.limits {
             // The hard limit, which it has from us, is not ours to raise.
             let (_, hard) = limits::own(resource)?;
-            limits.push(place(&mut data, &[soft.min(hard), hard]));
+            limits.push(data.place(&[soft.min(hard), hard]));
         }
-        let bytes: Vec<u8> = data.iter().flat_map(|word| word.to_le_bytes()).collect();
-        mem::write_all(self.empty.pid, base, &bytes)?;
-
         let program = self
             .places
             .iter()
@@ -317,7 +258,7 @@ impl GuestBuilder {
         let fetched: Vec<usize> = fetched.iter().map(|(backed, _)| backed.file).collect();
         self.files.seal(&fetched)?;
         calls.extend(self.places.iter().filter_map(|place| self.view(place)));
-        calls.extend(self.mark_calls());
+        calls.extend(kept::marks(&self.marks, &self.places));
         calls.extend(self.locking());
         let copied = self.places.iter().find(|place| place.kind == Kind::Vdso);
         // A vDSO of this kernel's is protected as it must be already, and cannot be changed.
@@ -325,15 +266,8 @@ impl GuestBuilder {
             must: None,
             ..protection(place)
         }));
-        calls.push(Chore::must(
-            "set up the heap",
-            SYS_PRCTL,
-            [PR_SET_MM, PR_SET_MM_MAP, mm, layout.len() as u64 * 8, 0, 0],
-        ));
-        for signo in (1..=64).filter(|signo| !FIXED_SIGNALS.contains(signo)) {
-            let args = [signo, self.action_at(signo), 0, 8, 0, 0];
-            calls.push(Chore::must("set a signal's action", SYS_RT_SIGACTION, args));
-        }
+        calls.push(data.layout(&self.mm));
+        calls.extend(data.actions());
         // Commands by which one registers; a kernel may lack the newer ones.
         let commands = [1 << 2, 1 << 4, 1 << 6, 1 << 8];
         let registered = commands
@@ -344,7 +278,7 @@ impl GuestBuilder {
                 Chore::may(abi::SYS_MEMBARRIER, [u64::from(command), 0, 0, 0, 0, 0])
             }),
         );
-        calls.push(Chore::may(SYS_SIGALTSTACK, [altstack, 0, 0, 0, 0, 0]));
+        calls.push(data.altstack(&first));
         calls.extend(self.thread_calls(&first)?);
         for ((resource, _), at) in self.limits.iter().zip(limits) {
             let args = [u64::from(*resource), at, 0, 0, 0, 0];
@@ -359,26 +293,9 @@ impl GuestBuilder {
             let args = [abi::PR_SET_MDWE, abi::PR_MDWE_REFUSE_EXEC_GAIN, 0, 0, 0, 0];
             calls.push(Chore::must("keep its code as it is", SYS_PRCTL, args));
         }
-        let seals = self.marks.seal(&Marks::default()).into_iter();
-        calls.extend(seals.map(|(nr, args)| Chore::must("seal memory", nr, args)));
+        calls.extend(kept::seals(&self.marks));
+        data.write(self.empty.pid)?;
         Ok(calls)
-    }
-
-    /// The kernel wants the area as it was before its first registration.
-    fn rseq(&mut self, thread: &Thread) -> io::Result<Vec<Chore>> {
-        let (address, size, signature) = thread.rseq;
-        if address == 0 {
-            return Ok(Vec::new());
-        }
-        let unregistered = [0, u32::MAX].map(u32::to_le_bytes).concat();
-        self.write(address, &unregistered)?;
-        let of = |size: u32| [address, u64::from(size), 0, u64::from(signature), 0, 0];
-        if size == RSEQ_SIZE {
-            return Ok(vec![Chore::must("register rseq", SYS_RSEQ, of(size))]);
-        }
-        // An older kernel knows the first size alone. Where the larger one was taken, the second call finds the area registered.
-        let sizes = [size, RSEQ_SIZE].into_iter();
-        Ok(sizes.map(|size| Chore::may(SYS_RSEQ, of(size))).collect())
     }
 
     /// Step 9. What is left of the room for building goes first.
@@ -453,24 +370,4 @@ fn protection(place: &Plot) -> Chore {
         0,
     ];
     Chore::must("protect memory", SYS_MPROTECT, args)
-}
-
-/// `struct prctl_mm_map` without auxiliary vector and program.
-pub(super) fn mm_map(mm: &MmLayout) -> [u64; 13] {
-    const NO_FILE: u64 = 0xffff_ffff << 32;
-    [
-        mm.start_code,
-        mm.end_code,
-        mm.start_data,
-        mm.end_data,
-        mm.start_brk,
-        mm.brk,
-        mm.start_stack,
-        mm.arg_start,
-        mm.arg_end,
-        mm.env_start,
-        mm.env_end,
-        0,
-        NO_FILE,
-    ]
 }

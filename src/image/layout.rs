@@ -114,7 +114,7 @@ impl Plot {
     }
 
     /// The part of it between two addresses.
-    fn part(&self, start: u64, end: u64) -> Plot {
+    pub(super) fn part(&self, start: u64, end: u64) -> Plot {
         let skipped = start - self.start;
         let file = self.file.map(|backed| Backed {
             offset: backed.offset + skipped,

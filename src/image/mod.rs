@@ -23,6 +23,7 @@ pub mod way_back;
 mod ahead;
 pub mod copier;
 pub mod depot;
+pub mod digest;
 pub mod eager;
 pub mod fetch;
 mod late;
@@ -34,6 +35,7 @@ mod send;
 pub mod shelved;
 mod squeeze;
 pub mod store;
+pub mod young;
 
 // Building: a process is made from an image.
 pub mod backing;
@@ -41,6 +43,7 @@ mod contents;
 mod finish;
 pub mod gadget;
 mod gate;
+mod kept;
 pub mod layout;
 mod owners;
 pub mod relayout;
@@ -49,6 +52,7 @@ pub mod restore;
 pub mod sandbox;
 pub mod seed;
 pub mod successor;
+pub mod template;
 mod track;
 
 pub use areas::{Area, FileArea, Kind};

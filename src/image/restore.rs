@@ -343,6 +343,7 @@ pub(super) fn mapping(place: &Plot, prot: u32, descriptor: impl Fn(&Backed) -> R
         Some(backed) => {
             let flags = match place.kind {
                 Kind::Common => MAP_COMMON,
+                _ if place.shared => MAP_COMMON,
                 _ => MAP_FILE_HERE,
             };
             (flags, descriptor(backed) as u64, backed.offset)

@@ -70,8 +70,7 @@ pub trait Shelf {
 
 /// Those of process `pid` of this `home`.
 pub fn candidates(pid: i32, areas: &[Area], home: Ipv4Addr) -> Vec<Candidate> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now = now.map_or(0, |since| since.as_secs());
+    let now = now();
     let candidate = |area: FileArea| {
         let file = home_file(&area, home)?;
         let fits = file.size >= LEAST && is_past(&file, now);
@@ -91,7 +90,13 @@ impl Candidate {
     }
 }
 
-fn home_file(area: &FileArea, home: Ipv4Addr) -> Option<HomeFile> {
+/// Seconds by this node's clock.
+pub(super) fn now() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.map_or(0, |since| since.as_secs())
+}
+
+pub(super) fn home_file(area: &FileArea, home: Ipv4Addr) -> Option<HomeFile> {
     let facts = fs::metadata(&area.path).ok()?;
     (facts.is_file() && facts.ino() == area.inode).then(|| known_as(&facts, home))
 }
@@ -133,7 +138,7 @@ fn copied_to(file: &FileArea, areas: &[Area]) -> Option<u64> {
 }
 
 /// It is looked at in the process, as who watches the file would see it opened.
-fn maps_built(pid: i32, file: &FileArea, areas: &[Area]) -> bool {
+pub(super) fn maps_built(pid: i32, file: &FileArea, areas: &[Area]) -> bool {
     let first = mappings(file, areas).find(|(_, offset)| *offset == 0);
     let beginning = first.and_then(|(area, _)| mem::read_vec(pid, area.start, 32).ok());
     beginning.is_some_and(|bytes| is_built(&bytes))

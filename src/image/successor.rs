@@ -11,8 +11,9 @@ use std::os::unix::fs::MetadataExt;
 use serde::{Deserialize, Serialize};
 
 use crate::image::capture;
-use crate::image::finish::{PR_SET_MM, PR_SET_MM_MAP, mm_map, registers};
-use crate::image::gadget::{Chore, DATA, SCRATCH, run_list};
+use crate::image::finish::registers;
+use crate::image::gadget::{Chore, SCRATCH, run_list};
+use crate::image::kept::Data;
 use crate::image::restore::{cleared, gadget, mapping};
 use crate::image::{
     Area, Kind, Logbook, Meta, MmLayout, Program, Thread, areas, layout, seed, shelved,
@@ -24,6 +25,8 @@ use crate::sys::{abi, mem, procfs};
 use crate::wire::control::HomeFile;
 use crate::wire::cpu::Cpu;
 
+/// Longer files have their contents sent as they are used, by a mover.
+pub const LONGEST: u64 = 64 << 20;
 const PROT_WRITE: u32 = 2;
 /// Bytes of a piece: arguments are the longest.
 const MOST: u64 = 8 << 20;
@@ -179,49 +182,50 @@ pub fn clear(task: Stopped, seed: RawFd, stub: u64) -> io::Result<()> {
     injector.finish().map(drop)
 }
 
-/// A stopped guest with one thread becomes the successor, of which `meta` is the image. It has the smallest program ([`seed`]) as descriptor `seed`, and its
-/// files behind `files`. It is stopped again before its first instruction.
+/// A stopped guest with one thread loses all its memory, and gets the areas of a program, whose files it has behind `files`. It has the smallest program
+/// ([`seed`]) as descriptor `seed`.
 ///
 /// # Errors
 ///
 /// What could not be done; it has lost what it was then.
-pub fn take_over(
+pub fn lay_out(
     task: Stopped,
     seed: RawFd,
-    meta: &Meta,
+    program: &Program,
     files: &[RawFd],
-    pieces: &[Overlay],
-) -> io::Result<()> {
-    let (pid, stub) = (task.pid(), meta.program.stub);
+) -> io::Result<Injector> {
+    let (pid, stub) = (task.pid(), program.stub);
     let mut injector = Injector::new(task, gadget(stub))?;
     seed::execute(&mut injector, stub, seed)?;
     let own = areas::areas(pid)?;
-    let (mut calls, has_own_vdso) = cleared(Some(&own), &meta.program.areas, stub);
+    let (mut calls, has_own_vdso) = cleared(Some(&own), &program.areas, stub);
     if !has_own_vdso {
         return Err(io::Error::other("its kernel has another vDSO than home's"));
     }
-    let places = layout::places(&meta.program)?;
-    let program = places.iter();
-    let program = program.filter(|place| !matches!(place.kind, Kind::Vdso | Kind::Vvar));
-    calls.extend(program.map(|place| mapping(place, place.prot, |backed| files[backed.file])));
-    let layout = mm_map(&meta.program.mm);
-    let name = layout.len() * 8;
-    let mut data: Vec<u8> = layout.into_iter().flat_map(u64::to_le_bytes).collect();
-    data.extend(meta.program.comm.bytes().chain([0]));
-    mem::write_all(pid, stub + DATA, &data)?;
-    let whole = [PR_SET_MM, PR_SET_MM_MAP, stub + DATA, name as u64, 0, 0];
-    calls.push(Chore::must("set up the heap", abi::SYS_PRCTL, whole));
-    let named = [abi::PR_SET_NAME, stub + DATA + name as u64, 0, 0, 0, 0];
-    calls.push(Chore::may(abi::SYS_PRCTL, named));
+    let places = layout::places(program)?;
+    let places = places.iter();
+    let places = places.filter(|place| !matches!(place.kind, Kind::Vdso | Kind::Vvar));
+    calls.extend(places.map(|place| mapping(place, place.prot, |backed| files[backed.file])));
+    let mut data = Data::new(stub, &[]);
+    calls.extend([data.layout(&program.mm), data.name(&program.comm)]);
+    data.write(pid)?;
     let all = [0, u64::from(u32::MAX), 0, 0, 0, 0];
     calls.push(Chore::must("close descriptors", abi::SYS_CLOSE_RANGE, all));
     // The program cannot change the code by which its host makes calls in it. Kernels before 6.10 have no seals.
     calls.push(Chore::may(abi::SYS_MSEAL, [stub, SCRATCH, 0, 0, 0, 0]));
     run_list(&mut injector, stub, &calls)?;
+    Ok(injector)
+}
+
+/// A guest that has been laid out for a successor gets the rest of it, and is stopped before its first instruction.
+///
+/// # Errors
+///
+/// What could not be done.
+pub fn take_over(mut injector: Injector, first: &Thread, pieces: &[Overlay]) -> io::Result<()> {
     for piece in pieces {
-        write(pid, piece)?;
+        write(injector.pid()?, piece)?;
     }
-    let first = &meta.program.threads[0];
     *injector.saved_mut() = registers(first)?;
     injector.set_mask(first.mask);
     injector.finish()?.set_xsave(&first.xsave)

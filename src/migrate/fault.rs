@@ -66,6 +66,9 @@ pub const FREEZE_POINTS: &[&str] = &[
 /// Those of a fork away from home, which fails then, and of a program that is to take a guest's place, which runs at home then.
 pub const FAMILY_POINTS: &[&str] = &["fork.home", "fork.here", "exec.image", "exec.built"];
 
+/// Those of a young process that moves into the place of a guest: it runs on at home then.
+pub const YOUNG_POINTS: &[&str] = &["young.ready", "young.image", "young.built"];
+
 /// The link of a shortcut breaks, with bytes on it.
 pub const LINK_POINT: &str = "shortcut.link";
 

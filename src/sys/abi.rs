@@ -138,6 +138,7 @@ words! {
     SYS_SCHED_SETATTR = libc::SYS_sched_setattr;
     SYS_GETRLIMIT = libc::SYS_getrlimit;
     SYS_GETXATTR = libc::SYS_getxattr;
+    SYS_PROCESS_VM_READV = libc::SYS_process_vm_readv;
     SYS_PROCESS_VM_WRITEV = libc::SYS_process_vm_writev;
     SYS_SETRLIMIT = libc::SYS_setrlimit;
     SYS_GETRUSAGE = libc::SYS_getrusage;

@@ -51,12 +51,19 @@ pub const WHOLE: &str = "whole";
 
 /// Name in the program interface by which a host whose guest is about to end offers its place to the next program that starts on this node: the open's third
 /// argument has the node's address and, in its lower half, the descriptor of the deputy's channel. By that the host hears of the program, as it does where a
-/// guest executes one; the upper half of that answer is the process. The value is one of these.
+/// guest executes one; the upper half of that answer is the process. With mode [`FOR_YOUNG`], young processes may move in, too. The value is one of these.
 pub const VACANT: &str = "vacant";
 /// The warden keeps the channel; it does not now; it has no programs start elsewhere.
 pub const KEPT: i64 = 1;
 pub const NOT_NOW: i64 = 2;
 pub const NEVER: i64 = 0;
+pub const FOR_YOUNG: u32 = 1;
+
+/// Name in the program interface by which a mover has the warden give its deputy the channel to such a place: the open's third argument has the length of an
+/// `image::young::Young` (a frame) at [`SUCCESSOR_AT`] and, in its lower half, the descriptor of the deputy's channel. The host there hears of it as of a program,
+/// with [`IS_YOUNG`] added, and then gets the answer to this call.
+pub const MOVES_IN: &str = "movesin";
+pub const IS_YOUNG: u64 = 1 << 31;
 
 /// Name in the program interface by which a host asks, through its deputy, whether its guest may have the contents of the private file behind a
 /// descriptor (`mosrun -X`), which is the open's third argument: the value is [`LENT`], [`STAYS`], or 0 if that is no private file.

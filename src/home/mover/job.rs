@@ -101,6 +101,9 @@ pub struct OutJob {
     /// It has just begun, and is to do its work elsewhere.
     #[serde(default)]
     pub is_young: bool,
+    /// Its warden has a place for it there.
+    #[serde(default)]
+    pub has_place: bool,
 }
 
 /// From a mover to its warden.
@@ -126,6 +129,8 @@ pub enum FromMover {
     Attends { pid: i32, first: i32 },
     /// The move is over.
     Result(Outcome),
+    /// By which key are digests of pages made? That is the answer.
+    Key,
 }
 
 /// A file of which a process has a shared view.

@@ -31,6 +31,7 @@ pub mod start;
 mod stop;
 pub mod stubs;
 mod thaw;
+mod young;
 
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;

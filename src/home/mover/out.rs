@@ -15,7 +15,7 @@ use crate::home::mover::closed::Unprotected;
 use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::seize::{self, Held, HeldThread};
 use crate::home::mover::start::{self, Begins};
-use crate::home::mover::{FromMover, Leases, OutJob, View, mail, register, sketch, stubs};
+use crate::home::mover::{FromMover, Leases, OutJob, View, mail, register, sketch, stubs, young};
 use crate::image::ranges::Range;
 use crate::image::{Area, HomeId, Meta, Program, Thread, areas, check, shelved};
 use crate::migrate::deputy::Deputy;
@@ -43,7 +43,7 @@ const AT_ONCE: u64 = 64 << 20;
 pub fn out(job: &OutJob, warden: &mut UnixStream, client: &mut Client) -> (Outcome, Option<Rest>) {
     let mut program = None;
     let outcome = match (try_out(job, warden, client, &mut program), program) {
-        (Ok((figures, rest)), _) => return (Outcome::Moved(figures), rest),
+        (Ok(over), _) => return over,
         (Err(why), Some(program)) => program.failed(job, why),
         (Err(why), _) if tracked::ends(job.pid) => {
             log::info!("process {} ended on its way out: {why}", job.pid);
@@ -60,9 +60,16 @@ fn try_out(
     warden: &mut UnixStream,
     client: &mut Client,
     program: &mut Option<Begins>,
-) -> Result<(Figures, Option<Rest>), Refusal> {
+) -> Result<(Outcome, Option<Rest>), Refusal> {
     let here = register(client)?;
     let (needs, begins) = needs(job, &here.cpu);
+    if job.has_place && procfs::status(job.pid)?.vm_rss_bytes < AT_ONCE {
+        let whose = (identity(job, here.address)?, needs);
+        let lend = |areas: &[Area], warden: &mut UnixStream| borrow(&views(areas), warden);
+        if young::move_in(job, whose, warden, lend)? {
+            return Ok((Outcome::Done, None));
+        }
+    }
     let asks = |bytes| offer_of(job, here.address, needs, begins, bytes);
     let (taken, lent) = ask(job, warden, client, program, asks)?;
     let mut begun = Begun::default();
@@ -72,7 +79,8 @@ fn try_out(
     let Held { mut threads, areas } = departure.stop(warden, begun, &lent)?;
     let meta = departure.capture(&mut threads, areas)?;
     let (meta, late) = departure.send_last(meta, &mut threads[0].deputy, client)?;
-    departure.hand_over(&meta.program, &mut threads, late, since)
+    let (figures, rest) = departure.hand_over(&meta.program, &mut threads, late, since)?;
+    Ok((Outcome::Moved(figures), rest))
 }
 
 /// A process that a node has agreed to take. The methods are the phases of its move, in their order.
@@ -135,7 +143,7 @@ impl<'a> Departure<'a> {
     /// `lent`: the views that were borrowed for it before.
     fn stop(&self, warden: &mut UnixStream, begun: Begun, lent: &[View]) -> Result<Held, Refusal> {
         let (job, starts) = (self.job, self.job.start.is_some());
-        let lost = format!("\nmosrun: Lost communication with {}\n", self.there);
+        let lost = stubs::lost(self.there);
         let stopped = if starts { vec![job.pid] } else { Vec::new() };
         let held = seize::seize(job.pid, stopped, job.filters, warden, &lost, begun)?;
         let now = views(&held.areas);

@@ -1,6 +1,7 @@
 //! Stubs in the memory of processes at home: where they are or can be, what of the memory is theirs, and whether a process is in them.
 
 use std::io;
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use crate::image::{Area, Kind, areas};
@@ -14,6 +15,11 @@ pub const AWAY: &str = "it is away, or another mover has it";
 const A_LOOK: Duration = Duration::from_micros(100);
 /// In which it does so, if it is not stopped.
 const LEAVES: Duration = Duration::from_secs(1);
+
+/// What a stub says when its process is lost with the node at this address.
+pub fn lost(there: Ipv4Addr) -> String {
+    format!("\nmosrun: Lost communication with {there}\n")
+}
 
 /// Refuses a deputy. One that a mover has just given up, or died with, is none any more as soon as it runs: that is waited for.
 ///

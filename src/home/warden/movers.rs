@@ -74,14 +74,21 @@ impl Warden {
     }
 
     pub fn send_out(&mut self, pid: i32, node: Ipv4Addr, start: Option<bool>) -> io::Result<()> {
-        let Some(job) = self.out_job(pid, node, start) else {
+        let Some(mut job) = self.out_job(pid, node, start) else {
             return Ok(());
         };
+        let place = self.place_for_young(&job);
+        job.has_place = place.is_some();
         let out = Some((node, job.nmigs));
         self.set_away(pid, true);
         let parked = self.post.parked.get(&pid);
         let parked = parked.map(|file| file.try_clone()).transpose()?;
-        self.start_mover(pid, &Job::Out(job), out, parked.map(OwnedFd::from))
+        self.start_mover(pid, &Job::Out(job), out, parked.map(OwnedFd::from))?;
+        // It has the latest number.
+        if let Some(mover) = self.movers.get_mut(&self.next) {
+            mover.place = place;
+        }
+        Ok(())
     }
 
     /// What a mover must know of a process at home.
@@ -105,6 +112,7 @@ impl Warden {
             plugs: self.mail_of(pid),
             parked: self.post.parked.contains_key(&pid),
             is_young: proc.moving.as_ref().is_some_and(|moving| moving.is_young),
+            has_place: false,
         })
     }
 
@@ -163,6 +171,7 @@ impl Warden {
                 done,
                 brought: done,
                 leases: Vec::new(),
+                place: None,
             },
         );
         Ok(())
@@ -207,6 +216,7 @@ impl Warden {
                     }
                 }
                 FromMover::Views(views) => self.lend(id, &views),
+                FromMover::Key => self.tell_key(id),
                 FromMover::Seized(pid) => self.seized(pid),
                 FromMover::RunsOn(pid) => self.runs_on(pid),
                 FromMover::Home {
@@ -329,6 +339,7 @@ impl Warden {
         let Some(mut mover) = self.movers.remove(&id) else {
             return;
         };
+        self.vacancies.extend(mover.place.take());
         if let Err(error) = mover.child.wait() {
             log::warn!("mover of {}: {error}", mover.pid);
         }

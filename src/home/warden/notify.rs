@@ -19,15 +19,15 @@ use crate::wire::client::Client;
 use crate::wire::control::{After, FromMosd, Outcome, Place, Target, ToMosd};
 use crate::wire::ctl::{
     ADDRESS_OF, AWAY_TIME, DEVICE, ENDS, EXECUTES, HAS_ALONE, LENDS, MAIL_FILL, MAIL_PARK,
-    MAIL_PLUG, ONLOOKERS, OTHER_END, SUCCEEDS, USED, VACANT, WHOLE,
+    MAIL_PLUG, MOVES_IN, ONLOOKERS, OTHER_END, SUCCEEDS, USED, VACANT, WHOLE,
 };
 
 /// Longer paths than this are not of the interface.
 const LONGEST: usize = 64;
 /// Names that mean something only where a deputy opens them.
-const OF_DEPUTIES: [&str; 16] = [
+const OF_DEPUTIES: [&str; 17] = [
     AWAY_TIME, ADDRESS_OF, HAS_ALONE, DEVICE, ONLOOKERS, EXECUTES, SUCCEEDS, USED, LENDS, VACANT,
-    WHOLE, MAIL_PLUG, MAIL_FILL, MAIL_PARK, ENDS, OTHER_END,
+    WHOLE, MAIL_PLUG, MAIL_FILL, MAIL_PARK, ENDS, OTHER_END, MOVES_IN,
 ];
 
 /// Whether a call may be more than the open of an ordinary file, which goes on natively.
@@ -227,7 +227,8 @@ impl Warden {
                 let is = self.runs.as_ref().is_some_and(|runs| runs.is_whole(pid));
                 Response::Value(is.into())
             }
-            VACANT => self.keeps_place(pid, value),
+            VACANT => self.keeps_place(pid, mode, value),
+            MOVES_IN => return self.moves_in(notification, pid, value),
             SUCCEEDS if value == 0 => self.succeeds_not(pid),
             SUCCEEDS => self.succeeds(notification, pid, value as i32),
             EXECUTES if value == 0 => self.executes_not(pid),

@@ -123,13 +123,6 @@ impl Runs {
         }
     }
 
-    /// Whether a process is a child that has executed nothing.
-    pub fn is_worker(&self, pid: i32) -> bool {
-        let state = self.state();
-        let run = state.running.get(&pid);
-        run.is_some_and(|run| run.parent.is_some())
-    }
-
     /// Whether a process is a script that is placed with its commands.
     pub fn is_whole(&self, pid: i32) -> bool {
         let state = self.state();

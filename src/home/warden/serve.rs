@@ -15,6 +15,7 @@ use crate::home::warden::received::Received;
 use crate::home::warden::runs::Runs;
 use crate::home::warden::state::{Guarded, Mover, Shaking, Warden};
 use crate::home::warden::{copies, notify, private};
+use crate::image::digest::Key;
 use crate::sys::abi;
 use crate::sys::lease;
 use crate::sys::poll::{self, Interest};
@@ -131,6 +132,7 @@ impl Warden {
             undecided: HashMap::new(),
             successions: HashMap::new(),
             vacancies: Vec::new(),
+            key: Key::new()?,
             post: Post::default(),
             gathering: None,
         };

@@ -16,6 +16,7 @@ use crate::home::warden::runs::Runs;
 use crate::home::warden::safe::{Lease, Lender};
 use crate::home::warden::sessions::Sessions;
 use crate::home::warden::vacancy::Vacancy;
+use crate::image::digest::Key;
 use crate::image::{Area, Thread};
 use crate::sys::looks::Looking;
 use crate::sys::seccomp::Notification;
@@ -51,6 +52,8 @@ pub struct Mover {
     pub brought: bool,
     /// On files of which its process has shared views.
     pub leases: Vec<Lease>,
+    /// For its process, until that has moved in.
+    pub place: Option<Vacancy>,
     /// It looks at what its process has written, while the warden stores results of calls there.
     pub _looking: Looking,
 }
@@ -234,6 +237,8 @@ pub struct Warden {
     pub successions: HashMap<i32, Succession>,
     /// Where programs can begin without a mover.
     pub vacancies: Vec<Vacancy>,
+    /// For digests of the pages of those that move in.
+    pub key: Key,
     pub post: Post,
     /// Processes that are being saved together.
     pub gathering: Option<Gathering>,

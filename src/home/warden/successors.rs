@@ -326,10 +326,16 @@ fn put_in(
     mem::ProcMem::open(pid)?.write_all(place, &code)?;
     // It is a deputy from now on, and not only when it has run so far: a mover would take its stub for the program.
     mem::write_all(pid, base + stub::serving(), &1u32.to_le_bytes())?;
+    Ok(announcement(
+        start.map_or(0, |_| pid),
+        successor.len() as u64,
+    ))
+}
+
+/// What a host is told of the next program: its process, if that is another than before, and the length of its image.
+pub(super) fn announcement(pid: i32, len: u64) -> [u8; ANSWER_LEN] {
     let mut answer = [0; ANSWER_LEN];
     answer[..4].copy_from_slice(&KIND_REPLY.to_le_bytes());
-    let process = start.map_or(0, |_| pid as u64);
-    let value = process << 32 | successor.len() as u64;
-    answer[8..].copy_from_slice(&value.to_le_bytes());
-    Ok(answer)
+    answer[8..].copy_from_slice(&((pid as u64) << 32 | len).to_le_bytes());
+    answer
 }
