@@ -12,7 +12,7 @@ use crate::migrate::deputy::listed::{Given, ListedCall};
 use crate::sys::abi;
 use crate::sys::seccomp::Notification;
 use crate::syscall::GuestMemory;
-use crate::wire::ctl::{EXECUTES, SUCCEEDS, WHOLE};
+use crate::wire::ctl::{EXECUTES, FETCHES, SUCCEEDS, WHOLE};
 
 const LONGEST_PATH: usize = 4096;
 const MAY_EXECUTE: u32 = 0o111;
@@ -80,7 +80,7 @@ impl Guest {
         let succeeds = size <= LONGEST && self.can_be_succeeded();
         let deputy = &mut self.threads[t].deputy;
         let channel = deputy.channel_fd as u64;
-        if succeeds && deputy.ask_warden(SUCCEEDS, 0, channel)? == 0 {
+        if succeeds && deputy.ask_warden(SUCCEEDS, FETCHES.into(), channel)? == 0 {
             return Ok(Some(Awaits::Warden));
         }
         let node = u32::from(self.machine.me);

@@ -12,8 +12,9 @@ use crate::guest::heard::Heard;
 use crate::guest::memory::Marked;
 use crate::guest::process::{Beginning, Ending, Guest};
 use crate::guest::thread::{Call, Thread};
-use crate::image::successor::{LONGEST, Successor, actions_after, lay_out, take_over};
-use crate::image::{self, FileArea, Meta, Program, areas};
+use crate::image::ranges::Range;
+use crate::image::successor::{self, Fetched, Successor, actions_after, lay_out, take_over};
+use crate::image::{self, FileArea, Meta, Program, areas, shelved};
 use crate::migrate::fault;
 use crate::migrate::mirror::mirrored_all;
 use crate::sys::abi;
@@ -24,7 +25,6 @@ use crate::sys::ptrace::Stopped;
 use crate::sys::seccomp::Notification;
 use crate::wire::control::HomeFile;
 use crate::wire::ctl::SUCCESSOR_AT;
-use crate::wire::frame::{LIMIT, read_frame};
 
 /// Bytes of a file that are read at once.
 const PART: u64 = 256 << 10;
@@ -66,14 +66,14 @@ impl Guest {
         let mirrored = mirrored_all(&actions_after(&self.actions), stub);
         let deputy = &mut self.threads[0].deputy;
         let told = deputy.set_actions_and_read(&mirrored, (stub + SUCCESSOR_AT, len))?;
-        self.becomes(&call.notification, &read_frame(&mut &told[..], LIMIT)?)
+        self.becomes(&call.notification, &successor::read(&told)?)
     }
 
-    /// Its process here, which waits in a call, becomes a program that stands at home before its first instruction.
+    /// Its process here, which waits in a call, becomes a program that stands at home before it has begun.
     pub fn becomes(
         &mut self,
         notification: &Notification,
-        successor: &Successor,
+        (successor, fetched): &(Successor, Fetched),
     ) -> io::Result<()> {
         let (needs, begins) = (successor.needs, successor.begins);
         if let Some(why) = self.machine.unfit(&needs, begins) {
@@ -94,7 +94,9 @@ impl Guest {
         };
         let task = Stopped::known(old.tid);
         let injector = lay_out(task, handed.seed, &meta.program, &handed.fds)?;
-        take_over(injector, &meta.program.threads[0], &successor.pieces)?;
+        let (pid, deputy) = (self.home_pid(), &mut self.threads[0].deputy);
+        let fetch = |ranges: &[Range]| deputy.read_ranges(pid, ranges);
+        take_over(injector, &meta.program, (&successor.pieces, fetched), fetch)?;
         fault::point("exec.built")?;
         self.go_on_as(meta, handed.names)
     }
@@ -116,7 +118,8 @@ impl Guest {
         let mut all = Vec::with_capacity(found.len());
         for (area, file) in found.iter().zip(files) {
             let home = self.meta.seat.home.node;
-            all.push(self.contents_of(&area.path, HomeFile { home, ..*file })?);
+            let end = shelved::mapped_to(area, &program.areas).min(file.size);
+            all.push(self.contents_of(&area.path, HomeFile { home, ..*file }, end)?);
         }
         let inodes = all.iter().map(Backing::inode);
         let inodes: Vec<u64> = inodes.collect::<io::Result<_>>()?;
@@ -129,18 +132,15 @@ impl Guest {
         Ok(self.take_out(0, waits)?.then_some(handed))
     }
 
-    /// The contents of a file that the program maps: those that this node has, or from home.
-    fn contents_of(&mut self, path: &str, file: HomeFile) -> io::Result<Backing> {
-        if let Some(kept) = self.from_shelf(&file, file.size)? {
+    /// The contents of a file that the program maps up to `end`: those that this node has, or from home.
+    fn contents_of(&mut self, path: &str, file: HomeFile, end: u64) -> io::Result<Backing> {
+        if let Some(kept) = self.from_shelf(&file, end)? {
             return Ok(kept);
-        }
-        if file.size > LONGEST {
-            return Err(io::Error::other(format!("{path} is too long")));
         }
         let name: Vec<u8> = path.bytes().chain([0]).collect();
         let deputy = &mut self.threads[0].deputy;
         let fd = deputy.call_with(abi::SYS_OPEN, [0, abi::O_CLOEXEC, 0, 0, 0, 0], 0, &name)?;
-        let contents = self.read_whole(fd, &file);
+        let contents = self.read_up_to(fd, &file, end);
         let deputy = &mut self.threads[0].deputy;
         deputy.call(abi::SYS_CLOSE, [fd, 0, 0, 0, 0, 0])?;
         let contents = contents?;
@@ -148,13 +148,13 @@ impl Guest {
         Ok(contents)
     }
 
-    fn read_whole(&mut self, fd: u64, file: &HomeFile) -> io::Result<Backing> {
+    fn read_up_to(&mut self, fd: u64, file: &HomeFile, end: u64) -> io::Result<Backing> {
         if self.home_file(0, fd)?.as_ref() != Some(file) {
             return Err(io::Error::other("its file has been replaced"));
         }
         let mut contents = Backing::new()?;
         let mut at = 0;
-        while at < file.size {
+        while at < end {
             let deputy = &mut self.threads[0].deputy;
             match deputy.read_part(fd as i32, at, PART)? {
                 Ok(part) if !part.is_empty() => {

@@ -18,7 +18,7 @@ use crate::guest::template::Template;
 use crate::guest::thread::{Phase, Thread};
 use crate::image::attributes::words::{self, Of};
 use crate::image::calls::Question;
-use crate::image::successor::{Successor, clear};
+use crate::image::successor::{self, Fetched, Successor, clear};
 use crate::image::young::Young;
 use crate::image::{self, HomeId, Logbook, Meta, Program, Seat, capture};
 use crate::migrate::deputy::{Deputy, StubFrame};
@@ -31,7 +31,7 @@ use crate::sys::ptrace::Stopped;
 use crate::sys::seccomp::Notification;
 use crate::sys::tracked;
 use crate::syscall::fork::{CLONE_PARENT, Fork};
-use crate::wire::ctl::{FOR_YOUNG, IS_YOUNG, KEPT, NEVER, SUCCESSOR_AT, VACANT};
+use crate::wire::ctl::{FETCHES, IS_YOUNG, KEPT, NEVER, SUCCESSOR_AT, VACANT};
 use crate::wire::frame::{LIMIT, read_frame};
 
 /// How long the next program is waited for.
@@ -53,7 +53,7 @@ impl Guest {
         let deputy = &mut self.threads[t].deputy;
         let answer = deputy.ask_warden(
             VACANT,
-            FOR_YOUNG.into(),
+            FETCHES.into(),
             node << 32 | deputy.channel_fd as u64,
         )?;
         if answer <= NEVER {
@@ -113,11 +113,7 @@ impl Guest {
                 (home, desk, deputy),
                 template,
             ),
-            false => self.follower(
-                &read_frame(&mut &told[..], LIMIT)?,
-                (home, desk, deputy),
-                template,
-            ),
+            false => self.follower(&successor::read(&told)?, (home, desk, deputy), template),
         }
         .map(Some)
     }
@@ -168,7 +164,7 @@ impl Guest {
     /// The guest of a new program.
     fn follower(
         &mut self,
-        successor: &Successor,
+        told @ (successor, _): &(Successor, Fetched),
         (home, desk, mut deputy): Coming,
         template: Option<Template>,
     ) -> io::Result<Guest> {
@@ -198,7 +194,7 @@ impl Guest {
         };
         let from = template.as_ref().map(|template| template.tid);
         self.next_guest(from, (&thread, meta, desk, deputy), |next, waits| {
-            next.becomes(waits, successor)
+            next.becomes(waits, told)
         })
     }
 

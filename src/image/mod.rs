@@ -27,6 +27,7 @@ pub mod digest;
 pub mod eager;
 pub mod fetch;
 mod late;
+mod own;
 mod pace;
 pub mod pages;
 pub mod pull;

@@ -1,6 +1,7 @@
-//! A program that a process has executed while it was away, before its first instruction: it takes the place of the one before in the same guest.
+//! A program that a process has executed while it was away, before its first instruction, or when its loader has mapped its libraries: it takes the place of the one before in the same guest.
 //!
-//! Home's kernel has executed it, so this says where all of it is. What is in its files the guest's node has, or gets; all else is here.
+//! Home's kernel has executed it, so this says where all of it is. What is in its files the guest's node has, or gets; all else is here, or is fetched
+//! from its deputy.
 
 use std::fs;
 use std::io;
@@ -14,9 +15,10 @@ use crate::image::capture;
 use crate::image::finish::registers;
 use crate::image::gadget::{Chore, SCRATCH, run_list};
 use crate::image::kept::Data;
+use crate::image::ranges::Range;
 use crate::image::restore::{cleared, gadget, mapping};
 use crate::image::{
-    Area, Kind, Logbook, Meta, MmLayout, Program, Thread, areas, layout, seed, shelved,
+    Area, Kind, Logbook, Meta, MmLayout, Program, Thread, areas, layout, own, seed, shelved,
 };
 use crate::sys::inject::Injector;
 use crate::sys::pagemap::{PAGE, Pagemap, Want};
@@ -24,6 +26,7 @@ use crate::sys::ptrace::Stopped;
 use crate::sys::{abi, mem, procfs};
 use crate::wire::control::HomeFile;
 use crate::wire::cpu::Cpu;
+use crate::wire::frame::{LIMIT, read_frame};
 
 /// Longer files have their contents sent as they are used, by a mover.
 pub const LONGEST: u64 = 64 << 20;
@@ -49,6 +52,9 @@ pub struct Successor {
     pub cpu_away_ns: u64,
 }
 
+/// What follows a [`Successor`] of a program whose libraries are mapped: where it has pages of its own besides its pieces.
+pub type Fetched = Vec<Range>;
+
 /// Memory that is not as its file has it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overlay {
@@ -60,14 +66,15 @@ pub struct Overlay {
 }
 
 impl Successor {
-    /// Of a process that has this thread and these areas, and has not begun. `needs` is given its environment.
+    /// Of a process that has this thread and these areas, and has not begun. `needs` is given its environment. Of one that `is_loaded`, only the stack is in
+    /// the pieces.
     ///
     /// # Errors
     ///
     /// When it has ended, or one of its files is not to be found any more.
     pub fn of(
         thread: Thread,
-        areas: Vec<Area>,
+        (areas, is_loaded): (Vec<Area>, bool),
         needs: impl FnOnce(&[u8]) -> (Cpu, bool),
     ) -> io::Result<Successor> {
         let pid = thread.tid;
@@ -77,20 +84,34 @@ impl Successor {
             .iter()
             .map(|file| home_file(pid, &file.path, file.inode));
         let rsp = thread.registers()?[crate::sys::regs::index::RSP];
-        let pieces = pieces(pid, &areas, rsp)?;
+        let whole = areas
+            .iter()
+            .filter(|area| !is_loaded || area.kind == Kind::Stack);
+        let pieces = pieces(pid, whole, rsp)?;
+        let heap = areas.iter().rfind(|area| area.kind == Kind::Heap);
         let environment = (stat.env_start, stat.env_end);
         let (needs, begins) = needs(told(&pieces, environment));
         Ok(Successor {
             files: files.collect::<io::Result<_>>()?,
             pieces,
             comm: procfs::comm(pid)?,
-            mm: capture::layout_of(&stat, stat.start_brk),
+            mm: capture::layout_of(&stat, heap.map_or(stat.start_brk, |heap| heap.end)),
             thread,
             areas,
             needs,
             begins,
             ..Successor::default()
         })
+    }
+
+    /// Of one whose libraries are mapped.
+    ///
+    /// # Errors
+    ///
+    /// When it has ended, or may not read some of these pages.
+    pub fn fetched(&self) -> io::Result<Fetched> {
+        let rest = self.areas.iter().filter(|area| area.kind != Kind::Stack);
+        own::find(self.thread.tid, rest)?.ok_or_else(|| io::Error::other("it has closed memory"))
     }
 
     /// The image of the process, of whose last program it was `before`.
@@ -117,6 +138,19 @@ impl Successor {
                 ..before.journey.clone()
             },
         }
+    }
+}
+
+/// What home has left in a stub of a successor.
+///
+/// # Errors
+///
+/// `InvalidData` when it is something else.
+pub fn read(mut told: &[u8]) -> io::Result<(Successor, Fetched)> {
+    let successor = read_frame(&mut told, LIMIT)?;
+    match told.is_empty() {
+        true => Ok((successor, Vec::new())),
+        false => Ok((successor, read_frame(&mut told, LIMIT)?)),
     }
 }
 
@@ -148,13 +182,18 @@ fn told(pieces: &[Overlay], (start, end): (u64, u64)) -> &[u8] {
 }
 
 /// Its arguments, and what its kernel has written into copies of its files.
-fn pieces(pid: i32, areas: &[Area], rsp: u64) -> io::Result<Vec<Overlay>> {
-    let map = Pagemap::open(pid)?;
+fn pieces<'a>(
+    pid: i32,
+    areas: impl Iterator<Item = &'a Area>,
+    rsp: u64,
+) -> io::Result<Vec<Overlay>> {
     let mut pieces = Vec::new();
-    for area in areas.iter().filter(|area| area.is_program()) {
+    for area in areas.filter(|area| area.is_program()) {
         let ranges = match area.kind {
             Kind::Stack => vec![(rsp / PAGE * PAGE, area.end)],
-            _ if area.prot & PROT_WRITE != 0 => map.ranges(area.start, area.end, Want::Own)?,
+            _ if area.prot & PROT_WRITE != 0 => {
+                Pagemap::open(pid)?.ranges(area.start, area.end, Want::Own)?
+            }
             _ => continue,
         };
         for (start, end) in ranges {
@@ -217,15 +256,23 @@ pub fn lay_out(
     Ok(injector)
 }
 
-/// A guest that has been laid out for a successor gets the rest of it, and is stopped before its first instruction.
+/// A guest that has been laid out for a successor gets the rest of it, and is stopped where that is at home. `fetch` gives the contents of some ranges.
 ///
 /// # Errors
 ///
 /// What could not be done.
-pub fn take_over(mut injector: Injector, first: &Thread, pieces: &[Overlay]) -> io::Result<()> {
-    for piece in pieces {
-        write(injector.pid()?, piece)?;
+pub fn take_over(
+    mut injector: Injector,
+    program: &Program,
+    (pieces, fetched): (&[Overlay], &[Range]),
+    fetch: impl FnMut(&[Range]) -> io::Result<Vec<u8>>,
+) -> io::Result<()> {
+    let (pid, first) = (injector.pid()?, &program.threads[0]);
+    if !own::can_be(fetched, &layout::places(program)?) {
+        return Err(io::ErrorKind::InvalidData.into());
     }
+    pieces.iter().try_for_each(|piece| write(pid, piece))?;
+    own::fill(pid, fetched, fetch, |_, _| ())?;
     *injector.saved_mut() = registers(first)?;
     injector.set_mask(first.mask);
     injector.finish()?.set_xsave(&first.xsave)

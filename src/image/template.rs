@@ -10,16 +10,14 @@ use crate::image::kept::{self, Data};
 use crate::image::layout::{self, Plot};
 use crate::image::ranges::{self, Range};
 use crate::image::restore::{gadget, mapping};
-use crate::image::young::{Page, Young, addresses};
-use crate::image::{FileArea, Kind, Program, areas};
+use crate::image::young::{Page, Young};
+use crate::image::{FileArea, Kind, Program, areas, own};
 use crate::sys::abi::{self, PAGE};
 use crate::sys::inject::Injector;
-use crate::sys::mem::{self, ProcMem};
+use crate::sys::mem;
 use crate::sys::ptrace::Stopped;
 use crate::wire::control::HomeFile;
 
-/// Bytes that are fetched at once.
-pub const BATCH: u64 = 256 << 10;
 /// A template that lacks more than this part of a process had better be replaced by that.
 const STALE: usize = 8;
 
@@ -126,8 +124,8 @@ impl Shape {
         (calls, lacking)
     }
 
-    /// Gives this shape to a stopped process that has one that [leads to](Shape::leads_to) it. `fetch` gives the contents of ranges, [`BATCH`] bytes
-    /// at most. Whether so much was fetched that this process would be the better template.
+    /// Gives this shape to a stopped process that has one that [leads to](Shape::leads_to) it. `fetch` gives the contents of some ranges.
+    /// Whether so much was fetched that this process would be the better template.
     ///
     /// # Errors
     ///
@@ -136,26 +134,15 @@ impl Shape {
         &mut self,
         (task, stub): (Stopped, u64),
         has: &Shape,
-        mut fetch: impl FnMut(&[Range]) -> io::Result<Vec<u8>>,
+        fetch: impl FnMut(&[Range]) -> io::Result<Vec<u8>>,
     ) -> io::Result<bool> {
         let pid = task.pid();
         let (calls, lacking) = has.way_to(self);
         let mut injector = Injector::new(task, gadget(stub))?;
         run_list(&mut injector, stub, &calls)?;
-        let forced = ProcMem::open(pid)?;
-        for batch in batches(&lacking) {
-            let contents = fetch(&batch)?;
-            if contents.len() as u64 != ranges::total(&batch) {
-                return Err(io::ErrorKind::InvalidData.into());
-            }
-            let mut rest = &contents[..];
-            for (start, end) in batch {
-                let part;
-                (part, rest) = rest.split_at((end - start) as usize);
-                mem::write_all(pid, start, part).or_else(|_| forced.write_all(start, part))?;
-                self.has_come((start, end), part);
-            }
-        }
+        own::fill(pid, &lacking, fetch, |range, part| {
+            self.has_come(range, part)
+        })?;
         injector.finish()?;
         Ok((ranges::total(&lacking) / PAGE) as usize > self.pages.len() / STALE)
     }
@@ -163,7 +150,7 @@ impl Shape {
     /// Home's kernel may have written there since the digests were made.
     fn has_come(&mut self, range: Range, contents: &[u8]) {
         let first = self.pages.partition_point(|page| page.0 < range.0);
-        let came = addresses(range).zip(self.key.digests(contents));
+        let came = own::addresses(range).zip(self.key.digests(contents));
         for (page, came) in self.pages[first..].iter_mut().zip(came) {
             *page = came;
         }
@@ -193,25 +180,6 @@ impl Shape {
         injector.set_mask(thread.mask);
         injector.finish()?.set_xsave(&thread.xsave)
     }
-}
-
-/// The same pages in lists of [`BATCH`] bytes at most.
-fn batches(all: &[Range]) -> Vec<Vec<Range>> {
-    let (mut batches, mut room) = (Vec::<Vec<Range>>::new(), 0);
-    for (start, end) in all.iter().copied() {
-        for at in (start..end).step_by(BATCH as usize) {
-            let len = BATCH.min(end - at);
-            match batches.last_mut().filter(|_| len <= room) {
-                Some(last) => last.push((at, at + len)),
-                None => {
-                    batches.push(vec![(at, at + len)]);
-                    room = BATCH;
-                }
-            }
-            room -= len;
-        }
-    }
-    batches
 }
 
 #[cfg(test)]
@@ -265,18 +233,5 @@ mod tests {
         assert!(!before.leads_to(&shape(&Key::new().unwrap(), &places, &[])));
         after.places[1].file = Some(Backed { file: 0, offset: 0 });
         assert!(!before.leads_to(&after));
-    }
-
-    #[test]
-    fn batches_have_all_and_fit() {
-        let all = [
-            (0, PAGE),
-            (2 * PAGE, 2 * BATCH + 3 * PAGE),
-            (9 * BATCH, 9 * BATCH + PAGE),
-        ];
-        let batches = batches(&all);
-        assert_eq!(ranges::sorted(batches.concat()), all);
-        assert_eq!(batches.len(), 4);
-        assert!(batches.iter().all(|batch| ranges::total(batch) <= BATCH));
     }
 }

@@ -8,14 +8,14 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::image::digest::{Digest, Key};
-use crate::image::layout::{self, Plot};
+use crate::image::layout::Plot;
 use crate::image::marks::Mark;
 use crate::image::ranges::{self, Range};
 use crate::image::successor::LONGEST;
-use crate::image::{Area, FileArea, Kind, Meta, areas, shelved};
+use crate::image::{Area, FileArea, Kind, Meta, areas, own, shelved};
 use crate::sys::mem::{Buffer, ProcMem};
-use crate::sys::pagemap::{PAGE, Pagemap, Want};
-use crate::sys::{abi, openers};
+use crate::sys::openers;
+use crate::sys::pagemap::PAGE;
 use crate::wire::control::HomeFile;
 
 /// Bytes that are read at once: they stay in the processor's cache.
@@ -49,7 +49,7 @@ impl Young {
         let Some(files) = files.collect::<Option<_>>().filter(|_| is_plain(&meta)) else {
             return Ok(None);
         };
-        let Some(own) = own_pages(pid, areas)? else {
+        let Some(own) = own::find(pid, areas.iter())? else {
             return Ok(None);
         };
         let own = ranges::minus(&own, meta.program.marks.at(Mark::Guarded));
@@ -69,30 +69,19 @@ impl Young {
     /// `InvalidData` when it cannot be the image of such a process.
     pub fn pages(&self, places: &[Plot]) -> io::Result<Vec<Page>> {
         let digests = self.digests.as_chunks().0;
-        let aligned = |range: &Range| range.0.is_multiple_of(PAGE) && range.1.is_multiple_of(PAGE);
         let can_be = is_plain(&self.meta)
             && self.key.can_be()
             && self.files.len() == areas::files(&self.meta.program.areas).len()
             && ranges::ascend(&self.own)
-            && self.own.iter().all(aligned)
-            && ranges::total(&self.own) / PAGE == digests.len() as u64;
-        let is_own = |at: &u64| {
-            layout::holding(places, *at, PAGE).is_some_and(|place| {
-                !place.shared && !matches!(place.kind, Kind::Vdso | Kind::Vvar)
-            })
-        };
-        let addresses = || self.own.iter().copied().flat_map(addresses);
-        if !can_be || !addresses().all(|at| is_own(&at)) {
+            && ranges::total(&self.own) / PAGE == digests.len() as u64
+            && own::can_be(&self.own, places);
+        if !can_be {
             return Err(io::ErrorKind::InvalidData.into());
         }
+        let addresses = self.own.iter().copied().flat_map(own::addresses);
         let digests = digests.iter().map(|bytes| Digest::from_le_bytes(*bytes));
-        Ok(addresses().zip(digests).collect())
+        Ok(addresses.zip(digests).collect())
     }
-}
-
-/// Those of the pages in a range.
-pub(super) fn addresses((start, end): Range) -> impl Iterator<Item = u64> {
-    (start..end).step_by(PAGE as usize)
 }
 
 /// Whether a process has nothing that only a new host could give it.
@@ -116,27 +105,6 @@ fn lasting(pid: i32, area: &FileArea, areas: &[Area], home: Ipv4Addr) -> Option<
         || openers::is_of_system(Path::new(&area.path)) || shelved::maps_built(pid, area, areas);
     let is_past = shelved::is_past(&file, shelved::now());
     (file.size <= LONGEST && is_past && replaced_whole()).then_some(file)
-}
-
-/// `None`: it may not read some of them, and so its deputy could not send them.
-fn own_pages(pid: i32, areas: &[Area]) -> io::Result<Option<Vec<Range>>> {
-    let (map, mut own) = (Pagemap::open(pid)?, Vec::new());
-    for area in areas
-        .iter()
-        .filter(|area| area.is_program() && !area.shared)
-    {
-        let want = match area.file {
-            Some(_) => Want::Own,
-            None => Want::Contents,
-        };
-        for range in map.ranges(area.start, area.end, want)? {
-            if u64::from(area.prot) & abi::PROT_READ == 0 {
-                return Ok(None);
-            }
-            ranges::push(&mut own, range);
-        }
-    }
-    Ok(Some(own))
 }
 
 /// They are read by `/proc`, which leaves them in common with the process's parent.

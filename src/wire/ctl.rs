@@ -43,6 +43,9 @@ pub const EXECUTES: &str = "executes";
 ///
 /// The answer to the call is the length then of an `image::successor::Successor` (a frame) at [`SUCCESSOR_AT`] in the range of the stub.
 pub const SUCCEEDS: &str = "succeeds";
+/// The mode of that open, and of [`VACANT`], by a host that fetches pages from the deputy. Programs may come to it with their libraries mapped, and a frame of
+/// `image::successor::Fetched` behind the first; and young processes may move in.
+pub const FETCHES: u32 = 1;
 /// Behind what a request for all signal actions has there.
 pub const SUCCESSOR_AT: u64 = INLINE_IN + 0x2000;
 
@@ -51,13 +54,12 @@ pub const WHOLE: &str = "whole";
 
 /// Name in the program interface by which a host whose guest is about to end offers its place to the next program that starts on this node: the open's third
 /// argument has the node's address and, in its lower half, the descriptor of the deputy's channel. By that the host hears of the program, as it does where a
-/// guest executes one; the upper half of that answer is the process. With mode [`FOR_YOUNG`], young processes may move in, too. The value is one of these.
+/// guest executes one; the upper half of that answer is the process. The value is one of these.
 pub const VACANT: &str = "vacant";
 /// The warden keeps the channel; it does not now; it has no programs start elsewhere.
 pub const KEPT: i64 = 1;
 pub const NOT_NOW: i64 = 2;
 pub const NEVER: i64 = 0;
-pub const FOR_YOUNG: u32 = 1;
 
 /// Name in the program interface by which a mover has the warden give its deputy the channel to such a place: the open's third argument has the length of an
 /// `image::young::Young` (a frame) at [`SUCCESSOR_AT`] and, in its lower half, the descriptor of the deputy's channel. The host there hears of it as of a program,

@@ -114,7 +114,11 @@ impl Warden {
     /// A process with an account has ended; children that it has not waited for have another parent now.
     pub fn process_ended(&mut self, pid: i32) {
         self.pidfds.remove(&pid);
-        self.successions.remove(&pid);
+        if self.successions.contains_key(&pid) {
+            // Its parent hears of its end only when its tracer has.
+            self.succession_events();
+            self.successions.remove(&pid);
+        }
         let orphans: Vec<i32> = self
             .ledger
             .children_of(pid)

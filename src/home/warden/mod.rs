@@ -16,6 +16,7 @@ pub mod guard;
 pub mod interrupt;
 pub mod ledger;
 pub mod list;
+mod loading;
 mod mail;
 pub mod movers;
 pub mod notify;

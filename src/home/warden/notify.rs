@@ -5,6 +5,7 @@ use std::io::{self, Seek, Write};
 use std::net::Ipv4Addr;
 
 use crate::config::Paths;
+use crate::home::filter::HAS_MAPPED;
 use crate::home::interface::{self, Ask, DONE_AT_HOME, INSIDE, KILLS, PRIVATE, REPORTED, Wanted};
 use crate::home::warden::proc::{Moving, OwnRequest};
 use crate::home::warden::received::REPEATED;
@@ -56,6 +57,7 @@ impl Warden {
                 self.opened(&notification, [path, flags, mode, 0, 0, 0])
             }
             abi::SYS_EXECVE => self.program_begins(&notification),
+            HAS_MAPPED => self.has_mapped(&notification),
             abi::SYS_SETSID => {
                 self.session_begins(&notification)?;
                 Some(Response::Continue)
@@ -230,7 +232,7 @@ impl Warden {
             VACANT => self.keeps_place(pid, mode, value),
             MOVES_IN => return self.moves_in(notification, pid, value),
             SUCCEEDS if value == 0 => self.succeeds_not(pid),
-            SUCCEEDS => self.succeeds(notification, pid, value as i32),
+            SUCCEEDS => self.succeeds(notification, pid, (mode, value as i32)),
             EXECUTES if value == 0 => self.executes_not(pid),
             EXECUTES => return self.executes(notification, pid, Ipv4Addr::from(value as u32)),
             _ => {

@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::home::filter::HAS_MAPPED;
 use crate::migrate::tracee;
 use crate::sys::abi::ERESTARTNOINTR;
 use crate::sys::poll::{self, Interest};
@@ -55,6 +56,8 @@ struct Inbox {
     stopping: Option<i32>,
     /// Threads of whose processes nothing was used elsewhere: what they ask of their own CPU time goes on at once.
     natives: HashSet<i32>,
+    /// Programs of whose loaders the warden is to hear that they have mapped all.
+    loading: HashSet<i32>,
     /// The last number on record.
     recorded: u64,
 }
@@ -158,6 +161,16 @@ impl Received {
             inbox.natives.clear();
         }
         inbox.natives.insert(tid);
+    }
+
+    /// The next call [`HAS_MAPPED`] of process `pid` is for the warden. Those of others go on at once.
+    pub fn awaits(&self, pid: i32) {
+        self.calls.inbox().loading.insert(pid);
+    }
+
+    /// It is not any more.
+    pub fn awaits_not(&self, pid: i32) {
+        self.calls.inbox().loading.remove(&pid);
     }
 
     /// Somebody is about to use CPU time elsewhere, or has.
@@ -274,8 +287,13 @@ impl Calls {
     /// before it is.
     fn goes_on(&self, notification: &Notification) -> io::Result<bool> {
         let mut inbox = self.inbox();
-        let known = usage::is_own(notification.nr as u64, &notification.args)
-            && inbox.natives.contains(&notification.pid)
+        let is_usual = match notification.nr as u64 {
+            HAS_MAPPED => !inbox.loading.contains(&notification.pid),
+            nr => {
+                usage::is_own(nr, &notification.args) && inbox.natives.contains(&notification.pid)
+            }
+        };
+        let known = is_usual
             && inbox.stopping != Some(notification.pid)
             && notification.id.saturating_sub(inbox.recorded) < AHEAD / 2;
         if known {

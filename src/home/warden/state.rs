@@ -146,6 +146,8 @@ pub struct Succession {
     pub pidfd: OwnedFd,
     /// It was at home until now.
     pub start: Option<Follower>,
+    /// Its host fetches pages (`wire::ctl::FETCHES`).
+    pub fetches: bool,
 }
 
 /// A program that starts on another node in the place of one that has ended.
@@ -163,14 +165,18 @@ pub enum Succeeds {
     Awaited,
     /// There is none: it is to be let go.
     Not,
+    /// The program is there, and its loader maps its libraries.
+    Loads,
     /// The program is there, and on its errand.
     Begins(Box<NewProgram>),
 }
 
-/// A new program as it was before its first instruction, and the place of the errand on which it was sent.
+/// A new program as it was when it was stopped, and the place of the errand on which it was sent.
 pub struct NewProgram {
     pub thread: Thread,
     pub areas: Vec<Area>,
+    /// Its libraries are mapped.
+    pub is_loaded: bool,
     pub place: u64,
 }
 

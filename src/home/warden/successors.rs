@@ -1,7 +1,7 @@
 //! Programs that away processes execute and that go on where those were: home's kernel executes them, for it knows what that means for descriptors, rights
-//! and names. In front of its first instruction the new program gets a stub, and is a deputy again for the same host, by the same channel.
+//! and names. In front of its first instruction, or when it has its libraries ([`loading`]), the new program gets a stub, and is a deputy again for the same host, by the same channel.
 //!
-//! The warden holds the channel meanwhile. It sends the program on an errand in front of its first instruction: to make room for a stub, and to make a call
+//! The warden holds the channel meanwhile. It sends the program on an errand from there: to make room for a stub, and to make a call
 //! that is notified. While it waits in that, it gets the stub, and the errand leads there. Wherever the warden is killed, the errand leads back to the
 //! program's beginning, which runs here then.
 
@@ -13,7 +13,9 @@ use std::sync::OnceLock;
 
 use crate::home::bound;
 use crate::home::mover::{errands, seize, stubs};
+use crate::home::warden::loading;
 use crate::home::warden::proc::Proc;
+use crate::home::warden::received::REPEATED;
 use crate::home::warden::state::{Follower, NewProgram, Succeeds, Succession, Warden};
 use crate::image::successor::Successor;
 use crate::image::{Area, Kind, Thread, areas, check, vdso};
@@ -27,7 +29,7 @@ use crate::sys::{abi, errand, mem, process, stub, tracked};
 use crate::wire::channel::{ANSWER_LEN, KIND_REPLY, PLACES, STUB_SIZE};
 use crate::wire::control::Outcome;
 use crate::wire::cpu::Cpu;
-use crate::wire::ctl::SUCCESSOR_AT;
+use crate::wire::ctl::{FETCHES, SUCCESSOR_AT};
 use crate::wire::frame::to_frame;
 use crate::wire::refusal::Refusal;
 
@@ -36,7 +38,12 @@ const HERE: (u64, u64) = (abi::SYS_GETRUSAGE, 0x006d_6f73);
 
 impl Warden {
     /// A deputy is about to execute a program that goes on where its guest is; its channel is `fd`.
-    pub fn succeeds(&mut self, notification: &Notification, pid: i32, fd: i32) -> Response {
+    pub fn succeeds(
+        &mut self,
+        notification: &Notification,
+        pid: i32,
+        (mode, fd): (u32, i32),
+    ) -> Response {
         let awaited = |succession: &Succession| matches!(succession.stage, Succeeds::Awaited);
         if self.successions.get(&pid).is_some_and(awaited) {
             // A signal came before it could hear that, and it asks again.
@@ -46,7 +53,7 @@ impl Warden {
         if busy || notification.pid != pid {
             return Response::Error(abi::EBUSY);
         }
-        match succession(pid, fd, notification.ip) {
+        match succession(pid, fd, notification.ip, mode == FETCHES) {
             Ok(succession) => {
                 self.successions.insert(pid, succession);
                 Response::Value(0)
@@ -80,7 +87,7 @@ impl Warden {
             while let Some(succession) = self.successions.get(&pid)
                 && !matches!(succession.stage, Succeeds::Begins(_))
             {
-                let awaited = matches!(succession.stage, Succeeds::Awaited);
+                let awaited = !matches!(succession.stage, Succeeds::Not);
                 match tracee::wait_nohang(pid) {
                     Ok(Some(status)) => self.succession_event(pid, awaited, status),
                     Ok(None) => break,
@@ -92,7 +99,8 @@ impl Warden {
 
     fn succession_event(&mut self, pid: i32, awaited: bool, status: Status) {
         let succession = self.successions.get(&pid);
-        let starts = succession.is_some_and(|one| one.start.is_some());
+        let executes = |one: &Succession| matches!(one.stage, Succeeds::Awaited);
+        let starts = succession.is_some_and(|one| one.start.is_some() && executes(one));
         // It was told to stop at the end of the call by which it would execute the program.
         let failed = starts && matches!(status, Status::Event(EVENT_STOP, _));
         let signo = match status {
@@ -113,6 +121,7 @@ impl Warden {
 
     /// A process goes on here, whatever it has executed.
     fn runs_here(&mut self, pid: i32, why: &io::Error) {
+        self.listener.awaits_not(pid);
         let succession = self.successions.remove(&pid);
         self.stays_here(pid, succession.and_then(|one| one.start), why);
     }
@@ -124,12 +133,42 @@ impl Warden {
         }
     }
 
-    /// Sends a new program on its errand, or lets it run here.
+    /// Lets a new program map its libraries, or sends it on its errand.
     fn program_is_there(&mut self, pid: i32) {
         let Some(succession) = self.successions.get_mut(&pid) else {
             return;
         };
-        match before_first_instruction(pid).and_then(|()| succession.begin(pid)) {
+        if succession.fetches && loading::has_loader(pid).unwrap_or(false) {
+            succession.stage = Succeeds::Loads;
+            self.listener.awaits(pid);
+            // Its end, if it was killed, is reported by the next wait.
+            let _ = tracee::cont(pid, 0);
+            return;
+        }
+        let goes_on = tracee::interrupt(pid).and_then(|()| tracee::cont(pid, 0));
+        self.send_on_errand(pid, goes_on);
+    }
+
+    /// A loader has mapped all libraries. `None`: its call has its answer.
+    pub fn has_mapped(&mut self, call: &Notification) -> Option<Response> {
+        let succession = self.successions.get(&call.pid);
+        if !succession.is_some_and(|one| matches!(one.stage, Succeeds::Loads)) {
+            return Some(Response::Continue);
+        }
+        self.listener.awaits_not(call.pid);
+        let told = tracee::interrupt(call.pid);
+        self.answer_late(call, REPEATED);
+        self.send_on_errand(call.pid, told);
+        None
+    }
+
+    /// Of a program that was `told` to stop at the end of its call; if that fails, it runs here.
+    fn send_on_errand(&mut self, pid: i32, told: io::Result<()>) {
+        let Some(succession) = self.successions.get_mut(&pid) else {
+            return;
+        };
+        let stopped = told.and_then(|()| await_stop(pid));
+        match stopped.and_then(|()| succession.begin(pid)) {
             Ok(begun) => succession.stage = Succeeds::Begins(Box::new(begun)),
             Err(why) => {
                 // It may have ended.
@@ -190,7 +229,7 @@ fn begins_there(mut channel: TcpStream, answer: &[u8]) {
     }
 }
 
-fn succession(pid: i32, fd: i32, caller: u64) -> io::Result<Succession> {
+fn succession(pid: i32, fd: i32, caller: u64, fetches: bool) -> io::Result<Succession> {
     let base = stub::first_of(caller).ok_or_else(gone)?;
     let mut len = [0; 4];
     mem::read_exact(pid, base + stub::LOST_LEN, &mut len)?;
@@ -206,6 +245,7 @@ fn succession(pid: i32, fd: i32, caller: u64) -> io::Result<Succession> {
         pidfd: process::pidfd_open(pid)?,
         stage: Succeeds::Awaited,
         start: None,
+        fetches,
     };
     Running::seize(pid, TRACEEXEC)?;
     Ok(succession)
@@ -217,23 +257,24 @@ pub(super) fn ids(pid: i32) -> io::Result<(u32, u32)> {
     Ok((owner.uid(), owner.gid()))
 }
 
-/// Lets a program that a process has just executed come to the end of that call, where its registers are its own.
-fn before_first_instruction(pid: i32) -> io::Result<()> {
-    let mut signo = 0;
+/// Waits for the stop of a program at the end of a call, where its registers are its own.
+fn await_stop(pid: i32) -> io::Result<()> {
     loop {
-        tracee::interrupt(pid)?;
-        tracee::cont(pid, signo)?;
-        signo = match tracee::wait(pid)? {
+        let signo = match tracee::wait(pid)? {
             Status::Event(EVENT_STOP, _) => return Ok(()),
+            // It is stopped again when it is let go.
+            Status::GroupStop(_) => return Ok(()),
             Status::SignalStop(signo) => signo,
             status if status.is_end() => return Err(gone()),
             _ => 0,
         };
+        tracee::interrupt(pid)?;
+        tracee::cont(pid, signo)?;
     }
 }
 
 impl Succession {
-    /// Sends the program, which is stopped before its first instruction, on its errand, and lets go of it.
+    /// Sends the program, which is stopped, on its errand, and lets go of it.
     fn begin(&self, pid: i32) -> io::Result<NewProgram> {
         let areas = areas::areas(pid)?;
         if let Some(why) = check::memory(&areas) {
@@ -266,6 +307,7 @@ impl Succession {
         Ok(NewProgram {
             thread,
             areas,
+            is_loaded: matches!(self.stage, Succeeds::Loads),
             place,
         })
     }
@@ -308,15 +350,18 @@ fn put_in(
     let NewProgram {
         thread,
         areas,
+        is_loaded,
         place,
     } = begun;
     seize::write_stub(pid, base, &thread, |data| data.lost(lost)).map_err(io::Error::other)?;
     let regs = Regs::from_array(thread.registers()?);
-    let mut successor = Successor::of(thread, areas, needs)?;
+    let mut successor = Successor::of(thread, (areas, is_loaded), needs)?;
     if let Some(start) = start {
         (successor.nmigs, successor.cpu_away_ns) = (start.nmigs + 1, start.cpu_away_ns);
     }
-    let successor = to_frame(&successor);
+    let fetched = is_loaded.then(|| successor.fetched()).transpose()?;
+    let mut successor = to_frame(&successor);
+    successor.extend(fetched.iter().flat_map(to_frame));
     if SUCCESSOR_AT + successor.len() as u64 > STUB_SIZE {
         return Err(io::Error::other("its arguments are too long"));
     }

@@ -14,7 +14,7 @@ use crate::sys::ptrace::{Running, TRACEEXEC};
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{abi, process};
 use crate::wire::channel::PLACES;
-use crate::wire::ctl::{FOR_YOUNG, IS_YOUNG, KEPT, NEVER, NOT_NOW};
+use crate::wire::ctl::{FETCHES, IS_YOUNG, KEPT, NEVER, NOT_NOW};
 use crate::wire::frame::write_frame;
 
 /// Most places that are kept: hosts wait there.
@@ -36,7 +36,7 @@ impl Warden {
             .and_then(|like| Vacancy::of(pid, fd, node, like));
         match vacancy {
             Ok(mut vacancy) => {
-                vacancy.for_young = mode == FOR_YOUNG;
+                vacancy.fetches = mode == FETCHES;
                 self.vacancies.push(vacancy);
             }
             Err(error) => {
@@ -58,7 +58,7 @@ impl Warden {
             return None;
         }
         let like = self.likeness(job.pid).ok()?;
-        let fits = |vacancy: &Vacancy| vacancy.for_young && vacancy.fits(job.node, &like);
+        let fits = |vacancy: &Vacancy| vacancy.fetches && vacancy.fits(job.node, &like);
         let at = self.vacancies.iter().rposition(fits)?;
         Some(self.vacancies.swap_remove(at))
     }
@@ -143,6 +143,7 @@ fn succession(pid: i32, vacancy: Vacancy, start: Follower) -> io::Result<Success
         pidfd: process::pidfd_open(pid)?,
         stage: Succeeds::Awaited,
         start: Some(start),
+        fetches: vacancy.fetches,
     };
     // It stops at the end of the call, whatever comes of that.
     Running::seize(pid, TRACEEXEC)?.interrupt()?;

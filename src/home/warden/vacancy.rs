@@ -18,8 +18,8 @@ pub struct Vacancy {
     /// Until this process has ended it may read there.
     before: OwnedFd,
     like: Likeness,
-    /// Its host knows how young processes move in.
-    pub for_young: bool,
+    /// Its host fetches pages (`wire::ctl::FETCHES`).
+    pub fetches: bool,
 }
 
 /// What a guest has from the one before in its place, and what it therefore must have at home.
@@ -63,7 +63,7 @@ impl Vacancy {
             channel: TcpStream::from(tracked::copy_of_descriptor(pid, fd)?),
             before: process::pidfd_open(pid)?,
             like,
-            for_young: false,
+            fetches: false,
         })
     }
 
