@@ -7,9 +7,12 @@ use crate::guest::thread::{Phase, Thread};
 use crate::guest::wait::OWN;
 use crate::migrate::tracee;
 use crate::sys::poll::Watch;
+use crate::sys::scheduling::Scheduling;
 
 /// What comes by way of the machine.
 const COMMON: usize = 3;
+/// Nanoseconds. Who has a shorter one goes first.
+const LONGEST_SLICE: u64 = 100_000_000;
 
 /// Serves a guest until it is no longer here, and those that begin in its place; what became of the last one.
 ///
@@ -33,8 +36,7 @@ pub fn serve(mut guest: Guest) -> io::Result<Ending> {
             guest.desk().close();
             rest.send(any);
         }
-        // It may have ended by itself.
-        let _ = tracee::kill(guest.group);
+        guest.kill();
         guest.reap();
         guest.machine.leaves(&guest.inbox);
         guest.desk().shortcuts.abandon();
@@ -92,6 +94,17 @@ fn serve_until_end(guest: &mut Guest) -> io::Result<Ending> {
 }
 
 impl Guest {
+    /// Ends its process. To free its memory takes the kernel long, and whoever wakes meanwhile, as its parent does, is not to wait for that.
+    pub fn kill(&self) {
+        let patient = |is: Scheduling| Scheduling {
+            slice: LONGEST_SLICE,
+            ..is
+        };
+        // It may have ended by itself, and older kernels know no slices.
+        let _ = Scheduling::of(self.group).and_then(|is| patient(is).give(self.group));
+        let _ = tracee::kill(self.group);
+    }
+
     /// Takes the ends of its threads, if this process goes on without it.
     fn reap(&mut self) {
         if !self.machine.is_crowded() {

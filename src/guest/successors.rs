@@ -12,9 +12,9 @@ use crate::guest::heard::Heard;
 use crate::guest::memory::Marked;
 use crate::guest::process::{Beginning, Ending, Guest};
 use crate::guest::thread::{Call, Thread};
-use crate::image::ranges::Range;
 use crate::image::successor::{self, Fetched, Successor, actions_after, lay_out, take_over};
-use crate::image::{self, FileArea, Meta, Program, areas, shelved};
+use crate::image::{self, FileArea, Meta, Program, areas, layout};
+use crate::migrate::deputy::pages::Pages;
 use crate::migrate::fault;
 use crate::migrate::mirror::mirrored_all;
 use crate::sys::abi;
@@ -95,8 +95,13 @@ impl Guest {
         let task = Stopped::known(old.tid);
         let injector = lay_out(task, handed.seed, &meta.program, &handed.fds)?;
         let (pid, deputy) = (self.home_pid(), &mut self.threads[0].deputy);
-        let fetch = |ranges: &[Range]| deputy.read_ranges(pid, ranges);
-        take_over(injector, &meta.program, (&successor.pieces, fetched), fetch)?;
+        let origin = &mut Pages { deputy, pid };
+        take_over(
+            injector,
+            &meta.program,
+            (&successor.pieces, fetched),
+            origin,
+        )?;
         fault::point("exec.built")?;
         self.go_on_as(meta, handed.names)
     }
@@ -116,9 +121,10 @@ impl Guest {
         let give =
             |file: BorrowedFd<'_>| machine.listener.add_fd(waits.id, file, None, false, false);
         let mut all = Vec::with_capacity(found.len());
-        for (area, file) in found.iter().zip(files) {
+        let ends = layout::mapped_to(&layout::places(program)?, found.len());
+        for ((area, file), end) in found.iter().zip(files).zip(ends) {
             let home = self.meta.seat.home.node;
-            let end = shelved::mapped_to(area, &program.areas).min(file.size);
+            let end = end.min(file.size);
             all.push(self.contents_of(&area.path, HomeFile { home, ..*file }, end)?);
         }
         let inodes = all.iter().map(Backing::inode);

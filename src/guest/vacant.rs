@@ -13,7 +13,6 @@ use crate::guest::heard::Heard;
 use crate::guest::inbox::Inbox;
 use crate::guest::memory::Marked;
 use crate::guest::process::{Beginning, Guest};
-use crate::guest::stop::alive;
 use crate::guest::template::Template;
 use crate::guest::thread::{Phase, Thread};
 use crate::image::attributes::words::{self, Of};
@@ -83,7 +82,7 @@ impl Guest {
         *self.desk() = Desk::quiet(self.meta.seat.home.clone());
         let template = self.template.take();
         match &template {
-            Some(_) => alive(tracee::kill(self.group))?,
+            Some(_) => self.kill(),
             None if self.is_cleared(&notification)? => {}
             None => return Ok(None),
         }

@@ -11,6 +11,7 @@ use crate::image::successor::lay_out;
 use crate::image::template::Shape;
 use crate::image::young::Young;
 use crate::image::{Meta, Moment};
+use crate::migrate::deputy::pages::Pages;
 use crate::migrate::fault;
 use crate::sys::errno::gone;
 use crate::sys::ptrace::Stopped;
@@ -68,9 +69,7 @@ impl Guest {
             }
         };
         let (pid, deputy) = (self.home_pid(), &mut self.threads[0].deputy);
-        let is_stale = shape.give((task(), stub), has, |ranges| {
-            deputy.read_ranges(pid, ranges)
-        })?;
+        let is_stale = shape.give((task(), stub), has, &mut Pages { deputy, pid })?;
         self.files = FileMaps::new(files.clone(), &self.meta.program.areas);
         self.template = match template.filter(|_| !is_stale) {
             Some(template) => Some(template),

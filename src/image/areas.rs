@@ -103,7 +103,8 @@ pub fn of_guest(pid: i32, built_from: &[Area]) -> io::Result<Vec<Area>> {
 pub fn files<'a>(areas: impl IntoIterator<Item = &'a Area>) -> Vec<FileArea> {
     let mut files: Vec<FileArea> = Vec::new();
     for file in areas.into_iter().filter_map(|area| area.file.as_ref()) {
-        if !files.iter().any(|known| known.is_of(file)) {
+        // The areas of one file mostly follow each other.
+        if !files.iter().rev().any(|known| known.is_of(file)) {
             files.push(FileArea {
                 offset: 0,
                 ..file.clone()

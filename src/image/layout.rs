@@ -177,7 +177,7 @@ pub fn places(program: &Program) -> io::Result<Vec<Plot>> {
     {
         return Err(bad("have no place for calls"));
     }
-    let files = files(&program.areas);
+    let (files, mut last) = (files(&program.areas), 0);
     let mut places: Vec<Plot> = Vec::with_capacity(program.areas.len());
     for area in program.areas.iter().filter(|area| mapped(area)) {
         let after = places.last().map_or(PAGE, |last| last.end);
@@ -192,13 +192,15 @@ pub fn places(program: &Program) -> io::Result<Vec<Plot>> {
             Some(file) if !file.offset.is_multiple_of(PAGE) || file.offset > MAX_OFFSET => {
                 return Err(bad("map files where there is none"));
             }
-            Some(file) => files
-                .iter()
-                .position(|known| known.is_of(file))
-                .map(|at| Backed {
-                    file: at,
+            Some(file) => {
+                // It is mostly the same one as before, or the next.
+                let mut numbers = (last..files.len()).chain(0..last);
+                last = numbers.find(|at| files[*at].is_of(file)).unwrap_or(last);
+                Some(Backed {
+                    file: last,
                     offset: file.offset,
-                }),
+                })
+            }
             None if area.kind == Kind::Common => return Err(bad("share no memory")),
             None => None,
         };
@@ -252,6 +254,17 @@ fn stack_start(area: &Area, after: u64, program: &Program) -> u64 {
         .saturating_sub(may)
         .max(floor + STACK_GUARD)
         .min(area.start)
+}
+
+/// Up to which offset each of so many files is mapped.
+pub fn mapped_to(places: &[Plot], files: usize) -> Vec<u64> {
+    let mut ends = vec![0; files];
+    for place in places {
+        if let Some(Backed { file, offset }) = place.file {
+            ends[file] = (offset + (place.end - place.start)).max(ends[file]);
+        }
+    }
+    ends
 }
 
 /// The place that holds a whole range.

@@ -27,7 +27,7 @@ pub mod digest;
 pub mod eager;
 pub mod fetch;
 mod late;
-mod own;
+pub mod own;
 mod pace;
 pub mod pages;
 pub mod pull;

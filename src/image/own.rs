@@ -11,7 +11,7 @@ use crate::sys::mem::{self, ProcMem};
 use crate::sys::pagemap::{PAGE, Pagemap, Want};
 
 /// Bytes that are fetched at once.
-const BATCH: u64 = 256 << 10;
+const BATCH: u64 = 128 << 10;
 
 /// Where they are in these areas of a process that stands still. `None`: it may not read some of them, and so its deputy could not send them.
 pub(super) fn find<'a>(
@@ -49,15 +49,29 @@ pub(super) fn can_be(own: &[Range], places: &[Plot]) -> bool {
     ranges::ascend(own) && own.iter().all(fits)
 }
 
-/// Gives them to stopped process `pid`. `fetch` gives the contents of some ranges, and `came` is shown those of each.
+/// The memory of a process at home, to its host.
+pub trait Origin {
+    /// Asks for the contents of some ranges.
+    fn ask_for(&mut self, ranges: &[Range]) -> io::Result<()>;
+
+    /// Waits for those that were asked for last, which are these.
+    fn contents(&mut self, ranges: &[Range]) -> io::Result<Vec<u8>>;
+}
+
+/// Gives them to stopped process `pid`; `came` is shown the contents of each range. Home reads the next ones meanwhile.
 pub(super) fn fill(
     pid: i32,
     own: &[Range],
-    mut fetch: impl FnMut(&[Range]) -> io::Result<Vec<u8>>,
+    origin: &mut impl Origin,
     mut came: impl FnMut(Range, &[u8]),
 ) -> io::Result<()> {
-    for batch in batches(own) {
-        let contents = fetch(&batch)?;
+    let mut batches = batches(own).into_iter().peekable();
+    batches
+        .peek()
+        .map_or(Ok(()), |first| origin.ask_for(first))?;
+    while let Some(batch) = batches.next() {
+        let contents = origin.contents(&batch)?;
+        batches.peek().map_or(Ok(()), |next| origin.ask_for(next))?;
         if contents.len() as u64 != ranges::total(&batch) {
             return Err(io::ErrorKind::InvalidData.into());
         }

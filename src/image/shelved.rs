@@ -129,12 +129,6 @@ fn mappings<'a>(file: &'a FileArea, areas: &'a [Area]) -> impl Iterator<Item = (
     })
 }
 
-/// Up to which offset it is mapped.
-pub fn mapped_to(file: &FileArea, areas: &[Area]) -> u64 {
-    let ends = mappings(file, areas).map(|(area, offset)| offset.saturating_add(area.len()));
-    ends.max().unwrap_or_default()
-}
-
 /// Up to which offset it is mapped, if there are only private copies of it.
 fn copied_to(file: &FileArea, areas: &[Area]) -> Option<u64> {
     mappings(file, areas).try_fold(0, |end: u64, (area, offset)| {

@@ -15,6 +15,7 @@ use crate::image::capture;
 use crate::image::finish::registers;
 use crate::image::gadget::{Chore, SCRATCH, run_list};
 use crate::image::kept::Data;
+use crate::image::own::Origin;
 use crate::image::ranges::Range;
 use crate::image::restore::{cleared, gadget, mapping};
 use crate::image::{
@@ -256,7 +257,7 @@ pub fn lay_out(
     Ok(injector)
 }
 
-/// A guest that has been laid out for a successor gets the rest of it, and is stopped where that is at home. `fetch` gives the contents of some ranges.
+/// A guest that has been laid out for a successor gets the rest of it, and is stopped where that is at home.
 ///
 /// # Errors
 ///
@@ -265,14 +266,14 @@ pub fn take_over(
     mut injector: Injector,
     program: &Program,
     (pieces, fetched): (&[Overlay], &[Range]),
-    fetch: impl FnMut(&[Range]) -> io::Result<Vec<u8>>,
+    origin: &mut impl Origin,
 ) -> io::Result<()> {
     let (pid, first) = (injector.pid()?, &program.threads[0]);
     if !own::can_be(fetched, &layout::places(program)?) {
         return Err(io::ErrorKind::InvalidData.into());
     }
     pieces.iter().try_for_each(|piece| write(pid, piece))?;
-    own::fill(pid, fetched, fetch, |_, _| ())?;
+    own::fill(pid, fetched, origin, |_, _| ())?;
     *injector.saved_mut() = registers(first)?;
     injector.set_mask(first.mask);
     injector.finish()?.set_xsave(&first.xsave)

@@ -8,6 +8,7 @@ use crate::image::finish::registers;
 use crate::image::gadget::{Chore, run_list};
 use crate::image::kept::{self, Data};
 use crate::image::layout::{self, Plot};
+use crate::image::own::Origin;
 use crate::image::ranges::{self, Range};
 use crate::image::restore::{gadget, mapping};
 use crate::image::young::{Page, Young};
@@ -124,23 +125,23 @@ impl Shape {
         (calls, lacking)
     }
 
-    /// Gives this shape to a stopped process that has one that [leads to](Shape::leads_to) it. `fetch` gives the contents of some ranges.
+    /// Gives this shape to a stopped process that has one that [leads to](Shape::leads_to) it.
     /// Whether so much was fetched that this process would be the better template.
     ///
     /// # Errors
     ///
-    /// Those of `fetch`, and what could not be done.
+    /// Those of its origin, and what could not be done.
     pub fn give(
         &mut self,
         (task, stub): (Stopped, u64),
         has: &Shape,
-        fetch: impl FnMut(&[Range]) -> io::Result<Vec<u8>>,
+        origin: &mut impl Origin,
     ) -> io::Result<bool> {
         let pid = task.pid();
         let (calls, lacking) = has.way_to(self);
         let mut injector = Injector::new(task, gadget(stub))?;
         run_list(&mut injector, stub, &calls)?;
-        own::fill(pid, &lacking, fetch, |range, part| {
+        own::fill(pid, &lacking, origin, |range, part| {
             self.has_come(range, part)
         })?;
         injector.finish()?;

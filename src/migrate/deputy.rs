@@ -3,6 +3,7 @@
 mod asks;
 mod later;
 pub mod listed;
+pub mod pages;
 mod signals;
 
 use std::collections::VecDeque;

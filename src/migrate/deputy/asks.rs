@@ -48,33 +48,6 @@ impl Deputy {
         Ok(self.rpc(&request, &[])?.1)
     }
 
-    /// The same of several ranges (start, end) of process `pid`, which the deputy is, one after the other: as many as the staging area takes.
-    pub fn read_ranges(&mut self, pid: i32, ranges: &[(u64, u64)]) -> io::Result<Vec<u8>> {
-        let pieces = || ranges.iter().map(|(start, end)| [*start, end - start]);
-        if ranges.len() > 1 {
-            let (place, many) = (self.base + channel::INLINE_IN, ranges.len() as u64);
-            let (to, len) = (place + 16 * (1 + many), pieces().map(|[_, len]| len).sum());
-            let input = [[to, len]].into_iter().chain(pieces()).flatten();
-            let input: Vec<u8> = input.flat_map(u64::to_le_bytes).collect();
-            let request = Request {
-                flags: channel::OUT_BY_RESULT,
-                nr: abi::SYS_PROCESS_VM_READV,
-                args: [pid as u64, place, 1, place + 16, many, 0],
-                in_len: input.len() as u64,
-                out_ptr: to,
-                out_max: len,
-                ..Request::default()
-            };
-            // Not every process may make this call.
-            let (value, all) = self.rpc(&request, &input)?;
-            if value == len as i64 {
-                return Ok(all);
-            }
-        }
-        let parts = pieces().map(|[start, len]| self.read_memory(start, len));
-        Ok(parts.collect::<io::Result<Vec<_>>>()?.concat())
-    }
-
     /// What a descriptor is open to, as home's `/proc` names it; empty if that cannot be told.
     pub fn file_behind(&mut self, fd: i32) -> io::Result<String> {
         const MOST: u64 = 256;
