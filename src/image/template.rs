@@ -145,7 +145,9 @@ impl Shape {
             self.has_come(range, part)
         })?;
         injector.finish()?;
-        Ok((ranges::total(&lacking) / PAGE) as usize > self.pages.len() / STALE)
+        let (lacks, all) = ((ranges::total(&lacking) / PAGE) as usize, self.pages.len());
+        log::debug!("the template of {pid} lacks {lacks} of its {all} pages");
+        Ok(lacks > all / STALE)
     }
 
     /// Home's kernel may have written there since the digests were made.

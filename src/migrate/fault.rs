@@ -140,6 +140,7 @@ pub fn point(name: &'static str) -> io::Result<()> {
         [
             POINTS,
             FAMILY_POINTS,
+            YOUNG_POINTS,
             FREEZE_POINTS,
             LATE_POINTS,
             SAVE_POINTS,
@@ -149,18 +150,19 @@ pub fn point(name: &'static str) -> io::Result<()> {
         .any(|points| points.contains(&name)),
         "fault point {name} is not listed"
     );
-    match armed().filter(|fault| fault.name == name) {
-        None => Ok(()),
-        Some(fault) => match fault.action {
-            Action::Fail => Err(io::Error::other(format!("fault injected at {name}"))),
-            Action::Die => std::process::abort(),
-            Action::Stop => {
-                static ONCE: Once = Once::new();
-                ONCE.call_once(stop);
-                Ok(())
-            }
-            Action::DieWithin(time) => die_within(time),
-        },
+    let Some(fault) = armed().filter(|fault| fault.name == name) else {
+        return Ok(());
+    };
+    log::info!("fault point {name}");
+    match fault.action {
+        Action::Fail => Err(io::Error::other(format!("fault injected at {name}"))),
+        Action::Die => std::process::abort(),
+        Action::Stop => {
+            static ONCE: Once = Once::new();
+            ONCE.call_once(stop);
+            Ok(())
+        }
+        Action::DieWithin(time) => die_within(time),
     }
 }
 

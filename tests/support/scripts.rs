@@ -50,9 +50,14 @@ pub fn faulty(fault: &str, script: &str) {
 }
 
 /// In a playground with these options, all of whose processes have this variable.
-pub fn with((name, value): (&str, &str), options: &[&str], script: &str) {
+pub fn with(variable: (&str, &str), options: &[&str], script: &str) {
+    with_all(&[variable], options, script);
+}
+
+/// The same with several.
+pub fn with_all(variables: &[(&str, &str)], options: &[&str], script: &str) {
     let mut command = fresh(MOS);
-    command.env(name, value);
+    command.envs(variables.iter().copied());
     run_by(command, options, script);
 }
 
