@@ -2,7 +2,7 @@
 
 use crate::sys::abi;
 use crate::sys::seccomp::{Arg, CALLER_HIGH, CALLER_LOW, HIGH, Rule, Verdict};
-use crate::syscall::{Test, strict, table};
+use crate::syscall::{Row, Test, strict, table};
 use crate::wire::channel::{PLACES, ROOM};
 
 const O_ACCMODE: u32 = 0o3;
@@ -27,9 +27,6 @@ const OTHERS_CPU_CLOCKS: [u32; 6] = [0, 1, 2, 4, 5, 6];
 const NEGATIVE: u32 = 1 << 31;
 const PAGE_MASK: u32 = 4095;
 
-/// The loader of the GNU C library makes this call as soon as it has mapped all, from version 2.34 on. Nobody else makes it more than once.
-pub const HAS_MAPPED: u64 = abi::SYS_SET_TID_ADDRESS;
-
 /// Whether an open may be of the program interface.
 pub fn may_ask(nr: u64, args: &[u64; 6]) -> bool {
     let flags = match nr {
@@ -42,7 +39,7 @@ pub fn may_ask(nr: u64, args: &[u64; 6]) -> bool {
 }
 
 /// What is notified to the warden: opens that may be of the program interface, calls that tell CPU time, some of which may have
-/// been used elsewhere, the beginning of sessions, by which those are found whose parents end at once, and [`HAS_MAPPED`]. Nothing else: a call that
+/// been used elsewhere, and the beginning of sessions, by which those are found whose parents end at once. Nothing else: a call that
 /// waits for its notification to be received can be interrupted by a signal, and then fails with `EINTR` if the handler has no
 /// `SA_RESTART`.
 ///
@@ -84,10 +81,9 @@ pub fn rules([strict, births, programs]: [bool; 3], offsets: &[usize]) -> Vec<Ru
         });
     }
     if strict {
-        table::only_at_home().for_each(|row| of_programs(&mut rules, row.nr.into()));
+        table::only_at_home().for_each(|row| home_only(&mut rules, row));
         by_arguments(&mut rules);
     }
-    of_programs(&mut rules, HAS_MAPPED);
     rules
 }
 
@@ -114,8 +110,8 @@ fn new_processes(rules: &mut Vec<Rule>) {
     }
 }
 
-/// Has a call notified where a program makes it.
-fn of_programs(rules: &mut Vec<Rule>, nr: u64) {
+fn home_only(rules: &mut Vec<Rule>, row: &Row) {
+    let nr = u64::from(row.nr);
     let mut add = |tests, verdict| rules.push(Rule { nr, tests, verdict });
     // What movers have a process do is none of its own calls.
     for place in PLACES {

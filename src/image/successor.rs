@@ -16,7 +16,7 @@ use crate::image::finish::registers;
 use crate::image::gadget::{Chore, SCRATCH, run_list};
 use crate::image::kept::Data;
 use crate::image::own::Origin;
-use crate::image::ranges::Range;
+use crate::image::ranges::{self, Range};
 use crate::image::restore::{cleared, gadget, mapping};
 use crate::image::{
     Area, Kind, Logbook, Meta, MmLayout, Program, Thread, areas, layout, own, seed, shelved,
@@ -105,14 +105,16 @@ impl Successor {
         })
     }
 
-    /// Of one whose libraries are mapped.
+    /// Of one whose libraries are mapped. Pages in `unchanged` are as their files have them.
     ///
     /// # Errors
     ///
     /// When it has ended, or may not read some of these pages.
-    pub fn fetched(&self) -> io::Result<Fetched> {
+    pub fn fetched(&self, unchanged: &[Range]) -> io::Result<Fetched> {
         let rest = self.areas.iter().filter(|area| area.kind != Kind::Stack);
-        own::find(self.thread.tid, rest)?.ok_or_else(|| io::Error::other("it has closed memory"))
+        let own = own::find(self.thread.tid, rest)?;
+        let own = own.ok_or_else(|| io::Error::other("it has closed memory"))?;
+        Ok(ranges::minus(&own, &ranges::sorted(unchanged.to_vec())))
     }
 
     /// The image of the process, of whose last program it was `before`.

@@ -180,13 +180,13 @@ fn iovecs(ranges: &[(u64, usize)]) -> Vec<libc::iovec> {
 
 /// Reads a string up to its NUL (not included); `ENAMETOOLONG` when there is none within `max` bytes.
 pub fn read_string(pid: i32, addr: u64, max: usize) -> io::Result<Vec<u8>> {
-    const PAGE: u64 = 4096;
+    const PART: u64 = 512;
     let mut text = Vec::new();
     let mut at = addr;
     while text.len() < max {
-        // Page by page: what lies behind the string need not be readable.
-        let mut chunk = [0; PAGE as usize];
-        let room = ((PAGE - at % PAGE) as usize).min(max - text.len());
+        // Most are short, and what lies behind one in the next page need not be readable.
+        let mut chunk = [0; PART as usize];
+        let room = ((PART - at % PART) as usize).min(max - text.len());
         let got = read(pid, at, &mut chunk[..room])?;
         if let Some(end) = chunk[..got].iter().position(|&byte| byte == 0) {
             text.extend_from_slice(&chunk[..end]);

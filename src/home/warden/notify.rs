@@ -5,7 +5,6 @@ use std::io::{self, Seek, Write};
 use std::net::Ipv4Addr;
 
 use crate::config::Paths;
-use crate::home::filter::HAS_MAPPED;
 use crate::home::interface::{self, Ask, DONE_AT_HOME, INSIDE, KILLS, PRIVATE, REPORTED, Wanted};
 use crate::home::warden::proc::{Moving, OwnRequest};
 use crate::home::warden::received::REPEATED;
@@ -47,7 +46,10 @@ impl Warden {
         let Some(notification) = self.listener.recv()? else {
             return Ok(());
         };
-        if self.gets_stub(&notification) || self.private_call(&notification)? {
+        if self.has_mapped(&notification)
+            || self.gets_stub(&notification)
+            || self.private_call(&notification)?
+        {
             return Ok(());
         }
         let response = match notification.nr as u64 {
@@ -57,7 +59,6 @@ impl Warden {
                 self.opened(&notification, [path, flags, mode, 0, 0, 0])
             }
             abi::SYS_EXECVE => self.program_begins(&notification),
-            HAS_MAPPED => self.has_mapped(&notification),
             abi::SYS_SETSID => {
                 self.session_begins(&notification)?;
                 Some(Response::Continue)

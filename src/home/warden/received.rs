@@ -9,7 +9,6 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::home::filter::HAS_MAPPED;
 use crate::migrate::tracee;
 use crate::sys::abi::ERESTARTNOINTR;
 use crate::sys::poll::{self, Interest};
@@ -18,8 +17,8 @@ use crate::sys::seccomp::{Listener, Notification, Response};
 use crate::sys::{abilities, turn};
 use crate::syscall::usage;
 
-/// The kernel numbers notifications one by one. The last one that was received may not be in the record yet: it is looked for so
-/// many numbers behind the last that is.
+/// The kernel numbers notifications one by one. Those that were received last are not in the record, which is written once in half as
+/// many: they are looked for so many numbers behind the last that is.
 const AHEAD: u64 = 1024;
 /// Threads that are known to have used nothing elsewhere: those that have ended are not taken out.
 const MOST_NATIVES: usize = 4096;
@@ -56,10 +55,8 @@ struct Inbox {
     stopping: Option<i32>,
     /// Threads of whose processes nothing was used elsewhere: what they ask of their own CPU time goes on at once.
     natives: HashSet<i32>,
-    /// Programs of whose loaders the warden is to hear that they have mapped all.
-    loading: HashSet<i32>,
     /// The last number on record.
-    recorded: u64,
+    recorded: Option<u64>,
 }
 
 impl Received {
@@ -163,16 +160,6 @@ impl Received {
         inbox.natives.insert(tid);
     }
 
-    /// The next call [`HAS_MAPPED`] of process `pid` is for the warden. Those of others go on at once.
-    pub fn awaits(&self, pid: i32) {
-        self.calls.inbox().loading.insert(pid);
-    }
-
-    /// It is not any more.
-    pub fn awaits_not(&self, pid: i32) {
-        self.calls.inbox().loading.remove(&pid);
-    }
-
     /// Somebody is about to use CPU time elsewhere, or has.
     pub fn look_again(&self) {
         self.calls.inbox().natives.clear();
@@ -266,10 +253,10 @@ impl Calls {
             return Ok((!look(Some(Duration::ZERO))?.hung_up).then_some(false));
         };
         let id = notification.id;
+        self.put_on_record(id)?;
         if self.goes_on(&notification)? {
             return Ok(Some(false));
         }
-        self.put_on_record(id)?;
         let concerned = concerns(&notification);
         let mut inbox = self.inbox();
         if !concerned {
@@ -283,19 +270,12 @@ impl Calls {
         Ok(Some(false))
     }
 
-    /// Answers a call that tells what is known to be right natively: programs may make many. It need not be on record, as long as one shortly
-    /// before it is.
+    /// Answers a call that tells what is known to be right natively: programs may make many.
     fn goes_on(&self, notification: &Notification) -> io::Result<bool> {
         let mut inbox = self.inbox();
-        let is_usual = match notification.nr as u64 {
-            HAS_MAPPED => !inbox.loading.contains(&notification.pid),
-            nr => {
-                usage::is_own(nr, &notification.args) && inbox.natives.contains(&notification.pid)
-            }
-        };
-        let known = is_usual
-            && inbox.stopping != Some(notification.pid)
-            && notification.id.saturating_sub(inbox.recorded) < AHEAD / 2;
+        let known = usage::is_own(notification.nr as u64, &notification.args)
+            && inbox.natives.contains(&notification.pid)
+            && inbox.stopping != Some(notification.pid);
         if known {
             self.answer(&mut inbox, notification.id, Response::Continue)?;
         }
@@ -305,7 +285,13 @@ impl Calls {
     fn put_on_record(&self, id: u64) -> io::Result<()> {
         let mut inbox = self.inbox();
         inbox.unanswered.insert(id);
-        inbox.recorded = id;
+        if inbox
+            .recorded
+            .is_some_and(|last| id.wrapping_sub(last) < AHEAD / 2)
+        {
+            return Ok(());
+        }
+        inbox.recorded = Some(id);
         let lowest = inbox.unanswered.first().copied().unwrap_or(id);
         self.record.write_all_at(&encode(lowest, id), 0)
     }

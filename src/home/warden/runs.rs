@@ -108,10 +108,9 @@ impl Runs {
             state.wakes = Some(run.next);
             self.0.begun.notify_one();
         }
-        let gains = matches!(
-            state.habits.prospect(&run.program),
-            Prospect::MayGain | Prospect::Whole
-        );
+        let prospect = || state.habits.prospect(&run.program);
+        let gains = expected.is_some_and(|used| used.seconds >= WORTHWHILE)
+            && matches!(prospect(), Prospect::MayGain | Prospect::Whole);
         state.running.insert(pid, run);
         gains
     }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use crate::config::Paths;
 use crate::home::launch::{Hello, Ready, WardenJob};
 use crate::home::warden::ledger::Ledger;
+use crate::home::warden::loading::Loaders;
 use crate::home::warden::post::Post;
 use crate::home::warden::proc::Moving;
 use crate::home::warden::received::Received;
@@ -131,6 +132,7 @@ impl Warden {
                 .transpose()?,
             undecided: HashMap::new(),
             successions: HashMap::new(),
+            loaders: Loaders::default(),
             vacancies: Vec::new(),
             key: Key::new()?,
             post: Post::default(),

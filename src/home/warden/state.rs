@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use crate::home::private::storage::Storage;
 use crate::home::warden::ledger::Ledger;
+use crate::home::warden::loading::{Detour, Loaders};
 use crate::home::warden::post::Post;
 use crate::home::warden::proc::Proc;
 use crate::home::warden::received::Received;
@@ -166,7 +167,7 @@ pub enum Succeeds {
     /// There is none: it is to be let go.
     Not,
     /// The program is there, and its loader maps its libraries.
-    Loads,
+    Loads(Detour),
     /// The program is there, and on its errand.
     Begins(Box<NewProgram>),
 }
@@ -175,8 +176,8 @@ pub enum Succeeds {
 pub struct NewProgram {
     pub thread: Thread,
     pub areas: Vec<Area>,
-    /// Its libraries are mapped.
-    pub is_loaded: bool,
+    /// By which it has said that its libraries are mapped.
+    pub detour: Option<Detour>,
     pub place: u64,
 }
 
@@ -241,6 +242,7 @@ pub struct Warden {
     pub undecided: HashMap<u64, Undecided>,
     /// By their processes.
     pub successions: HashMap<i32, Succession>,
+    pub loaders: Loaders,
     /// Where programs can begin without a mover.
     pub vacancies: Vec<Vacancy>,
     /// For digests of the pages of those that move in.

@@ -1,5 +1,5 @@
 //! Programs that away processes execute and that go on where those were: home's kernel executes them, for it knows what that means for descriptors, rights
-//! and names. In front of its first instruction, or when it has its libraries ([`loading`]), the new program gets a stub, and is a deputy again for the same host, by the same channel.
+//! and names. In front of its first instruction, or when it has its libraries ([`loading`](super::loading)), the new program gets a stub, and is a deputy again for the same host, by the same channel.
 //!
 //! The warden holds the channel meanwhile. It sends the program on an errand from there: to make room for a stub, and to make a call
 //! that is notified. While it waits in that, it gets the stub, and the errand leads there. Wherever the warden is killed, the errand leads back to the
@@ -13,9 +13,8 @@ use std::sync::OnceLock;
 
 use crate::home::bound;
 use crate::home::mover::{errands, seize, stubs};
-use crate::home::warden::loading;
+use crate::home::warden::loading::HAS_MAPPED;
 use crate::home::warden::proc::Proc;
-use crate::home::warden::received::REPEATED;
 use crate::home::warden::state::{Follower, NewProgram, Succeeds, Succession, Warden};
 use crate::image::successor::Successor;
 use crate::image::{Area, Kind, Thread, areas, check, vdso};
@@ -121,7 +120,6 @@ impl Warden {
 
     /// A process goes on here, whatever it has executed.
     fn runs_here(&mut self, pid: i32, why: &io::Error) {
-        self.listener.awaits_not(pid);
         let succession = self.successions.remove(&pid);
         self.stays_here(pid, succession.and_then(|one| one.start), why);
     }
@@ -138,9 +136,10 @@ impl Warden {
         let Some(succession) = self.successions.get_mut(&pid) else {
             return;
         };
-        if succession.fetches && loading::has_loader(pid).unwrap_or(false) {
-            succession.stage = Succeeds::Loads;
-            self.listener.awaits(pid);
+        if succession.fetches
+            && let Ok(Some(detour)) = self.loaders.lay(pid)
+        {
+            succession.stage = Succeeds::Loads(detour);
             // Its end, if it was killed, is reported by the next wait.
             let _ = tracee::cont(pid, 0);
             return;
@@ -149,17 +148,17 @@ impl Warden {
         self.send_on_errand(pid, goes_on);
     }
 
-    /// A loader has mapped all libraries. `None`: its call has its answer.
-    pub fn has_mapped(&mut self, call: &Notification) -> Option<Response> {
+    /// Whether a call is that of a loader which has mapped all libraries. It has its answer then.
+    pub fn has_mapped(&mut self, call: &Notification) -> bool {
         let succession = self.successions.get(&call.pid);
-        if !succession.is_some_and(|one| matches!(one.stage, Succeeds::Loads)) {
-            return Some(Response::Continue);
+        let loads = succession.is_some_and(|one| matches!(one.stage, Succeeds::Loads(_)));
+        if !loads || (call.nr as u64, call.args[0]) != HAS_MAPPED {
+            return false;
         }
-        self.listener.awaits_not(call.pid);
         let told = tracee::interrupt(call.pid);
-        self.answer_late(call, REPEATED);
+        self.answer_late(call, Response::Value(0));
         self.send_on_errand(call.pid, told);
-        None
+        true
     }
 
     /// Of a program that was `told` to stop at the end of its call; if that fails, it runs here.
@@ -276,6 +275,10 @@ fn await_stop(pid: i32) -> io::Result<()> {
 impl Succession {
     /// Sends the program, which is stopped, on its errand, and lets go of it.
     fn begin(&self, pid: i32) -> io::Result<NewProgram> {
+        let detour = match self.stage {
+            Succeeds::Loads(detour) => detour.lift(pid).map(|()| Some(detour))?,
+            _ => None,
+        };
         let areas = areas::areas(pid)?;
         if let Some(why) = check::memory(&areas) {
             return Err(io::Error::other(why));
@@ -307,7 +310,7 @@ impl Succession {
         Ok(NewProgram {
             thread,
             areas,
-            is_loaded: matches!(self.stage, Succeeds::Loads),
+            detour,
             place,
         })
     }
@@ -350,16 +353,18 @@ fn put_in(
     let NewProgram {
         thread,
         areas,
-        is_loaded,
+        detour,
         place,
     } = begun;
     seize::write_stub(pid, base, &thread, |data| data.lost(lost)).map_err(io::Error::other)?;
     let regs = Regs::from_array(thread.registers()?);
-    let mut successor = Successor::of(thread, (areas, is_loaded), needs)?;
+    let mut successor = Successor::of(thread, (areas, detour.is_some()), needs)?;
     if let Some(start) = start {
         (successor.nmigs, successor.cpu_away_ns) = (start.nmigs + 1, start.cpu_away_ns);
     }
-    let fetched = is_loaded.then(|| successor.fetched()).transpose()?;
+    let fetched = detour
+        .map(|detour| successor.fetched(&detour.pages()))
+        .transpose()?;
     let mut successor = to_frame(&successor);
     successor.extend(fetched.iter().flat_map(to_frame));
     if SUCCESSOR_AT + successor.len() as u64 > STUB_SIZE {
