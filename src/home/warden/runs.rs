@@ -25,6 +25,8 @@ const PAUSE: Duration = Duration::from_millis(8);
 /// A program whose children are worth moving is looked at so often, for so long. That takes longer by every so many children.
 const FORKS_FOR: Duration = Duration::from_secs(3);
 const CHILDREN: u32 = 16;
+/// Seconds of processor time from which on it does not matter what a move costs.
+const BRIEF: f64 = 2.0;
 /// How often what was learnt is kept, besides at the end of the tree.
 const KEPT: Duration = Duration::from_secs(60);
 
@@ -120,6 +122,14 @@ impl Runs {
         if let Some(run) = self.state().running.get_mut(&pid) {
             run.begins = begins;
         }
+    }
+
+    /// Whether a process is a child that has executed nothing, and others like it have ended soon.
+    pub fn is_brief_worker(&self, pid: i32) -> bool {
+        let state = self.state();
+        let run = state.running.get(&pid).filter(|run| run.parent.is_some());
+        let expected = run.and_then(|run| state.habits.expected(&run.program));
+        expected.is_some_and(|used| used.seconds < BRIEF)
     }
 
     /// Whether a process is a script that is placed with its commands.

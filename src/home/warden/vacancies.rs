@@ -1,4 +1,4 @@
-//! Programs that start on other nodes where one has ended before: so they need neither a mover nor another host. Young processes that move there need no other host.
+//! Programs that start on other nodes where one has ended before: so they need neither a mover nor another host. Young workers that move there need no other host.
 
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -51,10 +51,12 @@ impl Warden {
         Likeness::of(pid, self.inherited_of(pid).settings.unsupported)
     }
 
-    /// Takes a place for the process of a mover, if that is young and may have one.
+    /// Takes a place for the process of a mover, if that is a young worker. One that stays for long is better off with a host of its own, which watches what it
+    /// writes.
     pub fn place_for_young(&mut self, job: &OutJob) -> Option<Vacancy> {
         let plain = !job.survives && !job.private && !job.parked && job.plugs.is_empty();
-        if !job.is_young || !plain || self.vacancies.is_empty() {
+        let is_brief = self.runs.as_ref()?.is_brief_worker(job.pid);
+        if !job.is_young || !is_brief || !plain || self.vacancies.is_empty() {
             return None;
         }
         let like = self.likeness(job.pid).ok()?;
