@@ -367,6 +367,7 @@ fn of_movers_and_images() {
         plugs: vec![(7, Plug::Mailbox(1)), (8, Plug::To(address()))],
         parked: true,
         is_young: false,
+        has_place: false,
     };
     decodes(random, &[Job::Out(out), Job::Back { pid: 1, tree: 2 }]);
     decodes(random, &[meta()]);
