@@ -118,6 +118,8 @@ pub fn option(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     };
     let [one, other] = two_cpus(lab)?;
     let (few, count, turns) = extent(lab, count);
+    // Each takes a second or two, in which a machine's speed may change by more than what is measured.
+    let turns = turns * turns;
     let work = Work::prepare(name, count, needs)?;
     let seconds = |words| work.seconds(playground(&format!("{one}/{other}"), words), few, count);
     let mut pairs = Pairs::default();

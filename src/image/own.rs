@@ -12,6 +12,8 @@ use crate::sys::pagemap::{PAGE, Pagemap, Want};
 
 /// Bytes that are fetched at once.
 const BATCH: u64 = 128 << 10;
+/// Far more than any process has that comes so.
+const MOST: u64 = 1 << 30;
 
 /// Where they are in these areas of a process that stands still. `None`: it may not read some of them, and so its deputy could not send them.
 pub(super) fn find<'a>(
@@ -46,7 +48,7 @@ pub(super) fn can_be(own: &[Range], places: &[Plot]) -> bool {
     let fits = |range: &Range| {
         (range.0 | range.1).is_multiple_of(PAGE) && addresses(*range).all(is_private)
     };
-    ranges::ascend(own) && own.iter().all(fits)
+    ranges::ascend(own) && ranges::total(own) <= MOST && own.iter().all(fits)
 }
 
 /// The memory of a process at home, to its host.

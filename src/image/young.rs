@@ -72,9 +72,8 @@ impl Young {
         let can_be = is_plain(&self.meta)
             && self.key.can_be()
             && self.files.len() == areas::files(&self.meta.program.areas).len()
-            && ranges::ascend(&self.own)
-            && ranges::total(&self.own) / PAGE == digests.len() as u64
-            && own::can_be(&self.own, places);
+            && own::can_be(&self.own, places)
+            && ranges::total(&self.own) / PAGE == digests.len() as u64;
         if !can_be {
             return Err(io::ErrorKind::InvalidData.into());
         }

@@ -3,6 +3,9 @@
 use std::net::Ipv4Addr;
 
 use mos::home::mover::{FromMover, Job, OutJob};
+use mos::image::digest::Key;
+use mos::image::template::Shape;
+use mos::image::young::Young;
 use mos::image::{
     Area, FileArea, HomeId, Kind, Logbook, Meta, Program, Seat, Thread, areas, layout, pages,
 };
@@ -395,6 +398,47 @@ fn images_are_checked_before_anything_is_done() {
                 end = place.end;
             }
         }
+    }
+}
+
+#[test]
+fn so_are_those_of_young_processes() {
+    let mut random = Random::new(random::seed("MOS_SEED"));
+    let good = Young {
+        meta: meta(),
+        files: vec![HomeFile {
+            home: NODE,
+            name: (1, 2),
+            size: 3,
+            changed: [4, 5],
+        }],
+        key: Key::new().unwrap(),
+        own: vec![(0x60_0000, 0x60_2000)],
+        digests: vec![7; 32],
+    };
+    assert!(Shape::of(&good).is_ok());
+    let bytes = codec::encode(&good);
+    for _ in 0..FRAMES / 5 {
+        if let Ok(young) = codec::decode::<Young>(&spoil(&mut random, &bytes)) {
+            let pages = young.own.iter().map(|(start, end)| (end - start) / 4096);
+            assert!(
+                Shape::of(&young).is_err() || pages.sum::<u64>() * 16 <= young.digests.len() as u64
+            );
+        }
+    }
+    for own in [
+        (0x7f_f000, 0x80_1000),
+        (0x60_0800, 0x60_2800),
+        (0x60_2000, 0x60_0000),
+    ] {
+        let own = vec![own];
+        assert!(
+            Shape::of(&Young {
+                own,
+                ..good.clone()
+            })
+            .is_err()
+        );
     }
 }
 
