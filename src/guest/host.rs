@@ -36,7 +36,11 @@ pub fn serve(mut guest: Guest) -> io::Result<Ending> {
             guest.desk().close();
             rest.send(any);
         }
-        guest.kill();
+        match next {
+            // It may have ended by itself. The next one waits until it has.
+            Some(_) => drop(tracee::kill(guest.group)),
+            None => guest.kill_at_leisure(),
+        }
         guest.reap();
         guest.machine.leaves(&guest.inbox);
         guest.desk().shortcuts.abandon();
@@ -95,7 +99,7 @@ fn serve_until_end(guest: &mut Guest) -> io::Result<Ending> {
 
 impl Guest {
     /// Ends its process. To free its memory takes the kernel long, and whoever wakes meanwhile, as its parent does, is not to wait for that.
-    pub fn kill(&self) {
+    pub fn kill_at_leisure(&self) {
         let patient = |is: Scheduling| Scheduling {
             slice: LONGEST_SLICE,
             ..is

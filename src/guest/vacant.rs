@@ -82,7 +82,7 @@ impl Guest {
         *self.desk() = Desk::quiet(self.meta.seat.home.clone());
         let template = self.template.take();
         match &template {
-            Some(_) => self.kill(),
+            Some(_) => self.kill_at_leisure(),
             None if self.is_cleared(&notification)? => {}
             None => return Ok(None),
         }
@@ -106,15 +106,12 @@ impl Guest {
         let deputy = Deputy::new(channel, self.meta.program.stub, 0);
         let mut deputy = deputy.attended(Arc::<Mutex<Desk>>::clone(&desk))?;
         let told = deputy.read_memory(self.meta.program.stub + SUCCESSOR_AT, len)?;
-        match is_young {
-            true => self.young(
-                &read_frame(&mut &told[..], LIMIT)?,
-                (home, desk, deputy),
-                template,
-            ),
-            false => self.follower(&successor::read(&told)?, (home, desk, deputy), template),
-        }
-        .map(Some)
+        let coming = (home, desk, deputy);
+        let next = match is_young {
+            true => self.young(&read_frame(&mut &told[..], LIMIT)?, coming, template),
+            false => self.follower(&successor::read(&told)?, coming, template),
+        };
+        next.map(Some)
     }
 
     /// Leaves its process, which waits in a call, nothing of its program; false: it has ended.

@@ -1,5 +1,6 @@
 //! Programs that away processes execute and that go on where those were: home's kernel executes them, for it knows what that means for descriptors, rights
-//! and names. In front of its first instruction, or when it has its libraries ([`loading`](super::loading)), the new program gets a stub, and is a deputy again for the same host, by the same channel.
+//! and names. In front of its first instruction, or when it has its libraries ([`loading`](super::loading)), the new program gets a stub, and is a
+//! deputy again for the same host, by the same channel.
 //!
 //! The warden holds the channel meanwhile. It sends the program on an errand from there: to make room for a stub, and to make a call
 //! that is notified. While it waits in that, it gets the stub, and the errand leads there. Wherever the warden is killed, the errand leads back to the

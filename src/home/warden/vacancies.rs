@@ -1,4 +1,5 @@
-//! Programs that start on other nodes where one has ended before: so they need neither a mover nor another host. Young workers that move there need no other host.
+//! Programs that start on other nodes where one has ended before: so they need neither a mover nor another host. Young workers that move there
+//! need no other host.
 
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
