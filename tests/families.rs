@@ -215,6 +215,16 @@ fn the_time_of_a_child_is_counted_whenever_it_ends() {
     playground(2, script);
 }
 
+#[test]
+fn what_a_child_has_mapped_as_one_is_one_when_it_is_home() {
+    let script = concat!(
+        "cd $MOSIX_ROOT; gcc -O1 -o joined ",
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/families/joined.c && mosrun ./joined || fail its child"
+    );
+    playground(2, script);
+}
+
 /// Its host does not know that it has sent the descriptor, and no other process has that yet.
 #[test]
 fn nothing_is_read_ahead_of_a_file_that_is_on_its_way_to_another_process() {

@@ -210,6 +210,7 @@ words! {
     MAP_TYPE = libc::MAP_TYPE;
     /// Instead of `MAP_PRIVATE` (Linux 6.11).
     MAP_DROPPABLE = 0x08;
+    MREMAP_MAYMOVE = libc::MREMAP_MAYMOVE;
     MREMAP_FIXED = libc::MREMAP_FIXED;
     MAP_FIXED_NOREPLACE = libc::MAP_FIXED_NOREPLACE;
     MAP_ANONYMOUS = libc::MAP_ANONYMOUS;

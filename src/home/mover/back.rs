@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 
 use crate::home::clocks;
 use crate::home::mover::closed::protect;
+use crate::home::mover::joins;
 use crate::home::mover::reconcile::{self, Reconciliation};
 use crate::home::mover::space::Space;
 use crate::home::mover::{FromMover, marks, register, resume, stubs};
@@ -252,11 +253,13 @@ impl Arrival {
         for (start, end) in &plan.unmap {
             deputy.call(abi::SYS_MUNMAP, [*start, end - start, 0, 0, 0, 0])?;
         }
-        for area in &plan.map {
-            map(deputy, area)?;
-        }
         for (start, end, prot) in &plan.protect {
             protect(deputy, *start, *end, *prot)?;
+        }
+        for area in &plan.map {
+            if !joins::grow(deputy, area, &self.meta.program, &self.marks)? {
+                map(deputy, area)?;
+            }
         }
         let marks = marks::undo(deputy, &self.meta, &self.marks, &plan)?;
         let right = ranges::sorted(std::mem::take(&mut self.right));
@@ -269,6 +272,7 @@ impl Arrival {
         }
         marks::set(deputy, &self.meta, &marks)?;
         marks::lock(deputy, self.pid, &self.meta.program.locked)?;
+        joins::join(deputy, self.pid, &self.meta.program, &there)?;
         if let Err(error) = clocks::complete(self.pid, &self.meta, &mut deputies) {
             // Its clocks go back, which is no reason to lose it.
             log::warn!(

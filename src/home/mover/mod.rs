@@ -12,6 +12,7 @@ mod freeze;
 mod holds;
 pub mod interrupted;
 mod job;
+mod joins;
 mod looks;
 mod mail;
 mod marks;
