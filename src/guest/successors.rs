@@ -12,8 +12,9 @@ use crate::guest::heard::Heard;
 use crate::guest::memory::Marked;
 use crate::guest::process::{Beginning, Ending, Guest};
 use crate::guest::thread::{Call, Thread};
+use crate::image::layout::{self, Plot};
 use crate::image::successor::{self, Fetched, Successor, actions_after, lay_out, take_over};
-use crate::image::{self, FileArea, Meta, Program, areas, layout};
+use crate::image::{self, FileArea, Meta, Program, areas};
 use crate::migrate::deputy::pages::Pages;
 use crate::migrate::fault;
 use crate::migrate::mirror::mirrored_all;
@@ -82,7 +83,9 @@ impl Guest {
         let mut meta = successor.image(&self.meta);
         meta.check()?;
         fault::point("exec.image")?;
-        let Some(handed) = self.hand_files(notification, &meta.program, &successor.files)? else {
+        let places = layout::places(&meta.program)?;
+        let handed = self.hand_files(notification, (&meta.program, &places), &successor.files)?;
+        let Some(handed) = handed else {
             return Ok(());
         };
         let old = &self.threads[0];
@@ -93,12 +96,12 @@ impl Guest {
             ..std::mem::take(&mut meta.program.threads[0])
         };
         let task = Stopped::known(old.tid);
-        let injector = lay_out(task, handed.seed, &meta.program, &handed.fds)?;
+        let injector = lay_out(task, handed.seed, (&meta.program, &places), &handed.fds)?;
         let (pid, deputy) = (self.home_pid(), &mut self.threads[0].deputy);
         let origin = &mut Pages { deputy, pid };
         take_over(
             injector,
-            &meta.program,
+            (&meta.program.threads[0], &places),
             (&successor.pieces, fetched),
             origin,
         )?;
@@ -110,7 +113,7 @@ impl Guest {
     pub fn hand_files(
         &mut self,
         waits: &Notification,
-        program: &Program,
+        (program, places): (&Program, &[Plot]),
         files: &[HomeFile],
     ) -> io::Result<Option<Handed>> {
         let found = areas::files(&program.areas);
@@ -121,7 +124,7 @@ impl Guest {
         let give =
             |file: BorrowedFd<'_>| machine.listener.add_fd(waits.id, file, None, false, false);
         let mut all = Vec::with_capacity(found.len());
-        let ends = layout::mapped_to(&layout::places(program)?, found.len());
+        let ends = layout::mapped_to(places, found.len());
         for ((area, file), end) in found.iter().zip(files).zip(ends) {
             let home = self.meta.seat.home.node;
             let end = end.min(file.size);

@@ -57,14 +57,17 @@ impl Guest {
         fault::point("young.image")?;
         let template = template.filter(|template| template.shape.leads_to(&shape));
         let (task, stub) = (self.group, self.meta.program.stub);
-        let (task, blank) = (|| Stopped::known(task), shape.blank());
+        let task = || Stopped::known(task);
+        let blank;
         let (has, files) = match &template {
             Some(template) if self.take_out(0, waits)? => (&template.shape, template.files.clone()),
             Some(_) => return Err(gone()),
             None => {
-                let handed = self.hand_files(waits, &young.meta.program, &young.files)?;
+                let program = (&young.meta.program, shape.places());
+                let handed = self.hand_files(waits, program, &young.files)?;
                 let handed = handed.ok_or_else(gone)?;
-                lay_out(task(), handed.seed, &self.meta.program, &handed.fds)?.finish()?;
+                lay_out(task(), handed.seed, program, &handed.fds)?.finish()?;
+                blank = shape.blank();
                 (&blank, handed.names)
             }
         };

@@ -21,7 +21,6 @@ const VDSO_STEPS: usize = 20_000;
 const SIGTRAP_BIT: u64 = 1 << 4;
 /// The mask of a thread that is stepped, as the kernel then tells it: SIGKILL and SIGSTOP are never in one.
 const STEPPING: u64 = !(SIGTRAP_BIT | 1 << 8 | 1 << 18);
-const SYSCALL: [u8; 2] = [0x0f, 0x05];
 
 const SYS_BRK: u64 = 12;
 const SYS_GETRLIMIT: u64 = 97;
@@ -146,7 +145,7 @@ fn leave_vdso(mut task: Stopped, areas: &[Area]) -> io::Result<Stopped> {
         // A guest's calls wait for its host, which is here. What is in front of a call does not depend on the kernel. (What lies behind the
         // vDSO's own code asks no host.)
         let at = (task.regs()?.rip - start) as usize;
-        if code[at..].starts_with(&SYSCALL) {
+        if code[at..].starts_with(&abi::SYSCALL) {
             break;
         }
         task = step(task, &mut held)?;

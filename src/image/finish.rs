@@ -140,9 +140,7 @@ impl GuestBuilder {
         )];
         calls.extend(self.thread_calls(&thread)?);
         run_list(&mut inside, self.stub, &calls)?;
-        *inside.saved_mut() = registers(&thread)?;
-        inside.set_mask(thread.mask);
-        inside.finish()?.set_xsave(&thread.xsave)?;
+        leave_as(inside, &thread)?;
         Ok((tid, number))
     }
 
@@ -351,7 +349,14 @@ fn close_room(injector: &mut Injector, stub: u64) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn registers(thread: &Thread) -> io::Result<Regs> {
+/// Ends the calls in a thread, which stays stopped with the registers and the mask of this image.
+pub(super) fn leave_as(mut injector: Injector, thread: &Thread) -> io::Result<()> {
+    *injector.saved_mut() = registers(thread)?;
+    injector.set_mask(thread.mask);
+    injector.finish()?.set_xsave(&thread.xsave)
+}
+
+fn registers(thread: &Thread) -> io::Result<Regs> {
     let words: [u64; REGS] = thread
         .regs
         .as_slice()

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use crate::image::program::KERNELS;
 use crate::image::{Area, Program};
+use crate::sys::abi::RED_ZONE;
 use crate::sys::regs::Regs;
 use crate::sys::regs::index::RSP;
 use crate::sys::{cpu, errand, mem};
@@ -22,8 +23,6 @@ const BEGINS: u32 = 0x4650_5853;
 const ENDS: u32 = 0x4650_5845;
 /// Frames deeper in a stack are not looked for.
 const DEEPEST: u64 = 1 << 20;
-/// What a function may use below its stack pointer.
-const RED_ZONE: u64 = 128;
 /// No alternate stack is set.
 const SS_DISABLE: i32 = 2;
 /// In the registers that a frame has saved, of which `r8` comes first: the instruction, and the address of the other state.

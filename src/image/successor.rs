@@ -12,14 +12,15 @@ use std::os::unix::fs::MetadataExt;
 use serde::{Deserialize, Serialize};
 
 use crate::image::capture;
-use crate::image::finish::registers;
+use crate::image::finish::leave_as;
 use crate::image::gadget::{Chore, SCRATCH, run_list};
 use crate::image::kept::Data;
+use crate::image::layout::Plot;
 use crate::image::own::Origin;
 use crate::image::ranges::{self, Range};
 use crate::image::restore::{cleared, gadget, mapping};
 use crate::image::{
-    Area, Kind, Logbook, Meta, MmLayout, Program, Thread, areas, layout, own, seed, shelved,
+    Area, Kind, Logbook, Meta, MmLayout, Program, Thread, areas, own, seed, shelved,
 };
 use crate::sys::inject::Injector;
 use crate::sys::pagemap::{PAGE, Pagemap, Want};
@@ -233,7 +234,7 @@ pub fn clear(task: Stopped, seed: RawFd, stub: u64) -> io::Result<()> {
 pub fn lay_out(
     task: Stopped,
     seed: RawFd,
-    program: &Program,
+    (program, places): (&Program, &[Plot]),
     files: &[RawFd],
 ) -> io::Result<Injector> {
     let (pid, stub) = (task.pid(), program.stub);
@@ -244,7 +245,6 @@ pub fn lay_out(
     if !has_own_vdso {
         return Err(io::Error::other("its kernel has another vDSO than home's"));
     }
-    let places = layout::places(program)?;
     let places = places.iter();
     let places = places.filter(|place| !matches!(place.kind, Kind::Vdso | Kind::Vvar));
     calls.extend(places.map(|place| mapping(place, place.prot, |backed| files[backed.file])));
@@ -265,20 +265,18 @@ pub fn lay_out(
 ///
 /// What could not be done.
 pub fn take_over(
-    mut injector: Injector,
-    program: &Program,
+    injector: Injector,
+    (first, places): (&Thread, &[Plot]),
     (pieces, fetched): (&[Overlay], &[Range]),
     origin: &mut impl Origin,
 ) -> io::Result<()> {
-    let (pid, first) = (injector.pid()?, &program.threads[0]);
-    if !own::can_be(fetched, &layout::places(program)?) {
+    let pid = injector.pid()?;
+    if !own::can_be(fetched, places) {
         return Err(io::ErrorKind::InvalidData.into());
     }
     pieces.iter().try_for_each(|piece| write(pid, piece))?;
     own::fill(pid, fetched, origin, |_, _| ())?;
-    *injector.saved_mut() = registers(first)?;
-    injector.set_mask(first.mask);
-    injector.finish()?.set_xsave(&first.xsave)
+    leave_as(injector, first)
 }
 
 fn write(pid: i32, piece: &Overlay) -> io::Result<()> {

@@ -4,7 +4,7 @@
 use std::io;
 
 use crate::image::digest::Key;
-use crate::image::finish::registers;
+use crate::image::finish::leave_as;
 use crate::image::gadget::{Chore, run_list};
 use crate::image::kept::{self, Data};
 use crate::image::layout::{self, Plot};
@@ -51,9 +51,15 @@ impl Shape {
     /// The same areas, in which nothing has been written yet.
     pub fn blank(&self) -> Shape {
         Shape {
+            files: self.files.clone(),
+            places: self.places.clone(),
+            key: self.key.clone(),
             pages: Vec::new(),
-            ..self.clone()
         }
+    }
+
+    pub fn places(&self) -> &[Plot] {
+        &self.places
     }
 
     /// Whether a process of this shape can be given another one: that differs in anonymous memory only.
@@ -179,9 +185,7 @@ impl Shape {
         let mut injector = Injector::new(task, gadget(stub))?;
         run_list(&mut injector, stub, &calls)?;
         kept::mend_trap(&mut injector, stub)?;
-        *injector.saved_mut() = registers(thread)?;
-        injector.set_mask(thread.mask);
-        injector.finish()?.set_xsave(&thread.xsave)
+        leave_as(injector, thread)
     }
 }
 

@@ -7,8 +7,9 @@ use std::io;
 
 use sha2::{Digest, Sha256};
 
-use self::elf::{CLOCK_GETTIME, SYSCALL, end, entry, errands_at, symbols};
+use self::elf::{CLOCK_GETTIME, end, entry, errands_at, symbols};
 use crate::image::{Area, Kind};
+use crate::sys::abi::SYSCALL;
 use crate::sys::mem;
 
 /// No vDSO is larger.

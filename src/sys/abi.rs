@@ -2,6 +2,10 @@
 
 /// Bytes of a page.
 pub const PAGE: u64 = 4096;
+/// The instruction `syscall`.
+pub const SYSCALL: [u8; 2] = [0x0f, 0x05];
+/// What a function may use below its stack pointer.
+pub const RED_ZONE: u64 = 128;
 /// The current directory, as a descriptor.
 pub const AT_FDCWD: i32 = libc::AT_FDCWD;
 

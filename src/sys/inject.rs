@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use super::abi::SYSCALL;
 use super::errno::{from_raw, gone};
 use super::mem;
 use super::ptrace::{self, Running, Stopped};
@@ -12,9 +13,6 @@ use super::status::{EVENT_CLONE, EVENT_FORK, EVENT_VFORK, Status};
 
 /// How long a call that turns out not to be notified is waited for at first.
 const SOON: Duration = Duration::from_millis(1);
-
-/// The instruction `syscall`.
-const SYSCALL: [u8; 2] = [0x0f, 0x05];
 
 /// Where calls of a process are notified to.
 pub trait Notified {

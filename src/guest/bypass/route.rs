@@ -6,9 +6,8 @@
 
 use std::ops::Range;
 
-use crate::sys::abi::PAGE;
+use crate::sys::abi::{PAGE, SYSCALL};
 
-const SYSCALL: [u8; 2] = [0x0f, 0x05];
 const SHORT_JUMP: u8 = 0xeb;
 const JUMP: u8 = 0xe9;
 const JUMP_BY_WORD: [u8; 2] = [0xff, 0x25];

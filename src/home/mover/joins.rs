@@ -49,8 +49,9 @@ pub(super) fn join(
     program: &Program,
     before: &[Area],
 ) -> io::Result<()> {
+    let before = bounds(before);
     let may_be_divided = |area: &&Area| {
-        let had = pieces(before, area);
+        let had = pieces(&before, area);
         let is_whole = had.is_empty() || had == [(area.start, area.end)];
         !is_whole && is_plain(area, program, &program.marks)
     };
@@ -58,7 +59,7 @@ pub(super) fn join(
     if wanted.is_empty() {
         return Ok(());
     }
-    let (there, map, mut left) = (areas::areas(pid)?, Pagemap::open(pid)?, MOST);
+    let (there, map, mut left) = (bounds(&areas::areas(pid)?), Pagemap::open(pid)?, MOST);
     for area in wanted {
         for range in divided(&pieces(&there, area), &map)? {
             let contents = map.ranges(range.0, range.1, Want::Contents)?;
@@ -72,15 +73,14 @@ pub(super) fn join(
     Ok(())
 }
 
+/// Neighbours stay apart in these.
+fn bounds(areas: &[Area]) -> Vec<Range> {
+    areas.iter().map(|area| (area.start, area.end)).collect()
+}
+
 /// The parts of these areas that lie in another one.
-fn pieces(areas: &[Area], whole: &Area) -> Vec<Range> {
-    let first = areas.partition_point(|area| area.end <= whole.start);
-    let inside = areas[first..]
-        .iter()
-        .take_while(|area| area.start < whole.end);
-    inside
-        .map(|area| (area.start.max(whole.start), area.end.min(whole.end)))
-        .collect()
+fn pieces(areas: &[Range], whole: &Area) -> Vec<Range> {
+    ranges::within(areas, whole.start, whole.end).collect()
 }
 
 /// Which neighbours are to be one. A piece with pages from before a fork was mapped by itself, and stays in common with the parent.

@@ -10,7 +10,7 @@ use std::io;
 use crate::image::ranges::Range;
 use crate::image::{Area, areas};
 use crate::migrate::tracee;
-use crate::sys::abi::{self, PAGE};
+use crate::sys::abi::{self, PAGE, RED_ZONE, SYSCALL};
 use crate::sys::mem::{self, ProcMem};
 
 /// The call of the detour: `getrusage` of nobody, which fails where nobody hears it.
@@ -23,12 +23,10 @@ const HEAD: u64 = 8 << 10;
 const LONGEST: u64 = 1 << 20;
 /// `mov eax, SYS_set_tid_address`; and the call, which is so near behind it.
 const NAMED: [u8; 5] = [0xb8, abi::SYS_SET_TID_ADDRESS as u8, 0, 0, 0];
-const CALL: [u8; 2] = [0x0f, 0x05];
 const NEAR: usize = 40;
 /// Bytes for the detour, of the zeros that fill the loader's last page of code.
 const ROOM: usize = 64;
-/// What the program may use below its stack, and what the detour keeps below that.
-const RED_ZONE: u64 = 128;
+/// Bytes that the detour keeps below the red zone.
 const KEPT: usize = 24;
 /// Files that are remembered: each static program is one.
 const MANY: usize = 256;
@@ -102,7 +100,7 @@ fn only_call(code: &[u8]) -> Option<u64> {
     let [at] = places(code, &NAMED).collect::<Vec<usize>>()[..] else {
         return None;
     };
-    places(code.get(at..at + NEAR)?, &CALL)
+    places(code.get(at..at + NEAR)?, &SYSCALL)
         .next()
         .map(|_| at as u64)
 }
@@ -126,7 +124,7 @@ impl Detour {
             code.push(to); // mov eax, mov edi
             code.extend((value as u32).to_le_bytes());
         }
-        code.extend(CALL);
+        code.extend(SYSCALL);
         code.extend([0x5f, 0x41, 0x5b, 0x59]); // pop rdi, r11, rcx
         code.extend([0x48, 0x8d, 0xa4, 0x24, 0x80, 0, 0, 0]); // lea rsp, [rsp + 128]
         code.extend(NAMED);
@@ -167,10 +165,13 @@ mod tests {
     #[test]
     fn only_a_call_that_is_certain_is_led_aside() {
         let code = |parts: &[&[u8]]| [&parts.concat()[..], &[0x90; NEAR]].concat();
-        assert_eq!(only_call(&code(&[&[1], &NAMED, &[2], &CALL])), Some(1));
-        assert_eq!(only_call(&code(&[&NAMED, &[2; NEAR], &CALL])), None);
-        assert_eq!(only_call(&code(&[&NAMED, &CALL, &NAMED, &CALL])), None);
-        assert_eq!(only_call(&code(&[&CALL])), None);
+        assert_eq!(only_call(&code(&[&[1], &NAMED, &[2], &SYSCALL])), Some(1));
+        assert_eq!(only_call(&code(&[&NAMED, &[2; NEAR], &SYSCALL])), None);
+        assert_eq!(
+            only_call(&code(&[&NAMED, &SYSCALL, &NAMED, &SYSCALL])),
+            None
+        );
+        assert_eq!(only_call(&code(&[&SYSCALL])), None);
         assert!(
             Detour {
                 named: 0,

@@ -1,7 +1,8 @@
 //! The way of a program's own CPU clocks: in a process that has used CPU time at several nodes, the vDSO's function for clocks is led
 //! through code of ours (`sys::cpu_clock`), which lies behind all that the vDSO has.
 
-use crate::image::vdso::elf::{self, CLOCK_GETTIME, SYSCALL, entry};
+use crate::image::vdso::elf::{self, CLOCK_GETTIME, entry};
+use crate::sys::abi::SYSCALL;
 use crate::sys::cpu_clock::{self, Elsewhere};
 
 /// `mov eax, imm32` and `jmp rel32` are equally long: a thread that has stopped at any instruction finds one there afterwards.

@@ -1,8 +1,8 @@
 //! What is where in a vDSO, which is an ELF image laid out as in memory, and the calls that its functions make.
 
+use crate::sys::abi::SYSCALL;
 use crate::sys::errand;
 
-pub const SYSCALL: [u8; 2] = [0x0f, 0x05];
 pub const CLOCK_GETTIME: u32 = 228;
 
 const PT_DYNAMIC: u32 = 2;
