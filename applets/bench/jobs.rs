@@ -6,11 +6,11 @@ use std::process::Command;
 
 use mos::sys::affinity;
 
-use super::lab::{Lab, progress};
+use super::lab::{Lab, Worker, progress};
 use super::link;
 use super::report::{About, Figure, Placement, Ratio, Reach};
 use super::stats::Pairs;
-use super::taking::{anywhere, lacks};
+use super::taking::{anywhere, lacks, timed};
 use super::works::Work;
 
 /// The name of each in `works.sh`, its commands in one turn, and what it needs.
@@ -108,26 +108,36 @@ pub fn measure(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     Ok(sides.into_iter().filter_map(figure).collect())
 }
 
-/// What one option of mosrun costs a command that runs alone, against mosrun without it.
+/// What one option of mosrun costs a command that runs alone, against mosrun without it. Turns are short, since a machine's speed may change from second to
+/// second by more than what is measured.
 pub fn option(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     const AWAY: &[&str] = &["mosrun", "-L", "-2"];
-    let (name, count, needs, words) = match about.name {
-        "away-configure" => ("configure", 2, "autoconf -V && gcc -v", AWAY),
-        "away-libraries" => ("libraries", 20, "blastp -version", AWAY),
-        _ => ("nothing", NOTHING, "", &["mosrun", "-b"][..]),
+    let (name, (count, turns), needs, words) = match about.name {
+        "away-configure" => ("configure", (1, 9), "autoconf -V && gcc -v", AWAY),
+        "away-libraries" => ("libraries", (2, 100), "blastp -version", AWAY),
+        _ => ("nothing", (100, 100), "", &["mosrun", "-b"][..]),
     };
     let [one, other] = two_cpus(lab)?;
-    let (few, count, turns) = extent(lab, count);
-    // Each takes a second or two, in which a machine's speed may change by more than what is measured.
-    let turns = turns * turns;
-    let work = Work::prepare(name, count, needs)?;
-    let seconds = |words| work.seconds(playground(&format!("{one}/{other}"), words), few, count);
+    let (count, turns) = if lab.quick() { (1, 1) } else { (count, turns) };
+    let work = Work::prepare(name, turns, needs)?;
+    let shell = |words| work.shell(playground(&format!("{one}/{other}"), words));
+    let (mut with, mut without) = (shell(words)?, shell(&["mosrun", "-L"])?);
+    let time = |shell: &mut Worker, count: u32| timed(|| shell.ask(&count.to_string()).map(drop));
+    if !lab.quick() {
+        // The first start brings the program's files.
+        time(&mut with, 1)?;
+        time(&mut without, 1)?;
+    }
     let mut pairs = Pairs::default();
     for turn in 1..=turns {
-        progress(turn);
-        pairs.add(seconds(words)?, seconds(&["mosrun", "-L"])?);
+        progress(turn as usize);
+        pairs.add(time(&mut with, count)?, time(&mut without, count)?);
     }
-    Ok(anywhere(about, &pairs))
+    for mut shell in [with, without] {
+        shell.tell("end")?;
+        shell.reap()?;
+    }
+    Ok(anywhere(about, &pairs.scaled(1e-6 / f64::from(count))))
 }
 
 /// What a queue of commands needs for each that does nothing.

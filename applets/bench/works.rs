@@ -8,6 +8,7 @@ use std::process::Command;
 
 use mos::sys::unix::random_u64;
 
+use super::lab::Worker;
 use super::taking::lacks;
 use crate::playground::spin;
 
@@ -52,6 +53,13 @@ impl Work {
         let line = |count| format!("sh works.sh {} {count}", self.name);
         let first = if few == 0 { String::new() } else { line(few) };
         self.time(by, &first, &line(count))
+    }
+
+    /// A shell that does so many commands as it is told, again and again, until it is told `end`. `by` runs it.
+    pub fn shell(&self, mut by: Command) -> io::Result<Worker> {
+        by.args(["sh", "works.sh", "asked", self.name]);
+        by.current_dir(&self.dir);
+        Worker::other(by)
     }
 
     /// Seconds that one command line takes behind another.

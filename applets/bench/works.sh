@@ -2,10 +2,16 @@
 # $SPIN is a program that computes, for a millisecond if its argument is $ROUNDS.
 set -e
 
+again() {
+    left=$1
+    shift
+    while [ $((left -= 1)) -ge 0 ]; do "$@"; done
+}
+
 long() { seq "$1" | xargs -P4 -I{} "$SPIN" $((300 * ROUNDS)); }
 short() { seq "$1" | xargs -P4 -I{} "$SPIN" $((50 * ROUNDS)); }
 parallel() { seq "$1" | command parallel --will-cite -j4 -N0 "$SPIN" $((50 * ROUNDS)); }
-nothing() { for _ in $(seq "$1"); do /bin/true; done; }
+nothing() { again "$1" /bin/true; }
 
 prepare_scripts() { echo 'for _ in $(seq $1); do "$SPIN" $((100 * ROUNDS)); done' >script.sh; }
 scripts() { seq 8 | xargs -P8 -I{} sh script.sh $((($1 + 7) / 8)); }
@@ -126,7 +132,10 @@ configure() { ./configure; }
 
 prepare_text() { seq -f 'number %.0f of many' 9999999 | head -c "$1"000000 | gzip -1 >text.gz; }
 
-libraries() { for _ in $(seq "$1"); do blastp -version; done; }
+libraries() { again "$1" blastp -version; }
+
+# Does a work for each count that it reads, and says when it is ready.
+asked() { while echo 1 && read -r count && [ "$count" != end ]; do "$1" "$count" </dev/null >out; done; }
 
 case $1 in prepare_*) command -v "$1" >/dev/null || exit 0 ;; esac
 "$@"
