@@ -168,7 +168,7 @@ impl Balancer {
         view: &[Site],
         now: Time,
     ) -> Vec<Asking> {
-        self.expire(now);
+        self.forget(now);
         if self.unaware {
             return Vec::new();
         }
@@ -383,21 +383,22 @@ impl Balancer {
         self.promises.kept();
     }
 
-    /// Forgets what is no longer valid; the starts that wait for an answer in vain.
-    pub fn expire(&mut self, now: Time) -> Vec<Subject> {
+    /// Forgets what is no longer valid. A start that waits for an answer in vain is kept: somebody must be told.
+    fn forget(&mut self, now: Time) {
         self.promises.expire(now);
         self.leaving.retain(|_, (.., until)| *until > now);
         self.resting.retain(|_, until| *until > now);
         self.shut.retain(|_, until| *until > now);
         self.heard.retain(|_, heard| heard.until > now);
-        let late = |open: &Open| open.until <= now;
-        let lost = self
-            .asked
-            .iter()
-            .filter(|open| late(open))
-            .map(|open| open.what)
-            .collect();
-        self.asked.retain(|open| !late(open));
+        let is_start = |open: &Open| matches!(open.what, Subject::Start(_));
+        self.asked.retain(|open| open.until > now || is_start(open));
+    }
+
+    /// Forgets what is no longer valid; what has waited for an answer in vain.
+    pub fn expire(&mut self, now: Time) -> Vec<Subject> {
+        let late = self.asked.extract_if(.., |open| open.until <= now);
+        let lost = late.map(|open| open.what).collect();
+        self.forget(now);
         lost
     }
 }

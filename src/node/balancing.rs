@@ -96,8 +96,9 @@ impl Balancing {
         }
     }
 
-    /// Measures what was found when wardens and hosts were `asked`.
-    fn measure(&mut self, found: &[(usize, Weighed)], asked: Instant, now: Instant) {
+    /// Measures what wardens and hosts have found.
+    fn measure(&mut self, weighing: &Weighing, now: Instant) {
+        let (found, asked) = (&weighing.procs, weighing.until - WEIGH_WAIT);
         let here: Vec<Weighed> = found.iter().map(|(_, weighed)| *weighed).collect();
         for new in self.profiles.measure(&here, now) {
             // Others have been counted as they came.
@@ -111,8 +112,10 @@ impl Balancing {
             }
             self.begun.hosts.remove(owner);
         }
-        // Who began before and was not found computes no more.
-        self.begun.own.retain(|_, since| *since > asked);
+        // Who began before and was not found computes no more, unless its warden was too busy to look.
+        self.begun.own.retain(|pid, (warden, since)| {
+            *since > asked || weighing.missing.contains(warden) && process::exists(*pid)
+        });
     }
 
     /// Their megabytes, those that wait included.
@@ -129,7 +132,8 @@ impl Balancing {
     /// When there is something to do next.
     pub fn next(&self) -> Instant {
         let answers = self.weighing.as_ref().map(|weighing| weighing.until);
-        answers.unwrap_or(self.next).min(self.next)
+        let sooner = answers.into_iter().chain(self.starts.next_turn);
+        sooner.fold(self.next, Instant::min)
     }
 }
 
@@ -237,6 +241,9 @@ impl Server {
         {
             self.weighed(now);
         }
+        if self.balancing.starts.next_turn.is_some_and(|at| at <= now) {
+            self.take_turns(now);
+        }
         if now < self.balancing.next {
             return;
         }
@@ -318,8 +325,7 @@ impl Server {
         weighing
             .procs
             .retain(|(_, weighed)| !weighed.frozen.is_frozen());
-        let asked = weighing.until - WEIGH_WAIT;
-        self.balancing.measure(&weighing.procs, asked, now);
+        self.balancing.measure(&weighing, now);
         self.meter.look_at_memory(self.balancing.memory());
         let place = self.own_place();
         let me = self.config.address;

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use super::questions::Purpose;
-use super::state::{Beginning, Server, Start, Starts};
+use super::state::{Awaits, Beginning, Server, Start, Starts};
 use crate::balance::{Bound, Choice, Granted, Process, Site};
 use crate::sys::{process, procfs};
 use crate::wire::control::{self, Forecast, FromMosd, Frozen, ProcInfo, Starter};
@@ -16,8 +16,27 @@ const STARTING: Duration = Duration::from_secs(3);
 const LOOK_AT: usize = 64;
 /// One that does not answer costs the time of so many who do.
 const SILENT: u32 = 8;
+/// Programs for which others are asked at once: more would all want the same nodes, and be refused again and again.
+const AT_ONCE: usize = 8;
+/// An answer that takes longer holds up no other program.
+const PROMPT: Duration = Duration::from_millis(50);
 
 impl Starts {
+    /// Until when each question holds up others.
+    fn holds(&self) -> impl Iterator<Item = Instant> {
+        self.waiting
+            .values()
+            .filter_map(|start| match start.awaits {
+                Awaits::Answer(_, asked) => Some(asked + PROMPT),
+                _ => None,
+            })
+    }
+
+    fn in_line(&self) -> impl Iterator<Item = u64> {
+        let all = self.waiting.iter();
+        all.filter_map(|(id, start)| (start.awaits == Awaits::Turn).then_some(*id))
+    }
+
     /// A client is gone: nobody wants to know.
     pub fn client_gone(&mut self, client: usize) {
         self.waiting.retain(|_, start| start.asker != client);
@@ -34,8 +53,6 @@ impl Server {
         starts: Starter,
         beginning: Option<Beginning>,
     ) {
-        let now = Instant::now();
-        let view = self.view(LOOK_AT, now);
         self.balancing.starts.last += 1;
         let id = self.balancing.starts.last;
         let start = Start {
@@ -45,12 +62,34 @@ impl Server {
             wait,
             starts,
             beginning,
-            view,
+            view: Vec::new(),
             questions: 0,
-            asked: None,
+            awaits: Awaits::Turn,
         };
         self.balancing.starts.waiting.insert(id, start);
-        self.place_start(id, now);
+        self.take_turns(Instant::now());
+    }
+
+    /// Begins to place those whose turn it is.
+    pub(super) fn take_turns(&mut self, now: Instant) {
+        let starts = &mut self.balancing.starts;
+        starts.next_turn = None;
+        let mut holds: Vec<Instant> = starts.holds().filter(|until| *until > now).collect();
+        for id in starts.in_line().collect::<Vec<u64>>() {
+            if holds.len() >= AT_ONCE {
+                self.balancing.starts.next_turn = holds.into_iter().min();
+                return;
+            }
+            let view = self.view(LOOK_AT, now);
+            if let Some(start) = self.balancing.starts.waiting.get_mut(&id) {
+                (start.view, start.questions) = (view, 0);
+            }
+            self.place_start(id, now);
+            let start = self.balancing.starts.waiting.get(&id);
+            if start.is_some_and(|start| start.awaits != Awaits::Memory) {
+                holds.push(now + PROMPT);
+            }
+        }
     }
 
     /// A program of a warden's tree is about to begin, or has just.
@@ -86,7 +125,7 @@ impl Server {
         let begun = &mut self.balancing.begun;
         if node == me {
             begun.away.remove(&pid);
-            begun.own.insert(pid, Instant::now());
+            begun.own.insert(pid, (start.asker, Instant::now()));
         } else {
             begun.away.insert(pid, node);
         }
@@ -106,8 +145,9 @@ impl Server {
                 .balancer
                 .best_for(&here, &process, &start.view);
             if best.is_some() || !start.wait {
-                self.start_at(id, best);
+                return self.start_at(id, best);
             }
+            start.awaits = Awaits::Memory;
             return;
         }
         let choice = self.balancing.balancer.place(
@@ -119,12 +159,12 @@ impl Server {
         );
         match choice {
             Choice::Ask(asking) => {
-                start.asked = Some(asking.to);
+                start.awaits = Awaits::Answer(asking.to, now);
                 start.questions += 1;
                 self.ask_node(&asking, now);
             }
             Choice::Here => self.start_at(id, Some(self.config.address)),
-            Choice::Nowhere if start.wait => start.asked = None,
+            Choice::Nowhere if start.wait => start.awaits = Awaits::Memory,
             Choice::Nowhere => self.start_at(id, None),
         }
     }
@@ -136,16 +176,18 @@ impl Server {
     }
 
     pub(super) fn start_answered(&mut self, id: u64, granted: &Granted, now: Instant) {
-        if granted.yes {
-            return self.start_at(id, Some(granted.to));
+        match granted.yes {
+            true => self.start_at(id, Some(granted.to)),
+            false => self.place_start(id, now),
         }
-        self.place_start(id, now);
+        self.take_turns(now);
     }
 
     pub(super) fn start_unanswered(&mut self, id: u64, now: Instant) {
-        if let Some(start) = self.balancing.starts.waiting.get_mut(&id) {
-            let silent = start.asked;
-            start.view.retain(|place| Some(place.node) != silent);
+        if let Some(start) = self.balancing.starts.waiting.get_mut(&id)
+            && let Awaits::Answer(silent, _) = start.awaits
+        {
+            start.view.retain(|place| place.node != silent);
             start.questions += SILENT;
             self.place_start(id, now);
         }
@@ -167,7 +209,7 @@ impl Server {
                 origpid: None,
                 frozen: Frozen::No,
                 nmigs: 0,
-                stays: start.asked.is_none().then(lacks),
+                stays: (start.awaits == Awaits::Memory).then(lacks),
                 locked: false,
                 cpu_away_ns: 0,
                 returns: None,
@@ -180,17 +222,12 @@ impl Server {
 
     /// Those that wait for memory look again.
     pub(super) fn starts_again(&mut self, now: Instant) {
-        let waiting = &self.balancing.starts.waiting;
-        let idle = waiting.iter().filter(|(_, start)| start.asked.is_none());
-        let ids: Vec<u64> = idle.map(|(id, _)| *id).collect();
-        for id in ids {
-            let view = self.view(LOOK_AT, now);
-            if let Some(start) = self.balancing.starts.waiting.get_mut(&id) {
-                start.view = view;
-                start.questions = 0;
+        for start in self.balancing.starts.waiting.values_mut() {
+            if start.awaits == Awaits::Memory {
+                start.awaits = Awaits::Turn;
             }
-            self.place_start(id, now);
         }
+        self.take_turns(now);
     }
 }
 

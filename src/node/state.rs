@@ -1,7 +1,7 @@
 //! What mosd holds.
 
 use std::cell::OnceCell;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
@@ -65,8 +65,8 @@ pub struct Balancing {
 /// Who computes here and was not weighed yet: short programs never are.
 #[derive(Default)]
 pub struct Newcomers {
-    /// Processes of this node, and since when.
-    pub own: HashMap<i32, Instant>,
+    /// Processes of this node, with their wardens, and since when.
+    pub own: HashMap<i32, (usize, Instant)>,
     /// The hosts of guests.
     pub hosts: HashSet<usize>,
     /// Wardens that have asked where a program is to begin.
@@ -96,15 +96,28 @@ pub struct Start {
     pub beginning: Option<Beginning>,
     pub view: Vec<Site>,
     pub questions: u32,
-    /// An answer is due; otherwise no node has the memory.
-    pub asked: Option<Ipv4Addr>,
+    pub awaits: Awaits,
+}
+
+/// What such a program waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Awaits {
+    /// Those before it.
+    Turn,
+    /// That of a node, which was asked then.
+    Answer(Ipv4Addr, Instant),
+    /// No node has enough.
+    Memory,
 }
 
 /// All programs that wait for that.
 #[derive(Default)]
 pub struct Starts {
     pub last: u64,
-    pub waiting: HashMap<u64, Start>,
+    /// In the order in which they have come.
+    pub waiting: BTreeMap<u64, Start>,
+    /// When one gets its turn although no answer has come.
+    pub next_turn: Option<Instant>,
 }
 
 /// Who a client is.

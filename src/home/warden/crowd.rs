@@ -70,7 +70,7 @@ impl Warden {
     }
 
     /// Enough are leaving home.
-    fn is_busy(&self) -> bool {
+    pub fn is_busy(&self) -> bool {
         let leaving = self.movers.values().filter(|mover| mover.out.is_some());
         leaving.count() >= MOST_LEAVING
     }

@@ -15,6 +15,7 @@ mod gather;
 pub mod guard;
 pub mod interrupt;
 pub mod ledger;
+mod line;
 pub mod list;
 mod loading;
 mod mail;

@@ -5,16 +5,14 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use crate::home::warden::line::Undecided;
 use crate::home::warden::proc::{Moving, Proc};
 use crate::home::warden::received::REPEATED;
-use crate::home::warden::state::{Undecided, Warden};
+use crate::home::warden::state::Warden;
 use crate::image::{areas, check};
 use crate::sys::seccomp::{Notification, Response};
-use crate::sys::{procfs, tracked};
+use crate::sys::{affinity, load, procfs, tracked};
 use crate::wire::control::{Begins, Forecast, Frozen, Place, Target, ToMosd};
-
-/// How long a program may wait for the word of mosd.
-const PATIENCE: Duration = Duration::from_millis(200);
 
 impl Warden {
     /// A program that may gain elsewhere is about to be executed: mosd says where. `None`: it waits for that.
@@ -32,38 +30,62 @@ impl Warden {
             runs.placed(pid, Begins::There);
             return Some(Response::Continue);
         }
-        let forecast = runs.forecast(pid);
         if !self.may_be_placed(pid) || self.is_awaited(pid, notification) {
             return Some(Response::Continue);
         }
-        self.ask_where(pid, forecast, Some(*notification));
+        let call = Some(*notification);
+        self.line.join(Undecided { pid, call }, Instant::now());
         None
     }
 
-    /// Asks where processes had better be that have begun here a moment ago.
+    /// Processes that have begun here a moment ago may be better off elsewhere.
     pub fn place_offered(&mut self) {
-        let Some(runs) = self.runs.clone() else {
-            return;
-        };
-        for pid in runs.offered() {
+        let offered = self.runs.as_ref().map(|runs| runs.offered());
+        for pid in offered.unwrap_or_default() {
             // mosrun has asked for the first one.
-            let asked = pid == self.root || self.undecided.values().any(|one| one.pid == pid);
-            if !asked
-                && self.may_be_placed(pid)
-                && self.may_leave_now(pid)
-                && let Ok(bytes) = procfs::own_bytes(pid)
-            {
-                let runs_with = Some(u32::try_from(bytes / 1000).unwrap_or(u32::MAX));
-                self.ask_where(
-                    pid,
-                    Forecast {
-                        runs_with,
-                        ..runs.forecast(pid)
-                    },
-                    None,
-                );
+            if pid != self.root && !self.line.has(pid) {
+                let one = Undecided { pid, call: None };
+                self.line.join(one, Instant::now());
             }
         }
+    }
+
+    /// Asks mosd for those whose turn it is. Those for which it has no word in time start here.
+    pub fn decide(&mut self, now: Instant) {
+        self.line.wake(now, load::is_crowded);
+        while let Some(one) = self.line.late(now, load::is_crowded) {
+            self.place(one, self.me);
+        }
+        while !self.is_busy()
+            && let Some(one) = self.line.next_to_ask()
+        {
+            match (self.forecast(one), one.call) {
+                (Some(forecast), _) => {
+                    let (id, pid) = (self.number(), one.pid);
+                    self.line.is_asked(id, one, Instant::now());
+                    self.to_mosd(&ToMosd::Starts { id, pid, forecast });
+                }
+                (None, Some(call)) => self.answer_late(&call, Response::Continue),
+                (None, None) => {}
+            }
+        }
+    }
+
+    /// What mosd is told of one; `None`: it stays, or has ended.
+    fn forecast(&mut self, Undecided { pid, call }: Undecided) -> Option<Forecast> {
+        let forecast = self.runs.as_ref()?.forecast(pid);
+        if !tracked::alive(pid) || !self.may_be_placed(pid) {
+            return None;
+        }
+        if call.is_some() {
+            return Some(forecast);
+        }
+        let bytes = self.may_leave_now(pid).then(|| procfs::own_bytes(pid))?;
+        let runs_with = Some(u32::try_from(bytes.ok()? / 1000).unwrap_or(u32::MAX));
+        Some(Forecast {
+            runs_with,
+            ..forecast
+        })
     }
 
     fn may_be_placed(&mut self, pid: i32) -> bool {
@@ -91,32 +113,29 @@ impl Warden {
                 .is_ok_and(|areas| check::why_not(pid, &areas, self.filters).is_none())
     }
 
-    fn ask_where(&mut self, pid: i32, forecast: Forecast, notification: Option<Notification>) {
-        self.undecided
-            .retain(|_, one| one.pid != pid || one.notification.is_some());
-        let id = self.number();
-        let undecided = Undecided {
-            notification,
-            pid,
-            until: Instant::now() + PATIENCE,
-        };
-        self.undecided.insert(id, undecided);
-        self.to_mosd(&ToMosd::Starts { id, pid, forecast });
-    }
-
     /// mosd says where a program is to start.
     pub fn starts_at(&mut self, id: u64, node: Ipv4Addr) {
-        let Some(Undecided {
-            notification, pid, ..
-        }) = self.undecided.remove(&id)
-        else {
+        let now = Instant::now();
+        let Some(one) = self.line.is_answered(id, now) else {
             return;
         };
+        if let Some(runs) = &self.runs
+            && node == self.me
+            && one.call.is_some()
+        {
+            let work = Duration::from_millis(runs.forecast(one.pid).milliseconds.into());
+            let processors = affinity::allowed().map_or(1, |all| all.len());
+            self.line.begins_here(work, processors as u32, now);
+        }
+        self.place(one, node);
+    }
+
+    fn place(&mut self, Undecided { pid, call }: Undecided, node: Ipv4Addr) {
         if let Some(runs) = &self.runs {
             let there = node != self.me;
             runs.placed(pid, if there { Begins::There } else { Begins::Here });
         }
-        let Some(notification) = notification else {
+        let Some(notification) = call else {
             if node != self.me && self.may_be_placed(pid) {
                 let moving = Moving::new(None, Target::Node(node));
                 self.order(
@@ -143,22 +162,8 @@ impl Warden {
 
     /// A mover has told a process to stop: it executes its program afterwards.
     pub fn begins_later(&mut self, pid: i32) {
-        let its = self.undecided.iter().find(|(_, one)| one.pid == pid);
-        if let Some((id, notification)) = its.and_then(|(id, one)| Some((*id, one.notification?))) {
-            self.undecided.remove(&id);
-            self.answer_late(&notification, REPEATED);
+        if let Some(call) = self.line.leave(pid) {
+            self.answer_late(&call, REPEATED);
         }
-    }
-
-    /// Programs for which mosd has no word in time start here.
-    pub fn decide_late(&mut self, now: Instant) {
-        let late = self.undecided.iter().filter(|(_, one)| one.until <= now);
-        let late: Vec<u64> = late.map(|(id, _)| *id).collect();
-        late.into_iter().for_each(|id| self.starts_at(id, self.me));
-    }
-
-    /// When a program has waited for long enough.
-    pub fn decides_at(&self) -> Option<Instant> {
-        self.undecided.values().map(|one| one.until).min()
     }
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use crate::config::Paths;
 use crate::home::launch::{Hello, Ready, WardenJob};
 use crate::home::warden::ledger::Ledger;
+use crate::home::warden::line::Line;
 use crate::home::warden::loading::Loaders;
 use crate::home::warden::post::Post;
 use crate::home::warden::proc::Moving;
@@ -130,7 +131,7 @@ impl Warden {
                 .spreads
                 .then(|| Runs::new(job.habits.clone()))
                 .transpose()?,
-            undecided: HashMap::new(),
+            line: Line::default(),
             successions: HashMap::new(),
             loaders: Loaders::default(),
             vacancies: Vec::new(),
@@ -196,7 +197,7 @@ impl Warden {
         }
         self.save_those_due(now);
         self.call_survivors(now);
-        self.decide_late(now);
+        self.decide(now);
         self.tell_lent();
         self.look_for_mail(now);
     }
@@ -269,7 +270,7 @@ impl Warden {
             self.client.is_none().then_some(self.retry_at),
             self.waits_until(),
             self.order_due_at(),
-            self.decides_at(),
+            self.line.due(),
             self.looks_for_mail_at(),
         ];
         let next = times.into_iter().flatten().min();

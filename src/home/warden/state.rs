@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use crate::home::private::storage::Storage;
 use crate::home::warden::ledger::Ledger;
+use crate::home::warden::line::Line;
 use crate::home::warden::loading::{Detour, Loaders};
 use crate::home::warden::post::Post;
 use crate::home::warden::proc::Proc;
@@ -123,15 +124,6 @@ pub struct HostQuestion {
     pub until: Instant,
 }
 
-/// A program that waits to be told where it starts.
-pub struct Undecided {
-    /// Its `execve`; `None`: it runs meanwhile.
-    pub notification: Option<Notification>,
-    pub pid: i32,
-    /// Then it starts here.
-    pub until: Instant,
-}
-
 /// An away process that is about to execute a program, or has, which goes on where its guest is.
 pub struct Succession {
     pub stage: Succeeds,
@@ -239,7 +231,7 @@ pub struct Warden {
     pub private: Option<Arc<Storage>>,
     /// What its programs use, if each of them may start elsewhere.
     pub runs: Option<Runs>,
-    pub undecided: HashMap<u64, Undecided>,
+    pub line: Line,
     /// By their processes.
     pub successions: HashMap<i32, Succession>,
     pub loaders: Loaders,

@@ -1,4 +1,4 @@
-//! Processes that have just begun at home.
+//! Processes that are about to begin, or have just begun at home.
 
 use super::*;
 
@@ -52,4 +52,13 @@ fn while_workers_keep_leaving_more_of_them_do() {
     assert!(!leaves(1.0, 3.0, 600), "the other has enough to do");
     assert!(!leaves(0.0, 0.0, 600), "home is idle");
     assert!(!leaves(1.0, 2.0, 3000), "none has left for long");
+}
+
+#[test]
+fn a_start_without_an_answer_is_not_forgotten_when_moves_are_considered() {
+    let (mut home, view) = (Balancer::new(Costs::default()), [place(B, 0.0)]);
+    let choice = home.place(7, &place(A, 3.0), &process(0, 0.0), (&view, 0), 0);
+    assert!(matches!(choice, Choice::Ask(_)));
+    home.consider(&place(A, 3.0), &[], &view, ANSWER_WAIT);
+    assert_eq!(home.expire(ANSWER_WAIT), [Subject::Start(7)]);
 }
