@@ -38,6 +38,10 @@ pub fn remove(file: &Path) -> Result<(), ConfigError> {
 fn try_save(file: &Path, text: &str, mode: u32) -> io::Result<()> {
     // Where a link leads is what the administrator wants changed.
     let file = std::fs::canonicalize(file).unwrap_or_else(|_| file.to_path_buf());
+    if file.metadata().is_ok_and(|found| !found.is_file()) {
+        // Root could so replace /dev/null.
+        return Err(io::Error::other("it is no regular file"));
+    }
     let dir = file.parent().unwrap_or(Path::new("/"));
     std::fs::create_dir_all(dir)?;
     remove_unfinished(dir, &file);
@@ -125,6 +129,16 @@ mod tests {
         wanted.sort();
         assert_eq!(names, wanted);
         std::fs::remove_dir_all(&dir).unwrap();
+    }
+
+    #[test]
+    fn only_a_regular_file_is_replaced() {
+        let name = format!("mos-socket-{:x}", crate::sys::unix::random_u64());
+        let file = std::env::temp_dir().join(name);
+        std::os::unix::net::UnixListener::bind(&file).unwrap();
+        let saved = save(&file, "text", 0o644);
+        std::fs::remove_file(&file).unwrap();
+        assert!(saved.unwrap_err().to_string().contains("no regular file"));
     }
 
     #[test]

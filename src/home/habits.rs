@@ -5,12 +5,20 @@
 
 use std::collections::HashMap;
 use std::fmt::Write;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use serde::Serialize;
 
+use crate::sys::unix;
+
 /// So many names are kept at most: of more, those that have not been used for the longest time are forgotten.
 const MOST: usize = 4096;
+/// Longer names are in no file, which so stays short enough to be read.
+const LONGEST_NAME: usize = 900;
+/// No figure of a run is greater.
+const GREATEST: f64 = 1e15;
 /// Weight of the last run.
 const LAST: f64 = 0.3;
 /// Seconds of processor time from which on a program may gain elsewhere.
@@ -26,15 +34,23 @@ const FORKED: &[u8] = b" (forked)";
 /// Names the file in place of the usual one; empty: none is kept.
 pub const VARIABLE: &str = "MOS_PROGRAMS";
 
-/// Where this user's habits are kept: it is nobody else's business what he runs.
+/// Where this user's habits are kept: it is nobody else's business what he runs. Not in a device, nor where another one has the say, as after `su`.
 pub fn file() -> Option<PathBuf> {
     let set = |name| std::env::var_os(name).map(PathBuf::from);
-    if let Some(file) = set(VARIABLE) {
-        return Some(file).filter(|file| file.is_absolute());
-    }
-    let cache = set("XDG_CACHE_HOME").or_else(|| Some(set("HOME")?.join(".cache")));
-    let file = cache?.join("mos/programs");
-    file.is_absolute().then_some(file)
+    let is_own = |found: Metadata| found.uid() == unix::euid();
+    let usual = || {
+        let cache = set("XDG_CACHE_HOME").or_else(|| Some(set("HOME")?.join(".cache")));
+        let file = cache?.join("mos/programs");
+        // Where it is, or what it would be made in.
+        let nearest = file.ancestors().find_map(|it| it.symlink_metadata().ok());
+        nearest.is_some_and(is_own).then_some(file)
+    };
+    let file = set(VARIABLE).or_else(usual)?;
+    let fits = match file.metadata() {
+        Ok(found) => found.is_file() && is_own(found),
+        Err(_) => true,
+    };
+    (fits && file.is_absolute()).then_some(file)
 }
 
 pub fn name_of_children(program: &[u8]) -> Vec<u8> {
@@ -78,7 +94,7 @@ impl Used {
         let mut words = text.split(',');
         let mut next = || {
             let number: f64 = words.next().unwrap_or("0").parse().ok()?;
-            number.is_finite().then_some(number.max(0.0))
+            number.is_finite().then_some(number.clamp(0.0, GREATEST))
         };
         Some(Used {
             seconds: next()?,
@@ -196,7 +212,8 @@ impl Habits {
         for (program, habit) in all {
             // Other names are not worth more signs.
             let program = std::str::from_utf8(program).ok();
-            if let Some(program) = program.filter(|program| !program.contains(['\n', '\r'])) {
+            let fits = |name: &&str| name.len() <= LONGEST_NAME && !name.contains(['\n', '\r']);
+            if let Some(program) = program.filter(fits) {
                 let Used {
                     seconds,
                     calls,
@@ -258,6 +275,22 @@ mod tests {
         Used {
             seconds,
             ..Used::default()
+        }
+    }
+
+    #[test]
+    fn the_longest_file_can_be_read() {
+        let mut habits = Habits::default();
+        let greatest = Used::parse("1e308,1e308,1e308").unwrap();
+        for length in [LONGEST_NAME, 4000] {
+            for number in 0..MOST {
+                habits.learn(format!("{number:0length$}").as_bytes(), greatest);
+            }
+            let file = std::env::temp_dir().join(format!("mos-habits-{:x}", unix::random_u64()));
+            std::fs::write(&file, habits.write()).unwrap();
+            let read = crate::config::read_text(&file);
+            std::fs::remove_file(file).unwrap();
+            read.unwrap();
         }
     }
 

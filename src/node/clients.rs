@@ -339,6 +339,13 @@ impl Server {
                         listing.procs.into_iter().map(|owned| owned.info).collect();
                     procs.sort_by_key(|info| info.pid);
                     self.mark_cut_off(&mut procs);
+                    // What a user's programs have used before is nobody else's business.
+                    let uid = self.clients.get(&listing.asker).map(|it| it.peer.uid);
+                    for info in &mut procs {
+                        if uid != Some(0) && uid != Some(info.uid) {
+                            info.expected = None;
+                        }
+                    }
                     self.send(listing.asker, &FromMosd::Procs { procs, silent }, None);
                 }
                 Purpose::Look => self.looked(&listing),
