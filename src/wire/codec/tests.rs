@@ -5,11 +5,15 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use super::*;
+use crate::image::successor::{Overlay, Successor};
 use crate::image::way_back::WayBack;
+use crate::image::young::Young;
 use crate::image::{Area, Logbook, Meta, Program, Seat, Thread};
 use crate::migrate::outgoing::Stage;
 use crate::syscall::Resume;
-use crate::wire::control::{FromMosd, Frozen, Outcome, Place, ProcInfo, Target, ToMosd, Weighed};
+use crate::wire::control::{
+    FromMosd, Frozen, HomeFile, Outcome, Place, ProcInfo, Target, ToMosd, Weighed,
+};
 use crate::wire::cpu::Cpu;
 use crate::wire::node::{Offer, Opening};
 use crate::wire::refusal::Refusal;
@@ -215,21 +219,54 @@ fn golden_bytes() {
     );
 }
 
-/// The same of a process on its way, whose bytes are too many to be written here.
+/// The length and a digest of bytes that are too many to be written here.
+fn form(bytes: Vec<u8>) -> (usize, String) {
+    use sha2::{Digest, Sha256};
+    let digest = Sha256::digest(&bytes);
+    let first = digest[..8].iter().map(|b| format!("{b:02x}")).collect();
+    (bytes.len(), first)
+}
+
 #[test]
 fn an_image_has_the_form_that_other_nodes_know() {
-    use sha2::{Digest, Sha256};
-    let form = |bytes: Vec<u8>| {
-        let digest = Sha256::digest(&bytes);
-        let first: String = digest[..8].iter().map(|b| format!("{b:02x}")).collect();
-        (bytes.len(), first)
-    };
     let (early, last) = (Box::new(meta()), Box::new(meta()));
     let forms = [Stage::Early(early), Stage::Last(last)].map(|stage| form(encode(&stage)));
     assert_eq!(
         forms,
         ["d22f0a50a499be00", "1119de9ad8d29faf"].map(|digest| (3056, digest.to_owned()))
     );
+}
+
+#[test]
+fn so_have_those_of_processes_that_take_a_place() {
+    let files = vec![HomeFile {
+        home: Ipv4Addr::LOCALHOST,
+        name: (1, 2),
+        size: 3,
+        changed: [4, 5],
+    }];
+    let successor = Successor {
+        thread: meta().program.threads.remove(0),
+        areas: meta().program.areas,
+        comm: "a name".into(),
+        files: files.clone(),
+        pieces: vec![Overlay {
+            start: 6,
+            len: 7,
+            bytes: vec![8],
+        }],
+        nmigs: 9,
+        ..Successor::default()
+    };
+    let young = Young {
+        meta: meta(),
+        files,
+        key: decode(&encode(&vec![1u8; 16])).unwrap(),
+        own: vec![(6, 7)],
+        digests: vec![8; 16],
+    };
+    assert_eq!(form(encode(&successor)), (906, "13dca66badbd4619".into()));
+    assert_eq!(form(encode(&young)), (3160, "8a996fb251348810".into()));
 }
 
 /// A small generator, so that a failure can be repeated.
