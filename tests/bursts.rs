@@ -36,6 +36,17 @@ fn those_of_one_shell_are_spread_evenly() {
 }
 
 #[test]
+fn so_are_those_that_were_never_seen() {
+    burst(
+        r#"
+        rm $MOS_PROGRAMS
+        mosrun -b sh -c 'for i in $(seq 300); do ./work & done; wait' >where
+        spread 300
+        "#,
+    );
+}
+
+#[test]
 fn those_with_a_mosrun_each_are_spread_evenly() {
     burst(
         r#"

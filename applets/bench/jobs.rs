@@ -130,7 +130,10 @@ pub fn option(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     }
     let mut pairs = Pairs::default();
     for turn in 1..=turns {
-        progress(turn as usize);
+        // So many would not fit a line.
+        if turns < 10 || turn % 10 == 0 {
+            progress(turn as usize);
+        }
         pairs.add(time(&mut with, count)?, time(&mut without, count)?);
     }
     for mut shell in [with, without] {

@@ -233,6 +233,13 @@ impl Habits {
             .map(|(name, habit)| (&name[..], habit.used))
     }
 
+    /// Whether mosd is to be asked where a program starts.
+    pub fn may_gain(&self, program: &[u8]) -> bool {
+        let expected = self.expected_in_all(program);
+        expected.is_some_and(|used| used.seconds >= WORTHWHILE)
+            && matches!(self.prospect(program), Prospect::MayGain | Prospect::Whole)
+    }
+
     pub fn prospect(&self, program: &[u8]) -> Prospect {
         let computes = |name: &[u8]| {
             self.expected(name)

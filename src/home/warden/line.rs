@@ -17,7 +17,7 @@ const LONG_PATIENCE: Duration = Duration::from_secs(5);
 /// The longest rest for one program on one processor: those that run may be waiting busily for those that have not begun.
 const LONGEST_REST: Duration = Duration::from_millis(250);
 /// How often home is looked at meanwhile.
-const LOOK: Duration = Duration::from_millis(5);
+const LOOK: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Copy)]
 pub struct Undecided {
@@ -74,13 +74,16 @@ impl Line {
         Some(one)
     }
 
-    /// mosd has found no better place than home for a program that is to use so much time of one of its `processors`.
-    pub fn begins_here(&mut self, work: Duration, processors: u32, now: Instant) {
-        if !self.waiting.is_empty() {
-            // Twice its time, so that a crowd dwindles.
-            let rest = (2 * work).min(LONGEST_REST) / processors.max(1);
-            self.rests = Some(self.rests.unwrap_or(now) + rest);
-        }
+    /// Whether some have not had their turn.
+    pub fn is_waited_in(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// A program begins at a crowded home that is to use so much time of one of its `processors`.
+    pub fn rest(&mut self, work: Duration, processors: u32, now: Instant) {
+        // Twice its time, so that a crowd dwindles.
+        let rest = (2 * work).min(LONGEST_REST) / processors.max(1);
+        (self.rests, self.advanced) = (Some(self.rests.unwrap_or(now) + rest), Some(now));
     }
 
     /// Ends a rest if it is time, or home has room.
@@ -179,7 +182,7 @@ mod tests {
         for (later, is_crowded) in [(LOOK, false), (LONGEST_REST / 2, true)] {
             let mut line = burst(100, now);
             line.is_answered(0, now);
-            line.begins_here(Duration::from_secs(3600), 2, now);
+            line.rest(Duration::from_secs(3600), 2, now);
             line.wake(now, || true);
             assert!(line.next_to_ask().is_none());
             assert_eq!(line.due(), Some(now + LOOK));

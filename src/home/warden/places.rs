@@ -5,6 +5,7 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use crate::home::habits::WORTHWHILE;
 use crate::home::warden::line::Undecided;
 use crate::home::warden::proc::{Moving, Proc};
 use crate::home::warden::received::REPEATED;
@@ -30,7 +31,9 @@ impl Warden {
             runs.placed(pid, Begins::There);
             return Some(Response::Continue);
         }
-        if !self.may_be_placed(pid) || self.is_awaited(pid, notification) {
+        // Most that are on trial stay, and need never be known.
+        let may = self.expected(pid).is_none() || self.may_be_placed(pid);
+        if !may || self.is_awaited(pid, notification) {
             return Some(Response::Continue);
         }
         let call = Some(*notification);
@@ -57,6 +60,7 @@ impl Warden {
             self.place(one, self.me);
         }
         while !self.is_busy()
+            && self.client.is_some()
             && let Some(one) = self.line.next_to_ask()
         {
             match (self.forecast(one), one.call) {
@@ -65,7 +69,10 @@ impl Warden {
                     self.line.is_asked(id, one, Instant::now());
                     self.to_mosd(&ToMosd::Starts { id, pid, forecast });
                 }
-                (None, Some(call)) => self.answer_late(&call, Response::Continue),
+                (None, Some(call)) => {
+                    self.rest_for(one.pid);
+                    self.answer_late(&call, Response::Continue);
+                }
                 (None, None) => {}
             }
         }
@@ -73,8 +80,9 @@ impl Warden {
 
     /// What mosd is told of one; `None`: it stays, or has ended.
     fn forecast(&mut self, Undecided { pid, call }: Undecided) -> Option<Forecast> {
-        let forecast = self.runs.as_ref()?.forecast(pid);
-        if !tracked::alive(pid) || !self.may_be_placed(pid) {
+        let runs = self.runs.as_ref()?;
+        let (forecast, may_gain) = (runs.forecast(pid), call.is_none() || runs.may_gain(pid));
+        if !may_gain || !tracked::alive(pid) || !self.may_be_placed(pid) {
             return None;
         }
         if call.is_some() {
@@ -86,6 +94,22 @@ impl Warden {
             runs_with,
             ..forecast
         })
+    }
+
+    /// The processor time that is expected of the program of a process; `None`: it is on trial.
+    fn expected(&self, pid: i32) -> Option<Duration> {
+        let milliseconds = self.runs.as_ref()?.told(pid)?.milliseconds?;
+        Some(Duration::from_millis(milliseconds.into()))
+    }
+
+    /// The program of a process begins here.
+    fn rest_for(&mut self, pid: i32) {
+        if load::is_crowded() {
+            let guess = Duration::from_secs_f64(WORTHWHILE);
+            let work = self.expected(pid).unwrap_or(guess);
+            let processors = affinity::allowed().map_or(1, |all| all.len() as u32);
+            self.line.rest(work, processors, Instant::now());
+        }
     }
 
     fn may_be_placed(&mut self, pid: i32) -> bool {
@@ -115,17 +139,11 @@ impl Warden {
 
     /// mosd says where a program is to start.
     pub fn starts_at(&mut self, id: u64, node: Ipv4Addr) {
-        let now = Instant::now();
-        let Some(one) = self.line.is_answered(id, now) else {
+        let Some(one) = self.line.is_answered(id, Instant::now()) else {
             return;
         };
-        if let Some(runs) = &self.runs
-            && node == self.me
-            && one.call.is_some()
-        {
-            let work = Duration::from_millis(runs.forecast(one.pid).milliseconds.into());
-            let processors = affinity::allowed().map_or(1, |all| all.len());
-            self.line.begins_here(work, processors as u32, now);
+        if node == self.me && one.call.is_some() && self.line.is_waited_in() {
+            self.rest_for(one.pid);
         }
         self.place(one, node);
     }

@@ -16,7 +16,7 @@ use crate::home::habits::{Habits, Prospect, WORTHWHILE};
 use crate::home::warden::commands::is_shell;
 use crate::home::warden::run::Run;
 use crate::sys::seccomp::Notification;
-use crate::sys::{mem, poll, procfs};
+use crate::sys::{mem, poll, procfs, tracked};
 use crate::wire::control::{Begins, Expected, Forecast};
 
 const LONGEST_PATH: usize = 4096;
@@ -27,6 +27,8 @@ const FORKS_FOR: Duration = Duration::from_secs(3);
 const CHILDREN: u32 = 16;
 /// Seconds of processor time from which on it does not matter what a move costs.
 const BRIEF: f64 = 2.0;
+/// So many runs of a program that was never seen begin at once.
+const TRIALS: usize = 8;
 /// How often what was learnt is kept, besides at the end of the tree.
 const KEPT: Duration = Duration::from_secs(60);
 
@@ -91,8 +93,9 @@ impl Runs {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A process is about to execute a program: whether that may gain elsewhere.
-    pub fn may_gain(&self, call: &Notification) -> bool {
+    /// A process is about to execute a program: whether that waits for the warden. It does if it may gain elsewhere, or if several of its name are
+    /// about to show that.
+    pub fn executes(&self, call: &Notification) -> bool {
         let (pid, now) = (call.pid, Instant::now());
         let Some(program) = name(call) else {
             return false;
@@ -110,11 +113,22 @@ impl Runs {
             state.wakes = Some(run.next);
             self.0.begun.notify_one();
         }
-        let prospect = || state.habits.prospect(&run.program);
-        let gains = expected.is_some_and(|used| used.seconds >= WORTHWHILE)
-            && matches!(prospect(), Prospect::MayGain | Prospect::Whole);
+        let waits = match expected {
+            Some(_) => state.habits.may_gain(&run.program),
+            None => {
+                let is_alike = |other: &&Run| other.program == run.program;
+                state.running.values().filter(is_alike).count() >= TRIALS
+            }
+        };
         state.running.insert(pid, run);
-        gains
+        waits
+    }
+
+    /// Whether the program of a process is known to gain elsewhere.
+    pub fn may_gain(&self, pid: i32) -> bool {
+        let state = self.state();
+        let run = state.running.get(&pid);
+        run.is_some_and(|run| state.habits.may_gain(&run.program))
     }
 
     /// It was decided where the program of a process begins.
@@ -238,7 +252,10 @@ impl State {
                 continue;
             };
             let closely = run.needs_close_look(now);
-            if !run.look(pid, now, closely) {
+            // One that nobody has waited for yet still has a clock. Others of its name may be waiting for what it tells.
+            let is_new = self.habits.expected(&run.program).is_none();
+            let is_over = is_new && closely && !tracked::alive(pid);
+            if !run.look(pid, now, closely) || is_over {
                 run.teach(&mut self.habits, run.used_in_all(now));
                 continue;
             }

@@ -164,7 +164,7 @@ impl Warden {
         };
         let (private, runs) = (self.private.clone(), self.runs.clone());
         let concerns = move |call: &Notification| match (&private, &runs) {
-            (_, Some(runs)) if call.nr as u64 == abi::SYS_EXECVE => runs.may_gain(call),
+            (_, Some(runs)) if call.nr as u64 == abi::SYS_EXECVE => runs.executes(call),
             (Some(storage), _) => private::concerns_warden(storage, call),
             (None, _) => notify::concerns_warden(call),
         };
