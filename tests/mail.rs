@@ -46,6 +46,15 @@ fn all_is_as_the_manual_says() {
     );
 }
 
+#[test]
+fn two_hundred_send_to_one() {
+    let dir = programs();
+    let script = format!(
+        r#"mosrun -L -2 {dir}/order 200 20 >$MOSIX_ROOT/said 2>&1 || fail "$(cat $MOSIX_ROOT/said)""#
+    );
+    playground(2, &script);
+}
+
 /// Languages that add `O_CLOEXEC` to what they open.
 #[test]
 fn other_languages_need_no_library() {

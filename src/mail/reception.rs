@@ -35,6 +35,8 @@ struct Incoming {
     wants: Option<Wants>,
     /// It was told to give back room, and has not answered.
     is_recalled: bool,
+    /// It has got the room that it wanted, and has not used it yet. If that were called back, those who wait might pass it round for ever.
+    is_served: bool,
     /// Something came that it has not been told of.
     is_behind: bool,
     /// How much that is, and whether it waits to be told.
@@ -79,6 +81,7 @@ impl Reception {
             next: 0,
             wants: None,
             is_recalled: false,
+            is_served: false,
             is_behind: false,
             untold: Amount::default(),
             is_waiting: false,
@@ -100,8 +103,11 @@ impl Reception {
             .any(|incoming| incoming.wants.is_some())
     }
 
-    /// Somebody waits for long: what was promised to those who are not connected is given to others.
+    /// Somebody waits for long: what was promised to those who are not connected, or have given up their message, is given to others.
     pub fn forget_absent(&mut self) {
+        for incoming in self.senders.values_mut() {
+            incoming.is_served = false;
+        }
         let streams = self.senders.values().filter_map(|incoming| incoming.stream);
         let streams: Vec<Stream> = streams.collect();
         let absent = self
@@ -169,11 +175,15 @@ impl Reception {
                     location,
                     text,
                 });
+                if std::mem::take(&mut incoming.is_served) {
+                    self.share();
+                }
                 return Ok(true);
             }
             Word::Wants { room, impatient } => {
                 self.turns += 1;
                 let turn = self.turns;
+                incoming.is_served = false;
                 incoming.wants = Some(Wants {
                     room,
                     impatient,
@@ -212,7 +222,7 @@ impl Reception {
 
     /// Tells a sender what has come of it, and how much more it may send.
     pub fn confirm(&mut self, id: u64) {
-        let left = self.left();
+        let (left, senders) = (self.left(), self.senders.len());
         let (Some(mailbox), Some(incoming)) = (&self.mailbox, self.senders.get_mut(&id)) else {
             return;
         };
@@ -224,7 +234,7 @@ impl Reception {
             let gets = incoming.wants.is_none() && !incoming.is_recalled;
             let gets = gets && incoming.has_all(known) && mailbox.admits(&known.sender);
             let more = match gets {
-                true => promise(left, known.promised, Amount::default()),
+                true => promise(left, known.promised, Amount::default(), senders),
                 false => Amount::default(),
             };
             incoming.say_got(known, more);
@@ -256,7 +266,7 @@ impl Reception {
 
     /// Whether the turn of others has come.
     fn serve(&mut self, id: u64) -> bool {
-        let left = self.left();
+        let (left, senders) = (self.left(), self.senders.len());
         let (Some(mailbox), Some(incoming)) = (&self.mailbox, self.senders.get_mut(&id)) else {
             return true;
         };
@@ -275,9 +285,9 @@ impl Reception {
         if !incoming.has_all(known) {
             return true;
         }
-        let more = promise(left, known.promised, room);
+        let more = promise(left, known.promised, room, senders);
         if known.promised.plus(more).holds(room) {
-            incoming.wants = None;
+            (incoming.wants, incoming.is_served) = (None, true);
             incoming.say_got(known, more);
             return true;
         }
@@ -285,10 +295,10 @@ impl Reception {
         for (_, other) in self.senders.iter_mut().filter(|(other, _)| **other != id) {
             let known = other.stream.and_then(|stream| self.known.get(&stream));
             let has = known.is_some_and(|known| !known.promised.is_nothing());
-            if has && !std::mem::replace(&mut other.is_recalled, true) {
+            if has && !other.is_served && !std::mem::replace(&mut other.is_recalled, true) {
                 Word::Recall.encode(&mut other.out);
             }
-            is_recalled |= other.is_recalled;
+            is_recalled |= other.is_recalled || other.is_served;
         }
         if impatient
             && !is_recalled

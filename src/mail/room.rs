@@ -11,7 +11,7 @@ const AHEAD: Amount = Amount {
     messages: 256,
     bytes: 4 << 20,
 };
-/// Of what is left, one sender gets this part beforehand.
+/// Of what is left, one sender gets this part beforehand at most.
 const PART: u64 = 4;
 
 /// Messages, and their bytes.
@@ -74,15 +74,16 @@ pub fn left(mailbox: &Mailbox, promised: Amount) -> Amount {
 }
 
 /// What is promised in addition to a sender that `has` so much, `needs` so much for its next message, and finds so much `left`. Nothing if that
-/// is not enough.
-pub fn promise(left: Amount, has: Amount, needs: Amount) -> Amount {
+/// is not enough. It is one of so many `senders`.
+pub fn promise(left: Amount, has: Amount, needs: Amount, senders: usize) -> Amount {
     let lacks = needs.minus(has);
     if !left.holds(lacks) {
         return Amount::default();
     }
+    let parts = PART.max(senders as u64);
     let part = Amount {
-        messages: left.messages / PART,
-        bytes: left.bytes / PART,
+        messages: left.messages / parts,
+        bytes: left.bytes / parts,
     };
     let ahead = AHEAD.minus(has).at_most(part);
     Amount {

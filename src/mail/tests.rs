@@ -192,7 +192,7 @@ fn a_mailbox_never_holds_more_than_it_may() {
     let (mut has, need) = (Amount::default(), Amount::one(10));
     for sent in 0.. {
         if !has.holds(need) {
-            let more = promise(left(&mailbox, has), has, need);
+            let more = promise(left(&mailbox, has), has, need, 1);
             has = has.plus(more);
         }
         if !has.holds(need) {
@@ -206,8 +206,8 @@ fn a_mailbox_never_holds_more_than_it_may() {
     let all = Amount::one(MOST_BYTES);
     let none = Amount::default();
     let empty = self::mailbox(0, &[]);
-    assert!(promise(left(&empty, none), none, all).holds(all));
-    assert!(promise(left(&empty, Amount::one(1)), none, all).is_nothing());
+    assert!(promise(left(&empty, none), none, all, 1).holds(all));
+    assert!(promise(left(&empty, Amount::one(1)), none, all, 1).is_nothing());
 }
 
 #[test]
@@ -242,7 +242,26 @@ fn what_is_carried_arrives_as_it_was() {
 #[test]
 fn nothing_is_lost_doubled_or_reordered() {
     for seed in 0..40 {
-        Play::new(seed).run();
+        Play::new(seed, 3).run();
+    }
+}
+
+/// Each hears all that was said to it before its program gets to send.
+#[test]
+fn senders_that_all_wait_for_room_get_their_turns() {
+    for (count, len) in [(200, 5), (6, 9 << 20)] {
+        let mut play = Play::new(0, count);
+        (0..count).for_each(|one| play.connect(one));
+        for _ in 0..40 {
+            for one in 0..count {
+                if play.next[one][0] == 0 {
+                    play.offer(one, len, false);
+                }
+            }
+            (0..count).for_each(|one| play.travel(one));
+            while play.read() {}
+        }
+        assert_eq!(play.next, vec![[1, 1]; count]);
     }
 }
 
@@ -257,21 +276,23 @@ struct Play {
 }
 
 impl Play {
-    fn new(seed: u64) -> Play {
+    fn new(seed: u64, count: usize) -> Play {
         let to = Address { home: HOME, pid: 7 };
         let owner = sender(HOME, 1, 1);
         let mailbox = Mailbox::new(owner, Flags::default());
         let mut reception = Reception::new(Some(mailbox), Vec::new());
-        for pid in 0..3 {
+        for pid in 0..count as i32 {
             let address = Address { home: HOME, pid };
             reception.introduce(pid as u64 + 1, Sender { address, ..owner });
         }
         Play {
             random: seed * 2 + 1,
-            senders: (1..=3).map(|stream| Outbox::new(to, stream)).collect(),
-            under_way: vec![None; 3],
+            senders: (1..=count as u64)
+                .map(|stream| Outbox::new(to, stream))
+                .collect(),
+            under_way: vec![None; count],
             reception,
-            next: vec![[0, 0]; 3],
+            next: vec![[0, 0]; count],
         }
     }
 
@@ -337,10 +358,13 @@ impl Play {
 
     fn send(&mut self, one: usize) {
         let (impatient, long) = (self.chance(2) == 0, self.chance(5) == 0);
+        self.offer(one, if long { 9 << 20 } else { 5000 }, impatient);
+    }
+
+    fn offer(&mut self, one: usize, len: usize, impatient: bool) {
         let Some([out, _]) = &mut self.under_way[one] else {
             return;
         };
-        let len = if long { 9 << 20 } else { 5000 };
         if self.senders[one].room(len as u64, impatient, out) == Room::There {
             let mut text = vec![0; len];
             text[..4].copy_from_slice(&self.next[one][0].to_le_bytes());
@@ -386,7 +410,7 @@ impl Play {
         if let Some([there, _]) = &mut self.under_way[one] {
             there.extend(answer);
         }
-        for other in 0..3 {
+        for other in 0..self.senders.len() {
             let said = self.reception.take_words(other as u64);
             if let Some([_, back]) = &mut self.under_way[other] {
                 back.extend(said);

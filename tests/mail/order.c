@@ -45,7 +45,7 @@ static void send_all(int owner, int sender, int count)
 
 int main(int argc, char **argv)
 {
-	int senders = atoi(argv[1]), count = atoi(argv[2]), next[64] = {0};
+	int senders = atoi(argv[1]), count = atoi(argv[2]), next[256] = {0};
 	int mine = open("/proc/mosix/mybox", O_CREAT, 0), owner = getpid();
 	if (mine < 0)
 		fail("mybox", mine, 0);
