@@ -1,6 +1,7 @@
 //! Trees of many processes: what concerns all of them is done bit by bit, so that nobody waits long for the warden meanwhile.
 
 use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
 
 use crate::home::warden::proc::Moving;
 use crate::home::warden::state::{Shaking, Warden};
@@ -11,6 +12,15 @@ use crate::wire::control::{Frozen, Place, Target};
 const MOST_LEAVING: usize = 32;
 /// So many are told to move before whatever else has come is served.
 const AT_ONCE: usize = 8;
+/// The longest time between two looks at all of them.
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+
+/// When a look at all processes that has `begun` then, and is over, is taken again. Of thousands it may take longer than its `period`, and must leave
+/// most of the time to their calls.
+pub fn next_look(begun: Instant, period: Duration) -> Instant {
+    let took = begun.elapsed();
+    begun + period.max(took + (7 * took).min(LONGEST_PAUSE))
+}
 
 impl Shaking {
     pub fn goes_on(&self) -> bool {
@@ -85,5 +95,18 @@ impl Warden {
                 self.order_again(pid);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_look_is_not_due_again_when_it_is_over() {
+        let (now, period) = (Instant::now(), Duration::from_millis(200));
+        assert!(next_look(now, period) >= now + period);
+        assert!(next_look(now - period, period) >= now + 7 * period);
+        assert!(next_look(now - 100 * period, period) <= Instant::now() + LONGEST_PAUSE);
     }
 }

@@ -4,8 +4,10 @@ use std::io::{self, Read};
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
 
 use crate::home::mover::{FromMover, Job, OutJob, stubs};
+use crate::home::warden::crowd::next_look;
 use crate::home::warden::proc::{Moving, OwnRequest};
 use crate::home::warden::state::{Mover, Warden};
 use crate::sys::looks::Looking;
@@ -61,8 +63,11 @@ impl Warden {
                 self.order(pid, Moving { patient, ..moving });
             }
             (FromMosd::Shake { nodes }, _) => self.shake(nodes),
-            (FromMosd::Weigh { id }, _) => {
+            // To mosd, one that says nothing is as it was.
+            (FromMosd::Weigh { id }, _) if Instant::now() >= self.weighs_at => {
+                let begun = Instant::now();
                 let procs = self.weights();
+                self.weighs_at = next_look(begun, Duration::ZERO);
                 self.to_mosd(&ToMosd::Weights { id, procs });
             }
             (FromMosd::Arrived { opening }, Some(fd)) => self.arrived(&opening, fd),

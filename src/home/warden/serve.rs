@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::Paths;
 use crate::home::launch::{Hello, Ready, WardenJob};
+use crate::home::warden::crowd::next_look;
 use crate::home::warden::ledger::Ledger;
 use crate::home::warden::line::Line;
 use crate::home::warden::loading::Loaders;
@@ -113,6 +114,7 @@ impl Warden {
             next: 1,
             watch_at: Instant::now(),
             copies_at: Instant::now(),
+            weighs_at: Instant::now(),
             wanted: SignalFd::new(&[lease::WANTED])?,
             ledger: Ledger::default(),
             pidfds: HashMap::new(),
@@ -185,15 +187,16 @@ impl Warden {
             self.reconnect();
         }
         if self.watches() && now >= self.watch_at {
-            self.watch_at = now + WATCH;
             self.watch();
             self.call_together();
             self.answer_all_onlookers();
             self.sweep();
+            self.watch_at = next_look(now, WATCH);
         }
         if self.watches() && now >= self.copies_at {
-            self.copies_at = now + copies::LOOK;
+            let begun = Instant::now();
             self.free_copies();
+            self.copies_at = next_look(begun, copies::LOOK);
         }
         self.save_those_due(now);
         self.call_survivors(now);

@@ -208,6 +208,8 @@ pub struct Warden {
     pub watch_at: Instant,
     /// When it is next seen to that copies of away processes' memory take none from others.
     pub copies_at: Instant,
+    /// Before then its processes are not weighed again.
+    pub weighs_at: Instant,
     /// Somebody wants a lease back.
     pub wanted: SignalFd,
     /// CPU time used elsewhere; and the processes that it is about, to see their end.
