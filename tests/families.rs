@@ -162,6 +162,18 @@ fn no_failed_move_of_a_member_harms_its_family() {
     }
 }
 
+/// The warden has not heard of its parents yet.
+#[test]
+fn a_young_grandchild_knows_where_it_is() {
+    playground(
+        2,
+        r#"
+        said=$(mosrun -L -2 perl -e 'for (1 .. 3) { fork or next; wait; exit } $where = "/proc/self/whereami"; print syscall 2, $where, 0')
+        [ "$said" = 2 ] || fail "$said"
+        "#,
+    );
+}
+
 #[test]
 fn five_hundred_of_one_family_are_on_one_node() {
     playground(

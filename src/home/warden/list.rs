@@ -52,7 +52,25 @@ impl Warden {
         if self.alive(pid) {
             return;
         }
-        let parent = procfs::stat(pid).map(|stat| stat.ppid).unwrap_or_default();
+        // Its parent may be as new, and others before that: they pass on what they have inherited.
+        let parent_of = |pid| procfs::stat(pid).map_or(0, |stat| stat.ppid);
+        let mut chain = vec![pid, parent_of(pid)];
+        while let Some(&eldest) = chain.last()
+            && !self.procs.contains_key(&eldest)
+        {
+            if eldest <= 1 {
+                // It is an orphan, or the child of one.
+                chain.truncate(2);
+                break;
+            }
+            chain.push(parent_of(eldest));
+        }
+        for pair in chain.windows(2).rev() {
+            self.add_child(pair[0], pair[1]);
+        }
+    }
+
+    fn add_child(&mut self, pid: i32, parent: i32) {
         let inherited = self.inherited_of(parent);
         self.add_heir(pid, inherited);
         // Its host says so when it has lived for a while.
