@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
+use crate::home::warden::crowd::next_look;
 use crate::home::warden::post::Letter;
 use crate::home::warden::proc::{Moving, Proc};
 use crate::home::warden::state::Warden;
@@ -208,6 +209,7 @@ impl Warden {
         if self.post.look_at.is_none_or(|at| now < at) {
             return;
         }
+        let begun = Instant::now();
         self.refresh();
         let mut used = Vec::new();
         let pids: Vec<i32> = self.procs.keys().copied().collect();
@@ -223,7 +225,7 @@ impl Warden {
         let gone: Vec<i32> = self.post.letters.iter().map(|letter| letter.pid).collect();
         gone.into_iter().for_each(|pid| self.deliver(pid));
         let goes_on = !self.post.plugs.is_empty() || !self.post.letters.is_empty();
-        self.post.look_at = goes_on.then(|| now + LOOK);
+        self.post.look_at = goes_on.then(|| next_look(begun, LOOK));
     }
 
     /// Descriptors of a process that stand for its messages, and their inodes.
