@@ -233,10 +233,9 @@ impl Habits {
             .map(|(name, habit)| (&name[..], habit.used))
     }
 
-    /// Whether mosd is to be asked where a program starts.
-    pub fn may_gain(&self, program: &[u8]) -> bool {
-        let expected = self.expected_in_all(program);
-        expected.is_some_and(|used| used.seconds >= WORTHWHILE)
+    /// Whether mosd is to be asked where a program starts, of which so much is `expected` in all.
+    pub fn may_gain(&self, program: &[u8], expected: Used) -> bool {
+        expected.seconds >= WORTHWHILE
             && matches!(self.prospect(program), Prospect::MayGain | Prospect::Whole)
     }
 

@@ -114,7 +114,7 @@ impl Runs {
             self.0.begun.notify_one();
         }
         let waits = match expected {
-            Some(_) => state.habits.may_gain(&run.program),
+            Some(used) => state.habits.may_gain(&run.program, used),
             None => {
                 let is_alike = |other: &&Run| other.program == run.program;
                 state.running.values().filter(is_alike).count() >= TRIALS
@@ -128,7 +128,10 @@ impl Runs {
     pub fn may_gain(&self, pid: i32) -> bool {
         let state = self.state();
         let run = state.running.get(&pid);
-        run.is_some_and(|run| state.habits.may_gain(&run.program))
+        run.is_some_and(|run| {
+            let expected = state.habits.expected_in_all(&run.program);
+            expected.is_some_and(|used| state.habits.may_gain(&run.program, used))
+        })
     }
 
     /// It was decided where the program of a process begins.
