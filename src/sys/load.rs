@@ -76,19 +76,23 @@ pub fn running() -> io::Result<u32> {
 
 /// Whether this machine has a processor for each thread that runs or wants to. Not where the kernel does not tell.
 pub fn has_to_spare() -> bool {
-    wanted().is_some_and(|(running, processors)| running <= processors)
+    fs::read_to_string("/proc/stat").is_ok_and(|text| is_to_spare(&text))
 }
 
 /// Whether more than two threads want each of its processors, besides the caller.
 pub fn is_crowded() -> bool {
-    wanted().is_some_and(|(running, processors)| running > 2 * processors + 1)
+    fs::read_to_string("/proc/stat").is_ok_and(|text| tells_of_crowd(&text))
+}
+
+fn is_to_spare(text: &str) -> bool {
+    parse_wanted(text).is_some_and(|(running, processors)| running <= processors)
+}
+
+fn tells_of_crowd(text: &str) -> bool {
+    parse_wanted(text).is_some_and(|(running, processors)| running > 2 * processors + 1)
 }
 
 /// Threads that run or want to, and processors.
-fn wanted() -> Option<(usize, usize)> {
-    parse_wanted(&fs::read_to_string("/proc/stat").ok()?)
-}
-
 fn parse_wanted(text: &str) -> Option<(usize, usize)> {
     // The first such line has the sum of all.
     let processors = text.lines().filter(|line| line.starts_with("cpu")).skip(1);
@@ -132,5 +136,8 @@ mod tests {
         let two = "cpu 1\ncpu0 1\ncpu1 0\nprocs_running ";
         assert_eq!(parse_wanted(&format!("{two}3\n")), Some((3, 2)));
         assert_eq!((parse_wanted(two), parse_wanted("")), (None, None));
+        assert!(is_to_spare(&format!("{two}2\n")) && !is_to_spare(&format!("{two}3\n")));
+        assert!(!is_to_spare(two) && !is_to_spare(""));
+        assert!(tells_of_crowd(&format!("{two}6\n")) && !tells_of_crowd(&format!("{two}5\n")));
     }
 }
