@@ -228,12 +228,20 @@ fn paths_links_directories_attributes() {
 fn the_channel_is_left_out_of_proc() {
     let file = File::open("/dev/null").unwrap();
     let deputy = Deputy::hiding(file.as_raw_fd());
-    let list = |deputy: &Deputy| {
+    // By its name: other tests open and close descriptors meanwhile.
+    let name = format!("{}\0", file.as_raw_fd());
+    let is_listed = |deputy: &Deputy| {
         let dir = File::open("/proc/self/fd").unwrap();
         let mut buf = vec![0u8; 1 << 16];
-        deputy.call(217, &[dir.as_raw_fd() as u64, at(&mut buf), 1 << 16])
+        let len = deputy.call(217, &[dir.as_raw_fd() as u64, at(&mut buf), 1 << 16]);
+        let mut entries = &buf[..usize::try_from(len).unwrap()];
+        // An entry has its length at byte 16, and its name from byte 19 on.
+        while !entries.is_empty() && !entries[19..].starts_with(name.as_bytes()) {
+            entries = &entries[usize::from(u16::from_le_bytes([entries[16], entries[17]]))..];
+        }
+        !entries.is_empty()
     };
-    assert!(list(&deputy) < list(&Deputy::new()));
+    assert!(!is_listed(&deputy) && is_listed(&Deputy::new()));
     assert_eq!(deputy.call(72, &[file.as_raw_fd() as u64, 1, 0]), -9);
     assert_eq!(deputy.call(5, &[file.as_raw_fd() as u64, 0]), -9);
 }
