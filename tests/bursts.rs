@@ -12,8 +12,11 @@ fn burst(script: &str) {
         cat >work.c <<'END'
 #include <fcntl.h>
 #include <stdio.h>
+#include <time.h>
 int main(void) {
-    for (volatile long left = 2e7; left > 0; left--) {}
+    /* By the clock: on a fast processor a fixed count would be too short to be placed. */
+    for (clock_t begun = clock(); clock() - begun < CLOCKS_PER_SEC / 20;)
+        for (volatile long left = 2e6; left > 0; left--) {}
     printf("%d\n", open("/proc/self/whereami", 0));
 }
 END
