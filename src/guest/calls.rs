@@ -58,6 +58,9 @@ impl Guest {
                 .map(drop);
         };
         self.threads[t].step = None;
+        if self.close_lanes_in(t, &notification)? {
+            return Ok(());
+        }
         if self.journey.is_leaving() && !self.reads_on(&notification) {
             // It was to stop, and made a call first: it is made again where it arrives.
             self.threads[t].timed = None;
@@ -108,6 +111,7 @@ impl Guest {
             self.disturb();
             return Ok(());
         }
+        self.lanes.streak_ends();
         if self.is_told(t, &notification)? {
             return Ok(());
         }

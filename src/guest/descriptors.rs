@@ -181,6 +181,12 @@ impl Descriptors {
         }
     }
 
+    /// Whether two have the same shortcut, or stand for the same thing of messages.
+    pub fn are_one(&self, fd: i32, other: i32) -> bool {
+        let of = |fd| (self.shortcut(fd), self.plug(fd));
+        of(fd) == of(other) && of(fd) != (None, None)
+    }
+
     pub fn plug(&self, fd: i32) -> Option<u64> {
         match self.lives(fd) {
             Lives::Plug(inode) => Some(*inode),

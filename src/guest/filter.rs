@@ -14,7 +14,7 @@ const CLOCK_PROCESS_CPUTIME_ID: u32 = 2;
 const UNMAPPING: [u64; 2] = [abi::SYS_MMAP, abi::SYS_MUNMAP];
 
 /// What a host makes in a guest by the page of code that is its own there ([`gadget`](crate::image::gadget)), and what the kernel of the guest may do for
-/// it. A program that jumps there has no descriptors but of its private files, and nothing but its own memory and handlers to change.
+/// it. A program that jumps there has no descriptors but of its private files and its lanes, and nothing but its own memory and handlers to change.
 const OURS: [u64; 13] = [
     abi::SYS_MMAP,
     abi::SYS_MUNMAP,
@@ -86,8 +86,19 @@ pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
         verdict: Verdict::Allow,
     };
     rules.extend(OURS.map(from_ours));
+    // Rules are tried in their order, and these calls are in a hurry. With other flags, a socket that has ended could be connected anew.
+    let mut sends = from_ours(abi::SYS_SENDTO);
+    sends.tests.push(Arg {
+        mask: !abi::MSG_DONTWAIT as u32,
+        ..equal(3, abi::MSG_NOSIGNAL as u32)
+    });
+    rules.splice(
+        ..0,
+        [sends]
+            .into_iter()
+            .chain([abi::SYS_RECVFROM, abi::SYS_SENDFILE].map(from_ours)),
+    );
     if meta.seat.private {
-        // Rules are tried in their order, and these calls are in a hurry.
         rules.splice(..0, bypass::CALLS.map(from_ours));
     }
     // Calls of 32-bit programs (`int 0x80`) are notified too: the host brings the process home for them.

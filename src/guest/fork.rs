@@ -20,6 +20,7 @@ use crate::guest::process::{Beginning, Guest};
 use crate::guest::thread::{Phase, Thread};
 use crate::guest::threads::NewChannel;
 use crate::image::calls::{Calls, Question};
+use crate::image::gadget::ours;
 use crate::image::restore::{TRACED, gadget};
 use crate::image::{self, HomeId, Logbook, Meta, Program, Seat, areas};
 use crate::migrate::deputy::{Deputy, checked};
@@ -122,7 +123,8 @@ impl Guest {
         if self.descriptors.looks().next().is_some() {
             return Ok(Some("forks, and reads of itself"));
         }
-        let areas = areas::areas(self.guest())?;
+        let mut areas = areas::areas(self.guest())?;
+        areas.retain(|area| !ours(self.meta.program.stub).contains(&area.start));
         let shares = !self.descriptors.common.is_empty() || self.files.are_shared(&areas);
         Ok(shares.then_some("forks, and shares memory with its child"))
     }

@@ -13,7 +13,7 @@ use crate::image::Moment;
 use crate::image::calls::{Calls, Injected};
 use crate::image::commons::{self, Present};
 use crate::image::ranges::Range;
-use crate::image::{self, Area, Logbook, Meta, Program, Seat, areas, capture, restore};
+use crate::image::{self, Area, Logbook, Meta, Program, Seat, areas, capture, gadget, restore};
 use crate::migrate::deputy::{Deputy, Meanwhile};
 use crate::migrate::mirror::mirrored_all;
 use crate::migrate::outgoing::{Late, send_mail};
@@ -22,7 +22,7 @@ use crate::migrate::source::{self, Rest, Takes};
 use crate::migrate::{limit_silence, tracee};
 use crate::sys::inject::Injector;
 use crate::sys::ptrace::Stopped;
-use crate::wire::channel::{DATA, STUB_SIZE};
+use crate::wire::channel::DATA;
 use crate::wire::control::{Figures, Outcome, Target};
 use crate::wire::node::{Offer, Opening};
 use crate::wire::refusal::Refusal;
@@ -243,7 +243,7 @@ impl Guest {
             }
         }
         let mut areas = areas::of_guest(self.guest(), &self.meta.program.areas)?;
-        let ours = self.meta.program.stub..self.meta.program.stub + STUB_SIZE;
+        let ours = gadget::ours(self.meta.program.stub);
         areas.retain(|area| !ours.contains(&area.start));
         let mut brk = 0;
         let mut threads = Vec::with_capacity(self.threads.len());

@@ -11,12 +11,13 @@ use crate::guest::mutex::lock;
 use crate::guest::process::Guest;
 use crate::guest::thread::{self, Phase};
 use crate::image::Moment;
+use crate::image::gadget::ours;
 use crate::image::{Logbook, Meta, Program, Thread, areas};
 use crate::migrate::outgoing::worthwhile;
 use crate::sys::abi;
 use crate::sys::poll::Source;
 use crate::syscall::Resume;
-use crate::wire::channel::{BIG_AREAS, STUB_SIZE};
+use crate::wire::channel::BIG_AREAS;
 use crate::wire::control::{Outcome, Target};
 use crate::wire::refusal::Refusal;
 
@@ -116,7 +117,7 @@ impl Guest {
 
 /// The image of the guest that runs on.
 fn sketch(guest: i32, came: &Meta, files: &FileMaps) -> Result<Meta, Refusal> {
-    let ours = came.program.stub..came.program.stub + STUB_SIZE;
+    let ours = ours(came.program.stub);
     let mut areas = areas::ascending(areas::of_guest(guest, &came.program.areas)?);
     areas.retain(|area| !ours.contains(&area.start));
     files.label_known(&mut areas);

@@ -14,6 +14,7 @@ use crate::guest::heard::Heard;
 use crate::guest::inbox::Inbox;
 use crate::guest::informed::Informed;
 use crate::guest::journey::Journey;
+use crate::guest::lanes::Lanes;
 use crate::guest::lookout::Lookout;
 use crate::guest::looks::Looks;
 use crate::guest::machine::Machine;
@@ -136,6 +137,7 @@ pub struct Guest {
     pub foreseen: Foreseen,
     pub private: Private,
     pub bypass: Bypass,
+    pub lanes: Lanes,
     pub informed: Informed,
     pub post: Post,
     /// From which the next guest in its place is made.
@@ -197,6 +199,7 @@ impl Guest {
             post: Post::default(),
             template: None,
             bypass: Bypass::default(),
+            lanes: Lanes::default(),
             informed: Informed::at(Instant::now()),
         }
     }
@@ -209,6 +212,16 @@ impl Guest {
 
     pub fn home_pid(&self) -> i32 {
         self.meta.seat.home.pid
+    }
+
+    /// Whether no other thread or process runs its code, which may be changed.
+    pub fn may_have_bypass(&self) -> bool {
+        self.threads.len() == 1 && self.lender.is_none() && !self.meta.program.code_is_fixed
+    }
+
+    /// Whether no move has begun, or waits to.
+    pub fn has_no_move(&self) -> bool {
+        !self.journey.has_begun() && self.journey.postponed.is_none()
     }
 
     /// Which thread has this number here.

@@ -45,8 +45,10 @@ impl Guest {
             self.mail_came(mail, connections)?;
         }
         self.serve_others([warden, mosd])?;
-        self.serve_shortcuts()?;
-        self.do_what_is_due()?;
+        if self.watch_lanes()? {
+            self.serve_shortcuts()?;
+            self.do_what_is_due()?;
+        }
         self.take_all_queued_signals()
     }
 

@@ -216,7 +216,7 @@ impl Guest {
             match tracee::wait(self.threads[t].tid)? {
                 Status::Event(..) | Status::GroupStop(_) => {
                     self.threads[t].stopped = true;
-                    alive(self.bypass.stopped())?;
+                    alive(self.has_stopped(t, false))?;
                     return Ok(true);
                 }
                 // Not now: it is sent again when the guest may take it.

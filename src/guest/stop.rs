@@ -59,7 +59,7 @@ impl Guest {
 
     fn tracee_event(&mut self, t: usize, status: Status) -> io::Result<()> {
         if !status.is_end() {
-            alive(self.bypass.stopped())?;
+            alive(self.has_stopped(t, matches!(status, Status::Event(..))))?;
         }
         match status {
             Status::Continued | Status::SyscallStop => Ok(()),
@@ -122,8 +122,9 @@ impl Guest {
         }
         let info = tracee::siginfo(self.threads[t].tid)?;
         let code = i32::from_le_bytes([info[8], info[9], info[10], info[11]]);
-        if code <= 0 {
-            // Left over from a signal that was withdrawn: nobody but the host can send here.
+        // Left over from a signal that was withdrawn: nobody but the host can send here. Or a call has met on a lane what it fails by now.
+        let is_fault = matches!(signo, abi::SIGSEGV | abi::SIGBUS);
+        if code <= 0 || is_fault && std::mem::take(&mut self.lanes.may_have_faulted) {
             return self.go_on(t, 0);
         }
         self.fault(t, signo, info)

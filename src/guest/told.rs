@@ -6,12 +6,12 @@ use crate::guest::looks::Look;
 use crate::guest::process::Guest;
 use crate::guest::stop::number_of;
 use crate::guest::thread::Thread;
+use crate::image::gadget::ours;
 use crate::image::{Area, Kind, areas};
 use crate::sys::abi::{self, SIG_DFL, SIG_IGN};
 use crate::sys::own_files::{File, thread_of};
 use crate::sys::own_text::{self, Footprint, Signals};
 use crate::sys::pagemap;
-use crate::wire::channel::STUB_SIZE;
 
 const PROT_WRITE: u32 = 2;
 
@@ -71,7 +71,7 @@ impl Guest {
     fn told_areas(&self, here: &str, home: &str) -> io::Result<String> {
         let stack = self.own_areas()?;
         let stack = stack.iter().find(|area| area.kind == Kind::Stack);
-        let stub = self.meta.program.stub..self.meta.program.stub + STUB_SIZE;
+        let stub = ours(self.meta.program.stub);
         Ok(own_text::maps(
             here,
             home,
@@ -109,7 +109,7 @@ impl Guest {
     /// Its mappings without ours, and the kernel's that is in every process.
     fn own_areas(&self) -> io::Result<Vec<Area>> {
         let mut areas = areas::of_guest(self.guest(), &self.meta.program.areas)?;
-        let stub = self.meta.program.stub..self.meta.program.stub + STUB_SIZE;
+        let stub = ours(self.meta.program.stub);
         areas.retain(|area| !stub.contains(&area.start) && area.kind != Kind::Vsyscall);
         self.files.label_known(&mut areas);
         Ok(areas)
@@ -127,13 +127,13 @@ impl Guest {
         };
         let common = areas.iter().filter(|area| area.kind == Kind::Common);
         let shared = common.map(|area| present(area.start, area.end));
-        let stub = self.meta.program.stub;
+        let stub = ours(self.meta.program.stub);
         Ok(Footprint {
             size: sum(&|_| true),
             data: sum(&|area| is_data(area)),
             stack: sum(&|area| area.kind == Kind::Stack),
             shared: shared.sum::<io::Result<u64>>()?,
-            hidden: present(stub, stub + STUB_SIZE)?,
+            hidden: present(stub.start, stub.end)?,
             hidden_code: pagemap::PAGE,
         })
     }

@@ -51,6 +51,10 @@ impl Guest {
         if self.threads.iter().any(|thread| thread.deputy.has_begun()) {
             return Duration::ZERO;
         }
+        if let Some(patience) = self.lanes.patience() {
+            // They are closed before anything else is due.
+            return patience;
+        }
         let threads = self.threads.iter().flat_map(|thread| {
             let sleep = match thread.phase() {
                 Phase::Sleeping(sleep) => Some(sleep.until),

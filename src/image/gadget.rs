@@ -3,26 +3,29 @@
 //! It lies at the base of the range that is the stub's in the process at home:
 //!
 //! ```text
-//! 0x0000  code: `syscall; int3`, and at 0x40 a loop that makes a list of calls; from 0x80 on, the bypass
+//! 0x0000  code: `syscall; int3`, and at 0x40 a loop that makes a list of calls; from 0x80 on, the bypass; then the code for lanes
 //! 0x1000  one page that can be written, for output of single calls
 //! 0x2000  nothing; while the guest is built: lists of calls, and what they point to
 //! at last permits for the bypass, and times that threads wait
 //! ```
+//!
+//! Behind that range the guest may have the board of its lanes.
 
 use std::io;
+use std::ops::Range;
 
-use crate::sys::bypass;
 use crate::sys::errno::from_raw;
 use crate::sys::inject::Injector;
 use crate::sys::mem;
 use crate::sys::regs::Regs;
+use crate::sys::{bypass, lane};
 use crate::wire::channel::STUB_SIZE;
 
 /// Offset of the page for output of single calls.
 pub const SCRATCH: u64 = 0x1000;
 /// Offset of room for times that threads wait, which stays while the guest runs.
 pub const TIMES: u64 = STUB_SIZE - 0x4000;
-/// Offset of the code of the bypass, which ends with its page.
+/// Offset of the code of the bypass.
 pub const BYPASS: u64 = 0x80;
 /// Offset of the permits for it, which stay as well.
 pub const PERMITS: u64 = TIMES - (bypass::PERMITS * bypass::PERMIT_LEN) as u64;
@@ -55,6 +58,11 @@ const LIST_LOOP: [u8; 43] = [
     0x75, 0xd6, // jnz to the beginning
     0xcc, // int3
 ];
+
+/// All that a guest with this page at `stub` has of its host.
+pub fn ours(stub: u64) -> Range<u64> {
+    stub..stub + lane::BOARD + lane::BOARD_LEN
+}
 
 /// The contents of the page.
 pub fn code() -> Vec<u8> {
@@ -144,5 +152,6 @@ mod tests {
         assert_eq!(LIST_LOOP[jump], 0x75);
         assert_eq!(jump as i64 + 2 + i64::from(LIST_LOOP[jump + 1] as i8), 0);
         assert!(code().len() <= BYPASS as usize && DATA < STUB_SIZE);
+        assert!(lane::CODE + lane::code().len() as u64 <= SCRATCH);
     }
 }

@@ -31,6 +31,8 @@ pub struct Flow {
     /// When the other was asked and has not answered; and when it was last asked and has.
     asked_at: Option<Instant>,
     known_at: Option<Instant>,
+    /// The other has asked this side.
+    is_asked: bool,
     /// Who has stopped, and whether he offers to put bytes home.
     stop: Option<bool>,
     other_stop: Option<bool>,
@@ -131,6 +133,38 @@ impl Flow {
         }
     }
 
+    /// If the program may send and read by itself: the remark for a text of it, and how many bytes it may read before the writer is to be told. Not where
+    /// the other side asks, which nobody would answer meanwhile.
+    pub fn left_to_program(&self) -> Option<(Remark, u64)> {
+        let (len, read) = (0, self.read);
+        let reads = match self.come.is_empty() {
+            true => (2 * self.other_room / PART).saturating_sub(self.read - self.told),
+            false => 0,
+        };
+        (self.is_open() && !self.is_asked).then_some((Remark::Text { len, read }, reads))
+    }
+
+    /// It has sent these remarks with their texts, and read so many bytes; the last remark that it has seen tells how many were `read` there.
+    ///
+    /// # Errors
+    ///
+    /// When that cannot be.
+    pub fn program_has(
+        &mut self,
+        mut sent: &[u8],
+        (len, read): (u64, Option<u64>),
+    ) -> Result<(), Nonsense> {
+        self.read += len;
+        while let Some((head, rest)) = sent.split_first_chunk() {
+            let (_, len) = Remark::decode(head).ok_or(Nonsense)?;
+            let (text, rest) = rest.split_at_checked(len).ok_or(Nonsense)?;
+            self.sent.extend(text);
+            sent = rest;
+        }
+        self.has_read(0);
+        read.map_or(Ok(()), |read| self.is_read_there(read))
+    }
+
     /// Whether the writer does not know of all that was read.
     pub fn has_untold(&self) -> bool {
         self.told < self.read && !self.is_ending()
@@ -170,6 +204,7 @@ impl Flow {
             Remark::Read(read) => self.is_read_there(read)?,
             Remark::Asks if self.is_ending() => {}
             Remark::Asks => {
+                self.is_asked = true;
                 self.told = self.read;
                 Remark::Answers { read: self.read }.encode(&mut self.out);
             }

@@ -106,6 +106,11 @@ impl Mailbox {
         self.ended || !self.messages.is_empty()
     }
 
+    /// Whether a read waits for the next message, and nothing else happens when that comes.
+    pub fn is_plain(&self) -> bool {
+        !self.ended && !self.flags.is_impatient() && !self.flags.signals()
+    }
+
     /// Whether this one may send.
     pub fn admits(&self, sender: &Sender) -> bool {
         let (flags, owner) = (self.flags, &self.owner);

@@ -1,10 +1,11 @@
 //! The sender's end of a line to one receiver: messages are numbered, and kept until they have arrived.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use super::carried::Line;
 use super::room::Amount;
-use super::words::Word;
+use super::words::{Nonsense, Word};
 use super::{Address, Message};
 use crate::wire::mail::{Doorway, Stream};
 
@@ -23,7 +24,10 @@ pub struct Outbox {
     pub place: Option<Doorway>,
     pub stream: Stream,
     next: u64,
-    sent: VecDeque<Message>,
+    /// `None` for those that are in the log.
+    sent: VecDeque<Option<Message>>,
+    /// Where a log has the words and texts of messages that the program has sent by itself, with the number behind the last one.
+    logged: VecDeque<(u64, Range<u64>)>,
     /// Room that is promised on this connection.
     promised: Amount,
     wants: Option<(Amount, bool)>,
@@ -52,7 +56,8 @@ impl Outbox {
             place: line.place,
             stream: line.stream,
             next: line.next,
-            sent: line.sent.into(),
+            sent: line.sent.into_iter().map(Some).collect(),
+            logged: VecDeque::new(),
             promised: Amount::default(),
             wants: None,
             is_full: false,
@@ -61,14 +66,14 @@ impl Outbox {
         }
     }
 
-    /// What goes elsewhere.
+    /// What goes elsewhere, after [`Outbox::fetch_logged`].
     pub fn line(&self) -> Line {
         Line {
             to: self.to,
             place: self.place,
             stream: self.stream,
             next: self.next,
-            sent: self.sent.iter().cloned().collect(),
+            sent: self.sent.iter().flatten().cloned().collect(),
         }
     }
 
@@ -85,7 +90,8 @@ impl Outbox {
     /// There is a new connection; what is to be said is added to `out`, here as everywhere.
     pub fn connected(&mut self, out: &mut Vec<u8>) {
         self.disconnected();
-        let sent = self.sent.iter().map(|message| message.text.len() as u64);
+        let sent = self.sent.iter().flatten();
+        let sent = sent.map(|message| message.text.len() as u64);
         let begins = Word::Begins {
             stream: self.stream,
             next: self.next,
@@ -104,6 +110,7 @@ impl Outbox {
     pub fn is_refused(&mut self) {
         self.disconnected();
         self.sent.clear();
+        self.logged.clear();
     }
 
     /// Sees to it that there is room for a message of so many bytes.
@@ -128,7 +135,61 @@ impl Outbox {
         self.promised = self.promised.minus(room);
         put(self.next, &message, out);
         (self.next, self.is_asked) = (self.next + 1, false);
-        self.sent.push_back(message);
+        self.sent.push_back(Some(message));
+    }
+
+    /// The number of the next message, and the room that the program may use by itself, if there is any.
+    pub fn next_with_room(&self) -> Option<(u64, Amount)> {
+        let has_room = self.is_met && self.wants.is_none() && self.promised.messages > 0;
+        has_room.then_some((self.next, self.promised))
+    }
+
+    /// It has sent so many, which are in this part of the log.
+    pub fn has_logged(&mut self, amount: Amount, place: Range<u64>) {
+        if amount.messages > 0 {
+            self.promised = self.promised.minus(amount);
+            (self.next, self.is_asked) = (self.next + amount.messages, false);
+            self.sent.extend((0..amount.messages).map(|_| None));
+            self.logged.push_back((self.next, place));
+        }
+    }
+
+    /// The parts of the log that are still needed.
+    pub fn logged(&self) -> impl Iterator<Item = Range<u64>> {
+        self.logged.iter().map(|(_, place)| place.clone())
+    }
+
+    /// Takes from the log what has not arrived.
+    ///
+    /// # Errors
+    ///
+    /// When it is not there: nothing is left to be sent then.
+    pub fn fetch_logged(
+        &mut self,
+        from: Address,
+        read: impl Fn(Range<u64>) -> Option<Vec<u8>>,
+    ) -> Result<(), Nonsense> {
+        let first = self.first();
+        for (_, place) in std::mem::take(&mut self.logged) {
+            let bytes = read(place).unwrap_or_default();
+            let mut rest = &bytes[..];
+            while let Some((number, message)) = take(&mut rest, from) {
+                let at = number.checked_sub(first);
+                if let Some(place) = at.and_then(|at| self.sent.get_mut(at as usize)) {
+                    place.get_or_insert(message);
+                }
+            }
+        }
+        if self.sent.contains(&None) {
+            self.is_refused();
+            return Err(Nonsense);
+        }
+        Ok(())
+    }
+
+    /// The number of the first message that has not arrived.
+    fn first(&self) -> u64 {
+        self.next - self.sent.len() as u64
     }
 
     /// Has the receiver say at once what has arrived.
@@ -142,13 +203,13 @@ impl Outbox {
     pub fn hear(&mut self, word: Word, out: &mut Vec<u8>) -> Result<(), i32> {
         match word {
             Word::Got { number, more } => {
-                let first = self.next - self.sent.len() as u64;
-                let arrived = (number + 1).saturating_sub(first) as usize;
+                let arrived = number.saturating_add(1).saturating_sub(self.first()) as usize;
                 self.sent.drain(..arrived.min(self.sent.len()));
+                let first = self.first();
+                self.logged.retain(|(behind, _)| *behind > first);
                 if !std::mem::replace(&mut self.is_met, true) {
                     // Those that were on their way when the last connection ended.
-                    let first = self.next - self.sent.len() as u64;
-                    let again = (first..).zip(&self.sent);
+                    let again = (first..).zip(self.sent.iter().flatten());
                     again.for_each(|(number, message)| put(number, message, out));
                 }
                 self.promised = self.promised.plus(more);
@@ -185,4 +246,28 @@ fn put(number: u64, message: &Message, out: &mut Vec<u8>) {
     };
     word.encode(out);
     out.extend_from_slice(&message.text);
+}
+
+/// The first of the messages that [`put`] has added, with its number.
+fn take(bytes: &mut &[u8], from: Address) -> Option<(u64, Message)> {
+    let (word, rest) = bytes.split_first_chunk()?;
+    let Ok(Word::Text {
+        number,
+        location,
+        len,
+    }) = Word::decode(word)
+    else {
+        return None;
+    };
+    let (text, rest) = rest.split_at_checked(len)?;
+    *bytes = rest;
+    let text = text.to_vec();
+    Some((
+        number,
+        Message {
+            from,
+            location,
+            text,
+        },
+    ))
 }

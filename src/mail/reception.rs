@@ -1,10 +1,12 @@
 //! A mailbox with all who send to it: messages are taken in order and once, whatever becomes of connections, and room is shared out.
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::Ipv4Addr;
 
 use super::carried::Correspondent;
-use super::mailbox::Mailbox;
+use super::mailbox::{Mailbox, Seen};
 use super::room::{Amount, left, promise};
+use super::streak::Streak;
 use super::words::{Nonsense, Word};
 use super::{MOST_BYTES, MOST_MESSAGES, Message, Sender};
 use crate::wire::mail::Stream;
@@ -24,6 +26,7 @@ pub struct Reception {
     senders: BTreeMap<u64, Incoming>,
     /// How many have wanted room so far.
     turns: u64,
+    streak: Streak,
 }
 
 /// The connection of a sender.
@@ -118,6 +121,11 @@ impl Reception {
         self.share();
     }
 
+    /// Whether any sender is to be told something.
+    pub fn has_words(&self) -> bool {
+        self.senders.values().any(|one| !one.out.is_empty())
+    }
+
     /// What a sender is to be told.
     pub fn take_words(&mut self, id: u64) -> Vec<u8> {
         let incoming = self.senders.get_mut(&id);
@@ -133,7 +141,7 @@ impl Reception {
         let incoming = self.senders.get_mut(&id).ok_or(Nonsense)?;
         incoming.notes(word);
         match word {
-            Word::Asks => {}
+            Word::Asks => self.streak.asks(id),
             Word::Begins {
                 stream,
                 next,
@@ -170,6 +178,7 @@ impl Reception {
                     return Err(Nonsense);
                 }
                 known.got = number;
+                self.streak.count(id, Amount::one(text.len() as u64));
                 mailbox.put(Message {
                     from: known.sender.address,
                     location,
@@ -209,6 +218,50 @@ impl Reception {
             _ => return Err(Nonsense),
         }
         Ok(false)
+    }
+
+    /// Whether the mailbox has no message.
+    pub fn is_empty(&self) -> bool {
+        self.mailbox.as_ref().is_none_or(|one| one.count() == 0)
+    }
+
+    /// The connection off which the reader may take messages by itself, and how much room its sender has.
+    pub fn only_sender(&self) -> Option<(u64, Amount)> {
+        let id = self.streak.sender()?;
+        let incoming = self.senders.get(&id)?;
+        let known = self.known.get(&incoming.stream?)?;
+        let is_plain = self.mailbox.as_ref()?.is_plain();
+        let is_settled = incoming.has_all(known) && !self.is_wanted() && !incoming.is_recalled;
+        (is_plain && is_settled).then_some((id, known.promised))
+    }
+
+    /// The reader does so from now on.
+    pub fn rely_on_sender(&mut self) {
+        self.streak.rely_on();
+    }
+
+    /// It has taken so many, of which the last had this length and came from that node.
+    pub fn was_read(&mut self, id: u64, amount: Amount, (length, location): (usize, Ipv4Addr)) {
+        let (Some(mailbox), Some(incoming)) = (&mut self.mailbox, self.senders.get_mut(&id)) else {
+            return;
+        };
+        let known = incoming
+            .stream
+            .and_then(|stream| self.known.get_mut(&stream));
+        let Some(known) = known else {
+            return;
+        };
+        known.got += amount.messages;
+        known.promised = known.promised.minus(amount);
+        (incoming.is_behind, incoming.is_served) = (true, false);
+        incoming.untold = incoming.untold.plus(amount);
+        mailbox.seen = Some(Seen {
+            from: known.sender.address,
+            location,
+            length,
+        });
+        self.streak.count(id, amount);
+        self.share();
     }
 
     /// Whether a sender waits to be told what has come of it, or soon would for lack of room.

@@ -8,8 +8,8 @@ use super::{MOST_BYTES, MOST_MESSAGES};
 
 /// A sender is promised so much beforehand, as long as there is much room.
 const AHEAD: Amount = Amount {
-    messages: 256,
-    bytes: 4 << 20,
+    messages: 1024,
+    bytes: 2 << 20,
 };
 /// Of what is left, one sender gets this part beforehand at most.
 const PART: u64 = 4;

@@ -7,6 +7,8 @@ use super::room::Amount;
 use crate::wire::mail::Stream;
 
 pub const WORD_LEN: usize = 32;
+/// Where the word of a message has the length of its text.
+pub const LEN_AT: usize = 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Word {

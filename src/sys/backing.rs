@@ -11,6 +11,11 @@ use super::pagemap::PAGE;
 /// With these seals, a file in memory stays as it is.
 const FINAL: i32 = libc::F_SEAL_WRITE | libc::F_SEAL_SHRINK | libc::F_SEAL_GROW | libc::F_SEAL_SEAL;
 
+/// Bytes of a huge page.
+pub const HUGE: u64 = 2 << 20;
+/// Linux 6.1.
+const MADV_COLLAPSE: i32 = 25;
+
 /// Its size is that of the file it stands for, up to a whole page.
 #[derive(Debug)]
 pub struct Backing {
@@ -138,6 +143,27 @@ pub fn is_final(file: &File) -> bool {
     // SAFETY: takes no pointers.
     let seals = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GET_SEALS) };
     seals >= 0 && seals & FINAL == FINAL
+}
+
+/// Has the kernel keep the first so many huge pages of a file in memory as such, whatever it does by itself. Each must have some contents.
+///
+/// # Errors
+///
+/// When it cannot, or has none.
+pub fn make_huge(file: &File, pages: u64) -> io::Result<()> {
+    let (len, fd) = ((pages * HUGE) as usize, file.as_raw_fd());
+    let (room, none) = (len + HUGE as usize, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+    // SAFETY: a new mapping where the kernel has room, a part of which is replaced; nobody touches it, and it is gone at the end.
+    unsafe {
+        let start = libc::mmap(std::ptr::null_mut(), room, libc::PROT_NONE, none, -1, 0);
+        check(start as i64)?;
+        let at = start.byte_add(start.align_offset(HUGE as usize));
+        let shared = libc::MAP_SHARED | libc::MAP_FIXED;
+        let made = check(libc::mmap(at, len, libc::PROT_READ, shared, fd, 0) as i64)
+            .and_then(|_| check(i64::from(libc::madvise(at, len, MADV_COLLAPSE))));
+        libc::munmap(start, room);
+        made.map(drop)
+    }
 }
 
 /// The parts of a file between two offsets that are no holes, in the order of their offsets.

@@ -58,6 +58,11 @@ impl Permit {
     }
 }
 
+/// A permit that leads to the lane with its record at this address ([`lane`](super::lane)), as the code reads it.
+pub fn lane_permit(record: u64) -> Vec<u8> {
+    [record, 0].map(u64::to_le_bytes).concat()
+}
+
 /// Offset in the code of one of its symbols.
 fn offset(symbol: *const u8) -> usize {
     symbol as usize - &raw const mos_bypass_begin as usize
@@ -74,18 +79,18 @@ pub fn called() -> usize {
 }
 
 /// The code, which runs wherever it is put, for a program's call at address `call`. `displaced`: the instruction in front of that, whose place the jump
-/// to here has taken. `permits`: where those are.
+/// to here has taken. `permits` and `lane`: where those are, and the code for lanes.
 ///
 /// # Panics
 ///
 /// If the instruction is longer than a jump.
-pub fn code(displaced: &[u8], call: u64, permits: u64) -> Vec<u8> {
+pub fn code(displaced: &[u8], call: u64, permits: u64, lane: u64) -> Vec<u8> {
     // SAFETY: the symbols bound one piece of code in this binary's text, which is never written.
     let whole = unsafe { std::slice::from_raw_parts(&raw const mos_bypass_begin, len()) };
     let mut code = whole[..offset(&raw const mos_bypass_data)].to_vec();
     code[..DISPLACED][..displaced.len()].copy_from_slice(displaced);
     code.extend(
-        [call, call + CALL_LEN, permits]
+        [call, call + CALL_LEN, permits, lane]
             .map(u64::to_le_bytes)
             .concat(),
     );

@@ -12,7 +12,7 @@ mos_bypass_begin:
     shl ecx, {permit_shift}
     add rcx, [rip + .Lbypass_permits]
     cmp qword ptr [rcx + 8], 0
-    je 9f
+    je 4f
     cmp rax, {pread}
     je 8f
     cmp rax, {pwrite}
@@ -54,6 +54,12 @@ mos_bypass_begin:
     jz 8f
 9:  jmp qword ptr [rip + .Lbypass_call]
 
+/* A permit without room is one for a lane, if it has the address of its record. */
+4:  mov rcx, [rcx]
+    jrcxz 9b
+    mov r11, [rip + .Lbypass_call]
+    jmp qword ptr [rip + .Lbypass_lane]
+
 7:  mov [rcx], r11
 8:  syscall
 mos_bypass_called:
@@ -66,6 +72,8 @@ mos_bypass_data:
 .Lbypass_behind:
     .quad 0
 .Lbypass_permits:
+    .quad 0
+.Lbypass_lane:
     .quad 0
 mos_bypass_end:
     .popsection

@@ -16,6 +16,7 @@ pub mod errno;
 pub mod holes;
 pub mod inject;
 pub mod ipc;
+pub mod lane;
 pub mod launch;
 pub mod lease;
 pub mod lent;

@@ -6,6 +6,8 @@ use super::mail::Doorway;
 
 /// Bytes of a remark on a link; a `Text` has its bytes behind it.
 pub const REMARK_LEN: usize = 32;
+/// Where such a one has their number.
+pub const LEN_AT: usize = 8;
 /// No more unread bytes are ever on a shortcut, each way.
 pub const MOST_ROOM: u64 = 1 << 20;
 

@@ -1,19 +1,19 @@
 //! The bypass: calls of a guest that its own kernel makes without a word to the host ([`crate::sys::bypass`]), which takes longer than most of them.
 //!
 //! It is laid for one place in the program's code after the other, while the guest's only thread waits in a call. It is lifted whenever the thread
-//! stops: so no signal frame, child, image or checkpoint has anything of it.
+//! stops, but to have its lanes closed: so no signal frame, child, image or checkpoint has anything of it.
 
 mod route;
 
 use std::io;
 
-use crate::image::gadget::{BYPASS, PERMITS, SCRATCH};
-use crate::migrate::tracee;
+use crate::image::gadget::{BYPASS, PERMITS};
 use crate::sys::abi::PAGE;
 use crate::sys::bypass::{self, CALL_LEN, PERMIT_LEN, Permit};
 use crate::sys::mem::{self, ProcMem};
-use crate::sys::procfs;
+use crate::sys::regs::Regs;
 use crate::sys::seccomp::Notification;
+use crate::sys::{lane, procfs};
 use route::Route;
 
 /// To lay and lift it takes as long as so many notified calls.
@@ -40,26 +40,31 @@ impl Bypass {
         !self.routes.is_empty()
     }
 
-    /// The guest's only thread waits in a call that could have taken the bypass: it is laid for the next one, if that is worth while and can be.
-    pub fn lay(&mut self, stub: u64, notification: &Notification) {
+    /// The guest's only thread waits in a call that could have taken the bypass: it is laid for the next one, if that is worth while and can be. Whether
+    /// it is laid for that place.
+    pub fn lay(&mut self, stub: u64, notification: &Notification) -> bool {
         let call = notification.ip.wrapping_sub(CALL_LEN);
         self.missed = self.missed.saturating_add(1);
-        let is_known =
-            self.refused.contains(&call) || self.routes.iter().any(|route| route.call() == call);
-        if is_known || self.missed < WORTH || self.refused.len() >= MOST_REFUSED {
-            return;
+        if self.routes.iter().any(|route| route.call() == call) {
+            return true;
+        }
+        if self.refused.contains(&call) || self.missed < WORTH || self.refused.len() >= MOST_REFUSED
+        {
+            return false;
         }
         (self.tid, self.stub) = (notification.pid, stub);
         let Ok(Some((route, memory))) = self.prepare(call, notification.nr as u64) else {
             self.refused.push(call);
-            return;
+            return false;
         };
         // The kernel may not let anybody write code. Padding that was changed so far does no harm.
         let mut patches = route.patches.iter();
-        match patches.try_for_each(|patch| memory.write_all(patch.at, &patch.is)) {
-            Ok(()) => self.routes.push(route),
-            Err(_) => self.refused.push(call),
+        let is_laid = patches.all(|patch| memory.write_all(patch.at, &patch.is).is_ok());
+        match is_laid {
+            true => self.routes.push(route),
+            false => self.refused.push(call),
         }
+        is_laid
     }
 
     /// Puts all in its place that the route for one more call leads to.
@@ -69,7 +74,7 @@ impl Bypass {
         let is_fixed = |map: &procfs::Mapping| {
             (map.start..map.end).contains(&call) && map.inode != 0 && !map.write && !map.shared
         };
-        if goal + bypass::len() as u64 > self.stub + SCRATCH
+        if goal + bypass::len() as u64 > self.stub + lane::CODE
             || !procfs::maps(self.tid)?.iter().any(is_fixed)
         {
             return Ok(None);
@@ -79,10 +84,9 @@ impl Bypass {
             return Ok(None);
         };
         let memory = ProcMem::open(self.tid)?;
-        memory.write_all(
-            goal,
-            &bypass::code(&route.first().was, call, self.stub + PERMITS),
-        )?;
+        let (permits, lane) = (self.stub + PERMITS, self.stub + lane::CODE);
+        memory.write_all(goal, &bypass::code(&route.first().was, call, permits, lane))?;
+        memory.write_all(lane, lane::code())?;
         Ok(Some((route, memory)))
     }
 
@@ -93,13 +97,32 @@ impl Bypass {
 
     /// Says what may be done with a descriptor, while the thread waits in a call.
     pub fn permit(&mut self, fd: i32, permit: Permit) -> io::Result<()> {
+        self.grant(fd, &permit.bytes())
+    }
+
+    /// Says that a descriptor has the lane whose record is at this address.
+    pub fn permit_lane(&mut self, fd: i32, record: u64) -> io::Result<()> {
+        self.grant(fd, &bypass::lane_permit(record))
+    }
+
+    fn grant(&mut self, fd: i32, permit: &[u8]) -> io::Result<()> {
         if !self.is_laid() || !(0..bypass::PERMITS as i32).contains(&fd) {
             return Ok(());
         }
         if !self.permitted.contains(&fd) {
             self.permitted.push(fd);
         }
-        self.store(fd, &permit.bytes())
+        self.store(fd, permit)
+    }
+
+    pub fn is_permitted(&self, fd: i32) -> bool {
+        self.permitted.contains(&fd)
+    }
+
+    /// A descriptor has no permit any more.
+    pub fn withdraw_from(&mut self, fd: i32) -> io::Result<()> {
+        let had = self.permitted.extract_if(.., |one| *one == fd).next();
+        had.map_or(Ok(()), |fd| self.store(fd, &[0; PERMIT_LEN]))
     }
 
     /// No descriptor has a permit any more.
@@ -118,12 +141,8 @@ impl Bypass {
         )
     }
 
-    /// The thread has stopped, perhaps on the bypass: it is put where it would be without one, which is lifted.
-    pub fn stopped(&mut self) -> io::Result<()> {
-        if !self.is_laid() {
-            return Ok(());
-        }
-        let mut regs = tracee::regs(self.tid)?;
+    /// If a stopped thread is on the bypass, it is put where it would be without one.
+    pub fn put_aside(&self, regs: &mut Regs) {
         for (at, route) in self.routes.iter().enumerate() {
             let offset = regs.rip.wrapping_sub(self.code_of(at));
             if offset == bypass::called() as u64 {
@@ -132,8 +151,6 @@ impl Bypass {
                 regs.rip = route.first().at;
             }
         }
-        tracee::set_regs(self.tid, &regs)?;
-        self.lift()
     }
 
     /// The program's code is as it was. Its thread is not on the bypass, and does not run.

@@ -1,16 +1,20 @@
 //! The links of a guest's shortcuts (`mail::flow`). They are at the desk, as the other host must be answered whatever this one waits for.
 
 use std::io;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
+use crate::guest::lanes::board::free_log;
+use crate::guest::lanes::{Closed, Leads, Opened};
 use crate::guest::post::connection::Connection;
 use crate::mail::flow::Flow;
 use crate::migrate::fault::{self, LINK_POINT};
+use crate::sys::lane::{Frames, Kind, Terms};
 use crate::sys::poll::Source;
 use crate::syscall::epoll::EDGE;
 use crate::syscall::streams::{POLLIN, POLLOUT, Polled};
-use crate::wire::shortcut::{End, Ends, Key, Note, Remark, Says};
+use crate::wire::shortcut::{End, Ends, Key, LEN_AT, Note, Remark, Says};
 
 /// A pipe takes a write of so many bytes at once, or not at all (`PIPE_BUF`).
 pub const WHOLE: u64 = 4096;
@@ -31,6 +35,8 @@ const FEW: usize = 16;
 pub struct Shortcuts {
     pub all: Vec<Shortcut>,
     pub invitations: Vec<(Instant, Note)>,
+    /// What has been said of lanes, to be heard when they are closed.
+    deferred: Vec<Note>,
     /// To be sent home.
     pub notes: Vec<Note>,
     /// Something has been heard since calls last looked.
@@ -54,6 +60,8 @@ pub struct Shortcut {
     pub looked: (Instant, u64),
     /// When something is to be said though nothing has come.
     says_at: Option<Instant>,
+    /// Until when what comes is left to the guest, which has read by a lane and does something else for a moment.
+    rests_until: Option<Instant>,
     /// How many bytes had come when its list last told of it; and whether that has to tell of room when there is some.
     listed: u64,
     lacks_room: bool,
@@ -84,6 +92,7 @@ impl Shortcut {
             handle: None,
             looked: (Instant::now(), 0),
             says_at: None,
+            rests_until: None,
             listed: 0,
             lacks_room: true,
             list_asked: (Instant::now(), false),
@@ -166,9 +175,45 @@ impl Shortcut {
 
     fn source(&self) -> Option<Source> {
         match &self.link {
+            _ if self.is_lane() || self.rests_until.is_some() => None,
             Link::Open(connection) | Link::Awaited(Some(connection)) => Some(connection.source),
             _ => None,
         }
+    }
+
+    fn is_lane(&self) -> bool {
+        matches!(&self.link, Link::Open(connection) if connection.is_lane())
+    }
+
+    /// Leaves its link to the guest, if its calls on it wait, and no list watches it. Other lanes may fill these parts of the log.
+    pub fn become_lane(&mut self, taken: Vec<Range<u64>>) -> Option<Opened> {
+        let is_plain = !self.ends.impatient && self.ends.watch.is_none();
+        let (remark, reads) = self.flow.left_to_program().filter(|_| is_plain)?;
+        let (possible, mut model) = (self.possible(), Vec::new());
+        let Link::Open(connection) = &mut self.link else {
+            return None;
+        };
+        let reads = Some(reads).filter(|_| possible & POLLIN != 0 && !connection.has_input());
+        let room = Some(self.flow.free()).filter(|_| possible & POLLOUT != 0);
+        let log = free_log(taken, room.unwrap_or(0));
+        remark.encode(&mut model);
+        let frames = |bytes| Frames::up_to(bytes, bytes);
+        let terms = Terms {
+            kind: if self.ends.own == End::Socket {
+                Kind::Socket
+            } else {
+                Kind::Pipe
+            },
+            model: model.try_into().ok()?,
+            len_at: LEN_AT,
+            impatient: false,
+            sends: frames(log.end - log.start),
+            log: log.start,
+            receives: frames(reads.unwrap_or(0)),
+        };
+        let socket = connection.become_lane(possible & POLLIN != 0)?;
+        (self.says_at, self.rests_until) = (None, None);
+        Some((Leads::Shortcut(self.key), terms, socket))
     }
 
     /// Says what its flow has to say.
@@ -212,7 +257,7 @@ impl Shortcut {
         let nonsense = || io::Error::from(io::ErrorKind::InvalidData);
         let mut has_heard = false;
         if let Link::Awaited(Some(connection)) = &mut self.link {
-            connection.fill()?;
+            connection.fill(Remark::decode)?;
             match connection.next(Remark::decode)? {
                 Some((Remark::Greets(key), _)) if key == self.key => has_heard = true,
                 Some(_) => return Err(nonsense()),
@@ -229,7 +274,7 @@ impl Shortcut {
             fault::point(LINK_POINT)?;
         }
         if !has_heard {
-            connection.fill()?;
+            connection.fill(Remark::decode)?;
         }
         while let Some((remark, text)) = connection.next(Remark::decode)? {
             self.flow.hear(remark, text).map_err(|_| nonsense())?;
@@ -264,6 +309,16 @@ impl Shortcuts {
         self.all.sort_by_key(|one| one.key == key);
     }
 
+    /// Whether the other side has ended any, which is to be done here, too.
+    pub fn has_ended(&self) -> bool {
+        self.all.iter().any(|one| one.flow.is_over()) || !self.deferred.is_empty()
+    }
+
+    /// Something is waited for: all are listened to.
+    pub fn wake(&mut self) {
+        self.all.iter_mut().for_each(|one| one.rests_until = None);
+    }
+
     /// What is to be watched.
     pub fn sources(&self) -> impl Iterator<Item = Source> {
         self.all.iter().filter_map(Shortcut::source)
@@ -271,14 +326,45 @@ impl Shortcuts {
 
     /// When they are to be served though nothing has come.
     pub fn due(&self) -> Option<Instant> {
-        self.all.iter().filter_map(|one| one.says_at).min()
+        let times = self
+            .all
+            .iter()
+            .flat_map(|one| [one.says_at, one.rests_until]);
+        times.flatten().min()
     }
 
     /// Hears the other hosts, if something has `come`, and says what is due.
     pub fn serve(&mut self, come: bool) {
         for shortcut in &mut self.all {
-            self.has_news |= come && shortcut.hear();
+            shortcut
+                .rests_until
+                .take_if(|until| *until <= Instant::now());
+            self.has_news |= come && shortcut.source().is_some() && shortcut.hear();
             self.notes.extend(shortcut.say_due(Instant::now()));
+        }
+    }
+
+    /// Goes on from where the guest has got on a lane, which has sent these `frames`.
+    pub fn end_lane(&mut self, key: Key, closed: &Closed, frames: &[u8]) {
+        let Some(shortcut) = self.get(key) else {
+            return;
+        };
+        if let Link::Open(connection) = &mut shortcut.link {
+            connection.end_lane(closed);
+            shortcut.rests_until = connection.is_lane_by();
+        }
+        let read = (closed.tally.text, closed.tally.last.map(|(_, read)| read));
+        if shortcut.flow.program_has(frames, read).is_err() {
+            shortcut.breaks(&io::ErrorKind::InvalidData.into());
+        }
+        // A reader has what comes by itself.
+        let hears = !closed.unread.is_empty() || closed.has_only_sent();
+        if hears || closed.is_broken {
+            shortcut.hear();
+        }
+        shortcut.flush();
+        for note in std::mem::take(&mut self.deferred) {
+            self.hear_note(note);
         }
     }
 
@@ -300,6 +386,7 @@ impl Shortcuts {
         };
         self.has_news = true;
         match self.get(note.key).filter(|one| one.ends.other == note.from) {
+            Some(shortcut) if shortcut.is_lane() => self.deferred.push(note),
             Some(shortcut) => {
                 // What is still on the link must not count once this side has said how much it has.
                 shortcut.link = Link::Broken;

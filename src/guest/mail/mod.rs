@@ -1,6 +1,7 @@
 //! Calls by which a guest sends and receives messages (`direct_communication(7)`). Its host makes them; home only has descriptors that stand for them.
 
 mod follow;
+mod lanes;
 mod leave;
 mod open;
 mod polls;
@@ -157,12 +158,16 @@ impl Guest {
             Inbox::hush(&office.news);
         }
         office.hear(ready);
-        let (has_news, signals) = {
+        let (has_news, signals, keeps_waiting) = {
             let mut state = office.state();
             let mailbox = state.reception.mailbox.as_ref();
             let signals = mailbox.is_some_and(|mailbox| mailbox.flags.signals());
-            (std::mem::take(&mut state.has_news), signals)
+            let keeps_waiting = state.reception.has_words();
+            (std::mem::take(&mut state.has_news), signals, keeps_waiting)
         };
+        if has_news || keeps_waiting {
+            self.end_lanes()?;
+        }
         if has_news {
             self.post.contact.make();
             if signals || self.post.is_polled {

@@ -82,7 +82,7 @@ impl Guest {
         }
         drop(state);
         self.post.contact.make();
-        self.complete(t, notification, result)
+        self.complete_transfer(t, notification, result)
     }
 
     /// What the program wants now: it may have changed its filter since the last read.

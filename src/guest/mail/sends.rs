@@ -30,7 +30,7 @@ impl Guest {
         match office.send(to.0, (len, to.1), text) {
             Sent::Yes => {
                 self.post.contact.make();
-                self.complete(t, notification, len as i64)
+                self.complete_transfer(t, notification, len as i64)
             }
             Sent::No(errno) => self.complete(t, notification, -i64::from(errno)),
             Sent::Later => self.await_mail(t, notification),

@@ -4,8 +4,9 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use crate::guest::lanes::{Closed, LOOK};
 use crate::sys::poll::Source;
 
 /// There is always room for so much more to be read.
@@ -28,6 +29,21 @@ pub struct Connection {
     taken: usize,
     output: Vec<u8>,
     sent: usize,
+    lane: Lane,
+}
+
+/// Whether the guest uses it by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    Never,
+    /// Nobody else does meanwhile. What comes by it may be for the guest, or be only words for the host.
+    Now {
+        reads: bool,
+    },
+    /// It still has the socket, and is likely to use it again before this time.
+    Soon(Instant),
+    /// It has left it in the middle of a frame.
+    Broken,
 }
 
 impl Connection {
@@ -43,6 +59,7 @@ impl Connection {
             taken: 0,
             output: Vec::new(),
             sent: 0,
+            lane: Lane::Never,
         })
     }
 
@@ -51,6 +68,49 @@ impl Connection {
             source: self.source,
             _stream: Arc::clone(&self.stream),
         }
+    }
+
+    pub fn is_lane(&self) -> bool {
+        matches!(self.lane, Lane::Now { .. })
+    }
+
+    /// Nothing is sent or received until [`Connection::end_lane`]; the socket, which waits meanwhile. `None`: a frame is not wholly sent.
+    pub fn become_lane(&mut self, reads: bool) -> Option<Arc<TcpStream>> {
+        if matches!(self.lane, Lane::Now { .. } | Lane::Broken) || self.is_behind() {
+            return None;
+        }
+        self.stream.set_nonblocking(false).ok()?;
+        self.lane = Lane::Now { reads };
+        Some(Arc::clone(&self.stream))
+    }
+
+    pub fn end_lane(&mut self, closed: &Closed) {
+        let reads_on = closed.reads_on && self.lane == Lane::Now { reads: true };
+        let rest = if reads_on { LOOK } else { Duration::ZERO };
+        self.lane = Lane::Soon(Instant::now() + rest);
+        if self.stream.set_nonblocking(true).is_err() || closed.is_broken {
+            // Both sides find that it has ended.
+            (self.lane, _) = (Lane::Broken, self.stream.shutdown(Shutdown::Both));
+        }
+        self.output.splice(..0, closed.unsent.iter().copied());
+        if !closed.unread.is_empty() {
+            self.make_room(closed.unread.len());
+            self.input[self.filled..][..closed.unread.len()].copy_from_slice(&closed.unread);
+            self.filled += closed.unread.len();
+        }
+    }
+
+    /// Until when the guest is likely to read from it by itself again.
+    pub fn is_lane_by(&self) -> Option<Instant> {
+        match self.lane {
+            Lane::Soon(until) if Instant::now() < until => Some(until),
+            _ => None,
+        }
+    }
+
+    /// Whether something has come that was not taken.
+    pub fn has_input(&self) -> bool {
+        self.taken < self.filled
     }
 
     /// What is to be said: more can be added behind it.
@@ -81,6 +141,9 @@ impl Connection {
 
     /// Sends as much as the socket takes.
     pub fn flush(&mut self) -> io::Result<()> {
+        if self.is_lane() {
+            return Ok(());
+        }
         while self.sent < self.output.len() {
             match (&*self.stream).write(&self.output[self.sent..]) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
@@ -97,19 +160,49 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads what has come, once.
-    pub fn fill(&mut self) -> io::Result<()> {
+    /// Reads what has come, once. If the guest is about to have it back as a lane, that is no more than the next word with its text. `decode`: as of
+    /// [`Connection::next`].
+    pub fn fill<W, const LEN: usize>(
+        &mut self,
+        decode: impl Fn(&[u8; LEN]) -> Option<(W, usize)>,
+    ) -> io::Result<()> {
+        if self.is_lane_by().is_none() {
+            return self.fill_by(usize::MAX);
+        }
+        if self.filled - self.taken < LEN {
+            self.fill_by(LEN - (self.filled - self.taken))?;
+        }
+        let input = &self.input[self.taken..self.filled];
+        let text = input.first_chunk().and_then(decode);
+        match text.map_or(0, |(_, len)| (LEN + len).saturating_sub(input.len())) {
+            0 => Ok(()),
+            lacks => self.fill_by(lacks),
+        }
+    }
+
+    /// For so many bytes more at least.
+    fn make_room(&mut self, len: usize) {
         if self.taken > 0 {
             self.input.copy_within(self.taken..self.filled, 0);
             self.filled -= self.taken;
             self.taken = 0;
         }
-        if self.input.len() - self.filled < PART {
-            self.input.resize(2 * self.filled + 2 * PART, 0);
+        if self.input.len() - self.filled < len {
+            self.input.resize(2 * self.filled + 2 * len, 0);
         } else if self.filled == 0 && self.input.len() > LARGE {
-            self.input = vec![0; 2 * PART];
+            self.input = vec![0; 2 * len];
         }
-        match (&*self.stream).read(&mut self.input[self.filled..]) {
+    }
+
+    fn fill_by(&mut self, most: usize) -> io::Result<()> {
+        match self.lane {
+            Lane::Broken => return Err(ErrorKind::BrokenPipe.into()),
+            Lane::Now { .. } => return Ok(()),
+            Lane::Never | Lane::Soon(_) => self.make_room(PART),
+        }
+        let room = &mut self.input[self.filled..];
+        let most = most.min(room.len());
+        match (&*self.stream).read(&mut room[..most]) {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
             Ok(len) => {
                 self.filled += len;
@@ -154,8 +247,8 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if Arc::strong_count(&self.stream) > 1 {
-            // That wakes who waits for it, and the other side need not wait for him.
+        if Arc::strong_count(&self.stream) > 1 || self.lane != Lane::Never {
+            // That wakes who waits for it, and the other side need not wait for him, or for the guest.
             let _ = self.stream.shutdown(Shutdown::Both);
         }
     }

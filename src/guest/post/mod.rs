@@ -1,6 +1,7 @@
 //! Messages of a guest: what it has open for them, and its host's connections to senders and mailboxes.
 
 pub mod connection;
+pub mod lanes;
 pub mod office;
 pub mod seek;
 pub mod serve;

@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 use super::connection::{Attended, Connection};
 use super::seek::{Seeker, Sought, seek};
 use crate::guest::inbox::Inbox;
+use crate::guest::lanes::board::Board;
 use crate::guest::mutex::lock;
 use crate::mail::carried::{self, Carried};
 use crate::mail::outgoing::{Outbox, Room};
 use crate::mail::reception::Reception;
 use crate::mail::words::Word;
 use crate::mail::{Address, Message, Sender};
-use crate::sys::abi::{EMFILE, ENOMEM, ENOSPC};
+use crate::sys::abi::{EFAULT, EMFILE, ENOMEM, ENOSPC};
 use crate::sys::{poll, unix};
 use crate::wire::channel::Token;
 use crate::wire::mail::Doorway;
@@ -73,6 +74,8 @@ pub struct Line {
     pub error: Option<i32>,
     /// How often a connection has ended by which the receiver was not heard.
     pub tries: u32,
+    /// Where the messages are that the guest has sent by itself, and who that is.
+    pub logged: Option<(Arc<Board>, Address)>,
 }
 
 pub enum Link {
@@ -248,6 +251,7 @@ impl Office {
     pub fn freeze(&self) -> Carried {
         let mut state = self.state();
         state.is_frozen = true;
+        state.lines.iter_mut().for_each(Line::fetch_logged);
         Carried {
             lines: state
                 .lines
@@ -308,6 +312,7 @@ impl State {
                 link: Link::None,
                 error: None,
                 tries: 0,
+                logged: None,
             });
             self.lines.len() - 1
         });
@@ -355,8 +360,11 @@ impl State {
         self.door = None;
     }
 
-    /// Says what the reception has to say.
+    /// Says what the reception has to say. Not while the guest may take messages off a lane: who learns that his has come may have one sent behind it.
     pub fn answer_senders(&mut self) {
+        if self.senders.iter().any(|(_, one)| one.is_lane()) {
+            return;
+        }
         for (id, connection) in &mut self.senders {
             connection.output().extend(self.reception.take_words(*id));
             // What is wrong is found when it is read.
@@ -364,12 +372,14 @@ impl State {
         }
     }
 
+    /// Those that are no lanes now.
     pub fn connections(&self) -> impl Iterator<Item = &Connection> {
         let lines = self.lines.iter().filter_map(|line| match &line.link {
             Link::Open(connection) => Some(connection),
             _ => None,
         });
-        self.senders.iter().map(|(_, one)| one).chain(lines)
+        let all = self.senders.iter().map(|(_, one)| one).chain(lines);
+        all.filter(|one| !one.is_lane())
     }
 
     /// Those that the guest's loop is to watch.
@@ -392,6 +402,7 @@ impl Line {
             link: Link::None,
             error: None,
             tries: 0,
+            logged: None,
         }
     }
 
@@ -404,8 +415,21 @@ impl Line {
         }
     }
 
+    /// What has not arrived is to be sent again, or to go elsewhere.
+    fn fetch_logged(&mut self) {
+        let Some((board, from)) = &self.logged else {
+            return;
+        };
+        let read = |range| board.read(range).ok();
+        if self.outgoing.fetch_logged(*from, read).is_err() {
+            // The program has written over them.
+            (self.link, self.error) = (Link::None, Some(EFAULT));
+        }
+    }
+
     /// Its connection has ended.
     pub fn disconnected(&mut self) {
+        self.fetch_logged();
         self.tries = if self.outgoing.is_met() {
             0
         } else {

@@ -204,7 +204,7 @@ impl State {
         };
         let (reception, has_news) = (&mut self.reception, &mut self.has_news);
         self.senders.retain_mut(|(id, connection)| {
-            let is_ready = ready.contains(&connection.source);
+            let is_ready = ready.contains(&connection.source) && !connection.is_lane();
             if is_ready && ends(hear_sender(reception, (*id, connection), has_news)) {
                 reception.disconnected(*id);
                 return false;
@@ -215,7 +215,7 @@ impl State {
             true
         });
         for line in &mut self.lines {
-            if matches!(&line.link, Link::Open(one) if ready.contains(&one.source))
+            if matches!(&line.link, Link::Open(one) if ready.contains(&one.source) && !one.is_lane())
                 && ends(hear_receiver(line))
             {
                 line.disconnected();
@@ -238,9 +238,12 @@ impl Office {
     /// The guest's loop serves these connections, to which it attends.
     pub fn hear(&self, ready: &[Source]) {
         let mut state = self.state();
-        if ready.is_empty() || state.attended_until.is_none() || state.is_frozen {
-            return;
+        if !ready.is_empty() && state.attended_until.is_some() && !state.is_frozen {
+            self.hear_now(&mut state, ready);
         }
+    }
+
+    pub(super) fn hear_now(&self, state: &mut State, ready: &[Source]) {
         // The thread sends the rest, and looks for mailboxes.
         if state.hear(ready, Confirms::Pressing) || state.is_behind() {
             self.wake();
@@ -254,12 +257,13 @@ fn hear_sender(
     has_news: &mut bool,
 ) -> io::Result<()> {
     connection.flush()?;
-    connection.fill()?;
+    // What a lane has left is heard also if nothing comes behind it.
+    let filled = connection.fill(Word::with_length);
     while let Some((word, text)) = connection.next(Word::with_length)? {
         let heard = reception.hear(id, word, text.to_vec());
         *has_news |= heard.map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?;
     }
-    Ok(())
+    filled
 }
 
 fn hear_receiver(line: &mut Line) -> io::Result<()> {
@@ -267,7 +271,7 @@ fn hear_receiver(line: &mut Line) -> io::Result<()> {
         return Ok(());
     };
     connection.flush()?;
-    connection.fill()?;
+    connection.fill(Word::with_length)?;
     while let Some((word, _)) = connection.next(Word::with_length)? {
         if let Err(errno) = line.outgoing.hear(word, connection.output()) {
             line.error = Some(errno);

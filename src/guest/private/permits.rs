@@ -24,12 +24,10 @@ impl Guest {
     /// A call on a private file is about to be made here: the next ones need not be notified.
     pub(super) fn permit(&mut self, notification: &Notification) -> io::Result<()> {
         let (nr, [fd, _, len, ..]) = (notification.nr as u64, notification.args);
-        let is_alone = self.threads.len() == 1 && self.lender.is_none();
-        let stays = !self.journey.has_begun() && self.journey.postponed.is_none();
-        if !bypass::CALLS.contains(&nr) || !is_alone || self.meta.program.code_is_fixed {
+        if !bypass::CALLS.contains(&nr) || !self.may_have_bypass() {
             return Ok(());
         }
-        if stays {
+        if self.has_no_move() {
             self.bypass.lay(self.meta.program.stub, notification);
         }
         let open = self

@@ -47,6 +47,7 @@ impl Guest {
     }
 
     fn end_shortcut(&mut self, t: usize, key: Key) -> io::Result<()> {
+        self.desk().shortcuts.wake();
         self.on_shortcut(key, |one| one.flow.end())?;
         let mut rest = self.await_rest(t, key)?;
         let (ends, handle) = self.on_shortcut(key, |one| (one.ends.clone(), one.handle))?;

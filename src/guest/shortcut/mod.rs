@@ -5,6 +5,7 @@
 
 mod begin;
 mod end;
+mod lanes;
 mod lists;
 mod masks;
 mod polls;
@@ -14,6 +15,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::guest::desk::shortcuts::Shortcut;
+use crate::guest::informed::Informed;
 use crate::guest::process::Guest;
 use crate::guest::thread::{Call, Phase};
 use crate::sys::abi;
@@ -195,12 +197,17 @@ impl Guest {
     ) -> io::Result<()> {
         let before = self.informed;
         self.complete(t, notification, result)?;
+        self.has_learnt(before, news);
+        Ok(())
+    }
+
+    /// By a call that is over; the program was informed so `before`.
+    fn has_learnt(&mut self, before: Informed, news: News) {
         match news {
             News::Nothing => self.informed = before,
             News::Of(key) => self.informed = before.by(key, Instant::now()),
             News::Any => {}
         }
-        Ok(())
     }
 
     /// Whether what home has said `at` that time still holds for a call that began `since`.
@@ -223,6 +230,7 @@ impl Guest {
         notification: &Notification,
         (code, until): (i64, Option<Instant>),
     ) -> io::Result<bool> {
+        self.desk().shortcuts.wake();
         self.threads[t].enter(Phase::Shortcut {
             notification: *notification,
             code,

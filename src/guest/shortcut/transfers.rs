@@ -53,8 +53,10 @@ impl Guest {
             Err(Fault) => self.end_shortcuts(t, &[key]).map(|()| false),
             Ok(Some(len)) => {
                 transfer.is_made(&self.memory(t));
-                self.completes_with(t, notification, len as i64, News::Of(key))
-                    .map(|()| true)
+                let before = self.informed;
+                self.complete_transfer(t, notification, len as i64)?;
+                self.has_learnt(before, News::Of(key));
+                Ok(true)
             }
             Ok(None) => {
                 let since = self.has_call_since(t, notification);
@@ -122,7 +124,8 @@ impl Guest {
             let made = stored.map(|()| one.flow.has_read(text));
             (made.map(|()| Some(text as u64)), has_heard)
         })?;
-        self.desk().shortcuts.has_news |= has_heard;
+        let some_wait = self.threads.len() > 1 || !matches!(made, Ok(Some(_)));
+        self.desk().shortcuts.has_news |= has_heard && some_wait;
         Ok(made)
     }
 

@@ -1,0 +1,257 @@
+//! Lanes: connections of the host on which a busy guest sends and receives by itself, by way of the bypass ([`crate::sys::lane`]).
+//!
+//! The host does nothing with a connection while it is a lane. All lanes are closed as soon as the guest's only thread makes a call that is notified, or
+//! stops; and it is stopped for that when it leaves them unused, or is slow to use up its terms. All that is done on a lane the host could have done
+//! itself, and it goes on as if it had.
+
+pub mod board;
+
+use std::net::TcpStream;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use crate::mail::Address;
+use crate::sys::lane::{self, Snapshot, Tally, Terms};
+use crate::sys::mem;
+use crate::wire::shortcut::Key;
+use board::Board;
+
+/// How often it is seen whether they are used.
+pub const LOOK: Duration = Duration::from_millis(4);
+/// What another host has to say waits behind what the guest has not read. So unless that moves so many bytes in this time, or uses up its terms, the host
+/// has its connections back and hears all that is there.
+const BRISK: u64 = 256 << 10;
+const LONGEST: Duration = Duration::from_millis(20);
+/// After so many transfers in a row they are opened.
+const BUSY: u64 = 4;
+
+/// Whose connection a lane is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leads {
+    /// That to a mailbox.
+    To(Address),
+    /// That of the sender with this number, to the guest's own.
+    From(u64),
+    Shortcut(Key),
+}
+
+#[derive(Debug)]
+pub struct Lane {
+    pub fds: Vec<i32>,
+    pub leads: Leads,
+    pub terms: Terms,
+}
+
+/// A connection that has become a lane, and its socket.
+pub type Opened = (Leads, Terms, Arc<TcpStream>);
+
+/// What the host goes on from.
+#[derive(Debug, Default)]
+pub struct Closed {
+    pub tally: Tally,
+    /// Where the log has the frames that were sent.
+    pub logged: Range<u64>,
+    /// What the last of these lacks.
+    pub unsent: Vec<u8>,
+    /// What has been taken off the connection and was not received.
+    pub unread: Vec<u8>,
+    /// It is not known where the next frame begins.
+    pub is_broken: bool,
+    /// The guest is likely to read from it again soon.
+    pub reads_on: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct Lanes {
+    pub board: Option<Arc<Board>>,
+    /// The guest can have none.
+    pub are_impossible: bool,
+    /// The descriptor by which the guest sends long frames from the board, once that has been tried.
+    pub file: Option<Option<i32>>,
+    /// The next fault is none of the program's, or comes again.
+    pub may_have_faulted: bool,
+    /// By their records.
+    pub open: Vec<Lane>,
+    pub streak: Streak,
+    /// Of those that are open.
+    watch: Option<Watch>,
+}
+
+/// The transfers that a guest has made in a row.
+#[derive(Debug, Default)]
+pub struct Streak {
+    transfers: u64,
+    /// They are all by shortcuts, or all of messages: those must have arrived before anything else is sent.
+    is_of_shortcuts: bool,
+    /// Their descriptors, and the sockets that it has got for these.
+    pub used: Vec<i32>,
+    pub given: Vec<(i32, Weak<TcpStream>)>,
+    /// When it is taken to be over, and how many bytes it has had since that was put off.
+    until: Option<Instant>,
+    bytes: u64,
+}
+
+impl Streak {
+    fn moves(&mut self, bytes: u64) {
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.bytes >= BRISK {
+            (self.until, self.bytes) = (Some(Instant::now() + LONGEST), 0);
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        self.until.is_some_and(|until| until <= Instant::now())
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Watch {
+    Looks {
+        /// When the next look is due, and how many bytes the last one has found moved.
+        at: Instant,
+        found: u64,
+        /// The host has other things to do then.
+        until: Instant,
+    },
+    /// The thread has been told to stop.
+    Closes,
+}
+
+impl Lanes {
+    /// Counts a transfer that the host has made; whether lanes are to be opened behind it.
+    pub fn count(&mut self, bytes: u64, by_shortcut: bool) -> bool {
+        self.streak.moves(bytes);
+        if self.streak.is_over() || self.streak.is_of_shortcuts != by_shortcut {
+            self.streak_ends();
+        }
+        self.streak.is_of_shortcuts = by_shortcut;
+        self.streak.transfers += 1;
+        self.streak.transfers >= BUSY && !self.are_impossible
+    }
+
+    /// Calls on this descriptor take the bypass.
+    pub fn uses(&mut self, fd: i32) {
+        let used = &mut self.streak.used;
+        if !used.contains(&fd) && used.len() < lane::LANES {
+            used.push(fd);
+        }
+    }
+
+    /// The guest has used up the terms of a lane. To open those again and again that it has not used takes longer than a call now and then.
+    pub fn are_used_up(&mut self, snapshot: &Snapshot) {
+        self.streak.until = None;
+        for (at, lane) in self.open.iter().enumerate() {
+            if snapshot.moved(at) == 0 {
+                self.streak.used.retain(|fd| !lane.fds.contains(fd));
+            }
+        }
+    }
+
+    /// The guest does something else.
+    pub fn streak_ends(&mut self) {
+        self.streak = Streak::default();
+    }
+
+    /// Those that have been opened stay so for no longer than the host has `patience`.
+    pub fn watch(&mut self, patience: Duration) {
+        let now = Instant::now();
+        self.streak.until.get_or_insert(now + LONGEST);
+        let (at, until, found) = (now + patience.min(LOOK), now + patience, 0);
+        self.watch = (!self.open.is_empty()).then_some(Watch::Looks { at, found, until });
+    }
+
+    /// Which of those that are open is that of a descriptor.
+    pub fn at(&self, fd: i32) -> Option<usize> {
+        self.open.iter().position(|lane| lane.fds.contains(&fd))
+    }
+
+    /// How long nothing need be done about them; `None` if none is open.
+    pub fn patience(&self) -> Option<Duration> {
+        Some(match self.watch? {
+            Watch::Looks { at, .. } => at.saturating_duration_since(Instant::now()),
+            Watch::Closes => LONGEST,
+        })
+    }
+
+    /// Whether they are to stay open, by what the board says while the guest runs.
+    pub fn look(&mut self, snapshot: &Snapshot) -> bool {
+        let moved = (0..self.open.len()).map(|at| snapshot.moved(at));
+        let (moved, now) = (moved.fold(0, u64::wrapping_add), Instant::now());
+        let Some(Watch::Looks { at, found, until }) = &mut self.watch else {
+            return false;
+        };
+        let more = moved.wrapping_sub(std::mem::replace(found, moved));
+        *at = (now + LOOK).min(*until);
+        self.streak.moves(more);
+        if now >= *until {
+            return false;
+        }
+        let is_busy = more > 0 && !self.streak.is_over();
+        if !is_busy {
+            self.streak_ends();
+        }
+        is_busy
+    }
+
+    /// They are to be closed as soon as can be. True: the thread is to be stopped for that.
+    pub fn end(&mut self) -> bool {
+        let were_watched = matches!(self.watch, Some(Watch::Looks { .. }));
+        if were_watched {
+            self.watch = Some(Watch::Closes);
+        }
+        were_watched
+    }
+
+    pub fn are_ending(&self) -> bool {
+        matches!(self.watch, Some(Watch::Closes))
+    }
+
+    /// The parts of the log that those which are open may fill.
+    pub fn logs(&self) -> Vec<Range<u64>> {
+        let of = |lane: &Lane| lane.terms.log..lane.terms.log + u64::from(lane.terms.sends.bytes);
+        let logs = self.open.iter().map(of);
+        logs.filter(|range| !range.is_empty()).collect()
+    }
+
+    /// What has become of each, by what process `pid` has left on the board.
+    pub fn close(&mut self, board: &Board, snapshot: &Snapshot, pid: i32) -> Vec<(Lane, Closed)> {
+        let were_ending = matches!(self.watch.take(), Some(Watch::Closes));
+        let goes_on = !were_ending || self.streak.transfers > 0;
+        let close = |(at, lane): (usize, Lane)| {
+            let tally = snapshot.tally(at, &lane.terms);
+            let closed = tally.and_then(|tally| Closed::of(tally, lane.terms.log, (board, pid)));
+            let mut closed = closed.unwrap_or(Closed {
+                is_broken: true,
+                ..Closed::default()
+            });
+            closed.reads_on = goes_on && !closed.has_only_sent();
+            (lane, closed)
+        };
+        self.open.drain(..).enumerate().map(close).collect()
+    }
+}
+
+impl Closed {
+    pub fn has_only_sent(&self) -> bool {
+        self.tally.sent.count > 0 && self.tally.text == 0
+    }
+
+    fn of(tally: Tally, log: u64, (board, pid): (&Board, i32)) -> Option<Closed> {
+        let logged = log..log + u64::from(tally.sent.bytes);
+        let unsent = board.read(logged.end - u64::from(tally.unsent)..logged.end);
+        // The program makes its call again, and gets it once more.
+        let taken = match tally.taken {
+            (_, 0) => Some(Vec::new()),
+            (at, len) => mem::read_vec(pid, at, len).ok(),
+        };
+        Some(Closed {
+            unsent: unsent.ok()?,
+            is_broken: taken.is_none(),
+            unread: taken.map_or_else(Vec::new, |taken| [&tally.head[..], &taken].concat()),
+            reads_on: false,
+            logged,
+            tally,
+        })
+    }
+}

@@ -1,0 +1,21 @@
+//! Shortcuts as lanes ([`crate::guest::lanes`]).
+
+use std::io;
+
+use crate::guest::lanes::board::Board;
+use crate::guest::lanes::{Closed, Opened};
+use crate::guest::process::Guest;
+use crate::wire::shortcut::Key;
+
+impl Guest {
+    pub fn open_shortcut_lane(&self, key: Key) -> Option<Opened> {
+        let taken = self.lanes.logs();
+        self.desk().shortcuts.get(key)?.become_lane(taken)
+    }
+
+    pub fn close_shortcut_lane(&self, key: Key, closed: &Closed, board: &Board) -> io::Result<()> {
+        let frames = board.read(closed.logged.clone())?;
+        self.desk().shortcuts.end_lane(key, closed, &frames);
+        Ok(())
+    }
+}

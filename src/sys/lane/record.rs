@@ -1,0 +1,141 @@
+//! Where the board has what, and the terms that the record of a lane begins with.
+
+use crate::sys::abi;
+
+pub const HEAD_LEN: usize = 32;
+/// A frame of so many bytes is not copied to the socket, which takes the pages of the log.
+pub const LONG_FRAME: u64 = 16 << 10;
+/// A longer text is left to the host, so that no count can overflow.
+pub const LONGEST: u64 = 16 << 20;
+
+/// Offsets in the board: the program's registers, and the address of its call.
+pub const RAX: usize = 0;
+pub const RDI: usize = 8;
+pub const RSI: usize = 16;
+pub const RDX: usize = 24;
+pub const R8: usize = 32;
+pub const R9: usize = 40;
+pub const R10: usize = 48;
+pub const CALL: usize = 56;
+/// What that call is to return.
+pub const RESULT: usize = 64;
+/// Of the call that the code makes: [`GONE`] or [`TAKEN`], for how many bytes it asks, and from where in the log.
+pub const WAY: usize = 72;
+pub const ASKED: usize = 80;
+pub const OFFSET: usize = 88;
+const RECORDS: usize = 128;
+
+/// Offsets in a record: the terms.
+pub const MODEL: usize = 0;
+pub const LEN_AT: usize = 32;
+pub const KIND: usize = 40;
+pub const FLAGS: usize = 48;
+pub const LOG: usize = 56;
+pub const LONG: usize = 64;
+pub const FILE: usize = 72;
+pub const SENDS: usize = 80;
+pub const RECEIVES: usize = 88;
+/// Frames whose calls are over, and bytes that the socket has taken.
+pub const SENT: usize = 96;
+pub const GONE: usize = 104;
+/// Frames before the last one that has begun; bytes that calls have had which are over, heads included; and bytes that were taken off the socket.
+pub const RECEIVED: usize = 112;
+pub const GIVEN: usize = 120;
+pub const TAKEN: usize = 128;
+/// The length and the third word of the last of the [`RECEIVED`], and the head of the one behind it.
+pub const LAST_LEN: usize = 136;
+pub const LAST_NOTE: usize = 144;
+pub const HEAD: usize = 160;
+const RECORD_LEN: usize = HEAD + HEAD_LEN;
+
+/// Offset in the board of the record of a lane, and of the end of those before it.
+pub const fn record(lane: usize) -> u64 {
+    (RECORDS + lane * RECORD_LEN) as u64
+}
+
+/// Frames, and their bytes with the heads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Frames {
+    pub count: u32,
+    pub bytes: u32,
+}
+
+impl Frames {
+    /// So many at most.
+    pub fn up_to(count: u64, bytes: u64) -> Frames {
+        let [count, bytes] = [count, bytes].map(|most| most.min(LONGEST) as u32);
+        Frames { count, bytes }
+    }
+
+    /// Bytes of their texts.
+    pub fn text(self) -> u64 {
+        u64::from(self.bytes).saturating_sub(u64::from(self.count) * HEAD_LEN as u64)
+    }
+
+    fn word(self) -> u64 {
+        u64::from(self.count) << 32 | u64::from(self.bytes)
+    }
+
+    pub(super) fn of(word: u64) -> Frames {
+        let (count, bytes) = ((word >> 32) as u32, word as u32);
+        Frames { count, bytes }
+    }
+}
+
+/// What a program takes a lane for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Kind {
+    /// A text is read whole.
+    #[default]
+    Messages,
+    Pipe,
+    /// It has `send` and `recv`, too.
+    Socket,
+}
+
+/// What a guest may do on a lane.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Terms {
+    pub kind: Kind,
+    /// The head of the first frame that it sends; the second word counts up. What it receives has the same first word.
+    pub model: [u8; HEAD_LEN],
+    /// Where a head has the length of its text.
+    pub len_at: usize,
+    /// A `write` does not wait for the socket.
+    pub impatient: bool,
+    pub sends: Frames,
+    /// Where in the board these go.
+    pub log: u64,
+    /// It begins no frame after so many, or after so many bytes.
+    pub receives: Frames,
+}
+
+impl Terms {
+    /// Whether they allow nothing.
+    pub fn are_empty(&self) -> bool {
+        [self.sends, self.receives] == [Frames::default(); 2]
+    }
+
+    /// The record of a lane on which nothing has happened yet. `file`: the guest's descriptor of the board, if long frames are to be sent by that; they
+    /// must stay in the log until they have arrived.
+    pub fn record(&self, file: Option<i32>) -> Vec<u8> {
+        let flags = abi::MSG_NOSIGNAL | if self.impatient { abi::MSG_DONTWAIT } else { 0 };
+        let (long, file) = match file {
+            Some(file) if !self.impatient => (LONG_FRAME, file as u64),
+            _ => (u64::MAX, 0),
+        };
+        let words = [
+            self.len_at as u64,
+            self.kind as u64,
+            flags,
+            self.log,
+            long,
+            file,
+        ];
+        let limits = [self.sends, self.receives].map(Frames::word);
+        let mut record = self.model.to_vec();
+        record.extend(words.into_iter().chain(limits).flat_map(u64::to_le_bytes));
+        record.resize(RECORD_LEN, 0);
+        record
+    }
+}
