@@ -22,7 +22,7 @@ const LONGEST_SLICE: u64 = 100_000_000;
 pub fn serve(mut guest: Guest) -> io::Result<Ending> {
     loop {
         let served = serve_until_end(&mut guest);
-        if let Err(error) = guest.close_lanes_for_good(served.as_ref().ok()) {
+        if let Err(error) = guest.close_lanes_for_good() {
             log::warn!("the lanes of process {}: {error}", guest.home_pid());
         }
         if !matches!(served, Ok(Ending::Moved)) {

@@ -9,7 +9,7 @@ use std::time::Instant;
 use crate::guest::informed::Informed;
 use crate::guest::lanes::board::Board;
 use crate::guest::lanes::{Lane, Leads};
-use crate::guest::process::{Ending, Guest};
+use crate::guest::process::Guest;
 use crate::guest::stop::alive;
 use crate::guest::thread::Holds;
 use crate::migrate::tracee;
@@ -220,14 +220,24 @@ impl Guest {
         }
     }
 
-    /// It is about to be killed: what it has sent is sent all the same.
-    pub fn close_lanes_for_good(&mut self, ending: Option<&Ending>) -> io::Result<()> {
+    /// It is about to be killed, or has been: what it has sent is sent all the same.
+    pub fn close_lanes_for_good(&mut self) -> io::Result<()> {
         let Some(board) = self.board_in_use() else {
             return Ok(());
         };
-        let t = self.any();
-        if ending != Some(&Ending::GuestDied) && tracee::interrupt(self.threads[t].tid).is_ok() {
-            self.await_event_stop(t)?;
+        let (t, tid) = (self.any(), self.guest());
+        let mut lives = tracee::interrupt(tid).is_ok();
+        // It does not stop in a call that has been notified.
+        while lives && self.machine.next_of(&self.inbox, tid)?.is_none() {
+            match tracee::wait_nohang(tid)? {
+                Some(status) if status.is_end() => lives = false,
+                Some(_) if self.has_stopped(t, false).is_ok() => return Ok(()),
+                Some(_) => lives = false,
+                None => {}
+            }
+        }
+        if !lives {
+            self.lanes.are_abandoned();
         }
         let snapshot = board.snapshot(self.lanes.open.len())?;
         self.close_lanes(&board, &snapshot).map(drop)

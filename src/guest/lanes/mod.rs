@@ -116,6 +116,8 @@ enum Watch {
     },
     /// The thread has been told to stop.
     Closes,
+    /// It has died, perhaps in the middle of a frame.
+    Died,
 }
 
 impl Lanes {
@@ -170,7 +172,7 @@ impl Lanes {
     pub fn patience(&self) -> Option<Duration> {
         Some(match self.watch? {
             Watch::Looks { at, .. } => at.saturating_duration_since(Instant::now()),
-            Watch::Closes => LONGEST,
+            Watch::Closes | Watch::Died => LONGEST,
         })
     }
 
@@ -203,6 +205,11 @@ impl Lanes {
         were_watched
     }
 
+    /// The guest has died: nobody knows how much its last call has moved.
+    pub fn are_abandoned(&mut self) {
+        self.watch = Some(Watch::Died);
+    }
+
     pub fn are_ending(&self) -> bool {
         matches!(self.watch, Some(Watch::Closes))
     }
@@ -216,6 +223,7 @@ impl Lanes {
 
     /// What has become of each, by what process `pid` has left on the board.
     pub fn close(&mut self, board: &Board, snapshot: &Snapshot, pid: i32) -> Vec<(Lane, Closed)> {
+        let has_died = matches!(self.watch, Some(Watch::Died));
         let were_ending = matches!(self.watch.take(), Some(Watch::Closes));
         let goes_on = !were_ending || self.streak.transfers > 0;
         let close = |(at, lane): (usize, Lane)| {
@@ -226,6 +234,7 @@ impl Lanes {
                 ..Closed::default()
             });
             closed.reads_on = goes_on && !closed.has_only_sent();
+            closed.is_broken |= has_died;
             (lane, closed)
         };
         self.open.drain(..).enumerate().map(close).collect()

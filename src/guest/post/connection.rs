@@ -90,7 +90,7 @@ impl Connection {
         self.lane = Lane::Soon(Instant::now() + rest);
         if self.stream.set_nonblocking(true).is_err() || closed.is_broken {
             // Both sides find that it has ended.
-            (self.lane, _) = (Lane::Broken, self.stream.shutdown(Shutdown::Both));
+            (self.lane, _) = (Lane::Broken, self.stream.shutdown(Shutdown::Write));
         }
         self.output.splice(..0, closed.unsent.iter().copied());
         if !closed.unread.is_empty() {
