@@ -91,6 +91,8 @@ const NAMES: [&str; 62] = [
     "jobs-perl",
     "jobs-true",
     "mospipe",
+    "mpi-openmpi",
+    "mpi-mpich",
     "queue",
     "memory",
     "idle",
@@ -132,6 +134,8 @@ fn every_figure_is_taken_and_can_be_read() {
                     "away-configure",
                     "away-libraries",
                     "mospipe",
+                    "mpi-openmpi",
+                    "mpi-mpich",
                     "queue"
                 ]
                 .contains(&name.as_str())),

@@ -43,12 +43,24 @@ fn programs_notice_nothing_of_them() {
     run("plain", &[], script);
 }
 
+#[test]
+fn nor_do_those_that_spin_and_have_threads() {
+    let script = r#"
+        for how in poll epoll; do
+            ./busy tcp 1 3000 $how || fail "natively: $how"
+            with_lanes mosrun -L -2 ./busy tcp 1 0 $how
+            with_lanes mosrun -L -2 ./busy-static unix 1 3000 $how
+        done
+        "#;
+    run("spin", &[], script);
+}
+
 /// What the log has is sent again, or put home.
 #[test]
 fn nothing_is_lost_while_both_move_and_stop() {
     let script = r#"
         moved() {
-            mosrun -L -2 ./busy $1 4 & job=$!
+            mosrun -L -2 ./busy "$@" & job=$!
             while kill -0 $job; do
                 for p in $job $(pgrep -P $job); do
                     case $((RANDOM % 4)) in
@@ -60,7 +72,8 @@ fn nothing_is_lost_while_both_move_and_stop() {
             done >/dev/null 2>&1
             wait $job
         }
-        for kind in mail pipe tcp; do with_lanes moved $kind; done
+        for kind in mail pipe tcp; do with_lanes moved $kind 3; done
+        with_lanes moved tcp 1 0 epoll
         "#;
     run("moved", &[("MOS_LIVE_FROM", "0")], script);
 }

@@ -179,3 +179,21 @@ pub fn pipeline(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     }
     Ok(anywhere(about, &pairs.scaled(f64::from(megabytes))))
 }
+
+/// Two processes of an MPI program talk, each with a CPU of its own: on two nodes, of which neither is their home, and natively.
+pub fn mpi(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
+    let [one, other] = two_cpus(lab)?;
+    let library = about.name.trim_start_matches("mpi-");
+    let (count, turns) = if lab.quick() { (1, 1) } else { (5000, 9) };
+    let work = Work::prepare("mpi", count, &format!("mpicc.{library} -v"))?;
+    fs::write(work.dir().join("mpi.c"), include_str!("mpi.c"))?;
+    let line = |places: &str| format!("sh works.sh mpi {library} {count} {places}");
+    let (both, mut pairs) = (format!("{one},{other}"), Pairs::default());
+    for turn in 1..=turns {
+        progress(turn);
+        let theirs = work.told(natively(&both), &line(&format!("cpu {one} {other}")))?;
+        let nodes = playground(&format!("{both}/{one}/{other}"), &["mosrun", "-L"]);
+        pairs.add(work.told(nodes, &line("node 2 3"))?, theirs);
+    }
+    Ok(anywhere(about, &pairs.scaled(1e6)))
+}

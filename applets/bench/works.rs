@@ -63,11 +63,16 @@ impl Work {
     }
 
     /// Seconds that one command line takes behind another.
-    pub fn time(&self, mut by: Command, first: &str, timed: &str) -> io::Result<f64> {
+    pub fn time(&self, by: Command, first: &str, timed: &str) -> io::Result<f64> {
         let script = format!(
             "set -e; {first} >out; a=$(date +%s%N); {timed} >out; echo $(($(date +%s%N) - a))"
         );
-        by.args(["sh", "-c", &script]).current_dir(&self.dir);
+        self.told(by, &script)
+    }
+
+    /// Seconds, of which a script tells the nanoseconds.
+    pub fn told(&self, mut by: Command, script: &str) -> io::Result<f64> {
+        by.args(["sh", "-c", script]).current_dir(&self.dir);
         by.env("SPIN", self.dir.join(spin::NAME));
         by.env("ROUNDS", self.rounds.to_string());
         let out = by.output()?;

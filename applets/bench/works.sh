@@ -132,6 +132,19 @@ configure() { ./configure; }
 
 prepare_text() { seq -f 'number %.0f of many' 9999999 | head -c "$1"000000 | gzip -1 >text.gz; }
 
+# `mpi LIBRARY ARGUMENT...` runs mpi.c, which talks by TCP and shares no memory.
+mpi() {
+    library=$1
+    shift
+    export PMIX_MCA_gds=hash OMPI_MCA_btl=self,tcp OMPI_MCA_btl_tcp_if_include=lo OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1
+    export OMPI_MCA_hwloc_base_binding_policy=none OMPI_MCA_rmaps_base_oversubscribe=1 OMPI_MCA_mpi_yield_when_idle=0
+    export MPIR_CVAR_NOLOCAL=1 UCX_TLS=self,tcp UCX_NET_DEVICES=lo
+    [ -e mpi ] || "mpicc.$library" -O1 -o mpi mpi.c
+    rm -f told
+    "mpirun.$library" -np 2 ./mpi "$@" >&2 || :
+    cat told
+}
+
 libraries() { again "$1" blastp -version; }
 
 # Does a work for each count that it reads, and says when it is ready.

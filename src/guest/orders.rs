@@ -172,11 +172,13 @@ impl Guest {
         self.stop_all(None)
     }
 
-    /// Memory is sent without the bypass. False: the thread may be on it, and is to stop first.
-    fn lifts_bypass(&mut self) -> io::Result<bool> {
-        let thread = &self.threads[self.any()];
-        if self.bypass.is_laid() && matches!(thread.phase(), Phase::Running) && !thread.stopped {
-            return self.interrupt(self.any()).map(|()| false);
+    /// Memory is sent without the bypass, and other threads run without it. False: its thread may be on it, and is to stop first.
+    pub fn lifts_bypass(&mut self) -> io::Result<bool> {
+        let runs = |t: &usize| {
+            matches!(self.threads[*t].phase(), Phase::Running) && !self.threads[*t].stopped
+        };
+        if let Some(t) = self.on_bypass().filter(runs) {
+            return self.interrupt(t).map(|()| false);
         }
         alive(self.bypass.lift()).map(|()| true)
     }

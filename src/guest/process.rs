@@ -214,9 +214,17 @@ impl Guest {
         self.meta.seat.home.pid
     }
 
-    /// Whether no other thread or process runs its code, which may be changed.
-    pub fn may_have_bypass(&self) -> bool {
-        self.threads.len() == 1 && self.lender.is_none() && !self.meta.program.code_is_fixed
+    /// Whether its code may be changed for this thread: no other process runs it, and other threads wait for home.
+    pub fn may_have_bypass(&self, t: usize) -> bool {
+        let waits =
+            |(at, thread): (usize, &Thread)| at == t || matches!(thread.phase(), Phase::InCall(_));
+        let is_alone = self.threads.iter().enumerate().all(waits) && self.lender.is_none();
+        is_alone && !self.meta.program.code_is_fixed
+    }
+
+    /// The thread for which the bypass is laid.
+    pub fn on_bypass(&self) -> Option<usize> {
+        self.thread(self.bypass.thread()?)
     }
 
     /// Whether no move has begun, or waits to.

@@ -21,6 +21,11 @@ impl Guest {
         let with_news = threads.filter(|(_, ready)| **ready);
         let with_news: Vec<i32> = with_news.map(|(thread, _)| thread.tid).collect();
         for tid in with_news {
+            if self.bypass.thread().is_some_and(|on| on != tid) && !self.lifts_bypass()? {
+                // It is still there when that one has stopped.
+                std::thread::yield_now();
+                continue;
+            }
             match self.thread(tid) {
                 Some(t) if self.ending.is_none() => self.channel_readable(t)?,
                 _ => {}

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::guest::desk::Desk;
 use crate::guest::process::{Ending, Guest};
+use crate::guest::stop::alive;
 use crate::guest::thread::{Phase, Thread};
 use crate::image;
 use crate::image::calls::Calls;
@@ -288,6 +289,7 @@ impl Guest {
 
     /// `exit` of one of several threads: at home first.
     pub fn end_thread(&mut self, t: usize, notification: Notification) -> io::Result<()> {
+        alive(self.bypass.lift())?;
         self.threads[t].enter(Phase::Ending(notification));
         self.threads[t].deputy.end_thread(notification.args[0])
     }
@@ -305,6 +307,8 @@ impl Guest {
                 .send(notification.id, Response::Continue)?;
         }
         self.machine.remove(thread.tid);
+        // The number of its channel may become the program's.
+        self.lanes.file = None;
         self.departed.push(thread.tid);
         self.retired.push((thread.deputy.base, thread.home_tid));
         self.descriptors.hidden.remove(thread.deputy.channel_fd);

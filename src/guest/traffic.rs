@@ -4,10 +4,11 @@ use std::io;
 use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::guest::informed::Informed;
 use crate::guest::lanes::board::Board;
+use crate::guest::lanes::spin::Glance;
 use crate::guest::lanes::{Lane, Leads};
 use crate::guest::process::Guest;
 use crate::guest::stop::alive;
@@ -28,18 +29,51 @@ impl Guest {
         let (nr, fd) = (notification.nr as u64, notification.args[0] as i32);
         let by_shortcut = self.descriptors.shortcut(fd).is_some();
         let is_plain = lane::CALLS.contains(&nr) && result > 0;
-        if !is_plain || !(0..bypass::PERMITS as i32).contains(&fd) {
+        if !is_plain || !(0..bypass::WAITS).contains(&fd) {
             self.lanes.streak_ends();
         } else if self.lanes.count(result as u64, by_shortcut) && self.is_undisturbed(t) {
             if self.bypass.lay(self.meta.program.stub, notification) {
                 self.lanes.uses(fd);
             }
-            match self.lanes.board.clone() {
-                _ if self.lanes.streak.used.is_empty() => {}
-                Some(board) => alive(self.open_lanes(notification, &board))?,
-                None => return self.complete_with_board(t, notification, result),
+            if !self.lanes.streak.used.is_empty() {
+                return self.complete_with_lanes(t, notification, result);
             }
         }
+        self.complete(t, notification, result)
+    }
+
+    /// The same of a wait for descriptors; `glance`: it is one that the guest could make itself.
+    pub fn complete_wait(
+        &mut self,
+        t: usize,
+        notification: &Notification,
+        result: i64,
+        glance: Option<Glance>,
+    ) -> io::Result<()> {
+        let call = (notification.nr as u64, notification.args[0] as i32);
+        let Some(glance) = glance.filter(|_| result >= 0 && lane::WAITS.contains(&call.0)) else {
+            self.lanes.streak_ends();
+            return self.complete(t, notification, result);
+        };
+        match self.lanes.count_glance(glance, call, result > 0)
+            && self.is_undisturbed(t)
+            && self.bypass.lay(self.meta.program.stub, notification)
+        {
+            true => self.complete_with_lanes(t, notification, result),
+            false => self.complete(t, notification, result),
+        }
+    }
+
+    fn complete_with_lanes(
+        &mut self,
+        t: usize,
+        notification: &Notification,
+        result: i64,
+    ) -> io::Result<()> {
+        let Some(board) = self.lanes.board.clone() else {
+            return self.complete_with_board(t, notification, result);
+        };
+        alive(self.open_lanes(notification, &board))?;
         self.complete(t, notification, result)
     }
 
@@ -50,7 +84,7 @@ impl Guest {
         // A text that cannot be read is a fault on a lane, and the kernel lets none be blocked or ignored.
         let may_fault =
             |signo| thread.mask & abi::bit(signo) == 0 && self.action_of(signo)[0] != abi::SIG_IGN;
-        self.may_have_bypass()
+        self.may_have_bypass(t)
             && may_fault(abi::SIGSEGV)
             && may_fault(abi::SIGBUS)
             && self.has_no_move()
@@ -100,8 +134,18 @@ impl Guest {
     /// Those that it has used of late, as far as they can be lanes now.
     fn open_lanes(&mut self, notification: &Notification, board: &Arc<Board>) -> io::Result<()> {
         let file = self.board_as_file(notification, board);
+        let spin = self.lanes.streak.spin.left_to_program();
+        let (wait, holds) = spin.map(|(wait, holds)| (wait.clone(), holds)).unzip();
+        let entries = wait.iter().flat_map(|(glance, ..)| &glance.entries);
         let mut used = self.lanes.streak.used.clone();
-        while let Some(fd) = used.pop() {
+        used.extend(
+            entries
+                .filter_map(|(_, fd)| *fd)
+                .filter(|fd| *fd < bypass::WAITS),
+        );
+        used.sort_unstable();
+        used.dedup();
+        while let Some(fd) = used.pop().filter(|_| self.lanes.open.len() < lane::LANES) {
             let (opened, file) = match self.descriptors.shortcut(fd) {
                 // What it has sent does not stay in the log.
                 Some(key) => (self.open_shortcut_lane(key), None),
@@ -118,15 +162,40 @@ impl Guest {
                 leads,
                 terms,
             });
-            board.post(at, &terms, file)?;
-            for fd in fds {
-                if is_of_use && self.give_socket(notification, fd, &socket) {
+            board.post(at, &terms, fd, file)?;
+            if is_of_use && self.give_socket(notification, fd, &socket) {
+                for fd in fds {
                     self.bypass.permit_lane(fd, board.address_of(at))?;
                 }
             }
         }
-        self.lanes.watch(self.patience());
-        Ok(())
+        self.lanes
+            .watch(self.patience().min(holds.unwrap_or(Duration::MAX)));
+        match wait.and_then(|wait| self.wait_on_lanes(&wait, board)) {
+            Some(wait) => self
+                .bypass
+                .permit_lane(bypass::WAITS, board.post_wait(&wait)?),
+            None => Ok(()),
+        }
+    }
+
+    /// How the code for lanes knows a wait, if the guest can read on all of its shortcuts.
+    fn wait_on_lanes(
+        &self,
+        (glance, nr, list): &(Glance, u64, i32),
+        board: &Board,
+    ) -> Option<Vec<u8>> {
+        let record = |fd| {
+            let at = self.lanes.at(fd).filter(|_| self.bypass.is_permitted(fd))?;
+            (self.lanes.open[at].terms.receives.count > 0).then(|| board.address_of(at))
+        };
+        let entry = |(word, fd): &(u64, Option<i32>)| Some((*word, fd.map_or(Some(0), record)?));
+        let entries: Option<Vec<_>> = glance.entries.iter().map(entry).collect();
+        lane::wait(
+            *nr,
+            *list,
+            &entries.filter(|_| !self.lanes.open.is_empty())?,
+        )
     }
 
     /// Sees to it that the guest has a socket by this number; false if it cannot.
@@ -168,7 +237,7 @@ impl Guest {
         let (nr, fd) = (notification.nr as u64, notification.args[0] as i32);
         let spot = lane::spot(self.meta.program.stub, notification.ip);
         let renews = nr == lane::RENEW && spot != Spot::Outside;
-        if !renews && !lane::CALLS.contains(&nr) {
+        if !renews && !lane::CALLS.contains(&nr) && !lane::WAITS.contains(&nr) {
             self.lanes.streak_ends();
         }
         let Some(board) = self.board_in_use() else {
@@ -197,7 +266,7 @@ impl Guest {
     pub fn has_stopped(&mut self, t: usize, by_event: bool) -> io::Result<()> {
         let goes_on =
             self.lanes.are_ending() && by_event && self.has_no_move() && !self.is_halted();
-        if !self.bypass.is_laid() {
+        if self.on_bypass() != Some(t) {
             return Ok(());
         }
         let tid = self.threads[t].tid;
@@ -206,9 +275,9 @@ impl Guest {
         if let Some(board) = self.lanes.board.clone() {
             let mut snapshot = board.snapshot(self.lanes.open.len())?;
             let spot = lane::spot(self.meta.program.stub, regs.rip);
-            let lane = self.lanes.at(snapshot.descriptor());
-            self.threads[t].told_to_restart |= snapshot.put_aside(&mut regs, spot, lane);
-            self.lanes.may_have_faulted |= spot == Spot::Copies;
+            let at = self.meta.program.stub + lane::BOARD;
+            self.threads[t].told_to_restart |= snapshot.put_aside(&mut regs, spot, at);
+            self.lanes.may_have_faulted |= spot != Spot::Outside;
             if let Some(written) = self.close_lanes(&board, &snapshot)? {
                 snapshot.end_call(&mut regs, written);
             }
@@ -225,7 +294,8 @@ impl Guest {
         let Some(board) = self.board_in_use() else {
             return Ok(());
         };
-        let (t, tid) = (self.any(), self.guest());
+        let t = self.on_bypass().unwrap_or(self.any());
+        let tid = self.threads[t].tid;
         let mut lives = tracee::interrupt(tid).is_ok();
         // It does not stop in a call that has been notified.
         while lives && self.machine.next_of(&self.inbox, tid)?.is_none() {
@@ -252,7 +322,7 @@ impl Guest {
     /// The result of a `write` that had begun.
     fn close_lanes(&mut self, board: &Board, snapshot: &Snapshot) -> io::Result<Option<u64>> {
         let mut written = None;
-        for (lane, closed) in self.lanes.close(board, snapshot, self.group) {
+        for (lane, closed) in self.lanes.close(board, snapshot, self.guest()) {
             let (pid, sent, read) = (self.home_pid(), closed.tally.sent.text(), closed.tally.text);
             log::trace!("a lane of process {pid} has sent {sent} bytes and received {read}");
             written = written.or(closed.tally.written);
@@ -265,14 +335,14 @@ impl Guest {
             }
             self.informed = Informed::at(Instant::now());
         }
-        Ok(written)
+        alive(self.bypass.withdraw_from(bypass::WAITS)).map(|()| written)
     }
 
     /// Has the lanes closed as soon as can be.
     pub fn end_lanes(&mut self) -> io::Result<()> {
-        match self.lanes.end() {
-            true => self.interrupt(self.any()),
-            false => Ok(()),
+        match self.on_bypass() {
+            Some(t) if self.lanes.end() => self.interrupt(t),
+            _ => Ok(()),
         }
     }
 

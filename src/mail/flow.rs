@@ -134,14 +134,14 @@ impl Flow {
     }
 
     /// If the program may send and read by itself: the remark for a text of it, and how many bytes it may read before the writer is to be told. Not where
-    /// the other side asks, which nobody would answer meanwhile.
-    pub fn left_to_program(&self) -> Option<(Remark, u64)> {
+    /// the other side asks, which nobody would answer meanwhile, unless the program `spins` and so finds that at once.
+    pub fn left_to_program(&self, spins: bool) -> Option<(Remark, u64)> {
         let (len, read) = (0, self.read);
         let reads = match self.come.is_empty() {
             true => (2 * self.other_room / PART).saturating_sub(self.read - self.told),
             false => 0,
         };
-        (self.is_open() && !self.is_asked).then_some((Remark::Text { len, read }, reads))
+        (self.is_open() && (spins || !self.is_asked)).then_some((Remark::Text { len, read }, reads))
     }
 
     /// It has sent these remarks with their texts, and read so many bytes; the last remark that it has seen tells how many were `read` there.

@@ -3,8 +3,9 @@
 
 use std::arch::global_asm;
 
-/// Descriptors below this number can have a permit.
+/// How many permits there are. The last is that of waits; descriptors below its number can have one.
 pub const PERMITS: usize = 1024;
+pub const WAITS: i32 = PERMITS as i32 - 1;
 /// Bytes of one.
 pub const PERMIT_LEN: usize = 16;
 /// Most bytes of the program's instruction that the code begins with.
@@ -30,7 +31,9 @@ unsafe extern "C" {
 global_asm!(
     include_str!("bypass.s"),
     displaced = const DISPLACED,
-    permits = const PERMITS,
+    waits = const WAITS,
+    poll = const libc::SYS_poll,
+    epoll_wait = const libc::SYS_epoll_wait,
     permit_shift = const PERMIT_LEN.ilog2(),
     read = const libc::SYS_read,
     write = const libc::SYS_write,

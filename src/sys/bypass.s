@@ -6,10 +6,15 @@
     .balign 16
 mos_bypass_begin:
     .fill {displaced}, 1, 0x90
+    mov ecx, {waits}
+    cmp rax, {poll}
+    je 5f
+    cmp rax, {epoll_wait}
+    je 5f
     mov ecx, edi
-    cmp ecx, {permits}
+    cmp ecx, {waits}
     jae 9f
-    shl ecx, {permit_shift}
+5:  shl ecx, {permit_shift}
     add rcx, [rip + .Lbypass_permits]
     cmp qword ptr [rcx + 8], 0
     je 4f
@@ -56,7 +61,8 @@ mos_bypass_begin:
 
 /* A permit without room is one for a lane, if it has the address of its record. */
 4:  mov rcx, [rcx]
-    jrcxz 9b
+    test rcx, rcx
+    jz 9b
     mov r11, [rip + .Lbypass_call]
     jmp qword ptr [rip + .Lbypass_lane]
 

@@ -2,7 +2,7 @@
 //! done and what was.
 //!
 //! A *frame* is a head of four words with a text behind it. A `write` puts one into the board's *log* and sends it from there, as the host can again. A
-//! `read` receives one, or of a stream a part of one. Whatever else happens, the program makes its call as it would have, and its host goes on from where
+//! `read` receives one, or of a stream a part of one. A wait that does not wait looks for heads. Whatever else happens, the program makes its call as it would have, and its host goes on from where
 //! the code has got.
 
 mod record;
@@ -13,27 +13,29 @@ mod tests;
 use std::arch::global_asm;
 use std::ops::Range;
 
-use super::abi::PAGE;
 use super::backing::HUGE;
 use super::bypass::CALL_LEN;
 use record as at;
-pub use record::{Frames, HEAD_LEN, Kind, LONG_FRAME, LONGEST, Terms, record};
+pub use record::{Frames, HEAD_LEN, Kind, LONG_FRAME, LONGEST, Terms, WAIT, record, wait};
 pub use snapshot::{Snapshot, Spot, Tally};
 
 /// Offset in the host's page of code of the code for lanes, which ends with that page.
-pub const CODE: u64 = 0xc00;
+pub const CODE: u64 = 0x900;
 /// Offset from that page of the board, and bytes of that. It may have huge pages.
 pub const BOARD: u64 = HUGE;
 pub const BOARD_LEN: u64 = LOG.end;
 /// Where the board has its log. Before that it has what concerns the call under way, and a record for each lane.
-pub const LOG: Range<u64> = PAGE..8 * HUGE;
+pub const LOG: Range<u64> = (at::STAGING + at::STAGING_LEN) as u64..8 * HUGE;
 /// How many records there are.
 pub const LANES: usize = 16;
-const _: () = assert!(record(LANES) <= LOG.start);
+const _: () = assert!(record(LANES) <= WAIT as u64);
 /// The call by which the code asks for more than its terms allow; no other has this number. Its first argument is the descriptor.
 pub const RENEW: u64 = 0xffe;
-/// The calls of a program that the code makes.
-pub const CALLS: [u64; 4] = [
+/// The calls of a program that the code makes: waits, if they do not wait, and transfers.
+pub const WAITS: [u64; 2] = [libc::SYS_poll as u64, libc::SYS_epoll_wait as u64];
+pub const CALLS: [u64; 6] = [
+    libc::SYS_readv as u64,
+    libc::SYS_writev as u64,
     libc::SYS_read as u64,
     libc::SYS_write as u64,
     libc::SYS_recvfrom as u64,
@@ -43,7 +45,6 @@ pub const CALLS: [u64; 4] = [
 unsafe extern "C" {
     static mos_lane_begin: u8;
     static mos_lane_saved: u8;
-    static mos_lane_copies: u8;
     static mos_lane_called: u8;
     static mos_lane_counted: u8;
     static mos_lane_done: u8;
@@ -66,6 +67,20 @@ global_asm!(
     way = const at::WAY,
     asked = const at::ASKED,
     offset = const at::OFFSET,
+    parts = const at::PARTS,
+    parts_len = const at::PARTS_LEN,
+    count = const at::COUNT,
+    text = const at::TEXT,
+    looks = const at::LOOKS,
+    entry = const at::ENTRY,
+    staging = const at::STAGING,
+    staging_len = const at::STAGING_LEN,
+    wait = const WAIT,
+    list = const at::LIST,
+    entries_len = const at::ENTRIES_LEN,
+    entries = const at::ENTRIES,
+    records = const at::ENTRY_RECORDS,
+    fd = const at::FD,
     model = const at::MODEL,
     len_at = const at::LEN_AT,
     kind = const at::KIND,
@@ -94,6 +109,15 @@ global_asm!(
     recvfrom = const libc::SYS_recvfrom,
     sendto = const libc::SYS_sendto,
     sendfile = const libc::SYS_sendfile,
+    readv = const libc::SYS_readv,
+    writev = const libc::SYS_writev,
+    poll = const libc::SYS_poll,
+    epoll_wait = const libc::SYS_epoll_wait,
+    most_parts = const libc::UIO_MAXIOV,
+    most_count = const i32::MAX,
+    readable = const libc::EPOLLIN,
+    eagain = const libc::EAGAIN,
+    dontwait = const libc::MSG_DONTWAIT,
     waitall = const libc::MSG_WAITALL,
     nosignal = const libc::MSG_NOSIGNAL,
 );
@@ -116,8 +140,6 @@ pub fn spot(stub: u64, address: u64) -> Spot {
     let between = |from, to| (offset(from)..offset(to)).contains(&at);
     if between(&raw const mos_lane_begin, &raw const mos_lane_saved) {
         Spot::Saves
-    } else if at == offset(&raw const mos_lane_copies) {
-        Spot::Copies
     } else if between(&raw const mos_lane_called, &raw const mos_lane_counted) {
         Spot::Called
     } else if between(&raw const mos_lane_done, &raw const mos_lane_back) {

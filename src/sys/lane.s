@@ -2,46 +2,91 @@
    registers, the address of that call in r11 and that of the lane's record in rcx. As that call does, it changes rax, rcx, r11 and the flags only.
 
    A thread can be stopped anywhere, and its host must know then what has happened. So each step is noted by a single store, and the labels that are
-   global tell the rest. */
+   global tell the rest. The program's memory is touched only where a fault undoes nothing. */
 
     .pushsection .text.mos_lane, "ax", @progbits
-    .globl mos_lane_begin, mos_lane_saved, mos_lane_copies, mos_lane_called, mos_lane_counted, mos_lane_done, mos_lane_back, mos_lane_end
-    .set .Llane_board, mos_lane_begin + {board}
+    .globl mos_lane_begin, mos_lane_saved, mos_lane_called, mos_lane_counted, mos_lane_done, mos_lane_back, mos_lane_end
+    .set .Lboard, mos_lane_begin + {board}
     .balign 16
 mos_lane_begin:
-    mov [rip + .Llane_board + {rax}], rax
-    mov [rip + .Llane_board + {rdi}], rdi
-    mov [rip + .Llane_board + {rsi}], rsi
-    mov [rip + .Llane_board + {rdx}], rdx
-    mov [rip + .Llane_board + {r8}], r8
-    mov [rip + .Llane_board + {r9}], r9
-    mov [rip + .Llane_board + {r10}], r10
-    mov [rip + .Llane_board + {call}], r11
+    mov [rip + .Lboard + {rax}], rax
+    mov [rip + .Lboard + {rdi}], rdi
+    mov [rip + .Lboard + {rsi}], rsi
+    mov [rip + .Lboard + {rdx}], rdx
+    mov [rip + .Lboard + {r8}], r8
+    mov [rip + .Lboard + {r9}], r9
+    mov [rip + .Lboard + {r10}], r10
+    mov [rip + .Lboard + {call}], r11
 mos_lane_saved:
     mov r9, rcx
-.Llane_again:
-    /* Empty transfers and looks are the host's; so are calls on sockets that name an address, or have flags that matter. */
-    test rdx, rdx
-    jle .Llane_back
-    mov rax, [rip + .Llane_board + {rax}]
-    cmp rax, {write}
-    je .Llane_send
+    cmp rax, {poll}
+    je .Llane_poll
+    cmp rax, {epoll_wait}
+    je .Llane_epoll
+
+/* A plain call has one part, which its saved registers describe. */
+    mov qword ptr [rip + .Lboard + {looks}], 0
+    mov qword ptr [rip + .Lboard + {parts_len}], 1
+    lea rcx, [rip + .Lboard + {rsi}]
+    mov [rip + .Lboard + {parts}], rcx
+    mov [rip + .Lboard + {text}], rsi
     cmp rax, {read}
-    je .Llane_receive
+    je .Llane_sum
+    cmp rax, {write}
+    je .Llane_sum
+    cmp rax, {readv}
+    je 1f
+    cmp rax, {writev}
+    je 1f
     cmp qword ptr [r9 + {kind}], {socket}
     jne .Llane_back
-    mov ecx, [rip + .Llane_board + {r10}]
-    and ecx, ~{nosignal}
-    or rcx, [rip + .Llane_board + {r8}]
+    and r10d, ~{nosignal}
+    or r10, r8
     jnz .Llane_back
     cmp rax, {recvfrom}
-    je .Llane_receive
+    je .Llane_sum
     cmp rax, {sendto}
-    jne .Llane_back
+    je .Llane_sum
+    jmp .Llane_back
+1:  lea rcx, [rdx - 1]
+    cmp rcx, {most_parts}
+    jae .Llane_back
+    mov [rip + .Lboard + {parts_len}], rdx
+    mov [rip + .Lboard + {parts}], rsi
+    lea rcx, [rip + .Lboard + {staging}]
+    mov [rip + .Lboard + {text}], rcx
 
-.Llane_send:
-    mov qword ptr [rip + .Llane_board + {way}], {gone}
-    mov [rip + .Llane_board + {result}], rdx
+/* Empty transfers, looks and nonsense are the host's. */
+.Llane_sum:
+    mov rsi, [rip + .Lboard + {parts}]
+    mov rcx, [rip + .Lboard + {parts_len}]
+    xor edx, edx
+1:  mov r8, [rsi + 8]
+    cmp r8, {most_count}
+    ja .Llane_back
+    add rdx, r8
+    add rsi, 16
+    loop 1b
+    test rdx, rdx
+    jz .Llane_back
+    cmp rax, {readv}
+    jne 1f
+    mov ecx, {staging_len}
+    cmp rdx, rcx
+    cmova rdx, rcx
+1:  mov [rip + .Lboard + {count}], rdx
+.Llane_again:
+    mov rax, [rip + .Lboard + {rax}]
+    cmp rax, {read}
+    je .Llane_receive
+    cmp rax, {readv}
+    je .Llane_receive
+    cmp rax, {recvfrom}
+    je .Llane_receive
+
+    mov qword ptr [rip + .Lboard + {way}], {gone}
+    mov rdx, [rip + .Lboard + {count}]
+    mov [rip + .Lboard + {result}], rdx
     mov ecx, [r9 + {sent} + 4]
     cmp ecx, [r9 + {sends} + 4]
     jae .Llane_renew
@@ -51,8 +96,8 @@ mos_lane_saved:
     cmp r10, r8
     ja .Llane_renew
     add rax, [r9 + {log}]
-    mov [rip + .Llane_board + {offset}], rax
-    lea r8, [rip + .Llane_board]
+    mov [rip + .Lboard + {offset}], rax
+    lea r8, [rip + .Lboard]
     add r8, rax
     add rcx, [r9 + {model} + 8]
     mov [r8 + 8], rcx
@@ -63,10 +108,14 @@ mos_lane_saved:
     mov rcx, [r9 + {len_at}]
     mov [r8 + rcx], rdx
     lea rdi, [r8 + {head_len}]
-    mov rcx, rdx
-mos_lane_copies:
+    mov r10, [rip + .Lboard + {parts}]
+    mov rax, [rip + .Lboard + {parts_len}]
+1:  mov rsi, [r10]
+    mov rcx, [r10 + 8]
     rep movsb
-    mov rdi, [rip + .Llane_board + {rdi}]
+    add r10, 16
+    dec rax
+    jnz 1b
     add rdx, {head_len}
     cmp rdx, [r9 + {long}]
     jae 1f
@@ -74,18 +123,20 @@ mos_lane_copies:
     mov rsi, r8
     mov r10, [r9 + {flags}]
     jmp .Llane_plain
-1:  mov [rip + .Llane_board + {asked}], rdx
+1:  mov [rip + .Lboard + {asked}], rdx
     mov eax, {sendfile}
     mov rsi, [r9 + {file}]
     mov r10, rdx
-    lea rdx, [rip + .Llane_board + {offset}]
+    lea rdx, [rip + .Lboard + {offset}]
     jmp .Llane_call
 
-/* The program may have had a part of the last frame, or all of it. */
+/* The program may have had a part of the last frame, or all of it; a wait may have taken a head. */
 .Llane_receive:
-    mov qword ptr [rip + .Llane_board + {way}], {taken}
+    mov qword ptr [rip + .Lboard + {way}], {taken}
     mov ecx, [r9 + {received}]
     mov r8, [r9 + {given}]
+    cmp r8, [r9 + {taken}]
+    jne .Llane_head
     sub r8, rcx
     jz 1f
     mov rcx, [r9 + {len_at}]
@@ -106,10 +157,15 @@ mos_lane_copies:
     jae .Llane_renew
     lea rsi, [r9 + {head}]
     mov edx, {head_len}
+    mov r10, [r9 + {flags}]
+    or r10, [rip + .Lboard + {looks}]
+    or r10, {waitall}
     jmp .Llane_take
 
 /* The host answers with a new record, if it has one. */
 .Llane_renew:
+    cmp qword ptr [rip + .Lboard + {looks}], 0
+    jne .Llane_back
     mov eax, {renew}
     syscall
     mov r9, rax
@@ -129,64 +185,145 @@ mos_lane_copies:
     jae .Llane_back
     cmp qword ptr [r9 + {kind}], {messages}
     jne .Llane_text
-    cmp rcx, [rip + .Llane_board + {rdx}]
+    cmp rcx, [rip + .Lboard + {count}]
     ja .Llane_back
 .Llane_text:
-    mov rsi, [rip + .Llane_board + {rsi}]
-    mov rdx, [rip + .Llane_board + {rdx}]
+    cmp qword ptr [rip + .Lboard + {looks}], 0
+    jne .Llane_ready
+    mov rsi, [rip + .Lboard + {text}]
+    mov rdx, [rip + .Lboard + {count}]
     cmp rdx, rcx
     cmova rdx, rcx
-    mov [rip + .Llane_board + {result}], rdx
+    mov [rip + .Lboard + {result}], rdx
+    mov r10d, {waitall}
 .Llane_take:
     mov eax, {recvfrom}
-    mov r10d, {waitall}
 .Llane_plain:
-    mov [rip + .Llane_board + {asked}], rdx
+    mov [rip + .Lboard + {asked}], rdx
     xor r8d, r8d
 .Llane_call:
+    mov rdi, [r9 + {fd}]
     syscall
 mos_lane_called:
     test rax, rax
-    jle .Llane_back
-    mov rcx, [rip + .Llane_board + {way}]
+    jle .Llane_nothing
+    mov rcx, [rip + .Lboard + {way}]
     add [r9 + rcx], rax
 mos_lane_counted:
-    cmp rax, [rip + .Llane_board + {asked}]
+    cmp rax, [rip + .Lboard + {asked}]
     jne .Llane_back
     cmp rcx, {taken}
     je 1f
     bts rax, 32
     add rax, [r9 + {sent}]
     add r9, {sent}
-    jmp 2f
-1:  mov rax, [r9 + {taken}]
+    jmp .Llane_note
+1:  mov rdx, rax
+    mov rax, [r9 + {taken}]
     mov ecx, [r9 + {received}]
     add rcx, {head_len}
     cmp rax, rcx
     je .Llane_head
     add r9, {given}
-2:  mov [r9], rax
+    cmp qword ptr [rip + .Lboard + {rax}], {readv}
+    jne .Llane_note
+    mov r10, [rip + .Lboard + {parts}]
+1:  mov rdi, [r10]
+    mov rcx, [r10 + 8]
+    cmp rcx, rdx
+    cmova rcx, rdx
+    sub rdx, rcx
+    rep movsb
+    add r10, 16
+    test rdx, rdx
+    jnz 1b
+    jmp .Llane_note
+
+/* A wait that does not wait, and is the one that the host has described: each lane of it is looked at for a head. */
+.Llane_poll:
+    cmp rsi, [rip + .Lboard + {wait} + {entries_len}]
+    jne .Llane_back
+    jmp 1f
+.Llane_epoll:
+    cmp edi, [rip + .Lboard + {wait} + {list}]
+    jne .Llane_back
+    cmp edx, [rip + .Lboard + {wait} + {entries_len}]
+    jl .Llane_back
+    mov edx, r10d
+1:  test edx, edx
+    jnz .Llane_back
+    cmp rax, [rip + .Lboard + {wait}]
+    jne .Llane_back
+    mov qword ptr [rip + .Lboard + {looks}], {dontwait}
+    mov qword ptr [rip + .Lboard + {result}], 0
+    mov qword ptr [rip + .Lboard + {entry}], -1
+    jmp .Llane_next
+
+.Llane_nothing:
+    cmp rax, -{eagain}
+    jne .Llane_back
+    cmp qword ptr [rip + .Lboard + {looks}], 0
+    je .Llane_back
+.Llane_idle:
+    xor r8d, r8d
+    jmp 1f
+.Llane_ready:
+    mov r8d, 1
+1:  mov rcx, [rip + .Lboard + {entry}]
+    lea rdx, [rip + .Lboard + {wait} + {entries}]
+    mov rdx, [rdx + 8 * rcx]
+    mov rax, [rip + .Lboard + {result}]
+    add [rip + .Lboard + {result}], r8
+    cmp qword ptr [rip + .Lboard + {rax}], {poll}
+    je 1f
+    test r8, r8
+    jz .Llane_next
+    lea rax, [rax + 2 * rax]
+    mov rsi, [rip + .Lboard + {rsi}]
+    mov dword ptr [rsi + 4 * rax], {readable}
+    mov [rsi + 4 * rax + 4], rdx
+    jmp .Llane_next
+1:  mov rdi, [rip + .Lboard + {rdi}]
+    lea rdi, [rdi + 8 * rcx]
+    mov rax, [rdi]
+    xor rax, rdx
+    shl rax, 16
+    jnz .Llane_back
+    mov [rdi + 6], r8w
+.Llane_next:
+    inc qword ptr [rip + .Lboard + {entry}]
+    mov rcx, [rip + .Lboard + {entry}]
+    cmp rcx, [rip + .Lboard + {wait} + {entries_len}]
+    jae .Llane_done
+    lea rdx, [rip + .Lboard + {wait} + {records}]
+    mov r9, [rdx + 8 * rcx]
+    test r9, r9
+    jz .Llane_idle
+    jmp .Llane_receive
 
     .macro mos_lane_return
-    mov rdi, [rip + .Llane_board + {rdi}]
-    mov rsi, [rip + .Llane_board + {rsi}]
-    mov rdx, [rip + .Llane_board + {rdx}]
-    mov r8, [rip + .Llane_board + {r8}]
-    mov r9, [rip + .Llane_board + {r9}]
-    mov r10, [rip + .Llane_board + {r10}]
+    mov rdi, [rip + .Lboard + {rdi}]
+    mov rsi, [rip + .Lboard + {rsi}]
+    mov rdx, [rip + .Lboard + {rdx}]
+    mov r8, [rip + .Lboard + {r8}]
+    mov r9, [rip + .Lboard + {r9}]
+    mov r10, [rip + .Lboard + {r10}]
     jmp r11
     .endm
 
+.Llane_note:
+    mov [r9], rax
 mos_lane_done:
-    mov rax, [rip + .Llane_board + {result}]
-    mov r11, [rip + .Llane_board + {call}]
+.Llane_done:
+    mov rax, [rip + .Lboard + {result}]
+    mov r11, [rip + .Lboard + {call}]
     add r11, {call_len}
     mos_lane_return
 
 mos_lane_back:
 .Llane_back:
-    mov rax, [rip + .Llane_board + {rax}]
-    mov r11, [rip + .Llane_board + {call}]
+    mov rax, [rip + .Lboard + {rax}]
+    mov r11, [rip + .Lboard + {call}]
     mos_lane_return
     .purgem mos_lane_return
 mos_lane_end:

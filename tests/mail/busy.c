@@ -1,19 +1,24 @@
 // Two processes that do nothing but send and receive, so that they get lanes; and all that can come between. Each byte tells its place.
 //
-// busy mail|pipe|unix|tcp ROUNDS [MICROSECONDS]
+// busy mail|pipe|unix|tcp ROUNDS [MICROSECONDS [poll|epoll]]
 //
-// With a time, both get a signal so often.
+// With a time, both get a signal so often. With a way to wait, they spin on their sockets as programs of MPI do, beside a pipe; and have a second
+// thread, which now and then reads and writes, too.
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/tcp.h>
+#include <poll.h>
+#include <pthread.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/epoll.h>
 #include <sys/mman.h>
 #include <sys/time.h>
+#include <sys/uio.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -23,6 +28,8 @@
 static unsigned char pattern[LONGEST + PERIOD], room[LONGEST + 1], *nowhere;
 static int in, out, is_mail, is_socket, other;
 static long sent, received;
+static int spins, list, bell[2];
+static _Atomic int rung, heard;
 
 static void nothing(int signo) {}
 static void fault(int signo) { CHECK(!"a fault"); }
@@ -30,10 +37,47 @@ static void fault(int signo) { CHECK(!"a fault"); }
 static void on_alarm(int flags) { sigaction(SIGALRM, &(struct sigaction){.sa_handler = nothing, .sa_flags = flags}, 0); }
 static void every(long micros) { setitimer(ITIMER_REAL, &(struct itimerval){{0, micros}, {0, micros}}, 0); }
 
+static void *rings(void *none) {
+    sigset_t all;
+    sigfillset(&all), pthread_sigmask(SIG_BLOCK, &all, 0);
+    for (;;) {
+        poll(0, 0, 30);
+        rung++;
+        CHECK(write(bell[1], "", 1) == 1);
+    }
+}
+
+// Until there is something to read.
+static void spin(void) {
+    for (int is_there = 0, ready; !is_there;) {
+        struct pollfd polled[] = {{bell[0], POLLIN}, {-1, POLLIN}, {in, POLLIN}};
+        struct epoll_event events[4];
+        int has_rung = 0;
+        ready = list ? epoll_wait(list, events, 4, 0) : poll(polled, 3, 0);
+        CHECK(ready >= 0 || errno == EINTR);
+        for (int at = 0; list && at < ready; at++) *(events[at].data.u64 == 1ul << 40 ? &is_there : &has_rung) = 1;
+        if (!list && ready > 0) has_rung = polled[0].revents == POLLIN, is_there = polled[2].revents != 0;
+        CHECK(ready < 0 || ready == has_rung + is_there);
+        CHECK(!has_rung || read(bell[0], &(char){0}, 1) == 1 && ++heard <= rung);
+    }
+}
+
+static void begin_to_spin(const char *how) {
+    pthread_t thread;
+    spins = 1;
+    CHECK(!pipe(bell) && !pthread_create(&thread, 0, rings, 0));
+    if (strcmp(how, "epoll")) return;
+    list = epoll_create1(0);
+    CHECK(!epoll_ctl(list, EPOLL_CTL_ADD, in, &(struct epoll_event){EPOLLIN, {.u64 = 1ul << 40}}));
+    CHECK(!epoll_ctl(list, EPOLL_CTL_ADD, bell[0], &(struct epoll_event){EPOLLIN, {.u64 = 2}}));
+}
+
 static void put(long len) {
     for (long end = sent + len, done; sent < end; sent += done > 0 ? done : 0) {
         unsigned char *text = pattern + sent % PERIOD;
-        done = is_socket && len % 2 ? send(out, text, end - sent, MSG_NOSIGNAL) : write(out, text, end - sent);
+        long left = end - sent;
+        struct iovec parts[] = {{text, left / 3}, {text + left / 3, left - left / 3}};
+        done = len % 3 == 0 ? writev(out, parts, 2) : is_socket && len % 2 ? send(out, text, left, MSG_NOSIGNAL) : write(out, text, left);
         CHECK(done == len || done > 0 && !is_mail || done < 0 && errno == EINTR);
     }
 }
@@ -43,7 +87,9 @@ static void get(long len) {
     for (long end = received + len, done; received < end; received += done > 0 ? done : 0) {
         long most = is_mail ? LONGEST : received % 3 ? end - received : 1 + rand() % (end - received);
         room[len] = 0xff;
-        done = is_socket && len % 2 ? recv(in, room, most, 0) : read(in, room, most);
+        struct iovec parts[] = {{room, most / 300}, {room + most / 300, most - most / 300}};
+        if (spins) spin();
+        done = len % 5 == 0 ? readv(in, parts, 2) : is_socket && len % 2 ? recv(in, room, most, 0) : read(in, room, most);
         CHECK(done == len || done > 0 && !is_mail || done < 0 && errno == EINTR);
         CHECK(room[len] == 0xff && (done < 0 || !memcmp(room, pattern + received % PERIOD, done)));
     }
@@ -135,6 +181,7 @@ int main(int argc, char **argv) {
     signal(SIGSEGV, fault);
     connect_them(argv[1]);
     int is_parent = getpid() == parent;
+    if (argc > 4) begin_to_spin(argv[4]);
     for (int round = 0; round < rounds; round++) {
         on_alarm(round % 2 ? SA_RESTART : 0);
         every(micros);
@@ -143,6 +190,13 @@ int main(int argc, char **argv) {
         stream(!is_parent, round);
         every(0);
     }
+    // What home has is found, however busy they are.
+    for (int goes_on = spins, before = heard; goes_on;) {
+        there_and_back(is_parent, 500);
+        goes_on = heard < before + 3;
+        CHECK(is_parent ? write(out, &goes_on, 1) == 1 : read(in, &goes_on, 1) == 1);
+    }
+    spins = 0;
     is_parent ? is_disturbed() : (there_and_back(0, 300), there_and_back(0, 300));
     // Who has written last may end at once.
     is_parent ? put(1) : get(1);

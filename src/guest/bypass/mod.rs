@@ -1,7 +1,7 @@
 //! The bypass: calls of a guest that its own kernel makes without a word to the host ([`crate::sys::bypass`]), which takes longer than most of them.
 //!
-//! It is laid for one place in the program's code after the other, while the guest's only thread waits in a call. It is lifted whenever the thread
-//! stops, but to have its lanes closed: so no signal frame, child, image or checkpoint has anything of it.
+//! It is laid for one place in the program's code after the other, while all threads of the guest wait in calls. It is lifted whenever the thread
+//! stops, but to have its lanes closed, and before any other thread goes on: so no signal frame, child, image or checkpoint has anything of it.
 
 mod route;
 
@@ -23,7 +23,7 @@ const MOST_REFUSED: usize = 32;
 
 #[derive(Debug, Default)]
 pub struct Bypass {
-    /// The guest's thread, and where the host has its code in the guest.
+    /// The thread that takes it, and where the host has its code in the guest.
     tid: i32,
     stub: u64,
     routes: Vec<Route>,
@@ -36,11 +36,16 @@ pub struct Bypass {
 }
 
 impl Bypass {
+    /// For whom it is laid.
+    pub fn thread(&self) -> Option<i32> {
+        self.is_laid().then_some(self.tid)
+    }
+
     pub fn is_laid(&self) -> bool {
         !self.routes.is_empty()
     }
 
-    /// The guest's only thread waits in a call that could have taken the bypass: it is laid for the next one, if that is worth while and can be. Whether
+    /// The only thread that is to run waits in a call that could have taken the bypass: it is laid for the next one, if that is worth while and can be. Whether
     /// it is laid for that place.
     pub fn lay(&mut self, stub: u64, notification: &Notification) -> bool {
         let call = notification.ip.wrapping_sub(CALL_LEN);
@@ -97,16 +102,19 @@ impl Bypass {
 
     /// Says what may be done with a descriptor, while the thread waits in a call.
     pub fn permit(&mut self, fd: i32, permit: Permit) -> io::Result<()> {
-        self.grant(fd, &permit.bytes())
+        match (0..bypass::WAITS).contains(&fd) {
+            true => self.grant(fd, &permit.bytes()),
+            false => Ok(()),
+        }
     }
 
-    /// Says that a descriptor has the lane whose record is at this address.
+    /// Says that a descriptor up to [`bypass::WAITS`] has the lane whose record is at this address.
     pub fn permit_lane(&mut self, fd: i32, record: u64) -> io::Result<()> {
         self.grant(fd, &bypass::lane_permit(record))
     }
 
     fn grant(&mut self, fd: i32, permit: &[u8]) -> io::Result<()> {
-        if !self.is_laid() || !(0..bypass::PERMITS as i32).contains(&fd) {
+        if !self.is_laid() {
             return Ok(());
         }
         if !self.permitted.contains(&fd) {

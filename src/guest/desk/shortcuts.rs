@@ -181,14 +181,21 @@ impl Shortcut {
         }
     }
 
+    /// Whether it is a socket of which no list is to tell more than that there is something to read.
+    pub fn may_be_spun_on(&self) -> bool {
+        let wanted = self.ends.watch.as_ref().map_or(0, |watch| watch.events);
+        self.ends.own == End::Socket && wanted & (EDGE | u32::from(POLLOUT)) == 0
+    }
+
     fn is_lane(&self) -> bool {
         matches!(&self.link, Link::Open(connection) if connection.is_lane())
     }
 
-    /// Leaves its link to the guest, if its calls on it wait, and no list watches it. Other lanes may fill these parts of the log.
-    pub fn become_lane(&mut self, taken: Vec<Range<u64>>) -> Option<Opened> {
+    /// Leaves its link to the guest: if its calls on it wait and no list watches it, or if it `spins`. Other lanes may fill these parts of the log.
+    pub fn become_lane(&mut self, taken: Vec<Range<u64>>, spins: bool) -> Option<Opened> {
         let is_plain = !self.ends.impatient && self.ends.watch.is_none();
-        let (remark, reads) = self.flow.left_to_program().filter(|_| is_plain)?;
+        let fits = is_plain || spins && self.may_be_spun_on();
+        let (remark, reads) = self.flow.left_to_program(spins).filter(|_| fits)?;
         let (possible, mut model) = (self.possible(), Vec::new());
         let Link::Open(connection) = &mut self.link else {
             return None;
@@ -206,7 +213,7 @@ impl Shortcut {
             },
             model: model.try_into().ok()?,
             len_at: LEN_AT,
-            impatient: false,
+            impatient: self.ends.impatient,
             sends: frames(log.end - log.start),
             log: log.start,
             receives: frames(reads.unwrap_or(0)),
@@ -312,6 +319,15 @@ impl Shortcuts {
     /// Whether the other side has ended any, which is to be done here, too.
     pub fn has_ended(&self) -> bool {
         self.all.iter().any(|one| one.flow.is_over()) || !self.deferred.is_empty()
+    }
+
+    /// The guest asks what there is to read: also of those that were left to it.
+    pub fn hear_resting(&mut self) {
+        for one in self.all.iter_mut().filter(|one| one.rests_until.is_some()) {
+            if one.flow.readable(1).is_empty() {
+                one.hear();
+            }
+        }
     }
 
     /// Something is waited for: all are listened to.

@@ -41,9 +41,15 @@ impl Board {
         self.stub + lane::BOARD + lane::record(lane)
     }
 
-    /// Begins the record of a lane. `file`: as of [`Terms::record`].
-    pub fn post(&self, lane: usize, terms: &Terms, file: Option<i32>) -> io::Result<()> {
-        self.write(lane::record(lane), &terms.record(file))
+    /// Begins the record of a lane. `fd` and `file`: as of [`Terms::record`].
+    pub fn post(&self, lane: usize, terms: &Terms, fd: i32, file: Option<i32>) -> io::Result<()> {
+        self.write(lane::record(lane), &terms.record(fd, file))
+    }
+
+    /// Describes the wait that the guest may make ([`lane::wait`]); where it has that.
+    pub fn post_wait(&self, wait: &[u8]) -> io::Result<u64> {
+        self.write(lane::WAIT as u64, wait)?;
+        Ok(self.stub + lane::BOARD + lane::WAIT as u64)
     }
 
     /// With the records of so many lanes.

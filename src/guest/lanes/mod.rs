@@ -1,10 +1,11 @@
 //! Lanes: connections of the host on which a busy guest sends and receives by itself, by way of the bypass ([`crate::sys::lane`]).
 //!
-//! The host does nothing with a connection while it is a lane. All lanes are closed as soon as the guest's only thread makes a call that is notified, or
+//! The host does nothing with a connection while it is a lane. All lanes are closed as soon as the one thread that runs makes a call that is notified, or
 //! stops; and it is stopped for that when it leaves them unused, or is slow to use up its terms. All that is done on a lane the host could have done
 //! itself, and it goes on as if it had.
 
 pub mod board;
+pub mod spin;
 
 use std::net::TcpStream;
 use std::ops::Range;
@@ -16,6 +17,7 @@ use crate::sys::lane::{self, Snapshot, Tally, Terms};
 use crate::sys::mem;
 use crate::wire::shortcut::Key;
 use board::Board;
+use spin::{Glance, Spin};
 
 /// How often it is seen whether they are used.
 pub const LOOK: Duration = Duration::from_millis(4);
@@ -87,6 +89,7 @@ pub struct Streak {
     /// Their descriptors, and the sockets that it has got for these.
     pub used: Vec<i32>,
     pub given: Vec<(i32, Weak<TcpStream>)>,
+    pub spin: Spin,
     /// When it is taken to be over, and how many bytes it has had since that was put off.
     until: Option<Instant>,
     bytes: u64,
@@ -124,12 +127,28 @@ impl Lanes {
     /// Counts a transfer that the host has made; whether lanes are to be opened behind it.
     pub fn count(&mut self, bytes: u64, by_shortcut: bool) -> bool {
         self.streak.moves(bytes);
-        if self.streak.is_over() || self.streak.is_of_shortcuts != by_shortcut {
+        let is_other = self.streak.transfers > 0 && self.streak.is_of_shortcuts != by_shortcut;
+        if self.streak.is_over() || is_other {
             self.streak_ends();
         }
         self.streak.is_of_shortcuts = by_shortcut;
         self.streak.transfers += 1;
         self.streak.transfers >= BUSY && !self.are_impossible
+    }
+
+    /// The same of a wait that does not wait, by this call with this first argument.
+    pub fn count_glance(&mut self, glance: Glance, call: (u64, i32), has_found: bool) -> bool {
+        let streak = &mut self.streak;
+        streak.spin.glances(glance, call, has_found);
+        // Nothing waits behind anything.
+        streak.until.take_if(|_| !has_found);
+        let is_busy = streak.transfers >= BUSY && streak.is_of_shortcuts && !self.are_impossible;
+        is_busy && streak.spin.is_on()
+    }
+
+    /// Whether the guest is busy, and spins.
+    pub fn spins(&self) -> bool {
+        self.streak.transfers >= BUSY && self.streak.spin.is_on()
     }
 
     /// Calls on this descriptor take the bypass.

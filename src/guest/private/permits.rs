@@ -24,7 +24,10 @@ impl Guest {
     /// A call on a private file is about to be made here: the next ones need not be notified.
     pub(super) fn permit(&mut self, notification: &Notification) -> io::Result<()> {
         let (nr, [fd, _, len, ..]) = (notification.nr as u64, notification.args);
-        if !bypass::CALLS.contains(&nr) || !self.may_have_bypass() {
+        if !bypass::CALLS.contains(&nr)
+            || self.threads.len() > 1
+            || !self.may_have_bypass(self.any())
+        {
             return Ok(());
         }
         if self.has_no_move() {

@@ -10,7 +10,10 @@ use crate::wire::shortcut::Key;
 impl Guest {
     pub fn open_shortcut_lane(&self, key: Key) -> Option<Opened> {
         let taken = self.lanes.logs();
-        self.desk().shortcuts.get(key)?.become_lane(taken)
+        self.desk()
+            .shortcuts
+            .get(key)?
+            .become_lane(taken, self.lanes.spins())
     }
 
     pub fn close_shortcut_lane(&self, key: Key, closed: &Closed, board: &Board) -> io::Result<()> {

@@ -2,16 +2,17 @@
 //! whether there is room to write: that the host says in its place.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::{News, SOON};
+use super::{News, READABLE, SOON};
 use crate::guest::desk::shortcuts::Shortcut;
+use crate::guest::lanes::spin::Glance;
 use crate::guest::process::Guest;
 use crate::migrate::deputy::Deputy;
 use crate::sys::abi::{self, ERESTARTNOHAND, ERESTARTNOINTR};
 use crate::sys::seccomp::Notification;
 use crate::syscall::epoll::{self, EDGE, ListWait, Readiness, UNUSUAL};
-use crate::syscall::streams::POLLOUT;
+use crate::syscall::streams::{POLLIN, POLLOUT};
 use crate::wire::channel::{INLINE_IN, OUT_BY_RESULT, Request, UNIT_SHIFT};
 use crate::wire::shortcut::{Key, Promise, Watch};
 
@@ -41,6 +42,9 @@ impl Guest {
         if self.signals_first(t, notification)? {
             return Ok(true);
         }
+        if wait.time != Some(Duration::ZERO) {
+            self.lanes.streak_ends();
+        }
         let since = self.has_call_since(t, notification);
         let left = self.time_left_of(t, nr, wait.time);
         let keys =
@@ -49,7 +53,7 @@ impl Guest {
         let (happened, news) = self.look_at_list(t, &wait, &keys, since)?;
         let mut is_known = true;
         for key in keys.iter().filter(|_| is_over && happened.is_empty()) {
-            is_known &= self.knows_all(*key, since)?;
+            is_known &= self.knows_enough(*key, since)?;
         }
         if happened.is_empty() && !(is_over && is_known) {
             let code = if is_over {
@@ -60,10 +64,32 @@ impl Guest {
             self.await_shortcut(t, notification, (code, Some(Instant::now() + SOON)))?;
         } else {
             let stored = wait.store(&memory, &happened).map(|()| happened.len());
-            self.ends_wait(t, notification, stored, news)?;
+            let glance = self.glance_of_list(&wait);
+            self.ends_wait(t, notification, stored, (news, glance))?;
         }
         // They come behind what has been found: that cannot be found again.
         self.take_queued_signals(t).map(|()| true)
+    }
+
+    /// A wait for a list that the guest could make by itself.
+    fn glance_of_list(&self, wait: &ListWait) -> Option<Glance> {
+        let (desk, mut as_of) = (self.desk(), Instant::now());
+        let watched = desk
+            .shortcuts
+            .all
+            .iter()
+            .filter_map(|one| Some((one, one.ends.watch.as_ref()?)));
+        let entry = |(one, watch): (&Shortcut, &Watch)| {
+            let (asked, had_nothing) = one.list_asked;
+            as_of = as_of.min(asked);
+            let fits = one.may_be_spun_on() && watch.events as u16 & POLLIN == READABLE;
+            (fits && had_nothing).then_some((watch.data, Some(watch.fd)))
+        };
+        let entries = watched
+            .filter(|(_, watch)| watch.list == wait.list)
+            .map(entry);
+        let entries = entries.collect::<Option<_>>()?;
+        (wait.time == Some(Duration::ZERO)).then_some(Glance { entries, as_of })
     }
 
     /// What has happened to the list, for a call that began `since`.

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use crate::guest::desk::shortcuts::Shortcut;
 use crate::guest::informed::Informed;
+use crate::guest::lanes::spin::Glance;
 use crate::guest::process::Guest;
 use crate::guest::thread::{Call, Phase};
 use crate::sys::abi;
@@ -26,6 +27,9 @@ use crate::wire::shortcut::{Key, Promise};
 
 /// How soon a call that waits looks again at what only home can tell.
 const SOON: Duration = Duration::from_millis(1);
+
+/// All that the code for lanes tells of a descriptor.
+const READABLE: u16 = 1;
 
 /// What a program learns by a call.
 #[derive(Clone, Copy)]
@@ -158,6 +162,7 @@ impl Guest {
 
     /// Promises what can be promised of these. False: home may wait for all of them.
     fn have_promised(&mut self, t: usize, keys: &[Key]) -> io::Result<bool> {
+        self.desk().shortcuts.hear_resting();
         let mut has_promised = false;
         for key in keys {
             let promised = |one: &mut Shortcut| one.flow.promised() > Promise::Nothing;
@@ -181,11 +186,14 @@ impl Guest {
         t: usize,
         notification: &Notification,
         stored: Result<usize, Fault>,
-        news: News,
+        (news, glance): (News, Option<Glance>),
     ) -> io::Result<()> {
         self.threads[t].resume = Resume::Nothing;
         let result = stored.map_or(-i64::from(abi::EFAULT), |ready| ready as i64);
-        self.completes_with(t, notification, result, news)
+        let before = self.informed;
+        self.complete_wait(t, notification, result, glance)?;
+        self.has_learnt(before, news);
+        Ok(())
     }
 
     fn completes_with(
@@ -221,6 +229,12 @@ impl Guest {
         self.on_shortcut(key, |one| {
             one.flow.is_open() && one.flow.is_known(needed, Instant::now())
         })
+    }
+
+    /// The same for a wait. A program that spins on a socket finds a moment later what is on its way.
+    fn knows_enough(&self, key: Key, since: Instant) -> io::Result<bool> {
+        let may_lag = |one: &mut Shortcut| one.flow.is_open() && one.may_be_spun_on();
+        Ok(self.lanes.spins() && self.on_shortcut(key, may_lag)? || self.knows_all(key, since)?)
     }
 
     /// The call is served again when something is heard, or at `until`. If it is interrupted before, it ends with `code`.

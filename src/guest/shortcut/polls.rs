@@ -1,16 +1,17 @@
 //! `poll` and `select` of descriptors of which some have shortcuts. The host knows how those are; of the others it asks home, again and again.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::{News, SOON};
+use super::{News, READABLE, SOON};
 use crate::guest::desk::shortcuts::Shortcut;
+use crate::guest::lanes::spin::Glance;
 use crate::guest::process::Guest;
 use crate::migrate::deputy::Deputy;
 use crate::sys::abi::{self, ERESTARTNOHAND, ERESTARTNOINTR};
 use crate::sys::seccomp::Notification;
 use crate::syscall::readiness::PollWait;
-use crate::syscall::streams::Polled;
+use crate::syscall::streams::{POLLIN, POLLOUT, Polled};
 use crate::wire::channel::{INLINE_IN, Request};
 use crate::wire::shortcut::{Key, Promise};
 
@@ -30,6 +31,9 @@ impl Guest {
         };
         if !self.have_promised(t, keys)? {
             return Ok(false);
+        }
+        if wait.time != Some(Duration::ZERO) {
+            self.lanes.streak_ends();
         }
         let since = self.has_call_since(t, notification);
         let (is_known, news) = self.look_at_all(t, &mut wait.polled, since)?;
@@ -52,7 +56,28 @@ impl Guest {
             return self.await_shortcut(t, notification, (code, Some(Instant::now() + SOON)));
         }
         let stored = wait.store(&memory).map(|()| ready);
-        self.ends_wait(t, notification, stored, news).map(|()| true)
+        let glance = self.glance_of_poll(&wait);
+        self.ends_wait(t, notification, stored, (news, glance))
+            .map(|()| true)
+    }
+
+    /// A poll that the guest could make by itself.
+    fn glance_of_poll(&self, wait: &PollWait) -> Option<Glance> {
+        let mut desk = self.desk();
+        let entry = |one: &Polled| {
+            let word = u64::from(one.fd as u32) | u64::from(one.wanted) << 32;
+            let Some(key) = self.descriptors.shortcut(one.fd) else {
+                return (one.happened == 0).then_some((word, None));
+            };
+            let fits = desk.shortcuts.get(key)?.may_be_spun_on();
+            (fits && one.wanted & (POLLIN | POLLOUT) == READABLE).then_some((word, Some(one.fd)))
+        };
+        let entries: Vec<_> = wait.polled.iter().map(entry).collect::<Option<_>>()?;
+        let as_of = match entries.iter().all(|(_, fd)| fd.is_some()) {
+            true => Instant::now(),
+            false => desk.shortcuts.home_polled.as_ref()?.0,
+        };
+        (wait.time == Some(Duration::ZERO)).then_some(Glance { entries, as_of })
     }
 
     /// Finds what has happened to each. False: something may be missing that a call which began `since` must find.
@@ -86,7 +111,8 @@ impl Guest {
                     let (ready, possible, is_open) = self.on_shortcut(key, facts)?;
                     one.happened = one.wanted & ready;
                     is_known &= is_open
-                        && (one.happened == one.wanted & possible || self.knows_all(key, since)?);
+                        && (one.happened == one.wanted & possible
+                            || self.knows_enough(key, since)?);
                 }
                 None => one.happened = at_home.next().map_or(0, |found| found.happened),
             }

@@ -23,7 +23,26 @@ pub const RESULT: usize = 64;
 pub const WAY: usize = 72;
 pub const ASKED: usize = 80;
 pub const OFFSET: usize = 88;
-const RECORDS: usize = 128;
+/// The program's parts, how many these are, how many bytes they have, and where what is received goes first.
+pub const PARTS: usize = 96;
+pub const PARTS_LEN: usize = 104;
+pub const COUNT: usize = 112;
+pub const TEXT: usize = 120;
+/// Not 0 in a wait; and at which of its entries that is.
+pub const LOOKS: usize = 128;
+pub const ENTRY: usize = 136;
+const RECORDS: usize = 192;
+/// The wait that the program may make; then room for what is received in parts.
+pub const WAIT: usize = 4096;
+pub const STAGING: usize = 8192;
+pub const STAGING_LEN: usize = 120 << 10;
+
+/// Offsets in the wait, behind the number of its call.
+pub const LIST: usize = 8;
+pub const ENTRIES_LEN: usize = 16;
+pub const ENTRIES: usize = 24;
+pub const ENTRY_RECORDS: usize = ENTRIES + 8 * MOST_ENTRIES;
+pub const MOST_ENTRIES: usize = 128;
 
 /// Offsets in a record: the terms.
 pub const MODEL: usize = 0;
@@ -45,6 +64,8 @@ pub const TAKEN: usize = 128;
 /// The length and the third word of the last of the [`RECEIVED`], and the head of the one behind it.
 pub const LAST_LEN: usize = 136;
 pub const LAST_NOTE: usize = 144;
+/// A descriptor by which the guest has the socket.
+pub const FD: usize = 152;
 pub const HEAD: usize = 160;
 const RECORD_LEN: usize = HEAD + HEAD_LEN;
 
@@ -101,7 +122,7 @@ pub struct Terms {
     pub model: [u8; HEAD_LEN],
     /// Where a head has the length of its text.
     pub len_at: usize,
-    /// A `write` does not wait for the socket.
+    /// Calls do not wait for the socket.
     pub impatient: bool,
     pub sends: Frames,
     /// Where in the board these go.
@@ -116,9 +137,9 @@ impl Terms {
         [self.sends, self.receives] == [Frames::default(); 2]
     }
 
-    /// The record of a lane on which nothing has happened yet. `file`: the guest's descriptor of the board, if long frames are to be sent by that; they
+    /// The record of a lane with descriptor `fd`, on which nothing has happened yet. `file`: the guest's descriptor of the board, if long frames are to be sent by that; they
     /// must stay in the log until they have arrived.
-    pub fn record(&self, file: Option<i32>) -> Vec<u8> {
+    pub fn record(&self, fd: i32, file: Option<i32>) -> Vec<u8> {
         let flags = abi::MSG_NOSIGNAL | if self.impatient { abi::MSG_DONTWAIT } else { 0 };
         let (long, file) = match file {
             Some(file) if !self.impatient => (LONG_FRAME, file as u64),
@@ -135,7 +156,20 @@ impl Terms {
         let limits = [self.sends, self.receives].map(Frames::word);
         let mut record = self.model.to_vec();
         record.extend(words.into_iter().chain(limits).flat_map(u64::to_le_bytes));
+        record.resize(FD, 0);
+        record.extend((fd as u64).to_le_bytes());
         record.resize(RECORD_LEN, 0);
         record
     }
+}
+
+/// Describes a wait, by call `nr` and of an `epoll` by its `list`. Each entry has the program's `pollfd`, or its word for it in the list; and the address
+/// of its lane's record, or 0 if nothing happens to it. `None` if they are too many.
+pub fn wait(nr: u64, list: i32, entries: &[(u64, u64)]) -> Option<Vec<u8>> {
+    let mut words = vec![0; ENTRY_RECORDS / 8 + MOST_ENTRIES];
+    words[..ENTRIES / 8].copy_from_slice(&[nr, list as u64, entries.len() as u64]);
+    for (at, (word, record)) in entries.iter().enumerate().take(MOST_ENTRIES) {
+        (words[ENTRIES / 8 + at], words[ENTRY_RECORDS / 8 + at]) = (*word, *record);
+    }
+    (entries.len() <= MOST_ENTRIES).then(|| words.into_iter().flat_map(u64::to_le_bytes).collect())
 }

@@ -1,7 +1,7 @@
 //! What the board says of how far the code has got. A guest can put anything there.
 
 use super::record::{self as at, Frames, HEAD_LEN, LONGEST, Terms, record};
-use crate::sys::abi::ERESTARTSYS;
+use crate::sys::abi::{ERESTARTSYS, MSG_DONTWAIT};
 use crate::sys::bypass::CALL_LEN;
 use crate::sys::mem::word64;
 use crate::sys::regs::{NO_CALL, Regs};
@@ -12,8 +12,6 @@ pub enum Spot {
     Outside,
     /// It has changed nothing yet.
     Saves,
-    /// It reads the program's text, and may have had a fault by that.
-    Copies,
     /// It has not noted yet what its call has moved.
     Called,
     /// The program's call is over.
@@ -35,7 +33,7 @@ pub struct Tally {
     pub text: u64,
     /// The length of the text of the last such frame, and the third word of its head.
     pub last: Option<(u64, u64)>,
-    /// What must be in front of what the socket has: a head or a part of one, then so many bytes that the program has at this address.
+    /// What must be in front of what the socket has: a head or a part of one, then so many bytes that the guest has at this address.
     pub head: Vec<u8>,
     pub taken: (u64, usize),
 }
@@ -66,7 +64,7 @@ impl Snapshot {
         tally.sent = Frames { count, bytes };
         if gone != bytes {
             // The other side has a part of a frame, so that the call must succeed.
-            let len = u32::try_from(self.word(at::RDX)).ok()?;
+            let len = u32::try_from(self.word(at::COUNT)).ok()?;
             tally.sent.count = count.checked_add(1)?;
             tally.sent.bytes = bytes.checked_add(len)?.checked_add(HEAD_LEN as u32)?;
             tally.unsent = tally.sent.bytes.checked_sub(gone)?;
@@ -92,7 +90,7 @@ impl Snapshot {
             text: before.text() + had.min(LONGEST),
             last: (before.count > 0).then(|| (word(at::LAST_LEN), word(at::LAST_NOTE))),
             head: self.0[record(lane) as usize + at::HEAD..][..taken.min(HEAD) as usize].to_vec(),
-            taken: (self.word(at::RSI), unread as usize),
+            taken: (self.word(at::TEXT), unread as usize),
             ..Tally::default()
         };
         if had > 0 && had == len {
@@ -107,8 +105,8 @@ impl Snapshot {
     }
 
     /// Puts a thread that has stopped at a spot where it would be without a lane: in front of its call, in it, or behind it. What it has not noted yet
-    /// is noted here, in the record of its `lane`. True: it waits in its call.
-    pub fn put_aside(&mut self, regs: &mut Regs, spot: Spot, lane: Option<usize>) -> bool {
+    /// is noted here, in the record of its lane. True: it waits in its call.
+    pub fn put_aside(&mut self, regs: &mut Regs, spot: Spot, board: u64) -> bool {
         match spot {
             Spot::Outside => return false,
             Spot::Saves => {
@@ -118,6 +116,8 @@ impl Snapshot {
             _ => {}
         }
         let (nr, value) = (self.word(at::RAX), regs.rax as i64);
+        let mut lanes = (0..).take_while(|lane| record(lane + 1) <= self.0.len() as u64);
+        let lane = lanes.find(|lane| board + record(*lane) == regs.r9);
         [regs.rdi, regs.rsi, regs.rdx] = [at::RDI, at::RSI, at::RDX].map(|at| self.word(at));
         [regs.r8, regs.r9, regs.r10] = [at::R8, at::R9, at::R10].map(|at| self.word(at));
         (regs.rip, regs.rax, regs.orig_rax) = (self.word(at::CALL), nr, NO_CALL);
@@ -131,7 +131,9 @@ impl Snapshot {
         let way = if reads { at::TAKEN } else { at::GONE };
         let moved = self.of_lane(lane, way).wrapping_add(value.max(0) as u64);
         self.0[record(lane) as usize + way..][..8].copy_from_slice(&moved.to_le_bytes());
-        let waits = reads && value == -ERESTARTSYS && moved == self.of_lane(lane, at::GIVEN);
+        let is_patient = self.of_lane(lane, at::FLAGS) & MSG_DONTWAIT == 0;
+        let waits =
+            reads && is_patient && value == -ERESTARTSYS && moved == self.of_lane(lane, at::GIVEN);
         if waits {
             regs.rip = regs.rip.wrapping_add(CALL_LEN);
             (regs.rax, regs.orig_rax) = (value as u64, nr);
@@ -139,12 +141,7 @@ impl Snapshot {
         waits
     }
 
-    /// The descriptor of the last call that has come to the code.
-    pub fn descriptor(&self) -> i32 {
-        self.word(at::RDI) as i32
-    }
-
-    /// That call is over, and its thread is not in the code.
+    /// The last call that has come to the code is over, and its thread is not in the code.
     pub fn end_call(&self, regs: &mut Regs, result: u64) {
         regs.rip = self.word(at::CALL).wrapping_add(CALL_LEN);
         (regs.rax, regs.orig_rax) = (result, NO_CALL);

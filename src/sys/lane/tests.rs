@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 
 use super::*;
-use crate::sys::abi;
+use crate::sys::abi::{self, PAGE};
 use crate::sys::backing::Backing;
 use crate::sys::ptrace::{Running, Stopped, wait_for};
 use crate::sys::regs::{NO_CALL, Regs};
@@ -17,6 +17,7 @@ use crate::sys::{mem, process, trial};
 const STUB: u64 = 0x2e00_0000_0000;
 const AT: u64 = STUB + PAGE;
 const TEXT: u64 = STUB + 2 * PAGE;
+const PARTS: u64 = STUB + 15 * PAGE;
 const LOCATION: u64 = 77;
 
 struct Trial {
@@ -90,7 +91,7 @@ impl Trial {
     }
 
     fn open(&self, terms: &Terms) {
-        let record_of = terms.record(Some(self.board.as_raw_fd()));
+        let record_of = terms.record(self.own.as_raw_fd(), Some(self.board.as_raw_fd()));
         // What calls before have left means nothing.
         let before = [0xee; record(0) as usize];
         self.board
@@ -103,19 +104,30 @@ impl Trial {
         mem::read_vec(self.child.pid(), TEXT, len).unwrap()
     }
 
-    /// Has it make a call with these flags, and stops it after so many instructions.
+    /// Has it make a call with these flags, if it is a vector's with three parts, and stops it after so many instructions.
     fn call(&self, (nr, count, flags): (u64, usize, u64), terms: &Terms, steps: usize) -> Outcome {
+        let (fd, count) = (self.own.as_raw_fd() as u64, count as u64);
+        let args = match nr {
+            abi::SYS_READV | abi::SYS_WRITEV => {
+                let parts = [TEXT, 1, 0, 0, TEXT + 1, count - 1].map(u64::to_le_bytes);
+                mem::write_all(self.child.pid(), PARTS, parts.as_flattened()).unwrap();
+                [fd, PARTS, 3, flags]
+            }
+            _ => [fd, TEXT, count, flags],
+        };
+        self.make(nr, args, terms, steps)
+    }
+
+    fn make(&self, nr: u64, args: [u64; 4], terms: &Terms, steps: usize) -> Outcome {
         let mut before = self.child.regs().unwrap();
-        [before.rax, before.rdi] = [nr, self.own.as_raw_fd() as u64];
-        [before.rsi, before.rdx, before.r8, before.r9, before.r10] =
-            [TEXT, count as u64, 0, 9, flags];
+        [before.rdi, before.rsi, before.rdx, before.r10] = args;
+        (before.rax, before.r8, before.r9) = (nr, 0, 9);
         (before.rip, before.orig_rax) = (STUB + CODE, NO_CALL);
         (before.rcx, before.r11) = (STUB + BOARD + record(0), AT);
         self.child.set_regs(&before).unwrap();
         let (mut regs, mut left) = (before, steps);
         while left > 0 && regs.rip < AT {
-            // Each byte that is copied is a step.
-            left -= usize::from(spot(STUB, regs.rip) != Spot::Copies || regs.rcx < 3);
+            left -= 1;
             Stopped::known(self.child.pid()).step().unwrap();
             wait_for(self.child.pid()).unwrap();
             regs = self.child.regs().unwrap();
@@ -123,7 +135,7 @@ impl Trial {
         let mut snapshot = Snapshot(vec![0; record(1) as usize]);
         self.board.read_exact_at(&mut snapshot.0, 0).unwrap();
         let spot = spot(STUB, regs.rip);
-        assert!(!snapshot.put_aside(&mut regs, spot, Some(0)));
+        assert!(!snapshot.put_aside(&mut regs, spot, STUB + BOARD));
         let result = (regs.rip == AT + CALL_LEN).then_some(regs.rax);
         assert!(result.is_some() || (regs.rip, regs.rax) == (AT, nr));
         let kept = |regs: Regs| Regs {
@@ -156,33 +168,34 @@ fn what_was_sent_is_known_at_each_instruction() {
     let (trial, terms) = (Trial::new(), terms(Kind::Socket));
     mem::write_all(trial.child.pid(), TEXT, b"hello").unwrap();
     let frames = [40, 41].map(|number| [&head(2, number, 5)[..], b"hello"].concat());
-    let (mut copies, mut begun) = (0, 0);
-    for steps in 0.. {
-        trial.open(&terms);
-        trial.call((abi::SYS_WRITE, 5, 10), &terms, usize::MAX);
-        let send = (abi::SYS_SENDTO, 5, abi::MSG_NOSIGNAL);
-        let Outcome {
-            spot,
-            result,
-            tally,
-        } = trial.call(send, &terms, steps);
-        let mut logged = vec![0; tally.sent.bytes as usize];
-        trial.board.read_exact_at(&mut logged, LOG.start).unwrap();
-        assert_eq!(logged, frames[..tally.sent.count as usize].concat());
-        assert_eq!((drained(&trial.other), tally.unsent), (logged, 0));
-        assert!(result.is_none() || tally.written.is_none());
-        assert_eq!(
-            result.or(tally.written),
-            (tally.sent.count == 2).then_some(5)
-        );
-        copies += usize::from(spot == Spot::Copies);
-        begun += usize::from(tally.written.is_some());
-        if spot == Spot::Outside {
-            assert_eq!(result, Some(5));
-            break;
+    let mut begun = 0;
+    for nr in [abi::SYS_SENDTO, abi::SYS_WRITEV] {
+        for steps in 0.. {
+            trial.open(&terms);
+            trial.call((abi::SYS_WRITE, 5, 10), &terms, usize::MAX);
+            let send = (nr, 5, abi::MSG_NOSIGNAL);
+            let Outcome {
+                spot,
+                result,
+                tally,
+            } = trial.call(send, &terms, steps);
+            let mut logged = vec![0; tally.sent.bytes as usize];
+            trial.board.read_exact_at(&mut logged, LOG.start).unwrap();
+            assert_eq!(logged, frames[..tally.sent.count as usize].concat());
+            assert_eq!((drained(&trial.other), tally.unsent), (logged, 0));
+            assert!(result.is_none() || tally.written.is_none());
+            assert_eq!(
+                result.or(tally.written),
+                (tally.sent.count == 2).then_some(5)
+            );
+            begun += usize::from(tally.written.is_some());
+            if spot == Spot::Outside {
+                assert_eq!(result, Some(5));
+                break;
+            }
         }
     }
-    assert!(copies > 0 && begun > 0);
+    assert!(begun > 0);
 }
 
 #[test]
@@ -222,7 +235,11 @@ fn texts(mut frames: &[u8]) -> Vec<u8> {
 fn what_has_come_is_known_at_each_instruction() {
     let mut trial = Trial::new();
     let come = [&head(2, 1, 5)[..], b"hello", &head(2, 2, 3), b"you"].concat();
-    for (kind, count, reads) in [(Kind::Messages, 9, 2), (Kind::Pipe, 2, 4)] {
+    for (kind, nr, count, reads) in [
+        (Kind::Messages, abi::SYS_READ, 9, 2),
+        (Kind::Pipe, abi::SYS_READ, 2, 4),
+        (Kind::Socket, abi::SYS_READV, 3, 2),
+    ] {
         let terms = terms(kind);
         for before in 0..reads {
             for steps in 0.. {
@@ -230,7 +247,7 @@ fn what_has_come_is_known_at_each_instruction() {
                 trial.open(&terms);
                 let mut had = Vec::new();
                 let mut read = |steps| {
-                    let outcome = trial.call((abi::SYS_READ, count, 0), &terms, steps);
+                    let outcome = trial.call((nr, count, 0), &terms, steps);
                     had.extend(trial.text(outcome.result.unwrap_or(0) as usize));
                     outcome
                 };
@@ -240,7 +257,9 @@ fn what_has_come_is_known_at_each_instruction() {
                     result,
                     tally,
                 } = read(steps);
-                let rest = [tally.head, trial.text(tally.taken.1), drained(&trial.own)];
+                let (at, len) = tally.taken;
+                let taken = mem::read_vec(trial.child.pid(), at, len).unwrap_or_default();
+                let rest = [tally.head, taken, drained(&trial.own)];
                 assert_eq!([&had[..], &texts(&rest.concat())].concat(), b"helloyou");
                 assert_eq!(tally.text, had.len() as u64);
                 let (frames, last) = match had.len() {
@@ -254,6 +273,68 @@ fn what_has_come_is_known_at_each_instruction() {
                     break;
                 }
             }
+        }
+    }
+}
+
+#[test]
+fn a_wait_finds_a_text_and_takes_its_head_at_most() {
+    const DATA: u64 = 0x1122_3344_5566_7788;
+    let (mut trial, terms) = (Trial::new(), terms(Kind::Socket));
+    let (pid, lane) = (trial.child.pid(), STUB + BOARD + record(0));
+    let polled = [1 << 32 | 50, 1 << 32 | 60];
+    let bytes = |words: [u64; 2]| words.map(u64::to_le_bytes).concat();
+    let come = [&head(2, 1, 5)[..], b"hello"].concat();
+    for (nr, args, entries, found) in [
+        (
+            abi::SYS_POLL,
+            [TEXT, 2, 0, 9],
+            [(polled[0], 0), (polled[1], lane)],
+            bytes([polled[0], polled[1] | 1 << 48]),
+        ),
+        (
+            abi::SYS_EPOLL_WAIT,
+            [7, TEXT, 2, 0],
+            [(0, 0), (DATA, lane)],
+            [&[1, 0, 0, 0][..], &DATA.to_le_bytes()].concat(),
+        ),
+    ] {
+        let described = wait(nr, 7, &entries).unwrap();
+        trial.board.write_all_at(&described, WAIT as u64).unwrap();
+        let waits = |trial: &Trial, args, steps| {
+            mem::write_all(pid, TEXT, &bytes(polled.map(|word| word | 4 << 48))).unwrap();
+            trial.make(nr, args, &terms, steps)
+        };
+        for steps in 0.. {
+            trial.open(&terms);
+            assert_eq!(waits(&trial, args, usize::MAX).result, Some(0));
+            trial.other.write_all(&come).unwrap();
+            let Outcome {
+                spot,
+                result,
+                tally,
+            } = waits(&trial, args, steps);
+            assert!(result.is_none() || result == Some(1) && trial.text(found.len()) == found);
+            if spot == Spot::Outside {
+                assert_eq!(
+                    [result, waits(&trial, args, usize::MAX).result],
+                    [Some(1); 2]
+                );
+                let read = trial.call((abi::SYS_READ, 9, 0), &terms, usize::MAX);
+                assert_eq!((read.result, trial.text(5)), (Some(5), b"hello".to_vec()));
+                break;
+            }
+            assert_eq!([tally.head, drained(&trial.own)].concat(), come);
+        }
+        // With any other argument it is another wait.
+        for (at, other) in [[TEXT + 8, 1, 1], [8, 1, 1]][usize::from(nr != abi::SYS_POLL)]
+            .into_iter()
+            .enumerate()
+        {
+            let mut args = args;
+            args[at + usize::from(at > 0 && nr != abi::SYS_POLL)] = other;
+            trial.open(&terms);
+            assert_eq!(waits(&trial, args, usize::MAX).result, None);
         }
     }
 }
@@ -316,7 +397,11 @@ fn a_board_of_nonsense_harms_nobody() {
             words[(seed >> 20) as usize % words.len()].to_le_bytes()
         };
         let mut snapshot = Snapshot((0..record(1) / 8).flat_map(word).collect());
-        snapshot.put_aside(&mut Regs::default(), Spot::Called, Some(0));
+        let mut regs = Regs {
+            r9: record(0),
+            ..Regs::default()
+        };
+        snapshot.put_aside(&mut regs, Spot::Called, 0);
         if let Some(tally) = snapshot.tally(0, &terms) {
             assert!(tally.unsent <= tally.sent.bytes && tally.sent.bytes <= terms.sends.bytes);
             assert!(tally.taken.1 as u64 <= LONGEST && tally.frames <= 2);
