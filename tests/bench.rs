@@ -34,7 +34,7 @@ struct Figure {
     curve: Vec<f64>,
 }
 
-const NAMES: [&str; 62] = [
+const NAMES: [&str; 64] = [
     "getppid",
     "read",
     "write",

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::carried::Line;
-use super::room::Amount;
+use super::room::{ALL, Amount};
 use super::words::{Nonsense, Word};
 use super::{Address, Message};
 use crate::wire::mail::{Doorway, Stream};
@@ -159,7 +159,7 @@ impl Outbox {
         self.logged.iter().map(|(_, place)| place.clone())
     }
 
-    /// Takes from the log what has not arrived.
+    /// Copies from the log what has not arrived. It is needed there until it has: a socket may have the log's own pages.
     ///
     /// # Errors
     ///
@@ -170,8 +170,8 @@ impl Outbox {
         read: impl Fn(Range<u64>) -> Option<Vec<u8>>,
     ) -> Result<(), Nonsense> {
         let first = self.first();
-        for (_, place) in std::mem::take(&mut self.logged) {
-            let bytes = read(place).unwrap_or_default();
+        for (_, place) in &self.logged {
+            let bytes = read(place.clone()).unwrap_or_default();
             let mut rest = &bytes[..];
             while let Some((number, message)) = take(&mut rest, from) {
                 let at = number.checked_sub(first);
@@ -212,7 +212,14 @@ impl Outbox {
                     let again = (first..).zip(self.sent.iter().flatten());
                     again.for_each(|(number, message)| put(number, message, out));
                 }
-                self.promised = self.promised.plus(more);
+                // A reader that has had a lane can say anything.
+                let kept = self
+                    .sent
+                    .iter()
+                    .flatten()
+                    .map(|one| Amount::one(one.text.len() as u64));
+                let left = ALL.minus(kept.fold(Amount::default(), Amount::plus));
+                self.promised = self.promised.plus(more).at_most(left);
                 if let Some((room, _)) = self.wants
                     && self.promised.holds(room)
                 {

@@ -165,7 +165,7 @@ impl Reception {
                 if number <= known.got {
                     return Ok(false);
                 }
-                known.promised = match number + 1 == incoming.next {
+                known.promised = match number.saturating_add(1) == incoming.next {
                     true => Amount::default(),
                     false => known.promised.minus(Amount::one(text.len() as u64)),
                 };

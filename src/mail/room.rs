@@ -6,7 +6,12 @@ use serde::{Deserialize, Serialize};
 use super::mailbox::Mailbox;
 use super::{MOST_BYTES, MOST_MESSAGES};
 
-/// A sender is promised so much beforehand, as long as there is much room.
+/// What a mailbox holds.
+pub const ALL: Amount = Amount {
+    messages: MOST_MESSAGES,
+    bytes: MOST_BYTES,
+};
+/// A sender is promised so much beforehand, as long as there is much room. More bytes on their way would not stay in a processor's cache.
 const AHEAD: Amount = Amount {
     messages: 1024,
     bytes: 2 << 20,
@@ -52,7 +57,8 @@ impl Amount {
         }
     }
 
-    fn at_most(self, other: Amount) -> Amount {
+    #[must_use]
+    pub fn at_most(self, other: Amount) -> Amount {
         Amount {
             messages: self.messages.min(other.messages),
             bytes: self.bytes.min(other.bytes),
@@ -62,15 +68,11 @@ impl Amount {
 
 /// What a mailbox still has room for, of which so much is `promised`.
 pub fn left(mailbox: &Mailbox, promised: Amount) -> Amount {
-    let all = Amount {
-        messages: MOST_MESSAGES,
-        bytes: MOST_BYTES,
-    };
     let used = Amount {
         messages: mailbox.count(),
         bytes: mailbox.bytes(),
     };
-    all.minus(used).minus(promised)
+    ALL.minus(used).minus(promised)
 }
 
 /// What is promised in addition to a sender that `has` so much, `needs` so much for its next message, and finds so much `left`. Nothing if that

@@ -434,3 +434,63 @@ impl Play {
         true
     }
 }
+
+#[test]
+fn a_reader_that_promises_all_and_takes_nothing_gets_one_mailbox_full() {
+    let mut outbox = Outbox::new(Address { home: HOME, pid: 7 }, 1);
+    let (mut out, mut sent) = (Vec::new(), 0);
+    let more = Amount {
+        messages: u64::MAX,
+        bytes: u64::MAX,
+    };
+    for _ in 0..2 * MOST_MESSAGES {
+        if outbox.room(1, false, &mut out) != Room::There {
+            outbox
+                .hear(Word::Got { number: 0, more }, &mut out)
+                .unwrap();
+        } else {
+            outbox.send(message(1, "x"), &mut out);
+            sent += 1;
+        }
+    }
+    assert_eq!(sent, MOST_MESSAGES);
+}
+
+#[test]
+fn what_the_program_has_sent_stays_in_the_log_until_it_has_arrived() {
+    let (from, mut out) = (Address { home: HOME, pid: 7 }, Vec::new());
+    let got = |number| Word::Got {
+        number,
+        more: Amount {
+            messages: 9,
+            bytes: 99,
+        },
+    };
+    let (mut outbox, mut program) = (Outbox::new(from, 1), Outbox::new(from, 1));
+    let (texts, mut log) = (
+        ["one", "two", "three"].map(|text| message(7, text)),
+        Vec::new(),
+    );
+    texts
+        .iter()
+        .for_each(|one| program.send(one.clone(), &mut log));
+    let (place, amount) = (
+        0..log.len() as u64,
+        Amount {
+            messages: 3,
+            bytes: 11,
+        },
+    );
+    outbox.hear(got(0), &mut out).unwrap();
+    outbox.has_logged(amount, place.clone());
+    outbox.hear(got(1), &mut out).unwrap();
+    outbox.fetch_logged(from, |_| Some(log.clone())).unwrap();
+    assert_eq!(outbox.line().sent, texts[1..]);
+    outbox.connected(&mut out);
+    assert!(outbox.logged().eq([place.clone()]));
+    outbox.hear(got(3), &mut out).unwrap();
+    assert!(outbox.is_settled() && outbox.logged().next().is_none());
+    // A log that has been written over.
+    outbox.has_logged(amount, place);
+    assert!(outbox.fetch_logged(from, |_| Some(vec![1; 99])).is_err() && outbox.is_settled());
+}

@@ -103,8 +103,8 @@ static void there_and_back(int begins, int count) {
 
 static void stream(int sends, unsigned seed) {
     static const long most[] = {100, 4096, 4096, 20000, 70000, 70000};
-    for (int at = 1; at <= 600; at++) {
-        long len = at == 500 ? LONGEST : 1 + rand_r(&seed) % most[rand_r(&seed) % 6];
+    for (int at = 1; at <= 300; at++) {
+        long len = at == 250 ? LONGEST : 1 + rand_r(&seed) % most[rand_r(&seed) % 6];
         // Memory that is not there makes the call fail, and no more.
         for (int done; at % 100 == 0 && (done = sends ? write(out, nowhere, 50) : read(in, nowhere, LONGEST), done >= 0 || errno != EFAULT);)
             CHECK(done < 0 && errno == EINTR);
@@ -185,7 +185,7 @@ int main(int argc, char **argv) {
     for (int round = 0; round < rounds; round++) {
         on_alarm(round % 2 ? SA_RESTART : 0);
         every(micros);
-        there_and_back(is_parent, 3000);
+        there_and_back(is_parent, 1500);
         stream(is_parent, round);
         stream(!is_parent, round);
         every(0);

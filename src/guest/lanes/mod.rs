@@ -136,10 +136,10 @@ impl Lanes {
         self.streak.transfers >= BUSY && !self.are_impossible
     }
 
-    /// The same of a wait that does not wait, by this call with this first argument.
-    pub fn count_glance(&mut self, glance: Glance, call: (u64, i32), has_found: bool) -> bool {
+    /// The same of a wait that does not wait.
+    pub fn count_glance(&mut self, glance: Glance, has_found: bool) -> bool {
         let streak = &mut self.streak;
-        streak.spin.glances(glance, call, has_found);
+        streak.spin.glances(glance, has_found);
         // Nothing waits behind anything.
         streak.until.take_if(|_| !has_found);
         let is_busy = streak.transfers >= BUSY && streak.is_of_shortcuts && !self.are_impossible;

@@ -14,6 +14,9 @@ const PART: u32 = 4;
 /// A call that does not wait, of which all that can have happened at home has not.
 #[derive(Clone, Debug)]
 pub struct Glance {
+    pub nr: u64,
+    /// That of an `epoll`.
+    pub list: i32,
     /// What it asks for: as the code for lanes knows it, and the descriptor if that has a shortcut.
     pub entries: Vec<(u64, Option<i32>)>,
     /// When home has said so.
@@ -24,15 +27,14 @@ pub struct Glance {
 pub struct Spin {
     in_vain: u32,
     since: Option<Instant>,
-    /// The last one, with its call and first argument.
-    last: Option<(Glance, u64, i32)>,
+    last: Option<Glance>,
 }
 
 impl Spin {
-    pub fn glances(&mut self, glance: Glance, (nr, first): (u64, i32), has_found: bool) {
+    pub fn glances(&mut self, glance: Glance, has_found: bool) {
         self.in_vain = self.in_vain.saturating_add((!has_found).into());
         self.since.get_or_insert(glance.as_of);
-        self.last = Some((glance, nr, first));
+        self.last = Some(glance);
     }
 
     pub fn is_on(&self) -> bool {
@@ -40,11 +42,11 @@ impl Spin {
     }
 
     /// What the program may do by itself, and for how long.
-    pub fn left_to_program(&self) -> Option<(&(Glance, u64, i32), Duration)> {
+    pub fn left_to_program(&self) -> Option<(&Glance, Duration)> {
         let last = self.last.as_ref().filter(|_| self.is_on())?;
-        let quiet = last.0.as_of.saturating_duration_since(self.since?);
+        let quiet = last.as_of.saturating_duration_since(self.since?);
         let holds = (quiet / PART).clamp(HOLDS, HOLDS_AT_MOST);
-        Some((last, holds.checked_sub(last.0.as_of.elapsed())?))
+        Some((last, holds.checked_sub(last.as_of.elapsed())?))
     }
 }
 
@@ -58,7 +60,15 @@ mod tests {
         let (mut spin, begin) = (Spin::default(), Instant::now() + Duration::from_secs(3600));
         let mut holds = |millis, has_found| {
             let (entries, as_of) = (Vec::new(), begin + Duration::from_millis(millis));
-            spin.glances(Glance { entries, as_of }, (7, 0), has_found);
+            spin.glances(
+                Glance {
+                    nr: 7,
+                    list: 0,
+                    entries,
+                    as_of,
+                },
+                has_found,
+            );
             spin.left_to_program().map(|(_, time)| time.as_millis())
         };
         assert!((0..100).all(|_| holds(0, true).is_none()));

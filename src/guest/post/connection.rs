@@ -89,7 +89,7 @@ impl Connection {
         let rest = if reads_on { LOOK } else { Duration::ZERO };
         self.lane = Lane::Soon(Instant::now() + rest);
         if self.stream.set_nonblocking(true).is_err() || closed.is_broken {
-            // Both sides find that it has ended.
+            // What the socket has still arrives, and nothing behind it.
             (self.lane, _) = (Lane::Broken, self.stream.shutdown(Shutdown::Write));
         }
         self.output.splice(..0, closed.unsent.iter().copied());
@@ -98,6 +98,12 @@ impl Connection {
             self.input[self.filled..][..closed.unread.len()].copy_from_slice(&closed.unread);
             self.filled += closed.unread.len();
         }
+    }
+
+    /// Both sides find that it has ended.
+    pub fn give_up(&mut self) {
+        // It may have by itself.
+        let _ = self.stream.shutdown(Shutdown::Both);
     }
 
     /// Until when the guest is likely to read from it by itself again.

@@ -366,9 +366,13 @@ impl State {
             return;
         }
         for (id, connection) in &mut self.senders {
-            connection.output().extend(self.reception.take_words(*id));
             // What is wrong is found when it is read.
-            let _ = connection.flush();
+            if connection
+                .send(&mut self.reception.take_words(*id))
+                .is_err()
+            {
+                connection.give_up();
+            }
         }
     }
 

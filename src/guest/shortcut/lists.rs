@@ -64,7 +64,7 @@ impl Guest {
             self.await_shortcut(t, notification, (code, Some(Instant::now() + SOON)))?;
         } else {
             let stored = wait.store(&memory, &happened).map(|()| happened.len());
-            let glance = self.glance_of_list(&wait);
+            let glance = self.glance_of_list(nr, &wait);
             self.ends_wait(t, notification, stored, (news, glance))?;
         }
         // They come behind what has been found: that cannot be found again.
@@ -72,7 +72,7 @@ impl Guest {
     }
 
     /// A wait for a list that the guest could make by itself.
-    fn glance_of_list(&self, wait: &ListWait) -> Option<Glance> {
+    fn glance_of_list(&self, nr: u64, wait: &ListWait) -> Option<Glance> {
         let (desk, mut as_of) = (self.desk(), Instant::now());
         let watched = desk
             .shortcuts
@@ -89,7 +89,12 @@ impl Guest {
             .filter(|(_, watch)| watch.list == wait.list)
             .map(entry);
         let entries = entries.collect::<Option<_>>()?;
-        (wait.time == Some(Duration::ZERO)).then_some(Glance { entries, as_of })
+        (wait.time == Some(Duration::ZERO)).then_some(Glance {
+            nr,
+            list: wait.list,
+            entries,
+            as_of,
+        })
     }
 
     /// What has happened to the list, for a call that began `since`.

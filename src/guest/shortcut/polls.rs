@@ -56,13 +56,13 @@ impl Guest {
             return self.await_shortcut(t, notification, (code, Some(Instant::now() + SOON)));
         }
         let stored = wait.store(&memory).map(|()| ready);
-        let glance = self.glance_of_poll(&wait);
+        let glance = self.glance_of_poll(nr, &wait);
         self.ends_wait(t, notification, stored, (news, glance))
             .map(|()| true)
     }
 
     /// A poll that the guest could make by itself.
-    fn glance_of_poll(&self, wait: &PollWait) -> Option<Glance> {
+    fn glance_of_poll(&self, nr: u64, wait: &PollWait) -> Option<Glance> {
         let mut desk = self.desk();
         let entry = |one: &Polled| {
             let word = u64::from(one.fd as u32) | u64::from(one.wanted) << 32;
@@ -77,7 +77,12 @@ impl Guest {
             true => Instant::now(),
             false => desk.shortcuts.home_polled.as_ref()?.0,
         };
-        (wait.time == Some(Duration::ZERO)).then_some(Glance { entries, as_of })
+        (wait.time == Some(Duration::ZERO)).then_some(Glance {
+            nr,
+            list: 0,
+            entries,
+            as_of,
+        })
     }
 
     /// Finds what has happened to each. False: something may be missing that a call which began `since` must find.
