@@ -18,6 +18,8 @@ use route::Route;
 
 /// To lay and lift it takes as long as so many notified calls.
 const WORTH: u32 = 16;
+/// So far from the page of a call padding is looked for.
+const AROUND: u64 = 2 * PAGE;
 /// So many places are remembered for which it cannot be laid; then no other is tried.
 const MOST_REFUSED: usize = 32;
 
@@ -79,13 +81,19 @@ impl Bypass {
         let is_fixed = |map: &procfs::Mapping| {
             (map.start..map.end).contains(&call) && map.inode != 0 && !map.write && !map.shared
         };
-        if goal + bypass::len() as u64 > self.stub + lane::CODE
-            || !procfs::maps(self.tid)?.iter().any(is_fixed)
-        {
+        let has_room = goal + bypass::len() as u64 <= self.stub + lane::CODE;
+        let map = procfs::maps(self.tid)?.into_iter().find(is_fixed);
+        let Some(map) = map.filter(|_| has_room) else {
             return Ok(None);
-        }
-        let page = mem::read_vec(self.tid, call - call % PAGE, PAGE as usize)?;
-        let Some(route) = Route::find(&page, (call, nr), goal) else {
+        };
+        // Its own page alone has too little padding in many a program.
+        let page = call - call % PAGE;
+        let (start, end) = (
+            map.start.max(page.saturating_sub(AROUND)),
+            map.end.min(page + PAGE + AROUND),
+        );
+        let code = mem::read_vec(self.tid, start, (end - start) as usize)?;
+        let Some(route) = Route::find((&code, start), (call, nr), goal) else {
             return Ok(None);
         };
         let memory = ProcMem::open(self.tid)?;

@@ -2,11 +2,11 @@
 //!
 //! The first takes the place of the instruction in front of the call. There is no room for an address, so the others lie in the padding that compilers
 //! leave between functions and in front of loops. Each piece of padding begins with a jump to its end, and so still does nothing. No instruction
-//! begins elsewhere than it did, and all is in one page, which a program cannot lose in part.
+//! begins elsewhere than it did, and all is in one mapping.
 
 use std::ops::Range;
 
-use crate::sys::abi::{PAGE, SYSCALL};
+use crate::sys::abi::SYSCALL;
 
 const SHORT_JUMP: u8 = 0xeb;
 const JUMP: u8 = 0xe9;
@@ -38,12 +38,12 @@ pub struct Route {
 }
 
 impl Route {
-    /// For the call of this number whose instruction is at address `call`, to address `goal`. `page`: the code of the page that it is in. `None`
-    /// where the call is made in an unknown way, or where there is not enough padding.
-    pub fn find(page: &[u8], (call, nr): (u64, u64), goal: u64) -> Option<Route> {
-        let (start, call) = (call - call % PAGE, (call % PAGE) as usize);
-        let first = displaced(page, call, nr)?;
-        let mut free = paddings(page);
+    /// For the call of this number whose instruction is at address `call`, to address `goal`. `code`: whole pages around it, from address `start` on.
+    /// `None` where the call is made in an unknown way, or where there is not enough padding.
+    pub fn find((code, start): (&[u8], u64), (call, nr): (u64, u64), goal: u64) -> Option<Route> {
+        let call = (call - start) as usize;
+        let first = displaced(code, call, nr)?;
+        let mut free = paddings(code);
         let mut take = |len: usize, fits: &dyn Fn(usize) -> bool| {
             let fit = |(_, one): &(usize, &Range<usize>)| {
                 one.len() >= SKIP + len && fits(one.start + SKIP)
@@ -78,7 +78,7 @@ impl Route {
         }
         let patch = |(at, is): (usize, Vec<u8>)| Patch {
             at: start + at as u64,
-            was: page[at..at + is.len()].to_vec(),
+            was: code[at..at + is.len()].to_vec(),
             is,
         };
         let patches = pieces.into_iter().map(patch).collect();
@@ -149,6 +149,7 @@ fn within(padding: &Range<usize>, bytes: &[u8]) -> (usize, Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sys::abi::PAGE;
 
     const START: u64 = 0x7000;
     const GOAL: u64 = 0x5500_0000_0100;
@@ -188,7 +189,7 @@ mod tests {
         parts.extend(pads.map(|(at, kind)| (at, PADDINGS[kind])));
         let mut code = page(&parts);
         for (first, call, nr) in [(0x100, 0x102, 0), (0x200, 0x205, 1)] {
-            let route = Route::find(&code, (START + call, nr), GOAL + nr).unwrap();
+            let route = Route::find((&code, START), (START + call, nr), GOAL + nr).unwrap();
             for patch in &route.patches {
                 let at = (patch.at - START) as usize;
                 assert_eq!(code[at..at + patch.was.len()], patch.was);
@@ -208,6 +209,17 @@ mod tests {
     }
 
     #[test]
+    fn padding_of_the_next_page_serves_too() {
+        let own = page(&[(0x200, &[0xb8, 1, 0, 0, 0, 0x0f, 0x05])]);
+        let mut code = [own, page(&[(0x806, PADDINGS[1]), (0x908, PADDINGS[3])])].concat();
+        let route = Route::find((&code, START), (START + 0x205, 1), GOAL).unwrap();
+        for patch in &route.patches {
+            code[(patch.at - START) as usize..][..patch.is.len()].copy_from_slice(&patch.is);
+        }
+        assert_eq!(follow(&code, 0x200).0, GOAL);
+    }
+
+    #[test]
     fn what_is_not_certain_is_left_alone() {
         let pads = [
             (0x806, PADDINGS[1]),
@@ -216,7 +228,12 @@ mod tests {
         ];
         let finds = |call: &[u8], nr, pads: &[(usize, &[u8])]| {
             let code = page(&[&[(0x200, call)], pads].concat());
-            Route::find(&code, (START + 0x200 + call.len() as u64 - 2, nr), GOAL).is_some()
+            Route::find(
+                (&code, START),
+                (START + 0x200 + call.len() as u64 - 2, nr),
+                GOAL,
+            )
+            .is_some()
         };
         let write = [0xb8, 1, 0, 0, 0, 0x0f, 0x05];
         assert!(finds(&write, 1, &pads));
@@ -228,6 +245,6 @@ mod tests {
             "it aligns nothing"
         );
         assert!(!finds(&[0x31, 0xc0, 0x0f, 0x05], 0, &pads), "none is near");
-        assert!(Route::find(&page(&pads), (START, 0), GOAL).is_none());
+        assert!(Route::find((&page(&pads), START), (START, 0), GOAL).is_none());
     }
 }
