@@ -27,6 +27,10 @@ const BRISK: u64 = 256 << 10;
 const LONGEST: Duration = Duration::from_millis(20);
 /// After so many transfers in a row they are opened.
 const BUSY: u64 = 4;
+/// To stop a guest takes as long as so many notified calls. Each time that it has made fewer on its lanes by then, it gets none for four times as many transfers, up
+/// to so many times.
+const WORTH: u64 = 8;
+const FAILURES: u32 = 3;
 
 /// Whose connection a lane is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +82,11 @@ pub struct Lanes {
     pub streak: Streak,
     /// Of those that are open.
     watch: Option<Watch>,
+    /// Frames on lanes since they were last found unused, and how often in a row those were too few.
+    frames: u64,
+    failures: u32,
+    /// Transfers for which none are opened.
+    pause: u64,
 }
 
 /// The transfers that a guest has made in a row.
@@ -133,7 +142,12 @@ impl Lanes {
         }
         self.streak.is_of_shortcuts = by_shortcut;
         self.streak.transfers += 1;
-        self.streak.transfers >= BUSY && !self.are_impossible
+        self.pause = self.pause.saturating_sub(1);
+        self.is_busy()
+    }
+
+    fn is_busy(&self) -> bool {
+        self.streak.transfers >= BUSY && self.pause == 0 && !self.are_impossible
     }
 
     /// The same of a wait that does not wait.
@@ -142,13 +156,12 @@ impl Lanes {
         streak.spin.glances(glance, has_found);
         // Nothing waits behind anything.
         streak.until.take_if(|_| !has_found);
-        let is_busy = streak.transfers >= BUSY && streak.is_of_shortcuts && !self.are_impossible;
-        is_busy && streak.spin.is_on()
+        self.spins()
     }
 
-    /// Whether the guest is busy, and spins.
+    /// Whether the guest is busy with shortcuts, and spins.
     pub fn spins(&self) -> bool {
-        self.streak.transfers >= BUSY && self.streak.spin.is_on()
+        self.is_busy() && self.streak.is_of_shortcuts && self.streak.spin.is_on()
     }
 
     /// Calls on this descriptor take the bypass.
@@ -256,7 +269,23 @@ impl Lanes {
             closed.is_broken |= has_died;
             (lane, closed)
         };
-        self.open.drain(..).enumerate().map(close).collect()
+        let all: Vec<_> = self.open.drain(..).enumerate().map(close).collect();
+        let frames =
+            |(_, closed): &(Lane, Closed)| u64::from(closed.tally.sent.count) + closed.tally.frames;
+        self.have_had(all.iter().map(frames).sum(), goes_on);
+        all
+    }
+
+    /// So many frames; the guest `goes_on`, or was found to have left them unused.
+    fn have_had(&mut self, frames: u64, goes_on: bool) {
+        self.frames += frames;
+        if self.frames >= WORTH {
+            self.failures = 0;
+        }
+        if !goes_on && std::mem::take(&mut self.frames) < WORTH {
+            self.failures = (self.failures + 1).min(FAILURES);
+            self.pause = BUSY << (2 * self.failures);
+        }
     }
 }
 
@@ -281,5 +310,31 @@ impl Closed {
             logged,
             tally,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After how many transfers lanes are opened, which then have so many frames.
+    fn needs(lanes: &mut Lanes, frames: u64) -> u64 {
+        let needed = (1..).find(|_| lanes.count(1, true)).unwrap();
+        lanes.streak_ends();
+        lanes.have_had(frames, false);
+        needed
+    }
+
+    #[test]
+    fn those_of_no_use_are_opened_ever_later() {
+        let mut lanes = Lanes::default();
+        let needed = [1, 1, 1, 1, WORTH, 0].map(|frames| needs(&mut lanes, frames));
+        assert_eq!(needed, [4, 16, 64, 256, 256, 4]);
+    }
+
+    #[test]
+    fn messages_and_shortcuts_never_have_lanes_together() {
+        let mut lanes = Lanes::default();
+        assert!((0..100).all(|at| !lanes.count(1, at % BUSY == 0)));
     }
 }
