@@ -111,7 +111,7 @@ impl Guest {
             self.disturb();
             return Ok(());
         }
-        self.lanes.streak_ends();
+        self.lanes.flurry_ends();
         if self.is_told(t, &notification)? {
             return Ok(());
         }

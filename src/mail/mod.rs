@@ -9,7 +9,7 @@ pub mod names;
 pub mod outgoing;
 pub mod reception;
 pub mod room;
-pub mod streak;
+pub mod solo;
 #[cfg(test)]
 mod tests;
 pub mod words;

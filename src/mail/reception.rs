@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use super::carried::Correspondent;
 use super::mailbox::{Mailbox, Seen};
 use super::room::{Amount, left, promise};
-use super::streak::Streak;
+use super::solo::Solo;
 use super::words::{Nonsense, Word};
 use super::{MOST_BYTES, MOST_MESSAGES, Message, Sender};
 use crate::wire::mail::Stream;
@@ -26,7 +26,7 @@ pub struct Reception {
     senders: BTreeMap<u64, Incoming>,
     /// How many have wanted room so far.
     turns: u64,
-    streak: Streak,
+    solo: Solo,
 }
 
 /// The connection of a sender.
@@ -141,7 +141,7 @@ impl Reception {
         let incoming = self.senders.get_mut(&id).ok_or(Nonsense)?;
         incoming.notes(word);
         match word {
-            Word::Asks => self.streak.asks(id),
+            Word::Asks => self.solo.asks(id),
             Word::Begins {
                 stream,
                 next,
@@ -178,7 +178,7 @@ impl Reception {
                     return Err(Nonsense);
                 }
                 known.got = number;
-                self.streak.count(id, Amount::one(text.len() as u64));
+                self.solo.count(id, Amount::one(text.len() as u64));
                 mailbox.put(Message {
                     from: known.sender.address,
                     location,
@@ -227,7 +227,7 @@ impl Reception {
 
     /// The connection off which the reader may take messages by itself, and how much room its sender has.
     pub fn only_sender(&self) -> Option<(u64, Amount)> {
-        let id = self.streak.sender()?;
+        let id = self.solo.sender()?;
         let incoming = self.senders.get(&id)?;
         let known = self.known.get(&incoming.stream?)?;
         let is_plain = self.mailbox.as_ref()?.is_plain();
@@ -237,7 +237,7 @@ impl Reception {
 
     /// The reader does so from now on.
     pub fn rely_on_sender(&mut self) {
-        self.streak.rely_on();
+        self.solo.rely_on();
     }
 
     /// It has taken so many, of which the last had this length and came from that node.
@@ -260,7 +260,7 @@ impl Reception {
             location,
             length,
         });
-        self.streak.count(id, amount);
+        self.solo.count(id, amount);
         self.share();
     }
 

@@ -16,7 +16,7 @@ use std::ops::Range;
 use super::backing::HUGE;
 use super::bypass::CALL_LEN;
 use record as at;
-pub use record::{Frames, HEAD_LEN, Kind, LONG_FRAME, LONGEST, Terms, WAIT, record, wait};
+pub use record::{Carriage, Frames, HEAD_LEN, LONG_FRAME, LONGEST, Terms, WAIT, record, wait};
 pub use snapshot::{Snapshot, Spot, Tally};
 
 /// Offset in the host's page of code of the code for lanes, which ends with that page.
@@ -101,8 +101,8 @@ global_asm!(
     head_len = const HEAD_LEN,
     longest = const LONGEST,
     call_len = const CALL_LEN,
-    messages = const Kind::Messages as u64,
-    socket = const Kind::Socket as u64,
+    messages = const Carriage::Messages as u64,
+    socket = const Carriage::Socket as u64,
     renew = const RENEW,
     read = const libc::SYS_read,
     write = const libc::SYS_write,

@@ -6,11 +6,11 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use crate::guest::lanes::board::free_log;
-use crate::guest::lanes::{Closed, Leads, Opened};
+use crate::guest::lanes::{Closed, Leads, NewLane};
 use crate::guest::post::connection::Connection;
 use crate::mail::flow::Flow;
 use crate::migrate::fault::{self, LINK_POINT};
-use crate::sys::lane::{Frames, Kind, Terms};
+use crate::sys::lane::{Carriage, Frames, Terms};
 use crate::sys::poll::Source;
 use crate::syscall::epoll::EDGE;
 use crate::syscall::streams::{POLLIN, POLLOUT, Polled};
@@ -192,7 +192,7 @@ impl Shortcut {
     }
 
     /// Leaves its link to the guest: if its calls on it wait and no list watches it, or if it `spins`. Other lanes may fill these parts of the log.
-    pub fn become_lane(&mut self, taken: Vec<Range<u64>>, spins: bool) -> Option<Opened> {
+    pub fn become_lane(&mut self, taken: Vec<Range<u64>>, spins: bool) -> Option<NewLane> {
         let is_plain = !self.ends.impatient && self.ends.watch.is_none();
         let fits = is_plain || spins && self.may_be_spun_on();
         let (remark, reads) = self.flow.left_to_program(spins).filter(|_| fits)?;
@@ -207,9 +207,9 @@ impl Shortcut {
         let frames = |bytes| Frames::up_to(bytes, bytes);
         let terms = Terms {
             kind: if self.ends.own == End::Socket {
-                Kind::Socket
+                Carriage::Socket
             } else {
-                Kind::Pipe
+                Carriage::Pipe
             },
             model: model.try_into().ok()?,
             len_at: LEN_AT,

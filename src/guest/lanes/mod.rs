@@ -50,7 +50,7 @@ pub struct Lane {
 }
 
 /// A connection that has become a lane, and its socket.
-pub type Opened = (Leads, Terms, Arc<TcpStream>);
+pub type NewLane = (Leads, Terms, Arc<TcpStream>);
 
 /// What the host goes on from.
 #[derive(Debug, Default)]
@@ -79,9 +79,9 @@ pub struct Lanes {
     pub may_have_faulted: bool,
     /// By their records.
     pub open: Vec<Lane>,
-    pub streak: Streak,
+    pub flurry: Flurry,
     /// Of those that are open.
-    watch: Option<Watch>,
+    watch: Option<Course>,
     /// Frames on lanes since they were last found unused, and how often in a row those were too few.
     frames: u64,
     failures: u32,
@@ -91,7 +91,7 @@ pub struct Lanes {
 
 /// The transfers that a guest has made in a row.
 #[derive(Debug, Default)]
-pub struct Streak {
+pub struct Flurry {
     transfers: u64,
     /// They are all by shortcuts, or all of messages: those must have arrived before anything else is sent.
     is_of_shortcuts: bool,
@@ -104,7 +104,7 @@ pub struct Streak {
     bytes: u64,
 }
 
-impl Streak {
+impl Flurry {
     fn moves(&mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes >= BRISK {
@@ -118,7 +118,7 @@ impl Streak {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Watch {
+enum Course {
     Looks {
         /// When the next look is due, and how many bytes the last one has found moved.
         at: Instant,
@@ -135,38 +135,38 @@ enum Watch {
 impl Lanes {
     /// Counts a transfer that the host has made; whether lanes are to be opened behind it.
     pub fn count(&mut self, bytes: u64, by_shortcut: bool) -> bool {
-        self.streak.moves(bytes);
-        let is_other = self.streak.transfers > 0 && self.streak.is_of_shortcuts != by_shortcut;
-        if self.streak.is_over() || is_other {
-            self.streak_ends();
+        self.flurry.moves(bytes);
+        let is_other = self.flurry.transfers > 0 && self.flurry.is_of_shortcuts != by_shortcut;
+        if self.flurry.is_over() || is_other {
+            self.flurry_ends();
         }
-        self.streak.is_of_shortcuts = by_shortcut;
-        self.streak.transfers += 1;
+        self.flurry.is_of_shortcuts = by_shortcut;
+        self.flurry.transfers += 1;
         self.pause = self.pause.saturating_sub(1);
         self.is_busy()
     }
 
     fn is_busy(&self) -> bool {
-        self.streak.transfers >= BUSY && self.pause == 0 && !self.are_impossible
+        self.flurry.transfers >= BUSY && self.pause == 0 && !self.are_impossible
     }
 
     /// The same of a wait that does not wait.
     pub fn count_glance(&mut self, glance: Glance, has_found: bool) -> bool {
-        let streak = &mut self.streak;
-        streak.spin.glances(glance, has_found);
+        let flurry = &mut self.flurry;
+        flurry.spin.glances(glance, has_found);
         // Nothing waits behind anything.
-        streak.until.take_if(|_| !has_found);
+        flurry.until.take_if(|_| !has_found);
         self.spins()
     }
 
     /// Whether the guest is busy with shortcuts, and spins.
     pub fn spins(&self) -> bool {
-        self.is_busy() && self.streak.is_of_shortcuts && self.streak.spin.is_on()
+        self.is_busy() && self.flurry.is_of_shortcuts && self.flurry.spin.is_on()
     }
 
     /// Calls on this descriptor take the bypass.
     pub fn uses(&mut self, fd: i32) {
-        let used = &mut self.streak.used;
+        let used = &mut self.flurry.used;
         if !used.contains(&fd) && used.len() < lane::LANES {
             used.push(fd);
         }
@@ -174,25 +174,25 @@ impl Lanes {
 
     /// The guest has used up the terms of a lane. To open those again and again that it has not used takes longer than a call now and then.
     pub fn are_used_up(&mut self, snapshot: &Snapshot) {
-        self.streak.until = None;
+        self.flurry.until = None;
         for (at, lane) in self.open.iter().enumerate() {
             if snapshot.moved(at) == 0 {
-                self.streak.used.retain(|fd| !lane.fds.contains(fd));
+                self.flurry.used.retain(|fd| !lane.fds.contains(fd));
             }
         }
     }
 
     /// The guest does something else.
-    pub fn streak_ends(&mut self) {
-        self.streak = Streak::default();
+    pub fn flurry_ends(&mut self) {
+        self.flurry = Flurry::default();
     }
 
     /// Those that have been opened stay so for no longer than the host has `patience`.
     pub fn watch(&mut self, patience: Duration) {
         let now = Instant::now();
-        self.streak.until.get_or_insert(now + LONGEST);
+        self.flurry.until.get_or_insert(now + LONGEST);
         let (at, until, found) = (now + patience.min(LOOK), now + patience, 0);
-        self.watch = (!self.open.is_empty()).then_some(Watch::Looks { at, found, until });
+        self.watch = (!self.open.is_empty()).then_some(Course::Looks { at, found, until });
     }
 
     /// Which of those that are open is that of a descriptor.
@@ -203,8 +203,8 @@ impl Lanes {
     /// How long nothing need be done about them; `None` if none is open.
     pub fn patience(&self) -> Option<Duration> {
         Some(match self.watch? {
-            Watch::Looks { at, .. } => at.saturating_duration_since(Instant::now()),
-            Watch::Closes | Watch::Died => LONGEST,
+            Course::Looks { at, .. } => at.saturating_duration_since(Instant::now()),
+            Course::Closes | Course::Died => LONGEST,
         })
     }
 
@@ -212,38 +212,38 @@ impl Lanes {
     pub fn look(&mut self, snapshot: &Snapshot) -> bool {
         let moved = (0..self.open.len()).map(|at| snapshot.moved(at));
         let (moved, now) = (moved.fold(0, u64::wrapping_add), Instant::now());
-        let Some(Watch::Looks { at, found, until }) = &mut self.watch else {
+        let Some(Course::Looks { at, found, until }) = &mut self.watch else {
             return false;
         };
         let more = moved.wrapping_sub(std::mem::replace(found, moved));
         *at = (now + LOOK).min(*until);
-        self.streak.moves(more);
+        self.flurry.moves(more);
         if now >= *until {
             return false;
         }
-        let is_busy = more > 0 && !self.streak.is_over();
+        let is_busy = more > 0 && !self.flurry.is_over();
         if !is_busy {
-            self.streak_ends();
+            self.flurry_ends();
         }
         is_busy
     }
 
     /// They are to be closed as soon as can be. True: the thread is to be stopped for that.
     pub fn end(&mut self) -> bool {
-        let were_watched = matches!(self.watch, Some(Watch::Looks { .. }));
+        let were_watched = matches!(self.watch, Some(Course::Looks { .. }));
         if were_watched {
-            self.watch = Some(Watch::Closes);
+            self.watch = Some(Course::Closes);
         }
         were_watched
     }
 
     /// The guest has died: nobody knows how much its last call has moved.
     pub fn are_abandoned(&mut self) {
-        self.watch = Some(Watch::Died);
+        self.watch = Some(Course::Died);
     }
 
     pub fn are_ending(&self) -> bool {
-        matches!(self.watch, Some(Watch::Closes))
+        matches!(self.watch, Some(Course::Closes))
     }
 
     /// The parts of the log that those which are open may fill.
@@ -255,9 +255,9 @@ impl Lanes {
 
     /// What has become of each, by what process `pid` has left on the board.
     pub fn close(&mut self, board: &Board, snapshot: &Snapshot, pid: i32) -> Vec<(Lane, Closed)> {
-        let has_died = matches!(self.watch, Some(Watch::Died));
-        let were_ending = matches!(self.watch.take(), Some(Watch::Closes));
-        let goes_on = !were_ending || self.streak.transfers > 0;
+        let has_died = matches!(self.watch, Some(Course::Died));
+        let were_ending = matches!(self.watch.take(), Some(Course::Closes));
+        let goes_on = !were_ending || self.flurry.transfers > 0;
         let close = |(at, lane): (usize, Lane)| {
             let tally = snapshot.tally(at, &lane.terms);
             let closed = tally.and_then(|tally| Closed::of(tally, lane.terms.log, (board, pid)));
@@ -320,7 +320,7 @@ mod tests {
     /// After how many transfers lanes are opened, which then have so many frames.
     fn needs(lanes: &mut Lanes, frames: u64) -> u64 {
         let needed = (1..).find(|_| lanes.count(1, true)).unwrap();
-        lanes.streak_ends();
+        lanes.flurry_ends();
         lanes.have_had(frames, false);
         needed
     }

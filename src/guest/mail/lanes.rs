@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use crate::guest::lanes::board::Board;
-use crate::guest::lanes::{Closed, Leads, Opened};
+use crate::guest::lanes::{Closed, Leads, NewLane};
 use crate::guest::process::Guest;
 use crate::wire::mail::Plug;
 
 impl Guest {
-    pub fn open_mail_lane(&self, fd: i32, board: &Arc<Board>) -> Option<Opened> {
+    pub fn open_mail_lane(&self, fd: i32, board: &Arc<Board>) -> Option<NewLane> {
         let (held, office) = (self.plug(fd)?, self.post.office.as_ref()?);
         let mut state = Some(office.state()).filter(|state| !state.is_frozen)?;
         match held.what {

@@ -29,12 +29,12 @@ pub struct Connection {
     taken: usize,
     output: Vec<u8>,
     sent: usize,
-    lane: Lane,
+    lane: Usage,
 }
 
 /// Whether the guest uses it by itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Lane {
+enum Usage {
     Never,
     /// Nobody else does meanwhile. What comes by it may be for the guest, or be only words for the host.
     Now {
@@ -59,7 +59,7 @@ impl Connection {
             taken: 0,
             output: Vec::new(),
             sent: 0,
-            lane: Lane::Never,
+            lane: Usage::Never,
         })
     }
 
@@ -71,26 +71,26 @@ impl Connection {
     }
 
     pub fn is_lane(&self) -> bool {
-        matches!(self.lane, Lane::Now { .. })
+        matches!(self.lane, Usage::Now { .. })
     }
 
     /// Nothing is sent or received until [`Connection::end_lane`]; the socket, which waits meanwhile. `None`: a frame is not wholly sent.
     pub fn become_lane(&mut self, reads: bool) -> Option<Arc<TcpStream>> {
-        if matches!(self.lane, Lane::Now { .. } | Lane::Broken) || self.is_behind() {
+        if matches!(self.lane, Usage::Now { .. } | Usage::Broken) || self.is_behind() {
             return None;
         }
         self.stream.set_nonblocking(false).ok()?;
-        self.lane = Lane::Now { reads };
+        self.lane = Usage::Now { reads };
         Some(Arc::clone(&self.stream))
     }
 
     pub fn end_lane(&mut self, closed: &Closed) {
-        let reads_on = closed.reads_on && self.lane == Lane::Now { reads: true };
+        let reads_on = closed.reads_on && self.lane == Usage::Now { reads: true };
         let rest = if reads_on { LOOK } else { Duration::ZERO };
-        self.lane = Lane::Soon(Instant::now() + rest);
+        self.lane = Usage::Soon(Instant::now() + rest);
         if self.stream.set_nonblocking(true).is_err() || closed.is_broken {
             // What the socket has still arrives, and nothing behind it.
-            (self.lane, _) = (Lane::Broken, self.stream.shutdown(Shutdown::Write));
+            (self.lane, _) = (Usage::Broken, self.stream.shutdown(Shutdown::Write));
         }
         self.output.splice(..0, closed.unsent.iter().copied());
         if !closed.unread.is_empty() {
@@ -109,7 +109,7 @@ impl Connection {
     /// Until when the guest is likely to read from it by itself again.
     pub fn is_lane_by(&self) -> Option<Instant> {
         match self.lane {
-            Lane::Soon(until) if Instant::now() < until => Some(until),
+            Usage::Soon(until) if Instant::now() < until => Some(until),
             _ => None,
         }
     }
@@ -202,9 +202,9 @@ impl Connection {
 
     fn fill_by(&mut self, most: usize) -> io::Result<()> {
         match self.lane {
-            Lane::Broken => return Err(ErrorKind::BrokenPipe.into()),
-            Lane::Now { .. } => return Ok(()),
-            Lane::Never | Lane::Soon(_) => self.make_room(PART),
+            Usage::Broken => return Err(ErrorKind::BrokenPipe.into()),
+            Usage::Now { .. } => return Ok(()),
+            Usage::Never | Usage::Soon(_) => self.make_room(PART),
         }
         let room = &mut self.input[self.filled..];
         let most = most.min(room.len());
@@ -253,7 +253,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if Arc::strong_count(&self.stream) > 1 || self.lane != Lane::Never {
+        if Arc::strong_count(&self.stream) > 1 || self.lane != Usage::Never {
             // That wakes who waits for it, and the other side need not wait for him, or for the guest.
             let _ = self.stream.shutdown(Shutdown::Both);
         }

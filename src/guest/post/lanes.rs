@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::office::{Link, Office, State};
 use crate::guest::lanes::board::{Board, free_log};
-use crate::guest::lanes::{Closed, Leads, Opened};
+use crate::guest::lanes::{Closed, Leads, NewLane};
 use crate::mail::Address;
 use crate::mail::room::Amount;
 use crate::mail::words::{LEN_AT, Word};
@@ -19,7 +19,7 @@ impl State {
         (to, impatient): (Address, bool),
         board: &Arc<Board>,
         mut taken: Vec<Range<u64>>,
-    ) -> Option<Opened> {
+    ) -> Option<NewLane> {
         taken.extend(self.lines.iter().flat_map(|line| line.outgoing.logged()));
         let line = self.lines.iter_mut().find(|line| line.outgoing.to == to)?;
         let (next, room) = line.outgoing.next_with_room()?;
@@ -39,7 +39,7 @@ impl State {
     }
 
     /// Opens the lane to its own mailbox, if one sender has that to itself. What has come before is read first, and no more comes until then.
-    pub fn open_lane_from(&mut self) -> Option<Opened> {
+    pub fn open_lane_from(&mut self) -> Option<NewLane> {
         let (id, promised) = self.reception.only_sender()?;
         let is_empty = self.reception.is_empty();
         let (_, connection) = self.senders.iter_mut().find(|(one, _)| *one == id)?;

@@ -3,12 +3,12 @@
 use std::io;
 
 use crate::guest::lanes::board::Board;
-use crate::guest::lanes::{Closed, Opened};
+use crate::guest::lanes::{Closed, NewLane};
 use crate::guest::process::Guest;
 use crate::wire::shortcut::Key;
 
 impl Guest {
-    pub fn open_shortcut_lane(&self, key: Key) -> Option<Opened> {
+    pub fn open_shortcut_lane(&self, key: Key) -> Option<NewLane> {
         let taken = self.lanes.logs();
         self.desk()
             .shortcuts

@@ -43,7 +43,7 @@ impl Guest {
             return Ok(true);
         }
         if wait.time != Some(Duration::ZERO) {
-            self.lanes.streak_ends();
+            self.lanes.flurry_ends();
         }
         let since = self.has_call_since(t, notification);
         let left = self.time_left_of(t, nr, wait.time);

@@ -33,7 +33,7 @@ impl Guest {
             return Ok(false);
         }
         if wait.time != Some(Duration::ZERO) {
-            self.lanes.streak_ends();
+            self.lanes.flurry_ends();
         }
         let since = self.has_call_since(t, notification);
         let (is_known, news) = self.look_at_all(t, &mut wait.polled, since)?;

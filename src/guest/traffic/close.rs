@@ -21,7 +21,7 @@ impl Guest {
         let spot = lane::spot(self.meta.program.stub, notification.ip);
         let renews = nr == lane::RENEW && spot != Spot::Outside;
         if !renews && !lane::CALLS.contains(&nr) && !lane::WAITS.contains(&nr) {
-            self.lanes.streak_ends();
+            self.lanes.flurry_ends();
         }
         self.lanes.may_have_faulted = false;
         let Some(board) = self.board_in_use() else {

@@ -27,13 +27,13 @@ impl Guest {
         let by_shortcut = self.descriptors.shortcut(fd).is_some();
         let is_plain = lane::CALLS.contains(&nr) && result > 0;
         if !is_plain || !(0..bypass::WAITS).contains(&fd) {
-            self.lanes.streak_ends();
+            self.lanes.flurry_ends();
         } else if self.lanes.count(result as u64, by_shortcut) && self.is_undisturbed(t) {
             if self.bypass.lay(self.meta.program.stub, notification) {
                 self.lanes.uses(fd);
             }
             // Its thread is stopped for the bypass, and so for them.
-            if self.bypass.is_laid() && !self.lanes.streak.used.is_empty() {
+            if self.bypass.is_laid() && !self.lanes.flurry.used.is_empty() {
                 return self.complete_with_lanes(t, notification, result);
             }
         }
@@ -49,7 +49,7 @@ impl Guest {
         glance: Option<Glance>,
     ) -> io::Result<()> {
         let Some(glance) = glance.filter(|one| result >= 0 && lane::WAITS.contains(&one.nr)) else {
-            self.lanes.streak_ends();
+            self.lanes.flurry_ends();
             return self.complete(t, notification, result);
         };
         match self.lanes.count_glance(glance, result > 0)
@@ -137,9 +137,9 @@ impl Guest {
         board: &Arc<Board>,
     ) -> io::Result<()> {
         let file = self.board_as_file(notification, board);
-        let spin = self.lanes.streak.spin.left_to_program();
+        let spin = self.lanes.flurry.spin.left_to_program();
         let (glance, holds) = spin.map(|(one, holds)| (one.clone(), holds)).unzip();
-        let mut used = self.lanes.streak.used.clone();
+        let mut used = self.lanes.flurry.used.clone();
         let entries = glance.iter().flat_map(|glance| &glance.entries);
         used.extend(entries.filter_map(|(_, fd)| fd.filter(|fd| *fd < bypass::WAITS)));
         used.sort_unstable();
@@ -196,7 +196,7 @@ impl Guest {
         fd: i32,
         socket: &Arc<TcpStream>,
     ) -> bool {
-        let (given, weak) = (&mut self.lanes.streak.given, Arc::downgrade(socket));
+        let (given, weak) = (&mut self.lanes.flurry.given, Arc::downgrade(socket));
         given.retain(|(at, has)| *at != fd || has.ptr_eq(&weak));
         if given.iter().any(|(at, _)| *at == fd) {
             return true;

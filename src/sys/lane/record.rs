@@ -105,7 +105,7 @@ impl Frames {
 
 /// What a program takes a lane for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Kind {
+pub enum Carriage {
     /// A text is read whole.
     #[default]
     Messages,
@@ -117,7 +117,7 @@ pub enum Kind {
 /// What a guest may do on a lane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
-    pub kind: Kind,
+    pub kind: Carriage,
     /// The head of the first frame that it sends; the second word counts up. What it receives has the same first word.
     pub model: [u8; HEAD_LEN],
     /// Where a head has the length of its text.

@@ -41,7 +41,7 @@ fn head(kind: u64, number: u64, len: usize) -> Vec<u8> {
     words.map(u64::to_le_bytes).concat()
 }
 
-fn terms(kind: Kind) -> Terms {
+fn terms(kind: Carriage) -> Terms {
     Terms {
         kind,
         model: head(2, 40, 0).try_into().unwrap(),
@@ -165,7 +165,7 @@ impl Drop for Trial {
 
 #[test]
 fn what_was_sent_is_known_at_each_instruction() {
-    let (trial, terms) = (Trial::new(), terms(Kind::Socket));
+    let (trial, terms) = (Trial::new(), terms(Carriage::Socket));
     mem::write_all(trial.child.pid(), TEXT, b"hello").unwrap();
     let frames = [40, 41].map(|number| [&head(2, number, 5)[..], b"hello"].concat());
     let mut begun = 0;
@@ -200,7 +200,7 @@ fn what_was_sent_is_known_at_each_instruction() {
 
 #[test]
 fn a_long_text_is_sent_from_the_log() {
-    let (trial, terms) = (Trial::new(), terms(Kind::Messages));
+    let (trial, terms) = (Trial::new(), terms(Carriage::Messages));
     let text: Vec<u8> = (0..LONG_FRAME).map(|at| (at % 251) as u8).collect();
     mem::write_all(trial.child.pid(), TEXT, &text).unwrap();
     trial.open(&terms);
@@ -236,9 +236,9 @@ fn what_has_come_is_known_at_each_instruction() {
     let mut trial = Trial::new();
     let come = [&head(2, 1, 5)[..], b"hello", &head(2, 2, 3), b"you"].concat();
     for (kind, nr, count, reads) in [
-        (Kind::Messages, abi::SYS_READ, 9, 2),
-        (Kind::Pipe, abi::SYS_READ, 2, 4),
-        (Kind::Socket, abi::SYS_READV, 3, 2),
+        (Carriage::Messages, abi::SYS_READ, 9, 2),
+        (Carriage::Pipe, abi::SYS_READ, 2, 4),
+        (Carriage::Socket, abi::SYS_READV, 3, 2),
     ] {
         let terms = terms(kind);
         for before in 0..reads {
@@ -280,7 +280,7 @@ fn what_has_come_is_known_at_each_instruction() {
 #[test]
 fn a_wait_finds_a_text_and_takes_its_head_at_most() {
     const DATA: u64 = 0x1122_3344_5566_7788;
-    let (mut trial, terms) = (Trial::new(), terms(Kind::Socket));
+    let (mut trial, terms) = (Trial::new(), terms(Carriage::Socket));
     let (pid, lane) = (trial.child.pid(), STUB + BOARD + record(0));
     let polled = [1 << 32 | 50, 1 << 32 | 60];
     let bytes = |words: [u64; 2]| words.map(u64::to_le_bytes).concat();
@@ -342,7 +342,7 @@ fn a_wait_finds_a_text_and_takes_its_head_at_most() {
 /// Nobody renews terms here.
 #[test]
 fn all_else_is_left_to_the_host() {
-    let (mut trial, plain) = (Trial::new(), terms(Kind::Messages));
+    let (mut trial, plain) = (Trial::new(), terms(Carriage::Messages));
     let (read, write) = (abi::SYS_READ, abi::SYS_WRITE);
     // Another word, an empty message, one that does not fit.
     for head in [head(4, 0, 1), head(2, 1, 0), head(2, 1, 10)] {
@@ -364,11 +364,11 @@ fn all_else_is_left_to_the_host() {
         ((read, usize::MAX, 0), plain),
         ((write, 0, 0), plain),
         ((write, (1 << 16) - HEAD_LEN + 1, 0), plain),
-        ((abi::SYS_LSEEK, 1, 0), terms(Kind::Socket)),
-        ((abi::SYS_SENDTO, 1, 0), terms(Kind::Pipe)),
+        ((abi::SYS_LSEEK, 1, 0), terms(Carriage::Socket)),
+        ((abi::SYS_SENDTO, 1, 0), terms(Carriage::Pipe)),
         (
             (abi::SYS_RECVFROM, 1, libc::MSG_PEEK as u64),
-            terms(Kind::Socket),
+            terms(Carriage::Socket),
         ),
     ] {
         trial.open(&terms);
@@ -380,7 +380,7 @@ fn all_else_is_left_to_the_host() {
 
 #[test]
 fn a_board_of_nonsense_harms_nobody() {
-    let (terms, mut seed) = (terms(Kind::Pipe), 1u64);
+    let (terms, mut seed) = (terms(Carriage::Pipe), 1u64);
     for _ in 0..20_000 {
         let word = |_| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

@@ -1,4 +1,4 @@
-//! Whether messages come from one sender alone, who does not wait for word of them: then their reader may take them off the connection itself. Nobody
+//! A *solo*: messages come from one sender alone, who does not wait for word of them. Then their reader may take them off the connection itself. Nobody
 //! else looks there meanwhile, so that a sender who does ask is kept waiting.
 
 use super::room::Amount;
@@ -6,11 +6,11 @@ use super::room::Amount;
 /// So many messages are waited for at first; a long one counts as several.
 const FIRST: u64 = 16;
 const LONG: u64 = 16 << 10;
-/// After each streak that was not twice as long as this, four times as many, up to this.
+/// After each solo that was not twice as long as this, four times as many, up to this.
 const WORTH: u64 = 256;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Streak {
+pub struct Solo {
     /// The number of the connection.
     sender: u64,
     length: u64,
@@ -19,7 +19,7 @@ pub struct Streak {
     is_relied_on: bool,
 }
 
-impl Streak {
+impl Solo {
     /// These have come by a connection.
     pub fn count(&mut self, id: u64, amount: Amount) {
         if id != self.sender {
@@ -64,36 +64,36 @@ mod tests {
     use super::*;
 
     /// How many messages of so many bytes it takes.
-    fn needs(streak: &mut Streak, bytes: u64) -> u64 {
+    fn needs(solo: &mut Solo, bytes: u64) -> u64 {
         let is_long = |_: &u64| {
-            streak.count(1, Amount::one(bytes));
-            streak.sender() == Some(1)
+            solo.count(1, Amount::one(bytes));
+            solo.sender() == Some(1)
         };
         (1..).find(is_long).unwrap()
     }
 
     #[test]
     fn a_sender_that_asks_often_is_relied_on_ever_later() {
-        let mut streak = Streak::default();
+        let mut solo = Solo::default();
         let needed = [0; 5].map(|bytes| {
-            let needed = needs(&mut streak, bytes);
-            streak.rely_on();
-            streak.asks(1);
+            let needed = needs(&mut solo, bytes);
+            solo.rely_on();
+            solo.asks(1);
             needed
         });
         assert_eq!(needed, [16, 64, 256, 256, 256]);
-        streak.count(1, Amount::one(2 * WORTH * LONG));
-        streak.asks(1);
-        assert_eq!(needs(&mut streak, 64 << 10), 4);
+        solo.count(1, Amount::one(2 * WORTH * LONG));
+        solo.asks(1);
+        assert_eq!(needs(&mut solo, 64 << 10), 4);
     }
 
     #[test]
     fn another_sender_ends_it() {
-        let mut streak = Streak::default();
-        needs(&mut streak, 0);
-        streak.asks(2);
-        assert_eq!(streak.sender(), Some(1));
-        streak.count(2, Amount::one(0));
-        assert_eq!((streak.sender(), needs(&mut streak, 0)), (None, 16));
+        let mut solo = Solo::default();
+        needs(&mut solo, 0);
+        solo.asks(2);
+        assert_eq!(solo.sender(), Some(1));
+        solo.count(2, Amount::one(0));
+        assert_eq!((solo.sender(), needs(&mut solo, 0)), (None, 16));
     }
 }
