@@ -169,7 +169,7 @@ fn a_cable_that_is_cut_in_any_phase_of_a_live_move_leaves_one_copy_or_a_message(
 #[test]
 fn messages_outlive_a_cut_cable_and_daemons() {
     let text = run("letters", "order", 300);
-    let wanted = ["it goes on", "status 0: 16000 messages"];
+    let wanted = ["it goes on", "status 0: all have come"];
     assert_eq!(lines_without_moves(&text), wanted);
 }
 

@@ -1,5 +1,5 @@
 # Messages from both machines to a mailbox here, while the cable is cut for ten seconds, both daemons are killed, and the mailbox moves.
-mosrun "$D/order" 2 8000 >"$D/said" 2>&1 &
+mosrun "$D/order" 2 8000 "$D/stop" >"$D/said" 2>&1 &
 owner=$!
 senders() { test "$(pgrep -P $owner | wc -l)" = 2; }
 waitfor senders
@@ -17,5 +17,6 @@ on2 mosd -f --no-balance >"$D/mosd-2" 2>&1 &
 waitfor alive
 kill -0 "$sender" && echo "it goes on"
 waitfor mosmigrate --wait $owner 2
+touch "$D/stop"
 wait $owner && true
 echo "status $?: $(cat "$D/said")"
