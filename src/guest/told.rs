@@ -12,6 +12,7 @@ use crate::sys::abi::{self, SIG_DFL, SIG_IGN};
 use crate::sys::own_files::{File, thread_of};
 use crate::sys::own_text::{self, Footprint, Signals};
 use crate::sys::pagemap;
+use crate::wire::channel::STUB_SIZE;
 
 const PROT_WRITE: u32 = 2;
 
@@ -127,13 +128,14 @@ impl Guest {
         };
         let common = areas.iter().filter(|area| area.kind == Kind::Common);
         let shared = common.map(|area| present(area.start, area.end));
-        let stub = ours(self.meta.program.stub);
+        // Not all that is ours: where nothing is mapped would count as contents.
+        let stub = self.meta.program.stub;
         Ok(Footprint {
             size: sum(&|_| true),
             data: sum(&|area| is_data(area)),
             stack: sum(&|area| area.kind == Kind::Stack),
             shared: shared.sum::<io::Result<u64>>()?,
-            hidden: present(stub.start, stub.end)?,
+            hidden: present(stub, stub + STUB_SIZE)?,
             hidden_code: pagemap::PAGE,
         })
     }
