@@ -90,12 +90,10 @@ impl Outbox {
     /// There is a new connection; what is to be said is added to `out`, here as everywhere.
     pub fn connected(&mut self, out: &mut Vec<u8>) {
         self.disconnected();
-        let sent = self.sent.iter().flatten();
-        let sent = sent.map(|message| message.text.len() as u64);
         let begins = Word::Begins {
             stream: self.stream,
             next: self.next,
-            bytes: sent.sum(),
+            bytes: self.kept().bytes,
         };
         begins.encode(out);
     }
@@ -187,6 +185,16 @@ impl Outbox {
         Ok(())
     }
 
+    /// What has not arrived, but for what only the log has.
+    fn kept(&self) -> Amount {
+        let each = self
+            .sent
+            .iter()
+            .flatten()
+            .map(|one| Amount::one(one.text.len() as u64));
+        each.fold(Amount::default(), Amount::plus)
+    }
+
     /// The number of the first message that has not arrived.
     fn first(&self) -> u64 {
         self.next - self.sent.len() as u64
@@ -213,13 +221,7 @@ impl Outbox {
                     again.for_each(|(number, message)| put(number, message, out));
                 }
                 // A reader that has had a lane can say anything.
-                let kept = self
-                    .sent
-                    .iter()
-                    .flatten()
-                    .map(|one| Amount::one(one.text.len() as u64));
-                let left = ALL.minus(kept.fold(Amount::default(), Amount::plus));
-                self.promised = self.promised.plus(more).at_most(left);
+                self.promised = self.promised.plus(more).at_most(ALL.minus(self.kept()));
                 if let Some((room, _)) = self.wants
                     && self.promised.holds(room)
                 {

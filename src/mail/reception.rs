@@ -158,37 +158,7 @@ impl Reception {
             }
             Word::Text {
                 number, location, ..
-            } => {
-                let stream = incoming.stream.ok_or(Nonsense)?;
-                let known = self.known.get_mut(&stream).ok_or(Nonsense)?;
-                incoming.is_behind = true;
-                if number <= known.got {
-                    return Ok(false);
-                }
-                known.promised = match number.saturating_add(1) == incoming.next {
-                    true => Amount::default(),
-                    false => known.promised.minus(Amount::one(text.len() as u64)),
-                };
-                let (Some(mailbox), true) = (&mut self.mailbox, number == known.got + 1) else {
-                    return Err(Nonsense);
-                };
-                let bytes = mailbox.bytes() + text.len() as u64;
-                if bytes > 2 * MOST_BYTES || mailbox.count() > 2 * MOST_MESSAGES {
-                    // Nobody has promised that.
-                    return Err(Nonsense);
-                }
-                known.got = number;
-                self.solo.count(id, Amount::one(text.len() as u64));
-                mailbox.put(Message {
-                    from: known.sender.address,
-                    location,
-                    text,
-                });
-                if std::mem::take(&mut incoming.is_served) {
-                    self.share();
-                }
-                return Ok(true);
-            }
+            } => return self.hear_text(id, (number, location), text),
             Word::Wants { room, impatient } => {
                 self.turns += 1;
                 let turn = self.turns;
@@ -218,6 +188,45 @@ impl Reception {
             _ => return Err(Nonsense),
         }
         Ok(false)
+    }
+
+    /// The same of a message with this number, which was sent at that node.
+    fn hear_text(
+        &mut self,
+        id: u64,
+        (number, location): (u64, Ipv4Addr),
+        text: Vec<u8>,
+    ) -> Result<bool, Nonsense> {
+        let incoming = self.senders.get_mut(&id).ok_or(Nonsense)?;
+        let stream = incoming.stream.ok_or(Nonsense)?;
+        let known = self.known.get_mut(&stream).ok_or(Nonsense)?;
+        incoming.is_behind = true;
+        if number <= known.got {
+            return Ok(false);
+        }
+        known.promised = match number.saturating_add(1) == incoming.next {
+            true => Amount::default(),
+            false => known.promised.minus(Amount::one(text.len() as u64)),
+        };
+        let (Some(mailbox), true) = (&mut self.mailbox, number == known.got + 1) else {
+            return Err(Nonsense);
+        };
+        let bytes = mailbox.bytes() + text.len() as u64;
+        if bytes > 2 * MOST_BYTES || mailbox.count() > 2 * MOST_MESSAGES {
+            // Nobody has promised that.
+            return Err(Nonsense);
+        }
+        known.got = number;
+        self.solo.count(id, Amount::one(text.len() as u64));
+        mailbox.put(Message {
+            from: known.sender.address,
+            location,
+            text,
+        });
+        if std::mem::take(&mut incoming.is_served) {
+            self.share();
+        }
+        Ok(true)
     }
 
     /// Whether the mailbox has no message.

@@ -73,6 +73,7 @@ impl Guest {
 
     /// A wait for a list that the guest could make by itself.
     fn glance_of_list(&self, nr: u64, wait: &ListWait) -> Option<Glance> {
+        wait.time.filter(Duration::is_zero)?;
         let (desk, mut as_of) = (self.desk(), Instant::now());
         let watched = desk
             .shortcuts
@@ -89,7 +90,7 @@ impl Guest {
             .filter(|(_, watch)| watch.list == wait.list)
             .map(entry);
         let entries = entries.collect::<Option<_>>()?;
-        (wait.time == Some(Duration::ZERO)).then_some(Glance {
+        Some(Glance {
             nr,
             list: wait.list,
             entries,

@@ -15,7 +15,6 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::guest::desk::shortcuts::Shortcut;
-use crate::guest::informed::Informed;
 use crate::guest::lanes::spin::Glance;
 use crate::guest::process::Guest;
 use crate::guest::thread::{Call, Phase};
@@ -190,32 +189,25 @@ impl Guest {
     ) -> io::Result<()> {
         self.threads[t].resume = Resume::Nothing;
         let result = stored.map_or(-i64::from(abi::EFAULT), |ready| ready as i64);
-        let before = self.informed;
-        self.complete_wait(t, notification, result, glance)?;
-        self.has_learnt(before, news);
-        Ok(())
+        self.telling(news, |guest| {
+            guest.complete_wait(t, notification, result, glance)
+        })
     }
 
-    fn completes_with(
+    /// Completes a call by which the program learns no more than this.
+    fn telling(
         &mut self,
-        t: usize,
-        notification: &Notification,
-        result: i64,
         news: News,
+        complete: impl FnOnce(&mut Guest) -> io::Result<()>,
     ) -> io::Result<()> {
         let before = self.informed;
-        self.complete(t, notification, result)?;
-        self.has_learnt(before, news);
-        Ok(())
-    }
-
-    /// By a call that is over; the program was informed so `before`.
-    fn has_learnt(&mut self, before: Informed, news: News) {
+        complete(self)?;
         match news {
             News::Nothing => self.informed = before,
             News::Of(key) => self.informed = before.by(key, Instant::now()),
             News::Any => {}
         }
+        Ok(())
     }
 
     /// Whether what home has said `at` that time still holds for a call that began `since`.

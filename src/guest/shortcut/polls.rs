@@ -63,6 +63,7 @@ impl Guest {
 
     /// A poll that the guest could make by itself.
     fn glance_of_poll(&self, nr: u64, wait: &PollWait) -> Option<Glance> {
+        wait.time.filter(Duration::is_zero)?;
         let mut desk = self.desk();
         let entry = |one: &Polled| {
             let word = u64::from(one.fd as u32) | u64::from(one.wanted) << 32;
@@ -77,7 +78,7 @@ impl Guest {
             true => Instant::now(),
             false => desk.shortcuts.home_polled.as_ref()?.0,
         };
-        (wait.time == Some(Duration::ZERO)).then_some(Glance {
+        Some(Glance {
             nr,
             list: 0,
             entries,

@@ -53,17 +53,18 @@ impl Guest {
             Err(Fault) => self.end_shortcuts(t, &[key]).map(|()| false),
             Ok(Some(len)) => {
                 transfer.is_made(&self.memory(t));
-                let before = self.informed;
-                self.complete_transfer(t, notification, len as i64)?;
-                self.has_learnt(before, News::Of(key));
-                Ok(true)
+                let complete =
+                    |guest: &mut Guest| guest.complete_transfer(t, notification, len as i64);
+                self.telling(News::Of(key), complete).map(|()| true)
             }
             Ok(None) => {
                 let since = self.has_call_since(t, notification);
                 match impatient {
-                    true if self.knows_all(key, since)? => self
-                        .completes_with(t, notification, -i64::from(EAGAIN), News::Nothing)
-                        .map(|()| true),
+                    true if self.knows_all(key, since)? => {
+                        let fail =
+                            |guest: &mut Guest| guest.complete(t, notification, -i64::from(EAGAIN));
+                        self.telling(News::Nothing, fail).map(|()| true)
+                    }
                     true => self.await_shortcut(t, notification, (-ERESTARTNOINTR, None)),
                     false => self.await_shortcut(t, notification, (-ERESTARTSYS, None)),
                 }

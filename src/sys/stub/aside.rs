@@ -1,12 +1,11 @@
 //! Memory of a deputy that is put aside: what is there of it stays in the process, behind its stubs, and its places are empty.
 
 use super::layout::{ASIDE, ASIDE_LIST, LISTED_LEN, ROOM};
+use crate::sys::backing::HUGE;
 use crate::sys::pagemap::PAGE;
 
 /// Of `mremap`: the memory moves, and its place stays mapped.
 const MOVES: u64 = (libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED | libc::MREMAP_DONTUNMAP) as u64;
-/// Size of a huge page.
-const HUGE: u64 = 2 << 20;
 /// Entries that there is room for, and behind them the end.
 const MOST: usize = ASIDE_LIST as usize / LISTED_LEN - 1;
 
