@@ -170,13 +170,16 @@ impl Reception {
                 });
                 self.share();
             }
-            Word::Returns(room) => {
+            Word::Returns(_) => {
                 incoming.is_recalled = false;
                 let known = incoming
                     .stream
                     .and_then(|stream| self.known.get_mut(&stream));
                 let known = known.ok_or(Nonsense)?;
-                known.promised = known.promised.minus(room);
+                // It has got none since it was told to, so it has none, whatever is noted here.
+                if incoming.has_all(known) {
+                    known.promised = Amount::default();
+                }
                 self.share();
             }
             Word::Ends => {
@@ -344,24 +347,18 @@ impl Reception {
             Word::Refused { errno: EACCES }.encode(&mut incoming.out);
             return true;
         }
-        if !incoming.has_all(known) {
+        if !incoming.has_all(known) || incoming.is_recalled {
             return true;
         }
-        let more = promise(left, known.promised, room, senders);
-        if known.promised.plus(more).holds(room) {
+        // The answer must be enough by itself: what was promised before may have gone with an earlier connection.
+        if left.holds(room) {
+            let more = promise(left, known.promised, room, senders);
             (incoming.wants, incoming.is_served) = (None, true);
             incoming.say_got(known, more);
             return true;
         }
-        let mut is_recalled = false;
-        for (_, other) in self.senders.iter_mut().filter(|(other, _)| **other != id) {
-            let known = other.stream.and_then(|stream| self.known.get(&stream));
-            let has = known.is_some_and(|known| !known.promised.is_nothing());
-            if has && !other.is_served && !std::mem::replace(&mut other.is_recalled, true) {
-                Word::Recall.encode(&mut other.out);
-            }
-            is_recalled |= other.is_recalled || other.is_served;
-        }
+        let lacks_its_own = left.plus(known.promised).holds(room);
+        let is_recalled = self.recall(|one| (one == id) == lacks_its_own);
         if impatient
             && !is_recalled
             && let Some(incoming) = self.senders.get_mut(&id)
@@ -371,6 +368,20 @@ impl Reception {
             return true;
         }
         false
+    }
+
+    /// Has these senders give back what they do not use. Whether any room is still to come back, or to be used.
+    fn recall(&mut self, is_meant: impl Fn(u64) -> bool) -> bool {
+        let mut is_awaited = false;
+        for (_, one) in self.senders.iter_mut().filter(|(id, _)| is_meant(**id)) {
+            let known = one.stream.and_then(|stream| self.known.get(&stream));
+            let has = known.is_some_and(|known| !known.promised.is_nothing());
+            if has && !one.is_served && !std::mem::replace(&mut one.is_recalled, true) {
+                Word::Recall.encode(&mut one.out);
+            }
+            is_awaited |= one.is_recalled || one.is_served;
+        }
+        is_awaited
     }
 }
 

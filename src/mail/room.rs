@@ -75,11 +75,10 @@ pub fn left(mailbox: &Mailbox, promised: Amount) -> Amount {
     ALL.minus(used).minus(promised)
 }
 
-/// What is promised in addition to a sender that `has` so much, `needs` so much for its next message, and finds so much `left`. Nothing if that
-/// is not enough. It is one of so many `senders`.
+/// What is promised in addition to a sender that `has` so much, `needs` so much more for its next message, and finds so much `left`. Nothing if
+/// that is not enough. It is one of so many `senders`.
 pub fn promise(left: Amount, has: Amount, needs: Amount, senders: usize) -> Amount {
-    let lacks = needs.minus(has);
-    if !left.holds(lacks) {
+    if !left.holds(needs) {
         return Amount::default();
     }
     let parts = PART.max(senders as u64);
@@ -89,7 +88,7 @@ pub fn promise(left: Amount, has: Amount, needs: Amount, senders: usize) -> Amou
     };
     let ahead = AHEAD.minus(has).at_most(part);
     Amount {
-        messages: ahead.messages.max(lacks.messages),
-        bytes: ahead.bytes.max(lacks.bytes),
+        messages: ahead.messages.max(needs.messages),
+        bytes: ahead.bytes.max(needs.bytes),
     }
 }

@@ -26,7 +26,7 @@ pub enum Word {
     },
     /// From a sender: there is to be room for this; an impatient one is told if there is none.
     Wants { room: Amount, impatient: bool },
-    /// From a sender: it does not need that.
+    /// From a sender that was told to: it gives back this room, which is all it has.
     Returns(Amount),
     /// From a sender: it waits to be told what has come.
     Asks,
