@@ -91,6 +91,16 @@ impl Flow {
         self.last_remark.is_some()
     }
 
+    /// Whether the other's process has been killed.
+    pub fn is_gone(&self) -> bool {
+        self.last_remark == Some(Remark::Gone)
+    }
+
+    /// What has come cannot be put home from here. The writer's host does that, as with bytes that were lost.
+    pub fn forget_unread(&mut self) {
+        self.come.clear();
+    }
+
     /// How many bytes it has carried.
     pub fn carried(&self) -> u64 {
         self.read + self.read_there

@@ -158,6 +158,9 @@ impl Server {
                 Ok(())
             }
             Opening::Letters { pid, .. } => self.asked_for_mailbox(stream, *pid, &opening, uid),
+            Opening::Bridge(_) => {
+                blocking(stream).and_then(|fd| self.pass_bridge(&fd, &opening, uid))
+            }
             Opening::Ctl { tree, .. }
             | Opening::Return { tree, .. }
             | Opening::Evacuated { tree, .. }

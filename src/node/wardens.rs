@@ -1,8 +1,12 @@
 //! Which local client is the warden of which tree.
 
+use std::io;
+use std::os::fd::OwnedFd;
+
 use super::incoming::Opener;
 use super::state::{LocalClient, Role, Server};
 use crate::wire::control::FromMosd;
+use crate::wire::node::Opening;
 use crate::wire::release::Release;
 use crate::wire::shortcut::Note;
 
@@ -34,14 +38,37 @@ impl Server {
         }
     }
 
-    /// Gives a note of one warden to the others of its user that know processes by the same numbers.
-    pub(super) fn pass_note(&mut self, from: usize, uid: u32, note: Note) {
+    /// Those of a user that know processes by the same numbers.
+    fn wardens_of(&self, uid: u32) -> Vec<usize> {
         let is_one = |client: &LocalClient| {
             let is_alike = client.peer.uid == uid && client.conn.by == Release::This;
             matches!(client.role, Role::Warden { .. }) && is_alike && !client.is_nested()
         };
         let wardens = self.clients.iter().filter(|(_, client)| is_one(client));
-        let wardens: Vec<usize> = wardens.map(|(token, _)| *token).collect();
+        wardens.map(|(token, _)| *token).collect()
+    }
+
+    /// Only they can tell which of them has the socket that a bridge is for.
+    pub(super) fn pass_bridge(
+        &mut self,
+        fd: &OwnedFd,
+        opening: &Opening,
+        uid: u32,
+    ) -> io::Result<()> {
+        for warden in self.wardens_of(uid) {
+            let opening = opening.clone();
+            self.send(
+                warden,
+                &FromMosd::Arrived { opening },
+                Some(fd.try_clone()?),
+            );
+        }
+        Ok(())
+    }
+
+    /// Gives a note of one warden to the others of its user.
+    pub(super) fn pass_note(&mut self, from: usize, uid: u32, note: Note) {
+        let wardens = self.wardens_of(uid);
         if wardens.contains(&from) {
             let message = FromMosd::Note(note);
             for warden in wardens.into_iter().filter(|warden| *warden != from) {

@@ -12,7 +12,7 @@ use super::errno::check;
 use super::process::owned;
 use super::socket::wait_writable;
 
-pub use ends::{Tcp, other_end, tcp};
+pub use ends::{Tcp, other_end, tcp, written};
 
 pub const UNIX: i32 = libc::AF_UNIX;
 pub const STREAM: i32 = libc::SOCK_STREAM;

@@ -95,6 +95,10 @@ pub const ENDS: &str = "ends";
 /// process, and in its lower half the descriptor there. The value is the copy.
 pub const OTHER_END: &str = "otherend";
 
+/// The same where that has another home: the open's third argument has the upper half of the shortcut's key, and below that the process's own descriptor.
+/// The value is the handle of a bridge (`wire::bridge`).
+pub const BRIDGE: &str = "bridge";
+
 /// From the host to the warden.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromHost {

@@ -2,6 +2,7 @@
 
 pub mod again;
 pub mod auth;
+pub mod bridge;
 pub mod bytes;
 pub mod channel;
 pub mod client;

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use super::bridge::Invitation;
 use super::cpu::Cpu;
 use super::mail::{Sender, Stream};
 
@@ -35,6 +36,8 @@ pub enum Opening {
         stream: Stream,
         from: Sender,
     },
+    /// From a warden to the one whose process has the other end of a connection. Then frames of `wire::bridge`.
+    Bridge(Invitation),
 }
 
 /// What the receiver must know to accept or refuse a process before anything is frozen.

@@ -31,9 +31,10 @@ pub struct Ends {
     pub impatient: bool,
     /// So many bytes home is sure to take at once from this end, if it is empty.
     pub room: u64,
+    /// The process with the other end, and its descriptors. Of one with another home: `bridge::far_number`, and this one's again.
     pub other: i32,
     pub other_fds: Vec<i32>,
-    /// The same at both ends.
+    /// The same at both ends, if they have one home.
     pub inode: u64,
     pub watch: Option<Watch>,
 }

@@ -11,6 +11,7 @@ use mos::image::{
 };
 use mos::syscall::Resume;
 use mos::wire::auth::Handshake;
+use mos::wire::bridge::{Crossing, Invitation};
 use mos::wire::channel::{ANSWER_LEN, AnswerHeader, TOKEN_LEN};
 use mos::wire::codec;
 use mos::wire::control::{
@@ -20,6 +21,7 @@ use mos::wire::control::{
 use mos::wire::cpu::Cpu;
 use mos::wire::ctl::{FromHost, ToHost};
 use mos::wire::frame::{FrameBuffer, LIMIT, to_frame};
+use mos::wire::mail::Doorway;
 use mos::wire::mail::{Address, Plug, Sender};
 use mos::wire::node::{Built, Offer, Opening, Started, Switching, Verdict};
 use mos::wire::refusal::Refusal;
@@ -175,6 +177,16 @@ fn between_nodes() {
             Opening::Migrate(offer()),
             Opening::Ctl { tree: 1, pid: 2 },
             Opening::Follow { tree: 1, pid: 2 },
+            Opening::Bridge(Invitation {
+                key: 1,
+                doorway: Doorway {
+                    node: [10, 0, 0, 1].into(),
+                    door: Default::default(),
+                },
+                from: "10.0.0.2:3".parse().unwrap(),
+                to: "10.0.0.4:5".parse().unwrap(),
+                uid: 6,
+            }),
             Opening::Letters {
                 pid: 1,
                 stream: 2,
@@ -190,6 +202,14 @@ fn between_nodes() {
                 pid: 2,
                 offer: offer(),
             },
+        ],
+    );
+    decodes(
+        random,
+        &[
+            Crossing::Remark(Remark::Gone),
+            Crossing::Puts(vec![1, 2]),
+            Crossing::Done,
         ],
     );
     decodes(random, &[Verdict::Accept, Verdict::Refuse("no".into())]);

@@ -1,7 +1,8 @@
 // Two processes and a pipe or a connection between them, which do all that may be done with that while many bytes pass. Each byte tells its place.
 //
-// streams pipe|unix|tcp MEGABYTES [whole]
+// streams pipe|unix|tcp|reader|writer MEGABYTES [whole]
 //
+// A reader and a writer are one of the two each: their connection is the standard input, and they both have a named pipe `told`.
 // With `whole`, they only read, write and wait for that, and the reader prints which part of the bytes its process at home has read: none, with a shortcut.
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -193,20 +194,27 @@ int main(int count, char **words) {
     int ends[2], told[2], status;
     is_pipe = !strcmp(words[1], "pipe"), total = atol(words[2]) << 20, is_whole = count > 3;
     for (long at = 0; at < sizeof pattern; at++) pattern[at] = at % PERIOD;
-    connection(words[1], ends);
-    CHECK(!pipe(told));
-    pid_t child = fork();
-    struct end end = {ends[!child], 0, getpid(), malloc(LONGEST)};
-    close(ends[!!child]), close(told[!!child]);
-    if (!is_pipe) talk(end.fd, !child, told[!child]);
+    int reads = !strcmp(words[1], "reader");
+    pid_t child = 0;
+    if (reads || !strcmp(words[1], "writer")) {
+        ends[!reads] = 0;
+        CHECK((told[!reads] = open("told", reads ? O_RDONLY : O_WRONLY)) >= 0);
+    } else {
+        connection(words[1], ends);
+        CHECK(!pipe(told));
+        reads = !!(child = fork());
+        close(ends[reads]), close(told[reads]);
+    }
+    struct end end = {ends[!reads], 0, getpid(), malloc(LONGEST)};
+    if (!is_pipe) talk(end.fd, !reads, told[!reads]);
     if (!is_whole) {
         sigaction(SIGALRM, &(struct sigaction){.sa_handler = nothing, .sa_flags = getpid() % 2 ? SA_RESTART : 0}, 0);
         setitimer(ITIMER_REAL, &(struct itimerval){{0, 7000}, {0, 7000}}, 0);
     }
-    if (!child) return all(&end, write_some), 0;
+    if (!reads) return all(&end, write_some), 0;
     all(&end, read_some);
     setitimer(ITIMER_REAL, &(struct itimerval){0}, 0);
     CHECK(!fcntl(end.fd, F_SETFL, 0) && read(end.fd, end.room, 1) == 0);
-    CHECK(waitpid(child, &status, 0) == child && status == 0);
+    CHECK(!child || waitpid(child, &status, 0) == child && status == 0);
     if (is_whole) printf("%ld\n", 100 * read_at_home() / total);
 }

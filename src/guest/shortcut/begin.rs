@@ -16,8 +16,9 @@ use crate::sys::mem::word32;
 use crate::sys::{abi, unix};
 use crate::syscall::streams::Transfer;
 use crate::syscall::{Fds, PAST_WARDEN};
+use crate::wire::bridge::is_far;
 use crate::wire::codec;
-use crate::wire::ctl::{ENDS, OTHER_END};
+use crate::wire::ctl::{BRIDGE, ENDS, OTHER_END};
 use crate::wire::mail::Doorway;
 use crate::wire::shortcut::{End, Ends, Key, Note, Promise, Says};
 
@@ -187,6 +188,10 @@ impl Guest {
             return Ok(false);
         }
         let opened = open_high(&mut self.threads[t].deputy, |deputy| match ends.own {
+            End::Socket if is_far(ends.other) => {
+                let about = key >> 32 << 32 | ends.fds[0] as u64;
+                checked(deputy.ask_warden(BRIDGE, 0, about)?)
+            }
             End::Socket => {
                 let other = (ends.other as u64) << 32 | ends.other_fds[0] as u64;
                 checked(deputy.ask_warden(OTHER_END, 0, other)?)

@@ -14,6 +14,7 @@ use crate::mail::flow::Unread;
 use crate::migrate::deputy::{Deputy, Meanwhile, checked};
 use crate::sys::abi::{self, EAGAIN};
 use crate::sys::poll::Source;
+use crate::wire::bridge::is_far;
 use crate::wire::shortcut::{End, Ends, Key, MOST_ROOM};
 
 /// So much is put home at once: whole pages, so that a pipe takes all that it has room for.
@@ -55,7 +56,16 @@ impl Guest {
             if ends.own != End::Socket && !self.on_shortcut(key, |one| one.flow.is_over())? {
                 self.take_foreign(t, handle, &mut rest)?;
             }
-            self.put_home(t, (&ends, handle), &rest)?;
+            if is_far(ends.other) {
+                put(
+                    &mut self.threads[t].deputy,
+                    (ends.fds[0], ends.own),
+                    &rest.outgoing,
+                )?;
+                self.put_across(t, (key, ends.fds[0], handle), &rest.incoming)?;
+            } else {
+                self.put_home(t, (&ends, handle), &rest)?;
+            }
             let args = [handle as u64, 0, 0, 0, 0, 0];
             self.threads[t].deputy.raw_call(abi::SYS_CLOSE, args)?;
             self.descriptors.hidden.remove(handle);

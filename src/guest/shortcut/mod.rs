@@ -5,6 +5,7 @@
 
 mod begin;
 mod end;
+mod far;
 mod lanes;
 mod lists;
 mod masks;

@@ -19,6 +19,11 @@ impl Warden {
             Opening::Letters { pid, stream, from } => {
                 self.add_letter(pid, (stream, from), TcpStream::from(fd));
             }
+            Opening::Bridge(invitation) => {
+                if let Some(note) = self.is_invited(&invitation, TcpStream::from(fd)) {
+                    self.take_note(note);
+                }
+            }
             Opening::Migrate(_) | Opening::Ask | Opening::Configure { .. } => {}
         }
     }

@@ -1,9 +1,11 @@
 //! Who has the other end of a pipe or a connection, and whether its bytes may go past home (`mail::flow`).
 
 use std::io;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
+use crate::config::{Named, Paths};
 use crate::home::mover::stubs;
 use crate::home::warden::alone::{inode, is_suspected};
 use crate::sys::abi::{EPERM, O_ACCMODE, O_ASYNC, O_DIRECT, O_NONBLOCK};
@@ -11,6 +13,8 @@ use crate::sys::procfs::Listed;
 use crate::sys::{connections, pipe, plug, procfs, tracked};
 use crate::syscall::epoll::UNUSUAL;
 use crate::syscall::streams::POLLIN;
+use crate::wire::bridge::far_number;
+use crate::wire::client::Client;
 use crate::wire::shortcut::{End, Ends, Watch};
 
 /// Descriptors of a process, and what each is.
@@ -19,12 +23,15 @@ type Table = Vec<(i32, String)>;
 /// `None`: it is neither a pipe nor a connection, others have it, the other end is at home, or something is asked of it that only a kernel can do.
 pub fn ends(pid: i32, fd: i32) -> Option<Ends> {
     let name = procfs::descriptor(pid, fd).ok()?;
+    if let Some(far) = far_process(pid, fd) {
+        return far_ends(pid, (fd, &name), far);
+    }
     let (other_name, room) = match plug::inode(&name) {
         Some(_) => (name.clone(), room_of_pipe(pid, fd)?),
         None => other_socket(pid, fd, &name)?,
     };
     let table = procfs::fds(pid).ok()?;
-    let (other, other_table) = only_other(pid, [&name, &other_name])?;
+    let (other, other_table) = only_other(pid, [&name, &other_name])??;
     let (fds, other_fds) = (named(&table, &name), named(&other_table, &other_name));
     let (flags, other_flags) = (flags(pid, &fds)?, flags(other, &other_fds)?);
     let own = match (
@@ -55,6 +62,52 @@ pub fn ends(pid: i32, fd: i32) -> Option<Ends> {
         other_fds,
         inode: inode.min(other_inode),
     })
+}
+
+/// The number for the process at the other end of a TCP connection, if that joins the addresses of two nodes.
+fn far_process(pid: i32, fd: i32) -> Option<i32> {
+    let (own, other) = addresses(pid, fd).filter(|(own, other)| own.ip() != other.ip())?;
+    let node = |end: SocketAddrV4| Client::node(&Paths::from_env(), Named::Address(*end.ip()));
+    node(other)
+        .and_then(|_| node(own))
+        .map(|_| far_number(own, other))
+}
+
+/// As far as this home can tell; the other one is asked by the host of its process.
+fn far_ends(pid: i32, (fd, name): (i32, &str), other: i32) -> Option<Ends> {
+    let socket = tracked::copy_of_descriptor(pid, fd).ok()?;
+    let room = connections::room_of_plain_stream(&socket)?;
+    drop(socket);
+    let (table, inode) = (procfs::fds(pid).ok()?, inode(name)?);
+    let fds = named(&table, name);
+    only_other(pid, [name; 2])?.is_none().then_some(Ends {
+        own: End::Socket,
+        impatient: flags(pid, &fds)? & O_NONBLOCK != 0,
+        watch: watch(pid, &table, inode).ok()?,
+        other_fds: fds.clone(),
+        fds,
+        room,
+        other,
+        inode,
+    })
+}
+
+/// Those of a socket of the Internet: its own, and that of its other end.
+pub fn addresses(pid: i32, fd: i32) -> Option<(SocketAddrV4, SocketAddrV4)> {
+    let is_socket = procfs::descriptor(pid, fd).ok()?.starts_with("socket:");
+    let socket = is_socket.then(|| tracked::copy_of_descriptor(pid, fd).ok())??;
+    match connections::internet_ends(&socket)? {
+        (SocketAddr::V4(own), SocketAddr::V4(other)) => Some((own, other)),
+        _ => None,
+    }
+}
+
+/// The inode and the descriptors of the socket of a process that has these.
+pub fn socket_with(pid: i32, wanted: (SocketAddrV4, SocketAddrV4)) -> Option<(u64, Vec<i32>)> {
+    let table = procfs::fds(pid).ok()?;
+    let mut sockets = table.iter().filter(|(_, name)| name.starts_with("socket:"));
+    let (_, name) = sockets.find(|(fd, _)| addresses(pid, *fd) == Some(wanted))?;
+    Some((inode(name)?, named(&table, name)))
 }
 
 /// A copy of socket `fd` of process `other`, which is connected with one of process `pid`.
@@ -93,8 +146,8 @@ fn other_socket(pid: i32, fd: i32, name: &str) -> Option<(String, u64)> {
     Some((format!("socket:[{other}]"), room))
 }
 
-/// The one other process that has any of these. Older ones that may not be looked at, as the shell that has called `su`, are taken to have none.
-fn only_other(pid: i32, names: [&str; 2]) -> Option<(i32, Table)> {
+/// The other process that has any of these, if any does; `None` if several may. Older ones that may not be looked at, as the shell that has called `su`, are taken to have none.
+fn only_other(pid: i32, names: [&str; 2]) -> Option<Option<(i32, Table)>> {
     let born = |pid| procfs::stat(pid).map(|stat| stat.start_time).ok();
     let mut found = None;
     let others = procfs::processes().ok()?.into_iter();
@@ -106,7 +159,7 @@ fn only_other(pid: i32, names: [&str; 2]) -> Option<(i32, Table)> {
             _ => return None,
         }
     }
-    found
+    Some(found)
 }
 
 fn named(table: &Table, name: &str) -> Vec<i32> {

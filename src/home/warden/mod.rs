@@ -3,6 +3,8 @@
 mod alone;
 mod arrived;
 mod births;
+mod bridge;
+mod bridges;
 pub mod commands;
 mod copies;
 mod cpu_limit;

@@ -18,16 +18,16 @@ use crate::syscall::{strict, table};
 use crate::wire::client::Client;
 use crate::wire::control::{After, FromMosd, Outcome, Place, Target, ToMosd};
 use crate::wire::ctl::{
-    ADDRESS_OF, AWAY_TIME, DEVICE, ENDS, EXECUTES, HAS_ALONE, LENDS, MAIL_FILL, MAIL_PARK,
+    ADDRESS_OF, AWAY_TIME, BRIDGE, DEVICE, ENDS, EXECUTES, HAS_ALONE, LENDS, MAIL_FILL, MAIL_PARK,
     MAIL_PLUG, MOVES_IN, ONLOOKERS, OTHER_END, SUCCEEDS, USED, VACANT, WHOLE,
 };
 
 /// Longer paths than this are not of the interface.
 const LONGEST: usize = 64;
 /// Names that mean something only where a deputy opens them.
-const OF_DEPUTIES: [&str; 17] = [
+const OF_DEPUTIES: [&str; 18] = [
     AWAY_TIME, ADDRESS_OF, HAS_ALONE, DEVICE, ONLOOKERS, EXECUTES, SUCCEEDS, USED, LENDS, VACANT,
-    WHOLE, MAIL_PLUG, MAIL_FILL, MAIL_PARK, ENDS, OTHER_END, MOVES_IN,
+    WHOLE, MAIL_PLUG, MAIL_FILL, MAIL_PARK, ENDS, OTHER_END, BRIDGE, MOVES_IN,
 ];
 
 /// Whether a call may be more than the open of an ordinary file, which goes on natively.
@@ -220,7 +220,7 @@ impl Warden {
                 self.know(pid);
                 self.host_of_mail_asks(notification, (pid, name), (mode, value))
             }
-            ENDS | OTHER_END => self.host_asks_of_ends(notification, (pid, name), value),
+            ENDS | OTHER_END | BRIDGE => self.host_asks_of_ends(notification, (pid, name), value),
             DEVICE => self.lend_device(notification),
             USED => {
                 self.used_away(pid, value);

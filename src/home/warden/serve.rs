@@ -41,6 +41,7 @@ enum Source {
     Launch,
     Ctl(u64),
     Mover(u64),
+    Bridge((i32, u64)),
     Interruption(u64),
     /// Threads under observation have stopped, or movers have ended.
     Children,
@@ -139,6 +140,7 @@ impl Warden {
             vacancies: Vec::new(),
             key: Key::new()?,
             post: Post::default(),
+            bridges: HashMap::new(),
             gathering: None,
         };
         warden.add(job.pid, &job.settings);
@@ -252,6 +254,9 @@ impl Warden {
         for (id, mover) in &self.movers {
             add(mover.stream.as_raw_fd(), Source::Mover(*id));
         }
+        for (id, bridge) in &self.bridges {
+            add(bridge.remarks.as_raw_fd(), Source::Bridge(*id));
+        }
         for (id, ctl) in &self.ctls {
             add(ctl.stream.as_raw_fd(), Source::Ctl(*id));
         }
@@ -307,6 +312,11 @@ impl Warden {
                     Source::Launch => self.launched(),
                     Source::Ctl(id) => self.ctl_readable(*id),
                     Source::Mover(id) => self.mover_readable(*id),
+                    Source::Bridge(id) => {
+                        for note in self.hear_bridge(*id) {
+                            self.pass_note(note);
+                        }
+                    }
                     Source::Interruption(id) => self.interrupted(*id),
                     Source::Onlookers(pid) => self.memory_touched(*pid),
                     Source::Ended(pid) => {
@@ -346,6 +356,10 @@ impl Warden {
             drop(stream);
             child.wait()?;
         }
+        // Nobody is to wait for a warden that answers no more.
+        self.client = None;
+        self.ctls.clear();
+        self.await_bridges();
         Ok(())
     }
 }

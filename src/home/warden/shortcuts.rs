@@ -9,9 +9,10 @@ use crate::home::warden::state::Warden;
 use crate::sys::abi::EPERM;
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{procfs, unix};
+use crate::wire::bridge::is_far;
 use crate::wire::codec;
 use crate::wire::control::ToMosd;
-use crate::wire::ctl::{ENDS, ToHost};
+use crate::wire::ctl::{BRIDGE, ENDS, ToHost};
 use crate::wire::shortcut::{Note, Remark};
 
 impl Warden {
@@ -24,6 +25,7 @@ impl Warden {
     ) -> Response {
         let answer = match name {
             ENDS => told_ends(pid, value as i32),
+            BRIDGE => self.handle_of_bridge(pid, value),
             _ => ends::other_end(pid, ((value >> 32) as i32, value as i32)),
         };
         match answer.and_then(|fd| self.listener.add_fd(notification.id, fd.as_fd())) {
@@ -32,8 +34,14 @@ impl Warden {
         }
     }
 
-    /// A note from a host of this tree. The other process may be of another tree, whose warden mosd finds.
+    /// A note from a host of this tree, or for one. The other process may be of another tree, whose warden mosd finds.
     pub(super) fn pass_note(&mut self, note: Note) {
+        if is_far(note.to) {
+            if let Some(answer) = self.pass_across(&note) {
+                self.take_note(answer);
+            }
+            return;
+        }
         let lives = procfs::stat(note.to).is_ok_and(|stat| !stat.is_over());
         if !lives && note.asks() {
             self.pass_note(note.answered(Remark::Gone));

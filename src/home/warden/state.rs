@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::home::private::storage::Storage;
+use crate::home::warden::bridge::Bridge;
 use crate::home::warden::ledger::Ledger;
 use crate::home::warden::line::Line;
 use crate::home::warden::loading::{Detour, Loaders};
@@ -28,6 +29,7 @@ use crate::wire::client::Client;
 use crate::wire::control::After;
 use crate::wire::cpu::Cpu;
 use crate::wire::frame::FrameBuffer;
+use crate::wire::shortcut;
 
 /// A host's connection.
 pub struct Ctl {
@@ -242,6 +244,8 @@ pub struct Warden {
     /// For digests of the pages of those that move in.
     pub key: Key,
     pub post: Post,
+    /// By their processes and shortcuts.
+    pub bridges: HashMap<(i32, shortcut::Key), Bridge>,
     /// Processes that are being saved together.
     pub gathering: Option<Gathering>,
 }

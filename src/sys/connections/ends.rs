@@ -50,6 +50,32 @@ pub fn tcp(socket: &impl AsRawFd) -> io::Result<Tcp> {
     })
 }
 
+/// A count that grows with each byte that is written to a TCP socket.
+///
+/// # Errors
+///
+/// When it is none.
+pub fn written(socket: &impl AsRawFd) -> io::Result<u64> {
+    /// Offset of `tcpi_bytes_acked` in `struct tcp_info`.
+    const ACKNOWLEDGED: usize = 120;
+    let acknowledged = || {
+        let info = option(socket.as_raw_fd(), (libc::IPPROTO_TCP, libc::TCP_INFO))?;
+        let count = info.get(ACKNOWLEDGED..).and_then(|rest| rest.first_chunk());
+        io::Result::Ok(u64::from_ne_bytes(
+            *count.ok_or(io::ErrorKind::InvalidData)?,
+        ))
+    };
+    loop {
+        let (before, mut others) = (acknowledged()?, 0i32);
+        // SAFETY: the kernel stores an `int` at a live one.
+        let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut others) };
+        check(i64::from(result))?;
+        if acknowledged()? == before {
+            return Ok(before + others as u64);
+        }
+    }
+}
+
 /// The other end of a Unix socket, by their inodes, and which ways are shut.
 ///
 /// # Errors
