@@ -27,6 +27,7 @@ impl Guest {
                 }
                 self.signal_from_home(t, info)
             }
+            Ok(StubFrame::Reply { .. }) if self.threads[t].deputy.was_unheeded() => Ok(()),
             Ok(StubFrame::Reply { value, out }) => {
                 self.weight.bytes += out.len() as u64;
                 self.answered(t, value, &out)?;

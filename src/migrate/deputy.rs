@@ -76,6 +76,8 @@ pub struct Deputy {
     /// Most bytes that the answer under way carries.
     expected: usize,
     later: Later,
+    /// Nobody waits any more for the answer that is under way.
+    is_unheeded: bool,
     /// With it, nothing on the channel waits for longer than `SOON` by itself.
     meanwhile: Option<Arc<dyn Meanwhile>>,
 }
@@ -95,6 +97,7 @@ impl Deputy {
             answers: Answers::default(),
             expected: 0,
             later: Later::default(),
+            is_unheeded: false,
             meanwhile: None,
         }
     }
@@ -172,6 +175,9 @@ impl Deputy {
 
     /// Sends a request with its input. One request may be under way at a time.
     pub fn send(&mut self, request: &Request, input: &[u8]) -> io::Result<()> {
+        if self.was_unheeded() {
+            self.answer()?;
+        }
         if !self.later.is_empty() {
             if let Some((request, input)) = self.with_later(request, input) {
                 return self.send_now(&request, &input);
@@ -264,6 +270,27 @@ impl Deputy {
                 StubFrame::Signal(info) => self.signals.push_back(info),
             }
         }
+    }
+
+    /// As [`Deputy::rpc`] of an attended deputy, for an owner who cannot wait. `None`: the answer does not come soon, or something else would have to be waited for.
+    pub fn rpc_briefly(&mut self, request: &Request, input: &[u8]) -> io::Result<Option<i64>> {
+        if self.is_unheeded || !self.later.is_empty() {
+            return Ok(None);
+        }
+        self.send_now(request, input)?;
+        while self.answers() {
+            match self.read_frame()? {
+                StubFrame::Reply { value, .. } => return Ok(Some(value)),
+                StubFrame::Signal(info) => self.signals.push_back(info),
+            }
+        }
+        self.is_unheeded = true;
+        Ok(None)
+    }
+
+    /// Whether the next answer, or the one that has just been read, is such a late one. Who asks throws it away.
+    pub fn was_unheeded(&mut self) -> bool {
+        std::mem::take(&mut self.is_unheeded)
     }
 
     /// A plain system call in the deputy; a failure of the call is an error too.

@@ -73,6 +73,7 @@ global_asm!(
     text = const at::TEXT,
     looks = const at::LOOKS,
     entry = const at::ENTRY,
+    waits = const at::WAITS,
     staging = const at::STAGING,
     staging_len = const at::STAGING_LEN,
     wait = const WAIT,

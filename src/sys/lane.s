@@ -254,6 +254,7 @@ mos_lane_counted:
     jnz .Llane_back
     cmp rax, [rip + .Lboard + {wait}]
     jne .Llane_back
+    inc qword ptr [rip + .Lboard + {waits}]
     mov qword ptr [rip + .Lboard + {looks}], {dontwait}
     mov qword ptr [rip + .Lboard + {result}], 0
     mov qword ptr [rip + .Lboard + {entry}], -1

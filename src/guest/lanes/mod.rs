@@ -125,6 +125,8 @@ enum Course {
         found: u64,
         /// The host has other things to do then.
         until: Instant,
+        /// If the guest spins on all of them: how many waits it had made by the last look.
+        waits: Option<u64>,
     },
     /// The thread has been told to stop.
     Closes,
@@ -187,12 +189,38 @@ impl Lanes {
         self.flurry = Flurry::default();
     }
 
-    /// Those that have been opened stay so for no longer than the host has `patience`.
-    pub fn watch(&mut self, patience: Duration) {
+    /// Those that have been opened stay so for no longer than the host has `patience`. If the guest makes its wait by itself, what home has said of that `holds`
+    /// for so long.
+    pub fn watch(&mut self, mut patience: Duration, holds: Option<Duration>) {
         let now = Instant::now();
         self.flurry.until.get_or_insert(now + LONGEST);
-        let (at, until, found) = (now + patience.min(LOOK), now + patience, 0);
-        self.watch = (!self.open.is_empty()).then_some(Course::Looks { at, found, until });
+        let is_watched = |lane: &Lane| self.flurry.spin.concerns(&lane.fds);
+        let spins = holds.filter(|_| self.open.iter().all(is_watched));
+        if spins.is_none() {
+            patience = patience.min(holds.unwrap_or(patience));
+        }
+        self.watch = (!self.open.is_empty()).then_some(Course::Looks {
+            at: now + patience.min(spins.unwrap_or(LOOK)),
+            found: 0,
+            until: now + patience,
+            waits: spins.map(|_| 0),
+        });
+    }
+
+    /// The wait by which the guest looks at all of them by itself. Home is to be asked about that at each look.
+    pub fn spun_on(&self) -> Option<&Glance> {
+        let spins = matches!(self.watch, Some(Course::Looks { waits: Some(_), .. }));
+        self.flurry.spin.last().filter(|_| spins)
+    }
+
+    /// It was `asked`, and still has nothing. False: that holds no longer.
+    pub fn are_confirmed(&mut self, asked: Instant) -> bool {
+        let holds = self.flurry.spin.is_confirmed(asked);
+        let (Some(Course::Looks { at, until, .. }), Some(holds)) = (&mut self.watch, holds) else {
+            return false;
+        };
+        *at = (Instant::now() + holds).min(*until);
+        true
     }
 
     /// Which of those that are open is that of a descriptor.
@@ -212,16 +240,28 @@ impl Lanes {
     pub fn look(&mut self, snapshot: &Snapshot) -> bool {
         let moved = (0..self.open.len()).map(|at| snapshot.moved(at));
         let (moved, now) = (moved.fold(0, u64::wrapping_add), Instant::now());
-        let Some(Course::Looks { at, found, until }) = &mut self.watch else {
+        let Some(Course::Looks {
+            at,
+            found,
+            until,
+            waits,
+        }) = &mut self.watch
+        else {
             return false;
         };
         let more = moved.wrapping_sub(std::mem::replace(found, moved));
         *at = (now + LOOK).min(*until);
+        let spins = waits
+            .as_mut()
+            .is_some_and(|waits| std::mem::replace(waits, snapshot.waits()) != *waits);
+        // It finds at once what another host says.
+        self.flurry.until.take_if(|_| spins);
+        self.flurry.until.get_or_insert(now + LONGEST);
         self.flurry.moves(more);
         if now >= *until {
             return false;
         }
-        let is_busy = more > 0 && !self.flurry.is_over();
+        let is_busy = spins || more > 0 && !self.flurry.is_over();
         if !is_busy {
             self.flurry_ends();
         }

@@ -3,6 +3,9 @@
 
 use std::time::{Duration, Instant};
 
+use crate::sys::abi;
+use crate::syscall::streams::POLLIN;
+
 /// After so many such waits that have found nothing, a program is taken to spin.
 const SPINS: u32 = 16;
 /// For how long home's answer holds: at first, and when it has been the same for long.
@@ -23,6 +26,20 @@ pub struct Glance {
     pub as_of: Instant,
 }
 
+impl Glance {
+    /// The entries of a `poll` that tells whether anything has happened to it at home, and takes nothing from a list.
+    pub fn at_home(&self) -> Vec<u64> {
+        if self.nr != abi::SYS_POLL {
+            return vec![u64::from(self.list as u32) | u64::from(POLLIN) << 32];
+        }
+        let others = self
+            .entries
+            .iter()
+            .filter(|(_, shortcut)| shortcut.is_none());
+        others.map(|(word, _)| *word).collect()
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct Spin {
     in_vain: u32,
@@ -39,6 +56,22 @@ impl Spin {
 
     pub fn is_on(&self) -> bool {
         self.in_vain >= SPINS
+    }
+
+    pub fn last(&self) -> Option<&Glance> {
+        self.last.as_ref()
+    }
+
+    /// Whether its wait looks at any of these shortcuts.
+    pub fn concerns(&self, fds: &[i32]) -> bool {
+        let mut entries = self.last.iter().flat_map(|last| &last.entries);
+        entries.any(|(_, fd)| fd.is_some_and(|fd| fds.contains(&fd)))
+    }
+
+    /// Home has said the same when it was `asked` again; for how long that holds.
+    pub fn is_confirmed(&mut self, asked: Instant) -> Option<Duration> {
+        self.last.as_mut()?.as_of = asked;
+        self.left_to_program().map(|(_, holds)| holds)
     }
 
     /// What the program may do by itself, and for how long.

@@ -10,9 +10,10 @@ use crate::guest::lanes::board::Board;
 use crate::guest::process::Guest;
 use crate::guest::stop::alive;
 use crate::migrate::tracee;
-use crate::sys::bypass;
 use crate::sys::lane::{self, Snapshot, Spot};
 use crate::sys::seccomp::Notification;
+use crate::sys::{abi, bypass};
+use crate::wire::channel::{INLINE_IN, Request};
 
 impl Guest {
     /// Its thread waits in a call that is notified. True: that has to do with a lane, and has its answer.
@@ -130,6 +131,27 @@ impl Guest {
         }
     }
 
+    /// Whether a guest that spins may go on answering its wait by itself. To close its lanes for the question would take ten times as long.
+    fn home_is_quiet(&mut self) -> io::Result<bool> {
+        let (Some(glance), Some(t)) = (self.lanes.spun_on(), self.on_bypass()) else {
+            return Ok(true);
+        };
+        let (asked, polled, deputy) = (
+            Instant::now(),
+            glance.at_home(),
+            &mut self.threads[t].deputy,
+        );
+        let request = Request {
+            nr: abi::SYS_POLL,
+            args: [deputy.base + INLINE_IN, polled.len() as u64, 0, 0, 0, 0],
+            in_len: size_of_val(&polled[..]) as u64,
+            ..Request::default()
+        };
+        let bytes: Vec<u8> = polled.iter().flat_map(|one| one.to_le_bytes()).collect();
+        let is_quiet = polled.is_empty() || deputy.rpc_briefly(&request, &bytes)? == Some(0);
+        Ok(is_quiet && self.lanes.are_confirmed(asked))
+    }
+
     /// Looks at the lanes when that is due. False: some are open, and nothing else is to be done meanwhile, as it might take long.
     pub fn watch_lanes(&mut self) -> io::Result<bool> {
         if !self.lanes.open.is_empty() && self.desk().shortcuts.has_ended() {
@@ -137,7 +159,9 @@ impl Guest {
         }
         let is_due = self.lanes.patience().is_some_and(|left| left.is_zero());
         if is_due && let Some(board) = self.board_in_use() {
-            match self.lanes.look(&board.snapshot(self.lanes.open.len())?) {
+            match self.lanes.look(&board.snapshot(self.lanes.open.len())?)
+                && self.home_is_quiet()?
+            {
                 true => self.attend_to_mail(),
                 false => self.end_lanes()?,
             }

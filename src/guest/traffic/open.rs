@@ -4,7 +4,6 @@ use std::io;
 use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::guest::lanes::Lane;
 use crate::guest::lanes::board::Board;
@@ -168,8 +167,7 @@ impl Guest {
                 }
             }
         }
-        let patience = self.patience().min(holds.unwrap_or(Duration::MAX));
-        self.lanes.watch(patience);
+        self.lanes.watch(self.patience(), holds);
         let glance = glance.filter(|_| !self.lanes.open.is_empty());
         let Some(wait) = glance.and_then(|glance| self.wait_on_lanes(&glance, board)) else {
             return Ok(());

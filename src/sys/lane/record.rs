@@ -31,6 +31,8 @@ pub const TEXT: usize = 120;
 /// Not 0 in a wait; and at which of its entries that is.
 pub const LOOKS: usize = 128;
 pub const ENTRY: usize = 136;
+/// How many waits it has made.
+pub const WAITS: usize = 144;
 const RECORDS: usize = 192;
 /// The wait that the program may make; then room for what is received in parts.
 pub const WAIT: usize = 4096;

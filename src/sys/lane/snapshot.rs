@@ -50,7 +50,12 @@ impl Snapshot {
         self.word(record(lane) as usize + at)
     }
 
-    /// How many bytes a lane has moved. This alone can be asked while the guest runs.
+    /// A count that grows with each wait.
+    pub fn waits(&self) -> u64 {
+        self.word(at::WAITS)
+    }
+
+    /// How many bytes a lane has moved. This and the waits alone can be asked while the guest runs.
     pub fn moved(&self, lane: usize) -> u64 {
         let [gone, taken] = [at::GONE, at::TAKEN].map(|at| self.of_lane(lane, at));
         gone.wrapping_add(taken)
