@@ -116,13 +116,24 @@ impl Flow {
         self.room.saturating_sub(self.sent.len() as u64)
     }
 
-    /// Sends bytes for which there is room.
-    pub fn write(&mut self, text: &[u8]) {
-        let (len, read) = (text.len() as u64, self.read);
+    /// Sends so many bytes, for which there is room, and which `fill` puts in their place.
+    ///
+    /// # Errors
+    ///
+    /// That of `fill`; nothing is sent then.
+    pub fn write<E>(
+        &mut self,
+        len: u64,
+        fill: impl FnOnce(&mut [u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (before, read) = (self.out.len(), self.read);
         Remark::Text { len, read }.encode(&mut self.out);
+        let at = self.out.len();
+        self.out.resize(at + len as usize, 0);
+        fill(&mut self.out[at..]).inspect_err(|_| self.out.truncate(before))?;
+        self.sent.extend(&self.out[at..]);
         self.told = read;
-        self.out.extend_from_slice(text);
-        self.sent.extend(text);
+        Ok(())
     }
 
     /// The first of the bytes that can be read now.
@@ -292,6 +303,8 @@ impl Flow {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+
     use super::*;
     use crate::wire::shortcut::REMARK_LEN;
 
@@ -305,6 +318,12 @@ mod tests {
             let said: Vec<u8> = from.out.drain(..REMARK_LEN + len).collect();
             to.hear(remark, &said[REMARK_LEN..]).unwrap();
         }
+    }
+
+    fn write(flow: &mut Flow, text: &[u8]) {
+        assert_eq!(flow.write(9, |_| Err(Nonsense)), Err(Nonsense));
+        let fill = |room: &mut [u8]| (&text[..]).read_exact(room);
+        flow.write(text.len() as u64, fill).unwrap();
     }
 
     fn open(room: u64) -> [Flow; 2] {
@@ -331,7 +350,7 @@ mod tests {
     #[test]
     fn nothing_is_said_to_be_missing_that_was_written_before() {
         let [mut a, mut b] = open(10);
-        a.write(b"abc");
+        write(&mut a, b"abc");
         let now = Instant::now();
         assert!(!b.is_known(now, now));
         pass(&mut b, &mut a, usize::MAX);
@@ -370,7 +389,7 @@ mod tests {
                     2..10 if own.is_open() && !broken => {
                         let len = random(own.free() + 1);
                         let text: Vec<u8> = (0..len).map(|_| random(256) as u8).collect();
-                        own.write(&text);
+                        write(own, &text);
                         written[me].extend(text);
                     }
                     10..18 if own.is_open() => {

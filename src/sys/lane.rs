@@ -11,6 +11,7 @@ mod snapshot;
 mod tests;
 
 use std::arch::global_asm;
+use std::mem::offset_of;
 use std::ops::Range;
 
 use super::backing::HUGE;
@@ -33,13 +34,14 @@ const _: () = assert!(record(LANES) <= WAIT as u64);
 pub const RENEW: u64 = 0xffe;
 /// The calls of a program that the code makes: waits, if they do not wait, and transfers.
 pub const WAITS: [u64; 2] = [libc::SYS_poll as u64, libc::SYS_epoll_wait as u64];
-pub const CALLS: [u64; 6] = [
+pub const CALLS: [u64; 7] = [
     libc::SYS_readv as u64,
     libc::SYS_writev as u64,
     libc::SYS_read as u64,
     libc::SYS_write as u64,
     libc::SYS_recvfrom as u64,
     libc::SYS_sendto as u64,
+    libc::SYS_sendmsg as u64,
 ];
 
 unsafe extern "C" {
@@ -109,6 +111,11 @@ global_asm!(
     write = const libc::SYS_write,
     recvfrom = const libc::SYS_recvfrom,
     sendto = const libc::SYS_sendto,
+    sendmsg = const libc::SYS_sendmsg,
+    name = const offset_of!(libc::msghdr, msg_name),
+    vector = const offset_of!(libc::msghdr, msg_iov),
+    vector_len = const offset_of!(libc::msghdr, msg_iovlen),
+    control_len = const offset_of!(libc::msghdr, msg_controllen),
     sendfile = const libc::SYS_sendfile,
     readv = const libc::SYS_readv,
     writev = const libc::SYS_writev,

@@ -40,6 +40,8 @@ mos_lane_saved:
     je 1f
     cmp qword ptr [r9 + {kind}], {socket}
     jne .Llane_back
+    cmp rax, {sendmsg}
+    je 2f
     and r10d, ~{nosignal}
     or r10, r8
     jnz .Llane_back
@@ -48,6 +50,12 @@ mos_lane_saved:
     cmp rax, {sendto}
     je .Llane_sum
     jmp .Llane_back
+2:  and edx, ~{nosignal}
+    or rdx, [rsi + {name}]
+    or rdx, [rsi + {control_len}]
+    jnz .Llane_back
+    mov rdx, [rsi + {vector_len}]
+    mov rsi, [rsi + {vector}]
 1:  lea rcx, [rdx - 1]
     cmp rcx, {most_parts}
     jae .Llane_back

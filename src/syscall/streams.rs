@@ -104,20 +104,23 @@ impl Parts {
         self.len() == 0
     }
 
-    /// `len` of their bytes, behind the first `skip`.
-    pub fn fetch(&self, mem: &dyn GuestMemory, mut skip: u64, len: u64) -> Result<Vec<u8>, Fault> {
-        let mut text = Vec::new();
+    /// Fills `room` with their bytes behind the first `skip`.
+    pub fn fetch(
+        &self,
+        mem: &dyn GuestMemory,
+        mut skip: u64,
+        mut room: &mut [u8],
+    ) -> Result<(), Fault> {
         for (addr, has) in &self.0 {
             let skipped = skip.min(*has);
             skip -= skipped;
-            let taken = (has - skipped).min(len - text.len() as u64) as usize;
-            match taken {
-                0 => {}
-                _ if text.is_empty() => text = mem.read_vec(addr.wrapping_add(skipped), taken)?,
-                _ => text.extend(mem.read_vec(addr.wrapping_add(skipped), taken)?),
+            let (part, rest) = room.split_at_mut(room.len().min((has - skipped) as usize));
+            if !part.is_empty() {
+                mem.read(addr.wrapping_add(skipped), part)?;
             }
+            room = rest;
         }
-        Ok(text)
+        Ok(())
     }
 
     /// Stores what fits of `text`, from their beginning on.

@@ -77,7 +77,8 @@ static void put(long len) {
         unsigned char *text = pattern + sent % PERIOD;
         long left = end - sent;
         struct iovec parts[] = {{text, left / 3}, {text + left / 3, left - left / 3}};
-        done = len % 3 == 0 ? writev(out, parts, 2) : is_socket && len % 2 ? send(out, text, left, MSG_NOSIGNAL) : write(out, text, left);
+        done = len % 3 == 0 ? writev(out, parts, 2) : is_socket && len % 2 ? send(out, text, left, MSG_NOSIGNAL) :
+               is_socket && len % 4 ? sendmsg(out, &(struct msghdr){.msg_iov = parts, .msg_iovlen = 2}, 0) : write(out, text, left);
         CHECK(done == len || done > 0 && !is_mail || done < 0 && errno == EINTR);
     }
 }

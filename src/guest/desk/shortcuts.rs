@@ -118,10 +118,15 @@ impl Shortcut {
         }
     }
 
-    /// Sends bytes for which there is room.
-    pub fn write(&mut self, text: &[u8]) {
-        self.flow.write(text);
+    /// As [`Flow::write`].
+    pub fn write<E>(
+        &mut self,
+        len: u64,
+        fill: impl FnOnce(&mut [u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.flow.write(len, fill)?;
         self.lacks_room |= self.flow.free() < WHOLE;
+        Ok(())
     }
 
     /// The program's word for it in its list.

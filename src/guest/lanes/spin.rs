@@ -54,6 +54,11 @@ impl Spin {
         self.last = Some(glance);
     }
 
+    /// It waits for something else for a while, as for room, or something has happened at home.
+    pub fn changes(&mut self) {
+        (self.since, self.last) = (None, None);
+    }
+
     pub fn is_on(&self) -> bool {
         self.in_vain >= SPINS
     }

@@ -26,7 +26,12 @@ impl Guest {
             return self.complete(t, notification, -i64::from(EINVAL));
         }
         let (office, memory) = (self.office()?, self.memory(t));
-        let text = || parts.fetch(&memory, 0, len).map_err(|_| EFAULT);
+        let text = || {
+            let mut text = vec![0; len as usize];
+            parts
+                .fetch(&memory, 0, &mut text)
+                .map_or(Err(EFAULT), |()| Ok(text))
+        };
         match office.send(to.0, (len, to.1), text) {
             Sent::Yes => {
                 self.post.contact.make();

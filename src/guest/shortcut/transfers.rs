@@ -148,7 +148,7 @@ impl Guest {
             if len == 0 || len < all && all <= WHOLE {
                 return Ok(0);
             }
-            one.write(&parts.fetch(&memory, before, len)?);
+            one.write(len, |room| parts.fetch(&memory, before, room))?;
             Ok(len)
         })?;
         let done = match written {

@@ -21,7 +21,9 @@ impl Guest {
         let (nr, fd) = (notification.nr as u64, notification.args[0] as i32);
         let spot = lane::spot(self.meta.program.stub, notification.ip);
         let renews = nr == lane::RENEW && spot != Spot::Outside;
-        if !renews && !lane::CALLS.contains(&nr) && !lane::WAITS.contains(&nr) {
+        if nr == abi::SYS_EPOLL_CTL {
+            self.lanes.flurry.spin.changes();
+        } else if !renews && !lane::CALLS.contains(&nr) && !lane::WAITS.contains(&nr) {
             self.lanes.flurry_ends();
         }
         self.lanes.may_have_faulted = false;

@@ -48,7 +48,7 @@ impl Guest {
         glance: Option<Glance>,
     ) -> io::Result<()> {
         let Some(glance) = glance.filter(|one| result >= 0 && lane::WAITS.contains(&one.nr)) else {
-            self.lanes.flurry_ends();
+            self.lanes.flurry.spin.changes();
             return self.complete(t, notification, result);
         };
         match self.lanes.count_glance(glance, result > 0)

@@ -18,6 +18,7 @@ const STUB: u64 = 0x2e00_0000_0000;
 const AT: u64 = STUB + PAGE;
 const TEXT: u64 = STUB + 2 * PAGE;
 const PARTS: u64 = STUB + 15 * PAGE;
+const MESSAGE: u64 = PARTS + 64;
 const LOCATION: u64 = 77;
 
 struct Trial {
@@ -108,10 +109,15 @@ impl Trial {
     fn call(&self, (nr, count, flags): (u64, usize, u64), terms: &Terms, steps: usize) -> Outcome {
         let (fd, count) = (self.own.as_raw_fd() as u64, count as u64);
         let args = match nr {
-            abi::SYS_READV | abi::SYS_WRITEV => {
+            abi::SYS_READV | abi::SYS_WRITEV | abi::SYS_SENDMSG => {
                 let parts = [TEXT, 1, 0, 0, TEXT + 1, count - 1].map(u64::to_le_bytes);
                 mem::write_all(self.child.pid(), PARTS, parts.as_flattened()).unwrap();
-                [fd, PARTS, 3, flags]
+                let message = [0, 0, PARTS, 3, 0, 0, 0].map(u64::to_le_bytes);
+                mem::write_all(self.child.pid(), MESSAGE, message.as_flattened()).unwrap();
+                match nr {
+                    abi::SYS_SENDMSG => [fd, MESSAGE, flags, 9],
+                    _ => [fd, PARTS, 3, flags],
+                }
             }
             _ => [fd, TEXT, count, flags],
         };
@@ -169,7 +175,7 @@ fn what_was_sent_is_known_at_each_instruction() {
     mem::write_all(trial.child.pid(), TEXT, b"hello").unwrap();
     let frames = [40, 41].map(|number| [&head(2, number, 5)[..], b"hello"].concat());
     let mut begun = 0;
-    for nr in [abi::SYS_SENDTO, abi::SYS_WRITEV] {
+    for nr in [abi::SYS_SENDTO, abi::SYS_WRITEV, abi::SYS_SENDMSG] {
         for steps in 0.. {
             trial.open(&terms);
             trial.call((abi::SYS_WRITE, 5, 10), &terms, usize::MAX);
@@ -366,6 +372,11 @@ fn all_else_is_left_to_the_host() {
         ((write, (1 << 16) - HEAD_LEN + 1, 0), plain),
         ((abi::SYS_LSEEK, 1, 0), terms(Carriage::Socket)),
         ((abi::SYS_SENDTO, 1, 0), terms(Carriage::Pipe)),
+        ((abi::SYS_SENDMSG, 2, 0), terms(Carriage::Pipe)),
+        (
+            (abi::SYS_SENDMSG, 2, libc::MSG_OOB as u64),
+            terms(Carriage::Socket),
+        ),
         (
             (abi::SYS_RECVFROM, 1, libc::MSG_PEEK as u64),
             terms(Carriage::Socket),
@@ -374,6 +385,14 @@ fn all_else_is_left_to_the_host() {
         trial.open(&terms);
         let Outcome { result, tally, .. } = trial.call(call, &terms, usize::MAX);
         assert_eq!((result, tally.sent.count, tally.head.len()), (None, 0, 0));
+    }
+    // With an address, or with control data.
+    for message in [[TEXT, 16, PARTS, 3, 0, 0], [0, 0, PARTS, 3, TEXT, 24]] {
+        let (message, terms) = (message.map(u64::to_le_bytes), terms(Carriage::Socket));
+        mem::write_all(trial.child.pid(), MESSAGE, message.as_flattened()).unwrap();
+        trial.open(&terms);
+        let outcome = trial.make(abi::SYS_SENDMSG, [0, MESSAGE, 0, 0], &terms, usize::MAX);
+        assert_eq!(outcome.result, None);
     }
     assert!(drained(&trial.other).is_empty());
 }
