@@ -5,10 +5,11 @@
 //! is unread. That always fits, as no more is ever unread than home has room for.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Instant;
 
 use super::words::Nonsense;
-use crate::wire::shortcut::{MOST_ROOM, Promise, Remark};
+use crate::wire::shortcut::{MOST_ROOM, Promise, REMARK_LEN, Remark};
 
 /// The writer is told at once when this part of its room has become free.
 const PART: u64 = 4;
@@ -40,6 +41,18 @@ pub struct Flow {
     last_remark: Option<Remark>,
     /// What is to be said.
     pub out: Vec<u8>,
+}
+
+/// How far both ends have got, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Counts {
+    /// What was read here, and what the other knows of that; it is told again after so many.
+    pub read: u64,
+    pub told: u64,
+    pub every: u64,
+    pub read_there: u64,
+    /// A write of so many finds room if the other reads on.
+    pub awaits: u64,
 }
 
 /// What a host has to put home at the end.
@@ -154,36 +167,53 @@ impl Flow {
         }
     }
 
-    /// If the program may send and read by itself: the remark for a text of it, and how many bytes it may read before the writer is to be told. Not where
-    /// the other side asks, which nobody would answer meanwhile, unless the program `spins` and so finds that at once.
-    pub fn left_to_program(&self, spins: bool) -> Option<(Remark, u64)> {
-        let (len, read) = (0, self.read);
-        let reads = match self.come.is_empty() {
-            true => (2 * self.other_room / PART).saturating_sub(self.read - self.told),
-            false => 0,
-        };
-        (self.is_open() && (spins || !self.is_asked)).then_some((Remark::Text { len, read }, reads))
+    /// From where the program goes on, if it may send and read by itself. Not where the other side asks, which nobody would answer meanwhile, unless the
+    /// program `spins` and so finds that at once.
+    pub fn left_to_program(&self, spins: bool) -> Option<Counts> {
+        (self.is_open() && (spins || !self.is_asked)).then_some(Counts {
+            read: self.read,
+            told: self.told,
+            every: self.other_room.div_ceil(PART).max(1),
+            read_there: self.read_there,
+            // With the part that the reader does not tell of, a longer one might never find room.
+            awaits: self.room / 2,
+        })
     }
 
-    /// It has sent these remarks with their texts, and read so many bytes; the last remark that it has seen tells how many were `read` there.
+    /// It has read so many bytes, and has heard how many were `read` there. The remarks that it has sent, with their texts, are at a `place` of a `log`.
     ///
     /// # Errors
     ///
     /// When that cannot be.
     pub fn program_has(
         &mut self,
-        mut sent: &[u8],
-        (len, read): (u64, Option<u64>),
+        (len, read): (u64, u64),
+        mut place: Range<u64>,
+        log: impl Fn(Range<u64>) -> Option<Vec<u8>>,
     ) -> Result<(), Nonsense> {
+        const HEAD: u64 = REMARK_LEN as u64;
+        let length = |head: &[u8]| Some(Remark::decode(head.first_chunk()?)?.1);
         self.read += len;
-        while let Some((head, rest)) = sent.split_first_chunk() {
-            let (_, len) = Remark::decode(head).ok_or(Nonsense)?;
-            let (text, rest) = rest.split_at_checked(len).ok_or(Nonsense)?;
-            self.sent.extend(text);
-            sent = rest;
-        }
         self.has_read(0);
-        read.map_or(Ok(()), |read| self.is_read_there(read))
+        self.is_read_there(read.min(self.read_there + self.sent.len() as u64))?;
+        // Most of a long stream has been read, and need not be fetched.
+        while self.read_there < read && !place.is_empty() {
+            let len = log(place.start..place.start + HEAD).and_then(|head| length(&head));
+            let len = len.ok_or(Nonsense)? as u64;
+            if self.read_there + len > read {
+                break;
+            }
+            self.read_there += len;
+            place.start = place.end.min(place.start + HEAD + len);
+        }
+        let frames = log(place).ok_or(Nonsense)?;
+        let mut rest = &frames[..];
+        while !rest.is_empty() {
+            let end = REMARK_LEN + length(rest).ok_or(Nonsense)?;
+            self.sent.extend(rest.get(REMARK_LEN..end).ok_or(Nonsense)?);
+            rest = &rest[end..];
+        }
+        self.is_read_there(read)
     }
 
     /// Whether the writer does not know of all that was read.
@@ -306,7 +336,6 @@ mod tests {
     use std::io::Read;
 
     use super::*;
-    use crate::wire::shortcut::REMARK_LEN;
 
     /// Lets `to` hear up to so many remarks of `from`.
     fn pass(from: &mut Flow, to: &mut Flow, words: usize) {
@@ -365,6 +394,28 @@ mod tests {
         assert_eq!(b.hear(text(11), &[0; 11]), Err(Nonsense));
         assert_eq!(b.hear(Remark::Read(1), &[]), Err(Nonsense));
         assert_eq!(b.hear(text(10), &[0; 10]), Ok(()));
+    }
+
+    #[test]
+    fn of_what_the_program_has_sent_only_the_unread_part_is_kept() {
+        for read in 0..=10 {
+            let ([mut a, _], [mut program, _]) = (open(9), open(9));
+            write(&mut a, b"01");
+            for text in [&b"234"[..], b"5", b"678"] {
+                write(&mut program, text);
+            }
+            let log = |at: Range<u64>| {
+                Some(
+                    program
+                        .out
+                        .get(at.start as usize..at.end as usize)?
+                        .to_vec(),
+                )
+            };
+            let has = a.program_has((0, read), 0..program.out.len() as u64, log);
+            let kept = has.ok().map(|()| Vec::from(a.sent));
+            assert_eq!(kept.as_deref(), b"012345678".get(read as usize..));
+        }
     }
 
     /// Both write and read at random, either or both end it at any moment, and the link may break with remarks on it.

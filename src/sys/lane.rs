@@ -2,7 +2,8 @@
 //! done and what was.
 //!
 //! A *frame* is a head of four words with a text behind it. A `write` puts one into the board's *log* and sends it from there, as the host can again. A
-//! `read` receives one, or of a stream a part of one. A wait that does not wait looks for heads. Whatever else happens, the program makes its call as it would have, and its host goes on from where
+//! `read` receives one, or of a stream a part of one. A wait that does not wait looks for heads. The reader of a stream sends *receipts*, which give
+//! its writer room. Whatever else happens, the program makes its call as it would have, and its host goes on from where
 //! the code has got.
 
 mod record;
@@ -17,7 +18,9 @@ use std::ops::Range;
 use super::backing::HUGE;
 use super::bypass::CALL_LEN;
 use record as at;
-pub use record::{Carriage, Frames, HEAD_LEN, LONG_FRAME, LONGEST, Terms, WAIT, record, wait};
+pub use record::{
+    Carriage, Frames, HEAD_LEN, LONG_FRAME, LONGEST, Terms, WAIT, Window, record, wait,
+};
 pub use snapshot::{Snapshot, Spot, Tally};
 
 /// Offset in the host's page of code of the code for lanes, which ends with that page.
@@ -76,6 +79,7 @@ global_asm!(
     looks = const at::LOOKS,
     entry = const at::ENTRY,
     waits = const at::WAITS,
+    lacks = const at::LACKS,
     staging = const at::STAGING,
     staging_len = const at::STAGING_LEN,
     wait = const WAIT,
@@ -101,6 +105,13 @@ global_asm!(
     last_len = const at::LAST_LEN,
     last_note = const at::LAST_NOTE,
     head = const at::HEAD,
+    receipt = const at::RECEIPT,
+    read_before = const at::READ_BEFORE,
+    every = const at::EVERY,
+    heard = const at::HEARD,
+    credit = const at::CREDIT,
+    awaits = const at::AWAITS,
+    told = const at::TOLD,
     head_len = const HEAD_LEN,
     longest = const LONGEST,
     call_len = const CALL_LEN,

@@ -19,6 +19,7 @@ mos_lane_begin:
     mov [rip + .Lboard + {call}], r11
 mos_lane_saved:
     mov r9, rcx
+    mov qword ptr [rip + .Lboard + {lacks}], 0
     cmp rax, {poll}
     je .Llane_poll
     cmp rax, {epoll_wait}
@@ -103,6 +104,11 @@ mos_lane_saved:
     mov r8d, [r9 + {sends}]
     cmp r10, r8
     ja .Llane_renew
+    imul r8, rcx, -{head_len}
+    lea r10, [r10 + r8 - {head_len}]
+    sub r10, [r9 + {heard}]
+    cmp r10, [r9 + {credit}]
+    jg .Llane_room
     add rax, [r9 + {log}]
     mov [rip + .Lboard + {offset}], rax
     lea r8, [rip + .Lboard]
@@ -138,6 +144,12 @@ mos_lane_saved:
     lea rdx, [rip + .Lboard + {offset}]
     jmp .Llane_call
 
+/* A writer that lacks room takes heads until one says that there is some. */
+.Llane_room:
+    cmp rdx, [r9 + {awaits}]
+    ja .Llane_renew
+    mov qword ptr [rip + .Lboard + {lacks}], 1
+
 /* The program may have had a part of the last frame, or all of it; a wait may have taken a head. */
 .Llane_receive:
     mov qword ptr [rip + .Lboard + {way}], {taken}
@@ -157,12 +169,34 @@ mos_lane_saved:
     mov [r9 + {last_note}], rax
     bts r8, 32
     add [r9 + {received}], r8
-1:  mov ecx, [r9 + {received} + 4]
+1:  cmp qword ptr [rip + .Lboard + {lacks}], 0
+    jne .Llane_listen
+    mov ecx, [r9 + {received} + 4]
     cmp ecx, [r9 + {receives} + 4]
     jae .Llane_renew
-    mov ecx, [r9 + {received}]
-    cmp ecx, [r9 + {receives}]
+    mov eax, [r9 + {received}]
+    cmp eax, [r9 + {receives}]
     jae .Llane_renew
+
+/* Between two frames, the writer of a stream is told how much has been read: by each text, and now and then by a receipt. */
+    cmp qword ptr [r9 + {receipt}], 0
+    je .Llane_listen
+    imul rcx, rcx, -{head_len}
+    add rax, rcx
+    add rax, [r9 + {read_before}]
+    mov [r9 + {model} + 16], rax
+    mov rcx, rax
+    sub rcx, [r9 + {receipt} + 8]
+    cmp rcx, [r9 + {every}]
+    jb .Llane_listen
+    mov [r9 + {receipt} + 8], rax
+    mov qword ptr [rip + .Lboard + {way}], {told}
+    mov eax, {sendto}
+    lea rsi, [r9 + {receipt}]
+    mov edx, {head_len}
+    mov r10d, {dontwait} | {nosignal}
+    jmp .Llane_plain
+.Llane_listen:
     lea rsi, [r9 + {head}]
     mov edx, {head_len}
     mov r10, [r9 + {flags}]
@@ -181,12 +215,26 @@ mos_lane_saved:
     jg .Llane_again
     jmp .Llane_back
 
-/* Unless a head is that of a text, and of one that the program takes whole if it is a message, it is for the host. */
+/* A receipt is noted, and is then as if it had not been taken. Any other head is for the host, unless it is that of a text, and of one that the program takes
+   whole if it is a message. */
 .Llane_head:
     mov rcx, [r9 + {head}]
-    cmp rcx, [r9 + {model}]
+    jrcxz 2f
+    cmp rcx, [r9 + {receipt}]
+    jne 2f
+    mov rax, [r9 + {head} + 8]
+    mov [r9 + {heard}], rax
+    sub qword ptr [r9 + {taken}], {head_len}
+    cmp qword ptr [rip + .Lboard + {lacks}], 0
+    je .Llane_receive
+    jmp .Llane_again
+2:  cmp rcx, [r9 + {model}]
     jne .Llane_back
-    mov rcx, [r9 + {len_at}]
+    cmp qword ptr [r9 + {receipt}], 0
+    je 1f
+    mov rax, [r9 + {head} + 16]
+    mov [r9 + {heard}], rax
+1:  mov rcx, [r9 + {len_at}]
     mov rcx, [r9 + rcx + {head}]
     lea rax, [rcx - 1]
     cmp rax, {longest}
@@ -196,6 +244,8 @@ mos_lane_saved:
     cmp rcx, [rip + .Lboard + {count}]
     ja .Llane_back
 .Llane_text:
+    cmp qword ptr [rip + .Lboard + {lacks}], 0
+    jne .Llane_back
     cmp qword ptr [rip + .Lboard + {looks}], 0
     jne .Llane_ready
     mov rsi, [rip + .Lboard + {text}]
@@ -220,6 +270,8 @@ mos_lane_called:
 mos_lane_counted:
     cmp rax, [rip + .Lboard + {asked}]
     jne .Llane_back
+    cmp rcx, {told}
+    je .Llane_receive
     cmp rcx, {taken}
     je 1f
     bts rax, 32
@@ -270,6 +322,8 @@ mos_lane_counted:
 
 .Llane_nothing:
     cmp rax, -{eagain}
+    jne .Llane_back
+    cmp qword ptr [rip + .Lboard + {way}], {taken}
     jne .Llane_back
     cmp qword ptr [rip + .Lboard + {looks}], 0
     je .Llane_back

@@ -5,12 +5,12 @@ use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use crate::guest::lanes::board::free_log;
+use crate::guest::lanes::board::{Board, free_log};
 use crate::guest::lanes::{Closed, Leads, NewLane};
 use crate::guest::post::connection::Connection;
 use crate::mail::flow::Flow;
 use crate::migrate::fault::{self, LINK_POINT};
-use crate::sys::lane::{Carriage, Frames, Terms};
+use crate::sys::lane::{Carriage, Frames, Terms, Window};
 use crate::sys::poll::Source;
 use crate::syscall::epoll::EDGE;
 use crate::syscall::streams::{POLLIN, POLLOUT, Polled};
@@ -28,6 +28,8 @@ const BEHIND: Duration = Duration::from_millis(1);
 const AGAIN: Duration = Duration::from_millis(200);
 /// For how long bytes are sent whose writer has been killed.
 const LINGERS: Duration = Duration::from_secs(10);
+/// A lane has so much of the log beside the room that there is when it is opened. More would not stay in a cache.
+const AHEAD: u64 = 1 << 20;
 /// More invitations are not kept.
 const FEW: usize = 16;
 
@@ -200,15 +202,32 @@ impl Shortcut {
     pub fn become_lane(&mut self, taken: Vec<Range<u64>>, spins: bool) -> Option<NewLane> {
         let is_plain = !self.ends.impatient && self.ends.watch.is_none();
         let fits = is_plain || spins && self.may_be_spun_on();
-        let (remark, reads) = self.flow.left_to_program(spins).filter(|_| fits)?;
-        let (possible, mut model) = (self.possible(), Vec::new());
+        let counts = self.flow.left_to_program(spins).filter(|_| fits)?;
+        let (possible, has_come) = (self.possible(), !self.flow.readable(1).is_empty());
         let Link::Open(connection) = &mut self.link else {
             return None;
         };
-        let reads = Some(reads).filter(|_| possible & POLLIN != 0 && !connection.has_input());
-        let room = Some(self.flow.free()).filter(|_| possible & POLLOUT != 0);
-        let log = free_log(taken, room.unwrap_or(0));
-        remark.encode(&mut model);
+        let head = |remark: Remark| {
+            let mut head = Vec::new();
+            remark.encode(&mut head);
+            head.try_into().ok()
+        };
+        let window = Window {
+            receipt: head(Remark::Read(counts.told))?,
+            read: counts.read,
+            every: counts.every,
+            heard: counts.read_there,
+            free: self.flow.free(),
+            // What comes next may be the rest of a remark.
+            awaits: if connection.has_input() {
+                0
+            } else {
+                counts.awaits
+            },
+        };
+        let reads = possible & POLLIN != 0 && !has_come && !connection.has_input();
+        let writes = possible & POLLOUT != 0;
+        let log = free_log(taken, if writes { window.free + AHEAD } else { 0 });
         let frames = |bytes| Frames::up_to(bytes, bytes);
         let terms = Terms {
             kind: if self.ends.own == End::Socket {
@@ -216,12 +235,16 @@ impl Shortcut {
             } else {
                 Carriage::Pipe
             },
-            model: model.try_into().ok()?,
+            model: head(Remark::Text {
+                len: 0,
+                read: counts.read,
+            })?,
             len_at: LEN_AT,
             impatient: self.ends.impatient,
             sends: frames(log.end - log.start),
             log: log.start,
-            receives: frames(reads.unwrap_or(0)),
+            receives: frames(if reads { u64::MAX } else { 0 }),
+            window: Some(window),
         };
         let socket = connection.become_lane(possible & POLLIN != 0)?;
         (self.says_at, self.rests_until) = (None, None);
@@ -365,8 +388,8 @@ impl Shortcuts {
         }
     }
 
-    /// Goes on from where the guest has got on a lane, which has sent these `frames`.
-    pub fn end_lane(&mut self, key: Key, closed: &Closed, frames: &[u8]) {
+    /// Goes on from where the guest has got on a lane.
+    pub fn end_lane(&mut self, key: Key, closed: &Closed, board: &Board) {
         let Some(shortcut) = self.get(key) else {
             return;
         };
@@ -374,8 +397,14 @@ impl Shortcuts {
             connection.end_lane(closed);
             shortcut.rests_until = connection.is_lane_by();
         }
-        let read = (closed.tally.text, closed.tally.last.map(|(_, read)| read));
-        if shortcut.flow.program_has(frames, read).is_err() {
+        let (read, log) = ((closed.tally.text, closed.tally.heard), |place| {
+            board.read(place).ok()
+        });
+        if shortcut
+            .flow
+            .program_has(read, closed.logged.clone(), log)
+            .is_err()
+        {
             shortcut.breaks(&io::ErrorKind::InvalidData.into());
         }
         // A reader has what comes by itself.

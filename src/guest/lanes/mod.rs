@@ -58,7 +58,7 @@ pub struct Closed {
     pub tally: Tally,
     /// Where the log has the frames that were sent.
     pub logged: Range<u64>,
-    /// What the last of these lacks.
+    /// What the last of these lacks, or the last receipt.
     pub unsent: Vec<u8>,
     /// What has been taken off the connection and was not received.
     pub unread: Vec<u8>,
@@ -343,7 +343,7 @@ impl Closed {
             (at, len) => mem::read_vec(pid, at, len).ok(),
         };
         Some(Closed {
-            unsent: unsent.ok()?,
+            unsent: [&unsent.ok()?[..], &tally.untold].concat(),
             is_broken: taken.is_none(),
             unread: taken.map_or_else(Vec::new, |taken| [&tally.head[..], &taken].concat()),
             reads_on: false,

@@ -1,7 +1,5 @@
 //! Shortcuts as lanes ([`crate::guest::lanes`]).
 
-use std::io;
-
 use crate::guest::lanes::board::Board;
 use crate::guest::lanes::{Closed, NewLane};
 use crate::guest::process::Guest;
@@ -16,9 +14,7 @@ impl Guest {
             .become_lane(taken, self.lanes.spins())
     }
 
-    pub fn close_shortcut_lane(&self, key: Key, closed: &Closed, board: &Board) -> io::Result<()> {
-        let frames = board.read(closed.logged.clone())?;
-        self.desk().shortcuts.end_lane(key, closed, &frames);
-        Ok(())
+    pub fn close_shortcut_lane(&self, key: Key, closed: &Closed, board: &Board) {
+        self.desk().shortcuts.end_lane(key, closed, board);
     }
 }

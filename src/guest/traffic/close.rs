@@ -114,7 +114,7 @@ impl Guest {
             log::trace!("a lane of process {pid} has sent {sent} bytes and received {read}");
             written = written.or(closed.tally.written);
             match lane.leads {
-                Leads::Shortcut(key) => self.close_shortcut_lane(key, &closed, board)?,
+                Leads::Shortcut(key) => self.close_shortcut_lane(key, &closed, board),
                 leads => self.close_mail_lane(leads, &closed),
             }
             for fd in lane.fds {

@@ -19,7 +19,7 @@ pub const R10: usize = 48;
 pub const CALL: usize = 56;
 /// What that call is to return.
 pub const RESULT: usize = 64;
-/// Of the call that the code makes: [`GONE`] or [`TAKEN`], for how many bytes it asks, and from where in the log.
+/// Of the call that the code makes: [`GONE`], [`TAKEN`] or [`TOLD`], for how many bytes it asks, and from where in the log.
 pub const WAY: usize = 72;
 pub const ASKED: usize = 80;
 pub const OFFSET: usize = 88;
@@ -33,9 +33,11 @@ pub const LOOKS: usize = 128;
 pub const ENTRY: usize = 136;
 /// How many waits it has made.
 pub const WAITS: usize = 144;
+/// Not 0 in a write that waits for room.
+pub const LACKS: usize = 152;
 const RECORDS: usize = 192;
 /// The wait that the program may make; then room for what is received in parts.
-pub const WAIT: usize = 4096;
+pub const WAIT: usize = 5120;
 pub const STAGING: usize = 8192;
 pub const STAGING_LEN: usize = 120 << 10;
 
@@ -69,7 +71,17 @@ pub const LAST_NOTE: usize = 144;
 /// A descriptor by which the guest has the socket.
 pub const FD: usize = 152;
 pub const HEAD: usize = 160;
-const RECORD_LEN: usize = HEAD + HEAD_LEN;
+/// Of a [`Window`], in its order; the first word is 0 if there is none. Texts may have as many bytes as [`HEARD`] and [`CREDIT`] together.
+pub const RECEIPT: usize = HEAD + HEAD_LEN;
+pub const READ_BEFORE: usize = RECEIPT + HEAD_LEN;
+pub const EVERY: usize = READ_BEFORE + 8;
+pub const HEARD: usize = EVERY + 8;
+pub const CREDIT: usize = HEARD + 8;
+pub const AWAITS: usize = CREDIT + 8;
+/// Bytes of receipts that the socket has taken.
+pub const TOLD: usize = AWAITS + 8;
+const RECORD_LEN: usize = TOLD + 8;
+const _: () = assert!(WAIT + ENTRY_RECORDS + 8 * MOST_ENTRIES <= STAGING);
 
 /// Offset in the board of the record of a lane, and of the end of those before it.
 pub const fn record(lane: usize) -> u64 {
@@ -116,6 +128,21 @@ pub enum Carriage {
     Socket,
 }
 
+/// How the ends of a stream see to it by themselves that no more is unread than there is room for. A text's third word, too, says how much was read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Window {
+    /// The last receipt; its second word counts the bytes that were read.
+    pub receipt: [u8; HEAD_LEN],
+    /// How many these are by now, and after how many the next one is sent.
+    pub read: u64,
+    pub every: u64,
+    /// What the other end has said in the same way, and how much may be written until it says more.
+    pub heard: u64,
+    pub free: u64,
+    /// A write of no more bytes than this waits for that.
+    pub awaits: u64,
+}
+
 /// What a guest may do on a lane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
@@ -131,6 +158,7 @@ pub struct Terms {
     pub log: u64,
     /// It begins no frame after so many, or after so many bytes.
     pub receives: Frames,
+    pub window: Option<Window>,
 }
 
 impl Terms {
@@ -160,6 +188,21 @@ impl Terms {
         record.extend(words.into_iter().chain(limits).flat_map(u64::to_le_bytes));
         record.resize(FD, 0);
         record.extend((fd as u64).to_le_bytes());
+        record.resize(RECEIPT, 0);
+        let window = self.window.unwrap_or(Window {
+            free: LONGEST,
+            ..Window::default()
+        });
+        let credit = window.free.wrapping_sub(window.heard);
+        let words = [
+            window.read,
+            window.every,
+            window.heard,
+            credit,
+            window.awaits,
+        ];
+        record.extend(window.receipt);
+        record.extend(words.into_iter().flat_map(u64::to_le_bytes));
         record.resize(RECORD_LEN, 0);
         record
     }

@@ -36,6 +36,9 @@ pub struct Tally {
     /// What must be in front of what the socket has: a head or a part of one, then so many bytes that the guest has at this address.
     pub head: Vec<u8>,
     pub taken: (u64, usize),
+    /// How much the other end is known to have read, and what the last receipt for that end lacks.
+    pub heard: u64,
+    pub untold: Vec<u8>,
 }
 
 /// The board up to the end of some record.
@@ -67,6 +70,10 @@ impl Snapshot {
         let Frames { count, bytes } = Frames::of(self.of_lane(lane, at::SENT));
         let gone = u32::try_from(self.of_lane(lane, at::GONE)).ok()?;
         tally.sent = Frames { count, bytes };
+        tally.heard = self.of_lane(lane, at::HEARD);
+        if let told @ 1.. = self.of_lane(lane, at::TOLD) as usize % HEAD_LEN {
+            tally.untold = self.0[record(lane) as usize + at::RECEIPT..][told..HEAD_LEN].to_vec();
+        }
         if gone != bytes {
             // The other side has a part of a frame, so that the call must succeed.
             let len = u32::try_from(self.word(at::COUNT)).ok()?;
@@ -132,8 +139,11 @@ impl Snapshot {
         let Some(lane) = lane.filter(|_| spot == Spot::Called) else {
             return false;
         };
-        let reads = self.word(at::WAY) == at::TAKEN as u64;
-        let way = if reads { at::TAKEN } else { at::GONE };
+        let way = match self.word(at::WAY) as usize {
+            way @ (at::TAKEN | at::TOLD) => way,
+            _ => at::GONE,
+        };
+        let reads = way == at::TAKEN;
         let moved = self.of_lane(lane, way).wrapping_add(value.max(0) as u64);
         self.0[record(lane) as usize + way..][..8].copy_from_slice(&moved.to_le_bytes());
         let is_patient = self.of_lane(lane, at::FLAGS) & MSG_DONTWAIT == 0;
