@@ -34,7 +34,7 @@ struct Figure {
     curve: Vec<f64>,
 }
 
-const NAMES: [&str; 64] = [
+const NAMES: [&str; 65] = [
     "getppid",
     "read",
     "write",
@@ -91,6 +91,7 @@ const NAMES: [&str; 64] = [
     "jobs-perl",
     "jobs-true",
     "mospipe",
+    "pipeline",
     "mpi-openmpi",
     "mpi-mpich",
     "queue",
@@ -134,6 +135,7 @@ fn every_figure_is_taken_and_can_be_read() {
                     "away-configure",
                     "away-libraries",
                     "mospipe",
+                    "pipeline",
                     "mpi-openmpi",
                     "mpi-mpich",
                     "queue"

@@ -108,6 +108,7 @@ pub const FIGURES: &[(About, Measure)] = &[
     (about("jobs-perl", "tasks of 0.1 s by Perl's Parallel::ForkManager", BOTH, "/s", AtLeast(0.8)), jobs::measure),
     (about("jobs-true", "each of 10,000 times /bin/true below mosrun -b", "without -b", "ms", AtMost(1.05)), jobs::option),
     (about("mospipe", "three stages by mospipe on three nodes", "a shell's pipe", "MB/s", AtLeast(0.9)), jobs::pipeline),
+    (about("pipeline", "the same by a shell's pipes", "mospipe", "MB/s", AtLeast(1.0)), jobs::pipeline),
     (about("mpi-openmpi", "64 bytes there and back by Open MPI between two nodes", "natively by TCP", "us", AtMost(1.0)), jobs::mpi),
     (about("mpi-mpich", "the same by MPICH", "natively by TCP", "us", AtMost(1.0)), jobs::mpi),
     (about("queue", "each of 2,000 times true by mosrun -S4", "GNU parallel", "ms", AtMost(1.0)), jobs::queue),

@@ -169,13 +169,21 @@ pub fn pipeline(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     let work = Work::prepare("text", megabytes, "gzip -V")?;
     let [first, second, last] = STAGES;
     let spread = format!("mospipe -L -2 '{first}' -L -3 '{second}' -L -4 '{last}'");
+    let piped = format!("mosrun -L -2 {first} | mosrun -L -3 {second} | mosrun -L -4 {last}");
+    let nodes = || playground(&format!("{one}/{one}/{other}/{third}"), &[]);
     let mut pairs = Pairs::default();
     for turn in 1..=turns {
         progress(turn);
-        let nodes = playground(&format!("{one}/{one}/{other}/{third}"), &[]);
-        let ours = work.time(nodes, "", &spread)?;
-        let all = natively(&format!("{one},{other},{third}"));
-        pairs.add(1.0 / ours, 1.0 / work.time(all, "", &STAGES.join(" | "))?);
+        let by_mospipe = work.time(nodes(), "", &spread)?;
+        if about.name == "mospipe" {
+            let all = natively(&format!("{one},{other},{third}"));
+            pairs.add(
+                1.0 / by_mospipe,
+                1.0 / work.time(all, "", &STAGES.join(" | "))?,
+            );
+        } else {
+            pairs.add(1.0 / work.time(nodes(), "", &piped)?, 1.0 / by_mospipe);
+        }
     }
     Ok(anywhere(about, &pairs.scaled(f64::from(megabytes))))
 }

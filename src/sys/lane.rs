@@ -24,7 +24,7 @@ pub use record::{
 pub use snapshot::{Snapshot, Spot, Tally};
 
 /// Offset in the host's page of code of the code for lanes, which ends with that page.
-pub const CODE: u64 = 0x900;
+pub const CODE: u64 = 0x880;
 /// Offset from that page of the board, and bytes of that. It may have huge pages.
 pub const BOARD: u64 = HUGE;
 pub const BOARD_LEN: u64 = LOG.end;
@@ -135,6 +135,8 @@ global_asm!(
     most_parts = const libc::UIO_MAXIOV,
     most_count = const i32::MAX,
     readable = const libc::EPOLLIN,
+    writable_bit = const libc::POLLOUT.trailing_zeros(),
+    whole = const libc::PIPE_BUF,
     eagain = const libc::EAGAIN,
     dontwait = const libc::MSG_DONTWAIT,
     waitall = const libc::MSG_WAITALL,

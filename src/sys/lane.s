@@ -335,24 +335,39 @@ mos_lane_counted:
 1:  mov rcx, [rip + .Lboard + {entry}]
     lea rdx, [rip + .Lboard + {wait} + {entries}]
     mov rdx, [rdx + 8 * rcx]
-    mov rax, [rip + .Lboard + {result}]
-    add [rip + .Lboard + {result}], r8
     cmp qword ptr [rip + .Lboard + {rax}], {poll}
     je 1f
     test r8, r8
     jz .Llane_next
+    mov rax, [rip + .Lboard + {result}]
     lea rax, [rax + 2 * rax]
     mov rsi, [rip + .Lboard + {rsi}]
     mov dword ptr [rsi + 4 * rax], {readable}
     mov [rsi + 4 * rax + 4], rdx
-    jmp .Llane_next
+    jmp .Llane_found
+
+/* A poll may ask for room on a lane besides. If there is none, the host finds out more. */
 1:  mov rdi, [rip + .Lboard + {rdi}]
     lea rdi, [rdi + 8 * rcx]
     mov rax, [rdi]
     xor rax, rdx
-    shl rax, 16
+    test r9, r9
+    jz 1f
+    btr rax, 32 + {writable_bit}
+    jnc 1f
+    mov edx, [r9 + {sent}]
+    add rdx, {whole}
+    sub rdx, [r9 + {heard}]
+    cmp rdx, [r9 + {credit}]
+    jg .Llane_back
+    bts r8d, {writable_bit}
+1:  shl rax, 16
     jnz .Llane_back
     mov [rdi + 6], r8w
+    test r8, r8
+    jz .Llane_next
+.Llane_found:
+    inc qword ptr [rip + .Lboard + {result}]
 .Llane_next:
     inc qword ptr [rip + .Lboard + {entry}]
     mov rcx, [rip + .Lboard + {entry}]

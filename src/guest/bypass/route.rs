@@ -127,7 +127,7 @@ fn paddings(page: &[u8]) -> Vec<Range<usize>> {
     while at < page.len() {
         let len = PADDINGS
             .iter()
-            .find(|one| page[at..].starts_with(one))
+            .find(|one| page[at] == one[0] && page[at..].starts_with(one))
             .map(|one| one.len());
         // The longest are followed by short ones. What ends elsewhere only looks like padding.
         let aligns = |len: &usize| (at + len).is_multiple_of(8) || *len >= 10 && at % 16 + len < 16;

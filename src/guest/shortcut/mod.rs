@@ -28,8 +28,9 @@ use crate::wire::shortcut::{Key, Promise};
 /// How soon a call that waits looks again at what only home can tell.
 const SOON: Duration = Duration::from_millis(1);
 
-/// All that the code for lanes tells of a descriptor.
+/// All that the code for lanes tells of a descriptor; the second by `poll` only.
 const READABLE: u16 = 1;
+const WRITABLE: u16 = 4;
 
 /// What a program learns by a call.
 #[derive(Clone, Copy)]

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::{News, READABLE, SOON};
+use super::{News, READABLE, SOON, WRITABLE};
 use crate::guest::desk::shortcuts::Shortcut;
 use crate::guest::lanes::spin::Glance;
 use crate::guest::process::Guest;
@@ -66,12 +66,14 @@ impl Guest {
         wait.time.filter(Duration::is_zero)?;
         let mut desk = self.desk();
         let entry = |one: &Polled| {
-            let word = u64::from(one.fd as u32) | u64::from(one.wanted) << 32;
+            let word = |wanted| u64::from(one.fd as u32) | u64::from(wanted) << 32;
             let Some(key) = self.descriptors.shortcut(one.fd) else {
-                return (one.happened == 0).then_some((word, None));
+                return (one.happened == 0).then_some((word(one.wanted), None));
             };
             let fits = desk.shortcuts.get(key)?.may_be_spun_on();
-            (fits && one.wanted & (POLLIN | POLLOUT) == READABLE).then_some((word, Some(one.fd)))
+            let wanted = one.wanted & !WRITABLE;
+            (fits && wanted & (POLLIN | POLLOUT) == READABLE)
+                .then_some((word(wanted), Some(one.fd)))
         };
         let entries: Vec<_> = wait.polled.iter().map(entry).collect::<Option<_>>()?;
         let as_of = match entries.iter().all(|(_, fd)| fd.is_some()) {
