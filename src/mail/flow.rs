@@ -191,20 +191,27 @@ impl Flow {
         mut place: Range<u64>,
         log: impl Fn(Range<u64>) -> Option<Vec<u8>>,
     ) -> Result<(), Nonsense> {
-        const HEAD: u64 = REMARK_LEN as u64;
+        const PAGE: u64 = 4096;
         let length = |head: &[u8]| Some(Remark::decode(head.first_chunk()?)?.1);
         self.read += len;
         self.has_read(0);
         self.is_read_there(read.min(self.read_there + self.sent.len() as u64))?;
         // Most of a long stream has been read, and need not be fetched.
+        let (mut page, mut at) = (Vec::new(), 0);
         while self.read_there < read && !place.is_empty() {
-            let len = log(place.start..place.start + HEAD).and_then(|head| length(&head));
-            let len = len.ok_or(Nonsense)? as u64;
-            if self.read_there + len > read {
+            if at + REMARK_LEN > page.len() {
+                (page, at) = (
+                    log(place.start..place.end.min(place.start + PAGE)).ok_or(Nonsense)?,
+                    0,
+                );
+            }
+            let len = length(&page[at..]).ok_or(Nonsense)?;
+            if self.read_there + len as u64 > read {
                 break;
             }
-            self.read_there += len;
-            place.start = place.end.min(place.start + HEAD + len);
+            self.read_there += len as u64;
+            at += REMARK_LEN + len;
+            place.start = place.end.min(place.start + (REMARK_LEN + len) as u64);
         }
         let frames = log(place).ok_or(Nonsense)?;
         let mut rest = &frames[..];
