@@ -1,5 +1,7 @@
 //! What another host says: to a mailbox, and on the link of a shortcut.
 
+use std::io::Read;
+
 use mos::mail::MOST_BYTES;
 use mos::mail::carried::Carried;
 use mos::mail::flow::Flow;
@@ -84,7 +86,8 @@ fn no_remark_takes_more_memory_than_a_shortcut_has() {
     for _ in 0..300 {
         let mut flow = Flow::new(true, 100);
         flow.promise(what);
-        flow.write(b"some bytes");
+        flow.write(10, |place| (&b"some bytes"[..]).read_exact(place))
+            .unwrap();
         for remark in remarks.into_iter().flat_map(|remark| [remark; 20]) {
             let mut good = Vec::new();
             remark.encode(&mut good);
