@@ -24,7 +24,7 @@ pub use record::{
 pub use snapshot::{Snapshot, Spot, Tally};
 
 /// Offset in the host's page of code of the code for lanes, which ends with that page.
-pub const CODE: u64 = 0x880;
+pub const CODE: u64 = 0x780;
 /// Offset from that page of the board, and bytes of that. It may have huge pages.
 pub const BOARD: u64 = HUGE;
 pub const BOARD_LEN: u64 = LOG.end;
@@ -112,6 +112,9 @@ global_asm!(
     credit = const at::CREDIT,
     awaits = const at::AWAITS,
     told = const at::TOLD,
+    seen = const at::SEEN,
+    peeked = const at::PEEKED,
+    short_frame = const at::SHORT_FRAME,
     head_len = const HEAD_LEN,
     longest = const LONGEST,
     call_len = const CALL_LEN,
@@ -139,6 +142,7 @@ global_asm!(
     whole = const libc::PIPE_BUF,
     eagain = const libc::EAGAIN,
     dontwait = const libc::MSG_DONTWAIT,
+    peek = const libc::MSG_PEEK,
     waitall = const libc::MSG_WAITALL,
     nosignal = const libc::MSG_NOSIGNAL,
 );

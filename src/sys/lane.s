@@ -150,13 +150,15 @@ mos_lane_saved:
     ja .Llane_renew
     mov qword ptr [rip + .Lboard + {lacks}], 1
 
-/* The program may have had a part of the last frame, or all of it; a wait may have taken a head. */
+/* The program may have had a part of the last frame, or all of it, and that may still be in the socket; a wait may have taken a head. */
 .Llane_receive:
     mov qword ptr [rip + .Lboard + {way}], {taken}
     mov ecx, [r9 + {received}]
     mov r8, [r9 + {given}]
-    cmp r8, [r9 + {taken}]
-    jne .Llane_head
+    mov rdx, r8
+    sub rdx, [r9 + {taken}]
+    jb .Llane_head
+    jnz .Llane_behind
     sub r8, rcx
     jz 1f
     mov rcx, [r9 + {len_at}]
@@ -196,12 +198,67 @@ mos_lane_saved:
     mov edx, {head_len}
     mov r10d, {dontwait} | {nosignal}
     jmp .Llane_plain
+
+/* A wait peeks. If it sees a short frame whole, the read needs no call, and that frame is taken when the program has answered. */
 .Llane_listen:
-    lea rsi, [r9 + {head}]
+    mov rax, [r9 + {taken}]
+    inc rax
+    cmp rax, [r9 + {seen}]
+    je .Llane_seen
+    cmp qword ptr [rip + .Lboard + {looks}], 0
+    je .Llane_take_head
+    mov qword ptr [rip + .Lboard + {way}], {peeked}
+    mov edx, {short_frame}
+    mov r10d, {peek} | {dontwait}
+    jmp .Llane_into_head
+.Llane_peeked:
+    sub rax, {head_len}
+    jbe .Llane_take_head
+    mov rcx, [r9 + {head}]
+    cmp rcx, [r9 + {model}]
+    jne .Llane_take_head
+    mov rcx, [r9 + {len_at}]
+    mov rcx, [r9 + rcx + {head}]
+    dec rcx
+    cmp rcx, rax
+    jae .Llane_take_head
+    mov rax, [r9 + {taken}]
+    inc rax
+    mov [r9 + {seen}], rax
+.Llane_seen:
+    cmp qword ptr [rip + .Lboard + {looks}], 0
+    jne .Llane_ready
+    cmp qword ptr [rip + .Lboard + {lacks}], 0
+    jne .Llane_back
+    mov rcx, [r9 + {len_at}]
+    mov rdx, [r9 + rcx + {head}]
+    cmp rdx, [rip + .Lboard + {count}]
+    ja .Llane_take_head
+    mov [rip + .Lboard + {result}], rdx
+    mov rcx, [r9 + {head} + 16]
+    mov [r9 + {heard}], rcx
+    lea rax, [rax + rdx + {head_len} - 1]
+    lea rsi, [r9 + {head} + {head_len}]
+    add r9, {given}
+    jmp .Llane_scatter
+
+/* An event loop waits once more before it lets the program answer: that finds nothing. */
+.Llane_behind:
+    mov r10d, {dontwait}
+    mov rcx, [r9 + {seen}]
+    jrcxz .Llane_into_head
+    cmp qword ptr [rip + .Lboard + {looks}], 0
+    je .Llane_into_head
+    mov qword ptr [r9 + {seen}], 0
+    jmp .Llane_idle
+.Llane_take_head:
+    mov qword ptr [rip + .Lboard + {way}], {taken}
     mov edx, {head_len}
     mov r10, [r9 + {flags}]
     or r10, [rip + .Lboard + {looks}]
     or r10, {waitall}
+.Llane_into_head:
+    lea rsi, [r9 + {head}]
     jmp .Llane_take
 
 /* The host answers with a new record, if it has one. */
@@ -268,6 +325,8 @@ mos_lane_called:
     mov rcx, [rip + .Lboard + {way}]
     add [r9 + rcx], rax
 mos_lane_counted:
+    cmp rcx, {peeked}
+    je .Llane_peeked
     cmp rax, [rip + .Lboard + {asked}]
     jne .Llane_back
     cmp rcx, {told}
@@ -280,6 +339,8 @@ mos_lane_counted:
     jmp .Llane_note
 1:  mov rdx, rax
     mov rax, [r9 + {taken}]
+    cmp rax, [r9 + {given}]
+    je .Llane_receive
     mov ecx, [r9 + {received}]
     add rcx, {head_len}
     cmp rax, rcx
@@ -287,6 +348,7 @@ mos_lane_counted:
     add r9, {given}
     cmp qword ptr [rip + .Lboard + {rax}], {readv}
     jne .Llane_note
+.Llane_scatter:
     mov r10, [rip + .Lboard + {parts}]
 1:  mov rdi, [r10]
     mov rcx, [r10 + 8]
@@ -323,10 +385,8 @@ mos_lane_counted:
 .Llane_nothing:
     cmp rax, -{eagain}
     jne .Llane_back
-    cmp qword ptr [rip + .Lboard + {way}], {taken}
+    cmp qword ptr [rip + .Lboard + {way}], {peeked}
     jne .Llane_back
-    cmp qword ptr [rip + .Lboard + {looks}], 0
-    je .Llane_back
 .Llane_idle:
     xor r8d, r8d
     jmp 1f

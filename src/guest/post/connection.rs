@@ -88,7 +88,13 @@ impl Connection {
         let reads_on = closed.reads_on && self.lane == Usage::Now { reads: true };
         let rest = if reads_on { LOOK } else { Duration::ZERO };
         self.lane = Usage::Soon(Instant::now() + rest);
-        if self.stream.set_nonblocking(true).is_err() || closed.is_broken {
+        let mut had = vec![0; closed.tally.left_behind];
+        let is_own = self.stream.set_nonblocking(true);
+        if is_own
+            .and_then(|()| (&*self.stream).read_exact(&mut had))
+            .is_err()
+            || closed.is_broken
+        {
             // What the socket has still arrives, and nothing behind it.
             (self.lane, _) = (Usage::Broken, self.stream.shutdown(Shutdown::Write));
         }

@@ -5,6 +5,8 @@ use crate::sys::abi;
 pub const HEAD_LEN: usize = 32;
 /// A frame of so many bytes is not copied to the socket, which takes the pages of the log.
 pub const LONG_FRAME: u64 = 16 << 10;
+/// A wait looks at so many bytes, and keeps a frame that has no more.
+pub const SHORT_FRAME: usize = 1024;
 /// A longer text is left to the host, so that no count can overflow.
 pub const LONGEST: u64 = 16 << 20;
 
@@ -19,7 +21,7 @@ pub const R10: usize = 48;
 pub const CALL: usize = 56;
 /// What that call is to return.
 pub const RESULT: usize = 64;
-/// Of the call that the code makes: [`GONE`], [`TAKEN`] or [`TOLD`], for how many bytes it asks, and from where in the log.
+/// Of the call that the code makes: [`GONE`], [`TAKEN`], [`TOLD`] or [`PEEKED`], for how many bytes it asks, and from where in the log.
 pub const WAY: usize = 72;
 pub const ASKED: usize = 80;
 pub const OFFSET: usize = 88;
@@ -37,9 +39,9 @@ pub const WAITS: usize = 144;
 pub const LACKS: usize = 152;
 const RECORDS: usize = 192;
 /// The wait that the program may make; then room for what is received in parts.
-pub const WAIT: usize = 5120;
-pub const STAGING: usize = 8192;
-pub const STAGING_LEN: usize = 120 << 10;
+pub const WAIT: usize = 24 << 10;
+pub const STAGING: usize = 28 << 10;
+pub const STAGING_LEN: usize = 100 << 10;
 
 /// Offsets in the wait, behind the number of its call.
 pub const LIST: usize = 8;
@@ -65,14 +67,13 @@ pub const GONE: usize = 104;
 pub const RECEIVED: usize = 112;
 pub const GIVEN: usize = 120;
 pub const TAKEN: usize = 128;
-/// The length and the third word of the last of the [`RECEIVED`], and the head of the one behind it.
+/// The length and the third word of the last of the [`RECEIVED`].
 pub const LAST_LEN: usize = 136;
 pub const LAST_NOTE: usize = 144;
 /// A descriptor by which the guest has the socket.
 pub const FD: usize = 152;
-pub const HEAD: usize = 160;
 /// Of a [`Window`], in its order; the first word is 0 if there is none. Texts may have as many bytes as [`HEARD`] and [`CREDIT`] together.
-pub const RECEIPT: usize = HEAD + HEAD_LEN;
+pub const RECEIPT: usize = 160;
 pub const READ_BEFORE: usize = RECEIPT + HEAD_LEN;
 pub const EVERY: usize = READ_BEFORE + 8;
 pub const HEARD: usize = EVERY + 8;
@@ -80,7 +81,12 @@ pub const CREDIT: usize = HEARD + 8;
 pub const AWAITS: usize = CREDIT + 8;
 /// Bytes of receipts that the socket has taken.
 pub const TOLD: usize = AWAITS + 8;
-const RECORD_LEN: usize = TOLD + 8;
+/// Bytes that waits have looked at; and one more than [`TAKEN`] was when one has last seen a frame whole.
+pub const PEEKED: usize = TOLD + 8;
+pub const SEEN: usize = PEEKED + 8;
+/// The head of the frame behind the [`RECEIVED`], and its text if that was seen.
+pub const HEAD: usize = SEEN + 8;
+const RECORD_LEN: usize = HEAD + SHORT_FRAME;
 const _: () = assert!(WAIT + ENTRY_RECORDS + 8 * MOST_ENTRIES <= STAGING);
 
 /// Offset in the board of the record of a lane, and of the end of those before it.

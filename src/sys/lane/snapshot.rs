@@ -36,6 +36,8 @@ pub struct Tally {
     /// What must be in front of what the socket has: a head or a part of one, then so many bytes that the guest has at this address.
     pub head: Vec<u8>,
     pub taken: (u64, usize),
+    /// What the socket still has of the last frame that the program has had.
+    pub left_behind: usize,
     /// How much the other end is known to have read, and what the last receipt for that end lacks.
     pub heard: u64,
     pub untold: Vec<u8>,
@@ -102,6 +104,7 @@ impl Snapshot {
             text: before.text() + had.min(LONGEST),
             last: (before.count > 0).then(|| (word(at::LAST_LEN), word(at::LAST_NOTE))),
             head: self.0[record(lane) as usize + at::HEAD..][..taken.min(HEAD) as usize].to_vec(),
+            left_behind: given.saturating_sub(taken) as usize,
             taken: (self.word(at::TEXT), unread as usize),
             ..Tally::default()
         };
@@ -113,7 +116,8 @@ impl Snapshot {
             let place = tally.head.get_mut(terms.len_at..terms.len_at + 8)?;
             place.copy_from_slice(&len.checked_sub(had)?.to_le_bytes());
         }
-        (tally.frames <= terms.receives.count.into() && unread <= LONGEST).then_some(tally)
+        let fits = unread <= LONGEST && tally.left_behind <= at::SHORT_FRAME;
+        (fits && tally.frames <= terms.receives.count.into()).then_some(tally)
     }
 
     /// Puts a thread that has stopped at a spot where it would be without a lane: in front of its call, in it, or behind it. What it has not noted yet
@@ -140,7 +144,7 @@ impl Snapshot {
             return false;
         };
         let way = match self.word(at::WAY) as usize {
-            way @ (at::TAKEN | at::TOLD) => way,
+            way @ (at::TAKEN | at::TOLD | at::PEEKED) => way,
             _ => at::GONE,
         };
         let reads = way == at::TAKEN;

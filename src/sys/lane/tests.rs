@@ -331,6 +331,7 @@ fn a_wait_finds_a_text_and_takes_its_head_at_most() {
                 );
                 let read = trial.call((abi::SYS_READ, 9, 0), &terms, usize::MAX);
                 assert_eq!((read.result, trial.text(5)), (Some(5), b"hello".to_vec()));
+                assert_eq!(read.tally.left_behind, drained(&trial.own).len());
                 break;
             }
             assert_eq!([tally.head, drained(&trial.own)].concat(), come);
@@ -344,6 +345,54 @@ fn a_wait_finds_a_text_and_takes_its_head_at_most() {
             args[at + usize::from(at > 0 && nr != abi::SYS_POLL)] = other;
             trial.open(&terms);
             assert_eq!(waits(&trial, args, usize::MAX).result, None);
+        }
+    }
+}
+
+/// A short frame, one that is read in two parts, and a long one; waits and reads take turns.
+#[test]
+fn what_a_wait_has_seen_is_known_at_each_instruction() {
+    let (mut trial, mut terms) = (Trial::new(), terms(Carriage::Socket));
+    terms.receives.count = 9;
+    let all: Vec<u8> = (0..1100).map(|at| at as u8).collect();
+    let frame = |text: &[u8]| [&head(2, 1, text.len())[..], text].concat();
+    let come = [&all[..5], &all[5..20], &all[20..]].map(frame).concat();
+    let described = wait(abi::SYS_EPOLL_WAIT, 7, &[(1, STUB + BOARD + record(0))]).unwrap();
+    trial.board.write_all_at(&described, WAIT as u64).unwrap();
+    for before in 0..8 {
+        for steps in 0.. {
+            trial.other.write_all(&come).unwrap();
+            trial.open(&terms);
+            let mut had = Vec::new();
+            let mut turn = |turn: usize, steps| {
+                if turn == 2 {
+                    let next = trial.make(abi::SYS_EPOLL_WAIT, [7, TEXT, 1, 0], &terms, usize::MAX);
+                    assert_eq!(next.result, Some(0));
+                }
+                if turn.is_multiple_of(2) {
+                    let outcome = trial.make(abi::SYS_EPOLL_WAIT, [7, TEXT, 1, 0], &terms, steps);
+                    assert_ne!(outcome.result, Some(0));
+                    return outcome;
+                }
+                let outcome = trial.call((abi::SYS_READV, 9, 0), &terms, steps);
+                had.extend(trial.text(outcome.result.unwrap_or(0) as usize));
+                outcome
+            };
+            (0..before).for_each(|at| assert!(turn(at, usize::MAX).result.is_some()));
+            let Outcome { spot, tally, .. } = turn(before, steps);
+            let (at, len) = tally.taken;
+            let taken = mem::read_vec(trial.child.pid(), at, len).unwrap_or_default();
+            let rest = [
+                tally.head,
+                taken,
+                drained(&trial.own).split_off(tally.left_behind),
+            ];
+            assert!([&had[..], &texts(&rest.concat())].concat() == all);
+            assert_eq!(tally.text, had.len() as u64);
+            if spot == Spot::Outside {
+                assert_eq!(tally.left_behind > 0, before == 1);
+                break;
+            }
         }
     }
 }
