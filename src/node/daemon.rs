@@ -4,12 +4,19 @@ use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Seek, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::time::{Duration, Instant};
 
 use mio::net::UnixListener;
 
 use crate::config::Paths;
+use crate::sys::abi;
+use crate::sys::procfs::{self, ProcStatus};
+use crate::sys::tracked;
 use crate::sys::unix::{self, Fork};
 use crate::wire::client::with_short_path;
+
+/// A process that was killed may hang in the kernel for good.
+const ENDS_WITHIN: Duration = Duration::from_secs(10);
 
 /// Held by the only mosd of a root.
 pub struct Lock {
@@ -53,12 +60,13 @@ pub fn lock(paths: &Paths) -> Result<Lock, String> {
         .truncate(false)
         .open(&path)
         .map_err(|error| cannot(&format!("write {}", path.display()), error))?;
+    if let Ok(pid) = holder(&mut file).parse() {
+        await_end_if_killed(pid);
+    }
     if !unix::try_lock(&file).map_err(|error| cannot(&format!("lock {}", path.display()), error))? {
-        let mut pid = String::new();
-        let _ = file.read_to_string(&mut pid);
         return Err(format!(
             "mosd runs already here (pid {}, {} is locked)",
-            pid.trim(),
+            holder(&mut file),
             path.display()
         ));
     }
@@ -67,6 +75,23 @@ pub fn lock(paths: &Paths) -> Result<Lock, String> {
     lock.note_pid()
         .map_err(|error| cannot(&format!("write {}", path.display()), error))?;
     Ok(lock)
+}
+
+/// The number that the last mosd has noted; it may have noted none yet.
+fn holder(file: &mut File) -> String {
+    let mut pid = String::new();
+    let _ = file.rewind().and_then(|()| file.read_to_string(&mut pid));
+    pid.trim().to_owned()
+}
+
+/// Who kills a mosd and starts the next one at once is ahead of the kernel, which has yet to take its lock and its ports away.
+fn await_end_if_killed(pid: i32) {
+    let is_killed = |status: ProcStatus| status.shared_pending & abi::bit(abi::SIGKILL) != 0;
+    let until = Instant::now() + ENDS_WITHIN;
+    while procfs::status(pid).is_ok_and(is_killed) && tracked::alive(pid) && Instant::now() < until
+    {
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }
 
 fn hint(error: &io::Error) -> &'static str {
@@ -166,5 +191,31 @@ impl Report {
     /// It does not: the starter says why.
     pub fn failed(mut self, why: &str) {
         let _ = writeln!(self.pipe, "{}", why.replace('\n', " "));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sys::{process, trial};
+
+    #[test]
+    fn the_next_mosd_waits_for_one_that_was_just_killed() {
+        let root = std::env::temp_dir().join(format!("mos-lock-{}", process::pid()));
+        let paths = Paths::under(&root);
+        let first = trial::child(|| {
+            // The kernel frees memory before it closes files.
+            let _held = (std::hint::black_box(vec![1u8; 64 << 20]), lock(&paths));
+            loop {
+                process::pause();
+            }
+        });
+        while std::fs::read_to_string(paths.lock()).ok() != Some(format!("{first}\n")) {
+            std::thread::yield_now();
+        }
+        assert!(lock(&paths).is_err_and(|why| why.contains(&format!("pid {first},"))));
+        process::kill(first, abi::SIGKILL).unwrap();
+        assert_eq!(lock(&paths).map(|lock| lock.former), Ok(true));
+        std::fs::remove_dir_all(root).unwrap();
     }
 }
