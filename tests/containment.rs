@@ -180,6 +180,12 @@ fn a_shortcut_outlives_a_cut_cable_and_daemons() {
 }
 
 #[test]
+fn a_shortcut_between_two_homes_needs_no_cable_between_them() {
+    let text = run_in("two_networks", "connections", "counter", 300);
+    assert_eq!(text, "all has arrived\n");
+}
+
+#[test]
 fn what_is_scarce_stops_no_program() {
     let text = run("scarce", "counter", 300);
     assert_eq!(
