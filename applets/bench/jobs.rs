@@ -165,7 +165,8 @@ pub fn pipeline(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     const STAGES: [&str; 3] = ["gzip -dc text.gz", "gzip -3", "md5sum"];
     let [one, other] = two_cpus(lab)?;
     let third = affinity::allowed()?.get(2).copied().unwrap_or(one);
-    let (_, megabytes, turns) = extent(lab, 100);
+    // Four nodes that are new and share two CPUs need a tenth of a second to start the stages.
+    let (megabytes, turns) = if lab.quick() { (1, 1) } else { (400, 7) };
     let work = Work::prepare("text", megabytes, "gzip -V")?;
     let [first, second, last] = STAGES;
     let spread = format!("mospipe -L -2 '{first}' -L -3 '{second}' -L -4 '{last}'");

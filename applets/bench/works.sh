@@ -130,7 +130,7 @@ prepare_configure() {
 }
 configure() { ./configure; }
 
-prepare_text() { seq -f 'number %.0f of many' 9999999 | head -c "$1"000000 | gzip -1 >text.gz; }
+prepare_text() { seq -f 'number %.0f of many' 99999999 | head -c "$1"000000 | gzip -1 >text.gz; }
 
 # `mpi LIBRARY ARGUMENT...` runs mpi.c, which talks by TCP and shares no memory.
 mpi() {
