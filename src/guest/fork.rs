@@ -54,7 +54,7 @@ struct Newborn {
     regs: Regs,
     home: HomeId,
     deputy: Deputy,
-    /// Descriptors of its parent's channels.
+    /// Descriptors of the channels of its parent's other threads, and of that one's mailbox.
     foreign: Vec<Question>,
     /// All that need not be asked of anybody.
     make: Box<dyn FnOnce(Arc<Mutex<Desk>>, Deputy) -> Guest + Send>,
@@ -142,8 +142,6 @@ impl Guest {
         self.keeps_programs(t)?;
         self.descriptors.share_all();
         self.weight.calls += WEIGHS;
-        // What is caught from now on is the parent's, or the child's.
-        self.set_home_mask(t, !0)?;
         let request = Request {
             flags: PROGRAM | FORK,
             nr: abi::SYS_CLONE,
@@ -152,9 +150,7 @@ impl Guest {
             ..Request::default()
         };
         let deputy = &mut self.threads[t].deputy;
-        let made = checked(deputy.rpc(&request, &[])?.0);
-        deputy.call(abi::SYS_CLOSE, [fd, 0, 0, 0, 0, 0])?;
-        let result = match made {
+        let result = match checked(deputy.rpc(&request, &[])?.0) {
             Ok(number) => {
                 let deputy = Deputy::new(channel, self.meta.program.stub, fd as i32);
                 self.child(t, asked, deputy, number as i32)?
@@ -260,7 +256,8 @@ impl Guest {
             args: [thread.deputy.channel_fd as u64, 0, 0, 0, 0, 0],
             at: None,
         };
-        let channels = self.threads.iter().map(closed);
+        let others = self.threads.iter().enumerate().filter(|(at, _)| *at != t);
+        let channels = others.map(|(_, thread)| closed(thread));
         let foreign = channels.chain(self.closes_mailbox()).collect();
         let borrows = asked.flags & CLONE_VFORK != 0;
         let lender = borrows.then(|| Arc::clone(&self.inbox));
@@ -287,6 +284,12 @@ impl Guest {
         let post = self.post.inherited();
         let descriptors = self.descriptors_of_child(deputy.channel_fd);
         let trail = machine.trails.begin_child(&meta.program.comm);
+        let home_mask = self.threads[t].home_mask;
+        let thread = move |deputy| {
+            let mut thread = Thread::arrived(&image, tid, deputy);
+            thread.home_mask = home_mask;
+            thread
+        };
         let make = move |desk, deputy: Deputy| Guest {
             journey,
             reached_at,
@@ -302,7 +305,7 @@ impl Guest {
                 desk,
                 meta,
                 group: tid,
-                threads: vec![Thread::arrived(&image, tid, deputy)],
+                threads: vec![thread(deputy)],
                 marked,
                 numbered,
                 ahead,
@@ -371,7 +374,9 @@ impl Newborn {
         let desk = Arc::new(Mutex::new(desk));
         let deputy = self.deputy;
         let mut deputy = deputy.attended(Arc::<Mutex<Desk>>::clone(&desk))?;
-        deputy.ask(&self.foreign)?;
+        if !self.foreign.is_empty() {
+            deputy.ask(&self.foreign)?;
+        }
         let guest = (self.make)(desk, deputy);
         let waits = loop {
             match guest.machine.next_of(&guest.inbox, self.tid)? {

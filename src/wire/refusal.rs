@@ -74,8 +74,6 @@ impl From<io::Error> for Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::codec::{decode_from, encode, encode_for};
-    use crate::wire::release::Release;
 
     #[test]
     fn it_keeps_its_kind_inside_an_error() {
@@ -84,17 +82,6 @@ mod tests {
         assert_eq!(
             Refusal::from(io::Error::other("no")),
             Refusal::lasting("no")
-        );
-    }
-
-    #[test]
-    fn the_release_before_has_the_words_alone() {
-        let mut bytes = Vec::new();
-        encode_for(Release::Before, &Refusal::passing("busy"), &mut bytes);
-        assert_eq!(bytes, encode("busy"));
-        assert_eq!(
-            decode_from(Release::Before, &bytes),
-            Ok(Refusal::lasting("busy"))
         );
     }
 }

@@ -10,14 +10,9 @@ pub const SILENT: u32 = 23;
 
 /// What the release before lacks: how many of the last fields of each struct. Whoever raises `VERSION` begins this list anew; fields that
 /// are added have a default (`#[serde(default)]`).
-const NEW_FIELDS: [(&str, usize); 7] = [
-    ("Forecast", 3),
-    ("NodeInfo", 1),
-    ("ProcInfo", 3),
-    ("Refusal", 1),
-    ("Report", 4),
-    ("Unreached", 1),
-    ("Weighed", 1),
+const NEW_FIELDS: &[(&str, usize)] = &[
+    #[cfg(test)]
+    ("Grown", 1),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -93,7 +93,7 @@ pub const LISTED_LEN: usize = 96;
 pub const SET_MASK: u64 = 256;
 /// The call is a `clone` of a thread with a stack of its own, on which the address of the entry of its own stub lies.
 pub const THREAD: u64 = 1024;
-/// The call is a `clone` of a process, made while all signals are blocked: it serves the channel whose descriptor is in the request's `mask`.
+/// The call is a `clone` of a process. That serves the channel whose descriptor is in the request's `mask`, which its parent closes, also if the call fails.
 pub const FORK: u64 = 32768;
 /// No system call: close the channel and end this thread with status `args[0]`.
 pub const END_THREAD: u64 = 2048;

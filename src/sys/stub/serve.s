@@ -78,7 +78,7 @@ mos_stub_plain_end:
     cmp qword ptr [r15 + {rollback}], 0
     jne .Lstub_commit
 .Lstub_committed:
-    test r12d, {no_call} | {set_mask} | {get_actions} | {set_actions} | {end_thread} | {settle} | {list}
+    test r12d, {no_call} | {set_mask} | {get_actions} | {set_actions} | {end_thread} | {settle} | {list} | {fork}
     jnz .Lstub_special
 .Lstub_load:
     mov rdi, [rbx + 16]
@@ -178,6 +178,8 @@ mos_stub_plain_end:
 .Lstub_special:
     test r12d, {end_thread}
     jnz .Lstub_end_thread
+    test r12d, {fork}
+    jnz .Lstub_fork
     test r12d, {settle}
     jz 1f
     mov rcx, [r15 + {decision}]
@@ -228,6 +230,8 @@ mos_stub_plain_end:
 
 /* After a call with THREAD, FORK or SET_MASK. */
 .Lstub_after:
+    test r12d, {fork}
+    jnz .Lstub_forked
     test rax, rax
     jnz .Lstub_answer
     test r12d, {thread}
@@ -235,16 +239,39 @@ mos_stub_plain_end:
 /* The new thread: on its stack it has the entry of its own stub. */
     ret
 2:  mov rcx, [rbx + 104]
-    test r12d, {fork}
-    jz 3f
-/* The new process: its parent goes on by the old channel, and by what it has caught. */
-    mov [r15 + {channel}], ecx
+    mov [r15 + {mask}], rcx
+    jmp .Lstub_answer
+
+/* No signal is caught until the child has emptied its queue: what is in there is the parent's. The mask is on the stack meanwhile. */
+.Lstub_fork:
+    push rax
+    mov edi, {sig_setmask}
+    lea rsi, [rip + .Lstub_all]
+    mov rdx, rsp
+    mov r10d, 8
+    mov eax, {rt_sigprocmask}
+    syscall
+    jmp .Lstub_load
+
+/* Each closes the other's channel. */
+.Lstub_forked:
+    push rax
+    mov edi, [rbx + 104]
+    test rax, rax
+    jnz 1f
+    xchg edi, [r15 + {channel}]
     mov ecx, [r15 + {tail}]
     mov [r15 + {head}], ecx
     mov [r15 + {kept}], ecx
-    jmp .Lstub_receive
-3:  mov [r15 + {mask}], rcx
-    jmp .Lstub_answer
+1:  mov eax, {close}
+    syscall
+    lea rsi, [rsp + 8]
+    call .Lstub_set_mask
+    pop rax
+    pop rcx
+    test rax, rax
+    jnz .Lstub_answer
+    jmp .Lstub_idle
 
 /* The thread ends, and its channel with it. */
 .Lstub_end_thread:
