@@ -40,7 +40,9 @@ impl Guest {
 
     /// The guest is no longer here.
     pub fn tell_left(&mut self) {
-        if self.desk().is_quiet() && self.cpu_away() - self.cpu_told < TRIFLE {
+        // One that sends needs another host, and its warden looks rarely.
+        let is_trifle = self.post.is_empty() && self.cpu_away() - self.cpu_told < TRIFLE;
+        if self.desk().is_quiet() && is_trifle {
             return;
         }
         let used = |thread: &Thread| (thread.home_tid, thread.cpu_away());

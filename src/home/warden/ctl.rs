@@ -198,6 +198,7 @@ impl Warden {
         if self.may_be_elsewhere(pid, ctl) {
             return;
         }
+        self.post.looks_soon();
         self.ledger.used_by_threads(pid, threads);
         self.set_away(pid, false);
         let proc = self.procs.get(&pid);
@@ -261,6 +262,7 @@ impl Warden {
         proc.ctl = None;
         proc.halted = false;
         proc.onlookers.let_go();
+        self.post.looks_soon();
         self.start_asked(pid);
     }
 

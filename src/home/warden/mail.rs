@@ -20,8 +20,6 @@ use crate::wire::ctl::{MAIL_FILL, MAIL_PLUG, ToHost};
 use crate::wire::frame::write_frame;
 use crate::wire::mail::{Address, Lead, Plug, Sender, Stream};
 
-/// How often processes are looked for that need a host.
-const LOOK: Duration = Duration::from_millis(20);
 /// A program that sends by other descriptors than 0 to 2 may have inherited them and never use them: it gets a host if it runs for so long.
 const LASTS: Duration = Duration::from_millis(200);
 /// The first descriptor that is not a standard one.
@@ -85,7 +83,7 @@ impl Warden {
         let (pipe, inode) = plug::make(bytes)?;
         let fd = self.listener.add_fd(notification.id, pipe.as_fd())?;
         self.post.plugs.insert(inode, what);
-        self.post.look_at = Some(Instant::now() + LOOK);
+        self.post.looks_soon();
         if mode != 1 {
             self.to_mosd(&ToMosd::Mailbox { pid });
         }
@@ -148,6 +146,7 @@ impl Warden {
             from,
             told: None,
         });
+        self.post.looks_soon();
         self.deliver(pid);
     }
 
@@ -211,11 +210,13 @@ impl Warden {
         }
         let begun = Instant::now();
         self.refresh();
-        let mut used = Vec::new();
+        let (mut used, mut all_have_hosts) = (Vec::new(), true);
         let pids: Vec<i32> = self.procs.keys().copied().collect();
         for pid in pids {
             let plugs = self.plugs_of(pid);
             used.extend(plugs.iter().map(|(_, inode)| *inode));
+            let is_away = |proc: &Proc| proc.place != Place::Home && proc.ctl.is_some();
+            all_have_hosts &= plugs.is_empty() || self.procs.get(&pid).is_some_and(is_away);
             if self.needs_host(pid, &plugs, now) {
                 self.order(pid, Moving::new(None, Target::Hosted));
             }
@@ -225,7 +226,8 @@ impl Warden {
         let gone: Vec<i32> = self.post.letters.iter().map(|letter| letter.pid).collect();
         gone.into_iter().for_each(|pid| self.deliver(pid));
         let goes_on = !self.post.plugs.is_empty() || !self.post.letters.is_empty();
-        self.post.look_at = goes_on.then(|| next_look(begun, LOOK));
+        let period = self.post.period(all_have_hosts);
+        self.post.look_at = goes_on.then(|| next_look(begun, period));
     }
 
     /// Descriptors of a process that stand for its messages, and their inodes.
