@@ -253,16 +253,16 @@ mos_stub_plain_end:
     syscall
     jmp .Lstub_load
 
-/* Each closes the other's channel. */
+/* Each closes the other's channel. The child's signals count from zero, as its owner takes them to. */
 .Lstub_forked:
     push rax
     mov edi, [rbx + 104]
     test rax, rax
     jnz 1f
     xchg edi, [r15 + {channel}]
-    mov ecx, [r15 + {tail}]
-    mov [r15 + {head}], ecx
-    mov [r15 + {kept}], ecx
+    mov [r15 + {tail}], eax
+    mov [r15 + {head}], eax
+    mov [r15 + {kept}], eax
 1:  mov eax, {close}
     syscall
     lea rsi, [rsp + 8]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::child::{BASE, Child, start, wait};
+use super::child::{BASE, Child, FD, SPARE, start, wait};
 use super::*;
 use crate::sys::procfs;
 
@@ -378,4 +378,49 @@ fn a_signal_before_a_blocking_call_never_waits_for_it() {
         }
     }
     assert_eq!(child.end(), libc::SIGKILL);
+}
+
+/// Either goes on with the mask, its own channel alone, and its own count of signals.
+#[test]
+fn a_fork_is_one_request() {
+    let mut parent = start();
+    let_in(&mut parent, 1 << (libc::SIGCHLD - 1));
+    kill(parent.pid, libc::SIGUSR1);
+    take(&mut parent, libc::SIGUSR1);
+    let fork = Request {
+        flags: PROGRAM | FORK,
+        nr: libc::SYS_clone as u64,
+        args: [libc::SIGCHLD as u64, 0, 0, 0, 0, 0],
+        mask: SPARE as u64,
+        ..Request::default()
+    };
+    let mut child = Child {
+        pid: parent.ask(&fork, &[]).0 as i32,
+        stream: parent.spare.take().unwrap(),
+        stderr: None,
+        spare: None,
+    };
+    for (one, other, signals) in [(&mut parent, SPARE, 2), (&mut child, FD, 1)] {
+        kill(one.pid, libc::SIGUSR2);
+        take(one, libc::SIGUSR2);
+        let close = Request {
+            nr: libc::SYS_close as u64,
+            args: [other as u64, 0, 0, 0, 0, 0],
+            ..Request::default()
+        };
+        one.send(&close, &[]);
+        let (answer, _) = one.frame();
+        assert_eq!(
+            (-answer.value as i32, answer.signals),
+            (libc::EBADF, signals)
+        );
+        assert_eq!(
+            procfs::status(one.pid).unwrap().blocked,
+            1 << (libc::SIGCHLD - 1)
+        );
+    }
+    let waits = [child.pid as u64, 0, 0, 0, 0, 0];
+    drop(child);
+    assert_eq!(parent.call(libc::SYS_wait4, waits), waits[0] as i64);
+    assert_eq!(parent.end(), libc::SIGKILL);
 }
