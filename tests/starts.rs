@@ -445,3 +445,12 @@ fn a_node_that_dies_takes_only_its_compilers_from_make() {
         "#,
     );
 }
+
+#[test]
+fn few_descriptors_are_enough() {
+    let script = r#"
+        said=$(ulimit -n 32; mosrun -L -2 sh -c '/bin/echo there' 2>&1)
+        [ "$said" = there ] || fail "$said"
+        "#;
+    scripts::playground(2, script);
+}

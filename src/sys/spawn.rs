@@ -15,9 +15,10 @@ pub fn pass_fds(command: &mut Command, fds: Vec<OwnedFd>) {
     let hook = move || {
         // First out of the way of their new numbers, then there; `dup2` clears close-on-exec.
         let mut safe: [RawFd; 8] = [-1; 8];
+        let least = 3 + safe.len() as RawFd;
         for (slot, fd) in safe.iter_mut().zip(&fds) {
             // SAFETY: takes no pointers.
-            *slot = check(unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 32) })?;
+            *slot = check(unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, least) })?;
         }
         for (number, &fd) in (3..).zip(safe.iter().take(fds.len())) {
             // SAFETY: takes no pointers; runs in the child, where nobody uses the old descriptor of that number any more.
