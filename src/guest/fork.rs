@@ -54,7 +54,9 @@ struct Newborn {
     regs: Regs,
     home: HomeId,
     deputy: Deputy,
-    /// Descriptors of the channels of its parent's other threads, and of that one's mailbox.
+    /// The signals that this blocks, as its parent's did.
+    home_mask: u64,
+    /// What it is to close first.
     foreign: Vec<Question>,
     /// All that need not be asked of anybody.
     make: Box<dyn FnOnce(Arc<Mutex<Desk>>, Deputy) -> Guest + Send>,
@@ -235,6 +237,18 @@ impl Guest {
         descriptors
     }
 
+    /// Calls by which a child of thread `t` closes the channels of the other threads, and the mailbox.
+    fn foreign_to_child(&self, t: usize) -> Vec<Question> {
+        let close = |fd: i32| Question {
+            nr: abi::SYS_CLOSE,
+            args: [fd as u64, 0, 0, 0, 0, 0],
+            at: None,
+        };
+        let others = self.threads.iter().enumerate().filter(|(at, _)| *at != t);
+        let channels = others.map(|(_, thread)| thread.deputy.channel_fd);
+        channels.chain(self.mailboxes()).map(close).collect()
+    }
+
     /// Registers with which a new process makes a call in which it waits for its host.
     pub fn waiting(&self, regs: &Regs) -> Regs {
         regs.with_call(gadget(self.meta.program.stub), WAITS, [0; 6])
@@ -251,14 +265,6 @@ impl Guest {
         fault::point("fork.here")?;
         let (image, meta) = self.inheritance(t, asked, number);
         let home = meta.seat.home.clone();
-        let closed = |thread: &Thread| Question {
-            nr: abi::SYS_CLOSE,
-            args: [thread.deputy.channel_fd as u64, 0, 0, 0, 0, 0],
-            at: None,
-        };
-        let others = self.threads.iter().enumerate().filter(|(at, _)| *at != t);
-        let channels = others.map(|(_, thread)| closed(thread));
-        let foreign = channels.chain(self.closes_mailbox()).collect();
         let borrows = asked.flags & CLONE_VFORK != 0;
         let lender = borrows.then(|| Arc::clone(&self.inbox));
         // Its time is not to be told to its parent.
@@ -284,12 +290,6 @@ impl Guest {
         let post = self.post.inherited();
         let descriptors = self.descriptors_of_child(deputy.channel_fd);
         let trail = machine.trails.begin_child(&meta.program.comm);
-        let home_mask = self.threads[t].home_mask;
-        let thread = move |deputy| {
-            let mut thread = Thread::arrived(&image, tid, deputy);
-            thread.home_mask = home_mask;
-            thread
-        };
         let make = move |desk, deputy: Deputy| Guest {
             journey,
             reached_at,
@@ -305,7 +305,7 @@ impl Guest {
                 desk,
                 meta,
                 group: tid,
-                threads: vec![thread(deputy)],
+                threads: vec![Thread::arrived(&image, tid, deputy)],
                 marked,
                 numbered,
                 ahead,
@@ -323,7 +323,8 @@ impl Guest {
             regs,
             home,
             deputy,
-            foreign,
+            home_mask: self.threads[t].home_mask,
+            foreign: self.foreign_to_child(t),
             make: Box::new(make),
             lender: lends,
         })
@@ -377,7 +378,8 @@ impl Newborn {
         if !self.foreign.is_empty() {
             deputy.ask(&self.foreign)?;
         }
-        let guest = (self.make)(desk, deputy);
+        let mut guest = (self.make)(desk, deputy);
+        guest.threads[0].home_mask = self.home_mask;
         let waits = loop {
             match guest.machine.next_of(&guest.inbox, self.tid)? {
                 Some(waits) => break waits,

@@ -31,7 +31,7 @@ impl Guest {
     }
 
     /// Those of its mailbox.
-    pub(super) fn mailboxes(&self) -> impl Iterator<Item = i32> {
+    pub fn mailboxes(&self) -> impl Iterator<Item = i32> {
         let all = self.descriptors.plugs().map(|(fd, _)| fd);
         all.filter(|fd| self.plug(*fd).is_some() && !self.is_end(*fd))
     }

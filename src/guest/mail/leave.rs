@@ -6,7 +6,6 @@ use std::time::Duration;
 use crate::guest::descriptors::Lives;
 use crate::guest::post::{PlugState, Post};
 use crate::guest::process::Guest;
-use crate::image::calls::Question;
 use crate::mail::carried::Carried;
 use crate::migrate::deputy::checked;
 use crate::sys::{abi, plug};
@@ -141,15 +140,5 @@ impl Guest {
             office.thaw();
         }
         Ok(())
-    }
-
-    /// What a child closes at home: the mailbox is its parent's.
-    pub fn closes_mailbox(&self) -> Vec<Question> {
-        let close = |fd: i32| Question {
-            nr: abi::SYS_CLOSE,
-            args: [fd as u64, 0, 0, 0, 0, 0],
-            at: None,
-        };
-        self.mailboxes().map(close).collect()
     }
 }

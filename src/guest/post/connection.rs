@@ -89,12 +89,10 @@ impl Connection {
         let rest = if reads_on { LOOK } else { Duration::ZERO };
         self.lane = Usage::Soon(Instant::now() + rest);
         let mut had = vec![0; closed.tally.left_behind];
-        let is_own = self.stream.set_nonblocking(true);
-        if is_own
-            .and_then(|()| (&*self.stream).read_exact(&mut had))
-            .is_err()
-            || closed.is_broken
-        {
+        let mut stream = &*self.stream;
+        let is_in_step =
+            stream.set_nonblocking(true).is_ok() && stream.read_exact(&mut had).is_ok();
+        if !is_in_step || closed.is_broken {
             // What the socket has still arrives, and nothing behind it.
             (self.lane, _) = (Usage::Broken, self.stream.shutdown(Shutdown::Write));
         }
