@@ -4,15 +4,11 @@ joined='use IO::Socket::INET; $at = "10.8.1.1:7000";
     $socket = shift ? IO::Socket::INET->new(LocalAddr => $at, Listen => 1)->accept : IO::Socket::INET->new($at);
     open STDIN, "+<&", $socket or die; exec @ARGV'
 counts='open OUT, ">&=0"; until (-e "$ARGV[0]/stop") { syswrite OUT, join "", map { ++$n . "\n" } 1 .. 50 for 1 .. 100 } print "$n\n"'
-checks='while (<STDIN>) { $_ == ++$n or die "$_ for $n" } print "$n\n"'
 perl -e "$joined" 1 mosrun -L -4 perl -e "$checks" >read &
 reader=$!
 waitfor grep -q ':1B58 .* 0A ' /proc/net/tcp
 on a2 perl -e "$joined" 0 mosrun -L -3 perl -e "$counts" "$D" >written &
 writer=$!
-carried() { on b2 cat /proc/net/dev | awk '$1 == "ib:" { print $2 }'; }
-has_carried() { [ "$(carried)" -gt "$1" ]; }
-is_direct() { waitfor has_carried $(($(carried) + 2000000)); }
 is_direct
 on a2 ip link set ib down
 is_direct

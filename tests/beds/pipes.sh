@@ -3,12 +3,8 @@ cd "$D"
 # Home has so many descriptors that it takes long to find who has the pipe.
 perl -e 'open $kept[$_], "/dev/null" for 1 .. 400; fork or last for 1 .. 300; sleep' </dev/null >/dev/null 2>&1 &
 counts='until (-e "stop") { syswrite STDOUT, join "", map { ++$n . "\n" } 1 .. 50 for 1 .. 100 } print STDERR "$n\n"'
-checks='while (<STDIN>) { $_ == ++$n or die "$_ for $n" } print "$n\n"'
 mosrun -L -3 perl -e "$counts" 2>written | mosrun -L -4 perl -e "$checks" >read &
 job=$!
-carried() { on b2 cat /proc/net/dev | awk '$1 == "ib:" { print $2 }'; }
-has_carried() { [ "$(carried)" -gt "$1" ]; }
-is_direct() { waitfor has_carried $(($(carried) + 2000000)); }
 is_direct
 on b2 ip link set ib down
 sleep 10

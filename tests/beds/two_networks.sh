@@ -64,4 +64,10 @@ count=4
 waitfor see env
 for name in a2 b1 b2; do waitfor see on $name; done
 
+# For shortcuts: a program for Perl that reads numbers in order and says the last one, and a wait until the cable from b1 to b2 has carried 2 MB more.
+checks='while (<STDIN>) { $_ == ++$n or die "$_ for $n" } print "$n\n"'
+carried() { on b2 cat /proc/net/dev | awk '$1 == "ib:" { print $2 }'; }
+has_carried() { [ "$(carried)" -gt "$1" ]; }
+is_direct() { waitfor has_carried $(($(carried) + 2000000)); }
+
 . "$scenario"
