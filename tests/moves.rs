@@ -61,6 +61,37 @@ fn a_program_that_has_given_up_root_can_be_moved() {
     );
 }
 
+/// Left for the last round, it would stop the process for long. The program writes nothing else, and all that a guest has is new to its host.
+#[test]
+fn memory_that_is_new_goes_while_its_process_runs() {
+    playground(
+        3,
+        r#"
+        cd $MOSIX_ROOT
+        cat >more.c <<'END'
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+int main() {
+    do memset(malloc(32 << 20), 1, 32 << 20), puts("has"), fflush(stdout);
+    while (getchar() != EOF);
+}
+END
+        gcc -o more more.c || fail gcc
+        has() { [ $(wc -l <said) = $1 ]; }
+        stopped() { mover=$(pgrep -r T -f "^mos-mover .*pid:$p,"); }
+        mkfifo in; exec 3<>in
+        MOS_FAULT=mos-mover/source.round:stop mosrun ./more <in >said 3>&- & p=$!; until_ok has 1
+        mosmigrate --wait $p 2 >moved & moves=$!
+        until_ok stopped; echo >&3; until_ok has 2; kill -CONT $mover
+        wait $moves && grep -q "in 2 rounds" moved || fail "from home: $(cat moved)"
+        kill $p; wait $p; : >said
+        mosrun -2 ./more <in >said 3>&- & all=$!; until_ok has 1
+        mosmigrate --wait $all 3 >moved && grep -q round moved || fail "from a node: $(cat moved)"
+        "#,
+    );
+}
+
 /// Some libraries lock a few pages in every program that has them.
 #[test]
 fn locked_memory_moves_and_stays_locked() {

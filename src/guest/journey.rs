@@ -52,7 +52,7 @@ pub struct Live {
     pub order: Order,
     pub conn: TcpStream,
     pub thread: JoinHandle<Result<(), Refusal>>,
-    /// Ends when the thread does.
+    /// Ends when the thread does. Until then it asks there for the watch to be widened, by a byte, and waits for another.
     pub end: UnixStream,
     pub source: Source,
 }

@@ -1,8 +1,9 @@
 //! A move of the guest that begins while it runs on: a thread sends its memory, round by round, and the host goes on serving it.
 
-use std::io;
+use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use crate::guest::desk::STOPPED;
 use crate::guest::files::FileMaps;
@@ -11,15 +12,21 @@ use crate::guest::mutex::lock;
 use crate::guest::process::Guest;
 use crate::guest::thread::{self, Phase};
 use crate::image::Moment;
+use crate::image::copier::watched;
 use crate::image::gadget::ours;
-use crate::image::{Logbook, Meta, Program, Thread, areas};
+use crate::image::{Area, Logbook, Meta, Program, Thread, areas};
 use crate::migrate::outgoing::worthwhile;
-use crate::sys::abi;
 use crate::sys::poll::Source;
+use crate::sys::writes::WriteWatch;
+use crate::sys::{abi, procfs};
 use crate::syscall::Resume;
 use crate::wire::channel::BIG_AREAS;
 use crate::wire::control::{Outcome, Target};
 use crate::wire::refusal::Refusal;
+
+/// How long threads are given to stop for a moment. One that takes longer waits in the kernel or for a processor, and makes no further call.
+const TO_STOP: Duration = Duration::from_millis(5);
+const A_MOMENT: Duration = Duration::from_micros(20);
 
 impl Guest {
     /// Begins a move while the guest runs on, if that is worth while. False: it is to be stopped at once.
@@ -76,7 +83,12 @@ impl Guest {
                 sketch.program.sent = sent;
                 Ok(sketch)
             };
-            let rounds = |()| outgoing.rounds(&mut theirs, sketch);
+            // Only the host can stop the guest. It says nothing when it has given the move up.
+            let widen = |_: &WriteWatch| {
+                let asked = (&till_then).write_all(&[0]);
+                let _ = asked.and_then(|()| (&till_then).read_exact(&mut [0]));
+            };
+            let rounds = |()| outgoing.rounds(&mut theirs, sketch, widen);
             let sent = told.map_err(Refusal::from).and_then(rounds);
             drop((outgoing, till_then));
             sent
@@ -91,8 +103,44 @@ impl Guest {
         })
     }
 
+    /// The thread that sends memory asks for more to be watched, or has ended.
+    pub fn hear_live(&mut self) -> io::Result<()> {
+        let asks = |live: &Live| (&live.end).read_exact(&mut [0]).is_ok();
+        if self.journey.is_leaving() || !self.journey.live().is_some_and(asks) {
+            return self.live_over();
+        }
+        if let Err(error) = self.widen_watch() {
+            log::debug!(
+                "process {} has memory that is not watched: {error}",
+                self.home_pid()
+            );
+        }
+        let answer = |live: &Live| (&live.end).write_all(&[0]);
+        self.journey.live().map_or(Ok(()), answer)
+    }
+
+    /// Watches new areas while no thread runs. Each goes on when the loop sees its stop.
+    fn widen_watch(&mut self) -> io::Result<()> {
+        let mut running = Vec::new();
+        for t in 0..self.threads.len() {
+            if matches!(self.threads[t].phase(), Phase::Running) {
+                self.interrupt(t)?;
+                running.push(self.threads[t].tid);
+            }
+        }
+        let until = Instant::now() + TO_STOP;
+        for tid in running {
+            while procfs::stat(tid)?.state != b't' && Instant::now() < until {
+                std::thread::sleep(A_MOMENT);
+            }
+        }
+        let areas = own_areas(self.guest(), &self.meta)?;
+        let widen = |watch| watched::widen(watch, self.guest(), &areas);
+        self.written.as_deref().map_or(Ok(()), widen)
+    }
+
     /// The memory has been sent, as far as it can be of a guest that runs: it stops now. Or it stays.
-    pub fn live_over(&mut self) -> io::Result<()> {
+    fn live_over(&mut self) -> io::Result<()> {
         let Some(live) = self.journey.take_live() else {
             return Ok(());
         };
@@ -115,11 +163,17 @@ impl Guest {
     }
 }
 
-/// The image of the guest that runs on.
-fn sketch(guest: i32, came: &Meta, files: &FileMaps) -> Result<Meta, Refusal> {
+/// The areas that the guest's program has now.
+fn own_areas(guest: i32, came: &Meta) -> io::Result<Vec<Area>> {
     let ours = ours(came.program.stub);
     let mut areas = areas::ascending(areas::of_guest(guest, &came.program.areas)?);
     areas.retain(|area| !ours.contains(&area.start));
+    Ok(areas)
+}
+
+/// The image of the guest that runs on.
+fn sketch(guest: i32, came: &Meta, files: &FileMaps) -> Result<Meta, Refusal> {
+    let mut areas = own_areas(guest, came)?;
     files.label_known(&mut areas);
     let first = Thread {
         tid: came.program.threads[0].tid,

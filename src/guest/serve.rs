@@ -43,7 +43,7 @@ impl Guest {
         if moves {
             match self.late.window.take() {
                 Some(_) => self.all_is_there()?,
-                None => self.live_over()?,
+                None => self.hear_live()?,
             }
         }
         if mail || !connections.is_empty() {

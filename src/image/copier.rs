@@ -6,6 +6,7 @@
 //! memory, is not watched: a look finds that, and what the receiver has there counts no more.
 
 mod files;
+pub mod watched;
 pub mod whole;
 
 use std::io::{self, Write};
@@ -88,6 +89,8 @@ pub struct Copier {
     pid: i32,
     files: Files,
     watch: Option<Arc<WriteWatch>>,
+    /// What has been added to the watch, and may have marks of an earlier one still.
+    marked: Vec<Range>,
     /// Anonymous memory of which the receiver has what was there at the last look.
     there: Vec<Range>,
     /// Anonymous memory of which home has what was there at the last look.
@@ -113,6 +116,7 @@ impl Copier {
             pid,
             files,
             watch,
+            marked: Vec::new(),
             there: Vec::new(),
             home: Vec::new(),
             known: Vec::new(),
@@ -164,6 +168,11 @@ impl Copier {
         self.watch.is_some()
     }
 
+    /// By which there can be.
+    pub fn watch(&self) -> Option<Arc<WriteWatch>> {
+        self.watch.clone()
+    }
+
     pub fn files(&self) -> Files {
         self.files
     }
@@ -191,16 +200,20 @@ impl Copier {
         self.there = common(&self.there, kept);
     }
 
-    /// Looks at a process that runs; memory that is not watched yet is from now on.
+    /// Looks at a process that runs.
     pub fn look(&mut self, areas: &[Area]) -> io::Result<Survey> {
+        self.take_added();
         let map = Pagemap::open(self.pid)?;
         let (mut void, mut present) = (Vec::new(), Vec::new());
         for area in areas.iter().filter(|area| is_anonymous(area)) {
-            // What is not watched is written all the time.
-            if self.written(area, &map, &mut void)? {
-                for range in map.ranges(area.start, area.end, Want::Contents)? {
-                    push(&mut present, range);
-                }
+            let Some(written) = self.written(area, &map)? else {
+                // What is not watched is written all the time.
+                push(&mut void, (area.start, area.end));
+                continue;
+            };
+            written.into_iter().for_each(|range| push(&mut void, range));
+            for range in map.ranges(area.start, area.end, Want::Contents)? {
+                push(&mut present, range);
             }
         }
         // An area that is gone by now had no empty pages either.
@@ -211,6 +224,7 @@ impl Copier {
 
     /// Looks at a process that has stopped: the last look.
     pub fn look_stopped(&mut self, areas: &[Area]) -> io::Result<Survey> {
+        self.take_added();
         let map = Pagemap::open(self.pid)?;
         let (mut void, mut present) = (Vec::new(), Vec::new());
         for area in areas.iter().filter(|area| is_anonymous(area)) {
@@ -240,23 +254,6 @@ impl Copier {
             kept: common(present, &self.there),
             ..Survey::default()
         }
-    }
-
-    /// Adds to `void` what a process that runs has changed of an area; whether it is watched.
-    fn written(&self, area: &Area, map: &Pagemap, void: &mut Vec<Range>) -> io::Result<bool> {
-        let whole = (area.start, area.end);
-        if let Some(watch) = &self.watch {
-            if let Some(written) = map.take_written(whole.0, whole.1)? {
-                written.into_iter().for_each(|range| push(void, range));
-                return Ok(true);
-            }
-            push(void, whole);
-            // It may be gone already.
-            return Ok(watch.add_as_written(whole.0, whole.1).is_ok()
-                && map.take_written(whole.0, whole.1)?.is_some());
-        }
-        push(void, whole);
-        Ok(false)
     }
 
     /// Sends what a look has found while the process runs on; gives how many bytes of contents that were, as they were sent.

@@ -7,12 +7,15 @@ use crate::image::backing::{AtHand, backing_of};
 use crate::image::gadget::{Chore, DATA, run_list};
 use crate::image::layout::{self, Backed, Plot};
 use crate::image::restore::{GuestBuilder, invalid};
-use crate::image::{FileArea, Program, areas};
+use crate::image::{FileArea, Kind, Program, areas, ranges};
 use crate::sys::mem;
+use crate::sys::pagemap::{Pagemap, Want};
 
 const SYS_MPROTECT: u64 = 10;
 const SYS_MUNMAP: u64 = 11;
 const SYS_RECVMSG: u64 = 47;
+/// Bytes that are copied at most, each time, to make areas whole.
+const MOST_COPIED: u64 = 16 << 20;
 
 impl GuestBuilder {
     /// Takes the layout of another image, and with `last` all else of it too.
@@ -38,26 +41,65 @@ impl GuestBuilder {
             };
         }
         let changes = layout::changes(&self.places, &places);
-        let unmap = changes.unmap.iter().map(|(start, end)| {
-            Chore::must(
-                "clear memory",
-                SYS_MUNMAP,
-                [*start, end - start, 0, 0, 0, 0],
-            )
-        });
-        let mut calls: Vec<Chore> = unmap.collect();
+        let mut calls: Vec<Chore> = changes.unmap.iter().map(unmapping).collect();
         calls.extend(changes.map.iter().map(|place| self.mapping(place)));
         calls.extend(changes.protect.iter().map(accessible));
         self.kept = changes.kept;
+        let is_other = places != self.places;
         self.places = places;
         self.huge.clone_from(&program.huge);
         calls.extend(self.advice());
         let stub = self.stub;
         run_list(self.injector()?, stub, &calls)?;
+        // Untouched, they become one with the watched memory beside them.
+        for place in &changes.map {
+            self.watch_place(place);
+        }
+        if is_other {
+            self.join()?;
+        }
         match last {
             true => self.set_state(program),
             false => Ok(()),
         }
+    }
+
+    /// What is one area of the program must be one here, or its `mremap` fails. The kernel keeps pieces apart that have got their first contents apart:
+    /// such an area is mapped anew.
+    fn join(&mut self) -> io::Result<()> {
+        let there = areas::areas(self.pid())?;
+        let is_divided = |place: &&Plot| {
+            let first = there.partition_point(|area| area.end <= place.start);
+            let ends_early = there.get(first).is_some_and(|area| area.end < place.end);
+            ends_early && place.kind == Kind::Normal && place.is_anonymous()
+        };
+        let divided: Vec<Plot> = self.places.iter().filter(is_divided).cloned().collect();
+        let mut left = MOST_COPIED;
+        for place in divided {
+            let map = Pagemap::open(self.pid())?;
+            let contents = map.ranges(place.start, place.end, Want::Contents)?;
+            if let Some(rest) = left.checked_sub(ranges::total(&contents)) {
+                left = rest;
+                self.map_anew(&place, &contents)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn map_anew(&mut self, place: &Plot, contents: &[ranges::Range]) -> io::Result<()> {
+        let mut copies = Vec::with_capacity(contents.len());
+        for (start, end) in contents {
+            let mut bytes = vec![0; (end - start) as usize];
+            self.forced.read_exact(*start, &mut bytes)?;
+            copies.push((*start, bytes));
+        }
+        let mut calls = vec![unmapping(&(place.start, place.end)), self.mapping(place)];
+        calls.extend(self.advice());
+        let stub = self.stub;
+        run_list(self.injector()?, stub, &calls)?;
+        self.watch_place(place);
+        let mut copies = copies.iter();
+        copies.try_for_each(|(start, bytes)| self.forced.write_all(*start, bytes))
     }
 
     /// Makes a file that the process has mapped since it was begun, and gives it to the guest.
@@ -95,6 +137,11 @@ impl GuestBuilder {
         }
         Ok(self.files.add(file, backing, there))
     }
+}
+
+fn unmapping((start, end): &ranges::Range) -> Chore {
+    let args = [*start, end - start, 0, 0, 0, 0];
+    Chore::must("clear memory", SYS_MUNMAP, args)
 }
 
 fn accessible(place: &Plot) -> Chore {

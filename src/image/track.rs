@@ -154,19 +154,22 @@ impl GuestBuilder {
         huge.map(advise).collect()
     }
 
+    /// Whether a place is watched from now on. What is not counts as written for ever. So do huge pages: the kernel would divide each that is written.
+    pub(super) fn watch_place(&self, place: &Plot) -> bool {
+        let add = |watch: &WriteWatch| watch.add(place.start, place.end).is_ok();
+        place.is_anonymous() && !self.is_huge(place) && self.watch.as_deref().is_some_and(add)
+    }
+
     /// What it has now counts as not written. Only where contents have come need the kernel look: it is stopped.
     pub(super) fn note_writes(&mut self) -> io::Result<()> {
         let came = in_large_pages(std::mem::take(&mut self.came));
-        let Some(watch) = &self.watch else {
+        if self.watch.is_none() {
             return Ok(());
-        };
+        }
         let map = Pagemap::open(self.pid())?;
-        for place in self.places.iter().filter(|place| place.is_anonymous()) {
-            // What cannot be watched counts as written for ever. So do huge pages: the kernel would divide each that is written.
-            if !self.is_huge(place) && watch.add(place.start, place.end).is_ok() {
-                for (start, end) in ranges::within(&came, place.start, place.end) {
-                    map.take_written(start, end)?;
-                }
+        for place in self.places.iter().filter(|place| self.watch_place(place)) {
+            for (start, end) in ranges::within(&came, place.start, place.end) {
+                map.take_written(start, end)?;
             }
         }
         Ok(())

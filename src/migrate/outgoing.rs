@@ -224,14 +224,20 @@ impl Outgoing {
     }
 
     /// Sends memory while its process runs on, until it is better stopped; none if what is written is not known. `sketch` gives its image
-    /// as it is now.
+    /// as it is now; `widen` has it stand still for a moment, and [watches](crate::image::copier::watched::widen) its new areas.
     pub fn rounds(
         &mut self,
         conn: &mut TcpStream,
         mut sketch: impl FnMut() -> Result<Meta, Refusal>,
+        mut widen: impl FnMut(&WriteWatch),
     ) -> Result<(), Refusal> {
-        while self.copier.is_watched() {
-            let meta = sketch()?;
+        while let Some(watch) = self.copier.watch() {
+            let mut meta = sketch()?;
+            let unwatched = self.copier.unwatched(&meta.program.areas)?;
+            if self.rounds.wants_watched(unwatched) {
+                widen(&watch);
+                meta = sketch()?;
+            }
             self.follow(&meta)?;
             let look = self.copier.look(&meta.program.areas)?;
             log::debug!("live: {} bytes to be sent", look.bytes());

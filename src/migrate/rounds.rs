@@ -53,6 +53,11 @@ impl Rounds {
         }
     }
 
+    /// Whether so many bytes that are not watched are worth stopping the process for a moment, so that rounds can send them.
+    pub fn wants_watched(&self, unwatched: u64) -> bool {
+        unwatched > self.little
+    }
+
     /// A round has sent so many bytes.
     pub fn sent(&mut self, bytes: u64, took: Duration) {
         self.done += 1;

@@ -195,6 +195,14 @@ impl Pagemap {
         }
     }
 
+    /// Whether the area that a page is in is watched, or there is none.
+    pub fn is_watched(&self, page: u64) -> io::Result<bool> {
+        match self.scan_for(page, page + PAGE, (IS_WRITTEN, 0), CHECK_WATCHED) {
+            Err(error) if error.raw_os_error() == Some(libc::EPERM) => Ok(false),
+            result => result.map(|_| true),
+        }
+    }
+
     /// Whether there is a huge page between two addresses.
     pub fn has_huge(&self, start: u64, end: u64) -> io::Result<bool> {
         Ok(!self.scan_for(start, end, (IS_HUGE, 0), 0)?.is_empty())

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::errno::check;
 use super::regs::Regs;
@@ -78,7 +79,11 @@ const UFFDIO_WRITEPROTECT: u64 = 0xc018_aa06;
 
 /// A watch of a process's memory. When it is closed, nothing of it is left in that process.
 #[derive(Debug)]
-pub struct WriteWatch(OwnedFd);
+pub struct WriteWatch {
+    fd: OwnedFd,
+    /// By [`WriteWatch::add_anew`].
+    added: Mutex<Vec<(u64, u64)>>,
+}
 
 impl WriteWatch {
     /// Takes a descriptor that the process has made by [`OPEN`].
@@ -119,7 +124,8 @@ impl WriteWatch {
         // SAFETY: the request reads and writes one such structure, which is live.
         let result = unsafe { libc::ioctl(fd.as_raw_fd(), UFFDIO_API, api.as_mut_ptr()) };
         check(i64::from(result))?;
-        Ok(WriteWatch(fd))
+        let added = Mutex::default();
+        Ok(WriteWatch { fd, added })
     }
 
     /// Watches all memory between two addresses; what was watched already stays so.
@@ -131,27 +137,39 @@ impl WriteWatch {
         self.register(start, end, MODE_WP)
     }
 
-    /// The same with memory of a process that runs, all of which counts as written then. Not all of it need do so by itself: when a page is
+    /// The same with memory that may have been watched before. What the kernel says of its writes counts only when it has been taken
+    /// ([`WriteWatch::take_added`]) and [unmarked](WriteWatch::unmark).
+    ///
+    /// # Errors
+    ///
+    /// As for `add`.
+    pub fn add_anew(&self, start: u64, end: u64) -> io::Result<()> {
+        let mut added = self.added();
+        // The kernel may have done a part before it fails.
+        added.push((start, end));
+        self.add(start, end)
+    }
+
+    /// What has been added anew since this was last asked.
+    pub fn take_added(&self) -> Vec<(u64, u64)> {
+        std::mem::take(&mut self.added())
+    }
+
+    fn added(&self) -> MutexGuard<'_, Vec<(u64, u64)>> {
+        self.added.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// All pages between two addresses count as written. In an area that was just added they need not do so by themselves: when a page is
     /// moved to where it becomes one with a watched area, the kernel ends the watch of all that area, but leaves its pages marked as not
     /// written. Watched again, they would stay so for ever, whoever writes them.
     ///
     /// # Errors
     ///
-    /// As for `add`, and when the process has changed its areas meanwhile. Nothing is watched there then.
-    pub fn add_as_written(&self, start: u64, end: u64) -> io::Result<()> {
-        let added = self.add(start, end).and_then(|()| self.unmark(start, end));
-        if added.is_err() {
-            // What is marked must not be taken for watched. There may be nothing left.
-            let _ = self.remove(start, end);
-        }
-        added
-    }
-
-    /// All pages between two addresses count as written.
-    fn unmark(&self, start: u64, end: u64) -> io::Result<()> {
+    /// When not all of it is watched.
+    pub fn unmark(&self, start: u64, end: u64) -> io::Result<()> {
         // `struct uffdio_writeprotect`: start, length, mode.
         let mut range = [start, end - start, 0];
-        let fd = self.0.as_raw_fd();
+        let fd = self.fd.as_raw_fd();
         // SAFETY: the request reads one such structure, which is live.
         let result = unsafe { libc::ioctl(fd, UFFDIO_WRITEPROTECT, range.as_mut_ptr()) };
         check(i64::from(result)).map(drop)
@@ -178,7 +196,7 @@ impl WriteWatch {
     fn register(&self, start: u64, end: u64, mode: u64) -> io::Result<()> {
         // `struct uffdio_register`: start, length, mode, requests.
         let mut register = [start, end - start, mode, 0];
-        let fd = self.0.as_raw_fd();
+        let fd = self.fd.as_raw_fd();
         // SAFETY: the request reads and writes one such structure, which is live.
         let result = unsafe { libc::ioctl(fd, UFFDIO_REGISTER, register.as_mut_ptr()) };
         check(i64::from(result)).map(drop)
@@ -192,7 +210,7 @@ impl WriteWatch {
     pub fn remove(&self, start: u64, end: u64) -> io::Result<()> {
         // `struct uffdio_range`: start, length.
         let mut range = [start, end - start];
-        let fd = self.0.as_raw_fd();
+        let fd = self.fd.as_raw_fd();
         // SAFETY: the request reads one such structure, which is live.
         let result = unsafe { libc::ioctl(fd, UFFDIO_UNREGISTER, range.as_mut_ptr()) };
         check(i64::from(result)).map(drop)
@@ -201,7 +219,7 @@ impl WriteWatch {
 
 impl AsRawFd for WriteWatch {
     fn as_raw_fd(&self) -> RawFd {
-        self.0.as_raw_fd()
+        self.fd.as_raw_fd()
     }
 }
 
@@ -272,7 +290,7 @@ mod tests {
         for (start, end) in &found {
             mem::write_all(pid, *start, &vec![1; (end - start) as usize]).unwrap();
         }
-        watch.add_as_written(base, base + len).unwrap();
+        watch.add(base, base + len).unwrap();
         let both = Some((found.clone(), found));
         assert_eq!(map.written_and_present(base, base + len).unwrap(), both);
         watch.remove(base, base + len / 4).unwrap();
@@ -295,16 +313,17 @@ mod tests {
             assert_eq!(trial::call(libc::SYS_mremap as u64, args) as u64, to);
         };
         (0..16).for_each(write);
-        watch.add_as_written(base, end).unwrap();
+        watch.add(base, end).unwrap();
         assert_eq!(
             map.take_written(base, end).unwrap(),
             Some(vec![(base, end)])
         );
         moved(base + 5 * PAGE, aside);
-        watch.add_as_written(aside, aside + PAGE).unwrap();
+        watch.add(aside, aside + PAGE).unwrap();
         moved(aside, base + 5 * PAGE);
         assert_eq!(map.take_written(base, end).unwrap(), None);
-        watch.add_as_written(base, end).unwrap();
+        watch.add(base, end).unwrap();
+        watch.unmark(base, end).unwrap();
         assert_eq!(
             map.take_written(base, end).unwrap(),
             Some(vec![(base, end)])

@@ -74,7 +74,7 @@ fn try_out(
     let (taken, lent) = ask(job, warden, client, program, asks)?;
     let mut begun = Begun::default();
     let mut departure = Departure::begin(job, (here, needs), taken, warden, &mut begun)?;
-    departure.send_while_it_runs()?;
+    departure.send_while_it_runs(warden, &mut begun)?;
     let since = Instant::now();
     let Held { mut threads, areas } = departure.stop(warden, begun, &lent)?;
     let meta = departure.capture(&mut threads, areas)?;
@@ -131,13 +131,19 @@ impl<'a> Departure<'a> {
         })
     }
 
-    fn send_while_it_runs(&mut self) -> Result<(), Refusal> {
-        self.outgoing.rounds(&mut self.conn, || {
+    fn send_while_it_runs(
+        &mut self,
+        warden: &mut UnixStream,
+        begun: &mut Begun,
+    ) -> Result<(), Refusal> {
+        let sketch = || {
             let id = identity(self.job, self.here.address)?;
             let mut sketch = sketch::sketch(self.job, id, self.needs)?;
             sketch.program.huge.clone_from(&self.huge);
             Ok(sketch)
-        })
+        };
+        let widen = |watch: &WriteWatch| sketch::widen(watch, self.job.pid, warden, begun);
+        self.outgoing.rounds(&mut self.conn, sketch, widen)
     }
 
     /// `lent`: the views that were borrowed for it before.

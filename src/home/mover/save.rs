@@ -107,9 +107,14 @@ fn try_save(
     let (needs, _) = out::needs(job, &welcome.cpu);
     let id = || out::identity(job, welcome.address);
     if goes_on {
-        rounds(&mut memory, &mut record, cannot, || {
-            Ok(sketch::sketch(job, id()?, needs)?.program.areas)
-        })?;
+        let areas = || Ok(sketch::sketch(job, id()?, needs)?.program.areas);
+        rounds(
+            (&mut memory, &mut begun),
+            &mut record,
+            warden,
+            cannot,
+            areas,
+        )?;
         record.share_no_more();
     }
     let mut stopped = stop(job, (id()?, needs), warden, (begun, noted))?;
@@ -221,15 +226,19 @@ pub(super) fn before(pid: i32, settings: &Settings) -> Option<PathBuf> {
 /// Writes memory while its process runs on, until little is left or further rounds do not help. `areas`: what it has now. What comes may wait in
 /// memory: files may be slower than the process, which would change most of it again meanwhile.
 pub(super) fn rounds(
-    memory: &mut Whole,
+    (memory, begun): (&mut Whole, &mut Begun),
     record: &mut impl Sink,
+    warden: &mut UnixStream,
     cannot: impl Fn(io::Error) -> Refusal,
     areas: impl Fn() -> Result<Vec<Area>, Refusal>,
 ) -> Result<(), Refusal> {
     let room = load::available_memory()? / 4;
     record.hold(room, 0);
     let mut rounds = Rounds::new(LITTLE);
-    while memory.is_watched() {
+    while let Some(watch) = memory.watch() {
+        if rounds.wants_watched(memory.unwatched(&areas()?)?) {
+            sketch::widen(&watch, memory.pid(), warden, begun);
+        }
         let areas = areas()?;
         let look = memory.look(&areas)?;
         log::debug!("save: {} bytes to be written", look.bytes());

@@ -231,7 +231,8 @@ impl<'a> Taking<'a> {
                 };
                 let cannot =
                     |error: io::Error| Refusal::lasting(format!("{}: {error}", self.saving.file));
-                let written = save::rounds(&mut part.memory, &mut into, cannot, || {
+                let process = (&mut part.memory, &mut part.begun);
+                let written = save::rounds(process, &mut into, warden, cannot, || {
                     let mut areas = areas::ascending(areas::areas(*pid)?);
                     let (stub, _) = stubs::place(*pid, &areas)?;
                     stubs::mark_ours(stub, &mut areas)?;

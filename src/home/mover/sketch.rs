@@ -11,7 +11,7 @@ use crate::home::mover::stop::{self, GoesOn};
 use crate::home::mover::{FromMover, OutJob, seize, stubs};
 use crate::image::Moment;
 use crate::image::clocks::Clocks;
-use crate::image::copier::is_anonymous;
+use crate::image::copier::{is_anonymous, watched};
 use crate::image::ranges::Range;
 use crate::image::{
     Area, HomeId, Logbook, Meta, Program, Seat, Thread, areas, capture, check, vdso,
@@ -41,25 +41,71 @@ pub fn watch(
     begun: &mut Begun,
 ) -> Result<Option<WriteWatch>, Refusal> {
     fault::point("source.watch")?;
+    while_still(pid, warden, begun, |tids, areas, last| {
+        let Some(Watching { watch, first }) = open(pid, tids, areas, last)? else {
+            return Ok((None, None));
+        };
+        if let Some(watch) = &watch {
+            watch_areas(watch, pid, areas);
+        }
+        Ok((watch, Some(first)))
+    })
+}
+
+/// Stops it once more, to watch the areas that it has got since. Where that fails, they are left for the last round.
+pub fn widen(watch: &WriteWatch, pid: i32, warden: &mut UnixStream, begun: &mut Begun) {
+    let widened = while_still(pid, warden, begun, |tids, areas, last| {
+        if let Some(last) = last {
+            let (base, fresh) = stubs::place(pid, areas)?;
+            let first = capture::thread_state(tids[0], areas)?;
+            errands::map_stubs(&first, base, fresh, last.at, areas)?;
+        }
+        watch_areas(watch, pid, areas);
+        Ok(((), None))
+    });
+    if let Err(why) = widened {
+        log::debug!("process {pid} has memory that is not watched: {why}");
+    }
+}
+
+fn watch_areas(watch: &WriteWatch, pid: i32, areas: &[Area]) {
+    let all = || {
+        let mut areas = areas.to_vec();
+        stubs::mark_ours(stubs::place(pid, &areas)?.0, &mut areas)?;
+        Ok::<(), Refusal>(watched::widen(watch, pid, &areas)?)
+    };
+    if let Err(why) = all() {
+        log::debug!("process {pid} has memory that is not watched: {why}");
+    }
+}
+
+/// Stops a process for some work, and lets it run on. The work is given its threads, its areas, and the last thread for which it has to map a stub;
+/// it may leave the first thread in code of ours.
+fn while_still<T: Send>(
+    pid: i32,
+    warden: &mut UnixStream,
+    begun: &mut Begun,
+    work: impl FnOnce(&[i32], &[Area], Option<&Cut>) -> Result<(T, Option<InCode>), Refusal> + Send,
+) -> Result<T, Refusal> {
     transfers_back::apart(pid, || {
         let (mut tids, mut cut) = (Vec::new(), Vec::new());
-        let opened = stop::stop(pid, &mut tids, warden, begun, GoesOn::Itself).and_then(|areas| {
+        let done = stop::stop(pid, &mut tids, warden, begun, GoesOn::Itself).and_then(|areas| {
             cut = cut_short(pid, &tids, &areas, begun)?;
-            open(pid, &tids, &areas, cut.last())
+            work(&tids, &areas, cut.last())
         });
         // A warden that was killed holds no calls.
         let _ = write_frame(warden, &FromMover::RunsOn(pid));
         // The first one has to make its last call still.
         for tid in tids.iter().skip(1).chain(tids.first()).copied() {
-            let back = match &opened {
-                Ok(Some(Watching { first, .. })) if first.tid == tid => first.comes_back(),
+            let back = match &done {
+                Ok((_, Some(first))) if first.tid == tid => first.comes_back(),
                 _ => Ok(()),
             };
             let cut = cut.iter().find(|cut| cut.thread.tid == tid);
             // What died meanwhile need not be let go.
-            let _ = back.and_then(|()| let_go(pid, tid, cut.filter(|_| opened.is_ok()), begun));
+            let _ = back.and_then(|()| let_go(pid, tid, cut.filter(|_| done.is_ok()), begun));
         }
-        opened.map(|opened| opened.and_then(|opened| opened.watch))
+        done.map(|(result, _)| result)
     })?
 }
 

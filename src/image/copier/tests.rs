@@ -20,6 +20,7 @@ fn memory(files: Files) -> (Area, Copier) {
         ..Area::default()
     };
     let watch = Arc::new(WriteWatch::new(fd).unwrap());
+    watched::widen(&watch, pid, std::slice::from_ref(&area)).unwrap();
     (area, Copier::new(pid, files, Some(watch)))
 }
 
@@ -117,6 +118,28 @@ fn rounds_bring_what_was_written_and_drop_what_is_gone() {
     assert_eq!(have, [(2, 2), (6, 6), (9, 9), (10, 10)]);
 }
 
+/// The look goes by an area that is gone, and a larger one has its place.
+#[test]
+fn a_look_divides_no_area_and_leaves_new_ones_to_be_watched() {
+    const MMAP: u64 = 9;
+    let (area, mut copier) = memory(Files::Send);
+    let fixed = trial::call(MMAP, [area.start, PAGES * PAGE, 3, 0x32, u64::MAX, 0]);
+    assert_eq!(fixed as u64, area.start);
+    (1..4).for_each(|page| write(&area, page, 1));
+    let former = [Area {
+        end: area.start + 8 * PAGE,
+        ..area.clone()
+    }];
+    assert_eq!(copier.look(&former).unwrap().bytes(), 0);
+    let now = areas::anonymous_at(copier.pid, &[area.start]).unwrap();
+    assert!(now[0].end >= area.end, "{now:x?}");
+    let areas = [area];
+    assert_eq!(copier.unwatched(&areas).unwrap(), 3 * PAGE);
+    watched::widen(&copier.watch().unwrap(), copier.pid, &areas).unwrap();
+    assert_eq!(copier.unwatched(&areas).unwrap(), 0);
+    assert_eq!(copier.look(&areas).unwrap().bytes(), 3 * PAGE);
+}
+
 /// As when a host stores what its guest has read: the kernel holds the first page already, and waits for the second.
 #[test]
 fn a_write_from_outside_that_a_round_overtakes_is_not_lost() {
@@ -129,6 +152,7 @@ fn a_write_from_outside_that_a_round_overtakes_is_not_lost() {
     let watch = WriteWatch::with_events(trial::own(trial::call(nr, args) as i32));
     let watch = Arc::new(watch.unwrap());
     let (area, mut copier) = memory(Files::Send);
+    // That ends the other watch.
     copier.watch = Some(Arc::clone(&watch));
     let (areas, pid, start) = ([area.clone()], copier.pid, area.start);
     write(&area, 0, 1);
@@ -153,17 +177,13 @@ fn a_write_from_outside_that_a_round_overtakes_is_not_lost() {
 
 #[test]
 fn home_is_told_what_has_become_zero() {
-    let (area, copier) = memory(Files::SendCopies);
+    let (area, mut copier) = memory(Files::SendCopies);
     let areas = [area.clone()];
+    copier.take_added();
     let mut copier = copier.with_home(vec![(area.start, area.end)], Parts::default());
     write(&area, 1, 7);
     write(&area, 2, 7);
-    copier
-        .watch
-        .as_ref()
-        .unwrap()
-        .add(area.start, area.end)
-        .unwrap();
+    copier.marked.clear();
     let map = Pagemap::open(copier.pid).unwrap();
     map.take_written(area.start, area.end).unwrap();
     let mut home = vec![(1, 7), (2, 7), (3, 7)];

@@ -32,9 +32,14 @@ impl Whole {
         self.copier.pid
     }
 
-    /// Whether there can be several rounds.
-    pub fn is_watched(&self) -> bool {
-        self.copier.is_watched()
+    /// By which there can be several rounds.
+    pub fn watch(&self) -> Option<Arc<WriteWatch>> {
+        self.copier.watch()
+    }
+
+    /// Bytes that are left for the last round because they are not watched.
+    pub fn unwatched(&self, areas: &[Area]) -> io::Result<u64> {
+        self.copier.unwatched(areas)
     }
 
     /// Looks at a process that runs.
