@@ -80,7 +80,7 @@ fn shakes() -> Vec<String> {
 /// Has their memory come when processes run elsewhere: of large ones after rounds.
 const LATE: &[(&str, &str)] = &[("MOS_LATE", "always")];
 /// Guests that look at all of their memory.
-const KNOW_THEIR_MEMORY: &[&str] = &["late", "live", "memory", "remaps", "stamps"];
+const KNOW_THEIR_MEMORY: &[&str] = &["itself", "late", "live", "memory", "remaps", "stamps"];
 
 /// Has small processes run on, too, while they are moved.
 const LIVE: &[(&str, &str)] = &[("MOS_LIVE_FROM", "0")];

@@ -61,6 +61,37 @@ fn a_program_that_has_given_up_root_can_be_moved() {
     );
 }
 
+/// Some are made away, and end while their parent has come home and is about to leave again.
+#[test]
+fn a_parent_that_is_moved_about_is_told_what_each_child_has_used() {
+    balanced(
+        &["-n", "3", "--shake", "20"],
+        r#"
+        cd $MOSIX_ROOT
+        cat >children.c <<'END'
+#include <sys/resource.h>
+#include <sys/wait.h>
+#include <time.h>
+#include <unistd.h>
+int main() {
+    for (int n = 0; n < 100; n++) {
+        if (!fork()) {
+            while (clock() < CLOCKS_PER_SEC / 100)
+                for (volatile int i = 0; i < 100000; i++);
+            _exit(0);
+        }
+        struct rusage used;
+        if (wait3(0, 0, &used) < 0 || used.ru_utime.tv_usec + used.ru_stime.tv_usec < 9000) return 1;
+    }
+}
+END
+        gcc -o children children.c || fail gcc
+        for n in 1 2 3 4; do mosrun ./children & parents="$parents $!"; done
+        for p in $parents; do wait $p || fail "time is missing"; done
+        "#,
+    );
+}
+
 /// Left for the last round, it would stop the process for long. The program writes nothing else, and all that a guest has is new to its host.
 #[test]
 fn memory_that_is_new_goes_while_its_process_runs() {

@@ -67,7 +67,9 @@ impl Guest {
             let code = unheard_code(notification.nr as u64, &notification.args);
             return self.complete(t, &notification, code);
         }
-        if self.late.window.is_some() && waits_for_memory(notification.nr as u64) {
+        let needs_all =
+            || waits_for_memory(notification.nr as u64) || self.begins_look(&notification);
+        if self.late.window.is_some() && needs_all() {
             self.late.waiting.push(notification);
             return Ok(());
         }

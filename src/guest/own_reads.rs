@@ -106,6 +106,20 @@ impl Guest {
         notification.nr as u64 == abi::SYS_READ && look.is_some_and(Look::is_begun)
     }
 
+    /// Whether a call begins to read what the guest is told of itself: memory that is still to come would be missing from that.
+    pub fn begins_look(&self, notification: &Notification) -> bool {
+        const READS: [u64; 5] = [
+            abi::SYS_READ,
+            abi::SYS_PREAD64,
+            abi::SYS_READV,
+            abi::SYS_PREADV,
+            abi::SYS_PREADV2,
+        ];
+        READS.contains(&(notification.nr as u64))
+            && self.descriptors.look(notification.args[0] as i32).is_some()
+            && !self.reads_on(notification)
+    }
+
     /// The result of a read.
     fn read_look(&mut self, t: usize, read: &Read, memory: &dyn GuestMemory) -> io::Result<i64> {
         let alone = self.descriptors.learnt(read.fd).alone;

@@ -117,7 +117,8 @@ impl Warden {
         match whose {
             Whose::Own | Whose::Thread(_) => used(pid),
             Whose::Of(other) => used(other),
-            Whose::Waited => by_children(),
+            // Children that it has made away may not have been heard of yet. When they are, a mover may be in the way of beginning its wait anew.
+            Whose::Waited => by_children() || used(pid),
             Whose::Children => self.ledger.children(pid) > 0 || by_children(),
             Whose::Family => used(pid) || self.ledger.children(pid) > 0 || by_children(),
         }
