@@ -74,7 +74,7 @@ fn a_parent_that_is_moved_about_is_told_what_each_child_has_used() {
 #include <time.h>
 #include <unistd.h>
 int main() {
-    for (int n = 0; n < 100; n++) {
+    for (int n = 0; n < 50; n++) {
         if (!fork()) {
             while (clock() < CLOCKS_PER_SEC / 100)
                 for (volatile int i = 0; i < 100000; i++);

@@ -138,7 +138,8 @@ impl Guest {
                 // It had a handler when it was sent.
                 self.default_action(t, signo, info)?;
                 if self.journey.is_leaving() || self.ending.is_some() {
-                    return Ok(());
+                    // It may have been told to stop just before this stop was seen: there will be no other.
+                    return self.leave_if_stopped();
                 }
                 self.go_on(t, 0)
             }

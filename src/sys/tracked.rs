@@ -141,6 +141,11 @@ pub fn current_call(tid: i32) -> io::Result<Option<u64>> {
     Ok(number.and_then(|number| number.parse().ok()))
 }
 
+/// Whether the process of a thread is writing its core. The kernel gives that up if the writer is told to stop for a tracer.
+pub fn dumps_core(tid: i32) -> bool {
+    procfs::text(tid, "status").is_ok_and(|text| text.contains("\nCoreDumping:\t1"))
+}
+
 /// The process that a thread belongs to.
 pub fn tgid(tid: i32) -> io::Result<i32> {
     // The first thread of a process is the only one that can be had so, and most are that.

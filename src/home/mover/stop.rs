@@ -78,7 +78,12 @@ pub fn stop(
             begun.look(pid, *tid);
         }
         let mut seized = Vec::with_capacity(new.len());
-        let all = undisturbed(|| seize_all(&new, &mut seized));
+        let all = undisturbed(
+            || match new.first().is_some_and(|tid| tracked::dumps_core(*tid)) {
+                true => Err(Refusal::lasting("it has ended")),
+                false => seize_all(&new, &mut seized),
+            },
+        );
         seized.reverse();
         tids.extend(&seized);
         all?;

@@ -29,7 +29,10 @@ impl Warden {
         for tid in procfs::threads(parent).unwrap_or_default() {
             let waits =
                 self.waiters.remove(&tid) && !self.observed.contains_key(&tid) && may_wait(tid);
-            if waits && let Err(error) = wake(tid, &self.listener) {
+            if waits
+                && !tracked::dumps_core(tid)
+                && let Err(error) = wake(tid, &self.listener)
+            {
                 log::debug!("waking {tid}: {error}");
                 if error.kind() == io::ErrorKind::TimedOut {
                     self.waiters.insert(tid);
