@@ -68,7 +68,7 @@ impl Guest {
             return self.complete(t, &notification, code);
         }
         let needs_all =
-            || waits_for_memory(notification.nr as u64) || self.begins_look(&notification);
+            || waits_for_memory(notification.nr as u64) || self.begins_look(t, &notification);
         if self.late.window.is_some() && needs_all() {
             self.late.waiting.push(notification);
             return Ok(());

@@ -107,17 +107,10 @@ impl Guest {
     }
 
     /// Whether a call begins to read what the guest is told of itself: memory that is still to come would be missing from that.
-    pub fn begins_look(&self, notification: &Notification) -> bool {
-        const READS: [u64; 5] = [
-            abi::SYS_READ,
-            abi::SYS_PREAD64,
-            abi::SYS_READV,
-            abi::SYS_PREADV,
-            abi::SYS_PREADV2,
-        ];
-        READS.contains(&(notification.nr as u64))
-            && self.descriptors.look(notification.args[0] as i32).is_some()
+    pub fn begins_look(&self, t: usize, notification: &Notification) -> bool {
+        self.descriptors.look(notification.args[0] as i32).is_some()
             && !self.reads_on(notification)
+            && Read::of(notification, &self.memory(t)).is_some()
     }
 
     /// The result of a read.

@@ -223,23 +223,24 @@ pub(super) fn before(pid: i32, settings: &Settings) -> Option<PathBuf> {
     Some(place(pid, &name))
 }
 
-/// Writes memory while its process runs on, until little is left or further rounds do not help. `areas`: what it has now. What comes may wait in
+/// Writes memory while its process runs on, until little is left or further rounds do not help. `list` gives the areas that it has now. What comes may wait in
 /// memory: files may be slower than the process, which would change most of it again meanwhile.
 pub(super) fn rounds(
     (memory, begun): (&mut Whole, &mut Begun),
     record: &mut impl Sink,
     warden: &mut UnixStream,
     cannot: impl Fn(io::Error) -> Refusal,
-    areas: impl Fn() -> Result<Vec<Area>, Refusal>,
+    list: impl Fn() -> Result<Vec<Area>, Refusal>,
 ) -> Result<(), Refusal> {
     let room = load::available_memory()? / 4;
     record.hold(room, 0);
     let mut rounds = Rounds::new(LITTLE);
     while let Some(watch) = memory.watch() {
-        if rounds.wants_watched(memory.unwatched(&areas()?)?) {
+        let mut areas = list()?;
+        if rounds.wants_watched(memory.unwatched(&areas)?) {
             sketch::widen(&watch, memory.pid(), warden, begun);
+            areas = list()?;
         }
-        let areas = areas()?;
         let look = memory.look(&areas)?;
         log::debug!("save: {} bytes to be written", look.bytes());
         if rounds.next(look.bytes(), None) == Next::Stop {

@@ -78,12 +78,7 @@ pub fn stop(
             begun.look(pid, *tid);
         }
         let mut seized = Vec::with_capacity(new.len());
-        let all = undisturbed(
-            || match new.first().is_some_and(|tid| tracked::dumps_core(*tid)) {
-                true => Err(Refusal::lasting("it has ended")),
-                false => seize_all(&new, &mut seized),
-            },
-        );
+        let all = undisturbed(|| seize_all(&new, &mut seized));
         seized.reverse();
         tids.extend(&seized);
         all?;
@@ -107,6 +102,9 @@ pub fn stop(
 /// Seizes threads and tells them to stop; `seized` are those that live. None should find that it is traced: each is told at once, and the
 /// first of a process, which stands for it, comes last.
 fn seize_all(tids: &[i32], seized: &mut Vec<i32>) -> Result<(), Refusal> {
+    if tids.first().is_some_and(|tid| tracked::dumps_core(*tid)) {
+        return Err(Refusal::lasting("it has ended"));
+    }
     for tid in tids.iter().rev() {
         let seize = || Running::seize(*tid, 0);
         let by_warden = || tracked::tracer(*tid) == Some(process::parent());
