@@ -91,8 +91,10 @@ pub fn program(rules: &[Rule], default: Verdict, foreign: Verdict) -> Vec<u8> {
     put(&mut code, JUMP_EQ, 1, 0, AUDIT_ARCH_X86_64);
     put(&mut code, RETURN, 0, 0, action(foreign));
     put(&mut code, LOAD, 0, 0, OFFSET_NR);
-    for rule in rules {
-        put_rule(&mut code, rule);
+    let alike = |one: &Rule, next: &Rule| (&one.tests, one.verdict) == (&next.tests, next.verdict);
+    // A jump leads over 255 instructions at most.
+    for rules in rules.chunk_by(alike).flat_map(|all| all.chunks(255)) {
+        put_rules(&mut code, rules);
     }
     put(&mut code, RETURN, 0, 0, action(default));
     assert!(
@@ -102,8 +104,12 @@ pub fn program(rules: &[Rule], default: Verdict, foreign: Verdict) -> Vec<u8> {
     code
 }
 
-/// One rule. On entry and on fall-through the accumulator holds the call's number.
-fn put_rule(code: &mut Vec<u8>, rule: &Rule) {
+/// Rules that differ by their calls only. On entry and on fall-through the accumulator holds the call's number.
+fn put_rules(code: &mut Vec<u8>, rules: &[Rule]) {
+    let [others @ .., rule] = rules else { return };
+    for (at, other) in others.iter().enumerate() {
+        put(code, JUMP_EQ, (others.len() - at) as u8, 0, other.nr as u32);
+    }
     let tests: usize = rule
         .tests
         .iter()
