@@ -84,18 +84,31 @@ pub struct Heard {
 /// The guest's own way to the clock of its process.
 #[derive(Debug)]
 struct Clock {
-    memory: ProcMem,
+    guest: i32,
+    /// Most never ask for the time.
+    memory: Option<ProcMem>,
     word: u64,
     /// Since when it is open.
     since: Option<Instant>,
 }
 
+impl Clock {
+    /// Whether the guest has been given this to add.
+    fn write(&mut self, ns: u64) -> bool {
+        if self.memory.is_none() {
+            self.memory = ProcMem::open(self.guest).ok();
+        }
+        let write = |memory: &ProcMem| memory.write_all(self.word, &ns.to_le_bytes()).is_ok();
+        self.memory.as_ref().is_some_and(write)
+    }
+}
+
 impl Heard {
     /// `word`: address in the memory of `guest` of what is added to the clock.
     pub fn new(guest: i32, word: Option<u64>) -> Heard {
-        let memory = ProcMem::open(guest).ok();
-        let clock = memory.zip(word).map(|(memory, word)| Clock {
-            memory,
+        let clock = word.map(|word| Clock {
+            guest,
+            memory: None,
             word,
             since: None,
         });
@@ -108,10 +121,11 @@ impl Heard {
     /// Of a child that has just been made, which has a copy of the memory.
     pub fn of_child(&self, child: i32) -> Heard {
         let word = self.clock.as_ref().map(|clock| clock.word);
-        let heard = Heard::new(child, word);
-        if let Some(clock) = &heard.clock {
+        let is_open = self.clock.as_ref().is_some_and(|own| own.memory.is_some());
+        let mut heard = Heard::new(child, word);
+        if let Some(clock) = heard.clock.as_mut().filter(|_| is_open) {
             // It asks, then, as its parent's time is not its own.
-            let _ = clock.memory.write_all(clock.word, &[0; 8]);
+            clock.write(0);
         }
         heard
     }
@@ -131,8 +145,7 @@ impl Heard {
     /// From now on the guest adds so many nanoseconds by itself.
     pub fn open_clock(&mut self, ns: u64) {
         if let Some(clock) = &mut self.clock {
-            let written = clock.memory.write_all(clock.word, &ns.to_le_bytes());
-            clock.since = written.is_ok().then(Instant::now);
+            clock.since = clock.write(ns).then(Instant::now);
         }
     }
 
@@ -145,7 +158,7 @@ impl Heard {
         {
             clock.since = None;
             // Of a guest that has ended nobody asks.
-            let _ = clock.memory.write_all(clock.word, &[0; 8]);
+            clock.write(0);
         }
     }
 

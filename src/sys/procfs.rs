@@ -6,6 +6,7 @@ mod timers;
 
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 
 use super::abi::PAGE;
 use super::errno::gone;
@@ -110,7 +111,9 @@ pub(super) fn bad(what: &str) -> io::Error {
 /// `pid` as well where there is none.
 pub fn living(pid: i32) -> i32 {
     let lives = |tid: &i32| thread_stat(*tid).is_ok_and(|stat| !stat.exiting);
-    if lives(&pid) {
+    // A directory has two links, and one for each that is in it. To ask that takes a fifth of the time.
+    let is_alone = fs::metadata(format!("/proc/{pid}/task")).is_ok_and(|all| all.nlink() == 3);
+    if is_alone || lives(&pid) {
         return pid;
     }
     let mut all = threads(pid).unwrap_or_default().into_iter();
@@ -123,7 +126,7 @@ fn thread_stat(tid: i32) -> io::Result<Stat> {
 }
 
 /// Files of one record each.
-const RECORDS: [&str; 2] = ["stat", "status"];
+const RECORDS: [&str; 4] = ["stat", "status", "syscall", "comm"];
 
 /// A file of a process; names in it need not be UTF-8. A process that ended is `ESRCH` or `ENOENT`.
 pub(super) fn text(pid: i32, file: &str) -> io::Result<String> {

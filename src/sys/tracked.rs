@@ -100,7 +100,7 @@ pub fn used_ns() -> io::Result<u64> {
 
 /// What the kernel tells of the call of a thread.
 fn call_of(tid: i32) -> io::Result<String> {
-    let read = || fs::read_to_string(format!("/proc/{tid}/syscall"));
+    let read = || procfs::text(tid, "syscall");
     lent::traces(tid, read, drop)
 }
 

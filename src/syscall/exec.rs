@@ -1,5 +1,7 @@
 //! execve and execveat: path, arguments and environment for the deputy, which becomes the new program at home.
 
+use std::collections::hash_map::{Entry, HashMap};
+
 use super::memory::{GuestMemory, Home, PAGE, StrError, bytes, word64};
 use super::pack::{Id, Pack, plausible};
 use super::shape::{Arg, pack_args};
@@ -9,6 +11,8 @@ use super::{Plan, errno, nr};
 const ARGS_MAX: usize = 6 << 20;
 /// Longest single string, with its NUL.
 const STRING_MAX: usize = 128 << 10;
+/// So many pages with strings are kept.
+const PAGES: usize = 32;
 
 /// Plans an execve or execveat: `Plan::Forward`, `Plan::NeedBig`, or `Plan::Errno` (E2BIG, EFAULT) when the arguments themselves are wrong.
 pub fn plan_exec(nr: u64, args: [u64; 6], mem: &dyn GuestMemory, home: &Home) -> Plan {
@@ -47,8 +51,7 @@ fn strings(pack: &mut Pack, arg: usize, room: &mut usize) -> Result<(), i64> {
     };
     let mut texts = Texts {
         mem: pack.mem,
-        at: 0,
-        page: Vec::new(),
+        pages: HashMap::new(),
     };
     loop {
         let pointer = next.next().ok_or(errno::EFAULT)?;
@@ -72,23 +75,27 @@ fn strings(pack: &mut Pack, arg: usize, room: &mut usize) -> Result<(), i64> {
     Ok(())
 }
 
-/// Reads strings, most of which lie one behind the other.
+/// Reads strings, many of which lie in one page: a shell has them here and there in its heap.
 struct Texts<'a> {
     mem: &'a dyn GuestMemory,
-    /// What was read last, up to the end of its page.
-    at: u64,
-    page: Vec<u8>,
+    /// Some of those that were read, by their addresses.
+    pages: HashMap<u64, Vec<u8>>,
 }
 
 impl Texts<'_> {
     /// The string at `pointer`, with its NUL.
     fn at(&mut self, pointer: u64) -> Result<Vec<u8>, StrError> {
-        if !(self.at..self.at + self.page.len() as u64).contains(&pointer) {
-            let len = (PAGE - pointer % PAGE) as usize;
-            self.page = bytes(self.mem, pointer, len).map_err(|_| StrError::Fault)?;
-            self.at = pointer;
+        if self.pages.len() > PAGES {
+            self.pages.clear();
         }
-        let text = &self.page[(pointer - self.at) as usize..];
+        let start = pointer / PAGE * PAGE;
+        let page = match self.pages.entry(start) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                new.insert(bytes(self.mem, start, PAGE as usize).map_err(|_| StrError::Fault)?)
+            }
+        };
+        let text = &page[(pointer - start) as usize..];
         match text.iter().position(|byte| *byte == 0) {
             Some(end) => Ok(text[..=end].to_vec()),
             None => self.mem.read_cstr(pointer, STRING_MAX),
