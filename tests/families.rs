@@ -228,6 +228,33 @@ fn the_time_of_a_child_is_counted_whenever_it_ends() {
 }
 
 #[test]
+fn so_is_that_of_short_ones_whatever_their_parent_does_next() {
+    let script = concat!(
+        "cd $MOSIX_ROOT; gcc -O1 -pthread -o legacies ",
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/families/legacies.c && mosrun -L -2 ./legacies || fail their parents"
+    );
+    playground(2, script);
+}
+
+#[test]
+fn nobody_can_tell_that_home_lags() {
+    let script = concat!(
+        "cd $MOSIX_ROOT; gcc -O1 -pthread -o lags ",
+        env!("CARGO_MANIFEST_DIR"),
+        r#"/tests/guests/lags.c && ./lags 0 >here || fail natively
+        mosrun -L -2 ./lags >there && cmp here there || fail "away"
+        # Each request wakes the deputy.
+        woken=$(mosrun -L -2 perl -e 'use POSIX; sub woken { open S, "/proc/self/status"; (map /^voluntary.*?(\d+)/, <S>)[0] }
+            open F, "$ENV{MOSIX_ROOT}/lags"; $before = woken;
+            for (1 .. 1000) { sysseek F, $_, 0; POSIX::getuid; $SIG{USR1} = $_ % 2 ? "IGNORE" : "DEFAULT" }
+            print woken() - $before')
+        [ $woken -lt 1000 ] || fail "home is asked $woken times""#
+    );
+    playground(2, script);
+}
+
+#[test]
 fn what_a_child_has_mapped_as_one_is_one_when_it_is_home() {
     let script = concat!(
         "cd $MOSIX_ROOT; gcc -O1 -o joined ",

@@ -46,6 +46,16 @@ fn bytes_do_not_pass_home() {
     playground(2, &format!("{PRELUDE}{script}"));
 }
 
+/// An answer of the program interface is the result of an open, and may be the number of a descriptor.
+#[test]
+fn an_answer_of_the_interface_is_no_descriptor() {
+    let script = r#"
+        sed -i 's|^while (<STDIN>) {|$lock = "/proc/self/lock"; & $n % 997 or syscall(2, $lock, 65, 1) == 0 or die "lock: $!";|' checks
+        begin; end
+        "#;
+    playground(3, &format!("{PRELUDE}{script}"));
+}
+
 /// Some 10 MB fill the buffers at home before a shortcut begins.
 #[test]
 fn nor_do_those_of_event_loops() {

@@ -1,16 +1,29 @@
-//! `rt_sigaction` and `rt_sigprocmask`: applied at home first, then by the guest's own kernel.
+//! `rt_sigaction` and `rt_sigprocmask`: applied at home, first or [a moment later](crate::guest::lag), and by the guest's own kernel.
 
 use std::io;
 
 use crate::guest::process::Guest;
 use crate::migrate::mirror::mirrored;
-use crate::sys::abi::{self, EFAULT, ERESTARTNOINTR, SIG_DFL, SIG_IGN};
+use crate::sys::abi::{self, DefaultAction, EFAULT, ERESTARTNOINTR, SIG_DFL, SIG_IGN};
 use crate::sys::mem;
 use crate::sys::seccomp::Notification;
 
 const SIG_BLOCK: u64 = 0;
 const SIG_UNBLOCK: u64 = 1;
 const SIG_SETMASK: u64 = 2;
+const TIMERS: [i32; 3] = [abi::SIGALRM, abi::SIGVTALRM, abi::SIGPROF];
+
+/// Whether home must have a signal's next handler before the program goes on.
+fn is_urgent(signo: i32, before: u64, next: u64) -> bool {
+    match (before, next) {
+        // Its timer may be running already.
+        (SIG_DFL, _) => next != SIG_DFL && TIMERS.contains(&signo),
+        (SIG_IGN, _) => false,
+        // Once the stub has caught it, it can stop the process by SIGSTOP only.
+        (_, SIG_DFL) => abi::default_action(signo) == DefaultAction::Stop,
+        _ => false,
+    }
+}
 
 impl Guest {
     pub fn rt_sigaction(&mut self, t: usize, notification: &Notification) -> io::Result<()> {
@@ -51,8 +64,12 @@ impl Guest {
         }
         let input: Vec<u8> = wanted.iter().flat_map(|word| word.to_le_bytes()).collect();
         let args = [signo as u64, 0, 0, 8, 0, 0];
+        let may_lag = self.may_lag() && !is_urgent(signo, self.action_of(signo)[0], action[0]);
         let deputy = &mut self.threads[t].deputy;
-        deputy.try_call_with(abi::SYS_RT_SIGACTION, args, 1, &input)?;
+        match may_lag {
+            true => deputy.call_soon_with(abi::SYS_RT_SIGACTION, args, 1, input)?,
+            false => drop(deputy.try_call_with(abi::SYS_RT_SIGACTION, args, 1, &input)?),
+        }
         self.take_queued_signals(t)
     }
 
@@ -71,7 +88,7 @@ impl Guest {
             SIG_UNBLOCK => self.threads[t].mask & !set,
             _ => set,
         };
-        self.set_home_mask(t, mask)?;
+        self.mask_follows(t, mask)?;
         self.take_queued_signals(t)?;
         if self.has_deliverable(t) {
             // They came before the mask did.

@@ -107,6 +107,8 @@ impl Guest {
         }
         let nr = notification.nr as u64;
         self.threads[t].call_begins(nr);
+        self.catch_up(t, nr)?;
+        self.legacies_first(t, &notification)?;
         self.keep_way_back(t, &notification)?;
         self.doubt_permits(&notification)?;
         if self.mail_call(t, &notification)? || self.shortcut_call(t, &notification)? {
@@ -138,6 +140,7 @@ impl Guest {
         if self.signals_first(t, &notification)?
             || self.look(t, &notification)?
             || self.private_call(t, &notification)?
+            || self.is_foregone(t, &notification)?
             || self.look_up(t, &notification)?
         {
             return Ok(());
@@ -361,13 +364,7 @@ impl Guest {
             HostCall::Exit if notification.nr as u64 == abi::SYS_EXIT && self.threads.len() > 1 => {
                 self.end_thread(t, notification)
             }
-            HostCall::Exit => {
-                self.report_last_cpu(t)?;
-                if self.leaves_place(t)? {
-                    return self.ends_for_sure(t, notification);
-                }
-                self.forward_as_it_is(t, notification, Carried::default())
-            }
+            HostCall::Exit => self.exit(t, notification),
             HostCall::SigPending | HostCall::SigSuspend | HostCall::Usage | HostCall::Times => {
                 self.forward_as_it_is(t, notification, Carried::default())
             }
@@ -399,20 +396,33 @@ impl Guest {
         self.follow(t, notification, plan, carried)
     }
 
-    /// No signal keeps a process from its end, once its place has been given up.
+    fn exit(&mut self, t: usize, notification: Notification) -> io::Result<()> {
+        if self.leaves_legacy() {
+            return self.ends_for_sure(t, notification);
+        }
+        self.tell_legacies(t)?;
+        self.report_last_cpu(t)?;
+        if !self.leaves_place(t)? {
+            return self.forward_as_it_is(t, notification, Carried::default());
+        }
+        self.ends_for_sure(t, notification)?;
+        self.ending.get_or_insert(Ending::Vacant);
+        Ok(())
+    }
+
+    /// No signal keeps a process from its end, once it has left its place or its time to another.
     fn ends_for_sure(&mut self, t: usize, notification: Notification) -> io::Result<()> {
         self.threads[t].deputy.signals.clear();
         let carried = Carried {
             steady: true,
             ..Carried::default()
         };
-        self.forward_as_it_is(t, notification, carried)?;
-        self.ending.get_or_insert(Ending::Vacant);
-        Ok(())
+        self.forward_as_it_is(t, notification, carried)
     }
 
     fn exec(&mut self, t: usize, notification: Notification) -> io::Result<()> {
         self.park_mail(t, true)?;
+        self.tell_legacies(t)?;
         self.starts_here(t, &notification)?;
         if self.threads[t].awaited != Some(Awaits::Warden) {
             self.report_last_cpu(t)?;

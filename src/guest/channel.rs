@@ -142,11 +142,11 @@ impl Guest {
             let change = Change::of(nr as u64, &args, result);
             let change = change.filter(|change| self.is_real(&call.notification, change));
             let was_private = self.descriptors.is_private(args[0] as i32);
-            if let Some(change) = &change {
-                self.descriptors.follow(change);
-                if self.mail_follows(change)? {
-                    return self.complete_and_go_home(t, call, result);
-                }
+            self.has_shown(t, &call.notification, result, change.as_ref());
+            if let Some(change) = &change
+                && self.mail_follows(change)?
+            {
+                return self.complete_and_go_home(t, call, result);
             }
             self.add_cpu_time(t, call, result)?;
             self.has_opened_or_looked(t, call, result);

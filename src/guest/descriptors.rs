@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use crate::guest::borrowed::Open;
 use crate::guest::looks::Look;
 use crate::guest::writes::Writes;
+use crate::syscall::foregone::{Around, Shown};
 use crate::syscall::{Change, Fds};
 use crate::wire::shortcut::Key;
 
@@ -51,6 +52,8 @@ pub struct Learnt {
     /// How often it was read or written while it might be one.
     pub uses: u32,
     pub writes: Writes,
+    /// With it, it is open for sure.
+    pub shown: Option<Shown>,
 }
 
 #[derive(Debug, Default)]
@@ -68,6 +71,10 @@ pub struct Descriptors {
     pub common: Fds,
     /// It may have sent some that their receiver has not taken yet: the warden cannot see who has those.
     has_sent: bool,
+    /// The one that the last call has opened; or the one before, and the last one has copied it.
+    newest: Option<(i32, bool)>,
+    /// One more than the highest number that it has been given under its present limit.
+    allowed: u32,
 }
 
 impl Descriptors {
@@ -131,6 +138,53 @@ impl Descriptors {
                 self.share_all();
             }
         }
+    }
+
+    /// A call has succeeded, with this change or without any.
+    pub fn has_done(&mut self, change: Option<&Change>) {
+        self.newest = match (change, self.newest) {
+            (Some(Change::Opened(fd)), _) => Some((*fd, false)),
+            (Some(Change::Copied { from, .. }), Some((fd, _))) if *from == fd => Some((fd, true)),
+            _ => None,
+        };
+        if let Some(change) = change {
+            self.follow(change);
+        }
+    }
+
+    /// A call has made this one.
+    pub fn has_new(&mut self, fd: i32, shown: Shown) {
+        self.allowed = self.allowed.max(fd as u32 + 1);
+        self.learn(fd).shown = Some(shown);
+    }
+
+    pub fn around(&self, fd: i32) -> Around {
+        Around {
+            is_spare: self.newest == Some((fd, true)),
+            allowed: self.allowed,
+        }
+    }
+
+    /// What calls have shown may hold no longer.
+    pub fn doubt_shown(&mut self) {
+        self.allowed = 0;
+        for row in self.rows.values_mut() {
+            row.learnt.shown = None;
+        }
+    }
+
+    /// What a child knows of those that it inherits.
+    pub fn inherited(&self) -> Descriptors {
+        let mut table = Descriptors {
+            allowed: self.allowed,
+            ..Descriptors::default()
+        };
+        let shown = self.rows.iter();
+        let shown = shown.filter(|(_, row)| matches!(row.lives, Lives::Home));
+        for (fd, row) in shown.filter(|(_, row)| row.learnt.shown.is_some()) {
+            table.learn(*fd).shown = row.learnt.shown;
+        }
+        table
     }
 
     /// Another process has all of them, too, or may have.

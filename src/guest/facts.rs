@@ -2,15 +2,25 @@
 
 use std::io;
 
-use crate::guest::descriptors::Medium;
+use crate::guest::descriptors::{Lives, Medium};
 use crate::guest::files::FileFacts;
+use crate::guest::openings::opens;
 use crate::guest::process::Guest;
 use crate::image::calls::Calls;
 use crate::sys::abi;
 use crate::sys::seccomp::Notification;
 use crate::syscall::streams::Transfer;
-use crate::syscall::{Change, ProcessMemory};
+use crate::syscall::{Change, GuestMemory, ProcessMemory};
 use crate::wire::control::HomeFile;
+
+/// Whether an open may be of the program interface, whose result is no descriptor.
+pub fn may_ask_home(call: &Notification) -> bool {
+    const BEGINNING: &[u8] = b"/proc/";
+    opens(call.nr as u64, &call.args).is_some_and(|(path, _)| {
+        let beginning = ProcessMemory(call.pid).read_vec(path, BEGINNING.len());
+        beginning.is_ok_and(|beginning| beginning == BEGINNING)
+    })
+}
 
 impl Guest {
     /// Forgets what a call may make untrue: before it is made, and after it, as other threads may have learnt it again meanwhile.
@@ -22,10 +32,17 @@ impl Guest {
         }
     }
 
-    /// A message that has nothing but bytes gives nobody a descriptor.
+    /// A message that has nothing but bytes gives nobody a descriptor; and an answer of the program interface may be the number of one that is open.
     pub fn is_real(&self, call: &Notification, change: &Change) -> bool {
-        *change != Change::Sent
-            || Transfer::of(call.nr as u64, &call.args, &ProcessMemory(call.pid)).is_none()
+        match change {
+            Change::Sent => {
+                Transfer::of(call.nr as u64, &call.args, &ProcessMemory(call.pid)).is_none()
+            }
+            Change::Opened(fd) => {
+                matches!(self.descriptors.lives(*fd), Lives::Home) || !may_ask_home(call)
+            }
+            _ => true,
+        }
     }
 
     /// Whether a descriptor is of a regular file, whose transfers the kernel does not interrupt. Home is asked once.

@@ -1,12 +1,15 @@
 //! The guest's seccomp filter: memory, time and private futexes are its own kernel's; everything else is notified to the host.
 
 use crate::image::Meta;
-use crate::sys::seccomp::{self, Arg, CALLER_HIGH, CALLER_LOW, Rule, Verdict};
+use crate::sys::seccomp::{self, Arg, CALLER_HIGH, CALLER_LOW, HIGH, Rule, Verdict};
 use crate::sys::{abi, bypass};
 use crate::syscall;
 
 /// Calls that the guest's kernel makes, but of which the host must know: the signal mask changes, or files are mapped elsewhere.
 const FOLLOWED: [u64; 2] = [abi::SYS_RT_SIGRETURN, abi::SYS_MREMAP];
+
+/// Without a second argument these only ask, and the guest's kernel knows.
+const ASKING: [u64; 2] = [abi::SYS_RT_SIGACTION, abi::SYS_RT_SIGPROCMASK];
 
 const CLOCK_PROCESS_CPUTIME_ID: u32 = 2;
 
@@ -76,6 +79,11 @@ pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
         })
         .collect();
     rules.extend(own_clock);
+    rules.extend(ASKING.map(|nr| Rule {
+        nr,
+        tests: vec![equal(1, 0), equal(HIGH + 1, 0)],
+        verdict: Verdict::Allow,
+    }));
     let low = Arg {
         mask: !(abi::PAGE as u32 - 1),
         ..equal(CALLER_LOW, stub as u32)
@@ -103,4 +111,18 @@ pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
     }
     // Calls of 32-bit programs (`int 0x80`) are notified too: the host brings the process home for them.
     seccomp::program(&rules, Verdict::Notify, Verdict::Notify)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// It is installed from one page.
+    #[test]
+    fn the_longest_one_has_room() {
+        let mut meta = Meta::default();
+        meta.seat.private = true;
+        let len = program(&meta, Some(1)).len() as u64;
+        assert!(len + 16 <= abi::PAGE, "{len}");
+    }
 }

@@ -125,7 +125,10 @@ impl Guest {
         if self.descriptors.looks().next().is_some() {
             return Ok(Some("forks, and reads of itself"));
         }
-        let mut areas = areas::areas(self.guest())?;
+        let mut areas = match self.maps.may_share() {
+            true => areas::areas(self.guest())?,
+            false => Vec::new(),
+        };
         areas.retain(|area| !ours(self.meta.program.stub).contains(&area.start));
         let shares = !self.descriptors.common.is_empty() || self.files.are_shared(&areas);
         Ok(shares.then_some("forks, and shares memory with its child"))
@@ -142,6 +145,7 @@ impl Guest {
         self.shares_ends(t)?;
         // Home knows that of this process only.
         self.keeps_programs(t)?;
+        self.awaits_legacies(t)?;
         self.descriptors.share_all();
         self.weight.calls += WEIGHS;
         let request = Request {
@@ -229,7 +233,7 @@ impl Guest {
 
     /// A child knows its channel, and the ends by which its parent sends.
     fn descriptors_of_child(&self, channel: i32) -> Descriptors {
-        let mut descriptors = Descriptors::default();
+        let mut descriptors = self.descriptors.inherited();
         descriptors.hidden.insert(channel);
         for (fd, inode) in self.descriptors.plugs().filter(|(fd, _)| self.is_end(*fd)) {
             descriptors.settle(fd, Lives::Plug(inode));
@@ -286,8 +290,8 @@ impl Guest {
         let (journey, numbered, ahead) = (self.journey.inherited(), self.numbered, self.ahead);
         let (reached_at, files) = (self.reached_at, self.files.clone());
         let (marked, weight) = (self.marked.inherited(), self.weight.inherited());
-        let (lends, lookout) = (lender.clone(), self.lookout);
-        let post = self.post.inherited();
+        let (lends, lookout, ids) = (lender.clone(), self.lookout, self.ids);
+        let (post, legacies) = (self.post.inherited(), self.legacies.of_child(asked));
         let descriptors = self.descriptors_of_child(deputy.channel_fd);
         let trail = machine.trails.begin_child(&meta.program.comm);
         let make = move |desk, deputy: Deputy| Guest {
@@ -295,6 +299,8 @@ impl Guest {
             reached_at,
             lender,
             lookout,
+            ids,
+            legacies,
             weight,
             post,
             descriptors,

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::guest::machine::Does;
 use crate::guest::process::{Ending, Guest};
 use crate::guest::thread::{Phase, Thread};
 use crate::guest::wait::OWN;
@@ -61,6 +62,7 @@ pub fn serve(mut guest: Guest) -> io::Result<Ending> {
 fn serve_until_end(guest: &mut Guest) -> io::Result<Ending> {
     let mut watch = Watch::new()?;
     let (mut sources, mut ready) = (Vec::new(), Vec::new());
+    let mut is_calm = false;
     loop {
         if let Some(ending) = guest.ending.take() {
             return Ok(ending);
@@ -72,8 +74,12 @@ fn serve_until_end(guest: &mut Guest) -> io::Result<Ending> {
         } else {
             sources.clear();
             let runs = |thread: &Thread| matches!(thread.phase(), Phase::Running);
-            let rests = !guest.threads.iter().any(runs);
-            let (common, patience) = guest.machine.sources(&guest.inbox, rests);
+            let does = match guest.threads.iter().any(runs) {
+                true => Does::Run,
+                false if is_calm => Does::WaitLong,
+                false => Does::Wait,
+            };
+            let (common, patience) = guest.machine.sources(&guest.inbox, does);
             sources.extend(common);
             guest.add_sources(&mut sources);
             let (others, attended) = (sources.len(), guest.attended());
@@ -83,6 +89,7 @@ fn serve_until_end(guest: &mut Guest) -> io::Result<Ending> {
             connections.extend(with_news.map(|(_, one)| one.source));
             guest.add_begun(&mut ready[COMMON + OWN..]);
         }
+        is_calm = !ready.contains(&true);
         let (common, own) = ready.split_at(COMMON);
         let (own, channels) = own.split_at(OWN);
         let (channels, links) = channels.split_at(guest.threads.len());

@@ -18,6 +18,10 @@ pub struct Inbox {
     source: Source,
     /// A thread of the guest may make calls.
     running: AtomicBool,
+    /// It counts among the guests of its host.
+    here: AtomicBool,
+    /// The bell has rung, and the guest's loop has not looked why.
+    hushed: AtomicBool,
 }
 
 #[derive(Default)]
@@ -39,6 +43,8 @@ impl Inbox {
             came: Condvar::new(),
             source: Source::new(&bell),
             running: AtomicBool::new(false),
+            here: AtomicBool::new(false),
+            hushed: AtomicBool::new(false),
             bell,
         })
     }
@@ -65,11 +71,35 @@ impl Inbox {
         self.running.swap(running, Ordering::SeqCst)
     }
 
+    pub fn runs(&self) -> bool {
+        self.running.load(Ordering::SeqCst)
+    }
+
+    /// Says whether it counts among the guests of its host; gives what was said before.
+    pub fn set_here(&self, here: bool) -> bool {
+        self.here.swap(here, Ordering::SeqCst)
+    }
+
     /// It has been heard. Whether a thread may have stopped.
     pub fn hush(&self) -> bool {
+        self.hush_for_now();
+        self.was_hushed()
+    }
+
+    /// It has been heard by somebody who waits for one thing: the guest's loop is to see to the rest.
+    pub fn hush_for_now(&self) {
         // Another word may have woken who asks.
         let _ = (&self.bell).read(&mut [0; 8]);
-        std::mem::take(&mut lock(&self.kept).stopped)
+        self.hushed.store(true, Ordering::SeqCst);
+    }
+
+    pub fn is_hushed(&self) -> bool {
+        self.hushed.load(Ordering::SeqCst)
+    }
+
+    /// The loop sees to that now. Whether a thread may have stopped.
+    pub fn was_hushed(&self) -> bool {
+        self.hushed.swap(false, Ordering::SeqCst) && std::mem::take(&mut lock(&self.kept).stopped)
     }
 
     /// A notification to be served later.

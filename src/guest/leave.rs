@@ -139,6 +139,7 @@ impl Guest {
             }
         };
         self.end_all_shortcuts(self.any())?;
+        self.tell_legacies(self.any())?;
         self.save_position(self.any())?;
         self.place_looks(self.any(), to_home)?;
         self.give_back_private(self.any())?;
@@ -237,7 +238,7 @@ impl Guest {
         self.give_back_window(self.any())?;
         for thread in &mut self.threads {
             thread.deputy.set_mask(!0)?;
-            thread.home_mask = !0;
+            (thread.home_mask, thread.blocks_at) = (!0, None);
             while let Some(info) = thread.deputy.signals.pop_front() {
                 thread.pending.push_back(info);
             }

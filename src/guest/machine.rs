@@ -1,5 +1,5 @@
-//! What the guests of a host have in common: their kernel tells of all of them by one listener and one signal. Each guest has a thread. One that runs while all
-//! others wait, for home or for a child, is told directly; where several run, one more thread hands out what comes.
+//! What the guests of a host have in common: their kernel tells of all of them by one listener and one signal. Each guest has a thread. Those whose
+//! guests run listen themselves, and pass on what is for another; where many run, one more thread hands out what comes.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::guest::inbox::Inbox;
@@ -30,6 +30,18 @@ use crate::wire::cpu::Cpu;
 const SOON: Duration = Duration::from_millis(2);
 /// How often those that wait are looked at while another guest runs.
 const LOOK: Duration = Duration::from_millis(20);
+/// So many guests that run listen themselves, though each call wakes all of them. Most of a pipeline waits for home at any time.
+const FEW: usize = 4;
+
+/// What a guest does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Does {
+    Run,
+    /// All of its threads are in calls.
+    Wait,
+    /// And nothing has come for it for a while.
+    WaitLong,
+}
 
 pub struct Machine {
     pub listener: Listener,
@@ -49,6 +61,8 @@ pub struct Machine {
     crowd: Mutex<Crowd>,
     /// Home may have programs begin where others have ended.
     pub has_followers: AtomicBool,
+    /// Whether parents may keep what their children have used, once the warden has said that.
+    pub keeps_legacies: OnceLock<bool>,
     /// Held by who receives from the listener.
     reads: Mutex<()>,
     /// Some guest has left.
@@ -60,7 +74,8 @@ struct Crowd {
     children: SignalFd,
     /// By the numbers here of all threads.
     inboxes: HashMap<i32, Arc<Inbox>>,
-    /// How many guests run: of the others, all threads are in calls.
+    /// How many guests there are, and how many of them run: of the others, all threads are in calls.
+    guests: usize,
     running: usize,
     /// A byte has the thread that hands out what comes look whether it is to.
     post: Option<UnixStream>,
@@ -72,36 +87,35 @@ struct Crowd {
 }
 
 impl Crowd {
-    /// Whether all threads are of one guest.
-    fn is_one(&self) -> bool {
-        let mut all = self.inboxes.values();
-        let first = all.next();
-        first.is_none_or(|first| all.all(|other| Arc::ptr_eq(first, other)))
+    /// Looks who has stopped or ended.
+    fn look(&mut self) {
+        (self.looked_at, self.unseen) = (Instant::now(), false);
+        self.look_at(|_| true);
     }
 
-    /// Looks who has stopped or ended, but for `own`, who sees for himself.
-    fn look(&mut self, own: Option<&Inbox>) {
-        (self.looked_at, self.unseen) = (Instant::now(), false);
+    fn look_at(&self, is_meant: impl Fn(&Inbox) -> bool) {
         for (tid, inbox) in &self.inboxes {
-            let is_own = own.is_some_and(|own| std::ptr::eq(own, &**inbox));
-            if !is_own && ptrace::stop_is_there(*tid).unwrap_or(true) {
+            if is_meant(inbox) && ptrace::stop_is_there(*tid).unwrap_or(true) {
                 inbox.ring_for_stop();
             }
         }
     }
 
-    /// Some thread has stopped or ended: `own` is told. Beside one who runs, others only wait, and are looked at now and then.
+    /// Some thread has stopped or ended: `own` is told, and sees for itself. Those that only wait are looked at now and then.
     fn is_told(&mut self, own: &Inbox) {
-        match self.looked_at.elapsed() < LOOK {
-            true => self.unseen = true,
-            false => self.look(Some(own)),
+        if self.guests == 1 {
+            return;
+        }
+        self.unseen = true;
+        if self.running > usize::from(own.runs()) {
+            self.look_at(|other| other.runs() && !std::ptr::eq(own, other));
         }
     }
 
     /// Looks at those who were not looked at then: also at the one who does this now.
     fn look_again(&mut self) {
         if self.patience().is_zero() {
-            self.look(None);
+            self.look();
         }
     }
 
@@ -134,6 +148,7 @@ impl Machine {
             crowd: Mutex::new(Crowd {
                 children,
                 inboxes: HashMap::new(),
+                guests: 0,
                 running: 0,
                 post: None,
                 hands_out: false,
@@ -141,6 +156,7 @@ impl Machine {
                 unseen: false,
             }),
             has_followers: AtomicBool::new(true),
+            keeps_legacies: OnceLock::new(),
             reads: Mutex::new(()),
             left: Condvar::new(),
         }
@@ -162,7 +178,9 @@ impl Machine {
 
     /// A thread of a guest: what is told of it is for this inbox.
     pub fn add(&self, tid: i32, inbox: &Arc<Inbox>) {
-        lock(&self.crowd).inboxes.insert(tid, Arc::clone(inbox));
+        let mut crowd = lock(&self.crowd);
+        crowd.guests += usize::from(!inbox.set_here(true));
+        crowd.inboxes.insert(tid, Arc::clone(inbox));
     }
 
     pub fn remove(&self, tid: i32) {
@@ -185,23 +203,22 @@ impl Machine {
         self.rests(inbox);
         let mut crowd = lock(&self.crowd);
         crowd.inboxes.retain(|_, other| !Arc::ptr_eq(other, inbox));
-        if crowd.unseen {
-            crowd.look(None);
+        crowd.guests -= usize::from(inbox.set_here(false));
+        if crowd.guests == 0 {
+            self.left.notify_all();
         }
-        drop(crowd);
-        self.left.notify_all();
     }
 
     /// Waits until no guest is left.
     pub fn wait_for_all(&self) {
-        let some = |crowd: &mut Crowd| !crowd.inboxes.is_empty();
+        let some = |crowd: &mut Crowd| crowd.guests > 0;
         let waited = self.left.wait_while(lock(&self.crowd), some);
         drop(waited.unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Whether others are here.
     pub fn is_crowded(&self) -> bool {
-        !lock(&self.crowd).is_one()
+        lock(&self.crowd).guests > 1
     }
 
     /// The guest of this inbox is about to run: it may make calls from now on.
@@ -215,7 +232,7 @@ impl Machine {
         }
         let mut crowd = lock(&self.crowd);
         crowd.running += 1;
-        if crowd.running > 1 && !crowd.hands_out {
+        if crowd.running > FEW && !crowd.hands_out {
             crowd.hands_out = true;
             match crowd.post.as_ref() {
                 // One that is full looks as well.
@@ -233,21 +250,31 @@ impl Machine {
         }
     }
 
-    /// What the guest of this inbox watches beside what is its own, and for how long at most. `rests`: all of its threads are in calls.
-    pub fn sources(&self, inbox: &Inbox, rests: bool) -> ([Source; 3], Duration) {
-        if rests {
+    /// What the guest of this inbox watches beside what is its own, and for how long at most.
+    pub fn sources(&self, inbox: &Inbox, does: Does) -> ([Source; 3], Duration) {
+        if does != Does::Run {
             self.rests(inbox);
         }
         let [listener, children] = self.sources;
         let mut crowd = lock(&self.crowd);
         crowd.look_again();
-        let patience = crowd.patience();
-        // Nobody else runs: whatever comes, comes for this one.
-        if crowd.running == usize::from(!rests) {
-            crowd.hands_out = false;
-            return ([listener, children, inbox.source()], patience);
-        }
-        ([Source::NONE, Source::NONE, inbox.source()], patience)
+        let patience = match inbox.is_hushed() {
+            true => Duration::ZERO,
+            false => crowd.patience(),
+        };
+        let others_rest = crowd.running == usize::from(inbox.runs());
+        // Others that run would not notice that they are to listen again.
+        crowd.hands_out &= !others_rest;
+        let (watched, most) = match does {
+            _ if crowd.guests == 1 => ([listener, children], Duration::MAX),
+            Does::Run if !crowd.hands_out => ([listener, children], Duration::MAX),
+            Does::Run => ([Source::NONE; 2], Duration::MAX),
+            // All that can happen to it is to be killed, and most waits are short.
+            Does::Wait => ([Source::NONE; 2], LOOK),
+            Does::WaitLong if others_rest => ([Source::NONE, children], Duration::MAX),
+            Does::WaitLong => ([Source::NONE; 2], Duration::MAX),
+        };
+        ([watched[0], watched[1], inbox.source()], patience.min(most))
     }
 
     /// Takes what [`Machine::sources`] tell of. Whether a thread of the guest may have stopped or ended.
@@ -259,7 +286,10 @@ impl Machine {
         if told {
             self.take(Some(inbox))?;
         }
-        let stopped_before = rang && inbox.hush();
+        let stopped_before = match rang {
+            true => inbox.hush(),
+            false => inbox.was_hushed(),
+        };
         if stopped {
             self.children_changed(Some(inbox));
         }
@@ -305,7 +335,7 @@ impl Machine {
         while crowd.children.take().is_some() {}
         match own {
             Some(own) => crowd.is_told(own),
-            None => crowd.look(None),
+            None => crowd.look(),
         }
     }
 
@@ -391,7 +421,19 @@ impl Notified for Own<'_> {
         if lock(&machine.crowd).hands_out {
             return Ok(inbox.wait_for(tid, limit));
         }
-        if machine.listener.wait_readable(limit.as_millis() as i32)? {
+        if let Some(taken) = inbox.wait_for(tid, Duration::ZERO) {
+            return Ok(Some(taken));
+        }
+        // Another guest's thread may take it first.
+        let [listener, _] = machine.sources;
+        let ready = poll::wait(
+            &[listener, inbox.source()].map(Source::to_read),
+            Some(limit),
+        )?;
+        if ready[1] {
+            inbox.hush_for_now();
+        }
+        if ready[0] {
             machine.take(Some(inbox))?;
         }
         Ok(inbox.wait_for(tid, Duration::ZERO))
@@ -419,7 +461,8 @@ mod tests {
         let mut crowd = Crowd {
             children: SignalFd::new(&[libc::SIGCHLD]).unwrap(),
             inboxes: HashMap::from([(pid, other.clone())]),
-            running: 1,
+            guests: 2,
+            running: 0,
             post: None,
             hands_out: false,
             looked_at: Instant::now(),
@@ -437,9 +480,12 @@ mod tests {
         crowd.look_again();
         assert!(other.hush());
         assert_eq!(crowd.patience(), Duration::MAX);
-        crowd.looked_at = Instant::now() - LOOK;
+        other.set_running(true);
+        crowd.running = 1;
         crowd.is_told(&other);
         assert!(!other.hush(), "it sees for itself");
+        crowd.is_told(&own);
+        assert!(other.hush(), "one that runs is told at once");
         process::kill(pid, libc::SIGKILL).unwrap();
     }
 }

@@ -15,6 +15,7 @@ use crate::guest::inbox::Inbox;
 use crate::guest::informed::Informed;
 use crate::guest::journey::Journey;
 use crate::guest::lanes::Lanes;
+use crate::guest::legacy::Legacies;
 use crate::guest::lookout::Lookout;
 use crate::guest::looks::Looks;
 use crate::guest::machine::Machine;
@@ -37,6 +38,7 @@ use crate::sys::procfs::Maps;
 use crate::sys::seccomp::Notification;
 use crate::sys::tracked::CpuClock;
 use crate::sys::writes::WriteWatch;
+use crate::syscall::foregone::IDS;
 
 /// How often home is told of the CPU time used here.
 pub const CPU_REPORT: Duration = Duration::from_secs(1);
@@ -99,6 +101,8 @@ pub struct Guest {
     /// The kernel here knows the threads by the numbers that they have at home.
     pub numbered: bool,
     pub actions: Vec<[u64; 4]>,
+    /// What the calls that tell its users and groups have given.
+    pub ids: [Option<i64>; IDS.len()],
     /// CLOCK_MONOTONIC and CLOCK_BOOTTIME of home minus those of this node, in nanoseconds.
     pub ahead: (i64, i64),
     /// All of its mappings, as its kernel has them.
@@ -122,6 +126,7 @@ pub struct Guest {
     /// How much time used away the warden has been told of, and when it is told again.
     pub cpu_told: u64,
     pub cpu_at: Instant,
+    pub legacies: Legacies,
     pub ending: Option<Ending>,
     pub weight: Weight,
     /// For the answers of a process with one thread.
@@ -163,6 +168,7 @@ impl Guest {
             marked: beginning.marked,
             unconnected: Vec::new(),
             actions: meta.program.actions.clone(),
+            ids: [None; IDS.len()],
             private: Private::new(meta.seat.private),
             meta,
             group,
@@ -187,6 +193,7 @@ impl Guest {
             heard: beginning.heard,
             cpu_told: 0,
             cpu_at: Instant::now() + CPU_REPORT,
+            legacies: Legacies::default(),
             ending: None,
             weight: Weight::default(),
             lookout: Lookout::default(),

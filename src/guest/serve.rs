@@ -107,6 +107,12 @@ impl Guest {
     /// Has deputies do what was left for later, if no other request has taken that along in time.
     fn make_later(&mut self) -> io::Result<()> {
         let now = Instant::now();
+        if self.ending.is_none() && self.threads[0].blocks_at.is_some_and(|at| at <= now) {
+            match self.sync_mask(0) {
+                Err(error) if is_cut(&error) => {}
+                blocked => blocked?,
+            }
+        }
         // One that is asked has it with that.
         let idle =
             |thread: &&mut Thread| !matches!(thread.phase(), Phase::InCall(_) | Phase::Ending(_));
@@ -142,7 +148,7 @@ impl Guest {
     /// Tells home how much CPU time was used away, if that has grown since it was last told.
     pub fn report_cpu(&mut self) {
         self.cpu_at = Instant::now() + CPU_REPORT;
-        let (pid, ns) = (self.home_pid(), self.cpu_away());
+        let (pid, ns) = (self.home_pid(), self.cpu_for_warden());
         if ns > self.cpu_told {
             self.cpu_told = ns;
             self.tell(&FromHost::Cpu { pid, ns });

@@ -205,6 +205,8 @@ impl Guest {
             departed: std::mem::take(&mut self.departed),
             cpu_told: self.cpu_told,
             lookout: self.lookout,
+            ids: self.ids,
+            legacies: std::mem::take(&mut self.legacies),
             cpu_at: self.cpu_at,
             ..Guest::new(beginning)
         };

@@ -80,6 +80,8 @@ impl Guest {
         if !self.take_out(t, notification)? {
             return Ok(());
         }
+        self.tell_legacies(t)?;
+        self.descriptors.doubt_shown();
         let result = self.make_thread(t, asked, channel)?;
         self.go_on_with(t, result)?;
         self.take_queued_signals(t)

@@ -41,7 +41,8 @@ impl Guest {
     /// The guest is no longer here.
     pub fn tell_left(&mut self) {
         // One that sends needs another host, and its warden looks rarely.
-        let is_trifle = self.post.is_empty() && self.cpu_away() - self.cpu_told < TRIFLE;
+        let cpu_ns = self.cpu_for_warden();
+        let is_trifle = self.post.is_empty() && cpu_ns - self.cpu_told < TRIFLE;
         if self.desk().is_quiet() && is_trifle {
             return;
         }
@@ -54,7 +55,7 @@ impl Guest {
         };
         self.tell(&FromHost::Left {
             pid: self.home_pid(),
-            cpu_ns: self.cpu_away(),
+            cpu_ns,
             threads,
         });
     }
@@ -65,6 +66,14 @@ impl Guest {
             .journey
             .cpu_away_ns
             .saturating_add(self.cpu.nanoseconds())
+    }
+
+    /// As much of it as the warden is to hear from this host.
+    pub fn cpu_for_warden(&self) -> u64 {
+        match self.legacies.is_left() {
+            true => 0,
+            false => self.cpu_away(),
+        }
     }
 
     /// Answers a call that tells CPU time from what home has told before. False: home must be asked, or something comes before the call.
@@ -134,6 +143,7 @@ impl Guest {
         let (nr, args) = (call.notification.nr as u64, call.notification.args);
         if matches!(nr, abi::SYS_WAIT4 | abi::SYS_WAITID) {
             self.heard.waited();
+            self.legacies.has_waited(result);
         }
         let Some(whose) = usage::whose(nr, &args, self.home_pid()) else {
             return Ok(());
@@ -188,6 +198,7 @@ impl Guest {
 
     /// What its children have used there that it has waited for.
     pub fn children_away(&mut self, t: usize) -> io::Result<u64> {
+        self.tell_legacies(t)?;
         self.ask_home(t, BY_CHILDREN, 0)
     }
 

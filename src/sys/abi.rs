@@ -82,6 +82,12 @@ words! {
     SYS_TIMER_GETTIME = libc::SYS_timer_gettime;
     SYS_TIMER_DELETE = libc::SYS_timer_delete;
     SYS_GETPID = libc::SYS_getpid;
+    SYS_GETUID = libc::SYS_getuid;
+    SYS_GETGID = libc::SYS_getgid;
+    SYS_GETEUID = libc::SYS_geteuid;
+    SYS_GETEGID = libc::SYS_getegid;
+    SYS_PIPE = libc::SYS_pipe;
+    SYS_PIPE2 = libc::SYS_pipe2;
     SYS_SOCKET = libc::SYS_socket;
     SYS_CONNECT = libc::SYS_connect;
     SYS_SOCKETPAIR = libc::SYS_socketpair;
@@ -319,6 +325,9 @@ pub const SIGBUS: i32 = libc::SIGBUS;
 /// `si_code` of a SIGBUS where memory is broken, or has been marked as such ([`poison`](super::missing)).
 pub const BUS_MCEERR_AR: i32 = 4;
 pub const SIGCHLD: i32 = libc::SIGCHLD;
+pub const SIGALRM: i32 = libc::SIGALRM;
+pub const SIGVTALRM: i32 = libc::SIGVTALRM;
+pub const SIGPROF: i32 = libc::SIGPROF;
 pub const SIGIO: i32 = libc::SIGIO;
 
 /// The bit of `signo` in a signal mask.

@@ -106,6 +106,11 @@ impl Maps {
         }))
     }
 
+    /// Whether some mapping may be shared.
+    pub fn may_share(&self) -> bool {
+        !matches!(self.query(0, COVERING_OR_NEXT | SHARED), Ok(None))
+    }
+
     /// The writable mapping that `addr` is in, if it is in one; an error where the kernel cannot tell.
     pub fn writable(&self, addr: u64) -> io::Result<Option<Range<u64>>> {
         let found = self.query(addr, WRITABLE)?;

@@ -30,6 +30,7 @@ pub mod errno;
 mod exec;
 mod filter;
 mod follows;
+pub mod foregone;
 pub mod fork;
 mod grows;
 pub mod interrupted;

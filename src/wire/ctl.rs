@@ -34,6 +34,11 @@ pub const DEVICE: &str = "userfaultfd";
 /// has heard of it: nanoseconds are the open's third argument.
 pub const USED: &str = "usedaway";
 
+/// The same for what such a child has left to its parent, whose deputy asks: the child's number, or 0 for all that it has waited for, and below that so many
+/// bits of nanoseconds. A warden that must hear of each child from itself does not answer 0.
+pub const LEGACY: &str = "legacy";
+pub const LEGACY_BITS: u32 = 40;
+
 /// Name in the program interface by which a host has the warden take the program that its guest is about to execute to the node whose address is the
 /// open's third argument: it may be executed when the call returns. With 0 it is not to be taken, as nothing was executed.
 pub const EXECUTES: &str = "executes";

@@ -4,7 +4,9 @@ use std::os::fd::{AsRawFd, RawFd};
 
 use crate::home::warden::state::Warden;
 use crate::sys::poll::{self, Interest};
+use crate::sys::seccomp::Response;
 use crate::sys::{process, procfs};
+use crate::wire::ctl::LEGACY_BITS;
 
 impl Warden {
     /// Opens the accounts of a process and its ancestors in the tree.
@@ -43,6 +45,19 @@ impl Warden {
             self.ledger.used(pid, total);
         }
         self.seen_alive(pid);
+    }
+
+    /// Children of `parent` have left it what they have used away: `both` is as [`LEGACY`](crate::wire::ctl::LEGACY) says.
+    pub fn has_legacy(&mut self, parent: i32, both: u64) -> Response {
+        let (child, ns) = ((both >> LEGACY_BITS) as i32, both % (1 << LEGACY_BITS));
+        if child == 0 && ns > 0 {
+            self.account(parent);
+            self.ledger.used_by_children(parent, ns);
+        } else if procfs::stat(child).is_ok_and(|stat| stat.ppid == parent) {
+            self.used_away(child, ns);
+        }
+        // Habits are learnt from what each program has used.
+        Response::Value(self.runs.is_some().into())
     }
 
     /// `pid` is away (what it uses there is told later), or is not any more (everything has been told).

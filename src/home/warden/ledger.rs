@@ -68,6 +68,13 @@ impl Ledger {
         }
     }
 
+    /// So much more was used away by children that `pid` has waited for.
+    pub fn used_by_children(&mut self, pid: i32, ns: u64) {
+        if let Some(account) = self.accounts.get_mut(&pid) {
+            account.children = account.children.saturating_add(ns).min(MOST);
+        }
+    }
+
     /// All that threads of `pid`, those that it has now, have used away.
     pub fn used_by_threads(&mut self, pid: i32, mut threads: Vec<(i32, u64)>) {
         threads.truncate(MAX_THREADS);

@@ -18,16 +18,16 @@ use crate::syscall::{strict, table};
 use crate::wire::client::Client;
 use crate::wire::control::{After, FromMosd, Outcome, Place, Target, ToMosd};
 use crate::wire::ctl::{
-    ADDRESS_OF, AWAY_TIME, BRIDGE, DEVICE, ENDS, EXECUTES, HAS_ALONE, LENDS, MAIL_FILL, MAIL_PARK,
-    MAIL_PLUG, MOVES_IN, ONLOOKERS, OTHER_END, SUCCEEDS, USED, VACANT, WHOLE,
+    ADDRESS_OF, AWAY_TIME, BRIDGE, DEVICE, ENDS, EXECUTES, HAS_ALONE, LEGACY, LENDS, MAIL_FILL,
+    MAIL_PARK, MAIL_PLUG, MOVES_IN, ONLOOKERS, OTHER_END, SUCCEEDS, USED, VACANT, WHOLE,
 };
 
 /// Longer paths than this are not of the interface.
 const LONGEST: usize = 64;
 /// Names that mean something only where a deputy opens them.
-const OF_DEPUTIES: [&str; 18] = [
+const OF_DEPUTIES: [&str; 19] = [
     AWAY_TIME, ADDRESS_OF, HAS_ALONE, DEVICE, ONLOOKERS, EXECUTES, SUCCEEDS, USED, LENDS, VACANT,
-    WHOLE, MAIL_PLUG, MAIL_FILL, MAIL_PARK, ENDS, OTHER_END, BRIDGE, MOVES_IN,
+    WHOLE, MAIL_PLUG, MAIL_FILL, MAIL_PARK, ENDS, OTHER_END, BRIDGE, MOVES_IN, LEGACY,
 ];
 
 /// Whether a call may be more than the open of an ordinary file, which goes on natively.
@@ -226,6 +226,7 @@ impl Warden {
                 self.used_away(pid, value);
                 Response::Value(0)
             }
+            LEGACY => self.has_legacy(pid, value),
             WHOLE => {
                 let is = self.runs.as_ref().is_some_and(|runs| runs.is_whole(pid));
                 Response::Value(is.into())

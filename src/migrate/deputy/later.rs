@@ -7,13 +7,36 @@ use crate::sys::abi;
 
 /// They are made after this time even if there is no other.
 const PATIENCE: Duration = Duration::from_millis(10);
+/// The same for those that others may be waiting for.
+pub const LAG: Duration = Duration::from_millis(2);
 /// More are not kept.
 const MANY: usize = 64;
+
+/// A call that is still to be made.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Left {
+    pub nr: u64,
+    pub args: [u64; 6],
+    /// An argument, and the bytes to which it is to point.
+    pub input: Option<(usize, Vec<u8>)>,
+}
+
+impl Left {
+    pub(super) fn plain(nr: u64, args: [u64; 6]) -> Left {
+        let input = None;
+        Left { nr, args, input }
+    }
+
+    /// The descriptor whose position it sets, whatever that was.
+    fn seeks(&self) -> Option<u64> {
+        (self.nr == abi::SYS_LSEEK && self.args[2] == abi::SEEK_SET).then_some(self.args[0])
+    }
+}
 
 /// What is still to be made.
 #[derive(Debug, Default)]
 pub(super) struct Later {
-    calls: Vec<(u64, [u64; 6])>,
+    calls: Vec<Left>,
     /// Descriptors that the program does not know of.
     spares: Vec<i32>,
     /// Of the first of them.
@@ -51,26 +74,40 @@ impl Later {
             self.calls.push(closing(number as u64));
         }
         let args = [spare as u64, number as u64, cloexec, 0, 0, 0];
-        self.calls.push((abi::SYS_DUP3, args));
+        self.calls.push(Left::plain(abi::SYS_DUP3, args));
     }
 
     /// The program closes a descriptor. If it has just been given that, there is nothing to be done.
     pub(super) fn close(&mut self, fd: u64) -> bool {
-        let given = |(nr, args): &(u64, [u64; 6])| *nr == abi::SYS_DUP3 && args[1] == fd;
+        let given = |call: &Left| call.nr == abi::SYS_DUP3 && call.args[1] == fd;
         match self.calls.last().is_some_and(given) {
             true => self.calls.pop().is_some(),
-            false => {
-                let (nr, args) = closing(fd);
-                self.add(nr, args)
-            }
+            false => self.add(closing(fd)),
         }
     }
 
     /// Adds one; false: there are many now.
-    pub(super) fn add(&mut self, nr: u64, args: [u64; 6]) -> bool {
+    pub(super) fn add(&mut self, call: Left) -> bool {
         self.begin();
-        self.calls.push((nr, args));
+        self.calls.push(call);
         self.calls.len() < MANY
+    }
+
+    /// The same for one that others may be waiting for, and that may use any number of a descriptor.
+    pub(super) fn add_soon(&mut self, call: Left) -> bool {
+        self.begin();
+        self.close_spares();
+        if call.seeks().is_some() && self.calls.last().and_then(Left::seeks) == call.seeks() {
+            self.calls.pop();
+        }
+        self.due = self.due.min(Some(Instant::now() + LAG));
+        self.calls.push(call);
+        self.calls.len() < MANY
+    }
+
+    fn close_spares(&mut self) {
+        let spares = self.spares.drain(..);
+        self.calls.extend(spares.map(|fd| closing(fd as u64)));
     }
 
     fn begin(&mut self) {
@@ -85,15 +122,14 @@ impl Later {
     }
 
     /// Takes them, for a longer list.
-    pub(super) fn take(&mut self) -> Vec<(u64, [u64; 6])> {
-        let mut calls = std::mem::take(&mut self.calls);
-        calls.extend(self.spares.drain(..).map(|fd| closing(fd as u64)));
-        calls
+    pub(super) fn take(&mut self) -> Vec<Left> {
+        self.close_spares();
+        std::mem::take(&mut self.calls)
     }
 }
 
-fn closing(fd: u64) -> (u64, [u64; 6]) {
-    (abi::SYS_CLOSE, [fd, 0, 0, 0, 0, 0])
+fn closing(fd: u64) -> Left {
+    Left::plain(abi::SYS_CLOSE, [fd, 0, 0, 0, 0, 0])
 }
 
 #[cfg(test)]
@@ -112,5 +148,18 @@ mod tests {
         assert!(later.close(4));
         assert_eq!(later.take(), [closing(6)]);
         assert!(later.due().is_none());
+    }
+
+    #[test]
+    fn a_number_is_free_before_the_program_takes_it() {
+        let copy = || Left::plain(abi::SYS_DUP2, [3, 5, 0, 0, 0, 0]);
+        let seek = |fd, to| Left::plain(abi::SYS_LSEEK, [fd, to, 0, 0, 0, 0]);
+        let mut later = Later::default();
+        later.spare(vec![5]);
+        for call in [copy(), seek(3, 1), seek(4, 2), seek(4, 3)] {
+            assert!(later.add_soon(call));
+        }
+        assert!(!later.has_spare(5));
+        assert_eq!(later.take(), [closing(5), copy(), seek(3, 1), seek(4, 3)]);
     }
 }

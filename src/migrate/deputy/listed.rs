@@ -5,6 +5,7 @@ use std::io;
 use std::time::Instant;
 
 use super::Deputy;
+use super::later::Left;
 use crate::image::calls::{Calls, Question, Reply, words};
 use crate::sys::abi;
 use crate::wire::channel::{self, LISTED_LEN, Request};
@@ -47,6 +48,14 @@ fn room(line: &ListedCall<'_>) -> usize {
         _ => 0,
     };
     line.1.iter().map(room).sum()
+}
+
+fn line_of(left: &Left) -> ListedCall<'_> {
+    let mut given = left.args.map(Given::Word);
+    if let Some((at, input)) = &left.input {
+        given[*at] = Given::Text(input);
+    }
+    (left.nr, given)
 }
 
 /// By the number of each call that opens something: which others want that, and as which argument.
@@ -124,7 +133,40 @@ impl Deputy {
     ///
     /// Those of the channel.
     pub fn call_later(&mut self, nr: u64, args: [u64; 6]) -> io::Result<()> {
-        match self.later.add(nr, args) {
+        let has_room = self.later.add(Left::plain(nr, args));
+        self.make_room(has_room)
+    }
+
+    /// The same for a call of the program's that others may be waiting for. It counts as a request: what home has told before may hold no longer.
+    ///
+    /// # Errors
+    ///
+    /// Those of the channel.
+    pub fn call_soon(&mut self, nr: u64, args: [u64; 6]) -> io::Result<()> {
+        self.requests += 1;
+        let has_room = self.later.add_soon(Left::plain(nr, args));
+        self.make_room(has_room)
+    }
+
+    /// The same for one that changes nothing that home has told, and whose argument `at` points to `input`.
+    ///
+    /// # Errors
+    ///
+    /// Those of the channel.
+    pub fn call_soon_with(
+        &mut self,
+        nr: u64,
+        args: [u64; 6],
+        at: usize,
+        input: Vec<u8>,
+    ) -> io::Result<()> {
+        let input = Some((at, input));
+        let has_room = self.later.add_soon(Left { nr, args, input });
+        self.make_room(has_room)
+    }
+
+    fn make_room(&mut self, has_room: bool) -> io::Result<()> {
+        match has_room {
             true => Ok(()),
             false => self.make_later(),
         }
@@ -136,10 +178,8 @@ impl Deputy {
     ///
     /// Those of the channel.
     pub fn close_later(&mut self, fd: u64) -> io::Result<()> {
-        match self.later.close(fd) {
-            true => Ok(()),
-            false => self.make_later(),
-        }
+        let has_room = self.later.close(fd);
+        self.make_room(has_room)
     }
 
     /// Home has opened these, of which the program does not know: it closes them behind its next calls.
@@ -190,7 +230,8 @@ impl Deputy {
         let mut all = input.to_vec();
         all.resize(input.len().next_multiple_of(8), 0);
         let mask = self.base + channel::INLINE_IN + all.len() as u64;
-        all.extend(encode(&self.take_later(), mask).0);
+        let left = self.later.take();
+        all.extend(encode(&Vec::from_iter(left.iter().map(line_of)), mask).0);
         let joined = Request {
             flags: request.flags | channel::LIST,
             in_len: all.len() as u64,
@@ -198,13 +239,6 @@ impl Deputy {
             ..request.clone()
         };
         Some((joined, all))
-    }
-
-    fn take_later<'a>(&mut self) -> Vec<ListedCall<'a>> {
-        let later = self.later.take().into_iter();
-        later
-            .map(|(nr, args)| (nr, args.map(Given::Word)))
-            .collect()
     }
 
     /// Has it make these calls.
@@ -217,7 +251,8 @@ impl Deputy {
     }
 
     fn list_with(&mut self, flags: u64, lines: &[ListedCall<'_>]) -> io::Result<Vec<Done>> {
-        let mut all = self.take_later();
+        let left = self.later.take();
+        let mut all: Vec<ListedCall<'_>> = left.iter().map(line_of).collect();
         let before = all.len();
         all.extend_from_slice(lines);
         let lines = &all[..];
