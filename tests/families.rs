@@ -247,7 +247,7 @@ fn nobody_can_tell_that_home_lags() {
         # Each request wakes the deputy.
         woken=$(mosrun -L -2 perl -e 'use POSIX; sub woken { open S, "/proc/self/status"; (map /^voluntary.*?(\d+)/, <S>)[0] }
             open F, "$ENV{MOSIX_ROOT}/lags"; $before = woken;
-            for (1 .. 1000) { sysseek F, $_, 0; POSIX::getuid; $SIG{USR1} = $_ % 2 ? "IGNORE" : "DEFAULT" }
+            for (1 .. 1000) { sysseek F, $_, 0; POSIX::getuid; $action = pack "Q4", $_ % 2; syscall(13, SIGUSR1, $action, 0, 8) and die }
             print woken() - $before')
         [ $woken -lt 1000 ] || fail "home is asked $woken times""#
     );

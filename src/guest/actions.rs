@@ -1,4 +1,4 @@
-//! `rt_sigaction` and `rt_sigprocmask`: applied at home, first or [a moment later](crate::guest::lag), and by the guest's own kernel.
+//! `rt_sigaction` and `rt_sigprocmask`: applied at home first, then by the guest's own kernel. With an action, home may [lag](crate::guest::lag).
 
 use std::io;
 
@@ -88,7 +88,7 @@ impl Guest {
             SIG_UNBLOCK => self.threads[t].mask & !set,
             _ => set,
         };
-        self.mask_follows(t, mask)?;
+        self.set_home_mask(t, mask)?;
         self.take_queued_signals(t)?;
         if self.has_deliverable(t) {
             // They came before the mask did.

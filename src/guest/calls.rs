@@ -107,7 +107,6 @@ impl Guest {
         }
         let nr = notification.nr as u64;
         self.threads[t].call_begins(nr);
-        self.catch_up(t, nr)?;
         self.legacies_first(t, &notification)?;
         self.keep_way_back(t, &notification)?;
         self.doubt_permits(&notification)?;

@@ -1,16 +1,14 @@
 //! Home may lag behind a guest: a call whose result is [foregone](crate::syscall::foregone) is answered at once, and home makes it with the next request, or
-//! a moment later. So it is with signal actions, and with signals that are blocked.
+//! a moment later. So it is with signal actions. It is not with masks: a signal that home has caught meanwhile would have lost its place in the queue.
 //!
 //! Whatever the program does that others can learn of is such a request. So to all of them it is as if the call had been made that much later.
 
 use std::io;
-use std::time::Instant;
 
 use crate::guest::descriptors::Lives;
 use crate::guest::facts::may_ask_home;
 use crate::guest::process::Guest;
 use crate::guest::thread::Holds;
-use crate::migrate::deputy::LAG;
 use crate::sys::abi;
 use crate::sys::mem::word32;
 use crate::sys::seccomp::Notification;
@@ -26,30 +24,6 @@ impl Guest {
         let is_calm = thread.pending.is_empty() && thread.holds == Holds::Nothing;
         let by_home = self.post.is_empty() && self.desk().shortcuts.all.is_empty();
         is_calm && by_home && !self.has_way_back() && !self.journey.is_leaving()
-    }
-
-    /// Before a call: home blocks what the program does, unless the call is one more that needs nothing of home. What it has caught
-    /// meanwhile is known then, and can be given back.
-    pub fn catch_up(&mut self, t: usize, nr: u64) -> io::Result<()> {
-        let needs_nothing = matches!(nr, abi::SYS_RT_SIGPROCMASK | abi::SYS_RT_SIGACTION);
-        if needs_nothing || self.threads[t].blocks_at.take().is_none() {
-            return Ok(());
-        }
-        self.sync_mask(t)?;
-        self.take_queued_signals(t)
-    }
-
-    /// Gives home a thread's next mask, or leaves that for later if it lets nothing in that may wait there.
-    pub fn mask_follows(&mut self, t: usize, mask: u64) -> io::Result<()> {
-        let may = self.may_lag();
-        let thread = &mut self.threads[t];
-        let (more, less) = (mask & !thread.home_mask, thread.home_mask & !mask);
-        if may && more != 0 && less & abi::BLOCKABLE == 0 {
-            let due = || Instant::now() + LAG;
-            thread.blocks_at.get_or_insert_with(due);
-            return Ok(());
-        }
-        self.set_home_mask(t, mask)
     }
 
     /// Answers a call whose result is foregone. False: it is to be made as any other.

@@ -238,7 +238,7 @@ impl Guest {
         self.give_back_window(self.any())?;
         for thread in &mut self.threads {
             thread.deputy.set_mask(!0)?;
-            (thread.home_mask, thread.blocks_at) = (!0, None);
+            thread.home_mask = !0;
             while let Some(info) = thread.deputy.signals.pop_front() {
                 thread.pending.push_back(info);
             }

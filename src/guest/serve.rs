@@ -107,12 +107,6 @@ impl Guest {
     /// Has deputies do what was left for later, if no other request has taken that along in time.
     fn make_later(&mut self) -> io::Result<()> {
         let now = Instant::now();
-        if self.ending.is_none() && self.threads[0].blocks_at.is_some_and(|at| at <= now) {
-            match self.sync_mask(0) {
-                Err(error) if is_cut(&error) => {}
-                blocked => blocked?,
-            }
-        }
         // One that is asked has it with that.
         let idle =
             |thread: &&mut Thread| !matches!(thread.phase(), Phase::InCall(_) | Phase::Ending(_));

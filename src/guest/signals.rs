@@ -258,7 +258,6 @@ impl Guest {
     /// Gives the deputy this mask.
     pub fn set_home_mask(&mut self, t: usize, mask: u64) -> io::Result<()> {
         let thread = &mut self.threads[t];
-        thread.blocks_at = None;
         if (thread.home_mask ^ mask) & abi::BLOCKABLE != 0 {
             thread.deputy.set_mask(mask)?;
             thread.home_mask = mask;

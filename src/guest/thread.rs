@@ -151,8 +151,6 @@ pub struct Thread {
     /// Its signal mask now, and the one that the deputy has.
     pub mask: u64,
     pub home_mask: u64,
-    /// When the deputy is to block what the thread does, if it lags behind with that.
-    pub blocks_at: Option<Instant>,
     pub holds: Holds,
     /// Sent to it, not delivered yet.
     pub pending: VecDeque<Box<SigInfo>>,
@@ -253,7 +251,6 @@ impl Thread {
             deputy,
             mask: image.mask,
             home_mask: !0,
-            blocks_at: None,
             holds: Holds::Nothing,
             pending: VecDeque::new(),
             resend: Vec::new(),

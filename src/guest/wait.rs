@@ -63,7 +63,6 @@ impl Guest {
             };
             [
                 thread.deputy.later_due(),
-                thread.blocks_at,
                 sleep,
                 thread.nudge_at,
                 thread.step.as_ref().map(|step| step.look_at),

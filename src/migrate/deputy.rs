@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use crate::image::calls::{Calls, Question, Reply};
 use crate::migrate::answers::Answers;
-pub use crate::migrate::deputy::later::LAG;
 use crate::migrate::deputy::later::Later;
 use crate::sys::abi;
 use crate::sys::poll::{self, Interest, Source};

@@ -8,7 +8,7 @@ use crate::sys::abi;
 /// They are made after this time even if there is no other.
 const PATIENCE: Duration = Duration::from_millis(10);
 /// The same for those that others may be waiting for.
-pub const LAG: Duration = Duration::from_millis(2);
+const LAG: Duration = Duration::from_millis(2);
 /// More are not kept.
 const MANY: usize = 64;
 
