@@ -160,7 +160,7 @@ impl Descriptors {
 
     pub fn around(&self, fd: i32) -> Around {
         Around {
-            is_spare: self.newest == Some((fd, true)),
+            is_just_copied: self.newest == Some((fd, true)),
             allowed: self.allowed,
         }
     }
@@ -179,10 +179,10 @@ impl Descriptors {
             allowed: self.allowed,
             ..Descriptors::default()
         };
-        let shown = self.rows.iter();
-        let shown = shown.filter(|(_, row)| matches!(row.lives, Lives::Home));
-        for (fd, row) in shown.filter(|(_, row)| row.learnt.shown.is_some()) {
-            table.learn(*fd).shown = row.learnt.shown;
+        for (fd, row) in &self.rows {
+            if matches!(row.lives, Lives::Home) && row.learnt.shown.is_some() {
+                table.learn(*fd).shown = row.learnt.shown;
+            }
         }
         table
     }

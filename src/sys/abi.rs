@@ -183,6 +183,7 @@ words! {
     MSG_DONTWAIT = libc::MSG_DONTWAIT;
     TCGETS = libc::TCGETS;
     F_SETFD = libc::F_SETFD;
+    FD_CLOEXEC = libc::FD_CLOEXEC;
     FIONREAD = libc::FIONREAD;
     SIOCOUTQ = libc::TIOCOUTQ;
     MSG_CMSG_CLOEXEC = libc::MSG_CMSG_CLOEXEC;

@@ -6,7 +6,6 @@ use crate::sys::abi;
 
 /// Any file system lets a position be so far from the beginning.
 const NEAR: u64 = i32::MAX as u64;
-const FD_CLOEXEC: u64 = 1;
 const FIONCLEX: u32 = 0x5450;
 const FIOCLEX: u32 = 0x5451;
 
@@ -34,7 +33,7 @@ pub enum Foregone {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Around {
     /// Its descriptor was opened and copied just now: its `close` has no error to tell.
-    pub is_spare: bool,
+    pub is_just_copied: bool,
     /// Numbers below this one are within the limit of open files.
     pub allowed: u32,
 }
@@ -43,7 +42,7 @@ pub struct Around {
 pub fn of_descriptor(nr: u64, args: &[u64; 6], shown: Shown, around: Around) -> Option<Foregone> {
     let [fd, second, third, ..] = *args;
     match nr {
-        abi::SYS_CLOSE if shown.is_pipe || around.is_spare => Some(Foregone::Gives(0)),
+        abi::SYS_CLOSE if shown.is_pipe || around.is_just_copied => Some(Foregone::Gives(0)),
         abi::SYS_DUP2 if second < around.allowed.into() && second as i32 != fd as i32 => {
             Some(Foregone::Gives(second as i64))
         }
@@ -64,7 +63,9 @@ pub fn shows(nr: u64, args: &[u64; 6], result: i64, before: Option<Shown>) -> Op
     Some(match nr {
         abi::SYS_CLOSE => return None,
         abi::SYS_FCNTL if u64::from(what) == abi::F_GETFD => with(Some(result != 0)),
-        abi::SYS_FCNTL if u64::from(what) == abi::F_SETFD => with(Some(args[2] & FD_CLOEXEC != 0)),
+        abi::SYS_FCNTL if u64::from(what) == abi::F_SETFD => {
+            with(Some(args[2] & abi::FD_CLOEXEC != 0))
+        }
         abi::SYS_FCNTL | abi::SYS_DUP2 => is,
         abi::SYS_IOCTL if matches!(what, FIOCLEX | FIONCLEX) => with(Some(what == FIOCLEX)),
         _ => return before,
@@ -122,7 +123,7 @@ mod tests {
     fn only_what_cannot_fail_is_foregone() {
         let open = Shown::default();
         let around = Around {
-            is_spare: false,
+            is_just_copied: false,
             allowed: 4,
         };
         let of = |nr, given, shown| of_descriptor(nr, &args(given), shown, around);

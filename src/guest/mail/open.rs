@@ -25,7 +25,6 @@ use crate::wire::mail::{Plug, Stream};
 
 const WRITES: u64 = 1;
 const LONGEST: usize = 64;
-const FD_CLOEXEC: u64 = 1;
 
 impl Guest {
     /// Opens a name of messages; false if it is another one.
@@ -138,7 +137,7 @@ impl Guest {
         if flags & abi::O_CLOEXEC != 0 {
             deputy.call(
                 abi::SYS_FCNTL,
-                [fd as u64, abi::F_SETFD, FD_CLOEXEC, 0, 0, 0],
+                [fd as u64, abi::F_SETFD, abi::FD_CLOEXEC, 0, 0, 0],
             )?;
         }
         let Some(inode) = plug::inode(&deputy.file_behind(fd)?) else {
