@@ -175,6 +175,23 @@ fn a_young_grandchild_knows_where_it_is() {
 }
 
 #[test]
+fn limits_that_a_script_sets_hold_where_it_is() {
+    playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT; cat >limited.sh <<'END'
+takes() { perl -e '$where = "/proc/self/whereami"; print syscall(9, 0, $ARGV[0] << 20, 3, 34, -1, 0) == -1 ? "no" : "yes", syscall(2, $where, 0), " "' $1; }
+(ulimit -S -v 200000; takes 150; takes 200; ulimit -S -s 100000; takes 150; takes 200; ulimit -S -v unlimited; takes 200)
+(ulimit -d 100000; ulimit -l 64; takes 80; takes 100)
+(ulimit -S -t 1; exec perl -e '$SIG{XCPU} = sub { $where = "/proc/self/whereami"; print "late", syscall 2, $where, 0; exit }; 1 while 1')
+END
+        said=$(mosrun -L -2 sh limited.sh)
+        [ "$said" = "yes2 no2 yes2 no2 yes2 yes2 no2 late2" ] || fail "$said"
+        "#,
+    );
+}
+
+#[test]
 fn five_hundred_of_one_family_are_on_one_node() {
     playground(
         2,
@@ -233,6 +250,22 @@ fn so_is_that_of_short_ones_whatever_their_parent_does_next() {
         "cd $MOSIX_ROOT; gcc -O1 -pthread -o legacies ",
         env!("CARGO_MANIFEST_DIR"),
         "/tests/families/legacies.c && mosrun -L -2 ./legacies || fail their parents"
+    );
+    playground(2, script);
+}
+
+#[test]
+fn children_and_programs_of_any_thread_begin_where_it_is() {
+    let script = concat!(
+        "cd $MOSIX_ROOT; gcc -O1 -pthread -o spawns ",
+        env!("CARGO_MANIFEST_DIR"),
+        r#"/tests/guests/spawns.c && NODE=2 mosrun -L -2 ./spawns || fail "in C"
+        cat >pool.py <<'END'
+import concurrent.futures, subprocess
+asks = ["perl", "-e", "$where = '/proc/self/whereami'; print syscall 2, $where, 0"]
+print(*set(concurrent.futures.ThreadPoolExecutor(4).map(lambda _: subprocess.check_output(asks, text=True), range(20))))
+END
+        said=$(mosrun -L -2 $(python) pool.py); [ "$said" = 2 ] || fail "in Python: $said""#
     );
     playground(2, script);
 }

@@ -3,10 +3,15 @@
 use std::io;
 
 use crate::guest::process::Guest;
+use crate::image::restore::gadget;
+use crate::image::successor::actions_after;
 use crate::migrate::mirror::mirrored;
 use crate::sys::abi::{self, DefaultAction, EFAULT, ERESTARTNOINTR, SIG_DFL, SIG_IGN};
+use crate::sys::inject::Injector;
 use crate::sys::mem;
+use crate::sys::ptrace::Stopped;
 use crate::sys::seccomp::Notification;
+use crate::wire::channel::DATA;
 
 const SIG_BLOCK: u64 = 0;
 const SIG_UNBLOCK: u64 = 1;
@@ -23,6 +28,19 @@ fn is_urgent(signo: i32, before: u64, next: u64) -> bool {
         (_, SIG_DFL) => abi::default_action(signo) == DefaultAction::Stop,
         _ => false,
     }
+}
+
+/// The signals whose actions differ, with both.
+fn changes<'a>(
+    before: &'a [[u64; 4]],
+    after: &'a [[u64; 4]],
+) -> impl Iterator<Item = (i32, [u64; 4], [u64; 4])> + 'a {
+    let all = (1..).zip(before.iter().zip(after));
+    all.filter_map(|(signo, (before, after))| (before != after).then_some((signo, *before, *after)))
+}
+
+fn bytes_of(action: [u64; 4]) -> Vec<u8> {
+    action.iter().flat_map(|word| word.to_le_bytes()).collect()
 }
 
 impl Guest {
@@ -62,7 +80,7 @@ impl Guest {
         if !ignores && wanted == mirrored(signo, self.action_of(signo), self.meta.program.stub) {
             return Ok(());
         }
-        let input: Vec<u8> = wanted.iter().flat_map(|word| word.to_le_bytes()).collect();
+        let input = bytes_of(wanted);
         let args = [signo as u64, 0, 0, 8, 0, 0];
         let may_lag = self.may_lag() && !is_urgent(signo, self.action_of(signo)[0], action[0]);
         let deputy = &mut self.threads[t].deputy;
@@ -71,6 +89,39 @@ impl Guest {
             false => drop(deputy.try_call_with(abi::SYS_RT_SIGACTION, args, 1, &input)?),
         }
         self.take_queued_signals(t)
+    }
+
+    /// Has its child, which is stopped, lose its handlers as by an `execve`.
+    pub fn clear_actions_of(&self, child: i32) -> io::Result<()> {
+        let stub = self.meta.program.stub;
+        let mut injector = Injector::new(Stopped::known(child), gadget(stub))?;
+        for (signo, _, after) in changes(&self.actions, &actions_after(&self.actions)) {
+            mem::write_all(child, stub + DATA, &bytes_of(after))?;
+            injector.call(
+                abi::SYS_RT_SIGACTION,
+                [signo as u64, stub + DATA, 0, 8, 0, 0],
+            )?;
+        }
+        injector.finish().map(drop)
+    }
+
+    /// Tells home the actions of a new child, for which it has those `before`.
+    pub fn mirror_changes(&mut self, before: &[[u64; 4]]) -> io::Result<()> {
+        let (deputy, mut must_wait) = (&mut self.threads[0].deputy, false);
+        for (signo, before, after) in changes(before, &self.actions) {
+            let wanted = bytes_of(mirrored(signo, after, self.meta.program.stub));
+            deputy.call_soon_with(
+                abi::SYS_RT_SIGACTION,
+                [signo as u64, 0, 0, 8, 0, 0],
+                1,
+                wanted,
+            )?;
+            must_wait |= is_urgent(signo, before[0], after[0]);
+        }
+        match must_wait {
+            true => deputy.make_later(),
+            false => Ok(()),
+        }
     }
 
     pub fn rt_sigprocmask(&mut self, t: usize, notification: &Notification) -> io::Result<()> {

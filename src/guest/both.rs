@@ -5,13 +5,20 @@ use std::io;
 use crate::guest::process::{Ending, Guest};
 use crate::guest::thread::Call;
 use crate::image::attributes::words;
-use crate::image::calls::{Calls, Question};
-use crate::image::{areas, layout};
+use crate::image::calls::{self, Calls, Question};
+use crate::image::{Area, Kind, areas, layout, restore};
 use crate::sys::abi;
 use crate::sys::errno::is_cut;
+use crate::sys::inject::Injector;
+use crate::sys::limits::{self, RLIMIT_AS, RLIMIT_DATA, RLIMIT_STACK};
+use crate::sys::ptrace::Stopped;
 use crate::sys::scheduling::Scheduling;
-use crate::sys::turn;
-use crate::syscall::{self, Follows, GuestMemory};
+use crate::sys::{mem, turn};
+use crate::syscall::{self, Follows};
+use crate::wire::channel::DATA;
+
+/// Bytes of stack with which Linux has a program begin. How far it has grown since cannot be told here.
+const FIRST_STACK: u64 = 132 << 10;
 
 impl Guest {
     /// What follows here when home has made a call. True: the guest's own kernel makes it as well, and that is its answer.
@@ -27,35 +34,64 @@ impl Guest {
                 Ok(true)
             }
             Follows::Scheduling => self.follow_scheduling().map(|()| false),
-            Follows::Stack(at) => self.follow_stack(t, call, (at, result)),
+            Follows::Limit(resource) => self.follow_limit(t, call, (resource, result)),
         }
     }
 
-    /// The stack may grow to more: the guest gets all of that at once, as what it began with.
-    fn follow_stack(
+    /// A limit of memory may be another now. If the stack may grow to more, the guest gets all of that at once, as what it began with.
+    fn follow_limit(
         &mut self,
         t: usize,
         call: &Call,
-        (at, result): (u64, i64),
+        (resource, result): (u32, i64),
     ) -> io::Result<bool> {
         let notification = &call.notification;
-        let whose = notification.args[0] as i32;
-        let other =
-            notification.nr as u64 == abi::SYS_PRLIMIT64 && ![0, self.home_pid()].contains(&whose);
-        let mut limit = [0; 16];
-        if other || self.memory(t).read(at, &mut limit).is_err() {
+        let args = [0, resource.into(), 0, 0, 0, 0];
+        let (_, limit) = self.threads[t]
+            .deputy
+            .call_out(abi::SYS_PRLIMIT64, args, 3, 16)?;
+        self.take_queued_signals(t)?;
+        let (program, [soft, hard, ..]) = (&mut self.meta.program, calls::words(&limit));
+        match resource {
+            RLIMIT_DATA => program.memory_limits[0] = soft,
+            RLIMIT_AS => program.memory_limits[1] = soft,
+            _ => program.stack_limit = (soft, hard),
+        }
+        let areas = areas::areas(self.guest())?;
+        let more =
+            layout::more_stack(&areas, &self.meta.program).filter(|_| resource == RLIMIT_STACK);
+        if more.is_none() && resource == RLIMIT_STACK {
             return Ok(false);
         }
-        let limit = u128::from_le_bytes(limit);
-        let (soft, hard) = (limit as u64, (limit >> 64) as u64);
-        self.meta.program.stack_limit = (soft, hard);
-        let areas = areas::areas(self.guest())?;
-        let Some(more) = layout::more_stack(&areas, &self.meta.program) else {
-            return Ok(false);
-        };
+        let stack = areas.iter().filter(|area| area.kind == Kind::Stack);
+        let whole = stack.map(Area::len).sum::<u64>() + more.map_or(0, |(start, end)| end - start);
         if !self.take_out(t, notification)? {
             return Ok(true);
         }
+        self.limit_memory(t, whole.saturating_sub(FIRST_STACK))?;
+        if let Some(more) = more {
+            self.add_stack(t, more);
+        }
+        self.go_on_with(t, result).map(|()| true)
+    }
+
+    /// Has a stopped thread set the limits of memory, of which so many bytes of stack are `unused`. The host may have another user.
+    fn limit_memory(&self, t: usize, unused: u64) -> io::Result<()> {
+        let (tid, stub) = (self.threads[t].tid, self.meta.program.stub);
+        let mut injector = Injector::new(Stopped::known(tid), restore::gadget(stub))?;
+        for (resource, soft) in restore::limits_here(&self.meta.program, unused) {
+            // The hard limit, which it has from us, is not ours to raise.
+            let (_, hard) = limits::own(resource)?;
+            let both = [soft.min(hard), hard].map(u64::to_le_bytes);
+            mem::write_all(tid, stub + DATA, &both.concat())?;
+            let args = [resource.into(), stub + DATA, 0, 0, 0, 0];
+            self.machine
+                .call_through(&self.inbox, &mut injector, abi::SYS_SETRLIMIT, args)?;
+        }
+        injector.finish().map(drop)
+    }
+
+    fn add_stack(&mut self, t: usize, more: (u64, u64)) {
         let flags = abi::MAP_PRIVATE | abi::MAP_ANONYMOUS | abi::MAP_NORESERVE;
         let flags = flags | abi::MAP_FIXED_NOREPLACE | abi::MAP_GROWSDOWN;
         let args = [
@@ -72,7 +108,6 @@ impl Guest {
                 self.home_pid()
             );
         }
-        self.go_on_with(t, result).map(|()| true)
     }
 
     /// Gives the threads here the policy and nice value that theirs at home have by now: also others than the program set them there.

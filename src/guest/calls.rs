@@ -203,12 +203,7 @@ impl Guest {
         match plan {
             Plan::Forward(forward) => self.forward(t, notification, forward, carried),
             Plan::NeedBig(bytes) => match self.grow_big(t, bytes)? {
-                Ok(())
-                    if notification.nr as u64 == abi::SYS_EXECVE
-                        || notification.nr as u64 == abi::SYS_EXECVEAT =>
-                {
-                    self.exec(t, notification)
-                }
+                Ok(()) if executes(&notification) => self.exec(t, notification),
                 Ok(()) => {
                     let nr = notification.nr as u64;
                     let again = syscall::forward(
@@ -359,6 +354,16 @@ impl Guest {
             HostCall::Exec => self.exec(t, notification),
             HostCall::Native => self.let_through(t, &notification),
             HostCall::ShmDetach => self.complete(t, &notification, -i64::from(abi::EINVAL)),
+            HostCall::CloseRange => self.close_range(t, notification),
+            // Their board would take what the program may have.
+            HostCall::Limit if self.lanes.board.is_some() => {
+                self.go_home_for(t, &notification, "limits its memory, and has had lanes")
+            }
+            HostCall::Limit => {
+                // So would what home has put aside.
+                self.put_back(t)?;
+                self.forward_as_it_is(t, notification, Carried::default())
+            }
             HostCall::Fork => self.fork(t, &notification),
             HostCall::Exit if notification.nr as u64 == abi::SYS_EXIT && self.threads.len() > 1 => {
                 self.end_thread(t, notification)
@@ -370,9 +375,7 @@ impl Guest {
             HostCall::Prctl
             | HostCall::RobustList
             | HostCall::OwnMemory
-            | HostCall::CloseRange
-            | HostCall::DupOverChannel
-            | HostCall::Limit => {
+            | HostCall::DupOverChannel => {
                 self.go_home_for(t, &notification, "makes a call that concerns both halves")
             }
         }
@@ -420,6 +423,11 @@ impl Guest {
     }
 
     fn exec(&mut self, t: usize, notification: Notification) -> io::Result<()> {
+        let (nr, args) = (notification.nr as u64, notification.args);
+        let plan = syscall::plan_exec(nr, args, &self.memory(t), &self.home_view(t));
+        if !matches!(plan, Plan::Forward(_)) {
+            return self.follow(t, notification, plan, Carried::default());
+        }
         self.park_mail(t, true)?;
         self.tell_legacies(t)?;
         self.starts_here(t, &notification)?;
@@ -429,12 +437,6 @@ impl Guest {
         // What the new program inherits must be right at home.
         self.sync_mask(t)?;
         self.take_queued_signals(t)?;
-        let plan = syscall::plan_exec(
-            notification.nr as u64,
-            notification.args,
-            &self.memory(t),
-            &self.home_view(t),
-        );
         self.follow(t, notification, plan, Carried::default())
     }
 
@@ -457,6 +459,10 @@ impl Guest {
         log::debug!("process {pid} goes home: {why}");
         self.tell(&FromHost::Returns { pid, why });
     }
+}
+
+pub fn executes(notification: &Notification) -> bool {
+    matches!(notification.nr as u64, abi::SYS_EXECVE | abi::SYS_EXECVEAT)
 }
 
 /// Whether a call cannot be made as long as memory is to come: what is to come could not follow what is moved, and a thread that ends does not

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Instant;
 
-use crate::guest::calls::Carried;
+use crate::guest::calls::{Carried, executes};
 use crate::guest::informed::Informed;
 use crate::guest::process::{Ending, Guest};
 use crate::guest::step::sends_signals;
@@ -85,7 +85,9 @@ impl Guest {
                 "an answer to no call",
             ));
         };
-        if value > 0 && self.threads[t].awaited == Some(Awaits::Warden) {
+        // A handler may make other calls before it is executed.
+        let is_awaited = self.threads[t].awaited == Some(Awaits::Warden);
+        if value > 0 && is_awaited && executes(&call.notification) {
             return self.is_succeeded(&call, value as u64);
         }
         if matches!(value, ABORTED | INTERRUPTED) || value == -i64::from(EINTR) {

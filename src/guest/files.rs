@@ -118,7 +118,7 @@ impl FileMaps {
                 .is_some_and(|file| !areas::is_common(&file.path))
         };
         let shared = |area: &Area| (area.shared || area.kind == Kind::Common) && !view(area);
-        self.has_tied || areas.iter().any(shared)
+        areas.iter().any(shared)
     }
 
     /// The same while the guest runs on: what it has mapped just now is left out.

@@ -2,66 +2,51 @@
 //!
 //! The deputy forks, so its child has what a child inherits at home: descriptors, session, limits. The guest forks, so its child has the memory.
 //! Its parent here is the host: of its end the program's parent is told by home.
-//!
-//! A thread of the host's own serves each guest, and traces it. The one that has made a child lets go of it in front of a call that its filter notifies:
-//! there the child waits until its own has it.
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use crate::guest::descriptors::{Descriptors, Lives};
-use crate::guest::desk::Desk;
 use crate::guest::heard::Heard;
-use crate::guest::host;
 use crate::guest::inbox::Inbox;
-use crate::guest::machine::Machine;
+use crate::guest::newborn::Newborn;
 use crate::guest::process::{Beginning, Guest};
 use crate::guest::thread::{Phase, Thread};
 use crate::guest::threads::NewChannel;
 use crate::image::calls::{Calls, Question};
 use crate::image::gadget::ours;
-use crate::image::restore::{TRACED, gadget};
+use crate::image::restore::gadget;
+use crate::image::successor::actions_after;
 use crate::image::{self, HomeId, Logbook, Meta, Program, Seat, areas};
 use crate::migrate::deputy::{Deputy, checked};
 use crate::migrate::{fault, tracee};
-use crate::sys::abi::{self, EAGAIN};
-use crate::sys::errno::gone;
+use crate::sys::abi::{self, EAGAIN, EFAULT};
+use crate::sys::mem;
 use crate::sys::procfs::Maps;
-use crate::sys::ptrace::Running;
 use crate::sys::regs::Regs;
-use crate::sys::seccomp::{Notification, Response};
-use crate::sys::status::Status;
-use crate::sys::tracked;
+use crate::sys::seccomp::Notification;
 use crate::syscall::fork::{
     CLONE_CHILD_CLEARTID, CLONE_CLEAR_SIGHAND, CLONE_PARENT, CLONE_PIDFD, CLONE_VFORK, Fork,
 };
-use crate::wire::channel::{FORK, PROGRAM, Request};
+use crate::syscall::{Change, GuestMemory};
+use crate::wire::channel::{FORK, INLINE_IN, PROGRAM, Request};
 
 /// Of so many bytes of files that it maps, and has not used here yet, a child gets a copy at once: nobody would hold it back where they are missing.
 const MOST_MISSING: u64 = 64 << 20;
 /// It takes as long as so many other calls, which counts where its node decides who is better at home.
 const WEIGHS: u64 = 100;
+/// Bytes of a descriptor's number.
+const PIDFD_LEN: u64 = 4;
 /// No call has this number.
 const WAITS: u64 = 0xfff;
 
-/// A guest that has just been made, for the thread that is to serve it.
-struct Newborn {
-    tid: i32,
-    machine: Arc<Machine>,
-    inbox: Arc<Inbox>,
-    /// With which it goes on.
-    regs: Regs,
-    home: HomeId,
+/// A child as home has made it.
+struct HomeHalf {
     deputy: Deputy,
-    /// The signals that this blocks, as its parent's did.
-    home_mask: u64,
-    /// What it is to close first.
-    foreign: Vec<Question>,
-    /// All that need not be asked of anybody.
-    make: Box<dyn FnOnce(Arc<Mutex<Desk>>, Deputy) -> Guest + Send>,
-    /// Who has lent it memory.
-    lender: Option<Arc<Inbox>>,
+    number: i32,
+    /// Its parent's descriptor of it, if that was asked for.
+    pidfd: Option<i32>,
 }
 
 impl Guest {
@@ -77,7 +62,10 @@ impl Guest {
             self.late.waiting.push(*notification);
             return Ok(());
         }
-        if let Some(why) = self.forks_at_home(t, asked)? {
+        if asked.flags & CLONE_PIDFD != 0 && !self.can_store_pidfd(t, asked) {
+            return self.complete(t, notification, -i64::from(EFAULT));
+        }
+        if let Some(why) = self.forks_at_home(asked)? {
             return self.go_home_for(t, notification, why);
         }
         let channel = match self.new_channel(t, notification)? {
@@ -109,14 +97,16 @@ impl Guest {
         self.go_on_with(t, child.into())
     }
 
+    fn can_store_pidfd(&self, t: usize, asked: &Fork) -> bool {
+        let memory = self.memory(t);
+        let there = memory.read_vec(asked.pidfd, PIDFD_LEN as usize);
+        there
+            .and_then(|bytes| memory.write(asked.pidfd, &bytes))
+            .is_ok()
+    }
+
     /// Why a child could not be here.
-    fn forks_at_home(&self, t: usize, asked: &Fork) -> io::Result<Option<&'static str>> {
-        if asked.flags & (CLONE_PIDFD | CLONE_CLEAR_SIGHAND) != 0 {
-            return Ok(Some("forks in an unusual way"));
-        }
-        if self.threads[t].deputy.base != self.meta.program.stub {
-            return Ok(Some("forks by a further thread"));
-        }
+    fn forks_at_home(&self, asked: &Fork) -> io::Result<Option<&'static str>> {
         if let Some(missing) = &self.missing
             && !missing.parts().complete_all(MOST_MISSING)?
         {
@@ -130,7 +120,10 @@ impl Guest {
             false => Vec::new(),
         };
         areas.retain(|area| !ours(self.meta.program.stub).contains(&area.start));
-        let shares = !self.descriptors.common.is_empty() || self.files.are_shared(&areas);
+        // A child that borrows the memory has the very same views.
+        let is_tied = self.files.has_tied && asked.flags & CLONE_VFORK == 0;
+        let shares =
+            is_tied || !self.descriptors.common.is_empty() || self.files.are_shared(&areas);
         Ok(shares.then_some("forks, and shares memory with its child"))
     }
 
@@ -148,44 +141,65 @@ impl Guest {
         self.awaits_legacies(t)?;
         self.descriptors.share_all();
         self.weight.calls += WEIGHS;
-        let request = Request {
-            flags: PROGRAM | FORK,
-            nr: abi::SYS_CLONE,
-            args: [asked.exit_signal, 0, 0, 0, 0, 0],
-            mask: fd,
-            ..Request::default()
-        };
-        let deputy = &mut self.threads[t].deputy;
-        let result = match checked(deputy.rpc(&request, &[])?.0) {
-            Ok(number) => {
-                let deputy = Deputy::new(channel, self.meta.program.stub, fd as i32);
-                self.child(t, asked, deputy, number as i32)?
-            }
-            Err(error) => -i64::from(error.raw_os_error().unwrap_or(EAGAIN)),
+        let result = match self.half_at_home(t, asked, (channel, fd))? {
+            Ok(half) => self.child(t, asked, half)?,
+            Err(errno) => errno,
         };
         self.sync_mask(t)?;
         Ok(result)
     }
 
-    /// The child's half here; its number, or `-errno`.
-    fn child(&mut self, t: usize, asked: &Fork, deputy: Deputy, number: i32) -> io::Result<i64> {
-        match self.half_here(t, asked, deputy, number) {
-            Ok(()) => Ok(number.into()),
-            Err(error) => {
-                let pid = self.home_pid();
-                log::warn!("process {pid}: no child could be made here: {error}");
-                self.unmake(t, number)
-            }
-        }
+    /// The deputy forks; `-errno` if it cannot.
+    fn half_at_home(
+        &mut self,
+        t: usize,
+        asked: &Fork,
+        (channel, fd): (OwnedFd, u64),
+    ) -> io::Result<Result<HomeHalf, i64>> {
+        let (first, deputy) = (self.meta.program.stub, &mut self.threads[t].deputy);
+        let (pidfd, place) = (asked.flags & CLONE_PIDFD, deputy.base + INLINE_IN);
+        let request = Request {
+            flags: PROGRAM | FORK,
+            nr: abi::SYS_CLONE,
+            args: [pidfd | asked.exit_signal, 0, place, 0, 0, first],
+            mask: fd,
+            out_ptr: place,
+            out_fixed: if pidfd == 0 { 0 } else { PIDFD_LEN },
+            ..Request::default()
+        };
+        let (value, out) = deputy.rpc(&request, &[])?;
+        Ok(match checked(value) {
+            Ok(number) => Ok(HomeHalf {
+                deputy: Deputy::new(channel, first, fd as i32),
+                number: number as i32,
+                pidfd: out.try_into().ok().map(i32::from_le_bytes),
+            }),
+            Err(error) => Err(-i64::from(error.raw_os_error().unwrap_or(EAGAIN))),
+        })
     }
 
-    fn half_here(&mut self, t: usize, asked: &Fork, deputy: Deputy, number: i32) -> io::Result<()> {
+    /// The child's half here; its number, or `-errno`.
+    fn child(&mut self, t: usize, asked: &Fork, half: HomeHalf) -> io::Result<i64> {
+        let (number, pidfd) = (half.number, half.pidfd);
+        if let Err(error) = self.half_here(t, asked, half) {
+            let pid = self.home_pid();
+            log::warn!("process {pid}: no child could be made here: {error}");
+            return self.unmake(t, number, pidfd);
+        }
+        self.descriptors
+            .has_done(pidfd.map(Change::Opened).as_ref());
+        Ok(number.into())
+    }
+
+    fn half_here(&mut self, t: usize, asked: &Fork, half: HomeHalf) -> io::Result<()> {
         fault::point("fork.home")?;
         let inbox = Arc::new(Inbox::new()?);
-        let flags = CLONE_PARENT | asked.flags & !CLONE_VFORK;
-        let tid = self.twin(t, &Fork { flags, ..*asked }, number)?;
+        let flags = CLONE_PARENT | asked.flags & !(CLONE_VFORK | CLONE_PIDFD | CLONE_CLEAR_SIGHAND);
+        let tid = self.twin(t, &Fork { flags, ..*asked }, half.number)?;
         let thread = std::thread::Builder::new().name("guest".to_owned());
-        let newborn = self.newborn(t, asked, (deputy, number), (tid, &inbox));
+        let newborn = self
+            .finish(t, asked, tid, half.pidfd)
+            .and_then(|()| self.newborn(t, asked, half, (tid, &inbox)));
         let lives = newborn.and_then(|newborn| thread.spawn(move || newborn.live()));
         if lives.is_err() {
             // It has not run yet.
@@ -193,6 +207,17 @@ impl Guest {
             self.machine.leaves(&inbox);
         }
         lives.map(drop)
+    }
+
+    /// What the kernel here was not asked for: the parent has its descriptor of child `tid`, and that has lost its handlers.
+    fn finish(&self, t: usize, asked: &Fork, tid: i32, pidfd: Option<i32>) -> io::Result<()> {
+        if let Some(pidfd) = pidfd {
+            mem::write_all(self.threads[t].tid, asked.pidfd, &pidfd.to_le_bytes())?;
+        }
+        match asked.flags & CLONE_CLEAR_SIGHAND {
+            0 => Ok(()),
+            _ => self.clear_actions_of(tid),
+        }
     }
 
     /// The images of a child with this number at home, and of its thread.
@@ -214,7 +239,10 @@ impl Guest {
         };
         let meta = Meta {
             program: Program {
-                actions: self.actions.clone(),
+                actions: match asked.flags & CLONE_CLEAR_SIGHAND {
+                    0 => self.actions.clone(),
+                    _ => actions_after(&self.actions),
+                },
                 ..self.meta.program.clone()
             },
             seat: Seat {
@@ -241,8 +269,9 @@ impl Guest {
         descriptors
     }
 
-    /// Calls by which a child of thread `t` closes the channels of the other threads, and the mailbox.
-    fn foreign_to_child(&self, t: usize) -> Vec<Question> {
+    /// Calls by which a child of thread `t` closes the channels of the other threads, and the mailbox. Its `own` may have the number of a thread's that has
+    /// just ended.
+    fn foreign_to_child(&self, t: usize, own: i32) -> Vec<Question> {
         let close = |fd: i32| Question {
             nr: abi::SYS_CLOSE,
             args: [fd as u64, 0, 0, 0, 0, 0],
@@ -250,6 +279,7 @@ impl Guest {
         };
         let others = self.threads.iter().enumerate().filter(|(at, _)| *at != t);
         let channels = others.map(|(_, thread)| thread.deputy.channel_fd);
+        let channels = channels.filter(|fd| *fd != own);
         channels.chain(self.mailboxes()).map(close).collect()
     }
 
@@ -263,7 +293,7 @@ impl Guest {
         &self,
         t: usize,
         asked: &Fork,
-        (deputy, number): (Deputy, i32),
+        HomeHalf { deputy, number, .. }: HomeHalf,
         (tid, inbox): (i32, &Arc<Inbox>),
     ) -> io::Result<Newborn> {
         fault::point("fork.here")?;
@@ -328,79 +358,24 @@ impl Guest {
             inbox: own,
             regs,
             home,
+            foreign: self.foreign_to_child(t, deputy.channel_fd),
             deputy,
             home_mask: self.threads[t].home_mask,
-            foreign: self.foreign_to_child(t),
+            home_actions: self.actions.clone(),
             make: Box::new(make),
             lender: lends,
         })
     }
 
     /// There is no child after all: home forgets it.
-    fn unmake(&mut self, t: usize, number: i32) -> io::Result<i64> {
+    fn unmake(&mut self, t: usize, number: i32, pidfd: Option<i32>) -> io::Result<i64> {
         let (deputy, child) = (&mut self.threads[t].deputy, number as u64);
         let signal = abi::SIGKILL as u64;
         deputy.raw_call(abi::SYS_KILL, [child, signal, 0, 0, 0, 0])?;
         deputy.raw_call(abi::SYS_WAIT4, [child, 0, abi::WALL, 0, 0, 0])?;
+        if let Some(fd) = pidfd {
+            deputy.raw_call(abi::SYS_CLOSE, [fd as u64, 0, 0, 0, 0, 0])?;
+        }
         Ok(-i64::from(EAGAIN))
-    }
-
-    /// Has a guest that was just made run.
-    fn begin(&mut self) -> io::Result<()> {
-        let (me, nmigs) = (self.machine.me, self.meta.journey.nmigs);
-        self.desk().has(self.group, me, nmigs);
-        self.sync_mask(0)?;
-        self.take_queued_signals(0)?;
-        self.go_on(0, 0)
-    }
-}
-
-impl Newborn {
-    /// Serves it to its end.
-    fn live(mut self) {
-        let (tid, pid, lender) = (self.tid, self.home.pid, self.lender.take());
-        let (machine, inbox) = (Arc::clone(&self.machine), Arc::clone(&self.inbox));
-        let ended = self.grow().and_then(|mut guest| {
-            guest.begin()?;
-            host::serve(guest)
-        });
-        if let Err(error) = ended {
-            log::warn!("process {pid}: {error}");
-            // It may have ended by itself.
-            let _ = tracee::kill(tid);
-            machine.leaves(&inbox);
-        }
-        if let Some(lender) = lender {
-            lender.give_back(pid);
-        }
-    }
-
-    /// The guest, stopped in front of its first instruction.
-    fn grow(self) -> io::Result<Guest> {
-        let desk = Desk::quiet(self.home.clone());
-        let desk = Arc::new(Mutex::new(desk));
-        let deputy = self.deputy;
-        let mut deputy = deputy.attended(Arc::<Mutex<Desk>>::clone(&desk))?;
-        if !self.foreign.is_empty() {
-            deputy.ask(&self.foreign)?;
-        }
-        let mut guest = (self.make)(desk, deputy);
-        guest.threads[0].home_mask = self.home_mask;
-        let waits = loop {
-            match guest.machine.next_of(&guest.inbox, self.tid)? {
-                Some(waits) => break waits,
-                None if tracked::alive(self.tid) => {}
-                None => return Err(gone()),
-            }
-        };
-        Running::seize(self.tid, TRACED)?.interrupt()?;
-        guest.machine.listener.send(waits.id, Response::Value(0))?;
-        while !matches!(tracee::wait(self.tid)?, Status::Event(..)) {
-            if !tracked::alive(self.tid) {
-                return Err(gone());
-            }
-        }
-        tracee::set_regs(self.tid, &self.regs)?;
-        Ok(guest)
     }
 }

@@ -23,21 +23,35 @@ const RIGHTS: &[u8] = b"security.capability\0";
 impl Guest {
     /// Has home await the program that a thread is about to execute, if that is to start here.
     pub fn starts_here(&mut self, t: usize, notification: &Notification) -> io::Result<()> {
-        let first = self.threads[t].home_tid == self.home_pid();
-        let may = first && self.threads[t].awaited.is_none();
-        if !may || notification.nr as u64 != abi::SYS_EXECVE {
+        if self.threads[t].awaited.is_some() {
             return Ok(());
         }
         if !self.keeps_programs(t)? {
             return self.take_queued_signals(t);
         }
-        let Ok(path) = self.memory(t).read_cstr(notification.args[0], LONGEST_PATH) else {
+        let Some(path) = self.path_of_program(t, notification) else {
             return self.take_queued_signals(t);
         };
         if let Some(size) = self.program_at(t, &path)? {
             self.threads[t].awaited = self.awaits(t, size)?;
         }
         self.take_queued_signals(t)
+    }
+
+    /// A name by which home finds the program of an `execve` or `execveat`.
+    fn path_of_program(&self, t: usize, notification: &Notification) -> Option<Vec<u8>> {
+        let (directory, place) = match (notification.nr as u64, notification.args) {
+            (abi::SYS_EXECVE, [place, ..]) => (abi::AT_FDCWD, place),
+            (_, [fd, place, ..]) => (fd as i32, place),
+        };
+        let path = self.memory(t).read_cstr(place, LONGEST_PATH).ok()?;
+        let below = match path.first() {
+            _ if directory == abi::AT_FDCWD => String::new(),
+            Some(b'/') => String::new(),
+            None | Some(0) => format!("/proc/thread-self/fd/{directory}"),
+            _ => format!("/proc/thread-self/fd/{directory}/"),
+        };
+        Some([below.as_bytes(), &path].concat())
     }
 
     /// Whether the programs that it and its children execute are to start here.
@@ -77,7 +91,8 @@ impl Guest {
     }
 
     fn awaits(&mut self, t: usize, size: u64) -> io::Result<Option<Awaits>> {
-        let succeeds = size <= LONGEST && self.can_be_succeeded();
+        let is_first = self.threads[t].home_tid == self.home_pid();
+        let succeeds = is_first && size <= LONGEST && self.can_be_succeeded();
         let deputy = &mut self.threads[t].deputy;
         let channel = deputy.channel_fd as u64;
         if succeeds && deputy.ask_warden(SUCCEEDS, FETCHES.into(), channel)? == 0 {

@@ -313,7 +313,15 @@ impl Guest {
         self.lanes.file = None;
         self.departed.push(thread.tid);
         self.retired.push((thread.deputy.base, thread.home_tid));
-        self.descriptors.hidden.remove(thread.deputy.channel_fd);
+        // A thread that was made meanwhile may have that number.
+        let fd = thread.deputy.channel_fd;
+        if self
+            .threads
+            .iter()
+            .all(|other| other.deputy.channel_fd != fd)
+        {
+            self.descriptors.hidden.remove(fd);
+        }
         // What it had taken and not seen is for another.
         for info in thread.pending {
             let heir = self.any();

@@ -380,13 +380,17 @@ pub(super) fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
-/// The program's limits, and above them what is only here: the room for calls, and the stack that is mapped before it is used.
 fn limits(program: &Program, places: &[Plot]) -> [(u32, u64); 2] {
     let stack = |kind: Kind| kind == Kind::Stack;
     let whole = places.iter().filter(|place| stack(place.kind));
     let used = program.areas.iter().filter(|area| stack(area.kind));
     let whole: u64 = whole.map(|place| place.end - place.start).sum();
-    let more = STUB_SIZE + whole.saturating_sub(used.map(Area::len).sum());
+    limits_here(program, whole.saturating_sub(used.map(Area::len).sum()))
+}
+
+/// The program's limits, and above them what is only here: the room for calls, and so many bytes of stack that are mapped before they are used.
+pub fn limits_here(program: &Program, unused: u64) -> [(u32, u64); 2] {
+    let more = STUB_SIZE + unused;
     let [data, space] = program.memory_limits;
     [
         (limits::RLIMIT_DATA, data.saturating_add(STUB_SIZE)),

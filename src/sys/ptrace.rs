@@ -17,7 +17,7 @@ use super::lent;
 use super::regs::Regs;
 use super::status::Status;
 use waits::ended_before;
-pub use waits::{stop_is_there, try_wait_for, wait_any, wait_for, wait_stop};
+pub use waits::{stop_is_there, try_wait_for, wait_any, wait_for, wait_for_any, wait_stop};
 
 /// Options of [`Running::seize`]. `TRACESYSGOOD` is always added.
 pub const EXITKILL: u64 = libc::PTRACE_O_EXITKILL as u64;

@@ -5,6 +5,7 @@ use super::memory::{GuestMemory, Home, u64_at};
 use super::plan::HostCall;
 use super::row::Class;
 use super::{errno, nr};
+use crate::sys::limits::{RLIMIT_AS, RLIMIT_DATA, RLIMIT_NOFILE};
 use crate::sys::{own_files, turn};
 
 const MAP_SHARED: u64 = 1;
@@ -45,11 +46,10 @@ pub(super) fn by_arguments(
                 .any(|channel| range.contains(&(channel as u32)));
             (!over).then_some(Class::Forward)
         }
-        nr::SETRLIMIT => (!concerns_both(args[0], args[1], mem, home)).then_some(Class::Forward),
+        nr::SETRLIMIT => Some(own_limit(args[0], args[1], mem, home)),
         nr::PRLIMIT64 => {
             let own = args[0] as i32 == 0 || args[0] as i32 == home.pid;
-            let both = own && args[2] != 0 && concerns_both(args[1], args[2], mem, home);
-            both.then_some(Class::Host(HostCall::Limit))
+            (own && args[2] != 0).then(|| own_limit(args[1], args[2], mem, home))
         }
         nr::SCHED_SETSCHEDULER => real_time(args[1] as u32),
         nr::SCHED_SETATTR => {
@@ -120,16 +120,16 @@ pub(super) fn cpu_clock(clock: u64) -> Option<i32> {
     }
 }
 
-/// Limits that the kernel of the guest must keep too: CPU time, data, address space, locked memory. And one of the
-/// descriptors that leaves no room for the channels' numbers: they get others when the process leaves home again. `new`: address of
-/// the new limit.
-fn concerns_both(resource: u64, new: u64, mem: &dyn GuestMemory, home: &Home) -> bool {
-    const NOFILE: u32 = 7;
+/// The process sets a limit of its own, which is at `new`. The kernel of the guest must keep those of data and address space too. Where one of
+/// descriptors leaves no room for the channels' numbers, they get others when the process leaves home again.
+fn own_limit(resource: u64, new: u64, mem: &dyn GuestMemory, home: &Home) -> Class {
+    let is_low = |soft| home.channels.iter().any(|channel| channel as u64 >= soft);
     match resource as u32 {
-        0 | 2 | 8 | 9 => true,
-        NOFILE => u64_at(mem, new)
-            .is_ok_and(|soft| home.channels.iter().any(|channel| channel as u64 >= soft)),
-        _ => false,
+        RLIMIT_DATA | RLIMIT_AS => Class::Host(HostCall::Limit),
+        RLIMIT_NOFILE if u64_at(mem, new).is_ok_and(is_low) => {
+            Class::GoHome("a low limit of descriptors")
+        }
+        _ => Class::Forward,
     }
 }
 

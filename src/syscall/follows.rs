@@ -1,13 +1,14 @@
 //! Calls by which a process sets what its home and the kernel where it runs both keep. Home makes them first.
 
 use super::nr;
+use crate::sys::limits::{RLIMIT_AS, RLIMIT_DATA, RLIMIT_STACK};
 
 const SET_TIMER_SLACK: u32 = 29;
 const MACHINE_CHECKS: u32 = 33;
 const SET_HUGE_PAGES_OFF: u32 = 41;
 const ASK_STATE: u32 = 0x1023;
 const ONLY_ASKS: u32 = u32::MAX;
-const STACK: u32 = 3;
+const OF_MEMORY: [u32; 3] = [RLIMIT_DATA, RLIMIT_STACK, RLIMIT_AS];
 
 /// What is to be done where the process runs when home has made a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,8 +18,8 @@ pub enum Follows {
     Same,
     /// The threads get the policy and nice value that they have at home now.
     Scheduling,
-    /// The stack has another limit, which is at this address.
-    Stack(u64),
+    /// This kind of memory may have another limit.
+    Limit(u32),
 }
 
 /// Of call `nr`, if it has not failed.
@@ -28,8 +29,10 @@ pub fn follows(nr: u64, args: &[u64; 6]) -> Follows {
         (nr::ARCH_PRCTL, ASK_STATE) => Follows::Same,
         (nr::PERSONALITY, persona) if persona != ONLY_ASKS => Follows::Same,
         (nr::SETPRIORITY | nr::SCHED_SETSCHEDULER | nr::SCHED_SETATTR, _) => Follows::Scheduling,
-        (nr::SETRLIMIT, STACK) => Follows::Stack(args[1]),
-        (nr::PRLIMIT64, _) if args[1] as u32 == STACK && args[2] != 0 => Follows::Stack(args[2]),
+        (nr::SETRLIMIT, what) if OF_MEMORY.contains(&what) => Follows::Limit(what),
+        (nr::PRLIMIT64, _) if OF_MEMORY.contains(&(args[1] as u32)) && args[2] != 0 => {
+            Follows::Limit(args[1] as u32)
+        }
         _ => Follows::Nothing,
     }
 }

@@ -71,6 +71,7 @@ pub struct Fork {
 pub fn parse(nr: u64, args: &[u64; 6], mem: &dyn GuestMemory) -> Result<Fork, i32> {
     const SIGNAL: u64 = 0xff;
     const SIGCHLD: u64 = 17;
+    const NOT_WITH_PIDFD: u64 = CLONE_PARENT_SETTID | CLONE_DETACHED;
     Ok(match nr {
         nr::FORK => Fork {
             exit_signal: SIGCHLD,
@@ -81,6 +82,9 @@ pub fn parse(nr: u64, args: &[u64; 6], mem: &dyn GuestMemory) -> Result<Fork, i3
             exit_signal: SIGCHLD,
             ..Fork::default()
         },
+        nr::CLONE if args[0] & CLONE_PIDFD != 0 && args[0] & NOT_WITH_PIDFD != 0 => {
+            return Err(errno::EINVAL as i32);
+        }
         nr::CLONE => Fork {
             flags: args[0] & 0xffff_ffff & !SIGNAL,
             exit_signal: args[0] & SIGNAL,
@@ -114,7 +118,9 @@ fn parse3(args: &[u64; 6], mem: &dyn GuestMemory) -> Result<Fork, i32> {
     raw.resize(FULL, 0);
     let word = |index: usize| word64(&raw, index * 8);
     let (stack, stack_size) = (word(5), word(6));
-    if (stack == 0) != (stack_size == 0) || word(4) > 64 {
+    let has = |flags: u64| word(0) & flags == flags;
+    let one_place = has(CLONE_PIDFD | CLONE_PARENT_SETTID) && word(1) == word(3);
+    if (stack == 0) != (stack_size == 0) || word(4) > 64 || one_place || has(CLONE_DETACHED) {
         return Err(errno::EINVAL as i32);
     }
     Ok(Fork {

@@ -9,7 +9,7 @@ use super::cpu::Cpu;
 use super::mail::{Sender, Stream};
 
 /// Version of everything below; nodes of different versions refuse each other, naming both.
-pub const VERSION: u32 = 26;
+pub const VERSION: u32 = 27;
 
 /// What a node connection is for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -384,6 +384,7 @@ fn of_movers_and_images() {
         filters: 6,
         start: Some(false),
         executes: true,
+        executor: None,
         portable: Some(Cpu::here()),
         saw_more: true,
         private: true,

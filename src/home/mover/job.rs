@@ -83,6 +83,9 @@ pub struct OutJob {
     /// It is in the call that executes the program.
     #[serde(default)]
     pub executes: bool,
+    /// The thread that is to execute it, if that has said so itself.
+    #[serde(default)]
+    pub executor: Option<i32>,
     /// The program that starts is to see no more than this.
     pub portable: Option<Cpu>,
     /// The process has used more than it was to see.

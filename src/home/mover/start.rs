@@ -10,7 +10,7 @@ use crate::home::mover::{FromMover, OutJob};
 use crate::image::{areas, check, vdso};
 use crate::migrate::tracee;
 use crate::sys::launch::NOT_STARTED;
-use crate::sys::ptrace::{Running, TRACEEXEC};
+use crate::sys::ptrace::{self, Running, TRACEEXEC};
 use crate::sys::status::{EVENT_EXEC, EVENT_STOP, Status};
 use crate::sys::{abi, process, tracked};
 use crate::wire::control::Outcome;
@@ -25,17 +25,20 @@ pub struct Begins {
 
 /// Attaches to mosrun, or who else is to become the program, tells the warden, and waits until it has executed that.
 pub fn wait_for_program(job: &OutJob, warden: &mut UnixStream) -> Result<Begins, Refusal> {
-    let pid = job.pid;
-    let running = Running::seize(pid, TRACEEXEC)?;
+    let executor = job.executor.unwrap_or(job.pid);
+    let running = Running::seize(executor, TRACEEXEC)?;
     if job.executes {
         // So it stops at the end of the call, whatever comes of that.
         running.interrupt()?;
     }
-    let errors = tracked::copy_of_descriptor(pid, 2).ok().map(File::from);
+    let errors = tracked::copy_of_descriptor(job.pid, 2).ok().map(File::from);
     write_frame(warden, &FromMover::Attached)?;
     let mut executed = false;
     loop {
-        match tracee::wait(pid)? {
+        // A thread that executes a program gets the number of its process.
+        let (pid, status) = ptrace::wait_for_any()?;
+        match status {
+            _ if pid != executor && pid != job.pid => {}
             Status::Event(EVENT_STOP, _) if executed => return Ok(Begins { errors }),
             Status::Event(EVENT_STOP, _) if job.executes => {
                 return Err(Refusal::lasting("it executes no program"));

@@ -110,6 +110,7 @@ impl Warden {
             filters: self.filters,
             start,
             executes: proc.asked.as_ref().is_some_and(OwnRequest::is_execution),
+            executor: proc.asked.as_ref().and_then(OwnRequest::executor),
             portable: self.portable.filter(|_| pid == self.root),
             saw_more: proc.saw_more,
             survives: proc.settings.survives,
@@ -336,7 +337,7 @@ impl Warden {
     }
 
     /// A mover ended; if it said nothing before, it was killed.
-    fn mover_ended(&mut self, id: u64) {
+    pub fn mover_ended(&mut self, id: u64) {
         let killed = |mover: &Mover| mover.out.is_some() && !mover.leases.is_empty();
         if self.movers.get(&id).is_some_and(killed) {
             self.hand_on(id);

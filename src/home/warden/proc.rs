@@ -150,6 +150,14 @@ pub enum OwnRequest {
 }
 
 impl OwnRequest {
+    /// The thread that is about to execute a program.
+    pub fn executor(&self) -> Option<i32> {
+        match self {
+            OwnRequest::Start { notification, .. } => Some(notification.pid),
+            _ => None,
+        }
+    }
+
     /// It waits in the very call that executes the program.
     pub fn is_execution(&self) -> bool {
         let starts = |nr: i32| nr as u64 == abi::SYS_EXECVE;

@@ -73,7 +73,7 @@ impl Warden {
         self.know(pid);
         // It may also be at home, in the very call that executes the program.
         let asks = notification.nr as u64 != SYS_EXECVE;
-        if asks && self.has_its_mover(pid) {
+        if asks && self.has_its_mover(pid, notification.pid) {
             return Some(Response::Value(0));
         }
         let proc = self.procs.get_mut(&pid)?;
@@ -102,18 +102,19 @@ impl Warden {
     }
 
     /// Whether a mover waits for its program already: a signal may have come before that could be said.
-    fn has_its_mover(&self, pid: i32) -> bool {
-        let tracer = procfs::status(pid).map_or(0, |status| status.tracer);
+    fn has_its_mover(&self, pid: i32, thread: i32) -> bool {
+        let tracer = procfs::status(thread).map_or(0, |status| status.tracer);
         let waits = |mover: &Mover| mover.out.is_some() && mover.child.id() as i32 == tracer;
         self.movers_of(pid).any(waits)
     }
 
-    /// It has not: its mover waits for nothing.
+    /// It has not: its mover waits for nothing. That is gone before the process can try another program.
     pub fn executes_not(&mut self, pid: i32) -> Response {
-        let waiting = |mover: &&mut Mover| mover.pid == pid && mover.out.is_some();
-        for mover in self.movers.values_mut().filter(waiting) {
+        let waits = |mover: &Mover| mover.pid == pid && mover.out.is_some();
+        while let Some((&id, mover)) = self.movers.iter_mut().find(|(_, mover)| waits(mover)) {
             // It may have ended.
             let _ = mover.child.kill();
+            self.mover_ended(id);
         }
         Response::Value(0)
     }

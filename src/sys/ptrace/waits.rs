@@ -24,6 +24,11 @@ pub fn wait_for(pid: i32) -> io::Result<Status> {
     wait_raw(pid, 0)?.map(|(_, status)| status).ok_or_else(gone)
 }
 
+/// Blocks until any child or traced thread has something to report.
+pub fn wait_for_any() -> io::Result<(i32, Status)> {
+    wait_raw(-1, 0)?.ok_or_else(gone)
+}
+
 fn wait_raw(pid: i32, flags: i32) -> io::Result<Option<(i32, Status)>> {
     loop {
         let mut status = 0;

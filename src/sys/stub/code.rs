@@ -173,6 +173,7 @@ global_asm!(
     program = const layout::PROGRAM,
     thread = const layout::THREAD,
     fork = const layout::FORK,
+    born = const layout::BORN,
     end_thread = const layout::END_THREAD,
     settle = const layout::SETTLE,
     out_by_result = const layout::OUT_BY_RESULT,

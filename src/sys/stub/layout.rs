@@ -43,6 +43,8 @@ pub const fn stub_of(base: u64, at: u64) -> u64 {
 }
 /// Offset in the stub's range of its code (one page, read and execute).
 pub const CODE: u64 = 0;
+/// Offset of the instruction at which a child goes on, whichever stub has forked.
+pub(super) const BORN: u64 = 0x48;
 /// Offset of the data page (`sys::stub` documents its fields).
 pub const DATA: u64 = 0x1000;
 /// Offset of the rollback frame: a complete `rt_sigframe` as the kernel lays it out, at most [`FRAME_SIZE`] bytes.
@@ -94,6 +96,7 @@ pub const SET_MASK: u64 = 256;
 /// The call is a `clone` of a thread with a stack of its own, on which the address of the entry of its own stub lies.
 pub const THREAD: u64 = 1024;
 /// The call is a `clone` of a process. That serves the channel whose descriptor is in the request's `mask`, which its parent closes, also if the call fails.
+/// It does so in the first stub, whose base is `args[5]`.
 pub const FORK: u64 = 32768;
 /// No system call: close the channel and end this thread with status `args[0]`.
 pub const END_THREAD: u64 = 2048;

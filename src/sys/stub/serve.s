@@ -15,6 +15,8 @@ mos_stub_begin:
     int3
     .balign 16                          /* LAND */
     jmp .Lstub_land_here
+    .balign 8                           /* BORN */
+    jmp .Lstub_born
     .balign 16
 
 /* An abortable call; its arguments are loaded. */
@@ -253,17 +255,33 @@ mos_stub_plain_end:
     syscall
     jmp .Lstub_load
 
-/* Each closes the other's channel. The child's signals count from zero, as its owner takes them to. */
+/* Each closes the other's channel. The child has one thread, so it goes on in the first stub, which r9 names. */
 .Lstub_forked:
-    push rax
     mov edi, [rbx + 104]
     test rax, rax
     jnz 1f
-    xchg edi, [r15 + {channel}]
+    mov esi, [r15 + {channel}]
+    mov [r9 + {channel}], edi
+    mov edi, esi
+    mov rcx, [r15 + {mask}]
+    mov [r9 + {mask}], rcx
+    mov ecx, [r15 + {masked}]
+    mov [r9 + {masked}], ecx
+    pop rdx
+    lea rcx, [r9 + {born}]
+    jmp rcx
+/* What is in the queue is not the child's, whose signals count from zero, as its owner takes them to. */
+.Lstub_born:
+    mov r15, r9
+    lea rsp, [r15 + {stack_top}]
+    lea rbx, [r15 + {staging}]
+    push rdx
     mov [r15 + {tail}], eax
     mov [r15 + {head}], eax
     mov [r15 + {kept}], eax
-1:  mov eax, {close}
+    mov [r15 + {rollback}], rax
+1:  push rax
+    mov eax, {close}
     syscall
     lea rsi, [rsp + 8]
     call .Lstub_set_mask

@@ -390,7 +390,7 @@ fn a_fork_is_one_request() {
     let fork = Request {
         flags: PROGRAM | FORK,
         nr: libc::SYS_clone as u64,
-        args: [libc::SIGCHLD as u64, 0, 0, 0, 0, 0],
+        args: [libc::SIGCHLD as u64, 0, 0, 0, 0, BASE],
         mask: SPARE as u64,
         ..Request::default()
     };
