@@ -192,6 +192,19 @@ END
 }
 
 #[test]
+fn a_program_ignores_what_its_process_did_last() {
+    playground(
+        2,
+        r#"
+        tells='exec perl -e "print \$SIG{\$_} // 0, q( ) for PIPE, QUIT; exec qw(grep SigIgn /proc/self/status)"'
+        script="trap '' PIPE; ($tells); (trap - PIPE; $tells); trap '' QUIT; $tells"
+        here=$(sh -c "$script"); there=$(mosrun -L -2 sh -c "$script")
+        [ $(sort -u <<<"$here" | wc -l) = 3 ] && [ "$here" = "$there" ] || fail "$there, not $here"
+        "#,
+    );
+}
+
+#[test]
 fn five_hundred_of_one_family_are_on_one_node() {
     playground(
         2,

@@ -104,6 +104,7 @@ my $left = 1e6;
 1 while $left-- > 0;
 open my $own, "<", "/proc/self/status";
 my ($ignored) = map { /^SigIgn:\s*(\S+)/ ? $1 : () } <$own>;
+$ignored .= "-" . ($SIG{$_} // 0) for "USR1", "USR2";
 my $parent = getppid == $ENV{parent} ? "own" : "other";
 open my $limits, "<", "/proc/self/limits";
 my ($stack) = map { /^Max stack size\s*(\d+)/ ? $1 : () } <$limits>;
@@ -116,7 +117,8 @@ END
         cat >rounds <<'END'
 export parent=$$ name=value; trap "" USR1; ulimit -s $1
 for round in 1 2 3; do
-    for i in 1 2 3 4; do ./work a "b  c" & all="$all $!"; done
+    if [ $round = 2 ]; then trap "" USR2; else trap - USR2; fi
+    for i in 1 2 3 4; do ./work $round "b  c" & all="$all $!"; done
     for p in $all; do wait $p; [ $? = 3 ] || echo "$p ended with $?"; done; all=
     pgrep -P $2 >>hosts
 done

@@ -65,7 +65,7 @@ impl Guest {
             // They came before the action did.
             return self.complete(t, notification, -ERESTARTNOINTR);
         }
-        self.actions[signo as usize - 1] = action;
+        self.meta.program.actions[signo as usize - 1] = action;
         if action[0] == SIG_IGN {
             // The guest's kernel drops what waits there.
             while self.threads[t].take_pending(signo as i32).is_some() {}
@@ -91,11 +91,20 @@ impl Guest {
         self.take_queued_signals(t)
     }
 
-    /// Has its child, which is stopped, lose its handlers as by an `execve`.
-    pub fn clear_actions_of(&self, child: i32) -> io::Result<()> {
+    /// Has a new process, which is stopped and has the actions `before`, ignore what those `after` do, and have no handlers.
+    pub fn clear_actions_of(
+        &self,
+        child: i32,
+        before: &[[u64; 4]],
+        after: &[[u64; 4]],
+    ) -> io::Result<()> {
+        let after = actions_after(after);
+        if before == after {
+            return Ok(());
+        }
         let stub = self.meta.program.stub;
         let mut injector = Injector::new(Stopped::known(child), gadget(stub))?;
-        for (signo, _, after) in changes(&self.actions, &actions_after(&self.actions)) {
+        for (signo, _, after) in changes(before, &after) {
             mem::write_all(child, stub + DATA, &bytes_of(after))?;
             injector.call(
                 abi::SYS_RT_SIGACTION,
@@ -108,7 +117,7 @@ impl Guest {
     /// Tells home the actions of a new child, for which it has those `before`.
     pub fn mirror_changes(&mut self, before: &[[u64; 4]]) -> io::Result<()> {
         let (deputy, mut must_wait) = (&mut self.threads[0].deputy, false);
-        for (signo, before, after) in changes(before, &self.actions) {
+        for (signo, before, after) in changes(before, &self.meta.program.actions) {
             let wanted = bytes_of(mirrored(signo, after, self.meta.program.stub));
             deputy.call_soon_with(
                 abi::SYS_RT_SIGACTION,

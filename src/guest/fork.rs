@@ -214,9 +214,10 @@ impl Guest {
         if let Some(pidfd) = pidfd {
             mem::write_all(self.threads[t].tid, asked.pidfd, &pidfd.to_le_bytes())?;
         }
+        let actions = &self.meta.program.actions;
         match asked.flags & CLONE_CLEAR_SIGHAND {
             0 => Ok(()),
-            _ => self.clear_actions_of(tid),
+            _ => self.clear_actions_of(tid, actions, actions),
         }
     }
 
@@ -240,8 +241,8 @@ impl Guest {
         let meta = Meta {
             program: Program {
                 actions: match asked.flags & CLONE_CLEAR_SIGHAND {
-                    0 => self.actions.clone(),
-                    _ => actions_after(&self.actions),
+                    0 => self.meta.program.actions.clone(),
+                    _ => actions_after(&self.meta.program.actions),
                 },
                 ..self.meta.program.clone()
             },
@@ -361,7 +362,7 @@ impl Guest {
             foreign: self.foreign_to_child(t, deputy.channel_fd),
             deputy,
             home_mask: self.threads[t].home_mask,
-            home_actions: self.actions.clone(),
+            home_actions: self.meta.program.actions.clone(),
             make: Box::new(make),
             lender: lends,
         })

@@ -92,7 +92,7 @@ impl Guest {
         self.report(order, Outcome::Stayed(why));
         if order.to == Target::Home {
             // Home may have got as far as making the program's own actions its own again.
-            let mirrored = mirrored_all(&self.actions, self.meta.program.stub);
+            let mirrored = mirrored_all(&self.meta.program.actions, self.meta.program.stub);
             let t = self.any();
             self.threads[t].deputy.set_actions(&mirrored)?;
             self.place_looks(t, false)?;
@@ -271,7 +271,6 @@ impl Guest {
                     brk,
                     ..self.meta.program.mm
                 },
-                actions: self.actions.clone(),
                 sent: Moment::now(self.ahead.0),
                 ..self.meta.program.clone()
             },

@@ -83,7 +83,7 @@ pub struct Guest {
     pub marked: Marked,
     /// Calls that make threads, which wait for a mosd.
     pub unconnected: Vec<Notification>,
-    /// Everything of the process that does not change while it is here; areas and threads as they came.
+    /// Its image. Actions, limits and attributes are as they are now; areas and threads as they came.
     pub meta: Meta,
     /// The number here of the process.
     pub group: i32,
@@ -100,7 +100,6 @@ pub struct Guest {
     pub descriptors: Descriptors,
     /// The kernel here knows the threads by the numbers that they have at home.
     pub numbered: bool,
-    pub actions: Vec<[u64; 4]>,
     /// What the calls that tell its users and groups have given.
     pub ids: [Option<i64>; IDS.len()],
     /// CLOCK_MONOTONIC and CLOCK_BOOTTIME of home minus those of this node, in nanoseconds.
@@ -167,7 +166,6 @@ impl Guest {
             desk: beginning.desk,
             marked: beginning.marked,
             unconnected: Vec::new(),
-            actions: meta.program.actions.clone(),
             ids: [None; IDS.len()],
             private: Private::new(meta.seat.private),
             meta,

@@ -204,7 +204,9 @@ impl Guest {
     }
 
     pub fn action_of(&self, signo: i32) -> [u64; 4] {
-        self.actions
+        self.meta
+            .program
+            .actions
             .get((signo - 1) as usize)
             .copied()
             .unwrap_or_default()
@@ -218,7 +220,7 @@ impl Guest {
             self.threads[t].mask |= abi::bit(signo);
         }
         if flags & abi::SA_RESETHAND != 0 {
-            self.actions[(signo - 1) as usize][0] = SIG_DFL;
+            self.meta.program.actions[(signo - 1) as usize][0] = SIG_DFL;
         }
     }
 

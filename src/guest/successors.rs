@@ -64,7 +64,7 @@ impl Guest {
 
     fn become_successor(&mut self, call: &Call, len: u64) -> io::Result<()> {
         let stub = self.meta.program.stub;
-        let mirrored = mirrored_all(&actions_after(&self.actions), stub);
+        let mirrored = mirrored_all(&actions_after(&self.meta.program.actions), stub);
         let deputy = &mut self.threads[0].deputy;
         let told = deputy.set_actions_and_read(&mirrored, (stub + SUCCESSOR_AT, len))?;
         self.becomes(&call.notification, &successor::read(&told)?)

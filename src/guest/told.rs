@@ -91,7 +91,7 @@ impl Guest {
 
     fn signals_of(&self, thread: &Thread) -> Signals {
         let with = |fits: &dyn Fn(u64) -> bool| {
-            let actions = self.actions.iter().enumerate();
+            let actions = self.meta.program.actions.iter().enumerate();
             let fitting = actions.filter(|(_, [handler, ..])| fits(*handler));
             fitting.fold(0, |set, (at, _)| set | 1 << at)
         };

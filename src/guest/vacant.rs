@@ -28,7 +28,7 @@ use crate::sys::errno::gone;
 use crate::sys::procfs::Maps;
 use crate::sys::ptrace::Stopped;
 use crate::sys::seccomp::Notification;
-use crate::sys::tracked;
+use crate::sys::{procfs, tracked};
 use crate::syscall::fork::{CLONE_PARENT, Fork};
 use crate::wire::ctl::{FETCHES, IS_YOUNG, KEPT, NEVER, SUCCESSOR_AT, VACANT};
 use crate::wire::frame::{LIMIT, read_frame};
@@ -208,6 +208,7 @@ impl Guest {
         self.numbered &= given == pid;
         let begun = self.machine.runs(&inbox).and_then(|()| {
             self.machine.add(tid, &inbox);
+            self.clear_actions_of(tid, &inherited_actions(tid)?, &parts.1.program.actions)?;
             let waits = self.awaits_program(tid, &inbox)?;
             let mut next = self.in_place(tid, &inbox, parts)?;
             let (me, nmigs) = (next.machine.me, next.meta.journey.nmigs);
@@ -295,4 +296,14 @@ impl Guest {
         }
         Ok(())
     }
+}
+
+/// Those of a process that has lost its program: it still ignores what that did.
+fn inherited_actions(tid: i32) -> io::Result<Vec<[u64; 4]>> {
+    let ignored = procfs::status(tid)?.ignored;
+    let handler = |bit: u32| match ignored >> bit & 1 {
+        0 => abi::SIG_DFL,
+        _ => abi::SIG_IGN,
+    };
+    Ok((0..64).map(|bit| [handler(bit), 0, 0, 0]).collect())
 }
