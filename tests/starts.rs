@@ -55,6 +55,21 @@ fn a_library_that_has_been_changed_is_had_anew() {
     );
 }
 
+/// Nearly every program maps some when it begins.
+#[test]
+fn files_of_a_locale_come_from_home_once() {
+    scripts::playground(
+        2,
+        r#"
+        mosd=$(mos at 2 sh -c 'cat $MOSIX_ROOT/etc/mosix/var/mosd.pid'); file=/usr/lib/locale/C.utf8/LC_CTYPE
+        said=$(LC_ALL=C.UTF-8 mosrun -L -2 sh -c 'for i in 1 2 3; do printf "\303\244" | wc -m; done' | xargs)
+        [ "$said" = "1 1 1" ] || fail "$said"
+        is_kept() { for fd in $(find /proc/$mosd/fd -lname '*mos-file*'); do cmp -n $(stat -c %s $file) $fd $file && return; done; false; }
+        until_ok is_kept
+        "#,
+    );
+}
+
 /// Each program of a tree that began with `-b` does, by what it used before; and that is remembered.
 #[test]
 fn programs_start_where_it_pays() {

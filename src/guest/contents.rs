@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::path::Path;
 use std::sync::Mutex;
 
 use crate::guest::desk::Desk;
@@ -11,8 +12,8 @@ use crate::guest::mutex::lock;
 use crate::guest::process::Guest;
 use crate::image::calls::Calls;
 use crate::image::shelved::{self, BUILT, LEAST};
-use crate::sys::abi;
 use crate::sys::backing::Backing;
+use crate::sys::{abi, openers};
 use crate::wire::control::HomeFile;
 
 /// The node's shelf, to the host of a process that arrives.
@@ -45,18 +46,35 @@ impl Guest {
         Ok(Some(backing).filter(|backing| backing.reaches(end)))
     }
 
-    /// Whether all of a large file is to come now, and be kept. Home has mapped its beginning `at` this address.
-    pub fn is_for_shelf(&mut self, t: usize, file: &HomeFile, at: u64) -> io::Result<bool> {
+    /// Whether all of a large file is to come now, and be kept. Home has it open as `fd`, and has mapped its beginning `at` this address.
+    pub fn is_for_shelf(
+        &mut self,
+        t: usize,
+        (fd, file): (u64, &HomeFile),
+        at: u64,
+    ) -> io::Result<bool> {
         if !self.desk().is_popular(file) {
             return Ok(false);
         }
         let beginning = self.threads[t].deputy.read_memory(at, abi::PAGE)?;
-        Ok(shelved::is_built(&beginning))
+        Ok(shelved::is_built(&beginning) || self.is_of_system(t, fd)?)
     }
 
-    /// Keeps what has been had of a file from its beginning on, if that can be relied on.
-    pub fn to_shelf(&mut self, t: usize, file: &HomeFile, backing: &Backing) -> io::Result<()> {
-        if !BUILT.iter().any(|mark| backing.begins_with(mark)) || !self.is_past(t, file)? {
+    /// Locales, messages and the like, which most programs map when they begin.
+    fn is_of_system(&mut self, t: usize, fd: u64) -> io::Result<bool> {
+        let path = self.threads[t].deputy.file_behind(fd as i32)?;
+        Ok(openers::is_of_system(Path::new(&path)))
+    }
+
+    /// Keeps what has been had of a file from its beginning on, if that can be relied on. Home has it open as `fd`.
+    pub fn to_shelf(
+        &mut self,
+        t: usize,
+        (fd, file): (u64, &HomeFile),
+        backing: &Backing,
+    ) -> io::Result<()> {
+        let is_built = BUILT.iter().any(|mark| backing.begins_with(mark));
+        if !(is_built || self.is_of_system(t, fd)?) || !self.is_past(t, file)? {
             return Ok(());
         }
         backing.close()?;

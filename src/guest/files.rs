@@ -153,6 +153,11 @@ pub fn is_tied(path: &str, shared: bool) -> bool {
         || shared && !areas::is_common(path) && !openers::is_of_system(Path::new(path))
 }
 
+/// The C library maps it shared wherever there is a locale, and `iconvconfig` replaces it whole. To have it lent would take longer than a short program lives.
+pub fn is_list_of_charsets(path: &str) -> bool {
+    path.ends_with("/gconv-modules.cache") && openers::is_of_system(Path::new(path))
+}
+
 /// All files of a guest are in memory: what an area is depends on the one at home.
 fn name(area: &mut Area, file: &FileArea) {
     let offset = area.file.as_ref().map_or(0, |here| here.offset);

@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use crate::guest::files::{FileFacts, Given, is_tied};
+use crate::guest::files::{FileFacts, Given, is_list_of_charsets, is_tied};
 use crate::guest::process::Guest;
 use crate::guest::thread::{Phase, Thread};
 use crate::image::calls::Calls;
@@ -73,6 +73,9 @@ impl Guest {
                     true => self.map_regular(t, notification, &facts, Some(path)),
                     false => self.go_home_for(t, notification, "writable shared mapping of a file"),
                 };
+            }
+            if is_list_of_charsets(&path) {
+                return self.map_regular(t, notification, &facts, None);
             }
             let (pid, tid) = (self.home_pid(), self.threads[t].home_tid);
             self.threads[t].enter(Phase::Asking(*notification));
@@ -307,7 +310,7 @@ impl Guest {
         let missing = own
             && !copy.whole
             && self.may_be_fetched(len)?
-            && !(offset == 0 && self.is_for_shelf(t, &copy.file, at)?);
+            && !(offset == 0 && self.is_for_shelf(t, (fd, &copy.file), at)?);
         let (from, to) = facts.mapped(&args);
         if missing {
             copy.backing.extend(to)?;
@@ -323,7 +326,7 @@ impl Guest {
             copy.backing.seal(missing)?;
         }
         if own && !copy.whole && !missing && from == 0 {
-            self.to_shelf(t, &copy.file, &copy.backing)?;
+            self.to_shelf(t, (fd, &copy.file), &copy.backing)?;
         }
         let flags = copy.kind | abi::MAP_FIXED | abi::MAP_NORESERVE;
         // Other threads must not find holes that are not held back yet.

@@ -150,11 +150,12 @@ impl Guest {
         let deputy = &mut self.threads[0].deputy;
         let fd = deputy.call_with(abi::SYS_OPEN, [0, abi::O_CLOEXEC, 0, 0, 0, 0], 0, &name)?;
         let contents = self.read_up_to(fd, &file, end);
+        if let Ok(contents) = &contents {
+            self.to_shelf(0, (fd, &file), contents)?;
+        }
         let deputy = &mut self.threads[0].deputy;
         deputy.call(abi::SYS_CLOSE, [fd, 0, 0, 0, 0, 0])?;
-        let contents = contents?;
-        self.to_shelf(0, &file, &contents)?;
-        Ok(contents)
+        contents
     }
 
     fn read_up_to(&mut self, fd: u64, file: &HomeFile, end: u64) -> io::Result<Backing> {
