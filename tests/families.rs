@@ -191,6 +191,58 @@ END
     );
 }
 
+/// `holder` comes home for a view of a file, as `go build` and `cargo` do. For each line that it reads it runs that command, or gives up the view. `ask LINE`
+/// gives its answer, and `tell` is a command that says where it runs.
+const HOLDER: &str = r#"
+        cd $MOSIX_ROOT; seq 2000 >viewed; mkfifo lines answers
+        cat >tell <<'END'
+#!/usr/bin/perl
+$where = "/proc/self/whereami"; print syscall(2, $where, 0), "\n";
+END
+        chmod +x tell; cat >holder <<'END'
+$| = 1; open F, "+<viewed" or die; $view = syscall 9, 0, 4096, 3, 1, fileno F, 0;
+while (<STDIN>) { chomp; /^unmap/ ? print syscall(11, $view, 4096), "\n" : system $_ and $? and print "$?\n" }
+END
+        mosrun -L -2 perl holder <lines >answers & holder=$!; exec 3>lines 4<answers
+        ask() { echo "$1" >&3; read said <&4; [ "$said" = "$2" ] || fail "$1: $said, not $2"; }
+        ask ./tell 2; at_node $holder here || fail "it has its view elsewhere"
+"#;
+
+#[test]
+fn who_has_to_come_home_leaves_its_job_where_it_was_put() {
+    playground(
+        2,
+        &format!(
+            r#"{HOLDER}
+        ask 'echo $(for i in $(seq 40); do ./tell & done | sort | uniq -c)' '40 2'
+        echo 'exec ./tell' >bare; chmod +x bare; ask 'env PATH=/nowhere:.:$PATH bare' 2
+        ask ./nothing -1; ask ./tell 2
+        # A child that executes nothing, and has no such view.
+        echo '$| = 1; open F, "+<viewed"; $view = syscall 9, 0, 4096, 3, 1, fileno F, 0; fork and wait and exit; syscall 11, $view, 4096;
+            $where = "/proc/self/whereami"; select undef, undef, undef, 0.01 until $at = syscall 2, $where, 0; print "$at\n"' >forks
+        ask 'perl forks' 2
+        at_node $holder here || fail "it has left with its view"
+        ask unmap 0; until_ok at_node $holder 2; ask ./tell 2
+        exec 3>&-; wait $holder || fail "its status"
+        "#
+        ),
+    );
+}
+
+#[test]
+fn a_job_stays_at_home_that_is_ordered_there_or_refused() {
+    for (first, then) in [
+        ("move $holder home", ":"),
+        (
+            "mos at 2 mosctl block; ask ./tell 0",
+            "mos at 2 mosctl noblock",
+        ),
+    ] {
+        let script = format!("{HOLDER}{first}; {then}; ask ./tell 0; exec 3>&-; wait $holder");
+        playground(2, &script);
+    }
+}
+
 #[test]
 fn a_program_ignores_what_its_process_did_last() {
     playground(

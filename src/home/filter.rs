@@ -48,8 +48,8 @@ pub fn may_ask(nr: u64, args: &[u64; 6]) -> bool {
 ///
 /// With `strict`, also calls that only home can make, or may be the only one to, for `mosrun -e`, `-w` and `-u`.
 ///
-/// With `births`, also the calls that make a process; with `programs`, those that execute one.
-pub fn rules([strict, births, programs]: [bool; 3], offsets: &[usize]) -> Vec<Rule> {
+/// With `births`, also the calls that make a process; with `spreads`, those that execute one; with `stays`, those by which a process at home does.
+pub fn rules([strict, births, spreads, stays]: [bool; 4], offsets: &[usize]) -> Vec<Rule> {
     let mut rules = Vec::new();
     for (mask, equals) in INTERFACE {
         let flags = |at: usize| Arg { at, mask, equals };
@@ -73,18 +73,25 @@ pub fn rules([strict, births, programs]: [bool; 3], offsets: &[usize]) -> Vec<Ru
     if births {
         new_processes(&mut rules);
     }
-    if programs {
-        rules.push(Rule {
-            nr: abi::SYS_EXECVE,
-            tests: Vec::new(),
-            verdict: Verdict::Notify,
-        });
+    if spreads || stays {
+        programs(&mut rules, spreads);
     }
     if strict {
         table::only_at_home().for_each(|row| home_only(&mut rules, row));
         by_arguments(&mut rules);
     }
     rules
+}
+
+fn programs(rules: &mut Vec<Rule>, of_deputies: bool) {
+    let nr = abi::SYS_EXECVE;
+    let mut add = |tests, verdict| rules.push(Rule { nr, tests, verdict });
+    if !of_deputies {
+        for place in PLACES {
+            add(vec![deputy(place)], Verdict::Allow);
+        }
+    }
+    add(Vec::new(), Verdict::Notify);
 }
 
 fn new_processes(rules: &mut Vec<Rule>) {

@@ -106,6 +106,9 @@ pub struct WardenJob {
     /// Each program of the tree starts where it pays.
     #[serde(default)]
     pub spreads: bool,
+    /// What has to come home for a call goes back to where it was.
+    #[serde(default)]
+    pub stays: bool,
     /// Where it is kept what programs use.
     #[serde(default)]
     pub habits: Option<PathBuf>,
@@ -428,6 +431,8 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
     // Calls that name private files are looked at in another way.
     let spreads =
         options.start == Location::Best && options.private.are_none() && !options.no_learning;
+    let is_put = options.lock == Some(true) && options.start != Location::Home;
+    let stays = is_put && options.private.are_none();
     let pid = std::process::id() as i32;
     let mut open = procfs::fds(pid)?;
     open.retain(|(fd, what)| !what.starts_with('/') && numbers::is_passed_on(*fd));
@@ -445,6 +450,7 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
             inherited: inherited.clone(),
             private: options.private.names().to_vec(),
             spreads,
+            stays,
             habits: habits::file(),
         };
         let text = ron::to_string(&job).map_err(io::Error::other)?;
@@ -462,7 +468,10 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
         false => private::filter::rules(),
     };
     let strict = options.unsupported.is_some();
-    rules.extend(filter::rules([strict, births, spreads], &clocks::calls()));
+    rules.extend(filter::rules(
+        [strict, births, spreads, stays],
+        &clocks::calls(),
+    ));
     let rules = seccomp::program(&rules, seccomp::Verdict::Allow, seccomp::Verdict::Allow);
     // From its installation until somebody serves the listener, this process must make no call that is notified: not write, nor open a file.
     let filters = procfs::status(pid)?.filters + 1;

@@ -150,6 +150,7 @@ impl Warden {
                 }
             }
             FromHost::Returns { pid, why } => {
+                self.notes_station(pid);
                 if let Some(proc) = self.procs.get_mut(&pid) {
                     proc.returned(why);
                 }
@@ -185,6 +186,7 @@ impl Warden {
         proc.ctl = Some(ctl);
         proc.halted = halted;
         self.set_away(pid, true);
+        self.forget_station(pid);
         self.notify_migration(pid);
         self.tell_settings(pid);
         self.order_waits(pid);

@@ -1,6 +1,7 @@
 //! Which processes belong to the tree, and what is known of each.
 
 use std::net::Ipv4Addr;
+use std::time::Instant;
 
 use crate::config::{Hosts, Named, Paths, UserView};
 use crate::home::bound;
@@ -9,6 +10,7 @@ use crate::home::mover::park;
 use crate::home::warden::proc::{Onlookers, Proc, Saves};
 use crate::home::warden::sessions::Inherited;
 use crate::home::warden::state::{Mover, Warden};
+use crate::home::warden::station::Station;
 use crate::home::warden::survival::Survival;
 use crate::image::{areas, attributes, check};
 use crate::sys::{lent, process, procfs, unix};
@@ -39,6 +41,7 @@ impl Warden {
             seen_home: false,
             signalled: settings.nmigs,
             returns: None,
+            station: None,
             onlookers: Onlookers::default(),
             saves: Saves::of(pid, settings),
             survival: Survival::default(),
@@ -73,6 +76,10 @@ impl Warden {
     fn add_child(&mut self, pid: i32, parent: i32) {
         let inherited = self.inherited_of(parent);
         self.add_heir(pid, inherited);
+        let station = self.procs.get(&parent).and_then(|proc| proc.station);
+        if let Some(proc) = self.procs.get_mut(&pid) {
+            proc.station = station.map(|station| Station::new(station.node, 0, Instant::now()));
+        }
         // Its host says so when it has lived for a while.
         let there = self.procs.get(&parent).map(|proc| proc.place);
         if let Some(place @ Place::Away(_)) = there

@@ -41,6 +41,8 @@ pub mod sessions;
 mod shortcuts;
 mod start;
 pub mod state;
+mod station;
+mod stations;
 mod successors;
 mod survival;
 mod survivors;

@@ -59,6 +59,7 @@ impl Warden {
                 _,
             ) => {
                 let pid = self.meant(pid);
+                self.is_ordered_to(pid, to);
                 let moving = Moving::new(Some(id), self.with_host(pid, to));
                 self.order(pid, Moving { patient, ..moving });
             }

@@ -293,6 +293,7 @@ impl Warden {
                 None => return Some(Response::Error(abi::ESRCH)),
             },
         };
+        self.forget_station(pid);
         self.asks_for(notification, pid, to)
     }
 

@@ -18,14 +18,19 @@ use crate::wire::control::{Begins, Forecast, Frozen, Place, Target, ToMosd};
 impl Warden {
     /// A program that may gain elsewhere is about to be executed: mosd says where. `None`: it waits for that.
     pub fn program_begins(&mut self, notification: &Notification) -> Option<Response> {
-        let Some(runs) = &self.runs else {
-            return Some(Response::Continue);
-        };
         let pid = notification.pid;
         if tracked::tgid(pid).ok() != Some(pid) {
             // A thread that takes the place of all others.
             return Some(Response::Continue);
         }
+        if let Some(node) = self.station_of_program(notification) {
+            let call = Some(*notification);
+            self.place(Undecided { pid, call }, node);
+            return None;
+        }
+        let Some(runs) = &self.runs else {
+            return Some(Response::Continue);
+        };
         if self.successions.contains_key(&pid) {
             // It goes on where its process is.
             runs.placed(pid, Begins::There);

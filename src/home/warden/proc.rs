@@ -6,6 +6,7 @@ use std::time::Instant;
 use crate::home::interface::Settings;
 use crate::home::saved::series::Series;
 use crate::home::warden::safe::Lease;
+use crate::home::warden::station::Station;
 use crate::home::warden::survival::Survival;
 use crate::sys::abi;
 use crate::sys::seccomp::Notification;
@@ -49,6 +50,8 @@ pub struct Proc {
     pub signalled: u32,
     /// How often it came home for what it did.
     pub returns: Option<Returns>,
+    /// Where it belongs, since it or its parent has had to come home.
+    pub station: Option<Station>,
     /// Who reads its memory here while that is elsewhere.
     pub onlookers: Onlookers,
     pub saves: Saves,

@@ -326,10 +326,15 @@ impl State {
     }
 }
 
-/// The name of the program that a call executes, from the root directory on. A shell that is given a script goes by the name of that.
-fn name(call: &Notification) -> Option<Vec<u8>> {
+/// The file that a call executes, from the root directory on.
+pub fn program_of(call: &Notification) -> Option<Vec<u8>> {
     let name = mem::read_string(call.pid, call.args[0], LONGEST_PATH).ok()?;
-    let name = from_root(call.pid, name)?;
+    from_root(call.pid, name)
+}
+
+/// The name by which that is known. A shell that is given a script goes by the name of that.
+fn name(call: &Notification) -> Option<Vec<u8>> {
+    let name = program_of(call)?;
     // Many look for a program by executing it in one directory after the other.
     let is_there = || Path::new(OsStr::from_bytes(&name)).exists();
     match is_shell(&name).then(|| script(call)).flatten() {

@@ -135,6 +135,7 @@ impl Warden {
                 .then(|| Runs::new(job.habits.clone()))
                 .transpose()?,
             line: Line::default(),
+            has_stations: job.stays,
             successions: HashMap::new(),
             loaders: Loaders::default(),
             vacancies: Vec::new(),
@@ -167,8 +168,11 @@ impl Warden {
             Some(_) => Ok(()),
         };
         let (private, runs) = (self.private.clone(), self.runs.clone());
+        let has_stations = self.has_stations;
         let concerns = move |call: &Notification| match (&private, &runs) {
-            (_, Some(runs)) if call.nr as u64 == abi::SYS_EXECVE => runs.executes(call),
+            (_, Some(runs)) if call.nr as u64 == abi::SYS_EXECVE => {
+                runs.executes(call) || has_stations
+            }
             (Some(storage), _) => private::concerns_warden(storage, call),
             (None, _) => notify::concerns_warden(call),
         };
@@ -193,6 +197,7 @@ impl Warden {
             self.call_together();
             self.answer_all_onlookers();
             self.sweep();
+            self.send_to_stations(now);
             self.watch_at = next_look(now, WATCH);
         }
         if self.watches() && now >= self.copies_at {
@@ -289,6 +294,7 @@ impl Warden {
     pub(super) fn watches(&self) -> bool {
         let mut procs = self.procs.values();
         self.gathering.is_some()
+            || self.are_any_stationed()
             || procs.any(|proc| matches!(proc.place, Place::Away(_)) || !proc.leases.is_empty())
     }
 

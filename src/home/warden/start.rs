@@ -13,7 +13,7 @@ use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{procfs, stub, tracked};
 use crate::wire::control::{Outcome, Place, Target};
 use crate::wire::frame::write_frame;
-use crate::wire::refusal::Refusal;
+use crate::wire::refusal::{Refusal, Retry};
 
 impl Warden {
     /// mosrun has become its program.
@@ -38,6 +38,7 @@ impl Warden {
         if self.is_awaited(pid, notification) {
             return Some(REPEATED);
         }
+        self.forget_station(pid);
         let held = self.is_held(pid);
         let proc = self.procs.get_mut(&pid)?;
         if stub::is_inside(notification.ip) {
@@ -190,12 +191,16 @@ impl Warden {
 
     /// What became of a start; a program that is not to run here ends if it is none that mosrun can still refuse.
     pub fn start_over(&mut self, pid: i32, to: Target, forced: bool, outcome: &Outcome) {
-        let (Target::Node(node), Outcome::Stayed(Refusal { why, .. })) = (to, outcome) else {
+        let (Target::Node(node), Outcome::Stayed(Refusal { why, retry })) = (to, outcome) else {
             self.may_start(pid, Ok(()));
             return;
         };
         if forced {
-            self.may_start(pid, Ok(()));
+            // One that still waits has not been looked at: the reason is the node's, and each further program would wait for it as well.
+            let waited = self.may_start(pid, Ok(()));
+            if waited && *retry == Retry::AfterChange && !tracked::ends(pid) {
+                self.give_up_stations(|station| station == node);
+            }
         } else if !self.may_start(pid, Err(&no_way(node, why))) {
             refuse(pid, node, why);
         }

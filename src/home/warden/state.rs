@@ -236,6 +236,8 @@ pub struct Warden {
     /// What its programs use, if each of them may start elsewhere.
     pub runs: Option<Runs>,
     pub line: Line,
+    /// It was put on a node, and is to stay there.
+    pub has_stations: bool,
     /// By their processes.
     pub successions: HashMap<i32, Succession>,
     pub loaders: Loaders,
