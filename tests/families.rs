@@ -269,6 +269,26 @@ fn five_hundred_of_one_family_are_on_one_node() {
     );
 }
 
+/// The kernel would keep the port of each for a minute: on a real network, a job that makes 500 a second would use them all up, and stand still.
+#[test]
+fn children_and_threads_that_have_ended_keep_no_ports() {
+    playground(
+        2,
+        r#"
+        kept() { ss -Htn state time-wait dst $(address $1) | wc -l; }
+        home=$(kept 1); there=$(kept 2)
+        mosrun -L -2 sh -c 'for i in $(seq 100); do (:); /bin/true; done' || fail "children"
+        mosrun -L -2 $(python) -c 'import threading
+for _ in range(100): one = threading.Thread(); one.start(); one.join()' || fail "threads"
+        # These live until their warden has heard of them.
+        mosrun -L -2 sh -c 'for i in $(seq 40); do sleep 301 & done; wait' & root=$!
+        all_told() { [ $(ss -Htn state established dst $(address 1) | wc -l) -gt 40 ]; }; until_ok all_told
+        pkill -P $root; wait $root
+        [ $(($(kept 1) - home)) -lt 20 ] && [ $(($(kept 2) - there)) -lt 20 ] || fail "$(kept 1) to home, $(kept 2) to node 2"
+        "#,
+    );
+}
+
 /// The parent has opened the file there, and has read ahead in it.
 #[test]
 fn parent_and_child_read_no_byte_twice() {

@@ -16,9 +16,9 @@ use std::time::Duration;
 use crate::image::calls::{Calls, Question, Reply};
 use crate::migrate::answers::Answers;
 use crate::migrate::deputy::later::Later;
-use crate::sys::abi;
 use crate::sys::poll::{self, Interest, Source};
 use crate::sys::socket::{self, wait_readable};
+use crate::sys::{abi, connections};
 use crate::wire::channel::{self, AnswerHeader, REQUEST_LEN, Request, SIGINFO_LEN};
 
 /// A `siginfo_t` as the home kernel delivered it.
@@ -243,6 +243,10 @@ impl Deputy {
         let (stream, meanwhile) = (&self.stream, self.meanwhile.as_deref());
         let idle = || waited(meanwhile, &[(stream.as_raw_fd(), Interest::Read)]).map(drop);
         let next = self.answers.next(stream, self.expected, length, idle);
+        if matches!(&next, Err(error) if error.kind() == io::ErrorKind::UnexpectedEof) {
+            // Home has 28,000 ports for a node, and each child and thread takes one.
+            connections::end_at_once(stream);
+        }
         let (answer, out) = next?;
         if answer.kind == channel::KIND_REPLY {
             self.heard = answer.signals;

@@ -387,7 +387,8 @@ fn widen(socket: &impl AsRawFd) -> io::Result<bool> {
     Ok(number(socket, libc::SO_SNDBUF)? > before)
 }
 
-/// Has the end of a connection be its end for the kernel, too, which keeps its address otherwise for a minute.
+/// Has the end of a connection be its end for the kernel, too, which keeps its address otherwise for a minute, at the end that has closed first.
+/// What is unsent is lost.
 pub fn end_at_once(socket: &impl AsRawFd) {
     let value = [1i32, 0].map(i32::to_ne_bytes).concat();
     set_options(socket, &[(libc::SOL_SOCKET, libc::SO_LINGER, value)]);

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use crate::home::interface::Settings;
 use crate::home::warden::proc::{OwnRequest, Proc};
 use crate::home::warden::state::{Ctl, Warden};
-use crate::sys::{procfs, tracked, unix};
+use crate::sys::{connections, procfs, tracked, unix};
 use crate::wire::control::{Outcome, Place, Target};
 use crate::wire::ctl::{FromHost, ToHost};
 use crate::wire::frame::{FrameBuffer, write_frame};
@@ -48,7 +48,11 @@ impl Warden {
         };
         let mut bytes = [0; 4096];
         let mut open = match ctl.stream.read(&mut bytes) {
-            Ok(0) => false,
+            Ok(0) => {
+                // Its node would keep a port for each process that has been there.
+                connections::end_at_once(&ctl.stream);
+                false
+            }
             Ok(n) => {
                 ctl.buffer.feed(&bytes[..n]);
                 true

@@ -19,11 +19,10 @@ use crate::home::warden::runs::Runs;
 use crate::home::warden::state::{Guarded, Mover, Shaking, Warden};
 use crate::home::warden::{copies, notify, private};
 use crate::image::digest::Key;
-use crate::sys::abi;
-use crate::sys::lease;
 use crate::sys::poll::{self, Interest};
 use crate::sys::seccomp::Notification;
 use crate::sys::unix::{SIGCHLD, SignalFd};
+use crate::sys::{abi, connections, lease};
 use crate::wire::again::with_mosd;
 use crate::wire::client::Client;
 use crate::wire::control::{Place, ToMosd};
@@ -364,7 +363,9 @@ impl Warden {
         }
         // Nobody is to wait for a warden that answers no more.
         self.client = None;
-        self.ctls.clear();
+        for (_, ctl) in self.ctls.drain() {
+            connections::end_at_once(&ctl.stream);
+        }
         self.await_bridges();
         Ok(())
     }
