@@ -332,7 +332,7 @@ fn the_time_of_a_child_is_counted_whenever_it_ends() {
 #[test]
 fn so_is_that_of_short_ones_whatever_their_parent_does_next() {
     let script = concat!(
-        "cd $MOSIX_ROOT; gcc -O1 -pthread -o legacies ",
+        "cd $MOSIX_ROOT; install -m 4755 /bin/true set-user; gcc -O1 -pthread -o legacies ",
         env!("CARGO_MANIFEST_DIR"),
         "/tests/families/legacies.c && mosrun -L -2 ./legacies || fail their parents"
     );

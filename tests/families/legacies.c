@@ -3,7 +3,7 @@
 #include <pthread.h>
 #include <sys/resource.h>
 
-enum { ENDS, EXECUTES, GOES_HOME, MAKES_THREAD, ASKS, WAITS_AT_HOME, WAITS_BY_ID, WAYS };
+enum { ENDS, EXECUTES, EXECUTES_AT_HOME, GOES_HOME, MAKES_THREAD, ASKS, WAITS_AT_HOME, WAITS_BY_ID, WAYS };
 #define KIDS 9
 
 static int told[2];
@@ -55,6 +55,9 @@ static void parent(int way) {
     tells();
     if (way == EXECUTES)
         execl("/bin/true", "true", NULL);
+    // It has rights of its own.
+    if (way == EXECUTES_AT_HOME)
+        EQ(execl("./set-user", "true", NULL), 0);
     _exit(0);
 }
 
