@@ -44,6 +44,14 @@ pub fn command() -> Command {
                 .help("Move every process that can move to a random node every MS milliseconds"),
         )
         .arg(
+            Arg::new("seed")
+                .long("seed")
+                .value_name("NUMBER")
+                .value_parser(value_parser!(u64))
+                .requires("shake")
+                .help("Seed for the destinations that --shake chooses [default: random]"),
+        )
+        .arg(
             Arg::new("no-balance")
                 .long("no-balance")
                 .action(ArgAction::SetTrue)
@@ -102,6 +110,7 @@ fn options(matches: &ArgMatches) -> Options {
     Options {
         nodes: matches.get_one("nodes").copied().unwrap_or(3),
         shake_ms: matches.get_one("shake").copied(),
+        seed: matches.get_one("seed").copied(),
         // What is shaken, or shown, is moved by order only.
         balance: !matches.get_flag("no-balance")
             && !matches.contains_id("shake")
@@ -139,6 +148,7 @@ pub fn run_own(name: &'static str, nodes: u32, speeds: &[u32], args: &[OsString]
     run_with(&Options {
         nodes,
         shake_ms: None,
+        seed: None,
         balance: !speeds.is_empty(),
         cpus: Vec::new(),
         speeds: speeds.to_vec(),

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 pub struct Options {
     pub nodes: u32,
     pub shake_ms: Option<u64>,
+    /// Seeds the destinations that `shake_ms` chooses.
+    pub seed: Option<u64>,
     /// Processes are moved without order.
     pub balance: bool,
     /// CPUs of each node in turn; none: all share all.

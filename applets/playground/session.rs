@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use mos::config::Paths;
+use mos::home::shake::SEED_VARIABLE;
 use mos::sys::unix::{self, Ended, SIGCHLD, SIGHUP, SIGKILL, SIGTERM, SignalFd, SignalMask};
 use mos::sys::{socket, spawn};
 use mos::wire::client::Client;
@@ -36,6 +37,9 @@ pub fn run(options: &Options, cluster: &Cluster, signals: SignalFd, mask: Signal
         command.arg0(name);
     }
     cluster.lead(&mut command);
+    if let Some(seed) = options.seed {
+        command.env(SEED_VARIABLE, seed.to_string());
+    }
     spawn::with_signal_mask(&mut command, mask);
     match command.spawn() {
         Ok(child) => Session::new(options, cluster, signals, child.id() as i32).wait(),

@@ -303,6 +303,7 @@ impl Guest {
             self.take_queued_signals(t)?;
         }
         fault::point("target.running")?;
+        log::debug!(target: "mos::arrivals", "process {} runs here", self.meta.seat.home.pid);
         (0..self.threads.len()).try_for_each(|t| self.go_on(t, 0))
     }
 }

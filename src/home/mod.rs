@@ -11,4 +11,5 @@ pub mod private;
 pub mod program;
 pub mod restart;
 pub mod saved;
+pub mod shake;
 pub mod warden;

@@ -28,6 +28,7 @@ use crate::sys::missing::{Event, Filled};
 use crate::sys::pagemap::PAGE;
 use crate::sys::poll::{self, Interest, Source};
 use crate::sys::process::{self, SIGKILL};
+use crate::sys::timeout::scaled;
 use crate::sys::writes::WriteWatch;
 
 /// How long the source may be silent.
@@ -246,7 +247,7 @@ impl Server {
             return Some(AGAIN);
         }
         let open = self.open.as_ref()?;
-        Some(open.gone.as_ref().map_or(SILENCE, |_| ANEW))
+        Some(open.gone.as_ref().map_or(scaled(SILENCE), |_| ANEW))
     }
 
     /// False: nobody wants this any more.
@@ -331,7 +332,7 @@ impl Server {
             return Ok(());
         };
         if !self.late.is_empty() {
-            let silent = open.gone.is_none() && open.heard.elapsed() >= SILENCE;
+            let silent = open.gone.is_none() && open.heard.elapsed() >= scaled(SILENCE);
             return match open.ended && open.held.is_empty() {
                 true => Err(io::Error::other("not all of its memory has come")),
                 false if silent => Err(io::ErrorKind::TimedOut.into()),
@@ -379,7 +380,7 @@ impl Open {
         };
         match again(&late.ranges()) {
             // It is heard when it has been sent something.
-            _ if self.heard.elapsed() >= SILENCE => return Err(why),
+            _ if self.heard.elapsed() >= scaled(SILENCE) => return Err(why),
             Ok(conn) => {
                 self.conn = conn;
                 self.asked.clear();

@@ -19,6 +19,7 @@ use crate::image::ranges::Range;
 use crate::image::send::{Provenance, Sender};
 use crate::sys::pagemap::PAGE;
 use crate::sys::poll::{self, Interest};
+use crate::sys::timeout::scaled;
 
 /// What a target says instead of an address when it has everything.
 pub const DONE: u64 = u64::MAX;
@@ -50,7 +51,11 @@ pub fn push(pid: i32, ranges: &[Range], conn: &TcpStream, distant: bool) -> io::
     let mut taken = 0;
     loop {
         let waits = ended || sender.batches >= taken + most;
-        let patience = if waits { SILENCE } else { Duration::ZERO };
+        let patience = if waits {
+            scaled(SILENCE)
+        } else {
+            Duration::ZERO
+        };
         let heard = poll::wait(&[(conn.as_raw_fd(), Interest::Read)], Some(patience))?[0];
         if heard {
             let mut word = [0; 8];

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::image::calls::Calls;
 use crate::migrate::deputy::listed::{Given, ListedCall};
 use crate::migrate::deputy::{Deputy, Spare, StubFrame, checked};
-use crate::sys::socket::TCP_OPTIONS;
+use crate::sys::socket::tcp_options;
 use crate::sys::{abi, stub};
 use crate::wire::channel::{self, Request, Token};
 
@@ -46,8 +46,9 @@ impl Deputy {
         let kind = abi::SOCK_STREAM | abi::SOCK_CLOEXEC;
         let socket = [word(abi::AF_INET), word(kind), none, none, none];
         let mut calls: Vec<ListedCall<'_>> = vec![call(abi::SYS_SOCKET, socket)];
-        let values = TCP_OPTIONS.map(|(.., value)| value.to_le_bytes());
-        let options = TCP_OPTIONS.iter().zip(&values);
+        let options = tcp_options();
+        let values = options.map(|(.., value)| value.to_le_bytes());
+        let options = options.iter().zip(&values);
         calls.extend(options.map(|((level, name, _), value)| {
             let (level, name) = (word(*level as u64), word(*name as u64));
             let given = [
@@ -160,7 +161,7 @@ impl Deputy {
     ) -> io::Result<()> {
         let address = address(node, port);
         // A dead link ends the channel at both ends, also while nothing is said.
-        for (level, name, value) in TCP_OPTIONS {
+        for (level, name, value) in tcp_options() {
             let args = [fd, level as u64, name as u64, 0, 4, 0];
             self.call_with(abi::SYS_SETSOCKOPT, args, 3, &value.to_le_bytes())?;
         }

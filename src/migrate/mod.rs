@@ -23,6 +23,8 @@ use std::io;
 use std::net::TcpStream;
 use std::time::Duration;
 
+use crate::sys::timeout::scaled;
+
 pub mod answers;
 pub mod deputy;
 pub mod fault;
@@ -46,6 +48,6 @@ const SILENCE: Duration = Duration::from_secs(30);
 ///
 /// Those of the socket.
 pub fn limit_silence(conn: &TcpStream) -> io::Result<()> {
-    conn.set_read_timeout(Some(SILENCE))?;
-    conn.set_write_timeout(Some(SILENCE))
+    conn.set_read_timeout(Some(scaled(SILENCE)))?;
+    conn.set_write_timeout(Some(scaled(SILENCE)))
 }

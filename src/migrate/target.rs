@@ -13,6 +13,7 @@ use crate::migrate::source::{FRAME_LIMIT, Toll};
 use crate::migrate::{SILENCE, fault};
 use crate::sys::poll::Interest;
 use crate::sys::process::random;
+use crate::sys::timeout::scaled;
 use crate::wire::channel::TOKEN_LEN;
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, ToMosd};
@@ -85,7 +86,7 @@ pub fn take_deputies(
 /// Waits until the sender says more, or has been silent for too long: the next read finds out. Its process may have been stopped on its way.
 pub fn await_word(conn: &TcpStream, meanwhile: &dyn Meanwhile) -> io::Result<()> {
     let word = [(conn.as_raw_fd(), Interest::Read)];
-    meanwhile.wait(&word, Some(SILENCE)).map(drop)
+    meanwhile.wait(&word, Some(scaled(SILENCE))).map(drop)
 }
 
 /// Has mosd expect a channel; its token, as text.
@@ -105,7 +106,7 @@ impl Reception for Client {
     }
 
     fn channels(&mut self, tokens: &[String]) -> io::Result<BTreeMap<String, OwnedFd>> {
-        let deadline = Instant::now() + CHANNEL_WAIT;
+        let deadline = Instant::now() + scaled(CHANNEL_WAIT);
         let mut channels = BTreeMap::new();
         while channels.len() < tokens.len() {
             self.wait_readable(deadline.saturating_duration_since(Instant::now()))?;

@@ -57,6 +57,7 @@ pub mod spawn;
 pub mod status;
 pub mod stub;
 pub mod terminal;
+pub mod timeout;
 pub mod tracked;
 #[cfg(test)]
 pub mod trial;

@@ -205,7 +205,7 @@ fn set_option(socket: RawFd, level: i32, name: i32, value: i32) -> io::Result<()
 ///
 /// When it is no TCP socket.
 pub fn tune_tcp(socket: &impl AsRawFd) -> io::Result<()> {
-    for (level, name, value) in TCP_OPTIONS {
+    for (level, name, value) in tcp_options() {
         set_option(socket.as_raw_fd(), level, name, value)?;
     }
     Ok(())
@@ -223,6 +223,22 @@ pub fn keep_little(socket: &impl AsRawFd) -> io::Result<()> {
 }
 
 /// What [`tune_tcp`] sets, for those who have another process set it: level, option, value (an `int`).
+#[must_use]
+pub fn tcp_options() -> [(i32, i32, i32); 6] {
+    TCP_OPTIONS.map(|(level, name, value)| match (level, name) {
+        (libc::IPPROTO_TCP, libc::TCP_KEEPIDLE | libc::TCP_KEEPINTVL | libc::TCP_USER_TIMEOUT) => {
+            (level, name, scaled(value))
+        }
+        _ => (level, name, value),
+    })
+}
+
+/// Scales an option's value, in any unit of time, to the network timeout.
+fn scaled(value: i32) -> i32 {
+    super::timeout::scaled(Duration::from_secs(value as u64)).as_secs() as i32
+}
+
+/// [`tcp_options`] with the default network timeout.
 pub const TCP_OPTIONS: [(i32, i32, i32); 6] = [
     (libc::IPPROTO_TCP, libc::TCP_NODELAY, 1),
     (libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1),
@@ -241,8 +257,13 @@ pub const TCP_OPTIONS: [(i32, i32, i32); 6] = [
 /// When it is no TCP socket.
 pub fn end_sooner(socket: &impl AsRawFd) -> io::Result<()> {
     let fd = socket.as_raw_fd();
-    set_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, 5)?;
-    set_option(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, 20_000)
+    set_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, scaled(5))?;
+    set_option(
+        fd,
+        libc::IPPROTO_TCP,
+        libc::TCP_USER_TIMEOUT,
+        scaled(20_000),
+    )
 }
 
 fn inet(address: SocketAddrV4) -> libc::sockaddr_in {

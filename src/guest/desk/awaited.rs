@@ -11,6 +11,7 @@ use super::Desk;
 use crate::guest::mutex::lock;
 use crate::migrate::deputy::Meanwhile;
 use crate::migrate::target::{CHANNEL_WAIT, Reception};
+use crate::sys::timeout::scaled;
 use crate::wire::control::{HomeFile, ToMosd};
 
 /// How long it may take to find something.
@@ -70,7 +71,7 @@ impl Reception for Arc<Mutex<Desk>> {
 
     fn channels(&mut self, tokens: &[String]) -> io::Result<BTreeMap<String, OwnedFd>> {
         let mut desk = lock(self);
-        desk.hear_until(CHANNEL_WAIT, |desk| {
+        desk.hear_until(scaled(CHANNEL_WAIT), |desk| {
             if tokens.iter().all(|token| desk.channels.contains_key(token)) {
                 return Ok(Some(()));
             }

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use crate::home::warden::proc::Moving;
 use crate::home::warden::state::{Shaking, Warden};
-use crate::sys::unix;
 use crate::wire::control::{Frozen, Place, Target};
 
 /// More movers than this do not take processes out of home at once: each is a process, and they share the same processors and link.
@@ -36,6 +35,7 @@ impl Warden {
         if !self.shaking.goes_on() {
             self.refresh();
             self.shaking.left = self.procs.keys().copied().collect();
+            self.shaking.left.sort_unstable();
         }
     }
 
@@ -49,7 +49,7 @@ impl Warden {
         }
     }
 
-    fn another_place(&self, pid: i32) -> Option<Target> {
+    fn another_place(&mut self, pid: i32) -> Option<Target> {
         let proc = self.procs.get(&pid)?;
         if proc.native
             // New ones would leave as fast as the others come home.
@@ -64,8 +64,7 @@ impl Warden {
         let nodes = self.shaking.nodes.iter().filter(other);
         let home = (proc.place != Place::Home).then_some(Target::Home);
         let places: Vec<Target> = nodes.map(|node| Target::Node(*node)).chain(home).collect();
-        let count = places.len() as u64;
-        (count > 0).then(|| places[(unix::random_u64() % count) as usize])
+        self.shaking.choices.pick(&places)
     }
 
     /// Whether a process cannot leave home yet.

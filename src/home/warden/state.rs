@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::home::private::storage::Storage;
+use crate::home::shake::Choices;
 use crate::home::warden::bridge::Bridge;
 use crate::home::warden::ledger::Ledger;
 use crate::home::warden::line::Line;
@@ -84,6 +85,7 @@ pub struct Shaking {
     pub nodes: Vec<Ipv4Addr>,
     /// Those that have not been told yet.
     pub left: Vec<i32>,
+    pub choices: Choices,
 }
 
 /// A thread that makes a call which tells CPU time, under the warden's eyes.
