@@ -1,4 +1,4 @@
-# Two virtual machines with unlike kernels, nodes of one cluster. Run by tests/kernels.rs: $1 is a scratch directory with the programs in
+# Two virtual machines with unlike kernels, nodes of one cluster. Run by tests/system/kernels.rs: $1 is a scratch directory with the programs in
 # $1/bin, $2 the scenario, which then runs on machine 1; $3 and $4 are the kernels of machines 1 and 2 (directories of an unpacked package),
 # $5 and $6 their processors, as qemu names them. $7 is whose the programs are: "root" (and the cluster), "user" in root's cluster, or "own"
 # for a user in his own; $8 is kernel.yama.ptrace_scope, $9 what else both kernels are told.

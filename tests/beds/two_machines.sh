@@ -1,4 +1,4 @@
-# Two machines joined by a cable: namespaces of network, processes and mounts of their own. Run by tests/containment.rs under
+# Two machines joined by a cable: namespaces of network, processes and mounts of their own. Run by tests/support/bed.rs under
 # unshare(1): $1 is a scratch directory, $2 the scenario that is then run here, on machine 1. All processes end with this one.
 #
 # For scenarios: on2 CMD… runs a command on machine 2; the cable is the interface "cable" here; waitfor CMD… waits until it succeeds.

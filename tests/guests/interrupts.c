@@ -176,10 +176,9 @@ int main(int argc, char **argv) {
     EQ(bind(listening, (void *)&at, sizeof at), 0);
     EQ(listen(listening, 5), 0);
     EQ(getsockname(listening, (void *)&at, &len), 0);
-    do
+    while (t_more())
         for (enum Call call = 0; call < CALLS; call++)
             try(call, 0), try(call, SA_RESTART);
-    while (t_now() - t_start < t_limit);
     EQ(semctl(semaphore, 0, IPC_RMID) | msgctl(queue, IPC_RMID, NULL) | msgctl(crowded, IPC_RMID, NULL), 0);
     EQ(unlink("fifo") | unlink("lock") | rmdir(dir), 0);
     t_ok(__FILE__);

@@ -131,7 +131,7 @@ static void left_over(void) {
 
 int main(int argc, char **argv) {
     t_init(argc, argv);
-    do {
+    while (t_more()) {
         restarted();
         for (int which = 0; which <= 8; which++)
             interrupted(which, 0);
@@ -139,6 +139,6 @@ int main(int argc, char **argv) {
             interrupted(which, SA_RESTART); /* these never go on, whatever the flag */
         interrupted(8, SA_RESTART);
         left_over();
-    } while (t_now() - t_start < t_limit);
+    }
     t_ok(__FILE__);
 }

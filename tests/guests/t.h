@@ -1,8 +1,10 @@
 /* What every test guest shares. A guest exercises one area, prints only what does not depend on timing or on numbers that
  * the kernel picks, and ends with the line `ok NAME`; anything unexpected is told on standard error and ends with status 1.
  *
- * A guest repeats its rounds until its time is over (first argument, seconds; 1 by default), at least three times, so that a
- * shaken run moves it in as many places as possible. */
+ * A guest runs at least three rounds. Its first argument says how long it goes on:
+ *   SECONDS  for that time (1 by default); with T_UNTIL_MIGRATED set, also until it has been migrated
+ *   /PATH    until that file exists
+ *   route    no longer, but it migrates itself: to node 3 at its start, then to node 2, home and node 3 before its rounds */
 #ifndef T_H
 #define T_H
 #ifndef _GNU_SOURCE
@@ -51,7 +53,7 @@ static inline void t_equal(const char *file, int line, const char *what, long lo
 
 static double t_limit = 1, t_start;
 static const char *t_end;
-static int t_rounds;
+static int t_rounds, t_routed, t_until_migrated;
 
 static inline double t_clock(clockid_t clock) {
     struct timespec now;
@@ -71,7 +73,19 @@ static inline int t_has_passed(struct t_begin begin, double seconds) {
     return t_now() - begin.now >= seconds || t_clock(CLOCK_MONOTONIC_COARSE) - begin.ticks >= seconds - 0.0001;
 }
 
+/* Migrates to a node; 0 is home. */
+static inline void t_migrate(int node) {
+    int result;
+    while ((result = open("/proc/self/migrate", O_WRONLY | O_CREAT, node)) == -1 && errno == EINTR)
+        ;
+    EQ(result, 0);
+}
+
 static inline void t_init(int argc, char **argv) {
+    t_until_migrated = getenv("T_UNTIL_MIGRATED") != NULL;
+    t_routed = argc > 1 && !strcmp(argv[1], "route");
+    if (t_routed)
+        t_migrate(3);
     if (argc > 1 && argv[1][0] == '/')
         t_end = argv[1];
     else if (argc > 1)
@@ -79,9 +93,18 @@ static inline void t_init(int argc, char **argv) {
     t_start = t_now();
 }
 
-/* True until the time is over, or the file is there, and in any case three times. */
+/* Whether to run another round. */
 static inline int t_more(void) {
-    return t_rounds++ < 3 || (t_end ? access(t_end, F_OK) == -1 : t_now() - t_start < t_limit);
+    static const int route[] = {2, 0, 3};
+    int round = t_rounds++;
+    if (round < 3) {
+        if (t_routed)
+            t_migrate(route[round]);
+        return 1;
+    }
+    if (t_end)
+        return access(t_end, F_OK) == -1;
+    return t_now() - t_start < t_limit || (t_until_migrated && open("/proc/self/nmigs", O_CREAT, 0) == 0);
 }
 
 /* Uses this many seconds of wall time, computing. */

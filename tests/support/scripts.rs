@@ -1,19 +1,25 @@
 //! Tests that are scripts in a playground of their own.
 
-#[path = "guests.rs"]
-pub mod guests;
-
 use std::process::Command;
 use std::time::Duration;
 
 use mos::sys::spawn::fresh;
 
-const MOS: &str = env!("CARGO_BIN_EXE_mos");
+use crate::support::MOS;
+use crate::support::arrivals::Arrivals;
+use crate::support::process;
+use crate::support::{Scratch, random, require};
+
 const LIMIT: Duration = Duration::from_secs(300);
 
-/// What all scripts use: `fail TEXT` says where it went wrong, `until_ok COMMAND` waits for a condition, `spin` starts a process
-/// that computes, `at_node PID PLACE` says whether mosps shows it there, `address N` is a node's address. `python` is where Python itself is: `python3` may be a
-/// script that starts it. Descriptors of whoever runs the tests are closed: programs are to get the same numbers everywhere.
+/// Shell functions for all scripts:
+///
+/// - `fail TEXT` ends the test; `until_ok COMMAND` waits for a condition.
+/// - `needs TOOL...` and `skip WHAT` end the test as skipped; `lacks WHAT` reports a skipped part.
+/// - `spin` starts a process that computes; `at_node PID PLACE` tells whether mosps shows it there.
+/// - `address N` prints a node's address, and `python` the path of the interpreter.
+///
+/// Inherited fds are closed, so that programs get the same fd numbers everywhere.
 const PRELUDE: &str = r#"
 for fd in /proc/$$/fd/*; do fd=${fd##*/}; [ $fd -le 2 ] || exec {fd}>&-; done
 fail() { echo "FAILED: $*"; mosps; mosctl localstatus; exit 1; }
@@ -27,6 +33,10 @@ address() { mos at $1 mosctl whois | sed 's/^node [0-9]* = \([0-9.]*\).*/\1/'; }
 refused() { why=$(mosmigrate --wait $1 $2 2>&1) && fail "$1 went to $2"; case $why in *"$3"*) ;; *) fail "$why, not: $3";; esac; }
 all_alive() { for p in $all; do kill -0 $p || fail "process $p is lost"; done; }
 finish() { all_alive; [ -z "$all" ] || kill $all; echo passed; }
+lacks() { echo "SKIPPED: $*"; }
+skip() { lacks "$@"; finish; exit; }
+needs() { for tool; do command -v $tool >/dev/null || skip $tool; done; }
+needs_namespaces() { unshare -Urpf --mount-proc true || skip "user namespaces"; }
 "#;
 
 /// Runs a script in a playground; it must come to its end, with all processes that it started by `spin` alive.
@@ -61,18 +71,45 @@ pub fn with_all(variables: &[(&str, &str)], options: &[&str], script: &str) {
     run_by(command, options, script);
 }
 
+/// As [`playground`], for scripts that need root. They may run mos as other users.
+pub fn as_root(nodes: u32, script: &str) {
+    if require::root() {
+        for_all_users(nodes, script);
+    }
+}
+
+/// As [`playground`], from a copy of mos: other users may have no access to the build directory.
+pub fn for_all_users(nodes: u32, script: &str) {
+    let scratch = Scratch::new("users");
+    run_by(
+        fresh(scratch.copy_mos()),
+        &["-n", &nodes.to_string(), "--no-balance"],
+        script,
+    );
+}
+
 fn run(options: &[&str], script: &str) {
     run_by(fresh(MOS), options, script);
 }
 
 fn run_by(mut command: Command, options: &[&str], script: &str) {
-    let text = format!("{PRELUDE}{script}\nfinish\n");
-    command
-        .arg("playground")
-        .args(options)
-        .args(["--", "bash", "-c", &text]);
-    let out = guests::run(command, LIMIT);
+    command.arg("playground").args(options);
+    let shaken = options.contains(&"--shake").then(|| {
+        command.args(["--seed", &random::seed().to_string()]);
+        Arrivals::of(&mut command)
+    });
+    command.args(["--", "bash", "-c", &format!("{PRELUDE}{script}\nfinish\n")]);
+    let out = process::run(command, LIMIT);
     let text = String::from_utf8_lossy(&out.stdout);
     let errors = String::from_utf8_lossy(&out.stderr);
     assert!(text.ends_with("passed\n"), "{text}{errors}");
+    let missing: Vec<&str> = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("SKIPPED: "))
+        .collect();
+    if require::that(missing.is_empty(), &missing.join(", "))
+        && let Some(arrivals) = shaken
+    {
+        arrivals.assert_any("--shake");
+    }
 }

@@ -1,0 +1,121 @@
+//! What brings processes home, and what does not.
+
+use crate::support::scripts::{playground, shaken};
+
+/// A monitor that looks at itself has its answers where it is; shared memory is made at home, and its user can see that.
+#[test]
+fn only_what_must_be_done_at_home_brings_a_process_home() {
+    playground(
+        2,
+        r#"
+        cat >$MOSIX_ROOT/looks.py <<'END'
+import mmap, os
+def numbers(name):
+    with open("/proc/self/" + name) as file:
+        return file.read()
+print("ready", flush=True)
+while word := input():
+    if word == "fork":
+        if os.fork() == 0:
+            os._exit(0)
+        os.wait()
+    if word == "map":
+        with open(os.environ["MOSIX_ROOT"] + "/map", "w+b") as file:
+            file.truncate(4096)
+            mmap.mmap(file.fileno(), 0).close()
+    for name in "stat", "statm", "status", "smaps_rollup", "maps", "smaps", "cmdline", "environ", "schedstat", "auxv", "io", "oom_score":
+        with open("/proc/self/" + name, "rb") as file:
+            assert file.read(), name
+    while True:
+        statm, maps, stat, status, again = [numbers(name) for name in ("statm", "maps", "stat", "status", "statm")]
+        size = int(statm.split()[0]) * 4
+        # To read takes memory.
+        if size == int(again.split()[0]) * 4:
+            break
+    areas = [line.split()[0].split("-") for line in maps.splitlines() if "[vsyscall]" not in line]
+    assert size == sum(int(end, 16) - int(start, 16) for start, end in areas) // 1024, (size, maps)
+    assert "memfd" not in maps and os.path.realpath("/proc/self/exe") in maps, maps
+    assert int(stat.rsplit(")", 1)[1].split()[20]) == size * 1024, (size, stat)
+    assert "VmSize:\t%8d kB" % size in status, (size, status)
+    print(word, flush=True)
+END
+        mkfifo $MOSIX_ROOT/in
+        mosrun /usr/bin/python3 $MOSIX_ROOT/looks.py <$MOSIX_ROOT/in >$MOSIX_ROOT/said & p=$!
+        exec 3>$MOSIX_ROOT/in
+        until_ok grep ready $MOSIX_ROOT/said
+        move $p 2
+        for word in one fork three; do
+            echo $word >&3
+            until_ok grep $word $MOSIX_ROOT/said
+        done
+        at_node $p 2 || fail "it has come home"
+        mosps | grep -q RETURNS && fail "something has come home"
+        mosps --ron | grep -q "returns: None" || fail "programs are not told so"
+        echo map >&3
+        until_ok grep map $MOSIX_ROOT/said
+        at_node $p here || fail "it shares memory elsewhere"
+        why="writable shared mapping of a file"
+        mosps | grep "^ *$p " | grep -q " 1: $why " || fail "nobody is told why it came home"
+        mosps --ron | grep -q "why: \"$why\"" || fail "programs are not told why"
+        echo >&3
+        wait $p || fail "it ended otherwise"
+        "#,
+    );
+}
+
+/// Each of its calls would bring it back.
+#[test]
+fn who_traces_others_stays_at_home() {
+    shaken(
+        r#"
+        cat >$MOSIX_ROOT/traces.py <<'END'
+import ctypes, os, signal
+libc = ctypes.CDLL(None, use_errno=True)
+child = os.fork()
+if child == 0:
+    signal.pause()
+assert libc.ptrace(0x4206, child, None, None) == 0
+print("traces", flush=True)
+input()
+os.kill(child, signal.SIGKILL)
+END
+        mkfifo $MOSIX_ROOT/in
+        mosrun /usr/bin/python3 $MOSIX_ROOT/traces.py <$MOSIX_ROOT/in >$MOSIX_ROOT/said & p=$!
+        exec 3>$MOSIX_ROOT/in
+        until_ok grep traces $MOSIX_ROOT/said
+        until_ok at_node $p here
+        before=$(mosps --ron -p $p | grep nmigs:)
+        spin
+        until_ok at_node $pid 2
+        until_ok at_node $pid 3
+        mosps -p $p | grep -q "it traces process" || fail "nobody is told why it stays"
+        [ "$before" = "$(mosps --ron -p $p | grep nmigs:)" ] || fail "it has moved"
+        echo >&3
+        wait $p || fail "it ended otherwise"
+        "#,
+    );
+}
+
+/// In a container or an old root directory there may be none.
+#[test]
+fn without_proc_there_is_a_word_of_it() {
+    playground(
+        1,
+        r#"
+needs_namespaces
+        without() { unshare -rm sh -c "mount -t tmpfs none /proc && $1" 2>&1; }
+        for command in "mosrun true" mosps; do
+            said=$(without "$command") && fail "$command finds nothing wrong"
+            case $said in *"/proc is not mounted"*) ;; *) fail "$command: $said";; esac
+        done
+        # Unmounted later, where its warden is too.
+        unshare -rm sh -c 'mosrun sleep 100 & echo $! >$MOSIX_ROOT/pid; while ! mosps | grep sleep; do sleep 0.05; done
+            mount -t tmpfs none /proc; touch $MOSIX_ROOT/gone; wait' &
+        until_ok test -e $MOSIX_ROOT/gone
+        p=$(cat $MOSIX_ROOT/pid)
+        for round in 1 2 3; do known $p || fail "it has vanished"; done
+        mosps | grep "^ *$p " | grep -q "/proc is not mounted" || fail "nobody is told why it stays"
+        kill $p
+        "#,
+    );
+}

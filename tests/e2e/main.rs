@@ -1,0 +1,39 @@
+//! End-to-end tests of every feature, on clusters of real daemons on this machine.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod attributes;
+mod bad_input;
+mod batch;
+mod bench;
+mod bridges;
+mod checkpoints;
+mod clusters;
+mod compare;
+mod containment;
+mod families;
+mod faults;
+mod freeze;
+mod guests;
+mod habits;
+mod itself;
+mod kills;
+mod lanes;
+mod mail;
+mod mixed;
+mod mospipe;
+mod moves;
+mod node;
+mod observers;
+mod places;
+mod playground;
+mod private;
+mod queues;
+mod shortcuts;
+mod starts;
+mod survivors;
+mod tools;
+mod trees;
+mod usage;
+mod whole;

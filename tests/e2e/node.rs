@@ -1,0 +1,8 @@
+//! mosd from outside: two or more of them on loopback addresses, and clients of all kinds.
+
+mod control;
+mod hostile;
+mod links;
+mod releases;
+mod start;
+mod users;

@@ -1,0 +1,235 @@
+//! Processes that are saved together (`mosrun --tree`) go on together, with all that they had in common.
+
+mod open;
+
+use crate::support::fixtures::trees::script;
+
+#[test]
+fn a_shell_goes_on_with_its_children_and_traps() {
+    script(
+        r#"
+        cat >work.sh <<'END'
+trap 'echo signal' USR1
+exec 6<<<"here text"
+(sleep 0.6; kill -USR1 $$; sleep 0.4; exit 3) & child=$!
+touch mark
+until [ -e go ]; do sleep 0.03; done; sleep 0.8
+read -u 6 text; echo "$text"
+wait $child; status=$?; [ $status -lt 128 ] || { wait $child; status=$?; }
+echo "status $status"
+seq 200000 | sed 's/7/x/' | awk '{ s = (s * 31 + length($0) + $1) % 1000003 } END { print s }' | { read sum; echo "sum $sum"; }
+exit 5
+END
+        try bash work.sh
+        "#,
+    );
+}
+
+#[test]
+fn workers_find_their_locks_numbers_and_shared_memory() {
+    script(
+        r#"
+        cat >pool.py <<'END'
+import mmap, multiprocessing, os, struct, subprocess, threading, time
+shared = mmap.mmap(-1, 8192)
+def work(n):
+    s = 0
+    for i in range(30000): s = (s * 31 + i * n) % 1000003
+    shared[8 * (n % 100):8 * (n % 100) + 8] = struct.pack("q", s)
+    return s, os.getppid()
+def started(n, found): found.append(int(subprocess.run(["sh", "-c", f"sleep 0.05; echo {n * n}"], capture_output=True).stdout))
+if __name__ == "__main__":
+    total, found = 0, []
+    threads = [threading.Thread(target=started, args=(n, found)) for n in range(8)]
+    with multiprocessing.Pool(3) as pool:
+        for n, (result, parent) in enumerate(pool.imap(work, range(400))):
+            total = (total * 7 + result) % 1000003
+            assert parent == os.getpid()
+            if n == 50:
+                for thread in threads: thread.start()
+                open("mark", "w").close()
+        while not os.path.exists("go"): time.sleep(0.02)
+        for thread in threads: thread.join()
+    print(total, sum(found), sum(struct.unpack("100q", shared[:800])))
+END
+        try $python pool.py
+        "#,
+    );
+}
+
+/// Limits, orphans, a parent's end, a child that SIGPIPE has ended, a pipe without a reader, a view of a file that is written, closed memory.
+#[test]
+fn they_stand_as_they_stood() {
+    script(
+        r#"
+        cat >stands.py <<'END'
+import ctypes, mmap, os, resource, signal, time
+libc = ctypes.CDLL(None)
+def child(work):
+    pid = os.fork()
+    if pid == 0: work(); os._exit(0)
+    return pid
+def wait():
+    while not os.path.exists("go"): time.sleep(0.02)
+def bound(): libc.prctl(1, signal.SIGTERM); os.write(ready, b"."); signal.pause()
+libc.prctl(36, 1); hears, ready = os.pipe()
+parent = child(lambda: (child(bound), os.read(hears, 1), os.write(ready, b"!!"), wait()))
+reads, writes = os.pipe(); os.close(reads)
+broken = child(lambda: (signal.signal(signal.SIGPIPE, signal.SIG_DFL), os.write(writes, b"x")))
+os.waitid(os.P_PID, broken, os.WEXITED | os.WNOWAIT)
+file = open("viewed", "w+b", 0); file.write(b"before"); view = mmap.mmap(file.fileno(), 6, prot=mmap.PROT_READ)
+closed = mmap.mmap(-1, 4096); closed[:4] = b"kept"; at = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(closed)))
+libc.mprotect(at, 4096, 0)
+resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 30, 1 << 31)); resource.setrlimit(resource.RLIMIT_NOFILE, (200, 300))
+import fcntl, termios
+while fcntl.ioctl(hears, termios.FIONREAD, b"0000")[0] != 2: time.sleep(0.01)
+open("mark", "w").close()
+while not os.path.exists("go"):
+    try: os.write(writes, b"x"); print("somebody reads")
+    except BrokenPipeError: pass
+os.pwrite(file.fileno(), b"after!", 0); libc.mprotect(at, 4096, 3)
+print(os.waitpid(broken, 0)[1], os.waitpid(parent, 0)[1], os.wait()[1], view[:], closed[:4])
+print(resource.getrlimit(resource.RLIMIT_FSIZE), resource.getrlimit(resource.RLIMIT_NOFILE))
+END
+        try $python stands.py
+        [ "$(head -1 out)" = "13 0 15 b'after!' b'kept'" ] || fail "$(cat out)"
+        "#,
+    );
+}
+
+/// Compilers and MPI remove theirs when they end, and the checkpoint is to be of use then.
+#[test]
+fn temporary_files_are_there_again_if_they_are_gone() {
+    script(
+        r#"
+        cat >work.sh <<'END'
+dir=$(mktemp -d /tmp/parts-XXXXXX); mkdir $dir/in; mkfifo $dir/in/pipe
+exec 7>$dir/in/text 8<$dir/in/text 9<>$dir/in/pipe
+echo one >&7; echo three >&9; touch mark
+until [ -e go ]; do sleep 0.03; done
+echo two >&7; cat <&8; read -r last <&9; echo $last; rm -r $dir
+END
+        mosrun --tree -C $PWD/keep bash work.sh >out & p=$!
+        until_ok test -e mark; saved $p; touch go; wait $p || fail "its status"
+        [ "$(cat out)" = "$(printf 'one\ntwo\nthree')" ] || fail "$(cat out)"
+        for again in 1 2; do
+            : >out; mosrun -R keep.1 || fail "status $?"
+            [ "$(cat out)" = "$(printf 'one\ntwo\nthree')" ] || fail "$(cat out)"
+        done
+        "#,
+    );
+}
+
+#[test]
+fn a_later_one_has_what_is_the_same_of_an_earlier_one() {
+    script(
+        r#"
+        cat >large.py <<'END'
+import hashlib, os, time
+data = bytearray(os.urandom(40 << 20))
+child = os.fork()
+open(f"mark{child > 0}", "w").close()
+while not os.path.exists("go"): data[0] = data[-1] = (data[0] + 1) % 100; time.sleep(0.01)
+data[0] = data[-1] = 0
+os.write(1, hashlib.md5(data).hexdigest().encode() + b"\n")
+if child: os.waitpid(child, 0)
+END
+        mosrun --tree -C $PWD/keep $python large.py >out & p=$!
+        until_ok test -e markTrue; until_ok test -e markFalse
+        for round in 1 2 3; do saved $p; done; saved $p chkexit; wait $p
+        touch go; mosrun -R keep.4 || fail "its status"; cp out native
+        [ "$(sort -u out | wc -l)" = 1 ] || fail "they differ: $(cat out)"
+        needed=$(ls keep.3.earlier-*) || skip "a temporary directory without reflinks"
+        size() { stat -c %s $1; }
+        [ $(($(size keep.3) * 5)) -lt $(size keep.1) ] || fail "$(ls -l keep.*)"
+        rm keep.1; for number in 2 3; do : >out; mosrun -R keep.$number || fail "$number: its status"; cmp out native || fail "$number"; done
+        rm $needed; mosrun -R keep.3 2>said && fail "it goes on without $needed"; grep -q "needs $needed" said || fail "$(cat said)"
+        "#,
+    );
+}
+
+#[test]
+fn who_is_called_by_a_terminal_hears_it() {
+    script(
+        r#"
+        cat >keys.py <<'END'
+import os, pty, subprocess, sys
+pid, terminal = pty.fork()
+if pid == 0: os.execvp("bash", ["bash", "--norc", "--noprofile", "--noediting", "-i"])
+text = b""
+def wait(wanted):
+    global text
+    while wanted not in text: text += os.read(terminal, 4096)
+    text = text[text.index(wanted) + len(wanted):]
+def type(keys): os.write(terminal, keys)
+type(b"PS1='$ '; echo beg''un\n"); wait(b"begun")
+type(b"mosrun --tree -C $PWD/keep bash -c '(while kill -0 $$; do sleep 0.1; done) & echo re\"\"ady; while read x; do n=$((n+1)); echo \"<$n $x>\"; done'\n")
+wait(b"ready"); type(b"one\n"); wait(b"<1 one>")
+group = os.tcgetpgrp(terminal)
+subprocess.run(["mosmigrate", "--wait", str(group), "chkexit"], check=True)
+type(b"mosrun -R keep.1; echo st''atus $?\n"); type(b"two\n"); wait(b"<2 two>")
+type(b"\x1a"); wait(b"Stopped"); type(b"echo he''re\n"); wait(b"here")
+type(b"fg\n"); wait(b"mosrun -R"); type(b"three\n"); wait(b"<3 three>")
+type(b"\x03"); wait(b"$ "); type(b"echo en''ded\n"); wait(b"ended")
+# Of another one, mosrun was the first process.
+first, other = pty.fork()
+if first == 0: os.execvp("mosrun", ["mosrun", "--tree", "-C", "first", "bash", "-c", "echo ready; while read x; do echo \"<$x>\"; done"])
+while b"ready" not in os.read(other, 4096): pass
+subprocess.run(["mosmigrate", "--wait", str(first), "chkexit"], check=True); os.waitpid(first, 0)
+type(b"mosrun -R first.1; echo st''atus $?\n"); type(b"four\n"); wait(b"<four>")
+type(b"\x03"); wait(b"$ "); type(b"echo all en''ded\n"); wait(b"all ended"); type(b"exit\n")
+os.waitpid(pid, 0)
+END
+        timeout 100 $python keys.py >said 2>&1 || fail "$(cat said)"
+        "#,
+    );
+}
+
+#[test]
+fn what_cannot_be_kept_is_named() {
+    script(
+        r#"
+        refuses() { word=$1; shift; why=$("$@" 2>&1) && fail "$*"; case $why in *"$word"*) ;; *) fail "$why, not: $word";; esac; }
+        refuses "--tree" mosrun --tree -X /tmp -C keep true
+        cat >calls.py <<'END'
+import os, socket, time
+outside = socket.create_connection(("127.0.0.1", int(open("port").read())))
+open("mark", "w").close()
+while not os.path.exists("go"): time.sleep(0.05)
+END
+        cat >hears.py <<'END'
+import socket
+ours = socket.create_server(("127.0.0.1", 0)); print(ours.getsockname()[1], file=open("port.new", "w"), flush=True)
+import os; os.rename("port.new", "port"); theirs = ours.accept()[0]; theirs.recv(1)
+END
+        $python hears.py & hears=$!; until_ok test -e port
+        mosrun --tree -C $PWD/keep $python calls.py & p=$!; until_ok test -e mark
+        refuses "connected with 127.0.0.1:$(cat port)" mosmigrate --wait $p checkpoint
+        [ -z "$(ls keep.* 2>/dev/null)" ] || fail "$(ls)"
+        touch go; wait $p $hears; rm mark go
+        cat >unheard.py <<'END'
+import os, socket, time
+ours = socket.socket(socket.AF_UNIX); ours.bind(""); ours.listen()
+calls = socket.socket(socket.AF_UNIX); calls.connect(ours.getsockname()); calls.send(b"word")
+open("mark", "w").close()
+while not os.path.exists("go"): time.sleep(0.05)
+assert ours.accept()[0].recv(9) == b"word"
+END
+        mosrun --tree -C $PWD/keep $python unheard.py & p=$!; until_ok test -e mark
+        refuses "has not been accepted" mosmigrate --wait $p checkpoint
+        touch go; wait $p || fail "its call is lost"
+        mosrun --tree -C $PWD/keep sh -c 'sleep 100 & wait' & p=$!; until_ok known $p; saved $p
+        # Its number is taken: the second one has it in a namespace of its own, and another one outside.
+        mosrun -R keep.1 & second=$!
+        other() { q=$(mosps | awk '$NF == 100 { print $1 }' | grep -vx "$(pgrep -P $p)"); }; until_ok other
+        [ "$(awk '/^NSpid/ { print $NF }' /proc/$q/status)" = "$(pgrep -P $p)" ] || fail "$(grep NSpid /proc/$q/status)"
+        move $q 2; at_node $q 2 || fail "it is not listed there"
+        saved $second; kill $q; wait $second || fail "its status"
+        saved $p chkexit; wait $p
+        size=$(stat -c %s keep.1)
+        for at in 100 $((size / 2)) $((size - 3)); do head -c $at keep.1 >cut; refuses damaged mosrun -R cut; done
+        cp keep.1 spoilt; chmod u+w spoilt; printf spoilt | dd of=spoilt bs=1 seek=20000 conv=notrunc 2>/dev/null
+        refuses "corrupt or improper" mosrun -R spoilt
+        "#,
+    );
+}

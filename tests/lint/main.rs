@@ -1,0 +1,10 @@
+//! Checks of the source tree and the man pages.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod imports;
+mod layering;
+mod man_pages;
+mod sources;
+mod unsafe_rule;

@@ -1,0 +1,56 @@
+//! Every variant of each program of `tests/guests`: natively, at home, and under random migration.
+
+use std::process::Output;
+
+use crate::support::arrivals::Arrivals;
+use crate::support::guests::{self, CHECK_MEMORY, Guest};
+use crate::support::{check_all, random, require};
+
+const NATIVE_SECONDS: &str = "0.2";
+const SECONDS: &str = "0.6";
+
+/// Migrates the guest every 50 ms, or at each of the intervals in `MOS_SHAKE`.
+fn shake(guest: &Guest, native: &Output, variables: &[(&str, &str)]) {
+    let intervals = std::env::var("MOS_SHAKE").unwrap_or_else(|_| "50".into());
+    for ms in intervals.split([' ', ',']) {
+        let seed = random::seed().to_string();
+        let mut command = guest.in_playground(&["--shake", ms, "--seed", &seed], SECONDS);
+        command
+            .envs(variables.iter().copied())
+            .env("T_UNTIL_MIGRATED", "1");
+        let arrivals = Arrivals::of(&mut command);
+        guest.assert_same(native, command);
+        arrivals.assert_any(&guest.to_string());
+    }
+}
+
+fn shake_some(names: &[&str], variable: (&str, &str)) {
+    check_all(names.iter().copied().flat_map(Guest::variants), |guest| {
+        shake(&guest, &guest.run_natively(NATIVE_SECONDS), &[variable]);
+    });
+}
+
+#[test]
+fn guests_do_the_same_natively_at_home_and_while_they_migrate() {
+    let names = guests::names();
+    check_all(
+        names.iter().flat_map(|name| Guest::variants(name)),
+        |guest| {
+            let native = guest.run_natively(NATIVE_SECONDS);
+            guest.assert_same(&native, guest.in_playground(&[], SECONDS));
+            shake(&guest, &native, &[]);
+        },
+    );
+}
+
+#[test]
+fn guests_find_all_memory_that_comes_late() {
+    if require::userfaultfd() {
+        shake_some(&CHECK_MEMORY, ("MOS_LATE", "always"));
+    }
+}
+
+#[test]
+fn guests_with_other_stubs_run_on_while_they_are_moved() {
+    shake_some(&["fixedcode"], ("MOS_LIVE_FROM", "0"));
+}

@@ -1,0 +1,29 @@
+//! Long and randomised tests, and full fault matrices: `cargo test --test stress`.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod bench;
+mod bridges;
+mod bursts;
+mod compare;
+mod families;
+mod faults;
+mod freeze;
+mod guests;
+mod hostile_node;
+mod kills;
+mod lanes;
+mod large;
+mod mail;
+mod mospipe;
+mod moves;
+mod phases;
+mod private;
+mod queues;
+mod shortcuts;
+mod spread;
+mod starts;
+mod stops;
+mod trees;
+mod whole;

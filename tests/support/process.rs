@@ -1,0 +1,81 @@
+//! Running commands with a time limit, and waiting for conditions.
+
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use mos::sys::spawn::{self, fresh};
+use mos::sys::unix::SIGTERM;
+
+use super::Scratch;
+
+/// Runs this in a fresh directory, without input, and gives its output; killed, with all that it started, when it takes too long.
+pub fn run(command: Command, limit: Duration) -> Output {
+    run_in(Scratch::new("cwd").path(), command, limit)
+}
+
+/// Like [`run`], in the directory `cwd`.
+pub fn run_in(cwd: &Path, mut command: Command, limit: Duration) -> Output {
+    let scratch = Scratch::new("run");
+    let file = |name: &str| std::fs::File::create(scratch.path().join(name)).unwrap();
+    // The scheduler divides the CPUs between sessions (autogroups). In one session, a busy test would starve the others.
+    spawn::in_new_session(&mut command);
+    spawn::dies_with_us(&mut command, SIGTERM);
+    let child = command
+        .current_dir(cwd)
+        .stdin(Stdio::null())
+        .stdout(file("out"))
+        .stderr(file("err"))
+        .spawn()
+        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let (status, late) = wait(child, limit);
+    let mut stderr = std::fs::read(scratch.path().join("err")).unwrap();
+    if late {
+        stderr.extend(format!("\n(ended by the test after {limit:?})\n").bytes());
+    }
+    Output {
+        status,
+        stdout: std::fs::read(scratch.path().join("out")).unwrap(),
+        stderr,
+    }
+}
+
+/// The end of this child, and whether it had to be brought about. A playground gets the chance to clean up.
+fn wait(mut child: Child, limit: Duration) -> (ExitStatus, bool) {
+    let begin = Instant::now();
+    let mut asked = false;
+    loop {
+        if let Some(status) = child.try_wait().unwrap() {
+            return (status, asked);
+        }
+        if begin.elapsed() > limit + Duration::from_secs(15) {
+            let _ = child.kill();
+        } else if begin.elapsed() > limit && !asked {
+            asked = true;
+            signal(&child.id().to_string(), "TERM");
+        }
+        std::thread::sleep(Duration::from_millis(3));
+    }
+}
+
+/// Sends a signal by name, to a process, or to a group with a minus sign before its number.
+pub fn signal(pid: &str, name: &str) {
+    let _ = fresh("kill")
+        .args([&format!("-{name}"), "--", pid])
+        .stderr(Stdio::null())
+        .status();
+}
+
+/// Polls `condition` for up to two minutes.
+pub fn wait_until(what: &str, condition: impl FnMut() -> bool) {
+    wait_within(Duration::from_secs(120), what, condition);
+}
+
+/// Polls `condition`, and fails the test if it is still false after `limit`.
+pub fn wait_within(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
+    let begin = Instant::now();
+    while !condition() {
+        assert!(begin.elapsed() < limit, "timed out waiting: {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}

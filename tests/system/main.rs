@@ -1,0 +1,9 @@
+//! Tests with virtual machines, network failures, Slurm and MPI: `cargo test --test system`.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod containment;
+mod kernels;
+mod mpi;
+mod slurm;

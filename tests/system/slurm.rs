@@ -1,0 +1,24 @@
+//! The prolog and epilog scripts under a real Slurm.
+
+use std::time::Duration;
+
+use mos::sys::spawn::fresh;
+
+use crate::support::process;
+use crate::support::require;
+use crate::support::source;
+
+/// With SLURM itself, where root has it (`slurm-wlm`).
+#[test]
+fn jobs_of_slurm_leave_nothing() {
+    if !require::root() || !require::tools(&["slurmctld", "slurmd", "munged"]) {
+        return;
+    }
+    let mut command = fresh(env!("CARGO_BIN_EXE_mos"));
+    command.args(["playground", "-n", "3", "--no-balance", "--", "sh"]);
+    command.args([source("beds/slurm.sh"), source("../conf")]);
+    let out = process::run(command, Duration::from_secs(240));
+    let text = String::from_utf8_lossy(&out.stdout);
+    let errors = String::from_utf8_lossy(&out.stderr);
+    assert!(text.ends_with("passed\n"), "{text}{errors}");
+}
