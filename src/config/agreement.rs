@@ -18,7 +18,7 @@ pub fn check_aliases(map: &NodeMap, partners: &[Partner], file: &Path) -> Result
         let own = map.canonical(address) == Some(address);
         let partner = || partners.iter().find(|partner| partner.contains(address));
         match own {
-            true => Some("a node of this map".to_owned()),
+            true => Some("a node in this map".to_owned()),
             false => partner().map(|partner| format!("a node of partner {}", partner.name)),
         }
     };
@@ -26,10 +26,10 @@ pub fn check_aliases(map: &NodeMap, partners: &[Partner], file: &Path) -> Result
         let (other, node) = (alias.other, alias.node);
         let what = match (owner(node), owner(other)) {
             (None, _) => format!(
-                "{other} is an alias of {node}, which is neither in this map nor of a partner"
+                "{other} is an alias of {node}, which is neither in this map nor in a partner cluster"
             ),
             (_, Some(owner)) => {
-                format!("{other} cannot be an alias of {node}: it is {owner} itself")
+                format!("{other} cannot be an alias of {node}: it is already {owner}")
             }
             _ => continue,
         };
@@ -52,9 +52,7 @@ pub fn check_size(map: &NodeMap, partners: &[Partner], file: &Path) -> Result<()
         false => Err(ConfigError::new(
             file,
             0,
-            format!(
-                "the cluster and its partners have {nodes} nodes: at most {MAX_NODES} are possible"
-            ),
+            format!("the cluster and its partners have {nodes} nodes; the maximum is {MAX_NODES}"),
         )),
     }
 }
@@ -74,7 +72,7 @@ mod tests {
         assert_eq!(check("10.1.0.0 65536"), Ok(()));
         assert_eq!(
             check("10.1.0.0 70000").unwrap_err(),
-            "/m: the cluster and its partners have 70000 nodes: at most 65536 are possible"
+            "/m: the cluster and its partners have 70000 nodes; the maximum is 65536"
         );
     }
 }

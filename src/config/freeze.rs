@@ -146,7 +146,7 @@ impl FreezeConf {
         let fields: Vec<&str> = data.split_whitespace().collect();
         match fields[..] {
             ["U", uid] if self.uid.is_none() => {
-                self.uid = Some(number(uid, "the user number", 0, u32::MAX - 1)?);
+                self.uid = Some(number(uid, "the uid", 0, u32::MAX - 1)?);
             }
             ["U", ..] => return Err("must be one line \"U uid\"".into()),
             [dir, ..] if dir.starts_with('/') => {
@@ -161,7 +161,7 @@ impl FreezeConf {
                 self.dirs.push((dir.into(), weight));
             }
             ["1", ref fields @ ..] if self.policy.is_none() => self.policy = Some(policy(fields)?),
-            ["1", ..] => return Err("there is a policy already".into()),
+            ["1", ..] => return Err("duplicate policy line; only one is allowed".into()),
             _ => {
                 return Err(
                     "must begin with \"1\" (the policy), \"/\" (a directory) or \"U\" (a user)"
@@ -220,7 +220,9 @@ fn policy(fields: &[&str]) -> Result<FreezePolicy, String> {
 fn real(text: &str, name: &str, least: f64) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(n) if n.is_finite() && n >= least => Ok(n),
-        _ => Err(format!("{name} \"{text}\" is not a number from {least} on")),
+        _ => Err(format!(
+            "{name} \"{text}\" must be a number of at least {least}"
+        )),
     }
 }
 
@@ -328,9 +330,9 @@ mod tests {
         assert!(error("1 1 3").starts_with("/f:1: a policy has"));
         assert!(error("# x\n1 1 3 4").contains("/f:2: the red mark (3) must be above"));
         assert!(error("1 1 x 4").contains("red mark \"x\""));
-        assert!(error("1 1 5 4\n1 1 5 4").contains("/f:2: there is a policy"));
+        assert!(error("1 1 5 4\n1 1 5 4").contains("/f:2: duplicate policy"));
         assert!(error("/tmp -2").contains("weight \"-2\""));
-        assert!(error("U me").contains("user number \"me\""));
+        assert!(error("U me").contains("uid \"me\""));
         assert!(error("2 1 5 4").contains("must begin"));
     }
 }

@@ -83,7 +83,7 @@ impl Lookup for Hosts {
                 .bytes()
                 .all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
         if !plain || name.starts_with('-') {
-            return Err(format!("\"{name}\" is no host name"));
+            return Err(format!("\"{name}\" is not a valid host name"));
         }
         let same = |known: &String| known.eq_ignore_ascii_case(name);
         if let Some((address, _)) = self
@@ -94,7 +94,9 @@ impl Lookup for Hosts {
             return Ok(*address);
         }
         if is_numeric(name) {
-            return Err(format!("\"{name}\" is no address of the form a.b.c.d"));
+            return Err(format!(
+                "\"{name}\" is not an IPv4 address of the form a.b.c.d"
+            ));
         }
         let found = if self.ask_system {
             getent("ahostsv4", name, 0)
@@ -103,7 +105,7 @@ impl Lookup for Hosts {
         };
         found
             .and_then(|text| text.parse().ok())
-            .ok_or_else(|| format!("host \"{name}\" is not known"))
+            .ok_or_else(|| format!("unknown host \"{name}\""))
     }
 }
 
@@ -180,7 +182,7 @@ mod tests {
         assert_eq!(hosts.name(big).as_deref(), Some("big.site.org"));
         assert_eq!(
             hosts.address("comment"),
-            Err("host \"comment\" is not known".into())
+            Err("unknown host \"comment\"".into())
         );
         assert!(hosts.address("--help").is_err());
         for address in ["10.0.010.1", "10.5", "10", "0x7f.0x1", "10.0.0.1."] {

@@ -21,11 +21,15 @@ pub fn read_text(file: &Path) -> Result<Option<String>, ConfigError> {
     let read = File::open(file).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
     match read {
         Ok(_) if bytes.len() as u64 > MAX_BYTES => {
-            let what = format!("has more than {} MB", MAX_BYTES >> 20);
+            let what = format!("is larger than {} MB", MAX_BYTES >> 20);
             Err(ConfigError::new(file, 0, what))
         }
         Ok(_) => decode(&bytes).map(Some).map_err(|line| {
-            ConfigError::new(file, line, "is not a text in UTF-8: save the file as such")
+            ConfigError::new(
+                file,
+                line,
+                "is not a text file in UTF-8; convert it to UTF-8",
+            )
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(ConfigError::new(
@@ -89,7 +93,7 @@ pub(super) fn without_comment(line: &str) -> &str {
 pub(super) fn node_address(text: &str) -> Result<Ipv4Addr, String> {
     let address: Ipv4Addr = text
         .parse()
-        .map_err(|_| format!("\"{text}\" is no address of the form a.b.c.d"))?;
+        .map_err(|_| format!("\"{text}\" is not an IPv4 address of the form a.b.c.d"))?;
     check_address(address)?;
     Ok(address)
 }
@@ -98,7 +102,7 @@ pub(super) fn node_address(text: &str) -> Result<Ipv4Addr, String> {
 pub(super) fn check_address(address: Ipv4Addr) -> Result<(), String> {
     match address.octets() {
         [0, 0, _, _] | [255, 255, 255, _] => Err(format!(
-            "{address}: addresses 0.0.x.x and 255.255.255.x cannot be nodes"
+            "{address}: 0.0.x.x and 255.255.255.x are not valid node addresses"
         )),
         _ => Ok(()),
     }
@@ -122,7 +126,11 @@ pub(super) fn only_line<'a>(file: &Path, text: &'a str) -> Result<(usize, &'a st
         return Err(ConfigError::new(file, 0, what));
     };
     match lines.next() {
-        Some((line, _)) => Err(ConfigError::new(file, line, "one line is enough")),
+        Some((line, _)) => Err(ConfigError::new(
+            file,
+            line,
+            "unexpected line; the file must contain only one",
+        )),
         None => Ok(first),
     }
 }

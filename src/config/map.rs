@@ -30,7 +30,7 @@ impl Range {
         check_address(first)?;
         let last = u32::from(first)
             .checked_add(count.saturating_sub(1))
-            .ok_or("the range ends beyond the last address")?;
+            .ok_or("the range extends past the last IPv4 address")?;
         check_address(last.into())?;
         Ok(Range {
             first,
@@ -87,7 +87,7 @@ impl NodeMap {
             None => Err(ConfigError::new(
                 file,
                 0,
-                "is missing: it lists the nodes of the cluster, one range a line (\"192.168.3.1 10\"); the same on all nodes",
+                "is missing: create it with one range of nodes per line (such as \"192.168.3.1 10\"), identical on all nodes",
             )),
         }
     }
@@ -111,7 +111,7 @@ impl NodeMap {
             }
         }
         if map.ranges.is_empty() {
-            return Err(ConfigError::new(file, 0, "names no node"));
+            return Err(ConfigError::new(file, 0, "lists no nodes"));
         }
         Ok(map)
     }
@@ -122,7 +122,7 @@ impl NodeMap {
             let node = lookup.address(right.trim())?;
             check_address(node)?;
             if self.aliases.iter().any(|alias| alias.other == other) {
-                return Err(format!("{other} is an alias already"));
+                return Err(format!("{other} is already an alias"));
             }
             self.aliases.push(Alias { other, node, line });
             return Ok(());
@@ -148,7 +148,7 @@ impl NodeMap {
         let range = Range::new(first, count, proximate)?;
         if let Some(other) = self.ranges.iter().find(|other| other.overlaps(&range)) {
             return Err(format!(
-                "overlaps with the range of {} nodes from {}",
+                "overlaps the range of {} nodes starting at {}",
                 other.count, other.first
             ));
         }
@@ -248,22 +248,19 @@ mod tests {
     #[test]
     fn mistakes_are_named_with_their_line() {
         let error = |text| parse(text).unwrap_err();
-        assert_eq!(
-            error("10.0.0.1 3\nfoo 1"),
-            "/m:2: host \"foo\" is not known"
-        );
+        assert_eq!(error("10.0.0.1 3\nfoo 1"), "/m:2: unknown host \"foo\"");
         assert_eq!(
             error("0.0.1.1 1"),
-            "/m:1: 0.0.1.1: addresses 0.0.x.x and 255.255.255.x cannot be nodes"
+            "/m:1: 0.0.1.1: 0.0.x.x and 255.255.255.x are not valid node addresses"
         );
         assert_eq!(
             error("255.255.254.1 300"),
-            "/m:1: 255.255.255.44: addresses 0.0.x.x and 255.255.255.x cannot be nodes"
+            "/m:1: 255.255.255.44: 0.0.x.x and 255.255.255.x are not valid node addresses"
         );
         assert!(error("10.0.0.1 0").starts_with("/m:1: the number of nodes \"0\" is not"));
         assert!(error("10.0.0.1 2 q").contains("only be \"p\""));
         assert!(error("10.0.0.1").contains("must be"));
         assert!(error("10.0.0.1 5\n10.0.0.3 1").contains("/m:2: overlaps"));
-        assert!(error("").contains("names no node"));
+        assert!(error("").contains("lists no nodes"));
     }
 }

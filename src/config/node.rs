@@ -123,7 +123,7 @@ impl Config {
         Ok(Config {
             address: match instead.address {
                 Some(address) => map.canonical(address).ok_or_else(|| {
-                    ConfigError::new(map_file, 0, format!("{address} is not in it"))
+                    ConfigError::new(map_file, 0, format!("{address} is not listed"))
                 })?,
                 None => own_address(paths, &map)?,
             },
@@ -236,7 +236,7 @@ pub fn own_address(paths: &Paths, map: &NodeMap) -> Result<Ipv4Addr, ConfigError
             &paths.map(),
             0,
             format!(
-                "none of this machine's addresses is in it: add this node, or write its address to {}",
+                "none of this machine's addresses is listed: add this node, or write its address to {}",
                 file.display()
             ),
         )),
@@ -244,7 +244,7 @@ pub fn own_address(paths: &Paths, map: &NodeMap) -> Result<Ipv4Addr, ConfigError
             &paths.map(),
             0,
             format!(
-                "several of this machine's addresses are in it: write the one to use to {}",
+                "several of this machine's addresses are listed: write the one to use to {}",
                 file.display()
             ),
         )),
@@ -274,7 +274,7 @@ fn only_address(paths: &Paths) -> Result<Ipv4Addr, ConfigError> {
         _ => Err(ConfigError::new(
             &file,
             0,
-            "is missing: this machine has several addresses, or none; write the one to use to it",
+            "is missing, and this machine has several addresses or none: write the node's address to this file",
         )),
     }
 }
@@ -416,13 +416,13 @@ mod tests {
         let error = refused("127.7.7.2=127.8.8.2\n127.7.7.1 2\n");
         assert!(
             error.ends_with(
-                "map:1: 127.7.7.2 cannot be an alias of 127.8.8.2: it is a node of this map itself"
+                "map:1: 127.7.7.2 cannot be an alias of 127.8.8.2: it is already a node in this map"
             ),
             "{error}"
         );
         let error = refused("127.7.7.1 2\n127.8.8.1=127.7.7.2\n");
         assert!(
-            error.ends_with("map:2: 127.8.8.1 cannot be an alias of 127.7.7.2: it is a node of partner lab itself"),
+            error.ends_with("map:2: 127.8.8.1 cannot be an alias of 127.7.7.2: it is already a node of partner lab"),
             "{error}"
         );
         assert_eq!(config.world().count(), 4);

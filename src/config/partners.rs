@@ -83,7 +83,10 @@ impl Partner {
             if partner.ranges.iter().any(|other| other.overlaps(&range)) {
                 return Err(wrong(
                     line,
-                    format!("the range from {} overlaps with another", range.first),
+                    format!(
+                        "the range starting at {} overlaps another range",
+                        range.first
+                    ),
                 ));
             }
             partner.ranges.push(range);
@@ -114,7 +117,7 @@ pub fn relation_line(priority: u16, can_go: bool, can_take: bool) -> String {
 /// When there is no second line.
 pub fn with_relation(text: &str, line: &str) -> Result<String, String> {
     let mut lines: Vec<&str> = text.lines().collect();
-    *lines.get_mut(1).ok_or("it has no second line")? = line;
+    *lines.get_mut(1).ok_or("the second line is missing")? = line;
     Ok(lines.join("\n") + "\n")
 }
 
@@ -136,7 +139,9 @@ pub fn names(dir: &Path) -> Result<Vec<String>, ConfigError> {
             .map_err(cannot)?
             .file_name()
             .into_string()
-            .map_err(|name| ConfigError::new(&dir.join(name), 0, "its name is no plain text"))?;
+            .map_err(|name| {
+                ConfigError::new(&dir.join(name), 0, "the file name is not valid UTF-8")
+            })?;
         if !name.starts_with('.') && !name.ends_with('~') {
             names.push(name);
         }
@@ -154,12 +159,12 @@ pub fn check_name(name: &str) -> Result<(), String> {
     let plain = |c: char| !c.is_whitespace() && !c.is_control() && c != '/';
     if name.is_empty() || name.starts_with('.') || name.ends_with('~') || !name.chars().all(plain) {
         return Err(format!(
-            "\"{name}\" cannot be a cluster's name: one word, which does not begin with a dot"
+            "invalid cluster name \"{name}\": use one word that does not begin with a dot"
         ));
     }
     if name.len() > MAX_NAME {
         return Err(format!(
-            "a cluster's name has at most {MAX_NAME} characters"
+            "cluster name is too long (at most {MAX_NAME} characters)"
         ));
     }
     Ok(())
@@ -183,7 +188,7 @@ pub fn range(data: &str, lookup: &dyn Lookup) -> Result<Range, String> {
     };
     if one != "1" || other != "1" {
         return Err(format!(
-            "the third and fourth field are always 1, not \"{one}\" and \"{other}\""
+            "the third and fourth fields must be 1, not \"{one}\" and \"{other}\""
         ));
     }
     let first = lookup.address(host)?;
@@ -229,7 +234,7 @@ mod tests {
         assert!(error("x\n70000 1 1").contains("priority \"70000\""));
         assert!(error("x\n50 1 2").contains("/p/lab:2: cantake \"2\""));
         assert!(error("x\n50 1 1\n10.0.0.1 3").starts_with("/p/lab:3: must be"));
-        assert!(error("x\n50 1 1\n10.0.0.1 3 0 1 1").contains("always 1"));
+        assert!(error("x\n50 1 1\n10.0.0.1 3 0 1 1").contains("must be 1"));
         assert!(error("x\n50 1 1\n10.0.0.1 3 1 1 1\n10.0.0.3 3 1 1 1").contains("/p/lab:4:"));
         assert!(check_name("two words").is_err() && check_name(&"x".repeat(129)).is_err());
     }

@@ -99,18 +99,18 @@ impl PrivateConf {
             _ => return Err("must be \"letters directory [megabytes]\"".into()),
         };
         if !dir.starts_with('/') {
-            return Err(format!("\"{dir}\" is no directory that begins with \"/\""));
+            return Err(format!("\"{dir}\" is not an absolute path"));
         }
         for letter in letters.chars() {
             let whose = Whose::ALL
                 .into_iter()
                 .find(|whose| whose.letter() == letter)
                 .ok_or_else(|| {
-                    format!("\"{letters}\": the letters are O (own node), C (own cluster) and G (other clusters)")
+                    format!("\"{letters}\": valid letters are O (own node), C (own cluster) and G (other clusters)")
                 })?;
             let place = &mut self.places[whose as usize];
             if place.is_some() {
-                return Err(format!("{letter} has a directory already"));
+                return Err(format!("{letter} already has a directory"));
             }
             *place = Some(PrivateDir {
                 dir: dir.into(),
@@ -167,9 +167,9 @@ mod tests {
     fn mistakes_are_named_with_their_line() {
         let error = |text| parse(text).unwrap_err();
         assert!(error("O").starts_with("/p:1: must be"));
-        assert!(error("X /a").contains("the letters are"));
-        assert!(error("O /a\nCO /b").contains("/p:2: O has"));
-        assert!(error("O a").contains("begins with \"/\""));
+        assert!(error("X /a").contains("valid letters are"));
+        assert!(error("O /a\nCO /b").contains("/p:2: O already has"));
+        assert!(error("O a").contains("not an absolute path"));
         assert!(error("O /a lots").contains("limit \"lots\""));
     }
 }

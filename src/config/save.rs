@@ -40,7 +40,7 @@ fn try_save(file: &Path, text: &str, mode: u32) -> io::Result<()> {
     let file = std::fs::canonicalize(file).unwrap_or_else(|_| file.to_path_buf());
     if file.metadata().is_ok_and(|found| !found.is_file()) {
         // Root could so replace /dev/null.
-        return Err(io::Error::other("it is no regular file"));
+        return Err(io::Error::other("not a regular file"));
     }
     let dir = file.parent().unwrap_or(Path::new("/"));
     std::fs::create_dir_all(dir)?;
@@ -138,7 +138,12 @@ mod tests {
         std::os::unix::net::UnixListener::bind(&file).unwrap();
         let saved = save(&file, "text", 0o644);
         std::fs::remove_file(&file).unwrap();
-        assert!(saved.unwrap_err().to_string().contains("no regular file"));
+        assert!(
+            saved
+                .unwrap_err()
+                .to_string()
+                .contains("not a regular file")
+        );
     }
 
     #[test]

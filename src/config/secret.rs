@@ -29,7 +29,7 @@ pub fn read_secret(file: &Path) -> Result<Secret, ConfigError> {
         return Err(ConfigError::new(
             file,
             0,
-            "is missing: write one line with the cluster's password to it, the same on all nodes, and chmod 600 it",
+            "is missing: create it with the cluster's secret on one line, identical on all nodes, and chmod 600 it",
         ));
     };
     let mode = std::fs::metadata(file)
@@ -37,7 +37,7 @@ pub fn read_secret(file: &Path) -> Result<Secret, ConfigError> {
         .unwrap_or(0o777);
     if mode & 0o077 != 0 {
         let what = format!(
-            "can be used by others (mode {:o}): chmod 600 {}",
+            "is accessible to other users (mode {:o}): chmod 600 {}",
             mode & 0o7777,
             file.display()
         );
@@ -45,7 +45,7 @@ pub fn read_secret(file: &Path) -> Result<Secret, ConfigError> {
     }
     match text.trim_end() {
         line if line.contains('\n') => {
-            let what = "must be one line, the cluster's password";
+            let what = "must be one line containing the cluster's secret";
             Err(ConfigError::new(file, 2, what))
         }
         // Keyboards write one letter in two ways: "ü", or "u" and its dots.
@@ -53,7 +53,7 @@ pub fn read_secret(file: &Path) -> Result<Secret, ConfigError> {
         _ => Err(ConfigError::new(
             file,
             0,
-            "is empty: write one line with the cluster's password to it",
+            "is empty: write the cluster's secret to it, on one line",
         )),
     }
 }

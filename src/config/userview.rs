@@ -113,7 +113,7 @@ impl UserView {
         }
         let end = u32::from(address)
             .checked_add(count - 1)
-            .ok_or("the range ends beyond the last address")?;
+            .ok_or("the range extends past the last IPv4 address")?;
         check_address(end.into())?;
         if let Some((other, ..)) = self
             .ranges
@@ -121,7 +121,7 @@ impl UserView {
             .find(|(n, _, c)| *n <= last && first < n + c)
         {
             return Err(format!(
-                "numbers {first} to {last} overlap with the range from {other}"
+                "numbers {first} to {last} overlap the range starting at {other}"
             ));
         }
         self.ranges.push((first, address, count));

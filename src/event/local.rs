@@ -110,7 +110,7 @@ impl LocalConn {
         }
         self.queued += bytes.len();
         if self.queued > MAX_QUEUED {
-            return Err(io::Error::other("it does not read what it is sent"));
+            return Err(io::Error::other("the peer is not reading its messages"));
         }
         self.output.push_back(Unsent { bytes, sent: 0, fd });
         self.flush()

@@ -1,7 +1,7 @@
 //! What nodes know of each other: pure; time comes as milliseconds of any clock that does not go back, chance as numbers.
 //!
 //! Every node keeps the newest information that it has of every node. Once in a unit of time it tells a random node the newest
-//! part of it, and that node answers with its own newest part. `docs/GOSSIP.md` derives how old information then is, and `mos
+//! part of it, and that node answers with its own newest part. `docs/internals/gossip.md` derives how old information then is, and `mos
 //! simulate gossip` measures it with this very code.
 
 mod message;

@@ -77,10 +77,10 @@ pub fn run(
         Ok(all) => all,
         Err(error) => {
             let why = match is_gone(&error) {
-                true => "it was killed, as for lack of memory".to_owned(),
+                true => "it was killed, possibly for lack of memory".to_owned(),
                 false => error.to_string(),
             };
-            let why = format!("the process could not be built there: {why}");
+            let why = format!("cannot restore the process on the target node: {why}");
             write_frame(&mut conn, &BuiltWord::Failed(why))?;
             return Err(error);
         }
@@ -157,10 +157,10 @@ fn build(
             Stage::Files(asked) if begun.is_none() && ready.is_empty() => {
                 *ready = shelved::take(conn, (asked, offer.home), &mut desk)?;
             }
-            Stage::Files(_) => return Err(invalid("files come out of their turn")),
+            Stage::Files(_) => return Err(invalid("mapped files received out of order")),
         }
     }
-    Err(invalid("the image comes in too many parts"))
+    Err(invalid("the image has too many parts"))
 }
 
 /// Whose process is offered.
@@ -184,9 +184,7 @@ fn continued(
 ) -> io::Result<GuestBuilder> {
     if meta.seat.home != offer_home(offer) {
         // What was admitted is the offer.
-        return Err(invalid(
-            "the image is of another process than the one offered",
-        ));
+        return Err(invalid("the image does not match the offered process"));
     }
     let mut builder = match begun {
         Some((mut builder, before)) if layout::continues(&before, meta) => {

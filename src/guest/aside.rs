@@ -166,10 +166,10 @@ impl Guest {
         let (lacks, _) = deputy.rpc(&request, &[])?;
         if lacks != 0 {
             log::warn!(
-                "home has lost its copy of the memory of {}",
+                "the home node lost its copy of the memory of process {}",
                 self.meta.seat.home.pid
             );
-            self.has_no_way_back(t, Some("home was short of memory"))?;
+            self.has_no_way_back(t, Some("the home node was low on memory"))?;
             lock(&self.outgoing).forget_home();
         }
         Ok(())

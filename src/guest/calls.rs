@@ -103,7 +103,7 @@ impl Guest {
 
     fn serve_call(&mut self, t: usize, notification: Notification) -> io::Result<()> {
         if notification.arch != NATIVE {
-            return self.go_home_for(t, &notification, "makes a 32-bit call");
+            return self.go_home_for(t, &notification, "makes a 32-bit syscall");
         }
         let nr = notification.nr as u64;
         self.threads[t].call_begins(nr);
@@ -128,7 +128,7 @@ impl Guest {
             abi::SYS_RT_SIGRETURN => return self.sigreturned(t, &notification),
             abi::SYS_MREMAP => return self.remap(t, &notification),
             abi::SYS_MMAP | abi::SYS_MUNMAP if self.loses_held(&notification)? => {
-                return self.go_home_for(t, &notification, "unmaps memory that it has open");
+                return self.go_home_for(t, &notification, "unmaps shared memory that it has open");
             }
             abi::SYS_RESTART_SYSCALL => {
                 return self.complete(t, &notification, -i64::from(abi::EINTR));
@@ -220,7 +220,7 @@ impl Guest {
                 Err(_) => self.go_home_for(
                     t,
                     &notification,
-                    "moves more than there is room for at home",
+                    "transfers more data than its home node can buffer",
                 ),
             },
             Plan::Errno(errno) => self.complete(t, &notification, -i64::from(errno)),
@@ -356,9 +356,11 @@ impl Guest {
             HostCall::ShmDetach => self.complete(t, &notification, -i64::from(abi::EINVAL)),
             HostCall::CloseRange => self.close_range(t, notification),
             // Their board would take what the program may have.
-            HostCall::Limit if self.lanes.board.is_some() => {
-                self.go_home_for(t, &notification, "limits its memory, and has had lanes")
-            }
+            HostCall::Limit if self.lanes.board.is_some() => self.go_home_for(
+                t,
+                &notification,
+                "sets a memory limit after direct socket I/O",
+            ),
             HostCall::Limit => {
                 // So would what home has put aside.
                 self.put_back(t)?;
@@ -375,9 +377,11 @@ impl Guest {
             HostCall::Prctl
             | HostCall::RobustList
             | HostCall::OwnMemory
-            | HostCall::DupOverChannel => {
-                self.go_home_for(t, &notification, "makes a call that concerns both halves")
-            }
+            | HostCall::DupOverChannel => self.go_home_for(
+                t,
+                &notification,
+                "makes a syscall that needs both remote and home state",
+            ),
         }
     }
 

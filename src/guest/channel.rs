@@ -82,7 +82,7 @@ impl Guest {
         let Phase::InCall(call) = self.threads[t].enter(Phase::Running) else {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "an answer to no call",
+                "unexpected syscall reply",
             ));
         };
         // A handler may make other calls before it is executed.

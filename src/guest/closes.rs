@@ -17,14 +17,10 @@ impl Guest {
         let (first, last, has_threads) = (first as u32, last as u32, self.threads.len() > 1);
         let is_meant = |fd: i32| (first..=last).contains(&(fd as u32));
         if self.descriptors.common.iter().any(is_meant) {
-            return self.go_home_for(t, &notification, "closes memory that it has open");
+            return self.go_home_for(t, &notification, "closes a shared memory descriptor");
         }
         if has_threads && flags & UNSHARE != 0 {
-            return self.go_home_for(
-                t,
-                &notification,
-                "parts with the descriptors of its threads",
-            );
+            return self.go_home_for(t, &notification, "unshares its threads' descriptor table");
         }
         let call = |(from, to): (u32, u32)| [from.into(), to.into(), flags, 0, 0, 0];
         let deputy = &mut self.threads[t].deputy;

@@ -140,7 +140,8 @@ impl FileMaps {
         for area in areas.iter_mut().filter(|area| area.is_program()) {
             let Some(here) = &area.file else { continue };
             let known = self.files.get(&here.inode);
-            let file = known.ok_or_else(|| io::Error::other(format!("{} is mapped", here.path)))?;
+            let file = known
+                .ok_or_else(|| io::Error::other(format!("unknown mapped file {}", here.path)))?;
             name(area, file);
         }
         Ok(())

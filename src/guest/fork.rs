@@ -71,7 +71,7 @@ impl Guest {
         let channel = match self.new_channel(t, notification)? {
             NewChannel::Open(channel) => channel,
             NewChannel::Full => {
-                return self.go_home_for(t, notification, "forks, and has all descriptors open");
+                return self.go_home_for(t, notification, "forks with no free file descriptor");
             }
             NewChannel::Later => return Ok(()),
         };
@@ -110,10 +110,10 @@ impl Guest {
         if let Some(missing) = &self.missing
             && !missing.parts().complete_all(MOST_MISSING)?
         {
-            return Ok(Some("forks, and has not all of its files here"));
+            return Ok(Some("forks before its mapped files have been transferred"));
         }
         if self.descriptors.looks().next().is_some() {
-            return Ok(Some("forks, and reads of itself"));
+            return Ok(Some("forks with its own /proc files open"));
         }
         let mut areas = match self.maps.may_share() {
             true => areas::areas(self.guest())?,
@@ -124,7 +124,7 @@ impl Guest {
         let is_tied = self.files.has_tied && asked.flags & CLONE_VFORK == 0;
         let shares =
             is_tied || !self.descriptors.common.is_empty() || self.files.are_shared(&areas);
-        Ok(shares.then_some("forks, and shares memory with its child"))
+        Ok(shares.then_some("forks and shares memory with its child"))
     }
 
     /// A process at home, then one here; the result of the call.
@@ -183,7 +183,7 @@ impl Guest {
         let (number, pidfd) = (half.number, half.pidfd);
         if let Err(error) = self.half_here(t, asked, half) {
             let pid = self.home_pid();
-            log::warn!("process {pid}: no child could be made here: {error}");
+            log::warn!("process {pid}: cannot fork on this node: {error}");
             return self.unmake(t, number, pidfd);
         }
         self.descriptors

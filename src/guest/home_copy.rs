@@ -84,7 +84,7 @@ impl Guest {
         self.put_back(t)?;
         if self.home_copy.rest.is_none() {
             // There is no way back to it any more, and all must be sent when the guest goes home.
-            self.has_no_way_back(t, Some("home was short of memory"))?;
+            self.has_no_way_back(t, Some("the home node was low on memory"))?;
             lock(&self.outgoing).forget_home();
             self.home_copy.rest = Some(self.copied());
         }

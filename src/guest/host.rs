@@ -24,7 +24,7 @@ pub fn serve(mut guest: Guest) -> io::Result<Ending> {
     loop {
         let served = serve_until_end(&mut guest);
         if let Err(error) = guest.close_lanes_for_good() {
-            log::warn!("the lanes of process {}: {error}", guest.home_pid());
+            log::warn!("direct socket I/O of process {}: {error}", guest.home_pid());
         }
         if !matches!(served, Ok(Ending::Moved)) {
             guest.tell_left();

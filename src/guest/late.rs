@@ -17,7 +17,7 @@ use crate::wire::frame::write_frame;
 use crate::wire::node::Opening;
 
 /// What is shown of a guest whose memory is not all there.
-const FOLLOWS: &str = "some of its memory is still to follow";
+const FOLLOWS: &str = "its memory is still being transferred";
 
 impl LateMemory {
     /// Of a guest that has been built.
@@ -78,7 +78,7 @@ impl Guest {
         };
         fault::point("target.late")?;
         let (home, bytes) = (self.meta.seat.home.pid, ranges::total(&late));
-        log::info!("process {home} runs; {bytes} bytes of its memory are still to come");
+        log::info!("process {home} resumed with {bytes} bytes of memory left to transfer");
         let again =
             is_from(from, self.meta.seat.home.node).then(|| from_home(&self.meta.seat.home));
         self.late.window = Some(puller.open(conn, again)?);

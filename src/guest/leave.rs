@@ -202,7 +202,7 @@ impl Guest {
         // From now on the memory at home is written: there is no way back to the state at departure. If all threads are in calls,
         // there was none before.
         if to_home && let Some(t) = self.idle() {
-            self.has_no_way_back(t, Some("it was on its way home"))?;
+            self.has_no_way_back(t, Some("it was migrating home"))?;
             self.take_queued_signals(t)?;
         }
         Ok((conn, distant, takes))

@@ -346,7 +346,7 @@ impl Machine {
         let thread = std::thread::Builder::new().name("post".to_owned());
         thread.spawn(move || {
             if let Err(error) = machine.hand_out(rings) {
-                log::error!("the guests are lost: {error}");
+                log::error!("guest processes lost: {error}");
                 std::process::exit(1);
             }
         })?;
@@ -404,11 +404,13 @@ impl Machine {
 /// here, where it begins.
 pub fn unfit(here: &Cpu, node: Ipv4Addr, (needs, begins): (&Cpu, bool)) -> Option<String> {
     if let Some(lacking) = here.lacks(needs) {
-        return Some(format!("node {node} {lacking}, on which it may depend"));
+        return Some(format!(
+            "node {node} {lacking}, which the process may depend on"
+        ));
     }
     let more = here.shows_more(needs).filter(|_| begins)?;
     Some(format!(
-        "it would come to depend on {more} of node {node}, which its home lacks"
+        "it could start using {more} on node {node}, which its home node lacks"
     ))
 }
 

@@ -52,7 +52,7 @@ impl Guest {
         let [_, len, prot, flags, fd, offset] = notification.args;
         if self.meta.program.code_is_fixed && prot & abi::PROT_EXEC != 0 {
             // It is mapped in steps here, which would add code.
-            return self.go_home_for(t, notification, "maps code, and allows none to be added");
+            return self.go_home_for(t, notification, "maps executable memory under PR_SET_MDWE");
         }
         let facts = match self.facts_to_map(t, fd)? {
             Ok(facts) => facts,
@@ -101,7 +101,11 @@ impl Guest {
             return Ok(());
         };
         if !lent {
-            return self.go_home_for(t, &notification, "maps a file shared that somebody writes");
+            return self.go_home_for(
+                t,
+                &notification,
+                "shared mapping of a file that is open for writing",
+            );
         }
         match self.file_facts(t, notification.args[4])? {
             Ok(facts) => self.map_regular(t, &notification, &facts, None),
@@ -133,7 +137,7 @@ impl Guest {
     ) -> io::Result<()> {
         if self.comes_home_live() {
             // It is mapped at home as well, where memory is being written.
-            return self.go_home_for(t, notification, "maps a file while it is on its way home");
+            return self.go_home_for(t, notification, "maps a file while migrating home");
         }
         let (file, fd) = (facts.at(self.meta.seat.home.node), notification.args[4]);
         let end = facts.mapped(&notification.args).1;
@@ -412,7 +416,7 @@ impl Guest {
         let [_, _, new_len, flags, new, _] = notification.args;
         let over = flags & abi::MREMAP_FIXED != 0 && !self.descriptors.common.is_empty();
         if self.maps_file(start, len.max(1))? || (over && self.maps_file(new, new_len)?) {
-            return self.go_home_for(t, notification, "moves a mapped file");
+            return self.go_home_for(t, notification, "remaps a mapped file");
         }
         if start.is_multiple_of(PAGE) && len > 0 {
             let end = start

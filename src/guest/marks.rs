@@ -13,7 +13,7 @@ use crate::syscall;
 use crate::wire::channel::BIG;
 
 /// Why a call is made at home.
-const UNKNOWN: &str = "wants of its memory what only home's kernel keeps";
+const UNKNOWN: &str = "uses a memory feature that the remote kernel lacks";
 
 impl Marked {
     /// Of a guest that has come with this image.
@@ -51,11 +51,11 @@ impl Guest {
             let refused = self.refused_at_home(t, (abi::SYS_MADVISE, kind))?;
             return match refused < 0 {
                 true => self.complete(t, notification, refused),
-                false => self.go_home_for(t, notification, "advises on single pages"),
+                false => self.go_home_for(t, notification, "calls madvise on individual pages"),
             };
         }
         if self.maps_file(start, len)? {
-            return self.go_home_for(t, notification, "drops its changes of a mapped file");
+            return self.go_home_for(t, notification, "discards its changes to a mapped file");
         }
         self.let_through(t, notification)
     }
@@ -77,7 +77,7 @@ impl Guest {
             return self.let_through(t, notification);
         }
         if !cpu::has_keys() {
-            return self.go_home_for(t, notification, "wants a memory protection key");
+            return self.go_home_for(t, notification, "allocates a memory protection key");
         }
         if !self.take_out(t, notification)? {
             return Ok(());

@@ -122,12 +122,12 @@ impl Guest {
     fn refuse(&self, order: &Order) -> Option<Outcome> {
         if self.journey.has_begun() || self.journey.postponed.is_some() {
             return Some(Outcome::Stayed(Refusal::passing(
-                "another move is under way",
+                "another migration is in progress",
             )));
         }
         if self.lender.is_some() {
             // Elsewhere its parent would not see what it does there.
-            let why = "it has its parent's memory until it executes a program";
+            let why = "it shares its parent's memory until it calls exec";
             return Some(Outcome::Stayed(Refusal::passing(why)));
         }
         self.desk().refusal(order.to)
@@ -135,7 +135,7 @@ impl Guest {
 
     pub fn report(&mut self, order: &Order, outcome: Outcome) {
         if let Outcome::Stayed(why) = &outcome {
-            log::info!("process {} stays: {why}", self.home_pid());
+            log::info!("process {} not migrated: {why}", self.home_pid());
         }
         self.desk().report(order, outcome);
     }
@@ -144,7 +144,7 @@ impl Guest {
     pub fn end_orders(&mut self) {
         self.desk().end_orders(|to| match self.journey.went_to() {
             Some(node) if node == self.goal(to) => Outcome::Done,
-            Some(node) => Outcome::Stayed(Refusal::passing(format!("it has gone to {node} first"))),
+            Some(node) => Outcome::Stayed(Refusal::passing(format!("it migrated to {node} first"))),
             None => Outcome::Gone,
         });
     }

@@ -18,7 +18,7 @@ use crate::syscall::{self, GuestMemory};
 const O_PATH: u64 = 0o1000_0000;
 /// The longest path that is looked at.
 const LONGEST: usize = 4096;
-const WHY: &str = "reads of its own memory";
+const WHY: &str = "inspects its own memory through /proc";
 
 /// A read of one of them.
 struct Read {

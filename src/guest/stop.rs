@@ -176,7 +176,7 @@ impl Guest {
         if signo == abi::SIGTRAP {
             self.threads[t].pending.push_back(Box::new(info));
         }
-        self.comes_back("a fault that may be none at home");
+        self.comes_back("faulted; retrying the instruction at home");
         self.journey.stops(Order::HOME);
         self.stop_all(Some(t))
     }

@@ -56,7 +56,7 @@ impl Guest {
     pub fn is_succeeded(&mut self, call: &Call, len: u64) -> io::Result<()> {
         if let Err(error) = self.become_successor(call, len) {
             let pid = self.home_pid();
-            log::info!("process {pid} has begun a program, which runs at home: {error}");
+            log::info!("process {pid} called exec; the new program runs at home: {error}");
             self.ending = Some(Ending::HomeGone);
         }
         Ok(())
@@ -160,7 +160,7 @@ impl Guest {
 
     fn read_up_to(&mut self, fd: u64, file: &HomeFile, end: u64) -> io::Result<Backing> {
         if self.home_file(0, fd)?.as_ref() != Some(file) {
-            return Err(io::Error::other("its file has been replaced"));
+            return Err(io::Error::other("its executable has been replaced"));
         }
         let mut contents = Backing::new()?;
         let mut at = 0;
@@ -171,7 +171,7 @@ impl Guest {
                     contents.write(at, &part)?;
                     at += part.len() as u64;
                 }
-                _ => return Err(io::Error::other("its file cannot be read")),
+                _ => return Err(io::Error::other("its executable cannot be read")),
             }
         }
         contents.seal(false)?;

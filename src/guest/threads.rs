@@ -54,7 +54,7 @@ impl Guest {
                 if asked.flags & fork::CLONE_THREAD != 0 && self.meta.program.code_is_fixed =>
             {
                 // The thread's stub at home would be such memory.
-                let why = "makes a thread, and allows no memory that is writable and executable";
+                let why = "creates a thread under PR_SET_MDWE";
                 self.go_home_for(t, notification, why)
             }
             Ok(asked) if asked.flags & fork::CLONE_THREAD != 0 => {
@@ -135,7 +135,7 @@ impl Guest {
             }
             Err(error) => {
                 log::warn!(
-                    "process {}: no thread could be made here: {error}",
+                    "process {}: cannot create a thread on this node: {error}",
                     self.home_pid()
                 );
                 deputy.end_thread(0)?;

@@ -292,7 +292,7 @@ impl Guest {
         let like = words::told(Of::Process, of_process) == self.meta.program.words
             && words::told(Of::Thread, of_thread) == words::of_calls(&self.threads[0].words);
         if !like || whole.times_cpu || whole.has_segments || fixed[0].0 > 0 {
-            return Err(io::Error::other("its process has unusual attributes"));
+            return Err(io::Error::other("the process has unusual attributes"));
         }
         Ok(())
     }

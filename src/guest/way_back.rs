@@ -32,7 +32,7 @@ impl Guest {
             return Ok(());
         };
         if way_back.signals > MOST_SIGNALS {
-            return self.has_no_way_back(t, Some("it has had many signals"));
+            return self.has_no_way_back(t, Some("it received too many signals"));
         }
         let (nr, args) = (notification.nr as u64, &notification.args);
         let is_kept = match traces::trace(nr, args) {
@@ -67,8 +67,8 @@ impl Guest {
         };
         let pid = self.home_pid();
         log::info!(
-            "process {pid} has no way back: {}",
-            why.unwrap_or("it ends")
+            "process {pid} can no longer be rolled back: {}",
+            why.unwrap_or("it is exiting")
         );
         if let Some(why) = why {
             self.tells_when_lost(t, why)?;
@@ -95,7 +95,7 @@ impl Guest {
         let deputy = &mut self.threads[t].deputy;
         let len = word32(&deputy.read_memory(base + stub::LOST_LEN, 4)?, 0);
         let mut text = deputy.read_memory(base + at, u64::from(len).min(most as u64))?;
-        let why = format!("It cannot go on at home: {why}\n");
+        let why = format!("It cannot resume at home: {why}\n");
         text.extend_from_slice(why.as_bytes());
         text.truncate(most);
         deputy.write_memory(base + at, &text)?;
@@ -125,11 +125,10 @@ impl Guest {
         for (start, end) in ranges::minus(&whole, &self.files.fresh) {
             let args = [start, end - start, abi::PROT_NONE, flags, u64::MAX, 0];
             if self.threads[t].deputy.raw_call(abi::SYS_MMAP, args)? < 0 {
-                return self
-                    .has_no_way_back(t, Some("it has mapped a file in the place of other memory"));
+                return self.has_no_way_back(t, Some("it mapped a file over existing memory"));
             }
             if !self.puts_back(t, (abi::SYS_MUNMAP, args))? {
-                return self.has_no_way_back(t, Some("it has mapped many files"));
+                return self.has_no_way_back(t, Some("it mapped too many files"));
             }
             self.files.fresh = ranges::union(&self.files.fresh, &[(start, end)]);
         }

@@ -37,7 +37,7 @@ impl Guest {
             && (is.stub, &is.vdso_hash, &is.words) == (was.stub, &was.vdso_hash, &was.words)
             && is.threads[0].words == self.threads[0].words;
         if !like {
-            return Err(io::Error::other("its process has unusual attributes"));
+            return Err(io::Error::other("the process has unusual attributes"));
         }
         let mut meta = young.meta.clone();
         // Better late than back in time.

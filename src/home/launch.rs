@@ -307,12 +307,12 @@ fn best(options: &Options, needs: Option<Cpu>, client: &mut Client) -> io::Resul
     };
     client.send(&question)?;
     if !options.quiet {
-        say_if_long(client, || format!("a node with {memory} MB to spare"));
+        say_if_long(client, || format!("a node with {memory} MB of free memory"));
     }
     client.set_timeout(None)?;
     match client.answer()? {
         FromMosd::Node(Some(node)) => Ok(node.name),
-        _ => Err(io::Error::other("no node has room for another program")),
+        _ => Err(io::Error::other("no node has capacity for another program")),
     }
 }
 
@@ -321,7 +321,7 @@ fn say_if_long(answer: &impl AsRawFd, what: impl FnOnce() -> String) {
     const LONG: Duration = Duration::from_secs(1);
     // What is wrong is found when the answer is read.
     if io::stderr().is_terminal() && !socket::wait_readable(answer, LONG).unwrap_or(true) {
-        eprintln!("mosrun: waits for {}", what());
+        eprintln!("mosrun: waiting for {}", what());
     }
 }
 
@@ -329,7 +329,8 @@ fn say_if_long(answer: &impl AsRawFd, what: impl FnOnce() -> String) {
 fn inside(options: &Options) -> io::Result<()> {
     for name in options.private.names() {
         if !matches!(interface_tell(PRIVATE, name), Ok(1)) {
-            let why = format!("{name} is private only if the first mosrun has it with -X");
+            let why =
+                format!("cannot make {name} private: pass it with -X to the outermost mosrun");
             return Err(io::Error::other(why));
         }
     }
@@ -424,7 +425,7 @@ fn is_there(mut stream: UnixStream) -> io::Result<(UnixStream, Introduction)> {
 
 fn outside(options: &Options) -> io::Result<UnixStream> {
     if !process::sees_others() {
-        let why = "/proc is not mounted here, and all that moves processes needs it: mount -t proc proc /proc";
+        let why = "/proc is not mounted, and migration requires it: mount -t proc proc /proc";
         return Err(io::Error::other(why));
     }
     let tree = unix::random_u64();
@@ -457,7 +458,9 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
         Ok((node, start_warden(&mut client, &text)?))
     })?;
     if !options.private.are_none() && !warden.private {
-        return Err(io::Error::other("there is no place for private files"));
+        return Err(io::Error::other(
+            "no directory is available for private files",
+        ));
     }
     // Kernels without that rule do not know the call.
     let _ = process::set_tracer(warden.guard);

@@ -184,9 +184,7 @@ impl Timer {
                 break;
             }
         }
-        Err(io::Error::other(
-            "one of its timers does not get its number",
-        ))
+        Err(io::Error::other("cannot restore the ID of a POSIX timer"))
     }
 }
 

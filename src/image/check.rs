@@ -40,7 +40,10 @@ const DEVICES: [&str; 4] = [
 /// Of a process whose areas the kernel does not tell, by the error with which it refused.
 pub fn unseen(error: &io::Error) -> Option<String> {
     let denied = error.kind() == io::ErrorKind::PermissionDenied;
-    denied.then(|| "its user may not look into it, as he cannot read its program, or it has a right of others".to_owned())
+    denied.then(|| {
+        "no permission to inspect it: its executable is unreadable or it has extra privileges"
+            .to_owned()
+    })
 }
 
 /// Why a process at home cannot move now, `None` when nothing is in the way. `expected_filters`: number of seccomp filters that its
@@ -82,10 +85,10 @@ pub fn memory(areas: &[Area]) -> Option<String> {
 
 fn memory_with(areas: &[Area], area: impl Fn(&Area) -> Option<String>) -> Option<String> {
     if areas.is_empty() {
-        return Some("it has ended".to_owned());
+        return Some("it has exited".to_owned());
     }
     if !areas.iter().any(|area| area.kind == Kind::Vdso) {
-        return Some("it has no vDSO to make a system call from".to_owned());
+        return Some("it has no vDSO, which migration requires".to_owned());
     }
     if is_32_bit(areas) {
         return Some("it is a 32-bit program".to_owned());
@@ -142,7 +145,7 @@ fn area(area: &Area) -> Option<String> {
 
 fn state(pid: i32, expected_filters: u32) -> Option<String> {
     let Ok(threads) = procfs::threads(pid) else {
-        return Some("it has ended".to_owned());
+        return Some("it has exited".to_owned());
     };
     if threads.len() > MAX_THREADS {
         return Some(format!("it has more than {MAX_THREADS} threads"));
@@ -155,7 +158,7 @@ fn state(pid: i32, expected_filters: u32) -> Option<String> {
 fn thread_state(pid: i32, tid: i32, expected_filters: u32) -> Option<String> {
     let (Ok(status), Ok(stat)) = (procfs::status(tid), procfs::stat(tid)) else {
         // A thread may end at any time.
-        return (tid == pid).then(|| "it has ended".to_owned());
+        return (tid == pid).then(|| "it has exited".to_owned());
     };
     if status.tracer != 0
         && let Some(tracer) = tracked::tracer(tid).filter(|tracer| !is_ours(*tracer))
@@ -166,7 +169,7 @@ fn thread_state(pid: i32, tid: i32, expected_filters: u32) -> Option<String> {
         return Some(FILTER.to_owned());
     }
     if tid != pid && has_own_files(pid, tid) {
-        return Some("its threads have different files".to_owned());
+        return Some("its threads have separate descriptor tables".to_owned());
     }
     if stat.real_time {
         return Some(REAL_TIME.to_owned());
@@ -179,7 +182,7 @@ fn thread_state(pid: i32, tid: i32, expected_filters: u32) -> Option<String> {
     }
     match stat.state {
         b'T' => Some("it is stopped".to_owned()),
-        b'Z' | b'X' if tid == pid && stat.is_over() => Some("it has ended".to_owned()),
+        b'Z' | b'X' if tid == pid && stat.is_over() => Some("it has exited".to_owned()),
         _ => None,
     }
 }
@@ -188,7 +191,7 @@ fn thread_state(pid: i32, tid: i32, expected_filters: u32) -> Option<String> {
 /// more than that wants all of its memory, also what it will have, to be here (`mlockall`).
 fn locked(pid: i32, areas: &[Area]) -> Option<String> {
     let Ok(locked) = locked::ranges(pid) else {
-        return Some("it has ended".to_owned());
+        return Some("it has exited".to_owned());
     };
     let all = ranges::minus(&locked, &own_memory(areas)).is_empty()
         && ranges::total(&locked) <= LOCKED_MAX;
@@ -280,7 +283,7 @@ fn descriptors(pid: i32, areas: &[Area]) -> Option<String> {
             return Some(format!("a device may use its memory: {target}"));
         }
         if own_files::is_for_home(target, pid) {
-            return Some(format!("it reads of its own memory: {target}"));
+            return Some(format!("it inspects its own memory: {target}"));
         }
         let maps = |area: &Area| {
             let file = area.file.as_ref().filter(|_| area.kind != Kind::Common);
@@ -292,7 +295,7 @@ fn descriptors(pid: i32, areas: &[Area]) -> Option<String> {
         }
         // A descriptor may be closed while we look.
         let both = areas.iter().any(maps) && procfs::writes(pid, *fd).unwrap_or(false);
-        both.then(|| format!("it maps a file that it can write: {target}"))
+        both.then(|| format!("it maps a file that it has open for writing: {target}"))
     })
 }
 

@@ -27,13 +27,13 @@ impl GuestBuilder {
                     let at = addr.wrapping_sub(*start) as usize;
                     let place = bytes.get_mut(at..at.saturating_add(data.len()));
                     place
-                        .ok_or_else(|| invalid("contents of a second vDSO"))?
+                        .ok_or_else(|| invalid("page data for a second vDSO"))?
                         .copy_from_slice(data);
                 }
                 Ok(())
             }
             Kind::Vvar => Ok(()),
-            _ if place.shared => Err(invalid("contents of its own in a shared area")),
+            _ if place.shared => Err(invalid("private page data in a shared mapping")),
             _ if place.first_prot() == 0 => self.forced.write_all(addr, data),
             _ => mem::write_all(self.empty.pid, addr, data),
         }
@@ -44,7 +44,7 @@ impl GuestBuilder {
         let (addr, len) = (piece.addr, u64::from(piece.len));
         let place = self.place_of(addr, len)?;
         let (start, backed) = (place.start, place.file);
-        let backed = backed.ok_or_else(|| invalid("contents of a file that is not mapped"))?;
+        let backed = backed.ok_or_else(|| invalid("page data for a file that is not mapped"))?;
         let file = self.files.at(&backed);
         let offset = backed.offset + (addr - start);
         match (piece.kept, piece.zero) {
@@ -57,7 +57,7 @@ impl GuestBuilder {
 
     fn place_of(&self, addr: u64, len: u64) -> io::Result<&Plot> {
         layout::holding(&self.places, addr, len)
-            .ok_or_else(|| invalid("contents outside of every area"))
+            .ok_or_else(|| invalid("page data outside any mapping"))
     }
 
     /// Step 6. What comes on the connection that was given to `create` the process receives by itself, where it can.
@@ -112,7 +112,7 @@ impl GuestBuilder {
             .iter()
             .map(|(start, end)| {
                 let args = [*start, end - start, abi::MADV_DONTNEED, 0, 0, 0];
-                Chore::must("drop contents", abi::SYS_MADVISE, args)
+                Chore::must("discard pages", abi::SYS_MADVISE, args)
             })
             .collect();
         let stub = self.stub;
@@ -127,13 +127,13 @@ impl GuestBuilder {
             let anonymous = self.place_of(range.0, range.1 - range.0)?.is_anonymous();
             let there = anonymous && ranges::holds(&self.kept, range.0, range.1);
             if piece.kept && !there {
-                return Err(invalid("contents that never came"));
+                return Err(invalid("memory contents are missing"));
             } else if piece.late && !(anonymous && self.late_watch.is_some()) {
-                return Err(invalid("contents that cannot come late"));
+                return Err(invalid("pages not eligible for post-copy"));
             } else if piece.late {
                 let ascends = self.late.last().is_none_or(|last| last.1 <= range.0);
                 if !ascends || range.0 % PAGE != 0 || range.1 % PAGE != 0 {
-                    return Err(invalid("contents that cannot come late"));
+                    return Err(invalid("pages not eligible for post-copy"));
                 }
                 ranges::push(&mut self.late, range);
             } else if !anonymous {
@@ -200,7 +200,7 @@ impl GuestBuilder {
             Chore::may(abi::SYS_MADVISE, args)
         };
         let mut calls: Vec<Chore> = long.map(populate).collect();
-        calls.push(Chore::must("receive contents", SYS_RECVMSG, args));
+        calls.push(Chore::must("receive pages", SYS_RECVMSG, args));
         let stub = self.stub;
         match run_list(self.injector()?, stub, &calls)?.pop() {
             Some(got) if got > 0 => Ok(got as usize),

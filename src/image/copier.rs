@@ -330,7 +330,7 @@ impl Copier {
             holding.any(|area| area.prot & PROT_READ == 0)
         };
         if sender.unread.iter().any(closed) {
-            let why = "it has closed memory, which this kernel lets nobody read (proc_mem.force_override)";
+            let why = "it has PROT_NONE memory, which this kernel does not allow mos to read (proc_mem.force_override)";
             return Err(io::Error::other(why));
         }
         Ok(sender.bytes)

@@ -323,7 +323,7 @@ impl Missing {
         thread.spawn(move || {
             if let Err(error) = server.run(&theirs) {
                 let killed = process::kill(pid, SIGKILL);
-                log::error!("the guest is lost, as its files cannot be read: {error} ({killed:?})");
+                log::error!("guest lost: cannot read its mapped files: {error} ({killed:?})");
                 std::process::exit(1);
             }
         })?;

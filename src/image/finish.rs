@@ -215,7 +215,7 @@ impl GuestBuilder {
     fn key_calls(&self) -> Vec<Chore> {
         let most = u16::BITS - self.keys.leading_zeros();
         let taken = (1..most).map(|_| {
-            let what = "give it its protection keys";
+            let what = "allocate protection keys";
             Chore::must(what, abi::SYS_PKEY_ALLOC, [0; 6])
         });
         let free = (1..most).filter(|key| self.keys & 1 << key == 0);
@@ -289,7 +289,7 @@ impl GuestBuilder {
         }));
         if self.code_is_fixed {
             let args = [abi::PR_SET_MDWE, abi::PR_MDWE_REFUSE_EXEC_GAIN, 0, 0, 0, 0];
-            calls.push(Chore::must("keep its code as it is", SYS_PRCTL, args));
+            calls.push(Chore::must("set PR_SET_MDWE", SYS_PRCTL, args));
         }
         calls.extend(kept::seals(&self.marks));
         data.write(self.empty.pid)?;
@@ -302,7 +302,7 @@ impl GuestBuilder {
         let pid = self.empty.pid;
         let scratch = self.stub + SCRATCH;
         if filter.len() + FPROG > SCRATCH as usize {
-            return Err(invalid("the filter is too long"));
+            return Err(invalid("the seccomp filter is too long"));
         }
         let program = scratch + FPROG as u64;
         mem::write_all(pid, scratch, &seccomp::fprog_bytes(filter, program))?;

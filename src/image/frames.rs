@@ -149,7 +149,7 @@ fn changes(stack: &[u8], keep: u64, careful: bool) -> io::Result<Vec<Change>> {
         let lost = frame.in_use & !(keep | KERNELS);
         if careful && lost != 0 {
             return Err(io::Error::other(format!(
-                "a handler has interrupted it with register state {} in use, which it was not to see",
+                "a signal handler interrupted it while it used register state {}, a CPU feature hidden from it",
                 lost.trailing_zeros()
             )));
         }

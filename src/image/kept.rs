@@ -41,7 +41,7 @@ impl Data {
     }
 
     pub(super) fn actions(&self) -> impl Iterator<Item = Chore> + use<> {
-        let (stub, what) = (self.stub, "set a signal's action");
+        let (stub, what) = (self.stub, "set a signal action");
         let signals = (1..=64).filter(|signo| !FIXED_SIGNALS.contains(signo));
         signals.map(move |signo| Chore::must(what, abi::SYS_RT_SIGACTION, action(stub, signo)))
     }
@@ -130,10 +130,14 @@ pub(super) fn marks(marks: &Marks, places: &[Plot]) -> Vec<Chore> {
     let calls = set.into_iter().map(|(nr, args)| match (nr, args[2]) {
         (abi::SYS_MADVISE, abi::MADV_GUARD_INSTALL) if !guards => {
             let [start, len, ..] = args;
-            Chore::must("guard memory", abi::SYS_MPROTECT, [start, len, 0, 0, 0, 0])
+            Chore::must(
+                "install guard pages",
+                abi::SYS_MPROTECT,
+                [start, len, 0, 0, 0, 0],
+            )
         }
         (abi::SYS_MADVISE, abi::MADV_GUARD_INSTALL) | (abi::SYS_PKEY_MPROTECT, _) => {
-            Chore::must("guard memory", nr, args)
+            Chore::must("install guard pages", nr, args)
         }
         // It matters where the process forks, or is for its kernel to follow or not.
         _ => Chore::may(nr, args),

@@ -165,17 +165,17 @@ pub fn places(program: &Program) -> io::Result<Vec<Plot>> {
     let bad = |what: &str| {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("the image's areas {what}"),
+            format!("the memory mappings in the image {what}"),
         )
     };
     if program.areas.len() > MAX_AREAS {
-        return Err(bad("are too many"));
+        return Err(bad("are too numerous"));
     }
     if !program.stub.is_multiple_of(PAGE)
         || program.stub == 0
         || program.stub >= TASK_END - STUB_ROOM
     {
-        return Err(bad("have no place for calls"));
+        return Err(bad("have an invalid stub address"));
     }
     let (files, mut last) = (files(&program.areas), 0);
     let mut places: Vec<Plot> = Vec::with_capacity(program.areas.len());
@@ -183,14 +183,14 @@ pub fn places(program: &Program) -> io::Result<Vec<Plot>> {
         let after = places.last().map_or(PAGE, |last| last.end);
         let aligned = area.start.is_multiple_of(PAGE) && area.end.is_multiple_of(PAGE);
         if !aligned || area.start >= area.end || area.start < after || area.end > TASK_END {
-            return Err(bad("overlap or have no size"));
+            return Err(bad("overlap or are empty"));
         }
         if area.start < program.stub + STUB_SIZE && program.stub < area.end {
             return Err(bad("overlap the stub"));
         }
         let file = match &area.file {
             Some(file) if !file.offset.is_multiple_of(PAGE) || file.offset > MAX_OFFSET => {
-                return Err(bad("map files where there is none"));
+                return Err(bad("have an invalid file offset"));
             }
             Some(file) => {
                 // It is mostly the same one as before, or the next.
@@ -201,11 +201,13 @@ pub fn places(program: &Program) -> io::Result<Vec<Plot>> {
                     offset: file.offset,
                 })
             }
-            None if area.kind == Kind::Common => return Err(bad("share no memory")),
+            None if area.kind == Kind::Common => {
+                return Err(bad("include shared memory without a backing file"));
+            }
             None => None,
         };
         if area.shared && (file.is_none() || area.prot & PROT_WRITE != 0) {
-            return Err(bad("share memory"));
+            return Err(bad("include unsupported shared memory"));
         }
         let start = match area.kind {
             Kind::Stack => stack_start(area, after, program),

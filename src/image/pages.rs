@@ -105,10 +105,7 @@ impl Head {
 }
 
 fn bad() -> io::Error {
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        "a batch of pages that cannot be",
-    )
+    io::Error::new(io::ErrorKind::InvalidData, "invalid page batch")
 }
 
 /// Reads the head of a batch; its contents follow on the connection. `None`: the end.
@@ -186,7 +183,7 @@ pub fn receive(
         if head.pieces.iter().any(|piece| piece.file || piece.late) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "contents of files, or late ones, where none were asked for",
+                "unexpected file or post-copy pages",
             ));
         }
         head.read_contents(conn, 0, &mut buffer)?;

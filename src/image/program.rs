@@ -88,7 +88,7 @@ impl Program {
         if let Some(more) = used.find(|used| used & !state != 0) {
             let component = (more & !state).trailing_zeros();
             return Err(io::Error::other(format!(
-                "it uses register state {component}, which it was not to see"
+                "it uses register state {component}, a CPU feature hidden from it"
             )));
         }
         self.cut_state();
@@ -135,7 +135,7 @@ impl Program {
 }
 
 pub(super) fn incomplete() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the image is not complete")
+    io::Error::new(io::ErrorKind::InvalidData, "the image is incomplete")
 }
 
 /// When an image was made, all its threads having stopped if it is the last one.
@@ -205,7 +205,7 @@ impl Thread {
         all.map_err(|_| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the image has no complete registers",
+                "the register state in the image is incomplete",
             )
         })
     }

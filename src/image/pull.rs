@@ -203,7 +203,7 @@ impl Server {
     fn lose(&self, why: &io::Error) -> ! {
         // Nothing of it runs on before this process has ended, and with it what holds back who touches its memory.
         let killed = process::kill(self.pid, SIGKILL);
-        log::error!("the guest is lost, as not all of its memory can come: {why} ({killed:?})");
+        log::error!("guest lost: cannot fetch the rest of its memory: {why} ({killed:?})");
         std::process::exit(1);
     }
 
@@ -334,7 +334,9 @@ impl Server {
         if !self.late.is_empty() {
             let silent = open.gone.is_none() && open.heard.elapsed() >= scaled(SILENCE);
             return match open.ended && open.held.is_empty() {
-                true => Err(io::Error::other("not all of its memory has come")),
+                true => Err(io::Error::other(
+                    "its memory was not transferred completely",
+                )),
                 false if silent => Err(io::ErrorKind::TimedOut.into()),
                 false => Ok(()),
             };
@@ -364,7 +366,7 @@ impl Open {
         };
         match done {
             Err(error) if self.again.is_some() && is_end(&error) => {
-                log::info!("late memory: its source is gone: {error}");
+                log::info!("post-copy: lost the source node: {error}");
                 self.gone.get_or_insert((error, Instant::now()));
                 Ok(())
             }
@@ -423,7 +425,7 @@ impl Open {
             if piece.file || piece.kept || piece.late || !whole {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
-                    "late memory that cannot be",
+                    "invalid post-copy data",
                 ));
             }
             if piece.zero {

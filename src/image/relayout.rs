@@ -133,7 +133,7 @@ impl GuestBuilder {
         mem::read_exact(pid, base + CONTROL, &mut control)?;
         let there = i32::from_le_bytes(control[16..20].try_into().expect("four bytes"));
         if control[0] != 20 {
-            return Err(invalid("a file did not get into the guest"));
+            return Err(invalid("cannot pass a file to the guest"));
         }
         Ok(self.files.add(file, backing, there))
     }

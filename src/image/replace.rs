@@ -169,7 +169,7 @@ impl GuestBuilder {
             let (nr, args) = lock.call(*fd, stub + SCRATCH);
             mem::write_all(self.pid(), stub + SCRATCH, &lock.encode())?;
             self.injector()?.call(nr, args).map_err(|error| {
-                let why = format!("its lock on descriptor {fd}: {error}");
+                let why = format!("cannot restore the lock on descriptor {fd}: {error}");
                 io::Error::new(error.kind(), why)
             })?;
         }

@@ -264,8 +264,12 @@ impl GuestBuilder {
             }
         };
         let own = areas::areas(self.empty.pid)?;
-        let call = vdso::find_syscall(self.empty.pid, &own)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no system call in the vDSO"))?;
+        let call = vdso::find_syscall(self.empty.pid, &own).ok_or_else(|| {
+            io::Error::new(
+                io::ErrorKind::NotFound,
+                "no syscall instruction in the vDSO",
+            )
+        })?;
         let rseq = task.rseq()?;
         let mut injector = Injector::new(task, call)?;
         if rseq.address != 0 {
@@ -365,7 +369,7 @@ fn check_whole(program: &Program) -> io::Result<()> {
         || !program.threads.iter().all(whole)
         || program.actions.len() != 64
     {
-        return Err(invalid("the image is not complete"));
+        return Err(invalid("the image is incomplete"));
     }
     Ok(())
 }

@@ -72,7 +72,7 @@ fn attempt(meta: &Meta, kept: &[RawFd], own_users: bool) -> io::Result<Empty> {
     let (started, ready) = await_start(reader);
     wait_for(helper)?;
     let Some((pid, anchor, clocks)) = started else {
-        return Err(io::Error::other("no process could be made for the guest"));
+        return Err(io::Error::other("cannot create the guest process"));
     };
     let clock_offsets = if clocks { (0, 0) } else { offsets };
     let empty = Empty {
@@ -86,9 +86,7 @@ fn attempt(meta: &Meta, kept: &[RawFd], own_users: bool) -> io::Result<Empty> {
         return Ok(empty);
     }
     empty.destroy();
-    Err(io::Error::other(
-        "the guest could not be shut off from this machine",
-    ))
+    Err(io::Error::other("cannot sandbox the guest process"))
 }
 
 impl Empty {

@@ -186,7 +186,7 @@ pub fn take(
     shelf: &mut impl Shelf,
 ) -> io::Result<Vec<(FileArea, Backing)>> {
     if asked.len() > MANY || asked.iter().any(|one| one.file.home != home) {
-        let why = "the files are not those of the process";
+        let why = "the mapped files belong to another process";
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
     let (mut here, mut wanted, mut answers) = (Vec::new(), Vec::new(), Vec::new());

@@ -47,7 +47,7 @@ pub fn of(calls: &mut impl Calls, pid: i32, has_parent: bool) -> io::Result<Stan
         |pid: i32| std::fs::metadata(format!("/proc/{pid}/root")).map(|it| (it.dev(), it.ino()));
     if procfs::status(its)?.users != procfs::status(ours)?.users || root(its)? != root(ours)? {
         return Err(io::Error::other(format!(
-            "process {pid} has changed its user or its root directory, which a checkpoint cannot hold"
+            "process {pid} changed its user or root directory, so it cannot be checkpointed"
         )));
     }
     let (its, ours) = (limits::all(its)?, limits::all(ours)?);

@@ -178,7 +178,7 @@ impl<R: Read> Read for Reader<R> {
 }
 
 fn bad() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "it is no image of a process")
+    io::Error::new(io::ErrorKind::InvalidData, "not a process image")
 }
 
 #[cfg(test)]

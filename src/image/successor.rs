@@ -114,7 +114,7 @@ impl Successor {
     pub fn fetched(&self, unchanged: &[Range]) -> io::Result<Fetched> {
         let rest = self.areas.iter().filter(|area| area.kind != Kind::Stack);
         let own = own::find(self.thread.tid, rest)?;
-        let own = own.ok_or_else(|| io::Error::other("it has closed memory"))?;
+        let own = own.ok_or_else(|| io::Error::other("it has PROT_NONE memory"))?;
         Ok(ranges::minus(&own, &ranges::sorted(unchanged.to_vec())))
     }
 
@@ -243,7 +243,9 @@ pub fn lay_out(
     let own = areas::areas(pid)?;
     let (mut calls, has_own_vdso) = cleared(Some(&own), &program.areas, stub);
     if !has_own_vdso {
-        return Err(io::Error::other("its kernel has another vDSO than home's"));
+        return Err(io::Error::other(
+            "the vDSO differs between the remote node and the home node",
+        ));
     }
     let places = places.iter();
     let places = places.filter(|place| !matches!(place.kind, Kind::Vdso | Kind::Vvar));

@@ -126,7 +126,7 @@ impl Shape {
                 ranges::push(&mut lacking, (page.0, page.0 + PAGE));
             }
         }
-        let drop = |range| call("drop contents", abi::SYS_MADVISE, range, abi::MADV_DONTNEED);
+        let drop = |range| call("discard pages", abi::SYS_MADVISE, range, abi::MADV_DONTNEED);
         calls.extend(void.into_iter().map(drop));
         (calls, lacking)
     }

@@ -72,7 +72,7 @@ impl GuestBuilder {
         for (address, size, _) in needed {
             let end = address.saturating_add(u64::from(size));
             if ranges::within(&self.late, address, end).next().is_some() {
-                return Err(invalid("contents come late that are needed at once"));
+                return Err(invalid("pages needed to resume were deferred to post-copy"));
             }
         }
         let Some(late_watch) = self.late_watch.take().filter(|_| !self.late.is_empty()) else {
@@ -82,7 +82,7 @@ impl GuestBuilder {
         if room::left(self.pid()).is_ok_and(|room| room < ranges::total(&self.late)) {
             return Err(io::Error::new(
                 io::ErrorKind::OutOfMemory,
-                "not enough memory is left for it",
+                "not enough memory for the process",
             ));
         }
         let watch = Arc::clone(&late_watch);

@@ -232,7 +232,7 @@ impl Deputy {
         let bad = |what: &str| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("the deputy sent a {what} that cannot be"),
+                format!("the home process sent an invalid {what}"),
             )
         };
         let length = |answer: &AnswerHeader| match (answer.kind, answer.len as usize) {

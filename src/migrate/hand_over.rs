@@ -305,6 +305,6 @@ fn decision(what: u32) -> Request {
 }
 
 fn wrong(what: &str) -> io::Error {
-    let why = format!("the deputy's {what} is wrong");
+    let why = format!("invalid {what} from the home process");
     io::Error::new(io::ErrorKind::InvalidData, why)
 }

@@ -269,7 +269,9 @@ impl Outgoing {
     ) -> Result<(Meta, Vec<Range>), Refusal> {
         fault::point("source.meta")?;
         if let Some(path) = self.copier.outdated(&meta.program.areas) {
-            return Err(Refusal::passing(format!("{path} has changed meanwhile")));
+            return Err(Refusal::passing(format!(
+                "{path} changed during the migration"
+            )));
         }
         self.follow(&meta)?;
         let mut look = self.copier.look_stopped(&meta.program.areas)?;
@@ -299,7 +301,7 @@ impl Outgoing {
         write_frame(conn, &stage)?;
         fault::point("source.pages")?;
         let (Stage::Last(meta) | Stage::Early(meta)) = stage else {
-            return Err(Refusal::lasting("its last stage is none"));
+            return Err(Refusal::lasting("invalid final migration stage"));
         };
         let sent = self.copier.send_last(&meta.program.areas, &look, conn);
         self.sent.bytes += sent.map_err(|error| reason(conn, error))? + self.sent.late;

@@ -96,7 +96,7 @@ pub fn hand_over(
     for (deputy, spare) in deputies.iter_mut().zip(&spares) {
         deputy.switch(spare.opened)?;
     }
-    let mut why = Refusal::lasting("it ended there before the process ran");
+    let mut why = Refusal::lasting("the target node aborted before the process resumed");
     let mut heard = false;
     match await_word(conn, deputies[0]) {
         Ok(None) => {}
@@ -106,12 +106,14 @@ pub fn hand_over(
     }
     let (all, error) = all_handed_over(deputies, &spares)?;
     if let Some(error) = error {
-        why = Refusal::lasting(format!("its deputy cannot change its channel: {error}"));
+        why = Refusal::lasting(format!(
+            "the home process cannot switch its connection: {error}"
+        ));
     }
     if all {
         Ok((toll.figures(), heard))
     } else {
-        log::info!("the deputy came back: {why}");
+        log::info!("the deputy reverted to its previous channel: {why}");
         Err(why)
     }
 }
@@ -186,10 +188,10 @@ impl Rest {
         let (bytes, began) = (ranges::total(&self.ranges), Instant::now());
         match self.try_send(pid) {
             Ok(()) => log::info!(
-                "process {pid}: the last {bytes} bytes went in {} ms while it ran there",
+                "process {pid}: post-copy sent the last {bytes} bytes in {} ms",
                 began.elapsed().as_millis()
             ),
-            Err(why) => log::warn!("process {pid}: its memory did not all follow it: {why}"),
+            Err(why) => log::warn!("process {pid}: post-copy failed: {why}"),
         }
     }
 
@@ -229,7 +231,7 @@ fn prepare(
         Built::Ready { port, tokens } if tokens.len() == deputies.len() => (port, tokens),
         Built::Ready { .. } => {
             return Err(Refusal::lasting(
-                "the receiver wants other threads than there are",
+                "the target node expects a different number of threads",
             ));
         }
         Built::Failed(why) => return Err(Refusal::lasting(why)),
@@ -263,7 +265,7 @@ fn announce(conn: &mut TcpStream, switching: Switching) -> Result<(), Refusal> {
 
 /// A token travels as hexadecimal text.
 pub fn parse_token(text: &str) -> Result<Token, Refusal> {
-    let bad = || Refusal::lasting("the receiver sent a token that cannot be");
+    let bad = || Refusal::lasting("the target node sent an invalid token");
     let mut token = [0; TOKEN_LEN];
     if text.len() != 2 * TOKEN_LEN || !text.is_ascii() {
         return Err(bad());

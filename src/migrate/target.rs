@@ -64,7 +64,7 @@ pub fn take_deputies(
     if [switching.fds.len(), switching.spares.len()] != [threads.len(); 2] {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "the channels are not those of the threads",
+            "the channels do not match the threads",
         ));
     }
     let mut channels = reception.channels(&tokens)?;

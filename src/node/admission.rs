@@ -103,34 +103,36 @@ pub fn refusal(
     now: Instant,
 ) -> Option<String> {
     let own_rules = [
-        (rules.off, "mos is turned off there"),
-        (rules.block, "guests are blocked there"),
-        (rules.emptying, "it is sending its guests away"),
+        (rules.off, "mos is turned off on that node"),
+        (rules.block, "guests are blocked on that node"),
+        (rules.emptying, "that node is expelling its guests"),
     ];
     if let Some((_, why)) = own_rules.iter().find(|(holds, _)| *holds) {
         return Some((*why).to_string());
     }
     let (priority, can_take) = match origin {
         Origin::Own => return None,
-        Origin::Unknown => return Some("its home is in none of the clusters known there".into()),
+        Origin::Unknown => {
+            return Some("the home node is not in any cluster known to that node".into());
+        }
         Origin::Partner { priority, can_take } => (priority, can_take),
     };
     if rules.isolated {
-        return Some("it is disconnected from other clusters".into());
+        return Some("that node is disconnected from other clusters".into());
     }
     if !can_take {
-        return Some("it takes no guests from that cluster".into());
+        return Some("that node accepts no guests from the home cluster".into());
     }
     if here.priority().is_some_and(|highest| highest < priority) {
-        return Some("processes of higher priority are there".into());
+        return Some("that node is running processes of higher priority".into());
     }
     if recent.keeps_out(priority, rules.retain, now) {
-        return Some("processes of higher priority were there a short while ago".into());
+        return Some("that node recently ran processes of higher priority".into());
     }
     let max = rules.max_guests.map(|max| max as usize);
     match max {
         Some(max) if here.foreign_from(priority) >= max => Some(format!(
-            "it takes no more than {max} guests from other clusters"
+            "that node accepts no more than {max} guests from other clusters"
         )),
         _ => None,
     }
@@ -220,13 +222,13 @@ mod tests {
 
     #[test]
     fn strangers_get_nothing() {
-        assert!(why(&OPEN, Origin::Unknown, here(&[])).contains("none of the clusters"));
+        assert!(why(&OPEN, Origin::Unknown, here(&[])).contains("not in any cluster"));
         assert_eq!(to_leave(&OPEN, here(&[Origin::Own, Origin::Unknown])), [1]);
         let one_way = Origin::Partner {
             priority: 5,
             can_take: false,
         };
-        assert!(why(&OPEN, one_way, here(&[])).contains("takes no guests"));
+        assert!(why(&OPEN, one_way, here(&[])).contains("accepts no guests"));
         assert_eq!(to_leave(&OPEN, here(&[one_way])), [0]);
     }
 

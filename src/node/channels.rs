@@ -63,7 +63,7 @@ impl<C> Channels<C> {
         now: Instant,
     ) -> Result<Option<C>, String> {
         let token = parse_token(&name)
-            .ok_or_else(|| format!("\"{name}\" is no token of {TOKEN_LEN} bytes"))?;
+            .ok_or_else(|| format!("\"{name}\" is not a token of {TOKEN_LEN} bytes"))?;
         if let Some((channel, _)) = self.held.remove(&token) {
             return Ok(Some(channel));
         }
@@ -74,9 +74,7 @@ impl<C> Channels<C> {
             .count()
             >= MAX_EXPECTED
         {
-            return Err(format!(
-                "more than {MAX_EXPECTED} channels are expected at once"
-            ));
+            return Err(format!("more than {MAX_EXPECTED} pending channels"));
         }
         self.expected.insert(
             token,

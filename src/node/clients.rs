@@ -57,7 +57,7 @@ impl Server {
             .count();
         if !self.trusts(peer.uid) && same >= MAX_PER_USER {
             return Err(io::Error::other(format!(
-                "user {} has {same} already",
+                "user {} already has {same} connections",
                 peer.uid
             )));
         }
@@ -372,9 +372,9 @@ impl Server {
         let guest = info.from.is_some();
         if !self.trusts(uid) && (uid != info.uid || guest) {
             let what = if guest {
-                "only root can move guests"
+                "only root can migrate guests"
             } else {
-                "it is another user's"
+                "it belongs to another user"
             };
             self.send(
                 asker,
@@ -390,10 +390,10 @@ impl Server {
             )
         {
             let what = match to {
-                Target::Save(_) => "checkpoints of it are taken",
-                _ => "it is frozen",
+                Target::Save(_) => "checkpointed",
+                _ => "frozen",
             };
-            let what = format!("process {pid} is a guest: {what} at its home node only");
+            let what = format!("process {pid} is a guest: it can be {what} only on its home node");
             self.send(asker, &FromMosd::Error(what), None);
             return;
         }
@@ -425,8 +425,8 @@ impl Server {
             | Target::Freeze { .. }
             | Target::Continue
             | Target::Save(_) => Ok(to),
-            Target::Gather => Err("it is done to processes that are saved together".into()),
-            Target::Best => Err("there is no placement policy: name a node".into()),
+            Target::Gather => Err("this request is valid only as part of a tree checkpoint".into()),
+            Target::Best => Err("no placement policy is available: specify a node".into()),
             Target::Node(node) => {
                 let address = self
                     .config

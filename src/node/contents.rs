@@ -57,7 +57,7 @@ impl Server {
 fn contents_of(pid: i32, fd: i32) -> io::Result<Shelved> {
     let contents = File::open(format!("/proc/{pid}/fd/{fd}"))?;
     if !backing::is_final(&contents) {
-        return Err(io::Error::other("it can still be changed"));
+        return Err(io::Error::other("the file is not sealed"));
     }
     Ok(Shelved {
         bytes: contents.metadata()?.len(),

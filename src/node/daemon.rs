@@ -51,7 +51,7 @@ pub fn lock(paths: &Paths) -> Result<Lock, String> {
         .recursive(true)
         .mode(0o755)
         .create(&var)
-        .map_err(|error| cannot(&format!("make the directory {}", var.display()), error))?;
+        .map_err(|error| cannot(&format!("create the directory {}", var.display()), error))?;
     let path = paths.lock();
     let mut file = OpenOptions::new()
         .read(true)
@@ -65,7 +65,7 @@ pub fn lock(paths: &Paths) -> Result<Lock, String> {
     }
     if !unix::try_lock(&file).map_err(|error| cannot(&format!("lock {}", path.display()), error))? {
         return Err(format!(
-            "mosd runs already here (pid {}, {} is locked)",
+            "mosd is already running (pid {}, {} is locked)",
             holder(&mut file),
             path.display()
         ));
@@ -97,9 +97,9 @@ fn await_end_if_killed(pid: i32) {
 fn hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
-            " (run as root, or give a directory of your own with --root)"
+            " (run as root, or specify a directory that you own with --root)"
         }
-        io::ErrorKind::StorageFull => " (make room on that file system)",
+        io::ErrorKind::StorageFull => " (free some space on that file system)",
         _ => "",
     }
 }
@@ -113,7 +113,7 @@ pub fn control_socket(paths: &Paths) -> Result<UnixListener, String> {
     let path = paths.socket();
     let cannot = |error: io::Error| {
         format!(
-            "cannot make the socket {}: {error}{}",
+            "cannot create the socket {}: {error}{}",
             path.display(),
             hint(&error)
         )
@@ -152,8 +152,9 @@ pub fn background(paths: &Paths) -> Result<Side, String> {
         .create(true)
         .open(&path)
         .map_err(|error| format!("cannot write {}: {error}{}", path.display(), hint(&error)))?;
-    let (mut reader, writer) = io::pipe().map_err(|error| format!("no pipe: {error}"))?;
-    match unix::fork().map_err(|error| format!("cannot go to the background: {error}"))? {
+    let (mut reader, writer) =
+        io::pipe().map_err(|error| format!("cannot create a pipe: {error}"))?;
+    match unix::fork().map_err(|error| format!("cannot run in the background: {error}"))? {
         Fork::Parent { .. } => {
             drop(writer);
             let mut text = String::new();
@@ -161,7 +162,7 @@ pub fn background(paths: &Paths) -> Result<Side, String> {
             Ok(Side::Starter(match text.strip_suffix('\n') {
                 Some("") => None,
                 Some(error) => Some(error.to_string()),
-                None => Some("mosd ended while it started; its log may say why".into()),
+                None => Some("mosd exited during startup; see its log".into()),
             }))
         }
         Fork::Child => {

@@ -119,7 +119,7 @@ impl Server {
         let abroad = !matches!(self.config.member(from), Some(Member::Own));
         if abroad && (reached(policy.home) || reached(policy.cluster)) {
             let (id, to) = (self.questions.unasked(), automatic(&policy));
-            log::info!("process {pid} comes home from {from} and is frozen");
+            log::info!("migrating process {pid} home from {from} to freeze it");
             self.send(
                 warden,
                 &FromMosd::Move {

@@ -167,7 +167,7 @@ impl Hall {
                     told: false,
                 });
                 if let Err(error) = self.waker.wake() {
-                    log::warn!("who waits for a file is not told of: {error}");
+                    log::warn!("cannot wake the event loop for a file request: {error}");
                 }
             }
         }

@@ -168,7 +168,7 @@ fn begin(magic: &[u8], secret: &[u8], known: bool) -> io::Result<Phase> {
     if magic != NODE_MAGIC {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "it speaks something else than mos",
+            "the peer does not use the mos protocol",
         ));
     }
     if !known {

@@ -50,7 +50,7 @@ impl Modes {
             .map_err(|error| error.to_string())
             .and_then(|text| save(file, &text, 0o644).map_err(|error| error.to_string()));
         if let Err(error) = written {
-            log::warn!("the modes are not kept: {error}");
+            log::warn!("cannot save the node's modes: {error}");
         }
     }
 

@@ -26,7 +26,7 @@ pub fn read_config(paths: &Paths, instead: &Overrides, await_map: bool) -> Resul
 impl Server {
     pub(super) fn admin(&mut self, token: usize, uid: u32, order: Admin) {
         if !self.trusts(uid) {
-            let what = "only the super-user of this node can do that";
+            let what = "permission denied: only the super-user of this node can do that";
             self.send(token, &FromMosd::Error(what.into()), None);
             return;
         }
@@ -108,9 +108,9 @@ impl Server {
         }
         let before = self.policy.complaint.clone();
         match self.reread(instead) {
-            Ok(()) => log::info!("the configuration was read anew"),
+            Ok(()) => log::info!("configuration reloaded"),
             Err(why) if before.as_ref() != Some(&why) => {
-                log::warn!("the configuration stays as it was: {why}");
+                log::warn!("keeping the previous configuration: {why}");
             }
             Err(_) => {}
         }
@@ -151,7 +151,7 @@ impl Server {
         let ours = ours.is_some_and(|node| self.config.member(node) == Some(Member::Own));
         if !self.trusts(uid) || !(ours || self.awaits_map()) {
             return Err(format!(
-                "{from} is not of this node's cluster, and this node has a map already"
+                "{from} is not in this node's cluster, and this node already has a map"
             ));
         }
         let paths = self.config.paths.clone();
@@ -172,7 +172,7 @@ impl Server {
     fn adopt(&mut self, config: Config) -> Result<(), String> {
         let moved = config.address != self.config.address || config.ports != self.config.ports;
         if moved && self.is_in_use() {
-            return Err("this node's address or ports cannot change while it has guests, or programs run under mosrun".into());
+            return Err("cannot change this node's address or ports while it has guests or programs running under mosrun".into());
         }
         self.listen_as(&config)?;
         if config.freeze != self.config.freeze {

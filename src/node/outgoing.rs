@@ -123,7 +123,9 @@ pub fn reason(node: Ipv4Addr, port: u16, error: &io::Error) -> Unreached {
         ),
         (None, io::ErrorKind::ConnectionRefused) => (
             Why::NoDaemon,
-            format!("no response: nothing listens on TCP port {port} there (does mosd run?)"),
+            format!(
+                "no response: nothing is listening on TCP port {port} (is mosd running on that node?)"
+            ),
         ),
         (
             None,
@@ -132,7 +134,7 @@ pub fn reason(node: Ipv4Addr, port: u16, error: &io::Error) -> Unreached {
             | io::ErrorKind::NetworkUnreachable,
         ) => (
             Why::Silent,
-            format!("no response: it is down, or a fire-wall blocks TCP port {port}"),
+            format!("no response: the node is down, or a firewall blocks TCP port {port}"),
         ),
         (None, _) => (Why::Other, format!("no response: {error}")),
     };

@@ -117,7 +117,7 @@ impl Server {
     pub(super) fn give_channel(&mut self, owner: usize, token: String, stream: TcpStream) {
         match blocking(stream) {
             Ok(fd) => self.send(owner, &FromMosd::Channel { token }, Some(fd)),
-            Err(error) => log::warn!("a channel is lost: {error}"),
+            Err(error) => log::warn!("channel lost: {error}"),
         }
     }
 
@@ -166,7 +166,7 @@ impl Server {
             | Opening::Evacuated { tree, .. }
             | Opening::Follow { tree, .. } => {
                 if let Opening::Return { pid, .. } | Opening::Evacuated { pid, .. } = opening {
-                    self.journal(&format!("process {pid} comes home from {from}"));
+                    self.journal(&format!("process {pid} returns home from {from}"));
                 }
                 match self.warden_for(*tree, opener) {
                     Some(warden) => blocking(stream).map(|fd| {
@@ -188,7 +188,7 @@ impl Server {
             }
         };
         if let Err(error) = handed {
-            log::warn!("connection from {from} could not be handed on: {error}");
+            log::warn!("cannot hand over the connection from {from}: {error}");
         }
     }
 
@@ -197,7 +197,7 @@ impl Server {
         let Opener { uid, by } = opener;
         if by != Release::This {
             return Err(format!(
-                "it was started by an earlier version of mos ({}, here is {VERSION}): it can be at home and at nodes of its version",
+                "it was started by an earlier version of mos (protocol {}, the target node has {VERSION}) and can run only at home or on nodes of that version",
                 by.version()
             ));
         }
@@ -208,7 +208,7 @@ impl Server {
             ));
         }
         if self.origin(offer.home) == Origin::Unknown {
-            return Err(format!("its home {} is not in map", offer.home));
+            return Err(format!("its home node {} is not in map", offer.home));
         }
         match self.refusal(offer.home) {
             // It only gets a host here.

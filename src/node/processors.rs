@@ -71,7 +71,7 @@ fn own(config: &Config) -> Cpu {
     let here = Cpu::here();
     here.without(&config.hidden).unwrap_or_else(|| {
         log::warn!(
-            "{}: a word there is no feature of processors that programs depend on; nothing is hidden",
+            "{}: unknown CPU feature name; no features are hidden",
             config.paths.hidden().display()
         );
         here

@@ -61,12 +61,12 @@ impl Listing {
 /// Why an order for a process is refused that nobody says is his.
 pub fn not_found(pid: i32, all_answered: bool) -> String {
     if tracked::ends(pid) {
-        format!("there is no process {pid} any more")
+        format!("process {pid} no longer exists")
     } else if all_answered {
-        format!("{pid} is no process that was started by mosrun here")
+        format!("process {pid} was not started by mosrun on this node")
     } else {
         let seconds = ORDER_WAIT.as_secs();
-        format!("{pid}: not every mos-warden has answered within {seconds} seconds; try again")
+        format!("{pid}: a mos-warden did not respond within {seconds} seconds; try again")
     }
 }
 
@@ -83,7 +83,7 @@ impl Relayed {
     pub fn unheard(&self) -> Outcome {
         match tracked::ends(self.pid) {
             true => Outcome::Gone,
-            false => Outcome::Stayed(Refusal::passing("its warden or host was killed")),
+            false => Outcome::Stayed(Refusal::passing("its mos-warden or mos-host was killed")),
         }
     }
 }

@@ -32,11 +32,11 @@ impl Server {
         // Wardens and hosts try again and again.
         if self.unlike.insert(client.peer.pid) {
             log::warn!(
-                "process {} is not served: {why}; what runs under it goes on",
+                "rejected process {}: {why}; its programs keep running",
                 client.peer.pid
             );
         }
-        let what = format!("{why}: start mosd again after an upgrade");
+        let what = format!("{why}: restart mosd after an upgrade");
         self.send(token, &FromMosd::Error(what), None);
         Err(io::Error::other(why))
     }

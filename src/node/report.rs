@@ -25,7 +25,7 @@ impl Server {
             self.policy.askers.push(asker);
             self.policy.hurry();
         } else if let Inquirer::Tool(token) = asker {
-            let what = "too many ask at the same time: try again";
+            let what = "too many concurrent requests; try again";
             self.send(token, &FromMosd::Error(what.into()), None);
         }
     }

@@ -150,15 +150,11 @@ impl Server {
         for one in abilities::all() {
             if one.state != Presence::Here {
                 let (name, found) = (one.name, &one.found);
-                log::info!(
-                    "{name}: {found}: {} (to be had by {})",
-                    one.without,
-                    one.how
-                );
+                log::info!("{name}: {found}: {} (remedy: {})", one.without, one.how);
             }
         }
         log::info!(
-            "node {} listens on TCP {}, UDP {}",
+            "node {} listening on TCP {}, UDP {}",
             self.config.address,
             self.config.ports.tcp,
             self.config.ports.udp
@@ -368,7 +364,7 @@ fn cannot_listen_udp(config: &Config, error: &io::Error) -> String {
 
 fn cannot_listen(what: &str, address: SocketAddr, config: &Config, error: &io::Error) -> String {
     let advice = match error.kind() {
-        io::ErrorKind::AddrInUse => " (does another program use it?)".to_string(),
+        io::ErrorKind::AddrInUse => " (is another program using it?)".to_string(),
         io::ErrorKind::PermissionDenied => {
             format!(
                 " (ports below 1024 need root; others can be set in {})",
@@ -376,7 +372,7 @@ fn cannot_listen(what: &str, address: SocketAddr, config: &Config, error: &io::E
             )
         }
         io::ErrorKind::AddrNotAvailable => format!(
-            " (it is no address of this machine: see {})",
+            " (not an address of this machine: see {})",
             config.paths.mosip().display()
         ),
         _ => String::new(),

@@ -153,11 +153,11 @@ impl Server {
         match self.config.member(node) {
             Some(Member::Own) => None,
             Some(Member::Partner(partner)) if self.policy.modes.isolated => Some(format!(
-                "this node is disconnected from {} (mosctl rejoin connects it)",
+                "this node is disconnected from {} (mosctl rejoin reconnects it)",
                 partner.name
             )),
             Some(Member::Partner(partner)) if !partner.can_go => Some(format!(
-                "processes of this cluster do not go to {}",
+                "processes of this cluster are not allowed to migrate to {}",
                 partner.name
             )),
             Some(Member::Partner(_)) => None,

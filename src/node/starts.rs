@@ -200,7 +200,7 @@ impl Server {
         let programs = waiting.filter(|start| wanted && start.is_mosrun());
         let info = |start: &Start| {
             let peer = self.clients.get(&start.asker)?.peer;
-            let lacks = || format!("no node has {} MB to spare", start.memory);
+            let lacks = || format!("no node has {} MB of free memory", start.memory);
             Some(ProcInfo {
                 pid: peer.pid,
                 uid: peer.uid,

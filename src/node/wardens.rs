@@ -21,7 +21,7 @@ impl Server {
             Some((_, owner)) if owner != uid && uid != 0 => {
                 self.send(
                     token,
-                    &FromMosd::Error(format!("tree {tree:x} is another user's")),
+                    &FromMosd::Error(format!("tree {tree:x} belongs to another user")),
                     None,
                 );
             }

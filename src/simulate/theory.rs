@@ -1,4 +1,4 @@
-//! What mathematics says of randomized gossip; `docs/GOSSIP.md` derives it. Times are in units of the gossip.
+//! What mathematics says of randomized gossip; `docs/internals/gossip.md` derives it. Times are in units of the gossip.
 
 /// A cluster that gossips.
 #[derive(Clone, Copy, Debug)]

@@ -59,7 +59,7 @@ pub const STANDARD: [(&str, &str); 12] = [
     ("offices", "100 nodes, programs started everywhere"),
     (
         "unequal",
-        "40 nodes of speeds from 0.5 to 2, with 2 to 8 processors",
+        "40 nodes with speeds from 0.5 to 2 and 2 to 8 CPUs",
     ),
     ("bursts", "64 nodes, and bursts of programs on any of them"),
     (
@@ -68,9 +68,9 @@ pub const STANDARD: [(&str, &str); 12] = [
     ),
     (
         "calls",
-        "32 nodes, and a third of the programs with many calls",
+        "32 nodes; a third of the programs make many syscalls",
     ),
-    ("outages", "50 nodes of which 40 fail and come back"),
+    ("outages", "50 nodes, of which 40 fail and recover"),
     (
         "daemons",
         "20 nodes whose daemons are restarted, one every ten seconds",
@@ -316,7 +316,9 @@ pub fn parse(name: &str, text: &str) -> Result<Workload, String> {
     }
     let nodes = workload.nodes.len();
     if nodes == 0 || nodes > 10_000 {
-        return Err(format!("{nodes} nodes: from 1 to 10000 can be simulated"));
+        return Err(format!(
+            "cannot simulate {nodes} nodes: the range is 1 to 10000"
+        ));
     }
     if let Some(job) = workload.jobs.iter().find(|job| job.home >= nodes) {
         return Err(format!("there is no node {}", job.home + 1));
@@ -333,7 +335,7 @@ fn parse_line(workload: &mut Workload, line: &str) -> Result<(), String> {
     let numbers: Vec<f64> = words
         .map(|word| match word.parse::<f64>() {
             Ok(number) if number.is_finite() && number >= 0.0 => Ok(number),
-            _ => Err(format!("\"{word}\" is no number")),
+            _ => Err(format!("\"{word}\" is not a number")),
         })
         .collect::<Result<_, _>>()?;
     match (kind, &numbers[..]) {

@@ -66,33 +66,39 @@ pub fn all() -> Vec<Ability> {
         notifications(),
         tracing(),
         has(
-            "waking the other side of a notification on its CPU",
+            "synchronous seccomp wake-up (SYNC_WAKE_UP)",
             is_at_least(6, 6),
             Presence::Lacking,
-            ["calls from away are slower", "Linux 6.6"],
+            [
+                "forwarded syscalls are slower",
+                "upgrade to Linux 6.6 or later",
+            ],
         ),
         has(
-            "finding changed pages (PAGEMAP_SCAN)",
+            "dirty page tracking (PAGEMAP_SCAN)",
             pagemap::finds_changes(),
             Presence::Lacking,
-            ["a process stands still during its whole move", "Linux 6.7"],
+            [
+                "a process is paused for its whole migration",
+                "upgrade to Linux 6.7 or later",
+            ],
         ),
         has(
             "/dev/userfaultfd",
             Device::open().is_some(),
             Presence::Lacking,
             [
-                "guests here have all of their memory and files sent before they run",
-                "Linux 6.7 and a mosd of root's, or leave to open the device",
+                "guests resume only after all their memory and mapped files have arrived",
+                "on Linux 6.7 or later, run mosd as root or give it permission to open /dev/userfaultfd",
             ],
         ),
         has(
-            "writing closed pages of others",
+            "writing protected pages (/proc/PID/mem)",
             mem::yields_to_force(),
             Presence::Lacking,
             [
-                "processes with memory that they have closed move more slowly, and guests ask their host for their CPU clocks",
-                "the kernel's parameter proc_mem.force_override=always",
+                "processes with protected memory migrate more slowly, and guests read CPU clocks more slowly",
+                "boot with proc_mem.force_override=always",
             ],
         ),
         has(
@@ -100,8 +106,8 @@ pub fn all() -> Vec<Ability> {
             has_user_namespaces(),
             Presence::Lacking,
             [
-                "guests of a mosd that is not root's are held by their filter alone",
-                "sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone, kernel.apparmor_restrict_unprivileged_userns",
+                "unless mosd runs as root, guests are confined by seccomp only",
+                "enable them with sysctl (user.max_user_namespaces, kernel.unprivileged_userns_clone, kernel.apparmor_restrict_unprivileged_userns)",
             ],
         ),
         has(
@@ -110,7 +116,7 @@ pub fn all() -> Vec<Ability> {
             Presence::Lacking,
             [
                 "processes that might share memory or descriptors stay at home",
-                "a kernel with CONFIG_KCMP",
+                "use a kernel built with CONFIG_KCMP",
             ],
         ),
         clock(),
@@ -121,10 +127,13 @@ pub fn all() -> Vec<Ability> {
 
 fn notifications() -> Ability {
     let mut ability = has(
-        "system calls that are notified (WAIT_KILLABLE_RECV)",
+        "seccomp notifications (WAIT_KILLABLE_RECV)",
         seccomp::can_wait_killable(),
         Presence::Needed,
-        ["mosrun refuses", "Linux 5.19"],
+        [
+            "mosrun cannot start programs",
+            "upgrade to Linux 5.19 or later",
+        ],
     );
     ability.found = release();
     ability
@@ -140,12 +149,12 @@ fn tracing() -> Ability {
     };
     let (without, how) = match scope {
         0..=2 => (
-            "where mosd is not root's, new processes start more slowly (1), or users' programs stay at home (2)",
-            "a mosd of root's, or sysctl kernel.yama.ptrace_scope=0",
+            "unless mosd runs as root, new processes start more slowly (scope 1) or users' programs cannot migrate (scope 2)",
+            "run mosd as root, or run sysctl kernel.yama.ptrace_scope=0",
         ),
         _ => (
-            "programs run, but stay at home",
-            "kernel.yama.ptrace_scope below 3 in /etc/sysctl.d, and a restart",
+            "programs run but cannot migrate",
+            "set kernel.yama.ptrace_scope below 3 in /etc/sysctl.d and reboot",
         ),
     };
     Ability {
@@ -162,27 +171,27 @@ fn clock() -> Ability {
     let found = found.unwrap_or_else(|| "unknown".to_owned());
     let slow = ["hpet", "acpi_pm", "jiffies", "refined-jiffies"].contains(&found.as_str());
     Ability {
-        name: "a clock that programs read themselves",
+        name: "fast clock source (vDSO)",
         state: if slow {
             Presence::Lacking
         } else {
             Presence::Here
         },
         found,
-        without: "each look at the clock takes a microsecond, here and for guests",
-        how: "the clock source tsc (or the one of the hypervisor)",
+        without: "reading the clock takes a microsecond, for local processes and guests",
+        how: "select the tsc clock source, or the hypervisor's",
     }
 }
 
 fn groups() -> Ability {
     let grouped = value("/proc/sys/kernel/sched_autogroup_enabled").is_some_and(|set| set == "1");
     has(
-        "processors shared by processes, not by sessions",
+        "scheduler autogrouping disabled",
         !grouped,
         Presence::Lacking,
         [
-            "a daemon may answer late while a session keeps all processors busy",
-            "sysctl kernel.sched_autogroup_enabled=0",
+            "mosd may respond slowly while one session keeps all CPUs busy",
+            "run sysctl kernel.sched_autogroup_enabled=0",
         ],
     )
 }
@@ -198,7 +207,7 @@ fn descriptors() -> Ability {
         },
         found: hard.to_string(),
         without: "mosd serves fewer processes at a time",
-        how: "nofile in /etc/security/limits.conf, or LimitNOFILE= of the service",
+        how: "raise nofile in /etc/security/limits.conf, or LimitNOFILE= in the service unit",
     }
 }
 

@@ -265,7 +265,7 @@ fn peek(fd: RawFd, room: &mut [u8]) -> io::Result<(usize, bool)> {
     let len = unsafe { libc::recvmsg(fd, &raw mut message, libc::MSG_PEEK | libc::MSG_DONTWAIT) };
     match check(len as i64) {
         Ok(_) if message.msg_flags & libc::MSG_CTRUNC != 0 => Err(io::Error::other(
-            "a message with descriptors is on its way to it",
+            "it has a queued message that carries file descriptors",
         )),
         Ok(len) => Ok((len as usize, true)),
         // Nothing is there, or it is not connected.

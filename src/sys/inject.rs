@@ -62,7 +62,7 @@ impl Injector {
         if mem::read_exact(task.pid(), gadget, &mut there).is_err() || there != SYSCALL {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the code by which calls are made in it was changed",
+                "the code that mos injected into the process was modified",
             ));
         }
         let saved = task.regs()?;

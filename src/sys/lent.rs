@@ -46,7 +46,7 @@ pub fn untraceable() -> Option<String> {
     let why = match ptrace_scope() {
         0 | DECLARED => return None,
         2 if may_trace() || is_held() => return None,
-        2 => "kernel.yama.ptrace_scope is 2, and mosd is not root's: see \"mos check\"",
+        2 => "kernel.yama.ptrace_scope is 2 and mosd is not running as root: see \"mos check\"",
         _ => "kernel.yama.ptrace_scope is 3: see \"mos check\"",
     };
     Some(why.to_owned())

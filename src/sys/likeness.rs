@@ -52,7 +52,9 @@ pub fn take_on(pid: i32, uid: u32) -> io::Result<Environment> {
     // Of a program that lends its user or group to who runs it nothing is passed on.
     let is_one = |ids: &[u32], id| ids.len() == 4 && ids.iter().all(|one| *one == id);
     if !is_one(&uids, uid) || !is_one(&gids, gids.first().copied().unwrap_or(0)) {
-        return Err(unlike("it has several users or groups"));
+        return Err(unlike(
+            "its real, effective and saved user or group IDs differ",
+        ));
     }
     confined_alike(pid, numbers("Seccomp_filters:"))?;
     let environment = environment(&fs::read(format!("/proc/{pid}/environ"))?);
@@ -76,7 +78,7 @@ pub fn take_on(pid: i32, uid: u32) -> io::Result<Environment> {
             become_user()?;
         }
     } else if uid != effective_uid() {
-        return Err(unlike("it is another user's"));
+        return Err(unlike("it belongs to another user"));
     }
     if numbers("NoNewPrivs:") == [1] {
         set_no_new_privs()?;
@@ -99,10 +101,10 @@ fn confined_alike(pid: i32, filters: Vec<u32>) -> io::Result<()> {
     let users = |of: &str| fs::read_link(format!("/proc/{of}/ns/user"));
     let other = pid.to_string();
     if filters.first() > own.as_ref() || label(&other) != label("self") {
-        return Err(unlike("it is confined"));
+        return Err(unlike("it is confined by seccomp or a security module"));
     }
     if users(&other)? != users("self")? {
-        return Err(unlike("it has users of its own"));
+        return Err(unlike("it is in another user namespace"));
     }
     Ok(())
 }

@@ -45,7 +45,11 @@ pub fn set_own(resource: u32, (soft, hard): (u64, u64)) -> io::Result<()> {
 /// (it asks for `CAP_SYS_RESOURCE`); the file is open to all.
 pub fn of(pid: i32, resource: u32) -> io::Result<(u64, u64)> {
     let text = fs::read_to_string(format!("/proc/{pid}/limits"))?;
-    let silent = || io::Error::other(format!("/proc/{pid}/limits does not tell limit {resource}"));
+    let silent = || {
+        io::Error::other(format!(
+            "/proc/{pid}/limits has no entry for limit {resource}"
+        ))
+    };
     parse(&text, resource).ok_or_else(silent)
 }
 

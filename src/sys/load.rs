@@ -56,7 +56,7 @@ fn of_meminfo(name: &str) -> io::Result<u64> {
     let text = fs::read_to_string("/proc/meminfo")?;
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let kibibytes = line.and_then(|line| line.split_ascii_whitespace().next()?.parse::<u64>().ok());
-    let silent = || io::Error::other(format!("/proc/meminfo does not say {name}"));
+    let silent = || io::Error::other(format!("/proc/meminfo has no {name}"));
     Ok(kibibytes.ok_or_else(silent)? * 1024)
 }
 

@@ -151,8 +151,7 @@ impl Pagemap {
         });
         let (mut written, mut present) = (Vec::new(), Vec::new());
         for look in looks {
-            let Some(found) = look.map_err(|_| io::Error::other("a look at memory failed"))??
-            else {
+            let Some(found) = look.map_err(|_| io::Error::other("page table scan failed"))?? else {
                 return Ok(None);
             };
             for (all, found) in [(&mut written, found.0), (&mut present, found.1)] {

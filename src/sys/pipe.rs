@@ -75,7 +75,7 @@ pub fn contents(pipe: &File) -> io::Result<Vec<u8>> {
     let copied =
         check(unsafe { libc::tee(source, target, bytes.len(), libc::SPLICE_F_NONBLOCK) } as i64)?;
     if copied as usize != bytes.len() {
-        return Err(io::Error::other("a pipe holds more than can be copied"));
+        return Err(io::Error::other("a pipe holds too much data to copy"));
     }
     from.read_exact(&mut bytes)?;
     Ok(bytes)

@@ -103,7 +103,7 @@ pub struct ProcStatus {
 pub(super) fn bad(what: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("/proc/PID/{what} cannot be understood"),
+        format!("cannot parse /proc/PID/{what}"),
     )
 }
 

@@ -128,7 +128,7 @@ pub fn written(master: &File) -> io::Result<Vec<u8>> {
     let terminal = open(&terminal_of(master)?)?;
     if waiting(master)? >= READY && !is_ready(&terminal, Interest::Write, Duration::ZERO)? {
         return Err(io::Error::other(
-            "a terminal is full of what nobody has read",
+            "a terminal's buffer is full of unread data",
         ));
     }
     while let there @ 1.. = waiting(master)? {

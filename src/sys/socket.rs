@@ -384,7 +384,10 @@ impl AbstractListener {
     /// `TimedOut` when nobody connects within `timeout`.
     pub fn accept(&self, timeout: Duration) -> io::Result<OwnedFd> {
         if !wait_readable(&self.0, timeout)? {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "nobody connected"));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out waiting for a connection",
+            ));
         }
         Ok(self.0.accept()?.0.into())
     }

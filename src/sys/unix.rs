@@ -320,7 +320,7 @@ pub fn fork() -> io::Result<Fork> {
     if std::fs::read_dir("/proc/self/task").is_ok_and(|tasks| tasks.count() > 1) {
         return Err(io::Error::new(
             io::ErrorKind::Unsupported,
-            "a process with threads cannot fork",
+            "cannot fork a multithreaded process",
         ));
     }
     // SAFETY: there is one thread, so the child is a whole copy and may do anything.

@@ -73,8 +73,8 @@ pub(super) fn by_arguments(
     }
 }
 
-const CPU_TIMER: Class = Class::GoHome("timer of CPU time");
-const HELD: Class = Class::GoHome("uses the descriptor of memory that it has mapped");
+const CPU_TIMER: Class = Class::GoHome("CPU-time timer");
+const HELD: Class = Class::GoHome("uses the descriptor of mapped shared memory");
 
 /// It counts on the processors that it sees.
 fn real_time(policy: u32) -> Option<Class> {
@@ -92,7 +92,7 @@ fn mmap(args: &[u64; 6], home: &Home) -> Option<Class> {
     } else if flags & MAP_LOCKED != 0 {
         Some(Class::GoHome("locked memory"))
     } else if flags & MAP_GROWSDOWN != 0 {
-        Some(Class::GoHome("a mapping that grows"))
+        Some(Class::GoHome("MAP_GROWSDOWN mapping"))
     } else if flags & MAP_ANONYMOUS != 0 {
         Some(Class::Host(HostCall::MapOwn))
     } else {
@@ -105,7 +105,8 @@ fn opens(path: u64, mem: &dyn GuestMemory, home: &Home) -> Option<Class> {
     const LONGEST: usize = 64;
     let bytes = mem.read_cstr(path, LONGEST).ok()?;
     let path = std::str::from_utf8(bytes.strip_suffix(&[0])?).ok()?;
-    own_files::is_for_home(path, home.pid).then_some(Class::GoHome("reads of its own memory"))
+    own_files::is_for_home(path, home.pid)
+        .then_some(Class::GoHome("inspects its own memory through /proc"))
 }
 
 /// Of a clock of CPU time: the pid it is of, 0 for the caller.
@@ -126,9 +127,7 @@ fn own_limit(resource: u64, new: u64, mem: &dyn GuestMemory, home: &Home) -> Cla
     let is_low = |soft| home.channels.iter().any(|channel| channel as u64 >= soft);
     match resource as u32 {
         RLIMIT_DATA | RLIMIT_AS => Class::Host(HostCall::Limit),
-        RLIMIT_NOFILE if u64_at(mem, new).is_ok_and(is_low) => {
-            Class::GoHome("a low limit of descriptors")
-        }
+        RLIMIT_NOFILE if u64_at(mem, new).is_ok_and(is_low) => Class::GoHome("low RLIMIT_NOFILE"),
         _ => Class::Forward,
     }
 }

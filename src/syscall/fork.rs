@@ -143,7 +143,7 @@ pub(super) fn obstacle(nr: u64, args: &[u64; 6], mem: &dyn GuestMemory) -> Optio
     };
     if fork.flags & CLONE_THREAD != 0 {
         let usual = fork.flags & THREAD == THREAD && fork.flags & !MAY_THREAD == 0 && !fork.unusual;
-        (!usual).then_some(Class::GoHome("unusual thread"))
+        (!usual).then_some(Class::GoHome("unusual thread creation flags"))
     } else if fork.flags & CLONE_VM != 0 && fork.flags & CLONE_VFORK == 0 {
         Some(Class::GoHome("memory shared with a child"))
     } else if fork.unusual || fork.flags & !KNOWN != 0 {

@@ -109,7 +109,7 @@ pub fn drops_contents(advice: u64) -> bool {
 pub fn plan(nr: u64, args: [u64; 6], mem: &dyn GuestMemory, home: &Home) -> Plan {
     let Some(row) = table::find(nr) else {
         return match table::may_be_new(nr) {
-            true => Plan::GoHome("a system call that is newer than this version of mos"),
+            true => Plan::GoHome("a syscall unknown to this version of mos"),
             false => Plan::Errno(errno::ENOSYS as i32),
         };
     };

@@ -384,7 +384,7 @@ impl<'a> Pack<'a> {
     /// Lays all out and makes the request.
     pub fn finish(mut self) -> Plan {
         if self.held.get() {
-            return Plan::GoHome("uses the descriptor of memory that it has mapped");
+            return Plan::GoHome("uses the descriptor of mapped shared memory");
         }
         let mut writable = 0..0;
         self.fence_stream(&mut writable);

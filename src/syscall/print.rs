@@ -38,7 +38,7 @@ fn notes(row: &Row) -> String {
     let mut parts = Vec::new();
     match row.class {
         Class::GoHome(why) => parts.push(why),
-        Class::Refuse(_) => parts.push("no kernel of today has it"),
+        Class::Refuse(_) => parts.push("not implemented by current kernels"),
         _ => (),
     }
     if !row.notes.is_empty() {
@@ -46,8 +46,8 @@ fn notes(row: &Row) -> String {
     }
     match row.restart {
         Some(Restart::Begins) => parts.push("restarts"),
-        Some(Restart::NoHandler) => parts.push("interrupted by any handler"),
-        Some(Restart::Continues) => parts.push("goes on with the time left"),
+        Some(Restart::NoHandler) => parts.push("interrupted by any signal handler"),
+        Some(Restart::Continues) => parts.push("resumes with the remaining time"),
         Some(Restart::Never) => parts.push("never restarts"),
         None => (),
     }

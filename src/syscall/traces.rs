@@ -75,7 +75,7 @@ pub fn told(call: u64, args: &[u64; 6]) -> String {
         }
         _ => String::new(),
     };
-    format!("others may have seen its call \"{name}\"{descriptor}")
+    format!("other processes may have seen the effect of its syscall \"{name}\"{descriptor}")
 }
 
 #[cfg(test)]

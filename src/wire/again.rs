@@ -57,7 +57,7 @@ pub fn next_number(number: i32) -> io::Result<()> {
     match with_mosd(|mut client| client.ask(&ToMosd::Number { next: number }))? {
         FromMosd::Result(Outcome::Done) => Ok(()),
         _ => Err(io::Error::other(
-            "processes get their numbers back only where mosd is root's",
+            "restoring pids requires mosd to run as root",
         )),
     }
 }

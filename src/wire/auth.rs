@@ -48,10 +48,10 @@ pub enum AuthError {
 impl fmt::Display for AuthError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            AuthError::NotMos => write!(f, "what answers on its mos port is not mos"),
+            AuthError::NotMos => write!(f, "the service on its mos port is not mos"),
             AuthError::Version { ours, theirs } => write!(
                 f,
-                "it speaks version {theirs} of the node protocol, this node version {ours}: install the same version of mos on both"
+                "it uses version {theirs} of the node protocol and this node uses version {ours}: install the same version of mos on both"
             ),
             AuthError::Secret => {
                 write!(

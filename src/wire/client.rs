@@ -55,14 +55,14 @@ impl Client {
         let stream = connect_unix(&path).map_err(|error| {
             let what = match error.kind() {
                 io::ErrorKind::NotFound => {
-                    format!("mos does not run on this node (there is no {}): start it with \"mosd\"", path.display())
+                    format!("mos is not running on this node ({} does not exist): start it with \"mosd\"", path.display())
                 }
                 io::ErrorKind::ConnectionRefused => format!(
-                    "mos does not run on this node any more ({} was left by a mosd that has ended): start it again with \"mosd\"",
+                    "mos is not running on this node (stale socket {}): start it again with \"mosd\"",
                     path.display()
                 ),
                 io::ErrorKind::PermissionDenied => format!(
-                    "cannot reach mosd at {}: {error}: its directories must be open to all users (chmod 755)",
+                    "cannot reach mosd at {}: {error}: its directories must be accessible to all users (chmod 755)",
                     path.display()
                 ),
                 _ => format!("cannot reach mosd at {}: {error}", path.display()),
@@ -93,7 +93,7 @@ impl Client {
             FromMosd::Welcome { address, port, cpu } => Ok(Welcome { address, port, cpu }),
             _ => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "mosd gave no welcome",
+                "invalid handshake from mosd",
             )),
         }
     }
@@ -353,7 +353,7 @@ impl Client {
         if frame.with_fd && fd.is_none() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "a descriptor from mosd was lost: too many open files?",
+                "cannot receive a descriptor from mosd (too many open files?)",
             ));
         }
         Ok(Some((codec::decode(&frame.payload)?, fd)))
@@ -387,7 +387,7 @@ impl Client {
         io::Error::new(
             kind,
             format!(
-                "mosd has closed the connection at {}: if it has ended or is of another version, start it again with \"mosd\"",
+                "mosd closed the connection at {}: if it has exited or is a different version, start it again with \"mosd\"",
                 socket.display()
             ),
         )
@@ -395,7 +395,7 @@ impl Client {
 }
 
 fn silent() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "mosd does not answer")
+    io::Error::new(io::ErrorKind::TimedOut, "mosd does not respond")
 }
 
 impl AsRawFd for Client {

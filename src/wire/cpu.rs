@@ -186,7 +186,7 @@ impl Cpu {
             let (mine, other) = (self.offsets[at], needs.offsets[at]);
             if other != 0 && mine != other {
                 return Some(format!(
-                    "keeps register state {component} elsewhere in the XSAVE area (at {mine}, not {other})"
+                    "stores register state {component} at a different XSAVE offset ({mine}, not {other})"
                 ));
             }
         }

@@ -69,7 +69,7 @@ pub fn read_frame<T: DeserializeOwned>(stream: &mut impl Read, limit: usize) -> 
 fn check_len(len: u32, limit: usize) -> io::Result<usize> {
     let len = len as usize;
     if len > limit {
-        let what = format!("frame of {len} bytes where at most {limit} are allowed");
+        let what = format!("frame of {len} bytes exceeds the limit of {limit}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     }
     Ok(len)

@@ -61,11 +61,13 @@ impl From<io::Error> for Refusal {
     fn from(error: io::Error) -> Refusal {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, TimedOut, UnexpectedEof, WouldBlock};
         match error.kind() {
-            _ if is_gone(&error) => Refusal::passing("it was about to end, or one of its threads"),
+            _ if is_gone(&error) => {
+                Refusal::passing("the process or one of its threads was exiting")
+            }
             UnexpectedEof | ConnectionReset | BrokenPipe => {
                 Refusal::lasting("the connection was lost")
             }
-            WouldBlock | TimedOut => Refusal::lasting("the other node does not answer"),
+            WouldBlock | TimedOut => Refusal::lasting("the other node does not respond"),
             _ => error.downcast().unwrap_or_else(Refusal::lasting),
         }
     }

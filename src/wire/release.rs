@@ -60,7 +60,7 @@ impl fmt::Display for Unlike {
         let Unlike { ours, theirs } = self;
         write!(
             f,
-            "it is of version {theirs} of mos's protocol, and this node's mosd of version {ours}"
+            "it uses version {theirs} of the mos protocol, but this node's mosd uses version {ours}"
         )
     }
 }

@@ -55,5 +55,5 @@ impl From<Unreached> for io::Error {
 
 /// Why a node does not take a process whose home it cannot reach.
 pub fn home(why: &impl fmt::Display) -> String {
-    format!("the home cannot be reached from there: {why}")
+    format!("the target node cannot reach the home node: {why}")
 }

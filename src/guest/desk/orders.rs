@@ -21,7 +21,7 @@ impl Desk {
             Target::Node(node) if Some(node) == here => Some(Outcome::Done),
             Target::Best | Target::Hosted => Some(Outcome::Done),
             Target::Freeze { .. } | Target::Continue | Target::Save(_) => Some(Outcome::Stayed(
-                Refusal::lasting("guest processes are frozen at home only"),
+                Refusal::lasting("a guest can be frozen only on its home node"),
             )),
             _ if self.halted => Some(Outcome::Stayed(Refusal::lasting(STOPPED))),
             _ => None,

@@ -441,7 +441,10 @@ impl Shortcuts {
                 // What is still on the link must not count once this side has said how much it has.
                 shortcut.link = Link::Broken;
                 if shortcut.flow.hear(remark, &[]).is_err() {
-                    log::warn!("the host of process {} says {remark:?}", note.from);
+                    log::warn!(
+                        "unexpected message from the host of process {}: {remark:?}",
+                        note.from
+                    );
                 }
                 shortcut.flush();
             }

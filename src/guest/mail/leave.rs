@@ -91,7 +91,7 @@ impl Guest {
         match office.is_none_or(|office| office.settle(SETTLES)) {
             true => Ok(()),
             false => Err(Refusal::passing(
-                "messages that it has sent have not arrived yet",
+                "messages that it sent are still in transit",
             )),
         }
     }

@@ -173,7 +173,7 @@ impl Office {
             if matches!(line.link, Link::None) {
                 line.link = Link::Sought;
                 if let Err(error) = self.seek(line.sought(), me) {
-                    log::warn!("no mailbox can be looked for: {error}");
+                    log::warn!("mailbox lookup failed: {error}");
                     line.link = Link::None;
                     return Sent::No(ENOMEM);
                 }
@@ -278,7 +278,7 @@ impl Office {
     pub fn close(&self, to: Option<Ipv4Addr>) {
         let is_frozen = self.state().is_frozen;
         if !is_frozen && !self.settle(LINGERS) {
-            log::warn!("messages have not arrived that a process had sent before it ended");
+            log::warn!("messages from an exited process were not delivered");
         }
         let mut state = self.state();
         state.is_over = true;

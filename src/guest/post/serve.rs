@@ -60,7 +60,7 @@ impl Served {
             let begun = Instant::now();
             let ready = match poll::wait(&fds, patience) {
                 Ok(ready) => ready,
-                Err(error) => return log::error!("messages are lost: {error}"),
+                Err(error) => return log::error!("messages lost: {error}"),
             };
             if begun.elapsed() >= LONG && self.office.state().reception.is_wanted() {
                 self.office.state().reception.forget_absent();

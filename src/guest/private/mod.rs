@@ -129,7 +129,11 @@ impl Guest {
         if self.reserve(t, &growth)? {
             return Ok(MadeAt::Here);
         }
-        self.go_home_for(t, notification, "has no room for its private files there")?;
+        self.go_home_for(
+            t,
+            notification,
+            "has no space for private files on the remote node",
+        )?;
         Ok(MadeAt::Later)
     }
 
@@ -175,7 +179,11 @@ impl Guest {
             return Ok(MadeAt::Home);
         }
         if self.threads.len() > 1 {
-            self.go_home_for(t, notification, "does more with private files")?;
+            self.go_home_for(
+                t,
+                notification,
+                "uses private files in a way that needs its home node",
+            )?;
             return Ok(MadeAt::Later);
         }
         self.give_back_private(t)?;

@@ -72,7 +72,7 @@ impl Guest {
         if taken.values().sum::<u64>() <= store.limit + LONGEST {
             return Ok(());
         }
-        self.comes_back("has more private files there than it is granted");
+        self.comes_back("exceeds the remote node's limit on private files");
         self.journey.stops(Order::HOME);
         self.stop_all(None)
     }

@@ -209,7 +209,7 @@ impl Guest {
                 self.descriptors.hidden.insert(handle as i32);
                 self.on_shortcut(key, |one| one.handle = Some(handle as i32))?;
                 log::info!(
-                    "process {} has a shortcut to {}",
+                    "process {} has a direct stream to {}",
                     self.home_pid(),
                     ends.other
                 );

@@ -226,7 +226,9 @@ fn put(deputy: &mut Deputy, (fd, end): (i32, End), mut bytes: &[u8]) -> io::Resu
                 std::thread::sleep(LOOK);
             }
             Err(error) if error.raw_os_error() == Some(EAGAIN) => {
-                return Err(io::Error::other("home has no room for what it has written"));
+                return Err(io::Error::other(
+                    "no buffer space on the home node for the data that it wrote",
+                ));
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             // Nobody is left to read it.

@@ -39,7 +39,7 @@ impl Guest {
             Put::No if !is_gone => self.on_shortcut(key, |one| one.flow.forget_unread()),
             Put::No | Put::Perhaps => {
                 let pid = self.home_pid();
-                log::warn!("a connection of process {pid} is reset: its other home is lost");
+                log::warn!("connection of process {pid} reset: the peer's home node was lost");
                 reset(&mut self.threads[t].deputy, fd)
             }
         }

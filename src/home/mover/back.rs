@@ -45,7 +45,7 @@ pub fn back(
     match try_back(pid, &mut conn, warden, client) {
         Ok(figures) => Outcome::Moved(figures),
         Err(error) if tracked::ends(pid) => {
-            log::info!("process {pid} ended on its way home: {error}");
+            log::info!("process {pid} exited while migrating home: {error}");
             Outcome::Gone
         }
         Err(error) => {
@@ -65,7 +65,7 @@ fn try_back(
     limit_silence(conn)?;
     if !stubs::is_deputy(pid)? {
         // Its memory here is the one that it runs on.
-        return Err(io::Error::other("it is at home already"));
+        return Err(io::Error::other("it is already at home"));
     }
     let port = register(client)?.port;
     fault::point("target.verdict")?;
@@ -97,9 +97,9 @@ fn receive(pid: i32, conn: &mut TcpStream) -> io::Result<Arrival> {
                 meta.check()?;
                 (meta, true)
             }
-            Stage::Files(_) => return Err(invalid("home has the files")),
+            Stage::Files(_) => return Err(invalid("unexpected mapped files in a migration home")),
             // They were left here before.
-            Stage::Mail(_) => return Err(invalid("messages do not come home so")),
+            Stage::Mail(_) => return Err(invalid("unexpected mailbox data in a migration home")),
         };
         let mut arrival = Arrival::of(pid, *meta, waiting)?;
         if last {
@@ -112,7 +112,7 @@ fn receive(pid: i32, conn: &mut TcpStream) -> io::Result<Arrival> {
         }
         waiting = arrival.waiting;
     }
-    Err(invalid("the image comes in too many parts"))
+    Err(invalid("the image has too many parts"))
 }
 
 /// A process that is coming home.
@@ -225,7 +225,7 @@ impl Arrival {
         for (from, to) in ranges::minus(&[(addr, end)], &self.anonymous) {
             let waiting = self.waiting.range(from..to).count() as u64;
             if waiting != (to - from) / PAGE {
-                return Err(invalid("contents that never came"));
+                return Err(invalid("memory contents are missing"));
             }
         }
         self.right.push((addr, end));
@@ -276,7 +276,7 @@ impl Arrival {
         if let Err(error) = clocks::complete(self.pid, &self.meta, &mut deputies) {
             // Its clocks go back, which is no reason to lose it.
             log::warn!(
-                "the CPU clocks of process {} lack what it used away: {error}",
+                "cannot add remote CPU time to the clocks of process {}: {error}",
                 self.pid
             );
         }
@@ -335,7 +335,7 @@ impl Arrival {
                 if self.meta.program.areas.iter().any(is_of_file) && tracked::alive(self.pid) =>
             {
                 let pid = self.pid;
-                log::info!("process {pid}: a page of a file that was cut at {addr:#x}: {error}");
+                log::info!("process {pid}: page of a truncated file at {addr:#x}: {error}");
                 Ok(())
             }
             result => result,

@@ -60,7 +60,7 @@ pub fn map_stubs(
             let code = map(stub + CODE, DATA - CODE, abi::PROT_READ | exec, again);
             let calls = [map(stub, STUB_SIZE, read_write, fixed), code];
             if !run_errand((thread, was), None, &calls, areas, held)? {
-                return Err(Refusal::lasting("the stub could not be mapped"));
+                return Err(Refusal::lasting("cannot map the migration stub"));
             }
         }
         Ok(true)
@@ -118,7 +118,7 @@ fn run_errand(
     let code = errand::code(&was.restarted(), thread.mask, calls);
     let at = place
         .or_else(|| vdso::room(pid, areas))
-        .ok_or_else(|| Refusal::lasting("its vDSO has no room for a system call"))?;
+        .ok_or_else(|| Refusal::lasting("its vDSO has no space for the migration code"))?;
     mem::ProcMem::open(pid)?.write_all(at, &code)?;
     send(pid, at)?;
     let (mut passed, mut refused) = (0, false);
@@ -129,7 +129,7 @@ fn run_errand(
         let result = tracee::regs(pid)?.rax;
         refused |= result as i64 == -i64::from(abi::EACCES);
         if result != args[0] && !refused {
-            return Err(Refusal::lasting("the stub could not be mapped"));
+            return Err(Refusal::lasting("cannot map the migration stub"));
         }
     }
     Ok(!refused)

@@ -17,8 +17,8 @@ use crate::wire::frame::read_frame;
 /// that fails the host asks another time.
 pub fn follow(pid: i32, conn: TcpStream) {
     match try_follow(pid, conn) {
-        Ok(bytes) => log::info!("process {pid}: the last {bytes} bytes followed it from home"),
-        Err(error) => log::warn!("process {pid}: its memory did not all follow it: {error}"),
+        Ok(bytes) => log::info!("process {pid}: post-copy sent the last {bytes} bytes from home"),
+        Err(error) => log::warn!("process {pid}: post-copy failed: {error}"),
     }
 }
 
@@ -34,7 +34,7 @@ fn try_follow(pid: i32, mut conn: TcpStream) -> io::Result<u64> {
     if !are_pages(&wanted) {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "a list of memory that cannot be",
+            "invalid list of memory ranges",
         ));
     }
     push::push(pid, &wanted, &conn, false)?;

@@ -59,7 +59,9 @@ fn try_freeze(
         return Err(Refusal::lasting(why));
     }
     if !locked::ranges(job.pid)?.is_empty() {
-        return Err(Refusal::lasting("it has memory that it keeps off disks"));
+        return Err(Refusal::lasting(
+            "it has locked memory, which must not be written to disk",
+        ));
     }
     fault::point("freeze.file")?;
     let id = out::identity(job, home)?;

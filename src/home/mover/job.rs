@@ -161,7 +161,7 @@ pub(super) fn outcome(pid: i32, done: Result<(), Refusal>, what: &str) -> Outcom
     match done {
         Ok(()) => Outcome::Done,
         Err(why) if tracked::ends(pid) => {
-            log::info!("process {pid} ended before it was {what}: {why}");
+            log::info!("process {pid} exited before it was {what}: {why}");
             Outcome::Gone
         }
         Err(why) => Outcome::Stayed(why),

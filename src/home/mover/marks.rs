@@ -82,7 +82,10 @@ fn make(deputy: &mut Deputy, calls: Vec<RawCall>) -> io::Result<()> {
     for (nr, args) in calls {
         let value = deputy.raw_call(nr, args)?;
         if value < 0 {
-            log::info!("call {nr} of {:x?} at home: {value}", &args[..3]);
+            log::info!(
+                "syscall {nr} with {:x?} returned {value} at home",
+                &args[..3]
+            );
         }
     }
     Ok(())

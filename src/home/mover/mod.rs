@@ -59,7 +59,7 @@ pub fn run(
         }
         Job::Back { pid, .. } => match connection {
             Some(conn) => back::back(pid, conn, &mut warden, &mut client),
-            None => Outcome::Stayed(Refusal::lasting("no connection was given")),
+            None => Outcome::Stayed(Refusal::lasting("no connection to the other node")),
         },
         Job::Follow { pid } => {
             if let Some(conn) = connection {

@@ -46,7 +46,10 @@ pub fn out(job: &OutJob, warden: &mut UnixStream, client: &mut Client) -> (Outco
         (Ok(over), _) => return over,
         (Err(why), Some(program)) => program.failed(job, why),
         (Err(why), _) if tracked::ends(job.pid) => {
-            log::info!("process {} ended on its way out: {why}", job.pid);
+            log::info!(
+                "process {} exited while migrating from home: {why}",
+                job.pid
+            );
             Outcome::Gone
         }
         (Err(why), _) => Outcome::Stayed(why),
@@ -158,7 +161,7 @@ impl<'a> Departure<'a> {
             borrow(&now, warden)?;
         }
         if !starts && needs(job, &self.here.cpu).0 != self.needs {
-            return Err(Refusal::passing("it has begun another program meanwhile"));
+            return Err(Refusal::passing("it called exec during the migration"));
         }
         Ok(held)
     }
@@ -329,7 +332,7 @@ fn offer(job: &OutJob, offer: Offer, client: &mut Client) -> Result<Taken, Refus
 fn reached(conn: &TcpStream) -> Result<Ipv4Addr, Refusal> {
     match conn.peer_addr()? {
         SocketAddr::V4(there) => Ok(*there.ip()),
-        SocketAddr::V6(there) => Err(Refusal::lasting(format!("{there} is no IPv4 address"))),
+        SocketAddr::V6(there) => Err(Refusal::lasting(format!("{there} is not an IPv4 address"))),
     }
 }
 

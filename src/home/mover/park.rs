@@ -126,7 +126,7 @@ pub fn park(pid: i32, held: &mut [HeldThread], image: &File, why: Frozen) -> Res
     // It waits no longer for what could not be sent.
     drop(ours);
     if let Err(error) = fault::point("freeze.sent") {
-        log::info!("process {pid} is frozen all the same: {error}");
+        log::info!("process {pid} frozen despite an error: {error}");
     }
     let first = &mut held[0].deputy;
     let (received, _) = first.answer()?;

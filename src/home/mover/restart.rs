@@ -160,7 +160,7 @@ fn suffices(here: &Cpu, program: &Program) -> io::Result<()> {
     match here.lacks(&program.needs) {
         None => Ok(()),
         Some(lacking) => Err(io::Error::other(format!(
-            "this node {lacking}, on which it may depend"
+            "this node {lacking}, which the process may depend on"
         ))),
     }
 }

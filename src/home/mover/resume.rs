@@ -87,7 +87,7 @@ fn resume_all(pid: i32, meta: &Meta, mut deputies: Vec<Deputy>) -> io::Result<()
     fault::point("target.prepared")?;
     decide(pid, meta.program.stub, &mut ready)?;
     if let Err(error) = let_go(pid, meta.program.stub, &mut ready) {
-        log::info!("process {pid} is at home, and goes on by itself: {error}");
+        log::info!("process {pid} is at home and resumes without its mover: {error}");
         for Ready { thread, call, .. } in &ready {
             // What is not traced, or has ended, need not be let go.
             let _ = call.as_ref().map(|_| tracee::detach(thread.tid));
@@ -396,7 +396,7 @@ fn frame(thread: &Thread, regs: &[u64; 27], at: u64) -> io::Result<Vec<u8>> {
     let frame = stub::frame::build(regs, &thread.xsave, thread.mask, thread.altstack, at);
     if frame.len() as u64 > FRAME_SIZE {
         return Err(io::Error::other(
-            "its processor state is larger than the stub's frame",
+            "its CPU state is too large for the migration stub",
         ));
     }
     Ok(frame)

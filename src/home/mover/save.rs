@@ -135,7 +135,7 @@ fn try_save(
     if goes_on {
         seize::let_go(pid, threads);
         let stood = since.elapsed().as_micros();
-        log::info!("process {pid} stood still for {stood} us");
+        log::info!("process {pid} was paused for {stood} us");
         return finish();
     }
     finish()?;
@@ -172,7 +172,7 @@ fn stop(
     )?;
     let program = complete(job, whose, &mut threads, areas, noted)?.program;
     if program.areas.iter().any(|area| area.kind == Kind::Common) {
-        return Err(Refusal::lasting("it has memory that it can share"));
+        return Err(Refusal::lasting("it has shared anonymous memory"));
     }
     fault::point("save.image")?;
     Ok(Stopped {

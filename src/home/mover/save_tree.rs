@@ -102,7 +102,7 @@ fn try_save(
     if goes_on {
         let_go(still);
         let stood = since.elapsed().as_micros();
-        log::info!("{count} processes stood still for {stood} us");
+        log::info!("{count} processes were paused for {stood} us");
         return finish();
     }
     finish()?;

@@ -198,7 +198,7 @@ pub fn write_stub(
 ) -> Result<(), Refusal> {
     let at = thread.stub;
     let frame = way_back(thread, at)?
-        .ok_or_else(|| Refusal::lasting("its processor state is larger than the stub's frame"))?;
+        .ok_or_else(|| Refusal::lasting("its CPU state is too large for the migration stub"))?;
     let data = stub::Data::new(thread.channel_fd)
         .rollback(at + FRAME)
         .follows(base);
@@ -222,7 +222,7 @@ pub fn free_descriptors(pid: i32, wanted: usize) -> Result<Vec<i32>, Refusal> {
         Ok(free)
     } else {
         Err(Refusal::lasting(
-            "it has no free file descriptor for its channel",
+            "it has no free file descriptor for the connection to the remote node",
         ))
     }
 }
@@ -245,11 +245,11 @@ fn accept(entry: Entry) -> Result<Held, Refusal> {
     for _ in &threads {
         let channel: OwnedFd = listener.accept(stop::WAIT).map_err(|error| {
             Refusal::lasting(format!(
-                "it could not connect to its mover (another network namespace?): {error}"
+                "it cannot connect to mos-mover (is it in another network namespace?): {error}"
             ))
         })?;
         if peer_pid(&channel)? != pid {
-            return Err(Refusal::lasting("something else connected to the mover"));
+            return Err(Refusal::lasting("unexpected connection to mos-mover"));
         }
         let mut stream = UnixStream::from(channel);
         let mut tid = [0; 4];
@@ -260,7 +260,7 @@ fn accept(entry: Entry) -> Result<Held, Refusal> {
     for thread in threads {
         let channel = channels
             .remove(&thread.tid)
-            .ok_or_else(|| Refusal::lasting("a thread did not connect to the mover"))?;
+            .ok_or_else(|| Refusal::lasting("a thread did not connect to mos-mover"))?;
         held.push(HeldThread {
             deputy: Deputy::new(channel, thread.stub, thread.channel_fd),
             thread,

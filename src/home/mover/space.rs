@@ -88,7 +88,7 @@ impl Space {
             if until <= Instant::now() {
                 return Err(io::Error::new(
                     io::ErrorKind::OutOfMemory,
-                    "not enough memory is left for it at home",
+                    "not enough memory on its home node",
                 ));
             }
             std::thread::sleep(AGAIN);

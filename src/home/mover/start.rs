@@ -41,10 +41,10 @@ pub fn wait_for_program(job: &OutJob, warden: &mut UnixStream) -> Result<Begins,
             _ if pid != executor && pid != job.pid => {}
             Status::Event(EVENT_STOP, _) if executed => return Ok(Begins { errors }),
             Status::Event(EVENT_STOP, _) if job.executes => {
-                return Err(Refusal::lasting("it executes no program"));
+                return Err(Refusal::lasting("it did not execute a program"));
             }
             Status::Exited(_) | Status::Signaled(..) => {
-                return Err(Refusal::lasting("it has ended"));
+                return Err(Refusal::lasting("it has exited"));
             }
             Status::GroupStop(_) => tracee::listen(pid)?,
             status => {

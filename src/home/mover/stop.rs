@@ -92,7 +92,7 @@ pub fn stop(
         }
     };
     if tids.is_empty() {
-        return Err(Refusal::lasting("it has ended"));
+        return Err(Refusal::lasting("it has exited"));
     }
     transfers_back::check(pid, tids, &areas)?;
     holds::check(tids)?;
@@ -103,7 +103,7 @@ pub fn stop(
 /// first of a process, which stands for it, comes last.
 fn seize_all(tids: &[i32], seized: &mut Vec<i32>) -> Result<(), Refusal> {
     if tids.first().is_some_and(|tid| tracked::dumps_core(*tid)) {
-        return Err(Refusal::lasting("it has ended"));
+        return Err(Refusal::lasting("it has exited"));
     }
     for tid in tids.iter().rev() {
         let seize = || Running::seize(*tid, 0);
@@ -124,7 +124,7 @@ fn seize_all(tids: &[i32], seized: &mut Vec<i32>) -> Result<(), Refusal> {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 return Err(Refusal::lasting(match lent::untraceable() {
                     Some(why) => why,
-                    None => "it may not be traced: another process does, or it was not started by this user".to_owned(),
+                    None => "ptrace is not permitted: it is already being traced, or belongs to another user".to_owned(),
                 }));
             }
             Err(error) => return Err(error.into()),

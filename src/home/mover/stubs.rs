@@ -10,7 +10,7 @@ use crate::wire::channel::{BIG, CODE, DATA, PLACES, ROOM, STUB_SIZE, THREADS};
 use crate::wire::refusal::Refusal;
 
 /// Why a deputy is left alone.
-pub const AWAY: &str = "it is away, or another mover has it";
+pub const AWAY: &str = "it is remote or already migrating";
 /// Between two looks at whether a process has left its stubs.
 const A_LOOK: Duration = Duration::from_micros(100);
 /// In which it does so, if it is not stopped.
@@ -77,7 +77,9 @@ pub fn place(pid: i32, areas: &[Area]) -> Result<(u64, bool), Refusal> {
         .into_iter()
         .find(|start| free(*start))
         .map(|start| (start, true))
-        .ok_or_else(|| Refusal::lasting("its address space has no room for the stub"))
+        .ok_or_else(|| {
+            Refusal::lasting("its address space has no free range for the migration stub")
+        })
 }
 
 /// The base of the stub that is in this area.
@@ -127,7 +129,9 @@ pub fn mark_ours(base: u64, areas: &mut [Area]) -> Result<(), Refusal> {
         let others = base + THREADS <= area.start && area.end <= base + BIG;
         let part = divided && (is_code(area) || is_own(area, abi::PROT_READ | abi::PROT_WRITE));
         if !(is_like_stub(area) || part) || !(first || others) {
-            return Err(Refusal::lasting("it has memory in the room for its stubs"));
+            return Err(Refusal::lasting(
+                "it has memory in the address range reserved for migration stubs",
+            ));
         }
         area.kind = Kind::Stub;
     }

@@ -31,7 +31,7 @@ pub fn thaw(pid: i32) -> Outcome {
     match try_thaw(pid, &parked, file) {
         Ok(()) => Outcome::Done,
         Err(error) if tracked::ends(pid) => {
-            log::info!("process {pid} ended while it was being brought back: {error}");
+            log::info!("process {pid} exited while being unfrozen: {error}");
             Outcome::Gone
         }
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -102,7 +102,7 @@ fn deputies(pid: i32, parked: &Parked, meta: &Meta) -> io::Result<Vec<Deputy>> {
     if ends.len() != meta.program.threads.len() || meta.program.threads.is_empty() {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "the image is not of this process's threads",
+            "the image does not match the threads of the process",
         ));
     }
     let mut deputies = Vec::with_capacity(ends.len());

@@ -51,7 +51,10 @@ pub(super) fn move_in(
         match deputy.ask_warden(MOVES_IN, 0, about) {
             // The answer has gone by the other channel.
             Err(error) if is_cut(&error) => return Ok(true),
-            answer => log::info!("process {} has no place: {answer:?}", job.pid),
+            answer => log::info!(
+                "process {} was not placed on an idle host: {answer:?}",
+                job.pid
+            ),
         }
     }
     drop(threads);

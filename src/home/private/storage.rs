@@ -62,7 +62,7 @@ impl Storage {
             Some(Ok(made)) => made,
             other => {
                 if let Some(Err(error)) = other {
-                    log::info!("private files are in memory: {error}");
+                    log::info!("keeping private files in memory: {error}");
                 }
                 let (root, lock) = directory(Path::new(MEMORY))?;
                 let limit = place.map_or(MOST_IN_MEMORY, granted);
@@ -222,7 +222,7 @@ fn sweep(place: &Path) {
                 .and_then(|dir| unix::try_lock(&dir))
                 .unwrap_or(false)
         {
-            log::info!("{} was left behind", path.display());
+            log::info!("removing stale directory {}", path.display());
             // Somebody else may be at it.
             let _ = fs::remove_dir_all(&path);
         }

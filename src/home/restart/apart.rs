@@ -29,7 +29,7 @@ pub fn must_be_free(tree: &Tree) -> io::Result<()> {
     let most: i32 = most.trim().parse().unwrap_or(i32::MAX);
     if let Some(pid) = pids().find(|pid| *pid >= most) {
         return Err(io::Error::other(format!(
-            "its process {pid} needs this number, and here there are none from {most} on (kernel.pid_max)"
+            "cannot restore pid {pid}: kernel.pid_max is {most} on this node"
         )));
     }
     let until = Instant::now() + SOON;
@@ -37,7 +37,7 @@ pub fn must_be_free(tree: &Tree) -> io::Result<()> {
         if Instant::now() >= until {
             let by = procfs::comm(pid).unwrap_or_default();
             return Err(io::Error::other(format!(
-                "its process {pid} needs this number, which {by} has here now"
+                "cannot restore pid {pid}: it is in use by {by}"
             )));
         }
         std::thread::sleep(Duration::from_millis(10));

@@ -27,7 +27,7 @@ pub fn ask(checkpoint: OwnedFd, aside: i32, errors: Option<BorrowedFd<'_>>) -> i
     let mut why = String::new();
     answer.read_to_string(&mut why)?;
     match why.is_empty() {
-        true => Ok("restoration failed: its mover was killed".to_owned()),
+        true => Ok("restoration failed: mos-mover was killed".to_owned()),
         false => Ok(why),
     }
 }

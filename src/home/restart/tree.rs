@@ -45,7 +45,7 @@ pub fn restart(
     let ended = apart::run(&tree, || restart_here(file, saved, others, node));
     ended.map_err(|error| {
         io::Error::other(format!(
-            "{why}; and it can have no pid namespace of its own: {error}"
+            "{why}; creating a pid namespace also failed: {error}"
         ))
     })
 }
@@ -159,9 +159,7 @@ impl<'a> Nursery<'a> {
                 std::thread::sleep(Duration::from_millis(1));
             }
         }
-        Err(io::Error::other(format!(
-            "process {wanted} does not get its number"
-        )))
+        Err(io::Error::other(format!("cannot restore pid {wanted}")))
     }
 
     /// By a number that somebody else says. False: another process was made in between.
@@ -185,7 +183,7 @@ impl<'a> Nursery<'a> {
         let parent = process::fork(|| i32::from(self.make(at).is_err()))?;
         match unix::reap(parent, true)? {
             Some((_, unix::Ended::Exited(0))) => Ok(()),
-            _ => Err(io::Error::other("an orphan could not be made")),
+            _ => Err(io::Error::other("cannot recreate an orphaned process")),
         }
     }
 
@@ -280,7 +278,7 @@ impl<'a> Nursery<'a> {
                 match word.as_deref() {
                     Some(READY) => {}
                     Some(why) => return Err(io::Error::other(why.to_owned())),
-                    None => return Err(io::Error::other("a process has ended early")),
+                    None => return Err(io::Error::other("a process exited during the restart")),
                 }
             }
             if round == 0 {

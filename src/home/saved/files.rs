@@ -237,7 +237,7 @@ fn what(pid: i32, fd: i32, path: &str) -> io::Result<What> {
             () if kind.is_socket() => "a socket",
             () => path,
         };
-        let why = format!("descriptor {fd} is {what}, which a checkpoint cannot hold");
+        let why = format!("descriptor {fd} is {what}, which cannot be checkpointed");
         return Err(io::Error::other(why));
     })
 }

@@ -31,7 +31,7 @@ use crate::image::replace::Besides;
 use crate::image::standing::Standing;
 use crate::image::store;
 
-const UNLINKED: &str = "its unlinked files";
+const UNLINKED: &str = "unlinked files section";
 
 /// What mosrun has to see to before the process can be what it was.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,7 +104,7 @@ impl Saved {
     ///
     /// In words, when it is none, or damaged.
     pub fn open(mut file: File) -> io::Result<Saved> {
-        const NONE: &str = "it is no checkpoint, or one of a later release of mos";
+        const NONE: &str = "not a checkpoint, or written by a later release of mos";
         let none = || io::Error::new(io::ErrorKind::InvalidData, NONE);
         let mut version = [0; 8];
         match file.rewind().and_then(|()| file.read_exact(&mut version)) {
@@ -115,18 +115,18 @@ impl Saved {
             store::SAVED_1 => (store::SAVED_1, 0),
             store::SAVED => {
                 let text =
-                    end_of(&mut file, store::SAVED).map_err(|error| damaged(&error, "its end"))?;
+                    end_of(&mut file, store::SAVED).map_err(|error| damaged(&error, "trailer"))?;
                 (store::SAVED, text)
             }
             _ => return Err(none()),
         };
-        let mut rest = reader(&file, begins, what).map_err(|error| damaged(&error, "its end"))?;
-        let head = read_text(&mut rest).map_err(|error| damaged(&error, "its list of files"))?;
+        let mut rest = reader(&file, begins, what).map_err(|error| damaged(&error, "trailer"))?;
+        let head = read_text(&mut rest).map_err(|error| damaged(&error, "file list"))?;
         let program: Program =
-            read_text(&mut rest).map_err(|error| damaged(&error, "its registers"))?;
+            read_text(&mut rest).map_err(|error| damaged(&error, "register section"))?;
         program
             .check()
-            .map_err(|error| damaged(&error, "its registers"))?;
+            .map_err(|error| damaged(&error, "register section"))?;
         if what == store::SAVED_1 {
             let rest = Body::Behind(rest);
             return Ok(Saved {
@@ -139,7 +139,7 @@ impl Saved {
         let table = rest
             .read_exact(&mut unlinked)
             .and_then(|()| Table::read(&mut rest));
-        let table = table.map_err(|error| damaged(&error, "its table of memory"))?;
+        let table = table.map_err(|error| damaged(&error, "memory table"))?;
         let table = table.divided(&program.areas);
         let unlinked = match u64::from_le_bytes(unlinked) {
             0 => None,
@@ -221,7 +221,7 @@ struct Memory<R>(R);
 impl<R: Read> Read for Memory<R> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let read = self.0.read(bytes);
-        read.map_err(|error| damaged(&error, "its memory"))
+        read.map_err(|error| damaged(&error, "memory section"))
     }
 }
 

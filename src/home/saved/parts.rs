@@ -110,7 +110,8 @@ pub fn needed(file: &File, name: &str) -> io::Result<File> {
     let path = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
     let beside = path.with_file_name(Path::new(name).file_name().unwrap_or_default());
     File::open(beside).map_err(|error| {
-        let why = format!("it needs {name}, which cannot be opened: {error}");
+        let why =
+            format!("it needs the earlier checkpoint {name}, which cannot be opened: {error}");
         io::Error::new(error.kind(), why)
     })
 }

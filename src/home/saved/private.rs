@@ -56,7 +56,10 @@ fn add_all(
         let entry = entry?;
         let facts = entry.metadata()?;
         let own = entry.file_name().into_string().map_err(|own| {
-            io::Error::other(format!("{name}/{} has no name in UTF-8", own.display()))
+            io::Error::other(format!(
+                "{name}/{}: the file name is not valid UTF-8",
+                own.display()
+            ))
         })?;
         let path = format!("{name}/{own}");
         let lowest = files.iter().map(|file| file.fd).min();

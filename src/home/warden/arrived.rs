@@ -40,10 +40,10 @@ impl Warden {
             Some(Place::Away(node)) if is_there(node) => {
                 let job = Job::Follow { pid };
                 if let Err(error) = self.start_mover(pid, &job, None, Some(conn.into())) {
-                    log::warn!("the memory of process {pid} cannot follow it: {error}");
+                    log::warn!("process {pid}: cannot start post-copy: {error}");
                 }
             }
-            _ => log::info!("process {pid} is not where its memory is asked for"),
+            _ => log::info!("process {pid} is not on the node that requested its memory"),
         }
     }
 }

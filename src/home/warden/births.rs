@@ -58,7 +58,7 @@ impl Warden {
             && let Err(error) = attend(tid)
             && !is_gone(&error)
         {
-            log::info!("a child of {pid} cannot be moved: {error}");
+            log::info!("a child of {pid} cannot be migrated: {error}");
         }
         Ok(())
     }

@@ -36,7 +36,7 @@ impl Warden {
         };
         let written = write_frame(&mut ctl.stream, message);
         if let Err(error) = &written {
-            log::info!("host of {} given up: {error}", ctl.pid);
+            log::info!("dropped the connection to the host of {}: {error}", ctl.pid);
             self.ctl_ended(id);
         }
         written.is_ok()
@@ -77,7 +77,7 @@ impl Warden {
                 Ok(None) => break,
                 Ok(Some(message)) => {
                     log::warn!(
-                        "the host of {} speaks of another process: {message:?}",
+                        "the host of {} sent a message about another process: {message:?}",
                         ctl.pid
                     );
                     open = false;
@@ -370,7 +370,7 @@ impl Warden {
             self.refuse_next(pid);
         }
         if let Some(tracer) = tracer.filter(|_| !stopped) {
-            self.call_home(pid, &format!("process {tracer} traces it"));
+            self.call_home(pid, &format!("traced by process {tracer}"));
         }
     }
 }

@@ -79,7 +79,7 @@ impl Warden {
 
     pub(super) fn start_freezer(&mut self, pid: i32, job: &Job) {
         if let Err(error) = self.start_mover(pid, job, None, None) {
-            let why = format!("no mover could be started: {error}");
+            let why = format!("cannot start mos-mover: {error}");
             self.moved(pid, Outcome::Stayed(Refusal::lasting(why)));
         }
     }
@@ -100,7 +100,7 @@ impl Warden {
         let wanted = ordered.is_some_and(|moving| moving.to != Target::Continue);
         let outcome = match frozen == wanted {
             true => Outcome::Done,
-            false => Outcome::Stayed(Refusal::passing("its mover was killed")),
+            false => Outcome::Stayed(Refusal::passing("mos-mover was killed")),
         };
         self.froze(pid, outcome);
     }

@@ -20,7 +20,7 @@ impl Warden {
                 // The order was given again, as it had to wait.
                 return self.call_together();
             }
-            let why = "a checkpoint of others of its tree is being taken".to_owned();
+            let why = "another checkpoint is in progress in its process tree".to_owned();
             return self.moved(first, Outcome::Stayed(Refusal::lasting(why)));
         }
         self.gathering = Some(Gathering {
@@ -48,8 +48,9 @@ impl Warden {
         self.refresh();
         let others = self.saved_with(first);
         if let Some(pid) = others.iter().find(|pid| !self.mail_of(**pid).is_empty()) {
-            let why =
-                format!("process {pid} has a mailbox, or sends messages (direct_communication(7))");
+            let why = format!(
+                "process {pid} has a mailbox or sends messages (see direct_communication(7))"
+            );
             return self.froze(first, Outcome::Stayed(Refusal::lasting(why)));
         }
         for pid in &others {
@@ -71,7 +72,7 @@ impl Warden {
         if let Some(away) = others.iter().find(|pid| !self.stands_by(**pid)) {
             if Instant::now() >= until {
                 let lacks = self.gathering.as_mut().and_then(|one| one.lacks.take());
-                let why = lacks.unwrap_or_else(|| "it does not come home".to_owned());
+                let why = lacks.unwrap_or_else(|| "it did not migrate home".to_owned());
                 self.froze(
                     first,
                     Outcome::Stayed(Refusal::lasting(format!("process {away}: {why}"))),

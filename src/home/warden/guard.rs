@@ -42,7 +42,7 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
     let hello: Hello = read_frame(&mut launch, 1 << 16)?;
     let mut byte = [0];
     let (_, fd) = socket::recv_with_fd(&launch, &mut byte)?;
-    let listener = fd.ok_or_else(|| io::Error::other("mosrun sent no listener"))?;
+    let listener = fd.ok_or_else(|| io::Error::other("mosrun sent no seccomp listener"))?;
     let mut launch = Some(launch);
     let mut safe = Safe::default();
     let record = unix::memfd(c"received")?;

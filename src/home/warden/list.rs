@@ -173,7 +173,7 @@ impl Warden {
             return Some(progress);
         }
         if let Some(first) = proc.attends {
-            return Some(format!("it waits for process {first}"));
+            return Some(format!("it is waiting for process {first}"));
         }
         if proc.place != Place::Home {
             let held = proc.held_away.as_ref();
@@ -197,7 +197,9 @@ impl Warden {
                     let known = proc.stays.clone();
                     known.filter(|why| attributes::keeps_home(why))
                 }),
-            Err(_) if !process::sees_others() => Some("/proc is not mounted there".to_owned()),
+            Err(_) if !process::sees_others() => {
+                Some("/proc is not mounted in its environment".to_owned())
+            }
             Err(error) => check::unseen(&error).or_else(|| proc.stays.clone()),
         }
     }

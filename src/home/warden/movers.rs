@@ -26,7 +26,7 @@ impl Warden {
                 Ok(Some((message, fd))) => self.mosd_says(message, fd),
                 Ok(None) => return,
                 Err(error) => {
-                    log::info!("mosd is gone: {error}");
+                    log::info!("lost the connection to mosd: {error}");
                     self.client = None;
                     return;
                 }
@@ -137,7 +137,7 @@ impl Warden {
             tree: self.tree,
         };
         if let Err(error) = self.start_mover(pid, &job, None, Some(fd)) {
-            log::warn!("process {pid} cannot come home: {error}");
+            log::warn!("process {pid} cannot migrate home: {error}");
         }
     }
 
@@ -356,7 +356,7 @@ impl Warden {
         let proc = self.procs.get(&mover.pid);
         let left = proc.is_some_and(|proc| proc.place != Place::Home);
         if mover.out.is_some() {
-            let killed = || Outcome::Stayed(Refusal::passing("its mover was killed"));
+            let killed = || Outcome::Stayed(Refusal::passing("mos-mover was killed"));
             self.moved(mover.pid, if left { Outcome::Done } else { killed() });
         }
         self.release_held(mover.pid);

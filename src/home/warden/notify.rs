@@ -98,13 +98,13 @@ impl Warden {
             return Response::Continue;
         }
         if how == KILLS {
-            let then = format!("{pid} is killed, as it was started with -u");
+            let then = format!("killing process {pid}, which was started with -u");
             tracked::say(pid, &format!("mosrun: {what} is not supported: {then}\n"));
             if unix::kill(pid, SIGKILL).is_err() {
                 log::debug!("{pid} has ended");
             }
         } else if how == REPORTED {
-            let then = format!("it fails in {pid}");
+            let then = format!("returning an error to process {pid}");
             tracked::say(pid, &format!("mosrun: {what} is not supported: {then}\n"));
         }
         Response::Error(ENOSYS)
@@ -446,7 +446,7 @@ impl Warden {
     pub fn answer_late(&mut self, notification: &Notification, response: Response) {
         if let Err(error) = self.listener.send(notification.id, response) {
             log::warn!(
-                "a call of {} could not be answered: {error}",
+                "cannot reply to a syscall of process {}: {error}",
                 notification.pid
             );
         }

@@ -91,7 +91,7 @@ impl Warden {
                 count
             }
             (Some(Err(error)), _) => {
-                log::debug!("who reads the memory of {pid} is not seen: {error}");
+                log::debug!("cannot detect readers of the memory of process {pid}: {error}");
                 0
             }
             _ => 0,
@@ -109,13 +109,13 @@ impl Warden {
             match watch.toucher() {
                 Ok(Some((tid, _))) if served.contains(&tracked::tgid(tid).unwrap_or(tid)) => {
                     // Its host, or whoever brings it home, could wait for it for ever.
-                    log::info!("memory of process {pid} is used here while it is away");
+                    log::info!("memory of remote process {pid} was accessed at home");
                     proc.onlookers.let_go();
                 }
                 Ok(Some((_, page))) => proc.onlookers.waiting.push(page),
                 Ok(None) => break,
                 Err(error) => {
-                    log::warn!("who reads the memory of {pid} is not seen: {error}");
+                    log::warn!("cannot detect readers of the memory of process {pid}: {error}");
                     proc.onlookers.let_go();
                 }
             }
@@ -251,7 +251,7 @@ fn list(pid: i32, base: u64, fd: i32) -> io::Result<(WriteWatch, i64)> {
         }
     }
     let listed = stub::aside::list(base, &ranges);
-    let listed = listed.ok_or_else(|| io::Error::other("it is too much"))?;
+    let listed = listed.ok_or_else(|| io::Error::other("too many memory ranges"))?;
     mem::write_all(pid, place, &listed)?;
     Ok((watch, ranges.len() as i64))
 }

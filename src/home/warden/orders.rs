@@ -43,7 +43,7 @@ impl Warden {
             return self.order_frozen(pid, moving);
         }
         if !proc.settings.freezable && is_automatic(moving.to) {
-            let why = "it is not to be frozen automatically".to_owned();
+            let why = "automatic freezing is disabled for it".to_owned();
             return self.outcome(pid, &moving, Outcome::Stayed(Refusal::lasting(why)));
         }
         let place = proc.place;
@@ -68,12 +68,14 @@ impl Warden {
         let proc = self.procs.get(&pid)?;
         match proc.moving {
             _ if proc.native => Some(Refusal::lasting("it runs natively (mosnative)")),
-            Some(_) if !moving.patient => Some(Refusal::passing("another move is under way")),
+            Some(_) if !moving.patient => {
+                Some(Refusal::passing("another migration is in progress"))
+            }
             // That other move cannot end before the process goes on.
             Some(_) if is_stopped(pid) => Some(Refusal::lasting(STOPPED)),
             // No host has told of it yet, and it looks like any other process.
             None if proc.place == Place::Home && self.successions.contains_key(&pid) => {
-                Some(Refusal::passing("it is beginning a program elsewhere"))
+                Some(Refusal::passing("it is starting a program on another node"))
             }
             // Its host may not know that yet, and would wait for it.
             None if proc.place != Place::Home && is_stopped(pid) => Some(Refusal::lasting(STOPPED)),
@@ -95,7 +97,7 @@ impl Warden {
                 self.freeze(pid, Freeze { why, kill });
             }
             (Place::Home, Target::Save(_)) if talks => {
-                let why = "it has a mailbox, or sends messages (direct_communication(7))";
+                let why = "it has a mailbox or sends messages (see direct_communication(7))";
                 self.outcome(pid, &moving, Outcome::Stayed(Refusal::lasting(why)));
             }
             (Place::Home, Target::Save(then)) => {
@@ -131,7 +133,7 @@ impl Warden {
                     self.moved(
                         pid,
                         Outcome::Stayed(Refusal::lasting(format!(
-                            "no mover could be started: {error}"
+                            "cannot start mos-mover: {error}"
                         ))),
                     );
                 }
@@ -149,7 +151,7 @@ impl Warden {
             return;
         };
         if let Some(earlier) = proc.next.replace(moving) {
-            let why = "another order has come".to_owned();
+            let why = "superseded by another request".to_owned();
             self.outcome(pid, &earlier, Outcome::Stayed(Refusal::lasting(why)));
         }
     }
@@ -220,7 +222,7 @@ impl Warden {
         ) {
             self.moved(
                 pid,
-                Outcome::Stayed(Refusal::lasting("its host does not answer")),
+                Outcome::Stayed(Refusal::lasting("the remote node does not respond")),
             );
         }
     }

@@ -51,7 +51,7 @@ impl Warden {
         if self.sessions.by_number.len() != before
             && let Err(error) = self.sessions.write()
         {
-            log::warn!("the record of sessions: {error}");
+            log::warn!("session record: {error}");
         }
     }
 

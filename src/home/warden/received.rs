@@ -142,7 +142,7 @@ impl Received {
         };
         let thread = std::thread::Builder::new().name("opens".to_owned());
         if let Err(error) = thread.spawn(move || answer(make())) {
-            log::warn!("a file could not be opened: {error}");
+            log::warn!("cannot open a file: {error}");
         }
     }
 
@@ -205,7 +205,7 @@ impl Received {
         for id in numbers(record) {
             // One that is not there was answered; one that was not received yet (EINPROGRESS) is received now.
             if let Ok(true) = self.calls.listener.send(id, Response::Continue) {
-                log::info!("a call that the last warden held goes on");
+                log::info!("resumed a syscall left pending by the previous warden");
             }
         }
         Ok(())

@@ -199,7 +199,7 @@ impl Runs {
         self.read();
         let text = self.state().habits.write();
         if let Err(error) = save(file, &text, 0o600) {
-            log::info!("what programs use is not kept: {error}");
+            log::info!("cannot save the usage history: {error}");
         }
     }
 

@@ -98,7 +98,7 @@ impl Lender {
         let kept = std::mem::take(&mut self.kept.0).into_iter();
         let known = kept.map(|(number, kept)| {
             if let Err(error) = lease::hear(&kept.file) {
-                log::warn!("a lease for {}: {error}", kept.pid);
+                log::warn!("file lease for {}: {error}", kept.pid);
             }
             (kept.pid, kept.born, self.lease(number, kept.file))
         });

@@ -96,7 +96,7 @@ impl Warden {
         });
         proc.moving = Some(Moving::start(node, true));
         if let Err(error) = self.send_out(pid, node, Some(true)) {
-            let why = format!("no mover could be started: {error}");
+            let why = format!("cannot start mos-mover: {error}");
             self.moved(pid, Outcome::Stayed(Refusal::lasting(why)));
         }
         None
@@ -165,7 +165,7 @@ impl Warden {
                 None => Err(io::ErrorKind::NotConnected.into()),
             };
             if let Err(error) = told {
-                log::info!("mosrun {pid} has gone: {error}");
+                log::info!("lost the connection to mosrun {pid}: {error}");
             }
             return true;
         }

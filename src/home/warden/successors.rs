@@ -126,7 +126,7 @@ impl Warden {
     }
 
     fn stays_here(&mut self, pid: i32, start: Option<Follower>, why: &io::Error) {
-        log::info!("the program of {pid} runs here: {why}");
+        log::info!("the new program of process {pid} runs at home: {why}");
         if start.is_some() {
             self.moved(pid, Outcome::Stayed(Refusal::lasting(why)));
         }
@@ -285,13 +285,16 @@ impl Succession {
             return Err(io::Error::other(why));
         }
         if ids(pid)? != self.ids {
-            return Err(io::Error::other("it has another user's rights"));
+            return Err(io::Error::other("it has different credentials"));
         }
         let free = |area: &Area| area.end <= self.base || self.base + STUB_SIZE <= area.start;
         if self.base != PLACES[0] || !areas.iter().all(free) {
-            return Err(io::Error::other("its stub has another place"));
+            return Err(io::Error::other(
+                "the default address of the migration stub is unavailable",
+            ));
         }
-        let place = room(&areas).ok_or_else(|| io::Error::other("its vDSO has no room"))?;
+        let place = room(&areas)
+            .ok_or_else(|| io::Error::other("its vDSO has no space for the migration code"))?;
         let task = Stopped::known(pid);
         let regs = task.regs()?.restarted();
         let thread = Thread {

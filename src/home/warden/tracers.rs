@@ -61,6 +61,6 @@ impl Warden {
         let among = |others: io::Result<Vec<i32>>| others.ok()?.into_iter().find(traced);
         let found = among(procfs::children(pid))
             .or_else(|| attaches.then(procfs::processes).and_then(among))?;
-        Some(format!("it traces process {found}"))
+        Some(format!("it is tracing process {found}"))
     }
 }

@@ -229,7 +229,7 @@ impl Warden {
     pub fn release_held(&mut self, pid: i32) {
         for notification in self.take_held(pid) {
             if let Err(error) = self.time_asked(notification) {
-                log::warn!("a call of {pid} could not be answered: {error}");
+                log::warn!("cannot reply to a syscall of process {pid}: {error}");
             }
         }
     }

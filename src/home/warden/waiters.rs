@@ -90,7 +90,7 @@ fn may_wait(tid: i32) -> bool {
 /// Has a thread repeat its wait. Who does it has a thread of its own, as the end of that lets go also of one that does not stop.
 fn wake(tid: i32, calls: &Received) -> io::Result<()> {
     std::thread::scope(|scope| scope.spawn(|| repeat_wait(tid, calls)).join())
-        .unwrap_or_else(|_| Err(io::Error::other("waking failed")))
+        .unwrap_or_else(|_| Err(io::Error::other("cannot wake the process")))
 }
 
 /// A stop is enough to have the wait repeated. A thread that has gone on to another call meanwhile repeats that.

@@ -21,17 +21,17 @@ pub struct Attribute {
     pub notes: &'static str,
 }
 
-pub const DISPATCH: &str = "its system calls go to a handler of its own";
-pub const TRAPS: &str = "it is interrupted at each instruction (trap flag)";
-pub const BREAKPOINTS: &str = "it has breakpoints in the processor";
-pub const PORTS: &str = "it may use ports of devices";
-pub const SEGMENTS: &str = "it has segments of its own";
-pub const FILTER: &str = "it has a system call filter of its own";
+pub const DISPATCH: &str = "it uses syscall user dispatch";
+pub const TRAPS: &str = "it is single-stepping (trap flag)";
+pub const BREAKPOINTS: &str = "it has hardware breakpoints";
+pub const PORTS: &str = "it has access to I/O ports";
+pub const SEGMENTS: &str = "it has custom segment descriptors";
+pub const FILTER: &str = "it has its own seccomp filter";
 pub const SHADOW_STACK: &str = "it has a shadow stack";
-pub const TAGS: &str = "it has tags in its addresses";
-pub const REAL_TIME: &str = "it has real-time scheduling";
-pub const CORES: &str = "it chooses with whom it shares a processor's core";
-pub const CPU_TIMER: &str = "it has a timer that counts its CPU time";
+pub const TAGS: &str = "it uses tagged addresses";
+pub const REAL_TIME: &str = "it uses real-time scheduling";
+pub const CORES: &str = "it uses core scheduling";
+pub const CPU_TIMER: &str = "it has a CPU-time timer";
 pub const NETWORK: &str = "it is in another network namespace";
 pub const PIDS: &str = "it is in another pid namespace";
 pub const CLOCKS: &str = "it is in another time namespace";
@@ -66,51 +66,51 @@ impl Attribute {
 
 #[rustfmt::skip]
 pub const ROWS: &[Attribute] = &[
-    travels("registers", "").note("with rounding, exceptions and rights to protection keys"),
+    travels("registers", "").note("including rounding mode, exception flags and protection key rights"),
     travels("signal actions and masks", "rt_sigaction, rt_sigprocmask"),
     travels("alternate signal stack", "sigaltstack"),
     travels("restartable sequences", "rseq"),
-    travels("robust futexes, end of a thread", "set_robust_list, set_tid_address"),
+    travels("robust futexes, clear_child_tid", "set_robust_list, set_tid_address"),
     travels("memory barriers", "membarrier"),
-    travels("nice value, policy", "setpriority, sched_setscheduler").note("not below the nice value with which mosd was started there"),
-    travels("length of turns, load clamps", "sched_setattr").note("as they were when it left home"),
+    travels("nice value, policy", "setpriority, sched_setscheduler").note("not below the nice value of the remote node's mosd"),
+    travels("time slice, utilization clamps", "sched_setattr").note("as set when the process left home"),
     travels("timer slack", "PR_SET_TIMERSLACK"),
-    travels("forbidden time stamp counter", "PR_SET_TSC"),
-    travels("forbidden CPUID", "ARCH_SET_CPUID").note("only to nodes that can"),
-    travels("speculation control", "PR_SET_SPECULATION_CTRL").note("as far as the node's processor needs it"),
-    travels("memory errors", "PR_MCE_KILL"),
-    travels("no huge pages", "PR_SET_THP_DISABLE"),
-    travels("merging of equal pages", "PR_SET_MEMORY_MERGE"),
+    travels("RDTSC faulting", "PR_SET_TSC"),
+    travels("CPUID faulting", "ARCH_SET_CPUID").note("only to nodes that support it"),
+    travels("speculation control", "PR_SET_SPECULATION_CTRL").note("where the node's CPU needs it"),
+    travels("machine check policy", "PR_MCE_KILL"),
+    travels("transparent huge pages disabled", "PR_SET_THP_DISABLE"),
+    travels("same-page merging (KSM)", "PR_SET_MEMORY_MERGE"),
     travels("personality", "personality"),
-    travels("no code is added", "PR_SET_MDWE").note("threads are made at home then"),
-    travels("use of AMX", "ARCH_REQ_XCOMP_PERM").note("only to nodes that have it"),
-    travels("limits of memory", "setrlimit").note("address space, data, stack"),
-    travels("limit of CPU time", "setrlimit").note("what was used away counts while the process is away"),
+    travels("memory-deny-write-execute", "PR_SET_MDWE").note("threads are then created at home"),
+    travels("AMX permission", "ARCH_REQ_XCOMP_PERM").note("only to nodes that support it"),
+    travels("memory limits", "setrlimit").note("address space, data, stack"),
+    travels("CPU time limit", "setrlimit").note("remote CPU time counts while the process is remote"),
     home("other limits", "setrlimit"),
-    home("users, groups, capabilities", "setuid, capset, PR_SET_NO_NEW_PRIVS").note("a guest has no rights where it runs"),
-    home("access rules, keys", "landlock_restrict_self, keyctl"),
-    home("directories, mask of new files", "chdir, chroot, umask"),
+    home("users, groups, capabilities", "setuid, capset, PR_SET_NO_NEW_PRIVS").note("a guest has no privileges on the remote node"),
+    home("Landlock rules, keyrings", "landlock_restrict_self, keyctl"),
+    home("working and root directory, umask", "chdir, chroot, umask"),
     home("session, group, terminal", "setsid, setpgid"),
-    home("parent's death, orphans", "PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER"),
+    home("parent-death signal, subreaper", "PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER"),
     home("core dumps, tracers", "PR_SET_DUMPABLE, PR_SET_PTRACER"),
-    home("timers", "alarm, setitimer, timer_create").note("those of CPU time: see below"),
-    home("processors", "sched_setaffinity").note("home's; elsewhere it runs on all that its node gives it"),
-    home("priority of input and output", "ioprio_set, PR_SET_IO_FLUSHER"),
-    home("lack of memory", "oom_score_adj").note("where a guest runs, guests end first"),
+    home("timers", "alarm, setitimer, timer_create").note("for CPU-time timers, see below"),
+    home("processors", "sched_setaffinity").note("applies at home; a guest runs on all CPUs that its node allows"),
+    home("I/O priority", "ioprio_set, PR_SET_IO_FLUSHER"),
+    home("OOM score", "oom_score_adj").note("on a remote node, guests are killed first"),
     home("name", "PR_SET_NAME"),
-    home("ports of devices, all", "iopl").note("an instruction that uses one brings the process home"),
-    stays("calls to a handler", "PR_SET_SYSCALL_USER_DISPATCH", DISPATCH),
-    stays("trap flag", "popf", TRAPS).note("set away from home, it works there"),
-    stays("breakpoints", "ptrace", BREAKPOINTS).note("also when nobody traces it any more"),
-    stays("ports of devices", "ioperm", PORTS),
+    home("I/O privilege level", "iopl").note("a port access migrates the process home"),
+    stays("syscall user dispatch", "PR_SET_SYSCALL_USER_DISPATCH", DISPATCH),
+    stays("trap flag", "popf", TRAPS).note("if set on a remote node, it works there"),
+    stays("breakpoints", "ptrace", BREAKPOINTS).note("even after the tracer has detached"),
+    stays("I/O ports", "ioperm", PORTS),
     stays("segments", "modify_ldt, set_thread_area", SEGMENTS),
-    stays("system call filter", "seccomp", FILTER),
+    stays("seccomp filter", "seccomp", FILTER),
     stays("shadow stack", "ARCH_SHSTK_ENABLE", SHADOW_STACK),
     stays("tagged addresses", "ARCH_ENABLE_TAGGED_ADDR", TAGS),
     stays("real-time policy", "sched_setscheduler", REAL_TIME),
     stays("core scheduling", "PR_SCHED_CORE", CORES),
-    stays("timers of CPU time", "setitimer, timer_create", CPU_TIMER),
-    stays("network namespace", "unshare, setns", NETWORK).note("if it is not mosrun's"),
-    stays("pid namespace", "unshare, setns", PIDS).note("if it is not mosrun's"),
-    stays("time namespace", "unshare, setns", CLOCKS).note("if it is not mosrun's"),
+    stays("CPU-time timers", "setitimer, timer_create", CPU_TIMER),
+    stays("network namespace", "unshare, setns", NETWORK).note("if different from mosrun's"),
+    stays("pid namespace", "unshare, setns", PIDS).note("if different from mosrun's"),
+    stays("time namespace", "unshare, setns", CLOCKS).note("if different from mosrun's"),
 ];

@@ -94,15 +94,15 @@ fn result((told, _): Reply) -> u64 {
 #[rustfmt::skip]
 const WORDS: &[Word] = &[
     Word { id: 5, of: Of::Thread, ask: option(GET_TIMER_SLACK, 0), value: result, usual: USUAL_SLACK, set: |to| [SET_TIMER_SLACK, to, 0, 0, 0, 0], must: None },
-    Word { id: 6, of: Of::Thread, ask: stored(abi::SYS_PRCTL, GET_TSC), value: |(_, [word, ..])| word & ANY, usual: 1, set: |to| [SET_TSC, to, 0, 0, 0, 0], must: Some("forbid the time stamp counter") },
-    Word { id: 7, of: Of::Thread, ask: Question { nr: abi::SYS_ARCH_PRCTL, ..option(GET_CPUID, 0) }, value: result, usual: 1, set: |to| [SET_CPUID, to, 0, 0, 0, 0], must: Some("forbid CPUID") },
+    Word { id: 6, of: Of::Thread, ask: stored(abi::SYS_PRCTL, GET_TSC), value: |(_, [word, ..])| word & ANY, usual: 1, set: |to| [SET_TSC, to, 0, 0, 0, 0], must: Some("enable RDTSC faulting") },
+    Word { id: 7, of: Of::Thread, ask: Question { nr: abi::SYS_ARCH_PRCTL, ..option(GET_CPUID, 0) }, value: result, usual: 1, set: |to| [SET_CPUID, to, 0, 0, 0, 0], must: Some("enable CPUID faulting") },
     Word { id: 8, of: Of::Thread, ask: option(GET_SPECULATION, 0), value: forbidden, usual: 0, set: |to| [SET_SPECULATION, 0, to, 0, 0, 0], must: None },
     Word { id: 9, of: Of::Thread, ask: option(GET_SPECULATION, 1), value: forbidden, usual: 0, set: |to| [SET_SPECULATION, 1, to, 0, 0, 0], must: None },
     Word { id: 10, of: Of::Thread, ask: option(GET_SPECULATION, 2), value: flushes, usual: 0, set: |to| [SET_SPECULATION, 2, to, 0, 0, 0], must: None },
     Word { id: 11, of: Of::Thread, ask: option(GET_MACHINE_CHECKS, 0), value: result, usual: 2, set: |to| [MACHINE_CHECKS, 1, to, 0, 0, 0], must: None },
     Word { id: 12, of: Of::Process, ask: option(GET_HUGE_PAGES_OFF, 0), value: result, usual: 0, set: |to| [SET_HUGE_PAGES_OFF, 1, to & 2, 0, 0, 0], must: None },
     Word { id: 13, of: Of::Process, ask: option(GET_MERGE, 0), value: result, usual: 0, set: |to| [SET_MERGE, to, 0, 0, 0, 0], must: None },
-    Word { id: 14, of: Of::Process, ask: stored(abi::SYS_ARCH_PRCTL, GET_STATES), value: |(_, [word, ..])| word & 1 << TILES, usual: 0, set: |_| [ASK_STATE, TILES, 0, 0, 0, 0], must: Some("let it use AMX") },
+    Word { id: 14, of: Of::Process, ask: stored(abi::SYS_ARCH_PRCTL, GET_STATES), value: |(_, [word, ..])| word & 1 << TILES, usual: 0, set: |_| [ASK_STATE, TILES, 0, 0, 0, 0], must: Some("enable AMX") },
     Word { id: 15, of: Of::Process, ask: Question { nr: abi::SYS_PERSONALITY, args: [ANY, 0, 0, 0, 0, 0], at: None }, value: result, usual: 0, set: |to| [to, 0, 0, 0, 0, 0], must: None },
 ];
 

@@ -219,7 +219,7 @@ impl Table {
 }
 
 fn bad() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "pages that cannot be")
+    io::Error::new(io::ErrorKind::InvalidData, "invalid page data")
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ impl Files {
         match &self.earlier {
             _ if !run.earlier => run.read(&self.own, bytes),
             Some((name, file)) => run.read(file, bytes).map_err(|error| {
-                let why = format!("it needs {name}, which is another by now: {error}");
+                let why = format!("it needs the earlier checkpoint {name}, which is unreadable or has changed: {error}");
                 io::Error::new(error.kind(), why)
             }),
             None => Err(bad()),

@@ -127,7 +127,10 @@ fn what_is_the_same_is_not_written_again() {
     assert_eq!(found, wanted.collect::<Vec<_>>());
     before.write_all_at(b"x", 60 * PAGE).unwrap();
     let why = read(&table, &file, Some(&before)).unwrap_err();
-    assert!(why.to_string().contains("it needs before"), "{why}");
+    assert!(
+        why.to_string().contains("earlier checkpoint before"),
+        "{why}"
+    );
 }
 
 #[test]

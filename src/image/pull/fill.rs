@@ -44,7 +44,8 @@ pub(super) fn fill_one(
                 // Nobody runs there any more.
                 Filled::Dead => PAGE,
                 Filled::There | Filled::Nowhere => {
-                    let why = format!("what is to come at {addr:#x} has no place ({filled:?})");
+                    let why =
+                        format!("no mapping for the post-copy page at {addr:#x} ({filled:?})");
                     return Err(io::Error::other(why));
                 }
             };

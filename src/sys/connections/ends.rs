@@ -124,7 +124,7 @@ pub fn other_end(inode: u64) -> io::Result<(Option<u64>, u8)> {
         .map(|kind| u16::from_ne_bytes([kind[0], kind[1]]));
     if kind != Some(BY_FAMILY) {
         return Err(io::Error::other(
-            "the kernel does not tell with whom it is connected (unix_diag)",
+            "the kernel does not report its peer (unix_diag is required)",
         ));
     }
     let (mut peer, mut shut, mut rest) = (None, 0, answer.get(HEADS..).unwrap_or_default());

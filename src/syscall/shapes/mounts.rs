@@ -56,7 +56,7 @@ pub fn quotactl(mut pack: Pack) -> Plan {
         7 => Arg::Out(Size::Bytes(72)),
         8 => Arg::In(Size::Bytes(72)),
         9 => Arg::Out(Size::Bytes(72)),
-        _ => return Plan::GoHome("quotas of XFS"),
+        _ => return Plan::GoHome("XFS quotas"),
     };
     if pack.nr == nr::QUOTACTL {
         pack_args(&mut pack, &[Arg::Val, first, Arg::Val, data]);

@@ -20,19 +20,19 @@ const SET_PTRACER: u32 = 0x5961_6d61;
 pub fn class(args: &[u64; 6]) -> Option<Class> {
     Some(match args[0] as u32 {
         22 => Class::GoHome("seccomp"),
-        26 => Class::GoHome("trap on reading the time stamp counter"),
-        35 => Class::GoHome("change of the memory layout's description"),
+        26 => Class::GoHome("RDTSC faulting"),
+        35 => Class::GoHome("PR_SET_MM"),
         // With flags, which kernels may not know.
-        41 if args[2] != 0 => Class::GoHome("huge pages for some"),
+        41 if args[2] != 0 => Class::GoHome("PR_SET_THP_DISABLE with flags"),
         53 => Class::GoHome("speculation control"),
-        59 => Class::GoHome("system call dispatch to user space"),
+        59 => Class::GoHome("syscall user dispatch"),
         62 if args[1] != 0 => Class::GoHome("core scheduling"),
-        65 => Class::GoHome("memory that denies write and execute"),
-        67 => Class::GoHome("merging of equal pages"),
+        65 => Class::GoHome("memory-deny-write-execute"),
+        67 => Class::GoHome("same-page merging (KSM)"),
         74..=76 => Class::GoHome("shadow stack"),
         GET_TID_ADDRESS => Class::Host(HostCall::Prctl),
         SET_VMA | FUTEX_HASH => Class::Host(HostCall::Native),
-        option if !known(option) => Class::GoHome("an option of prctl that is not known"),
+        option if !known(option) => Class::GoHome("unknown prctl option"),
         _ => return None,
     })
 }

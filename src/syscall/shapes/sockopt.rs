@@ -30,7 +30,7 @@ fn tells_of_memory(level: u32, name: u32, sets: bool) -> bool {
     }
 }
 
-const WHY: &str = "a socket's option with pointers in it";
+const WHY: &str = "socket option with pointers in its data";
 
 /// setsockopt.
 pub fn set(mut pack: Pack) -> Plan {

@@ -17,7 +17,7 @@ pub const ROWS: &[Row] = &[
     fwd(64, "semget", &[]),
     fwd(65, "semop", &[V, In(Times(2, 6))]).waits(Never),
     own(66, "semctl", Own::SemCtl),
-    host(67, "shmdt", HostCall::ShmDetach).note("whoever has a segment attached is at home: EINVAL"),
+    host(67, "shmdt", HostCall::ShmDetach).note("EINVAL, since a process with an attached segment is never remote"),
     fwd(68, "msgget", &[]),
     own(69, "msgsnd", Own::MsgSnd).waits(NoHandler),
     own(70, "msgrcv", Own::MsgRcv).waits(NoHandler),

@@ -64,20 +64,20 @@ const BARRIERS: &[&[Test]] = &[
     &barrier(1 << 9),
 ];
 
-const KEYS: &str = "home has the same keys";
+const KEYS: &str = "keys are mirrored at home";
 const LOCKED: &str = "locked memory";
-const LOCKS: &str = "locked at home when the process is back; more than 8 MiB goes home";
+const LOCKS: &str = "locked at home when the process returns; migrates home above 8 MiB";
 
 #[rustfmt::skip]
 pub const ROWS: &[Row] = &[
-    host(9, "mmap", HostCall::MapFile).local_if(ANONYMOUS).note("files by the host; shared memory goes home"),
+    host(9, "mmap", HostCall::MapFile).local_if(ANONYMOUS).note("the host maps files; migrates home for shared memory"),
     local(10, "mprotect"),
     local(11, "munmap"),
     local(12, "brk"),
     local(25, "mremap"),
     local(26, "msync"),
     local(27, "mincore"),
-    host(28, "madvise", HostCall::Advise).local_if(ADVICE).note("what is advised for good holds at home too"),
+    host(28, "madvise", HostCall::Advise).local_if(ADVICE).note("persistent advice also applies at home"),
     host(149, "mlock", HostCall::Lock).note(LOCKS),
     host(150, "munlock", HostCall::Lock).note(LOCKS),
     home(151, "mlockall", LOCKED),
@@ -87,10 +87,10 @@ pub const ROWS: &[Row] = &[
     local(237, "mbind"),
     local(238, "set_mempolicy"),
     local(239, "get_mempolicy"),
-    fwd(256, "migrate_pages", &[]).note("of the home process"),
-    home(279, "move_pages", "pages of chosen NUMA nodes").local_if(OWN_PAGES),
+    fwd(256, "migrate_pages", &[]).note("applies to the home process"),
+    home(279, "move_pages", "NUMA page placement").local_if(OWN_PAGES),
     home(323, "userfaultfd", "userfaultfd"),
-    home(324, "membarrier", "registration for memory barriers").local_if(BARRIERS).note("a guest is registered as home is"),
+    home(324, "membarrier", "registration for memory barriers").local_if(BARRIERS).note("a guest inherits the registration of its home process"),
     host(325, "mlock2", HostCall::Lock).note(LOCKS),
     local(329, "pkey_mprotect"),
     host(330, "pkey_alloc", HostCall::Key).note(KEYS),
@@ -99,5 +99,5 @@ pub const ROWS: &[Row] = &[
     home(447, "memfd_secret", "secret memory"),
     local(450, "set_mempolicy_home_node"),
     home(453, "map_shadow_stack", "shadow stack"),
-    host(462, "mseal", HostCall::Seal).note("sealed at home when the process is back"),
+    host(462, "mseal", HostCall::Seal).note("sealed at home when the process returns"),
 ];

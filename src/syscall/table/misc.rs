@@ -6,7 +6,7 @@ use crate::syscall::shape::{Arg, Own, Size::*};
 
 const V: Arg = Val;
 const URING: &str = "io_uring";
-const PROBE: &str = "probes of the kernel's own";
+const PROBE: &str = "kernel-internal, for uprobes";
 
 #[rustfmt::skip]
 pub const ROWS: &[Row] = &[
@@ -31,10 +31,10 @@ pub const ROWS: &[Row] = &[
     home(246, "kexec_load", "loading a kernel"),
     fwd(248, "add_key", &[Str(32), Path, In(Arg(3))]),
     fwd(249, "request_key", &[Str(32), Path, Path]).waits(Begins),
-    own(250, "keyctl", Own::Keyctl).note("by operation; public keys go home"),
+    own(250, "keyctl", Own::Keyctl).note("depends on the operation; migrates home for public keys"),
     home(298, "perf_event_open", "performance counters"),
     fwd(313, "finit_module", &[Fd, Path]),
-    own(317, "seccomp", Own::Seccomp).note("filters go home"),
+    own(317, "seccomp", Own::Seccomp).note("migrates home to install a filter"),
     local(318, "getrandom"),
     fwd(320, "kexec_file_load", &[Fd, Fd, V, In(Arg(2))]),
     home(321, "bpf", "bpf"),

@@ -11,8 +11,8 @@ const SIGINFO: Arg = In(Bytes(128));
 
 #[rustfmt::skip]
 pub const ROWS: &[Row] = &[
-    host(13, "rt_sigaction", HostCall::SigAction).args(&[V, In(Bytes(32)), Out(Bytes(32))]).note("set in both halves"),
-    host(14, "rt_sigprocmask", HostCall::SigProcMask).args(&[V, SET, Out(Bytes(8))]).note("set in both halves"),
+    host(13, "rt_sigaction", HostCall::SigAction).args(&[V, In(Bytes(32)), Out(Bytes(32))]).note("set both in the guest and at home"),
+    host(14, "rt_sigprocmask", HostCall::SigProcMask).args(&[V, SET, Out(Bytes(8))]).note("set both in the guest and at home"),
     local(15, "rt_sigreturn"),
     fwd(34, "pause", &[]).waits(NoHandler),
     fwd(62, "kill", &[]),
@@ -22,7 +22,7 @@ pub const ROWS: &[Row] = &[
     host(130, "rt_sigsuspend", HostCall::SigSuspend).args(&[SET]).waits(NoHandler),
     local(131, "sigaltstack"),
     fwd(200, "tkill", &[]),
-    local(219, "restart_syscall").waits(Continues).note("only the guest's kernel makes it, for a futex"),
+    local(219, "restart_syscall").waits(Continues).note("issued only by the guest's kernel, for a futex"),
     fwd(234, "tgkill", &[]),
     fwd(282, "signalfd", &[Fd, In(Arg(2))]),
     fwd(289, "signalfd4", &[Fd, In(Arg(2))]),

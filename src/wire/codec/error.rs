@@ -24,12 +24,12 @@ pub enum CodecError {
 impl fmt::Display for CodecError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CodecError::Short => write!(f, "message is cut short"),
-            CodecError::Trailing(n) => write!(f, "{n} bytes too many in message"),
-            CodecError::BadFlag(b) => write!(f, "byte {b} where 0 or 1 must be"),
+            CodecError::Short => write!(f, "message is truncated"),
+            CodecError::Trailing(n) => write!(f, "{n} trailing bytes in message"),
+            CodecError::BadFlag(b) => write!(f, "invalid flag byte {b} (expected 0 or 1)"),
             CodecError::BadText => write!(f, "text in message is not UTF-8"),
-            CodecError::TooDeep => write!(f, "message is nested too deep"),
-            CodecError::Unsupported(what) => write!(f, "{what} has no encoding"),
+            CodecError::TooDeep => write!(f, "message is nested too deeply"),
+            CodecError::Unsupported(what) => write!(f, "{what} cannot be encoded"),
             CodecError::Type(what) => f.write_str(what),
         }
     }

@@ -81,7 +81,7 @@ fn register_state_must_be_there_and_at_its_place() {
     assert!(why.contains("register state 9"), "{why}");
     let why = zen().lacks(&skylake()).unwrap();
     assert!(
-        why.contains("state 5 elsewhere") && why.contains("832, not 1088"),
+        why.contains("state 5 at a different") && why.contains("832, not 1088"),
         "{why}"
     );
     // Who has no such state does not mind where it is.

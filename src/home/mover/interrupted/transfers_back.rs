@@ -182,7 +182,7 @@ pub fn check(pid: i32, tids: &[i32], areas: &[Area]) -> Result<(), Refusal> {
         }
         if is_to_return(pid, &rest, tids, areas)? {
             return Err(Refusal::lasting(
-                "a signal's handler has interrupted a call that it came home with",
+                "it is in a signal handler that interrupted a syscall begun on a remote node",
             ));
         }
         close(pid, base)?;

@@ -130,7 +130,7 @@ impl<'a> Catalogue<'a> {
         let holder = opened.find(|(opened, _)| opened.thing == thing);
         let (pid, fd) = holder.map_or((0, 0), |(_, holder)| *holder);
         Err(io::Error::other(format!(
-            "descriptor {fd} of process {pid} is a socket that is connected with {whom}, which a checkpoint cannot hold"
+            "descriptor {fd} of process {pid} is a socket connected to {whom}, which cannot be checkpointed"
         )))
     }
 
@@ -354,7 +354,7 @@ fn passing(area: &FileArea) -> Option<(What, Source)> {
 
 fn cannot((pid, fd): (i32, i32), name: &str) -> io::Error {
     io::Error::other(format!(
-        "descriptor {fd} of process {pid} is {name}, which a checkpoint cannot hold"
+        "descriptor {fd} of process {pid} is {name}, which cannot be checkpointed"
     ))
 }
 

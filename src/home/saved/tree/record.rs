@@ -92,12 +92,11 @@ impl SavedTree {
     ///
     /// In words, when it is damaged.
     pub fn open(mut file: File) -> io::Result<SavedTree> {
-        const END: &str = "its end";
+        const END: &str = "trailer";
         let at =
             parts::end_of(&mut file, store::SAVED_TREE).map_err(|error| damaged(&error, END))?;
         let mut text = reader(&file, at).map_err(|error| damaged(&error, END))?;
-        let tree: Tree =
-            read_text(&mut text).map_err(|error| damaged(&error, "its list of processes"))?;
+        let tree: Tree = read_text(&mut text).map_err(|error| damaged(&error, "process list"))?;
         let mut contents = [0; 8];
         text.read_exact(&mut contents)
             .map_err(|error| damaged(&error, END))?;
@@ -117,7 +116,7 @@ impl SavedTree {
         };
         match saved.can_be() {
             true => Ok(saved),
-            false => Err(damaged(&io::ErrorKind::InvalidData.into(), "its processes")),
+            false => Err(damaged(&io::ErrorKind::InvalidData.into(), "process list")),
         }
     }
 
@@ -157,7 +156,7 @@ impl SavedTree {
         &self,
         take: impl FnMut(usize, u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        let of = |error: io::Error| damaged(&error, "contents of its files");
+        let of = |error: io::Error| damaged(&error, "file contents section");
         let mut from = reader(&self.file, self.contents).map_err(of)?;
         contents::read(&self.tree.things, &mut from, take).map_err(of)
     }
@@ -170,8 +169,9 @@ impl SavedTree {
     pub fn check(&self) -> io::Result<()> {
         self.contents(|_, _, _| Ok(()))?;
         for (at, member) in self.tree.living().enumerate() {
-            let of =
-                |error: io::Error| damaged(&error, &format!("memory of process {}", member.pid));
+            let of = |error: io::Error| {
+                damaged(&error, &format!("memory section of process {}", member.pid))
+            };
             self.memory(at)?.check().map_err(of)?;
         }
         Ok(())

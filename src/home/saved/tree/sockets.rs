@@ -17,7 +17,7 @@ use crate::sys::{openers, socket};
 /// How long the kernel keeps the address of a connection that has ended, and how often it is asked meanwhile.
 const KEPT: Duration = Duration::from_secs(65);
 const A_LOOK: Duration = Duration::from_millis(200);
-const NOT_ACCEPTED: &str = "its call has not been accepted";
+const NOT_ACCEPTED: &str = "its connection has not been accepted";
 
 impl Socket {
     /// What there is of one by its inode, and what waits there.
@@ -42,9 +42,7 @@ impl Socket {
             ..Socket::default()
         };
         if domain != UNIX && own.is_none() {
-            return Err(io::Error::other(
-                "it is of a kind that a checkpoint cannot hold",
-            ));
+            return Err(io::Error::other("this socket type cannot be checkpointed"));
         }
         if connections::listens(socket)? {
             found.state = State::Listens;
@@ -71,7 +69,7 @@ impl Socket {
                 return Err(io::Error::other(NOT_ACCEPTED));
             }
             if !tcp.is_through {
-                return Err(io::Error::other("it still sends"));
+                return Err(io::Error::other("it still has data in transit"));
             }
             if let Some((own, there)) = own.zip(there) {
                 found.names = (text(own, there), text(there, own));
@@ -170,8 +168,8 @@ impl Socket {
 fn when_free(address: SocketAddr, bind: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let (until, mut bound) = (Instant::now() + KEPT, bind());
     if is_taken(&bound) {
-        let why = "which has just been used, and the kernel keeps it for a minute";
-        eprintln!("mosrun: waits for address {address}, {why}");
+        let why = "which the kernel reserves for a minute after its last use";
+        eprintln!("mosrun: waiting for address {address}, {why}");
     }
     while is_taken(&bound) && Instant::now() < until {
         std::thread::sleep(A_LOOK);
@@ -251,7 +249,7 @@ pub fn make(tree: &Tree) -> io::Result<Made> {
         );
         io::Error::new(
             error.kind(),
-            format!("a socket could not be restored: {name}: {error}"),
+            format!("cannot restore socket {name}: {error}"),
         )
     };
     // Connections are made with those who listen.
