@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use serde::{Deserialize, Serialize};
 
+use super::lines::reject_ipv6;
 use super::{Paths, read_table};
 
 /// Finds the address of a host name. The error says why there is none.
@@ -78,6 +79,7 @@ impl Lookup for Hosts {
         if let Ok(address) = name.parse() {
             return Ok(address);
         }
+        reject_ipv6(name)?;
         let plain = !name.is_empty()
             && name
                 .bytes()
@@ -171,6 +173,19 @@ impl fmt::Display for Named {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::lines::node_address;
+
+    #[test]
+    fn ipv6_addresses_are_reported_as_unsupported() {
+        let hosts = Hosts::default();
+        for text in ["fd00::1", "::1", "[fd00::1]", "fe80::1%eth0", "fd00::/64"] {
+            let expected = Err(format!("\"{text}\": IPv6 addresses are not supported"));
+            assert_eq!(hosts.address(text), expected);
+            assert_eq!(node_address(text), expected);
+        }
+        let error = hosts.address("alpha:22").unwrap_err();
+        assert!(error.ends_with("not a valid host name"), "{error}");
+    }
 
     #[test]
     fn names_are_found_both_ways() {

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
 use super::ConfigError;
@@ -89,8 +89,18 @@ pub(super) fn without_comment(line: &str) -> &str {
     line.split('#').next().unwrap_or("").trim()
 }
 
+/// Fails if `text` is an IPv6 address, with or without brackets, zone or prefix length.
+pub(super) fn reject_ipv6(text: &str) -> Result<(), String> {
+    let bare = text.trim_start_matches('[').split([']', '%', '/']).next();
+    if bare.is_some_and(|bare| bare.parse::<Ipv6Addr>().is_ok()) {
+        return Err(format!("\"{text}\": IPv6 addresses are not supported"));
+    }
+    Ok(())
+}
+
 /// An address that a node may have, from its usual notation.
 pub(super) fn node_address(text: &str) -> Result<Ipv4Addr, String> {
+    reject_ipv6(text)?;
     let address: Ipv4Addr = text
         .parse()
         .map_err(|_| format!("\"{text}\" is not an IPv4 address of the form a.b.c.d"))?;
