@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use crate::home::mover::interrupted::lasting;
 use crate::home::mover::{FromMover, register};
 use crate::home::saved::tree::record::SavedTree;
-use crate::home::saved::{Checkpoint, Saved};
+use crate::home::saved::{Checkpoint, Saved, with_path};
 use crate::image::Program;
 use crate::image::replace::{self, Replacement, Shared};
 use crate::migrate::fault;
@@ -40,6 +40,8 @@ pub fn restart(
         answer.write_all(&[IS_THERE])?;
         Ok(file.into())
     });
+    // Read now: the restart closes this descriptor.
+    let path = procfs::descriptor(pid, file).unwrap_or_default();
     let restarted = begun.and_then(|file| try_restart(pid, file, warden, client));
     let error = match restarted {
         Ok(false) => return Outcome::Done,
@@ -48,7 +50,7 @@ pub fn restart(
             let _ = answer.write_all(ARE_THERE.as_bytes());
             return Outcome::Done;
         }
-        Err(error) => error,
+        Err(error) => with_path(error, path.as_ref()),
     };
     let why = format!("restoration failed: {error}");
     // It is either still mosrun, which says it, or no more.

@@ -16,7 +16,7 @@ use asking::{Others, ask};
 
 use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
-use crate::home::saved::{Checkpoint, Saved, files, private};
+use crate::home::saved::{Checkpoint, Saved, files, is_damaged, private, with_path};
 use crate::sys::launch::{NOT_STARTED, interface_open, plain};
 use crate::sys::limits::{self, RLIMIT_NOFILE};
 use crate::sys::{numbers, unix};
@@ -32,7 +32,8 @@ const OWN_FILES: u64 = 64;
 ///
 /// Exit status and message, when it has not gone on.
 pub fn restart(file: &Path, others: &Others, place: &Options) -> Result<i32, (i32, String)> {
-    try_restart(file, others, place).map_err(|error| (NOT_STARTED, error.to_string()))
+    try_restart(file, others, place)
+        .map_err(|error| (NOT_STARTED, with_path(error, file).to_string()))
 }
 
 fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32> {
@@ -41,9 +42,11 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
         io::Error::other(format!("could not restart with {what}: {}", plain(&error)))
     })?;
     let improper = |error: io::Error| {
-        io::Error::other(format!(
-            "{what}: corrupt or improper checkpoint file: {error}"
-        ))
+        const IMPROPER: &str = "corrupt or improper checkpoint file";
+        io::Error::other(match is_damaged(&error) {
+            true => format!("{IMPROPER}: {}", with_path(error, file)),
+            false => format!("{what}: {IMPROPER}: {error}"),
+        })
     };
     let kept = Checkpoint::open(opened.try_clone()?).map_err(improper)?;
     let open: Vec<i32> = match &kept {

@@ -31,6 +31,8 @@ use crate::image::replace::Besides;
 use crate::image::standing::Standing;
 use crate::image::store;
 
+pub use parts::{is_damaged, with_path};
+
 const UNLINKED: &str = "unlinked files section";
 
 /// What mosrun has to see to before the process can be what it was.

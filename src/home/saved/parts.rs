@@ -1,9 +1,10 @@
 //! Pieces of checkpoints of every version: sequences of chunks, and texts in them.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::fd::AsRawFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -50,14 +51,54 @@ pub fn read_text<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<T> {
     ron::de::from_bytes(&text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
+/// A checkpoint section that is corrupt or truncated.
+#[derive(Debug)]
+struct Damaged {
+    section: String,
+    /// Readers have only a descriptor; [`with_path`] adds the name.
+    path: Option<PathBuf>,
+}
+
+impl fmt::Display for Damaged {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("checkpoint ")?;
+        if let Some(path) = &self.path {
+            write!(f, "{} ", path.display())?;
+        }
+        write!(f, "is damaged ({}); try an earlier one", self.section)
+    }
+}
+
+impl std::error::Error for Damaged {}
+
+/// Whether `error` reports a damaged checkpoint.
+pub fn is_damaged(error: &io::Error) -> bool {
+    matches!(error.get_ref(), Some(inner) if inner.is::<Damaged>())
+}
+
+/// Names the file in an error that reports a damaged checkpoint. Other errors are unchanged.
+pub fn with_path(mut error: io::Error, path: &Path) -> io::Error {
+    if let Some(Damaged { path: named, .. }) = error.get_mut().and_then(|e| e.downcast_mut()) {
+        *named = Some(path.to_owned());
+    }
+    error
+}
+
 /// The file's own errors stay as they are.
 pub fn damaged(error: &io::Error, what: &str) -> io::Error {
     use io::ErrorKind::{InvalidData, UnexpectedEof};
     match error.kind() {
-        InvalidData | UnexpectedEof => io::Error::new(
-            InvalidData,
-            format!("{what}: it is damaged or incomplete ({error})"),
-        ),
+        InvalidData | UnexpectedEof => {
+            log::debug!("damaged checkpoint: {what}: {error}");
+            let section = what.to_owned();
+            io::Error::new(
+                InvalidData,
+                Damaged {
+                    section,
+                    path: None,
+                },
+            )
+        }
         kind => io::Error::new(kind, format!("{what}: {error}")),
     }
 }
@@ -114,4 +155,23 @@ pub fn needed(file: &File, name: &str) -> io::Result<File> {
             format!("it needs the earlier checkpoint {name}, which cannot be opened: {error}");
         io::Error::new(error.kind(), why)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_bad_data_is_reported_as_damage() {
+        let report = |error| with_path(damaged(&error, "memory section"), Path::new("run.5"));
+        let corrupt = report(io::ErrorKind::InvalidData.into());
+        assert!(is_damaged(&corrupt));
+        assert_eq!(
+            corrupt.to_string(),
+            "checkpoint run.5 is damaged (memory section); try an earlier one"
+        );
+        let unreadable = report(io::Error::other("I/O error"));
+        assert!(!is_damaged(&unreadable));
+        assert_eq!(unreadable.to_string(), "memory section: I/O error");
+    }
 }

@@ -39,7 +39,8 @@ impl Files {
             _ if !run.earlier => run.read(&self.own, bytes),
             Some((name, file)) => run.read(file, bytes).map_err(|error| {
                 let why = format!("it needs the earlier checkpoint {name}, which is unreadable or has changed: {error}");
-                io::Error::new(error.kind(), why)
+                // Not `InvalidData`, which would blame the checkpoint that is being read.
+                io::Error::other(why)
             }),
             None => Err(bad()),
         }
