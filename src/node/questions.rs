@@ -61,7 +61,7 @@ impl Listing {
 /// Why an order for a process is refused that nobody says is his.
 pub fn not_found(pid: i32, all_answered: bool) -> String {
     if tracked::ends(pid) {
-        format!("process {pid} no longer exists")
+        format!("process {pid} does not exist")
     } else if all_answered {
         format!("process {pid} was not started by mosrun on this node")
     } else {

@@ -150,7 +150,7 @@ impl Server {
         for one in abilities::all() {
             if one.state != Presence::Here {
                 let (name, found) = (one.name, &one.found);
-                log::info!("{name}: {found}: {} (remedy: {})", one.without, one.how);
+                log::info!("{name}: {found}: {} (fix: {})", one.without, one.how);
             }
         }
         log::info!(

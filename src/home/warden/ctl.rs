@@ -370,7 +370,7 @@ impl Warden {
             self.refuse_next(pid);
         }
         if let Some(tracer) = tracer.filter(|_| !stopped) {
-            self.call_home(pid, &format!("traced by process {tracer}"));
+            self.call_home(pid, &format!("process {tracer} is tracing it"));
         }
     }
 }
