@@ -9,14 +9,12 @@ use crate::common::{fail, parse, pretty};
 
 pub fn command() -> Command {
     Command::new("check")
-        .about(
-            "tells what this machine's kernel allows, what is lost without it, and how to get it",
-        )
+        .about("check kernel features and settings, and show how to enable missing ones")
         .arg(
             Arg::new("ron")
                 .long("ron")
                 .action(ArgAction::SetTrue)
-                .help("Print everything in RON, for programs"),
+                .help("Print the results in machine-readable form (RON)"),
         )
 }
 
@@ -50,12 +48,42 @@ fn table(all: &[Ability]) -> String {
             Presence::Lacking => "- ",
             Presence::Needed => "!!",
         };
-        let line = format!(
-            "{mark} {:name$}  {:found$}  {}",
-            one.name, one.found, one.without
-        );
-        text.push_str(&line);
-        text.push_str(&format!(": {}\n", one.how));
+        let mut line = format!("{mark} {:name$}  {:found$}", one.name, one.found);
+        if one.state != Presence::Here {
+            line += &format!("  {}; fix: {}", one.without, one.how);
+        }
+        text.push_str(line.trim_end());
+        text.push('\n');
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_missing_features_get_a_remedy() {
+        let feature = |state, found: &str| Ability {
+            name: "feature",
+            state,
+            found: found.to_owned(),
+            without: "effect",
+            how: "remedy",
+        };
+        let text = table(&[
+            feature(Presence::Here, "yes"),
+            feature(Presence::Lacking, "no"),
+            feature(Presence::Needed, "5.10"),
+        ]);
+        let rows: Vec<&str> = text.lines().skip(1).collect();
+        assert_eq!(
+            rows,
+            [
+                "ok feature  yes",
+                "-  feature  no    effect; fix: remedy",
+                "!! feature  5.10  effect; fix: remedy",
+            ]
+        );
+    }
 }
