@@ -5,22 +5,19 @@ use clap::{Arg, ArgAction, Command};
 use crate::common::{flag, value};
 
 pub fn command() -> Command {
-    describe(
-        "mosrun",
-        "runs a program that can move to other nodes while it runs",
-    )
+    describe("mosrun", "run a program that can migrate to other nodes")
 }
 
 pub fn command_env() -> Command {
     describe(
         "mosenv",
-        "as mosrun, for programs that need all of the environment (mosrun keeps it as well)",
+        "same as mosrun (for MOSIX scripts); both preserve the environment",
     )
 }
 
 pub fn command_native() -> Command {
     Command::new("mosnative")
-        .about("runs a program outside of mosrun, from a program that runs under it")
+        .about("run a non-migratable program from within a program started by mosrun")
         .version(env!("CARGO_PKG_VERSION"))
         .arg(program())
 }
@@ -42,23 +39,132 @@ fn long(name: &'static str, help: &'static str) -> Arg {
         .help(help)
 }
 
-fn of_checkpoints() -> [Arg; 6] {
+fn placement() -> [Arg; 5] {
     [
-        value("C", "NAME", "Name of checkpoints"),
+        flag("h", "Start on this node, the program's home (default)"),
+        flag(
+            "b",
+            "Start on the best node; place child programs by their past CPU and I/O use",
+        ),
+        value(
+            "r",
+            "HOST",
+            "Start on HOST (also -A.B.C.D for an address, -NUMBER for a node number)",
+        ),
+        flag(
+            "F",
+            "Start on this node if the requested node is unavailable",
+        ),
+        value(
+            "m",
+            "MB",
+            "Use only nodes with at least MB megabytes of free memory",
+        ),
+    ]
+}
+
+fn migration() -> [Arg; 10] {
+    [
+        flag("L", "Disable automatic migration"),
+        flag("l", "Enable automatic migration (undo -L)"),
+        flag(
+            "g",
+            "Disable automatic freezing (suspending to disk under high load)",
+        ),
+        flag("G", "Enable automatic freezing (undo -g)"),
+        flag("c", "Ignore syscalls and I/O in migration decisions"),
+        flag(
+            "n",
+            "Consider syscalls and I/O in migration decisions (undo -c)",
+        ),
+        value(
+            "d",
+            "DECAY",
+            "Retain DECAY/10000 of the usage statistics each second (0 to 10000)",
+        ),
+        long(
+            "survive",
+            "Resume at home, if possible, when the remote node fails",
+        ),
+        long("portable", "Use only CPU features that all nodes have"),
+        long(
+            "no-portable",
+            "Use all CPU features of this node (undo --portable)",
+        ),
+    ]
+}
+
+fn checkpoints() -> [Arg; 8] {
+    [
+        value("C", "NAME", "Write checkpoints to NAME.1, NAME.2, ..."),
         value(
             "N",
             "NUMBER",
-            "After so many checkpoints, take the first names again",
+            "Keep the last NUMBER checkpoints, reusing their file names",
         ),
-        value("A", "MINUTES", "Take a checkpoint every so many minutes"),
-        value("R", "FILE", "Go on from a checkpoint"),
+        value("A", "MINUTES", "Write a checkpoint every MINUTES minutes"),
+        long("tree", "Include all descendant processes in checkpoints"),
+        value("R", "FILE", "Restart from a checkpoint"),
         value(
             "O",
             "FD=FILE,...",
-            "With -R: other files for these descriptors",
+            "With -R: open FILE instead of the original file of FD",
         ),
-        value("I", "FILE", "Show what a checkpoint has open"),
+        value(
+            "I",
+            "FILE",
+            "Show the program and open files of a checkpoint",
+        ),
+        long("ron", "With -I: print in machine-readable form (RON)"),
     ]
+}
+
+fn unsupported_syscalls() -> [Arg; 3] {
+    [
+        flag("e", "Fail the syscall with ENOSYS"),
+        flag("w", "Like -e, and print a warning on standard error"),
+        flag("u", "Kill the program, as MOSIX does"),
+    ]
+}
+
+fn other_options() -> [Arg; 5] {
+    [
+        value(
+            "X",
+            "DIRECTORY",
+            "Make DIRECTORY a private temporary directory (up to 10 times)",
+        ),
+        flag("z", "Use the first ARG as argv[0]"),
+        flag("p", "Drop the group inherited from a set-group-ID wrapper"),
+        long("help", "Print help").action(ArgAction::Help),
+        long("version", "Print version")
+            .short('V')
+            .action(ArgAction::Version),
+    ]
+}
+
+fn usage(name: &str) -> String {
+    let forms = [
+        "[-h | -b | -rHOST | -A.B.C.D | -NUMBER] [OPTION]... PROGRAM [ARG]...",
+        "-SJOBS [OPTION]... COMMANDS-FILE[,FAILED-FILE]",
+        "-RFILE [-OFD=FILE,...] [-b | -rHOST | -NUMBER]",
+        "-IFILE [--ron]",
+    ];
+    forms.map(|form| format!("{name} {form}")).join("\n       ")
+}
+
+fn examples(name: &str) -> String {
+    format!(
+        "Examples:
+  {name} ./simulate                  Run a program with automatic migration
+  {name} -L -2 ./simulate            Run it on node 2 and keep it there
+  {name} -b make -j8                 Spread a build over the cluster
+  {name} -b -S50 commands,failed     Run a file of commands, 50 at a time
+  {name} -C run -N3 -A60 ./simulate  Write a checkpoint every hour; keep the last three
+  {name} -R run.2                    Restart from a checkpoint
+
+See mosrun(1) for details."
+    )
 }
 
 /// What `--help` shows. Parsing is done here by hand: the forms `-a.b.c.d` and `-{n}` are no options that clap knows.
@@ -67,67 +173,24 @@ fn describe(name: &'static str, about: &'static str) -> Command {
         .about(about)
         .version(env!("CARGO_PKG_VERSION"))
         .disable_help_flag(true)
-        .override_usage(format!(
-            "{name} [-h | -b | -rHOST | -A.B.C.D | -NUMBER] [OPTION]... PROGRAM [ARG]...\n       {name} -SJOBS [OPTION]... COMMANDS-FILE[,FAILED-FILE]\n       {name} -RFILE [-OFD=FILE,...] [-b | -rHOST | -NUMBER]"
-        ))
-        .arg(flag("h", "Start at home (the default)"))
-        .arg(flag("b", "Start on the best node"))
-        .arg(value(
-            "r",
-            "HOST",
-            "Start on this host; -A.B.C.D: at this address; -NUMBER: on the node of this number",
-        ))
-        .arg(flag("F", "Start here if that node is not available"))
+        .disable_version_flag(true)
+        .override_usage(usage(name))
+        .arg(program())
+        .next_help_heading("Placement")
+        .args(placement())
+        .next_help_heading("Migration")
+        .args(migration())
+        .next_help_heading("Command queues")
         .arg(value(
             "S",
             "JOBS",
-            "Run each line of a file as a command, so many at a time; those that fail are written to another file",
+            "Run the lines of COMMANDS-FILE, JOBS at a time; list failures in FAILED-FILE",
         ))
-        .arg(flag("L", "Move by order only"))
-        .arg(flag("l", "Move also without order (reverses -L)"))
-        .arg(flag("g", "Do not freeze it automatically"))
-        .arg(flag("G", "Freezing is allowed (reverses -g)"))
-        .arg(value("m", "MB", "Memory that the program needs at most"))
-        .arg(flag(
-            "e",
-            "What is not supported fails with an error (for MOSIX's strict mode, see -u)",
-        ))
-        .arg(flag("w", "As -e, with a message on standard error"))
-        .arg(flag(
-            "u",
-            "Kill the program when it uses what MOSIX does not support",
-        ))
-        .arg(flag(
-            "p",
-            "For a wrapper with a group of its own, which the program is not to have",
-        ))
-        .arg(flag("z", "The arguments begin with argument 0"))
-        .arg(flag(
-            "c",
-            "System calls do not count when a move is considered",
-        ))
-        .arg(flag("n", "System calls count (reverses -c)"))
-        .arg(value(
-            "d",
-            "DECAY",
-            "Rate of decay of statistics, from 0 to 10000",
-        ))
-        .args(of_checkpoints())
-        .arg(value(
-            "X",
-            "DIRECTORY",
-            "A directory for temporary files that nobody else sees; up to 10 times",
-        ))
-        .arg(long("tree", "Checkpoints are of all that the program starts, too"))
-        .arg(long("ron", "With -I: in RON, for programs to read"))
-        .arg(long("survive", "Go on at home if the node dies that the program runs on"))
-        .arg(long("portable", "The program uses no more of the processor than all nodes have"))
-        .arg(long("no-portable", "It uses all that is here (reverses --portable)"))
-        .arg(program())
-        .arg(
-            Arg::new("help")
-                .long("help")
-                .action(ArgAction::Help)
-                .help("Show this"),
-        )
+        .next_help_heading("Checkpoints")
+        .args(checkpoints())
+        .next_help_heading("Syscalls unsupported on remote nodes (default: migrate home)")
+        .args(unsupported_syscalls())
+        .next_help_heading("Other options")
+        .args(other_options())
+        .after_help(examples(name))
 }
