@@ -11,14 +11,14 @@ use crate::playground;
 
 pub fn command() -> Command {
     Command::new("at")
-        .about("runs a command as if typed on another node of the playground")
+        .about("run a command on another node of the playground")
         .version(env!("CARGO_PKG_VERSION"))
         .arg(
             Arg::new("node")
                 .value_name("NODE")
                 .required(true)
                 .value_parser(value_parser!(u32).range(1..))
-                .help("The node's number"),
+                .help("Node number"),
         )
         .arg(
             Arg::new("command")
@@ -41,7 +41,7 @@ pub fn run(args: &[OsString]) -> i32 {
     let Some(dir) = std::env::var_os("MOS_PLAYGROUND") else {
         return fail(
             "at",
-            "works inside \"mos playground\" only (MOS_PLAYGROUND is not set)",
+            "not in a playground (MOS_PLAYGROUND is not set); start one with \"mos playground -- bash\"",
         );
     };
     let root = Path::new(&dir).join(format!("node-{node}"));

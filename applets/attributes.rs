@@ -8,7 +8,7 @@ use crate::common::parse;
 
 pub fn command() -> Command {
     Command::new("attributes")
-        .about("lists what Linux keeps of a process and where that is in force when it is away")
+        .about("list process attributes and where each applies for a remote process")
 }
 
 pub fn run(args: &[OsString]) -> i32 {

@@ -29,7 +29,7 @@ pub fn others(text: &str) -> Result<BTreeMap<i32, String>, String> {
         (!file.is_empty()).then(|| (fd, file.to_owned()))
     });
     pairs.collect::<Option<_>>().ok_or_else(|| {
-        format!("-O{text}: it must be a list like 1=output,2=errors (or @1=output@2=errors)")
+        format!("-O{text}: invalid list; expected FD=FILE pairs such as 1=output,2=errors or @1=output@2=errors")
     })
 }
 
@@ -85,11 +85,11 @@ fn of_tree(tree: &Tree) -> String {
     for member in &tree.members {
         let (pid, parent) = (member.pid, member.parent);
         if member.ended.is_some() {
-            lines += &format!("\nProcess {pid}, made by {parent}, which has ended\n");
+            lines += &format!("\nProcess {pid}, child of {parent}, has exited\n");
             continue;
         }
         lines += &format!(
-            "\nProcess {pid}, made by {parent}: {}\nDirectory: {}\n{HEADS}",
+            "\nProcess {pid}, child of {parent}: {}\nDirectory: {}\n{HEADS}",
             visible(&member.command),
             visible(&member.directory)
         );
@@ -99,15 +99,15 @@ fn of_tree(tree: &Tree) -> String {
             let name = visible(name);
             let what = match what {
                 What::Held { bytes, .. } => {
-                    format!("{name}, {bytes} bytes long, in the checkpoint")
+                    format!("{name}, {bytes} bytes, stored in the checkpoint")
                 }
                 What::Pipe { bytes, .. } | What::NamedPipe { bytes } => {
-                    format!("{name}, with {bytes} bytes on their way")
+                    format!("{name}, {bytes} bytes buffered")
                 }
-                What::Outside { .. } => format!("{name}, or what mosrun has there"),
+                What::Outside { .. } => format!("{name}, or inherited from mosrun on restart"),
                 What::Socket(socket) => {
                     let bytes: u64 = socket.waiting.iter().sum();
-                    format!("{name}, with {bytes} bytes that were not read")
+                    format!("{name}, {bytes} bytes unread")
                 }
                 _ => name,
             };
@@ -125,7 +125,7 @@ fn row(fd: i32, flags: u32, position: u64, what: &str) -> String {
 
 fn table(head: &Head) -> String {
     let needs = head.earlier.as_ref();
-    let needs = needs.map(|file| format!("Needs:     {}, beside it\n", visible(file)));
+    let needs = needs.map(|file| format!("Needs:     {}, in the same directory\n", visible(file)));
     let mut lines = format!(
         "Program:   {} (process {})\nDirectory: {}\n{}{HEADS}",
         visible(&head.command),
@@ -137,7 +137,7 @@ fn table(head: &Head) -> String {
         let path = visible(&file.path);
         if let Single::Private { bytes, .. } = file.what {
             lines += &format!(
-                "{:>4} {:<10} {bytes:>12} {path}, all of it in the checkpoint\n",
+                "{:>4} {:<10} {bytes:>12} {path}, stored in the checkpoint\n",
                 "-", "private"
             );
             continue;
@@ -146,8 +146,8 @@ fn table(head: &Head) -> String {
             Single::Unlinked { .. } if let Some(first) = file.contents_of => {
                 format!("{path}, the same file as {first}")
             }
-            Single::Unlinked { bytes } => format!("{path}, {bytes} bytes of it in the checkpoint"),
-            Single::Special => format!("{path}, or what mosrun has there"),
+            Single::Unlinked { bytes } => format!("{path}, {bytes} bytes stored in the checkpoint"),
+            Single::Special => format!("{path}, or inherited from mosrun on restart"),
             _ => path,
         };
         lines += &row(file.fd, file.flags, file.position, &what);

@@ -42,7 +42,7 @@ pub fn must_administer() -> io::Result<()> {
     if me == 0 || me == mosd {
         return Ok(());
     }
-    let what = "only the super-user of this node can do that";
+    let what = "permission denied: only the super-user of this node can do that";
     Err(io::Error::new(io::ErrorKind::PermissionDenied, what))
 }
 
@@ -59,7 +59,7 @@ pub fn list(client: &mut Client, local: bool, guests: bool) -> io::Result<Vec<Pr
         FromMosd::Procs { procs, silent } => {
             if silent > 0 {
                 eprintln!(
-                    "{silent} of the programs that were started lately do not answer yet: their processes are missing"
+                    "warning: the process list is incomplete: {silent} recently started program(s) did not respond; try again"
                 );
             }
             Ok(procs)
@@ -170,7 +170,7 @@ fn show_progress(client: &Client, pid: i32) {
 pub fn unexpected() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        "mosd gave an answer to something else: is it of another version?",
+        "unexpected reply from mosd; check that it is the same version as this command",
     )
 }
 

@@ -79,14 +79,14 @@ fn host(_: &[OsString]) -> io::Result<i32> {
     guest::arrive::become_user(uid)?;
     match opening {
         Opening::Migrate(offer) => guest::arrive::run(conn, offer, client()?, device).map(|_| 0),
-        other => Err(io::Error::other(format!("not for a host: {other:?}"))),
+        other => Err(io::Error::other(format!("unexpected request: {other:?}"))),
     }
 }
 
 fn job<T: serde::de::DeserializeOwned>(args: &[OsString]) -> io::Result<T> {
     let text = args
         .first()
-        .ok_or_else(|| io::Error::other("no job was given"))?;
+        .ok_or_else(|| io::Error::other("missing job argument"))?;
     ron::from_str(&text.to_string_lossy()).map_err(io::Error::other)
 }
 

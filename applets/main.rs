@@ -198,7 +198,7 @@ const APPLETS: &[Applet] = &[
 fn main() {
     // MOSIX's manual has mosrun installed set-user-ID where only some may call it. It needs no right that its caller has not.
     let is_set_id = process::give_up_set_id().unwrap_or_else(|error| {
-        eprintln!("mos: cannot give up the rights of its file's owner: {error}");
+        eprintln!("mos: cannot drop set-user-ID or set-group-ID privileges: {error}");
         std::process::exit(1)
     });
     let args: Vec<OsString> = std::env::args_os().collect();
@@ -236,7 +236,7 @@ fn dispatch(args: &[OsString], is_set_id: bool) -> i32 {
     if is_set_id && name != FOR_WRAPPERS {
         return fail(
             name,
-            "its file is set-user-ID or set-group-ID, which only that of mosrun may be",
+            "refusing to run set-user-ID or set-group-ID; only a separate copy for mosrun may have these mode bits",
         );
     }
     match meant {
@@ -265,7 +265,7 @@ fn about_all(args: &[OsString]) -> i32 {
             0
         }
         _ => {
-            eprintln!("mos: there is no command \"{word}\" (\"mos\" lists all)");
+            eprintln!("mos: unknown command \"{word}\" (see \"mos --help\")");
             USAGE
         }
     }
@@ -289,13 +289,11 @@ fn find(word: &str) -> Option<&'static Applet> {
 
 fn list() {
     println!(
-        "mos {}: running processes move between the nodes of a cluster",
+        "mos {}: migrate running processes between the nodes of a cluster",
         env!("CARGO_PKG_VERSION")
     );
     println!();
-    println!(
-        "Commands with a name of their own can also be called as \"mos NAME\" (\"mos run\" is \"mosrun\"):"
-    );
+    println!("Commands (each can also be run as \"mos NAME\"; \"mos run\" is \"mosrun\"):");
     for applet in APPLETS {
         let about = (applet.command)()
             .get_about()
@@ -305,8 +303,10 @@ fn list() {
         println!("  {:<14} {about}", format!("{prefix}{}", applet.name));
     }
     println!();
-    println!("mos --install [DIR] makes those names, in DIR or beside this program.");
-    println!("A first try, without any set-up: mos playground");
+    println!(
+        "To install these commands in DIR (default: next to this binary): mos --install [DIR]"
+    );
+    println!("To try mos without any setup: mos playground");
 }
 
 #[cfg(test)]

@@ -34,9 +34,7 @@ const LEAST_BITS: u32 = 16;
 
 pub fn command() -> Command {
     Command::new("mos_autoconf")
-        .about(
-            "finds the nodes of the subnet and makes one cluster of them, by questions and answers",
-        )
+        .about("discover the nodes of a subnet and configure them as one cluster")
         .version(env!("CARGO_PKG_VERSION"))
 }
 
@@ -48,7 +46,7 @@ pub fn run(args: &[OsString]) -> i32 {
         Ok(()) => 0,
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => fail(
             "mos_autoconf",
-            "the answers have come to an end: nothing is changed",
+            "unexpected end of input; nothing was changed",
         ),
         Err(error) => fail("mos_autoconf", error),
     }
@@ -71,21 +69,21 @@ pub fn converse<R: BufRead, W: Write>(talk: &mut Dialog<R, W>) -> io::Result<()>
     };
     let [a, b, c, _] = caller.own.octets();
     let subnet = talk.ask_until(
-        "Subnet with all nodes of the cluster, and no others",
+        "Subnet to scan (must contain all nodes of this cluster and no other nodes)",
         &format!("{a}.{b}.{c}.0/24"),
         |text| subnet_with(text, caller.own),
     )?;
-    talk.say(&format!("Looking at {} addresses...", subnet.1))?;
+    talk.say(&format!("Scanning {} addresses...", subnet.1))?;
     let (found, closed) = caller.find(subnet);
     let (mine, others) = sort(found);
     for node in &closed {
         talk.say(&format!(
-            "  {node} does not answer this node: it has another password, or a map without this node"
+            "  {node} skipped: it has a different secret, or its map does not list this node"
         ))?;
     }
     for (node, report) in &others {
         talk.say(&format!(
-            "  {node} runs version {}, which is another one: it is left out",
+            "  {node} skipped: it runs a different version ({})",
             report.version
         ))?;
     }
@@ -101,7 +99,7 @@ pub fn converse<R: BufRead, W: Write>(talk: &mut Dialog<R, W>) -> io::Result<()>
     }
     if !mine.contains(&caller.own) {
         return Err(io::Error::other(format!(
-            "this node, {}, does not answer itself",
+            "this node ({}) did not respond to the scan; run mosctl doctor",
             caller.own
         )));
     }
@@ -109,11 +107,11 @@ pub fn converse<R: BufRead, W: Write>(talk: &mut Dialog<R, W>) -> io::Result<()>
     // A node with a map of its own would not be found from others any more.
     let alone = mine.len() == 1;
     let question = match mine.len() {
-        1 => "No other node was found. Make a cluster of this node alone".to_string(),
-        count => format!("Make one cluster of these {count} nodes"),
+        1 => "No other node was found. Create a single-node cluster".to_string(),
+        count => format!("Create a cluster of these {count} nodes"),
     };
     if !talk.yes(&question, !alone)? {
-        return talk.say("Nothing is changed.");
+        return talk.say("Nothing was changed.");
     }
     let map: String = ranges(&mine)
         .iter()
@@ -156,16 +154,16 @@ fn say_lost<R: BufRead, W: Write>(
     for (first, count) in ranges(&lost) {
         let nodes = match count {
             1 => format!("{first} is"),
-            _ => format!("{first} and {} nodes behind it are", count - 1),
+            _ => format!("{first} and the next {} node(s) are", count - 1),
         };
         talk.say(&format!(
-            "  {nodes} in the map now, but not found: left out"
+            "  {nodes} in the current map but not found, and will be removed"
         ))?;
     }
     for alias in &map.aliases {
         let (other, node) = (alias.other, alias.node);
         talk.say(&format!(
-            "  {other} is another address of {node} in the map now: left out"
+            "  {other} is an alias of {node} in the current map, and will be removed"
         ))?;
     }
     Ok(())
@@ -184,7 +182,7 @@ fn sort(found: Vec<(Ipv4Addr, Report)>) -> (BTreeSet<Ipv4Addr>, Vec<(Ipv4Addr, R
 
 /// The first address of a subnet, and how many it has.
 fn parse_subnet(text: &str) -> Result<(Ipv4Addr, u32), String> {
-    let wrong = || format!("\"{text}\" is not of the form a.b.c.d/bits, with 16 to 32 bits");
+    let wrong = || format!("invalid subnet \"{text}\": expected a.b.c.d/bits, with 16 to 32 bits");
     let (address, bits) = text.split_once('/').ok_or_else(wrong)?;
     let address: Ipv4Addr = address.parse().map_err(|_| wrong())?;
     let bits: u32 = bits.parse().map_err(|_| wrong())?;
@@ -200,7 +198,7 @@ fn subnet_with(text: &str, own: Ipv4Addr) -> Result<(Ipv4Addr, u32), String> {
     let (first, count) = parse_subnet(text)?;
     match u32::from(own).checked_sub(u32::from(first)) {
         Some(offset) if offset < count => Ok((first, count)),
-        _ => Err(format!("this node, {own}, is not in that subnet")),
+        _ => Err(format!("this node ({own}) is not in that subnet")),
     }
 }
 

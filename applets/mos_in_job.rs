@@ -22,13 +22,13 @@ const WORLD: &str = "world";
 
 pub fn command() -> Command {
     Command::new("mos_in_job")
-        .about("configures this node at the start or end of another package's job")
+        .about("configure this node at the start or end of a batch job")
         .version(env!("CARGO_PKG_VERSION"))
         .arg(
             Arg::new("A")
                 .short('A')
                 .action(ArgAction::SetTrue)
-                .help("Do not wait until all processes are where they may be"),
+                .help("Do not wait for the migrations that the new configuration requires"),
         )
         .arg(
             Arg::new("world")
@@ -36,7 +36,7 @@ pub fn command() -> Command {
                 .required(true)
                 .value_parser(value_parser!(PathBuf))
                 .help(
-                    "All nodes: an address or host name on each line, and how many from there on",
+                    "File listing all nodes, one \"ADDRESS-OR-HOST [COUNT]\" per line",
                 ),
         )
         .arg(
@@ -44,7 +44,7 @@ pub fn command() -> Command {
                 .value_name("OWN-CLUSTER")
                 .value_delimiter(',')
                 .help(
-                    "The nodes of the temporary cluster, by number, address or host name; without them, this node serves all others",
+                    "Comma-separated nodes of the job's cluster (numbers, addresses or host names); if omitted, this node accepts guests from all others",
                 ),
         )
 }
@@ -70,7 +70,7 @@ fn configure(world: &Path, own: Option<&[String]>, wait: bool) -> io::Result<()>
     let hosts = Hosts::of(&paths);
     let text = read_text(world)
         .map_err(io::Error::other)?
-        .ok_or_else(|| io::Error::other(format!("{}: there is no such file", world.display())))?;
+        .ok_or_else(|| io::Error::other(format!("{}: no such file", world.display())))?;
     let named = |(line, what): (usize, String)| {
         io::Error::other(format!("{}:{line}: {what}", world.display()))
     };
@@ -78,7 +78,7 @@ fn configure(world: &Path, own: Option<&[String]>, wait: bool) -> io::Result<()>
     let map = NodeMap::parse(&map_text(&all), world, &hosts).map_err(io::Error::other)?;
     let me = own_address(&paths, &map).map_err(|_| {
         io::Error::other(format!(
-            "{}: this node must be in it, by the address in {} or else by one of this machine's",
+            "{}: this node is not listed; add the address in {} or, without that file, an address of this machine",
             world.display(),
             paths.mosip().display()
         ))
@@ -96,13 +96,13 @@ fn configure(world: &Path, own: Option<&[String]>, wait: bool) -> io::Result<()>
     };
     if let Some(stranger) = cluster.difference(&all).next() {
         return Err(io::Error::other(format!(
-            "{}: {stranger}, of this node's cluster, must be in it",
+            "{}: {stranger} is in the job's cluster but not listed in this file",
             world.display()
         )));
     }
     if !cluster.contains(&me) {
         return Err(io::Error::other(format!(
-            "this node ({me}) must be one of its own cluster"
+            "the job's cluster must include this node ({me})"
         )));
     }
     let others: BTreeSet<Ipv4Addr> = all.difference(&cluster).copied().collect();
@@ -129,7 +129,7 @@ fn node(name: &str, view: &UserView, hosts: &dyn Lookup) -> Result<Ipv4Addr, Str
     match name.parse() {
         Ok(number) => view
             .address(number)
-            .ok_or_else(|| format!("no node has number {number}")),
+            .ok_or_else(|| format!("unknown node number {number}")),
         Err(_) => hosts.address(name),
     }
 }
@@ -146,9 +146,13 @@ fn read_world(text: &str, hosts: &dyn Lookup) -> Result<BTreeSet<Ipv4Addr>, (usi
             [host] => (host, 1),
             [host, count] => match count.parse::<u32>() {
                 Ok(count) if count > 0 => (host, count),
-                _ => return Err(wrong(format!("\"{count}\" is not a number of nodes"))),
+                _ => return Err(wrong(format!("invalid node count \"{count}\""))),
             },
-            _ => return Err(wrong("must be \"address-or-host [count]\"".into())),
+            _ => {
+                return Err(wrong(
+                    "invalid line: expected \"address-or-host [count]\"".into(),
+                ));
+            }
         };
         if nodes.len() as u64 + u64::from(count) > MAX_NODES {
             return Err(wrong(format!("more than {MAX_NODES} nodes")));
@@ -156,7 +160,7 @@ fn read_world(text: &str, hosts: &dyn Lookup) -> Result<BTreeSet<Ipv4Addr>, (usi
         let first = u32::from(hosts.address(host).map_err(wrong)?);
         let end = first
             .checked_add(count)
-            .ok_or_else(|| wrong("the range ends beyond the last address".into()))?;
+            .ok_or_else(|| wrong("the range extends beyond the last IPv4 address".into()))?;
         nodes.extend((first..end).map(Ipv4Addr::from));
     }
     Ok(nodes)

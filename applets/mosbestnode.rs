@@ -17,22 +17,26 @@ pub fn command() -> Command {
             .help(help)
     };
     Command::new("mosbestnode")
-        .about("shows the best node to run a new program on")
+        .about("print the best node for a new program")
         .version(env!("CARGO_PKG_VERSION"))
-        .arg(flag("number", 'u', "Show its node number, if it has one"))
+        .arg(flag(
+            "number",
+            'u',
+            "Print the node number, if it has one, instead of the address",
+        ))
         .arg(flag(
             "ask-only",
             'n',
-            "No program will start: nobody is told to expect one",
+            "Query only; do not tell the node to expect a new program",
         ))
-        .arg(flag("wait", 'w', "Wait until there is such a node"))
+        .arg(flag("wait", 'w', "Wait until a suitable node is available"))
         .arg(
             Arg::new("memory")
                 .short('m')
                 .value_name("MB")
                 .default_value("0")
                 .value_parser(value_parser!(u32))
-                .help("Only nodes that have so many megabytes free"),
+                .help("Consider only nodes with at least MB megabytes of free memory"),
         )
 }
 

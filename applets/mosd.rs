@@ -11,55 +11,53 @@ use crate::common::{fail, parse};
 
 pub fn command() -> Command {
     Command::new("mosd")
-        .about("makes this machine a node of the cluster")
+        .about("run the daemon that makes this machine a cluster node")
         .version(env!("CARGO_PKG_VERSION"))
         .arg(
             Arg::new("foreground")
                 .short('f')
                 .long("foreground")
                 .action(ArgAction::SetTrue)
-                .help("Stay in the foreground and write messages to standard error"),
+                .help("Run in the foreground and log to standard error"),
         )
         .arg(
             Arg::new("await-map")
                 .long("await-map")
                 .action(ArgAction::SetTrue)
-                .help("Start also without mosix.map, as a cluster of this node alone, until there is one"),
+                .help("If mosix.map is missing, run as a single-node cluster until it exists"),
         )
         .arg(
             Arg::new("root")
                 .long("root")
                 .value_name("DIR")
                 .value_parser(value_parser!(PathBuf))
-                .help("Use DIR/etc/mosix in place of /etc/mosix (as does MOSIX_ROOT=DIR)"),
+                .help("Use DIR/etc/mosix instead of /etc/mosix (same as MOSIX_ROOT=DIR)"),
         )
         .arg(
             Arg::new("no-balance")
                 .long("no-balance")
                 .action(ArgAction::SetTrue)
-                .help("Move nothing but by order"),
+                .help("Disable automatic migration"),
         )
         .arg(
             Arg::new("cpus")
                 .long("cpus")
                 .value_name("COUNT")
                 .value_parser(value_parser!(u16).range(1..=1024))
-                .help(
-                    "This node has COUNT processors of a machine that it shares with other nodes",
-                ),
+                .help("Number of CPUs of this node, if several nodes share the machine"),
         )
         .arg(
             Arg::new("memory")
                 .long("memory")
                 .value_name("MB")
                 .value_parser(value_parser!(u32).range(1..))
-                .help("This node has MB megabytes of that machine's memory"),
+                .help("Memory size of this node, if several nodes share the machine"),
         )
         .arg(
             Arg::new("no-userfaultfd")
                 .long("no-userfaultfd")
                 .action(ArgAction::SetTrue)
-                .help("Lend /dev/userfaultfd to no user's programs"),
+                .help("Do not pass /dev/userfaultfd to users' processes"),
         )
 }
 

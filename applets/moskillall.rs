@@ -18,14 +18,14 @@ const NAMES: [&str; 31] = [
 
 pub fn command() -> Command {
     Command::new("moskillall")
-        .about("sends a signal to all your processes that were started by mosrun on this node")
+        .about("signal all your processes started by mosrun on this node")
         .version(env!("CARGO_PKG_VERSION"))
         .override_usage("moskillall [-SIGNAL]")
         .arg(
             Arg::new("signal")
                 .value_name("-SIGNAL")
                 .allow_hyphen_values(true)
-                .help("Number or name of the signal, such as -9 or -KILL; TERM without it. TSTP is sent in place of STOP"),
+                .help("Signal number or name, such as -9 or -KILL; STOP is sent as TSTP [default: TERM]"),
         )
 }
 
@@ -40,7 +40,7 @@ pub fn run(args: &[OsString]) -> i32 {
         _ => None,
     };
     let Some(signal) = signal else {
-        eprintln!("moskillall: the only argument can be a signal, such as -9 or -KILL");
+        eprintln!("moskillall: invalid argument: expected one signal, such as -9 or -KILL");
         return USAGE;
     };
     match kill_all(if signal == SIGSTOP { SIGTSTP } else { signal }) {

@@ -11,23 +11,23 @@ use crate::common::{fail, parse};
 
 pub fn command() -> Command {
     Command::new("mosmigrate")
-        .about("moves a running process to another node, or home")
+        .about("migrate, freeze or checkpoint a running process")
         .version(env!("CARGO_PKG_VERSION"))
         .arg(
             Arg::new("wait")
                 .long("wait")
                 .action(ArgAction::SetTrue)
-                .help("Wait until it has moved, or say why it has not"),
+                .help("Wait for completion and print the result or the reason for failure"),
         )
         .arg(
             Arg::new("pid")
                 .value_name("PID")
                 .required(true)
                 .value_parser(value_parser!(i32).range(1..))
-                .help("The process, as mosps lists it"),
+                .help("Process ID, as listed by mosps"),
         )
         .arg(Arg::new("target").value_name("TARGET").required(true).help(
-            "A node's number, address or host name; \"home\"; \"out\" to send a guest away; \"freeze\", \"preempt\" or \"continue\"; \"checkpoint\", \"chkstop\" or \"chkexit\" to save it to a file",
+            "Node number, address or host name, or one of:\nhome        migrate to the home node\nout         migrate a guest off this node\nfreeze      suspend the process and write its memory to disk\npreempt     like freeze, but marked as preempted\ncontinue    unfreeze\ncheckpoint  write a checkpoint\nchkstop     write a checkpoint, then stop\nchkexit     write a checkpoint, then exit",
         ))
 }
 
@@ -66,7 +66,9 @@ fn order(pid: i32, target: &str, wait: bool) -> io::Result<Outcome> {
         "out" => {
             let guests = cluster::list(&mut client, false, true)?;
             if !guests.iter().any(|guest| guest.pid == pid) {
-                return Err(io::Error::other(format!("{pid} is no guest on this node")));
+                return Err(io::Error::other(format!(
+                    "{pid} is not a guest on this node (mosps -V lists guests)"
+                )));
             }
             Target::Home
         }
@@ -77,10 +79,10 @@ fn order(pid: i32, target: &str, wait: bool) -> io::Result<Outcome> {
 
 fn report(pid: i32, target: &str, outcome: &Outcome, wait: bool) -> i32 {
     let (done, stayed) = match target {
-        "freeze" | "preempt" => ("is frozen", "is not frozen"),
-        "continue" => ("goes on", "stays frozen"),
-        "checkpoint" | "chkstop" | "chkexit" => ("is saved", "is not saved"),
-        _ => ("has moved", "stays where it is"),
+        "freeze" | "preempt" => ("is frozen", "was not frozen"),
+        "continue" => ("has resumed", "is still frozen"),
+        "checkpoint" | "chkstop" | "chkexit" => ("was checkpointed", "was not checkpointed"),
+        _ => ("has moved", "did not migrate"),
     };
     match outcome {
         Outcome::Done => {
@@ -96,7 +98,7 @@ fn report(pid: i32, target: &str, outcome: &Outcome, wait: bool) -> i32 {
             0
         }
         Outcome::Stayed(why) => fail("mosmigrate", format!("{pid} {stayed}: {why}")),
-        Outcome::Gone => fail("mosmigrate", format!("{pid} has ended")),
+        Outcome::Gone => fail("mosmigrate", format!("{pid} has exited")),
     }
 }
 

@@ -44,7 +44,7 @@ pub fn run_native(args: &[OsString]) -> i32 {
         Some(word) if !word.starts_with(b"-") => {
             failed("mosnative", launch::exec_native(&args[1..]))
         }
-        _ => usage("mosnative", "which program?"),
+        _ => usage("mosnative", "missing program"),
     }
 }
 
@@ -90,7 +90,9 @@ pub fn wishes(name: &str, paths: &Paths) -> MosrunConf {
     MosrunConf::read(&paths.mosrun()).unwrap_or_else(|error| {
         let denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
         if std::fs::File::open(&error.file).is_err_and(denied) {
-            eprintln!("{name}: {error}: the administrator must let all users read it");
+            eprintln!(
+                "{name}: {error}; ask the administrator to make the file readable by all users"
+            );
         }
         MosrunConf::default()
     })
@@ -128,7 +130,7 @@ pub fn insist(wishes: &MosrunConf, options: &mut Options) -> Result<(), Mistake>
         options.needmem = options.needmem.or_else(launch::inherited_memory);
     }
     if wishes.need_memory && options.needmem.is_none() {
-        return mistake("on this node the memory that a program needs must be given (-mMB)");
+        return mistake("this node requires the program's memory size; specify it with -mMB");
     }
     Ok(())
 }
@@ -139,7 +141,7 @@ fn failed(name: &str, (status, why): (i32, String)) -> i32 {
 }
 
 pub fn usage(name: &str, what: &str) -> i32 {
-    eprintln!("{name}: {what} (\"{name} --help\" shows the options)");
+    eprintln!("{name}: {what} (see \"{name} --help\")");
     NOT_STARTED
 }
 
@@ -174,7 +176,7 @@ fn parse_with(mut options: Options, args: &[OsString]) -> Result<Wanted, Mistake
                 break;
             }
             [b'-', b'-', ..] => {
-                return mistake(format!("there is no option {}", word.to_string_lossy()));
+                return mistake(format!("unknown option {}", word.to_string_lossy()));
             }
             [b'-', first, ..] if first.is_ascii_digit() => {
                 options.start = Location::Node(node_name(&bytes[1..])?);
@@ -196,19 +198,21 @@ fn parse_with(mut options: Options, args: &[OsString]) -> Result<Wanted, Mistake
         return Ok(wanted);
     }
     if options.checkpoints.tree && !options.private.are_none() {
-        return mistake("private files (-X) are not kept with --tree");
+        return mistake(
+            "-X cannot be used with --tree: checkpoints of a process tree cannot store private files",
+        );
     }
     options.program = rest.to_vec();
     match (instead.queue, rest) {
-        (None, []) => mistake("which program?"),
+        (None, []) => mistake("missing program"),
         (None, _) => Ok(Wanted::Run(options)),
         (Some(_), [_]) if options.needmem > Some(MOST_MEMORY) => mistake(format!(
-            "with -S, the memory of a command (-m) can be {MOST_MEMORY} megabytes at most"
+            "with -S, the memory size (-m) must not exceed {MOST_MEMORY} megabytes"
         )),
         (Some(most), [_]) => Ok(Wanted::Queue(most, options)),
-        (Some(_), []) => mistake("which file has the commands?"),
+        (Some(_), []) => mistake("missing commands file for -S"),
         (Some(_), [_, more, ..]) => mistake(format!(
-            "-S takes one file with commands, and \"{}\" is one word too many",
+            "unexpected argument \"{}\": -S takes one commands file",
             more.to_string_lossy()
         )),
     }
@@ -225,7 +229,7 @@ pub fn node_name(bytes: &[u8]) -> Result<String, Mistake> {
         return Ok(text);
     }
     mistake(format!(
-        "-{text} is neither a node number (1 to 65535) nor an address (a.b.c.d)"
+        "invalid node -{text}: expected a node number (1 to 65535) or an IPv4 address"
     ))
 }
 
@@ -288,7 +292,7 @@ fn at_a_time(value: &str) -> Result<usize, Mistake> {
     match value.parse() {
         Ok(most @ 1..=MOST) => Ok(most),
         _ => mistake(format!(
-            "-S{value}: how many commands run at a time must be a number from 1 to {MOST}"
+            "-S{value}: the number of parallel commands must be from 1 to {MOST}"
         )),
     }
 }
@@ -298,7 +302,7 @@ fn of_checkpoints(how: &mut Checkpoints, letter: u8, value: String) -> Result<()
     let number = || match value.parse() {
         Ok(number @ 0..=MOST) => Ok(number),
         _ => mistake(format!(
-            "-{}{value}: it must be a number from 0 to {MOST}",
+            "-{}{value}: expected a number from 0 to {MOST}",
             char::from(letter)
         )),
     };
@@ -315,9 +319,7 @@ fn with_value(options: &mut Options, letter: u8, value: &str) -> Result<(), Mist
         (b'r', _) => options.start = Location::Node(value.to_string()),
         (b'm', Ok(megabytes)) => options.needmem = Some(megabytes),
         (b'm', Err(_)) => {
-            return mistake(format!(
-                "-m{value}: the memory must be a number of megabytes"
-            ));
+            return mistake(format!("-m{value}: expected a number of megabytes"));
         }
         (_, Ok(decay @ 0..=10_000)) => options.decay = Some(decay),
         _ => {
@@ -347,7 +349,7 @@ pub fn set_flag(options: &mut Options, letter: u8) -> Result<(), Mistake> {
         b'g' => options.freezable = Some(false),
         // Old scripts have them: they were about the clock, which is always home's.
         b't' | b'T' => {}
-        other => return mistake(format!("there is no option -{}", char::from(other))),
+        other => return mistake(format!("unknown option -{}", char::from(other))),
     }
     Ok(())
 }

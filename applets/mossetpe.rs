@@ -14,7 +14,7 @@ use crate::mosctl::order;
 
 pub fn command() -> Command {
     Command::new("mossetpe")
-        .about("configures this node anew, or shows the nodes of the clusters")
+        .about("reload this node's configuration, or list the configured nodes")
         .version(env!("CARGO_PKG_VERSION"))
         .override_usage("mossetpe [-m FILE] [-p ADDRESS] [-A]\n       mossetpe -r | -R\n       mossetpe -off [-A]")
         .arg(
@@ -22,24 +22,24 @@ pub fn command() -> Command {
                 .short('m')
                 .value_name("FILE")
                 .value_parser(value_parser!(PathBuf))
-                .help("The nodes' file, in place of /etc/mosix/mosix.map"),
+                .help("Read the node map from FILE instead of /etc/mosix/mosix.map"),
         )
         .arg(
             Arg::new("p")
                 .short('p')
                 .value_name("ADDRESS")
                 .value_parser(value_parser!(Ipv4Addr))
-                .help("This node's address, in place of what /etc/mosix/mosip or the network says"),
+                .help("Set this node's address, overriding /etc/mosix/mosip and automatic detection"),
         )
-        .arg(flag("A", "Do not wait until all processes are where they may be"))
-        .arg(flag("r", "Show all nodes of this cluster").conflicts_with_all(["m", "p", "A", "R", "off"]))
-        .arg(flag("R", "Show all nodes of all clusters").conflicts_with_all(["m", "p", "A", "off"]))
+        .arg(flag("A", "Do not wait for the migrations that the new configuration requires"))
+        .arg(flag("r", "List the nodes of this cluster").conflicts_with_all(["m", "p", "A", "R", "off"]))
+        .arg(flag("R", "List the nodes of all clusters").conflicts_with_all(["m", "p", "A", "off"]))
         .arg(
             Arg::new("off")
                 .long("off")
                 .action(ArgAction::SetTrue)
                 .conflicts_with_all(["m", "p"])
-                .help("Turn this node off, once guests have left and its processes are home"),
+                .help("Expel guests, bring this node's processes home, and leave the cluster"),
         )
 }
 
@@ -86,7 +86,7 @@ fn show(all: bool) -> io::Result<()> {
     let mut client = cluster::connect()?;
     if cluster::report(&mut client)?.off {
         eprintln!(
-            "mossetpe: this node is turned off, and part of no cluster (mossetpe turns it on)"
+            "mossetpe: this node is turned off; run mossetpe without options to rejoin the cluster"
         );
         return Ok(());
     }

@@ -14,7 +14,7 @@ use crate::proc::Stat;
 
 pub fn command() -> Command {
     Command::new("mostimeof")
-        .about("says how much user CPU time processes have used, at home and away")
+        .about("print the user CPU time of processes, including time on remote nodes")
         .version(env!("CARGO_PKG_VERSION"))
         .arg(
             Arg::new("pid")
@@ -22,7 +22,7 @@ pub fn command() -> Command {
                 .required(true)
                 .num_args(1..)
                 .value_parser(value_parser!(i32).range(1..))
-                .help("Processes, as mosps lists them"),
+                .help("Process IDs, as listed by mosps"),
         )
 }
 
@@ -49,10 +49,10 @@ pub fn run(args: &[OsString]) -> i32 {
 fn time_of(pid: i32, procs: &[ProcInfo]) -> io::Result<Duration> {
     let info = procs.iter().find(|info| info.pid == pid).ok_or_else(|| {
         io::Error::other(format!(
-            "{pid} is no process that was started by mosrun here"
+            "{pid} is not a process started by mosrun on this node"
         ))
     })?;
-    let stat = Stat::of(pid).ok_or_else(|| io::Error::other(format!("{pid} has ended")))?;
+    let stat = Stat::of(pid).ok_or_else(|| io::Error::other(format!("{pid} has exited")))?;
     let home = Duration::from_micros(stat.user_ticks * 1_000_000 / unix::clock_ticks());
     Ok(home + Duration::from_nanos(info.cpu_away_ns))
 }

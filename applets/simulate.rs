@@ -15,14 +15,14 @@ use crate::common::{announce, fail, parse};
 
 pub fn command() -> Command {
     Command::new("simulate")
-        .about("runs the cluster's policies under a virtual clock and prints what came of it")
+        .about("simulate the gossip and load-balancing algorithms")
         .version(env!("CARGO_PKG_VERSION"))
         .arg(
             Arg::new("what")
                 .value_name("WHAT")
                 .required(true)
                 .value_parser(["gossip", "balance"])
-                .help("gossip: how old what nodes know is; balance: how long programs take"),
+                .help("gossip: age of the load information on each node; balance: program run times"),
         )
         .arg(
             Arg::new("nodes")
@@ -31,7 +31,7 @@ pub fn command() -> Command {
                 .value_name("N")
                 .value_delimiter(',')
                 .value_parser(value_parser!(u32).range(2..=20_000))
-                .help("Numbers of nodes, joined by commas"),
+                .help("Comma-separated cluster sizes"),
         )
         .arg(
             Arg::new("loss")
@@ -40,7 +40,7 @@ pub fn command() -> Command {
                 .value_delimiter(',')
                 .default_value("0,1,10,50")
                 .value_parser(value_parser!(u32).range(0..=90))
-                .help("Shares of datagrams that are lost, joined by commas"),
+                .help("Comma-separated datagram loss rates"),
         )
         .arg(
             Arg::new("workload")
@@ -48,7 +48,7 @@ pub fn command() -> Command {
                 .long("workload")
                 .value_name("NAME")
                 .value_delimiter(',')
-                .help("Workloads for balance: standard ones, joined by commas, or files; \"list\" lists them"),
+                .help("For balance: comma-separated built-in workloads or files; \"list\" prints the built-in ones"),
         )
         .arg(
             Arg::new("seed")
@@ -56,14 +56,14 @@ pub fn command() -> Command {
                 .value_name("SEED")
                 .default_value("1")
                 .value_parser(value_parser!(u64))
-                .help("The same seed gives the same numbers"),
+                .help("Random seed; the same seed gives the same results"),
         )
         .arg(
             Arg::new("svg")
                 .long("svg")
                 .value_name("FILE")
                 .value_parser(value_parser!(PathBuf))
-                .help("Draw a picture"),
+                .help("For gossip: write a chart to FILE"),
         )
 }
 
@@ -100,7 +100,9 @@ fn simulate_gossip(matches: &ArgMatches) -> io::Result<()> {
         sizes = vec![10, 100, 1000];
     }
     let seed = matches.get_one("seed").copied().unwrap_or(1);
-    println!("Seconds; in brackets the mathematical expectation (docs/GOSSIP.md).\n");
+    println!(
+        "Times in seconds; theoretical values in parentheses (see docs/internals/gossip.md).\n"
+    );
     println!(
         "{:>6} {:>5} | {:^15} {:^15} {:^17} | {:>5} {:>6} {:>6} | {:>6} {:^14} {:^14} | {:>8} | {:>6} {:>12}",
         "nodes",
@@ -161,7 +163,7 @@ fn simulate_balance(matches: &ArgMatches) -> io::Result<()> {
     }
     let seed = matches.get_one("seed").copied().unwrap_or(1);
     println!(
-        "Mean slowdown against each program alone on the fastest processor, and makespan in seconds (docs/BALANCE.md)."
+        "Slowdown: mean run time relative to running alone on the fastest CPU.\nMakespan: seconds until all programs finish (see docs/internals/balancing.md)."
     );
     for name in names {
         let workload = match workload::standard(&name, seed) {
@@ -275,10 +277,9 @@ fn age_lines(setting: &Setting, outcome: &Outcome, colour: usize) -> [Curve; 2] 
 
 fn draw(file: &Path, lines: Vec<Curve>) -> io::Result<()> {
     let chart = Chart {
-        title: "How old is what a node knows of another? (share of reports, by loss of datagrams)"
-            .into(),
+        title: "Age of load reports, by cluster size and datagram loss".into(),
         x: "age in seconds".into(),
-        y: "share that is not older".into(),
+        y: "cumulative fraction of reports".into(),
         top: 1.0,
         lines,
     };

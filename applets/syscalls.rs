@@ -8,7 +8,7 @@ use crate::common::parse;
 
 pub fn command() -> Command {
     Command::new("syscalls")
-        .about("lists every system call and where it is done for a process that is away")
+        .about("list all syscalls and where each is executed for a remote process")
 }
 
 pub fn run(args: &[OsString]) -> i32 {

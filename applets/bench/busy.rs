@@ -42,7 +42,7 @@ impl Writer {
 
     pub fn stop(self) -> io::Result<Written> {
         self.end.store(true, Ordering::Relaxed);
-        let died = |_| io::Error::other("the writer died");
+        let died = |_| io::Error::other("the writer thread panicked");
         self.thread.join().map_err(died)
     }
 }

@@ -115,7 +115,7 @@ pub fn restart(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
             Ok(())
         })?;
         if again.as_mut().map(|again| again.ask("sum")).transpose()? != Some(sum) {
-            return Err(io::Error::other("what goes on is not what was saved"));
+            return Err(io::Error::other("memory checksum mismatch after restart"));
         }
         drop(again);
         warm(bytes as usize * 5 / 4);

@@ -23,7 +23,7 @@ const PROGRAM: &str = "criu";
 pub fn measure(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     if !std::env::split_paths(&path).any(|dir| dir.join(PROGRAM).is_file()) {
-        return Err(lacks("there is no criu here".to_owned()));
+        return Err(lacks("criu not found in PATH".to_owned()));
     }
     if unix::euid() != 0 {
         return Err(lacks("criu needs root".to_owned()));

@@ -104,7 +104,9 @@ impl Crowd {
         for at in 0..nodes {
             let address = SocketAddr::from((nth(first, at), ports.udp));
             let mut socket = UdpSocket::bind(address).map_err(|error| {
-                let what = format!("{at} of {nodes} nodes have a socket here: {error}");
+                let what = format!(
+                    "cannot bind more than {at} sockets for {nodes} simulated nodes: {error}"
+                );
                 lacks(what)
             })?;
             poll.registry()
@@ -142,7 +144,9 @@ impl Crowd {
                 return Ok(());
             }
         }
-        Err(io::Error::other("mosd does not hear of all nodes"))
+        Err(io::Error::other(
+            "timed out waiting for mosd to discover all simulated nodes",
+        ))
     }
 
     /// Does what such nodes do: they answer, and in each unit of time one of them chooses mosd to tell it something.

@@ -46,7 +46,7 @@ fn extent(lab: &Lab, count: u32) -> (u32, u32, usize) {
 fn two_cpus(lab: &mut Lab) -> io::Result<[usize; 2]> {
     lab.place(Placement::Any)?;
     let cpus = affinity::allowed()?.first_chunk().copied();
-    cpus.ok_or_else(|| lacks("it takes two CPUs".to_owned()))
+    cpus.ok_or_else(|| lacks("requires two CPUs".to_owned()))
 }
 
 /// Runs a command in a new playground whose nodes have these CPUs.

@@ -52,7 +52,7 @@ impl Lab {
     /// Inside of a playground, as its environment says.
     pub fn open(quick: bool, besides: Vec<Placement>) -> io::Result<Lab> {
         let dir = std::env::var_os("MOS_PLAYGROUND")
-            .ok_or_else(|| io::Error::other("there is no playground"))?;
+            .ok_or_else(|| io::Error::other("not in a playground (MOS_PLAYGROUND is not set)"))?;
         let dir = PathBuf::from(dir);
         let mut client = tools::connect()?;
         let other = client.resolve("2")?.address;
@@ -180,16 +180,16 @@ impl Lab {
         let to = Target::Save(After::GoesOn);
         match tools::order_move(&mut self.client, pid, to, true)? {
             Outcome::Done => Ok(()),
-            outcome => Err(io::Error::other(format!("it was not saved: {outcome:?}"))),
+            outcome => Err(io::Error::other(format!("checkpoint failed: {outcome:?}"))),
         }
     }
 
     fn order(&mut self, pid: i32, to: Target) -> io::Result<Figures> {
         match tools::order_move(&mut self.client, pid, to, true)? {
             Outcome::Moved(figures) => Ok(figures),
-            Outcome::Done => Err(io::Error::other("it was there already")),
-            Outcome::Stayed(why) => Err(io::Error::other(format!("it was not moved: {why}"))),
-            Outcome::Gone => Err(io::Error::other("it ended on its way")),
+            Outcome::Done => Err(io::Error::other("the worker is already on the target node")),
+            Outcome::Stayed(why) => Err(io::Error::other(format!("migration failed: {why}"))),
+            Outcome::Gone => Err(io::Error::other("the worker exited during migration")),
         }
     }
 
@@ -335,7 +335,7 @@ impl Worker {
         self.answers.read_line(&mut line)?;
         let line = line.trim();
         line.parse().map_err(|_| match line {
-            "" => io::Error::other("a worker has ended"),
+            "" => io::Error::other("a worker exited unexpectedly"),
             why => io::Error::other(format!("a worker {why}")),
         })
     }

@@ -54,7 +54,7 @@ fn in_playground(way: &str, rounds: [u64; 2]) -> io::Result<f64> {
             errors
                 .lines()
                 .last()
-                .unwrap_or("it says nothing")
+                .unwrap_or("the playground failed without an error message")
                 .to_owned(),
         )
     })
@@ -69,7 +69,7 @@ pub fn run_outside(args: &[OsString]) -> i32 {
 pub fn run(args: &[OsString]) -> i32 {
     let number = |at: usize| args.get(at)?.to_str()?.parse::<u64>().ok();
     let (Some(least), Some(most)) = (number(2), number(3)) else {
-        return fail(NAME, "how long are the programs?");
+        return fail(NAME, "missing minimum and maximum number of rounds");
     };
     match run_all(args[1] == "spread", [least, most]) {
         Ok(nanoseconds) => {
@@ -82,7 +82,7 @@ pub fn run(args: &[OsString]) -> i32 {
 
 fn run_all(spread: bool, [least, most]: [u64; 2]) -> io::Result<u128> {
     let dir = std::env::var_os("MOS_PLAYGROUND")
-        .ok_or_else(|| io::Error::other("there is no playground"))?;
+        .ok_or_else(|| io::Error::other("not in a playground (MOS_PLAYGROUND is not set)"))?;
     let program = PathBuf::from(dir).join("bin").join(spin::NAME);
     std::os::unix::fs::symlink(std::env::current_exe()?, &program)?;
     // The longest first, as one would by hand.
@@ -125,10 +125,7 @@ fn ended_well(program: Child) -> io::Result<()> {
     if out.status.success() && !out.stdout.is_empty() {
         Ok(())
     } else {
-        Err(io::Error::other(format!(
-            "a program was lost: {}",
-            out.status
-        )))
+        Err(io::Error::other(format!("a worker failed: {}", out.status)))
     }
 }
 

@@ -41,37 +41,37 @@ pub const INSIDE: &str = "mos-bench-inside";
 
 pub fn command() -> Command {
     Command::new("bench")
-        .about("measures what mos costs on this machine")
+        .about("measure the performance of mos on this machine")
         .version(env!("CARGO_PKG_VERSION"))
         .arg(
             Arg::new("ron")
                 .long("ron")
                 .action(ArgAction::SetTrue)
-                .help("Print the figures in RON, for programs to read"),
+                .help("Print the results in machine-readable form (RON)"),
         )
         .arg(
             Arg::new("quick")
                 .long("quick")
                 .action(ArgAction::SetTrue)
-                .help("Few short rounds and little memory: shows that it works, not how fast"),
+                .help("Run a short smoke test with little memory; timings are not meaningful"),
         )
         .arg(
             Arg::new("slow-link")
                 .long("slow-link")
                 .action(ArgAction::SetTrue)
-                .help("Measure jobs with a network of 1 Gbit/s and 0.2 ms as well (root)"),
+                .help("Also run the jobs benchmarks over a 1 Gbit/s, 0.2 ms link (requires root)"),
         )
         .arg(
             Arg::new("one-node")
                 .long("one-node")
                 .action(ArgAction::SetTrue)
-                .help("Measure jobs on a single node as well"),
+                .help("Also run the jobs benchmarks on a single node"),
         )
         .arg(
             Arg::new("names")
                 .value_name("NAME")
                 .num_args(0..)
-                .help("Figures to take; all if none is named"),
+                .help("Benchmarks to run; \"jobs\" selects all jobs-* benchmarks [default: all]"),
         )
 }
 
@@ -100,7 +100,7 @@ fn options(args: &[OsString]) -> Result<Options, i32> {
     {
         let all: Vec<&str> = FIGURES.iter().map(|(about, _)| about.name).collect();
         eprintln!(
-            "bench: there is no figure \"{name}\" (there are: {})",
+            "bench: unknown benchmark \"{name}\" (available: {})",
             all.join(", ")
         );
         return Err(USAGE);
@@ -162,7 +162,9 @@ fn measure(options: &Options) -> io::Result<i32> {
         skipped: Vec::new(),
     };
     if !findings.optimised {
-        eprintln!("bench: this program was not built for speed (cargo build --release)");
+        eprintln!(
+            "bench: warning: this is a debug build; use cargo build --release for valid timings"
+        );
     }
     if !options.ron {
         println!("{} CPUs, Linux {}", findings.cpus, findings.kernel);
@@ -185,7 +187,7 @@ fn measure(options: &Options) -> io::Result<i32> {
                 findings.figures.extend(figures);
             }
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                eprintln!("bench: {} is not taken: {error}", about.name);
+                eprintln!("bench: {} skipped: {error}", about.name);
                 findings.skipped.push((about.name, error.to_string()));
             }
             Err(error) => {

@@ -69,7 +69,7 @@ pub fn freeze_by_size(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     if room < large * 9 / 4 {
         let (needed, room) = (large * 9 / 4 / MEBI, room / MEBI);
         return Err(lacks(format!(
-            "it needs {needed} MiB of memory, and {room} are there"
+            "requires {needed} MiB of memory, but only {room} MiB are available"
         )));
     }
     lab.place(Placement::Any)?;
@@ -192,7 +192,9 @@ fn link_in_namespace(lab: &Lab, about: About) -> io::Result<Vec<Figure>> {
     };
     let there = held().arg("true").stdout(Stdio::null()).status();
     if !there.is_ok_and(|status| status.success()) {
-        return Err(lacks("it needs namespaces, ip, and tc with tbf".to_owned()));
+        return Err(lacks(
+            "requires network namespaces, ip, and tc with tbf".to_owned(),
+        ));
     }
     let mut command = held();
     command
@@ -205,8 +207,8 @@ fn link_in_namespace(lab: &Lab, about: About) -> io::Result<Vec<Figure>> {
     let text = String::from_utf8_lossy(&output.stdout);
     let found: Found = ron::from_str(&text).map_err(io::Error::other)?;
     let [taken] = found.figures.as_slice() else {
-        let why = found.failed.first().map_or("no figure", |(_, why)| why);
-        return Err(io::Error::other(format!("where the link is held: {why}")));
+        let why = found.failed.first().map_or("no result", |(_, why)| why);
+        return Err(io::Error::other(format!("on the rate-limited link: {why}")));
     };
     let value = Spread {
         low: taken.low,

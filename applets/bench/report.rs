@@ -172,10 +172,7 @@ impl Figure {
         let curve: Vec<String> = self.curve.iter().map(|part| format!("{part:.2}")).collect();
         match curve.is_empty() {
             true => line,
-            false => format!(
-                "{line}\n    its speed by tenths of a second: {}",
-                curve.join(" ")
-            ),
+            false => format!("{line}\n    relative speed per 0.1 s: {}", curve.join(" ")),
         }
     }
 }

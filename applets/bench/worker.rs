@@ -107,7 +107,7 @@ impl Worker {
             "receive" => self.receive(next(), next()),
             "send-memory" => self.send_memory(),
             "receive-fresh" => self.receive_fresh(next()),
-            _ => Err(io::Error::other(format!("no such order: {line}"))),
+            _ => Err(io::Error::other(format!("unknown command: {line}"))),
         }
     }
 

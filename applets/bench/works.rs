@@ -28,7 +28,9 @@ impl Work {
             .status
             .success()
         {
-            return Err(lacks(format!("`{needs}` fails here")));
+            return Err(lacks(format!(
+                "a required program is unavailable (`{needs}` failed)"
+            )));
         }
         let dir = std::env::temp_dir().join(format!("mos-bench-{:x}", random_u64()));
         fs::create_dir(&dir)?;

@@ -17,15 +17,15 @@ use crate::common::{fail, named, parse};
 /// Its own command line, within that of `mos`.
 pub fn command() -> Command {
     Command::new("mos --install")
-        .about("Makes the commands' names, with manual pages, completions and samples")
+        .about("install command symlinks, man pages, shell completions and sample files")
         .arg(Arg::new("dir").value_parser(value_parser!(PathBuf)).help(
-            "Directory for the commands, as it will be called [default: that of this program]",
+            "Directory for the commands on the target system [default: this binary's directory]",
         ))
         .arg(
             Arg::new("root")
                 .long("root")
                 .value_parser(value_parser!(PathBuf))
-                .help("Root directory of the system to install in, with a copy of this program"),
+                .help("Install under this root directory, and copy the mos binary there"),
         )
 }
 
@@ -37,7 +37,7 @@ pub fn run(args: &[OsString]) -> i32 {
     };
     let program = match std::env::current_exe() {
         Ok(program) => program,
-        Err(error) => return fail("mos", format!("cannot find this program's file: {error}")),
+        Err(error) => return fail("mos", format!("cannot locate the mos binary: {error}")),
     };
     let called = match matches.get_one::<PathBuf>("dir") {
         Some(dir) => dir.clone(),
@@ -49,10 +49,10 @@ pub fn run(args: &[OsString]) -> i32 {
     };
     match made {
         Ok((commands, files)) => {
-            println!("mos: {commands} commands in {}", called.display());
+            println!("mos: installed {commands} commands in {}", called.display());
             if let Some(share) = files {
                 println!(
-                    "mos: manual pages, completions and samples in {}",
+                    "mos: installed man pages, completions and samples in {}",
                     share.display()
                 );
             }
@@ -62,7 +62,7 @@ pub fn run(args: &[OsString]) -> i32 {
                 && cluster::mosd_is_replaced()
             {
                 println!(
-                    "mos: mosd goes on as the program that was there before, until it is started again (systemctl restart mosd); all processes run on meanwhile"
+                    "mos: mosd is still running the old binary; restart it (systemctl restart mosd). Running processes are not affected."
                 );
             }
             0
@@ -134,7 +134,7 @@ pub fn links(program: &Path, dir: &Path) -> io::Result<usize> {
             }
             Ok(_) => {
                 return Err(io::Error::other(format!(
-                    "{} is there already and is no link",
+                    "cannot install {}: file exists and is not a symlink; remove it or choose another directory",
                     link.display()
                 )));
             }

@@ -42,7 +42,7 @@ impl<R: BufRead, W: Write> Dialog<R, W> {
             }
             match String::from_utf8(line) {
                 Ok(line) => return Ok(line.trim().to_string()),
-                Err(_) => self.say("  that is not UTF-8: once more, please")?,
+                Err(_) => self.say("  invalid UTF-8; please try again")?,
             }
         }
     }
@@ -104,7 +104,7 @@ impl<R: BufRead, W: Write> Dialog<R, W> {
     ) -> io::Result<bool> {
         let saved = check(text).and_then(|()| save(file, text, 0o644).map_err(|e| e.to_string()));
         match &saved {
-            Ok(()) => self.say(&format!("  {} is written.", file.display()))?,
+            Ok(()) => self.say(&format!("  Saved {}.", file.display()))?,
             Err(why) => self.say(&format!("  NOT written: {why}"))?,
         }
         Ok(saved.is_ok())
@@ -114,7 +114,7 @@ impl<R: BufRead, W: Write> Dialog<R, W> {
     pub fn remove(&mut self, file: &Path) -> io::Result<bool> {
         let removed = mos::config::remove(file);
         match &removed {
-            Ok(()) => self.say(&format!("  {} is removed.", file.display()))?,
+            Ok(()) => self.say(&format!("  Removed {}.", file.display()))?,
             Err(why) => self.say(&format!("  NOT removed: {why}"))?,
         }
         Ok(removed.is_ok())
@@ -125,7 +125,7 @@ impl<R: BufRead, W: Write> Dialog<R, W> {
 pub fn number(least: u32, most: u32) -> impl Fn(&str) -> Result<u32, String> {
     move |text| match text.parse() {
         Ok(n) if (least..=most).contains(&n) => Ok(n),
-        _ => Err(format!("a number from {least} to {most}, please")),
+        _ => Err(format!("enter a number from {least} to {most}")),
     }
 }
 
@@ -141,7 +141,7 @@ impl Lines {
     pub fn read(file: &Path) -> Result<Lines, String> {
         match read_text(file) {
             Ok(text) => Ok(Lines::of(&text.unwrap_or_default())),
-            Err(error) => Err(format!("{error}; mend it by hand, or remove it")),
+            Err(error) => Err(format!("{error}; edit or remove the file")),
         }
     }
 

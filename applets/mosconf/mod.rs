@@ -21,7 +21,7 @@ pub use ask::Dialog;
 /// What can be configured, in the order in which it is best done.
 const MENU: &str = "
 1 - Which nodes are in this cluster
-2 - Authentication (the password)
+2 - Authentication (the secret)
 3 - Logical node numbering
 4 - Partner clusters
 5 - Processor speed
@@ -33,7 +33,7 @@ q - Exit";
 
 pub fn command() -> Command {
     Command::new("mosconf")
-        .about("configures this node, or a stored root image, by questions and answers")
+        .about("configure this node or a root image interactively")
         .version(env!("CARGO_PKG_VERSION"))
 }
 
@@ -45,7 +45,7 @@ pub fn run(args: &[OsString]) -> i32 {
         Ok(()) => 0,
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => fail(
             "mosconf",
-            "the answers have come to an end: what the last questions were about is as it was",
+            "unexpected end of input; the unfinished change was not saved",
         ),
         Err(error) => fail("mosconf", error),
     }
@@ -62,7 +62,7 @@ pub struct Session<R, W> {
 
 fn converse<R: BufRead, W: Write>(input: R, output: W) -> io::Result<()> {
     let mut talk = Dialog::new(input, output);
-    talk.say("Configuring this node: <Enter>. Configuring a stored root image: its directory.")?;
+    talk.say("Press <Enter> to configure this node, or enter the directory of a root image.")?;
     let root = match talk.ask("Directory") {
         // Nothing was asked for.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
@@ -93,7 +93,7 @@ fn converse<R: BufRead, W: Write>(input: R, output: W) -> io::Result<()> {
 fn check_image(root: &str, paths: &Paths) -> Result<(), String> {
     if !paths.root().join("etc").is_dir() {
         return Err(format!(
-            "{root} is no root image: it has no directory \"etc\""
+            "{root} is not a root image: it has no \"etc\" directory"
         ));
     }
     let entries = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
@@ -105,7 +105,7 @@ fn check_image(root: &str, paths: &Paths) -> Result<(), String> {
         let inside = std::fs::canonicalize(&file).is_ok_and(|real| real.starts_with(&top));
         if !inside && std::fs::symlink_metadata(&file).is_ok() {
             return Err(format!(
-                "{} leads out of the root image, or to nothing: configure what it stands for, or make the link a relative one",
+                "{} is a dangling symlink or points outside the root image; configure its target instead, or make the link relative",
                 file.display()
             ));
         }
@@ -146,7 +146,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
         };
         for dir in [self.paths.partners(), var] {
             if let Err(error) = std::fs::create_dir_all(&dir) {
-                let what = format!("  {} cannot be made: {error}", dir.display());
+                let what = format!("  cannot create {}: {error}", dir.display());
                 self.talk.say(&what)?;
             }
         }
@@ -154,7 +154,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
     }
 
     fn no_choice(&mut self, choice: &str) -> io::Result<()> {
-        self.talk.say(&format!("  there is no choice \"{choice}\""))
+        self.talk.say(&format!("  invalid choice \"{choice}\""))
     }
 
     /// Names are those of the root that is configured.
@@ -193,19 +193,19 @@ impl<R: BufRead, W: Write> Session<R, W> {
         if self.image {
             return self
                 .talk
-                .say("Nodes that run with this image already: run mossetpe on each of them.");
+                .say("Run mossetpe on every running node that uses this image.");
         }
         let Ok(mut client) = Client::connect(&self.paths) else {
             return self
                 .talk
-                .say("mosd does not run here: start it with \"mosd\".");
+                .say("mosd is not running; start it with \"mosd\".");
         };
         match client.ask(&ToMosd::Admin(Admin::Reread { wait: false })) {
-            Ok(FromMosd::Result(_)) => self.talk.say("The new configuration holds."),
+            Ok(FromMosd::Result(_)) => self.talk.say("The new configuration is in effect."),
             Ok(_) => Err(crate::cluster::unexpected()),
-            Err(error) => self
-                .talk
-                .say(&format!("The earlier configuration holds: {error}")),
+            Err(error) => self.talk.say(&format!(
+                "The previous configuration remains in effect: {error}"
+            )),
         }
     }
 }

@@ -23,12 +23,12 @@ impl<R: BufRead, W: Write> Session<R, W> {
             advanced |= lines.data(0).iter().any(|line| line.contains('='));
             self.list("Nodes of this cluster", &lines.data(0))?;
             let more = if advanced {
-                "a - another address of a node (alias)"
+                "a - add an alias (another address of a node)"
             } else {
-                "a - find the nodes of the subnet (mos_autoconf)\n+ - more choices: distant nodes, aliases"
+                "a - discover nodes on the subnet (mos_autoconf)\n+ - advanced options: distant nodes, aliases"
             };
             self.talk.say(&format!(
-                "n - new nodes\nd NUMBER - remove a line\n{more}\nq - back"
+                "n - add nodes\nd NUMBER - remove a line\n{more}\nq - back"
             ))?;
             match self.talk.choice()?.as_str() {
                 "q" | "" => return Ok(()),
@@ -63,7 +63,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
             return Ok(());
         }
         let count = self.talk.ask_until(
-            "How many nodes, with consecutive addresses",
+            "Number of nodes (with consecutive addresses)",
             "1",
             number(1, 1 << 24),
         )?;
@@ -73,8 +73,8 @@ impl<R: BufRead, W: Write> Session<R, W> {
     }
 
     fn new_alias(&mut self, mut lines: Lines) -> io::Result<()> {
-        let other = self.talk.ask("The other address")?;
-        let node = self.ask_node("The address or host name that the node is known by")?;
+        let other = self.talk.ask("Alias address")?;
+        let node = self.ask_node("Main address or host name of the node")?;
         lines.add(format!("{other}={node}"));
         self.save_map(lines)
     }
@@ -97,7 +97,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
         if self.image {
             return self
                 .talk
-                .say("  Nodes are found on a running node only, not for a stored image.");
+                .say("  Discovery works only on a running node, not for a root image.");
         }
         if let Err(error) = mos_autoconf::converse(&mut self.talk) {
             if error.kind() == io::ErrorKind::UnexpectedEof {
@@ -122,16 +122,16 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 Err(why) => return self.talk.say(&format!("  {why}")),
             };
             self.list(
-                "Numbers of nodes (first number, first node, how many)",
+                "Node numbers (first number, first node, count)",
                 &lines.data(0),
             )?;
-            self.talk.say("n - new numbers\na - number all nodes of this cluster from 1\nd NUMBER - remove a line\nq - back")?;
+            self.talk.say("n - add numbers\na - number all nodes of this cluster from 1\nd NUMBER - remove a line\nq - back")?;
             let lines = match self.talk.choice()?.as_str() {
                 "q" | "" => return Ok(()),
                 "n" => {
                     let first = self.talk.ask("First number")?;
                     let node = self.ask_node("First node (address or host name)")?;
-                    let count = self.talk.ask_or("How many", "1")?;
+                    let count = self.talk.ask_or("Number of nodes", "1")?;
                     lines.add(format!("{first} {node} {count}"));
                     lines
                 }
@@ -170,7 +170,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
             let shown: Vec<&str> = shown.iter().map(String::as_str).collect();
             self.list("Partner clusters", &shown)?;
             self.talk.say(
-                "n - new partner\nNUMBER - change a partner\nd NUMBER - remove a partner\nq - back",
+                "n - add a partner\nNUMBER - edit a partner\nd NUMBER - remove a partner\nq - back",
             )?;
             let choice = self.talk.choice()?;
             match choice.as_str() {
@@ -232,7 +232,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
         let lines = Lines::read(&self.partner_file(name));
         match lines.and_then(|lines| self.read_partner(name, &lines.text())) {
             Ok(partner) => format!("{name}: {} ({})", partner.description, terms(&partner)),
-            Err(why) => format!("{name}: WRONG: {why}"),
+            Err(why) => format!("{name}: INVALID: {why}"),
         }
     }
 
@@ -247,14 +247,14 @@ impl<R: BufRead, W: Write> Session<R, W> {
     }
 
     fn new_partner(&mut self) -> io::Result<()> {
-        let name = self.talk.ask("Name of the cluster, one word")?;
+        let name = self.talk.ask("Cluster name (one word)")?;
         if let Err(why) = partners::check_name(&name) {
             return self.talk.say(&format!("  {why}"));
         }
         if self.partner_file(&name).exists() {
-            return self.talk.say(&format!("  {name} is there already"));
+            return self.talk.say(&format!("  {name} already exists"));
         }
-        let description = self.talk.ask("Description, in a few words")?;
+        let description = self.talk.ask("Short description")?;
         let mut text = format!(
             "{description}\n{}\n",
             relation_line(DEFAULT_PRIORITY, true, true)
@@ -275,7 +275,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
             return Ok(None);
         }
         let count = self.talk.ask_until(
-            "How many nodes, with consecutive addresses",
+            "Number of nodes (with consecutive addresses)",
             "1",
             number(1, 1 << 24),
         )?;
@@ -293,12 +293,12 @@ impl<R: BufRead, W: Write> Session<R, W> {
             });
             let Ok((partner, mut lines, text)) = read else {
                 return self.talk.say(&format!(
-                    "  {}: remove it or mend it by hand",
+                    "  {}; edit or remove the file",
                     self.summary(name)
                 ));
             };
             self.list(&self.summary(name), &lines.data(2))?;
-            self.talk.say("n - new nodes\nd NUMBER - remove nodes\nr - relation\np - priority\nt - description\nq - back")?;
+            self.talk.say("n - add nodes\nd NUMBER - remove nodes\nr - migration permissions\np - priority\nt - description\nq - back")?;
             let text = match self.talk.choice()?.as_str() {
                 "q" | "" => return Ok(()),
                 "n" => match self.ask_partner_range()? {
@@ -311,15 +311,15 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 "r" => {
                     let go = self
                         .talk
-                        .yes("May processes of this cluster go there", partner.can_go)?;
+                        .yes("Allow migration to this partner", partner.can_go)?;
                     let take = self
                         .talk
-                        .yes("May processes from there come here", partner.can_take)?;
+                        .yes("Accept guests from this partner", partner.can_take)?;
                     related(&text, partner.priority, go, take)
                 }
                 "p" => {
                     let old = partner.priority.to_string();
-                    let question = "Priority (0 to 65535, the lower the better)";
+                    let question = "Priority (0 to 65535; lower values take precedence)";
                     let new = self.talk.ask_until(question, &old, number(0, 65535))?;
                     related(&text, new as u16, partner.can_go, partner.can_take)
                 }
@@ -346,19 +346,19 @@ fn related(text: &str, priority: u16, go: bool, take: bool) -> String {
 
 fn terms(partner: &Partner) -> String {
     let way = match (partner.can_go, partner.can_take) {
-        (true, true) => "both ways",
-        (true, false) => "ours may go there",
-        (false, true) => "theirs may come here",
-        (false, false) => "only to be seen",
+        (true, true) => "migration in both directions",
+        (true, false) => "outgoing migration only",
+        (false, true) => "incoming migration only",
+        (false, false) => "monitoring only",
     };
     format!("priority {}, {way}", partner.priority)
 }
 
 fn distant_question(count: u32) -> &'static str {
     if count == 1 {
-        "Is this node distant"
+        "Is this node distant (on a slow network)"
     } else {
-        "Are these nodes distant"
+        "Are these nodes distant (on a slow network)"
     }
 }
 

@@ -16,20 +16,22 @@ impl<R: BufRead, W: Write> Session<R, W> {
     pub fn password(&mut self) -> io::Result<()> {
         let file = self.paths.secret();
         if file.exists() {
-            self.talk.say("There is a password already.")?;
+            self.talk.say("A secret is already set.")?;
         }
-        self.talk.say("All nodes of all clusters that work together need the same one. Whoever knows it has power over all of them.")?;
-        let first = self.hidden("New password (<Enter> changes nothing)")?;
+        self.talk.say("All nodes of this cluster and its partners must have the same secret.\nAnyone who knows it can control all of them.")?;
+        let first = self.hidden("New secret (<Enter> to cancel)")?;
         if first.is_empty() {
             return Ok(());
         }
-        if self.hidden("Once more")? != first {
-            return self.talk.say("  They differ: nothing is changed.");
+        if self.hidden("Retype the secret")? != first {
+            return self
+                .talk
+                .say("  The secrets do not match; nothing was changed.");
         }
         match save(&file, &format!("{first}\n"), 0o600) {
             Ok(()) => {
                 self.changed = true;
-                self.talk.say(&format!("  {} is written.", file.display()))
+                self.talk.say(&format!("  Saved {}.", file.display()))
             }
             Err(why) => self.talk.say(&format!("  NOT written: {why}")),
         }

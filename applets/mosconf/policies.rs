@@ -17,7 +17,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
     pub fn speed(&mut self) -> io::Result<()> {
         let file = self.paths.speed();
         let now = self.or_said(read_speed(&file), 10_000)?;
-        let question = "Speed of each processor (10000: the most usual one of your cluster)";
+        let question = "Relative CPU speed (10000 = the most common CPU in your cluster)";
         let speed = self
             .talk
             .ask_until(question, &now.to_string(), number(1, 10_000_000))?;
@@ -66,7 +66,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 Err(error) => {
                     return self
                         .talk
-                        .say(&format!("  {error}: mend it by hand, or remove it"));
+                        .say(&format!("  {error}; edit or remove the file"));
                 }
             };
             let policy = conf
@@ -81,28 +81,28 @@ impl<R: BufRead, W: Write> Session<R, W> {
             let shown: Vec<&str> = dirs.iter().map(String::as_str).collect();
             self.list(
                 &format!(
-                    "Directories for frozen memory ({} without any)",
+                    "Directories for frozen processes (default: {})",
                     freeze::DEFAULT_DIR
                 ),
                 &shown,
             )?;
             let owner = conf.uid.map_or("root".to_string(), |uid| uid.to_string());
             self.talk.say(&format!("Owner of the files: {owner}"))?;
-            self.talk.say("p - policy\nx - no policy\nn - new directory\nd NUMBER - remove a directory\nu - owner\nq - back")?;
+            self.talk.say("p - edit the policy\nx - remove the policy\nn - add a directory\nd NUMBER - remove a directory\nu - set the owner\nq - back")?;
             match self.talk.choice()?.as_str() {
                 "q" | "" => return Ok(()),
                 "p" => conf.policy = Some(self.policy(conf.policy.unwrap_or_default())?),
                 "x" => conf.policy = None,
                 "n" => {
-                    let dir = self.talk.ask("Directory, beginning with \"/\"")?;
+                    let dir = self.talk.ask("Directory (absolute path)")?;
                     let weight = self
                         .talk
-                        .ask_or("Its weight (0: only when all others fail)", "1")?;
+                        .ask_or("Weight (0 = use only if all others fail)", "1")?;
                     conf.dirs
                         .push((dir.into(), weight.parse().unwrap_or(f64::NAN)));
                 }
                 "u" => {
-                    let user = self.talk.ask("User (name or number; <Enter>: root)")?;
+                    let user = self.talk.ask("User name or uid (<Enter> for root)")?;
                     match self.user(&user) {
                         Ok(uid) => conf.uid = uid,
                         Err(why) => {
@@ -148,50 +148,54 @@ impl<R: BufRead, W: Write> Session<R, W> {
 
     fn policy(&mut self, old: FreezePolicy) -> io::Result<FreezePolicy> {
         let standard = self.talk.yes(
-            "Are the marks in standard load (otherwise in processes)",
+            "Measure load in standard units (otherwise as a number of processes)",
             old.unit == LoadUnit::Standard,
         )?;
-        self.talk.say("-1 means: does not apply.")?;
+        self.talk
+            .say("Enter -1 for a setting that does not apply.")?;
         let mut mark = |question: &str, old: Option<f64>| {
             let old = old.map_or("-1".to_string(), |mark| mark.to_string());
             self.talk
                 .ask_until(question, &old, |text| match text.parse::<f64>() {
                     Ok(mark) if mark.is_finite() => Ok(Some(mark).filter(|mark| *mark >= 0.0)),
-                    _ => Err("a number, please".to_string()),
+                    _ => Err("enter a number".to_string()),
                 })
         };
-        let red = mark("Red mark: processes are frozen above this load", old.red)?;
-        let blue = mark("Blue mark: they go on below this load", Some(old.blue))?;
+        let red = mark("Red mark: freeze processes above this load", old.red)?;
+        let blue = mark(
+            "Blue mark: unfreeze processes below this load",
+            Some(old.blue),
+        )?;
         let home = mark(
-            "Home mark: from this load on, processes sent back home are frozen",
+            "Home mark: at or above this load, freeze processes that are sent back home",
             old.home,
         )?;
         let cluster = mark(
-            "Cluster mark: from this load on, processes sent back to this cluster are frozen",
+            "Cluster mark: at or above this load, freeze processes that are sent back to this cluster",
             old.cluster,
         )?;
         let mut whole = |question: &str, old: i64| {
             self.talk.ask_until(question, &old.to_string(), |text| {
                 match text.parse::<i64>() {
                     Ok(n) if (-1..=i64::from(u32::MAX)).contains(&n) => Ok(n),
-                    _ => Err("a whole number, please".to_string()),
+                    _ => Err("enter an integer (-1 or greater)".to_string()),
                 }
             })
         };
         let min_keep = whole(
-            "Processes that are kept running whatever the load",
+            "Minimum number of processes to keep running at any load",
             old.min_keep.into(),
         )?;
         let max_procs = whole(
-            "Processes that may run here at most",
+            "Maximum number of running processes",
             old.max_procs.map_or(-1, i64::from),
         )?;
         let slice = whole(
-            "Minutes that a process runs while others are frozen",
+            "Time slice: minutes that a process runs while others are frozen",
             old.slice.into(),
         )?;
         let kill_memory = whole(
-            "Megabytes from which a process is killed when freezing it fails (0: always)",
+            "If freezing fails, kill processes of at least this size in MB (0 = always kill)",
             old.kill_memory.into(),
         )?;
         let at_least_0 = |n: i64| n.max(0) as u32;
@@ -220,10 +224,10 @@ impl<R: BufRead, W: Write> Session<R, W> {
             Err(error) => {
                 return self
                     .talk
-                    .say(&format!("  {error}: mend it by hand, or remove it"));
+                    .say(&format!("  {error}; edit or remove the file"));
             }
         };
-        self.talk.say("Where programs start: u - the user decides, d - on the best node unless the user says otherwise, f - always on the best node")?;
+        self.talk.say("Where programs start:\nu - the user decides\nd - on the best node by default\nf - always on the best node")?;
         let best = match old.best {
             BestNode::User => "u",
             BestNode::Default => "d",
@@ -235,9 +239,9 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 "u" => Ok(BestNode::User),
                 "d" => Ok(BestNode::Default),
                 "f" => Ok(BestNode::Force),
-                _ => Err("u, d or f, please".to_string()),
+                _ => Err("enter u, d or f".to_string()),
             })?;
-        self.talk.say("System calls that are not supported: u - as the user says, e - fail with an error, w - and with a message")?;
+        self.talk.say("Unsupported syscalls:\nu - the user decides\ne - fail with an error\nw - fail with an error and print a warning")?;
         let unsupported = match old.unsupported {
             None => "u",
             Some(1) => "e",
@@ -249,14 +253,14 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 "u" => Ok(None),
                 "e" => Ok(Some(1)),
                 "w" => Ok(Some(2)),
-                _ => Err("u, e or w, please".to_string()),
+                _ => Err("enter u, e or w".to_string()),
             })?;
         let need_memory = self.talk.yes(
-            "Must ordinary users say how much memory a program needs (-m)",
+            "Require non-root users to specify a program's memory size (-m)",
             old.need_memory,
         )?;
         let portable = self.talk.yes(
-            "Should programs use no more of the processor than all nodes have (--portable)",
+            "By default, use only CPU features that all nodes have (--portable)",
             old.portable,
         )?;
         let conf = MosrunConf {
@@ -277,11 +281,11 @@ impl<R: BufRead, W: Write> Session<R, W> {
             Err(error) => {
                 return self
                     .talk
-                    .say(&format!("  {error}: mend it by hand, or remove it"));
+                    .say(&format!("  {error}; edit or remove the file"));
             }
         };
         self.talk
-            .say("Directories for the private files of processes; \"-\" for none.")?;
+            .say("Directories for private temporary files (\"-\" for none).")?;
         for (whose, what) in [
             (Whose::Own, "processes of this node"),
             (Whose::Cluster, "guests from this cluster"),
@@ -297,14 +301,14 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 dir if dir.starts_with('/') && !dir.contains(char::is_whitespace) => {
                     Ok(Some(dir.to_string()))
                 }
-                _ => Err("a directory that begins with \"/\", or \"-\"".to_string()),
+                _ => Err("enter an absolute path without spaces, or \"-\"".to_string()),
             })?;
             let place = match dir {
                 None => None,
                 Some(dir) => {
                     let limit = old.map_or(whose.default_limit(), |place| place.limit);
                     let limit = self.talk.ask_until(
-                        "Most megabytes of a process",
+                        "Limit per process in MB",
                         &limit.to_string(),
                         number(0, u32::MAX),
                     )?;
@@ -324,7 +328,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
         loop {
             let address = read_table(&self.paths.mosip());
             let address = if address.trim().is_empty() {
-                "found by itself"
+                "automatic"
             } else {
                 address.trim()
             };
@@ -332,7 +336,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
             let limits = self.or_said(limits, MaxGuests::default())?;
             let most = limits
                 .now
-                .map_or("any number".to_string(), |now| now.to_string());
+                .map_or("unlimited".to_string(), |now| now.to_string());
             let retain = self.or_said(read_retainpri(&self.paths.retainpri()), 0)?;
             let log = if self.paths.log_mosrun().exists() {
                 "yes"
@@ -340,16 +344,16 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 "no"
             };
             self.talk.say(&format!(
-                "\na - this node's address: {address}\nm - guests from other clusters: {most}\n\
-                 r - seconds that lower priority waits after higher has left: {retain}\n\
-                 l - runs and moves in the system's log: {log}\nv - directory for what mos notes\nq - back"
+                "\na - this node's address: {address}\nm - maximum guests from other clusters: {most}\n\
+                 r - delay for lower-priority guests, in seconds: {retain}\n\
+                 l - log program starts and migrations to syslog: {log}\nv - state directory\nq - back"
             ))?;
             match self.talk.choice()?.as_str() {
                 "q" | "" => return Ok(()),
                 "a" => self.own_address()?,
                 "m" => self.max_guests(limits)?,
                 "r" => {
-                    let question = "Seconds (0: none)";
+                    let question = "Delay for lower-priority guests after higher-priority processes leave (seconds, 0 = none)";
                     let seconds =
                         self.talk
                             .ask_until(question, &retain.to_string(), number(0, u32::MAX))?;
@@ -357,7 +361,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 }
                 "l" if self
                     .talk
-                    .yes("Note runs and moves in the system's log", log == "yes")? =>
+                    .yes("Log program starts and migrations to syslog", log == "yes")? =>
                 {
                     self.write(&self.paths.log_mosrun(), "")?;
                 }
@@ -371,7 +375,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
     fn own_address(&mut self) -> io::Result<()> {
         let answer = self
             .talk
-            .ask("Address (a.b.c.d; \"-\": found by itself; <Enter> changes nothing)")?;
+            .ask("Address (a.b.c.d, \"-\" for automatic, <Enter> to cancel)")?;
         let file = self.paths.mosip();
         match answer.as_str() {
             "" => Ok(()),
@@ -382,9 +386,9 @@ impl<R: BufRead, W: Write> Session<R, W> {
             text => {
                 let map = NodeMap::read(&self.paths.map(), &self.hosts());
                 let check = |text: &str| match (text.trim().parse(), &map) {
-                    (Err(_), _) => Err(format!("\"{}\" is no address", text.trim())),
+                    (Err(_), _) => Err(format!("invalid IPv4 address \"{}\"", text.trim())),
                     (Ok(address), Ok(map)) if map.canonical(address).is_none() => {
-                        Err(format!("{address} is no node of this cluster"))
+                        Err(format!("{address} is not a node of this cluster"))
                     }
                     // Without a map any will do.
                     _ => Ok(()),
@@ -398,7 +402,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
     fn max_guests(&mut self, old: MaxGuests) -> io::Result<()> {
         let file = self.paths.maxguests();
         let shown = old.now.map_or("-".to_string(), |now| now.to_string());
-        let question = "Most guests from other clusters (\"-\": any number)";
+        let question = "Maximum number of guests from other clusters (\"-\" for unlimited)";
         let now = self.talk.ask_until(question, &shown, |text| match text {
             "-" => Ok(None),
             text => number(0, u32::MAX)(text).map(Some),
@@ -417,7 +421,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
         let var = self.paths.var();
         let linked = std::fs::symlink_metadata(&var).is_ok_and(|meta| meta.is_symlink());
         let question = format!(
-            "Should {} be a link to /var/mosix (otherwise a directory)",
+            "Make {} a symlink to /var/mosix (otherwise a directory)",
             var.display()
         );
         if self.talk.yes(&question, linked)? == linked && (linked || var.is_dir()) {
@@ -434,9 +438,9 @@ impl<R: BufRead, W: Write> Session<R, W> {
         match made {
             Ok(()) => self
                 .talk
-                .say("  done; it holds from the next start of mosd on."),
+                .say("  Done. The change takes effect when mosd is restarted."),
             Err(error) => self.talk.say(&format!(
-                "  {} cannot be replaced: {error} (end mosd and empty it first)",
+                "  cannot replace {}: {error} (stop mosd and empty the directory first)",
                 var.display()
             )),
         }

@@ -26,12 +26,11 @@ use crate::common::announce;
 const AT_ONCE: usize = 32;
 /// Clocks that differ by less do no harm that anybody would notice.
 const SAME_TIME: Duration = Duration::from_secs(1);
-const CORRECT: &str = "correct that file; mosd notices it within ten seconds";
+const CORRECT: &str = "correct the file; mosd reloads it within ten seconds";
 const SAME_VERSION: &str = "install the same version of mos on all nodes";
-const PORTS: &str =
-    "let TCP and UDP port 253 (or those in /etc/mosix/ports) through between all nodes, both ways";
-const SAME_MAP: &str = "give all nodes the same /etc/mosix/mosix.map";
-const SAME_NUMBERS: &str = "give all nodes the same /etc/mosix/userview.map";
+const PORTS: &str = "open TCP and UDP port 253 (or the ports in /etc/mosix/ports) between all nodes, in both directions";
+const SAME_MAP: &str = "use the same /etc/mosix/mosix.map on all nodes";
+const SAME_NUMBERS: &str = "use the same /etc/mosix/userview.map on all nodes";
 
 /// One fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -72,7 +71,7 @@ pub fn doctor(ron: bool) -> io::Result<bool> {
     found.faults.extend(closed());
     match cluster::connect() {
         Err(error) => found.faults.push(Fault::here(
-            format!("mosd does not answer: {error}"),
+            format!("mosd is not responding: {error}"),
             "start it: systemctl start mosd, or mosd",
         )),
         Ok(mut client) => look(&mut client, &mut found)?,
@@ -93,8 +92,8 @@ fn look(client: &mut Client, found: &mut Found) -> io::Result<()> {
     of_this_node(&own, &mut found.faults);
     if cluster::mosd_is_replaced() {
         found.faults.push(Fault::here(
-            "mosd is still the program that was there before an upgrade",
-            "start it again: systemctl restart mosd; all processes run on meanwhile",
+            "mosd is still running the old binary after an upgrade",
+            "restart it: systemctl restart mosd (running processes are not affected)",
         ));
     }
     if own.off {
@@ -108,7 +107,7 @@ fn look(client: &mut Client, found: &mut Found) -> io::Result<()> {
     if let Some(first) = refusals.first()
         && refusals.len() == others.len()
     {
-        let what = format!("no other node takes processes from here: {first}");
+        let what = format!("no other node accepts processes from this node: {first}");
         found.ordered.push(what);
     }
     found
@@ -120,7 +119,7 @@ fn look(client: &mut Client, found: &mut Found) -> io::Result<()> {
 fn show(found: &Found) {
     if found.faults.is_empty() {
         let asked = found.asked;
-        println!("No fault found: all {asked} nodes respond, can be reached, and agree");
+        println!("No fault found: all {asked} nodes are reachable and configured consistently");
     } else {
         println!("NODE             FAULT, AND WHAT HELPS");
     }
@@ -129,7 +128,7 @@ fn show(found: &Found) {
         println!("{:<16}   -> {}", "", fault.cure);
     }
     for what in &found.ordered {
-        println!("By order, {what}");
+        println!("Note: {what}");
     }
 }
 
@@ -138,11 +137,11 @@ fn stays(own: &Report) -> Vec<String> {
     let modes = [
         (
             own.stay,
-            "nothing leaves this node (mosctl nostay ends that)",
+            "automatic migration from this node is disabled (enable it with mosctl nostay)",
         ),
         (
             own.lstay,
-            "this node's own processes do not leave it (mosctl nolstay ends that)",
+            "automatic migration of this node's own processes is disabled (enable it with mosctl nolstay)",
         ),
     ];
     let on = modes.iter().filter(|(on, _)| *on);
@@ -169,9 +168,9 @@ fn freezing(paths: &Paths, conf: &FreezeConf) -> Vec<Fault> {
     };
     let fault = |(dir, _): (PathBuf, f64)| {
         let dir = dir.display();
-        let what = format!("{dir}, for the memory of frozen processes, is not there");
+        let what = format!("freeze directory {dir} does not exist");
         let cure = format!(
-            "mkdir {dir}, or name another directory in {}",
+            "mkdir {dir}, or set another directory in {}",
             file.display()
         );
         Fault::here(what, cure)
@@ -193,7 +192,7 @@ fn closed() -> Option<Fault> {
         found.is_ok_and(|dir| dir.uid() == 0 && dir.mode() & 0o001 == 0)
     };
     let dir = [paths.etc(), paths.var()].into_iter().find(is_closed)?;
-    let what = format!("{} is closed to users", dir.display());
+    let what = format!("{} is not accessible to non-root users", dir.display());
     Some(Fault::here(what, format!("chmod 755 {}", dir.display())))
 }
 
@@ -206,12 +205,12 @@ fn of_this_node(own: &Report, faults: &mut Vec<Fault>) {
     if own.off {
         faults.push(Fault::here(
             "this node is turned off",
-            "mossetpe turns it on",
+            "run mossetpe to turn it on",
         ));
     }
     if let Some(complaint) = &own.complaint {
         faults.retain(|fault| fault.what != *complaint);
-        let what = format!("an earlier version of the files is in use: {complaint}");
+        let what = format!("invalid configuration, still using the previous one: {complaint}");
         faults.push(Fault::here(what, CORRECT));
     }
 }
@@ -262,7 +261,7 @@ fn of_all(status: &Status, own: &Report, clusters: &Clusters) -> io::Result<Vec<
                 loop {
                     let at = next.fetch_add(1, Ordering::Relaxed);
                     let Some(node) = others.get(at) else { return };
-                    announce(&format!("asking node {} of {}", at + 1, others.len()));
+                    announce(&format!("checking node {} of {}", at + 1, others.len()));
                     let of_node = of_node(node, own, clusters);
                     if let Ok(mut found) = found.lock() {
                         found.push((at, of_node));
@@ -274,7 +273,7 @@ fn of_all(status: &Status, own: &Report, clusters: &Clusters) -> io::Result<Vec<
     announce("");
     let mut found = found
         .into_inner()
-        .map_err(|_| io::Error::other("a question was not finished"))?;
+        .map_err(|_| io::Error::other("internal error: a node check did not complete"))?;
     found.sort_unstable_by_key(|(at, _)| *at);
     Ok(found.into_iter().map(|(_, of_node)| of_node).collect())
 }
@@ -291,7 +290,7 @@ fn of_node(node: &NodeInfo, own: &Report, clusters: &Clusters) -> OfNode {
                 faults.extend(of_maps(&name, own, &report));
             }
             if !node.alive {
-                let what = "it can be connected to, but its datagrams do not arrive";
+                let what = "reachable over TCP, but its UDP datagrams do not arrive";
                 faults.insert(0, Fault::new(&name, what, PORTS));
             }
             let refuses = report.refuses.filter(|_| report.cut_off.is_none());
@@ -301,14 +300,10 @@ fn of_node(node: &NodeInfo, own: &Report, clusters: &Clusters) -> OfNode {
             let why = Unreached::why(&error);
             let cure = match (why, node.alive) {
                 (Why::Version, _) => SAME_VERSION.into(),
-                (Why::Secret, _) => {
-                    "write the same password to /etc/mosix/secret on all nodes".into()
-                }
+                (Why::Secret, _) => "use the same /etc/mosix/secret on all nodes".into(),
                 (Why::Closed, _) => match partner {
                     None => SAME_MAP.into(),
-                    Some(_) => {
-                        "name this node's cluster in a file in /etc/mosix/partners there".into()
-                    }
+                    Some(_) => "add this cluster to /etc/mosix/partners on that node".into(),
                 },
                 (Why::Silent | Why::NoDaemon | Why::Other, true) => PORTS.into(),
                 (Why::Silent | Why::NoDaemon | Why::Other, false) => {
@@ -317,7 +312,7 @@ fn of_node(node: &NodeInfo, own: &Report, clusters: &Clusters) -> OfNode {
                         Some(_) if own.map == 0 => "the list of all nodes (world.conf)".to_owned(),
                         Some(partner) => format!("/etc/mosix/partners/{partner}"),
                     };
-                    format!("start the machine and its mosd, or take it out of {file}")
+                    format!("start the machine and its mosd, or remove it from {file}")
                 }
             };
             (vec![Fault::new(&name, error.to_string(), cure)], None)
@@ -330,10 +325,10 @@ fn of_maps(name: &str, own: &Report, other: &Report) -> Option<Fault> {
     if own.map == 0 || other.map == 0 {
         None
     } else if own.map != other.map {
-        let what = "its map names other nodes than this node's";
+        let what = "its node map differs from this node's";
         Some(Fault::new(name, what, SAME_MAP))
     } else if own.numbers != other.numbers {
-        let what = "nodes have other numbers there than here";
+        let what = "its node numbering differs from this node's";
         Some(Fault::new(name, what, SAME_NUMBERS))
     } else {
         None
@@ -361,12 +356,12 @@ fn disagreements(name: &str, own: &Report, other: &Report, ahead: i64) -> Vec<Fa
     let mut faults = Vec::new();
     let mut add = |what: String, cure: &str| faults.push(Fault::new(name, what, cure));
     if other.off {
-        add("it is turned off".into(), "run mossetpe there");
+        add("it is turned off".into(), "run mossetpe on that node");
     }
     if let Some(complaint) = &other.complaint {
         add(
-            format!("an earlier version of its files is in use: {complaint}"),
-            "correct that file there",
+            format!("invalid configuration, still using the previous one: {complaint}"),
+            "correct the file on that node",
         );
     }
     if let Some(why) = &other.cut_off {
@@ -374,7 +369,7 @@ fn disagreements(name: &str, own: &Report, other: &Report, ahead: i64) -> Vec<Fa
     }
     if other.version != own.version {
         let what = format!(
-            "it has version {} of mos, this node {}",
+            "it runs mos {}, but this node runs {}",
             other.version, own.version
         );
         add(what, SAME_VERSION);
@@ -384,7 +379,7 @@ fn disagreements(name: &str, own: &Report, other: &Report, ahead: i64) -> Vec<Fa
         let seconds = ahead.unsigned_abs() as f64 / 1e9;
         add(
             format!("its clock is {seconds:.0} s {side} this node's"),
-            "have all nodes keep time: chrony, systemd-timesyncd or ntpd",
+            "synchronize the clocks of all nodes with chrony, systemd-timesyncd or ntpd",
         );
     }
     faults

@@ -27,71 +27,71 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Each function, the arguments that it takes at most, and what it does.
 const FUNCTIONS: &[(&str, usize, &str)] = &[
-    ("stay", 0, "nothing migrates away without an order"),
-    ("nostay", 0, "reverses stay"),
+    ("stay", 0, "Disable automatic migration from this node"),
+    ("nostay", 0, "Undo stay"),
     (
         "lstay",
         0,
-        "processes of this node do not migrate away without an order; guests may",
+        "Like stay, but only for this node's own processes, not for guests",
     ),
-    ("nolstay", 0, "reverses lstay"),
-    ("block", 0, "no guests move in"),
-    ("noblock", 0, "reverses block"),
+    ("nolstay", 0, "Undo lstay"),
+    ("block", 0, "Refuse new guests (processes from other nodes)"),
+    ("noblock", 0, "Undo block"),
     (
         "expel",
         0,
-        "sends all guests away, and waits until they have left",
+        "Migrate all guests off this node and wait for completion",
     ),
     (
         "bring",
         0,
-        "brings all processes of this node home, and waits until they are here",
+        "Migrate this node's processes home and wait for completion",
     ),
     (
         "shutdown",
         0,
-        "as expel and bring, then this node is no part of the cluster any more (mossetpe turns it on)",
+        "Run expel and bring, then leave the cluster (undo with mossetpe)",
     ),
     (
         "isolate",
         0,
-        "disconnects this node from other clusters, and waits until guests have left and processes are back",
+        "Disconnect from other clusters; wait for processes to return to their own cluster",
     ),
     (
         "rejoin",
         1,
-        "reverses isolate; takes so many guests from other clusters, none without a number",
+        "[COUNT]: Undo isolate; accept up to COUNT guests from other clusters (default 0)",
     ),
     (
         "maxguests",
         1,
-        "how many guests from other clusters may be here, or sets that",
+        "[COUNT]: Show or set the maximum number of guests from other clusters",
     ),
-    ("openmulti", 1, "lets guests from other clusters in"),
+    ("openmulti", 1, "[COUNT]: Accept guests from other clusters"),
     (
         "closemulti",
         0,
-        "lets none of them in, and sends away those that are here",
+        "Refuse and expel guests from other clusters",
     ),
     (
         "cngpri",
         2,
-        "PARTNER PRIORITY: changes the priority of another cluster's guests",
+        "PARTNER PRIORITY: Set the priority of a partner cluster's guests",
     ),
-    ("whois", 1, "a node's number, address and name"),
-    ("status", 1, "a node's state"),
-    ("localstatus", 0, "this node's state, and more of it"),
-    ("rstatus", 1, "a node's state as numbers"),
+    (
+        "whois",
+        1,
+        "[NODE]: Show a node's number, address and host name",
+    ),
+    ("status", 1, "[NODE]: Show a node's status"),
+    ("localstatus", 0, "Show this node's status in detail"),
+    ("rstatus", 1, "[NODE]: Show a node's status as raw numbers"),
     (
         "programs",
         1,
-        "what mosrun -b expects of your programs, or of those with this in their names",
+        "[TEXT]: Show the usage history of mosrun -b, optionally for names containing TEXT",
     ),
-    (
-        "doctor",
-        0,
-        "looks for what is wrong in the cluster, and tells what helps",
-    ),
+    ("doctor", 0, "Diagnose cluster problems and suggest fixes"),
 ];
 
 pub fn command() -> Command {
@@ -101,7 +101,7 @@ pub fn command() -> Command {
         .collect();
     let names = FUNCTIONS.iter().map(|(name, ..)| *name);
     Command::new("mosctl")
-        .about("shows and changes the state of this node, and names nodes")
+        .about("control this node and query the status of any node")
         .version(env!("CARGO_PKG_VERSION"))
         .arg(
             Arg::new("function")
@@ -109,20 +109,20 @@ pub fn command() -> Command {
                 .required(true)
                 .value_parser(PossibleValuesParser::new(names))
                 .hide_possible_values(true)
-                .help("What to do (see below)"),
+                .help("Function to run (see below)"),
         )
         .arg(
             Arg::new("arguments")
                 .value_name("ARGUMENT")
                 .num_args(0..=2)
                 .allow_negative_numbers(true)
-                .help("A node's number, address or host name, or what the function needs"),
+                .help("Arguments of the function; a NODE is a number, address or host name"),
         )
         .arg(
             Arg::new("ron")
                 .long("ron")
                 .action(ArgAction::SetTrue)
-                .help("With doctor and programs: print what was found in RON, for programs"),
+                .help("With doctor or programs: print in machine-readable form (RON)"),
         )
         .after_help(format!("Functions:\n{}", list.join("\n")))
 }
@@ -144,7 +144,7 @@ pub fn run(args: &[OsString]) -> i32 {
     let function = FUNCTIONS.iter().find(|(other, ..)| *other == name);
     let most = function.map_or(0, |(_, most, _)| *most);
     if let Some(word) = words.get(most) {
-        eprintln!("mosctl: \"{name}\" takes no argument \"{word}\"");
+        eprintln!("mosctl: unexpected argument \"{word}\" for \"{name}\" (see \"mosctl --help\")");
         return USAGE;
     }
     let done = match name {
@@ -204,7 +204,7 @@ fn tell_who_stays(own: bool, guests: bool) -> io::Result<()> {
         let away = info.from.is_some() || info.place != Place::Home;
         let moves = |why: &String| why.starts_with(ON_ITS_WAY);
         if let Some(why) = info.stays.filter(|why| away && !moves(why)) {
-            eprintln!("process {} does not move: {why}", info.pid);
+            eprintln!("process {} cannot migrate: {why}", info.pid);
         }
     }
     Ok(())
@@ -212,7 +212,7 @@ fn tell_who_stays(own: bool, guests: bool) -> io::Result<()> {
 
 fn number(word: &str) -> io::Result<u32> {
     word.parse()
-        .map_err(|_| io::Error::other(format!("\"{word}\" is not a number of guests")))
+        .map_err(|_| io::Error::other(format!("invalid number of guests \"{word}\"")))
 }
 
 fn limits() -> io::Result<MaxGuests> {
@@ -290,11 +290,13 @@ fn close_multi() -> io::Result<()> {
 
 fn change_priority(words: &[&str]) -> io::Result<()> {
     let [name, priority] = words else {
-        return Err(io::Error::other("which partner, and which priority?"));
+        return Err(io::Error::other(
+            "missing argument; usage: mosctl cngpri PARTNER PRIORITY",
+        ));
     };
     let priority: u16 = priority.parse().map_err(|_| {
         io::Error::other(format!(
-            "\"{priority}\" is not a priority (0 to 65535, the lower the better)"
+            "invalid priority \"{priority}\": expected 0 to 65535 (lower values take precedence)"
         ))
     })?;
     cluster::connect()?;
@@ -305,7 +307,7 @@ fn change_priority(words: &[&str]) -> io::Result<()> {
     let text = read_text(&file).map_err(io::Error::other)?;
     let text = text.ok_or_else(|| {
         io::Error::other(format!(
-            "there is no partner \"{name}\" in {}",
+            "partner \"{name}\" not found in {}",
             paths.partners().display()
         ))
     })?;

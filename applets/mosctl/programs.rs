@@ -45,9 +45,9 @@ pub fn programs(part: Option<&str>, ron: bool) -> io::Result<()> {
     for one in all {
         let starts = match one.starts {
             Prospect::Short => "at home: too short",
-            Prospect::ForksWorkers => "at home: its children go",
-            Prospect::MayGain => "where it ends soonest",
-            Prospect::Whole => "soonest, with its commands",
+            Prospect::ForksWorkers => "at home: children migrate",
+            Prospect::MayGain => "best node",
+            Prospect::Whole => "best node, whole script",
         };
         let (seconds, calls, kb) = (one.seconds, one.calls, one.bytes / 1000);
         println!(

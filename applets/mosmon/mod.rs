@@ -34,39 +34,40 @@ pub fn command() -> Command {
         arg.conflicts_with_all(others)
     };
     Command::new("mosmon")
-        .about("shows the load and the resources of all nodes")
+        .about("monitor the load and resources of all nodes")
         .version(env!("CARGO_PKG_VERSION"))
         .disable_version_flag(true)
         .arg(exclusive(
             flag(
                 "w",
-                "Numbers from left to right: better to read, fewer nodes",
+                "Print node numbers horizontally (easier to read, fits fewer nodes)",
             ),
             &numbering,
         ))
         .arg(exclusive(
-            flag("v", "Numbers downwards: more nodes"),
+            flag("v", "Print node numbers vertically (fits more nodes)"),
             &numbering,
         ))
         .arg(exclusive(
             flag(
                 "V",
-                "Numbers downwards and bars without space between: most nodes",
+                "Like -v, without gaps between the bars (fits the most nodes)",
             ),
             &numbering,
         ))
-        .arg(flag("t", "Show how many nodes and processors there are"))
+        .arg(flag("t", "Show the number of nodes and CPUs"))
         .arg(flag("d", "Also show nodes that do not respond"))
+        .arg(exclusive(flag("s", "Show CPU speeds"), &shown))
         .arg(exclusive(
-            flag("s", "Show the speeds of the processors"),
+            flag(
+                "m",
+                "Show used and total memory; if given twice, swap space",
+            )
+            .action(ArgAction::Count),
             &shown,
         ))
         .arg(exclusive(
-            flag("m", "Show used and whole memory; twice: swap space").action(ArgAction::Count),
-            &shown,
-        ))
-        .arg(exclusive(
-            flag("f", "Show how many processes are frozen"),
+            flag("f", "Show the number of frozen processes"),
             &shown,
         ))
         .arg(exclusive(flag("c", "Show the number of cores"), &shown))
@@ -75,7 +76,7 @@ pub fn command() -> Command {
             Arg::new("ron")
                 .long("ron")
                 .action(ArgAction::SetTrue)
-                .help("Print all figures once, for programs (RON)"),
+                .help("Print all values once in machine-readable form (RON)"),
         )
         .arg(
             Arg::new("version")
@@ -198,7 +199,7 @@ fn numbered(client: &mut Client) -> io::Result<Vec<Node>> {
     if nodes.is_empty() && !cluster::status(client)?.nodes.is_empty() {
         let file = Paths::from_env().userview();
         let what = format!(
-            "no node has a number: {} gives them (mosconf writes it)",
+            "no node numbers are defined; add them to {} or run mosconf",
             file.display()
         );
         return Err(io::Error::other(what));

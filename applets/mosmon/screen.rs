@@ -193,7 +193,7 @@ impl Screen {
     fn read(&mut self) -> io::Result<()> {
         let mut bytes = [0; 256];
         match self.keyboard.read(&mut bytes)? {
-            0 => Err(io::Error::other("the terminal is gone")),
+            0 => Err(io::Error::other("the terminal was closed")),
             n => {
                 self.keys.push(&bytes[..n]);
                 Ok(())

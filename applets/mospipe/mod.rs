@@ -26,7 +26,7 @@ const ROOM: u64 = 1 << 20;
 
 pub fn command() -> Command {
     Command::new(NAME)
-        .about("connects programs by pipes, each of which runs on a node of its own")
+        .about("run a pipeline whose programs can be placed on different nodes")
         .version(env!("CARGO_PKG_VERSION"))
         .disable_help_flag(true)
         .override_usage(format!(
@@ -34,27 +34,34 @@ pub fn command() -> Command {
         ))
         .arg(flag(
             "e",
-            "Between two programs: the standard error of the first goes to the second, too",
+            "Between two programs: also pipe the first one's standard error to the second",
         ))
-        .arg(flag("E", "The same as -e"))
-        .arg(flag("h", "Start the next program at home (the default)"))
-        .arg(flag("b", "Start it on the best node"))
+        .arg(flag("E", "Same as -e"))
+        .arg(flag("h", "Start the next program on this node (default)"))
+        .arg(flag("b", "Start the next program on the best node"))
         .arg(value(
             "r",
             "HOST",
-            "Start it on this host; -A.B.C.D: at this address; -NUMBER: on the node of this number",
+            "Start the next program on HOST (also -A.B.C.D or -NUMBER)",
         ))
-        .arg(flag("F", "Start it here if that node is not available"))
-        .arg(flag("L", "Move it by order only"))
-        .arg(flag("l", "Move it also without order (reverses -L)"))
-        .arg(flag("g", "Do not freeze it automatically"))
-        .arg(flag("G", "Freezing is allowed (reverses -g)"))
-        .arg(value("m", "MB", "Memory that it needs at most"))
+        .arg(flag(
+            "F",
+            "Start on this node if the requested node is unavailable",
+        ))
+        .arg(flag("L", "Disable automatic migration"))
+        .arg(flag("l", "Enable automatic migration (undo -L)"))
+        .arg(flag("g", "Disable automatic freezing"))
+        .arg(flag("G", "Enable automatic freezing (undo -g)"))
+        .arg(value(
+            "m",
+            "MB",
+            "Use only nodes with at least MB megabytes of free memory",
+        ))
         .arg(
             Arg::new("help")
                 .long("help")
                 .action(clap::ArgAction::Help)
-                .help("Show this"),
+                .help("Print help"),
         )
 }
 

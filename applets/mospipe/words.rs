@@ -37,7 +37,7 @@ pub fn parse(beginning: &Options, args: &[OsString]) -> Result<Wanted, Mistake> 
             b"--version" | b"-V" => return Ok(Wanted::Version),
             b"--" => {
                 let Some((program, after)) = after.split_first() else {
-                    return mistake("-- is followed by no program");
+                    return mistake("missing program after --");
                 };
                 stages.push(stage(&mut options, beginning, program)?);
                 after
@@ -57,14 +57,14 @@ pub fn parse(beginning: &Options, args: &[OsString]) -> Result<Wanted, Mistake> 
         };
     }
     if options != *beginning {
-        return mistake("the last options are followed by no program");
+        return mistake("missing program after the last options");
     }
     match stages.last() {
-        None => mistake("which programs?"),
-        Some(last) if last.with_errors => mistake("-e is followed by no program"),
-        Some(_) if stages.len() == 1 => {
-            mistake("it connects two programs or more, each one word (\"PROGRAM ARG...\")")
-        }
+        None => mistake("missing programs"),
+        Some(last) if last.with_errors => mistake("missing program after -e"),
+        Some(_) if stages.len() == 1 => mistake(
+            "expected at least two programs, each quoted as one argument: \"PROGRAM ARG...\"",
+        ),
         Some(_) => Ok(Wanted::Run(stages)),
     }
 }
@@ -82,14 +82,14 @@ fn letters<'a>(
                 Some(before) => before.with_errors = true,
                 None => {
                     return mistake(format!(
-                        "-{} stands between two programs",
+                        "-{} must be between two programs",
                         char::from(*letter)
                     ));
                 }
             },
             b'r' | b'm' => return mosrun::valued(options, *letter, &word[index + 1..], after),
             b'h' | b'b' | b'F' | b'L' | b'l' | b'G' | b'g' => mosrun::set_flag(options, *letter)?,
-            other => return mistake(format!("there is no option -{}", char::from(*other))),
+            other => return mistake(format!("unknown option -{}", char::from(*other))),
         }
     }
     Ok(after)
@@ -99,7 +99,7 @@ fn letters<'a>(
 fn stage(options: &mut Options, beginning: &Options, word: &OsStr) -> Result<Stage, Mistake> {
     let program = split(word.as_bytes()).map_err(Mistake)?;
     if program.is_empty() {
-        return mistake("an empty word names no program");
+        return mistake("empty program name");
     }
     let options = std::mem::replace(options, beginning.clone());
     Ok(Stage {
@@ -119,9 +119,7 @@ fn split(text: &[u8]) -> Result<Vec<OsString>, String> {
                 Some(quoted) => word.get_or_insert_default().push(quoted),
                 None => {
                     let text = String::from_utf8_lossy(text);
-                    return Err(format!(
-                        "\"{text}\" ends in a backslash that quotes nothing"
-                    ));
+                    return Err(format!("trailing backslash in \"{text}\""));
                 }
             },
             other => word.get_or_insert_default().push(other),
@@ -175,16 +173,16 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named() {
         for (args, why) in [
-            (&[][..], "which programs"),
+            (&[][..], "missing programs"),
             (&["a"], "two programs"),
-            (&["-e", "a", "b"], "-e stands between"),
-            (&["a", "b", "-e"], "-e is followed"),
+            (&["-e", "a", "b"], "-e must be between"),
+            (&["a", "b", "-e"], "after -e"),
             (&["a", "b", "-L"], "last options"),
-            (&["a", " ", "b"], "empty word"),
-            (&["a", "-x", "b"], "no option -x"),
+            (&["a", " ", "b"], "empty program"),
+            (&["a", "-x", "b"], "unknown option -x"),
             (&["a", "-m", "much", "b"], "number of megabytes"),
-            (&["a", "-1.2.3", "b"], "neither a node number"),
-            (&["a", "--"], "-- is followed"),
+            (&["a", "-1.2.3", "b"], "invalid node"),
+            (&["a", "--"], "after --"),
         ] {
             let said = parsed(args).unwrap_err();
             assert!(said.contains(why), "{args:?}: {said}");

@@ -23,45 +23,45 @@ use row::Row;
 /// The description for `--help`; options are read in [`options`], as ps reads its own.
 pub fn command() -> Command {
     Command::new("mosps")
-        .about("lists processes that were started by mosrun, and where they run")
+        .about("list processes started by mosrun and the nodes they run on")
         .version(env!("CARGO_PKG_VERSION"))
         .disable_help_flag(true)
         .disable_version_flag(true)
-        .override_usage("mosps [OPTION]... (also without \"-\", as those of ps: a c e f g j l m n p t u w x T U)")
-        .arg(flag("I", "Show nodes as addresses"))
+        .override_usage("mosps [OPTION]...\n       BSD-style ps options (no \"-\") are also accepted: a c e f g j l m n p t u w x T U")
+        .arg(flag("I", "Show nodes as IP addresses"))
         .arg(flag("h", "Show nodes as host names"))
-        .arg(flag("M", "Show nodes as the first component of host names"))
-        .arg(flag("L", "Only processes whose home is here"))
-        .arg(flag("O", "Only processes whose home is here and that run elsewhere"))
-        .arg(flag("V", "Only guests, with ORIGPID"))
+        .arg(flag("M", "Show nodes as short host names"))
+        .arg(flag("L", "List only processes whose home is this node"))
+        .arg(flag("O", "List only this node's processes that run remotely"))
+        .arg(flag("V", "List only guests (processes from other nodes), with ORIGPID"))
         .arg(flag("n", "Show NMIGS, the number of migrations"))
-        .arg(flag("P", "Show ORIGPID, the process at its home"))
-        .arg(flag("S", "Show how far queues of commands (mosrun -S) have come, in place of processes"))
-        .arg(flag("A", "All processes"))
-        .arg(flag("e", "All processes"))
-        .arg(flag("a", "All with a terminal, except leaders of sessions"))
-        .arg(flag("d", "All except leaders of sessions"))
-        .arg(flag("N", "All others than the rest of the options select"))
-        .arg(flag("T", "Those of this terminal"))
-        .arg(value("G", "GROUPS", "Those of these groups"))
-        .arg(value("p", "PIDS", "These processes"))
-        .arg(value("t", "TTYS", "Those of these terminals"))
-        .arg(value("u", "USERS", "Those of these users"))
-        .arg(value("U", "USERS", "Those of these users"))
+        .arg(flag("P", "Show ORIGPID, a guest's pid on its home node"))
+        .arg(flag("S", "Show the progress of command queues (mosrun -S) instead of processes"))
+        .arg(flag("A", "Select all processes"))
+        .arg(flag("e", "Same as -A"))
+        .arg(flag("a", "Select all processes with a terminal, except session leaders"))
+        .arg(flag("d", "Select all processes except session leaders"))
+        .arg(flag("N", "Negate the selection"))
+        .arg(flag("T", "Select processes on this terminal"))
+        .arg(value("G", "GROUPS", "Select by group name or gid"))
+        .arg(value("p", "PIDS", "Select by pid"))
+        .arg(value("t", "TTYS", "Select by terminal"))
+        .arg(value("u", "USERS", "Select by user name or uid"))
+        .arg(value("U", "USERS", "Same as -u"))
         .arg(flag("f", "Full format"))
-        .arg(flag("j", "Format for job control"))
+        .arg(flag("j", "Job control format"))
         .arg(flag("l", "Long format"))
-        .arg(flag("H", "Show children below their parents"))
-        .arg(flag("g", "Leaders of sessions too (they always are)"))
-        .arg(flag("m", "Threads after processes (processes only are shown)"))
-        .arg(flag("w", "Do not cut lines"))
-        .arg(Arg::new("ron").long("ron").action(ArgAction::SetTrue).help("Print everything in RON, for programs"))
-        .arg(Arg::new("help").long("help").action(ArgAction::Help).help("Show this"))
+        .arg(flag("H", "Show the process hierarchy"))
+        .arg(flag("g", "Ignored (session leaders are included by default)"))
+        .arg(flag("m", "Ignored (threads are not listed)"))
+        .arg(flag("w", "Do not truncate lines"))
+        .arg(Arg::new("ron").long("ron").action(ArgAction::SetTrue).help("Print all fields in machine-readable form (RON)"))
+        .arg(Arg::new("help").long("help").action(ArgAction::Help).help("Print help"))
         .arg(
             Arg::new("version")
                 .long("version")
                 .action(ArgAction::Version)
-                .help("Show the version"),
+                .help("Print version"),
         )
 }
 
@@ -83,7 +83,7 @@ pub fn run(args: &[OsString]) -> i32 {
             Err(error) => fail("mosps", error),
         },
         Err(what) => {
-            eprintln!("mosps: {what} (\"mosps --help\" shows the options)");
+            eprintln!("mosps: {what} (see \"mosps --help\")");
             USAGE
         }
     }
@@ -91,7 +91,9 @@ pub fn run(args: &[OsString]) -> i32 {
 
 fn show(options: &Options) -> io::Result<()> {
     if !process::sees_others() {
-        return Err(io::Error::other("/proc is not mounted here"));
+        return Err(io::Error::other(
+            "cannot list processes: /proc is not mounted",
+        ));
     }
     check_names(options).map_err(io::Error::other)?;
     let mut client = cluster::connect()?;
@@ -138,10 +140,10 @@ fn check_names(options: &Options) -> Result<(), String> {
             .cloned()
     };
     if let Some(user) = unknown(&options.users, accounts::has_user) {
-        return Err(format!("there is no user \"{user}\" in /etc/passwd"));
+        return Err(format!("user \"{user}\" not found in /etc/passwd"));
     }
     match unknown(&options.groups, accounts::has_group) {
-        Some(group) => Err(format!("there is no group \"{group}\" in /etc/group")),
+        Some(group) => Err(format!("group \"{group}\" not found in /etc/group")),
         None => Ok(()),
     }
 }

@@ -89,7 +89,7 @@ pub fn parse(words: &[String]) -> Result<Wanted, String> {
                     None => (false, word),
                 };
                 if letters.is_empty() || letters.starts_with('-') {
-                    return Err(format!("there is no option \"{word}\""));
+                    return Err(format!("unknown option \"{word}\""));
                 }
                 if letters.starts_with(|c: char| c.is_ascii_digit()) {
                     options.pids.extend(pids(letters)?);
@@ -187,7 +187,7 @@ impl Options {
             'w' => self.wide = true,
             'g' | 'm' => {}
             'S' => self.queues = true,
-            other => return Err(format!("there is no option \"-{other}\"")),
+            other => return Err(format!("unknown option \"-{other}\"")),
         }
         Ok(())
     }
@@ -206,7 +206,7 @@ impl Options {
             'u' => self.format = Format::User,
             'w' => self.wide = true,
             'g' | 'm' | 'n' => {}
-            other => return Err(format!("there is no option \"{other}\"")),
+            other => return Err(format!("unknown option \"{other}\"")),
         }
         Ok(())
     }
@@ -215,10 +215,7 @@ impl Options {
 fn pids(list: &str) -> Result<Vec<i32>, String> {
     let items = list.split([',', ' ']).filter(|item| !item.is_empty());
     items
-        .map(|item| {
-            item.parse()
-                .map_err(|_| format!("\"{item}\" is no process number"))
-        })
+        .map(|item| item.parse().map_err(|_| format!("invalid pid \"{item}\"")))
         .collect()
 }
 

@@ -186,7 +186,7 @@ fn frozen(row: &Row) -> &'static str {
 fn stays(row: &Row) -> String {
     match (&row.info.stays, row.info.locked) {
         (Some(why), _) => why.clone(),
-        (None, true) => "by order only".into(),
+        (None, true) => "manual migration only".into(),
         (None, false) => "-".into(),
     }
 }
@@ -205,8 +205,8 @@ fn expected(row: &Row) -> String {
     });
     match begins {
         Begins::Unasked => used,
-        Begins::Here => format!("{used}, soonest at home"),
-        Begins::There => format!("{used}, soonest away"),
+        Begins::Here => format!("{used}, best at home"),
+        Begins::There => format!("{used}, best remotely"),
     }
 }
 
@@ -379,10 +379,10 @@ mod tests {
         assert_eq!(
             shown(Options::default(), &rows),
             [
-                "    PID TTY   WHERE FROM FRZ STAYS EXPECTED             CMD",
-                "4000001 pts/1 here  here -   -     -                    [prog]",
-                "4000022 pts/1 here  here -   -     1.23 s, soonest away [prog]",
-                "4000333 pts/1 here  here -   -     unknown              [prog]",
+                "    PID TTY   WHERE FROM FRZ STAYS EXPECTED              CMD",
+                "4000001 pts/1 here  here -   -     -                     [prog]",
+                "4000022 pts/1 here  here -   -     1.23 s, best remotely [prog]",
+                "4000333 pts/1 here  here -   -     unknown               [prog]",
             ]
         );
     }

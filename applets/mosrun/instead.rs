@@ -27,17 +27,17 @@ impl Instead {
         rest: &[OsString],
     ) -> Result<Option<Wanted>, Mistake> {
         if self.ron && self.inspect.is_none() {
-            return mistake("--ron goes with -I");
+            return mistake("--ron requires -I");
         }
         if self.inspect.is_none() && self.restart.is_none() {
             return match self.others.is_empty() {
                 true => Ok(None),
-                false => mistake("-O goes with -R"),
+                false => mistake("-O requires -R"),
             };
         }
         let Some(place) = place.filter(|_| rest.is_empty() && self.queue.is_none()) else {
             return mistake(
-                "a checkpoint has its program and options: -R takes only -O and where to run",
+                "the program and its options come from the checkpoint; -R accepts only -O and placement options",
             );
         };
         Ok(match (&self.inspect, &self.restart) {

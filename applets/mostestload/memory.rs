@@ -29,7 +29,7 @@ pub fn room(size: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     bytes
         .try_reserve_exact(size)
-        .map_err(|_| io::Error::other("there is not so much memory"))?;
+        .map_err(|_| io::Error::other("cannot allocate memory"))?;
     Ok(bytes)
 }
 
@@ -99,7 +99,7 @@ impl Memory {
         };
         match right {
             true => Ok(()),
-            false => Err(io::Error::other("its memory has changed by itself")),
+            false => Err(io::Error::other("memory corruption detected")),
         }
     }
 }

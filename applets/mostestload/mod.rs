@@ -70,11 +70,11 @@ impl Load<'_> {
     fn begin(plan: &Plan) -> io::Result<Load<'_>> {
         let begun = Instant::now();
         if !plan.sleep.is_zero() {
-            say(plan, || format!("sleeps for {:?}", plan.sleep));
+            say(plan, || format!("sleeping for {:?}", plan.sleep));
             std::thread::sleep(plan.sleep);
         }
         if plan.memory > 0 {
-            say(plan, || format!("fills {} MB", plan.memory / MEGABYTE));
+            say(plan, || format!("filling {} MB", plan.memory / MEGABYTE));
         }
         let memory = Memory::fill(
             plan.memory,
@@ -83,13 +83,15 @@ impl Load<'_> {
         )?;
         if memory.size() < plan.memory {
             let (size, wanted) = (memory.size() / MEGABYTE, plan.memory / MEGABYTE);
-            eprintln!("mostestload: uses only {size} of {wanted} MB, for lack of time");
+            eprintln!(
+                "mostestload: filled only {size} of {wanted} MB within the CPU time limit; increase -t"
+            );
         }
         let files = plan.calls.iter().filter(|calls| calls.kind != Kind::Other);
         let target = files.map(|calls| Target::new(plan, calls)).next();
         say(plan, || match plan.time {
-            Some(time) => format!("runs for {time:?} of CPU time"),
-            None => "runs until its work is done".to_owned(),
+            Some(time) => format!("running for {time:?} of CPU time"),
+            None => "running without a time limit".to_owned(),
         });
         Ok(Load {
             plan,
@@ -148,7 +150,7 @@ impl Load<'_> {
             self.calls += 1;
         }
         self.chunks += 1;
-        say(self.plan, || format!("has made {} calls", self.calls));
+        say(self.plan, || format!("made {} syscalls", self.calls));
         Ok(calls.chunks != Some(self.chunks))
     }
 

@@ -31,14 +31,15 @@ fn of_calls() -> [Arg; 3] {
         calls(
             "read",
             "KB[,CALLS[,REPEATS]]",
-            "Read so much by each call; so many calls are a chunk, of which there are so many",
+            "Read KB kilobytes per syscall, in REPEATS batches of CALLS syscalls",
         )
         .conflicts_with_all(["write", "noiosyscall"]),
-        calls("write", "KB[,CALLS[,REPEATS]]", "The same, writing").conflicts_with("noiosyscall"),
+        calls("write", "KB[,CALLS[,REPEATS]]", "Like --read, but write")
+            .conflicts_with("noiosyscall"),
         calls(
             "noiosyscall",
             "CALLS[,REPEATS]",
-            "The same with a call that neither reads nor writes",
+            "Like --read, but with a syscall that does no I/O",
         ),
     ]
 }
@@ -47,8 +48,8 @@ fn of_time() -> [Arg; 3] {
     [
         value(
             "time",
-            "SECONDS[,MOST]",
-            "Run for so much CPU time, or a random one between two; 0: for ever",
+            "SECONDS[,MAX]",
+            "CPU time to run for, or a range to pick it from at random; 0 means no limit",
         )
         .short('t'),
         Arg::new("l")
@@ -56,13 +57,13 @@ fn of_time() -> [Arg; 3] {
             .value_name("SECONDS")
             .requires("h")
             .conflicts_with("time")
-            .help("With -h: run for a random CPU time, this at least"),
+            .help("With -h: minimum of a random CPU time"),
         Arg::new("h")
             .short('h')
             .value_name("SECONDS")
             .num_args(0..=1)
             .default_missing_value("")
-            .help("With -l: this at most; alone, it shows this"),
+            .help("With -l: maximum of a random CPU time; without a value, print help"),
     ]
 }
 
@@ -74,56 +75,60 @@ pub fn command() -> Command {
             .help(help)
     };
     Command::new("mostestload")
-        .about("computes, uses memory and makes system calls, to try a cluster with")
+        .about("generate CPU, memory and syscall load to test a cluster")
         .version(env!("CARGO_PKG_VERSION"))
         .disable_help_flag(true)
         .args(of_time())
-        .arg(value("mem", "MB", "Use so much memory").short('m'))
+        .arg(value("mem", "MB", "Allocate and fill MB megabytes of memory").short('m'))
         .arg(switch(
             "random-mem",
-            "Fill it with random bytes, not with one and the same",
+            "Fill the memory with random bytes instead of a constant",
         ))
         .arg(value(
             "cpu",
             "UNITS",
-            "Compute so much, some 10 ms each, then end; or between chunks of system calls",
+            "Units of CPU work (about 10 ms each), in total or between syscall batches",
         ))
         .args(of_calls())
         .arg(
             value(
                 "dir",
                 "DIRECTORY",
-                "Read or write a file of its own in this directory",
+                "Read or write a temporary file in DIRECTORY",
             )
             .short('d')
             .conflicts_with("file"),
         )
-        .arg(value("file", "FILE", "Read or write this file").short('f'))
+        .arg(value("file", "FILE", "Read or write FILE").short('f'))
         .arg(value(
             "maxiosize",
             "MB",
-            "Begin again at the file's beginning when it has this size",
+            "Rewind the file after MB megabytes",
         ))
         .arg(
-            flag("verbose", "Say what is being done")
+            flag("verbose", "Print progress messages")
                 .short('v')
                 .long("verbose"),
         )
         .arg(switch(
             "report-migrations",
-            "Say when and where it has moved",
+            "Print the time and destination of each migration",
         ))
         .arg(
             flag("report", "Print a summary at the end")
                 .short('r')
                 .long("report"),
         )
-        .arg(value("sleep", "SECONDS", "Sleep before anything else"))
+        .arg(value(
+            "sleep",
+            "SECONDS",
+            "Sleep for SECONDS before starting",
+        ))
         .arg(
             Arg::new("help")
                 .long("help")
                 .action(ArgAction::Help)
-                .help("Show this"),
+                .help("Print help"),
         )
 }
 
@@ -196,7 +201,7 @@ pub fn plan(matches: &ArgMatches) -> Result<Plan, String> {
     {
         let (one, most) = (calls.size / KILOBYTE, limit / KILOBYTE);
         return Err(format!(
-            "a call of {one} KB needs a larger file than --maxiosize allows ({most} KB)"
+            "the I/O size ({one} KB) exceeds --maxiosize ({most} KB)"
         ));
     }
     Ok(Plan {
@@ -222,7 +227,7 @@ fn time<'a>(
     let (least, most) = match (text("l"), text("h"), text("time")) {
         (Some(least), Some(most), _) => (least, most),
         (_, Some(most), _) => {
-            return Err(format!("-h {most} needs the least time, too: -l SECONDS"));
+            return Err(format!("-h {most} requires a minimum time: -l SECONDS"));
         }
         (_, _, None) if ends => return Ok(None),
         (_, _, time) => {
@@ -233,7 +238,7 @@ fn time<'a>(
     let (least, most) = (seconds("time", least)?, seconds("time", most)?);
     let Some(range) = most.checked_sub(least) else {
         return Err(format!(
-            "the least time, {least:?}, is more than the most, {most:?}"
+            "the minimum time ({least:?}) exceeds the maximum ({most:?})"
         ));
     };
     let time = least + range.mul_f64(chance());
@@ -265,30 +270,32 @@ fn calls<'a>(text: &impl Fn(&str) -> Option<&'a str>) -> Result<Option<Calls>, S
         chunks: next().map(|text| number(name, text)).transpose()?,
     };
     if parts.next().is_some() {
-        return Err(format!("--{name} {given}: there are too many commas"));
+        return Err(format!("--{name} {given}: too many values"));
     }
     let nothing = calls.count == 0 || calls.chunks == Some(0);
     if nothing || (calls.kind != Kind::Other && calls.size == 0) {
-        return Err(format!("--{name} {given}: none of these numbers can be 0"));
+        return Err(format!(
+            "--{name} {given}: all values must be greater than 0"
+        ));
     }
     Ok(Some(calls))
 }
 
 fn number<T: FromStr>(name: &str, text: &str) -> Result<T, String> {
     text.parse()
-        .map_err(|_| format!("--{name}: \"{text}\" is not such a number"))
+        .map_err(|_| format!("--{name}: invalid number \"{text}\""))
 }
 
 /// So many kilobytes or megabytes, in bytes.
 fn size(name: &str, text: &str, unit: usize) -> Result<usize, String> {
     number::<usize>(name, text)?
         .checked_mul(unit)
-        .ok_or_else(|| format!("--{name}: {text} is too much"))
+        .ok_or_else(|| format!("--{name}: {text} is too large"))
 }
 
 fn seconds(name: &str, text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(number(name, text.trim())?)
-        .map_err(|_| format!("--{name}: \"{text}\" is no number of seconds"))
+        .map_err(|_| format!("--{name}: invalid number of seconds \"{text}\""))
 }
 
 #[cfg(test)]

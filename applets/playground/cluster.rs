@@ -207,9 +207,9 @@ impl Cluster {
                 if Instant::now() > until || self.has_failed(node) {
                     let log = std::fs::read_to_string(Paths::under(self.root(node)).log())
                         .unwrap_or_default();
-                    let last = log.lines().last().unwrap_or("it says nothing");
+                    let last = log.lines().last().unwrap_or("its log is empty");
                     return Err(io::Error::other(format!(
-                        "node {node} does not start: {last}"
+                        "node {node} failed to start: {last}"
                     )));
                 }
                 std::thread::sleep(Duration::from_millis(5));

@@ -14,7 +14,7 @@ pub fn parse(text: &str) -> Result<Vec<Vec<usize>>, String> {
 fn set(text: &str) -> Result<Vec<usize>, String> {
     let number = |text: &str| match text.parse::<usize>() {
         Ok(number) if number < 1024 => Ok(number),
-        _ => Err(format!("\"{text}\" is no number of a CPU")),
+        _ => Err(format!("invalid CPU number \"{text}\"")),
     };
     let mut set = Vec::new();
     for part in text.split(',') {
@@ -24,7 +24,7 @@ fn set(text: &str) -> Result<Vec<usize>, String> {
         }
     }
     if set.is_empty() {
-        return Err(format!("\"{text}\" has no CPU"));
+        return Err(format!("CPU set \"{text}\" is empty"));
     }
     Ok(set)
 }

@@ -74,10 +74,10 @@ impl<'a> Demo<'a> {
         let program = cluster.bin().join(spin::NAME);
         std::os::unix::fs::symlink(std::env::current_exe()?, &program)?;
         println!(
-            "{} nodes on this machine; node 1 is home. {PROGRAMS} programs are started there with",
+            "Started {} nodes on this machine. Running {PROGRAMS} programs with mosrun on node 1, their home.",
             nodes.len()
         );
-        println!("mosrun, and while they compute, all but the first are moved with mosmigrate:");
+        println!("While they compute, mosmigrate migrates all but the first between the nodes:");
         println!();
         let cpus = std::thread::available_parallelism()
             .map_or(1, usize::from)
@@ -193,12 +193,12 @@ impl<'a> Demo<'a> {
                 .map_or(0, |index| index + 1)
         };
         match (program.ended, program.place) {
-            (Some(Ended::Exited(0)), _) => "ended".into(),
-            (Some(Ended::Exited(status)), _) => format!("ended with status {status}"),
+            (Some(Ended::Exited(0)), _) => "finished".into(),
+            (Some(Ended::Exited(status)), _) => format!("exit status {status}"),
             (Some(Ended::Killed(signal)), _) => format!("killed by signal {signal}"),
             (None, Place::Home) => "node 1 (home)".into(),
             (None, Place::Away(address)) => format!("node {}", node(address)),
-            (None, Place::Leaving) => "on its way".into(),
+            (None, Place::Leaving) => "migrating".into(),
             (None, Place::Starting) => "starting".into(),
         }
     }
@@ -233,8 +233,8 @@ impl<'a> Demo<'a> {
         ));
         for program in &self.programs {
             let note = match (&program.stays, program.number) {
-                (Some(why), _) => format!("cannot move: {why}"),
-                (None, 1) => "is not moved, to compare with".into(),
+                (Some(why), _) => format!("cannot migrate: {why}"),
+                (None, 1) => "stays at home for comparison".into(),
                 _ => String::new(),
             };
             let place = self.place(program);
@@ -268,7 +268,7 @@ impl<'a> Demo<'a> {
         if first.is_empty() || self.programs.iter().any(|program| wrong(&program)) {
             for program in self.programs.iter().filter(wrong) {
                 println!(
-                    "program {} went wrong: {}",
+                    "program {} failed or computed a wrong result: {}",
                     program.number,
                     self.place(program)
                 );
@@ -277,14 +277,16 @@ impl<'a> Demo<'a> {
         }
         let moves: u32 = self.programs.iter().map(|program| program.nmigs).sum();
         let time = self.begin.elapsed().as_secs_f64();
-        println!("{moves} moves in {time:.1} s, and all programs found the same result ({first}).");
+        println!(
+            "{moves} migrations in {time:.1} s; all programs computed the same result ({first})."
+        );
         println!();
-        println!("Try it with your own programs in a shell on such a cluster:");
+        println!("To try your own programs, start a shell in a playground:");
         println!("  mos playground -- bash");
-        println!("  mosrun PROGRAM &       run it so that it can move; $! is its pid");
-        println!("  mosps                  where it runs");
-        println!("  mosmigrate PID 2       move it to node 2, or \"home\"");
-        println!("For real machines, see the README.");
+        println!("  mosrun PROGRAM &       start a migratable program; $! is its pid");
+        println!("  mosps                  show where it runs");
+        println!("  mosmigrate PID 2       migrate it to node 2 (or \"home\")");
+        println!("To install a real cluster, see docs/install.md.");
         0
     }
 }

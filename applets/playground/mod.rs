@@ -25,7 +25,7 @@ use options::Options;
 
 pub fn command() -> Command {
     Command::new("playground")
-        .about("runs a command in a cluster on this machine alone, or shows what mos does")
+        .about("run a command or a demo in a temporary cluster on this machine")
         .version(env!("CARGO_PKG_VERSION"))
         .arg(
             Arg::new("nodes")
@@ -41,7 +41,7 @@ pub fn command() -> Command {
                 .long("shake")
                 .value_name("MS")
                 .value_parser(value_parser!(u64).range(1..))
-                .help("Move every process that can move to a random node every MS milliseconds"),
+                .help("Migrate every migratable process to a random node every MS milliseconds"),
         )
         .arg(
             Arg::new("seed")
@@ -55,14 +55,14 @@ pub fn command() -> Command {
             Arg::new("no-balance")
                 .long("no-balance")
                 .action(ArgAction::SetTrue)
-                .help("Move nothing but by order"),
+                .help("Disable automatic migration"),
         )
         .arg(
             Arg::new("cpus")
                 .long("cpus")
                 .value_name("SETS")
                 .value_parser(cpus::parse)
-                .help("CPUs of each node in turn, such as 0/1/2,3/4-7; beyond the last, from the first on"),
+                .help("CPU set of each node, such as 0/1/2,3/4-7; the list repeats as needed"),
         )
         .arg(
             Arg::new("speeds")
@@ -70,7 +70,7 @@ pub fn command() -> Command {
                 .value_name("PERCENTS")
                 .value_parser(speeds::parse)
                 .conflicts_with("cpus")
-                .help("Part of a CPU that each node in turn is held to, such as 50,40,20 (root)"),
+                .help("CPU limit of each node in percent, such as 50,40,20 (requires root)"),
         )
         .arg(
             Arg::new("memory")
@@ -78,20 +78,20 @@ pub fn command() -> Command {
                 .value_name("MB")
                 .value_delimiter(',')
                 .value_parser(value_parser!(u32).range(1..))
-                .help("Megabytes of memory that each node in turn says it has, such as 4000,1000"),
+                .help("Memory size that each node reports, such as 4000,1000"),
         )
         .arg(
             Arg::new("keep")
                 .long("keep")
                 .action(ArgAction::SetTrue)
-                .help("Leave the nodes' files there at the end and say where"),
+                .help("Keep the nodes' files on exit and print their location"),
         )
         .arg(
             Arg::new("dir")
                 .long("dir")
                 .value_name("DIR")
                 .value_parser(value_parser!(PathBuf))
-                .help("Directory for the nodes' files: a new or empty one"),
+                .help("Directory for the nodes' files; must be new or empty"),
         )
         .arg(
             Arg::new("command")
@@ -100,9 +100,7 @@ pub fn command() -> Command {
                 .trailing_var_arg(true)
                 .allow_hyphen_values(true)
                 .value_parser(value_parser!(OsString))
-                .help(
-                    "The command to run on node 1, and its arguments; without it: a demonstration",
-                ),
+                .help("Command to run on node 1, with its arguments [default: run a demo]"),
         )
 }
 

@@ -17,7 +17,7 @@ pub fn parse(text: &str) -> Result<Vec<u32>, String> {
     let percent = |word: &str| match word.parse() {
         Ok(percent) if (LEAST..=MOST).contains(&percent) => Ok(percent),
         _ => Err(format!(
-            "\"{word}\" is no part of a CPU in percent ({LEAST} to {MOST})"
+            "invalid CPU percentage \"{word}\": expected {LEAST} to {MOST}"
         )),
     };
     text.split(',').map(percent).collect()
@@ -35,7 +35,7 @@ fn note(root: &Path) -> PathBuf {
 /// When groups cannot be made here: that needs root, or a part of the tree of groups that was given away.
 pub fn hold(root: &Path, name: &str, percent: u32) -> io::Result<()> {
     let named = |path: &Path, error: io::Error| {
-        let what = format!("cannot hold nodes to speeds: {}: {error}", path.display());
+        let what = format!("cannot limit node speeds: {}: {error}", path.display());
         io::Error::new(error.kind(), what)
     };
     let (tree, limit) = tree()?;
@@ -103,7 +103,7 @@ fn tree() -> io::Result<(PathBuf, Limit)> {
     let mounts = fs::read_to_string("/proc/self/mounts")?;
     let groups = fs::read_to_string("/proc/self/cgroup")?;
     let (mount, inside, limit) = find(&mounts, &groups).ok_or_else(|| {
-        io::Error::other("cannot hold nodes to speeds: this system has no groups of processes")
+        io::Error::other("cannot limit node speeds: no cgroup CPU controller is mounted")
     })?;
     let own = Path::new(mount).join(inside.trim_start_matches('/'));
     // In a container the names may be those of another tree.

@@ -20,7 +20,7 @@ pub fn run(args: &[OsString]) -> i32 {
         .and_then(|word| word.to_str())
         .and_then(|word| word.parse().ok())
     else {
-        eprintln!("{NAME}: how many rounds?");
+        eprintln!("{NAME}: missing number of rounds");
         return 2;
     };
     println!("{:016x}", compute(rounds, 1));

@@ -46,7 +46,7 @@ impl Failures {
     pub fn create(path: &Path, commands: &Lines) -> io::Result<Failures> {
         if path.as_os_str().is_empty() {
             return Err(io::Error::other(
-                "which file is to get the commands that fail? There is no name behind the comma",
+                "missing file name after the comma; expected COMMANDS-FILE,FAILED-FILE",
             ));
         }
         let new = || {
@@ -56,7 +56,7 @@ impl Failures {
                 .is_ok_and(|meta| of.is_file() && (meta.dev(), meta.ino()) == (of.dev(), of.ino()));
             if same {
                 return Err(io::Error::other(
-                    "the commands are in this file: those that fail need another one",
+                    "this is the commands file; use a different file for failed commands",
                 ));
             }
             File::create(path)

@@ -32,13 +32,12 @@ impl Line {
         let number = self.number;
         if self.text.contains(&0) {
             return Some(format!(
-                "line {number} has a NUL byte, and so is no command (text in UTF-16 has them, too)"
+                "line {number} has a NUL byte; if the file is UTF-16, convert it to UTF-8"
             ));
         }
         let length = self.text.len();
-        (length > LONGEST).then(|| {
-            format!("line {number} has {length} bytes, and the kernel takes {LONGEST} at most")
-        })
+        (length > LONGEST)
+            .then(|| format!("line {number} has {length} bytes; the kernel's limit is {LONGEST}"))
     }
 }
 

@@ -169,7 +169,7 @@ impl Queue {
             if !std::mem::replace(&mut self.is_short, true) {
                 let (count, why) = (self.jobs.count(), plain(&error));
                 self.say(&format!(
-                    "only {count} commands run at a time, as there are no more processes: {why}"
+                    "running only {count} commands at a time: cannot fork: {why}"
                 ));
             }
             self.held = Some(line);
@@ -194,7 +194,7 @@ impl Queue {
             Err(error) => {
                 self.trouble = true;
                 self.say(&format!(
-                    "the commands cannot be read to their end: {}",
+                    "cannot read the remaining commands: {}",
                     plain(&error)
                 ));
                 Source::Ended
@@ -238,7 +238,9 @@ impl Queue {
             return;
         };
         if let Err(error) = failures.add(line) {
-            self.say(&format!("{error}: not all that failed will be there"));
+            self.say(&format!(
+                "{error}; the list of failed commands will be incomplete"
+            ));
             (self.failures, self.trouble) = (None, true);
         }
     }
@@ -288,11 +290,11 @@ impl Queue {
         let mut what = "interrupted".to_owned();
         if self.left > 0 {
             let (left, all, first) = (self.left, counts.total, self.first_left);
-            what += &format!(": {left} of {all} commands not begun, from line {first} on");
+            what += &format!(": {left} of {all} commands not started, beginning at line {first}");
         }
         if let Some(failures) = &self.failures {
             let path = shown(failures.path());
-            what += &format!("; all that is left to do is in {path}");
+            what += &format!("; the remaining commands are in {path}");
         }
         self.say(&what);
         // Should that not end it, the status says the same.

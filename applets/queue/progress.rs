@@ -111,7 +111,7 @@ impl Progress {
             return None;
         }
         let how = match ends {
-            true => "still run (Ctrl-C again ends them)",
+            true => "still running (Ctrl-C again to terminate)",
             false => "running",
         };
         let line = format!("{}, {running} {how}", self.line());
