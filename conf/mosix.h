@@ -1,11 +1,11 @@
-/* Messages between processes under mosrun: see direct_communication(7). */
+/* Message passing between processes under mosrun: see direct_communication(7). */
 #ifndef MOSIX_H
 #define MOSIX_H
 
 #include <errno.h>
 #include <fcntl.h>
 
-/* Flags of a mailbox: the third argument of open("/proc/mosix/mybox", O_CREAT, flags). */
+/* Mailbox flags: the third argument of open("/proc/mosix/mybox", O_CREAT, flags). */
 #define MBOX_SAME_GROUP 1
 #define MBOX_ALL_USERS 2
 #define MBOX_OTHER_HOMES 4
@@ -14,18 +14,18 @@
 #define MBOX_NO_TRUNCATION 32
 #define MBOX_EMPTY_ENDS 64
 
-/* Which messages are wanted. */
+/* Message filter, for SIOCINTERESTED. */
 struct interested {
-	unsigned char conditions; /* of those below, which count */
+	unsigned char conditions; /* bitwise OR of the conditions defined below */
 	unsigned char testlen;    /* length of the pattern, 1 to 8 */
-	int pid;                  /* of the sender */
-	unsigned int home;        /* of the sender; 0: the receiver's own */
+	int pid;                  /* sender's PID */
+	unsigned int home;        /* sender's home node; 0 means the receiver's */
 	int minlen;
 	int maxlen;
-	int testoffset; /* where the pattern is in the message */
+	int testoffset; /* offset of the pattern in the message */
 	unsigned char testdata[8];
-	int msgno;     /* which message of the queue, from 1 on */
-	int msgoffset; /* where reading begins */
+	int msgno;     /* position in the mailbox, counting from 1 */
+	int msgoffset; /* offset at which to start reading */
 };
 
 #define INTERESTED_IN_PID 1
@@ -37,7 +37,7 @@ struct interested {
 #define INTERESTED_IN_OFFSET 64
 #define PREVENT_REMOVAL 128
 
-/* Several of them, for SIOCSTOREINTERESTS. */
+/* Array of filters, for SIOCSTOREINTERESTS. */
 struct interests {
 	long number;
 	struct interested *filters;
@@ -47,7 +47,7 @@ struct interests {
 #define SIOCSTOREINTERESTS 0x8986
 #define SIOCWHICH 0x8987
 
-/* An address that is told as the value of an open: /proc/self/sender_home, /proc/self/sender_location. */
+/* Returns the IP address from /proc/self/sender_home or /proc/self/sender_location. */
 static inline unsigned int GET_IP(const char *file_name)
 {
 	int ip = open(file_name, 0);

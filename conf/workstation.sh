@@ -1,20 +1,21 @@
 #!/bin/sh
-# /etc/mosix/workstation.sh: a workstation takes guests while nobody is logged in, and belongs to its user otherwise.
+# /etc/mosix/workstation.sh: lets a workstation run guests only while nobody is logged in.
 #
-# For all ways to log in, add to /etc/pam.d/common-session (or system-login):
+# To cover all login methods, add this to /etc/pam.d/common-session (or system-login):
 #     session optional pam_exec.so /etc/mosix/workstation.sh
-# A display manager with scripts of its own can call it as "workstation.sh in" and "workstation.sh out".
+# Display manager scripts can instead call "workstation.sh in" and "workstation.sh out".
 
-# One line for each session: the process that opened it, when that began, and whose session it is. Whether a session is the last is
-# not for who(1) to say: it lists none without a terminal, and two that end at once are still there for each other.
+# One line per session: the PID that opened it, that process's start time, and the user.
+# who(1) cannot identify the last session: it omits sessions without a terminal, and two sessions
+# that close at the same time would each still see the other.
 sessions=$MOSIX_ROOT/etc/mosix/var/sessions
 
-# When process $1 began, in ticks; nothing if there is none.
+# Prints the start time of process $1 in clock ticks, or nothing if it does not exist.
 began() {
     sed 's/.*) //' "/proc/$1/stat" 2>/dev/null | cut -d ' ' -f 20
 }
 
-# All sessions but one like $1, and but those whose process was killed.
+# Prints all sessions, except one entry equal to $1 and those whose process no longer exists.
 others() {
     removed=
     while read -r pid start who; do
@@ -29,15 +30,15 @@ others() {
 # A session is opened and closed by the same process.
 session="$PPID $(began $PPID) ${PAM_USER:-$USER}:${PAM_TTY:-$DISPLAY}"
 
-# One at a time, so that the last that begins or ends decides.
+# Serialize updates, so that the most recent login or logout determines the state.
 umask 077
 exec 9>>"$sessions.lock" && flock 9 || exit 1
 case ${1:-$PAM_TYPE} in
 in | open_session)
-    # Noted first: if this script is killed now, the next one still knows that somebody is here.
+    # Record the session first, so that later runs see it even if this script is killed.
     echo "$session" >>"$sessions"
     mosctl block
-    # Guests leave while the user goes on: nobody waits for them.
+    # Evict guests in the background to avoid delaying the login.
     mosctl expel >/dev/null 2>&1 9>&- &
     ;;
 out | close_session)
