@@ -20,7 +20,7 @@ waitfor hosts
 on2 ip link set cable down
 
 wait $move && echo "the move of the big one succeeded"
-grep -q -e "does not answer" -e "was lost" -e "No route" "$D/big.move" || cat "$D/big.move"
+grep -q -e "does not respond" -e "was lost" -e "No route" "$D/big.move" || cat "$D/big.move"
 size=$(stat -c %s "$D/big")
 waitfor sh -c "test \$(stat -c %s '$D/big') -gt $size"
 echo "big runs on"

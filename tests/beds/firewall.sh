@@ -2,12 +2,12 @@
 mosrun sh -c 'while :; do :; done' &
 p=$!
 on2 ip rule add ipproto tcp sport 20253 blackhole
-trouble() { mosctl localstatus | grep -q "^Trouble: .*10.87.0.2: no response.*fire-wall"; }
+trouble() { mosctl localstatus | grep -q "^Trouble: .*10.87.0.2: no response.*firewall"; }
 waitfor trouble
 mosctl localstatus | grep "respond"
 mosmon | grep -o "10.87.0.2 *cut"
 mosps | grep -o "$p .*no connection to any other node" | grep -o "no .*"
-mosctl doctor | grep -o -e "a fire-wall .*" -e "-> let .* through"
+mosctl doctor | grep -o -e "a firewall .*" -e "-> open .* between all nodes"
 on2 ip rule del ipproto tcp sport 20253 blackhole
 well() { ! mosctl localstatus | grep -q "^Trouble"; }
 waitfor well

@@ -10,7 +10,7 @@ ip rule add ipproto tcp sport 20253 blackhole
 status=0
 mosrun -2 echo started || status=$?
 echo "mosrun: $status"
-mosmigrate --wait $p 2 2>&1 | grep -o "the home cannot be reached from there"
+mosmigrate --wait $p 2 2>&1 | grep -o "the target node cannot reach the home node"
 # What is there already goes on, and makes processes, also after it could not be sent away.
 guest=$(on2 mosps -V | awk '/sh -c/ { print $1; exit }')
 on2 mosmigrate "$guest" out

@@ -41,8 +41,9 @@ fn attributes_hold_wherever_a_process_is() {
             r#"
         cd {}
         ./probe | while read -r name; do
+            file=$(echo "$name" | tr / _)
             for way in home away; do
-                mosrun ./probe "$name" $way >"$name.$way" 2>"$name.$way.went" &
+                mosrun ./probe "$name" $way >"$file.$way" 2>"$file.$way.went" &
             done
             wait
         done
@@ -58,7 +59,7 @@ fn attributes_hold_wherever_a_process_is() {
         };
         for way in ["home", "away"] {
             let read = |what: &str| {
-                let name = format!("{}.{way}{what}", row.name);
+                let name = format!("{}.{way}{what}", row.name.replace('/', "_"));
                 std::fs::read_to_string(scratch.path().join(name)).unwrap()
             };
             let (native, tried) = said(fresh(&program).args([row.name, way]));
@@ -130,7 +131,7 @@ fn the_kernel_of_a_guest_knows_its_attributes() {
             grep -s merge_any /proc/$1/ksm_stat
         }}
         told $$ >usual
-        for name in 'timer slack' 'speculation control' 'no huge pages' 'merging of equal pages' personality; do
+        for name in 'timer slack' 'speculation control' 'transparent huge pages disabled' 'same-page merging (KSM)' personality; do
             rm -f said
             mosrun ./probe "$name" hold >said 2>&1 & p=$!
             until_ok grep . said

@@ -151,7 +151,7 @@ fn only_mosrun_can_be_set_user_id() {
         let out = fresh(&program).args(words).output().unwrap();
         let said = String::from_utf8(out.stderr).unwrap();
         assert_eq!(out.status.code(), Some(1), "{words:?}: {said}");
-        let expected = format!("{name}: its file is set-user-ID");
+        let expected = format!("{name}: refusing to run set-user-ID");
         assert!(said.starts_with(&expected), "{words:?}: {said}");
     }
     let mosrun = fresh(&program).args(["mosrun", "--version"]).output();

@@ -167,7 +167,7 @@ fn other_files_can_be_given() {
         refuses() { why=$("$@" 2>&1) && fail "$*"; [ $? = 127 ] || fail "status of $*"; case $why in *"$word"*) ;; *) fail "$why";; esac; }
         word="was not open"; refuses mosrun -R c.1 -O9=x
         word="No such file"; refuses mosrun -R none.1
-        word="no checkpoint"; refuses mosrun -R in
+        word="not a checkpoint"; refuses mosrun -R in
         size=$(stat -c %s c.1)
         for at in 10 100 5000 $((size / 2)) $((size - 3)); do
             head -c $at c.1 >cut; word="damaged"; refuses mosrun -R cut
@@ -175,7 +175,7 @@ fn other_files_can_be_given() {
         # A byte of memory, which is found when nothing is left of mosrun.
         cp c.1 changed; chmod u+w changed
         printf '\377\376\375' | dd of=changed bs=1 seek=$((size / 2)) conv=notrunc 2>/dev/null
-        word="its memory: it is damaged"; refuses mosrun -R changed; refuses mosrun -2 -R changed
+        word="/changed is damaged (memory section); try an earlier one"; refuses mosrun -R changed; refuses mosrun -2 -R changed
         [ -z "$(mosps | grep -v PID)" ] || fail "$(mosps)"
         "#,
     );
@@ -340,9 +340,9 @@ END
         refuses() { begin $1; save $p && fail "$1 is saved"; grep -q "$2" said || fail "$(cat said)"; touch stop; wait $p || fail "$1: status $?"; }
         ulimit -Sn 200
         begin many; saved $p chkexit; wait $p; touch stop; mosrun -R c.1 || fail "status $?"
-        refuses view "maps a file that it can write"
+        refuses view "maps a file that it has open for writing"
         [ $(id -u) = 0 ] || skip root
-refuses root "its root directory"
+refuses root "user or root directory"
         "#,
     );
 }
@@ -438,10 +438,10 @@ fn a_later_one_has_what_is_the_same_of_an_earlier_one() {
         done
         # Whatever becomes of the earlier one's name.
         rm c.1; goes_on c.2; goes_on c.3
-        mv $needed aside; refuses c.3 "needs $needed"
+        mv $needed aside; refuses c.3 "needs the earlier checkpoint $needed"
         cp aside $needed; chmod u+w $needed
         printf x | dd of=$needed bs=1 seek=20000000 conv=notrunc 2>/dev/null
-        refuses c.3 "needs $needed"; goes_on c.2
+        refuses c.3 "needs the earlier checkpoint $needed"; goes_on c.2
         rm -f c.*
         # Names are taken again, and nothing is left of what nobody needs.
         begin -C c -N2
@@ -467,7 +467,7 @@ fn whatever_fails_nothing_is_lost() {
                 until_ok known $p; saved $p; end $p; cp c.1 good
                 case {fault} in save.*)
                     MOS_FAULT={fault} mosrun -C c -N1 sh -c "$i" & p=$!
-                    until_ok known $p; save $p; grep -q saved said && cp c.1 good
+                    until_ok known $p; save $p && cp c.1 good
                     : >count; until_ok test -s count; end $p;;
                 *) MOS_FAULT={fault} mosrun -R c.1 && fail "it is said to have gone on";; esac
                 cmp c.1 good || fail "the good one is lost"

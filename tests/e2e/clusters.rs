@@ -53,7 +53,7 @@ fn guests_are_expelled_and_processes_brought_back() {
         until_ok sh -c "mos at 3 mosps -V | grep 'it is stopped'"
         mosps | grep -q "^ *$p .*it is stopped" || fail "mosps does not say why"
         mos at 3 mosctl expel 2>$MOSIX_ROOT/why & expel=$!
-        until_ok grep "does not move: it is stopped" $MOSIX_ROOT/why
+        until_ok grep "cannot migrate: it is stopped" $MOSIX_ROOT/why
         kill -CONT $p
         wait $expel || fail expel
         until_ok at_node $p here
@@ -148,10 +148,10 @@ fn limits_and_relations_between_clusters_are_obeyed() {
         mos at 2 sh -c 'mosrun sh -c "while :; do sleep 1; done" & echo $! >$MOSIX_ROOT/pid'
         theirs=$(mos at 2 sh -c 'cat $MOSIX_ROOT/pid'); all="$all $theirs"
         why=$(mos at 2 mosmigrate --wait $theirs $a1 2>&1) && fail "it went"
-        case $why in *"do not go to c1"*) ;; *) fail "$why";; esac
+        case $why in *"not allowed to migrate to c1"*) ;; *) fail "$why";; esac
         mos at 2 sh -c 'sed -i "2s/.*/50 1 1/" $MOSIX_ROOT/etc/mosix/partners/c1; mossetpe'
         why=$(mos at 2 mosmigrate --wait $theirs $a1 2>&1) && fail "it was taken"
-        case $why in *"takes no guests from that cluster"*) ;; *) fail "$why";; esac
+        case $why in *"accepts no guests from the home cluster"*) ;; *) fail "$why";; esac
         "#
         ),
     );
@@ -202,9 +202,9 @@ fn a_gap_is_kept_for_processes_of_higher_priority() {
         mos at 2 sh -c 'mosrun sh -c "while :; do :; done" & echo $! >$MOSIX_ROOT/pid'
         own=$(mos at 2 sh -c 'cat $MOSIX_ROOT/pid')
         spin; low=$pid
-        until_ok sh -c "mosmigrate --wait $low $a2 2>&1 | grep -q 'higher priority are there'"
+        until_ok sh -c "mosmigrate --wait $low $a2 2>&1 | grep -q 'is running processes of higher priority'"
         kill $own
-        until_ok sh -c "mosmigrate --wait $low $a2 2>&1 | grep -q 'a short while ago'"
+        until_ok sh -c "mosmigrate --wait $low $a2 2>&1 | grep -q 'recently ran processes'"
         until_ok mosmigrate --wait $low $a2
         "#
         ),
@@ -296,7 +296,7 @@ fn a_job_makes_a_cluster_and_leaves_it_again() {
         until_ok mosmigrate --wait $p $a3
         mos_in_job $MOSIX_ROOT/world
         at_node $p here || fail "it may not be there any more"
-        refused $p $a3 "do not go to world"
+        refused $p $a3 "not allowed to migrate to world"
         mossetpe
         [ "$(mossetpe -r | wc -l)" = 3 ] || fail "the usual map"
         "#,
@@ -326,12 +326,12 @@ fn the_doctor_knows_partners_numbers_and_jobs() {
         for n in 1 2 3; do alone $n; done
         partner 1 2 50 1 1; partner 1 3 50 1 1; partner 3 1 50 1 1
         setpe
-        diagnosis 2 "-> .*/etc/mosix/partners there"
+        diagnosis 2 "-> .*/etc/mosix/partners on that node"
         partner 2 1 50 1 1; setpe
         until_ok healthy
         mos at 2 mosctl block; mos at 3 mosctl block; mosctl lstay
         mosctl doctor >$MOSIX_ROOT/found || fail "modes are no faults: $(cat $MOSIX_ROOT/found)"
-        grep -q "do not leave it" $MOSIX_ROOT/found && grep -q "no other node takes .*blocked" $MOSIX_ROOT/found || fail "$(cat $MOSIX_ROOT/found)"
+        grep -q "own processes is disabled" $MOSIX_ROOT/found && grep -q "no other node accepts .*blocked" $MOSIX_ROOT/found || fail "$(cat $MOSIX_ROOT/found)"
         kill $(mos at 3 sh -c 'cat $MOSIX_ROOT/etc/mosix/var/mosd.pid')
         until_ok sh -c 'mosctl localstatus | grep "2 of 3 nodes"'
         diagnosis 3 "-> .*partners/c3"
@@ -424,7 +424,7 @@ fn who_orders_a_guest_on_is_told_what_became_of_it() {
         move $p 2
         mos at 3 mosctl block
         why=$(goes_on 2 3) && fail "$why"
-        case $why in *"stays where it is: "*blocked*) ;; *) fail "$why";; esac
+        case $why in *"did not migrate: "*blocked*) ;; *) fail "$why";; esac
         mos at 3 mosctl noblock
         # Each order comes as soon as the one before is carried out.
         for round in $(seq 10); do

@@ -88,7 +88,7 @@ END
         spin
         until_ok at_node $pid 2
         until_ok at_node $pid 3
-        mosps -p $p | grep -q "it traces process" || fail "nobody is told why it stays"
+        mosps -p $p | grep -q "it is tracing process" || fail "nobody is told why it stays"
         [ "$before" = "$(mosps --ron -p $p | grep nmigs:)" ] || fail "it has moved"
         echo >&3
         wait $p || fail "it ended otherwise"

@@ -17,7 +17,7 @@ fn a_node_that_lacks_a_feature_is_refused_by_name() {
             r#"{HIDE}
         hides 2 cx16 popcnt
         spin; p=$pid
-        refused $p 2 "node $(address 2) lacks cx16, popcnt, on which it may depend"
+        refused $p 2 "node $(address 2) lacks cx16, popcnt, which the process may depend on"
         move $p 3
         refused $p 2 "lacks cx16"
         at_node $p here && fail "it is at home"
@@ -42,7 +42,7 @@ fn a_program_does_not_start_where_it_would_see_more_than_at_home() {
             r#"{HIDE}
         hides 1 cx16
         why=$(mosrun -2 touch "$MOSIX_ROOT/ran" 2>&1) && fail "it was started"
-        case $why in *"would come to depend on cx16 of node $(address 2)"*) ;; *) fail "$why" ;; esac
+        case $why in *"could start using cx16 on node $(address 2)"*) ;; *) fail "$why" ;; esac
         [ ! -e "$MOSIX_ROOT/ran" ] || fail "it ran"
         hides 2 cx16
         mosrun -2 touch "$MOSIX_ROOT/ran" || fail "it was not started on its like"

@@ -73,7 +73,7 @@ for i in range(48): file.write(bytes([i]) * 65536)
 file.seek(0); print(len(file.read()), flush=True)
 while not os.path.exists("go"): time.sleep(0.02)' >said & p=$!
         until_ok grep -q 3145728 said
-        mosps --ron | grep -q "has no room for its private files" || fail "$(mosps --ron)"
+        mosps --ron | grep -q "has no space for private files" || fail "$(mosps --ron)"
         touch go; wait $p || fail "its status"
         "#
         ),
@@ -107,7 +107,7 @@ fn a_guest_that_fills_the_store_behind_its_host_goes_home() {
         &(built("greedy")
             + r#"
         mosrun -2 -X /scratch ./greedy /scratch/file >said 2>&1 & p=$!
-        until_ok sh -c 'mosps --ron | grep -q "more private files there than it is granted"'
+        until_ok sh -c 'mosps --ron | grep -q "limit on private files"'
         kill $p
         "#),
     );
@@ -128,7 +128,7 @@ fn nobody_else_sees_them() {
         # mosrun within mosrun keeps what is private, and can add nothing.
         mosrun -X $seen sh -c "echo a >$seen/x; mosrun -X $seen cat $seen/x" | grep -q a || fail "again"
         mosrun sh -c "mosrun -X $seen true" 2>said && fail "within another"
-        grep -q "only if the first mosrun has it" said || fail "$(cat said)"
+        grep -q "pass it with -X to the outermost mosrun" said || fail "$(cat said)"
         for wrong in tmp /a/../b /etc/x /; do
             mosrun -X $wrong true 2>said && fail "$wrong"; grep -q "private-directory name ($wrong)" said || fail "$(cat said)"
         done
@@ -189,7 +189,7 @@ END
         for where in -h -2; do
             rm -f go said; mosrun $where -X /scratch $(python) fill.py $store >said 2>&1 & p=$!
             until_ok grep . said; [ "$(cat said)" = "No space left on device 3 1" ] || fail "$where: $(cat said)"
-            [ $where = -h ] || mosps --ron | grep -q "has no room for its private files" || fail "$(mosps --ron)"
+            [ $where = -h ] || mosps --ron | grep -q "has no space for private files" || fail "$(mosps --ron)"
             touch go; wait $p || fail "$where: its status"
         done
         "#,

@@ -75,9 +75,9 @@ fn what_cannot_be_begun_is_named() {
         echo 'touch ran' >list
         refused none 'none: No such file'
         refused . '.: '
-        refused list,list 'list: the commands are in this file'
+        refused list,list 'list: this is the commands file'
         refused list,none/failed 'none/failed: No such file'
-        refused list, 'which file is to get'
+        refused list, 'missing file name after the comma'
         refused "$(printf 'no\nne')" 'no?ne: No such file'
         { cat list; printf 'a\0b\n'; } >binary; refused binary 'binary: line 2 has a NUL byte'
         { cat list; head -c 131072 /dev/zero | tr '\0' ' '; echo true; } >long; refused long 'long: line 2 has 131076 bytes'
@@ -128,7 +128,7 @@ fn one_can_go_on_later() {
             until_ok test -e at4 -a -e at5
             to=$queue; [ $signal = TERM ] || to=-$queue
             kill -$signal -- $to; wait $queue; [ $? = $((128 + $(kill -l $signal))) ] || fail "status after $signal"
-            grep -q '4 of [69] commands not begun, from line' why || fail "$(cat why)"
+            grep -q '4 of [69] commands not started, beginning at line' why || fail "$(cat why)"
             [ "$(tail -n +3 failed)" = "$(tail -n 4 list)" ] || fail "what was not begun: $(cat failed)"
             [ "$(sort failed)" = "$(tail -n 6 list | sort)" ] || fail "what is left: $(cat failed)"
             [ -z "$(mosps | grep waits)" ] || fail "something still runs"
@@ -236,8 +236,8 @@ fn a_test_load_does_what_it_is_told() {
         word='"none/file": No such'; faulty -f none/file --read
         word='"dir": Is a dir'; faulty -f dir --read
         word='"/dev/full": No space'; faulty -f /dev/full --write 1,1,1
-        word='not so much memory'; faulty --write 99999999999,1,1
-        word='larger file'; faulty -f file --write 2000,3,1 --maxiosize 1
+        word='cannot allocate memory'; faulty --write 99999999999,1,1
+        word='exceeds --maxiosize'; faulty -f file --write 2000,3,1 --maxiosize 1
         mosrun mostestload -t 0 --report-migrations >said & load=$!
         until_ok known $load; move $load 2; until_ok grep -q 'at node 2$' said
         move $load home; until_ok grep -q 'at home$' said; kill $load

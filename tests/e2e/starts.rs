@@ -87,12 +87,12 @@ END
         # Nothing is known of them: they stay, as they do not run for long.
         [ "$(several short 0 | sort -u)" = 0 ] || fail "a new one started elsewhere"
         mosrun -b sh -c './work 0.3; ./work 0.3; ./short 0'; remembered() { grep -q "work$" $MOS_PROGRAMS; }; until_ok remembered
-        mosctl programs /work | grep -q "^ *[0-9.]* .* where it ends soonest .*/work$" || fail "$(mosctl programs)"
+        mosctl programs /work | grep -q "^ *[0-9.]* .* best node .*/work$" || fail "$(mosctl programs)"
         mosctl programs --ron short | grep -q "starts: Short" || fail "$(mosctl programs --ron)"
         # Where mosd is too busy to say a word in time, programs start here.
         spread() { several work 0.3 >where; grep -q 2 where && grep -q 0 where; }; until_ok spread
         [ "$(several short 0 | sort -u)" = 0 ] || fail "a short one started elsewhere"
-        mosrun -b sh -c './work 2; true' >where & said() { mosps | grep -q " [0-9.]* s, soonest [a-z]* .*work 2$"; }; until_ok said; wait $!
+        mosrun -b sh -c './work 2; true' >where & said() { mosps | grep -q " [0-9.]* s, best [a-z]* .*work 2$"; }; until_ok said; wait $!
         (unset MOS_PROGRAMS; HOME=$PWD mosrun -b sh -c './work 0.1'); kept() { grep -q "work$" .cache/mos/programs; }; until_ok kept
         [ "$(mosrun -b -L sh -c 'for i in 1 2 3; do ./work 0.1 & done; wait' | sort -u | wc -l)" = 1 ] || fail "locked, and started elsewhere than their shell"
         # What cannot be executed fails as ever.
@@ -212,7 +212,7 @@ fn a_program_that_waits_for_memory_is_listed() {
         r#"
         mosrun -b -m 200000000 true & waiting=$!
         until_ok at_node $waiting starting
-        mosps | grep -q "no node has 200000000 MB to spare *mosrun" || fail "what it waits for"
+        mosps | grep -q "no node has 200000000 MB of free memory *mosrun" || fail "what it waits for"
         moskillall; wait $waiting; [ $? = 143 ] || fail "it was not ended"
         "#,
     );
@@ -232,7 +232,7 @@ needs_namespaces
             out=$(mosrun -$node -w unshare -U true 2>&1) && fail "-w: no error"
             says "system call unshare is not supported"
             out=$(mosrun -$node -u unshare -U true 2>&1); [ $? = 137 ] || fail "-u: it was not killed"
-            says "as it was started with -u"
+            says "which was started with -u"
         done
         # Others by their arguments: shared memory, prctl (speculation control), ioctl (SG_IO).
         calls='sub fails { my ($nr, @args) = @_; $! = 0; syscall($nr, @args); print $!{ENOSYS} ? 1 : 0 }
@@ -296,7 +296,7 @@ fn a_program_that_cannot_move_says_so_and_does_not_start() {
         r#"
         if chrt -f 1 true 2>/dev/null; then
             out=$(mosrun chrt -f 1 mosrun -2 sh -c 'echo ran' 2>&1); [ $? = 127 ] || fail "its status: $out"
-            [ "$out" = "mosrun: failed migrating to $(address 2): it has real-time scheduling" ] || fail "$out"
+            [ "$out" = "mosrun: failed migrating to $(address 2): it uses real-time scheduling" ] || fail "$out"
         else
   lacks "real-time scheduling (root)"
 fi
@@ -305,7 +305,7 @@ fi
         dir=$(mktemp -d); chmod 755 $dir; cp $(which true) $dir/unread; chmod 111 $dir/unread
         if $as mos --version >/dev/null 2>&1; then
             out=$(cd /; env -u MOSIX_ROOT -u MOS_PLAYGROUND $as mos playground -n 2 -- mosrun -2 $dir/unread 2>&1)
-            case $out in *": its user may not look into it, as he cannot read its program"*) ;; *) fail "$out";; esac
+            case $out in *": no permission to inspect it: its executable is unreadable"*) ;; *) fail "$out";; esac
         fi
         rm -rf $dir
         "#,
@@ -349,7 +349,7 @@ while True: deaf.accept()[0].recv(1)
 END
         exec 3< <(exec python3 $MOSIX_ROOT/deaf.py); deaf=$!; read -u 3 listens
         out=$(MOSIX_ROOT=$MOSIX_ROOT/deaf mosrun -F -10.1.2.3 echo ran 2>&1); [ $? = 127 ] || fail "mosd is deaf: $out"
-        case $out in *"mosd has closed the connection"*) ;; *) fail "$out";; esac
+        case $out in *"mosd closed the connection"*) ;; *) fail "$out";; esac
         exec 3<&-; kill $deaf
         "#,
     );

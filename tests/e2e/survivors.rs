@@ -63,7 +63,7 @@ fn one_that_others_have_seen_ends_and_says_why() {
 print("seen", flush=True)
 while True: pass' >out 2>errors & p=$!
         until_ok grep -q seen out; node_dies; wait $p; [ $? = 137 ] || fail "it goes on: $(cat errors)"
-        grep -q 'It cannot go on at home: others may have seen its call .write., descriptor 1$' errors || fail "$(cat errors)"
+        grep -q 'It cannot resume at home: other processes may have seen the effect of its syscall .write., descriptor 1$' errors || fail "$(cat errors)"
         "#,
     );
 }

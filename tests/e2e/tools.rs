@@ -98,8 +98,8 @@ fn a_program_is_replaced_while_it_runs() {
         move $away 2
         cp {MOS} $d/mos 2>/dev/null && fail "a running program was written to"
         said=$({MOS} --install $d) || fail "$said"
-        case $said in *"until it is started again"*) ;; *) fail "$said";; esac
-        mosctl doctor | grep -q "before an upgrade" || fail "doctor says nothing"
+        case $said in *"still running the old binary"*) ;; *) fail "$said";; esac
+        mosctl doctor | grep -q "after an upgrade" || fail "doctor says nothing"
         # The old ones go on with what they have, and the new mosd knows them.
         move $away home; move $other 2
         again
@@ -211,7 +211,7 @@ needs socat
         until_ok grep -qa "leaves for $(address 2)" $MOSIX_ROOT/dev/seen
         until_ok grep -qa "process $p of $(address 1) arrives" $root/dev/seen
         move $p home
-        until_ok grep -qa "process $p comes home" $MOSIX_ROOT/dev/seen
+        until_ok grep -qa "process $p returns home" $MOSIX_ROOT/dev/seen
         kill $loggers
         "#,
     );
@@ -238,7 +238,7 @@ fn a_stored_image_is_configured_by_answers() {
         is userview.map "1 192.168.3.1 10
 11 10.0.0.1 1
 100 10.5.0.1 5"
-        grep -q 'host "far" is not known' $MOSIX_ROOT/said || fail "a host that is not there"
+        grep -q 'unknown host "far"' $MOSIX_ROOT/said || fail "a host that is not there"
         answer 4 n lab 'The lab' 10.5.0.1 20 '' n 10.6.0.1 1 n r y n p 70000 70 t 'Another lab' q q
         is partners/lab "Another lab
 70 1 0
@@ -294,9 +294,9 @@ def type(keys, until):
     while until not in said: said += os.read(fd, 1000)
 pid, fd = pty.fork()
 if pid == 0: os.execvp("mosconf", ["mosconf"])
-type(b"\n", b"Exit"); type(b"2\n", b"nothing): ")
+type(b"\n", b"Exit"); type(b"2\n", b"cancel): ")
 if echo(): sys.exit("the password is shown")
-type(b"\x1aab\n", b"Once more: ")
+type(b"\x1aab\n", b"Retype the secret: ")
 os.write(fd, b"\x03")
 ended = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 if ended != -2 or not echo(): sys.exit(f"{ended}, {echo()}")
@@ -313,7 +313,7 @@ fn a_running_node_takes_its_new_configuration() {
     playground(
         1,
         r#"
-        printf '%s\n' '' 5 20000 q | mosconf | grep -q "new configuration holds" || fail mosconf
+        printf '%s\n' '' 5 20000 q | mosconf | grep -q "new configuration is in effect" || fail mosconf
         mosctl status | grep -q "20000 units" || fail status
         "#,
     );
@@ -340,7 +340,7 @@ fn nodes_without_a_map_find_each_other() {
         cp $MOSIX_ROOT/etc/mosix/secret $MOSIX_ROOT/../node-3/etc/mosix/secret
         restart 3
         said=$(printf '\n\n\n' | mos at 3 mos_autoconf) || fail "mos_autoconf at 3"
-        case $said in *"$address does not answer"*"Nothing is changed."*) ;; *) fail "$said";; esac
+        case $said in *"$address skipped: it has a different secret"*"Nothing was changed."*) ;; *) fail "$said";; esac
         [ ! -e $MOSIX_ROOT/../node-3/etc/mosix/mosix.map ] || fail "node 3 is a cluster"
         printf '\n\n\n' | mos_autoconf || fail mos_autoconf
         until_ok sh -c "mos at 3 mosctl localstatus | grep -q '3 of 3 nodes'"
@@ -355,7 +355,7 @@ fn nodes_without_a_map_find_each_other() {
         stop 3
         until_ok sh -c '! mos at 3 mosctl status'
         said=$(printf '10.0.0.0/24\n\nn\n' | mos_autoconf) || fail "mos_autoconf without node 3"
-        case $said in *"is not in that subnet"*"${address%.*}.3 is in the map now"*) ;; *) fail "$said";; esac
+        case $said in *"is not in that subnet"*"${address%.*}.3 is in the current map"*) ;; *) fail "$said";; esac
         stop 1; stop 2
         "#,
     );
@@ -470,7 +470,7 @@ fn an_order_for_a_process_that_ends_says_that_it_has_ended() {
         for i in $(seq 20); do
             mosrun perl -e '$x = "a" x 30000000; select undef, undef, undef, 0.01 * ($$ % 4)' & p=$!
             while said=$(mosmigrate --wait $p $((i % 2 + 1)) 2>&1); do :; done
-            case $said in "mosmigrate: $p has ended"|"mosmigrate: there is no process $p any more") ;; *) fail "$said";; esac
+            case $said in "mosmigrate: $p has exited"|"mosmigrate: process $p does not exist") ;; *) fail "$said";; esac
             wait $p || fail "$p ended with $?"
         done
         "#,
@@ -494,7 +494,7 @@ needs script
             grep -qa "$3" $MOSIX_ROOT/seen || fail "$(cat -v $MOSIX_ROOT/seen)"
         }
         while_mute "mosmigrate --wait $pid 2" "$pid: on its way, [0-9]* s" "$pid has moved"
-        while_mute "mosrun -2 echo ran" "mosrun: waits for $(address 2)" "^ran"
+        while_mute "mosrun -2 echo ran" "mosrun: waiting for $(address 2)" "^ran"
         "#,
     );
 }

@@ -204,7 +204,7 @@ import os; os.rename("port.new", "port"); theirs = ours.accept()[0]; theirs.recv
 END
         $python hears.py & hears=$!; until_ok test -e port
         mosrun --tree -C $PWD/keep $python calls.py & p=$!; until_ok test -e mark
-        refuses "connected with 127.0.0.1:$(cat port)" mosmigrate --wait $p checkpoint
+        refuses "connected to 127.0.0.1:$(cat port)" mosmigrate --wait $p checkpoint
         [ -z "$(ls keep.* 2>/dev/null)" ] || fail "$(ls)"
         touch go; wait $p $hears; rm mark go
         cat >unheard.py <<'END'

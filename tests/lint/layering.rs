@@ -1,4 +1,4 @@
-//! Rooms import only what the table in docs/ARCHITECTURE.md allows.
+//! Rooms import only what the table in docs/internals/architecture.md allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,10 @@ use crate::sources::{code, rust_files, short, top, without_tests};
 
 /// Room to what it may import, from the table.
 fn table() -> BTreeMap<String, BTreeSet<String>> {
-    let text = std::fs::read_to_string(top().join("docs/ARCHITECTURE.md")).unwrap();
+    let text = std::fs::read_to_string(top().join("docs/internals/architecture.md")).unwrap();
     let mut lines = text
         .lines()
-        .skip_while(|line| *line != "| room | may import |");
+        .skip_while(|line| *line != "| module | may import |");
     assert!(lines.next().is_some(), "the table of rooms is missing");
     lines
         .skip(1)
@@ -106,7 +106,7 @@ fn every_room_is_in_the_table() {
         let name = path.file_name().unwrap().to_string_lossy().to_string();
         assert!(
             name == "lib.rs" || table.contains_key(&name),
-            "{name} is missing in the table of docs/ARCHITECTURE.md"
+            "{name} is missing in the table of docs/internals/architecture.md"
         );
     }
 }

@@ -42,12 +42,10 @@ fn page(name: &str) -> PathBuf {
     }
 }
 
-/// Options at the beginning of the lines of `--help`: `-x` and `--long`.
+/// Options at the beginning of the lines of `--help`, under any heading: `-x` and `--long`.
 fn options_of_help(text: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    let lines = text
-        .lines()
-        .skip_while(|line| !line.starts_with("Options:"));
+    let lines = text.lines().skip_while(|line| !line.ends_with(':'));
     for line in lines.skip(1) {
         let line = line.trim_start();
         if !line.starts_with('-') {

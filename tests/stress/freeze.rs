@@ -127,7 +127,7 @@ fn killed_movers_wardens_and_daemons_lose_no_frozen_process() {
     let mut cluster = Cluster::start(2);
     let mut random = Random::new(random::seed());
     let counters: Vec<Counter> = (0..3).map(|_| Counter::start(&cluster)).collect();
-    // A mover that is killed in the microseconds in which it first maps a stub loses the process (docs/LIMITS.md).
+    // A mover that is killed in the microseconds in which it first maps a stub loses the process (docs/limits.md).
     for counter in &counters {
         done(&cluster, counter.pid(), FREEZE);
         done(&cluster, counter.pid(), Target::Continue);

@@ -64,7 +64,11 @@ fn refuse_one(point: &str, late: &str) {
         let output = migrate(&cluster, counter.pid(), "2");
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success(), "{context}: {output:?}");
-        let why = ["fault injected", "connection was lost", "ended there"];
+        let why = [
+            "fault injected",
+            "connection was lost",
+            "target node aborted",
+        ];
         assert!(
             why.iter().any(|why| said.contains(why)),
             "{context}: {said}"

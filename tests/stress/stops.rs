@@ -74,7 +74,7 @@ fn is_held(cluster: &Cluster, pid: i32, context: &str) {
     assert!(begin.elapsed() < SOON, "{context}: {answer:?}");
     let said = errors(&answer);
     assert!(
-        said.contains("it is stopped") || said.contains("another move is under way"),
+        said.contains("it is stopped") || said.contains("another migration is in progress"),
         "{context}: {said}"
     );
 }

@@ -54,7 +54,7 @@ END
                 begin mosrun --tree -C $PWD/keep -N1 bash lines.sh; saved $p chkexit; wait $p; cp keep.1 good
                 case {fault} in save.*)
                     begin env MOS_FAULT={fault} mosrun --tree -C $PWD/keep -N1 bash lines.sh
-                    save $p; grep -q saved said && cp -f keep.1 good
+                    save $p && cp -f keep.1 good
                     : >count; until_ok test -s count
                     pkill -9 -P $p; kill -9 $p; wait $p;;
                 *) MOS_FAULT={fault} mosrun -R keep.1 && fail "it is said to have gone on";; esac

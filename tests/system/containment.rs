@@ -17,9 +17,9 @@ fn a_fire_wall_is_named() {
             "Cluster:   2 of 2 nodes respond",
             "10.87.0.2        cut",
             "no connection to any other node",
-            "a fire-wall blocks TCP port 20253",
-            "-> let TCP and UDP port 253 (or those in /etc/mosix/ports) through",
-            "No fault found: all 2 nodes respond, can be reached, and agree",
+            "a firewall blocks TCP port 20253",
+            "-> open TCP and UDP port 253 (or the ports in /etc/mosix/ports) between all nodes",
+            "No fault found: all 2 nodes are reachable and configured consistently",
         ],
     );
 }
@@ -31,7 +31,7 @@ fn no_process_leaves_a_home_that_cannot_be_reached() {
         "inward",
         &[
             "mosrun: 127",
-            "the home cannot be reached from there",
+            "the target node cannot reach the home node",
             "10.87.0.2        cut",
             "no other node can connect",
         ],

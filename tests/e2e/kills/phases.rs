@@ -18,7 +18,7 @@ fn a_process_whose_memory_is_still_to_follow_says_so() {
     for node in [1, 2] {
         wait_until("the list says that memory is to follow", || {
             let stays = only(&cluster, node).and_then(|info| info.stays);
-            stays.is_some_and(|why| why.contains("still to follow"))
+            stays.is_some_and(|why| why.contains("still being transferred"))
         });
     }
     let (counter, output) = halted.go_on();

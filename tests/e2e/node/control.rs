@@ -146,12 +146,12 @@ fn orders_that_must_fail_say_why() {
     says(
         &cluster,
         &["mosmigrate", "1", "2"],
-        "1 is no process that was started by mosrun",
+        "process 1 was not started by mosrun",
     );
     says(
         &cluster,
         &["mosmigrate", &i32::MAX.to_string(), "2"],
-        "there is no process",
+        "does not exist",
     );
     says(&cluster, &["mosmigrate", "10", "77"], "node 77 is not in");
     says(
@@ -162,12 +162,12 @@ fn orders_that_must_fail_say_why() {
     says(
         &cluster,
         &["mosmigrate", "10", "no.such.host.invalid"],
-        "\"no.such.host.invalid\" is not known",
+        "unknown host \"no.such.host.invalid\"",
     );
     says(
         &cluster,
         &["mosmigrate", &i32::MAX.to_string(), "chkstop"],
-        "there is no process",
+        "does not exist",
     );
     cluster.kill_node(2);
     cluster.wait_alive(1, 2, false);

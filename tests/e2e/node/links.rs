@@ -83,7 +83,7 @@ fn a_guest_from_outside_the_map_is_refused_in_words() {
     let verdict: Verdict = read_frame(&mut conn, 1000).unwrap();
     assert_eq!(
         verdict,
-        Verdict::Refuse("its home 10.1.1.1 is not in map".into())
+        Verdict::Refuse("its home node 10.1.1.1 is not in map".into())
     );
 }
 
@@ -213,11 +213,11 @@ fn the_doctor_names_what_disagrees() {
     let out = cluster.tool(1, &["mosctl", "doctor"]);
     let text = String::from_utf8(out.stdout).unwrap();
     for fault in [
-        "version 9.8 of mos",
+        "it runs mos 9.8",
         "its clock is 3600 s ahead of",
-        "its map names other nodes",
+        "its node map differs",
         "it cannot connect to this node: no way",
-        "its datagrams do not arrive",
+        "its UDP datagrams do not arrive",
     ] {
         assert!(text.contains(fault), "{fault}: {text}");
     }
@@ -242,7 +242,10 @@ fn the_doctor_names_what_is_wrong() {
     cluster.wait_alive(1, 3, false);
     let (status, text) = doctor(&cluster);
     assert_eq!(status, Some(1), "{text}");
-    for (node, cure) in [("\n2 ", "the same password"), ("\n3 ", "start the machine")] {
+    for (node, cure) in [
+        ("\n2 ", "same /etc/mosix/secret"),
+        ("\n3 ", "start the machine"),
+    ] {
         assert!(text.contains(node) && text.contains(cure), "{text}");
     }
 }

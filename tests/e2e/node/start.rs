@@ -14,7 +14,7 @@ fn one_mosd_for_each_root() {
     let second = cluster.tool(1, &["mosd"]);
     assert!(!second.status.success());
     assert!(
-        errors(&second).contains("runs already"),
+        errors(&second).contains("already running"),
         "{}",
         errors(&second)
     );
@@ -35,7 +35,7 @@ fn the_socket_of_a_dead_mosd_is_named_and_replaced() {
     let after = cluster.tool(1, &["mosctl", "status"]);
     assert_eq!(after.status.code(), Some(1));
     assert!(
-        errors(&after).contains("left by a mosd that has ended"),
+        errors(&after).contains("stale socket"),
         "{}",
         errors(&after)
     );

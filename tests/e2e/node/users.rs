@@ -103,7 +103,7 @@ fn processes_are_moved_by_their_owner_and_root() {
     let refused = with_list(&mut warden, tool, info(pid, 0));
     assert_eq!(refused.status.code(), Some(1));
     assert!(
-        errors(&refused).contains("another user's"),
+        errors(&refused).contains("belongs to another user"),
         "{}",
         errors(&refused)
     );
@@ -117,7 +117,7 @@ fn processes_are_moved_by_their_owner_and_root() {
     guest.from = Some(cluster.address(1));
     let refused = with_list(&mut warden, as_other(&mos, &cluster, &order), guest);
     assert!(
-        errors(&refused).contains("only root can move guests"),
+        errors(&refused).contains("only root can migrate guests"),
         "{}",
         errors(&refused)
     );
@@ -160,5 +160,5 @@ fn directories_that_are_closed_to_users_are_named() {
     assert!(error.contains("chmod 755"), "{error}");
     let doctor = cluster.tool(1, &["mosctl", "doctor"]);
     let text = String::from_utf8(doctor.stdout).unwrap();
-    assert!(text.contains("etc/mosix is closed to users"), "{text}");
+    assert!(text.contains("etc/mosix is not accessible"), "{text}");
 }
