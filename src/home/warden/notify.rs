@@ -307,7 +307,10 @@ impl Warden {
         if self.is_awaited(pid, notification) {
             return Some(REPEATED);
         }
-        let asked = self.procs.get_mut(&pid)?.asked.take();
+        // Another thread's waiting call must stay recorded, or it would never be answered.
+        let pending = &mut self.procs.get_mut(&pid)?.asked;
+        let asked =
+            pending.take_if(|asked| asked.waiter().is_none_or(|tid| tid == notification.pid));
         if let Some(OwnRequest::Done { to: asked, result }) = asked
             && asked == to
         {
@@ -334,6 +337,9 @@ impl Warden {
                 self.signal_migration(pid);
             }
             return Some(Response::Value(0));
+        }
+        if proc.asked.is_some() {
+            return Some(Response::Error(abi::EBUSY));
         }
         proc.asked = Some(OwnRequest::Waiting {
             notification: *notification,

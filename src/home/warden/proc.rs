@@ -153,6 +153,14 @@ pub enum OwnRequest {
 }
 
 impl OwnRequest {
+    /// The thread whose call has not been answered yet.
+    pub fn waiter(&self) -> Option<i32> {
+        match self {
+            OwnRequest::Waiting { notification, .. } => Some(notification.pid),
+            _ => self.executor(),
+        }
+    }
+
     /// The thread that is about to execute a program.
     pub fn executor(&self) -> Option<i32> {
         match self {
