@@ -248,7 +248,7 @@ impl Guest {
         areas.retain(|area| !ours.contains(&area.start));
         let mut brk = 0;
         let mut threads = Vec::with_capacity(self.threads.len());
-        for thread in &self.threads {
+        for thread in &mut self.threads {
             let (image, inner) = thread.capture(self.meta.program.stub, &areas)?;
             brk = inner.brk;
             threads.push(image);
@@ -334,20 +334,26 @@ impl Guest {
 
 impl Thread {
     /// The stopped thread's image; and what its calls tell.
-    fn capture(&self, stub: u64, areas: &[Area]) -> io::Result<(image::Thread, capture::Inner)> {
+    fn capture(
+        &mut self,
+        stub: u64,
+        areas: &[Area],
+    ) -> io::Result<(image::Thread, capture::Inner)> {
         let mut captured = capture::thread_state(self.tid, areas)?;
         let resume = self.leaves_futex(stub, &mut captured)?;
         let injector = Injector::new(Stopped::known(self.tid), restore::gadget(stub))?;
         let inner = capture::local_state(&mut Injected::new(injector, stub + DATA))?;
+        // Sizes are not compared: the kernel here may know a smaller one only.
+        if (captured.rseq.0, captured.rseq.2) != (self.rseq.0, self.rseq.2) {
+            // The program has changed its registration here, so the one at home is stale.
+            self.deputy.unregister_rseq(self.rseq)?;
+            (self.rseq, self.rseq_at_home) = (captured.rseq, false);
+        }
         let image = image::Thread {
             tid: self.home_tid,
             stub: self.deputy.base,
             channel_fd: self.deputy.channel_fd,
-            rseq: match captured.rseq {
-                // The kernel here may know a smaller size only.
-                (address, ..) if address == self.rseq.0 => self.rseq,
-                other => other,
-            },
+            rseq: self.rseq,
             rseq_at_home: self.rseq_at_home,
             altstack: inner.altstack,
             clear_tid: self.clear_tid,

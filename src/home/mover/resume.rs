@@ -370,6 +370,8 @@ fn kernel_state(pid: i32, thread: &Thread, deputy: &mut Deputy) -> io::Result<()
     let (address, size, signature) = thread.rseq;
     let given_up = deputy.give_up_rseq(thread.rseq)?;
     if address != 0 && (given_up || !thread.rseq_at_home) {
+        // An earlier, failed attempt to return may have registered it.
+        deputy.unregister_rseq(thread.rseq)?;
         // The kernel wants the area as it was before its first registration.
         mem::write_all(pid, address, &[0, u32::MAX].map(u32::to_le_bytes).concat())?;
         deputy.call(

@@ -124,18 +124,25 @@ impl Deputy {
 
     /// Has home's kernel forget the thread's rseq area (address, size, signature), if that has a larger size than the first. Newer kernels look
     /// whether what they have written there is as it was, and kill the thread if not; and home's memory will be dropped or written.
-    pub fn give_up_rseq(
-        &mut self,
-        (address, size, signature): (u64, u32, u32),
-    ) -> io::Result<bool> {
+    pub fn give_up_rseq(&mut self, area: (u64, u32, u32)) -> io::Result<bool> {
         const FIRST_SIZE: u32 = 32;
-        const UNREGISTER: u64 = 1;
+        let (address, size, _) = area;
         if address == 0 || size <= FIRST_SIZE {
             return Ok(false);
         }
-        let args = [address, size.into(), UNREGISTER, signature.into(), 0, 0];
-        // It may have been forgotten before.
-        self.raw_call(abi::SYS_RSEQ, args)?;
-        Ok(true)
+        self.unregister_rseq(area).map(|()| true)
+    }
+
+    /// Unregisters this rseq area at home, if it is registered.
+    pub fn unregister_rseq(
+        &mut self,
+        (address, size, signature): (u64, u32, u32),
+    ) -> io::Result<()> {
+        const UNREGISTER: u64 = 1;
+        if address != 0 {
+            let args = [address, size.into(), UNREGISTER, signature.into(), 0, 0];
+            self.raw_call(abi::SYS_RSEQ, args)?;
+        }
+        Ok(())
     }
 }
