@@ -83,40 +83,11 @@ mod tests {
     use super::*;
     use crate::simulate::workload::standard;
 
-    /// Slowdowns by the names of the policies.
-    fn slowdown(results: &[Result], name: &str) -> f64 {
-        results
-            .iter()
-            .find(|result| result.name == name)
-            .unwrap()
-            .slowdown
-    }
-
-    #[test]
-    fn mos_is_near_the_bound_and_no_worse_than_placement() {
-        // Those that take a second; `mos simulate balance` runs all.
-        for name in ["batch", "memory"] {
-            let results = compare(&standard(name, 2).unwrap(), 2);
-            let [mos, placed, bound] =
-                ["mos", "placed", "bound"].map(|policy| slowdown(&results, policy));
-            assert!(mos <= 1.15 * bound, "{name}: {mos}, the bound is {bound}");
-            assert!(mos <= 1.0005 * placed, "{name}: {mos}, placed {placed}");
-        }
-    }
-
     #[test]
     fn a_flood_of_commands_is_spread_evenly() {
         let workload = standard("flood", 2).unwrap();
         let [mos, bound] =
             [Some(Policy::Started), None].map(|policy| simulate(&workload, "", policy, 2).makespan);
         assert!(mos <= 1.2 * bound, "{mos}, the bound is {bound}");
-    }
-
-    #[test]
-    fn in_bursts_it_does_as_well_as_who_knows_everything() {
-        let workload = standard("bursts", 2).unwrap();
-        let [mos, placed] = [Policy::Balanced, Policy::Placed]
-            .map(|policy| simulate(&workload, "", Some(policy), 2).slowdown);
-        assert!(mos <= 1.0005 * placed, "{mos}, placed {placed}");
     }
 }

@@ -1,27 +1,11 @@
 //! The table of attributes against real processes: what each row says is tried, in a native run and with moves.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
 use mos::image::attributes::table::{InForce, ROWS};
 use mos::sys::spawn::fresh;
 
 use crate::support::Scratch;
+use crate::support::fixtures::attributes::{build, said};
 use crate::support::scripts::playground;
-use crate::support::{compile, require};
-
-fn build(dir: &Path) -> PathBuf {
-    let program = dir.join("probe");
-    std::os::unix::fs::symlink(compile::gcc("attributes/probe.c", &[]), &program).unwrap();
-    program
-}
-
-/// Standard output and standard error as text.
-fn said(command: &mut Command) -> (String, String) {
-    let out = command.output().unwrap();
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    (text(out.stdout), text(out.stderr))
-}
 
 #[test]
 fn every_row_is_tried() {
@@ -29,57 +13,6 @@ fn every_row_is_tried() {
     let (names, _) = said(&mut fresh(build(scratch.path())));
     let rows: Vec<&str> = ROWS.iter().map(|row| row.name).collect();
     assert_eq!(names.lines().collect::<Vec<&str>>(), rows);
-}
-
-#[test]
-fn attributes_hold_wherever_a_process_is() {
-    let scratch = Scratch::new("hold");
-    let program = build(scratch.path());
-    playground(
-        2,
-        &format!(
-            r#"
-        cd {}
-        ./probe | while read -r name; do
-            file=$(echo "$name" | tr / _)
-            for way in home away; do
-                mosrun ./probe "$name" $way >"$file.$way" 2>"$file.$way.went" &
-            done
-            wait
-        done
-        "#,
-            scratch.path().display()
-        ),
-    );
-    let mut wrong = Vec::new();
-    for row in ROWS {
-        let expected = match row.place {
-            InForce::Stays(_) => "stayed",
-            InForce::Travels | InForce::Home => "went",
-        };
-        for way in ["home", "away"] {
-            let read = |what: &str| {
-                let name = format!("{}.{way}{what}", row.name.replace('/', "_"));
-                std::fs::read_to_string(scratch.path().join(name)).unwrap()
-            };
-            let (native, tried) = said(fresh(&program).args([row.name, way]));
-            let (moved, went) = (read(""), read(".went"));
-            let right = match tried.as_str() {
-                "untried\n" => {
-                    require::report(&format!("support for \"{}\" ({way})", row.name));
-                    went == tried
-                }
-                _ => {
-                    moved == native && !went.is_empty() && went.lines().all(|word| word == expected)
-                }
-            };
-            if !right {
-                let name = row.name;
-                wrong.push(format!("{name}, {way}:\n{native}not\n{moved}{went}"));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]

@@ -1,8 +1,11 @@
 //! Ordinary programs on another node.
 
-use crate::support::fixtures::compare::compare_all;
+use crate::support::fixtures::compare::{REMOTELY, compare};
+use crate::support::source;
 
 #[test]
 fn programs_behave_remotely_as_they_do_natively() {
-    compare_all(&["-n", "2", "--no-balance", "--", "mosrun", "-L", "-2"]);
+    let scripts =
+        ["compiler", "database", "shell"].map(|name| source(&format!("programs/{name}.sh")));
+    compare(&scripts, REMOTELY);
 }

@@ -1,4 +1,4 @@
-//! Machines in network namespaces: aliases, exhausted resources, a lost link, and the sandbox of a guest.
+//! Machines in network namespaces: aliases,  a lost link, and the sandbox of a guest.
 
 use crate::support::bed::AFTER_CUT;
 use crate::support::bed::{Bed, TWO_MACHINES, TWO_NETWORKS};
@@ -14,20 +14,6 @@ fn nodes_with_addresses_in_two_networks_are_one_cluster() {
             "the counter of b1: 1 2 4 1 here",
             "a1 7: ",
             "b1 7: ",
-        ],
-    );
-}
-
-#[test]
-fn what_is_scarce_stops_no_program() {
-    TWO_MACHINES.expect(
-        "scarce",
-        &[
-            "dd 1: No space left on device",
-            "dd wrote what there was room for",
-            "refused",
-            "big 7: ",
-            "other 7: ",
         ],
     );
 }

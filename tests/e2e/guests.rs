@@ -1,29 +1,16 @@
 //! Each program of `tests/guests` migrates itself along a fixed route, and behaves as it does natively.
 
-use crate::support::arrivals::Arrivals;
-use crate::support::guests::{self, CHECK_MEMORY, Guest};
+use crate::support::guests::{self, Guest, follows_route};
 use crate::support::{check_all, require};
 
-/// How often the route in `t.h` leads to a node other than home.
-const REMOTE_STOPS: usize = 3;
-
-fn follows_route(guest: &Guest, variables: &[(&str, &str)]) {
-    let mut command = guest.in_playground(&["--no-balance"], "route");
-    command.envs(variables.iter().copied());
-    let arrivals = Arrivals::of(&mut command);
-    guest.assert_same(&guest.run_natively("0"), command);
-    assert!(
-        arrivals.count() >= REMOTE_STOPS,
-        "{guest}: {}",
-        arrivals.log()
-    );
-}
+/// Guests that take seconds of CPU time. The stress suite runs them along the route.
+const SLOW: &str = "bigio cputimer descriptors dirs interrupts itimer late live needed rusage sequence sigwaits stamps stops trapno";
 
 #[test]
-fn every_guest_behaves_as_it_does_natively() {
-    check_all(guests::names(), |name| {
-        follows_route(&Guest::new(&name, "pie"), &[])
-    });
+fn guests_behave_as_they_do_natively() {
+    let mut names = guests::names();
+    names.retain(|name| !SLOW.split(' ').any(|slow| slow == name));
+    check_all(names, |name| follows_route(&Guest::new(&name, "pie"), &[]));
 }
 
 #[test]
@@ -36,7 +23,7 @@ fn every_way_of_linking_migrates() {
 #[test]
 fn post_copy_delivers_all_memory() {
     if require::userfaultfd() {
-        check_all(CHECK_MEMORY, |name| {
+        check_all(["late", "memory"], |name| {
             follows_route(&Guest::new(name, "pie"), &[("MOS_LATE", "always")])
         });
     }

@@ -4,6 +4,6 @@ use crate::support::fixtures::lanes::run;
 
 #[test]
 fn busy_guests_send_and_receive_without_their_host() {
-    let script = "for kind in mail pipe; do with_lanes mosrun -L -2 ./busy $kind 1; done";
+    let script = "with_lanes mosrun -L -2 ./busy pipe 1";
     run("short", &[], script);
 }

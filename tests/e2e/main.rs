@@ -34,6 +34,7 @@ mod shortcuts;
 mod starts;
 mod survivors;
 mod tools;
+mod tree_state;
 mod trees;
 mod usage;
 mod whole;

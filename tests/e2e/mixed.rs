@@ -1,6 +1,5 @@
 //! Nodes whose processors differ: on one machine, some of them are told to count features of it as absent.
 
-use crate::support::guests::Guest;
 use crate::support::scripts::playground;
 
 /// `hides NODE NAME...` has a node do without these features. Programs use no register state beyond the oldest, so that any may be hidden.
@@ -85,25 +84,5 @@ fn a_portable_program_goes_everywhere() {
         echo portable yes >$MOSIX_ROOT/etc/mosix/mosrun.conf
         spin; mosmigrate --wait $pid 2 || fail "not by default"
         "#,
-    );
-}
-
-/// A handler's frame has all register state of the node where it began, which may be more than where it ends.
-#[test]
-fn handlers_return_on_nodes_with_fewer_registers() {
-    let frames = Guest::new("frames", "pie");
-    playground(
-        2,
-        &format!(
-            r#"
-        mos at 2 sh -c 'grep -m1 ^flags /proc/cpuinfo | grep -o "avx512[^ ]*" >$MOSIX_ROOT/etc/mosix/hidefeatures'
-        mos at 2 mossetpe || fail mossetpe
-        mosrun --portable {} $MOSIX_ROOT/enough & p=$!
-        until_ok known $p
-        for round in $(seq 30); do move $p 2; move $p home; done
-        touch $MOSIX_ROOT/enough; wait $p || fail "status $?"
-        "#,
-            frames.program().display()
-        ),
     );
 }

@@ -22,28 +22,6 @@ fn a_daemon_can_be_moved() {
 }
 
 #[test]
-fn an_order_during_a_move_is_obeyed_after_it() {
-    playground(
-        3,
-        r#"
-        mosrun sleep 100 & still=$!
-        mosrun sh -c 'while :; do (:); done' & forks=$!
-        for round in 1 2 3 4 5; do
-            for p in $still $forks; do
-                mosmigrate $p 2 || fail "$p: to 2"
-                mosps | grep "traced by" && fail "a mover is a reason to stay"
-                mosmigrate --wait $p 3 >/dev/null || fail "$p: to 3"
-                mosmigrate $p 2 || fail "$p: back to 2"
-                mosmigrate --wait $p home >/dev/null || fail "$p: home"
-            done
-            at_node $still here || fail "it is not at home"
-        done
-        kill $still $forks
-        "#,
-    );
-}
-
-#[test]
 fn a_program_that_has_given_up_root_can_be_moved() {
     scripts::as_root(
         2,
@@ -318,7 +296,7 @@ fn a_program_that_a_node_has_is_not_sent_again_until_it_changes() {
         r#"
         cd $MOSIX_ROOT; mkfifo words; exec 3<>words
         build() {
-            echo "const char text[4 << 20] = {[0 ... (4 << 20) - 1] = $1}; char own[4096] = {7};
+            echo "extern const char text[]; __asm__(\".section .rodata; text: .fill 4 << 20, 1, $1; .text\"); char own[4096] = {7};
                 int main() { char c; own[0]++; write(1, text, 1); read(0, &c, 1); return text[c << 15] + own[0]; }" | gcc -w -x c -o built -
             # It stays the same file.
             cat built >program; chmod +x program
@@ -340,4 +318,51 @@ fn a_program_that_a_node_has_is_not_sent_again_until_it_changes() {
         visit 10; [ $sent -ge 4 ] || fail "only $sent MB of the new one"
         "#,
     );
+}
+
+/// The first request is held up by a stopped mover.
+#[test]
+fn a_second_thread_that_asks_to_migrate_does_not_block_the_first() {
+    let script = r#"
+cat >asks.py <<'END'
+import ctypes, errno, os, threading, time
+libc = ctypes.CDLL(None, use_errno=True)
+def migrate(node):
+    failed = libc.open(b"/proc/self/migrate", os.O_WRONLY | os.O_CREAT, node)
+    print(errno.errorcode[ctypes.get_errno()] if failed else libc.open(b"/proc/self/whereami", 0), flush=True)
+def second():
+    while not os.path.exists("go"): time.sleep(0.01)
+    migrate(3)
+threading.Thread(target=second).start()
+migrate(2)
+END
+MOS_FAULT=mos-mover/source.connect:stop mosrun python3 asks.py >out & p=$!
+stopped() { mover=$(pgrep -r T -f "^mos-mover .*pid:$p,"); }
+until_ok stopped; touch go; until_ok test -s out; kill -CONT $mover
+wait $p && [ "$(xargs <out)" = "EBUSY 2" ] || fail "$(cat out)"
+"#;
+    playground(3, script);
+}
+
+/// The C library registers its rseq area on the remote node.
+#[test]
+fn a_program_that_started_remotely_has_its_rseq_area_at_home() {
+    let script = r#"
+cat >rseq.c <<'END'
+#include <errno.h>
+#include <fcntl.h>
+#include <sys/rseq.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+int main(void) {
+    static struct rseq other;
+    if (open("/proc/self/whereami", O_RDONLY) != 2 || open("/proc/self/migrate", O_WRONLY | O_CREAT, 0)) return 2;
+    return !(syscall(SYS_rseq, &other, sizeof other, 0, RSEQ_SIG) == -1 && errno == EINVAL);
+}
+END
+gcc -o rseq rseq.c || fail gcc
+mosrun -2 ./rseq || fail "started there: $?"
+mosrun -L -2 sh -c './rseq; exit $?' || fail "executed there: $?"
+"#;
+    playground(2, script);
 }

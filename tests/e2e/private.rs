@@ -165,37 +165,6 @@ END
     );
 }
 
-/// As for the other files, the earlier version stays in force.
-#[test]
-fn a_mistake_in_the_configuration_leaves_them_where_they_were() {
-    playground(
-        2,
-        r#"
-        cd $MOSIX_ROOT; mkdir store; chmod 1777 store; store=$PWD/store
-        for place in "1 O $store 3" "2 C $store 1"; do
-            set -- $place; node=$1; shift
-            mos at $node sh -c "echo $* >\$MOSIX_ROOT/etc/mosix/private.conf; mossetpe" || fail "node $node"
-            mos at $node sh -c "echo $*x >\$MOSIX_ROOT/etc/mosix/private.conf"
-            until_ok sh -c "mos at $node mosctl localstatus | grep 'earlier version is in use'"
-        done
-        cat >fill.py <<'END'
-import os, sys, time
-file, size = open("/scratch/full", "wb", buffering=0), 0
-try:
-    while size < 64 << 20: size += file.write(b"x" * 65536)
-except OSError as error: print(error.strerror, size >> 20, len(os.listdir(sys.argv[1])), flush=True)
-while not os.path.exists("go"): time.sleep(0.02)
-END
-        for where in -h -2; do
-            rm -f go said; mosrun $where -X /scratch $(python) fill.py $store >said 2>&1 & p=$!
-            until_ok grep . said; [ "$(cat said)" = "No space left on device 3 1" ] || fail "$where: $(cat said)"
-            [ $where = -h ] || mosps --ron | grep -q "has no space for private files" || fail "$(mosps --ron)"
-            touch go; wait $p || fail "$where: its status"
-        done
-        "#,
-    );
-}
-
 /// What was left by a tree that was killed with all who served it is removed by the next one.
 #[test]
 fn nothing_is_left_of_them() {

@@ -461,22 +461,6 @@ fn a_node_that_is_off_is_in_no_cluster() {
     );
 }
 
-/// Whoever moves a process that ends just then is told so, and no more of what its kernel says of it.
-#[test]
-fn an_order_for_a_process_that_ends_says_that_it_has_ended() {
-    playground(
-        2,
-        r#"
-        for i in $(seq 20); do
-            mosrun perl -e '$x = "a" x 30000000; select undef, undef, undef, 0.01 * ($$ % 4)' & p=$!
-            while said=$(mosmigrate --wait $p $((i % 2 + 1)) 2>&1); do :; done
-            case $said in "mosmigrate: $p has exited"|"mosmigrate: process $p does not exist") ;; *) fail "$said";; esac
-            wait $p || fail "$p ended with $?"
-        done
-        "#,
-    );
-}
-
 #[test]
 fn a_terminal_is_told_what_takes_long() {
     playground(

@@ -12,7 +12,7 @@
 static volatile int over;
 
 static void *traveller(void *unused) {
-    while (!over)
+    while (!over && !t_routed)
         for (int node = 0; node < 3; node += 2) {
             // By the program interface; natively there is none.
             int result = open("/proc/self/migrate", O_WRONLY | O_CREAT, node);

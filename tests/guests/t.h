@@ -1,10 +1,11 @@
 /* What every test guest shares. A guest exercises one area, prints only what does not depend on timing or on numbers that
  * the kernel picks, and ends with the line `ok NAME`; anything unexpected is told on standard error and ends with status 1.
  *
- * A guest runs at least three rounds. Its first argument says how long it goes on:
- *   SECONDS  for that time (1 by default); with T_UNTIL_MIGRATED set, also until it has been migrated
- *   /PATH    until that file exists
- *   route    no longer, but it migrates itself: to node 3 at its start, then to node 2, home and node 3 before its rounds */
+ * The first argument says how many rounds a guest runs:
+ *   SECONDS  for that time (1 by default), at least three; with T_UNTIL_MIGRATED set, also until it has been migrated
+ *   /PATH    until that file exists, at least three
+ *   twice    two
+ *   route    two, and it migrates itself: it starts on node 2, runs one round on node 3 and one at home, and ends on node 2 */
 #ifndef T_H
 #define T_H
 #ifndef _GNU_SOURCE
@@ -53,7 +54,7 @@ static inline void t_equal(const char *file, int line, const char *what, long lo
 
 static double t_limit = 1, t_start;
 static const char *t_end;
-static int t_rounds, t_routed, t_until_migrated;
+static int t_rounds, t_min_rounds = 3, t_routed, t_until_migrated;
 
 static inline double t_clock(clockid_t clock) {
     struct timespec now;
@@ -84,8 +85,10 @@ static inline void t_migrate(int node) {
 static inline void t_init(int argc, char **argv) {
     t_until_migrated = getenv("T_UNTIL_MIGRATED") != NULL;
     t_routed = argc > 1 && !strcmp(argv[1], "route");
+    if (t_routed || (argc > 1 && !strcmp(argv[1], "twice")))
+        t_min_rounds = 2;
     if (t_routed)
-        t_migrate(3);
+        t_migrate(2);
     if (argc > 1 && argv[1][0] == '/')
         t_end = argv[1];
     else if (argc > 1)
@@ -95,13 +98,14 @@ static inline void t_init(int argc, char **argv) {
 
 /* Whether to run another round. */
 static inline int t_more(void) {
-    static const int route[] = {2, 0, 3};
+    static const int route[] = {3, 0, 2};
     int round = t_rounds++;
-    if (round < 3) {
-        if (t_routed)
-            t_migrate(route[round]);
-        return 1;
+    if (t_routed) {
+        t_migrate(route[round]);
+        t_routed = round < t_min_rounds;
     }
+    if (round < t_min_rounds)
+        return 1;
     if (t_end)
         return access(t_end, F_OK) == -1;
     return t_now() - t_start < t_limit || (t_until_migrated && open("/proc/self/nmigs", O_CREAT, 0) == 0);

@@ -1,6 +1,6 @@
 //! Properties of the configuration parsers, on random variations of valid files:
 //!
-//! - A file is parsed, or refused with its name and a line that it has. Nothing panics.
+//! - A file is parsed, or refused with its name and a faulty or missing line. Nothing panics.
 //! - Line endings, a byte-order mark and UTF-16 do not change the result.
 //! - What mosconf would write for a parsed value is parsed as that value.
 
@@ -53,7 +53,7 @@ fn parse<T>(scratch: &Scratch, read: Reader<T>, bytes: &[u8]) -> Result<T, Strin
     fs::remove_file(&file).unwrap();
     result.map_err(|error| {
         let lines = bytes.split(|byte| b"\r\n".contains(byte)).count();
-        assert!(error.file == file && error.line <= lines, "{error}");
+        assert!(error.file == file && error.line <= lines + 1, "{error}");
         error.to_string()
     })
 }

@@ -3,10 +3,14 @@
 use std::process::Output;
 
 use crate::support::arrivals::Arrivals;
-use crate::support::guests::{self, CHECK_MEMORY, Guest};
+use crate::support::guests::{self, Guest};
 use crate::support::{check_all, random, require};
 
+/// Guests that check all of their memory.
+const CHECK_MEMORY: [&str; 6] = ["itself", "late", "live", "memory", "remaps", "stamps"];
+
 const NATIVE_SECONDS: &str = "0.2";
+
 const SECONDS: &str = "0.6";
 
 /// Migrates the guest every 50 ms, or at each of the intervals in `MOS_SHAKE`.
@@ -53,4 +57,11 @@ fn guests_find_all_memory_that_comes_late() {
 #[test]
 fn guests_with_other_stubs_run_on_while_they_are_moved() {
     shake_some(&["fixedcode"], ("MOS_LIVE_FROM", "0"));
+}
+
+#[test]
+fn every_guest_follows_the_route() {
+    check_all(guests::names(), |name| {
+        guests::follows_route(&Guest::new(&name, "pie"), &[])
+    });
 }

@@ -3,9 +3,11 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod attributes;
 mod bench;
 mod bridges;
 mod bursts;
+mod checkpoints;
 mod compare;
 mod families;
 mod faults;
@@ -19,9 +21,11 @@ mod mail;
 mod mospipe;
 mod moves;
 mod phases;
+mod places;
 mod private;
 mod queues;
 mod shortcuts;
+mod simulations;
 mod spread;
 mod starts;
 mod stops;

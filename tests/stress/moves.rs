@@ -1,5 +1,6 @@
 //! Races between migration and the syscalls of a program.
 
+use crate::support::guests::Guest;
 use crate::support::scripts::{balanced, playground};
 
 /// Some are made away, and end while their parent has come home and is about to leave again.
@@ -113,6 +114,64 @@ END
         move $p 2
         echo >&${COPROC[1]}
         read -u ${COPROC[0]} early rest && [ "$early" -le 3 ] || fail "$early $rest"
+        "#,
+    );
+}
+
+/// Whoever moves a process that ends just then is told so, and no more of what its kernel says of it.
+#[test]
+fn an_order_for_a_process_that_ends_says_that_it_has_ended() {
+    playground(
+        2,
+        r#"
+        for i in $(seq 20); do
+            mosrun perl -e '$x = "a" x 30000000; select undef, undef, undef, 0.01 * ($$ % 4)' & p=$!
+            while said=$(mosmigrate --wait $p $((i % 2 + 1)) 2>&1); do :; done
+            case $said in "mosmigrate: $p has exited"|"mosmigrate: process $p does not exist") ;; *) fail "$said";; esac
+            wait $p || fail "$p ended with $?"
+        done
+        "#,
+    );
+}
+
+/// A handler's frame has all register state of the node where it began, which may be more than where it ends.
+#[test]
+fn handlers_return_on_nodes_with_fewer_registers() {
+    let frames = Guest::new("frames", "pie");
+    playground(
+        2,
+        &format!(
+            r#"
+        mos at 2 sh -c 'grep -m1 ^flags /proc/cpuinfo | grep -o "avx512[^ ]*" >$MOSIX_ROOT/etc/mosix/hidefeatures'
+        mos at 2 mossetpe || fail mossetpe
+        mosrun --portable {} $MOSIX_ROOT/enough & p=$!
+        until_ok known $p
+        for round in $(seq 30); do move $p 2; move $p home; done
+        touch $MOSIX_ROOT/enough; wait $p || fail "status $?"
+        "#,
+            frames.program().display()
+        ),
+    );
+}
+
+#[test]
+fn an_order_during_a_move_is_obeyed_after_it() {
+    playground(
+        3,
+        r#"
+        mosrun sleep 100 & still=$!
+        mosrun sh -c 'while :; do (:); done' & forks=$!
+        for round in 1 2 3 4 5; do
+            for p in $still $forks; do
+                mosmigrate $p 2 || fail "$p: to 2"
+                mosps | grep "traced by" && fail "a mover is a reason to stay"
+                mosmigrate --wait $p 3 >/dev/null || fail "$p: to 3"
+                mosmigrate $p 2 || fail "$p: back to 2"
+                mosmigrate --wait $p home >/dev/null || fail "$p: home"
+            done
+            at_node $still here || fail "it is not at home"
+        done
+        kill $still $forks
         "#,
     );
 }

@@ -1,5 +1,8 @@
 //! Checkpoints of process trees: in rapid succession, at each fault point, and under random migration.
 
+#[path = "../e2e/tree_state.rs"]
+mod state;
+
 use mos::migrate::fault::SAVE_POINTS;
 
 use crate::support::fixtures::trees::{PRELUDE, script};

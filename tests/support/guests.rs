@@ -7,12 +7,10 @@ use std::time::Duration;
 
 use mos::sys::spawn::fresh;
 
+use super::arrivals::Arrivals;
 use super::{MOS, compile, process, require, source};
 
 const LIMIT: Duration = Duration::from_secs(180);
-
-/// Guests that check all of their memory.
-pub const CHECK_MEMORY: [&str; 6] = ["itself", "late", "live", "memory", "remaps", "stamps"];
 
 /// One program, built in one way.
 pub struct Guest {
@@ -54,10 +52,10 @@ impl Guest {
         compile::with(compiler, &format!("guests/{}.c", self.name), &options)
     }
 
-    /// Runs it without mos for `seconds`, and asserts that it succeeds.
-    pub fn run_natively(&self, seconds: &str) -> Output {
+    /// Runs it without mos with the argument that `t.h` describes, and asserts that it succeeds.
+    pub fn run_natively(&self, argument: &str) -> Output {
         let mut command = fresh(self.program());
-        command.arg(seconds);
+        command.arg(argument);
         let output = process::run(command, LIMIT);
         let finished = output
             .stdout
@@ -161,4 +159,20 @@ fn difference(native: &Output, other: &Output) -> Option<String> {
 
 fn is_line_end(byte: &u8) -> bool {
     *byte == b'\n'
+}
+
+/// How often the route in `t.h` leads to a node other than home.
+const REMOTE_STOPS: usize = 3;
+
+/// Compares a run along the route in `t.h` with a native one.
+pub fn follows_route(guest: &Guest, variables: &[(&str, &str)]) {
+    let mut command = guest.in_playground(&["--no-balance"], "route");
+    command.envs(variables.iter().copied());
+    let arrivals = Arrivals::of(&mut command);
+    guest.assert_same(&guest.run_natively("twice"), command);
+    assert!(
+        arrivals.count() >= REMOTE_STOPS,
+        "{guest}: {}",
+        arrivals.log()
+    );
 }

@@ -2,12 +2,24 @@
 
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use mos::sys::spawn::{self, fresh};
 use mos::sys::unix::SIGTERM;
 
 use super::Scratch;
+
+/// `PATH` with Python's own directory first: `python3` may be a wrapper script that starts many processes.
+static PATH: LazyLock<String> = LazyLock::new(|| {
+    let program = "import os, sys; print(os.path.dirname(sys.executable))";
+    let out = fresh("python3")
+        .args(["-c", program])
+        .output()
+        .expect("the tests need python3");
+    let dir = String::from_utf8(out.stdout).unwrap();
+    format!("{}:{}", dir.trim_end(), std::env::var("PATH").unwrap())
+});
 
 /// Runs this in a fresh directory, without input, and gives its output; killed, with all that it started, when it takes too long.
 pub fn run(command: Command, limit: Duration) -> Output {
@@ -18,6 +30,8 @@ pub fn run(command: Command, limit: Duration) -> Output {
 pub fn run_in(cwd: &Path, mut command: Command, limit: Duration) -> Output {
     let scratch = Scratch::new("run");
     let file = |name: &str| std::fs::File::create(scratch.path().join(name)).unwrap();
+    // cargo's library directories would cost every remote exec dozens of failed lookups.
+    command.env("PATH", &*PATH).env_remove("LD_LIBRARY_PATH");
     // The scheduler divides the CPUs between sessions (autogroups). In one session, a busy test would starve the others.
     spawn::in_new_session(&mut command);
     spawn::dies_with_us(&mut command, SIGTERM);

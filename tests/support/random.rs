@@ -31,7 +31,7 @@ impl Random {
 pub fn seed() -> u64 {
     static SEED: LazyLock<u64> = LazyLock::new(|| match std::env::var("MOS_SEED") {
         Ok(text) => text.parse().expect("MOS_SEED must be a number"),
-        Err(_) if env!("CARGO_CRATE_NAME") == "stress" => mos::sys::unix::random_u64(),
+        Err(_) if super::STRESS => mos::sys::unix::random_u64(),
         Err(_) => 0x9e37_79b9_7f4a_7c15,
     });
     println!("MOS_SEED={}", *SEED);

@@ -1,4 +1,4 @@
-//! Network failures between machines in namespaces, with the default timeouts.
+//! Network failures and exhausted resources on machines in namespaces, with the default timeouts.
 
 use crate::support::bed::AFTER_CUT;
 use crate::support::bed::{Bed, TWO_MACHINES, TWO_NETWORKS};
@@ -69,4 +69,18 @@ fn a_shortcut_outlives_a_cut_cable_and_daemons() {
 #[test]
 fn a_shortcut_between_two_homes_needs_no_cable_between_them() {
     TWO_NETWORKS.expect("connections", &["all has arrived"]);
+}
+
+#[test]
+fn what_is_scarce_stops_no_program() {
+    TWO_MACHINES.expect(
+        "scarce",
+        &[
+            "dd 1: No space left on device",
+            "dd wrote what there was room for",
+            "refused",
+            "big 7: ",
+            "other 7: ",
+        ],
+    );
 }

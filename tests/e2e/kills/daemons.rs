@@ -68,7 +68,8 @@ fn a_stopped_guest_goes_on_though_its_warden_was_killed() {
         matches!(try_ask(&cluster, 2, &GUESTS), Some(FromMosd::Procs { procs, .. })
             if procs.iter().any(|guest| guest.stays.is_some() == stopped))
     };
-    // A host that is still taking it over answers when it goes on.
+    // mosmigrate can return before the host has started the guest.
+    counter.wait_to_grow();
     wait_until("its host answers", || lists(false));
     unix::kill(pid, SIGSTOP).unwrap();
     wait_until("its host knows that it is stopped", || lists(true));

@@ -1,6 +1,7 @@
-//! What they have open, and what waits for them there.
+//! The state that a checkpoint of a process tree restores. The stress suite runs these tests too,
+//! with remote processes and with a job that keeps running after its checkpoint.
 
-use super::script;
+use crate::support::fixtures::trees::script;
 
 /// Connections with each other, lists for `epoll`, children that are waited for by it, locks, an alarm, a pseudo-terminal.
 #[test]
@@ -187,6 +188,99 @@ END
         echo mine >door
         try $python own.py
         [ "$(cat out door | xargs)" = "[] mine" ] || fail "$(cat out door)"
+        "#,
+    );
+}
+
+#[test]
+fn a_shell_goes_on_with_its_children_and_traps() {
+    script(
+        r#"
+        cat >work.sh <<'END'
+trap 'echo signal' USR1
+exec 6<<<"here text"
+(sleep 0.6; kill -USR1 $$; sleep 0.4; exit 3) & child=$!
+touch mark
+until [ -e go ]; do sleep 0.03; done; sleep 0.8
+read -u 6 text; echo "$text"
+wait $child; status=$?; [ $status -lt 128 ] || { wait $child; status=$?; }
+echo "status $status"
+seq 200000 | sed 's/7/x/' | awk '{ s = (s * 31 + length($0) + $1) % 1000003 } END { print s }' | { read sum; echo "sum $sum"; }
+exit 5
+END
+        try bash work.sh
+        "#,
+    );
+}
+
+#[test]
+fn workers_find_their_locks_numbers_and_shared_memory() {
+    script(
+        r#"
+        cat >pool.py <<'END'
+import mmap, multiprocessing, os, struct, subprocess, threading, time
+shared = mmap.mmap(-1, 8192)
+def work(n):
+    s = 0
+    for i in range(30000): s = (s * 31 + i * n) % 1000003
+    shared[8 * (n % 100):8 * (n % 100) + 8] = struct.pack("q", s)
+    return s, os.getppid()
+def started(n, found): found.append(int(subprocess.run(["sh", "-c", f"sleep 0.05; echo {n * n}"], capture_output=True).stdout))
+if __name__ == "__main__":
+    total, found = 0, []
+    threads = [threading.Thread(target=started, args=(n, found)) for n in range(8)]
+    with multiprocessing.Pool(3) as pool:
+        for n, (result, parent) in enumerate(pool.imap(work, range(400))):
+            total = (total * 7 + result) % 1000003
+            assert parent == os.getpid()
+            if n == 50:
+                for thread in threads: thread.start()
+                open("mark", "w").close()
+        while not os.path.exists("go"): time.sleep(0.02)
+        for thread in threads: thread.join()
+    print(total, sum(found), sum(struct.unpack("100q", shared[:800])))
+END
+        try $python pool.py
+        "#,
+    );
+}
+
+/// Limits, orphans, a parent's end, a child that SIGPIPE has ended, a pipe without a reader, a view of a file that is written, closed memory.
+#[test]
+fn they_stand_as_they_stood() {
+    script(
+        r#"
+        cat >stands.py <<'END'
+import ctypes, mmap, os, resource, signal, time
+libc = ctypes.CDLL(None)
+def child(work):
+    pid = os.fork()
+    if pid == 0: work(); os._exit(0)
+    return pid
+def wait():
+    while not os.path.exists("go"): time.sleep(0.02)
+def bound(): libc.prctl(1, signal.SIGTERM); os.write(ready, b"."); signal.pause()
+libc.prctl(36, 1); hears, ready = os.pipe()
+parent = child(lambda: (child(bound), os.read(hears, 1), os.write(ready, b"!!"), wait()))
+reads, writes = os.pipe(); os.close(reads)
+broken = child(lambda: (signal.signal(signal.SIGPIPE, signal.SIG_DFL), os.write(writes, b"x")))
+os.waitid(os.P_PID, broken, os.WEXITED | os.WNOWAIT)
+file = open("viewed", "w+b", 0); file.write(b"before"); view = mmap.mmap(file.fileno(), 6, prot=mmap.PROT_READ)
+closed = mmap.mmap(-1, 4096); closed[:4] = b"kept"; at = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(closed)))
+libc.mprotect(at, 4096, 0)
+resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 30, 1 << 31)); resource.setrlimit(resource.RLIMIT_NOFILE, (200, 300))
+import fcntl, termios
+while fcntl.ioctl(hears, termios.FIONREAD, b"0000")[0] != 2: time.sleep(0.01)
+open("mark", "w").close()
+while not os.path.exists("go"):
+    try: os.write(writes, b"x"); print("somebody reads")
+    except BrokenPipeError: pass
+os.pwrite(file.fileno(), b"after!", 0); libc.mprotect(at, 4096, 3)
+print(os.waitpid(broken, 0)[1], os.waitpid(parent, 0)[1], os.wait()[1], view[:], closed[:4])
+print(resource.getrlimit(resource.RLIMIT_FSIZE), resource.getrlimit(resource.RLIMIT_NOFILE))
+END
+        try $python stands.py
+        [ "$(head -1 out)" = "13 0 15 b'after!' b'kept'" ] || fail "$(cat out)"
         "#,
     );
 }
