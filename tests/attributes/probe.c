@@ -1,4 +1,4 @@
-// Sets attributes of its own and looks at them, by the names that the table of attributes has. Run by tests/attributes.rs.
+// Sets attributes of its own and looks at them, by the names that the table of attributes has.
 //
 //   probe             lists the names
 //   probe NAME home   sets it at home, and looks at it there, at node 2, and back

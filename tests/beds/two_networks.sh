@@ -1,6 +1,6 @@
 # Two physical clusters of two machines each, a and b. Each has a fast network of its own ("ib", 10.8.1.x and 10.8.2.x), and a slow one
 # joins all four ("eth", 10.9.0.x). Maps are as the manual has them: within its physical cluster a node is known by its address in the fast
-# network, outside by that in the slow one, of which the fast one, unreachable from there, is an alias. Run by tests/containment.rs under
+# network, outside by that in the slow one, of which the fast one, unreachable from there, is an alias. Run by tests/support/bed.rs under
 # unshare(1): $1 is a scratch directory, $2 the scenario that is then run here, on machine a1. All processes end with this one.
 #
 # For scenarios: on NODE CMD… runs a command on a2, b1 or b2; waitfor CMD… waits until it succeeds; eth and ib are the interfaces of each.

@@ -1,5 +1,5 @@
 // Moves itself by the program interface and asks where it is: what it is told must be true at once, also at home after an exec.
-// Arguments: rounds to go; the addresses of nodes 2 and 3, 0 until they are known. Run by tests/playground.rs in a cluster of three.
+// Arguments: rounds to go; the addresses of nodes 2 and 3, 0 until they are known. Run by tests/e2e/playground.rs in a cluster of three.
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
