@@ -53,7 +53,6 @@ impl Guest {
     pub fn disturb(&mut self) {
         self.readahead.disturb();
         self.names.disturb();
-        self.foreseen.disturb();
         if let Some(opened) = &mut self.opened {
             opened.disturb();
         }

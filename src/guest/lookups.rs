@@ -54,7 +54,6 @@ impl Guest {
             // It may be one by which the program waits until something has changed.
             if !MAPPING.contains(&nr) {
                 self.names.disturb();
-                self.foreseen.disturb();
             }
             return Ok(false);
         };

@@ -20,7 +20,6 @@ pub mod desk;
 mod facts;
 mod files;
 pub mod filter;
-mod foreseen;
 mod fork;
 mod heard;
 mod heirs;

@@ -5,30 +5,31 @@ use std::time::Instant;
 
 use crate::guest::descriptors::{Lives, Medium};
 use crate::guest::files::FileFacts;
-use crate::guest::foreseen::{File, MOST_BYTES};
 use crate::guest::lookups::{line, told};
 use crate::guest::names::{LONGEST, Name, is_usual};
 use crate::guest::openings::{LastOpened, asks_what_is_open, finds, only_reads, opens};
 use crate::guest::process::{Ending, Guest};
 use crate::guest::readahead::{Read, Streak, Window};
 use crate::guest::thread::Call;
-use crate::image::calls::Calls;
 use crate::migrate::deputy::listed::{Done, Given, ListedCall};
 use crate::sys::abi;
 use crate::sys::errno::is_cut;
 use crate::sys::seccomp::Notification;
 use crate::syscall::{Change, GuestMemory, PAST_WARDEN};
 
-/// The open, what makes it an ordinary one, what the file is, and its beginning.
-const OWN: usize = 4;
+/// The number of calls in [`open_and_read`].
+const OWN: usize = 3;
 
-/// What home does to open a file and read so much of it. It must not wait for whoever would write to what has that name now.
+/// Opens a file, gets its status and reads its first bytes.
+///
+/// The path may no longer name a regular file. The open therefore has the program's own flags, and
+/// the read is a `pread64`, which consumes nothing from a FIFO or a terminal.
 fn open_and_read(path: &[u8], flags: u64, first: u64) -> [ListedCall<'_>; OWN] {
     let call = |nr, given: &[Given<'static>]| {
         let given = |at| given.get(at).copied().unwrap_or(Given::Word(0));
         (nr, std::array::from_fn(given))
     };
-    let how = flags | abi::O_NONBLOCK | PAST_WARDEN;
+    let how = flags | PAST_WARDEN;
     let (at, how) = (Given::Word(abi::AT_FDCWD as u64), Given::Word(how));
     let none = Given::Word(0);
     let room = Given::Room(first as usize);
@@ -37,12 +38,11 @@ fn open_and_read(path: &[u8], flags: u64, first: u64) -> [ListedCall<'_>; OWN] {
             abi::SYS_OPENAT,
             [at, Given::Text(path), how, none, none, none],
         ),
-        call(abi::SYS_FCNTL, &[Given::Opened, Given::Word(abi::F_SETFL)]),
         call(
             abi::SYS_FSTAT,
             &[Given::Opened, Given::Room(FileFacts::STAT)],
         ),
-        call(abi::SYS_READ, &[Given::Opened, room, Given::Word(first)]),
+        call(abi::SYS_PREAD64, &[Given::Opened, room, Given::Word(first)]),
     ]
 }
 
@@ -61,21 +61,21 @@ impl Guest {
             return Ok(false);
         };
         self.trail.opens(path);
-        let requests = self.threads[t].deputy.requests;
-        let (done, told) = match self.take_foreseen(t, path, flags) {
-            Some(file) => (file.done, (file.first, requests)),
-            None => match self.open_with_others(t, (path, flags), first)? {
-                Some((done, requests)) => (done, (first, requests)),
-                None => return Ok(self.ending.is_some()),
-            },
+        let Some((done, requests)) = self.open_with_others(t, (path, flags), first)? else {
+            return Ok(self.ending.is_some());
         };
-        match self.has_opened_known(t, path, &done, told)? {
+        if done[0].0 == -i64::from(abi::EINTR) {
+            self.machine.openings.forget(path);
+            self.complete(t, notification, -abi::ERESTARTSYS)?;
+            return Ok(true);
+        }
+        match self.has_opened_known(t, path, &done, (first, requests))? {
             Some(fd) => self.complete(t, notification, fd.into()).map(|()| true),
             None => Ok(false),
         }
     }
 
-    /// Home opens a file, and with it what the program is likely to want next: what the calls for the file have given, and how many requests home had had then.
+    /// Home opens a file, and looks up the names that the program is likely to want next: what the calls for the file have given, and how many requests home had had then.
     /// `None`: home cannot do that, or is gone.
     fn open_with_others(
         &mut self,
@@ -83,14 +83,11 @@ impl Guest {
         (path, flags): (&[u8], u64),
         first: u64,
     ) -> io::Result<Option<(Vec<Done>, u64)>> {
-        let ahead = self.next_files();
-        let mut names = self.trail.coming_with(ahead.len());
+        let mut names = self.trail.coming();
         if names.is_empty() {
             names = self.names.again();
         }
         let mut lines = open_and_read(path, flags, first).to_vec();
-        let others = ahead.iter();
-        lines.extend(others.flat_map(|(path, first)| open_and_read(path, flags, *first)));
         lines.extend(names.iter().map(line));
         let pid = self.home_pid();
         let deputy = &mut self.threads[t].deputy;
@@ -107,7 +104,6 @@ impl Guest {
         };
         let requests = deputy.requests;
         let own: Vec<Done> = done.by_ref().take(OWN).collect();
-        self.has_foreseen(t, ahead, (done.by_ref(), flags));
         let found = names.into_iter().zip(done);
         let found = found.map(|(name, done)| (told(&name, done), name));
         let found = found.map(|(found, name)| (name, found)).collect();
@@ -116,62 +112,7 @@ impl Guest {
         Ok(Some((own, requests)))
     }
 
-    /// What the program is likely to open next, and how much of each it wants first.
-    fn next_files(&self) -> Vec<(Vec<u8>, u64)> {
-        let next = self.trail.files().take(self.foreseen.wanted());
-        let known = next.map_while(|path| {
-            let first = self.machine.openings.first(path)?;
-            Some((path.to_vec(), first))
-        });
-        let mut room = MOST_BYTES;
-        let fit = known.take_while(|(_, first)| {
-            let rest = room.checked_sub(*first);
-            room = rest.unwrap_or_default();
-            rest.is_some()
-        });
-        fit.collect()
-    }
-
-    /// Home has opened these, too, or tried to.
-    fn has_foreseen(
-        &mut self,
-        t: usize,
-        ahead: Vec<(Vec<u8>, u64)>,
-        (done, flags): (&mut impl Iterator<Item = Done>, u64),
-    ) {
-        let (mut files, mut opened) = (Vec::new(), Vec::new());
-        for (path, first) in ahead {
-            let done: Vec<Done> = done.take(OWN).collect();
-            let Some(fd) = done.first().map(|(fd, _)| *fd as i32).filter(|fd| *fd >= 0) else {
-                continue;
-            };
-            opened.push(fd);
-            if FileFacts::of(&done[2].1).regular && done[2].0 == 0 {
-                files.push(File {
-                    path,
-                    fd,
-                    done,
-                    first,
-                });
-            }
-        }
-        let deputy = &mut self.threads[t].deputy;
-        deputy.spare(opened.clone());
-        self.foreseen.come(files, (opened, flags), deputy.requests);
-    }
-
-    /// The file that the program opens, by its number there, if home has done so before.
-    fn take_foreseen(&mut self, t: usize, path: &[u8], flags: u64) -> Option<File> {
-        let deputy = &mut self.threads[t].deputy;
-        let kept = |fd: i32| deputy.has_spare(fd);
-        let taken = self.foreseen.take(path, (flags, deputy.requests), kept);
-        let (mut file, number) = taken?;
-        deputy.give(file.fd, number, flags);
-        file.done[0].0 = number.into();
-        Some(file)
-    }
-
-    /// Home has opened a file, and told of it; `None`: there is none of that kind any more.
+    /// Home has opened a file, and told of it; `None`: the open failed.
     fn has_opened_known(
         &mut self,
         t: usize,
@@ -179,20 +120,25 @@ impl Guest {
         done: &[Done],
         (first, requests): (u64, u64),
     ) -> io::Result<Option<i32>> {
-        let [(fd, _), _, (known, stat), (read, beginning)] = done else {
+        let [(fd, _), (known, stat), (read, beginning)] = done else {
             return Ok(None);
         };
         let facts = FileFacts::of(stat);
-        if *fd < 0 || *known < 0 || !facts.regular {
+        if *fd < 0 {
             self.machine.openings.forget(path);
-            if *fd >= 0 {
-                let args = [*fd as u64, 0, 0, 0, 0, 0];
-                self.threads[t].deputy.raw_call(abi::SYS_CLOSE, args)?;
-            }
             return Ok(None);
         }
         let fd = *fd as i32;
         self.descriptors.follow(&Change::Opened(fd));
+        if *known < 0 || !facts.regular {
+            self.machine.openings.forget(path);
+            self.opened = None;
+            if facts.pipe {
+                self.end_all_shortcuts(t)?;
+                self.take_queued_signals(t)?;
+            }
+            return Ok(Some(fd));
+        }
         self.is_open(fd, path);
         if let Some(opened) = &mut self.opened {
             opened.hears(stat, Some(requests));
@@ -202,6 +148,8 @@ impl Guest {
         (learnt.medium, learnt.only_read) = (Some(Medium::File), true);
         learnt.can_read_ahead = (facts.blocks > 0).then_some(true);
         if *read > 0 {
+            let seek = [fd as u64, *read as u64, abi::SEEK_SET, 0, 0, 0];
+            self.threads[t].deputy.call_later(abi::SYS_LSEEK, seek)?;
             self.has_begun_to_read(fd, &beginning[..*read as usize], (first, requests));
         }
         Ok(Some(fd))
@@ -277,8 +225,6 @@ impl Guest {
             opened.remember(&self.machine.openings);
         }
         self.threads[t].deputy.close_later(args[0])?;
-        let requests = self.threads[t].deputy.requests;
-        self.foreseen.closed(fd, requests);
         self.complete(t, notification, 0)
     }
 

@@ -9,7 +9,6 @@ use crate::guest::bypass::Bypass;
 use crate::guest::descriptors::Descriptors;
 use crate::guest::desk::Desk;
 use crate::guest::files::FileMaps;
-use crate::guest::foreseen::Foreseen;
 use crate::guest::heard::Heard;
 use crate::guest::inbox::Inbox;
 use crate::guest::informed::Informed;
@@ -138,7 +137,6 @@ pub struct Guest {
     /// Likewise.
     pub names: Names,
     pub trail: Trail,
-    pub foreseen: Foreseen,
     pub private: Private,
     pub bypass: Bypass,
     pub lanes: Lanes,
@@ -200,7 +198,6 @@ impl Guest {
             opened: None,
             names: Names::default(),
             trail,
-            foreseen: Foreseen::default(),
             post: Post::default(),
             template: None,
             bypass: Bypass::default(),

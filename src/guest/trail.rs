@@ -10,8 +10,6 @@ use crate::guest::names::Name;
 /// Names that are asked for with an open at most, and in all of a program's trail.
 const MOST: usize = 40;
 const LONGEST: usize = 4096;
-/// Names that are asked for with several files.
-const MOST_TOGETHER: usize = 80;
 /// Programs that are remembered.
 const MANY: usize = 16;
 
@@ -111,29 +109,6 @@ impl Trail {
             self.names += 1;
             step.names.push(name.clone());
         }
-    }
-
-    /// What the program before did behind this step.
-    fn next(&self) -> &[Step] {
-        let before = self.before.as_deref().unwrap_or_default();
-        before.get(self.at..).unwrap_or_default()
-    }
-
-    /// Which files it is likely to open next.
-    pub fn files(&self) -> impl Iterator<Item = &[u8]> {
-        self.next().iter().map(|step| &step.path[..])
-    }
-
-    /// For which names it is likely to ask before it has opened so many more files.
-    pub fn coming_with(&mut self, files: usize) -> Vec<Name> {
-        let mut names = self.coming();
-        let next = self.next().iter().take(files);
-        for name in next.flat_map(|step| &step.names) {
-            if names.len() < MOST_TOGETHER && !names.contains(name) {
-                names.push(name.clone());
-            }
-        }
-        names
     }
 
     /// Whether it is likely to ask for this name before it opens another file.

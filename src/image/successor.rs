@@ -20,12 +20,12 @@ use crate::image::own::Origin;
 use crate::image::ranges::{self, Range};
 use crate::image::restore::{cleared, gadget, mapping};
 use crate::image::{
-    Area, Kind, Logbook, Meta, MmLayout, Program, Thread, areas, own, seed, shelved,
+    Area, FileArea, Kind, Logbook, Meta, MmLayout, Program, Thread, areas, own, seed, shelved,
 };
 use crate::sys::inject::Injector;
 use crate::sys::pagemap::{PAGE, Pagemap, Want};
 use crate::sys::ptrace::Stopped;
-use crate::sys::{abi, mem, procfs};
+use crate::sys::{abi, locks, mem, procfs};
 use crate::wire::control::HomeFile;
 use crate::wire::cpu::Cpu;
 use crate::wire::frame::{LIMIT, read_frame};
@@ -82,6 +82,9 @@ impl Successor {
         let pid = thread.tid;
         let stat = procfs::stat(pid)?;
         let found = areas::files(&areas);
+        if locks_any(pid, &found)? {
+            return Err(io::Error::other("it holds a lock on a file that it maps"));
+        }
         let files = found
             .iter()
             .map(|file| home_file(pid, &file.path, file.inode));
@@ -165,6 +168,13 @@ pub fn actions_after(before: &[[u64; 4]]) -> Vec<[u64; 4]> {
         _ => [0; 4],
     };
     before.iter().map(after).collect()
+}
+
+/// Whether a process holds a record lock on one of `files`. A host that fetched that file through
+/// the deputy would release the lock.
+pub(super) fn locks_any(pid: i32, files: &[FileArea]) -> io::Result<bool> {
+    let locked = locks::locked_inodes(pid)?;
+    Ok(files.iter().any(|file| locked.contains(&file.inode)))
 }
 
 fn home_file(pid: i32, path: &str, inode: u64) -> io::Result<HomeFile> {

@@ -44,8 +44,11 @@ impl Young {
     /// When it has ended.
     pub fn of(pid: i32, meta: Meta, key: Key) -> io::Result<Option<Young>> {
         let (areas, home) = (&meta.program.areas, meta.seat.home.node);
-        let files = areas::files(areas).into_iter();
-        let files = files.map(|file| lasting(pid, &file, areas, home));
+        let files = areas::files(areas);
+        if super::successor::locks_any(pid, &files)? {
+            return Ok(None);
+        }
+        let files = files.iter().map(|file| lasting(pid, file, areas, home));
         let Some(files) = files.collect::<Option<_>>().filter(|_| is_plain(&meta)) else {
             return Ok(None);
         };

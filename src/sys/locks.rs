@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::abi;
+use super::{abi, procfs};
 
 /// Whose a lock is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +30,27 @@ pub struct Lock {
 pub fn parse(facts: &str) -> Vec<Lock> {
     let lines = facts.lines().filter_map(|line| line.strip_prefix("lock:"));
     lines.filter_map(one).collect()
+}
+
+/// Returns the inode numbers of the files on which a process holds `fcntl` record locks.
+///
+/// The process loses these locks when it closes any descriptor for the file, so mos must not open
+/// such a file in it.
+///
+/// # Errors
+///
+/// If the process has exited.
+pub fn locked_inodes(pid: i32) -> std::io::Result<Vec<u64>> {
+    let locked = |fd| {
+        let info = procfs::facts(pid, fd).ok()?;
+        let inode = info.lines().find_map(|line| line.strip_prefix("ino:"))?;
+        let held = parse(&info).iter().any(|lock| lock.owner == Owner::Process);
+        inode.trim().parse().ok().filter(|_| held)
+    };
+    Ok(procfs::descriptors(pid)?
+        .into_iter()
+        .filter_map(locked)
+        .collect())
 }
 
 /// `1: POSIX  ADVISORY  WRITE 359 00:13:11691 0 EOF`
