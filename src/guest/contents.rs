@@ -12,8 +12,10 @@ use crate::guest::mutex::lock;
 use crate::guest::process::Guest;
 use crate::image::calls::Calls;
 use crate::image::shelved::{self, BUILT, LEAST};
+use crate::migrate::deputy::Deputy;
+use crate::migrate::deputy::listed::Given;
 use crate::sys::backing::Backing;
-use crate::sys::{abi, openers};
+use crate::sys::{abi, mount_id, openers};
 use crate::wire::control::HomeFile;
 
 /// The node's shelf, to the host of a process that arrives.
@@ -26,6 +28,24 @@ impl shelved::Shelf for &Mutex<Desk> {
     fn keep(&mut self, file: &HomeFile, contents: &Backing) {
         lock(self).keep(file, contents.as_raw_fd());
     }
+}
+
+/// Completes the cache key of the file that the deputy has open as `fd`, as the home node does.
+pub(super) fn cache_key(deputy: &mut Deputy, fd: u64, mut file: HomeFile) -> io::Result<HomeFile> {
+    if !shelved::is_ambiguous(&file) {
+        return Ok(file);
+    }
+    let statx = |path: &'static std::ffi::CStr| {
+        let [fd, flags, mask, none] =
+            [fd, abi::AT_EMPTY_PATH, mount_id::MASK.into(), 0].map(Given::Word);
+        let path = Given::Text(path.to_bytes_with_nul());
+        let status = Given::Room(mount_id::STATX_LEN);
+        (abi::SYS_STATX, [fd, path, flags, mask, status, none])
+    };
+    if let [(0, status), (0, boot)] = &deputy.list(&[c"", mount_id::BOOT_MARKER].map(statx))?[..] {
+        file.changed[1] = mount_id::from_statx(status, boot).unwrap_or(0);
+    }
+    Ok(file)
 }
 
 impl Guest {

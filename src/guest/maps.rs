@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use crate::guest::contents::cache_key;
 use crate::guest::files::{FileFacts, Given, is_list_of_charsets, is_tied};
 use crate::guest::process::Guest;
 use crate::guest::thread::{Phase, Thread};
@@ -140,6 +141,9 @@ impl Guest {
             return self.go_home_for(t, notification, "maps a file while migrating home");
         }
         let (file, fd) = (facts.at(self.meta.seat.home.node), notification.args[4]);
+        let file = cache_key(&mut self.threads[t].deputy, fd, file)?;
+        let changed = file.changed;
+        let facts = &FileFacts { changed, ..*facts };
         let end = facts.mapped(&notification.args).1;
         let is_given = |given: &Given| (given.fd, &given.file) == (fd, &file) && end <= given.len;
         if self.is_plain_mapping(notification) && self.files.given.as_ref().is_some_and(is_given) {

@@ -159,7 +159,15 @@ impl Guest {
     }
 
     fn read_up_to(&mut self, fd: u64, file: &HomeFile, end: u64) -> io::Result<Backing> {
-        if self.home_file(0, fd)?.as_ref() != Some(file) {
+        let mut opened = self.home_file(0, fd)?;
+        if let Some(opened) = opened
+            .as_mut()
+            .filter(|opened| image::shelved::is_ambiguous(opened))
+        {
+            // The process maps the file, so its device cannot have been reused for another image.
+            opened.changed[1] = file.changed[1];
+        }
+        if opened.as_ref() != Some(file) {
             return Err(io::Error::other("its executable has been replaced"));
         }
         let mut contents = Backing::new()?;

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::image::areas::{self, Area, FileArea, Kind};
 use crate::sys::backing::Backing;
-use crate::sys::mem;
+use crate::sys::{mem, mount_id};
 use crate::wire::control::HomeFile;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
 
@@ -98,7 +98,25 @@ pub(super) fn now() -> u64 {
 
 pub(super) fn home_file(area: &FileArea, home: Ipv4Addr) -> Option<HomeFile> {
     let facts = fs::metadata(&area.path).ok()?;
-    (facts.is_file() && facts.ino() == area.inode).then(|| known_as(&facts, home))
+    (facts.is_file() && facts.ino() == area.inode).then(|| cache_key(&area.path, &facts, home))
+}
+
+/// The key under which nodes cache the file at `path`.
+///
+/// Image builders store change times of their own choice, in whole seconds, so files of two images
+/// can agree in device, inode, size and time. Such a file is identified only within one mount, whose
+/// ID replaces the nanoseconds. Without an ID they stay zero, and the file is not cached.
+pub(super) fn cache_key(path: &str, facts: &Metadata, home: Ipv4Addr) -> HomeFile {
+    let mut file = known_as(facts, home);
+    if is_ambiguous(&file) {
+        file.changed[1] = mount_id::of(path).unwrap_or(0);
+    }
+    file
+}
+
+/// Whether a file of another file system image could have the same key.
+pub fn is_ambiguous(file: &HomeFile) -> bool {
+    file.changed[1] == 0
 }
 
 /// By what shelves know a file of this home.
@@ -111,9 +129,9 @@ pub fn known_as(facts: &Metadata, home: Ipv4Addr) -> HomeFile {
     }
 }
 
-/// Whether a file was changed long enough before `now`, in seconds by the clock of its home.
+/// Whether a file was changed long enough before `now`, in seconds by the clock of its home. An ambiguous time proves nothing.
 pub fn is_past(file: &HomeFile, now: u64) -> bool {
-    now > file.changed[0].saturating_add(PAST)
+    !is_ambiguous(file) && now > file.changed[0].saturating_add(PAST)
 }
 
 /// Whether a file that begins so is one that is replaced whole.

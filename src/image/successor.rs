@@ -178,11 +178,12 @@ pub(super) fn locks_any(pid: i32, files: &[FileArea]) -> io::Result<bool> {
 }
 
 fn home_file(pid: i32, path: &str, inode: u64) -> io::Result<HomeFile> {
-    let found = fs::metadata(format!("/proc/{pid}/root{path}"))?;
+    let rooted = format!("/proc/{pid}/root{path}");
+    let found = fs::metadata(&rooted)?;
     if found.ino() != inode {
         return Err(io::Error::other(format!("{path} has been replaced")));
     }
-    Ok(shelved::known_as(&found, Ipv4Addr::UNSPECIFIED))
+    Ok(shelved::cache_key(&rooted, &found, Ipv4Addr::UNSPECIFIED))
 }
 
 /// What stands between two addresses.

@@ -29,6 +29,7 @@ pub mod looks;
 mod maps;
 pub mod mem;
 pub mod missing;
+pub mod mount_id;
 pub mod named;
 pub mod nameless;
 pub mod namespace;

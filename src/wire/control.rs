@@ -358,7 +358,7 @@ pub struct HomeFile {
     pub home: Ipv4Addr,
     pub name: FileName,
     pub size: u64,
-    /// When that was, by the clock there, in seconds and nanoseconds.
+    /// When that was, by the clock there, in seconds and nanoseconds. A mount ID replaces zero nanoseconds.
     pub changed: [u64; 2],
 }
 
