@@ -105,7 +105,7 @@ impl Guest {
             return self.go_home_for(
                 t,
                 &notification,
-                "shared mapping of a file that is open for writing",
+                "shared mapping of a file that may be written",
             );
         }
         match self.file_facts(t, notification.args[4])? {

@@ -1,6 +1,6 @@
 //! A remote process never sees outdated contents of a mapped file.
 
-use crate::support::scripts;
+use crate::support::{compile, scripts};
 
 #[test]
 fn images_with_equal_timestamps_are_cached_separately() {
@@ -25,4 +25,22 @@ fn images_with_equal_timestamps_are_cached_separately() {
         done
         "#,
     );
+}
+
+#[test]
+fn writes_to_another_users_file_are_seen() {
+    let script = r#"
+        needs setpriv
+        dir=$(mktemp -d); trap 'rm -r $dir' EXIT; cd $dir
+        cp "$view" view; echo old >data; chmod 755 . view; chmod 644 data; mkfifo in
+        setpriv --reuid 65534 --regid 65534 --clear-groups mosrun -L -2 ./view data <in >out &
+        p=$!; exec 3>in
+        echo >&3; until_ok grep old out
+        refused $p 2 "another user can write"
+        echo new 1<>data; echo >&3; until_ok grep new out
+        chmod a-w data; move $p 2
+        exec 3>&-; wait $p || fail "status $?"
+    "#;
+    let view = compile::gcc("files/view.c", &[]);
+    scripts::as_root(2, &format!("view='{}'{script}", view.display()));
 }

@@ -11,11 +11,25 @@ use crate::home::mover::{Leases, View};
 use crate::home::warden::proc::{Moving, Proc};
 use crate::home::warden::safe::{Lease, LeasedFile};
 use crate::home::warden::state::Warden;
-use crate::sys::{lease, procfs, unix, unseen};
+use crate::sys::{lease, openers, procfs, unix, unseen};
 use crate::wire::control::{FileName, Place, Target, ToMosd};
 use crate::wire::frame::write_frame;
 
-/// A lease on a file; `None` where the file is not this user's to write, and nobody can tell.
+/// Whether a copy can stand in for a file whose writers cannot be detected.
+fn may_copy(path: &Path, file: &File) -> bool {
+    // The C library's character sets and the Java runtime, wherever they are installed.
+    const INSTALLED: [&str; 2] = ["gconv-modules.cache", "lib/modules"];
+    // Fontconfig replaces its files. SSSD's entries expire, and its clients then ask the daemon.
+    const CACHES: [&str; 2] = ["/var/cache/fontconfig", "/var/lib/sss/mc"];
+    openers::is_of_system(path)
+        || INSTALLED.iter().any(|name| path.ends_with(name))
+        || CACHES.iter().any(|dir| path.starts_with(dir))
+        || file
+            .metadata()
+            .is_ok_and(|meta| meta.permissions().readonly())
+}
+
+/// Takes a lease on a file. Returns `None` if none is available and none is needed.
 fn lease(view: &View) -> Result<Option<File>, String> {
     let why = || format!("it shares memory: {}", view.path);
     let file = unseen::open(Path::new(&view.path)).map_err(|_| why())?;
@@ -28,8 +42,12 @@ fn lease(view: &View) -> Result<Option<File>, String> {
             "it shares memory that is being written: {}",
             view.path
         )),
-        Err(_) if !unix::may_write(&view.path) => Ok(None),
-        Err(_) => Err(why()),
+        Err(_) if unix::may_write(&view.path) => Err(why()),
+        Err(_) if may_copy(Path::new(&view.path), &file) => Ok(None),
+        Err(_) => Err(format!(
+            "it shares memory that another user can write: {}",
+            view.path
+        )),
     }
 }
 
