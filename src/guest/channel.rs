@@ -4,6 +4,7 @@ use std::io;
 use std::time::Instant;
 
 use crate::guest::calls::{Carried, executes};
+use crate::guest::fd_reserve;
 use crate::guest::informed::Informed;
 use crate::guest::process::{Ending, Guest};
 use crate::guest::step::sends_signals;
@@ -173,7 +174,7 @@ impl Guest {
         if self.journey.is_leaving() || sends_signals(call) {
             self.begin_step(t);
         }
-        self.complete(t, &call.notification, result)
+        fd_reserve::complete(self, t, &call.notification, result)
     }
 
     /// Sends a program's call to the deputy. Signals that have come first, with the answer to a request of the host's own, come before it: the

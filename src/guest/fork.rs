@@ -8,6 +8,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use crate::guest::descriptors::{Descriptors, Lives};
+use crate::guest::fd_reserve;
 use crate::guest::heard::Heard;
 use crate::guest::inbox::Inbox;
 use crate::guest::newborn::Newborn;
@@ -66,12 +67,13 @@ impl Guest {
             return self.complete(t, notification, -i64::from(EFAULT));
         }
         if let Some(why) = self.forks_at_home(asked)? {
-            return self.go_home_for(t, notification, why);
+            return fd_reserve::fork_at_home(self, t, notification, why);
         }
         let channel = match self.new_channel(t, notification)? {
             NewChannel::Open(channel) => channel,
             NewChannel::Full => {
-                return self.go_home_for(t, notification, "forks with no free file descriptor");
+                let why = "forks with no free file descriptor";
+                return fd_reserve::fork_at_home(self, t, notification, why);
             }
             NewChannel::Later => return Ok(()),
         };

@@ -79,6 +79,9 @@ impl Guest {
             self.descriptors.learn(*fd).alone = !is_asking;
         }
         let sets_limit = nr == abi::SYS_SETRLIMIT || nr == abi::SYS_PRLIMIT64 && args[2] != 0;
+        if sets_limit {
+            self.fd_reserve = Default::default();
+        }
         if sets_limit || nr == abi::SYS_CLOSE_RANGE {
             self.descriptors.doubt_shown();
         }

@@ -18,6 +18,7 @@ pub mod ctl;
 mod descriptors;
 pub mod desk;
 mod facts;
+mod fd_reserve;
 mod files;
 pub mod filter;
 mod fork;

@@ -8,6 +8,7 @@ use crate::guest::borrowed::Private;
 use crate::guest::bypass::Bypass;
 use crate::guest::descriptors::Descriptors;
 use crate::guest::desk::Desk;
+use crate::guest::fd_reserve::FdReserve;
 use crate::guest::files::FileMaps;
 use crate::guest::heard::Heard;
 use crate::guest::inbox::Inbox;
@@ -137,6 +138,7 @@ pub struct Guest {
     /// Likewise.
     pub names: Names,
     pub trail: Trail,
+    pub fd_reserve: FdReserve,
     pub private: Private,
     pub bypass: Bypass,
     pub lanes: Lanes,
@@ -198,6 +200,7 @@ impl Guest {
             opened: None,
             names: Names::default(),
             trail,
+            fd_reserve: FdReserve::default(),
             post: Post::default(),
             template: None,
             bypass: Bypass::default(),

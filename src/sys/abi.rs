@@ -341,3 +341,23 @@ pub const BLOCKABLE: u64 = !(bit(SIGKILL) | bit(SIGSTOP));
 
 pub const SIG_DFL: u64 = 0;
 pub const SIG_IGN: u64 = 1;
+
+/// Common syscalls that return a new descriptor, other than the `open` and `dup` families.
+pub const RETURN_FD: [u64; 16] = [
+    libc::SYS_socket as u64,
+    libc::SYS_accept as u64,
+    libc::SYS_accept4 as u64,
+    libc::SYS_epoll_create as u64,
+    libc::SYS_epoll_create1 as u64,
+    libc::SYS_eventfd as u64,
+    libc::SYS_eventfd2 as u64,
+    libc::SYS_signalfd as u64,
+    libc::SYS_signalfd4 as u64,
+    libc::SYS_timerfd_create as u64,
+    libc::SYS_inotify_init as u64,
+    libc::SYS_inotify_init1 as u64,
+    libc::SYS_memfd_create as u64,
+    libc::SYS_mq_open as u64,
+    libc::SYS_pidfd_open as u64,
+    libc::SYS_pidfd_getfd as u64,
+];

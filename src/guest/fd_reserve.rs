@@ -1,0 +1,127 @@
+//! Ensures that a guest returns home before it runs out of file descriptors.
+//!
+//! A migration needs free descriptors below the deputy's hard limit. A guest that used them up could
+//! neither create a process nor return home to do so.
+
+use std::io;
+
+use crate::guest::journey::Order;
+use crate::guest::process::Guest;
+use crate::image::calls::{Calls, Question};
+use crate::migrate::deputy::{Deputy, checked};
+use crate::sys::abi;
+use crate::sys::mem::{word32, word64};
+use crate::sys::seccomp::Notification;
+use crate::syscall::{Change, GuestMemory};
+
+/// A migration opens a new channel for each thread and duplicates the old one.
+const PER_THREAD: usize = 2;
+/// Further descriptors in the reserve, in addition to one for each thread's syscall in progress.
+const MARGIN: usize = 6;
+/// Lower descriptors are not checked, which saves most programs the requests.
+const FIRST_CHECKED: u64 = 16;
+/// Descriptors probed by one request.
+const BATCH: u64 = 128;
+
+/// The highest free descriptors of a deputy, which the kernel allocates last.
+#[derive(Debug, Default)]
+pub struct FdReserve {
+    /// The lowest of them; 0 if unknown.
+    start: u64,
+    /// The number of threads for which they suffice.
+    threads: usize,
+}
+
+impl FdReserve {
+    /// Whether a process that has just obtained `fd` should return home while it still can.
+    fn is_low(&mut self, deputy: &mut Deputy, fd: u64, threads: usize) -> io::Result<bool> {
+        if fd < FIRST_CHECKED || (fd < self.start && threads <= self.threads) {
+            return Ok(false);
+        }
+        let wanted = (PER_THREAD + 1) * threads + MARGIN;
+        let free = highest_free(deputy, wanted)?;
+        let is_low = (PER_THREAD * threads..wanted).contains(&free.len());
+        self.threads = threads;
+        self.start = match free.get(wanted - 1) {
+            Some(start) => *start,
+            None if is_low => 0,
+            // It is too late to migrate; do not search again for every new descriptor.
+            None => fd + BATCH,
+        };
+        Ok(is_low)
+    }
+}
+
+/// Returns up to `count` free descriptors below the hard limit, in descending order.
+fn highest_free(deputy: &mut Deputy, count: usize) -> io::Result<Vec<u64>> {
+    let args = [abi::RLIMIT_NOFILE, 0, 0, 0, 0, 0];
+    let (result, limits) = deputy.call_out(abi::SYS_GETRLIMIT, args, 1, 16)?;
+    checked(result)?;
+    let (mut end, mut free) = (word64(&limits, 8), Vec::new());
+    while end > 0 && free.len() < count {
+        let start = end.saturating_sub(BATCH);
+        let probe = |fd| Question {
+            nr: abi::SYS_FCNTL,
+            args: [fd, abi::F_GETFD, 0, 0, 0, 0],
+            at: None,
+        };
+        let replies = deputy.ask(&Vec::from_iter((start..end).rev().map(probe)))?;
+        let probed = (start..end).rev().zip(replies);
+        free.extend(probed.filter(|(_, reply)| reply.0 < 0).map(|(fd, _)| fd));
+        end = start;
+    }
+    free.truncate(count);
+    Ok(free)
+}
+
+/// The highest descriptor that a successful syscall has created.
+fn created(call: &Notification, result: i64, memory: &impl GuestMemory) -> Option<u64> {
+    let second = |at| Some(word32(&memory.read_vec(at, 8).ok()?, 4).into());
+    match call.nr as u64 {
+        abi::SYS_PIPE | abi::SYS_PIPE2 => second(call.args[0]),
+        abi::SYS_SOCKETPAIR => second(call.args[3]),
+        nr if abi::RETURN_FD.contains(&nr) => Some(result as u64),
+        nr => match Change::of(nr, &call.args, result)? {
+            Change::Opened(fd) | Change::Copied { to: fd, .. } => Some(fd as u64),
+            _ => None,
+        },
+    }
+}
+
+/// Completes a syscall of thread `t`, and sends the guest home if few descriptors are left.
+pub fn complete(guest: &mut Guest, t: usize, call: &Notification, result: i64) -> io::Result<()> {
+    if result >= 0
+        && !guest.journey.is_leaving()
+        && let Some(fd) = created(call, result, &guest.memory(t))
+    {
+        let threads = guest.threads.len();
+        let is_low = guest
+            .fd_reserve
+            .is_low(&mut guest.threads[t].deputy, fd, threads)?;
+        guest.take_queued_signals(t)?;
+        if is_low && !guest.journey.is_leaving() {
+            guest.comes_back("is running out of file descriptors");
+            guest.journey.stops(Order {
+                must: false,
+                ..Order::HOME
+            });
+            guest.complete(t, call, result)?;
+            return guest.stop_all(Some(t));
+        }
+    }
+    guest.complete(t, call, result)
+}
+
+/// Sends the guest home to fork. If it lacks the descriptors for that, the call fails with `EAGAIN`.
+pub fn fork_at_home(guest: &mut Guest, t: usize, call: &Notification, why: &str) -> io::Result<()> {
+    let needed = PER_THREAD * guest.threads.len();
+    if highest_free(&mut guest.threads[t].deputy, needed)?.len() == needed {
+        return guest.go_home_for(t, call, why);
+    }
+    log::warn!(
+        "process {}: cannot fork: too many open files",
+        guest.home_pid()
+    );
+    guest.take_queued_signals(t)?;
+    guest.complete(t, call, -i64::from(abi::EAGAIN))
+}

@@ -1,0 +1,15 @@
+//! Remote processes that reach their hard limit on file descriptors.
+
+use crate::support::{compile, scripts};
+
+#[test]
+fn fork_does_not_hang_without_a_free_descriptor() {
+    let script = r#"
+        ulimit -n 256
+        for how in open dup pipe socket receive; do
+            timeout -s KILL 60 mosrun -L -2 "$program" $how || fail "$how: status $?"
+        done
+    "#;
+    let program = compile::gcc("files/fd_limit.c", &[]);
+    scripts::playground(2, &format!("program='{}'{script}", program.display()));
+}
