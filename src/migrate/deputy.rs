@@ -18,7 +18,7 @@ use crate::migrate::answers::Answers;
 use crate::migrate::deputy::later::Later;
 use crate::sys::poll::{self, Interest, Source};
 use crate::sys::socket::{self, wait_readable};
-use crate::sys::{abi, connections};
+use crate::sys::{abi, connections, zero_window};
 use crate::wire::channel::{self, AnswerHeader, REQUEST_LEN, Request, SIGINFO_LEN};
 
 /// A `siginfo_t` as the home kernel delivered it.
@@ -46,6 +46,9 @@ const MAX_OUT: usize = 64 << 20;
 /// Input that is put behind its header to be sent in one piece.
 const SHORT_INPUT: usize = 1024;
 
+/// Longer input may fill the receive buffer of a stopped deputy.
+const LONG_INPUT: usize = 16 << 10;
+
 /// How long an answer is waited for before anything else is.
 const SOON: Duration = Duration::from_millis(2);
 
@@ -58,7 +61,7 @@ pub trait Meanwhile: Send + Sync {
 
 /// A deputy, as its owner (mover or host) speaks with it.
 pub struct Deputy {
-    stream: TcpStream,
+    stream: Arc<TcpStream>,
     /// Base of the stub's range.
     pub base: u64,
     /// The channel's descriptor number in the deputy.
@@ -87,7 +90,7 @@ impl Deputy {
     pub fn new(fd: OwnedFd, base: u64, channel_fd: i32) -> Deputy {
         Deputy {
             source: Source::new(&fd),
-            stream: TcpStream::from(fd),
+            stream: Arc::new(TcpStream::from(fd)),
             base,
             channel_fd,
             spare: None,
@@ -204,13 +207,19 @@ impl Deputy {
             bytes[REQUEST_LEN..][..input.len()].copy_from_slice(input);
             return self.write_all(&bytes[..REQUEST_LEN + input.len()], &[]);
         }
+        if input.len() > LONG_INPUT
+            && self.meanwhile.is_some()
+            && let Err(error) = zero_window::tolerate(&self.stream)
+        {
+            log::debug!("cannot watch the channel: {error}");
+        }
         self.write_all(&header, input)
     }
 
     fn write_all(&mut self, mut first: &[u8], mut second: &[u8]) -> io::Result<()> {
         while !first.is_empty() || !second.is_empty() {
             let parts = [IoSlice::new(first), IoSlice::new(second)];
-            match self.stream.write_vectored(&parts) {
+            match (&*self.stream).write_vectored(&parts) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(sent) => {
                     let of_first = sent.min(first.len());

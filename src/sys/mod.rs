@@ -67,3 +67,4 @@ pub mod turn;
 pub mod unix;
 pub mod unseen;
 pub mod writes;
+pub mod zero_window;

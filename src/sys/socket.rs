@@ -184,7 +184,7 @@ fn attached(message: &libc::msghdr) -> Option<OwnedFd> {
     found
 }
 
-fn set_option(socket: RawFd, level: i32, name: i32, value: i32) -> io::Result<()> {
+pub(super) fn set_option(socket: RawFd, level: i32, name: i32, value: i32) -> io::Result<()> {
     // SAFETY: the pointer is to a live `c_int` and the length is its own.
     check(unsafe {
         libc::setsockopt(
