@@ -31,3 +31,4 @@ mod starts;
 mod stops;
 mod trees;
 mod whole;
+mod zero_window;
