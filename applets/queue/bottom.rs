@@ -51,6 +51,6 @@ pub fn last_word(text: &str) {
     if io::stderr().is_terminal() {
         let columns = unix::terminal_size(ERRORS).map_or(0, |(_, columns)| columns);
         // So many blanks fill an empty line, and otherwise end in the next one.
-        eprintln!("{:columns$}\r\x1b[K{text}", "");
+        eprint!("{:columns$}\r\x1b[K{text}\n", "");
     }
 }

@@ -1,15 +1,18 @@
 //! Which files a queue reads and writes.
 
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use mos::sys::launch::plain;
 
-use super::lines::{Line, Lines};
+use super::lines::Lines;
+use super::split::Line;
 
 /// `commands-file[,failed-file]`.
 pub fn names(word: &OsStr) -> (&Path, Option<&Path>) {
@@ -35,6 +38,13 @@ pub fn about(path: &Path, error: &io::Error) -> io::Error {
 pub struct Failures {
     path: PathBuf,
     file: File,
+    /// The same file, if it is a regular one, from which entries can be removed.
+    reader: Option<File>,
+    length: usize,
+    /// Byte ranges of the entries for running commands, by line number.
+    provisional: HashMap<u64, Range<usize>>,
+    /// Byte ranges of the entries to remove.
+    retracted: Vec<Range<usize>>,
 }
 
 impl Failures {
@@ -61,9 +71,15 @@ impl Failures {
             }
             File::create(path)
         };
+        let file = new().map_err(|error| about(path, &error))?;
+        let is_regular = file.metadata()?.is_file();
         Ok(Failures {
             path: path.to_owned(),
-            file: new().map_err(|error| about(path, &error))?,
+            file,
+            reader: is_regular.then(|| File::open(path).ok()).flatten(),
+            length: 0,
+            provisional: HashMap::new(),
+            retracted: Vec::new(),
         })
     }
 
@@ -71,11 +87,62 @@ impl Failures {
         &self.path
     }
 
-    /// Adds a command as it stood in its file.
+    /// Adds a command as it stood in its file. A fragment is replaced by a comment, so that a retry cannot run it.
     pub fn add(&mut self, line: &Line) -> io::Result<()> {
-        let text = [&line.text[..], b"\n"].concat();
-        let written = self.file.write_all(&text);
-        written.map_err(|error| about(&self.path, &error))
+        if self.provisional.remove(&line.number).is_some() {
+            return Ok(());
+        }
+        let text = match line.fault() {
+            Some(fault) if line.is_fragment() => format!("# {fault}\n").into_bytes(),
+            _ => [&line.text[..], b"\n"].concat(),
+        };
+        if let Err(error) = self.file.write_all(&text) {
+            // Remove a partly written line. This is impossible for pipes and devices.
+            let _ = self.file.set_len(self.length as u64);
+            return Err(about(&self.path, &error));
+        }
+        self.length += text.len();
+        Ok(())
+    }
+
+    /// Adds a running command, in case the queue is killed before that command exits.
+    pub fn add_provisionally(&mut self, line: &Line) -> io::Result<()> {
+        if self.reader.is_some() {
+            let start = self.length;
+            self.add(line)?;
+            self.provisional.insert(line.number, start..self.length);
+        }
+        Ok(())
+    }
+
+    /// Marks the provisional entry of a successful command, if any, for removal by [`Failures::finish`].
+    pub fn retract(&mut self, line: &Line) {
+        self.retracted.extend(self.provisional.remove(&line.number));
+    }
+
+    /// Removes the retracted entries. Nothing may be added afterwards.
+    pub fn finish(&mut self) -> io::Result<()> {
+        self.retracted.sort_by_key(|range| range.start);
+        self.compact().map_err(|error| about(&self.path, &error))
+    }
+
+    fn compact(&self) -> io::Result<()> {
+        let Some(reader) = self.reader.as_ref().filter(|_| !self.retracted.is_empty()) else {
+            return Ok(());
+        };
+        let mut text = vec![0; self.length];
+        reader.read_exact_at(&mut text, 0)?;
+        let (mut from, mut kept) = (0, 0);
+        let end = self.length..self.length;
+        for gap in self.retracted.iter().chain([&end]) {
+            text.copy_within(from..gap.start, kept);
+            kept += gap.start - from;
+            from = gap.end;
+        }
+        // Empty lines keep the file valid until it is truncated.
+        text[kept..].fill(b'\n');
+        self.file.write_all_at(&text, 0)?;
+        self.file.set_len(kept as u64)
     }
 }
 

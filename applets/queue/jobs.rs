@@ -13,13 +13,24 @@ use mos::sys::launch::interface_open;
 use mos::sys::unix::{self, Ended, Fork, SignalMask};
 use mos::sys::{process, procfs};
 
-use super::lines::Line;
+use super::signals::Sentinel;
+use super::split::Line;
 
 /// The standard shell, and what is there where it is not.
 const SHELL: &str = "bash";
 const OTHER_SHELL: &str = "sh";
 
+/// How a command ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Exit {
+    Success,
+    Failure,
+    /// `mosmigrate chkexit` terminated one of its processes.
+    Checkpointed,
+}
+
 pub struct Jobs {
+    sentinel: Option<Sentinel>,
     running: HashMap<i32, Line>,
     /// Children that were here before this program was.
     others: Vec<i32>,
@@ -58,7 +69,10 @@ impl Jobs {
             true => SHELL,
             false => OTHER_SHELL,
         };
+        // Started first, so that it is among the children that are never signaled.
+        let sentinel = Sentinel::start().ok();
         Ok(Jobs {
+            sentinel,
             running: HashMap::new(),
             others: procfs::children(std::process::id() as i32)?,
             sent: None,
@@ -80,6 +94,18 @@ impl Jobs {
 
     pub fn count(&self) -> usize {
         self.running.len()
+    }
+
+    /// The running commands, in file order.
+    pub fn lines(&self) -> Vec<Line> {
+        let mut lines: Vec<Line> = self.running.values().cloned().collect();
+        lines.sort_by_key(|line| line.number);
+        lines
+    }
+
+    /// Whether the commands may have been told to terminate.
+    pub fn were_signaled(&self) -> bool {
+        self.sent.is_some() || self.sentinel.as_ref().is_none_or(Sentinel::was_signaled)
     }
 
     /// Starts a command.
@@ -122,11 +148,16 @@ impl Jobs {
         launch::exec(options)
     }
 
-    /// A command that has ended, and whether well. To be called until there is none.
-    pub fn ended(&mut self) -> Option<(Line, bool)> {
+    /// A command that has ended, and how. To be called until there is none.
+    pub fn ended(&mut self) -> Option<(Line, Exit)> {
         while let Ok(Some((pid, how))) = unix::reap(-1, false) {
             if let Some(line) = self.running.remove(&pid) {
-                return Some((line, how == Ended::Exited(0)));
+                let exit = match (interface_open("moschkexit", 1, pid.into()), how) {
+                    (Ok(1), _) => Exit::Checkpointed,
+                    (_, Ended::Exited(0)) => Exit::Success,
+                    _ => Exit::Failure,
+                };
+                return Some((line, exit));
             }
         }
         // Orphans of those that have ended.

@@ -1,45 +1,21 @@
-//! The file with the commands, read as they are needed.
+//! The commands file. A regular file is read in full before any command runs; a pipe is read on demand.
 
+use std::collections::VecDeque;
 use std::fs::{File, Metadata};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read};
 use std::os::fd::{AsRawFd, RawFd};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use mos::sys::poll::{self, Interest};
 use mos::sys::unix;
 
+use super::split::{Line, Splitter};
+
 /// How much is read at a time.
 const PIECE: usize = 1 << 16;
-/// The longest word that the kernel passes to a program, without its end.
-const LONGEST: usize = (1 << 17) - 1;
-/// What some editors write before the text.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The name that stands for standard input, which may also be a pipe.
 const STANDARD_INPUT: &str = "-";
-
-/// A command of the file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
-    /// From 1.
-    pub number: u64,
-    pub text: Vec<u8>,
-}
-
-impl Line {
-    /// Why it cannot be passed to a shell.
-    pub fn fault(&self) -> Option<String> {
-        let number = self.number;
-        if self.text.contains(&0) {
-            return Some(format!(
-                "line {number} has a NUL byte; if the file is UTF-16, convert it to UTF-8"
-            ));
-        }
-        let length = self.text.len();
-        (length > LONGEST)
-            .then(|| format!("line {number} has {length} bytes; the kernel's limit is {LONGEST}"))
-    }
-}
 
 /// What there is to be had of the file.
 #[derive(Debug, PartialEq, Eq)]
@@ -52,12 +28,18 @@ pub enum Next {
 
 pub struct Lines {
     file: File,
-    /// What was read; the part before `begin` has been given out, and that before `looked` has no end of a line.
-    buffer: Vec<u8>,
-    begin: usize,
-    looked: usize,
-    number: u64,
-    ended: bool,
+    splitter: Splitter,
+    snapshot: Option<Snapshot>,
+}
+
+/// A copy of a regular file, which later changes to the file do not affect.
+struct Snapshot {
+    unread: VecDeque<u8>,
+    version: (u64, Option<SystemTime>),
+}
+
+fn version(metadata: &Metadata) -> (u64, Option<SystemTime>) {
+    (metadata.len(), metadata.modified().ok())
 }
 
 impl Lines {
@@ -74,11 +56,8 @@ impl Lines {
     fn of(file: File) -> Lines {
         Lines {
             file,
-            buffer: Vec::new(),
-            begin: 0,
-            looked: 0,
-            number: 0,
-            ended: false,
+            splitter: Splitter::default(),
+            snapshot: None,
         }
     }
 
@@ -86,77 +65,86 @@ impl Lines {
         self.file.metadata()
     }
 
-    /// Counts the commands, if the file can be read twice, and finds what cannot be run before anything is.
+    /// Copies a regular file, and validates and counts its commands. Returns `None` for other files.
     ///
     /// # Errors
     ///
     /// In words, of the file or of one of its lines.
     pub fn check(&mut self) -> io::Result<Option<u64>> {
-        let kind = self.metadata()?.file_type();
+        let metadata = self.metadata()?;
+        let kind = metadata.file_type();
         if kind.is_dir() {
             return Err(io::ErrorKind::IsADirectory.into());
         }
         if !kind.is_file() {
             return Ok(None);
         }
-        let begin = self.file.stream_position()?;
-        let mut count = 0;
-        while let Next::Line(line) = self.next()? {
-            if let Some(fault) = line.fault() {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, fault));
+        let (mut splitter, mut unread, mut count) = (Splitter::default(), VecDeque::new(), 0);
+        let mut piece = vec![0; PIECE];
+        while !splitter.has_ended() {
+            let length = self.file.read(&mut piece)?;
+            unread.try_reserve(length).map_err(|_| {
+                io::Error::other("the file does not fit in memory; pass it through a pipe")
+            })?;
+            unread.extend(&piece[..length]);
+            splitter.feed(&piece[..length]);
+            while let Some(line) = splitter.command() {
+                if let Some(fault) = line.fault() {
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, fault));
+                }
+                count += 1;
             }
-            count += 1;
         }
-        self.file.seek(SeekFrom::Start(begin))?;
-        self.buffer.clear();
-        (self.begin, self.looked, self.number, self.ended) = (0, 0, 0, false);
+        let version = version(&metadata);
+        self.snapshot = Some(Snapshot { unread, version });
+        if self.has_changed() {
+            return Err(io::Error::other(
+                "the file changed while it was being read; wait until it is complete",
+            ));
+        }
         Ok(Some(count))
     }
 
-    /// The next command: lines that are empty or only have a comment are none.
+    /// Whether a regular file has been modified since it was copied.
+    pub fn has_changed(&self) -> bool {
+        let differs = |copy: &Snapshot| {
+            self.metadata()
+                .is_ok_and(|now| version(&now) != copy.version)
+        };
+        self.snapshot.as_ref().is_some_and(differs)
+    }
+
+    /// The next command. Reads a pipe at most once, so that endless input cannot block signal handling.
     pub fn next(&mut self) -> io::Result<Next> {
+        let mut may_read = true;
         loop {
-            let end = self.buffer[self.looked..]
-                .iter()
-                .position(|byte| *byte == b'\n');
-            let (end, next) = match end {
-                Some(at) => (self.looked + at, self.looked + at + 1),
-                None if !self.ended => {
-                    self.looked = self.buffer.len();
-                    if !self.read()? {
-                        return Ok(Next::Later);
-                    }
-                    continue;
-                }
-                None if self.begin == self.buffer.len() => return Ok(Next::End),
-                // The last line has no end.
-                None => (self.buffer.len(), self.buffer.len()),
-            };
-            self.number += 1;
-            let text = plain(&self.buffer[self.begin..end], self.number).to_vec();
-            (self.begin, self.looked) = (next, next);
-            if !matches!(text.trim_ascii_start(), [] | [b'#', ..]) {
-                let number = self.number;
-                return Ok(Next::Line(Line { number, text }));
+            if let Some(mut line) = self.splitter.command() {
+                // The file may have been copied while its writer was in the middle of a line.
+                line.distrust_end(|| self.has_changed());
+                return Ok(Next::Line(line));
             }
+            if self.splitter.has_ended() {
+                return Ok(Next::End);
+            }
+            if !(may_read && self.read()?) {
+                return Ok(Next::Later);
+            }
+            may_read = self.snapshot.is_some();
         }
     }
 
     /// Reads on; false if one would have to wait.
     fn read(&mut self) -> io::Result<bool> {
-        let ready = poll::wait(&[self.to_read()], Some(Duration::ZERO))?;
-        if ready != [true] {
+        if self.snapshot.is_none() && poll::wait(&[self.to_read()], Some(Duration::ZERO))? != [true]
+        {
             return Ok(false);
         }
-        self.buffer.drain(..self.begin);
-        self.looked -= self.begin;
-        self.begin = 0;
-        let before = self.buffer.len();
-        self.buffer.resize(before + PIECE, 0);
-        let count = self.file.read(&mut self.buffer[before..]);
-        self.buffer
-            .truncate(before + count.as_ref().copied().unwrap_or(0));
-        self.ended = count? == 0;
+        let mut piece = vec![0; PIECE];
+        let length = match &mut self.snapshot {
+            Some(snapshot) => snapshot.unread.read(&mut piece)?,
+            None => self.file.read(&mut piece)?,
+        };
+        self.splitter.feed(&piece[..length]);
         Ok(true)
     }
 
@@ -166,19 +154,11 @@ impl Lines {
     }
 }
 
-/// A line without what only belongs to the file.
-fn plain(line: &[u8], number: u64) -> &[u8] {
-    let line = match line.strip_prefix(BYTE_ORDER_MARK) {
-        Some(rest) if number == 1 => rest,
-        _ => line,
-    };
-    line.strip_suffix(b"\r").unwrap_or(line)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::io::Write;
+    use crate::queue::split::LONGEST;
+    use std::io::{Seek, Write};
 
     fn of(text: &[u8]) -> Lines {
         let mut file = unix::memfd(c"lines").unwrap();
@@ -219,7 +199,9 @@ mod tests {
     #[test]
     fn lines_of_many_pieces_are_whole() {
         let texts: Vec<String> = (1..40).map(|n| n.to_string().repeat(n * 97)).collect();
-        let found = all(&mut of(texts.join("\n").as_bytes()));
+        let mut lines = of(texts.join("\n").as_bytes());
+        lines.check().unwrap();
+        let found = all(&mut lines);
         assert!(found.iter().map(|(_, text)| text).eq(&texts));
     }
 

@@ -5,6 +5,8 @@ mod files;
 mod jobs;
 mod lines;
 pub mod progress;
+mod signals;
+mod split;
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -14,13 +16,14 @@ use mos::home::launch::Options;
 use mos::sys::launch::{NOT_STARTED, plain};
 use mos::sys::poll::{self, Interest};
 use mos::sys::procfs;
-use mos::sys::unix::{self, SIGCHLD, SIGHUP, SIGINT, SIGKILL, SIGTERM, SignalFd};
+use mos::sys::unix::{self, SIGCHLD, SIGKILL, SIGTERM, SignalFd};
 
 use crate::common::leave_wrapper;
 use files::{Failures, about, names, shown};
-use jobs::Jobs;
-use lines::{Line, Lines, Next};
+use jobs::{Exit, Jobs};
+use lines::{Lines, Next};
 use progress::Progress;
+use split::Line;
 
 /// Most commands at a time.
 pub const MOST: usize = 30_000;
@@ -46,7 +49,8 @@ pub fn run(name: &str, most: usize, mut options: Options) -> i32 {
         let mut lines = Lines::open(commands).map_err(|error| about(commands, &error))?;
         let total = lines.check().map_err(|error| about(commands, &error))?;
         let failures = failures.map(|path| Failures::create(path, &lines));
-        let signals = SignalFd::new(&[SIGCHLD, SIGINT, SIGTERM, SIGHUP])?;
+        let fatal = signals::fatal().filter(|signal| !ignores(signal));
+        let signals = SignalFd::new(&fatal.chain([SIGCHLD]).collect::<Vec<_>>())?;
         // What it needs is there before the options hold for this process too.
         let progress = Progress::new(total.unwrap_or(0))?;
         Ok::<_, io::Error>(Queue {
@@ -55,7 +59,6 @@ pub fn run(name: &str, most: usize, mut options: Options) -> i32 {
             progress,
             jobs: Jobs::new(&options, signals.before())?,
             signals,
-            heeded: [SIGINT, SIGTERM, SIGHUP].map(|signal| (!ignores(&signal)).then_some(signal)),
             most,
             source: Source::Ready,
             is_pipe: total.is_none(),
@@ -100,8 +103,6 @@ struct Queue {
     jobs: Jobs,
     progress: Progress,
     signals: SignalFd,
-    /// Those of them that who has started it does not have it ignore.
-    heeded: [Option<i32>; 3],
     most: usize,
     source: Source,
     /// The lines come one by one.
@@ -127,40 +128,42 @@ impl Queue {
                 }
                 self.wait()?;
             }
-            while let Some(signal) = self.signals.take() {
-                match signal {
-                    SIGCHLD => self.reap(),
-                    other if self.heeded.contains(&Some(other)) => self.end(other),
-                    _ => {}
-                }
-            }
+            self.handle_signals();
+        }
+        self.update_failures(Failures::finish);
+        if self.lines.has_changed() {
+            self.say("the commands file changed after the queue started; the changes were ignored");
         }
         self.progress.finish();
         Ok(self.status())
     }
 
-    /// Whether the next line can be taken. After a wish to end, lines are only taken to be written down, behind those that ran.
+    /// Whether the next line can be taken. After an interruption, lines are only recorded, and at once: SIGKILL may follow.
     fn has_room(&self) -> bool {
-        match self.wish {
-            Some(_) => self.jobs.count() == 0,
-            None => self.jobs.count() < self.most,
-        }
+        self.wish.is_some() || self.jobs.count() < self.most
     }
 
     /// Starts the next command; false if there is none now.
     fn take_line(&mut self) -> bool {
-        let line = match self.held.take() {
+        let mut line = match self.held.take() {
             Some(line) => line,
             None => match self.next_line() {
                 Some(line) => line,
                 None => return false,
             },
         };
+        // A signal that ended the input must be seen before the last line is started.
+        self.handle_signals();
         if self.wish.is_some() {
             if self.left == 0 {
                 self.first_left = line.number;
             }
             self.left += 1;
+            // The signal may have killed the pipe's writer in the middle of a line.
+            line.distrust_end(|| self.is_pipe);
+            if let Some(fault) = line.fault() {
+                self.say(&fault);
+            }
             self.write_down(&line);
         } else if let Some(fault) = line.fault() {
             self.say(&fault);
@@ -215,9 +218,24 @@ impl Queue {
         poll::wait(&sources, timeout).map(drop)
     }
 
-    fn reap(&mut self) {
-        while let Some((line, well)) = self.jobs.ended() {
-            self.over(&line, well);
+    fn handle_signals(&mut self) {
+        let mut ended = Vec::new();
+        while let Some(signal) = self.signals.take() {
+            match signal {
+                SIGCHLD => ended.extend(std::iter::from_fn(|| self.jobs.ended())),
+                other => self.end(other),
+            }
+        }
+        // Evaluated last, because SIGCHLD can be dequeued before the signal that caused it.
+        for (line, exit) in ended {
+            if exit == Exit::Checkpointed {
+                let number = line.number;
+                self.say(&format!(
+                    "line {number} was checkpointed and is unfinished; resume it with mosrun -R"
+                ));
+            }
+            let interrupted = self.wish.is_some() && self.jobs.were_signaled();
+            self.over(&line, exit == Exit::Success && !interrupted);
         }
     }
 
@@ -225,6 +243,8 @@ impl Queue {
     fn over(&mut self, line: &Line, well: bool) {
         if !well {
             self.write_down(line);
+        } else if let Some(failures) = &mut self.failures {
+            failures.retract(line);
         }
         self.progress.change(|counts| {
             counts.done += 1;
@@ -234,10 +254,14 @@ impl Queue {
 
     /// Writes a command down for another time, if that is wanted.
     fn write_down(&mut self, line: &Line) {
+        self.update_failures(|failures| failures.add(line));
+    }
+
+    fn update_failures(&mut self, update: impl FnOnce(&mut Failures) -> io::Result<()>) {
         let Some(failures) = &mut self.failures else {
             return;
         };
-        if let Err(error) = failures.add(line) {
+        if let Err(error) = update(failures) {
             self.say(&format!(
                 "{error}; the list of failed commands will be incomplete"
             ));
@@ -258,12 +282,22 @@ impl Queue {
                 Some(_) => Some(SIGKILL),
             },
         };
+        if self.wish.is_none() {
+            for line in self.jobs.lines() {
+                self.update_failures(|failures| failures.add_provisionally(&line));
+            }
+        }
         if let Some(sent) = sent {
             self.jobs.signal(sent);
         }
         // The rest of a pipe is read only to be written down, and for as long as that is borne.
         let patient = self.wish.is_none() && self.failures.is_some();
-        if self.is_pipe && !patient {
+        if self.is_pipe && !patient && self.source != Source::Ended {
+            if self.failures.is_some() {
+                self.say(
+                    "input was not read to its end; the list of remaining commands is incomplete",
+                );
+            }
             self.source = Source::Ended;
         }
         let signal = self.wish.as_ref().map_or(signal, |wish| wish.signal);
@@ -281,7 +315,7 @@ impl Queue {
     }
 
     /// The exit status. After a wish to end, this process ends by that signal, so that a script that has started it ends too.
-    fn status(&self) -> i32 {
+    fn status(self) -> i32 {
         let counts = self.progress.counts();
         let Some(wish) = &self.wish else {
             let failed = counts.failed.min(HIGHEST) as i32;
@@ -297,6 +331,8 @@ impl Queue {
             what += &format!("; the remaining commands are in {path}");
         }
         self.say(&what);
+        // Death by a signal runs no destructors.
+        drop(self.jobs);
         // Should that not end it, the status says the same.
         let _ = self.signals.before().apply();
         let _ = unix::kill(std::process::id() as i32, wish.signal);
