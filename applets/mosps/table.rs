@@ -37,7 +37,12 @@ pub fn lines(options: &Options, names: &Names, rows: &[Row]) -> Vec<String> {
     let columns = columns(options, names, rows);
     let cells: Vec<Vec<String>> = rows
         .iter()
-        .map(|row| columns.iter().map(|column| (column.text)(row)).collect())
+        .map(|row| {
+            columns
+                .iter()
+                .map(|column| (column.text)(row).replace(char::is_control, "?"))
+                .collect()
+        })
         .collect();
     let widths: Vec<usize> = columns
         .iter()

@@ -15,6 +15,7 @@ pub fn note(paths: &Paths, text: &str) {
         return;
     }
     let text: String = text.chars().take(MAX_TEXT).collect();
+    let text = text.replace(char::is_control, "?");
     let message = format!("<{DAEMON_INFO}>mos[{}]: {text}", std::process::id());
     if let Ok(socket) = UnixDatagram::unbound() {
         let _ = socket.set_nonblocking(true);
