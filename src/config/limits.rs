@@ -132,8 +132,18 @@ impl MosrunConf {
     ///
     /// Names file, line and what is wrong.
     pub fn read(file: &Path) -> Result<MosrunConf, ConfigError> {
-        let mut conf = MosrunConf::default();
-        for (line, data) in data_lines(&read_text(file)?.unwrap_or_default()) {
+        let (conf, errors) = MosrunConf::read_valid(file);
+        errors.into_iter().next().map_or(Ok(conf), Err)
+    }
+
+    /// Returns the settings of all valid lines, and the errors.
+    pub fn read_valid(file: &Path) -> (MosrunConf, Vec<ConfigError>) {
+        let (mut conf, mut errors) = (MosrunConf::default(), Vec::new());
+        let text = match read_text(file) {
+            Ok(text) => text.unwrap_or_default(),
+            Err(error) => return (conf, vec![error]),
+        };
+        for (line, data) in data_lines(&text) {
             let fields: Vec<&str> = data.split_whitespace().collect();
             match fields[..] {
                 ["best", "user"] => conf.best = BestNode::User,
@@ -150,11 +160,11 @@ impl MosrunConf {
                 ["portable", "yes"] => conf.portable = true,
                 _ => {
                     let what = "must be \"best user|default|force\", \"unsupported user|e|w\", \"memory optional|required\", \"portable no|yes\" or \"learn yes|no\"";
-                    return Err(ConfigError::new(file, line, what));
+                    errors.push(ConfigError::new(file, line, what));
                 }
             }
         }
-        Ok(conf)
+        (conf, errors)
     }
 }
 
