@@ -95,8 +95,9 @@ pub fn msgsnd(mut pack: Pack) -> Plan {
     if len <= PIECE {
         pack.arg_in(1, TYPE + len);
     } else {
-        // The kernel refuses the length before it looks.
-        pack.args[1] = BAD;
+        // The kernel reads the type, then rejects this length whatever kernel.msgmax is.
+        pack.arg_in(1, TYPE);
+        pack.args[2] = u64::MAX;
     }
     pack.finish()
 }
