@@ -110,6 +110,7 @@ pub enum Own {
     LsmAttr,
     StatMount,
     Pipe,
+    MigratePages,
 }
 
 /// Packs arguments that stand for themselves.

@@ -52,6 +52,7 @@ pub(super) fn pack(pack: Pack, how: Own) -> Plan {
         Own::WaitId => process::waitid(pack),
         Own::Caps => process::caps(pack),
         Own::SchedSetAttr => process::sched_setattr(pack),
+        Own::MigratePages => process::migrate_pages(pack),
         Own::Syslog => process::syslog(pack),
         Own::Reboot => process::reboot(pack),
         Own::Seccomp => process::seccomp(pack),

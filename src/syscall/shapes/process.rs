@@ -62,6 +62,17 @@ pub fn sched_setattr(mut pack: Pack) -> Plan {
     pack.finish()
 }
 
+/// migrate_pages: two node masks of `maxnode - 1` bits, rounded up to whole words.
+pub fn migrate_pages(mut pack: Pack) -> Plan {
+    let len = pack.args[1].wrapping_sub(1).div_ceil(64) * 8;
+    // The kernel does not read a mask that is empty or longer than a page.
+    if (1..=PAGE).contains(&len) {
+        pack.arg_in(2, len);
+        pack.arg_in(3, len);
+    }
+    pack.finish()
+}
+
 /// syslog: three of its actions read.
 pub fn syslog(mut pack: Pack) -> Plan {
     if matches!(pack.args[0] as u32, 2..=4) {

@@ -1,8 +1,9 @@
 //! Memory: almost all of it is the guest's own.
 
 use crate::syscall::plan::HostCall;
-use crate::syscall::row::{Row, Test, fwd, gone, home, host, local};
+use crate::syscall::row::{Row, Test, fwd, gone, home, host, local, own};
 use crate::syscall::shape::Arg::*;
+use crate::syscall::shape::Own;
 
 /// The flags of mmap: anonymous, private; no huge pages, not locked, not growing.
 const ANONYMOUS: &[&[Test]] = &[&[Test {
@@ -87,7 +88,7 @@ pub const ROWS: &[Row] = &[
     local(237, "mbind"),
     local(238, "set_mempolicy"),
     local(239, "get_mempolicy"),
-    fwd(256, "migrate_pages", &[]).note("applies to the home process"),
+    own(256, "migrate_pages", Own::MigratePages).note("applies to the home process"),
     home(279, "move_pages", "NUMA page placement").local_if(OWN_PAGES),
     home(323, "userfaultfd", "userfaultfd"),
     home(324, "membarrier", "registration for memory barriers").local_if(BARRIERS).note("a guest inherits the registration of its home process"),
