@@ -24,6 +24,8 @@ enum What {
     IfConf,
     /// Pointers in it that cannot be known here.
     Nested,
+    /// A query of an address space through `/proc`. Like the files that need home, it is allowed under `mosrun -e`.
+    AddressSpace,
     /// Nothing is known: as much as is readable, at most 256 bytes, both ways.
     Unknown,
 }
@@ -62,6 +64,7 @@ pub fn ioctl(mut pack: Pack) -> Plan {
             }
         }
         IfConf => if_conf(&mut pack),
+        AddressSpace => return Plan::GoHome("inspects memory through /proc"),
         Nested => return Plan::GoHome(WHY),
         Unknown => {
             const MOST: usize = 256;
@@ -150,6 +153,8 @@ fn exception(request: u32) -> Option<What> {
         // FS_IOC_GETFLAGS, GETVERSION and their setters say long and mean int.
         0x8008_6601 | 0x8008_7601 => Out(4),
         0x4008_6602 | 0x4008_7602 => In(4),
+        // PROCMAP_QUERY, PAGEMAP_SCAN.
+        0xc068_6611 | 0xc060_6610 => AddressSpace,
         // FICLONE has a descriptor.
         0x4004_9409 => Value,
         // FICLONERANGE; FIDEDUPERANGE; other requests of btrfs.
