@@ -31,6 +31,7 @@ pub(super) fn by_arguments(
         nr::CLONE | nr::FORK | nr::VFORK | nr::CLONE3 => fork::obstacle(nr, args, mem),
         nr::PRCTL => super::shapes::prctl::class(args),
         nr::SETITIMER => (args[0] as u32 == 1 || args[0] as u32 == 2).then_some(CPU_TIMER),
+        nr::CLOCK_NANOSLEEP => sleep_clock(args[0]),
         nr::TIMER_CREATE => cpu_clock(args[0]).map(|_| CPU_TIMER),
         nr::DUP2 | nr::DUP3 if home.held.contains(args[1] as i32) => Some(HELD),
         nr::DUP2 | nr::DUP3 => home
@@ -75,6 +76,20 @@ pub(super) fn by_arguments(
 
 const CPU_TIMER: Class = Class::GoHome("CPU-time timer");
 const HELD: Class = Class::GoHome("uses the descriptor of mapped shared memory");
+
+/// The host can time a sleep only on a clock that measures elapsed time.
+fn sleep_clock(clock: u64) -> Option<Class> {
+    match clock as i32 {
+        // CLOCK_REALTIME, CLOCK_MONOTONIC, CLOCK_BOOTTIME, CLOCK_TAI.
+        0 | 1 | 7 | 11 => None,
+        // CLOCK_REALTIME_ALARM, CLOCK_BOOTTIME_ALARM.
+        8 | 9 => Some(Class::GoHome("sleep on an alarm clock")),
+        // CPU clocks other than CLOCK_THREAD_CPUTIME_ID.
+        ..0 | 2 if cpu_clock(clock).is_some() => Some(CPU_TIMER),
+        // The home kernel rejects all others.
+        _ => Some(Class::Forward),
+    }
+}
 
 /// It counts on the processors that it sees.
 fn real_time(policy: u32) -> Option<Class> {

@@ -43,6 +43,7 @@ pub const CAPSET: u64 = 126;
 pub const RT_SIGTIMEDWAIT: u64 = 128;
 pub const RT_SIGSUSPEND: u64 = 130;
 pub const TIMER_CREATE: u64 = 222;
+pub const CLOCK_NANOSLEEP: u64 = 230;
 pub const CLOCK_GETTIME: u64 = 228;
 pub const CLOCK_GETRES: u64 = 229;
 pub const WAITID: u64 = 247;

@@ -48,7 +48,7 @@ pub const ROWS: &[Row] = &[
     fwd(227, "clock_settime", &[V, In(Bytes(16))]),
     fwd(228, "clock_gettime", &[V, TIMESPEC]).local_if(CLOCKS).note("CPU clocks include time used on all nodes"),
     fwd(229, "clock_getres", &[V, TIMESPEC]).local_if(CLOCKS),
-    host(230, "clock_nanosleep", HostCall::ClockNanoSleep).args(&[V, V, In(Bytes(16)), Both(Bytes(16))]).waits(Continues),
+    host(230, "clock_nanosleep", HostCall::ClockNanoSleep).args(&[V, V, In(Bytes(16)), Both(Bytes(16))]).waits(Continues).note("migrates home for CPU-time and alarm clocks"),
     fwd(283, "timerfd_create", &[]),
     fwd(286, "timerfd_settime", &[Fd, V, SET, OLD]),
     fwd(287, "timerfd_gettime", &[Fd, OLD]),
