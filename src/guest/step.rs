@@ -16,7 +16,13 @@ const MOST: Duration = Duration::from_millis(20);
 
 /// Whether what a call does may have others end, and the caller be told so.
 pub fn sends_signals(call: &Call) -> bool {
-    matches!(call.notification.nr as u64, abi::SYS_KILL | abi::SYS_TGKILL)
+    match (call.notification.nr as u64, call.notification.args) {
+        // SIGCHLD terminates no process, and one sent to the caller must be handled before the call returns.
+        (abi::SYS_KILL, [_, signal, ..]) | (abi::SYS_TGKILL, [_, _, signal, ..]) => {
+            signal as i32 != abi::SIGCHLD
+        }
+        _ => false,
+    }
 }
 
 impl Guest {
