@@ -14,6 +14,8 @@ use crate::sys::seccomp::Notification;
 use crate::syscall::GuestMemory;
 use crate::wire::ctl::{EXECUTES, FETCHES, SUCCEEDS, WHOLE};
 
+/// The setting of a process whose start node the user chose. It is not cached, because a nested mosrun changes it.
+const KEEPS_NODE: &str = "moskeepnode";
 const LONGEST_PATH: usize = 4096;
 const MAY_EXECUTE: u32 = 0o111;
 /// Programs that run as somebody else, or with rights of their own: who traces them would take that away.
@@ -26,7 +28,7 @@ impl Guest {
         if self.threads[t].awaited.is_some() {
             return Ok(());
         }
-        if !self.keeps_programs(t)? {
+        if !self.keeps_programs(t)? && self.threads[t].deputy.ask_warden(KEEPS_NODE, 0, 0)? != 1 {
             return self.take_queued_signals(t);
         }
         let Some(path) = self.path_of_program(t, notification) else {

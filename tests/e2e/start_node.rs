@@ -1,0 +1,18 @@
+//! A start node that the user chose still applies after `execve`.
+
+use crate::support::scripts;
+
+#[test]
+fn scripts_and_queues_run_on_the_start_node() {
+    scripts::playground(
+        2,
+        r#"
+        printf '#!/usr/bin/env perl\nprint syscall(2, "/proc/self/$_", 0) for qw(whereami lock)' >where; chmod +x where
+        prints() { out=$(mosrun "${@:2}"); [ "$out" = $1 ] || fail "$*: $out"; }
+        prints 20 -2 ./where
+        prints 20 -F -2 ./where
+        printf './where\n./where; true\n' >list; prints 2020 -2 -S1 list
+        prints 00 -2 env mosrun -h ./where
+        "#,
+    );
+}
