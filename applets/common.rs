@@ -7,6 +7,7 @@ use std::path::Path;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use mos::home::launch::Options;
 use mos::sys::process;
+use mos::sys::terminal::printable;
 use serde::Serialize;
 
 /// An option of one letter without a value, known by that letter.
@@ -32,7 +33,7 @@ pub const USAGE: i32 = 2;
 pub fn parse(command: Command, args: &[OsString]) -> Result<ArgMatches, i32> {
     command.try_get_matches_from(args).map_err(|error| {
         if error.use_stderr() {
-            eprint!("{error}");
+            eprint!("{}", printable(&error));
             return USAGE;
         }
         print!("{error}");

@@ -85,17 +85,18 @@ fn start(name: &str, command: Command, args: &[OsString]) -> i32 {
     }
 }
 
-/// What the administrator wants. He is told of a wrong file by mosd; programs start as if there was none.
+/// The valid settings in `mosrun.conf`. Warns about the rest.
 pub fn wishes(name: &str, paths: &Paths) -> MosrunConf {
-    MosrunConf::read(&paths.mosrun()).unwrap_or_else(|error| {
+    let (conf, errors) = MosrunConf::read_valid(&paths.mosrun());
+    for error in errors {
         let denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
-        if std::fs::File::open(&error.file).is_err_and(denied) {
-            eprintln!(
-                "{name}: {error}; ask the administrator to make the file readable by all users"
-            );
-        }
-        MosrunConf::default()
-    })
+        let advice = match std::fs::File::open(&error.file).is_err_and(denied) {
+            true => "make the file readable by all users",
+            false => "correct it",
+        };
+        eprintln!("{name}: {error}; ask the administrator to {advice}");
+    }
+    conf
 }
 
 /// What is noted of a run.

@@ -1,4 +1,6 @@
 //! What commands print. The macros of the standard library panic when nobody takes it; `#[macro_use]` puts these in their place everywhere.
+//!
+//! `println!` and `eprintln!` replace control characters. Use `print!` and `eprint!` for escape sequences.
 
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write};
@@ -13,7 +15,7 @@ macro_rules! print {
 
 macro_rules! println {
     () => { print!("\n") };
-    ($($text:tt)*) => { print!("{}\n", format_args!($($text)*)) };
+    ($($text:tt)*) => { print!("{}\n", mos::sys::terminal::printable(format_args!($($text)*))) };
 }
 
 macro_rules! eprint {
@@ -22,7 +24,7 @@ macro_rules! eprint {
 
 macro_rules! eprintln {
     () => { eprint!("\n") };
-    ($($text:tt)*) => { eprint!("{}\n", format_args!($($text)*)) };
+    ($($text:tt)*) => { eprint!("{}\n", mos::sys::terminal::printable(format_args!($($text)*))) };
 }
 
 /// The command that this process is.

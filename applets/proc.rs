@@ -20,7 +20,9 @@ pub struct Stat {
 impl Stat {
     /// Of a process that is there.
     pub fn of(pid: i32) -> Option<Stat> {
-        Stat::parse(&std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+        // The kernel can truncate the name in the middle of a character.
+        let bytes = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
+        Stat::parse(&String::from_utf8_lossy(&bytes))
     }
 
     fn parse(text: &str) -> Option<Stat> {

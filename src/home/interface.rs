@@ -18,6 +18,8 @@ pub enum Ask {
     Migrate(Wanted),
     /// A readable text: the reason why the process cannot move.
     CannotMove,
+    /// Whether `chkexit` terminated this child of the caller, or one of its descendants.
+    CheckpointExit(i32),
     /// The caller leaves MOSIX's care (mosnative), or is in it again (mosrun).
     Native(bool),
     /// Take a checkpoint; the open returns its number if it is for reading, too, and otherwise 0.
@@ -68,6 +70,8 @@ pub struct Settings {
     pub checkpoints: u32,
     /// It goes on at home if the node dies that it is at.
     pub survives: bool,
+    /// The user chose a start node, so `execve` does not return the process home.
+    pub keeps_node: bool,
 }
 
 impl Settings {
@@ -108,6 +112,7 @@ impl Default for Settings {
             checkpoint_file: None,
             checkpoints: 0,
             survives: false,
+            keeps_node: false,
         }
     }
 }
@@ -184,6 +189,8 @@ pub fn serve(
             Ask::Value(0)
         }
         "clear" => Ask::Fail(EINVAL),
+        "moschkexit" => Ask::CheckpointExit(value as i32),
+        "moskeepnode" => flag(&mut settings.keeps_node, mode, value),
         "cantmove" => Ask::CannotMove,
         "mosnative" => Ask::Native(true),
         INSIDE => Ask::Native(false),

@@ -226,6 +226,7 @@ fn become_program(options: &Options) -> (i32, String) {
 fn settings(options: &Options) -> Settings {
     let mut settings = Settings::default();
     settings.locked = options.lock.unwrap_or(settings.locked);
+    settings.keeps_node = matches!(options.start, Location::Node(_));
     settings.freezable = options.freezable.unwrap_or(settings.freezable);
     settings.needmem = options.needmem.unwrap_or(settings.needmem);
     settings.unsupported = options.unsupported.map_or(settings.unsupported, u32::from);
@@ -355,6 +356,9 @@ fn inside(options: &Options) -> io::Result<()> {
             interface_open(name, 1, value)?;
         }
     }
+    // A warden of an earlier release lacks this setting.
+    let keeps_node = matches!(options.start, Location::Node(_));
+    let _ = interface_open("moskeepnode", 1, keeps_node.into());
     let wanted = options
         .portable
         .filter(|wanted| *wanted != bound::inherited());
@@ -367,16 +371,9 @@ fn inside(options: &Options) -> io::Result<()> {
             return Ok(());
         }
         let number = node.map_or(0, u32::from);
-        interface_open(
-            if options.start == Location::Best || options.force {
-                "mosstartf"
-            } else {
-                "mosstart"
-            },
-            1,
-            i64::from(number),
-        )
-        .map_err(not_started)?;
+        let optional = options.start == Location::Best || options.force;
+        let name = if optional { "mosstartf" } else { "mosstart" };
+        interface_open(name, 1, i64::from(number)).map_err(not_started)?;
     }
     Ok(())
 }

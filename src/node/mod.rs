@@ -105,7 +105,7 @@ fn log_to_stderr() {
                 "mosd[{}]: {}: {}",
                 std::process::id(),
                 record.level(),
-                record.args()
+                record.args().to_string().replace(char::is_control, "?")
             )
         })
         .try_init();

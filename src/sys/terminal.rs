@@ -23,3 +23,9 @@ pub fn give(from: i32, to: i32) -> bool {
     // SAFETY: takes no pointers.
     has == from && unsafe { libc::tcsetpgrp(fd, to) } == 0
 }
+
+/// Replaces control characters other than newline and tab with `?`, so that a terminal does not act on them.
+pub fn printable(text: impl std::fmt::Display) -> String {
+    let is_unsafe = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
+    text.to_string().replace(is_unsafe, "?")
+}

@@ -223,6 +223,7 @@ pub fn open_files_limit(pid: i32) -> io::Result<u64> {
 /// Writes to the standard error of another process, if it has one that can be written: by its own descriptor, so that in a file the message
 /// stands where the process and those who share it are, and is not written over by them.
 pub fn say(pid: i32, message: &str) {
+    let message = super::terminal::printable(message);
     let own = copy_of_descriptor(pid, 2).map(fs::File::from);
     let file = own.or_else(|_| {
         let mut append = fs::OpenOptions::new();

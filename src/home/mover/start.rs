@@ -12,7 +12,7 @@ use crate::migrate::tracee;
 use crate::sys::launch::NOT_STARTED;
 use crate::sys::ptrace::{self, Running, TRACEEXEC};
 use crate::sys::status::{EVENT_EXEC, EVENT_STOP, Status};
-use crate::sys::{abi, process, tracked};
+use crate::sys::{abi, process, terminal, tracked};
 use crate::wire::control::Outcome;
 use crate::wire::frame::write_frame;
 use crate::wire::refusal::Refusal;
@@ -86,6 +86,7 @@ impl Begins {
     }
 
     fn say(&self, what: &str) {
+        let what = terminal::printable(what);
         let written = self
             .errors
             .as_ref()

@@ -70,7 +70,7 @@ pub fn run(tree: &Tree, restart: impl FnOnce() -> io::Result<i32>) -> io::Result
     };
     let child = process::fork(|| {
         inside().unwrap_or_else(|error: io::Error| {
-            eprintln!("mosrun: {error}");
+            eprintln!("mosrun: {}", crate::sys::terminal::printable(&error));
             NOT_STARTED
         })
     })?;

@@ -3,7 +3,7 @@
 use crate::home::mover::{Freeze, Job, park};
 use crate::home::warden::proc::Moving;
 use crate::home::warden::state::Warden;
-use crate::wire::control::{Frozen, Outcome, Place, Target};
+use crate::wire::control::{After, Frozen, Outcome, Place, Target};
 use crate::wire::refusal::Refusal;
 
 /// Whether it is an order of the policy, which the user may forbid.
@@ -78,7 +78,13 @@ impl Warden {
     }
 
     pub(super) fn start_freezer(&mut self, pid: i32, job: &Job) {
+        if let Job::Save(_, saving) | Job::SaveTree(_, saving, _) = job
+            && saving.then == After::Exits
+        {
+            self.checkpoint_exits.record(pid);
+        }
         if let Err(error) = self.start_mover(pid, job, None, None) {
+            self.checkpoint_exits.cancel(pid);
             let why = format!("cannot start mos-mover: {error}");
             self.moved(pid, Outcome::Stayed(Refusal::lasting(why)));
         }
@@ -87,6 +93,9 @@ impl Warden {
     /// A mover has frozen its process, or has had it go on, or has taken a checkpoint, or has not.
     pub fn froze(&mut self, pid: i32, outcome: Outcome) {
         self.look_frozen(pid);
+        if !outcome.is_done() {
+            self.checkpoint_exits.cancel(pid);
+        }
         self.has_saved(pid, &outcome);
         self.moved(pid, outcome);
         self.scatter(pid);

@@ -18,6 +18,7 @@ pub mod guard;
 pub mod interrupt;
 pub mod ledger;
 mod line;
+mod lineage;
 pub mod list;
 mod loading;
 mod mail;

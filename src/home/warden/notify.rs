@@ -9,7 +9,7 @@ use crate::home::interface::{self, Ask, DONE_AT_HOME, INSIDE, KILLS, PRIVATE, RE
 use crate::home::warden::proc::{Moving, OwnRequest};
 use crate::home::warden::received::REPEATED;
 use crate::home::warden::state::Warden;
-use crate::home::warden::{alone, births, saver};
+use crate::home::warden::{alone, births, lineage, saver};
 use crate::mail::names;
 use crate::sys::abi::{self, ECONNREFUSED, EINVAL, EMFILE, ENOSYS, EPERM, SIGKILL};
 use crate::sys::seccomp::{Notification, Response};
@@ -134,6 +134,11 @@ impl Warden {
         if deputy && OF_DEPUTIES.contains(&name) {
             return self.deputy_asks(notification, pid, name, (mode, value));
         }
+        if name == "moskeepnode" && mode == 0 {
+            return Some(Response::Value(
+                lineage::keeps_node(&self.procs, pid).into(),
+            ));
+        }
         self.know(pid);
         self.seen_at(pid, deputy);
         if name != INSIDE && self.procs.get(&pid).is_some_and(|proc| proc.native) {
@@ -190,6 +195,9 @@ impl Warden {
                 }
                 Some(Response::Value(0))
             }
+            Ask::CheckpointExit(child) => Some(Response::Value(
+                self.checkpoint_exits.take(pid, child).into(),
+            )),
             Ask::CannotMove => Some(self.cannot_move(notification, pid)),
             Ask::Migrate(wanted) => self.asks_to_move(notification, pid, wanted),
             Ask::Save => self.asks_for(notification, pid, Target::Save(After::GoesOn)),

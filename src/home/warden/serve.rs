@@ -11,6 +11,7 @@ use crate::home::launch::{Hello, Ready, WardenJob};
 use crate::home::warden::crowd::next_look;
 use crate::home::warden::ledger::Ledger;
 use crate::home::warden::line::Line;
+use crate::home::warden::lineage::CheckpointExits;
 use crate::home::warden::loading::Loaders;
 use crate::home::warden::post::Post;
 use crate::home::warden::proc::Moving;
@@ -134,6 +135,7 @@ impl Warden {
                 .then(|| Runs::new(job.habits.clone()))
                 .transpose()?,
             line: Line::default(),
+            checkpoint_exits: CheckpointExits::default(),
             has_stations: job.stays,
             successions: HashMap::new(),
             loaders: Loaders::default(),

@@ -12,6 +12,7 @@ use crate::home::shake::Choices;
 use crate::home::warden::bridge::Bridge;
 use crate::home::warden::ledger::Ledger;
 use crate::home::warden::line::Line;
+use crate::home::warden::lineage::CheckpointExits;
 use crate::home::warden::loading::{Detour, Loaders};
 use crate::home::warden::post::Post;
 use crate::home::warden::proc::Proc;
@@ -238,6 +239,7 @@ pub struct Warden {
     /// What its programs use, if each of them may start elsewhere.
     pub runs: Option<Runs>,
     pub line: Line,
+    pub checkpoint_exits: CheckpointExits,
     /// It was put on a node, and is to stay there.
     pub has_stations: bool,
     /// By their processes.
