@@ -21,7 +21,7 @@ use crate::home::mover::{Other, OutJob, Saving, out, register, sketch, stubs};
 use crate::home::saved::earlier::Former;
 use crate::home::saved::tree::catalogue::Catalogue;
 use crate::home::saved::tree::record::Record;
-use crate::home::saved::tree::{Member, Tree, under_way};
+use crate::home::saved::tree::{Member, Tree, restorable, under_way};
 use crate::home::saved::unfinished::Unfinished;
 use crate::image::areas::MEMORY_DIR;
 use crate::image::calls::Calls;
@@ -86,6 +86,7 @@ fn try_save(
     let mut still = taking.stop(warden)?;
     let since = Instant::now();
     let (mut tree, mut programs) = taking.read(&mut still)?;
+    restorable::check(&tree)?;
     let count = still.len();
     let finish = || -> Result<(), Refusal> {
         fault::point("save.rest")?;

@@ -16,7 +16,7 @@ use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
 use crate::home::mover::restart::ARE_THERE;
 use crate::home::saved::tree::record::SavedTree;
-use crate::home::saved::tree::{Member, Tree, reopen};
+use crate::home::saved::tree::{Member, Tree, reopen, restorable};
 use crate::sys::launch::{NOT_STARTED, interface_open};
 use crate::sys::limits::{self, RLIMIT_NOFILE};
 use crate::sys::{numbers, process, terminal, unix};
@@ -211,8 +211,7 @@ impl<'a> Nursery<'a> {
         let mut children: Vec<(usize, &Member)> = children.collect();
         children.sort_by_key(|(_, child)| Reverse(child.pid));
         let children = children.into_iter();
-        // With a session of its own, it would lose the terminal that mosrun has.
-        let leads = member.session == member.pid && !(at == 0 && member.has_outer_terminal);
+        let leads = restorable::creates_session(self.tree, member);
         let (before, after): (Vec<_>, Vec<_>) =
             children.partition(|(_, child)| leads && child.session != member.session);
         for (at, _) in before {

@@ -5,6 +5,7 @@ pub mod catalogue;
 pub mod contents;
 pub mod record;
 pub mod reopen;
+pub mod restorable;
 pub mod sockets;
 pub mod under_way;
 

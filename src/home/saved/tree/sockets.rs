@@ -94,7 +94,7 @@ impl Socket {
     }
 
     /// It is connected with a socket of another one of them.
-    fn is_with(&self, other: &Socket) -> bool {
+    pub(super) fn is_with(&self, other: &Socket) -> bool {
         !self.names.1.is_empty() && self.names.1 == other.names.0
     }
 
@@ -152,7 +152,7 @@ impl Socket {
     }
 
     /// The file that stands for it, if it has one.
-    fn path(&self) -> Option<&str> {
+    pub(super) fn path(&self) -> Option<&str> {
         let name = self.address.get(2..).filter(|_| self.kind.0 == UNIX)?;
         let end = name
             .iter()
@@ -205,7 +205,7 @@ fn text(own: SocketAddr, other: SocketAddr) -> String {
     format!("{own} {other}")
 }
 
-fn sockets(things: &[Thing]) -> impl Iterator<Item = (usize, &Socket)> {
+pub(super) fn sockets(things: &[Thing]) -> impl Iterator<Item = (usize, &Socket)> {
     let things = things.iter().enumerate();
     things.filter_map(|(at, thing)| match &thing.what {
         What::Socket(socket) => Some((at, &**socket)),

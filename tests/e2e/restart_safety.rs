@@ -1,0 +1,46 @@
+//! A checkpoint restarts correctly, or mos says why it does not.
+
+use crate::support::scripts::playground;
+
+/// - `start ARG...` runs mosrun in the background, and waits for the job to create `ready`.
+/// - `$pause` is shell code that creates `ready`, then blocks until `resume` is called.
+/// - `start_python OPTION BEFORE AFTER` starts a job that pauses between two lists of statements.
+/// - `said TEXT` checks the messages in the file `said`.
+const PRELUDE: &str = r#"
+cd $MOSIX_ROOT
+[ $(id -u) = 0 ] || needs_namespaces
+go=$PWD/go ready=$PWD/ready
+pause=": >$ready; until [ -e $go ]; do :; done"
+resume() { touch $go; }
+start() { rm -f $go $ready c.*; mosrun -C c "$@" </dev/null & p=$!; until_ok test -e $ready; }
+start_python() {
+    needs python3
+    start $1 ${interpreter:=$(python)} -S -c "import os, time
+$(sed 's/^ *//' <<<"$2")
+os.mknod('$ready')
+while not os.path.exists('$go'): time.sleep(0.02)
+$(sed 's/^ *//' <<<"$3")"
+}
+chkexit() { move $p chkexit; wait $p; }
+said() { grep -q -- "$1" said || fail "expected '$1', got: $(cat said)"; }
+restart() { resume; mosrun -R c.1 "$@" 2>said || fail "restart: status $?: $(cat said)"; }
+completes() { resume; wait $p || fail "job: status $?"; }
+"#;
+
+fn script(text: &str) {
+    playground(2, &format!("{PRELUDE}{text}"));
+}
+
+#[test]
+fn unrestorable_trees_are_refused_and_keep_running() {
+    script(
+        r#"
+        start_python --tree "from _socket import *
+            server = socket(AF_UNIX, SOCK_DGRAM); server.bind('box')
+            socket(AF_UNIX, SOCK_DGRAM).sendto(b'x', 'box')" "assert server.recv(1) == b'x'"
+        refused $p chkexit '"box" has an unread datagram'; completes
+        start --tree setsid sh -c "(sleep 300 & echo \$! >orphan); $pause"
+        refused $p chkexit "is an orphan in session $p"; kill $(cat orphan); completes
+        "#,
+    );
+}
