@@ -61,17 +61,18 @@ pub fn inspect(name: &str, file: &Path, ron: bool) -> i32 {
             return 1;
         }
     };
-    let text = kept.and_then(|kept| match (&kept, ron) {
-        (Checkpoint::One(saved), true) => pretty(&saved.head),
-        (Checkpoint::Tree(saved), true) => pretty(&saved.tree),
-        (Checkpoint::One(saved), false) => Ok(table(&saved.head)),
-        (Checkpoint::Tree(saved), false) => Ok(of_tree(&saved.tree)),
+    let verified = kept.and_then(|kept| {
+        let text = match (&kept, ron) {
+            (Checkpoint::One(saved), true) => pretty(&saved.head)?,
+            (Checkpoint::Tree(saved), true) => pretty(&saved.tree)?,
+            (Checkpoint::One(saved), false) => table(&saved.head),
+            (Checkpoint::Tree(saved), false) => of_tree(&saved.tree),
+        };
+        print!("{text}");
+        kept.verify()
     });
-    match text {
-        Ok(text) => {
-            print!("{text}");
-            0
-        }
+    match verified {
+        Ok(()) => 0,
         Err(error) => {
             eprintln!("{name}: {shown}: {error}");
             1

@@ -113,7 +113,7 @@ fn checkpoints() -> [Arg; 8] {
         value(
             "I",
             "FILE",
-            "Show the program and open files of a checkpoint",
+            "Verify a checkpoint and show its program and open files",
         ),
         long("ron", "With -I: print in machine-readable form (RON)"),
     ]

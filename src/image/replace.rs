@@ -121,6 +121,21 @@ pub fn replace(
     replacement: Replacement<'_>,
     memory: impl Read + Send + 'static,
 ) -> io::Result<Replaced> {
+    replace_or_report(pid, replacement, memory, |error| error)
+}
+
+/// Like [`replace`], but passes an error that is fatal to the process through `report` before the
+/// process is terminated, and so before its parent can observe the exit.
+///
+/// # Errors
+///
+/// As [`replace`].
+pub fn replace_or_report(
+    pid: i32,
+    replacement: Replacement<'_>,
+    memory: impl Read + Send + 'static,
+    report: impl Fn(io::Error) -> io::Error,
+) -> io::Result<Replaced> {
     let program = replacement.program;
     let owners = Owners::among(program.threads.iter().filter(|thread| thread.tid != pid));
     // The thread that reads has time to spare.
@@ -142,7 +157,8 @@ pub fn replace(
     }
     let filled = builder
         .clear_and_map(program)
-        .and_then(|()| builder.receive(&mut memory));
+        .and_then(|()| builder.receive(&mut memory))
+        .map_err(&report);
     if filled.is_err()
         && let Ok(injector) = builder.injector()
     {
@@ -150,11 +166,11 @@ pub fn replace(
         let _ = injector.call(abi::SYS_EXIT_GROUP, [NOT_STARTED as u64, 0, 0, 0, 0, 0]);
     }
     filled?;
-    builder.run_here(replacement, &owners)
+    builder.run_here(replacement, &owners).map_err(report)
 }
 
 impl GuestBuilder {
-    fn run_here(mut self, replacement: Replacement<'_>, owners: &Owners) -> io::Result<Replaced> {
+    fn run_here(&mut self, replacement: Replacement<'_>, owners: &Owners) -> io::Result<Replaced> {
         let Replacement {
             program, threads, ..
         } = replacement;

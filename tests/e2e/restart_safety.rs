@@ -44,3 +44,20 @@ fn unrestorable_trees_are_refused_and_keep_running() {
         "#,
     );
 }
+
+#[test]
+fn damaged_memory_is_reported() {
+    script(
+        r#"
+        for tree in "" --tree; do
+            start $tree sh -c "$pause"; chkexit
+            mosrun -I c.1 >/dev/null || fail "an intact checkpoint was rejected"
+            chmod u+w c.1; printf damage | dd of=c.1 bs=1 seek=20000 conv=notrunc status=none
+            for option in -I -R; do
+                mosrun $option c.1 >/dev/null 2>said && fail "$option accepted it"
+                read -r message <said; [[ $message = *"is damaged (memory"* ]] || fail "$option: $message"
+            done
+        done
+        "#,
+    );
+}

@@ -1,5 +1,6 @@
 //! The other end of a checkpoint: mosrun, which has opened the files, becomes the program; or its children do that were saved together.
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
@@ -42,7 +43,17 @@ pub fn restart(
     });
     // Read now: the restart closes this descriptor.
     let path = procfs::descriptor(pid, file).unwrap_or_default();
-    let restarted = begun.and_then(|file| try_restart(pid, file, warden, client));
+    let stderr = Cell::new(errors.ok().and_then(|(_, fd)| fd));
+    // Prints at most once, on behalf of a mosrun whose memory has already been replaced.
+    let report = |error: io::Error| {
+        let error = with_path(error, path.as_ref());
+        if let Some(stderr) = stderr.take() {
+            let message = format!("mosrun: restoration failed: {error}\n");
+            let _ = File::from(stderr).write_all(message.as_bytes());
+        }
+        error
+    };
+    let restarted = begun.and_then(|file| try_restart(pid, file, warden, client, &report));
     let error = match restarted {
         Ok(false) => return Outcome::Done,
         // Nobody is there to hear it if that fails.
@@ -56,11 +67,7 @@ pub fn restart(
     // It is either still mosrun, which says it, or no more.
     match tracked::alive(pid) {
         true => drop(answer.write_all(why.as_bytes())),
-        false => {
-            if let Ok((_, Some(errors))) = errors {
-                let _ = writeln!(File::from(errors), "mosrun: {why}");
-            }
-        }
+        false => drop(report(error)),
     }
     Outcome::Stayed(Refusal::lasting(why))
 }
@@ -71,16 +78,25 @@ fn try_restart(
     file: File,
     warden: &mut UnixStream,
     client: &mut Client,
+    report: &dyn Fn(io::Error) -> io::Error,
 ) -> io::Result<bool> {
     fault::point("restart.begin")?;
     let here = register(client)?;
     match Checkpoint::open(file)? {
-        Checkpoint::One(saved) => restart_one(pid, *saved, warden, &here.cpu).map(|()| false),
+        Checkpoint::One(saved) => {
+            restart_one(pid, *saved, warden, &here.cpu, report).map(|()| false)
+        }
         Checkpoint::Tree(saved) => restart_tree(pid, &saved, warden, &here.cpu).map(|()| true),
     }
 }
 
-fn restart_one(pid: i32, saved: Saved, warden: &mut UnixStream, here: &Cpu) -> io::Result<()> {
+fn restart_one(
+    pid: i32,
+    saved: Saved,
+    warden: &mut UnixStream,
+    here: &Cpu,
+    report: &dyn Fn(io::Error) -> io::Error,
+) -> io::Result<()> {
     suffices(here, &saved.program)?;
     let kept: Vec<i32> = saved.head.files.iter().map(|file| file.fd).collect();
     let closed = all_but(pid, &kept)?;
@@ -103,9 +119,9 @@ fn restart_one(pid: i32, saved: Saved, warden: &mut UnixStream, here: &Cpu) -> i
         numbers: false,
         stubs: lasting::stubs_for(&program),
     };
-    let replaced = replace::replace(pid, replacement, saved.memory()?)?;
-    lasting::go_in(&replaced, &program)?;
-    lasting::go_on(replaced, &program)
+    let replaced = replace::replace_or_report(pid, replacement, saved.memory()?, report)?;
+    lasting::go_in(&replaced, &program).map_err(report)?;
+    lasting::go_on(replaced, &program).map_err(report)
 }
 
 /// None of them goes on before all are there.

@@ -85,6 +85,18 @@ impl Checkpoint {
             _ => Saved::open(file).map(|saved| Checkpoint::One(Box::new(saved))),
         }
     }
+
+    /// Verifies all checksums, including those of the pages in an earlier checkpoint.
+    ///
+    /// # Errors
+    ///
+    /// If a file is damaged, missing or unreadable.
+    pub fn verify(self) -> io::Result<()> {
+        match self {
+            Checkpoint::One(saved) => saved.verify(),
+            Checkpoint::Tree(saved) => saved.check(),
+        }
+    }
 }
 
 /// What is not text.
@@ -206,6 +218,15 @@ impl Saved {
             Body::Behind(rest) => Box::new(Memory(rest)),
             Body::Apart { table, file, .. } => Box::new(Memory(outlet(&self.head, &table, file)?)),
         })
+    }
+
+    fn verify(mut self) -> io::Result<()> {
+        self.contents(|_, _, _| Ok(()))?;
+        let verified = match self.rest {
+            Body::Behind(mut rest) => io::copy(&mut rest, &mut io::sink()).map(drop),
+            Body::Apart { table, file, .. } => outlet(&self.head, &table, file)?.check(),
+        };
+        verified.map_err(|error| damaged(&error, "memory section"))
     }
 
     /// Where its memory is; `None`: it has no table of that.
