@@ -54,6 +54,7 @@ fn start(name: &str, command: Command, args: &[OsString]) -> i32 {
     let wanted = parse_with(beginning(&wishes), &args[1..]).and_then(|mut wanted| {
         if let Wanted::Run(options) | Wanted::Queue(_, options) = &mut wanted {
             insist(&wishes, options)?;
+            options.checkpoints.anchor();
         }
         Ok(wanted)
     });

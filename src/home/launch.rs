@@ -25,6 +25,8 @@ use crate::wire::control::{FromMosd, Starter, ToMosd};
 use crate::wire::cpu::Cpu;
 use crate::wire::frame::{read_frame, to_frame};
 
+pub use crate::home::saved::options::Checkpoints;
+
 /// How long the nodes may take to say what their processors offer, and how often it is asked whether they have.
 const ALL_SAY: Duration = Duration::from_secs(3);
 const ASK_AGAIN: Duration = Duration::from_millis(20);
@@ -73,19 +75,6 @@ pub struct Options {
     /// It is one of many, whose terminal is not to be told what each waits for.
     pub quiet: bool,
     pub program: Vec<OsString>,
-}
-
-/// How checkpoints of the program are taken.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Checkpoints {
-    /// `-C`: their name.
-    pub file: Option<String>,
-    /// `-N`: after so many, the names are taken again.
-    pub limit: u32,
-    /// `-A`: minutes between them.
-    pub interval: u32,
-    /// `--tree`: of all that the program starts, too.
-    pub tree: bool,
 }
 
 /// What a warden is started with.

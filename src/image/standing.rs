@@ -43,13 +43,7 @@ pub struct Standing {
 /// In words, when it would go on with rights that it has given up.
 pub fn of(calls: &mut impl Calls, pid: i32, has_parent: bool) -> io::Result<Standing> {
     let [its, ours] = [procfs::living(pid), process::pid()];
-    let root =
-        |pid: i32| std::fs::metadata(format!("/proc/{pid}/root")).map(|it| (it.dev(), it.ino()));
-    if procfs::status(its)?.users != procfs::status(ours)?.users || root(its)? != root(ours)? {
-        return Err(io::Error::other(format!(
-            "process {pid} changed its user or root directory, so it cannot be checkpointed"
-        )));
-    }
+    check_credentials(pid)?;
     let (its, ours) = (limits::all(its)?, limits::all(ours)?);
     let is_own = |limit: &&(u32, _)| limit.0 == RLIMIT_NOFILE || !ours.contains(limit);
     let limits = its.iter().filter(|limit| LIMITS.contains(&limit.0));
@@ -66,6 +60,21 @@ pub fn of(calls: &mut impl Calls, pid: i32, has_parent: bool) -> io::Result<Stan
             0
         },
     })
+}
+
+/// # Errors
+///
+/// If a restart would give `pid` back a user ID or root directory that it has given up.
+pub fn check_credentials(pid: i32) -> io::Result<()> {
+    let [its, ours] = [procfs::living(pid), process::pid()];
+    let root =
+        |pid: i32| std::fs::metadata(format!("/proc/{pid}/root")).map(|it| (it.dev(), it.ino()));
+    if procfs::status(its)?.users != procfs::status(ours)?.users || root(its)? != root(ours)? {
+        return Err(io::Error::other(format!(
+            "process {pid} changed its user or root directory, so it cannot be checkpointed"
+        )));
+    }
+    Ok(())
 }
 
 impl Standing {

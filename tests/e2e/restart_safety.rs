@@ -61,3 +61,12 @@ fn damaged_memory_is_reported() {
         "#,
     );
 }
+
+#[test]
+fn the_checkpoint_name_does_not_follow_chdir() {
+    script(
+        r#"
+        mkdir data; start sh -c "cd data; $pause"; chkexit; restart
+        "#,
+    );
+}

@@ -89,6 +89,7 @@ fn try_save(
         return Err(Refusal::lasting(why));
     }
     // What cannot be kept is found before the process is stopped.
+    standing::check_credentials(pid)?;
     files::of(pid, &[], &saving.inherited)?;
     fault::point("save.file")?;
     let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));

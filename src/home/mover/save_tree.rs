@@ -65,6 +65,7 @@ fn try_save(
 ) -> Result<(), Refusal> {
     let welcome = register(client)?;
     unix::ignore_file_limit();
+    standing::check_credentials(job.pid)?;
     fault::point("save.file")?;
     let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
     let mut unfinished = Unfinished::create(job.pid, &saving.file).map_err(cannot)?;

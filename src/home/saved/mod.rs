@@ -6,6 +6,7 @@
 
 pub mod earlier;
 pub mod files;
+pub mod options;
 mod parts;
 pub mod private;
 pub mod record;
