@@ -172,6 +172,7 @@ fn parse_with(mut options: Options, args: &[OsString]) -> Result<Wanted, Mistake
             }
             b"--survive" => (options.survives, rest) = (true, after),
             b"--tree" => (options.checkpoints.tree, rest) = (true, after),
+            b"--truncate" => (instead.truncate, rest) = (true, after),
             b"--ron" => (instead.ron, rest) = (true, after),
             b"--" => {
                 rest = after;

@@ -94,7 +94,7 @@ fn migration() -> [Arg; 10] {
     ]
 }
 
-fn checkpoints() -> [Arg; 8] {
+fn checkpoints() -> [Arg; 9] {
     [
         value("C", "NAME", "Write checkpoints to NAME.1, NAME.2, ..."),
         value(
@@ -109,6 +109,10 @@ fn checkpoints() -> [Arg; 8] {
             "O",
             "FD=FILE,...",
             "With -R: open FILE instead of the original file of FD",
+        ),
+        long(
+            "truncate",
+            "With -R: discard output appended (>>) since the checkpoint",
         ),
         value(
             "I",
@@ -147,7 +151,7 @@ fn usage(name: &str) -> String {
     let forms = [
         "[-h | -b | -rHOST | -A.B.C.D | -NUMBER] [OPTION]... PROGRAM [ARG]...",
         "-SJOBS [OPTION]... COMMANDS-FILE[,FAILED-FILE]",
-        "-RFILE [-OFD=FILE,...] [-b | -rHOST | -NUMBER]",
+        "-RFILE [-OFD=FILE,...] [--truncate] [-b | -rHOST | -NUMBER]",
         "-IFILE [--ron]",
     ];
     forms.map(|form| format!("{name} {form}")).join("\n       ")

@@ -16,6 +16,7 @@ pub struct Instead {
     pub inspect: Option<PathBuf>,
     /// That is for programs to read.
     pub ron: bool,
+    pub truncate: bool,
     pub others: BTreeMap<i32, String>,
 }
 
@@ -29,17 +30,21 @@ impl Instead {
         if self.ron && self.inspect.is_none() {
             return mistake("--ron requires -I");
         }
+        if self.truncate && self.restart.is_none() {
+            return mistake("--truncate requires -R");
+        }
         if self.inspect.is_none() && self.restart.is_none() {
             return match self.others.is_empty() {
                 true => Ok(None),
                 false => mistake("-O requires -R"),
             };
         }
-        let Some(place) = place.filter(|_| rest.is_empty() && self.queue.is_none()) else {
+        let Some(mut place) = place.filter(|_| rest.is_empty() && self.queue.is_none()) else {
             return mistake(
-                "the program and its options come from the checkpoint; -R accepts only -O and placement options",
+                "the program and its options come from the checkpoint; -R accepts only -O, --truncate and placement options",
             );
         };
+        place.checkpoints.truncate = self.truncate;
         Ok(match (&self.inspect, &self.restart) {
             (None, Some(file)) => Some(Wanted::Restart(file.clone(), self.others.clone(), place)),
             (file, _) => file

@@ -70,3 +70,31 @@ fn the_checkpoint_name_does_not_follow_chdir() {
         "#,
     );
 }
+
+#[test]
+fn changed_files_are_detected() {
+    script(
+        r#"
+        for tree in "" --tree; do
+            echo input >in; rm -f log
+            start $tree sh -c "exec <in >out 2>>log; echo a; echo a >&2; $pause; echo b; echo b >&2"
+            chkexit; restart; [ ! -s said ] || fail "$(cat said)"
+            echo edited >in; restart; said '/in" was modified'; said '/log" has grown'
+            restart --truncate; [ "$(cat out log | xargs)" = "a b a b" ] || fail "$(cat out log)"
+            mosrun -R c.1 >out 2>said && fail "restarted with emptied output"
+            said '/out" has shrunk from 2 to 0'; [ ! -s out ] || fail "the output was written"
+            restart -O 1=new$tree; said "NUL bytes"
+        done
+        "#,
+    );
+}
+
+#[test]
+fn a_removed_working_directory_is_refused() {
+    script(
+        r#"
+        start sh -c "mkdir gone; cd gone; rmdir ../gone; $pause"
+        refused $p chkexit "could not reopen"; completes
+        "#,
+    );
+}

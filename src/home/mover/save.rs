@@ -25,7 +25,7 @@ use crate::image::copier::whole::{self, Whole};
 use crate::image::depot::put::Earlier;
 use crate::image::pending;
 use crate::image::replace::Besides;
-use crate::image::standing::{self, Standing};
+use crate::image::standing;
 use crate::image::{Area, HomeId, Kind, Program, Thread, alarms, areas, check};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::fault;
@@ -120,6 +120,7 @@ fn try_save(
     }
     let mut stopped = stop(job, (id()?, needs), warden, (begun, noted))?;
     let (mut head, program) = read_last(&mut stopped, saving, &mut memory, &mut record)?;
+    head.stamps = head.data_files().stamps()?;
     let finish = || -> Result<(), Refusal> {
         fault::point("save.rest")?;
         let keep = |earlier: &File| match &at {
@@ -127,6 +128,7 @@ fn try_save(
             None => Err(io::ErrorKind::NotFound.into()),
         };
         record.finish(&mut head, &program, keep).map_err(cannot)?;
+        head.data_files().sync()?;
         fault::point("save.written")?;
         unfinished.finish(head.earlier.as_deref()).map_err(cannot)
     };
@@ -278,10 +280,9 @@ fn head(
         umask: procfs::status(procfs::living(pid))?.umask,
         files,
         settings: saving.settings.clone(),
-        earlier: None,
         alarms,
-        standing: Standing::default(),
         private: private.unwrap_or_default(),
+        ..Head::default()
     })
 }
 

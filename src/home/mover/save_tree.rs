@@ -18,6 +18,7 @@ use crate::home::mover::save::{self, Sink};
 use crate::home::mover::seize::{self, Held};
 use crate::home::mover::stop::GoesOn;
 use crate::home::mover::{Other, OutJob, Saving, out, register, sketch, stubs};
+use crate::home::saved::data_files::DataFiles;
 use crate::home::saved::earlier::Former;
 use crate::home::saved::tree::catalogue::Catalogue;
 use crate::home::saved::tree::record::Record;
@@ -88,6 +89,8 @@ fn try_save(
     let since = Instant::now();
     let (mut tree, mut programs) = taking.read(&mut still)?;
     restorable::check(&tree)?;
+    let files = DataFiles::of_tree(&tree);
+    tree.stamps = files.stamps()?;
     let count = still.len();
     let finish = || -> Result<(), Refusal> {
         fault::point("save.rest")?;
@@ -98,6 +101,7 @@ fn try_save(
         });
         let finished = taking.record.finish(&mut tree, &mut programs, former);
         finished.map_err(cannot)?;
+        files.sync()?;
         fault::point("save.written")?;
         unfinished.finish(tree.earlier.as_deref()).map_err(cannot)
     };
@@ -406,10 +410,10 @@ impl<'a> Taking<'a> {
         let taken = SystemTime::now().duration_since(UNIX_EPOCH);
         let tree = Tree {
             taken: taken.map_or(0, |since| since.as_secs()),
-            earlier: None,
             members,
             things: catalogue.things,
             opened: catalogue.opened,
+            ..Tree::default()
         };
         Ok((tree, programs))
     }

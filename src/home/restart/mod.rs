@@ -4,6 +4,7 @@
 mod apart;
 mod asking;
 mod attend;
+mod preflight;
 mod tree;
 
 use std::fs::File;
@@ -62,6 +63,7 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
         )));
     }
     let node = launch::place(place)?;
+    preflight::check_files(&kept, &opened, others, place.checkpoints.truncate)?;
     let saved = match kept {
         Checkpoint::One(saved) => *saved,
         Checkpoint::Tree(saved) => {

@@ -4,6 +4,7 @@
 //! the head; memory as [`pages`](crate::image::pages) has it, complete. Those of version 2 end with a store that has both texts, and tells where the
 //! rest is ([`record`]): a store with contents of unlinked files, and the pages of a [`depot`].
 
+pub mod data_files;
 pub mod earlier;
 pub mod files;
 pub mod options;
@@ -11,6 +12,7 @@ mod parts;
 pub mod private;
 pub mod record;
 pub mod series;
+pub mod stamp;
 pub mod tree;
 pub mod unfinished;
 
@@ -21,8 +23,10 @@ use std::os::unix::fs::FileExt;
 use serde::{Deserialize, Serialize};
 
 use crate::home::interface::Settings;
+use crate::home::saved::data_files::DataFiles;
 use crate::home::saved::files::OpenFile;
 use crate::home::saved::parts::{PART, Reader, damaged, end_of, needed, read_text, reader};
+use crate::home::saved::stamp::Stamps;
 use crate::home::saved::tree::record::SavedTree;
 use crate::image::Program;
 use crate::image::alarms::Alarms;
@@ -58,6 +62,14 @@ pub struct Head {
     pub standing: Standing,
     /// Its private directories (`mosrun -X`).
     pub private: Vec<String>,
+    /// The state of the regular files that a restart reopens.
+    pub stamps: Stamps,
+}
+
+impl Head {
+    pub fn data_files(&self) -> DataFiles {
+        DataFiles::of_process(&self.files, &self.directory, &self.private)
+    }
 }
 
 /// A checkpoint that is being read, up to what a method gives.

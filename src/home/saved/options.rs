@@ -11,6 +11,8 @@ pub struct Checkpoints {
     pub interval: u32,
     /// `--tree`: of all that the program starts, too.
     pub tree: bool,
+    /// `--truncate`: a restart discards output that was appended after the checkpoint.
+    pub truncate: bool,
 }
 
 impl Checkpoints {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::home::interface::Settings;
+use crate::home::saved::stamp::Stamps;
 use crate::image::alarms::Alarms;
 use crate::image::replace::Besides;
 use crate::image::standing::Standing;
@@ -35,6 +36,8 @@ pub struct Tree {
     pub things: Vec<Thing>,
     /// Open files: several descriptors can stand for one, with one position.
     pub opened: Vec<Opened>,
+    /// The state of the regular files that a restart reopens.
+    pub stamps: Stamps,
 }
 
 /// One process.

@@ -1,0 +1,41 @@
+//! Checks that the job's environment still matches its checkpoint.
+
+use std::fs::File;
+use std::io::{self, Write};
+
+use super::asking::Others;
+use crate::home::saved::Checkpoint;
+use crate::home::saved::data_files::DataFiles;
+
+pub fn warn(message: &str) {
+    // A closed standard error must not prevent the restart.
+    let _ = io::stderr().write_all(format!("mosrun: warning: {message}\n").as_bytes());
+}
+
+/// Warns of files that have changed since `checkpoint`, which was read from `file`.
+///
+/// # Errors
+///
+/// If the restart would corrupt a file, or `truncate` is set and truncation fails.
+pub fn check_files(
+    checkpoint: &Checkpoint,
+    file: &File,
+    others: &Others,
+    truncate: bool,
+) -> io::Result<()> {
+    let (files, stamps) = match checkpoint {
+        Checkpoint::One(saved) => (saved.head.data_files(), &saved.head.stamps),
+        Checkpoint::Tree(saved) => (DataFiles::of_tree(&saved.tree), &saved.tree.stamps),
+    };
+    let mut changes = files.changes(stamps, others)?;
+    if truncate {
+        if stamps.is_empty() {
+            warn("--truncate has no effect: the checkpoint records no file sizes");
+        }
+        // Do not discard output for a checkpoint that cannot reproduce it.
+        Checkpoint::open(file.try_clone()?)?.verify()?;
+        changes.truncate_appended()?;
+    }
+    changes.into_warnings().for_each(|message| warn(&message));
+    Ok(())
+}
