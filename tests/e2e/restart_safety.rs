@@ -98,3 +98,14 @@ fn a_removed_working_directory_is_refused() {
         "#,
     );
 }
+
+#[test]
+fn omitted_children_are_reported() {
+    script(
+        r#"
+        start sh -c "exec 2>errors; sleep 300 & echo \$! >child; $pause"
+        chkexit; kill $(cat child); cp errors said; said "omits its child"
+        restart; said "omits its child"
+        "#,
+    );
+}

@@ -46,3 +46,8 @@ pub fn ended(pid: i32, family: &[i32]) -> Option<Member> {
         ..kin
     })
 }
+
+/// Whether `pid` has children other than a mosmigrate that requests the checkpoint.
+pub fn has_children(pid: i32) -> bool {
+    procfs::children(pid).is_ok_and(|children| children.into_iter().any(|child| !asks(child)))
+}

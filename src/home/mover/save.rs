@@ -12,13 +12,14 @@ use crate::home::mover::capture::complete;
 use crate::home::mover::closed::Unprotected;
 use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::job::outcome;
+use crate::home::mover::members::has_children;
 use crate::home::mover::seize::{self, Held, HeldThread};
 use crate::home::mover::stop::GoesOn;
 use crate::home::mover::{OutJob, Saving, out, register, sketch, stubs};
 use crate::home::saved::record::Record;
 use crate::home::saved::series::Series;
 use crate::home::saved::unfinished::{Unfinished, place};
-use crate::home::saved::{Head, earlier, files};
+use crate::home::saved::{Head, earlier, files, notice};
 use crate::image::alarms::Alarms;
 use crate::image::calls::Calls;
 use crate::image::copier::whole::{self, Whole};
@@ -91,6 +92,9 @@ fn try_save(
     // What cannot be kept is found before the process is stopped.
     standing::check_credentials(pid)?;
     files::of(pid, &[], &saving.inherited)?;
+    if has_children(pid) {
+        notice::warn(pid, &notice::omitted_children(pid));
+    }
     fault::point("save.file")?;
     let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
     let mut unfinished = Unfinished::create(pid, &saving.file).map_err(cannot)?;
@@ -282,6 +286,7 @@ fn head(
         settings: saving.settings.clone(),
         alarms,
         private: private.unwrap_or_default(),
+        had_children: has_children(pid),
         ..Head::default()
     })
 }

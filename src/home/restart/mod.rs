@@ -17,7 +17,7 @@ use asking::{Others, ask};
 
 use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
-use crate::home::saved::{Checkpoint, Saved, files, is_damaged, private, with_path};
+use crate::home::saved::{Checkpoint, Saved, files, is_damaged, notice, private, with_path};
 use crate::sys::launch::{NOT_STARTED, interface_open, plain};
 use crate::sys::limits::{self, RLIMIT_NOFILE};
 use crate::sys::{numbers, unix};
@@ -71,6 +71,9 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
             return tree::restart(opened, *saved, others, node);
         }
     };
+    if saved.head.had_children {
+        preflight::warn(&notice::omitted_children(saved.head.pid));
+    }
     let highest = saved.head.files.iter().map(|file| file.fd).max();
     let aside = highest.unwrap_or(ERRORS).max(ERRORS) + 1;
     let (soft, hard) = limits::own(RLIMIT_NOFILE)?;

@@ -7,6 +7,7 @@
 pub mod data_files;
 pub mod earlier;
 pub mod files;
+pub mod notice;
 pub mod options;
 mod parts;
 pub mod private;
@@ -64,6 +65,8 @@ pub struct Head {
     pub private: Vec<String>,
     /// The state of the regular files that a restart reopens.
     pub stamps: Stamps,
+    /// The process had children, which are not in the checkpoint.
+    pub had_children: bool,
 }
 
 impl Head {
