@@ -5,6 +5,7 @@ use std::io;
 
 use clap::{Arg, ArgAction, Command, value_parser};
 use mos::wire::control::{After, Figures, Frozen, Outcome, Target};
+use mos::wire::refusal::Refusal;
 
 use crate::cluster;
 use crate::common::{fail, parse};
@@ -74,6 +75,15 @@ fn order(pid: i32, target: &str, wait: bool) -> io::Result<Outcome> {
         }
         name => Target::Node(client.resolve(name)?.address),
     };
+    if matches!(to, Target::Save(_)) && !wait {
+        let processes = cluster::list(&mut client, true, false)?;
+        if processes
+            .iter()
+            .any(|it| it.pid == pid && it.frozen != Frozen::No)
+        {
+            return Ok(Outcome::Stayed(Refusal::lasting("it is frozen")));
+        }
+    }
     cluster::order_move(&mut client, pid, to, wait)
 }
 

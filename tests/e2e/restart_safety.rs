@@ -109,3 +109,18 @@ fn omitted_children_are_reported() {
         "#,
     );
 }
+
+#[test]
+fn failures_are_reported_without_wait() {
+    script(
+        r#"
+        # Under -A, the program's own request takes the same path as one from the timer.
+        start_python "-A60 -Cgone/c" "
+            try: os.open('/proc/self/checkpoint', os.O_WRONLY | os.O_CREAT, 1)
+            except PermissionError: pass" "" 2>said
+        until_ok grep -q "$p was not checkpointed: .*gone/c.1" said
+        move $p freeze; mosmigrate $p checkpoint 2>said && fail "accepted while frozen"
+        said "it is frozen"; move $p continue; completes
+        "#,
+    );
+}

@@ -406,7 +406,7 @@ impl Warden {
 
     pub fn outcome(&mut self, pid: i32, moving: &Moving, outcome: Outcome) {
         self.has_not_come(moving, &outcome);
-        self.note_failure(pid, moving.to, &outcome);
+        self.note_failure(pid, moving, &outcome);
         if let Some(forced) = moving.start {
             self.start_over(pid, moving.to, forced, &outcome);
         }

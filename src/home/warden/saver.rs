@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::home::interface::Settings;
 use crate::home::mover::{Job, OutJob, Saving};
+use crate::home::saved::notice;
 use crate::home::saved::series::Series;
 use crate::home::warden::proc::{Moving, OwnRequest, Proc, Saves};
 use crate::home::warden::state::Warden;
@@ -121,16 +122,22 @@ impl Warden {
         }
     }
 
-    /// Notes why one that was ordered could not be taken: nobody hears of one that was due.
-    pub fn note_failure(&mut self, pid: i32, to: Target, outcome: &Outcome) {
+    /// Notes why one that was ordered could not be taken, and warns if it was periodic.
+    pub fn note_failure(&mut self, pid: i32, moving: &Moving, outcome: &Outcome) {
         let Some(proc) = self.procs.get_mut(&pid) else {
             return;
         };
-        if matches!(to, Target::Save(_)) {
+        if matches!(moving.to, Target::Save(_)) {
             proc.saves.failed = match outcome {
                 Outcome::Stayed(why) => Some(why.to_string()),
                 _ => None,
             };
+            // The result of a request with an ID goes to mosd.
+            let periodic = proc.settings.checkpoint_interval > 0;
+            let unreported = periodic && moving.id.is_none();
+            if unreported && let Some(why) = &proc.saves.failed {
+                notice::warn(pid, &format!("process {pid} was not checkpointed: {why}"));
+            }
         }
     }
 
