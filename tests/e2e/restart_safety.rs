@@ -124,3 +124,15 @@ fn failures_are_reported_without_wait() {
         "#,
     );
 }
+
+#[test]
+fn a_mailbox_owner_is_refused_its_own_checkpoint() {
+    script(
+        r#"
+        start_python "" "os.open('/proc/mosix/mybox', os.O_CREAT, 0)
+            try: os.open('/proc/self/checkpoint', os.O_WRONLY | os.O_CREAT, 1); os._exit(1)
+            except PermissionError: pass" ""
+        completes
+        "#,
+    );
+}

@@ -98,7 +98,8 @@ impl Warden {
             }
             (Place::Home, Target::Save(_)) if talks => {
                 let why = "it has a mailbox or sends messages (see direct_communication(7))";
-                self.outcome(pid, &moving, Outcome::Stayed(Refusal::lasting(why)));
+                proc.moving = Some(moving);
+                self.moved(pid, Outcome::Stayed(Refusal::lasting(why)));
             }
             (Place::Home, Target::Save(then)) => {
                 let together = proc.settings.checkpoint_tree;
