@@ -7,19 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::image::calls::Calls;
 use crate::sys::inject::Injector;
-use crate::sys::limits::{
-    self, RLIMIT_CORE, RLIMIT_CPU, RLIMIT_FSIZE, RLIMIT_NOFILE, RLIMIT_NPROC,
-};
+use crate::sys::limits::{self, RLIMIT_AS, RLIMIT_DATA, RLIMIT_NOFILE, RLIMIT_STACK};
 use crate::sys::{abi, mem, process, procfs};
 
-/// Those that its image does not have.
-const LIMITS: [u32; 5] = [
-    RLIMIT_NOFILE,
-    RLIMIT_FSIZE,
-    RLIMIT_CORE,
-    RLIMIT_CPU,
-    RLIMIT_NPROC,
-];
+/// Limits that are restored with the memory image.
+const IN_IMAGE: [u32; 2] = [RLIMIT_DATA, RLIMIT_AS];
+/// Limits that are saved even if inherited: the process may already exceed the default.
+const ALWAYS_SAVED: [u32; 2] = [RLIMIT_NOFILE, RLIMIT_STACK];
 const PR_SET_PDEATHSIG: u64 = 1;
 const PR_GET_PDEATHSIG: u64 = 2;
 const PR_SET_CHILD_SUBREAPER: u64 = 36;
@@ -28,7 +22,7 @@ const PR_GET_CHILD_SUBREAPER: u64 = 37;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Standing {
-    /// Soft and hard limit of its open files, and of each other resource for which it has others than mosrun had.
+    /// Soft and hard limit of its open files and stack, and of each other resource for which it has others than mosrun had.
     pub limits: Vec<(u32, (u64, u64))>,
     /// It adopts the orphans among its descendants.
     pub adopts: bool,
@@ -45,8 +39,8 @@ pub fn of(calls: &mut impl Calls, pid: i32, has_parent: bool) -> io::Result<Stan
     let [its, ours] = [procfs::living(pid), process::pid()];
     check_credentials(pid)?;
     let (its, ours) = (limits::all(its)?, limits::all(ours)?);
-    let is_own = |limit: &&(u32, _)| limit.0 == RLIMIT_NOFILE || !ours.contains(limit);
-    let limits = its.iter().filter(|limit| LIMITS.contains(&limit.0));
+    let is_own = |limit: &&(u32, _)| ALWAYS_SAVED.contains(&limit.0) || !ours.contains(limit);
+    let limits = its.iter().filter(|limit| !IN_IMAGE.contains(&limit.0));
     let mut ask = |what: u64| {
         let told = calls.call_out(abi::SYS_PRCTL, [what, 0, 0, 0, 0, 0], 1, 4);
         told.map(|(_, word)| mem::word32(&word, 0))

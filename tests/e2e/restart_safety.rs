@@ -136,3 +136,13 @@ fn a_mailbox_owner_is_refused_its_own_checkpoint() {
         "#,
     );
 }
+
+#[test]
+fn resource_limits_are_restored() {
+    script(
+        r#"
+        start bash -c "ulimit -S -s 3000 -l 16 -i 99 -q 999; ulimit -a >before; $pause; ulimit -a >after"
+        chkexit; restart; diff before after || fail "limits differ"
+        "#,
+    );
+}
