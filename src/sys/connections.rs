@@ -1,6 +1,7 @@
 //! What the kernel keeps of a socket: its addresses, with whom it is connected, and what has come and not been read. And sockets made of that.
 
 mod ends;
+mod tuning;
 
 use std::io;
 use std::mem::zeroed;
@@ -13,6 +14,7 @@ use super::process::owned;
 use super::socket::wait_writable;
 
 pub use ends::{Tcp, other_end, tcp, written};
+pub use tuning::Tuning;
 
 pub const UNIX: i32 = libc::AF_UNIX;
 pub const STREAM: i32 = libc::SOCK_STREAM;

@@ -146,3 +146,20 @@ fn resource_limits_are_restored() {
         "#,
     );
 }
+
+#[test]
+fn socket_options_and_filters_are_restored() {
+    script(
+        r#"
+        start_python --tree "from _socket import *; import array, struct
+            tcp, udp = socket(), socket(AF_INET, SOCK_DGRAM)
+            accept_all = array.array('Q', [0xffff << 32 | 6])
+            udp.setsockopt(SOL_SOCKET, 26, struct.pack('HP', 1, accept_all.buffer_info()[0]))
+            options = [(IPPROTO_TCP, TCP_KEEPCNT), (IPPROTO_IP, IP_TTL)]
+            for option in options: tcp.setsockopt(*option, 3)" "
+            for option in options: assert tcp.getsockopt(*option) == 3
+            udp.setsockopt(SOL_SOCKET, 27, 0)  # SO_DETACH_FILTER fails if there is none"
+        chkexit; restart
+        "#,
+    );
+}

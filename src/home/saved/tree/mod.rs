@@ -18,7 +18,7 @@ use crate::home::saved::stamp::Stamps;
 use crate::image::alarms::Alarms;
 use crate::image::replace::Besides;
 use crate::image::standing::Standing;
-use crate::sys::connections::Choice;
+use crate::sys::connections::{Choice, Tuning};
 use crate::sys::locks::Lock;
 use crate::sys::pty::Modes;
 
@@ -175,6 +175,7 @@ pub struct Socket {
     pub address: Vec<u8>,
     pub other: Vec<u8>,
     pub options: Vec<Choice>,
+    pub tuning: Tuning,
     pub state: State,
     /// By which the two ends of a connection find each other: the name of this one, and that of the other.
     pub names: (String, String),

@@ -57,6 +57,7 @@ pub fn open(saved: &SavedTree, others: &BTreeMap<i32, String>) -> io::Result<()>
         None if there.contains(&number) => Ok(()),
         None => fill(tree, number, (offset, part)),
     })?;
+    sockets::tune(tree, &made)?;
     sockets::finish(tree, &made);
     drop(made);
     for (number, opened) in tree.opened.iter().enumerate() {

@@ -44,6 +44,7 @@ impl Socket {
         if domain != UNIX && own.is_none() {
             return Err(io::Error::other("this socket type cannot be checkpointed"));
         }
+        found.tuning = connections::Tuning::of(socket)?;
         if connections::listens(socket)? {
             found.state = State::Listens;
             return Ok((found, Vec::new()));
@@ -399,4 +400,16 @@ pub fn finish(tree: &Tree, made: &Made) {
             connections::shut(own, socket.shut);
         }
     }
+}
+
+/// Restores the options that could have interfered with connecting and refilling the sockets.
+pub(super) fn tune(tree: &Tree, made: &Made) -> io::Result<()> {
+    for (index, socket) in sockets(&tree.things) {
+        if let Some(restored) = made.things.get(&index) {
+            socket.tuning.apply(restored).map_err(|error| {
+                io::Error::other(format!("cannot restore a socket filter: {error}"))
+            })?;
+        }
+    }
+    Ok(())
 }

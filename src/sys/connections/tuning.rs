@@ -1,0 +1,139 @@
+//! Socket options that can be restored after a socket has been connected and its queue refilled.
+
+use std::io;
+use std::os::fd::{AsRawFd, RawFd};
+
+use libc::{IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET};
+use serde::{Deserialize, Serialize};
+
+use super::{Choice, kind, new, number, option, set_options};
+use crate::sys::errno::check;
+
+const SO_BUF_LOCK: i32 = 72;
+/// The bits of `SO_BUF_LOCK`, each with the buffer size that it marks as set by the program.
+const BUFFERS: [(i32, i32); 2] = [(1, libc::SO_SNDBUF), (2, libc::SO_RCVBUF)];
+
+/// By level. `IP_TOS` precedes `SO_PRIORITY`, which it overwrites.
+const OPTIONS: [(i32, &[i32]); 4] = [
+    (
+        IPPROTO_IP,
+        &[
+            libc::IP_TOS,
+            libc::IP_TTL,
+            libc::IP_PKTINFO,
+            libc::IP_RECVERR,
+            libc::IP_RECVTOS,
+            libc::IP_RECVTTL,
+            libc::IP_MTU_DISCOVER,
+            libc::IP_MULTICAST_TTL,
+            libc::IP_MULTICAST_LOOP,
+        ],
+    ),
+    (
+        IPPROTO_IPV6,
+        &[
+            libc::IPV6_TCLASS,
+            libc::IPV6_UNICAST_HOPS,
+            libc::IPV6_RECVPKTINFO,
+            libc::IPV6_RECVERR,
+            libc::IPV6_RECVTCLASS,
+            libc::IPV6_RECVHOPLIMIT,
+            libc::IPV6_MTU_DISCOVER,
+            libc::IPV6_MULTICAST_HOPS,
+            libc::IPV6_MULTICAST_LOOP,
+        ],
+    ),
+    (
+        IPPROTO_TCP,
+        &[
+            libc::TCP_KEEPIDLE,
+            libc::TCP_KEEPINTVL,
+            libc::TCP_KEEPCNT,
+            libc::TCP_USER_TIMEOUT,
+            libc::TCP_SYNCNT,
+            libc::TCP_LINGER2,
+            libc::TCP_CORK,
+            libc::TCP_DEFER_ACCEPT,
+            libc::TCP_NOTSENT_LOWAT,
+            libc::TCP_CONGESTION,
+        ],
+    ),
+    (
+        SOL_SOCKET,
+        &[
+            libc::SO_PRIORITY,
+            libc::SO_MARK,
+            libc::SO_DONTROUTE,
+            libc::SO_RCVLOWAT,
+            libc::SO_TIMESTAMP,
+            libc::SO_TIMESTAMPNS,
+            SO_BUF_LOCK,
+        ],
+    ),
+];
+
+/// The options of a socket that differ from those of a new one, and its filter.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tuning {
+    options: Vec<Choice>,
+    /// Classic BPF instructions, each a `struct sock_filter`.
+    filter: Vec<u64>,
+}
+
+impl Tuning {
+    /// # Errors
+    ///
+    /// If the socket has an eBPF filter, or no socket of its type can be created.
+    pub fn of(socket: &impl AsRawFd) -> io::Result<Tuning> {
+        let (fd, pristine) = (socket.as_raw_fd(), new(kind(socket)?)?);
+        let mut options = Vec::new();
+        let locked = number(socket, SO_BUF_LOCK).unwrap_or(0);
+        for (_, name) in BUFFERS.into_iter().filter(|(bit, _)| locked & bit != 0) {
+            // The kernel doubles the value that is set.
+            let size = number(socket, name)? / 2;
+            options.push((SOL_SOCKET, name, size.to_ne_bytes().to_vec()));
+        }
+        for (level, names) in OPTIONS {
+            options.extend(names.iter().filter_map(|&name| {
+                let value = option(fd, (level, name)).ok()?;
+                let default = option(pristine.as_raw_fd(), (level, name)).ok()?;
+                (value != default).then_some((level, name, value))
+            }));
+        }
+        let filter = filter(fd)
+            .map_err(|error| io::Error::other(format!("cannot read its filter: {error}")))?;
+        Ok(Tuning { options, filter })
+    }
+
+    /// # Errors
+    ///
+    /// If the kernel rejects the filter.
+    pub fn apply(&self, socket: &impl AsRawFd) -> io::Result<()> {
+        set_options(socket, &self.options);
+        if self.filter.is_empty() {
+            return Ok(());
+        }
+        let program = libc::sock_fprog {
+            len: self.filter.len().try_into().map_err(io::Error::other)?,
+            filter: self.filter.as_ptr().cast_mut().cast(),
+        };
+        let (fd, len) = (socket.as_raw_fd(), size_of_val(&program) as libc::socklen_t);
+        let value = (&raw const program).cast();
+        // SAFETY: the kernel only reads `program` and the live instructions that it points to.
+        let result =
+            unsafe { libc::setsockopt(fd, SOL_SOCKET, libc::SO_ATTACH_FILTER, value, len) };
+        check(i64::from(result)).map(drop)
+    }
+}
+
+fn filter(fd: RawFd) -> io::Result<Vec<u64>> {
+    let mut instructions = [0u64; libc::BPF_MAXINSNS as usize];
+    let mut count = instructions.len() as libc::socklen_t;
+    let value = instructions.as_mut_ptr().cast();
+    // SAFETY: this option counts 8-byte instructions, and the buffer holds `count` of them.
+    let result =
+        unsafe { libc::getsockopt(fd, SOL_SOCKET, libc::SO_GET_FILTER, value, &raw mut count) };
+    check(i64::from(result))?;
+    Ok(instructions[..count as usize].to_vec())
+}
