@@ -163,3 +163,17 @@ fn socket_options_and_filters_are_restored() {
         "#,
     );
 }
+
+#[test]
+fn a_restored_memfd_can_be_executed() {
+    script(
+        r#"
+        for tree in "" --tree; do
+            start_python "$tree" "fd = os.memfd_create('program')
+                size = os.write(fd, open('/bin/true', 'rb').read())" "
+                assert os.lseek(fd, 0, os.SEEK_CUR) == size; os.execve(fd, ['true'], {})"
+            chkexit; restart
+        done
+        "#,
+    );
+}

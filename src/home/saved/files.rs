@@ -102,6 +102,9 @@ impl OpenFile {
     /// The same of a file without a name.
     fn open_unlinked(&self, contents: &File) -> io::Result<File> {
         let flags = for_a_copy(self.flags);
+        if self.contents_of.is_none() && is_writable_memfd(&self.path, flags) {
+            return duplicate_memfd(contents, flags, self.position).map(File::from);
+        }
         let path = format!("/proc/self/fd/{}", contents.as_raw_fd());
         OpenFile {
             flags,
@@ -122,6 +125,25 @@ pub(super) fn open_as(path: &str, flags: u32, makes: bool) -> io::Result<File> {
         .create(makes && access != 0)
         .custom_flags((flags & !(ACCESS | CREATE | CLOSE_ON_EXEC) | NO_TERMINAL) as i32)
         .open(path)
+}
+
+/// Whether an open file has the name and access mode that memfd_create(2) gives it.
+pub(super) fn is_writable_memfd(path: &str, flags: u32) -> bool {
+    const O_RDWR: u32 = 2;
+    path.starts_with("/memfd:") && flags & ACCESS == O_RDWR
+}
+
+/// Reuses the open file description from memfd_create(2). Any other writable one would make
+/// execve(2) of the file fail with `ETXTBSY`.
+pub(super) fn duplicate_memfd(
+    memfd: &impl AsRawFd,
+    flags: u32,
+    offset: u64,
+) -> io::Result<OwnedFd> {
+    let file = numbers::above(memfd, memfd.as_raw_fd())?;
+    numbers::set_flags(file.as_raw_fd(), flags)?;
+    numbers::seek(file.as_raw_fd(), offset)?;
+    Ok(file)
 }
 
 /// The flags for the copy that a checkpoint has of a file.

@@ -12,7 +12,9 @@ use super::record::SavedTree;
 use super::{
     Descriptor, Member, Opened, Thing, Tree, Watched, What, anonymous, is_passing, sockets,
 };
-use crate::home::saved::files::{for_a_copy, is_terminal, open_as};
+use crate::home::saved::files::{
+    duplicate_memfd, for_a_copy, is_terminal, is_writable_memfd, open_as,
+};
 use crate::sys::abi::ENXIO;
 use crate::sys::anonymous::list_add;
 use crate::sys::{connections, numbers, pipe, process, pty, unix};
@@ -69,12 +71,25 @@ pub fn open(saved: &SavedTree, others: &BTreeMap<i32, String>) -> io::Result<()>
             .next();
         let file = match other {
             Some(other) => open_as(other, opened.flags, true).map(OwnedFd::from),
+            None if is_original_memfd(tree, number) => duplicate_memfd(
+                &tree.thing_at(opened.thing),
+                for_a_copy(opened.flags),
+                opened.position,
+            ),
             None => reopen(tree, opened),
         };
         let file = file.map_err(|error| about(thing, error))?;
         numbers::put(file, tree.opened_at(number), true)?;
     }
     Ok(())
+}
+
+/// Whether open file `index` is the first read-write description of a memfd.
+fn is_original_memfd(tree: &Tree, index: usize) -> bool {
+    let thing = tree.opened[index].thing;
+    let name = &tree.things[thing].name;
+    let matches = |it: &Opened| it.thing == thing && is_writable_memfd(name, it.flags);
+    matches(&tree.opened[index]) && !tree.opened[..index].iter().any(matches)
 }
 
 /// Takes all these numbers, so that nothing gets one of them that is opened for a moment.
