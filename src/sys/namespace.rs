@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::os::fd::AsRawFd;
 
 use super::errno::check;
 use super::process::{effective_uid, exit_now, gid, uid};
@@ -81,6 +82,30 @@ pub fn set_time_offsets(monotonic_ns: i64, boottime_ns: i64) -> io::Result<()> {
     };
     let text = line("monotonic", monotonic_ns) + &line("boottime", boottime_ns);
     fs::write("/proc/self/timens_offsets", text)
+}
+
+/// Moves the caller, which must be single-threaded, into a new time namespace whose monotonic and
+/// boot-time clocks are `ns` nanoseconds ahead of its current ones.
+pub fn advance_clocks(ns: i64) -> io::Result<()> {
+    // Offsets are relative to the initial namespace, not to the current one.
+    let text = fs::read_to_string("/proc/self/timens_offsets")?;
+    let advanced = |line: &str| {
+        let mut numbers = line.split_whitespace().skip(1).map(str::parse::<i64>);
+        let (seconds, nanoseconds) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+        (seconds * 1_000_000_000 + nanoseconds).checked_add(ns)
+    };
+    let offsets: Vec<i64> = text.lines().filter_map(advanced).collect();
+    let [monotonic, boottime] = offsets[..] else {
+        return Err(io::ErrorKind::InvalidData.into());
+    };
+    unshare(NEW_TIME)?;
+    set_time_offsets(monotonic, boottime)?;
+    let namespace = fs::File::open("/proc/self/ns/time_for_children")?;
+    // SAFETY: takes no pointers.
+    check(i64::from(unsafe {
+        libc::setns(namespace.as_raw_fd(), NEW_TIME)
+    }))
+    .map(drop)
 }
 
 /// Makes the root and the working directory of a process in a mount namespace of its own an empty file system that cannot be written,

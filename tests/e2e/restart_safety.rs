@@ -177,3 +177,21 @@ fn a_restored_memfd_can_be_executed() {
         "#,
     );
 }
+
+#[test]
+fn the_monotonic_clock_does_not_go_backward() {
+    script(
+        r#"
+        ahead="unshare --time --fork --monotonic 86400 --boottime 86400"
+        [ $(id -u) = 0 ] || ahead="$ahead --map-current-user"
+        $ahead true || skip "time namespaces"
+        for tree in "" --tree; do
+            mosrun() { $ahead sh -c 'echo $$ >pid; exec mosrun "$@"' sh "$@"; }
+            start_python "$tree" "before = time.monotonic()" "assert 0 < time.monotonic() - before < 3600"
+            unset -f mosrun; move $(cat pid) chkexit; wait $p
+            mosrun -R c.1 & p=$!; until_ok known $p; move $p 2
+            resume; until_ok test ! -e /proc/$p; completes
+        done
+        "#,
+    );
+}

@@ -4,6 +4,7 @@
 mod apart;
 mod asking;
 mod attend;
+mod clock;
 mod preflight;
 mod tree;
 
@@ -63,6 +64,7 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
         )));
     }
     let node = launch::place(place)?;
+    clock::keep_monotonic(&kept)?;
     preflight::check_files(&kept, &opened, others, place.checkpoints.truncate)?;
     let saved = match kept {
         Checkpoint::One(saved) => *saved,
