@@ -195,3 +195,13 @@ fn the_monotonic_clock_does_not_go_backward() {
         "#,
     );
 }
+
+#[test]
+fn a_lone_process_with_a_pipe_needs_no_tree_option() {
+    script(
+        r#"
+        start_python "" "r, w = os.pipe(); os.write(w, b'x')" "assert os.read(r, 1) == b'x'"
+        chkexit; mosrun -R c.1 & p=$!; until_ok known $p; chkexit; mv -f c.2 c.1; restart
+        "#,
+    );
+}

@@ -3,9 +3,11 @@
 use std::time::{Duration, Instant};
 
 use crate::home::mover::{Job, Other, stubs};
+use crate::home::saved::files;
 use crate::home::warden::proc::Moving;
 use crate::home::warden::state::{Gathering, Warden};
-use crate::sys::procfs;
+use crate::image::{Area, Kind, areas};
+use crate::sys::{abi, procfs};
 use crate::wire::control::{After, Outcome, Place, Target};
 use crate::wire::refusal::Refusal;
 
@@ -137,6 +139,22 @@ impl Warden {
         }
         found.retain(|pid| *pid != first && self.procs.contains_key(pid));
         found
+    }
+
+    /// Whether `pid` is a whole job by itself, and has resources that only a tree checkpoint stores.
+    pub fn needs_tree_format(&mut self, pid: i32) -> bool {
+        if pid != self.meant(self.root) || self.private.is_some() {
+            return false;
+        }
+        let is_shared = |area: &Area| {
+            area.kind == Kind::Common || area.shared && u64::from(area.prot) & abi::PROT_WRITE != 0
+        };
+        let has_shared_memory = areas::areas(pid).is_ok_and(|areas| areas.iter().any(is_shared));
+        if !has_shared_memory && files::of(pid, &[], &self.inherited).is_ok() {
+            return false;
+        }
+        self.refresh();
+        !self.saved_with(pid).into_iter().any(|pid| self.alive(pid))
     }
 
     /// An order to come home was not obeyed.

@@ -104,7 +104,7 @@ impl Warden {
             (Place::Home, Target::Save(then)) => {
                 let together = proc.settings.checkpoint_tree;
                 proc.moving = Some(moving);
-                match together {
+                match together || self.needs_tree_format(pid) {
                     true => self.gather(pid, then),
                     false => self.save(pid, then),
                 }
