@@ -205,3 +205,19 @@ fn a_lone_process_with_a_pipe_needs_no_tree_option() {
         "#,
     );
 }
+
+#[test]
+fn a_job_restarts_in_its_moved_directory() {
+    script(
+        r#"
+        for tree in "" --tree; do
+            mkdir old; cd old; start $tree sh -c "exec >out; echo a; $pause; echo b"; chkexit
+            cd ..; mv old new
+            mosrun -R new/c.1 2>said && fail "restarted from outside"; said "restart from there"
+            cd new; mosrun -R c.1 & p=$!; until_ok known $p; move $p checkpoint; completes
+            [ "$(xargs <out) $(echo c.?)" = "a b c.1 c.2" ] || fail "$(cat out; ls)"
+            cd ..; rm -rf new
+        done
+        "#,
+    );
+}

@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 
 use crate::home::mover::interrupted::lasting;
 use crate::home::mover::{FromMover, register};
+use crate::home::saved::relocation::Relocation;
 use crate::home::saved::tree::record::SavedTree;
 use crate::home::saved::{Checkpoint, Saved, with_path};
 use crate::image::Program;
@@ -82,7 +83,9 @@ fn try_restart(
 ) -> io::Result<bool> {
     fault::point("restart.begin")?;
     let here = register(client)?;
-    match Checkpoint::open(file)? {
+    let mut checkpoint = Checkpoint::open(file.try_clone()?)?;
+    Relocation::apply(&mut checkpoint, &file);
+    match checkpoint {
         Checkpoint::One(saved) => {
             restart_one(pid, *saved, warden, &here.cpu, report).map(|()| false)
         }

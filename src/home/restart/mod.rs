@@ -18,6 +18,7 @@ use asking::{Others, ask};
 
 use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
+use crate::home::saved::relocation::Relocation;
 use crate::home::saved::{Checkpoint, Saved, files, is_damaged, notice, private, with_path};
 use crate::sys::launch::{NOT_STARTED, interface_open, plain};
 use crate::sys::limits::{self, RLIMIT_NOFILE};
@@ -50,7 +51,7 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
             false => format!("{what}: {IMPROPER}: {error}"),
         })
     };
-    let kept = Checkpoint::open(opened.try_clone()?).map_err(improper)?;
+    let mut kept = Checkpoint::open(opened.try_clone()?).map_err(improper)?;
     let open: Vec<i32> = match &kept {
         Checkpoint::One(saved) => saved.head.files.iter().map(|file| file.fd).collect(),
         Checkpoint::Tree(saved) => {
@@ -63,6 +64,7 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
             "file-descriptor {fd} was not open at the time of checkpoint"
         )));
     }
+    preflight::relocate(&mut kept, &opened)?;
     let node = launch::place(place)?;
     clock::keep_monotonic(&kept)?;
     preflight::check_files(&kept, &opened, others, place.checkpoints.truncate)?;
@@ -102,6 +104,7 @@ fn become_it(
     // Numbers from `aside` on are none of the program's.
     let [checkpoint, read] = [numbers::above(file, aside)?, numbers::above(file, aside)?];
     let mut saved = Saved::open(read.into())?;
+    Relocation::apply_to_process(&mut saved.head, file);
     let directory = &saved.head.directory;
     std::env::set_current_dir(directory)
         .map_err(|error| io::Error::new(error.kind(), format!("{directory}: {error}")))?;

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use super::asking::Others;
 use crate::home::saved::Checkpoint;
 use crate::home::saved::data_files::DataFiles;
+use crate::home::saved::relocation::Relocation;
 
 pub fn warn(message: &str) {
     // A closed standard error must not prevent the restart.
@@ -37,5 +38,25 @@ pub fn check_files(
         changes.truncate_appended()?;
     }
     changes.into_warnings().for_each(|message| warn(&message));
+    Ok(())
+}
+
+/// Follows a job directory that was moved together with the checkpoint `file`.
+///
+/// # Errors
+///
+/// If mosrun was not started in the new directory: the checkpoint alone may have been copied there.
+pub fn relocate(checkpoint: &mut Checkpoint, file: &File) -> io::Result<()> {
+    let Some(moved) = Relocation::apply(checkpoint, file) else {
+        return Ok(());
+    };
+    let (old, new) = moved.directories();
+    let missing = format!("the job's directory {old:?} does not exist");
+    if std::env::current_dir()? != new {
+        return Err(io::Error::other(format!(
+            "{missing}; if it was moved to {new:?}, restart from there"
+        )));
+    }
+    warn(&format!("{missing}; using {new:?}"));
     Ok(())
 }

@@ -15,6 +15,7 @@ use super::attend::{Attendant, end_by};
 use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
 use crate::home::mover::restart::ARE_THERE;
+use crate::home::saved::relocation::Relocation;
 use crate::home::saved::tree::record::SavedTree;
 use crate::home::saved::tree::{Member, Tree, reopen, restorable};
 use crate::sys::launch::{NOT_STARTED, interface_open};
@@ -64,8 +65,10 @@ fn restart_here(
         numbers::above(&file, beyond)?,
         numbers::above(&file, beyond)?,
     );
-    drop((file, saved));
-    let saved = SavedTree::open(own.into())?;
+    drop(saved);
+    let mut saved = SavedTree::open(own.into())?;
+    Relocation::apply_to_tree(&mut saved.tree, &file);
+    drop(file);
     let first = &saved.tree.members[0];
     let unsupported = first.settings.unsupported;
     let options = Options {

@@ -12,6 +12,7 @@ pub mod options;
 mod parts;
 pub mod private;
 pub mod record;
+pub mod relocation;
 pub mod series;
 pub mod stamp;
 pub mod tree;
