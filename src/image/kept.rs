@@ -24,6 +24,48 @@ pub(super) struct Data {
     bytes: Vec<u8>,
 }
 
+/// A `struct prctl_mm_map` without an auxiliary vector.
+fn mm_map(mm: &MmLayout, exe_fd: u32) -> [u64; 13] {
+    [
+        mm.start_code,
+        mm.end_code,
+        mm.start_data,
+        mm.end_data,
+        mm.start_brk,
+        mm.brk,
+        mm.start_stack,
+        mm.arg_start,
+        mm.arg_end,
+        mm.env_start,
+        mm.env_end,
+        0,
+        u64::from(exe_fd) << 32,
+    ]
+}
+
+/// Points `/proc/PID/exe` to `path`, using the page at `scratch`. This requires
+/// `CAP_CHECKPOINT_RESTORE`, and that the previous executable is no longer mapped.
+pub(super) fn set_executable(
+    injector: &mut Injector,
+    scratch: u64,
+    mm: &MmLayout,
+    path: &str,
+) -> io::Result<()> {
+    const PATH_MAX: usize = 4096;
+    if path.len() >= PATH_MAX {
+        return Err(io::ErrorKind::InvalidFilename.into());
+    }
+    let pid = injector.pid()?;
+    mem::write_all(pid, scratch, &[path.as_bytes(), &[0]].concat())?;
+    let flags = abi::O_CLOEXEC | abi::O_NONBLOCK;
+    let fd = injector.call(abi::SYS_OPEN, [scratch, flags, 0, 0, 0, 0])?;
+    let map = mm_map(mm, fd as u32).map(u64::to_le_bytes).concat();
+    let args = [PR_SET_MM, PR_SET_MM_MAP, scratch, map.len() as u64, 0, 0];
+    let set = mem::write_all(pid, scratch, &map).and_then(|()| injector.call(abi::SYS_PRCTL, args));
+    injector.call(abi::SYS_CLOSE, [fd, 0, 0, 0, 0, 0])?;
+    set.map(drop)
+}
+
 impl Data {
     pub(super) fn new(stub: u64, actions: &[[u64; 4]]) -> Data {
         let bytes = Vec::new();
@@ -48,22 +90,8 @@ impl Data {
 
     /// Tells the kernel where heap, arguments and the like are, by a `struct prctl_mm_map` without auxiliary vector and program.
     pub(super) fn layout(&mut self, mm: &MmLayout) -> Chore {
-        const NO_FILE: u64 = 0xffff_ffff << 32;
-        let map = [
-            mm.start_code,
-            mm.end_code,
-            mm.start_data,
-            mm.end_data,
-            mm.start_brk,
-            mm.brk,
-            mm.start_stack,
-            mm.arg_start,
-            mm.arg_end,
-            mm.env_start,
-            mm.env_end,
-            0,
-            NO_FILE,
-        ];
+        const NO_FILE: u32 = u32::MAX;
+        let map = mm_map(mm, NO_FILE);
         let (at, len) = (self.place(&map), size_of_val(&map) as u64);
         let args = [PR_SET_MM, PR_SET_MM_MAP, at, len, 0, 0];
         Chore::must("set up the heap", abi::SYS_PRCTL, args)

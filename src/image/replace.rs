@@ -17,7 +17,7 @@ use crate::image::pending::Pending;
 use crate::image::restore::{GuestBuilder, gadget};
 use crate::image::sandbox::{Empty, Numbers};
 use crate::image::standing::Standing;
-use crate::image::{Program, areas, layout, vdso};
+use crate::image::{Program, areas, kept, layout, vdso};
 use crate::sys::inject::Injector;
 use crate::sys::launch::NOT_STARTED;
 use crate::sys::limits::{RLIMIT_AS, RLIMIT_DATA};
@@ -180,6 +180,13 @@ impl GuestBuilder {
         calls.extend(self.last_calls(replacement.closed)?);
         let stub = self.stub;
         run_list(self.injector()?, stub, &calls)?;
+        if let Some(path) = &replacement.standing.executable
+            && let Err(error) =
+                kept::set_executable(self.injector()?, stub + SCRATCH, &program.mm, path)
+        {
+            // A restart needs neither the file nor the privilege.
+            log::info!("cannot point /proc/self/exe to {path}: {error}");
+        }
         // To close any descriptor of a file gives up the locks on it.
         for (fd, lock) in replacement.locks {
             let (nr, args) = lock.call(*fd, stub + SCRATCH);

@@ -28,6 +28,8 @@ pub struct Standing {
     pub adopts: bool,
     /// The signal that it gets when its parent ends; 0: none.
     pub orphan_signal: u32,
+    /// The target of `/proc/PID/exe`.
+    pub executable: Option<String>,
 }
 
 /// That of a process that stands still, as a mover of its tree sees it. `has_parent`: that is saved with it.
@@ -38,6 +40,7 @@ pub struct Standing {
 pub fn of(calls: &mut impl Calls, pid: i32, has_parent: bool) -> io::Result<Standing> {
     let [its, ours] = [procfs::living(pid), process::pid()];
     check_credentials(pid)?;
+    let executable = std::fs::read_link(format!("/proc/{its}/exe")).ok();
     let (its, ours) = (limits::all(its)?, limits::all(ours)?);
     let is_own = |limit: &&(u32, _)| ALWAYS_SAVED.contains(&limit.0) || !ours.contains(limit);
     let limits = its.iter().filter(|limit| !IN_IMAGE.contains(&limit.0));
@@ -46,6 +49,7 @@ pub fn of(calls: &mut impl Calls, pid: i32, has_parent: bool) -> io::Result<Stan
         told.map(|(_, word)| mem::word32(&word, 0))
     };
     Ok(Standing {
+        executable: executable.and_then(|path| path.into_os_string().into_string().ok()),
         limits: limits.filter(is_own).copied().collect(),
         adopts: ask(PR_GET_CHILD_SUBREAPER)? != 0,
         orphan_signal: if has_parent {

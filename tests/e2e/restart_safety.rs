@@ -221,3 +221,13 @@ fn a_job_restarts_in_its_moved_directory() {
         "#,
     );
 }
+
+#[test]
+fn proc_self_exe_is_restored() {
+    script(
+        r#"
+        [ $(id -u) = 0 ] || skip root
+        start /bin/sh -c "$pause; [ /proc/self/exe -ef /bin/sh ]"; chkexit; restart
+        "#,
+    );
+}

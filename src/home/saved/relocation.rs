@@ -28,6 +28,7 @@ impl Relocation {
     pub fn apply_to_process(head: &mut Head, checkpoint: &File) -> Option<Relocation> {
         let moved = Relocation::detect(&head.directory, &head.settings, checkpoint)?;
         moved.rewrite([&mut head.directory]);
+        moved.rewrite(&mut head.standing.executable);
         moved.rewrite(&mut head.settings.checkpoint_file);
         moved.rewrite(head.files.iter_mut().map(|file| &mut file.path));
         moved.rewrite(&mut head.private);
@@ -41,6 +42,7 @@ impl Relocation {
         let moved = Relocation::detect(&first.directory, &first.settings, checkpoint)?;
         for member in &mut tree.members {
             moved.rewrite([&mut member.directory]);
+            moved.rewrite(&mut member.standing.executable);
             moved.rewrite(&mut member.settings.checkpoint_file);
         }
         moved.rewrite(tree.things.iter_mut().map(|thing| &mut thing.name));
