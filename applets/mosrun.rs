@@ -195,6 +195,13 @@ fn parse_with(mut options: Options, args: &[OsString]) -> Result<Wanted, Mistake
         start: options.start.clone(),
         force: options.force,
         wrapped: options.wrapped,
+        lock: options.lock,
+        freezable: options.freezable,
+        checkpoints: Checkpoints {
+            limit: options.checkpoints.limit,
+            interval: options.checkpoints.interval,
+            ..Checkpoints::default()
+        },
         ..before.clone()
     };
     if let Some(wanted) = instead.of_checkpoints((options == place).then_some(place), rest)? {

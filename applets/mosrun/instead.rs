@@ -41,7 +41,7 @@ impl Instead {
         }
         let Some(mut place) = place.filter(|_| rest.is_empty() && self.queue.is_none()) else {
             return mistake(
-                "the program and its options come from the checkpoint; -R accepts only -O, --truncate and placement options",
+                "the program and its options come from the checkpoint; -R accepts only -O, -A, -N, -g, -G, --truncate and placement options",
             );
         };
         place.checkpoints.truncate = self.truncate;

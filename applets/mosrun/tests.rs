@@ -122,7 +122,7 @@ fn mistakes_are_named() {
         "-A10000001 prog",
         "-O1=a prog",
         "-R file prog",
-        "-R file -L",
+        "-R file -e",
         "-I file -S2 list",
         "-X tmp prog",
         "-X /etc prog",

@@ -231,3 +231,16 @@ fn proc_self_exe_is_restored() {
         "#,
     );
 }
+
+#[test]
+fn restart_options_override_the_saved_ones() {
+    script(
+        r#"
+        for tree in "" --tree; do
+            start $tree sh -c "$pause"; chkexit
+            mosrun -R c.1 -L -g -A5 -N7 & p=$!; until_ok known $p; chkexit; mosrun --ron -I c.2 >said
+            said "locked: true"; said "freezable: false"; said "interval: 5"; said "limit: 7"
+        done
+        "#,
+    );
+}

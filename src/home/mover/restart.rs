@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 
 use crate::home::mover::interrupted::lasting;
 use crate::home::mover::{FromMover, register};
+use crate::home::saved::options::Overrides;
 use crate::home::saved::relocation::Relocation;
 use crate::home::saved::tree::record::SavedTree;
 use crate::home::saved::{Checkpoint, Saved, with_path};
@@ -19,13 +20,15 @@ use crate::sys::{procfs, socket, tracked};
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 use crate::wire::cpu::Cpu;
-use crate::wire::frame::write_frame;
+use crate::wire::frame::{read_frame, write_frame};
 use crate::wire::refusal::Refusal;
 
 /// Said to mosrun first: this mover is there, and has both of its descriptors.
 pub const IS_THERE: u8 = b'M';
 /// Said to it last, if it has not become the program itself: its children have.
 pub const ARE_THERE: &str = "C";
+/// The size limit for encoded [`Overrides`], in bytes.
+const MAX_OVERRIDES: usize = 256;
 
 /// Has `pid` become what its descriptor `file` holds; by `answer` it hears why not, as long as it is mosrun.
 pub fn restart(
@@ -37,7 +40,12 @@ pub fn restart(
     let Ok(mut answer) = copy_of_descriptor(pid, answer).map(UnixStream::from) else {
         return Outcome::Gone;
     };
-    let errors = socket::recv_with_fd(&answer, &mut [0]);
+    let mut has_overrides = [0];
+    let errors = socket::recv_with_fd(&answer, &mut has_overrides);
+    let overrides = match has_overrides {
+        [0] => Ok(Overrides::default()),
+        _ => read_frame(&mut answer, MAX_OVERRIDES),
+    };
     let begun = copy_of_descriptor(pid, file).and_then(|file| {
         answer.write_all(&[IS_THERE])?;
         Ok(file.into())
@@ -54,7 +62,8 @@ pub fn restart(
         }
         error
     };
-    let restarted = begun.and_then(|file| try_restart(pid, file, warden, client, &report));
+    let restarted =
+        begun.and_then(|file| try_restart(pid, file, overrides?, warden, client, &report));
     let error = match restarted {
         Ok(false) => return Outcome::Done,
         // Nobody is there to hear it if that fails.
@@ -77,6 +86,7 @@ pub fn restart(
 fn try_restart(
     pid: i32,
     file: File,
+    overrides: Overrides,
     warden: &mut UnixStream,
     client: &mut Client,
     report: &dyn Fn(io::Error) -> io::Error,
@@ -85,6 +95,12 @@ fn try_restart(
     let here = register(client)?;
     let mut checkpoint = Checkpoint::open(file.try_clone()?)?;
     Relocation::apply(&mut checkpoint, &file);
+    match &mut checkpoint {
+        Checkpoint::One(saved) => overrides.apply([&mut saved.head.settings]),
+        Checkpoint::Tree(saved) => {
+            overrides.apply(saved.tree.members.iter_mut().map(|it| &mut it.settings))
+        }
+    }
     match checkpoint {
         Checkpoint::One(saved) => {
             restart_one(pid, *saved, warden, &here.cpu, report).map(|()| false)

@@ -6,16 +6,28 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
 use crate::home::interface::RESTART;
+use crate::home::saved::options::Overrides;
 use crate::sys::launch::interface_open;
 use crate::sys::{numbers, socket};
+use crate::wire::frame::write_frame;
 
 /// Files in place of those that a program had by these descriptors.
 pub type Others = BTreeMap<i32, String>;
 
 /// Has the warden see to it, and waits for words of its mover. That writes them to `errors` when nobody waits any more.
-pub fn ask(checkpoint: OwnedFd, aside: i32, errors: Option<BorrowedFd<'_>>) -> io::Result<String> {
+pub fn ask(
+    checkpoint: OwnedFd,
+    aside: i32,
+    errors: Option<BorrowedFd<'_>>,
+    overrides: Overrides,
+) -> io::Result<String> {
     let (mut answer, ours) = UnixStream::pair()?;
-    socket::send_with_fd(&answer, &[0], errors)?;
+    // The mover of an older enclosing tree reads only the first byte.
+    let has_overrides = overrides != Overrides::default();
+    socket::send_with_fd(&answer, &[has_overrides.into()], errors)?;
+    if has_overrides {
+        write_frame(&mut answer, &overrides)?;
+    }
     let theirs = numbers::above(&ours, aside)?;
     drop(ours);
     let both = checkpoint.as_raw_fd() as u64 | (theirs.as_raw_fd() as u64) << 32;

@@ -18,6 +18,7 @@ use asking::{Others, ask};
 
 use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
+use crate::home::saved::options::Overrides;
 use crate::home::saved::relocation::Relocation;
 use crate::home::saved::{Checkpoint, Saved, files, is_damaged, notice, private, with_path};
 use crate::sys::launch::{NOT_STARTED, interface_open, plain};
@@ -68,11 +69,12 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
     let node = launch::place(place)?;
     clock::keep_monotonic(&kept)?;
     preflight::check_files(&kept, &opened, others, place.checkpoints.truncate)?;
+    let overrides = Overrides::new(place.lock, place.freezable, &place.checkpoints);
     let saved = match kept {
         Checkpoint::One(saved) => *saved,
         Checkpoint::Tree(saved) => {
             saved.check().map_err(improper)?;
-            return tree::restart(opened, *saved, others, node);
+            return tree::restart(opened, *saved, others, node, overrides);
         }
     };
     if saved.head.had_children {
@@ -87,7 +89,13 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
     }
     // Where messages go is the program's soon.
     let errors = numbers::above(&io::stderr(), aside);
-    let why = become_it(&opened, others, (aside, node), errors.as_ref().ok());
+    let why = become_it(
+        &opened,
+        others,
+        (aside, node),
+        errors.as_ref().ok(),
+        overrides,
+    );
     if let Ok(errors) = errors {
         let _ = numbers::copy(errors.as_raw_fd(), ERRORS, false);
     }
@@ -100,6 +108,7 @@ fn become_it(
     others: &Others,
     (aside, node): (i32, Option<Ipv4Addr>),
     errors: Option<&OwnedFd>,
+    overrides: Overrides,
 ) -> io::Result<String> {
     // Numbers from `aside` on are none of the program's.
     let [checkpoint, read] = [numbers::above(file, aside)?, numbers::above(file, aside)?];
@@ -122,7 +131,7 @@ fn become_it(
     if let Some(node) = node {
         interface_open(RESTART, 2, u32::from(node).into())?;
     }
-    ask(checkpoint, aside, errors.map(AsFd::as_fd))
+    ask(checkpoint, aside, errors.map(AsFd::as_fd), overrides)
 }
 
 /// Has this process have all files of the checkpoint.

@@ -15,6 +15,7 @@ use super::attend::{Attendant, end_by};
 use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
 use crate::home::mover::restart::ARE_THERE;
+use crate::home::saved::options::Overrides;
 use crate::home::saved::relocation::Relocation;
 use crate::home::saved::tree::record::SavedTree;
 use crate::home::saved::tree::{Member, Tree, reopen, restorable};
@@ -38,12 +39,13 @@ pub fn restart(
     saved: SavedTree,
     others: &Others,
     node: Option<Ipv4Addr>,
+    overrides: Overrides,
 ) -> io::Result<i32> {
     let Err(why) = apart::must_be_free(&saved.tree) else {
-        return restart_here(file, saved, others, node);
+        return restart_here(file, saved, others, node, overrides);
     };
     let tree = saved.tree.clone();
-    let ended = apart::run(&tree, || restart_here(file, saved, others, node));
+    let ended = apart::run(&tree, || restart_here(file, saved, others, node, overrides));
     ended.map_err(|error| {
         io::Error::other(format!(
             "{why}; creating a pid namespace also failed: {error}"
@@ -56,6 +58,7 @@ fn restart_here(
     saved: SavedTree,
     others: &Others,
     node: Option<Ipv4Addr>,
+    overrides: Overrides,
 ) -> io::Result<i32> {
     let beyond = saved.tree.opened_at(saved.tree.opened.len());
     let (files, hard) = limits::own(RLIMIT_NOFILE)?;
@@ -102,7 +105,7 @@ fn restart_here(
     if let Some(node) = node {
         interface_open(RESTART, 2, u32::from(node).into())?;
     }
-    let said = ask(checkpoint, beyond, None)?;
+    let said = ask(checkpoint, beyond, None, overrides)?;
     if said != ARE_THERE {
         return Err(io::Error::other(said));
     }

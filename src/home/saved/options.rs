@@ -1,5 +1,9 @@
 //! The checkpoint options of mosrun.
 
+use serde::{Deserialize, Serialize};
+
+use crate::home::interface::Settings;
+
 /// How checkpoints of the program are taken.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checkpoints {
@@ -26,6 +30,44 @@ impl Checkpoints {
             && !absolute.contains(char::is_control)
         {
             absolute.clone_into(name);
+        }
+    }
+}
+
+/// Options of `mosrun -R` that replace the saved ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overrides {
+    locked: Option<bool>,
+    freezable: Option<bool>,
+    limit: Option<u32>,
+    interval: Option<u32>,
+}
+
+impl Overrides {
+    pub fn new(
+        locked: Option<bool>,
+        freezable: Option<bool>,
+        checkpoints: &Checkpoints,
+    ) -> Overrides {
+        let given = |value: u32| (value > 0).then_some(value);
+        Overrides {
+            locked,
+            freezable,
+            limit: given(checkpoints.limit),
+            interval: given(checkpoints.interval),
+        }
+    }
+
+    /// Applies them to all processes of a job. Only the first one takes checkpoints.
+    pub fn apply<'a>(self, processes: impl IntoIterator<Item = &'a mut Settings>) {
+        for (index, settings) in processes.into_iter().enumerate() {
+            settings.locked = self.locked.unwrap_or(settings.locked);
+            settings.freezable = self.freezable.unwrap_or(settings.freezable);
+            if index == 0 {
+                settings.checkpoint_limit = self.limit.unwrap_or(settings.checkpoint_limit);
+                settings.checkpoint_interval =
+                    self.interval.unwrap_or(settings.checkpoint_interval);
+            }
         }
     }
 }
