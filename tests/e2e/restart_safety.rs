@@ -244,3 +244,20 @@ fn restart_options_override_the_saved_ones() {
         "#,
     );
 }
+
+#[test]
+fn mapped_files_in_btrfs_subvolumes_stay_distinct() {
+    script(
+        r#"
+        [ $(id -u) = 0 ] || skip root
+        needs mkfs.btrfs btrfs
+        truncate -s 128M disk; mkfs.btrfs -q disk; mkdir m; mount -o loop disk m || skip Btrfs
+        trap 'umount -l m' EXIT
+        for name in a b; do btrfs subvolume create m/$name; echo - >m/$name/f; done
+        start_python --tree "import mmap
+            a, b = (mmap.mmap(os.open(f'm/{name}/f', os.O_RDWR), 1) for name in 'ab')" "
+            a[:] = b'a'; b[:] = b'b'"
+        chkexit; restart; [ "$(cat m/?/f | xargs)" = "a b" ] || fail "$(head m/?/f)"
+        "#,
+    );
+}

@@ -289,8 +289,13 @@ impl<'a> Catalogue<'a> {
     }
 
     fn mapped(&mut self, file: &FileArea) -> usize {
-        let name = (file.dev, file.inode);
-        if let Some(known) = self.names.iter().position(|known| *known == name) {
+        let name = identity(file);
+        let mut all = self.names.iter().zip(&self.things);
+        // An unlinked file cannot be looked up, but its descriptors show the same name.
+        let is_same = |(known, thing): (&(u64, u64), &Thing)| {
+            *known == name || known.1 == file.inode && thing.name == file.path
+        };
+        if let Some(known) = all.position(is_same) {
             return known;
         }
         let has_name = !file.path.ends_with(DELETED);
@@ -317,6 +322,14 @@ impl<'a> Catalogue<'a> {
         };
         self.add(thing, name, source)
     }
+}
+
+/// The device and inode of a mapped file according to stat(2). `/proc/PID/maps` shows one device
+/// for all subvolumes of a Btrfs filesystem, although their inode numbers overlap.
+fn identity(file: &FileArea) -> (u64, u64) {
+    let metadata = std::fs::metadata(&file.path).ok();
+    let same = metadata.filter(|metadata| metadata.ino() == file.inode);
+    (same.map_or(file.dev, |metadata| metadata.dev()), file.inode)
 }
 
 /// The numbers in a list for `epoll`, of which the kernel has `told` this, by which a process has something else or nothing.
@@ -347,7 +360,7 @@ fn passing(area: &FileArea) -> Option<(What, Source)> {
     let options = options.read(true).custom_flags(abi::O_NONBLOCK as i32);
     let file = options.open(path).ok()?;
     let facts = file.metadata().ok()?;
-    let same = (facts.dev(), facts.ino()) == (area.dev, area.inode);
+    let same = (facts.dev(), facts.ino()) == identity(area);
     let mode = Some(facts.mode() & 0o7777);
     (same && facts.len() <= LONGEST_PASSING).then(|| held_whole(file, facts.len(), mode, true))
 }
