@@ -36,6 +36,7 @@ mod prefetch;
 mod private;
 mod queue_safety;
 mod queues;
+mod restart_safety;
 mod shortcuts;
 mod start_node;
 mod starts;
