@@ -138,6 +138,8 @@ impl Guest {
                 conn
             }
         };
+        // Whoever receives the process finds home as it was.
+        self.put_back(self.any())?;
         self.end_all_shortcuts(self.any())?;
         self.tell_legacies(self.any())?;
         self.save_position(self.any())?;
@@ -189,8 +191,10 @@ impl Guest {
     /// A connection to a node that takes the guest, whether that is distant, and what may come late there.
     pub fn connect(&mut self, to: Target) -> Result<(TcpStream, bool, Takes), Refusal> {
         let (node, to_home) = (self.goal(to), self.comes_home(to));
-        // Whoever receives the process finds home as it was.
-        self.put_back(self.idle().unwrap_or(self.any()))?;
+        if to_home {
+            // Pre-copy writes to the memory at home.
+            self.put_back(self.idle().unwrap_or(self.any()))?;
+        }
         let home = self.meta.seat.home.node;
         let connected = match self.desk().client()? {
             client if to_home => client.connect_to_return(node),

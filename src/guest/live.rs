@@ -34,8 +34,7 @@ impl Guest {
         let guest = self.guest();
         let to_home = self.comes_home(order.to);
         let can = lock(&self.outgoing).is_watched()
-            && !(to_home && self.home_is_in_use())
-            && !self.is_stuck_aside();
+            && !(to_home && (self.home_is_in_use() || self.is_stuck_aside()));
         if !can || !worthwhile(guest).unwrap_or(false) {
             return Ok(false);
         }

@@ -47,7 +47,10 @@ fn memory_that_is_new_goes_while_its_process_runs() {
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 int main() {
+    // Long enough for home to stash the pages of a guest, which must not prevent pre-copy.
+    while (clock() < CLOCKS_PER_SEC / 4);
     // Less each time: as much again would show that rounds do not help, and might come late.
     int size = 64 << 20;
     do size /= 2, memset(malloc(size), 1, size), puts("has"), fflush(stdout);
