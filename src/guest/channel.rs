@@ -6,6 +6,7 @@ use std::time::Instant;
 use crate::guest::calls::{Carried, executes};
 use crate::guest::fd_reserve;
 use crate::guest::informed::Informed;
+use crate::guest::journey::Order;
 use crate::guest::process::{Ending, Guest};
 use crate::guest::step::sends_signals;
 use crate::guest::thread::Holds;
@@ -174,7 +175,36 @@ impl Guest {
         if self.journey.is_leaving() || sends_signals(call) {
             self.begin_step(t);
         }
-        fd_reserve::complete(self, t, &call.notification, result)
+        self.complete_checking_fds(t, &call.notification, result)
+    }
+
+    /// Completes a syscall of thread `t`, and sends the guest home if few descriptors are left.
+    pub fn complete_checking_fds(
+        &mut self,
+        t: usize,
+        call: &Notification,
+        result: i64,
+    ) -> io::Result<()> {
+        if result >= 0
+            && !self.journey.is_leaving()
+            && let Some(fd) = fd_reserve::created(call, result, &self.memory(t))
+        {
+            let threads = self.threads.len();
+            let is_low = self
+                .fd_reserve
+                .is_low(&mut self.threads[t].deputy, fd, threads)?;
+            self.take_queued_signals(t)?;
+            if is_low && !self.journey.is_leaving() {
+                self.comes_back("is running out of file descriptors");
+                self.journey.stops(Order {
+                    must: false,
+                    ..Order::HOME
+                });
+                self.complete(t, call, result)?;
+                return self.stop_all(Some(t));
+            }
+        }
+        self.complete(t, call, result)
     }
 
     /// Sends a program's call to the deputy. Signals that have come first, with the answer to a request of the host's own, come before it: the

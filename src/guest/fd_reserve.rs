@@ -5,8 +5,6 @@
 
 use std::io;
 
-use crate::guest::journey::Order;
-use crate::guest::process::Guest;
 use crate::image::calls::{Calls, Question};
 use crate::migrate::deputy::{Deputy, checked};
 use crate::sys::abi;
@@ -16,10 +14,13 @@ use crate::syscall::{Change, GuestMemory};
 
 /// A migration opens a new channel for each thread and duplicates the old one.
 const PER_THREAD: usize = 2;
+
 /// Further descriptors in the reserve, in addition to one for each thread's syscall in progress.
 const MARGIN: usize = 6;
+
 /// Lower descriptors are not checked, which saves most programs the requests.
 const FIRST_CHECKED: u64 = 16;
+
 /// Descriptors probed by one request.
 const BATCH: u64 = 128;
 
@@ -34,7 +35,7 @@ pub struct FdReserve {
 
 impl FdReserve {
     /// Whether a process that has just obtained `fd` should return home while it still can.
-    fn is_low(&mut self, deputy: &mut Deputy, fd: u64, threads: usize) -> io::Result<bool> {
+    pub fn is_low(&mut self, deputy: &mut Deputy, fd: u64, threads: usize) -> io::Result<bool> {
         if fd < FIRST_CHECKED || (fd < self.start && threads <= self.threads) {
             return Ok(false);
         }
@@ -50,6 +51,12 @@ impl FdReserve {
         };
         Ok(is_low)
     }
+}
+
+/// Whether enough descriptors are free to migrate a process with so many threads.
+pub fn can_migrate(deputy: &mut Deputy, threads: usize) -> io::Result<bool> {
+    let needed = PER_THREAD * threads;
+    Ok(highest_free(deputy, needed)?.len() == needed)
 }
 
 /// Returns up to `count` free descriptors below the hard limit, in descending order.
@@ -75,7 +82,7 @@ fn highest_free(deputy: &mut Deputy, count: usize) -> io::Result<Vec<u64>> {
 }
 
 /// The highest descriptor that a successful syscall has created.
-fn created(call: &Notification, result: i64, memory: &impl GuestMemory) -> Option<u64> {
+pub fn created(call: &Notification, result: i64, memory: &impl GuestMemory) -> Option<u64> {
     let second = |at| Some(word32(&memory.read_vec(at, 8).ok()?, 4).into());
     match call.nr as u64 {
         abi::SYS_PIPE | abi::SYS_PIPE2 => second(call.args[0]),
@@ -86,42 +93,4 @@ fn created(call: &Notification, result: i64, memory: &impl GuestMemory) -> Optio
             _ => None,
         },
     }
-}
-
-/// Completes a syscall of thread `t`, and sends the guest home if few descriptors are left.
-pub fn complete(guest: &mut Guest, t: usize, call: &Notification, result: i64) -> io::Result<()> {
-    if result >= 0
-        && !guest.journey.is_leaving()
-        && let Some(fd) = created(call, result, &guest.memory(t))
-    {
-        let threads = guest.threads.len();
-        let is_low = guest
-            .fd_reserve
-            .is_low(&mut guest.threads[t].deputy, fd, threads)?;
-        guest.take_queued_signals(t)?;
-        if is_low && !guest.journey.is_leaving() {
-            guest.comes_back("is running out of file descriptors");
-            guest.journey.stops(Order {
-                must: false,
-                ..Order::HOME
-            });
-            guest.complete(t, call, result)?;
-            return guest.stop_all(Some(t));
-        }
-    }
-    guest.complete(t, call, result)
-}
-
-/// Sends the guest home to fork. If it lacks the descriptors for that, the call fails with `EAGAIN`.
-pub fn fork_at_home(guest: &mut Guest, t: usize, call: &Notification, why: &str) -> io::Result<()> {
-    let needed = PER_THREAD * guest.threads.len();
-    if highest_free(&mut guest.threads[t].deputy, needed)?.len() == needed {
-        return guest.go_home_for(t, call, why);
-    }
-    log::warn!(
-        "process {}: cannot fork: too many open files",
-        guest.home_pid()
-    );
-    guest.take_queued_signals(t)?;
-    guest.complete(t, call, -i64::from(abi::EAGAIN))
 }

@@ -67,13 +67,13 @@ impl Guest {
             return self.complete(t, notification, -i64::from(EFAULT));
         }
         if let Some(why) = self.forks_at_home(asked)? {
-            return fd_reserve::fork_at_home(self, t, notification, why);
+            return self.fork_at_home(t, notification, why);
         }
         let channel = match self.new_channel(t, notification)? {
             NewChannel::Open(channel) => channel,
             NewChannel::Full => {
                 let why = "forks with no free file descriptor";
-                return fd_reserve::fork_at_home(self, t, notification, why);
+                return self.fork_at_home(t, notification, why);
             }
             NewChannel::Later => return Ok(()),
         };
@@ -221,6 +221,20 @@ impl Guest {
             0 => Ok(()),
             _ => self.clear_actions_of(tid, actions, actions),
         }
+    }
+
+    /// Sends the guest home to fork. If it lacks the descriptors for that, the call fails with `EAGAIN`.
+    fn fork_at_home(&mut self, t: usize, call: &Notification, why: &str) -> io::Result<()> {
+        let threads = self.threads.len();
+        if fd_reserve::can_migrate(&mut self.threads[t].deputy, threads)? {
+            return self.go_home_for(t, call, why);
+        }
+        log::warn!(
+            "process {}: cannot fork: too many open files",
+            self.home_pid()
+        );
+        self.take_queued_signals(t)?;
+        self.complete(t, call, -i64::from(abi::EAGAIN))
     }
 
     /// The images of a child with this number at home, and of its thread.

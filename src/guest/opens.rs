@@ -4,7 +4,6 @@ use std::io;
 use std::time::Instant;
 
 use crate::guest::descriptors::{Lives, Medium};
-use crate::guest::fd_reserve;
 use crate::guest::files::FileFacts;
 use crate::guest::lookups::{line, told};
 use crate::guest::names::{LONGEST, Name, is_usual};
@@ -71,7 +70,9 @@ impl Guest {
             return Ok(true);
         }
         match self.has_opened_known(t, path, &done, (first, requests))? {
-            Some(fd) => fd_reserve::complete(self, t, notification, fd.into()).map(|()| true),
+            Some(fd) => self
+                .complete_checking_fds(t, notification, fd.into())
+                .map(|()| true),
             None => Ok(false),
         }
     }
