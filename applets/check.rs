@@ -39,7 +39,7 @@ fn table(all: &[Ability]) -> String {
     let width = |of: fn(&Ability) -> usize| all.iter().map(of).max().unwrap_or(0);
     let (name, found) = (width(|one| one.name.len()), width(|one| one.found.len()));
     let mut text = format!(
-        "   {:name$}  {:found$}  WITHOUT IT, AND HOW TO GET IT\n",
+        "   {:name$}  {:found$}  EFFECT AND REMEDY\n",
         "WHAT", "HERE"
     );
     for one in all {

@@ -121,7 +121,7 @@ fn show(found: &Found) {
         let asked = found.asked;
         println!("No fault found: all {asked} nodes are reachable and configured consistently");
     } else {
-        println!("NODE             FAULT, AND WHAT HELPS");
+        println!("NODE             PROBLEM AND REMEDY");
     }
     for fault in &found.faults {
         println!("{:<16} {}", fault.node, fault.what);

@@ -175,7 +175,7 @@ pub fn local_status() -> io::Result<()> {
                 0 => String::new(),
                 more => format!(", and {more} more"),
             };
-            println!("Trouble:   {first}{more} (mosctl doctor looks at all)");
+            println!("Trouble:   {first}{more} (run mosctl doctor for details)");
         }
     }
     show(&report);
