@@ -1,4 +1,4 @@
-//! `mos bench`: every figure is taken and told in a form that programs can read. How fast anything is, is not tested.
+//! `mos bench`: the choice of benchmarks by name.
 
 use mos::sys::spawn::fresh;
 

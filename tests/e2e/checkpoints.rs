@@ -3,15 +3,6 @@
 use mos::migrate::fault::SAVE_POINTS;
 
 use crate::support::fixtures::checkpoints::script;
-use crate::support::guests::Guest;
-
-/// Programs that look at themselves all the time, and have no children.
-const LOOK_AT_THEMSELVES: [(&str, &str); 4] = [
-    ("memory", "static"),
-    ("fpu", "pie"),
-    ("futex", "pie"),
-    ("signest", "static"),
-];
 
 #[test]
 fn a_program_goes_on_from_where_it_was_saved() {
@@ -41,30 +32,6 @@ END
         cmp rows rows.native || fail "its file"
         "#,
     );
-}
-
-#[test]
-fn programs_find_themselves_as_they_were() {
-    let programs = LOOK_AT_THEMSELVES
-        .map(|(name, variant)| Guest::new(name, variant).program().display().to_string());
-    script(&format!(
-        r#"
-        for program in {}; do
-            mosrun -C own $program $MOSIX_ROOT/enough >out & p=$!
-            until_ok known $p
-            # Away and at home; it comes home for it.
-            move $p 2; saved $p; saved $p; end $p
-            mosrun -2 -R own.2 & p=$!
-            # It is as any other: it moves, and can be saved again.
-            until at_node $p 2; do kill -0 $p || fail "$program: $(cat out)"; sleep 0.05; done; move $p home
-            saved $p; end $p; touch enough
-            mosrun -R own.3 || fail "$program: status $?: $(cat out)"
-            grep -q ^ok out || fail "$program: $(cat out)"
-            rm -f enough own.*
-        done
-        "#,
-        programs.join(" ")
-    ));
 }
 
 /// By the program interface: the call gives where it goes on what it gave when it was saved. C libraries cut the name's address.

@@ -176,16 +176,6 @@ fn the_time_of_a_child_is_counted_whenever_it_ends() {
 }
 
 #[test]
-fn so_is_that_of_short_ones_whatever_their_parent_does_next() {
-    let script = concat!(
-        "cd $MOSIX_ROOT; install -m 4755 /bin/true set-user; gcc -O1 -pthread -o legacies ",
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/families/legacies.c && mosrun -L -2 ./legacies || fail their parents"
-    );
-    playground(2, script);
-}
-
-#[test]
 fn nobody_can_tell_that_home_lags() {
     let script = concat!(
         "cd $MOSIX_ROOT; gcc -O1 -pthread -o lags ",

@@ -1,4 +1,4 @@
-//! Every named fault point of a migration, failing and ending its process: the program runs on and its output and status are those
+//! Every named fault point of a migration, failing once: the program runs on and its output and status are those
 //! of an undisturbed run.
 
 use mos::migrate::fault::POINTS;

@@ -1,5 +1,4 @@
-//! `kill -9` of everything that belongs to mos, at random moments, while programs run and are moved about: each program goes on,
-//! once, or ends with the message that says that its memory is lost.
+//! SIGKILL for the processes of mos at chosen points: each program runs on exactly once.
 
 mod daemons;
 mod full;

@@ -1,4 +1,4 @@
-//! Processes that take the place of a guest: young workers, and programs whose libraries home's loader has mapped.
+//! Programs that start remotely after the loader has mapped their libraries at home.
 
 use crate::support::scripts;
 

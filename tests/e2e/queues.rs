@@ -173,7 +173,8 @@ fn a_wrapper_lends_nothing_to_a_queue() {
         chmod 644 $dir/list
         out=$($user $dir/mosrun -p -S1 $dir/list 2>&1); [ "$out" = 65533 ] || fail "the group of a command: $out"
         # Nor is a checkpoint, which the manual's wrapper asks for with -p as well.
-        mosrun -C $dir/run perl -e 'select undef, undef, undef, 0.05 until -e $ARGV[0]; print $( + 0' $dir/go > >(cat) 2>&1 & p=$!
+        exec 3> >(cat)
+        mosrun -C $dir/run perl -e 'select undef, undef, undef, 0.05 until -e $ARGV[0]; print $( + 0' $dir/go >&3 2>&1 3>&- & p=$!; exec 3>&-
         until_ok known $p; mosmigrate --wait $p chkexit >/dev/null || fail "no checkpoint"; touch $dir/go
         chown 0:65532 $dir/run.1; chmod 640 $dir/run.1
         for letter in I R; do $user $dir/mosrun -p -$letter $dir/run.1 2>&1 | grep -q "Permission denied" || fail "-$letter reads it"; done

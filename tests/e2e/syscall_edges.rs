@@ -4,7 +4,7 @@ use crate::support::{compile, scripts};
 
 #[test]
 fn remote_results_match_native_results() {
-    let program = compile::gcc("e2e/syscall_edges.c", &[]);
+    let program = compile::gcc("guests/syscall_edges.c", &[]);
     let script = r#"
         for case in msgsnd migrate_pages procmap clocks sigchld; do
             "$program" $case >native && mosrun -L -2 "$program" $case >remote || fail "status of $case"

@@ -1,6 +1,7 @@
-//! Checkpoints of a program that changes its mappings all the time.
+//! Checkpoints of programs that change their mappings and check their own state all the time.
 
 use crate::support::fixtures::checkpoints::script;
+use crate::support::guests::Guest;
 
 /// Its areas come, go, move and are divided while they are written.
 #[test]
@@ -48,4 +49,36 @@ END
         done
         "#,
     );
+}
+
+/// Programs that look at themselves all the time, and have no children.
+const LOOK_AT_THEMSELVES: [(&str, &str); 4] = [
+    ("memory", "static"),
+    ("fpu", "pie"),
+    ("futex", "pie"),
+    ("signest", "static"),
+];
+
+#[test]
+fn programs_find_themselves_as_they_were() {
+    let programs = LOOK_AT_THEMSELVES
+        .map(|(name, variant)| Guest::new(name, variant).program().display().to_string());
+    script(&format!(
+        r#"
+        for program in {}; do
+            mosrun -C own $program $MOSIX_ROOT/enough >out & p=$!
+            until_ok known $p
+            # Away and at home; it comes home for it.
+            move $p 2; saved $p; saved $p; end $p
+            mosrun -2 -R own.2 & p=$!
+            # It is as any other: it moves, and can be saved again.
+            until at_node $p 2; do kill -0 $p || fail "$program: $(cat out)"; sleep 0.05; done; move $p home
+            saved $p; end $p; touch enough
+            mosrun -R own.3 || fail "$program: status $?: $(cat out)"
+            grep -q ^ok out || fail "$program: $(cat out)"
+            rm -f enough own.*
+        done
+        "#,
+        programs.join(" ")
+    ));
 }

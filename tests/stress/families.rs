@@ -133,3 +133,13 @@ END
     );
     playground(2, script);
 }
+
+#[test]
+fn the_time_of_short_children_is_counted_whatever_their_parent_does_next() {
+    let script = concat!(
+        "cd $MOSIX_ROOT; install -m 4755 /bin/true set-user; gcc -O1 -pthread -o legacies ",
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/families/legacies.c && mosrun -L -2 ./legacies || fail their parents"
+    );
+    playground(2, script);
+}
