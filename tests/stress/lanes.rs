@@ -1,6 +1,7 @@
 //! In-guest socket I/O for every kind of stream, and under random migration.
 
 use crate::support::fixtures::lanes::run;
+use crate::support::process::alone;
 
 #[test]
 fn programs_notice_nothing_of_them() {
@@ -11,7 +12,7 @@ fn programs_notice_nothing_of_them() {
             with_lanes mosrun -L -2 ./busy-static $kind 2 3000
         done
         "#;
-    run("plain", &[], script);
+    alone(|| run("plain", &[], script));
 }
 
 #[test]
@@ -23,7 +24,7 @@ fn nor_do_those_that_spin_and_have_threads() {
             with_lanes mosrun -L -2 ./busy-static unix 1 3000 $how
         done
         "#;
-    run("spin", &[], script);
+    alone(|| run("spin", &[], script));
 }
 
 /// What the log has is sent again, or put home.
@@ -46,5 +47,5 @@ fn nothing_is_lost_while_both_move_and_stop() {
         for kind in mail pipe tcp; do with_lanes moved $kind 3; done
         with_lanes moved tcp 1 0 epoll
         "#;
-    run("moved", &[("MOS_LIVE_FROM", "0")], script);
+    alone(|| run("moved", &[("MOS_LIVE_FROM", "0")], script));
 }

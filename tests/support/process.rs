@@ -1,8 +1,9 @@
 //! Running commands with a time limit, and waiting for conditions.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use mos::sys::spawn::{self, fresh};
@@ -21,6 +22,21 @@ static PATH: LazyLock<String> = LazyLock::new(|| {
     format!("{}:{}", dir.trim_end(), std::env::var("PATH").unwrap())
 });
 
+/// Held for reading by each command that runs, and for writing by [`alone`].
+static CPUS: RwLock<()> = RwLock::new(());
+
+thread_local! {
+    static IS_ALONE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `test` while no other test is in [`run`], for programs that must keep up with a timer.
+pub fn alone(test: impl FnOnce()) {
+    let _exclusive = CPUS.write().unwrap_or_else(PoisonError::into_inner);
+    IS_ALONE.set(true);
+    test();
+    IS_ALONE.set(false);
+}
+
 /// Runs this in a fresh directory, without input, and gives its output; killed, with all that it started, when it takes too long.
 pub fn run(command: Command, limit: Duration) -> Output {
     run_in(Scratch::new("cwd").path(), command, limit)
@@ -28,6 +44,7 @@ pub fn run(command: Command, limit: Duration) -> Output {
 
 /// Like [`run`], in the directory `cwd`.
 pub fn run_in(cwd: &Path, mut command: Command, limit: Duration) -> Output {
+    let _shared = (!IS_ALONE.get()).then(|| CPUS.read().unwrap_or_else(PoisonError::into_inner));
     let scratch = Scratch::new("run");
     let file = |name: &str| std::fs::File::create(scratch.path().join(name)).unwrap();
     // cargo's library directories would cost every remote exec dozens of failed lookups.
