@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use mos::config::{Hosts, Paths};
-use mos::sys::unix;
+use mos::sys::{procfs, unix};
 use mos::wire::client::Client;
 use mos::wire::control::{
     FromMosd, NodeInfo, ON_ITS_WAY, Outcome, ProcInfo, Starter, Target, ToMosd,
@@ -56,7 +56,11 @@ pub fn mosd_is_replaced() -> bool {
 /// The processes of this node; says if some may be missing.
 pub fn list(client: &mut Client, local: bool, guests: bool) -> io::Result<Vec<ProcInfo>> {
     match client.ask(&ToMosd::List { local, guests })? {
-        FromMosd::Procs { procs, silent } => {
+        FromMosd::Procs { mut procs, silent } => {
+            // A warden in another user namespace reports the uid that is valid there.
+            for info in procs.iter_mut().filter(|info| info.from.is_none()) {
+                info.uid = procfs::status(info.pid).map_or(info.uid, |status| status.uid);
+            }
             if silent > 0 {
                 eprintln!(
                     "warning: the process list is incomplete: {silent} recently started program(s) did not respond; try again"
