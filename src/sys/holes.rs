@@ -93,8 +93,7 @@ mod tests {
 
     #[test]
     fn holes_are_filled_and_what_is_there_stays() {
-        let Some(device) = Device::open() else {
-            assert!(!crate::sys::namespace::is_root(), "there is no device");
+        let Some(device) = crate::sys::trial::userfaultfd() else {
             return;
         };
         let filler = Filler::new(&device).unwrap();

@@ -236,12 +236,7 @@ mod tests {
 
     #[test]
     fn late_pages_are_filled_for_whoever_waits() {
-        let Some(device) = Device::open() else {
-            // Only root has the device.
-            assert!(
-                !crate::sys::namespace::is_root(),
-                "this kernel has no {DEVICE}"
-            );
+        let Some(device) = crate::sys::trial::userfaultfd() else {
             return;
         };
         trial::own_files();

@@ -63,3 +63,19 @@ pub fn own_files() {
     );
     assert_eq!(result, 0, "unshare");
 }
+
+/// Opens `/dev/userfaultfd`, or reports the test as skipped. Root must be able to open it.
+pub fn userfaultfd() -> Option<super::missing::Device> {
+    let device = super::missing::Device::open();
+    if device.is_none() {
+        assert!(!super::namespace::is_root(), "there is no /dev/userfaultfd");
+        let thread = std::thread::current();
+        let line = format!(
+            "SKIPPED {}: needs root\n",
+            thread.name().unwrap_or_default()
+        );
+        // `eprintln!` is captured, and hidden if the test passes.
+        std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
+    }
+    device
+}

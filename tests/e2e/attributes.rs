@@ -59,12 +59,14 @@ fn the_kernel_of_a_guest_knows_its_attributes() {
             r#"
         cd {}
         told() {{
-            cat /proc/$1/timerslack_ns /proc/$1/personality
+            [ $(id -u) != 0 ] || cat /proc/$1/timerslack_ns
+            cat /proc/$1/personality
             grep -E '^(THP_enabled|Speculation)' /proc/$1/status
             grep -s merge_any /proc/$1/ksm_stat
         }}
         told $$ >usual
         for name in 'timer slack' 'speculation control' 'transparent huge pages disabled' 'same-page merging (KSM)' personality; do
+            [ "$name" != "timer slack" ] || [ $(id -u) = 0 ] || {{ lacks root; continue; }}
             rm -f said
             mosrun ./probe "$name" hold >said 2>&1 & p=$!
             until_ok grep . said

@@ -374,7 +374,7 @@ fn whatever_fails_nothing_is_lost() {
                 until_ok known $p; saved $p; end $p; cp c.1 good
                 case {fault} in save.*)
                     MOS_FAULT={fault} mosrun -C c -N1 sh -c "$i" & p=$!
-                    until_ok known $p; save $p && cp c.1 good
+                    until_ok known $p; save $p && cp -f c.1 good
                     : >count; until_ok test -s count; end $p;;
                 *) MOS_FAULT={fault} mosrun -R c.1 && fail "it is said to have gone on";; esac
                 cmp c.1 good || fail "the good one is lost"

@@ -60,10 +60,8 @@ fn a_killed_host_takes_its_family_and_no_other() {
         until_ok test -s $MOSIX_ROOT/pid
         read p <$MOSIX_ROOT/pid; until_ok at_node $p 2
         members=$(pgrep -P $root)
-        hosts=$(pgrep -x mos-host); for h in $hosts; do
-            case $(tr '\0' ' ' </proc/$h/environ) in *MOSIX_ROOT=$(dirname $MOSIX_ROOT)/*) ;; *) continue;; esac
-            [ $(ls /proc/$h/task | wc -l) -gt 3 ] && kill -9 $h
-        done
+        listed() { guest=$(mos at 2 mosps -V | awk -v p=$root '$4 == p { print $1 }' | grep .); }; until_ok listed
+        kill -9 $(awk '/^TracerPid/ && $2 { print $2 }' /proc/$guest/status) || fail "no host"
         wait $root; [ $? = 137 ] || fail "its status"
         for one in $members; do until_ok sh -c "! kill -0 $one"; done
         grep -q "Lost communication" $MOSIX_ROOT/said || fail "nobody is told: $(cat $MOSIX_ROOT/said)"

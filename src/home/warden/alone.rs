@@ -63,32 +63,39 @@ pub fn is_suspected(other: i32, pid: i32) -> bool {
 #[cfg(test)]
 mod tests {
     use std::fs::File;
-    use std::os::fd::AsRawFd;
+    use std::process::Stdio;
     use std::time::{Duration, Instant};
 
     use super::*;
-    use crate::sys::spawn::fresh;
+    use crate::sys::spawn::{fresh, in_new_session};
 
     #[test]
     fn a_file_that_a_child_has_inherited_is_shared() {
-        let pid = std::process::id() as i32;
-        let (file, other) = (File::open("/dev/null"), File::open("/dev/null"));
-        let (file, other) = (file.unwrap(), other.unwrap());
-        let mut child = fresh("sleep")
-            .arg("100")
-            .stdin(file.try_clone().unwrap())
-            .spawn()
-            .unwrap();
-        assert!(!has_alone(pid, file.as_raw_fd()));
+        let file = File::open("/dev/null").unwrap();
+        let [mut owner, mut child] = [file.try_clone().unwrap(), file].map(|stdin| {
+            let mut command = fresh("sleep");
+            // A process of another user in the same session, such as su, would count as a sharer.
+            in_new_session(&mut command);
+            command
+                .arg("100")
+                .stdin(stdin)
+                .stdout(Stdio::null())
+                .spawn()
+                .unwrap()
+        });
+        let pid = owner.id() as i32;
+        assert!(!has_alone(pid, 0));
         assert!(!has_alone(pid, 1_000_000));
         child.kill().unwrap();
         child.wait().unwrap();
         // Children of other tests have all descriptors until they execute a program.
         let until = Instant::now() + Duration::from_secs(30);
-        for fd in [file.as_raw_fd(), other.as_raw_fd()] {
+        for fd in [0, 1] {
             while !has_alone(pid, fd) {
                 assert!(Instant::now() < until);
             }
         }
+        owner.kill().unwrap();
+        owner.wait().unwrap();
     }
 }
