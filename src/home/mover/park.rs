@@ -10,6 +10,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::time::{Duration, Instant};
 
 use crate::home::mover::seize::{self, HeldThread};
 use crate::home::mover::stubs;
@@ -18,7 +19,7 @@ use crate::migrate::deputy::{Deputy, checked};
 use crate::migrate::fault;
 use crate::sys::socket::{self, MOST_FDS};
 use crate::sys::tracked::copy_of_descriptor;
-use crate::sys::{abi, mem, stub};
+use crate::sys::{abi, mem, procfs, stub};
 use crate::wire::channel::{INLINE_IN, PARKING, Request};
 use crate::wire::control::Frozen;
 use crate::wire::refusal::Refusal;
@@ -51,6 +52,21 @@ fn word(why: Frozen) -> u32 {
 pub fn why(pid: i32) -> Frozen {
     let parked = parked(pid).unwrap_or_default();
     parked.map_or(Frozen::No, |parked| parked.why)
+}
+
+/// Like [`why`], after its mover was killed. The mover may have sent the descriptors to a process that has not been scheduled since, and
+/// that freezes as soon as it is.
+pub fn why_once_settled(pid: i32) -> Frozen {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let runs_in_stub = || {
+        matches!(stubs::deputy(pid), Ok(Some(_)))
+            && procfs::stat(pid).is_ok_and(|stat| matches!(stat.state, b'R' | b'D'))
+    };
+    let begun = Instant::now();
+    while runs_in_stub() && begun.elapsed() < TIMEOUT {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    why(pid)
 }
 
 /// What a process that is frozen is held by.

@@ -104,7 +104,7 @@ impl Warden {
 
     /// It was killed before it could say; the process itself knows.
     pub fn freezer_killed(&mut self, pid: i32) {
-        let frozen = park::why(pid) != Frozen::No;
+        let frozen = park::why_once_settled(pid) != Frozen::No;
         let ordered = self.procs.get(&pid).and_then(|proc| proc.moving.as_ref());
         let wanted = ordered.is_some_and(|moving| moving.to != Target::Continue);
         let outcome = match frozen == wanted {
