@@ -352,6 +352,15 @@ fn a_wait_finds_a_text_and_takes_its_head_at_most() {
 /// A short frame, one that is read in two parts, and a long one; waits and reads take turns.
 #[test]
 fn what_a_wait_has_seen_is_known_at_each_instruction() {
+    // Single-stepping is slow, so the cases run in parallel.
+    std::thread::scope(|scope| {
+        for first in [0, 2, 4, 6] {
+            scope.spawn(move || step_through_waits(first..first + 2));
+        }
+    });
+}
+
+fn step_through_waits(earlier_calls: std::ops::Range<usize>) {
     let (mut trial, mut terms) = (Trial::new(), terms(Carriage::Socket));
     terms.receives.count = 9;
     let all: Vec<u8> = (0..1100).map(|at| at as u8).collect();
@@ -359,7 +368,7 @@ fn what_a_wait_has_seen_is_known_at_each_instruction() {
     let come = [&all[..5], &all[5..20], &all[20..]].map(frame).concat();
     let described = wait(abi::SYS_EPOLL_WAIT, 7, &[(1, STUB + BOARD + record(0))]).unwrap();
     trial.board.write_all_at(&described, WAIT as u64).unwrap();
-    for before in 0..8 {
+    for before in earlier_calls {
         for steps in 0.. {
             trial.other.write_all(&come).unwrap();
             trial.open(&terms);
