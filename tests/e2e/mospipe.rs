@@ -87,7 +87,8 @@ for line in sys.argv[1], sys.argv[2]:
     until(b"ready> ")
 say("exit\n")
 END
-        reads='trap "echo going on" CONT; echo begun; while :; do sleep 0.05; done'
+        # A child of bash ignores ^Z until it has run, so the reader waits for the writer.
+        reads='trap "echo going on" CONT; read -r _; echo begun; while :; do sleep 0.05; done'
         echo "$reads" >$MOSIX_ROOT/reads
         python3 $MOSIX_ROOT/types.py "yes | bash $MOSIX_ROOT/reads" "mospipe -2 yes \"bash $MOSIX_ROOT/reads\"" || fail "at a terminal"
         "#,
