@@ -89,7 +89,7 @@ fn calls_take_the_bypass_and_do_the_same() {
             + r#"
         mkdir native; ./churn native 0.1 >said && grep -qx "as it was" said && ! grep -q bypassed said || fail "natively: $(cat said)"
         for program in churn churn-static; do
-            rm -f end; mosrun -2 -X /scratch ./$program /scratch $PWD/end >said 2>&1 & p=$!
+            rm -f end said; mosrun -2 -X /scratch ./$program /scratch $PWD/end >said 2>&1 & p=$!
             until_ok grep -q -e bypassed -e FAIL said
             for to in 3 2 3 home; do move $p $to; done
             touch end; wait $p || fail "$program: $(cat said)"
