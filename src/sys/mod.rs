@@ -14,6 +14,7 @@ pub mod cpu_clock;
 pub mod errand;
 pub mod errno;
 pub mod holes;
+pub mod ids;
 pub mod inject;
 pub mod ipc;
 pub mod lane;
