@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
-use mos::config::Paths;
+use mos::config::{Disabled, Paths};
 use mos::guest;
 use mos::home::{launch, mover, warden};
 use mos::node::LOG_FILTER;
@@ -113,6 +113,8 @@ const FOSTERED: &str = "fostered";
 /// Descriptor 3: the connection to mosrun. It must not become the child of who started it. Descriptor 4, if mosd has started it: the device for
 /// [`warden::onlookers`], if that is lent.
 fn warden(args: &[OsString]) -> io::Result<i32> {
+    // mosrun has reported an invalid value.
+    Disabled::from_env().unwrap_or_default().apply();
     let fostered = args.get(1).is_some_and(|word| word == FOSTERED);
     if !fostered && unix::fork()? != Fork::Child {
         return Ok(0);

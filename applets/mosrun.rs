@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 
 use clap::Command;
-use mos::config::{BestNode, MosrunConf, Paths, journal};
+use mos::config::{BestNode, Disabled, MosrunConf, Paths, journal};
 use mos::home::launch::{self, Checkpoints, Location, Options};
 use mos::home::restart::restart;
 use mos::sys::launch::{NOT_STARTED, plain};
@@ -49,6 +49,9 @@ pub fn run_native(args: &[OsString]) -> i32 {
 }
 
 fn start(name: &str, command: Command, args: &[OsString]) -> i32 {
+    if let Err(why) = Disabled::from_env() {
+        return failed(name, (NOT_STARTED, why));
+    }
     let paths = Paths::from_env();
     let wishes = wishes(name, &paths);
     let wanted = parse_with(beginning(&wishes), &args[1..]).and_then(|mut wanted| {

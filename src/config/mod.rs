@@ -8,6 +8,7 @@ mod limits;
 mod lines;
 mod map;
 mod node;
+mod optimization;
 pub mod partners;
 mod paths;
 pub mod private;
@@ -26,6 +27,7 @@ pub use limits::{BestNode, MaxGuests, MosrunConf, read_hidden, read_retainpri, r
 pub use lines::{read_table, read_text};
 pub use map::{NodeMap, Range};
 pub use node::{Config, Member, Overrides, Ports, own_address, read_ports};
+pub use optimization::{Disabled, Optimization};
 pub use partners::Partner;
 pub use paths::Paths;
 pub use private::PrivateConf;

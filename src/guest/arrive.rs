@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 
+use crate::config::Disabled;
 use crate::guest::desk::Desk;
 use crate::guest::files::FileMaps;
 use crate::guest::filter;
@@ -33,6 +34,7 @@ use crate::sys::unix::{SIGCHLD, SignalFd};
 use crate::sys::{namespace, process};
 use crate::wire::client::{Client, Welcome};
 use crate::wire::control::ToMosd;
+use crate::wire::ctl::DISABLED;
 use crate::wire::frame::{read_frame, write_frame};
 use crate::wire::node::{Built as BuiltWord, Offer, Started, Verdict};
 use crate::wire::unreached;
@@ -297,6 +299,10 @@ impl Guest {
                         .map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?,
                 );
                 self.signal_from_home(t, info)?;
+            }
+            if Disabled::current().is_none() {
+                let bits = self.threads[t].deputy.ask_warden(DISABLED, 0, 0)?;
+                Disabled(bits.try_into().unwrap_or_default()).apply();
             }
             self.take_queued_signals(t)?;
         }

@@ -5,6 +5,7 @@
 
 use std::io;
 
+use crate::config::Optimization;
 use crate::guest::descriptors::Lives;
 use crate::guest::facts::may_ask_home;
 use crate::guest::process::Guest;
@@ -23,7 +24,11 @@ impl Guest {
         };
         let is_calm = thread.pending.is_empty() && thread.holds == Holds::Nothing;
         let by_home = self.post.is_empty() && self.desk().shortcuts.all.is_empty();
-        is_calm && by_home && !self.has_way_back() && !self.journey.is_leaving()
+        Optimization::DeferredSyscalls.is_enabled()
+            && is_calm
+            && by_home
+            && !self.has_way_back()
+            && !self.journey.is_leaving()
     }
 
     /// Answers a call whose result is foregone. False: it is to be made as any other.

@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::config::Optimization;
+
 /// How long an answer is looked out for: about twice what being woken takes.
 const LOOK: Duration = Duration::from_micros(100);
 /// Answers that are waited for in each way before the better one is kept, and in that one then.
@@ -36,7 +38,7 @@ impl Lookout {
         to_spare: impl FnOnce() -> bool,
         mut is_there: impl FnMut() -> bool,
     ) -> Vigil {
-        let looks = self.looks(to_spare);
+        let looks = Optimization::BusyPolling.is_enabled() && self.looks(to_spare);
         let begun = Instant::now();
         while looks && !is_there() && begun.elapsed() < LOOK {}
         Vigil { begun, looks }

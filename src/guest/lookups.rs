@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::config::Optimization;
 use crate::guest::names::{Found, LONGEST, Name, NameQuery};
 use crate::guest::openings::{finds, opens};
 use crate::guest::process::{Ending, Guest};
@@ -33,7 +34,11 @@ impl Guest {
                 return Ok(false);
             };
             let itself = Name::itself(&path);
-            if !self.is_missing(t, &path) && self.trail.expects(&itself) {
+            if Optimization::LookupPrefetch.is_enabled()
+                && Optimization::LookupCache.is_enabled()
+                && !self.is_missing(t, &path)
+                && self.trail.expects(&itself)
+            {
                 // Others of its name have not found it.
                 self.ask_names(t, &itself, vec![itself.clone()])?;
             }
@@ -57,6 +62,9 @@ impl Guest {
             }
             return Ok(false);
         };
+        if !Optimization::LookupCache.is_enabled() {
+            return Ok(false);
+        }
         self.trail.asks(&asked.name);
         let requests = self.threads[t].deputy.requests;
         let found = match self.names.answer(&asked.name, requests) {

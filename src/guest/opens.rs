@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Instant;
 
+use crate::config::Optimization;
 use crate::guest::descriptors::{Lives, Medium};
 use crate::guest::files::FileFacts;
 use crate::guest::lookups::{line, told};
@@ -56,7 +57,8 @@ impl Guest {
     ) -> io::Result<bool> {
         let first = self.machine.openings.first(path);
         // It is asked in a way that ends the way back.
-        let plain = only_reads(flags) && !self.has_way_back();
+        let plain =
+            Optimization::OpenBatching.is_enabled() && only_reads(flags) && !self.has_way_back();
         let Some(first) = first.filter(|_| plain) else {
             return Ok(false);
         };
@@ -195,6 +197,7 @@ impl Guest {
         }
         let fd = args[0] as i32;
         if nr == abi::SYS_CLOSE
+            && Optimization::DeferredSyscalls.is_enabled()
             && self.descriptors.learnt(fd).only_read
             && matches!(self.descriptors.lives(fd), Lives::Home)
         {

@@ -4,6 +4,7 @@
 
 use std::io;
 
+use crate::config::Optimization;
 use crate::guest::files::FileFacts;
 use crate::guest::process::Guest;
 use crate::guest::thread::Awaits;
@@ -94,7 +95,10 @@ impl Guest {
 
     fn awaits(&mut self, t: usize, size: u64) -> io::Result<Option<Awaits>> {
         let is_first = self.threads[t].home_tid == self.home_pid();
-        let succeeds = is_first && size <= LONGEST && self.can_be_succeeded();
+        let succeeds = Optimization::ExecInPlace.is_enabled()
+            && is_first
+            && size <= LONGEST
+            && self.can_be_succeeded();
         let deputy = &mut self.threads[t].deputy;
         let channel = deputy.channel_fd as u64;
         if succeeds && deputy.ask_warden(SUCCEEDS, FETCHES.into(), channel)? == 0 {

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Instant;
 
+use crate::config::Optimization;
 use crate::guest::process::Guest;
 use crate::guest::readahead::{FEWEST, PATIENCE, Read, Streak, Window};
 use crate::guest::thread::Call;
@@ -72,7 +73,11 @@ impl Guest {
             return Ok(0);
         }
         let more = self.readahead.more(&read);
-        if more == 0 || self.threads.len() > 1 || !self.is_fit(t, &read)? {
+        if more == 0
+            || !Optimization::Readahead.is_enabled()
+            || self.threads.len() > 1
+            || !self.is_fit(t, &read)?
+        {
             return Ok(0);
         }
         Ok(more)

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
+use crate::config::Optimization;
 use crate::guest::mutex::lock;
 use crate::guest::names::Name;
 
@@ -119,6 +120,11 @@ impl Trail {
     /// For which names it is.
     pub fn coming(&mut self) -> Vec<Name> {
         match self.chances {
+            _ if !Optimization::LookupPrefetch.is_enabled()
+                || !Optimization::LookupCache.is_enabled() =>
+            {
+                Vec::new()
+            }
             0 => Vec::new(),
             _ => {
                 self.chances -= 1;

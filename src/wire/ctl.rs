@@ -57,6 +57,9 @@ pub const SUCCESSOR_AT: u64 = INLINE_IN + 0x2000;
 /// Name in the program interface by which a host asks whether its guest is a script that has come with its commands, which then start there, too: 1 if it is.
 pub const WHOLE: &str = "whole";
 
+/// Name in the program interface by which a host asks for the tree's `config::Disabled`. Older wardens return an error.
+pub const DISABLED: &str = "disabled";
+
 /// Name in the program interface by which a host whose guest is about to end offers its place to the next program that starts on this node: the open's third
 /// argument has the node's address and, in its lower half, the descriptor of the deputy's channel. By that the host hears of the program, as it does where a
 /// guest executes one; the upper half of that answer is the process. The value is one of these.

@@ -30,6 +30,7 @@ mod mosrun_conf;
 mod moves;
 mod node;
 mod observers;
+mod optimizations;
 mod places;
 mod playground;
 mod prefetch;

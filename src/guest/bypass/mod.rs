@@ -7,6 +7,7 @@ mod route;
 
 use std::io;
 
+use crate::config::Optimization;
 use crate::image::gadget::{BYPASS, PERMITS};
 use crate::sys::abi::PAGE;
 use crate::sys::bypass::{self, CALL_LEN, PERMIT_LEN, Permit};
@@ -50,6 +51,9 @@ impl Bypass {
     /// The only thread that is to run waits in a call that could have taken the bypass: it is laid for the next one, if that is worth while and can be. Whether
     /// it is laid for that place.
     pub fn lay(&mut self, stub: u64, notification: &Notification) -> bool {
+        if !Optimization::SyscallPatching.is_enabled() {
+            return false;
+        }
         let call = notification.ip.wrapping_sub(CALL_LEN);
         self.missed = self.missed.saturating_add(1);
         if self.routes.iter().any(|route| route.call() == call) {

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use crate::config::Optimization;
 use crate::guest::descriptors::Lives;
 use crate::guest::desk::shortcuts::Shortcut;
 use crate::guest::post::connection::Connection;
@@ -30,6 +31,9 @@ const LOOKS: u32 = 4;
 impl Guest {
     /// Before a transfer: follows an invitation for its descriptor, or sends one if that is written to a lot.
     pub(super) fn consider_shortcut(&mut self, t: usize, transfer: Transfer) -> io::Result<()> {
+        if !Optimization::DirectStreams.is_enabled() {
+            return Ok(());
+        }
         let fd = transfer.fd;
         let invitation = self.desk().shortcuts.take_invitation(fd);
         if let Some(invitation) = invitation {

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Seek, Write};
 use std::net::Ipv4Addr;
 
-use crate::config::Paths;
+use crate::config::{Disabled, Paths};
 use crate::home::interface::{self, Ask, DONE_AT_HOME, INSIDE, KILLS, PRIVATE, REPORTED, Wanted};
 use crate::home::warden::proc::{Moving, OwnRequest};
 use crate::home::warden::received::REPEATED;
@@ -18,16 +18,16 @@ use crate::syscall::{strict, table};
 use crate::wire::client::Client;
 use crate::wire::control::{After, FromMosd, Outcome, Place, Target, ToMosd};
 use crate::wire::ctl::{
-    ADDRESS_OF, AWAY_TIME, BRIDGE, DEVICE, ENDS, EXECUTES, HAS_ALONE, LEGACY, LENDS, MAIL_FILL,
-    MAIL_PARK, MAIL_PLUG, MOVES_IN, ONLOOKERS, OTHER_END, SUCCEEDS, USED, VACANT, WHOLE,
+    ADDRESS_OF, AWAY_TIME, BRIDGE, DEVICE, DISABLED, ENDS, EXECUTES, HAS_ALONE, LEGACY, LENDS,
+    MAIL_FILL, MAIL_PARK, MAIL_PLUG, MOVES_IN, ONLOOKERS, OTHER_END, SUCCEEDS, USED, VACANT, WHOLE,
 };
 
 /// Longer paths than this are not of the interface.
 const LONGEST: usize = 64;
 /// Names that mean something only where a deputy opens them.
-const OF_DEPUTIES: [&str; 19] = [
+const OF_DEPUTIES: [&str; 20] = [
     AWAY_TIME, ADDRESS_OF, HAS_ALONE, DEVICE, ONLOOKERS, EXECUTES, SUCCEEDS, USED, LENDS, VACANT,
-    WHOLE, MAIL_PLUG, MAIL_FILL, MAIL_PARK, ENDS, OTHER_END, BRIDGE, MOVES_IN, LEGACY,
+    WHOLE, MAIL_PLUG, MAIL_FILL, MAIL_PARK, ENDS, OTHER_END, BRIDGE, MOVES_IN, LEGACY, DISABLED,
 ];
 
 /// Whether a call may be more than the open of an ordinary file, which goes on natively.
@@ -239,6 +239,7 @@ impl Warden {
                 let is = self.runs.as_ref().is_some_and(|runs| runs.is_whole(pid));
                 Response::Value(is.into())
             }
+            DISABLED => Response::Value(Disabled::current().unwrap_or_default().0.into()),
             VACANT => self.keeps_place(pid, mode, value),
             MOVES_IN => return self.moves_in(notification, pid, value),
             SUCCEEDS if value == 0 => self.succeeds_not(pid),

@@ -12,6 +12,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::sync::OnceLock;
 
+use crate::config::Optimization;
 use crate::home::bound;
 use crate::home::mover::{errands, seize, stubs};
 use crate::home::warden::loading::HAS_MAPPED;
@@ -138,6 +139,7 @@ impl Warden {
             return;
         };
         if succession.fetches
+            && Optimization::EarlyLoading.is_enabled()
             && let Ok(Some(detour)) = self.loaders.lay(pid)
         {
             succession.stage = Succeeds::Loads(detour);

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
 
+use crate::config::Optimization;
 use crate::home::mover::seize::free_descriptors;
 use crate::home::mover::{OutJob, stubs};
 use crate::home::warden::proc::Moving;
@@ -24,7 +25,7 @@ const MOST: usize = 64;
 impl Warden {
     /// The guest of process `pid` is about to end: whether its place is kept. `about`: on which node that is, and the descriptor of the channel.
     pub fn keeps_place(&mut self, pid: i32, mode: u32, about: u64) -> Response {
-        if self.runs.is_none() {
+        if self.runs.is_none() || !Optimization::HostReuse.is_enabled() {
             return Response::Value(NEVER);
         }
         self.vacancies.retain(|vacancy| !vacancy.is_spent());
@@ -57,7 +58,12 @@ impl Warden {
     pub fn place_for_young(&mut self, job: &OutJob) -> Option<Vacancy> {
         let plain = !job.survives && !job.private && !job.parked && job.plugs.is_empty();
         let is_brief = self.runs.as_ref()?.is_brief_worker(job.pid);
-        if !job.is_young || !is_brief || !plain || self.vacancies.is_empty() {
+        if !Optimization::WorkerTemplates.is_enabled()
+            || !job.is_young
+            || !is_brief
+            || !plain
+            || self.vacancies.is_empty()
+        {
             return None;
         }
         let like = self.likeness(job.pid).ok()?;
