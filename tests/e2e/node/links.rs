@@ -165,7 +165,10 @@ fn channels_go_to_those_who_expect_them() {
     channel.read_exact(&mut [0]).unwrap();
     // Early: it is kept until it is expected.
     let _early = open(2);
-    std::thread::sleep(Duration::from_millis(200));
+    // Connections are accepted in order, so mosd has it once a later one is delivered.
+    host.send(&ToMosd::Expect { token: name(3) }).unwrap();
+    let _later = open(3);
+    assert_eq!(host.recv().unwrap().0, FromMosd::Channel { token: name(3) });
     host.send(&ToMosd::Expect { token: name(2) }).unwrap();
     assert_eq!(host.recv().unwrap().0, FromMosd::Channel { token: name(2) });
     // Good once only.
