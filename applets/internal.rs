@@ -59,6 +59,10 @@ fn log_to_file() {
     };
     let filter = env_logger::Env::new().filter_or(LOG_FILTER, "info");
     env_logger::Builder::from_env(filter)
+        .format(|out, record| {
+            let text = record.args().to_string().replace(char::is_control, "?");
+            writeln!(out, "[{:<5} {}] {text}", record.level(), record.target())
+        })
         .target(env_logger::Target::Pipe(Box::new(file)))
         .init();
     std::panic::set_hook(Box::new(|panic| log::error!("{panic}")));

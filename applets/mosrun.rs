@@ -173,6 +173,8 @@ fn parse_with(mut options: Options, args: &[OsString]) -> Result<Wanted, Mistake
                 options.portable = Some(bytes == b"--portable");
                 rest = after;
             }
+            b"--intercept" => (options.intercept, rest) = (Some(true), after),
+            b"--no-intercept" => (options.intercept, rest) = (Some(false), after),
             b"--survive" => (options.survives, rest) = (true, after),
             b"--tree" => (options.checkpoints.tree, rest) = (true, after),
             b"--truncate" => (instead.truncate, rest) = (true, after),

@@ -63,7 +63,7 @@ fn placement() -> [Arg; 5] {
     ]
 }
 
-fn migration() -> [Arg; 10] {
+fn migration() -> [Arg; 12] {
     [
         flag("L", "Disable automatic migration"),
         flag("l", "Enable automatic migration (undo -L)"),
@@ -91,6 +91,11 @@ fn migration() -> [Arg; 10] {
             "no-portable",
             "Use all CPU features of this node (undo --portable)",
         ),
+        long(
+            "no-intercept",
+            "Avoid spurious EINTR; disables the program interface",
+        ),
+        long("intercept", "Undo --no-intercept"),
     ]
 }
 

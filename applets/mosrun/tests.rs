@@ -41,6 +41,7 @@ fn the_administrators_wishes_give_way_to_what_is_said() {
         need_memory: false,
         portable: true,
         no_learning: false,
+        no_intercept: false,
     };
     let with = |line: &str| {
         let args: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();

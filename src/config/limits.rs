@@ -123,6 +123,8 @@ pub struct MosrunConf {
     pub portable: bool,
     /// Nothing is learnt of programs: `-b` places the first one only.
     pub no_learning: bool,
+    /// `--no-intercept` is the default.
+    pub no_intercept: bool,
 }
 
 impl MosrunConf {
@@ -154,12 +156,14 @@ impl MosrunConf {
                 ["unsupported", "w"] => conf.unsupported = Some(2),
                 ["memory", "optional"] => conf.need_memory = false,
                 ["memory", "required"] => conf.need_memory = true,
+                ["intercept", "no"] => conf.no_intercept = true,
+                ["intercept", "yes"] => conf.no_intercept = false,
                 ["learn", "no"] => conf.no_learning = true,
                 ["learn", "yes"] => conf.no_learning = false,
                 ["portable", "no"] => conf.portable = false,
                 ["portable", "yes"] => conf.portable = true,
                 _ => {
-                    let what = "must be \"best user|default|force\", \"unsupported user|e|w\", \"memory optional|required\", \"portable no|yes\" or \"learn yes|no\"";
+                    let what = "must be \"best user|default|force\", \"unsupported user|e|w\", \"memory optional|required\", \"portable no|yes\", \"intercept yes|no\" or \"learn yes|no\"";
                     errors.push(ConfigError::new(file, line, what));
                 }
             }
@@ -194,6 +198,9 @@ impl fmt::Display for MosrunConf {
         // Only where it is needed: releases that do not know it may read the same file.
         if self.no_learning {
             writeln!(f, "learn no")?;
+        }
+        if self.no_intercept {
+            writeln!(f, "intercept no")?;
         }
         Ok(())
     }
@@ -257,6 +264,7 @@ mod tests {
             need_memory: true,
             portable: true,
             no_learning: true,
+            no_intercept: true,
         };
         assert_eq!(
             MosrunConf::read(&Temp::new(&conf.to_string()).0).unwrap(),

@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use crate::sys::abi;
+use crate::sys::cpu_time::CpuTime;
 use crate::sys::mem::ProcMem;
 use crate::syscall::usage::Whose;
 
@@ -50,8 +51,8 @@ pub struct ClockAnswer {
     pub question: ClockCall,
     pub result: i64,
     pub bytes: Vec<u8>,
-    /// Nanoseconds that children have used away from home.
-    pub children: u64,
+    /// CPU time that children have used away from home.
+    pub children: CpuTime,
     /// How many requests the deputies had been sent.
     pub requests: u64,
     pub came: Instant,
@@ -178,7 +179,7 @@ mod tests {
             question: ClockCall::of(nr, &args, 5, Whose::Own).unwrap(),
             result: 100,
             bytes: Vec::new(),
-            children: 0,
+            children: CpuTime::default(),
             requests,
             came: Instant::now() - age,
         }

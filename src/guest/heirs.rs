@@ -3,9 +3,12 @@
 use std::io;
 
 use crate::guest::process::Guest;
+use crate::guest::system_time;
 use crate::sys::abi;
+use crate::sys::cpu_time::CpuTime;
 use crate::sys::seccomp::Notification;
 use crate::wire::ctl::{LEGACY, LEGACY_BITS};
+use crate::wire::system_time::Account;
 
 impl Guest {
     /// It is about to fork. Of several threads, one could be waiting for a child just when the warden is told.
@@ -41,9 +44,15 @@ impl Guest {
 
     /// Tells the warden of all, by a deputy that serves no call.
     pub fn tell_legacies(&mut self, t: usize) -> io::Result<()> {
-        for (child, ns) in self.legacies.take() {
-            let both = (child as u64) << LEGACY_BITS | ns;
-            self.threads[t].deputy.ask_warden(LEGACY, 0, both)?;
+        for (child, time) in self.legacies.take() {
+            let both = (child as u64) << LEGACY_BITS | time.total();
+            let account = match child {
+                0 => Account::Children,
+                pid => Account::Child(pid),
+            };
+            let deputy = &mut self.threads[t].deputy;
+            deputy.ask_warden(LEGACY, 0, both)?;
+            system_time::report(deputy, account, time.system)?;
         }
         Ok(())
     }
@@ -51,6 +60,8 @@ impl Guest {
     /// It is about to end: whether its parent keeps what it has used.
     pub fn leaves_legacy(&mut self) -> bool {
         let is_unheard_of = self.cpu_told == 0 && self.desk().is_quiet();
-        is_unheard_of && self.legacies.leave(self.home_pid(), self.cpu_away())
+        let system = self.system_time.unreported(self.process_reading());
+        let time = CpuTime::new(self.cpu_away(), system);
+        is_unheard_of && self.legacies.leave(self.home_pid(), time)
     }
 }

@@ -142,6 +142,7 @@ impl Guest {
         self.put_back(self.any())?;
         self.end_all_shortcuts(self.any())?;
         self.tell_legacies(self.any())?;
+        self.report_system_time(self.any())?;
         self.save_position(self.any())?;
         self.place_looks(self.any(), to_home)?;
         self.give_back_private(self.any())?;

@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex, Weak};
 
 use crate::guest::mutex::lock;
+use crate::sys::cpu_time::CpuTime;
 use crate::syscall::fork::{CLONE_PARENT, Fork};
 
 /// Nanoseconds of one, and of all for which a parent has waited, before the warden hears of them. So much is lost with a parent that is killed.
@@ -18,16 +19,16 @@ const MANY: usize = 64;
 struct Kept {
     /// The warden has been told: children tell it themselves from now on.
     is_told: bool,
-    /// Nanoseconds by the number of each child that it has not waited for, and of all others together.
-    ended: Vec<(i32, u64)>,
-    waited: u64,
+    /// CPU time by the number of each child that it has not waited for, and of all others together.
+    ended: Vec<(i32, CpuTime)>,
+    waited: CpuTime,
 }
 
 impl Kept {
-    fn takes(&mut self, child: i32, ns: u64) -> bool {
-        let takes = !self.is_told && ns < MOST && self.ended.len() < MANY;
+    fn takes(&mut self, child: i32, time: CpuTime) -> bool {
+        let takes = !self.is_told && time.total() < MOST && self.ended.len() < MANY;
         if takes {
-            self.ended.push((child, ns));
+            self.ended.push((child, time));
         }
         takes
     }
@@ -35,7 +36,9 @@ impl Kept {
     fn has_waited_for(&mut self, child: i32) {
         let its = self.ended.extract_if(.., |(pid, _)| *pid == child);
         // Any before the last had the same number, and ended unheeded.
-        self.waited += its.last().map_or(0, |(_, ns)| ns);
+        if let Some((_, time)) = its.last() {
+            self.waited = self.waited + time;
+        }
     }
 }
 
@@ -78,23 +81,23 @@ impl Legacies {
     /// Whether it is time to tell the warden.
     pub fn add_up(&self) -> bool {
         let kept = self.of_children.as_ref();
-        kept.is_some_and(|kept| lock(kept).waited >= MOST)
+        kept.is_some_and(|kept| lock(kept).waited.total() >= MOST)
     }
 
-    /// Takes all for the warden: nanoseconds by the number of each child, and by 0 those of all that it has waited for.
-    pub fn take(&mut self) -> Vec<(i32, u64)> {
+    /// Takes all for the warden: CPU time by the number of each child, and by 0 those of all that it has waited for.
+    pub fn take(&mut self) -> Vec<(i32, CpuTime)> {
         let Some(kept) = self.of_children.take() else {
             return Vec::new();
         };
         let mut kept = lock(&kept);
         kept.is_told = true;
         let mut all = std::mem::take(&mut kept.ended);
-        all.extend((kept.waited > 0).then_some((0, kept.waited)));
+        all.extend((kept.waited.total() > 0).then_some((0, kept.waited)));
         all
     }
 
     /// Process `pid` ends, having used so much: whether its parent keeps that, with what the children have used that it has waited for.
-    pub fn leave(&mut self, pid: i32, ns: u64) -> bool {
+    pub fn leave(&mut self, pid: i32, time: CpuTime) -> bool {
         let Some(heir) = self.heir.upgrade() else {
             return false;
         };
@@ -102,9 +105,9 @@ impl Legacies {
         let of_children = match &own {
             Some(kept) if !kept.ended.is_empty() => return false,
             Some(kept) => kept.waited,
-            None => 0,
+            None => CpuTime::default(),
         };
-        self.is_left = lock(&heir).takes(pid, ns + of_children);
+        self.is_left = lock(&heir).takes(pid, time + of_children);
         if let Some(kept) = &mut own {
             // Children that end from now on are another one's.
             kept.is_told = self.is_left;
@@ -125,18 +128,19 @@ mod tests {
     #[test]
     fn only_little_is_kept_and_counts_once() {
         let mut kept = Kept::default();
-        assert!(kept.takes(7, 1) && kept.takes(8, 2) && kept.takes(7, 4));
-        assert!(!kept.takes(9, MOST));
+        let ns = |total| CpuTime::new(total, 1);
+        assert!(kept.takes(7, ns(1)) && kept.takes(8, ns(2)) && kept.takes(7, ns(4)));
+        assert!(!kept.takes(9, ns(MOST)));
         for child in [7, 7, 9, 0] {
             kept.has_waited_for(child);
         }
-        assert_eq!((kept.waited, &kept.ended[..]), (4, &[(8, 2)][..]));
+        assert_eq!((kept.waited, &kept.ended[..]), (ns(4), &[(8, ns(2))][..]));
         assert_eq!(
-            (10..200).filter(|pid| kept.takes(*pid, 1)).count(),
+            (10..200).filter(|pid| kept.takes(*pid, ns(1))).count(),
             MANY - 1
         );
         kept.ended.clear();
         kept.is_told = true;
-        assert!(!kept.takes(7, 1));
+        assert!(!kept.takes(7, ns(1)));
     }
 }

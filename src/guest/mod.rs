@@ -66,6 +66,7 @@ pub mod sleep;
 mod step;
 pub mod stop;
 pub mod successors;
+mod system_time;
 mod template;
 pub mod thread;
 pub mod threads;

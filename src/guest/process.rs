@@ -27,6 +27,7 @@ use crate::guest::names::Names;
 use crate::guest::openings::LastOpened;
 use crate::guest::post::Post;
 use crate::guest::readahead::Readahead;
+use crate::guest::system_time::SystemTime;
 use crate::guest::template::Template;
 use crate::guest::thread::{Phase, Thread};
 use crate::guest::trail::Trail;
@@ -121,6 +122,7 @@ pub struct Guest {
     pub aside: Aside,
     pub journey: Journey,
     pub cpu: CpuClock,
+    pub system_time: SystemTime,
     pub heard: Heard,
     /// How much time used away the warden has been told of, and when it is told again.
     pub cpu_told: u64,
@@ -188,6 +190,7 @@ impl Guest {
             aside: Aside::default(),
             journey: Journey::default(),
             cpu: CpuClock::new(group),
+            system_time: SystemTime::default(),
             heard: beginning.heard,
             cpu_told: 0,
             cpu_at: Instant::now() + CPU_REPORT,

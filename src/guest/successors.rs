@@ -213,6 +213,7 @@ impl Guest {
             weight: std::mem::take(&mut self.weight),
             departed: std::mem::take(&mut self.departed),
             cpu_told: self.cpu_told,
+            system_time: std::mem::take(&mut self.system_time),
             lookout: self.lookout,
             ids: self.ids,
             legacies: std::mem::take(&mut self.legacies),

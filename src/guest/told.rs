@@ -30,9 +30,9 @@ impl Guest {
             },
             false => String::new(),
         };
-        let children = match look.file {
-            File::Stat if own_text::had_children(&home) => self.children_away(t)?,
-            _ => 0,
+        let times = match look.file {
+            File::Stat => self.stat_times(t, thread_of(&look.path), &home)?,
+            _ => Default::default(),
         };
         let thread = self.looked_at(look);
         let guest = self.guest();
@@ -55,11 +55,7 @@ impl Guest {
             File::Stat => {
                 let statm = own_text::statm(&here("statm")?, &self.own_memory()?);
                 let signals = self.signals_of(thread);
-                let own = match thread_of(&look.path) {
-                    Some(_) => thread.cpu_away(),
-                    None => self.cpu_away(),
-                };
-                own_text::stat(&home, &statm, &signals, [own, children])?
+                own_text::stat(&home, &statm, &signals, times)?
             }
             File::Status => {
                 let signals = self.signals_of(thread);

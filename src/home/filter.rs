@@ -1,6 +1,7 @@
 //! The seccomp filter of a `mosrun` tree. All that it does not name costs nothing but the kernel's cached "allow".
 
 use crate::sys::abi;
+use crate::sys::launch::OWN_REQUEST;
 use crate::sys::seccomp::{Arg, CALLER_HIGH, CALLER_LOW, HIGH, Rule, Verdict};
 use crate::syscall::{Row, Test, strict, table};
 use crate::wire::channel::{PLACES, ROOM};
@@ -27,6 +28,11 @@ const OTHERS_CPU_CLOCKS: [u32; 6] = [0, 1, 2, 4, 5, 6];
 const NEGATIVE: u32 = 1 << 31;
 const PAGE_MASK: u32 = 4095;
 
+/// Number and first argument of the invalid syscalls by which code that mos injects into a new
+/// program calls the warden.
+pub const NEEDS_STUB: (u64, u64) = (abi::SYS_GETRUSAGE, 0x006d_6f73);
+pub const LIBRARIES_MAPPED: (u64, u64) = (abi::SYS_GETRUSAGE, 0x006d_6f74);
+
 /// Whether an open may be of the program interface.
 pub fn may_ask(nr: u64, args: &[u64; 6]) -> bool {
     let flags = match nr {
@@ -38,18 +44,14 @@ pub fn may_ask(nr: u64, args: &[u64; 6]) -> bool {
     INTERFACE.iter().any(asks)
 }
 
-/// What is notified to the warden: opens that may be of the program interface, calls that tell CPU time, some of which may have
-/// been used elsewhere, and the beginning of sessions, by which those are found whose parents end at once. Nothing else: a call that
-/// waits for its notification to be received can be interrupted by a signal, and then fails with `EINTR` if the handler has no
-/// `SA_RESTART`.
+/// The rules of a tree that has the program interface and sees its remote CPU time at home.
 ///
-/// A program's own CPU clocks are not notified if it reads them as usual: by a call in its vDSO that ends at one of these `offsets`. What the
-/// process has used elsewhere is added there (`image::vdso::clock`).
+/// A signal interrupts a syscall until the warden has received its notification. The syscall then
+/// fails with `EINTR` unless the handler has `SA_RESTART`, so no rule may be wider than necessary.
 ///
-/// With `strict`, also calls that only home can make, or may be the only one to, for `mosrun -e`, `-w` and `-u`.
-///
-/// With `births`, also the calls that make a process; with `spreads`, those that execute one; with `stays`, those by which a process at home does.
-pub fn rules([strict, births, spreads, stays]: [bool; 4], offsets: &[usize]) -> Vec<Rule> {
+/// Reads of a process's own CPU clocks are allowed from these `offsets` in the vDSO, which adds
+/// the remote time itself (`image::vdso::clock`). For `options`, see [`minimal_rules`].
+pub fn rules(options: [bool; 4], offsets: &[usize]) -> Vec<Rule> {
     let mut rules = Vec::new();
     for (mask, equals) in INTERFACE {
         let flags = |at: usize| Arg { at, mask, equals };
@@ -64,23 +66,56 @@ pub fn rules([strict, births, spreads, stays]: [bool; 4], offsets: &[usize]) -> 
             verdict: Verdict::Notify,
         });
     }
+    cpu_time(&mut rules, offsets);
+    process_tracking(&mut rules, options);
+    rules
+}
+
+/// The rules for `mosrun --no-intercept`: of opens and CPU time queries, only mos's own requests
+/// are notified.
+///
+/// `options` selects further syscalls, in this order: those that cannot run remotely, process
+/// creation, every `execve`, and `execve` at home.
+pub fn minimal_rules(options: [bool; 4]) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    let verdict = Verdict::Notify;
+    let mut notify = |nr, tests| rules.push(Rule { nr, tests, verdict });
+    notify(abi::SYS_OPEN, vec![is(3, OWN_REQUEST)]);
+    // Hosts of older releases do not mark their requests. glibc never calls `open`, only `openat`.
+    for (mask, equals) in INTERFACE {
+        for place in PLACES {
+            let flags = Arg {
+                at: 1,
+                mask,
+                equals,
+            };
+            notify(abi::SYS_OPEN, vec![deputy(place), flags]);
+        }
+    }
+    for (nr, who) in [NEEDS_STUB, LIBRARIES_MAPPED] {
+        notify(nr, vec![is(0, who as u32)]);
+    }
+    process_tracking(&mut rules, options);
+    rules
+}
+
+fn process_tracking(rules: &mut Vec<Rule>, [strict, births, spreads, stays]: [bool; 4]) {
+    // A daemon's parent exits at once, so the warden can find it only by its session.
     rules.push(Rule {
         nr: abi::SYS_SETSID,
         tests: Vec::new(),
         verdict: Verdict::Notify,
     });
-    cpu_time(&mut rules, offsets);
     if births {
-        new_processes(&mut rules);
+        new_processes(rules);
     }
     if spreads || stays {
-        programs(&mut rules, spreads);
+        programs(rules, spreads);
     }
     if strict {
-        table::only_at_home().for_each(|row| home_only(&mut rules, row));
-        by_arguments(&mut rules);
+        table::only_at_home().for_each(|row| home_only(rules, row));
+        by_arguments(rules);
     }
-    rules
 }
 
 fn programs(rules: &mut Vec<Rule>, of_deputies: bool) {

@@ -15,7 +15,7 @@ use crate::home::interface::{INSIDE, PRIVATE, Settings};
 use crate::home::mover::start::no_way;
 use crate::home::private::{self, Directories};
 use crate::home::program::of_32_bits;
-use crate::home::{bound, clocks, filter};
+use crate::home::{bound, interception};
 use crate::sys::abi::EHOSTDOWN;
 use crate::sys::launch::{self as start, interface_open, interface_tell, name_checkpoints};
 use crate::sys::{lent, numbers, process, procfs, seccomp, socket, unix};
@@ -65,6 +65,8 @@ pub struct Options {
     pub freezable: Option<bool>,
     /// `--portable`, `--no-portable`.
     pub portable: Option<bool>,
+    /// `--intercept`, `--no-intercept`.
+    pub intercept: Option<bool>,
     /// `learn no` in `mosrun.conf`.
     pub no_learning: bool,
     pub checkpoints: Checkpoints,
@@ -317,6 +319,7 @@ fn say_if_long(answer: &impl AsRawFd, what: impl FnOnce() -> String) {
 
 /// Already in a tree: only the settings change, through the program interface.
 fn inside(options: &Options) -> io::Result<()> {
+    interception::check_inherited(options.intercept)?;
     for name in options.private.names() {
         if !matches!(interface_tell(PRIVATE, name), Ok(1)) {
             let why =
@@ -457,10 +460,8 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
         false => private::filter::rules(),
     };
     let strict = options.unsupported.is_some();
-    rules.extend(filter::rules(
-        [strict, births, spreads, stays],
-        &clocks::calls(),
-    ));
+    let optional = [strict, births, spreads, stays];
+    rules.extend(interception::rules(options.intercept, optional));
     let rules = seccomp::program(&rules, seccomp::Verdict::Allow, seccomp::Verdict::Allow);
     // From its installation until somebody serves the listener, this process must make no call that is notified: not write, nor open a file.
     let filters = procfs::status(pid)?.filters + 1;

@@ -4,6 +4,7 @@ pub mod bound;
 pub mod clocks;
 pub mod filter;
 pub mod habits;
+mod interception;
 pub mod interface;
 pub mod launch;
 pub mod mover;

@@ -34,17 +34,27 @@ extern "C" fn remember() {
 #[unsafe(link_section = ".init_array")]
 static REMEMBER: extern "C" fn() = remember;
 
+/// In the unused fourth argument of `open`, marks a request that `--no-intercept` still intercepts.
+pub const OWN_REQUEST: u32 = 0x6d6f_7321;
+
 /// Opens a name of the program interface as programs do. The value, or `ENOENT` when this process is not under mosrun.
 pub fn interface_open(name: &str, mode: i32, value: i64) -> io::Result<i64> {
     let path = CString::new(format!("/proc/self/{name}"))?;
     let flags = if mode == 0 { 0 } else { mode | libc::O_CREAT };
     // SAFETY: `path` is a C string that outlives the call.
-    let result = unsafe { libc::syscall(libc::SYS_open, path.as_ptr(), flags, value) };
+    let result = unsafe { libc::syscall(libc::SYS_open, path.as_ptr(), flags, value, OWN_REQUEST) };
     if result < 0 {
         Err(io::Error::last_os_error())
     } else {
         Ok(result)
     }
+}
+
+/// Whether this process runs under a mosrun that intercepts the opens of ordinary programs.
+pub fn is_intercepted() -> bool {
+    let path = c"/proc/self/lock";
+    // SAFETY: `path` is a static C string. The result is a value, not an fd.
+    unsafe { libc::syscall(libc::SYS_openat, libc::AT_FDCWD, path.as_ptr(), 0, 0) >= 0 }
 }
 
 /// The same with a text as the value.

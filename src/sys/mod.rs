@@ -11,6 +11,7 @@ pub mod bypass;
 pub mod connections;
 pub mod cpu;
 pub mod cpu_clock;
+pub mod cpu_time;
 pub mod errand;
 pub mod errno;
 pub mod holes;

@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::Range;
 
+use super::cpu_time::CpuTime;
 use super::maps::{Mapping, parse_mapping};
 use super::pagemap::PAGE;
 use super::procfs;
@@ -74,12 +75,12 @@ pub fn statm(here: &str, memory: &Footprint) -> String {
     format!("{size} {resident} {} {} 0 {data} 0\n", word(2), word(3))
 }
 
-/// `stat`, from home's and the `statm` that goes with it. `away`: CPU time used elsewhere, by itself and by its children, in nanoseconds.
-pub fn stat(home: &str, statm: &str, signals: &Signals, away: [u64; 2]) -> io::Result<String> {
+/// `stat`, from home's and the `statm` that goes with it. `away`: CPU time used elsewhere, by itself and by its children.
+pub fn stat(home: &str, statm: &str, signals: &Signals, away: [CpuTime; 2]) -> io::Result<String> {
     changed(home, statm, signals, away).ok_or_else(|| procfs::bad("stat"))
 }
 
-fn changed(home: &str, statm: &str, signals: &Signals, away: [u64; 2]) -> Option<String> {
+fn changed(home: &str, statm: &str, signals: &Signals, away: [CpuTime; 2]) -> Option<String> {
     let (head, tail) = home.split_at(home.rfind(')')? + 2);
     let mut fields: Vec<String> = tail.split_ascii_whitespace().map(str::to_owned).collect();
     let pages: Vec<u64> = statm
@@ -95,8 +96,10 @@ fn changed(home: &str, statm: &str, signals: &Signals, away: [u64; 2]) -> Option
         *text = by(text.parse().ok()?).to_string();
         Some(())
     };
-    change(14, &|time| time + away[0] / TICK)?;
-    change(16, &|time| time + away[1] / TICK)?;
+    for (field, away) in [14, 16].into_iter().zip(away) {
+        change(field, &|time| time + away.user / TICK)?;
+        change(field + 1, &|time| time + away.system / TICK)?;
+    }
     change(23, &|_| size * PAGE)?;
     change(24, &|_| resident)?;
     let lower = 0x7fff_ffff;
@@ -362,7 +365,8 @@ mod tests {
             blocked: 1 << 40 | 2,
             ..Signals::default()
         };
-        let text = stat(&home, &pages, &signals, [TICK, 3 * TICK]).unwrap();
+        let away = [TICK, 3 * TICK].map(|ns| CpuTime::new(ns, 0));
+        let text = stat(&home, &pages, &signals, away).unwrap();
         let words: Vec<&str> = text.split_once("b) ").unwrap().1.split(' ').collect();
         let field = |number: usize| words[number - 3];
         assert_eq!([field(14), field(15), field(16)], ["15", "15", "19"]);

@@ -121,7 +121,7 @@ pub fn living(pid: i32) -> i32 {
 }
 
 /// Of a thread alone: the times of all others need not be summed up.
-fn thread_stat(tid: i32) -> io::Result<Stat> {
+pub fn thread_stat(tid: i32) -> io::Result<Stat> {
     whole_stat(&text(tid, &format!("task/{tid}/stat"))?)
 }
 

@@ -3,6 +3,7 @@
 use super::classify::cpu_clock;
 use super::memory::{Fault, GuestMemory, bytes, word64};
 use super::nr;
+use crate::sys::cpu_time::CpuTime;
 
 /// Whose CPU time a call tells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,11 +22,11 @@ pub enum Whose {
     Of(i32),
 }
 
-/// CPU time used elsewhere, in nanoseconds, by those whom the call is about.
+/// CPU time used elsewhere by those whom the call is about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Elsewhere {
-    pub own: u64,
-    pub children: u64,
+    pub own: CpuTime,
+    pub children: CpuTime,
 }
 
 const MICROSECOND: u64 = 1_000;
@@ -92,7 +93,7 @@ pub fn waited_child(nr: u64, args: &[u64; 6], result: i64, mem: &dyn GuestMemory
     (child > 0).then_some(child)
 }
 
-/// Adds to the answer of call `nr`, which succeeded, what was used elsewhere: as user time.
+/// Adds to the answer of call `nr`, which succeeded, what was used elsewhere.
 ///
 /// # Errors
 ///
@@ -105,9 +106,10 @@ pub fn add(
 ) -> Result<(), Fault> {
     let (addr, len) = match nr {
         nr::TIMES => (args[0], 32),
-        nr::GETRUSAGE | nr::CLOCK_GETTIME => (args[1], 16),
-        nr::WAIT4 => (args[3], 16),
-        nr::WAITID => (args[4], 16),
+        nr::CLOCK_GETTIME => (args[1], 16),
+        nr::GETRUSAGE => (args[1], 32),
+        nr::WAIT4 => (args[3], 32),
+        nr::WAITID => (args[4], 32),
         _ => return Ok(()),
     };
     let mut answer = bytes(mem, addr, len)?;
@@ -118,24 +120,31 @@ pub fn add(
 /// The same in a copy of the answer, which has at least the part that tells of time.
 pub fn add_to(nr: u64, args: &[u64; 6], elsewhere: Elsewhere, answer: &mut [u8]) {
     let Elsewhere { own, children } = elsewhere;
-    let all = own.saturating_add(children);
     match nr {
         nr::TIMES => {
             add_ticks(answer, 0, own);
             add_ticks(answer, CHILDREN_TICKS, children);
         }
         nr::GETRUSAGE if args[0] as i32 == RUSAGE_CHILDREN => {
-            add_time(answer, MICROSECOND, children);
+            add_rusage(answer, children);
         }
-        nr::GETRUSAGE => add_time(answer, MICROSECOND, own),
-        nr::CLOCK_GETTIME => add_time(answer, 1, own),
-        _ => add_time(answer, MICROSECOND, all),
+        nr::GETRUSAGE => add_rusage(answer, own),
+        nr::CLOCK_GETTIME => add_time(answer, 1, own.total()),
+        _ => add_rusage(answer, own + children),
     }
 }
 
-fn add_ticks(answer: &mut [u8], at: usize, ns: u64) {
-    let ticks = word64(answer, at).wrapping_add(ns / TICK);
-    answer[at..at + 8].copy_from_slice(&ticks.to_le_bytes());
+fn add_ticks(answer: &mut [u8], at: usize, time: CpuTime) {
+    for (at, ns) in [(at, time.user), (at + 8, time.system)] {
+        let ticks = word64(answer, at).wrapping_add(ns / TICK);
+        answer[at..at + 8].copy_from_slice(&ticks.to_le_bytes());
+    }
+}
+
+fn add_rusage(answer: &mut [u8], time: CpuTime) {
+    const RU_STIME: usize = 16;
+    add_time(answer, MICROSECOND, time.user);
+    add_time(&mut answer[RU_STIME..], MICROSECOND, time.system);
 }
 
 /// A `timeval` (`unit` a microsecond) or `timespec` (a nanosecond).
@@ -192,18 +201,18 @@ mod tests {
     #[test]
     fn fractions_are_carried_over() {
         let elsewhere = Elsewhere {
-            own: 1_600_000_000,
-            children: 30_000_000,
+            own: CpuTime::new(1_600_000_000, SECOND),
+            children: CpuTime::new(30_000_000, TICK),
         };
-        let mem = memory(&[0, 0, 2, 500_000, 9]);
+        let mem = memory(&[0, 0, 2, 500_000, 9, 0]);
         add(nr::GETRUSAGE, &[0, 16, 0, 0, 0, 0], elsewhere, &mem).unwrap();
-        assert_eq!(words(&mem), [0, 0, 4, 100_000, 9]);
+        assert_eq!(words(&mem), [0, 0, 3, 100_000, 10, 0]);
         let mem = memory(&[0, 0, 2, 500_000_000]);
         add(nr::CLOCK_GETTIME, &[2, 16, 0, 0, 0, 0], elsewhere, &mem).unwrap();
         assert_eq!(words(&mem), [0, 0, 4, 100_000_000]);
         let mem = memory(&[7, 1, 2, 3]);
         add(nr::TIMES, &[0; 6], elsewhere, &mem).unwrap();
-        assert_eq!(words(&mem), [167, 1, 5, 3]);
+        assert_eq!(words(&mem), [67, 101, 4, 4]);
         assert!(add(nr::TIMES, &[1 << 20, 0, 0, 0, 0, 0], elsewhere, &mem).is_err());
     }
 

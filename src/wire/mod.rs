@@ -19,4 +19,5 @@ pub mod refusal;
 pub mod release;
 pub mod report;
 pub mod shortcut;
+pub mod system_time;
 pub mod unreached;

@@ -4,6 +4,8 @@
 use std::collections::{HashMap, VecDeque};
 
 use crate::image::MAX_THREADS;
+use crate::sys::cpu_time::CpuTime;
+use crate::wire::system_time::{self, UNREPORTED};
 
 /// Children remembered after their time went to their parent, for the parent that is about to ask for it.
 const REMEMBERED: usize = 64;
@@ -28,7 +30,22 @@ pub struct Account {
     pub faults: u64,
     /// Nanoseconds used away by each thread of it that came home when it last did.
     threads: Vec<(i32, u64)>,
-    settled: VecDeque<(i32, u64)>,
+    settled: VecDeque<(i32, CpuTime)>,
+    system: SystemTimes,
+}
+
+/// The system parts of an account's totals, in nanoseconds. They can arrive before the totals.
+#[derive(Debug, Default)]
+struct SystemTimes {
+    own: u64,
+    children: u64,
+    threads: HashMap<i32, u64>,
+}
+
+impl Account {
+    fn with_children(&self) -> CpuTime {
+        CpuTime::new(self.own, self.system.own) + CpuTime::new(self.children, self.system.children)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -77,10 +94,54 @@ impl Ledger {
 
     /// All that threads of `pid`, those that it has now, have used away.
     pub fn used_by_threads(&mut self, pid: i32, mut threads: Vec<(i32, u64)>) {
+        let unreported = threads.pop_if(|(tid, _)| *tid == UNREPORTED);
         threads.truncate(MAX_THREADS);
         threads.iter_mut().for_each(|(_, ns)| *ns = MOST.min(*ns));
         if let Some(account) = self.accounts.get_mut(&pid) {
+            let system = &mut account.system;
+            system.own = system
+                .own
+                .saturating_add(unreported.map_or(0, |(_, ns)| ns))
+                .min(MOST);
+            let kept = |(tid, _): &(i32, u64)| Some((*tid, *system.threads.get(tid)?));
+            system.threads = threads.iter().filter_map(kept).collect();
             account.threads = threads;
+        }
+    }
+
+    /// Records `ns` nanoseconds of system time that the host of `pid` has reported.
+    pub fn record_system(&mut self, pid: i32, of: system_time::Account, ns: u64) {
+        use system_time::Account::{Child, Children, Process, Thread};
+        let account = match of {
+            Child(child) => self.get_mut(child).filter(|child| child.parent == pid),
+            _ => self.get_mut(pid),
+        };
+        let Some(Account { system, .. }) = account else {
+            return;
+        };
+        let ns = ns.min(MOST);
+        match of {
+            Process | Child(_) => system.own = ns,
+            Children => system.children = (system.children + ns).min(MOST),
+            // Threads that have exited are removed only when the process returns home.
+            Thread(tid)
+                if system.threads.len() < 2 * MAX_THREADS || system.threads.contains_key(&tid) =>
+            {
+                system.threads.insert(tid, ns);
+            }
+            Thread(_) => {}
+        }
+    }
+
+    /// Remote system time in nanoseconds.
+    pub fn system(&self, pid: i32, of: system_time::Account) -> u64 {
+        use system_time::Account::{Child, Children, Process, Thread};
+        match (of, self.get(pid).map(|account| &account.system)) {
+            (Child(child), _) => self.child_time(pid, child).system,
+            (Process, Some(system)) => system.own,
+            (Children, Some(system)) => system.children,
+            (Thread(tid), Some(system)) => system.threads.get(&tid).copied().unwrap_or(0),
+            (_, None) => 0,
         }
     }
 
@@ -111,10 +172,14 @@ impl Ledger {
 
     /// What a child and its children have used, also just after the parent has waited for it.
     pub fn of_child(&self, parent: i32, child: i32) -> u64 {
+        self.child_time(parent, child).total()
+    }
+
+    fn child_time(&self, parent: i32, child: i32) -> CpuTime {
         if let Some(account) = self.accounts.get(&child)
             && account.parent == parent
         {
-            return account.own + account.children;
+            return account.with_children();
         }
         let settled = self
             .accounts
@@ -124,7 +189,7 @@ impl Ledger {
             .into_iter()
             .flatten()
             .find(|(pid, _)| *pid == child)
-            .map_or(0, |(_, ns)| *ns)
+            .map_or(CpuTime::default(), |(_, time)| *time)
     }
 
     /// Processes of which something is known whose parent is `pid`.
@@ -181,12 +246,13 @@ impl Ledger {
         let Some(gone) = self.accounts.remove(&pid) else {
             return;
         };
-        let total = gone.own + gone.children;
+        let time = gone.with_children();
         if let Some(parent) = self.accounts.get_mut(&gone.parent)
             && waited_for
         {
-            parent.children = (parent.children + total).min(MOST);
-            parent.settled.push_back((pid, total));
+            parent.children = (parent.children + time.total()).min(MOST);
+            parent.system.children = (parent.system.children + time.system).min(MOST);
+            parent.settled.push_back((pid, time));
             if parent.settled.len() > REMEMBERED {
                 parent.settled.pop_front();
             }
@@ -233,6 +299,22 @@ mod tests {
             ),
             (12, 12, 0)
         );
+    }
+
+    #[test]
+    fn system_time_passes_to_the_parent_and_stays_within_the_total() {
+        use system_time::Account::{Child, Children, Process};
+        let mut ledger = family();
+        ledger.record_system(3, Process, 2);
+        ledger.used_by_threads(3, vec![(3, 7), (UNREPORTED, 1)]);
+        assert_eq!(ledger.threads(3), [(3, 7)]);
+        // Only the parent may report for a child.
+        ledger.record_system(1, Child(3), 6);
+        ledger.close(3, true);
+        assert_eq!(ledger.system(2, Child(3)), 3);
+        ledger.record_system(2, Process, u64::MAX);
+        ledger.close(2, true);
+        assert_eq!(ledger.system(1, Children), 8);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::sys::abi::{self, PAGE, RED_ZONE, SYSCALL};
 use crate::sys::mem::{self, ProcMem};
 
 /// The call of the detour: `getrusage` of nobody, which fails where nobody hears it.
-pub const HAS_MAPPED: (u64, u64) = (abi::SYS_GETRUSAGE, 0x006d_6f74);
+pub const HAS_MAPPED: (u64, u64) = crate::home::filter::LIBRARIES_MAPPED;
 
 /// Names that such a loader defines, and how far behind the beginning of its file they are at most.
 const NAMES: [&[u8]; 2] = [b"\0_rtld_global\0", b"\0GLIBC_2.34\0"];

@@ -21,6 +21,7 @@ use crate::wire::ctl::{
     ADDRESS_OF, AWAY_TIME, BRIDGE, DEVICE, DISABLED, ENDS, EXECUTES, HAS_ALONE, LEGACY, LENDS,
     MAIL_FILL, MAIL_PARK, MAIL_PLUG, MOVES_IN, ONLOOKERS, OTHER_END, SUCCEEDS, USED, VACANT, WHOLE,
 };
+use crate::wire::system_time::Account;
 
 /// Longer paths than this are not of the interface.
 const LONGEST: usize = 64;
@@ -133,6 +134,9 @@ impl Warden {
         let deputy = stub::is_inside(notification.ip);
         if deputy && OF_DEPUTIES.contains(&name) {
             return self.deputy_asks(notification, pid, name, (mode, value));
+        }
+        if deputy && let Some(account) = Account::parse(name) {
+            return Some(self.system_time(pid, account, value));
         }
         if name == "moskeepnode" && mode == 0 {
             return Some(Response::Value(

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -101,7 +102,7 @@ impl Runs {
             return false;
         };
         let mut state = self.state();
-        // One that was not looked at yet may have been the name of a file that is not there.
+        // One that was not looked at yet may have failed to execute.
         let mut former = state.running.remove(&pid);
         if let Some(former) = former.as_mut().filter(|former| former.was_seen()) {
             former.look(pid, now, true);
@@ -332,14 +333,31 @@ pub fn program_of(call: &Notification) -> Option<Vec<u8>> {
     from_root(call.pid, name)
 }
 
-/// The name by which that is known. A shell that is given a script goes by the name of that.
+/// The program's name in the usage history, or `None` if the `execve` will fail. A shell that runs a
+/// script has the script's name.
 fn name(call: &Notification) -> Option<Vec<u8>> {
-    let name = program_of(call)?;
-    // Many look for a program by executing it in one directory after the other.
-    let is_there = || Path::new(OsStr::from_bytes(&name)).exists();
-    match is_shell(&name).then(|| script(call)).flatten() {
-        Some(script) if is_there() => from_root(call.pid, script),
-        _ => Some(name),
+    let path = mem::read_string(call.pid, call.args[0], LONGEST_PATH).ok()?;
+    // `execvp` tries each directory of PATH in turn.
+    if !may_execute(call.pid, Path::new(OsStr::from_bytes(&path))) {
+        return None;
+    }
+    let script = is_shell(&path).then(|| script(call)).flatten();
+    from_root(call.pid, script.unwrap_or(path))
+}
+
+/// Returns false if `path` is known not to be an executable file for process `pid`.
+fn may_execute(pid: i32, path: &Path) -> bool {
+    // These would resolve to the warden's own files.
+    if path.starts_with("/proc") || path.starts_with("/dev/fd") {
+        return true;
+    }
+    let (base, rest) = path
+        .strip_prefix("/")
+        .map_or(("cwd", path), |rest| ("root", rest));
+    let base = PathBuf::from(format!("/proc/{pid}/{base}"));
+    match base.join(rest).metadata() {
+        Ok(file) => file.is_file() && file.mode() & 0o111 != 0,
+        Err(error) => error.kind() == io::ErrorKind::PermissionDenied && !base.exists(),
     }
 }
 

@@ -35,7 +35,7 @@ use crate::wire::frame::to_frame;
 use crate::wire::refusal::Refusal;
 
 /// The call by which an errand says that it has come so far: `getrusage` of nobody, which fails where nobody hears it.
-const HERE: (u64, u64) = (abi::SYS_GETRUSAGE, 0x006d_6f73);
+const HERE: (u64, u64) = crate::home::filter::NEEDS_STUB;
 
 impl Warden {
     /// A deputy is about to execute a program that goes on where its guest is; its channel is `fd`.

@@ -8,10 +8,12 @@ use crate::home::warden::proc::Proc;
 use crate::home::warden::received::REPEATED;
 use crate::home::warden::state::{HeldCall, HostQuestion, Observed, Warden};
 use crate::sys::abi::{self, EFAULT};
+use crate::sys::cpu_time::CpuTime;
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{mem, procfs, stub, tracked};
 use crate::syscall::usage::{self, Elsewhere, Whose};
 use crate::wire::control::Place;
+use crate::wire::system_time::Account;
 
 /// How long the last word of a host on what was used there is waited for.
 pub const LAST_WORD: Duration = Duration::from_secs(2);
@@ -146,16 +148,20 @@ impl Warden {
     }
 
     pub fn elsewhere(&self, pid: i32, whose: Whose, child: Option<i32>) -> Elsewhere {
-        let own = match whose {
-            Whose::Of(other) => self.ledger.own(other),
-            Whose::Thread(tid) => self.ledger.of_thread(pid, tid),
-            Whose::Waited => child.map_or(0, |child| self.ledger.of_child(pid, child)),
-            Whose::Own | Whose::Children | Whose::Family => self.ledger.own(pid),
+        let ledger = &self.ledger;
+        let divided = |total, account| CpuTime::new(total, ledger.system(pid, account));
+        let own = match (whose, child) {
+            (Whose::Of(other), _) => CpuTime::new(ledger.own(other), 0),
+            (Whose::Thread(tid), _) => divided(ledger.of_thread(pid, tid), Account::Thread(tid)),
+            (Whose::Waited, Some(child)) => {
+                divided(ledger.of_child(pid, child), Account::Child(child))
+            }
+            (Whose::Waited, None) => CpuTime::default(),
+            _ => divided(ledger.own(pid), Account::Process),
         };
-        let children = if whose == Whose::Waited {
-            0
-        } else {
-            self.ledger.children(pid)
+        let children = match whose {
+            Whose::Waited => CpuTime::default(),
+            _ => divided(ledger.children(pid), Account::Children),
         };
         Elsewhere { own, children }
     }
@@ -274,6 +280,15 @@ impl Warden {
         answer
     }
 
+    /// Serves a request of `wire::system_time` from the deputy of `pid`.
+    pub fn system_time(&mut self, pid: i32, account: Account, ns: u64) -> Response {
+        if ns > 0 {
+            self.account(pid);
+            self.ledger.record_system(pid, account, ns);
+        }
+        Response::Value(self.ledger.system(pid, account) as i64)
+    }
+
     /// Nanoseconds as the value of the call; `None` while a host has not said its last word.
     fn answer(&mut self, question: &HostQuestion) -> Option<Response> {
         let HostQuestion {
@@ -292,9 +307,9 @@ impl Warden {
         }
         let Elsewhere { own, children } = self.elsewhere(pid, whose, Some(of));
         Some(Response::Value(if whose == Whose::Children {
-            children
+            children.total()
         } else {
-            own
+            own.total()
         } as i64))
     }
 }
