@@ -69,6 +69,9 @@ pub fn inspect(name: &str, file: &Path, ron: bool) -> i32 {
             (Checkpoint::Tree(saved), false) => of_tree(&saved.tree),
         };
         print!("{text}");
+        for warning in kept.warnings() {
+            eprintln!("{name}: warning: {}", visible(&warning));
+        }
         kept.verify()
     });
     match verified {

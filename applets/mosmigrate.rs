@@ -21,6 +21,13 @@ pub fn command() -> Command {
                 .help("Wait for completion and print the result or the reason for failure"),
         )
         .arg(
+            Arg::new("exit-status")
+                .long("exit-status")
+                .value_name("STATUS")
+                .value_parser(value_parser!(u8))
+                .help("With chkexit, make the process exit with STATUS instead of 0; implies --wait"),
+        )
+        .arg(
             Arg::new("pid")
                 .value_name("PID")
                 .required(true)
@@ -42,14 +49,20 @@ pub fn run(args: &[OsString]) -> i32 {
         .get_one::<String>("target")
         .map(String::as_str)
         .unwrap_or_default();
-    let wait = matches.get_flag("wait");
-    match order(pid, target, wait) {
+    let status = matches.get_one::<u8>("exit-status").copied();
+    if status.is_some() && target != "chkexit" {
+        eprintln!("mosmigrate: --exit-status requires chkexit");
+        return 2;
+    }
+    // A job started by an older release rejects the request, which only waiting reveals.
+    let wait = matches.get_flag("wait") || status.is_some();
+    match order(pid, target, wait, status) {
         Ok(outcome) => report(pid, target, &outcome, wait),
         Err(error) => fail("mosmigrate", error),
     }
 }
 
-fn order(pid: i32, target: &str, wait: bool) -> io::Result<Outcome> {
+fn order(pid: i32, target: &str, wait: bool, status: Option<u8>) -> io::Result<Outcome> {
     let mut client = cluster::connect()?;
     let to = match target {
         "home" => Target::Home,
@@ -63,7 +76,7 @@ fn order(pid: i32, target: &str, wait: bool) -> io::Result<Outcome> {
         "continue" => Target::Continue,
         "checkpoint" => Target::Save(After::GoesOn),
         "chkstop" => Target::Save(After::Stops),
-        "chkexit" => Target::Save(After::Exits),
+        "chkexit" => Target::Save(status.map_or(After::Exits, After::ExitsWith)),
         "out" => {
             let guests = cluster::list(&mut client, false, true)?;
             if !guests.iter().any(|guest| guest.pid == pid) {

@@ -108,7 +108,7 @@ fn checkpoints() -> [Arg; 9] {
             "Keep the last NUMBER checkpoints, reusing their file names",
         ),
         value("A", "MINUTES", "Write a checkpoint every MINUTES minutes"),
-        long("tree", "Include all descendant processes in checkpoints"),
+        long("tree", "Always checkpoint as a process tree, keeping PIDs"),
         value("R", "FILE", "Restart from a checkpoint"),
         value(
             "O",

@@ -224,7 +224,7 @@ fn resident(calls: &mut impl Calls, area: &Area) -> io::Result<Vec<Range>> {
 }
 
 /// Where the file ends that an area maps, in whole pages, or the area does. Nobody can read behind that.
-fn end_of_file(memory: &ProcMem, area: &Area) -> u64 {
+pub(crate) fn end_of_file(memory: &ProcMem, area: &Area) -> u64 {
     let there = |page: u64| {
         memory
             .read_exact(area.start + page * PAGE, &mut [0])

@@ -25,6 +25,7 @@ pub mod copier;
 pub mod depot;
 pub mod digest;
 pub mod eager;
+mod executable;
 pub mod fetch;
 mod late;
 pub mod own;

@@ -150,8 +150,8 @@ pub fn replace_or_report(
     let mut builder = GuestBuilder::of(empty, program, places, (files, Gate::new()?))?;
     let [data, space] = program.memory_limits;
     builder.limits = [(RLIMIT_DATA, data), (RLIMIT_AS, space)];
-    if let Err(error) = builder.seize() {
-        // It is as it was.
+    if let Err(error) = builder.seize_as(replacement.standing.executable.as_deref()) {
+        // It is as it was, or has executed its program and is killed when this tracer exits.
         builder.empty = Empty::default();
         return Err(error);
     }

@@ -255,6 +255,11 @@ impl GuestBuilder {
     }
 
     pub(super) fn seize(&mut self) -> io::Result<()> {
+        self.seize_as(None)
+    }
+
+    /// Like [`Self::seize`], for a process whose `/proc/PID/exe` is to point to `executable`.
+    pub(super) fn seize_as(&mut self, executable: Option<&str>) -> io::Result<()> {
         let mut running = Running::seize(self.empty.pid, TRACED)?;
         let task = loop {
             match running.stop()? {
@@ -263,13 +268,11 @@ impl GuestBuilder {
                 Now::Ended(_) => return Err(crate::sys::errno::gone()),
             }
         };
-        let own = areas::areas(self.empty.pid)?;
-        let call = vdso::find_syscall(self.empty.pid, &own).ok_or_else(|| {
-            io::Error::new(
-                io::ErrorKind::NotFound,
-                "no syscall instruction in the vDSO",
-            )
-        })?;
+        let task = match executable {
+            Some(path) => super::executable::load(task, path)?,
+            None => task,
+        };
+        let call = super::executable::syscall_instruction(self.empty.pid)?;
         let rseq = task.rseq()?;
         let mut injector = Injector::new(task, call)?;
         if rseq.address != 0 {

@@ -7,11 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::image::calls::Calls;
 use crate::sys::inject::Injector;
-use crate::sys::limits::{self, RLIMIT_AS, RLIMIT_DATA, RLIMIT_NOFILE, RLIMIT_STACK};
+use crate::sys::limits::{self, RLIMIT_NOFILE, RLIMIT_STACK};
 use crate::sys::{abi, mem, process, procfs};
 
-/// Limits that are restored with the memory image.
-const IN_IMAGE: [u32; 2] = [RLIMIT_DATA, RLIMIT_AS];
 /// Limits that are saved even if inherited: the process may already exceed the default.
 const ALWAYS_SAVED: [u32; 2] = [RLIMIT_NOFILE, RLIMIT_STACK];
 const PR_SET_PDEATHSIG: u64 = 1;
@@ -43,14 +41,13 @@ pub fn of(calls: &mut impl Calls, pid: i32, has_parent: bool) -> io::Result<Stan
     let executable = std::fs::read_link(format!("/proc/{its}/exe")).ok();
     let (its, ours) = (limits::all(its)?, limits::all(ours)?);
     let is_own = |limit: &&(u32, _)| ALWAYS_SAVED.contains(&limit.0) || !ours.contains(limit);
-    let limits = its.iter().filter(|limit| !IN_IMAGE.contains(&limit.0));
     let mut ask = |what: u64| {
         let told = calls.call_out(abi::SYS_PRCTL, [what, 0, 0, 0, 0, 0], 1, 4);
         told.map(|(_, word)| mem::word32(&word, 0))
     };
     Ok(Standing {
         executable: executable.and_then(|path| path.into_os_string().into_string().ok()),
-        limits: limits.filter(is_own).copied().collect(),
+        limits: its.iter().filter(is_own).copied().collect(),
         adopts: ask(PR_GET_CHILD_SUBREAPER)? != 0,
         orphan_signal: if has_parent {
             ask(PR_GET_PDEATHSIG)?

@@ -83,7 +83,9 @@ impl Relayed {
     pub fn unheard(&self) -> Outcome {
         match tracked::ends(self.pid) {
             true => Outcome::Gone,
-            false => Outcome::Stayed(Refusal::passing("its mos-warden or mos-host was killed")),
+            false => Outcome::Stayed(Refusal::passing(
+                "its mos-warden or mos-host was killed, or is too old for this request",
+            )),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What the kernel keeps of a socket: its addresses, with whom it is connected, and what has come and not been read. And sockets made of that.
 
 mod ends;
+mod multicast;
 mod tuning;
 
 use std::io;
@@ -85,6 +86,11 @@ pub fn room_of_plain_stream(socket: &impl AsRawFd) -> Option<u64> {
     // The kernel counts its own overhead in the other half.
     let room = number(socket, libc::SO_SNDBUF).ok()? / 2;
     (is_whole && is_plain && room >= libc::PIPE_BUF as i32).then_some(room as u64)
+}
+
+/// Whether an error, such as a connection reset, is pending. It stays pending.
+pub fn has_error(socket: &impl AsRawFd) -> bool {
+    is_now(socket, 0) & libc::POLLERR != 0
 }
 
 /// Which of these events of `poll` it has now, and of those that are always told.

@@ -43,6 +43,19 @@ pub enum After {
     GoesOn,
     Stops,
     Exits,
+    /// Like `Exits`, with this exit status instead of 0.
+    ExitsWith(u8),
+}
+
+impl After {
+    /// `None` if the process does not exit.
+    pub fn exit_status(self) -> Option<u8> {
+        match self {
+            After::GoesOn | After::Stops => None,
+            After::Exits => Some(0),
+            After::ExitsWith(status) => Some(status),
+        }
+    }
 }
 
 impl Target {

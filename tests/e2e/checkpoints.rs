@@ -90,11 +90,11 @@ fn names_and_orders_are_those_of_the_manual() {
             saved $p; [ "$(ls own.* | wc -l)" = $next ] || fail "numbers: $(ls)"; end $p
         done
         # What cannot be kept is named, and no earlier one is lost.
-        mosrun -C name -N1 bash -c 'exec 7< <(sleep 100); while :; do [ ! -e go ] || exec 7<&-; done' & p=$!
-        until_ok known $p; until_ok test -e /proc/$p/fd/7; cp name.7 name.1
-        save $p && fail "a pipe was kept"
-        grep -q "descriptor 7 is a pipe" said || fail "$(cat said)"
-        mosps | grep -q "UNSAVED" && mosps | grep -q "descriptor 7 is a pipe" || fail "it is not listed"
+        mosrun -C name -N1 bash -c 'mkdir gone; exec 7<gone; rmdir gone; : >removed; while :; do [ ! -e go ] || exec 7<&-; done' & p=$!
+        until_ok known $p; until_ok test -e removed; cp name.7 name.1
+        save $p && fail "a removed directory was kept"
+        grep -q "could not reopen" said || fail "$(cat said)"
+        mosps | grep -q "UNSAVED" && mosps | grep -q "could not reopen" || fail "it is not listed"
         cmp name.7 name.1 || fail "a good one was lost"
         [ -z "$(ls *.part* 2>/dev/null)" ] || fail "$(ls)"
         touch go; until_ok test ! -e /proc/$p/fd/7; saved $p

@@ -8,6 +8,7 @@ mod bad_input;
 mod batch;
 mod bench;
 mod bridges;
+mod checkpoint_state;
 mod checkpoints;
 mod clusters;
 mod compare;

@@ -24,7 +24,6 @@ fn each_line_is_a_command() {
     );
 }
 
-/// The one that runs them has nothing to go on with.
 #[test]
 fn checkpoints_are_of_the_commands() {
     scripts::playground(
@@ -39,7 +38,8 @@ fn checkpoints_are_of_the_commands() {
             mosmigrate --wait $(pid_of $word) checkpoint || fail "$word is not saved"
         done
         [ "$(echo run*)" = "run-1.1 run-3.1" ] || fail "$(ls)"
-        mosmigrate --wait $queue checkpoint && fail "the queue was saved"
+        mosmigrate --wait $queue checkpoint || fail "the queue is not saved"
+        mosrun -I ckpt.$queue.1 | grep "echo three" || fail "its commands are omitted"
         touch end; wait $queue || fail "its status"
         : >out; mosrun -R run-3.1 || fail "its status later"
         [ "$(cat out)" = three ] || fail "the third line does not go on: $(cat out)"

@@ -5,14 +5,16 @@ use crate::support::scripts::playground;
 /// - `start ARG...` runs mosrun in the background, and waits for the job to create `ready`.
 /// - `$pause` is shell code that creates `ready`, then blocks until `resume` is called.
 /// - `start_python OPTION BEFORE AFTER` starts a job that pauses between two lists of statements.
+/// - `$unprivileged` is a command prefix that drops `CAP_CHECKPOINT_RESTORE`; `start` uses `$as`.
 /// - `said TEXT` checks the messages in the file `said`.
 const PRELUDE: &str = r#"
 cd $MOSIX_ROOT
 [ $(id -u) = 0 ] || needs_namespaces
-go=$PWD/go ready=$PWD/ready
+as= unprivileged= go=$PWD/go ready=$PWD/ready
 pause=": >$ready; until [ -e $go ]; do :; done"
+[ $(id -u) != 0 ] || unprivileged="setpriv --bounding-set -sys_admin,-checkpoint_restore"
 resume() { touch $go; }
-start() { rm -f $go $ready c.*; mosrun -C c "$@" </dev/null & p=$!; until_ok test -e $ready; }
+start() { rm -f $go $ready c.*; $as mosrun -C c "$@" </dev/null & p=$!; until_ok test -e $ready; }
 start_python() {
     needs python3
     start $1 ${interpreter:=$(python)} -S -c "import os, time
@@ -27,7 +29,7 @@ restart() { resume; mosrun -R c.1 "$@" 2>said || fail "restart: status $?: $(cat
 completes() { resume; wait $p || fail "job: status $?"; }
 "#;
 
-fn script(text: &str) {
+pub fn script(text: &str) {
     playground(2, &format!("{PRELUDE}{text}"));
 }
 
@@ -100,17 +102,6 @@ fn a_removed_working_directory_is_refused() {
 }
 
 #[test]
-fn omitted_children_are_reported() {
-    script(
-        r#"
-        start sh -c "exec 2>errors; sleep 300 & echo \$! >child; $pause"
-        chkexit; kill $(cat child); cp errors said; said "omits its child"
-        restart; said "omits its child"
-        "#,
-    );
-}
-
-#[test]
 fn failures_are_reported_without_wait() {
     script(
         r#"
@@ -141,7 +132,7 @@ fn a_mailbox_owner_is_refused_its_own_checkpoint() {
 fn resource_limits_are_restored() {
     script(
         r#"
-        start bash -c "ulimit -S -s 3000 -l 16 -i 99 -q 999; ulimit -a >before; $pause; ulimit -a >after"
+        start bash -c "ulimit -S -s 3000 -l 16 -i 99 -q 999; ulimit -v 9000000 -d 8000000; { ulimit -a; ulimit -Ha; } >before; $pause; { ulimit -a; ulimit -Ha; } >after"
         chkexit; restart; diff before after || fail "limits differ"
         "#,
     );
@@ -226,8 +217,10 @@ fn a_job_restarts_in_its_moved_directory() {
 fn proc_self_exe_is_restored() {
     script(
         r#"
-        [ $(id -u) = 0 ] || skip root
-        start /bin/sh -c "$pause; [ /proc/self/exe -ef /bin/sh ]"; chkexit; restart
+        for tree in "" --tree; do
+            start $tree /bin/sh -c "$pause; [ /proc/self/exe -ef /bin/sh ]"; chkexit; restart
+            $unprivileged mosrun -R c.1 || fail "$tree: without capabilities"
+        done
         "#,
     );
 }

@@ -82,3 +82,45 @@ fn programs_find_themselves_as_they_were() {
         programs.join(" ")
     ));
 }
+
+/// The script may fork after the kind of checkpoint has been chosen.
+#[test]
+fn a_script_that_forks_at_any_moment_gets_its_results() {
+    script(
+        r#"
+        [ $(id -u) = 0 ] || needs_namespaces
+        mosrun -C s bash -c ': >ready; until [ -e go ]; do
+            for ((i = 0; i < 10000; i++)); do :; done
+            x=$(sleep 0.005; echo a; exit 7); [ $?$x = 7a ] || exit 1
+        done' & p=$!
+        until_ok test -e ready
+        for _ in $(seq 40); do saved $p; done
+        touch go; wait $p || fail "status $?"
+        for n in $(seq 40); do mosrun -R s.$n || fail "s.$n: status $?"; done
+        "#,
+    );
+}
+
+/// Takes two minutes, because the shortest interval is one.
+#[test]
+fn a_failed_periodic_checkpoint_is_reported_and_the_next_is_taken() {
+    script(
+        r#"
+        after_interval() { for _ in $(seq 60); do "$@" && return; sleep 1; done; until_ok "$@"; }
+        no_failure_listed() { ! mosps | grep -q UNSAVED; }
+        mosrun -A1 -C later/one sleep 600 2>one & one=$!
+        mosrun -A1 -C later/tree --tree sleep 600 2>tree & tree=$!
+        all="$one $tree"
+        for job in one tree; do
+            after_interval grep -q "process ${!job} was not checkpointed: .*later/$job.1" $job
+            mosps | grep -q "later/$job.1" || fail "mosps omits the reason"
+        done
+        mkdir later
+        for job in one tree; do
+            after_interval test -e later/$job.1
+            mosrun -I later/$job.1 >/dev/null || fail "$job.1 is damaged"
+        done
+        until_ok no_failure_listed
+        "#,
+    );
+}

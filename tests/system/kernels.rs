@@ -110,7 +110,7 @@ kill $p
 "#;
 
 /// The directory of an unpacked kernel of each series.
-fn kernels() -> [Option<PathBuf>; SERIES.len()] {
+pub fn kernels() -> [Option<PathBuf>; SERIES.len()] {
     let dir = std::env::var_os("MOS_KERNELS").map_or_else(
         || Path::new(env!("CARGO_MANIFEST_DIR")).join("target/kernels"),
         PathBuf::from,

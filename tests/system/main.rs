@@ -6,4 +6,5 @@ mod support;
 mod containment;
 mod kernels;
 mod mpi;
+mod nfs;
 mod slurm;

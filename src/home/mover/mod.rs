@@ -4,6 +4,7 @@
 mod alike;
 pub mod back;
 mod capture;
+mod checkpoint;
 pub mod closed;
 pub mod errands;
 mod fits;
@@ -69,9 +70,9 @@ pub fn run(
         }
         Job::Freeze(job, order) => freeze::freeze(&job, order, &mut warden, &mut client),
         Job::Thaw { pid } => thaw::thaw(pid),
-        Job::Save(job, saving) => save::save(&job, &saving, &mut warden, &mut client),
+        Job::Save(job, saving) => checkpoint::of_process(&job, &saving, &mut warden, &mut client),
         Job::SaveTree(job, saving, others) => {
-            save_tree::save(&job, &saving, &others, &mut warden, &mut client)
+            checkpoint::of_tree(&job, &saving, &others, &mut warden, &mut client)
         }
         Job::Restart { pid, file, answer } => {
             restart::restart(pid, (file, answer), &mut warden, &mut client)

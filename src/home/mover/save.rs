@@ -11,15 +11,15 @@ use crate::home::interface::Settings;
 use crate::home::mover::capture::complete;
 use crate::home::mover::closed::Unprotected;
 use crate::home::mover::interrupted::begun::Begun;
-use crate::home::mover::job::outcome;
 use crate::home::mover::members::has_children;
 use crate::home::mover::seize::{self, Held, HeldThread};
 use crate::home::mover::stop::GoesOn;
-use crate::home::mover::{OutJob, Saving, out, register, sketch, stubs};
+use crate::home::mover::{OutJob, Saving, out, sketch, stubs};
+use crate::home::saved::omissions::Omissions;
 use crate::home::saved::record::Record;
 use crate::home::saved::series::Series;
 use crate::home::saved::unfinished::{Unfinished, place};
-use crate::home::saved::{Head, earlier, files, notice};
+use crate::home::saved::{Head, earlier, files};
 use crate::image::alarms::Alarms;
 use crate::image::calls::Calls;
 use crate::image::copier::whole::{self, Whole};
@@ -36,8 +36,8 @@ use crate::sys::regs::{NO_CALL, Regs, SYSCALL_LEN};
 use crate::sys::smaps::Noted;
 use crate::sys::{abi, load, procfs, unix};
 use crate::syscall::Resume;
-use crate::wire::client::Client;
-use crate::wire::control::{After, Outcome};
+use crate::wire::client::Welcome;
+use crate::wire::control::After;
 use crate::wire::cpu::Cpu;
 use crate::wire::refusal::Refusal;
 
@@ -64,24 +64,38 @@ impl Sink for Record {
     }
 }
 
-/// Takes one; whatever goes wrong, the process runs on, and no earlier checkpoint is lost.
-pub fn save(
-    job: &OutJob,
-    saving: &Saving,
-    warden: &mut UnixStream,
-    client: &mut Client,
-) -> Outcome {
-    outcome(job.pid, try_save(job, saving, warden, client), "saved")
+pub(super) enum Attempt {
+    Saved,
+    /// Nothing was saved, and the process is running.
+    NeedsTree,
 }
 
-fn try_save(
+/// The open files of `pid` other than `ours`, or `None` if it must be saved as a tree.
+fn files_if_alone(
+    pid: i32,
+    ours: &[i32],
+    saving: &Saving,
+) -> Result<Option<Vec<files::OpenFile>>, Refusal> {
+    let files = match has_children(pid) {
+        true => Err(io::Error::other(
+            "it has child processes, which cannot be checkpointed under mosrun -X",
+        )),
+        false => files::of(pid, ours, &saving.inherited),
+    };
+    match saving.private {
+        Some(_) => Ok(Some(files?)),
+        None => Ok(files.ok()),
+    }
+}
+
+/// Saves a single process.
+pub(super) fn try_save(
     job: &OutJob,
     saving: &Saving,
     warden: &mut UnixStream,
-    client: &mut Client,
-) -> Result<(), Refusal> {
+    welcome: &Welcome,
+) -> Result<Attempt, Refusal> {
     let pid = job.pid;
-    let welcome = register(client)?;
     // As for a freeze: it is not the program that writes.
     unix::ignore_file_limit();
     stubs::must_be_here(pid)?;
@@ -91,10 +105,10 @@ fn try_save(
     }
     // What cannot be kept is found before the process is stopped.
     standing::check_credentials(pid)?;
-    files::of(pid, &[], &saving.inherited)?;
-    if has_children(pid) {
-        notice::warn(pid, &notice::omitted_children(pid));
+    if files_if_alone(pid, &[], saving)?.is_none() {
+        return Ok(Attempt::NeedsTree);
     }
+    let omissions = Omissions::of(&[pid]);
     fault::point("save.file")?;
     let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
     let mut unfinished = Unfinished::create(pid, &saving.file).map_err(cannot)?;
@@ -123,7 +137,14 @@ fn try_save(
         record.share_no_more();
     }
     let mut stopped = stop(job, (id()?, needs), warden, (begun, noted))?;
-    let (mut head, program) = read_last(&mut stopped, saving, &mut memory, &mut record)?;
+    let channels = stopped.program.threads.iter().map(|it| it.channel_fd);
+    omissions.report(pid);
+    let Some(files) = files_if_alone(pid, &channels.collect::<Vec<_>>(), saving)? else {
+        seize::let_go(pid, stopped.threads);
+        return Ok(Attempt::NeedsTree);
+    };
+    let (mut head, program) = read_last(&mut stopped, saving, files, &mut memory, &mut record)?;
+    head.omissions = omissions;
     head.stamps = head.data_files().stamps()?;
     let finish = || -> Result<(), Refusal> {
         fault::point("save.rest")?;
@@ -136,22 +157,15 @@ fn try_save(
         fault::point("save.written")?;
         unfinished.finish(head.earlier.as_deref()).map_err(cannot)
     };
-    let Stopped {
-        mut threads, since, ..
-    } = stopped;
-    if goes_on {
-        seize::let_go(pid, threads);
-        let stood = since.elapsed().as_micros();
-        log::info!("process {pid} was paused for {stood} us");
-        return finish();
-    }
-    finish()?;
-    match saving.then {
-        // Nobody answers.
-        After::Exits => drop(threads[0].deputy.raw_call(abi::SYS_EXIT_GROUP, [0; 6])),
-        _ => unix::kill(pid, abi::SIGSTOP)?,
-    }
-    Ok(())
+    stopped.release(pid, saving.then, finish)?;
+    Ok(Attempt::Saved)
+}
+
+/// Makes the process of `thread` call exit_group(2).
+pub(super) fn exit(thread: &mut HeldThread, status: u8) {
+    let args = [status.into(), 0, 0, 0, 0, 0];
+    // The call does not return.
+    let _ = thread.deputy.raw_call(abi::SYS_EXIT_GROUP, args);
 }
 
 /// A process that stands still; it runs on when its threads are let go.
@@ -159,6 +173,29 @@ struct Stopped {
     threads: Vec<HeldThread>,
     program: Program,
     since: Instant,
+}
+
+impl Stopped {
+    /// Resumes the process before `commit`, or stops or terminates it once that has succeeded.
+    fn release(
+        mut self,
+        pid: i32,
+        then: After,
+        commit: impl FnOnce() -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        if then == After::GoesOn {
+            seize::let_go(pid, self.threads);
+            let stood = self.since.elapsed().as_micros();
+            log::info!("process {pid} was paused for {stood} us");
+            return commit();
+        }
+        commit()?;
+        match then.exit_status() {
+            Some(status) => exit(&mut self.threads[0], status),
+            None => unix::kill(pid, abi::SIGSTOP)?,
+        }
+        Ok(())
+    }
 }
 
 fn stop(
@@ -193,12 +230,11 @@ fn stop(
 fn read_last(
     stopped: &mut Stopped,
     saving: &Saving,
+    files: Vec<files::OpenFile>,
     memory: &mut Whole,
     record: &mut Record,
 ) -> Result<(Head, Program), Refusal> {
     let (pid, program) = (memory.pid(), &stopped.program);
-    let channels = program.threads.iter().map(|thread| thread.channel_fd);
-    let files = files::of(pid, &channels.collect::<Vec<_>>(), &saving.inherited)?;
     let deputy = &mut stopped.threads[0].deputy;
     let head = Head {
         standing: standing::of(deputy, pid, false)?,
@@ -286,7 +322,6 @@ fn head(
         settings: saving.settings.clone(),
         alarms,
         private: private.unwrap_or_default(),
-        had_children: has_children(pid),
         ..Head::default()
     })
 }

@@ -12,20 +12,19 @@ use crate::home::mover::alike::Common;
 use crate::home::mover::capture::complete;
 use crate::home::mover::closed::Unprotected;
 use crate::home::mover::interrupted::begun::Begun;
-use crate::home::mover::job::outcome;
 use crate::home::mover::members::{asks, ended, kin};
 use crate::home::mover::save::{self, Sink};
 use crate::home::mover::seize::{self, Held};
 use crate::home::mover::stop::GoesOn;
-use crate::home::mover::{Other, OutJob, Saving, out, register, sketch, stubs};
+use crate::home::mover::{Other, OutJob, Saving, out, sketch, stubs};
 use crate::home::saved::data_files::DataFiles;
 use crate::home::saved::earlier::Former;
+use crate::home::saved::omissions::Omissions;
 use crate::home::saved::tree::catalogue::Catalogue;
 use crate::home::saved::tree::record::Record;
 use crate::home::saved::tree::{Member, Tree, restorable, under_way};
 use crate::home::saved::unfinished::Unfinished;
 use crate::image::areas::MEMORY_DIR;
-use crate::image::calls::Calls;
 use crate::image::copier::whole::Whole;
 use crate::image::depot::put::Intake;
 use crate::image::{Area, FileArea, Kind, Program, areas, standing};
@@ -33,8 +32,8 @@ use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
 use crate::sys::errno::gone;
 use crate::sys::{abi, connections, load, openers, procfs, pty, tracked, unix};
-use crate::wire::client::Client;
-use crate::wire::control::{After, Outcome};
+use crate::wire::client::Welcome;
+use crate::wire::control::After;
 use crate::wire::cpu::Cpu;
 use crate::wire::refusal::Refusal;
 
@@ -46,25 +45,13 @@ const A_WHILE: Duration = Duration::from_millis(64);
 const PROT_WRITE: u32 = 2;
 
 /// Takes one of a process with all that it has made, and `others`; whatever goes wrong, they run on, and no earlier checkpoint is lost.
-pub fn save(
+pub(super) fn try_save(
     job: &OutJob,
     saving: &Saving,
     others: &[Other],
     warden: &mut UnixStream,
-    client: &mut Client,
-) -> Outcome {
-    let done = try_save(job, saving, others, warden, client);
-    outcome(job.pid, done, "saved")
-}
-
-fn try_save(
-    job: &OutJob,
-    saving: &Saving,
-    others: &[Other],
-    warden: &mut UnixStream,
-    client: &mut Client,
+    welcome: &Welcome,
 ) -> Result<(), Refusal> {
-    let welcome = register(client)?;
     unix::ignore_file_limit();
     standing::check_credentials(job.pid)?;
     fault::point("save.file")?;
@@ -81,13 +68,17 @@ fn try_save(
         parts: BTreeMap::new(),
         former: save::before(job.pid, &saving.settings).and_then(|path| Former::find(&path)),
     };
+    let mut omissions = Omissions::of(&taking.family());
     let goes_on = saving.then == After::GoesOn;
     if goes_on {
         taking.write_early(warden)?;
     }
     let mut still = taking.stop(warden)?;
     let since = Instant::now();
+    omissions.add_tree(&taking.family(), &saving.inherited);
+    omissions.report(job.pid);
     let (mut tree, mut programs) = taking.read(&mut still)?;
+    tree.omissions = omissions;
     restorable::check(&tree)?;
     let files = DataFiles::of_tree(&tree);
     tree.stamps = files.stamps()?;
@@ -112,16 +103,17 @@ fn try_save(
         return finish();
     }
     finish()?;
-    if saving.then == After::Exits {
+    if saving.then.exit_status().is_some() {
         still
             .keys()
             .for_each(|pid| end_connections(*pid, &saving.inherited));
     }
     for (pid, held) in &mut still {
-        match saving.then {
-            // Nobody answers.
-            After::Exits => drop(held.threads[0].deputy.raw_call(abi::SYS_EXIT_GROUP, [0; 6])),
-            _ => unix::kill(*pid, abi::SIGSTOP)?,
+        match saving.then.exit_status() {
+            Some(status) => save::exit(&mut held.threads[0], status),
+            // Without --tree, one SIGCONT continues the job.
+            None if *pid != job.pid && !saving.settings.checkpoint_tree => {}
+            None => unix::kill(*pid, abi::SIGSTOP)?,
         }
     }
     Ok(())
@@ -405,6 +397,7 @@ impl<'a> Taking<'a> {
             save::make_lasting(&mut program, own)?;
             programs.push((program, part.intake));
         }
+        catalogue.check_views()?;
         self.record.add_contents(&catalogue).map_err(cannot)?;
         fault::point("save.read")?;
         let taken = SystemTime::now().duration_since(UNIX_EPOCH);

@@ -20,7 +20,7 @@ use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
 use crate::home::saved::options::Overrides;
 use crate::home::saved::relocation::Relocation;
-use crate::home::saved::{Checkpoint, Saved, files, is_damaged, notice, private, with_path};
+use crate::home::saved::{Checkpoint, Saved, files, is_damaged, private, with_path};
 use crate::sys::launch::{NOT_STARTED, interface_open, plain};
 use crate::sys::limits::{self, RLIMIT_NOFILE};
 use crate::sys::{numbers, unix};
@@ -69,6 +69,9 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
     let node = launch::place(place)?;
     clock::keep_monotonic(&kept)?;
     preflight::check_files(&kept, &opened, others, place.checkpoints.truncate)?;
+    kept.warnings()
+        .iter()
+        .for_each(|text| preflight::warn(text));
     let overrides = Overrides::new(place.lock, place.freezable, &place.checkpoints);
     let saved = match kept {
         Checkpoint::One(saved) => *saved,
@@ -77,9 +80,6 @@ fn try_restart(file: &Path, others: &Others, place: &Options) -> io::Result<i32>
             return tree::restart(opened, *saved, others, node, overrides);
         }
     };
-    if saved.head.had_children {
-        preflight::warn(&notice::omitted_children(saved.head.pid));
-    }
     let highest = saved.head.files.iter().map(|file| file.fd).max();
     let aside = highest.unwrap_or(ERRORS).max(ERRORS) + 1;
     let (soft, hard) = limits::own(RLIMIT_NOFILE)?;

@@ -9,6 +9,7 @@ use crate::home::saved::data_files::DataFiles;
 use crate::home::saved::relocation::Relocation;
 
 pub fn warn(message: &str) {
+    let message = crate::sys::terminal::printable(message);
     // A closed standard error must not prevent the restart.
     let _ = io::stderr().write_all(format!("mosrun: warning: {message}\n").as_bytes());
 }

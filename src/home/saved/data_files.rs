@@ -12,7 +12,7 @@ use std::path::Path;
 use super::files::{self, OpenFile};
 use super::stamp::{Stamp, Stamps};
 use super::tree::{Tree, What};
-use crate::sys::abi;
+use crate::sys::{abi, filesystems};
 
 const O_ACCMODE: u32 = 3;
 const O_RDWR: u32 = 2;
@@ -127,7 +127,8 @@ impl DataFiles {
         Ok(stamps)
     }
 
-    /// Flushes the writable regular files and their directory entries to disk.
+    /// Flushes everything that the job has written. Its closed files may be on any filesystem, so
+    /// all are flushed. Open files are also flushed singly, because sync(2) reports no errors.
     ///
     /// The job may be running again, so the files are opened anew: a duplicate of its descriptor
     /// would keep its flock(2) locks alive and make execve(2) fail with `ETXTBSY`.
@@ -145,7 +146,9 @@ impl DataFiles {
             .collect::<BTreeSet<_>>()
             .into_iter()
             .rev()
-            .try_for_each(sync)
+            .try_for_each(sync)?;
+        filesystems::sync_all();
+        Ok(())
     }
 
     /// Compares the files with their `stamps`. `replaced` holds the arguments of `mosrun -O`.

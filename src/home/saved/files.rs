@@ -10,6 +10,7 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
+use super::identity::{self, DELETED};
 use crate::sys::locks::{self, Lock};
 use crate::sys::{backing, numbers, process, procfs, unix};
 
@@ -19,7 +20,6 @@ pub(super) const CLOSE_ON_EXEC: u32 = 0o200_0000;
 const ACCESS: u32 = 3;
 /// Standard input, output and error.
 const STANDARD: std::ops::Range<i32> = 0..3;
-pub(super) const DELETED: &str = " (deleted)";
 
 /// What a descriptor stands for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -243,25 +243,27 @@ fn once(pid: i32, fd: i32, what: What, others: &[OpenFile]) -> (What, Option<i32
 fn what(pid: i32, fd: i32, path: &str) -> io::Result<What> {
     let facts = std::fs::metadata(format!("/proc/{}/fd/{fd}", procfs::living(pid)))?;
     let kind = facts.file_type();
-    Ok(if kind.is_file() && facts.nlink() == 0 {
-        What::Unlinked { bytes: facts.len() }
-    } else if kind.is_file() {
-        What::File
-    } else if kind.is_dir() {
-        What::Directory
-    } else if kind.is_char_device() && !is_terminal(path) {
-        What::Device
-    } else if kind.is_char_device() || STANDARD.contains(&fd) {
-        What::Special
-    } else {
-        let what = match () {
-            () if kind.is_fifo() => "a pipe",
-            () if kind.is_socket() => "a socket",
-            () => path,
-        };
-        let why = format!("descriptor {fd} is {what}, which cannot be checkpointed");
-        return Err(io::Error::other(why));
-    })
+    Ok(
+        if kind.is_file() && identity::is_replaceable((pid, fd), path, facts.nlink()) {
+            What::Unlinked { bytes: facts.len() }
+        } else if kind.is_file() {
+            What::File
+        } else if kind.is_dir() {
+            What::Directory
+        } else if kind.is_char_device() && !is_terminal(path) {
+            What::Device
+        } else if kind.is_char_device() || STANDARD.contains(&fd) {
+            What::Special
+        } else {
+            let what = match () {
+                () if kind.is_fifo() => "a pipe",
+                () if kind.is_socket() => "a socket",
+                () => path,
+            };
+            let why = format!("descriptor {fd} is {what}, which cannot be checkpointed");
+            return Err(io::Error::other(why));
+        },
+    )
 }
 
 pub(super) fn is_terminal(path: &str) -> bool {

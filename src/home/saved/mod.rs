@@ -7,7 +7,9 @@
 pub mod data_files;
 pub mod earlier;
 pub mod files;
+mod identity;
 pub mod notice;
+pub mod omissions;
 pub mod options;
 mod parts;
 pub mod private;
@@ -37,6 +39,7 @@ use crate::image::depot::take::{Files, Outlet};
 use crate::image::replace::Besides;
 use crate::image::standing::Standing;
 use crate::image::store;
+use crate::sys::abi;
 
 pub use parts::{is_damaged, with_path};
 
@@ -66,7 +69,8 @@ pub struct Head {
     pub private: Vec<String>,
     /// The state of the regular files that a restart reopens.
     pub stamps: Stamps,
-    /// The process had children, which are not in the checkpoint.
+    pub omissions: omissions::Omissions,
+    /// The process had children, which are not in the checkpoint. Only earlier versions set this.
     pub had_children: bool,
 }
 
@@ -101,6 +105,20 @@ impl Checkpoint {
             }
             _ => Saved::open(file).map(|saved| Checkpoint::One(Box::new(saved))),
         }
+    }
+
+    /// Describes the state that a restart will not restore.
+    pub fn warnings(&self) -> Vec<String> {
+        let Saved { head, program, .. } = match self {
+            Checkpoint::One(saved) => &**saved,
+            Checkpoint::Tree(saved) => return saved.tree.omissions.warnings().collect(),
+        };
+        // The oldest checkpoints record neither the executable nor whether there were children.
+        let mut calls = program.threads.iter().filter_map(|it| it.interrupted);
+        let waited = head.standing.executable.is_none()
+            && calls.any(|(nr, _)| matches!(nr, abi::SYS_WAIT4 | abi::SYS_WAITID));
+        let children = (head.had_children || waited).then(|| notice::omitted_children(head.pid));
+        head.omissions.warnings().chain(children).collect()
     }
 
     /// Verifies all checksums, including those of the pages in an earlier checkpoint.

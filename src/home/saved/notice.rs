@@ -21,6 +21,6 @@ pub fn warn(pid: i32, message: &str) {
 pub fn omitted_children(pid: i32) -> String {
     format!(
         "the checkpoint of process {pid} omits its child processes, so a restarted script \
-         may treat an unfinished command as successful; start the job with --tree"
+         may treat an unfinished command as successful"
     )
 }

@@ -156,6 +156,7 @@ impl Warden {
             FromHost::Returns { pid, why } => {
                 self.notes_station(pid);
                 if let Some(proc) = self.procs.get_mut(&pid) {
+                    proc.saves.left = Some(proc.place);
                     proc.returned(why);
                 }
             }

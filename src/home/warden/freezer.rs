@@ -3,7 +3,7 @@
 use crate::home::mover::{Freeze, Job, park};
 use crate::home::warden::proc::Moving;
 use crate::home::warden::state::Warden;
-use crate::wire::control::{After, Frozen, Outcome, Place, Target};
+use crate::wire::control::{Frozen, Outcome, Place, Target};
 use crate::wire::refusal::Refusal;
 
 /// Whether it is an order of the policy, which the user may forbid.
@@ -79,7 +79,7 @@ impl Warden {
 
     pub(super) fn start_freezer(&mut self, pid: i32, job: &Job) {
         if let Job::Save(_, saving) | Job::SaveTree(_, saving, _) = job
-            && saving.then == After::Exits
+            && saving.then.exit_status().is_some()
         {
             self.checkpoint_exits.record(pid);
         }

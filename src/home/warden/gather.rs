@@ -1,9 +1,9 @@
 //! Processes that are saved together (`mosrun --tree`): all come home and stay there until one mover has them.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::home::mover::{Job, Other, stubs};
-use crate::home::saved::files;
+use crate::home::mover::{Job, Other, Saving, stubs};
 use crate::home::warden::proc::Moving;
 use crate::home::warden::state::{Gathering, Warden};
 use crate::image::{Area, Kind, areas};
@@ -89,9 +89,12 @@ impl Warden {
             // It was made elsewhere, and its host has not said so yet.
             return;
         }
-        let Some((job, saving)) = self.saving(first, then) else {
+        let Some((job, mut saving)) = self.saving(first, then) else {
             return;
         };
+        if let Err(why) = self.add_outside_pipes(first, &mut saving) {
+            return self.froze(first, Outcome::Stayed(why));
+        }
         let usual = saving.settings.without_checkpoints();
         let other = |pid: i32| Other {
             pid,
@@ -141,20 +144,63 @@ impl Warden {
         found
     }
 
-    /// Whether `pid` is a whole job by itself, and has resources that only a tree checkpoint stores.
+    /// Handles pipes and sockets that `first` shares with processes of the job that are not saved
+    /// with it. Its standard streams are replaced on restart, like those inherited from mosrun.
+    ///
+    /// # Errors
+    ///
+    /// If there is another such pipe: it would read as end-of-file after a restart.
+    pub(super) fn add_outside_pipes(
+        &mut self,
+        first: i32,
+        saving: &mut Saving,
+    ) -> Result<(), Refusal> {
+        if first == self.meant(self.root) {
+            return Ok(());
+        }
+        self.refresh();
+        let saved = self.saved_with(first);
+        let fds = |pid: i32| procfs::fds(pid).unwrap_or_default().into_iter();
+        let others = self
+            .procs
+            .keys()
+            .filter(|pid| **pid != first && !saved.contains(pid));
+        let outside: BTreeMap<String, i32> = others
+            .flat_map(|pid| fds(*pid).map(|(_, name)| (name, *pid)))
+            .collect();
+        for (fd, name) in fds(first) {
+            let is_pipe = name.starts_with("pipe:");
+            match outside.get(&name) {
+                _ if saving.inherited.contains(&name) => {}
+                _ if fd <= 2 && name.starts_with("socket:") => saving.inherited.push(name),
+                Some(_) if is_pipe && fd <= 2 => saving.inherited.push(name),
+                Some(other) if is_pipe => {
+                    return Err(Refusal::lasting(format!(
+                        "descriptor {fd} is a pipe to process {other}; checkpoint the whole job instead"
+                    )));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether `pid` has descendants or shared memory, which only a tree checkpoint stores.
+    /// The mover checks for children again, and for pipes and sockets.
     pub fn needs_tree_format(&mut self, pid: i32) -> bool {
-        if pid != self.meant(self.root) || self.private.is_some() {
+        if self.private.is_some() {
             return false;
+        }
+        self.refresh();
+        if self.saved_with(pid).into_iter().any(|pid| self.alive(pid)) {
+            return true;
         }
         let is_shared = |area: &Area| {
             area.kind == Kind::Common || area.shared && u64::from(area.prot) & abi::PROT_WRITE != 0
         };
-        let has_shared_memory = areas::areas(pid).is_ok_and(|areas| areas.iter().any(is_shared));
-        if !has_shared_memory && files::of(pid, &[], &self.inherited).is_ok() {
-            return false;
-        }
-        self.refresh();
-        !self.saved_with(pid).into_iter().any(|pid| self.alive(pid))
+        // Any other process could be sharing its memory with its parent.
+        pid == self.meant(self.root)
+            && areas::areas(pid).is_ok_and(|areas| areas.iter().any(is_shared))
     }
 
     /// An order to come home was not obeyed.

@@ -330,6 +330,9 @@ impl Warden {
             if result == 0 {
                 self.signal_migration(pid);
             }
+            if matches!(to, Target::Save(_)) {
+                self.order_next(pid);
+            }
             return Some(self.outcome_of(notification, pid, (to, result)));
         }
         let proc = self.procs.get_mut(&pid)?;

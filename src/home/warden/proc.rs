@@ -68,6 +68,14 @@ impl Proc {
 
     /// An order to go where it was when it had to come home to be saved.
     pub fn way_back(&mut self) -> Option<Moving> {
+        // It must first collect the result of its own request, which it can do only at home.
+        if let Some(OwnRequest::Done {
+            to: Target::Save(_),
+            ..
+        }) = self.asked
+        {
+            return None;
+        }
         let node = self.saves.from.take()?;
         (self.place == Place::Home).then(|| Moving::new(None, Target::Node(node)))
     }
@@ -202,6 +210,8 @@ pub struct Saves {
     pub failed: Option<String>,
     /// From where the process has come home for one.
     pub from: Option<Ipv4Addr>,
+    /// The node that it left for a syscall, if no request has been carried out since.
+    pub left: Option<Place>,
     /// Where the process goes when it has become what a checkpoint holds.
     pub then_at: Option<Ipv4Addr>,
 }

@@ -27,6 +27,7 @@ impl Saves {
             due: None,
             failed: None,
             from: None,
+            left: None,
             then_at: None,
         };
         saves.every(settings.checkpoint_interval);
@@ -42,7 +43,10 @@ impl Saves {
 impl Warden {
     /// Starts a mover that takes a checkpoint of a process which is at home; its `moving` is the order.
     pub fn save(&mut self, pid: i32, then: After) {
-        if let Some((job, saving)) = self.saving(pid, then) {
+        if let Some((job, mut saving)) = self.saving(pid, then) {
+            if let Err(why) = self.add_outside_pipes(pid, &mut saving) {
+                return self.moved(pid, Outcome::Stayed(why));
+            }
             self.start_freezer(pid, &Job::Save(job, saving));
         }
     }
@@ -57,7 +61,11 @@ impl Warden {
         let Some(proc) = self.procs.get_mut(&pid) else {
             return;
         };
-        match proc.place {
+        // A process that requests its own checkpoint has already come home to do so.
+        let is_own =
+            matches!(proc.asked, Some(OwnRequest::Waiting { to: asked, .. }) if asked == to);
+        let left = proc.saves.left.take().filter(|_| is_own);
+        match left.unwrap_or(proc.place) {
             _ if then != Some(After::GoesOn) => proc.saves.from = None,
             Place::Away(node) => proc.saves.from = Some(node),
             _ => {}
@@ -127,7 +135,9 @@ impl Warden {
         let Some(proc) = self.procs.get_mut(&pid) else {
             return;
         };
-        if matches!(moving.to, Target::Save(_)) {
+        // A program's own request is only postponed by another that is in progress.
+        let postponed = moving.id.is_none() && proc.moving.is_some();
+        if matches!(moving.to, Target::Save(_)) && !postponed {
             proc.saves.failed = match outcome {
                 Outcome::Stayed(why) => Some(why.to_string()),
                 _ => None,

@@ -6,7 +6,8 @@ use std::os::fd::{AsRawFd, RawFd};
 use libc::{IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET};
 use serde::{Deserialize, Serialize};
 
-use super::{Choice, kind, new, number, option, set_options};
+use super::multicast::Membership;
+use super::{Choice, DATAGRAM, UNIX, kind, new, number, option, set_option};
 use crate::sys::errno::check;
 
 const SO_BUF_LOCK: i32 = 72;
@@ -14,7 +15,11 @@ const SO_BUF_LOCK: i32 = 72;
 const BUFFERS: [(i32, i32); 2] = [(1, libc::SO_SNDBUF), (2, libc::SO_RCVBUF)];
 
 /// By level. `IP_TOS` precedes `SO_PRIORITY`, which it overwrites.
-const OPTIONS: [(i32, &[i32]); 4] = [
+const OPTIONS: [(i32, &[i32]); 5] = [
+    (
+        libc::IPPROTO_UDP,
+        &[libc::UDP_CORK, libc::UDP_SEGMENT, libc::UDP_GRO],
+    ),
     (
         IPPROTO_IP,
         &[
@@ -27,6 +32,14 @@ const OPTIONS: [(i32, &[i32]); 4] = [
             libc::IP_MTU_DISCOVER,
             libc::IP_MULTICAST_TTL,
             libc::IP_MULTICAST_LOOP,
+            libc::IP_MULTICAST_IF,
+            libc::IP_MULTICAST_ALL,
+            libc::IP_OPTIONS,
+            libc::IP_RECVOPTS,
+            libc::IP_RECVORIGDSTADDR,
+            libc::IP_MINTTL,
+            libc::IP_FREEBIND,
+            libc::IP_BIND_ADDRESS_NO_PORT,
         ],
     ),
     (
@@ -41,6 +54,10 @@ const OPTIONS: [(i32, &[i32]); 4] = [
             libc::IPV6_MTU_DISCOVER,
             libc::IPV6_MULTICAST_HOPS,
             libc::IPV6_MULTICAST_LOOP,
+            libc::IPV6_MULTICAST_IF,
+            libc::IPV6_MULTICAST_ALL,
+            libc::IPV6_RECVORIGDSTADDR,
+            libc::IPV6_DONTFRAG,
         ],
     ),
     (
@@ -56,6 +73,9 @@ const OPTIONS: [(i32, &[i32]); 4] = [
             libc::TCP_DEFER_ACCEPT,
             libc::TCP_NOTSENT_LOWAT,
             libc::TCP_CONGESTION,
+            libc::TCP_FASTOPEN,
+            libc::TCP_INQ,
+            libc::TCP_THIN_LINEAR_TIMEOUTS,
         ],
     ),
     (
@@ -67,6 +87,12 @@ const OPTIONS: [(i32, &[i32]); 4] = [
             libc::SO_RCVLOWAT,
             libc::SO_TIMESTAMP,
             libc::SO_TIMESTAMPNS,
+            libc::SO_TIMESTAMPING,
+            libc::SO_BINDTODEVICE,
+            libc::SO_PASSSEC,
+            libc::SO_NO_CHECK,
+            libc::SO_RXQ_OVFL,
+            libc::SO_BUSY_POLL,
             SO_BUF_LOCK,
         ],
     ),
@@ -79,6 +105,7 @@ pub struct Tuning {
     options: Vec<Choice>,
     /// Classic BPF instructions, each a `struct sock_filter`.
     filter: Vec<u64>,
+    memberships: Vec<Membership>,
 }
 
 impl Tuning {
@@ -103,14 +130,33 @@ impl Tuning {
         }
         let filter = filter(fd)
             .map_err(|error| io::Error::other(format!("cannot read its filter: {error}")))?;
-        Ok(Tuning { options, filter })
+        let memberships = match kind(socket)? {
+            (domain, DATAGRAM, _) if domain != UNIX => Membership::all_of(fd),
+            _ => Vec::new(),
+        };
+        Ok(Tuning {
+            options,
+            filter,
+            memberships,
+        })
+    }
+
+    /// Sets the options and joins the multicast groups. Returns an error for each that was rejected.
+    pub fn restore_options(&self, socket: &impl AsRawFd) -> Vec<io::Error> {
+        let fd = socket.as_raw_fd();
+        let options = self.options.iter().map(|(level, name, value)| {
+            set_option(fd, (*level, *name), value).map_err(|error| {
+                io::Error::other(format!("socket option {name} at level {level}: {error}"))
+            })
+        });
+        let groups = self.memberships.iter().map(|group| group.join(fd));
+        options.chain(groups).filter_map(Result::err).collect()
     }
 
     /// # Errors
     ///
     /// If the kernel rejects the filter.
-    pub fn apply(&self, socket: &impl AsRawFd) -> io::Result<()> {
-        set_options(socket, &self.options);
+    pub fn restore_filter(&self, socket: &impl AsRawFd) -> io::Result<()> {
         if self.filter.is_empty() {
             return Ok(());
         }

@@ -6,10 +6,12 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use super::{Descriptor, Opened, Socket, Thing, View, What, anonymous, is_passing, sockets};
-use crate::home::saved::files::{CLOSE_ON_EXEC, DELETED, is_terminal};
+use crate::home::saved::files::{CLOSE_ON_EXEC, is_terminal};
+use crate::home::saved::identity::{self, is_unlinked};
 use crate::image::areas::MEMORY_DIR;
 use crate::image::ranges::{self, Range};
-use crate::image::{Area, FileArea};
+use crate::image::{Area, FileArea, Kind, commons};
+use crate::sys::mem::ProcMem;
 use crate::sys::{abi, backing, locks, pipe, process, procfs, pty, tracked};
 
 /// The terminal of whoever opens it.
@@ -49,6 +51,10 @@ pub struct Catalogue<'a> {
     pub(super) sources: Vec<Source>,
     /// For each open file, a process and its descriptor.
     holders: Vec<(i32, i32)>,
+    /// Indexes of the mapped files whose device is unknown.
+    unidentified: Vec<usize>,
+    /// Why the contents of a mapping cannot be read.
+    unreadable: Option<io::Error>,
 }
 
 impl<'a> Catalogue<'a> {
@@ -60,6 +66,8 @@ impl<'a> Catalogue<'a> {
             names: Vec::new(),
             sources: Vec::new(),
             holders: Vec::new(),
+            unidentified: Vec::new(),
+            unreadable: None,
         }
     }
 
@@ -223,10 +231,11 @@ impl<'a> Catalogue<'a> {
             };
             return Ok((what, Source::File(both)));
         }
-        let held = facts.nlink() == 0 || name.ends_with(DELETED) || name.starts_with(MEMORY_DIR);
-        let passing = !held && is_passing(name) && facts.len() <= LONGEST_PASSING;
+        let gone = facts.nlink() == 0 || is_unlinked(name);
+        let held = name.starts_with(MEMORY_DIR)
+            || identity::is_replaceable((pid, fd), name, facts.nlink());
+        let passing = !held && !gone && is_passing(name) && facts.len() <= LONGEST_PASSING;
         if kind.is_file() && (held || passing) {
-            let gone = facts.nlink() == 0 || name.ends_with(DELETED);
             let mode = (!gone).then_some(facts.mode() & 0o7777);
             return Ok(held_whole(File::open(path)?, facts.len(), mode, passing));
         }
@@ -256,10 +265,21 @@ impl<'a> Catalogue<'a> {
         let mut views = Vec::new();
         for area in areas {
             let Some(file) = &area.file else { continue };
-            let thing = self.mapped(file);
+            let thing = self.mapped(file, identity::device(pid, area, file));
             if let Source::Memory(pieces) = &mut self.sources[thing]
                 && let What::Held { bytes, parts, .. } = &mut self.things[thing].what
             {
+                // Any page of an unlinked file on disk may have contents, even if it is not resident.
+                let whole;
+                let (inside, contents) = if area.kind == Kind::Common {
+                    (inside, contents)
+                } else {
+                    whole = readable_part(pid, area).unwrap_or_else(|error| {
+                        self.unreadable = Some(error);
+                        Vec::new()
+                    });
+                    (&whole[..], &whole[..])
+                };
                 let there = |address: u64| address - area.start + file.offset;
                 for (_, end) in ranges::within(inside, area.start, area.end) {
                     *bytes = (*bytes).max(there(end));
@@ -288,18 +308,43 @@ impl<'a> Catalogue<'a> {
         views
     }
 
-    fn mapped(&mut self, file: &FileArea) -> usize {
-        let name = identity(file);
+    /// Call this after [`Self::views`].
+    ///
+    /// # Errors
+    ///
+    /// If a mapping cannot be read, or two files may or may not be the same.
+    pub fn check_views(&mut self) -> io::Result<()> {
+        for &index in &self.unidentified {
+            let is_alike = |other: &usize| {
+                let is_file = matches!(self.things[*other].what, What::Named | What::Held { .. })
+                    && !self.things[*other].name.starts_with("/dev/");
+                *other != index && is_file && self.names[*other].1 == self.names[index].1
+            };
+            if let Some(other) = (0..self.things.len()).find(is_alike) {
+                let [one, other] = [index, other].map(|index| &self.things[index].name);
+                return Err(io::Error::other(format!(
+                    "cannot determine whether the mapped file {one:?} is the same as {other:?}"
+                )));
+            }
+        }
+        self.unreadable.take().map_or(Ok(()), Err)
+    }
+
+    fn mapped(&mut self, file: &FileArea, device: Option<u64>) -> usize {
+        let name = (device.unwrap_or(file.dev), file.inode);
         let mut all = self.names.iter().zip(&self.things);
         // An unlinked file cannot be looked up, but its descriptors show the same name.
         let is_same = |(known, thing): (&(u64, u64), &Thing)| {
-            *known == name || known.1 == file.inode && thing.name == file.path
+            device.is_some() && *known == name || known.1 == file.inode && thing.name == file.path
         };
         if let Some(known) = all.position(is_same) {
             return known;
         }
-        let has_name = !file.path.ends_with(DELETED);
-        let (what, source) = match has_name.then(|| passing(file)).flatten() {
+        if device.is_none() {
+            self.unidentified.push(self.things.len());
+        }
+        let has_name = !is_unlinked(&file.path);
+        let (what, source) = match has_name.then(|| passing(file, name)).flatten() {
             Some(passing) => passing,
             None if has_name && !file.path.starts_with(MEMORY_DIR) => {
                 (What::Named, Source::Nowhere)
@@ -324,12 +369,12 @@ impl<'a> Catalogue<'a> {
     }
 }
 
-/// The device and inode of a mapped file according to stat(2). `/proc/PID/maps` shows one device
-/// for all subvolumes of a Btrfs filesystem, although their inode numbers overlap.
-fn identity(file: &FileArea) -> (u64, u64) {
-    let metadata = std::fs::metadata(&file.path).ok();
-    let same = metadata.filter(|metadata| metadata.ino() == file.inode);
-    (same.map_or(file.dev, |metadata| metadata.dev()), file.inode)
+/// The part of a mapping that lies before the end of its file, if any.
+fn readable_part(pid: i32, area: &Area) -> io::Result<Vec<Range>> {
+    let end = commons::end_of_file(&ProcMem::open(procfs::living(pid))?, area);
+    Ok(Vec::from_iter(
+        (area.start < end).then_some((area.start, end)),
+    ))
 }
 
 /// The numbers in a list for `epoll`, of which the kernel has `told` this, by which a process has something else or nothing.
@@ -353,14 +398,14 @@ fn held_whole(file: File, bytes: u64, mode: Option<u32>, passing: bool) -> (What
 }
 
 /// A mapped file that may be removed soon, if its name still leads to it.
-fn passing(area: &FileArea) -> Option<(What, Source)> {
+fn passing(area: &FileArea, identity: (u64, u64)) -> Option<(What, Source)> {
     let path = Some(&area.path).filter(|path| is_passing(path))?;
     // Nobody is waited for if it is a pipe by now.
     let mut options = OpenOptions::new();
     let options = options.read(true).custom_flags(abi::O_NONBLOCK as i32);
     let file = options.open(path).ok()?;
     let facts = file.metadata().ok()?;
-    let same = (facts.dev(), facts.ino()) == identity(area);
+    let same = (facts.dev(), facts.ino()) == identity;
     let mode = Some(facts.mode() & 0o7777);
     (same && facts.len() <= LONGEST_PASSING).then(|| held_whole(file, facts.len(), mode, true))
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::home::interface::Settings;
+use crate::home::saved::omissions::Omissions;
 use crate::home::saved::stamp::Stamps;
 use crate::image::alarms::Alarms;
 use crate::image::replace::Besides;
@@ -38,6 +39,7 @@ pub struct Tree {
     pub opened: Vec<Opened>,
     /// The state of the regular files that a restart reopens.
     pub stamps: Stamps,
+    pub omissions: Omissions,
 }
 
 /// One process.

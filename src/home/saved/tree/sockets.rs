@@ -406,7 +406,10 @@ pub fn finish(tree: &Tree, made: &Made) {
 pub(super) fn tune(tree: &Tree, made: &Made) -> io::Result<()> {
     for (index, socket) in sockets(&tree.things) {
         if let Some(restored) = made.things.get(&index) {
-            socket.tuning.apply(restored).map_err(|error| {
+            for error in socket.tuning.restore_options(restored) {
+                eprintln!("mosrun: warning: cannot restore {error}");
+            }
+            socket.tuning.restore_filter(restored).map_err(|error| {
                 io::Error::other(format!("cannot restore a socket filter: {error}"))
             })?;
         }

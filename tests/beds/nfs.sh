@@ -1,0 +1,53 @@
+# Checkpoints of unlinked files on NFS, in a virtual machine that mounts its own export and has no
+# network device. $1 is a scratch directory with mos and unlinked in $1/root/bin, and $2 an unpacked
+# kernel with uncompressed modules. Prints "passed" on success.
+set -eu
+cd "$1/root"
+mkdir -p proc sys dev tmp modules export nfs
+cp -L "$(command -v busybox)" bin/busybox
+for name in $(bin/busybox --list); do [ -e "bin/$name" ] || ln -s busybox "bin/$name"; done
+for module in sunrpc grace lockd nfs_acl auth_rpcgss nfsd netfs fscache nfs dns_resolver nfsv4; do
+    find "$2" -name "$module.ko" -exec cp {} modules/ \;
+    echo $module >>modules/order
+done
+
+cat >scenario <<'END'
+set -e
+cd /tmp
+for how in "unlinked open" "--tree unlinked open" "--tree unlinked map"; do
+    rm -f ready go /nfs/c.1; echo a >/nfs/a; echo x >/nfs/x
+    mosrun -C /nfs/c $how /nfs/a /nfs/x >/nfs/out </dev/null &
+    until [ -e ready ]; do kill -0 $!; usleep 50000; done
+    ls /nfs/.nfs*
+    mosmigrate --wait $! chkexit; wait $!
+    while ls /export/.nfs* >/dev/null 2>&1; do usleep 50000; done
+    touch go; mosrun -R /nfs/c.1
+    [ "$(cat /nfs/out)" = ax ]
+done
+echo passed
+END
+
+cat >init <<'END'
+#!/bin/sh
+export PATH=/bin HOME=/tmp
+mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
+ip link set lo up
+while read module; do insmod /modules/$module.ko; done </modules/order
+mount -t tmpfs export /export; mount -t nfsd nfsd /proc/fs/nfsd
+# Fill the kernel's export caches, as mountd would. The flags are fsid and no_subtree_check.
+never=2147483647
+echo "nfsd 127.0.0.1 $never local" >/proc/net/rpc/auth.unix.ip/channel
+echo "local /export $never 9216 0 0 0" >/proc/net/rpc/nfsd.export/channel
+printf '%s\n' "local 1 \\x00000000 $never /export" >/proc/net/rpc/nfsd.fh/channel
+echo "-3 +4" >/proc/fs/nfsd/versions
+echo 10 >/proc/fs/nfsd/nfsv4gracetime; echo 10 >/proc/sys/fs/nfs/nlm_grace_period
+echo 2 >/proc/fs/nfsd/threads
+mount -t nfs4 -o vers=4.2,addr=127.0.0.1,clientaddr=127.0.0.1,sec=sys 127.0.0.1:/ /nfs &&
+    mos playground -n 1 --no-balance -- sh /scenario
+poweroff -nf
+END
+chmod +x init
+find . | cpio -o -H newc --quiet >../image
+exec qemu-system-x86_64 -M q35 -accel tcg -cpu Haswell-noTSX -m 256 -nodefaults -display none \
+    -no-reboot -serial stdio -kernel "$2"/boot/vmlinuz* -initrd ../image \
+    -append "console=ttyS0 quiet panic=-1 no_timer_check" </dev/null

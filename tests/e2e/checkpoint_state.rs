@@ -1,0 +1,162 @@
+//! What a checkpoint includes by default, and what it reports as omitted.
+
+use crate::restart_safety::script;
+
+#[test]
+fn chkexit_uses_the_given_exit_status() {
+    script(
+        r#"
+        for tree in "" --tree; do
+            start $tree sh -c "$pause"
+            mosmigrate --exit-status 85 $p checkpoint 2>said; said "requires chkexit"
+            mosmigrate --exit-status 85 $p chkexit || fail chkexit
+            wait $p; [ $? = 85 ] || fail "wrong status"; restart
+        done
+        "#,
+    );
+}
+
+#[test]
+fn a_process_migrates_back_after_its_own_checkpoint() {
+    script(
+        r#"
+        start_python -A60 "" "
+            for _ in 1, 2: os.open('/proc/self/checkpoint', os.O_WRONLY | os.O_CREAT, 1)
+            os.mknod('saved'); time.sleep(300)" 2>said
+        all=$p; move $p 2; resume; until_ok test -e saved; until_ok at_node $p 2
+        [ "$(echo c.?; cat said)" = "c.1 c.2" ] || fail "$(ls; cat said)"
+        "#,
+    );
+}
+
+#[test]
+fn a_script_is_saved_with_its_running_command() {
+    script(
+        r#"
+        echo "echo \$\$ >pid; sh -c '$pause; exit 7'; echo status \$?" >job
+        start sh job >out; chkexit; restart
+        [ "$(cat out said)" = "status 7" ] || fail "$(cat out said)"
+        # The reader of its output is not saved with it.
+        start sh -c "sh job | cat"; move $(cat pid) chkexit; wait $p
+        mv ckpt.$(cat pid).1 c.1
+        [ "$(restart)" = "status 7" ] || fail "the output was lost"
+        start sh -c "sh job 5>&1 >/dev/null | cat"
+        refused $(cat pid) chkexit "descriptor 5 is a pipe to process"; completes
+        "#,
+    );
+}
+
+#[test]
+fn multicast_memberships_are_restored() {
+    script(
+        r#"
+        start_python "" "from _socket import *
+            udp = socket(AF_INET, SOCK_DGRAM); lo = inet_aton('127.0.0.1')
+            any_source, one_source = inet_aton('239.1.2.3') + lo, inet_aton('232.1.2.3') + lo + lo
+            ADD_SOURCE, DROP_SOURCE = 39, 40
+            udp.setsockopt(IPPROTO_IP, IP_ADD_MEMBERSHIP, any_source)
+            udp.setsockopt(IPPROTO_IP, ADD_SOURCE, one_source)" "
+            udp.setsockopt(IPPROTO_IP, IP_DROP_MEMBERSHIP, any_source)  # fails for a nonmember
+            udp.setsockopt(IPPROTO_IP, DROP_SOURCE, one_source)"
+        chkexit; restart
+        "#,
+    );
+}
+
+#[test]
+fn omitted_state_is_reported() {
+    script(
+        r#"
+        start_python --tree "import mmap, _socket
+            growing = mmap.mmap(-1, 4096, mmap.MAP_PRIVATE | 0x100)
+            master, terminal = os.openpty(); os.write(master, b'line' + bytes([10]))
+            a, b = _socket.socketpair(); a.send(b'x'); b.close()" "" 2>errors
+        all_said() { said MAP_GROWSDOWN; said "unread input"; said "pending error"; }
+        chkexit; cp errors said; all_said
+        mosrun -I c.1 >/dev/null 2>said; all_said
+        restart; all_said
+        "#,
+    );
+}
+
+#[test]
+fn system_v_objects_are_reported() {
+    script(
+        r#"
+        start perl -e '$q = msgget 0, 0600; msgsnd $q, pack("q", 1), 0;
+            $s = semget 0, 1, 0600; semop $s, pack("s3", 0, 1, 0);
+            open F, ">ready"; select undef, undef, undef, 0.02 until -e "go";
+            msgctl $q, 0, 0; semctl $s, 0, 0, 0' 2>said
+        move $p checkpoint; completes; said "message queue"; said "semaphore set"
+        "#,
+    );
+}
+
+/// A copy of a loop device's file is what its disk would hold after a power failure.
+#[test]
+fn closed_files_survive_a_power_failure() {
+    script(
+        r#"
+        [ $(id -u) = 0 ] || skip root
+        needs mkfs.ext4
+        truncate -s 8M disk; mkfs.ext4 -q disk; mkdir m after
+        mount -o loop disk m || skip "loop devices"; trap 'umount -l m after' EXIT
+        start sh -c "echo result >m/closed; $pause"; chkexit
+        cp disk copy; mount -o loop copy after
+        [ "$(cat after/closed)" = result ] || fail "the file was lost"
+        "#,
+    );
+}
+
+/// `survives open|map FILE FILE` checks two files that contain `a` and `x`, and removes them.
+fn with_unlinked_files(text: &str) {
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/checkpoints/unlinked.c");
+    script(&format!(
+        r#"
+        gcc -o unlinked '{source}' || fail gcc
+        survives() {{
+            start ./unlinked "$@" >out; chkexit; restart
+            [ "$(cat out)" = ax ] || fail "$as $*: $(cat out)"
+        }}
+        {text}"#
+    ));
+}
+
+#[test]
+fn unlinked_mappings_keep_their_contents() {
+    with_unlinked_files("echo a >a; echo x >x; survives map a x");
+}
+
+#[test]
+fn unlinked_mappings_in_btrfs_subvolumes_stay_distinct() {
+    with_unlinked_files(
+        r#"
+        [ $(id -u) = 0 ] || skip root
+        needs mkfs.btrfs btrfs
+        truncate -s 128M disk; mkfs.btrfs -q disk; mkdir m; mount -o loop disk m || skip Btrfs
+        trap 'umount -l m' EXIT
+        for name in a x; do btrfs subvolume create m/$name; done
+        for as in "" "$unprivileged"; do
+            echo a >m/a/f; echo x >m/x/f
+            [ $(stat -c %i m/a/f) = $(stat -c %i m/x/f) ] || fail "the inode numbers differ"
+            survives map m/a/f m/x/f
+        done
+        "#,
+    );
+}
+
+#[test]
+fn unlinked_files_in_overlayfs_layers_stay_distinct() {
+    with_unlinked_files(
+        r#"
+        [ $(id -u) = 0 ] || skip root
+        mkdir a x top m; trap 'umount -l m a x top' EXIT
+        for layer in a x top; do mount -t tmpfs none $layer || skip mount; done
+        mkdir top/upper top/work
+        for n in 1 2 3 4; do echo a >a/a$n; echo x >x/x$n; done
+        mount -t overlay none -o lowerdir=a:x,upperdir=top/upper,workdir=top/work,xino=off m || skip overlayfs
+        survives open m/a1 m/x1; survives map m/a2 m/x2
+        as=$unprivileged; survives map m/a3 m/x4
+        "#,
+    );
+}

@@ -1,0 +1,37 @@
+//! Checkpoints of jobs whose files are on NFS.
+
+use std::path::Path;
+use std::time::Duration;
+
+use mos::sys::spawn::fresh;
+
+use crate::kernels::kernels;
+use crate::support::{MOS, Scratch, process, require};
+
+#[test]
+fn unlinked_files_on_nfs_are_restored() {
+    if !require::tools(&["qemu-system-x86_64", "busybox", "cpio"]) {
+        return;
+    }
+    let [Some(kernel), ..] = kernels() else {
+        require::skip("Linux 6.1 (.ci/fetch-kernels)");
+        return;
+    };
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
+    let scratch = Scratch::new("nfs");
+    let bin = scratch.path().join("root/bin");
+    std::fs::create_dir_all(&bin).unwrap();
+    let mut strip = fresh("strip");
+    strip.args([MOS, "-o"]).arg(bin.join("mos"));
+    let mut gcc = fresh("gcc");
+    gcc.args(["-static", "-o"]).arg(bin.join("unlinked"));
+    gcc.arg(tests.join("checkpoints/unlinked.c"));
+    assert!(strip.status().unwrap().success() && gcc.status().unwrap().success());
+    let mut bed = fresh("sh");
+    bed.arg(tests.join("beds/nfs.sh"))
+        .arg(scratch.path())
+        .arg(kernel);
+    let out = process::run(bed, Duration::from_secs(900));
+    let said = String::from_utf8_lossy(&out.stdout) + String::from_utf8_lossy(&out.stderr);
+    assert!(said.lines().any(|line| line.trim() == "passed"), "{said}");
+}
