@@ -24,6 +24,7 @@ pub fn run(name: &str, args: &[OsString]) -> Option<i32> {
         "mos-foster" => foster,
         "mos-warden" => warden,
         "mos-mover" => mover,
+        "mos-relay" => relay,
         _ => return None,
     };
     // It was started by a link to this program that all processes have. Where it cannot be named it works all the same.
@@ -85,6 +86,11 @@ fn host(_: &[OsString]) -> io::Result<i32> {
         Opening::Migrate(offer) => guest::arrive::run(conn, offer, client()?, device).map(|_| 0),
         other => Err(io::Error::other(format!("unexpected request: {other:?}"))),
     }
+}
+
+/// Descriptor 3: the connection of a batch job. The argument is the user for whom it was opened.
+fn relay(args: &[OsString]) -> io::Result<i32> {
+    mos::batch::cluster::serve(unix::inherited_fd(3)?.into(), job(args)?).map(|()| 0)
 }
 
 fn job<T: serde::de::DeserializeOwned>(args: &[OsString]) -> io::Result<T> {

@@ -89,6 +89,11 @@ const APPLETS: &[Applet] = &[
         run: mosrun::run_native,
     },
     Applet {
+        name: "mosbatch",
+        command: mosrun::command_batch,
+        run: mosrun::run_batch,
+    },
+    Applet {
         name: "mospipe",
         command: mospipe::command,
         run: mospipe::run,

@@ -1,5 +1,6 @@
 //! mosrun, mosenv and mosnative: programs that can move, and programs that cannot.
 
+mod batch;
 mod help;
 mod instead;
 #[cfg(test)]
@@ -20,7 +21,8 @@ use mos::sys::unix;
 use crate::checkpoint;
 use crate::common::{fail, leave_wrapper};
 use crate::queue::{self, MOST};
-pub use help::{command, command_env, command_native};
+use batch::BatchOptions;
+pub use help::{command, command_batch, command_env, command_native};
 use instead::Instead;
 use wanted::Wanted;
 pub use wanted::{Mistake, mistake};
@@ -29,11 +31,15 @@ pub use wanted::{Mistake, mistake};
 const MOST_MEMORY: u32 = 262_143;
 
 pub fn run(args: &[OsString]) -> i32 {
-    start("mosrun", command(), args)
+    start("mosrun", command(), BatchOptions::default(), args)
 }
 
 pub fn run_env(args: &[OsString]) -> i32 {
-    start("mosenv", command_env(), args)
+    start("mosenv", command_env(), BatchOptions::default(), args)
+}
+
+pub fn run_batch(args: &[OsString]) -> i32 {
+    start("mosbatch", command_batch(), BatchOptions::mosbatch(), args)
 }
 
 pub fn run_native(args: &[OsString]) -> i32 {
@@ -48,33 +54,47 @@ pub fn run_native(args: &[OsString]) -> i32 {
     }
 }
 
-fn start(name: &str, command: Command, args: &[OsString]) -> i32 {
+fn start(name: &str, command: Command, mut batch: BatchOptions, args: &[OsString]) -> i32 {
     if let Err(why) = Disabled::from_env() {
         return failed(name, (NOT_STARTED, why));
     }
     let paths = Paths::from_env();
     let wishes = wishes(name, &paths);
-    let wanted = parse_with(beginning(&wishes), &args[1..]).and_then(|mut wanted| {
+    let wanted = parse(beginning(&wishes), &mut batch, &args[1..]).and_then(|mut wanted| {
+        batch.finish(&mut wanted)?;
         if let Wanted::Run(options) | Wanted::Queue(_, options) = &mut wanted {
             insist(&wishes, options)?;
-            options.checkpoints.anchor();
+            // A batch job's paths are those of its node.
+            if !batch.is_batch_job() {
+                options.checkpoints.anchor();
+            }
         }
         Ok(wanted)
     });
     match wanted {
         Ok(Wanted::Run(options)) => {
             journal::note(&paths, &said(name, &args[1..]));
-            checkpoint::warn(name, &options.checkpoints);
-            failed(name, launch::exec(options))
+            if !batch.is_batch_job() {
+                checkpoint::warn(name, &options.checkpoints);
+            }
+            failed(name, batch.exec(options))
         }
         Ok(Wanted::Queue(most, options)) => {
             journal::note(&paths, &said(name, &args[1..]));
-            checkpoint::warn(name, &options.checkpoints);
-            queue::run(name, most, options)
+            if !batch.is_batch_job() {
+                checkpoint::warn(name, &options.checkpoints);
+            }
+            let launcher = queue::Launcher {
+                inherits: !batch.is_batch_job(),
+                exec: Box::new(move |options| batch.exec(options)),
+            };
+            queue::run(name, most, options, launcher)
         }
         Ok(Wanted::Restart(file, others, mut place)) => {
             journal::note(&paths, &said(name, &args[1..]));
             leave_wrapper(&mut place)
+                .and_then(|()| batch.candidates(&place))
+                .map(|nodes| batch.set_start(nodes, &mut place))
                 .map_err(|error| (NOT_STARTED, plain(&error)))
                 .and_then(|()| restart(&file, &others, &place))
                 .unwrap_or_else(|why| failed(name, why))
@@ -161,7 +181,11 @@ pub fn show_version(name: &str) -> i32 {
 }
 
 /// Reads options up to the program's name; what follows belongs to the program. `options` holds where nothing is said.
-fn parse_with(mut options: Options, args: &[OsString]) -> Result<Wanted, Mistake> {
+fn parse(
+    mut options: Options,
+    batch: &mut BatchOptions,
+    args: &[OsString],
+) -> Result<Wanted, Mistake> {
     let (mut rest, mut instead) = (args, Instead::default());
     let before = options.clone();
     while let Some((word, after)) = rest.split_first() {
@@ -192,7 +216,7 @@ fn parse_with(mut options: Options, args: &[OsString]) -> Result<Wanted, Mistake
             }
             // Standard input, and another file for commands that fail.
             [b'-', b',', ..] if instead.queue.is_some() => break,
-            [b'-', _, ..] => rest = letters(&mut options, &mut instead, &bytes[1..], after)?,
+            [b'-', _, ..] => rest = letters(&mut options, &mut instead, batch, &bytes[1..], after)?,
             _ => break,
         }
     }
@@ -264,14 +288,24 @@ pub fn valued<'a>(
 fn letters<'a>(
     options: &mut Options,
     instead: &mut Instead,
+    batch: &mut BatchOptions,
     word: &[u8],
     after: &'a [OsString],
 ) -> Result<&'a [OsString], Mistake> {
     for (index, letter) in word.iter().enumerate() {
-        if b"rmdSCNARIOX".contains(letter) {
+        if b"EM".contains(letter) {
+            return batch
+                .parse_kind(*letter, &word[index + 1..])
+                .map(|()| after);
+        }
+        if batch.parse_flag(*letter) {
+            continue;
+        }
+        if b"jrmdSCNARIOX".contains(letter) {
             let (value, after) = value(*letter, &word[index + 1..], after)?;
             match letter {
                 b'S' => instead.queue = Some(at_a_time(&value)?),
+                b'j' => batch.parse_list(options, value)?,
                 b'R' => instead.restart = Some(value.into()),
                 b'I' => instead.inspect = Some(value.into()),
                 b'O' => instead

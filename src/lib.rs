@@ -10,12 +10,14 @@
 //! - `migrate`: moving one process: the phases and who owns the process in each.
 //! - `home`: mosrun, warden, mover: the home half of every process.
 //! - `guest`: the host of a process that came from elsewhere.
+//! - `batch`: programs that run natively on another node, with relayed I/O and signals.
 //! - `gossip`: what nodes know of each other (pure).
 //! - `balance`: placement and migration policy (pure).
 //! - `simulate`: the pure rooms under a virtual clock.
 //! - `node`: mosd.
 
 pub mod balance;
+pub mod batch;
 pub mod config;
 pub mod event;
 pub mod gossip;

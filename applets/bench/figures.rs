@@ -8,6 +8,7 @@ use mos::sys::procfs;
 use mos::sys::tracked::CpuClock;
 use mos::wire::channel::{ANSWER_LEN, REQUEST_LEN};
 
+use super::batch;
 use super::checkpoints;
 use super::cputime;
 use super::criu;
@@ -93,6 +94,9 @@ pub const FIGURES: &[(About, Measure)] = &[
     (about("away-configure", "./configure of a small package in a remote shell", "a shell at home", "ms", AtMost(2.0)), jobs::option),
     (about("away-libraries", "blastp (many shared libraries) in a remote shell", "a shell at home", "ms", AtMost(1.3)), jobs::option),
     (about("start", "start of /bin/true under mosrun", NATIVE, "ms", AtMost(10.0)), start),
+    (about("batch-start", "mosbatch true on another node", "Slurm's srun", "ms", AtMost(0.5)), batch::start),
+    (about("batch-grep", "grep -r in /usr/include as a batch job", NATIVE, "ms", AtMost(1.1)), batch::grep),
+    (about("batch-output", "1 GiB through a batch job's standard output", TCP, "MB/s", AtLeast(0.7)), batch::output),
     (about("makespan", "24 programs started on one of 4 nodes of different speeds", "manual placement", "s", AtMost(1.25)), makespan::measure),
     (about("jobs-long", "0.3 s commands with xargs -P4, on two single-CPU nodes", BOTH, "/s", AtLeast(0.8)), jobs::measure),
     (about("jobs-short", "50 ms commands with xargs -P4", BOTH, "/s", AtLeast(0.8)), jobs::measure),

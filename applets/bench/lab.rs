@@ -112,7 +112,7 @@ impl Lab {
         }
     }
 
-    fn far_cpus(&self) -> &[usize] {
+    pub fn far_cpus(&self) -> &[usize] {
         match self.placement {
             Placement::One => &self.cpus[..1],
             Placement::Two | Placement::Link => &self.cpus[1..2],

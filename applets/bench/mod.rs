@@ -2,6 +2,7 @@
 //!
 //! It starts a playground, in which it runs again under another name to measure.
 
+mod batch;
 mod blocks;
 mod busy;
 mod checkpoints;

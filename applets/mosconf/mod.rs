@@ -1,6 +1,7 @@
 //! mosconf: the files of a node, or of a stored root image, by questions and answers.
 
 mod ask;
+mod batch;
 mod nodes;
 mod password;
 mod policies;
@@ -29,6 +30,7 @@ const MENU: &str = "
 7 - Parameters of mosrun
 8 - Private temporary files
 9 - Miscellaneous policies
+b - Batch jobs
 q - Exit";
 
 pub fn command() -> Command {
@@ -128,6 +130,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 "7" => self.mosrun()?,
                 "8" => self.private()?,
                 "9" => self.miscellaneous()?,
+                "b" => self.batch()?,
                 "q" => return Ok(()),
                 "" => {}
                 other => self.no_choice(other)?,

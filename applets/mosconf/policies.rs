@@ -30,7 +30,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
     }
 
     /// Writes what a file is to say; its comments stay. Whoever comes here has read it a moment ago.
-    fn write_kept(
+    pub(super) fn write_kept(
         &mut self,
         file: &Path,
         text: &str,
@@ -47,7 +47,11 @@ impl<R: BufRead, W: Write> Session<R, W> {
     }
 
     /// What a file says; where it is wrong that is told, and `otherwise` is gone on with.
-    fn or_said<T>(&mut self, read: Result<T, ConfigError>, otherwise: T) -> io::Result<T> {
+    pub(super) fn or_said<T>(
+        &mut self,
+        read: Result<T, ConfigError>,
+        otherwise: T,
+    ) -> io::Result<T> {
         match read {
             Ok(value) => Ok(value),
             Err(error) => {

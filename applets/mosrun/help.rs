@@ -15,6 +15,10 @@ pub fn command_env() -> Command {
     )
 }
 
+pub fn command_batch() -> Command {
+    super::batch::help::mosbatch(&command())
+}
+
 pub fn command_native() -> Command {
     Command::new("mosnative")
         .about("run a non-migratable program from within a program started by mosrun")
@@ -187,6 +191,9 @@ fn describe(name: &'static str, about: &'static str) -> Command {
         .arg(program())
         .next_help_heading("Placement")
         .args(placement())
+        .arg(super::batch::help::node_list())
+        .next_help_heading("Batch jobs")
+        .args(super::batch::help::options())
         .next_help_heading("Migration")
         .args(migration())
         .next_help_heading("Command queues")

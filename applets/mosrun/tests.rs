@@ -1,5 +1,9 @@
 use super::*;
 
+fn parse_with(options: Options, args: &[OsString]) -> Result<Wanted, Mistake> {
+    parse(options, &mut BatchOptions::default(), args)
+}
+
 fn parsed(line: &str) -> Result<Options, Mistake> {
     let args: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
     match parse_with(Options::default(), &args)? {

@@ -126,6 +126,7 @@ impl Cluster {
             std::fs::create_dir(&freeze)?;
             std::fs::write(paths.freeze(), format!("{}\n", freeze.display()))?;
             std::fs::write(paths.ports(), format!("tcp {port}\nudp {port}\n"))?;
+            std::fs::write(paths.batch(), "accept yes\nroot yes\n")?;
             let mut file = OpenOptions::new()
                 .write(true)
                 .create_new(true)

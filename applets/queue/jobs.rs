@@ -29,6 +29,14 @@ pub enum Exit {
     Checkpointed,
 }
 
+/// How a forked child becomes a command.
+pub struct Launcher {
+    /// Whether commands inherit options from this process, which batch jobs do not.
+    pub inherits: bool,
+    /// Returns only on failure, with an exit status and a message.
+    pub exec: Box<dyn Fn(Options) -> (i32, String)>,
+}
+
 pub struct Jobs {
     sentinel: Option<Sentinel>,
     running: HashMap<i32, Line>,
@@ -38,6 +46,7 @@ pub struct Jobs {
     sent: Option<i32>,
     /// Of each command.
     options: Options,
+    launcher: Launcher,
     shell: &'static str,
     /// What commands find as their input, and which signals they block.
     input: File,
@@ -50,7 +59,7 @@ impl Jobs {
     /// # Errors
     ///
     /// In words, when there cannot be any.
-    pub fn new(options: &Options, mask: SignalMask) -> io::Result<Jobs> {
+    pub fn new(options: &Options, launcher: Launcher, mask: SignalMask) -> io::Result<Jobs> {
         let input = File::open("/dev/null")?;
         launch::enter(&Options {
             start: launch::Location::Home,
@@ -71,6 +80,10 @@ impl Jobs {
         };
         // Started first, so that it is among the children that are never signaled.
         let sentinel = Sentinel::start().ok();
+        let base = match launcher.inherits {
+            true => Options::default(),
+            false => options.clone(),
+        };
         Ok(Jobs {
             sentinel,
             running: HashMap::new(),
@@ -84,8 +97,9 @@ impl Jobs {
                 lock: Some(options.lock.unwrap_or(inherited)),
                 checkpoints: options.checkpoints.clone(),
                 quiet: true,
-                ..Options::default()
+                ..base
             },
+            launcher,
             shell,
             input,
             mask,
@@ -145,7 +159,7 @@ impl Jobs {
         let words = [OsStr::new(self.shell), OsStr::new("-c")];
         options.program = words.map(OsStr::to_owned).to_vec();
         options.program.push(OsString::from_vec(line.text));
-        launch::exec(options)
+        (self.launcher.exec)(options)
     }
 
     /// A command that has ended, and how. To be called until there is none.

@@ -20,6 +20,7 @@ use mos::sys::unix::{self, SIGCHLD, SIGKILL, SIGTERM, SignalFd};
 
 use crate::common::leave_wrapper;
 use files::{Failures, about, names, shown};
+pub use jobs::Launcher;
 use jobs::{Exit, Jobs};
 use lines::{Lines, Next};
 use progress::Progress;
@@ -35,10 +36,10 @@ const TRY_AGAIN: Duration = Duration::from_secs(1);
 const SAME_WISH: Duration = Duration::from_secs(1);
 
 /// Runs the commands of the file that `options` have in the place of a program; the exit status.
-pub fn run(name: &str, most: usize, mut options: Options) -> i32 {
+pub fn run(name: &str, most: usize, mut options: Options, launcher: Launcher) -> i32 {
     let files = options.program.pop().unwrap_or_default();
     let (commands, failures) = names(&files);
-    let mut begin = || {
+    let begin = || {
         leave_wrapper(&mut options)?;
         let ignored = procfs::status(std::process::id() as i32)?.ignored;
         let ignores = |signal: &i32| ignored & 1 << (signal - 1) != 0;
@@ -57,7 +58,7 @@ pub fn run(name: &str, most: usize, mut options: Options) -> i32 {
             lines,
             failures: failures.transpose()?,
             progress,
-            jobs: Jobs::new(&options, signals.before())?,
+            jobs: Jobs::new(&options, launcher, signals.before())?,
             signals,
             most,
             source: Source::Ready,

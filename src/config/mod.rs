@@ -1,6 +1,7 @@
 //! The files of `/etc/mosix`: where they are, and what they say. Formats are MOSIX 4's; `ports` is ours.
 
 mod agreement;
+mod batch;
 pub mod freeze;
 mod hosts;
 pub mod journal;
@@ -21,6 +22,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 pub use agreement::check_aliases;
+pub use batch::BatchConf;
 pub use freeze::FreezeConf;
 pub use hosts::{Hosts, Lookup, Named};
 pub use limits::{BestNode, MaxGuests, MosrunConf, read_hidden, read_retainpri, read_speed};

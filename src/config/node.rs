@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use super::agreement::{check_aliases, check_size};
 use super::lines::{data_lines, node_address, number, only_line, read_text};
 use super::{
-    ConfigError, FreezeConf, Hosts, MaxGuests, MosrunConf, Named, NodeMap, Partner, Paths,
-    PrivateConf, Range, Secret, UserView, read_hidden, read_retainpri, read_secret, read_speed,
+    BatchConf, ConfigError, FreezeConf, Hosts, MaxGuests, MosrunConf, Named, NodeMap, Partner,
+    Paths, PrivateConf, Range, Secret, UserView, read_hidden, read_retainpri, read_secret,
+    read_speed,
 };
 use crate::sys::unix;
 
@@ -52,6 +53,7 @@ pub struct Config {
     pub max_guests: MaxGuests,
     /// Seconds after the last process of a priority before those of lower priority may come.
     pub retain_priority: u32,
+    pub batch: BatchConf,
     pub freeze: FreezeConf,
     pub private: PrivateConf,
     /// Runs and moves are noted in the system's log.
@@ -134,6 +136,7 @@ impl Config {
             hidden: read_hidden(&paths.hidden())?,
             max_guests: MaxGuests::read(&paths.maxguests())?,
             retain_priority: read_retainpri(&paths.retainpri())?,
+            batch: BatchConf::read(&paths.batch())?,
             freeze: FreezeConf::read(&paths.freeze())?,
             private: PrivateConf::read(&paths.private())?,
             log_mosrun: paths.log_mosrun().exists(),

@@ -77,6 +77,11 @@ impl Paths {
         self.etc().join("freeze.conf")
     }
 
+    /// Whose batch jobs are accepted.
+    pub fn batch(&self) -> PathBuf {
+        self.etc().join("batch.conf")
+    }
+
     /// The directory of the other clusters' files.
     pub fn partners(&self) -> PathBuf {
         self.etc().join("partners")

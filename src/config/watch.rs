@@ -25,6 +25,7 @@ impl Fingerprint {
             paths.hidden(),
             paths.ports(),
             paths.freeze(),
+            paths.batch(),
             paths.private(),
             paths.retainpri(),
             paths.maxguests(),

@@ -185,12 +185,17 @@ pub fn inherited_memory() -> Option<u32> {
 
 /// Becomes a program that MOSIX does not care for (mosnative).
 pub fn exec_native(program: &[OsString]) -> (i32, String) {
-    // Outside of mosrun there is nothing to leave.
-    let _ = interface_open("mosnative", 1, 1);
-    become_program(&Options {
+    exec_native_with(&Options {
         program: program.to_vec(),
         ..Options::default()
     })
+}
+
+/// Like [`exec_native`], for the program and arguments in `options`.
+pub fn exec_native_with(options: &Options) -> (i32, String) {
+    // Outside of mosrun there is nothing to leave.
+    let _ = interface_open("mosnative", 1, 1);
+    become_program(options)
 }
 
 fn become_program(options: &Options) -> (i32, String) {

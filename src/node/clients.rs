@@ -196,6 +196,11 @@ impl Server {
                 Ok(to) => self.list(token, Purpose::Move { pid, to, wait }, true, true),
                 Err(why) => self.tell_refused(token, why),
             },
+            ToMosd::Batch(query) => {
+                let (config, gossip) = (&self.config, &self.neighbours);
+                let answer = self.batch.answer(query, client.peer, config, gossip);
+                self.send(token, &FromMosd::Batch(answer), None);
+            }
             ToMosd::Shake => self.shake(token, uid),
             ToMosd::Status => self.status(token),
             ToMosd::Resolve { node } => {

@@ -5,6 +5,7 @@
 mod addresses;
 mod admission;
 mod balancing;
+mod batch;
 mod channels;
 mod clients;
 mod contents;

@@ -11,8 +11,8 @@ use mio::{Interest, Token};
 use super::admission::Origin;
 use super::incoming::{Incoming, Opener, Progress};
 use super::outgoing::{self, Dialing};
-use super::reach;
 use super::state::{Inquirer, LocalClient, Server};
+use super::{batch, reach};
 use crate::config::journal;
 use crate::sys::{socket, spawn, unix};
 use crate::wire::control::FromMosd;
@@ -153,6 +153,9 @@ impl Server {
                     stream.write_all(&frame::to_frame(&Verdict::Refuse(why)))
                 }
             },
+            Opening::Batch => {
+                batch::admit(&self.config, stream.into(), from, uid, self.refusal(from))
+            }
             Opening::Ask => {
                 self.asks_report(Inquirer::Node(stream, from, opener.by));
                 Ok(())

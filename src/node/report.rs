@@ -143,6 +143,7 @@ impl Server {
             let blocked = rules.off || rules.block || rules.emptying;
             (here.guests.len(), if blocked { Load::BLOCKED } else { 0 })
         });
+        flags |= super::batch::load_flags(self.config.batch);
         let load = self.meter.load(self.balancing.running());
         let place = Site::new(self.config.address, &load);
         let aware = self.balancing.balancer.is_aware();

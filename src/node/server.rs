@@ -75,6 +75,7 @@ impl Server {
             freezing: Freezing::default(),
             impatient: Impatient::default(),
             shelf: Shelf::default(),
+            batch: Default::default(),
             mailboxes: HashMap::new(),
             doors: HashMap::new(),
             balancing: Balancing::new(options.balance, lock.former, Instant::now()),

@@ -272,6 +272,7 @@ pub struct Server {
     pub freezing: Freezing,
     pub impatient: Impatient,
     pub shelf: Shelf,
+    pub batch: super::batch::Placements,
     /// Processes that have mailboxes, and their wardens.
     pub mailboxes: HashMap<i32, usize>,
     /// Doors of the mailboxes that are here, and their hosts.

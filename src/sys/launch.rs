@@ -37,6 +37,11 @@ static REMEMBER: extern "C" fn() = remember;
 /// In the unused fourth argument of `open`, marks a request that `--no-intercept` still intercepts.
 pub const OWN_REQUEST: u32 = 0x6d6f_7321;
 
+/// Whether this process was started with SIGPIPE ignored.
+pub fn sigpipe_was_ignored() -> bool {
+    SIGPIPE_WAS.load(Ordering::Relaxed) == libc::SIG_IGN
+}
+
 /// Opens a name of the program interface as programs do. The value, or `ENOENT` when this process is not under mosrun.
 pub fn interface_open(name: &str, mode: i32, value: i64) -> io::Result<i64> {
     let path = CString::new(format!("/proc/self/{name}"))?;

@@ -360,6 +360,8 @@ pub enum ToMosd {
     Private,
     /// From a warden: for the other wardens of its user, one of whom may have the process.
     Note(Note),
+    /// Answered by `FromMosd::Batch`.
+    Batch(super::batch::Query),
 }
 
 /// A file of a node: device and inode.
@@ -504,4 +506,5 @@ pub enum FromMosd {
     },
     /// To a warden, from another one.
     Note(Note),
+    Batch(super::batch::Answer),
 }

@@ -20,7 +20,7 @@ pub struct Load {
     /// Of the processes that run, how many (in hundredths) are other clusters': they give way to the node's own cluster.
     pub yielding: u16,
     pub frozen: u16,
-    /// [`Load::BLOCKED`], [`Load::FULL`] and [`Load::UNKNOWN`].
+    /// [`Load::BLOCKED`] and the other flags below.
     pub flags: u16,
 }
 
@@ -31,6 +31,10 @@ impl Load {
     pub const FULL: u16 = 2;
     /// It has begun where another mosd was, and does not know yet what runs there: no figure tells anything.
     pub const UNKNOWN: u16 = 4;
+    /// Accepts batch jobs of ordinary users.
+    pub const BATCH: u16 = 8;
+    /// Accepts root's batch jobs.
+    pub const ROOT_BATCH: u16 = 16;
     /// Standard speed of a processor.
     pub const STANDARD_SPEED: u32 = 10_000;
 

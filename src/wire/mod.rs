@@ -2,6 +2,7 @@
 
 pub mod again;
 pub mod auth;
+pub mod batch;
 pub mod bridge;
 pub mod bytes;
 pub mod channel;

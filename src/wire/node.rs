@@ -38,6 +38,8 @@ pub enum Opening {
     },
     /// From a warden to the one whose process has the other end of a connection. Then frames of `wire::bridge`.
     Bridge(Invitation),
+    /// Run a batch job as the connection's user. A `Verdict` comes back, then `batch::protocol` applies.
+    Batch,
 }
 
 /// What the receiver must know to accept or refuse a process before anything is frozen.

@@ -6,6 +6,7 @@ mod support;
 mod attributes;
 mod bad_input;
 mod batch;
+mod batch_jobs;
 mod bench;
 mod bridges;
 mod checkpoint_state;

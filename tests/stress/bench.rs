@@ -27,7 +27,7 @@ struct Figure {
     curve: Vec<f64>,
 }
 
-const NAMES: [&str; 65] = [
+const NAMES: [&str; 68] = [
     "getppid",
     "read",
     "write",
@@ -69,6 +69,9 @@ const NAMES: [&str; 65] = [
     "away-configure",
     "away-libraries",
     "start",
+    "batch-start",
+    "batch-grep",
+    "batch-output",
     "makespan",
     "jobs-long",
     "jobs-short",
@@ -123,6 +126,7 @@ fn every_figure_is_taken_and_can_be_read() {
             .all(|(name, _)| name.starts_with("jobs-")
                 || [
                     "link",
+                    "batch-start",
                     "freeze-criu",
                     "checkpoint-criu",
                     "away-configure",

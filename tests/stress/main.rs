@@ -4,6 +4,7 @@
 mod support;
 
 mod attributes;
+mod batch_jobs;
 mod bench;
 mod bridges;
 mod bursts;

@@ -24,7 +24,7 @@ impl Warden {
                     self.take_note(note);
                 }
             }
-            Opening::Migrate(_) | Opening::Ask | Opening::Configure { .. } => {}
+            Opening::Migrate(_) | Opening::Ask | Opening::Configure { .. } | Opening::Batch => {}
         }
     }
 

@@ -1,0 +1,131 @@
+//! The job's process group, and when the job counts as finished.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use crate::batch::protocol::{Outcome, TERMINATING};
+use crate::sys::job::Attributes;
+use crate::sys::unix::{self, Ended, SIGKILL, SIGTSTP};
+use crate::sys::{procfs, spawn};
+
+/// How long the other processes of an interrupted job may outlive its leader.
+const GRACE: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy)]
+enum State {
+    Running,
+    /// A terminating signal was sent, but the leader is still running.
+    Interrupted,
+    /// The leader exited by itself. Other processes may still produce output.
+    Exited(i32),
+    /// The leader ended after a signal. The rest of the group is killed at the deadline.
+    Terminating(Ended, Instant),
+}
+
+/// Dropping an unfinished group kills it.
+pub struct Group {
+    /// The group's ID, as long as there are processes to signal.
+    leader: Option<i32>,
+    state: State,
+    stop_requested: bool,
+    attributes: Attributes,
+}
+
+impl Group {
+    pub fn spawn(mut command: Command, attributes: Attributes) -> io::Result<Group> {
+        // Not a new session: the kernel does not let SIGTSTP stop an orphaned process group.
+        command.process_group(0);
+        spawn::dies_with_us(&mut command, SIGKILL);
+        attributes.clone().apply_to(&mut command);
+        let leader = Some(command.spawn()?.id() as i32);
+        Ok(Group {
+            leader,
+            state: State::Running,
+            stop_requested: false,
+            attributes,
+        })
+    }
+
+    pub fn signal(&mut self, signal: i32) {
+        self.kill(signal);
+        match signal {
+            SIGTSTP => self.stop_requested = true,
+            unix::SIGCONT => self.stop_requested = false,
+            _ if TERMINATING.contains(&signal) && !self.attributes.ignores(signal) => {
+                match self.state {
+                    State::Running => self.state = State::Interrupted,
+                    State::Exited(_) => self.terminate(Ended::Killed(signal)),
+                    State::Interrupted | State::Terminating(..) => {}
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Signals the group, and forgets its ID if it is empty: the ID can then be reused.
+    fn kill(&mut self, signal: i32) {
+        self.leader.take_if(|leader| {
+            unix::kill(-*leader, signal)
+                .or_else(|error| match self.state {
+                    // The leader may have joined another group.
+                    State::Running | State::Interrupted => unix::kill(*leader, signal),
+                    _ => Err(error),
+                })
+                .is_err_and(|error| error.raw_os_error() == Some(libc::ESRCH))
+        });
+    }
+
+    fn terminate(&mut self, how: Ended) {
+        self.state = State::Terminating(how, Instant::now() + GRACE);
+    }
+
+    pub fn reap(&mut self) {
+        while let Ok(Some((pid, how))) = unix::reap(-1, false) {
+            match (self.state, how) {
+                _ if Some(pid) != self.leader => {}
+                (State::Running, Ended::Exited(status)) => self.state = State::Exited(status),
+                _ => self.terminate(how),
+            }
+        }
+        self.kill(0);
+    }
+
+    /// Returns true once when a SIGTSTP has taken effect.
+    pub fn take_stop(&mut self) -> bool {
+        let runs = |pid| procfs::stat(pid).is_ok_and(|stat| stat.state != b'T');
+        let stopped = self.stop_requested && !self.leader.is_some_and(runs);
+        self.stop_requested &= !stopped;
+        stopped
+    }
+
+    pub fn is_terminating(&self) -> bool {
+        matches!(self.state, State::Terminating(..))
+    }
+
+    /// The outcome, if the job is over. After a normal exit, detached processes keep running.
+    pub fn finish(&mut self, output_closed: bool) -> Option<Outcome> {
+        let how = match self.state {
+            State::Exited(status) if output_closed => Ended::Exited(status),
+            State::Terminating(how, deadline)
+                if self.leader.is_none() || Instant::now() >= deadline =>
+            {
+                self.kill(SIGKILL);
+                how
+            }
+            _ => return None,
+        };
+        self.leader = None;
+        Some(match how {
+            Ended::Exited(status) => Outcome::Exited(status),
+            Ended::Killed(signal) => Outcome::Killed(signal),
+        })
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        self.kill(SIGKILL);
+    }
+}

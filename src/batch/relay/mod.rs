@@ -1,0 +1,159 @@
+//! The parent of a batch job on the target machine.
+
+mod group;
+mod input;
+mod output;
+mod readers;
+
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use super::protocol::{Link, Outcome, Request, Stream, TERMINATING, ToCaller, ToRelay};
+use crate::sys::launch::{NOT_STARTED, plain};
+use crate::sys::poll::{self, Interest};
+use crate::sys::unix::{self, SIGCHLD, SignalFd};
+use crate::wire::frame::{LIMIT, read_frame, write_frame};
+use group::Group;
+use input::{Input, RECHECK};
+use output::Outputs;
+
+/// A shell's exit status for a program that exists but cannot be executed.
+const NOT_EXECUTABLE: i32 = 126;
+
+/// Runs one job. It takes over the process's working directory and reaps all of its children.
+pub struct Relay {
+    link: Link,
+    signals: SignalFd,
+}
+
+struct Job {
+    group: Group,
+    input: Input,
+    outputs: Outputs,
+}
+
+impl Relay {
+    /// Blocks signals, and so must be called before the process creates threads.
+    pub fn new(link: Link) -> io::Result<Relay> {
+        unix::heed_children();
+        unix::become_subreaper()?;
+        let signals = SignalFd::new(&[&TERMINATING[..], &[SIGCHLD]].concat())?;
+        Ok(Relay { link, signals })
+    }
+
+    pub fn read_request(&mut self) -> io::Result<Request> {
+        read_frame(&mut self.link.reader, LIMIT)
+    }
+
+    /// Runs the job to its end, and returns when the caller has closed the link.
+    ///
+    /// # Errors
+    ///
+    /// If the link fails. The job's process group is then killed.
+    pub fn run(mut self, request: Request) -> io::Result<()> {
+        let outcome = match Job::start(request) {
+            Ok(job) => self.supervise(job)?,
+            Err(not_started) => not_started,
+        };
+        write_frame(&mut self.link.writer, &ToCaller::Finished(outcome))?;
+        // Closing a socket with unread data would reset it and discard output in transit.
+        let _ = io::copy(&mut self.link.reader, &mut io::sink());
+        Ok(())
+    }
+
+    fn supervise(&mut self, mut job: Job) -> io::Result<Outcome> {
+        loop {
+            let [stdout, stderr] = job.outputs.poll_fds();
+            let fds = [
+                (self.signals.as_raw_fd(), Interest::Read),
+                (self.link.reader.as_raw_fd(), Interest::Read),
+                (job.input.poll_fd().unwrap_or(-1), Interest::Write),
+                (stdout.unwrap_or(-1), Interest::Read),
+                (stderr.unwrap_or(-1), Interest::Read),
+            ];
+            let recheck = job.input.awaits_reader() || job.group.is_terminating();
+            let ready = poll::wait(&fds, recheck.then_some(RECHECK))?;
+            if ready[0] {
+                self.handle_signals(&mut job.group);
+            }
+            if ready[1] {
+                job.handle(read_frame(&mut self.link.reader, LIMIT)?)?;
+            }
+            let link = &mut self.link.writer;
+            if ready[2] {
+                job.input.write(link)?;
+            }
+            job.input.check_for_reader(link)?;
+            for (stream, ready) in [(Stream::Stdout, ready[3]), (Stream::Stderr, ready[4])] {
+                if ready {
+                    job.outputs.forward(stream, link)?;
+                }
+            }
+            if job.group.take_stop() {
+                write_frame(link, &ToCaller::Stopped)?;
+            }
+            if let Some(outcome) = job.group.finish(job.outputs.are_closed()) {
+                job.outputs.drain(link)?;
+                job.input.finish(link)?;
+                return Ok(outcome);
+            }
+        }
+    }
+
+    fn handle_signals(&mut self, group: &mut Group) {
+        while let Some(signal) = self.signals.take() {
+            match signal {
+                SIGCHLD => group.reap(),
+                _ => group.signal(signal),
+            }
+        }
+    }
+}
+
+impl Job {
+    fn start(request: Request) -> Result<Job, Outcome> {
+        std::env::set_current_dir(&request.directory).map_err(|error| Outcome::NotStarted {
+            status: NOT_STARTED,
+            why: format!(
+                "cannot change to directory {}: {}",
+                request.directory.display(),
+                plain(&error)
+            ),
+        })?;
+        let program = request.program.clone();
+        Job::spawn(request).map_err(|error| Outcome::NotStarted {
+            status: match error.kind() {
+                io::ErrorKind::NotFound => NOT_STARTED,
+                _ => NOT_EXECUTABLE,
+            },
+            why: format!("{}: {}", program.display(), plain(&error)),
+        })
+    }
+
+    fn spawn(request: Request) -> io::Result<Job> {
+        let mut command = Command::new(request.program);
+        if let Some((name, args)) = request.args.split_first() {
+            command.arg0(name).args(args);
+        }
+        command.env_clear().envs(request.environment);
+        Ok(Job {
+            input: Input::attach(&mut command, request.input)?,
+            outputs: Outputs::attach(&mut command, request.merge_output)?,
+            group: Group::spawn(command, request.attributes)?,
+        })
+    }
+
+    fn handle(&mut self, message: ToRelay) -> io::Result<()> {
+        match message {
+            ToRelay::Input(bytes) => self.input.push(&bytes)?,
+            ToRelay::InputEnd => self.input.end(),
+            ToRelay::InputAvailable => self.input.await_reader(),
+            ToRelay::Written(stream, len) => self.outputs.acknowledge(stream, len),
+            ToRelay::Close(stream) => self.outputs.close(stream),
+            ToRelay::Signal(signal) => self.group.signal(signal),
+        }
+        Ok(())
+    }
+}

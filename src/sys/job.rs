@@ -1,0 +1,109 @@
+//! Credentials, inherited attributes and job control for programs run on behalf of a remote caller.
+
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use serde::{Deserialize, Serialize};
+
+use super::abi::bit;
+use super::unix::{self, check};
+use super::{launch, limits, process, procfs};
+
+/// Attributes that a program inherits across `execve` and that are meaningful on another machine.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Attributes {
+    umask: u32,
+    nice: i32,
+    ignored_signals: u64,
+    /// Resource, soft limit and hard limit.
+    limits: Vec<(u32, (u64, u64))>,
+}
+
+impl Attributes {
+    /// Those that this process was started with.
+    pub fn current() -> io::Result<Attributes> {
+        let umask = unix::umask(0o077);
+        unix::umask(umask);
+        let mut ignored_signals = procfs::status(process::pid())?.ignored;
+        if !launch::sigpipe_was_ignored() {
+            ignored_signals &= !bit(libc::SIGPIPE);
+        }
+        let mut limits = limits::all(process::pid())?;
+        // This limit counts all of the user's processes on one machine.
+        limits.retain(|(resource, _)| *resource != limits::RLIMIT_NPROC);
+        // SAFETY: takes no pointers, and cannot fail for the calling process.
+        let nice = unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) };
+        Ok(Attributes {
+            umask,
+            nice,
+            ignored_signals,
+            limits,
+        })
+    }
+
+    pub fn ignores(&self, signal: i32) -> bool {
+        (1..=64).contains(&signal) && self.ignored_signals & bit(signal) != 0
+    }
+
+    /// Gives them to a child, within this process's hard limits. The child inherits no fd above 2.
+    pub fn apply_to(self, command: &mut Command) {
+        let hook = move || {
+            unix::umask(self.umask);
+            process::reset_signals()?;
+            for signal in (1..=64).filter(|signal| self.ignores(*signal)) {
+                // SAFETY: SIG_IGN runs no code.
+                unsafe { libc::signal(signal, libc::SIG_IGN) };
+            }
+            for &(resource, (soft, hard)) in &self.limits {
+                let (_, allowed) = limits::own(resource)?;
+                limits::set_own(resource, (soft.min(allowed), hard.min(allowed)))?;
+            }
+            // SAFETY: takes no pointers. If the value is not permitted, the current one stays.
+            unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, self.nice) };
+            let flags = libc::CLOSE_RANGE_CLOEXEC;
+            // SAFETY: takes no pointers, and closes nothing before `execve`.
+            let result = unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, flags) };
+            check(result as i32).map(drop)
+        };
+        // SAFETY: the hook only makes syscalls.
+        unsafe { command.pre_exec(hook) };
+    }
+}
+
+/// Irrevocably changes all user and group IDs, and leaves the session keyring.
+pub fn set_credentials(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
+    // The kernel takes -1 to mean "unchanged".
+    if uid == u32::MAX || gid == u32::MAX {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    // SAFETY: a null name requests a new keyring. The call fails where keyrings are unavailable.
+    unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_JOIN_SESSION_KEYRING, 0usize) };
+    // SAFETY: pointer and length are those of one live slice; the other calls take no pointers.
+    unsafe {
+        check(libc::setgroups(groups.len(), groups.as_ptr()))?;
+        check(libc::setresgid(gid, gid, gid))?;
+        check(libc::setresuid(uid, uid, uid)).map(drop)
+    }
+}
+
+/// Performs a signal's default action on this process, even if the signal is blocked or ignored.
+pub fn raise_default(signal: i32) {
+    // SAFETY: all-zero is an empty set, both sets outlive the calls, and SIG_DFL runs no code.
+    unsafe {
+        let (mut set, mut before) = (std::mem::zeroed(), std::mem::zeroed());
+        libc::sigaddset(&raw mut set, signal);
+        libc::signal(signal, libc::SIG_DFL);
+        libc::raise(signal);
+        libc::pthread_sigmask(libc::SIG_UNBLOCK, &raw const set, &raw mut before);
+        libc::pthread_sigmask(libc::SIG_SETMASK, &raw const before, std::ptr::null_mut());
+    }
+}
+
+/// Whether this is the controlling terminal, and another process group is in its foreground.
+pub fn in_background(terminal: &impl AsRawFd) -> bool {
+    // SAFETY: takes no pointers.
+    let foreground = unsafe { libc::tcgetpgrp(terminal.as_raw_fd()) };
+    foreground > 0 && foreground != process::group()
+}
