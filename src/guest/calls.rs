@@ -451,6 +451,15 @@ impl Guest {
         notification: &Notification,
         why: &str,
     ) -> io::Result<()> {
+        let threads = self.threads.len();
+        if !super::fd_reserve::can_migrate(&mut self.threads[t].deputy, threads)? {
+            log::warn!(
+                "process {} {why}, but has too many open files to return home",
+                self.home_pid()
+            );
+            self.take_queued_signals(t)?;
+            return self.complete(t, notification, -i64::from(abi::EMFILE));
+        }
         self.comes_back(why);
         self.journey.stops(Order::HOME);
         self.complete(t, notification, -ERESTARTNOINTR)?;

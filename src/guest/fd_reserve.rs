@@ -23,6 +23,7 @@ const FIRST_CHECKED: u64 = 16;
 
 /// Descriptors probed by one request.
 const BATCH: u64 = 128;
+const MMSGHDR_LEN: u64 = 64;
 
 /// The highest free descriptors of a deputy, which the kernel allocates last.
 #[derive(Debug, Default)]
@@ -50,6 +51,11 @@ impl FdReserve {
             None => fd + BATCH,
         };
         Ok(is_low)
+    }
+
+    /// Whether a process should return home before it adds one to its `threads`.
+    pub fn is_low_for_thread(&mut self, deputy: &mut Deputy, threads: usize) -> io::Result<bool> {
+        self.is_low(deputy, FIRST_CHECKED, threads + 1)
     }
 }
 
@@ -86,6 +92,10 @@ pub fn created(call: &Notification, result: i64, memory: &impl GuestMemory) -> O
     let second = |at| Some(word32(&memory.read_vec(at, 8).ok()?, 4).into());
     match call.nr as u64 {
         abi::SYS_PIPE | abi::SYS_PIPE2 => second(call.args[0]),
+        abi::SYS_RECVMSG => received(call.args[1], memory),
+        abi::SYS_RECVMMSG => (0..result as u64)
+            .filter_map(|index| received(call.args[1] + index * MMSGHDR_LEN, memory))
+            .max(),
         abi::SYS_SOCKETPAIR => second(call.args[3]),
         nr if abi::RETURN_FD.contains(&nr) => Some(result as u64),
         nr => match Change::of(nr, &call.args, result)? {
@@ -93,4 +103,24 @@ pub fn created(call: &Notification, result: i64, memory: &impl GuestMemory) -> O
             _ => None,
         },
     }
+}
+
+/// The highest descriptor in the control messages of the `msghdr` at `header`.
+fn received(header: u64, memory: &impl GuestMemory) -> Option<u64> {
+    const CMSGHDR_LEN: usize = 16;
+    /// `SOL_SOCKET` and `SCM_RIGHTS`.
+    const RIGHTS: (u32, u32) = (1, 1);
+    let fields = memory.read_vec(header + 32, 16).ok()?;
+    let len = word64(&fields, 8).min(abi::PAGE) as usize;
+    let control = memory.read_vec(word64(&fields, 0), len).ok()?;
+    let mut rest = &control[..];
+    while rest.len() >= CMSGHDR_LEN {
+        let len = word64(rest, 0) as usize;
+        let data = rest.get(CMSGHDR_LEN..len)?;
+        if (word32(rest, 8), word32(rest, 12)) == RIGHTS {
+            return data.chunks_exact(4).map(|fd| word32(fd, 0).into()).max();
+        }
+        rest = rest.get(len.next_multiple_of(8)..)?;
+    }
+    None
 }

@@ -54,6 +54,15 @@ impl Guest {
             // Without home it cannot go on. A guest that has made itself unmovable is given up.
             let mut pause = AGAIN;
             while left.is_err() && self.home_is_there() {
+                let threads = self.threads.len();
+                if !super::fd_reserve::can_migrate(&mut self.threads[0].deputy, threads)? {
+                    // All threads are stopped, so waiting would not free a descriptor.
+                    let why = "it cannot return home: too many open files";
+                    return match self.journey.is_sent_away {
+                        true => self.stay(&order, Refusal::passing(why)),
+                        false => Err(io::Error::other(why)),
+                    };
+                }
                 // Others may be on their way home, too, and none would get there if all kept what has come of them.
                 self.free_home_now()?;
                 self.capture().map_err(io::Error::other)?;

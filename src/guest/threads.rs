@@ -71,6 +71,13 @@ impl Guest {
         notification: &Notification,
         asked: &Fork,
     ) -> io::Result<()> {
+        let threads = self.threads.len();
+        if self
+            .fd_reserve
+            .is_low_for_thread(&mut self.threads[t].deputy, threads)?
+        {
+            return self.go_home_for(t, notification, "is running out of file descriptors");
+        }
         let channel = match self.new_channel(t, notification)? {
             NewChannel::Open(channel) => channel,
             NewChannel::Full => return self.complete(t, notification, -i64::from(EAGAIN)),

@@ -6,10 +6,10 @@ use crate::support::{compile, scripts};
 fn fork_does_not_hang_without_a_free_descriptor() {
     let script = r#"
         ulimit -n 256
-        for how in open dup pipe socket receive; do
+        for how in open dup pipe socket receive burst threads; do
             timeout -s KILL 60 mosrun -L -2 "$program" $how || fail "$how: status $?"
         done
     "#;
-    let program = compile::gcc("files/fd_limit.c", &[]);
+    let program = compile::gcc("files/fd_limit.c", &["-pthread"]);
     scripts::playground(2, &format!("program='{}'{script}", program.display()));
 }
