@@ -15,11 +15,13 @@ use crate::guest::process::Guest;
 use crate::guest::thread::{Call, Phase};
 use crate::guest::threads::open_high;
 use crate::image::calls::{Calls, Question};
+use crate::migrate::deputy::Deputy;
 use crate::sys::abi;
 use crate::sys::errno::is_cut;
 use crate::sys::mem::word64;
 use crate::sys::seccomp::Notification;
 use crate::syscall::{Growth, GuestMemory};
+use crate::wire::channel::{INLINE_IN, Request};
 use crate::wire::ctl::{LENDS, LENT, STAYS};
 
 /// Longer files stay at home.
@@ -91,6 +93,9 @@ impl Guest {
             return Ok(false);
         }
         let deputy = &mut self.threads[t].deputy;
+        if is_locked(deputy, fd)? {
+            return Ok(false);
+        }
         let path = format!("/proc/self/fd/{fd}\0");
         let flags = abi::O_RDWR | abi::O_CLOEXEC;
         let opened = open_high(deputy, |deputy| {
@@ -262,4 +267,23 @@ impl Guest {
         }
         Ok(false)
     }
+}
+
+/// Whether the file may have a record lock, which closing any descriptor of it would release.
+fn is_locked(deputy: &mut Deputy, fd: i32) -> io::Result<bool> {
+    // Unlike `F_GETLK`, this also reports the caller's own locks.
+    const F_OFD_GETLK: u64 = 36;
+    const F_WRLCK: u8 = 1;
+    const F_UNLCK: u8 = 2;
+    let (mut flock, buffer) = ([0; 32], deputy.base + INLINE_IN);
+    flock[0] = F_WRLCK;
+    let request = Request {
+        nr: abi::SYS_FCNTL,
+        args: [fd as u64, F_OFD_GETLK, buffer, 0, 0, 0],
+        in_len: flock.len() as u64,
+        out_ptr: buffer,
+        out_fixed: 1,
+        ..Request::default()
+    };
+    Ok(deputy.rpc(&request, &flock)? != (0, vec![F_UNLCK]))
 }

@@ -71,6 +71,9 @@ const SHARING: [u64; 6] = [
 ];
 /// A file that is used less is not worth the way.
 const FEW_USES: u32 = 4;
+/// A file is written back before it is locked, because closing its handle would release the lock.
+const F_SETLK: u64 = 6;
+const F_SETLKW: u64 = 7;
 
 /// Where a call is made.
 enum MadeAt {
@@ -154,7 +157,7 @@ impl Guest {
             return Ok(MadeAt::Home);
         }
         let outward = match nr {
-            abi::SYS_FCNTL => args[1] != abi::F_SETFL,
+            abi::SYS_FCNTL => ![abi::F_SETFL, F_SETLK, F_SETLKW].contains(&args[1]),
             abi::SYS_IOCTL => args[1] == abi::TCGETS,
             _ => OUTWARD.contains(&nr),
         };
