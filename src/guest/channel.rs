@@ -135,7 +135,7 @@ impl Guest {
             return rest;
         }
         let Notification { nr, args, .. } = call.notification;
-        let result = self.threads[t].result_of_wait(nr as u64, args[0], result);
+        let result = self.threads[t].result_of_wait(nr as u64, args[0], result)?;
         self.doubt_descriptors(&call.notification);
         self.has_not_started(t)?;
         if self.post.is_parked {

@@ -372,7 +372,7 @@ impl Thread {
             altstack: inner.altstack,
             clear_tid: self.clear_tid,
             words: self.words.clone(),
-            interrupted: self.interrupted_call(&captured),
+            interrupted: self.interrupted_call(&captured)?,
             mask: self.mask,
             pending: self.pending.iter().map(|info| info.to_vec()).collect(),
             resume,

@@ -76,12 +76,11 @@ impl Thread {
     }
 
     /// The result of a call: what it had waited for before may have been removed while it did not.
-    pub fn result_of_wait(&mut self, nr: u64, id: u64, result: i64) -> i64 {
+    pub fn result_of_wait(&mut self, nr: u64, id: u64, result: i64) -> io::Result<i64> {
         let again = self.waited.take() == Some((nr, id));
-        match again {
-            true => result_of_repeated(nr, result),
-            false => result,
-        }
+        let removed = result_of_repeated(nr, result);
+        let is_removed = again && removed != result && ipc::is_removed(&mut self.deputy, nr, id)?;
+        Ok(if is_removed { removed } else { result })
     }
 
     /// It has arrived in the middle of a call; that is over if what it waited for was removed meanwhile.
@@ -151,7 +150,18 @@ impl Thread {
     }
 
     /// For the image: the call that it will repeat when it goes on, and its code.
-    pub fn interrupted_call(&self, captured: &image::Thread) -> Option<(u64, i64)> {
+    pub fn interrupted_call(&mut self, captured: &image::Thread) -> io::Result<Option<(u64, i64)>> {
+        let Some((nr, code)) = self.call_to_repeat(captured) else {
+            return Ok(None);
+        };
+        let id = Regs::from_array(captured.registers()?).rdi;
+        // The destination would report `EIDRM` for an identifier that was never valid.
+        let is_invalid =
+            self.waited != Some((nr, id)) && ipc::is_removed(&mut self.deputy, nr, id)?;
+        Ok((!is_invalid).then_some((nr, code)))
+    }
+
+    fn call_to_repeat(&self, captured: &image::Thread) -> Option<(u64, i64)> {
         let regs = Regs::from_array(captured.registers().ok()?);
         let unheard = |nr: u64| !self.told_to_restart && !is_local(nr, &regs.args());
         match captured.interrupted {
