@@ -1,6 +1,6 @@
 //! The answers of a stub as they come: frames cut out of a stream, with as few receives and copies as there can be.
 
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::AsRawFd;
 
 use crate::sys::socket;
@@ -25,6 +25,19 @@ impl Answers {
     /// Whether a part of the next frame is here already: the stream alone does not tell.
     pub fn has_begun(&self) -> bool {
         self.begun.is_some()
+    }
+
+    /// Buffers up to `limit` bytes from a stream with a read timeout. A later read finds its end.
+    pub fn read_ahead(&mut self, stream: &std::net::TcpStream, limit: usize) {
+        if !socket::has_data(stream) {
+            return;
+        }
+        let (got, header, body) = self.begun.take().unwrap_or_default();
+        let mut bytes = [&header[..got.min(ANSWER_LEN)], &body].concat();
+        let _ = stream
+            .take(limit.saturating_sub(got) as u64)
+            .read_to_end(&mut bytes);
+        self.begun = (!bytes.is_empty()).then(|| beginning(&bytes));
     }
 
     /// Gives room back that a frame came in.

@@ -1,6 +1,7 @@
 //! The near end of a channel: requests to a deputy's stub and its answers.
 
 mod asks;
+mod backlog;
 mod later;
 pub mod listed;
 pub mod pages;
@@ -10,7 +11,7 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::image::calls::{Calls, Question, Reply};
@@ -75,7 +76,7 @@ pub struct Deputy {
     /// How many signals it has sent, as far as is known here, the last 16 bits.
     heard: u16,
     source: Source,
-    answers: Answers,
+    answers: Arc<Mutex<Answers>>,
     /// Most bytes that the answer under way carries.
     expected: usize,
     later: Later,
@@ -97,7 +98,7 @@ impl Deputy {
             signals: VecDeque::new(),
             requests: 0,
             heard: 0,
-            answers: Answers::default(),
+            answers: Arc::default(),
             expected: 0,
             later: Later::default(),
             is_unheeded: false,
@@ -122,6 +123,10 @@ impl Deputy {
         waited(self.meanwhile.as_deref(), fds)
     }
 
+    fn received(&self) -> MutexGuard<'_, Answers> {
+        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn raw_fd(&self) -> RawFd {
         self.stream.as_raw_fd()
     }
@@ -143,7 +148,7 @@ impl Deputy {
 
     /// Whether a part of the next frame is here already.
     pub fn has_begun(&self) -> bool {
-        self.answers.has_begun()
+        self.received().has_begun()
     }
 
     /// Whether the next frame, or the end of the channel, is here.
@@ -161,7 +166,7 @@ impl Deputy {
     pub fn answers(&mut self) -> bool {
         self.meanwhile.is_some()
             && self
-                .answers
+                .received()
                 .begin(&self.stream, self.expected)
                 .unwrap_or(true)
     }
@@ -173,7 +178,7 @@ impl Deputy {
 
     /// Gives back what an answer carried, as room for others.
     pub fn reuse(&mut self, out: Vec<u8>) {
-        self.answers.reuse(out);
+        self.received().reuse(out);
     }
 
     /// Sends a request with its input. One request may be under way at a time.
@@ -200,6 +205,9 @@ impl Deputy {
         );
         self.requests += 1;
         self.expected = (request.out_fixed + request.out_max) as usize;
+        if self.expected > LONG_INPUT && self.meanwhile.is_some() {
+            backlog::register(&self.stream, &self.answers);
+        }
         let header = request.encode();
         if input.len() <= SHORT_INPUT {
             let mut bytes = [0; REQUEST_LEN + SHORT_INPUT];
@@ -251,7 +259,7 @@ impl Deputy {
         };
         let (stream, meanwhile) = (&self.stream, self.meanwhile.as_deref());
         let idle = || waited(meanwhile, &[(stream.as_raw_fd(), Interest::Read)]).map(drop);
-        let next = self.answers.next(stream, self.expected, length, idle);
+        let next = self.received().next(stream, self.expected, length, idle);
         if matches!(&next, Err(error) if error.kind() == io::ErrorKind::UnexpectedEof) {
             // Home has 28,000 ports for a node, and each child and thread takes one.
             connections::end_at_once(stream);
@@ -393,7 +401,13 @@ impl Calls for Deputy {
 
 fn waited(meanwhile: Option<&dyn Meanwhile>, fds: &[(RawFd, Interest)]) -> io::Result<Vec<bool>> {
     match meanwhile {
-        Some(meanwhile) => meanwhile.wait(fds, None),
+        Some(meanwhile) => loop {
+            let ready = meanwhile.wait(fds, Some(backlog::INTERVAL))?;
+            if ready.contains(&true) {
+                return Ok(ready);
+            }
+            backlog::receive(fds);
+        },
         None => poll::wait(fds, None),
     }
 }

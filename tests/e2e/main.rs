@@ -42,6 +42,7 @@ mod prefetch;
 mod private;
 mod queue_safety;
 mod queues;
+mod remote_state;
 mod restart_safety;
 mod shortcuts;
 mod start_node;

@@ -11,7 +11,7 @@ use mos::sys::poll::{self, Interest};
 use mos::sys::{errno, socket, spawn, timeout};
 use mos::wire::channel::Request;
 
-use crate::support::process;
+use crate::support::{compile, process, scripts};
 
 const LEN: usize = 64 << 20;
 
@@ -61,4 +61,21 @@ fn only_silence_ends_a_channel_with_a_closed_window() {
     let received = io::copy(&mut (&stopped).take(LEN as u64), &mut io::sink());
     assert_eq!(received.unwrap(), LEN as u64);
     patient.join().unwrap().unwrap();
+}
+
+#[test]
+fn threads_in_large_reads_survive_a_stop_longer_than_the_timeout() {
+    let script = r#"
+        cd $MOSIX_ROOT
+        has_read() { [ $(wc -l <$1) -ge $2 ]; }
+        for job in 1 2 3 4; do
+            mosrun -L -2 "$program" >$job & all="$all $!"
+            until_ok has_read $job 20; until_ok at_node $! 2; kill -STOP $!
+        done
+        sleep 16; kill -CONT $all
+        for job in 1 2 3 4; do until_ok has_read $job $(($(wc -l <$job) + 20)); done
+    "#;
+    let program = compile::gcc("files/large_reads.c", &["-pthread"]);
+    let script = format!("program='{}'{script}", program.display());
+    scripts::with(("MOS_NETWORK_TIMEOUT", "9"), &["-n", "2"], &script);
 }

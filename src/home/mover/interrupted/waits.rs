@@ -119,7 +119,25 @@ pub fn enter(task: Stopped) -> io::Result<()> {
         return Ok(());
     };
     let regs = task.regs()?;
-    let rax = result_of_repeated(nr, regs.rax as i64) as u64;
+    let rax = match exists(nr, regs.rdi) {
+        true => regs.rax,
+        false => result_of_repeated(nr, regs.rax as i64) as u64,
+    };
     task.set_regs(&Regs { rax, ..regs })?;
     task.detach(0)
+}
+
+/// Whether the message queue or semaphore set of a syscall exists.
+fn exists(nr: u64, id: u64) -> bool {
+    let table = match nr {
+        abi::SYS_MSGSND | abi::SYS_MSGRCV => "/proc/sysvipc/msg",
+        _ => "/proc/sysvipc/sem",
+    };
+    let (table, id) = (
+        std::fs::read_to_string(table).unwrap_or_default(),
+        (id as i32).to_string(),
+    );
+    table
+        .lines()
+        .any(|row| row.split_whitespace().nth(1) == Some(&id))
 }
