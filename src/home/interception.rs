@@ -8,11 +8,15 @@ use crate::home::{clocks, filter};
 use crate::sys::launch::is_intercepted;
 use crate::sys::seccomp::Rule;
 
-/// The filter rules of a new tree. Without an option, as in a restart, `mosrun.conf` decides.
-pub fn rules(intercept: Option<bool>, optional: [bool; 4]) -> Vec<Rule> {
+/// The mode of a new tree. Without an option, as in a restart, `mosrun.conf` decides.
+pub fn is_wanted(option: Option<bool>) -> bool {
     // mosrun has already warned about invalid lines.
     let conf = || MosrunConf::read_valid(&Paths::from_env().mosrun()).0;
-    match intercept.unwrap_or_else(|| !conf().no_intercept) {
+    option.unwrap_or_else(|| !conf().no_intercept)
+}
+
+pub fn rules(intercept: bool, optional: [bool; 4]) -> Vec<Rule> {
+    match intercept {
         true => filter::rules(optional, &clocks::calls()),
         false => filter::minimal_rules(optional),
     }

@@ -74,6 +74,7 @@ pub struct Options {
     pub survives: bool,
     /// `-X`: directories whose files only this program and those that it starts see.
     pub private: Directories,
+    pub covered_cwd: private::namespace::CoveredCwd,
     /// It is one of many, whose terminal is not to be told what each waits for.
     pub quiet: bool,
     pub program: Vec<OsString>,
@@ -91,8 +92,9 @@ pub struct WardenJob {
     pub portable: Option<Cpu>,
     /// Pipes and sockets that it has from whoever started mosrun, as `/proc` names them.
     pub inherited: Vec<String>,
-    /// Private directories.
-    #[serde(default)]
+    /// Private directories. Releases that did not mount them use another key, so that a mosrun and
+    /// a warden that disagree refuse the job.
+    #[serde(default, rename = "private_mounts")]
     pub private: Vec<String>,
     /// Each program of the tree starts where it pays.
     #[serde(default)]
@@ -423,7 +425,7 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
         return Err(io::Error::other(why));
     }
     let tree = unix::random_u64();
-    // Calls that name private files are looked at in another way.
+    // The warden looks up programs outside the mount namespace of private directories.
     let spreads =
         options.start == Location::Best && options.private.are_none() && !options.no_learning;
     let is_put = options.lock == Some(true) && options.start != Location::Home;
@@ -453,20 +455,23 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
     })?;
     if !options.private.are_none() && !warden.private {
         return Err(io::Error::other(
-            "no directory is available for private files",
+            "no directory is available for private files: check private.conf, and restart mosd if it was upgraded",
         ));
     }
     // Kernels without that rule do not know the call.
     let _ = process::set_tracer(warden.guard);
     // Children do not inherit it.
     let births = !warden.may_trace && lent::ptrace_scope() == lent::DECLARED;
+    let intercept = interception::is_wanted(options.intercept);
     let mut rules = match options.private.are_none() {
         true => Vec::new(),
-        false => private::filter::rules(),
+        false => {
+            private::namespace::mount(&options.private, options.covered_cwd, intercept, &mut ours)?
+        }
     };
     let strict = options.unsupported.is_some();
     let optional = [strict, births, spreads, stays];
-    rules.extend(interception::rules(options.intercept, optional));
+    rules.extend(interception::rules(intercept, optional));
     let rules = seccomp::program(&rules, seccomp::Verdict::Allow, seccomp::Verdict::Allow);
     // From its installation until somebody serves the listener, this process must make no call that is notified: not write, nor open a file.
     let filters = procfs::status(pid)?.filters + 1;

@@ -1,10 +1,13 @@
 //! The areas of a process's memory.
 
+use std::fs::Metadata;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::sys::advice;
+use crate::sys::filesystems;
 use crate::sys::pagemap::{self, PAGE};
 use crate::sys::procfs::{self, Mapping};
 
@@ -191,6 +194,14 @@ fn kind(name: &str) -> Kind {
 }
 
 impl FileArea {
+    /// Whether `found` is the mapped file. The path may lead the process, in its own mount
+    /// namespace, to another filesystem. Devices are compared unless stat(2) reports its own
+    /// numbers, as on overlayfs and on Btrfs, where they are not those of any mount.
+    pub fn is_file(&self, found: &Metadata) -> bool {
+        let incomparable = || filesystems::type_of(found.dev()).is_none_or(|it| it == "overlay");
+        found.ino() == self.inode && (found.dev() == self.dev || incomparable())
+    }
+
     /// Whether both are parts of the same file.
     pub fn is_of(&self, other: &FileArea) -> bool {
         (self.dev, self.inode, &self.path) == (other.dev, other.inode, &other.path)

@@ -98,7 +98,7 @@ pub(super) fn now() -> u64 {
 
 pub(super) fn home_file(area: &FileArea, home: Ipv4Addr) -> Option<HomeFile> {
     let facts = fs::metadata(&area.path).ok()?;
-    (facts.is_file() && facts.ino() == area.inode).then(|| cache_key(&area.path, &facts, home))
+    (facts.is_file() && area.is_file(&facts)).then(|| cache_key(&area.path, &facts, home))
 }
 
 /// The key under which nodes cache the file at `path`.
@@ -276,10 +276,24 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_file_of_another_filesystem_is_not_the_mapped_one() {
+        let found = fs::metadata("/proc/version").unwrap();
+        let on = |dev| FileArea {
+            path: "/proc/version".into(),
+            offset: 0,
+            dev,
+            inode: found.ino(),
+        };
+        assert!(home_file(&on(found.dev()), HOME).is_some());
+        assert!(home_file(&on(found.dev() + 1), HOME).is_none());
+    }
+
     /// A program of the system, as far as a process would have mapped it.
     fn mapped(end: u64) -> (Candidate, Area) {
         let path = "/bin/sh".to_owned();
         let area = FileArea {
+            dev: fs::metadata(&path).unwrap().dev(),
             inode: fs::metadata(&path).unwrap().ino(),
             path,
             ..FileArea::default()

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::image::calls::Calls;
 use crate::sys::inject::Injector;
 use crate::sys::limits::{self, RLIMIT_NOFILE, RLIMIT_STACK};
-use crate::sys::{abi, mem, process, procfs};
+use crate::sys::{abi, mem, mounts, process, procfs};
 
 /// Limits that are saved even if inherited: the process may already exceed the default.
 const ALWAYS_SAVED: [u32; 2] = [RLIMIT_NOFILE, RLIMIT_STACK];
@@ -64,7 +64,8 @@ pub fn check_credentials(pid: i32) -> io::Result<()> {
     let [its, ours] = [procfs::living(pid), process::pid()];
     let root =
         |pid: i32| std::fs::metadata(format!("/proc/{pid}/root")).map(|it| (it.dev(), it.ino()));
-    if procfs::status(its)?.users != procfs::status(ours)?.users || root(its)? != root(ours)? {
+    let same_root = root(its)? == root(ours)? || mounts::has_mirrored_root(its);
+    if procfs::status(its)?.users != procfs::status(ours)?.users || !same_root {
         return Err(io::Error::other(format!(
             "process {pid} changed its user or root directory, so it cannot be checkpointed"
         )));

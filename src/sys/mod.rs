@@ -19,6 +19,7 @@ pub mod filesystems;
 pub mod holes;
 pub mod ids;
 pub mod inject;
+pub mod inodes;
 pub mod ipc;
 pub mod ipc_users;
 pub mod job;
@@ -36,6 +37,8 @@ mod maps;
 pub mod mem;
 pub mod missing;
 pub mod mount_id;
+pub mod mounts;
+#[doc(hidden)]
 pub mod named;
 pub mod nameless;
 pub mod namespace;

@@ -40,6 +40,7 @@ mod places;
 mod playground;
 mod prefetch;
 mod private;
+mod private_mounts;
 mod queue_safety;
 mod queues;
 mod remote_state;

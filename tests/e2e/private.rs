@@ -1,7 +1,14 @@
 //! Private temporary files: `mosrun -X`.
 
 use crate::support::fixtures::private::{ALONE, WORK, built};
-use crate::support::scripts::playground;
+use crate::support::scripts;
+
+fn playground(nodes: u32, script: &str) {
+    scripts::playground(
+        nodes,
+        &format!("unshare -m true || needs_namespaces\n{script}"),
+    );
+}
 
 #[test]
 fn ordinary_programs_do_the_same_with_private_files() {
@@ -47,9 +54,8 @@ END
             mosrun $where -X /scratch sh work.sh /scratch >there 2>&1 || fail "$where: $(cat there)"
             diff here there || fail "$where"
             mosrun $where -X /scratch cp one two /scratch || fail "$where: cp"
-            # Links cannot be made, by whatever name.
-            mosrun $where -X /scratch $(python) by.py /scratch >there 2>said && fail "$where: a link"
-            diff by there && grep -q "Operation not permitted" said || fail "$where: $(cat said)"
+            mosrun $where -X /scratch $(python) by.py /scratch >there 2>said || fail "$where: $(cat said)"
+            diff by there || fail "$where"
             [ ! -e /scratch ] || fail "others see it"
         done
         "#,
@@ -132,7 +138,6 @@ fn nobody_else_sees_them() {
         for wrong in tmp /a/../b /etc/x /; do
             mosrun -X $wrong true 2>said && fail "$wrong"; grep -q "private-directory name ($wrong)" said || fail "$(cat said)"
         done
-        mosrun -X $seen sh -c "ln -s x $seen/link" 2>/dev/null && fail "a link"
         "#,
     );
 }

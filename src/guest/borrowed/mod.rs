@@ -13,6 +13,8 @@ use store::Store;
 #[derive(Debug)]
 pub struct Borrowed {
     pub here: File,
+    /// Its device at home.
+    pub dev: u64,
     /// A descriptor at home by which home has them again, whatever the program does with its own.
     pub handle: i32,
     /// How long home takes it for, and for how many bytes it has space.

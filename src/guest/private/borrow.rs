@@ -116,6 +116,7 @@ impl Guest {
         self.descriptors.hidden.insert(handle);
         let file = Borrowed {
             here,
+            dev: facts.dev,
             handle,
             told: facts.size,
             reserved: if facts.blocks * BLOCK >= facts.size {
@@ -201,8 +202,10 @@ impl Guest {
     /// The program has opened a file: if its contents are here, it has them here. False if it cannot.
     pub(super) fn opened_again(&mut self, t: usize, call: &Call, fd: i32) -> io::Result<bool> {
         let (nr, args) = (call.notification.nr as u64, &call.notification.args);
-        let known = self.facts(t, fd)?.map(|facts| facts.inode);
-        let Some(inode) = known.filter(|inode| self.private.files.contains_key(inode)) else {
+        let facts = self.facts(t, fd)?;
+        let files = &self.private.files;
+        let is_here = |it: &FileFacts| files.get(&it.inode).is_some_and(|file| file.dev == it.dev);
+        let Some(FileFacts { inode, .. }) = facts.filter(is_here) else {
             return Ok(true);
         };
         let flags = match nr {

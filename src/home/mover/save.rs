@@ -306,7 +306,8 @@ fn head(
     mut files: Vec<files::OpenFile>,
 ) -> io::Result<Head> {
     if let Some(private) = &saving.private {
-        private.list(&mut files)?;
+        private.check(pid, &saving.file, &files)?;
+        private.list(pid, &mut files)?;
     }
     let private = saving.private.as_ref().map(|private| private.names.clone());
     let (command, directory) = command_of(pid)?;
@@ -322,6 +323,10 @@ fn head(
         settings: saving.settings.clone(),
         alarms,
         private: private.unwrap_or_default(),
+        directory_is_private: saving
+            .private
+            .as_ref()
+            .is_some_and(|it| it.mounted.contains(&place(pid, "."))),
         ..Head::default()
     })
 }

@@ -1,13 +1,12 @@
-//! What more the filter of a tree with private files notifies.
+//! The seccomp rules that enforce the size limit of private files on disk.
 
-use crate::sys::named::CALLS;
 use crate::sys::seccomp::{Arg, Rule, Verdict};
 use crate::syscall::GROWING;
 
-/// What is said there is little, and must be heard also where nobody answers any more.
+/// Standard error is exempt, so that it works even without a warden.
 const ERRORS: u32 = 2;
 
-/// All calls that name files, and all by which files grow.
+/// Notifies the syscalls that can extend a file.
 pub fn rules() -> Vec<Rule> {
     let errors = Arg {
         at: 0,
@@ -19,8 +18,5 @@ pub fn rules() -> Vec<Rule> {
         let said = rule(*nr, vec![errors], Verdict::Allow);
         [said, rule(*nr, Vec::new(), Verdict::Notify)]
     });
-    let naming = CALLS
-        .iter()
-        .map(|call| rule(call.nr, Vec::new(), Verdict::Notify));
-    growing.chain(naming).collect()
+    growing.collect()
 }

@@ -1,12 +1,52 @@
 //! Private temporary files (`mosrun -X`): directories that only one tree of processes sees.
 //!
-//! The tree's filter sends calls that name files to the warden, which makes those that name private ones in a directory of its own. What is open
-//! there is open natively. Calls by which files grow are sent as well, so that no tree has more than the administrator grants.
+//! The supervisor provides their [`storage`], and mosrun mounts it in a new mount namespace before
+//! it executes the program. The warden and its movers stay outside that namespace.
 
 pub mod filter;
+mod lexical;
+pub mod namespace;
 pub mod storage;
 
 use std::fmt::Write;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::sys::{mounts, procfs};
+#[doc(hidden)]
+pub use lexical::Lead;
+
+/// The maximum size of a message between mosrun and the supervisor.
+const MAX_FRAME: usize = 1 << 16;
+
+/// The mounts of a tree's private directories. Pathnames cannot identify private files: an
+/// inherited fd may refer to a public file of the same name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mounted(Vec<MountPoint>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct MountPoint {
+    path: String,
+    id: u64,
+}
+
+impl Mounted {
+    /// The mount points, without symbolic links. None is below another.
+    pub fn paths(&self) -> impl Iterator<Item = &String> {
+        self.0.iter().map(|point| &point.path)
+    }
+
+    /// Whether `path` leads the caller to a private file.
+    pub fn contains(&self, path: &Path) -> bool {
+        mounts::id_of(path).is_ok_and(|id| self.0.iter().any(|point| point.id == id))
+    }
+
+    /// Whether `fd` of process `pid` refers to a private file.
+    pub fn contains_fd(&self, pid: i32, fd: i32) -> bool {
+        self.contains(format!("/proc/{}/fd/{fd}", procfs::living(pid)).as_ref())
+    }
+}
 
 /// The directories as the user names them (manual, mosrun(1)).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,8 +81,7 @@ impl Directories {
             // A string takes all that is written.
             let _ = write!(plain, "/{}", String::from_utf8_lossy(part));
         }
-        let within = |other: &&str| plain == **other || plain.starts_with(&format!("{other}/"));
-        if plain.is_empty() || NEVER.iter().any(within) {
+        if is_disallowed(Path::new(&plain)) {
             return Err(format!("Disallowed private-directory name ({name})"));
         }
         if !self.0.contains(&plain) {
@@ -59,61 +98,14 @@ impl Directories {
         self.0.is_empty()
     }
 
-    /// Where a path leads that goes by way of a private directory; `None`: it goes by none. It begins with a slash, or is not private. There are no
-    /// symbolic links in these directories, so `..` leads back.
-    pub fn lead(&self, path: &[u8]) -> Option<Lead> {
-        let mut at: Vec<&[u8]> = Vec::new();
-        let mut passed = false;
-        for part in path.strip_prefix(b"/")?.split(|byte| *byte == b'/') {
-            match part {
-                b"" | b"." => {}
-                b".." if self.innermost(&at).is_some() => {
-                    at.pop();
-                    passed = true;
-                }
-                // Only the kernel knows what that is.
-                b".." => return None,
-                _ => at.push(part),
-            }
-        }
-        let text = |parts: &[&[u8]]| {
-            parts
-                .iter()
-                .flat_map(|part| [b"/", *part])
-                .flatten()
-                .copied()
-                .collect()
-        };
-        match self.innermost(&at) {
-            Some((number, depth)) => Some(Lead::Inside(number, text(&at[depth..]))),
-            None if at.is_empty() && passed => Some(Lead::Outside(b"/".to_vec())),
-            None => passed.then(|| Lead::Outside(text(&at))),
-        }
-    }
-
-    /// Which of them has this place, and how deep that one is.
-    fn innermost(&self, place: &[&[u8]]) -> Option<(usize, usize)> {
-        let depth = |name: &String| {
-            let parts: Vec<&[u8]> = name
-                .as_bytes()
-                .split(|byte| *byte == b'/')
-                .skip(1)
-                .collect();
-            place.starts_with(&parts).then_some(parts.len())
-        };
-        let known = self.0.iter().enumerate();
-        let known = known.filter_map(|(at, name)| Some((at, depth(name)?)));
-        known.max_by_key(|(_, depth)| *depth)
+    /// Whether `path` is one of these directories, or below one.
+    pub fn cover(&self, path: &Path) -> bool {
+        self.0.iter().any(|name| path.starts_with(name))
     }
 }
 
-/// What a path leads to that goes by way of a private directory.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Lead {
-    /// The private directory of this number, and the path from there on: empty, or with a slash in front.
-    Inside(usize, Vec<u8>),
-    /// Something that is not private.
-    Outside(Vec<u8>),
+fn is_disallowed(path: &Path) -> bool {
+    path.parent().is_none() || NEVER.iter().any(|never| path.starts_with(never))
 }
 
 impl From<Vec<String>> for Directories {
@@ -161,24 +153,5 @@ mod tests {
             Err("Too many private directories".to_owned())
         );
         assert_eq!(of(&["/devices", "/x//y/."]).names(), ["/devices", "/x/y"]);
-    }
-
-    #[test]
-    fn paths_lead_to_the_innermost() {
-        let directories = of(&["/t", "/t/in"]);
-        let lead = |path: &str| directories.lead(path.as_bytes());
-        let inside = |at, rest: &str| Some(Lead::Inside(at, rest.as_bytes().to_vec()));
-        let outside = |path: &str| Some(Lead::Outside(path.as_bytes().to_vec()));
-        assert_eq!(lead("/t"), inside(0, ""));
-        assert_eq!(lead("//t/./a//b/"), inside(0, "/a/b"));
-        assert_eq!(lead("/t/in/x"), inside(1, "/x"));
-        assert_eq!(lead("/t/in/../a/../b"), inside(0, "/b"));
-        assert_eq!(
-            (lead("/t/.."), lead("/t/../u")),
-            (outside("/"), outside("/u"))
-        );
-        for other in ["/tt", "t/a", "/", "", "/u/../t/a"] {
-            assert_eq!(lead(other), None, "{other}");
-        }
     }
 }

@@ -1,25 +1,27 @@
-//! Where the private files of a tree are: a directory of its user's, which goes when the tree has ended.
+//! The storage of a tree's private files, and the accounting of its size.
 
 use std::collections::HashSet;
-use std::ffi::CString;
-use std::fs::{self, DirBuilder, File, Metadata};
+use std::fs::{self, DirBuilder, File, Metadata, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::config::Paths;
-use crate::config::private::{PrivateDir, Whose};
-use crate::home::private::{Directories, Lead};
-use crate::home::saved::private::Private;
-use crate::sys::{procfs, unix};
-use crate::wire::client::Client;
+use serde::{Deserialize, Serialize};
 
-/// Where there is no directory for them, they are in memory, and not more than this.
-const MEMORY: &str = "/dev/shm";
+use crate::config::Paths;
+use crate::config::private::Whose;
+use crate::home::private::{Directories, MAX_FRAME, Mounted};
+use crate::home::saved::private::Private;
+use crate::sys::{mounts, procfs, unix};
+use crate::wire::client::Client;
+use crate::wire::frame::{read_frame, write_frame};
+
+/// The size limit if no directory is available.
 const MOST_IN_MEMORY: u64 = 10 << 20;
 const MEGABYTE: u64 = 1 << 20;
 /// The kernel counts the space of files in these.
@@ -28,18 +30,25 @@ const PREFIX: &str = "mos-private-";
 /// What others write does not have it counted again sooner.
 const FRESH: Duration = Duration::from_millis(100);
 
+/// What mosrun mounts on the private directories.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Backing {
+    /// A tmpfs, which the kernel limits and frees.
+    Memory { bytes: u64 },
+    /// Subdirectories of `root`. The warden must check writes against the `metered` limit, if any.
+    Disk { root: PathBuf, metered: Option<u64> },
+}
+
 /// The files of one tree.
 pub struct Storage {
     pub names: Directories,
-    root: PathBuf,
-    /// Locked as long as anybody serves the tree.
-    _lock: File,
+    mounted: Mounted,
+    /// The directory on disk, and a lock that is held for as long as the tree is served.
+    disk: Option<(PathBuf, File)>,
     /// Most bytes.
     limit: u64,
     /// How many more can be written before it is counted what there is.
     room: AtomicU64,
-    /// Whether any has been opened: before that nothing need be counted.
-    used: AtomicBool,
     /// When it was counted last.
     counted: Mutex<Option<Instant>>,
 }
@@ -49,82 +58,73 @@ impl Storage {
     ///
     /// # Errors
     ///
-    /// When there is no place for any.
+    /// If `private.conf` is invalid.
     pub fn create(names: Directories) -> io::Result<Storage> {
         let conf = Client::private_conf(&Paths::from_env())?;
         let place = conf.place(Whose::Own);
-        let granted = |place: &PrivateDir| u64::from(place.limit) * MEGABYTE;
-        let on_disk = place.map(|place| {
-            let (root, lock) = directory(&place.dir)?;
-            Ok::<_, io::Error>((root, lock, granted(place)))
+        let disk = place.and_then(|place| {
+            directory(&place.dir)
+                .inspect_err(|error| log::info!("keeping private files in memory: {error}"))
+                .ok()
         });
-        let (root, lock, limit) = match on_disk {
-            Some(Ok(made)) => made,
-            other => {
-                if let Some(Err(error)) = other {
-                    log::info!("keeping private files in memory: {error}");
-                }
-                let (root, lock) = directory(Path::new(MEMORY))?;
-                let limit = place.map_or(MOST_IN_MEMORY, granted);
-                (root, lock, limit.min(MOST_IN_MEMORY))
-            }
-        };
-        for at in 0..names.names().len() {
-            private_dir(&root.join(at.to_string()))?;
-        }
         Ok(Storage {
             names,
-            root,
-            _lock: lock,
-            limit,
+            mounted: Mounted::default(),
+            disk,
+            limit: place.map_or(MOST_IN_MEMORY, |place| u64::from(place.limit) * MEGABYTE),
             room: AtomicU64::new(0),
-            used: AtomicBool::new(false),
             counted: Mutex::new(None),
         })
     }
 
-    /// Where the file is that a program calls so, if that goes by way of a private directory.
-    pub fn path(&self, name: &[u8]) -> Option<CString> {
-        let (at, rest) = match self.names.lead(name)? {
-            Lead::Inside(at, rest) => (at, rest),
-            Lead::Outside(path) => return CString::new(path).ok(),
+    /// Tells mosrun what to mount, and waits until it has done so.
+    ///
+    /// # Errors
+    ///
+    /// If mosrun has failed.
+    pub fn share(mut self, mosrun: &mut UnixStream) -> io::Result<Storage> {
+        let backing = match &self.disk {
+            Some((root, lock)) => Backing::Disk {
+                root: root.clone(),
+                // A filesystem of unknown size reports 0.
+                metered: match mounts::capacity(lock) {
+                    Ok(size) if (1..=self.limit).contains(&size) => None,
+                    _ => Some(self.limit),
+                },
+            },
+            None => Backing::Memory {
+                bytes: self.limit.min(MOST_IN_MEMORY),
+            },
         };
-        let mut path = self
-            .root
-            .join(at.to_string())
-            .into_os_string()
-            .as_bytes()
-            .to_vec();
-        path.extend(rest);
-        CString::new(path).ok()
+        write_frame(mosrun, &backing)?;
+        self.mounted = read_frame(mosrun, MAX_FRAME)?;
+        for path in self.mounted.paths() {
+            if !self.names.0.contains(path) {
+                self.names.0.push(path.clone());
+            }
+        }
+        Ok(self)
     }
 
-    /// Whether `/proc` names a private file so.
-    pub fn has(&self, path: &str) -> bool {
-        Path::new(path).starts_with(&self.root)
+    /// Whether `fd` of process `pid` refers to a private file.
+    pub fn has(&self, pid: i32, fd: i32) -> bool {
+        self.mounted.contains_fd(pid, fd)
     }
 
     /// What a checkpoint must know of them.
     pub fn to_save(&self) -> Private {
         Private {
             names: self.names.names().to_vec(),
-            root: self.root.clone(),
+            mounted: self.mounted.clone(),
         }
-    }
-
-    /// One is opened.
-    pub fn begin(&self) {
-        self.used.store(true, Ordering::Relaxed);
     }
 
     /// Whether so many bytes more can be written without a look at what there is.
     pub fn takes(&self, bytes: u64) -> bool {
         let rest = |room: u64| room.checked_sub(bytes);
-        !self.used.load(Ordering::Relaxed)
-            || self
-                .room
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest)
-                .is_ok()
+        self.room
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest)
+            .is_ok()
     }
 
     /// Whether it was not counted lately.
@@ -142,11 +142,14 @@ impl Storage {
                 sum += contents(facts.blocks() * BLOCK, facts.len());
             }
         };
-        count_below(&self.root, &mut count);
+        if let Some((root, _)) = &self.disk {
+            count_below(root, &mut count);
+        }
         for pid in pids {
             // Those without a name.
             for (fd, path) in procfs::fds(pid).unwrap_or_default() {
-                if self.has(&path)
+                if self.names.cover(Path::new(&path))
+                    && self.has(pid, fd)
                     && let Ok(facts) = fs::metadata(format!("/proc/{pid}/fd/{fd}"))
                 {
                     count(&facts);
@@ -161,10 +164,30 @@ impl Storage {
 
 impl Drop for Storage {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.root) {
-            log::warn!("{}: {error}", self.root.display());
+        if let Some((root, _)) = &self.disk
+            && let Err(error) = remove(root)
+        {
+            log::warn!("{}: {error}", root.display());
         }
     }
+}
+
+/// Removes a directory tree, even if the job has write-protected parts of it.
+fn remove(root: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(root) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+        result => return result,
+    }
+    let mut pending = vec![root.to_owned()];
+    while let Some(directory) = pending.pop() {
+        fs::set_permissions(&directory, Permissions::from_mode(0o700))?;
+        for entry in fs::read_dir(directory)?.flatten() {
+            if entry.file_type()?.is_dir() {
+                pending.push(entry.path());
+            }
+        }
+    }
+    fs::remove_dir_all(root)
 }
 
 /// How much of the space of a file of this length its contents take. File systems count what they need to find them, and what they hold ready for more:
@@ -224,7 +247,7 @@ fn sweep(place: &Path) {
         {
             log::info!("removing stale directory {}", path.display());
             // Somebody else may be at it.
-            let _ = fs::remove_dir_all(&path);
+            let _ = remove(&path);
         }
     }
 }

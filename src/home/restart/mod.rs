@@ -18,6 +18,7 @@ use asking::{Others, ask};
 
 use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
+use crate::home::private::namespace::CoveredCwd;
 use crate::home::saved::options::Overrides;
 use crate::home::saved::relocation::Relocation;
 use crate::home::saved::{Checkpoint, Saved, files, is_damaged, private, with_path};
@@ -114,19 +115,27 @@ fn become_it(
     let [checkpoint, read] = [numbers::above(file, aside)?, numbers::above(file, aside)?];
     let mut saved = Saved::open(read.into())?;
     Relocation::apply_to_process(&mut saved.head, file);
-    let directory = &saved.head.directory;
-    std::env::set_current_dir(directory)
-        .map_err(|error| io::Error::new(error.kind(), format!("{directory}: {error}")))?;
+    let chdir = |directory: &str| {
+        std::env::set_current_dir(directory)
+            .map_err(|error| io::Error::new(error.kind(), format!("{directory}: {error}")))
+    };
+    if !saved.head.directory_is_private {
+        chdir(&saved.head.directory)?;
+    }
     let unsupported = saved.head.settings.unsupported;
     // The rest of the settings comes with the program.
     let options = Options {
         unsupported: (unsupported != DONE_AT_HOME).then_some(unsupported as u8),
         private: saved.head.private.clone().into(),
+        covered_cwd: CoveredCwd::Keep,
         ..Options::default()
     };
     let _until_then = launch::enter_until(&options, aside)?;
     // Private files are there only now.
     reopen(&mut saved, others)?;
+    if saved.head.directory_is_private {
+        chdir(&saved.head.directory)?;
+    }
     unix::umask(saved.head.umask);
     if let Some(node) = node {
         interface_open(RESTART, 2, u32::from(node).into())?;

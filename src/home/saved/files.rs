@@ -73,6 +73,8 @@ pub struct OpenFile {
     pub modified: Option<SystemTime>,
     /// The private file that this is another name of.
     pub link_of: Option<i32>,
+    /// The target of a private symbolic link.
+    pub target: Option<PathBuf>,
     /// Where the contents are that are to be saved, if not behind the descriptor.
     #[serde(skip)]
     pub source: Option<PathBuf>,

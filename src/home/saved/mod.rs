@@ -67,6 +67,8 @@ pub struct Head {
     pub standing: Standing,
     /// Its private directories (`mosrun -X`).
     pub private: Vec<String>,
+    /// Whether the working directory is among its private files.
+    pub directory_is_private: bool,
     /// The state of the regular files that a restart reopens.
     pub stamps: Stamps,
     pub omissions: omissions::Omissions,

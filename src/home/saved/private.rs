@@ -3,45 +3,82 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
+use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 
+use crate::home::private::Mounted;
 use crate::home::saved::files::{OpenFile, What, parts};
+use crate::home::saved::unfinished::place;
+use crate::sys::inodes;
 
-/// Where those of a tree are: the directories as it calls them, and the one in which each is by its number.
+const S_IFMT: u32 = 0o170_000;
+const S_IFIFO: u32 = 0o10_000;
+const S_IFCHR: u32 = 0o20_000;
+const S_IFDIR: u32 = 0o40_000;
+const S_IFBLK: u32 = 0o60_000;
+const S_IFLNK: u32 = 0o120_000;
+const S_IFSOCK: u32 = 0o140_000;
+
+/// The private directories of a tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Private {
     pub names: Vec<String>,
-    pub root: PathBuf,
+    pub mounted: Mounted,
 }
 
 impl Private {
-    /// Calls them as the program does, and adds all that have a name.
-    ///
     /// # Errors
     ///
-    /// When they cannot be read.
-    pub fn list(&self, files: &mut Vec<OpenFile>) -> io::Result<()> {
-        for file in files.iter_mut() {
-            if let Some(name) = self.name_of(&file.path) {
-                file.path = name;
-            }
+    /// If the `checkpoint` of `pid` would be deleted with the job, or if a restart could not find
+    /// its working directory or one of its `open` files in the private directories.
+    pub fn check(&self, pid: i32, checkpoint: &str, open: &[OpenFile]) -> io::Result<()> {
+        let checkpoint = place(pid, checkpoint);
+        if checkpoint
+            .parent()
+            .is_some_and(|dir| self.mounted.contains(dir))
+        {
+            return Err(io::Error::other(
+                "the checkpoint would be deleted with its private directory: name another with -C",
+            ));
         }
-        let mut linked = HashMap::new();
-        for (at, name) in self.names.iter().enumerate() {
-            add_all(&self.root.join(at.to_string()), name, files, &mut linked)?;
+        let cwd = place(pid, ".");
+        if self.mounted.contains(&cwd) && fs::metadata(cwd)?.nlink() == 0 {
+            return Err(io::Error::other("the working directory was deleted"));
+        }
+        for OpenFile { fd, path, what, .. } in open {
+            if matches!(what, What::File | What::Directory)
+                && self
+                    .mounted
+                    .paths()
+                    .any(|dir| Path::new(path).starts_with(dir))
+                && !(self.mounted.contains_fd(pid, *fd) && place(pid, path).exists())
+            {
+                return Err(io::Error::other(format!(
+                    "descriptor {fd} is {path:?}, which is hidden by a private directory or deleted"
+                )));
+            }
         }
         Ok(())
     }
 
-    fn name_of(&self, path: &str) -> Option<String> {
-        let inside = path.strip_prefix(self.root.to_str()?)?.strip_prefix('/')?;
-        let (at, rest) = inside.split_once('/').unwrap_or((inside, ""));
-        let name = self.names.get(at.parse::<usize>().ok()?)?;
-        Some(format!("{name}/{rest}"))
+    /// Adds all private files of `pid` that have a name.
+    ///
+    /// # Errors
+    ///
+    /// If one cannot be read, or could not be restored.
+    pub fn list(&self, pid: i32, files: &mut Vec<OpenFile>) -> io::Result<()> {
+        let mut linked = HashMap::new();
+        for name in self.mounted.paths() {
+            let directory = place(pid, name);
+            if !self.mounted.contains(&directory) {
+                return Err(io::Error::other(format!("{name:?} is no longer mounted")));
+            }
+            add_all(&directory, name, files, &mut linked)?;
+        }
+        Ok(())
     }
 }
 
@@ -62,12 +99,19 @@ fn add_all(
             ))
         })?;
         let path = format!("{name}/{own}");
+        let kind = facts.mode() & S_IFMT;
+        if matches!(kind, S_IFCHR | S_IFBLK) || inodes::has_user_xattrs(&entry.path())? {
+            return Err(io::Error::other(format!(
+                "{path:?}: private devices and extended attributes cannot be checkpointed"
+            )));
+        }
+        let target = (kind == S_IFLNK).then(|| fs::read_link(entry.path()));
         let lowest = files.iter().map(|file| file.fd).min();
         let fd = lowest.unwrap_or(0).min(0) - 1;
         let several = !facts.is_dir() && facts.nlink() > 1;
         let link_of = several.then(|| *linked.entry(facts.ino()).or_insert(fd));
         let link_of = link_of.filter(|first| *first != fd);
-        let bytes = match facts.is_dir() || link_of.is_some() {
+        let bytes = match !facts.is_file() || link_of.is_some() {
             true => 0,
             false => facts.len(),
         };
@@ -82,6 +126,7 @@ fn add_all(
             // Texts have no time before 1970.
             modified: facts.modified().ok().filter(|time| *time >= UNIX_EPOCH),
             link_of,
+            target: target.transpose()?,
             source: Some(entry.path()),
             ..OpenFile::default()
         });
@@ -98,15 +143,15 @@ fn add_all(
 ///
 /// Which one cannot be made, and why.
 pub fn make(files: &[OpenFile]) -> io::Result<BTreeMap<i32, String>> {
-    const DIRECTORY: u32 = 0o40_000;
-    const KIND: u32 = 0o170_000;
     let mut made = BTreeMap::new();
     for file in files {
         if let What::Private { mode, bytes } = file.what {
             let first = file.link_of.and_then(|first| made.get(&first));
-            let done = match (mode & KIND, first) {
-                (DIRECTORY, _) => fs::create_dir_all(&file.path),
+            let done = match (mode & S_IFMT, first) {
+                (S_IFDIR, _) => fs::create_dir_all(&file.path),
                 (_, Some(first)) => fs::hard_link(first, &file.path),
+                (S_IFLNK, _) => symlink(file.target.clone().unwrap_or_default(), &file.path),
+                (S_IFIFO | S_IFSOCK, _) => inodes::mknod(Path::new(&file.path), mode),
                 _ => File::create(&file.path).and_then(|made| made.set_len(bytes)),
             };
             done.map_err(|error| about(&file.path, &error))?;
@@ -144,8 +189,10 @@ pub fn finish(files: &[OpenFile]) -> io::Result<()> {
 }
 
 fn set_facts(file: &OpenFile, mode: u32) -> io::Result<()> {
-    if let Some(modified) = file.modified {
-        File::open(&file.path)?.set_modified(modified)?;
+    match (mode & S_IFMT, file.modified) {
+        (S_IFLNK, _) => return Ok(()),
+        (S_IFIFO | S_IFSOCK, _) | (_, None) => {}
+        (_, Some(modified)) => File::open(&file.path)?.set_modified(modified)?,
     }
     fs::set_permissions(&file.path, Permissions::from_mode(mode & 0o7777))
 }

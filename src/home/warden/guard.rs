@@ -30,8 +30,7 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
         true => None,
         false => Storage::create(job.private.clone().into())
             .inspect_err(|error| log::warn!("private files of {}: {error}", job.pid))
-            .ok()
-            .map(Arc::new),
+            .ok(),
     };
     let introduction = Introduction {
         guard: process::pid(),
@@ -39,6 +38,8 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
         private: private.is_some(),
     };
     write_frame(&mut launch, &introduction)?;
+    let private = private.map(|storage| storage.share(&mut launch));
+    let private = private.transpose()?.map(Arc::new);
     let hello: Hello = read_frame(&mut launch, 1 << 16)?;
     let mut byte = [0];
     let (_, fd) = socket::recv_with_fd(&launch, &mut byte)?;

@@ -183,18 +183,6 @@ impl Received {
         Ok(())
     }
 
-    /// Answers a call by a copy of `fd`, which is closed when its process executes a program if `closes`.
-    ///
-    /// # Errors
-    ///
-    /// When the process can have no more; then the call has no answer yet.
-    pub fn answer_with(&self, id: u64, fd: BorrowedFd<'_>, closes: bool) -> io::Result<()> {
-        let mut inbox = self.calls.inbox();
-        self.calls.listener.add_fd(id, fd, None, closes, true)?;
-        inbox.unanswered.remove(&id);
-        Ok(())
-    }
-
     /// Calls that an earlier warden has received and not answered go on natively: nobody knows any more what they waited for.
     pub fn release_all(&self) -> io::Result<()> {
         let mut record = [0; RECORD];

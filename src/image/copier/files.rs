@@ -207,7 +207,7 @@ impl Copier {
         let since_epoch = Duration::new(seconds.max(0) as u64, part as u32);
         let changed = UNIX_EPOCH.checked_add(since_epoch)?;
         let is_past = changed.elapsed().is_ok_and(|since| since > STEP);
-        (is_past && facts.ino() == file.inode).then(|| (seconds, part, facts.size()))
+        (is_past && file.is_file(&facts)).then(|| (seconds, part, facts.size()))
     }
 }
 
@@ -231,5 +231,5 @@ pub(super) fn mapped_files(areas: &[Area]) -> impl Iterator<Item = (&Area, &File
 pub(super) fn open(file: &FileArea) -> Option<File> {
     let opened = unseen::open(Path::new(&file.path)).ok()?;
     let facts = opened.metadata().ok()?;
-    (facts.is_file() && facts.ino() == file.inode).then_some(opened)
+    (facts.is_file() && file.is_file(&facts)).then_some(opened)
 }
