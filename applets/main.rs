@@ -12,6 +12,7 @@ mod cluster;
 mod common;
 mod install;
 mod internal;
+mod job_ids;
 mod mos_autoconf;
 mod mos_in_job;
 mod mosbestnode;
@@ -23,6 +24,7 @@ mod mosmigrate;
 mod mosmon;
 mod mospipe;
 mod mosps;
+mod mosq;
 mod mosrun;
 mod mossetpe;
 mod mostestload;
@@ -107,6 +109,11 @@ const APPLETS: &[Applet] = &[
         name: "mosps",
         command: mosps::command,
         run: mosps::run,
+    },
+    Applet {
+        name: "mosq",
+        command: mosq::command,
+        run: mosq::run,
     },
     Applet {
         name: "mosmigrate",

@@ -1,13 +1,17 @@
 //! moskillall: a signal to all processes that were started by mosrun here.
 
+use std::cmp::Reverse;
 use std::ffi::OsString;
 use std::io;
 
 use clap::{Arg, Command};
+use mos::sys::process;
 use mos::sys::unix::{self, SIGSTOP, SIGTERM, SIGTSTP};
+use mos::wire::queue::{JobId, State};
 
 use crate::cluster;
-use crate::common::{USAGE, fail};
+use crate::common::{USAGE, fail, value};
+use crate::job_ids::JobTable;
 
 /// Names of signals 1 to 31.
 const NAMES: [&str; 31] = [
@@ -20,7 +24,8 @@ pub fn command() -> Command {
     Command::new("moskillall")
         .about("signal all your processes started by mosrun on this node")
         .version(env!("CARGO_PKG_VERSION"))
-        .override_usage("moskillall [-SIGNAL]")
+        .override_usage("moskillall [-SIGNAL] [-J ID]")
+        .arg(value("J", "ID", "Signal only the processes with this job ID (mosrun -J)"))
         .arg(
             Arg::new("signal")
                 .value_name("-SIGNAL")
@@ -30,23 +35,39 @@ pub fn command() -> Command {
 }
 
 pub fn run(args: &[OsString]) -> i32 {
-    let word = args.get(1).map(|word| word.to_string_lossy());
-    let signal = match (word.as_deref(), args.len()) {
-        (None, _) => Some(SIGTERM),
-        (Some("--help" | "-h" | "--version" | "-V"), _) => {
-            return crate::common::parse(command(), args).err().unwrap_or(0);
+    let first = args.get(1).and_then(|word| word.to_str());
+    if let Some("--help" | "-h" | "--version" | "-V") = first {
+        return crate::common::parse(command(), args).err().unwrap_or(0);
+    }
+    let (signal, id) = match parse(&args[1..]) {
+        Ok(parsed) => parsed,
+        Err(why) => {
+            eprintln!("moskillall: invalid argument: {why}");
+            return USAGE;
         }
-        (Some(word), 2) => word.strip_prefix('-').and_then(signal_number),
-        _ => None,
     };
-    let Some(signal) = signal else {
-        eprintln!("moskillall: invalid argument: expected one signal, such as -9 or -KILL");
-        return USAGE;
-    };
-    match kill_all(if signal == SIGSTOP { SIGTSTP } else { signal }) {
+    match kill_all(if signal == SIGSTOP { SIGTSTP } else { signal }, id) {
         Ok(()) => 0,
         Err(error) => fail("moskillall", error),
     }
+}
+
+fn parse(args: &[OsString]) -> Result<(i32, Option<JobId>), String> {
+    let (mut signal, mut id) = (None, None);
+    let mut words = args.iter().map(|word| word.to_string_lossy());
+    while let Some(word) = words.next() {
+        match word.strip_prefix("-J") {
+            Some(_) if id.is_some() => return Err("expected one job ID".into()),
+            Some("") => id = Some(words.next().unwrap_or_default().parse()?),
+            Some(text) => id = Some(text.parse()?),
+            None => {
+                let number = word.strip_prefix('-').and_then(signal_number);
+                let only = number.filter(|_| signal.is_none());
+                signal = Some(only.ok_or("expected one signal, such as -9 or -KILL")?);
+            }
+        }
+    }
+    Ok((signal.unwrap_or(SIGTERM), id))
 }
 
 fn signal_number(text: &str) -> Option<i32> {
@@ -58,11 +79,30 @@ fn signal_number(text: &str) -> Option<i32> {
     i32::try_from(index + 1).ok()
 }
 
-fn kill_all(signal: i32) -> io::Result<()> {
-    let uid = unix::uid();
+/// The processes to signal, in order.
+fn targets(id: Option<JobId>) -> io::Result<Vec<i32>> {
     let procs = cluster::list(&mut cluster::connect()?, true, false)?;
-    for info in procs.iter().filter(|info| uid == 0 || info.uid == uid) {
-        match unix::kill(info.pid, signal) {
+    let (jobs, caller) = (JobTable::fetch()?, unix::uid());
+    let all = procs.iter().map(|info| (info.pid, info.uid));
+    let all = all.chain(jobs.iter().map(|job| (job.pid, job.uid)));
+    let own = all.filter(|(_, uid)| caller == 0 || *uid == caller);
+    let mut pids: Vec<i32> = own.map(|(pid, _)| pid).collect();
+    pids.retain(|pid| *pid != process::pid() && (id.is_none() || jobs.id_of(*pid) == id));
+    // The end of one job must not start another: `mosrun -S` goes first, then the waiting jobs from the last.
+    pids.sort_by_key(|pid| match jobs.get(*pid) {
+        Some(job) if job.state == State::Unqueued => (0, None, *pid),
+        Some(job) if job.state == State::Waiting => {
+            (1, Some(Reverse((job.priority, job.arrival_ns))), *pid)
+        }
+        _ => (2, None, *pid),
+    });
+    pids.dedup();
+    Ok(pids)
+}
+
+fn kill_all(signal: i32, id: Option<JobId>) -> io::Result<()> {
+    for pid in targets(id)? {
+        match unix::kill(pid, signal) {
             // It ended meanwhile.
             Err(error)
                 if error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(3) => {}

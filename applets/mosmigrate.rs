@@ -3,17 +3,26 @@
 use std::ffi::OsString;
 use std::io;
 
-use clap::{Arg, ArgAction, Command, value_parser};
+use clap::{Arg, ArgAction, Command};
+use mos::sys::{tracked, unix};
 use mos::wire::control::{After, Figures, Frozen, Outcome, Target};
+use mos::wire::queue::{JobId, State};
 use mos::wire::refusal::Refusal;
 
 use crate::cluster;
-use crate::common::{fail, parse};
+use crate::common::{USAGE, fail, parse, value};
+use crate::job_ids::JobTable;
 
 pub fn command() -> Command {
     Command::new("mosmigrate")
         .about("migrate, freeze or checkpoint a running process")
         .version(env!("CARGO_PKG_VERSION"))
+        .override_usage("mosmigrate [--wait] {PID | -j ID} TARGET")
+        .arg(
+            value("j", "ID", "Apply to all your processes with this job ID (mosrun -J)")
+                .short_alias('J')
+                .value_parser(str::parse::<JobId>),
+        )
         .arg(
             Arg::new("wait")
                 .long("wait")
@@ -24,17 +33,16 @@ pub fn command() -> Command {
             Arg::new("exit-status")
                 .long("exit-status")
                 .value_name("STATUS")
-                .value_parser(value_parser!(u8))
+                .value_parser(clap::value_parser!(u8))
                 .help("With chkexit, make the process exit with STATUS instead of 0; implies --wait"),
         )
         .arg(
             Arg::new("pid")
                 .value_name("PID")
                 .required(true)
-                .value_parser(value_parser!(i32).range(1..))
                 .help("Process ID, as listed by mosps"),
         )
-        .arg(Arg::new("target").value_name("TARGET").required(true).help(
+        .arg(Arg::new("target").value_name("TARGET").required_unless_present("j").conflicts_with("j").help(
             "Node number, address or host name, or one of:\nhome        migrate to the home node\nout         migrate a guest off this node\nfreeze      suspend the process and write its memory to disk\npreempt     like freeze, but marked as preempted\ncontinue    unfreeze\ncheckpoint  write a checkpoint\nchkstop     write a checkpoint, then stop\nchkexit     write a checkpoint, then exit",
         ))
 }
@@ -44,22 +52,59 @@ pub fn run(args: &[OsString]) -> i32 {
         Ok(matches) => matches,
         Err(status) => return status,
     };
-    let pid = matches.get_one("pid").copied().unwrap_or_default();
-    let target = matches
-        .get_one::<String>("target")
-        .map(String::as_str)
-        .unwrap_or_default();
+    let word = |name| matches.get_one(name).map_or("", String::as_str);
+    let (first, target) = (word("pid"), word("target"));
     let status = matches.get_one::<u8>("exit-status").copied();
-    if status.is_some() && target != "chkexit" {
+    if status.is_some() && ![first, target].contains(&"chkexit") {
         eprintln!("mosmigrate: --exit-status requires chkexit");
-        return 2;
+        return USAGE;
     }
     // A job started by an older release rejects the request, which only waiting reveals.
     let wait = matches.get_flag("wait") || status.is_some();
+    if let Some(id) = matches.get_one("j") {
+        // The only operand is the target.
+        return order_job(*id, first, wait, status)
+            .unwrap_or_else(|error| fail("mosmigrate", error));
+    }
+    let Ok(pid @ 1..) = first.parse::<i32>() else {
+        eprintln!("mosmigrate: invalid PID \"{first}\" (see \"mosmigrate --help\")");
+        return USAGE;
+    };
     match order(pid, target, wait, status) {
         Ok(outcome) => report(pid, target, &outcome, wait),
         Err(error) => fail("mosmigrate", error),
     }
+}
+
+/// Sends the request for each process of a job, and returns the exit status.
+fn order_job(id: JobId, target: &str, wait: bool, exit_status: Option<u8>) -> io::Result<i32> {
+    let mut procs = cluster::list(&mut cluster::connect()?, true, false)?;
+    let (jobs, caller) = (JobTable::fetch()?, unix::uid());
+    procs.retain(|info| {
+        let is_waiting = jobs
+            .get(info.pid)
+            .is_some_and(|job| job.state == State::Waiting);
+        let is_other = info.pid != std::process::id() as i32;
+        (caller == 0 || info.uid == caller)
+            && is_other
+            && !is_waiting
+            && jobs.id_of(info.pid) == Some(id)
+    });
+    if procs.is_empty() {
+        let why = format!("you have no migratable process with job ID {}", id.0);
+        return Err(io::Error::other(why));
+    }
+    let mut status = 0;
+    for pid in procs.iter().map(|info| info.pid) {
+        status |= match order(pid, target, wait, exit_status) {
+            Ok(Outcome::Gone) => 0,
+            Ok(outcome) => report(pid, target, &outcome, wait),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(error),
+            Err(_) if !tracked::alive(pid) => 0,
+            Err(error) => fail("mosmigrate", error),
+        };
+    }
+    Ok(status)
 }
 
 fn order(pid: i32, target: &str, wait: bool, status: Option<u8>) -> io::Result<Outcome> {

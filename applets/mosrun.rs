@@ -3,6 +3,8 @@
 mod batch;
 mod help;
 mod instead;
+mod job;
+mod queueing;
 #[cfg(test)]
 mod tests;
 mod wanted;
@@ -24,6 +26,7 @@ use crate::queue::{self, MOST};
 use batch::BatchOptions;
 pub use help::{command, command_batch, command_env, command_native};
 use instead::Instead;
+pub use job::JobOptions;
 use wanted::Wanted;
 pub use wanted::{Mistake, mistake};
 
@@ -54,18 +57,22 @@ pub fn run_native(args: &[OsString]) -> i32 {
     }
 }
 
-fn start(name: &str, command: Command, mut batch: BatchOptions, args: &[OsString]) -> i32 {
+fn start(name: &str, command: Command, batch: BatchOptions, args: &[OsString]) -> i32 {
     if let Err(why) = Disabled::from_env() {
         return failed(name, (NOT_STARTED, why));
     }
     let paths = Paths::from_env();
     let wishes = wishes(name, &paths);
-    let wanted = parse(beginning(&wishes), &mut batch, &args[1..]).and_then(|mut wanted| {
-        batch.finish(&mut wanted)?;
+    let mut job = JobOptions {
+        batch,
+        ..JobOptions::default()
+    };
+    let wanted = parse(beginning(&wishes), &mut job, &args[1..]).and_then(|mut wanted| {
+        job.batch.finish(&mut wanted)?;
         if let Wanted::Run(options) | Wanted::Queue(_, options) = &mut wanted {
             insist(&wishes, options)?;
             // A batch job's paths are those of its node.
-            if !batch.is_batch_job() {
+            if !job.is_batch_job() {
                 options.checkpoints.anchor();
             }
         }
@@ -74,27 +81,22 @@ fn start(name: &str, command: Command, mut batch: BatchOptions, args: &[OsString
     match wanted {
         Ok(Wanted::Run(options)) => {
             journal::note(&paths, &said(name, &args[1..]));
-            if !batch.is_batch_job() {
+            if !job.is_batch_job() {
                 checkpoint::warn(name, &options.checkpoints);
             }
-            failed(name, batch.exec(options))
+            failed(name, job.exec(options))
         }
         Ok(Wanted::Queue(most, options)) => {
             journal::note(&paths, &said(name, &args[1..]));
-            if !batch.is_batch_job() {
+            if !job.is_batch_job() {
                 checkpoint::warn(name, &options.checkpoints);
             }
-            let launcher = queue::Launcher {
-                inherits: !batch.is_batch_job(),
-                exec: Box::new(move |options| batch.exec(options)),
-            };
-            queue::run(name, most, options, launcher)
+            queue::run(name, most, options, job)
         }
         Ok(Wanted::Restart(file, others, mut place)) => {
             journal::note(&paths, &said(name, &args[1..]));
             leave_wrapper(&mut place)
-                .and_then(|()| batch.candidates(&place))
-                .map(|nodes| batch.set_start(nodes, &mut place))
+                .and_then(|()| job.place_restart(&mut place))
                 .map_err(|error| (NOT_STARTED, plain(&error)))
                 .and_then(|()| restart(&file, &others, &place))
                 .unwrap_or_else(|why| failed(name, why))
@@ -181,11 +183,7 @@ pub fn show_version(name: &str) -> i32 {
 }
 
 /// Reads options up to the program's name; what follows belongs to the program. `options` holds where nothing is said.
-fn parse(
-    mut options: Options,
-    batch: &mut BatchOptions,
-    args: &[OsString],
-) -> Result<Wanted, Mistake> {
+fn parse(mut options: Options, job: &mut JobOptions, args: &[OsString]) -> Result<Wanted, Mistake> {
     let (mut rest, mut instead) = (args, Instead::default());
     let before = options.clone();
     while let Some((word, after)) = rest.split_first() {
@@ -216,13 +214,14 @@ fn parse(
             }
             // Standard input, and another file for commands that fail.
             [b'-', b',', ..] if instead.queue.is_some() => break,
-            [b'-', _, ..] => rest = letters(&mut options, &mut instead, batch, &bytes[1..], after)?,
+            [b'-', _, ..] => rest = letters(&mut options, &mut instead, job, &bytes[1..], after)?,
             _ => break,
         }
     }
     let place = Options {
         start: options.start.clone(),
         force: options.force,
+        needmem: options.needmem.filter(|_| job.queued.is_queued()),
         wrapped: options.wrapped,
         lock: options.lock,
         freezable: options.freezable,
@@ -288,24 +287,28 @@ pub fn valued<'a>(
 fn letters<'a>(
     options: &mut Options,
     instead: &mut Instead,
-    batch: &mut BatchOptions,
+    job: &mut JobOptions,
     word: &[u8],
     after: &'a [OsString],
 ) -> Result<&'a [OsString], Mistake> {
     for (index, letter) in word.iter().enumerate() {
+        if let Some((rest, after)) = job.queued.parse(*letter, &word[index + 1..], after)? {
+            return letters(options, instead, job, rest, after);
+        }
         if b"EM".contains(letter) {
-            return batch
+            return job
+                .batch
                 .parse_kind(*letter, &word[index + 1..])
                 .map(|()| after);
         }
-        if batch.parse_flag(*letter) {
+        if job.batch.parse_flag(*letter) {
             continue;
         }
         if b"jrmdSCNARIOX".contains(letter) {
             let (value, after) = value(*letter, &word[index + 1..], after)?;
             match letter {
                 b'S' => instead.queue = Some(at_a_time(&value)?),
-                b'j' => batch.parse_list(options, value)?,
+                b'j' => job.batch.parse_list(options, value)?,
                 b'R' => instead.restart = Some(value.into()),
                 b'I' => instead.inspect = Some(value.into()),
                 b'O' => instead

@@ -1,5 +1,7 @@
 //! mos simulate: the cluster's policies under a virtual clock.
 
+mod queue;
+
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,14 +17,14 @@ use crate::common::{announce, fail, parse};
 
 pub fn command() -> Command {
     Command::new("simulate")
-        .about("simulate the gossip and load-balancing algorithms")
+        .about("simulate the gossip, load-balancing and queueing algorithms")
         .version(env!("CARGO_PKG_VERSION"))
         .arg(
             Arg::new("what")
                 .value_name("WHAT")
                 .required(true)
-                .value_parser(["gossip", "balance"])
-                .help("gossip: age of the load information on each node; balance: program run times"),
+                .value_parser(["gossip", "balance", "queue"])
+                .help("gossip: age of the load information on each node; balance: program run times; queue: waiting times"),
         )
         .arg(
             Arg::new("nodes")
@@ -48,7 +50,7 @@ pub fn command() -> Command {
                 .long("workload")
                 .value_name("NAME")
                 .value_delimiter(',')
-                .help("For balance: comma-separated built-in workloads or files; \"list\" prints the built-in ones"),
+                .help("For balance: comma-separated built-in workloads or files; \"list\" prints the built-in ones. For queue: traces in the Standard Workload Format"),
         )
         .arg(
             Arg::new("seed")
@@ -65,6 +67,7 @@ pub fn command() -> Command {
                 .value_parser(value_parser!(PathBuf))
                 .help("For gossip: write a chart to FILE"),
         )
+        .args(queue::args())
 }
 
 pub fn run(args: &[OsString]) -> i32 {
@@ -72,13 +75,10 @@ pub fn run(args: &[OsString]) -> i32 {
         Ok(matches) => matches,
         Err(status) => return status,
     };
-    let balance = matches
-        .get_one::<String>("what")
-        .is_some_and(|what| what == "balance");
-    let result = if balance {
-        simulate_balance(&matches)
-    } else {
-        simulate_gossip(&matches)
+    let result = match matches.get_one("what").map(String::as_str) {
+        Some("balance") => simulate_balance(&matches),
+        Some("queue") => queue::simulate(&matches),
+        _ => simulate_gossip(&matches),
     };
     match result {
         Ok(()) => 0,

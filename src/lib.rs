@@ -13,6 +13,7 @@
 //! - `batch`: programs that run natively on another node, with relayed I/O and signals.
 //! - `gossip`: what nodes know of each other (pure).
 //! - `balance`: placement and migration policy (pure).
+//! - `queue`: the policy of the cluster-wide queue (pure).
 //! - `simulate`: the pure rooms under a virtual clock.
 //! - `node`: mosd.
 
@@ -27,6 +28,7 @@ pub mod image;
 pub mod mail;
 pub mod migrate;
 pub mod node;
+pub mod queue;
 pub mod simulate;
 pub mod sys;
 pub mod syscall;

@@ -19,6 +19,7 @@ use super::lab::{Lab, Worker, progress, warm};
 use super::makespan;
 use super::messages;
 use super::pauses;
+use super::queued;
 use super::report::{About, Figure, Placement, Ratio, Reach};
 use super::scratch;
 use super::stats::{Pairs, Spread};
@@ -120,6 +121,10 @@ pub const FIGURES: &[(About, Measure)] = &[
     (about("idle", "CPU time per second of an idle mosd", "", "ms", AtMost(1.0)), idle),
     (about("crowd-memory", "resident memory of mosd with 10,000 nodes", "", "MiB", AtMost(32.0)), crowd::memory),
     (about("crowd", "CPU time per second of mosd with 10,000 nodes", "", "ms", AtMost(10.0)), crowd::time),
+    (about("queued", "1,000 jobs of 100 ms under mosrun -q, on two single-CPU nodes", BOTH, "/s", AtLeast(0.9)), queued::utilisation),
+    (about("queued-slurm", "100 such jobs as a Slurm job array", BOTH, "/s", Reach::Print), queued::utilisation),
+    (about("queued-lines", "a million lines waiting under mosrun -S1000 -q: CPU use of the manager", "", "%", AtMost(1.0)), queued::waiting),
+    (about("queued-waiting", "10,000 waiting jobs: CPU use of the manager", "", "%", AtMost(1.0)), queued::waiting),
     (about("binary", "size of the mos binary", "", "MiB", AtMost(8.0)), binary),
 ];
 

@@ -43,14 +43,14 @@ fn extent(lab: &Lab, count: u32) -> (u32, u32, usize) {
     }
 }
 
-fn two_cpus(lab: &mut Lab) -> io::Result<[usize; 2]> {
+pub fn two_cpus(lab: &mut Lab) -> io::Result<[usize; 2]> {
     lab.place(Placement::Any)?;
     let cpus = affinity::allowed()?.first_chunk().copied();
     cpus.ok_or_else(|| lacks("requires two CPUs".to_owned()))
 }
 
 /// Runs a command in a new playground whose nodes have these CPUs.
-fn playground(cpus: &str, words: &[&str]) -> Command {
+pub fn playground(cpus: &str, words: &[&str]) -> Command {
     let nodes = cpus.split('/').count().to_string();
     let mut command = Command::new("/proc/self/exe");
     command
@@ -59,7 +59,7 @@ fn playground(cpus: &str, words: &[&str]) -> Command {
     command
 }
 
-fn natively(cpus: &str) -> Command {
+pub fn natively(cpus: &str) -> Command {
     let mut command = Command::new("taskset");
     command.args(["-c", cpus]);
     command

@@ -18,6 +18,7 @@ pub mod makespan;
 mod messages;
 mod pauses;
 mod peer;
+mod queued;
 mod report;
 mod scratch;
 mod stats;

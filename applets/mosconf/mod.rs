@@ -5,6 +5,7 @@ mod batch;
 mod nodes;
 mod password;
 mod policies;
+mod queue;
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, Write};
@@ -30,7 +31,8 @@ const MENU: &str = "
 7 - Parameters of mosrun
 8 - Private temporary files
 9 - Miscellaneous policies
-b - Batch jobs
+10 - Queue policies
+11 - Batch jobs
 q - Exit";
 
 pub fn command() -> Command {
@@ -130,7 +132,8 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 "7" => self.mosrun()?,
                 "8" => self.private()?,
                 "9" => self.miscellaneous()?,
-                "b" => self.batch()?,
+                "10" => self.queue()?,
+                "11" => self.batch()?,
                 "q" => return Ok(()),
                 "" => {}
                 other => self.no_choice(other)?,

@@ -11,10 +11,12 @@ use std::io;
 use clap::{Arg, ArgAction, Command};
 use mos::sys::{accounts, process, unix};
 use mos::wire::control::{Expected, Frozen, Place, ProcInfo, Returns};
+use mos::wire::queue::{Job, JobId, State};
 use serde::Serialize;
 
 use crate::cluster::{self, Names};
 use crate::common::{USAGE, fail, flag, pretty, value};
+use crate::job_ids::JobTable;
 use crate::proc::{self, Stat};
 use crate::queue::progress::Counts;
 use options::{Options, Wanted};
@@ -44,6 +46,7 @@ pub fn command() -> Command {
         .arg(flag("N", "Negate the selection"))
         .arg(flag("T", "Select processes on this terminal"))
         .arg(value("G", "GROUPS", "Select by group name or gid"))
+        .arg(value("J", "IDS", "List only processes with these job IDs (mosrun -J)"))
         .arg(value("p", "PIDS", "Select by pid"))
         .arg(value("t", "TTYS", "Select by terminal"))
         .arg(value("u", "USERS", "Select by user name or uid"))
@@ -100,10 +103,19 @@ fn show(options: &Options) -> io::Result<()> {
     let local = !options.guests_only;
     let guests = !options.local_only && !options.away_only;
     let mut procs = cluster::list(&mut client, local, guests)?;
+    let jobs = JobTable::fetch()?;
+    let is_listed = |job: &&Job| job.state == State::Waiting || !options.jobs.is_empty();
+    procs.extend(jobs.iter().filter(is_listed).map(without_warden));
     // A program that one under mosrun starts is listed twice while it waits for a node.
     procs.sort_by_key(|info| (info.pid, info.place != Place::Starting));
     procs.dedup_by_key(|info| info.pid);
-    let rows: Vec<Row> = procs.into_iter().filter_map(row).collect();
+    let mut rows: Vec<Row> = procs.into_iter().filter_map(row).collect();
+    for row in rows.iter_mut().filter(|row| row.info.from.is_none()) {
+        row.job = match options.jobs.is_empty() {
+            true => jobs.recorded_id(row.info.pid),
+            false => jobs.id_of(row.info.pid),
+        };
+    }
     let mut rows = select::select(options, &select::Caller::this(), rows);
     if options.queues {
         rows.retain_mut(|row| {
@@ -129,6 +141,29 @@ fn show(options: &Options) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// The entry for a job that no warden reports: it is waiting, or runs natively.
+fn without_warden(job: &Job) -> ProcInfo {
+    let (place, stays) = match job.state {
+        State::Waiting => (Place::Starting, "queued"),
+        State::Running(_) | State::Unqueued => (Place::Home, "not migratable"),
+    };
+    ProcInfo {
+        pid: job.pid,
+        uid: job.uid,
+        place,
+        from: None,
+        origpid: None,
+        frozen: Frozen::NotApplicable,
+        nmigs: 0,
+        stays: Some(stays.into()),
+        locked: false,
+        cpu_away_ns: 0,
+        returns: None,
+        expected: None,
+        unsaved: None,
+    }
 }
 
 /// Whose name is wrong has no processes: that must not look like an answer.
@@ -159,6 +194,7 @@ fn row(info: ProcInfo) -> Option<Row> {
         info,
         stat,
         gid,
+        job: None,
         queue: None,
     })
 }
@@ -182,6 +218,8 @@ struct Record {
     expected: Option<Expected>,
     unsaved: Option<String>,
     queue: Option<Counts>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job: Option<JobId>,
 }
 
 fn record(row: &Row) -> Record {
@@ -202,5 +240,6 @@ fn record(row: &Row) -> Record {
         expected: row.info.expected,
         unsaved: row.info.unsaved.clone(),
         queue: row.queue,
+        job: row.job,
     }
 }

@@ -1,5 +1,7 @@
 //! The command line of mosps: ps's letters with and without a dash, which mean different things, and our own.
 
+use mos::wire::queue::JobId;
+
 use crate::cluster::Naming;
 
 /// Which columns the format has besides ours.
@@ -51,6 +53,8 @@ pub struct Options {
     pub negate: bool,
     /// `T`.
     pub this_tty: bool,
+    /// `-J`: only processes with one of these job IDs.
+    pub jobs: Vec<JobId>,
     pub pids: Vec<i32>,
     pub ttys: Vec<String>,
     pub users: Vec<String>,
@@ -117,7 +121,7 @@ impl Options {
         for (index, letter) in letters.char_indices() {
             let dash = dash && !(without && PLAIN.contains(letter));
             let takes_list = if dash {
-                "GUptu".contains(letter)
+                "GJUptu".contains(letter)
             } else {
                 "Upt".contains(letter)
             };
@@ -150,6 +154,11 @@ impl Options {
             't' => self
                 .ttys
                 .extend(items.map(|item| item.trim_start_matches("/dev/").to_string())),
+            'J' => {
+                for item in list.split(',') {
+                    self.jobs.push(item.parse()?);
+                }
+            }
             'G' => self.groups.extend(items.map(str::to_string)),
             _ => self.users.extend(items.map(str::to_string)),
         }

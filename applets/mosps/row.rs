@@ -1,4 +1,5 @@
 use mos::wire::control::ProcInfo;
+use mos::wire::queue::JobId;
 
 use crate::proc::Stat;
 use crate::queue::progress::Counts;
@@ -8,6 +9,7 @@ pub struct Row {
     pub info: ProcInfo,
     pub stat: Stat,
     pub gid: u32,
+    pub job: Option<JobId>,
     /// With `-S`: what it is shown for.
     pub queue: Option<Counts>,
 }

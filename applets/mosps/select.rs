@@ -39,6 +39,7 @@ pub fn select(options: &Options, caller: &Caller, rows: Vec<Row>) -> Vec<Row> {
 fn kind(options: &Options, row: &Row) -> bool {
     let guest = row.info.from.is_some();
     (!options.local_only || !guest)
+        && (options.jobs.is_empty() || row.job.is_some_and(|id| options.jobs.contains(&id)))
         && (!options.guests_only || guest)
         && (!options.away_only || matches!(row.info.place, Place::Away(_)))
 }
@@ -81,7 +82,10 @@ fn chosen(options: &Options, caller: &Caller, row: &Row) -> bool {
         return true;
     }
     let user = options.any_user || row.info.uid == caller.uid;
-    let here = match (options.any_tty, options.any_user) {
+    let here = match (
+        options.any_tty || !options.jobs.is_empty(),
+        options.any_user,
+    ) {
         (true, _) => true,
         (false, true) => row.stat.tty != 0,
         // Without a terminal of our own there is no such thing as "the same".
@@ -153,6 +157,7 @@ mod tests {
                 ..Stat::default()
             },
             gid: uid,
+            job: None,
             queue: None,
         }
     }

@@ -107,6 +107,11 @@ fn columns<'a>(options: &'a Options, names: &'a Names, rows: &'a [Row]) -> Vec<C
             None => row.info.nmigs.to_string(),
         }));
     }
+    if rows.iter().any(|row| row.job.is_some()) {
+        columns.push(right("JOB", |row| {
+            row.job.map_or("-".into(), |id| id.0.to_string())
+        }));
+    }
     columns.push(left("STAYS", stays));
     if rows.iter().any(|row| row.info.returns.is_some()) {
         columns.push(left("RETURNS", returns));
@@ -290,6 +295,7 @@ mod tests {
             info,
             stat,
             gid: 0,
+            job: None,
             queue: None,
         }
     }

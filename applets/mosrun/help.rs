@@ -202,6 +202,8 @@ fn describe(name: &'static str, about: &'static str) -> Command {
             "JOBS",
             "Run the lines of COMMANDS-FILE, JOBS at a time; list failures in FAILED-FILE",
         ))
+        .next_help_heading("Cluster-wide queue")
+        .args(super::queueing::QueueOptions::help())
         .next_help_heading("Checkpoints")
         .args(checkpoints())
         .next_help_heading("Syscalls unsupported on remote nodes (default: migrate home)")

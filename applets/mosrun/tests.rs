@@ -1,7 +1,7 @@
 use super::*;
 
 fn parse_with(options: Options, args: &[OsString]) -> Result<Wanted, Mistake> {
-    parse(options, &mut BatchOptions::default(), args)
+    parse(options, &mut JobOptions::default(), args)
 }
 
 fn parsed(line: &str) -> Result<Options, Mistake> {
@@ -113,7 +113,7 @@ fn mistakes_are_named() {
     for line in [
         "",
         "-e",
-        "-q prog",
+        "-y prog",
         "-mlots prog",
         "-d 10001 prog",
         "-m",

@@ -15,6 +15,7 @@ use mos::sys::{process, procfs};
 
 use super::signals::Sentinel;
 use super::split::Line;
+use crate::mosrun::JobOptions;
 
 /// The standard shell, and what is there where it is not.
 const SHELL: &str = "bash";
@@ -29,14 +30,6 @@ pub enum Exit {
     Checkpointed,
 }
 
-/// How a forked child becomes a command.
-pub struct Launcher {
-    /// Whether commands inherit options from this process, which batch jobs do not.
-    pub inherits: bool,
-    /// Returns only on failure, with an exit status and a message.
-    pub exec: Box<dyn Fn(Options) -> (i32, String)>,
-}
-
 pub struct Jobs {
     sentinel: Option<Sentinel>,
     running: HashMap<i32, Line>,
@@ -46,7 +39,7 @@ pub struct Jobs {
     sent: Option<i32>,
     /// Of each command.
     options: Options,
-    launcher: Launcher,
+    job: JobOptions,
     shell: &'static str,
     /// What commands find as their input, and which signals they block.
     input: File,
@@ -59,7 +52,7 @@ impl Jobs {
     /// # Errors
     ///
     /// In words, when there cannot be any.
-    pub fn new(options: &Options, launcher: Launcher, mask: SignalMask) -> io::Result<Jobs> {
+    pub fn new(options: &Options, job: JobOptions, mask: SignalMask) -> io::Result<Jobs> {
         let input = File::open("/dev/null")?;
         launch::enter(&Options {
             start: launch::Location::Home,
@@ -80,9 +73,10 @@ impl Jobs {
         };
         // Started first, so that it is among the children that are never signaled.
         let sentinel = Sentinel::start().ok();
-        let base = match launcher.inherits {
-            true => Options::default(),
-            false => options.clone(),
+        // A batch job inherits no options from this process.
+        let base = match job.is_batch_job() {
+            true => options.clone(),
+            false => Options::default(),
         };
         Ok(Jobs {
             sentinel,
@@ -99,7 +93,7 @@ impl Jobs {
                 quiet: true,
                 ..base
             },
-            launcher,
+            job,
             shell,
             input,
             mask,
@@ -159,7 +153,7 @@ impl Jobs {
         let words = [OsStr::new(self.shell), OsStr::new("-c")];
         options.program = words.map(OsStr::to_owned).to_vec();
         options.program.push(OsString::from_vec(line.text));
-        (self.launcher.exec)(options)
+        self.job.exec(options)
     }
 
     /// A command that has ended, and how. To be called until there is none.

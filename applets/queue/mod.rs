@@ -19,8 +19,8 @@ use mos::sys::procfs;
 use mos::sys::unix::{self, SIGCHLD, SIGKILL, SIGTERM, SignalFd};
 
 use crate::common::leave_wrapper;
+use crate::mosrun::JobOptions;
 use files::{Failures, about, names, shown};
-pub use jobs::Launcher;
 use jobs::{Exit, Jobs};
 use lines::{Lines, Next};
 use progress::Progress;
@@ -36,11 +36,12 @@ const TRY_AGAIN: Duration = Duration::from_secs(1);
 const SAME_WISH: Duration = Duration::from_secs(1);
 
 /// Runs the commands of the file that `options` have in the place of a program; the exit status.
-pub fn run(name: &str, most: usize, mut options: Options, launcher: Launcher) -> i32 {
+pub fn run(name: &str, most: usize, mut options: Options, job: JobOptions) -> i32 {
     let files = options.program.pop().unwrap_or_default();
     let (commands, failures) = names(&files);
     let begin = || {
         leave_wrapper(&mut options)?;
+        job.queued().register(&options)?;
         let ignored = procfs::status(std::process::id() as i32)?.ignored;
         let ignores = |signal: &i32| ignored & 1 << (signal - 1) != 0;
         if ignores(&SIGCHLD) {
@@ -58,7 +59,7 @@ pub fn run(name: &str, most: usize, mut options: Options, launcher: Launcher) ->
             lines,
             failures: failures.transpose()?,
             progress,
-            jobs: Jobs::new(&options, launcher, signals.before())?,
+            jobs: Jobs::new(&options, job, signals.before())?,
             signals,
             most,
             source: Source::Ready,

@@ -107,6 +107,16 @@ impl Paths {
         self.etc().join("mosrun.conf")
     }
 
+    /// The policies of the cluster-wide queue.
+    pub fn queue(&self) -> PathBuf {
+        self.etc().join("queue.conf")
+    }
+
+    /// The socket on which mosd serves that queue.
+    pub fn queue_socket(&self) -> PathBuf {
+        self.var().join("queue.sock")
+    }
+
     /// Where it exists, runs and moves are noted in the system's log.
     pub fn log_mosrun(&self) -> PathBuf {
         self.etc().join(".log_mosrun")

@@ -19,7 +19,7 @@ use crate::home::{bound, interception};
 use crate::sys::abi::EHOSTDOWN;
 use crate::sys::launch::{self as start, interface_open, interface_tell, name_checkpoints};
 use crate::sys::{lent, numbers, process, procfs, seccomp, socket, unix};
-use crate::wire::again::with_mosd;
+use crate::wire::again::{self, with_mosd};
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, Starter, ToMosd};
 use crate::wire::cpu::Cpu;
@@ -105,6 +105,9 @@ pub struct WardenJob {
     /// Where it is kept what programs use.
     #[serde(default)]
     pub habits: Option<PathBuf>,
+    /// The start waits for mosd if that is down (`again::persist_for`).
+    #[serde(default)]
+    pub persists: bool,
 }
 
 /// The first byte from a warden to its mosrun.
@@ -449,6 +452,7 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
             spreads,
             stays,
             habits: habits::file(),
+            persists: again::persists(),
         };
         let text = ron::to_string(&job).map_err(io::Error::other)?;
         Ok((node, start_warden(&mut client, &text)?))

@@ -4,6 +4,7 @@ use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Seek, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use mio::net::UnixListener;
@@ -104,13 +105,12 @@ fn hint(error: &io::Error) -> &'static str {
     }
 }
 
-/// Makes the control socket, in place of one that a dead mosd has left. Any user may connect: who they are decides.
+/// Makes a socket, in place of one that a dead mosd has left. Any user may connect: who they are decides.
 ///
 /// # Errors
 ///
 /// In words.
-pub fn control_socket(paths: &Paths) -> Result<UnixListener, String> {
-    let path = paths.socket();
+pub fn public_socket(path: &Path) -> Result<UnixListener, String> {
     let cannot = |error: io::Error| {
         format!(
             "cannot create the socket {}: {error}{}",
@@ -118,12 +118,12 @@ pub fn control_socket(paths: &Paths) -> Result<UnixListener, String> {
             hint(&error)
         )
     };
-    match std::fs::remove_file(&path) {
+    match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(cannot(error)),
         _ => {}
     }
-    let listener = with_short_path(&path, |short| UnixListener::bind(short)).map_err(cannot)?;
-    std::fs::set_permissions(&path, Permissions::from_mode(0o666)).map_err(cannot)?;
+    let listener = with_short_path(path, |short| UnixListener::bind(short)).map_err(cannot)?;
+    std::fs::set_permissions(path, Permissions::from_mode(0o666)).map_err(cannot)?;
     Ok(listener)
 }
 

@@ -28,6 +28,8 @@ mod peers;
 mod processors;
 mod profiles;
 mod questions;
+mod queue;
+mod queue_events;
 mod reach;
 mod releases;
 mod report;

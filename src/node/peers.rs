@@ -161,6 +161,9 @@ impl Server {
                 Ok(())
             }
             Opening::Letters { pid, .. } => self.asked_for_mailbox(stream, *pid, &opening, uid),
+            Opening::Queue(purpose) => {
+                super::queue_events::opened(self, stream, (from, uid), *purpose)
+            }
             Opening::Bridge(_) => {
                 blocking(stream).and_then(|fd| self.pass_bridge(&fd, &opening, uid))
             }

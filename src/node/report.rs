@@ -157,7 +157,7 @@ impl Server {
             yielding: (self.yielding_to(Origin::Own) * 100.0) as u16,
             guests: guests.min(usize::from(u16::MAX)) as u16,
             frozen: self.freezing.count.min(usize::from(u16::MAX)) as u16,
-            flags,
+            flags: flags | self.queue.load_flags(),
             ..load
         }
     }

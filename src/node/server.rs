@@ -17,6 +17,8 @@ use super::hall::Impatient;
 use super::measure::Meter;
 use super::neighbours::Neighbours;
 use super::questions::Questions;
+use super::queue::Queue;
+use super::queue_events;
 use super::shelf::Shelf;
 use super::state::{Balancing, Freezing, Policy, Processors, Reach, Server};
 use crate::config::Config;
@@ -36,6 +38,7 @@ const GOSSIP: usize = 2;
 const SIGNALS: usize = 3;
 /// Somebody waits for a file that has been lent.
 pub(super) const HALL: usize = 4;
+const QUEUE: usize = 9;
 const FIRST_FREE: usize = 16;
 
 impl Server {
@@ -53,7 +56,7 @@ impl Server {
         let listeners = listen_tcp(&config)?;
         let neighbours = Neighbours::new(&config, Instant::now())
             .map_err(|error| cannot_listen_udp(&config, &error))?;
-        let control = daemon::control_socket(&config.paths)?;
+        let control = daemon::public_socket(&config.paths.socket())?;
         let prepared = || -> io::Result<(Poll, SignalFd)> {
             unix::raise_file_limit()?;
             // The wardens that it starts are to be nobody else's children.
@@ -72,6 +75,7 @@ impl Server {
             processors: Processors::new(&config),
             reach: Reach::new(Instant::now()),
             unlike: HashSet::new(),
+            queue: Queue::new(&config.paths)?,
             freezing: Freezing::default(),
             impatient: Impatient::default(),
             shelf: Shelf::default(),
@@ -105,6 +109,8 @@ impl Server {
         self.listeners.register((registry, Token(LISTENER)))?;
         registry.register(&mut self.control, Token(CONTROL), Interest::READABLE)?;
         self.neighbours.register((registry, Token(GOSSIP)))?;
+        let queue = std::os::fd::AsRawFd::as_raw_fd(&self.queue);
+        registry.register(&mut SourceFd(&queue), Token(QUEUE), Interest::READABLE)?;
         let fd = std::os::fd::AsRawFd::as_raw_fd(&self.signals);
         registry.register(&mut SourceFd(&fd), Token(SIGNALS), Interest::READABLE)
     }
@@ -129,6 +135,7 @@ impl Server {
         }
         self.meter.set_speed(config.speed);
         self.processors.follow(config);
+        self.queue.rediscover();
         Ok(())
     }
 
@@ -184,6 +191,7 @@ impl Server {
                     LISTENER => self.accept_nodes(),
                     CONTROL => self.accept_clients(),
                     GOSSIP => self.hear(),
+                    QUEUE => self.queue.wake(),
                     HALL => self.tell_lenders(),
                     token => self.connection_ready(token),
                 }
@@ -234,6 +242,7 @@ impl Server {
         let others = [
             self.channels.next_deadline(),
             self.questions.next_deadline(),
+            self.queue.next_deadline(),
             Some(self.next_accept),
             Some(self.neighbours.next()),
             Some(self.reach.next()),
@@ -261,6 +270,7 @@ impl Server {
         }
         self.try_reach(now);
         self.balance_tick(now);
+        queue_events::tick(self, now);
         if now >= self.next_accept {
             self.next_accept = now + ACCEPT_AGAIN;
             // Those that could not be accepted when descriptors had run out: nothing else would tell of them again.

@@ -19,6 +19,7 @@ use super::neighbours::Neighbours;
 use super::outgoing::Dialing;
 use super::profiles::Profiles;
 use super::questions::Questions;
+use super::queue::Queue;
 use super::shelf::Shelf;
 use crate::balance::{Balancer, Bound, Freezer, Process, Site};
 use crate::config::{Config, Fingerprint};
@@ -259,6 +260,7 @@ pub struct Server {
     pub outgoing: HashMap<usize, Dialing>,
     pub channels: Channels<TcpStream>,
     pub questions: Questions,
+    pub queue: Queue,
     pub policy: Policy,
     /// Clients whose last turn of reading left something unread.
     pub unread: Vec<usize>,

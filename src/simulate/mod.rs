@@ -6,6 +6,8 @@ mod cluster;
 pub mod gossip;
 mod ideal;
 pub mod picture;
+pub mod queue;
 pub mod random;
+pub mod swf;
 pub mod theory;
 pub mod workload;

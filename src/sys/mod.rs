@@ -5,6 +5,7 @@ pub mod abilities;
 pub mod accounts;
 pub mod advice;
 pub mod affinity;
+pub mod ancestry;
 pub mod anonymous;
 pub mod backing;
 pub mod bypass;

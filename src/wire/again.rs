@@ -2,19 +2,34 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
 use super::client::Client;
 use super::control::{FromMosd, Outcome, ToMosd};
 use crate::config::Paths;
 use crate::sys::errno::is_cut;
-use crate::sys::process;
+use crate::sys::{process, tracked};
 
 /// How long after its end it is awaited.
 const RESTART: Duration = Duration::from_secs(10);
 /// How long one is awaited that was killed, of which nobody knows when.
 const KILLED: Duration = Duration::from_secs(3);
 const ASK_AGAIN: Duration = Duration::from_millis(20);
+
+/// The pid given to [`persist_for`], or 0.
+static QUEUED_JOB: AtomicI32 = AtomicI32::new(0);
+
+/// Makes [`with_mosd`] wait for a new mosd for as long as the process `job` lives. A queued job must not fail because mosd is down just when it starts.
+pub fn persist_for(job: Option<i32>) {
+    QUEUED_JOB.store(job.unwrap_or(0), Ordering::Relaxed);
+}
+
+/// Whether [`persist_for`] is in effect.
+pub fn persists() -> bool {
+    let job = QUEUED_JOB.load(Ordering::Relaxed);
+    job != 0 && tracked::alive(job)
+}
 
 /// Has `ask` done with a connection to mosd, once more if that ends meanwhile.
 ///
@@ -38,10 +53,16 @@ pub fn with_mosd<T>(ask: impl Fn(Client) -> io::Result<T>) -> io::Result<T> {
             io::ErrorKind::PermissionDenied => false,
             _ => begun.elapsed() < KILLED,
         };
-        if !returns {
+        if returns {
+            std::thread::sleep(ASK_AGAIN);
+        } else if persists()
+            && error.kind() != io::ErrorKind::PermissionDenied
+            && paths.etc().exists()
+        {
+            std::thread::sleep(Duration::from_secs(1));
+        } else {
             return Err(error);
         }
-        std::thread::sleep(ASK_AGAIN);
     }
 }
 

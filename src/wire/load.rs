@@ -35,6 +35,10 @@ impl Load {
     pub const BATCH: u16 = 8;
     /// Accepts root's batch jobs.
     pub const ROOT_BATCH: u16 = 16;
+    /// Its mosd can be the manager of the cluster-wide queue.
+    pub const SUPPORTS_QUEUE: u16 = 0x100;
+    /// It is the home of jobs in that queue.
+    pub const HAS_QUEUED_JOBS: u16 = 0x200;
     /// Standard speed of a processor.
     pub const STANDARD_SPEED: u32 = 10_000;
 

@@ -16,6 +16,7 @@ pub mod frame;
 pub mod load;
 pub mod mail;
 pub mod node;
+pub mod queue;
 pub mod refusal;
 pub mod release;
 pub mod report;

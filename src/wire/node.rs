@@ -40,6 +40,8 @@ pub enum Opening {
     Bridge(Invitation),
     /// Run a batch job as the connection's user. A `Verdict` comes back, then `batch::protocol` applies.
     Batch,
+    /// For the cluster-wide queue.
+    Queue(super::queue::Purpose),
 }
 
 /// What the receiver must know to accept or refuse a process before anything is frozen.

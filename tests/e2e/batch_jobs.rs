@@ -162,7 +162,7 @@ fn a_node_admits_only_what_its_administrator_allows() {
     playground(
         2,
         r#"
-        printf '\nb\nn\nq\n' | mos at 2 mosconf >/dev/null
+        printf '\n11\nn\nq\n' | mos at 2 mosconf >/dev/null
         fails 127 '"accept yes"' mosbatch -2 true
         prints 1 mosbatch -F -2 sh -c "$NODE"
         configure 2 'accept yes\nroot yes\n'

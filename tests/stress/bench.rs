@@ -27,7 +27,7 @@ struct Figure {
     curve: Vec<f64>,
 }
 
-const NAMES: [&str; 68] = [
+const NAMES: [&str; 72] = [
     "getppid",
     "read",
     "write",
@@ -95,6 +95,10 @@ const NAMES: [&str; 68] = [
     "idle",
     "crowd-memory",
     "crowd",
+    "queued",
+    "queued-slurm",
+    "queued-lines",
+    "queued-waiting",
     "binary",
 ];
 
@@ -135,6 +139,8 @@ fn every_figure_is_taken_and_can_be_read() {
                     "pipeline",
                     "mpi-openmpi",
                     "mpi-mpich",
+                    "queued",
+                    "queued-slurm",
                     "queue"
                 ]
                 .contains(&name.as_str())),

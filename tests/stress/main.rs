@@ -9,6 +9,7 @@ mod bench;
 mod bridges;
 mod bursts;
 mod checkpoints;
+mod cluster_queue;
 mod compare;
 mod families;
 mod faults;

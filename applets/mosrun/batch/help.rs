@@ -5,7 +5,9 @@ use clap::{Arg, ArgAction, Command};
 use crate::common::{flag, value};
 
 /// Options of mosrun that `mosbatch --help` repeats.
-const SHARED: [&str; 10] = ["program", "r", "j", "F", "m", "S", "E", "M", "i", "z"];
+const SHARED: [&str; 15] = [
+    "program", "q", "Q", "P", "D", "J", "r", "j", "F", "m", "S", "E", "M", "i", "z",
+];
 
 pub fn node_list() -> Arg {
     value("j", "LIST", "Start on a random node of LIST, such as 2-5,8")

@@ -43,6 +43,10 @@ impl BatchOptions {
         self.kind.is_some()
     }
 
+    pub fn is_native(&self) -> bool {
+        self.kind == Some(Kind::Native)
+    }
+
     /// Parses an option without a value. Returns false if mosrun must handle it.
     pub fn parse_flag(&mut self, letter: u8) -> bool {
         match letter {
@@ -95,7 +99,7 @@ impl BatchOptions {
         let needs_mosrun = options.checkpoints != Checkpoints::default()
             || !options.private.are_none()
             || options.survives;
-        if needs_mosrun && self.kind == Some(Kind::Native) {
+        if needs_mosrun && self.is_native() {
             return mistake(
                 "checkpoints, -X and --survive are not available to a native batch job; use -M",
             );
@@ -122,8 +126,9 @@ mod tests {
     use crate::mosrun::batch::command_line;
 
     fn parse_args(args: &[OsString]) -> Result<(BatchOptions, Options), Mistake> {
-        let mut batch = BatchOptions::default();
-        let mut wanted = crate::mosrun::parse(Options::default(), &mut batch, args)?;
+        let mut job = crate::mosrun::JobOptions::default();
+        let mut wanted = crate::mosrun::parse(Options::default(), &mut job, args)?;
+        let batch = job.batch;
         batch.finish(&mut wanted)?;
         let Wanted::Run(options) = wanted else {
             panic!("{wanted:?}")

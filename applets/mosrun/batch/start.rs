@@ -34,14 +34,6 @@ fn not_started(error: &io::Error) -> Failure {
 }
 
 impl BatchOptions {
-    /// Runs a job of any kind and exits as it does. Returns only on failure.
-    pub fn exec(&self, options: Options) -> Failure {
-        match self.candidates(&options) {
-            Ok(nodes) => self.run_on(nodes, options),
-            Err(error) => not_started(&error),
-        }
-    }
-
     /// The nodes on which the job may start, in random order and never empty. `None` if these options
     /// choose no node: for an ordinary job without `-j`, and for a job that runs here (`-h`, `-F`).
     pub fn candidates(&self, options: &Options) -> io::Result<Option<Vec<Ipv4Addr>>> {
@@ -96,7 +88,7 @@ impl BatchOptions {
         }
     }
 
-    /// Like [`BatchOptions::exec`], given all or some of the [`BatchOptions::candidates`].
+    /// Runs the job on one of its [`BatchOptions::candidates`]. Returns only on failure.
     pub fn run_on(&self, nodes: Option<Vec<Ipv4Addr>>, mut options: Options) -> Failure {
         let Some(kind) = self.kind else {
             self.set_start(nodes, &mut options);

@@ -24,7 +24,11 @@ impl Warden {
                     self.take_note(note);
                 }
             }
-            Opening::Migrate(_) | Opening::Ask | Opening::Configure { .. } | Opening::Batch => {}
+            Opening::Migrate(_)
+            | Opening::Ask
+            | Opening::Batch
+            | Opening::Queue(_)
+            | Opening::Configure { .. } => {}
         }
     }
 

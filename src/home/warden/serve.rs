@@ -24,7 +24,7 @@ use crate::sys::poll::{self, Interest};
 use crate::sys::seccomp::Notification;
 use crate::sys::unix::{SIGCHLD, SignalFd};
 use crate::sys::{abi, connections, lease};
-use crate::wire::again::with_mosd;
+use crate::wire::again::{persist_for, with_mosd};
 use crate::wire::client::Client;
 use crate::wire::control::{Place, ToMosd};
 use crate::wire::frame::write_frame;
@@ -60,7 +60,9 @@ pub fn serve(
     launch: Option<UnixStream>,
     kept: Guarded,
 ) -> io::Result<()> {
+    persist_for(job.persists.then_some(job.pid));
     let made = Warden::new(job, hello, listener, kept);
+    persist_for(None);
     let Some(mut launch) = launch else {
         return made?.serve_all();
     };

@@ -1,0 +1,186 @@
+//! Waits in the queue. The reservation lasts until this process exits, whether or not it executes
+//! another program.
+
+use std::io::{self, IsTerminal};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use mos::home::launch::{self, Location, Options};
+use mos::sys::{process, unix};
+use mos::wire::again::{persist_for, with_mosd};
+use mos::wire::control::{FromMosd, ToMosd};
+use mos::wire::frame::{LIMIT_BEFORE_AUTH, read_frame, write_frame};
+use mos::wire::load::Load;
+use mos::wire::node::{Opening, Verdict};
+use mos::wire::queue::client::{Session, error_of};
+use mos::wire::queue::{
+    Allowed, DEFAULT_PRIORITY, MAX_COMMAND, Mode, Needs, Purpose, Reply, Request, Submission,
+    Ticket,
+};
+
+use super::{Placement, QueueOptions};
+use crate::{cluster, job_ids};
+
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl QueueOptions {
+    /// Waits until a migratable job may start, and sets its start node in `options`.
+    pub fn admit(&self, options: &mut Options) -> io::Result<()> {
+        let Some(node) = self.wait(options, self.placement(options)?)? else {
+            return Ok(());
+        };
+        match options.start {
+            // The node has just accepted the job. If it fails now, a start at home keeps the job.
+            Location::Node(_) => options.force |= options.lock != Some(true),
+            // -b places each program of a parallel job by itself.
+            Location::Best if self.processes > Some(1) && options.lock != Some(true) => {}
+            Location::Home | Location::Best => {
+                options.start = Location::Node(node.to_string());
+                options.force = true;
+            }
+        }
+        Ok(())
+    }
+
+    fn placement(&self, options: &Options) -> io::Result<Placement> {
+        let single_node = options.lock == Some(true);
+        let allowed = match &options.start {
+            Location::Node(name) => match with_mosd(|mut mosd| mosd.resolve(name)) {
+                Ok(node) if node.alive || !options.force => Allowed::Nodes(vec![node.name]),
+                Err(error) if !options.force => return Err(error),
+                _ => Allowed::Home,
+            },
+            Location::Home if self.wants_home || single_node => Allowed::Home,
+            _ => Allowed::Anywhere,
+        };
+        Ok(Placement {
+            allowed,
+            single_node,
+        })
+    }
+
+    /// Records the job ID and waits for a reservation. Returns the reserved node,
+    /// or `None` if the job is to start without one. Adds variables to the job's environment.
+    pub fn wait(&self, options: &Options, placement: Placement) -> io::Result<Option<Ipv4Addr>> {
+        let needs = Needs {
+            processes: self.processes.unwrap_or(1),
+            memory_mb: options
+                .needmem
+                .or_else(launch::inherited_memory)
+                .unwrap_or(0),
+            expected_seconds: self.expected_seconds,
+            allowed: placement.allowed,
+            single_node: placement.single_node,
+        };
+        let submission = Submission {
+            mode: self.mode,
+            needs,
+            ..self.submission(options)
+        };
+        let node = self.submit(submission, options.quiet)?;
+        if node.is_none() && !options.quiet {
+            eprintln!("mosrun: the queue is unavailable; starting anyway");
+        }
+        Ok(node)
+    }
+
+    /// Makes this process known to `mosq wait` and by its job ID, without reserving anything.
+    pub fn register(&self, options: &Options) -> io::Result<()> {
+        if self.is_queued() || self.id.or_else(job_ids::inherited).is_some() {
+            self.submit(self.submission(options), true)?;
+        }
+        Ok(())
+    }
+
+    fn submission(&self, options: &Options) -> Submission {
+        let words = match options.program.is_empty() {
+            true => std::env::args_os().collect(),
+            false => options.program.clone(),
+        };
+        let command = words.join(" ".as_ref());
+        Submission {
+            ticket: Ticket(unix::random_u64()),
+            mode: Mode::Unqueued,
+            id: self.id.or_else(job_ids::inherited),
+            priority: self.priority.unwrap_or(DEFAULT_PRIORITY),
+            needs: Needs::default(),
+            enclosing: job_ids::enclosing(),
+            command: command
+                .to_string_lossy()
+                .chars()
+                .take(MAX_COMMAND)
+                .collect(),
+            declined: None,
+        }
+    }
+
+    fn submit(&self, mut submission: Submission, quiet: bool) -> io::Result<Option<Ipv4Addr>> {
+        let is_required = self.mode == Mode::Required || !self.is_queued() && self.id.is_some();
+        if let Some(id) = self.id {
+            job_ids::export(id);
+        }
+        let persist = || persist_for(self.is_queued().then(process::pid));
+        if !submission.enclosing.is_empty() {
+            persist();
+        }
+        let mut session = match Session::open() {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported && !is_required => {
+                return Ok(None);
+            }
+            session => session?,
+        };
+        persist();
+        let mut is_retrying = false;
+        let mut shows_notice = !quiet && io::stderr().is_terminal();
+        let mut notify = || {
+            if std::mem::take(&mut shows_notice) {
+                let pid = process::pid();
+                eprintln!("mosrun: waiting in the queue (see \"mosq why {pid}\")");
+            }
+        };
+        loop {
+            match session.ask(&Request::Submit(submission.clone()), &mut notify)? {
+                Reply::Start { node, home } if node == home || accepts(node).unwrap_or(false) => {
+                    job_ids::export_enclosing(submission.ticket);
+                    return Ok(Some(node));
+                }
+                Reply::Start { node, .. } => submission.declined = Some(node),
+                Reply::Done => return Ok(None),
+                Reply::Unavailable(_) if !is_required => return Ok(None),
+                // Otherwise all remaining lines of -S would fail in quick succession.
+                Reply::Unavailable(why) if quiet && submission.mode == Mode::Required => {
+                    if !std::mem::replace(&mut is_retrying, true) {
+                        eprintln!("mosrun: {why}; retrying");
+                    }
+                    std::thread::sleep(RETRY_DELAY);
+                }
+                other => return Err(error_of(other)),
+            }
+        }
+    }
+}
+
+/// Whether the node accepts this home's processes now. The manager learns of a failure seconds later,
+/// and in that time one job after another would fail, or start at home instead.
+fn accepts(node: Ipv4Addr) -> io::Result<bool> {
+    let mut mosd = cluster::connect()?;
+    let FromMosd::Relation {
+        forbidden: None, ..
+    } = mosd.ask(&ToMosd::Relation { node })?
+    else {
+        return Ok(false);
+    };
+    let Some((load, _)) = mosd.resolve(&node.to_string())?.load else {
+        return Ok(false);
+    };
+    let mut stream = mosd.connect_node(node)?;
+    stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
+    if load.flags & Load::SUPPORTS_QUEUE == 0 {
+        // An earlier version answers only this slower request.
+        write_frame(&mut stream, &Opening::Ask)?;
+        return Ok(mos::node::read_report(&mut stream)?.refuses.is_none());
+    }
+    write_frame(&mut stream, &Opening::Queue(Purpose::Probe))?;
+    Ok(read_frame::<Verdict>(&mut stream, LIMIT_BEFORE_AUTH)? == Verdict::Accept)
+}

@@ -1,0 +1,125 @@
+//! `queue.conf`: the policies of the cluster-wide queue.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use super::lines::{data_lines, number};
+use super::{ConfigError, Paths, read_table};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueConf {
+    /// Interleave the jobs of different users.
+    pub fair_share: bool,
+    /// Fair-share weights by uid.
+    pub weights: BTreeMap<u32, u32>,
+    /// Users who may use priorities below the default.
+    pub privileged: BTreeSet<u32>,
+    /// How many urgent jobs may run regardless of resources.
+    pub urgent: u32,
+    /// How many jobs each user may run regardless of order and free CPUs.
+    pub out_of_order: u32,
+    pub max_running: Option<u32>,
+    /// Users without privilege may start their jobs with `mosq run`.
+    pub user_run: bool,
+}
+
+impl Default for QueueConf {
+    fn default() -> QueueConf {
+        QueueConf {
+            fair_share: false,
+            weights: BTreeMap::new(),
+            privileged: BTreeSet::new(),
+            urgent: 0,
+            out_of_order: 0,
+            max_running: None,
+            user_run: true,
+        }
+    }
+}
+
+impl QueueConf {
+    /// The largest job count or weight.
+    pub const MAX_NUMBER: u32 = 1_000_000;
+
+    /// The valid settings in `text`, and the errors. User names are those of the root of `paths`.
+    pub fn parse(text: &str, file: &Path, paths: &Paths) -> (QueueConf, Vec<ConfigError>) {
+        let own = paths.root().join("etc/passwd");
+        let passwd = read_table(match own.exists() {
+            true => &own,
+            false => Path::new("/etc/passwd"),
+        });
+        let (mut conf, mut errors) = (QueueConf::default(), Vec::new());
+        for (line, setting) in data_lines(text) {
+            if let Err(why) = conf.set(setting, &passwd) {
+                errors.push(ConfigError::new(file, line, why));
+            }
+        }
+        (conf, errors)
+    }
+
+    pub fn weight(&self, uid: u32) -> u32 {
+        self.weights.get(&uid).copied().unwrap_or(1)
+    }
+
+    fn set(&mut self, setting: &str, passwd: &str) -> Result<(), String> {
+        let count = |text| number(text, "the job count", 0, Self::MAX_NUMBER);
+        match setting.split_whitespace().collect::<Vec<_>>()[..] {
+            ["fair-share", value @ ("yes" | "no")] => self.fair_share = value == "yes",
+            ["user-run", value @ ("yes" | "no")] => self.user_run = value == "yes",
+            ["urgent", jobs] => self.urgent = count(jobs)?,
+            ["out-of-order", jobs] => self.out_of_order = count(jobs)?,
+            ["max-running", jobs] => self.max_running = Some(count(jobs)?),
+            ["privileged", user] => {
+                self.privileged.insert(uid_of(user, passwd)?);
+            }
+            ["weight", user, weight] => {
+                let weight = number(weight, "the weight", 1, Self::MAX_NUMBER)?;
+                self.weights.insert(uid_of(user, passwd)?, weight);
+            }
+            _ => {
+                return Err(
+                    "expected one of: fair-share yes|no, weight USER N, privileged USER, \
+                     urgent N, out-of-order N, max-running N, user-run yes|no"
+                        .into(),
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The uid of a user given by number, or by a name in the text of a passwd file.
+fn uid_of(user: &str, passwd: &str) -> Result<u32, String> {
+    let mut entries = passwd.lines().filter_map(|line| line.split_once(':'));
+    let by_name = || {
+        let (_, fields) = entries.find(|(name, _)| *name == user)?;
+        fields.split(':').nth(1)?.parse().ok()
+    };
+    let unknown = || format!("user \"{user}\" is not in /etc/passwd; give the uid instead");
+    user.parse().ok().or_else(by_name).ok_or_else(unknown)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str) -> (QueueConf, Vec<usize>) {
+        let (conf, errors) = QueueConf::parse(text, Path::new("f"), &Paths::under("/"));
+        (conf, errors.iter().map(|error| error.line).collect())
+    }
+
+    #[test]
+    fn invalid_lines_are_reported_and_the_others_apply() {
+        let (conf, errors) =
+            parse("weight root 3 # c\nweight 7 0\nurgent\nprivileged no:one\nmax-running 4");
+        assert_eq!(errors, [2, 3, 4]);
+        assert_eq!((conf.weight(0), conf.weight(7)), (3, 1));
+        assert_eq!(conf.max_running, Some(4));
+    }
+
+    #[test]
+    fn the_sample_has_the_defaults() {
+        let sample = include_str!("../../conf/queue.conf");
+        assert_eq!(parse(sample), (QueueConf::default(), vec![]));
+    }
+}

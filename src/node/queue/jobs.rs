@@ -1,0 +1,337 @@
+//! The jobs whose home is this node. This table is authoritative; the manager has a copy.
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
+
+use mio::Token;
+
+use super::clients::Requester;
+use super::connection::Poller;
+use super::store::{Record, Store};
+use crate::sys::ancestry::lineage;
+use crate::sys::unix::{self, SIGCONT, SIGKILL, SIGTERM};
+use crate::sys::{process, procfs};
+use crate::wire::queue::{
+    Job, MAX_COMMAND, MAX_NESTING, Mode, Reply, State, Submission, Ticket, ToManager,
+};
+
+/// How the end of a job is noticed. Either way takes one descriptor.
+enum Watch {
+    /// mosrun waits for a reply on this connection.
+    Client(Token),
+    Process {
+        token: Token,
+        _pidfd: OwnedFd,
+    },
+}
+
+impl Watch {
+    fn token(&self) -> Token {
+        let (Watch::Client(token) | Watch::Process { token, .. }) = self;
+        *token
+    }
+}
+
+struct Entry {
+    record: Box<Record>,
+    watch: Watch,
+}
+
+pub struct LocalJobs {
+    store: Store,
+    entries: HashMap<Ticket, Entry>,
+    by_pid: HashMap<i32, Ticket>,
+    by_token: HashMap<Token, Ticket>,
+    last_arrival_ns: u64,
+    changes: Vec<ToManager>,
+    replies: Vec<(Token, Reply)>,
+}
+
+impl LocalJobs {
+    /// Recovers the jobs of the previous mosd.
+    pub fn recover(store: Store, poller: &mut Poller) -> LocalJobs {
+        let mut jobs = LocalJobs {
+            store,
+            entries: HashMap::new(),
+            by_pid: HashMap::new(),
+            by_token: HashMap::new(),
+            last_arrival_ns: 0,
+            changes: Vec::new(),
+            replies: Vec::new(),
+        };
+        for record in jobs.store.load() {
+            jobs.last_arrival_ns = jobs.last_arrival_ns.max(record.job.arrival_ns);
+            jobs.attach(Box::new(record), None, poller);
+        }
+        jobs
+    }
+
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Job> {
+        self.entries.values().map(|entry| &entry.record.job)
+    }
+
+    pub fn queued(&self) -> impl Iterator<Item = &Job> {
+        self.iter().filter(|job| job.state != State::Unqueued)
+    }
+
+    pub fn contains(&self, ticket: Ticket) -> bool {
+        self.entries.contains_key(&ticket)
+    }
+
+    /// What the manager has to be told since the last call.
+    pub fn take_changes(&mut self) -> Vec<ToManager> {
+        std::mem::take(&mut self.changes)
+    }
+
+    /// What clients have to be told since the last call.
+    pub fn take_replies(&mut self) -> Vec<(Token, Reply)> {
+        std::mem::take(&mut self.replies)
+    }
+
+    /// Adds a job. The error is the reply to send.
+    pub fn submit(
+        &mut self,
+        from: Requester,
+        submission: Submission,
+        home: Ipv4Addr,
+        poller: &mut Poller,
+    ) -> Result<(), Reply> {
+        let hidden = |error| Reply::Unavailable(format!("mosd cannot find this process: {error}"));
+        let start_time = procfs::stat(from.pid).map_err(hidden)?.start_time;
+        self.last_arrival_ns = (process::realtime_ns() as u64).max(self.last_arrival_ns + 1);
+        let mode = submission.mode;
+        let mut job = Job {
+            ticket: submission.ticket,
+            home,
+            pid: from.pid,
+            uid: from.caller.uid,
+            id: submission.id,
+            priority: submission.priority,
+            arrival_ns: self.last_arrival_ns,
+            needs: submission.needs,
+            enclosing: submission.enclosing,
+            command: submission.command.chars().take(MAX_COMMAND).collect(),
+            state: match mode {
+                Mode::Unqueued => State::Unqueued,
+                Mode::Required | Mode::Optional => State::Waiting,
+            },
+        };
+        self.inherit(&mut job);
+        // The process is a job already if that job has executed mosrun.
+        if let Some(old) = self
+            .by_pid
+            .get(&job.pid)
+            .copied()
+            .and_then(|it| self.remove(it))
+            && old.start_time == start_time
+            && old.job.reservation().is_some()
+        {
+            match mode {
+                Mode::Unqueued => {
+                    job = Job {
+                        id: job.id,
+                        ..old.job
+                    }
+                }
+                Mode::Required | Mode::Optional => job.arrival_ns = old.job.arrival_ns,
+            }
+        }
+        let record = Box::new(Record {
+            job,
+            mode,
+            start_time,
+        });
+        self.store.save(&record).map_err(Reply::Unavailable)?;
+        if record.job.state != State::Unqueued {
+            self.changes.push(ToManager::Put(record.job.clone()));
+        }
+        self.attach(record, Some(from.token), poller);
+        Ok(())
+    }
+
+    /// The jobs of a process and its ancestors, innermost first.
+    fn around(&self, pid: i32) -> impl Iterator<Item = &Job> {
+        let tickets = lineage(pid).filter_map(|pid| self.by_pid.get(&pid));
+        tickets.map(|ticket| &self.entries[ticket].record.job)
+    }
+
+    /// The innermost of those jobs that has a reservation.
+    pub fn running_around(&self, pid: i32) -> Option<Ticket> {
+        Some(
+            self.around(pid)
+                .find(|job| job.reservation().is_some())?
+                .ticket,
+        )
+    }
+
+    /// Adds what the job's ancestors pass on, in case its environment was cleared.
+    fn inherit(&self, job: &mut Job) {
+        let mut enclosing = Vec::new();
+        for outer in self.around(job.pid) {
+            job.id = job.id.or(outer.id);
+            enclosing.extend(outer.reservation().map(|_| outer.ticket));
+        }
+        job.enclosing.retain(|ticket| !enclosing.contains(ticket));
+        enclosing.append(&mut job.enclosing);
+        job.enclosing = enclosing.into_iter().take(MAX_NESTING).collect();
+    }
+
+    /// Takes a new connection from a known job, after a restart of mosd or to decline a node.
+    pub fn resubmit(
+        &mut self,
+        from: Requester,
+        submission: &Submission,
+        poller: &mut Poller,
+    ) -> Result<(), Reply> {
+        let own = self
+            .by_pid
+            .get(&from.pid)
+            .copied()
+            .filter(|it| *it == submission.ticket);
+        let Some((mut record, _)) = own.and_then(|ticket| self.detach(ticket)) else {
+            return Err(Reply::Failed("the job belongs to another process".into()));
+        };
+        if submission.declined.is_some() && submission.declined == record.job.node() {
+            record.job.state = State::Waiting;
+            self.save(&record);
+            self.changes.push(ToManager::Declined(submission.ticket));
+        }
+        self.attach(record, Some(from.token), poller);
+        Ok(())
+    }
+
+    /// Takes the position and state of `new`, if that job is still waiting.
+    pub fn update(&mut self, new: Job, poller: &mut Poller) {
+        let Some((mut record, client)) = self.detach(new.ticket) else {
+            return;
+        };
+        let job = &mut record.job;
+        if job.state == State::Waiting {
+            (job.priority, job.arrival_ns, job.state) = (new.priority, new.arrival_ns, new.state);
+            self.save(&record);
+        }
+        self.attach(record, client, poller);
+    }
+
+    /// Starts the waiting jobs of `mosrun -Q` without reservations.
+    pub fn release_optional(&mut self, poller: &mut Poller) {
+        let records = self.entries.values().map(|entry| &entry.record);
+        let optional =
+            records.filter(|it| it.mode == Mode::Optional && it.job.state == State::Waiting);
+        for mut job in optional.map(|it| it.job.clone()).collect::<Vec<_>>() {
+            self.changes.push(ToManager::Remove(job.ticket));
+            job.state = State::Unqueued;
+            self.update(job, poller);
+        }
+    }
+
+    pub fn abort(&mut self, ticket: Ticket) {
+        let Some(Entry { record, watch }) = self.entries.get(&ticket) else {
+            return;
+        };
+        match (watch, &record.job.state) {
+            (Watch::Client(token), _) => {
+                let why = "the job was aborted while it waited in the queue";
+                self.replies.push((*token, Reply::Failed(why.into())));
+                self.remove(ticket);
+            }
+            // It has not reconnected since mosd was restarted, and must not submit itself again.
+            (_, State::Waiting) => signal_tree(record, &[SIGKILL]),
+            _ => signal_tree(record, &[SIGTERM, SIGCONT]),
+        }
+    }
+
+    /// Removes the job that waited on this connection, if any.
+    pub fn client_closed(&mut self, token: Token) {
+        if let Some(ticket) = self.by_token.get(&token) {
+            self.remove(*ticket);
+        }
+    }
+
+    /// Removes a job if the descriptor that is ready is its pidfd.
+    pub fn ready(&mut self, token: Token) {
+        if let Some(ticket) = self.by_token.get(&token)
+            && matches!(self.entries[ticket].watch, Watch::Process { .. })
+        {
+            self.remove(*ticket);
+        }
+    }
+
+    /// Enters a job into the table, and answers its client unless it has to wait.
+    fn attach(&mut self, record: Box<Record>, client: Option<Token>, poller: &mut Poller) {
+        let Job {
+            ticket, pid, home, ..
+        } = record.job;
+        let watch = match client {
+            Some(token) if record.job.state == State::Waiting => Ok(Watch::Client(token)),
+            _ => {
+                let node = record.job.node().filter(|_| record.mode != Mode::Unqueued);
+                let reply = node.map_or(Reply::Done, |node| Reply::Start { node, home });
+                self.replies.extend(client.map(|token| (token, reply)));
+                process::pidfd_open(pid).and_then(|pidfd| {
+                    Ok(Watch::Process {
+                        token: poller.watch(&pidfd)?,
+                        _pidfd: pidfd,
+                    })
+                })
+            }
+        };
+        match watch {
+            Ok(watch) => {
+                self.by_pid.insert(pid, ticket);
+                self.by_token.insert(watch.token(), ticket);
+                self.entries.insert(ticket, Entry { record, watch });
+            }
+            Err(error) => {
+                if record.process_exists() {
+                    log::warn!("queue: cannot watch process {pid}: {error}");
+                }
+                self.discard(&record.job);
+            }
+        }
+    }
+
+    /// Takes a job out of the table. Returns its client too, if that waits for a reply.
+    fn detach(&mut self, ticket: Ticket) -> Option<(Box<Record>, Option<Token>)> {
+        let Entry { record, watch } = self.entries.remove(&ticket)?;
+        self.by_pid.remove(&record.job.pid);
+        self.by_token.remove(&watch.token());
+        Some((
+            record,
+            matches!(watch, Watch::Client(_)).then(|| watch.token()),
+        ))
+    }
+
+    fn remove(&mut self, ticket: Ticket) -> Option<Box<Record>> {
+        let (record, _) = self.detach(ticket)?;
+        self.discard(&record.job);
+        Some(record)
+    }
+
+    fn discard(&mut self, job: &Job) {
+        self.store.remove(job.pid);
+        self.changes.push(ToManager::Remove(job.ticket));
+    }
+
+    fn save(&self, record: &Record) {
+        if let Err(why) = self.store.save(record) {
+            log::warn!("queue: {why}");
+        }
+    }
+}
+
+/// Signals a job's process and its descendants, as far as they belong to the job's user.
+fn signal_tree(record: &Record, signals: &[i32]) {
+    let uid = record.job.uid;
+    let mut pids = Vec::from_iter(record.process_exists().then_some(record.job.pid));
+    while let Some(pid) = pids.pop() {
+        pids.extend(procfs::children(pid).unwrap_or_default());
+        if uid == 0 || procfs::status(pid).is_ok_and(|status| status.uid == uid) {
+            // It may have exited in the meantime.
+            signals
+                .iter()
+                .for_each(|signal| drop(unix::kill(pid, *signal)));
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! A home's connection to a manager on another node.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use mio::net::TcpStream;
+
+use super::connection::{Connection, Poller};
+use super::home::Home;
+use super::view::Route;
+use crate::config::Config;
+use crate::node::outgoing::{self, Dialing};
+use crate::wire::node::Opening;
+use crate::wire::queue::{MAX_MESSAGE, Purpose};
+use crate::wire::release::Release;
+
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+
+enum Phase {
+    Closed { retry_at: Instant },
+    Connecting(Box<Dialing>),
+    Open(Connection<TcpStream>),
+}
+
+pub struct Uplink {
+    route: Route,
+    phase: Phase,
+    last_error: String,
+}
+
+impl Uplink {
+    pub fn new(route: Route, now: Instant) -> Uplink {
+        let last_error = format!("{}: no response", route.to.ip());
+        Uplink {
+            route,
+            phase: Phase::Closed { retry_at: now },
+            last_error,
+        }
+    }
+
+    pub fn route(&self) -> Route {
+        self.route
+    }
+
+    pub fn last_error(&self) -> &str {
+        &self.last_error
+    }
+
+    /// Connects if the home needs a manager, and passes messages in both directions.
+    pub fn exchange(
+        &mut self,
+        home: &mut Home,
+        config: &Config,
+        poller: &mut Poller,
+        now: Instant,
+    ) {
+        let closed = Phase::Closed {
+            retry_at: now + RECONNECT_DELAY,
+        };
+        let next = match std::mem::replace(&mut self.phase, closed) {
+            Phase::Closed { retry_at } if now >= retry_at && home.needs_manager() => {
+                self.dial(poller)
+            }
+            closed @ Phase::Closed { .. } => Ok(closed),
+            Phase::Connecting(mut dialing) => match dialing.advance(&config.secret.0) {
+                Ok(true) => transfer(join(dialing.stream, config.address, home), home, poller),
+                Ok(false) if now > dialing.until => Err(io::ErrorKind::TimedOut.into()),
+                Ok(false) => Ok(Phase::Connecting(dialing)),
+                Err(error) => Err(error),
+            },
+            Phase::Open(connection) => transfer(connection, home, poller),
+        };
+        match next {
+            Ok(phase) => self.phase = phase,
+            Err(error) => {
+                let to = self.route.to;
+                self.last_error = outgoing::reason(*to.ip(), to.port(), &error).what;
+                log::debug!("queue manager {}", self.last_error);
+                home.manager_lost();
+            }
+        }
+        if !matches!(self.phase, Phase::Open(_)) {
+            home.take_messages();
+        }
+    }
+
+    fn dial(&self, poller: &mut Poller) -> io::Result<Phase> {
+        // The connection is root's, because it carries the jobs of all users.
+        let dialing = Dialing::begin(self.route.from, self.route.to, (0, 0), (0, Release::This))?;
+        poller.watch(&dialing.stream)?;
+        Ok(Phase::Connecting(Box::new(dialing)))
+    }
+}
+
+fn join(stream: TcpStream, address: Ipv4Addr, home: &mut Home) -> Connection<TcpStream> {
+    let mut connection = Connection::new(stream, MAX_MESSAGE);
+    connection.push(&Opening::Queue(Purpose::Join { home: address }));
+    connection.push(&home.join());
+    connection
+}
+
+fn transfer(
+    mut connection: Connection<TcpStream>,
+    home: &mut Home,
+    poller: &mut Poller,
+) -> io::Result<Phase> {
+    while let Some(message) = connection.receive()? {
+        home.receive(message, poller);
+    }
+    for message in home.take_messages() {
+        connection.push(&message);
+    }
+    connection.flush()?;
+    Ok(Phase::Open(connection))
+}

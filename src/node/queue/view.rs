@@ -1,0 +1,29 @@
+//! What the queue needs to know about the cluster.
+
+use std::collections::HashSet;
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use crate::queue::Node;
+
+/// How to reach a manager on another node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Route {
+    pub from: Ipv4Addr,
+    pub to: SocketAddrV4,
+}
+
+pub struct View {
+    pub address: Ipv4Addr,
+    /// `None` if this node is the manager.
+    pub manager: Option<Route>,
+    /// The nodes on which jobs may start.
+    pub nodes: Vec<Node>,
+    /// The live nodes of this cluster.
+    pub members: HashSet<Ipv4Addr>,
+    /// The other members that report having queued jobs.
+    pub homes: Vec<Ipv4Addr>,
+    /// Every node of this cluster is live.
+    pub is_complete: bool,
+    /// A member has just restarted, and does not know its load yet.
+    pub is_recovering: bool,
+}
