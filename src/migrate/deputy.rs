@@ -406,7 +406,7 @@ fn waited(meanwhile: Option<&dyn Meanwhile>, fds: &[(RawFd, Interest)]) -> io::R
             if ready.contains(&true) {
                 return Ok(ready);
             }
-            backlog::receive(fds);
+            backlog::receive(fds, MAX_OUT);
         },
         None => poll::wait(fds, None),
     }

@@ -9,4 +9,5 @@ mod config_parsers;
 mod hosts;
 mod image;
 mod messages;
+mod paths;
 mod stored;

@@ -31,14 +31,14 @@ pub fn register(stream: &Arc<TcpStream>, answers: &Arc<Mutex<Answers>>) {
 }
 
 /// Empties the registered channels, other than those being waited for.
-pub fn receive(awaited: &[(RawFd, Interest)]) {
+pub fn receive(awaited: &[(RawFd, Interest)], limit: usize) {
     CHANNELS.with_borrow(|all| {
         for (stream, answers) in all {
             if let Some((stream, answers)) = stream.upgrade().zip(answers.upgrade())
                 && awaited.iter().all(|(fd, _)| *fd != stream.as_raw_fd())
                 && let Ok(mut answers) = answers.try_lock()
             {
-                answers.read_ahead(&stream, super::MAX_OUT);
+                answers.read_ahead(&stream, limit);
             }
         }
     });
