@@ -73,6 +73,7 @@ pub mod timeout;
 pub mod tracked;
 #[cfg(test)]
 pub mod trial;
+pub mod tuning;
 pub mod tunnel;
 pub mod turn;
 pub mod unix;

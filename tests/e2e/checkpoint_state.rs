@@ -160,3 +160,18 @@ fn unlinked_files_in_overlayfs_layers_stay_distinct() {
         "#,
     );
 }
+
+#[test]
+fn machine_specific_settings_are_reported_as_omitted() {
+    crate::support::scripts::playground(
+        1,
+        r#"
+        needs choom ionice
+        mosrun -C saved choom -n 997 -- ionice -c3 sleep 600 </dev/null &>errors & all=$!
+        until_ok grep -qx sleep /proc/$all/comm; move $all checkpoint
+        for what in "I/O priority" "OOM score"; do
+            until_ok grep "omits the $what" errors
+        done
+        "#,
+    );
+}

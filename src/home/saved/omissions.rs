@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::notice;
 use super::tree::under_way;
 use crate::sys::credentials::Credentials;
+use crate::sys::tuning::Tuning;
 use crate::sys::{connections, ipc_users, namespace, process, procfs, pty, smaps, socket, tracked};
 
 /// Descriptions of what a checkpoint omits.
@@ -30,7 +31,11 @@ impl Omissions {
         }
         // A mover has the credentials with which the job was started.
         let original = Credentials::of(process::pid());
+        let tuning = Tuning::of(process::pid());
         for &pid in pids {
+            if let (Ok(original), Ok(now)) = (&tuning, Tuning::of(pid)) {
+                now.changes(original).for_each(|what| found.add(pid, what));
+            }
             if let (Ok(original), Ok(now)) = (&original, Credentials::of(pid)) {
                 if !now.has_groups_of(original) {
                     found.add(pid, "the changed group IDs");
