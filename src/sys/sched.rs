@@ -26,9 +26,18 @@ pub fn wait_of(pid: i32, tid: i32) -> io::Result<Wait> {
     let cpu = last_cpu(pid, tid)?;
     let (now, then) = now_on(cpu)?;
     Ok(Wait {
-        since: then.checked_sub(now.saturating_sub(at)).unwrap_or(then),
+        since: then.checked_sub(idle_time(at, now)).unwrap_or(then),
         count,
     })
+}
+
+/// The scheduler clears `last_run` when it moves a thread that has just blocked to another CPU. The
+/// time is then unknown, and must not be overestimated: a timeout would expire early.
+fn idle_time(last_run: Duration, now: Duration) -> Duration {
+    match last_run.is_zero() {
+        true => Duration::ZERO,
+        false => now.saturating_sub(last_run),
+    }
 }
 
 /// How often a thread has begun to wait.
@@ -110,6 +119,12 @@ mod tests {
         assert_eq!(parse(""), None);
     }
 
+    #[test]
+    fn a_cleared_time_does_not_count_from_boot() {
+        let idle = |last_run| idle_time(Duration::from_secs(last_run), Duration::from_secs(900));
+        assert_eq!([idle(897).as_secs(), idle(0).as_secs()], [3, 0]);
+    }
+
     const TICK: Duration = Duration::from_millis(10);
 
     /// What all CPUs have done for interrupts and for machines beside this one.
@@ -131,6 +146,8 @@ mod tests {
         let (mut ours, mut theirs) = std::os::unix::net::UnixStream::pair().unwrap();
         let (say, said) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
+            // The time is lost if the thread changes CPUs.
+            affinity::pin(0, &affinity::allowed().unwrap()[..1]).unwrap();
             say.send((process::gettid(), Instant::now())).unwrap();
             theirs.read_exact(&mut [0]).unwrap();
         });

@@ -175,3 +175,26 @@ fn machine_specific_settings_are_reported_as_omitted() {
         "#,
     );
 }
+
+/// Like sleep(3), the program passes one buffer for the requested and the remaining time.
+#[test]
+fn a_checkpoint_does_not_shorten_a_sleep() {
+    crate::support::scripts::playground(
+        1,
+        r#"
+        cat >sleeps.py <<'END'
+import ctypes, signal, time
+signal.signal(signal.SIGUSR1, lambda *_: None)
+left, start = (ctypes.c_long * 2)(600, 0), time.monotonic()
+ctypes.CDLL(None).nanosleep(left, left)
+total = time.monotonic() - start + left[0] + left[1] / 1e9
+assert total > 599.999, total
+END
+        sleeping() { grep -qE '^(35|230) ' /proc/$p/syscall || grep -q nanosleep /proc/$p/wchan; }
+        mosrun -C saved "$(python)" sleeps.py </dev/null &>errors & p=$!
+        # The time already slept must exceed the pause, which would hide an error.
+        until_ok sleeping; sleep 0.5; move $p checkpoint; until_ok sleeping
+        kill -USR1 $p; wait $p || fail "$(cat errors)"
+        "#,
+    );
+}

@@ -137,6 +137,18 @@ pub fn sleeps_for(nr: u64, args: &[u64; 6], mem: &dyn GuestMemory) -> Option<Dur
     ns.map(Duration::from_nanos)
 }
 
+/// The remaining time that the kernel has stored for an interrupted relative sleep, if the caller
+/// asked for it. It may have overwritten the requested time, as in sleep(3).
+pub fn stored_remainder(nr: u64, args: &[u64; 6], mem: &dyn GuestMemory) -> Option<Duration> {
+    match (nr, *args) {
+        (abi::SYS_NANOSLEEP, [_, address @ 1..=u64::MAX, ..])
+        | (abi::SYS_CLOCK_NANOSLEEP, [_, _, _, address @ 1..=u64::MAX, ..]) => {
+            pair(address, mem, NS, 1).map(Duration::from_nanos)
+        }
+        _ => None,
+    }
+}
+
 /// Where a call has a time-out that is changed for the time left when it is repeated at home.
 pub enum TimeAt {
     /// `select`, `pselect6` and `ppoll` store there what is left whenever they are interrupted; so it is there when they are repeated.

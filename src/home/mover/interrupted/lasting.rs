@@ -17,7 +17,7 @@ use crate::sys::{abi, procfs};
 use crate::syscall::ProcessMemory;
 use crate::syscall::Resume;
 use crate::syscall::interrupted::codes::give_result;
-use crate::syscall::interrupted::timeouts::sleeps_for;
+use crate::syscall::interrupted::timeouts::{sleeps_for, stored_remainder};
 use crate::wire::channel::stub_of;
 
 /// What is left of a time that only its kernel has, if it is known since when the thread waits.
@@ -31,7 +31,8 @@ pub fn leaves(pid: i32, thread: &mut Thread, begun: &Begun) -> io::Result<()> {
     let args = Regs::from_array(regs).args();
     let left = || {
         let whole = sleeps_for(nr, &args, &ProcessMemory(pid))?;
-        Some(whole.saturating_sub(begun.waited(thread.tid, nr)?))
+        let estimate = whole.saturating_sub(begun.waited(thread.tid, nr)?);
+        Some(stored_remainder(nr, &args, &ProcessMemory(pid)).unwrap_or(estimate))
     };
     if let Some(left) = left() {
         thread.resume = Resume::until(nr, left);
