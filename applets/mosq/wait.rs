@@ -21,14 +21,14 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn wait(id: Option<JobId>) -> io::Result<()> {
     await_starting_processes()?;
-    let within = job_ids::enclosing().first().copied();
+    let enclosing = job_ids::enclosing();
     let mut shows_notice = io::stderr().is_terminal();
     let notify = || {
         if std::mem::take(&mut shows_notice) {
             eprintln!("mosq: waiting for your jobs (see \"mosq listall\")");
         }
     };
-    match Session::open()?.ask(&Request::Wait { id, within }, notify)? {
+    match Session::open()?.ask(&Request::Wait { id, enclosing }, notify)? {
         Reply::Done => Ok(()),
         other => Err(error_of(other)),
     }
@@ -71,7 +71,9 @@ fn may_submit(pid: i32, stat: &Stat) -> bool {
     if matches!(&*stat.comm, "mosrun" | "mosenv" | "mosbatch" | "mos") {
         let line = proc::command_line(pid, &stat.comm);
         let mut words = line.split(' ');
-        return words.any(|word| word.starts_with('-') && word.contains(['q', 'Q', 'J']));
+        // The caller of a running batch job has several threads.
+        return procfs::threads(pid).is_ok_and(|threads| threads.len() == 1)
+            && words.any(|word| word.starts_with('-') && word.contains(['q', 'Q', 'J']));
     }
     age < EXEC_TIMEOUT && procfs::comm(stat.ppid).is_ok_and(|parent| parent == stat.comm)
 }

@@ -10,6 +10,7 @@ use mos::wire::queue::Allowed;
 
 use super::batch::BatchOptions;
 use super::queueing::{Placement, QueueOptions};
+use crate::job_ids;
 
 /// The options that decide where and when a job starts.
 #[derive(Default)]
@@ -45,10 +46,15 @@ impl JobOptions {
     /// Waits for a reservation if the job is queued. Returns [`BatchOptions::candidates`], with the
     /// reserved node first; the others keep the job from failing if that node has just gone down.
     fn wait(&self, options: &mut Options) -> io::Result<Option<Vec<Ipv4Addr>>> {
-        let mut nodes = self.batch.candidates(options)?;
         if !self.queued.is_queued() {
-            return self.queued.register(options).map(|()| nodes);
+            let ticket = self.queued.register(options)?;
+            // A batch job does not descend from this process, so only its environment links the two.
+            if let Some(ticket) = ticket.filter(|_| self.is_batch_job()) {
+                job_ids::export_enclosing(ticket);
+            }
+            return self.batch.candidates(options);
         }
+        let mut nodes = self.batch.candidates_to_await(options)?;
         if nodes.is_none() && !self.is_batch_job() {
             self.batch.set_start(None, options);
             return self.queued.admit(options).map(|()| None);
@@ -58,6 +64,7 @@ impl JobOptions {
             allowed: match &nodes {
                 None => Allowed::Home,
                 Some(_) if options.start == Location::Best => Allowed::BatchNodes,
+                Some(nodes) if self.is_batch_job() => Allowed::BatchNodesOf(names_of(nodes)?),
                 Some(nodes) => Allowed::Nodes(names_of(nodes)?),
             },
             single_node: is_locked || self.batch.is_native(),

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use crate::wire::queue::{Allowed, Job, Millis, Needs, Reason};
 
 /// How long load reports may lag behind the start or end of a job.
-const REPORT_LAG: Millis = 10_000;
+pub const REPORT_LAG: Millis = 10_000;
 /// On a node that runs jobs, other load counts only when it has lasted this long.
 const SUSTAINED: Millis = 3_000;
 /// How long a new job is assumed not to have allocated its memory.
@@ -252,6 +252,17 @@ impl<'a> Placer<'a> {
         self.total(|at| free[at].cpus.max(0)) >= self.width
     }
 
+    /// Whether some node reports an idle CPU and enough memory for one process, reserved or not.
+    pub fn has_idle_node(&self) -> bool {
+        self.candidates
+            .iter()
+            .map(|at| &self.nodes[*at])
+            .any(|node| {
+                node.busy_cpus.is_some_and(|busy| busy < node.cpus)
+                    && node.free_mb >= self.job.needs.memory_mb
+            })
+    }
+
     /// Places the job within the free resources, if it fits.
     pub fn fit(&self, free: impl Fn(usize) -> Resources) -> Option<Slots> {
         let slots = |at: usize| free(at).slots(&self.job.needs).min(self.width);
@@ -311,7 +322,8 @@ fn is_allowed(job: &Job, node: &Node) -> bool {
     let is_home = node.address == job.home;
     let is_wanted = match &job.needs.allowed {
         Allowed::Anywhere => true,
-        Allowed::BatchNodes => match node.batch_users {
+        Allowed::BatchNodesOf(nodes) if !nodes.contains(&node.address) => false,
+        Allowed::BatchNodes | Allowed::BatchNodesOf(_) => match node.batch_users {
             _ if node.access != Access::OwnCluster => false,
             BatchUsers::Nobody => false,
             BatchUsers::AllButRoot => job.uid != 0,

@@ -4,10 +4,12 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::net::Ipv4Addr;
 
-use super::capacity::{Capacity, Claim, Node, Placer, Resources, Slots};
+use super::capacity::{Capacity, Claim, Node, Placer, REPORT_LAG, Resources, Slots};
 use super::jobs::{Jobs, Rank, rank};
 use crate::config::QueueConf;
-use crate::wire::queue::{Job, Millis, Needs, Reason, Reservation, Ticket, URGENT_PRIORITY};
+use crate::wire::queue::{
+    Allowed, Job, Millis, Needs, Reason, Reservation, Ticket, URGENT_PRIORITY,
+};
 
 pub type Decision = Result<Reservation, Reason>;
 
@@ -37,12 +39,14 @@ pub enum Extent {
     AllJobs,
 }
 
-/// Resources held for the first job that does not fit.
+/// Resources held for the first jobs that do not fit.
 struct Hold {
-    /// When that job is expected to start, if the jobs that it waits for have a duration.
+    /// When the earliest is expected to start, if the jobs that it waits for have a duration.
     start: Option<Millis>,
     /// What will be left on each node at that time.
     spare: Vec<Resources>,
+    /// One of the jobs may use any node. Until then, later jobs need their own hold on the other nodes.
+    is_complete: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -129,17 +133,34 @@ impl<'a> Plan<'a> {
     }
 
     /// Starts nested jobs in the reservations of their parents, which may be waiting for them.
+    ///
+    /// Nested jobs may also wait for each other, as in a pipeline. So if none has started recently
+    /// and a CPU is idle, one more starts even though the parent's reservation is used up.
     fn start_nested(&mut self) -> Vec<(Ticket, Decision)> {
         let (jobs, mut decisions) = (self.jobs, Vec::new());
         let mut lent = lent_cpus(jobs);
+        let is_recent = |job: &&Job| {
+            job.reservation()
+                .is_some_and(|it| self.now.abs_diff(it.since) <= REPORT_LAG)
+        };
+        let recent = jobs.running().filter(is_recent);
+        let mut progressing: HashSet<Ticket> = recent
+            .filter_map(|job| Some(jobs.parent(job)?.ticket))
+            .collect();
         for job in jobs.waiting_nested() {
             let Some(parent) = jobs.parent(job) else {
                 continue;
             };
             let lent = lent.entry(parent.ticket).or_default();
-            if *lent >= parent.reserved_cpus().into() || self.placer(job).is_err() {
+            let is_used_up = *lent >= parent.reserved_cpus().into();
+            if is_used_up && progressing.contains(&parent.ticket)
+                || !self
+                    .placer(job)
+                    .is_ok_and(|it| !is_used_up || it.has_idle_node())
+            {
                 continue;
             }
+            progressing.insert(parent.ticket);
             let mut wanted = i64::from(job.needs.processes);
             *lent += wanted;
             let claim = self
@@ -239,8 +260,10 @@ impl<'a> Plan<'a> {
         if placer.fit(free).is_some() {
             return Err(Reason::EarlierJob);
         }
-        if self.hold.is_none() {
-            self.hold = self.hold_for(job, &placer);
+        if !self.hold.as_ref().is_some_and(|hold| hold.is_complete)
+            && let Some(hold) = self.hold_for(job, &placer)
+        {
+            self.hold = Some(hold.including(self.hold.take()));
         }
         Err(match placer.has_cpus(&self.free) {
             true => Reason::Memory,
@@ -264,7 +287,11 @@ impl<'a> Plan<'a> {
                     spare[node].add(-cpus, &job.needs);
                 }
                 let start = end(claim);
-                return Some(Hold { start, spare });
+                return Some(Hold {
+                    start,
+                    spare,
+                    is_complete: job.needs.allowed == Allowed::Anywhere,
+                });
             }
         }
         None
@@ -300,6 +327,16 @@ impl<'a> Plan<'a> {
 }
 
 impl Hold {
+    fn including(mut self, earlier: Option<Hold>) -> Hold {
+        if let Some(earlier) = earlier {
+            self.start = self.start.min(earlier.start);
+            for (spare, earlier) in self.spare.iter_mut().zip(earlier.spare) {
+                *spare = spare.min(earlier);
+            }
+        }
+        self
+    }
+
     /// Whether a job started now may still be running when the held resources are needed.
     fn outlasted_by(&self, job: &Job, now: Millis) -> bool {
         let times = expected_end(job, now).zip(self.start);

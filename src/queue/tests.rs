@@ -200,6 +200,33 @@ fn nested_jobs_take_turns_in_the_reservation_of_their_parent() {
     assert_eq!(after(&mut queue, &[5]), []);
 }
 
+#[test]
+fn nested_jobs_that_block_each_other_all_start() {
+    for (busy, expected) in [(0, vec![3]), (1, vec![])] {
+        let mut queue = queue("", &[node(1, 1, 0)], 1);
+        assert_eq!(after(&mut queue, &[]), [1]);
+        (2..=4).for_each(|number| queue.put(job(number, |it| it.enclosing = vec![Ticket(1)])));
+        assert_eq!(after(&mut queue, &[]), [2]);
+        queue.set_nodes(vec![node(1, 1, busy)]);
+        queue.set_time(11_000);
+        assert_eq!(after(&mut queue, &[]), expected);
+        assert_eq!(after(&mut queue, &[]), []);
+    }
+}
+
+#[test]
+fn a_job_that_waits_for_one_node_does_not_expose_a_wide_job() {
+    let mut queue = queue("", &[node(1, 1, 0), node(2, 2, 0)], 2);
+    assert_eq!(after(&mut queue, &[]), [1, 2]);
+    queue.put(job(3, |it| it.needs.allowed = Allowed::Home));
+    queue.put(job(4, |it| {
+        (it.needs.processes, it.needs.single_node) = (2, true)
+    }));
+    queue.put(job(5, |_| ()));
+    assert_eq!(after(&mut queue, &[]), []);
+    assert_eq!(after(&mut queue, &[2]), [4]);
+}
+
 fn started(manager: &mut Manager) -> Vec<u64> {
     let ticket = |(_, message)| match message {
         ToHome::Update(job) => job.reservation().map(|_| job.ticket.0),

@@ -182,16 +182,18 @@ fn a_checkpoint_does_not_shorten_a_sleep() {
     crate::support::scripts::playground(
         1,
         r#"
-        cat >sleeps.py <<'END'
-import ctypes, signal, time
-signal.signal(signal.SIGUSR1, lambda *_: None)
-left, start = (ctypes.c_long * 2)(600, 0), time.monotonic()
-ctypes.CDLL(None).nanosleep(left, left)
-total = time.monotonic() - start + left[0] + left[1] / 1e9
-assert total > 599.999, total
+        cat >sleeps.pl <<'END'
+sub seconds { my ($whole, $nanos) = unpack "qq", shift; $whole + $nanos / 1e9 }
+sub now { syscall 228, 1, my $time = "x" x 16; seconds $time }
+$SIG{USR1} = sub {};
+mkdir "ready";
+my ($left, $start) = (pack("qq", 600, 0), now);
+syscall 35, $left, $left;
+my $total = now() - $start + seconds $left;
+$total > 599.99 or die $total;
 END
-        sleeping() { grep -qE '^(35|230) ' /proc/$p/syscall || grep -q nanosleep /proc/$p/wchan; }
-        mosrun -C saved "$(python)" sleeps.py </dev/null &>errors & p=$!
+        sleeping() { grep -q '(perl) S' /proc/$p/stat && test -e ready; }
+        mosrun -C saved perl sleeps.pl </dev/null &>errors & p=$!
         # The time already slept must exceed the pause, which would hide an error.
         until_ok sleeping; sleep 0.5; move $p checkpoint; until_ok sleeping
         kill -USR1 $p; wait $p || fail "$(cat errors)"

@@ -76,7 +76,7 @@ fn nested_jobs_command_files_and_restarts_are_queued() {
 
         echo max-running 0 >$conf
         mosrun -J6 --tree -C saved sleep 1000 </dev/null &>/dev/null & saved=$!
-        until_ok grep -qx sleep /proc/$saved/comm
+        until_ok grep -qx sleep /proc/$saved/comm; until_ok known $saved
         mosmigrate --wait $saved chkexit || fail checkpoint; wait $saved
         submit 1 -J7 -2 -R saved.1; is $job 50 || fail "the restart did not wait"
         rm $conf; until_ok says " 2  *here .* 7 .*sleep" mosps -J7
@@ -100,6 +100,14 @@ fn batch_jobs_and_node_lists_are_queued() {
         is $first RUN && is $second 50 && is $third 50 || fail "$(mosq listall)"
         moskillall -9 -J7; status $first 137; until_ok test ! -e /proc/$remote/cwd
         status $second 0; same "$(cat second)" "2 nested"; status $third 2
+
+        # A listed node is waited for until it accepts the job, which must not wait for itself.
+        submit 1 -E -j1 -J8 mosq wait -J8; says NoNode mosq --ron -J8 || fail "$(mosq why)"
+        printf 'accept yes\nroot yes' >$MOSIX_ROOT/etc/mosix/batch.conf; mossetpe; status $job 0
+        mosbatch -1 -J8 mosq wait || fail "mosq wait in a batch job"
+
+        mosrun -E -J9 sh -c 'sleep 1000 & echo $!; wait' >child & job=$!
+        until_ok test -s child; moskillall -9 -J9; wait $job; until_ok test ! -e /proc/$(cat child)/cwd
         "#,
     );
 }

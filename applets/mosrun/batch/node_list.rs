@@ -14,6 +14,14 @@ use mos::wire::control::{FromMosd, NodeInfo, ToMosd};
 use crate::cluster::unexpected;
 use crate::mosrun::wanted::{Mistake, mistake};
 
+/// Which of the listed nodes are wanted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Listed {
+    All,
+    /// Those that are up and not blocked.
+    Available,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct NodeList {
     text: String,
@@ -51,8 +59,8 @@ impl NodeList {
         Location::Node(self.text.clone())
     }
 
-    /// The listed nodes that are up and not blocked. Fails if the list names no known node.
-    pub fn available(&self, client: &mut Client) -> io::Result<Vec<Ipv4Addr>> {
+    /// Fails if the list names no known node.
+    pub fn nodes(&self, which: Listed, client: &mut Client) -> io::Result<Vec<Ipv4Addr>> {
         let mut addresses = self.addresses.clone();
         for host in &self.hosts {
             let address = client.resolve(host)?.address;
@@ -79,7 +87,7 @@ impl NodeList {
         Ok(nodes
             .iter()
             .filter(listed)
-            .filter(usable)
+            .filter(|node| which == Listed::All || usable(node))
             .map(|node| node.address)
             .collect())
     }

@@ -14,6 +14,7 @@ use mos::wire::batch::{Answer, Query};
 use mos::wire::control::{FromMosd, ToMosd};
 
 use super::command_line;
+use super::node_list::Listed;
 use super::options::{BatchOptions, Kind};
 use crate::cluster::unexpected;
 use crate::common::leave_wrapper;
@@ -51,15 +52,24 @@ impl BatchOptions {
         }
     }
 
+    /// Like [`BatchOptions::candidates`], but includes the listed nodes that are unavailable now.
+    pub fn candidates_to_await(&self, options: &Options) -> io::Result<Option<Vec<Ipv4Addr>>> {
+        match self.list(options).filter(|_| !options.force) {
+            Some(list) => with_mosd(|mut client| list.nodes(Listed::All, &mut client)).map(Some),
+            None => self.candidates(options),
+        }
+    }
+
     /// Fails with `HostUnreachable` if no suitable node is known at present.
     fn current_candidates(&self, options: &Options) -> io::Result<Option<Vec<Ipv4Addr>>> {
         const HINT: &str = "accepts this user's batch jobs; see batch.conf in mosbatch(1)";
         let (mut nodes, why_none) = match (self.list(options), &options.start) {
             (Some(list), _) => {
-                let mut nodes = match with_mosd(|mut client| list.available(&mut client)) {
-                    Err(_) if options.force => return Ok(None),
-                    result => result?,
-                };
+                let mut nodes =
+                    match with_mosd(|mut client| list.nodes(Listed::Available, &mut client)) {
+                        Err(_) if options.force => return Ok(None),
+                        result => result?,
+                    };
                 if self.is_batch_job() && !nodes.is_empty() {
                     let accepting: HashSet<Ipv4Addr> = accepting_nodes()?.into_iter().collect();
                     nodes.retain(|node| accepting.contains(node));
@@ -73,6 +83,7 @@ impl BatchOptions {
             }
             (None, Location::Node(name)) if self.is_batch_job() => {
                 return match with_mosd(|mut client| client.resolve(name)) {
+                    Ok(node) if options.force && !node.alive => Ok(None),
                     Ok(node) => Ok(Some(vec![node.address])),
                     Err(_) if options.force => Ok(None),
                     Err(error) => Err(error),

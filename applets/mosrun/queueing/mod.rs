@@ -8,7 +8,7 @@ use clap::Arg;
 use mos::wire::queue::{Allowed, JobId, Mode};
 
 use super::wanted::Mistake;
-use crate::common::value;
+use crate::common::{flag, value};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueOptions {
@@ -99,18 +99,11 @@ impl QueueOptions {
 
     pub fn help() -> [Arg; 5] {
         [
-            value(
+            flag(
                 "q",
-                "PRI",
                 "Wait for free CPUs and memory; -qPRI sets the priority (default 50, lowest first)",
-            )
-            .num_args(0..=1),
-            value(
-                "Q",
-                "PRI",
-                "Like -q, but start anyway if the queue is unavailable",
-            )
-            .num_args(0..=1),
+            ),
+            flag("Q", "Like -q, but start anyway if the queue is unavailable"),
             value(
                 "P",
                 "NUMBER",

@@ -86,11 +86,13 @@ impl QueueOptions {
     }
 
     /// Makes this process known to `mosq wait` and by its job ID, without reserving anything.
-    pub fn register(&self, options: &Options) -> io::Result<()> {
-        if self.is_queued() || self.id.or_else(job_ids::inherited).is_some() {
-            self.submit(self.submission(options), true)?;
+    pub fn register(&self, options: &Options) -> io::Result<Option<Ticket>> {
+        if !self.is_queued() && self.id.or_else(job_ids::inherited).is_none() {
+            return Ok(None);
         }
-        Ok(())
+        let submission = self.submission(options);
+        let ticket = submission.ticket;
+        self.submit(submission, true).map(|_| Some(ticket))
     }
 
     fn submission(&self, options: &Options) -> Submission {

@@ -36,6 +36,7 @@ struct Waiter {
     within: Option<Ticket>,
     /// These cannot end before the waiter does.
     ancestors: Vec<i32>,
+    enclosing: Vec<Ticket>,
 }
 
 impl Waiter {
@@ -46,7 +47,10 @@ impl Waiter {
                 .within
                 .is_none_or(|outer| job.enclosing.contains(&outer)),
         };
-        job.uid == self.uid && is_selected && !self.ancestors.contains(&job.pid)
+        job.uid == self.uid
+            && is_selected
+            && !self.ancestors.contains(&job.pid)
+            && !self.enclosing.contains(&job.ticket)
     }
 }
 
@@ -128,9 +132,12 @@ impl Home {
                 let jobs = visible_to(from.pid, self.jobs.iter().cloned());
                 self.clients.reply(token, &Reply::LocalJobs(jobs));
             }
-            Some(Event::Request(from, Request::Wait { id, within })) => {
+            Some(Event::Request(from, Request::Wait { id, enclosing })) => {
                 let (uid, ancestors) = (from.caller.uid, lineage(from.pid).collect());
-                let within = within.or_else(|| self.jobs.running_around(from.pid));
+                let within = enclosing
+                    .first()
+                    .copied()
+                    .or_else(|| self.jobs.running_around(from.pid));
                 self.waiters.insert(
                     token,
                     Waiter {
@@ -138,6 +145,7 @@ impl Home {
                         id,
                         within,
                         ancestors,
+                        enclosing,
                     },
                 );
             }

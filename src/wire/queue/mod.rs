@@ -50,6 +50,8 @@ pub enum Allowed {
     BatchNodes,
     Home,
     Nodes(Vec<Ipv4Addr>),
+    /// Those of `BatchNodes` that are listed.
+    BatchNodesOf(Vec<Ipv4Addr>),
 }
 
 /// The resources that a job asks for.
@@ -255,10 +257,10 @@ pub enum Request {
     /// The jobs whose home is this node.
     LocalJobs,
     /// Answered when the caller has no jobs on this node that have this ID or, without an ID, that
-    /// were submitted from `within` this job.
+    /// were submitted from within the first of the `enclosing` jobs.
     Wait {
         id: Option<JobId>,
-        within: Option<Ticket>,
+        enclosing: Vec<Ticket>,
     },
 }
 
