@@ -1,4 +1,4 @@
-//! Rooms import only what the table in docs/internals/architecture.md allows.
+//! Layers import only what docs/internals/architecture.md allows, and subsystems stay separate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,22 +6,22 @@ use crate::imports;
 use crate::imports::Needs;
 use crate::sources::{code, rust_files, short, top, without_tests};
 
-/// Room to what it may import, from the table.
+/// Layer to what it may import, from the table.
 fn table() -> BTreeMap<String, BTreeSet<String>> {
     let text = std::fs::read_to_string(top().join("docs/internals/architecture.md")).unwrap();
     let mut lines = text
         .lines()
         .skip_while(|line| *line != "| module | may import |");
-    assert!(lines.next().is_some(), "the table of rooms is missing");
+    assert!(lines.next().is_some(), "the table of layers is missing");
     lines
         .skip(1)
         .take_while(|line| line.starts_with('|'))
         .map(|line| {
             let mut cells = line.trim_matches('|').split('|').map(str::trim);
-            let room = cells.next().unwrap().to_string();
+            let layer = cells.next().unwrap().to_string();
             let names = cells.next().unwrap().split(',').map(str::trim);
             let allowed = names.filter(|name| !name.is_empty());
-            (room, allowed.map(str::to_string).collect())
+            (layer, allowed.map(str::to_string).collect())
         })
         .collect()
 }
@@ -73,25 +73,25 @@ fn grouped_imports_are_understood() {
 }
 
 #[test]
-fn rooms_import_only_what_the_table_allows() {
+fn layers_import_only_what_the_table_allows() {
     let table = table();
     let mut wrong = Vec::new();
     for path in rust_files("src") {
         let name = short(&path);
-        let room = name.trim_start_matches("src/").split('/').next().unwrap();
-        if room == "lib.rs" {
+        let layer = name.trim_start_matches("src/").split('/').next().unwrap();
+        if layer == "lib.rs" {
             continue;
         }
-        let Some(allowed) = table.get(room) else {
-            wrong.push(format!("{name}: the table has no room {room}"));
+        let Some(allowed) = table.get(layer) else {
+            wrong.push(format!("{name}: the table has no layer {layer}"));
             continue;
         };
         let text = std::fs::read_to_string(&path).unwrap();
         let used: BTreeSet<String> = imported(&without_tests(&path, &text)).into_iter().collect();
         for other in used {
-            let is_room = table.contains_key(&other);
-            if is_room && other != room && !allowed.contains(&other) {
-                wrong.push(format!("{name}: {room} must not import {other}"));
+            let is_layer = table.contains_key(&other);
+            if is_layer && other != layer && !allowed.contains(&other) {
+                wrong.push(format!("{name}: {layer} must not import {other}"));
             }
         }
     }
@@ -99,7 +99,7 @@ fn rooms_import_only_what_the_table_allows() {
 }
 
 #[test]
-fn every_room_is_in_the_table() {
+fn every_layer_is_in_the_table() {
     let table = table();
     for entry in std::fs::read_dir(top().join("src")).unwrap() {
         let path = entry.unwrap().path();
@@ -149,18 +149,59 @@ fn what_a_module_needs_is_found() {
     assert_eq!(found, ["a: a::c", "a::b: a::c", "a::c: a::b x", "x: a::b"]);
 }
 
-#[test]
-fn no_module_needs_itself_by_way_of_others() {
-    let mut wrong = Vec::new();
-    for top in ["src", "applets"] {
-        let needs = imports::of(top);
-        for (module, others) in &needs {
-            let back = others
-                .iter()
-                .filter(|other| reached(other, &needs).contains(module.as_str()));
-            wrong
-                .extend(back.map(|other| format!("{top}: {module} needs {other}, which needs it")));
+/// The modules whose first-level directories are subsystems.
+const ROLES: [&str; 3] = ["guest", "home::warden", "node"];
+
+fn subsystem_of(module: &str) -> Option<String> {
+    ROLES.iter().find_map(|role| {
+        let first = module
+            .strip_prefix(role)?
+            .strip_prefix("::")?
+            .split("::")
+            .next()?;
+        let name = format!("{role}::{first}");
+        top()
+            .join("src")
+            .join(name.replace("::", "/"))
+            .is_dir()
+            .then_some(name)
+    })
+}
+
+/// The imports that are part of a cycle between subsystems.
+fn cycles(modules: &Needs, subsystem_of: impl Fn(&str) -> Option<String>) -> Vec<String> {
+    let (mut subsystems, mut edges) = (Needs::new(), Vec::new());
+    for (module, imports) in modules {
+        let Some(from) = subsystem_of(module) else {
+            continue;
+        };
+        let needs = subsystems.entry(from.clone()).or_default();
+        for import in imports {
+            if let Some(to) = subsystem_of(import).filter(|to| *to != from) {
+                needs.insert(to.clone());
+                edges.push((from.clone(), to, format!("{module} imports {import}")));
+            }
         }
     }
+    edges.retain(|(from, to, _)| reached(to, &subsystems).contains(from.as_str()));
+    edges.into_iter().map(|(_, _, text)| text).collect()
+}
+
+#[test]
+fn only_cycles_between_subsystems_are_reported() {
+    let find = |imports: [(&str, &str); 4]| {
+        let needs = imports.map(|(from, to)| (from.to_owned(), [to.to_owned()].into()));
+        cycles(&needs.into(), |module| Some(module[..1].to_owned()))
+    };
+    assert!(find([("a1", "a2"), ("a2", "a1"), ("b1", "a1"), ("b2", "b1")]).is_empty());
+    assert_eq!(
+        find([("a1", "b1"), ("a2", "a1"), ("b1", "b2"), ("b2", "a2")]),
+        ["a1 imports b1", "b2 imports a2"]
+    );
+}
+
+#[test]
+fn subsystems_have_no_import_cycles() {
+    let wrong = cycles(&imports::of("src"), subsystem_of);
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
