@@ -25,7 +25,9 @@ mod fork;
 mod heard;
 mod heirs;
 mod home_copy;
+#[allow(unused)]
 pub mod host;
+mod host_loop;
 mod inbox;
 mod informed;
 mod interrupted;

@@ -1,0 +1,129 @@
+//! The guest's seccomp filter. Anonymous memory, clocks and private futexes are local; everything
+//! else is intercepted.
+
+use crate::image::Meta;
+use crate::sys::seccomp::{self, Arg, CALLER_HIGH, CALLER_LOW, HIGH, Rule, Verdict};
+use crate::sys::{abi, bypass};
+use crate::syscall;
+
+/// Local syscalls that the host must see, because they change the signal mask or move mappings.
+const TRACKED: [u64; 2] = [abi::SYS_RT_SIGRETURN, abi::SYS_MREMAP];
+
+/// Local if their second argument is null.
+const QUERIES: [u64; 2] = [abi::SYS_RT_SIGACTION, abi::SYS_RT_SIGPROCMASK];
+
+const CLOCK_PROCESS_CPUTIME_ID: u32 = 2;
+
+/// Intercepted if the guest has shared memory open at home.
+const UNMAPPING: [u64; 2] = [abi::SYS_MMAP, abi::SYS_MUNMAP];
+
+/// Allowed from the host's code page in the guest. A program that jumps there can affect only its
+/// own memory, handlers and local fds.
+const INJECTED: [u64; 13] = [
+    abi::SYS_MMAP,
+    abi::SYS_MUNMAP,
+    abi::SYS_MREMAP,
+    abi::SYS_MADVISE,
+    abi::SYS_MSEAL,
+    abi::SYS_PRCTL,
+    abi::SYS_CLOSE,
+    abi::SYS_CLOSE_RANGE,
+    abi::SYS_EXECVEAT,
+    abi::SYS_PKEY_ALLOC,
+    abi::SYS_PKEY_FREE,
+    abi::SYS_RT_SIGACTION,
+    abi::SYS_SET_TID_ADDRESS,
+];
+
+/// Whether this syscall is never intercepted in any guest.
+pub fn is_local(nr: u64, args: &[u64; 6]) -> bool {
+    !TRACKED.contains(&nr) && !UNMAPPING.contains(&nr) && syscall::is_allowed(nr, args)
+}
+
+fn equal(at: usize, equals: u32) -> Arg {
+    Arg {
+        at,
+        mask: !0,
+        equals,
+    }
+}
+
+/// Builds the BPF program. `clock` is the address from which the patched vDSO reads the process CPU
+/// clock.
+pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
+    let (stub, has_shared_memory_fds) = (meta.program.stub, !meta.seat.held.is_empty());
+    let is_tracked =
+        |nr: u64| TRACKED.contains(&nr) || (has_shared_memory_fds && UNMAPPING.contains(&nr));
+    let own_clock = clock.map(|at| Rule {
+        nr: abi::SYS_CLOCK_GETTIME,
+        tests: vec![
+            equal(0, CLOCK_PROCESS_CPUTIME_ID),
+            equal(CALLER_LOW, at as u32),
+            equal(CALLER_HIGH, (at >> 32) as u32),
+        ],
+        verdict: Verdict::Allow,
+    });
+    let mut rules: Vec<Rule> = syscall::filter_rules()
+        .into_iter()
+        .filter(|rule| !is_tracked(u64::from(rule.nr)))
+        .map(|rule| Rule {
+            nr: u64::from(rule.nr),
+            tests: rule
+                .tests
+                .iter()
+                .map(|test| Arg {
+                    at: test.arg as usize,
+                    mask: test.mask,
+                    equals: test.value,
+                })
+                .collect(),
+            verdict: Verdict::Allow,
+        })
+        .collect();
+    rules.extend(own_clock);
+    rules.extend(QUERIES.map(|nr| Rule {
+        nr,
+        tests: vec![equal(1, 0), equal(HIGH + 1, 0)],
+        verdict: Verdict::Allow,
+    }));
+    let low = Arg {
+        mask: !(abi::PAGE as u32 - 1),
+        ..equal(CALLER_LOW, stub as u32)
+    };
+    let from_host_page = |nr| Rule {
+        nr,
+        tests: vec![low, equal(CALLER_HIGH, (stub >> 32) as u32)],
+        verdict: Verdict::Allow,
+    };
+    rules.extend(INJECTED.map(from_host_page));
+    // These rules come first for speed. Other flags could reconnect a closed socket.
+    let mut sends = from_host_page(abi::SYS_SENDTO);
+    sends.tests.push(Arg {
+        mask: !abi::MSG_DONTWAIT as u32,
+        ..equal(3, abi::MSG_NOSIGNAL as u32)
+    });
+    rules.splice(
+        ..0,
+        [sends]
+            .into_iter()
+            .chain([abi::SYS_RECVFROM, abi::SYS_SENDFILE].map(from_host_page)),
+    );
+    if meta.seat.private {
+        rules.splice(..0, bypass::CALLS.map(from_host_page));
+    }
+    // 32-bit syscalls are intercepted too, and force the process home.
+    seccomp::program(&rules, Verdict::Notify, Verdict::Notify)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_filter_fits_in_a_page() {
+        let mut meta = Meta::default();
+        meta.seat.private = true;
+        let len = program(&meta, Some(1)).len() as u64;
+        assert!(len + 16 <= abi::PAGE, "{len}");
+    }
+}
