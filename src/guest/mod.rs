@@ -82,3 +82,6 @@ mod way_back;
 pub mod weight;
 mod writes;
 mod young;
+
+#[allow(unused)]
+mod control;
