@@ -85,3 +85,6 @@ mod young;
 
 #[allow(unused)]
 mod control;
+
+#[allow(unused)]
+mod task;

@@ -1,0 +1,271 @@
+//! Access to one thread: its memory, its deputy, and ptrace.
+
+use std::io;
+use std::ops::{Deref, DerefMut};
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::guest::host::{Syscall, ignore_esrch};
+use crate::guest::task::observe::Freshness;
+use crate::guest::task::thread::{Phase, Thread};
+use crate::guest::task::{Current, Ending, Task, ThreadIndex};
+use crate::image::calls::Calls;
+use crate::migrate::deputy::listed::{Given, ListedCall};
+use crate::migrate::deputy::{Deputy, checked};
+use crate::migrate::tracee;
+use crate::sys::abi;
+use crate::sys::ids::{Fd, Pid};
+use crate::sys::seccomp::Response;
+use crate::sys::status::Status;
+use crate::syscall::{MappedMemory, ProcessMemory};
+
+/// Where mos looks for its own fds at home, so that the program's fds keep their usual numbers.
+pub const HIGH_FDS: [u64; 5] = [960, 832, 512, 192, 48];
+
+impl Deref for Current<'_> {
+    type Target = Task;
+
+    fn deref(&self) -> &Task {
+        self.task
+    }
+}
+
+impl DerefMut for Current<'_> {
+    fn deref_mut(&mut self) -> &mut Task {
+        self.task
+    }
+}
+
+/// One syscall of a batch for the deputy.
+pub fn batched<const N: usize>(nr: u64, args: [Given<'_>; N]) -> ListedCall<'_> {
+    (
+        nr,
+        std::array::from_fn(|index| args.get(index).copied().unwrap_or(Given::Word(0))),
+    )
+}
+
+/// Pads syscall arguments with zeros.
+pub fn padded<const N: usize>(args: [u64; N]) -> [u64; 6] {
+    std::array::from_fn(|index| args.get(index).copied().unwrap_or(0))
+}
+
+impl Task {
+    /// Installs `file` as `fd` in the guest's own kernel.
+    pub fn install_fd(&mut self, call: &Syscall, file: BorrowedFd<'_>, fd: Fd) -> io::Result<()> {
+        self.fds.installs += 1;
+        self.host.install_fd(call, file, fd)
+    }
+
+    /// Whether a deputy's frame is partly buffered, so that polling would not report it.
+    pub fn has_buffered_frame(&self) -> bool {
+        self.threads
+            .iter()
+            .any(|thread| thread.deputy().has_begun())
+    }
+
+    /// How long the host may sleep, given the subsystems' earliest deadline.
+    pub fn timeout(&self, deadline: Instant) -> Duration {
+        if self.has_buffered_frame() {
+            return Duration::ZERO;
+        }
+        let deadline = self
+            .threads
+            .iter()
+            .filter_map(Thread::deadline)
+            .fold(deadline, Instant::min);
+        deadline
+            .saturating_duration_since(Instant::now())
+            .min(self.control().timeout().unwrap_or(Duration::MAX))
+    }
+
+    pub fn memory_of(&self, tid: Pid) -> MappedMemory {
+        MappedMemory {
+            memory: ProcessMemory(tid.0),
+            maps: Arc::clone(&self.maps),
+        }
+    }
+
+    /// The thread for which syscall sites are patched.
+    pub fn patched_thread(&self) -> Option<ThreadIndex> {
+        self.thread_with_tid(self.patches.thread()?)
+    }
+
+    /// Removes the patches. If their thread is running, interrupts it instead and returns false.
+    pub fn try_unpatch(&mut self) -> io::Result<bool> {
+        if let Some(thread) = self.patched_thread().map(|index| &self.threads[index.0])
+            && thread.is_running()
+            && !thread.in_ptrace_stop
+        {
+            return thread.interrupt().map(|()| false);
+        }
+        ignore_esrch(self.patches.remove()).map(|()| true)
+    }
+
+    /// The home process has stopped, which makes some syscalls fail with `EINTR`.
+    pub fn on_home_stopped(&mut self) {
+        for sent in self.threads.iter_mut().filter_map(Thread::forwarded_mut) {
+            sent.was_stopped = true;
+        }
+    }
+
+    pub fn on_home_continued(&mut self) -> io::Result<()> {
+        for index in self.thread_indices() {
+            let thread = &self.threads[index.0];
+            if thread.in_ptrace_stop && !self.is_leaving() && !thread.is_in_vfork() {
+                self.current(index).cont(0)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Current<'_> {
+    pub fn thread(&self) -> &Thread {
+        &self.task.threads[self.index.0]
+    }
+
+    pub fn thread_mut(&mut self) -> &mut Thread {
+        &mut self.task.threads[self.index.0]
+    }
+
+    pub fn tid(&self) -> Pid {
+        self.thread().tid()
+    }
+
+    pub fn deputy(&mut self) -> &mut Deputy {
+        self.thread_mut().deputy_mut()
+    }
+
+    pub fn memory(&self) -> MappedMemory {
+        self.memory_of(self.tid())
+    }
+
+    /// Executes a syscall at home. Returns its result or `-errno`.
+    pub fn try_home<const N: usize>(&mut self, nr: u64, args: [u64; N]) -> io::Result<i64> {
+        self.deputy().raw_call(nr, padded(args))
+    }
+
+    /// Executes a syscall at home that must succeed.
+    pub fn call_home<const N: usize>(&mut self, nr: u64, args: [u64; N]) -> io::Result<u64> {
+        checked(self.try_home(nr, args)?)
+    }
+
+    pub fn close_at_home(&mut self, fd: Fd) -> io::Result<()> {
+        self.try_home(abi::SYS_CLOSE, [fd.arg()]).map(drop)
+    }
+
+    /// Opens an fd at home and moves it to a high number. Returns `None` if none is free.
+    pub fn open_high(
+        &mut self,
+        open: impl FnOnce(&mut Deputy) -> io::Result<u64>,
+    ) -> io::Result<Option<Fd>> {
+        let low = match open(self.deputy()) {
+            Err(error) if error.raw_os_error() == Some(abi::EMFILE) => return Ok(None),
+            other => other?,
+        };
+        let dup = |min| {
+            self.call_home(abi::SYS_FCNTL, [low, abi::F_DUPFD_CLOEXEC, min])
+                .ok()
+        };
+        let high = HIGH_FDS.into_iter().find_map(dup);
+        self.call_home(abi::SYS_CLOSE, [low])?;
+        Ok(high.map(Fd::from_arg))
+    }
+
+    /// Whether no other process shares the code, and all other threads are blocked at home.
+    pub fn may_patch(&self) -> bool {
+        let is_safe = |thread: &Thread| thread.tid() == self.tid() || thread.forwarded().is_some();
+        self.threads.iter().all(is_safe) && !self.is_vfork_child() && !self.program().code_is_fixed
+    }
+
+    /// Executes a syscall in the stopped thread. The filter must allow it from the host's page.
+    pub fn inject<const N: usize>(&self, nr: u64, args: [u64; N]) -> io::Result<u64> {
+        self.injector(self.tid())?.call(nr, padded(args))
+    }
+
+    /// Ends a syscall in a ptrace stop, so that others can be injected before
+    /// [`Action::Resume`](super::Action::Resume). Returns false if the thread has died.
+    pub fn stop_in(&mut self, call: &Syscall) -> io::Result<bool> {
+        self.stop_with(call, Response::Value(0))
+    }
+
+    pub(super) fn stop_with(&mut self, call: &Syscall, response: Response) -> io::Result<bool> {
+        let tid = self.tid().0;
+        ignore_esrch(tracee::interrupt(tid))?;
+        self.thread_mut().enter(Phase::Running);
+        self.host.respond(call, response)?;
+        loop {
+            match tracee::wait(tid)? {
+                Status::Event(..) | Status::GroupStop(_) => {
+                    self.thread_mut().mark_stopped();
+                    return ignore_esrch(self.leave_patches()).map(|()| true);
+                }
+                Status::SignalStop(signo) => {
+                    ignore_esrch(tracee::cont(tid, 0))?;
+                    self.thread_mut().suppressed.push(signo);
+                }
+                status if status.is_end() => {
+                    self.on_death(status);
+                    return Ok(false);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn leave_patches(&mut self) -> io::Result<()> {
+        let tid = self.tid();
+        if self.patches.thread() != Some(tid) {
+            return Ok(());
+        }
+        let mut regs = tracee::regs(tid.0)?;
+        self.patches.rewind(&mut regs);
+        tracee::set_regs(tid.0, &regs)?;
+        self.patches.remove()
+    }
+
+    pub fn on_death(&mut self, status: Status) {
+        log::warn!(
+            "thread {} of guest {} died: {status:?}",
+            self.tid(),
+            self.pid
+        );
+        self.end(Ending::GuestDied);
+    }
+
+    /// Resumes the stopped thread with `result` as that of its syscall.
+    pub fn resume_with(&mut self, result: i64) -> io::Result<()> {
+        let mut regs = tracee::regs(self.tid().0)?;
+        regs.rax = result as u64;
+        tracee::set_regs(self.tid().0, &regs)?;
+        self.resume()
+    }
+
+    /// Resumes the stopped thread, unless a migration or a stop signal needs it stopped.
+    pub fn resume(&mut self) -> io::Result<()> {
+        match self.is_leaving() || self.is_stopped() {
+            true => Ok(()),
+            false => self.cont(0),
+        }
+    }
+
+    /// `PTRACE_CONT` with a signal, or 0. If the thread is needed stopped, it stops again after
+    /// that.
+    pub fn cont(&mut self, signo: i32) -> io::Result<()> {
+        self.thread_mut().in_ptrace_stop = false;
+        for suppressed in std::mem::take(&mut self.thread_mut().suppressed) {
+            self.raise(suppressed)?;
+        }
+        self.prepare_to_run()?;
+        ignore_esrch(tracee::cont(self.tid().0, signo))
+    }
+
+    pub(super) fn prepare_to_run(&mut self) -> io::Result<()> {
+        if self.is_stopped() || self.is_leaving() && self.thread().grace.is_none() {
+            self.thread().interrupt()?;
+        }
+        self.set_freshness(Freshness::at(Instant::now()));
+        self.host.mark_running(&self.inbox)
+    }
+}

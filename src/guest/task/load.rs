@@ -1,0 +1,92 @@
+//! The statistics and settings that this node's load balancer uses.
+
+use std::io;
+
+use crate::guest::task::{Current, Task};
+use crate::wire::control::{Frozen, Weighed};
+use crate::wire::ctl::{ToHost, WHOLE};
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LoadStats {
+    locked: bool,
+    /// Whether the process belongs to a script placed as a unit; `None` until home is asked.
+    is_unit: Option<bool>,
+    needmem: u32,
+    decay: u32,
+    cpujob: bool,
+    /// How often the user has cleared the statistics.
+    cleared: u32,
+    syscalls: u64,
+    bytes: u64,
+}
+
+impl LoadStats {
+    pub(super) fn on_fork(&self) -> LoadStats {
+        LoadStats {
+            syscalls: 0,
+            bytes: 0,
+            ..*self
+        }
+    }
+
+    pub fn count_syscalls(&mut self, change: i64) {
+        self.syscalls = self.syscalls.saturating_add_signed(change);
+    }
+
+    pub fn count_bytes(&mut self, bytes: usize) {
+        self.bytes += bytes as u64;
+    }
+
+    pub fn configure(&mut self, message: &ToHost) {
+        if let ToHost::Settings {
+            locked,
+            needmem,
+            decay,
+            cpujob,
+            cleared,
+            ..
+        } = *message
+        {
+            *self = LoadStats {
+                locked,
+                needmem,
+                decay,
+                cpujob,
+                cleared,
+                ..*self
+            };
+        }
+    }
+}
+
+impl Task {
+    pub fn publish_load(&self, is_in_post_copy: bool) {
+        let load = &self.load;
+        self.control().set_load(Weighed {
+            frozen: Frozen::NotApplicable,
+            freezable: false,
+            pid: self.pid.0,
+            home: Some(self.home().node),
+            movable: !load.locked && !self.migration.has_begun() && !is_in_post_copy,
+            needmem: load.needmem,
+            decay: load.decay,
+            cleared: load.cleared,
+            count_calls: !load.cpujob,
+            calls: load.syscalls,
+            bytes: load.bytes,
+            needs: Some(self.program().needs),
+            // The commands of a script were forked here and have never migrated.
+            whole: load.is_unit == Some(true) && self.image.journey.nmigs > 0,
+        });
+    }
+}
+
+impl Current<'_> {
+    /// Whether programs that this process and its children execute start on this node.
+    pub fn keeps_programs(&mut self) -> io::Result<bool> {
+        if !self.load.locked && self.load.is_unit.is_none() {
+            self.load.is_unit = Some(self.deputy().ask_warden(WHOLE, 0, 0)? == 1);
+        }
+        Ok(self.load.locked || self.load.is_unit == Some(true))
+    }
+}

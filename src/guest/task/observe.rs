@@ -1,0 +1,195 @@
+//! What the program may know of the outside world, which bounds how stale an answer can be.
+//!
+//! A program must see every change that happened before something that it has observed, and need
+//! not see later ones. File caches follow [`Stamp`], and readiness of direct streams follows
+//! [`Freshness`].
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use crate::config::Optimization;
+use crate::guest::task::{Current, Task, ignore_disconnect};
+use crate::sys::ids::Pid;
+use crate::wire::shortcut::Key;
+
+/// A program can also infer events from its clock, but none more recent than this.
+const CLOCK_SLACK: Duration = Duration::from_millis(1);
+
+#[derive(Clone, Copy, Debug)]
+pub struct Freshness {
+    at: Instant,
+    /// The stream of the last observation, and the last time of any other. A stream is ordered, so
+    /// its data says nothing new about itself.
+    by: Option<(Key, Instant)>,
+}
+
+impl Freshness {
+    /// The program may have observed anything at this time.
+    pub fn at(at: Instant) -> Freshness {
+        Freshness { at, by: None }
+    }
+
+    /// Adds an observation through one stream.
+    #[must_use]
+    pub fn by(self, key: Key, at: Instant) -> Freshness {
+        let by = Some((key, self.excluding(Some(key))));
+        Freshness { at, by }
+    }
+
+    fn excluding(self, key: Option<Key>) -> Instant {
+        let same = self.by.filter(|(by, _)| Some(*by) == key);
+        same.map_or(self.at, |(_, before)| before)
+    }
+
+    /// How recent the state of a stream, or else of home, must be for a syscall that `began` then.
+    pub fn required(self, key: Option<Key>, began: Instant) -> Instant {
+        let by_clock = began.checked_sub(CLOCK_SLACK).unwrap_or(began);
+        self.excluding(key).clamp(by_clock, began)
+    }
+}
+
+/// Bounds the staleness that a program could detect with its clock alone.
+const MAX_AGE: Duration = Duration::from_millis(20);
+
+/// Changes with every request to the deputy, and with [`Task::observe_outside`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Version {
+    tid: Pid,
+    requests: u64,
+    epoch: u64,
+}
+
+impl Version {
+    /// Whether the two differ by requests only.
+    pub fn has_same_epoch(self, other: Version) -> bool {
+        self.epoch == other.epoch
+    }
+
+    #[cfg(test)]
+    pub fn after(requests: u64) -> Version {
+        Version {
+            tid: Pid(1),
+            requests,
+            epoch: 0,
+        }
+    }
+
+    #[cfg(test)]
+    pub fn observed(self) -> Version {
+        Version {
+            epoch: self.epoch + 1,
+            ..self
+        }
+    }
+}
+
+/// When cached file data or metadata was fetched. This is the validity rule of all file caches.
+#[derive(Clone, Copy, Debug)]
+pub struct Stamp {
+    version: Version,
+    at: Instant,
+}
+
+impl Stamp {
+    pub fn new(version: Version) -> Stamp {
+        Stamp {
+            version,
+            at: Instant::now(),
+        }
+    }
+
+    pub fn is_valid(self, now: Version) -> bool {
+        self.version == now && self.at.elapsed() < MAX_AGE
+    }
+}
+
+pub struct Observed {
+    epoch: u64,
+    freshness: Freshness,
+}
+
+impl Default for Observed {
+    fn default() -> Observed {
+        Observed {
+            epoch: 0,
+            freshness: Freshness::at(Instant::now()),
+        }
+    }
+}
+
+impl Task {
+    /// The program may observe the outside world, or be observed, other than through its deputy: by
+    /// a signal or by IPC. Invalidates the file caches and flushes deferred syscalls.
+    pub fn observe_outside(&mut self) -> io::Result<()> {
+        self.invalidate_caches();
+        self.flush_deferred(|_| true)
+    }
+
+    pub fn invalidate_caches(&mut self) {
+        self.observed.epoch += 1;
+    }
+
+    /// Executes the deferred syscalls whose deadline `is_due`. A busy deputy got them with its
+    /// request.
+    pub fn flush_deferred(&mut self, is_due: impl Fn(Instant) -> bool) -> io::Result<()> {
+        for thread in &mut self.threads {
+            if thread.has_idle_deputy() && thread.deputy().later_due().is_some_and(&is_due) {
+                ignore_disconnect(thread.deputy_mut().make_later())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether syscalls may be deferred: the only thread reaches others through its deputy alone.
+    pub fn may_defer(&self) -> bool {
+        let [thread] = &self.threads[..] else {
+            return false;
+        };
+        Optimization::DeferredSyscalls.is_enabled()
+            && !thread.has_pending()
+            && !thread.has_extra_mask()
+            && !self.fds.has_ipc()
+            && !self.can_roll_back()
+            && !self.is_leaving()
+    }
+
+    pub fn freshness(&self) -> Freshness {
+        self.observed.freshness
+    }
+
+    pub fn set_freshness(&mut self, freshness: Freshness) {
+        self.observed.freshness = freshness;
+    }
+}
+
+impl Current<'_> {
+    pub fn version(&self) -> Version {
+        Version {
+            tid: self.tid(),
+            requests: self.thread().deputy().requests,
+            epoch: self.observed.epoch,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_from_a_stream_bounds_everything_but_that_stream() {
+        let begin = Instant::now();
+        let at = |micros| begin + Duration::from_micros(micros);
+        let required = |freshness: Freshness, began| {
+            [Some(1), Some(2), None].map(|key| freshness.required(key, at(began)))
+        };
+        let freshness = Freshness::at(at(10)).by(1, at(20)).by(1, at(30));
+        assert_eq!(required(freshness, 40), [at(10), at(30), at(30)]);
+        assert_eq!(
+            required(freshness.by(2, at(35)), 40),
+            [at(35), at(30), at(35)]
+        );
+        assert_eq!(required(freshness, 5000), [at(4000); 3]);
+        assert_eq!(required(freshness, 25), [at(10), at(25), at(25)]);
+    }
+}

@@ -1,0 +1,278 @@
+//! Restarts interrupted syscalls, by the rules of [`crate::syscall::interrupted`].
+//!
+//! When it starts a handler, the kernel chooses between `EINTR` and a restart from the code in
+//! `rax`. The host corrects that code if the syscall was interrupted before it was intercepted, or
+//! by a migration.
+
+use std::io;
+use std::time::Instant;
+
+use crate::guest::host::{Syscall, is_local};
+use crate::guest::task::Current;
+use crate::guest::task::current::padded;
+use crate::guest::task::pending::ExtraMask;
+use crate::guest::task::reply::timespec;
+use crate::guest::task::thread::Thread;
+use crate::image;
+use crate::image::calls::Calls;
+use crate::image::gadget::TIMES;
+use crate::migrate::ipc::is_removed;
+use crate::migrate::tracee;
+use crate::sys::abi::{self, ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS, SYS_FUTEX};
+use crate::sys::mem;
+use crate::sys::regs::{Interrupted, Regs, SYSCALL_LEN};
+use crate::syscall::interrupted::codes::{result_of_repeated, unheard_code};
+use crate::syscall::interrupted::timeouts::remainder_pointer;
+use crate::syscall::{self, Resume};
+use crate::wire::channel::{NO_CALL, STUB_SIZE};
+
+/// Each thread has a slot for a futex `timespec` and the pointer that it replaces.
+const SLOT_LEN: u64 = 24;
+const _: () = assert!(image::MAX_THREADS as u64 * SLOT_LEN <= STUB_SIZE - TIMES);
+
+/// A syscall that a migration interrupted, and where the thread will repeat it.
+#[derive(Clone, Copy, Debug)]
+pub struct Repeated {
+    nr: u64,
+    code: i64,
+    rip: u64,
+    rsp: u64,
+}
+
+#[derive(Default)]
+pub struct Restart {
+    /// Valid until the thread makes a syscall or runs a handler.
+    repeated: Option<Repeated>,
+    /// The number and first argument of a syscall that had started to wait.
+    waited: Option<(u64, u64)>,
+    /// The end of a futex wait with a relative timeout, if that was the last syscall.
+    futex_deadline: Option<Instant>,
+    /// `ERESTARTSYS` comes from the syscall itself, not from an interrupted seccomp notification.
+    was_blocked: bool,
+}
+
+impl Restart {
+    pub(super) fn new(image: &image::Thread) -> Restart {
+        let (Some((nr, code)), Ok(regs)) = (image.interrupted, image.registers()) else {
+            return Restart::default();
+        };
+        let Regs { rip, rsp, rdi, .. } = Regs::from_array(regs);
+        Restart {
+            repeated: Some(Repeated { nr, code, rip, rsp }),
+            waited: Some((nr, rdi)),
+            ..Restart::default()
+        }
+    }
+
+    /// The syscall that a thread with these registers is about to repeat.
+    fn next(&self, regs: &Regs) -> Option<Repeated> {
+        self.repeated.filter(|call| {
+            (regs.orig_rax, regs.rax, regs.rip, regs.rsp) == (NO_CALL, call.nr, call.rip, call.rsp)
+        })
+    }
+
+    fn corrected_code(&self, nr: u64, code: i64, regs: &Regs) -> i64 {
+        match code == -ERESTARTSYS && !self.was_blocked && !is_local(nr, &regs.args()) {
+            true => unheard_code(nr, &regs.args()),
+            false => code,
+        }
+    }
+}
+
+impl Thread {
+    /// Discards restart state that does not belong to the new syscall.
+    pub fn begin_syscall(&mut self, nr: u64) {
+        self.restart.repeated = None;
+        self.restart.futex_deadline = None;
+        self.restart.waited.take_if(|(waited, _)| *waited != nr);
+        if self.resume.nr() != Some(nr) {
+            self.resume = Resume::Nothing;
+        }
+    }
+
+    pub fn set_was_blocked(&mut self, was_blocked: bool) {
+        self.restart.was_blocked = was_blocked;
+    }
+
+    pub fn set_futex_deadline(&mut self, deadline: Option<Instant>) {
+        self.restart.futex_deadline = deadline;
+    }
+
+    pub fn record_wait(&mut self, call: &Syscall) {
+        self.restart.waited = Some((call.nr, call.args[0]));
+    }
+
+    /// Reports `EIDRM` if a System V IPC object was removed while the wait for it was interrupted.
+    pub fn result_of_wait(&mut self, call: &Syscall, result: i64) -> io::Result<i64> {
+        let (nr, id) = (call.nr, call.args[0]);
+        let removed = result_of_repeated(nr, result);
+        let is_removed = self.restart.waited.take() == Some((nr, id))
+            && removed != result
+            && is_removed(self.deputy_mut(), nr, id)?;
+        Ok(if is_removed { removed } else { result })
+    }
+
+    /// Corrects the registers of a thread in a delivery stop whose syscall was interrupted.
+    pub fn prepare_handler(&mut self) -> io::Result<()> {
+        let (tid, resume) = (self.tid().0, std::mem::take(&mut self.resume));
+        let restart = std::mem::take(&mut self.restart);
+        self.restart.futex_deadline = restart.futex_deadline;
+        let mut regs = tracee::regs(tid)?;
+        if let Some(call) = restart.next(&regs) {
+            regs.rip += SYSCALL_LEN;
+            (regs.orig_rax, regs.rax) = (call.nr, call.code as u64);
+        } else if let Interrupted::Repeat { nr } = regs.interrupted() {
+            regs.rax = restart.corrected_code(nr, regs.rax as i64, &regs) as u64;
+        } else {
+            return Ok(());
+        }
+        if regs.rax as i64 == -ERESTARTSYS && self.can_reap(regs.orig_rax, &regs.args())? {
+            regs.rax = -ERESTARTNOINTR as u64;
+        }
+        if let (Some(left), Some(address)) = (
+            resume.left(),
+            remainder_pointer(regs.orig_rax, &regs.args()),
+        ) {
+            let _ = mem::write_all(tid, address, &timespec(left));
+        }
+        if let Resume::Written { bytes, .. } = resume {
+            // Natively, a handler makes the transfer return a short count.
+            (regs.rax, regs.orig_rax) = (bytes, NO_CALL);
+        }
+        tracee::set_regs(tid, &regs)
+    }
+
+    /// Whether a syscall is a wait for children that would return now.
+    fn can_reap(&mut self, nr: u64, args: &[u64; 6]) -> io::Result<bool> {
+        const SI_PID: std::ops::Range<usize> = 16..20;
+        let Some([kind, id, options]) = syscall::look_for_child(nr, args) else {
+            return Ok(false);
+        };
+        let (result, info) = self.deputy_mut().call_out(
+            abi::SYS_WAITID,
+            padded([kind, id, 0, options]),
+            2,
+            SI_PID.end as u64,
+        )?;
+        Ok(result != 0 || info.get(SI_PID).is_some_and(|pid| pid != [0; 4]))
+    }
+
+    /// The syscall to repeat after a migration, and its restart code.
+    pub(super) fn capture_interrupted(
+        &mut self,
+        captured: &image::Thread,
+    ) -> io::Result<Option<(u64, i64)>> {
+        let regs = Regs::from_array(captured.registers()?);
+        let (nr, code) = match (captured.interrupted, self.restart.next(&regs)) {
+            (Some((nr, code)), _) => (nr, self.restart.corrected_code(nr, code, &regs)),
+            (None, Some(call)) => (call.nr, call.code),
+            (None, None) => return Ok(None),
+        };
+        // The destination would report `EIDRM` for an identifier that was never valid.
+        let is_invalid = self.restart.waited != Some((nr, regs.rdi))
+            && is_removed(self.deputy_mut(), nr, regs.rdi)?;
+        Ok((!is_invalid).then_some((nr, code)))
+    }
+
+    /// Restores the program's timeout pointer in `captured`, and returns how the thread continues.
+    pub(super) fn capture_futex_wait(
+        &self,
+        stub: u64,
+        captured: &mut image::Thread,
+    ) -> io::Result<Resume> {
+        let mut regs = Regs::from_array(captured.registers()?);
+        if let Resume::RestartBlock { .. } = captured.resume {
+            // No other local syscall uses the restart block.
+            regs.rax = SYS_FUTEX;
+            captured.interrupted = Some((SYS_FUTEX, -ERESTARTNOHAND));
+        }
+        if (stub + TIMES..stub + STUB_SIZE).contains(&regs.r10) {
+            let mut pointer = [0; 8];
+            mem::read_exact(self.tid().0, regs.r10 + 16, &mut pointer)?;
+            regs.r10 = u64::from_le_bytes(pointer);
+        }
+        captured.regs = regs.to_array().to_vec();
+        let waits = captured.interrupted.is_some_and(|(nr, _)| nr == SYS_FUTEX)
+            && syscall::is_timed_futex(&regs.args());
+        Ok(match self.restart.futex_deadline.filter(|_| waits) {
+            Some(at) => Resume::until(SYS_FUTEX, at.saturating_duration_since(Instant::now())),
+            None => self.resume.clone(),
+        })
+    }
+}
+
+impl Current<'_> {
+    /// Prepares a migrated thread to repeat its syscall, and restores its pending signals.
+    pub fn restore_after_migration(&mut self) -> io::Result<()> {
+        self.fail_if_ipc_removed()?;
+        self.thread_mut().release_home_rseq()?;
+        self.shorten_futex_wait()?;
+        if !self.mask_until_repeated()? {
+            self.sync_mask()?;
+        }
+        for info in std::mem::take(&mut self.task.image.program.threads[self.index.0].pending) {
+            let info = info.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
+            self.receive_signal(Box::new(info))?;
+        }
+        Ok(())
+    }
+
+    pub fn resume_after_failed_migration(&mut self) -> io::Result<()> {
+        if !self.mask_until_repeated()? {
+            self.sync_mask()?;
+            self.collect_signals()?;
+            self.raise_pending()?;
+        }
+        self.resume()
+    }
+
+    fn fail_if_ipc_removed(&mut self) -> io::Result<()> {
+        let thread = self.thread_mut();
+        let mut regs = tracee::regs(thread.tid().0)?;
+        if let Some(call) = thread.restart.next(&regs)
+            && is_removed(thread.deputy_mut(), call.nr, regs.rdi)?
+        {
+            (regs.rax, regs.rip) = (-i64::from(abi::EIDRM) as u64, regs.rip + SYSCALL_LEN);
+            (thread.restart.repeated, thread.resume) = (None, Resume::Nothing);
+            tracee::set_regs(thread.tid().0, &regs)?;
+        }
+        Ok(())
+    }
+
+    /// Points the timeout of a repeated futex wait to the remaining time.
+    fn shorten_futex_wait(&mut self) -> io::Result<()> {
+        let (tid, resume) = (self.tid().0, &self.thread().resume);
+        let Resume::TimeLeft { nr: SYS_FUTEX, .. } = resume else {
+            return Ok(());
+        };
+        let mut regs = tracee::regs(tid)?;
+        if let Some(left) = resume.left()
+            && syscall::is_timed_futex(&regs.args())
+        {
+            let slot = self.stub() + TIMES + self.index.0 as u64 * SLOT_LEN;
+            mem::write_all(
+                tid,
+                slot,
+                &[&timespec(left)[..], &regs.r10.to_le_bytes()].concat(),
+            )?;
+            regs.r10 = slot;
+            tracee::set_regs(tid, &regs)?;
+        }
+        Ok(())
+    }
+
+    /// Applies [`ExtraMask::Repeated`] if the stopped thread needs it, and returns whether it does.
+    fn mask_until_repeated(&mut self) -> io::Result<bool> {
+        let regs = tracee::regs(self.tid().0)?;
+        let nr = match regs.interrupted() {
+            Interrupted::Repeat { nr } => Some(nr),
+            _ => self.thread().restart.next(&regs).map(|call| call.nr),
+        };
+        let masks = nr.is_some_and(|nr| self.masked_by(nr, &regs.args()) != 0);
+        if masks {
+            self.thread_mut().extra_mask = ExtraMask::Repeated;
+            self.set_deputy_mask(!0)?;
+        }
+        Ok(masks)
+    }
+}

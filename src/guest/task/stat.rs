@@ -1,0 +1,115 @@
+//! The status of files that are open at home.
+
+use std::io;
+use std::net::Ipv4Addr;
+
+use crate::guest::task::Current;
+use crate::guest::task::current::padded;
+use crate::guest::task::fd_table::Medium;
+use crate::guest::task::observe::Stamp;
+use crate::image::calls::Calls;
+use crate::sys::abi;
+use crate::sys::ids::Fd;
+use crate::sys::mem::{word32, word64};
+use crate::wire::control::HomeFile;
+
+/// The fields of `struct stat` that the host uses.
+#[derive(Clone, Copy, Debug)]
+pub struct FileStat {
+    pub dev: u64,
+    pub inode: u64,
+    pub links: u64,
+    pub mode: u32,
+    pub size: u64,
+    pub blocks: u64,
+    /// Seconds and nanoseconds.
+    pub ctime: [u64; 2],
+}
+
+impl FileStat {
+    /// The size of `struct stat`.
+    pub const LEN: usize = 144;
+    const S_IFMT: u32 = 0o170_000;
+
+    pub fn parse(stat: &[u8]) -> FileStat {
+        FileStat {
+            dev: word64(stat, 0),
+            inode: word64(stat, 8),
+            links: word64(stat, 16),
+            mode: word32(stat, 24),
+            size: word64(stat, 48),
+            blocks: word64(stat, 64),
+            ctime: [word64(stat, 104), word64(stat, 112)],
+        }
+    }
+
+    pub fn is_regular(&self) -> bool {
+        self.mode & Self::S_IFMT == 0o100_000
+    }
+
+    pub fn is_pipe(&self) -> bool {
+        self.mode & Self::S_IFMT == 0o010_000
+    }
+
+    /// Whether it is a regular file or a directory, which can be opened without side effects.
+    pub fn is_plain(&self) -> bool {
+        self.is_regular() || self.mode & Self::S_IFMT == 0o040_000
+    }
+
+    /// The file's identity across the cluster.
+    pub fn identity(&self, home: Ipv4Addr) -> HomeFile {
+        HomeFile {
+            home,
+            name: (self.dev, self.inode),
+            size: self.size,
+            changed: self.ctime,
+        }
+    }
+}
+
+impl Current<'_> {
+    /// The inner error is `-errno`.
+    pub fn fstat(&mut self, fd: Fd) -> io::Result<Result<FileStat, i64>> {
+        match self.fds.is_hidden(fd) {
+            true => Ok(Err(-i64::from(abi::EBADF))),
+            false => self.fstat_any(fd),
+        }
+    }
+
+    /// Like [`Current::fstat`], but accepts mos's own fds.
+    pub fn fstat_any(&mut self, fd: Fd) -> io::Result<Result<FileStat, i64>> {
+        let (result, stat) =
+            self.deputy()
+                .call_out(abi::SYS_FSTAT, padded([fd.arg()]), 1, FileStat::LEN as u64)?;
+        Ok(if result < 0 {
+            Err(result)
+        } else {
+            Ok(FileStat::parse(&stat))
+        })
+    }
+
+    pub fn cached_fstat(&mut self, fd: Fd) -> io::Result<Result<FileStat, i64>> {
+        match self.fds.info(fd).stat {
+            Some((stat, stamp)) if stamp.is_valid(self.version()) => Ok(Ok(stat)),
+            _ => self.fstat(fd),
+        }
+    }
+
+    pub fn cache_stat(&mut self, fd: Fd, stat: FileStat) {
+        self.fds.info_mut(fd).stat = Some((stat, Stamp::new(self.version())));
+    }
+
+    /// Asks home once for each open fd.
+    pub fn is_regular_file(&mut self, fd: Fd) -> io::Result<bool> {
+        if self.fds.info(fd).medium.is_none()
+            && let Ok(stat) = self.fstat(fd)?
+        {
+            self.fds.info_mut(fd).medium = Some(match (stat.is_regular(), stat.is_pipe()) {
+                (true, _) => Medium::File,
+                (_, true) => Medium::Stream,
+                _ => Medium::Other,
+            });
+        }
+        Ok(self.fds.info(fd).medium == Some(Medium::File))
+    }
+}
