@@ -88,3 +88,6 @@ mod control;
 
 #[allow(unused)]
 mod task;
+
+#[allow(unused)]
+mod signal;

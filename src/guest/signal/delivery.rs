@@ -1,0 +1,88 @@
+//! Signal-delivery stops: signals from home, and the guest's own faults.
+
+use std::io;
+
+use crate::guest::host::ignore_esrch;
+use crate::guest::task::Current;
+use crate::migrate::deputy::SigInfo;
+use crate::migrate::tracee;
+use crate::sys::abi::{self, SIG_DFL, SIG_IGN};
+use crate::sys::mem::{word32, word64};
+use crate::wire::ctl::FromHost;
+
+/// Offsets in `siginfo_t`.
+const SI_CODE: usize = 8;
+const SI_ADDR: usize = 16;
+
+/// `is_spurious` says whether a memory fault occurred in mos's code, which the thread has since
+/// left.
+pub fn on_delivery_stop(
+    current: &mut Current,
+    signo: i32,
+    is_spurious: impl FnOnce() -> bool,
+) -> io::Result<()> {
+    current.thread_mut().mark_stopped();
+    if let Some(info) = current.thread_mut().take_pending(signo) {
+        return deliver(current, signo, info);
+    }
+    let info = tracee::siginfo(current.tid().0)?;
+    // Only the host sends signals to a guest, so this is a duplicate or was withdrawn.
+    let is_stale = word32(&info, SI_CODE) as i32 <= 0;
+    if is_stale || matches!(signo, abi::SIGSEGV | abi::SIGBUS) && is_spurious() {
+        return current.cont(0);
+    }
+    on_fault(current, signo, info)
+}
+
+fn deliver(current: &mut Current, signo: i32, info: Box<SigInfo>) -> io::Result<()> {
+    match current.sigaction(signo)[0] {
+        SIG_IGN => current.cont(0),
+        // The handler was reset after the signal was raised.
+        SIG_DFL => {
+            current.default_action(info)?;
+            current.resume()
+        }
+        _ => {
+            ignore_esrch(tracee::set_siginfo(current.tid().0, &info))?;
+            current.thread_mut().prepare_handler()?;
+            current.record_handler(signo);
+            current.cont(signo)
+        }
+    }
+}
+
+/// Runs the handler, or retries the instruction at home, where a core dump and wait status are
+/// native.
+fn on_fault(current: &mut Current, signo: i32, info: SigInfo) -> io::Result<()> {
+    let is_caught = !matches!(current.sigaction(signo)[0], SIG_DFL | SIG_IGN)
+        && current.thread().mask() & abi::bit(signo) == 0;
+    let address = word64(&info, SI_ADDR);
+    let differs_at_home = match (signo, word32(&info, SI_CODE) as i32) {
+        // A portable program may have detected an instruction that only its home node has.
+        (abi::SIGILL, _) if current.program().needs.is_portable() => {
+            let pid = current.home().pid;
+            current.control().send(&FromHost::SawMore { pid });
+            true
+        }
+        (abi::SIGSEGV, abi::SEGV_MAPERR) => is_readable_at_home(current, address)?,
+        // A page of a mapped file could not be fetched.
+        (abi::SIGBUS, abi::BUS_MCEERR_AR) => current.maps_file(address, 1)?,
+        _ => false,
+    };
+    if is_caught && !differs_at_home {
+        current.record_handler(signo);
+        return current.cont(signo);
+    }
+    if signo == abi::SIGTRAP {
+        current.thread_mut().add_pending(Box::new(info));
+    }
+    current.force_home("faulted; retrying the instruction at home")
+}
+
+/// A mapping at home may grow to the address. The probe reads it and then fails with `EINVAL`.
+fn is_readable_at_home(current: &mut Current, address: u64) -> io::Result<bool> {
+    const NO_RESOURCE: u64 = 1 << 20;
+    let result = current.try_home(abi::SYS_SETRLIMIT, [NO_RESOURCE, address & !15])?;
+    current.collect_signals()?;
+    Ok(result == -i64::from(abi::EINVAL))
+}

@@ -1,0 +1,16 @@
+//! Signal syscalls, delivery, faults and interruptible sleeps.
+//!
+//! Signals arrive at the home pid, and the deputy mirrors the program's actions and masks. A change
+//! is applied at home first and then by the guest's kernel.
+//!
+//! This module has no state of its own. Pending signals and masks belong to the task, because any
+//! request to a deputy can change them. They follow the kernel's rules on fork and exec, and
+//! migrate in the image.
+
+mod actions;
+mod delivery;
+mod sleep;
+
+pub use actions::{mirror_changes, reset_handlers, sigaction, sigprocmask, sigreturn};
+pub use delivery::on_delivery_stop;
+pub use sleep::{futex, nanosleep};

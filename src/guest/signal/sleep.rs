@@ -1,0 +1,72 @@
+//! Sleeps and futex waits, whose remaining time must survive a migration.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use crate::guest::host::Syscall;
+use crate::guest::task::{Action, Current, Sleep, Task, Wait, padded};
+use crate::sys::abi::{self, EFAULT, EINVAL};
+use crate::sys::mem::{self, word64};
+use crate::sys::tracked::clock_ns;
+use crate::syscall;
+
+const TIMER_ABSTIME: u64 = 1;
+const CLOCK_MONOTONIC: u64 = 1;
+const CLOCK_BOOTTIME: u64 = 7;
+
+/// `nanosleep` and `clock_nanosleep`.
+pub fn nanosleep(current: &mut Current, call: &Syscall) -> io::Result<Action> {
+    let [clock, flags, request, remainder, ..] = match call.nr {
+        abi::SYS_NANOSLEEP => padded([CLOCK_MONOTONIC, 0, call.args[0], call.args[1]]),
+        _ => call.args,
+    };
+    let mut bytes = [0; 16];
+    if mem::read_exact(current.tid().0, request, &mut bytes).is_err() {
+        return Ok(Action::error(EFAULT));
+    }
+    let (seconds, nanos) = (word64(&bytes, 0), word64(&bytes, 8));
+    if seconds > i64::MAX as u64 || nanos >= 1_000_000_000 {
+        return Ok(Action::error(EINVAL));
+    }
+    let (wanted, is_absolute) = (
+        Duration::new(seconds, nanos as u32),
+        flags & TIMER_ABSTIME != 0,
+    );
+    let left = match current.thread_mut().continuation().take_time(call.nr) {
+        Some(left) => left,
+        None if is_absolute => wanted.saturating_sub(guest_time(current, clock)?),
+        None => wanted,
+    };
+    Ok(Action::Block(Wait::Sleep(Sleep {
+        until: Instant::now() + left.min(Duration::from_secs(1 << 32)),
+        remainder: (!is_absolute && remainder != 0).then_some(remainder),
+    })))
+}
+
+/// The guest's monotonic clocks are those of its home node.
+fn guest_time(task: &Task, clock: u64) -> io::Result<Duration> {
+    let offset = match clock {
+        CLOCK_MONOTONIC => task.clock_offsets().0,
+        CLOCK_BOOTTIME => task.clock_offsets().1,
+        _ => 0,
+    };
+    Ok(Duration::from_nanos(
+        clock_ns(clock as i32)?.saturating_add_signed(offset),
+    ))
+}
+
+/// A futex operation with a relative timeout, or one that modifies a futex word.
+pub fn futex(current: &mut Current, call: &Syscall) -> Action {
+    if !syscall::is_timed_futex(&call.args) {
+        // The kernel fails rather than wait for a missing page, so fault the words in.
+        for word in [call.args[0], call.args[4]] {
+            let _ = mem::read_exact(current.tid().0, word & !3, &mut [0; 4]);
+        }
+    }
+    let timeout =
+        syscall::time_out_ns(call.nr, &call.args, &current.memory()).map(Duration::from_nanos);
+    let thread = current.thread_mut();
+    let left = thread.continuation().take_time(call.nr).or(timeout);
+    thread.set_futex_deadline(left.and_then(|left| Instant::now().checked_add(left)));
+    Action::Native
+}
