@@ -91,3 +91,6 @@ mod task;
 
 #[allow(unused)]
 mod signal;
+
+#[allow(unused)]
+mod forward;
