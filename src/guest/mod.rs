@@ -94,3 +94,6 @@ mod signal;
 
 #[allow(unused)]
 mod forward;
+
+#[allow(unused)]
+mod rollback;
