@@ -97,3 +97,6 @@ mod forward;
 
 #[allow(unused)]
 mod rollback;
+
+#[allow(unused)]
+mod attributes;
