@@ -100,3 +100,6 @@ mod rollback;
 
 #[allow(unused)]
 mod attributes;
+
+#[allow(unused)]
+mod cputime;

@@ -1,0 +1,214 @@
+//! Adds remote CPU time to the results of syscalls.
+
+use std::io;
+use std::time::Instant;
+
+use super::system_time;
+use crate::guest::cputime::CpuAccount;
+use crate::guest::cputime::cache::{CachedTime, TimeQuery};
+use crate::guest::cputime::system_time::Reading;
+use crate::guest::host::Syscall;
+use crate::guest::task::{Action, Current, Task};
+use crate::sys::cpu_time::CpuTime;
+use crate::sys::ids::Pid;
+use crate::sys::mem::word64;
+use crate::sys::{abi, own_text};
+use crate::syscall::GuestMemory;
+use crate::syscall::usage::{self, Elsewhere, Whose};
+use crate::wire::ctl::AWAY_TIME;
+use crate::wire::system_time::Account;
+
+/// The queries of [`AWAY_TIME`].
+const OF_PROCESS: u64 = 0;
+const OF_CHILDREN: u64 = 1;
+const OF_CHILD: u64 = 2;
+const CACHEABLE: [u64; 3] = [abi::SYS_CLOCK_GETTIME, abi::SYS_GETRUSAGE, abi::SYS_TIMES];
+
+impl CpuAccount {
+    /// Answers from the cache, or brings the warden up to date for a wait that returns resource
+    /// usage.
+    pub fn on_syscall(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+    ) -> io::Result<Option<Action>> {
+        if call.nr == abi::SYS_WAITID || call.nr == abi::SYS_WAIT4 && call.args[3] != 0 {
+            self.report_children(current)?;
+            current.collect_signals()?;
+        }
+        Ok(self.answer_from_cache(current, call).map(Action::Reply))
+    }
+
+    /// The deputy is about to use CPU time.
+    pub fn on_forward(&mut self) {
+        self.cache.expire_vdso_clock(Instant::now());
+    }
+
+    fn answer_from_cache(&mut self, current: &Current, call: &Syscall) -> Option<i64> {
+        if !CACHEABLE.contains(&call.nr) || current.thread().has_signals() {
+            return None;
+        }
+        let whose = usage::whose(call.nr, &call.args, current.home().pid)?;
+        let query = TimeQuery::of(call.nr, &call.args, current.thread().home_tid(), whose)?;
+        let mut entry = self.cache.find(query, requests(current))?.clone();
+        let remote = Elsewhere {
+            own: self.cached_own(current, call.nr, whose)?,
+            children: entry.children,
+        };
+        usage::add_to(call.nr, &call.args, remote, &mut entry.bytes);
+        current
+            .memory()
+            .write(query.output(&call.args).0, &entry.bytes)
+            .ok()?;
+        Some(entry.result())
+    }
+
+    /// Corrects what a forwarded syscall has stored, and caches home's part.
+    pub fn on_success(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        result: i64,
+    ) -> io::Result<()> {
+        let Syscall { nr, args, .. } = *call;
+        if matches!(nr, abi::SYS_WAIT4 | abi::SYS_WAITID) {
+            self.cache.clear();
+            self.children.on_wait(result);
+        }
+        let Some(whose) = usage::whose(nr, &args, current.home().pid) else {
+            return Ok(());
+        };
+        let (memory, fetched_at) = (current.memory(), Instant::now());
+        let own = match (whose, usage::waited_child(nr, &args, result, &memory)) {
+            (Whose::Of(pid), _) => CpuTime::new(ask_warden(current, OF_PROCESS, Pid(pid))?, 0),
+            (Whose::Waited, Some(child)) => {
+                let total = ask_warden(current, OF_CHILD, Pid(child))?;
+                divide(current, Account::Child(child), total)?
+            }
+            (Whose::Waited, None) => return Ok(()),
+            _ => match self.cached_own(current, nr, whose) {
+                Some(own) => own,
+                None => self.fetch_own(current, whose)?,
+            },
+        };
+        let children = match whose {
+            Whose::Children | Whose::Family => self.children_time(current)?,
+            _ => CpuTime::default(),
+        };
+        if let Some(query) = TimeQuery::of(nr, &args, current.thread().home_tid(), whose)
+            && let (address, len) = query.output(&args)
+            && let Ok(bytes) = memory.read_vec(address, len)
+        {
+            if nr == abi::SYS_CLOCK_GETTIME && whose == Whose::Own {
+                self.cache
+                    .enable_vdso_clock(nanoseconds(&bytes).saturating_add(self.earlier_ns));
+            }
+            self.cache.insert(CachedTime {
+                query,
+                result,
+                bytes,
+                children,
+                requests: requests(current),
+                fetched_at,
+            });
+        }
+        // This fails only if the program has unmapped its buffer meanwhile.
+        let _ = usage::add(nr, &args, Elsewhere { own, children }, &memory);
+        current.collect_signals()
+    }
+
+    /// The remote time of the process or one thread, and of the children, for the text of a `stat`
+    /// file.
+    pub fn stat_times(
+        &mut self,
+        current: &mut Current,
+        tid: Option<Pid>,
+        home_text: &str,
+    ) -> io::Result<[CpuTime; 2]> {
+        let own = self.fetch_own(current, tid.map_or(Whose::Own, |tid| Whose::Thread(tid.0)))?;
+        Ok([
+            own,
+            if own_text::had_children(home_text) {
+                self.children_time(current)?
+            } else {
+                CpuTime::default()
+            },
+        ])
+    }
+
+    /// Reads the clock that a syscall asks about, if that belongs to this guest.
+    fn reading_for(&self, current: &Current, whose: Whose) -> Option<Reading> {
+        match whose {
+            Whose::Own | Whose::Family => Some(self.reading()),
+            Whose::Thread(0) => Some(Reading::of_thread(current.thread())),
+            Whose::Thread(tid) => current
+                .threads()
+                .iter()
+                .find(|thread| thread.home_tid() == Pid(tid))
+                .map(Reading::of_thread),
+            Whose::Children | Whose::Waited | Whose::Of(_) => None,
+        }
+    }
+
+    /// The guest's own remote time, or `None` if the warden must be asked first.
+    fn cached_own(&mut self, current: &Current, nr: u64, whose: Whose) -> Option<CpuTime> {
+        match self.reading_for(current, whose) {
+            None => Some(CpuTime::default()),
+            // A clock shows only the total.
+            Some(Reading { earlier, here, .. }) if nr == abi::SYS_CLOCK_GETTIME => {
+                Some(CpuTime::new(earlier.saturating_add(here), 0))
+            }
+            Some(reading) => self.system.cached(reading),
+        }
+    }
+
+    fn fetch_own(&mut self, current: &mut Current, whose: Whose) -> io::Result<CpuTime> {
+        let Some(reading) = self.reading_for(current, whose) else {
+            return Ok(CpuTime::default());
+        };
+        self.system.retain_threads(|tid| {
+            current
+                .threads()
+                .iter()
+                .any(|thread| thread.home_tid() == tid)
+        });
+        self.system.fetch(reading, current.deputy())
+    }
+
+    fn children_time(&mut self, current: &mut Current) -> io::Result<CpuTime> {
+        self.report_children(current)?;
+        let total = ask_warden(current, OF_CHILDREN, Pid(0))?;
+        divide(current, Account::Children, total)
+    }
+}
+
+/// Divides `total` by asking the warden for the system time of `account`.
+fn divide(current: &mut Current, account: Account, total: u64) -> io::Result<CpuTime> {
+    if total == 0 {
+        return Ok(CpuTime::default());
+    }
+    let system = system_time::query(current.deputy(), account)?;
+    Ok(CpuTime::new(total, system.unwrap_or(0)))
+}
+
+fn requests(task: &Task) -> u64 {
+    task.threads()
+        .iter()
+        .map(|thread| thread.deputy().requests)
+        .sum()
+}
+
+/// Asking through the deputy orders the query after earlier events at home. Without a warden the
+/// result is 0.
+fn ask_warden(current: &mut Current, query: u64, pid: Pid) -> io::Result<u64> {
+    Ok(current
+        .deputy()
+        .ask_warden(AWAY_TIME, query, pid.arg())?
+        .max(0) as u64)
+}
+
+fn nanoseconds(timespec: &[u8]) -> u64 {
+    word64(timespec, 0)
+        .saturating_mul(1_000_000_000)
+        .saturating_add(word64(timespec, 8))
+}
