@@ -103,3 +103,6 @@ mod attributes;
 
 #[allow(unused)]
 mod cputime;
+
+#[allow(unused)]
+mod mm;

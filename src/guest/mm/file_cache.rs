@@ -1,0 +1,228 @@
+//! Copies of programs and libraries, fetched once for all guests of a host and shared with other
+//! hosts through mosd.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::sync::Mutex;
+
+use crate::guest::host::lock;
+use crate::guest::task::{Current, FileStat, Task, batched, padded};
+use crate::image::calls::{self, Calls};
+use crate::image::shelved::{self, BUILT, LEAST};
+use crate::migrate::deputy::listed::Given;
+use crate::sys::backing::Backing;
+use crate::sys::ids::Fd;
+use crate::sys::{abi, mount_id, openers};
+use crate::wire::control::HomeFile;
+
+/// Each entry holds an fd open.
+const MAX_ENTRIES: usize = 256;
+const READ_SIZE: u64 = 256 << 10;
+
+struct Entry {
+    file: HomeFile,
+    contents: File,
+    /// One bit for each protection with which mapping it at home has succeeded.
+    protections: u8,
+}
+
+#[derive(Default)]
+pub struct MappedFileCache(Mutex<Vec<Entry>>);
+
+impl MappedFileCache {
+    fn with_entry<T>(&self, file: &HomeFile, access: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+        lock(&self.0)
+            .iter_mut()
+            .find(|entry| entry.file == *file)
+            .map(access)
+    }
+
+    fn insert(&self, file: &HomeFile, contents: File) -> bool {
+        let mut entries = lock(&self.0);
+        let is_new = entries.len() < MAX_ENTRIES && entries.iter().all(|entry| entry.file != *file);
+        if is_new {
+            entries.push(Entry {
+                file: file.clone(),
+                contents,
+                protections: 0,
+            });
+        }
+        is_new
+    }
+
+    /// This node's copy of a file, if it extends to `end`.
+    pub(super) fn get(
+        &self,
+        task: &Task,
+        file: &HomeFile,
+        end: u64,
+    ) -> io::Result<Option<Backing>> {
+        let contents = match self.with_entry(file, |entry| entry.contents.try_clone()) {
+            Some(contents) => contents?,
+            None if file.size < LEAST => return Ok(None),
+            None => {
+                let Some(contents) = task.control().contents(file) else {
+                    return Ok(None);
+                };
+                self.insert(file, contents.try_clone()?);
+                contents
+            }
+        };
+        Ok(Some(Backing::of(contents)?).filter(|copy| copy.reaches(end)))
+    }
+
+    /// Caches a copy of the start of a file, if the file is unlikely to change unnoticed.
+    pub(super) fn offer(
+        &self,
+        current: &mut Current,
+        fd: Fd,
+        file: &HomeFile,
+        copy: &Backing,
+    ) -> io::Result<()> {
+        let is_binary = BUILT.iter().any(|magic| copy.begins_with(magic));
+        if !(is_binary || is_system_file(current, fd)?) || !has_stable_ctime(current, file)? {
+            return Ok(());
+        }
+        copy.close()?;
+        let contents = copy.file()?;
+        let local_fd = contents.as_raw_fd();
+        if self.insert(file, contents) && file.size >= LEAST {
+            current.control().keep(file, local_fd);
+        }
+        Ok(())
+    }
+
+    /// Maps a file in the deputy. This is deferred if it has succeeded before.
+    pub(super) fn map_at_home(
+        &self,
+        current: &mut Current,
+        args: [u64; 6],
+        file: &HomeFile,
+    ) -> io::Result<i64> {
+        let bit = 1 << (args[2] & (abi::PROT_READ | abi::PROT_WRITE | abi::PROT_EXEC));
+        if self.with_entry(file, |entry| entry.protections & bit != 0) == Some(true) {
+            return current.deputy().call_later(abi::SYS_MMAP, args).map(|()| 0);
+        }
+        let result = current.try_home(abi::SYS_MMAP, args)?;
+        if result >= 0 {
+            self.with_entry(file, |entry| entry.protections |= bit);
+        }
+        Ok(result)
+    }
+
+    /// A copy of a file that a new program maps up to `end`.
+    pub fn get_or_fetch(
+        &self,
+        current: &mut Current,
+        path: &str,
+        file: &HomeFile,
+        end: u64,
+    ) -> io::Result<Backing> {
+        if let Some(copy) = self.get(current, file, end)? {
+            return Ok(copy);
+        }
+        let path = format!("{path}\0");
+        let fd = Fd::from_arg(current.deputy().call_with(
+            abi::SYS_OPEN,
+            padded([0, abi::O_CLOEXEC]),
+            0,
+            path.as_bytes(),
+        )?);
+        let copy = fetch(current, fd, file, end);
+        if let Ok(copy) = &copy {
+            self.offer(current, fd, file, copy)?;
+        }
+        current.close_at_home(fd)?;
+        copy
+    }
+}
+
+fn fetch(current: &mut Current, fd: Fd, file: &HomeFile, end: u64) -> io::Result<Backing> {
+    let mut opened = current
+        .fstat(fd)?
+        .ok()
+        .map(|stat| stat.identity(current.home().node));
+    if let Some(opened) = &mut opened
+        && shelved::is_ambiguous(opened)
+    {
+        // The process maps the file, so its device cannot have been reused for another image.
+        opened.changed[1] = file.changed[1];
+    }
+    if opened.as_ref() != Some(file) {
+        return Err(io::Error::other("its executable has been replaced"));
+    }
+    let (mut copy, mut offset) = (Backing::new()?, 0);
+    while offset < end {
+        let data = current
+            .deputy()
+            .read_part(fd.0, offset, READ_SIZE)?
+            .unwrap_or_default();
+        if data.is_empty() {
+            return Err(io::Error::other("its executable cannot be read"));
+        }
+        copy.write(offset, &data)?;
+        offset += data.len() as u64;
+    }
+    copy.seal(false)?;
+    Ok(copy)
+}
+
+/// The cache key of an open file, computed as the home node does.
+pub(super) fn cache_key(current: &mut Current, fd: Fd, stat: &FileStat) -> io::Result<HomeFile> {
+    let mut file = stat.identity(current.home().node);
+    if !shelved::is_ambiguous(&file) {
+        return Ok(file);
+    }
+    let statx = |path: &'static std::ffi::CStr| {
+        let [fd, flags, mask] =
+            [fd.arg(), abi::AT_EMPTY_PATH, mount_id::MASK.into()].map(Given::Word);
+        let (path, status) = (
+            Given::Text(path.to_bytes_with_nul()),
+            Given::Room(mount_id::STATX_LEN),
+        );
+        batched(abi::SYS_STATX, [fd, path, flags, mask, status])
+    };
+    if let [(0, status), (0, boot)] = &current
+        .deputy()
+        .list(&[c"", mount_id::BOOT_MARKER].map(statx))?[..]
+    {
+        file.changed[1] = mount_id::from_statx(status, boot).unwrap_or(0);
+    }
+    Ok(file)
+}
+
+/// Whether to fetch all of a large file for the cache. The deputy maps its start at `address`.
+pub(super) fn is_worth_caching(
+    current: &mut Current,
+    fd: Fd,
+    file: &HomeFile,
+    address: u64,
+) -> io::Result<bool> {
+    if !current.control().is_popular(file) {
+        return Ok(false);
+    }
+    Ok(
+        shelved::is_built(&current.deputy().read_memory(address, abi::PAGE)?)
+            || is_system_file(current, fd)?,
+    )
+}
+
+/// Locales, message catalogs and the like.
+fn is_system_file(current: &mut Current, fd: Fd) -> io::Result<bool> {
+    Ok(openers::is_of_system(Path::new(
+        &current.deputy().file_behind(fd.0)?,
+    )))
+}
+
+/// Whether another change to the file would give it a different ctime.
+fn has_stable_ctime(current: &mut Current, file: &HomeFile) -> io::Result<bool> {
+    const CLOCK_REALTIME: u64 = 0;
+    let (result, now) =
+        current
+            .deputy()
+            .call_out(abi::SYS_CLOCK_GETTIME, padded([CLOCK_REALTIME]), 1, 16)?;
+    let [seconds, ..] = calls::words(&now);
+    Ok(result == 0 && shelved::is_past(file, seconds))
+}

@@ -1,0 +1,88 @@
+//! Which file at home each local copy stands for.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::Path;
+
+use crate::image::{Area, FileArea, Kind, areas};
+use crate::sys::openers;
+
+#[derive(Clone, Debug, Default)]
+pub struct FileMaps {
+    pub(super) files: HashMap<u64, FileArea>,
+    /// Some mapping cannot be inherited by a child; see [`is_exclusive`].
+    pub(super) has_exclusive: bool,
+}
+
+impl FileMaps {
+    pub fn new(files: Vec<(u64, FileArea)>, areas: &[Area]) -> FileMaps {
+        let exclusive = |vma: &Area| {
+            let file = vma.file.as_ref().filter(|_| vma.is_program());
+            file.is_some_and(|file| is_exclusive(&file.path, vma.shared))
+        };
+        FileMaps {
+            files: files.into_iter().collect(),
+            has_exclusive: areas.iter().any(exclusive),
+        }
+    }
+
+    pub fn has_shared_memory(&self, areas: &[Area]) -> bool {
+        let maps_file = |vma: &Area| {
+            let file = vma.file.as_ref();
+            file.and_then(|local| self.files.get(&local.inode))
+                .is_some_and(|file| !areas::is_common(&file.path))
+        };
+        let shared = |vma: &Area| (vma.shared || vma.kind == Kind::Common) && !maps_file(vma);
+        areas.iter().any(shared)
+    }
+
+    /// Like [`FileMaps::label`] for a running guest: drops VMAs that were mapped just now.
+    pub fn label_known(&self, areas: &mut Vec<Area>) {
+        areas.retain(|vma| match &vma.file {
+            Some(local) => !vma.is_program() || self.files.contains_key(&local.inode),
+            None => true,
+        });
+        for vma in areas.iter_mut().filter(|vma| vma.is_program()) {
+            let known = |local: &FileArea| self.files.get(&local.inode);
+            if let Some(file) = vma.file.as_ref().and_then(known) {
+                set_home_file(vma, file);
+            }
+        }
+    }
+
+    /// Replaces the local copies with the files at home.
+    pub fn label(&self, areas: &mut [Area]) -> io::Result<()> {
+        for vma in areas.iter_mut().filter(|vma| vma.is_program()) {
+            let Some(local) = &vma.file else { continue };
+            let known = self.files.get(&local.inode);
+            let file = known
+                .ok_or_else(|| io::Error::other(format!("unknown mapped file {}", local.path)))?;
+            set_home_file(vma, file);
+        }
+        Ok(())
+    }
+}
+
+/// Whether a mapping is leased to one process, or is a copy of JVM performance counters.
+pub fn is_exclusive(path: &str, shared: bool) -> bool {
+    areas::is_for_monitors(path)
+        || shared && !areas::is_common(path) && !openers::is_of_system(Path::new(path))
+}
+
+/// glibc maps this shared in most programs, and `iconvconfig` replaces it whole, so it needs no
+/// lease.
+pub fn is_gconv_cache(path: &str) -> bool {
+    path.ends_with("/gconv-modules.cache") && openers::is_of_system(Path::new(path))
+}
+
+/// Local copies are all in memory, so the file at home determines the kind of a VMA.
+fn set_home_file(vma: &mut Area, file: &FileArea) {
+    let offset = vma.file.as_ref().map_or(0, |local| local.offset);
+    if vma.kind == Kind::Common && !areas::is_common(&file.path) {
+        (vma.kind, vma.shared) = (Kind::Normal, true);
+    }
+    vma.file = Some(FileArea {
+        offset,
+        ..file.clone()
+    });
+}

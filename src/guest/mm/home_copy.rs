@@ -1,0 +1,126 @@
+//! Discards the stale copy of the guest's memory when the home node is short of memory.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use crate::guest::mm::Memory;
+use crate::guest::task::{Current, Task};
+use crate::image::Program;
+use crate::image::copier::is_anonymous;
+use crate::image::ranges::{Range, minus, sorted};
+use crate::sys::abi;
+use crate::sys::pagemap::PAGE;
+
+/// Bytes per request, during which the deputy is unavailable.
+const PIECE: u64 = 16 << 20;
+const PAUSE: Duration = Duration::from_millis(5);
+/// The delay if no deputy is idle.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Default)]
+pub struct HomeCopy {
+    at: Option<Instant>,
+    rest: Option<Vec<Range>>,
+}
+
+impl HomeCopy {
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.at
+    }
+
+    fn schedule(&mut self) {
+        self.at.get_or_insert_with(Instant::now);
+    }
+
+    fn next(&mut self) -> Option<Range> {
+        let rest = self.rest.as_mut()?;
+        let Some((start, end)) = rest.pop() else {
+            *self = HomeCopy::default();
+            return None;
+        };
+        let from = start.max(end.saturating_sub(PIECE));
+        if start < from {
+            rest.push((start, from));
+        }
+        Some((from, end))
+    }
+}
+
+impl Memory {
+    /// Starts to discard the copy in the background.
+    pub fn discard_home_copy(&mut self) {
+        self.home_copy.schedule();
+    }
+
+    /// Discards all of it while the guest is stopped.
+    pub fn discard_home_copy_now(&mut self, current: &mut Current) -> io::Result<()> {
+        if !current.uses_home_memory() {
+            self.home_copy.schedule();
+            while self.home_copy.at.is_some() {
+                self.discard_piece(current)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn discard_if_due(&mut self, task: &mut Task) -> io::Result<()> {
+        if self.home_copy.at.is_some_and(|at| at <= Instant::now()) {
+            match self.maintenance_thread(task) {
+                Some(index) => self.discard_piece(&mut task.current(index))?,
+                None => self.home_copy.at = Some(Instant::now() + RETRY_INTERVAL),
+            }
+        }
+        Ok(())
+    }
+
+    fn discard_piece(&mut self, current: &mut Current) -> io::Result<()> {
+        self.unstash(current)?;
+        if self.home_copy.rest.is_none() {
+            self.on_home_copy_lost(current)?;
+            self.home_copy.rest = Some(discardable(current.program()));
+        }
+        if let Some((start, end)) = self.home_copy.next() {
+            current.try_home(
+                abi::SYS_MADVISE,
+                [start, end - start, abi::MADV_DONTNEED_LOCKED],
+            )?;
+            self.home_copy.at = Some(Instant::now() + PAUSE);
+        }
+        Ok(())
+    }
+}
+
+/// Anonymous memory, except for the arguments and environment that `ps` reads.
+fn discardable(program: &Program) -> Vec<Range> {
+    let vmas = program.areas.iter().filter(|vma| is_anonymous(vma));
+    let visible = (
+        program.mm.arg_start / PAGE * PAGE,
+        program.mm.env_end.next_multiple_of(PAGE),
+    );
+    minus(
+        &sorted(vmas.map(|vma| (vma.start, vma.end)).collect()),
+        &[visible],
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn everything_is_discarded_in_pieces() {
+        let ranges = [(PAGE, 2 * PAGE), (PIECE, 3 * PIECE + PAGE)];
+        let mut copy = HomeCopy {
+            rest: Some(ranges.to_vec()),
+            ..HomeCopy::default()
+        };
+        copy.schedule();
+        let mut pieces = Vec::new();
+        while let Some(piece) = copy.next() {
+            assert!(piece.1 - piece.0 <= PIECE && copy.at.is_some());
+            pieces.push(piece);
+        }
+        assert!(copy.at.is_none());
+        assert_eq!((pieces.len(), sorted(pieces)), (4, ranges.to_vec()));
+    }
+}

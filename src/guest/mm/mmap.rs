@@ -1,0 +1,412 @@
+//! `mmap` of files, `munmap` and `mremap`.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use crate::guest::host::Syscall;
+use crate::guest::mm::Memory;
+use crate::guest::mm::file_cache::{cache_key, is_worth_caching};
+use crate::guest::mm::file_maps::{is_exclusive, is_gconv_cache};
+use crate::guest::task::{Action, Current, FileStat, Task, Wait};
+use crate::image::fetch::Part;
+use crate::image::pull::Puller;
+use crate::image::{Area, FileArea, areas, layout};
+use crate::sys::abi::{self, EINVAL, ENOMEM};
+use crate::sys::backing::Backing;
+use crate::sys::ids::Fd;
+use crate::sys::pagemap::PAGE;
+use crate::wire::control::HomeFile;
+use crate::wire::ctl::FromHost;
+
+const READ_SIZE: u64 = 1 << 20;
+
+/// A cached copy that the guest's kernel has open under the program's fd, for further segments.
+#[derive(Clone)]
+pub struct InstalledCopy {
+    fd: Fd,
+    file: HomeFile,
+    len: u64,
+    installs: u64,
+}
+
+/// A file that is being mapped by injection.
+struct LocalCopy {
+    backing: Backing,
+    local_fd: Fd,
+    /// `MAP_PRIVATE` or `MAP_SHARED`.
+    sharing: u64,
+    file: HomeFile,
+    is_complete: bool,
+}
+
+fn mapped_fd(call: &Syscall) -> Fd {
+    Fd::from_arg(call.args[4])
+}
+
+/// The file offset at which the mapped data ends.
+fn mapped_end(call: &Syscall, file: &HomeFile) -> u64 {
+    let [_, len, _, _, _, offset] = call.args;
+    offset + len.min(file.size.saturating_sub(offset))
+}
+
+fn failure(error: &io::Error) -> i64 {
+    -i64::from(error.raw_os_error().unwrap_or(ENOMEM))
+}
+
+/// Sends the guest home if an `mmap` or `munmap` may remove shared memory that is open there.
+pub fn check_unmap(task: &Task, call: &Syscall) -> io::Result<Option<Action>> {
+    let [start, len, _, flags, ..] = call.args;
+    let unmaps = call.nr == abi::SYS_MUNMAP || flags & abi::MAP_FIXED != 0;
+    let loses_data =
+        unmaps && !task.fds().shared_memory().is_empty() && task.maps_file(start, len)?;
+    Ok(loses_data.then_some(Action::GoHome("unmaps shared memory that it has open")))
+}
+
+impl Memory {
+    pub fn mmap_file(&mut self, current: &mut Current, call: &Syscall) -> io::Result<Action> {
+        let (fd, [_, len, prot, flags, _, offset]) = (mapped_fd(call), call.args);
+        if current.program().code_is_fixed && prot & abi::PROT_EXEC != 0 {
+            // Mapping in steps would add execute permission.
+            return Ok(Action::GoHome("maps executable memory under PR_SET_MDWE"));
+        }
+        let stat = match current.cached_fstat(fd)? {
+            Ok(stat) => stat,
+            Err(errno) => return Ok(Action::Reply(errno)),
+        };
+        if !stat.is_regular() {
+            return Ok(Action::GoHome("maps a device"));
+        }
+        if len == 0 || offset % PAGE != 0 {
+            return Ok(Action::error(EINVAL));
+        }
+        if flags & abi::MAP_SHARED == 0 {
+            return self.map_regular(current, call, stat, None);
+        }
+        let path = current.deputy().file_behind(fd.0)?;
+        current.collect_signals()?;
+        self.files.has_exclusive |= is_exclusive(&path, true);
+        if prot & abi::PROT_WRITE != 0 {
+            return match areas::is_for_monitors(&path) {
+                true => self.map_regular(current, call, stat, Some(path)),
+                false => Ok(Action::GoHome("writable shared mapping of a file")),
+            };
+        }
+        if is_gconv_cache(&path) {
+            return self.map_regular(current, call, stat, None);
+        }
+        let (pid, tid) = (current.home().pid, current.thread().home_tid().0);
+        current
+            .control()
+            .send(&FromHost::View { pid, tid, fd: fd.0 });
+        Ok(Action::Block(Wait::Lease))
+    }
+
+    /// Continues a shared `mmap`. With a lease, any writer waits until the guest is home.
+    pub fn on_lease(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        is_granted: bool,
+    ) -> io::Result<Action> {
+        if !is_granted {
+            return Ok(Action::GoHome(
+                "shared mapping of a file that may be written",
+            ));
+        }
+        match current.fstat(mapped_fd(call))? {
+            Ok(stat) => self.map_regular(current, call, stat, None),
+            Err(errno) => Ok(Action::Reply(errno)),
+        }
+    }
+
+    /// `counters` is the path of JVM performance counters, of which the guest maps a private copy.
+    fn map_regular(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        stat: FileStat,
+        counters: Option<String>,
+    ) -> io::Result<Action> {
+        if current
+            .migration()
+            .pre_copy()
+            .is_some_and(|copy| current.is_return_home(copy.request.to))
+        {
+            return Ok(Action::GoHome("maps a file while migrating home"));
+        }
+        let (fd, [_, _, prot, flags, ..]) = (mapped_fd(call), call.args);
+        let file = cache_key(current, fd, &stat)?;
+        let stat = FileStat {
+            ctime: file.changed,
+            ..stat
+        };
+        let (end, is_shared) = (mapped_end(call, &file), flags & abi::MAP_SHARED != 0);
+        let can_run_natively = !is_shared
+            && flags & abi::MAP_FIXED_NOREPLACE == 0
+            && prot & abi::PROT_READ != 0
+            && current.is_single_threaded();
+        let covers = |copy: &InstalledCopy| {
+            (copy.fd, &copy.file, copy.installs) == (fd, &file, current.fds().installs())
+                && end <= copy.len
+        };
+        if can_run_natively && self.installed.as_ref().is_some_and(covers) {
+            return self.map_installed(current, call, stat, &file);
+        }
+        let cached = if is_shared {
+            None
+        } else {
+            self.cache.get(current, &file, end)?
+        };
+        let is_complete = cached.is_some();
+        let backing = cached.map_or_else(Backing::new, Ok)?;
+        if is_complete && can_run_natively {
+            current.install_fd(call, backing.as_fd(), fd)?;
+            self.record(&backing, &stat, None)?;
+            self.installed = Some(InstalledCopy {
+                fd,
+                file: file.clone(),
+                len: backing.size(),
+                installs: current.fds().installs(),
+            });
+            return self.map_installed(current, call, stat, &file);
+        }
+        let local_fd = current.host().add_fd(call, backing.as_fd())?;
+        if !current.stop_in(call)? {
+            return Ok(Action::Pending);
+        }
+        let sharing = if is_shared && counters.is_none() {
+            abi::MAP_SHARED
+        } else {
+            abi::MAP_PRIVATE
+        };
+        let mut copy = LocalCopy {
+            backing,
+            local_fd,
+            sharing,
+            file,
+            is_complete,
+        };
+        let result = self.map_by_injection(current, call, &mut copy)?;
+        current.inject(abi::SYS_CLOSE, [local_fd.arg()])?;
+        if result > 0 {
+            self.record(&copy.backing, &stat, counters)?;
+            current.cache_stat(fd, stat);
+        }
+        Ok(Action::Resume(result))
+    }
+
+    /// Has the guest's kernel execute the `mmap` unchanged. If it chooses the address, home
+    /// follows.
+    fn map_installed(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        stat: FileStat,
+        file: &HomeFile,
+    ) -> io::Result<Action> {
+        let [mut address, len, prot, flags, fd, offset] = call.args;
+        self.unstash(current)?;
+        let is_fixed = flags & abi::MAP_FIXED != 0;
+        if !is_fixed {
+            if !current.stop_in(call)? {
+                return Ok(Action::Pending);
+            }
+            address = match current.inject(abi::SYS_MMAP, call.args) {
+                Ok(address) => address,
+                Err(error) => return Ok(Action::Resume(failure(&error))),
+            };
+        }
+        self.new_mappings.add(current, address, len)?;
+        let result = self.cache.map_at_home(
+            current,
+            [address, len, prot, flags | abi::MAP_FIXED, fd, offset],
+            file,
+        )?;
+        if result >= 0
+            && let Some(pager) = &self.paging.files
+        {
+            pager
+                .parts()
+                .replaced(address, (address + len).next_multiple_of(PAGE));
+        }
+        current.cache_stat(mapped_fd(call), stat);
+        Ok(match (is_fixed, result) {
+            (true, 0..) => Action::Native,
+            (true, _) => Action::Reply(result),
+            (false, 0..) => Action::Resume(address as i64),
+            (false, _) => {
+                current.inject(abi::SYS_MUNMAP, [address, len])?;
+                Action::Resume(result)
+            }
+        })
+    }
+
+    fn record(
+        &mut self,
+        copy: &Backing,
+        stat: &FileStat,
+        counters: Option<String>,
+    ) -> io::Result<()> {
+        // The ctime distinguishes copies of different versions of a file.
+        let path = counters.unwrap_or_else(|| format!("{:?}", stat.ctime));
+        self.files.files.insert(
+            copy.inode()?,
+            FileArea {
+                path,
+                offset: 0,
+                dev: stat.dev,
+                inode: stat.inode,
+            },
+        );
+        Ok(())
+    }
+
+    /// Maps the file at home, fills the copy from there, and maps the copy. Returns the syscall's
+    /// result.
+    fn map_by_injection(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        copy: &mut LocalCopy,
+    ) -> io::Result<i64> {
+        let [hint, len, prot, flags, fd, offset] = call.args;
+        let start = match reserve(current, hint, len, flags) {
+            Ok(start) => start,
+            Err(error) => return Ok(failure(&error)),
+        };
+        self.unstash(current)?;
+        self.new_mappings.add(current, start, len)?;
+        let home_flags = flags & !abi::MAP_FIXED_NOREPLACE | abi::MAP_FIXED;
+        let result = current.try_home(
+            abi::SYS_MMAP,
+            [start, len, prot | abi::PROT_READ, home_flags, fd, offset],
+        )?;
+        if result < 0 {
+            if flags & abi::MAP_FIXED == 0 {
+                current.inject(abi::SYS_MUNMAP, [start, len])?;
+            }
+            return Ok(result);
+        }
+        let on_demand = !copy.is_complete && self.fill(current, call, copy, start)?;
+        if prot & abi::PROT_READ == 0 {
+            current.try_home(abi::SYS_MPROTECT, [start, len, prot])?;
+        }
+        // Other threads must not read holes before the range is registered.
+        let first_prot = if on_demand { abi::PROT_NONE } else { prot };
+        let flags = copy.sharing | abi::MAP_FIXED | abi::MAP_NORESERVE;
+        current.inject(
+            abi::SYS_MMAP,
+            [start, len, first_prot, flags, copy.local_fd.arg(), offset],
+        )?;
+        if let Some(pager) = &self.paging.files {
+            let end = (start + len).next_multiple_of(PAGE);
+            pager.parts().replaced(start, end);
+            if on_demand {
+                let file = Arc::new(copy.backing.file()?);
+                pager.add(Part {
+                    start,
+                    end,
+                    offset,
+                    file,
+                })?;
+                current.inject(abi::SYS_MPROTECT, [start, len, prot])?;
+            }
+        }
+        Ok(start as i64)
+    }
+
+    /// Copies the deputy's mapping at `start`. Returns true if it is left to demand paging instead.
+    fn fill(
+        &self,
+        current: &mut Current,
+        call: &Syscall,
+        copy: &mut LocalCopy,
+        start: u64,
+    ) -> io::Result<bool> {
+        let (fd, [_, len, _, flags, _, offset]) = (mapped_fd(call), call.args);
+        let (end, is_private) = (mapped_end(call, &copy.file), flags & abi::MAP_SHARED == 0);
+        if is_private
+            && self.may_page_on_demand(current, len)?
+            && !(offset == 0 && is_worth_caching(current, fd, &copy.file, start)?)
+        {
+            copy.backing.extend(end)?;
+            copy.backing.seal(true)?;
+            return Ok(true);
+        }
+        let mut done = 0;
+        while offset + done < end {
+            let data = current
+                .deputy()
+                .read_memory(start + done, READ_SIZE.min(end - offset - done))?;
+            if data.is_empty() {
+                break;
+            }
+            copy.backing.write(offset + done, &data)?;
+            done += data.len() as u64;
+        }
+        copy.backing.seal(false)?;
+        if is_private && offset == 0 {
+            self.cache.offer(current, fd, &copy.file, &copy.backing)?;
+        }
+        Ok(false)
+    }
+
+    fn may_page_on_demand(&self, task: &Task, len: u64) -> io::Result<bool> {
+        if self.paging.files.is_none() {
+            return Ok(false);
+        }
+        let vmas = areas::areas(task.live_tid().0)?;
+        let files = vmas.iter().filter(|vma| vma.file.is_some());
+        Ok(layout::may_be_fetched(len, files.map(Area::len).sum()))
+    }
+
+    pub fn mremap(&self, task: &Task, call: &Syscall) -> io::Result<Action> {
+        let [start, len, new_len, flags, new_start, _] = call.args;
+        let may_replace_shared =
+            flags & abi::MREMAP_FIXED != 0 && !task.fds().shared_memory().is_empty();
+        if task.maps_file(start, len.max(1))?
+            || may_replace_shared && task.maps_file(new_start, new_len)?
+        {
+            return Ok(Action::GoHome("remaps a mapped file"));
+        }
+        if start.is_multiple_of(PAGE)
+            && len > 0
+            && let Some(end) = start.saturating_add(len).checked_next_multiple_of(PAGE)
+        {
+            self.unregister(task, start, end)?;
+        }
+        Ok(Action::Native)
+    }
+
+    /// Removes a range from the userfaultfds, because `mremap` fails on a partly registered one.
+    fn unregister(&self, task: &Task, start: u64, end: u64) -> io::Result<()> {
+        let all = [
+            self.paging.dirty.as_deref(),
+            self.paging.post_copy.as_ref().map(Puller::watch),
+        ];
+        let remove = |start, end| {
+            start < end
+                && all
+                    .iter()
+                    .flatten()
+                    .any(|uffd| uffd.remove(start, end).is_ok())
+        };
+        if !remove(start, end) {
+            for vma in areas::areas(task.live_tid().0)? {
+                remove(vma.start.max(start), vma.end.min(end));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Has the guest's kernel choose and reserve the address, unless it is fixed.
+fn reserve(current: &Current, hint: u64, len: u64, flags: u64) -> io::Result<u64> {
+    if flags & abi::MAP_FIXED != 0 {
+        return Ok(hint);
+    }
+    let placement = flags & (abi::MAP_FIXED_NOREPLACE | abi::MAP_32BIT);
+    let flags = placement | abi::MAP_PRIVATE | abi::MAP_ANONYMOUS | abi::MAP_NORESERVE;
+    current.inject(abi::SYS_MMAP, [hint, len, abi::PROT_NONE, flags, u64::MAX])
+}
