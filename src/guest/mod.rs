@@ -106,3 +106,6 @@ mod cputime;
 
 #[allow(unused)]
 mod mm;
+
+#[allow(unused)]
+mod fs;

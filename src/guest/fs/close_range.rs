@@ -1,0 +1,65 @@
+//! `close_range` over hidden fds: home closes the ranges between them.
+
+use std::io;
+
+use crate::guest::forward;
+use crate::guest::host::Syscall;
+use crate::guest::task::{Action, Current, padded};
+
+const CLOSE_RANGE_UNSHARE: u64 = 2;
+
+/// Splits an inclusive range at the ascending `hidden` fds.
+fn around((first, last): (u32, u32), hidden: impl Iterator<Item = i32>) -> Vec<(u32, u32)> {
+    let (mut ranges, mut from) = (Vec::new(), first);
+    for fd in hidden
+        .map(|fd| fd as u32)
+        .filter(|fd| (first..=last).contains(fd))
+    {
+        ranges.extend((from < fd).then(|| (from, fd - 1)));
+        from = fd + 1;
+    }
+    ranges.extend((from <= last).then_some((from, last)));
+    ranges
+}
+
+pub fn close_range(current: &mut Current, call: &Syscall) -> io::Result<Action> {
+    let [first, last, flags, ..] = call.args;
+    let (first, last) = (first as u32, last as u32);
+    if current
+        .fds()
+        .shared_memory()
+        .iter()
+        .any(|fd| (first..=last).contains(&(fd as u32)))
+    {
+        return Ok(Action::GoHome("closes a shared memory descriptor"));
+    }
+    if !current.is_single_threaded() && flags & CLOSE_RANGE_UNSHARE != 0 {
+        return Ok(Action::GoHome("unshares its threads' descriptor table"));
+    }
+    let args = |(from, to): (u32, u32)| padded([from.into(), to.into(), flags]);
+    for range in around((first, last), current.fds().hidden().iter()) {
+        current.deputy().call_soon(call.nr, args(range))?;
+    }
+    if !current.is_single_threaded() {
+        // Another thread could get a new channel in these ranges.
+        current.deputy().make_later()?;
+    }
+    // A range without fds gives the same result, and carries the deferred syscalls along.
+    let mut empty = *call;
+    empty.args = args((u32::MAX, u32::MAX));
+    Ok(forward::to_home_uninterruptibly(current, &empty))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hidden_fds_are_skipped() {
+        let of = |range| around(range, [0, 960, 961, 963].into_iter());
+        assert_eq!(of((0, !0)), [(1, 959), (962, 962), (964, !0)]);
+        assert_eq!(of((3, 960)), [(3, 959)]);
+        assert_eq!(of((961, 962)), [(962, 962)]);
+        assert_eq!(of((960, 961)), []);
+    }
+}

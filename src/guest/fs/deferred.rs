@@ -1,0 +1,92 @@
+//! Fd syscalls with a [known result](crate::syscall::foregone) return at once, and run at home with
+//! the next request or shortly afterwards.
+//!
+//! Other processes can observe the program only through such requests, so to them the syscall
+//! merely happens later.
+
+use std::io;
+
+use crate::guest::host::Syscall;
+use crate::guest::task::{Action, Current, FdKind, may_open_interface};
+use crate::sys::abi;
+use crate::sys::ids::Fd;
+use crate::sys::mem::word32;
+use crate::syscall::foregone::{self, Foregone, Shown};
+use crate::syscall::{Change, GuestMemory};
+
+pub(super) fn try_defer(current: &mut Current, call: &Syscall) -> io::Result<Option<Action>> {
+    let table = current.fds();
+    let Some(known) = table.predict(call) else {
+        return Ok(None);
+    };
+    let is_plain = |fd: Fd| {
+        table.kind(fd) == FdKind::Home
+            && !table.is_hidden(fd)
+            && !table.shared_memory().contains(fd.0)
+    };
+    if !is_plain(call.fd())
+        || call.nr == abi::SYS_DUP2 && !is_plain(Fd::from_arg(call.args[1]))
+        || !current.may_defer()
+    {
+        return Ok(None);
+    }
+    Ok(Some(Action::Reply(match known {
+        Foregone::Tells(result) => result,
+        Foregone::Gives(result) => {
+            current.deputy().call_soon(call.nr, call.args)?;
+            current.invalidate_caches();
+            record_success(current, call, result);
+            result
+        }
+    })))
+}
+
+/// Updates the fd table with what a syscall has changed and proved.
+pub(super) fn record_success(current: &mut Current, call: &Syscall, result: i64) -> Option<Change> {
+    let Syscall { nr, args, .. } = *call;
+    let table = current.fds_mut();
+    let (before, change) = (table.info(call.fd()), table.change_by(call, result));
+    table.on_success(change.as_ref());
+    let opened = match change {
+        Some(Change::Opened(fd)) if may_open_interface(call) => {
+            table.info_mut(Fd(fd)).is_exclusive = false;
+            None
+        }
+        Some(Change::Opened(fd)) => Some(Fd(fd)),
+        _ => None,
+    };
+    match nr {
+        abi::SYS_CLOSE_RANGE => table.forget_proven(),
+        abi::SYS_SETRLIMIT => current.on_rlimit_changed(),
+        abi::SYS_PRLIMIT64 if args[2] != 0 => current.on_rlimit_changed(),
+        _ => {}
+    }
+    // Replies to several threads can arrive out of order, so they prove nothing.
+    if !current.is_single_threaded() {
+        return change;
+    }
+    let mut proven = foregone::shows(nr, &args, result, before.proven);
+    if nr == abi::SYS_LSEEK && args[2] == abi::SEEK_SET && before.is_read_only {
+        proven.get_or_insert_default().seeks = result == args[1] as i64;
+    }
+    if proven.is_some() && proven != before.proven {
+        current.fds_mut().info_mut(call.fd()).proven = proven;
+    }
+    if let Some(Change::Copied { to, .. }) = change {
+        current
+            .fds_mut()
+            .prove_new(Fd(to), foregone::copy(nr, &args, proven));
+    } else if let Some(fd) = opened {
+        current.fds_mut().prove_new(fd, Shown::default());
+    } else if matches!(nr, abi::SYS_PIPE | abi::SYS_PIPE2)
+        && let Ok(ends) = current.memory().read_vec(args[0], 8)
+    {
+        let cloexec = nr == abi::SYS_PIPE2 && args[1] & abi::O_CLOEXEC != 0;
+        for offset in [0, 4] {
+            current
+                .fds_mut()
+                .prove_new(Fd(word32(&ends, offset) as i32), foregone::pipe(cloexec));
+        }
+    }
+    change
+}

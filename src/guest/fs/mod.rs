@@ -1,0 +1,199 @@
+//! File syscalls that are answered without a round trip: caches, deferred syscalls, emulated procfs
+//! files and private files.
+//!
+//! Every fd stays open at home. Before a syscall is forwarded, home is given any file offset, size
+//! or contents that it depends on.
+//!
+//! Private files are written back before fork, exec and migration, and the caches start empty
+//! afterwards; only the host's access history is shared. Open procfs files migrate, but force the
+//! process home to fork.
+
+mod cache;
+mod close_range;
+mod deferred;
+mod private;
+mod proc_files;
+
+use std::io;
+use std::sync::Arc;
+
+use crate::guest::cputime::CpuAccount;
+use crate::guest::fs::cache::FileCache;
+use crate::guest::fs::private::PrivateFiles;
+use crate::guest::fs::proc_files::ProcFiles;
+use crate::guest::host::Syscall;
+use crate::guest::mm::FileMaps;
+use crate::guest::task::{Action, Current, FdKind, Forwarded, Task};
+use crate::sys::abi;
+use crate::sys::ids::Fd;
+use crate::sys::mem::word64;
+use crate::syscall::{Change, GuestMemory};
+
+pub use close_range::close_range;
+pub use private::revoke_permits;
+
+pub struct Files {
+    cache: FileCache,
+    procfs: ProcFiles,
+    private: PrivateFiles,
+}
+
+impl Files {
+    /// Restores the open procfs files of the task's image.
+    pub fn new(task: &mut Task) -> Files {
+        Files {
+            procfs: ProcFiles::restore(task),
+            ..Files::with_cache(FileCache::new(Arc::default(), &task.program().comm))
+        }
+    }
+
+    fn with_cache(cache: FileCache) -> Files {
+        Files {
+            cache,
+            procfs: ProcFiles::default(),
+            private: PrivateFiles::default(),
+        }
+    }
+
+    pub fn on_fork(&self, child: &Task) -> Files {
+        Files::with_cache(self.cache.on_fork(&child.program().comm))
+    }
+
+    pub fn on_exec(&self, task: &Task) -> Files {
+        Files::with_cache(self.cache.on_exec(&task.program().comm))
+    }
+
+    pub fn on_program_end(&mut self) {
+        self.cache.publish_trace();
+    }
+
+    pub fn procfs(&mut self) -> &mut ProcFiles {
+        &mut self.procfs
+    }
+
+    pub fn private(&self) -> &PrivateFiles {
+        &self.private
+    }
+
+    /// Answers `read`, `fstat` and `close` from the cache. Otherwise corrects the file offsets at
+    /// home.
+    pub fn try_cached(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+    ) -> io::Result<Option<Action>> {
+        if let Some(action) = self.cache.fstat_or_close(current, call)? {
+            return Ok(Some(action));
+        }
+        self.procfs.before_syscall(current, call)?;
+        if let Some(action) = self.cache.read(current, call) {
+            return Ok(Some(action));
+        }
+        self.cache.drop_readahead(current)?;
+        current.fds_mut().invalidate_for(call);
+        Ok(None)
+    }
+
+    /// How many extra bytes to fetch with a read that has missed the cache.
+    pub fn readahead_for(&mut self, current: &mut Current, call: &Syscall) -> io::Result<u64> {
+        self.cache.readahead_for(current, call)
+    }
+
+    /// Routes a syscall by the kind of its fd. The last two arguments supply procfs contents.
+    pub fn on_syscall(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        maps: &FileMaps,
+        cpu: &mut CpuAccount,
+    ) -> io::Result<Option<Action>> {
+        let fd = match call.nr {
+            abi::SYS_SENDFILE => Fd::from_arg(call.args[1]),
+            _ => call.fd(),
+        };
+        let has_private = current.image().seat.private;
+        let action = match current.fds().kind(fd) {
+            FdKind::Procfs(id) => self.procfs.on_syscall(current, call, id, maps, cpu)?,
+            FdKind::Home if !has_private => deferred::try_defer(current, call)?,
+            FdKind::Home | FdKind::Private(_) | FdKind::Mail(_) | FdKind::Stream(_) => None,
+        };
+        match action {
+            Some(action) => Ok(Some(action)),
+            None if has_private => self.private.on_syscall(current, call),
+            None => self.cache.look_up(current, call),
+        }
+    }
+
+    /// Stores the output of a reply in the guest, keeps what was read ahead, and returns the
+    /// result.
+    pub fn unpack(
+        &mut self,
+        current: &mut Current,
+        sent: &Forwarded,
+        value: i64,
+        output: Vec<u8>,
+    ) -> i64 {
+        let result = sent
+            .forward
+            .unpack
+            .finish(&current.memory(), value, &output);
+        self.cache.on_reply(current, sent, (value, result), output)
+    }
+
+    /// Updates the fd table and the caches after a forwarded syscall, and returns its effect on
+    /// fds.
+    pub fn record(&mut self, current: &mut Current, call: &Syscall, result: i64) -> Option<Change> {
+        current.fds_mut().invalidate_for(call);
+        let change = if result >= 0 {
+            deferred::record_success(current, call, result)
+        } else {
+            None
+        };
+        self.cache.on_result(current, call, result);
+        change
+    }
+
+    /// Applies a successful syscall to local files. `old_kind` is what its first argument was
+    /// before.
+    pub fn on_fd_change(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        result: i64,
+        change: &Change,
+        old_kind: FdKind,
+    ) -> io::Result<Option<Action>> {
+        if let Change::Opened(fd) = change
+            && let Some(action) = self.procfs.on_open(current, call, Fd(*fd))?
+        {
+            return Ok(Some(action));
+        }
+        self.private
+            .on_fd_change(current, call, result, change, old_kind)
+    }
+
+    /// Brings all files at home up to date for a migration.
+    pub fn write_back(&mut self, current: &mut Current, to_home: bool) -> io::Result<()> {
+        self.procfs.flush_offset(current)?;
+        self.procfs.translate_offsets(current, to_home)?;
+        self.private.write_back(current)?;
+        self.cache.drop_readahead(current)
+    }
+}
+
+/// The path pointer and flags of `open`, `openat` or `openat2`.
+fn open_args(current: &Current, call: &Syscall) -> Option<(u64, u64)> {
+    match (call.nr, call.args) {
+        (abi::SYS_OPEN, [path, flags, ..]) | (abi::SYS_OPENAT, [_, path, flags, ..]) => {
+            Some((path, flags))
+        }
+        (abi::SYS_OPENAT2, [_, path, how, ..]) => Some((
+            path,
+            current
+                .memory()
+                .read_vec(how, 8)
+                .map_or(0, |how| word64(&how, 0)),
+        )),
+        _ => None,
+    }
+}
