@@ -109,3 +109,6 @@ mod mm;
 
 #[allow(unused)]
 mod fs;
+
+#[allow(unused)]
+mod fastpath;
