@@ -112,3 +112,6 @@ mod fs;
 
 #[allow(unused)]
 mod fastpath;
+
+#[allow(unused)]
+mod ipc;
