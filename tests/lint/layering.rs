@@ -152,6 +152,13 @@ fn what_a_module_needs_is_found() {
 /// The modules whose first-level directories are subsystems.
 const ROLES: [&str; 3] = ["guest", "home::warden", "node"];
 
+/// Per role: the type that holds all its state, and the modules below it that may name that type.
+const WHOLE_STATE: [(&str, &str, &[&str]); 1] = [(
+    "src/guest",
+    "Guest",
+    &["mod.rs", "compat.rs", "dispatch", "lifecycle"],
+)];
+
 fn subsystem_of(module: &str) -> Option<String> {
     ROLES.iter().find_map(|role| {
         let first = module
@@ -198,10 +205,32 @@ fn only_cycles_between_subsystems_are_reported() {
         find([("a1", "b1"), ("a2", "a1"), ("b1", "b2"), ("b2", "a2")]),
         ["a1 imports b1", "b2 imports a2"]
     );
+    assert_eq!(subsystem_of("guest::fs::cache").unwrap(), "guest::fs");
 }
 
 #[test]
 fn subsystems_have_no_import_cycles() {
     let wrong = cycles(&imports::of("src"), subsystem_of);
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn subsystems_do_not_name_the_whole_state() {
+    let mut wrong = Vec::new();
+    for (role, name, allowed) in WHOLE_STATE {
+        for path in rust_files(role) {
+            let file = short(&path);
+            let module = file[role.len() + 1..].split('/').next().unwrap();
+            let text = std::fs::read_to_string(&path).unwrap();
+            let names_it = |line| {
+                code(line)
+                    .split(|c: char| !c.is_alphanumeric() && c != '_')
+                    .any(|word| word == name)
+            };
+            if !allowed.contains(&module) && text.lines().any(names_it) {
+                wrong.push(format!("{file} names {name}"));
+            }
+        }
+    }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }

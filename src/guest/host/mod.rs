@@ -91,4 +91,4 @@ pub fn ignore_esrch(result: io::Result<()>) -> io::Result<()> {
 }
 
 #[doc(hidden)]
-pub use crate::guest::host_loop::serve;
+pub use crate::guest::dispatch::serve;

@@ -9,7 +9,7 @@
 //! | What is left of a transfer? | [`transfers`] |
 //! | Does a wait end although a signal has come? | [`children`] |
 //!
-//! These rules hold everywhere. `guest::interrupted` applies them to guests, and `home::mover::interrupted` to processes at home.
+//! These rules hold everywhere. `guest::task::restart` applies them to guests, and `home::mover::interrupted` to processes at home.
 
 pub mod children;
 pub mod codes;

@@ -1,0 +1,58 @@
+//! The public paths of earlier releases.
+
+pub use super::host::filter;
+
+pub mod actions {}
+pub mod channel {}
+pub mod late {}
+pub mod leave {}
+pub mod live {}
+pub mod maps {}
+pub mod marks {}
+pub mod arrive {
+    pub use crate::guest::{become_user, run};
+}
+pub mod ctl {
+    pub use crate::guest::control::WardenLink as Ctl;
+}
+pub mod desk {
+    pub use crate::guest::control::{Control as Desk, ControlEvent as Notice, STOPPED};
+    pub mod shortcuts {
+        pub use crate::guest::ipc::{
+            DirectStream as Shortcut, IDLE_TIMEOUT as IDLE, Links as Shortcuts, PIPE_BUF as WHOLE,
+        };
+    }
+}
+pub mod process {
+    pub use crate::guest::cputime::REPORT_INTERVAL as CPU_REPORT;
+    pub use crate::guest::lifecycle::StartFrom as Beginning;
+    pub use crate::guest::{Ending, Guest};
+}
+pub mod signals {
+    pub use crate::guest::task::FRAME_MASK;
+}
+pub mod sleep {
+    pub use crate::guest::task::timespec as join;
+}
+pub mod stop {
+    pub use crate::guest::host::ignore_esrch as alive;
+    pub use crate::guest::task::signal_number as number_of;
+}
+pub mod successors {
+    pub use crate::guest::lifecycle::Layout as Handed;
+}
+pub mod thread {
+    pub use crate::guest::task::{
+        ExecBy as Awaits, ExtraMask as Holds, Forwarded as Call, GracePeriod as Step, Phase,
+        Repeated, Sleep, Thread,
+    };
+}
+pub mod threads {
+    pub use crate::guest::lifecycle::NewChannel;
+}
+pub mod wait {
+    pub const OWN: usize = 4;
+}
+pub mod weight {
+    pub use crate::guest::task::LoadStats as Weight;
+}

@@ -1,0 +1,314 @@
+//! The event loop of one guest.
+
+use std::io;
+use std::time::Instant;
+
+use crate::guest::control::{ControlEvent, MigrationRequest};
+use crate::guest::fastpath::SocketOwner;
+use crate::guest::host::{Activity, ignore_esrch};
+use crate::guest::ipc::PolledConnection;
+use crate::guest::task::{Ending, Phase, Thread, ThreadIndex, Wait};
+use crate::guest::{Guest, attributes, lifecycle, signal};
+use crate::migrate::deputy::Deputy;
+use crate::migrate::tracee;
+use crate::sys::ids::Pid;
+use crate::sys::poll::{Source, Watch};
+use crate::sys::status::Status;
+use crate::wire::ctl::ToHost;
+
+/// The result of one wait.
+#[derive(Default)]
+struct Ready {
+    sources: Vec<Source>,
+    mail_connections: Vec<Source>,
+}
+
+impl Ready {
+    fn has(&self, source: Source) -> bool {
+        self.sources.contains(&source)
+    }
+}
+
+impl Guest {
+    pub(super) fn event_loop(&mut self) -> io::Result<Ending> {
+        let (mut epoll, mut was_idle) = (Watch::new()?, false);
+        loop {
+            self.leave_if_ready()?;
+            if let Some(ending) = self.task.take_ending() {
+                return Ok(ending);
+            }
+            let ready = self.wait(&mut epoll, was_idle)?;
+            was_idle = ready.sources.is_empty();
+            self.task.control().serve_peers(|source| ready.has(source));
+            self.serve_threads(&ready)?;
+            if !self.task.has_ended() {
+                self.serve_transfers(&ready)?;
+                self.serve_control(&ready)?;
+            }
+            if !self.task.has_ended() {
+                self.run_timers()?;
+            }
+            self.task.collect_all_signals()?;
+        }
+    }
+
+    fn wait(&mut self, epoll: &mut Watch, was_idle: bool) -> io::Result<Ready> {
+        let mut ready = Ready::default();
+        if self.forwarder.gets_quick_reply(&mut self.task) {
+            ready.sources.push(self.task.first().deputy().source());
+            return Ok(ready);
+        }
+        let task = &self.task;
+        let activity = match task.find_thread(Thread::is_running) {
+            Some(_) => Activity::Running,
+            None if was_idle => Activity::Idle,
+            None => Activity::Blocked,
+        };
+        let (shared, host_timeout) = task.host().sources(task.inbox(), activity);
+        let pre_copy = task.migration().pre_copy().map(|copy| copy.source);
+        let memory = self
+            .mm
+            .post_copy_source()
+            .or(pre_copy)
+            .unwrap_or(Source::NONE);
+        let deputies = || task.threads().iter().map(Thread::deputy);
+        let connections = self.ipc.mailboxes().connections();
+        let sources = Vec::from_iter(
+            shared
+                .into_iter()
+                .chain([memory, self.ipc.mailboxes().source()])
+                .chain(deputies().map(Deputy::source))
+                .chain(task.control().all_sources())
+                .chain(connections.iter().map(PolledConnection::source)),
+        );
+        let timeout = match self.fastpath.timeout() {
+            // Sockets are reclaimed before any other timer is due.
+            Some(timeout) if !task.has_buffered_frame() => timeout,
+            _ => task.timeout(self.ipc.deadline(task, self.deadline())),
+        };
+        let mut flags = Vec::new();
+        epoll.wait(&sources, timeout.min(host_timeout), &mut flags)?;
+        for (index, source) in sources
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| flags[*index])
+        {
+            match index < sources.len() - connections.len() {
+                true => ready.sources.push(*source),
+                false => ready.mail_connections.push(*source),
+            }
+        }
+        ready.sources.extend(
+            deputies()
+                .filter(|deputy| deputy.has_begun())
+                .map(Deputy::source),
+        );
+        Ok(ready)
+    }
+
+    /// The next timer of CPU time reporting and memory management.
+    pub(super) fn deadline(&self) -> Instant {
+        self.mm
+            .deadline()
+            .into_iter()
+            .fold(self.cpu.deadline(), Instant::min)
+    }
+
+    /// Handles replies, new syscalls and ptrace stops.
+    fn serve_threads(&mut self, ready: &Ready) -> io::Result<()> {
+        let readable = self
+            .task
+            .threads()
+            .iter()
+            .filter(|thread| ready.has(thread.deputy().source()));
+        for tid in Vec::from_iter(readable.map(Thread::tid)) {
+            if self
+                .task
+                .patches()
+                .thread()
+                .is_some_and(|patched| patched != tid)
+                && !self.task.try_unpatch()?
+            {
+                // The frame stays unread until the patched thread has stopped.
+                std::thread::yield_now();
+            } else if !self.task.has_ended()
+                && let Some(index) = self.task.thread_with_tid(tid)
+            {
+                self.read_channel(index)?;
+            }
+        }
+        let may_have_stopped = self
+            .task
+            .host()
+            .receive(self.task.inbox(), |source| ready.has(source))?;
+        self.dispatch_all()?;
+        if may_have_stopped {
+            for index in self.task.thread_indices() {
+                while !self.task.has_ended()
+                    && let Some(status) = tracee::wait_nohang(self.task.current(index).tid().0)?
+                {
+                    self.on_wait_status(index, status)?;
+                }
+            }
+            self.spawner.reap_threads();
+        }
+        lifecycle::resume_after_vfork(&mut self.task)?;
+        self.leave_if_ready()
+    }
+
+    fn on_wait_status(&mut self, index: ThreadIndex, status: Status) -> io::Result<()> {
+        let current = &mut self.task.current(index);
+        if status.is_end() {
+            current.on_death(status);
+            return Ok(());
+        }
+        ignore_esrch(self.fastpath.on_stop(current, status, &self.ipc))?;
+        let tid = current.tid().0;
+        match status {
+            Status::SignalStop(signo) => {
+                signal::on_delivery_stop(current, signo, || self.fastpath.take_spurious_fault())
+            }
+            Status::Event(..) | Status::GroupStop(_) if tracee::has_fault(tid).unwrap_or(false) => {
+                // Take the pending fault first, and request this stop again.
+                ignore_esrch(tracee::cont(tid, 0))?;
+                let status = tracee::wait(tid)?;
+                if !status.is_end() {
+                    ignore_esrch(tracee::interrupt(tid))?;
+                }
+                self.on_wait_status(index, status)
+            }
+            Status::Event(..) | Status::GroupStop(_) => {
+                current.thread_mut().mark_stopped();
+                current.resume()
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Handles the progress of memory transfers and messages.
+    fn serve_transfers(&mut self, ready: &Ready) -> io::Result<()> {
+        if self
+            .mm
+            .post_copy_source()
+            .is_some_and(|source| ready.has(source))
+        {
+            self.mm.finish_post_copy(&self.task)?;
+            self.dispatch_all()?;
+            self.retry_postponed_migration()?;
+        } else if self
+            .task
+            .migration()
+            .pre_copy()
+            .is_some_and(|copy| ready.has(copy.source))
+        {
+            lifecycle::on_pre_copy_event(&mut self.task, &mut self.mm)?;
+        }
+        let mailboxes = self.ipc.mailboxes();
+        let is_woken = ready.has(mailboxes.source());
+        if is_woken || !ready.mail_connections.is_empty() {
+            if mailboxes.on_events(&mut self.task, is_woken, &ready.mail_connections) {
+                self.fastpath.revoke(&mut self.task)?;
+            }
+            self.dispatch_all()?;
+        }
+        Ok(())
+    }
+
+    fn serve_control(&mut self, ready: &Ready) -> io::Result<()> {
+        let [_, mosd] = self.task.control().sources();
+        if ready.has(mosd) {
+            self.task.publish_load(self.mm.is_in_post_copy());
+        }
+        self.task.control().serve(|source| ready.has(source));
+        loop {
+            self.leave_if_ready()?;
+            if self.task.has_ended() {
+                return Ok(());
+            }
+            let Some(event) = self.task.control().next_event() else {
+                break;
+            };
+            self.on_control_event(event)?;
+        }
+        if self.task.control().has_lost_warden() {
+            self.task.on_deputies_interrupted(|_| true);
+            self.on_lease(|_| true, false)?;
+            self.mm.on_warden_lost();
+        }
+        self.spawner.retry_postponed(&self.task);
+        self.dispatch_all()
+    }
+
+    fn on_control_event(&mut self, event: ControlEvent) -> io::Result<()> {
+        let task = &mut self.task;
+        match event {
+            ControlEvent::Migrate(request) => self.request_migration(request)?,
+            ControlEvent::Evacuate => {
+                task.migration_mut().evict();
+                self.request_migration(MigrationRequest::HOME)?;
+            }
+            ControlEvent::NewWarden => self.cpu.on_new_warden(task),
+            ControlEvent::Warden(message) => match message {
+                ToHost::Stop { .. } => task.on_home_stopped(),
+                ToHost::Continue { .. } => task.on_home_continued()?,
+                ToHost::Settings { .. } => task.load().configure(&message),
+                ToHost::FreeCopy { .. } => self.mm.discard_home_copy(),
+                ToHost::View { tid, lent, .. } => self.on_lease(|other| other == Pid(tid), lent)?,
+                ToHost::Letters { stream, from, .. } => {
+                    self.ipc.mailboxes().on_new_sender(task, stream, from)
+                }
+                ToHost::Interrupted { pid } => task.on_deputies_interrupted(|tid| tid == Pid(pid)),
+                // The control endpoint handles these itself.
+                ToHost::Move { .. } | ToHost::Show { .. } | ToHost::Note(_) => {}
+            },
+        }
+        Ok(())
+    }
+
+    /// Continues the shared `mmap` of a thread with a matching home tid.
+    fn on_lease(&mut self, matches: impl Fn(Pid) -> bool, is_granted: bool) -> io::Result<()> {
+        for index in self.task.thread_indices() {
+            let current = &mut self.task.current(index);
+            if let Phase::Blocked(call, Wait::Lease) = *current.thread().phase()
+                && matches(current.thread().home_tid())
+            {
+                let action = self.mm.on_lease(current, &call, is_granted)?;
+                self.apply(index, &call, action)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn run_timers(&mut self) -> io::Result<()> {
+        self.fastpath.run_timers(&mut self.task, &self.ipc)?;
+        if self.fastpath.is_active() {
+            return Ok(());
+        }
+        if let Some(request) = self.ipc.streams().end_idle(&mut self.task)? {
+            self.request_migration(request)?;
+        }
+        self.ipc.streams().retry_blocked(&mut self.task);
+        self.dispatch_all()?;
+        let task = &mut self.task;
+        if self.cpu.report_if_due(task) && !task.is_leaving() && !task.has_ended() {
+            attributes::sync_scheduling(task)?;
+            if self.fs.private().exceeds_quota(task) {
+                task.force_home("exceeds the remote node's limit on private files")?;
+            }
+            self.dispatch_all()?;
+        }
+        if self.task.has_ended() {
+            return Ok(());
+        }
+        if !self.task.migration().has_begun()
+            && !self.mm.is_in_post_copy()
+            && self.ipc.mailboxes().delays_migration_until().is_none()
+        {
+            self.retry_postponed_migration()?;
+        }
+        self.mm.run_timers(&mut self.task)?;
+        self.task
+            .flush_deferred(|deadline| deadline <= Instant::now())?;
+        self.task.run_timers()
+    }
+}

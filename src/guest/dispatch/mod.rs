@@ -1,0 +1,52 @@
+//! The event loop, and the routing of syscalls and replies to the subsystems.
+//!
+//! This module has no state. It alone decides the order in which subsystems see an event, which
+//! `docs/internals/guest.md` explains.
+
+mod events;
+mod replies;
+mod syscalls;
+
+use std::io;
+use std::net::TcpStream;
+use std::sync::Arc;
+
+use crate::guest::task::Ending;
+use crate::guest::{Guest, lifecycle};
+use crate::sys::missing::Device;
+use crate::wire::client::Client;
+use crate::wire::node::Offer;
+
+/// The entry point of `mos-host`: receives the process offered on `conn`, and serves it and its
+/// descendants.
+///
+/// # Errors
+///
+/// If the process is refused, or cannot be restored or served.
+pub fn run(
+    conn: TcpStream,
+    offer: Offer,
+    client: Client,
+    device: Option<Device>,
+) -> io::Result<Ending> {
+    let guest = lifecycle::receive_guest(conn, &offer, client, device.as_ref())?;
+    let host = Arc::clone(guest.task.host());
+    let ending = serve(guest);
+    host.wait_for_all();
+    ending
+}
+
+/// Serves a guest and those that reuse its host. Returns how the last one ended.
+///
+/// # Errors
+///
+/// If a guest can no longer be served. It is killed.
+pub fn serve(mut guest: Guest) -> io::Result<Ending> {
+    loop {
+        let ending = guest.event_loop();
+        match guest.finish(ending.as_ref().ok()) {
+            Some(next) => guest = next,
+            None => return ending,
+        }
+    }
+}

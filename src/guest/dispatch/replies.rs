@@ -1,0 +1,117 @@
+//! Frames from a deputy: signals, and replies to forwarded syscalls.
+
+use std::io;
+use std::ops::ControlFlow;
+
+use crate::guest::host::Syscall;
+use crate::guest::task::{Action, Ending, ExecBy, Forwarded, Phase, ThreadIndex, may_kill};
+use crate::guest::{Guest, forward, lifecycle, rollback};
+use crate::migrate::deputy::StubFrame;
+use crate::sys::errno::is_cut;
+use crate::sys::ids::Fd;
+use crate::syscall::Change;
+
+impl Guest {
+    pub(super) fn read_channel(&mut self, index: ThreadIndex) -> io::Result<()> {
+        let mut current = self.task.current(index);
+        match current.deputy().read_frame() {
+            Ok(StubFrame::Signal(info)) => {
+                if let Some(sent) = current.thread_mut().forwarded_mut() {
+                    sent.progress.signalled = true;
+                }
+                current.receive_signal(info)?;
+                current.observe_outside()
+            }
+            Ok(StubFrame::Reply { .. }) if current.deputy().was_unheeded() => Ok(()),
+            Ok(StubFrame::Reply { value, out }) => {
+                let Phase::Forwarded(sent) = current.thread_mut().enter(Phase::Running) else {
+                    return Err(io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        "unexpected syscall reply",
+                    ));
+                };
+                let call = sent.call;
+                let action = self.on_reply(index, *sent, value, out)?;
+                self.apply(index, &call, action)
+            }
+            Err(error) if !is_cut(&error) => Err(error),
+            Err(_) => match *current.thread().phase() {
+                Phase::Exiting(call) if !current.is_single_threaded() => {
+                    self.fastpath.on_thread_exit();
+                    self.spawner
+                        .finish_thread_exit(&mut self.task, index, &call)
+                }
+                _ => {
+                    current.end(Ending::HomeGone);
+                    Ok(())
+                }
+            },
+        }
+    }
+
+    fn on_reply(
+        &mut self,
+        index: ThreadIndex,
+        sent: Forwarded,
+        value: i64,
+        output: Vec<u8>,
+    ) -> io::Result<Action> {
+        let current = &mut self.task.current(index);
+        current.load().count_bytes(output.len());
+        if value > 0
+            && sent.call.is_exec()
+            && *current.thread_mut().exec_by() == Some(ExecBy::Warden)
+        {
+            self.exec_in_place(&sent.call, value as u64);
+            return Ok(Action::Pending);
+        }
+        if forward::is_interruption(value) {
+            current.deputy().reuse(output);
+            self.cpu.on_forward();
+            return forward::on_interrupted(current, sent, value);
+        }
+        let value = self.fs.unpack(current, &sent, value, output);
+        match forward::on_result(current, &sent, value)? {
+            ControlFlow::Continue(action) => Ok(action),
+            ControlFlow::Break(result) => self.complete(index, &sent.call, result),
+        }
+    }
+
+    /// Lets the subsystems track a syscall that home has completed.
+    fn complete(&mut self, index: ThreadIndex, call: &Syscall, result: i64) -> io::Result<Action> {
+        let (current, mailboxes) = (&mut self.task.current(index), self.ipc.mailboxes());
+        lifecycle::cancel_exec(current)?;
+        if mailboxes.is_parked() {
+            mailboxes.resume(current)?;
+        }
+        let old_kind = current.fds().kind(call.fd());
+        if let Some(change) = self.fs.record(current, call, result) {
+            if mailboxes.on_fd_change(current, &change) {
+                return Ok(Action::ReplyAndGoHome(
+                    result,
+                    "has closed its last mailbox descriptor",
+                ));
+            }
+            if let Change::Opened(fd) = change {
+                rollback::after_open(current, Fd(fd))?;
+                self.ipc.streams().after_open(current, call, Fd(fd))?;
+            }
+            if let Some(action) = self
+                .fs
+                .on_fd_change(current, call, result, &change, old_kind)?
+            {
+                return Ok(action);
+            }
+        }
+        if result >= 0 {
+            self.cpu.on_success(current, call, result)?;
+            if let Some(action) = self.attributes.on_success(current, call, result)? {
+                return Ok(action);
+            }
+        }
+        if current.is_leaving() || may_kill(call) {
+            current.thread_mut().begin_grace_period();
+        }
+        Ok(Action::ReplyCheckingFds(result))
+    }
+}

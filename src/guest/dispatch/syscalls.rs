@@ -1,0 +1,249 @@
+//! Syscall dispatch: [`Guest::route`] chooses an [`Action`], and [`Guest::apply`] carries it out.
+
+use std::io;
+use std::time::Instant;
+
+use crate::guest::control::MigrationRequest;
+use crate::guest::fastpath::IoOutcome;
+use crate::guest::host::Syscall;
+use crate::guest::ipc::Revealed;
+use crate::guest::task::{Action, Progress, ThreadIndex};
+use crate::guest::{Guest, forward, fs, mm, rollback, signal};
+use crate::sys::abi::{self, EINTR, EINVAL};
+use crate::sys::ids::Fd;
+use crate::sys::seccomp::Response;
+use crate::syscall::interrupted::codes::unheard_code;
+use crate::syscall::{HostCall, Plan};
+
+/// Returns a subsystem's action, unless it has passed.
+macro_rules! offer {
+    ($handled:expr) => {
+        if let Some(action) = $handled {
+            return Ok(action);
+        }
+    };
+}
+
+impl Guest {
+    /// Dispatches all syscalls in the inbox.
+    pub(super) fn dispatch_all(&mut self) -> io::Result<()> {
+        while !self.task.has_ended()
+            && let Some(call) = self.task.inbox().take()
+        {
+            match self.task.thread_with_tid(call.tid()) {
+                Some(index) => {
+                    let action = self.route(index, &call)?;
+                    self.apply(index, &call, action)?;
+                }
+                None => self
+                    .task
+                    .host()
+                    .respond(&call, Response::Error(abi::ENOSYS))?,
+            }
+        }
+        Ok(())
+    }
+
+    fn route(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<Action> {
+        // 1. Can the syscall run here and now?
+        offer!(self.admit(index, call)?);
+        let current = &mut self.task.current(index);
+        current.thread_mut().begin_syscall(call.nr);
+        offer!(self.cpu.on_syscall(current, call)?);
+        rollback::before_syscall(current, call)?;
+        fs::revoke_permits(current, call)?;
+
+        // 2. Mailbox and stream fds. Any other syscall is ordered after their data.
+        if let Some((outcome, revealed)) = self.ipc.on_syscall(current, call, &mut self.fastpath)? {
+            return self.complete_ipc(index, call, outcome, revealed);
+        }
+        self.fastpath.end_burst();
+
+        // 3. Cached file data. After a miss, the file offsets at home are correct.
+        offer!(self.fs.try_cached(current, call)?);
+        let readahead = self.fs.readahead_for(current, call)?;
+        current.load().count_syscalls(1);
+        forward::probe_target(current, call)?;
+
+        // 4. Local syscalls that the host only tracks.
+        match call.nr {
+            abi::SYS_RT_SIGRETURN => return signal::sigreturn(current, call),
+            abi::SYS_RESTART_SYSCALL => return Ok(Action::error(EINTR)),
+            abi::SYS_MREMAP => return self.mm.mremap(current, call),
+            abi::SYS_MMAP | abi::SYS_MUNMAP => offer!(mm::check_unmap(current, call)?),
+            _ => {}
+        }
+
+        // 5. Pending signals precede everything else.
+        current.set_extra_mask(call)?;
+        offer!(current.deliver_before(call)?);
+
+        // 6. Known results, files by fd kind, and paths.
+        offer!(self.attributes.cached_id(call));
+        let (maps, cpu) = (self.mm.files(), &mut self.cpu);
+        if let Some(action) = self.fs.on_syscall(current, call, maps, cpu)? {
+            if let Action::ReplyCheckingFds(fd) = action {
+                self.ipc
+                    .streams()
+                    .after_open(current, call, Fd(fd as i32))?;
+            }
+            return Ok(action);
+        }
+
+        // 7. The class in the syscall table.
+        Ok(forward::plan_syscall(current, call, readahead))
+    }
+
+    fn admit(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<Option<Action>> {
+        let deadline = self.delegation_deadline();
+        let (current, procfs) = (&mut self.task.current(index), self.fs.procfs());
+        current.thread_mut().end_grace_period();
+        if let Some(action) = self
+            .fastpath
+            .on_syscall(current, call, &self.ipc, deadline)?
+        {
+            return Ok(Some(action));
+        }
+        if current.is_leaving() && !procfs.continues_read(current, call) {
+            // The syscall is repeated on the destination.
+            current.thread_mut().set_futex_deadline(None);
+            return Ok(Some(Action::Reply(unheard_code(call.nr, &call.args))));
+        }
+        // Missing pages cannot follow `mremap`, are not awaited on thread exit, and would falsify
+        // procfs.
+        if self.mm.is_in_post_copy()
+            && (matches!(call.nr, abi::SYS_MREMAP | abi::SYS_EXIT)
+                || procfs.takes_snapshot(current, call))
+        {
+            return Ok(self.mm.postpone(call));
+        }
+        Ok((!call.is_64_bit()).then_some(Action::GoHome("makes a 32-bit syscall")))
+    }
+
+    fn complete_ipc(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        outcome: IoOutcome,
+        revealed: Revealed,
+    ) -> io::Result<Action> {
+        self.task.observe_outside()?;
+        let (before, deadline) = (self.task.freshness(), self.delegation_deadline());
+        let action = self.fastpath.complete(
+            &mut self.task.current(index),
+            call,
+            outcome,
+            &self.ipc,
+            deadline,
+        )?;
+        self.apply(index, call, action)?;
+        revealed.record(&mut self.task, before);
+        Ok(Action::Pending)
+    }
+
+    /// Sockets are not delegated during post-copy.
+    fn delegation_deadline(&self) -> Instant {
+        match self.mm.is_in_post_copy() {
+            true => Instant::now(),
+            false => self.deadline(),
+        }
+    }
+
+    pub(super) fn apply(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        action: Action,
+    ) -> io::Result<()> {
+        let mut current = self.task.current(index);
+        match action {
+            Action::Reply(result) => current.reply(call, result)?,
+            Action::ReplyCheckingFds(result) => current.reply_checking_fds(call, result)?,
+            Action::Native => current.run_natively(call)?,
+            Action::Resume(result) => current.resume_with(result)?,
+            Action::Block(wait) => current.block(call, wait)?,
+            Action::Interrupt(mask) => current.interrupt_with_mask(call, mask)?,
+            Action::GoHome(why) => current.go_home(call, why)?,
+            Action::ReplyAndGoHome(result, why) => {
+                current.reply_and_leave(call, result, MigrationRequest::HOME, why)?
+            }
+            Action::Execute(plan, progress) => {
+                let next = self.execute(index, call, *plan, progress)?;
+                return self.apply(index, call, next);
+            }
+            Action::Pending => {}
+        }
+        match current.has_ended() {
+            true => Ok(()),
+            false => current.collect_signals(),
+        }
+    }
+
+    fn execute(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        plan: Plan,
+        progress: Progress,
+    ) -> io::Result<Action> {
+        let current = &mut self.task.current(index);
+        match plan {
+            Plan::Forward(request) => {
+                self.cpu.on_forward();
+                self.forwarder.start(current, call, request, progress)
+            }
+            Plan::NeedBig(len) => forward::grow_staging(current, call, len, progress),
+            Plan::Errno(errno) => Ok(Action::error(errno)),
+            Plan::GoHome(why) => Ok(Action::GoHome(why)),
+            Plan::Host(kind) => self.host_syscall(index, call, kind),
+        }
+    }
+
+    /// The syscalls of the host class.
+    fn host_syscall(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        kind: HostCall,
+    ) -> io::Result<Action> {
+        let current = &mut self.task.current(index);
+        Ok(match kind {
+            HostCall::SigAction => signal::sigaction(current, call)?,
+            HostCall::SigProcMask => signal::sigprocmask(current, call)?,
+            HostCall::NanoSleep | HostCall::ClockNanoSleep => signal::nanosleep(current, call)?,
+            HostCall::FutexWait => signal::futex(current, call),
+            HostCall::MapFile => self.mm.mmap_file(current, call)?,
+            HostCall::MapOwn => self.mm.mmap_anonymous(current, call)?,
+            HostCall::Advise => self.mm.madvise(current, call)?,
+            HostCall::Key => self.mm.pkey(current, call)?,
+            HostCall::Seal => self.mm.mseal(current)?,
+            HostCall::Lock => self.mm.mlock(current, call)?,
+            HostCall::ShmDetach => Action::error(EINVAL),
+            HostCall::CloseRange => fs::close_range(current, call)?,
+            HostCall::Pid => Action::Reply(current.home().pid.into()),
+            HostCall::Tid => Action::Reply(current.thread().home_tid().0.into()),
+            HostCall::SetTidAddress => self.spawner.set_tid_address(current, call),
+            HostCall::Fork => self.clone_task(index, call, super::serve)?,
+            HostCall::Exec => self.exec(index, call)?,
+            HostCall::Exit => self.exit(index, call)?,
+            HostCall::Native => Action::Native,
+            // The control block and stashed pages would count against a memory limit.
+            HostCall::Limit if self.fastpath.is_mapped() => {
+                Action::GoHome("sets a memory limit after direct socket I/O")
+            }
+            HostCall::Limit => {
+                self.mm.unstash(current)?;
+                forward::to_home(current, call, Progress::default())
+            }
+            HostCall::SigPending | HostCall::SigSuspend | HostCall::Usage | HostCall::Times => {
+                forward::to_home(current, call, Progress::default())
+            }
+            HostCall::Prctl
+            | HostCall::RobustList
+            | HostCall::OwnMemory
+            | HostCall::DupOverChannel => {
+                Action::GoHome("makes a syscall that needs both remote and home state")
+            }
+        })
+    }
+}

@@ -1,0 +1,265 @@
+//! Receives a migrating process: admits it, restores it, and takes over its deputies.
+
+use std::io;
+use std::net::TcpStream;
+use std::os::fd::AsFd;
+use std::sync::{Arc, Mutex};
+
+use crate::guest::control::Control;
+use crate::guest::host::{Host, Inbox, cpu_mismatch, filter};
+use crate::guest::ipc::Ipc;
+use crate::guest::lifecycle::start::{StartAt, StartFrom, start_threads};
+use crate::guest::mm::{Memory, Paging};
+use crate::guest::task::{Task, Thread};
+use crate::guest::{Guest, rollback};
+use crate::image::backing::AtHand;
+use crate::image::restore::{Built, GuestBuilder};
+use crate::image::{FileArea, HomeId, Meta, Moment, layout, seed, shelved};
+use crate::migrate::outgoing::Stage;
+use crate::migrate::rounds::MOST_STAGES;
+use crate::migrate::source::FRAME_LIMIT;
+use crate::migrate::{fault, limit_silence, target};
+use crate::sys::backing::Backing;
+use crate::sys::errno::is_gone;
+use crate::sys::ids::Pid;
+use crate::sys::missing::Device;
+use crate::sys::unix::{SIGCHLD, SignalFd};
+use crate::sys::{holes, namespace, process};
+use crate::wire::client::{Client, Welcome};
+use crate::wire::control::ToMosd;
+use crate::wire::frame::{read_frame, write_frame};
+use crate::wire::node::{Built as BuildResult, Offer, Started, Verdict};
+use crate::wire::unreached;
+
+const NOBODY: u32 = 65534;
+
+/// Drops root for the user who sent the process. Groups are not authenticated, so the host gets
+/// none.
+pub fn become_user(uid: u32) -> io::Result<()> {
+    if namespace::is_root() && uid != 0 {
+        process::set_user(uid, NOBODY)?;
+    }
+    Ok(())
+}
+
+/// `cached_files` gets the mapped files that this node already has.
+fn receive_image(
+    conn: &mut TcpStream,
+    offer: &Offer,
+    device: Option<&Device>,
+    mut control: &Mutex<Control>,
+    cached_files: &mut Vec<(FileArea, Backing)>,
+) -> io::Result<(Meta, Built, Vec<u8>)> {
+    let (mut restored, mut mail) = (None, Vec::new());
+    for _ in 0..MOST_STAGES {
+        target::await_word(conn, control)?;
+        match read_frame(conn, FRAME_LIMIT)? {
+            Stage::Early(meta) => {
+                fault::point("target.round")?;
+                meta.program.check_sketch()?;
+                let builder =
+                    receive_round(restored, (conn, device, cached_files), offer, &meta, false)?;
+                restored = Some((builder, meta));
+            }
+            Stage::Last(meta) => {
+                fault::point("target.meta")?;
+                meta.check()?;
+                let builder =
+                    receive_round(restored, (conn, device, cached_files), offer, &meta, true)?;
+                let built = builder.finish(|clock| filter::program(&meta, clock))?;
+                return Ok((*meta, built, mail));
+            }
+            Stage::Mail(part) => mail.extend(part),
+            Stage::Files(asked) if restored.is_none() && cached_files.is_empty() => {
+                *cached_files = shelved::take(conn, (asked, offer.home), &mut control)?;
+            }
+            Stage::Files(_) => return Err(invalid("mapped files received out of order")),
+        }
+    }
+    Err(invalid("the image has too many parts"))
+}
+
+fn offer_home(offer: &Offer) -> HomeId {
+    HomeId {
+        node: offer.home,
+        pid: offer.home_pid,
+        tree: offer.tree,
+        uid: offer.uid,
+        gid: offer.gid,
+    }
+}
+
+fn receive_round(
+    restored: Option<(GuestBuilder, Box<Meta>)>,
+    (conn, device, cached_files): (&mut TcpStream, Option<&Device>, &AtHand),
+    offer: &Offer,
+    meta: &Meta,
+    last: bool,
+) -> io::Result<GuestBuilder> {
+    if meta.seat.home != offer_home(offer) {
+        return Err(invalid("the image does not match the offered process"));
+    }
+    let mut builder = match restored {
+        Some((mut builder, before)) if layout::continues(&before, meta) => {
+            builder.adopt(&meta.program, last, cached_files)?;
+            builder
+        }
+        other => {
+            drop(other);
+            fault::point("target.build")?;
+            match last {
+                true => GuestBuilder::create(meta, Some(conn.as_fd()), device, cached_files)?,
+                false => GuestBuilder::sketch(meta, Some(conn.as_fd()), device, cached_files)?,
+            }
+        }
+    };
+    fault::point("target.pages")?;
+    builder.receive(conn)?;
+    Ok(builder)
+}
+
+fn invalid(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
+/// Returns the running guest. With a `device`, memory can follow by post-copy.
+pub fn receive_guest(
+    mut conn: TcpStream,
+    offer: &Offer,
+    mut client: Client,
+    device: Option<&Device>,
+) -> io::Result<Guest> {
+    limit_silence(&conn)?;
+    let sender = conn.peer_addr()?.ip();
+    let sigchld = SignalFd::new(&[SIGCHLD])?;
+    let node = client.register(&ToMosd::Host { home: offer.home })?;
+    fault::point("target.verdict")?;
+    if let Some(why) = cpu_mismatch(&node.cpu, node.address, (&offer.needs, offer.begins)) {
+        return refuse(&mut conn, why);
+    }
+    fault::point("target.ctl")?;
+    let ipc = Ipc::default();
+    let control = match Control::new(client, offer_home(offer), ipc.streams().peers()) {
+        Ok(control) => Arc::new(Mutex::new(control)),
+        Err(error) => return refuse(&mut conn, unreached::home(&error)),
+    };
+    let verdict = match device {
+        Some(_) => Verdict::AcceptLate {
+            files: holes::stay(),
+        },
+        None => Verdict::Accept,
+    };
+    write_frame(&mut conn, &verdict)?;
+    // mosd finds these by their fds, which must stay open until it has passed on the channels.
+    let mut cached_files = Vec::new();
+    let (image, built, mail) =
+        match receive_image(&mut conn, offer, device, &control, &mut cached_files) {
+            Ok(received) => received,
+            Err(error) => {
+                let why = match is_gone(&error) {
+                    true => "it was killed, possibly for lack of memory".to_owned(),
+                    false => error.to_string(),
+                };
+                let why = format!("cannot restore the process on the target node: {why}");
+                write_frame(&mut conn, &BuildResult::Failed(why))?;
+                return Err(error);
+            }
+        };
+    let (task, origin) = create_task(&mut conn, control, &node, image, built, sigchld)?;
+    drop(cached_files);
+    let mut guest = Guest::assemble(task, ipc, origin);
+    let task = &mut guest.task;
+    if let Err(error) = guest
+        .ipc
+        .mailboxes()
+        .restore(task, &mail)
+        .and_then(|()| take_ownership(task))
+    {
+        guest.cpu.report_end(task);
+        write_frame(&mut conn, &Started::No(error.to_string()))?;
+        return Err(error);
+    }
+    // The process is ours even if the sender is gone.
+    let _ = write_frame(&mut conn, &Started::Yes);
+    task.control().report_running();
+    guest
+        .mm
+        .start_paging(task, conn, sender)
+        .and_then(|()| start_threads(task, StartAt::Snapshot))
+        .inspect_err(|_| guest.cpu.report_end(task))?;
+    Ok(guest)
+}
+
+fn refuse<T>(conn: &mut TcpStream, why: String) -> io::Result<T> {
+    write_frame(conn, &Verdict::Refuse(why.clone()))?;
+    Err(io::Error::other(why))
+}
+
+fn create_task(
+    conn: &mut TcpStream,
+    mut control: Arc<Mutex<Control>>,
+    node: &Welcome,
+    mut image: Meta,
+    built: Built,
+    sigchld: SignalFd,
+) -> io::Result<(Task, StartFrom<'static>)> {
+    // Wait if the monotonic clock would otherwise go backwards.
+    std::thread::sleep(image.arrived(Moment::now(built.ahead.0)));
+    let (deputies, _) =
+        target::take_deputies(conn, &mut control, node.port, &image.program.threads)?;
+    let tids = std::iter::once(built.pid).chain(built.others).map(Pid);
+    let threads = image.program.threads.iter().zip(tids).zip(deputies);
+    let threads = threads
+        .map(|((image, tid), deputy)| Thread::new(image, tid, deputy))
+        .collect();
+    image.journey.nmigs += 1;
+    let elf = built
+        .has_own_vdso
+        .then(|| seed::program(image.program.stub))
+        .transpose()?;
+    let host = Arc::new(Host::new(
+        (built.listener, sigchld),
+        node,
+        built.numbers,
+        elf,
+    ));
+    let task = Task::new(
+        host,
+        Arc::new(Inbox::new()?),
+        control,
+        image,
+        threads,
+        built.ahead,
+    )?;
+    task.control()
+        .set_guest(task.pid(), node.address, task.image().journey.nmigs);
+    let paging = Paging {
+        files: built.missing,
+        dirty: built.watch,
+        post_copy: built.puller,
+        missing: built.late,
+    };
+    let origin = StartFrom::Migration {
+        mm: Box::new(Memory::new(&task, built.files, paging)),
+        vdso_offset: built.clock,
+        pids_match: built.numbered,
+    };
+    Ok((task, origin))
+}
+
+/// Makes the handover final. Until now, the sender would have resumed the process if this host had
+/// died.
+fn take_ownership(task: &mut Task) -> io::Result<()> {
+    fault::point("target.start")?;
+    if !task.is_single_threaded() {
+        task.first().deputy().settle_all()?;
+        if !task.can_roll_back() {
+            // Some threads must never roll back without the others.
+            task.first().deputy().commit()?;
+        }
+    }
+    rollback::on_arrival(task)?;
+    task.threads_mut()
+        .iter_mut()
+        .try_for_each(|thread| thread.deputy_mut().settle())
+}
