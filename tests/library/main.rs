@@ -11,3 +11,4 @@ mod image;
 mod messages;
 mod paths;
 mod stored;
+mod stored_names;
