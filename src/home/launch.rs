@@ -25,7 +25,7 @@ use crate::wire::control::{FromMosd, Starter, ToMosd};
 use crate::wire::cpu::Cpu;
 use crate::wire::frame::{read_frame, to_frame};
 
-pub use crate::home::saved::options::Checkpoints;
+pub use crate::home::checkpoint::saved::options::Checkpoints;
 
 /// How long the nodes may take to say what their processors offer, and how often it is asked whether they have.
 const ALL_SAY: Duration = Duration::from_secs(3);

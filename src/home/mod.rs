@@ -1,6 +1,7 @@
 //! The home half of every process: mosrun puts it under a warden, movers take it away and bring it back.
 
 pub mod bound;
+pub mod checkpoint;
 pub mod clocks;
 pub mod filter;
 pub mod habits;
@@ -10,7 +11,8 @@ pub mod launch;
 pub mod mover;
 pub mod private;
 pub mod program;
-pub mod restart;
-pub mod saved;
 pub mod shake;
 pub mod warden;
+
+#[doc(hidden)]
+pub use self::checkpoint::{restart, saved};

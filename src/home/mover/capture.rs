@@ -22,7 +22,7 @@ use crate::wire::cpu::Cpu;
 use crate::wire::refusal::Refusal;
 
 /// Asks the threads for what only they can tell, and makes the image. `noted`: what the kernel keeps of its areas, if that is known.
-pub(super) fn complete(
+pub(in crate::home) fn complete(
     job: &OutJob,
     (home, needs): (HomeId, Cpu),
     held: &mut [HeldThread],

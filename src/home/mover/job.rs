@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::home::checkpoint::saved::private::Private;
 use crate::home::interface::Settings;
-use crate::home::saved::private::Private;
 use crate::sys::tracked;
 use crate::wire::client::{Client, Welcome};
 use crate::wire::control::{After, Frozen, Outcome, ToMosd};
@@ -157,7 +157,7 @@ pub fn register(client: &mut Client) -> std::io::Result<Welcome> {
 }
 
 /// What became of an order to a process that stays at home; `what` was to be done to it.
-pub(super) fn outcome(pid: i32, done: Result<(), Refusal>, what: &str) -> Outcome {
+pub(in crate::home) fn outcome(pid: i32, done: Result<(), Refusal>, what: &str) -> Outcome {
     match done {
         Ok(()) => Outcome::Done,
         Err(why) if tracked::ends(pid) => {

@@ -1,10 +1,8 @@
 //! One move that touches home, in a process of its own: it may be killed at any moment without loss to the program. Where memory is still to
 //! follow one that runs elsewhere already (late memory), another one sends the rest.
 
-mod alike;
 pub mod back;
-mod capture;
-mod checkpoint;
+pub(super) mod capture;
 pub mod closed;
 pub mod errands;
 mod fits;
@@ -12,25 +10,21 @@ mod follow;
 mod freeze;
 mod holds;
 pub mod interrupted;
-mod job;
+pub(super) mod job;
 mod joins;
 mod looks;
 mod mail;
 mod marks;
-mod members;
 pub mod out;
 pub mod park;
 mod places;
 pub mod reconcile;
-pub mod restart;
 pub mod resume;
-mod save;
-mod save_tree;
 pub mod seize;
-mod sketch;
+pub(super) mod sketch;
 mod space;
 pub mod start;
-mod stop;
+pub(super) mod stop;
 pub mod stubs;
 mod thaw;
 mod young;
@@ -39,6 +33,9 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
 pub use self::job::{Freeze, FromMover, Job, Leases, Other, OutJob, Saving, View, register};
+#[doc(hidden)]
+pub use crate::home::checkpoint::restore as restart;
+use crate::home::checkpoint::{restore, take};
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 use crate::wire::frame::write_frame;
@@ -70,12 +67,12 @@ pub fn run(
         }
         Job::Freeze(job, order) => freeze::freeze(&job, order, &mut warden, &mut client),
         Job::Thaw { pid } => thaw::thaw(pid),
-        Job::Save(job, saving) => checkpoint::of_process(&job, &saving, &mut warden, &mut client),
+        Job::Save(job, saving) => take::of_process(&job, &saving, &mut warden, &mut client),
         Job::SaveTree(job, saving, others) => {
-            checkpoint::of_tree(&job, &saving, &others, &mut warden, &mut client)
+            take::of_tree(&job, &saving, &others, &mut warden, &mut client)
         }
         Job::Restart { pid, file, answer } => {
-            restart::restart(pid, (file, answer), &mut warden, &mut client)
+            restore::restart(pid, (file, answer), &mut warden, &mut client)
         }
     };
     log::debug!("mover: {outcome:?}");

@@ -274,7 +274,7 @@ fn watch(
 }
 
 /// Whose process it is.
-pub(super) fn identity(job: &OutJob, home: Ipv4Addr) -> Result<HomeId, Refusal> {
+pub(in crate::home) fn identity(job: &OutJob, home: Ipv4Addr) -> Result<HomeId, Refusal> {
     let status = procfs::status(job.pid)?;
     Ok(HomeId {
         node: home,
@@ -287,7 +287,7 @@ pub(super) fn identity(job: &OutJob, home: Ipv4Addr) -> Result<HomeId, Refusal> 
 
 /// What the process depends on, and whether it will depend on what it sees where it begins. The environment of a program that is about to
 /// start is not to be read yet.
-pub(super) fn needs(job: &OutJob, here: &Cpu) -> (Cpu, bool) {
+pub(in crate::home) fn needs(job: &OutJob, here: &Cpu) -> (Cpu, bool) {
     let portable = job.start.and(job.portable);
     let told = || bound::portable(job.pid, here).filter(|_| !job.saw_more);
     let portable = portable.or_else(told);

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Paths;
 use crate::config::private::Whose;
+use crate::home::checkpoint::saved::private::Private;
 use crate::home::private::{Directories, MAX_FRAME, Mounted};
-use crate::home::saved::private::Private;
 use crate::sys::{mounts, procfs, unix};
 use crate::wire::client::Client;
 use crate::wire::frame::{read_frame, write_frame};

@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
+use crate::home::checkpoint::saved::series::Series;
 use crate::home::interface::Settings;
-use crate::home::saved::series::Series;
 use crate::home::warden::safe::Lease;
 use crate::home::warden::station::Station;
 use crate::home::warden::survival::Survival;

@@ -3,10 +3,10 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use crate::home::checkpoint::saved::notice;
+use crate::home::checkpoint::saved::series::Series;
 use crate::home::interface::Settings;
 use crate::home::mover::{Job, OutJob, Saving};
-use crate::home::saved::notice;
-use crate::home::saved::series::Series;
 use crate::home::warden::proc::{Moving, OwnRequest, Proc, Saves};
 use crate::home::warden::state::Warden;
 use crate::sys::abi::{EFAULT, SYS_OPEN};

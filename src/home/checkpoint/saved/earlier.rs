@@ -7,8 +7,8 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::home::saved::Saved;
-use crate::home::saved::tree::record::SavedTree;
+use crate::home::checkpoint::saved::Saved;
+use crate::home::checkpoint::saved::tree::record::SavedTree;
 use crate::image::depot::Table;
 use crate::image::depot::put::Earlier;
 use crate::sys::unix;

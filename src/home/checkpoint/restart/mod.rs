@@ -16,12 +16,12 @@ use std::path::Path;
 
 use asking::{Others, ask};
 
+use crate::home::checkpoint::saved::options::Overrides;
+use crate::home::checkpoint::saved::relocation::Relocation;
+use crate::home::checkpoint::saved::{Checkpoint, Saved, files, is_damaged, private, with_path};
 use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
 use crate::home::private::namespace::CoveredCwd;
-use crate::home::saved::options::Overrides;
-use crate::home::saved::relocation::Relocation;
-use crate::home::saved::{Checkpoint, Saved, files, is_damaged, private, with_path};
 use crate::sys::launch::{NOT_STARTED, interface_open, plain};
 use crate::sys::limits::{self, RLIMIT_NOFILE};
 use crate::sys::{numbers, unix};

@@ -5,12 +5,12 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 
+use crate::home::checkpoint::saved::options::Overrides;
+use crate::home::checkpoint::saved::relocation::Relocation;
+use crate::home::checkpoint::saved::tree::record::SavedTree;
+use crate::home::checkpoint::saved::{Checkpoint, Saved, with_path};
 use crate::home::mover::interrupted::lasting;
 use crate::home::mover::{FromMover, register};
-use crate::home::saved::options::Overrides;
-use crate::home::saved::relocation::Relocation;
-use crate::home::saved::tree::record::SavedTree;
-use crate::home::saved::{Checkpoint, Saved, with_path};
 use crate::image::Program;
 use crate::image::replace::{self, Replacement, Shared};
 use crate::migrate::fault;

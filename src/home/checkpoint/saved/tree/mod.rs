@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::home::checkpoint::saved::omissions::Omissions;
+use crate::home::checkpoint::saved::stamp::Stamps;
 use crate::home::interface::Settings;
-use crate::home::saved::omissions::Omissions;
-use crate::home::saved::stamp::Stamps;
 use crate::image::alarms::Alarms;
 use crate::image::replace::Besides;
 use crate::image::standing::Standing;

@@ -5,7 +5,7 @@ use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use super::attend::Attendant;
-use crate::home::saved::tree::Tree;
+use crate::home::checkpoint::saved::tree::Tree;
 use crate::sys::launch::NOT_STARTED;
 use crate::sys::poll::{self, Interest};
 use crate::sys::unix::{SIGCHLD, SignalFd};

@@ -5,8 +5,8 @@ use std::io::{self, Read};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
+use crate::home::checkpoint::saved::options::Overrides;
 use crate::home::interface::RESTART;
-use crate::home::saved::options::Overrides;
 use crate::sys::launch::interface_open;
 use crate::sys::{numbers, socket};
 use crate::wire::frame::write_frame;

@@ -26,12 +26,14 @@ use std::os::unix::fs::FileExt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::home::checkpoint::saved::data_files::DataFiles;
+use crate::home::checkpoint::saved::files::OpenFile;
+use crate::home::checkpoint::saved::parts::{
+    PART, Reader, damaged, end_of, needed, read_text, reader,
+};
+use crate::home::checkpoint::saved::stamp::Stamps;
+use crate::home::checkpoint::saved::tree::record::SavedTree;
 use crate::home::interface::Settings;
-use crate::home::saved::data_files::DataFiles;
-use crate::home::saved::files::OpenFile;
-use crate::home::saved::parts::{PART, Reader, damaged, end_of, needed, read_text, reader};
-use crate::home::saved::stamp::Stamps;
-use crate::home::saved::tree::record::SavedTree;
 use crate::image::Program;
 use crate::image::alarms::Alarms;
 use crate::image::depot::Table;

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::{self, Write};
 
 use super::asking::Others;
-use crate::home::saved::Checkpoint;
-use crate::home::saved::data_files::DataFiles;
-use crate::home::saved::relocation::Relocation;
+use crate::home::checkpoint::saved::Checkpoint;
+use crate::home::checkpoint::saved::data_files::DataFiles;
+use crate::home::checkpoint::saved::relocation::Relocation;
 
 pub fn warn(message: &str) {
     let message = crate::sys::terminal::printable(message);

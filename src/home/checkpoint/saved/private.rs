@@ -9,9 +9,9 @@ use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 
+use crate::home::checkpoint::saved::files::{OpenFile, What, parts};
+use crate::home::checkpoint::saved::unfinished::place;
 use crate::home::private::Mounted;
-use crate::home::saved::files::{OpenFile, What, parts};
-use crate::home::saved::unfinished::place;
 use crate::sys::inodes;
 
 const S_IFMT: u32 = 0o170_000;

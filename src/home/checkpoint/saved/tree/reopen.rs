@@ -12,7 +12,7 @@ use super::record::SavedTree;
 use super::{
     Descriptor, Member, Opened, Thing, Tree, Watched, What, anonymous, is_passing, sockets,
 };
-use crate::home::saved::files::{
+use crate::home::checkpoint::saved::files::{
     duplicate_memfd, for_a_copy, is_terminal, is_writable_memfd, open_as,
 };
 use crate::sys::abi::ENXIO;

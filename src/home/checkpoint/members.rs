@@ -3,7 +3,7 @@
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
-use crate::home::saved::tree::Member;
+use crate::home::checkpoint::saved::tree::Member;
 use crate::sys::{process, procfs};
 
 /// By which a program has a checkpoint taken.

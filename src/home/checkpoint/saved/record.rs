@@ -4,8 +4,8 @@
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
-use crate::home::saved::Head;
-use crate::home::saved::parts::{settle, write_text};
+use crate::home::checkpoint::saved::Head;
+use crate::home::checkpoint::saved::parts::{settle, write_text};
 use crate::image::Program;
 use crate::image::depot::growing::Growing;
 use crate::image::depot::put::{Earlier, Intake};

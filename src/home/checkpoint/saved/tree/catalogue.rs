@@ -6,8 +6,8 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use super::{Descriptor, Opened, Socket, Thing, View, What, anonymous, is_passing, sockets};
-use crate::home::saved::files::{CLOSE_ON_EXEC, is_terminal};
-use crate::home::saved::identity::{self, is_unlinked};
+use crate::home::checkpoint::saved::files::{CLOSE_ON_EXEC, is_terminal};
+use crate::home::checkpoint::saved::identity::{self, is_unlinked};
 use crate::image::areas::MEMORY_DIR;
 use crate::image::ranges::{self, Range};
 use crate::image::{Area, FileArea, Kind, commons};

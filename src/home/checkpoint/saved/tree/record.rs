@@ -5,7 +5,9 @@ use std::io::{self, Read, Write};
 
 use super::catalogue::Catalogue;
 use super::{Tree, contents};
-use crate::home::saved::parts::{self, Reader, damaged, needed, read_text, settle, write_text};
+use crate::home::checkpoint::saved::parts::{
+    self, Reader, damaged, needed, read_text, settle, write_text,
+};
 use crate::image::Program;
 use crate::image::depot::Table;
 use crate::image::depot::growing::Growing;

@@ -2,9 +2,10 @@
 
 use std::os::unix::net::UnixStream;
 
+use crate::home::checkpoint::save::{self, Attempt};
+use crate::home::checkpoint::save_tree;
 use crate::home::mover::job::outcome;
-use crate::home::mover::save::{self, Attempt};
-use crate::home::mover::{Other, OutJob, Saving, register, save_tree};
+use crate::home::mover::{Other, OutJob, Saving, register};
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 

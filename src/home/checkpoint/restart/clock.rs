@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 
 use super::preflight::warn;
-use crate::home::saved::Checkpoint;
+use crate::home::checkpoint::saved::Checkpoint;
 use crate::sys::launch::interface_open;
 use crate::sys::{namespace, process, unix};
 
