@@ -1,57 +1,54 @@
-//! The warden of one mosrun tree: serves its listener, knows its processes, has them moved.
+//! The warden of one job: serves its seccomp notifications, tracks its processes and has them
+//! migrated. See `docs/internals/home.md`.
+//!
+//! Only `server` and `lifecycle` see the whole state. Every other subsystem owns its data, borrows
+//! what it needs to read, and returns what should happen next.
 
-mod alone;
-mod arrived;
-mod births;
-mod bridge;
-mod bridges;
-pub mod commands;
-mod copies;
-mod cpu_limit;
-mod crowd;
-pub mod ctl;
-mod ends;
-pub mod family;
-pub mod freezer;
-mod gather;
-pub mod guard;
-pub mod interrupt;
-pub mod ledger;
-mod line;
-mod lineage;
-pub mod list;
-mod loading;
-mod mail;
-pub mod movers;
-pub mod notify;
-pub mod observe;
-pub mod onlookers;
-mod orders;
-mod orphans;
-mod places;
-pub mod post;
-mod private;
-pub mod proc;
-mod received;
-mod run;
-pub mod runs;
-pub mod safe;
-mod saver;
-mod serve;
-pub mod sessions;
-mod shortcuts;
-mod start;
-pub mod state;
-mod station;
-mod stations;
-mod successors;
-mod survival;
-mod survivors;
-mod tracers;
-pub mod usage;
-mod vacancies;
-mod vacancy;
-pub mod views;
-mod waiters;
+mod checkpoint;
+mod compat;
+mod cputime;
+mod exec;
+mod fs;
+mod ipc;
+mod lifecycle;
+mod link;
+mod migration;
+mod mm;
+mod placement;
+mod server;
+mod tree;
 
-pub use guard::run;
+use std::sync::Arc;
+
+use crate::home::private::storage::Storage;
+
+#[doc(hidden)]
+pub use self::compat::*;
+pub use self::mm::set_device;
+pub use self::server::supervisor::run;
+
+#[doc(hidden)]
+pub struct Warden {
+    listener: link::Notifications,
+    mosd: link::Mosd,
+    hosts: link::Hosts,
+    tree: tree::Tree,
+    movers: migration::Movers,
+    cpu_times: cputime::CpuTimes,
+    leases: mm::FileLeases,
+    readers: mm::ExternalReaders,
+    mailboxes: ipc::Mailboxes,
+    streams: ipc::Streams,
+    execs: exec::Execs,
+    idle_hosts: exec::IdleHosts,
+    placement: placement::Placement,
+    pins: placement::Pins,
+    survivors: placement::Survivors,
+    shaker: placement::Shaker,
+    checkpoints: checkpoint::Checkpoints,
+    launcher: link::Launcher,
+    /// The job's private files (`mosrun -X`).
+    storage: Option<Arc<Storage>>,
+    wakeups: server::Wakeups,
+    last_id: u64,
+}

@@ -1,0 +1,70 @@
+//! Library paths of earlier releases. New code does not use them.
+
+pub mod commands {
+    pub use crate::home::warden::placement::scripts::{Commands, is_shell};
+}
+pub mod ctl {
+    use crate::home::warden::tree;
+    use crate::sys::ids::Pid;
+
+    pub fn is_stopped(pid: i32) -> bool {
+        tree::is_stopped(Pid(pid))
+    }
+}
+pub mod family {}
+pub mod freezer {
+    pub use crate::home::warden::migration::admission::is_automatic;
+}
+pub mod guard {
+    pub use crate::home::warden::run;
+}
+pub mod interrupt {}
+pub mod ledger {
+    pub use crate::home::warden::cputime::ledger::{Account, Ledger};
+}
+pub mod list {}
+pub mod movers {}
+pub mod notify {
+    pub use crate::home::warden::server::concerns_warden;
+}
+pub mod observe {}
+pub mod onlookers {
+    pub use crate::home::warden::mm::set_device as borrow;
+}
+pub mod post {
+    pub use crate::home::warden::ipc::{Lookup as Letter, Mailboxes as Post};
+}
+pub mod proc {
+    pub use crate::home::warden::checkpoint::Schedule as Saves;
+    pub use crate::home::warden::mm::Readers as Onlookers;
+    pub use crate::home::warden::tree::{
+        Forwarded as Told, OwnRequest, Process as Proc, Request as Moving,
+    };
+}
+pub mod runs {
+    pub use crate::home::warden::placement::sampler::{Sampler as Runs, program_of};
+}
+pub mod safe {
+    pub use crate::home::warden::mm::keeper::{Lease, LeaseKeeper as Safe, LeasedFile, Lender};
+}
+pub mod sessions {
+    pub use crate::home::warden::tree::{Inherited, Sessions, above};
+}
+pub mod state {
+    pub use crate::home::warden::Warden;
+    pub use crate::home::warden::checkpoint::Group as Gathering;
+    pub use crate::home::warden::cputime::{
+        HeldCall, HostQuery as HostQuestion, TraceStage as Observation, TracedCall as Observed,
+    };
+    pub use crate::home::warden::exec::{
+        ExecStage as Succeeds, NewProgram, PendingExec as Succession, StartFromHome as Follower,
+    };
+    pub use crate::home::warden::link::HostConnection as Ctl;
+    pub use crate::home::warden::migration::{Interruption, Mover};
+    pub use crate::home::warden::placement::Shaker as Shaking;
+    pub use crate::home::warden::server::supervisor::Persistent as Guarded;
+}
+pub mod usage {
+    pub use crate::home::warden::cputime::FINAL_REPORT_TIMEOUT as LAST_WORD;
+}
+pub mod views {}

@@ -1,0 +1,238 @@
+//! The only owner, at home, of the CPU time that processes have used on other nodes.
+//!
+//! The home kernel does not count that time, so it is added to the results of syscalls. A process
+//! has an account if it or a descendant has been remote. A child starts at zero, and its total
+//! passes to the parent that reaps it. Exec keeps the account. After a migration, queries wait up to
+//! [`FINAL_REPORT_TIMEOUT`] for the last host's report.
+
+pub mod ledger;
+mod query;
+mod trace;
+mod waiters;
+
+use std::collections::{HashMap, HashSet};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::time::Duration;
+
+pub use self::query::{HeldCall, HostQuery, Query};
+pub use self::trace::{TraceStage, TracedCall};
+use crate::home::warden::cputime::ledger::Ledger;
+use crate::home::warden::link::Notifications;
+use crate::home::warden::migration::Movers;
+use crate::home::warden::tree::Tree;
+use crate::sys::ids::Pid;
+use crate::sys::limits::{self, RLIMIT_CPU};
+use crate::sys::poll::{self, Interest};
+use crate::sys::seccomp::Response;
+use crate::sys::{process, procfs};
+use crate::wire::system_time::Account;
+
+pub const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub struct CpuTimes {
+    ledger: Ledger,
+    /// One for each live process with an account.
+    pidfds: HashMap<Pid, OwnedFd>,
+    /// By thread.
+    traced: HashMap<Pid, TracedCall>,
+    held: Vec<HeldCall>,
+    host_queries: Vec<HostQuery>,
+    /// Threads that may be in an untraced wait for children.
+    waiters: HashSet<Pid>,
+    /// The CPU second in which each process was last signalled for `RLIMIT_CPU`.
+    limit_signalled: HashMap<Pid, u64>,
+}
+
+/// [`CpuTimes`] with the read-only context that updates need.
+pub struct Accounting<'a> {
+    times: &'a mut CpuTimes,
+    tree: &'a Tree,
+    movers: &'a Movers,
+    listener: &'a Notifications,
+}
+
+impl CpuTimes {
+    pub fn with<'a>(
+        &'a mut self,
+        tree: &'a Tree,
+        movers: &'a Movers,
+        listener: &'a Notifications,
+    ) -> Accounting<'a> {
+        Accounting {
+            times: self,
+            tree,
+            movers,
+            listener,
+        }
+    }
+
+    pub fn remote_ns(&self, pid: Pid) -> u64 {
+        self.ledger.own(pid.0)
+    }
+
+    pub fn threads(&self, pid: Pid) -> Vec<(i32, u64)> {
+        self.ledger.threads(pid.0)
+    }
+
+    pub fn record_threads(&mut self, pid: Pid, threads: Vec<(i32, u64)>) {
+        self.ledger.used_by_threads(pid.0, threads);
+    }
+
+    /// The account stays until the process has been reaped.
+    pub fn forget(&mut self, pid: Pid) {
+        self.limit_signalled.remove(&pid);
+    }
+
+    pub fn fds(&self) -> impl Iterator<Item = (Pid, RawFd)> {
+        self.pidfds.iter().map(|(pid, fd)| (*pid, fd.as_raw_fd()))
+    }
+
+    pub fn unwatch(&mut self, pid: Pid) {
+        self.pidfds.remove(&pid);
+    }
+
+    /// The watched processes that have exited.
+    pub fn exited(&self) -> Vec<Pid> {
+        let fds: Vec<_> = self.fds().map(|(_, fd)| (fd, Interest::Read)).collect();
+        let ready = poll::wait(&fds, Some(Duration::ZERO)).unwrap_or_default();
+        let all = self.fds().zip(ready);
+        all.filter_map(|((pid, _), ready)| ready.then_some(pid))
+            .collect()
+    }
+
+    /// Passes the time of reaped processes to their parents.
+    pub fn close_reaped(&mut self) {
+        for pid in self.ledger.ended() {
+            let Some(account) = self.ledger.get(pid) else {
+                continue;
+            };
+            let zombie = procfs::stat(pid).is_ok_and(|stat| stat.start_time == account.born);
+            if zombie || account.away || self.ledger.ended_children(pid).next().is_some() {
+                continue;
+            }
+            // A child that is reaped automatically (SIGCHLD is ignored) adds nothing to its parent.
+            let parent = procfs::stat(account.parent).ok();
+            let waited_for = parent.is_none_or(|parent| parent.child_faults > account.faults);
+            self.ledger.close(pid, waited_for);
+            self.unwatch(Pid(pid));
+        }
+    }
+
+    /// Samples the parent's count of child page faults. An increase shows that it reaped `pid`.
+    fn sample_faults(&mut self, pid: Pid) {
+        if let Some(account) = self.ledger.get_mut(pid.0)
+            && let Ok(parent) = procfs::stat(account.parent)
+            && procfs::stat(pid.0).is_ok_and(|it| it.start_time == account.born && !it.is_over())
+        {
+            account.faults = parent.child_faults;
+        }
+    }
+
+    /// Updates and returns the parent of an account.
+    fn reparent(&mut self, pid: Pid) -> Option<Pid> {
+        let (account, stat) = (self.ledger.get_mut(pid.0)?, procfs::stat(pid.0).ok()?);
+        (account.born == stat.start_time).then(|| {
+            account.parent = stat.ppid;
+            Pid(stat.ppid)
+        })
+    }
+}
+
+impl Accounting<'_> {
+    /// Opens accounts for a process and its ancestors in the job.
+    fn open(&mut self, mut pid: Pid) {
+        self.listener.clear_local_threads();
+        let filters = self.tree.job().filters;
+        while pid > Pid(1)
+            && let Ok(stat) = procfs::stat(pid.0)
+            && self.times.ledger.get(pid.0).map(|account| account.born) != Some(stat.start_time)
+            && procfs::status(pid.0).is_ok_and(|status| status.filters >= filters)
+            && let Ok(pidfd) = process::pidfd_open(pid.0)
+        {
+            self.times.ledger.open(pid.0, stat.start_time, stat.ppid);
+            self.times.pidfds.insert(pid, pidfd);
+            pid = Pid(stat.ppid);
+            self.restart_waits(pid);
+        }
+    }
+
+    /// Records the total remote time of `pid`.
+    pub fn record(&mut self, pid: Pid, ns: u64) {
+        if ns > self.times.remote_ns(pid) {
+            self.open(pid);
+            self.times.ledger.used(pid.0, ns);
+        }
+        self.times.sample_faults(pid);
+    }
+
+    /// Adds the time of children that `pid` has reaped remotely.
+    pub fn add_children(&mut self, pid: Pid, ns: u64) {
+        self.open(pid);
+        self.times.ledger.used_by_children(pid.0, ns);
+    }
+
+    /// Serves a request of `wire::system_time`.
+    pub fn system_time(&mut self, pid: Pid, account: Account, ns: u64) -> Response {
+        if ns > 0 {
+            self.open(pid);
+            self.times.ledger.record_system(pid.0, account, ns);
+        }
+        Response::Value(self.times.ledger.system(pid.0, account) as i64)
+    }
+
+    /// Records whether a host still has time to report for `pid`.
+    pub fn set_remote(&mut self, pid: Pid, remote: bool) {
+        if remote {
+            self.open(pid);
+        }
+        if let Some(account) = self.times.ledger.get_mut(pid.0) {
+            account.away = remote;
+        }
+        self.times.sample_faults(pid);
+    }
+
+    /// Stops expecting overdue reports, so that no query waits for them again.
+    pub fn abandon_reports(&mut self, pid: Pid) {
+        for pid in self.times.ledger.ended().into_iter().map(Pid).chain([pid]) {
+            self.set_remote(pid, false);
+        }
+    }
+
+    /// Marks an account as exited, and follows its children to their new parent.
+    pub fn on_exit(&mut self, pid: Pid) {
+        let ledger = &mut self.times.ledger;
+        let orphans: Vec<Pid> = ledger.children_of(pid.0).map(|(pid, _)| Pid(pid)).collect();
+        if let Some(account) = ledger.get_mut(pid.0) {
+            account.ended = true;
+        }
+        self.times.reparent(pid);
+        for orphan in orphans {
+            if let Some(parent) = self.times.reparent(orphan) {
+                self.open(parent);
+                self.restart_waits(parent);
+            }
+        }
+    }
+
+    /// Enforces `RLIMIT_CPU`: `SIGXCPU` each second past the soft limit, `SIGKILL` at the hard one.
+    pub fn enforce_limit(&mut self, pid: Pid, remote_ns: u64) {
+        let Ok((soft, hard)) = limits::of(pid.0, RLIMIT_CPU) else {
+            return;
+        };
+        if soft.min(hard) == u64::MAX || !self.tree.contains(pid) {
+            return;
+        }
+        let local_ns = procfs::stat(pid.0).map_or(0, |stat| stat.utime_ns + stat.stime_ns);
+        let used = Duration::from_nanos(local_ns + remote_ns).as_secs();
+        let last = self.times.limit_signalled.entry(pid).or_default();
+        let signal = match used {
+            _ if used >= hard => process::SIGKILL,
+            _ if used >= soft && used > *last => process::SIGXCPU,
+            _ => return,
+        };
+        *last = used;
+        // It may just have exited.
+        let _ = process::kill(pid.0, signal);
+    }
+}

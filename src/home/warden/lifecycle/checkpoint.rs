@@ -1,0 +1,172 @@
+//! Freezes, checkpoints and restarts, which a mover performs at home.
+
+use std::io;
+
+use super::movers::cannot_spawn;
+use crate::home::interface::Settings;
+use crate::home::mover::{Job, OutJob, Saving};
+use crate::home::warden::Warden;
+use crate::home::warden::checkpoint::{Checkpoints, USES_MAILBOXES, members, needs_group};
+use crate::home::warden::migration::MoverId;
+use crate::home::warden::migration::admission::refused;
+use crate::home::warden::tree::{Process, Request};
+use crate::sys::ids::{Fd, Pid};
+use crate::wire::control::{After, Outcome, Target};
+use crate::wire::refusal::Refusal;
+
+impl Warden {
+    pub(super) fn start_local_mover(&mut self, pid: Pid, job: &Job) {
+        self.checkpoints.on_mover_start(pid, job);
+        if let Err(error) = self.spawn_mover(pid, job, None) {
+            self.checkpoints.cancel_exit(pid);
+            self.complete(pid, cannot_spawn(&error));
+        }
+    }
+
+    pub(super) fn on_local_outcome(&mut self, pid: Pid, outcome: Outcome) {
+        if !outcome.is_done() {
+            self.checkpoints.cancel_exit(pid);
+        }
+        if let Some(process) = self.tree.get_mut(pid) {
+            process.refresh_frozen();
+            if outcome.is_done() && matches!(process.target(), Some(Target::Save(_))) {
+                process.settings_mut().checkpoints += 1;
+            }
+        }
+        self.complete(pid, outcome);
+        if self.checkpoints.end_group(pid) {
+            self.release_members();
+        }
+        self.retry(pid);
+    }
+
+    /// Carries out the current request of a process at home.
+    pub(super) fn checkpoint(&mut self, pid: Pid, then: After) {
+        if self.mailboxes.are_used_by(pid) {
+            return self.complete(pid, refused(format!("it {USES_MAILBOXES}")));
+        }
+        let mut as_group = self.tree.is(pid, |it| it.settings().checkpoint_tree);
+        if !as_group && self.storage.is_none() {
+            self.refresh();
+            as_group = needs_group(&self.tree, pid);
+        }
+        if !as_group {
+            match self.checkpoint_job(pid, then) {
+                Ok(Some((job, saving))) => self.start_local_mover(pid, &Job::Save(job, saving)),
+                Ok(None) => {}
+                Err(why) => self.complete(pid, Outcome::Stayed(why)),
+            }
+        } else if self.checkpoints.begin_group(pid, then) {
+            self.gather();
+        } else {
+            let why = "another checkpoint is in progress in its process tree";
+            self.complete(pid, refused(why));
+        }
+    }
+
+    /// Returns `None` if the process has exited.
+    fn checkpoint_job(
+        &mut self,
+        pid: Pid,
+        then: After,
+    ) -> Result<Option<(OutJob, Saving)>, Refusal> {
+        let (process, storage) = (self.tree.get(pid), self.storage.as_deref());
+        let job = self.mover_job(pid, self.home(), None);
+        let mut saving = process.and_then(|it| self.checkpoints.describe(it, then, storage));
+        if let Some(saving) = &mut saving
+            && pid != self.tree.resolve(self.tree.job().root)
+        {
+            self.refresh();
+            Checkpoints::add_outside_pipes(&self.tree, pid, saving)?;
+        }
+        Ok(job.zip(saving))
+    }
+
+    /// Recalls the members of a tree checkpoint, and starts its mover once all are at home.
+    pub(crate) fn gather(&mut self) {
+        if let Some((leader, then)) = self.checkpoints.waiting_group()
+            && let Err(why) = self.try_gather(leader, then)
+        {
+            self.on_local_outcome(leader, Outcome::Stayed(why));
+        }
+    }
+
+    fn try_gather(&mut self, leader: Pid, then: After) -> Result<(), Refusal> {
+        self.refresh();
+        let all = members(&self.tree, leader);
+        if let Some(pid) = all.iter().find(|pid| self.mailboxes.are_used_by(**pid)) {
+            return Err(Refusal::lasting(format!("process {pid} {USES_MAILBOXES}")));
+        }
+        let is_recalled = |it: &Process| it.all_requests().any(|it| it.to == Target::Gather);
+        for &pid in &all {
+            if self.tree.is(pid, |it| !it.is_native() && !is_recalled(it)) {
+                self.submit(pid, Request::queued(Target::Gather));
+            }
+        }
+        if self
+            .checkpoints
+            .is_gathered(&all, &self.tree, &self.movers)?
+            && let Some((job, saving)) = self.checkpoint_job(leader, then)?
+        {
+            let job = self.checkpoints.group_job(&self.tree, &all, job, saving);
+            self.start_local_mover(leader, &job);
+        }
+        Ok(())
+    }
+
+    fn release_members(&mut self) {
+        let gathers = |request: &mut Request| request.to == Target::Gather;
+        for pid in self.tree.pids() {
+            let Some(process) = self.tree.get_mut(pid) else {
+                continue;
+            };
+            process.take_queued(gathers);
+            if process.take_request(gathers).is_some() {
+                process.set_seized(false);
+                self.resume_syscalls(pid);
+                self.run_queues(pid);
+                self.submit_next(pid);
+            }
+        }
+    }
+
+    /// A mosrun asks to be replaced by the checkpoint in `file`, and waits on `answer`.
+    pub(crate) fn restart(&mut self, pid: Pid, Fd(file): Fd, Fd(answer): Fd) -> io::Result<()> {
+        let job = Job::Restart {
+            pid: pid.0,
+            file,
+            answer,
+        };
+        self.spawn_mover(pid, &job, None)?;
+        if let Some(node) = self.checkpoints.take_restart_node(pid) {
+            // This is deferred until the mover is done.
+            self.send_to(pid, Target::Node(node));
+        }
+        Ok(())
+    }
+
+    /// A mover is turning `pid` into a program that was saved with `settings`.
+    pub(super) fn on_restored(&mut self, mover: MoverId, pid: Pid, settings: Settings) {
+        self.register(pid);
+        self.movers.extend(mover, pid);
+        if let Some(process) = self.tree.get_mut(pid) {
+            // The count orders reports about this process, so it is kept.
+            let nmigs = process.settings().nmigs;
+            *process.settings_mut() = Settings { nmigs, ..settings };
+            self.checkpoints.reset(process);
+        }
+    }
+
+    /// A mosrun has restarted its program as `first`, which takes over its requests.
+    pub(super) fn on_proxy(&mut self, pid: Pid, first: Pid) {
+        self.register(pid);
+        if let Some(process) = self.tree.get_mut(pid) {
+            process.become_proxy(first);
+            let current = process.take_request(|_| true);
+            for request in current.into_iter().chain(process.take_queued(|_| true)) {
+                self.register(first);
+                self.submit(first, request);
+            }
+        }
+    }
+}

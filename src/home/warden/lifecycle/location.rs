@@ -1,0 +1,219 @@
+//! Tracks where processes run. Reports of hosts and movers can arrive in any order, or never.
+
+use std::net::Ipv4Addr;
+
+use crate::home::mover::stubs;
+use crate::home::warden::Warden;
+use crate::home::warden::link::HostId;
+use crate::home::warden::migration::Departure;
+use crate::home::warden::migration::admission::{self, refused};
+use crate::home::warden::mm::ReaderAction;
+use crate::home::warden::tree::Process;
+use crate::sys::ids::Pid;
+use crate::sys::seccomp::Notification;
+use crate::sys::{procfs, stub};
+use crate::wire::control::Target;
+use crate::wire::ctl::ToHost;
+
+impl Warden {
+    /// Returns false if the host is gone.
+    pub(crate) fn send_host(&mut self, host: HostId, message: &ToHost) -> bool {
+        let sent = self.hosts.send(host, message);
+        if !sent {
+            self.on_host_closed(host);
+        }
+        sent
+    }
+
+    pub(crate) fn send_hosts(&mut self, messages: impl IntoIterator<Item = (HostId, ToHost)>) {
+        for (host, message) in messages {
+            self.send_host(host, &message);
+        }
+    }
+
+    pub(crate) fn forward_lookups(&mut self, pid: Pid) {
+        let lookups = self.mailboxes.forward_lookups(&self.tree, pid);
+        self.send_hosts(lookups);
+    }
+
+    pub(crate) fn on_departure(&mut self, pid: Pid, to: Departure) {
+        self.tree
+            .update(pid, |it| it.on_departure(to.node, to.nmigs));
+    }
+
+    /// `host` reports that it runs `pid`. This is also how a new warden learns of remote processes.
+    pub(crate) fn on_arrival(
+        &mut self,
+        host: HostId,
+        pid: Pid,
+        node: Ipv4Addr,
+        nmigs: u32,
+        stopped: bool,
+    ) {
+        if self.tree.may_contain(pid) {
+            self.register(pid);
+        }
+        let process = self.tree.get_mut(pid);
+        if !process.is_some_and(|it| it.on_arrival(host, node, nmigs, stopped)) {
+            return;
+        }
+        self.accounting().set_remote(pid, true);
+        self.unpin(pid);
+        self.tree.update(pid, Process::notify_migration);
+        self.send_hosts(self.tree.get(pid).and_then(Process::settings_message));
+        self.forward(pid);
+        self.sync_stop(pid);
+        self.mailboxes.on_hosted(pid);
+        self.forward_lookups(pid);
+        self.survivors.on_arrival(&self.tree, pid);
+    }
+
+    /// `host` no longer has `pid`, which may already be with another host.
+    pub(crate) fn on_host_left(&mut self, host: HostId, pid: Pid, threads: Vec<(i32, u64)>) {
+        let was_current = self.tree.is(pid, |it| it.host() == Some(host));
+        let elsewhere = !was_current && self.tree.is(pid, |it| !it.is_home());
+        if self.tree.is_alive(pid) && (elsewhere || self.movers.departure(pid).is_some()) {
+            return;
+        }
+        self.mailboxes.scan_soon();
+        self.cpu_times.record_threads(pid, threads);
+        self.accounting().set_remote(pid, false);
+        if was_current {
+            self.on_return(pid);
+            self.leases.release(pid);
+        }
+    }
+
+    /// `pid` runs natively at home again.
+    pub(super) fn on_return(&mut self, pid: Pid) {
+        if let Some(process) = self.tree.get_mut(pid) {
+            process.on_return();
+            self.readers.release(pid);
+            self.mailboxes.scan_soon();
+            self.resume_start(pid);
+        }
+    }
+
+    /// Registers the caller of a syscall, and updates its location: only a deputy calls from a stub.
+    pub(crate) fn locate(&mut self, pid: Pid, call: &Notification) {
+        self.register(pid);
+        let is_home = self.tree.get(pid).map(Process::is_home);
+        match (is_home, stub::is_inside(call.ip)) {
+            (Some(false), false) => {
+                self.on_return(pid);
+                self.retry(pid);
+            }
+            (Some(true), true) => {
+                if let Some(departure) = self.movers.departure(pid) {
+                    self.on_departure(pid, departure);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn on_host_closed(&mut self, host: HostId) {
+        let Some(connection) = self.hosts.remove(host) else {
+            return;
+        };
+        let pid = connection.pid();
+        self.movers.on_host_closed(host);
+        self.tree.update(pid, |it| it.withdraw_from(host));
+        if self.tree.is(pid, |it| it.host() == Some(host)) {
+            // A host that has only lost this connection repeats the interrupted syscall.
+            self.wake_deputy(pid);
+            self.tree.update(pid, Process::on_host_lost);
+            self.detect_rollback(pid);
+        }
+        self.retry(pid);
+    }
+
+    pub(crate) fn detect_rollback(&mut self, pid: Pid) {
+        if self.tree.is(pid, Process::lacks_host) && !self.execs.is_deputy(pid) {
+            self.on_return(pid);
+            self.retry(pid);
+        }
+    }
+
+    /// Interrupts a deputy, which cannot notice in a blocking syscall that its host or mover is gone.
+    pub(super) fn wake_deputy(&mut self, pid: Pid) {
+        if !self.movers.holds(pid) && stubs::serving(pid.0).is_ok_and(|base| base.is_some()) {
+            let (id, any_thread) = (self.next_id(), Pid(procfs::living(pid.0)));
+            self.movers.interrupt(id, None, pid, any_thread);
+        }
+    }
+
+    pub(crate) fn on_interrupt_done(&mut self, id: u64) {
+        if let Some((pid, host)) = self.movers.finish_interrupt(id)
+            && !host.is_some_and(|host| self.send_host(host, &ToHost::Interrupted { pid: pid.0 }))
+        {
+            self.accounting().restart_waits(pid);
+            self.retry(pid);
+            self.run_queues(pid);
+        }
+    }
+
+    /// Stops or continues a guest to match its deputy. A traced process is recalled once it runs.
+    pub(crate) fn sync_stop(&mut self, pid: Pid) {
+        let Some(process) = self.tree.get_mut(pid) else {
+            return;
+        };
+        let Some(host) = process.host() else { return };
+        let thread = procfs::living(pid.0);
+        let tracer = self.movers.foreign_tracer(Pid(thread));
+        let stopped = procfs::stat(thread)
+            .is_ok_and(|stat| stat.state == b'T' || stat.state == b't' && tracer.is_some());
+        if let Some(message) = process.set_guest_stopped(stopped) {
+            self.send_host(host, &message);
+        }
+        if stopped {
+            let process = self.tree.get_mut(pid);
+            if let Some(next) = process.and_then(|it| it.take_queued(|next| next.id.is_some())) {
+                self.report(pid, &next, refused(admission::STOPPED));
+            }
+        } else if let Some(tracer) = tracer {
+            self.recall_for_reader(pid, &format!("process {tracer} is tracing it"));
+        }
+    }
+
+    /// Acts for the processes that are blocked reading the memory of `pid`.
+    pub(crate) fn serve_readers(&mut self, pid: Pid) {
+        let process = self.tree.get(pid);
+        let refuse = match process.and_then(|process| self.readers.next_action(process)) {
+            None => false,
+            Some(ReaderAction::Refuse) => true,
+            Some(ReaderAction::Recall) => {
+                !self.recall_for_reader(pid, "another process reads its memory")
+            }
+            Some(ReaderAction::Fetch {
+                host,
+                pages,
+                overdue,
+            }) => {
+                for at in pages {
+                    self.send_host(host, &ToHost::Show { pid: pid.0, at });
+                }
+                overdue
+            }
+        };
+        if refuse {
+            self.readers.refuse(&self.tree, pid);
+        }
+    }
+
+    fn recall_for_reader(&mut self, pid: Pid, why: &str) -> bool {
+        let process = self.tree.get_mut(pid);
+        let allowed = process.is_some_and(|process| self.readers.try_recall(process, why));
+        if allowed {
+            self.send_to(pid, Target::Home);
+        }
+        allowed
+    }
+
+    pub(crate) fn recall_for_writer(&mut self, pid: Pid) {
+        if self.tree.is(pid, |it| self.leases.must_return(it)) {
+            log::debug!("recalling process {pid}: a file that it maps is being written");
+            self.send_to(pid, Target::Home);
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! Migrations from and to home: starting a mover, and acting on its messages.
+
+use std::fs::File;
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
+
+use crate::home::mover::{FromMover, Job, OutJob, park, stubs};
+use crate::home::warden::Warden;
+use crate::home::warden::link::RESTART;
+use crate::home::warden::migration::admission::refused;
+use crate::home::warden::migration::{MoverId, Task};
+use crate::home::warden::tree::{OwnRequest, Process};
+use crate::sys::abi::SYS_EXECVE;
+use crate::sys::ids::Pid;
+use crate::sys::seccomp::Notification;
+use crate::wire::control::{Frozen, Outcome, Target};
+use crate::wire::refusal::Refusal;
+
+pub(super) fn cannot_spawn(error: &io::Error) -> Outcome {
+    refused(format!("cannot start mos-mover: {error}"))
+}
+
+fn killed_mover(succeeded: bool) -> Outcome {
+    match succeeded {
+        true => Outcome::Done,
+        false => Outcome::Stayed(Refusal::passing("mos-mover was killed")),
+    }
+}
+
+impl Warden {
+    pub(crate) fn spawn_mover(
+        &mut self,
+        pid: Pid,
+        job: &Job,
+        fd: Option<OwnedFd>,
+    ) -> io::Result<MoverId> {
+        let id = MoverId(self.next_id());
+        self.movers.spawn(id, pid, job, fd).map(|()| id)
+    }
+
+    /// Describes a process at home for a mover.
+    pub(super) fn mover_job(
+        &self,
+        pid: Pid,
+        node: Ipv4Addr,
+        start: Option<bool>,
+    ) -> Option<OutJob> {
+        let (process, job) = (self.tree.get(pid)?, self.tree.job());
+        let exec = match process.own_request() {
+            Some(OwnRequest::Start { call, .. }) => Some(call),
+            _ => None,
+        };
+        Some(OutJob {
+            pid: pid.0,
+            node,
+            tree: job.id,
+            nmigs: process.settings().nmigs,
+            cpu_away_ns: self.cpu_times.remote_ns(pid),
+            threads_away: self.cpu_times.threads(pid),
+            unsupported: process.settings().unsupported,
+            filters: job.filters,
+            start,
+            executes: exec.is_some_and(|call| call.nr as u64 == SYS_EXECVE),
+            executor: exec.map(|call| call.pid),
+            portable: job.portable.filter(|_| pid == job.root),
+            saw_more: process.exceeded_cpu_mask(),
+            survives: process.settings().survives,
+            private: self.storage.is_some(),
+            plugs: self.mailboxes.placeholders(pid),
+            parked: self.mailboxes.parked(pid).is_some(),
+            is_young: process.request().is_some_and(|request| request.is_worker),
+            has_place: false,
+        })
+    }
+
+    /// Starts the mover that takes a process, or the program that it executes, to `node`.
+    pub(super) fn depart(&mut self, pid: Pid, node: Ipv4Addr, start: Option<bool>) {
+        let Some(mut job) = self.mover_job(pid, node, start) else {
+            return;
+        };
+        let host = match self.placement.is_brief_worker(pid) {
+            true => self.idle_hosts.acquire_for_worker(&self.tree, &job),
+            false => None,
+        };
+        job.has_place = host.is_some();
+        self.accounting().set_remote(pid, true);
+        let parked = self.mailboxes.parked(pid).map(File::try_clone).transpose();
+        let spawned =
+            parked.and_then(|file| self.spawn_mover(pid, &Job::Out(job), file.map(OwnedFd::from)));
+        match (spawned, host) {
+            (Ok(id), Some(host)) => self.idle_hosts.reserve(id, host),
+            (Ok(_), None) => {}
+            (Err(error), _) => self.complete(pid, cannot_spawn(&error)),
+        }
+    }
+
+    /// A host has connected to send `pid` home.
+    pub(crate) fn accept_return(&mut self, pid: Pid, connection: OwnedFd) {
+        if !self.tree.is_alive(pid) {
+            return;
+        }
+        if self.movers.holds(pid) {
+            // The mover of an abandoned return may still be writing.
+            return self.movers.queue_return(pid, connection);
+        }
+        let tree = self.tree.job().id;
+        let job = Job::Back { pid: pid.0, tree };
+        if let Err(error) = self.spawn_mover(pid, &job, Some(connection)) {
+            log::warn!("process {pid} cannot migrate home: {error}");
+        }
+    }
+
+    /// Handles what the movers of `pid` sent before its latest syscall.
+    pub(super) fn drain_movers(&mut self, pid: Pid) {
+        for id in self.movers.select(|mover| mover.pid() == pid) {
+            self.on_mover_readable(id);
+        }
+    }
+
+    /// Whether a mover waits for the calling thread to stop, so that the syscall must not block.
+    pub(super) fn mover_awaits(&mut self, pid: Pid, call: &Notification) -> bool {
+        self.drain_movers(pid);
+        self.tree.is(pid, |process| process.is_stopping(call))
+    }
+
+    pub(crate) fn on_mover_readable(&mut self, id: MoverId) {
+        if let Some((pid, messages, open)) = self.movers.receive(id) {
+            for message in messages {
+                self.on_mover_message(id, pid, message);
+            }
+            if !open {
+                self.on_mover_exit(id);
+            }
+        }
+    }
+
+    fn on_mover_message(&mut self, id: MoverId, pid: Pid, message: FromMover) {
+        match message {
+            FromMover::Attached => {
+                if !self.answer_start(pid, Ok(())) && stubs::is_deputy(pid.0).unwrap_or(false) {
+                    // The program has started remotely without this mover.
+                    self.cancel_start(pid);
+                }
+            }
+            FromMover::Views(_) if self.movers.get(id).is_none() => {}
+            FromMover::Views(views) => {
+                let reply = self.leases.acquire_for_mover(id, &self.tree, pid, &views);
+                // mosd must know before the mover, which has reported the same files, exits.
+                self.leases.report_changes(&mut self.mosd);
+                self.movers.send(id, &reply);
+            }
+            FromMover::Key => self.movers.send(id, self.idle_hosts.digest_key()),
+            FromMover::Seized(pid) => self.on_seized(Pid(pid)),
+            FromMover::RunsOn(pid) => {
+                self.tree.update(Pid(pid), |it| it.set_seized(false));
+            }
+            FromMover::Home {
+                cpu_ns,
+                threads,
+                nmigs,
+            } => {
+                self.record_cpu_time(pid, cpu_ns);
+                self.cpu_times.record_threads(pid, threads);
+                self.accounting().set_remote(pid, false);
+                if let Some(process) = self.tree.get_mut(pid) {
+                    process.settings_mut().nmigs = nmigs;
+                    process.notify_migration();
+                }
+            }
+            FromMover::Becomes { pid, settings } => self.on_restored(id, Pid(pid), settings),
+            FromMover::Attends { pid, first } => self.on_proxy(Pid(pid), Pid(first)),
+            FromMover::Result(outcome) => {
+                self.on_mover_result(id, pid, outcome);
+                self.run_queues(pid);
+            }
+        }
+    }
+
+    /// A mover has asked `pid` to stop, which it cannot do while the warden blocks its syscalls.
+    fn on_seized(&mut self, pid: Pid) {
+        if let Some(process) = self.tree.get_mut(pid) {
+            process.set_seized(true);
+            for call in self.cpu_times.take_held(pid, |it| process.is_stopping(it)) {
+                self.listener.reply(&call, RESTART);
+            }
+        }
+        if let Some(call) = self.placement.withdraw(pid) {
+            self.listener.reply(&call, RESTART);
+        }
+        if let Some(process) = self.tree.get_mut(pid)
+            && let Some(call) = process.blocking_call()
+        {
+            self.listener.reply(&call, process.restart_own_call());
+        }
+    }
+
+    fn on_mover_result(&mut self, id: MoverId, pid: Pid, outcome: Outcome) {
+        match self.movers.on_result(id, &outcome) {
+            None => {}
+            Some(Task::Local) => self.on_local_outcome(pid, outcome),
+            Some(Task::Outbound(departure)) => {
+                if outcome.is_done() {
+                    self.leases.transfer(id, &self.tree, pid);
+                    self.on_departure(pid, departure);
+                }
+                self.complete(pid, outcome);
+            }
+            Some(Task::Inbound) if !outcome.is_done() => self.retry(pid),
+            Some(Task::Inbound) => {
+                self.leases.release(pid);
+                self.on_return(pid);
+                match self.tree.get(pid).and_then(Process::request) {
+                    Some(request) if request.goes_home(self.home()) => self.complete(pid, outcome),
+                    // It returned for a syscall. Any request is still to be carried out.
+                    _ => self.retry(pid),
+                }
+            }
+        }
+    }
+
+    /// A mover that exits without a result was killed. The process itself shows how far it got.
+    pub(super) fn on_mover_exit(&mut self, id: MoverId) {
+        let Some(mover) = self.movers.reap(id) else {
+            return;
+        };
+        let (pid, was_departing) = (mover.pid(), mover.departure().is_some());
+        if was_departing && self.leases.mover_has_any(id) {
+            self.leases.transfer(id, &self.tree, pid);
+        }
+        let _released_last = self.leases.take_from_mover(id);
+        self.idle_hosts.release(id);
+        if mover.is_working_locally() {
+            let frozen = park::why_once_settled(pid.0) != Frozen::No;
+            let target = self.tree.get(pid).and_then(Process::target);
+            let wanted = target.is_some_and(|to| to != Target::Continue);
+            self.on_local_outcome(pid, killed_mover(frozen == wanted));
+        }
+        let remote = self.tree.is(pid, |process| !process.is_home());
+        if was_departing {
+            self.complete(pid, killed_mover(remote));
+        }
+        self.resume_syscalls(pid);
+        // After a reported failure, a process at home is no deputy, whatever its memory contains.
+        if mover.succeeded().is_none_or(|done| !done && remote) {
+            self.wake_deputy(pid);
+        }
+        self.retry(pid);
+        self.run_queues(pid);
+        if !mover.is_local() {
+            // These were restarted.
+            mover.others().iter().for_each(|pid| self.retry(*pid));
+        }
+    }
+
+    /// `pid` is no longer held: begins its queued return or start, and any queued departures.
+    pub(super) fn run_queues(&mut self, pid: Pid) {
+        while let Some(connection) = self.movers.next_return(pid) {
+            self.accept_return(pid, connection);
+        }
+        self.resume_start(pid);
+        for _ in 0..self.movers.queued_departures().len() {
+            match self.movers.next_departure() {
+                Some(pid) => self.retry(pid),
+                None => break,
+            }
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Remote starts.
+//!
+//! 1. A node is chosen: by mosrun, by a host, by a pin, or by mosd through the placement queue.
+//! 2. A [`Request::start`] becomes the current request. `exec` carries it out on an idle host, or
+//!    else a mover on a new one.
+//! 3. The blocked caller is released once it is traced, and the request ends in `complete`.
+
+use std::net::Ipv4Addr;
+use std::time::Instant;
+
+use crate::home::mover::start;
+use crate::home::warden::Warden;
+use crate::home::warden::exec::{StartFromHome, StartResult};
+use crate::home::warden::link::RESTART;
+use crate::home::warden::migration::{Departure, admission};
+use crate::home::warden::placement::{Candidate, complete_forecast};
+use crate::home::warden::tree::{Process, Request, caller, children_of};
+use crate::sys::abi::{EBUSY, EHOSTDOWN, SYS_EXECVE};
+use crate::sys::ids::Pid;
+use crate::sys::seccomp::{Notification, Response};
+use crate::sys::{stub, tracked};
+use crate::wire::control::{Begins, Frozen, Outcome, Target};
+use crate::wire::refusal::{Refusal, Retry};
+
+impl Warden {
+    /// Serves an execve(2). `None` leaves it blocked, or means that it has been answered.
+    pub(crate) fn on_execve(&mut self, call: &Notification) -> Option<Response> {
+        let pid = Pid(call.pid);
+        if caller(call) != Some(pid) {
+            // The caller is not the thread group leader.
+            return Some(Response::Continue);
+        }
+        if self.pins.may_apply(call) {
+            self.locate(pid, call);
+            if !self.mover_awaits(pid, call)
+                && let Some(node) = self.pinned_node(pid)
+            {
+                let call = Some(*call);
+                self.place(Candidate { pid, call }, node);
+                return None;
+            }
+        }
+        if self.execs.is_pending(pid) {
+            self.placement.record(pid, Begins::There);
+            return Some(Response::Continue);
+        }
+        // Most programs without a history stay at home, and need no table entry.
+        let eligible = self.placement.is_enabled()
+            && (self.placement.expected(pid).is_none() || self.may_place(pid));
+        if !eligible || self.mover_awaits(pid, call) {
+            return Some(Response::Continue);
+        }
+        self.placement.enqueue(pid, Some(*call));
+        None
+    }
+
+    fn is_available(&self, process: &Process) -> bool {
+        !process.is_busy()
+            && !self.movers.holds(process.pid())
+            && !self.checkpoints.is_gathering()
+            && self.mosd.is_connected()
+    }
+
+    fn may_place(&mut self, pid: Pid) -> bool {
+        self.register(pid);
+        self.tree
+            .is(pid, |it| !it.settings().locked && self.is_available(it))
+    }
+
+    /// The pinned node of a process that is free to go there.
+    pub(crate) fn pinned_node(&self, pid: Pid) -> Option<Ipv4Addr> {
+        let (process, node) = (self.tree.get(pid)?, self.pins.node(&self.tree, pid)?);
+        let free = self.is_available(process)
+            && process.frozen() == Frozen::No
+            && !self.readers.are_recent(pid)
+            && admission::ptrace_obstacle(process, &self.movers).is_none();
+        free.then_some(node)
+    }
+
+    /// Removes a pin, after the existing children have inherited it.
+    pub(crate) fn unpin(&mut self, pid: Pid) {
+        if self.pins.has(pid) {
+            children_of(pid).for_each(|child| self.register(child));
+            self.pins.forget(pid);
+        }
+    }
+
+    /// Asks mosd to place queued candidates. Those without a timely reply stay at home.
+    pub(crate) fn run_placement(&mut self, now: Instant) {
+        self.placement.end_pause(now);
+        while let Some(candidate) = self.placement.next_overdue(now) {
+            self.place(candidate, self.home());
+        }
+        while !self.movers.is_saturated()
+            && self.mosd.is_connected()
+            && let Some((candidate, forecast)) = self.placement.next_candidate()
+        {
+            let forecast = forecast
+                .filter(|_| self.may_place(candidate.pid))
+                .and_then(|it| complete_forecast(candidate, it, &self.tree, &self.execs));
+            if let Some(forecast) = forecast {
+                let id = self.next_id();
+                self.mosd.send(&self.placement.ask(id, candidate, forecast));
+            } else if let Some(call) = candidate.call {
+                self.placement.throttle(candidate.pid);
+                self.listener.reply(&call, Response::Continue);
+            }
+        }
+    }
+
+    /// Carries out a placement decision.
+    pub(crate) fn place(&mut self, Candidate { pid, call }: Candidate, node: Ipv4Addr) {
+        let remote = node != self.home();
+        let begins = if remote { Begins::There } else { Begins::Here };
+        self.placement.record(pid, begins);
+        if let Some(call) = call {
+            let waits_for_mover = remote
+                && !self.start_on_idle_host(pid, node)
+                && self.start_on_new_host(&call, pid, node).is_none();
+            if !waits_for_mover {
+                self.listener.reply(&call, Response::Continue);
+            }
+        } else if remote && self.may_place(pid) {
+            let mut request = Request::new(Target::Node(node));
+            request.is_worker = true;
+            self.submit(pid, request);
+        }
+    }
+
+    fn start_on_idle_host(&mut self, pid: Pid, node: Ipv4Addr) -> bool {
+        let may_leave = |_: &_| {
+            self.tree.is(pid, |it| !it.is_busy())
+                && !self.cpu_times.blocks_departure(pid, &self.movers)
+        };
+        let host = self.idle_hosts.acquire(&self.tree, pid, node, may_leave);
+        let (Some(host), Some(process)) = (host, self.tree.get_mut(pid)) else {
+            return false;
+        };
+        let nmigs = process.settings().nmigs;
+        let start = StartFromHome {
+            departure: Departure { node, nmigs },
+            remote_ns: self.cpu_times.remote_ns(pid),
+        };
+        let begun = self.execs.begin_on_idle_host(pid, host, start);
+        if begun {
+            process.accept(Request::start(node, true));
+        }
+        begun
+    }
+
+    /// Has a mover wait for the next program of `pid`. `call` is the execve(2), or a deputy's notice of it.
+    pub(crate) fn start_on_new_host(
+        &mut self,
+        call: &Notification,
+        pid: Pid,
+        node: Ipv4Addr,
+    ) -> Option<Response> {
+        self.register(pid);
+        // A signal can restart the call, after or before the mover has attached.
+        if call.nr as u64 != SYS_EXECVE && self.movers.is_attached(pid, Pid(call.pid)) {
+            return Some(Response::Value(0));
+        }
+        let process = self.tree.get_mut(pid)?;
+        let restarted = process.take_start().is_some();
+        if !restarted && process.is_busy() {
+            return Some(Response::Error(EBUSY));
+        }
+        process.await_start(*call, None);
+        if !restarted {
+            process.accept(Request::start(node, true));
+            self.depart(pid, node, Some(true));
+        }
+        None
+    }
+
+    /// The execve(2) has failed. Its mover must be gone before the process tries another program.
+    pub(crate) fn cancel_start(&mut self, pid: Pid) {
+        while let Some(id) = self.movers.kill_outbound(pid) {
+            self.on_mover_exit(id);
+        }
+    }
+
+    pub(crate) fn advance_execs(&mut self) {
+        for (pid, _) in self.execs.fds().collect::<Vec<_>>() {
+            if let Some(result) = self.execs.advance(pid) {
+                self.on_exec_result(pid, result);
+            }
+        }
+    }
+
+    pub(crate) fn on_exec_result(&mut self, pid: Pid, result: StartResult) {
+        if let Ok(departure) = result {
+            self.on_departure(pid, departure);
+        }
+        self.complete(pid, result.map_or_else(Outcome::Stayed, |_| Outcome::Done));
+    }
+
+    /// mosrun has executed the first program: submits the requests that were deferred until then.
+    pub(crate) fn on_launched(&mut self) {
+        self.launcher.close();
+        let pids = self.tree.pids().into_iter();
+        let deferred = pids.filter_map(|pid| {
+            let process = self.tree.get_mut(pid)?;
+            Some((pid, process.take_request(|it| it.start.is_none())?))
+        });
+        for (pid, request) in deferred.collect::<Vec<_>>() {
+            self.submit(self.tree.resolve(pid), request);
+        }
+    }
+
+    /// A mosrun within the job asks to start its program on `node`.
+    pub(crate) fn on_nested_mosrun(
+        &mut self,
+        call: &Notification,
+        pid: Pid,
+        node: Ipv4Addr,
+        may_stay: bool,
+    ) -> Option<Response> {
+        if self.mover_awaits(pid, call) {
+            return Some(RESTART);
+        }
+        self.unpin(pid);
+        let process = self.tree.get_mut(pid)?;
+        if stub::is_inside(call.ip) {
+            // It must start from home, where the syscall is restarted.
+            process.await_migration(*call, Target::Home);
+            if !process.has_request() {
+                self.send_to(pid, Target::Home);
+            }
+            return Some(self.restart_own_call(pid));
+        }
+        process.await_start(*call, Some((node, may_stay)));
+        self.resume_start(pid);
+        None
+    }
+
+    /// Submits a deferred start, if the process is at home and free.
+    pub(super) fn resume_start(&mut self, pid: Pid) {
+        if !self.movers.holds(pid)
+            && let Some(request) = self.tree.get_mut(pid).and_then(Process::resume_start)
+        {
+            self.submit(pid, request);
+        }
+    }
+
+    /// Lets `pid` execute its program, or refuses. Returns false if it was not waiting.
+    pub(super) fn answer_start(&mut self, pid: Pid, verdict: Result<(), &str>) -> bool {
+        if pid == self.tree.job().root && self.launcher.reply(pid, verdict) {
+            return true;
+        }
+        let Some(call) = self.tree.get_mut(pid).and_then(Process::take_start) else {
+            return false;
+        };
+        let response = match verdict {
+            _ if call.nr as u64 == SYS_EXECVE => Response::Continue,
+            Ok(()) => Response::Value(0),
+            Err(why) => {
+                tracked::say(pid.0, &format!("mosrun: {why}\n"));
+                Response::Error(EHOSTDOWN)
+            }
+        };
+        self.listener.reply(&call, response);
+        true
+    }
+
+    /// After a failure, a program that may not run at home is refused, or killed if it has begun.
+    pub(super) fn on_start_outcome(
+        &mut self,
+        pid: Pid,
+        to: Target,
+        may_stay: bool,
+        outcome: &Outcome,
+    ) {
+        let (Target::Node(node), Outcome::Stayed(Refusal { why, retry })) = (to, outcome) else {
+            self.answer_start(pid, Ok(()));
+            return;
+        };
+        if may_stay {
+            // If it was still waiting, the node is at fault, and would delay each further program.
+            let waited = self.answer_start(pid, Ok(()));
+            if waited && *retry == Retry::AfterChange && !tracked::ends(pid.0) {
+                self.pins.forget_nodes(|pinned| pinned == node);
+            }
+        } else if !self.answer_start(pid, Err(&start::no_way(node, why))) {
+            start::refuse(pid.0, node, why);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Queries about nodes. Each uses its own connection to mosd.
+
+use std::fs::File;
+use std::io::{self, Seek, Write};
+use std::net::Ipv4Addr;
+
+use crate::config::Hosts;
+use crate::config::{Named, Paths, UserView};
+use crate::sys::unix;
+use crate::wire::client::Client;
+use crate::wire::control::{FromMosd, ToMosd};
+
+/// The canonical address of a node, given its number or an address as an integer.
+pub fn resolve(number: u32) -> Option<Ipv4Addr> {
+    let node = match number {
+        0..=0xffff => Named::Number(number),
+        _ => Named::Address(number.into()),
+    };
+    Some(Client::node(&Paths::from_env(), node)?.name)
+}
+
+/// The address at which a node is reachable from here.
+pub fn address(name: Ipv4Addr) -> Ipv4Addr {
+    Client::node(&Paths::from_env(), Named::Address(name)).map_or(name, |node| node.address)
+}
+
+pub fn is_same(one: Ipv4Addr, other: Ipv4Addr) -> bool {
+    one == other || address(one) == address(other)
+}
+
+/// A node as programs see it: its number if it has one, or else its address.
+pub fn number(node: Ipv4Addr) -> u32 {
+    let paths = Paths::from_env();
+    let view = UserView::read(&paths.userview(), &Hosts::of(&paths));
+    let number = |node| view.as_ref().ok().and_then(|view| view.number(node));
+    number(node).unwrap_or_else(|| {
+        let address = address(node);
+        number(address).unwrap_or(address.into())
+    })
+}
+
+/// Whether a node, given as for [`resolve`], belongs to this cluster.
+pub fn in_cluster(number: u32) -> bool {
+    let reply = resolve(number)
+        .map(|node| Client::connect(&Paths::from_env())?.ask(&ToMosd::Relation { node }));
+    matches!(reply, Some(Ok(FromMosd::Relation { partner: None, .. })))
+}
+
+/// Creates the contents of the program interface's priority file.
+pub fn priority() -> io::Result<File> {
+    let mut client = Client::connect(&Paths::from_env())?;
+    let FromMosd::Report(report) = client.ask(&ToMosd::Report)? else {
+        return Err(io::ErrorKind::InvalidData.into());
+    };
+    let mut file = unix::memfd(c"priority")?;
+    writeln!(file, "{}", report.availability)?;
+    file.rewind()?;
+    Ok(file)
+}

@@ -1,0 +1,301 @@
+//! Movers, the queues in front of them, and the rules for whether a process can migrate.
+//!
+//! A process has one tracer at a time. It is *held* while a mover works on it or its deputy is being
+//! woken; requests and returns wait until then. Nothing here is inherited on fork. A mover lasts for
+//! one migration, freeze or checkpoint, and spans an exec only for a remote start.
+
+pub mod admission;
+mod interrupt;
+pub mod yama;
+
+use std::collections::{HashMap, VecDeque};
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixStream;
+
+pub use self::interrupt::Interruption;
+use crate::home::mover::{FromMover, Job, OutJob};
+use crate::home::warden::link::read_once;
+use crate::sys::ids::Pid;
+use crate::sys::looks::Looking;
+use crate::sys::{process, procfs, spawn, tracked};
+use crate::wire::control::{ON_ITS_WAY, Outcome};
+use crate::wire::frame::{FrameBuffer, write_frame};
+
+/// The limit on concurrent departures, which share the same CPUs and link.
+const MAX_DEPARTURES: usize = 32;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub struct MoverId(pub u64);
+
+/// A destination, and the migration count of the process before it left.
+#[derive(Clone, Copy)]
+pub struct Departure {
+    pub node: Ipv4Addr,
+    pub nmigs: u32,
+}
+
+#[derive(Clone, Copy)]
+pub enum Task {
+    Outbound(Departure),
+    /// A freeze, thaw or checkpoint.
+    Local,
+    /// A return or restart. Also any mover that only sends remaining pages.
+    Inbound,
+}
+
+pub struct Mover {
+    stream: UnixStream,
+    buffer: FrameBuffer,
+    child: std::process::Child,
+    pid: Pid,
+    /// Further processes that it checkpoints or restarts.
+    others: Vec<Pid>,
+    task: Task,
+    succeeded: Option<bool>,
+    /// The mover scans for dirty pages while the warden stores syscall results.
+    _scan: Looking,
+}
+
+impl Mover {
+    pub fn pid(&self) -> Pid {
+        self.pid
+    }
+
+    pub fn own_pid(&self) -> Pid {
+        Pid(self.child.id() as i32)
+    }
+
+    pub fn others(&self) -> &[Pid] {
+        &self.others
+    }
+
+    /// `None` until it has released the process and reported.
+    pub fn succeeded(&self) -> Option<bool> {
+        self.succeeded
+    }
+
+    pub fn is_local(&self) -> bool {
+        matches!(self.task, Task::Local)
+    }
+
+    pub fn is_working_locally(&self) -> bool {
+        self.is_local() && self.succeeded.is_none()
+    }
+
+    /// Where it is taking the process, until it has reported.
+    pub fn departure(&self) -> Option<Departure> {
+        match (self.task, self.succeeded) {
+            (Task::Outbound(departure), None) => Some(departure),
+            _ => None,
+        }
+    }
+
+    pub fn fd(&self) -> RawFd {
+        self.stream.as_raw_fd()
+    }
+}
+
+#[derive(Default)]
+pub struct Movers {
+    running: HashMap<MoverId, Mover>,
+    interruptions: HashMap<u64, Interruption>,
+    departures: VecDeque<Pid>,
+    /// Connections of returning processes that are still held.
+    returns: Vec<(Pid, OwnedFd)>,
+}
+
+impl Movers {
+    pub fn spawn(
+        &mut self,
+        id: MoverId,
+        pid: Pid,
+        job: &Job,
+        fd: Option<OwnedFd>,
+    ) -> io::Result<()> {
+        let (stream, theirs) = UnixStream::pair()?;
+        stream.set_nonblocking(true)?;
+        let text = ron::to_string(job).map_err(io::Error::other)?;
+        let mut fds = vec![OwnedFd::from(theirs)];
+        fds.extend(fd);
+        let _scan = Looking::begin();
+        let mover = Mover {
+            child: spawn::same_binary("mos-mover", &[&text], fds)?,
+            stream,
+            buffer: FrameBuffer::new(1 << 16),
+            pid,
+            others: match job {
+                Job::SaveTree(.., others) => others.iter().map(|other| Pid(other.pid)).collect(),
+                _ => Vec::new(),
+            },
+            task: match *job {
+                Job::Out(OutJob { node, nmigs, .. }) => Task::Outbound(Departure { node, nmigs }),
+                Job::Back { .. } | Job::Restart { .. } | Job::Follow { .. } => Task::Inbound,
+                Job::Freeze(..) | Job::Thaw { .. } | Job::Save(..) | Job::SaveTree(..) => {
+                    Task::Local
+                }
+            },
+            // A post-copy mover never holds the process and reports nothing.
+            succeeded: matches!(job, Job::Follow { .. }).then_some(true),
+            _scan,
+        };
+        self.running.insert(id, mover);
+        Ok(())
+    }
+
+    pub fn get(&self, id: MoverId) -> Option<&Mover> {
+        self.running.get(&id)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.running.is_empty()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (MoverId, &Mover)> {
+        self.running.iter().map(|(id, mover)| (*id, mover))
+    }
+
+    pub fn select(&self, test: impl Fn(&Mover) -> bool) -> Vec<MoverId> {
+        let found = self.iter().filter(|(_, mover)| test(mover));
+        found.map(|(id, _)| id).collect()
+    }
+
+    /// Returns the mover's process, its new messages, and whether it is still connected.
+    pub fn receive(&mut self, id: MoverId) -> Option<(Pid, Vec<FromMover>, bool)> {
+        let mover = self.running.get_mut(&id)?;
+        let open = read_once(&mut mover.stream, &mut mover.buffer).unwrap_or(false);
+        let mut messages = Vec::new();
+        loop {
+            match mover.buffer.next() {
+                Ok(Some(message)) => messages.push(message),
+                Ok(None) => return Some((mover.pid, messages, open)),
+                Err(error) => {
+                    log::warn!("mover of {}: {error}", mover.pid);
+                    return Some((mover.pid, messages, false));
+                }
+            }
+        }
+    }
+
+    pub fn send(&mut self, id: MoverId, message: &impl serde::Serialize) {
+        if let Some(mover) = self.running.get_mut(&id)
+            && let Err(error) = write_frame(&mut mover.stream, message)
+        {
+            log::debug!("the mover of {} is gone: {error}", mover.pid);
+        }
+    }
+
+    /// Records that a mover also holds `pid`.
+    pub fn extend(&mut self, id: MoverId, pid: Pid) {
+        if let Some(mover) = self.running.get_mut(&id).filter(|mover| mover.pid != pid) {
+            mover.others.push(pid);
+        }
+    }
+
+    pub fn on_result(&mut self, id: MoverId, outcome: &Outcome) -> Option<Task> {
+        let mover = self.running.get_mut(&id)?;
+        mover.succeeded = Some(outcome.is_done());
+        Some(mover.task)
+    }
+
+    /// Kills one mover that is taking `pid` away, if there is any.
+    pub fn kill_outbound(&mut self, pid: Pid) -> Option<MoverId> {
+        let mut all = self.running.iter_mut();
+        let (id, mover) = all.find(|(_, mover)| mover.pid == pid && mover.departure().is_some())?;
+        // It may have exited.
+        let _ = mover.child.kill();
+        Some(*id)
+    }
+
+    pub fn reap(&mut self, id: MoverId) -> Option<Mover> {
+        let mut mover = self.running.remove(&id)?;
+        if let Err(error) = mover.child.wait() {
+            log::warn!("mover of {}: {error}", mover.pid);
+        }
+        Some(mover)
+    }
+
+    pub fn reap_all(&mut self) -> io::Result<()> {
+        for (_, mut mover) in self.running.drain() {
+            // It may be waiting for a reply.
+            drop(mover.stream);
+            mover.child.wait()?;
+        }
+        Ok(())
+    }
+
+    pub fn of(&self, pid: Pid) -> impl Iterator<Item = &Mover> {
+        let all = self.running.values();
+        all.filter(move |mover| mover.pid == pid || mover.others.contains(&pid))
+    }
+
+    pub fn has(&self, pid: Pid) -> bool {
+        self.of(pid).next().is_some()
+    }
+
+    pub fn departure(&self, pid: Pid) -> Option<Departure> {
+        self.of(pid).find_map(Mover::departure)
+    }
+
+    pub fn holds(&self, pid: Pid) -> bool {
+        self.is_waking(pid) || self.of(pid).any(|mover| mover.succeeded.is_none())
+    }
+
+    /// Like [`Movers::holds`], but true until the mover has exited.
+    pub fn may_trace(&self, pid: Pid) -> bool {
+        self.is_waking(pid) || self.has(pid)
+    }
+
+    /// Whether an outbound mover of `pid` is attached to thread `tid`.
+    pub fn is_attached(&self, pid: Pid, tid: Pid) -> bool {
+        let tracer = Pid(procfs::status(tid.0).map_or(0, |status| status.tracer));
+        self.of(pid)
+            .any(|mover| mover.departure().is_some() && mover.own_pid() == tracer)
+    }
+
+    /// A tracer other than the warden and its movers, such as a debugger.
+    pub fn foreign_tracer(&self, pid: Pid) -> Option<Pid> {
+        let tracer = Pid(tracked::tracer(pid.0)?);
+        let ours =
+            tracer.0 == process::pid() || self.of(pid).any(|mover| mover.own_pid() == tracer);
+        (!ours).then_some(tracer)
+    }
+
+    /// Describes the progress of a long migration.
+    fn progress(&self, pid: Pid) -> Option<String> {
+        const MIN_BYTES: u64 = 10_000_000;
+        let mut all = self.running.values();
+        let mover = all.find(|mover| mover.pid == pid && mover.succeeded.is_none())?;
+        let (received, sent) = tracked::carried(mover.own_pid().0).ok()?;
+        let bytes = mover.departure().map_or(received, |_| sent);
+        (bytes >= MIN_BYTES).then(|| format!("{ON_ITS_WAY}, {} MB so far", bytes / 1_000_000))
+    }
+
+    pub fn is_saturated(&self) -> bool {
+        self.running.values().filter_map(Mover::departure).count() >= MAX_DEPARTURES
+    }
+
+    pub fn queued_departures(&self) -> &VecDeque<Pid> {
+        &self.departures
+    }
+
+    pub fn queue_departure(&mut self, pid: Pid) {
+        if !self.departures.contains(&pid) {
+            self.departures.push_back(pid);
+        }
+    }
+
+    pub fn next_departure(&mut self) -> Option<Pid> {
+        (!self.is_saturated()).then(|| self.departures.pop_front())?
+    }
+
+    pub fn queue_return(&mut self, pid: Pid, connection: OwnedFd) {
+        self.returns.push((pid, connection));
+    }
+
+    pub fn next_return(&mut self, pid: Pid) -> Option<OwnedFd> {
+        let at = self.returns.iter().position(|queued| queued.0 == pid)?;
+        (!self.holds(pid)).then(|| self.returns.remove(at).1)
+    }
+}

@@ -1,0 +1,211 @@
+//! Leases on files that a remote process maps shared. The process has a copy of each, so a writer
+//! blocks on the lease until the process is back at home.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use crate::home::mover::{Leases, View, stubs};
+use crate::home::warden::link::{HostId, Mosd};
+use crate::home::warden::migration::{MoverId, Movers};
+use crate::home::warden::mm::keeper::{Lease, LeasedFile, Lender};
+use crate::home::warden::tree::{Process, Tree};
+use crate::sys::ids::{Fd, Pid};
+use crate::sys::{lease, openers, procfs, unix, unseen};
+use crate::wire::control::FileName;
+
+pub struct FileLeases {
+    lender: Lender,
+    by_process: HashMap<Pid, Held>,
+    /// Leases of processes that have not left yet.
+    by_mover: HashMap<MoverId, Vec<Lease>>,
+}
+
+#[derive(Default)]
+struct Held {
+    leases: Vec<Lease>,
+    /// The last sweep found the process at home.
+    was_home: bool,
+}
+
+impl FileLeases {
+    pub fn new(lender: Lender) -> FileLeases {
+        FileLeases {
+            lender,
+            by_process: HashMap::new(),
+            by_mover: HashMap::new(),
+        }
+    }
+
+    /// The leases of previous wardens, each with the pid and start time of its process.
+    pub fn recover(&mut self) -> Vec<(i32, u64, Lease)> {
+        self.lender.inherit()
+    }
+
+    pub fn assign(&mut self, pid: Pid, lease: Lease) {
+        self.by_process.entry(pid).or_default().leases.push(lease);
+    }
+
+    /// Takes all leases that a mover needs, or none.
+    pub fn acquire_for_mover(
+        &mut self,
+        id: MoverId,
+        tree: &Tree,
+        pid: Pid,
+        views: &[View],
+    ) -> Leases {
+        let (born, pid) = (tree.get(pid).map_or(0, Process::start_time), pid.0);
+        match views.iter().map(lease).collect::<Result<Vec<_>, _>>() {
+            Ok(files) => {
+                let keep = |file| self.lender.keep(LeasedFile { pid, born, file });
+                let leases = files.into_iter().flatten().map(keep).collect();
+                self.by_mover.insert(id, leases);
+                Leases::Taken
+            }
+            Err(why) => Leases::Refused(why),
+        }
+    }
+
+    /// Takes a lease on a file that a guest is about to map. Returns whether it may.
+    pub fn acquire_for_guest(&mut self, host: HostId, process: &Process, tid: Pid, fd: Fd) -> bool {
+        let (Pid(pid), born) = (process.pid(), process.start_time());
+        let link = format!("/proc/{pid}/task/{tid}/fd/{fd}");
+        let (Ok(path), Ok(meta)) = (fs::read_link(&link), fs::metadata(&link)) else {
+            return false;
+        };
+        let (Some(path), inode) = (path.to_str().map(str::to_owned), meta.ino()) else {
+            return false;
+        };
+        match lease(&View { path, inode }) {
+            Ok(file) if process.host() == Some(host) => {
+                if let Some(file) = file {
+                    let lease = self.lender.keep(LeasedFile { pid, born, file });
+                    self.assign(Pid(pid), lease);
+                }
+                true
+            }
+            _ => false,
+        }
+    }
+
+    pub fn mover_has_any(&self, id: MoverId) -> bool {
+        self.by_mover.get(&id).is_some_and(|all| !all.is_empty())
+    }
+
+    /// The leases are released when the result is dropped.
+    pub fn take_from_mover(&mut self, id: MoverId) -> Vec<Lease> {
+        self.by_mover.remove(&id).unwrap_or_default()
+    }
+
+    pub fn release_movers(&mut self) {
+        self.by_mover.clear();
+    }
+
+    /// Passes a mover's leases to its process, which may be remote now.
+    pub fn transfer(&mut self, id: MoverId, tree: &Tree, pid: Pid) {
+        if tree.contains(pid) {
+            let leases = self.take_from_mover(id);
+            let held = self.by_process.entry(pid).or_default();
+            held.leases.extend(leases);
+            held.was_home = false;
+        }
+    }
+
+    pub fn release(&mut self, pid: Pid) {
+        if let Some(held) = self.by_process.get_mut(&pid) {
+            held.leases.clear();
+        }
+    }
+
+    pub fn forget(&mut self, pid: Pid) {
+        self.by_process.remove(&pid);
+    }
+
+    fn all(&mut self) -> impl Iterator<Item = &mut Lease> {
+        let held = self.by_process.values_mut().map(|held| &mut held.leases);
+        held.chain(self.by_mover.values_mut()).flatten()
+    }
+
+    /// Reports the leases taken and released since the last report.
+    pub fn report_changes(&self, mosd: &mut Mosd) {
+        self.lender.news().iter().for_each(|it| mosd.send(it));
+    }
+
+    /// Reports all leases to a restarted mosd.
+    pub fn report_all(&mut self, mosd: &mut Mosd) {
+        self.lender.news();
+        self.all().for_each(|lease| mosd.send(&lease.is_lent()));
+    }
+
+    /// mosd has blocked an open of `file`.
+    pub fn on_wanted(&mut self, file: FileName) {
+        self.all().for_each(|lease| lease.hear(file));
+    }
+
+    pub fn holders(&self) -> impl Iterator<Item = Pid> {
+        let all = self.by_process.iter();
+        all.filter_map(|(pid, held)| (!held.leases.is_empty()).then_some(*pid))
+    }
+
+    /// Whether a writer waits for a remote process that has no request in progress.
+    pub fn must_return(&self, process: &Process) -> bool {
+        let held = self.by_process.get(&process.pid());
+        !process.has_request()
+            && !process.is_home()
+            && held.is_some_and(|held| held.leases.iter().any(Lease::is_wanted))
+    }
+
+    /// Releases the leases of processes that have exited or rolled back. The latter must be untraced
+    /// at home in two consecutive sweeps, because a previous warden's mover may still be at work.
+    pub fn sweep(&mut self, tree: &Tree, movers: &Movers) {
+        let all = self.by_process.iter_mut();
+        for (&pid, held) in all.filter(|(_, held)| !held.leases.is_empty()) {
+            let alive = tree.is_alive(pid);
+            let traced = procfs::status(pid.0).is_ok_and(|status| status.tracer != 0);
+            let busy = movers.has(pid) || traced || stubs::in_stub(pid.0);
+            let home = !busy && tree.is(pid, |it| it.is_home() && !it.has_request());
+            if !alive || home && held.was_home {
+                held.leases.clear();
+            }
+            held.was_home = home;
+        }
+    }
+}
+
+/// Whether a copy can stand in for a file whose writers cannot be detected.
+fn may_copy(path: &Path, file: &File) -> bool {
+    // The C library's character sets and the Java runtime, wherever they are installed.
+    const INSTALLED: [&str; 2] = ["gconv-modules.cache", "lib/modules"];
+    // Fontconfig replaces its files. SSSD's entries expire, and its clients then ask the daemon.
+    const CACHES: [&str; 2] = ["/var/cache/fontconfig", "/var/lib/sss/mc"];
+    openers::is_of_system(path)
+        || INSTALLED.iter().any(|name| path.ends_with(name))
+        || CACHES.iter().any(|dir| path.starts_with(dir))
+        || file
+            .metadata()
+            .is_ok_and(|meta| meta.permissions().readonly())
+}
+
+/// Takes a lease on a file. Returns `None` if none is available and none is needed.
+fn lease(view: &View) -> Result<Option<File>, String> {
+    let why = || format!("it shares memory: {}", view.path);
+    let file = unseen::open(Path::new(&view.path)).map_err(|_| why())?;
+    if !file.metadata().is_ok_and(|meta| meta.ino() == view.inode) {
+        return Err(why());
+    }
+    match lease::take(&file) {
+        Ok(()) => Ok(Some(file)),
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Err(format!(
+            "it shares memory that is being written: {}",
+            view.path
+        )),
+        Err(_) if unix::may_write(&view.path) => Err(why()),
+        Err(_) if may_copy(Path::new(&view.path), &file) => Ok(None),
+        Err(_) => Err(format!(
+            "it shares memory that another user can write: {}",
+            view.path
+        )),
+    }
+}

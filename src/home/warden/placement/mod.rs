@@ -1,0 +1,172 @@
+//! Decides where processes should run: placement at exec (`mosrun -b`), pinned nodes (`-L`),
+//! periodic returns (`--survive`) and random migration for tests.
+//!
+//! Nothing here migrates a process; decisions are returned to the caller. Under `-b`, mosd places
+//! each program that its usage history predicts to be long, and new processes that turn out so.
+//! Fork and exec each begin a new usage sample, and migration keeps it. A pin is inherited on fork,
+//! kept across exec, and cleared when the process is remote again.
+
+mod pins;
+mod queue;
+mod sample;
+pub mod sampler;
+pub mod scripts;
+mod shake;
+mod survival;
+
+use std::io;
+use std::time::{Duration, Instant};
+
+pub use self::pins::Pins;
+pub use self::queue::Candidate;
+use self::queue::Queue;
+pub use self::shake::Shaker;
+pub use self::survival::Survivors;
+use crate::home::habits::WORTHWHILE;
+use crate::home::launch::WardenJob;
+use crate::home::warden::exec::Execs;
+use crate::home::warden::placement::sampler::Sampler;
+use crate::home::warden::tree::Tree;
+use crate::image::{areas, check};
+use crate::sys::ids::Pid;
+use crate::sys::seccomp::Notification;
+use crate::sys::{affinity, load, procfs, tracked};
+use crate::wire::control::{Begins, Forecast, Frozen, ToMosd};
+
+pub struct Placement {
+    /// Present under `mosrun -b`.
+    sampler: Option<Sampler>,
+    queue: Queue,
+}
+
+impl Placement {
+    pub fn new(job: &WardenJob) -> io::Result<Placement> {
+        let sampler = job.spreads.then(|| Sampler::new(job.habits.clone()));
+        Ok(Placement {
+            sampler: sampler.transpose()?,
+            queue: Queue::default(),
+        })
+    }
+
+    pub fn sampler(&self) -> Option<&Sampler> {
+        self.sampler.as_ref()
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        self.sampler.is_some()
+    }
+
+    /// Whether `pid` is a script that is placed together with its commands.
+    pub fn is_whole_script(&self, pid: Pid) -> bool {
+        self.sampler().is_some_and(|it| it.is_whole(pid.0))
+    }
+
+    pub fn is_brief_worker(&self, pid: Pid) -> bool {
+        self.sampler().is_some_and(|it| it.is_brief_worker(pid.0))
+    }
+
+    pub fn record(&self, pid: Pid, begins: Begins) {
+        if let Some(sampler) = &self.sampler {
+            sampler.placed(pid.0, begins);
+        }
+    }
+
+    /// The predicted CPU time of a process, if its program has a history.
+    pub fn expected(&self, pid: Pid) -> Option<Duration> {
+        let milliseconds = self.sampler()?.told(pid.0)?.milliseconds?;
+        Some(Duration::from_millis(milliseconds.into()))
+    }
+
+    pub fn enqueue(&mut self, pid: Pid, call: Option<Notification>) {
+        self.queue.join(Candidate { pid, call }, Instant::now());
+    }
+
+    /// Queues the running processes that the sampler has found. mosrun has already placed `root`.
+    pub fn enqueue_running(&mut self, root: Pid) {
+        let found = self.sampler().map(Sampler::offered).unwrap_or_default();
+        for pid in found.into_iter().map(Pid) {
+            if pid != root && !self.queue.has(pid) {
+                self.enqueue(pid, None);
+            }
+        }
+    }
+
+    /// Removes `pid` from the queue, and returns its blocked execve(2).
+    pub fn withdraw(&mut self, pid: Pid) -> Option<Notification> {
+        self.queue.leave(pid)
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.queue.due()
+    }
+
+    pub fn end_pause(&mut self, now: Instant) {
+        self.queue.wake(now, load::is_crowded);
+    }
+
+    /// Takes a candidate for which mosd has not replied in time.
+    pub fn next_overdue(&mut self, now: Instant) -> Option<Candidate> {
+        self.queue.late(now, load::is_crowded)
+    }
+
+    /// Takes the next candidate, with a forecast if it may gain from another node.
+    pub fn next_candidate(&mut self) -> Option<(Candidate, Option<Forecast>)> {
+        let candidate = self.queue.next_to_ask()?;
+        let Pid(pid) = candidate.pid;
+        let forecast = self.sampler().and_then(|sampler| {
+            let forecast = sampler.forecast(pid);
+            let may_gain = candidate.call.is_none() || sampler.may_gain(pid);
+            (may_gain && tracked::alive(pid)).then_some(forecast)
+        });
+        Some((candidate, forecast))
+    }
+
+    /// Returns the query for mosd.
+    pub fn ask(&mut self, id: u64, candidate: Candidate, forecast: Forecast) -> ToMosd {
+        self.queue.on_asked(id, candidate, Instant::now());
+        let Pid(pid) = candidate.pid;
+        ToMosd::Starts { id, pid, forecast }
+    }
+
+    pub fn on_reply(&mut self, id: u64, stays_home: bool) -> Option<Candidate> {
+        let candidate = self.queue.on_reply(id, Instant::now())?;
+        if stays_home && candidate.call.is_some() && self.queue.has_waiting() {
+            self.throttle(candidate.pid);
+        }
+        Some(candidate)
+    }
+
+    /// Pauses the queue if `pid` starts on an overloaded home node.
+    pub fn throttle(&mut self, pid: Pid) {
+        if load::is_crowded() {
+            let guess = Duration::from_secs_f64(WORTHWHILE);
+            let work = self.expected(pid).unwrap_or(guess);
+            let cpus = affinity::allowed().map_or(1, |all| all.len() as u32);
+            self.queue.pause(work, cpus, Instant::now());
+        }
+    }
+}
+
+/// Adds the size of a candidate that is already running, or returns `None` if it should stay: a
+/// parent forks faster at home, and a process with a declared size has been placed for that.
+pub fn complete_forecast(
+    candidate: Candidate,
+    mut forecast: Forecast,
+    tree: &Tree,
+    execs: &Execs,
+) -> Option<Forecast> {
+    if candidate.call.is_some() {
+        return Some(forecast);
+    }
+    let (process, Pid(pid)) = (tree.get(candidate.pid)?, candidate.pid);
+    let may_leave = process.is_home()
+        && process.frozen() == Frozen::No
+        && process.settings().nmigs == 0
+        && process.settings().needmem == 0
+        && !execs.is_deputy(candidate.pid)
+        && procfs::children(pid).ok()?.is_empty()
+        && check::why_not(pid, &areas::areas(pid).ok()?, tree.job().filters).is_none();
+    let bytes = may_leave.then(|| procfs::own_bytes(pid))?.ok()?;
+    forecast.runs_with = Some(u32::try_from(bytes / 1000).unwrap_or(u32::MAX));
+    Some(forecast)
+}

@@ -1,0 +1,171 @@
+//! `mosrun --survive`: a process periodically returns home and leaves again. This refreshes the
+//! state to which it rolls back if its node fails.
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use crate::home::warden::tree::Tree;
+use crate::sys::ids::Pid;
+
+/// The minimum time away while rollback is possible, and after a side effect has ruled it out.
+const PROTECTED: Duration = Duration::from_secs(60);
+const UNPROTECTED: Duration = Duration::from_millis(500);
+/// The delay for a process that is migrating or stopped.
+const RETRY: Duration = Duration::from_secs(1);
+/// The assumed speed of a round trip, until one has been measured.
+const BYTES_PER_SECOND: f64 = (256 << 20) as f64;
+/// A process stays away at least this many times as long as a round trip takes.
+const TRIP_FACTOR: u32 = 20;
+const MAX_DOUBLINGS: u32 = 6;
+
+#[derive(Default)]
+pub struct Survivors(HashMap<Pid, Survival>);
+
+impl Survivors {
+    pub fn on_arrival(&mut self, tree: &Tree, pid: Pid) {
+        let home = Some(tree.job().home);
+        if tree.is(pid, |it| it.settings().survives && it.node() != home) {
+            self.0.entry(pid).or_default().on_departure(Instant::now());
+        }
+    }
+
+    /// `why` names the syscall. It is empty if the process is exiting.
+    pub fn on_side_effect(&mut self, tree: &Tree, pid: Pid, why: &str, bytes: u64) {
+        log::debug!("process {pid} cannot go on at home any more: {why}");
+        if tree.contains(pid) && !why.is_empty() {
+            let survival = self.0.entry(pid).or_default();
+            survival.on_side_effect(Instant::now(), bytes);
+        }
+    }
+
+    pub fn on_failure(&mut self, pid: Pid) {
+        self.0.entry(pid).and_modify(Survival::on_failure);
+    }
+
+    pub fn forget(&mut self, pid: Pid) {
+        self.0.remove(&pid);
+    }
+
+    pub fn deadlines(&self) -> impl Iterator<Item = (Pid, Instant)> {
+        self.0.iter().filter_map(|(pid, it)| Some((*pid, it.due?)))
+    }
+
+    /// Returns the node to go back to, if a round trip should begin now.
+    pub fn on_due(&mut self, tree: &Tree, pid: Pid, now: Instant) -> Option<Ipv4Addr> {
+        let survival = self.0.get_mut(&pid)?;
+        survival.due = None;
+        let process = tree.get(pid).filter(|process| process.is_alive())?;
+        let node = process.node()?;
+        if process.has_request() || process.is_guest_stopped() {
+            survival.due = Some(now + RETRY);
+            return None;
+        }
+        survival.on_recall(now);
+        Some(node)
+    }
+}
+
+#[derive(Default)]
+struct Survival {
+    due: Option<Instant>,
+    departed: Option<Instant>,
+    recalled: Option<Instant>,
+    round_trip: Duration,
+    /// The number of consecutive departures that a side effect followed at once.
+    doublings: u32,
+}
+
+impl Survival {
+    fn on_departure(&mut self, now: Instant) {
+        if let Some(recalled) = self.recalled.take() {
+            self.round_trip = now - recalled;
+        }
+        self.departed = Some(now);
+        self.due = Some(now + self.pause(PROTECTED));
+    }
+
+    fn on_side_effect(&mut self, now: Instant, bytes: u64) {
+        if self.round_trip.is_zero() {
+            self.round_trip = Duration::from_secs(1).mul_f64(bytes as f64 / BYTES_PER_SECOND);
+        }
+        let soon = self.pause(UNPROTECTED);
+        let away = self
+            .departed
+            .map_or(Duration::ZERO, |departed| now - departed);
+        self.doublings = match away < soon / 2 {
+            true => (self.doublings + 1).min(MAX_DOUBLINGS),
+            false => 0,
+        };
+        self.due = Some(now + (soon * (1 << self.doublings)).min(self.pause(PROTECTED)));
+    }
+
+    fn pause(&self, minimum: Duration) -> Duration {
+        minimum.max(self.round_trip * TRIP_FACTOR)
+    }
+
+    fn on_recall(&mut self, now: Instant) {
+        self.recalled = Some(now);
+        // Try again later if this fails.
+        self.due = Some(now + self.pause(PROTECTED));
+    }
+
+    /// A failed trip is not measured.
+    fn on_failure(&mut self) {
+        self.recalled = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frequent_side_effects_cause_backoff() {
+        let mut now = Instant::now();
+        let mut one = Survival::default();
+        let mut pauses = Vec::new();
+        for _ in 0..8 {
+            one.on_departure(now);
+            one.on_side_effect(now, 0);
+            let due = one.due.unwrap();
+            pauses.push((due - now).as_secs());
+            now = due;
+            one.on_recall(now);
+            now += Duration::from_millis(20);
+        }
+        assert_eq!(pauses, [1, 2, 4, 8, 16, 32, 32, 32]);
+        // After an isolated side effect, protection is restored quickly.
+        one.on_departure(now);
+        now += Duration::from_secs(10);
+        one.on_side_effect(now, 0);
+        assert_eq!(one.due, Some(now + UNPROTECTED));
+    }
+
+    #[test]
+    fn trips_take_a_small_part_of_the_time() {
+        let now = Instant::now();
+        let mut large = Survival::default();
+        large.on_departure(now);
+        large.on_side_effect(now, 1 << 30);
+        assert_eq!(large.due, Some(now + Duration::from_secs(80)));
+        let mut one = Survival::default();
+        one.on_recall(now);
+        let there = now + Duration::from_secs(10);
+        one.on_departure(there);
+        assert_eq!(one.due, Some(there + Duration::from_secs(200)));
+        one.on_side_effect(there, 0);
+        assert_eq!(one.due, Some(there + Duration::from_secs(200)));
+    }
+
+    #[test]
+    fn a_trip_that_failed_does_not_count() {
+        let now = Instant::now();
+        let mut one = Survival::default();
+        one.on_recall(now);
+        one.on_failure();
+        let later = now + Duration::from_secs(50);
+        one.on_departure(later);
+        assert_eq!(one.due, Some(later + PROTECTED));
+    }
+}

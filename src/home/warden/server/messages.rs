@@ -1,0 +1,250 @@
+//! Dispatches the messages of mosd and of hosts.
+
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::OwnedFd;
+use std::time::{Duration, Instant};
+
+use crate::home::bound;
+use crate::home::mover::Job;
+use crate::home::warden::Warden;
+use crate::home::warden::link::{HostId, nodes};
+use crate::home::warden::migration::admission;
+use crate::home::warden::tree::{Process, Request, is_stopped, next_scan};
+use crate::sys::ids::{Fd, Pid};
+use crate::sys::{procfs, unix};
+use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd, Weighed};
+use crate::wire::ctl::{FromHost, ToHost};
+use crate::wire::node::Opening;
+use crate::wire::shortcut::Note;
+
+impl Warden {
+    pub(super) fn on_mosd_readable(&mut self) {
+        while let Some((message, fd)) = self.mosd.receive() {
+            self.on_mosd_message(message, fd);
+        }
+    }
+
+    fn on_mosd_message(&mut self, message: FromMosd, fd: Option<OwnedFd>) {
+        match message {
+            FromMosd::ListYours { id } => {
+                self.refresh();
+                for pid in self.tree.pids() {
+                    self.tree.update(pid, Process::refresh_frozen);
+                }
+                let listed = self.tree.iter().filter(|process| !process.is_native());
+                let mut procs: Vec<_> = listed.map(|process| self.status(process)).collect();
+                procs.sort_by_key(|info| info.pid);
+                self.mosd.send(&ToMosd::Mine { id, procs });
+            }
+            FromMosd::Move {
+                id,
+                pid,
+                to,
+                patient,
+            } => {
+                let pid = self.tree.resolve(Pid(pid));
+                match to {
+                    Target::Node(node) if node != self.home() => self.unpin(pid),
+                    // A user who recalls one process does not want the next one to leave.
+                    Target::Node(_) | Target::Home => self.pins.forget_nodes(|_| true),
+                    _ => {}
+                }
+                let mut request = Request::new(self.mailboxes.adjust_target(&self.tree, pid, to));
+                (request.id, request.may_queue) = (Some(id), patient);
+                self.submit(pid, request);
+            }
+            FromMosd::Shake { nodes } => {
+                if !self.shaker.is_active() {
+                    self.refresh();
+                }
+                self.shaker.start(&self.tree, nodes);
+            }
+            // Without a reply, mosd keeps the previous values.
+            FromMosd::Weigh { id } if Instant::now() >= self.wakeups.load_report_at => {
+                let begun = Instant::now();
+                self.refresh();
+                let is_local = |it: &&Process| it.is_home() && !it.is_native();
+                let local = self.tree.iter().filter(is_local);
+                let procs = local.map(|process| self.load(process)).collect();
+                self.wakeups.load_report_at = next_scan(begun, Duration::ZERO);
+                self.mosd.send(&ToMosd::Weights { id, procs });
+            }
+            FromMosd::Arrived { opening } => {
+                if let Some(fd) = fd {
+                    self.on_connection(&opening, fd.into());
+                }
+            }
+            FromMosd::Wanted { file } => self.leases.on_wanted(file),
+            FromMosd::StartsAt { id, node } => {
+                if let Some(candidate) = self.placement.on_reply(id, node == self.home()) {
+                    self.place(candidate, node);
+                }
+            }
+            FromMosd::Note(note) => self.deliver_note(note),
+            _ => {}
+        }
+    }
+
+    /// mosd has passed on a connection from another node.
+    fn on_connection(&mut self, opening: &Opening, peer: TcpStream) {
+        match *opening {
+            Opening::Ctl { pid, .. } => {
+                let id = HostId(self.next_id());
+                self.hosts.add(id, Pid(pid), peer);
+            }
+            Opening::Return { pid, .. } | Opening::Evacuated { pid, .. } => {
+                self.accept_return(Pid(pid), peer.into())
+            }
+            Opening::Follow { pid, .. } => self.on_post_copy(Pid(pid), peer),
+            Opening::Letters { pid, stream, from } => {
+                if self.mailboxes.add_lookup(Pid(pid), stream, from, peer) {
+                    self.forward_lookups(Pid(pid));
+                }
+            }
+            Opening::Bridge(invitation) => {
+                if let Some(note) = self.streams.accept(&self.tree, &invitation, peer) {
+                    self.deliver_note(note);
+                }
+            }
+            Opening::Migrate(_)
+            | Opening::Ask
+            | Opening::Batch
+            | Opening::Queue(_)
+            | Opening::Configure { .. } => {}
+        }
+    }
+
+    /// A node requests the remaining pages of `pid`. If its host has not reported yet, it retries.
+    fn on_post_copy(&mut self, pid: Pid, peer: TcpStream) {
+        match (self.tree.get(pid).and_then(Process::node), peer.peer_addr()) {
+            (Some(node), Ok(SocketAddr::V4(from))) if nodes::is_same(*from.ip(), node) => {
+                let job = Job::Follow { pid: pid.0 };
+                if let Err(error) = self.spawn_mover(pid, &job, Some(peer.into())) {
+                    log::warn!("process {pid}: cannot start post-copy: {error}");
+                }
+            }
+            _ => log::info!("process {pid} is not on the node that requested its memory"),
+        }
+    }
+
+    pub(super) fn on_host_message(&mut self, host: HostId, message: FromHost) {
+        let (pid, home) = (Pid(message.pid()), self.home());
+        match message {
+            FromHost::Running {
+                node,
+                nmigs,
+                halted,
+                ..
+            } => self.on_arrival(host, pid, node, nmigs, halted),
+            FromHost::Left {
+                cpu_ns, threads, ..
+            } => {
+                self.record_cpu_time(pid, cpu_ns);
+                self.on_host_left(host, pid, threads);
+            }
+            FromHost::Interrupt { .. } => {
+                let (id, waiter) = (self.next_id(), self.hosts.contains(host).then_some(host));
+                // A stopped process would appear to run for a moment. Its host asks again.
+                let allowed = self.tree.may_contain(pid) && !is_stopped(pid);
+                if !allowed || !self.movers.interrupt(id, waiter, pid, pid) {
+                    self.send_host(host, &ToHost::Interrupted { pid: pid.0 });
+                }
+            }
+            FromHost::Moved { id, outcome, .. } => self.on_host_outcome(host, pid, id, outcome),
+            FromHost::Cpu { ns, .. } => {
+                self.record_cpu_time(pid, ns);
+                self.accounting().enforce_limit(pid, ns);
+            }
+            FromHost::Stays { why, .. } => {
+                self.tree
+                    .update(pid, |it| it.set_remote_obstacle(host, why));
+            }
+            FromHost::View { pid, tid, fd } => {
+                let lent = self.tree.is(Pid(pid), |it| {
+                    self.leases.acquire_for_guest(host, it, Pid(tid), Fd(fd))
+                });
+                self.send_host(host, &ToHost::View { pid, tid, lent });
+            }
+            FromHost::SawMore { .. } => {
+                self.tree.update(pid, Process::on_cpu_mask_exceeded);
+            }
+            FromHost::Returns { why, .. } => {
+                if let Some(process) = self.tree.get_mut(pid) {
+                    self.pins.on_forced_return(process, home);
+                    self.checkpoints.on_forced_return(process);
+                    process.count_return(why);
+                }
+            }
+            FromHost::Seen { why, bytes, .. } => {
+                self.survivors.on_side_effect(&self.tree, pid, &why, bytes)
+            }
+            FromHost::Note(note) => self.route_note(note),
+            FromHost::Shows { at, page, .. } => self.readers.on_page(&self.tree, pid, at, &page),
+            FromHost::Knows { stream, door, .. } => self
+                .mailboxes
+                .on_lookup_reply(&self.tree, pid, stream, door),
+            FromHost::Mail {
+                fd, turn, signal, ..
+            } => self.mailboxes.on_message(pid, Fd(fd), turn, signal),
+        }
+    }
+
+    pub(super) fn route_note(&mut self, note: Note) {
+        let message = self.streams.route(note, &self.tree, &mut self.mosd);
+        self.send_hosts(message);
+    }
+
+    fn deliver_note(&mut self, note: Note) {
+        let message = self.streams.deliver(note, &self.tree, &mut self.mosd);
+        self.send_hosts(message);
+    }
+
+    /// Describes a process at home for the balancer.
+    fn load(&self, process: &Process) -> Weighed {
+        let (pid, settings) = (process.pid(), process.settings());
+        Weighed {
+            pid: pid.0,
+            home: None,
+            movable: !settings.locked && !process.has_request() && !self.readers.are_recent(pid),
+            needmem: settings.needmem,
+            decay: settings.decay,
+            cleared: settings.cleared,
+            count_calls: !settings.cpujob,
+            calls: 0,
+            bytes: 0,
+            frozen: process.frozen(),
+            freezable: settings.freezable && !process.has_request(),
+            needs: bound::portable(pid.0, &self.tree.job().cpu)
+                .filter(|_| !process.exceeded_cpu_mask()),
+            whole: self.placement.is_whole_script(pid),
+        }
+    }
+
+    /// Describes a process for mosps.
+    fn status(&self, process: &Process) -> ProcInfo {
+        let (pid, settings) = (process.pid(), process.settings());
+        ProcInfo {
+            pid: pid.0,
+            uid: procfs::status(pid.0).map_or_else(|_| unix::euid(), |status| status.uid),
+            place: match (process.node(), process.request()) {
+                (None, Some(request)) if request.start.is_some() => Place::Starting,
+                (None, Some(_)) => Place::Leaving,
+                (Some(node), _) if node != self.home() => Place::Away(node),
+                _ => Place::Home,
+            },
+            from: None,
+            origpid: None,
+            frozen: match process.frozen() {
+                Frozen::No if !settings.freezable => Frozen::NotApplicable,
+                frozen => frozen,
+            },
+            nmigs: settings.nmigs,
+            stays: admission::obstacle(&self.tree, &self.movers, pid),
+            locked: settings.locked,
+            cpu_away_ns: self.cpu_times.remote_ns(pid),
+            returns: process.returns().cloned(),
+            expected: self.placement.sampler().and_then(|it| it.told(pid.0)),
+            unsaved: self.checkpoints.failure(pid),
+        }
+    }
+}

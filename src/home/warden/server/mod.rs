@@ -1,0 +1,298 @@
+//! The event loop, and the dispatch of syscalls, messages and timers to the subsystems.
+//!
+//! A warden runs until no process uses the job's seccomp filter. It may be killed at any time: the
+//! supervisor then starts another, which rebuilds its state from `/proc` and from the hosts. There
+//! is no per-process state here.
+
+mod messages;
+pub mod supervisor;
+mod syscalls;
+mod timers;
+
+use std::io;
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::time::Instant;
+
+use crate::home::interface;
+use crate::home::launch::{Hello, Ready, WardenJob};
+use crate::home::warden::Warden;
+use crate::home::warden::checkpoint::Checkpoints;
+use crate::home::warden::exec::IdleHosts;
+use crate::home::warden::fs::may_exceed_limit;
+use crate::home::warden::ipc::BridgeId;
+use crate::home::warden::link::{HostId, Launcher, Mosd, Notifications};
+use crate::home::warden::migration::{Mover, MoverId};
+use crate::home::warden::mm::FileLeases;
+use crate::home::warden::placement::sampler::Sampler;
+use crate::home::warden::placement::{Pins, Placement};
+use crate::home::warden::server::supervisor::Persistent;
+use crate::home::warden::tree::{JobInfo, Request, Tree};
+use crate::mail::names;
+use crate::sys::abi::{self, SYS_EXECVE};
+use crate::sys::ids::Pid;
+use crate::sys::poll::{self, Interest};
+use crate::sys::seccomp::Notification;
+use crate::sys::unix::{SIGCHLD, SignalFd};
+use crate::sys::{lease, mem, procfs};
+use crate::syscall::GROWING;
+use crate::wire::again;
+use crate::wire::frame::write_frame;
+
+/// The signals and periodic scans that wake the loop.
+pub struct Wakeups {
+    lease_breaks: SignalFd,
+    children: SignalFd,
+    scan_at: Instant,
+    reclaim_at: Instant,
+    /// Load queries before this time are ignored.
+    load_report_at: Instant,
+}
+
+#[derive(Clone, Copy)]
+enum Source {
+    Listener,
+    LeaseBreak,
+    Children,
+    Sampler,
+    Exit(Pid),
+    Readers(Pid),
+    Interrupt(u64),
+    Mover(MoverId),
+    Bridge(BridgeId),
+    Host(HostId),
+    Mosd,
+    Launcher,
+}
+
+/// Serves a job. `launch` is the connection to mosrun, which only the first warden has.
+fn serve(
+    job: &WardenJob,
+    hello: &Hello,
+    listener: Notifications,
+    launch: Option<UnixStream>,
+    kept: Persistent,
+) -> io::Result<()> {
+    again::persist_for(job.persists.then_some(job.pid));
+    let created = Warden::new(job, hello, listener, kept);
+    again::persist_for(None);
+    let mut warden = match (created, launch) {
+        (created, None) => created?,
+        // mosrun prints the error, and there is no job to supervise.
+        (Err(error), Some(mut launch)) => {
+            return write_frame(&mut launch, &Ready::No(error.to_string()));
+        }
+        (Ok(mut warden), Some(launch)) => {
+            warden.launcher = Launcher::new(launch, job.start.is_some())?;
+            if let Some((node, may_stay)) = job.start {
+                warden.submit(Pid(job.pid), Request::start(node, may_stay));
+            }
+            warden
+        }
+    };
+    let served = warden.start(job.stays).and_then(|()| warden.run());
+    if served.is_err() {
+        // The leases must stay in force for the next warden.
+        std::mem::forget(warden);
+    }
+    served
+}
+
+impl Warden {
+    fn new(
+        job: &WardenJob,
+        hello: &Hello,
+        listener: Notifications,
+        kept: Persistent,
+    ) -> io::Result<Warden> {
+        let (mosd, home, cpu) = Mosd::connect(job.tree)?;
+        let info = JobInfo {
+            id: job.tree,
+            root: Pid(job.pid),
+            filters: hello.filters,
+            home,
+            cpu,
+            portable: job.portable,
+        };
+        let mut warden = Warden {
+            listener,
+            mosd,
+            wakeups: Wakeups {
+                lease_breaks: SignalFd::new(&[lease::WANTED])?,
+                children: SignalFd::new(&[SIGCHLD])?,
+                scan_at: Instant::now(),
+                reclaim_at: Instant::now(),
+                load_report_at: Instant::now(),
+            },
+            tree: Tree::new(info, kept.sessions),
+            leases: FileLeases::new(kept.lender),
+            storage: kept.private,
+            placement: Placement::new(job)?,
+            idle_hosts: IdleHosts::new()?,
+            pins: Pins::new(job.stays),
+            checkpoints: Checkpoints::new(job.inherited.clone()),
+            hosts: Default::default(),
+            movers: Default::default(),
+            cpu_times: Default::default(),
+            readers: Default::default(),
+            mailboxes: Default::default(),
+            streams: Default::default(),
+            execs: Default::default(),
+            survivors: Default::default(),
+            shaker: Default::default(),
+            launcher: Default::default(),
+            last_id: 1,
+        };
+        warden.tree.add(info.root, job.settings.clone());
+        warden.reset_state(info.root);
+        for (pid, start_time, lease) in warden.leases.recover() {
+            if procfs::stat(pid).is_ok_and(|stat| stat.start_time == start_time) {
+                warden.register(Pid(pid));
+            }
+            if warden.tree.is(Pid(pid), |it| it.start_time() == start_time) {
+                warden.leases.assign(Pid(pid), lease);
+            }
+        }
+        Ok(warden)
+    }
+
+    /// Takes over from a previous warden, if there was one, and starts the helper threads.
+    fn start(&mut self, pinned: bool) -> io::Result<()> {
+        if self.launcher.fd().is_none() {
+            self.refresh();
+            self.cpu_times.find_waiters(&self.tree);
+            self.listener.release_all()?;
+        }
+        let (storage, sampler) = (self.storage.clone(), self.placement.sampler().cloned());
+        sampler.as_ref().map_or(Ok(()), Sampler::watch)?;
+        self.listener
+            .begin(move |call| match (call.nr as u64, &sampler, &storage) {
+                (SYS_EXECVE, Some(sampler), _) => sampler.executes(call) || pinned,
+                (nr, _, Some(storage)) if GROWING.contains(&nr) => may_exceed_limit(storage, call),
+                _ => concerns_warden(call),
+            })
+    }
+
+    /// Effects are polled before their causes and served after them. A message that was sent before a
+    /// syscall is thus found together with it, and is handled first.
+    fn sources(&self) -> Vec<(Source, RawFd)> {
+        fn tag<T>(source: fn(T) -> Source) -> impl Fn((T, RawFd)) -> (Source, RawFd) {
+            move |(id, fd)| (source(id), fd)
+        }
+        let mut all = vec![
+            (Source::Listener, self.listener.as_raw_fd()),
+            (Source::LeaseBreak, self.wakeups.lease_breaks.as_raw_fd()),
+            (Source::Children, self.wakeups.children.as_raw_fd()),
+        ];
+        let (sampler, movers) = (self.placement.sampler(), self.movers.iter());
+        all.extend(sampler.map(|sampler| (Source::Sampler, sampler.bell())));
+        all.extend(self.cpu_times.fds().map(tag(Source::Exit)));
+        all.extend(self.execs.fds().map(tag(Source::Exit)));
+        all.extend(self.readers.fds().map(tag(Source::Readers)));
+        all.extend(self.movers.interrupt_fds().map(tag(Source::Interrupt)));
+        all.extend(movers.map(|(id, mover)| (Source::Mover(id), mover.fd())));
+        all.extend(self.streams.fds().map(tag(Source::Bridge)));
+        all.extend(self.hosts.fds().map(tag(Source::Host)));
+        all.extend(self.mosd.fd().map(|fd| (Source::Mosd, fd)));
+        all.extend(self.launcher.fd().map(|fd| (Source::Launcher, fd)));
+        all
+    }
+
+    fn run(&mut self) -> io::Result<()> {
+        // Messages that arrived with the welcome are buffered, and poll(2) would miss them.
+        self.on_mosd_readable();
+        loop {
+            let sources = self.sources();
+            let fds: Vec<_> = sources.iter().map(|it| (it.1, Interest::Read)).collect();
+            let ready = poll::wait_events(&fds, self.timeout())?;
+            for ((source, _), events) in sources.into_iter().zip(ready).rev() {
+                match source {
+                    Source::Listener if events.readable => self.on_notification()?,
+                    Source::Listener if events.hung_up => return self.shut_down(),
+                    _ if events.any() => self.on_ready(source),
+                    _ => {}
+                }
+            }
+            self.tick()?;
+        }
+    }
+
+    fn on_ready(&mut self, source: Source) {
+        match source {
+            Source::Listener => {}
+            Source::Mosd => self.on_mosd_readable(),
+            Source::LeaseBreak => while self.wakeups.lease_breaks.take().is_some() {},
+            Source::Sampler => self.placement.enqueue_running(self.tree.job().root),
+            Source::Launcher => self.on_launched(),
+            Source::Host(host) => {
+                let (messages, open) = self.hosts.receive(host);
+                for message in messages {
+                    self.on_host_message(host, message);
+                }
+                if !open {
+                    self.on_host_closed(host);
+                }
+            }
+            Source::Mover(id) => self.on_mover_readable(id),
+            Source::Bridge(id) => {
+                for note in self.streams.receive(id) {
+                    self.route_note(note);
+                }
+            }
+            Source::Interrupt(id) => self.on_interrupt_done(id),
+            Source::Readers(pid) => {
+                self.readers.read_faults(pid, &self.movers);
+                // The reader may just have stopped the process.
+                self.sync_stop(pid);
+                self.serve_readers(pid);
+            }
+            Source::Exit(pid) => {
+                self.on_exit(pid);
+                self.collect_exits();
+            }
+            Source::Children => {
+                while self.wakeups.children.take().is_some() {}
+                for (tid, pid, _) in self.cpu_times.traced_threads() {
+                    while self.cpu_times.advance(tid) {
+                        self.finish_time_syscall(tid, false);
+                    }
+                    if !self.cpu_times.is_tracing(tid) {
+                        self.retry(pid);
+                    }
+                }
+                self.advance_execs();
+            }
+        }
+    }
+
+    fn shut_down(&mut self) -> io::Result<()> {
+        if let Some(sampler) = self.placement.sampler() {
+            sampler.end();
+        }
+        // The outcome of a checkpoint is reported even if its process has exited.
+        for id in self.movers.select(Mover::is_local) {
+            while let Some(mover) = self.movers.get(id) {
+                poll::wait(&[(mover.fd(), Interest::Read)], None)?;
+                self.on_mover_readable(id);
+            }
+        }
+        self.movers.reap_all()?;
+        self.leases.release_movers();
+        // Close these first, so that nobody waits for a reply while the bridges drain.
+        self.mosd.close();
+        self.hosts.close_all();
+        self.streams.drain();
+        Ok(())
+    }
+}
+
+/// Whether a syscall may be more than the open of an ordinary file, which continues at once.
+pub fn concerns_warden(notification: &Notification) -> bool {
+    let path = match notification.nr as u64 {
+        abi::SYS_OPEN => notification.args[0],
+        abi::SYS_OPENAT => notification.args[1],
+        _ => return true,
+    };
+    let may_name = |text: Vec<u8>| interface::may_name(&text) || names::parse(&text).is_some();
+    mem::read_string(notification.pid, path, syscalls::MAX_NAME).is_ok_and(may_name)
+}

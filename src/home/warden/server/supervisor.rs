@@ -1,0 +1,119 @@
+//! The warden's parent, which restarts it if it is killed. It holds what must survive: the seccomp listener,
+//! the records of notifications and sessions, leased files and private files.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::home::launch::{Hello, Introduction, WardenJob};
+use crate::home::private::storage::Storage;
+use crate::home::warden::link::Notifications;
+use crate::home::warden::mm::keeper::{LeaseKeeper, Lender};
+use crate::home::warden::tree::{self, Sessions};
+use crate::sys::poll::{self, Interest};
+use crate::sys::unix::{self, Ended, Fork};
+use crate::sys::{lent, process, socket};
+use crate::wire::frame::{read_frame, write_frame};
+
+/// The delay before a restart, so that a failing warden does not occupy a CPU.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The entry point of `mos-warden`. `launch` is the connection to mosrun. Returns when the job ends.
+pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
+    let private = match job.private.is_empty() {
+        true => None,
+        false => Storage::create(job.private.clone().into())
+            .inspect_err(|error| log::warn!("private files of {}: {error}", job.pid))
+            .ok(),
+    };
+    let introduction = Introduction {
+        guard: process::pid(),
+        may_trace: lent::may_trace() || lent::is_held(),
+        private: private.is_some(),
+    };
+    write_frame(&mut launch, &introduction)?;
+    let private = private.map(|storage| storage.share(&mut launch));
+    let private = private.transpose()?.map(Arc::new);
+    let hello: Hello = read_frame(&mut launch, 1 << 16)?;
+    let mut byte = [0];
+    let (_, fd) = socket::recv_with_fd(&launch, &mut byte)?;
+    let listener = fd.ok_or_else(|| io::Error::other("mosrun sent no seccomp listener"))?;
+    let mut launch = Some(launch);
+    let mut keeper = LeaseKeeper::default();
+    let record = unix::memfd(c"received")?;
+    let sessions = (unix::memfd(c"sessions")?, tree::above(job.pid));
+    loop {
+        let (ours, theirs) = UnixStream::pair()?;
+        match unix::fork()? {
+            Fork::Child => {
+                drop(ours);
+                // Only the warden may hold the wakeup pipe, or it would miss the end of the job.
+                let calls = Notifications::new(listener, record);
+                warden(
+                    job,
+                    &hello,
+                    calls,
+                    launch.take(),
+                    (Lender::new(theirs, keeper), &sessions, private.clone()),
+                )
+            }
+            Fork::Parent { child } => {
+                launch = None;
+                drop(theirs);
+                keeper.serve(&ours);
+                if unix::reap(child, true)?.is_some_and(|(_, ended)| ended == Ended::Exited(0)) {
+                    return Ok(());
+                }
+            }
+        }
+        // Only a hangup matters: it means that no process uses the filter.
+        let ready = poll::wait_events(
+            &[(listener.as_fd().as_raw_fd(), Interest::Write)],
+            Some(PAUSE),
+        )?;
+        if ready[0].hung_up {
+            return Ok(());
+        }
+    }
+}
+
+/// The leases, the session record with the job's ancestors, and the private files.
+type Outliving<'a> = (Lender, &'a (File, Vec<i32>), Option<Arc<Storage>>);
+
+fn warden(
+    job: &WardenJob,
+    hello: &Hello,
+    calls: io::Result<Notifications>,
+    launch: Option<UnixStream>,
+    (lender, (record, above), private): Outliving<'_>,
+) -> ! {
+    let sessions = record
+        .try_clone()
+        .and_then(|record| Sessions::new(record, above.clone(), &job.settings));
+    let served = sessions.and_then(|sessions| {
+        let kept = Persistent {
+            lender,
+            sessions,
+            private,
+        };
+        super::serve(job, hello, calls?, launch, kept)
+    });
+    let status = match served {
+        Ok(()) => 0,
+        Err(error) => {
+            log::warn!("warden of {}: {error}", job.pid);
+            1
+        }
+    };
+    process::exit_now(status)
+}
+
+/// The state that the supervisor preserves between wardens.
+pub struct Persistent {
+    pub(super) lender: Lender,
+    pub(super) sessions: Sessions,
+    pub(super) private: Option<Arc<Storage>>,
+}

@@ -1,0 +1,365 @@
+//! Dispatches seccomp notifications. A handler returns `None` if it replies itself, now or later.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
+
+use crate::config::Disabled;
+use crate::home::interface::{self, Ask, Wanted};
+use crate::home::warden::cputime::HostQuery;
+use crate::home::warden::fs::{PendingWrite, exclusive, is_private_path, may_lend};
+use crate::home::warden::link::{nodes, response};
+use crate::home::warden::migration::{admission, yama};
+use crate::home::warden::tree::{Process, caller};
+use crate::home::warden::{Warden, mm};
+use crate::mail::names;
+use crate::sys::ids::{Fd, Pid};
+use crate::sys::seccomp::{Notification, Response};
+use crate::sys::{abi, mem, procfs, stub, tracked, unix};
+use crate::syscall::{GROWING, strict, table};
+use crate::wire::control::{After, Target, ToMosd};
+use crate::wire::ctl;
+use crate::wire::mail::Plug;
+use crate::wire::system_time::Account;
+
+/// Longer paths do not belong to the program interface.
+pub(super) const MAX_NAME: usize = 64;
+
+/// An open(2) of a name of the program interface.
+#[derive(Clone, Copy)]
+struct Open<'a> {
+    pid: Pid,
+    name: &'a str,
+    /// The access mode, and the third argument.
+    mode: u32,
+    value: u64,
+}
+
+fn returns(value: impl Into<i64>) -> Response {
+    Response::Value(value.into())
+}
+
+impl Warden {
+    pub(super) fn on_notification(&mut self) -> io::Result<()> {
+        if let Some(call) = self.listener.recv()?
+            && let Some(response) = self.dispatch(&call)?
+        {
+            self.listener.respond(&call, response)?;
+        }
+        Ok(())
+    }
+
+    fn dispatch(&mut self, call: &Notification) -> io::Result<Option<Response>> {
+        if self.execs.claims(call) {
+            if let Some(result) = self.execs.on_syscall(call, &self.tree, &self.listener) {
+                self.on_exec_result(Pid(call.pid), result);
+            }
+            return Ok(None);
+        }
+        let [a, b, c, d, ..] = call.args;
+        Ok(match call.nr as u64 {
+            nr if self.storage.is_some() && GROWING.contains(&nr) => {
+                self.check_write(call).or(Some(Response::Continue))
+            }
+            abi::SYS_OPEN => self.on_open(call, a, b, c),
+            abi::SYS_OPENAT => self.on_open(call, b, c, d),
+            abi::SYS_EXECVE => self.on_execve(call),
+            abi::SYS_SETSID => {
+                if let Some(pid) = caller(call) {
+                    self.register(pid);
+                    self.tree.on_setsid(pid)?;
+                }
+                Some(Response::Continue)
+            }
+            nr if yama::is_clone(nr) => {
+                let pid = caller(call).unwrap_or(Pid(0));
+                if !yama::on_clone(call, pid, &self.movers, &self.listener)? {
+                    self.cpu_times.hold(*call, pid);
+                }
+                None
+            }
+            nr if strict::is_looked_at(nr) => Some(match strict::unsupported(nr, &call.args) {
+                Some(what) => self.on_unsupported(call, &what),
+                None => Response::Continue,
+            }),
+            nr => match table::find(nr).filter(table::is_only_at_home) {
+                Some(row) => Some(self.on_unsupported(call, &format!("system call {}", row.name))),
+                None => self.on_time_syscall(call),
+            },
+        })
+    }
+
+    /// Applies the size limit of private files. Returns `None` if the syscall extends no file.
+    fn check_write(&mut self, call: &Notification) -> Option<Response> {
+        let storage = self.storage.clone()?;
+        let write = PendingWrite::of(&storage, call)?;
+        if write.needs_recount(&storage) {
+            self.refresh();
+            storage.count(self.tree.iter().map(|process| process.pid().0));
+        }
+        Some(write.decide(&storage))
+    }
+
+    /// A syscall that works only at home, under `mosrun -e`, `-w` or `-u`.
+    fn on_unsupported(&mut self, call: &Notification, what: &str) -> Response {
+        let Some(pid) = caller(call) else {
+            return Response::Continue;
+        };
+        self.register(pid);
+        let say = |then| tracked::say(pid.0, &format!("mosrun: {what} is not supported: {then}\n"));
+        let process = self.tree.get(pid).filter(|process| !process.is_native());
+        match process.map(|process| process.settings().unsupported) {
+            None | Some(interface::DONE_AT_HOME) => return Response::Continue,
+            Some(interface::KILLS) => {
+                say(format!("killing process {pid}, which was started with -u"));
+                if unix::kill(pid.0, abi::SIGKILL).is_err() {
+                    log::debug!("{pid} has ended");
+                }
+            }
+            Some(interface::REPORTED) => say(format!("returning an error to process {pid}")),
+            Some(_) => {}
+        }
+        Response::Error(abi::ENOSYS)
+    }
+
+    fn on_open(
+        &mut self,
+        call: &Notification,
+        path: u64,
+        flags: u64,
+        value: u64,
+    ) -> Option<Response> {
+        let Ok(path) = mem::read_string(call.pid, path, MAX_NAME) else {
+            return Some(Response::Continue);
+        };
+        if path == interface::PRIORITY {
+            self.listener.open_later(call.id, nodes::priority);
+            return None;
+        }
+        let Some(pid) = caller(call) else {
+            return Some(Response::Continue);
+        };
+        if let Some(name) = interface::name_of(&path, pid.0) {
+            let open = Open {
+                pid,
+                name,
+                mode: (flags & 3) as u32,
+                value,
+            };
+            return match stub::is_inside(call.ip) {
+                true => self.on_deputy_request(call, open),
+                false => self.on_interface(call, open),
+            };
+        }
+        if names::parse(&path).is_some() {
+            self.locate(pid, call);
+            if self.tree.is(pid, |process| !process.is_native()) {
+                // The open of a mailbox is restarted once the process has a host.
+                return self.on_own_request(call, pid, Target::Hosted);
+            }
+        }
+        Some(Response::Continue)
+    }
+
+    /// Serves the names of `wire::ctl`, which hosts open through their deputies.
+    fn on_deputy_request(&mut self, call: &Notification, open: Open<'_>) -> Option<Response> {
+        let Open {
+            pid,
+            name,
+            mode,
+            value,
+        } = open;
+        let (fd, node) = (Fd::from_arg(value), Ipv4Addr::from(value as u32));
+        Some(match name {
+            ctl::AWAY_TIME => {
+                self.on_time_query(HostQuery::new(*call, pid, mode, Pid::from_arg(value)))?
+            }
+            ctl::USED => {
+                self.record_cpu_time(pid, value);
+                returns(0)
+            }
+            ctl::LEGACY => self.on_child_time(pid, value),
+            ctl::ADDRESS_OF => returns(u32::from(nodes::address(node))),
+            ctl::HAS_ALONE => returns(exclusive::is_sole_owner(pid.0, fd.0)),
+            ctl::LENDS if self.storage.as_ref().is_some_and(|it| it.has(pid.0, fd.0)) => {
+                self.refresh();
+                let lent = may_lend(&self.tree, pid, fd);
+                returns(if lent { ctl::LENT } else { ctl::STAYS })
+            }
+            ctl::LENDS => returns(0),
+            ctl::MAIL_PLUG | ctl::MAIL_FILL | ctl::MAIL_PARK => {
+                response(self.on_mailbox_request(call, open), abi::EMFILE)
+            }
+            ctl::ENDS | ctl::OTHER_END | ctl::BRIDGE => {
+                self.return_file(call, self.streams.open(pid, name, value))
+            }
+            ctl::DEVICE => mm::lend_device(call, &self.listener),
+            ctl::ONLOOKERS => {
+                self.locate(pid, call);
+                match self.movers.has(pid) {
+                    true => returns(0),
+                    false => returns(self.readers.watch(&self.tree, pid, call.ip, fd)),
+                }
+            }
+            ctl::WHOLE => returns(self.placement.is_whole_script(pid)),
+            ctl::DISABLED => returns(Disabled::current().unwrap_or_default().0),
+            ctl::VACANT if !self.placement.is_enabled() => returns(ctl::NEVER),
+            ctl::VACANT => returns(self.idle_hosts.keep(&self.tree, pid, mode, value)),
+            ctl::MOVES_IN => {
+                let (hosts, movers) = (&mut self.idle_hosts, &self.movers);
+                if let Some(to) = hosts.connect_worker(call, pid, value, movers, &self.listener) {
+                    self.on_departure(pid, to);
+                    return None;
+                }
+                Response::Error(abi::EBUSY)
+            }
+            ctl::SUCCEEDS if value == 0 => {
+                self.execs.cancel(pid);
+                returns(0)
+            }
+            ctl::SUCCEEDS => self
+                .execs
+                .begin_on_own_host(&self.tree, call, pid, fd, mode),
+            ctl::EXECUTES if value == 0 => {
+                self.cancel_start(pid);
+                returns(0)
+            }
+            ctl::EXECUTES => self.start_on_new_host(call, pid, node)?,
+            _ => match Account::parse(name) {
+                Some(account) => self.accounting().system_time(pid, account, value),
+                None => self.on_interface(call, open)?,
+            },
+        })
+    }
+
+    /// Records the CPU time of exited children. The reply says whether each must be reported separately.
+    fn on_child_time(&mut self, parent: Pid, value: u64) -> Response {
+        let child = Pid::from_arg(value >> ctl::LEGACY_BITS);
+        let ns = value % (1 << ctl::LEGACY_BITS);
+        if child == Pid(0) && ns > 0 {
+            self.accounting().add_children(parent, ns);
+        } else if procfs::stat(child.0).is_ok_and(|stat| stat.ppid == parent.0) {
+            self.record_cpu_time(child, ns);
+        }
+        returns(self.placement.is_enabled())
+    }
+
+    fn on_mailbox_request(&mut self, call: &Notification, open: Open<'_>) -> io::Result<i32> {
+        let Open { pid, value, .. } = open;
+        self.register(pid);
+        let (mailboxes, listener) = (&mut self.mailboxes, &self.listener);
+        match (open.name, open.mode) {
+            (ctl::MAIL_PLUG, 1) => mailboxes.create(call, listener, Plug::To(value.into())),
+            (ctl::MAIL_PLUG, _) => mailboxes
+                .create(call, listener, Plug::Mailbox(pid.0))
+                .inspect(|_| self.mosd.send(&ToMosd::Mailbox { pid: pid.0 })),
+            (ctl::MAIL_FILL, _) => mailboxes.fill(pid, value),
+            (_, mode) => mailboxes.park(call, listener, pid, mode),
+        }
+    }
+
+    /// Serves the program interface in `/proc/self`.
+    fn on_interface(&mut self, call: &Notification, open: Open<'_>) -> Option<Response> {
+        let Open {
+            pid,
+            name,
+            mode,
+            value,
+        } = open;
+        if name == "moskeepnode" && mode == 0 {
+            return Some(returns(self.tree.keeps_node(pid)));
+        }
+        self.locate(pid, call);
+        Some(match name {
+            // The kernel reports that the name does not exist.
+            _ if name != interface::INSIDE && self.tree.is(pid, Process::is_native) => {
+                Response::Continue
+            }
+            "in_cluster" if mode == 0 => returns(nodes::in_cluster(value as u32)),
+            "in_cluster" => Response::Error(abi::EINVAL),
+            interface::PRIVATE => {
+                let storage = self.storage.as_ref();
+                returns(storage.is_some_and(|it| is_private_path(it, pid, value)))
+            }
+            "mosstart" | "mosstartf" => {
+                self.on_nested_mosrun(call, pid, (value as u32).into(), name == "mosstartf")?
+            }
+            _ => match self.apply_setting(open) {
+                Some(ask) => self.on_ask(call, pid, ask)?,
+                None => Response::Continue,
+            },
+        })
+    }
+
+    fn apply_setting(&mut self, open: Open<'_>) -> Option<Ask> {
+        let (Open { pid, name, .. }, home) = (open, self.home());
+        let process = self.tree.get_mut(pid)?;
+        let whereami = match process.node() {
+            Some(node) if name == "whereami" && node != home => nodes::number(node),
+            _ => 0,
+        };
+        let settings = process.settings_mut();
+        let before = settings.clone();
+        let ask = interface::serve(settings, name, open.mode, open.value as i64, whereami);
+        if before.checkpoint_interval != settings.checkpoint_interval {
+            self.checkpoints
+                .set_interval(pid, settings.checkpoint_interval);
+        }
+        if before != *settings {
+            let message = process.settings_message();
+            self.send_hosts(message);
+        }
+        ask
+    }
+
+    fn on_ask(&mut self, call: &Notification, pid: Pid, ask: Ask) -> Option<Response> {
+        Some(match ask {
+            Ask::Value(value) => returns(value),
+            Ask::Fail(errno) => Response::Error(errno),
+            // No host would serve its mailboxes.
+            Ask::Native(true) if self.mailboxes.are_used_by(pid) => Response::Error(abi::EMFILE),
+            Ask::Native(native) => {
+                self.tree.update(pid, |process| process.set_native(native));
+                returns(0)
+            }
+            Ask::CheckpointExit(child) => returns(self.checkpoints.take_exit(pid, Pid(child))),
+            Ask::CannotMove => {
+                let why = admission::obstacle(&self.tree, &self.movers, pid);
+                let text = why.map_or(String::new(), |why| why + "\n");
+                let file = unix::memfd(c"cantmove")
+                    .and_then(|file| file.write_all_at(text.as_bytes(), 0).map(|()| file));
+                self.return_file(call, file)
+            }
+            Ask::Migrate(wanted) => {
+                let to = match wanted {
+                    Wanted::Known(to) => to,
+                    Wanted::Number(number) => match nodes::resolve(number) {
+                        Some(node) if node == self.home() => Target::Home,
+                        Some(node) => Target::Node(node),
+                        None => return Some(Response::Error(abi::ESRCH)),
+                    },
+                };
+                self.unpin(pid);
+                self.on_own_request(call, pid, to)?
+            }
+            Ask::Save => self.on_own_request(call, pid, Target::Save(After::GoesOn))?,
+            Ask::NextSave => returns(self.checkpoints.number(self.tree.get(pid)?, 0)),
+            Ask::NameSaves(at) => self.checkpoints.set_name(self.tree.get_mut(pid)?, at),
+            Ask::Restart { file, answer } => {
+                let started = self.restart(pid, Fd(file), Fd(answer));
+                response(started.map(|()| 0), abi::EFAULT)
+            }
+            Ask::RestartAt(node) => {
+                self.checkpoints.set_restart_node(pid, node);
+                returns(0)
+            }
+        })
+    }
+
+    /// Makes an open(2) return `file`.
+    fn return_file(&self, call: &Notification, file: io::Result<impl AsFd>) -> Response {
+        let fd = file.and_then(|file| self.listener.add_fd(call.id, file.as_fd()));
+        response(fd, abi::EPERM)
+    }
+}

@@ -1,0 +1,257 @@
+//! The process table: which processes belong to the job, where each runs, and its pending requests.
+//!
+//! An entry is identified by pid and start time, and may outlive its process until the next scan.
+//! Forks are not reported: a child is added when it is first seen, and inherits its parent's
+//! settings but no requests. Exec keeps the entry. Each migration increments `nmigs`, which orders
+//! the reports of movers and hosts.
+
+mod process;
+mod request;
+mod sessions;
+
+use std::collections::HashMap;
+use std::io;
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+pub use self::process::Process;
+pub use self::request::{Forwarded, OwnRequest, OwnStep, Request};
+pub use self::sessions::{Inherited, Sessions, above};
+use crate::home::interface::Settings;
+use crate::sys::ids::Pid;
+use crate::sys::seccomp::Notification;
+use crate::sys::{procfs, tracked, unix};
+use crate::wire::cpu::Cpu;
+
+/// Facts that do not change while the warden runs.
+#[derive(Clone, Copy)]
+pub struct JobInfo {
+    pub id: u64,
+    /// The process that mosrun became.
+    pub root: Pid,
+    /// The number of seccomp filters that every process of the job has at least.
+    pub filters: u32,
+    pub home: Ipv4Addr,
+    /// The CPU features of the home node.
+    pub cpu: Cpu,
+    /// The CPU features to which the first program is limited.
+    pub portable: Option<Cpu>,
+}
+
+pub struct Tree {
+    job: JobInfo,
+    processes: HashMap<Pid, Process>,
+    sessions: Sessions,
+}
+
+impl Tree {
+    pub fn new(job: JobInfo, sessions: Sessions) -> Tree {
+        Tree {
+            job,
+            processes: HashMap::new(),
+            sessions,
+        }
+    }
+
+    pub fn job(&self) -> &JobInfo {
+        &self.job
+    }
+
+    pub fn get(&self, pid: Pid) -> Option<&Process> {
+        self.processes.get(&pid)
+    }
+
+    pub fn get_mut(&mut self, pid: Pid) -> Option<&mut Process> {
+        self.processes.get_mut(&pid)
+    }
+
+    pub fn contains(&self, pid: Pid) -> bool {
+        self.processes.contains_key(&pid)
+    }
+
+    /// Whether `pid` is in the table and passes `test`.
+    pub fn is(&self, pid: Pid, test: impl FnOnce(&Process) -> bool) -> bool {
+        self.get(pid).is_some_and(test)
+    }
+
+    /// Applies `change` if `pid` is in the table.
+    pub fn update<T>(&mut self, pid: Pid, change: impl FnOnce(&mut Process) -> T) -> Option<T> {
+        self.get_mut(pid).map(change)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Process> {
+        self.processes.values()
+    }
+
+    pub fn pids(&self) -> Vec<Pid> {
+        self.processes.keys().copied().collect()
+    }
+
+    pub fn remove(&mut self, pid: Pid) -> Option<Process> {
+        self.processes.remove(&pid)
+    }
+
+    /// Adds or replaces an entry. Returns false if the process does not exist.
+    pub fn add(&mut self, pid: Pid, settings: Settings) -> bool {
+        let Ok(stat) = procfs::stat(pid.0) else {
+            return false;
+        };
+        self.processes
+            .insert(pid, Process::new(pid, stat.start_time, settings));
+        true
+    }
+
+    /// Like [`Tree::add`], with inherited state.
+    pub fn add_child(&mut self, pid: Pid, inherited: &Inherited) -> bool {
+        let added = self.add(pid, inherited.settings.without_checkpoints());
+        self.update(pid, |process| process.inherit(inherited));
+        added
+    }
+
+    /// What the children of `pid` inherit. For an unknown process, the job's initial settings.
+    pub fn inherited_from(&self, pid: Pid) -> Inherited {
+        self.get(pid)
+            .map_or_else(|| self.sessions.first(), Process::inheritable)
+    }
+
+    /// The (child, parent) pairs to add so that `pid` is known, ancestors first.
+    pub fn missing_lineage(&self, pid: Pid) -> Vec<(Pid, Pid)> {
+        if self.is_alive(pid) {
+            return Vec::new();
+        }
+        let parent_of = |pid| parent(pid).unwrap_or(Pid(0));
+        let mut chain = vec![pid, parent_of(pid)];
+        while let Some(&oldest) = chain.last()
+            && !self.contains(oldest)
+        {
+            if oldest <= Pid(1) {
+                // An orphan, or the descendant of one.
+                chain.truncate(2);
+                break;
+            }
+            chain.push(parent_of(oldest));
+        }
+        chain
+            .windows(2)
+            .rev()
+            .map(|pair| (pair[0], pair[1]))
+            .collect()
+    }
+
+    /// Whether the entry for `pid` still describes a running process.
+    pub fn is_alive(&self, pid: Pid) -> bool {
+        self.is(pid, Process::is_alive)
+    }
+
+    /// Whether a pid named by another node can belong to the job.
+    pub fn may_contain(&self, pid: Pid) -> bool {
+        let user = unix::euid();
+        self.is_alive(pid)
+            || procfs::status(pid.0).is_ok_and(|status| {
+                status.filters >= self.job.filters && (user == 0 || status.uid == user)
+            })
+    }
+
+    /// Maps a mosrun that waits for a restarted program to that program.
+    pub fn resolve(&self, pid: Pid) -> Pid {
+        self.get(pid).and_then(Process::proxy_for).unwrap_or(pid)
+    }
+
+    /// Whether a program that `pid` executes starts on the node where `pid` runs.
+    pub fn keeps_node(&self, pid: Pid) -> bool {
+        let known = lineage(pid).find_map(|pid| self.get(pid));
+        known.is_some_and(|process| process.settings.keeps_node && !process.native)
+    }
+
+    /// Records the session that `pid` is about to create.
+    pub fn on_setsid(&mut self, pid: Pid) -> io::Result<()> {
+        // setsid(2) fails for a process group leader.
+        if procfs::stat(pid.0).is_ok_and(|stat| stat.pgrp != pid.0) {
+            let inherited = self.inherited_from(pid);
+            self.sessions.by_number.insert(pid.0, inherited);
+            self.sessions.write()?;
+        }
+        Ok(())
+    }
+
+    /// Adds and returns the orphans in the job's sessions, and forgets empty sessions.
+    pub fn adopt_orphans(&mut self) -> Vec<Pid> {
+        let mut added = Vec::new();
+        if self.sessions.by_number.is_empty() {
+            return added;
+        }
+        let session = |pid: &Pid| procfs::stat(pid.0).ok().map(|stat| stat.session);
+        let mut in_use: Vec<i32> = self.processes.keys().filter_map(session).collect();
+        for reaper in std::mem::take(&mut self.sessions.above) {
+            let Ok(children) = procfs::children(reaper) else {
+                continue;
+            };
+            self.sessions.above.push(reaper);
+            for child in children.into_iter().map(Pid) {
+                if let Ok(stat) = procfs::stat(child.0)
+                    && let Some(inherited) = self.sessions.by_number.get(&stat.session).cloned()
+                    && !self.is_alive(child)
+                    && !stat.is_over()
+                    && self.may_contain(child)
+                {
+                    added.extend(self.add_child(child, &inherited).then_some(child));
+                    in_use.push(stat.session);
+                }
+            }
+        }
+        let sessions = &mut self.sessions;
+        let before = sessions.by_number.len();
+        sessions.by_number.retain(|sid, _| in_use.contains(sid));
+        if sessions.by_number.len() != before
+            && let Err(error) = sessions.write()
+        {
+            log::warn!("session record: {error}");
+        }
+        added
+    }
+}
+
+fn parent(pid: Pid) -> Option<Pid> {
+    procfs::stat(pid.0).ok().map(|stat| Pid(stat.ppid))
+}
+
+/// A process, followed by its ancestors.
+pub fn lineage(pid: Pid) -> impl Iterator<Item = Pid> {
+    std::iter::successors(Some(pid), |pid| parent(*pid))
+}
+
+pub fn children_of(pid: Pid) -> impl Iterator<Item = Pid> {
+    procfs::children(pid.0).into_iter().flatten().map(Pid)
+}
+
+/// The process whose thread made a syscall, unless the thread has exited.
+pub fn caller(call: &Notification) -> Option<Pid> {
+    tracked::tgid(call.pid).ok().map(Pid)
+}
+
+/// Whether a process is stopped by a signal.
+pub fn is_stopped(pid: Pid) -> bool {
+    procfs::stat(procfs::living(pid.0)).is_ok_and(|stat| stat.state == b'T')
+}
+
+/// When to repeat a scan of all processes that began at `begun` and has just ended. With thousands
+/// of processes a scan can exceed its `period`, and must leave most of the time to their syscalls.
+pub fn next_scan(begun: Instant, period: Duration) -> Instant {
+    let took = begun.elapsed();
+    begun + period.max(took + (7 * took).min(LONGEST_PAUSE))
+}
+
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_scan_is_not_due_again_when_it_is_over() {
+        let (now, period) = (Instant::now(), Duration::from_millis(200));
+        assert!(next_scan(now, period) >= now + period);
+        assert!(next_scan(now - period, period) >= now + 7 * period);
+        assert!(next_scan(now - 100 * period, period) <= Instant::now() + LONGEST_PAUSE);
+    }
+}
