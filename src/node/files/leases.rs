@@ -1,0 +1,218 @@
+//! Wardens hold leases on files that remote processes use. A writer's open waits for the lease to be
+//! released, but with `O_NONBLOCK` it would fail. A mosd that runs as root makes that open wait too.
+
+use std::cell::OnceCell;
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use mio::{Registry, Token, Waker};
+
+use crate::node::clients::{ClientId, Message};
+use crate::sys::ids::Fd;
+use crate::sys::openers::{self, Desk, FileOpener, is_of_system, own_path};
+use crate::sys::socket::Peer;
+use crate::sys::turn;
+use crate::wire::control::{FileName, FromMosd};
+
+/// The default of `fs.lease-break-time`.
+const LEASE_BREAK_TIME: Duration = Duration::from_secs(45);
+
+/// The monitor is created for the first lease. It is `None` if fanotify is unavailable.
+#[derive(Default)]
+pub struct Leases(OnceCell<Option<Arc<Monitor>>>);
+
+impl Leases {
+    fn monitor(&self) -> Option<&Arc<Monitor>> {
+        self.0.get()?.as_ref()
+    }
+
+    /// Monitors the file that a client has open as `fd`. A blocked open wakes the poller.
+    pub fn add(&mut self, client: ClientId, peer: Peer, fd: Fd, poller: (&Registry, Token)) {
+        let path = format!("/proc/{}/fd/{fd}", peer.pid);
+        if let Some(monitor) = self.0.get_or_init(|| Monitor::new(poller.0, poller.1).ok())
+            && let Err(error) = monitor.add(client, peer.uid, path.as_ref())
+        {
+            log::debug!("non-blocking opens of a leased file will fail: {error}");
+        }
+    }
+
+    pub fn remove(&mut self, client: ClientId, name: FileName) {
+        if let Some(monitor) = self.monitor() {
+            monitor.remove(name, client, false);
+        }
+    }
+
+    pub fn on_disconnect(&mut self, client: ClientId) {
+        if let Some(monitor) = self.monitor() {
+            let names: Vec<FileName> = monitor.state().files.keys().copied().collect();
+            for name in names {
+                monitor.remove(name, client, true);
+            }
+        }
+    }
+
+    /// Notifies the lease holders of newly blocked opens.
+    pub fn break_requests(&mut self) -> Vec<Message> {
+        let breaks = self.monitor().into_iter().flat_map(|it| it.take_breaks());
+        let messages = breaks.flat_map(|(file, holders)| {
+            let request = move |to| Message::new(to, FromMosd::Wanted { file });
+            holders.into_iter().map(request)
+        });
+        messages.collect()
+    }
+
+    pub fn expire(&mut self, now: Instant) {
+        if let Some(monitor) = self.monitor() {
+            monitor.release(|blocked| blocked.deadline <= now);
+        }
+    }
+}
+
+struct Monitor {
+    fanotify: Desk,
+    state: Mutex<State>,
+    waker: Waker,
+}
+
+#[derive(Default)]
+struct State {
+    files: HashMap<FileName, Lease>,
+    blocked: Vec<BlockedOpen>,
+}
+
+struct Lease {
+    /// An `O_PATH` reference.
+    file: File,
+    /// One entry per lease, so a client may appear more than once.
+    holders: Vec<ClientId>,
+}
+
+struct BlockedOpen {
+    name: FileName,
+    opener: FileOpener,
+    deadline: Instant,
+    notified: bool,
+}
+
+impl Monitor {
+    fn new(registry: &Registry, token: Token) -> io::Result<Arc<Monitor>> {
+        let monitor = Arc::new(Monitor {
+            fanotify: Desk::new()?,
+            state: Mutex::default(),
+            waker: Waker::new(registry, token)?,
+        });
+        let served = Arc::clone(&monitor);
+        // A separate thread, because the event loop may itself open a monitored file.
+        let thread = std::thread::Builder::new().name("openers".to_owned());
+        thread.spawn(move || served.serve())?;
+        Ok(monitor)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add(&self, client: ClientId, uid: u32, path: &Path) -> io::Result<()> {
+        let file = openers::reference(path)?;
+        let metadata = file.metadata()?;
+        // As with leases, only the owner of a file may block others.
+        let permitted = uid == 0 || uid == metadata.uid();
+        if !permitted || !metadata.is_file() || is_of_system(&fs::read_link(own_path(&file))?) {
+            return Ok(());
+        }
+        let mut state = self.state();
+        let lease = state.files.entry((metadata.dev(), metadata.ino()));
+        let lease = lease.or_insert_with(|| Lease {
+            file,
+            holders: Vec::new(),
+        });
+        lease.holders.push(client);
+        self.fanotify.mark(&own_path(&lease.file))?;
+        // The new holder must also be notified of blocked opens.
+        let name = (metadata.dev(), metadata.ino());
+        let mut waiting = state
+            .blocked
+            .iter_mut()
+            .filter(|blocked| blocked.name == name);
+        if waiting.any(|blocked| std::mem::take(&mut blocked.notified)) {
+            self.waker.wake()?;
+        }
+        Ok(())
+    }
+
+    /// Removes one lease of a client, or `all` of them.
+    fn remove(&self, name: FileName, client: ClientId, all: bool) {
+        let mut state = self.state();
+        let Some(lease) = state.files.get_mut(&name) else {
+            return;
+        };
+        match lease.holders.iter().position(|id| *id == client) {
+            Some(_) if all => lease.holders.retain(|id| *id != client),
+            Some(at) => drop(lease.holders.swap_remove(at)),
+            None => return,
+        }
+        if lease.holders.is_empty()
+            && let Some(lease) = state.files.remove(&name)
+        {
+            if let Err(error) = self.fanotify.unmark(&own_path(&lease.file)) {
+                log::debug!("cannot stop monitoring a file: {error}");
+            }
+            drop(state);
+            self.release(|blocked| blocked.name == name);
+        }
+    }
+
+    fn release(&self, which: impl Fn(&BlockedOpen) -> bool) {
+        let mut state = self.state();
+        for blocked in state.blocked.extract_if(.., |blocked| which(blocked)) {
+            self.fanotify.answer(&blocked.opener, true);
+        }
+    }
+
+    fn take_breaks(&self) -> Vec<(FileName, Vec<ClientId>)> {
+        let mut state = self.state();
+        let State { files, blocked } = &mut *state;
+        let new = blocked.iter_mut().filter(|blocked| !blocked.notified);
+        let wanted = new.filter_map(|blocked| {
+            blocked.notified = true;
+            Some((blocked.name, files.get(&blocked.name)?.holders.clone()))
+        });
+        wanted.collect()
+    }
+
+    fn serve(&self) {
+        turn::keep_first();
+        loop {
+            match self.fanotify.asked() {
+                Ok(opener) => self.on_open(opener),
+                Err(error) => log::debug!("a file cannot be opened: {error}"),
+            }
+        }
+    }
+
+    fn on_open(&self, opener: FileOpener) {
+        let metadata = opener.file.metadata().ok();
+        let name = metadata.map(|metadata| (metadata.dev(), metadata.ino()));
+        let name = name.filter(|_| opener.writes_impatiently());
+        let mut state = self.state();
+        match name.filter(|name| state.files.contains_key(name)) {
+            None => self.fanotify.answer(&opener, true),
+            Some(name) => {
+                state.blocked.push(BlockedOpen {
+                    name,
+                    opener,
+                    deadline: Instant::now() + LEASE_BREAK_TIME,
+                    notified: false,
+                });
+                if let Err(error) = self.waker.wake() {
+                    log::warn!("cannot wake the event loop for a file request: {error}");
+                }
+            }
+        }
+    }
+}

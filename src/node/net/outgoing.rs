@@ -1,0 +1,132 @@
+//! Non-blocking connect and authentication to another node.
+
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::{Duration, Instant};
+
+use mio::net::TcpStream;
+
+use crate::sys::socket;
+use crate::wire::auth::{AuthError, Handshake};
+use crate::wire::release::Release;
+use crate::wire::unreached::{Unreached, Why};
+
+/// How long connecting and authentication may take together.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A connection in progress. `Tag` identifies it to its creator.
+pub struct Dialing<Tag = (usize, u64)> {
+    pub stream: TcpStream,
+    pub(super) tag: Tag,
+    pub(super) node: Ipv4Addr,
+    pub until: Instant,
+    uid: u32,
+    release: Release,
+    handshake: Option<Handshake>,
+}
+
+impl<Tag> Dialing<Tag> {
+    /// Starts to connect from `own` to `to`, for a user and a program version.
+    pub fn begin(
+        own: Ipv4Addr,
+        to: SocketAddrV4,
+        tag: Tag,
+        (uid, release): (u32, Release),
+    ) -> io::Result<Self> {
+        let stream = socket::connect_from(SocketAddrV4::new(own, 0), to)?;
+        socket::tune_tcp(&stream)?;
+        Ok(Dialing {
+            stream: TcpStream::from_std(stream),
+            tag,
+            node: *to.ip(),
+            until: Instant::now() + TIMEOUT,
+            uid,
+            release,
+            handshake: None,
+        })
+    }
+
+    /// Continues the handshake. Returns true once the connection is authenticated.
+    pub fn advance(&mut self, secret: &[u8]) -> io::Result<bool> {
+        if self.handshake.is_none() && !self.connected(secret)? {
+            return Ok(false);
+        }
+        let Some(handshake) = &mut self.handshake else {
+            return Ok(false);
+        };
+        let mut bytes = [0; 64];
+        while !handshake.done() {
+            let wanted = handshake.wanted().min(bytes.len());
+            match self.stream.read(&mut bytes[..wanted]) {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(n) => {
+                    let (out, result) = handshake.feed(&bytes[..n]);
+                    self.stream.write_all(&out)?;
+                    result?;
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Sends the hello once the TCP connection is established.
+    fn connected(&mut self, secret: &[u8]) -> io::Result<bool> {
+        if let Some(error) = self.stream.take_error()? {
+            return Err(error);
+        }
+        match self.stream.peer_addr() {
+            Ok(_) => {}
+            Err(error) if error.kind() == io::ErrorKind::NotConnected => return Ok(false),
+            Err(error) => return Err(error),
+        }
+        let (handshake, hello) = Handshake::initiator(secret, self.uid, self.release);
+        self.stream.write_all(&hello)?;
+        self.handshake = Some(handshake);
+        Ok(true)
+    }
+}
+
+/// Why a node could not be reached.
+pub fn reason(node: Ipv4Addr, port: u16, error: &io::Error) -> Unreached {
+    let auth = error.get_ref().and_then(|inner| inner.downcast_ref());
+    let (why, what) = match (auth, error.kind()) {
+        (Some(auth), _) => (
+            match auth {
+                AuthError::NotMos => Why::NoDaemon,
+                AuthError::Version { .. } => Why::Version,
+                AuthError::Secret => Why::Secret,
+            },
+            format!("other node refused: {auth}"),
+        ),
+        (
+            None,
+            io::ErrorKind::UnexpectedEof
+            | io::ErrorKind::ConnectionReset
+            | io::ErrorKind::BrokenPipe,
+        ) => (
+            Why::Closed,
+            "other node refused: it closed the connection (is this node in its map?)".into(),
+        ),
+        (None, io::ErrorKind::ConnectionRefused) => (
+            Why::NoDaemon,
+            format!(
+                "no response: nothing is listening on TCP port {port} (is mosd running on that node?)"
+            ),
+        ),
+        (
+            None,
+            io::ErrorKind::TimedOut
+            | io::ErrorKind::HostUnreachable
+            | io::ErrorKind::NetworkUnreachable,
+        ) => (
+            Why::Silent,
+            format!("no response: the node is down, or a firewall blocks TCP port {port}"),
+        ),
+        (None, _) => (Why::Other, format!("no response: {error}")),
+    };
+    let what = format!("{node}: {what}");
+    Unreached { what, why }
+}

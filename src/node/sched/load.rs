@@ -1,0 +1,125 @@
+//! This node's load report, and the balancer's view of this node and of others.
+
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use super::{Context, Scheduler, freeze};
+use crate::balance::Site;
+use crate::config::Config;
+use crate::node::cluster::Cluster;
+use crate::node::policy::{self, Origin};
+use crate::wire::load::Load;
+
+/// Older load reports are ignored.
+const MAX_REPORT_AGE: Duration = Duration::from_secs(10);
+
+impl<'a> From<Context<'a>> for policy::Context<'a> {
+    fn from(cx: Context<'a>) -> Self {
+        let (cluster, clients) = (cx.cluster, cx.clients);
+        Self { cluster, clients }
+    }
+}
+
+impl Scheduler {
+    /// Samples the machine. Call this once per gossip interval.
+    pub fn sample_machine(&mut self) {
+        if self.has_recovered() {
+            self.meter
+                .sample(self.workload.running(), self.workload.profiles().memory());
+        }
+    }
+
+    /// The load to advertise, which includes granted reservations.
+    pub fn advertised_load(&self, cx: Context) -> Load {
+        let load = self.load(cx);
+        let site = self
+            .balancer
+            .expected(&Site::new(cx.cluster.address(), &load));
+        Load {
+            load: Load::standardized((site.running * 100.0) as u32, load.speed, load.cpus),
+            mem_free: site.mem_free.max(0.0) as u32,
+            ..load
+        }
+    }
+
+    fn load(&self, cx: Context) -> Load {
+        let config = cx.cluster.config();
+        let load = self.meter.load(self.workload.running());
+        let site = Site::new(config.address, &load);
+        let mut flags = 0;
+        if cx.policy.is_blocked(cx.cluster) {
+            flags |= Load::BLOCKED;
+        }
+        if !self.has_recovered() {
+            flags |= Load::UNKNOWN | Load::FULL;
+        }
+        if self.freezing.has_waiting() || site.running + 1.0 > freeze::threshold(config, &site) {
+            flags |= Load::FULL;
+        }
+        let saturate = |count| u16::try_from(count).unwrap_or(u16::MAX);
+        Load {
+            yielding: (self.preemptible(config, Origin::Own) * 100.0) as u16,
+            guests: saturate(cx.policy.guests(cx.into()).len()),
+            frozen: saturate(self.freezing.count()),
+            flags,
+            ..load
+        }
+    }
+
+    pub(super) fn own_site(&self, cx: Context) -> Site {
+        let mut site = Site::new(cx.cluster.address(), &self.load(cx));
+        site.most = freeze::threshold(cx.cluster.config(), &site);
+        site
+    }
+
+    /// This node as processes from `home` would find it, after guests of lower priority have left.
+    pub(super) fn own_site_for(&self, cx: Context, home: Ipv4Addr) -> Site {
+        let (mut site, config) = (self.own_site(cx), cx.cluster.config());
+        site.running = (site.running - self.preemptible(config, Origin::of(config, home))).max(0.0);
+        site.blocked = cx.policy.refusal(cx.into(), home).is_some();
+        site
+    }
+
+    /// The CPU demand of the guests that processes of `origin` would evict.
+    fn preemptible(&self, config: &Config, origin: Origin) -> f64 {
+        let processes = self.processes.values().map(|(_, process)| process);
+        processes
+            .filter(|it| {
+                it.cluster != 0 && Origin::of(config, it.home).priority() > origin.priority()
+            })
+            .map(|it| it.demand)
+            .sum()
+    }
+
+    /// At most `limit` random reachable nodes. Also queries their CPU features if necessary.
+    pub(super) fn candidates(
+        &mut self,
+        cluster: &Cluster,
+        limit: usize,
+        now: Instant,
+    ) -> Vec<Site> {
+        let has_foreign = self.processes.values().any(|(_, it)| it.cluster != 0);
+        let usable = |node| {
+            cluster.reachability().connect_error(node).is_none()
+                && (has_foreign || cluster.forbidden(node).is_none())
+        };
+        let reports = cluster
+            .membership()
+            .sample(limit, MAX_REPORT_AGE, now, usable);
+        let queries = self.features.query(reports.iter().map(|it| it.node), now);
+        self.actions.extend(queries);
+        let sites = reports.iter().map(|report| {
+            let site = Site::new(report.node, &report.info);
+            let index = cluster.cluster_of(report.node);
+            let preemptible = if index == 0 { report.info.yielding } else { 0 };
+            Site {
+                running: (site.running - f64::from(preemptible) / 100.0).max(0.0),
+                cluster: index,
+                ours: cluster.forbidden(report.node).is_none(),
+                cpu: self.features.of(report.node),
+                ..site
+            }
+        });
+        sites.collect()
+    }
+}

@@ -1,0 +1,328 @@
+//! Load balancing, initial placement and automatic freezing. The algorithms are in `crate::balance`;
+//! this subsystem supplies their input and turns their decisions into [`Action`]s.
+//!
+//! A process is sent only to a node that has granted a reservation. Statistics are kept per local pid:
+//! a forked or migrated process starts without history, as does one that is placed at exec. After a
+//! restart, the node reports an unknown load until wardens and hosts have had time to register.
+
+mod features;
+mod freeze;
+mod load;
+mod meter;
+mod placement;
+mod profiles;
+mod workload;
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use crate::balance::{Asking, Balancer, Bargain, Costs, Process, Site, Subject};
+use crate::config::Config;
+use crate::gossip::Note;
+use crate::node::clients::{ClientId, Clients, Message, Retry, Role};
+use crate::node::cluster::Cluster;
+use crate::node::daemon::Options;
+use crate::node::policy::Policy;
+use crate::sys::ids::Pid;
+use crate::wire::codec;
+use crate::wire::control::{Outcome, Target, Weighed};
+use crate::wire::cpu::Cpu;
+use features::CpuFeatures;
+use freeze::Freezing;
+pub use freeze::create_freeze_file;
+use meter::Meter;
+use placement::Placements;
+use workload::Workload;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long wardens and hosts need to find a restarted mosd. They retry every 0.5 s.
+const RECOVERY_TIME: Duration = Duration::from_secs(2);
+/// The number of random nodes considered in each round.
+const CANDIDATES: usize = 24;
+
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    pub cluster: &'a Cluster,
+    pub clients: &'a Clients,
+    pub policy: &'a Policy,
+}
+
+pub enum Action {
+    Send(Message),
+    /// Sends a message to another node's scheduler.
+    Gossip(Ipv4Addr, Bargain),
+}
+
+pub struct Scheduler {
+    auto_migrate: bool,
+    balancer: Balancer,
+    meter: Meter,
+    features: CpuFeatures,
+    workload: Workload,
+    placements: Placements,
+    freezing: Freezing,
+    started: Instant,
+    recovery_ends: Instant,
+    next_round: Instant,
+    /// The unfrozen processes of the last round, with their owners.
+    processes: HashMap<Pid, (ClientId, Process)>,
+    /// Migrations in progress, by request ID.
+    migrations: HashMap<u64, Pid>,
+    /// The result of the current call; empty between calls.
+    actions: Vec<Action>,
+}
+
+impl Scheduler {
+    pub fn new(config: &Config, options: &Options, is_restart: bool) -> Scheduler {
+        let (costs, now) = (Costs::default(), Instant::now());
+        let (balancer, recovery_ends) = match is_restart {
+            false => (Balancer::new(costs), now),
+            true => (Balancer::taking_over(costs), now + RECOVERY_TIME),
+        };
+        Scheduler {
+            auto_migrate: options.balance,
+            balancer,
+            meter: Meter::new(config.speed, options.cpus, options.memory),
+            features: CpuFeatures::new(config),
+            workload: Workload::default(),
+            placements: Placements::default(),
+            freezing: Freezing::default(),
+            started: now,
+            recovery_ends,
+            next_round: now + SAMPLE_INTERVAL,
+            processes: HashMap::new(),
+            migrations: HashMap::new(),
+            actions: Vec::new(),
+        }
+    }
+
+    pub fn reconfigure(&mut self, old: &Config, new: &Config) {
+        self.meter.set_speed(new.speed);
+        self.features.reconfigure(new);
+        if new.freeze != old.freeze {
+            self.freezing.retry();
+        }
+    }
+
+    /// Whether all processes on this node are known. False for a while after a restart.
+    pub fn has_recovered(&self) -> bool {
+        self.balancer.is_aware()
+    }
+
+    pub fn cpu(&self) -> Cpu {
+        self.features.own()
+    }
+
+    pub fn common_cpu(&mut self, cluster: &Cluster, client: ClientId) -> Vec<Action> {
+        self.features.common(cluster, client)
+    }
+
+    pub fn memory_mb(&self) -> u32 {
+        self.meter.memory()
+    }
+
+    pub fn on_host(&mut self, host: ClientId) {
+        self.workload.add_host(host);
+        self.balancer.arrived();
+    }
+
+    pub fn on_disconnect(&mut self, client: ClientId, role: Role) {
+        self.workload.on_disconnect(client, role);
+        self.placements.on_disconnect(client);
+    }
+
+    pub fn next_deadline(&self) -> Instant {
+        let round = self.workload.round_deadline().into_iter();
+        round
+            .chain(self.placements.next_deadline())
+            .fold(self.next_round, Instant::min)
+    }
+
+    /// The balancer's clock, in milliseconds.
+    fn time(&self, now: Instant) -> u64 {
+        now.saturating_duration_since(self.started).as_millis() as u64
+    }
+
+    fn send(&mut self, message: Message) {
+        self.actions.push(Action::Send(message));
+    }
+
+    fn take_actions(&mut self) -> Vec<Action> {
+        std::mem::take(&mut self.actions)
+    }
+
+    pub fn tick(&mut self, cx: Context, now: Instant) -> Vec<Action> {
+        if self.workload.round_deadline().is_some_and(|at| at <= now) {
+            self.end_round(cx, now);
+        }
+        if self.placements.next_deadline().is_some_and(|at| at <= now) {
+            self.place_queued(cx, now);
+        }
+        if now >= self.next_round {
+            self.next_round = now + SAMPLE_INTERVAL;
+            for lost in self.balancer.expire(self.time(now)) {
+                if let Subject::Start(id) = lost {
+                    self.on_placement_timeout(cx, id, now);
+                }
+            }
+            self.placements.requeue();
+            self.place_queued(cx, now);
+            self.begin_round(cx, now);
+        }
+        self.take_actions()
+    }
+
+    fn begin_round(&mut self, cx: Context, now: Instant) {
+        let needed = self.auto_migrate || self.meter.managed_only() || self.freezing.is_active(cx);
+        if needed && self.workload.round_deadline().is_none() {
+            let queries = self.workload.begin_round(cx.clients, now);
+            if queries.is_empty() {
+                self.end_round(cx, now);
+            }
+            self.actions.extend(queries.into_iter().map(Action::Send));
+        } else if !needed && now >= self.recovery_ends {
+            self.balancer.aware();
+        }
+    }
+
+    /// Takes an owner's reply to round `id`.
+    pub fn on_samples(
+        &mut self,
+        cx: Context,
+        owner: ClientId,
+        id: u64,
+        mut procs: Vec<Weighed>,
+    ) -> Vec<Action> {
+        for sample in &mut procs {
+            sample.home = sample.home.map(|home| cx.cluster.map_address(home));
+            // Most nodes would refuse a process of an earlier version.
+            sample.movable &= !cx.clients.is_outdated(owner);
+        }
+        if self.workload.record(owner, id, procs) {
+            self.end_round(cx, Instant::now());
+        }
+        self.take_actions()
+    }
+
+    fn end_round(&mut self, cx: Context, now: Instant) {
+        let Some((started, arrivals)) = self.workload.end_round(cx.clients, now) else {
+            return;
+        };
+        for _ in 0..arrivals {
+            self.balancer.arrived();
+        }
+        let profiles = self.workload.profiles();
+        self.meter.sample_memory(profiles.memory());
+        let site = self.own_site(cx);
+        let mut processes = HashMap::new();
+        for (owner, mut sample) in self.workload.samples() {
+            sample.needs.get_or_insert(self.cpu());
+            if !sample.frozen.is_frozen()
+                && let Some(mut it) =
+                    profiles.process(&sample, cx.cluster.address(), site.speed, now)
+            {
+                it.cluster = cx.cluster.cluster_of(it.home);
+                processes.insert(Pid(sample.pid), (owner, it));
+            }
+        }
+        for pid in self.processes.keys() {
+            if !processes.contains_key(pid) {
+                self.balancer.left(pid.arg());
+            }
+        }
+        self.migrations.retain(|_, pid| processes.contains_key(pid));
+        self.processes = processes;
+        // An earlier round may have missed owners that had not registered yet.
+        if started >= self.recovery_ends {
+            self.balancer.aware();
+        }
+        if self.has_recovered() {
+            self.apply_freeze_policy(cx, &site, now);
+        }
+        if self.auto_migrate {
+            self.balance(cx, &site, now);
+        }
+    }
+
+    fn balance(&mut self, cx: Context, site: &Site, now: Instant) {
+        let candidates = self.candidates(cx.cluster, CANDIDATES, now);
+        let (local_may, guests_may) = cx.cluster.modes().may_migrate();
+        let mut processes: Vec<Process> = self.processes.values().map(|(_, it)| *it).collect();
+        for process in &mut processes {
+            let is_local = process.home == cx.cluster.address();
+            process.movable &= if is_local { local_may } else { guests_may };
+        }
+        let time = self.time(now);
+        for request in self.balancer.consider(site, &processes, &candidates, time) {
+            self.reserve(cx.cluster, &request);
+        }
+    }
+
+    /// Requests a reservation on another node.
+    fn reserve(&mut self, cluster: &Cluster, request: &Asking) {
+        let mut ask = request.ask;
+        ask.home = cluster.primary_address(ask.home);
+        self.actions
+            .push(Action::Gossip(request.to, Bargain::Ask(ask)));
+    }
+
+    /// Handles a message from another node's scheduler.
+    pub fn on_note(&mut self, cx: Context, note: &Note, now: Instant) -> Vec<Action> {
+        let (from, time) = (note.from, self.time(now));
+        match codec::decode(&note.bytes) {
+            Ok(Bargain::Ask(mut ask)) => {
+                ask.home = cx.cluster.map_address(ask.home);
+                let site = self.own_site_for(cx, ask.home);
+                let reply = Bargain::Answer(self.balancer.asked(from, &ask, &site, time));
+                self.actions.push(Action::Gossip(from, reply));
+            }
+            Ok(Bargain::Cpu(cpu, wants_reply)) => {
+                self.features.record(from, cpu, now);
+                let reply = Action::Gossip(from, Bargain::Cpu(self.cpu(), false));
+                self.actions.extend(wants_reply.then_some(reply));
+            }
+            Ok(Bargain::Answer(answer)) => {
+                if let Some(reply) = self.balancer.answered(from, &answer, time) {
+                    match reply.what {
+                        Subject::Start(id) => self.on_placement_reply(cx, id, &reply, now),
+                        Subject::Move(id) if reply.yes => {
+                            self.migrate(cx, Pid::from_arg(id), reply.to, now)
+                        }
+                        Subject::Move(_) => {}
+                    }
+                }
+            }
+            // The sender has another version, and will try other nodes.
+            Err(_) => {}
+        }
+        self.take_actions()
+    }
+
+    fn migrate(&mut self, cx: Context, pid: Pid, to: Ipv4Addr, now: Instant) {
+        let Some((owner, process)) = self.processes.get(&pid).copied() else {
+            return;
+        };
+        self.balancer.leaves(&process, self.time(now));
+        let id = cx.clients.new_request_id();
+        self.migrations.insert(id, pid);
+        let target = match process.home == to {
+            true => Target::Home,
+            false => Target::Node(cx.cluster.primary_address(to)),
+        };
+        log::debug!("process {pid} is to move to {to}");
+        self.send(Message::migrate(owner, id, pid, target, Retry::No));
+    }
+
+    /// Takes the result of a migration or freeze request. Success shows in the next round.
+    pub fn on_result(&mut self, id: u64, outcome: &Outcome) {
+        let time = self.time(Instant::now());
+        if let Some(pid) = self.migrations.remove(&id)
+            && let Outcome::Stayed(why) = outcome
+        {
+            log::debug!("process {pid} stays: {why}");
+            self.balancer.stayed(pid.arg(), why.retry, time);
+        }
+        self.freezing.on_result(id, outcome, time);
+    }
+}

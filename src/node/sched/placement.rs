@@ -1,0 +1,305 @@
+//! Chooses the node on which a program starts (`mosrun -b`, `mosbestnode`, and exec in a managed tree).
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use super::{Action, Context, Scheduler};
+use crate::balance::{Bound, Choice, Granted, Process, Site};
+use crate::node::clients::{ClientId, Clients, Message};
+use crate::sys::ids::Pid;
+use crate::wire::control::{Forecast, FromMosd, Frozen, Place, ProcInfo, Starter};
+use crate::wire::cpu::Cpu;
+
+/// The number of random nodes considered for a program.
+const CANDIDATES: usize = 64;
+/// An unanswered reservation request counts as this many attempts.
+const TIMEOUT_PENALTY: u32 = 8;
+/// The limit on concurrent reservation requests. More would compete for the same nodes.
+const MAX_IN_FLIGHT: usize = 8;
+/// After this time a request no longer counts against that limit.
+const IN_FLIGHT_TIME: Duration = Duration::from_millis(50);
+
+/// A program that a warden wants placed. `id` is the warden's request ID.
+#[derive(Clone, Copy)]
+struct Exec {
+    id: u64,
+    pid: Pid,
+    forecast: Forecast,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Queued,
+    /// A reservation request was sent to this node at this time.
+    Reserving(Ipv4Addr, Instant),
+    NoMemory,
+}
+
+struct Request {
+    client: ClientId,
+    memory: u32,
+    bound: Bound,
+    /// Wait until a node has enough memory.
+    wait: bool,
+    starter: Starter,
+    exec: Option<Exec>,
+    candidates: Vec<Site>,
+    attempts: u32,
+    state: State,
+}
+
+impl Request {
+    fn new(client: ClientId, bound: Bound) -> Request {
+        Request {
+            client,
+            memory: 0,
+            bound,
+            wait: false,
+            starter: Starter::Asker,
+            exec: None,
+            candidates: Vec::new(),
+            attempts: 0,
+            state: State::Queued,
+        }
+    }
+}
+
+/// The pending requests, in order of arrival.
+#[derive(Default)]
+pub struct Placements {
+    last_id: u64,
+    pending: BTreeMap<u64, Request>,
+    resume_at: Option<Instant>,
+}
+
+impl Placements {
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.resume_at
+    }
+
+    pub fn on_disconnect(&mut self, client: ClientId) {
+        self.pending.retain(|_, request| request.client != client);
+    }
+
+    /// Queues the requests that wait for memory again.
+    pub fn requeue(&mut self) {
+        for request in self.pending.values_mut() {
+            if request.state == State::NoMemory {
+                request.state = State::Queued;
+            }
+        }
+    }
+}
+
+impl Scheduler {
+    /// Finds the best node for a tool's program, given its memory in MB and its CPU features.
+    pub fn best_node(
+        &mut self,
+        cx: Context,
+        client: ClientId,
+        (memory, needs): (u32, Option<Cpu>),
+        wait: bool,
+        starter: Starter,
+    ) -> Vec<Action> {
+        let (needs, begins) = (needs.unwrap_or(self.cpu()), needs.is_none());
+        let request = Request {
+            memory,
+            wait,
+            starter,
+            ..Request::new(client, Bound { needs, begins })
+        };
+        self.enqueue(cx, request)
+    }
+
+    /// Places a program of a warden's tree that is about to start, or has just started.
+    pub fn place_exec(
+        &mut self,
+        cx: Context,
+        warden: ClientId,
+        id: u64,
+        pid: Pid,
+        forecast: Forecast,
+    ) -> Vec<Action> {
+        let (needs, begins) = (self.cpu(), forecast.runs_with.is_none());
+        let may_migrate = self.auto_migrate && cx.cluster.modes().may_migrate().0;
+        if !begins && !may_migrate {
+            let node = cx.cluster.address();
+            self.send(Message::new(warden, FromMosd::StartsAt { id, node }));
+            return self.take_actions();
+        }
+        // Neither the process nor the reservation for its tree may count against this node.
+        if self.workload.exclude(warden, pid) {
+            self.balancer.arrived();
+        }
+        let mut request = Request::new(warden, Bound { needs, begins });
+        request.exec = Some(Exec { id, pid, forecast });
+        self.enqueue(cx, request)
+    }
+
+    fn enqueue(&mut self, cx: Context, request: Request) -> Vec<Action> {
+        let placements = &mut self.placements;
+        placements.last_id += 1;
+        placements.pending.insert(placements.last_id, request);
+        self.place_queued(cx, Instant::now());
+        self.take_actions()
+    }
+
+    pub(super) fn place_queued(&mut self, cx: Context, now: Instant) {
+        self.placements.resume_at = None;
+        let (mut queued, mut in_flight) = (Vec::new(), Vec::new());
+        for (id, request) in &self.placements.pending {
+            match request.state {
+                State::Queued => queued.push(*id),
+                State::Reserving(_, sent) if sent + IN_FLIGHT_TIME > now => in_flight.push(sent),
+                _ => {}
+            }
+        }
+        for id in queued {
+            if in_flight.len() >= MAX_IN_FLIGHT {
+                self.placements.resume_at = in_flight.iter().min().map(|at| *at + IN_FLIGHT_TIME);
+                return;
+            }
+            let candidates = self.candidates(cx.cluster, CANDIDATES, now);
+            if let Some(request) = self.placements.pending.get_mut(&id) {
+                (request.candidates, request.attempts) = (candidates, 0);
+            }
+            self.place(cx, id, now);
+            let request = self.placements.pending.get(&id);
+            if request.is_some_and(|request| request.state != State::NoMemory) {
+                in_flight.push(now);
+            }
+        }
+    }
+
+    fn place(&mut self, cx: Context, id: u64, now: Instant) {
+        for node in self.workload.take_remote_exits() {
+            self.balancer.ended_at(node);
+        }
+        let (site, time) = (self.own_site(cx), self.time(now));
+        let Some(request) = self.placements.pending.get_mut(&id) else {
+            return;
+        };
+        let process = estimate(cx.cluster.address(), request, site.speed);
+        let node = if request.starter == Starter::Nobody {
+            self.balancer.best_for(&site, &process, &request.candidates)
+        } else {
+            let search = (&request.candidates[..], request.attempts);
+            match self.balancer.place(id, &site, &process, search, time) {
+                Choice::Ask(reservation) => {
+                    request.state = State::Reserving(reservation.to, now);
+                    request.attempts += 1;
+                    return self.reserve(cx.cluster, &reservation);
+                }
+                Choice::Here => Some(cx.cluster.address()),
+                Choice::Nowhere => None,
+            }
+        };
+        match node {
+            None if request.wait => request.state = State::NoMemory,
+            _ => self.finish_placement(cx, id, node),
+        }
+    }
+
+    fn finish_placement(&mut self, cx: Context, id: u64, node: Option<Ipv4Addr>) {
+        let Some(request) = self.placements.pending.remove(&id) else {
+            return;
+        };
+        let client = request.client;
+        let Some(Exec { id, pid, .. }) = request.exec else {
+            let info = node.map(|node| cx.cluster.node_info(node));
+            return self.send(Message::new(client, FromMosd::Node(info)));
+        };
+        let node = node.unwrap_or(cx.cluster.address());
+        log::debug!(
+            "program {pid} begins at {node}, after {} questions; here run {:.2}, by reports {}",
+            request.attempts,
+            self.own_site(cx).running,
+            describe(&request.candidates)
+        );
+        match node == cx.cluster.address() {
+            true => self.workload.add_local(client, pid),
+            false => self.workload.add_remote(pid, node),
+        }
+        self.send(Message::new(client, FromMosd::StartsAt { id, node }));
+    }
+
+    pub(super) fn on_placement_reply(
+        &mut self,
+        cx: Context,
+        id: u64,
+        reply: &Granted,
+        now: Instant,
+    ) {
+        match reply.yes {
+            true => self.finish_placement(cx, id, Some(reply.to)),
+            false => self.place(cx, id, now),
+        }
+        self.place_queued(cx, now);
+    }
+
+    pub(super) fn on_placement_timeout(&mut self, cx: Context, id: u64, now: Instant) {
+        if let Some(request) = self.placements.pending.get_mut(&id)
+            && let State::Reserving(node, _) = request.state
+        {
+            request.candidates.retain(|site| site.node != node);
+            request.attempts += TIMEOUT_PENALTY;
+            self.place(cx, id, now);
+        }
+    }
+
+    /// The mosrun processes that wait for a node. Wardens list their own processes.
+    pub fn unplaced(&self, clients: &Clients) -> Vec<ProcInfo> {
+        let pending = self.placements.pending.values();
+        let programs = pending.filter(|it| it.starter == Starter::Asker && it.exec.is_none());
+        let info = |request: &Request| {
+            let peer = clients.get(request.client)?.peer();
+            let reason = || format!("no node has {} MB of free memory", request.memory);
+            Some(ProcInfo {
+                pid: peer.pid,
+                uid: peer.uid,
+                place: Place::Starting,
+                from: None,
+                origpid: None,
+                frozen: Frozen::No,
+                nmigs: 0,
+                stays: (request.state == State::NoMemory).then(reason),
+                locked: false,
+                cpu_away_ns: 0,
+                returns: None,
+                expected: None,
+                unsaved: None,
+            })
+        };
+        programs.filter_map(info).collect()
+    }
+}
+
+fn describe(sites: &[Site]) -> String {
+    let running = |site: &Site| format!("{} {:.2}", site.node, site.running);
+    let all: Vec<String> = sites.iter().map(running).collect();
+    all.join(", ")
+}
+
+/// The expected profile of a new program. `speed` is that of its home.
+fn estimate(home: Ipv4Addr, request: &Request, speed: f64) -> Process {
+    let forecast = request.exec.map(|exec| exec.forecast);
+    let work = forecast.map(|it| f64::from(it.milliseconds.max(1)) / 1000.0 * speed);
+    let forecast = forecast.unwrap_or_default();
+    let rate = |sum: u32| work.map_or(0.0, |work| f64::from(sum) / work);
+    Process {
+        id: 0,
+        home,
+        cluster: 0,
+        used: 0.0,
+        demand: 1.0,
+        memory: f64::from(forecast.runs_with.unwrap_or(0)) / 1000.0,
+        needs: f64::from(request.memory),
+        calls: rate(forecast.calls),
+        call_mb: rate(forecast.kilobytes) / 1000.0,
+        stayed: 0.0,
+        movable: true,
+        bound: Some(request.bound),
+        work,
+    }
+}

@@ -1,0 +1,314 @@
+//! Per-process CPU, memory and syscall statistics, derived from the kernel's counters.
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::time::Instant;
+
+use crate::balance::{Bound, Process};
+use crate::sys::ids::Pid;
+use crate::sys::{process, procfs};
+use crate::wire::control::Weighed;
+
+/// The weight of one second in the smoothed CPU demand.
+const DEMAND_WEIGHT: f64 = 0.4;
+/// The CPU time from which rates are meaningful.
+const MIN_CPU_SECONDS: f64 = 0.01;
+/// History that never decays, so that a mostly sleeping process keeps its rates.
+const RETAINED_CPU_SECONDS: f64 = 2.0 * MIN_CPU_SECONDS;
+/// A script with this many wakeups per second always has a command running.
+const BUSY_WAKEUPS: f64 = 10.0;
+const PAGE_MB: f64 = 4096.0 / 1_048_576.0;
+
+#[derive(Clone, Copy, Debug)]
+struct Profile {
+    /// Detects pid reuse.
+    start_time: u64,
+    since: Instant,
+    at: Instant,
+    ran: u64,
+    waited: u64,
+    /// The number of timeslices, for a script that represents its commands.
+    turns: u64,
+    calls: u64,
+    bytes: u64,
+    /// A change of this counter resets the sums.
+    cleared: u32,
+    demand: f64,
+    /// Decayed sums of syscalls, their bytes, and CPU seconds.
+    decayed_calls: f64,
+    decayed_bytes: f64,
+    decayed_ran: f64,
+    memory: f64,
+}
+
+#[derive(Default)]
+pub struct Profiles(HashMap<Pid, Profile>);
+
+impl Profiles {
+    /// Updates the given processes, forgets all others, and returns the new ones.
+    pub fn measure(&mut self, samples: &[Weighed], now: Instant) -> Vec<Weighed> {
+        let before = std::mem::take(&mut self.0);
+        let mut new = Vec::new();
+        for sample in samples {
+            let Some(counted) = read_counters(sample, now) else {
+                continue;
+            };
+            let old = before
+                .get(&Pid(sample.pid))
+                .filter(|old| old.start_time == counted.start_time);
+            new.extend(old.is_none().then_some(*sample));
+            let profile = old.map_or(counted, |old| old.advanced(&counted, sample));
+            self.0.insert(Pid(sample.pid), profile);
+        }
+        new
+    }
+
+    /// The summed CPU demand of the processes that still exist.
+    pub fn running(&self) -> f64 {
+        let live = self.0.iter().filter(|(pid, _)| process::exists(pid.0));
+        live.map(|(_, profile)| profile.demand).sum()
+    }
+
+    pub fn forget(&mut self, pid: Pid) {
+        self.0.remove(&pid);
+    }
+
+    /// Assumes full CPU demand, whatever state the main thread was first seen in.
+    pub fn mark_busy(&mut self, pid: Pid) {
+        if let Some(profile) = self.0.get_mut(&pid) {
+            profile.demand = 1.0;
+        }
+    }
+
+    /// The total resident memory in MB.
+    pub fn memory(&self) -> f64 {
+        self.0.values().map(|profile| profile.memory).sum()
+    }
+
+    /// A process as the balancer sees it. `speed` is that of this node.
+    pub fn process(
+        &self,
+        sample: &Weighed,
+        me: Ipv4Addr,
+        speed: f64,
+        now: Instant,
+    ) -> Option<Process> {
+        let profile = self.0.get(&Pid(sample.pid))?;
+        let counted = sample.count_calls && profile.decayed_ran > MIN_CPU_SECONDS;
+        let rate = |sum: f64| {
+            if counted {
+                sum / profile.decayed_ran
+            } else {
+                0.0
+            }
+        };
+        Some(Process {
+            id: sample.pid as u64,
+            home: sample.home.unwrap_or(me),
+            cluster: 0,
+            used: profile.ran as f64 / 1e9 * speed,
+            demand: profile.demand,
+            memory: profile.memory,
+            needs: f64::from(sample.needmem),
+            calls: rate(profile.decayed_calls),
+            call_mb: rate(profile.decayed_bytes) / 1e6,
+            stayed: now.saturating_duration_since(profile.since).as_secs_f64(),
+            // A script's commands might not follow it.
+            movable: sample.movable && !sample.whole,
+            bound: sample.needs.map(|needs| Bound {
+                needs,
+                begins: false,
+            }),
+            work: None,
+        })
+    }
+}
+
+/// `None` if the process has exited.
+fn read_counters(sample: &Weighed, now: Instant) -> Option<Profile> {
+    let stat = procfs::stat(sample.pid).ok()?;
+    let cpu = stat.utime_ns + stat.stime_ns;
+    let (ran, waited) = procfs::schedule(sample.pid).unwrap_or((cpu, 0));
+    // Syscalls at home are not intercepted: use the read and write counts, if available.
+    let (calls, bytes) = match sample.home {
+        Some(_) => (sample.calls, sample.bytes),
+        None => procfs::transfers(sample.pid).unwrap_or_default(),
+    };
+    Some(Profile {
+        start_time: stat.start_time,
+        since: now,
+        at: now,
+        // The scheduler statistics cover only the main thread.
+        ran: ran.max(cpu),
+        waited,
+        turns: sample
+            .whole
+            .then(|| procfs::turns(sample.pid).ok())
+            .flatten()
+            .unwrap_or(0),
+        calls,
+        bytes,
+        cleared: sample.cleared,
+        // A guest may still be stopped by its host, but it migrated because it is busy.
+        demand: if stat.state == b'R' || sample.whole || sample.home.is_some() {
+            1.0
+        } else {
+            0.0
+        },
+        decayed_calls: 0.0,
+        decayed_bytes: 0.0,
+        decayed_ran: 0.0,
+        memory: stat.rss_pages as f64 * PAGE_MB,
+    })
+}
+
+impl Profile {
+    /// This profile, updated with newer counters.
+    fn advanced(&self, now: &Profile, sample: &Weighed) -> Profile {
+        let seconds = now
+            .at
+            .saturating_duration_since(self.at)
+            .as_secs_f64()
+            .max(1e-3);
+        let ran = now.ran.saturating_sub(self.ran) as f64 / 1e9;
+        let waited = now.waited.saturating_sub(self.waited) as f64 / 1e9;
+        let demand = match now.turns.saturating_sub(self.turns) as f64 >= BUSY_WAKEUPS * seconds {
+            true => 1.0,
+            false => ((ran + waited) / seconds).min(1.0),
+        };
+        // The first measurement replaces the initial assumption.
+        let first = self.at == self.since;
+        let weight = if first {
+            1.0
+        } else {
+            1.0 - (1.0 - DEMAND_WEIGHT).powf(seconds)
+        };
+        let newer = Profile {
+            since: self.since,
+            demand: self.demand + (demand - self.demand) * weight,
+            ..*now
+        };
+        if now.cleared != self.cleared {
+            return newer;
+        }
+        let kept = (f64::from(sample.decay.min(10_000)) / 10_000.0).powf(seconds);
+        let needed = (RETAINED_CPU_SECONDS - ran) / self.decayed_ran.max(RETAINED_CPU_SECONDS);
+        let kept = kept.max(needed);
+        Profile {
+            decayed_calls: self.decayed_calls * kept + now.calls.saturating_sub(self.calls) as f64,
+            decayed_bytes: self.decayed_bytes * kept + now.bytes.saturating_sub(self.bytes) as f64,
+            decayed_ran: self.decayed_ran * kept + ran,
+            ..newer
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    fn sample(decay: u32) -> Weighed {
+        Weighed {
+            frozen: crate::wire::control::Frozen::No,
+            freezable: true,
+            pid: std::process::id() as i32,
+            home: None,
+            movable: true,
+            needmem: 7,
+            decay,
+            cleared: 0,
+            count_calls: true,
+            calls: 0,
+            bytes: 0,
+            needs: None,
+            whole: false,
+        }
+    }
+
+    fn profile(at: Instant) -> Profile {
+        Profile {
+            start_time: 1,
+            since: at,
+            at,
+            ran: 0,
+            waited: 0,
+            turns: 0,
+            calls: 0,
+            bytes: 0,
+            cleared: 0,
+            demand: 0.0,
+            decayed_calls: 0.0,
+            decayed_bytes: 0.0,
+            decayed_ran: 0.0,
+            memory: 1.0,
+        }
+    }
+
+    #[test]
+    fn a_script_computes_for_as_long_as_it_starts_commands() {
+        let begin = Instant::now();
+        let demand = |turns| {
+            let later = Profile {
+                turns,
+                ..profile(begin + Duration::from_secs(2))
+            };
+            profile(begin).advanced(&later, &sample(0)).demand
+        };
+        assert_eq!((demand(100), demand(4)), (1.0, 0.0));
+    }
+
+    #[test]
+    fn statistics_decay_as_they_are_told_to() {
+        let start = Instant::now();
+        let later = |ran: u64, waited: u64, calls: u64, seconds: u64| Profile {
+            at: start + Duration::from_secs(seconds),
+            ran: ran * 1_000_000_000,
+            waited: waited * 1_000_000_000,
+            calls,
+            bytes: calls * 100,
+            ..profile(start)
+        };
+        // One second running and one on the run queue, out of two: full demand.
+        let first = profile(start).advanced(&later(1, 1, 1000, 2), &sample(10_000));
+        assert!(first.demand > 0.6 && (first.decayed_calls, first.decayed_ran) == (1000.0, 1.0));
+        let kept = first.advanced(&later(2, 2, 1000, 4), &sample(10_000));
+        assert_eq!((kept.decayed_calls, kept.decayed_ran), (1000.0, 2.0));
+        let forgotten = first.advanced(&later(2, 2, 1000, 4), &sample(0));
+        assert_eq!((forgotten.decayed_calls, forgotten.decayed_ran), (0.0, 1.0));
+        assert_eq!((kept.decayed_bytes, forgotten.decayed_bytes), (1e5, 0.0));
+        assert_eq!(kept.since, start);
+        // Too little CPU time for new rates: the old ones are retained.
+        let waited = first.advanced(&later(1, 2, 1000, 4), &sample(0));
+        let rate = waited.decayed_calls / waited.decayed_ran;
+        assert!(
+            waited.decayed_ran > MIN_CPU_SECONDS
+                && waited.decayed_ran < 0.1
+                && (rate - 1000.0).abs() < 1.0
+        );
+        let cleared = Profile {
+            cleared: 1,
+            ..later(2, 2, 1000, 4)
+        };
+        let cleared = first.advanced(&cleared, &sample(10_000));
+        assert_eq!((cleared.decayed_calls, cleared.decayed_ran), (0.0, 0.0));
+        assert_eq!((cleared.since, cleared.demand), (start, kept.demand));
+    }
+
+    #[test]
+    fn this_process_is_measured() {
+        let mut profiles = Profiles::default();
+        let (start, me) = (Instant::now(), Ipv4Addr::LOCALHOST);
+        assert_eq!(profiles.measure(&[sample(9976)], start).len(), 1);
+        let ran = || read_counters(&sample(9976), start).unwrap().ran;
+        let until = ran() + 20_000_000;
+        while ran() < until {}
+        let now = Instant::now();
+        assert!(profiles.measure(&[sample(9976)], now).is_empty());
+        let process = profiles.process(&sample(9976), me, 2.0, now).unwrap();
+        assert!(process.used > 0.02 && process.memory > 0.5, "{process:?}");
+        assert_eq!((process.home, process.needs), (me, 7.0));
+        assert!(profiles.measure(&[], now).is_empty());
+        assert!(profiles.process(&sample(9976), me, 1.0, now).is_none());
+    }
+}

@@ -1,0 +1,150 @@
+//! The processes on this node: sampled in rounds from wardens and hosts, plus those started since.
+
+use std::collections::{HashMap, HashSet};
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use super::profiles::Profiles;
+use crate::node::clients::{ClientId, Clients, Message, Role};
+use crate::sys::ids::Pid;
+use crate::sys::process;
+use crate::wire::control::{FromMosd, Weighed};
+
+/// How long wardens and hosts may take to reply.
+const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A process as its owner reported it.
+pub type Sample = (ClientId, Weighed);
+
+struct Round {
+    started: Instant,
+    missing: HashSet<ClientId>,
+    samples: Vec<Sample>,
+}
+
+#[derive(Default)]
+pub struct Workload {
+    profiles: Profiles,
+    round_id: u64,
+    round: Option<Round>,
+    /// The result of the last round.
+    samples: Vec<Sample>,
+    /// Programs placed on this node and not sampled yet, with their warden and start time.
+    new_local: HashMap<Pid, (ClientId, Instant)>,
+    /// Hosts whose guests were not sampled yet.
+    new_hosts: HashSet<ClientId>,
+    /// Wardens that have requested a placement.
+    placing_wardens: HashSet<ClientId>,
+    /// Programs placed on other nodes.
+    remote: HashMap<Pid, Ipv4Addr>,
+}
+
+impl Workload {
+    /// The CPU demand in processes. Unsampled ones count in full: short programs are never sampled.
+    pub fn running(&self) -> f64 {
+        let local = self.new_local.keys().filter(|pid| process::exists(pid.0));
+        self.profiles.running() + (local.count() + self.new_hosts.len()) as f64
+    }
+
+    pub fn profiles(&self) -> &Profiles {
+        &self.profiles
+    }
+
+    pub fn samples(&self) -> impl Iterator<Item = Sample> {
+        self.samples.iter().copied()
+    }
+
+    /// Forgets the remotely placed programs that have exited, and returns their nodes.
+    pub fn take_remote_exits(&mut self) -> impl Iterator<Item = Ipv4Addr> {
+        let exited = self.remote.extract_if(|pid, _| !process::exists(pid.0));
+        exited.map(|(_, node)| node)
+    }
+
+    pub fn add_host(&mut self, host: ClientId) {
+        self.new_hosts.insert(host);
+    }
+
+    pub fn add_local(&mut self, warden: ClientId, pid: Pid) {
+        self.remote.remove(&pid);
+        self.new_local.insert(pid, (warden, Instant::now()));
+    }
+
+    pub fn add_remote(&mut self, pid: Pid, node: Ipv4Addr) {
+        self.remote.insert(pid, node);
+    }
+
+    /// Stops counting a process that is about to be placed. Returns whether its tree is new.
+    pub fn exclude(&mut self, warden: ClientId, pid: Pid) -> bool {
+        self.new_local.remove(&pid);
+        self.profiles.forget(pid);
+        self.samples.iter().all(|(owner, _)| *owner != warden)
+            && self.placing_wardens.insert(warden)
+    }
+
+    pub fn on_disconnect(&mut self, client: ClientId, role: Role) {
+        self.placing_wardens.remove(&client);
+        if let Role::Host { .. } = role {
+            // The guest's process may live on in an idle host.
+            self.new_hosts.remove(&client);
+            for (_, guest) in self.samples.extract_if(.., |(owner, _)| *owner == client) {
+                self.profiles.forget(Pid(guest.pid));
+            }
+            if let Some(round) = &mut self.round {
+                round.samples.retain(|(owner, _)| *owner != client);
+            }
+        }
+    }
+
+    pub fn round_deadline(&self) -> Option<Instant> {
+        Some(self.round.as_ref()?.started + ROUND_TIMEOUT)
+    }
+
+    pub fn begin_round(&mut self, clients: &Clients, now: Instant) -> Vec<Message> {
+        self.round_id += 1;
+        self.round = Some(Round {
+            started: now,
+            missing: clients.owners().collect(),
+            samples: Vec::new(),
+        });
+        let query = |owner| Message::new(owner, FromMosd::Weigh { id: self.round_id });
+        clients.owners().map(query).collect()
+    }
+
+    /// Records a reply, and returns whether the round is complete.
+    pub fn record(&mut self, owner: ClientId, id: u64, procs: Vec<Weighed>) -> bool {
+        let Some(round) = self.round.as_mut().filter(|_| id == self.round_id) else {
+            return false;
+        };
+        if round.missing.remove(&owner) {
+            round
+                .samples
+                .extend(procs.into_iter().map(|it| (owner, it)));
+        }
+        round.missing.is_empty()
+    }
+
+    /// Updates the profiles. Returns when the round began, and the number of uncounted arrivals.
+    pub fn end_round(&mut self, clients: &Clients, now: Instant) -> Option<(Instant, usize)> {
+        let mut round = self.round.take()?;
+        // Late owners keep their previous samples.
+        let is_late = |(id, _): &Sample| round.missing.contains(id) && clients.get(*id).is_some();
+        round.samples.extend(self.samples().filter(is_late));
+        self.samples.clone_from(&round.samples);
+        round.samples.retain(|(_, it)| !it.frozen.is_frozen());
+        let active: Vec<Weighed> = round.samples.iter().map(|(_, it)| *it).collect();
+        let mut arrivals = self.profiles.measure(&active, now);
+        // Guests and placed programs were counted on arrival.
+        arrivals.retain(|it| it.home.is_none() && !self.new_local.contains_key(&Pid(it.pid)));
+        for (owner, sample) in &round.samples {
+            if self.new_local.remove(&Pid(sample.pid)).is_some() {
+                self.profiles.mark_busy(Pid(sample.pid));
+            }
+            self.new_hosts.remove(owner);
+        }
+        // An older program that was not reported is no longer running, unless its warden is late.
+        self.new_local.retain(|pid, (warden, since)| {
+            *since > round.started || round.missing.contains(warden) && process::exists(pid.0)
+        });
+        Some((round.started, arrivals.len()))
+    }
+}

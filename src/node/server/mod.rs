@@ -1,0 +1,357 @@
+//! The event loop. It owns the subsystems, passes events to them and performs the actions that they
+//! return. It makes no decisions, and stores nothing across a restart.
+//!
+//! Messages are sent in the order returned. A failed send disconnects the client at once, and
+//! every subsystem that stores client IDs is notified.
+
+mod admin;
+mod local;
+mod remote;
+
+use std::io;
+use std::os::fd::AsRawFd;
+use std::time::{Duration, Instant};
+
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Poll, Token};
+
+use crate::node::batch;
+use crate::node::clients::{ClientId, Clients, Message};
+use crate::node::cluster::{Cluster, Settings, queue_view};
+use crate::node::daemon::{self, Lock, Options};
+use crate::node::files::{FileCache, Leases};
+use crate::node::net::{Net, Requester};
+use crate::node::policy::{self, Policy};
+use crate::node::queue::Queue;
+use crate::node::requests::{Listing, Purpose, Requests, Scope};
+use crate::node::routing::Routes;
+use crate::node::sched::{self, Action, Scheduler};
+use crate::sys::abilities::{self, Presence};
+use crate::sys::ids::Pid;
+use crate::sys::unix::{self, SIGCHLD, SIGHUP, SIGINT, SIGTERM, SignalFd};
+use crate::wire::codec;
+use crate::wire::load::Load;
+use crate::wire::release::Release;
+
+/// A connection that could not be accepted for lack of fds causes no further event.
+const ACCEPT_RETRY: Duration = Duration::from_secs(1);
+
+const LISTENER: Token = Token(0);
+const CONTROL: Token = Token(1);
+const GOSSIP: Token = Token(2);
+const SIGNALS: Token = Token(3);
+const LEASES: Token = Token(4);
+const QUEUE: Token = Token(9);
+
+pub struct Server {
+    poll: Poll,
+    signals: SignalFd,
+    next_accept: Instant,
+    lends_device: bool,
+    clients: Clients,
+    net: Net,
+    cluster: Cluster,
+    routes: Routes,
+    requests: Requests,
+    policy: Policy,
+    sched: Scheduler,
+    cache: FileCache,
+    leases: Leases,
+    batch: batch::Placements,
+    queue: Queue,
+}
+
+/// Binds the ports and sockets. An error is a message for the user.
+pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Server, String> {
+    let cannot = |error: io::Error| format!("cannot start: {error}");
+    let net = Net::new(settings.config())?;
+    let cluster = Cluster::new(settings)?;
+    let config = cluster.config();
+    let clients = Clients::new(daemon::public_socket(&config.paths.socket())?);
+    unix::raise_file_limit().map_err(cannot)?;
+    // The wardens that mosd starts must not be reparented to another process.
+    unix::become_subreaper().map_err(cannot)?;
+    let mut server = Server {
+        poll: Poll::new().map_err(cannot)?,
+        signals: SignalFd::new(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM]).map_err(cannot)?,
+        next_accept: Instant::now(),
+        lends_device: options.lends_device,
+        routes: Routes::new(),
+        requests: Requests::default(),
+        policy: Policy::new(),
+        cache: FileCache::default(),
+        leases: Leases::default(),
+        batch: batch::Placements::default(),
+        queue: Queue::new(&config.paths)?,
+        sched: Scheduler::new(config, options, lock.is_restart()),
+        clients,
+        net,
+        cluster,
+    };
+    server.register().map_err(cannot)?;
+    server.rebind();
+    Ok(server)
+}
+
+impl Server {
+    fn register(&mut self) -> io::Result<()> {
+        let registry = self.poll.registry();
+        self.net.register((registry, LISTENER))?;
+        self.clients.register(registry, CONTROL)?;
+        self.cluster.membership_mut().register((registry, GOSSIP))?;
+        let add = |fd, token| registry.register(&mut SourceFd(&fd), token, Interest::READABLE);
+        add(self.queue.as_raw_fd(), QUEUE)?;
+        add(self.signals.as_raw_fd(), SIGNALS)
+    }
+
+    /// Runs until SIGTERM or SIGINT. Fails only if polling does.
+    pub fn serve(&mut self, _lock: Lock) -> Result<(), String> {
+        for one in abilities::all() {
+            if one.state != Presence::Here {
+                let (name, found) = (one.name, &one.found);
+                log::info!("{name}: {found}: {} (fix: {})", one.without, one.how);
+            }
+        }
+        log::info!(
+            "node {} listening on TCP {}, UDP {}",
+            self.cluster.config().address,
+            self.cluster.config().ports.tcp,
+            self.cluster.config().ports.udp
+        );
+        let mut events = Events::with_capacity(256);
+        loop {
+            // Before any event: until its first tick, the node would report no CPUs and no memory.
+            self.tick(Instant::now());
+            match self
+                .poll
+                .poll(&mut events, Some(self.timeout(Instant::now())))
+            {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(format!("cannot wait for events: {error}")),
+                Ok(()) => {}
+            }
+            for event in &events {
+                match event.token() {
+                    SIGNALS => {
+                        if self.handle_signals() {
+                            let paths = &self.cluster.config().paths;
+                            let _ = std::fs::remove_file(paths.socket());
+                            self.cluster.modes().save_on_exit(&paths.state());
+                            return Ok(());
+                        }
+                    }
+                    LISTENER => self.accept_nodes(),
+                    CONTROL => self.accept_clients(),
+                    GOSSIP => self.receive_gossip(),
+                    QUEUE => self.queue.wake(),
+                    LEASES => {
+                        let requests = self.leases.break_requests();
+                        self.send_all(requests);
+                    }
+                    // At most one of these knows the token.
+                    token => {
+                        self.client_ready(ClientId(token.0));
+                        self.incoming_ready(token);
+                        self.cluster.reachability_mut().on_readable(token);
+                        self.outgoing_ready(token);
+                    }
+                }
+            }
+            for client in self.clients.take_backlog() {
+                self.client_ready(client);
+            }
+        }
+    }
+
+    /// Returns whether mosd must exit.
+    fn handle_signals(&mut self) -> bool {
+        let mut exit = false;
+        while let Some(signal) = self.signals.take() {
+            match signal {
+                SIGCHLD => {
+                    while let Ok(Some((pid, _))) = unix::reap(-1, false) {
+                        self.policy.on_child_exit(Pid(pid));
+                    }
+                }
+                SIGHUP => self.cluster.settings_mut().check_now(),
+                _ => exit = true,
+            }
+        }
+        exit
+    }
+
+    fn timeout(&self, now: Instant) -> Duration {
+        if self.clients.has_backlog() {
+            return Duration::ZERO;
+        }
+        let deadlines = [
+            self.net.next_deadline(),
+            self.routes.next_deadline(),
+            self.requests.next_deadline(),
+            self.queue.next_deadline(),
+            Some(self.cluster.next_deadline()),
+            Some(self.policy.next_deadline()),
+            Some(self.sched.next_deadline()),
+        ];
+        let deadlines = deadlines.into_iter().flatten();
+        let next = deadlines.fold(self.next_accept, Instant::min);
+        // Rounded up, because the poll timeout is in milliseconds.
+        next.saturating_duration_since(now) + Duration::from_millis(1)
+    }
+
+    fn tick(&mut self, now: Instant) {
+        if now >= self.cluster.membership().next_deadline() {
+            self.sched.sample_machine();
+            let load = self.advertised_load();
+            self.cluster.membership_mut().tick(load, now);
+            // The last event may have left datagrams unread.
+            self.receive_gossip();
+        }
+        if let Some(node) = self.cluster.next_probe(self.net.is_probing(), now) {
+            self.connect(Requester::Probe, node, (0, Release::This));
+        }
+        self.schedule(|sched, cx| sched.tick(cx, now));
+        if self.queue.next_deadline().is_some_and(|at| at <= now) {
+            let load = self.advertised_load();
+            let view = queue_view(&self.cluster, &self.net, load, now);
+            self.queue.turn(self.cluster.config(), &view, now);
+        }
+        if now >= self.next_accept {
+            self.next_accept = now + ACCEPT_RETRY;
+            self.accept_nodes();
+            self.accept_clients();
+        }
+        self.leases.expire(now);
+        self.cache.expire(now);
+        self.routes.expire(now);
+        self.expire_connections(now);
+        self.request(|requests, _, _| requests.expire(now));
+        for listing in self.requests.finished(now) {
+            self.on_listing(listing);
+        }
+        if self.cluster.settings_mut().begin_check(now) {
+            self.check_config();
+        }
+        if now >= self.policy.next_deadline() {
+            self.enforce_policy(now);
+        }
+    }
+
+    fn advertised_load(&mut self) -> Load {
+        let mut load = self.with_sched(|sched, cx| sched.advertised_load(cx));
+        load.flags |= batch::load_flags(self.cluster.config().batch) | self.queue.load_flags();
+        load
+    }
+
+    fn receive_gossip(&mut self) {
+        let now = Instant::now();
+        for note in self.cluster.membership_mut().receive(now) {
+            self.schedule(|sched, cx| sched.on_note(cx, &note, now));
+        }
+    }
+
+    fn enforce_policy(&mut self, now: Instant) {
+        let off = self.cluster.modes().off;
+        self.cluster.membership_mut().set_off(off, now);
+        let evictions = self.with_policy(|policy, cx| policy.begin_pass(cx, now));
+        self.send_all(evictions);
+        if self.with_policy(Policy::begin_scan) {
+            self.request(|requests, _, clients| {
+                requests.list(clients, ClientId::MOSD, Purpose::Scan, Scope::ALL)
+            });
+        }
+        if self.sched.has_recovered() {
+            self.finish_waiters();
+        }
+        self.policy.end_pass(now);
+    }
+
+    fn finish_waiters(&mut self) {
+        let (replies, is_settled) = self.with_policy(Policy::finish_waiters);
+        self.send_all(replies);
+        if is_settled {
+            self.cluster.settings_mut().drop_previous();
+        }
+    }
+
+    fn on_listing(&mut self, listing: Listing) {
+        match listing.purpose() {
+            Purpose::List => self.send(listing.into_reply(&self.cluster, &self.clients)),
+            Purpose::Move { .. } => {
+                let (messages, freezes) =
+                    self.requests.relay(&self.cluster, &self.clients, &listing);
+                if freezes {
+                    self.sched.on_manual_freeze();
+                }
+                self.send_all(messages);
+            }
+            Purpose::Scan => {
+                let messages = self.with_policy(|policy, cx| policy.on_scan(cx, &listing));
+                self.send_all(messages);
+                if self.sched.has_recovered() {
+                    self.finish_waiters();
+                    for request in self.policy.take_report_requests() {
+                        let reply = self.with_policy(|policy, cx| request.answer(policy, cx));
+                        self.send_all(reply);
+                    }
+                }
+            }
+        }
+    }
+
+    fn with_policy<T>(&mut self, call: impl FnOnce(&mut Policy, policy::Context) -> T) -> T {
+        let (cluster, clients) = (&self.cluster, &self.clients);
+        call(&mut self.policy, policy::Context { cluster, clients })
+    }
+
+    fn with_sched<T>(&mut self, call: impl FnOnce(&mut Scheduler, sched::Context) -> T) -> T {
+        let cx = sched::Context {
+            cluster: &self.cluster,
+            clients: &self.clients,
+            policy: &self.policy,
+        };
+        call(&mut self.sched, cx)
+    }
+
+    /// Calls the scheduler and performs its actions.
+    fn schedule(&mut self, call: impl FnOnce(&mut Scheduler, sched::Context) -> Vec<Action>) {
+        for action in self.with_sched(call) {
+            match action {
+                Action::Send(message) => self.send(message),
+                Action::Gossip(node, note) => {
+                    let membership = self.cluster.membership_mut();
+                    membership.send_note(node, codec::encode(&note), Instant::now());
+                }
+            }
+        }
+    }
+
+    /// Calls the request tracker and sends its messages.
+    fn request(&mut self, call: impl FnOnce(&mut Requests, &Cluster, &Clients) -> Vec<Message>) {
+        let messages = call(&mut self.requests, &self.cluster, &self.clients);
+        self.send_all(messages);
+    }
+
+    fn send(&mut self, message: Message) {
+        if let Err(client) = self.clients.send(message) {
+            self.disconnect(client);
+        }
+    }
+
+    fn send_all(&mut self, messages: impl IntoIterator<Item = Message>) {
+        messages.into_iter().for_each(|message| self.send(message));
+    }
+
+    fn disconnect(&mut self, id: ClientId) {
+        let Some(client) = self.clients.remove(id, self.poll.registry()) else {
+            return;
+        };
+        self.routes.on_disconnect(id);
+        self.policy
+            .on_disconnect(self.cluster.config(), id, client.role());
+        self.leases.on_disconnect(id);
+        self.sched.on_disconnect(id, client.role());
+        self.net.on_disconnect(id);
+        self.request(|requests, _, _| requests.on_disconnect(id));
+    }
+}

@@ -1,0 +1,170 @@
+//! Dispatches connections from and to other nodes.
+
+use std::io::{self, Write};
+use std::net::Ipv4Addr;
+use std::time::Instant;
+
+use mio::Token;
+use mio::net::TcpStream;
+
+use super::Server;
+use crate::node::batch;
+use crate::node::cluster::check_queue_join;
+use crate::node::net::{Dialed, Opener, Progress, Requester, blocking};
+use crate::node::policy::ReportRequest;
+use crate::node::routing::{self, launch};
+use crate::sys::ids::Pid;
+use crate::wire::frame;
+use crate::wire::node::{Opening, Verdict};
+use crate::wire::queue::Purpose;
+use crate::wire::release::Release;
+
+impl Server {
+    pub(super) fn accept_nodes(&mut self) {
+        while let Some(token) = self.net.accept(self.poll.registry()) {
+            self.incoming_ready(token);
+        }
+    }
+
+    pub(super) fn incoming_ready(&mut self, token: Token) {
+        let (secret, registry) = (&self.cluster.config().secret.0, self.poll.registry());
+        let accepts = |peer| self.cluster.accepts(peer);
+        let Some((stream, from, progress)) =
+            self.net.advance_incoming(token, secret, accepts, registry)
+        else {
+            return;
+        };
+        let message = match progress {
+            Progress::Waiting => None,
+            Progress::Channel(token) => self.routes.on_channel(token, stream),
+            Progress::Mailbox(token) => self.routes.on_mailbox_sender(&token, stream),
+            Progress::Opened { opening, opener } => {
+                if let Some(from) = self.cluster.on_connection(from, &opening)
+                    && let Err(error) = self.dispatch_opening(stream, from, opening, opener)
+                {
+                    log::warn!("cannot hand over the connection from {from}: {error}");
+                }
+                None
+            }
+        };
+        self.send_all(message);
+    }
+
+    fn dispatch_opening(
+        &mut self,
+        stream: TcpStream,
+        from: Ipv4Addr,
+        opening: Opening,
+        opener: Opener,
+    ) -> io::Result<()> {
+        let uid = opener.uid;
+        match opening {
+            Opening::Configure { map, view } => {
+                let settings = self.cluster.settings();
+                let stored = settings.install_map(from, uid, (&map, view.as_deref()));
+                send_verdict(stream, stored.and_then(|()| self.reload()).err())?;
+            }
+            Opening::Migrate(ref offer) => {
+                let (pid, home) = (offer.home_pid, offer.home);
+                if let Err(why) = self.with_policy(|it, cx| it.admit(cx, offer, from, opener)) {
+                    log::info!("guest from {home} refused: {why}");
+                    return send_verdict(stream, Some(why));
+                }
+                let host = launch::host(blocking(stream)?, &opening, uid)?;
+                self.policy.on_host_started(host, home);
+                self.cluster
+                    .journal(&format!("process {pid} of {home} arrives from {from}"));
+            }
+            Opening::Batch => {
+                let refusal = self.with_policy(|policy, cx| policy.refusal(cx, from));
+                batch::admit(self.cluster.config(), stream.into(), from, uid, refusal)?;
+            }
+            Opening::Ask => {
+                self.policy
+                    .request_report(ReportRequest::Node(stream, from, opener.release));
+            }
+            Opening::Letters { pid, .. } => {
+                let routes = &self.routes;
+                self.send_all(routes.on_mailbox_lookup(stream, Pid(pid), opening, uid)?);
+            }
+            Opening::Queue(Purpose::Probe) => {
+                send_verdict(stream, self.with_policy(|it, cx| it.refusal(cx, from)))?;
+            }
+            Opening::Queue(Purpose::Join { home }) => {
+                check_queue_join(&self.cluster, from, uid, home)?;
+                self.queue.join(home, stream);
+            }
+            Opening::Bridge(_) => {
+                // Only the wardens know which of them has the bridged socket.
+                let fd = blocking(stream)?;
+                for warden in routing::wardens_of(&self.clients, uid) {
+                    self.send(routing::pass(warden, opening.clone(), fd.try_clone()?));
+                }
+            }
+            Opening::Ctl { tree, .. }
+            | Opening::Return { tree, .. }
+            | Opening::Evacuated { tree, .. }
+            | Opening::Follow { tree, .. } => {
+                if let Opening::Return { pid, .. } | Opening::Evacuated { pid, .. } = opening {
+                    self.cluster
+                        .journal(&format!("process {pid} returns home from {from}"));
+                }
+                let Some(warden) = routing::warden_for(&self.clients, tree, opener) else {
+                    log::info!(
+                        "connection from {from} for tree {tree:x}, which has no warden here"
+                    );
+                    return Ok(());
+                };
+                self.send(routing::pass(warden, opening.clone(), blocking(stream)?));
+                if let Opening::Evacuated { pid, .. } = opening {
+                    let freeze =
+                        self.with_sched(|it, cx| it.on_evicted(cx, warden, Pid(pid), from));
+                    self.send_all(freeze);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn connect(&mut self, requester: Requester, node: Ipv4Addr, user: (u32, Release)) {
+        let Some(node) = self.cluster.settings().lookup(node) else {
+            return self.deliver(Dialed::denied(requester, node, "not in map"));
+        };
+        let registry = self.poll.registry();
+        if let Some(failed) = self.net.connect(requester, node, user, registry) {
+            self.deliver(failed);
+        }
+    }
+
+    pub(super) fn outgoing_ready(&mut self, token: Token) {
+        let (secret, registry) = (&self.cluster.config().secret.0, self.poll.registry());
+        let Some(dialed) = self.net.advance_outgoing(token, secret, registry) else {
+            return;
+        };
+        let reachability = self.cluster.reachability_mut();
+        reachability.record(dialed.node, dialed.result.as_ref().err(), Instant::now());
+        match dialed.result {
+            Ok(stream) if dialed.requester == Requester::Probe => {
+                reachability.query(dialed.node, token, stream)
+            }
+            _ => self.deliver(dialed),
+        }
+    }
+
+    pub(super) fn expire_connections(&mut self, now: Instant) {
+        while let Some(dialed) = self.net.expire(now) {
+            let reachability = self.cluster.reachability_mut();
+            reachability.record(dialed.node, dialed.result.as_ref().err(), now);
+            self.deliver(dialed);
+        }
+    }
+
+    pub(super) fn deliver(&mut self, dialed: Dialed) {
+        self.send_all(dialed.into_reply(self.cluster.config()));
+    }
+}
+
+fn send_verdict(mut stream: TcpStream, refusal: Option<String>) -> io::Result<()> {
+    let verdict = refusal.map_or(Verdict::Accept, Verdict::Refuse);
+    stream.write_all(&frame::to_frame(&verdict))
+}
