@@ -31,34 +31,26 @@ pub fn run(options: &Options) -> Result<(), String> {
     let settings = Settings::load(&options.paths, options.await_map)?;
     // The inherited umask may leave files writable by others.
     unix::umask(0o022);
+    // The lock belongs to the open file, so the daemon inherits it.
+    let lock = daemon::lock(&options.paths)?;
     if options.foreground {
         log_to_stderr();
-        let lock = daemon::lock(&options.paths)?;
-        let mut server = server::start(settings, options, &lock)?;
-        server.serve(lock)
-    } else {
-        // The lock belongs to the open file, so the daemon inherits it.
-        let lock = daemon::lock(&options.paths)?;
-        match daemon::background(&options.paths)? {
-            Side::Parent(None) => Ok(()),
-            Side::Parent(Some(error)) => Err(error),
-            Side::Daemon(startup) => {
-                log_to_stderr();
-                let started = lock
-                    .write_pid()
-                    .map_err(|error| error.to_string())
-                    .and_then(|()| server::start(settings, options, &lock));
-                match started {
-                    Ok(mut server) => {
-                        startup.succeeded().map_err(|error| error.to_string())?;
-                        server.serve(lock)
-                    }
-                    Err(why) => {
-                        startup.failed(&why);
-                        Err(why)
-                    }
-                }
-            }
+        return server::start(settings, options, &lock)?.serve(lock);
+    }
+    let startup = match daemon::background(&options.paths)? {
+        Side::Parent(error) => return error.map_or(Ok(()), Err),
+        Side::Daemon(startup) => startup,
+    };
+    log_to_stderr();
+    let written = lock.write_pid().map_err(|error| error.to_string());
+    match written.and_then(|()| server::start(settings, options, &lock)) {
+        Ok(mut server) => {
+            startup.succeeded().map_err(|error| error.to_string())?;
+            server.serve(lock)
+        }
+        Err(why) => {
+            startup.failed(&why);
+            Err(why)
         }
     }
 }

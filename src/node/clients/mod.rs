@@ -80,17 +80,15 @@ impl Message {
     }
 
     /// Asks a warden or host to migrate, freeze, thaw or checkpoint a process.
-    pub fn migrate(owner: ClientId, id: u64, Pid(pid): Pid, to: Target, retry: Retry) -> Message {
-        let patient = retry == Retry::Yes;
-        Message::new(
-            owner,
-            FromMosd::Move {
-                id,
-                pid,
-                to,
-                patient,
-            },
-        )
+    pub fn migrate(owner: ClientId, id: u64, Pid(pid): Pid, to: Target, busy: IfBusy) -> Message {
+        let patient = busy == IfBusy::Wait;
+        let body = FromMosd::Move {
+            id,
+            pid,
+            to,
+            patient,
+        };
+        Message::new(owner, body)
     }
 
     pub fn with_fd(mut self, fd: impl Into<Option<OwnedFd>>) -> Message {
@@ -99,11 +97,11 @@ impl Message {
     }
 }
 
-/// Whether a migration request stays pending while the process cannot migrate yet.
+/// What an owner does with a request while the process is already migrating.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Retry {
-    Yes,
-    No,
+pub enum IfBusy {
+    Wait,
+    Fail,
 }
 
 /// Root and the user who runs mosd are trusted.
@@ -138,6 +136,11 @@ impl Client {
 
     pub fn is_host(&self) -> bool {
         matches!(self.role, Role::Host { .. })
+    }
+
+    /// Whether it manages processes.
+    pub fn is_owner(&self) -> bool {
+        self.is_warden() || self.is_host()
     }
 
     /// Whether it is in another pid namespace than mosd.
@@ -234,14 +237,7 @@ impl Clients {
                 };
                 let (pid, version) = (Pid(client.peer.pid), announced.unwrap_or(SILENT));
                 let Some(release) = Release::of(version) else {
-                    return Err(self.reject(
-                        id,
-                        pid,
-                        Unlike {
-                            ours: VERSION,
-                            theirs: version,
-                        },
-                    ));
+                    return Err(self.reject(id, pid, version));
                 };
                 client.conn.by = release;
                 if announced.is_some() {
@@ -255,7 +251,9 @@ impl Clients {
         Ok(None)
     }
 
-    fn reject(&mut self, id: ClientId, pid: Pid, why: Unlike) -> io::Error {
+    fn reject(&mut self, id: ClientId, pid: Pid, theirs: u32) -> io::Error {
+        let ours = VERSION;
+        let why = Unlike { ours, theirs };
         if self.rejected.insert(pid) {
             log::warn!("rejected process {pid}: {why}; its programs keep running");
         }
@@ -345,6 +343,6 @@ impl Clients {
 
     /// The clients that manage processes: wardens and hosts.
     pub fn owners(&self) -> impl Iterator<Item = ClientId> {
-        self.select(|client| client.is_warden() || client.is_host())
+        self.select(Client::is_owner)
     }
 }

@@ -116,10 +116,8 @@ impl Membership {
     pub fn tick(&mut self, load: Load, now: Instant) {
         self.gossip.set_info(load);
         let messages = self.gossip.tick(self.time(now), &mut random_u64);
-        for message in messages {
-            if !self.off {
-                self.send(&message);
-            }
+        if !self.off {
+            messages.iter().for_each(|message| self.send(message));
         }
     }
 

@@ -14,6 +14,7 @@ use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use crate::config::{Config, Member, Range, journal};
+use crate::node::clients::Clients;
 use crate::node::net;
 use crate::wire::auth::AuthError;
 use crate::wire::control::{FromMosd, NodeInfo, Place, ProcInfo};
@@ -24,6 +25,13 @@ use modes::Modes;
 pub use queue_view::{check_queue_join, queue_view};
 use reachability::Reachability;
 pub use settings::Settings;
+
+/// The read-only view of the node that `requests` and `policy` borrow.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    pub cluster: &'a Cluster,
+    pub clients: &'a Clients,
+}
 
 pub struct Cluster {
     settings: Settings,
@@ -181,7 +189,7 @@ impl Cluster {
 
     pub fn node_info(&self, address: Ipv4Addr) -> NodeInfo {
         // A node that is turned off receives no gossip.
-        let is_visible = !self.modes().off || address == self.config().address;
+        let is_visible = !self.modes().off || address == self.address();
         let alive = is_visible && self.is_alive(address);
         let known = self.membership.report(address, Instant::now());
         NodeInfo {
@@ -257,12 +265,7 @@ impl Cluster {
 
     /// The address ranges of all clusters.
     pub fn ranges(&self) -> FromMosd {
-        let pairs = |ranges: &[Range]| -> Vec<(Ipv4Addr, u32)> {
-            ranges
-                .iter()
-                .map(|range| (range.first, range.count))
-                .collect()
-        };
+        let pairs = |ranges: &[Range]| ranges.iter().map(|it| (it.first, it.count)).collect();
         let partners = self.config().partners.iter();
         FromMosd::World {
             own: pairs(&self.config().map.ranges),

@@ -89,12 +89,7 @@ impl Reachability {
     /// Schedules a probe of a node that has connected, so that its next query gets the result.
     pub fn on_connection(&mut self, node: Ipv4Addr, now: Instant) {
         let is_old = self.last.get(&node).is_none_or(|(at, error)| {
-            let age = if error.is_some() {
-                RETRY_INTERVAL
-            } else {
-                MAX_AGE
-            };
-            *at + age <= now
+            *at + error.as_ref().map_or(MAX_AGE, |_| RETRY_INTERVAL) <= now
         });
         if is_old {
             self.next_target = Some(node);

@@ -135,10 +135,7 @@ impl Monitor {
         self.fanotify.mark(&own_path(&lease.file))?;
         // The new holder must also be notified of blocked opens.
         let name = (metadata.dev(), metadata.ino());
-        let mut waiting = state
-            .blocked
-            .iter_mut()
-            .filter(|blocked| blocked.name == name);
+        let mut waiting = state.blocked.iter_mut().filter(|it| it.name == name);
         if waiting.any(|blocked| std::mem::take(&mut blocked.notified)) {
             self.waker.wake()?;
         }
@@ -163,7 +160,7 @@ impl Monitor {
                 log::debug!("cannot stop monitoring a file: {error}");
             }
             drop(state);
-            self.release(|blocked| blocked.name == name);
+            self.release(|it| it.name == name);
         }
     }
 

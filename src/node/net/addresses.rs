@@ -25,7 +25,8 @@ pub fn local_addresses(config: &Config) -> Vec<Address> {
     })
 }
 
-/// Selects this node's aliases, and the machine's addresses that no other node has (`free`). On loopback, where nodes share a machine, only aliases count.
+/// Selects this node's aliases, and the machine's addresses that no other node has (`free`).
+/// On loopback, where nodes share a machine, only aliases count.
 fn choose(
     me: Ipv4Addr,
     aliases: &[(Ipv4Addr, Ipv4Addr)],
@@ -91,7 +92,7 @@ impl<S: Source> Sockets<S> {
         &mut self,
         wanted: &[Address],
         bind: impl Fn(SocketAddr) -> io::Result<S>,
-        poller: (&Registry, Token),
+        (registry, token): (&Registry, Token),
     ) {
         let (own, port) = (self.own(), self.port);
         let kept = |at: Address| at.address == own || wanted.contains(&at);
@@ -102,15 +103,13 @@ impl<S: Source> Sockets<S> {
             }
             let there = SocketAddr::from((at.address, port));
             let bound = bind(there).and_then(|mut socket| {
-                poller
-                    .0
-                    .register(&mut socket, poller.1, Interest::READABLE)?;
+                registry.register(&mut socket, token, Interest::READABLE)?;
                 Ok(socket)
             });
             match bound {
                 Ok(socket) => self.sockets.push((*at, socket)),
                 // The alias may not be local, or another mosd may have bound it.
-                Err(error) => log::debug!("not called at {there}: {error}"),
+                Err(error) => log::debug!("cannot listen on {there}: {error}"),
             }
         }
     }

@@ -14,8 +14,8 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use crate::config::Config;
-use crate::node::clients::{ClientId, Clients, Message, Retry, Role, is_trusted};
-use crate::node::cluster::Cluster;
+use crate::node::clients::{ClientId, Clients, IfBusy, Message, Role, is_trusted};
+use crate::node::cluster::{Cluster, Context};
 use crate::node::net::Opener;
 use crate::node::requests::Listing;
 use crate::sys::ids::Pid;
@@ -30,12 +30,6 @@ pub use report::{ReportRequest, read_report};
 /// The interval between enforcement passes, without and with waiting clients.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
-
-#[derive(Clone, Copy)]
-pub struct Context<'a> {
-    pub cluster: &'a Cluster,
-    pub clients: &'a Clients,
-}
 
 /// The condition that an administrator's request waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -210,8 +204,7 @@ impl Policy {
         match self.refusal(cx, offer.home) {
             // A local process that only needs a host is not a guest.
             _ if offer.home == cx.cluster.address() => Ok(()),
-            Some(why) => Err(why),
-            None => Ok(()),
+            refusal => refusal.map_or(Ok(()), Err),
         }
     }
 
@@ -271,12 +264,10 @@ impl Policy {
     }
 
     pub fn end_pass(&mut self, now: Instant) {
-        self.next_pass = now
-            + if self.is_awaited() {
-                BUSY_INTERVAL
-            } else {
-                IDLE_INTERVAL
-            };
+        self.next_pass = match self.is_awaited() {
+            true => now + BUSY_INTERVAL,
+            false => now + IDLE_INTERVAL,
+        };
     }
 
     /// Repeated in every pass: a departing guest ignores it, and one that failed to leave retries.
@@ -323,7 +314,7 @@ impl Policy {
                     scan.any_misplaced |= misplaced;
                     if misplaced || self.has_goal(Goal::AllHome) {
                         let id = cx.clients.new_request_id();
-                        messages.push(Message::migrate(owner, id, pid, Target::Home, Retry::Yes));
+                        messages.push(Message::migrate(owner, id, pid, Target::Home, IfBusy::Wait));
                     }
                 }
                 Place::Leaving | Place::Starting => {

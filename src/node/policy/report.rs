@@ -6,8 +6,9 @@ use std::time::Instant;
 
 use mio::net::TcpStream;
 
-use super::{Context, Origin, Policy, admission};
+use super::{Origin, Policy, admission};
 use crate::node::clients::{Client, ClientId, Message, Role};
+use crate::node::cluster::Context;
 use crate::sys::process::realtime_ns;
 use crate::sys::procfs;
 use crate::wire::control::FromMosd;
@@ -49,19 +50,12 @@ impl Policy {
         let bytes = |megabytes: u32| u64::from(megabytes) << 20;
         let scan = &self.scan;
         let is_local = requester == config.address;
-        let origin = Origin::of(cx.cluster.config(), requester);
-        let (availability, lowest, guests, foreign) = self.evaluate(cx, |rules, occupancy| {
-            let foreign = occupancy
-                .guests
-                .iter()
-                .filter(|guest| **guest != Origin::Own);
-            let lowest = occupancy.guests.iter().map(|guest| guest.priority()).max();
-            (
-                admission::availability(rules, occupancy, &self.recent, now),
-                lowest,
-                occupancy.guests.len(),
-                foreign.count(),
-            )
+        let origin = Origin::of(config, requester);
+        let guests = self.guests(cx);
+        let lowest = guests.iter().map(|(_, it)| it.priority()).max();
+        let foreign = guests.iter().filter(|(_, it)| *it != Origin::Own).count();
+        let availability = self.evaluate(cx, |rules, occupancy| {
+            admission::availability(rules, occupancy, &self.recent, now)
         });
         Report {
             off: modes.off,
@@ -69,11 +63,7 @@ impl Policy {
             lstay: modes.lstay,
             block: modes.block,
             isolated: modes.isolated,
-            refuses: if is_local {
-                None
-            } else {
-                self.refusal(cx, requester)
-            },
+            refuses: self.refusal(cx, requester).filter(|_| !is_local),
             prefers: lowest.is_some_and(|lowest| lowest > origin.priority()),
             load: load.load,
             availability,
@@ -87,7 +77,7 @@ impl Policy {
             privileged: self.pages_below(cx, origin.priority()),
             local: scan.local,
             away: scan.away,
-            guests: guests as u32,
+            guests: guests.len() as u32,
             foreign: foreign as u32,
             max_guests: config.max_guests.now,
             complaint: cx.cluster.settings().error(),

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Listing, Owned, Purpose, Requests, not_found};
-use crate::node::clients::{Client, ClientId, Clients, Message, Retry, is_trusted};
-use crate::node::cluster::Cluster;
+use super::{Listing, Purpose, Requests, not_found};
+use crate::node::clients::{Client, ClientId, Clients, IfBusy, Message, is_trusted};
+use crate::node::cluster::{Cluster, Context};
 use crate::sys::ids::Pid;
 use crate::sys::{process, procfs};
 use crate::wire::control::{FromMosd, Outcome, Place, ProcInfo, Target};
@@ -12,62 +12,64 @@ use crate::wire::control::{FromMosd, Outcome, Place, ProcInfo, Target};
 /// A process up to this age may be a mosrun whose warden has not registered yet.
 const STARTUP_TIME: Duration = Duration::from_secs(3);
 
-/// Which processes a listing covers.
-pub struct Scope {
-    pub local: bool,
-    pub guests: bool,
-    /// Programs that await placement, and so have no owner yet.
-    pub unplaced: Vec<ProcInfo>,
-}
-
-impl Scope {
-    pub const ALL: Scope = Scope {
-        local: true,
-        guests: true,
-        unplaced: Vec::new(),
-    };
-}
-
 impl Requests {
-    /// Asks wardens and hosts for their processes.
+    /// Asks the clients that `filter` selects for their processes.
+    fn query(
+        &mut self,
+        clients: &Clients,
+        filter: impl Fn(&Client) -> bool,
+        (requester, purpose): (ClientId, Purpose),
+        now: Instant,
+    ) -> Vec<Message> {
+        let owners: Vec<ClientId> = clients.select(filter).collect();
+        let id = self.open(requester, purpose, &owners, now);
+        let query = |owner| Message::new(owner, FromMosd::ListYours { id });
+        owners.into_iter().map(query).collect()
+    }
+
+    fn search(&mut self, clients: &Clients, client: ClientId, purpose: Purpose) -> Vec<Message> {
+        self.query(clients, Client::is_owner, (client, purpose), Instant::now())
+    }
+
+    /// Lists all processes for mosd itself.
+    pub fn scan(&mut self, clients: &Clients, now: Instant) -> Vec<Message> {
+        let request = (ClientId::MOSD, Purpose::Scan);
+        self.query(clients, Client::is_owner, request, now)
+    }
+
+    /// Lists local processes, guests or both for a tool. `unplaced` programs have no owner yet.
     pub fn list(
         &mut self,
         clients: &Clients,
-        requester: ClientId,
-        purpose: Purpose,
-        scope: Scope,
+        tool: ClientId,
+        (local, guests): (bool, bool),
+        unplaced: Vec<ProcInfo>,
     ) -> Vec<Message> {
-        let covers = |it: &Client| scope.local && it.is_warden() || scope.guests && it.is_host();
-        let owners: Vec<ClientId> = clients.select(covers).collect();
-        let id = self.open(requester, purpose, &owners, Instant::now());
-        if scope.local
-            && let Some(listing) = self.listings.get_mut(&id)
-        {
-            let (owner, unplaced) = (requester, scope.unplaced.into_iter());
-            listing.procs = unplaced.map(|info| Owned { owner, info }).collect();
+        let filter = |it: &Client| local && it.is_warden() || guests && it.is_host();
+        let queries = self.query(clients, filter, (tool, Purpose::List), Instant::now());
+        if local && let Some(listing) = self.listings.get_mut(&self.last) {
+            listing.add(tool, unplaced);
         }
-        let query = |owner| Message::new(owner, FromMosd::ListYours { id });
-        owners.into_iter().map(query).collect()
+        queries
     }
 
     /// Takes an owner's reply to listing `id`.
     pub fn on_processes(
         &mut self,
-        cluster: &Cluster,
-        clients: &Clients,
+        cx: Context,
         owner: ClientId,
         id: u64,
         mut procs: Vec<ProcInfo>,
     ) {
         // A user's warden cannot report processes of other users.
-        let forced_uid = clients.uid(owner).filter(|uid| !is_trusted(*uid));
+        let forced_uid = cx.clients.uid(owner).filter(|uid| !is_trusted(*uid));
         for info in &mut procs {
             if let Place::Away(node) = &mut info.place {
-                *node = cluster.map_address(*node);
+                *node = cx.cluster.map_address(*node);
             }
-            info.from = info.from.map(|home| cluster.map_address(home));
+            info.from = info.from.map(|home| cx.cluster.map_address(home));
             info.uid = forced_uid.unwrap_or(info.uid);
-            if clients.is_outdated(owner) {
+            if cx.clients.is_outdated(owner) {
                 info.stays
                     .get_or_insert_with(|| "started by an earlier version of mos".into());
             }
@@ -78,28 +80,20 @@ impl Requests {
     /// Starts a migration request by searching for the owner of the process.
     pub fn migrate(
         &mut self,
-        cluster: &Cluster,
-        clients: &Clients,
+        cx: Context,
         requester: ClientId,
         (pid, to): (Pid, Target),
         wait: bool,
     ) -> Vec<Message> {
-        match check_target(cluster, to) {
-            Ok(to) => {
-                let purpose = Purpose::Move { pid, to, wait };
-                self.list(clients, requester, purpose, Scope::ALL)
-            }
+        match check_target(cx.cluster, to) {
+            Ok(to) => self.search(cx.clients, requester, Purpose::Move { pid, to, wait }),
             Err(why) => vec![Message::refused(requester, why)],
         }
     }
 
     /// Relays a migration request once its search has finished. Also returns whether it relayed a freeze.
-    pub fn relay(
-        &mut self,
-        cluster: &Cluster,
-        clients: &Clients,
-        listing: &Listing,
-    ) -> (Vec<Message>, bool) {
+    pub fn relay(&mut self, cx: Context, listing: &Listing) -> (Vec<Message>, bool) {
+        let Context { cluster, clients } = cx;
         let (requester, purpose) = (listing.requester, listing.purpose);
         let (Some(uid), Purpose::Move { pid, mut to, wait }) = (clients.uid(requester), purpose)
         else {
@@ -116,7 +110,7 @@ impl Requests {
             *node = cluster.primary_address(*node);
         }
         let id = clients.new_request_id();
-        let mut messages = vec![Message::migrate(owner, id, pid, to, Retry::Yes)];
+        let mut messages = vec![Message::migrate(owner, id, pid, to, IfBusy::Wait)];
         // Without a configured directory, freezing fails unless the user has one: report the result.
         if wait || freezes && !cluster.config().freeze.has_place() {
             self.track(id, requester, owner, pid);
@@ -129,7 +123,7 @@ impl Requests {
     fn on_not_found(&mut self, clients: &Clients, listing: &Listing, pid: Pid) -> Vec<Message> {
         let (requester, purpose) = (listing.requester, listing.purpose);
         if self.is_stale(listing) {
-            self.list(clients, requester, purpose, Scope::ALL)
+            self.search(clients, requester, purpose)
         } else if let Some(deadline) = startup_deadline(pid, Instant::now()) {
             self.defer(requester, purpose, deadline);
             Vec::new()
@@ -143,7 +137,7 @@ impl Requests {
     pub fn on_warden(&mut self, clients: &Clients) -> Vec<Message> {
         self.take_deferred()
             .into_iter()
-            .flat_map(|it| self.list(clients, it.requester, it.purpose, Scope::ALL))
+            .flat_map(|it| self.search(clients, it.requester, it.purpose))
             .collect()
     }
 

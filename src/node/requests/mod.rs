@@ -14,7 +14,7 @@ use crate::sys::ids::Pid;
 use crate::sys::tracked;
 use crate::wire::control::{Outcome, ProcInfo, Target};
 use crate::wire::refusal::Refusal;
-pub use handlers::{Scope, shake};
+pub use handlers::shake;
 
 /// How long wardens and hosts may take to reply to a scan, which is repeated soon.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,6 +55,11 @@ pub struct Listing {
 }
 
 impl Listing {
+    fn add(&mut self, owner: ClientId, procs: Vec<ProcInfo>) {
+        let owned = procs.into_iter().map(|info| Owned { owner, info });
+        self.procs.extend(owned);
+    }
+
     pub fn purpose(&self) -> Purpose {
         self.purpose
     }
@@ -157,9 +162,7 @@ impl Requests {
         if let Some(listing) = self.listings.get_mut(&id)
             && listing.missing.remove(&owner)
         {
-            listing
-                .procs
-                .extend(procs.into_iter().map(|info| Owned { owner, info }));
+            listing.add(owner, procs);
         }
     }
 
@@ -168,9 +171,7 @@ impl Requests {
         let done = |listing: &Listing| {
             let found = match listing.purpose {
                 Purpose::List | Purpose::Scan => false,
-                Purpose::Move { pid, .. } => {
-                    listing.procs.iter().any(|owned| owned.info.pid == pid.0)
-                }
+                Purpose::Move { pid, .. } => listing.processes().any(|(_, it)| it.pid == pid.0),
             };
             listing.missing.is_empty() || listing.deadline <= now || found
         };
@@ -185,16 +186,11 @@ impl Requests {
     }
 
     fn fill_from_cache(&self, listing: &mut Listing) {
-        let Listing { missing, procs, .. } = listing;
-        missing.retain(|owner| {
-            let last_reply = self.last_reply.get(owner);
-            let owned = last_reply.into_iter().flatten().cloned();
-            procs.extend(owned.map(|info| Owned {
-                owner: *owner,
-                info,
-            }));
-            last_reply.is_none()
-        });
+        for (owner, procs) in &self.last_reply {
+            if listing.missing.remove(owner) {
+                listing.add(*owner, procs.clone());
+            }
+        }
     }
 
     /// Defers a request until a warden registers, at most until `deadline`.
@@ -218,19 +214,17 @@ impl Requests {
 
     fn overdue(&mut self, now: Instant) -> Vec<Deferred> {
         self.deferred
-            .extract_if(.., |deferred| deferred.deadline <= now)
+            .extract_if(.., |it| it.deadline <= now)
             .collect()
     }
 
     fn track(&mut self, id: u64, requester: ClientId, owner: ClientId, pid: Pid) {
-        self.relayed.insert(
-            id,
-            Relayed {
-                requester,
-                owner,
-                pid,
-            },
-        );
+        let request = Relayed {
+            requester,
+            owner,
+            pid,
+        };
+        self.relayed.insert(id, request);
     }
 
     fn take_requester(&mut self, id: u64, owner: ClientId) -> Option<ClientId> {
@@ -243,25 +237,20 @@ impl Requests {
     /// Forgets a client, and returns the requests that it left unanswered.
     fn remove_client(&mut self, client: ClientId) -> Vec<Relayed> {
         self.last_reply.remove(&client);
-        self.deferred
-            .retain(|deferred| deferred.requester != client);
-        self.listings
-            .retain(|_, listing| listing.requester != client);
+        self.deferred.retain(|it| it.requester != client);
+        self.listings.retain(|_, it| it.requester != client);
         for listing in self.listings.values_mut() {
             listing.missing.remove(&client);
             listing.procs.retain(|owned| owned.owner != client);
         }
-        self.relayed
-            .retain(|_, request| request.requester != client);
-        let orphans = self
-            .relayed
-            .extract_if(|_, request| request.owner == client);
+        self.relayed.retain(|_, it| it.requester != client);
+        let orphans = self.relayed.extract_if(|_, it| it.owner == client);
         orphans.map(|(_, request)| request).collect()
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
         let listings = self.listings.values().map(|listing| listing.deadline);
-        let deferred = self.deferred.iter().map(|deferred| deferred.deadline);
+        let deferred = self.deferred.iter().map(|it| it.deadline);
         listings.chain(deferred).min()
     }
 }

@@ -64,13 +64,8 @@ impl<C> Channels<C> {
         if let Some((channel, _)) = self.held.remove(&token) {
             return Ok(Some(channel));
         }
-        if self
-            .expected
-            .values()
-            .filter(|entry| entry.owner == owner)
-            .count()
-            >= MAX_EXPECTED
-        {
+        let announced = self.expected.values().filter(|entry| entry.owner == owner);
+        if announced.count() >= MAX_EXPECTED {
             return Err(format!("more than {MAX_EXPECTED} pending channels"));
         }
         self.expected.insert(
@@ -94,13 +89,10 @@ impl<C> Channels<C> {
         if let Some(entry) = self.expected.remove(&token) {
             return Some((entry.owner, entry.name, channel));
         }
-        if self.held.len() >= MAX_HELD {
-            let oldest = self
-                .held
-                .iter()
-                .min_by_key(|(_, (_, deadline))| *deadline)
-                .map(|(token, _)| *token);
-            oldest.and_then(|token| self.held.remove(&token));
+        if self.held.len() >= MAX_HELD
+            && let Some((&oldest, _)) = self.held.iter().min_by_key(|(_, (_, at))| *at)
+        {
+            self.held.remove(&oldest);
         }
         self.held.insert(token, (channel, now + HELD_FOR));
         None

@@ -11,7 +11,7 @@ use super::{Context, Scheduler};
 use crate::balance::{Candidate, FreezeOrder, FreezeRules, Freezer, Site};
 use crate::config::freeze::{FreezePolicy, LoadUnit};
 use crate::config::{Config, Member};
-use crate::node::clients::{ClientId, Clients, Message, Retry};
+use crate::node::clients::{ClientId, Clients, IfBusy, Message};
 use crate::node::policy::Origin;
 use crate::sys::ids::Pid;
 use crate::sys::nameless::{self, as_user};
@@ -126,12 +126,12 @@ impl Scheduler {
         let (id, pid) = (clients.new_request_id(), Pid(sample.pid));
         self.freezing.pending.insert(id, pid);
         log::info!("process {pid}: {to:?}");
-        // A failed freeze is decided again from the load at that time.
-        let retry = match to {
-            Target::Continue => Retry::Yes,
-            _ => Retry::No,
+        // A freeze must not be delayed: the next round decides again from the load at that time.
+        let busy = match to {
+            Target::Continue => IfBusy::Wait,
+            _ => IfBusy::Fail,
         };
-        self.send(Message::migrate(*owner, id, pid, to, retry));
+        self.send(Message::migrate(*owner, id, pid, to, busy));
     }
 
     /// Freezes a process that another cluster evicts, if this node is busy. An evicted process always
@@ -151,7 +151,7 @@ impl Scheduler {
         (is_foreign && (reached(policy.home) || reached(policy.cluster))).then(|| {
             log::info!("migrating process {pid} home from {from} to freeze it");
             let id = cx.clients.new_request_id();
-            Message::migrate(warden, id, pid, automatic(&policy), Retry::No)
+            Message::migrate(warden, id, pid, automatic(&policy), IfBusy::Fail)
         })
     }
 }

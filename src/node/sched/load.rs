@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use super::{Context, Scheduler, freeze};
 use crate::balance::Site;
 use crate::config::Config;
-use crate::node::cluster::Cluster;
-use crate::node::policy::{self, Origin};
+use crate::node::cluster::{self, Cluster};
+use crate::node::policy::Origin;
 use crate::wire::load::Load;
 
 /// Older load reports are ignored.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(10);
 
-impl<'a> From<Context<'a>> for policy::Context<'a> {
+impl<'a> From<Context<'a>> for cluster::Context<'a> {
     fn from(cx: Context<'a>) -> Self {
         let (cluster, clients) = (cx.cluster, cx.clients);
         Self { cluster, clients }

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use crate::balance::{Asking, Balancer, Bargain, Costs, Process, Site, Subject};
 use crate::config::Config;
 use crate::gossip::Note;
-use crate::node::clients::{ClientId, Clients, Message, Retry, Role};
+use crate::node::clients::{ClientId, Clients, IfBusy, Message, Role};
 use crate::node::cluster::Cluster;
 use crate::node::daemon::Options;
 use crate::node::policy::Policy;
@@ -311,7 +311,7 @@ impl Scheduler {
             false => Target::Node(cx.cluster.primary_address(to)),
         };
         log::debug!("process {pid} is to move to {to}");
-        self.send(Message::migrate(owner, id, pid, target, Retry::No));
+        self.send(Message::migrate(owner, id, pid, target, IfBusy::Fail));
     }
 
     /// Takes the result of a migration or freeze request. Success shows in the next round.

@@ -6,9 +6,10 @@ use std::net::Ipv4Addr;
 use super::{LEASES, Server};
 use crate::event::local::Turn;
 use crate::node::clients::{ClientId, Message, Role};
+use crate::node::cluster::Context;
 use crate::node::net::{Dialed, Requester};
 use crate::node::policy::ReportRequest;
-use crate::node::requests::{self, Purpose, Scope};
+use crate::node::requests;
 use crate::node::routing::{self, launch};
 use crate::node::sched::create_freeze_file;
 use crate::sys::ids::{Fd, Pid};
@@ -74,10 +75,10 @@ impl Server {
             ToMosd::Note(it) => self.send_all(routing::broadcast(clients, client, peer.uid, it)),
             ToMosd::List { local, guests } => self.list(client, local, guests),
             ToMosd::Mine { id, procs } => {
-                self.requests.on_processes(cluster, clients, client, id, procs);
+                self.requests.on_processes(Context { cluster, clients }, client, id, procs);
             }
-            ToMosd::Move { pid, to, wait } => self.request(|requests, cluster, clients| {
-                requests.migrate(cluster, clients, client, (Pid(pid), to), wait)
+            ToMosd::Move { pid, to, wait } => self.request(|requests, cx| {
+                requests.migrate(cx, client, (Pid(pid), to), wait)
             }),
             ToMosd::Moved { id, outcome } => {
                 self.sched.on_result(id, &outcome);
@@ -125,7 +126,7 @@ impl Server {
             Ok(None) => {}
         }
         self.welcome(client, Role::Warden { tree });
-        self.request(|requests, _, clients| requests.on_warden(clients));
+        self.request(|requests, cx| requests.on_warden(cx.clients));
         self.policy.on_warden(&self.cluster);
     }
 
@@ -153,12 +154,8 @@ impl Server {
     }
 
     fn list(&mut self, client: ClientId, local: bool, guests: bool) {
-        let scope = Scope {
-            local,
-            guests,
-            unplaced: self.sched.unplaced(&self.clients),
-        };
-        self.request(|requests, _, clients| requests.list(clients, client, Purpose::List, scope));
+        let unplaced = self.sched.unplaced(&self.clients);
+        self.request(|requests, cx| requests.list(cx.clients, client, (local, guests), unplaced));
     }
 
     fn connect_client(&mut self, client: ClientId, id: u64, node: Ipv4Addr) {

@@ -17,13 +17,13 @@ use mio::{Events, Interest, Poll, Token};
 
 use crate::node::batch;
 use crate::node::clients::{ClientId, Clients, Message};
-use crate::node::cluster::{Cluster, Settings, queue_view};
+use crate::node::cluster::{Cluster, Context, Settings, queue_view};
 use crate::node::daemon::{self, Lock, Options};
 use crate::node::files::{FileCache, Leases};
 use crate::node::net::{Net, Requester};
-use crate::node::policy::{self, Policy};
+use crate::node::policy::Policy;
 use crate::node::queue::Queue;
-use crate::node::requests::{Listing, Purpose, Requests, Scope};
+use crate::node::requests::{Listing, Purpose, Requests};
 use crate::node::routing::Routes;
 use crate::node::sched::{self, Action, Scheduler};
 use crate::sys::abilities::{self, Presence};
@@ -225,7 +225,7 @@ impl Server {
         self.cache.expire(now);
         self.routes.expire(now);
         self.expire_connections(now);
-        self.request(|requests, _, _| requests.expire(now));
+        self.request(|requests, _| requests.expire(now));
         for listing in self.requests.finished(now) {
             self.on_listing(listing);
         }
@@ -256,9 +256,7 @@ impl Server {
         let evictions = self.with_policy(|policy, cx| policy.begin_pass(cx, now));
         self.send_all(evictions);
         if self.with_policy(Policy::begin_scan) {
-            self.request(|requests, _, clients| {
-                requests.list(clients, ClientId::MOSD, Purpose::Scan, Scope::ALL)
-            });
+            self.request(|requests, cx| requests.scan(cx.clients, now));
         }
         if self.sched.has_recovered() {
             self.finish_waiters();
@@ -275,18 +273,19 @@ impl Server {
     }
 
     fn on_listing(&mut self, listing: Listing) {
+        let (cluster, clients) = (&self.cluster, &self.clients);
+        let cx = Context { cluster, clients };
         match listing.purpose() {
-            Purpose::List => self.send(listing.into_reply(&self.cluster, &self.clients)),
+            Purpose::List => self.send(listing.into_reply(cluster, clients)),
             Purpose::Move { .. } => {
-                let (messages, freezes) =
-                    self.requests.relay(&self.cluster, &self.clients, &listing);
+                let (messages, freezes) = self.requests.relay(cx, &listing);
                 if freezes {
                     self.sched.on_manual_freeze();
                 }
                 self.send_all(messages);
             }
             Purpose::Scan => {
-                let messages = self.with_policy(|policy, cx| policy.on_scan(cx, &listing));
+                let messages = self.policy.on_scan(cx, &listing);
                 self.send_all(messages);
                 if self.sched.has_recovered() {
                     self.finish_waiters();
@@ -299,9 +298,9 @@ impl Server {
         }
     }
 
-    fn with_policy<T>(&mut self, call: impl FnOnce(&mut Policy, policy::Context) -> T) -> T {
+    fn with_policy<T>(&mut self, call: impl FnOnce(&mut Policy, Context) -> T) -> T {
         let (cluster, clients) = (&self.cluster, &self.clients);
-        call(&mut self.policy, policy::Context { cluster, clients })
+        call(&mut self.policy, Context { cluster, clients })
     }
 
     fn with_sched<T>(&mut self, call: impl FnOnce(&mut Scheduler, sched::Context) -> T) -> T {
@@ -327,8 +326,9 @@ impl Server {
     }
 
     /// Calls the request tracker and sends its messages.
-    fn request(&mut self, call: impl FnOnce(&mut Requests, &Cluster, &Clients) -> Vec<Message>) {
-        let messages = call(&mut self.requests, &self.cluster, &self.clients);
+    fn request(&mut self, call: impl FnOnce(&mut Requests, Context) -> Vec<Message>) {
+        let (cluster, clients) = (&self.cluster, &self.clients);
+        let messages = call(&mut self.requests, Context { cluster, clients });
         self.send_all(messages);
     }
 
@@ -352,6 +352,6 @@ impl Server {
         self.leases.on_disconnect(id);
         self.sched.on_disconnect(id, client.role());
         self.net.on_disconnect(id);
-        self.request(|requests, _, _| requests.on_disconnect(id));
+        self.request(|requests, _| requests.on_disconnect(id));
     }
 }
