@@ -48,7 +48,8 @@ fn a_job_has_its_homes_while_it_lasts() {
         # One of the job, one that it has left behind, and one of a node that is no home of it.
         SLURM_JOB_ID=7 setsid mosrun sh -c 'while :; do :; done' & left=$!
         until_ok known $left
-        spin; own=$pid
+        # It must be idle: a node refuses other clusters while its own processes compute.
+        mosrun sleep 1000 & own=$!; all=$own; until_ok known $own
         mos at 3 mosrun sh -c 'while :; do :; done' & other=$!
         goes 1 $own 2; goes 1 $own 3; goes 1 $left 3
         stays 3 $other 1; stays 3 $other 2

@@ -153,11 +153,19 @@ fn what_a_module_needs_is_found() {
 const ROLES: [&str; 3] = ["guest", "home::warden", "node"];
 
 /// Per role: the type that holds all its state, and the modules below it that may name that type.
-const WHOLE_STATE: [(&str, &str, &[&str]); 3] = [("src/node", "Server", &["server"]), ("src/home/warden", "Warden", &["mod.rs", "compat.rs", "server", "lifecycle"]), (
-    "src/guest",
-    "Guest",
-    &["mod.rs", "compat.rs", "dispatch", "lifecycle"],
-)];
+const WHOLE_STATE: [(&str, &str, &[&str]); 3] = [
+    ("src/node", "Server", &["server"]),
+    (
+        "src/home/warden",
+        "Warden",
+        &["mod.rs", "compat.rs", "server", "lifecycle"],
+    ),
+    (
+        "src/guest",
+        "Guest",
+        &["mod.rs", "compat.rs", "dispatch", "lifecycle"],
+    ),
+];
 
 fn subsystem_of(module: &str) -> Option<String> {
     ROLES.iter().find_map(|role| {
@@ -223,7 +231,8 @@ fn subsystems_do_not_name_the_whole_state() {
             let module = file[role.len() + 1..].split('/').next().unwrap();
             let text = std::fs::read_to_string(&path).unwrap();
             let names_it = |line| {
-                code(line).replace("ToMosd::Warden", "")
+                code(line)
+                    .replace("ToMosd::Warden", "")
                     .split(|c: char| !c.is_alphanumeric() && c != '_')
                     .any(|word| word == name)
             };
