@@ -20,11 +20,11 @@ use crate::migrate::ipc::is_removed;
 use crate::migrate::tracee;
 use crate::sys::abi::{self, ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS, SYS_FUTEX};
 use crate::sys::mem;
-use crate::sys::regs::{Interrupted, Regs, SYSCALL_LEN};
+use crate::sys::regs::{Interrupted, NO_CALL, Regs, SYSCALL_LEN};
 use crate::syscall::interrupted::codes::{result_of_repeated, unheard_code};
 use crate::syscall::interrupted::timeouts::remainder_pointer;
 use crate::syscall::{self, Resume};
-use crate::wire::channel::{NO_CALL, STUB_SIZE};
+use crate::wire::channel::STUB_SIZE;
 
 /// Each thread has a slot for a futex `timespec` and the pointer that it replaces.
 const SLOT_LEN: u64 = 24;
@@ -274,5 +274,24 @@ impl Current<'_> {
             self.set_deputy_mask(!0)?;
         }
         Ok(masks)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_migrated_thread_repeats_its_syscall_until_it_enters_the_kernel() {
+        let mut regs = Regs::from_array([0; 27]);
+        (regs.rax, regs.orig_rax, regs.rip) = (abi::SYS_PPOLL, u64::MAX, 0x1000);
+        let restart = Restart::new(&image::Thread {
+            regs: regs.to_array().to_vec(),
+            interrupted: Some((abi::SYS_PPOLL, -ERESTARTNOHAND)),
+            ..image::Thread::default()
+        });
+        assert_eq!(restart.next(&regs).unwrap().code, -ERESTARTNOHAND);
+        regs.orig_rax = abi::SYS_PPOLL;
+        assert!(restart.next(&regs).is_none());
     }
 }
