@@ -49,6 +49,8 @@ pub fn run_in(cwd: &Path, mut command: Command, limit: Duration) -> Output {
     let file = |name: &str| std::fs::File::create(scratch.path().join(name)).unwrap();
     // cargo's library directories would cost every remote exec dozens of failed lookups.
     command.env("PATH", &*PATH).env_remove("LD_LIBRARY_PATH");
+    // Unbuffered, Python writes a line in pieces, and a test could read the first one alone.
+    command.env_remove("PYTHONUNBUFFERED");
     // The scheduler divides the CPUs between sessions (autogroups). In one session, a busy test would starve the others.
     spawn::in_new_session(&mut command);
     spawn::dies_with_us(&mut command, SIGTERM);
