@@ -29,7 +29,7 @@ fn count(cluster: &Cluster, why: Frozen) -> usize {
 fn too_many_are_frozen_and_go_on_when_there_is_room() {
     let cluster = with_policy("1 0 2.6 1.4 -1 -1 0 -1 20 1000000");
     let kept = spin(&cluster, &["-g"]);
-    let mut programs: Vec<Program> = (0..4).map(|_| spin(&cluster, &[])).collect();
+    let programs: Vec<Program> = (0..4).map(|_| spin(&cluster, &[])).collect();
     wait_until("as many as the red mark allows run", || {
         count(&cluster, Frozen::Automatic) == 3
     });
@@ -47,10 +47,11 @@ fn too_many_are_frozen_and_go_on_when_there_is_room() {
     let status = cluster.tool(1, &["mosctl", "localstatus"]);
     let status = String::from_utf8(status.stdout).unwrap();
     assert!(status.to_lowercase().contains("frozen"), "{status}");
-    drop(kept);
+    // Select first: each exit lets another program continue.
     let runs = |program: &Program| frozen(&cluster, program.child.id()) == Some(Frozen::No);
-    programs.retain(|program| !runs(program));
-    assert_eq!(programs.len(), 3);
+    let (running, others): (Vec<_>, Vec<_>) = programs.into_iter().partition(runs);
+    assert_eq!(others.len(), 3);
+    drop((kept, running));
     wait_until("the others go on", || {
         count(&cluster, Frozen::Automatic) == 0 && count(&cluster, Frozen::Manual) == 1
     });
