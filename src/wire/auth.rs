@@ -13,7 +13,7 @@
 use std::fmt;
 use std::io::{self, Read, Write};
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 use super::node::VERSION;
