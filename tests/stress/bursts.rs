@@ -51,7 +51,9 @@ fn so_are_those_that_were_never_seen() {
 fn those_with_a_mosrun_each_are_spread_evenly() {
     burst(
         r#"
-        for i in $(seq 120); do mosrun -b ./work & done >where; wait
+        # The nodes share CPUs, which autogroup divides by session (sched(7)). Each guest has its own
+        # session. In a common one, the programs at home would starve and rightly be migrated.
+        for i in $(seq 120); do setsid -w mosrun -b ./work & done >where; wait
         spread 120
         "#,
     );
