@@ -7,7 +7,7 @@ use std::io;
 
 use clap::{Arg, Command};
 use mos::sys::unix::{self, SIGSTOP, SIGTERM, SIGTSTP};
-use mos::sys::{process, procfs};
+use mos::sys::{ancestry, process, procfs};
 use mos::wire::queue::{JobId, State};
 
 use crate::cluster;
@@ -90,20 +90,11 @@ fn targets(id: Option<JobId>) -> io::Result<Vec<i32>> {
     let mut pids: Vec<i32> = own.map(|(pid, _)| pid).collect();
     // A native job on this node has no warden that would list its descendants.
     let listed: HashSet<i32> = procs.iter().map(|info| info.pid).collect();
-    let mut parents: Vec<i32> = pids
-        .iter()
-        .copied()
-        .filter(|pid| !listed.contains(pid))
-        .collect();
-    while let Some(parent) = parents.pop() {
-        let mut children = procfs::children(parent).unwrap_or_default();
-        children.retain(|pid| {
-            !listed.contains(pid)
-                && procfs::status(*pid).is_ok_and(|it| caller == 0 || it.uid == caller)
-        });
-        pids.extend(&children);
-        parents.extend(children);
-    }
+    let native = pids.extract_if(.., |pid| !listed.contains(pid)).collect();
+    pids.extend(ancestry::subtrees(native, |pid| {
+        !listed.contains(pid)
+            && procfs::status(*pid).is_ok_and(|it| caller == 0 || it.uid == caller)
+    }));
     pids.retain(|pid| *pid != process::pid() && (id.is_none() || jobs.id_of(*pid) == id));
     // The end of one job must not start another: `mosrun -S` goes first, then the waiting jobs from the last.
     pids.sort_by_key(|pid| match jobs.get(*pid) {

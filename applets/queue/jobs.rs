@@ -11,7 +11,7 @@ use mos::home::launch::{self, Checkpoints, Options};
 use mos::home::saved::series::Series;
 use mos::sys::launch::interface_open;
 use mos::sys::unix::{self, Ended, Fork, SignalMask};
-use mos::sys::{process, procfs};
+use mos::sys::{ancestry, process, procfs};
 
 use super::signals::Sentinel;
 use super::split::Line;
@@ -188,9 +188,7 @@ impl Jobs {
         let Some(signal) = self.sent else { return };
         let mut pids = procfs::children(std::process::id() as i32).unwrap_or_default();
         pids.retain(|pid| which(*pid) && !self.others.contains(pid));
-        while let Some(pid) = pids.pop() {
-            // When it has ended, they are not its children any more.
-            pids.extend(procfs::children(pid).unwrap_or_default());
+        for pid in ancestry::subtrees(pids, |_| true) {
             // One that has ended needs none.
             let _ = unix::kill(pid, signal);
         }

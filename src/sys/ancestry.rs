@@ -1,4 +1,4 @@
-//! The ancestors of a process.
+//! The ancestors and descendants of a process.
 
 use super::procfs;
 
@@ -9,4 +9,14 @@ const MAX_DEPTH: usize = 1024;
 pub fn lineage(pid: i32) -> impl Iterator<Item = i32> {
     let parent = |pid: &i32| Some(procfs::stat(*pid).ok()?.ppid).filter(|ppid| *ppid > 0);
     std::iter::successors(Some(pid), parent).take(MAX_DEPTH)
+}
+
+/// `roots` and their descendants, without the subtrees of children that fail `include`. The children
+/// of a process are read before it is returned, so the caller may kill it.
+pub fn subtrees(mut roots: Vec<i32>, include: impl Fn(&i32) -> bool) -> impl Iterator<Item = i32> {
+    std::iter::from_fn(move || {
+        let pid = roots.pop()?;
+        roots.extend(procfs::children(pid).into_iter().flatten().filter(&include));
+        Some(pid)
+    })
 }

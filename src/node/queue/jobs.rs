@@ -11,7 +11,7 @@ use super::connection::Poller;
 use super::store::{Record, Store};
 use crate::sys::ancestry::lineage;
 use crate::sys::unix::{self, SIGCONT, SIGKILL, SIGTERM};
-use crate::sys::{process, procfs};
+use crate::sys::{ancestry, process, procfs};
 use crate::wire::queue::{
     Job, MAX_COMMAND, MAX_NESTING, Mode, Reply, State, Submission, Ticket, ToManager,
 };
@@ -324,9 +324,8 @@ impl LocalJobs {
 /// Signals a job's process and its descendants, as far as they belong to the job's user.
 fn signal_tree(record: &Record, signals: &[i32]) {
     let uid = record.job.uid;
-    let mut pids = Vec::from_iter(record.process_exists().then_some(record.job.pid));
-    while let Some(pid) = pids.pop() {
-        pids.extend(procfs::children(pid).unwrap_or_default());
+    let root = Vec::from_iter(record.process_exists().then_some(record.job.pid));
+    for pid in ancestry::subtrees(root, |_| true) {
         if uid == 0 || procfs::status(pid).is_ok_and(|status| status.uid == uid) {
             // It may have exited in the meantime.
             signals
