@@ -16,7 +16,7 @@ mod stream;
 pub use balancer::{Asking, Balancer, Choice, Granted, Subject};
 pub use freezing::{Candidate, FreezeOrder, FreezeRules, Freezer};
 pub use model::{Bound, Costs, Process, Site};
-pub use promises::{Answer, Ask, Bargain};
+pub use promises::{Answer, Ask, Bargain, VALID as RESERVATION_MS};
 
 /// Milliseconds, as in `gossip`.
 pub use crate::gossip::Time;

@@ -9,7 +9,7 @@ use crate::gossip::Time;
 use crate::wire::cpu::Cpu;
 
 /// A promise that nobody has made use of is void after so many milliseconds.
-const VALID: Time = 4000;
+pub const VALID: Time = 4000;
 /// Most promises at once.
 const MAX_PROMISES: usize = 256;
 

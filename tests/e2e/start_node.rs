@@ -16,3 +16,16 @@ fn scripts_and_queues_run_on_the_start_node() {
         "#,
     );
 }
+
+#[test]
+fn a_program_that_has_exited_no_longer_occupies_its_home() {
+    scripts::balanced(
+        &["-n", "2"],
+        r#"
+        for i in 1 2 3 4 5 6; do
+            node=$(mosrun -b perl -e 'my $path = "/proc/self/whereami"; print syscall(2, $path, 0)')
+            [ $node = 0 ] || fail "program $i ran on node $node"
+        done
+        "#,
+    );
+}

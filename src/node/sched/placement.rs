@@ -129,7 +129,7 @@ impl Scheduler {
             return self.take_actions();
         }
         // Neither the process nor the reservation for its tree may count against this node.
-        if self.workload.exclude(warden, pid) {
+        if self.workload.exclude(pid) {
             self.balancer.arrived();
         }
         let mut request = Request::new(warden, Bound { needs, begins });
@@ -176,6 +176,9 @@ impl Scheduler {
         for node in self.workload.take_remote_exits() {
             self.balancer.ended_at(node);
         }
+        for _ in 0..self.workload.take_unused_reservations() {
+            self.balancer.arrived();
+        }
         let (site, time) = (self.own_site(cx), self.time(now));
         let Some(request) = self.placements.pending.get_mut(&id) else {
             return;
@@ -207,6 +210,12 @@ impl Scheduler {
         };
         let client = request.client;
         let Some(Exec { id, pid, .. }) = request.exec else {
+            if request.starter == Starter::Asker
+                && node == Some(cx.cluster.address())
+                && let Some(mosrun) = cx.clients.get(client)
+            {
+                self.workload.add_reserved(Pid(mosrun.peer().pid));
+            }
             let info = node.map(|node| cx.cluster.node_info(node));
             return self.send(Message::new(client, FromMosd::Node(info)));
         };

@@ -5,9 +5,10 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use super::profiles::Profiles;
+use crate::balance::RESERVATION_MS;
 use crate::node::clients::{ClientId, Clients, Message, Role};
 use crate::sys::ids::Pid;
-use crate::sys::process;
+use crate::sys::{ancestry, process};
 use crate::wire::control::{FromMosd, Weighed};
 
 /// How long wardens and hosts may take to reply.
@@ -31,10 +32,10 @@ pub struct Workload {
     samples: Vec<Sample>,
     /// Programs placed on this node and not sampled yet, with their warden and start time.
     new_local: HashMap<Pid, (ClientId, Instant)>,
+    /// The mosrun processes that hold a reservation on this node, and since when.
+    reserved: HashMap<Pid, Instant>,
     /// Hosts whose guests were not sampled yet.
     new_hosts: HashSet<ClientId>,
-    /// Wardens that have requested a placement.
-    placing_wardens: HashSet<ClientId>,
     /// Programs placed on other nodes.
     remote: HashMap<Pid, Ipv4Addr>,
 }
@@ -60,6 +61,18 @@ impl Workload {
         exited.map(|(_, node)| node)
     }
 
+    pub fn add_reserved(&mut self, mosrun: Pid) {
+        self.reserved.insert(mosrun, Instant::now());
+    }
+
+    /// Forgets the holders of a reservation that exited before they were sampled, and counts them.
+    pub fn take_unused_reservations(&mut self) -> usize {
+        let valid = Duration::from_millis(RESERVATION_MS);
+        self.reserved.retain(|_, since| since.elapsed() < valid);
+        let exited = self.reserved.extract_if(|pid, _| !process::exists(pid.0));
+        exited.count()
+    }
+
     pub fn add_host(&mut self, host: ClientId) {
         self.new_hosts.insert(host);
     }
@@ -73,16 +86,15 @@ impl Workload {
         self.remote.insert(pid, node);
     }
 
-    /// Stops counting a process that is about to be placed. Returns whether its tree is new.
-    pub fn exclude(&mut self, warden: ClientId, pid: Pid) -> bool {
+    /// Stops counting a process that is about to be placed. Returns whether its mosrun held a reservation.
+    pub fn exclude(&mut self, pid: Pid) -> bool {
         self.new_local.remove(&pid);
         self.profiles.forget(pid);
-        self.samples.iter().all(|(owner, _)| *owner != warden)
-            && self.placing_wardens.insert(warden)
+        !self.reserved.is_empty()
+            && ancestry::lineage(pid.0).any(|it| self.reserved.remove(&Pid(it)).is_some())
     }
 
     pub fn on_disconnect(&mut self, client: ClientId, role: Role) {
-        self.placing_wardens.remove(&client);
         if let Role::Host { .. } = role {
             // The guest's process may live on in an idle host.
             self.new_hosts.remove(&client);
@@ -135,6 +147,9 @@ impl Workload {
         let mut arrivals = self.profiles.measure(&active, now);
         // Guests and placed programs were counted on arrival.
         arrivals.retain(|it| it.home.is_none() && !self.new_local.contains_key(&Pid(it.pid)));
+        for arrival in &arrivals {
+            self.reserved.remove(&Pid(arrival.pid));
+        }
         for (owner, sample) in &round.samples {
             if self.new_local.remove(&Pid(sample.pid)).is_some() {
                 self.profiles.mark_busy(Pid(sample.pid));
@@ -146,5 +161,21 @@ impl Workload {
             *since > round.started || round.missing.contains(warden) && process::exists(pid.0)
         });
         Some((round.started, arrivals.len()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reservation_is_released_once_when_its_holder_exits() {
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        child.wait().unwrap();
+        let mut workload = Workload::default();
+        workload.add_reserved(Pid(process::pid()));
+        workload.add_reserved(Pid(child.id() as i32));
+        assert_eq!(workload.take_unused_reservations(), 1);
+        assert_eq!(workload.take_unused_reservations(), 0);
     }
 }

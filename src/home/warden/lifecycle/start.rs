@@ -44,8 +44,10 @@ impl Warden {
             self.placement.record(pid, Begins::There);
             return Some(Response::Continue);
         }
+        let placed_by_mosrun = pid == self.tree.job().root && self.launcher.fd().is_some();
         // Most programs without a history stay at home, and need no table entry.
         let eligible = self.placement.is_enabled()
+            && !placed_by_mosrun
             && (self.placement.expected(pid).is_none() || self.may_place(pid));
         if !eligible || self.mover_awaits(pid, call) {
             return Some(Response::Continue);

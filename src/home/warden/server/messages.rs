@@ -63,7 +63,8 @@ impl Warden {
             FromMosd::Weigh { id } if Instant::now() >= self.wakeups.load_report_at => {
                 let begun = Instant::now();
                 self.refresh();
-                let is_local = |it: &&Process| it.is_home() && !it.is_native();
+                let is_local =
+                    |it: &&Process| it.is_home() && !it.is_native() && !it.starts_remotely();
                 let local = self.tree.iter().filter(is_local);
                 let procs = local.map(|process| self.load(process)).collect();
                 self.wakeups.load_report_at = next_scan(begun, Duration::ZERO);

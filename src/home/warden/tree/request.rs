@@ -113,6 +113,11 @@ impl Process {
         self.request().map(|request| request.to)
     }
 
+    /// Whether its next program starts on another node, which already counts it as load.
+    pub fn starts_remotely(&self) -> bool {
+        self.request().is_some_and(|it| it.start.is_some())
+    }
+
     pub fn has_request(&self) -> bool {
         self.request().is_some()
     }
