@@ -45,10 +45,18 @@ pub mod runs {
     pub use crate::home::warden::placement::sampler::{Sampler as Runs, program_of};
 }
 pub mod safe {
-    pub use crate::home::warden::mm::keeper::{Lease, LeaseKeeper as Safe, LeasedFile, Lender};
+    pub use crate::home::warden::mm::keeper::{
+        Lease, LeaseKeeper as Safe, LeaseRegistry as Lender, LeasedFile,
+    };
 }
 pub mod sessions {
-    pub use crate::home::warden::tree::{Inherited, Sessions, above};
+    use crate::home::warden::tree::ancestors;
+    pub use crate::home::warden::tree::{Inherited, Sessions};
+    use crate::sys::ids::Pid;
+
+    pub fn above(pid: i32) -> Vec<i32> {
+        ancestors(Pid(pid)).iter().map(|pid| pid.0).collect()
+    }
 }
 pub mod state {
     pub use crate::home::warden::Warden;

@@ -68,15 +68,18 @@ impl CpuTimes {
     }
 
     pub fn remote_ns(&self, pid: Pid) -> u64 {
-        self.ledger.own(pid.0)
+        self.ledger.own(pid)
     }
 
+    /// The tid and remote time of each thread, as messages carry them.
     pub fn threads(&self, pid: Pid) -> Vec<(i32, u64)> {
-        self.ledger.threads(pid.0)
+        let threads = self.ledger.threads(pid).into_iter();
+        threads.map(|(tid, ns)| (tid.0, ns)).collect()
     }
 
     pub fn record_threads(&mut self, pid: Pid, threads: Vec<(i32, u64)>) {
-        self.ledger.used_by_threads(pid.0, threads);
+        let threads = threads.into_iter().map(|(tid, ns)| (Pid(tid), ns));
+        self.ledger.record_threads(pid, threads.collect());
     }
 
     /// The account stays until the process has been reaped.
@@ -103,38 +106,42 @@ impl CpuTimes {
 
     /// Passes the time of reaped processes to their parents.
     pub fn close_reaped(&mut self) {
-        for pid in self.ledger.ended() {
+        for pid in self.ledger.exited() {
             let Some(account) = self.ledger.get(pid) else {
                 continue;
             };
-            let zombie = procfs::stat(pid).is_ok_and(|stat| stat.start_time == account.born);
-            if zombie || account.away || self.ledger.ended_children(pid).next().is_some() {
+            let zombie =
+                procfs::stat(pid.0).is_ok_and(|stat| stat.start_time == account.start_time);
+            if zombie || account.awaits_report || self.ledger.exited_children(pid).next().is_some()
+            {
                 continue;
             }
             // A child that is reaped automatically (SIGCHLD is ignored) adds nothing to its parent.
-            let parent = procfs::stat(account.parent).ok();
-            let waited_for = parent.is_none_or(|parent| parent.child_faults > account.faults);
+            let parent = procfs::stat(account.parent.0).ok();
+            let waited_for =
+                parent.is_none_or(|parent| parent.child_faults > account.parent_child_faults);
             self.ledger.close(pid, waited_for);
-            self.unwatch(Pid(pid));
+            self.unwatch(pid);
         }
     }
 
     /// Samples the parent's count of child page faults. An increase shows that it reaped `pid`.
     fn sample_faults(&mut self, pid: Pid) {
-        if let Some(account) = self.ledger.get_mut(pid.0)
-            && let Ok(parent) = procfs::stat(account.parent)
-            && procfs::stat(pid.0).is_ok_and(|it| it.start_time == account.born && !it.is_over())
+        if let Some(account) = self.ledger.get_mut(pid)
+            && let Ok(parent) = procfs::stat(account.parent.0)
+            && procfs::stat(pid.0)
+                .is_ok_and(|it| it.start_time == account.start_time && !it.is_over())
         {
-            account.faults = parent.child_faults;
+            account.parent_child_faults = parent.child_faults;
         }
     }
 
     /// Updates and returns the parent of an account.
     fn reparent(&mut self, pid: Pid) -> Option<Pid> {
-        let (account, stat) = (self.ledger.get_mut(pid.0)?, procfs::stat(pid.0).ok()?);
-        (account.born == stat.start_time).then(|| {
-            account.parent = stat.ppid;
-            Pid(stat.ppid)
+        let (account, stat) = (self.ledger.get_mut(pid)?, procfs::stat(pid.0).ok()?);
+        (account.start_time == stat.start_time).then(|| {
+            account.parent = Pid(stat.ppid);
+            account.parent
         })
     }
 }
@@ -146,11 +153,11 @@ impl Accounting<'_> {
         let filters = self.tree.job().filters;
         while pid > Pid(1)
             && let Ok(stat) = procfs::stat(pid.0)
-            && self.times.ledger.get(pid.0).map(|account| account.born) != Some(stat.start_time)
+            && self.times.ledger.get(pid).map(|account| account.start_time) != Some(stat.start_time)
             && procfs::status(pid.0).is_ok_and(|status| status.filters >= filters)
             && let Ok(pidfd) = process::pidfd_open(pid.0)
         {
-            self.times.ledger.open(pid.0, stat.start_time, stat.ppid);
+            self.times.ledger.open(pid, stat.start_time, Pid(stat.ppid));
             self.times.pidfds.insert(pid, pidfd);
             pid = Pid(stat.ppid);
             self.restart_waits(pid);
@@ -161,7 +168,7 @@ impl Accounting<'_> {
     pub fn record(&mut self, pid: Pid, ns: u64) {
         if ns > self.times.remote_ns(pid) {
             self.open(pid);
-            self.times.ledger.used(pid.0, ns);
+            self.times.ledger.record(pid, ns);
         }
         self.times.sample_faults(pid);
     }
@@ -169,16 +176,16 @@ impl Accounting<'_> {
     /// Adds the time of children that `pid` has reaped remotely.
     pub fn add_children(&mut self, pid: Pid, ns: u64) {
         self.open(pid);
-        self.times.ledger.used_by_children(pid.0, ns);
+        self.times.ledger.add_children(pid, ns);
     }
 
     /// Serves a request of `wire::system_time`.
     pub fn system_time(&mut self, pid: Pid, account: Account, ns: u64) -> Response {
         if ns > 0 {
             self.open(pid);
-            self.times.ledger.record_system(pid.0, account, ns);
+            self.times.ledger.record_system(pid, account, ns);
         }
-        Response::Value(self.times.ledger.system(pid.0, account) as i64)
+        Response::Value(self.times.ledger.system(pid, account) as i64)
     }
 
     /// Records whether a host still has time to report for `pid`.
@@ -186,15 +193,15 @@ impl Accounting<'_> {
         if remote {
             self.open(pid);
         }
-        if let Some(account) = self.times.ledger.get_mut(pid.0) {
-            account.away = remote;
+        if let Some(account) = self.times.ledger.get_mut(pid) {
+            account.awaits_report = remote;
         }
         self.times.sample_faults(pid);
     }
 
     /// Stops expecting overdue reports, so that no query waits for them again.
     pub fn abandon_reports(&mut self, pid: Pid) {
-        for pid in self.times.ledger.ended().into_iter().map(Pid).chain([pid]) {
+        for pid in self.times.ledger.exited().into_iter().chain([pid]) {
             self.set_remote(pid, false);
         }
     }
@@ -202,9 +209,9 @@ impl Accounting<'_> {
     /// Marks an account as exited, and follows its children to their new parent.
     pub fn on_exit(&mut self, pid: Pid) {
         let ledger = &mut self.times.ledger;
-        let orphans: Vec<Pid> = ledger.children_of(pid.0).map(|(pid, _)| Pid(pid)).collect();
-        if let Some(account) = ledger.get_mut(pid.0) {
-            account.ended = true;
+        let orphans: Vec<Pid> = ledger.children_of(pid).map(|(pid, _)| pid).collect();
+        if let Some(account) = ledger.get_mut(pid) {
+            account.exited = true;
         }
         self.times.reparent(pid);
         for orphan in orphans {

@@ -61,19 +61,21 @@ impl HostQuery {
 
 impl CpuTimes {
     fn awaits_report(&self, pid: Pid) -> bool {
-        self.ledger.get(pid.0).is_some_and(|account| account.away)
+        self.ledger
+            .get(pid)
+            .is_some_and(|account| account.awaits_report)
     }
 
     /// Whether remote time may have to be added.
     pub(super) fn affects(&self, pid: Pid, whose: Whose) -> bool {
         let used = |pid| self.awaits_report(pid) || self.remote_ns(pid) > 0;
-        let has_children = || self.ledger.children_of(pid.0).next().is_some();
+        let has_children = || self.ledger.children_of(pid).next().is_some();
         match whose {
             Whose::Own | Whose::Thread(_) => used(pid),
             Whose::Of(other) => used(Pid(other)),
             // Children forked remotely may be unknown yet, and later a mover may prevent a restart.
             Whose::Waited => has_children() || used(pid),
-            Whose::Children => self.ledger.children(pid.0) > 0 || has_children(),
+            Whose::Children => self.ledger.children(pid) > 0 || has_children(),
             Whose::Family => used(pid) || self.affects(pid, Whose::Children),
         }
     }
@@ -81,12 +83,17 @@ impl CpuTimes {
     /// Whether all reports that a query needs have arrived.
     pub fn can_answer(&self, Query { pid, whose, child }: Query) -> bool {
         let ledger = &self.ledger;
-        let children = || ledger.ended_children(pid.0).all(|pid| ledger.is_told(pid));
+        let children = || {
+            ledger
+                .exited_children(pid)
+                .all(|pid| ledger.has_all_reports(pid))
+        };
         match whose {
             Whose::Own | Whose::Thread(_) => !self.awaits_report(pid),
             Whose::Of(_) => true,
-            Whose::Waited => child.is_none_or(|Pid(child)| {
-                ledger.get(child).is_none_or(|account| !account.ended) || ledger.is_told(child)
+            Whose::Waited => child.is_none_or(|child| {
+                ledger.get(child).is_none_or(|account| !account.exited)
+                    || ledger.has_all_reports(child)
             }),
             Whose::Children => children(),
             Whose::Family => !self.awaits_report(pid) && children(),
@@ -94,13 +101,13 @@ impl CpuTimes {
     }
 
     pub(super) fn remote_time(&self, Query { pid, whose, child }: Query) -> Elsewhere {
-        let (ledger, pid) = (&self.ledger, pid.0);
+        let ledger = &self.ledger;
         let split = |total, account| CpuTime::new(total, ledger.system(pid, account));
         let own = match (whose, child) {
-            (Whose::Of(other), _) => CpuTime::new(ledger.own(other), 0),
-            (Whose::Thread(tid), _) => split(ledger.of_thread(pid, tid), Account::Thread(tid)),
-            (Whose::Waited, Some(Pid(child))) => {
-                split(ledger.of_child(pid, child), Account::Child(child))
+            (Whose::Of(other), _) => CpuTime::new(ledger.own(Pid(other)), 0),
+            (Whose::Thread(tid), _) => split(ledger.of_thread(pid, Pid(tid)), Account::Thread(tid)),
+            (Whose::Waited, Some(child)) => {
+                split(ledger.of_child(pid, child), Account::Child(child.0))
             }
             (Whose::Waited, None) => CpuTime::default(),
             _ => split(ledger.own(pid), Account::Process),

@@ -104,7 +104,7 @@ impl IdleHosts {
     }
 
     /// Serves `wire::ctl::VACANT`: keeps the host of an exiting guest.
-    pub fn keep(&mut self, tree: &Tree, pid: Pid, mode: u32, value: u64) -> i64 {
+    pub fn add(&mut self, tree: &Tree, pid: Pid, mode: u32, value: u64) -> i64 {
         if !Optimization::HostReuse.is_enabled() {
             return ctl::NEVER;
         }

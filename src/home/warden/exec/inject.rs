@@ -48,7 +48,7 @@ impl PendingExec {
     fn redirect(&self, pid: Pid) -> io::Result<NewProgram> {
         let base = self.channel.stub_base;
         let detour = match self.stage {
-            ExecStage::Loading(detour) => detour.remove(pid.0).map(|()| Some(detour))?,
+            ExecStage::Loading(detour) => detour.remove(pid).map(|()| Some(detour))?,
             _ => None,
         };
         let areas = areas::areas(pid.0)?;

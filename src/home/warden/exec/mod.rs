@@ -287,7 +287,7 @@ impl PendingExec {
     fn on_exec(&mut self, pid: Pid, loaders: &mut Loaders) -> io::Result<()> {
         if self.channel.fetches
             && Optimization::EarlyLoading.is_enabled()
-            && let Ok(Some(detour)) = loaders.patch(pid.0)
+            && let Ok(Some(detour)) = loaders.patch(pid)
         {
             self.stage = ExecStage::Loading(detour);
             // If it was killed, the next wait reports that.

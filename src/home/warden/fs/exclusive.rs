@@ -1,45 +1,64 @@
 //! Finds open file descriptions that only one process has, so that no other can use their offset.
 
+use std::io;
+
+use crate::sys::ids::{Fd, Pid};
 use crate::sys::{connections, process, procfs};
 
 /// Whether no other process shares `fd` of `pid`. It may have been inherited or sent, so all are scanned.
-pub fn is_sole_owner(pid: i32, fd: i32) -> bool {
-    let Ok(processes) = procfs::processes() else {
+pub fn is_sole_owner(pid: Pid, fd: Fd) -> bool {
+    let Ok(others) = other_processes(pid) else {
         return false;
     };
     // Check this first: an fd that is received meanwhile is found below.
-    if is_sending(pid, &processes) {
+    if has_fds_in_flight(pid, &others) {
         return false;
     }
-    let has = |other: i32| match procfs::descriptors(other) {
-        Ok(fds) => fds
-            .into_iter()
-            .any(|theirs| process::same_open_file((pid, fd), (other, theirs)) == Some(true)),
+    let is_same = |other: Pid, theirs: Fd| {
+        process::same_open_file((pid.0, fd.0), (other.0, theirs.0)) == Some(true)
+    };
+    let shares = |other: Pid| match procfs::descriptors(other.0) {
+        Ok(fds) => fds.into_iter().any(|theirs| is_same(other, Fd(theirs))),
         Err(_) => may_share(other, pid),
     };
-    let told = process::same_open_file((pid, fd), (pid, fd)) == Some(true);
-    told && !processes
-        .into_iter()
-        .any(|other| other != pid && has(other))
+    let can_compare = is_same(pid, fd);
+    can_compare && !others.into_iter().any(shares)
+}
+
+/// All processes of this node except `pid`.
+pub fn other_processes(pid: Pid) -> io::Result<Vec<Pid>> {
+    let all = procfs::processes()?.into_iter().map(Pid);
+    Ok(all.filter(|other| *other != pid).collect())
+}
+
+/// The fds of a process, with their link targets in `/proc`.
+pub type FdTable = Vec<(Fd, String)>;
+
+pub fn fd_table(pid: Pid) -> io::Result<FdTable> {
+    let all = procfs::fds(pid.0)?.into_iter();
+    Ok(all.map(|(fd, name)| (Fd(fd), name)).collect())
 }
 
 /// Whether any fds are in flight on a UNIX domain socket of `pid`. The kernel does not show which.
-fn is_sending(pid: i32, processes: &[i32]) -> bool {
-    let other_end = |(_, name): (i32, String)| {
+fn has_fds_in_flight(pid: Pid, others: &[Pid]) -> bool {
+    let peer_name = |(_, name): (Fd, String)| {
         let own = inode(&name).filter(|_| name.starts_with("socket:"))?;
-        let other = connections::other_end(own).ok()?.0?;
-        Some(format!("socket:[{other}]"))
+        let peer = connections::other_end(own).ok()?.0?;
+        Some(format!("socket:[{peer}]"))
     };
-    let table = |pid: i32| procfs::fds(pid).unwrap_or_default().into_iter();
-    let ends: Vec<String> = table(pid).filter_map(other_end).collect();
-    let have_come = |other: i32, fd: i32| {
-        let facts = procfs::facts(other, fd).unwrap_or_default();
-        let count = facts.lines().find_map(|line| line.strip_prefix("scm_fds:"));
+    let table = |pid| fd_table(pid).unwrap_or_default().into_iter();
+    let peers: Vec<String> = table(pid).filter_map(peer_name).collect();
+    let has_queued_fds = |other: Pid, fd: Fd| {
+        let fdinfo = procfs::facts(other.0, fd.0).unwrap_or_default();
+        let count = fdinfo
+            .lines()
+            .find_map(|line| line.strip_prefix("scm_fds:"));
         count.is_some_and(|count| count.trim() != "0")
     };
-    let is_sent =
-        |other: &i32| table(*other).any(|(fd, name)| ends.contains(&name) && have_come(*other, fd));
-    !ends.is_empty() && processes.iter().filter(|other| **other != pid).any(is_sent)
+    let is_receiver = |other: &Pid| {
+        table(*other).any(|(fd, name)| peers.contains(&name) && has_queued_fds(*other, fd))
+    };
+    !peers.is_empty() && others.iter().any(is_receiver)
 }
 
 /// Parses `pipe:[…]` or `socket:[…]`.
@@ -49,14 +68,14 @@ pub fn inode(name: &str) -> Option<u64> {
 }
 
 /// A live process that cannot be inspected is assumed to share the files of its session.
-pub fn may_share(other: i32, pid: i32) -> bool {
-    let session = |pid| {
+pub fn may_share(other: Pid, pid: Pid) -> bool {
+    let session = |Pid(pid)| {
         procfs::stat(pid)
             .ok()
             .filter(|stat| !stat.is_over())
             .map(|stat| stat.session)
     };
-    session(other).is_some_and(|its| session(pid).is_none_or(|own| own == its))
+    session(other).is_some_and(|sid| session(pid).is_none_or(|own| own == sid))
 }
 
 #[cfg(test)]
@@ -82,14 +101,14 @@ mod tests {
                 .spawn()
                 .unwrap()
         });
-        let pid = owner.id() as i32;
-        assert!(!is_sole_owner(pid, 0));
-        assert!(!is_sole_owner(pid, 1_000_000));
+        let pid = Pid(owner.id() as i32);
+        assert!(!is_sole_owner(pid, Fd(0)));
+        assert!(!is_sole_owner(pid, Fd(1_000_000)));
         child.kill().unwrap();
         child.wait().unwrap();
         // Children of other tests have all descriptors until they execute a program.
         let until = Instant::now() + Duration::from_secs(30);
-        for fd in [0, 1] {
+        for fd in [0, 1].map(Fd) {
             while !is_sole_owner(pid, fd) {
                 assert!(Instant::now() < until);
             }

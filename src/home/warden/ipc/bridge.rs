@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::sys::connections;
+use crate::sys::ids::Pid;
 use crate::sys::poll::{self, Interest};
 use crate::wire::bridge::{Crossing, LONGEST};
 use crate::wire::frame::{FrameBuffer, read_frame, write_frame};
@@ -21,9 +22,9 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// The event loop's side of a bridge.
 pub struct Bridge {
     /// The ID by which the host knows the peer.
-    pub far: i32,
+    pub peer_id: Pid,
     /// Carries control messages in both directions.
-    pub remarks: UnixStream,
+    pub control: UnixStream,
     pub buffer: FrameBuffer,
     claim: Arc<Mutex<Claim>>,
     thread: JoinHandle<()>,
@@ -34,48 +35,48 @@ enum Claim {
     Open(OwnedFd),
     /// The process's socket, and the bytes written to it before the claim.
     Made(OwnedFd, u64),
-    Over,
+    Closed,
 }
 
 /// The thread's side of a bridge.
 struct Relay {
-    other: TcpStream,
+    peer: TcpStream,
     /// `None` after the job has ended.
-    remarks: Option<UnixStream>,
+    control: Option<UnixStream>,
     handle: Option<UnixStream>,
     claim: Arc<Mutex<Claim>>,
-    is_other_done: bool,
+    is_peer_done: bool,
 }
 
 impl Bridge {
-    /// Starts a bridge over the connection that `other` returns. That call may block.
+    /// Starts a bridge over the connection that `connect` returns. That call may block.
     pub fn new(
-        far: i32,
-        other: impl FnOnce() -> io::Result<TcpStream> + Send + 'static,
+        peer_id: Pid,
+        connect: impl FnOnce() -> io::Result<TcpStream> + Send + 'static,
     ) -> io::Result<Bridge> {
-        let ((ours, remarks), (hosts, handle)) = (UnixStream::pair()?, UnixStream::pair()?);
+        let ((ours, control), (hosts, handle)) = (UnixStream::pair()?, UnixStream::pair()?);
         ours.set_nonblocking(true)?;
         let claim = Arc::new(Mutex::new(Claim::Open(hosts.into())));
         let shared = Arc::clone(&claim);
-        let keep = move || {
-            let relay = |other| Relay {
-                other,
-                remarks: Some(remarks),
+        let run = move || {
+            let relay = |peer| Relay {
+                peer,
+                control: Some(control),
                 handle: Some(handle),
                 claim: shared,
-                is_other_done: false,
+                is_peer_done: false,
             };
-            if let Err(error) = other().map(relay).and_then(Relay::run) {
+            if let Err(error) = connect().map(relay).and_then(Relay::run) {
                 log::debug!("a bridge is broken: {error}");
             }
         };
         let thread = std::thread::Builder::new().name("bridge".to_owned());
         Ok(Bridge {
-            far,
-            remarks: ours,
+            peer_id,
+            control: ours,
             buffer: FrameBuffer::new(LONGEST),
             claim,
-            thread: thread.spawn(keep)?,
+            thread: thread.spawn(run)?,
         })
     }
 
@@ -83,20 +84,20 @@ impl Bridge {
     pub fn claim(&self, socket: OwnedFd) -> io::Result<OwnedFd> {
         let written = connections::written(&socket)?;
         let mut claim = lock(&self.claim);
-        match std::mem::replace(&mut *claim, Claim::Over) {
+        match std::mem::replace(&mut *claim, Claim::Closed) {
             Claim::Open(handle) => {
                 *claim = Claim::Made(socket, written);
                 Ok(handle)
             }
-            other => {
-                *claim = other;
+            state => {
+                *claim = state;
                 Err(io::ErrorKind::NotFound.into())
             }
         }
     }
 
     /// Ends the bridge. The caller must join the thread.
-    pub fn leave(self) -> JoinHandle<()> {
+    pub fn close(self) -> JoinHandle<()> {
         self.thread
     }
 }
@@ -104,15 +105,15 @@ impl Bridge {
 impl Relay {
     fn run(mut self) -> io::Result<()> {
         let served = self.serve();
-        *lock(&self.claim) = Claim::Over;
+        *lock(&self.claim) = Claim::Closed;
         served
     }
 
     fn serve(&mut self) -> io::Result<()> {
         let until = Instant::now() + CLAIM_TIMEOUT;
-        while self.handle.is_some() || !self.is_other_done {
-            let own = [&self.remarks, &self.handle].map(|one| one.as_ref().map(AsRawFd::as_raw_fd));
-            let fds = [Some(self.other.as_raw_fd()), own[0], own[1]];
+        while self.handle.is_some() || !self.is_peer_done {
+            let own = [&self.control, &self.handle].map(|one| one.as_ref().map(AsRawFd::as_raw_fd));
+            let fds = [Some(self.peer.as_raw_fd()), own[0], own[1]];
             let fds = fds.map(|fd| (fd.unwrap_or(-1), Interest::Read));
             let left = until.checked_duration_since(Instant::now());
             if left.is_none() {
@@ -133,21 +134,21 @@ impl Relay {
     fn withdraw_handle(&self) {
         let mut claim = lock(&self.claim);
         if let Claim::Open(_) = *claim {
-            *claim = Claim::Over;
+            *claim = Claim::Closed;
         }
     }
 
     fn on_peer(&mut self) -> io::Result<()> {
-        match read_frame(&mut self.other, LONGEST)? {
+        match read_frame(&mut self.peer, LONGEST)? {
             Crossing::Remark(remark) => {
-                let told = self.remarks.as_mut().map(|to| write_frame(to, &remark));
-                if !matches!(told, Some(Ok(()))) && matches!(remark, Remark::Stops { .. }) {
-                    write_frame(&mut self.other, &Crossing::Remark(Remark::Gone))?;
+                let sent = self.control.as_mut().map(|to| write_frame(to, &remark));
+                if !matches!(sent, Some(Ok(()))) && matches!(remark, Remark::Stops { .. }) {
+                    write_frame(&mut self.peer, &Crossing::Remark(Remark::Gone))?;
                 }
             }
             Crossing::Puts(bytes) => {
-                self.put(&bytes)?;
-                write_frame(&mut self.other, &Crossing::IsPut)?;
+                self.write_back(&bytes)?;
+                write_frame(&mut self.peer, &Crossing::IsPut)?;
             }
             Crossing::IsPut => {
                 if let Some(handle) = &mut self.handle {
@@ -156,14 +157,14 @@ impl Relay {
                 }
             }
             Crossing::Done => {
-                self.is_other_done = true;
-                *lock(&self.claim) = Claim::Over;
+                self.is_peer_done = true;
+                *lock(&self.claim) = Claim::Closed;
             }
         }
         Ok(())
     }
 
-    fn put(&self, bytes: &[u8]) -> io::Result<()> {
+    fn write_back(&self, bytes: &[u8]) -> io::Result<()> {
         let (socket, before) = match &*lock(&self.claim) {
             Claim::Made(socket, before) => (socket.try_clone()?, *before),
             // The direct stream was never opened.
@@ -171,17 +172,17 @@ impl Relay {
             _ => return Err(io::ErrorKind::InvalidData.into()),
         };
         // The process may have been killed while its own host wrote the data back.
-        let there = connections::written(&socket)?.saturating_sub(before);
-        match bytes.get(there as usize..).unwrap_or_default() {
+        let written = connections::written(&socket)?.saturating_sub(before);
+        match bytes.get(written as usize..).unwrap_or_default() {
             [] => Ok(()),
             rest => connections::send(&socket, rest),
         }
     }
 
     fn on_warden(&mut self) -> io::Result<()> {
-        match self.remarks.as_mut().map(|from| read_frame(from, LONGEST)) {
-            Some(Ok(remark)) => return write_frame(&mut self.other, &Crossing::Remark(remark)),
-            _ => self.remarks = None,
+        match self.control.as_mut().map(|from| read_frame(from, LONGEST)) {
+            Some(Ok(remark)) => return write_frame(&mut self.peer, &Crossing::Remark(remark)),
+            _ => self.control = None,
         }
         self.withdraw_handle();
         Ok(())
@@ -189,10 +190,10 @@ impl Relay {
 
     fn on_host(&mut self) -> io::Result<()> {
         match self.handle.as_mut().map(|from| read_frame(from, LONGEST)) {
-            Some(Ok(bytes)) => write_frame(&mut self.other, &Crossing::Puts(bytes)),
+            Some(Ok(bytes)) => write_frame(&mut self.peer, &Crossing::Puts(bytes)),
             _ => {
                 self.handle = None;
-                write_frame(&mut self.other, &Crossing::Done)
+                write_frame(&mut self.peer, &Crossing::Done)
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::config::Paths;
 use crate::home::mover::stubs;
 use crate::home::warden::link::{HostId, Mosd};
 use crate::home::warden::tree::{Process, Tree};
-use crate::sys::ids::Pid;
+use crate::sys::ids::{Fd, Pid};
 use crate::sys::{procfs, tracked, unix};
 use crate::wire::bridge::{Invitation, far_number, is_far};
 use crate::wire::client::Client;
@@ -35,15 +35,15 @@ pub struct Streams {
 impl Streams {
     pub fn fds(&self) -> impl Iterator<Item = (BridgeId, RawFd)> {
         let all = self.bridges.iter();
-        all.map(|(id, bridge)| (*id, bridge.remarks.as_raw_fd()))
+        all.map(|(id, bridge)| (*id, bridge.control.as_raw_fd()))
     }
 
     /// Serves `ENDS`, `BRIDGE` and `OTHER_END` of `wire::ctl`. Returns the file for the deputy.
     pub fn open(&self, pid: Pid, name: &str, value: u64) -> io::Result<OwnedFd> {
-        let (high, fd) = (value >> 32, value as i32);
+        let (high, fd) = (value >> 32, Fd::from_arg(value));
         match name {
             ctl::ENDS => {
-                let ends = peers::ends(pid.0, fd).ok_or(ErrorKind::NotFound)?;
+                let ends = peers::ends(pid, fd).ok_or(ErrorKind::NotFound)?;
                 let mut file = unix::memfd(c"mos-ends")?;
                 file.write_all(&codec::encode(&ends))?;
                 Ok(file.into())
@@ -52,9 +52,9 @@ impl Streams {
                 let mut all = self.bridges.iter();
                 let found = all.find(|((owner, key), _)| *owner == pid && key >> 32 == high);
                 let (_, bridge) = found.ok_or(ErrorKind::NotFound)?;
-                bridge.claim(tracked::copy_of_descriptor(pid.0, fd)?)
+                bridge.claim(tracked::copy_of_descriptor(pid.0, fd.0)?)
             }
-            _ => peers::other_end(pid.0, (high as i32, fd)),
+            _ => peers::duplicate_peer(pid, Pid::from_arg(high), fd),
         }
     }
 
@@ -103,7 +103,7 @@ impl Streams {
                 Err(error) => log::debug!("no bridge for process {}: {error}", note.from),
             },
             // The host repeats a message that is dropped.
-            (Says::Remark(remark), Some(bridge)) => drop(write_frame(&mut bridge.remarks, remark)),
+            (Says::Remark(remark), Some(bridge)) => drop(write_frame(&mut bridge.control, remark)),
             (Says::Remark(_), None) => return note.asks().then(|| note.answered(Remark::Gone)),
         }
         None
@@ -119,16 +119,16 @@ impl Streams {
         let Invitation { key, doorway, .. } = *invitation;
         let addresses = (invitation.to, invitation.from);
         let mut remote = tree.iter().filter(|it| !it.is_home()).map(Process::pid);
-        let (to, (inode, fds)) =
-            remote.find_map(|Pid(pid)| Some((pid, peers::socket_with(pid, addresses)?)))?;
+        let (Pid(to), (inode, fds)) =
+            remote.find_map(|pid| Some((pid, peers::socket_with(pid, addresses)?)))?;
         (procfs::status(to).ok()?.uid == invitation.uid).then_some(())?;
         let from = far_number(invitation.to, invitation.from);
-        let bridge = Bridge::new(from, || Ok(peer)).ok()?;
+        let bridge = Bridge::new(Pid(from), || Ok(peer)).ok()?;
         self.bridges.insert((Pid(to), key), bridge);
         let says = Says::Invites {
             doorway,
             inode,
-            fds,
+            fds: peers::raw_fds(&fds),
         };
         Some(Note {
             from,
@@ -143,7 +143,7 @@ impl Streams {
             return Vec::new();
         };
         let (Pid(to), key) = id;
-        let (from, open) = (bridge.far, bridge.buffer.fill(&mut bridge.remarks));
+        let (from, open) = (bridge.peer_id.0, bridge.buffer.fill(&mut bridge.control));
         let remarks = std::iter::from_fn(|| bridge.buffer.next().ok()?);
         let note = |says| Note {
             from,
@@ -160,7 +160,7 @@ impl Streams {
 
     /// Waits until other hosts have written back the data that the job has sent.
     pub fn drain(&mut self) {
-        let threads = self.bridges.drain().map(|(_, bridge)| bridge.leave());
+        let threads = self.bridges.drain().map(|(_, bridge)| bridge.close());
         for thread in threads.collect::<Vec<_>>() {
             let _ = thread.join();
         }
@@ -168,17 +168,17 @@ impl Streams {
 }
 
 /// Opens a bridge for the socket that `pid` has as `fds`.
-fn invite((Pid(pid), key): BridgeId, doorway: Doorway, fds: &[i32]) -> io::Result<Bridge> {
-    let addresses = fds.first().and_then(|fd| peers::addresses(pid, *fd));
+fn invite((pid, key): BridgeId, doorway: Doorway, fds: &[i32]) -> io::Result<Bridge> {
+    let addresses = fds.first().and_then(|fd| peers::addresses(pid, Fd(*fd)));
     let (from, to) = addresses.ok_or(io::ErrorKind::NotFound)?;
     let opening = Opening::Bridge(Invitation {
         key,
         doorway,
         from,
         to,
-        uid: procfs::status(pid)?.uid,
+        uid: procfs::status(pid.0)?.uid,
     });
-    Bridge::new(far_number(from, to), move || {
+    Bridge::new(Pid(far_number(from, to)), move || {
         let mut other = Client::connect(&Paths::from_env())?.connect_node(*to.ip())?;
         write_frame(&mut other, &opening).map(|()| other)
     })

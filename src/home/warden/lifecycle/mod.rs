@@ -121,7 +121,7 @@ impl Warden {
     /// Records the total remote CPU time of `pid`.
     pub(crate) fn record_cpu_time(&mut self, pid: Pid, ns: u64) {
         if let Some(sampler) = self.placement.sampler() {
-            sampler.used_away(pid.0, ns);
+            sampler.record_remote_time(pid, ns);
         }
         self.accounting().record(pid, ns);
     }

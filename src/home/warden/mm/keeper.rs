@@ -11,24 +11,25 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 
+use crate::sys::ids::Pid;
 use crate::sys::{lease, socket};
 use crate::wire::control::{FileName, ToMosd};
 
-const MESSAGE: usize = 24;
+const MESSAGE_LEN: usize = 24;
 
-fn message(number: u64, pid: i32, born: u64) -> [u8; MESSAGE] {
-    let mut bytes = [0; MESSAGE];
-    for (place, word) in bytes.chunks_exact_mut(8).zip([number, pid as u64, born]) {
-        place.copy_from_slice(&word.to_le_bytes());
+fn message(id: u64, pid: Pid, start_time: u64) -> [u8; MESSAGE_LEN] {
+    let mut bytes = [0; MESSAGE_LEN];
+    for (chunk, word) in bytes.chunks_exact_mut(8).zip([id, pid.arg(), start_time]) {
+        chunk.copy_from_slice(&word.to_le_bytes());
     }
     bytes
 }
 
 /// A leased file, for a process.
 pub struct LeasedFile {
-    pub pid: i32,
+    pub pid: Pid,
     /// Its start time, as in `/proc/PID/stat`.
-    pub born: u64,
+    pub start_time: u64,
     pub file: File,
 }
 
@@ -39,85 +40,92 @@ pub struct LeaseKeeper(HashMap<u64, LeasedFile>);
 impl LeaseKeeper {
     /// Serves a warden until it exits.
     pub fn serve(&mut self, warden: &UnixStream) {
-        let mut bytes = [0; MESSAGE];
+        let mut bytes = [0; MESSAGE_LEN];
         loop {
             match socket::recv_with_fd(warden, &mut bytes) {
-                Ok((MESSAGE, file)) => self.take(bytes, file.map(File::from)),
+                Ok((MESSAGE_LEN, file)) => self.apply(bytes, file.map(File::from)),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Ok(_) | Err(_) => return,
             }
         }
     }
 
-    fn take(&mut self, bytes: [u8; MESSAGE], file: Option<File>) {
+    fn apply(&mut self, bytes: [u8; MESSAGE_LEN], file: Option<File>) {
         let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight"));
-        let (number, pid, born) = (word(0), word(8) as i32, word(16));
+        let (id, pid, start_time) = (word(0), Pid::from_arg(word(8)), word(16));
         match file {
-            Some(file) => self.0.insert(number, LeasedFile { pid, born, file }),
-            None => self.0.remove(&number),
+            Some(file) => self.0.insert(
+                id,
+                LeasedFile {
+                    pid,
+                    start_time,
+                    file,
+                },
+            ),
+            None => self.0.remove(&id),
         };
     }
 }
 
 /// Changes not yet reported to mosd.
-type News = Rc<RefCell<Vec<ToMosd>>>;
+type Changes = Rc<RefCell<Vec<ToMosd>>>;
 
-/// The warden's end.
-pub struct Lender {
+/// The warden's end, which reports each lease to the supervisor and to mosd.
+pub struct LeaseRegistry {
     supervisor: Rc<UnixStream>,
-    news: News,
+    changes: Changes,
     /// The leases of previous wardens.
-    kept: LeaseKeeper,
-    next: u64,
+    inherited: LeaseKeeper,
+    next_id: u64,
 }
 
-impl Lender {
-    /// `kept` is the supervisor's table, inherited by fork(2).
-    pub fn new(supervisor: UnixStream, kept: LeaseKeeper) -> Lender {
-        let next = kept.0.keys().max().map_or(0, |last| last + 1);
-        Lender {
+impl LeaseRegistry {
+    /// `inherited` is the supervisor's table, inherited by fork(2).
+    pub fn new(supervisor: UnixStream, inherited: LeaseKeeper) -> LeaseRegistry {
+        let next_id = inherited.0.keys().max().map_or(0, |last| last + 1);
+        LeaseRegistry {
             supervisor: Rc::new(supervisor),
-            news: News::default(),
-            kept,
-            next,
+            changes: Changes::default(),
+            inherited,
+            next_id,
         }
     }
 
     /// Registers a lease that has just been taken.
-    pub fn keep(&mut self, kept: LeasedFile) -> Lease {
-        let lease = self.lease(self.next, kept.file);
-        self.next += 1;
-        let words = message(lease.number, kept.pid, kept.born);
-        lease.tell(&words, true);
+    pub fn register(&mut self, leased: LeasedFile) -> Lease {
+        let lease = self.lease(self.next_id, leased.file);
+        self.next_id += 1;
+        let bytes = message(lease.id, leased.pid, leased.start_time);
+        lease.send(&bytes, true);
         lease
     }
 
     /// Takes over the leases of previous wardens, and their break signals.
-    pub fn inherit(&mut self) -> Vec<(i32, u64, Lease)> {
-        let kept = std::mem::take(&mut self.kept.0).into_iter();
-        let known = kept.map(|(number, kept)| {
-            if let Err(error) = lease::hear(&kept.file) {
-                log::warn!("file lease for {}: {error}", kept.pid);
+    pub fn inherit(&mut self) -> Vec<(Pid, u64, Lease)> {
+        let inherited = std::mem::take(&mut self.inherited.0).into_iter();
+        let leases = inherited.map(|(id, leased)| {
+            if let Err(error) = lease::hear(&leased.file) {
+                log::warn!("file lease for {}: {error}", leased.pid);
             }
-            (kept.pid, kept.born, self.lease(number, kept.file))
+            (leased.pid, leased.start_time, self.lease(id, leased.file))
         });
-        known.collect()
+        leases.collect()
     }
 
     /// Takes the unreported changes.
-    pub fn news(&self) -> Vec<ToMosd> {
-        self.news.take()
+    pub fn take_changes(&self) -> Vec<ToMosd> {
+        self.changes.take()
     }
 
-    fn lease(&self, number: u64, file: File) -> Lease {
+    fn lease(&self, id: u64, file: File) -> Lease {
         let lease = Lease {
-            wanted: false,
+            open_blocked: false,
             file,
-            number,
+            id,
             supervisor: Rc::clone(&self.supervisor),
-            news: Rc::clone(&self.news),
+            changes: Rc::clone(&self.changes),
         };
-        self.news.borrow_mut().push(lease.is_lent());
+        self.changes.borrow_mut().push(lease.report());
         lease
     }
 }
@@ -125,39 +133,39 @@ impl Lender {
 /// A lease that the supervisor also holds. Dropping it releases it.
 pub struct Lease {
     /// mosd has blocked an open of the file.
-    wanted: bool,
+    open_blocked: bool,
     file: File,
-    number: u64,
+    id: u64,
     supervisor: Rc<UnixStream>,
-    news: News,
+    changes: Changes,
 }
 
 impl Lease {
     /// Whether a writer is waiting.
-    pub fn is_wanted(&self) -> bool {
-        self.wanted || lease::is_wanted(&self.file)
+    pub fn has_writer(&self) -> bool {
+        self.open_blocked || lease::is_wanted(&self.file)
     }
 
-    /// Records that a writer waits for `wanted`.
-    pub fn hear(&mut self, wanted: FileName) {
-        self.wanted |= self.name().is_ok_and(|name| name == wanted);
+    /// Records that a writer waits for `file`.
+    pub fn on_blocked_open(&mut self, file: FileName) {
+        self.open_blocked |= self.name().is_ok_and(|name| name == file);
     }
 
     /// The message that reports this lease to mosd.
-    pub fn is_lent(&self) -> ToMosd {
+    pub fn report(&self) -> ToMosd {
         let fd = self.file.as_raw_fd();
         ToMosd::Lends { fd }
     }
 
     fn name(&self) -> io::Result<FileName> {
-        let facts = self.file.metadata()?;
-        Ok((facts.dev(), facts.ino()))
+        let metadata = self.file.metadata()?;
+        Ok((metadata.dev(), metadata.ino()))
     }
 
-    fn tell(&self, words: &[u8; MESSAGE], file: bool) {
-        let file = file.then(|| self.file.as_fd());
-        if let Err(error) = socket::send_with_fd(&*self.supervisor, words, file) {
-            log::debug!("no supervisor keeps leases: {error}");
+    fn send(&self, bytes: &[u8; MESSAGE_LEN], with_fd: bool) {
+        let file = with_fd.then(|| self.file.as_fd());
+        if let Err(error) = socket::send_with_fd(&*self.supervisor, bytes, file) {
+            log::debug!("cannot send a lease to the supervisor: {error}");
         }
     }
 }
@@ -166,12 +174,12 @@ impl Drop for Lease {
     fn drop(&mut self) {
         // Release explicitly, so that writers need not wait for the supervisor.
         if let Err(error) = lease::give_back(&self.file) {
-            log::debug!("a lease was taken away: {error}");
+            log::debug!("cannot release a lease: {error}");
         }
         if let Ok(file) = self.name() {
-            self.news.borrow_mut().push(ToMosd::HasBack { file });
+            self.changes.borrow_mut().push(ToMosd::HasBack { file });
         }
-        self.tell(&message(self.number, 0, 0), false);
+        self.send(&message(self.id, Pid(0), 0), false);
     }
 }
 
@@ -184,36 +192,36 @@ mod tests {
     }
 
     #[test]
-    fn a_supervisor_keeps_what_is_not_given_back() {
+    fn unreleased_leases_survive_a_warden_restart() {
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let mut lender = Lender::new(theirs, LeaseKeeper::default());
-        let kept = |pid: i32| LeasedFile {
-            pid,
-            born: 70,
+        let mut registry = LeaseRegistry::new(theirs, LeaseKeeper::default());
+        let leased = |pid: i32| LeasedFile {
+            pid: Pid(pid),
+            start_time: 70,
             file: some_file(),
         };
-        let (first, second) = (lender.keep(kept(7)), lender.keep(kept(8)));
+        let (first, second) = (registry.register(leased(7)), registry.register(leased(8)));
         drop(first);
         // Simulate a killed warden, which releases nothing.
-        lender
+        registry
             .supervisor
             .shutdown(std::net::Shutdown::Both)
             .unwrap();
-        drop((lender, second));
+        drop((registry, second));
         let mut keeper = LeaseKeeper::default();
         keeper.serve(&ours);
         assert_eq!(keeper.0.len(), 1);
 
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let numbers: Vec<u64> = keeper.0.keys().copied().collect();
-        let mut lender = Lender::new(theirs, keeper);
-        let mut inherited = lender.inherit();
-        let (pid, born, lease) = inherited.pop().unwrap();
-        assert!((pid, born) == (8, 70) && inherited.is_empty());
-        let third = lender.keep(kept(9));
-        assert!(!numbers.contains(&third.number));
-        let mut keeper = LeaseKeeper(HashMap::from([(lease.number, kept(8))]));
-        drop((lease, third, lender));
+        let ids: Vec<u64> = keeper.0.keys().copied().collect();
+        let mut registry = LeaseRegistry::new(theirs, keeper);
+        let mut inherited = registry.inherit();
+        let (pid, start_time, lease) = inherited.pop().unwrap();
+        assert!((pid, start_time) == (Pid(8), 70) && inherited.is_empty());
+        let third = registry.register(leased(9));
+        assert!(!ids.contains(&third.id));
+        let mut keeper = LeaseKeeper(HashMap::from([(lease.id, leased(8))]));
+        drop((lease, third, registry));
         keeper.serve(&ours);
         assert!(keeper.0.is_empty());
     }

@@ -10,14 +10,14 @@ use std::path::Path;
 use crate::home::mover::{Leases, View, stubs};
 use crate::home::warden::link::{HostId, Mosd};
 use crate::home::warden::migration::{MoverId, Movers};
-use crate::home::warden::mm::keeper::{Lease, LeasedFile, Lender};
+use crate::home::warden::mm::keeper::{Lease, LeaseRegistry, LeasedFile};
 use crate::home::warden::tree::{Process, Tree};
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::{lease, openers, procfs, unix, unseen};
 use crate::wire::control::FileName;
 
 pub struct FileLeases {
-    lender: Lender,
+    registry: LeaseRegistry,
     by_process: HashMap<Pid, Held>,
     /// Leases of processes that have not left yet.
     by_mover: HashMap<MoverId, Vec<Lease>>,
@@ -31,17 +31,17 @@ struct Held {
 }
 
 impl FileLeases {
-    pub fn new(lender: Lender) -> FileLeases {
+    pub fn new(registry: LeaseRegistry) -> FileLeases {
         FileLeases {
-            lender,
+            registry,
             by_process: HashMap::new(),
             by_mover: HashMap::new(),
         }
     }
 
     /// The leases of previous wardens, each with the pid and start time of its process.
-    pub fn recover(&mut self) -> Vec<(i32, u64, Lease)> {
-        self.lender.inherit()
+    pub fn recover(&mut self) -> Vec<(Pid, u64, Lease)> {
+        self.registry.inherit()
     }
 
     pub fn assign(&mut self, pid: Pid, lease: Lease) {
@@ -56,11 +56,17 @@ impl FileLeases {
         pid: Pid,
         views: &[View],
     ) -> Leases {
-        let (born, pid) = (tree.get(pid).map_or(0, Process::start_time), pid.0);
+        let start_time = tree.get(pid).map_or(0, Process::start_time);
         match views.iter().map(lease).collect::<Result<Vec<_>, _>>() {
             Ok(files) => {
-                let keep = |file| self.lender.keep(LeasedFile { pid, born, file });
-                let leases = files.into_iter().flatten().map(keep).collect();
+                let register = |file| {
+                    self.registry.register(LeasedFile {
+                        pid,
+                        start_time,
+                        file,
+                    })
+                };
+                let leases = files.into_iter().flatten().map(register).collect();
                 self.by_mover.insert(id, leases);
                 Leases::Taken
             }
@@ -70,7 +76,7 @@ impl FileLeases {
 
     /// Takes a lease on a file that a guest is about to map. Returns whether it may.
     pub fn acquire_for_guest(&mut self, host: HostId, process: &Process, tid: Pid, fd: Fd) -> bool {
-        let (Pid(pid), born) = (process.pid(), process.start_time());
+        let (pid, start_time) = (process.pid(), process.start_time());
         let link = format!("/proc/{pid}/task/{tid}/fd/{fd}");
         let (Ok(path), Ok(meta)) = (fs::read_link(&link), fs::metadata(&link)) else {
             return false;
@@ -81,8 +87,12 @@ impl FileLeases {
         match lease(&View { path, inode }) {
             Ok(file) if process.host() == Some(host) => {
                 if let Some(file) = file {
-                    let lease = self.lender.keep(LeasedFile { pid, born, file });
-                    self.assign(Pid(pid), lease);
+                    let lease = self.registry.register(LeasedFile {
+                        pid,
+                        start_time,
+                        file,
+                    });
+                    self.assign(pid, lease);
                 }
                 true
             }
@@ -130,18 +140,21 @@ impl FileLeases {
 
     /// Reports the leases taken and released since the last report.
     pub fn report_changes(&self, mosd: &mut Mosd) {
-        self.lender.news().iter().for_each(|it| mosd.send(it));
+        self.registry
+            .take_changes()
+            .iter()
+            .for_each(|it| mosd.send(it));
     }
 
     /// Reports all leases to a restarted mosd.
     pub fn report_all(&mut self, mosd: &mut Mosd) {
-        self.lender.news();
-        self.all().for_each(|lease| mosd.send(&lease.is_lent()));
+        self.registry.take_changes();
+        self.all().for_each(|lease| mosd.send(&lease.report()));
     }
 
     /// mosd has blocked an open of `file`.
     pub fn on_wanted(&mut self, file: FileName) {
-        self.all().for_each(|lease| lease.hear(file));
+        self.all().for_each(|lease| lease.on_blocked_open(file));
     }
 
     pub fn holders(&self) -> impl Iterator<Item = Pid> {
@@ -154,7 +167,7 @@ impl FileLeases {
         let held = self.by_process.get(&process.pid());
         !process.has_request()
             && !process.is_home()
-            && held.is_some_and(|held| held.leases.iter().any(Lease::is_wanted))
+            && held.is_some_and(|held| held.leases.iter().any(Lease::has_writer))
     }
 
     /// Releases the leases of processes that have exited or rolled back. The latter must be untraced

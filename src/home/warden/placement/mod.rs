@@ -58,22 +58,22 @@ impl Placement {
 
     /// Whether `pid` is a script that is placed together with its commands.
     pub fn is_whole_script(&self, pid: Pid) -> bool {
-        self.sampler().is_some_and(|it| it.is_whole(pid.0))
+        self.sampler().is_some_and(|it| it.is_whole_script(pid))
     }
 
     pub fn is_brief_worker(&self, pid: Pid) -> bool {
-        self.sampler().is_some_and(|it| it.is_brief_worker(pid.0))
+        self.sampler().is_some_and(|it| it.is_brief_worker(pid))
     }
 
     pub fn record(&self, pid: Pid, begins: Begins) {
         if let Some(sampler) = &self.sampler {
-            sampler.placed(pid.0, begins);
+            sampler.record_placement(pid, begins);
         }
     }
 
     /// The predicted CPU time of a process, if its program has a history.
     pub fn expected(&self, pid: Pid) -> Option<Duration> {
-        let milliseconds = self.sampler()?.told(pid.0)?.milliseconds?;
+        let milliseconds = self.sampler()?.prediction(pid)?.milliseconds?;
         Some(Duration::from_millis(milliseconds.into()))
     }
 
@@ -83,8 +83,11 @@ impl Placement {
 
     /// Queues the running processes that the sampler has found. mosrun has already placed `root`.
     pub fn enqueue_running(&mut self, root: Pid) {
-        let found = self.sampler().map(Sampler::offered).unwrap_or_default();
-        for pid in found.into_iter().map(Pid) {
+        let found = self
+            .sampler()
+            .map(Sampler::take_candidates)
+            .unwrap_or_default();
+        for pid in found {
             if pid != root && !self.queue.has(pid) {
                 self.enqueue(pid, None);
             }
@@ -112,11 +115,11 @@ impl Placement {
     /// Takes the next candidate, with a forecast if it may gain from another node.
     pub fn next_candidate(&mut self) -> Option<(Candidate, Option<Forecast>)> {
         let candidate = self.queue.next_to_ask()?;
-        let Pid(pid) = candidate.pid;
+        let pid = candidate.pid;
         let forecast = self.sampler().and_then(|sampler| {
             let forecast = sampler.forecast(pid);
             let may_gain = candidate.call.is_none() || sampler.may_gain(pid);
-            (may_gain && tracked::alive(pid)).then_some(forecast)
+            (may_gain && tracked::alive(pid.0)).then_some(forecast)
         });
         Some((candidate, forecast))
     }

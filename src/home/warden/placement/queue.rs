@@ -40,10 +40,10 @@ pub struct Queue {
 impl Queue {
     /// Also cancels the placement of the process's previous program.
     pub fn join(&mut self, one: Candidate, now: Instant) {
-        let holds =
+        let is_current =
             |(other, _): &(Candidate, Instant)| other.pid != one.pid || other.call.is_some();
-        self.waiting.retain(holds);
-        self.asked.retain(|_, other| holds(other));
+        self.waiting.retain(is_current);
+        self.asked.retain(|_, other| is_current(other));
         self.waiting.push_back((one, now));
     }
 
@@ -93,19 +93,19 @@ impl Queue {
     }
 
     pub fn due(&self) -> Option<Instant> {
-        let look = self
+        let poll_at = self
             .paused_until
             .and(self.advanced)
             .map(|at| at + POLL_INTERVAL);
-        look.into_iter().chain(self.late_at()).min()
+        poll_at.into_iter().chain(self.late_at()).min()
     }
 
     /// Takes the blocked syscall of a process.
     pub fn leave(&mut self, pid: Pid) -> Option<Notification> {
-        let its = |(one, _): &(Candidate, Instant)| one.pid == pid && one.call.is_some();
-        let (one, _) = match self.waiting.iter().position(its) {
+        let is_blocked = |(one, _): &(Candidate, Instant)| one.pid == pid && one.call.is_some();
+        let (one, _) = match self.waiting.iter().position(is_blocked) {
             Some(at) => self.waiting.remove(at)?,
-            None => self.asked.extract_if(|_, one| its(one)).next()?.1,
+            None => self.asked.extract_if(|_, one| is_blocked(one)).next()?.1,
         };
         one.call
     }
@@ -114,7 +114,8 @@ impl Queue {
     fn longest(&self) -> Option<(Option<u64>, Instant)> {
         let asked = self.asked.iter().map(|(id, (_, at))| (Some(*id), *at));
         let first = self.waiting.front();
-        let first = first.map(|(_, came)| (None, self.advanced.unwrap_or(*came).max(*came)));
+        let first =
+            first.map(|(_, queued_at)| (None, self.advanced.unwrap_or(*queued_at).max(*queued_at)));
         asked.chain(first).min_by_key(|(_, since)| *since)
     }
 
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_late_while_the_queue_advances() {
+    fn nothing_times_out_while_the_queue_advances() {
         let mut now = Instant::now();
         let mut queue = burst(1000, now);
         for pid in 0..1000 {
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn it_pauses_until_home_has_room_or_has_had_time() {
+    fn a_pause_ends_when_it_expires_or_the_load_drops() {
         let now = Instant::now();
         for (later, is_crowded) in [(POLL_INTERVAL, false), (MAX_PAUSE / 2, true)] {
             let mut queue = burst(100, now);
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_mosd_holds_up_nobody_who_could_run() {
+    fn all_candidates_time_out_without_replies() {
         let now = Instant::now();
         let mut queue = burst(100, now);
         assert_eq!(queue.due(), Some(now + TIMEOUT));
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crowded_home_gives_mosd_longer_but_not_for_ever() {
+    fn overload_extends_the_timeout() {
         let now = Instant::now();
         let mut queue = burst(100, now);
         assert!(queue.late(now + TIMEOUT, || true).is_none());

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::home::habits::{A_CALL, Habits, Used, WHOLE, WORTHWHILE, name_of_children};
 use crate::home::warden::placement::scripts::Commands;
+use crate::sys::ids::Pid;
 use crate::sys::{procfs, tracked};
 use crate::wire::control::{Begins, Forecast};
 
@@ -20,62 +21,62 @@ pub struct Sample {
     pub program: Vec<u8>,
     pub begins: Begins,
     /// Set for a forked child that has not executed a program.
-    pub parent: Option<i32>,
+    pub parent: Option<Pid>,
     /// When it last had a child worth migrating.
-    pub forked: Option<Instant>,
+    pub forked_at: Option<Instant>,
     /// The time of the next sample.
-    pub next: Instant,
+    pub next_at: Instant,
     /// Remote CPU time in nanoseconds.
-    pub away: u64,
+    pub remote_ns: u64,
     pub commands: Commands,
-    since: Instant,
-    seen: Instant,
+    started_at: Instant,
+    sampled_at: Instant,
     detail_at: Instant,
-    is_counted: bool,
+    has_syscall_count: bool,
     /// The process's usage at home at the exec, and at the last sample.
-    before: Used,
-    now: Used,
+    at_exec: Used,
+    latest: Used,
     /// The CPU seconds at which it becomes a candidate for placement.
-    offer_at: f64,
+    threshold: f64,
 }
 
 impl Sample {
-    /// `former` is the previous program of the same process.
-    pub fn executed(program: Vec<u8>, former: Option<&Sample>, expected: Option<Used>) -> Sample {
-        let (now, before) = (
+    /// `previous` is the previous program of the same process.
+    pub fn on_exec(program: Vec<u8>, previous: Option<&Sample>, expected: Option<Used>) -> Sample {
+        let (now, at_exec) = (
             Instant::now(),
-            former.map(|run| run.now).unwrap_or_default(),
+            previous.map(|sample| sample.latest).unwrap_or_default(),
         );
         // Its placement has already accounted for the predicted usage.
-        let outgrown = expected.map_or(0.0, |used| 2.0 * used.seconds);
+        let threshold = expected.map_or(0.0, |used| 2.0 * used.seconds);
         Sample {
             program,
             begins: Begins::Unasked,
             parent: None,
-            forked: None,
-            next: now + MIN_INTERVAL,
-            away: 0,
+            forked_at: None,
+            next_at: now + MIN_INTERVAL,
+            remote_ns: 0,
             commands: Commands::default(),
-            since: now,
-            seen: now,
+            started_at: now,
+            sampled_at: now,
             detail_at: now,
-            is_counted: false,
-            before,
-            now: before,
-            offer_at: outgrown.max(WORTHWHILE),
+            has_syscall_count: false,
+            at_exec,
+            latest: at_exec,
+            threshold: threshold.max(WORTHWHILE),
         }
     }
 
     /// A child of this program, whose own pid is `pid`.
-    pub fn child(&self, pid: i32) -> Sample {
+    pub fn on_fork(&self, pid: Pid) -> Sample {
         Sample {
             parent: Some(pid),
-            ..Sample::executed(name_of_children(&self.program), None, None)
+            ..Sample::on_exec(name_of_children(&self.program), None, None)
         }
     }
 
-    pub fn was_seen(&self) -> bool {
-        self.seen > self.since
+    pub fn was_sampled(&self) -> bool {
+        self.sampled_at > self.started_at
     }
 
     pub fn needs_detail(&self, now: Instant) -> bool {
@@ -83,19 +84,19 @@ impl Sample {
     }
 
     /// Returns false if the process has exited.
-    pub fn measure(&mut self, pid: i32, now: Instant, detailed: bool) -> bool {
-        let clock = tracked::clock_ns(tracked::process_clock(pid));
+    pub fn measure(&mut self, pid: Pid, now: Instant, detailed: bool) -> bool {
+        let clock = tracked::clock_ns(tracked::process_clock(pid.0));
         match clock.map(|ns| ns as f64 / 1e9) {
-            Ok(seconds) if seconds >= self.now.seconds => self.now.seconds = seconds,
+            Ok(seconds) if seconds >= self.latest.seconds => self.latest.seconds = seconds,
             _ => return false,
         }
         let counts = self.used().seconds >= WORTHWHILE || self.begins == Begins::There;
-        if counts && (detailed || !self.is_counted || self.is_outgrown()) {
-            self.count_calls(pid);
+        if counts && (detailed || !self.has_syscall_count || self.has_overrun()) {
+            self.count_syscalls(pid);
         }
-        let age = now - self.since;
+        let age = now - self.started_at;
         let after = |part| now + (age / part).clamp(MIN_INTERVAL, MAX_INTERVAL);
-        (self.seen, self.next) = (now, after(AGE_DIVISOR));
+        (self.sampled_at, self.next_at) = (now, after(AGE_DIVISOR));
         if detailed {
             self.detail_at = after(DETAIL_DIVISOR);
         }
@@ -107,89 +108,91 @@ impl Sample {
     }
 
     /// The kernel counts only reads and writes. Other syscalls are estimated from system time.
-    fn count_calls(&mut self, pid: i32) {
-        let (Ok((calls, bytes)), Ok(stat)) = (procfs::transfers(pid), procfs::stat(pid)) else {
+    fn count_syscalls(&mut self, pid: Pid) {
+        let (Ok((calls, bytes)), Ok(stat)) = (procfs::transfers(pid.0), procfs::stat(pid.0)) else {
             return;
         };
-        self.is_counted = true;
-        let mostly = self.begins != Begins::There && stat.stime_ns > stat.utime_ns + self.away;
-        let others = if mostly {
+        self.has_syscall_count = true;
+        let mostly_system =
+            self.begins != Begins::There && stat.stime_ns > stat.utime_ns + self.remote_ns;
+        let others = if mostly_system {
             stat.stime_ns as f64 / 1e9 / A_CALL
         } else {
             0.0
         };
-        (self.now.calls, self.now.bytes) = (others.max(calls as f64), bytes as f64);
+        (self.latest.calls, self.latest.bytes) = (others.max(calls as f64), bytes as f64);
     }
 
     pub fn used(&self) -> Used {
         let mut used = self
-            .now
-            .with(self.before, |now, before| (now - before).max(0.0));
-        used.seconds += self.away as f64 / 1e9;
+            .latest
+            .with(self.at_exec, |latest, at_exec| (latest - at_exec).max(0.0));
+        used.seconds += self.remote_ns as f64 / 1e9;
         used
     }
 
     /// The total after its exit, assuming that it ran for half of the last interval.
-    pub fn used_in_all(&self, now: Instant) -> Used {
+    pub fn final_usage(&self, now: Instant) -> Used {
         let mut used = self.used();
-        if self.was_seen() && self.away == 0 {
-            let share = used.seconds / (self.seen - self.since).as_secs_f64();
+        if self.was_sampled() && self.remote_ns == 0 {
+            let share = used.seconds / (self.sampled_at - self.started_at).as_secs_f64();
             // The delay of a late sample does not count.
-            used.seconds += share.min(1.0) * (now.min(self.next) - self.seen).as_secs_f64() / 2.0;
+            used.seconds +=
+                share.min(1.0) * (now.min(self.next_at) - self.sampled_at).as_secs_f64() / 2.0;
         }
         used
     }
 
     /// Whether it is an unknown script that is long enough to be placed as a whole.
-    pub fn is_new_script(&self, habits: &Habits) -> bool {
+    pub fn is_new_script(&self, history: &Habits) -> bool {
         let is_long = self
             .commands
             .used()
             .is_some_and(|used| used.seconds >= WHOLE);
-        is_long && habits.expected(&self.program).is_none()
+        is_long && history.expected(&self.program).is_none()
     }
 
     /// Adds its usage to the history.
-    pub fn record(&self, habits: &mut Habits, used: Used) {
-        habits.learn(&self.program, used);
+    pub fn record(&self, history: &mut Habits, used: Used) {
+        history.learn(&self.program, used);
         match self.commands.used() {
-            Some(_) if self.commands.spread() => habits.forget_commands(&self.program),
+            Some(_) if self.commands.prefer_separate() => history.forget_commands(&self.program),
             // For remote commands, the home kernel has measured only the deputies.
             Some(used) if self.begins != Begins::There => {
-                habits.learn_commands(&self.program, used)
+                history.learn_commands(&self.program, used)
             }
             _ => {}
         }
     }
 
     /// True each time that its CPU time has doubled beyond the prediction.
-    pub fn has_outgrown(&mut self) -> bool {
-        let due = self.is_outgrown();
+    pub fn take_overrun(&mut self) -> bool {
+        let due = self.has_overrun();
         if due {
-            self.is_placed_for(self.used().seconds);
+            self.set_placed_for(self.used().seconds);
         }
         due
     }
 
-    fn is_outgrown(&self) -> bool {
+    fn has_overrun(&self) -> bool {
         self.begins != Begins::There
-            && (self.offer_at..MAX_SECONDS).contains(&self.used().seconds)
-            && self.since.elapsed() < MAX_INTERVAL
+            && (self.threshold..MAX_SECONDS).contains(&self.used().seconds)
+            && self.started_at.elapsed() < MAX_INTERVAL
     }
 
-    pub fn is_placed_for(&mut self, seconds: f64) {
-        self.offer_at = 2.0 * seconds;
+    pub fn set_placed_for(&mut self, seconds: f64) {
+        self.threshold = 2.0 * seconds;
     }
 
     /// Its remaining usage: as predicted, and at least as much as it has used.
     pub fn forecast(&self, expected: Option<Used>) -> Forecast {
-        let left = self.used().with(expected.unwrap_or_default(), |used, all| {
+        let remaining = self.used().with(expected.unwrap_or_default(), |used, all| {
             used.max(all - used)
         });
         Forecast {
-            milliseconds: (left.seconds * 1000.0) as u32,
-            calls: left.calls as u32,
-            kilobytes: (left.bytes / 1000.0) as u32,
+            milliseconds: (remaining.seconds * 1000.0) as u32,
+            calls: remaining.calls as u32,
+            kilobytes: (remaining.bytes / 1000.0) as u32,
             runs_with: None,
         }
     }
@@ -200,20 +203,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_that_uses_more_than_expected_is_offered_ever_more_rarely() {
+    fn the_threshold_doubles_after_each_overrun() {
         let expected = Some(Used {
             seconds: 0.1,
             ..Used::default()
         });
-        let mut run = Sample::executed(b"/bin/a".to_vec(), None, expected);
-        run.since += Duration::from_secs(3600);
-        assert_eq!(run.forecast(expected).milliseconds, 100);
+        let mut sample = Sample::on_exec(b"/bin/a".to_vec(), None, expected);
+        sample.started_at += Duration::from_secs(3600);
+        assert_eq!(sample.forecast(expected).milliseconds, 100);
         let offered = [0.125, 0.25, 0.375, 0.5, 2.0].map(|seconds| {
-            run.now.seconds = seconds;
-            run.has_outgrown()
-                .then(|| run.forecast(expected).milliseconds)
+            sample.latest.seconds = seconds;
+            sample
+                .take_overrun()
+                .then(|| sample.forecast(expected).milliseconds)
         });
         assert_eq!(offered, [None, Some(250), None, Some(500), None]);
-        assert_eq!(run.child(7).child(8).program, b"/bin/a (forked)");
+        assert_eq!(
+            sample.on_fork(Pid(7)).on_fork(Pid(8)).program,
+            b"/bin/a (forked)"
+        );
     }
 }

@@ -4,6 +4,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use crate::home::habits::{A_CALL, Used, WHOLE};
+use crate::sys::ids::Pid;
 use crate::sys::procfs;
 
 const SHELLS: [&[u8]; 6] = [b"sh", b"dash", b"bash", b"ksh", b"mksh", b"zsh"];
@@ -34,30 +35,30 @@ pub struct Commands {
 
 impl Commands {
     /// Records that it had children for `time`. `long`: a descendant is placed on its own.
-    pub fn seen(&mut self, long: bool, time: Duration) {
+    pub fn record_interval(&mut self, long: bool, time: Duration) {
         self.all += time;
         self.long += time * u32::from(long);
         self.has_long = long;
     }
 
     /// Updates the children's usage, if `pid` runs the script `name`.
-    pub fn count(&mut self, pid: i32, name: &[u8], age: Duration) {
+    pub fn count(&mut self, pid: Pid, name: &[u8], age: Duration) {
         let runs_script = || {
             let program = std::fs::read_link(format!("/proc/{pid}/exe"));
             !is_shell(name) && program.is_ok_and(|program| is_shell(program.as_os_str().as_bytes()))
         };
         if !self.all.is_zero()
             && *self.is_script.get_or_insert_with(runs_script)
-            && let Ok(stat) = procfs::stat(pid)
+            && let Ok(stat) = procfs::stat(pid.0)
         {
             let [user, system] =
                 [stat.child_utime_ns, stat.child_stime_ns].map(|ns| ns as f64 / 1e9);
-            self.have_used(user, system, age);
+            self.set_usage(user, system, age);
         }
     }
 
     /// Their system time is mostly fork and exec, which slow down remotely as syscalls do.
-    fn have_used(&mut self, user: f64, system: f64, age: Duration) {
+    fn set_usage(&mut self, user: f64, system: f64, age: Duration) {
         (self.used.seconds, self.used.calls) = (user + system, system / A_CALL);
         self.busy = self.used.seconds / age.as_secs_f64();
     }
@@ -68,7 +69,7 @@ impl Commands {
     }
 
     /// Whether placing them singly gains more.
-    pub fn spread(&self) -> bool {
+    pub fn prefer_separate(&self) -> bool {
         self.long * LONG_SHARE > self.all || self.busy > MAX_SEQUENTIAL_CPUS
     }
 
@@ -85,14 +86,14 @@ mod tests {
     #[test]
     fn only_short_commands_that_run_in_turn_stay_together() {
         let second = Duration::from_secs(1);
-        let spread = |long: usize, seconds: f64| {
+        let prefer_separate = |long: usize, seconds: f64| {
             let mut commands = Commands::default();
-            (0..8).for_each(|look| commands.seen(look < long, second / 8));
-            commands.have_used(seconds, 0.0, second);
-            commands.spread()
+            (0..8).for_each(|index| commands.record_interval(index < long, second / 8));
+            commands.set_usage(seconds, 0.0, second);
+            commands.prefer_separate()
         };
-        assert!(!spread(0, 0.9) && !spread(2, 0.9));
-        assert!(spread(3, 0.9) && spread(0, 3.0));
+        assert!(!prefer_separate(0, 0.9) && !prefer_separate(2, 0.9));
+        assert!(prefer_separate(3, 0.9) && prefer_separate(0, 3.0));
         assert!(is_shell(b"/usr/bin/bash") && !is_shell(b"/bin/sh/ssh"));
     }
 }

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use crate::home::warden::tree::Tree;
 use crate::sys::ids::Pid;
 
-/// The minimum time away while rollback is possible, and after a side effect has ruled it out.
+/// The minimum remote time while rollback is possible, and after a side effect has ruled it out.
 const PROTECTED: Duration = Duration::from_secs(60);
 const UNPROTECTED: Duration = Duration::from_millis(500);
 /// The delay for a process that is migrating or stopped.
 const RETRY: Duration = Duration::from_secs(1);
 /// The assumed speed of a round trip, until one has been measured.
 const BYTES_PER_SECOND: f64 = (256 << 20) as f64;
-/// A process stays away at least this many times as long as a round trip takes.
+/// A process stays remote at least this many times as long as a round trip takes.
 const TRIP_FACTOR: u32 = 20;
 const MAX_DOUBLINGS: u32 = 6;
 
@@ -32,7 +32,7 @@ impl Survivors {
 
     /// `why` names the syscall. It is empty if the process is exiting.
     pub fn on_side_effect(&mut self, tree: &Tree, pid: Pid, why: &str, bytes: u64) {
-        log::debug!("process {pid} cannot go on at home any more: {why}");
+        log::debug!("process {pid} can no longer roll back: {why}");
         if tree.contains(pid) && !why.is_empty() {
             let survival = self.0.entry(pid).or_default();
             survival.on_side_effect(Instant::now(), bytes);
@@ -89,15 +89,15 @@ impl Survival {
         if self.round_trip.is_zero() {
             self.round_trip = Duration::from_secs(1).mul_f64(bytes as f64 / BYTES_PER_SECOND);
         }
-        let soon = self.pause(UNPROTECTED);
-        let away = self
+        let delay = self.pause(UNPROTECTED);
+        let remote_for = self
             .departed
             .map_or(Duration::ZERO, |departed| now - departed);
-        self.doublings = match away < soon / 2 {
+        self.doublings = match remote_for < delay / 2 {
             true => (self.doublings + 1).min(MAX_DOUBLINGS),
             false => 0,
         };
-        self.due = Some(now + (soon * (1 << self.doublings)).min(self.pause(PROTECTED)));
+        self.due = Some(now + (delay * (1 << self.doublings)).min(self.pause(PROTECTED)));
     }
 
     fn pause(&self, minimum: Duration) -> Duration {

@@ -244,7 +244,7 @@ impl Warden {
             locked: settings.locked,
             cpu_away_ns: self.cpu_times.remote_ns(pid),
             returns: process.returns().cloned(),
-            expected: self.placement.sampler().and_then(|it| it.told(pid.0)),
+            expected: self.placement.sampler().and_then(|it| it.prediction(pid)),
             unsaved: self.checkpoints.failure(pid),
         }
     }

@@ -125,7 +125,7 @@ impl Warden {
                 load_report_at: Instant::now(),
             },
             tree: Tree::new(info, kept.sessions),
-            leases: FileLeases::new(kept.lender),
+            leases: FileLeases::new(kept.leases),
             storage: kept.private,
             placement: Placement::new(job)?,
             idle_hosts: IdleHosts::new()?,
@@ -146,11 +146,11 @@ impl Warden {
         warden.tree.add(info.root, job.settings.clone());
         warden.reset_state(info.root);
         for (pid, start_time, lease) in warden.leases.recover() {
-            if procfs::stat(pid).is_ok_and(|stat| stat.start_time == start_time) {
-                warden.register(Pid(pid));
+            if procfs::stat(pid.0).is_ok_and(|stat| stat.start_time == start_time) {
+                warden.register(pid);
             }
-            if warden.tree.is(Pid(pid), |it| it.start_time() == start_time) {
-                warden.leases.assign(Pid(pid), lease);
+            if warden.tree.is(pid, |it| it.start_time() == start_time) {
+                warden.leases.assign(pid, lease);
             }
         }
         Ok(warden)
@@ -164,10 +164,10 @@ impl Warden {
             self.listener.release_all()?;
         }
         let (storage, sampler) = (self.storage.clone(), self.placement.sampler().cloned());
-        sampler.as_ref().map_or(Ok(()), Sampler::watch)?;
+        sampler.as_ref().map_or(Ok(()), Sampler::spawn)?;
         self.listener
             .begin(move |call| match (call.nr as u64, &sampler, &storage) {
-                (SYS_EXECVE, Some(sampler), _) => sampler.executes(call) || pinned,
+                (SYS_EXECVE, Some(sampler), _) => sampler.on_exec(call) || pinned,
                 (nr, _, Some(storage)) if GROWING.contains(&nr) => may_exceed_limit(storage, call),
                 _ => concerns_warden(call),
             })
@@ -185,7 +185,7 @@ impl Warden {
             (Source::Children, self.wakeups.children.as_raw_fd()),
         ];
         let (sampler, movers) = (self.placement.sampler(), self.movers.iter());
-        all.extend(sampler.map(|sampler| (Source::Sampler, sampler.bell())));
+        all.extend(sampler.map(|sampler| (Source::Sampler, sampler.fd())));
         all.extend(self.cpu_times.fds().map(tag(Source::Exit)));
         all.extend(self.execs.fds().map(tag(Source::Exit)));
         all.extend(self.readers.fds().map(tag(Source::Readers)));
@@ -267,7 +267,7 @@ impl Warden {
 
     fn shut_down(&mut self) -> io::Result<()> {
         if let Some(sampler) = self.placement.sampler() {
-            sampler.end();
+            sampler.finish();
         }
         // The outcome of a checkpoint is reported even if its process has exited.
         for id in self.movers.select(Mover::is_local) {

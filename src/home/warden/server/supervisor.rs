@@ -11,8 +11,9 @@ use std::time::Duration;
 use crate::home::launch::{Hello, Introduction, WardenJob};
 use crate::home::private::storage::Storage;
 use crate::home::warden::link::Notifications;
-use crate::home::warden::mm::keeper::{LeaseKeeper, Lender};
+use crate::home::warden::mm::keeper::{LeaseKeeper, LeaseRegistry};
 use crate::home::warden::tree::{self, Sessions};
+use crate::sys::ids::Pid;
 use crate::sys::poll::{self, Interest};
 use crate::sys::unix::{self, Ended, Fork};
 use crate::sys::{lent, process, socket};
@@ -44,7 +45,7 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
     let mut launch = Some(launch);
     let mut keeper = LeaseKeeper::default();
     let record = unix::memfd(c"received")?;
-    let sessions = (unix::memfd(c"sessions")?, tree::above(job.pid));
+    let sessions = (unix::memfd(c"sessions")?, tree::ancestors(Pid(job.pid)));
     loop {
         let (ours, theirs) = UnixStream::pair()?;
         match unix::fork()? {
@@ -57,7 +58,11 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
                     &hello,
                     calls,
                     launch.take(),
-                    (Lender::new(theirs, keeper), &sessions, private.clone()),
+                    (
+                        LeaseRegistry::new(theirs, keeper),
+                        &sessions,
+                        private.clone(),
+                    ),
                 )
             }
             Fork::Parent { child } => {
@@ -81,25 +86,25 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
 }
 
 /// The leases, the session record with the job's ancestors, and the private files.
-type Outliving<'a> = (Lender, &'a (File, Vec<i32>), Option<Arc<Storage>>);
+type Preserved<'a> = (LeaseRegistry, &'a (File, Vec<Pid>), Option<Arc<Storage>>);
 
 fn warden(
     job: &WardenJob,
     hello: &Hello,
     calls: io::Result<Notifications>,
     launch: Option<UnixStream>,
-    (lender, (record, above), private): Outliving<'_>,
+    (leases, (record, ancestors), private): Preserved<'_>,
 ) -> ! {
     let sessions = record
         .try_clone()
-        .and_then(|record| Sessions::new(record, above.clone(), &job.settings));
+        .and_then(|record| Sessions::new(record, ancestors.clone(), &job.settings));
     let served = sessions.and_then(|sessions| {
-        let kept = Persistent {
-            lender,
+        let persistent = Persistent {
+            leases,
             sessions,
             private,
         };
-        super::serve(job, hello, calls?, launch, kept)
+        super::serve(job, hello, calls?, launch, persistent)
     });
     let status = match served {
         Ok(()) => 0,
@@ -113,7 +118,7 @@ fn warden(
 
 /// The state that the supervisor preserves between wardens.
 pub struct Persistent {
-    pub(super) lender: Lender,
+    pub(super) leases: LeaseRegistry,
     pub(super) sessions: Sessions,
     pub(super) private: Option<Arc<Storage>>,
 }

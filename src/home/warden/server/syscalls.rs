@@ -181,7 +181,7 @@ impl Warden {
             }
             ctl::LEGACY => self.on_child_time(pid, value),
             ctl::ADDRESS_OF => returns(u32::from(nodes::address(node))),
-            ctl::HAS_ALONE => returns(exclusive::is_sole_owner(pid.0, fd.0)),
+            ctl::HAS_ALONE => returns(exclusive::is_sole_owner(pid, fd)),
             ctl::LENDS if self.storage.as_ref().is_some_and(|it| it.has(pid.0, fd.0)) => {
                 self.refresh();
                 let lent = may_lend(&self.tree, pid, fd);
@@ -205,7 +205,7 @@ impl Warden {
             ctl::WHOLE => returns(self.placement.is_whole_script(pid)),
             ctl::DISABLED => returns(Disabled::current().unwrap_or_default().0),
             ctl::VACANT if !self.placement.is_enabled() => returns(ctl::NEVER),
-            ctl::VACANT => returns(self.idle_hosts.keep(&self.tree, pid, mode, value)),
+            ctl::VACANT => returns(self.idle_hosts.add(&self.tree, pid, mode, value)),
             ctl::MOVES_IN => {
                 let (hosts, movers) = (&mut self.idle_hosts, &self.movers);
                 if let Some(to) = hosts.connect_worker(call, pid, value, movers, &self.listener) {

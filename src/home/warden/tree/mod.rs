@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 pub use self::process::Process;
 pub use self::request::{Forwarded, OwnRequest, OwnStep, Request};
-pub use self::sessions::{Inherited, Sessions, above};
+pub use self::sessions::{Inherited, Sessions, ancestors};
 use crate::home::interface::Settings;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
@@ -111,7 +111,7 @@ impl Tree {
     /// What the children of `pid` inherit. For an unknown process, the job's initial settings.
     pub fn inherited_from(&self, pid: Pid) -> Inherited {
         self.get(pid)
-            .map_or_else(|| self.sessions.first(), Process::inheritable)
+            .map_or_else(|| self.sessions.initial(), Process::inheritable)
     }
 
     /// The (child, parent) pairs to add so that `pid` is known, ancestors first.
@@ -168,7 +168,7 @@ impl Tree {
         // setsid(2) fails for a process group leader.
         if procfs::stat(pid.0).is_ok_and(|stat| stat.pgrp != pid.0) {
             let inherited = self.inherited_from(pid);
-            self.sessions.by_number.insert(pid.0, inherited);
+            self.sessions.by_sid.insert(pid, inherited);
             self.sessions.write()?;
         }
         Ok(())
@@ -177,32 +177,32 @@ impl Tree {
     /// Adds and returns the orphans in the job's sessions, and forgets empty sessions.
     pub fn adopt_orphans(&mut self) -> Vec<Pid> {
         let mut added = Vec::new();
-        if self.sessions.by_number.is_empty() {
+        if self.sessions.by_sid.is_empty() {
             return added;
         }
-        let session = |pid: &Pid| procfs::stat(pid.0).ok().map(|stat| stat.session);
-        let mut in_use: Vec<i32> = self.processes.keys().filter_map(session).collect();
-        for reaper in std::mem::take(&mut self.sessions.above) {
-            let Ok(children) = procfs::children(reaper) else {
+        let session = |pid: &Pid| procfs::stat(pid.0).ok().map(|stat| Pid(stat.session));
+        let mut in_use: Vec<Pid> = self.processes.keys().filter_map(session).collect();
+        for reaper in std::mem::take(&mut self.sessions.ancestors) {
+            let Ok(children) = procfs::children(reaper.0) else {
                 continue;
             };
-            self.sessions.above.push(reaper);
+            self.sessions.ancestors.push(reaper);
             for child in children.into_iter().map(Pid) {
                 if let Ok(stat) = procfs::stat(child.0)
-                    && let Some(inherited) = self.sessions.by_number.get(&stat.session).cloned()
+                    && let Some(inherited) = self.sessions.by_sid.get(&Pid(stat.session)).cloned()
                     && !self.is_alive(child)
                     && !stat.is_over()
                     && self.may_contain(child)
                 {
                     added.extend(self.add_child(child, &inherited).then_some(child));
-                    in_use.push(stat.session);
+                    in_use.push(Pid(stat.session));
                 }
             }
         }
         let sessions = &mut self.sessions;
-        let before = sessions.by_number.len();
-        sessions.by_number.retain(|sid, _| in_use.contains(sid));
-        if sessions.by_number.len() != before
+        let before = sessions.by_sid.len();
+        sessions.by_sid.retain(|sid, _| in_use.contains(sid));
+        if sessions.by_sid.len() != before
             && let Err(error) = sessions.write()
         {
             log::warn!("session record: {error}");
@@ -238,10 +238,10 @@ pub fn is_stopped(pid: Pid) -> bool {
 /// of processes a scan can exceed its `period`, and must leave most of the time to their syscalls.
 pub fn next_scan(begun: Instant, period: Duration) -> Instant {
     let took = begun.elapsed();
-    begun + period.max(took + (7 * took).min(LONGEST_PAUSE))
+    begun + period.max(took + (7 * took).min(MAX_PAUSE))
 }
 
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
@@ -252,6 +252,6 @@ mod tests {
         let (now, period) = (Instant::now(), Duration::from_millis(200));
         assert!(next_scan(now, period) >= now + period);
         assert!(next_scan(now - period, period) >= now + 7 * period);
-        assert!(next_scan(now - 100 * period, period) <= Instant::now() + LONGEST_PAUSE);
+        assert!(next_scan(now - 100 * period, period) <= Instant::now() + MAX_PAUSE);
     }
 }

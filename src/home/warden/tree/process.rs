@@ -56,12 +56,12 @@ impl Process {
         Inherited {
             settings: self.settings.clone(),
             native: self.native,
-            saw_more: self.exceeded_cpu_mask,
+            exceeded_cpu_mask: self.exceeded_cpu_mask,
         }
     }
 
     pub(super) fn inherit(&mut self, from: &Inherited) {
-        (self.native, self.exceeded_cpu_mask) = (from.native, from.saw_more);
+        (self.native, self.exceeded_cpu_mask) = (from.native, from.exceeded_cpu_mask);
         (self.settings.nmigs, self.signalled) = (0, 0);
     }
 
