@@ -28,6 +28,7 @@ use crate::home::filter::{LIBRARIES_MAPPED, NEEDS_STUB};
 use crate::home::mover::stubs;
 use crate::home::warden::link::Notifications;
 use crate::home::warden::migration::Departure;
+use crate::home::warden::migration::admission::refused;
 use crate::home::warden::tree::{Process, Tree};
 use crate::migrate::tracee;
 use crate::sys::abi::EBUSY;
@@ -38,8 +39,8 @@ use crate::sys::seccomp::{Notification, Response};
 use crate::sys::status::{EVENT_EXEC, EVENT_STOP, Status};
 use crate::sys::{mem, process, stub, tracked};
 use crate::wire::channel::{ANSWER_LEN, KIND_REPLY};
+use crate::wire::control::Outcome;
 use crate::wire::ctl;
-use crate::wire::refusal::Refusal;
 
 /// A channel to a host, and how the deputy will use it.
 struct Channel {
@@ -78,7 +79,7 @@ pub enum ExecStage {
 }
 
 /// The end of a start from home, which completes the process's current request.
-pub type StartResult = Result<Departure, Refusal>;
+pub type StartResult = (Departure, Outcome);
 
 #[derive(Default)]
 pub struct Execs {
@@ -241,7 +242,7 @@ impl Execs {
                     // The stub notices, and runs the program at home.
                     let _ = socket.shutdown(Shutdown::Both);
                 }
-                start.map(|start| Ok(start.departure))
+                start.map(|start| (start.departure, Outcome::Done))
             }
             Err(why) => {
                 // It may have exited.
@@ -258,7 +259,7 @@ impl Execs {
 
 fn runs_at_home(pid: Pid, start: Option<StartFromHome>, why: &io::Error) -> Option<StartResult> {
     log::info!("the new program of process {pid} runs at home: {why}");
-    start.map(|_| Err(Refusal::lasting(why)))
+    start.map(|start| (start.departure, refused(why)))
 }
 
 impl PendingExec {

@@ -9,9 +9,8 @@ use crate::home::mover::{FromMover, Job, OutJob, park, stubs};
 use crate::home::warden::Warden;
 use crate::home::warden::link::RESTART;
 use crate::home::warden::migration::admission::refused;
-use crate::home::warden::migration::{MoverId, Task};
+use crate::home::warden::migration::{Departure, MoverId, Task};
 use crate::home::warden::tree::{OwnRequest, Process};
-use crate::sys::abi::SYS_EXECVE;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
 use crate::wire::control::{Frozen, Outcome, Target};
@@ -61,7 +60,7 @@ impl Warden {
             unsupported: process.settings().unsupported,
             filters: job.filters,
             start,
-            executes: exec.is_some_and(|call| call.nr as u64 == SYS_EXECVE),
+            executes: process.is_blocked_in_exec(),
             executor: exec.map(|call| call.pid),
             portable: job.portable.filter(|_| pid == job.root),
             saw_more: process.exceeded_cpu_mask(),
@@ -74,8 +73,11 @@ impl Warden {
         })
     }
 
-    /// Starts the mover that takes a process, or the program that it executes, to `node`.
+    /// Takes a process, or the program that it executes, to an idle or a new host on `node`.
     pub(super) fn depart(&mut self, pid: Pid, node: Ipv4Addr, start: Option<bool>) {
+        if start.is_some() && self.try_idle_host(pid, node) {
+            return;
+        }
         let Some(mut job) = self.mover_job(pid, node, start) else {
             return;
         };
@@ -93,6 +95,14 @@ impl Warden {
             (Ok(_), None) => {}
             (Err(error), _) => self.complete(pid, cannot_spawn(&error)),
         }
+    }
+
+    /// Ends what `depart` has begun, with the outcome from a mover or from `exec`.
+    pub(crate) fn complete_departure(&mut self, pid: Pid, to: Departure, outcome: Outcome) {
+        if outcome.is_done() {
+            self.on_departure(pid, to);
+        }
+        self.complete(pid, outcome);
     }
 
     /// A host has connected to send `pid` home.
@@ -202,9 +212,8 @@ impl Warden {
             Some(Task::Outbound(departure)) => {
                 if outcome.is_done() {
                     self.leases.transfer(id, &self.tree, pid);
-                    self.on_departure(pid, departure);
                 }
-                self.complete(pid, outcome);
+                self.complete_departure(pid, departure, outcome);
             }
             Some(Task::Inbound) if !outcome.is_done() => self.retry(pid),
             Some(Task::Inbound) => {

@@ -1,16 +1,18 @@
 //! Remote starts.
 //!
 //! 1. A node is chosen: by mosrun, by a host, by a pin, or by mosd through the placement queue.
-//! 2. A [`Request::start`] becomes the current request. `exec` carries it out on an idle host, or
-//!    else a mover on a new one.
-//! 3. The blocked caller is released once it is traced, and the request ends in `complete`.
+//! 2. A [`Request::start`] becomes the current request: through `submit` for mosrun, and through
+//!    `start_program` for an execve(2).
+//! 3. `depart` has `exec` carry it out on an idle host, or else a mover on a new one.
+//! 4. `answer_start` releases the blocked caller once it is traced.
+//! 5. `complete_departure` records the new location and ends the request.
 
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use crate::home::mover::start;
 use crate::home::warden::Warden;
-use crate::home::warden::exec::{StartFromHome, StartResult};
+use crate::home::warden::exec::StartFromHome;
 use crate::home::warden::link::RESTART;
 use crate::home::warden::migration::{Departure, admission};
 use crate::home::warden::placement::{Candidate, complete_forecast};
@@ -116,10 +118,7 @@ impl Warden {
         let begins = if remote { Begins::There } else { Begins::Here };
         self.placement.record(pid, begins);
         if let Some(call) = call {
-            let waits_for_mover = remote
-                && !self.start_on_idle_host(pid, node)
-                && self.start_on_new_host(&call, pid, node).is_none();
-            if !waits_for_mover {
+            if !remote || self.start_program(&call, pid, node).is_some() {
                 self.listener.reply(&call, Response::Continue);
             }
         } else if remote && self.may_place(pid) {
@@ -129,29 +128,9 @@ impl Warden {
         }
     }
 
-    fn start_on_idle_host(&mut self, pid: Pid, node: Ipv4Addr) -> bool {
-        let may_leave = |_: &_| {
-            self.tree.is(pid, |it| !it.is_busy())
-                && !self.cpu_times.blocks_departure(pid, &self.movers)
-        };
-        let host = self.idle_hosts.acquire(&self.tree, pid, node, may_leave);
-        let (Some(host), Some(process)) = (host, self.tree.get_mut(pid)) else {
-            return false;
-        };
-        let nmigs = process.settings().nmigs;
-        let start = StartFromHome {
-            departure: Departure { node, nmigs },
-            remote_ns: self.cpu_times.remote_ns(pid),
-        };
-        let begun = self.execs.begin_on_idle_host(pid, host, start);
-        if begun {
-            process.accept(Request::start(node, true));
-        }
-        begun
-    }
-
-    /// Has a mover wait for the next program of `pid`. `call` is the execve(2), or a deputy's notice of it.
-    pub(crate) fn start_on_new_host(
+    /// Starts the next program of `pid` on `node`. `call` is the execve(2), or a deputy's notice of
+    /// it. `None` leaves the reply to `answer_start`.
+    pub(crate) fn start_program(
         &mut self,
         call: &Notification,
         pid: Pid,
@@ -175,6 +154,25 @@ impl Warden {
         None
     }
 
+    /// Returns false if `pid` is not blocked in an execve(2), or no idle host suits it.
+    pub(super) fn try_idle_host(&mut self, pid: Pid, node: Ipv4Addr) -> bool {
+        let Some(process) = self.tree.get(pid).filter(|it| it.is_blocked_in_exec()) else {
+            return false;
+        };
+        let nmigs = process.settings().nmigs;
+        let start = StartFromHome {
+            departure: Departure { node, nmigs },
+            remote_ns: self.cpu_times.remote_ns(pid),
+        };
+        let may_leave = |_: &_| !self.cpu_times.blocks_departure(pid, &self.movers);
+        let host = self.idle_hosts.acquire(&self.tree, pid, node, may_leave);
+        let begun = host.is_some_and(|host| self.execs.begin_on_idle_host(pid, host, start));
+        if begun {
+            self.answer_start(pid, Ok(()));
+        }
+        begun
+    }
+
     /// The execve(2) has failed. Its mover must be gone before the process tries another program.
     pub(crate) fn cancel_start(&mut self, pid: Pid) {
         while let Some(id) = self.movers.kill_outbound(pid) {
@@ -184,17 +182,10 @@ impl Warden {
 
     pub(crate) fn advance_execs(&mut self) {
         for (pid, _) in self.execs.fds().collect::<Vec<_>>() {
-            if let Some(result) = self.execs.advance(pid) {
-                self.on_exec_result(pid, result);
+            if let Some((to, outcome)) = self.execs.advance(pid) {
+                self.complete_departure(pid, to, outcome);
             }
         }
-    }
-
-    pub(crate) fn on_exec_result(&mut self, pid: Pid, result: StartResult) {
-        if let Ok(departure) = result {
-            self.on_departure(pid, departure);
-        }
-        self.complete(pid, result.map_or_else(Outcome::Stayed, |_| Outcome::Done));
     }
 
     /// mosrun has executed the first program: submits the requests that were deferred until then.

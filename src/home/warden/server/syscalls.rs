@@ -52,8 +52,8 @@ impl Warden {
 
     fn dispatch(&mut self, call: &Notification) -> io::Result<Option<Response>> {
         if self.execs.claims(call) {
-            if let Some(result) = self.execs.on_syscall(call, &self.tree, &self.listener) {
-                self.on_exec_result(Pid(call.pid), result);
+            if let Some((to, outcome)) = self.execs.on_syscall(call, &self.tree, &self.listener) {
+                self.complete_departure(Pid(call.pid), to, outcome);
             }
             return Ok(None);
         }
@@ -225,7 +225,7 @@ impl Warden {
                 self.cancel_start(pid);
                 returns(0)
             }
-            ctl::EXECUTES => self.start_on_new_host(call, pid, node)?,
+            ctl::EXECUTES => self.start_program(call, pid, node)?,
             _ => match Account::parse(name) {
                 Some(account) => self.accounting().system_time(pid, account, value),
                 None => self.on_interface(call, open)?,

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use crate::home::warden::link::{HostId, RESTART};
 use crate::home::warden::tree::Process;
-use crate::sys::abi::{EBUSY, EPERM};
+use crate::sys::abi::{EBUSY, EPERM, SYS_EXECVE};
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{procfs, stub};
@@ -283,7 +283,12 @@ impl Process {
         }
     }
 
-    /// Takes the syscall that waits for the mover of a start.
+    /// Whether the syscall that waits for a start is the execve(2) itself.
+    pub fn is_blocked_in_exec(&self) -> bool {
+        matches!(self.requests.own, Some(OwnRequest::Start { call, .. }) if call.nr as u64 == SYS_EXECVE)
+    }
+
+    /// Takes the syscall that waits for a start.
     pub fn take_start(&mut self) -> Option<Notification> {
         let OwnRequest::Start {
             call,
