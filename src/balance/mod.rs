@@ -20,3 +20,7 @@ pub use promises::{Answer, Ask, Bargain, VALID as RESERVATION_MS};
 
 /// Milliseconds, as in `gossip`.
 pub use crate::gossip::Time;
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::{Bargain as Word, Site as Place, Subject as What};

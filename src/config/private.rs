@@ -143,6 +143,10 @@ impl fmt::Display for PrivateConf {
     }
 }
 
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::PrivateDir as Place;
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,14 +3,16 @@
 pub use super::host::filter;
 
 pub mod actions {}
-pub mod channel {}
-pub mod late {}
 pub mod leave {}
-pub mod live {}
-pub mod maps {}
 pub mod marks {}
 pub mod arrive {
     pub use crate::guest::{become_user, run};
+}
+pub mod calls {
+    pub use crate::guest::task::Progress as Carried;
+}
+pub mod channel {
+    pub use crate::sys::errno::is_cut as gone;
 }
 pub mod ctl {
     pub use crate::guest::control::WardenLink as Ctl;
@@ -23,10 +25,24 @@ pub mod desk {
         };
     }
 }
+pub mod late {
+    pub use crate::guest::mm::PostCopy as LateMemory;
+}
+pub mod live {
+    pub use crate::guest::host::lock;
+    pub use crate::guest::task::PreCopy as Live;
+}
+pub mod maps {
+    pub use crate::guest::mm::FileMaps;
+}
 pub mod process {
     pub use crate::guest::cputime::REPORT_INTERVAL as CPU_REPORT;
     pub use crate::guest::lifecycle::StartFrom as Beginning;
     pub use crate::guest::{Ending, Guest};
+}
+pub mod repeat {
+    pub use crate::guest::task::Repeated;
+    pub use crate::syscall::interrupted::codes::unheard_code;
 }
 pub mod signals {
     pub use crate::guest::task::FRAME_MASK;

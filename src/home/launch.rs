@@ -498,3 +498,7 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
         Ready::No(why) => Err(io::Error::other(why)),
     }
 }
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::Location as Start;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::image::calls::{Calls, Question, Reply};
+use crate::image::calls::{Question, Reply};
 use crate::image::{Area, Kind, MmLayout, Thread, areas, vdso};
 use crate::sys::abi;
 use crate::sys::errno::gone;
@@ -309,3 +309,7 @@ pub fn layout_of(stat: &procfs::Stat, brk: u64) -> MmLayout {
         env_end: stat.env_end,
     }
 }
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use super::calls::{Calls, Injected};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::image::{Meta, Moment};
+use crate::image::Meta;
 use crate::sys::process;
 use crate::syscall::Resume;
 
@@ -86,6 +86,10 @@ impl Meta {
 fn seen(ns: i64) -> i64 {
     if ns.saturating_abs() < SAME_NS { 0 } else { ns }
 }
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use super::Moment;
 
 #[cfg(test)]
 mod tests {

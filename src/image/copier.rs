@@ -405,3 +405,7 @@ fn shifted(ranges: &[Range], from: u64, to: u64) -> Vec<Range> {
 
 #[cfg(test)]
 mod tests;
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::Survey as Look;

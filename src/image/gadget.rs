@@ -142,6 +142,10 @@ fn check(call: &Chore, result: u64) -> io::Result<()> {
     }
 }
 
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::Chore as Call;
+
 #[cfg(test)]
 mod tests {
     use super::*;

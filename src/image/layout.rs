@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::image::areas::{TASK_END, files};
 use crate::image::{Area, FileArea, Kind, Meta, Program, ranges};
 use crate::sys::pagemap::PAGE;
 use crate::wire::channel::STUB_SIZE;
@@ -342,6 +341,12 @@ pub fn outside(kept: &[(u64, u64)]) -> Vec<(u64, u64)> {
     }
     rest
 }
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::Plot as Place;
+#[doc(hidden)]
+pub use super::areas::{TASK_END, files};
 
 #[cfg(test)]
 mod tests {

@@ -60,3 +60,7 @@ mod track;
 pub use areas::{Area, FileArea, Kind};
 pub use meta::{HomeId, Logbook, Meta, OwnFile, Seat};
 pub use program::{MAX_THREADS, MmLayout, Moment, Program, Thread};
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use crate::syscall::Resume;

@@ -429,3 +429,7 @@ pub fn checked(value: i64) -> io::Result<u64> {
         Ok(value as u64)
     }
 }
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::StubFrame as Frame;

@@ -51,3 +51,7 @@ pub fn limit_silence(conn: &TcpStream) -> io::Result<()> {
     conn.set_read_timeout(Some(scaled(SILENCE)))?;
     conn.set_write_timeout(Some(scaled(SILENCE)))
 }
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::outgoing as live;

@@ -275,3 +275,7 @@ pub fn parse_token(text: &str) -> Result<Token, Refusal> {
     }
     Ok(token)
 }
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use crate::wire::refusal::Refusal as Stayed;

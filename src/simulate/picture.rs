@@ -149,6 +149,10 @@ fn escaped(text: &str) -> String {
         .replace('>', "&gt;")
 }
 
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::Curve as Line;
+
 #[cfg(test)]
 mod tests {
     use super::*;

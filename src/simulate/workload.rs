@@ -372,6 +372,10 @@ fn parse_line(workload: &mut Workload, line: &str) -> Result<(), String> {
     Ok(())
 }
 
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::Task as Job;
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -71,6 +71,10 @@ pub const fn stops(call: usize) -> usize {
     2 * (call + 2)
 }
 
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::RawCall as Call;
+
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};

@@ -106,6 +106,10 @@ fn parse_running(text: &str) -> Option<u32> {
     line.trim().parse().ok()
 }
 
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::NodeMemory as Memory;
+
 #[cfg(test)]
 mod tests {
     use super::*;

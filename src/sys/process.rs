@@ -373,6 +373,10 @@ pub(super) fn c_string(text: &OsStr) -> io::Result<CString> {
     CString::new(text.as_bytes()).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))
 }
 
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use super::tracked::copy_of_descriptor;
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -387,6 +387,10 @@ fn numbers(dir: &str) -> io::Result<Vec<i32>> {
     Ok(found)
 }
 
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::ProcStatus as Status;
+
 #[cfg(test)]
 mod tests {
     use super::super::errno::is_gone;

@@ -470,6 +470,10 @@ pub fn terminal_size(fd: RawFd) -> Option<(usize, usize)> {
     Some((size.ws_row.into(), size.ws_col.into())).filter(|&(_, columns)| columns > 0)
 }
 
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use super::accounts::user_name;
+
 #[cfg(test)]
 mod tests {
     use super::*;

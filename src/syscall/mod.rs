@@ -233,3 +233,7 @@ pub fn after(
         ))),
     }
 }
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::Portion as Step;

@@ -89,6 +89,10 @@ pub const MAIL_MAGIC: &[u8; 8] = b"MOSMAIL1";
 pub const TOKEN_LEN: usize = 24;
 pub type Token = [u8; TOKEN_LEN];
 
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::AnswerHeader as Answer;
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,6 +11,7 @@ macro_rules! published {
     };
 }
 
+// The paths of 12e2b10.
 published! {
     balance { Answer Ask Asking Balancer Bargain Bound Candidate Choice Costs FreezeOrder FreezeRules Freezer Granted
         Process Site Subject Time }
@@ -362,4 +363,72 @@ published! {
     wire::report { Report }
     wire::shortcut { End Ends Key LEN_AT MOST_ROOM Note Promise REMARK_LEN Remark Says Watch }
     wire::unreached { Unreached Why home }
+}
+
+// The further paths of a44cde3.
+published! {
+    balance { Place What Word }
+    config::private { Place }
+    guest::calls { Carried }
+    guest::channel { gone }
+    guest::host { Call Ending Host Order Phase Sleep Thread }
+    guest::late { LateMemory }
+    guest::live { Live lock }
+    guest::maps { FileMaps }
+    guest::repeat { Repeated unheard_code }
+    home::launch { Start }
+    home::mover { Order }
+    home::mover::reconcile { Plan }
+    home::mover::rest { apart attend check close comes goes_on keep leave read stubs }
+    home::mover::seize { AWAY deputy in_stub is_deputy map_stubs mark_ours pass_calls place send
+        serving stub_at }
+    home::warden::copies { LOOK }
+    home::warden::observe { Observed }
+    home::warden::safe { Kept }
+    home::warden::state { Asked Moving Proc Told serve }
+    home::warden::usage { Held Question }
+    image { Resume }
+    image::capture { Calls Injected }
+    image::clocks { Moment }
+    image::copier { Look }
+    image::gadget { Call }
+    image::layout { Place TASK_END files }
+    migrate::deputy { Frame }
+    migrate::live { LATE_VARIABLE Late Outgoing Stage WORTHWHILE_VARIABLE worthwhile }
+    migrate::source { Stayed }
+    simulate::picture { Line }
+    simulate::workload { Job }
+    sys::abi { AF_INET AF_UNIX ARCH_SET_FS ARCH_SET_GS F_DUPFD_CLOEXEC IPPROTO_TCP MADV_DONTNEED
+        MADV_DONTNEED_LOCKED MADV_HUGEPAGE MADV_POPULATE_WRITE MADV_REMOVE MAP_32BIT MAP_ANONYMOUS
+        MAP_FIXED MAP_FIXED_NOREPLACE MAP_GROWSDOWN MAP_HUGETLB MAP_NORESERVE MAP_PRIVATE MAP_SHARED
+        MREMAP_FIXED MSG_CMSG_CLOEXEC MSG_NOSIGNAL O_CLOEXEC O_NONBLOCK PROT_EXEC PROT_NONE
+        PROT_READ PROT_WRITE PR_GET_TID_ADDRESS RLIMIT_CORE RLIMIT_NOFILE RLIMIT_STACK SA_NOCLDSTOP
+        SA_NOCLDWAIT SA_NODEFER SA_ONSTACK SA_RESETHAND SA_RESTART SA_RESTORER SA_SIGINFO SEEK_CUR
+        SIG_SETMASK SOCK_CLOEXEC SOCK_STREAM SOL_SOCKET SO_RCVTIMEO SO_SNDTIMEO SYS_ACCEPT
+        SYS_ACCEPT4 SYS_ARCH_PRCTL SYS_BRK SYS_CLOCK_GETTIME SYS_CLOCK_NANOSLEEP SYS_CLONE
+        SYS_CLONE3 SYS_CLOSE SYS_CLOSE_RANGE SYS_CONNECT SYS_DUP2 SYS_DUP3 SYS_EPOLL_PWAIT
+        SYS_EPOLL_PWAIT2 SYS_EPOLL_WAIT SYS_EXECVE SYS_EXECVEAT SYS_EXIT SYS_EXIT_GROUP SYS_FCNTL
+        SYS_FORK SYS_FSTAT SYS_FUTEX SYS_GETITIMER SYS_GETPID SYS_GETRLIMIT SYS_GETRUSAGE
+        SYS_GETSOCKOPT SYS_GETTID SYS_KILL SYS_LSEEK SYS_MADVISE SYS_MEMBARRIER SYS_MINCORE SYS_MMAP
+        SYS_MPROTECT SYS_MREMAP SYS_MUNMAP SYS_NANOSLEEP SYS_OPEN SYS_OPENAT SYS_POLL SYS_PPOLL
+        SYS_PRCTL SYS_PREAD64 SYS_PSELECT6 SYS_READ SYS_READV SYS_RECVFROM SYS_RECVMSG
+        SYS_RESTART_SYSCALL SYS_RSEQ SYS_RT_SIGACTION SYS_RT_SIGPENDING SYS_RT_SIGPROCMASK
+        SYS_RT_SIGRETURN SYS_RT_SIGSUSPEND SYS_RT_SIGTIMEDWAIT SYS_RT_TGSIGQUEUEINFO SYS_SCHED_YIELD
+        SYS_SELECT SYS_SEMTIMEDOP SYS_SENDMMSG SYS_SENDMSG SYS_SENDTO SYS_SETRLIMIT SYS_SETSID
+        SYS_SETSOCKOPT SYS_SET_ROBUST_LIST SYS_SET_TID_ADDRESS SYS_SIGALTSTACK SYS_SOCKET
+        SYS_SOCKETPAIR SYS_TGKILL SYS_TIMES SYS_VFORK SYS_WAIT4 SYS_WAITID SYS_WRITE SYS_WRITEV
+        TCP_NODELAY }
+    sys::errand { Call }
+    sys::load { Memory }
+    sys::process { copy_of_descriptor }
+    sys::procfs { Status }
+    sys::regs::index { FS_BASE GS_BASE ORIG_RAX R10 R8 RAX RCX RDI RDX RIP RSI RSP }
+    sys::regs { Regs }
+    sys::unix { user_name }
+    syscall { Step }
+    wire::channel { ABORTABLE ABORTED ANSWER_LEN AT_HOME Answer BIG BIG_AREAS BIG_SIZE CODE COMMIT
+        DATA END_THREAD FELL_BACK FINAL FORK FRAME FRAME_SIZE GET_ACTIONS HEARD HEARD_SHIFT
+        INLINE_IN INTERRUPTED KIND_REPLY KIND_SIGNAL NO_CALL OUT_BY_RESULT PARKING PLACES PROGRAM
+        REQUEST_LEN ROOM SETTLE SET_ACTIONS SET_MASK SIGINFO_LEN STACK_TOP STAGING STAGING_SIZE
+        STUB_SIZE THREAD THREADS UNIT_SHIFT stub_of }
 }

@@ -91,4 +91,8 @@ pub fn ignore_esrch(result: io::Result<()>) -> io::Result<()> {
 }
 
 #[doc(hidden)]
-pub use crate::guest::dispatch::serve;
+pub use crate::guest::{
+    control::MigrationRequest as Order,
+    dispatch::serve,
+    task::{Ending, Forwarded as Call, Phase, Sleep, Thread},
+};

@@ -23,7 +23,6 @@ use crate::guest::host::lock;
 use crate::guest::mm::flags::VmaFlags;
 use crate::guest::mm::home_copy::HomeCopy;
 use crate::guest::mm::mmap::InstalledCopy;
-use crate::guest::mm::post_copy::PostCopy;
 use crate::guest::mm::stash::Stash;
 use crate::guest::rollback::{self, NewMappings};
 use crate::guest::task::{Current, Task, ThreadIndex, ignore_disconnect};
@@ -40,6 +39,7 @@ use crate::sys::writes::WriteWatch;
 pub use file_cache::MappedFileCache;
 pub use file_maps::FileMaps;
 pub use mmap::check_unmap;
+pub use post_copy::PostCopy;
 
 /// A fork fetches at most this much of mapped files, since nobody would handle the child's faults.
 const MAX_FETCH_ON_FORK: u64 = 64 << 20;

@@ -82,3 +82,14 @@ pub fn run(
     }
     i32::from(told.is_err())
 }
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::Freeze as Order;
+#[doc(hidden)]
+pub mod rest {
+    pub use super::interrupted::transfers_back::{
+        apart, attend, check, close, comes, goes_on, keep, leave, read,
+    };
+    pub use super::stubs::all as stubs;
+}

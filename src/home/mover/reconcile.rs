@@ -105,6 +105,10 @@ fn same_backing(is: &Area, should: &Area, at: u64) -> bool {
     is.shared == should.shared && same && file(is) == file(should)
 }
 
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use self::Reconciliation as Plan;
+
 #[cfg(test)]
 mod tests {
     use super::*;

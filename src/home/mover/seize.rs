@@ -9,7 +9,6 @@ use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
-use crate::home::mover::errands::{map_stubs, send};
 use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::interrupted::{lasting, times, transfers, waits};
 use crate::home::mover::stop::{self, GoesOn};
@@ -271,3 +270,9 @@ fn accept(entry: Entry) -> Result<Held, Refusal> {
         areas,
     })
 }
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use super::errands::{map_stubs, pass_calls, send};
+#[doc(hidden)]
+pub use super::stubs::{AWAY, deputy, in_stub, is_deputy, mark_ours, place, serving, stub_at};

@@ -3,6 +3,9 @@
 pub mod commands {
     pub use crate::home::warden::placement::scripts::{Commands, is_shell};
 }
+pub mod copies {
+    pub use crate::home::warden::server::RECLAIM_INTERVAL as LOOK;
+}
 pub mod ctl {
     use crate::home::warden::tree;
     use crate::sys::ids::Pid;
@@ -27,7 +30,9 @@ pub mod movers {}
 pub mod notify {
     pub use crate::home::warden::server::concerns_warden;
 }
-pub mod observe {}
+pub mod observe {
+    pub use crate::home::warden::cputime::TracedCall as Observed;
+}
 pub mod onlookers {
     pub use crate::home::warden::mm::set_device as borrow;
 }
@@ -45,6 +50,7 @@ pub mod runs {
     pub use crate::home::warden::placement::sampler::{Sampler as Runs, program_of};
 }
 pub mod safe {
+    pub use self::LeasedFile as Kept;
     pub use crate::home::warden::mm::keeper::{
         Lease, LeaseKeeper as Safe, LeaseRegistry as Lender, LeasedFile,
     };
@@ -59,6 +65,7 @@ pub mod sessions {
     }
 }
 pub mod state {
+    pub use super::proc::{Moving, OwnRequest as Asked, Proc, Told};
     pub use crate::home::warden::Warden;
     pub use crate::home::warden::checkpoint::Group as Gathering;
     pub use crate::home::warden::cputime::{
@@ -70,9 +77,12 @@ pub mod state {
     pub use crate::home::warden::link::HostConnection as Ctl;
     pub use crate::home::warden::migration::{Interruption, Mover};
     pub use crate::home::warden::placement::Shaker as Shaking;
+    pub use crate::home::warden::server::serve;
     pub use crate::home::warden::server::supervisor::Persistent as Guarded;
 }
 pub mod usage {
-    pub use crate::home::warden::cputime::FINAL_REPORT_TIMEOUT as LAST_WORD;
+    pub use crate::home::warden::cputime::{
+        FINAL_REPORT_TIMEOUT as LAST_WORD, HeldCall as Held, HostQuery as Question,
+    };
 }
 pub mod views {}

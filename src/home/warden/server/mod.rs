@@ -14,6 +14,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
+pub use self::timers::RECLAIM_INTERVAL;
 use crate::home::interface;
 use crate::home::launch::{Hello, Ready, WardenJob};
 use crate::home::warden::Warden;
@@ -66,7 +67,7 @@ enum Source {
 }
 
 /// Serves a job. `launch` is the connection to mosrun, which only the first warden has.
-fn serve(
+pub fn serve(
     job: &WardenJob,
     hello: &Hello,
     listener: Notifications,

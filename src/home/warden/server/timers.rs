@@ -13,7 +13,7 @@ use crate::wire::control::{After, Target};
 
 /// How often remote processes are checked for stops, rollbacks and tracers.
 const SCAN_INTERVAL: Duration = Duration::from_millis(200);
-const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
+pub const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
 fn due(deadlines: impl Iterator<Item = (Pid, Instant)>, now: Instant) -> Vec<Pid> {
     let due = deadlines.filter(|(_, at)| *at <= now);
