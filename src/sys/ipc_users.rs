@@ -1,9 +1,18 @@
-//! Finds the System V IPC objects that given processes were the last to use.
+//! Finds System V IPC objects by ID, or by the processes that were the last to use them.
 
 use std::fs;
 use std::time::UNIX_EPOCH;
 
-use super::{process, procfs};
+use super::{abi, process, procfs};
+
+/// Whether the message queue or semaphore set `id`, as used by syscall `nr`, exists.
+pub fn exists(nr: u64, id: i32) -> bool {
+    let ids = match nr {
+        abi::SYS_MSGSND | abi::SYS_MSGRCV => columns("msg", ["msqid"]),
+        _ => columns("sem", ["semid"]),
+    };
+    ids.contains(&[id.into()])
+}
 
 /// The IDs of the message queues whose last sender or receiver is one of `pids`.
 pub fn queues(pids: &[i32]) -> Vec<i64> {

@@ -13,7 +13,7 @@ use crate::migrate::tracee;
 use crate::sys::ptrace::{Now, Stopped};
 use crate::sys::regs::{Interrupted, Regs};
 use crate::sys::status::Status;
-use crate::sys::{abi, ipc, procfs, stub};
+use crate::sys::{abi, ipc, ipc_users, procfs, stub};
 use crate::syscall::ProcessMemory;
 use crate::syscall::interrupted::codes::comes_first;
 use crate::syscall::interrupted::codes::result_of_repeated;
@@ -119,25 +119,10 @@ pub fn enter(task: Stopped) -> io::Result<()> {
         return Ok(());
     };
     let regs = task.regs()?;
-    let rax = match exists(nr, regs.rdi) {
+    let rax = match ipc_users::exists(nr, regs.rdi as i32) {
         true => regs.rax,
         false => result_of_repeated(nr, regs.rax as i64) as u64,
     };
     task.set_regs(&Regs { rax, ..regs })?;
     task.detach(0)
-}
-
-/// Whether the message queue or semaphore set of a syscall exists.
-fn exists(nr: u64, id: u64) -> bool {
-    let table = match nr {
-        abi::SYS_MSGSND | abi::SYS_MSGRCV => "/proc/sysvipc/msg",
-        _ => "/proc/sysvipc/sem",
-    };
-    let (table, id) = (
-        std::fs::read_to_string(table).unwrap_or_default(),
-        (id as i32).to_string(),
-    );
-    table
-        .lines()
-        .any(|row| row.split_whitespace().nth(1) == Some(&id))
 }
