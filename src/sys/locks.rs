@@ -41,8 +41,9 @@ pub fn parse(facts: &str) -> Vec<Lock> {
 ///
 /// If the process has exited.
 pub fn locked_inodes(pid: i32) -> std::io::Result<Vec<u64>> {
+    let tid = procfs::living(pid);
     let locked = |fd| {
-        let info = procfs::facts(pid, fd).ok()?;
+        let info = procfs::text(tid, &format!("fdinfo/{fd}")).ok()?;
         let inode = info.lines().find_map(|line| line.strip_prefix("ino:"))?;
         let held = parse(&info).iter().any(|lock| lock.owner == Owner::Process);
         inode.trim().parse().ok().filter(|_| held)

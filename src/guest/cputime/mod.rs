@@ -126,13 +126,18 @@ impl CpuAccount {
     }
 
     fn reportable_ns(&mut self) -> u64 {
-        // Keeps the ratio current: it cannot be sampled once a killed guest has been reaped.
-        self.system.unreported(self.reading());
         if self.children.is_left_with_parent() {
-            0
-        } else {
-            self.remote_ns()
+            return 0;
         }
+        // This keeps the ratio current: it cannot be sampled once a killed guest has been reaped.
+        self.sample().total()
+    }
+
+    /// The time on all remote nodes. Only unreported system time counts as system time.
+    fn sample(&mut self) -> CpuTime {
+        let reading = self.reading();
+        let total = reading.earlier.saturating_add(reading.here);
+        CpuTime::new(total, self.system.unreported(reading))
     }
 
     pub fn deadline(&self) -> Instant {
@@ -241,10 +246,10 @@ impl CpuAccount {
 
     /// Tries to leave an exiting guest's time with its parent instead of reporting it.
     pub fn leave_with_parent(&mut self, task: &Task) -> bool {
-        let system = self.system.unreported(self.reading());
-        let time = CpuTime::new(self.remote_ns(), system);
-        self.reported_ns == 0
-            && task.control().is_unannounced()
-            && self.children.leave_with_parent(task.home_pid(), time)
+        if self.reported_ns > 0 || !task.control().is_unannounced() {
+            return false;
+        }
+        let time = self.sample();
+        self.children.leave_with_parent(task.home_pid(), time)
     }
 }

@@ -71,6 +71,19 @@ impl Meter {
         }
         Ok(self.remote(reading).unwrap_or_default())
     }
+
+    fn report(&mut self, reading: Reading, deputy: &mut Deputy) -> io::Result<()> {
+        if reading.earlier > 0 || !matches!(self.earlier, Earlier::NotFetched) {
+            let time = self.fetch(reading, deputy)?;
+            return report(deputy, reading.account, time.system);
+        }
+        // There is nothing to fetch, which saves most exits a round trip.
+        self.earlier = match deputy.ask_warden(&reading.account.name(), 0, self.here.system)? {
+            0.. => Earlier::Known(0),
+            _ => Earlier::Unsupported,
+        };
+        Ok(())
+    }
 }
 
 /// The division for one guest and its threads.
@@ -112,8 +125,7 @@ impl SystemTime {
     pub fn flush(&mut self, reading: Reading, deputy: &mut Deputy) -> io::Result<()> {
         let meter = self.update(reading);
         if meter.here.system > meter.reported {
-            let time = meter.fetch(reading, deputy)?;
-            report(deputy, reading.account, time.system)?;
+            meter.report(reading, deputy)?;
             meter.reported = meter.here.system;
         }
         Ok(())
