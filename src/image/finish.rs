@@ -312,7 +312,7 @@ impl GuestBuilder {
         close_room(injector, stub)?;
         let args = [
             seccomp::SET_MODE_FILTER,
-            seccomp::INSTALL_FLAGS | seccomp::ALL_THREADS,
+            seccomp::install_flags()? | seccomp::ALL_THREADS,
             scratch,
             0,
             0,

@@ -38,7 +38,7 @@ use crate::sys::inject::Injector;
 use crate::sys::limits;
 use crate::sys::mem::{self, ProcMem};
 use crate::sys::missing::Device;
-use crate::sys::ptrace::{EXITKILL, Now, Running, TRACECLONE, TRACEFORK, TRACEVFORK};
+use crate::sys::ptrace::{EXITKILL, Now, Running, TRACECLONE, TRACEFORK, TRACESECCOMP, TRACEVFORK};
 use crate::sys::regs::REGS;
 use crate::sys::seccomp::Listener;
 use crate::sys::status::Status;
@@ -47,7 +47,7 @@ use crate::sys::{abi, advice};
 use crate::wire::channel::STUB_SIZE;
 
 /// How a guest is traced: what it makes is, too, and nothing of it is left when its host ends.
-pub const TRACED: u64 = EXITKILL | TRACECLONE | TRACEFORK | TRACEVFORK;
+pub const TRACED: u64 = EXITKILL | TRACECLONE | TRACEFORK | TRACEVFORK | TRACESECCOMP;
 
 const SYS_MMAP: u64 = 9;
 const SYS_MPROTECT: u64 = 10;

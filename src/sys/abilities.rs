@@ -122,21 +122,34 @@ pub fn all() -> Vec<Ability> {
         clock(),
         groups(),
         descriptors(),
+        killable_waits(),
     ]
 }
 
 fn notifications() -> Ability {
     let mut ability = has(
-        "seccomp notifications (WAIT_KILLABLE_RECV)",
-        seccomp::can_wait_killable(),
+        "seccomp notifications",
+        seccomp::install_flags().is_ok(),
         Presence::Needed,
         [
             "mosrun cannot start programs",
-            "upgrade to Linux 5.19 or later",
+            "upgrade to Linux 5.14 or later",
         ],
     );
     ability.found = release();
     ability
+}
+
+fn killable_waits() -> Ability {
+    has(
+        "seccomp notifications (WAIT_KILLABLE_RECV)",
+        seccomp::can_wait_killable(),
+        Presence::Lacking,
+        [
+            "guests' syscalls are slower, and signals interrupt more syscalls at home",
+            "upgrade to Linux 5.19 or later",
+        ],
+    )
 }
 
 fn tracing() -> Ability {

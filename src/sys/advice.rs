@@ -2,7 +2,7 @@
 
 use std::ptr::null_mut;
 
-use super::abi::PAGE;
+use super::abi::{MADV_DONTNEED, MADV_DONTNEED_LOCKED, PAGE};
 
 /// Whether it knows a kind of advice (`madvise`).
 pub fn is_known(advice: u64) -> bool {
@@ -11,6 +11,14 @@ pub fn is_known(advice: u64) -> bool {
     };
     // SAFETY: the kernel looks at the kind of advice first; it is about no memory.
     unsafe { libc::madvise(null_mut(), 0, advice) == 0 }
+}
+
+/// The advice that discards pages. Before Linux 5.18, it fails with `EINVAL` for locked ones.
+pub fn discard() -> u64 {
+    match is_known(MADV_DONTNEED_LOCKED) {
+        true => MADV_DONTNEED_LOCKED,
+        false => MADV_DONTNEED,
+    }
 }
 
 /// Whether it seals memory (Linux 6.10).

@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::abi::SYSCALL;
 use super::errno::{from_raw, gone};
 use super::mem;
-use super::ptrace::{self, Running, Stopped};
+use super::ptrace::{self, Running, SeccompStop, Stopped};
 use super::regs::Regs;
 use super::seccomp::{Listener, NATIVE, Notification, Response};
-use super::status::{EVENT_CLONE, EVENT_FORK, EVENT_VFORK, Status};
+use super::status::{EVENT_CLONE, EVENT_FORK, EVENT_SECCOMP, EVENT_VFORK, Status};
 
 /// How long a call that turns out not to be notified is waited for at first.
 const SOON: Duration = Duration::from_millis(1);
@@ -158,6 +158,26 @@ impl Injector {
             self.run_to_syscall()?;
         }
         from_raw(self.task()?.regs()?.rax)
+    }
+
+    /// Like [`Injector::call_through`], for a filter that causes a [`SeccompStop`].
+    pub fn call_traced(&mut self, nr: u64, args: [u64; 6]) -> io::Result<u64> {
+        self.task()?
+            .set_regs(&self.saved.with_call(self.gadget, nr, args))?;
+        self.run_to_syscall()?;
+        loop {
+            match self.resume(Stopped::cont_to_syscall)? {
+                Status::SyscallStop => return from_raw(self.task()?.regs()?.rax),
+                Status::Event(EVENT_SECCOMP, _) => {
+                    let stop = SeccompStop::of(self.pid()?)?;
+                    let call = stop.describe(0)?;
+                    if (call.arch, call.nr as u64, call.args) == (NATIVE, nr, args) {
+                        stop.allow()?;
+                    }
+                }
+                _ => {}
+            }
+        }
     }
 
     fn run_to_syscall(&mut self) -> io::Result<()> {

@@ -176,7 +176,17 @@ impl Watch {
                 0,
             )
         };
-        let count = match check(result) {
+        let result = match check(result) {
+            // Linux 5.10, on which the system tests run, has only millisecond timeouts.
+            Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {
+                let ms = timeout.as_micros().div_ceil(1000).min(i32::MAX as u128) as i32;
+                let (epoll, events) = (self.epoll.as_raw_fd(), events.as_mut_ptr());
+                // SAFETY: `events` is live and has `AT_ONCE` elements.
+                check(unsafe { libc::epoll_wait(epoll, events, AT_ONCE as i32, ms) }.into())
+            }
+            result => result,
+        };
+        let count = match result {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => 0,
             other => other? as usize,
         };

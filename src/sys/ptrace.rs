@@ -5,6 +5,7 @@
 //! reported by the next wait.
 
 mod holds;
+mod seccomp_stop;
 mod waits;
 
 use std::ffi::c_void;
@@ -16,6 +17,7 @@ use super::errno::check;
 use super::lent;
 use super::regs::Regs;
 use super::status::Status;
+pub use seccomp_stop::SeccompStop;
 use waits::ended_before;
 pub use waits::{stop_is_there, try_wait_for, wait_any, wait_for, wait_for_any, wait_stop};
 

@@ -2,7 +2,9 @@
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::sync::OnceLock;
 
+use super::abilities;
 use super::errno::check;
 
 /// What a filter does with a call.
@@ -81,6 +83,17 @@ pub enum Response {
     Error(i32),
     /// The call is made natively.
     Continue,
+}
+
+impl Response {
+    /// The raw result of the syscall, unless the kernel is to execute it.
+    pub fn result(self) -> Option<i64> {
+        match self {
+            Response::Value(value) => Some(value),
+            Response::Error(errno) => Some(-i64::from(errno)),
+            Response::Continue => None,
+        }
+    }
 }
 
 /// A program for [`install`] (or for installation inside another process): what `rules` say, `default` for all other calls, and `foreign`
@@ -169,14 +182,44 @@ const TSYNC_ESRCH: u64 = 1 << 4;
 pub const SET_MODE_FILTER: u64 = libc::SECCOMP_SET_MODE_FILTER as u64;
 const WAIT_KILLABLE_RECV: u64 = 1 << 5;
 
-/// Whether the kernel has what an installation asks for: it looks at the flags before the program, which is not there.
+/// The oldest supported kernel. It has `SECCOMP_ADDFD_FLAG_SEND` and reports rseq areas to tracers.
+const OLDEST_KERNEL: (u32, u32) = (5, 14);
+
+/// The part of [`INSTALL_FLAGS`] that this kernel supports.
+///
+/// # Errors
+///
+/// A message for the user if the kernel is too old or has no seccomp notifications.
+pub fn install_flags() -> io::Result<u64> {
+    let (major, minor) = OLDEST_KERNEL;
+    let basic = INSTALL_FLAGS & !WAIT_KILLABLE_RECV;
+    if can_wait_killable() {
+        Ok(INSTALL_FLAGS)
+    } else if abilities::is_at_least(major, minor) && accepts(basic) {
+        Ok(basic)
+    } else {
+        Err(io::Error::other(format!(
+            "migration requires Linux {major}.{minor} or later with seccomp notifications, \
+             and this is Linux {}; run 'mos check'",
+            abilities::release()
+        )))
+    }
+}
+
+/// Whether only fatal signals interrupt a syscall once its notification is received (Linux 5.19).
 pub fn can_wait_killable() -> bool {
+    static SUPPORTED: OnceLock<bool> = OnceLock::new();
+    *SUPPORTED.get_or_init(|| accepts(INSTALL_FLAGS))
+}
+
+/// The kernel validates the flags before it reads the program.
+fn accepts(flags: u64) -> bool {
     // SAFETY: the kernel reads the program from a null pointer, and fails.
     let tried = check(unsafe {
         libc::syscall(
             libc::SYS_seccomp,
             SET_MODE_FILTER,
-            INSTALL_FLAGS,
+            flags,
             std::ptr::null::<u8>(),
         )
     });
@@ -184,8 +227,9 @@ pub fn can_wait_killable() -> bool {
 }
 
 /// Installs a program in the calling thread for good and gives its listener. Needs `no_new_privs` or CAP_SYS_ADMIN;
-/// `EBUSY` when a filter with a listener is installed already; `EINVAL` on kernels before 5.19.
+/// `EBUSY` when a filter with a listener is installed already.
 pub fn install(program: &[u8]) -> io::Result<Listener> {
+    let flags = install_flags()?;
     let instructions: Vec<libc::sock_filter> = program
         .chunks_exact(INSTRUCTION)
         .map(|word| libc::sock_filter {
@@ -201,12 +245,7 @@ pub fn install(program: &[u8]) -> io::Result<Listener> {
     };
     // SAFETY: `fprog` describes `instructions`, which outlives the call; the kernel copies it.
     let fd = check(unsafe {
-        libc::syscall(
-            libc::SYS_seccomp,
-            SET_MODE_FILTER,
-            INSTALL_FLAGS,
-            &raw const fprog,
-        )
+        libc::syscall(libc::SYS_seccomp, SET_MODE_FILTER, flags, &raw const fprog)
     })?;
     // SAFETY: the kernel has just given us this descriptor.
     let fd = unsafe { OwnedFd::from_raw_fd(fd as RawFd) };
@@ -347,10 +386,15 @@ impl Listener {
             newfd_flags: if cloexec { libc::O_CLOEXEC as u32 } else { 0 },
         };
         // SAFETY: the request reads one `seccomp_notif_addfd`.
-        check(i64::from(unsafe {
-            libc::ioctl(self.as_raw_fd(), IOC_ADDFD, &raw const raw)
-        }))
-        .map(|n| n as i32)
+        let result = unsafe { libc::ioctl(self.as_raw_fd(), IOC_ADDFD, &raw const raw) };
+        match check(i64::from(result)) {
+            // Linux 5.10, on which the system tests run, needs two steps.
+            Err(error) if answer && error.raw_os_error() == Some(libc::EINVAL) => {
+                let added = self.add_fd(id, fd, at, cloexec, false)?;
+                self.send(id, Response::Value(added.into())).map(|_| added)
+            }
+            result => result.map(|added| added as i32),
+        }
     }
 
     /// From now on both sides wake each other on the same CPU: faster with one caller at a time. Kernels before 6.6 answer

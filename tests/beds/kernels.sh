@@ -7,6 +7,7 @@
 set -eu
 D=$1
 scenario=$2
+kernels="$3 $4"
 who=$7
 scope=$8
 arguments=$9
@@ -37,6 +38,7 @@ image() { # machine kernel
     echo "10.87.0.$1" >"$etc/mosip"
     echo "the password of a test" >"$etc/secret"
     chmod 600 "$etc/secret"
+    echo "accept yes" >"$etc/batch.conf"
     [ "$who" != own ] || printf "tcp 10252\nudp 10252\n" >"$etc/ports"
     printf 'root:x:0:0::/root:/bin/sh\nuser:x:1000:1000::/home/user:/bin/sh\n' >"$T/etc/passwd"
     printf 'root:x:0:\nuser:x:1000:\n' >"$T/etc/group"
@@ -59,6 +61,9 @@ ip link set lo up
 n=0; while [ ! -e /sys/class/net/eth0 ] && [ \$n -lt 200 ]; do usleep 50000; n=\$((n+1)); done
 ip addr add 10.87.0.$1/24 dev eth0; ip link set eth0 up
 echo $scope >/proc/sys/kernel/yama/ptrace_scope
+# Linux 5.10 stands in for 5.14, which no Debian release has. It cannot report rseq areas.
+case "$kernels" in *linux-image-5.10*) export GLIBC_TUNABLES=glibc.pthread.rseq=0 ;; esac
+case \$(uname -r) in 5.10.*) echo 5.14.0 >/release; mount --bind /release /proc/sys/kernel/osrelease ;; esac
 as=root; [ $who = root ] || as=user
 [ $who != own ] || export MOSIX_ROOT=/home/user
 if [ $who = own ]; then su user -c "mosd -f --no-balance" >/tmp/mosd 2>&1 & else mosd -f --no-balance >/tmp/mosd 2>&1 & fi

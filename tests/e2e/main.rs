@@ -35,6 +35,7 @@ mod mosrun_conf;
 mod moves;
 mod node;
 mod observers;
+mod old_kernel;
 mod optimizations;
 mod path_search;
 mod places;

@@ -22,6 +22,7 @@ mod large;
 mod mail;
 mod mospipe;
 mod moves;
+mod old_kernel;
 mod phases;
 mod places;
 mod private;

@@ -92,7 +92,8 @@ fn run(options: &[&str], script: &str) {
     run_by(fresh(MOS), options, script);
 }
 
-fn run_by(mut command: Command, options: &[&str], script: &str) {
+/// In a playground that `command`, a mos binary, starts.
+pub fn run_by(mut command: Command, options: &[&str], script: &str) {
     command.arg("playground").args(options);
     let shaken = options.contains(&"--shake").then(|| {
         command.args(["--seed", &random::seed().to_string()]);

@@ -10,6 +10,7 @@ use std::time::Duration;
 use mos::sys::spawn::fresh;
 
 use crate::support::Scratch;
+use crate::support::compile;
 use crate::support::guests::Guest;
 use crate::support::process;
 use crate::support::require;
@@ -111,6 +112,10 @@ kill $p
 
 /// The directory of an unpacked kernel of each series.
 pub fn kernels() -> [Option<PathBuf>; SERIES.len()] {
+    SERIES.map(kernel)
+}
+
+fn kernel(series: &str) -> Option<PathBuf> {
     let dir = std::env::var_os("MOS_KERNELS").map_or_else(
         || Path::new(env!("CARGO_MANIFEST_DIR")).join("target/kernels"),
         PathBuf::from,
@@ -118,14 +123,12 @@ pub fn kernels() -> [Option<PathBuf>; SERIES.len()] {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     found.sort();
-    SERIES.map(|series| {
-        let name = format!("linux-image-{series}");
-        let is = |path: &&PathBuf| {
-            path.file_name()
-                .is_some_and(|file| file.to_string_lossy().starts_with(&name))
-        };
-        found.iter().rev().find(is).cloned()
-    })
+    let name = format!("linux-image-{series}");
+    let is = |path: &&PathBuf| {
+        path.file_name()
+            .is_some_and(|file| file.to_string_lossy().starts_with(&name))
+    };
+    found.iter().rev().find(is).cloned()
 }
 
 /// What both machines need to run `scenario`.
@@ -144,14 +147,23 @@ fn prepare(scratch: &Path) {
 }
 
 /// Runs one setting; what its first machine said.
-fn run(scratch: &Path, (home, other): (&Path, &Path), setting: Setting) -> String {
+fn run(scratch: &Path, kernels: (&Path, &Path), setting: Setting) -> String {
     let (_, _, who, scope, told) = setting;
-    let scenario = scratch.join("scenario");
     let held = scope == 3 || (scope == 2 && who == Who::Own);
     let text = match held {
         true => AT_HOME.to_owned(),
         false => SCENARIO.replace("PROGRAMS", &PROGRAMS.join(" ")),
     };
+    boot(scratch, kernels, (who, scope, told), &text)
+}
+
+fn boot(
+    scratch: &Path,
+    (home, other): (&Path, &Path),
+    (who, scope, told): (Who, u32, &str),
+    text: &str,
+) -> String {
+    let scenario = scratch.join("scenario");
     std::fs::write(&scenario, text).unwrap();
     let _ = std::fs::remove_file(scratch.join("cable"));
     let mut bed = fresh("sh");
@@ -182,6 +194,51 @@ fn programs_move_between_kernels() {
 #[test]
 fn programs_migrate_between_stable_kernels() {
     try_settings(&[(0, 1, Who::User, 1, "")]);
+}
+
+/// Linux 5.10 as the home node, and as the remote node.
+#[test]
+fn programs_migrate_without_killable_notifications() {
+    const GUESTS: [&str; 6] = [
+        "fork",
+        "mapfile",
+        "memory",
+        "sigflood",
+        "sigrestart",
+        "threads",
+    ];
+    const REQUESTS: &str = r#"
+cd /tmp
+mosrun --portable once 100 2 0 2 || fail "once: status $?"
+[ "$(mosrun -C saved once checkpoint)" = "1 2 3 ok once" ] || fail checkpoints
+[ "$(mosrun -R saved.2)" = "2 3 ok once" ] || fail restart
+[ "$(mosrun --portable -q -2 echo queued)" = queued ] || fail queue
+# The target of a batch job needs CLOSE_RANGE_CLOEXEC (Linux 5.11).
+[ $other = 5 ] || [ "$(mosrun -E -2 uname -r | cut -c1)" = "$other" ] || fail "batch job"
+"#;
+    let (Some(old), Some(new)) = (kernel("5.10"), kernel("6.12.")) else {
+        return require::skip("kernels 5.10 and 6.12 (.ci/fetch-kernels)");
+    };
+    if !require::tools(&["qemu-system-x86_64", "busybox", "cpio", "xz"]) {
+        return;
+    }
+    let scratch = Scratch::new("kernels");
+    prepare(scratch.path());
+    let once = compile::gcc("old_kernel/once.c", &["-static", "-pthread"]);
+    let guests = GUESTS.map(|name| Guest::new(name, "static").program());
+    for program in guests.iter().chain([&once]) {
+        let copy = scratch
+            .path()
+            .join("bin")
+            .join(program.file_name().unwrap());
+        std::fs::copy(program, copy).unwrap();
+    }
+    let scenario = SCENARIO.replace("PROGRAMS", &format!("monotonic {}", GUESTS.join(" ")));
+    for (home, other, major) in [(&old, &new, 6), (&new, &old, 5)] {
+        let text = format!("other={major}{REQUESTS}{scenario}");
+        let said = boot(scratch.path(), (home, other), (Who::User, 1, ""), &text);
+        assert!(said.lines().any(|line| line.trim() == "passed"), "{said}");
+    }
 }
 
 fn try_settings(settings: &[Setting]) {

@@ -13,7 +13,7 @@ use crate::migrate::deputy::Deputy;
 use crate::migrate::tracee;
 use crate::sys::ids::Pid;
 use crate::sys::poll::{Source, Watch};
-use crate::sys::status::Status;
+use crate::sys::status::{EVENT_SECCOMP, Status};
 use crate::wire::ctl::ToHost;
 
 /// The result of one wait.
@@ -151,6 +151,7 @@ impl Guest {
                 }
             }
             self.spawner.reap_threads();
+            self.dispatch_all()?;
         }
         lifecycle::resume_after_vfork(&mut self.task)?;
         self.leave_if_ready()
@@ -161,6 +162,9 @@ impl Guest {
         if status.is_end() {
             current.on_death(status);
             return Ok(());
+        }
+        if let Status::Event(EVENT_SECCOMP, _) = status {
+            return current.inbox().on_seccomp_stop(current.tid());
         }
         ignore_esrch(self.fastpath.on_stop(current, status, &self.ipc))?;
         let tid = current.tid().0;

@@ -31,11 +31,11 @@ impl Guest {
             && let Some(call) = self.task.inbox().take()
         {
             match self.task.thread_with_tid(call.tid()) {
-                Some(index) => {
+                Some(index) if !call.is_interruptible() => {
                     let action = self.route(index, &call)?;
                     self.apply(index, &call, action)?;
                 }
-                None => self
+                _ => self
                     .task
                     .host()
                     .respond(&call, Response::Error(abi::ENOSYS))?,

@@ -113,8 +113,7 @@ impl FastPath {
         if limits::of(current.pid().0, limits::RLIMIT_AS).is_ok_and(|(soft, _)| soft < u64::MAX) {
             return Ok(Action::Reply(result));
         }
-        let install =
-            |block: ControlBlock| Ok((current.host().add_fd(call, block.as_fd())?, block));
+        let install = |block: ControlBlock| Ok((current.add_fd(call, block.as_fd())?, block));
         let Ok((fd, block)) = ControlBlock::new(current.stub()).and_then(install) else {
             return Ok(Action::Reply(result));
         };

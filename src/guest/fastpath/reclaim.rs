@@ -12,7 +12,7 @@ use crate::guest::task::{Action, Current, Freshness, Task, ThreadIndex, padded};
 use crate::migrate::tracee;
 use crate::sys::ids::Fd;
 use crate::sys::lane::{self, Snapshot, Spot};
-use crate::sys::status::Status;
+use crate::sys::status::{EVENT_SECCOMP, Status};
 use crate::sys::{abi, bypass};
 use crate::wire::channel::{INLINE_IN, Request};
 
@@ -113,6 +113,7 @@ impl FastPath {
         // A thread in an intercepted syscall does not stop.
         while is_alive && current.host().next_syscall(current.inbox(), tid)?.is_none() {
             match tracee::wait_nohang(tid.0)? {
+                Some(Status::Event(EVENT_SECCOMP, _)) => break,
                 Some(status)
                     if !status.is_end() && self.on_stop(current, status, owner).is_ok() =>
                 {

@@ -1,7 +1,9 @@
 //! The guest's seccomp filter. Anonymous memory, clocks and private futexes are local; everything
 //! else is intercepted.
 
+use crate::guest::host::traced::{self, PARK};
 use crate::image::Meta;
+use crate::sys::ptrace::SeccompStop;
 use crate::sys::seccomp::{self, Arg, CALLER_HIGH, CALLER_LOW, HIGH, Rule, Verdict};
 use crate::sys::{abi, bypass};
 use crate::syscall;
@@ -112,7 +114,16 @@ pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
         rules.splice(..0, bypass::CALLS.map(from_host_page));
     }
     // 32-bit syscalls are intercepted too, and force the process home.
-    seccomp::program(&rules, Verdict::Notify, Verdict::Notify)
+    if !traced::is_enabled() {
+        return seccomp::program(&rules, Verdict::Notify, Verdict::Notify);
+    }
+    rules.push(Rule {
+        nr: PARK.0,
+        tests: vec![equal(0, PARK.1 as u32)],
+        verdict: Verdict::Notify,
+    });
+    let [native, foreign] = SeccompStop::VERDICTS;
+    seccomp::program(&rules, native, foreign)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
-use crate::guest::host::{Syscall, lock};
+use crate::guest::host::{Syscall, ignore_esrch, lock, traced};
 use crate::sys::ids::Pid;
 use crate::sys::poll::{self, Source};
 use crate::sys::seccomp::Notification;
@@ -102,6 +102,11 @@ impl Inbox {
         if queue.awaited {
             self.arrived.notify_all();
         }
+    }
+
+    /// Queues the syscall of a thread whose seccomp stop has been reported.
+    pub fn on_seccomp_stop(&self, tid: Pid) -> io::Result<()> {
+        ignore_esrch(traced::receive(tid).map(|call| self.put(call)))
     }
 
     /// Queues postponed syscalls to be dispatched again.

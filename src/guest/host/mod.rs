@@ -10,6 +10,7 @@
 pub mod filter;
 mod inbox;
 mod router;
+mod traced;
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,6 +22,7 @@ use crate::sys::seccomp::{NATIVE, Notification};
 pub use filter::is_local;
 pub use inbox::Inbox;
 pub use router::{Activity, Host, cpu_mismatch};
+pub use traced::PARK;
 
 /// An intercepted syscall, whose thread is blocked until the host responds.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +54,15 @@ impl Syscall {
     /// The address after the `syscall` instruction.
     pub fn ip(&self) -> u64 {
         self.notification.ip
+    }
+
+    /// Whether the caller may have left the syscall, so that it must not be served.
+    pub fn is_interruptible(&self) -> bool {
+        traced::is_enabled() && !self.is_traced()
+    }
+
+    fn is_traced(&self) -> bool {
+        traced::is_stopped_in(&self.notification)
     }
 
     pub fn is_64_bit(&self) -> bool {

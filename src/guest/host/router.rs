@@ -13,7 +13,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::guest::host::inbox::Inbox;
-use crate::guest::host::{Syscall, lock};
+use crate::guest::host::{Syscall, ignore_esrch, lock, traced};
 use crate::image::sandbox::Numbers;
 use crate::sys::abi::ENOSYS;
 use crate::sys::ids::{Fd, Pid};
@@ -166,13 +166,6 @@ impl Host {
 
     pub fn remove_thread(&self, tid: Pid) {
         lock(&self.registry).inboxes.remove(&tid);
-    }
-
-    /// Installs `file` in the caller as `fd`, replacing what it has there.
-    pub fn install_fd(&self, call: &Syscall, file: BorrowedFd<'_>, fd: Fd) -> io::Result<()> {
-        self.listener
-            .add_fd(call.id(), file, Some(fd.0 as u32), false, false)
-            .map(drop)
     }
 
     pub fn remove_guest(&self, inbox: &Arc<Inbox>) {
@@ -351,7 +344,10 @@ impl Host {
         nr: u64,
         args: [u64; 6],
     ) -> io::Result<u64> {
-        injector.call_through(nr, args, &GuestListener(self, inbox))
+        match traced::is_enabled() {
+            true => injector.call_traced(nr, args),
+            false => injector.call_through(nr, args, &GuestListener(self, inbox)),
+        }
     }
 
     pub fn next_syscall(&self, inbox: &Inbox, tid: Pid) -> io::Result<Option<Syscall>> {
@@ -421,18 +417,34 @@ impl Host {
 
     /// Completes a syscall. A caller that has died is ignored.
     pub fn respond(&self, call: &Syscall, response: Response) -> io::Result<()> {
-        self.listener.send(call.id(), response).map(drop)
+        match call.is_traced() {
+            true => ignore_esrch(traced::respond(call.tid(), response)),
+            false => self.listener.send(call.id(), response).map(drop),
+        }
     }
 
     pub fn is_awaited(&self, call: &Syscall) -> io::Result<bool> {
-        self.listener.is_awaited(call.id())
+        match call.is_traced() {
+            true => Ok(ptrace::SeccompStop::of(call.tid().0).is_ok()),
+            false => self.listener.is_awaited(call.id()),
+        }
     }
 
-    /// Installs `file` in the caller under a free fd, which survives exec.
-    pub fn add_fd(&self, call: &Syscall, file: BorrowedFd<'_>) -> io::Result<Fd> {
-        self.listener
-            .add_fd(call.id(), file, None, false, false)
-            .map(Fd)
+    /// Installs `file` in the caller as `at`, or under a free fd. `gadget` is the address of a
+    /// `syscall` instruction.
+    pub fn add_fd(
+        &self,
+        (inbox, gadget): (&Inbox, u64),
+        call: &Syscall,
+        file: BorrowedFd<'_>,
+        at: Option<Fd>,
+    ) -> io::Result<Fd> {
+        let at = at.map(|fd| fd.0 as u32);
+        let add = |id| self.listener.add_fd(id, file, at, false, false);
+        if !call.is_traced() {
+            return add(call.id()).map(Fd);
+        }
+        traced::with_notification(call.tid(), gadget, &GuestListener(self, inbox), &add).map(Fd)
     }
 }
 

@@ -165,7 +165,7 @@ fn map_vmas(
             ..*identity
         };
         let copy = cache.get_or_fetch(current, &file.path, &identity, end.min(identity.size))?;
-        fds.push(current.host().add_fd(call, copy.as_fd())?.0);
+        fds.push(current.add_fd(call, copy.as_fd())?.0);
         files.push((copy.inode()?, file));
     }
     if !current.stop_in(call)? {
@@ -190,6 +190,5 @@ pub(super) fn unload(current: &mut Current, call: &Syscall) -> io::Result<()> {
 }
 
 fn add_minimal_elf(task: &Task, call: &Syscall) -> io::Result<Fd> {
-    task.host()
-        .add_fd(call, task.host().minimal_elf().ok_or_else(gone)?)
+    task.add_fd(call, task.host().minimal_elf().ok_or_else(gone)?)
 }

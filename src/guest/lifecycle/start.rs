@@ -19,13 +19,13 @@ use crate::guest::cputime::CpuAccount;
 use crate::guest::fastpath::FastPath;
 use crate::guest::forward::Forwarder;
 use crate::guest::fs::Files;
-use crate::guest::host::{Host, Inbox, Syscall};
+use crate::guest::host::{Host, Inbox, PARK, Syscall};
 use crate::guest::ipc::Ipc;
 use crate::guest::lifecycle::idle_host::IdleHost;
 use crate::guest::lifecycle::loader::MappedFiles;
 use crate::guest::lifecycle::spawner::Spawner;
 use crate::guest::mm::Memory;
-use crate::guest::task::{Task, Thread};
+use crate::guest::task::{Task, Thread, padded};
 use crate::image::{HomeId, Meta, restore};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::{fault, tracee};
@@ -194,11 +194,10 @@ impl Connections {
 /// Makes a stopped process enter an intercepted syscall when it resumes. Returns its previous
 /// registers.
 pub(super) fn prepare_to_park(task: &Task) -> io::Result<Regs> {
-    const NO_SUCH_SYSCALL: u64 = 0xfff;
     let regs = tracee::regs(task.pid().0)?;
     tracee::set_regs(
         task.pid().0,
-        &regs.with_call(restore::gadget(task.stub()), NO_SUCH_SYSCALL, [0; 6]),
+        &regs.with_call(restore::gadget(task.stub()), PARK.0, padded([PARK.1])),
     )?;
     task.host().mark_running(task.inbox())?;
     Ok(regs)

@@ -80,10 +80,12 @@ impl Memory {
             self.home_copy.rest = Some(discardable(current.program()));
         }
         if let Some((start, end)) = self.home_copy.next() {
-            current.try_home(
-                abi::SYS_MADVISE,
-                [start, end - start, abi::MADV_DONTNEED_LOCKED],
-            )?;
+            let mut advise =
+                |advice| current.try_home(abi::SYS_MADVISE, [start, end - start, advice]);
+            // A home node before Linux 5.18 keeps its copy of locked pages.
+            if advise(abi::MADV_DONTNEED_LOCKED)? == -i64::from(abi::EINVAL) {
+                advise(abi::MADV_DONTNEED)?;
+            }
             self.home_copy.at = Some(Instant::now() + PAUSE);
         }
         Ok(())

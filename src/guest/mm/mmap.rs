@@ -171,7 +171,7 @@ impl Memory {
             });
             return self.map_installed(current, call, stat, &file);
         }
-        let local_fd = current.host().add_fd(call, backing.as_fd())?;
+        let local_fd = current.add_fd(call, backing.as_fd())?;
         if !current.stop_in(call)? {
             return Ok(Action::Pending);
         }

@@ -11,6 +11,7 @@ use crate::guest::task::observe::Freshness;
 use crate::guest::task::thread::{Phase, Thread};
 use crate::guest::task::{Current, Ending, Task, ThreadIndex};
 use crate::image::calls::Calls;
+use crate::image::restore::gadget;
 use crate::migrate::deputy::listed::{Given, ListedCall};
 use crate::migrate::deputy::{Deputy, checked};
 use crate::migrate::tracee;
@@ -54,7 +55,14 @@ impl Task {
     /// Installs `file` as `fd` in the guest's own kernel.
     pub fn install_fd(&mut self, call: &Syscall, file: BorrowedFd<'_>, fd: Fd) -> io::Result<()> {
         self.fds.installs += 1;
-        self.host.install_fd(call, file, fd)
+        let guest = (&*self.inbox, gadget(self.stub()));
+        self.host.add_fd(guest, call, file, Some(fd)).map(drop)
+    }
+
+    /// Installs `file` in the guest's own kernel under a free fd, which survives exec.
+    pub fn add_fd(&self, call: &Syscall, file: BorrowedFd<'_>) -> io::Result<Fd> {
+        let guest = (&*self.inbox, gadget(self.stub()));
+        self.host.add_fd(guest, call, file, None)
     }
 
     /// Whether a deputy's frame is partly buffered, so that polling would not report it.

@@ -13,6 +13,7 @@ use crate::home::checkpoint::saved::record::Record;
 use crate::home::checkpoint::saved::series::Series;
 use crate::home::checkpoint::saved::unfinished::{Unfinished, place};
 use crate::home::checkpoint::saved::{Head, earlier, files};
+use crate::home::filter;
 use crate::home::interface::Settings;
 use crate::home::mover::capture::complete;
 use crate::home::mover::closed::Unprotected;
@@ -394,6 +395,10 @@ pub(super) fn make_lasting(program: &mut Program, asked: Option<(i32, i64)>) -> 
 /// The thread is in front of the call by which it has asked for the checkpoint: where that goes on, the call has its answer.
 fn answer(thread: &mut Thread, value: i64) -> io::Result<()> {
     let mut regs = Regs::from_array(thread.registers()?);
+    if !filter::may_ask(regs.rax, &regs.args()) {
+        // It is in a signal handler, and repeats its request afterwards.
+        return Ok(());
+    }
     (regs.rax, regs.rip, regs.orig_rax) = (value as u64, regs.rip + SYSCALL_LEN, NO_CALL);
     thread.regs = regs.to_array().to_vec();
     (thread.interrupted, thread.resume) = (None, Resume::Nothing);

@@ -23,7 +23,7 @@ use crate::migrate::rounds::MOST_STAGES;
 use crate::migrate::source::FRAME_LIMIT;
 use crate::migrate::{fault, limit_silence, target};
 use crate::sys::pagemap::{Pagemap, Want};
-use crate::sys::{abi, mem, tracked};
+use crate::sys::{abi, advice, mem, tracked};
 use crate::wire::channel::{BIG, ROOM};
 use crate::wire::client::Client;
 use crate::wire::control::{Figures, Outcome};
@@ -365,14 +365,20 @@ impl Arrival {
     /// Pages of its own that home still has and the image has not are dropped: they are zero now, or the file's.
     fn forget_stale(&self, right: &[Range], deputy: &mut Deputy) -> io::Result<()> {
         let map = Pagemap::open(self.pid)?;
+        let discard = advice::discard();
         for ((start, end), file) in &self.plan.kept {
             let want = if *file { Want::Own } else { Want::Contents };
             let there = map.ranges(*start, *end, want)?;
             for (from, to) in ranges::minus(&there, right) {
-                let args = [from, to - from, abi::MADV_DONTNEED_LOCKED, 0, 0, 0];
+                let args = [from, to - from, discard, 0, 0, 0];
                 match deputy.call(abi::SYS_MADVISE, args) {
                     // What is sealed and cannot be written stays: it was zeros all the time.
                     Err(error) if error.raw_os_error() == Some(abi::EPERM) => continue,
+                    // Locked pages, before Linux 5.18. `marks::lock` locks them again.
+                    Err(error) if error.raw_os_error() == Some(abi::EINVAL) => {
+                        deputy.call(abi::SYS_MUNLOCK, args)?;
+                        deputy.call(abi::SYS_MADVISE, args)?
+                    }
                     result => result?,
                 };
                 // What is locked is there all the same, if only as zeros. What nobody may write is not.

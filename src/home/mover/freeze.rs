@@ -17,7 +17,7 @@ use crate::image::store::{self, Aim};
 use crate::image::{Area, Kind, Meta, check};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::fault;
-use crate::sys::{abi, locked, nameless, procfs, tracked, unix};
+use crate::sys::{abi, advice, locked, nameless, procfs, tracked, unix};
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 use crate::wire::frame::write_frame;
@@ -190,9 +190,8 @@ pub fn drop_memory(deputy: &mut Deputy, meta: &Meta) -> io::Result<()> {
         .iter()
         .filter(|area| area.kind == Kind::Common);
     let removed = common.map(|area| ((area.start, area.end), abi::MADV_REMOVE));
-    let dropped = ranges
-        .into_iter()
-        .map(|range| (range, abi::MADV_DONTNEED_LOCKED));
+    let discard = advice::discard();
+    let dropped = ranges.into_iter().map(|range| (range, discard));
     for ((start, end), advice) in dropped.chain(removed) {
         let args = [start, end - start, advice, 0, 0, 0];
         match deputy.call(abi::SYS_MADVISE, args) {

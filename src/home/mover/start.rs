@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::Write;
 use std::os::unix::net::UnixStream;
 
+use crate::home::interruptible;
 use crate::home::mover::{FromMover, OutJob};
 use crate::image::{areas, check, vdso};
 use crate::migrate::tracee;
@@ -40,7 +41,8 @@ pub fn wait_for_program(job: &OutJob, warden: &mut UnixStream) -> Result<Begins,
         match status {
             _ if pid != executor && pid != job.pid => {}
             Status::Event(EVENT_STOP, _) if executed => return Ok(Begins { errors }),
-            Status::Event(EVENT_STOP, _) if job.executes => {
+            _ if job.executes && !executed && interruptible::resume_execve(pid, status) => {}
+            Status::Event(EVENT_STOP, _) | Status::SyscallStop if job.executes => {
                 return Err(Refusal::lasting("it did not execute a program"));
             }
             Status::Exited(_) | Status::Signaled(..) => {

@@ -4,6 +4,7 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+use crate::home::interruptible;
 use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::interrupted::{times, transfers_back};
 use crate::home::mover::{FromMover, holds, looks, stubs};
@@ -106,11 +107,8 @@ fn seize_all(tids: &[i32], seized: &mut Vec<i32>) -> Result<(), Refusal> {
         return Err(Refusal::lasting("it has exited"));
     }
     for tid in tids.iter().rev() {
-        let seize = || Running::seize(*tid, 0);
-        let by_warden = || tracked::tracer(*tid) == Some(process::parent());
-        // The warden may have let go before it was seen to trace.
-        match seize().or_else(|error| if by_warden() { Err(error) } else { seize() }) {
-            Ok(thread) => {
+        match seize(*tid) {
+            Ok(Some(thread)) => {
                 seized.push(*tid);
                 match thread.interrupt() {
                     Err(error) if !is_gone(&error) => return Err(error.into()),
@@ -119,8 +117,8 @@ fn seize_all(tids: &[i32], seized: &mut Vec<i32>) -> Result<(), Refusal> {
             }
             // It ended since it was listed.
             Err(_) if has_ended(*tid) => {}
-            // Its warden does for a moment, as it makes a process: it is found again.
-            Err(_) if by_warden() => {}
+            // The next pass finds it again.
+            Ok(None) => {}
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 return Err(Refusal::lasting(match lent::untraceable() {
                     Some(why) => why,
@@ -131,6 +129,20 @@ fn seize_all(tids: &[i32], seized: &mut Vec<i32>) -> Result<(), Refusal> {
         }
     }
     Ok(())
+}
+
+/// Returns `None` while the warden traces the thread, which it does briefly for forks and requests.
+fn seize(tid: i32) -> io::Result<Option<Running>> {
+    // The warden may detach between a failure and the check, and then attach again.
+    const RETRIES: usize = 8;
+    for _ in 0..RETRIES {
+        match Running::seize(tid, 0) {
+            Ok(thread) => return Ok(Some(thread)),
+            Err(_) if tracked::tracer(tid) == Some(process::parent()) => return Ok(None),
+            Err(_) => {}
+        }
+    }
+    Running::seize(tid, 0).map(Some)
 }
 
 /// Does something with some of the threads; those that it finds to have ended (false) are dropped from `tids`.
@@ -256,6 +268,7 @@ fn stopped(pid: i32, tid: i32, deadline: Instant) -> Result<bool, Refusal> {
             Status::Event(..) if tracee::has_fault(tid)? => tracee::cont(tid, 0)?,
             Status::Event(..) => {
                 capture::mend_interruption(tid)?;
+                interruptible::on_stop(tid)?;
                 looks::undo(pid, tid)?;
                 return Ok(true);
             }

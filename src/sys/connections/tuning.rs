@@ -115,7 +115,12 @@ impl Tuning {
     pub fn of(socket: &impl AsRawFd) -> io::Result<Tuning> {
         let (fd, pristine) = (socket.as_raw_fd(), new(kind(socket)?)?);
         let mut options = Vec::new();
-        let locked = number(socket, SO_BUF_LOCK).unwrap_or(0);
+        // Before Linux 5.15, a size that the kernel has tuned looks like one that the program set.
+        let locked = number(socket, SO_BUF_LOCK).unwrap_or_else(|_| {
+            let differs = |name| number(socket, name).ok() != number(&pristine, name).ok();
+            let changed = BUFFERS.into_iter().filter(|(_, name)| differs(*name));
+            changed.map(|(bit, _)| bit).sum()
+        });
         for (_, name) in BUFFERS.into_iter().filter(|(bit, _)| locked & bit != 0) {
             // The kernel doubles the value that is set.
             let size = number(socket, name)? / 2;

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use super::seccomp_stop::deny_by_default;
 use crate::sys::errno::{check, gone};
 use crate::sys::status::Status;
 
@@ -37,7 +38,11 @@ fn wait_raw(pid: i32, flags: i32) -> io::Result<Option<(i32, Status)>> {
             libc::waitpid(pid, &raw mut status, libc::__WALL | flags)
         })) {
             Ok(0) => return Ok(None),
-            Ok(who) => return Ok(Some((who as i32, Status::decode(status)))),
+            Ok(who) => {
+                let (who, status) = (who as i32, Status::decode(status));
+                deny_by_default(who, status);
+                return Ok(Some((who, status)));
+            }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
@@ -59,7 +64,9 @@ pub fn ended_before(pid: i32) -> io::Result<Option<i32>> {
 
 /// Blocks until `pid` stops. When it ends instead, answers `ESRCH` and leaves its end to be reported by another wait.
 pub fn wait_stop(pid: i32) -> io::Result<Status> {
-    wait_stopped(pid, 0)?.ok_or_else(gone)
+    let status = wait_stopped(pid, 0)?.ok_or_else(gone)?;
+    deny_by_default(pid, status);
+    Ok(status)
 }
 
 /// Whether [`wait_stop`] would answer at once; `ESRCH` when the process has ended.

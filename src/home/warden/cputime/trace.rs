@@ -5,6 +5,7 @@
 
 use std::time::Instant;
 
+use crate::home::interruptible;
 use crate::home::warden::cputime::{CpuTimes, FINAL_REPORT_TIMEOUT, Query};
 use crate::migrate::tracee;
 use crate::sys::ids::Pid;
@@ -39,6 +40,7 @@ impl TracedCall {
         let regs = tracee::regs(self.call.pid).ok()?;
         match regs.rax as i64 {
             _ if regs.orig_rax != self.call.nr as u64 || regs.rip != self.call.ip => None,
+            _ if regs.args() != self.call.args => None,
             // The ERESTART codes.
             -516..=-512 if may_block => Some(TraceStage::Entering),
             ..0 => None,
@@ -116,6 +118,8 @@ impl CpuTimes {
 
     fn detach(&mut self, tid: Pid, signo: i32) {
         self.traced.remove(&tid);
+        // This fails only if it was killed.
+        let _ = interruptible::on_stop(tid.0);
         if let Err(error) = Stopped::known(tid.0).detach(signo) {
             log::debug!("detaching from {tid}: {error}");
         }

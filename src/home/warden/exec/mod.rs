@@ -25,6 +25,7 @@ pub use self::inject::NewProgram;
 use self::loader::{Detour, Loaders};
 use crate::config::Optimization;
 use crate::home::filter::{LIBRARIES_MAPPED, NEEDS_STUB};
+use crate::home::interruptible;
 use crate::home::mover::stubs;
 use crate::home::warden::link::Notifications;
 use crate::home::warden::migration::Departure;
@@ -267,8 +268,11 @@ impl PendingExec {
     fn on_stop(&mut self, pid: Pid, status: Status, loaders: &mut Loaders) -> io::Result<()> {
         let failed = match self.stage {
             ExecStage::Cancelled => true,
-            ExecStage::Awaited => {
-                self.start.is_some() && matches!(status, Status::Event(EVENT_STOP, _))
+            ExecStage::Awaited if self.start.is_some() => {
+                if interruptible::resume_execve(pid.0, status) {
+                    return Ok(());
+                }
+                matches!(status, Status::Event(EVENT_STOP, _) | Status::SyscallStop)
             }
             _ => false,
         };

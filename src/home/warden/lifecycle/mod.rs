@@ -145,7 +145,9 @@ impl Warden {
     /// No mover needs the process any more: serves its blocked syscalls, and restarts untraced waits.
     fn resume_syscalls(&mut self, pid: Pid) {
         for call in self.cpu_times.take_held(pid, |_| true) {
-            if let Some(response) = self.on_time_syscall(&call) {
+            if !self.listener.was_interrupted(&call)
+                && let Some(response) = self.on_time_syscall(&call)
+            {
                 self.listener.reply(&call, response);
             }
         }

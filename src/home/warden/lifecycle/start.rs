@@ -19,7 +19,7 @@ use crate::home::warden::placement::{Candidate, complete_forecast};
 use crate::home::warden::tree::{Process, Request, caller, children_of};
 use crate::sys::abi::{EBUSY, EHOSTDOWN, SYS_EXECVE};
 use crate::sys::ids::Pid;
-use crate::sys::seccomp::{Notification, Response};
+use crate::sys::seccomp::{Notification, Response, can_wait_killable};
 use crate::sys::{stub, tracked};
 use crate::wire::control::{Begins, Frozen, Outcome, Target};
 use crate::wire::refusal::{Refusal, Retry};
@@ -32,6 +32,13 @@ impl Warden {
             // The caller is not the thread group leader.
             return Some(Response::Continue);
         }
+        if self
+            .tree
+            .get_mut(pid)
+            .is_some_and(|it| it.rejoin_start(call))
+        {
+            return None;
+        }
         if self.pins.may_apply(call) {
             self.locate(pid, call);
             if !self.mover_awaits(pid, call)
@@ -42,7 +49,7 @@ impl Warden {
                 return None;
             }
         }
-        if self.execs.is_pending(pid) {
+        if self.execs.is_pending(pid) || self.is_restarted_for_mover(call, pid) {
             self.placement.record(pid, Begins::There);
             return Some(Response::Continue);
         }
@@ -56,6 +63,14 @@ impl Warden {
         }
         self.placement.enqueue(pid, Some(*call));
         None
+    }
+
+    /// Whether `call` was interrupted, and the mover of its start has attached since.
+    fn is_restarted_for_mover(&self, call: &Notification, pid: Pid) -> bool {
+        let is_starting = |it: &Process| it.request().is_some_and(|it| it.start.is_some());
+        !can_wait_killable()
+            && self.tree.is(pid, is_starting)
+            && self.movers.is_attached(pid, Pid(call.pid))
     }
 
     fn is_available(&self, process: &Process) -> bool {
@@ -118,7 +133,10 @@ impl Warden {
         let begins = if remote { Begins::There } else { Begins::Here };
         self.placement.record(pid, begins);
         if let Some(call) = call {
-            if !remote || self.start_program(&call, pid, node).is_some() {
+            let waits_for_mover = remote
+                && !self.listener.was_interrupted(&call)
+                && self.start_program(&call, pid, node).is_none();
+            if !waits_for_mover {
                 self.listener.reply(&call, Response::Continue);
             }
         } else if remote && self.may_place(pid) {
@@ -211,6 +229,12 @@ impl Warden {
     ) -> Option<Response> {
         if self.mover_awaits(pid, call) {
             return Some(RESTART);
+        }
+        if self.tree.get_mut(pid)?.rejoin_start(call) {
+            return None;
+        }
+        if self.is_restarted_for_mover(call, pid) {
+            return Some(Response::Value(0));
         }
         self.unpin(pid);
         let process = self.tree.get_mut(pid)?;

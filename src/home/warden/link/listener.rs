@@ -1,5 +1,6 @@
 //! Receives seccomp notifications, and records their IDs for the next warden. A notification can be received
-//! only once, and its caller blocks until it is answered or killed.
+//! only once, and its caller blocks until it is answered or killed. For kernels on which signals
+//! interrupt it, see `callers`.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::fs::File;
@@ -9,11 +10,12 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::home::warden::link::callers::Callers;
 use crate::migrate::tracee;
 use crate::sys::abi::ERESTARTNOINTR;
 use crate::sys::poll::{self, Interest};
 use crate::sys::ptrace::{Now, Running};
-use crate::sys::seccomp::{Listener, Notification, Response};
+use crate::sys::seccomp::{Listener, Notification, Response, can_wait_killable};
 use crate::sys::{abilities, turn};
 use crate::syscall::usage;
 
@@ -34,6 +36,8 @@ pub struct Notifications {
     /// Has a byte for each notification that waits in the inbox.
     wakeup: PipeReader,
     waker: Option<PipeWriter>,
+    /// Only on kernels without `WAIT_KILLABLE_RECV`.
+    callers: Option<Mutex<Callers>>,
 }
 
 struct Calls {
@@ -72,6 +76,7 @@ impl Notifications {
             calls: Arc::new(calls),
             wakeup,
             waker: Some(waker),
+            callers: (!can_wait_killable()).then(Mutex::default),
         })
     }
 
@@ -92,10 +97,57 @@ impl Notifications {
         thread.spawn(run).map(drop)
     }
 
-    /// Call when readable. Returns `None` if the notification has been answered meanwhile.
+    /// Call when readable. Returns `None` if the notification has been answered or interrupted.
     pub fn recv(&mut self) -> io::Result<Option<Notification>> {
         self.wakeup.read_exact(&mut [0])?;
-        self.calls.inbox().waiting.pop_front().transpose()
+        let call = self.calls.inbox().waiting.pop_front().transpose()?;
+        Ok(call.filter(|call| !self.was_interrupted(call)))
+    }
+
+    /// Whether a signal or a stop has cancelled the notification, which then needs no reply.
+    pub fn was_interrupted(&self, call: &Notification) -> bool {
+        let is_gone =
+            self.callers.is_some() && matches!(self.calls.listener.is_awaited(call.id), Ok(false));
+        if is_gone {
+            self.calls.inbox().unanswered.remove(&call.id);
+        }
+        is_gone
+    }
+
+    /// Must precede a request that is slow or has side effects. If the result
+    /// is `None`, the request must be ignored. Otherwise the reply must not be `Continue`.
+    #[must_use]
+    pub fn hold(&self, call: &Notification, name: &str, mode: u32, value: u64) -> Option<()> {
+        if let Some(mut callers) = self.callers()
+            && !callers.hold(&self.calls.listener, call, (name.to_owned(), mode, value))
+        {
+            self.calls.inbox().unanswered.remove(&call.id);
+            return None;
+        }
+        Some(())
+    }
+
+    /// Returns false if the response still has to be sent.
+    pub(super) fn respond_by_ptrace(&self, call: &Notification, response: Response) -> bool {
+        let respond =
+            |mut it: MutexGuard<'_, Callers>| it.respond(&self.calls.listener, call, response);
+        let is_done = self.callers().is_some_and(respond);
+        if is_done {
+            self.calls.inbox().unanswered.remove(&call.id);
+        }
+        is_done
+    }
+
+    /// Call after `SIGCHLD`.
+    pub fn reap_callers(&self) {
+        if let Some(mut callers) = self.callers() {
+            callers.reap();
+        }
+    }
+
+    fn callers(&self) -> Option<MutexGuard<'_, Callers>> {
+        let callers = self.callers.as_ref()?;
+        Some(callers.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Like `Running::stop`, but restarts the thread's notified syscalls, which would block the stop. Times
@@ -116,8 +168,7 @@ impl Notifications {
     pub fn open_later(&self, id: u64, make: impl FnOnce() -> io::Result<File> + Send + 'static) {
         let calls = Arc::clone(&self.calls);
         let answer = move |file: io::Result<File>| {
-            let listener = &calls.listener;
-            let fd = file.and_then(|file| listener.add_fd(id, file.as_fd(), None, false, false));
+            let fd = file.and_then(|file| calls.add_fd(id, file.as_fd()));
             let response = fd.map_or(Response::Continue, |fd| Response::Value(fd.into()));
             // The caller may be gone.
             let _ = calls.answer(&mut calls.inbox(), id, response);
@@ -147,9 +198,12 @@ impl Notifications {
         self.calls.inbox().local_threads.clear();
     }
 
-    /// As `Listener::add_fd`, for a call that is answered later.
+    /// As `Listener::add_fd`, for a call that is then answered with the new fd.
     pub fn add_fd(&self, id: u64, fd: BorrowedFd<'_>) -> io::Result<i32> {
-        self.calls.listener.add_fd(id, fd, None, false, false)
+        let restarted = |tid| self.calls.take_call_of(tid);
+        self.callers()
+            .and_then(|mut it| it.add_fd(&self.calls.listener, id, fd, &restarted))
+            .unwrap_or_else(|| self.calls.add_fd(id, fd))
     }
 
     /// Installs `fd` as `at` with close-on-exec, and replies. On failure the syscall stays blocked.
@@ -277,8 +331,31 @@ impl Calls {
         }
     }
 
+    /// Removes a queued syscall of `tid`, and returns its ID.
+    fn take_call_of(&self, tid: i32) -> Option<u64> {
+        let mut inbox = self.inbox();
+        let is_its = |call: &io::Result<Notification>| matches!(call, Ok(call) if call.pid == tid);
+        let index = inbox.waiting.iter().position(is_its)?;
+        let id = inbox.waiting.remove(index)?.ok()?.id;
+        inbox.unanswered.remove(&id);
+        Some(id)
+    }
+
+    /// If a signal could interrupt the caller and leak the fd, this also sends the reply.
+    fn add_fd(&self, id: u64, fd: BorrowedFd<'_>) -> io::Result<i32> {
+        let replies = !can_wait_killable();
+        let added = self.listener.add_fd(id, fd, None, false, replies)?;
+        if replies {
+            self.inbox().unanswered.remove(&id);
+        }
+        Ok(added)
+    }
+
     /// The ID is removed last, because the warden may be killed in between.
     fn answer(&self, inbox: &mut Inbox, id: u64, response: Response) -> io::Result<bool> {
+        if !can_wait_killable() && !inbox.unanswered.contains(&id) {
+            return Ok(false);
+        }
         let sent = self.listener.send(id, response);
         inbox.unanswered.remove(&id);
         sent

@@ -4,6 +4,7 @@
 //! The listener is shared by the whole job across fork and exec. A host connection belongs to one
 //! process, survives an in-place exec, and is replaced on migration.
 
+mod callers;
 mod hosts;
 mod launcher;
 mod listener;
@@ -42,7 +43,10 @@ pub fn response(result: io::Result<i32>, errno: i32) -> Response {
 impl Notifications {
     /// Responds to a syscall. It is not an error if the caller has exited.
     pub fn respond(&self, call: &Notification, response: Response) -> io::Result<()> {
-        self.send(call.id, response).map(drop)
+        match self.respond_by_ptrace(call, response) {
+            true => Ok(()),
+            false => self.send(call.id, response).map(drop),
+        }
     }
 
     /// Like [`Self::respond`], but only logs a failure.

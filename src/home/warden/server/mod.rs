@@ -253,6 +253,7 @@ impl Warden {
             }
             Source::Children => {
                 while self.wakeups.children.take().is_some() {}
+                self.listener.reap_callers();
                 for (tid, pid, _) in self.cpu_times.traced_threads() {
                     while self.cpu_times.advance(tid) {
                         self.finish_time_syscall(tid, false);

@@ -36,6 +36,39 @@ struct Open<'a> {
     value: u64,
 }
 
+/// Requests of hosts that are slow or have side effects. Those that start a program are absent:
+/// they need to trace the caller, and recognize a repetition themselves.
+const HELD_HOST_REQUESTS: [&str; 14] = [
+    ctl::AWAY_TIME,
+    ctl::USED,
+    ctl::LEGACY,
+    ctl::ADDRESS_OF,
+    ctl::HAS_ALONE,
+    ctl::LENDS,
+    ctl::MAIL_PLUG,
+    ctl::MAIL_FILL,
+    ctl::MAIL_PARK,
+    ctl::ENDS,
+    ctl::OTHER_END,
+    ctl::BRIDGE,
+    ctl::ONLOOKERS,
+    ctl::VACANT,
+];
+
+impl Open<'_> {
+    /// Whether [`Warden::apply_setting`] knows the name.
+    fn is_setting(&self) -> bool {
+        interface::serve(
+            &mut Default::default(),
+            self.name,
+            self.mode,
+            self.value as i64,
+            0,
+        )
+        .is_some()
+    }
+}
+
 fn returns(value: impl Into<i64>) -> Response {
     Response::Value(value.into())
 }
@@ -156,6 +189,8 @@ impl Warden {
             self.locate(pid, call);
             if self.tree.is(pid, |process| !process.is_native()) {
                 // The open of a mailbox is restarted once the process has a host.
+                self.listener
+                    .hold(call, &String::from_utf8_lossy(&path), 0, 0)?;
                 return self.on_own_request(call, pid, Target::Hosted);
             }
         }
@@ -170,6 +205,9 @@ impl Warden {
             mode,
             value,
         } = open;
+        if HELD_HOST_REQUESTS.contains(&name) || Account::parse(name).is_some() {
+            self.listener.hold(call, name, mode, value)?;
+        }
         let (fd, node) = (Fd::from_arg(value), Ipv4Addr::from(value as u32));
         Some(match name {
             ctl::AWAY_TIME => {
@@ -285,10 +323,15 @@ impl Warden {
             "mosstart" | "mosstartf" => {
                 self.on_nested_mosrun(call, pid, (value as u32).into(), name == "mosstartf")?
             }
-            _ => match self.apply_setting(open) {
-                Some(ask) => self.on_ask(call, pid, ask)?,
-                None => Response::Continue,
-            },
+            _ => {
+                if open.is_setting() && self.tree.contains(pid) {
+                    self.listener.hold(call, name, mode, value)?;
+                }
+                match self.apply_setting(open) {
+                    Some(ask) => self.on_ask(call, pid, ask)?,
+                    None => Response::Continue,
+                }
+            }
         })
     }
 

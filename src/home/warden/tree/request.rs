@@ -7,7 +7,7 @@ use crate::home::warden::tree::Process;
 use crate::sys::abi::{EBUSY, EPERM, SYS_EXECVE};
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::{Notification, Response};
-use crate::sys::{procfs, stub};
+use crate::sys::{process, procfs, stub};
 use crate::wire::control::{Outcome, Target};
 use crate::wire::ctl::ToHost;
 
@@ -177,7 +177,8 @@ impl Process {
 
     /// Whether a mover waits for the calling thread to stop, so that its syscall can be restarted.
     pub fn is_stopping(&self, call: &Notification) -> bool {
-        self.requests.seized && procfs::status(call.pid).is_ok_and(|status| status.tracer != 0)
+        let is_mover = |tracer| tracer != 0 && tracer != process::pid();
+        self.requests.seized && procfs::status(call.pid).is_ok_and(|it| is_mover(it.tracer))
     }
 
     /// Returns the message that passes the current request to the host, at most once.
@@ -270,6 +271,19 @@ impl Process {
 
     pub fn await_start(&mut self, call: Notification, deferred: Option<(Ipv4Addr, bool)>) {
         self.requests.own = Some(OwnRequest::Start { call, deferred });
+    }
+
+    /// If `restarted` repeats the syscall that waits for a start, it takes that one's place.
+    pub fn rejoin_start(&mut self, restarted: &Notification) -> bool {
+        let Some(OwnRequest::Start { call, .. }) = &mut self.requests.own else {
+            return false;
+        };
+        let is_same =
+            (call.pid, call.nr, call.args) == (restarted.pid, restarted.nr, restarted.args);
+        if is_same {
+            *call = *restarted;
+        }
+        is_same
     }
 
     /// Turns a deferred start into a request, once the process is idle at home.
