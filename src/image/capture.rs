@@ -92,7 +92,11 @@ pub fn mend_interruption(tid: i32) -> io::Result<()> {
 }
 
 /// A thread inside a restartable sequence goes on at its abort handler, as after any preemption.
-fn leave_critical_section(task: &Stopped, rseq: &Rseq, regs: &mut Regs) -> io::Result<()> {
+pub(crate) fn leave_critical_section(
+    task: &Stopped,
+    rseq: &Rseq,
+    regs: &mut Regs,
+) -> io::Result<()> {
     const POINTER: u64 = 8;
     let tid = task.pid();
     if rseq.address == 0 {

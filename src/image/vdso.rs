@@ -2,6 +2,7 @@
 
 pub mod clock;
 mod elf;
+pub(crate) mod getcpu;
 
 use std::io;
 
@@ -19,7 +20,7 @@ const FUNCTIONS: [(&str, u32); 6] = [
     ("clock_gettime", CLOCK_GETTIME),
     ("gettimeofday", 96),
     ("clock_getres", 229),
-    ("getcpu", 309),
+    ("getcpu", GETCPU),
     ("time", 201),
     ("getrandom", GETRANDOM),
 ];
@@ -81,7 +82,7 @@ pub fn find_syscall(pid: i32, areas: &[Area]) -> Option<u64> {
     Some(start + at as u64)
 }
 
-/// Makes every exported function of a vDSO a plain system call, so that it runs with any kernel.
+/// Replaces the exported functions of a vDSO, mostly by syscalls, so that it runs with any kernel.
 pub fn patch(code: &mut [u8]) -> io::Result<()> {
     let symbols = symbols(code)
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the vDSO is damaged"))?;
@@ -94,6 +95,9 @@ pub fn patch(code: &mut [u8]) -> io::Result<()> {
         if *nr == GETRANDOM {
             // Asked about the state that it wants to be given, it says that it wants none.
             entry = [&NO_STATE[..], &entry].concat();
+        } else if *nr == GETCPU {
+            // A guest's host would intercept the syscall.
+            entry = getcpu::PORTABLE.to_vec();
         }
         if let Some(place) = code.get_mut(offset..offset + entry.len()) {
             place.copy_from_slice(&entry);
@@ -102,6 +106,7 @@ pub fn patch(code: &mut [u8]) -> io::Result<()> {
     Ok(())
 }
 
+const GETCPU: u32 = 309;
 const GETRANDOM: u32 = 318;
 /// `cmp r8, -1; jne +8; mov rax, -ENOSYS; ret`: a fifth argument of -1 is a question.
 const NO_STATE: [u8; 14] = [

@@ -6,6 +6,7 @@ mod clients;
 mod cluster;
 mod daemon;
 mod files;
+mod freezer;
 mod net;
 mod policy;
 mod queue;

@@ -144,6 +144,8 @@ words! {
     SYS_PERSONALITY = libc::SYS_personality;
     SYS_MODIFY_LDT = libc::SYS_modify_ldt;
     SYS_GETPRIORITY = libc::SYS_getpriority;
+    SYS_GETCPU = libc::SYS_getcpu;
+    SYS_SCHED_GETAFFINITY = libc::SYS_sched_getaffinity;
     SYS_SCHED_GETSCHEDULER = libc::SYS_sched_getscheduler;
     SYS_SCHED_SETATTR = libc::SYS_sched_setattr;
     SYS_GETRLIMIT = libc::SYS_getrlimit;

@@ -1,7 +1,6 @@
 //! What this machine's kernel allows, as far as mos makes a difference of it (`mos check`, and mosd's log).
 
-use std::fs::{self, File};
-use std::os::fd::AsRawFd;
+use std::fs;
 
 use serde::Serialize;
 
@@ -10,6 +9,7 @@ use super::limits;
 use super::mem;
 use super::missing::Device;
 use super::pagemap;
+use super::probe;
 use super::process;
 use super::seccomp;
 
@@ -76,11 +76,11 @@ pub fn all() -> Vec<Ability> {
         ),
         has(
             "dirty page tracking (PAGEMAP_SCAN)",
-            pagemap::finds_changes(),
+            probe::passes(&|| pagemap::finds_changes() && probe::can_create_userfaultfd()),
             Presence::Lacking,
             [
                 "a process is paused for its whole migration",
-                "upgrade to Linux 6.7 or later",
+                "use Linux 6.7 or later; in a container, permit userfaultfd",
             ],
         ),
         has(
@@ -107,22 +107,23 @@ pub fn all() -> Vec<Ability> {
             Presence::Lacking,
             [
                 "unless mosd runs as root, guests are confined by seccomp only",
-                "enable them with sysctl (user.max_user_namespaces, kernel.unprivileged_userns_clone, kernel.apparmor_restrict_unprivileged_userns)",
+                "enable them with sysctl (user.max_user_namespaces, kernel.unprivileged_userns_clone, kernel.apparmor_restrict_unprivileged_userns); in a container, permit unshare",
             ],
         ),
         has(
             "comparing processes (kcmp)",
-            process::same_memory(process::pid(), process::pid()).is_some(),
+            probe::passes(&|| process::same_memory(process::pid(), process::pid()).is_some()),
             Presence::Lacking,
             [
                 "processes that might share memory or descriptors stay at home",
-                "use a kernel built with CONFIG_KCMP",
+                "use a kernel built with CONFIG_KCMP; in a container, add CAP_SYS_PTRACE",
             ],
         ),
         clock(),
         groups(),
         descriptors(),
         killable_waits(),
+        syscalls(),
     ]
 }
 
@@ -177,6 +178,24 @@ fn tracing() -> Ability {
         without,
         how,
     }
+}
+
+fn syscalls() -> Ability {
+    let missing = probe::missing();
+    let mut ability = has(
+        "syscalls needed for migration",
+        missing.is_empty(),
+        Presence::Needed,
+        [
+            "processes cannot migrate from or to this node",
+            "permit them in the seccomp filter of the container or service \
+             (docker run --cap-add SYS_PTRACE)",
+        ],
+    );
+    if !missing.is_empty() {
+        ability.found = format!("no {}", missing.join(", "));
+    }
+    ability
 }
 
 fn clock() -> Ability {
@@ -242,9 +261,7 @@ fn version(release: &str) -> (u32, u32) {
 
 fn has_user_namespaces() -> bool {
     let is = |path: &str, what: &str| value(path).is_some_and(|found| found == what);
-    let there = File::open("/proc/self/ns/user").is_ok_and(|file| file.as_raw_fd() >= 0);
-    there
-        && !is("/proc/sys/user/max_user_namespaces", "0")
+    probe::can_create_user_namespace()
         && !is("/proc/sys/kernel/unprivileged_userns_clone", "0")
         && !is(
             "/proc/sys/kernel/apparmor_restrict_unprivileged_userns",

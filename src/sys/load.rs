@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::time::Duration;
 
 /// Memory and swap space in megabytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,6 +75,23 @@ pub fn running() -> io::Result<u32> {
     })
 }
 
+/// The number of each online CPU, and how long it has run processes.
+pub fn busy_times() -> Vec<(usize, Duration)> {
+    let text = fs::read_to_string("/proc/stat").unwrap_or_default();
+    text.lines().filter_map(parse_busy).collect()
+}
+
+fn parse_busy(line: &str) -> Option<(usize, Duration)> {
+    const MS_PER_TICK: u64 = 10;
+    let (cpu, times) = line.strip_prefix("cpu")?.split_once(' ')?;
+    // User, nice and system time.
+    let ticks: u64 = times.split(' ').take(3).flat_map(str::parse::<u64>).sum();
+    Some((
+        cpu.parse().ok()?,
+        Duration::from_millis(ticks * MS_PER_TICK),
+    ))
+}
+
 /// Whether this machine has a processor for each thread that runs or wants to. Not where the kernel does not tell.
 pub fn has_to_spare() -> bool {
     fs::read_to_string("/proc/stat").is_ok_and(|text| is_to_spare(&text))
@@ -137,6 +155,11 @@ mod tests {
             Some(9)
         );
         assert_eq!(parse_running("cpu 1\n"), None);
+        assert_eq!(parse_busy("cpu  70 20 10 900"), None);
+        assert_eq!(
+            parse_busy("cpu3 70 20 10 900"),
+            Some((3, Duration::from_secs(1)))
+        );
         let two = "cpu 1\ncpu0 1\ncpu1 0\nprocs_running ";
         assert_eq!(parse_wanted(&format!("{two}3\n")), Some((3, 2)));
         assert_eq!((parse_wanted(two), parse_wanted("")), (None, None));

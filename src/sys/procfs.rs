@@ -325,6 +325,13 @@ pub fn waits_in(pid: i32, tid: i32) -> io::Result<Option<(u64, [u64; 6])>> {
     Ok(parse_call(&text(pid, &format!("task/{tid}/syscall"))?))
 }
 
+/// The program counter of a blocked thread; `None` while it is runnable.
+pub fn blocked_at(tid: i32) -> io::Result<Option<u64>> {
+    let line = text(tid, "syscall")?;
+    let last = line.trim_end().rsplit_once(" 0x");
+    Ok(last.and_then(|(_, hex)| u64::from_str_radix(hex, 16).ok()))
+}
+
 fn parse_call(line: &str) -> Option<(u64, [u64; 6])> {
     let mut words = line.split_ascii_whitespace();
     let nr = words.next()?.parse().ok()?;

@@ -7,6 +7,7 @@
 mod holds;
 mod seccomp_stop;
 mod waits;
+mod watchpoint;
 
 use std::ffi::c_void;
 use std::io;

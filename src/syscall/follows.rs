@@ -16,7 +16,7 @@ pub enum Follows {
     Nothing,
     /// The same call.
     Same,
-    /// The threads get the policy and nice value that they have at home now.
+    /// The threads get the policy, nice value and CPU numbers that they have at home now.
     Scheduling,
     /// This kind of memory may have another limit.
     Limit(u32),
@@ -29,6 +29,7 @@ pub fn follows(nr: u64, args: &[u64; 6]) -> Follows {
         (nr::ARCH_PRCTL, ASK_STATE) => Follows::Same,
         (nr::PERSONALITY, persona) if persona != ONLY_ASKS => Follows::Same,
         (nr::SETPRIORITY | nr::SCHED_SETSCHEDULER | nr::SCHED_SETATTR, _) => Follows::Scheduling,
+        (nr::SCHED_SETAFFINITY, _) => Follows::Scheduling,
         (nr::SETRLIMIT, what) if OF_MEMORY.contains(&what) => Follows::Limit(what),
         (nr::PRLIMIT64, _) if OF_MEMORY.contains(&(args[1] as u32)) && args[2] != 0 => {
             Follows::Limit(args[1] as u32)

@@ -60,6 +60,7 @@ pub const PRLIMIT64: u64 = 302;
 pub const PROCESS_VM_READV: u64 = 310;
 pub const PROCESS_VM_WRITEV: u64 = 311;
 pub const KCMP: u64 = 312;
+pub const SCHED_SETAFFINITY: u64 = 203;
 pub const SCHED_SETATTR: u64 = 314;
 pub const EXECVEAT: u64 = 322;
 pub const COPY_FILE_RANGE: u64 = 326;

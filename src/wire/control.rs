@@ -507,4 +507,6 @@ pub enum FromMosd {
     /// To a warden, from another one.
     Note(Note),
     Batch(super::batch::Answer),
+    /// To a host: these trees of its guest's home node are in frozen cgroups.
+    CgroupFrozen(Vec<u64>),
 }

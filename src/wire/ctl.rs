@@ -160,6 +160,8 @@ pub enum FromHost {
     },
     /// For the host of another process of this home.
     Note(Note),
+    /// The guest was stopped because the warden was frozen. The warden replies if it may continue.
+    Suspended { pid: i32 },
 }
 
 impl FromHost {
@@ -174,6 +176,7 @@ impl FromHost {
             | FromHost::Stays { pid, .. }
             | FromHost::View { pid, .. }
             | FromHost::SawMore { pid }
+            | FromHost::Suspended { pid }
             | FromHost::Shows { pid, .. }
             | FromHost::Seen { pid, .. }
             | FromHost::Knows { pid, .. }

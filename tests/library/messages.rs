@@ -259,6 +259,7 @@ fn between_hosts_and_wardens() {
             },
             FromHost::Cpu { pid: 1, ns: 2 },
             FromHost::Note(note(Says::Remark(Remark::Gone))),
+            FromHost::Suspended { pid: 7 },
             FromHost::Knows {
                 pid: 1,
                 stream: 2,

@@ -11,6 +11,7 @@ mod bursts;
 mod checkpoints;
 mod cluster_queue;
 mod compare;
+mod cpu_numbers;
 mod families;
 mod faults;
 mod freeze;

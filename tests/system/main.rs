@@ -3,6 +3,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod cgroups;
 mod containment;
 mod kernels;
 mod mpi;

@@ -132,7 +132,7 @@ fn set_limits(current: &Current, unused_stack: u64) -> io::Result<()> {
     injector.finish().map(drop)
 }
 
-/// Copies each deputy's policy and nice value, which other processes can also change.
+/// Copies each deputy's policy, nice value and affinity, which other processes can also change.
 pub fn sync_scheduling(task: &mut Task) -> io::Result<()> {
     const PRIO_PROCESS: u64 = 0;
     /// The raw `getpriority` returns this minus the nice value.
@@ -152,7 +152,10 @@ pub fn sync_scheduling(task: &mut Task) -> io::Result<()> {
             query(abi::SYS_SCHED_GETSCHEDULER, [tid, 0]),
         ]
     }));
-    let replies = task.current(idle).deputy().ask(&queries);
+    let mut current = task.current(idle);
+    let replies = current
+        .read_affinity()
+        .and_then(|()| current.deputy().ask(&queries));
     let Some(replies) = task.unless_disconnected(replies)? else {
         return Ok(());
     };
@@ -179,5 +182,6 @@ pub fn sync_scheduling(task: &mut Task) -> io::Result<()> {
     }
     // A signal would interrupt any syscall whose notification has not been received.
     task.host().receive_all(task.inbox())?;
+    task.apply_affinity()?;
     task.current(idle).collect_signals()
 }

@@ -395,6 +395,7 @@ impl Control {
                 )) => {
                     self.queue_request(MigrationRequest::by(Requester::Mosd(id), to, patient));
                 }
+                Ok((FromMosd::CgroupFrozen(trees), _)) => self.on_cgroup_frozen(&trees),
                 Ok((FromMosd::Evacuate, _)) => self.events.push_back(ControlEvent::Evacuate),
                 Ok((FromMosd::Channel { token }, Some(fd))) => {
                     self.channels.insert(token, fd);

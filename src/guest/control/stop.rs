@@ -1,10 +1,10 @@
 //! Stops the guest while its home process is stopped.
 
-use crate::guest::control::Control;
+use crate::guest::control::{Control, ControlEvent};
 use crate::migrate::tracee;
 use crate::sys::pagemap::PAGE;
 use crate::sys::{mem, procfs};
-use crate::wire::ctl::FromHost;
+use crate::wire::ctl::{FromHost, ToHost};
 
 impl Control {
     /// Threads in a syscall stop when it returns.
@@ -14,6 +14,17 @@ impl Control {
             if state != b't' {
                 let _ = tracee::interrupt(tid);
             }
+        }
+    }
+
+    /// Stops the guest on behalf of a frozen warden, which continues it after it is thawed.
+    pub(super) fn on_cgroup_frozen(&mut self, trees: &[u64]) {
+        if trees.contains(&self.home.tree) && self.guest.is_some() && !self.stopped {
+            let pid = self.home.pid;
+            self.stop_guest();
+            self.events
+                .push_back(ControlEvent::Warden(ToHost::Stop { pid }));
+            self.send(&FromHost::Suspended { pid });
         }
     }
 

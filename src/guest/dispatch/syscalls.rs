@@ -49,6 +49,7 @@ impl Guest {
         offer!(self.admit(index, call)?);
         let current = &mut self.task.current(index);
         current.thread_mut().begin_syscall(call.nr);
+        offer!(current.cpu_number_syscall(call));
         offer!(self.cpu.on_syscall(current, call)?);
         rollback::before_syscall(current, call)?;
         fs::revoke_permits(current, call)?;

@@ -8,8 +8,14 @@ use crate::sys::seccomp::{self, Arg, CALLER_HIGH, CALLER_LOW, HIGH, Rule, Verdic
 use crate::sys::{abi, bypass};
 use crate::syscall;
 
-/// Local syscalls that the host must see, because they change the signal mask or move mappings.
-const TRACKED: [u64; 2] = [abi::SYS_RT_SIGRETURN, abi::SYS_MREMAP];
+/// Local syscalls that the host must see, because they change the signal mask, move mappings or
+/// reveal the CPU number.
+const TRACKED: [u64; 4] = [
+    abi::SYS_GETCPU,
+    abi::SYS_RSEQ,
+    abi::SYS_RT_SIGRETURN,
+    abi::SYS_MREMAP,
+];
 
 /// Local if their second argument is null.
 const QUERIES: [u64; 2] = [abi::SYS_RT_SIGACTION, abi::SYS_RT_SIGPROCMASK];
@@ -21,7 +27,7 @@ const UNMAPPING: [u64; 2] = [abi::SYS_MMAP, abi::SYS_MUNMAP];
 
 /// Allowed from the host's code page in the guest. A program that jumps there can affect only its
 /// own memory, handlers and local fds.
-const INJECTED: [u64; 13] = [
+const INJECTED: [u64; 14] = [
     abi::SYS_MMAP,
     abi::SYS_MUNMAP,
     abi::SYS_MREMAP,
@@ -33,6 +39,7 @@ const INJECTED: [u64; 13] = [
     abi::SYS_EXECVEAT,
     abi::SYS_PKEY_ALLOC,
     abi::SYS_PKEY_FREE,
+    abi::SYS_RSEQ,
     abi::SYS_RT_SIGACTION,
     abi::SYS_SET_TID_ADDRESS,
 ];

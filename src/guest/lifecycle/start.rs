@@ -127,6 +127,7 @@ impl Guest {
 
 /// Unblocks signals at home, and lets the stopped threads run.
 pub(super) fn start_threads(task: &mut Task, at: StartAt) -> io::Result<()> {
+    task.init_affinity()?;
     for index in task.thread_indices() {
         let mut current = task.current(index);
         match at {

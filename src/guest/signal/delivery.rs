@@ -22,6 +22,9 @@ pub fn on_delivery_stop(
     is_spurious: impl FnOnce() -> bool,
 ) -> io::Result<()> {
     current.thread_mut().mark_stopped();
+    if current.on_rseq_watchpoint(signo)? {
+        return Ok(());
+    }
     if let Some(info) = current.thread_mut().take_pending(signo) {
         return deliver(current, signo, info);
     }

@@ -261,6 +261,11 @@ impl Current<'_> {
     /// `PTRACE_CONT` with a signal, or 0. If the thread is needed stopped, it stops again after
     /// that.
     pub fn cont(&mut self, signo: i32) -> io::Result<()> {
+        if signo != 0 {
+            self.abort_critical_section()?;
+        } else if !self.update_cpu_number()? {
+            return Ok(());
+        }
         self.thread_mut().in_ptrace_stop = false;
         for suppressed in std::mem::take(&mut self.thread_mut().suppressed) {
             self.raise(suppressed)?;
@@ -270,7 +275,10 @@ impl Current<'_> {
     }
 
     pub(super) fn prepare_to_run(&mut self) -> io::Result<()> {
-        if self.is_stopped() || self.is_leaving() && self.thread().grace.is_none() {
+        if self.is_stopped()
+            || self.is_leaving() && self.thread().grace.is_none()
+            || self.has_stale_cpu_number()
+        {
             self.thread().interrupt()?;
         }
         self.set_freshness(Freshness::at(Instant::now()));

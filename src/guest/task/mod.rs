@@ -14,6 +14,7 @@
 mod current;
 mod fd_reserve;
 mod fd_table;
+mod getcpu;
 mod grace;
 mod load;
 mod migration;
@@ -33,6 +34,7 @@ use crate::guest::control::Control;
 use crate::guest::host::{Host, Inbox, lock};
 use crate::guest::task::fd_reserve::FdReserve;
 use crate::guest::task::fd_table::FdTable;
+use crate::guest::task::getcpu::CpuNumbers;
 use crate::guest::task::observe::Observed;
 use crate::image::{HomeId, Meta, Program, restore};
 use crate::sys::abi;
@@ -81,6 +83,7 @@ pub struct Task {
     fd_reserve: FdReserve,
     maps: Arc<Maps>,
     patches: Patches,
+    cpu_numbers: CpuNumbers,
     migration: Migration,
     load: LoadStats,
     observed: Observed,
@@ -129,6 +132,7 @@ impl Task {
             threads: Vec::new(),
             fd_reserve: FdReserve::default(),
             patches: Patches::default(),
+            cpu_numbers: CpuNumbers::default(),
             migration: Migration::default(),
             load: LoadStats::default(),
             observed: Observed::default(),
@@ -144,6 +148,7 @@ impl Task {
 
     pub fn inherit_on_fork(&mut self, parent: &Task, is_vfork: bool) {
         self.fds.inherit(&parent.fds);
+        self.cpu_numbers = parent.cpu_numbers;
         self.migration = parent.migration.on_fork();
         self.load = parent.load.on_fork();
         self.vfork_parent = is_vfork.then(|| Arc::clone(&parent.inbox));

@@ -5,6 +5,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::guest::host::{Syscall, ignore_esrch};
+use crate::guest::task::getcpu::CpuNumber;
 use crate::guest::task::grace::GracePeriod;
 use crate::guest::task::pending::ExtraMask;
 use crate::guest::task::restart::Restart;
@@ -125,6 +126,7 @@ pub struct Thread {
     clear_tid: u64,
     rseq: (u64, u32, u32),
     rseq_at_home: bool,
+    pub(super) cpu_number: CpuNumber,
     /// Attributes with non-default values.
     attributes: Words,
     cpu: CpuClock,
@@ -156,6 +158,7 @@ impl Thread {
             clear_tid: image.clear_tid,
             rseq: image.rseq,
             rseq_at_home: image.rseq_at_home,
+            cpu_number: CpuNumber::default(),
             attributes: image.words.clone(),
             cpu: CpuClock::of_thread(tid.0),
             earlier_cpu_ns: image.cpu_away_ns,
@@ -172,7 +175,8 @@ impl Thread {
             words: self.attributes.clone(),
             ..image::Thread::default()
         };
-        let child = Thread::new(&image, tid, deputy);
+        let mut child = Thread::new(&image, tid, deputy);
+        child.cpu_number = self.cpu_number.on_clone(fork);
         match fork.flags & fork::CLONE_THREAD {
             0 => Thread {
                 rseq: self.rseq,
@@ -343,7 +347,9 @@ impl Thread {
 
     /// Returns the image of the stopped thread, and the program break.
     pub fn capture(&mut self, stub: u64, vmas: &[Area]) -> io::Result<(image::Thread, u64)> {
+        let emulated_rseq = self.cpu_number.capture(self.tid)?;
         let mut captured = capture::thread_state(self.tid.0, vmas)?;
+        captured.rseq = emulated_rseq.unwrap_or(captured.rseq);
         let resume = self.capture_futex_wait(stub, &mut captured)?;
         let injector = Injector::new(Stopped::known(self.tid.0), restore::gadget(stub))?;
         let inner = capture::local_state(&mut Injected::new(injector, stub + DATA))?;

@@ -35,7 +35,7 @@ use crate::migrate::outgoing::worthwhile;
 use crate::migrate::rounds::{LITTLE, Next, Rounds};
 use crate::sys::regs::{NO_CALL, Regs, SYSCALL_LEN};
 use crate::sys::smaps::Noted;
-use crate::sys::{abi, load, procfs, unix};
+use crate::sys::{abi, procfs, room, unix};
 use crate::syscall::Resume;
 use crate::wire::client::Welcome;
 use crate::wire::control::After;
@@ -276,7 +276,7 @@ pub(super) fn rounds(
     cannot: impl Fn(io::Error) -> Refusal,
     list: impl Fn() -> Result<Vec<Area>, Refusal>,
 ) -> Result<(), Refusal> {
-    let room = load::available_memory()? / 4;
+    let room = room::available()? / 4;
     record.hold(room, 0);
     let mut rounds = Rounds::new(LITTLE);
     while let Some(watch) = memory.watch() {

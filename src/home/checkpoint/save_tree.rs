@@ -31,7 +31,7 @@ use crate::image::{Area, FileArea, Kind, Program, areas, standing};
 use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
 use crate::sys::errno::gone;
-use crate::sys::{abi, connections, load, openers, procfs, pty, tracked, unix};
+use crate::sys::{abi, connections, openers, procfs, pty, room, tracked, unix};
 use crate::wire::client::Welcome;
 use crate::wire::control::After;
 use crate::wire::cpu::Cpu;
@@ -251,8 +251,7 @@ impl<'a> Taking<'a> {
         let first = procfs::status(self.job.pid)?.vm_rss_bytes;
         let own = |pid: &i32| procfs::own_bytes(*pid).unwrap_or(0) / 4;
         let others: u64 = self.family().iter().map(own).sum();
-        self.record
-            .hold(load::available_memory()? / 4, first + others);
+        self.record.hold(room::available()? / 4, first + others);
         Ok(())
     }
 

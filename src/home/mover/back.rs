@@ -266,6 +266,13 @@ impl Arrival {
         self.forget_stale(&right, deputy)?;
         self.waiting
             .retain(|at, _| ranges::holds(&right, *at, *at + 1));
+        if warden.is_some() {
+            // The guest's vDSO was patched for the remote node. Home keeps its own.
+            for vdso in there.iter().filter(|area| area.kind == Kind::Vdso) {
+                let pages = vdso.start..vdso.end;
+                self.waiting.retain(|at, _| !pages.contains(at));
+            }
+        }
         self.write_closed(deputy)?;
         for (addr, data) in &self.waiting {
             self.write_late(*addr, data)?;

@@ -26,7 +26,7 @@ use crate::migrate::source::{self, FRAME_LIMIT, Rest, Takes};
 use crate::migrate::{fault, limit_silence};
 use crate::sys::smaps::Noted;
 use crate::sys::writes::WriteWatch;
-use crate::sys::{lent, openers, procfs, tracked};
+use crate::sys::{lent, openers, probe, procfs, tracked};
 use crate::wire::channel::BIG_AREAS;
 use crate::wire::client::{Client, Welcome};
 use crate::wire::control::{Figures, Outcome, ToMosd};
@@ -229,6 +229,9 @@ fn ask(
     program: &mut Option<Begins>,
     asks: impl Fn(u64) -> Result<Offer, Refusal>,
 ) -> Result<(Taken, Vec<View>), Refusal> {
+    if let Some(why) = probe::obstacle("the home node") {
+        return Err(Refusal::lasting(why));
+    }
     if job.start.is_some() {
         // What is not there is found while mosrun can still say so.
         let taken = offer(job, asks(0)?, client)?;

@@ -19,6 +19,7 @@ use crate::node::cluster::{Cluster, Context};
 use crate::node::net::Opener;
 use crate::node::requests::Listing;
 use crate::sys::ids::Pid;
+use crate::sys::probe;
 use crate::wire::control::{FromMosd, Place, Target};
 use crate::wire::node::{Offer, VERSION};
 use crate::wire::release::Release;
@@ -200,6 +201,9 @@ impl Policy {
         }
         if Origin::of(cx.cluster.config(), offer.home) == Origin::Unknown {
             return Err(format!("its home node {} is not in map", offer.home));
+        }
+        if let Some(why) = probe::obstacle("that node") {
+            return Err(why);
         }
         match self.refusal(cx, offer.home) {
             // A local process that only needs a host is not a guest.

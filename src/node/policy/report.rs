@@ -67,7 +67,7 @@ impl Policy {
             prefers: lowest.is_some_and(|lowest| lowest > origin.priority()),
             load: load.load,
             availability,
-            speed: config.speed,
+            speed: load.speed,
             cpus: load.cpus.into(),
             frozen: scan.frozen,
             memory_free: pages(load.mem_free),

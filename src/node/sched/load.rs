@@ -8,6 +8,7 @@ use crate::balance::Site;
 use crate::config::Config;
 use crate::node::cluster::{self, Cluster};
 use crate::node::policy::Origin;
+use crate::sys::probe;
 use crate::wire::load::Load;
 
 /// Older load reports are ignored.
@@ -76,7 +77,7 @@ impl Scheduler {
     pub(super) fn own_site_for(&self, cx: Context, home: Ipv4Addr) -> Site {
         let (mut site, config) = (self.own_site(cx), cx.cluster.config());
         site.running = (site.running - self.preemptible(config, Origin::of(config, home))).max(0.0);
-        site.blocked = cx.policy.refusal(cx.into(), home).is_some();
+        site.blocked = cx.policy.refusal(cx.into(), home).is_some() || !probe::missing().is_empty();
         site
     }
 

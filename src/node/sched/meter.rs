@@ -1,14 +1,18 @@
 //! Measures the load and memory of this node.
 
+use std::time::Instant;
+
+use super::capacity::{self, CpuCapacity};
 use crate::gossip::Load;
-use crate::sys::{affinity, load};
+use crate::sys::load;
 
 /// Weight of one measurement in the smoothed number of other running processes.
 const WEIGHT: f64 = 0.15;
 
 pub struct Meter {
     speed: u32,
-    cpus: u16,
+    cpus: CpuCapacity,
+    sampled_at: Option<Instant>,
     /// The machine is shared with other nodes, so only this node's processes count.
     managed_only: bool,
     /// This node's share of the machine's memory in MB, if limited.
@@ -21,10 +25,10 @@ pub struct Meter {
 impl Meter {
     /// `cpus` and `share` (MB) limit the node to a part of the machine.
     pub fn new(speed: u32, cpus: Option<u16>, share: Option<u32>) -> Meter {
-        let all = || affinity::allowed().map_or(1, |cpus| cpus.len().clamp(1, 1024) as u16);
         Meter {
             speed,
-            cpus: cpus.unwrap_or_else(all),
+            cpus: cpus.map_or_else(CpuCapacity::read, CpuCapacity::fixed),
+            sampled_at: None,
             managed_only: cpus.is_some(),
             share,
             others: None,
@@ -47,7 +51,13 @@ impl Meter {
         if !self.managed_only {
             // mosd itself is runnable too.
             let others = f64::from(load::running().unwrap_or(1)) - 1.0 - managed;
-            let others = others.max(0.0);
+            let earlier = std::mem::replace(&mut self.cpus, CpuCapacity::read());
+            let elapsed = self
+                .sampled_at
+                .replace(Instant::now())
+                .map(|at| at.elapsed());
+            let earlier = (&earlier, elapsed.unwrap_or_default());
+            let others = self.cpus.competitors(earlier, managed, others.max(0.0));
             // The first sample has full weight, so that a new node does not appear idle.
             let before = self.others.unwrap_or(others);
             self.others = Some(before + (others - before) * WEIGHT);
@@ -55,7 +65,7 @@ impl Meter {
     }
 
     pub fn sample_memory(&mut self, megabytes: f64) {
-        self.memory = load::memory().unwrap_or_default();
+        self.memory = capacity::memory();
         if let Some(total) = self.share {
             self.memory.total = total;
             self.memory.available = (f64::from(total) - megabytes).max(0.0) as u32;
@@ -70,10 +80,11 @@ impl Meter {
     /// The load report, given the number of runnable managed processes.
     pub fn load(&self, managed: f64) -> Load {
         let running = ((managed + self.others.unwrap_or(0.0)) * 100.0) as u32;
+        let (speed, cpus) = (self.cpus.scale(self.speed), self.cpus.count());
         Load {
-            speed: self.speed,
-            cpus: self.cpus,
-            load: Load::standardized(running, self.speed, self.cpus),
+            speed,
+            cpus,
+            load: Load::standardized(running, speed, cpus),
             mem_total: self.memory.total,
             mem_free: self.memory.available,
             swap_total: self.memory.swap_total,
@@ -98,6 +109,6 @@ mod tests {
         let mut meter = Meter::new(10_000, None, None);
         meter.sample(0.0, 0.0);
         assert!(meter.load(0.0).mem_total > 0);
-        assert!(meter.load(1.0).load >= 100 / u32::from(meter.cpus) - 1);
+        assert!(meter.load(1.0).load >= 100 / u32::from(meter.cpus.count()) - 1);
     }
 }

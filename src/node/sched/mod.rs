@@ -5,6 +5,7 @@
 //! a forked or migrated process starts without history, as does one that is placed at exec. After a
 //! restart, the node reports an unknown load until wardens and hosts have had time to register.
 
+mod capacity;
 mod features;
 mod freeze;
 mod load;

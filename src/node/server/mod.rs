@@ -20,6 +20,7 @@ use crate::node::clients::{ClientId, Clients, Message};
 use crate::node::cluster::{Cluster, Context, Settings, queue_view};
 use crate::node::daemon::{self, Lock, Options};
 use crate::node::files::{FileCache, Leases};
+use crate::node::freezer::{self, Freezer};
 use crate::node::net::{Net, Requester};
 use crate::node::policy::Policy;
 use crate::node::queue::Queue;
@@ -57,6 +58,7 @@ pub struct Server {
     sched: Scheduler,
     cache: FileCache,
     leases: Leases,
+    freezer: Freezer,
     batch: batch::Placements,
     queue: Queue,
 }
@@ -81,6 +83,7 @@ pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Serve
         policy: Policy::new(),
         cache: FileCache::default(),
         leases: Leases::default(),
+        freezer: Freezer::new(Instant::now()),
         batch: batch::Placements::default(),
         queue: Queue::new(&config.paths)?,
         sched: Scheduler::new(config, options, lock.is_restart()),
@@ -190,6 +193,7 @@ impl Server {
             self.requests.next_deadline(),
             self.queue.next_deadline(),
             Some(self.cluster.next_deadline()),
+            Some(self.freezer.next_deadline()),
             Some(self.policy.next_deadline()),
             Some(self.sched.next_deadline()),
         ];
@@ -211,6 +215,7 @@ impl Server {
             self.connect(Requester::Probe, node, (0, Release::This));
         }
         self.schedule(|sched, cx| sched.tick(cx, now));
+        self.with_freezer(|freezer, cx| freezer.tick(cx, now));
         if self.queue.next_deadline().is_some_and(|at| at <= now) {
             let load = self.advertised_load();
             let view = queue_view(&self.cluster, &self.net, load, now);
@@ -247,6 +252,7 @@ impl Server {
         let now = Instant::now();
         for note in self.cluster.membership_mut().receive(now) {
             self.schedule(|sched, cx| sched.on_note(cx, &note, now));
+            self.with_freezer(|freezer, cx| freezer.on_note(cx, &note, now));
         }
     }
 
@@ -320,6 +326,19 @@ impl Server {
                 Action::Gossip(node, note) => {
                     let membership = self.cluster.membership_mut();
                     membership.send_note(node, codec::encode(&note), Instant::now());
+                }
+            }
+        }
+    }
+
+    fn with_freezer(&mut self, call: impl FnOnce(&mut Freezer, Context) -> Vec<freezer::Action>) {
+        let (cluster, clients) = (&self.cluster, &self.clients);
+        for action in call(&mut self.freezer, Context { cluster, clients }) {
+            match action {
+                freezer::Action::Send(message) => self.send(message),
+                freezer::Action::Gossip(node, note) => {
+                    let membership = self.cluster.membership_mut();
+                    membership.send_note(node, note, Instant::now());
                 }
             }
         }

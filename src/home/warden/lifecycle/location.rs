@@ -9,6 +9,7 @@ use crate::home::warden::migration::Departure;
 use crate::home::warden::migration::admission::{self, refused};
 use crate::home::warden::mm::ReaderAction;
 use crate::home::warden::tree::Process;
+use crate::sys::cgroup::Cgroups;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
 use crate::sys::{procfs, stub};
@@ -153,6 +154,14 @@ impl Warden {
         }
     }
 
+    /// `host` has stopped its guest while this warden was in a frozen cgroup.
+    pub(crate) fn on_guest_suspended(&mut self, host: HostId, pid: Pid) {
+        if let Some(process) = self.tree.get_mut(pid).filter(|it| it.host() == Some(host)) {
+            process.set_guest_stopped(true);
+            self.sync_stop(pid);
+        }
+    }
+
     /// Stops or continues a guest to match its deputy. A traced process is recalled once it runs.
     pub(crate) fn sync_stop(&mut self, pid: Pid) {
         let Some(process) = self.tree.get_mut(pid) else {
@@ -162,7 +171,8 @@ impl Warden {
         let thread = procfs::living(pid.0);
         let tracer = self.movers.foreign_tracer(Pid(thread));
         let stopped = procfs::stat(thread)
-            .is_ok_and(|stat| stat.state == b'T' || stat.state == b't' && tracer.is_some());
+            .is_ok_and(|stat| stat.state == b'T' || stat.state == b't' && tracer.is_some())
+            || Cgroups::of(thread).is_frozen();
         if let Some(message) = process.set_guest_stopped(stopped) {
             self.send_host(host, &message);
         }

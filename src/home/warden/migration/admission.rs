@@ -8,7 +8,7 @@ use crate::home::warden::migration::Movers;
 use crate::home::warden::tree::{Process, Request, Tree, is_stopped};
 use crate::image::{areas, attributes, check};
 use crate::sys::ids::Pid;
-use crate::sys::{lent, process, procfs};
+use crate::sys::{lent, probe, process, procfs};
 use crate::syscall::table::process::TRACES;
 use crate::wire::control::{After, Frozen, Outcome, Target};
 use crate::wire::refusal::Refusal;
@@ -161,6 +161,7 @@ pub fn obstacle(tree: &Tree, movers: &Movers, pid: Pid) -> Option<String> {
     let last = process.last_refusal();
     match areas::areas(pid.0) {
         Ok(areas) => lent::untraceable()
+            .or_else(|| probe::obstacle("the home node"))
             .or_else(|| check::apparent(pid.0, &areas, tree.job().filters))
             .or_else(|| tracing(process))
             // Only a mover can detect these.
