@@ -1,18 +1,20 @@
-//! `mosctl doctor`: looks at the cluster from here, and names each fault, where it is, and what helps.
+//! `mosctl doctor`: checks all nodes, and reports each fault with its node and a remedy.
+
+mod configuration;
+mod remedy;
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use mos::config::{Config, FreezeConf, Paths};
-use mos::node::read_report;
+use mos::config::{Paths, Ports, read_ports};
+use mos::node::{diagnose, read_report};
 use mos::sys::process::realtime_ns;
 use mos::wire::client::Client;
 use mos::wire::control::{FromMosd, NodeInfo, Nodes, ToMosd};
+use mos::wire::diagnosis::Diagnosis;
 use mos::wire::frame::write_frame;
 use mos::wire::node::Opening;
 use mos::wire::report::Report;
@@ -21,15 +23,16 @@ use serde::Serialize;
 
 use crate::cluster::{self, Status};
 use crate::common::announce;
+use remedy::{Peer, SAME_MAP, SAME_VERSION, open_port};
 
 /// Nodes that are asked at the same time.
 const AT_ONCE: usize = 32;
 /// Clocks that differ by less do no harm that anybody would notice.
 const SAME_TIME: Duration = Duration::from_secs(1);
+/// How long gossip may take to report a node that has just started.
+const DISCOVERY: Duration = Duration::from_secs(5);
 const CORRECT: &str = "correct the file; mosd reloads it within ten seconds";
-const SAME_VERSION: &str = "install the same version of mos on all nodes";
-const PORTS: &str = "open TCP and UDP port 253 (or the ports in /etc/mosix/ports) between all nodes, in both directions";
-const SAME_MAP: &str = "use the same /etc/mosix/mosix.map on all nodes";
+const HERE: &str = "here";
 const SAME_NUMBERS: &str = "use the same /etc/mosix/userview.map on all nodes";
 
 /// One fault.
@@ -48,34 +51,23 @@ impl Fault {
     }
 
     fn here(what: impl Into<String>, cure: impl Into<String>) -> Fault {
-        Fault::new("here", what, cure)
+        Fault::new(HERE, what, cure)
     }
 }
 
-/// What a cluster without a fault may be asked about all the same: why nothing spreads.
+/// The results of all checks.
 #[derive(Default)]
 struct Found {
     faults: Vec<Fault>,
     /// How many nodes there are.
     asked: usize,
-    /// What keeps processes here by somebody's order.
+    /// Notes on modes and settings that are valid but may be unintended.
     ordered: Vec<String>,
 }
 
 /// True when no fault was found.
 pub fn doctor(ron: bool) -> io::Result<bool> {
-    let mut found = Found {
-        faults: files(),
-        ..Found::default()
-    };
-    found.faults.extend(closed());
-    match cluster::connect() {
-        Err(error) => found.faults.push(Fault::here(
-            format!("mosd is not responding: {error}"),
-            "start it: systemctl start mosd, or mosd",
-        )),
-        Ok(mut client) => look(&mut client, &mut found)?,
-    }
+    let found = examine()?;
     if ron {
         println!(
             "{}",
@@ -85,6 +77,25 @@ pub fn doctor(ron: bool) -> io::Result<bool> {
         show(&found);
     }
     Ok(found.faults.is_empty())
+}
+
+/// Runs all checks.
+fn examine() -> io::Result<Found> {
+    let mut found = Found::default();
+    match cluster::connect() {
+        Ok(mut client) => look(&mut client, &mut found)?,
+        Err(error) => {
+            found.faults = files(&Report::default());
+            found.faults.push(Fault::here(
+                format!("mosd is not responding: {error}"),
+                match error.kind() {
+                    io::ErrorKind::PermissionDenied => "make those directories accessible",
+                    _ => "start it: systemctl start mosd, or mosd",
+                },
+            ));
+        }
+    }
+    Ok(found)
 }
 
 fn look(client: &mut Client, found: &mut Found) -> io::Result<()> {
@@ -97,12 +108,17 @@ fn look(client: &mut Client, found: &mut Found) -> io::Result<()> {
         ));
     }
     if own.off {
+        found.faults.extend(files(&own));
         return Ok(());
     }
     let status = cluster::status(client)?;
     found.asked = status.nodes.len();
+    let diagnosis = configuration::ask(status.me.address);
+    found
+        .faults
+        .extend(configuration::faults(HERE, &diagnosis, &own));
     let others = of_all(&status, &own, &Clusters::ask(client)?)?;
-    let refusals: Vec<&String> = others.iter().filter_map(|(_, why)| why.as_ref()).collect();
+    let refusals: Vec<&String> = others.iter().filter_map(|it| it.refusal.as_ref()).collect();
     found.ordered = stays(&own);
     if let Some(first) = refusals.first()
         && refusals.len() == others.len()
@@ -110,9 +126,12 @@ fn look(client: &mut Client, found: &mut Found) -> io::Result<()> {
         let what = format!("no other node accepts processes from this node: {first}");
         found.ordered.push(what);
     }
-    found
-        .faults
-        .extend(others.into_iter().flat_map(|(faults, _)| faults));
+    let mut diagnoses = Vec::new();
+    for other in others {
+        found.faults.extend(other.faults);
+        diagnoses.extend(other.diagnosis);
+    }
+    configuration::compare(&diagnosis, &diagnoses, found);
     Ok(())
 }
 
@@ -123,12 +142,13 @@ fn show(found: &Found) {
     } else {
         println!("NODE             PROBLEM AND REMEDY");
     }
+    let printable = |text: &str| text.replace(char::is_control, "?");
     for fault in &found.faults {
-        println!("{:<16} {}", fault.node, fault.what);
-        println!("{:<16}   -> {}", "", fault.cure);
+        println!("{:<16} {}", fault.node, printable(&fault.what));
+        println!("{:<16}   -> {}", "", printable(&fault.cure));
     }
     for what in &found.ordered {
-        println!("Note: {what}");
+        println!("Note: {}", printable(what));
     }
 }
 
@@ -148,57 +168,14 @@ fn stays(own: &Report) -> Vec<String> {
     on.map(|(_, what)| (*what).to_owned()).collect()
 }
 
-/// This node's files, as its next mosd would read them.
-fn files() -> Vec<Fault> {
-    let paths = Paths::from_env();
-    match Config::read(&paths) {
-        Ok(config) => freezing(&paths, &config.freeze),
-        // The password is not for everybody.
-        Err(error) if error.file == paths.secret() && !can_read(&paths) => Vec::new(),
-        Err(error) => vec![Fault::here(error.to_string(), CORRECT)],
-    }
+/// Checks this node's configuration without the help of mosd.
+fn files(own: &Report) -> Vec<Fault> {
+    configuration::faults(HERE, &diagnose(&Paths::from_env()), own)
 }
 
-/// Directories for frozen processes that are not there, where the administrator has set up freezing.
-fn freezing(paths: &Paths, conf: &FreezeConf) -> Vec<Fault> {
-    let file = paths.freeze();
-    let is_missing = |dir: &PathBuf| {
-        let found = std::fs::metadata(dir);
-        found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-    };
-    let fault = |(dir, _): (PathBuf, f64)| {
-        let dir = dir.display();
-        let what = format!("freeze directory {dir} does not exist");
-        let cure = format!(
-            "mkdir {dir}, or set another directory in {}",
-            file.display()
-        );
-        Fault::here(what, cure)
-    };
-    let places = if file.exists() {
-        conf.places()
-    } else {
-        Vec::new()
-    };
-    let missing = places.into_iter().filter(|(dir, _)| is_missing(dir));
-    missing.map(fault).collect()
-}
-
-/// Directories of root's node that users cannot enter, as a strict umask makes them: programs of theirs do not even find mosd.
-fn closed() -> Option<Fault> {
-    let paths = Paths::from_env();
-    let is_closed = |dir: &PathBuf| {
-        let found = std::fs::metadata(dir);
-        found.is_ok_and(|dir| dir.uid() == 0 && dir.mode() & 0o001 == 0)
-    };
-    let dir = [paths.etc(), paths.var()].into_iter().find(is_closed)?;
-    let what = format!("{} is not accessible to non-root users", dir.display());
-    Some(Fault::here(what, format!("chmod 755 {}", dir.display())))
-}
-
-fn can_read(paths: &Paths) -> bool {
-    let error = std::fs::File::open(paths.secret()).err();
-    error.is_none_or(|error| error.kind() != io::ErrorKind::PermissionDenied)
+/// The ports in the configuration, whose errors are reported separately.
+fn ports() -> Ports {
+    read_ports(&Paths::from_env().ports()).unwrap_or_default()
 }
 
 fn of_this_node(own: &Report, faults: &mut Vec<Fault>) {
@@ -209,7 +186,6 @@ fn of_this_node(own: &Report, faults: &mut Vec<Fault>) {
         ));
     }
     if let Some(complaint) = &own.complaint {
-        faults.retain(|fault| fault.what != *complaint);
         let what = format!("invalid configuration, still using the previous one: {complaint}");
         faults.push(Fault::here(what, CORRECT));
     }
@@ -244,8 +220,15 @@ impl Clusters {
     }
 }
 
-/// A node's faults, and why it takes no processes from here though it could.
-type OfNode = (Vec<Fault>, Option<String>);
+/// The results for another node.
+#[derive(Default)]
+struct OfNode {
+    faults: Vec<Fault>,
+    /// Why it accepts no processes from this node, although it is reachable.
+    refusal: Option<String>,
+    /// Its name and its own check, if it belongs to this cluster.
+    diagnosis: Option<(String, Diagnosis)>,
+}
 
 /// Asks all other nodes, some at the same time.
 fn of_all(status: &Status, own: &Report, clusters: &Clusters) -> io::Result<Vec<OfNode>> {
@@ -286,38 +269,57 @@ fn of_node(node: &NodeInfo, own: &Report, clusters: &Clusters) -> OfNode {
     match ask(node) {
         Ok((report, ahead)) => {
             let mut faults = disagreements(&name, own, &report, ahead);
+            let mut diagnosis = None;
             if partner.is_none() && !report.off {
                 faults.extend(of_maps(&name, own, &report));
+                let checked = configuration::ask(node.address);
+                faults.extend(configuration::faults(&name, &checked, &report));
+                diagnosis = Some((name.clone(), checked));
             }
-            if !node.alive {
+            if !node.alive && !report.off && !becomes_alive(node) {
                 let what = "reachable over TCP, but its UDP datagrams do not arrive";
-                faults.insert(0, Fault::new(&name, what, PORTS));
+                faults.insert(0, Fault::new(&name, what, open_port("UDP", ports().udp)));
             }
             let refuses = report.refuses.filter(|_| report.cut_off.is_none());
-            (faults, refuses.map(|why| format!("{name}: {why}")))
+            let refusal = refuses.map(|why| format!("{name}: {why}"));
+            OfNode {
+                faults,
+                refusal,
+                diagnosis,
+            }
         }
         Err(error) => {
-            let why = Unreached::why(&error);
-            let cure = match (why, node.alive) {
-                (Why::Version, _) => SAME_VERSION.into(),
-                (Why::Secret, _) => "use the same /etc/mosix/secret on all nodes".into(),
-                (Why::Closed, _) => match partner {
-                    None => SAME_MAP.into(),
-                    Some(_) => "add this cluster to /etc/mosix/partners on that node".into(),
-                },
-                (Why::Silent | Why::NoDaemon | Why::Other, true) => PORTS.into(),
-                (Why::Silent | Why::NoDaemon | Why::Other, false) => {
-                    let file = match partner {
-                        None => "/etc/mosix/mosix.map".to_owned(),
-                        Some(_) if own.map == 0 => "the list of all nodes (world.conf)".to_owned(),
-                        Some(partner) => format!("/etc/mosix/partners/{partner}"),
-                    };
-                    format!("start the machine and its mosd, or remove it from {file}")
-                }
+            let peer = Peer {
+                ports: ports(),
+                is_alive: node.alive && is_alive_now(node),
+                partner,
+                has_job: own.map == 0,
             };
-            (vec![Fault::new(&name, error.to_string(), cure)], None)
+            let cure = remedy::unreachable(Unreached::why(&error), &peer);
+            OfNode {
+                faults: vec![Fault::new(&name, error.to_string(), cure)],
+                ..OfNode::default()
+            }
         }
     }
+}
+
+fn becomes_alive(node: &NodeInfo) -> bool {
+    let deadline = Instant::now() + DISCOVERY;
+    while !is_alive_now(node) {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    true
+}
+
+/// Asks mosd again, because the node may have started or stopped just before the checks began.
+fn is_alive_now(node: &NodeInfo) -> bool {
+    let status = cluster::connect().and_then(|mut client| cluster::status(&mut client));
+    let is_alive = |it: &NodeInfo| it.address == node.address && it.alive;
+    status.map_or(node.alive, |status| status.nodes.iter().any(is_alive))
 }
 
 /// Two nodes of a cluster have the same files. Jobs of batch systems make clusters that overlap: these are as they should be.
@@ -365,7 +367,13 @@ fn disagreements(name: &str, own: &Report, other: &Report, ahead: i64) -> Vec<Fa
         );
     }
     if let Some(why) = &other.cut_off {
-        add(format!("it cannot connect to this node: {why}"), PORTS);
+        let open = open_port("TCP", ports().tcp);
+        let cure = match why.why {
+            Why::Silent => open,
+            Why::NoDaemon => format!("unless this node's mosd has just started, {open}"),
+            _ => "run mosctl doctor on that node".into(),
+        };
+        add(format!("it cannot connect to this node: {why}"), &cure);
     }
     if other.version != own.version {
         let what = format!(

@@ -175,10 +175,14 @@ fn check_names(options: &Options) -> Result<(), String> {
             .cloned()
     };
     if let Some(user) = unknown(&options.users, accounts::has_user) {
-        return Err(format!("user \"{user}\" not found in /etc/passwd"));
+        return Err(format!(
+            "user \"{user}\" not found in /etc/passwd or by the name service"
+        ));
     }
     match unknown(&options.groups, accounts::has_group) {
-        Some(group) => Err(format!("group \"{group}\" not found in /etc/group")),
+        Some(group) => Err(format!(
+            "group \"{group}\" not found in /etc/group or by the name service"
+        )),
         None => Ok(()),
     }
 }

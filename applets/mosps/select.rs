@@ -61,17 +61,15 @@ fn chosen(options: &Options, caller: &Caller, row: &Row) -> bool {
         !options.groups.is_empty(),
     ];
     if options.this_tty || lists.contains(&true) {
-        let user = accounts::user_name(row.info.uid);
-        let same = |name: &String| *name == user || *name == row.info.uid.to_string();
+        let is_user = |name: &String| accounts::user_id(name) == Some(row.info.uid);
+        let is_group = |name: &String| accounts::group_id(name) == Some(row.gid);
         return options.pids.contains(&row.info.pid)
             || options
                 .ttys
                 .iter()
                 .any(|name| *name == tty || format!("tty{name}") == tty)
-            || options.users.iter().any(same)
-            || options.groups.contains(&row.gid.to_string())
-            || (!options.groups.is_empty()
-                && options.groups.contains(&accounts::group_name(row.gid)))
+            || options.users.iter().any(is_user)
+            || options.groups.iter().any(is_group)
             || (options.this_tty && row.stat.tty == caller.tty && row.stat.tty != 0);
     }
     if options.no_leaders {

@@ -4,16 +4,21 @@
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::lines::reject_ipv6;
-use super::{Paths, read_table};
+use super::node::read_mosip;
+use super::{Paths, own_name, read_table};
+use crate::sys::{nss, unix};
+
+/// Long enough for the resolver to try each of its servers.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Finds the address of a host name. The error says why there is none.
 pub trait Lookup {
-    /// The first IPv4 address of `name`.
+    /// The IPv4 address by which all nodes know `name`.
     ///
     /// # Errors
     ///
@@ -26,6 +31,8 @@ pub trait Lookup {
 pub struct Hosts {
     entries: Vec<(Ipv4Addr, Vec<String>)>,
     ask_system: bool,
+    /// The address in `mosip`.
+    own: Option<Ipv4Addr>,
 }
 
 impl Hosts {
@@ -36,8 +43,10 @@ impl Hosts {
         } else {
             Path::new("/etc/hosts").to_path_buf()
         };
+        let mosip = read_mosip(&paths.mosip()).ok().flatten();
         Hosts {
             ask_system: true,
+            own: mosip.map(|(_, address)| address),
             ..Hosts::parse(&read_table(&file))
         }
     }
@@ -53,7 +62,7 @@ impl Hosts {
         }
         Hosts {
             entries,
-            ask_system: false,
+            ..Hosts::default()
         }
     }
 
@@ -66,11 +75,33 @@ impl Hosts {
             .and_then(|(_, names)| names.first().cloned());
         here.or_else(|| {
             if self.ask_system {
-                getent("hosts", &address.to_string(), 1)
+                let entry = nss::getent(&["hosts", &address.to_string()], TIMEOUT).ok()?;
+                entry.split_whitespace().nth(1).map(str::to_string)
             } else {
                 None
             }
         })
+    }
+
+    /// Chooses among the addresses of `name`: the first, unless other nodes cannot use it.
+    fn choose(&self, name: &str, found: &[Ipv4Addr]) -> Result<Ipv4Addr, String> {
+        let &first = found
+            .first()
+            .ok_or_else(|| format!("unknown host \"{name}\""))?;
+        let is_loopback_cluster = self.own.is_some_and(|own| own.is_loopback());
+        if is_loopback_cluster || !own_name::is_placeholder(name, first) {
+            return Ok(first);
+        }
+        let listed = found.iter().copied().find(|it| !it.is_loopback());
+        match listed.or(self.own) {
+            Some(address) => Ok(address),
+            None if !self.ask_system => Ok(first),
+            None => {
+                let local = unix::local_addresses().unwrap_or_default();
+                let ask_dns = || addresses(&["-s", "dns", "ahostsv4", name]);
+                own_name::network_address(name, first, local, &ask_dns)
+            }
+        }
     }
 }
 
@@ -88,26 +119,20 @@ impl Lookup for Hosts {
             return Err(format!("\"{name}\" is not a valid host name"));
         }
         let same = |known: &String| known.eq_ignore_ascii_case(name);
-        if let Some((address, _)) = self
+        let listed = self
             .entries
             .iter()
-            .find(|(_, names)| names.iter().any(same))
-        {
-            return Ok(*address);
-        }
-        if is_numeric(name) {
+            .filter(|(_, names)| names.iter().any(same));
+        let mut found: Vec<Ipv4Addr> = listed.map(|(address, _)| *address).collect();
+        if found.is_empty() && is_numeric(name) {
             return Err(format!(
                 "\"{name}\" is not an IPv4 address of the form a.b.c.d"
             ));
         }
-        let found = if self.ask_system {
-            getent("ahostsv4", name, 0)
-        } else {
-            None
-        };
-        found
-            .and_then(|text| text.parse().ok())
-            .ok_or_else(|| format!("unknown host \"{name}\""))
+        if found.is_empty() && self.ask_system {
+            found = addresses(&["ahostsv4", name]);
+        }
+        self.choose(name, &found)
     }
 }
 
@@ -121,21 +146,10 @@ fn is_numeric(name: &str) -> bool {
         || hex.is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-/// Field `index` of the first line that `getent DATABASE KEY` prints.
-fn getent(database: &str, key: &str, index: usize) -> Option<String> {
-    let output = Command::new("getent")
-        .args([database, key])
-        .stdin(Stdio::null())
-        .stderr(Stdio::null())
-        .output()
-        .ok()
-        .filter(|output| output.status.success())?;
-    let text = String::from_utf8(output.stdout).ok()?;
-    text.lines()
-        .next()?
-        .split_whitespace()
-        .nth(index)
-        .map(str::to_string)
+/// The addresses that `getent ARGS` prints.
+fn addresses(args: &[&str]) -> Vec<Ipv4Addr> {
+    let table = Hosts::parse(&nss::getent(args, TIMEOUT).unwrap_or_default());
+    table.entries.iter().map(|(address, _)| *address).collect()
 }
 
 /// A node, as users name it.

@@ -255,7 +255,7 @@ pub fn own_address(paths: &Paths, map: &NodeMap) -> Result<Ipv4Addr, ConfigError
 }
 
 /// The address that `mosip` says, and its line; `None` when there is no such file.
-fn read_mosip(file: &Path) -> Result<Option<(usize, Ipv4Addr)>, ConfigError> {
+pub(super) fn read_mosip(file: &Path) -> Result<Option<(usize, Ipv4Addr)>, ConfigError> {
     let Some(text) = read_text(file)? else {
         return Ok(None);
     };

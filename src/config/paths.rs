@@ -27,6 +27,11 @@ impl Paths {
         &self.root
     }
 
+    /// Whether this is the machine's own node, rather than one under `MOSIX_ROOT`.
+    pub fn is_system(&self) -> bool {
+        self.root == Path::new("/")
+    }
+
     /// `/etc/mosix`.
     pub fn etc(&self) -> PathBuf {
         self.root.join("etc/mosix")

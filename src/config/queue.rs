@@ -5,6 +5,10 @@ use std::path::Path;
 
 use super::lines::{data_lines, number};
 use super::{ConfigError, Paths, read_table};
+use crate::sys::accounts;
+
+/// Finds the uid of a user name.
+type FindUser<'a> = &'a mut dyn FnMut(&str) -> Option<u32>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueConf {
@@ -41,16 +45,31 @@ impl QueueConf {
     /// The largest job count or weight.
     pub const MAX_NUMBER: u32 = 1_000_000;
 
-    /// The valid settings in `text`, and the errors. User names are those of the root of `paths`.
+    /// The valid settings in `text`, and the errors. User names are looked up in the passwd file
+    /// under the root of `paths`, and then in the name service, which may block.
     pub fn parse(text: &str, file: &Path, paths: &Paths) -> (QueueConf, Vec<ConfigError>) {
+        QueueConf::parse_with(text, file, paths, &mut accounts::user_id)
+    }
+
+    /// Like [`QueueConf::parse`], with a replacement for the name service.
+    pub fn parse_with(
+        text: &str,
+        file: &Path,
+        paths: &Paths,
+        name_service: FindUser,
+    ) -> (QueueConf, Vec<ConfigError>) {
         let own = paths.root().join("etc/passwd");
         let passwd = read_table(match own.exists() {
             true => &own,
             false => Path::new("/etc/passwd"),
         });
+        let mut find = |user: &str| {
+            let local = accounts::entries(&passwd).find(|(name, _)| *name == user);
+            local.map(|(_, uid)| uid).or_else(|| name_service(user))
+        };
         let (mut conf, mut errors) = (QueueConf::default(), Vec::new());
         for (line, setting) in data_lines(text) {
-            if let Err(why) = conf.set(setting, &passwd) {
+            if let Err(why) = conf.set(setting, &mut find) {
                 errors.push(ConfigError::new(file, line, why));
             }
         }
@@ -61,7 +80,15 @@ impl QueueConf {
         self.weights.get(&uid).copied().unwrap_or(1)
     }
 
-    fn set(&mut self, setting: &str, passwd: &str) -> Result<(), String> {
+    /// Equal for equal policies, however the files spell them.
+    pub fn checksum(&self) -> u32 {
+        let users = (&self.weights, &self.privileged);
+        let limits = (self.urgent, self.out_of_order, self.max_running);
+        let text = format!("{users:?}{limits:?}{}{}", self.fair_share, self.user_run);
+        crc32fast::hash(text.as_bytes())
+    }
+
+    fn set(&mut self, setting: &str, find: FindUser) -> Result<(), String> {
         let count = |text| number(text, "the job count", 0, Self::MAX_NUMBER);
         match setting.split_whitespace().collect::<Vec<_>>()[..] {
             ["fair-share", value @ ("yes" | "no")] => self.fair_share = value == "yes",
@@ -70,11 +97,11 @@ impl QueueConf {
             ["out-of-order", jobs] => self.out_of_order = count(jobs)?,
             ["max-running", jobs] => self.max_running = Some(count(jobs)?),
             ["privileged", user] => {
-                self.privileged.insert(uid_of(user, passwd)?);
+                self.privileged.insert(uid_of(user, find)?);
             }
             ["weight", user, weight] => {
                 let weight = number(weight, "the weight", 1, Self::MAX_NUMBER)?;
-                self.weights.insert(uid_of(user, passwd)?, weight);
+                self.weights.insert(uid_of(user, find)?, weight);
             }
             _ => {
                 return Err(
@@ -88,15 +115,10 @@ impl QueueConf {
     }
 }
 
-/// The uid of a user given by number, or by a name in the text of a passwd file.
-fn uid_of(user: &str, passwd: &str) -> Result<u32, String> {
-    let mut entries = passwd.lines().filter_map(|line| line.split_once(':'));
-    let by_name = || {
-        let (_, fields) = entries.find(|(name, _)| *name == user)?;
-        fields.split(':').nth(1)?.parse().ok()
-    };
-    let unknown = || format!("user \"{user}\" is not in /etc/passwd; give the uid instead");
-    user.parse().ok().or_else(by_name).ok_or_else(unknown)
+/// The uid of a user given by number or name.
+fn uid_of(user: &str, find: FindUser) -> Result<u32, String> {
+    let unknown = || format!("user \"{user}\" not found in /etc/passwd or by the name service");
+    user.parse().ok().or_else(|| find(user)).ok_or_else(unknown)
 }
 
 #[cfg(test)]

@@ -182,6 +182,16 @@ pub fn is_for_monitors(path: &str) -> bool {
         && directory.starts_with("hsperfdata_")
 }
 
+/// Whether a copy can replace a read-only shared mapping of this file, whoever writes to it.
+///
+/// glibc maps these files into most programs. `iconvconfig` replaces its cache as a whole. SSSD
+/// writes to its cache all the time, but entries expire, and clients then ask the daemon.
+pub fn needs_no_lease(path: &str) -> bool {
+    let path = path.strip_suffix(DELETED).unwrap_or(path);
+    path.starts_with("/var/lib/sss/mc/")
+        || path.starts_with("/usr/") && path.ends_with("/gconv-modules.cache")
+}
+
 fn kind(name: &str) -> Kind {
     match name {
         "[heap]" => Kind::Heap,

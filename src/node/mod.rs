@@ -5,6 +5,7 @@ mod batch;
 mod clients;
 mod cluster;
 mod daemon;
+mod diagnosis;
 mod files;
 mod freezer;
 mod net;
@@ -21,6 +22,7 @@ use crate::sys::unix;
 use cluster::Settings;
 pub use daemon::Options;
 use daemon::Side;
+pub use diagnosis::diagnose;
 use net::outgoing;
 pub use policy::read_report;
 

@@ -3,8 +3,10 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 
 use super::errno::check;
+use super::filesystems;
 
 /// The signal that the holder of a lease gets when somebody wants to write (`SIGIO`).
 pub const WANTED: i32 = libc::SIGIO;
@@ -18,6 +20,16 @@ pub fn take(file: &File) -> io::Result<()> {
     // SAFETY: takes no pointers.
     let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_RDLCK) };
     check(i64::from(result)).map(drop)
+}
+
+/// Whether a lease on `file` needs a delegation from a file server. Without one, [`take`] fails with
+/// `WouldBlock` even if there is no writer.
+pub fn needs_delegation(file: &File) -> bool {
+    let kind = file
+        .metadata()
+        .ok()
+        .and_then(|meta| filesystems::type_of(meta.dev()));
+    matches!(kind.as_deref(), Some("nfs" | "nfs4" | "cifs" | "smb3"))
 }
 
 /// Gives it back, also where others have descriptors of the same open file.

@@ -44,6 +44,7 @@ pub mod mounts;
 pub mod named;
 pub mod nameless;
 pub mod namespace;
+pub mod nss;
 pub mod numbers;
 pub mod openers;
 pub mod own_files;

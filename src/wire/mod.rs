@@ -12,6 +12,7 @@ pub mod connecting;
 pub mod control;
 pub mod cpu;
 pub mod ctl;
+pub mod diagnosis;
 pub mod frame;
 pub mod load;
 pub mod mail;

@@ -42,6 +42,8 @@ pub enum Opening {
     Batch,
     /// For the cluster-wide queue.
     Queue(super::queue::Purpose),
+    /// Check your configuration. mosd answers with a `wire::diagnosis::Diagnosis`.
+    Diagnose,
 }
 
 /// What the receiver must know to accept or refuse a process before anything is frozen.

@@ -1,6 +1,6 @@
-# Checkpoints of unlinked files on NFS, in a virtual machine that mounts its own export and has no
-# network device. $1 is a scratch directory with mos and unlinked in $1/root/bin, and $2 an unpacked
-# kernel with uncompressed modules. Prints "passed" on success.
+# Unlinked and mapped files on NFS, in a virtual machine that mounts its own export and has no
+# network device. $1 is a scratch directory with mos, unlinked and view in $1/root/bin, and $2 an
+# unpacked kernel with uncompressed modules. Prints "passed" on success.
 set -eu
 cd "$1/root"
 mkdir -p proc sys dev tmp modules export nfs
@@ -14,6 +14,21 @@ done
 cat >scenario <<'END'
 set -e
 cd /tmp
+# The server grants no delegation, and the client therefore no lease, although nobody writes.
+echo 0 >/proc/sys/fs/leases-enable
+echo old >/export/data; mkfifo in
+mosrun view /nfs/data <in >out &
+exec 3>in; echo >&3
+until grep -q old out; do kill -0 $!; usleep 50000; done
+mosmigrate --wait $! 2 2>&1 | tee said
+grep -q "file server grants no lease" said
+# A file that cannot be written needs none, as on a read-only NFS root.
+chmod a-w /nfs/data; mount -o remount,bind,ro /nfs
+mosmigrate --wait $! 2
+exec 3>&-; wait $!
+mount -o remount,bind,rw /nfs
+echo 1 >/proc/sys/fs/leases-enable
+
 for how in "unlinked open" "--tree unlinked open" "--tree unlinked map"; do
     rm -f ready go /nfs/c.1; echo a >/nfs/a; echo x >/nfs/x
     mosrun -C /nfs/c $how /nfs/a /nfs/x >/nfs/out </dev/null &
@@ -43,7 +58,7 @@ echo "-3 +4" >/proc/fs/nfsd/versions
 echo 10 >/proc/fs/nfsd/nfsv4gracetime; echo 10 >/proc/sys/fs/nfs/nlm_grace_period
 echo 2 >/proc/fs/nfsd/threads
 mount -t nfs4 -o vers=4.2,addr=127.0.0.1,clientaddr=127.0.0.1,sec=sys 127.0.0.1:/ /nfs &&
-    mos playground -n 1 --no-balance -- sh /scenario
+    mos playground -n 2 --no-balance -- sh /scenario
 poweroff -nf
 END
 chmod +x init

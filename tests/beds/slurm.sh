@@ -43,9 +43,7 @@ TaskPlugin=task/none
 SelectType=select/linear
 KillWait=2
 TaskProlog=$dir/environment
-PrologSlurmctld=$dir/scripts/gmpilog
-Prolog=$dir/scripts/mprolog
-Epilog=$dir/scripts/mepilog
+$(grep -E '^(Prolog|Epilog)[A-Za-z]*=' "$1/../man/mosix-batch.7" | sed "s|/usr/local/slurm|$dir|")
 NodeName=n1 NodeAddr=$(address 1) NodeHostname=localhost Port=6819 Feature=mosix
 NodeName=n2 NodeAddr=$(address 2) NodeHostname=localhost Port=6820 Feature=mosix
 PartitionName=all Nodes=ALL Default=YES OverSubscribe=YES:9
@@ -81,6 +79,12 @@ nothing_of() {
     [ -z "$(squeue -h -j "$1")" ] && [ ! -e "$dir/homes/$1" ] && [ ! -e "$top/node-1/run/mosix-jobs/$1" ] &&
         [ ! -e "$top/node-2/run/mosix-jobs/$1" ] && ! pgrep -f "job-$1; done"
 }
+
+# Every allocated node becomes a home, even if the job starts no step there.
+job=$(submit --wrap 'sleep 1000')
+until_ok test -e "$top/node-2/run/mosix-jobs/$job"
+scancel "$job"
+until_ok nothing_of "$job"
 
 # One lasts until its time is over, which SLURM notices late. The others begin and end beside it.
 late=$(submit -t 1 job never)

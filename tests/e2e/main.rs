@@ -50,6 +50,7 @@ mod queues;
 mod remote_state;
 mod restart_safety;
 mod shortcuts;
+mod sites;
 mod start_node;
 mod starts;
 mod survivors;

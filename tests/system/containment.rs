@@ -18,7 +18,7 @@ fn a_fire_wall_is_named() {
             "10.87.0.2        cut",
             "no connection to any other node",
             "a firewall blocks TCP port 20253",
-            "-> open TCP and UDP port 253 (or the ports in /etc/mosix/ports) between all nodes",
+            "-> open TCP port 20253 between all nodes",
             "No fault found: all 2 nodes are reachable and configured consistently",
         ],
     );

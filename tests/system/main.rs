@@ -5,6 +5,7 @@ mod support;
 
 mod cgroups;
 mod containment;
+mod installation;
 mod kernels;
 mod mpi;
 mod nfs;

@@ -1,4 +1,4 @@
-//! Checkpoints of jobs whose files are on NFS.
+//! Checkpoints and migration of jobs whose files are on NFS.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use mos::sys::spawn::fresh;
 
 use crate::kernels::kernels;
-use crate::support::{MOS, Scratch, process, require};
+use crate::support::{MOS, Scratch, compile, process, require};
 
 #[test]
-fn unlinked_files_on_nfs_are_restored() {
+fn unlinked_files_are_restored_and_refused_leases_are_explained() {
     if !require::tools(&["qemu-system-x86_64", "busybox", "cpio"]) {
         return;
     }
@@ -27,6 +27,7 @@ fn unlinked_files_on_nfs_are_restored() {
     gcc.args(["-static", "-o"]).arg(bin.join("unlinked"));
     gcc.arg(tests.join("checkpoints/unlinked.c"));
     assert!(strip.status().unwrap().success() && gcc.status().unwrap().success());
+    std::fs::copy(compile::gcc("files/view.c", &["-static"]), bin.join("view")).unwrap();
     let mut bed = fresh("sh");
     bed.arg(tests.join("beds/nfs.sh"))
         .arg(scratch.path())

@@ -66,13 +66,10 @@ impl FileMaps {
 /// Whether a mapping is leased to one process, or is a copy of JVM performance counters.
 pub fn is_exclusive(path: &str, shared: bool) -> bool {
     areas::is_for_monitors(path)
-        || shared && !areas::is_common(path) && !openers::is_of_system(Path::new(path))
-}
-
-/// glibc maps this shared in most programs, and `iconvconfig` replaces it whole, so it needs no
-/// lease.
-pub fn is_gconv_cache(path: &str) -> bool {
-    path.ends_with("/gconv-modules.cache") && openers::is_of_system(Path::new(path))
+        || shared
+            && !areas::is_common(path)
+            && !areas::needs_no_lease(path)
+            && !openers::is_of_system(Path::new(path))
 }
 
 /// Local copies are all in memory, so the file at home determines the kind of a VMA.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::guest::host::Syscall;
 use crate::guest::mm::Memory;
 use crate::guest::mm::file_cache::{cache_key, is_worth_caching};
-use crate::guest::mm::file_maps::{is_exclusive, is_gconv_cache};
+use crate::guest::mm::file_maps::is_exclusive;
 use crate::guest::task::{Action, Current, FileStat, Task, Wait};
 use crate::image::fetch::Part;
 use crate::image::pull::Puller;
@@ -92,7 +92,7 @@ impl Memory {
                 false => Ok(Action::GoHome("writable shared mapping of a file")),
             };
         }
-        if is_gconv_cache(&path) {
+        if areas::needs_no_lease(&path) {
             return self.map_regular(current, call, stat, None);
         }
         let (pid, tid) = (current.home().pid, current.thread().home_tid().0);

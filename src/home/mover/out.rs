@@ -16,6 +16,7 @@ use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::seize::{self, Held, HeldThread};
 use crate::home::mover::start::{self, Begins};
 use crate::home::mover::{FromMover, Leases, OutJob, View, mail, register, sketch, stubs, young};
+use crate::image::areas::needs_no_lease;
 use crate::image::ranges::Range;
 use crate::image::{Area, HomeId, Meta, Program, Thread, areas, check, shelved};
 use crate::migrate::deputy::Deputy;
@@ -339,14 +340,14 @@ fn reached(conn: &TcpStream) -> Result<Ipv4Addr, Refusal> {
     }
 }
 
-/// The files of which it has shared views.
+/// The files that it maps shared and that need a lease.
 fn views(areas: &[Area]) -> Vec<View> {
     let shared = areas.iter().filter(|area| area.shared && area.is_program());
     let mut views: Vec<View> = Vec::new();
     for file in shared.filter_map(|area| area.file.as_ref()) {
         let (path, inode) = (file.path.clone(), file.inode);
         let view = View { path, inode };
-        if !views.contains(&view) {
+        if !needs_no_lease(&view.path) && !views.contains(&view) {
             views.push(view);
         }
     }

@@ -3,6 +3,8 @@
 //! At most one mosd holds the lock of a root directory. The lock file outlives mosd, which is how
 //! the next one detects a restart.
 
+mod directories;
+
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Seek, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -18,6 +20,7 @@ use crate::sys::procfs::{self, ProcStatus};
 use crate::sys::tracked;
 use crate::sys::unix::{self, Fork};
 use crate::wire::client::with_short_path;
+pub use directories::create_default_directories;
 
 /// A killed process may block in the kernel forever.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,6 +9,7 @@ mod managing;
 mod settings;
 mod store;
 mod uplink;
+mod users;
 mod view;
 
 use std::net::Ipv4Addr;

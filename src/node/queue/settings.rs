@@ -1,5 +1,8 @@
 //! Keeps the contents of `queue.conf` current.
 
+use std::time::Instant;
+
+use super::users::{Uids, Users};
 use crate::config::{Paths, QueueConf, read_text};
 
 const MAX_WARNINGS: usize = 10;
@@ -10,6 +13,7 @@ pub struct Settings {
     source: Option<Result<String, String>>,
     conf: QueueConf,
     warnings: Vec<String>,
+    users: Users,
 }
 
 impl Settings {
@@ -21,16 +25,29 @@ impl Settings {
         &self.warnings
     }
 
-    /// Returns whether the file has changed.
+    /// Returns whether the file has changed, or more of its users have been found.
     pub fn refresh(&mut self, paths: &Paths) -> bool {
-        let file = paths.queue();
-        let source = read_text(&file)
+        let source = read_text(&paths.queue())
             .map_err(|error| error.to_string())
             .transpose();
-        if source == self.source {
-            return false;
+        let mut changed = source != self.source;
+        if changed {
+            self.source = source;
+            self.apply(paths);
         }
-        match &source {
+        if self.users.poll(Instant::now()) {
+            self.apply(paths);
+            changed = true;
+        }
+        if changed {
+            self.warnings.iter().for_each(|why| log::warn!("{why}"));
+        }
+        changed
+    }
+
+    fn apply(&mut self, paths: &Paths) {
+        let file = paths.queue();
+        match &self.source {
             None => *self = Settings::default(),
             Some(Err(why)) => self.warnings = vec![why.clone()],
             // A file that is being rewritten is empty for a moment, which must not lift the limits.
@@ -39,7 +56,11 @@ impl Settings {
                 self.warnings = vec![format!("{} {why}", file.display())];
             }
             Some(Ok(text)) => {
-                let (conf, errors) = QueueConf::parse(text, &file, paths);
+                let mut needed = Uids::new();
+                let mut find =
+                    |name: &str| *needed.entry(name.into()).or_insert(self.users.uid(name));
+                let (conf, errors) = QueueConf::parse_with(text, &file, paths, &mut find);
+                self.users.set(needed);
                 self.conf = conf;
                 self.warnings = errors
                     .iter()
@@ -48,8 +69,5 @@ impl Settings {
                     .collect();
             }
         }
-        self.source = source;
-        self.warnings.iter().for_each(|why| log::warn!("{why}"));
-        true
     }
 }

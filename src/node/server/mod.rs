@@ -19,6 +19,7 @@ use crate::node::batch;
 use crate::node::clients::{ClientId, Clients, Message};
 use crate::node::cluster::{Cluster, Context, Settings, queue_view};
 use crate::node::daemon::{self, Lock, Options};
+use crate::node::diagnosis::Diagnoses;
 use crate::node::files::{FileCache, Leases};
 use crate::node::freezer::{self, Freezer};
 use crate::node::net::{Net, Requester};
@@ -59,6 +60,7 @@ pub struct Server {
     cache: FileCache,
     leases: Leases,
     freezer: Freezer,
+    diagnoses: Diagnoses,
     batch: batch::Placements,
     queue: Queue,
 }
@@ -69,6 +71,7 @@ pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Serve
     let net = Net::new(settings.config())?;
     let cluster = Cluster::new(settings)?;
     let config = cluster.config();
+    daemon::create_default_directories(config);
     let clients = Clients::new(daemon::public_socket(&config.paths.socket())?);
     unix::raise_file_limit().map_err(cannot)?;
     // The wardens that mosd starts must not be reparented to another process.
@@ -84,6 +87,7 @@ pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Serve
         cache: FileCache::default(),
         leases: Leases::default(),
         freezer: Freezer::new(Instant::now()),
+        diagnoses: Diagnoses::default(),
         batch: batch::Placements::default(),
         queue: Queue::new(&config.paths)?,
         sched: Scheduler::new(config, options, lock.is_restart()),

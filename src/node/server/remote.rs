@@ -83,6 +83,10 @@ impl Server {
                 self.policy
                     .request_report(ReportRequest::Node(stream, from, opener.release));
             }
+            Opening::Diagnose => {
+                let paths = &self.cluster.config().paths;
+                self.diagnoses.answer(paths, blocking(stream)?.into())?;
+            }
             Opening::Letters { pid, .. } => {
                 let routes = &self.routes;
                 self.send_all(routes.on_mailbox_lookup(stream, Pid(pid), opening, uid)?);

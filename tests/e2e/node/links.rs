@@ -247,7 +247,7 @@ fn the_doctor_names_what_is_wrong() {
     assert_eq!(status, Some(1), "{text}");
     for (node, cure) in [
         ("\n2 ", "same /etc/mosix/secret"),
-        ("\n3 ", "start the machine"),
+        ("\n3 ", "start mosd on that node"),
     ] {
         assert!(text.contains(node) && text.contains(cure), "{text}");
     }

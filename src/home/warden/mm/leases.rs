@@ -191,7 +191,7 @@ impl FileLeases {
 fn may_copy(path: &Path, file: &File) -> bool {
     // The C library's character sets and the Java runtime, wherever they are installed.
     const INSTALLED: [&str; 2] = ["gconv-modules.cache", "lib/modules"];
-    // Fontconfig replaces its files. SSSD's entries expire, and its clients then ask the daemon.
+    // Fontconfig replaces its files. Hosts of older releases also ask for SSSD's cache.
     const CACHES: [&str; 2] = ["/var/cache/fontconfig", "/var/lib/sss/mc"];
     openers::is_of_system(path)
         || INSTALLED.iter().any(|name| path.ends_with(name))
@@ -208,17 +208,23 @@ fn lease(view: &View) -> Result<Option<File>, String> {
     if !file.metadata().is_ok_and(|meta| meta.ino() == view.inode) {
         return Err(why());
     }
-    match lease::take(&file) {
-        Ok(()) => Ok(Some(file)),
-        Err(error) if error.kind() == ErrorKind::WouldBlock => Err(format!(
-            "it shares memory that is being written: {}",
-            view.path
-        )),
-        Err(_) if unix::may_write(&view.path) => Err(why()),
-        Err(_) if may_copy(Path::new(&view.path), &file) => Ok(None),
-        Err(_) => Err(format!(
-            "it shares memory that another user can write: {}",
-            view.path
-        )),
-    }
+    let Err(error) = lease::take(&file) else {
+        return Ok(Some(file));
+    };
+    let is_busy = error.kind() == ErrorKind::WouldBlock;
+    let may_write = unix::may_write(&view.path);
+    let cause = if is_busy && !lease::needs_delegation(&file) {
+        "that is being written"
+    } else if !may_write && may_copy(Path::new(&view.path), &file) {
+        return Ok(None);
+    } else if is_busy {
+        "for which the file server grants no lease"
+    } else if error.kind() == ErrorKind::InvalidInput {
+        "on a filesystem without leases"
+    } else if may_write {
+        return Err(why());
+    } else {
+        "that another user can write"
+    };
+    Err(format!("it shares memory {cause}: {}", view.path))
 }

@@ -110,6 +110,7 @@ impl Warden {
             Opening::Migrate(_)
             | Opening::Ask
             | Opening::Batch
+            | Opening::Diagnose
             | Opening::Queue(_)
             | Opening::Configure { .. } => {}
         }

@@ -1,0 +1,53 @@
+//! The packages, and the service under systemd. Nothing is installed on this machine.
+
+use std::process::Command;
+use std::time::Duration;
+
+use mos::sys::spawn::fresh;
+
+use crate::kernels::kernels;
+use crate::support::{MOS, Scratch, process, require, source};
+
+/// A directory with a stripped copy of mos.
+fn scratch(name: &str) -> Scratch {
+    let scratch = Scratch::new(name);
+    let mut strip = fresh("strip");
+    strip.args([MOS, "-o"]).arg(scratch.path().join("mos"));
+    assert!(strip.status().unwrap().success());
+    scratch
+}
+
+fn assert_passes(bed: Command) {
+    let out = process::run(bed, Duration::from_secs(900));
+    let said = String::from_utf8_lossy(&out.stdout) + String::from_utf8_lossy(&out.stderr);
+    assert!(said.lines().any(|line| line.trim() == "passed"), "{said}");
+}
+
+#[test]
+fn packages_are_installed_upgraded_and_removed() {
+    if !require::root() || !require::tools(&["dpkg", "lintian", "rpmbuild", "ip", "ss"]) {
+        return;
+    }
+    let scratch = scratch("packages");
+    let mut bed = fresh("unshare");
+    bed.args(["-mnpf", "--kill-child", "--mount-proc", "sh"]);
+    bed.arg(source("beds/packages.sh")).arg(scratch.path());
+    assert_passes(bed);
+}
+
+#[test]
+fn systemd_sends_guests_home_for_a_reboot_but_not_for_a_restart() {
+    if !require::tools(&["qemu-system-x86_64", "busybox", "cpio", "systemctl"]) {
+        return;
+    }
+    let [Some(kernel), ..] = kernels() else {
+        require::skip("Linux 6.1 (.ci/fetch-kernels)");
+        return;
+    };
+    let scratch = scratch("systemd");
+    let mut bed = fresh("sh");
+    bed.arg(source("beds/systemd.sh"))
+        .arg(scratch.path())
+        .arg(kernel);
+    assert_passes(bed);
+}
