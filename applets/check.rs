@@ -2,20 +2,18 @@
 
 use std::ffi::OsString;
 
-use clap::{Arg, ArgAction, Command};
+use clap::Command;
 use mos::sys::abilities::{self, Ability, Presence};
 
-use crate::common::{fail, parse, pretty};
+use crate::common::{fail, parse};
+use crate::encoding::Encoding;
 
 pub fn command() -> Command {
     Command::new("check")
         .about("check kernel features and settings, and show how to enable missing ones")
-        .arg(
-            Arg::new("ron")
-                .long("ron")
-                .action(ArgAction::SetTrue)
-                .help("Print the results in machine-readable form (RON)"),
-        )
+        .args(Encoding::args(
+            "Print the results in machine-readable form (RON)",
+        ))
 }
 
 pub fn run(args: &[OsString]) -> i32 {
@@ -24,8 +22,8 @@ pub fn run(args: &[OsString]) -> i32 {
         Err(status) => return status,
     };
     let all = abilities::all();
-    if matches.get_flag("ron") {
-        match pretty(&all) {
+    if let Some(encoding) = Encoding::selected(&matches) {
+        match encoding.encode(&all) {
             Ok(text) => print!("{text}"),
             Err(error) => return fail("check", error),
         }

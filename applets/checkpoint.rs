@@ -12,7 +12,8 @@ use mos::home::saved::{Checkpoint, Head};
 use mos::sys::launch::plain;
 use mos::sys::unix;
 
-use crate::common::{pretty, visible};
+use crate::common::visible;
+use crate::encoding::Encoding;
 
 /// Descriptors and files, as `1=out,2=errors`; with another sign in front, that one is between them.
 ///
@@ -51,8 +52,8 @@ pub fn warn(name: &str, wanted: &Checkpoints) {
     }
 }
 
-/// Shows what a checkpoint has open, or in RON all that it says of its program.
-pub fn inspect(name: &str, file: &Path, ron: bool) -> i32 {
+/// Shows what a checkpoint has open, or in RON or JSON all that it says of its program.
+pub fn inspect(name: &str, file: &Path, encoding: Option<Encoding>) -> i32 {
     let shown = file.display();
     let kept = match File::open(file) {
         Ok(file) => Checkpoint::open(file),
@@ -62,11 +63,11 @@ pub fn inspect(name: &str, file: &Path, ron: bool) -> i32 {
         }
     };
     let verified = kept.and_then(|kept| {
-        let text = match (&kept, ron) {
-            (Checkpoint::One(saved), true) => pretty(&saved.head)?,
-            (Checkpoint::Tree(saved), true) => pretty(&saved.tree)?,
-            (Checkpoint::One(saved), false) => table(&saved.head),
-            (Checkpoint::Tree(saved), false) => of_tree(&saved.tree),
+        let text = match (&kept, encoding) {
+            (Checkpoint::One(saved), Some(encoding)) => encoding.encode(&saved.head)?,
+            (Checkpoint::Tree(saved), Some(encoding)) => encoding.encode(&saved.tree)?,
+            (Checkpoint::One(saved), None) => table(&saved.head),
+            (Checkpoint::Tree(saved), None) => of_tree(&saved.tree),
         };
         print!("{text}");
         for warning in kept.warnings() {

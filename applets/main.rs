@@ -10,6 +10,7 @@ mod check;
 mod checkpoint;
 mod cluster;
 mod common;
+mod encoding;
 mod install;
 mod internal;
 mod job_ids;

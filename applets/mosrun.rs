@@ -22,6 +22,7 @@ use mos::sys::unix;
 
 use crate::checkpoint;
 use crate::common::{fail, leave_wrapper};
+use crate::encoding::Encoding;
 use crate::queue::{self, MOST};
 use batch::BatchOptions;
 pub use help::{command, command_batch, command_env, command_native};
@@ -101,8 +102,8 @@ fn start(name: &str, command: Command, batch: BatchOptions, args: &[OsString]) -
                 .and_then(|()| restart(&file, &others, &place))
                 .unwrap_or_else(|why| failed(name, why))
         }
-        Ok(Wanted::Inspect(file, ron, mut place)) => match leave_wrapper(&mut place) {
-            Ok(()) => checkpoint::inspect(name, &file, ron),
+        Ok(Wanted::Inspect(file, encoding, mut place)) => match leave_wrapper(&mut place) {
+            Ok(()) => checkpoint::inspect(name, &file, encoding),
             Err(error) => fail(name, plain(&error)),
         },
         Ok(Wanted::Help) => show_help(command),
@@ -200,7 +201,8 @@ fn parse(mut options: Options, job: &mut JobOptions, args: &[OsString]) -> Resul
             b"--survive" => (options.survives, rest) = (true, after),
             b"--tree" => (options.checkpoints.tree, rest) = (true, after),
             b"--truncate" => (instead.truncate, rest) = (true, after),
-            b"--ron" => (instead.ron, rest) = (true, after),
+            b"--ron" => (instead.encoding, rest) = (Some(Encoding::Ron), after),
+            b"--json" => (instead.encoding, rest) = (Some(Encoding::Json), after),
             b"--" => {
                 rest = after;
                 break;

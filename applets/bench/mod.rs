@@ -32,7 +32,8 @@ use std::io;
 use clap::{Arg, ArgAction, Command};
 use serde::Serialize;
 
-use crate::common::{USAGE, announce, fail, parse, pretty};
+use crate::common::{USAGE, announce, fail, parse};
+use crate::encoding::Encoding;
 use crate::playground;
 use figures::FIGURES;
 use lab::Lab;
@@ -45,12 +46,9 @@ pub fn command() -> Command {
     Command::new("bench")
         .about("measure the performance of mos on this machine")
         .version(env!("CARGO_PKG_VERSION"))
-        .arg(
-            Arg::new("ron")
-                .long("ron")
-                .action(ArgAction::SetTrue)
-                .help("Print the results in machine-readable form (RON)"),
-        )
+        .args(Encoding::args(
+            "Print the results in machine-readable form (RON)",
+        ))
         .arg(
             Arg::new("quick")
                 .long("quick")
@@ -78,7 +76,7 @@ pub fn command() -> Command {
 }
 
 struct Options {
-    ron: bool,
+    encoding: Option<Encoding>,
     quick: bool,
     besides: Vec<Placement>,
     names: Vec<String>,
@@ -116,7 +114,7 @@ fn options(args: &[OsString]) -> Result<Options, i32> {
         .filter(|(flag, _)| matches.get_flag(flag));
     Ok(Options {
         besides: besides.map(|(_, placement)| placement).collect(),
-        ron: matches.get_flag("ron"),
+        encoding: Encoding::selected(&matches),
         quick: matches.get_flag("quick"),
         names,
     })
@@ -168,7 +166,7 @@ fn measure(options: &Options) -> io::Result<i32> {
             "bench: warning: this is a debug build; use cargo build --release for valid timings"
         );
     }
-    if !options.ron {
+    if options.encoding.is_none() {
         println!("{} CPUs, Linux {}", findings.cpus, findings.kernel);
         println!("{}", report::heading());
     }
@@ -183,7 +181,7 @@ fn measure(options: &Options) -> io::Result<i32> {
         announce("");
         match taken {
             Ok(figures) => {
-                for figure in figures.iter().filter(|_| !options.ron) {
+                for figure in figures.iter().filter(|_| options.encoding.is_none()) {
                     println!("{}", figure.line());
                 }
                 findings.figures.extend(figures);
@@ -198,8 +196,8 @@ fn measure(options: &Options) -> io::Result<i32> {
             }
         }
     }
-    if options.ron {
-        print!("{}", pretty(&findings)?);
+    if let Some(encoding) = options.encoding {
+        print!("{}", encoding.encode(&findings)?);
     }
     Ok(i32::from(!findings.failed.is_empty()))
 }

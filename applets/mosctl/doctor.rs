@@ -23,6 +23,7 @@ use serde::Serialize;
 
 use crate::cluster::{self, Status};
 use crate::common::announce;
+use crate::encoding::Encoding;
 use remedy::{Peer, SAME_MAP, SAME_VERSION, open_port};
 
 /// Nodes that are asked at the same time.
@@ -66,9 +67,11 @@ struct Found {
 }
 
 /// True when no fault was found.
-pub fn doctor(ron: bool) -> io::Result<bool> {
+pub fn doctor(encoding: Option<Encoding>) -> io::Result<bool> {
     let found = examine()?;
-    if ron {
+    if encoding == Some(Encoding::Json) {
+        print!("{}", Encoding::Json.encode(&found.faults)?);
+    } else if encoding == Some(Encoding::Ron) {
         println!(
             "{}",
             ron::to_string(&found.faults).map_err(io::Error::other)?

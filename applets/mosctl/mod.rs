@@ -9,16 +9,17 @@ use std::io;
 use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, Command};
 use mos::config::partners::{self, Partner, relation_line};
 use mos::config::{MaxGuests, Paths, read_text, remove, save};
 use mos::wire::control::{Admin, FromMosd, Mode, ON_ITS_WAY, Outcome, Place, ToMosd};
 
 use crate::cluster;
 use crate::common::{USAGE, fail, parse};
+use crate::encoding::Encoding;
 use doctor::doctor;
 use programs::programs;
-use status::{local_status, raw_status, status, whois};
+use status::{encoded_status, local_status, raw_status, status, whois};
 
 /// Guests from other clusters for each processor, where nothing else is said.
 const GUESTS_PER_CPU: u32 = 8;
@@ -118,12 +119,9 @@ pub fn command() -> Command {
                 .allow_negative_numbers(true)
                 .help("Arguments of the function; a NODE is a number, address or host name"),
         )
-        .arg(
-            Arg::new("ron")
-                .long("ron")
-                .action(ArgAction::SetTrue)
-                .help("With doctor or programs: print in machine-readable form (RON)"),
-        )
+        .args(Encoding::args(
+            "With status, localstatus, doctor or programs: print in RON",
+        ))
         .after_help(format!("Functions:\n{}", list.join("\n")))
 }
 
@@ -147,9 +145,17 @@ pub fn run(args: &[OsString]) -> i32 {
         eprintln!("mosctl: unexpected argument \"{word}\" for \"{name}\" (see \"mosctl --help\")");
         return USAGE;
     }
-    let done = match name {
-        "doctor" => doctor(matches.get_flag("ron")).map(|healthy| i32::from(!healthy)),
-        "programs" => programs(words.first().copied(), matches.get_flag("ron")).map(|()| 0),
+    let encoding = Encoding::selected(&matches);
+    let done = match (name, encoding) {
+        ("doctor", _) => doctor(encoding).map(|healthy| i32::from(!healthy)),
+        ("programs", _) => programs(words.first().copied(), encoding).map(|()| 0),
+        ("status" | "localstatus", Some(encoding)) => {
+            encoded_status(words.first().copied(), encoding).map(|()| 0)
+        }
+        (_, Some(Encoding::Json)) => {
+            eprintln!("mosctl: --json requires status, localstatus, doctor or programs");
+            Ok(USAGE)
+        }
         _ => call(name, &words).map(|()| 0),
     };
     done.unwrap_or_else(|error| fail("mosctl", error))

@@ -6,7 +6,8 @@ use mos::config::read_text;
 use mos::home::habits::{self, Habits, Prospect};
 use serde::Serialize;
 
-use crate::common::{pretty, visible};
+use crate::common::visible;
+use crate::encoding::Encoding;
 
 #[derive(Serialize)]
 struct Program {
@@ -19,7 +20,7 @@ struct Program {
 }
 
 /// Shows those that have `part` in their names.
-pub fn programs(part: Option<&str>, ron: bool) -> io::Result<()> {
+pub fn programs(part: Option<&str>, encoding: Option<Encoding>) -> io::Result<()> {
     let mut habits = Habits::default();
     if let Some(file) = habits::file() {
         habits.read(&read_text(&file)?.unwrap_or_default());
@@ -34,8 +35,8 @@ pub fn programs(part: Option<&str>, ron: bool) -> io::Result<()> {
     let mut all: Vec<Program> = habits.all().map(program).collect();
     all.retain(|one| one.name.contains(part.unwrap_or_default()));
     all.sort_by(|a, b| b.seconds.total_cmp(&a.seconds).then(a.name.cmp(&b.name)));
-    if ron {
-        print!("{}", pretty(&all)?);
+    if let Some(encoding) = encoding {
+        print!("{}", encoding.encode(&all)?);
         return Ok(());
     }
     println!(

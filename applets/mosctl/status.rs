@@ -1,6 +1,7 @@
 //! What mosctl tells of a node: status, localstatus, rstatus, whois.
 
 use std::io;
+use std::net::Ipv4Addr;
 
 use mos::config::Paths;
 use mos::node::read_report;
@@ -8,8 +9,10 @@ use mos::wire::control::{FromMosd, NodeInfo, ToMosd};
 use mos::wire::frame::write_frame;
 use mos::wire::node::Opening;
 use mos::wire::report::Report;
+use serde::Serialize;
 
 use crate::cluster;
+use crate::encoding::Encoding;
 
 fn numbered(number: Option<u32>) -> String {
     number.map_or_else(|| "no number".into(), |number| format!("node {number}"))
@@ -111,6 +114,79 @@ pub fn status(name: Option<&str>) -> io::Result<()> {
             Some(why) => println!("Takes no processes from here: {why}"),
         }
     }
+    Ok(())
+}
+
+/// The output of `--ron` and `--json`. Unlike the wire format, this is a stable interface.
+#[derive(Serialize)]
+struct Record<'a> {
+    address: Ipv4Addr,
+    number: Option<u32>,
+    partner: Option<&'a str>,
+    responding: bool,
+    error: Option<&'a str>,
+    status: Option<Details<'a>>,
+}
+
+#[derive(Serialize)]
+struct Details<'a> {
+    version: &'a str,
+    off: bool,
+    stay: bool,
+    lstay: bool,
+    block: bool,
+    isolated: bool,
+    load: f64,
+    speed: u32,
+    cpus: u32,
+    memory_free_bytes: u64,
+    memory_total_bytes: u64,
+    swap_free_bytes: u64,
+    swap_total_bytes: u64,
+    processes: u32,
+    remote: u32,
+    frozen: u32,
+    guests: u32,
+    partner_guests: u32,
+    max_partner_guests: Option<u32>,
+    refusal: Option<&'a str>,
+    config_error: Option<&'a str>,
+}
+
+pub fn encoded_status(name: Option<&str>, encoding: Encoding) -> io::Result<()> {
+    let asked = ask(name)?;
+    let status = asked.report.as_ref().map(|report| Details {
+        version: &report.version,
+        off: report.off,
+        stay: report.stay,
+        lstay: report.lstay,
+        block: report.block,
+        isolated: report.isolated,
+        load: f64::from(report.load) / 100.0,
+        speed: report.speed,
+        cpus: report.cpus,
+        memory_free_bytes: report.memory_free << 12,
+        memory_total_bytes: report.memory_total << 12,
+        swap_free_bytes: report.swap_free,
+        swap_total_bytes: report.swap_total,
+        processes: report.local,
+        remote: report.away,
+        frozen: report.frozen,
+        guests: report.guests,
+        partner_guests: report.foreign,
+        max_partner_guests: report.max_guests,
+        refusal: asked.forbidden.as_deref().or(report.refuses.as_deref()),
+        config_error: report.complaint.as_deref(),
+    });
+    let record = Record {
+        address: asked.node.address,
+        number: asked.node.number,
+        partner: asked.partner.as_deref(),
+        responding: status.is_some(),
+        error: asked.silent.as_deref(),
+        status,
+    };
+    print!("{}", encoding.encode(&record)?);
     Ok(())
 }
 

@@ -5,6 +5,7 @@ mod figures;
 mod keys;
 mod screen;
 mod view;
+pub mod web;
 mod words;
 
 use std::ffi::OsString;
@@ -16,7 +17,8 @@ use mos::config::Paths;
 use mos::wire::client::Client;
 
 use crate::cluster;
-use crate::common::{fail, flag, parse, pretty};
+use crate::common::{fail, flag, parse};
+use crate::encoding::Encoding;
 use figures::{Figures, Node, Shown};
 pub use screen::Ability;
 use screen::{Input, Screen};
@@ -72,12 +74,10 @@ pub fn command() -> Command {
         ))
         .arg(exclusive(flag("c", "Show the number of cores"), &shown))
         .arg(exclusive(flag("l", "Show the load (the default)"), &shown))
-        .arg(
-            Arg::new("ron")
-                .long("ron")
-                .action(ArgAction::SetTrue)
-                .help("Print all values once in machine-readable form (RON)"),
-        )
+        .args(Encoding::args(
+            "Print all values once in machine-readable form (RON)",
+        ))
+        .args(web::args())
         .arg(
             Arg::new("version")
                 .long("version")
@@ -99,9 +99,12 @@ pub fn run(args: &[OsString]) -> i32 {
 
 /// Does it; the status to end with.
 fn show(matches: &ArgMatches) -> io::Result<i32> {
+    if let Some(address) = matches.get_one("web") {
+        return web::serve(*address, matches).map(|()| 0);
+    }
     let mut client = cluster::connect()?;
-    if matches.get_flag("ron") {
-        print!("{}", pretty(&nodes(&mut client)?)?);
+    if let Some(encoding) = Encoding::selected(matches) {
+        print!("{}", encoding.encode(&nodes(&mut client)?)?);
         return Ok(0);
     }
     let view = view_of(matches);

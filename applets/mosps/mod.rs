@@ -15,7 +15,8 @@ use mos::wire::queue::{Job, JobId, State};
 use serde::Serialize;
 
 use crate::cluster::{self, Names};
-use crate::common::{USAGE, fail, flag, pretty, value};
+use crate::common::{USAGE, fail, flag, value};
+use crate::encoding::Encoding;
 use crate::job_ids::JobTable;
 use crate::proc::{self, Stat};
 use crate::queue::progress::Counts;
@@ -58,7 +59,7 @@ pub fn command() -> Command {
         .arg(flag("g", "Ignored (session leaders are included by default)"))
         .arg(flag("m", "Ignored (threads are not listed)"))
         .arg(flag("w", "Do not truncate lines"))
-        .arg(Arg::new("ron").long("ron").action(ArgAction::SetTrue).help("Print all fields in machine-readable form (RON)"))
+        .args(Encoding::args("Print all fields in machine-readable form (RON)"))
         .arg(Arg::new("help").long("help").action(ArgAction::Help).help("Print help"))
         .arg(
             Arg::new("version")
@@ -123,8 +124,11 @@ fn show(options: &Options) -> io::Result<()> {
             row.queue.is_some()
         });
     }
-    if options.ron {
-        print!("{}", pretty(&rows.iter().map(record).collect::<Vec<_>>())?);
+    if let Some(encoding) = options.encoding {
+        print!(
+            "{}",
+            encoding.encode(&rows.iter().map(record).collect::<Vec<_>>())?
+        );
         return Ok(());
     }
     let names = Names::new(options.naming, cluster::status(&mut client)?.nodes);

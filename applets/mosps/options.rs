@@ -3,6 +3,7 @@
 use mos::wire::queue::JobId;
 
 use crate::cluster::Naming;
+use crate::encoding::Encoding;
 
 /// Which columns the format has besides ours.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,7 +32,7 @@ pub struct Options {
     /// `-S`: queues of commands, and no other processes.
     pub queues: bool,
     pub format: Format,
-    pub ron: bool,
+    pub encoding: Option<Encoding>,
     pub wide: bool,
     /// `c`: the name alone.
     pub short_command: bool,
@@ -86,7 +87,8 @@ pub fn parse(words: &[String]) -> Result<Wanted, String> {
         match word {
             "--help" => return Ok(Wanted::Help),
             "--version" => return Ok(Wanted::Version),
-            "--ron" => options.ron = true,
+            "--ron" => options.encoding = Some(Encoding::Ron),
+            "--json" => options.encoding = Some(Encoding::Json),
             _ => {
                 let (dash, letters) = match word.strip_prefix('-') {
                     Some(letters) => (true, letters),
@@ -289,7 +291,8 @@ mod tests {
     fn our_own_options() {
         let options = parsed("-InL --ron");
         assert_eq!(options.naming, Naming::Addresses);
-        assert!(options.nmigs && options.local_only && options.ron);
+        assert!(options.nmigs && options.local_only);
+        assert_eq!(options.encoding, Some(Encoding::Ron));
         assert!(parsed("-V").guests_only && parsed("-OP").away_only);
         assert!(parsed("-S").queues);
     }

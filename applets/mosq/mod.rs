@@ -6,13 +6,14 @@ mod wait;
 use std::ffi::OsString;
 use std::io;
 
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, Command};
 use mos::config::Paths;
 use mos::wire::again::with_mosd;
 use mos::wire::queue::{Action, JobId, Listing, Selection, client};
 
 use crate::cluster::{self, Names, Naming};
 use crate::common::{USAGE, fail, parse, value};
+use crate::encoding::Encoding;
 use show::Format;
 
 const COMMANDS: &str = "Commands:
@@ -33,15 +34,12 @@ pub fn command() -> Command {
     Command::new("mosq")
         .about("list and control the jobs queued with mosrun -q")
         .version(env!("CARGO_PKG_VERSION"))
-        .override_usage("mosq [-J ID] [--ron] [COMMAND [ARG]...]")
+        .override_usage("mosq [-J ID] [--ron | --json] [COMMAND [ARG]...]")
         .arg(Arg::new("words").num_args(0..).hide(true))
         .arg(value("J", "ID", "Select the jobs with this job ID").value_parser(str::parse::<JobId>))
-        .arg(
-            Arg::new("ron")
-                .long("ron")
-                .action(ArgAction::SetTrue)
-                .help("Print listings in machine-readable form (RON)"),
-        )
+        .args(Encoding::args(
+            "Print listings in machine-readable form (RON)",
+        ))
         .after_help(COMMANDS)
 }
 
@@ -66,7 +64,7 @@ pub fn run(args: &[OsString]) -> i32 {
     let words = matches.get_many("words").unwrap_or_default();
     let words: Vec<&str> = words.map(String::as_str).collect();
     let result = match task(&words, matches.get_one("J").copied()) {
-        Ok(Task::Show(format, target)) => list(format, target, matches.get_flag("ron")),
+        Ok(Task::Show(format, target)) => list(format, target, Encoding::selected(&matches)),
         Ok(Task::Control(action, target)) => {
             resolve(target).and_then(|jobs| client::control(&Paths::from_env(), action, jobs))
         }
@@ -133,7 +131,7 @@ fn resolve(target: Target) -> io::Result<Selection> {
     Ok(Selection::Process { home, pid })
 }
 
-fn list(format: Format, target: Option<Target>, ron: bool) -> io::Result<()> {
+fn list(format: Format, target: Option<Target>, encoding: Option<Encoding>) -> io::Result<()> {
     // Scripts take empty output for an empty queue, so a restart of mosd is waited for.
     let (mut listing, status) = with_mosd(|mut mosd| {
         let listing = client::listing(&Paths::from_env());
@@ -144,8 +142,8 @@ fn list(format: Format, target: Option<Target>, ron: bool) -> io::Result<()> {
         eprintln!("mosq: warning: {}: {warning}", listing.manager);
     }
     select(&mut listing, format, target.map(resolve).transpose()?)?;
-    if ron {
-        return show::print_ron(format, &listing);
+    if let Some(encoding) = encoding {
+        return show::print_encoded(encoding, format, &listing);
     }
     let mut nodes = status.nodes;
     nodes.iter_mut().for_each(|node| node.address = node.name);

@@ -9,7 +9,7 @@ use mos::wire::queue::{Allowed, Entry, JobId, Listing, Reason, Share};
 use serde::Serialize;
 
 use crate::cluster::Names;
-use crate::common::pretty;
+use crate::encoding::Encoding;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Format {
@@ -19,7 +19,7 @@ pub enum Format {
     Shares,
 }
 
-/// One job in RON. Unlike the wire format, this is a stable interface.
+/// One job in RON or JSON. Unlike the wire format, this is a stable interface.
 #[derive(Serialize)]
 struct Record<'a> {
     pid: i32,
@@ -53,10 +53,10 @@ fn record(Entry { job, reason }: &Entry) -> Record<'_> {
     }
 }
 
-pub fn print_ron(format: Format, listing: &Listing) -> io::Result<()> {
+pub fn print_encoded(encoding: Encoding, format: Format, listing: &Listing) -> io::Result<()> {
     let text = match format {
-        Format::Shares => pretty(&listing.shares)?,
-        _ => pretty(&listing.jobs.iter().map(record).collect::<Vec<_>>())?,
+        Format::Shares => encoding.encode(&listing.shares)?,
+        _ => encoding.encode(&listing.jobs.iter().map(record).collect::<Vec<_>>())?,
     };
     print!("{text}");
     Ok(())

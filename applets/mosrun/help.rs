@@ -103,7 +103,7 @@ fn migration() -> [Arg; 12] {
     ]
 }
 
-fn checkpoints() -> [Arg; 9] {
+fn checkpoints() -> [Arg; 10] {
     [
         value("C", "NAME", "Write checkpoints to NAME.1, NAME.2, ..."),
         value(
@@ -129,6 +129,7 @@ fn checkpoints() -> [Arg; 9] {
             "Verify a checkpoint and show its program and open files",
         ),
         long("ron", "With -I: print in machine-readable form (RON)"),
+        long("json", "Like --ron, but in JSON"),
     ]
 }
 
@@ -161,7 +162,7 @@ fn usage(name: &str) -> String {
         "[-h | -b | -rHOST | -A.B.C.D | -NUMBER] [OPTION]... PROGRAM [ARG]...",
         "-SJOBS [OPTION]... COMMANDS-FILE[,FAILED-FILE]",
         "-RFILE [-OFD=FILE,...] [--truncate] [-b | -rHOST | -NUMBER]",
-        "-IFILE [--ron]",
+        "-IFILE [--ron | --json]",
     ];
     forms.map(|form| format!("{name} {form}")).join("\n       ")
 }

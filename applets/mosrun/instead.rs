@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use mos::home::launch::Options;
 
 use super::wanted::{Mistake, Wanted, mistake};
+use crate::encoding::Encoding;
 
 /// What is wanted in place of a program.
 #[derive(Default)]
@@ -15,7 +16,7 @@ pub struct Instead {
     pub restart: Option<PathBuf>,
     pub inspect: Option<PathBuf>,
     /// That is for programs to read.
-    pub ron: bool,
+    pub encoding: Option<Encoding>,
     pub truncate: bool,
     pub others: BTreeMap<i32, String>,
 }
@@ -27,8 +28,10 @@ impl Instead {
         place: Option<Options>,
         rest: &[OsString],
     ) -> Result<Option<Wanted>, Mistake> {
-        if self.ron && self.inspect.is_none() {
-            return mistake("--ron requires -I");
+        if let Some(encoding) = self.encoding
+            && self.inspect.is_none()
+        {
+            return mistake(format!("{} requires -I", encoding.option()));
         }
         if self.truncate && self.restart.is_none() {
             return mistake("--truncate requires -R");
@@ -49,7 +52,7 @@ impl Instead {
             (None, Some(file)) => Some(Wanted::Restart(file.clone(), self.others.clone(), place)),
             (file, _) => file
                 .clone()
-                .map(|file| Wanted::Inspect(file, self.ron, place)),
+                .map(|file| Wanted::Inspect(file, self.encoding, place)),
         })
     }
 }

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use mos::home::launch::Options;
 
+use crate::encoding::Encoding;
+
 /// What a command line wants.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Wanted {
@@ -13,8 +15,8 @@ pub enum Wanted {
     Queue(usize, Options),
     /// `-R`, `-O`: what a checkpoint holds, with other files for some descriptors.
     Restart(PathBuf, BTreeMap<i32, String>, Options),
-    /// `-I`: what it has open; in RON, if that is so.
-    Inspect(PathBuf, bool, Options),
+    /// `-I`: what it has open.
+    Inspect(PathBuf, Option<Encoding>, Options),
     Help,
     Version,
 }

@@ -6,6 +6,7 @@
 mod cleanup;
 mod cluster;
 mod cpus;
+mod dashboard;
 mod demo;
 mod options;
 mod session;
@@ -19,6 +20,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use mos::sys::unix::{self, Fork, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SignalFd};
 
 use crate::common::{fail, parse};
+use crate::mosmon::web;
 use cluster::Cluster;
 pub use cluster::enter;
 use options::Options;
@@ -80,6 +82,7 @@ pub fn command() -> Command {
                 .value_parser(value_parser!(u32).range(1..))
                 .help("Memory size that each node reports, such as 4000,1000"),
         )
+        .arg(web::address_arg("0").help("Serve the web monitor [default: a free loopback port]"))
         .arg(
             Arg::new("keep")
                 .long("keep")
@@ -98,7 +101,6 @@ pub fn command() -> Command {
                 .value_name("CMD")
                 .num_args(1..)
                 .trailing_var_arg(true)
-                .allow_hyphen_values(true)
                 .value_parser(value_parser!(OsString))
                 .help("Command to run on node 1, with its arguments [default: run a demo]"),
         )
@@ -112,7 +114,7 @@ fn options(matches: &ArgMatches) -> Options {
         // What is shaken, or shown, is moved by order only.
         balance: !matches.get_flag("no-balance")
             && !matches.contains_id("shake")
-            && matches.contains_id("command"),
+            && (matches.contains_id("command") || matches.contains_id("web")),
         cpus: matches.get_one("cpus").cloned().unwrap_or_default(),
         speeds: matches.get_one("speeds").cloned().unwrap_or_default(),
         memory: matches
@@ -120,6 +122,7 @@ fn options(matches: &ArgMatches) -> Options {
             .unwrap_or_default()
             .copied()
             .collect(),
+        web: matches.get_one("web").copied(),
         keep: matches.get_flag("keep"),
         dir: matches.get_one("dir").cloned(),
         command: matches
@@ -136,7 +139,11 @@ pub fn run(args: &[OsString]) -> i32 {
         Ok(matches) => matches,
         Err(status) => return status,
     };
-    run_with(&options(&matches))
+    let mut options = options(&matches);
+    if options.web.is_some() && options.command.is_empty() {
+        options.command = dashboard::workload(options.nodes);
+    }
+    run_with(&options)
 }
 
 /// Runs this very program, called `name`, on node 1 of a cluster of so many nodes; where they are held to speeds, programs spread.
@@ -151,6 +158,7 @@ pub fn run_own(name: &'static str, nodes: u32, speeds: &[u32], args: &[OsString]
         cpus: Vec::new(),
         speeds: speeds.to_vec(),
         memory: Vec::new(),
+        web: None,
         keep: false,
         dir: None,
         command,

@@ -1,6 +1,7 @@
 //! What a playground is to be.
 
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// What the user asked for.
@@ -17,6 +18,8 @@ pub struct Options {
     pub speeds: Vec<u32>,
     /// Megabytes of each node in turn; none: all have all.
     pub memory: Vec<u32>,
+    /// The web monitor's address.
+    pub web: Option<SocketAddr>,
     pub keep: bool,
     pub dir: Option<PathBuf>,
     pub command: Vec<OsString>,

@@ -13,8 +13,8 @@ use mos::wire::client::Client;
 use mos::wire::control::ToMosd;
 
 use super::cluster::{Cluster, enter};
-use super::demo;
 use super::options::Options;
+use super::{dashboard, demo};
 use crate::common::fail;
 
 /// How long the command may take to end when the playground is told to.
@@ -28,6 +28,13 @@ pub fn run(options: &Options, cluster: &Cluster, signals: SignalFd, mask: Signal
     if options.command.is_empty() {
         return demo::run(cluster, signals, mask);
     }
+    let dashboard = options
+        .web
+        .map(|address| dashboard::start(cluster, address, mask));
+    let url = match dashboard.transpose() {
+        Ok(url) => url,
+        Err(error) => return fail("playground", error),
+    };
     if let Err(error) = enter(&cluster.root(1)) {
         return fail("playground", error);
     }
@@ -37,6 +44,7 @@ pub fn run(options: &Options, cluster: &Cluster, signals: SignalFd, mask: Signal
         command.arg0(name);
     }
     cluster.lead(&mut command);
+    command.envs(url.map(|url| (dashboard::URL_VARIABLE, url)));
     if let Some(seed) = options.seed {
         command.env(SEED_VARIABLE, seed.to_string());
     }

@@ -51,6 +51,15 @@ impl Hosts {
         }
     }
 
+    /// Uses only the hosts file, so that lookups never wait for DNS.
+    #[must_use]
+    pub fn without_resolver(self) -> Hosts {
+        Hosts {
+            ask_system: false,
+            ..self
+        }
+    }
+
     /// A table in the format of `/etc/hosts`; lines that are not understood (such as IPv6) are skipped.
     pub fn parse(text: &str) -> Hosts {
         let mut entries = Vec::new();

@@ -8,6 +8,7 @@ mod daemon;
 mod diagnosis;
 mod files;
 mod freezer;
+mod monitor;
 mod net;
 mod policy;
 mod queue;

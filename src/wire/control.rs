@@ -362,6 +362,8 @@ pub enum ToMosd {
     Note(Note),
     /// Answered by `FromMosd::Batch`.
     Batch(super::batch::Query),
+    /// From a warden, for monitors. Not answered.
+    Migrated(super::monitor::Migration),
 }
 
 /// A file of a node: device and inode.

@@ -162,6 +162,13 @@ pub enum FromHost {
     Note(Note),
     /// The guest was stopped because the warden was frozen. The warden replies if it may continue.
     Suspended { pid: i32 },
+    /// An attempt to migrate it has ended, whoever requested it. For monitors.
+    Migrated {
+        pid: i32,
+        from: Ipv4Addr,
+        to: Ipv4Addr,
+        outcome: Outcome,
+    },
 }
 
 impl FromHost {
@@ -172,6 +179,7 @@ impl FromHost {
             | FromHost::Left { pid, .. }
             | FromHost::Interrupt { pid }
             | FromHost::Moved { pid, .. }
+            | FromHost::Migrated { pid, .. }
             | FromHost::Cpu { pid, .. }
             | FromHost::Stays { pid, .. }
             | FromHost::View { pid, .. }

@@ -16,6 +16,7 @@ pub mod diagnosis;
 pub mod frame;
 pub mod load;
 pub mod mail;
+pub mod monitor;
 pub mod node;
 pub mod queue;
 pub mod refusal;

@@ -44,6 +44,8 @@ pub enum Opening {
     Queue(super::queue::Purpose),
     /// Check your configuration. mosd answers with a `wire::diagnosis::Diagnosis`.
     Diagnose,
+    /// Answered by a `wire::monitor::Activity`, within one cluster only.
+    Monitor,
 }
 
 /// What the receiver must know to accept or refuse a process before anything is frozen.

@@ -32,6 +32,7 @@ mod log_file;
 mod mail;
 mod mapped_files;
 mod mixed;
+mod monitor;
 mod mospipe;
 mod mosrun_conf;
 mod moves;

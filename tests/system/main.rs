@@ -7,6 +7,7 @@ mod cgroups;
 mod containment;
 mod installation;
 mod kernels;
+mod monitor;
 mod mpi;
 mod nfs;
 mod slurm;

@@ -44,7 +44,7 @@ impl Guest {
         } else if !should_pre_copy(task, &self.mm, request.to) {
             task.stop_for(request)?;
         } else if let Err(why) = start_pre_copy(task, &mut self.mm, request) {
-            task.report_outcome(&request, Outcome::Stayed(why));
+            task.report_attempt(&request, Outcome::Stayed(why));
         }
         Ok(())
     }
@@ -64,7 +64,7 @@ impl Guest {
                 Ok(figures) => {
                     let (task, ms) = (&mut self.task, self.cpu.local_ns() / 1_000_000);
                     log::info!("process {} left after {ms} ms of CPU time", task.home_pid());
-                    task.report_outcome(&request, Outcome::Moved(figures));
+                    task.report_attempt(&request, Outcome::Moved(figures));
                     let node = task.node_of(request.to);
                     task.migration_mut().complete(node);
                     task.end(Ending::Moved);
@@ -111,7 +111,7 @@ impl Guest {
     fn stay(&mut self, request: &MigrationRequest, why: Refusal) -> io::Result<()> {
         let current = &mut self.task.first();
         current.migration_mut().cancel();
-        current.report_outcome(request, Outcome::Stayed(why));
+        current.report_attempt(request, Outcome::Stayed(why));
         if request.to == Target::Home {
             // Home may have restored part of the process.
             let actions = mirrored_all(&current.program().actions, current.stub());

@@ -184,7 +184,7 @@ pub fn on_pre_copy_event(task: &mut Task, mm: &mut Memory) -> io::Result<()> {
             why
         }
     };
-    task.report_outcome(&request, Outcome::Stayed(why));
+    task.report_attempt(&request, Outcome::Stayed(why));
     Ok(())
 }
 

@@ -197,6 +197,18 @@ impl Task {
         self.control().send(&FromHost::Returns { pid, why });
     }
 
+    /// Like [`Task::report_outcome`], for a migration that was attempted. Monitors count these.
+    pub fn report_attempt(&self, request: &MigrationRequest, outcome: Outcome) {
+        let attempt = FromHost::Migrated {
+            pid: self.home().pid,
+            from: self.host().node(),
+            to: self.node_of(request.to),
+            outcome: outcome.clone(),
+        };
+        self.control().send(&attempt);
+        self.report_outcome(request, outcome);
+    }
+
     pub fn report_outcome(&self, request: &MigrationRequest, outcome: Outcome) {
         if let Outcome::Stayed(why) = &outcome {
             log::info!("process {} not migrated: {why}", self.home_pid());

@@ -5,6 +5,7 @@ use std::cell::OnceCell;
 use crate::sys::ids::Pid;
 use crate::sys::{process, procfs};
 use crate::wire::control::{FromMosd, ToMosd};
+use crate::wire::monitor::Migration;
 
 /// The inner and outer pid of each process in a namespace.
 struct PidMap(Vec<(i32, i32)>);
@@ -78,7 +79,9 @@ impl PidNamespace {
                 let pid_map = self.pid_map()?;
                 procs.retain_mut(|sample| pid_map.to_outer(&mut sample.pid));
             }
-            ToMosd::Move { pid, .. } | ToMosd::Starts { pid, .. } => {
+            ToMosd::Move { pid, .. }
+            | ToMosd::Starts { pid, .. }
+            | ToMosd::Migrated(Migration { pid, .. }) => {
                 self.pid_map()?.to_outer(pid);
             }
             _ => {}

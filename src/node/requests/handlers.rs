@@ -37,6 +37,12 @@ impl Requests {
         self.query(clients, Client::is_owner, request, now)
     }
 
+    /// Lists the processes whose home is this node, for monitors.
+    pub fn list_for_monitors(&mut self, clients: &Clients) -> Vec<Message> {
+        let request = (ClientId::MOSD, Purpose::Monitor);
+        self.query(clients, Client::is_warden, request, Instant::now())
+    }
+
     /// Lists local processes, guests or both for a tool. `unplaced` programs have no owner yet.
     pub fn list(
         &mut self,

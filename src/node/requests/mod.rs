@@ -28,6 +28,8 @@ pub enum Purpose {
     List,
     /// mosd's own check of where processes run.
     Scan,
+    /// This node's own processes, for monitors.
+    Monitor,
     /// Finds the owner of a process in order to migrate it.
     Move {
         pid: Pid,
@@ -141,7 +143,7 @@ impl Requests {
         self.last += 1;
         let missing = owners.iter().copied().collect();
         let wait = match purpose {
-            Purpose::List => LIST_TIMEOUT,
+            Purpose::List | Purpose::Monitor => LIST_TIMEOUT,
             Purpose::Scan => SCAN_TIMEOUT,
             Purpose::Move { .. } => MOVE_TIMEOUT,
         };
@@ -170,7 +172,7 @@ impl Requests {
     pub fn finished(&mut self, now: Instant) -> Vec<Listing> {
         let done = |listing: &Listing| {
             let found = match listing.purpose {
-                Purpose::List | Purpose::Scan => false,
+                Purpose::List | Purpose::Scan | Purpose::Monitor => false,
                 Purpose::Move { pid, .. } => listing.processes().any(|(_, it)| it.pid == pid.0),
             };
             listing.missing.is_empty() || listing.deadline <= now || found
@@ -178,7 +180,7 @@ impl Requests {
         let finished = self.listings.extract_if(|_, listing| done(listing));
         let mut finished: Vec<Listing> = finished.map(|(_, listing)| listing).collect();
         for listing in &mut finished {
-            if listing.purpose == Purpose::List {
+            if matches!(listing.purpose, Purpose::List | Purpose::Monitor) {
                 self.fill_from_cache(listing);
             }
         }

@@ -84,6 +84,7 @@ impl Server {
                 self.sched.on_result(id, &outcome);
                 return self.requests.on_result(client, id, outcome);
             }
+            ToMosd::Migrated(migration) => self.monitor.record(peer.uid, migration),
             ToMosd::Shake => {
                 self.send_all(requests::shake(cluster, clients, peer.uid));
                 return Some(Message::done(client));

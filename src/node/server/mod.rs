@@ -22,6 +22,7 @@ use crate::node::daemon::{self, Lock, Options};
 use crate::node::diagnosis::Diagnoses;
 use crate::node::files::{FileCache, Leases};
 use crate::node::freezer::{self, Freezer};
+use crate::node::monitor::Monitor;
 use crate::node::net::{Net, Requester};
 use crate::node::policy::Policy;
 use crate::node::queue::Queue;
@@ -63,6 +64,7 @@ pub struct Server {
     diagnoses: Diagnoses,
     batch: batch::Placements,
     queue: Queue,
+    monitor: Monitor,
 }
 
 /// Binds the ports and sockets. An error is a message for the user.
@@ -90,6 +92,7 @@ pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Serve
         diagnoses: Diagnoses::default(),
         batch: batch::Placements::default(),
         queue: Queue::new(&config.paths)?,
+        monitor: Monitor::new(),
         sched: Scheduler::new(config, options, lock.is_restart()),
         clients,
         net,
@@ -196,6 +199,7 @@ impl Server {
             self.routes.next_deadline(),
             self.requests.next_deadline(),
             self.queue.next_deadline(),
+            self.monitor.next_deadline(now),
             Some(self.cluster.next_deadline()),
             Some(self.freezer.next_deadline()),
             Some(self.policy.next_deadline()),
@@ -238,6 +242,7 @@ impl Server {
         for listing in self.requests.finished(now) {
             self.on_listing(listing);
         }
+        self.monitor.flush(now);
         if self.cluster.settings_mut().begin_check(now) {
             self.check_config();
         }
@@ -287,6 +292,7 @@ impl Server {
         let cx = Context { cluster, clients };
         match listing.purpose() {
             Purpose::List => self.send(listing.into_reply(cluster, clients)),
+            Purpose::Monitor => self.monitor.on_listing(cluster, &listing),
             Purpose::Move { .. } => {
                 let (messages, freezes) = self.requests.relay(cx, &listing);
                 if freezes {

@@ -87,6 +87,11 @@ impl Server {
                 let paths = &self.cluster.config().paths;
                 self.diagnoses.answer(paths, blocking(stream)?.into())?;
             }
+            Opening::Monitor => {
+                if self.monitor.on_request(&self.cluster, from, stream) {
+                    self.request(|requests, cx| requests.list_for_monitors(cx.clients));
+                }
+            }
             Opening::Letters { pid, .. } => {
                 let routes = &self.routes;
                 self.send_all(routes.on_mailbox_lookup(stream, Pid(pid), opening, uid)?);

@@ -7,6 +7,7 @@
 
 mod checkpoint;
 mod location;
+mod monitor;
 mod movers;
 mod requests;
 mod start;

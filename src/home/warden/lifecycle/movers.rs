@@ -93,12 +93,13 @@ impl Warden {
         match (spawned, host) {
             (Ok(id), Some(host)) => self.idle_hosts.reserve(id, host),
             (Ok(_), None) => {}
-            (Err(error), _) => self.complete(pid, cannot_spawn(&error)),
+            (Err(error), _) => self.fail_departure(pid, cannot_spawn(&error)),
         }
     }
 
     /// Ends what `depart` has begun, with the outcome from a mover or from `exec`.
     pub(crate) fn complete_departure(&mut self, pid: Pid, to: Departure, outcome: Outcome) {
+        self.record_migration(pid, self.home(), to.node, outcome.clone());
         if outcome.is_done() {
             self.on_departure(pid, to);
         }
@@ -247,7 +248,13 @@ impl Warden {
         }
         let remote = self.tree.is(pid, |process| !process.is_home());
         if was_departing {
-            self.complete(pid, killed_mover(remote));
+            // A remote start whose execve(2) fails also ends this way, and is no failed migration.
+            match self.tree.get(pid).and_then(Process::request) {
+                Some(request) if request.start.is_some() => {
+                    self.complete(pid, killed_mover(remote))
+                }
+                _ => self.fail_departure(pid, killed_mover(remote)),
+            }
         }
         self.resume_syscalls(pid);
         // After a reported failure, a process at home is no deputy, whatever its memory contains.

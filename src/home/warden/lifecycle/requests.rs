@@ -46,7 +46,7 @@ impl Warden {
             Admission::Defer => process.accept(request),
             Admission::Fail(why) => {
                 process.accept(request);
-                self.complete(pid, refused(why));
+                self.fail_departure(pid, refused(why));
             }
             Admission::Thaw => {
                 process.accept(request);

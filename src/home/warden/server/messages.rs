@@ -111,6 +111,7 @@ impl Warden {
             | Opening::Ask
             | Opening::Batch
             | Opening::Diagnose
+            | Opening::Monitor
             | Opening::Queue(_)
             | Opening::Configure { .. } => {}
         }
@@ -153,6 +154,9 @@ impl Warden {
                 }
             }
             FromHost::Moved { id, outcome, .. } => self.on_host_outcome(host, pid, id, outcome),
+            FromHost::Migrated {
+                from, to, outcome, ..
+            } => self.record_migration(pid, from, to, outcome),
             FromHost::Cpu { ns, .. } => {
                 self.record_cpu_time(pid, ns);
                 self.accounting().enforce_limit(pid, ns);

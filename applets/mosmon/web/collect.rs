@@ -1,0 +1,195 @@
+//! The threads that query the cluster. Each source has its own, so a slow one delays no other.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use mos::config::{Hosts, Paths};
+use mos::sys::{accounts, spawn, unix};
+use mos::wire::control::{FromMosd, Nodes, ToMosd};
+use mos::wire::frame::{LIMIT, read_frame, write_frame};
+use mos::wire::monitor::Activity;
+use mos::wire::node::Opening;
+use mos::wire::queue::MAX_COMMAND;
+use mos::wire::queue::client::listing;
+use mos::wire::refusal::Refusal;
+
+use super::model::{Cluster, INTERVAL, Shared, now_ms};
+use super::node::Node;
+use crate::{cluster, proc};
+
+/// The number of home nodes that are queried at the same time.
+const HOME_THREADS: usize = 4;
+/// Long listings cost the queue's manager more, and are requested less often.
+const INTERVAL_PER_JOB: Duration = Duration::from_millis(1);
+/// The doctor connects to every node, so its interval grows with the cluster.
+const DOCTOR_INTERVAL: Duration = Duration::from_secs(30);
+const DOCTOR_INTERVAL_PER_NODE: Duration = Duration::from_millis(600);
+/// How much sooner the doctor runs after a node has failed or recovered.
+const DOCTOR_SPEEDUP: u32 = 10;
+
+/// Unless `arguments` is set, command arguments never enter the model.
+pub fn start(shared: &Shared, arguments: bool) -> io::Result<()> {
+    let run = |task: Box<dyn FnOnce(&Shared) + Send>| {
+        let shared = shared.clone();
+        thread::Builder::new()
+            .spawn(move || task(&shared))
+            .map(drop)
+    };
+    let (sender, receiver) = mpsc::channel();
+    let receiver = Arc::new(Mutex::new(receiver));
+    for _ in 0..HOME_THREADS {
+        let receiver = Arc::clone(&receiver);
+        run(Box::new(move |shared| {
+            while let Some(node) = receiver.lock().ok().and_then(|due| due.recv().ok()) {
+                update_home(shared, node, arguments);
+            }
+        }))?;
+    }
+    run(Box::new(move |shared| watch_cluster(shared, &sender)))?;
+    run(Box::new(move |shared| watch_queue(shared, arguments)))?;
+    run(Box::new(watch_findings))
+}
+
+fn watch_cluster(shared: &Shared, due: &mpsc::Sender<Ipv4Addr>) {
+    let hosts = Hosts::of(&Paths::from_env()).without_resolver();
+    let mut names = HashMap::new();
+    let mut name = |node| {
+        names
+            .entry(node)
+            .or_insert_with(|| hosts.name(node))
+            .clone()
+    };
+    loop {
+        let result = query_cluster(&mut name).map_err(|error| error.to_string());
+        shared.lock().on_cluster(result);
+        for node in shared.lock().homes.take_due(Instant::now()) {
+            // The receivers never exit.
+            let _ = due.send(node);
+        }
+        sleep(INTERVAL);
+    }
+}
+
+fn query_cluster(name: &mut dyn FnMut(Ipv4Addr) -> Option<String>) -> io::Result<Cluster> {
+    let mut client = cluster::connect()?;
+    let status = cluster::status(&mut client)?;
+    let FromMosd::World { own, partners } = client.ask(&ToMosd::World)? else {
+        return Err(cluster::unexpected());
+    };
+    let nodes = status.nodes.into_iter().map(|info| {
+        let address = info.address;
+        let contains = |ranges: &[Nodes]| {
+            let offset = |first: &Ipv4Addr| address.to_bits().wrapping_sub(first.to_bits());
+            ranges.iter().any(|(first, count)| offset(first) < *count)
+        };
+        let partner = partners
+            .iter()
+            .find(|(_, ranges)| contains(ranges) && !contains(&own));
+        Node::new(info, name(address), partner.map(|(name, _)| name.clone()))
+    });
+    Ok(Cluster {
+        here: status.me.address,
+        nodes: nodes.collect(),
+    })
+}
+
+fn update_home(shared: &Shared, node: Ipv4Addr, arguments: bool) {
+    let mut reply = query_home(node).map_err(|error| Refusal::from(error).why);
+    if let Ok(Activity {
+        processes, recent, ..
+    }) = &mut reply
+    {
+        processes
+            .iter()
+            .for_each(|it| look_up_user(shared, it.info.uid));
+        recent.iter().for_each(|it| look_up_user(shared, it.uid));
+        let is_here = shared
+            .lock()
+            .cluster
+            .last()
+            .is_some_and(|it| it.here == node);
+        if arguments && is_here {
+            for process in processes {
+                process.command = proc::command_line(process.info.pid, &process.command)
+                    .chars()
+                    .take(MAX_COMMAND)
+                    .collect();
+            }
+        }
+    }
+    shared.lock().homes.on_reply(node, reply, now_ms());
+}
+
+fn query_home(node: Ipv4Addr) -> io::Result<Activity> {
+    let mut stream = cluster::connect()?.connect_node(node)?;
+    stream.set_read_timeout(Some(cluster::REPORT_WAIT))?;
+    write_frame(&mut stream, &Opening::Monitor)?;
+    read_frame(&mut stream, LIMIT)
+}
+
+fn look_up_user(shared: &Shared, uid: u32) {
+    let is_known = shared.lock().users.contains_key(&uid);
+    if !is_known {
+        let name = accounts::user_name(uid);
+        shared.lock().users.insert(uid, name);
+    }
+}
+
+fn watch_queue(shared: &Shared, arguments: bool) {
+    loop {
+        let mut result = listing(&Paths::from_env()).map_err(|error| error.to_string());
+        let jobs = result.as_mut().map_or(&mut [][..], |it| &mut it.jobs);
+        let interval = INTERVAL.max(INTERVAL_PER_JOB * jobs.len() as u32);
+        for job in jobs.iter_mut().map(|entry| &mut entry.job) {
+            look_up_user(shared, job.uid);
+            if !arguments {
+                let program = job.command.split_whitespace().next().unwrap_or_default();
+                job.command = program.rsplit('/').next().unwrap_or_default().to_owned();
+            }
+        }
+        shared.lock().queue.update(result);
+        sleep(interval);
+    }
+}
+
+fn watch_findings(shared: &Shared) {
+    let reachability = || -> Vec<bool> {
+        let model = shared.lock();
+        let has_mosd = model.cluster.current().is_some();
+        model
+            .nodes()
+            .iter()
+            .map(|node| has_mosd && node.is_reachable())
+            .collect()
+    };
+    loop {
+        let before = reachability();
+        let result = run_doctor().map_err(|error| error.to_string());
+        shared.lock().findings.update(result);
+        let nodes = shared.lock().nodes().len() as u32;
+        for _ in 0..DOCTOR_SPEEDUP {
+            sleep(DOCTOR_INTERVAL.max(DOCTOR_INTERVAL_PER_NODE * nodes) / DOCTOR_SPEEDUP);
+            if reachability() != before {
+                break;
+            }
+        }
+    }
+}
+
+/// A child process releases the memory of the doctor's many threads when it exits.
+fn run_doctor() -> io::Result<Vec<serde_json::Value>> {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("mosctl").args(["doctor", "--json"]);
+    spawn::dies_with_us(&mut command, unix::SIGKILL);
+    let output = command.output()?;
+    serde_json::from_slice(&output.stdout).map_err(|_| {
+        let why = String::from_utf8_lossy(&output.stderr);
+        io::Error::other(format!("{} ({})", why.trim(), output.status))
+    })
+}

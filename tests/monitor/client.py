@@ -1,0 +1,47 @@
+"""Helpers for the tests of the web monitor at $MOS_DASHBOARD."""
+
+import http.client
+import json
+import os
+import signal
+import subprocess
+import time
+from pathlib import Path
+from urllib.parse import urlsplit
+
+URL = os.environ["MOS_DASHBOARD"]
+
+
+def get(path, url=URL):
+    connection = http.client.HTTPConnection(urlsplit(url).netloc)
+    connection.request("GET", path)
+    response = connection.getresponse()
+    assert response.status == 200, (path, response.status)
+    return response.read().decode()
+
+
+def api(name, url=URL):
+    return json.loads(get(f"/api/{name}", url))
+
+
+def metrics():
+    lines = [line.rsplit(" ", 1) for line in get("/metrics").splitlines() if line[0] != "#"]
+    return {series: float(value) for series, value in lines}
+
+
+def until(what, condition):
+    deadline = time.monotonic() + 120
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"waited for: {what}"
+        time.sleep(0.2)
+    return result
+
+
+def run(*command):
+    return subprocess.check_output([str(word) for word in command], text=True)
+
+
+def stop_mosd(node):
+    """Stops the daemon of one node of the playground."""
+    root = Path(run("mos", "at", node, "printenv", "MOSIX_ROOT").strip())
+    os.kill(int((root / "etc/mosix/var/mosd.pid").read_text()), signal.SIGTERM)
