@@ -35,6 +35,7 @@ mod proc;
 mod queue;
 mod simulate;
 mod syscalls;
+mod up;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -170,6 +171,16 @@ const APPLETS: &[Applet] = &[
         name: "mostestload",
         command: mostestload::command,
         run: mostestload::run,
+    },
+    Applet {
+        name: "up",
+        command: up::command_up,
+        run: up::run_up,
+    },
+    Applet {
+        name: "down",
+        command: up::command_down,
+        run: up::run_down,
     },
     Applet {
         name: "playground",
@@ -320,6 +331,7 @@ fn list() {
         "To install these commands in DIR (default: next to this binary): mos --install [DIR]"
     );
     println!("To try mos without any setup: mos playground");
+    println!("To make a cluster of machines that ssh reaches: mos up HOST...");
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@
 //! - `home`: mosrun, warden, mover: the home half of every process.
 //! - `guest`: the host of a process that came from elsewhere.
 //! - `batch`: programs that run natively on another node, with relayed I/O and signals.
+//! - `ssh`: runs this binary on another machine through ssh.
 //! - `gossip`: what nodes know of each other (pure).
 //! - `balance`: placement and migration policy (pure).
 //! - `queue`: the policy of the cluster-wide queue (pure).
@@ -30,6 +31,7 @@ pub mod migrate;
 pub mod node;
 pub mod queue;
 pub mod simulate;
+pub mod ssh;
 pub mod sys;
 pub mod syscall;
 pub mod wire;

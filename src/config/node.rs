@@ -58,6 +58,8 @@ pub struct Config {
     pub private: PrivateConf,
     /// Runs and moves are noted in the system's log.
     pub log_mosrun: bool,
+    /// All users of this cluster are one person; see [`Config::local_uid`].
+    pub single_user: bool,
     pub hosts: Hosts,
 }
 
@@ -140,6 +142,7 @@ impl Config {
             freeze: FreezeConf::read(&paths.freeze())?,
             private: PrivateConf::read(&paths.private())?,
             log_mosrun: paths.log_mosrun().exists(),
+            single_user: paths.single_user().exists(),
             partners,
             map,
             hosts,

@@ -9,11 +9,11 @@ pub struct Paths {
 }
 
 impl Paths {
-    /// The node that the environment means: `MOSIX_ROOT`, or this machine.
+    /// The node that the environment means: `MOSIX_ROOT`, or else this machine's or the user's own.
     pub fn from_env() -> Paths {
         match std::env::var_os("MOSIX_ROOT") {
             Some(root) if !root.is_empty() => Paths::under(root),
-            _ => Paths::under("/"),
+            _ => Paths::default_node(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! `secret`: the password that all nodes of all clusters share.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -8,10 +9,42 @@ use unicode_normalization::UnicodeNormalization;
 
 use super::ConfigError;
 use super::lines::read_text;
+use crate::sys::unix;
+
+/// A generated secret is this prefix and so many random bytes in hexadecimal.
+const GENERATED: &str = "mos-key-";
+const RANDOM_BYTES: usize = 32;
 
 /// The cluster's password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub Vec<u8>);
+
+impl Secret {
+    /// A random secret, which is one line of ASCII.
+    pub fn generate() -> Secret {
+        let mut bytes = [0; RANDOM_BYTES];
+        unix::random(&mut bytes);
+        let digits = bytes.map(|byte| format!("{byte:02x}")).concat();
+        Secret(format!("{GENERATED}{digits}").into_bytes())
+    }
+
+    /// Whether it has the form of [`Secret::generate`], and so needs no protection from guessing.
+    pub fn is_generated(&self) -> bool {
+        let digits = self
+            .0
+            .strip_prefix(GENERATED.as_bytes())
+            .unwrap_or_default();
+        digits.len() == 2 * RANDOM_BYTES && digits.iter().all(u8::is_ascii_hexdigit)
+    }
+
+    /// Whether it is short or repetitive. A well-known phrase is not detected.
+    pub fn is_weak(&self) -> bool {
+        let characters: Vec<char> = String::from_utf8_lossy(&self.0).chars().collect();
+        let triples: HashSet<&[char]> = characters.windows(3).collect();
+        // As many as 20 characters without a repetition have.
+        triples.len() < 18
+    }
+}
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -61,6 +94,15 @@ pub fn read_secret(file: &Path) -> Result<Secret, ConfigError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_and_repetitive_secrets_are_weak() {
+        let secret = |text: &str| Secret(text.into());
+        assert!(secret("Tr0ub4dor&3").is_weak() && secret(&"password".repeat(9)).is_weak());
+        assert!(!secret("quilt ozone harbor nimbly").is_weak());
+        assert!(Secret::generate().is_generated() && !Secret::generate().is_weak());
+        assert!(!secret("mos-key-1234").is_generated());
+    }
 
     #[test]
     fn a_password_is_the_same_however_its_letters_are_written() {

@@ -32,6 +32,7 @@ impl Fingerprint {
             paths.mosrun(),
             paths.log_mosrun(),
             paths.hosts(),
+            paths.single_user(),
         ];
         let names = partners::names(&partners_dir).unwrap_or_default();
         files.extend(names.iter().map(|name| partners_dir.join(name)));

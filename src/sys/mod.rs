@@ -25,6 +25,7 @@ pub mod inodes;
 pub mod ipc;
 pub mod ipc_users;
 pub mod job;
+pub mod ktls;
 pub mod lane;
 pub mod launch;
 pub mod lease;

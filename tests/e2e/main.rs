@@ -60,5 +60,6 @@ mod system_time;
 mod tools;
 mod tree_state;
 mod trees;
+mod up;
 mod usage;
 mod whole;

@@ -34,5 +34,6 @@ mod spread;
 mod starts;
 mod stops;
 mod trees;
+mod up;
 mod whole;
 mod zero_window;

@@ -15,6 +15,7 @@ pub mod require;
 mod scratch;
 pub mod scripts;
 pub mod spoilt;
+pub mod up;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};

@@ -57,7 +57,8 @@ impl Server {
         opening: Opening,
         opener: Opener,
     ) -> io::Result<()> {
-        let uid = opener.uid;
+        let uid = self.cluster.config().local_uid(from, opener.uid);
+        let opener = Opener { uid, ..opener };
         match opening {
             Opening::Configure { map, view } => {
                 let settings = self.cluster.settings();
@@ -139,6 +140,10 @@ impl Server {
         let Some(node) = self.cluster.settings().lookup(node) else {
             return self.deliver(Dialed::denied(requester, node, "not in map"));
         };
+        if !self.cluster.config().serves(user.0) {
+            let why = "this node serves only the user who started its mosd";
+            return self.deliver(Dialed::denied(requester, node, why));
+        }
         let registry = self.poll.registry();
         if let Some(failed) = self.net.connect(requester, node, user, registry) {
             self.deliver(failed);

@@ -1,0 +1,129 @@
+//! Installs the binary and the links for its commands.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::symlink;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use mos::config::Paths;
+use mos::ssh::{build_id, build_id_of};
+
+use super::daemon::run;
+use super::manifest::{self, Manifest};
+use crate::common::named;
+use crate::install;
+use crate::up::Scope;
+
+const SYSTEM_BIN: &str = "/usr/local/bin";
+
+/// Returns the directory of the commands.
+pub fn install(scope: Scope, paths: &Paths, manifest: &mut Manifest) -> io::Result<PathBuf> {
+    if scope == Scope::System {
+        return install_for_all(paths, manifest).map(|()| SYSTEM_BIN.into());
+    }
+    let bin = paths.root().join("bin");
+    manifest.add(&bin)?;
+    fs::create_dir_all(&bin).map_err(|error| named(&bin, error))?;
+    let installed = install_into(&fs::canonicalize(&bin)?).map_err(|error| named(&bin, error));
+    manifest::tree(&bin)?
+        .iter()
+        .try_for_each(|path| manifest.add(path))?;
+    installed.map(|()| bin)
+}
+
+fn install_into(bin: &Path) -> io::Result<()> {
+    let (own, new, program) = (
+        std::env::current_exe()?,
+        bin.join(".mos-new"),
+        bin.join("mos"),
+    );
+    let build = build_id()?;
+    if build_id_of(&program).ok().as_ref() != Some(&build) {
+        manifest::remove(&new)?;
+        // A cached binary never changes, so nodes that share a home can share the file.
+        let is_cached = own.to_string_lossy().ends_with(&build);
+        if !is_cached || fs::hard_link(&own, &new).is_err() {
+            fs::copy("/proc/self/exe", &new)?;
+        }
+        // On a noexec mount, refer to the copy that is running.
+        if run(Command::new(&new).arg("--version")).is_err() {
+            fs::remove_file(&new)?;
+            symlink(&own, &new)?;
+        }
+        fs::rename(&new, &program)?;
+    }
+    install::links(&program, bin).map(drop)
+}
+
+fn install_for_all(paths: &Paths, manifest: &mut Manifest) -> io::Result<()> {
+    let install = |root: &Path| {
+        let mut mos = Command::new("/proc/self/exe");
+        run(mos
+            .arg0("mos")
+            .args(["--install", SYSTEM_BIN, "--root"])
+            .arg(root))
+    };
+    // A trial installation shows which paths the real one creates.
+    let trial = paths.var().join("up.trial");
+    install(&trial)?;
+    for path in manifest::tree(&trial)? {
+        let relative = path.strip_prefix(&trial).map_err(io::Error::other)?;
+        manifest.add_if_missing(&paths.root().join(relative))?;
+    }
+    manifest::remove_tree(&trial)?;
+    install(paths.root())
+}
+
+/// Links a personal node's commands into the user's `PATH`, unless `mosrun` is there already.
+/// Returns instructions for the user.
+pub fn link_into_path(paths: &Paths) -> io::Result<String> {
+    let bin = paths.root().join("bin");
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let path: Vec<PathBuf> = std::env::split_paths(&path).collect();
+    let mosrun = || {
+        path.iter()
+            .map(|dir| dir.join("mosrun"))
+            .find(|file| file.exists())
+    };
+    let is_usable = |dir: &&PathBuf| path.contains(dir) && dir.is_dir();
+    if let (None, Some(dir)) = (mosrun(), user_dirs().iter().find(is_usable)) {
+        for entry in fs::read_dir(&bin)? {
+            let link = dir.join(entry?.file_name());
+            if link.symlink_metadata().is_err() {
+                symlink(bin.join("mos"), &link).map_err(|error| named(&link, error))?;
+            }
+        }
+    }
+    Ok(
+        match mosrun().and_then(|file| build_id_of(&file).ok()) == Some(build_id()?) {
+            true => "Start programs with: mosrun PROGRAM".into(),
+            false => format!(
+                "Start programs with \"mos run PROGRAM\", or with mosrun after: export PATH=\"{}:$PATH\"",
+                bin.display()
+            ),
+        },
+    )
+}
+
+/// Removes the links that [`link_into_path`] made, but not what the user has put in their place.
+pub fn unlink_from_path(paths: &Paths) -> io::Result<()> {
+    let program = paths.root().join("bin/mos");
+    for entry in user_dirs()
+        .iter()
+        .flat_map(fs::read_dir)
+        .flatten()
+        .flatten()
+    {
+        if fs::read_link(entry.path()).is_ok_and(|target| target == program) {
+            manifest::remove(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+fn user_dirs() -> [PathBuf; 3] {
+    let home = PathBuf::from(std::env::var_os("HOME").unwrap_or_default());
+    [".local/bin", "bin", ".cargo/bin"].map(|dir| home.join(dir))
+}

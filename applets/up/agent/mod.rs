@@ -1,0 +1,208 @@
+//! The agent: installs and removes the node of one machine, on requests from stdin.
+
+mod commands;
+mod daemon;
+mod manifest;
+mod settings;
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
+use std::net::Ipv4Addr;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::PathBuf;
+
+use mos::config::{Paths, read_text};
+use mos::sys::abilities::{self, Presence};
+use mos::sys::{ktls, process, unix};
+use mos::wire::frame::{read_frame, to_frame};
+
+use super::protocol::{Facts, LIMIT, Reply, Request};
+use super::{Scope, roster, verify};
+use crate::common::named;
+use daemon::Daemon;
+use manifest::Manifest;
+
+/// Holds the node's identity. Without this file, a configuration was not written by `mos up`.
+const IDENTITY: &str = "up.node";
+
+struct Agent {
+    scope: Scope,
+    paths: Paths,
+    /// The node's directory has an identity, which the command has seen or assigned.
+    claimed: bool,
+    manifest: Manifest,
+    /// To be removed on exit, when agents that share the home directory have finished too.
+    garbage: Vec<PathBuf>,
+}
+
+pub fn serve(scope: Scope) -> io::Result<()> {
+    // mosd must not keep the caller's pipes open. `Request::Check` reports a kernel without this.
+    let _ = process::close_range(3, u32::MAX);
+    unix::umask(0o022);
+    let send = |frame: Vec<u8>| {
+        io::stdout()
+            .write_all(&frame)
+            .and_then(|()| io::stdout().flush())
+    };
+    let opened = Agent::open(scope);
+    let greeting = opened.as_ref().map(|(_, facts)| facts);
+    send(to_frame(&greeting.map_err(ToString::to_string)))?;
+    let (mut agent, _) = opened?;
+    while let Ok(request) = read_frame(&mut io::stdin(), LIMIT) {
+        let reply: Reply = agent.handle(request).map_err(|error| error.to_string());
+        if send(to_frame(&reply)).is_err() {
+            break;
+        }
+    }
+    agent
+        .garbage
+        .iter()
+        .try_for_each(|path| manifest::remove(path))
+}
+
+impl Agent {
+    fn open(scope: Scope) -> io::Result<(Agent, Facts)> {
+        let paths = scope.paths()?;
+        let facts = Facts {
+            hostname: mos::config::host_name()?,
+            addresses: addresses()?,
+            identity: read_text(&paths.etc().join(IDENTITY))?.map(|text| text.trim().into()),
+            can_encrypt: ktls::available(),
+            encryption: settings::encryption(&paths)?,
+        };
+        let agent = Agent {
+            scope,
+            claimed: facts.identity.is_some(),
+            manifest: Manifest::load(&paths)?,
+            paths,
+            garbage: Vec::new(),
+        };
+        Ok((agent, facts))
+    }
+
+    fn handle(&mut self, request: Request) -> io::Result<String> {
+        let (paths, manifest) = (&self.paths, &mut self.manifest);
+        let daemon = Daemon::new(self.scope, paths);
+        match request {
+            Request::Check => self.check()?,
+            Request::Claim(identity) => self.claim(&identity)?,
+            Request::AdoptBinary if self.claimed => {
+                cached_binary()?
+                    .iter()
+                    .rev()
+                    .try_for_each(|path| manifest.add(path))?;
+            }
+            Request::AdoptBinary => self.garbage = cached_binary()?,
+            Request::Recall | Request::Remove if !self.claimed => {}
+            _ if !self.claimed => return Err(io::Error::other("mos up has not set up this node")),
+            Request::Create(files) => settings::create(self.scope, paths, manifest, files)?,
+            Request::Update(files) => settings::update(paths, manifest, &files)?,
+            Request::Start if daemon.is_current()? => {
+                return daemon.turn_on().map(|()| "running".into());
+            }
+            Request::Start => {
+                return daemon.start(&commands::install(self.scope, paths, manifest)?);
+            }
+            Request::Reload => daemon.reload()?,
+            Request::LinkCommands => return commands::link_into_path(paths),
+            Request::Reach(node) => verify::reach(paths, node)?,
+            Request::Recall => {
+                // Processes outlive mosd, and only a new one can bring them home.
+                if daemon.has_died()? {
+                    daemon.start(&commands::install(self.scope, paths, manifest)?)?;
+                }
+                daemon.recall()?;
+            }
+            Request::Remove => {
+                daemon.shut_down()?;
+                self.remove()?;
+            }
+        }
+        Ok(String::new())
+    }
+
+    fn check(&self) -> io::Result<()> {
+        if let Some(missing) = abilities::all()
+            .iter()
+            .find(|it| it.state == Presence::Needed)
+        {
+            return Err(io::Error::other(format!(
+                "{}: {}: {}; {}",
+                missing.name, missing.found, missing.without, missing.how
+            )));
+        }
+        settings::check(&self.paths, self.claimed)
+    }
+
+    fn claim(&mut self, identity: &str) -> io::Result<()> {
+        if self.claimed {
+            return Ok(());
+        }
+        let (root, etc) = (self.paths.root(), self.paths.etc());
+        let new: Vec<_> = etc.ancestors().take_while(|dir| !dir.exists()).collect();
+        fs::create_dir_all(&etc).map_err(|error| named(&etc, error))?;
+        if self.scope == Scope::Personal {
+            if fs::metadata(root)?.uid() != unix::euid() {
+                return Err(named(root, io::Error::other("belongs to another user")));
+            }
+            fs::set_permissions(root, Permissions::from_mode(0o700))?;
+        }
+        let path = etc.join(IDENTITY);
+        let mut file = File::create_new(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => io::Error::other(format!(
+                "another node uses {}; hosts that share a home need different host names",
+                etc.display()
+            )),
+            _ => named(&path, error),
+        })?;
+        self.claimed = true;
+        writeln!(file, "{identity}").map_err(|error| named(&path, error))?;
+        new.iter().rev().try_for_each(|dir| self.manifest.add(dir))
+    }
+
+    fn remove(&mut self) -> io::Result<()> {
+        manifest::remove_tree(&self.paths.var())?;
+        let own = std::env::current_exe()?;
+        for path in self.manifest.newest_first() {
+            if path.is_dir() || *path == own {
+                self.garbage.push(path.clone());
+            } else {
+                manifest::remove(path)?;
+            }
+        }
+        for name in [roster::FILE, manifest::FILE, IDENTITY] {
+            manifest::remove(&self.paths.etc().join(name))?;
+        }
+        if self.scope == Scope::Personal {
+            commands::unlink_from_path(&self.paths)?;
+            // With a shared home, the agent that created the parent may not be the last to exit.
+            self.garbage
+                .extend(self.paths.root().ancestors().take(2).map(PathBuf::from));
+        }
+        self.claimed = false;
+        let mut dirs = self.garbage.iter().filter(|path| path.is_dir());
+        dirs.try_for_each(|dir| manifest::remove(dir))
+    }
+}
+
+fn addresses() -> io::Result<Vec<Ipv4Addr>> {
+    let mut addresses = unix::local_addresses()?;
+    addresses.retain(|address| !address.is_loopback());
+    let connection = std::env::var("SSH_CONNECTION").unwrap_or_default();
+    let server = connection
+        .split(' ')
+        .nth(2)
+        .and_then(|word| word.parse().ok());
+    if let Some(at) = addresses.iter().position(|it| Some(*it) == server) {
+        addresses.swap(0, at);
+    }
+    Ok(addresses)
+}
+
+/// This binary in the cache of [`mos::ssh`], followed by the cache's directories.
+fn cached_binary() -> io::Result<Vec<PathBuf>> {
+    let binary = std::env::current_exe()?;
+    let in_home = binary.parent().is_some_and(|dir| dir.ends_with("mos/bin"));
+    let count = if in_home { 3 } else { 2 };
+    Ok(binary.ancestors().take(count).map(PathBuf::from).collect())
+}

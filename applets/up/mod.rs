@@ -1,0 +1,167 @@
+//! `mos up` and `mos down`: set up and remove a cluster through ssh.
+//!
+//! The command runs on node 1, which keeps the list of hosts (`roster`). It starts an `agent` on
+//! every machine, including its own, and sends it requests (`protocol`) over a `link`. Only agents
+//! install or remove a node. A host is listed before anything is installed on it and stays listed
+//! until it is clean, so an interrupted command can be repeated.
+
+mod agent;
+mod encryption;
+mod link;
+mod protocol;
+mod roster;
+mod setup;
+mod teardown;
+mod verify;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use mos::config::Paths;
+use mos::sys::unix;
+
+use crate::common::{announce, fail, named, parse};
+
+/// The first argument of `mos up` when it runs as an agent.
+const AGENT: &str = "--agent";
+
+/// Whom a cluster serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    /// One user, from that user's home directories.
+    Personal,
+    /// All users, from `/etc/mosix`.
+    System,
+}
+
+impl Scope {
+    fn paths(self) -> io::Result<Paths> {
+        match self {
+            Scope::Personal => Paths::personal()
+                .ok_or_else(|| io::Error::other("HOME is not set to an absolute path")),
+            Scope::System if unix::euid() == 0 => Ok(Paths::under("/")),
+            Scope::System => Err(io::Error::other(
+                "--system needs root on every machine; run it as root, and log in as root@HOST",
+            )),
+        }
+    }
+
+    /// Excludes other `mos up` and `mos down` commands. The node's directory may not exist yet.
+    fn lock(self) -> io::Result<File> {
+        let dir = match self {
+            Scope::Personal => std::env::var_os("HOME").unwrap_or_default(),
+            Scope::System => "/etc".into(),
+        };
+        let file = File::open(&dir).map_err(|error| named(dir.as_ref(), error))?;
+        // Some network filesystems have no locks.
+        match unix::try_lock(&file) {
+            Ok(false) => Err(io::Error::other(
+                "another mos up or mos down is running; wait until it has finished",
+            )),
+            _ => Ok(file),
+        }
+    }
+}
+
+fn switch(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name)
+        .long(name)
+        .action(ArgAction::SetTrue)
+        .help(help)
+}
+
+fn hosts(help: &'static str) -> Arg {
+    let check = |host: &str| {
+        let invalid = |c: char| c.is_whitespace() || c.is_control() || c == '#';
+        match host.is_empty() || host.starts_with('-') || host.contains(invalid) {
+            true => Err("expected [USER@]HOST, as for ssh"),
+            false => Ok(host.to_owned()),
+        }
+    };
+    Arg::new("HOST")
+        .action(ArgAction::Append)
+        .value_parser(check)
+        .help(help)
+}
+
+pub fn command_up() -> Command {
+    Command::new("up")
+        .bin_name("mos up")
+        .about("make a cluster of this machine and hosts that ssh reaches")
+        .version(env!("CARGO_PKG_VERSION"))
+        .arg(hosts(
+            "Hosts to add, as for ssh. Existing nodes are started or upgraded",
+        ))
+        .arg(switch(
+            "system",
+            "Install a service for all users (needs root)",
+        ))
+        .arg(
+            Arg::new("port")
+                .long("port")
+                .value_name("PORT")
+                .value_parser(value_parser!(u16).range(1..))
+                .help("TCP and UDP port of a new cluster"),
+        )
+}
+
+pub fn command_down() -> Command {
+    Command::new("down")
+        .bin_name("mos down")
+        .about("bring processes home and remove what mos up created")
+        .version(env!("CARGO_PKG_VERSION"))
+        .arg(hosts("Hosts to remove [default: the whole cluster]"))
+        .arg(switch("system", "Act on the cluster of mos up --system"))
+        .arg(switch(
+            "force",
+            "Drop unreachable hosts without cleaning them",
+        ))
+}
+
+pub fn run_up(args: &[OsString]) -> i32 {
+    if args.get(1).is_some_and(|arg| arg == AGENT) {
+        let system = args.get(2).is_some_and(|arg| arg == "--system");
+        let served = agent::serve(if system {
+            Scope::System
+        } else {
+            Scope::Personal
+        });
+        return served.map_or_else(|error| fail("mos up", error), |()| 0);
+    }
+    run(command_up(), args, |scope, hosts, matches| {
+        setup::run(scope, hosts, matches.get_one("port").copied())
+    })
+}
+
+pub fn run_down(args: &[OsString]) -> i32 {
+    run(command_down(), args, |scope, hosts, matches| {
+        teardown::run(scope, hosts, matches.get_flag("force"))
+    })
+}
+
+/// Returns whether it succeeded on all hosts.
+type Action = fn(Scope, &[String], &ArgMatches) -> io::Result<bool>;
+
+fn run(command: Command, args: &[OsString], action: Action) -> i32 {
+    let name = format!("mos {}", command.get_name());
+    let matches = match parse(command, args) {
+        Ok(matches) => matches,
+        Err(status) => return status,
+    };
+    let scope = match matches.get_flag("system") {
+        true => Scope::System,
+        false => Scope::Personal,
+    };
+    let hosts: Vec<String> = matches
+        .get_many("HOST")
+        .unwrap_or_default()
+        .cloned()
+        .collect();
+    unix::heed_children();
+    let locked = scope.paths().and_then(|_| scope.lock());
+    let done = locked.and_then(|_lock| action(scope, &hosts, &matches));
+    announce("");
+    done.map_or_else(|error| fail(&name, error), |complete| i32::from(!complete))
+}

@@ -1,0 +1,53 @@
+//! Messages between the command and its agents. Both are the same build, so there are no versions.
+
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Serialize};
+
+/// The limit for one message, in bytes.
+pub const LIMIT: usize = 1 << 20;
+
+/// Configuration files: names and contents.
+pub type Files = Vec<(String, String)>;
+
+/// The agent's first message, inside a `Result` like every [`Reply`].
+#[derive(Default, Serialize, Deserialize)]
+pub struct Facts {
+    pub hostname: String,
+    /// All but loopback addresses. The one that ssh connected to is first.
+    pub addresses: Vec<Ipv4Addr>,
+    /// That of the node which `mos up` has installed here, if any.
+    pub identity: Option<String>,
+    pub can_encrypt: bool,
+    /// The setting in the node's `encryption` file, if it has one.
+    pub encryption: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Request {
+    /// Fails if the machine cannot be a node. Changes nothing.
+    Check,
+    /// Marks the node's directory with this identity.
+    Claim(String),
+    /// The agent's binary was copied for this command, and is to be removed with the node.
+    AdoptBinary,
+    /// Writes those of the files that are missing.
+    Create(Files),
+    /// Writes files that follow from the list of nodes.
+    Update(Files),
+    /// Installs this build, and starts, restarts or reloads mosd.
+    Start,
+    /// Has a running mosd reread its files.
+    Reload,
+    /// Makes the commands available in the user's `PATH`.
+    LinkCommands,
+    /// Fails unless mosd can exchange TCP and UDP traffic with this node.
+    Reach(Ipv4Addr),
+    /// Brings the node's processes home. Fails if any of them cannot run without mosd.
+    Recall,
+    /// Expels guests, stops mosd and removes the node.
+    Remove,
+}
+
+/// A note for the user, which may be empty, or the reason for a failure.
+pub type Reply = Result<String, String>;

@@ -1,0 +1,162 @@
+//! The list of nodes (`up.hosts`), which node 1 keeps, and the files that follow from it.
+
+use std::fmt;
+use std::io;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+use mos::config::{Paths, read_text, save};
+use mos::sys::unix;
+
+use super::protocol::Files;
+
+pub const FILE: &str = "up.hosts";
+/// The number of the node that manages the cluster.
+pub const FIRST: u32 = 1;
+/// Each node takes one line of `mosix.map`.
+pub const MAX_NODES: usize = 256;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    pub number: u32,
+    pub address: Ipv4Addr,
+    /// The ssh destination; for node 1, its host name.
+    pub host: String,
+}
+
+impl fmt::Display for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node {} ({}, {})", self.number, self.host, self.address)
+    }
+}
+
+pub struct Roster {
+    file: PathBuf,
+    /// A random word that tells this cluster from others.
+    cluster: String,
+    /// Sorted by number.
+    members: Vec<Member>,
+}
+
+impl Roster {
+    /// Reads the list, which is empty if this machine manages no cluster.
+    pub fn load(paths: &Paths) -> io::Result<Roster> {
+        let file = paths.etc().join(FILE);
+        Roster::parse(&read_text(&file)?.unwrap_or_default(), file)
+    }
+
+    fn parse(text: &str, file: PathBuf) -> io::Result<Roster> {
+        let cluster = format!("{:016x}", unix::random_u64());
+        let mut roster = Roster {
+            file,
+            cluster,
+            members: Vec::new(),
+        };
+        for (line, text) in (1..).zip(text.lines()) {
+            if roster.parse_line(text).is_none() {
+                return Err(io::Error::other(format!(
+                    "{}:{line}: expected \"cluster ID\" or \"NUMBER ADDRESS HOST\"",
+                    roster.file.display()
+                )));
+            }
+        }
+        Ok(roster)
+    }
+
+    fn parse_line(&mut self, line: &str) -> Option<()> {
+        match line
+            .split('#')
+            .next()?
+            .split_whitespace()
+            .collect::<Vec<_>>()[..]
+        {
+            [] => {}
+            ["cluster", id] => self.cluster = id.into(),
+            [number, address, host] => self.insert(Member {
+                number: number.parse().ok()?,
+                address: address.parse().ok()?,
+                host: host.into(),
+            }),
+            _ => return None,
+        }
+        Some(())
+    }
+
+    pub fn save(&self) -> io::Result<()> {
+        let nodes = self.lines(|it| format!("{} {} {}\n", it.number, it.address, it.host));
+        let text = format!("cluster {}\n{nodes}", self.cluster);
+        Ok(save(&self.file, &text, 0o644)?)
+    }
+
+    pub fn members(&self) -> &[Member] {
+        &self.members
+    }
+
+    /// The members that are reached through ssh.
+    pub fn remote(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|it| it.number != FIRST)
+    }
+
+    pub fn get(&self, number: u32) -> Option<&Member> {
+        self.members.iter().find(|it| it.number == number)
+    }
+
+    pub fn next_number(&self) -> u32 {
+        self.members
+            .last()
+            .map_or(FIRST, |it| it.number.saturating_add(1))
+    }
+
+    /// Adds a member, or replaces the one with its number.
+    pub fn insert(&mut self, member: Member) {
+        self.remove(member.number);
+        let at = self.members.partition_point(|it| it.number < member.number);
+        self.members.insert(at, member);
+    }
+
+    pub fn remove(&mut self, number: u32) {
+        self.members.retain(|it| it.number != number);
+    }
+
+    /// What marks the directory of node `number`.
+    pub fn identity(&self, number: u32) -> String {
+        format!("node {number} of cluster {}", self.cluster)
+    }
+
+    /// The maps and the address for `member`.
+    pub fn files(&self, member: &Member) -> Files {
+        let numbers = self.lines(|it| format!("{} {} 1\n", it.number, it.address));
+        vec![
+            (
+                "mosix.map".into(),
+                self.lines(|it| format!("{} 1 p\n", it.address)),
+            ),
+            ("userview.map".into(), numbers),
+            ("mosip".into(), format!("{}\n", member.address)),
+        ]
+    }
+
+    fn lines(&self, line: fn(&Member) -> String) -> String {
+        self.members.iter().map(line).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_list_keeps_its_numbers() {
+        let text = "cluster 5f\n4 192.0.2.9 me@c # lab\n\n1 192.0.2.1 a";
+        let roster = Roster::parse(text, "f".into()).unwrap();
+        assert_eq!(
+            roster.identity(roster.next_number()),
+            "node 5 of cluster 5f"
+        );
+        let files = roster.files(roster.remote().next().unwrap());
+        assert_eq!(files[1].1, "1 192.0.2.1 1\n4 192.0.2.9 1\n");
+        assert_eq!(files[2].1, "192.0.2.9\n");
+        let error = Roster::parse("\n2 b c", "f".into()).err().unwrap();
+        assert!(error.to_string().starts_with("f:2: expected"));
+    }
+}

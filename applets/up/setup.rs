@@ -1,0 +1,346 @@
+//! The steps of `mos up`. A failure on this machine ends the command; any other affects one host.
+
+use std::fmt::Display;
+use std::io;
+use std::net::Ipv4Addr;
+
+use mos::config::{Paths, Ports, Secret, read_ports, read_text};
+use mos::sys::{socket, unix};
+
+use super::link::{Link, parallel};
+use super::protocol::{Facts, Files, Request};
+use super::roster::{FIRST, MAX_NODES, Member, Roster};
+use super::{Scope, encryption, verify};
+
+struct Node {
+    member: Member,
+    link: Link,
+}
+
+impl Node {
+    fn is_new(&self) -> bool {
+        self.link.facts.identity.is_none()
+    }
+}
+
+struct Setup {
+    scope: Scope,
+    paths: Paths,
+    roster: Roster,
+    /// The nodes without a failure so far, this machine first.
+    nodes: Vec<Node>,
+    /// Kept until the end, because an exiting agent may remove a binary that others share.
+    failed: Vec<Node>,
+    complete: bool,
+}
+
+/// Returns whether all hosts work.
+pub fn run(scope: Scope, hosts: &[String], port: Option<u16>) -> io::Result<bool> {
+    let paths = scope.paths()?;
+    let mut setup = Setup {
+        scope,
+        roster: Roster::load(&paths)?,
+        paths,
+        nodes: Vec::new(),
+        failed: Vec::new(),
+        complete: true,
+    };
+    let ports = setup.ports(port)?;
+    setup.connect(hosts)?;
+    let started = setup.require_hosts().and_then(|()| setup.start(ports));
+    if started.is_err() && setup.nodes[0].is_new() && setup.roster.remote().next().is_none() {
+        setup.nodes[0].link.ask(&Request::Remove)?;
+    }
+    started?;
+    setup.finish()
+}
+
+impl Setup {
+    fn report(&mut self, host: &str, why: &dyn Display) {
+        eprintln!("mos up: {host}: {why}");
+        self.complete = false;
+    }
+
+    fn facts(&self) -> Vec<&Facts> {
+        self.nodes.iter().map(|node| &node.link.facts).collect()
+    }
+
+    fn require_hosts(&self) -> io::Result<()> {
+        match self.nodes[0].is_new() && self.nodes.len() == 1 {
+            true => Err(io::Error::other(
+                "no cluster was created: no other host is usable",
+            )),
+            false => Ok(()),
+        }
+    }
+
+    fn ports(&self, wanted: Option<u16>) -> io::Result<Ports> {
+        let both = |port| Ports {
+            tcp: port,
+            udp: port,
+        };
+        if self.roster.members().is_empty() || !self.paths.ports().exists() {
+            return Ok(wanted.map(both).unwrap_or(match self.scope {
+                // Users who share machines get different ports, below the ephemeral range.
+                Scope::Personal => both(20_000 + (unix::euid() % 10_000) as u16),
+                Scope::System => Ports::default(),
+            }));
+        }
+        let ports = read_ports(&self.paths.ports())?;
+        if wanted.is_some_and(|port| both(port) != ports) {
+            return Err(io::Error::other(format!(
+                "the cluster uses port {}; to change it, run \"mos down\" first",
+                ports.tcp
+            )));
+        }
+        Ok(ports)
+    }
+
+    /// The existing hosts, then the new ones.
+    fn destinations(&self, added: &[String]) -> io::Result<Vec<String>> {
+        let mut hosts: Vec<String> = self.roster.remote().map(|it| it.host.clone()).collect();
+        for host in added {
+            if !hosts.contains(host) {
+                hosts.push(host.clone());
+            }
+            if hosts.len() >= MAX_NODES {
+                return Err(io::Error::other(format!(
+                    "too many hosts: the limit is {MAX_NODES} nodes; use mosconf for more"
+                )));
+            }
+        }
+        if hosts.is_empty() && self.roster.members().is_empty() {
+            return Err(io::Error::other(
+                "this machine manages no cluster yet; name its hosts: mos up HOST...",
+            ));
+        }
+        Ok(hosts)
+    }
+
+    /// Starts the agents, and decides which hosts become nodes.
+    fn connect(&mut self, added: &[String]) -> io::Result<()> {
+        let hosts = self.destinations(added)?;
+        let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
+        let local = Link::local(self.scope)?;
+        self.check_identity(FIRST, &local.facts)?;
+        local.ask(&Request::Check)?;
+        let links = Link::to_all(self.scope, &hosts);
+        let checks = parallel("checking", links.len(), &|at| match &links[at] {
+            Ok(link) => link.ask(&Request::Check),
+            Err(error) => Err(io::Error::other(error.to_string())),
+        });
+        let (name, address) = (local.facts.hostname.clone(), own_address(&links));
+        self.add(FIRST, &name, local, address)?;
+        for ((host, link), check) in hosts.into_iter().zip(links).zip(checks) {
+            if let Err(why) = check.and(link).and_then(|link| self.admit(host, link)) {
+                self.report(host, &why);
+            }
+        }
+        Ok(())
+    }
+
+    fn check_identity(&self, number: u32, facts: &Facts) -> io::Result<()> {
+        match &facts.identity {
+            Some(found) if *found != self.roster.identity(number) => {
+                Err(io::Error::other(format!(
+                    "{} is already {found}; manage it from that cluster's node 1, \
+                 or run \"mos down\" on it",
+                    facts.hostname
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn admit(&mut self, host: &str, link: Link) -> io::Result<()> {
+        let facts = &link.facts;
+        let is_same = |node: &&Node| {
+            node.link.facts.hostname == facts.hostname
+                && facts.addresses.contains(&node.member.address)
+        };
+        if let Some(node) = self.nodes.iter().find(is_same) {
+            println!("{host} is the same machine as node {}", node.member.number);
+            return Ok(());
+        }
+        let known = self.roster.remote().find(|it| {
+            it.host == host
+                || facts.identity == Some(self.roster.identity(it.number))
+                    && facts.addresses.contains(&it.address)
+        });
+        let number = known.map_or(self.roster.next_number(), |it| it.number);
+        self.check_identity(number, facts)?;
+        if let Some(why) = encryption::refusal(&self.facts(), facts) {
+            return Err(io::Error::other(why));
+        }
+        self.add(number, host, link, None)
+    }
+
+    /// A node keeps its address for as long as the machine has it.
+    fn add(
+        &mut self,
+        number: u32,
+        host: &str,
+        link: Link,
+        best: Option<Ipv4Addr>,
+    ) -> io::Result<()> {
+        let addresses = &link.facts.addresses;
+        let previous = self.roster.get(number).map(|it| it.address);
+        let mut choices = [previous, best, addresses.first().copied()]
+            .into_iter()
+            .flatten();
+        let Some(address) = choices.find(|address| addresses.contains(address)) else {
+            return Err(io::Error::other(
+                "a node needs an IPv4 address besides loopback",
+            ));
+        };
+        let mut members = self.roster.members().iter();
+        if let Some(other) = members.find(|it| it.address == address && it.number != number) {
+            return Err(io::Error::other(format!(
+                "{} has the same address, {address}; nodes must reach each other without NAT",
+                other.host
+            )));
+        }
+        let member = Member {
+            number,
+            address,
+            host: host.into(),
+        };
+        self.roster.insert(member.clone());
+        self.nodes.push(Node { member, link });
+        Ok(())
+    }
+
+    /// The files that a node gets once. Node 1's are the model, since the user may change them.
+    fn settings(&self, ports: Ports) -> io::Result<Files> {
+        let generate = || format!("{}\n", String::from_utf8_lossy(&Secret::generate().0));
+        let secret = read_text(&self.paths.secret())?.unwrap_or_else(generate);
+        let ports = format!("tcp {}\nudp {}\n", ports.tcp, ports.udp);
+        let mut files = vec![("secret".into(), secret), ("ports".into(), ports)];
+        let complete = self.nodes.len() == self.roster.members().len();
+        if let Some(setting) = encryption::setting(&self.facts(), complete) {
+            files.push(("encryption".into(), format!("{setting}\n")));
+        }
+        Ok(files)
+    }
+
+    fn start(&mut self, ports: Ports) -> io::Result<()> {
+        let settings = Request::Create(self.settings(ports)?);
+        let install = |setup: &Setup, node: &Node| {
+            let Node { member, link } = node;
+            link.ask(&Request::Claim(setup.roster.identity(member.number)))?;
+            if member.number == FIRST {
+                setup.roster.save()?;
+            }
+            link.adopt_binary()?;
+            link.ask(&settings)?;
+            link.ask(&Request::Update(setup.roster.files(member)))?;
+            link.ask(&Request::Start)
+        };
+        // Node 1 is first, so that no host gets a secret which node 1 has not stored.
+        match install(self, &self.nodes[0]) {
+            Ok(note) => show(&self.nodes[0].member, &note),
+            Err(error) => {
+                if self.nodes[0].is_new() {
+                    self.nodes[0].link.ask(&Request::Remove)?;
+                }
+                return Err(error);
+            }
+        }
+        let listed = self.roster.members().len();
+        self.on_hosts("starting mosd", &install)?;
+        self.on_hosts("testing the network", &|setup, node| {
+            verify::reach(&setup.paths, node.member.address)?;
+            node.link
+                .ask(&Request::Reach(setup.nodes[0].member.address))
+        })?;
+        self.require_hosts()?;
+        if self.roster.members().len() < listed {
+            self.distribute_roster(ports)?;
+        }
+        Ok(())
+    }
+
+    /// After hosts were removed again. The remaining ones may all support encryption.
+    fn distribute_roster(&mut self, ports: Ports) -> io::Result<()> {
+        let settings = Request::Create(self.settings(ports)?);
+        let update = |setup: &Setup, node: &Node| {
+            node.link.ask(&settings)?;
+            node.link
+                .ask(&Request::Update(setup.roster.files(&node.member)))?;
+            node.link.ask(&Request::Reload)
+        };
+        update(self, &self.nodes[0])?;
+        self.on_hosts("updating the node list", &|setup, node| {
+            update(setup, node)?;
+            verify::reach(&setup.paths, node.member.address).map(|()| String::new())
+        })
+    }
+
+    /// Runs `step` for all nodes but the first. A new node on which it fails is removed again.
+    fn on_hosts(
+        &mut self,
+        label: &str,
+        step: &(dyn Fn(&Setup, &Node) -> io::Result<String> + Sync),
+    ) -> io::Result<()> {
+        let hosts = self.nodes.split_off(1);
+        let results = parallel(label, hosts.len(), &|at| step(self, &hosts[at]));
+        for (node, result) in hosts.into_iter().zip(results) {
+            match result {
+                Ok(note) => {
+                    show(&node.member, &note);
+                    self.nodes.push(node);
+                }
+                Err(why) => {
+                    self.report(&node.member.host, &why);
+                    if node.is_new() && node.link.ask(&Request::Remove).is_ok() {
+                        self.roster.remove(node.member.number);
+                        self.roster.save()?;
+                        show(&node.member, "removed");
+                    }
+                    self.failed.push(node);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Tests the running cluster, and tells the user how to use it.
+    fn finish(mut self) -> io::Result<bool> {
+        let hosts: Vec<Member> = self.nodes[1..].iter().map(|it| it.member.clone()).collect();
+        let migrate = |at: usize| verify::migration(&self.paths, hosts[at].address);
+        let results = parallel("testing migration", hosts.len(), &migrate);
+        for (member, result) in hosts.iter().zip(results) {
+            match result {
+                Ok(()) => show(member, "a test process migrated there and back"),
+                Err(why) => self.report(&member.host, &format!("migration failed: {why}")),
+            }
+        }
+        let healthy = verify::doctor(&self.paths)?;
+        println!("{}", encryption::summary(&self.facts()));
+        match self.scope {
+            Scope::Personal => println!("{}", self.nodes[0].link.ask(&Request::LinkCommands)?),
+            Scope::System => println!("All users can use mosrun. For batch jobs, see mosbatch(1)."),
+        }
+        if Paths::from_env() != self.paths {
+            println!(
+                "Commands use another node by default. For this one: export MOSIX_ROOT=\"{}\"",
+                self.paths.root().display()
+            );
+        }
+        Ok(self.complete && healthy)
+    }
+}
+
+fn show(member: &Member, note: &str) {
+    if !note.is_empty() {
+        println!("{member}: {note}");
+    }
+}
+
+/// The address from which this machine reaches most hosts.
+fn own_address(links: &[io::Result<Link>]) -> Option<Ipv4Addr> {
+    let source = |link: &Link| socket::source_for(*link.facts.addresses.first()?).ok();
+    let sources: Vec<Ipv4Addr> = links.iter().flatten().filter_map(source).collect();
+    let uses = |address: &Ipv4Addr| sources.iter().filter(|it| *it == address).count();
+    sources.iter().rev().copied().max_by_key(uses)
+}

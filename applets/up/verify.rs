@@ -1,0 +1,123 @@
+//! Tests of a running cluster.
+
+use std::io::{self, Read, Write};
+use std::net::Ipv4Addr;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use mos::config::{Paths, read_ports};
+use mos::node::read_report;
+use mos::sys::{socket, timeout};
+use mos::wire::client::Client;
+use mos::wire::control::{FromMosd, Outcome, Target, ToMosd};
+use mos::wire::frame::write_frame;
+use mos::wire::node::Opening;
+
+use crate::cluster;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A connection to the mosd of `paths`.
+pub fn client(paths: &Paths) -> io::Result<Client> {
+    let client = Client::connect(paths)?;
+    client.set_timeout(Some(TIMEOUT))?;
+    Ok(client)
+}
+
+/// Returns whether `condition` became true before the timeout.
+pub fn wait_until(condition: &mut dyn FnMut() -> io::Result<bool>) -> io::Result<bool> {
+    let deadline = Instant::now() + timeout::scaled(TIMEOUT);
+    while !condition()? {
+        if Instant::now() > deadline {
+            return Ok(false);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(true)
+}
+
+/// Fails unless the node of `paths` can connect to `node` and receives its load reports.
+pub fn reach(paths: &Paths, node: Ipv4Addr) -> io::Result<()> {
+    let ports = read_ports(&paths.ports())?;
+    let failed = |why: String| {
+        io::Error::other(format!(
+            "{why}; nodes must reach each other on TCP port {} and UDP port {}, without NAT",
+            ports.tcp, ports.udp
+        ))
+    };
+    let mut client = client(paths)?;
+    let report = client.connect_node(node).and_then(|mut stream| {
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        write_frame(&mut stream, &Opening::Ask)?;
+        read_report(&mut stream)
+    });
+    report.map_err(|error| failed(error.to_string()))?;
+    let heard = wait_until(&mut || {
+        let nodes = cluster::status(&mut client)?.nodes;
+        Ok(nodes.iter().any(|it| it.address == node && it.alive))
+    })?;
+    heard
+        .then_some(())
+        .ok_or_else(|| failed(format!("no UDP datagrams arrive from {node}")))
+}
+
+fn command(paths: &Paths, name: &str) -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0(name).env("MOSIX_ROOT", paths.root());
+    command
+}
+
+/// Runs `mosctl doctor`, and returns whether it found no fault.
+pub fn doctor(paths: &Paths) -> io::Result<bool> {
+    Ok(command(paths, "mosctl").arg("doctor").status()?.success())
+}
+
+/// Migrates a `cat` process to `node` and back, and checks that it works in both places.
+pub fn migration(paths: &Paths, node: Ipv4Addr) -> io::Result<()> {
+    let mut mosrun = command(paths, "mosrun");
+    mosrun.args(["-h", "-L", "cat"]).current_dir("/");
+    let mut cat = mosrun
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let result = round_trip(paths, node, &mut cat);
+    if result.is_err() {
+        let _ = cat.kill();
+    }
+    cat.wait()?;
+    result
+}
+
+fn round_trip(paths: &Paths, node: Ipv4Addr, cat: &mut Child) -> io::Result<()> {
+    let (mut client, pid) = (client(paths)?, cat.id() as i32);
+    echo(cat)?;
+    for to in [Target::Node(node), Target::Home] {
+        match client.ask(&ToMosd::Move {
+            pid,
+            to,
+            wait: true,
+        })? {
+            FromMosd::Result(Outcome::Stayed(why)) => return Err(io::Error::other(why)),
+            FromMosd::Result(_) => echo(cat)?,
+            _ => return Err(cluster::unexpected()),
+        }
+    }
+    Ok(())
+}
+
+fn echo(cat: &mut Child) -> io::Result<()> {
+    let stdin = cat.stdin.as_mut().expect("stdin is piped");
+    let stdout = cat.stdout.as_mut().expect("stdout is piped");
+    let mut echoed = [0; 4];
+    let responds = stdin.write_all(b"mos\n").is_ok()
+        && socket::wait_readable(stdout, TIMEOUT)?
+        && stdout.read_exact(&mut echoed).is_ok();
+    match responds && echoed == *b"mos\n" {
+        true => Ok(()),
+        false => Err(io::Error::other(
+            "the test process, \"mosrun cat\", does not respond",
+        )),
+    }
+}

@@ -1,0 +1,49 @@
+//! `mos up` and `mos down` with unusual hosts and failures.
+
+use crate::support::require;
+use crate::support::up::expect;
+
+#[test]
+fn unusual_hosts_work_and_bad_ones_are_reported() {
+    if require::tools(&["tcsh"]) {
+        expect(
+            "hosts",
+            &[
+                "bad hosts are left out",
+                "removed",
+                "equal names are refused",
+                "a silent host times out",
+            ],
+        );
+    }
+}
+
+#[test]
+fn a_job_survives_changes_to_the_cluster() {
+    expect(
+        "changes",
+        &[
+            "upgraded",
+            "edits are kept",
+            "one host removed and added",
+            "frozen processes are kept",
+            "removed",
+        ],
+    );
+}
+
+#[test]
+fn a_system_cluster_serves_all_users_and_leaves_no_files() {
+    if require::root() {
+        expect(
+            "system",
+            &[
+                "installed",
+                "daemon-reload",
+                "enable mosd",
+                "restart mosd",
+                "disable --now mosd",
+            ],
+        );
+    }
+}
