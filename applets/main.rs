@@ -30,6 +30,7 @@ mod mosrun;
 mod mossetpe;
 mod mostestload;
 mod mostimeof;
+mod mrc;
 mod playground;
 mod proc;
 mod queue;
@@ -63,7 +64,7 @@ const PUBLIC: u32 = 0o022;
 impl Applet {
     /// It is called by its name alone, too.
     fn has_own_name(&self) -> bool {
-        self.name.starts_with("mos")
+        self.name.starts_with("mos") || self.name == "mrc"
     }
 
     fn start(&self, args: &[OsString]) -> i32 {
@@ -96,6 +97,16 @@ const APPLETS: &[Applet] = &[
         name: "mosbatch",
         command: mosrun::command_batch,
         run: mosrun::run_batch,
+    },
+    Applet {
+        name: "mrc",
+        command: mrc::command,
+        run: mrc::run,
+    },
+    Applet {
+        name: "mosrc",
+        command: mrc::command_mosrc,
+        run: mrc::run,
     },
     Applet {
         name: "mospipe",

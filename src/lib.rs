@@ -12,6 +12,7 @@
 //! - `guest`: the host of a process that came from elsewhere.
 //! - `batch`: programs that run natively on another node, with relayed I/O and signals.
 //! - `ssh`: runs this binary on another machine through ssh.
+//! - `mrc`: programs that run outside the cluster, with directories exported over ssh.
 //! - `gossip`: what nodes know of each other (pure).
 //! - `balance`: placement and migration policy (pure).
 //! - `queue`: the policy of the cluster-wide queue (pure).
@@ -28,6 +29,7 @@ pub mod home;
 pub mod image;
 pub mod mail;
 pub mod migrate;
+pub mod mrc;
 pub mod node;
 pub mod queue;
 pub mod simulate;

@@ -104,6 +104,8 @@ pub enum ToRelay {
     /// The stream can no longer be written.
     Close(Stream),
     Signal(i32),
+    /// A `struct winsize`. Sent only for a job with a pseudoterminal.
+    Resize(Vec<u8>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -17,6 +17,7 @@ pub mod cpu_time;
 pub mod credentials;
 pub mod errand;
 pub mod errno;
+pub mod file_ops;
 pub mod filesystems;
 pub mod holes;
 pub mod ids;
@@ -40,6 +41,7 @@ mod maps;
 pub mod mem;
 pub mod missing;
 pub mod mount_id;
+pub mod mount_points;
 pub mod mounts;
 #[doc(hidden)]
 pub mod named;
@@ -77,6 +79,7 @@ pub mod timeout;
 pub mod tracked;
 #[cfg(test)]
 pub mod trial;
+pub mod tty;
 pub mod tuning;
 pub mod tunnel;
 pub mod turn;

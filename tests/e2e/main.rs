@@ -36,6 +36,7 @@ mod monitor;
 mod mospipe;
 mod mosrun_conf;
 mod moves;
+mod mrc;
 mod node;
 mod observers;
 mod old_kernel;

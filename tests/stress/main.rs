@@ -23,6 +23,7 @@ mod large;
 mod mail;
 mod mospipe;
 mod moves;
+mod mrc;
 mod old_kernel;
 mod phases;
 mod places;

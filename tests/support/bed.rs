@@ -44,7 +44,7 @@ impl Bed {
         if !require::namespaces() || !require::tools(&["ip", "tc"]) {
             return;
         }
-        let scratch = Scratch::new(scenario);
+        let scratch = Scratch::new(&scenario.replace('/', "-"));
         let dir = scratch.path();
         let program = compile::gcc(self.program, &["-static"]);
         assert!(

@@ -65,6 +65,10 @@ impl Input {
 
     /// Sends the input that is available now.
     pub fn send(&mut self) -> io::Result<()> {
+        // Only a relay that acknowledges input without receiving it can cause this.
+        if self.outbox.queued_input() > WINDOW + CHUNK {
+            return Err(flow_control_error());
+        }
         self.offered = false;
         let Some(source) = &mut self.source else {
             return Ok(());

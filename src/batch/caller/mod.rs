@@ -7,6 +7,7 @@ mod input;
 mod outbox;
 mod output;
 mod source;
+mod terminal;
 
 use std::ffi::OsString;
 use std::fs::{File, Metadata};
@@ -27,6 +28,7 @@ use crate::wire::frame::{LIMIT, read_frame, write_frame};
 use input::Input;
 use outbox::Outbox;
 use output::Output;
+use terminal::Terminal;
 
 /// How long blocked output may delay the death of a caller that was killed.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,7 +76,16 @@ fn same_file(a: io::Result<Metadata>, b: io::Result<Metadata>) -> bool {
 /// # Errors
 ///
 /// If the link or standard I/O fails. The job may have run in part.
-pub fn run(mut link: Link, request: &Request) -> io::Result<Outcome> {
+pub fn run(link: Link, request: &Request) -> io::Result<Outcome> {
+    run_with(link, request, None)
+}
+
+/// Like [`run`], for a relay with a pseudoterminal. The request must have exclusive input.
+pub fn run_on_terminal(link: Link, request: &Request) -> io::Result<Outcome> {
+    run_with(link, request, Some(Terminal::stdin()?))
+}
+
+fn run_with(mut link: Link, request: &Request, terminal: Option<Terminal>) -> io::Result<Outcome> {
     let forwarded: Vec<i32> = (1..=64)
         .filter(|signal| !NOT_FORWARDED.contains(signal))
         .collect();
@@ -89,6 +100,7 @@ pub fn run(mut link: Link, request: &Request) -> io::Result<Outcome> {
         ],
         outbox,
         signals,
+        terminal,
         forwarded: 0,
         stop_requested: false,
     };
@@ -130,6 +142,7 @@ struct Caller {
     /// Indexed by [`Stream`].
     outputs: [Output; 2],
     signals: SignalFd,
+    terminal: Option<Terminal>,
     /// The set of signals forwarded so far.
     forwarded: u64,
     /// SIGTSTP was forwarded, and no SIGCONT since.
@@ -140,6 +153,9 @@ impl Caller {
     fn serve(&mut self) -> io::Result<Outcome> {
         let unreadable = |error| context("cannot read standard input", &error);
         loop {
+            if let Some(terminal) = &mut self.terminal {
+                terminal.acquire(&self.outbox);
+            }
             let (stdin, timeout) = self.input.poll_request();
             let fds = [
                 self.signals.as_raw_fd(),
@@ -177,6 +193,9 @@ impl Caller {
     }
 
     fn forward(&mut self, signal: i32) {
+        if let (Some(terminal), libc::SIGWINCH) = (&self.terminal, signal) {
+            return terminal.send_size(&self.outbox);
+        }
         if matches!(signal, SIGTSTP | SIGCONT) {
             self.stop_requested = signal == SIGTSTP;
         }
@@ -187,6 +206,11 @@ impl Caller {
     /// Stops along with the job, so that the shell sees it as stopped.
     fn stop(&mut self) {
         self.forward_signals();
+        if let Some(terminal) = &mut self.terminal {
+            // The suspend character went to the pseudoterminal as input.
+            self.stop_requested = true;
+            terminal.restore();
+        }
         if self.stop_requested {
             job::raise_default(SIGTSTP);
             self.forwarded &= !(bit(SIGCONT) | bit(SIGTSTP));

@@ -30,6 +30,8 @@ pub struct Group {
     leader: Option<i32>,
     state: State,
     stop_requested: bool,
+    /// The caller knows of a stop, and has not sent SIGCONT since.
+    stop_reported: bool,
     attributes: Attributes,
 }
 
@@ -44,6 +46,7 @@ impl Group {
             leader,
             state: State::Running,
             stop_requested: false,
+            stop_reported: false,
             attributes,
         })
     }
@@ -52,7 +55,7 @@ impl Group {
         self.kill(signal);
         match signal {
             SIGTSTP => self.stop_requested = true,
-            unix::SIGCONT => self.stop_requested = false,
+            unix::SIGCONT => (self.stop_requested, self.stop_reported) = (false, false),
             _ if TERMINATING.contains(&signal) && !self.attributes.ignores(signal) => {
                 match self.state {
                     State::Running => self.state = State::Interrupted,
@@ -92,11 +95,18 @@ impl Group {
         self.kill(0);
     }
 
+    /// Treats a stop that the job's own terminal has caused like a requested one.
+    pub fn notice_stop(&mut self) {
+        let is_stopped = |pid| procfs::stat(pid).is_ok_and(|stat| stat.state == b'T');
+        self.stop_requested |= !self.stop_reported && self.leader.is_some_and(is_stopped);
+    }
+
     /// Returns true once when a SIGTSTP has taken effect.
     pub fn take_stop(&mut self) -> bool {
         let runs = |pid| procfs::stat(pid).is_ok_and(|stat| stat.state != b'T');
         let stopped = self.stop_requested && !self.leader.is_some_and(runs);
         self.stop_requested &= !stopped;
+        self.stop_reported |= stopped;
         stopped
     }
 

@@ -36,16 +36,26 @@ pub struct Input {
 impl Input {
     pub fn attach(command: &mut Command, mode: InputMode) -> io::Result<Input> {
         let (reader, writer) = io::pipe()?;
-        let writer = Sender::from(OwnedFd::from(writer));
-        writer.set_nonblocking(true)?;
         if mode == InputMode::Shared {
             pipe::make_room(&writer, PAGE);
         }
+        Input::attach_to(command, mode, reader.into(), writer.into())
+    }
+
+    /// Uses the two ends of a pipe or, in exclusive mode, of a pseudoterminal.
+    pub fn attach_to(
+        command: &mut Command,
+        mode: InputMode,
+        reader: OwnedFd,
+        writer: OwnedFd,
+    ) -> io::Result<Input> {
+        let writer = Sender::from(writer);
+        writer.set_nonblocking(true)?;
         command.stdin(reader.try_clone()?);
         Ok(Input {
             mode,
             writer: Some(writer),
-            reader: OwnedFd::from(reader).into(),
+            reader: reader.into(),
             queue: VecDeque::new(),
             written: 0,
             at_end: false,

@@ -4,6 +4,7 @@ mod group;
 mod input;
 mod output;
 mod readers;
+mod terminal;
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -13,11 +14,13 @@ use std::process::Command;
 use super::protocol::{Link, Outcome, Request, Stream, TERMINATING, ToCaller, ToRelay};
 use crate::sys::launch::{NOT_STARTED, plain};
 use crate::sys::poll::{self, Interest};
+use crate::sys::pty::Modes;
 use crate::sys::unix::{self, SIGCHLD, SignalFd};
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
 use group::Group;
 use input::{Input, RECHECK};
 use output::Outputs;
+use terminal::Pty;
 
 /// A shell's exit status for a program that exists but cannot be executed.
 const NOT_EXECUTABLE: i32 = 126;
@@ -26,12 +29,14 @@ const NOT_EXECUTABLE: i32 = 126;
 pub struct Relay {
     link: Link,
     signals: SignalFd,
+    terminal: Option<Modes>,
 }
 
 struct Job {
     group: Group,
     input: Input,
     outputs: Outputs,
+    terminal: Option<Pty>,
 }
 
 impl Relay {
@@ -40,7 +45,16 @@ impl Relay {
         unix::heed_children();
         unix::become_subreaper()?;
         let signals = SignalFd::new(&[&TERMINATING[..], &[SIGCHLD]].concat())?;
-        Ok(Relay { link, signals })
+        Ok(Relay {
+            link,
+            signals,
+            terminal: None,
+        })
+    }
+
+    /// Gives the job a pseudoterminal. This process must lead a session without a terminal.
+    pub fn use_terminal(&mut self, modes: Modes) {
+        self.terminal = Some(modes);
     }
 
     pub fn read_request(&mut self) -> io::Result<Request> {
@@ -53,7 +67,7 @@ impl Relay {
     ///
     /// If the link fails. The job's process group is then killed.
     pub fn run(mut self, request: Request) -> io::Result<()> {
-        let outcome = match Job::start(request) {
+        let outcome = match Job::start(request, self.terminal.as_ref()) {
             Ok(job) => self.supervise(job)?,
             Err(not_started) => not_started,
         };
@@ -77,6 +91,9 @@ impl Relay {
             let ready = poll::wait(&fds, recheck.then_some(RECHECK))?;
             if ready[0] {
                 self.handle_signals(&mut job.group);
+                if job.terminal.is_some() {
+                    job.group.notice_stop();
+                }
             }
             if ready[1] {
                 job.handle(read_frame(&mut self.link.reader, LIMIT)?)?;
@@ -94,7 +111,9 @@ impl Relay {
             if job.group.take_stop() {
                 write_frame(link, &ToCaller::Stopped)?;
             }
-            if let Some(outcome) = job.group.finish(job.outputs.are_closed()) {
+            // Like a login session, a job with a terminal ends with its leader.
+            let output_closed = job.terminal.is_some() || job.outputs.are_closed();
+            if let Some(outcome) = job.group.finish(output_closed) {
                 job.outputs.drain(link)?;
                 job.input.finish(link)?;
                 return Ok(outcome);
@@ -113,7 +132,7 @@ impl Relay {
 }
 
 impl Job {
-    fn start(request: Request) -> Result<Job, Outcome> {
+    fn start(request: Request, terminal: Option<&Modes>) -> Result<Job, Outcome> {
         std::env::set_current_dir(&request.directory).map_err(|error| Outcome::NotStarted {
             status: NOT_STARTED,
             why: format!(
@@ -122,8 +141,13 @@ impl Job {
                 plain(&error)
             ),
         })?;
+        let terminal = terminal.map(Pty::open).transpose();
+        let terminal = terminal.map_err(|error| Outcome::NotStarted {
+            status: NOT_STARTED,
+            why: format!("cannot allocate a pseudoterminal: {}", plain(&error)),
+        })?;
         let program = request.program.clone();
-        Job::spawn(request).map_err(|error| Outcome::NotStarted {
+        Job::spawn(request, terminal).map_err(|error| Outcome::NotStarted {
             status: match error.kind() {
                 io::ErrorKind::NotFound => NOT_STARTED,
                 _ => NOT_EXECUTABLE,
@@ -132,16 +156,20 @@ impl Job {
         })
     }
 
-    fn spawn(request: Request) -> io::Result<Job> {
+    fn spawn(request: Request, terminal: Option<Pty>) -> io::Result<Job> {
         let mut command = Command::new(request.program);
         if let Some((name, args)) = request.args.split_first() {
             command.arg0(name).args(args);
         }
         command.env_clear().envs(request.environment);
         Ok(Job {
-            input: Input::attach(&mut command, request.input)?,
-            outputs: Outputs::attach(&mut command, request.merge_output)?,
+            input: match &terminal {
+                Some(pty) => pty.attach_input(&mut command)?,
+                None => Input::attach(&mut command, request.input)?,
+            },
+            outputs: Outputs::attach(&mut command, request.merge_output, terminal.as_ref())?,
             group: Group::spawn(command, request.attributes)?,
+            terminal,
         })
     }
 
@@ -153,6 +181,7 @@ impl Job {
             ToRelay::Written(stream, len) => self.outputs.acknowledge(stream, len),
             ToRelay::Close(stream) => self.outputs.close(stream),
             ToRelay::Signal(signal) => self.group.signal(signal),
+            ToRelay::Resize(size) => self.terminal.iter().try_for_each(|pty| pty.resize(&size))?,
         }
         Ok(())
     }

@@ -2,9 +2,10 @@
 
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::process::Command;
 
+use super::terminal::Pty;
 use crate::batch::protocol::{BULK, CHUNK, Stream, ToCaller, WINDOW};
 use crate::sys::{pipe, splice};
 use crate::wire::frame::to_frame;
@@ -19,31 +20,51 @@ pub struct Outputs {
 
 struct Source {
     pipe: PipeReader,
+    /// `pipe` is the non-blocking master of a pseudoterminal.
+    is_terminal: bool,
     sent: usize,
     unacknowledged: usize,
 }
 
 impl Source {
-    fn open() -> io::Result<(Option<Source>, PipeWriter)> {
-        let (pipe, writer) = io::pipe()?;
+    fn open(terminal: Option<&Pty>) -> io::Result<(Option<Source>, OwnedFd)> {
+        let (pipe, writer) = match terminal {
+            Some(pty) => pty.ends().map(|(master, slave)| (master.into(), slave))?,
+            None => io::pipe().map(|(reader, writer)| (reader, writer.into()))?,
+        };
         Ok((
             Some(Source {
                 pipe,
+                is_terminal: terminal.is_some(),
                 sent: 0,
                 unacknowledged: 0,
             }),
             writer,
         ))
     }
+
+    /// Moves one chunk to `staging`, which is empty.
+    fn stage(&mut self, mut staging: &PipeWriter) -> io::Result<usize> {
+        if !self.is_terminal {
+            return splice::splice(&self.pipe, staging, CHUNK);
+        }
+        let mut bytes = [0; libc::PIPE_BUF];
+        let len = self.pipe.read(&mut bytes)?;
+        staging.write_all(&bytes[..len]).map(|()| len)
+    }
 }
 
 impl Outputs {
-    pub fn attach(command: &mut Command, merge: bool) -> io::Result<Outputs> {
-        let (first, stdout) = Source::open()?;
+    pub fn attach(
+        command: &mut Command,
+        merge: bool,
+        terminal: Option<&Pty>,
+    ) -> io::Result<Outputs> {
+        let (first, stdout) = Source::open(terminal)?;
         let (second, stderr) = if merge {
             (None, stdout.try_clone()?)
         } else {
-            Source::open()?
+            Source::open(None)?
         };
         command.stdout(stdout).stderr(stderr);
         Ok(Outputs {
@@ -79,7 +100,7 @@ impl Outputs {
         let Some(source) = &mut self.sources[stream as usize] else {
             return Ok(0);
         };
-        let len = match splice::splice(&source.pipe, &self.staging.1, CHUNK) {
+        let len = match source.stage(&self.staging.1) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(0),
             result => result?,
         };

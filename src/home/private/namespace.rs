@@ -1,17 +1,18 @@
 //! Moves mosrun into a mount namespace that has the private directories.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::DirBuilder;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, chroot, symlink};
+use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use super::storage::Backing;
 use super::{Directories, MAX_FRAME, MountPoint, Mounted, filter, is_disallowed};
 use crate::sys::launch::plain;
+use crate::sys::mount_points::{create_mount_point, split_existing, unshare};
 use crate::sys::mounts::{self, Mount};
+use crate::sys::process;
 use crate::sys::seccomp::Rule;
-use crate::sys::{namespace, openers, process};
 use crate::wire::frame::{read_frame, write_frame};
 
 /// What happens to a working directory that a private directory covers.
@@ -98,13 +99,6 @@ fn outermost(paths: &[PathBuf]) -> Vec<&Path> {
     paths
 }
 
-/// Splits `path` into its longest existing prefix and the rest.
-fn split_existing(path: &Path) -> io::Result<(&Path, &Path)> {
-    let prefix = path.ancestors().find(|it| it.symlink_metadata().is_ok());
-    let parts = prefix.and_then(|prefix| Some((prefix, path.strip_prefix(prefix).ok()?)));
-    parts.ok_or_else(|| ErrorKind::NotFound.into())
-}
-
 /// Resolves the symbolic links in `name`, which need not exist.
 fn resolve(name: &Path) -> io::Result<PathBuf> {
     let (prefix, missing) = split_existing(name)?;
@@ -117,17 +111,6 @@ fn resolve(name: &Path) -> io::Result<PathBuf> {
         return Err(io::Error::other(format!("it resolves to {path:?}")));
     }
     Ok(path)
-}
-
-/// Enters a new mount namespace. Returns whether that took a user namespace.
-fn unshare() -> io::Result<bool> {
-    let unprivileged = namespace::unshare(namespace::NEW_MOUNT).is_err();
-    if unprivileged {
-        namespace::unshare_user()?;
-        namespace::unshare(namespace::NEW_MOUNT)?;
-    }
-    mounts::stop_propagation()?;
-    Ok(unprivileged)
 }
 
 /// Bind mounts of `count` new directories, which share the size limit of `backing`.
@@ -155,58 +138,6 @@ fn sources(backing: &Backing, count: usize) -> io::Result<Vec<Mount>> {
 
 fn create_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
-}
-
-/// Makes sure that `target` exists in this namespace.
-///
-/// A parent that the job can write to must stay the real one, so the mount point is created in it.
-/// It is never removed: that would unmount the directory of every other job that uses the name.
-fn create_mount_point(target: &Path) -> io::Result<()> {
-    let (parent, missing) = split_existing(target)?;
-    if parent == Path::new("/") {
-        let root = mirror(parent, missing)?;
-        return chroot(root.path());
-    }
-    fs::create_dir_all(target).or_else(|error| match error.kind() {
-        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-            mirror(parent, missing).map(drop)
-        }
-        _ => Err(error),
-    })
-}
-
-/// Covers `directory` with a tmpfs that has the same entries and the subdirectory `extra`.
-/// The tmpfs is read-only, because files created in it would be lost.
-fn mirror(directory: &Path, extra: &Path) -> io::Result<Mount> {
-    let original = openers::reference(directory)?;
-    let entries = fs::read_dir(openers::own_path(&original))?;
-    let mirror = Mount::tmpfs(&[(c"source", mounts::MIRROR), (c"mode", "755")])?;
-    mirror.attach(directory)?;
-    for entry in entries {
-        let entry = entry?;
-        match mirror_entry(&entry, &mirror.path().join(entry.file_name())) {
-            // It was removed after the directory was read.
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            result => result?,
-        }
-    }
-    fs::create_dir_all(mirror.path().join(extra))?;
-    mirror.make_read_only()?;
-    Ok(mirror)
-}
-
-fn mirror_entry(entry: &fs::DirEntry, copy: &Path) -> io::Result<()> {
-    let kind = entry.file_type()?;
-    if kind.is_symlink() {
-        return symlink(fs::read_link(entry.path())?, copy);
-    }
-    let mount = Mount::bind(&entry.path())?;
-    if kind.is_dir() {
-        fs::create_dir(copy)?;
-    } else {
-        File::create(copy)?;
-    }
-    mount.attach(copy)
 }
 
 /// Looks up the working directory again, because it may still refer to a covered directory.

@@ -1,0 +1,64 @@
+"""Checks the guarantee of mrc(1) between two jobs, on the hosts given as arguments."""
+import os, subprocess, sys
+
+INTERPRETER = """
+import errno, os, sys
+from fcntl import *
+def get(name): return open(name).read()
+def put(name, text):
+    with open(name, "w") as file: file.write(text)
+for line in sys.stdin:
+    try: print(eval(line), flush=True)
+    except OSError as error: print(errno.errorcode[error.errno], flush=True)
+"""
+
+
+class Job(subprocess.Popen):
+    def __init__(self, host):
+        command = ["mrc", host, "python3", "-IS", "-c", INTERPRETER]
+        super().__init__(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+    def __call__(self, code, expected=None):
+        print(code, file=self.stdin, flush=True)
+        got = self.stdout.readline().strip()
+        assert got == expected if expected else got[0] != "E", (code, got[:99])
+
+
+a, b = map(Job, sys.argv[1:])
+
+# An open sees what was closed: created, rewritten, grown, shrunk, replaced or removed.
+b("get('f')", "ENOENT")
+for text in "one", "two", "x" * 70000, "y" * 70000, "z":
+    a(f"put('f', '{text}')")
+    b("get('f')", text)
+b("(old := open('f'))")
+a("put('new', 'r'), os.rename('new', 'f')")
+b("get('f') + old.read() + get(f'/proc/self/fd/{old.fileno()}')", "rzz")
+a("os.remove('f')")
+b("get('f')", "ENOENT")
+for name in "first", "second":
+    a(f"os.mkdir('d'), put('d/f', '{name}')")
+    b("get('d/f')", name)
+    a(f"os.rename('d', '{name}')")
+    b(f"'{name}' in os.listdir()", "True")
+
+# Appends do not overwrite each other.
+for job in a, b:
+    job("(log := open('log', 'ab', 0))")
+for job, text in (a, b"1"), (b, b"2"), (a, b"3"):
+    job(f"log.write({text}), os.fsync(log)")
+assert open("log").read() == "123"
+
+# Locks exclude each other, and bring an open file up to date.
+for lock in "lockf", "flock":
+    a("put('f', 'empty'), (fd := os.open('f', os.O_RDWR))")
+    b("os.pread(fd := os.open('f', os.O_RDWR), 9, 0)", "b'empty'")
+    a(f"{lock}(fd, LOCK_EX)")
+    b(f"{lock}(fd, LOCK_SH | LOCK_NB)", "EAGAIN")
+    a("os.write(fd, b'taken'), os.close(fd)")
+    b(f"{lock}(fd, LOCK_EX) or os.pread(fd, 9, 0)", "b'taken'")
+    b("os.close(fd)")
+
+a.terminate()
+b.stdin.close()
+assert (a.wait(), b.wait()) == (-15, 0)
