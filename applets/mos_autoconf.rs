@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use clap::Command;
-use mos::config::{Hosts, NodeMap, Paths, Ports, Secret, UserView, read_ports, read_secret, save};
+use mos::config::{Hosts, NodeMap, Paths, Ports, Security, UserView, read_ports, save};
 use mos::node::read_report;
 use mos::sys::{socket, unix};
 use mos::wire::auth;
@@ -56,7 +56,7 @@ pub fn run(args: &[OsString]) -> i32 {
 struct Caller {
     own: Ipv4Addr,
     ports: Ports,
-    secret: Secret,
+    security: Security,
 }
 
 /// Asks, looks, shows, asks again, and configures.
@@ -65,7 +65,7 @@ pub fn converse<R: BufRead, W: Write>(talk: &mut Dialog<R, W>) -> io::Result<()>
     let caller = Caller {
         own: cluster::status(&mut cluster::connect()?)?.me.address,
         ports: read_ports(&paths.ports()).map_err(io::Error::other)?,
-        secret: read_secret(&paths.secret()).map_err(io::Error::other)?,
+        security: Security::read(&paths).map_err(io::Error::other)?,
     };
     let [a, b, c, _] = caller.own.octets();
     let subnet = talk.ask_until(
@@ -254,7 +254,7 @@ impl Caller {
     }
 
     fn ask(&self, mut stream: TcpStream) -> io::Result<Report> {
-        auth::connect(&mut stream, &self.secret.0, unix::uid())?;
+        auth::connect_with(&mut stream, &self.security, unix::uid())?;
         stream.set_read_timeout(Some(cluster::REPORT_WAIT))?;
         write_frame(&mut stream, &Opening::Ask)?;
         read_report(&mut stream)
@@ -262,7 +262,7 @@ impl Caller {
 
     fn configure(&self, node: Ipv4Addr, map: &str, view: Option<&str>) -> io::Result<()> {
         let mut stream = self.reach(node)?;
-        auth::connect(&mut stream, &self.secret.0, unix::uid())?;
+        auth::connect_with(&mut stream, &self.security, unix::uid())?;
         let opening = Opening::Configure {
             map: map.to_string(),
             view: view.map(str::to_string),

@@ -12,6 +12,7 @@ use mos::gossip::{Item, Load, MAX_DATAGRAM, Message, UNIT, WINDOW};
 use mos::sys::tracked::CpuClock;
 use mos::sys::{procfs, unix};
 use mos::wire::control::Admin;
+use mos::wire::keys;
 
 use super::lab::Lab;
 use super::report::{About, Figure, Placement};
@@ -117,7 +118,7 @@ impl Crowd {
             first,
             sockets,
             poll,
-            secret: secret.0,
+            secret: keys::derive(&secret, keys::Purpose::Gossip).to_vec(),
             mosd: (me, ports.udp).into(),
             me,
             echo: 0,

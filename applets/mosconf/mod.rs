@@ -2,6 +2,7 @@
 
 mod ask;
 mod batch;
+mod encryption;
 mod nodes;
 mod password;
 mod policies;
@@ -33,6 +34,7 @@ const MENU: &str = "
 9 - Miscellaneous policies
 10 - Queue policies
 11 - Batch jobs
+12 - Encryption
 q - Exit";
 
 pub fn command() -> Command {
@@ -134,6 +136,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 "9" => self.miscellaneous()?,
                 "10" => self.queue()?,
                 "11" => self.batch()?,
+                "12" => self.encryption()?,
                 "q" => return Ok(()),
                 "" => {}
                 other => self.no_choice(other)?,

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use std::os::fd::AsRawFd;
 use std::process::Command;
 
-use mos::config::save;
+use mos::config::{Secret, save};
 use mos::sys::poll::{Interest, wait_events};
 use mos::sys::spawn;
 use mos::sys::unix::{self, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SignalFd};
@@ -15,23 +15,37 @@ impl<R: BufRead, W: Write> Session<R, W> {
     /// 7.3: the password.
     pub fn password(&mut self) -> io::Result<()> {
         let file = self.paths.secret();
-        if file.exists() {
-            self.talk.say("A secret is already set.")?;
+        let is_new = !file.exists();
+        if !is_new {
+            self.talk.say("A secret is already set. To replace it while jobs are running, see secret.new in mosix(7).")?;
         }
         self.talk.say("All nodes of this cluster and its partners must have the same secret.\nAnyone who knows it can control all of them.")?;
-        let first = self.hidden("New secret (<Enter> to cancel)")?;
+        let mut first =
+            self.hidden("New secret (\"random\" to generate one, <Enter> to cancel)")?;
         if first.is_empty() {
             return Ok(());
         }
-        if self.hidden("Retype the secret")? != first {
+        if first == "random" {
+            first = String::from_utf8_lossy(&Secret::generate().0).into_owned();
+            self.talk
+                .say("  Copy the file to all other nodes, for example with scp -p.")?;
+        } else if self.hidden("Retype the secret")? != first {
             return self
                 .talk
                 .say("  The secrets do not match; nothing was changed.");
         }
+        if Secret(first.clone().into()).is_weak() {
+            self.talk
+                .say("  This secret is weak: use a random one, or at least 20 characters.")?;
+        }
         match save(&file, &format!("{first}\n"), 0o600) {
             Ok(()) => {
                 self.changed = true;
-                self.talk.say(&format!("  Saved {}.", file.display()))
+                self.talk.say(&format!("  Saved {}.", file.display()))?;
+                if is_new {
+                    self.require_encryption()?;
+                }
+                Ok(())
             }
             Err(why) => self.talk.say(&format!("  NOT written: {why}")),
         }

@@ -1,6 +1,7 @@
 //! `mosctl doctor`: checks all nodes, and reports each fault with its node and a remedy.
 
 mod configuration;
+mod encryption;
 mod remedy;
 
 use std::io;
@@ -123,6 +124,7 @@ fn look(client: &mut Client, found: &mut Found) -> io::Result<()> {
     let others = of_all(&status, &own, &Clusters::ask(client)?)?;
     let refusals: Vec<&String> = others.iter().filter_map(|it| it.refusal.as_ref()).collect();
     found.ordered = stays(&own);
+    encryption::check(&status, found);
     if let Some(first) = refusals.first()
         && refusals.len() == others.len()
     {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use mos::config::Paths;
+use mos::config::{Paths, Secret};
 use mos::home::habits;
 use mos::sys::unix::{self, AbstractListener, SIGKILL, SignalMask, random_u64};
 use mos::sys::{affinity, spawn};
@@ -108,7 +108,7 @@ impl Cluster {
     fn write(&self, block: [u8; 2], port: u16) -> io::Result<()> {
         std::fs::create_dir(self.bin())?;
         install::links(&std::env::current_exe()?, &self.bin())?;
-        let secret = format!("{:016x}{:016x}\n", random_u64(), random_u64());
+        let secret = [Secret::generate().0, vec![b'\n']].concat();
         let first = Ipv4Addr::new(127, block[0], block[1], 1);
         for node in 1..=self.nodes {
             let paths = Paths::under(self.root(node));
@@ -132,7 +132,10 @@ impl Cluster {
                 .create_new(true)
                 .mode(0o600)
                 .open(paths.secret())?;
-            file.write_all(secret.as_bytes())?;
+            file.write_all(&secret)?;
+            if let Ok(setting) = std::env::var("MOS_PLAYGROUND_ENCRYPTION") {
+                std::fs::write(paths.encryption(), setting + "\n")?;
+            }
             if let Some(set) = self.cpus_of(node) {
                 cpus::write(&self.root(node), set)?;
             }

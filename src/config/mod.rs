@@ -18,6 +18,7 @@ pub mod private;
 mod queue;
 mod save;
 mod secret;
+mod security;
 mod userview;
 mod watch;
 
@@ -40,6 +41,7 @@ pub use private::PrivateConf;
 pub use queue::QueueConf;
 pub use save::{remove, save};
 pub use secret::{Secret, read_secret};
+pub use security::{Encryption, Security};
 pub use userview::UserView;
 pub use watch::Fingerprint;
 

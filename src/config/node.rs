@@ -7,8 +7,8 @@ use super::agreement::{check_aliases, check_size};
 use super::lines::{data_lines, node_address, number, only_line, read_text};
 use super::{
     BatchConf, ConfigError, FreezeConf, Hosts, MaxGuests, MosrunConf, Named, NodeMap, Partner,
-    Paths, PrivateConf, Range, Secret, UserView, read_hidden, read_retainpri, read_secret,
-    read_speed,
+    Paths, PrivateConf, Range, Secret, Security, UserView, read_hidden, read_retainpri,
+    read_secret, read_speed,
 };
 use crate::sys::unix;
 
@@ -42,6 +42,7 @@ pub struct Config {
     pub address: Ipv4Addr,
     pub ports: Ports,
     pub secret: Secret,
+    pub security: Security,
     pub map: NodeMap,
     pub view: UserView,
     /// The other clusters, in the order of their names.
@@ -133,6 +134,7 @@ impl Config {
             },
             ports: read_ports(&paths.ports())?,
             secret: read_secret(&paths.secret())?,
+            security: Security::read(paths)?,
             view: UserView::read(&paths.userview(), &hosts)?,
             speed: read_speed(&paths.speed())?,
             hidden: read_hidden(&paths.hidden())?,

@@ -57,6 +57,21 @@ impl Paths {
         self.etc().join("secret")
     }
 
+    /// The next secret, which is already accepted.
+    pub fn new_secret(&self) -> PathBuf {
+        self.etc().join("secret.new")
+    }
+
+    /// The previous secret, which is still accepted.
+    pub fn old_secret(&self) -> PathBuf {
+        self.etc().join("secret.old")
+    }
+
+    /// Whether connections between nodes are encrypted.
+    pub fn encryption(&self) -> PathBuf {
+        self.etc().join("encryption")
+    }
+
     /// This node's address, where it is not plain.
     pub fn mosip(&self) -> PathBuf {
         self.etc().join("mosip")

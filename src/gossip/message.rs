@@ -1,7 +1,7 @@
 //! What nodes send each other, and its form as a datagram.
 //!
 //! ```text
-//! "MOSGOSP2"   the message (wire::codec)   first 16 bytes of HMAC-SHA256 of all before, keyed with the cluster's secret
+//! "MOSGOSP2"   the message (wire::codec)   first 16 bytes of HMAC-SHA256 of all before, with the key from wire::keys
 //! ```
 
 use std::net::Ipv4Addr;

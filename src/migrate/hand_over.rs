@@ -7,6 +7,8 @@ use std::time::Duration;
 use crate::image::calls::Calls;
 use crate::migrate::deputy::listed::{Given, ListedCall};
 use crate::migrate::deputy::{Deputy, Spare, StubFrame, checked};
+use crate::migrate::ticket::Ticket;
+use crate::sys::ktls::Keys;
 use crate::sys::socket::tcp_options;
 use crate::sys::{abi, stub};
 use crate::wire::channel::{self, Request, Token};
@@ -23,10 +25,15 @@ pub enum Handed {
 }
 
 impl Deputy {
-    /// Opens a connection from the deputy to `node:port` and announces `token`; gives the descriptor in the deputy.
-    pub fn open_channel(&mut self, node: Ipv4Addr, port: u16, token: &Token) -> io::Result<u64> {
+    /// Opens a connection from the deputy to `node:port` and presents `ticket`; gives the descriptor in the deputy.
+    pub fn open_channel(
+        &mut self,
+        node: Ipv4Addr,
+        port: u16,
+        ticket: impl Into<Ticket>,
+    ) -> io::Result<u64> {
         let fd = self.open_socket()?;
-        let opened = self.connect_and_greet(fd, node, port, token);
+        let opened = self.connect_and_greet(fd, node, port, ticket.into());
         if opened.is_err() {
             self.close(fd)?;
         }
@@ -38,8 +45,10 @@ impl Deputy {
         &mut self,
         (pid, least): (i32, u64),
         (node, port): (Ipv4Addr, u16),
-        token: &Token,
+        ticket: impl Into<Ticket>,
     ) -> io::Result<Option<u64>> {
+        let Ticket { token, keys } = ticket.into();
+        let encryption = Vec::from_iter(keys.into_iter().flat_map(Keys::into_options));
         let word = Given::Word;
         let none = word(0);
         let call = |nr, [a, b, c, d, e]: [Given<'static>; 5]| (nr, [a, b, c, d, e, none]);
@@ -49,19 +58,8 @@ impl Deputy {
         let options = tcp_options();
         let values = options.map(|(.., value)| value.to_le_bytes());
         let options = options.iter().zip(&values);
-        calls.extend(options.map(|((level, name, _), value)| {
-            let (level, name) = (word(*level as u64), word(*name as u64));
-            let given = [
-                Given::Opened,
-                level,
-                name,
-                Given::Text(value),
-                word(4),
-                none,
-            ];
-            (abi::SYS_SETSOCKOPT, given)
-        }));
-        let (address, greeting) = (address(node, port), greeting(token));
+        calls.extend(options.map(|((level, name, _), value)| set_option(*level, *name, value)));
+        let (address, greeting) = (address(node, port), greeting(&token));
         let (to, len) = (Given::Text(&address), word(address.len() as u64));
         calls.push((abi::SYS_CONNECT, [Given::Opened, to, len, none, none, none]));
         let (text, len) = (Given::Text(&greeting), word(greeting.len() as u64));
@@ -70,6 +68,11 @@ impl Deputy {
             abi::SYS_SENDTO,
             [Given::Opened, text, len, quiet, none, none],
         ));
+        calls.extend(
+            encryption
+                .iter()
+                .map(|(level, name, value)| set_option(*level, *name, value)),
+        );
         let copied = [
             Given::Opened,
             word(abi::F_DUPFD_CLOEXEC),
@@ -87,8 +90,9 @@ impl Deputy {
             done => done?,
         };
         let made = |back: usize| done[done.len() - back].0;
-        let (sent, copy) = (made(3), made(2));
-        if sent == greeting.len() as i64 && copy >= 0 {
+        let (sent, copy) = (made(3 + encryption.len()), made(2));
+        let has_keys = (0..encryption.len()).all(|index| made(3 + index) == 0);
+        if sent == greeting.len() as i64 && has_keys && copy >= 0 {
             return Ok(Some(copy as u64));
         }
         if copy >= 0 {
@@ -98,10 +102,15 @@ impl Deputy {
     }
 
     /// The same for the channel of the next owner: whatever happens before that has it, the program never sees it.
-    pub fn open_next(&mut self, node: Ipv4Addr, port: u16, token: &Token) -> io::Result<u64> {
+    pub fn open_next(
+        &mut self,
+        node: Ipv4Addr,
+        port: u16,
+        ticket: impl Into<Ticket>,
+    ) -> io::Result<u64> {
         let fd = self.with_room(Deputy::open_socket)?;
         self.write_memory(self.base + stub::OPENED, &(fd as u32 + 1).to_le_bytes())?;
-        let opened = self.connect_and_greet(fd, node, port, token);
+        let opened = self.connect_and_greet(fd, node, port, ticket.into());
         if opened.is_err() {
             self.close_next(fd)?;
         }
@@ -157,7 +166,7 @@ impl Deputy {
         fd: u64,
         node: Ipv4Addr,
         port: u16,
-        token: &Token,
+        Ticket { token, keys }: Ticket,
     ) -> io::Result<()> {
         let address = address(node, port);
         // A dead link ends the channel at both ends, also while nothing is said.
@@ -166,18 +175,21 @@ impl Deputy {
             self.call_with(abi::SYS_SETSOCKOPT, args, 3, &value.to_le_bytes())?;
         }
         self.call_with(abi::SYS_CONNECT, [fd, 0, 16, 0, 0, 0], 1, &address)?;
-        let greeting = greeting(token);
+        let greeting = greeting(&token);
         let sent = self.call_with(
             abi::SYS_SENDTO,
             [fd, 0, greeting.len() as u64, abi::MSG_NOSIGNAL, 0, 0],
             1,
             &greeting,
         )?;
-        if sent as usize == greeting.len() {
-            Ok(())
-        } else {
-            Err(io::ErrorKind::WriteZero.into())
+        if sent as usize != greeting.len() {
+            return Err(io::ErrorKind::WriteZero.into());
         }
+        for (level, name, value) in keys.into_iter().flat_map(Keys::into_options) {
+            let args = [fd, level as u64, name as u64, 0, value.len() as u64, 0];
+            self.call_with(abi::SYS_SETSOCKOPT, args, 3, &value)?;
+        }
+        Ok(())
     }
 
     /// Makes a second descriptor of this channel in the deputy and tells the stub of it: from now on, when the channel of the
@@ -280,6 +292,13 @@ impl Deputy {
             _ => Err(wrong("first answer")),
         }
     }
+}
+
+fn set_option(level: i32, name: i32, value: &[u8]) -> ListedCall<'_> {
+    let [level, name, len, none] =
+        [level as u64, name as u64, value.len() as u64, 0].map(Given::Word);
+    let args = [Given::Opened, level, name, Given::Text(value), len, none];
+    (abi::SYS_SETSOCKOPT, args)
 }
 
 /// A `sockaddr_in`.

@@ -36,6 +36,7 @@ pub mod rounds;
 pub mod sockets;
 pub mod source;
 pub mod target;
+pub mod ticket;
 pub mod tracee;
 
 /// How long either end of a move may be silent, or not read, before the move is given up. Between two words nothing is to be

@@ -5,8 +5,9 @@ use crate::image::ranges::{self, Range};
 use crate::migrate::deputy::{Deputy, Spare};
 use crate::migrate::fault;
 use crate::migrate::hand_over::Handed;
+use crate::migrate::ticket::Ticket;
 use crate::sys::poll::Interest;
-use crate::wire::channel::{TOKEN_LEN, Token};
+use crate::wire::channel::Token;
 use crate::wire::control::Figures;
 use crate::wire::frame::{read_frame, write_frame};
 use crate::wire::node::{Built, Opening, Started, Switching, Verdict};
@@ -239,8 +240,9 @@ fn prepare(
     fault::point("source.channel")?;
     let mut fds = Vec::with_capacity(tokens.len());
     for (at, token) in tokens.iter().enumerate() {
-        let opened =
-            parse_token(token).and_then(|token| Ok(deputies[at].open_next(node, port, &token)?));
+        let opened = Ticket::parse(token)
+            .map_err(Refusal::lasting)
+            .and_then(|ticket| Ok(deputies[at].open_next(node, port, ticket)?));
         match opened {
             Ok(fd) => fds.push(fd),
             Err(why) => {
@@ -265,15 +267,7 @@ fn announce(conn: &mut TcpStream, switching: Switching) -> Result<(), Refusal> {
 
 /// A token travels as hexadecimal text.
 pub fn parse_token(text: &str) -> Result<Token, Refusal> {
-    let bad = || Refusal::lasting("the target node sent an invalid token");
-    let mut token = [0; TOKEN_LEN];
-    if text.len() != 2 * TOKEN_LEN || !text.is_ascii() {
-        return Err(bad());
-    }
-    for (byte, at) in token.iter_mut().zip((0..).step_by(2)) {
-        *byte = u8::from_str_radix(&text[at..at + 2], 16).map_err(|_| bad())?;
-    }
-    Ok(token)
+    Ok(Ticket::parse(text).map_err(Refusal::lasting)?.token)
 }
 
 // Paths of earlier releases.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use crate::image::Thread;
 use crate::migrate::deputy::{Deputy, Meanwhile, Spare};
 use crate::migrate::source::{FRAME_LIMIT, Toll};
+use crate::migrate::ticket::Ticket;
 use crate::migrate::{SILENCE, fault};
 use crate::sys::poll::Interest;
 use crate::sys::process::random;
@@ -33,6 +34,11 @@ pub trait Reception {
 
     /// What is done while a deputy keeps the receiver waiting.
     fn meanwhile(&self) -> Option<Arc<dyn Meanwhile>>;
+
+    /// Whether channels must be encrypted. Those of a mover do not leave the home node.
+    fn encrypts(&self) -> bool {
+        false
+    }
 }
 
 /// Says that the process is built and takes over the deputies of its threads; and what the move takes.
@@ -46,12 +52,14 @@ pub fn take_deputies(
     for _ in threads {
         tokens.push(announce_channel(reception)?);
     }
+    let issue = |token: &String| Ticket::issue(token, reception.encrypts());
+    let (tickets, keys): (Vec<_>, Vec<_>) = tokens.iter().map(issue).unzip();
     fault::point("target.ready")?;
     write_frame(
         conn,
         &Built::Ready {
             port,
-            tokens: tokens.clone(),
+            tokens: tickets,
         },
     )?;
     let meanwhile = reception.meanwhile();
@@ -71,8 +79,12 @@ pub fn take_deputies(
     fault::point("target.take")?;
     let mut deputies = Vec::with_capacity(threads.len());
     let numbers = switching.fds.into_iter().zip(switching.spares);
-    for ((thread, token), (opened, former)) in threads.iter().zip(&tokens).zip(numbers) {
+    let issued = tokens.iter().zip(keys);
+    for ((thread, (token, keys)), (opened, former)) in threads.iter().zip(issued).zip(numbers) {
         let channel = channels.remove(token).ok_or(io::ErrorKind::NotConnected)?;
+        if let Some(keys) = keys {
+            keys.install(&channel)?;
+        }
         let mut deputy = Deputy::new(channel, thread.stub, thread.channel_fd);
         if let Some(meanwhile) = &meanwhile {
             deputy = deputy.attended(Arc::clone(meanwhile))?;

@@ -4,6 +4,7 @@ use std::fs;
 
 use serde::Serialize;
 
+use super::ktls;
 use super::lent;
 use super::limits;
 use super::mem;
@@ -117,6 +118,15 @@ pub fn all() -> Vec<Ability> {
             [
                 "processes that might share memory or descriptors stay at home",
                 "use a kernel built with CONFIG_KCMP; in a container, add CAP_SYS_PTRACE",
+            ],
+        ),
+        has(
+            "kernel TLS",
+            ktls::available(),
+            Presence::Lacking,
+            [
+                "connections to other nodes are not encrypted",
+                "run \"modprobe tls\" as root, then mossetpe; without CONFIG_TLS, use WireGuard",
             ],
         ),
         clock(),

@@ -19,7 +19,7 @@ use super::backing::HUGE;
 use super::bypass::CALL_LEN;
 use record as at;
 pub use record::{
-    Carriage, Frames, HEAD_LEN, LONG_FRAME, LONGEST, Terms, WAIT, Window, record, wait,
+    Carriage, Frames, HEAD_LEN, LONG_FRAME, LONGEST, SEND_FLAGS, Terms, WAIT, Window, record, wait,
 };
 pub use snapshot::{Snapshot, Spot, Tally};
 
@@ -92,6 +92,7 @@ global_asm!(
     len_at = const at::LEN_AT,
     kind = const at::KIND,
     flags = const at::FLAGS,
+    send_flags = const at::SEND_FLAGS,
     log = const at::LOG,
     long = const at::LONG,
     file = const at::FILE,

@@ -136,6 +136,7 @@ mos_lane_saved:
     mov eax, {sendto}
     mov rsi, r8
     mov r10, [r9 + {flags}]
+    or r10, [r9 + {send_flags}]
     jmp .Llane_plain
 1:  mov [rip + .Lboard + {asked}], rdx
     mov eax, {sendfile}

@@ -266,6 +266,16 @@ pub fn end_sooner(socket: &impl AsRawFd) -> io::Result<()> {
     )
 }
 
+/// Sets the length of a listener's accept queue, up to `net.core.somaxconn`.
+///
+/// # Errors
+///
+/// Those of `listen`.
+pub fn set_backlog(listener: &impl AsRawFd, len: i32) -> io::Result<()> {
+    // SAFETY: takes no pointers.
+    check(unsafe { libc::listen(listener.as_raw_fd(), len) }).map(drop)
+}
+
 fn inet(address: SocketAddrV4) -> libc::sockaddr_in {
     libc::sockaddr_in {
         sin_family: libc::AF_INET as libc::sa_family_t,

@@ -4,14 +4,19 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::ptr::null_mut;
 
+use super::ktls;
 use super::unix::check;
 
 fn count(result: isize) -> io::Result<usize> {
     usize::try_from(result).map_err(|_| io::Error::last_os_error())
 }
 
-/// Moves up to `len` bytes. Fails with `WouldBlock` instead of waiting for a pipe.
+/// Moves up to `len` bytes. Fails with `WouldBlock` instead of waiting for a pipe, and with
+/// `Unsupported` on an encrypted socket.
 pub fn splice(from: &impl AsRawFd, to: &impl AsRawFd, len: usize) -> io::Result<usize> {
+    if ktls::is_active(from) || ktls::is_active(to) {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
     let (from, to, flags) = (from.as_raw_fd(), to.as_raw_fd(), libc::SPLICE_F_NONBLOCK);
     // SAFETY: the offsets may be null, and there are no other pointers.
     count(unsafe { libc::splice(from, null_mut(), to, null_mut(), len, flags) })

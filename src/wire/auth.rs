@@ -1,35 +1,40 @@
-//! Mutual authentication of nodes by the shared secret, before anything else is read.
+//! Mutual authentication of nodes by the shared secret, and the start of encryption.
 //!
 //! ```text
-//! both      "MOSNODE1", version u32, nonce of 32 bytes            (whoever connects speaks first)
-//! initiator uid u32, HMAC-SHA256(secret, "mos initiator" + hellos + uid)
-//! responder status u8, HMAC-SHA256(secret, "mos responder" + hellos + uid)
+//! both       hello (the initiator first)
+//! initiator  request, with the user for whom its mosd opened the connection
+//! responder  status u8, reply
 //! ```
 //!
-//! `hellos` is the initiator's hello followed by the responder's, so that a proof is good for this connection and this role
-//! only. The hello's layout never changes: nodes of different versions can always tell each other so. `uid` is the user for whom
-//! the initiator's mosd opened the connection, which the responder holds against what the connection is then used for.
+//! If both hellos offer encryption, request and reply are a Noise handshake, and the kernel encrypts
+//! all that follows with its keys. The responder sends nothing that depends on the secret until it
+//! has verified the request.
+
+mod hello;
+mod proof;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 use std::io::{self, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, TcpStream};
+use std::os::fd::AsRawFd;
 
-use hmac::{Hmac, KeyInit, Mac};
+use hmac::{Hmac, KeyInit};
 use sha2::Sha256;
 
 use super::node::VERSION;
 use super::release::Release;
-use crate::sys::unix;
+use crate::config::Security;
+use crate::sys::ktls::Keys;
+pub use hello::HELLO_LEN;
+use hello::{Hello, Method};
+use proof::{Proof, reply_len, request_len};
 
 type HmacSha256 = Hmac<Sha256>;
 
 /// First bytes of a node connection.
 pub const NODE_MAGIC: &[u8; 8] = b"MOSNODE1";
-const NONCE_LEN: usize = 32;
-const MAC_LEN: usize = 32;
-/// Bytes of a hello.
-pub const HELLO_LEN: usize = 8 + 4 + NONCE_LEN;
-const PROOF_LEN: usize = 4 + MAC_LEN;
-const RESULT_LEN: usize = 1 + MAC_LEN;
 
 const STATUS_OK: u8 = 0;
 const STATUS_WRONG_SECRET: u8 = 1;
@@ -40,9 +45,15 @@ pub enum AuthError {
     /// The peer speaks something else.
     NotMos,
     /// The peer is of another version.
-    Version { ours: u32, theirs: u32 },
+    Version {
+        ours: u32,
+        theirs: u32,
+    },
     /// The peer does not know our secret (or we do not know its).
     Secret,
+    /// This node requires encryption, and the peer does not offer it.
+    PeerIsPlain,
+    PeerRequiresEncryption,
 }
 
 impl fmt::Display for AuthError {
@@ -53,6 +64,12 @@ impl fmt::Display for AuthError {
                 f,
                 "it uses version {theirs} of the node protocol and this node uses version {ours}: install the same version of mos on both"
             ),
+            AuthError::PeerIsPlain => f.write_str(
+                "this node requires encryption, but the other has it off or lacks kernel TLS",
+            ),
+            AuthError::PeerRequiresEncryption => {
+                f.write_str("it requires encryption, but this node has it off or lacks kernel TLS")
+            }
             AuthError::Secret => {
                 write!(
                     f,
@@ -71,72 +88,126 @@ impl From<AuthError> for io::Error {
     }
 }
 
+/// What follows the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    /// Waiting for the peer's hello.
-    Hello,
-    /// Responder: waiting for the initiator's proof.
-    Proof,
-    /// Initiator: waiting for the responder's result.
-    Result,
-    Done,
+pub enum Service {
+    /// A `node::Opening`.
+    Node,
+    /// The token of a mailbox or direct stream. The nodes need not be in each other's map, because
+    /// the two processes may be guests of different partners of their home.
+    Host,
 }
 
-/// One side of the exchange, as a machine: bytes in, bytes out. It asks for just the bytes that it needs ([`Handshake::wanted`]), so
-/// that nothing that follows is lost.
+impl Service {
+    pub fn magic(self) -> &'static [u8; 8] {
+        match self {
+            Service::Node => NODE_MAGIC,
+            Service::Host => b"MOSMAIL2",
+        }
+    }
+}
+
+/// For whom and what a connection is opened.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    pub uid: u32,
+    pub release: Release,
+    pub service: Service,
+    /// The address that is called, or 0.0.0.0 to accept any node.
+    pub target: Ipv4Addr,
+    /// The cluster is known to have nodes of version 27, so the peer may claim to be one.
+    pub upgrading: bool,
+}
+
+impl Caller {
+    pub fn new(uid: u32, release: Release) -> Caller {
+        Caller {
+            uid,
+            release,
+            service: Service::Node,
+            target: Ipv4Addr::UNSPECIFIED,
+            upgrading: false,
+        }
+    }
+}
+
+/// The message that is awaited.
+enum State {
+    Hello,
+    Request(Method),
+    Reply(Method, Proof),
+    Done,
+    Failed,
+}
+
+/// One side of the exchange. It asks for exactly the bytes that it needs ([`Handshake::wanted`]),
+/// so that what follows stays in the socket.
 pub struct Handshake {
-    secret: Vec<u8>,
+    security: Security,
     initiator: bool,
+    allows_legacy: bool,
     state: State,
-    ours: [u8; HELLO_LEN],
-    theirs: [u8; HELLO_LEN],
+    ours: Hello,
+    theirs: Hello,
     uid: u32,
     input: Vec<u8>,
+    keys: Option<Keys>,
 }
 
 impl Handshake {
-    /// The side that connected, on behalf of `uid`, for a program `by` a release; the bytes are to be sent at once.
-    pub fn initiator(secret: &[u8], uid: u32, by: Release) -> (Handshake, Vec<u8>) {
-        let handshake = Handshake::new(secret, true, uid, by.version());
-        let hello = handshake.ours.to_vec();
+    /// The side that connected, and the bytes that it must send first.
+    pub fn outgoing(security: &Security, caller: Caller) -> (Handshake, Vec<u8>) {
+        let mut handshake = Handshake {
+            initiator: true,
+            allows_legacy: caller.upgrading,
+            uid: caller.uid,
+            ..Handshake::incoming(security, caller.service)
+        };
+        handshake.ours.set_version(caller.release.version());
+        handshake.ours.set_target(caller.target);
+        let hello = handshake.ours.0.to_vec();
         (handshake, hello)
     }
 
-    /// The side that was connected to.
-    pub fn responder(secret: &[u8]) -> Handshake {
-        Handshake::new(secret, false, 0, VERSION)
-    }
-
-    fn new(secret: &[u8], initiator: bool, uid: u32, version: u32) -> Handshake {
-        let mut ours = [0; HELLO_LEN];
-        ours[..8].copy_from_slice(NODE_MAGIC);
-        ours[8..12].copy_from_slice(&version.to_le_bytes());
-        unix::random(&mut ours[12..]);
+    /// The side that accepted the connection.
+    pub fn incoming(security: &Security, service: Service) -> Handshake {
         Handshake {
-            secret: secret.to_vec(),
-            initiator,
+            security: security.clone(),
+            initiator: false,
+            allows_legacy: service == Service::Node,
             state: State::Hello,
-            ours,
-            theirs: [0; HELLO_LEN],
-            uid,
+            ours: Hello::new(service, VERSION, security.offer),
+            theirs: Hello([0; HELLO_LEN]),
+            uid: 0,
             input: Vec::new(),
+            keys: None,
         }
     }
 
-    /// How many bytes it needs before it can go on; 0 when authentication is complete.
+    /// [`Handshake::outgoing`] without encryption.
+    pub fn initiator(secret: &[u8], uid: u32, by: Release) -> (Handshake, Vec<u8>) {
+        Handshake::outgoing(&Security::plain(secret), Caller::new(uid, by))
+    }
+
+    /// [`Handshake::incoming`] without encryption.
+    pub fn responder(secret: &[u8]) -> Handshake {
+        Handshake::incoming(&Security::plain(secret), Service::Node)
+    }
+
+    /// How many bytes it needs before it can go on; 0 when it has ended.
     pub fn wanted(&self) -> usize {
         let whole = match self.state {
             State::Hello => HELLO_LEN,
-            State::Proof => PROOF_LEN,
-            State::Result => RESULT_LEN,
-            State::Done => 0,
+            State::Request(method) => request_len(method),
+            State::Reply(method, _) => 1 + reply_len(method),
+            State::Done | State::Failed => 0,
         };
         whole - self.input.len()
     }
 
     /// The peer is authenticated.
     pub fn done(&self) -> bool {
-        self.state == State::Done
+        matches!(self.state, State::Done)
     }
 
     /// The user for whom the connection was opened (of the responder: once done).
@@ -144,264 +215,174 @@ impl Handshake {
         self.uid
     }
 
-    /// The release for whose program the connection was opened (of the responder: once done).
-    pub fn by(&self) -> Release {
-        Release::of(version(&self.ours)).unwrap_or(Release::This)
+    /// The address that the initiator called, once its hello has arrived. Another node must not
+    /// respond: diverting a connection to a node without encryption would downgrade it.
+    pub fn target(&self) -> Option<Ipv4Addr> {
+        self.theirs.target()
     }
 
-    /// Takes at most [`Handshake::wanted`] bytes from the peer and gives what is to be sent: also with an error, so that the peer
-    /// learns the reason.
+    /// The release for whose program the connection was opened (of the responder: once done).
+    pub fn by(&self) -> Release {
+        Release::of(self.ours.version()).unwrap_or(Release::This)
+    }
+
+    /// Takes at most [`Handshake::wanted`] bytes that were read from `socket`, sends the response,
+    /// and starts encryption at the end. A new connection has buffer space for the response.
+    ///
+    /// # Errors
+    ///
+    /// Those of the socket, or [`AuthError`] inside `PermissionDenied`.
+    pub fn advance(&mut self, socket: &mut (impl Write + AsRawFd), bytes: &[u8]) -> io::Result<()> {
+        let (out, result) = self.feed(bytes);
+        match self.keys.take() {
+            Some(keys) => keys.install_after(&socket.as_raw_fd(), || socket.write_all(&out))?,
+            None => socket.write_all(&out)?,
+        }
+        Ok(result?)
+    }
+
+    /// [`Handshake::advance`] without I/O, and so without encryption. The response must also be
+    /// sent after an error, so that the peer learns the reason.
     pub fn feed(&mut self, bytes: &[u8]) -> (Vec<u8>, Result<(), AuthError>) {
         debug_assert!(bytes.len() <= self.wanted());
         self.input.extend_from_slice(bytes);
-        if self.wanted() > 0 || self.done() {
-            return (Vec::new(), Ok(()));
+        let mut out = Vec::new();
+        if self.wanted() > 0 {
+            return (out, Ok(()));
         }
         let input = std::mem::take(&mut self.input);
-        match self.state {
-            State::Hello => self.hello(&input),
-            State::Proof => self.proof(&input),
-            State::Result => (Vec::new(), self.result(&input)),
-            State::Done => (Vec::new(), Ok(())),
-        }
-    }
-
-    fn hello(&mut self, input: &[u8]) -> (Vec<u8>, Result<(), AuthError>) {
-        self.theirs.copy_from_slice(input);
-        if input[..8] != *NODE_MAGIC {
-            return (Vec::new(), Err(AuthError::NotMos));
-        }
-        if !self.initiator && Release::of(version(&self.theirs)).is_some() {
-            self.ours[8..12].copy_from_slice(&self.theirs[8..12]);
-        }
-        let (ours, theirs) = (version(&self.ours), version(&self.theirs));
-        let error = if ours == theirs {
-            Ok(())
-        } else {
-            Err(AuthError::Version { ours, theirs })
+        let next = match std::mem::replace(&mut self.state, State::Failed) {
+            State::Hello => self.on_hello(&input, &mut out),
+            State::Request(method) => self.on_request(method, &input, &mut out),
+            State::Reply(_, proof) => self.on_reply(proof, &input),
+            State::Done => Ok(State::Done),
+            State::Failed => Err(AuthError::Secret),
         };
+        (out, next.map(|next| self.state = next))
+    }
+
+    fn on_hello(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<State, AuthError> {
+        self.theirs.0.copy_from_slice(input);
+        if self.theirs.magic() != self.ours.magic() {
+            return Err(AuthError::NotMos);
+        }
         if !self.initiator {
-            self.state = State::Proof;
-            return (self.ours.to_vec(), error);
+            if let Some(release) = Release::of(self.theirs.version()) {
+                self.ours.set_version(release.version());
+            }
+            out.extend(self.ours.0);
         }
-        self.state = State::Result;
-        let mut proof = self.uid.to_le_bytes().to_vec();
-        proof.extend_from_slice(&self.mac(true).finalize().into_bytes());
-        (if error.is_ok() { proof } else { Vec::new() }, error)
+        let method = self.ours.negotiate(&self.theirs, self.allows_legacy)?;
+        if !self.initiator {
+            return Ok(State::Request(method));
+        }
+        let hellos = [self.ours.0, self.theirs.0].concat();
+        let proof = Proof::new(method, &self.security.secret, hellos, true);
+        let mut proof = proof.ok_or(AuthError::Secret)?;
+        *out = proof.request(self.uid).ok_or(AuthError::Secret)?;
+        Ok(State::Reply(method, proof))
     }
 
-    fn proof(&mut self, input: &[u8]) -> (Vec<u8>, Result<(), AuthError>) {
-        self.uid = u32::from_le_bytes([input[0], input[1], input[2], input[3]]);
-        if self.mac(true).verify_slice(&input[4..]).is_err() {
-            let mut refusal = vec![0; RESULT_LEN];
-            refusal[0] = STATUS_WRONG_SECRET;
-            return (refusal, Err(AuthError::Secret));
+    fn on_request(
+        &mut self,
+        method: Method,
+        input: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<State, AuthError> {
+        for secret in self.security.secrets() {
+            let hellos = [self.theirs.0, self.ours.0].concat();
+            if let Some(mut proof) = Proof::new(method, secret, hellos, false)
+                && let Some((uid, reply)) = proof.reply(input)
+            {
+                (self.uid, self.keys) = (uid, proof.into_keys());
+                out.push(STATUS_OK);
+                out.extend(reply);
+                return Ok(State::Done);
+            }
         }
-        self.state = State::Done;
-        let mut result = vec![STATUS_OK];
-        result.extend_from_slice(&self.mac(false).finalize().into_bytes());
-        (result, Ok(()))
+        out.push(STATUS_WRONG_SECRET);
+        out.resize(1 + reply_len(method), 0);
+        Err(AuthError::Secret)
     }
 
-    fn result(&mut self, input: &[u8]) -> Result<(), AuthError> {
-        if input[0] != STATUS_OK || self.mac(false).verify_slice(&input[1..]).is_err() {
+    fn on_reply(&mut self, mut proof: Proof, input: &[u8]) -> Result<State, AuthError> {
+        if input[0] != STATUS_OK || proof.verify_reply(self.uid, &input[1..]).is_none() {
             return Err(AuthError::Secret);
         }
-        self.state = State::Done;
-        Ok(())
-    }
-
-    /// What the initiator (or the responder) must present.
-    fn mac(&self, of_initiator: bool) -> HmacSha256 {
-        let mut mac = keyed(&self.secret);
-        mac.update(if of_initiator {
-            b"mos initiator"
-        } else {
-            b"mos responder"
-        });
-        let (first, second) = if self.initiator {
-            (&self.ours, &self.theirs)
-        } else {
-            (&self.theirs, &self.ours)
-        };
-        mac.update(first);
-        mac.update(second);
-        mac.update(&self.uid.to_le_bytes());
-        mac
+        self.keys = proof.into_keys();
+        Ok(State::Done)
     }
 }
 
-fn version(hello: &[u8; HELLO_LEN]) -> u32 {
-    u32::from_le_bytes([hello[8], hello[9], hello[10], hello[11]])
+/// HMAC-SHA256 with this key.
+pub fn keyed(key: &[u8]) -> HmacSha256 {
+    HmacSha256::new_from_slice(key).expect("HMAC takes keys of any length")
 }
 
-/// HMAC-SHA256 with the cluster's secret.
-pub fn keyed(secret: &[u8]) -> HmacSha256 {
-    HmacSha256::new_from_slice(secret).expect("HMAC takes keys of any length")
-}
-
-/// Runs the initiator's side over a blocking stream.
+/// Runs the initiator's side over a blocking socket.
 ///
 /// # Errors
 ///
-/// Those of the stream (end of stream: the other node refused), or [`AuthError`] inside `PermissionDenied`.
+/// As [`Handshake::advance`]. The end of the stream means that the other node refused.
+pub fn connect_with(socket: &mut TcpStream, security: &Security, uid: u32) -> io::Result<()> {
+    let mut caller = Caller::new(uid, Release::This);
+    if let IpAddr::V4(target) = socket.peer_addr()?.ip() {
+        caller.target = target;
+    }
+    let (handshake, hello) = Handshake::outgoing(security, caller);
+    socket.write_all(&hello)?;
+    run(handshake, socket, Handshake::advance).map(drop)
+}
+
+/// Runs the responder's side over a blocking socket; the user for whom the peer connected.
+///
+/// # Errors
+///
+/// As [`connect_with`].
+pub fn accept_with(socket: &mut TcpStream, security: &Security) -> io::Result<u32> {
+    let handshake = Handshake::incoming(security, Service::Node);
+    run(handshake, socket, Handshake::advance)
+}
+
+/// [`connect_with`] on any stream, without encryption.
+///
+/// # Errors
+///
+/// As [`connect_with`].
 pub fn connect(stream: &mut (impl Read + Write), secret: &[u8], uid: u32) -> io::Result<()> {
     let (handshake, hello) = Handshake::initiator(secret, uid, Release::This);
     stream.write_all(&hello)?;
-    run(handshake, stream).map(|_| ())
+    run(handshake, stream, advance_plain).map(drop)
 }
 
-/// Runs the responder's side over a blocking stream; the user for whom the peer connected.
+/// [`accept_with`] on any stream, without encryption.
 ///
 /// # Errors
 ///
-/// As [`connect`].
+/// As [`connect_with`].
 pub fn accept(stream: &mut (impl Read + Write), secret: &[u8]) -> io::Result<u32> {
-    run(Handshake::responder(secret), stream)
+    run(Handshake::responder(secret), stream, advance_plain)
 }
 
-fn run(mut handshake: Handshake, stream: &mut (impl Read + Write)) -> io::Result<u32> {
-    let mut buffer = [0; HELLO_LEN];
+fn advance_plain(
+    handshake: &mut Handshake,
+    stream: &mut impl Write,
+    bytes: &[u8],
+) -> io::Result<()> {
+    let (out, result) = handshake.feed(bytes);
+    stream.write_all(&out)?;
+    Ok(result?)
+}
+
+fn run<S: Read>(
+    mut handshake: Handshake,
+    stream: &mut S,
+    advance: fn(&mut Handshake, &mut S, &[u8]) -> io::Result<()>,
+) -> io::Result<u32> {
     while !handshake.done() {
-        let wanted = handshake.wanted();
-        stream.read_exact(&mut buffer[..wanted])?;
-        let (out, result) = handshake.feed(&buffer[..wanted]);
-        stream.write_all(&out)?;
-        result?;
+        let mut bytes = vec![0; handshake.wanted()];
+        stream.read_exact(&mut bytes)?;
+        advance(&mut handshake, stream, &bytes)?;
     }
     Ok(handshake.uid())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::os::unix::net::UnixStream;
-
-    /// Carries bytes between two machines until nobody speaks; the results of both.
-    fn converse(
-        a: &mut Handshake,
-        first: Vec<u8>,
-        b: &mut Handshake,
-        piece: usize,
-    ) -> [Result<(), AuthError>; 2] {
-        let mut results = [Ok(()), Ok(())];
-        let mut to_b = first;
-        loop {
-            let mut to_a = Vec::new();
-            for bytes in to_b.chunks(piece) {
-                let (out, result) = b.feed(bytes);
-                to_a.extend(out);
-                results[1] = results[1].clone().and(result);
-            }
-            to_b = Vec::new();
-            for bytes in to_a.chunks(piece) {
-                let (out, result) = a.feed(bytes);
-                to_b.extend(out);
-                results[0] = results[0].clone().and(result);
-            }
-            if to_b.is_empty() {
-                return results;
-            }
-        }
-    }
-
-    #[test]
-    fn those_who_know_the_secret_agree() {
-        for piece in [1, 7, 1000] {
-            let (mut a, hello) = Handshake::initiator(b"secret", 1000, Release::This);
-            let mut b = Handshake::responder(b"secret");
-            assert_eq!(converse(&mut a, hello, &mut b, piece), [Ok(()), Ok(())]);
-            assert!(a.done() && b.done());
-            assert_eq!(b.uid(), 1000);
-        }
-    }
-
-    #[test]
-    fn another_secret_is_noticed_on_both_sides() {
-        let (mut a, hello) = Handshake::initiator(b"secret", 0, Release::This);
-        let mut b = Handshake::responder(b"other");
-        assert_eq!(
-            converse(&mut a, hello, &mut b, 1000),
-            [Err(AuthError::Secret), Err(AuthError::Secret)]
-        );
-        assert!(!a.done() && !b.done());
-    }
-
-    #[test]
-    fn another_version_is_named_on_both_sides() {
-        let mut a = Handshake::new(b"secret", true, 0, VERSION + 1);
-        let hello = a.ours.to_vec();
-        let mut b = Handshake::responder(b"secret");
-        let results = converse(&mut a, hello, &mut b, 1000);
-        assert_eq!(
-            results[0],
-            Err(AuthError::Version {
-                ours: VERSION + 1,
-                theirs: VERSION
-            })
-        );
-        assert_eq!(
-            results[1],
-            Err(AuthError::Version {
-                ours: VERSION,
-                theirs: VERSION + 1
-            })
-        );
-    }
-
-    /// A process of the release before goes home through the new mosd of both nodes, or to an old one.
-    #[test]
-    fn the_release_before_is_served_as_itself() {
-        let (mut a, hello) = Handshake::initiator(b"secret", 0, Release::Before);
-        let mut b = Handshake::responder(b"secret");
-        assert_eq!(converse(&mut a, hello, &mut b, 1000), [Ok(()), Ok(())]);
-        assert_eq!((a.by(), b.by()), (Release::Before, Release::Before));
-        // An older mosd answers as itself, and does not take this release for its own.
-        let (mut a, _) = Handshake::initiator(b"secret", 0, Release::This);
-        let old = Handshake::new(b"secret", false, 0, VERSION - 1).ours;
-        let (ours, theirs) = (VERSION, VERSION - 1);
-        assert_eq!(a.feed(&old).1, Err(AuthError::Version { ours, theirs }));
-    }
-
-    #[test]
-    fn a_proof_sent_back_is_no_proof() {
-        // Two initiators that are joined: each gets the other's proof where a result must be.
-        let (mut a, _) = Handshake::initiator(b"secret", 0, Release::This);
-        let (b, _) = Handshake::initiator(b"secret", 0, Release::This);
-        let (proof, result) = a.feed(&b.ours);
-        assert_eq!((proof.len(), result), (PROOF_LEN, Ok(())));
-        let mut mirrored = vec![STATUS_OK];
-        mirrored.extend_from_slice(&proof[4..]);
-        assert_eq!(a.feed(&mirrored).1, Err(AuthError::Secret));
-    }
-
-    #[test]
-    fn a_changed_uid_is_noticed() {
-        let (mut a, hello) = Handshake::initiator(b"secret", 1000, Release::This);
-        let mut b = Handshake::responder(b"secret");
-        let (hello, _) = b.feed(&hello);
-        let (mut proof, _) = a.feed(&hello);
-        proof[..4].copy_from_slice(&0u32.to_le_bytes());
-        assert_eq!(b.feed(&proof).1, Err(AuthError::Secret));
-    }
-
-    #[test]
-    fn blocking_sides_meet_and_leave_what_follows() {
-        let (mut ours, mut theirs) = UnixStream::pair().unwrap();
-        let peer = std::thread::spawn(move || {
-            let uid = accept(&mut theirs, b"secret").unwrap();
-            theirs.write_all(b"next").unwrap();
-            uid
-        });
-        connect(&mut ours, b"secret", 12).unwrap();
-        let mut next = [0; 4];
-        ours.read_exact(&mut next).unwrap();
-        assert_eq!((&next, peer.join().unwrap()), (b"next", 12));
-    }
-
-    #[test]
-    fn something_else_is_not_mos() {
-        let mut b = Handshake::responder(b"secret");
-        assert_eq!(b.feed(&[b'G'; HELLO_LEN]).1, Err(AuthError::NotMos));
-    }
 }

@@ -83,7 +83,7 @@ impl AnswerHeader {
 
 /// First bytes of a channel connection, before its token.
 pub const CHANNEL_MAGIC: &[u8; 8] = b"MOSCHAN1";
-/// First bytes of a connection to a mailbox, before its door (`wire::mail`).
+/// First bytes of an unauthenticated connection to a host on the same node, before its token.
 pub const MAIL_MAGIC: &[u8; 8] = b"MOSMAIL1";
 /// Bytes of a channel's one-time token.
 pub const TOKEN_LEN: usize = 24;

@@ -20,6 +20,15 @@ impl Connecting {
         Ok(Connecting(client))
     }
 
+    /// Asks the mosd of `paths` for a connection to a mailbox or direct stream on `node`.
+    ///
+    /// # Errors
+    ///
+    /// When mosd cannot be asked.
+    pub fn to_host(paths: &Paths, node: Ipv4Addr) -> io::Result<Connecting> {
+        Connecting::begin(paths, &ToMosd::ConnectToHost { node })
+    }
+
     /// The connection, and whether it is to a distant node.
     ///
     /// # Errors

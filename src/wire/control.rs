@@ -364,6 +364,8 @@ pub enum ToMosd {
     Batch(super::batch::Query),
     /// From a warden, for monitors. Not answered.
     Migrated(super::monitor::Migration),
+    /// As `Connect`, for a mailbox or direct stream. The caller sends its token next.
+    ConnectToHost { node: Ipv4Addr },
 }
 
 /// A file of a node: device and inode.

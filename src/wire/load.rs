@@ -39,6 +39,10 @@ impl Load {
     pub const SUPPORTS_QUEUE: u16 = 0x100;
     /// It is the home of jobs in that queue.
     pub const HAS_QUEUED_JOBS: u16 = 0x200;
+    /// It offers to encrypt its connections.
+    pub const ENCRYPTS: u16 = 0x1000;
+    /// Its administrator has set `encryption` to `off`.
+    pub const ENCRYPTION_OFF: u16 = 0x2000;
     /// Standard speed of a processor.
     pub const STANDARD_SPEED: u32 = 10_000;
 

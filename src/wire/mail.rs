@@ -24,8 +24,8 @@ pub struct Sender {
 /// By which a receiver knows a sender, whatever connections there were: a random number that nobody else has.
 pub type Stream = u64;
 
-/// Where a mailbox is. The mosd of that node hands a connection to its host that begins with [`channel::MAIL_MAGIC`](super::channel::MAIL_MAGIC) and the
-/// `door`. Within the node, a Unix socket has that name.
+/// Where a mailbox is. The mosd of that node passes its host each connection that presents the
+/// token `door`. Within the node, a Unix socket has that name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Doorway {
     pub node: Ipv4Addr,

@@ -14,6 +14,7 @@ pub mod cpu;
 pub mod ctl;
 pub mod diagnosis;
 pub mod frame;
+pub mod keys;
 pub mod load;
 pub mod mail;
 pub mod monitor;

@@ -9,7 +9,7 @@ use super::cpu::Cpu;
 use super::mail::{Sender, Stream};
 
 /// Version of everything below; nodes of different versions refuse each other, naming both.
-pub const VERSION: u32 = 27;
+pub const VERSION: u32 = 28;
 
 /// What a node connection is for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +82,7 @@ pub enum Verdict {
 /// After the image: the receiver has built the process and it can start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Built {
-    /// Switch the deputies' channels to this port, each with its token, in the order of the threads.
+    /// Switch the deputies' channels to this port, each with its `migrate::ticket`, in the order of the threads.
     Ready { port: u16, tokens: Vec<String> },
     /// It could not be built; the sender keeps the process.
     Failed(String),

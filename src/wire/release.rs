@@ -26,7 +26,7 @@ impl Release {
     pub fn of(version: u32) -> Option<Release> {
         match version {
             VERSION => Some(Release::This),
-            _ if version + 1 == VERSION => Some(Release::Before),
+            _ if version == VERSION - 1 => Some(Release::Before),
             _ => None,
         }
     }

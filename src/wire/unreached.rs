@@ -28,6 +28,8 @@ pub enum Why {
     NoDaemon,
     /// Nothing comes back.
     Silent,
+    /// One node requires encryption, and the other does not offer it.
+    Encryption,
 }
 
 impl Unreached {

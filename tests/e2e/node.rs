@@ -4,5 +4,6 @@ mod control;
 mod hostile;
 mod links;
 mod releases;
+mod security;
 mod start;
 mod users;

@@ -164,6 +164,8 @@ static void connect_them(const char *kind) {
     }
     if (is_socket) back[1] = dup(there[0]), back[0] = dup(there[1]);
     int parent = getpid(), child = fork();
+    const char *node = getenv("CHILD_NODE");
+    if (!child && node) CHECK(open("/proc/self/migrate", O_WRONLY | O_CREAT, atoi(node)) == 0);
     other = child ? child : parent;
     in = child ? back[0] : there[0], out = child ? there[1] : back[1];
     close(child ? there[0] : back[0]), close(child ? back[1] : there[1]);

@@ -149,7 +149,7 @@ fn as_receiver(random: &mut Random, cluster: &mut Cluster, counter: &Counter) ->
         conn.set_nonblocking(false).unwrap();
         conn.set_read_timeout(Some(Duration::from_secs(10)))
             .unwrap();
-        auth::accept(&mut conn, b"a secret").unwrap();
+        auth::accept_with(&mut conn, &cluster.security(3)).unwrap();
         match random.below(4) {
             0 => {
                 let refuse = to_frame(&Verdict::Refuse("no".into()));

@@ -4,23 +4,26 @@
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
+use mos::config::Secret;
 use mos::gossip::{Item, Load, MAX_DATAGRAM, Message, UNIT, WINDOW};
 use mos::sys::spawn::fresh;
 use mos::sys::tracked::CpuClock;
+use mos::wire::keys::{Key, Purpose, derive};
 
-use crate::support::cluster::{Cluster, wait_until};
+use crate::support::cluster::{Cluster, SECRET, wait_until};
 
 const NODES: usize = 10_000;
 
 /// Set in the process that has room for as many sockets.
 const ROOM: &str = "MOS_TEST_ROOM";
 
-const SECRET: &[u8] = b"a secret";
+static KEY: LazyLock<Key> = LazyLock::new(|| derive(&Secret(SECRET.into()), Purpose::Gossip));
 
 /// Of a processor; one that is not optimized may take more.
 const MOST: f64 = if cfg!(debug_assertions) { 0.03 } else { 0.01 };
@@ -192,7 +195,7 @@ impl Others {
     fn hear(&mut self, at: usize) -> Option<Message<Load>> {
         let mut bytes = [0; MAX_DATAGRAM];
         match self.sockets[at - 1].recv_from(&mut bytes) {
-            Ok((n, _)) => Some(Message::open(&bytes[..n], SECRET).expect("it knows the secret")),
+            Ok((n, _)) => Some(Message::open(&bytes[..n], &*KEY).expect("it knows the secret")),
             Err(error) if error.kind() == ErrorKind::WouldBlock => None,
             Err(error) => panic!("{error}"),
         }
@@ -233,7 +236,7 @@ impl Others {
         };
         let to = SocketAddr::from((self.first, self.port));
         // A full queue: it is told again.
-        let _ = self.sockets[at - 1].send_to(&message.seal(SECRET), to);
+        let _ = self.sockets[at - 1].send_to(&message.seal(&*KEY), to);
     }
 }
 

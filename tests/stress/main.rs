@@ -17,6 +17,7 @@ mod faults;
 mod freeze;
 mod guests;
 mod hostile_node;
+mod idle_connections;
 mod kills;
 mod lanes;
 mod large;

@@ -7,11 +7,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use mos::config::Paths;
+use mos::config::{Paths, Security};
 use mos::sys::spawn::fresh;
 use mos::sys::unix::random_u64;
 use mos::wire::client::Client;
 use mos::wire::control::{FromMosd, ToMosd};
+
+/// In the form of a generated secret, from which keys are derived quickly.
+pub const SECRET: &str = "mos-key-000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 
 /// Some nodes with consecutive addresses.
 pub struct Cluster {
@@ -53,7 +56,10 @@ impl Cluster {
             std::fs::create_dir(&freeze).unwrap();
             std::fs::write(paths.freeze(), format!("{}\n", freeze.display())).unwrap();
             std::fs::write(paths.ports(), format!("tcp {port}\nudp {port}\n")).unwrap();
-            cluster.set_secret(node, "a secret");
+            cluster.set_secret(node, SECRET);
+            if let Ok(setting) = std::env::var("MOS_PLAYGROUND_ENCRYPTION") {
+                std::fs::write(paths.encryption(), setting).unwrap();
+            }
         }
         cluster
     }
@@ -139,6 +145,10 @@ impl Cluster {
 
     pub fn paths(&self, node: u8) -> Paths {
         Paths::under(self.root(node))
+    }
+
+    pub fn security(&self, node: u8) -> Security {
+        Security::read(&self.paths(node)).unwrap()
     }
 
     pub fn client(&self, node: u8) -> Client {

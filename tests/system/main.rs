@@ -5,6 +5,7 @@ mod support;
 
 mod cgroups;
 mod containment;
+mod encryption;
 mod installation;
 mod kernels;
 mod monitor;

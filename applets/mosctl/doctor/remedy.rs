@@ -31,6 +31,7 @@ pub fn unreachable(why: Why, peer: &Peer) -> String {
     match why {
         Why::Version => SAME_VERSION.into(),
         Why::Secret => "use the same /etc/mosix/secret on all nodes".into(),
+        Why::Encryption => super::encryption::MISMATCH.into(),
         Why::Closed if peer.partner.is_none() => SAME_MAP.into(),
         Why::Closed => "add this cluster to /etc/mosix/partners on that node".into(),
         // A node counts as alive for some seconds after its mosd has exited.

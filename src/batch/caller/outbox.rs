@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 
 use crate::batch::protocol::ToRelay;
+use crate::sys::ktls::{self, PollingWriter};
 use crate::wire::frame::write_frame;
 
 /// Sends messages without blocking. Flow control bounds its queue.
@@ -16,7 +17,11 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    pub fn start(mut link: File) -> io::Result<Outbox> {
+    pub fn start(link: File) -> io::Result<Outbox> {
+        let mut link: Box<dyn io::Write + Send> = match ktls::is_active(&link) {
+            true => Box::new(PollingWriter(link)),
+            false => Box::new(link),
+        };
         let (sender, messages) = mpsc::channel();
         let queued_input = Arc::new(AtomicUsize::new(0));
         let queued = Arc::clone(&queued_input);

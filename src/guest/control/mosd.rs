@@ -92,6 +92,10 @@ impl Reception for Arc<Mutex<Control>> {
     fn meanwhile(&self) -> Option<Arc<dyn Meanwhile>> {
         Some(Arc::<Mutex<Control>>::clone(self))
     }
+
+    fn encrypts(&self) -> bool {
+        !lock(self).warden.is_plain()
+    }
 }
 
 impl shelved::Shelf for &Mutex<Control> {

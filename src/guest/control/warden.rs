@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::image::HomeId;
 use crate::migrate::source::FRAME_LIMIT;
+use crate::sys::ktls;
 use crate::sys::poll::Source;
 use crate::wire::client::{CONNECT_TIMEOUT, Client};
 use crate::wire::connecting::Connecting;
@@ -27,6 +28,7 @@ enum Link {
 pub struct WardenLink {
     link: Link,
     retry_at: Instant,
+    is_plain: bool,
 }
 
 impl WardenLink {
@@ -34,6 +36,7 @@ impl WardenLink {
         WardenLink {
             link: Link::None,
             retry_at: Instant::now(),
+            is_plain: false,
         }
     }
 
@@ -82,6 +85,7 @@ impl WardenLink {
         self.link = Link::None;
         self.retry_at = Instant::now() + RETRY;
         let (mut stream, _) = waited?;
+        self.is_plain = !ktls::is_active(&stream);
         write_frame(
             &mut stream,
             &Opening::Ctl {
@@ -94,6 +98,11 @@ impl WardenLink {
         let source = Source::new(&stream);
         self.link = Link::Open(stream, FrameBuffer::new(FRAME_LIMIT), source);
         Ok(())
+    }
+
+    /// Whether the last handshake with the home node agreed on no encryption.
+    pub fn is_plain(&self) -> bool {
+        self.is_plain
     }
 
     pub fn is_connected(&self) -> bool {

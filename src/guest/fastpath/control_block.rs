@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::FileExt;
 
+use crate::sys::abi;
 use crate::sys::backing::{self, Backing, HUGE};
 use crate::sys::ids::Fd;
 use crate::sys::lane::{self, Snapshot, Terms};
@@ -52,6 +53,12 @@ impl ControlBlock {
             lane::record(index),
             &terms.record(fd.0, file.map(|file| file.0)),
         )
+    }
+
+    /// Has the guest leave a send to the host instead of blocking in it.
+    pub fn forbid_blocking_sends(&self, index: usize) -> io::Result<()> {
+        let offset = lane::record(index) + lane::SEND_FLAGS as u64;
+        self.write(offset, &abi::MSG_DONTWAIT.to_le_bytes())
     }
 
     /// Describes the poll that the guest may answer itself, and returns its address.

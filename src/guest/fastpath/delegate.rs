@@ -14,7 +14,7 @@ use crate::guest::host::{Syscall, ignore_esrch};
 use crate::guest::task::{Action, Current, FdKind, Patches, Task};
 use crate::sys::abi::{self, SIG_IGN};
 use crate::sys::ids::Fd;
-use crate::sys::{bypass, lane, limits};
+use crate::sys::{bypass, ktls, lane, limits};
 
 /// The subsystem that owns the sockets.
 pub trait SocketOwner {
@@ -170,13 +170,17 @@ impl FastPath {
                 endpoint,
                 terms,
             });
+            let is_encrypted = ktls::is_active(&socket);
             // A stream's data does not stay in the log, so it cannot be sent without a copy.
             block.write_record(
                 index,
                 &terms,
                 fd,
-                block_fd.filter(|_| matches!(kind, FdKind::Mail(_))),
+                block_fd.filter(|_| matches!(kind, FdKind::Mail(_)) && !is_encrypted),
             )?;
+            if is_encrypted {
+                block.forbid_blocking_sends(index)?;
+            }
             if !terms.are_empty() && self.install_socket(task, call, fd, &socket) {
                 for fd in fds {
                     task.patches().permit_socket(fd, block.address_of(index))?;

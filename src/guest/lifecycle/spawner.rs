@@ -7,11 +7,12 @@ use std::os::fd::OwnedFd;
 use crate::guest::host::Syscall;
 use crate::guest::task::{Action, Current, HIGH_FDS, Task, Thread, ThreadIndex, padded};
 use crate::migrate::deputy::{Deputy, checked};
-use crate::migrate::source::parse_token;
 use crate::migrate::target::{self, Reception};
+use crate::migrate::ticket::Ticket;
 use crate::migrate::tracee;
 use crate::sys::abi::{self, EAGAIN, ESRCH};
 use crate::sys::ids::{Fd, Pid};
+use crate::sys::ktls;
 use crate::sys::ptrace::{Stopped, wait_stop};
 use crate::sys::seccomp::Response;
 use crate::sys::{mem, stub};
@@ -112,25 +113,33 @@ impl Spawner {
             current.home().pid,
             HIGH_FDS.into_iter().find(|min| *min <= own).unwrap_or(own),
         );
-        let mut token = target::announce_channel(&mut control)?;
-        let greeting = parse_token(&token).map_err(io::Error::other)?;
+        let encrypted = ktls::is_active(&current.deputy().end());
+        let mut announce = || -> io::Result<_> {
+            let token = target::announce_channel(&mut control)?;
+            let (ticket, keys) = Ticket::issue(&token, encrypted);
+            Ok((token, Ticket::parse(&ticket)?, keys))
+        };
+        let (mut token, mut ticket, mut keys) = announce()?;
         let mut fd = current
             .deputy()
-            .open_channel_at(slot, (address, port), &greeting)?
+            .open_channel_at(slot, (address, port), ticket)?
             .map(Fd::from_arg);
         if fd.is_none() {
-            // The first token may have been used.
-            token = target::announce_channel(&mut control)?;
-            let greeting = parse_token(&token).map_err(io::Error::other)?;
-            fd = current.open_high(|deputy| deputy.open_channel(address, port, &greeting))?;
+            // The first ticket may have been used.
+            (token, ticket, keys) = announce()?;
+            fd = current.open_high(|deputy| deputy.open_channel(address, port, ticket))?;
         }
         let Some(fd) = fd else {
             return Ok(None);
         };
-        match control.channels(&[token]) {
-            Ok(channels) => Ok(channels.into_values().next().map(|channel| (channel, fd))),
-            Err(error) => current.close_at_home(fd).and(Err(error)),
-        }
+        let channel = control.channels(&[token]).and_then(|mut channels| {
+            let (_, channel) = channels.pop_first().ok_or(io::ErrorKind::NotConnected)?;
+            if let Some(keys) = keys {
+                keys.install(&channel)?;
+            }
+            Ok(Some((channel, fd)))
+        });
+        channel.or_else(|error| current.close_at_home(fd).and(Err(error)))
     }
 
     /// Creates a thread at home and then here, for a stopped caller. Returns the syscall's result.

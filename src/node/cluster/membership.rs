@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use mio::net::UdpSocket;
 use mio::{Registry, Token};
 
+use super::datagrams::{Datagrams, Received};
 use crate::config::Config;
 use crate::gossip::{Gossip, Known, Load, MAX_DATAGRAM, Message, Note, Standing, Time};
 use crate::node::net::{Address, Sockets};
@@ -20,7 +21,7 @@ const RECEIVE_BATCH: usize = 256;
 pub struct Membership {
     gossip: Gossip<Load>,
     sockets: Sockets<UdpSocket>,
-    secret: Vec<u8>,
+    datagrams: Datagrams,
     started: Instant,
     nodes: Arc<[Ipv4Addr]>,
     /// Nodes that have sent a datagram that failed authentication. For diagnostics only.
@@ -52,7 +53,7 @@ impl Membership {
         Ok(Membership {
             gossip,
             sockets,
-            secret: config.secret.0.clone(),
+            datagrams: Datagrams::new(&config.security),
             started: now,
             nodes,
             wrong_secret: HashSet::new(),
@@ -84,7 +85,7 @@ impl Membership {
             self.gossip = Gossip::new(config.address, Arc::clone(&self.nodes), incarnation, time);
         }
         self.gossip.set_aliases(config.aliases());
-        self.secret.clone_from(&config.secret.0);
+        self.datagrams.reconfigure(&config.security);
         self.wrong_secret.clear();
         Ok(())
     }
@@ -143,12 +144,15 @@ impl Membership {
     }
 
     fn on_datagram(&mut self, bytes: &[u8], from: SocketAddr, now: Instant) -> Option<Note> {
-        if self.off {
-            return None;
-        }
-        let Some(message) = Message::open(bytes, &self.secret) else {
-            self.record_wrong_secret(from);
-            return None;
+        // A node that is off must still notice an upgrade, in order to send its guests home.
+        let message = match self.datagrams.open(bytes, now) {
+            _ if self.off => return None,
+            Received::Message(message) => message,
+            Received::Copy => return None,
+            Received::Invalid => {
+                self.record_wrong_secret(from);
+                return None;
+            }
         };
         let (answer, note) = self.gossip.receive(&message, self.time(now));
         if let Some(answer) = answer {
@@ -173,7 +177,14 @@ impl Membership {
         let to = SocketAddrV4::new(message.to, self.sockets.port());
         let socket = self.sockets.sender(message.to);
         // Gossip tolerates loss.
-        let _ = socket.send_to(&message.seal(&self.secret), SocketAddr::V4(to));
+        for datagram in self.datagrams.seal(message, Instant::now()) {
+            let _ = socket.send_to(&datagram, SocketAddr::V4(to));
+        }
+    }
+
+    /// Whether nodes of the previous release have been heard recently.
+    pub fn is_upgrading(&self) -> bool {
+        self.datagrams.is_upgrading(Instant::now())
     }
 
     /// Sends an unreliable message to another node's scheduler.

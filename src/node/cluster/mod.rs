@@ -4,6 +4,7 @@
 //! carry its *primary address*, which every map lists at least as an alias. After a restart of mosd
 //! the modes and the configuration are read from their files, and the rest is learned again.
 
+mod datagrams;
 mod membership;
 mod modes;
 mod queue_view;

@@ -1,12 +1,13 @@
 //! The handshake of an accepted connection, up to the message that states its purpose.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 
-use crate::wire::auth::{Handshake, NODE_MAGIC};
+use crate::config::{Config, Encryption, Security};
+use crate::wire::auth::{Handshake, NODE_MAGIC, Service};
 use crate::wire::channel::{CHANNEL_MAGIC, MAIL_MAGIC, TOKEN_LEN, Token};
 use crate::wire::codec;
 use crate::wire::frame::{FrameBuffer, LIMIT_BEFORE_AUTH};
@@ -20,7 +21,7 @@ enum Phase {
     Magic(Vec<u8>),
     Token(Vec<u8>),
     Mailbox(Vec<u8>),
-    Handshake(Box<Handshake>),
+    Handshake(Box<Handshake>, Service),
     Opening {
         input: FrameBuffer,
         opener: Opener,
@@ -46,11 +47,20 @@ pub enum Progress {
     },
 }
 
+/// If there are too many connections, the oldest one of the lowest priority is closed.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Priority {
+    is_authenticated: bool,
+    is_known: bool,
+    has_sent_hello: bool,
+}
+
 /// An accepted connection. Reads no byte past the handshake: the rest is for its final owner.
 pub struct Incoming {
     pub(super) stream: TcpStream,
     pub(super) from: Ipv4Addr,
     pub(super) deadline: Instant,
+    pub(super) priority: Priority,
     phase: Phase,
 }
 
@@ -60,12 +70,14 @@ impl Incoming {
             stream,
             from,
             deadline: now + TIMEOUT,
+            priority: Priority::default(),
             phase: Phase::Magic(Vec::new()),
         }
     }
 
     /// Continues the handshake. `known`: the peer's address is that of a node.
-    pub fn advance(&mut self, secret: &[u8], known: bool) -> io::Result<Progress> {
+    pub fn advance(&mut self, config: &Config, known: bool) -> io::Result<Progress> {
+        self.priority.is_known = known;
         loop {
             let mut bytes = [0; 4096];
             let wanted = self.wanted()?.min(bytes.len());
@@ -77,7 +89,7 @@ impl Incoming {
                     ));
                 }
                 Ok(n) => {
-                    if let Some(done) = self.feed(&bytes[..n], secret, known)? {
+                    if let Some(done) = self.feed(&bytes[..n], config, known)? {
                         return Ok(done);
                     }
                 }
@@ -94,17 +106,18 @@ impl Incoming {
         match &self.phase {
             Phase::Magic(have) => Ok(NODE_MAGIC.len() - have.len()),
             Phase::Token(have) | Phase::Mailbox(have) => Ok(TOKEN_LEN - have.len()),
-            Phase::Handshake(handshake) => Ok(handshake.wanted()),
+            Phase::Handshake(handshake, _) => Ok(handshake.wanted()),
             Phase::Opening { input, .. } => input.lacking(),
         }
     }
 
-    fn feed(&mut self, bytes: &[u8], secret: &[u8], known: bool) -> io::Result<Option<Progress>> {
+    fn feed(&mut self, bytes: &[u8], config: &Config, known: bool) -> io::Result<Option<Progress>> {
         match &mut self.phase {
             Phase::Magic(have) => {
                 have.extend_from_slice(bytes);
                 if have.len() == NODE_MAGIC.len() {
-                    self.phase = begin(have, secret, known)?;
+                    let magic = std::mem::take(have);
+                    self.phase = self.begin(&magic, &config.security, known)?;
                 }
             }
             Phase::Token(have) => {
@@ -119,12 +132,19 @@ impl Incoming {
                     return Ok(Some(Progress::Mailbox(token)));
                 }
             }
-            Phase::Handshake(handshake) => {
-                let (out, result) = handshake.feed(bytes);
-                // A new connection has buffer space for these few bytes.
-                self.stream.write_all(&out)?;
-                result?;
-                if handshake.done() {
+            Phase::Handshake(handshake, service) => {
+                self.priority.has_sent_hello |= bytes.len() == handshake.wanted();
+                handshake.advance(&mut self.stream, bytes)?;
+                if let Some(target) = handshake.target()
+                    && config.canonical(target) != Some(config.address)
+                    && self.stream.local_addr()?.ip() != target
+                {
+                    return Err(io::Error::other(format!("it is meant for {target}")));
+                }
+                self.priority.is_authenticated = handshake.done();
+                if handshake.done() && *service == Service::Host {
+                    self.phase = Phase::Mailbox(Vec::new());
+                } else if handshake.done() {
                     self.phase = Phase::Opening {
                         input: FrameBuffer::new(LIMIT_BEFORE_AUTH),
                         opener: Opener {
@@ -146,29 +166,29 @@ impl Incoming {
         }
         Ok(None)
     }
-}
 
-fn begin(magic: &[u8], secret: &[u8], known: bool) -> io::Result<Phase> {
-    if magic == CHANNEL_MAGIC {
-        return Ok(Phase::Token(Vec::new()));
+    fn begin(&self, magic: &[u8], security: &Security, known: bool) -> io::Result<Phase> {
+        let refuse = |why| Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+        // The process that expects a channel has its keys, and installs them before it reads.
+        if magic == CHANNEL_MAGIC {
+            return Ok(Phase::Token(Vec::new()));
+        }
+        // From another node, only hosts of the previous release send this.
+        if magic == MAIL_MAGIC {
+            let is_local = self.from.is_loopback() || self.stream.local_addr()?.ip() == self.from;
+            if !is_local && security.setting == Encryption::Required {
+                return refuse("encryption is required");
+            }
+            return Ok(Phase::Mailbox(Vec::new()));
+        }
+        let services = [Service::Node, Service::Host];
+        let service = match services.into_iter().find(|it| it.magic() == magic) {
+            None => return refuse("the peer does not use the mos protocol"),
+            Some(Service::Node) if !known => return refuse("not in map"),
+            Some(service) => service,
+        };
+        let mut handshake = Handshake::incoming(security, service);
+        handshake.feed(magic).1?;
+        Ok(Phase::Handshake(Box::new(handshake), service))
     }
-    if magic == MAIL_MAGIC {
-        return Ok(Phase::Mailbox(Vec::new()));
-    }
-    if magic != NODE_MAGIC {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the peer does not use the mos protocol",
-        ));
-    }
-    if !known {
-        return Err(io::Error::new(
-            io::ErrorKind::PermissionDenied,
-            "not in map",
-        ));
-    }
-    let mut handshake = Handshake::responder(secret);
-    let (_, result) = handshake.feed(magic);
-    result?;
-    Ok(Phase::Handshake(Box::new(handshake)))
 }

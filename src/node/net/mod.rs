@@ -16,11 +16,12 @@ use std::time::Instant;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
 
-use crate::config::Config;
+use crate::config::{Config, Encryption, Security};
 use crate::node::clients::{ClientId, Message};
 use crate::sys::socket;
+use crate::wire::auth::Caller;
 use crate::wire::control::FromMosd;
-use crate::wire::release::Release;
+use crate::wire::load::Load;
 use crate::wire::unreached::{Unreached, Why};
 pub use addresses::{Address, Sockets, local_addresses};
 use incoming::Incoming;
@@ -28,6 +29,8 @@ pub use incoming::{Opener, Progress};
 use outgoing::Dialing;
 
 const MAX_INCOMING: usize = 256;
+/// With a full accept queue, the kernel would make members wait a second for a retransmission.
+const BACKLOG: i32 = 16384;
 /// Poll tokens above this one are TCP connections; client IDs stay below it.
 const TOKEN_BASE: usize = usize::MAX / 2;
 
@@ -114,7 +117,7 @@ impl Net {
     }
 
     pub fn rebind(&mut self, addresses: &[Address], poller: (&Registry, Token)) {
-        self.listeners.rebind(addresses, TcpListener::bind, poller);
+        self.listeners.rebind(addresses, bind, poller);
     }
 
     /// The source address of connections to `to`.
@@ -149,8 +152,12 @@ impl Net {
         from: Ipv4Addr,
         registry: &Registry,
     ) -> io::Result<Token> {
+        let ranks = self
+            .incoming
+            .iter()
+            .map(|(token, it)| (it.priority, *token));
         if self.incoming.len() >= MAX_INCOMING
-            && let Some((&oldest, _)) = self.incoming.iter().min_by_key(|(_, it)| it.deadline)
+            && let Some((_, oldest)) = ranks.min()
         {
             self.incoming.remove(&oldest);
         }
@@ -165,13 +172,13 @@ impl Net {
     pub fn advance_incoming(
         &mut self,
         token: Token,
-        secret: &[u8],
+        config: &Config,
         is_known: impl Fn(Ipv4Addr) -> bool,
         registry: &Registry,
     ) -> Option<(TcpStream, Ipv4Addr, Progress)> {
         let mut connection = self.incoming.remove(&token)?;
         let (from, known) = (connection.from, is_known(connection.from));
-        match connection.advance(secret, known) {
+        match connection.advance(config, known) {
             Ok(Progress::Waiting) => drop(self.incoming.insert(token, connection)),
             Ok(done) => {
                 registry.deregister(&mut connection.stream).ok()?;
@@ -189,17 +196,18 @@ impl Net {
         &mut self,
         requester: Requester,
         node: Ipv4Addr,
-        user: (u32, Release),
+        caller: Caller,
         registry: &Registry,
     ) -> Option<Dialed> {
         let to = SocketAddrV4::new(node, self.listeners.port());
-        let started = Dialing::begin(self.source(node), to, requester, user).and_then(|mut it| {
-            self.last_token.0 += 1;
-            let interest = Interest::READABLE | Interest::WRITABLE;
-            registry.register(&mut it.stream, self.last_token, interest)?;
-            self.outgoing.insert(self.last_token, it);
-            Ok(())
-        });
+        let started =
+            Dialing::begin(self.source(node), to, requester, caller).and_then(|mut it| {
+                self.last_token.0 += 1;
+                let interest = Interest::READABLE | Interest::WRITABLE;
+                registry.register(&mut it.stream, self.last_token, interest)?;
+                self.outgoing.insert(self.last_token, it);
+                Ok(())
+            });
         Some(self.dialed(requester, node, Err(started.err()?)))
     }
 
@@ -207,11 +215,11 @@ impl Net {
     pub fn advance_outgoing(
         &mut self,
         token: Token,
-        secret: &[u8],
+        security: &Security,
         registry: &Registry,
     ) -> Option<Dialed> {
         let mut connection = self.outgoing.remove(&token)?;
-        let result = match connection.advance(secret) {
+        let result = match connection.advance(security) {
             Ok(false) => {
                 self.outgoing.insert(token, connection);
                 return None;
@@ -275,9 +283,24 @@ fn would_block<T>(result: &io::Result<T>) -> bool {
     kind == Some(io::ErrorKind::WouldBlock)
 }
 
+/// The flags of this node's load report.
+pub fn load_flags(security: &Security) -> u16 {
+    match (security.setting, security.offer) {
+        (Encryption::Off, _) => Load::ENCRYPTION_OFF,
+        (_, Encryption::Off) => 0,
+        _ => Load::ENCRYPTS,
+    }
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind(address)?;
+    socket::set_backlog(&listener, BACKLOG)?;
+    Ok(listener)
+}
+
 fn listen(config: &Config) -> Result<Sockets<TcpListener>, String> {
     let (address, port) = (config.address, config.ports.tcp);
-    Sockets::new(address, port, TcpListener::bind).map_err(|error| {
+    Sockets::new(address, port, bind).map_err(|error| {
         let address = SocketAddr::from((address, port));
         cannot_listen("TCP", address, config, &error)
     })

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 
+use crate::config::Security;
 use crate::sys::socket;
-use crate::wire::auth::{AuthError, Handshake};
-use crate::wire::release::Release;
+use crate::wire::auth::{AuthError, Caller, Handshake};
 use crate::wire::unreached::{Unreached, Why};
 
 /// How long connecting and authentication may take together.
@@ -20,19 +20,13 @@ pub struct Dialing<Tag = (usize, u64)> {
     pub(super) tag: Tag,
     pub(super) node: Ipv4Addr,
     pub until: Instant,
-    uid: u32,
-    release: Release,
+    caller: Caller,
     handshake: Option<Handshake>,
 }
 
 impl<Tag> Dialing<Tag> {
-    /// Starts to connect from `own` to `to`, for a user and a program version.
-    pub fn begin(
-        own: Ipv4Addr,
-        to: SocketAddrV4,
-        tag: Tag,
-        (uid, release): (u32, Release),
-    ) -> io::Result<Self> {
+    /// Starts to connect from `own` to `to`.
+    pub fn begin(own: Ipv4Addr, to: SocketAddrV4, tag: Tag, caller: Caller) -> io::Result<Self> {
         let stream = socket::connect_from(SocketAddrV4::new(own, 0), to)?;
         socket::tune_tcp(&stream)?;
         Ok(Dialing {
@@ -40,15 +34,17 @@ impl<Tag> Dialing<Tag> {
             tag,
             node: *to.ip(),
             until: Instant::now() + TIMEOUT,
-            uid,
-            release,
+            caller: Caller {
+                target: *to.ip(),
+                ..caller
+            },
             handshake: None,
         })
     }
 
     /// Continues the handshake. Returns true once the connection is authenticated.
-    pub fn advance(&mut self, secret: &[u8]) -> io::Result<bool> {
-        if self.handshake.is_none() && !self.connected(secret)? {
+    pub fn advance(&mut self, security: &Security) -> io::Result<bool> {
+        if self.handshake.is_none() && !self.connected(security)? {
             return Ok(false);
         }
         let Some(handshake) = &mut self.handshake else {
@@ -59,11 +55,7 @@ impl<Tag> Dialing<Tag> {
             let wanted = handshake.wanted().min(bytes.len());
             match self.stream.read(&mut bytes[..wanted]) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(n) => {
-                    let (out, result) = handshake.feed(&bytes[..n]);
-                    self.stream.write_all(&out)?;
-                    result?;
-                }
+                Ok(n) => handshake.advance(&mut self.stream, &bytes[..n])?,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
@@ -73,7 +65,7 @@ impl<Tag> Dialing<Tag> {
     }
 
     /// Sends the hello once the TCP connection is established.
-    fn connected(&mut self, secret: &[u8]) -> io::Result<bool> {
+    fn connected(&mut self, security: &Security) -> io::Result<bool> {
         if let Some(error) = self.stream.take_error()? {
             return Err(error);
         }
@@ -82,7 +74,7 @@ impl<Tag> Dialing<Tag> {
             Err(error) if error.kind() == io::ErrorKind::NotConnected => return Ok(false),
             Err(error) => return Err(error),
         }
-        let (handshake, hello) = Handshake::initiator(secret, self.uid, self.release);
+        let (handshake, hello) = Handshake::outgoing(security, self.caller);
         self.stream.write_all(&hello)?;
         self.handshake = Some(handshake);
         Ok(true)
@@ -98,6 +90,7 @@ pub fn reason(node: Ipv4Addr, port: u16, error: &io::Error) -> Unreached {
                 AuthError::NotMos => Why::NoDaemon,
                 AuthError::Version { .. } => Why::Version,
                 AuthError::Secret => Why::Secret,
+                AuthError::PeerIsPlain | AuthError::PeerRequiresEncryption => Why::Encryption,
             },
             format!("other node refused: {auth}"),
         ),

@@ -85,6 +85,12 @@ impl Queue {
         self.discovery_ends = Some(Instant::now() + DISCOVERY);
     }
 
+    /// Replaces the connections to other nodes, which would otherwise last as long as mosd.
+    pub fn reconnect(&mut self) {
+        self.role = Role::Undecided;
+        self.wake();
+    }
+
     pub fn next_deadline(&self) -> Option<Instant> {
         self.next_turn
     }

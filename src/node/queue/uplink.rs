@@ -11,6 +11,7 @@ use super::home::Home;
 use super::view::Route;
 use crate::config::Config;
 use crate::node::outgoing::{self, Dialing};
+use crate::wire::auth::Caller;
 use crate::wire::node::Opening;
 use crate::wire::queue::{MAX_MESSAGE, Purpose};
 use crate::wire::release::Release;
@@ -63,7 +64,7 @@ impl Uplink {
                 self.dial(poller)
             }
             closed @ Phase::Closed { .. } => Ok(closed),
-            Phase::Connecting(mut dialing) => match dialing.advance(&config.secret.0) {
+            Phase::Connecting(mut dialing) => match dialing.advance(&config.security) {
                 Ok(true) => transfer(join(dialing.stream, config.address, home), home, poller),
                 Ok(false) if now > dialing.until => Err(io::ErrorKind::TimedOut.into()),
                 Ok(false) => Ok(Phase::Connecting(dialing)),
@@ -87,7 +88,8 @@ impl Uplink {
 
     fn dial(&self, poller: &mut Poller) -> io::Result<Phase> {
         // The connection is root's, because it carries the jobs of all users.
-        let dialing = Dialing::begin(self.route.from, self.route.to, (0, 0), (0, Release::This))?;
+        let caller = Caller::new(0, Release::This);
+        let dialing = Dialing::begin(self.route.from, self.route.to, (0, 0), caller)?;
         poller.watch(&dialing.stream)?;
         Ok(Phase::Connecting(Box::new(dialing)))
     }

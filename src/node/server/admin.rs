@@ -93,6 +93,9 @@ impl Server {
         })?;
         self.sched.reconfigure(self.cluster.config(), config);
         self.queue.rediscover();
+        if config.security.offer != self.cluster.config().security.offer {
+            self.queue.reconnect();
+        }
         Ok(())
     }
 

@@ -69,6 +69,7 @@ impl Server {
             ToMosd::Lasts => return reply(FromMosd::Lasts(!self.policy.is_draining(cluster))),
             ToMosd::Connect { id, node } => self.connect_client(client, id, node),
             ToMosd::ConnectToSend { id, node, home } => self.depart(client, peer, id, node, home),
+            ToMosd::ConnectToHost { node } => self.connect_to_host(client, peer.uid, node),
             ToMosd::Expect { token } => return self.routes.expect_channel(client, token),
             ToMosd::Mailbox { pid } => self.routes.set_mailbox_warden(Pid(pid), client),
             ToMosd::Door { door } => self.routes.set_mailbox_host(door, client),

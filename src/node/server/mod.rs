@@ -23,7 +23,7 @@ use crate::node::diagnosis::Diagnoses;
 use crate::node::files::{FileCache, Leases};
 use crate::node::freezer::{self, Freezer};
 use crate::node::monitor::Monitor;
-use crate::node::net::{Net, Requester};
+use crate::node::net::{self, Net, Requester};
 use crate::node::policy::Policy;
 use crate::node::queue::Queue;
 use crate::node::requests::{Listing, Purpose, Requests};
@@ -254,6 +254,7 @@ impl Server {
     fn advertised_load(&mut self) -> Load {
         let mut load = self.with_sched(|sched, cx| sched.advertised_load(cx));
         load.flags |= batch::load_flags(self.cluster.config().batch) | self.queue.load_flags();
+        load.flags |= net::load_flags(&self.cluster.config().security);
         load
     }
 

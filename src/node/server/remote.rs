@@ -9,28 +9,37 @@ use mio::net::TcpStream;
 
 use super::Server;
 use crate::node::batch;
+use crate::node::clients::ClientId;
 use crate::node::cluster::check_queue_join;
 use crate::node::net::{Dialed, Opener, Progress, Requester, blocking};
 use crate::node::policy::ReportRequest;
 use crate::node::routing::{self, launch};
 use crate::sys::ids::Pid;
+use crate::wire::auth::{Caller, Service};
 use crate::wire::frame;
 use crate::wire::node::{Opening, Verdict};
 use crate::wire::queue::Purpose;
 use crate::wire::release::Release;
 
+/// The most connections accepted before other events are handled.
+const ACCEPT_BATCH: usize = 64;
+
 impl Server {
     pub(super) fn accept_nodes(&mut self) {
-        while let Some(token) = self.net.accept(self.poll.registry()) {
+        for _ in 0..ACCEPT_BATCH {
+            let Some(token) = self.net.accept(self.poll.registry()) else {
+                return;
+            };
             self.incoming_ready(token);
         }
+        self.next_accept = Instant::now();
     }
 
     pub(super) fn incoming_ready(&mut self, token: Token) {
-        let (secret, registry) = (&self.cluster.config().secret.0, self.poll.registry());
+        let (config, registry) = (self.cluster.config(), self.poll.registry());
         let accepts = |peer| self.cluster.accepts(peer);
         let Some((stream, from, progress)) =
-            self.net.advance_incoming(token, secret, accepts, registry)
+            self.net.advance_incoming(token, config, accepts, registry)
         else {
             return;
         };
@@ -140,19 +149,35 @@ impl Server {
         let Some(node) = self.cluster.settings().lookup(node) else {
             return self.deliver(Dialed::denied(requester, node, "not in map"));
         };
-        if !self.cluster.config().serves(user.0) {
+        let mut caller = Caller::new(user.0, user.1);
+        caller.upgrading = self.cluster.membership().is_upgrading();
+        self.dial(requester, node, caller);
+    }
+
+    pub(super) fn connect_to_host(&mut self, client: ClientId, uid: u32, node: Ipv4Addr) {
+        let mut caller = Caller::new(uid, Release::This);
+        caller.service = Service::Host;
+        self.dial(
+            Requester::Local(client, 0),
+            self.cluster.map_address(node),
+            caller,
+        );
+    }
+
+    fn dial(&mut self, requester: Requester, node: Ipv4Addr, caller: Caller) {
+        if !self.cluster.config().serves(caller.uid) {
             let why = "this node serves only the user who started its mosd";
             return self.deliver(Dialed::denied(requester, node, why));
         }
         let registry = self.poll.registry();
-        if let Some(failed) = self.net.connect(requester, node, user, registry) {
+        if let Some(failed) = self.net.connect(requester, node, caller, registry) {
             self.deliver(failed);
         }
     }
 
     pub(super) fn outgoing_ready(&mut self, token: Token) {
-        let (secret, registry) = (&self.cluster.config().secret.0, self.poll.registry());
-        let Some(dialed) = self.net.advance_outgoing(token, secret, registry) else {
+        let (security, registry) = (&self.cluster.config().security, self.poll.registry());
+        let Some(dialed) = self.net.advance_outgoing(token, security, registry) else {
             return;
         };
         let reachability = self.cluster.reachability_mut();

@@ -84,8 +84,10 @@ pub const TOLD: usize = AWAITS + 8;
 /// Bytes that waits have looked at; and one more than [`TAKEN`] was when one has last seen a frame whole.
 pub const PEEKED: usize = TOLD + 8;
 pub const SEEN: usize = PEEKED + 8;
+/// Added to [`FLAGS`] for sending.
+pub const SEND_FLAGS: usize = SEEN + 8;
 /// The head of the frame behind the [`RECEIVED`], and its text if that was seen.
-pub const HEAD: usize = SEEN + 8;
+pub const HEAD: usize = SEND_FLAGS + 8;
 const RECORD_LEN: usize = HEAD + SHORT_FRAME;
 const _: () = assert!(WAIT + ENTRY_RECORDS + 8 * MOST_ENTRIES <= STAGING);
 

@@ -98,15 +98,40 @@
     jnz 1b
     ret
 
+/* Make the non-blocking send whose registers are loaded. If it must be repeated, wait for buffer
+   space and set ZF. A signal during a blocking send can break an encrypted channel (sys::ktls). */
+.Lstub_transmit:
+    syscall
+    cmp rax, -{eintr}
+    je 1f
+    cmp rax, -{eagain}
+    jne 1f
+    push rsi
+    push rdx
+    push r10
+    push rdi
+    mov byte ptr [rsp + 4], {pollout}
+    mov rdi, rsp
+    mov esi, 1
+    xor edx, edx
+    xor r10d, r10d
+    mov eax, {ppoll}
+    syscall
+    pop rdi
+    pop r10
+    pop rdx
+    pop rsi
+    xor eax, eax
+1:  ret
+
 /* Send rdx > 0 bytes from rsi. */
 .Lstub_send:
-    mov r10d, {nosignal}
+    mov r10d, {nosignal} | {dontwait}
     xor r8d, r8d
     xor r9d, r9d
 1:  mov edi, [r15 + {channel}]
     mov eax, {sendto}
-    syscall
-    cmp rax, -{eintr}
+    call .Lstub_transmit
     je 1b
     test rax, rax
     jle .Lstub_lost
@@ -124,10 +149,9 @@
     mov [r15 + {iov} + 24], rdx
 1:  mov edi, [r15 + {channel}]
     lea rsi, [r15 + {message}]
-    mov edx, {nosignal}
+    mov edx, {nosignal} | {dontwait}
     mov eax, {sendmsg}
-    syscall
-    cmp rax, -{eintr}
+    call .Lstub_transmit
     je 1b
     cmp rax, -{efault}
     je .Lstub_by_page
@@ -164,12 +188,11 @@
     cmp rdx, r12
     cmova rdx, r12
 3:  mov edi, [r15 + {channel}]
-    mov r10d, {nosignal}
+    mov r10d, {nosignal} | {dontwait}
     xor r8d, r8d
     xor r9d, r9d
     mov eax, {sendto}
-    syscall
-    cmp rax, -{eintr}
+    call .Lstub_transmit
     je 3b
     cmp rax, -{efault}
     je 4f

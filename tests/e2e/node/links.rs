@@ -196,9 +196,10 @@ fn the_doctor_names_what_disagrees() {
     let mut cluster = Cluster::files(2);
     cluster.start_node(1);
     let played = TcpListener::bind((cluster.address(2), cluster.port)).unwrap();
+    let security = cluster.security(2);
     let player = std::thread::spawn(move || {
         let (mut conn, _) = played.accept().unwrap();
-        auth::accept(&mut conn, b"a secret").unwrap();
+        auth::accept_with(&mut conn, &security).unwrap();
         let asked: Opening = read_frame(&mut conn, 100).unwrap();
         assert_eq!(asked, Opening::Ask);
         let report = Report {

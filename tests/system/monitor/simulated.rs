@@ -13,6 +13,7 @@ use mos::config::Paths;
 use mos::sys::process::realtime_ns;
 use mos::sys::socket::send_with_fd;
 use mos::wire::control::{FromMosd, Frozen, NodeInfo, Place, ProcInfo, ToMosd};
+use mos::wire::diagnosis::Diagnosis;
 use mos::wire::frame::{HEADER_LEN, LIMIT, WITH_FD, read_frame, to_frame, write_frame};
 use mos::wire::load::Load;
 use mos::wire::monitor::{Activity, Process};
@@ -160,6 +161,7 @@ fn serve_as_node(client: &UnixStream, id: u64, number: u32) -> io::Result<()> {
     match read_frame(&mut ours, LIMIT)? {
         Opening::Monitor => write_frame(&mut ours, &activity(number)),
         Opening::Ask => write_frame(&mut ours, &report()),
+        Opening::Diagnose => write_frame(&mut ours, &Diagnosis::default()),
         _ => Ok(()),
     }
 }

@@ -11,6 +11,7 @@ use crate::sys::abi::{ECONNABORTED, ETIMEDOUT};
 use crate::sys::socket::{self, AbstractListener};
 use crate::wire::channel::MAIL_MAGIC;
 use crate::wire::client::Client;
+use crate::wire::connecting::Connecting;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
 use crate::wire::mail::{Doorway, Lead, Stream};
 use crate::wire::node::Opening;
@@ -109,14 +110,22 @@ fn connect(origin: Origin, location: &Doorway) -> io::Result<OwnedFd> {
     if location.node == origin.node {
         return AbstractListener::connect(&location.name());
     }
-    connect_to_host(location, origin.port, CONNECT_TIMEOUT)
+    connect_to_host(location, (origin.node, origin.port), CONNECT_TIMEOUT)
 }
 
-/// Connects to the host with this token through its node's mosd.
-pub fn connect_to_host(location: &Doorway, port: u16, timeout: Duration) -> io::Result<OwnedFd> {
-    let found = Client::node(&Paths::from_env(), Named::Address(location.node));
-    let address = found.map_or(location.node, |found| found.address);
-    let address = SocketAddr::from((address, port));
+/// Connects from `node` to the host with this token, through its node's mosd.
+pub fn connect_to_host(
+    location: &Doorway,
+    (node, port): (Ipv4Addr, u16),
+    timeout: Duration,
+) -> io::Result<OwnedFd> {
+    if location.node != node {
+        let (mut stream, _) =
+            Connecting::to_host(&Paths::from_env(), location.node)?.wait(timeout)?;
+        stream.write_all(&location.door)?;
+        return Ok(stream.into());
+    }
+    let address = SocketAddr::from((node, port));
     let mut stream = TcpStream::connect_timeout(&address, timeout)?;
     socket::tune_tcp(&stream)?;
     stream.write_all(&[MAIL_MAGIC.as_slice(), &location.door].concat())?;

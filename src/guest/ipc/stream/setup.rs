@@ -25,7 +25,8 @@ use crate::wire::mail::Doorway;
 use crate::wire::shortcut::{End, Ends, Key, Note, Promise, Says};
 
 /// The guest is blocked meanwhile. If the nodes cannot connect, data keeps going through home.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
+/// Connecting takes three round trips and the attention of both mosds.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// An invitation is extended by this multiple of the warden's scan time, since the peer scans too.
 const SCAN_FACTOR: u32 = 4;
 
@@ -113,9 +114,8 @@ impl Streams {
         else {
             return Ok(());
         };
-        match connect_to_host(peer, current.host().port(), CONNECT_TIMEOUT)
-            .and_then(Connection::new)
-        {
+        let here = (current.host().node(), current.host().port());
+        match connect_to_host(peer, here, CONNECT_TIMEOUT).and_then(Connection::new) {
             Ok(link) => {
                 let stream = DirectStream::new(note.key, current.home_pid(), ends, Some(link));
                 self.add(current, stream);

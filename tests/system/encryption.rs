@@ -1,0 +1,113 @@
+//! Encryption, in virtual machines whose kernels have kernel TLS.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use mos::sys::spawn::{self, fresh};
+use mos::sys::unix::SIGTERM;
+
+use crate::kernels::kernels;
+use crate::support::{MOS, compile, process, require, source};
+
+/// The tests of `e2e` that run unless `MOS_VM_TESTS` has other arguments for it.
+const SHORT: &str = "node::security::required node::security::the_secret node::security::mosconf \
+                     mail::other moves::a_second_thread batch_jobs::a_job_inherits";
+
+/// A command to which the program for the VM is appended. `MOS_VM_KERNEL` overrides `series`.
+fn vm(series: usize) -> Option<Command> {
+    let chosen = std::env::var_os("MOS_VM_KERNEL").map(Into::into);
+    let kernel = chosen.or(kernels()[series].take());
+    let has_virtiofsd = |dir: &&str| Path::new(dir).join("virtiofsd").exists();
+    let can_run = require::root()
+        && require::tools(&[
+            "qemu-system-x86_64",
+            "busybox",
+            "cpio",
+            "xz",
+            "mkfs.ext4",
+            "ip",
+        ])
+        && require::that(
+            ["/usr/libexec", "/usr/lib/qemu"].iter().any(has_virtiofsd),
+            "virtiofsd",
+        )
+        && require::that(kernel.is_some(), "kernels (.ci/fetch-kernels)");
+    let programs = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let mut command = fresh("sh");
+    command
+        .arg(source("beds/vm.sh"))
+        .arg(kernel.filter(|_| can_run)?)
+        .env("VM_SHARE", programs.parent().unwrap())
+        .env("VM_COPY", programs);
+    spawn::dies_with_us(&mut command, SIGTERM);
+    Some(command)
+}
+
+fn build_e2e() -> String {
+    let mut cargo = fresh(env!("CARGO"));
+    cargo.args(["test", "--test", "e2e", "--no-run", "--message-format=json"]);
+    if !cfg!(debug_assertions) {
+        cargo.arg("--release");
+    }
+    let out = cargo.output().unwrap();
+    assert!(
+        out.status.success(),
+        "{}",
+        String::from_utf8_lossy(&out.stderr)
+    );
+    let messages = serde_json::Deserializer::from_slice(&out.stdout).into_iter();
+    let executable = |message: serde_json::Value| {
+        let path = message["executable"].as_str()?;
+        (message["target"]["name"] == "e2e").then(|| path.to_owned())
+    };
+    messages.flatten().find_map(executable).unwrap()
+}
+
+/// Its output is not captured, because a long run should show its progress.
+#[test]
+fn e2e_passes_with_encryption_required() {
+    let Some(mut vm) = vm(1) else { return };
+    let tests = std::env::var("MOS_VM_TESTS").unwrap_or(SHORT.into());
+    vm.args(["env", "MOS_PLAYGROUND_ENCRYPTION=required", &build_e2e()]);
+    assert!(
+        vm.args(tests.split_whitespace())
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
+#[test]
+fn a_relay_can_neither_read_nor_alter_traffic() {
+    let Some(mut vm) = vm(0) else { return };
+    vm.arg("python3").arg(source("encryption/wire.py")).arg(MOS);
+    let project = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let out = process::run_in(project, vm, Duration::from_secs(1800));
+    let text = [out.stdout, out.stderr].concat();
+    assert!(out.status.success(), "{}", String::from_utf8_lossy(&text));
+}
+
+/// The `e2e` test of in-guest socket I/O uses one node, where nothing is encrypted.
+#[test]
+fn guests_use_encrypted_sockets_themselves() {
+    let Some(mut vm) = vm(1) else { return };
+    // Only a guest with a high syscall rate gets the sockets.
+    vm.env("VM_OPTIONS", "-icount shift=0");
+    vm.arg("sh").arg(source("encryption/guest_io.sh"));
+    vm.arg(MOS).arg(compile::gcc("mail/busy.c", &["-static"]));
+    assert!(vm.status().unwrap().success());
+}
+
+/// Runs on this machine. `MOS_PREVIOUS` is a binary of the previous release.
+#[test]
+fn a_rolling_upgrade_loses_no_process() {
+    let Some(previous) = std::env::var_os("MOS_PREVIOUS") else {
+        return require::report("MOS_PREVIOUS");
+    };
+    let mut command = fresh(previous);
+    command.args(["playground", "--no-balance", "--", "bash"]);
+    command.arg(source("encryption/upgrade.sh")).arg(MOS);
+    let out = process::run(command, Duration::from_secs(300));
+    assert!(out.stdout.ends_with(b"passed\n"), "{out:?}");
+}
