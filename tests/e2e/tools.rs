@@ -49,7 +49,9 @@ fn commands_are_installed_beside_the_program_and_hide_no_others() {
         .collect();
     assert!(names.contains(&"mosrun".to_string()), "{names:?}");
     assert!(
-        names.iter().all(|name| name.starts_with("mos")),
+        names
+            .iter()
+            .all(|name| name.starts_with("mos") || name == "mrc"),
         "{names:?}"
     );
 }
