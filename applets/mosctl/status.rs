@@ -209,7 +209,7 @@ fn show(report: &Report) {
         gigabytes(report.swap_total)
     );
     println!(
-        "Processes: {} from there ({} of them away), {} frozen",
+        "Processes: {} started on this node ({} of them remote), {} frozen",
         report.local, report.away, report.frozen
     );
     let limit = report

@@ -40,7 +40,7 @@ impl Policy {
         std::mem::take(&mut self.report_requests)
     }
 
-    fn report(&self, cx: Context, requester: Ipv4Addr) -> Report {
+    fn report(&self, cx: Context, requester: Ipv4Addr, speed: u32) -> Report {
         let modes = cx.cluster.modes();
         let config = cx.cluster.config();
         let now = Instant::now();
@@ -67,7 +67,7 @@ impl Policy {
             prefers: lowest.is_some_and(|lowest| lowest > origin.priority()),
             load: load.load,
             availability,
-            speed: load.speed,
+            speed,
             cpus: load.cpus.into(),
             frozen: scan.frozen,
             memory_free: pages(load.mem_free),
@@ -111,16 +111,16 @@ impl Policy {
 
 impl ReportRequest {
     /// Returns the reply to a tool, or writes the reply to a node.
-    pub fn answer(self, policy: &Policy, cx: Context) -> Option<Message> {
+    pub fn answer(self, policy: &Policy, cx: Context, speed: u32) -> Option<Message> {
         match self {
             Self::Tool(client) => {
-                let report = policy.report(cx, cx.cluster.address());
+                let report = policy.report(cx, cx.cluster.address(), speed);
                 Some(Message::new(client, FromMosd::Report(Box::new(report))))
             }
             Self::Node(mut stream, from, release) => {
                 let from = cx.cluster.map_address(from);
                 // An idle connection has buffer space for one small frame.
-                let report = frame::to_frame_for(release, &policy.report(cx, from));
+                let report = frame::to_frame_for(release, &policy.report(cx, from, speed));
                 if let Err(error) = stream.write_all(&report) {
                     log::debug!("cannot send the status report to {from}: {error}");
                 }

@@ -307,7 +307,9 @@ impl Server {
                 if self.sched.has_recovered() {
                     self.finish_waiters();
                     for request in self.policy.take_report_requests() {
-                        let reply = self.with_policy(|policy, cx| request.answer(policy, cx));
+                        // The last load report may be older than the configuration.
+                        let speed = self.advertised_load().speed;
+                        let reply = self.with_policy(|it, cx| request.answer(it, cx, speed));
                         self.send_all(reply);
                     }
                 }
