@@ -4,6 +4,7 @@
 #include <pthread.h>
 #include <sched.h>
 #include <semaphore.h>
+#include <sys/mman.h>
 #include <sys/rseq.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
@@ -131,6 +132,28 @@ static void preempted(void) {
     exit(0);
 }
 
+static unsigned *result;
+static volatile int destination;
+
+static void on_fault(int signo) {
+    EQ(mprotect(result, 1, PROT_READ | PROT_WRITE), 0);
+    migrate(destination);
+}
+
+/* A handler interrupts the vDSO's getcpu, and migrates: first home, then away. */
+static void interrupted(void) {
+    result = mmap(0, 1, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    for (int round = 0; round < 2; round++) {
+        sysv_signal(SIGSEGV, on_fault);
+        destination = round * node;
+        EQ(getcpu(result, 0), 0);
+        EQ(*result, cpus[0]);
+        *result = -1;
+        EQ(mprotect(result, 1, PROT_NONE), 0);
+    }
+    exit(0);
+}
+
 static void *alternate(void *unused) {
     for (int round = 0; migrations() < 40; round++) {
         bind_to(pthread_self(), cpus[round % 2]);
@@ -169,7 +192,7 @@ int main(int argc, char **argv) {
     check();
 #define CASE(name) if (!strcmp(argv[1], #name)) name(); else
     CASE(check) CASE(rebind) CASE(threads) CASE(registration) CASE(signalled) CASE(preempted)
-    CASE(external) return 2;
+    CASE(external) CASE(interrupted) return 2;
     check();
     EQ(query("/proc/self/whereami"), node);
     EQ(migrations(), before);

@@ -47,3 +47,8 @@ fn numbers_follow_changes_of_affinity() {
 fn restartable_sequences_keep_their_guarantees() {
     run("try $a registration signalled preempted");
 }
+
+#[test]
+fn emulation_can_start_and_end_in_a_handler_that_interrupted_getcpu() {
+    run("try $a interrupted");
+}

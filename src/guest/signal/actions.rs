@@ -133,7 +133,7 @@ pub fn sigprocmask(current: &mut Current, call: &Syscall) -> io::Result<Action> 
     if new == 0 || size != 8 || how > SIG_SETMASK {
         return Ok(Action::Native);
     }
-    let Some(set) = read_mask(current, new) else {
+    let Some(set) = read_word(current, new) else {
         return Ok(Action::error(EFAULT));
     };
     let set = set & abi::BLOCKABLE;
@@ -153,6 +153,8 @@ pub fn sigprocmask(current: &mut Current, call: &Syscall) -> io::Result<Action> 
 }
 
 pub fn sigreturn(current: &mut Current, call: &Syscall) -> io::Result<Action> {
+    /// The offset of the saved `rip` in `ucontext_t`.
+    const CONTEXT_RIP: u64 = 168;
     // The notification can arrive before the caller sleeps.
     let sp = loop {
         match tracked::stack_pointer(current.tid().0)? {
@@ -161,8 +163,14 @@ pub fn sigreturn(current: &mut Current, call: &Syscall) -> io::Result<Action> {
             None => std::thread::yield_now(),
         }
     };
+    let rip = read_word(current, sp.wrapping_add(CONTEXT_RIP));
+    if rip.is_some_and(|rip| current.replaced_getcpu_around(rip).is_some()) {
+        return Ok(Action::GoHome(
+            "returns from a signal handler into the home node's getcpu",
+        ));
+    }
     // The handler's `ret` has popped the return address.
-    if let Some(mask) = read_mask(current, sp.wrapping_add(FRAME_MASK - 8)) {
+    if let Some(mask) = read_word(current, sp.wrapping_add(FRAME_MASK - 8)) {
         current.thread_mut().record_mask(mask);
         current.sync_mask()?;
     }
@@ -170,7 +178,7 @@ pub fn sigreturn(current: &mut Current, call: &Syscall) -> io::Result<Action> {
     Ok(Action::Native)
 }
 
-fn read_mask(current: &Current, address: u64) -> Option<u64> {
+fn read_word(current: &Current, address: u64) -> Option<u64> {
     let mut bytes = [0; 8];
     mem::read_exact(current.tid().0, address, &mut bytes).ok()?;
     Some(u64::from_le_bytes(bytes))

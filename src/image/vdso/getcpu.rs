@@ -55,3 +55,15 @@ pub fn find(code: &[u8]) -> Option<usize> {
     let mut functions = symbols(code)?.into_iter();
     functions.find_map(|(name, offset)| (name == "__vdso_getcpu").then_some(offset))
 }
+
+/// The offset of the function, if it has been replaced and `at` is in it, past its entry point.
+/// A replacement can be restarted there, because it changes neither its arguments nor the stack.
+pub fn replacement_around(code: &[u8], at: usize) -> Option<usize> {
+    let start = find(code)?;
+    let function = code.get(start..)?;
+    let starts_like = |it: Emulation| function.starts_with(&it.code()[..8]);
+    let is_replaced = function.starts_with(&PORTABLE)
+        || starts_like(Emulation::Constant(0))
+        || starts_like(Emulation::Syscall);
+    (is_replaced && (start + 1..start + PORTABLE.len()).contains(&at)).then_some(start)
+}
