@@ -31,8 +31,9 @@ use crate::sys::process::{self, SIGKILL};
 use crate::sys::timeout::scaled;
 use crate::sys::writes::WriteWatch;
 
-/// How long the source may be silent.
-const SILENCE: Duration = Duration::from_secs(30);
+/// How long to look for another source. A connected one has no timeout, because its cgroup may be
+/// frozen; TCP keepalive detects a failed node.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How soon it is tried again to fill memory of a process that is changing its mappings.
 const AGAIN: Duration = Duration::from_micros(50);
 /// Pages that have never been there are filled with their neighbours, so many bytes of them.
@@ -128,6 +129,7 @@ impl Puller {
     /// When the thread has ended.
     pub fn open(&mut self, conn: TcpStream, again: Option<Again>) -> io::Result<Window> {
         let (end, theirs) = UnixStream::pair()?;
+        conn.set_read_timeout(None)?;
         self.opened = true;
         let (taken, is_taken) = mpsc::channel();
         let order = Feed {
@@ -171,8 +173,8 @@ struct Open {
     asked: BTreeSet<u64>,
     /// What has come and cannot be filled in yet: address, contents (`None`: so many zeros).
     held: Vec<(u64, Contents)>,
-    /// When the source was heard last.
-    heard: Instant,
+    /// The first disconnection since data last arrived.
+    lost_at: Option<Instant>,
     ended: bool,
     buffer: Vec<u8>,
 }
@@ -247,7 +249,7 @@ impl Server {
             return Some(AGAIN);
         }
         let open = self.open.as_ref()?;
-        Some(open.gone.as_ref().map_or(scaled(SILENCE), |_| ANEW))
+        open.gone.as_ref().map(|_| ANEW)
     }
 
     /// False: nobody wants this any more.
@@ -265,7 +267,7 @@ impl Server {
                 end: order.end,
                 asked: BTreeSet::new(),
                 held: Vec::new(),
-                heard: Instant::now(),
+                lost_at: None,
                 ended: false,
                 buffer: Vec::new(),
             }));
@@ -332,12 +334,10 @@ impl Server {
             return Ok(());
         };
         if !self.late.is_empty() {
-            let silent = open.gone.is_none() && open.heard.elapsed() >= scaled(SILENCE);
             return match open.ended && open.held.is_empty() {
                 true => Err(io::Error::other(
                     "its memory was not transferred completely",
                 )),
-                false if silent => Err(io::ErrorKind::TimedOut.into()),
                 false => Ok(()),
             };
         }
@@ -380,9 +380,9 @@ impl Open {
         let (Some(again), Some((why, _))) = (&mut self.again, self.gone.take_if(due)) else {
             return Ok(());
         };
+        let lost_at = *self.lost_at.get_or_insert_with(Instant::now);
         match again(&late.ranges()) {
-            // It is heard when it has been sent something.
-            _ if self.heard.elapsed() >= scaled(SILENCE) => return Err(why),
+            _ if lost_at.elapsed() >= scaled(RECONNECT_TIMEOUT) => return Err(why),
             Ok(conn) => {
                 self.conn = conn;
                 self.asked.clear();
@@ -415,7 +415,7 @@ impl Open {
             return Ok(());
         };
         head.read_contents(&mut conn, 0, &mut self.buffer)?;
-        self.heard = Instant::now();
+        self.lost_at = None;
         conn.write_all(&TAKEN.to_le_bytes())?;
         let mut at = 0;
         for piece in &head.pieces {

@@ -93,6 +93,8 @@ fn connector(home: &HomeId) -> Again {
         limit_silence(&conn)?;
         write_frame(&mut conn, &Opening::Follow { tree, pid })?;
         write_frame(&mut conn, &ranges)?;
+        // The job's cgroup may be frozen for any length of time.
+        conn.set_read_timeout(None)?;
         Ok(conn)
     })
 }
