@@ -11,6 +11,7 @@ mod bursts;
 mod checkpoints;
 mod cluster_queue;
 mod compare;
+mod containers;
 mod cpu_numbers;
 mod families;
 mod faults;
