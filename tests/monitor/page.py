@@ -44,7 +44,7 @@ with Browser() as page:
     page.prefer("dark")
     assert page.evaluate(BACKGROUND) != light
     stop_mosd(3)
-    page.wait_for_text("#findings", "Remedy: start the machine")
+    page.wait_for_text("#findings", "Remedy: start mosd on that node")
     page.wait("$$('#map .failed').length == 1")
     page.screenshot("dark")
     page.evaluate("$('#theme').value = 'light'; $('#theme').dispatchEvent(new Event('change'))")
