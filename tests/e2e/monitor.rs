@@ -8,6 +8,11 @@ fn processes_migrations_and_jobs_are_reported() {
 }
 
 #[test]
+fn findings_and_unencrypted_nodes_are_reported() {
+    with_monitor("python3 -m findings || fail findings");
+}
+
+#[test]
 fn bad_requests_and_addresses_are_refused() {
     with_monitor(
         r#"

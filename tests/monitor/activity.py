@@ -3,7 +3,7 @@
 import os
 import subprocess
 
-from client import URL, api, get, metrics, run, stop_mosd, until
+from client import URL, api, get, metrics, run, start_monitor, stop_mosd, until
 
 ARGUMENT = "987654"
 
@@ -51,8 +51,7 @@ for series, value in {
 queue = api("queue")
 assert [it["command"] for it in queue["jobs"]] == ["sleep"], queue
 assert queue["shares"][0]["cpus"] == 1, queue
-verbose = subprocess.Popen(["mosmon", "--web", "0", "--arguments"], stdout=subprocess.PIPE)
-url = verbose.stdout.readline().decode().split()[-1]
+verbose, url = start_monitor("--arguments")
 until("the job's arguments", lambda: f"sleep {ARGUMENT}" in get("/api/queue", url))
 until("arguments", lambda: processes(url).get(job, {}).get("command") == f"sleep {ARGUMENT}")
 for started in pid, job, verbose.pid:

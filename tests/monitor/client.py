@@ -41,7 +41,23 @@ def run(*command):
     return subprocess.check_output([str(word) for word in command], text=True)
 
 
+def etc(node):
+    return Path(run("mos", "at", node, "printenv", "MOSIX_ROOT").strip(), "etc/mosix")
+
+
+def disable_encryption():
+    for node in 1, 2, 3:
+        (etc(node) / "encryption").write_text("off\n")
+        run("mos", "at", node, "mossetpe")
+    until("gossip", lambda: get("/api/cluster").count('"encryption":"off"') == 3)
+
+
+def start_monitor(*options):
+    """Returns the process and the URL of another monitor."""
+    process = subprocess.Popen(["mosmon", "--web", "0", *options], stdout=subprocess.PIPE)
+    return process, process.stdout.readline().decode().split()[-1]
+
+
 def stop_mosd(node):
     """Stops the daemon of one node of the playground."""
-    root = Path(run("mos", "at", node, "printenv", "MOSIX_ROOT").strip())
-    os.kill(int((root / "etc/mosix/var/mosd.pid").read_text()), signal.SIGTERM)
+    os.kill(int((etc(node) / "var/mosd.pid").read_text()), signal.SIGTERM)

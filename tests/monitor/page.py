@@ -5,16 +5,20 @@ import shutil
 import subprocess
 
 from browser import Browser
-from client import URL, run, stop_mosd
+from client import URL, disable_encryption, run, stop_mosd
 
 MARKUP = "<img src=x>"
 FIRST_COLUMN = "$$('tbody tr').map(row => row.cells[0].innerText).join()"
 BACKGROUND = "getComputedStyle(document.body).backgroundColor"
 
+disable_encryption()
 with Browser() as page:
     page.prefer("light")
     page.call("Page.navigate", url=URL)
     page.wait(f"{FIRST_COLUMN} == '1,2,3'")
+    page.wait_for_text("#notes", "Encryption is off on 3 nodes. To enable it, write")
+    page.wait_for_text("#findings", "Note: connections are not encrypted")
+    page.screenshot("nodes")
     page.evaluate("$('th button').focus()")
     page.press("Enter", "Enter")
     assert page.evaluate(FIRST_COLUMN) == "3,2,1"

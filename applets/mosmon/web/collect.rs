@@ -3,14 +3,12 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use mos::config::{Hosts, Paths};
-use mos::sys::{accounts, spawn, unix};
+use mos::sys::accounts;
 use mos::wire::control::{FromMosd, Nodes, ToMosd};
 use mos::wire::frame::{LIMIT, read_frame, write_frame};
 use mos::wire::monitor::Activity;
@@ -19,6 +17,7 @@ use mos::wire::queue::MAX_COMMAND;
 use mos::wire::queue::client::listing;
 use mos::wire::refusal::Refusal;
 
+use super::doctor;
 use super::model::{Cluster, INTERVAL, Shared, now_ms};
 use super::node::Node;
 use crate::{cluster, proc};
@@ -170,7 +169,7 @@ fn watch_findings(shared: &Shared) {
     };
     loop {
         let before = reachability();
-        let result = run_doctor().map_err(|error| error.to_string());
+        let result = doctor::run().map_err(|error| error.to_string());
         shared.lock().findings.update(result);
         let nodes = shared.lock().nodes().len() as u32;
         for _ in 0..DOCTOR_SPEEDUP {
@@ -180,16 +179,4 @@ fn watch_findings(shared: &Shared) {
             }
         }
     }
-}
-
-/// A child process releases the memory of the doctor's many threads when it exits.
-fn run_doctor() -> io::Result<Vec<serde_json::Value>> {
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0("mosctl").args(["doctor", "--json"]);
-    spawn::dies_with_us(&mut command, unix::SIGKILL);
-    let output = command.output()?;
-    serde_json::from_slice(&output.stdout).map_err(|_| {
-        let why = String::from_utf8_lossy(&output.stderr);
-        io::Error::other(format!("{} ({})", why.trim(), output.status))
-    })
 }

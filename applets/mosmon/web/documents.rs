@@ -7,6 +7,7 @@ use mos::wire::control::{ON_ITS_WAY, Outcome, Place, ProcInfo};
 use mos::wire::queue::Entry;
 use serde::Serialize;
 
+use super::doctor::Problem;
 use super::model::{Freshness, Model, now_ms};
 use super::node::Node;
 
@@ -28,7 +29,8 @@ struct Overview<'a> {
     jobs_running: Option<usize>,
     jobs_waiting: Option<usize>,
     doctor: Freshness<'a>,
-    findings: &'a [serde_json::Value],
+    findings: &'a [Problem],
+    notes: &'a [String],
 }
 
 pub fn cluster(model: &Model) -> Vec<u8> {
@@ -44,7 +46,8 @@ pub fn cluster(model: &Model) -> Vec<u8> {
         jobs_running,
         jobs_waiting,
         doctor: model.findings.freshness(),
-        findings: model.findings.last().map_or(&[], Vec::as_slice),
+        findings: model.findings.last().map_or(&[], |it| &it.problems),
+        notes: model.findings.last().map_or(&[], |it| &it.notes),
     })
 }
 

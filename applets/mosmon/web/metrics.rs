@@ -6,13 +6,13 @@ use std::fmt::{Display, Write};
 use mos::wire::monitor::{Activity, PAUSE_BUCKETS_MS};
 
 use super::model::Model;
-use super::node::{Node, Resources, State};
+use super::node::{Encryption, Node, Resources, State};
 
 /// A name, a help text and a value.
 type Gauge = (&'static str, &'static str, fn(&Resources) -> f64);
 
 #[rustfmt::skip]
-const NODE_GAUGES: [Gauge; 11] = [
+const NODE_GAUGES: [Gauge; 12] = [
     ("node_load", "Load; 1 is one busy process per standard CPU.", |it| it.load),
     ("node_runnable_processes", "Processes that use or wait for a CPU.", |it| it.running),
     ("node_cpus", "Number of CPUs.", |it| it.cpus.into()),
@@ -23,6 +23,7 @@ const NODE_GAUGES: [Gauge; 11] = [
     ("node_swap_size_bytes", "Total swap space.", |it| it.swap_total as f64),
     ("node_guests", "Processes from other nodes.", |it| it.guests.into()),
     ("node_frozen_processes", "Frozen processes.", |it| it.frozen.into()),
+    ("node_encrypts", "Whether it offers encryption.", |it| (it.encryption == Encryption::On).into()),
     ("node_report_age_seconds", "Age of the node's load report.", |it| it.age_ms as f64 / 1e3),
 ];
 
@@ -86,7 +87,7 @@ pub fn render(model: &Model) -> Vec<u8> {
             "gauge",
             "Problems that mosctl doctor reports.",
         );
-        out.sample(&[], &findings.len());
+        out.sample(&[], &findings.problems.len());
     }
     out.text.into_bytes()
 }

@@ -5,6 +5,7 @@
 //! cost to the cluster does not depend on the number of viewers. The browser's code is in `page`.
 
 mod collect;
+mod doctor;
 mod documents;
 mod history;
 mod homes;

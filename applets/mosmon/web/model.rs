@@ -10,6 +10,7 @@ use mos::wire::monitor::Activity;
 use mos::wire::queue::Listing;
 use serde::Serialize;
 
+use super::doctor::Findings;
 use super::history::History;
 use super::homes::Homes;
 use super::node::{Node, Resources};
@@ -82,8 +83,7 @@ pub struct Cluster {
 pub struct Model {
     pub cluster: Source<Cluster>,
     pub queue: Source<Listing>,
-    /// The output of `mosctl doctor --json`.
-    pub findings: Source<Vec<serde_json::Value>>,
+    pub findings: Source<Findings>,
     pub homes: Homes,
     pub history: History,
     /// Names by uid.

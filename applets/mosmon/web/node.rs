@@ -19,6 +19,16 @@ pub enum State {
     Down,
 }
 
+/// A connection is encrypted if this is `On` for both of its nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Encryption {
+    On,
+    Off,
+    /// The node lacks kernel TLS, or runs an older release.
+    Unavailable,
+}
+
 #[derive(Clone, Copy, Serialize)]
 pub struct Resources {
     pub load: f64,
@@ -32,6 +42,7 @@ pub struct Resources {
     pub memory_total: u64,
     pub swap_used: u64,
     pub swap_total: u64,
+    pub encryption: Encryption,
     pub age_ms: u64,
 }
 
@@ -49,6 +60,11 @@ impl Resources {
             memory_total: bytes(load.mem_total),
             swap_used: bytes(load.swap_total.saturating_sub(load.swap_free)),
             swap_total: bytes(load.swap_total),
+            encryption: match load.flags {
+                flags if flags & Load::ENCRYPTS != 0 => Encryption::On,
+                flags if flags & Load::ENCRYPTION_OFF != 0 => Encryption::Off,
+                _ => Encryption::Unavailable,
+            },
             age_ms,
         }
     }

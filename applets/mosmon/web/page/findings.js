@@ -22,20 +22,25 @@ function entry(group) {
   );
 }
 
-export function showFindings({ findings, doctor }) {
+const note = (text) => element("li", "note", element("strong", "", "Note: "), text);
+
+export function showFindings({ findings, notes, doctor }) {
   const problems = findings.length ? count(findings.length, "problem") : "no problems";
   let summary = `Doctor found ${problems} ${duration(doctor.age_ms)} ago`;
   if (doctor.age_ms === null) summary = "Doctor is checking the cluster";
   if (doctor.error) summary = `Doctor failed: ${doctor.error}`;
   const isHealthy = !findings.length && !doctor.error;
-  byId("findings").hidden = isHealthy;
+  const isEmpty = isHealthy && !notes.length;
+  byId("findings").hidden = isEmpty;
+  byId("findings").classList.toggle("problems", !isHealthy);
   setText(byId("findings-title"), summary);
-  setText(byId("health"), isHealthy ? summary : "");
+  setText(byId("health"), isEmpty ? summary : "");
 
-  if (shown === JSON.stringify(findings)) return;
-  shown = JSON.stringify(findings);
+  const current = JSON.stringify([findings, notes]);
+  if (shown === current) return;
+  shown = current;
   // Connection errors begin with the node's address.
   const general = findings.map((it) => ({ ...it, what: it.what.replace(/^[\d.]+: /, "") }));
   const groups = Map.groupBy(general, (it) => [it.node === "here", it.what, it.cure].join());
-  byId("findings-list").replaceChildren(...[...groups.values()].map(entry));
+  byId("findings-list").replaceChildren(...[...groups.values()].map(entry), ...notes.map(note));
 }

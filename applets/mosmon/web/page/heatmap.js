@@ -33,6 +33,7 @@ function describe(node) {
       `speed ${node.speed}`,
       `${bytes(node.memory_used)} of ${bytes(node.memory_total)}`,
       count(node.guests, "guest"),
+      `encryption ${node.encryption}`,
       node.stale && `stale for ${duration(node.age_ms)}`,
     );
   }

@@ -17,6 +17,18 @@ const PROCESS = [
 const isStale = (source) => Boolean(source.error) || source.age_ms > STALE_MS;
 const staleState = (state, row) => (row.stale ? `${state} (stale)` : state);
 
+const ENCRYPTION_REMEDIES = {
+  off: 'write "preferred" or "required" to /etc/mosix/encryption',
+  unavailable: 'run "modprobe tls" and mossetpe as root, and upgrade mos if it is older',
+};
+
+function encryptionNotes(all) {
+  return Object.entries(ENCRYPTION_REMEDIES).map(([state, remedy]) => {
+    const { length } = all.filter((node) => node.encryption === state);
+    return length && `Encryption is ${state} on ${count(length, "node")}. To enable it, ${remedy}.`;
+  });
+}
+
 const nodes = {
   tables: [
     new Table("Nodes", "No nodes are known.", [
@@ -39,6 +51,7 @@ const nodes = {
       numeric("Speed", "speed", String),
       numeric("Guests", "guests"),
       numeric("Frozen", "frozen"),
+      { title: "Encryption", key: "encryption", badge: { off: "warn", unavailable: "warn" } },
       { title: "Cluster", key: "cluster" },
       {
         title: "Address",
@@ -50,7 +63,7 @@ const nodes = {
   ],
   read: (cluster) => ({
     rows: [cluster.nodes.map((it) => ({ ...it, cluster: it.partner ?? "own", nodes: [it.primary] }))],
-    notes: [],
+    notes: encryptionNotes(cluster.nodes),
   }),
 };
 
