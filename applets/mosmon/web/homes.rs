@@ -12,8 +12,9 @@ use mos::wire::monitor::{Activity, Migration, Totals};
 use super::model::{INTERVAL, Source};
 use super::node::Node;
 
-/// The mean time between two queries of active nodes, and likewise of idle nodes.
-const QUERY_SPACING: Duration = Duration::from_millis(100);
+/// How many active nodes, and how many idle ones, are queried again per [`INTERVAL`]. Each query
+/// costs the local mosd a handshake.
+const QUERIES_PER_INTERVAL: usize = 20;
 /// Long listings cost a node more, and are requested less often.
 const INTERVAL_PER_PROCESS: Duration = Duration::from_millis(2);
 /// A node is active while it has processes, and for this long after a migration.
@@ -28,6 +29,14 @@ pub struct Home {
     is_active: bool,
     is_pending: bool,
     queried: Option<Instant>,
+}
+
+impl Home {
+    fn is_due(&self, now: Instant) -> bool {
+        let listed = self.activity.last().map_or(0, |it| it.processes.len());
+        let interval = INTERVAL.max(INTERVAL_PER_PROCESS * listed as u32);
+        self.is_reachable && !self.is_pending && self.queried.is_none_or(|at| at + interval <= now)
+    }
 }
 
 pub struct Logged {
@@ -77,22 +86,26 @@ impl Homes {
 
     /// The nodes to query now. None is returned again before [`Homes::on_reply`] is called for it.
     pub fn take_due(&mut self, now: Instant) -> Vec<Ipv4Addr> {
-        let active = self.table.values().filter(|home| home.is_active).count();
-        let idle = self.table.len() - active;
-        let mut due = Vec::new();
-        for (node, home) in &mut self.table {
-            let peers = if home.is_active { active } else { idle };
-            let listed = home.activity.last().map_or(0, |it| it.processes.len());
-            let interval = INTERVAL
-                .max(QUERY_SPACING * peers as u32)
-                .max(INTERVAL_PER_PROCESS * listed as u32);
-            let is_due = home.queried.is_none_or(|at| at + interval <= now);
-            if is_due && home.is_reachable && !home.is_pending {
+        let mut due: Vec<_> = self
+            .table
+            .iter_mut()
+            .filter(|(_, home)| home.is_due(now))
+            .collect();
+        due.sort_unstable_by_key(|(_, home)| (!home.is_active, home.queried));
+        let (mut active, mut idle, mut taken) = (0, 0, Vec::new());
+        for (node, home) in due {
+            let count = if home.is_active {
+                &mut active
+            } else {
+                &mut idle
+            };
+            *count += 1;
+            if *count <= QUERIES_PER_INTERVAL || home.queried.is_none() {
                 (home.is_pending, home.queried) = (true, Some(now));
-                due.push(*node);
+                taken.push(*node);
             }
         }
-        due
+        taken
     }
 
     pub fn on_reply(&mut self, node: Ipv4Addr, mut reply: Result<Activity, String>, now_ms: u64) {
@@ -190,11 +203,20 @@ mod tests {
     #[test]
     fn idle_nodes_do_not_delay_active_ones() {
         let (mut homes, start) = (homes(1000), Instant::now());
-        for node in homes.take_due(start) {
-            let pids: &[i32] = if node == FIRST { &[1] } else { &[] };
-            homes.on_reply(node, Ok(activity(1, pids)), 0);
+        let mut query = |round: u32| {
+            let due = homes.take_due(start + INTERVAL * round);
+            for &node in &due {
+                let pids: &[i32] = if node == FIRST { &[1] } else { &[] };
+                homes.on_reply(node, Ok(activity(1, pids)), 0);
+            }
+            due
+        };
+        let mut remaining = query(0);
+        assert_eq!(remaining.len(), 1000);
+        for due in (1..=50).map(query) {
+            assert_eq!((due[0], due.len()), (FIRST, 1 + QUERIES_PER_INTERVAL));
+            remaining.retain(|node| !due.contains(node));
         }
-        assert_eq!(homes.take_due(start + INTERVAL), [FIRST]);
-        assert_eq!(homes.take_due(start + QUERY_SPACING * 1000).len(), 999);
+        assert!(remaining.is_empty());
     }
 }
