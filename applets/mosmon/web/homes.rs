@@ -76,8 +76,8 @@ impl Homes {
             let mut home = previous.remove(&node.address).unwrap_or_default();
             home.is_reachable = node.is_reachable();
             if !home.is_reachable {
-                home.activity
-                    .update(Err("the node does not respond".into()));
+                let why = node.error.as_deref().unwrap_or("the node does not respond");
+                home.activity.update(Err(why.into()));
                 home.queried = None;
             }
             self.table.insert(node.address, home);
