@@ -18,6 +18,14 @@ job = subprocess.Popen(["mosrun", "-q", "-h", "sleep", ARGUMENT]).pid
 for started in pid, job:
     until("the program", lambda: processes().get(started, {}).get("command") == "sleep")
 
+# A process in a user namespace belongs to the user outside it.
+unshare = ["unshare", "--map-user=54321", "--map-group=54321"]
+if subprocess.call([*unshare, "true"]) == 0:
+    inner = subprocess.Popen([*unshare, "mosrun", "-L", "sleep", ARGUMENT])
+    listed = until("the namespace", lambda: processes().get(inner.pid))
+    assert listed["user"] == processes()[job]["user"], listed
+    inner.kill()
+
 run("mosctl", "block")
 for target in "1", "3", "1", "home", "3":
     status = subprocess.call(["mos", "at", "2", "mosmigrate", "--wait", str(pid), target])

@@ -145,6 +145,8 @@ fn describe(cluster: &Cluster, mut info: ProcInfo) -> Process {
     }
     // Usage history and checkpoint errors concern only the process's user.
     (info.expected, info.unsaved) = (None, None);
+    // A warden in another user namespace reports the uid that is valid there.
+    info.uid = procfs::status(info.pid).map_or(info.uid, |status| status.uid);
     let command = procfs::comm(info.pid).unwrap_or_default();
     Process { info, command }
 }
