@@ -37,7 +37,10 @@ with Browser() as page:
     run("mosmigrate", "--wait", remote.pid, 2)
     page.press("/", *"REMOTE")
     page.wait(f"{FIRST_COLUMN} == '{remote.pid}'")
+    assert page.evaluate("$$('[data-dimmed]').map(it => it.ariaLabel)") == ["Node 3, up"]
+    page.screenshot("filtered")
     page.press("Escape", "3")
+    assert page.evaluate("$$('[data-dimmed]').length") == 0
     page.wait_for_text("tbody", "1 → 2")
     page.screenshot("light")
     page.press("4")

@@ -3,7 +3,7 @@
 import { showHistory } from "./charts.js";
 import { showFindings } from "./findings.js";
 import { byId, clock, number, setText } from "./format.js";
-import { onSelect, showMap, tabStop } from "./heatmap.js";
+import { highlight, onSelect, showMap, tabStop } from "./heatmap.js";
 import { VIEWS } from "./views.js";
 
 const POLL_MS = 2000;
@@ -81,7 +81,9 @@ function drawTables() {
   if (!cluster || !data) return;
   const view = VIEWS.get(tab());
   const { rows, notes } = view.read(data, cluster.nameOf);
-  view.tables.forEach((table, at) => table.show(rows[at], byId("filter").value, selection));
+  const query = byId("filter").value.trim();
+  view.tables.forEach((table, at) => table.show(rows[at], query, selection));
+  highlight(query ? new Set(view.tables.flatMap((table) => table.nodes())) : null);
   setText(byId("notes"), notes.filter(Boolean).join("\n"));
   byId("notes").hidden = !notes.some(Boolean);
 }

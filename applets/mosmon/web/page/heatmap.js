@@ -111,6 +111,13 @@ export function showMap(nodes, metric, selection) {
   showDetail();
 }
 
+/** Dims the nodes that are not in the set `addresses`, or none if it is null. */
+export function highlight(addresses) {
+  for (const cell of map.querySelectorAll("button")) {
+    cell.toggleAttribute("data-dimmed", addresses?.has(nodeOf.get(cell).primary) === false);
+  }
+}
+
 /** The map is a single tab stop; the arrow keys move within it. */
 export const tabStop = () => map.querySelector("[tabindex='0']");
 

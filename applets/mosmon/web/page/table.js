@@ -74,6 +74,11 @@ export class Table {
     this.#draw();
   }
 
+  /** The addresses of the nodes that the matching rows concern. */
+  nodes() {
+    return this.#matching.flatMap((row) => row.nodes ?? []);
+  }
+
   #sortBy({ key, style, bar }, header) {
     const initial = style === "number" || bar ? -1 : 1;
     this.#direction = this.#sortKey === key ? -this.#direction : initial;
