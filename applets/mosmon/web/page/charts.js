@@ -79,7 +79,7 @@ class Chart {
   draw() {
     const { value, caption, format = number } = this.definition;
     const { points, latest, start, end, step } = series;
-    const peak = Math.max(0, ...points.map(value));
+    const peak = Math.max(latest ? value(latest) : 0, ...points.map(value));
     const x = (time) => ((100 * (time - start)) / (end - start)).toFixed(2);
     const y = (point) => (100 - (100 * value(point)) / Math.max(peak, 1)).toFixed(1);
     const line = (part) => `M${part.map((point) => `${x(point.time)},${y(point)}`).join(" ")}h0`;
