@@ -37,7 +37,10 @@ pub fn summary(nodes: &[&Facts]) -> String {
             unable.join(", ")
         ),
     };
-    format!("Traffic is NOT encrypted: {why}.")
+    format!(
+        "Warning: traffic is NOT encrypted, so use this cluster only on a trusted network.\n\
+         Cause: {why}."
+    )
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use mos::config::{Paths, read_ports};
 use mos::node::read_report;
+use mos::sys::terminal::printable;
 use mos::sys::{socket, timeout};
 use mos::wire::client::Client;
 use mos::wire::control::{FromMosd, Outcome, Target, ToMosd};
@@ -69,9 +70,28 @@ fn command(paths: &Paths, name: &str) -> Command {
     command
 }
 
-/// Runs `mosctl doctor`, and returns whether it found no fault.
+/// Prints the faults that `mosctl doctor` finds, and returns whether there are none. A cluster
+/// works without encryption, so that is left to [`super::encryption::summary`].
 pub fn doctor(paths: &Paths) -> io::Result<bool> {
-    Ok(command(paths, "mosctl").arg("doctor").status()?.success())
+    let mut mosctl = command(paths, "mosctl");
+    mosctl.args(["doctor", "--json"]).stderr(Stdio::inherit());
+    let output = mosctl.output()?;
+    let faults: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout)
+        .map_err(|_| io::Error::other(format!("mosctl doctor failed ({})", output.status)))?;
+    let mut healthy = true;
+    for fault in faults {
+        let field = |name| printable(fault[name].as_str().unwrap_or_default());
+        let [node, what, cure] = ["node", "what", "cure"].map(field);
+        if !what.starts_with("its connections are not encrypted") {
+            let node = node.replace("here", "1");
+            eprintln!("mos up: node {node}: {what}; {cure}");
+            healthy = false;
+        }
+    }
+    if healthy {
+        println!("No fault found in connectivity or configuration.");
+    }
+    Ok(healthy)
 }
 
 /// Migrates a `cat` process to `node` and back, and checks that it works in both places.

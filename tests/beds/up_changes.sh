@@ -22,6 +22,11 @@ grep -qx "accept no" "$(etc 2)/batch.conf"
 migrate_job 3
 echo upgraded
 
+echo avx3 >"$(etc 2)/hidefeatures"
+exits 1 /run/bed/mos up
+says "^mos up: node 2: unknown CPU feature"
+rm "$(etc 2)/hidefeatures"
+
 echo "10.88.0.9 1" >>"$(etc 2)/mosix.map"
 exits 1 /run/bed/mos up
 says "host2: .*edited outside mos up"

@@ -68,7 +68,7 @@ impl Agent {
             addresses: addresses()?,
             identity: read_text(&paths.etc().join(IDENTITY))?.map(|text| text.trim().into()),
             can_encrypt: ktls::available(),
-            encryption: settings::encryption(&paths)?,
+            encryption: settings::encryption(&paths),
         };
         let agent = Agent {
             scope,

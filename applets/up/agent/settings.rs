@@ -5,7 +5,7 @@
 
 use std::io;
 
-use mos::config::{BatchConf, Paths, read_text, save};
+use mos::config::{BatchConf, Encryption, Paths, read_text, save};
 use mos::sys::unix;
 
 use super::manifest::Manifest;
@@ -101,11 +101,8 @@ pub fn create(
     Ok(())
 }
 
-/// The word in the `encryption` file. mosd validates it.
-pub fn encryption(paths: &Paths) -> io::Result<Option<String>> {
-    let text = read_text(&paths.etc().join("encryption"))?.unwrap_or_default();
-    let mut lines = text.lines().filter_map(|line| line.split('#').next());
-    Ok(lines
-        .find_map(|line| line.split_whitespace().next())
-        .map(Into::into))
+/// The setting in the `encryption` file. mosd reports an invalid one.
+pub fn encryption(paths: &Paths) -> Option<String> {
+    let file = Some(paths.encryption()).filter(|file| file.exists())?;
+    Some(Encryption::read(&file).ok()?.to_string())
 }
