@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use mos::config::{Config, Paths};
 use mos::ssh::build_id;
@@ -20,8 +19,6 @@ use crate::up::verify::{client, wait_until};
 
 /// In `var`: the build of the mosd that was started last.
 const STARTED: &str = "up.started";
-/// How long running processes take to register with a new mosd.
-const REDISCOVERY: Duration = Duration::from_millis(1500);
 const UNIT: &str = "/usr/local/lib/systemd/system/mosd.service";
 
 pub struct Daemon<'a> {
@@ -88,13 +85,18 @@ impl<'a> Daemon<'a> {
         if is_restart {
             // A mosd that was killed while the node was off passes that state on.
             self.turn_on()?;
-            std::thread::sleep(REDISCOVERY);
+            self.await_recovery()?;
         }
         fs::write(self.paths.var().join(STARTED), build_id()?)?;
         Ok(match self.scope == Scope::System && !self.is_service() {
             true => format!("{done}; without systemd, install mosix.init to start mosd at boot"),
             false => done.into(),
         })
+    }
+
+    /// A restarted mosd delays its report until it has rediscovered the running processes.
+    fn await_recovery(&self) -> io::Result<()> {
+        cluster::report(&mut client(self.paths)?).map(drop)
     }
 
     /// Also reloads the configuration.
@@ -119,6 +121,7 @@ impl<'a> Daemon<'a> {
         if !self.is_running()? {
             return Ok(());
         }
+        self.await_recovery()?;
         self.check_dependents()?;
         self.order(Admin::Bring)
     }
