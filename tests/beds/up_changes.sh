@@ -34,6 +34,16 @@ grep -q 10.88.0.9 "$(etc 2)/mosix.map"
 rm "$(etc 2)/mosix.map"
 echo "edits are kept"
 
+kill -STOP "$job"
+is_stopped() { me mosps | grep "it is stopped"; }
+waitfor is_stopped
+exits 1 mos down
+says "process $job is stopped"
+exits 1 mos down "$third"
+says "kill -CONT $job. on 10.88.0.1"
+kill -CONT "$job"
+job_works continued
+
 exits 0 mos down "$third"
 is_clean 3
 job_works "without 3"

@@ -6,10 +6,11 @@ use std::path::Path;
 use std::process::Command;
 
 use mos::config::{Config, Paths};
+use mos::guest::desk::STOPPED;
 use mos::ssh::build_id;
 use mos::sys::{socket, unix};
 use mos::wire::client::connect_unix;
-use mos::wire::control::{Admin, FromMosd, Outcome, ToMosd};
+use mos::wire::control::{Admin, FromMosd, Outcome, Place, ToMosd};
 use mos::wire::queue::{State, client::local_jobs};
 
 use crate::cluster;
@@ -123,6 +124,7 @@ impl<'a> Daemon<'a> {
         }
         self.await_recovery()?;
         self.check_dependents()?;
+        self.check_stopped()?;
         self.order(Admin::Bring)
     }
 
@@ -138,6 +140,24 @@ impl<'a> Daemon<'a> {
             systemctl(&["disable", "--now", "mosd"])?;
         }
         self.terminate()
+    }
+
+    /// Fails if a process is stopped away from home, since waiting for it might never end.
+    fn check_stopped(&self) -> io::Result<()> {
+        let processes = cluster::list(&mut client(self.paths)?, true, true)?;
+        for process in processes {
+            let is_away = process.from.is_some() || process.place != Place::Home;
+            if is_away && process.stays.as_deref() == Some(STOPPED) {
+                let pid = process.origpid.unwrap_or(process.pid);
+                let home = process.from.map(|home| format!(" on {home}"));
+                return Err(io::Error::other(format!(
+                    "process {pid} is stopped and cannot return home; \
+                     run \"kill -CONT {pid}\"{} or kill it first",
+                    home.unwrap_or_default()
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Fails if some process would never run again without mosd.
