@@ -1,7 +1,7 @@
 # /etc/profile.d/mosix.sh: runs the login shell under mosrun, so that every command can migrate.
 # Applies only if this machine is a node and the user has created ~/.mosix-login.
 # For users other than root, sudo, su and passwd cannot gain privileges under mosrun.
-# The command "mosix_plain" switches to a normal shell, where they work.
+# "mosix_plain" or "exit 127" switches to a normal shell, where they work.
 #
 # The shell under mosrun reads this file again. Its exit status is that of its last command, so it
 # reports its state in an unlinked file: started, exited, or plain.
@@ -23,7 +23,7 @@ if [ -z "$MOSIX_LOGIN" ] && [ -t 0 ] && [ "${-#*c}" = "$-" ] && [ -n "$SHELL" ] 
     # If the shell failed to start or was killed (for example by a node failure), fall back to
     # this normal shell so that the user is not locked out.
     case $mosix_state:$mosix_status in
-    plain:* | :126 | :127 | :137 | started:137) ;;
+    plain:127 | :126 | :127 | :137 | started:137) ;;
     *) exit $mosix_status ;;
     esac
     unset mosix_file mosix_state mosix_status
@@ -39,7 +39,22 @@ elif [ "$MOSIX_LOGIN" = moves ]; then
             exit 127
         }
         mosix_report started
-        trap 'mosix_report exited' EXIT
+        # Tell "exit 127" from "exit" after a mistyped command. In bash, a wrapper for exit would
+        # break exported functions, and logging out with stopped jobs.
+        if [ -n "$BASH_VERSION" ]; then
+            trap 'case $(history 1) in
+                *exit\ 127*) mosix_report plain ;;
+                *) mosix_report exited ;;
+                esac' EXIT
+        else
+            trap 'mosix_report exited' EXIT
+            mosix_exit() {
+                set -- "${1-$?}" "${1-}"
+                [ "$2" != 127 ] || mosix_plain
+                \exit "$1"
+            }
+            alias exit=mosix_exit
+        fi
     fi
     if [ "$(id -u)" != 0 ]; then
         mosix_rights() {

@@ -26,6 +26,8 @@ for shell in sh bash; do
     login 127 ./mistyped exit
     login 137 'sh -c "kill -9 \$\$"' exit
     login 99 mosix_plain
+    login 99 'exit 127'
+    login 127 '(exit 127)' exit
     login 99 'kill -9 $$'
 done
 shell=sh login 7 "$interpreter -S shared.py; exit"
