@@ -54,6 +54,8 @@ echo "one host removed and added"
 exits 0 mosmigrate --wait "$job" freeze
 kill -KILL "$(cat "$(etc 1)/var/mosd.pid")"
 waitfor flock -n "$(etc 1)/var/mosd.pid" true
+exits 1 mosctl doctor
+says "run mos up"
 exits 1 mos down
 says "process $job is frozen"
 exits 0 mosmigrate --wait "$job" continue

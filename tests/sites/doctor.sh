@@ -40,8 +40,10 @@ says '^here .*/proc is not writable'
 mos at 2 "$conf/mosix.init" stop
 printf 'privileged -nobody\nurgent many\n' >etc/mosix/queue.conf
 echo "accept maybe" >etc/mosix/batch.conf; echo fast >etc/mosix/speed
+echo always >etc/mosix/encryption
 finds_invalid_files() {
     doctor 1
+    says "^here .*encryption:1"
     for place in 'queue.conf:1: user' queue.conf:2 batch.conf:1 speed:1; do says "^here .*$place"; done
 }
 finds_invalid_files

@@ -20,6 +20,7 @@ pub fn check(paths: &Paths, findings: &mut Findings) {
     let errors = [
         config.err(),
         config::read_secret(&paths.secret()).err(),
+        config::Encryption::read(&paths.encryption()).err(),
         UserView::read(&paths.userview(), &hosts).err(),
         Partner::read_all(&paths.partners(), &hosts).err(),
         config::read_ports(&paths.ports()).err(),
