@@ -24,7 +24,7 @@ cp -a "%{mos_files}/." "%{buildroot}"
 if [ "$1" = 0 ]; then
     # Without mosd, no process could return home.
     unset MOSIX_ROOT
-    [ ! -S /etc/mosix/var/mosd.sock ] || timeout 600 mosctl shutdown || :
+    [ ! -S /etc/mosix/var/mosd.sock ] || timeout 600 mosctl evacuate || :
     [ ! -d /run/systemd/system ] || systemctl disable --now mosd.service || :
 fi
 

@@ -53,6 +53,7 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
         0,
         "Run expel and bring, then leave the cluster (undo with mossetpe)",
     ),
+    ("evacuate", 0, "Like shutdown, but stopped guests leave too"),
     (
         "isolate",
         0,
@@ -174,6 +175,7 @@ fn call(name: &str, words: &[&str]) -> io::Result<()> {
         "expel" => order(Admin::Expel),
         "bring" => order(Admin::Bring),
         "shutdown" => order(Admin::Off { wait: true }),
+        "evacuate" => order(Admin::Evacuate),
         "isolate" => set(Mode::Isolate, true),
         "rejoin" => rejoin(node),
         "maxguests" => max_guests(node),

@@ -266,6 +266,8 @@ pub enum Admin {
     Reread {
         wait: bool,
     },
+    /// Like `Off`, but stopped guests leave too.
+    Evacuate,
 }
 
 /// Nodes with consecutive addresses: the first, and how many.
@@ -513,4 +515,6 @@ pub enum FromMosd {
     Batch(super::batch::Answer),
     /// To a host: these trees of its guest's home node are in frozen cgroups.
     CgroupFrozen(Vec<u64>),
+    /// To a host: its guest must leave even if it is stopped.
+    EvacuateStopped,
 }

@@ -169,6 +169,8 @@ pub enum FromHost {
         to: Ipv4Addr,
         outcome: Outcome,
     },
+    /// The guest is stopped, and its node is about to go down.
+    MustLeave { pid: i32 },
 }
 
 impl FromHost {
@@ -185,6 +187,7 @@ impl FromHost {
             | FromHost::View { pid, .. }
             | FromHost::SawMore { pid }
             | FromHost::Suspended { pid }
+            | FromHost::MustLeave { pid }
             | FromHost::Shows { pid, .. }
             | FromHost::Seen { pid, .. }
             | FromHost::Knows { pid, .. }

@@ -397,6 +397,9 @@ impl Control {
                 }
                 Ok((FromMosd::CgroupFrozen(trees), _)) => self.on_cgroup_frozen(&trees),
                 Ok((FromMosd::Evacuate, _)) => self.events.push_back(ControlEvent::Evacuate),
+                Ok((FromMosd::EvacuateStopped, _)) if self.stopped => {
+                    self.send(&FromHost::MustLeave { pid: self.home.pid });
+                }
                 Ok((FromMosd::Channel { token }, Some(fd))) => {
                     self.channels.insert(token, fd);
                 }

@@ -38,6 +38,8 @@ pub enum Goal {
     NoGuests,
     AllHome,
     NoneMisplaced,
+    /// Like `NoneMisplaced`, but stopped guests are made to leave.
+    Evacuated,
 }
 
 struct Waiter {
@@ -277,10 +279,15 @@ impl Policy {
     /// Repeated in every pass: a departing guest ignores it, and one that failed to leave retries.
     fn evictions(&self, cx: Context) -> Vec<Message> {
         let guests = self.guests(cx);
-        self.evaluate(cx, admission::to_evict)
-            .into_iter()
-            .filter_map(|index| Some(Message::new(guests[index].0?, FromMosd::Evacuate)))
-            .collect()
+        let evicted = self.evaluate(cx, admission::to_evict).into_iter();
+        let mut messages = Vec::new();
+        for host in evicted.filter_map(|index| guests[index].0) {
+            messages.push(Message::new(host, FromMosd::Evacuate));
+            if self.has_goal(Goal::Evacuated) && !cx.clients.is_outdated(host) {
+                messages.push(Message::new(host, FromMosd::EvacuateStopped));
+            }
+        }
+        messages
     }
 
     /// Whether the caller must list all processes now, and pass the result to [`Policy::on_scan`].
@@ -338,7 +345,9 @@ impl Policy {
             waiter.local_done = match waiter.goal {
                 Goal::NoGuests => true,
                 Goal::AllHome => !scan.any_remote,
-                Goal::NoneMisplaced => listing.is_complete() && !scan.any_misplaced,
+                Goal::NoneMisplaced | Goal::Evacuated => {
+                    listing.is_complete() && !scan.any_misplaced
+                }
             };
         }
         let became_busy = scan.local_work && !self.scan.local_work;
@@ -357,7 +366,7 @@ impl Policy {
         let done = self.waiters.extract_if(.., |waiter| match waiter.goal {
             Goal::NoGuests => no_guests,
             Goal::AllHome => waiter.local_done,
-            Goal::NoneMisplaced => none_to_evict && waiter.local_done,
+            Goal::NoneMisplaced | Goal::Evacuated => none_to_evict && waiter.local_done,
         });
         let replies = done.map(|waiter| Message::done(waiter.client)).collect();
         (replies, none_to_evict && self.is_settled())

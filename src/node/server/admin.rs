@@ -26,6 +26,10 @@ impl Server {
         let wait = match request {
             Admin::Expel => return Ok(Some(Goal::NoGuests)),
             Admin::Bring => return Ok(Some(Goal::AllHome)),
+            Admin::Evacuate => {
+                self.apply_admin(uid, Admin::Off { wait: false })?;
+                return Ok(Some(Goal::Evacuated));
+            }
             Admin::Set { mode, on } => {
                 if self.cluster.settings_mut().set_mode(mode, on) {
                     self.policy.invalidate();

@@ -8,11 +8,11 @@ use crate::home::warden::link::HostId;
 use crate::home::warden::migration::Departure;
 use crate::home::warden::migration::admission::{self, refused};
 use crate::home::warden::mm::ReaderAction;
-use crate::home::warden::tree::Process;
+use crate::home::warden::tree::{Process, is_stopped};
 use crate::sys::cgroup::Cgroups;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
-use crate::sys::{procfs, stub};
+use crate::sys::{procfs, stub, unix};
 use crate::wire::control::Target;
 use crate::wire::ctl::ToHost;
 
@@ -89,6 +89,9 @@ impl Warden {
     pub(super) fn on_return(&mut self, pid: Pid) {
         if let Some(process) = self.tree.get_mut(pid) {
             process.on_return();
+            if process.take_deferred_stop() {
+                let _ = unix::kill(pid.0, unix::SIGSTOP);
+            }
             self.readers.release(pid);
             self.mailboxes.scan_soon();
             self.resume_start(pid);
@@ -159,6 +162,21 @@ impl Warden {
         if let Some(process) = self.tree.get_mut(pid).filter(|it| it.host() == Some(host)) {
             process.set_guest_stopped(true);
             self.sync_stop(pid);
+        }
+    }
+
+    /// Continues a stopped process until it is home, because a stopped deputy cannot take it back.
+    pub(crate) fn recall_stopped(&mut self, host: HostId, pid: Pid) {
+        if self.tree.is(pid, |it| it.host() == Some(host))
+            && is_stopped(pid)
+            && !Cgroups::of(procfs::living(pid.0)).is_frozen()
+            && unix::kill(pid.0, unix::SIGCONT).is_ok()
+        {
+            self.tree.update(pid, Process::defer_stop);
+            self.sync_stop(pid);
+            if !self.tree.is(pid, Process::has_request) {
+                self.send_to(pid, Target::Home);
+            }
         }
     }
 

@@ -172,6 +172,7 @@ impl Warden {
                 self.send_host(host, &ToHost::View { pid, tid, lent });
             }
             FromHost::Suspended { .. } => self.on_guest_suspended(host, pid),
+            FromHost::MustLeave { .. } => self.recall_stopped(host, pid),
             FromHost::SawMore { .. } => {
                 self.tree.update(pid, Process::on_cpu_mask_exceeded);
             }

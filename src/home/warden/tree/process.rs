@@ -26,6 +26,8 @@ pub struct Process {
     exceeded_cpu_mask: bool,
     frozen: Frozen,
     guest_stopped: bool,
+    /// It was continued only so that it can return home.
+    stop_deferred: bool,
     /// The value of `nmigs` for which the migration signal was last sent.
     signalled: u32,
     returns: Option<Returns>,
@@ -47,6 +49,7 @@ impl Process {
             exceeded_cpu_mask: false,
             frozen: park::why(pid.0),
             guest_stopped: false,
+            stop_deferred: false,
             returns: None,
             proxy_for: None,
         }
@@ -159,11 +162,20 @@ impl Process {
     /// Returns the message for its host if the state has changed.
     pub fn set_guest_stopped(&mut self, stopped: bool) -> Option<ToHost> {
         let pid = self.pid.0;
+        self.stop_deferred &= !stopped;
         match (std::mem::replace(&mut self.guest_stopped, stopped), stopped) {
             (false, true) => Some(ToHost::Stop { pid }),
             (true, false) => Some(ToHost::Continue { pid }),
             _ => None,
         }
+    }
+
+    pub fn defer_stop(&mut self) {
+        self.stop_deferred = true;
+    }
+
+    pub fn take_deferred_stop(&mut self) -> bool {
+        std::mem::take(&mut self.stop_deferred)
     }
 
     /// How often, and last why, its own actions forced it home.
