@@ -1,5 +1,7 @@
 # mrc nests, and a job uses the cluster of its target.
 . "${scenario%/*}/common.sh"
+# Without the capabilities that an ordinary user has in the bed.
+in_node="setpriv --inh-caps=-all --ambient-caps=-all env MOSIX_ROOT=/var/tmp/node"
 for node in 2 3; do
     target $node
     on $node sh -ec 'mkdir -p /var/tmp/node/etc/mosix/var; cd /var/tmp/node/etc/mosix
@@ -8,9 +10,9 @@ for node in 2 3; do
         printf "tcp 20253\nudp 20253\n" >ports
         echo $0 >speed
         umask 077; echo "the password of a test" >secret' $((node == 2 ? 500 : 50000))
-    on $node env MOSIX_ROOT=/var/tmp/node mosd -f >"$D/mosd-$node" 2>&1 &
+    on $node $in_node mosd -f >"$D/mosd-$node" 2>&1 &
 done
-waitfor on 2 env MOSIX_ROOT=/var/tmp/node mosrun -r3 true
+waitfor on 2 $in_node mosrun -r3 true
 
 for user in $users; do
     work "$user"
