@@ -45,8 +45,8 @@ impl Filesystem for Adapter {
         self.0.state().inodes.forget(ino.0, count);
     }
 
-    fn getattr(&self, _: &Call, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        convert::attr(reply, self.0.getattr(ino.0));
+    fn getattr(&self, call: &Call, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        convert::attr(reply, self.0.getattr(call.pid(), ino.0));
     }
 
     fn setattr(

@@ -71,7 +71,9 @@ impl Inodes {
 
     /// Counts a reference that is about to be given to the kernel.
     pub fn reference(&mut self, name: Name, attr: Attr) -> &mut Inode {
-        self.inodes.entry(attr.ino).or_default().report(attr);
+        let inode = self.inodes.entry(attr.ino).or_default();
+        inode.report(attr);
+        inode.generation += u64::from(attr.kind() == libc::S_IFDIR && inode.names.is_empty());
         self.bind(name, attr.ino);
         let inode = self.inodes.entry(attr.ino).or_default();
         inode.lookups += 1;
@@ -107,12 +109,14 @@ impl Inodes {
         Some(ino)
     }
 
-    /// Like [`Inodes::unbind`], for a name that the job has removed or replaced.
-    pub fn remove(&mut self, name: &Name) -> Option<Ino> {
-        let ino = self.unbind(name)?;
-        let inode = self.get(ino).ok()?;
-        inode.generation += u64::from(inode.attr.kind() == libc::S_IFDIR);
-        Some(ino)
+    pub fn find(&self, name: &Name) -> Option<Ino> {
+        self.by_name.get(name).copied()
+    }
+
+    /// The most recently used name of an inode, unless that is `name`.
+    pub fn other_name(&self, ino: Ino, name: &Name) -> Option<Name> {
+        let last = self.inodes.get(&ino)?.name()?;
+        (last != name).then(|| last.clone())
     }
 
     pub fn path(&self, ino: Ino) -> Result<FileRef> {

@@ -14,6 +14,7 @@ mod files;
 mod fuse;
 mod inodes;
 mod locks;
+mod lookups;
 mod names;
 mod open;
 mod readahead;
@@ -49,6 +50,7 @@ struct State {
     cache: cache::Cache,
     files: HashMap<Handle, Arc<files::OpenFile>>,
     directories: directories::Directories,
+    lookups: lookups::Lookups,
     retries: open::Retries,
     waiters: locks::Waiters,
 }
@@ -63,6 +65,7 @@ pub fn mount(remote: Remote, path: &Path, access: Access) -> io::Result<()> {
             cache: cache::Cache::new(),
             files: HashMap::new(),
             directories: Default::default(),
+            lookups: Default::default(),
             retries: Default::default(),
             waiters: Default::default(),
         }),

@@ -18,7 +18,11 @@ impl Client {
         let _paths = self.hold_paths();
         let mut state = self.state();
         let retried = state.retries.lookup(tid, &name);
-        if let Some(attr) = retried.or_else(|| state.cache.lookup(&name)) {
+        let previous = state.lookups.take(tid);
+        let cached = (state.cache.lookup(&name))
+            .filter(|attr| state.inodes.other_name(attr.ino, &name).is_none());
+        if let Some(attr) = retried.or(cached) {
+            state.lookups.record(tid, name.clone(), attr.ino);
             let inode = state.inodes.reference(name, attr);
             inode.unverified = true;
             return Ok((attr, inode.generation));
@@ -31,9 +35,61 @@ impl Client {
         if attr.kind() == libc::S_IFREG && self.state().cache.count_miss(name.0) {
             self.prefetch(name.0);
         }
+        match attr.kind() {
+            libc::S_IFDIR => self.detach_old_directory(&name, attr.ino),
+            _ => self.record_lookup(tid, &name, attr.ino, previous)?,
+        }
         let mut state = self.state();
         state.cache.insert(name.clone(), attr, requested);
         Ok((attr, state.inodes.reference(name, attr).generation))
+    }
+
+    /// If both names of a rename have the same inode, the kernel reports success without a request.
+    /// If the first name is out of date, `ESTALE` makes it repeat the syscall instead.
+    fn record_lookup(
+        &self,
+        tid: u32,
+        name: &Name,
+        ino: Ino,
+        previous: Option<(Name, Ino)>,
+    ) -> Result<()> {
+        let lost =
+            previous.filter(|(old, found)| *found == ino && old != name && self.has_lost(ino, old));
+        let mut state = self.state();
+        match lost {
+            None => state.lookups.record(tid, name.clone(), ino),
+            // The kernel is revalidating `name`. It would ignore an error, and will ask again.
+            Some((old, _)) if state.inodes.find(name).is_some_and(|known| known != ino) => {
+                state.lookups.record(tid, old, ino);
+            }
+            Some(_) => {
+                state.cache.clear();
+                return Err(Errno::ESTALE);
+            }
+        }
+        Ok(())
+    }
+
+    /// Another machine may have renamed or removed the directory that had this number. The kernel
+    /// must not take `name` for it, or processes in it would continue in an unrelated directory.
+    fn detach_old_directory(&self, name: &Name, ino: Ino) {
+        let old = self.state().inodes.other_name(ino, name);
+        if let Some(old) = old.filter(|old| self.has_lost(ino, old)) {
+            let inodes = &mut self.state().inodes;
+            if inodes.find(&old) == Some(ino) {
+                inodes.unbind(&old);
+            }
+        }
+    }
+
+    /// Whether the inode has this name here, but no longer on the server.
+    fn has_lost(&self, ino: Ino, name: &Name) -> bool {
+        if self.state().inodes.find(name) != Some(ino) {
+            return false;
+        }
+        let entry = self.state().inodes.entry(name);
+        let attr = entry.and_then(|entry| self.call(Request::Lookup(entry)).attr());
+        !attr.is_ok_and(|attr| attr.ino == ino)
     }
 
     /// Makes a request about an inode. An open file is found even if it has lost its name.
@@ -47,8 +103,10 @@ impl Client {
         Ok(self.call(request(file)))
     }
 
-    pub fn getattr(&self, ino: Ino) -> Result<Attr> {
+    pub fn getattr(&self, tid: u32, ino: Ino) -> Result<Attr> {
         let mut state = self.state();
+        // The lookup was for a `stat`, which ends here.
+        state.lookups.take(tid);
         let cached = state.cache.attr(ino);
         let inode = state.inodes.get(ino)?;
         if let Some(attr) = cached {
@@ -101,6 +159,9 @@ impl Client {
     fn add_name(&self, name: Name, new: NewFile) -> Result<Found> {
         let entry = self.state().inodes.entry(&name)?;
         let attr = self.call(Request::Make(entry, new)).attr()?;
+        if attr.kind() == libc::S_IFDIR {
+            self.detach_old_directory(&name, attr.ino);
+        }
         let mut state = self.state();
         state.cache.invalidate(name.0);
         state.cache.invalidate(attr.ino);
@@ -114,7 +175,7 @@ impl Client {
         let mut state = self.state();
         state.cache.invalidate(name.0);
         if result.is_ok()
-            && let Some(ino) = state.inodes.remove(name)
+            && let Some(ino) = state.inodes.unbind(name)
         {
             state.cache.invalidate(ino);
         }
@@ -132,7 +193,7 @@ impl Client {
         result?;
         let moved = state.inodes.unbind(&from);
         let replaced = match flags & libc::RENAME_EXCHANGE {
-            0 => state.inodes.remove(&to),
+            0 => state.inodes.unbind(&to),
             _ => (state.inodes.unbind(&to)).inspect(|ino| state.inodes.bind(from, *ino)),
         };
         if let Some(ino) = moved {

@@ -48,6 +48,7 @@ impl Client {
     pub fn open(&self, tid: u32, ino: Ino, flags: i32) -> Result<(Handle, FopenFlags)> {
         let _paths = self.hold_paths();
         let retry = self.state().retries.take(tid);
+        let looked_up = self.state().lookups.take(tid);
         let is_repeated = retry.as_ref().is_some_and(|retry| retry.ino == ino);
         let prepared = retry.and_then(|retry| retry.file);
         if let Some(file) = prepared.filter(|file| (file.attr.ino, file.flags) == (ino, flags)) {
@@ -58,8 +59,10 @@ impl Client {
         // `execve` and `splice` rely on the size from the lookup.
         let assumed_size = inode.unverified.then_some(inode.attr.size);
         let (cached, has_name) = (inode.cached, inode.name().is_some());
-        // Another thread may have found the name replaced since this one's lookup.
-        let name = inode.name().unwrap_or(&inode.former_name).clone();
+        let name = match looked_up {
+            Some((name, found)) if found == ino => name,
+            _ => inode.name().unwrap_or(&inode.former_name).clone(),
+        };
         let entry = state.inodes.entry(&name);
         drop(state);
         if is_repeated && !has_name {

@@ -42,6 +42,24 @@ for name in "first", "second":
     a(f"os.rename('d', '{name}')")
     b(f"'{name}' in os.listdir()", "True")
 
+# Only one of two equal renames succeeds, whether or not the new name existed.
+for create, new in [("mknod", "taken")] * 2 + [("mkdir", "moved")]:
+    a(f"os.{create}('task')")
+    b("os.stat('task')")
+    a(f"os.rename('task', '{new}')")
+    b(f"os.rename('task', '{new}')", "ENOENT")
+    b(f"os.stat('{new}')")
+
+# Some filesystems, such as ext4, reuse an inode number at once. The files are not confused.
+b("put('first/g', 'old'), os.stat('first/g')")
+a("os.remove('first/g')")
+b("put('second/g', 'new'), os.rename('second/g', 'first/g')")
+a("get('first/g')", "new")
+b("os.mkdir('gone'), (gone := os.open('gone', os.O_PATH))")
+a("os.rmdir('gone'), os.mkdir('other'), put('other/f', 'kept')")
+b("get('other/f')", "kept")
+b("os.access('f', os.F_OK, dir_fd=gone)", "False")
+
 # Appends do not overwrite each other.
 for job in a, b:
     job("(log := open('log', 'ab', 0))")
