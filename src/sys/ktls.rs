@@ -11,11 +11,15 @@
 //!   must send with `MSG_DONTWAIT` and poll. `splice` and `sendfile` are not used at all.
 //! - A non-blocking send reports the whole record as sent, but `close` and `shutdown` discard its
 //!   rest. The last message must be sent in blocking mode, or be acknowledged.
+//!
+//! A read timeout can also end the connection: see [`has_record_timeout`].
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
+use std::sync::LazyLock;
 
+use super::abilities;
 use super::poll::{self, Interest};
 use super::unix::{self, check};
 
@@ -109,6 +113,13 @@ pub fn is_active(fd: &impl AsRawFd) -> bool {
     // SAFETY: the kernel writes at most `len` bytes to `name`, and both outlive the call.
     unsafe { libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_ULP, to, &raw mut len) };
     name == ULP
+}
+
+/// Whether `socket` fails permanently if the parts of one record arrive further apart than its
+/// `SO_RCVTIMEO`. Before Linux 6.0, kernel TLS uses the generic stream parser, which does that.
+pub fn has_record_timeout(socket: &impl AsRawFd) -> bool {
+    static IS_OLD: LazyLock<bool> = LazyLock::new(|| abilities::release().starts_with("5."));
+    *IS_OLD && is_active(socket)
 }
 
 /// Writes to a blocking socket, but waits in `poll`, where a signal does no harm.
