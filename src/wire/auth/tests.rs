@@ -228,3 +228,25 @@ fn posing_as_an_old_node_yields_no_proof() {
     assert_eq!(b.feed(&legacy_hello()).1, Ok(()));
     assert_eq!(b.feed(&[0; 36]).0[1..], [0; 32]);
 }
+
+#[test]
+fn upgraded_nodes_cannot_be_made_to_use_the_old_handshake() {
+    let caller = Caller {
+        upgrading: true,
+        ..Caller::new(0, Release::Before)
+    };
+    let (mut a, mut hello) = Handshake::outgoing(&offering(Preferred), caller);
+    let mut b = Handshake::incoming(&offering(Preferred), Service::Node);
+    // Without its marker, a hello is that of an old node.
+    hello[12] ^= 1;
+    let (mut hello, _) = b.feed(&hello);
+    hello[12] ^= 1;
+    let (request, _) = a.feed(&hello);
+    assert_eq!(request.len(), request_len(Method::Legacy));
+    let (reply, result) = b.feed(&request);
+    assert_eq!(result, Err(AuthError::Secret));
+    assert_eq!(a.feed(&reply).1, Err(AuthError::Secret));
+
+    let mut b = Handshake::incoming(&offering(Required), Service::Node);
+    assert_eq!(b.feed(&legacy_hello()).1, Err(AuthError::PeerIsPlain));
+}
