@@ -18,6 +18,7 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::abilities;
 use super::poll::{self, Interest};
@@ -98,12 +99,18 @@ fn set(socket: &impl AsRawFd, (level, name, value): &SocketOption) -> io::Result
 }
 
 /// Whether this kernel can encrypt connections. As root, this loads the `tls` module.
+///
+/// Success is remembered, so that a later lack of fds or ports cannot turn encryption off.
 pub fn available() -> bool {
+    static WORKS: AtomicBool = AtomicBool::new(false);
     let probe = || {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         Keys::random().install(&TcpStream::connect(listener.local_addr()?)?)
     };
-    probe().is_ok()
+    if !WORKS.load(Ordering::Relaxed) && probe().is_ok() {
+        WORKS.store(true, Ordering::Relaxed);
+    }
+    WORKS.load(Ordering::Relaxed)
 }
 
 /// Whether `fd` is a socket that uses kernel TLS.
