@@ -6,6 +6,8 @@ mod later;
 pub mod listed;
 pub mod pages;
 mod signals;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
@@ -19,7 +21,7 @@ use crate::migrate::answers::Answers;
 use crate::migrate::deputy::later::Later;
 use crate::sys::poll::{self, Interest, Source};
 use crate::sys::socket::{self, wait_readable};
-use crate::sys::{abi, connections, zero_window};
+use crate::sys::{abi, connections, ktls, zero_window};
 use crate::wire::channel::{self, AnswerHeader, REQUEST_LEN, Request, SIGINFO_LEN};
 
 /// A `siginfo_t` as the home kernel delivered it.
@@ -84,6 +86,8 @@ pub struct Deputy {
     is_unheeded: bool,
     /// With it, nothing on the channel waits for longer than `SOON` by itself.
     meanwhile: Option<Arc<dyn Meanwhile>>,
+    /// A short read timeout would break the channel, so `poll` replaces it.
+    polls: bool,
 }
 
 impl Deputy {
@@ -91,6 +95,7 @@ impl Deputy {
     pub fn new(fd: OwnedFd, base: u64, channel_fd: i32) -> Deputy {
         Deputy {
             source: Source::new(&fd),
+            polls: ktls::has_record_timeout(&fd),
             stream: Arc::new(TcpStream::from(fd)),
             base,
             channel_fd,
@@ -112,8 +117,12 @@ impl Deputy {
     ///
     /// Those of the socket.
     pub fn attended(mut self, meanwhile: Arc<dyn Meanwhile>) -> io::Result<Deputy> {
-        self.stream.set_read_timeout(Some(SOON))?;
-        self.stream.set_write_timeout(Some(SOON))?;
+        if self.polls {
+            self.stream.set_nonblocking(true)?;
+        } else {
+            self.stream.set_read_timeout(Some(SOON))?;
+            self.stream.set_write_timeout(Some(SOON))?;
+        }
         self.meanwhile = Some(meanwhile);
         Ok(self)
     }
@@ -165,6 +174,7 @@ impl Deputy {
     /// counts as a frame: it is found when that is read.
     pub fn answers(&mut self) -> bool {
         self.meanwhile.is_some()
+            && (!self.polls || self.wait(SOON).unwrap_or(true))
             && self
                 .received()
                 .begin(&self.stream, self.expected)
@@ -258,7 +268,10 @@ impl Deputy {
             _ => Err(bad("frame")),
         };
         let (stream, meanwhile) = (&self.stream, self.meanwhile.as_deref());
-        let idle = || waited(meanwhile, &[(stream.as_raw_fd(), Interest::Read)]).map(drop);
+        let idle = || match self.polls && wait_readable(stream, SOON)? {
+            true => Ok(()),
+            false => waited(meanwhile, &[(stream.as_raw_fd(), Interest::Read)]).map(drop),
+        };
         let next = self.received().next(stream, self.expected, length, idle);
         if matches!(&next, Err(error) if error.kind() == io::ErrorKind::UnexpectedEof) {
             // Home has 28,000 ports for a node, and each child and thread takes one.

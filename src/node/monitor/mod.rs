@@ -13,7 +13,7 @@ use mio::net::TcpStream;
 
 use crate::node::cluster::Cluster;
 use crate::node::requests::Listing;
-use crate::sys::{procfs, unix};
+use crate::sys::{procfs, socket, unix};
 use crate::wire::control::{Outcome, Place, ProcInfo};
 use crate::wire::frame;
 use crate::wire::monitor::{Activity, Migration, Process, Recent, Totals};
@@ -37,10 +37,14 @@ struct Reply {
 impl Reply {
     /// Returns whether to call this again.
     fn send(&mut self) -> bool {
+        if self.sent == self.frame.len() {
+            // Closing before the peer does could discard the end of the reply (`sys::ktls`).
+            return !socket::has_data(&self.stream);
+        }
         match self.stream.write(&self.frame[self.sent..]) {
             Ok(count) => {
                 self.sent += count;
-                self.sent < self.frame.len()
+                true
             }
             Err(error) => error.kind() == io::ErrorKind::WouldBlock,
         }
@@ -153,4 +157,26 @@ fn describe(cluster: &Cluster, mut info: ProcInfo) -> Process {
 
 fn truncated(text: &str) -> String {
     text.chars().take(MAX_TEXT).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::Shutdown;
+    use std::os::fd::OwnedFd;
+    use std::os::unix::net::UnixStream;
+
+    #[test]
+    fn the_peer_closes_first() {
+        let (ours, peer) = UnixStream::pair().unwrap();
+        let mut reply = Reply {
+            stream: TcpStream::from_std(OwnedFd::from(ours).into()),
+            frame: Rc::new([1]),
+            sent: 0,
+            deadline: Instant::now(),
+        };
+        assert!(reply.send() && reply.send() && socket::has_data(&peer));
+        peer.shutdown(Shutdown::Both).unwrap();
+        assert!(!reply.send());
+    }
 }
