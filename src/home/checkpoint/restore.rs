@@ -16,7 +16,7 @@ use crate::image::replace::{self, Replacement, Shared};
 use crate::migrate::fault;
 use crate::sys::locks::Lock;
 use crate::sys::tracked::copy_of_descriptor;
-use crate::sys::{procfs, socket, tracked};
+use crate::sys::{cpu, procfs, socket, tracked};
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 use crate::wire::cpu::Cpu;
@@ -105,18 +105,18 @@ fn try_restart(
         Checkpoint::One(saved) => {
             restart_one(pid, *saved, warden, &here.cpu, report).map(|()| false)
         }
-        Checkpoint::Tree(saved) => restart_tree(pid, &saved, warden, &here.cpu).map(|()| true),
+        Checkpoint::Tree(saved) => restart_tree(pid, *saved, warden, &here.cpu).map(|()| true),
     }
 }
 
 fn restart_one(
     pid: i32,
-    saved: Saved,
+    mut saved: Saved,
     warden: &mut UnixStream,
     here: &Cpu,
     report: &dyn Fn(io::Error) -> io::Error,
 ) -> io::Result<()> {
-    suffices(here, &saved.program)?;
+    fit_to_cpu(here, &mut saved.program)?;
     let kept: Vec<i32> = saved.head.files.iter().map(|file| file.fd).collect();
     let closed = all_but(pid, &kept)?;
     fault::point("restart.memory")?;
@@ -146,14 +146,14 @@ fn restart_one(
 /// None of them goes on before all are there.
 fn restart_tree(
     mosrun: i32,
-    saved: &SavedTree,
+    mut saved: SavedTree,
     warden: &mut UnixStream,
     here: &Cpu,
 ) -> io::Result<()> {
-    let (tree, mut stand) = (&saved.tree, Vec::new());
-    for (program, _) in &saved.programs {
-        suffices(here, program)?;
+    for (program, _) in &mut saved.programs {
+        fit_to_cpu(here, program)?;
     }
+    let (tree, mut stand) = (&saved.tree, Vec::new());
     for (at, (member, (program, _))) in tree.living().zip(&saved.programs).enumerate() {
         let pid = member.pid;
         let kept = member.descriptors.iter();
@@ -193,8 +193,14 @@ fn restart_tree(
     write_frame(warden, &FromMover::Attends { pid: mosrun, first })
 }
 
-fn suffices(here: &Cpu, program: &Program) -> io::Result<()> {
+/// Drops the register state that this CPU lacks, or fails if the program may depend on it.
+fn fit_to_cpu(here: &Cpu, program: &mut Program) -> io::Result<()> {
+    let mut used = program
+        .threads
+        .iter()
+        .map(|it| cpu::xsave_in_use(&it.xsave));
     match here.lacks(&program.needs) {
+        None if used.any(|state| state & !cpu::xfeatures() != 0) => program.fit_state(),
         None => Ok(()),
         Some(lacking) => Err(io::Error::other(format!(
             "this node {lacking}, which the process may depend on"
