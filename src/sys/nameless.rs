@@ -153,7 +153,7 @@ mod tests {
         match (euid(), made) {
             (0, Ok(file)) => assert_eq!(file.metadata().unwrap().uid(), nobody),
             (0, Err(error)) => panic!("{error}"),
-            (_, made) => assert!(made.is_err()),
+            (uid, made) => assert_eq!(made.is_ok(), uid == nobody),
         }
         assert_eq!(
             create(&std::env::temp_dir())

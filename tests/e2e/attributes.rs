@@ -67,6 +67,7 @@ fn the_kernel_of_a_guest_knows_its_attributes() {
         told $$ >usual
         for name in 'timer slack' 'speculation control' 'transparent huge pages disabled' 'same-page merging (KSM)' personality; do
             [ "$name" != "timer slack" ] || [ $(id -u) = 0 ] || {{ lacks root; continue; }}
+            [[ $name != *KSM* ]] || grep -q merge_any usual || {{ lacks "merge_any in ksm_stat"; continue; }}
             rm -f said
             mosrun ./probe "$name" hold >said 2>&1 & p=$!
             until_ok grep . said

@@ -29,11 +29,21 @@ static struct { long type; char text[PAGE]; } message = {1, ""};
 static volatile int ticks, passed, brings;
 static volatile enum Call now;
 
+/* Without an interval, signals cannot pile up while a loaded machine delays the call. */
+static void arm(long first, long interval) {
+    EQ(setitimer(ITIMER_REAL, &(struct itimerval){{0, interval}, {0, first}}, NULL), 0);
+}
+
 /* The second one has what is waited for come, if it is to. */
 static void tick(int sig, siginfo_t *si, void *context) {
     (void)sig, (void)si;
     /* It may come before the call has begun, but not time and again. */
-    passed += ((ucontext_t *)context)->uc_mcontext.gregs[REG_RAX] != -EINTR;
+    int interrupted = ((ucontext_t *)context)->uc_mcontext.gregs[REG_RAX] == -EINTR;
+    passed += !interrupted;
+    if (!brings && !interrupted) {
+        CHECK(passed <= MOST);
+        arm(TICK << 2 * passed, 0);
+    }
     if (++ticks != 2 || !brings)
         return;
     if (now == WORD)
@@ -139,10 +149,10 @@ static void try(enum Call call, int flags) {
     EQ(write(in[1], memset(message.text, 0xee, 64), 64), 64);
     EQ(read(in[0], message.text, 64), 64);
     ticks = passed = 0;
-    EQ(setitimer(ITIMER_REAL, &(struct itimerval){{0, TICK}, {0, TICK}}, NULL), 0);
+    arm(TICK, brings ? TICK : 0);
     long result = makes(call, kid);
     int error = errno, came = ticks, late = passed;
-    EQ(setitimer(ITIMER_REAL, &(struct itimerval){{0, 0}, {0, 0}}, NULL), 0);
+    arm(0, 0);
     if (brings ? result < 0 || came < 2 : result != -1 || error != EINTR || late > MOST) {
         fprintf(stderr, "call %d, flags %#x: %ld, errno %d, after %d signals, %d in vain\n", call, flags, result, error, came, late);
         exit(1);
