@@ -25,6 +25,7 @@ use serde::Serialize;
 use crate::cluster::{self, Status};
 use crate::common::announce;
 use crate::encoding::Encoding;
+pub use encryption::NOT_ENCRYPTED;
 use remedy::{Peer, SAME_MAP, SAME_VERSION, open_port};
 
 /// Nodes that are asked at the same time.

@@ -4,6 +4,8 @@ mod doctor;
 mod programs;
 mod status;
 
+pub use doctor::NOT_ENCRYPTED;
+
 use std::ffi::OsString;
 use std::io;
 use std::time::Duration;

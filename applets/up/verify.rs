@@ -82,7 +82,7 @@ pub fn doctor(paths: &Paths) -> io::Result<bool> {
     for fault in faults {
         let field = |name| printable(fault[name].as_str().unwrap_or_default());
         let [node, what, cure] = ["node", "what", "cure"].map(field);
-        if !what.starts_with("its connections are not encrypted") {
+        if !what.starts_with(crate::mosctl::NOT_ENCRYPTED) {
             let node = node.replace("here", "1");
             eprintln!("mos up: node {node}: {what}; {cure}");
             healthy = false;

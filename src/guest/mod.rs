@@ -20,6 +20,7 @@ mod task;
 
 #[doc(hidden)]
 pub use compat::*;
+pub use control::STOPPED;
 pub use dispatch::run;
 pub use lifecycle::become_user;
 pub use task::Ending;

@@ -6,15 +6,17 @@ use mos::wire::load::Load;
 use super::{Fault, Found};
 use crate::cluster::Status;
 
+/// How the description of each of these faults begins.
+pub const NOT_ENCRYPTED: &str = "its connections are not encrypted";
 /// The remedy if a node refuses an unencrypted connection.
 pub const MISMATCH: &str = "enable kernel TLS (modprobe tls, then mossetpe) and use the same \
                             /etc/mosix/encryption on both nodes";
 const OFF: (&str, &str) = (
-    "its connections are not encrypted: encryption is set to off",
+    "encryption is set to off",
     "write \"preferred\" or \"required\" to /etc/mosix/encryption",
 );
 const UNSUPPORTED: (&str, &str) = (
-    "its connections are not encrypted: it lacks kernel TLS, or runs an older mos",
+    "it lacks kernel TLS, or runs an older mos",
     "run \"modprobe tls\" as root, then mossetpe; or use WireGuard, and write \"off\" to \
      /etc/mosix/encryption on all nodes",
 );
@@ -38,7 +40,8 @@ pub(super) fn check(status: &Status, found: &mut Found) {
     // Traffic between loopback addresses reaches no network.
     let exposed = known().filter(|(node, _)| !node.address.is_loopback());
     for (node, flags) in exposed.filter(|(_, flags)| flags & Load::ENCRYPTS == 0) {
-        let (what, cure) = if is_off(flags) { OFF } else { UNSUPPORTED };
+        let (why, cure) = if is_off(flags) { OFF } else { UNSUPPORTED };
+        let what = format!("{NOT_ENCRYPTED}: {why}");
         found.faults.push(match node.number {
             _ if node.address == status.me.address => Fault::here(what, cure),
             Some(number) => Fault::new(number, what, cure),

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use mos::config::{Config, Paths};
-use mos::guest::desk::STOPPED;
+use mos::guest::STOPPED;
 use mos::ssh::build_id;
 use mos::sys::{socket, unix};
 use mos::wire::client::connect_unix;
