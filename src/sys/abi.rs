@@ -80,6 +80,7 @@ words! {
     SYS_TIMER_CREATE = libc::SYS_timer_create;
     SYS_TIMER_SETTIME = libc::SYS_timer_settime;
     SYS_TIMER_GETTIME = libc::SYS_timer_gettime;
+    SYS_TIMER_GETOVERRUN = libc::SYS_timer_getoverrun;
     SYS_TIMER_DELETE = libc::SYS_timer_delete;
     SYS_GETPID = libc::SYS_getpid;
     SYS_GETUID = libc::SYS_getuid;

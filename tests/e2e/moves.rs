@@ -369,3 +369,15 @@ mosrun -L -2 sh -c './rseq; exit $?' || fail "executed there: $?"
 "#;
     playground(2, script);
 }
+
+#[test]
+fn a_timer_has_at_most_one_pending_signal() {
+    let program = crate::support::compile::gcc("signals/overruns.c", &["-lrt"]);
+    let script = format!(
+        r#"
+        {program:?} || fail natively
+        [ "$(mosrun -L -2 {program:?})" = "node 2" ] || fail remotely
+        "#
+    );
+    playground(2, &script);
+}

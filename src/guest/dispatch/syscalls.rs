@@ -81,6 +81,7 @@ impl Guest {
 
         // 6. Known results, files by fd kind, and paths.
         offer!(self.attributes.cached_id(call));
+        offer!(current.overrun_syscall(call)?);
         let (maps, cpu) = (self.mm.files(), &mut self.cpu);
         if let Some(action) = self.fs.on_syscall(current, call, maps, cpu)? {
             if let Action::ReplyCheckingFds(fd) = action {

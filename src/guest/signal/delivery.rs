@@ -47,6 +47,7 @@ fn deliver(current: &mut Current, signo: i32, info: Box<SigInfo>) -> io::Result<
         }
         _ => {
             ignore_esrch(tracee::set_siginfo(current.tid().0, &info))?;
+            current.record_overrun(&info);
             current.thread_mut().prepare_handler()?;
             current.record_handler(signo);
             current.cont(signo)

@@ -19,6 +19,7 @@ mod grace;
 mod load;
 mod migration;
 mod observe;
+mod overruns;
 mod patch;
 mod pending;
 mod reply;
@@ -91,6 +92,7 @@ pub struct Task {
     clock_offsets: (i64, i64),
     vfork_parent: Option<Arc<Inbox>>,
     ending: Option<Ending>,
+    overruns: overruns::Overruns,
 }
 
 impl Task {
@@ -122,6 +124,7 @@ impl Task {
     ) -> Task {
         let pid = threads[0].tid();
         let mut task = Task {
+            overruns: overruns::Overruns::default(),
             maps,
             fds: FdTable::new(&image.seat.held),
             host,

@@ -6,7 +6,7 @@ use crate::guest::control::MigrationRequest;
 use crate::guest::host::{Syscall, ignore_esrch};
 use crate::guest::task::reply::Action;
 use crate::guest::task::thread::Thread;
-use crate::guest::task::{Current, Task};
+use crate::guest::task::{Current, Task, overruns};
 use crate::migrate::deputy::SigInfo;
 use crate::migrate::tracee;
 use crate::sys::abi::{self, DefaultAction, EINTR, SIG_DFL, SIG_IGN};
@@ -134,7 +134,9 @@ impl Current<'_> {
             _ => {}
         }
         let thread = self.thread_mut();
-        if signo < FIRST_REALTIME && thread.pending_signals().any(|other| other == signo) {
+        if overruns::merge(&mut thread.pending, &info)
+            || signo < FIRST_REALTIME && thread.pending_signals().any(|other| other == signo)
+        {
             return Ok(());
         }
         thread.add_pending(info);
@@ -245,6 +247,7 @@ impl Current<'_> {
                 && let Some(info) = self.thread_mut().take_pending(signo)
             {
                 ignore_esrch(tracee::set_siginfo(tid, &info))?;
+                self.record_overrun(&info);
                 return self.step_into_handler(signo, original);
             }
         }
