@@ -7,15 +7,17 @@ use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use super::errno::check;
 use super::process::owned;
-use super::{abi, mem, tracked};
+use super::{abi, mem, procfs, tracked};
 
 /// `struct fanotify_event_metadata`.
 const EVENT: usize = 24;
-/// Looks at a thread that is about to wait for its answer: it asks just before.
-const LOOKS: usize = 10_000;
+/// How long an opener may take to block after it has queued its event.
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_micros(20);
 
 /// Where those ask who open marked files. When it is closed, all go on.
 #[derive(Debug)]
@@ -111,9 +113,16 @@ impl FileOpener {
     /// Whether he wants to write, and not to wait for that (`O_NONBLOCK`).
     pub fn writes_impatiently(&self) -> bool {
         const OPENAT2: u64 = 437;
-        let mut looks = (0..LOOKS).map(|_| tracked::waiting_call(self.tid));
-        let Some(Ok(Some((nr, args)))) = looks.find(|look| !matches!(look, Ok(None))) else {
-            return false;
+        let deadline = Instant::now() + BLOCK_TIMEOUT;
+        let (nr, args) = loop {
+            let may_block = procfs::stat(self.tid).is_ok_and(|stat| stat.state == b'R')
+                && Instant::now() < deadline;
+            match tracked::waiting_call(self.tid) {
+                Ok(Some(call)) => break call,
+                // This thread may have preempted the opener, which needs the CPU to block.
+                Ok(None) if may_block => std::thread::sleep(POLL_INTERVAL),
+                _ => return false,
+            }
         };
         let flags = match nr {
             abi::SYS_OPEN => args[1],
