@@ -69,6 +69,9 @@ pub const FAMILY_POINTS: &[&str] = &["fork.home", "fork.here", "exec.image", "ex
 /// Those of a young process that moves into the place of a guest: it runs on at home then.
 pub const YOUNG_POINTS: &[&str] = &["young.ready", "young.image", "young.built"];
 
+/// The target has closed the previous owner's channels.
+pub const RELEASED_POINT: &str = "target.released";
+
 /// The link of a shortcut breaks, with bytes on it.
 pub const LINK_POINT: &str = "shortcut.link";
 
@@ -144,7 +147,7 @@ pub fn point(name: &'static str) -> io::Result<()> {
             FREEZE_POINTS,
             LATE_POINTS,
             SAVE_POINTS,
-            &[LINK_POINT]
+            &[LINK_POINT, RELEASED_POINT]
         ]
         .iter()
         .any(|points| points.contains(&name)),

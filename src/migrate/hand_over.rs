@@ -204,8 +204,22 @@ impl Deputy {
 
     /// Undoes `keep_spare` and `open_next`, by whoever owns the deputy: what happens to the channel from now on is final.
     pub fn drop_spare(&mut self, spare: Spare) -> io::Result<()> {
-        // The words of both.
-        self.write_memory(self.base + stub::SPARE, &[0; 8])?;
+        self.disable_fallback()?;
+        self.close_spare(spare)
+    }
+
+    /// Stops the stub from reverting to its previous channel, which stays open.
+    pub fn disable_fallback(&mut self) -> io::Result<()> {
+        // Clears `stub::OPENED` too.
+        self.write_memory(self.base + stub::SPARE, &[0; 8])
+    }
+
+    /// Closes the previous channel, after [`Deputy::disable_fallback`]. Its owner then exits.
+    pub fn release_previous_owner(&mut self) -> io::Result<()> {
+        self.spare.take().map_or(Ok(()), |it| self.close_spare(it))
+    }
+
+    fn close_spare(&mut self, spare: Spare) -> io::Result<()> {
         self.close(spare.former)?;
         self.close(spare.opened)
     }

@@ -181,7 +181,6 @@ pub fn receive_guest(
     }
     // The process is ours even if the sender is gone.
     let _ = write_frame(&mut conn, &Started::Yes);
-    task.control().report_running();
     guest
         .mm
         .start_paging(task, conn, sender)
@@ -259,7 +258,14 @@ fn take_ownership(task: &mut Task) -> io::Result<()> {
         }
     }
     rollback::on_arrival(task)?;
-    task.threads_mut()
-        .iter_mut()
-        .try_for_each(|thread| thread.deputy_mut().settle())
+    for thread in task.threads_mut() {
+        thread.deputy_mut().disable_fallback()?;
+    }
+    // The warden must know this host before the previous one exits, because `SIGSTOP` can delay
+    // any reply of a deputy indefinitely.
+    task.control().report_running();
+    for thread in task.threads_mut() {
+        thread.deputy_mut().release_previous_owner()?;
+    }
+    fault::point(fault::RELEASED_POINT)
 }

@@ -1,12 +1,14 @@
 //! Moves of a process with threads that are stopped in the middle, in every phase of a live move: whoever dies then, or whatever mosd is told,
 //! exactly one copy runs on.
 
-use mos::wire::control::{Admin, FromMosd, ToMosd};
+use mos::sys::unix;
+use mos::wire::control::{Admin, FromMosd, Place, ToMosd};
 
 use crate::support::cluster::{Cluster, wait_until};
-use crate::support::counter::Ended;
+use crate::support::counter::{Counter, Ended};
+use crate::support::fixtures::kills::{moved, place};
 use crate::support::fixtures::phases::{Halted, VICTIMS, Victim, kill, only, try_one};
-use crate::support::require;
+use crate::support::{parts, require};
 
 #[test]
 fn a_process_whose_memory_is_still_to_follow_says_so() {
@@ -92,4 +94,28 @@ fn a_process_with_threads_outlives_whoever_dies_during_pre_copy() {
     for victim in VICTIMS {
         try_one(&mut cluster, "source.round", victim);
     }
+}
+
+/// A `SIGSTOP` at this point would otherwise be sent to a host that has exited.
+#[test]
+fn home_knows_the_new_host_once_the_previous_one_is_released() {
+    let mut cluster = Cluster::files(3);
+    cluster.start_node(1);
+    cluster.start_node(2);
+    cluster.variables = vec![("MOS_FAULT", "mos-host/target.released:stop")];
+    cluster.start_node(3);
+    cluster.wait_all_alive();
+    let counter = Counter::start(&cluster);
+    let pid = counter.pid();
+    moved(&cluster, pid, "2", Place::Away(cluster.address(2)));
+    cluster.tool(1, &["mosmigrate", &pid.to_string(), "3"]);
+    let stopped = || parts::stopped(&cluster, "mos-host");
+    wait_until("the new host stops", || !stopped().is_empty());
+    wait_until("home lists the new node", || {
+        place(&cluster, pid) == Some(Place::Away(cluster.address(3)))
+    });
+    unix::kill(stopped()[0] as i32, unix::SIGCONT).unwrap();
+    counter.wait_to_grow();
+    counter.tell_to_stop();
+    assert_eq!(counter.wait(), Ended::Well);
 }
