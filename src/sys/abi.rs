@@ -341,6 +341,8 @@ pub const fn bit(signo: i32) -> u64 {
 
 /// The signals that a mask can hold back.
 pub const BLOCKABLE: u64 = !(bit(SIGKILL) | bit(SIGSTOP));
+/// The offset of `si_code` in `siginfo_t`.
+pub const SI_CODE: usize = 8;
 
 pub const SIG_DFL: u64 = 0;
 pub const SIG_IGN: u64 = 1;

@@ -6,12 +6,11 @@ use crate::guest::host::ignore_esrch;
 use crate::guest::task::Current;
 use crate::migrate::deputy::SigInfo;
 use crate::migrate::tracee;
-use crate::sys::abi::{self, SIG_DFL, SIG_IGN};
+use crate::sys::abi::{self, SI_CODE, SIG_DFL, SIG_IGN};
 use crate::sys::mem::{word32, word64};
 use crate::wire::ctl::FromHost;
 
-/// Offsets in `siginfo_t`.
-const SI_CODE: usize = 8;
+/// An offset in `siginfo_t`.
 const SI_ADDR: usize = 16;
 
 /// `is_spurious` says whether a memory fault occurred in mos's code, which the thread has since

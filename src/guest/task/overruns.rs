@@ -14,7 +14,6 @@ use crate::sys::abi;
 use crate::sys::mem::word32;
 
 /// Offsets in `siginfo_t`.
-const SI_CODE: usize = 8;
 const SI_TIMERID: usize = 16;
 const SI_OVERRUN: usize = 20;
 const SI_TIMER: i32 = -2;
@@ -25,7 +24,7 @@ const DELAYTIMER_MAX: u64 = i32::MAX as u64;
 pub(super) struct Overruns(BTreeMap<u32, u32>);
 
 fn timer_of(info: &SigInfo) -> Option<u32> {
-    (word32(info, SI_CODE) as i32 == SI_TIMER).then(|| word32(info, SI_TIMERID))
+    (word32(info, abi::SI_CODE) as i32 == SI_TIMER).then(|| word32(info, SI_TIMERID))
 }
 
 /// Adds `info` to a pending signal of the same timer. Returns false if there is none.

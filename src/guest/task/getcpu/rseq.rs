@@ -131,11 +131,10 @@ impl Current<'_> {
 
     /// Handles a signal-delivery stop if the watchpoint has caused it, and returns whether it has.
     pub fn on_rseq_watchpoint(&mut self, signo: i32) -> io::Result<bool> {
-        const SI_CODE: usize = 8;
         const TRAP_HWBKPT: u32 = 4;
         let is_ours = signo == abi::SIGTRAP
             && self.thread().cpu_number.is_watched
-            && mem::word32(&tracee::siginfo(self.tid().0)?, SI_CODE) == TRAP_HWBKPT;
+            && mem::word32(&tracee::siginfo(self.tid().0)?, abi::SI_CODE) == TRAP_HWBKPT;
         if is_ours {
             self.abort_critical_section()?;
             self.force_home("uses rseq critical sections on CPUs outside its affinity mask")?;
