@@ -1,7 +1,5 @@
 //! The public paths of earlier releases.
 
-pub use super::host::filter;
-
 pub mod actions {}
 pub mod leave {}
 pub mod marks {}
@@ -23,6 +21,19 @@ pub mod desk {
         pub use crate::guest::ipc::{
             DirectStream as Shortcut, IDLE_TIMEOUT as IDLE, Links as Shortcuts, PIPE_BUF as WHOLE,
         };
+    }
+}
+pub mod filter {
+    pub use crate::guest::host::filter::*;
+    use crate::sys::abi::{MAP_ANONYMOUS, SYS_CLOSE, SYS_MMAP, SYS_MUNMAP};
+
+    /// Whether a syscall that the host injects concerns a file, and so is intercepted.
+    pub fn is_notified(nr: u64, args: &[u64; 6], has_shared_memory_fds: bool) -> bool {
+        match nr {
+            SYS_MMAP => has_shared_memory_fds || args[3] & MAP_ANONYMOUS == 0,
+            SYS_MUNMAP => has_shared_memory_fds,
+            _ => nr == SYS_CLOSE,
+        }
     }
 }
 pub mod late {

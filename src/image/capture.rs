@@ -317,3 +317,9 @@ pub fn layout_of(stat: &procfs::Stat, brk: u64) -> MmLayout {
 // Paths of earlier releases.
 #[doc(hidden)]
 pub use super::calls::{Calls, Injected};
+
+/// The `membarrier` registrations of a process; 0 before Linux 6.3.
+pub fn barriers(calls: &mut impl Calls) -> io::Result<u32> {
+    let mask = calls.raw_call(abi::SYS_MEMBARRIER, [GET_REGISTRATIONS, 0, 0, 0, 0, 0])?;
+    Ok(u32::try_from(mask).unwrap_or(0))
+}

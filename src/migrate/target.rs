@@ -137,3 +137,11 @@ impl Reception for Client {
         None
     }
 }
+
+/// The name of [`Reception::channels`] in earlier releases.
+pub fn await_channels(
+    client: &mut Client,
+    tokens: &[String],
+) -> io::Result<BTreeMap<String, OwnedFd>> {
+    client.channels(tokens)
+}

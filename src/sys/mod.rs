@@ -10,6 +10,7 @@ pub mod anonymous;
 pub mod backing;
 pub mod bypass;
 pub mod cgroup;
+mod compat;
 pub mod connections;
 pub mod cpu;
 pub mod cpu_clock;

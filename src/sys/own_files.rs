@@ -88,6 +88,8 @@ pub fn descriptor_in(path: &[u8]) -> Option<i32> {
     name.parse().ok().filter(|_| listed)
 }
 
+pub use super::compat::{names_memory, tells_of_memory};
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,6 +8,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::time::{Duration, Instant};
 
+pub use super::compat::limit_receive;
 pub use super::receive::{has_data, receive, receive_up_to};
 use super::unix::check;
 

@@ -473,6 +473,7 @@ pub fn terminal_size(fd: RawFd) -> Option<(usize, usize)> {
 // Paths of earlier releases.
 #[doc(hidden)]
 pub use super::accounts::user_name;
+pub use super::compat::end_by_closed_pipes;
 
 #[cfg(test)]
 mod tests {

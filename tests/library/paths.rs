@@ -371,7 +371,8 @@ published! {
     config::private { Place }
     guest::calls { Carried }
     guest::channel { gone }
-    guest::host { Call Ending Host Order Phase Sleep Thread }
+    guest::filter { is_notified }
+    guest::host { Call Ending FIXED Host Order Phase Sleep Thread }
     guest::late { LateMemory }
     guest::live { Live lock }
     guest::maps { FileMaps }
@@ -381,14 +382,14 @@ published! {
     home::mover::reconcile { Plan }
     home::mover::rest { apart attend check close comes goes_on keep leave read stubs }
     home::mover::seize { AWAY deputy in_stub is_deputy map_stubs mark_ours pass_calls place send
-        serving stub_at }
+        serving stub_at words }
     home::warden::copies { LOOK }
     home::warden::observe { Observed }
     home::warden::safe { Kept }
     home::warden::state { Asked Moving Proc Told serve }
     home::warden::usage { Held Question }
     image { Resume }
-    image::capture { Calls Injected }
+    image::capture { Calls Injected barriers }
     image::clocks { Moment }
     image::copier { Look }
     image::gadget { Call }
@@ -396,6 +397,7 @@ published! {
     migrate::deputy { Frame }
     migrate::live { LATE_VARIABLE Late Outgoing Stage WORTHWHILE_VARIABLE worthwhile }
     migrate::source { Stayed }
+    migrate::target { await_channels }
     simulate::picture { Line }
     simulate::workload { Job }
     sys::abi { AF_INET AF_UNIX ARCH_SET_FS ARCH_SET_GS F_DUPFD_CLOEXEC IPPROTO_TCP MADV_DONTNEED
@@ -420,11 +422,13 @@ published! {
         TCP_NODELAY }
     sys::errand { Call }
     sys::load { Memory }
+    sys::own_files { names_memory tells_of_memory }
     sys::process { copy_of_descriptor }
     sys::procfs { Status }
     sys::regs::index { FS_BASE GS_BASE ORIG_RAX R10 R8 RAX RCX RDI RDX RIP RSI RSP }
     sys::regs { Regs }
-    sys::unix { user_name }
+    sys::socket { limit_receive }
+    sys::unix { end_by_closed_pipes user_name }
     syscall { Step }
     wire::channel { ABORTABLE ABORTED ANSWER_LEN AT_HOME Answer BIG BIG_AREAS BIG_SIZE CODE COMMIT
         DATA END_THREAD FELL_BACK FINAL FORK FRAME FRAME_SIZE GET_ACTIONS HEARD HEARD_SHIFT

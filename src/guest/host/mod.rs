@@ -102,6 +102,8 @@ pub fn ignore_esrch(result: io::Result<()>) -> io::Result<()> {
 }
 
 #[doc(hidden)]
+pub const FIXED: usize = 5;
+#[doc(hidden)]
 pub use crate::guest::{
     control::MigrationRequest as Order,
     dispatch::serve,

@@ -276,3 +276,9 @@ fn accept(entry: Entry) -> Result<Held, Refusal> {
 pub use super::errands::{map_stubs, pass_calls, send};
 #[doc(hidden)]
 pub use super::stubs::{AWAY, deputy, in_stub, is_deputy, mark_ours, place, serving, stub_at};
+
+/// Checks that `regs` is a complete `user_regs_struct`.
+pub fn words(regs: &[u64]) -> io::Result<[u64; 27]> {
+    regs.try_into()
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "incomplete registers"))
+}
