@@ -67,7 +67,7 @@ mount -t devtmpfs dev /dev
 while read -r module; do insmod "/modules/$module"; done </order
 mount -t ext4 -o nobarrier /dev/vda /new; mount -t virtiofs -o ro host /host
 cd /new
-mkdir -p proc sys dev root run var; mkdir -m 1777 tmp var/tmp
+mkdir -p proc sys dev root run var/lib; mkdir -m 1777 tmp var/tmp
 ln -s usr/bin usr/sbin usr/lib usr/lib64 .
 . /mounts
 mount -t proc proc proc; mount -t sysfs sys sys; mount -t devtmpfs dev dev

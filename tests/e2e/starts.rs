@@ -299,7 +299,8 @@ fn a_set_user_id_mosrun_gives_no_rights() {
         dir=$(mktemp -d); chmod 755 $dir $MOSIX_ROOT $MOSIX_ROOT/..
         cp "$(readlink -f "$(which mos)")" $dir/mosrun
         chown 0:65532 $dir/mosrun; chmod 4755 $dir/mosrun
-        natively=$($user id -g 2>&1)
+        # Older kernels reset the effective gid in an execve with no_new_privs.
+        natively=$($user setpriv --no-new-privs id -g 2>&1)
         [ "$($user $dir/mosrun id -u) $($user $dir/mosrun id -g)" = "65533 $natively" ] || fail "$($user $dir/mosrun id)"
         for run in "mosrun -p" "mosrun -p -2"; do
             [ "$($user $dir/$run id -u) $($user $dir/$run id -g)" = "65533 65533" ] || fail "$run: $($user $dir/$run id)"

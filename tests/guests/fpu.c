@@ -51,7 +51,7 @@ __attribute__((target("avx512f"))) static void avx512(void) {
 static void x87(void) {
     static double in[4] = {1.5, -2.25e100, 3.0e-300, 0.1}, out[4];
     uint64_t count = MANY;
-    unsigned short set = 0x0c7f, got = 0, old;
+    unsigned short set = 0x0e7f, got = 0, old;
     __asm__ volatile("fnstcw %0" : "=m"(old));
     __asm__ volatile("fldcw %3; fldl (%1); fldl 8(%1); fldl 16(%1); fldl 24(%1)\n"
                      "1: dec %0; jnz 1b\n"
