@@ -187,12 +187,15 @@ fn the_memory_of_an_away_process_is_read_as_it_is() {
 /// A debugger sees the deputy at first, and its process when that has gone on.
 #[test]
 fn a_process_that_is_traced_comes_home() {
-    with_reader(
-        2,
-        r#"
+    // Before Linux 5.19, the warden traces the deputy while it prepares to stash its pages.
+    let attachable = match mos::sys::seccomp::can_wait_killable() {
+        true => "true",
+        false => "is_aside",
+    };
+    let script = r#"
         mosrun /usr/bin/python3 counts.py & p=$!
         until_ok test -s at
-        move $p 2
+        whole=$(size); move $p 2; until_ok $attachable
         mkfifo ends; /usr/bin/python3 reads.py trace <ends >seen & tracer=$!
         exec 9>ends
         until_ok test -s seen
@@ -202,8 +205,8 @@ fn a_process_that_is_traced_comes_home() {
         wait $tracer || fail "the tracer"
         /usr/bin/python3 reads.py stop
         wait $p || fail "it has ended with $?"
-        "#,
-    );
+        "#;
+    with_reader(2, &format!("attachable={attachable}{script}"));
 }
 
 /// They may not open what it takes; root's mosd lends it.
