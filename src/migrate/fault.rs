@@ -171,8 +171,8 @@ pub fn point(name: &'static str) -> io::Result<()> {
 
 /// Until somebody has it go on.
 fn stop() {
-    // A process may always signal itself.
-    let _ = process::kill(std::process::id() as i32, abi::SIGSTOP);
+    // If another thread took the signal, this one could run past the point.
+    let _ = process::tgkill(process::pid(), process::gettid(), abi::SIGSTOP);
 }
 
 /// Kills this process at some moment from now on.

@@ -192,6 +192,11 @@ impl Drop for Cluster {
         for node in 1..=self.count {
             self.kill_node(node);
         }
+        if std::thread::panicking() {
+            // A process that a fault point has stopped would never exit.
+            let stopped = ["mos-host", "mos-mover"].map(|name| super::parts::stopped(self, name));
+            stopped.into_iter().flatten().for_each(super::parts::kill);
+        }
         let _ = std::fs::remove_dir_all(&self.dir);
     }
 }

@@ -96,7 +96,7 @@ fn a_process_with_threads_outlives_whoever_dies_during_pre_copy() {
     }
 }
 
-/// A `SIGSTOP` at this point would otherwise be sent to a host that has exited.
+/// A `SIGSTOP` at this point would otherwise reach no host.
 #[test]
 fn home_knows_the_new_host_once_the_previous_one_is_released() {
     let mut cluster = Cluster::files(3);
@@ -114,6 +114,11 @@ fn home_knows_the_new_host_once_the_previous_one_is_released() {
     wait_until("home lists the new node", || {
         place(&cluster, pid) == Some(Place::Away(cluster.address(3)))
     });
+    unix::kill(pid as i32, unix::SIGSTOP).unwrap();
+    wait_until("home has told the host of the stop", || {
+        only(&cluster, 1).is_some_and(|info| info.stays.as_deref() == Some(mos::guest::STOPPED))
+    });
+    unix::kill(pid as i32, unix::SIGCONT).unwrap();
     unix::kill(stopped()[0] as i32, unix::SIGCONT).unwrap();
     counter.wait_to_grow();
     counter.tell_to_stop();
