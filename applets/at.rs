@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 use std::path::Path;
 
+use crate::sys::unix;
 use clap::{Arg, Command, value_parser};
-use mos::sys::unix;
 
-use crate::common::{fail, parse};
-use crate::playground;
+use crate::applets::common::{fail, parse};
+use crate::applets::playground;
 
 pub fn command() -> Command {
     Command::new("at")

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::Command;
 
-use crate::common::parse;
+use crate::applets::common::parse;
 
 pub fn command() -> Command {
     Command::new("attributes")
@@ -15,6 +15,6 @@ pub fn run(args: &[OsString]) -> i32 {
     if let Err(status) = parse(command(), args) {
         return status;
     }
-    print!("{}", mos::image::attributes::print());
+    print!("{}", crate::image::attributes::print());
     0
 }

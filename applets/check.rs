@@ -2,11 +2,11 @@
 
 use std::ffi::OsString;
 
+use crate::sys::abilities::{self, Ability, Presence};
 use clap::Command;
-use mos::sys::abilities::{self, Ability, Presence};
 
-use crate::common::{fail, parse};
-use crate::encoding::Encoding;
+use crate::applets::common::{fail, parse};
+use crate::applets::encoding::Encoding;
 
 pub fn command() -> Command {
     Command::new("check")

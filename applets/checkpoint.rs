@@ -5,15 +5,15 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-use mos::home::launch::Checkpoints;
-use mos::home::saved::files::What as Single;
-use mos::home::saved::tree::{Descriptor, Thing, Tree, What};
-use mos::home::saved::{Checkpoint, Head};
-use mos::sys::launch::plain;
-use mos::sys::unix;
+use crate::home::launch::Checkpoints;
+use crate::home::saved::files::What as Single;
+use crate::home::saved::tree::{Descriptor, Thing, Tree, What};
+use crate::home::saved::{Checkpoint, Head};
+use crate::sys::launch::plain;
+use crate::sys::unix;
 
-use crate::common::visible;
-use crate::encoding::Encoding;
+use crate::applets::common::visible;
+use crate::applets::encoding::Encoding;
 
 /// Descriptors and files, as `1=out,2=errors`; with another sign in front, that one is between them.
 ///

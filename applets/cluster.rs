@@ -6,15 +6,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-use mos::config::{Hosts, Paths};
-use mos::sys::{procfs, unix};
-use mos::wire::client::Client;
-use mos::wire::control::{
+use crate::config::{Hosts, Paths};
+use crate::sys::{procfs, unix};
+use crate::wire::client::Client;
+use crate::wire::control::{
     FromMosd, NodeInfo, ON_ITS_WAY, Outcome, ProcInfo, Starter, Target, ToMosd,
 };
-use mos::wire::report::Report;
+use crate::wire::report::Report;
 
-use crate::common::announce;
+use crate::applets::common::announce;
 
 /// How long mosd may take for an answer that it gives without waiting for other nodes.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);

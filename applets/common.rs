@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
+use crate::home::launch::Options;
+use crate::sys::process;
+use crate::sys::terminal::printable;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use mos::home::launch::Options;
-use mos::sys::process;
-use mos::sys::terminal::printable;
 use serde::Serialize;
 
 /// An option of one letter without a value, known by that letter.

@@ -5,7 +5,7 @@ use std::io;
 use clap::{Arg, ArgAction, ArgMatches};
 use serde::Serialize;
 
-use crate::common::pretty;
+use crate::applets::common::pretty;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {

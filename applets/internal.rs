@@ -5,17 +5,17 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
-use mos::config::{Disabled, Paths};
-use mos::guest;
-use mos::home::{launch, mover, warden};
-use mos::node::LOG_FILTER;
-use mos::sys::lent;
-use mos::sys::missing::Device;
-use mos::sys::unix::{self, Fork};
-use mos::sys::{likeness, process, spawn};
-use mos::wire::client::Client;
-use mos::wire::codec;
-use mos::wire::node::Opening;
+use crate::config::{Disabled, Paths};
+use crate::guest;
+use crate::home::{launch, mover, warden};
+use crate::node::LOG_FILTER;
+use crate::sys::lent;
+use crate::sys::missing::Device;
+use crate::sys::unix::{self, Fork};
+use crate::sys::{likeness, process, spawn};
+use crate::wire::client::Client;
+use crate::wire::codec;
+use crate::wire::node::Opening;
 
 /// Runs one of them, if `name` is one; `args` are those behind the name.
 pub fn run(name: &str, args: &[OsString]) -> Option<i32> {
@@ -90,7 +90,7 @@ fn host(_: &[OsString]) -> io::Result<i32> {
 
 /// Descriptor 3: the connection of a batch job. The argument is the user for whom it was opened.
 fn relay(args: &[OsString]) -> io::Result<i32> {
-    mos::batch::cluster::serve(unix::inherited_fd(3)?.into(), job(args)?).map(|()| 0)
+    crate::batch::cluster::serve(unix::inherited_fd(3)?.into(), job(args)?).map(|()| 0)
 }
 
 fn job<T: serde::de::DeserializeOwned>(args: &[OsString]) -> io::Result<T> {

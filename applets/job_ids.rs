@@ -4,11 +4,11 @@
 use std::collections::HashMap;
 use std::io;
 
-use mos::config::Paths;
-use mos::sys::ancestry::lineage;
-use mos::sys::launch::set_variable;
-use mos::sys::procfs;
-use mos::wire::queue::{Job, JobId, MAX_NESTING, Ticket, client};
+use crate::config::Paths;
+use crate::sys::ancestry::lineage;
+use crate::sys::launch::set_variable;
+use crate::sys::procfs;
+use crate::wire::queue::{Job, JobId, MAX_NESTING, Ticket, client};
 
 const JOB_ID: &str = "MOS_JOB_ID";
 /// The tickets of the enclosing queued jobs, innermost first.

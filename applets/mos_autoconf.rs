@@ -8,22 +8,22 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use crate::config::{Hosts, NodeMap, Paths, Ports, Security, UserView, read_ports, save};
+use crate::node::read_report;
+use crate::sys::{socket, unix};
+use crate::wire::auth;
+use crate::wire::control::Admin;
+use crate::wire::frame::{LIMIT_BEFORE_AUTH, read_frame, write_frame};
+use crate::wire::node::{Opening, Verdict};
+use crate::wire::report::Report;
 use clap::Command;
-use mos::config::{Hosts, NodeMap, Paths, Ports, Security, UserView, read_ports, save};
-use mos::node::read_report;
-use mos::sys::{socket, unix};
-use mos::wire::auth;
-use mos::wire::control::Admin;
-use mos::wire::frame::{LIMIT_BEFORE_AUTH, read_frame, write_frame};
-use mos::wire::node::{Opening, Verdict};
-use mos::wire::report::Report;
 
-use crate::cluster;
-use crate::common::{fail, parse};
-use crate::mos_in_job::ranges;
-use crate::mosconf::Dialog;
-use crate::mosctl::order;
-use crate::output::Output;
+use crate::applets::cluster;
+use crate::applets::common::{fail, parse};
+use crate::applets::mos_in_job::ranges;
+use crate::applets::mosconf::Dialog;
+use crate::applets::mosctl::order;
+use crate::applets::output::Output;
 
 /// How long an address may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);

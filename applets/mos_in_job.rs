@@ -6,14 +6,14 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
+use crate::config::partners::{DEFAULT_PRIORITY, relation_line};
+use crate::config::{Hosts, Lookup, NodeMap, Paths, UserView, own_address, read_text, save};
+use crate::wire::control::Admin;
 use clap::{Arg, ArgAction, Command, value_parser};
-use mos::config::partners::{DEFAULT_PRIORITY, relation_line};
-use mos::config::{Hosts, Lookup, NodeMap, Paths, UserView, own_address, read_text, save};
-use mos::wire::control::Admin;
 
-use crate::cluster::must_administer;
-use crate::common::{fail, parse};
-use crate::mosctl::order;
+use crate::applets::cluster::must_administer;
+use crate::applets::common::{fail, parse};
+use crate::applets::mosctl::order;
 
 /// Most nodes of all clusters together.
 const MAX_NODES: u64 = 1 << 20;

@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 use std::io;
 
+use crate::wire::control::NodeInfo;
 use clap::{Arg, ArgAction, Command, value_parser};
-use mos::wire::control::NodeInfo;
 
-use crate::cluster;
-use crate::common::{fail, parse};
+use crate::applets::cluster;
+use crate::applets::common::{fail, parse};
 
 pub fn command() -> Command {
     let flag = |name: &'static str, letter: char, help: &'static str| {

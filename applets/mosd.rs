@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use crate::config::Paths;
+use crate::node::{self, Options};
 use clap::{Arg, ArgAction, Command, value_parser};
-use mos::config::Paths;
-use mos::node::{self, Options};
 
-use crate::common::{fail, parse};
+use crate::applets::common::{fail, parse};
 
 pub fn command() -> Command {
     Command::new("mosd")

@@ -5,14 +5,14 @@ use std::collections::HashSet;
 use std::ffi::OsString;
 use std::io;
 
+use crate::sys::unix::{self, SIGSTOP, SIGTERM, SIGTSTP};
+use crate::sys::{ancestry, process, procfs};
+use crate::wire::queue::{JobId, State};
 use clap::{Arg, Command};
-use mos::sys::unix::{self, SIGSTOP, SIGTERM, SIGTSTP};
-use mos::sys::{ancestry, process, procfs};
-use mos::wire::queue::{JobId, State};
 
-use crate::cluster;
-use crate::common::{USAGE, fail, value};
-use crate::job_ids::JobTable;
+use crate::applets::cluster;
+use crate::applets::common::{USAGE, fail, value};
+use crate::applets::job_ids::JobTable;
 
 /// Names of signals 1 to 31.
 const NAMES: [&str; 31] = [
@@ -38,7 +38,9 @@ pub fn command() -> Command {
 pub fn run(args: &[OsString]) -> i32 {
     let first = args.get(1).and_then(|word| word.to_str());
     if let Some("--help" | "-h" | "--version" | "-V") = first {
-        return crate::common::parse(command(), args).err().unwrap_or(0);
+        return crate::applets::common::parse(command(), args)
+            .err()
+            .unwrap_or(0);
     }
     let (signal, id) = match parse(&args[1..]) {
         Ok(parsed) => parsed,

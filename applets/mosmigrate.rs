@@ -3,15 +3,15 @@
 use std::ffi::OsString;
 use std::io;
 
+use crate::sys::{tracked, unix};
+use crate::wire::control::{After, Figures, Frozen, Outcome, Target};
+use crate::wire::queue::{JobId, State};
+use crate::wire::refusal::Refusal;
 use clap::{Arg, ArgAction, Command};
-use mos::sys::{tracked, unix};
-use mos::wire::control::{After, Figures, Frozen, Outcome, Target};
-use mos::wire::queue::{JobId, State};
-use mos::wire::refusal::Refusal;
 
-use crate::cluster;
-use crate::common::{USAGE, fail, parse, value};
-use crate::job_ids::JobTable;
+use crate::applets::cluster;
+use crate::applets::common::{USAGE, fail, parse, value};
+use crate::applets::job_ids::JobTable;
 
 pub fn command() -> Command {
     Command::new("mosmigrate")

@@ -13,17 +13,17 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 
+use crate::config::{BestNode, Disabled, MosrunConf, Paths, journal};
+use crate::home::launch::{self, Checkpoints, Location, Options};
+use crate::home::restart::restart;
+use crate::sys::launch::{NOT_STARTED, plain};
+use crate::sys::unix;
 use clap::Command;
-use mos::config::{BestNode, Disabled, MosrunConf, Paths, journal};
-use mos::home::launch::{self, Checkpoints, Location, Options};
-use mos::home::restart::restart;
-use mos::sys::launch::{NOT_STARTED, plain};
-use mos::sys::unix;
 
-use crate::checkpoint;
-use crate::common::{fail, leave_wrapper};
-use crate::encoding::Encoding;
-use crate::queue::{self, MOST};
+use crate::applets::checkpoint;
+use crate::applets::common::{fail, leave_wrapper};
+use crate::applets::encoding::Encoding;
+use crate::applets::queue::{self, MOST};
 use batch::BatchOptions;
 pub use help::{command, command_batch, command_env, command_native};
 use instead::Instead;

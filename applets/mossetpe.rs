@@ -5,12 +5,12 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
+use crate::wire::control::{Admin, FromMosd, Nodes, ToMosd};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use mos::wire::control::{Admin, FromMosd, Nodes, ToMosd};
 
-use crate::cluster;
-use crate::common::{fail, flag, parse};
-use crate::mosctl::order;
+use crate::applets::cluster;
+use crate::applets::common::{fail, flag, parse};
+use crate::applets::mosctl::order;
 
 pub fn command() -> Command {
     Command::new("mossetpe")

@@ -4,13 +4,13 @@ use std::ffi::OsString;
 use std::io;
 use std::time::Duration;
 
+use crate::sys::unix;
+use crate::wire::control::ProcInfo;
 use clap::{Arg, Command, value_parser};
-use mos::sys::unix;
-use mos::wire::control::ProcInfo;
 
-use crate::cluster;
-use crate::common::{fail, parse};
-use crate::proc::Stat;
+use crate::applets::cluster;
+use crate::applets::common::{fail, parse};
+use crate::applets::proc::Stat;
 
 pub fn command() -> Command {
     Command::new("mostimeof")

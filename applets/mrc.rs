@@ -5,15 +5,15 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
+use crate::batch::{InputMode, Outcome, caller};
+use crate::mrc::launcher::{self, Job};
+use crate::mrc::{Access, Export, Exports, remote};
+use crate::sys::launch::{interface_open, plain};
+use crate::sys::process;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use mos::batch::{InputMode, Outcome, caller};
-use mos::mrc::launcher::{self, Job};
-use mos::mrc::{Access, Export, Exports, remote};
-use mos::sys::launch::{interface_open, plain};
-use mos::sys::process;
 
-use crate::APPLETS;
-use crate::common::{USAGE, announce, fail, flag, parse, value};
+use crate::applets::APPLETS;
+use crate::applets::common::{USAGE, announce, fail, flag, parse, value};
 
 const NAME: &str = "mrc";
 /// The exit status for failures of mrc itself, as with ssh.

@@ -6,25 +6,25 @@ use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write};
 use std::sync::OnceLock;
 
-use mos::sys::launch::plain;
-use mos::sys::unix;
+use crate::sys::launch::plain;
+use crate::sys::unix;
 
 macro_rules! print {
-    ($($text:tt)*) => { $crate::output::print(format_args!($($text)*)) };
+    ($($text:tt)*) => { $crate::applets::output::print(format_args!($($text)*)) };
 }
 
 macro_rules! println {
     () => { print!("\n") };
-    ($($text:tt)*) => { print!("{}\n", mos::sys::terminal::printable(format_args!($($text)*))) };
+    ($($text:tt)*) => { print!("{}\n", $crate::sys::terminal::printable(format_args!($($text)*))) };
 }
 
 macro_rules! eprint {
-    ($($text:tt)*) => { $crate::output::tell(format_args!($($text)*)) };
+    ($($text:tt)*) => { $crate::applets::output::tell(format_args!($($text)*)) };
 }
 
 macro_rules! eprintln {
     () => { eprint!("\n") };
-    ($($text:tt)*) => { eprint!("{}\n", mos::sys::terminal::printable(format_args!($($text)*))) };
+    ($($text:tt)*) => { eprint!("{}\n", $crate::sys::terminal::printable(format_args!($($text)*))) };
 }
 
 /// The command that this process is.

@@ -1,6 +1,6 @@
 //! What `/proc` says of a process, as far as listings show it.
 
-use mos::sys::procfs::living;
+use crate::sys::procfs::living;
 
 /// Fields of `/proc/PID/stat`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

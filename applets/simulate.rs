@@ -6,14 +6,14 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::gossip::UNIT;
+use crate::simulate::gossip::{self, Outcome, Setting};
+use crate::simulate::picture::{Chart, Curve};
+use crate::simulate::workload::{self, Workload};
+use crate::simulate::{balance, workload::STANDARD};
 use clap::{Arg, ArgMatches, Command, value_parser};
-use mos::gossip::UNIT;
-use mos::simulate::gossip::{self, Outcome, Setting};
-use mos::simulate::picture::{Chart, Curve};
-use mos::simulate::workload::{self, Workload};
-use mos::simulate::{balance, workload::STANDARD};
 
-use crate::common::{announce, fail, parse};
+use crate::applets::common::{announce, fail, parse};
 
 pub fn command() -> Command {
     Command::new("simulate")

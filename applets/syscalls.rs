@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::Command;
 
-use crate::common::parse;
+use crate::applets::common::parse;
 
 pub fn command() -> Command {
     Command::new("syscalls")
@@ -15,6 +15,6 @@ pub fn run(args: &[OsString]) -> i32 {
     if let Err(status) = parse(command(), args) {
         return status;
     }
-    print!("{}", mos::syscall::print::table());
+    print!("{}", crate::syscall::print::table());
     0
 }

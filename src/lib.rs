@@ -18,7 +18,10 @@
 //! - `queue`: the policy of the cluster-wide queue (pure).
 //! - `simulate`: the pure rooms under a virtual clock.
 //! - `node`: mosd.
+//! - `applets`: the commands, behind [`main`].
 
+#[path = "../applets/mod.rs"]
+mod applets;
 pub mod balance;
 pub mod batch;
 pub mod config;
@@ -37,3 +40,5 @@ pub mod ssh;
 pub mod sys;
 pub mod syscall;
 pub mod wire;
+
+pub use applets::main;

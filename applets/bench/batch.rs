@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use mos::sys::affinity;
+use crate::sys::affinity;
 
 use super::lab::{Lab, progress};
 use super::report::{About, Figure, Placement, Ratio};

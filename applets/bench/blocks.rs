@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use mos::sys::nameless;
+use crate::sys::nameless;
 
 const BLOCK: usize = 64 << 10;
 /// What any node keeps of a process.

@@ -7,8 +7,8 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use mos::sys::process::{SIGKILL, kill};
-use mos::sys::unix;
+use crate::sys::process::{SIGKILL, kill};
+use crate::sys::unix;
 
 use super::checkpoints;
 use super::lab::{Lab, Worker, progress};

@@ -5,21 +5,21 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use crate::config::{Paths, read_ports, read_secret, read_text, save};
+use crate::gossip::{Item, Load, MAX_DATAGRAM, Message, UNIT, WINDOW};
+use crate::sys::tracked::CpuClock;
+use crate::sys::{procfs, unix};
+use crate::wire::control::Admin;
+use crate::wire::keys;
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
-use mos::config::{Paths, read_ports, read_secret, read_text, save};
-use mos::gossip::{Item, Load, MAX_DATAGRAM, Message, UNIT, WINDOW};
-use mos::sys::tracked::CpuClock;
-use mos::sys::{procfs, unix};
-use mos::wire::control::Admin;
-use mos::wire::keys;
 
 use super::lab::Lab;
 use super::report::{About, Figure, Placement};
 use super::stats::Spread;
 use super::taking::lacks;
-use crate::cluster;
-use crate::mosctl::order;
+use crate::applets::cluster;
+use crate::applets::mosctl::order;
 
 const NODES: usize = 10_000;
 const QUICK_NODES: usize = 100;

@@ -4,9 +4,9 @@ use std::io;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use mos::sys::procfs;
-use mos::sys::tracked::CpuClock;
-use mos::wire::channel::{ANSWER_LEN, REQUEST_LEN};
+use crate::sys::procfs;
+use crate::sys::tracked::CpuClock;
+use crate::wire::channel::{ANSWER_LEN, REQUEST_LEN};
 
 use super::batch;
 use super::checkpoints;

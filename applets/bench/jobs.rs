@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::process::Command;
 
-use mos::sys::affinity;
+use crate::sys::affinity;
 
 use super::lab::{Lab, Worker, progress};
 use super::link;

@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use mos::config::Paths;
-use mos::migrate::outgoing::WORTHWHILE_VARIABLE as LIVE_FROM;
-use mos::sys::{affinity, socket};
-use mos::wire::client::Client;
-use mos::wire::control::{After, Figures, Outcome, Target};
+use crate::config::Paths;
+use crate::migrate::outgoing::WORTHWHILE_VARIABLE as LIVE_FROM;
+use crate::sys::{affinity, socket};
+use crate::wire::client::Client;
+use crate::wire::control::{After, Figures, Outcome, Target};
 
 use super::report::Placement;
 use super::stats::Pairs;
 use super::worker;
-use crate::cluster as tools;
+use crate::applets::cluster as tools;
 
 /// How long one round of one side takes.
 const ROUND: Duration = Duration::from_millis(60);

@@ -8,8 +8,8 @@ use std::os::fd::AsRawFd;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use mos::sys::poll::{self, Interest};
-use mos::sys::{namespace, tunnel, turn};
+use crate::sys::poll::{self, Interest};
+use crate::sys::{namespace, tunnel, turn};
 
 use super::taking::lacks;
 

@@ -12,8 +12,8 @@ use super::lab::{Lab, progress};
 use super::report::{About, Figure, Placement};
 use super::stats::Pairs;
 use super::taking::anywhere;
-use crate::common::fail;
-use crate::playground::{self, spin};
+use crate::applets::common::fail;
+use crate::applets::playground::{self, spin};
 
 /// Its names outside and inside of a playground of its own; they are no commands for people.
 pub const OUTSIDE: &str = "mos-bench-makespan";

@@ -32,9 +32,9 @@ use std::io;
 use clap::{Arg, ArgAction, Command};
 use serde::Serialize;
 
-use crate::common::{USAGE, announce, fail, parse};
-use crate::encoding::Encoding;
-use crate::playground;
+use crate::applets::common::{USAGE, announce, fail, parse};
+use crate::applets::encoding::Encoding;
+use crate::applets::playground;
 use figures::FIGURES;
 use lab::Lab;
 use report::{Figure, Placement};
@@ -155,7 +155,7 @@ fn measure(options: &Options) -> io::Result<i32> {
     let mut findings = Findings {
         version: env!("CARGO_PKG_VERSION"),
         optimised: !cfg!(debug_assertions),
-        cpus: mos::sys::affinity::allowed()?.len(),
+        cpus: crate::sys::affinity::allowed()?.len(),
         kernel: kernel.trim().to_owned(),
         figures: Vec::new(),
         failed: Vec::new(),

@@ -4,7 +4,7 @@ use std::io;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use mos::sys::{load, unix};
+use crate::sys::{load, unix};
 use serde::Deserialize;
 
 use super::busy::SLICE;

@@ -5,10 +5,10 @@ use std::io;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use mos::config::Paths;
-use mos::sys::procfs;
-use mos::sys::tracked::CpuClock;
-use mos::wire::queue::client;
+use crate::config::Paths;
+use crate::sys::procfs;
+use crate::sys::tracked::CpuClock;
+use crate::wire::queue::client;
 
 use super::jobs::{natively, playground, two_cpus};
 use super::lab::{Lab, progress};
@@ -94,7 +94,7 @@ impl Drop for HeldQueue {
     fn drop(&mut self) {
         // The playground ends whatever is left after an error here.
         for child in &mut self.children {
-            let _ = mos::sys::unix::kill(child.id() as i32, mos::sys::unix::SIGTERM);
+            let _ = crate::sys::unix::kill(child.id() as i32, crate::sys::unix::SIGTERM);
         }
         self.children
             .iter_mut()

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Instant;
 
-use mos::sys::load;
+use crate::sys::load;
 
 use super::lab::{Lab, warm};
 use super::report::{About, Figure, Placement, Ratio};

@@ -11,8 +11,8 @@ use std::os::unix::fs::FileExt;
 use super::blocks::Scratch;
 use super::busy::{Caller, Writer};
 use super::peer::Peer;
-use mos::sys::tracked::{clock_ns, used_ns};
-use mos::sys::{socket, unix};
+use crate::sys::tracked::{clock_ns, used_ns};
+use crate::sys::{socket, unix};
 
 /// Its name; it is no command for people.
 pub const NAME: &str = "mos-bench-worker";

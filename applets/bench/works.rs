@@ -6,11 +6,11 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use mos::sys::unix::random_u64;
+use crate::sys::unix::random_u64;
 
 use super::lab::Worker;
 use super::taking::lacks;
-use crate::playground::spin;
+use crate::applets::playground::spin;
 
 pub struct Work {
     name: &'static str,

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use clap::Command;
 use clap_complete::{Shell, generate};
 
-use crate::APPLETS;
-use crate::common::named;
+use crate::applets::APPLETS;
+use crate::applets::common::named;
 
 // Name and contents of each file in `man/`, and of each in `conf/`.
 include!(concat!(env!("OUT_DIR"), "/files.rs"));

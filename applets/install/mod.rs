@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, Command, value_parser};
 
-use crate::APPLETS;
-use crate::cluster;
-use crate::common::{fail, named, parse};
+use crate::applets::APPLETS;
+use crate::applets::cluster;
+use crate::applets::common::{fail, named, parse};
 
 /// Its own command line, within that of `mos`.
 pub fn command() -> Command {

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, Write};
 use std::path::Path;
 
-use mos::config::{read_text, save};
+use crate::config::{read_text, save};
 
 /// A conversation. The end of the answers ends it ([`io::ErrorKind::UnexpectedEof`]); what was saved before stays.
 pub struct Dialog<R, W> {
@@ -112,7 +112,7 @@ impl<R: BufRead, W: Write> Dialog<R, W> {
 
     /// Removes a file, so that what holds without it holds; and says what became of it.
     pub fn remove(&mut self, file: &Path) -> io::Result<bool> {
-        let removed = mos::config::remove(file);
+        let removed = crate::config::remove(file);
         match &removed {
             Ok(()) => self.say(&format!("  Removed {}.", file.display()))?,
             Err(why) => self.say(&format!("  NOT removed: {why}"))?,

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Write};
 
-use mos::config::BatchConf;
+use crate::config::BatchConf;
 
 use super::Session;
 

@@ -2,13 +2,13 @@
 
 use std::io::{self, BufRead, Write};
 
-use mos::config::Encryption;
-use mos::sys::ktls;
-use mos::wire::client::Client;
-use mos::wire::load::Load;
+use crate::config::Encryption;
+use crate::sys::ktls;
+use crate::wire::client::Client;
+use crate::wire::load::Load;
 
 use super::Session;
-use crate::cluster;
+use crate::applets::cluster;
 
 const CHOICES: &str = "Connections between nodes are encrypted with kernel TLS.
   required:  refuse nodes that do not encrypt

@@ -12,13 +12,13 @@ use std::ffi::OsString;
 use std::io::{self, BufRead, Write};
 use std::path::PathBuf;
 
+use crate::config::{Hosts, Paths};
+use crate::wire::client::Client;
+use crate::wire::control::{Admin, FromMosd, ToMosd};
 use clap::Command;
-use mos::config::{Hosts, Paths};
-use mos::wire::client::Client;
-use mos::wire::control::{Admin, FromMosd, ToMosd};
 
-use crate::common::{fail, parse};
-use crate::output::Output;
+use crate::applets::common::{fail, parse};
+use crate::applets::output::Output;
 pub use ask::Dialog;
 
 /// What can be configured, in the order in which it is best done.
@@ -211,7 +211,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
         };
         match client.ask(&ToMosd::Admin(Admin::Reread { wait: false })) {
             Ok(FromMosd::Result(_)) => self.talk.say("The new configuration is in effect."),
-            Ok(_) => Err(crate::cluster::unexpected()),
+            Ok(_) => Err(crate::applets::cluster::unexpected()),
             Err(error) => self.talk.say(&format!(
                 "The previous configuration remains in effect: {error}"
             )),

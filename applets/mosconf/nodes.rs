@@ -3,12 +3,12 @@
 use std::io::{self, BufRead, Write};
 use std::path::PathBuf;
 
-use mos::config::partners::{self, DEFAULT_PRIORITY, Partner, relation_line, with_relation};
-use mos::config::{ConfigError, Lookup, NodeMap, UserView, check_aliases};
+use crate::config::partners::{self, DEFAULT_PRIORITY, Partner, relation_line, with_relation};
+use crate::config::{ConfigError, Lookup, NodeMap, UserView, check_aliases};
 
 use super::Session;
 use super::ask::{Lines, number};
-use crate::mos_autoconf;
+use crate::applets::mos_autoconf;
 
 impl<R: BufRead, W: Write> Session<R, W> {
     /// 4.2: which nodes are in this cluster.

@@ -4,10 +4,10 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use std::os::fd::AsRawFd;
 use std::process::Command;
 
-use mos::config::{Secret, save};
-use mos::sys::poll::{Interest, wait_events};
-use mos::sys::spawn;
-use mos::sys::unix::{self, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SignalFd};
+use crate::config::{Secret, save};
+use crate::sys::poll::{Interest, wait_events};
+use crate::sys::spawn;
+use crate::sys::unix::{self, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SignalFd};
 
 use super::Session;
 

@@ -3,9 +3,9 @@
 use std::io::{self, BufRead, Write};
 use std::path::Path;
 
-use mos::config::freeze::{self, FreezeConf, FreezePolicy, LoadUnit};
-use mos::config::private::{PrivateConf, PrivateDir, Whose};
-use mos::config::{
+use crate::config::freeze::{self, FreezeConf, FreezePolicy, LoadUnit};
+use crate::config::private::{PrivateConf, PrivateDir, Whose};
+use crate::config::{
     BestNode, ConfigError, MaxGuests, MosrunConf, NodeMap, read_retainpri, read_speed, read_table,
 };
 

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Write};
 
-use mos::config::QueueConf;
+use crate::config::QueueConf;
 
 use super::Session;
 use super::ask::{Lines, number};

@@ -10,21 +10,21 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use mos::config::{Paths, Ports, read_ports};
-use mos::node::{diagnose, read_report};
-use mos::sys::process::realtime_ns;
-use mos::wire::client::Client;
-use mos::wire::control::{FromMosd, NodeInfo, Nodes, ToMosd};
-use mos::wire::diagnosis::Diagnosis;
-use mos::wire::frame::write_frame;
-use mos::wire::node::Opening;
-use mos::wire::report::Report;
-use mos::wire::unreached::{Unreached, Why};
+use crate::config::{Paths, Ports, read_ports};
+use crate::node::{diagnose, read_report};
+use crate::sys::process::realtime_ns;
+use crate::wire::client::Client;
+use crate::wire::control::{FromMosd, NodeInfo, Nodes, ToMosd};
+use crate::wire::diagnosis::Diagnosis;
+use crate::wire::frame::write_frame;
+use crate::wire::node::Opening;
+use crate::wire::report::Report;
+use crate::wire::unreached::{Unreached, Why};
 use serde::Serialize;
 
-use crate::cluster::{self, Status};
-use crate::common::announce;
-use crate::encoding::Encoding;
+use crate::applets::cluster::{self, Status};
+use crate::applets::common::announce;
+use crate::applets::encoding::Encoding;
 pub use encryption::NOT_ENCRYPTED;
 use remedy::{Peer, SAME_MAP, SAME_VERSION, open_port};
 

@@ -10,15 +10,15 @@ use std::ffi::OsString;
 use std::io;
 use std::time::Duration;
 
+use crate::config::partners::{self, Partner, relation_line};
+use crate::config::{MaxGuests, Paths, read_text, remove, save};
+use crate::wire::control::{Admin, FromMosd, Mode, ON_ITS_WAY, Outcome, Place, ToMosd};
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, Command};
-use mos::config::partners::{self, Partner, relation_line};
-use mos::config::{MaxGuests, Paths, read_text, remove, save};
-use mos::wire::control::{Admin, FromMosd, Mode, ON_ITS_WAY, Outcome, Place, ToMosd};
 
-use crate::cluster;
-use crate::common::{USAGE, fail, parse};
-use crate::encoding::Encoding;
+use crate::applets::cluster;
+use crate::applets::common::{USAGE, fail, parse};
+use crate::applets::encoding::Encoding;
 use doctor::doctor;
 use programs::programs;
 use status::{encoded_status, local_status, raw_status, status, whois};
@@ -321,7 +321,7 @@ fn change_priority(words: &[&str]) -> io::Result<()> {
             paths.partners().display()
         ))
     })?;
-    let hosts = mos::config::Hosts::of(&paths);
+    let hosts = crate::config::Hosts::of(&paths);
     let partner = Partner::parse(name, &text, &file, &hosts).map_err(io::Error::other)?;
     let line = relation_line(priority, partner.can_go, partner.can_take);
     let text = partners::with_relation(&text, &line).map_err(io::Error::other)?;

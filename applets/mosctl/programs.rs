@@ -2,12 +2,12 @@
 
 use std::io;
 
-use mos::config::read_text;
-use mos::home::habits::{self, Habits, Prospect};
+use crate::config::read_text;
+use crate::home::habits::{self, Habits, Prospect};
 use serde::Serialize;
 
-use crate::common::visible;
-use crate::encoding::Encoding;
+use crate::applets::common::visible;
+use crate::applets::encoding::Encoding;
 
 #[derive(Serialize)]
 struct Program {

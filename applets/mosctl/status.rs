@@ -3,16 +3,16 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use mos::config::Paths;
-use mos::node::read_report;
-use mos::wire::control::{FromMosd, NodeInfo, ToMosd};
-use mos::wire::frame::write_frame;
-use mos::wire::node::Opening;
-use mos::wire::report::Report;
+use crate::config::Paths;
+use crate::node::read_report;
+use crate::wire::control::{FromMosd, NodeInfo, ToMosd};
+use crate::wire::frame::write_frame;
+use crate::wire::node::Opening;
+use crate::wire::report::Report;
 use serde::Serialize;
 
-use crate::cluster;
-use crate::encoding::Encoding;
+use crate::applets::cluster;
+use crate::applets::encoding::Encoding;
 
 fn numbered(number: Option<u32>) -> String {
     number.map_or_else(|| "no number".into(), |number| format!("node {number}"))
@@ -315,7 +315,7 @@ pub fn whois(node: Option<&str>) -> io::Result<()> {
         Some(name) => client.resolve(name)?,
         None => cluster::status(&mut client)?.me,
     };
-    let host = mos::config::Hosts::of(&Paths::from_env()).name(info.address);
+    let host = crate::config::Hosts::of(&Paths::from_env()).name(info.address);
     println!(
         "{} = {}{}",
         numbered(info.number),

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
-use mos::wire::load::Load;
+use crate::wire::load::Load;
 use serde::Serialize;
 
 /// A node and its figures, as far as they are known.

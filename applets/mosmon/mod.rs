@@ -12,13 +12,13 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
+use crate::config::Paths;
+use crate::wire::client::Client;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use mos::config::Paths;
-use mos::wire::client::Client;
 
-use crate::cluster;
-use crate::common::{fail, flag, parse};
-use crate::encoding::Encoding;
+use crate::applets::cluster;
+use crate::applets::common::{fail, flag, parse};
+use crate::applets::encoding::Encoding;
 use figures::{Figures, Node, Shown};
 pub use screen::Ability;
 use screen::{Input, Screen};

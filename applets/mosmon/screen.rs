@@ -5,11 +5,11 @@ use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
+use crate::sys::socket::wait_readable;
+use crate::sys::unix::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SignalFd};
 use crossterm::style::{Attribute, Color, Print, ResetColor, SetAttribute, SetForegroundColor};
 use crossterm::terminal::{self, Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen};
 use crossterm::{cursor, execute, queue};
-use mos::sys::socket::wait_readable;
-use mos::sys::unix::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SignalFd};
 
 use super::draw::{Picture, Style};
 use super::keys::{Keys, Pressed};

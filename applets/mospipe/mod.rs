@@ -6,18 +6,18 @@ use std::ffi::OsString;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use clap::{Arg, Command};
-use mos::config::{Paths, journal};
-use mos::home::launch;
-use mos::sys::launch::{NOT_STARTED, give, plain};
-use mos::sys::poll::{self, Interest};
-use mos::sys::unix::{
+use crate::config::{Paths, journal};
+use crate::home::launch;
+use crate::sys::launch::{NOT_STARTED, give, plain};
+use crate::sys::poll::{self, Interest};
+use crate::sys::unix::{
     self, Ended, Fork, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SignalFd, SignalMask,
 };
-use mos::sys::{limits, pipe, process, procfs};
+use crate::sys::{limits, pipe, process, procfs};
+use clap::{Arg, Command};
 
-use crate::common::{flag, value};
-use crate::mosrun::{self, Mistake};
+use crate::applets::common::{flag, value};
+use crate::applets::mosrun::{self, Mistake};
 use words::{Stage, Wanted};
 
 const NAME: &str = "mospipe";

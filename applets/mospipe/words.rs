@@ -3,9 +3,9 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-use mos::home::launch::{Location, Options};
+use crate::home::launch::{Location, Options};
 
-use crate::mosrun::{self, Mistake, mistake};
+use crate::applets::mosrun::{self, Mistake, mistake};
 
 /// One program of the pipeline.
 #[derive(Debug, PartialEq, Eq)]

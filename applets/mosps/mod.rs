@@ -8,18 +8,18 @@ mod table;
 use std::ffi::OsString;
 use std::io;
 
+use crate::sys::{accounts, process, unix};
+use crate::wire::control::{Expected, Frozen, Place, ProcInfo, Returns};
+use crate::wire::queue::{Job, JobId, State};
 use clap::{Arg, ArgAction, Command};
-use mos::sys::{accounts, process, unix};
-use mos::wire::control::{Expected, Frozen, Place, ProcInfo, Returns};
-use mos::wire::queue::{Job, JobId, State};
 use serde::Serialize;
 
-use crate::cluster::{self, Names};
-use crate::common::{USAGE, fail, flag, value};
-use crate::encoding::Encoding;
-use crate::job_ids::JobTable;
-use crate::proc::{self, Stat};
-use crate::queue::progress::Counts;
+use crate::applets::cluster::{self, Names};
+use crate::applets::common::{USAGE, fail, flag, value};
+use crate::applets::encoding::Encoding;
+use crate::applets::job_ids::JobTable;
+use crate::applets::proc::{self, Stat};
+use crate::applets::queue::progress::Counts;
 use options::{Options, Wanted};
 use row::Row;
 
@@ -75,9 +75,11 @@ pub fn run(args: &[OsString]) -> i32 {
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
     match options::parse(&words) {
-        Ok(Wanted::Help) => crate::common::parse(command(), &["mosps".into(), "--help".into()])
-            .err()
-            .unwrap_or(0),
+        Ok(Wanted::Help) => {
+            crate::applets::common::parse(command(), &["mosps".into(), "--help".into()])
+                .err()
+                .unwrap_or(0)
+        }
         Ok(Wanted::Version) => {
             println!("mosps {}", env!("CARGO_PKG_VERSION"));
             0

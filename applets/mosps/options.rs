@@ -1,9 +1,9 @@
 //! The command line of mosps: ps's letters with and without a dash, which mean different things, and our own.
 
-use mos::wire::queue::JobId;
+use crate::wire::queue::JobId;
 
-use crate::cluster::Naming;
-use crate::encoding::Encoding;
+use crate::applets::cluster::Naming;
+use crate::applets::encoding::Encoding;
 
 /// Which columns the format has besides ours.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,8 +1,8 @@
-use mos::wire::control::ProcInfo;
-use mos::wire::queue::JobId;
+use crate::wire::control::ProcInfo;
+use crate::wire::queue::JobId;
 
-use crate::proc::Stat;
-use crate::queue::progress::Counts;
+use crate::applets::proc::Stat;
+use crate::applets::queue::progress::Counts;
 
 /// A process with all that is shown of it.
 pub struct Row {

@@ -1,11 +1,11 @@
 //! Which processes are listed.
 
-use mos::sys::{accounts, unix};
-use mos::wire::control::Place;
+use crate::sys::{accounts, unix};
+use crate::wire::control::Place;
 
 use super::options::Options;
 use super::row::Row;
-use crate::proc::{Stat, tty_name};
+use crate::applets::proc::{Stat, tty_name};
 
 /// Who asks, and from where.
 pub struct Caller {
@@ -117,8 +117,8 @@ fn forest(mut rows: Vec<Row>) -> Vec<Row> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mosps::options::{Wanted, parse};
-    use mos::wire::control::{Frozen, ProcInfo};
+    use crate::applets::mosps::options::{Wanted, parse};
+    use crate::wire::control::{Frozen, ProcInfo};
     use std::net::Ipv4Addr;
 
     const ME: Caller = Caller {

@@ -1,13 +1,13 @@
 //! The columns of a listing.
 
-use mos::sys::accounts;
-use mos::wire::control::{Begins, Expected, Frozen, Place, Returns};
+use crate::sys::accounts;
+use crate::wire::control::{Begins, Expected, Frozen, Place, Returns};
 
 use super::options::{Format, Options};
 use super::row::Row;
-use crate::cluster::Names;
-use crate::proc;
-use crate::queue::progress::Counts;
+use crate::applets::cluster::Names;
+use crate::applets::proc;
+use crate::applets::queue::progress::Counts;
 
 /// A column: its title, whether it is a number, and what it shows.
 struct Column<'a> {
@@ -261,9 +261,9 @@ fn depth(row: &Row, rows: &[Row]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Naming;
-    use crate::proc::Stat;
-    use mos::wire::control::{NodeInfo, ProcInfo};
+    use crate::applets::cluster::Naming;
+    use crate::applets::proc::Stat;
+    use crate::wire::control::{NodeInfo, ProcInfo};
     use std::net::Ipv4Addr;
 
     fn row(pid: i32, place: Place, from: Option<Ipv4Addr>, stays: Option<&str>) -> Row {

@@ -6,14 +6,14 @@ mod wait;
 use std::ffi::OsString;
 use std::io;
 
+use crate::config::Paths;
+use crate::wire::again::with_mosd;
+use crate::wire::queue::{Action, JobId, Listing, Selection, client};
 use clap::{Arg, Command};
-use mos::config::Paths;
-use mos::wire::again::with_mosd;
-use mos::wire::queue::{Action, JobId, Listing, Selection, client};
 
-use crate::cluster::{self, Names, Naming};
-use crate::common::{USAGE, fail, parse, value};
-use crate::encoding::Encoding;
+use crate::applets::cluster::{self, Names, Naming};
+use crate::applets::common::{USAGE, fail, parse, value};
+use crate::applets::encoding::Encoding;
 use show::Format;
 
 const COMMANDS: &str = "Commands:

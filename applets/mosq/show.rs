@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::io::{self, IsTerminal};
 use std::net::Ipv4Addr;
 
-use mos::sys::accounts;
-use mos::wire::queue::{Allowed, Entry, JobId, Listing, Reason, Share};
+use crate::sys::accounts;
+use crate::wire::queue::{Allowed, Entry, JobId, Listing, Reason, Share};
 use serde::Serialize;
 
-use crate::cluster::Names;
-use crate::encoding::Encoding;
+use crate::applets::cluster::Names;
+use crate::applets::encoding::Encoding;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Format {

@@ -3,14 +3,14 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use mos::sys::ancestry::lineage;
-use mos::sys::procfs::{self, Stat};
-use mos::sys::{process, unix};
-use mos::wire::queue::client::{Session, error_of};
-use mos::wire::queue::{JobId, Reply, Request};
+use crate::sys::ancestry::lineage;
+use crate::sys::procfs::{self, Stat};
+use crate::sys::{process, unix};
+use crate::wire::queue::client::{Session, error_of};
+use crate::wire::queue::{JobId, Reply, Request};
 
-use crate::job_ids::{self, JobTable};
-use crate::proc;
+use crate::applets::job_ids::{self, JobTable};
+use crate::applets::proc;
 
 /// mosrun submits its job long before it has used this much CPU time.
 const STARTUP_CPU_NS: u64 = 100_000_000;

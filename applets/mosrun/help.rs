@@ -2,7 +2,7 @@
 
 use clap::{Arg, ArgAction, Command};
 
-use crate::common::{flag, value};
+use crate::applets::common::{flag, value};
 
 pub fn command() -> Command {
     describe("mosrun", "run a program that can migrate to other nodes")

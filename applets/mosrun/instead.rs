@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use mos::home::launch::Options;
+use crate::home::launch::Options;
 
 use super::wanted::{Mistake, Wanted, mistake};
-use crate::encoding::Encoding;
+use crate::applets::encoding::Encoding;
 
 /// What is wanted in place of a program.
 #[derive(Default)]

@@ -3,14 +3,14 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use mos::home::launch::{Location, Options};
-use mos::sys::launch::{NOT_STARTED, plain};
-use mos::wire::again::with_mosd;
-use mos::wire::queue::Allowed;
+use crate::home::launch::{Location, Options};
+use crate::sys::launch::{NOT_STARTED, plain};
+use crate::wire::again::with_mosd;
+use crate::wire::queue::Allowed;
 
 use super::batch::BatchOptions;
 use super::queueing::{Placement, QueueOptions};
-use crate::job_ids;
+use crate::applets::job_ids;
 
 /// The options that decide where and when a job starts.
 #[derive(Default)]

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use mos::home::launch::Options;
+use crate::home::launch::Options;
 
-use crate::encoding::Encoding;
+use crate::applets::encoding::Encoding;
 
 /// What a command line wants.
 #[derive(Debug, PartialEq, Eq)]

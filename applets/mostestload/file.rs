@@ -4,8 +4,8 @@ use std::fs::{File, remove_file};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
-use mos::sys::launch::plain;
-use mos::sys::unix::random_u64;
+use crate::sys::launch::plain;
+use crate::sys::unix::random_u64;
 
 use super::memory::room;
 use super::options::{Calls, Kind, Plan, Position};

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use mos::sys::unix::random_u64;
+use crate::sys::unix::random_u64;
 
 use super::time;
 

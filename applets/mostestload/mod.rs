@@ -10,10 +10,10 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use mos::sys::launch::{interface_open, plain};
-use mos::sys::process;
+use crate::sys::launch::{interface_open, plain};
+use crate::sys::process;
 
-use crate::common::{USAGE, fail, parse};
+use crate::applets::common::{USAGE, fail, parse};
 use file::Target;
 use memory::Memory;
 pub use options::command;

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use crate::sys::unix::chance;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use mos::sys::unix::chance;
 
-use crate::common::flag;
+use crate::applets::common::flag;
 
 /// CPU time of a run that has no other end.
 const USUAL_TIME: &str = "1800";

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use mos::sys::tracked::clock_ns;
+use crate::sys::tracked::clock_ns;
 
 /// The kernel's number of the clock.
 const PROCESS_CPU: i32 = 2;

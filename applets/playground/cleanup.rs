@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use mos::sys::procfs;
-use mos::sys::unix::{self, SIGKILL, SIGSTOP};
+use crate::sys::procfs;
+use crate::sys::unix::{self, SIGKILL, SIGSTOP};
 
 /// How long processes may take to die.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -9,16 +9,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use mos::config::{Paths, Secret};
-use mos::home::habits;
-use mos::sys::unix::{self, AbstractListener, SIGKILL, SignalMask, random_u64};
-use mos::sys::{affinity, spawn};
-use mos::wire::client::Client;
-use mos::wire::control::{FromMosd, ToMosd};
+use crate::config::{Paths, Secret};
+use crate::home::habits;
+use crate::sys::unix::{self, AbstractListener, SIGKILL, SignalMask, random_u64};
+use crate::sys::{affinity, spawn};
+use crate::wire::client::Client;
+use crate::wire::control::{FromMosd, ToMosd};
 
 use super::options::Options;
 use super::{cpus, speeds};
-use crate::install;
+use crate::applets::install;
 
 /// What the names of playgrounds' directories begin with.
 const PREFIX: &str = "mos-playground-";

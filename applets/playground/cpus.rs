@@ -3,8 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use mos::config::Paths;
-use mos::sys::affinity;
+use crate::config::Paths;
+use crate::sys::affinity;
 
 /// Reads sets joined by slashes: numbers and ranges joined by commas.
 pub fn parse(text: &str) -> Result<Vec<Vec<usize>>, String> {

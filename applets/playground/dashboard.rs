@@ -5,11 +5,11 @@ use std::io::{self, BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
-use mos::sys::spawn;
-use mos::sys::unix::SignalMask;
+use crate::sys::spawn;
+use crate::sys::unix::SignalMask;
 
 use super::cluster::Cluster;
-use crate::mosmon::web::ANNOUNCEMENT;
+use crate::applets::mosmon::web::ANNOUNCEMENT;
 
 /// The environment variable that gives the command the dashboard's URL.
 pub const URL_VARIABLE: &str = "MOS_DASHBOARD";

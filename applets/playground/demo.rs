@@ -6,16 +6,16 @@ use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use mos::config::Paths;
-use mos::sys::unix::{self, Ended, SIGCHLD, SignalFd, SignalMask};
-use mos::sys::{socket, spawn};
-use mos::wire::client::Client;
-use mos::wire::control::{Place, Target};
+use crate::config::Paths;
+use crate::sys::unix::{self, Ended, SIGCHLD, SignalFd, SignalMask};
+use crate::sys::{socket, spawn};
+use crate::wire::client::Client;
+use crate::wire::control::{Place, Target};
 
 use super::cluster::Cluster;
 use super::spin;
-use crate::cluster as tools;
-use crate::common::fail;
+use crate::applets::cluster as tools;
+use crate::applets::common::fail;
 
 /// Programs that are started. The first is never moved: the others must find what it finds.
 const PROGRAMS: usize = 4;

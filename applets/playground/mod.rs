@@ -16,11 +16,11 @@ pub mod spin;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use crate::sys::unix::{self, Fork, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SignalFd};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use mos::sys::unix::{self, Fork, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SignalFd};
 
-use crate::common::{fail, parse};
-use crate::mosmon::web;
+use crate::applets::common::{fail, parse};
+use crate::applets::mosmon::web;
 use cluster::Cluster;
 pub use cluster::enter;
 use options::Options;

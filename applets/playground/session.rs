@@ -5,17 +5,17 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use mos::config::Paths;
-use mos::home::shake::SEED_VARIABLE;
-use mos::sys::unix::{self, Ended, SIGCHLD, SIGHUP, SIGKILL, SIGTERM, SignalFd, SignalMask};
-use mos::sys::{socket, spawn};
-use mos::wire::client::Client;
-use mos::wire::control::ToMosd;
+use crate::config::Paths;
+use crate::home::shake::SEED_VARIABLE;
+use crate::sys::unix::{self, Ended, SIGCHLD, SIGHUP, SIGKILL, SIGTERM, SignalFd, SignalMask};
+use crate::sys::{socket, spawn};
+use crate::wire::client::Client;
+use crate::wire::control::ToMosd;
 
 use super::cluster::{Cluster, enter};
 use super::options::Options;
 use super::{dashboard, demo};
-use crate::common::fail;
+use crate::applets::common::fail;
 
 /// How long the command may take to end when the playground is told to.
 const END_WAIT: Duration = Duration::from_secs(3);

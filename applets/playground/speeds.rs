@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use mos::config::Paths;
+use crate::config::Paths;
 
 /// Length of a turn: short, so that no daemon waits long for its node's next one.
 const PERIOD_US: u64 = 20_000;

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
 
-use mos::sys::tracked::clock_ns;
+use crate::sys::tracked::clock_ns;
 
 /// Its name; it is no command for people.
 pub const NAME: &str = "mos-spin";

@@ -2,9 +2,9 @@
 
 use std::io::{self, IsTerminal};
 
-use mos::sys::unix;
+use crate::sys::unix;
 
-use crate::mosmon::Ability;
+use crate::applets::mosmon::Ability;
 
 /// The terminal's descriptor.
 const ERRORS: i32 = 2;

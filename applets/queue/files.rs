@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use mos::sys::launch::plain;
+use crate::sys::launch::plain;
 
 use super::lines::Lines;
 use super::split::Line;

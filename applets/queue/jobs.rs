@@ -7,15 +7,15 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
 
-use mos::home::launch::{self, Checkpoints, Options};
-use mos::home::saved::series::Series;
-use mos::sys::launch::interface_open;
-use mos::sys::unix::{self, Ended, Fork, SignalMask};
-use mos::sys::{ancestry, process, procfs};
+use crate::home::launch::{self, Checkpoints, Options};
+use crate::home::saved::series::Series;
+use crate::sys::launch::interface_open;
+use crate::sys::unix::{self, Ended, Fork, SignalMask};
+use crate::sys::{ancestry, process, procfs};
 
 use super::signals::Sentinel;
 use super::split::Line;
-use crate::mosrun::JobOptions;
+use crate::applets::mosrun::JobOptions;
 
 /// The standard shell, and what is there where it is not.
 const SHELL: &str = "bash";

@@ -7,8 +7,8 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use mos::sys::poll::{self, Interest};
-use mos::sys::unix;
+use crate::sys::poll::{self, Interest};
+use crate::sys::unix;
 
 use super::split::{Line, Splitter};
 
@@ -157,7 +157,7 @@ impl Lines {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::queue::split::LONGEST;
+    use crate::applets::queue::split::LONGEST;
     use std::io::{Seek, Write};
 
     fn of(text: &[u8]) -> Lines {

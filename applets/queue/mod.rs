@@ -12,14 +12,14 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
-use mos::home::launch::Options;
-use mos::sys::launch::{NOT_STARTED, plain};
-use mos::sys::poll::{self, Interest};
-use mos::sys::procfs;
-use mos::sys::unix::{self, SIGCHLD, SIGKILL, SIGTERM, SignalFd};
+use crate::home::launch::Options;
+use crate::sys::launch::{NOT_STARTED, plain};
+use crate::sys::poll::{self, Interest};
+use crate::sys::procfs;
+use crate::sys::unix::{self, SIGCHLD, SIGKILL, SIGTERM, SignalFd};
 
-use crate::common::leave_wrapper;
-use crate::mosrun::JobOptions;
+use crate::applets::common::leave_wrapper;
+use crate::applets::mosrun::JobOptions;
 use files::{Failures, about, names, shown};
 use jobs::{Exit, Jobs};
 use lines::{Lines, Next};

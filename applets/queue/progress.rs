@@ -5,11 +5,11 @@ use std::io::{self, IsTerminal};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-use mos::sys::{process, unix};
+use crate::sys::{process, unix};
 use serde::Serialize;
 
 use super::bottom::{Bottom, last_word};
-use crate::proc::Stat;
+use crate::applets::proc::Stat;
 
 /// The name of the process, and of a file in memory that it has open: mosps finds them.
 const PROCESS: &str = "mosrun";

@@ -2,10 +2,10 @@
 
 use std::io;
 
-use mos::sys::abi::{DefaultAction, bit, default_action};
-use mos::sys::launch::interface_open;
-use mos::sys::process;
-use mos::sys::unix::{self, Fork, SIGKILL};
+use crate::sys::abi::{DefaultAction, bit, default_action};
+use crate::sys::launch::interface_open;
+use crate::sys::process;
+use crate::sys::unix::{self, Fork, SIGKILL};
 
 /// All catchable signals that terminate a process by default.
 pub fn fatal() -> impl Iterator<Item = i32> {

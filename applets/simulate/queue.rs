@@ -4,12 +4,12 @@ use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
+use crate::config::{Paths, QueueConf, read_text};
+use crate::simulate::queue::{self, Summary};
+use crate::simulate::swf::Trace;
 use clap::{Arg, ArgMatches, value_parser};
-use mos::config::{Paths, QueueConf, read_text};
-use mos::simulate::queue::{self, Summary};
-use mos::simulate::swf::Trace;
 
-use crate::common::{announce, named};
+use crate::applets::common::{announce, named};
 
 pub fn args() -> [Arg; 2] {
     [

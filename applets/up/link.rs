@@ -10,13 +10,13 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use mos::ssh;
-use mos::sys::{socket, timeout, unix};
-use mos::wire::frame::{read_frame, write_frame};
+use crate::ssh;
+use crate::sys::{socket, timeout, unix};
+use crate::wire::frame::{read_frame, write_frame};
 
 use super::protocol::{Facts, LIMIT, Reply, Request};
 use super::{AGENT, Scope};
-use crate::common::announce;
+use crate::applets::common::announce;
 
 /// A jump host's sshd drops connections if more than ten are unauthenticated.
 const PARALLEL: usize = 10;

@@ -18,11 +18,11 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 
+use crate::config::Paths;
+use crate::sys::unix;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use mos::config::Paths;
-use mos::sys::unix;
 
-use crate::common::{announce, fail, named, parse};
+use crate::applets::common::{announce, fail, named, parse};
 
 /// The first argument of `mos up` when it runs as an agent.
 const AGENT: &str = "--agent";

@@ -5,8 +5,8 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
-use mos::config::{Paths, read_text, save};
-use mos::sys::unix;
+use crate::config::{Paths, read_text, save};
+use crate::sys::unix;
 
 use super::protocol::Files;
 

@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::io;
 use std::net::Ipv4Addr;
 
-use mos::config::{Paths, Ports, Secret, read_ports, read_text};
-use mos::sys::{socket, unix};
+use crate::config::{Paths, Ports, Secret, read_ports, read_text};
+use crate::sys::{socket, unix};
 
 use super::link::{Link, parallel};
 use super::protocol::{Facts, Files, Request};

@@ -6,16 +6,16 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use mos::config::{Paths, read_ports};
-use mos::node::read_report;
-use mos::sys::terminal::printable;
-use mos::sys::{socket, timeout};
-use mos::wire::client::Client;
-use mos::wire::control::{FromMosd, Outcome, Target, ToMosd};
-use mos::wire::frame::write_frame;
-use mos::wire::node::Opening;
+use crate::config::{Paths, read_ports};
+use crate::node::read_report;
+use crate::sys::terminal::printable;
+use crate::sys::{socket, timeout};
+use crate::wire::client::Client;
+use crate::wire::control::{FromMosd, Outcome, Target, ToMosd};
+use crate::wire::frame::write_frame;
+use crate::wire::node::Opening;
 
-use crate::cluster;
+use crate::applets::cluster;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -82,7 +82,7 @@ pub fn doctor(paths: &Paths) -> io::Result<bool> {
     for fault in faults {
         let field = |name| printable(fault[name].as_str().unwrap_or_default());
         let [node, what, cure] = ["node", "what", "cure"].map(field);
-        if !what.starts_with(crate::mosctl::NOT_ENCRYPTED) {
+        if !what.starts_with(crate::applets::mosctl::NOT_ENCRYPTED) {
             let node = node.replace("here", "1");
             eprintln!("mos up: node {node}: {what}; {cure}");
             healthy = false;

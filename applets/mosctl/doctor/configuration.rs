@@ -4,13 +4,13 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use mos::wire::diagnosis::Diagnosis;
-use mos::wire::frame::{self, read_frame, write_frame};
-use mos::wire::node::Opening;
-use mos::wire::report::Report;
+use crate::wire::diagnosis::Diagnosis;
+use crate::wire::frame::{self, read_frame, write_frame};
+use crate::wire::node::Opening;
+use crate::wire::report::Report;
 
 use super::{Fault, Found, HERE};
-use crate::cluster;
+use crate::applets::cluster;
 
 /// Longer than a node waits for the name service to find a user.
 const TIMEOUT: Duration = Duration::from_secs(20);

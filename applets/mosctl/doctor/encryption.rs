@@ -1,10 +1,10 @@
 //! Reports the nodes whose connections are not encrypted, according to their load reports.
 
-use mos::wire::control::NodeInfo;
-use mos::wire::load::Load;
+use crate::wire::control::NodeInfo;
+use crate::wire::load::Load;
 
 use super::{Fault, Found};
-use crate::cluster::Status;
+use crate::applets::cluster::Status;
 
 /// How the description of each of these faults begins.
 pub const NOT_ENCRYPTED: &str = "its connections are not encrypted";

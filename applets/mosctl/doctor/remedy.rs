@@ -1,7 +1,7 @@
 //! What to do about a node that cannot be reached.
 
-use mos::config::Ports;
-use mos::wire::unreached::Why;
+use crate::config::Ports;
+use crate::wire::unreached::Why;
 
 pub const SAME_VERSION: &str = "install the same version of mos on all nodes";
 pub const SAME_MAP: &str = "use the same /etc/mosix/mosix.map on all nodes";

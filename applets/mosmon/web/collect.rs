@@ -7,20 +7,20 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use mos::config::{Hosts, Paths};
-use mos::sys::accounts;
-use mos::wire::control::{FromMosd, Nodes, ToMosd};
-use mos::wire::frame::{LIMIT, read_frame, write_frame};
-use mos::wire::monitor::Activity;
-use mos::wire::node::Opening;
-use mos::wire::queue::MAX_COMMAND;
-use mos::wire::queue::client::listing;
-use mos::wire::refusal::Refusal;
+use crate::config::{Hosts, Paths};
+use crate::sys::accounts;
+use crate::wire::control::{FromMosd, Nodes, ToMosd};
+use crate::wire::frame::{LIMIT, read_frame, write_frame};
+use crate::wire::monitor::Activity;
+use crate::wire::node::Opening;
+use crate::wire::queue::MAX_COMMAND;
+use crate::wire::queue::client::listing;
+use crate::wire::refusal::Refusal;
 
 use super::doctor;
 use super::model::{Cluster, INTERVAL, Shared, now_ms};
 use super::node::Node;
-use crate::{cluster, proc};
+use crate::applets::{cluster, proc};
 
 /// The number of home nodes that are queried at the same time.
 const HOME_THREADS: usize = 4;

@@ -4,7 +4,7 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use mos::sys::{spawn, unix};
+use crate::sys::{spawn, unix};
 use serde::Serialize;
 
 #[derive(Serialize)]

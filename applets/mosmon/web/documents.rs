@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::net::Ipv4Addr;
 
-use mos::wire::control::{ON_ITS_WAY, Outcome, Place, ProcInfo};
-use mos::wire::queue::Entry;
+use crate::wire::control::{ON_ITS_WAY, Outcome, Place, ProcInfo};
+use crate::wire::queue::Entry;
 use serde::Serialize;
 
 use super::doctor::Problem;

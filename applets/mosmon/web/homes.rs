@@ -7,7 +7,7 @@ use std::collections::{HashMap, VecDeque};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use mos::wire::monitor::{Activity, Migration, Totals};
+use crate::wire::monitor::{Activity, Migration, Totals};
 
 use super::model::{INTERVAL, Source};
 use super::node::Node;
@@ -145,8 +145,8 @@ impl Homes {
 
 #[cfg(test)]
 mod tests {
-    use mos::wire::control::Outcome;
-    use mos::wire::monitor::Recent;
+    use crate::wire::control::Outcome;
+    use crate::wire::monitor::Recent;
 
     use super::*;
 

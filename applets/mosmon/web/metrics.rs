@@ -3,7 +3,7 @@
 
 use std::fmt::{Display, Write};
 
-use mos::wire::monitor::{Activity, PAUSE_BUCKETS_MS};
+use crate::wire::monitor::{Activity, PAUSE_BUCKETS_MS};
 
 use super::model::Model;
 use super::node::{Encryption, Node, Resources, State};

@@ -19,11 +19,11 @@ mod site;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use crate::sys::launch::plain;
 use clap::{Arg, ArgAction, ArgMatches};
 use mio::net::TcpListener;
-use mos::sys::launch::plain;
 
-use crate::cluster;
+use crate::applets::cluster;
 use http::AllowedHosts;
 use model::Shared;
 use server::Server;

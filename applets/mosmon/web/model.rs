@@ -5,9 +5,9 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use mos::sys::process::realtime_ns;
-use mos::wire::monitor::Activity;
-use mos::wire::queue::Listing;
+use crate::sys::process::realtime_ns;
+use crate::wire::monitor::Activity;
+use crate::wire::queue::Listing;
 use serde::Serialize;
 
 use super::doctor::Findings;

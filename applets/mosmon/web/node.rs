@@ -2,8 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use mos::wire::control::NodeInfo;
-use mos::wire::load::Load;
+use crate::wire::control::NodeInfo;
+use crate::wire::load::Load;
 use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

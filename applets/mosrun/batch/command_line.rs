@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use mos::home::launch::Options;
+use crate::home::launch::Options;
 
 pub fn native(options: &Options) -> (OsString, Vec<OsString>) {
     let words = &options.program;

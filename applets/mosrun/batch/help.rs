@@ -2,7 +2,7 @@
 
 use clap::{Arg, ArgAction, Command};
 
-use crate::common::{flag, value};
+use crate::applets::common::{flag, value};
 
 /// Options of mosrun that `mosbatch --help` repeats.
 const SHARED: [&str; 15] = [

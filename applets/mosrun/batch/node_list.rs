@@ -7,12 +7,12 @@ use std::num::NonZeroU16;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use mos::home::launch::Location;
-use mos::wire::client::Client;
-use mos::wire::control::{FromMosd, NodeInfo, ToMosd};
+use crate::home::launch::Location;
+use crate::wire::client::Client;
+use crate::wire::control::{FromMosd, NodeInfo, ToMosd};
 
-use crate::cluster::unexpected;
-use crate::mosrun::wanted::{Mistake, mistake};
+use crate::applets::cluster::unexpected;
+use crate::applets::mosrun::wanted::{Mistake, mistake};
 
 /// Which of the listed nodes are wanted.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,11 +4,11 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-use mos::batch::InputMode;
-use mos::home::launch::{Checkpoints, Location, Options};
+use crate::batch::InputMode;
+use crate::home::launch::{Checkpoints, Location, Options};
 
 use super::node_list::NodeList;
-use crate::mosrun::wanted::{Mistake, Wanted, mistake};
+use crate::applets::mosrun::wanted::{Mistake, Wanted, mistake};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -123,11 +123,11 @@ mod tests {
     use std::ffi::OsString;
 
     use super::*;
-    use crate::mosrun::batch::command_line;
+    use crate::applets::mosrun::batch::command_line;
 
     fn parse_args(args: &[OsString]) -> Result<(BatchOptions, Options), Mistake> {
-        let mut job = crate::mosrun::JobOptions::default();
-        let mut wanted = crate::mosrun::parse(Options::default(), &mut job, args)?;
+        let mut job = crate::applets::mosrun::JobOptions::default();
+        let mut wanted = crate::applets::mosrun::parse(Options::default(), &mut job, args)?;
         let batch = job.batch;
         batch.finish(&mut wanted)?;
         let Wanted::Run(options) = wanted else {

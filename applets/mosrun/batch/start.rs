@@ -5,19 +5,19 @@ use std::io::{self, IsTerminal};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use mos::batch::{Link, Outcome, caller, cluster};
-use mos::home::launch::{self, Location, Options};
-use mos::sys::launch::{NOT_STARTED, interface_open, plain, set_variable};
-use mos::sys::unix;
-use mos::wire::again::with_mosd;
-use mos::wire::batch::{Answer, Query};
-use mos::wire::control::{FromMosd, ToMosd};
+use crate::batch::{Link, Outcome, caller, cluster};
+use crate::home::launch::{self, Location, Options};
+use crate::sys::launch::{NOT_STARTED, interface_open, plain, set_variable};
+use crate::sys::unix;
+use crate::wire::again::with_mosd;
+use crate::wire::batch::{Answer, Query};
+use crate::wire::control::{FromMosd, ToMosd};
 
 use super::command_line;
 use super::node_list::Listed;
 use super::options::{BatchOptions, Kind};
-use crate::cluster::unexpected;
-use crate::common::leave_wrapper;
+use crate::applets::cluster::unexpected;
+use crate::applets::common::leave_wrapper;
 
 /// The exit status after losing the job or its I/O.
 const LOST: i32 = 255;

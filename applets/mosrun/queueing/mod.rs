@@ -4,11 +4,11 @@ mod wait;
 
 use std::ffi::OsString;
 
+use crate::wire::queue::{Allowed, JobId, Mode};
 use clap::Arg;
-use mos::wire::queue::{Allowed, JobId, Mode};
 
 use super::wanted::Mistake;
-use crate::common::{flag, value};
+use crate::applets::common::{flag, value};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueOptions {

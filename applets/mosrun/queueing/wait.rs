@@ -5,21 +5,21 @@ use std::io::{self, IsTerminal};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use mos::home::launch::{self, Location, Options};
-use mos::sys::{process, unix};
-use mos::wire::again::{persist_for, with_mosd};
-use mos::wire::control::{FromMosd, ToMosd};
-use mos::wire::frame::{LIMIT_BEFORE_AUTH, read_frame, write_frame};
-use mos::wire::load::Load;
-use mos::wire::node::{Opening, Verdict};
-use mos::wire::queue::client::{Session, error_of};
-use mos::wire::queue::{
+use crate::home::launch::{self, Location, Options};
+use crate::sys::{process, unix};
+use crate::wire::again::{persist_for, with_mosd};
+use crate::wire::control::{FromMosd, ToMosd};
+use crate::wire::frame::{LIMIT_BEFORE_AUTH, read_frame, write_frame};
+use crate::wire::load::Load;
+use crate::wire::node::{Opening, Verdict};
+use crate::wire::queue::client::{Session, error_of};
+use crate::wire::queue::{
     Allowed, DEFAULT_PRIORITY, MAX_COMMAND, Mode, Needs, Purpose, Reply, Request, Submission,
     Ticket,
 };
 
 use super::{Placement, QueueOptions};
-use crate::{cluster, job_ids};
+use crate::applets::{cluster, job_ids};
 
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -181,7 +181,7 @@ fn accepts(node: Ipv4Addr) -> io::Result<bool> {
     if load.flags & Load::SUPPORTS_QUEUE == 0 {
         // An earlier version answers only this slower request.
         write_frame(&mut stream, &Opening::Ask)?;
-        return Ok(mos::node::read_report(&mut stream)?.refuses.is_none());
+        return Ok(crate::node::read_report(&mut stream)?.refuses.is_none());
     }
     write_frame(&mut stream, &Opening::Queue(Purpose::Probe))?;
     Ok(read_frame::<Verdict>(&mut stream, LIMIT_BEFORE_AUTH)? == Verdict::Accept)

@@ -7,14 +7,14 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use mos::config::Paths;
-use mos::ssh::{build_id, build_id_of};
+use crate::config::Paths;
+use crate::ssh::{build_id, build_id_of};
 
 use super::daemon::run;
 use super::manifest::{self, Manifest};
-use crate::common::named;
-use crate::install;
-use crate::up::Scope;
+use crate::applets::common::named;
+use crate::applets::install;
+use crate::applets::up::Scope;
 
 const SYSTEM_BIN: &str = "/usr/local/bin";
 

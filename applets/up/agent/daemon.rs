@@ -5,18 +5,18 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use mos::config::{Config, Paths};
-use mos::guest::STOPPED;
-use mos::ssh::build_id;
-use mos::sys::{socket, unix};
-use mos::wire::client::connect_unix;
-use mos::wire::control::{Admin, FromMosd, Outcome, Place, ToMosd};
-use mos::wire::queue::{State, client::local_jobs};
+use crate::config::{Config, Paths};
+use crate::guest::STOPPED;
+use crate::ssh::build_id;
+use crate::sys::{socket, unix};
+use crate::wire::client::connect_unix;
+use crate::wire::control::{Admin, FromMosd, Outcome, Place, ToMosd};
+use crate::wire::queue::{State, client::local_jobs};
 
-use crate::cluster;
-use crate::common::named;
-use crate::up::Scope;
-use crate::up::verify::{client, wait_until};
+use crate::applets::cluster;
+use crate::applets::common::named;
+use crate::applets::up::Scope;
+use crate::applets::up::verify::{client, wait_until};
 
 /// In `var`: the build of the mosd that was started last.
 const STARTED: &str = "up.started";

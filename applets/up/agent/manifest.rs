@@ -7,9 +7,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use mos::config::Paths;
+use crate::config::Paths;
 
-use crate::common::named;
+use crate::applets::common::named;
 
 pub const FILE: &str = "up.created";
 

@@ -11,14 +11,14 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 
-use mos::config::{Paths, read_text};
-use mos::sys::abilities::{self, Presence};
-use mos::sys::{ktls, process, unix};
-use mos::wire::frame::{read_frame, to_frame};
+use crate::config::{Paths, read_text};
+use crate::sys::abilities::{self, Presence};
+use crate::sys::{ktls, process, unix};
+use crate::wire::frame::{read_frame, to_frame};
 
 use super::protocol::{Facts, LIMIT, Reply, Request};
 use super::{Scope, roster, verify};
-use crate::common::named;
+use crate::applets::common::named;
 use daemon::Daemon;
 use manifest::Manifest;
 
@@ -64,7 +64,7 @@ impl Agent {
     fn open(scope: Scope) -> io::Result<(Agent, Facts)> {
         let paths = scope.paths()?;
         let facts = Facts {
-            hostname: mos::config::host_name()?,
+            hostname: crate::config::host_name()?,
             addresses: addresses()?,
             identity: read_text(&paths.etc().join(IDENTITY))?.map(|text| text.trim().into()),
             can_encrypt: ktls::available(),
@@ -199,7 +199,7 @@ fn addresses() -> io::Result<Vec<Ipv4Addr>> {
     Ok(addresses)
 }
 
-/// This binary in the cache of [`mos::ssh`], followed by the cache's directories.
+/// This binary in the cache of [`crate::ssh`], followed by the cache's directories.
 fn cached_binary() -> io::Result<Vec<PathBuf>> {
     let binary = std::env::current_exe()?;
     let in_home = binary.parent().is_some_and(|dir| dir.ends_with("mos/bin"));

@@ -5,13 +5,13 @@
 
 use std::io;
 
-use mos::config::{BatchConf, Encryption, Paths, read_text, save};
-use mos::sys::unix;
+use crate::config::{BatchConf, Encryption, Paths, read_text, save};
+use crate::sys::unix;
 
 use super::manifest::Manifest;
-use crate::common::named;
-use crate::up::Scope;
-use crate::up::protocol::Files;
+use crate::applets::common::named;
+use crate::applets::up::Scope;
+use crate::applets::up::protocol::Files;
 
 fn with_checksum(text: &str) -> String {
     let text = text.trim_end();
