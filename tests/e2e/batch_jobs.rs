@@ -80,7 +80,7 @@ fn unread_input_is_not_consumed() {
 
 #[test]
 fn job_control_and_typing_work_at_a_terminal() {
-    let script = include_str!("../batch/terminal.py");
+    let script = include_str!("../data/batch/terminal.py");
     playground(
         2,
         &format!(

@@ -110,7 +110,10 @@ fn closed_files_survive_a_power_failure() {
 
 /// `survives open|map FILE FILE` checks two files that contain `a` and `x`, and removes them.
 fn with_unlinked_files(text: &str) {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/checkpoints/unlinked.c");
+    let source = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/data/checkpoints/unlinked.c"
+    );
     script(&format!(
         r#"
         gcc -o unlinked '{source}' || fail gcc

@@ -389,7 +389,7 @@ fn whatever_fails_nothing_is_lost() {
 /// One of each version that there was, taken under another kernel.
 #[test]
 fn those_of_all_versions_go_on() {
-    let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/checkpoints");
+    let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/checkpoints");
     script(&format!(
         r#"
         for file in {kept}/version-[1-9]*; do

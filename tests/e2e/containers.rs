@@ -54,7 +54,7 @@ fn active_page_cache_does_not_prevent_a_return() {
 
 #[test]
 fn freezing_a_cgroup_stops_its_remote_processes() {
-    scripts::as_root(2, include_str!("../containers/freezer.sh"));
+    scripts::as_root(2, include_str!("../data/containers/freezer.sh"));
 }
 
 fn with_deny(script: &str) {

@@ -168,7 +168,7 @@ fn the_time_of_a_child_is_counted_whenever_it_ends() {
     let script = concat!(
         "cd $MOSIX_ROOT; gcc -O1 -o ends ",
         env!("CARGO_MANIFEST_DIR"),
-        "/tests/families/ends.c && mosrun -L -2 ./ends || fail its children"
+        "/tests/data/families/ends.c && mosrun -L -2 ./ends || fail its children"
     );
     playground(2, script);
 }
@@ -178,7 +178,7 @@ fn nobody_can_tell_that_home_lags() {
     let script = concat!(
         "cd $MOSIX_ROOT; gcc -O1 -pthread -o lags ",
         env!("CARGO_MANIFEST_DIR"),
-        r#"/tests/guests/lags.c && ./lags 0 >here || fail natively
+        r#"/tests/data/guests/lags.c && ./lags 0 >here || fail natively
         mosrun -L -2 ./lags >there && cmp here there || fail "away"
         # Each request wakes the deputy.
         woken=$(mosrun -L -2 perl -e 'use POSIX; sub woken { open S, "/proc/self/status"; (map /^voluntary.*?(\d+)/, <S>)[0] }
@@ -195,7 +195,7 @@ fn what_a_child_has_mapped_as_one_is_one_when_it_is_home() {
     let script = concat!(
         "cd $MOSIX_ROOT; gcc -O1 -o joined ",
         env!("CARGO_MANIFEST_DIR"),
-        "/tests/families/joined.c && mosrun ./joined || fail its child"
+        "/tests/data/families/joined.c && mosrun ./joined || fail its child"
     );
     playground(2, script);
 }

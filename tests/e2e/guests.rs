@@ -1,4 +1,4 @@
-//! Each program of `tests/guests` migrates itself along a fixed route, and behaves as it does natively.
+//! Each program of `tests/data/guests` migrates itself along a fixed route, and behaves as it does natively.
 
 use crate::support::guests::{self, Guest, follows_route};
 use crate::support::{check_all, require};

@@ -1,4 +1,4 @@
-//! Name services, login shells, the init script and `mosctl doctor`. The scripts are in `tests/sites`.
+//! Name services, login shells, the init script and `mosctl doctor`. The scripts are in `tests/data/sites`.
 
 use crate::support::{scripts, source};
 

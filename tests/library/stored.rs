@@ -8,7 +8,7 @@ use mos::config::{
 
 fn file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/stored")
+        .join("tests/data/stored")
         .join(name)
 }
 

@@ -256,7 +256,7 @@ fn serialized_names_are_unchanged() {
     for (path, names) in &names {
         println!("{path} = {}", names.join(" "));
     }
-    let pinned = std::fs::read_to_string(top.join("tests/library/stored_names.txt")).unwrap();
+    let pinned = std::fs::read_to_string(top.join("tests/data/stored_names.txt")).unwrap();
     assert!(!pinned.is_empty());
     for (path, wanted) in pinned.lines().map(|line| line.split_once(" = ").unwrap()) {
         let found = names.remove(path).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! All scripts of `tests/programs`, on another node and under random migration.
+//! All scripts of `tests/data/programs`, on another node and under random migration.
 
 use std::path::PathBuf;
 

@@ -123,7 +123,7 @@ fn children_and_programs_of_any_thread_begin_where_it_is() {
     let script = concat!(
         "cd $MOSIX_ROOT; gcc -O1 -pthread -o spawns ",
         env!("CARGO_MANIFEST_DIR"),
-        r#"/tests/guests/spawns.c && NODE=2 mosrun -L -2 ./spawns || fail "in C"
+        r#"/tests/data/guests/spawns.c && NODE=2 mosrun -L -2 ./spawns || fail "in C"
         cat >pool.py <<'END'
 import concurrent.futures, subprocess
 asks = ["perl", "-e", "$where = '/proc/self/whereami'; print syscall 2, $where, 0"]
@@ -139,7 +139,7 @@ fn the_time_of_short_children_is_counted_whatever_their_parent_does_next() {
     let script = concat!(
         "cd $MOSIX_ROOT; install -m 4755 /bin/true set-user; gcc -O1 -pthread -o legacies ",
         env!("CARGO_MANIFEST_DIR"),
-        "/tests/families/legacies.c && mosrun -L -2 ./legacies || fail their parents"
+        "/tests/data/families/legacies.c && mosrun -L -2 ./legacies || fail their parents"
     );
     playground(2, script);
 }

@@ -1,4 +1,4 @@
-//! Every variant of each program of `tests/guests`: natively, at home, and under random migration.
+//! Every variant of each program of `tests/data/guests`: natively, at home, and under random migration.
 
 use std::process::Output;
 

@@ -10,7 +10,7 @@ const NODES: [&str; 4] = ["-n", "2", "--cpus", "0/0"];
 const POOL: &str = concat!(
     "cd $MOSIX_ROOT; gcc -O1 -o pool ",
     env!("CARGO_MANIFEST_DIR"),
-    r#"/tests/places/pool.c || fail gcc
+    r#"/tests/data/places/pool.c || fail gcc
         is_old() { [ $(($(date +%s) - $(stat -c %Z pool))) -gt 2 ]; }
         ./pool $rounds 2>where | sort -n >native; [ $(wc -l <native) = $rounds ] || fail "natively: $(cat where)"
         until_ok is_old

@@ -63,7 +63,7 @@ END
 /// What it has from home before it asks is what home would have told it then.
 #[test]
 fn a_program_opens_files_as_others_did_before() {
-    const OPENS: &str = include_str!("../starts/opens.py");
+    const OPENS: &str = include_str!("../data/starts/opens.py");
     scripts::playground(
         2,
         &format!(

@@ -1,4 +1,4 @@
-//! Runs the scenarios of `tests/beds` on machines made of network, mount and pid namespaces.
+//! Runs the scenarios of `tests/data/beds` on machines made of network, mount and pid namespaces.
 
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use super::source;
 
 const HEADERS: [&str; 2] = ["guests/t.h", "../conf/mosix.h"];
 
-/// Compiles a file below `tests/` with gcc, and returns the path of the program.
+/// Compiles a file below `tests/data` with gcc, and returns the path of the program.
 pub fn gcc(file: &str, options: &[&str]) -> PathBuf {
     with("gcc", file, options)
 }

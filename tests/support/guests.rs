@@ -1,4 +1,4 @@
-//! The C programs of `tests/guests`. Each exercises one area of the kernel's interface, and must
+//! The C programs of `tests/data/guests`. Each exercises one area of the kernel's interface, and must
 //! behave under mosrun as it does natively.
 
 use std::path::PathBuf;

@@ -29,10 +29,10 @@ pub const MOS: &str = env!("CARGO_BIN_EXE_mos");
 /// Whether this is the stress suite, which runs some shared tests with more cases.
 pub const STRESS: bool = matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"stress");
 
-/// The absolute path of a file below `tests/`.
+/// The absolute path of a file below `tests/data`.
 pub fn source(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests")
+        .join("tests/data")
         .join(path)
 }
 

@@ -1,4 +1,4 @@
-//! Runs the scenarios `tests/beds/up_*.sh`.
+//! Runs the scenarios `tests/data/beds/up_*.sh`.
 
 use std::path::Path;
 

@@ -167,7 +167,7 @@ fn boot(
     std::fs::write(&scenario, text).unwrap();
     let _ = std::fs::remove_file(scratch.join("cable"));
     let mut bed = fresh("sh");
-    bed.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/beds/kernels.sh"))
+    bed.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/beds/kernels.sh"))
         .args([scratch, &scenario, home, other])
         .args(PROCESSORS)
         .args([format!("{who:?}").to_lowercase(), scope.to_string()])

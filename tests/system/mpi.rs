@@ -4,7 +4,7 @@
 use crate::support::scripts;
 
 fn processes_go_where_they_are_told(library: &str, settings: &str) {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mpi/ring.c");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/mpi/ring.c");
     let script = format!(
         r#"
         cd $MOSIX_ROOT

@@ -17,7 +17,7 @@ fn unlinked_files_are_restored_and_refused_leases_are_explained() {
         require::skip("Linux 6.1 (.ci/fetch-kernels)");
         return;
     };
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
     let scratch = Scratch::new("nfs");
     let bin = scratch.path().join("root/bin");
     std::fs::create_dir_all(&bin).unwrap();

@@ -1,4 +1,4 @@
-# Runs tests/mail/busy.c ($2) on two nodes of mos ($1), with signals.
+# Runs tests/data/mail/busy.c ($2) on two nodes of mos ($1), with signals.
 cd "$(mktemp -d)" || exit
 export MOS_PLAYGROUND_ENCRYPTION=required CHILD_NODE=3
 export MOS_LOG=warn,mos::guest::traffic=trace MOS_LOG_FILE="$PWD/log"

@@ -1,5 +1,5 @@
 // Attacks the machine that it is moved to (node 2), by raw system calls and by what needs none, and what mos itself has in it.
-// tests/beds/hostile.sh says what is there to be reached: a file, a listening socket, a process. Each attack is a process of its own,
+// tests/data/beds/hostile.sh says what is there to be reached: a file, a listening socket, a process. Each attack is a process of its own,
 // whose end is known beforehand; the one that starts them goes back to node 2 after each of them. Prints how each has ended.
 #define _GNU_SOURCE
 #include <arpa/inet.h>

@@ -1,6 +1,6 @@
 """Takes docs/dashboard.png. Let "mos playground -n6 --memory 256,512 --web" run for a minute, then:
 
-MOS_DASHBOARD=URL MOS_SCREENSHOTS=docs python3 -B tests/monitor/screenshot.py
+MOS_DASHBOARD=URL MOS_SCREENSHOTS=docs python3 -B tests/data/monitor/screenshot.py
 """
 
 from browser import Browser

@@ -1,5 +1,5 @@
 # Compares a forwarded syscall and a migration with a bare kernel TLS connection: medians of three
-# alternating runs. $1 is the mos binary. Without kernel TLS, run this through tests/beds/vm.sh,
+# alternating runs. $1 is the mos binary. Without kernel TLS, run this through tests/data/beds/vm.sh,
 # with VM_OPTIONS="-smp 2" for real time.
 set -eu
 dir=$(mktemp -d)

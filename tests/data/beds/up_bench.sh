@@ -1,5 +1,5 @@
 #!/bin/sh
-# Usage: tests/beds/up_bench.sh BINARY
+# Usage: tests/data/beds/up_bench.sh BINARY
 # Times "mos up" of three empty hosts, including its migration tests, against one scp of the binary.
 if [ -z "${scenario:-}" ]; then
     binary=$(realpath -e "${1:?usage: $0 BINARY}") && dir=$(mktemp -d) || exit

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Compares mrc with ssh and sshfs. Usage, as root: tests/beds/mrc/bench.sh MOS_BINARY [MEBIBYTES]
+# Compares mrc with ssh and sshfs. Usage, as root: tests/data/beds/mrc/bench.sh MOS_BINARY [MEBIBYTES]
 set -eu
 if [ -z "${scenario-}" ]; then
     here=$(dirname "$(readlink -f "$0")") scratch=$(mktemp -d)

@@ -1,6 +1,6 @@
 # Runs a command of this machine in a virtual machine that has kernel TLS and no network device.
 #
-#     sh tests/beds/vm.sh KERNEL COMMAND [ARGUMENT...]
+#     sh tests/data/beds/vm.sh KERNEL COMMAND [ARGUMENT...]
 #
 # KERNEL is a directory from .ci/fetch-kernels. The VM sees /usr, /etc, the current directory and
 # the directories in VM_SHARE read-only, and a copy of the directory VM_COPY. Everything else is on

@@ -4,12 +4,12 @@ set -eu
 tests=$(realpath "$(dirname "$0")/..")
 cd "$1"
 for version in 1.0 1.1; do
-    PACKAGE_VERSION=$version PACKAGE_GZIP_LEVEL=1 "$tests/../.ci/package" mos packages
+    PACKAGE_VERSION=$version PACKAGE_GZIP_LEVEL=1 "$tests/../../.ci/package" mos packages
 done
 lintian --allow-root --fail-on error packages/mos_1.0_amd64.deb
 
 ip link set lo up
-cp mos "$tests/beds/package_life.sh" packages/
+cp mos "$tests/data/beds/package_life.sh" packages/
 for format in deb rpm; do
     mkdir $format; mount -t tmpfs layers $format
     mkdir $format/upper $format/work $format/root
