@@ -36,7 +36,7 @@ pub fn run(name: &str, args: &[OsString]) -> Option<i32> {
     lent::is_held();
     Some(match run(args) {
         Ok(status) => {
-            log::debug!("{name} ends with {status}");
+            log::debug!("{name} exited with {status}");
             status
         }
         Err(error) => {

@@ -178,12 +178,12 @@ fn in_words(figures: &Figures) -> String {
     );
     let rounds = match figures.rounds {
         0 => String::new(),
-        1 => ", most of it in 1 round before".to_owned(),
-        many => format!(", most of it in {many} rounds before"),
+        1 => ", most of it in 1 round of pre-copy".to_owned(),
+        many => format!(", most of it in {many} rounds of pre-copy"),
     };
     let late = match figures.late {
         0 => String::new(),
-        late => format!(", {:.1} MB of it when it ran", late as f64 * 1e-6),
+        late => format!(", {:.1} MB of it after resuming", late as f64 * 1e-6),
     };
     format!(": stopped for {stopped:.1} ms, {megabytes:.1} MB{rounds}{late}")
 }

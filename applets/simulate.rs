@@ -109,13 +109,13 @@ fn simulate_gossip(matches: &ArgMatches) -> io::Result<()> {
         "loss",
         "mean age",
         "median",
-        "99 of 100",
+        "99th percentile",
         "msg/s",
         "B/s",
-        "most",
-        "death",
-        "half know",
-        "all know",
+        "max",
+        "detect",
+        "50% detect",
+        "100% detect",
         "mistakes",
         "apart",
         "healed"
@@ -191,7 +191,7 @@ fn compare(workload: &Workload, seed: u64) {
     );
     println!(
         "{:>12} {:>10} {:>9} {:>10} {:>8} {:>9} {:>9}",
-        "policy", "slowdown", "of bound", "makespan", "moves", "refusals", "restarts"
+        "policy", "slowdown", "vs. bound", "makespan", "moves", "refusals", "restarts"
     );
     let results = balance::compare(workload, seed);
     let bound = results.last().map_or(1.0, |result| result.slowdown);

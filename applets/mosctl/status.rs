@@ -78,8 +78,11 @@ fn state(report: Option<&Report>) -> String {
         return "Not responding".into();
     };
     let modes = [
-        (report.stay, "nothing leaves (stay)"),
-        (report.lstay, "its own processes do not leave (lstay)"),
+        (report.stay, "no automatic migration (stay)"),
+        (
+            report.lstay,
+            "no automatic migration of its own processes (lstay)",
+        ),
         (report.block, "guests are blocked"),
         (report.isolated, "disconnected from other clusters"),
     ];

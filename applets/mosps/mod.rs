@@ -39,7 +39,7 @@ pub fn command() -> Command {
         .arg(flag("V", "List only guests (processes from other nodes), with ORIGPID"))
         .arg(flag("n", "Show NMIGS, the number of migrations"))
         .arg(flag("P", "Show ORIGPID, a guest's pid on its home node"))
-        .arg(flag("S", "Show the progress of command queues (mosrun -S) instead of processes"))
+        .arg(flag("S", "Show the progress of command lists (mosrun -S) instead of processes"))
         .arg(flag("A", "Select all processes"))
         .arg(flag("e", "Same as -A"))
         .arg(flag("a", "Select all processes with a terminal, except session leaders"))

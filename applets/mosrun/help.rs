@@ -197,7 +197,7 @@ fn describe(name: &'static str, about: &'static str) -> Command {
         .args(super::batch::help::options())
         .next_help_heading("Migration")
         .args(migration())
-        .next_help_heading("Command queues")
+        .next_help_heading("Command lists")
         .arg(value(
             "S",
             "JOBS",

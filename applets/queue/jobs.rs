@@ -177,7 +177,7 @@ impl Jobs {
     pub fn signal(&mut self, signal: i32) {
         // What a command starts just before it gets the signal comes to this process when the command has ended.
         if let Err(error) = unix::become_subreaper() {
-            log::debug!("orphans go elsewhere: {error}");
+            log::debug!("cannot become a subreaper: {error}");
         }
         self.sent = Some(signal);
         self.signal_children(|_| true);

@@ -134,7 +134,7 @@ impl Queue {
         }
         self.update_failures(Failures::finish);
         if self.lines.has_changed() {
-            self.say("the commands file changed after the queue started; the changes were ignored");
+            self.say("the commands file changed after it was read; the changes were ignored");
         }
         self.progress.finish();
         Ok(self.status())

@@ -175,7 +175,7 @@ impl FreezeConf {
 
 fn policy(fields: &[&str]) -> Result<FreezePolicy, String> {
     if fields.len() < 3 || fields.len() > 9 {
-        return Err("a policy has 4 to 10 fields: \"1 units red blue [home [cluster [min-keep [max-procs [slice [killing-memory]]]]]]\"".into());
+        return Err("a policy has 4 to 10 fields: \"1 unit red blue [home [cluster [min-keep [max-procs [minutes [megabytes]]]]]]\"; see mosix(7)".into());
     }
     let mark = |at: usize, name: &str| -> Result<Option<f64>, String> {
         match fields.get(at) {
@@ -206,7 +206,7 @@ fn policy(fields: &[&str]) -> Result<FreezePolicy, String> {
             Some(text) => Some(number(text, "max-procs", 0, u32::MAX)?),
         },
         slice: whole(7, "the time slice", 20)?,
-        kill_memory: whole(8, "killing-memory", 0)?,
+        kill_memory: whole(8, "megabytes", 0)?,
     };
     match policy.red {
         Some(red) if red <= policy.blue => Err(format!(

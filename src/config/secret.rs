@@ -78,7 +78,7 @@ pub fn read_secret(file: &Path) -> Result<Secret, ConfigError> {
     }
     match text.trim_end() {
         line if line.contains('\n') => {
-            let what = "must be one line containing the cluster's secret";
+            let what = "must be one line containing the cluster's secret, without comments";
             Err(ConfigError::new(file, 2, what))
         }
         // Keyboards write one letter in two ways: "ü", or "u" and its dots.

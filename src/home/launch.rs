@@ -405,7 +405,7 @@ pub struct Introduction {
 /// of this process, who may look at all that it gets, or wait for all.
 fn start_warden(client: &mut Client, job: &str) -> io::Result<(UnixStream, Introduction)> {
     client.foster(job).and_then(is_there).or_else(|error| {
-        log::debug!("mosd starts no warden for this process: {error}");
+        log::debug!("mosd did not start a warden for this process: {error}");
         let (ours, theirs) = UnixStream::pair()?;
         start::daemon("mos-warden", &[job], theirs.into())?;
         is_there(ours)

@@ -184,7 +184,7 @@ impl Parts {
             if let Some(home) = lock(&self.home).as_mut() {
                 match home.give(part) {
                     Err(error) if begun.elapsed() >= patience => return Err(error),
-                    Err(error) => log::debug!("contents of a file: {error}"),
+                    Err(error) => log::debug!("cannot fetch a mapped file; retrying: {error}"),
                     given => return given,
                 }
             }

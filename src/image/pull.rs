@@ -107,7 +107,7 @@ impl Puller {
         };
         let thread = std::thread::Builder::new().name("pull".to_owned());
         let thread = thread.spawn(move || server.run())?;
-        log::debug!("late memory: {} bytes", ranges::total(late));
+        log::debug!("post-copy: {} bytes to fetch", ranges::total(late));
         Ok(Puller {
             watch,
             orders,
@@ -347,7 +347,7 @@ impl Server {
         // The source, which is not needed any more, may have gone.
         let _ = (&open.conn).write_all(&DONE.to_le_bytes());
         let _ = open.conn.shutdown(Shutdown::Write);
-        log::debug!("late memory: all of it is there");
+        log::debug!("post-copy: complete");
         drop(open.end);
         Ok(())
     }
@@ -389,7 +389,7 @@ impl Open {
                 self.ended = false;
             }
             Err(error) => {
-                log::debug!("late memory: no other source: {error}");
+                log::debug!("post-copy: cannot connect to another source: {error}");
                 self.gone = Some((why, Instant::now() + ANEW));
             }
         }

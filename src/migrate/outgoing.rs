@@ -194,8 +194,8 @@ impl Outgoing {
     /// Whether the network to the receiver may be slow: memory is packed then, while that is faster.
     pub fn set_distant(&mut self, conn: &TcpStream, distant: bool) -> io::Result<()> {
         log::debug!(
-            "live: the receiver is {}",
-            if distant { "distant" } else { "near" }
+            "migration: adaptive compression is {}",
+            if distant { "on" } else { "off" }
         );
         self.copier.set_distant(distant);
         // What waits in the kernel when the process stops, it waits for.
@@ -240,7 +240,7 @@ impl Outgoing {
             }
             self.follow(&meta)?;
             let look = self.copier.look(&meta.program.areas)?;
-            log::debug!("live: {} bytes to be sent", look.bytes());
+            log::debug!("pre-copy: {} bytes to send", look.bytes());
             if self.rounds.next(look.bytes(), self.late.patience()) == Next::Stop {
                 return Ok(());
             }
@@ -281,7 +281,7 @@ impl Outgoing {
             meta.journey.home_has = Some(home[..home.len().min(HOME_RANGES)].to_vec());
         }
         look.common = std::mem::take(&mut meta.program.common);
-        log::debug!("live: {} bytes are the last", look.bytes());
+        log::debug!("migration: {} bytes left after stopping", look.bytes());
         let too_long = match self.late {
             Late::Never => false,
             Late::Beyond(patience) => self.rounds.comes_late(look.bytes(), patience),

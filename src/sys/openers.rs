@@ -104,7 +104,10 @@ impl Desk {
         let fd = asker.file.as_raw_fd().to_le_bytes();
         let answer = [fd, response.to_le_bytes()].concat();
         if let Err(error) = (&self.0).write_all(&answer) {
-            log::debug!("{} opens a file no more: {error}", asker.tid);
+            log::debug!(
+                "cannot answer the fanotify event of thread {}: {error}",
+                asker.tid
+            );
         }
     }
 }

@@ -79,7 +79,7 @@ impl Openings {
             let asker = match self.desk.asked() {
                 Ok(asker) => asker,
                 Err(error) => {
-                    log::debug!("a file cannot be opened unseen: {error}");
+                    log::debug!("cannot read a fanotify event: {error}");
                     continue;
                 }
             };

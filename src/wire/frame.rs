@@ -147,7 +147,7 @@ impl FrameBuffer {
     /// As [`FrameBuffer::take`], or when the frame is not a `T`.
     #[expect(
         clippy::should_implement_trait,
-        reason = "the type of each value is the caller's to say"
+        reason = "the encoding is not self-describing"
     )]
     pub fn next<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
         match self.take()? {

@@ -96,7 +96,7 @@ fn what_fails_while_memory_is_still_to_come_ends_the_program_or_nothing() {
     let expected = undisturbed.out;
     assert!(expected.ends_with("status 7\n"), "{expected}");
     let moves = undisturbed.moves;
-    assert_eq!(moves.matches("of it when it ran").count(), 2, "{moves}");
+    assert_eq!(moves.matches("of it after resuming").count(), 2, "{moves}");
     let both = |point: &&str| [point.to_string(), format!("{point}:die")];
     let mut faults: Vec<(String, bool)> = Vec::new();
     for fault in BEFORE_LATE.iter().flat_map(both) {

@@ -286,7 +286,7 @@ pub(super) fn rounds(
             areas = list()?;
         }
         let look = memory.look(&areas)?;
-        log::debug!("save: {} bytes to be written", look.bytes());
+        log::debug!("checkpoint: {} bytes to write", look.bytes());
         if rounds.next(look.bytes(), None) == Next::Stop {
             record.hold(room, look.bytes() * 2 + A_LITTLE);
             return Ok(());

@@ -361,7 +361,7 @@ fn borrow(views: &[View], warden: &mut UnixStream) -> Result<(), Refusal> {
     }
     // Before there are leases, for which some would not wait. Without mosd's help those fail.
     if let Err(error) = hold_writers(views) {
-        log::debug!("mosd holds no writers: {error}");
+        log::debug!("mosd cannot block writers of mapped files: {error}");
     }
     write_frame(warden, &FromMover::Views(views.to_vec()))?;
     match read_frame(warden, FRAME_LIMIT)? {

@@ -174,7 +174,7 @@ pub fn let_go(pid: i32, mut threads: Vec<HeldThread>) {
         Ok::<(), io::Error>(())
     };
     if let Err(error) = all() {
-        log::debug!("process {pid} runs on as it stood: {error}");
+        log::debug!("cannot update the resume frames of process {pid}: {error}");
     }
 }
 

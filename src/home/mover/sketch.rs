@@ -64,7 +64,7 @@ pub fn widen(watch: &WriteWatch, pid: i32, warden: &mut UnixStream, begun: &mut 
         Ok(((), None))
     });
     if let Err(why) = widened {
-        log::debug!("process {pid} has memory that is not watched: {why}");
+        log::debug!("dirty tracking is incomplete for process {pid}: {why}");
     }
 }
 
@@ -75,7 +75,7 @@ fn watch_areas(watch: &WriteWatch, pid: i32, areas: &[Area]) {
         Ok::<(), Refusal>(watched::widen(watch, pid, &areas)?)
     };
     if let Err(why) = all() {
-        log::debug!("process {pid} has memory that is not watched: {why}");
+        log::debug!("dirty tracking is incomplete for process {pid}: {why}");
     }
 }
 

@@ -311,7 +311,7 @@ impl Scheduler {
             true => Target::Home,
             false => Target::Node(cx.cluster.primary_address(to)),
         };
-        log::debug!("process {pid} is to move to {to}");
+        log::debug!("migrating process {pid} to {to}");
         self.send(Message::migrate(owner, id, pid, target, IfBusy::Fail));
     }
 

@@ -221,7 +221,7 @@ impl Scheduler {
         };
         let node = node.unwrap_or(cx.cluster.address());
         log::debug!(
-            "program {pid} begins at {node}, after {} questions; here run {:.2}, by reports {}",
+            "process {pid} placed on {node} after {} attempts; runnable here: {:.2}; candidates: {}",
             request.attempts,
             self.own_site(cx).running,
             describe(&request.candidates)

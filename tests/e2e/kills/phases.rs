@@ -25,7 +25,7 @@ fn a_process_whose_memory_is_still_to_follow_says_so() {
     }
     let (counter, output) = halted.go_on();
     let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("of it when it ran"), "{output:?}");
+    assert!(said.contains("of it after resuming"), "{output:?}");
     for node in [1, 2] {
         wait_until("the list says no more of it", || {
             only(&cluster, node).is_some_and(|info| info.stays.is_none())
@@ -75,7 +75,7 @@ fn no_memory_is_left_behind_at_a_node_that_is_to_be_left() {
     wait_until("mosd brings processes home", || !lasts(&cluster));
     let (counter, output) = halted.go_on();
     let said = String::from_utf8_lossy(&output.stdout);
-    assert!(!said.contains("of it when it ran"), "{output:?}");
+    assert!(!said.contains("of it after resuming"), "{output:?}");
     assert!(matches!(bring.recv().unwrap().0, FromMosd::Result(_)));
     assert!(lasts(&cluster));
     let mut off = cluster.client(1);

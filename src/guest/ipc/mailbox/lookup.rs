@@ -72,7 +72,7 @@ pub fn find_mailbox(
                 continue;
             }
             Err(error) => {
-                log::debug!("the home of {to:?} says nothing: {error}");
+                log::debug!("no reply from the home node of {to:?}: {error}");
                 if !is_known(to.home) {
                     return Err(ECONNABORTED);
                 }

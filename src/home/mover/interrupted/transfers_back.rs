@@ -50,7 +50,7 @@ pub fn comes(pid: i32, base: u64, thread: &Thread) -> io::Result<Option<Regs>> {
         return Ok(Some(Regs::from_array(transfers::ends(thread)?)));
     };
     log::debug!(
-        "thread {} makes the rest of call {nr} behind {bytes} bytes",
+        "thread {} resumes syscall {nr} after {bytes} bytes",
         thread.tid
     );
     mem::write_all(pid, staging, &call.input)?;

@@ -122,7 +122,7 @@ impl IdleHosts {
             });
             Ok(ctl::KEPT)
         });
-        kept.inspect_err(|error| log::debug!("the host of {pid} is not kept: {error}"))
+        kept.inspect_err(|error| log::debug!("cannot keep the host of {pid} for reuse: {error}"))
             .unwrap_or(ctl::NOT_NOW)
     }
 

@@ -67,7 +67,7 @@ impl Bridge {
                 is_peer_done: false,
             };
             if let Err(error) = connect().map(relay).and_then(Relay::run) {
-                log::debug!("a bridge is broken: {error}");
+                log::debug!("the connection to another warden failed: {error}");
             }
         };
         let thread = std::thread::Builder::new().name("bridge".to_owned());

@@ -118,7 +118,7 @@ impl Mailboxes {
             log::debug!("cannot wake {pid} for a message: {error}");
         }
         if signal && unix::kill(pid.0, SIGIO).is_err() {
-            log::debug!("{pid} ended before its signal");
+            log::debug!("cannot send SIGIO to process {pid}");
         }
     }
 

@@ -100,7 +100,10 @@ impl Streams {
         match (&note.says, self.bridges.get_mut(&id)) {
             (Says::Invites { doorway, fds, .. }, _) => match invite(id, *doorway, fds) {
                 Ok(bridge) => drop(self.bridges.insert(id, bridge)),
-                Err(error) => log::debug!("no bridge for process {}: {error}", note.from),
+                Err(error) => log::debug!(
+                    "cannot connect to the peer's warden for process {}: {error}",
+                    note.from
+                ),
             },
             // The host repeats a message that is dropped.
             (Says::Remark(remark), Some(bridge)) => drop(write_frame(&mut bridge.control, remark)),

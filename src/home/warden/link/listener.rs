@@ -326,7 +326,7 @@ impl Calls {
         let its: VecDeque<_> = its;
         for call in its.into_iter().flatten() {
             if let Err(error) = self.answer(&mut inbox, call.id, RESTART) {
-                log::debug!("a call of {tid} is not repeated: {error}");
+                log::debug!("cannot restart a syscall of thread {tid}: {error}");
             }
         }
     }

@@ -244,7 +244,7 @@ impl Process {
         let Settings { sigmig, nmigs, .. } = self.settings;
         let due = std::mem::replace(&mut self.signalled, nmigs) != nmigs;
         if due && sigmig != 0 && unix::kill(self.pid.0, sigmig as i32).is_err() {
-            log::debug!("{} ended before its signal", self.pid);
+            log::debug!("cannot send the migration signal to process {}", self.pid);
         }
     }
 
