@@ -1,4 +1,4 @@
-//! Messages between a host and the warden of its guests.
+//! Messages between a host and the warden of its guests. New messages go in `ctl_ext`.
 
 use std::net::Ipv4Addr;
 

@@ -20,7 +20,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::config::Paths;
+use crate::config::{Disabled, Paths};
 use crate::guest::control::requests::Requester;
 use crate::image::HomeId;
 use crate::sys::errno::gone;
@@ -31,6 +31,8 @@ use crate::wire::channel::Token;
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, Frozen, HomeFile, Place, ProcInfo, Target, ToMosd, Weighed};
 use crate::wire::ctl::{FromHost, ToHost};
+use crate::wire::ctl_ext::ToHostExt;
+use crate::wire::extension::{Incoming, Message};
 
 pub use requests::MigrationRequest;
 pub use wait::Peers;
@@ -207,11 +209,18 @@ impl Control {
 
     /// Sends to the warden if it is connected. A new warden is brought up to date separately.
     pub fn send(&mut self, message: &FromHost) {
+        self.try_send(message);
+    }
+
+    /// Sends a base message or an extension. Returns false if the warden is not connected, or has
+    /// not announced the message's feature yet.
+    pub(crate) fn try_send(&mut self, message: &impl Message) -> bool {
         if self.is_unannounced() {
             self.announce();
         }
-        self.warden.send(message);
+        let sent = self.warden.try_send(message);
         self.lost |= !self.has_warden();
+        sent
     }
 
     pub fn report_unmovable(&mut self, why: Option<String>) {
@@ -342,29 +351,34 @@ impl Control {
     }
 
     fn read_warden(&mut self) {
-        for message in self.warden.receive() {
+        for message in self.warden.receive_all() {
             match message {
-                ToHost::Stop { .. } => self.stop_guest(),
-                ToHost::Continue { .. } => self.stopped = false,
-                ToHost::Show { at, .. } => {
-                    self.wanted_pages.push(at);
-                    continue;
+                Incoming::Base(message) => self.on_warden_message(message),
+                // The link has recorded them.
+                Incoming::Extension(ToHostExt::Features(_)) => {}
+                Incoming::Extension(ToHostExt::DisabledOptimizations(bits)) => {
+                    Disabled(bits).apply()
                 }
-                ToHost::Move {
-                    id, to, patient, ..
-                } => {
-                    self.queue_request(MigrationRequest::by(Requester::Warden(id), to, patient));
-                    continue;
-                }
-                ToHost::Note(note) => {
-                    self.peers.on_note(note);
-                    continue;
-                }
-                _ => {}
             }
-            self.events.push_back(ControlEvent::Warden(message));
         }
         self.lost |= !self.has_warden();
+    }
+
+    fn on_warden_message(&mut self, message: ToHost) {
+        match message {
+            ToHost::Stop { .. } => self.stop_guest(),
+            ToHost::Continue { .. } => self.stopped = false,
+            ToHost::Show { at, .. } => return self.wanted_pages.push(at),
+            ToHost::Move {
+                id, to, patient, ..
+            } => {
+                let request = MigrationRequest::by(Requester::Warden(id), to, patient);
+                return self.queue_request(request);
+            }
+            ToHost::Note(note) => return self.peers.on_note(note),
+            _ => {}
+        }
+        self.events.push_back(ControlEvent::Warden(message));
     }
 
     fn read_mosd(&mut self) {

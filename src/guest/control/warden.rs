@@ -1,6 +1,6 @@
 //! The connection to the warden. The guest can run without it, and it is reopened when lost.
 
-use std::io;
+use std::io::{self, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,8 @@ use crate::sys::poll::Source;
 use crate::wire::client::{CONNECT_TIMEOUT, Client};
 use crate::wire::connecting::Connecting;
 use crate::wire::ctl::{FromHost, ToHost};
+use crate::wire::ctl_ext::{ToHostExt, greeting};
+use crate::wire::extension::{Features, Incoming, Message};
 use crate::wire::frame::{FrameBuffer, write_frame};
 use crate::wire::node::Opening;
 
@@ -29,6 +31,8 @@ pub struct WardenLink {
     link: Link,
     retry_at: Instant,
     is_plain: bool,
+    /// What the warden has announced on this connection.
+    features: Features,
 }
 
 impl WardenLink {
@@ -37,6 +41,7 @@ impl WardenLink {
             link: Link::None,
             retry_at: Instant::now(),
             is_plain: false,
+            features: Features::default(),
         }
     }
 
@@ -93,6 +98,8 @@ impl WardenLink {
                 pid: home.pid,
             },
         )?;
+        write_frame(&mut stream, &greeting(home.pid, Features::SUPPORTED))?;
+        self.features = Features::default();
         // If the warden does not read, reconnect rather than block the guest.
         stream.set_nonblocking(true)?;
         let source = Source::new(&stream);
@@ -122,14 +129,31 @@ impl WardenLink {
     }
 
     pub fn send(&mut self, message: &FromHost) {
-        if let Link::Open(stream, ..) = &mut self.link
-            && let Err(error) = write_frame(stream, message)
-        {
-            self.lose(&error);
-        }
+        self.try_send(message);
     }
 
+    /// Returns false if there is no connection, or the warden has not announced the message's feature.
+    pub(super) fn try_send(&mut self, message: &impl Message) -> bool {
+        let (Link::Open(stream, ..), Some(frame)) = (&mut self.link, self.features.frame(message))
+        else {
+            return false;
+        };
+        stream
+            .write_all(&frame)
+            .inspect_err(|error| self.lose(error))
+            .is_ok()
+    }
+
+    /// The base messages that have arrived.
     pub fn receive(&mut self) -> Vec<ToHost> {
+        let base = |message| match message {
+            Incoming::Base(message) => Some(message),
+            Incoming::Extension(_) => None,
+        };
+        self.receive_all().into_iter().filter_map(base).collect()
+    }
+
+    pub(super) fn receive_all(&mut self) -> Vec<Incoming<ToHost, ToHostExt>> {
         let mut messages = Vec::new();
         match self.read(&mut messages) {
             Ok(true) => {}
@@ -139,12 +163,16 @@ impl WardenLink {
         messages
     }
 
-    fn read(&mut self, messages: &mut Vec<ToHost>) -> io::Result<bool> {
+    fn read(&mut self, messages: &mut Vec<Incoming<ToHost, ToHostExt>>) -> io::Result<bool> {
         let Link::Open(stream, buffer, _) = &mut self.link else {
             return Ok(true);
         };
         let open = buffer.fill(stream)?;
-        while let Some(message) = buffer.next()? {
+        while let Some(frame) = buffer.take()? {
+            let message = Incoming::decode(&frame.payload)?;
+            if let Incoming::Extension(ToHostExt::Features(features)) = message {
+                self.features = features;
+            }
             messages.push(message);
         }
         Ok(open)

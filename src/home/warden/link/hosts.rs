@@ -1,28 +1,70 @@
 //! Control connections from the hosts of remote processes.
 
 use std::collections::HashMap;
+use std::io::{self, Write};
 use std::net::TcpStream;
 use std::os::fd::{AsRawFd, RawFd};
 
+use crate::config::Disabled;
 use crate::home::warden::link::read_once;
 use crate::sys::ids::Pid;
 use crate::sys::{connections, tracked};
-use crate::wire::ctl::{FromHost, ToHost};
-use crate::wire::frame::{FrameBuffer, write_frame};
+use crate::wire::ctl::FromHost;
+use crate::wire::ctl_ext::{FromHostExt, ToHostExt, announced};
+use crate::wire::extension::{Features, Incoming, Message};
+use crate::wire::frame::FrameBuffer;
 
 /// Identifies a control connection. Never reused by a warden.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct HostId(pub u64);
 
+type Received = Incoming<FromHost, FromHostExt>;
+
 pub struct HostConnection {
     stream: TcpStream,
     buffer: FrameBuffer,
     pid: Pid,
+    /// What the host has announced.
+    features: Features,
+    /// Frames for the next write.
+    unsent: Vec<u8>,
 }
 
 impl HostConnection {
     pub fn pid(&self) -> Pid {
         self.pid
+    }
+
+    fn enqueue(&mut self, message: &impl Message) {
+        self.unsent
+            .extend(self.features.frame(message).unwrap_or_default());
+    }
+
+    /// The reply shares a write with the next message. The host of a short-lived guest may have
+    /// closed already, and a second write would then fail before its last messages are handled.
+    fn on_greeting(&mut self, features: Features) {
+        self.features = features;
+        self.enqueue(&ToHostExt::Features(Features::SUPPORTED));
+        let Disabled(bits) = Disabled::current().unwrap_or_default();
+        self.enqueue(&ToHostExt::DisabledOptimizations(bits));
+    }
+
+    fn decode(&mut self, messages: &mut Vec<Received>) -> io::Result<()> {
+        while let Some(frame) = self.buffer.take()? {
+            let message = Received::decode(&frame.payload)?;
+            if let Incoming::Base(base) = &message {
+                if !is_about(base, self.pid) {
+                    let why = format!("message about another process: {base:?}");
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+                }
+                if let Some(features) = announced(base) {
+                    self.on_greeting(features);
+                    continue;
+                }
+            }
+            messages.push(message);
+        }
+        Ok(())
     }
 }
 
@@ -41,6 +83,8 @@ impl Hosts {
                 stream,
                 buffer,
                 pid,
+                features: Features::default(),
+                unsent: Vec::new(),
             },
         );
     }
@@ -59,48 +103,49 @@ impl Hosts {
             .map(|(id, host)| (*id, host.stream.as_raw_fd()))
     }
 
-    /// Returns false if the connection is closed or must be closed.
-    pub fn send(&mut self, id: HostId, message: &ToHost) -> bool {
-        let Some(HostConnection { stream, pid, .. }) = self.0.get_mut(&id) else {
+    /// Returns false if the connection is closed or must be closed. An extension is left out if the
+    /// host lacks its feature.
+    pub(crate) fn send(&mut self, id: HostId, message: &impl Message) -> bool {
+        self.0.entry(id).and_modify(|host| host.enqueue(message));
+        self.flush(id)
+    }
+
+    /// Sends a pending reply to the greeting. The result is that of [`Hosts::send`].
+    pub(crate) fn flush(&mut self, id: HostId) -> bool {
+        let Some(HostConnection {
+            stream,
+            pid,
+            unsent,
+            ..
+        }) = self.0.get_mut(&id)
+        else {
             return false;
         };
-        write_frame(stream, message)
+        stream
+            .write_all(&std::mem::take(unsent))
             .inspect_err(|error| log::info!("dropped the connection to the host of {pid}: {error}"))
             .is_ok()
     }
 
-    /// Returns the messages that have arrived, and whether the connection is still usable.
-    pub fn receive(&mut self, id: HostId) -> (Vec<FromHost>, bool) {
+    /// Returns the messages that have arrived, and whether the connection is still usable. Call
+    /// [`Hosts::flush`] after handling them.
+    pub(crate) fn receive(&mut self, id: HostId) -> (Vec<Received>, bool) {
         let mut messages = Vec::new();
-        let Some(HostConnection {
-            stream,
-            buffer,
-            pid,
-        }) = self.0.get_mut(&id)
-        else {
+        let Some(host) = self.0.get_mut(&id) else {
             return (messages, false);
         };
-        let open = read_once(stream, buffer);
+        let open = read_once(&mut host.stream, &mut host.buffer);
         match &open {
             Ok(true) => {}
             // Otherwise the node would keep a port in TIME_WAIT for each former guest.
-            Ok(false) => connections::end_at_once(&*stream),
-            Err(error) => log::debug!("host of {pid}: {error}"),
+            Ok(false) => connections::end_at_once(&host.stream),
+            Err(error) => log::debug!("host of {}: {error}", host.pid),
         }
-        loop {
-            match buffer.next::<FromHost>() {
-                Ok(Some(message)) if is_about(&message, *pid) => messages.push(message),
-                Ok(None) => return (messages, open.unwrap_or(false)),
-                Ok(Some(other)) => {
-                    log::warn!("the host of {pid} sent a message about another process: {other:?}");
-                    return (messages, false);
-                }
-                Err(error) => {
-                    log::warn!("host of {pid}: {error}");
-                    return (messages, false);
-                }
-            }
+        if let Err(error) = host.decode(&mut messages) {
+            log::warn!("host of {}: {error}", host.pid);
+            return (messages, false);
         }
+        (messages, open.unwrap_or(false))
     }
 
     pub fn close_all(&mut self) {
@@ -115,4 +160,50 @@ fn is_about(message: &FromHost, pid: Pid) -> bool {
     let named = Pid(message.pid());
     let thread = matches!(message, FromHost::Interrupt { .. });
     named == pid || thread && tracked::tgid(named.0).map_or(true, |tgid| tgid == pid.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Shutdown, TcpListener};
+
+    use super::*;
+    use crate::wire::ctl::ToHost;
+    use crate::wire::ctl_ext::greeting;
+    use crate::wire::frame::{LIMIT, write_frame};
+
+    const STOP: ToHost = ToHost::Stop { pid: 7 };
+
+    /// All that a host with these features receives, if the warden sends it one base message.
+    fn replies(features: Option<Features>) -> Vec<Incoming<ToHost, ToHostExt>> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut host = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (mut hosts, id) = (Hosts::default(), HostId(1));
+        hosts.add(id, Pid(7), listener.accept().unwrap().0);
+        hosts.0[&id].stream.set_nonblocking(false).unwrap();
+        if let Some(features) = features {
+            write_frame(&mut host, &greeting(7, features)).unwrap();
+            assert_eq!(hosts.receive(id), (Vec::new(), true));
+        }
+        assert!(hosts.send(id, &STOP));
+        hosts.0[&id].stream.shutdown(Shutdown::Write).unwrap();
+        let mut buffer = FrameBuffer::new(LIMIT);
+        while buffer.fill(&mut host).unwrap() {}
+        let frames = std::iter::from_fn(|| buffer.take().unwrap());
+        frames
+            .map(|frame| Incoming::decode(&frame.payload).unwrap())
+            .collect()
+    }
+
+    #[test]
+    fn a_host_receives_only_what_it_has_announced() {
+        let stop = || Incoming::Base(STOP);
+        let features = || Incoming::Extension(ToHostExt::Features(Features::SUPPORTED));
+        let disabled = Incoming::Extension(ToHostExt::DisabledOptimizations(0));
+        assert_eq!(replies(None), [stop()]);
+        assert_eq!(replies(Some(Features::EXTENSIONS)), [features(), stop()]);
+        assert_eq!(
+            replies(Some(Features::SUPPORTED)),
+            [features(), disabled, stop()]
+        );
+    }
 }

@@ -14,6 +14,7 @@ use crate::sys::ids::{Fd, Pid};
 use crate::sys::{procfs, unix};
 use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd, Weighed};
 use crate::wire::ctl::{FromHost, ToHost};
+use crate::wire::extension::Incoming;
 use crate::wire::node::Opening;
 use crate::wire::shortcut::Note;
 
@@ -130,7 +131,20 @@ impl Warden {
         }
     }
 
-    pub(super) fn on_host_message(&mut self, host: HostId, message: FromHost) {
+    pub(super) fn on_host_readable(&mut self, host: HostId) {
+        let (messages, open) = self.hosts.receive(host);
+        for message in messages {
+            match message {
+                Incoming::Base(message) => self.on_host_message(host, message),
+                Incoming::Extension(message) => match message {},
+            }
+        }
+        if !open || !self.hosts.flush(host) {
+            self.on_host_closed(host);
+        }
+    }
+
+    fn on_host_message(&mut self, host: HostId, message: FromHost) {
         let (pid, home) = (Pid(message.pid()), self.home());
         match message {
             FromHost::Running {

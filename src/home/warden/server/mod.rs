@@ -225,15 +225,7 @@ impl Warden {
             Source::LeaseBreak => while self.wakeups.lease_breaks.take().is_some() {},
             Source::Sampler => self.placement.enqueue_running(self.tree.job().root),
             Source::Launcher => self.on_launched(),
-            Source::Host(host) => {
-                let (messages, open) = self.hosts.receive(host);
-                for message in messages {
-                    self.on_host_message(host, message);
-                }
-                if !open {
-                    self.on_host_closed(host);
-                }
-            }
+            Source::Host(host) => self.on_host_readable(host),
             Source::Mover(id) => self.on_mover_readable(id),
             Source::Bridge(id) => {
                 for note in self.streams.receive(id) {

@@ -1,0 +1,112 @@
+//! The extensions of the control connection between a host and a warden.
+//!
+//! The host's first message is its [`greeting`], and the warden's is [`ToHostExt::Features`]. A
+//! peer that starts with any other message has no features. Append variants only.
+
+use serde::{Deserialize, Serialize};
+
+use super::control::Outcome;
+use super::ctl::{FromHost, ToHost};
+use super::extension::{Features, Message};
+
+/// Set in the request ID of a greeting. Wardens number their requests from 1.
+const GREETING: u64 = 1 << 63;
+
+/// From the host to the warden, about the process that the connection was opened for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum FromHostExt {}
+
+/// From the warden to the host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ToHostExt {
+    /// The reply to the greeting.
+    Features(Features),
+    /// The bits of the tree's `config::Disabled`.
+    DisabledOptimizations(u16),
+}
+
+impl Message for FromHostExt {
+    fn requires(&self) -> Option<Features> {
+        match *self {}
+    }
+}
+
+impl Message for ToHostExt {
+    fn requires(&self) -> Option<Features> {
+        Some(match self {
+            ToHostExt::Features(_) => Features::EXTENSIONS,
+            ToHostExt::DisabledOptimizations(_) => Features::DISABLED_OPTIMIZATIONS,
+        })
+    }
+}
+
+impl Message for FromHost {
+    fn requires(&self) -> Option<Features> {
+        None
+    }
+}
+
+impl Message for ToHost {
+    fn requires(&self) -> Option<Features> {
+        None
+    }
+}
+
+/// Announces the features of the host of `pid`. It is encoded as the outcome of a request that was
+/// never made, which a warden without extensions ignores.
+pub(crate) fn greeting(pid: i32, features: Features) -> FromHost {
+    let (id, outcome) = (GREETING | features.0, Outcome::Gone);
+    FromHost::Moved { pid, id, outcome }
+}
+
+/// The features that `message` announces, if it is a greeting.
+pub(crate) fn announced(message: &FromHost) -> Option<Features> {
+    match message {
+        FromHost::Moved { id, .. } if id & GREETING != 0 => Some(Features(id & !GREETING)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::extension::Incoming;
+    use crate::wire::frame::to_frame;
+
+    type Received = Incoming<ToHost, ToHostExt>;
+
+    #[test]
+    fn base_messages_keep_their_encoding() {
+        let message = ToHost::Stop { pid: 7 };
+        let frame = Features::default().frame(&message).unwrap();
+        assert_eq!(frame, to_frame(&message));
+        assert_eq!(
+            Received::decode(&frame[4..]).unwrap(),
+            Incoming::Base(message)
+        );
+    }
+
+    #[test]
+    fn an_extension_needs_its_feature() {
+        let message = ToHostExt::DisabledOptimizations(5);
+        assert_eq!(Features::EXTENSIONS.frame(&message), None);
+        let frame = Features(0b11).frame(&message).unwrap();
+        assert_eq!(frame[4..], [255, 255, 255, 255, 1, 0, 0, 0, 5, 0]);
+        assert_eq!(
+            Received::decode(&frame[4..]).unwrap(),
+            Incoming::Extension(message)
+        );
+        for end in 4..frame.len() {
+            assert!(Received::decode(&frame[4..end]).is_err());
+        }
+        assert!(Received::decode(&[255; 8]).is_err());
+    }
+
+    #[test]
+    fn a_greeting_may_announce_unknown_features() {
+        let features = Features(1 << 62 | 1);
+        assert_eq!(announced(&greeting(7, features)), Some(features));
+        let (pid, id, outcome) = (7, 3, Outcome::Gone);
+        assert_eq!(announced(&FromHost::Moved { pid, id, outcome }), None);
+    }
+}

@@ -1,0 +1,69 @@
+//! Optional messages, sent only to a peer that has announced the feature they belong to.
+//!
+//! The *base* messages of a connection are a public enum, which cannot gain variants, and a peer
+//! closes the connection on a tag that it does not know. *Extensions* are a second, private enum
+//! on the same connection, and need no new protocol version. Each protocol defines how its peers
+//! exchange their [`Features`]; see `ctl_ext`.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::codec::{self, CodecError};
+use super::frame::to_frame;
+
+/// Precedes an extension, in place of the tag of a base message.
+const MARKER: u32 = u32::MAX;
+
+/// A set of optional features. Bits 0 to 62 are available, and are never reused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Features(pub(super) u64);
+
+impl Features {
+    /// Extensions as such. Every peer that announces features has this one.
+    pub(crate) const EXTENSIONS: Features = Features(1 << 0);
+    /// The warden sends the tree's `MOS_DISABLE` setting unasked.
+    pub(crate) const DISABLED_OPTIMIZATIONS: Features = Features(1 << 1);
+
+    /// What this build announces.
+    pub(crate) const SUPPORTED: Features =
+        Features(Self::EXTENSIONS.0 | Self::DISABLED_OPTIMIZATIONS.0);
+
+    pub(crate) fn contains(self, other: Features) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    /// The frame of `message`, or `None` if a peer with these features would not understand it.
+    pub(crate) fn frame(self, message: &impl Message) -> Option<Vec<u8>> {
+        match message.requires() {
+            None => Some(to_frame(message)),
+            Some(needed) => self.contains(needed).then(|| to_frame(&(MARKER, message))),
+        }
+    }
+}
+
+/// A base message or an extension.
+pub(crate) trait Message: Serialize {
+    /// The features that the receiver of an extension needs; `None` for a base message.
+    fn requires(&self) -> Option<Features>;
+}
+
+/// A received message.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Incoming<B, E> {
+    Base(B),
+    Extension(E),
+}
+
+impl<B: DeserializeOwned, E: DeserializeOwned> Incoming<B, E> {
+    /// Decodes the payload of a frame.
+    ///
+    /// # Errors
+    ///
+    /// If it is malformed or unknown. No message is skipped, because its sender relies on it.
+    pub(crate) fn decode(payload: &[u8]) -> Result<Self, CodecError> {
+        match payload.strip_prefix(&MARKER.to_le_bytes()) {
+            Some(rest) => codec::decode(rest).map(Incoming::Extension),
+            None => codec::decode(payload).map(Incoming::Base),
+        }
+    }
+}
