@@ -11,6 +11,7 @@ pub mod interface;
 mod interruptible;
 pub mod launch;
 pub mod mover;
+mod mover_main;
 pub mod private;
 pub mod program;
 pub mod shake;

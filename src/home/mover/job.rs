@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::home::checkpoint::saved::private::Private;
 use crate::home::interface::Settings;
+use crate::home::private::directories::Private;
 use crate::sys::tracked;
 use crate::wire::client::{Client, Welcome};
 use crate::wire::control::{After, Frozen, Outcome, ToMosd};

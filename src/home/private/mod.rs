@@ -3,6 +3,7 @@
 //! The supervisor provides their [`storage`], and mosrun mounts it in a new mount namespace before
 //! it executes the program. The warden and its movers stay outside that namespace.
 
+pub(super) mod directories;
 pub mod filter;
 mod lexical;
 pub mod namespace;

@@ -7,11 +7,9 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use serde::{Deserialize, Serialize};
-
 use crate::home::checkpoint::saved::files::{OpenFile, What, parts};
 use crate::home::checkpoint::saved::unfinished::place;
-use crate::home::private::Mounted;
+pub use crate::home::private::directories::Private;
 use crate::sys::inodes;
 
 const S_IFMT: u32 = 0o170_000;
@@ -21,13 +19,6 @@ const S_IFDIR: u32 = 0o40_000;
 const S_IFBLK: u32 = 0o60_000;
 const S_IFLNK: u32 = 0o120_000;
 const S_IFSOCK: u32 = 0o140_000;
-
-/// The private directories of a tree.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Private {
-    pub names: Vec<String>,
-    pub mounted: Mounted,
-}
 
 impl Private {
     /// # Errors
