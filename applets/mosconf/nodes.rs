@@ -297,7 +297,8 @@ impl<R: BufRead, W: Write> Session<R, W> {
                     self.summary(name)
                 ));
             };
-            self.list(&self.summary(name), &lines.data(2))?;
+            let header_lines = partners::Header::locate(&text).relation;
+            self.list(&self.summary(name), &lines.data(header_lines))?;
             self.talk.say("n - add nodes\nd NUMBER - remove nodes\nr - migration permissions\np - priority\nt - description\nq - back")?;
             let text = match self.talk.choice()?.as_str() {
                 "q" | "" => return Ok(()),
@@ -325,11 +326,10 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 }
                 "t" => {
                     let description = self.talk.ask_or("Description", &partner.description)?;
-                    let rest = text.split_once('\n').map_or("", |(_, rest)| rest);
-                    format!("{description}\n{rest}")
+                    partners::with_description(&text, &description).unwrap_or(text)
                 }
-                choice => match self.index(choice, lines.data(2).len())? {
-                    Some(index) => with_removed(lines, 2, index).text(),
+                choice => match self.index(choice, lines.data(header_lines).len())? {
+                    Some(index) => with_removed(lines, header_lines, index).text(),
                     None => continue,
                 },
             };
@@ -340,7 +340,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
 
 fn related(text: &str, priority: u16, go: bool, take: bool) -> String {
     let line = relation_line(priority, go, take);
-    // The file was read a moment ago and has a second line.
+    // The file was read a moment ago and has that line.
     with_relation(text, &line).unwrap_or_default()
 }
 

@@ -91,7 +91,11 @@ impl Layout {
 pub fn draw(view: &View, nodes: &[Node], columns: usize, rows: usize) -> Picture {
     let mut picture = Picture::new(columns, rows);
     let chosen = view.chosen(nodes);
-    let highest = chosen.iter().map(|node| node.number).max().unwrap_or(1);
+    let highest = chosen
+        .iter()
+        .filter_map(|node| node.number)
+        .max()
+        .unwrap_or(1);
     let digits = highest.to_string().len();
     let layout = Layout::of(view.numbering, columns, digits, chosen.len());
     picture.fits = layout.fits;
@@ -118,10 +122,10 @@ pub fn draw(view: &View, nodes: &[Node], columns: usize, rows: usize) -> Picture
     for (index, node) in visible.iter().enumerate() {
         let column = MARGIN + index * layout.width;
         if layout.number_rows == 1 {
-            let text = format!("{:>digits$}", node.number);
+            let text = format!("{:>digits$}", node.label());
             picture.put(column, bars + 2, &text, Style::Plain);
         } else {
-            let text = format!("{:>digits$}", node.number);
+            let text = format!("{:>digits$}", node.label());
             for (row, digit) in text.chars().enumerate() {
                 picture.put(column, bars + 2 + row, &digit.to_string(), Style::Plain);
             }
@@ -302,7 +306,7 @@ mod tests {
 
     fn node(number: u32, load: u32) -> Node {
         Node {
-            number,
+            number: Some(number),
             address: Ipv4Addr::from(0x0a00_0000 + number),
             alive: true,
             cut: false,

@@ -4,17 +4,34 @@ use std::fmt::Write;
 use std::net::Ipv4Addr;
 
 use crate::wire::load::Load;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 /// A node and its figures, as far as they are known.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Node {
-    pub number: u32,
+    #[serde(serialize_with = "bare_number")]
+    pub number: Option<u32>,
     pub address: Ipv4Addr,
     pub alive: bool,
     /// It answers, but no connection can be made.
     pub cut: bool,
     pub figures: Option<Figures>,
+}
+
+impl Node {
+    /// The node's number for display.
+    pub fn label(&self) -> String {
+        self.number
+            .map_or_else(|| "-".into(), |number| number.to_string())
+    }
+}
+
+/// The published RON format has `number: 1`, not `number: Some(1)`.
+fn bare_number<S: Serializer>(number: &Option<u32>, serializer: S) -> Result<S::Ok, S::Error> {
+    match number {
+        Some(number) => serializer.serialize_u32(*number),
+        None => serializer.serialize_none(),
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -130,7 +147,7 @@ pub fn table(nodes: &[&Node]) -> String {
             (true, true) => "cut",
             (false, _) => "down",
         };
-        let (number, address) = (node.number, node.address.to_string());
+        let (number, address) = (node.label(), node.address.to_string());
         // Writing to a string cannot fail.
         let _ = match &node.figures {
             Some(f) => writeln!(
@@ -175,7 +192,7 @@ mod tests {
     #[test]
     fn a_table_has_a_line_for_each_node() {
         let node = |number, figures: Option<Figures>| Node {
-            number,
+            number: Some(number),
             address: Ipv4Addr::new(10, 0, 0, number as u8),
             alive: figures.is_some(),
             cut: false,

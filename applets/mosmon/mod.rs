@@ -110,7 +110,7 @@ fn show(matches: &ArgMatches) -> io::Result<i32> {
     let view = view_of(matches);
     let terminal = io::stdout().is_terminal() && io::stdin().is_terminal();
     if !terminal || Ability::of_this() == Ability::Lines {
-        let all = numbered(&mut client)?;
+        let all = nodes(&mut client)?;
         let mut text = figures::table(&view.chosen(&all));
         if view.count {
             text += &(figures::count(&all) + "\n");
@@ -196,10 +196,10 @@ fn follow(client: &mut Client, nodes: &mut [Node]) {
     }
 }
 
-/// As [`nodes`], for people: they would see none, and not why.
+/// As [`nodes`], for the chart, which has no space for addresses.
 fn numbered(client: &mut Client) -> io::Result<Vec<Node>> {
     let nodes = nodes(client)?;
-    if nodes.is_empty() && !cluster::status(client)?.nodes.is_empty() {
+    if nodes.iter().any(|node| node.number.is_none()) {
         let file = Paths::from_env().userview();
         let what = format!(
             "no node numbers are defined; add them to {} or run mosconf",
@@ -210,25 +210,25 @@ fn numbered(client: &mut Client) -> io::Result<Vec<Node>> {
     Ok(nodes)
 }
 
-/// All nodes that have numbers, in the order of those.
+/// The nodes that have numbers, sorted by number. If none has one, all nodes, sorted by address.
 fn nodes(client: &mut Client) -> io::Result<Vec<Node>> {
     let status = cluster::status(client)?;
+    let has_numbers = status.nodes.iter().any(|info| info.number.is_some());
     let mut nodes: Vec<Node> = status
         .nodes
         .iter()
-        .filter_map(|info| {
-            Some(Node {
-                number: info.number?,
-                address: info.address,
-                alive: info.alive,
-                cut: info.alive && info.trouble.is_some(),
-                figures: info
-                    .load
-                    .filter(|(load, _)| !load.unknown())
-                    .map(|(load, _)| Figures::of(&load)),
-            })
+        .filter(|info| info.number.is_some() || !has_numbers)
+        .map(|info| Node {
+            number: info.number,
+            address: info.address,
+            alive: info.alive,
+            cut: info.alive && info.trouble.is_some(),
+            figures: info
+                .load
+                .filter(|(load, _)| !load.unknown())
+                .map(|(load, _)| Figures::of(&load)),
         })
         .collect();
-    nodes.sort_unstable_by_key(|node| node.number);
+    nodes.sort_unstable_by_key(|node| (node.number, node.address));
     Ok(nodes)
 }

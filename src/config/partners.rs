@@ -57,9 +57,10 @@ impl Partner {
     ) -> Result<Partner, ConfigError> {
         let wrong = |line: usize, what: String| ConfigError::new(file, line, what);
         check_name(name).map_err(|what| wrong(0, what))?;
-        let mut lines = text.lines();
-        let description = lines
-            .next()
+        let header = Header::locate(text);
+        let description = text
+            .lines()
+            .nth(header.description - 1)
             .ok_or_else(|| {
                 wrong(
                     0,
@@ -68,8 +69,9 @@ impl Partner {
             })?
             .trim()
             .to_string();
-        let terms = without_comment(lines.next().unwrap_or_default());
-        let (priority, can_go, can_take) = relation(terms).map_err(|what| wrong(2, what))?;
+        let terms = without_comment(text.lines().nth(header.relation - 1).unwrap_or_default());
+        let (priority, can_go, can_take) =
+            relation(terms).map_err(|what| wrong(header.relation, what))?;
         let mut partner = Partner {
             name: name.to_string(),
             description,
@@ -78,7 +80,7 @@ impl Partner {
             can_take,
             ranges: Vec::new(),
         };
-        for (line, data) in data_lines(text).filter(|(line, _)| *line > 2) {
+        for (line, data) in data_lines(text).filter(|(line, _)| *line > header.relation) {
             let range = range(data, lookup).map_err(|what| wrong(line, what))?;
             if partner.ranges.iter().any(|other| other.overlaps(&range)) {
                 return Err(wrong(
@@ -105,20 +107,60 @@ impl Partner {
     }
 }
 
-/// The second line of a partner's file.
+/// The numbers, from 1, of the two lines that precede the ranges. A file may end before them.
+pub(crate) struct Header {
+    description: usize,
+    pub(crate) relation: usize,
+}
+
+impl Header {
+    /// Skips comments and blank lines. If nothing else precedes the relation, the first line is
+    /// the description, which may therefore be empty or begin with `#`.
+    pub(crate) fn locate(text: &str) -> Header {
+        let mut data = data_lines(text);
+        let (first, content) = data.next().unwrap_or((1, ""));
+        let (second, next) = data.next().unwrap_or((first + 1, ""));
+        let is_numeric = content
+            .split_whitespace()
+            .all(|field| field.parse::<i64>().is_ok());
+        if first > 1 && is_numeric && relation(next).is_err() {
+            Header {
+                description: 1,
+                relation: first,
+            }
+        } else {
+            Header {
+                description: first,
+                relation: second,
+            }
+        }
+    }
+}
+
+/// The line with a partner's priority and permissions.
 pub fn relation_line(priority: u16, can_go: bool, can_take: bool) -> String {
     format!("{priority} {} {}", u8::from(can_go), u8::from(can_take))
 }
 
-/// The text of a partner's file with another second line.
+/// The text of a partner's file with another [`relation_line`].
 ///
 /// # Errors
 ///
-/// When there is no second line.
+/// When there is no such line.
 pub fn with_relation(text: &str, line: &str) -> Result<String, String> {
+    replace_line(text, Header::locate(text).relation, line)
+        .ok_or_else(|| "the line with the priority is missing".into())
+}
+
+/// The text of a partner's file with another description; `None` if `text` is empty.
+pub(crate) fn with_description(text: &str, description: &str) -> Option<String> {
+    replace_line(text, Header::locate(text).description, description)
+}
+
+fn replace_line(text: &str, number: usize, line: &str) -> Option<String> {
     let mut lines: Vec<&str> = text.lines().collect();
-    *lines.get_mut(1).ok_or("the second line is missing")? = line;
-    Ok(lines.join("\n") + "\n")
+    *lines.get_mut(number - 1)? = line;
+    Some(lines.join("\n") + "\n")
 }
 
 /// Names of the partners' files, in order.
@@ -173,11 +215,15 @@ pub fn check_name(name: &str) -> Result<(), String> {
 fn relation(line: &str) -> Result<(u16, bool, bool), String> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let [priority, can_go, can_take] = fields[..] else {
-        return Err("must be \"priority cango cantake\", such as \"50 1 1\"".into());
+        return Err("must be \"priority can-send can-accept\", such as \"50 1 1\", after one line that describes the cluster".into());
     };
     let priority = number(priority, "the priority", 0, 65535)? as u16;
     let flag = |text, name| number(text, name, 0, 1).map(|n| n == 1);
-    Ok((priority, flag(can_go, "cango")?, flag(can_take, "cantake")?))
+    Ok((
+        priority,
+        flag(can_go, "can-send")?,
+        flag(can_take, "can-accept")?,
+    ))
 }
 
 /// One range: first node, count, two obsolete fields that are 1, proximate.
@@ -227,12 +273,42 @@ mod tests {
     }
 
     #[test]
+    fn comments_and_blank_lines_may_surround_the_description() {
+        for (head, description) in [
+            ("# note\n\nLab\n", "Lab"),
+            ("Lab\n\n  # note\n", "Lab"),
+            ("# note\n1 0 1\n", "1 0 1"),
+            ("1 0 1\n", "1 0 1"),
+            ("# Lab\n", "# Lab"),
+            ("# Lab\n# note\n", "# Lab"),
+            ("\n", ""),
+        ] {
+            for ranges in ["", "lab 3 1 1 0\n"] {
+                let text = format!("{head}40 1 0\n{ranges}");
+                let mut expected = parse(&format!("New\n40 1 0\n{ranges}")).unwrap();
+                assert_eq!(
+                    parse(&with_description(&text, "New").unwrap()).unwrap(),
+                    expected
+                );
+                expected.description = description.into();
+                assert_eq!(parse(&text).unwrap(), expected);
+                assert_eq!(
+                    with_relation(&text, "7 0 0").unwrap(),
+                    format!("{head}7 0 0\n{ranges}")
+                );
+            }
+        }
+    }
+
+    #[test]
     fn mistakes_are_named_with_their_line() {
         let error = |text| parse(text).unwrap_err();
         assert!(error("").starts_with("/p/lab: is empty"));
         assert!(error("x\n50 1").starts_with("/p/lab:2: must be \"priority"));
+        assert!(error("# note\nx\n\n50 1").starts_with("/p/lab:4: must be"));
+        assert!(error("# x\n50 1\nlab 3 1 1 0").starts_with("/p/lab:2: must be"));
         assert!(error("x\n70000 1 1").contains("priority \"70000\""));
-        assert!(error("x\n50 1 2").contains("/p/lab:2: cantake \"2\""));
+        assert!(error("x\n50 1 2").contains("/p/lab:2: can-accept \"2\""));
         assert!(error("x\n50 1 1\n10.0.0.1 3").starts_with("/p/lab:3: must be"));
         assert!(error("x\n50 1 1\n10.0.0.1 3 0 1 1").contains("must be 1"));
         assert!(error("x\n50 1 1\n10.0.0.1 3 1 1 1\n10.0.0.3 3 1 1 1").contains("/p/lab:4:"));

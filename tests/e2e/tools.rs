@@ -246,6 +246,9 @@ fn a_stored_image_is_configured_by_answers() {
 70 1 0
 10.5.0.1 20 1 1 0
 10.6.0.1 1 1 1 1"
+        sed -i '1i # note' $etc/partners/lab
+        answer 4 1 'd 1' p 60 t Lab q q
+        is partners/lab "$(printf '# note\nLab\n60 1 0\n10.6.0.1 1 1 1 1')"
         answer 4 n old Old 10.7.0.1 1 n q 'd 2'
         [ "$(ls $etc/partners)" = lab ] || fail "$(ls $etc/partners)"
         answer 5 0 12000
@@ -371,6 +374,14 @@ fn the_monitor_prints_a_table_into_a_pipe() {
         [ "$(mosmon | wc -l)" = 4 ] || fail "$(mosmon)"
         mosmon -t | grep -q "3 of 3 nodes" || fail count
         [ "$(mosmon --ron | grep -c 'alive: true')" = 3 ] || fail ron
+        mosmon --ron | grep -q 'number: 2,' || fail "$(mosmon --ron)"
+        a2=$(address 2); numbers=$MOSIX_ROOT/etc/mosix/userview.map
+        listed() { mosmon --json | python3 -c 'import json, sys; print(*(n["number"] for n in json.load(sys.stdin)))'; }
+        echo "7 $a2 1" >$numbers; mossetpe || fail mossetpe
+        [ "$(listed)" = 7 ] || fail "one number: $(listed)"
+        rm $numbers; mossetpe || fail mossetpe
+        [ "$(listed)" = "None None None" ] || fail "no numbers: $(listed)"
+        mosmon | grep -q "^ *- $a2 " || fail "$(mosmon)"
         "#,
     );
 }
