@@ -366,7 +366,7 @@ mod tests {
         for node in 0..6 {
             table.merge(node, &item(node as u8, 1, 0), 1000);
         }
-        assert_eq!(absent(&mut table), []);
+        assert_eq!(absent(&mut table), [0u32; 0]);
         table.miss(3, 2000);
         table.merge(5, &down(5, 1, 0), 3000);
         assert_eq!(absent(&mut table), [3, 5]);

@@ -259,6 +259,6 @@ mod tests {
         }
         let cut = &before[..128 + 2690];
         assert_eq!(changed(cut, 3), cut);
-        assert_eq!(changed(&[], 3), []);
+        assert_eq!(changed(&[], 3), [0u8; 0]);
     }
 }

@@ -92,7 +92,10 @@ mod tests {
                 late.remove(asked.0, asked.1);
                 list = minus(&list, &[asked]);
                 assert_eq!(late.ranges(), list);
-                assert_eq!(late.total(), list.iter().map(|run| run.1 - run.0).sum());
+                assert_eq!(
+                    late.total(),
+                    list.iter().map(|run| run.1 - run.0).sum::<u64>()
+                );
                 for at in 0..50 {
                     let inside = list.iter().any(|run| run.0 <= at && at < run.1);
                     assert_eq!(late.holds(at), inside);

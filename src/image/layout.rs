@@ -402,11 +402,14 @@ mod tests {
     fn sets_of_large_files_come_when_they_are_needed() {
         let normal = |file: usize, len: u64| (file, Kind::Normal, false, len);
         let (half, view) = (LARGE / 2, (1, Kind::Normal, true, SMALL));
-        assert_eq!(fetched(&[normal(0, half), normal(1, half - SMALL)]), []);
+        assert_eq!(
+            fetched(&[normal(0, half), normal(1, half - SMALL)]),
+            [0usize; 0]
+        );
         let mut set = vec![normal(0, half), normal(1, half), normal(2, SMALL - 1)];
         assert_eq!(fetched(&set), [0, 1]);
         set.push(view);
-        assert_eq!(fetched(&set), []);
+        assert_eq!(fetched(&set), [0usize; 0]);
         set.push(normal(2, half));
         assert_eq!(fetched(&set), [0, 2]);
     }

@@ -85,7 +85,7 @@ fn a_wide_job_is_not_passed_even_if_it_exceeds_the_cluster() {
     let mut queue = queue("", &[node(1, 1, 0), node(2, 1, 0)], 4);
     queue.put(job(3, |it| it.needs.processes = 9));
     assert_eq!(after(&mut queue, &[]), [1, 2]);
-    assert_eq!(after(&mut queue, &[1]), []);
+    assert_eq!(after(&mut queue, &[1]), [0u64; 0]);
     assert_eq!(reasons(&mut queue), [Reason::Cpus, Reason::EarlierJob]);
     assert_eq!(after(&mut queue, &[2]), [3]);
     assert_eq!(after(&mut queue, &[3]), [4]);
@@ -127,7 +127,7 @@ fn partners_are_used_last_and_not_after_a_refusal() {
     queue.put(job(2, |it| it.needs.allowed = Allowed::BatchNodes));
     assert_eq!(after(&mut queue, &[]), [1, 3]);
     queue.decline(Ticket(3));
-    assert_eq!(after(&mut queue, &[]), []);
+    assert_eq!(after(&mut queue, &[]), [0u64; 0]);
     queue.set_time(30_000);
     assert_eq!(after(&mut queue, &[]), [3]);
 }
@@ -138,7 +138,7 @@ fn other_load_counts_but_that_of_an_ended_job_does_not() {
     queue.set_time(60_000);
     assert_eq!(after(&mut queue, &[]), [1]);
     // The report does not show the new job yet.
-    assert_eq!(after(&mut queue, &[]), []);
+    assert_eq!(after(&mut queue, &[]), [0u64; 0]);
     queue.set_nodes(vec![node(1, 2, 2)]);
     assert_eq!(after(&mut queue, &[1]), [2]);
     queue.set_nodes(vec![node(1, 2, 1)]);
@@ -154,7 +154,7 @@ fn a_migrated_job_counts_once() {
     queue.set_nodes(vec![node(1, 1, 0), node(2, 1, 1)]);
     (2..=3).for_each(|number| queue.put(job(number, |_| ())));
     assert_eq!(after(&mut queue, &[]), [2]);
-    assert_eq!(after(&mut queue, &[]), []);
+    assert_eq!(after(&mut queue, &[]), [0u64; 0]);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn nested_jobs_take_turns_in_the_reservation_of_their_parent() {
     (4..=5).for_each(|number| queue.put(job(number, |it| it.enclosing = vec![Ticket(1)])));
     assert_eq!(after(&mut queue, &[]), [4]);
     assert_eq!(after(&mut queue, &[4]), [5]);
-    assert_eq!(after(&mut queue, &[5]), []);
+    assert_eq!(after(&mut queue, &[5]), [0u64; 0]);
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn nested_jobs_that_block_each_other_all_start() {
         queue.set_nodes(vec![node(1, 1, busy)]);
         queue.set_time(11_000);
         assert_eq!(after(&mut queue, &[]), expected);
-        assert_eq!(after(&mut queue, &[]), []);
+        assert_eq!(after(&mut queue, &[]), [0u64; 0]);
     }
 }
 
@@ -223,7 +223,7 @@ fn a_job_that_waits_for_one_node_does_not_expose_a_wide_job() {
         (it.needs.processes, it.needs.single_node) = (2, true)
     }));
     queue.put(job(5, |_| ()));
-    assert_eq!(after(&mut queue, &[]), []);
+    assert_eq!(after(&mut queue, &[]), [0u64; 0]);
     assert_eq!(after(&mut queue, &[2]), [4]);
 }
 
@@ -240,12 +240,12 @@ fn the_manager_waits_for_homes_and_keeps_their_reservations() {
     let (mut manager, nodes) = (Manager::new(address(1)), [node(1, 1, 0)]);
     manager.observe(0, &nodes, &[address(2)]);
     manager.receive(address(1), ToManager::Jobs(vec![job(2, |_| ())]));
-    assert_eq!(started(&mut manager), []);
+    assert_eq!(started(&mut manager), [0u64; 0]);
     manager.receive(address(2), ToManager::Jobs(vec![job(1, |_| ())]));
     assert_eq!(started(&mut manager), [1]);
     manager.disconnected(address(2));
     manager.observe(40_000, &nodes, &[]);
-    assert_eq!(started(&mut manager), []);
+    assert_eq!(started(&mut manager), [0u64; 0]);
     manager.observe(50_000, &nodes, &[]);
     assert_eq!(started(&mut manager), [2]);
 }

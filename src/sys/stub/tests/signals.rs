@@ -286,7 +286,7 @@ fn a_resumed_process_has_its_registers_and_mask() {
         child.stream.shutdown(std::net::Shutdown::Write).unwrap();
         let mut rest = Vec::new();
         std::io::Read::read_to_end(&mut child.stream, &mut rest).unwrap();
-        assert_eq!(rest, []);
+        assert_eq!(rest, [0u8; 0]);
         assert_eq!(wait(child.pid), status);
     }
 }
