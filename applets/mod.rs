@@ -10,6 +10,7 @@ mod check;
 mod checkpoint;
 mod cluster;
 mod common;
+mod dialog;
 mod encoding;
 mod install;
 mod internal;

@@ -20,8 +20,8 @@ use clap::Command;
 
 use crate::applets::cluster;
 use crate::applets::common::{fail, parse};
+use crate::applets::dialog::Dialog;
 use crate::applets::mos_in_job::ranges;
-use crate::applets::mosconf::Dialog;
 use crate::applets::mosctl::order;
 use crate::applets::output::Output;
 

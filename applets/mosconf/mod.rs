@@ -1,6 +1,5 @@
 //! mosconf: the files of a node, or of a stored root image, by questions and answers.
 
-mod ask;
 mod batch;
 mod encryption;
 mod nodes;
@@ -18,8 +17,8 @@ use crate::wire::control::{Admin, FromMosd, ToMosd};
 use clap::Command;
 
 use crate::applets::common::{fail, parse};
+use crate::applets::dialog::{self as ask, Dialog};
 use crate::applets::output::Output;
-pub use ask::Dialog;
 
 /// What can be configured, in the order in which it is best done.
 const MENU: &str = "

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::sources::{code, rust_files, short, without_tests};
+use super::sources::{code, library_files, short, without_tests};
 
 /// The modules below a directory, by their paths from there (`home::mover`), with their texts. The one at the top, which lists them all, is left out.
 pub type Texts = BTreeMap<String, String>;
@@ -20,12 +20,10 @@ struct Paths {
     handed_on: BTreeMap<String, String>,
 }
 
-/// What each module below `top` needs.
-pub fn of(top: &str) -> Needs {
-    let files = rust_files(top);
-    let texts = files.iter().map(|path| (name(top, path), text(path)));
-    let is_top = |name: &str| matches!(name, "lib" | "main");
-    needs(&texts.filter(|(name, _)| !is_top(name)).collect())
+/// What each module of the library needs, those of the commands included.
+pub fn of_library() -> Needs {
+    let files = library_files();
+    needs(&files.iter().map(|path| (name(path), text(path))).collect())
 }
 
 /// A module needs those that define what it uses. What others get through one that only hands it on is not needed by that one.
@@ -48,9 +46,10 @@ fn text(path: &Path) -> String {
     kept.lines().map(|line| code(line) + "\n").collect()
 }
 
-fn name(top: &str, path: &Path) -> String {
+/// The path of the module in this file.
+pub fn name(path: &Path) -> String {
     let file = short(path);
-    let inner = file.trim_start_matches(top).trim_start_matches('/');
+    let inner = file.trim_start_matches("src/");
     let inner = inner.trim_end_matches(".rs").trim_end_matches("/mod");
     inner.replace('/', "::")
 }

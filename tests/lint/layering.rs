@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::imports;
 use crate::imports::Needs;
-use crate::sources::{code, rust_files, short, top, without_tests};
+use crate::sources::{code, library_files, rust_files, short, top, without_tests};
 
 /// Layer to what it may import, from the table.
 fn table() -> BTreeMap<String, BTreeSet<String>> {
@@ -38,6 +38,10 @@ fn imported(text: &str) -> Vec<String> {
         }
     }
     found
+}
+
+fn is_within(module: &str, parent: &str) -> bool {
+    module == parent || module.starts_with(&format!("{parent}::"))
 }
 
 fn word(text: &str) -> String {
@@ -76,13 +80,11 @@ fn grouped_imports_are_understood() {
 fn layers_import_only_what_the_table_allows() {
     let table = table();
     let mut wrong = Vec::new();
-    for path in rust_files("src") {
-        let name = short(&path);
-        let layer = name.trim_start_matches("src/").split('/').next().unwrap();
-        if layer == "lib.rs" {
-            continue;
-        }
-        let Some(allowed) = table.get(layer) else {
+    for path in library_files() {
+        let (name, module) = (short(&path), imports::name(&path));
+        let layer = module.split("::").next().unwrap();
+        // The most specific row sorts last.
+        let Some((row, allowed)) = table.iter().rfind(|(row, _)| is_within(&module, row)) else {
             wrong.push(format!("{name}: the table has no layer {layer}"));
             continue;
         };
@@ -91,7 +93,7 @@ fn layers_import_only_what_the_table_allows() {
         for other in used {
             let is_layer = table.contains_key(&other);
             if is_layer && other != layer && !allowed.contains(&other) {
-                wrong.push(format!("{name}: {layer} must not import {other}"));
+                wrong.push(format!("{name}: {row} must not import {other}"));
             }
         }
     }
@@ -149,8 +151,8 @@ fn what_a_module_needs_is_found() {
     assert_eq!(found, ["a: a::c", "a::b: a::c", "a::c: a::b x", "x: a::b"]);
 }
 
-/// The modules whose first-level directories are subsystems.
-const ROLES: [&str; 3] = ["guest", "home::warden", "node"];
+/// The modules whose first-level directories are subsystems. The first match applies.
+const ROLES: [&str; 4] = ["guest", "home::warden", "home", "node"];
 
 /// Per role: the type that holds all its state, and the modules below it that may name that type.
 const WHOLE_STATE: [(&str, &str, &[&str]); 3] = [
@@ -167,20 +169,26 @@ const WHOLE_STATE: [(&str, &str, &[&str]); 3] = [
     ),
 ];
 
+/// Each module of `applets` is one subsystem, except for the two that are split here.
+fn command_part(module: &str) -> &str {
+    match module.split_once("::") {
+        Some(("mosmon", inner)) if is_within(inner, "web") => "mosmon::web",
+        // These start one job, for mosrun itself and for command lists.
+        Some(("mosrun", _)) => "mosrun::*",
+        Some((command, _)) => command,
+        None => module,
+    }
+}
+
 fn subsystem_of(module: &str) -> Option<String> {
-    ROLES.iter().find_map(|role| {
-        let first = module
-            .strip_prefix(role)?
-            .strip_prefix("::")?
-            .split("::")
-            .next()?;
-        let name = format!("{role}::{first}");
-        top()
-            .join("src")
-            .join(name.replace("::", "/"))
-            .is_dir()
-            .then_some(name)
-    })
+    if let Some(inner) = module.strip_prefix("applets::") {
+        return Some(format!("applets::{}", command_part(inner)));
+    }
+    let role = ROLES.iter().find(|role| is_within(module, role))?;
+    let first = module[role.len()..].split("::").nth(1)?;
+    let name = format!("{role}::{first}");
+    let directory = top().join("src").join(name.replace("::", "/"));
+    directory.is_dir().then_some(name)
 }
 
 /// The imports that are part of a cycle between subsystems.
@@ -214,11 +222,13 @@ fn only_cycles_between_subsystems_are_reported() {
         ["a1 imports b1", "b2 imports a2"]
     );
     assert_eq!(subsystem_of("guest::fs::cache").unwrap(), "guest::fs");
+    assert_eq!(subsystem_of("home::mover::job").unwrap(), "home::mover");
+    assert_eq!(subsystem_of("applets::up::agent").unwrap(), "applets::up");
 }
 
 #[test]
 fn subsystems_have_no_import_cycles() {
-    let wrong = cycles(&imports::of("src"), subsystem_of);
+    let wrong = cycles(&imports::of_library(), subsystem_of);
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 

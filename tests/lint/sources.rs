@@ -25,6 +25,13 @@ pub fn rust_files(dir: &str) -> Vec<PathBuf> {
     found
 }
 
+/// The files of the library's modules, without the crate roots.
+pub fn library_files() -> Vec<PathBuf> {
+    let mut files = [rust_files("src"), rust_files("applets")].concat();
+    files.retain(|path| !matches!(short(path).as_str(), "src/lib.rs" | "applets/main.rs"));
+    files
+}
+
 /// Path relative to the package, for messages.
 pub fn short(path: &Path) -> String {
     path.strip_prefix(top()).unwrap().display().to_string()
@@ -56,7 +63,7 @@ pub fn without_tests(path: &Path, text: &str) -> String {
         name == "tests" || name == "tests.rs"
     });
     let relative = short(path);
-    if named && relative.starts_with("src") {
+    if named && !relative.starts_with("tests") {
         return String::new();
     }
     match text.find("\n#[cfg(test)]\nmod tests {") {
