@@ -33,7 +33,7 @@ stays() { mos at $1 mosmigrate --wait $2 $3 >/dev/null && fail "process $2 of no
 "#;
 
 fn with_slurm(script: &str) {
-    let conf = source("../conf").display().to_string();
+    let conf = source("../../conf").display().to_string();
     playground(3, &format!("conf={conf}\n{SLURM}{script}"));
 }
 
@@ -114,7 +114,7 @@ fn only_jobs_that_need_mos_need_its_daemon() {
 
 #[test]
 fn a_job_of_condor_says_whether_it_wants_mos() {
-    let wrapper = source("../conf/condor_mosix").display().to_string();
+    let wrapper = source("../../conf/condor_mosix").display().to_string();
     let script = format!(
         r#"
         export _CONDOR_JOB_AD=$MOSIX_ROOT/job.ad

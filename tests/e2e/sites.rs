@@ -5,7 +5,7 @@ use crate::support::{scripts, source};
 /// A script in which `$conf` is the directory of the sample files.
 fn script(name: &str) -> String {
     let text = std::fs::read_to_string(source(&format!("sites/{name}.sh"))).unwrap();
-    format!("conf='{}'\n{text}", source("../conf").display())
+    format!("conf='{}'\n{text}", source("../../conf").display())
 }
 
 #[test]

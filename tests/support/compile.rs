@@ -7,7 +7,7 @@ use mos::sys::spawn::fresh;
 
 use super::source;
 
-const HEADERS: [&str; 2] = ["guests/t.h", "../conf/mosix.h"];
+const HEADERS: [&str; 2] = ["guests/t.h", "../../conf/mosix.h"];
 
 /// Compiles a file below `tests/data` with gcc, and returns the path of the program.
 pub fn gcc(file: &str, options: &[&str]) -> PathBuf {
@@ -27,7 +27,7 @@ pub fn with(compiler: &str, file: &str, options: &[&str]) -> PathBuf {
     let temporary = dir.join(format!("{:x}", mos::sys::unix::random_u64()));
     let out = fresh(compiler)
         .args(["-O1", "-w", "-I"])
-        .args([source("../conf"), source(file)])
+        .args([source("../../conf"), source(file)])
         .args(options)
         .arg("-o")
         .arg(&temporary)

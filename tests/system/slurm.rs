@@ -16,7 +16,7 @@ fn jobs_of_slurm_leave_nothing() {
     }
     let mut command = fresh(env!("CARGO_BIN_EXE_mos"));
     command.args(["playground", "-n", "3", "--no-balance", "--", "sh"]);
-    command.args([source("beds/slurm.sh"), source("../conf")]);
+    command.args([source("beds/slurm.sh"), source("../../conf")]);
     let out = process::run(command, Duration::from_secs(240));
     let text = String::from_utf8_lossy(&out.stdout);
     let errors = String::from_utf8_lossy(&out.stderr);
