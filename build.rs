@@ -36,7 +36,10 @@ fn main() {
         return;
     }
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
-    if let Err(error) = write_scripts(&out).and_then(|()| list_files(&out)) {
+    if let Err(error) = write_scripts(&out)
+        .and_then(|()| list_files(&out))
+        .and_then(|()| build_preload(&out))
+    {
         println!("cargo::error={}: {error}", out.display());
     }
     println!("cargo::rustc-link-search=native={}", out.display());
@@ -49,6 +52,22 @@ fn main() {
             "cargo::rustc-link-arg-bins=-Wl,-T,{}",
             out.join("no-unwind.ld").display()
         );
+    }
+}
+
+/// Compiles the library that mosrun preloads into MPICH processes.
+fn build_preload(out: &Path) -> io::Result<()> {
+    const SOURCE: &str = "src/sys/mpich_progress.c";
+    println!("cargo::rerun-if-changed={SOURCE}");
+    let status = Command::new(env::var_os("CC").unwrap_or_else(|| "cc".into()))
+        .args(["-O2", "-s", "-shared", "-fPIC", "-nostdlib"])
+        .args(["-fno-stack-protector", "-ftls-model=initial-exec"])
+        .args([SOURCE, "-o"])
+        .arg(out.join("mpich_progress.so"))
+        .status()?;
+    match status.success() {
+        true => Ok(()),
+        false => Err(io::Error::other(format!("cannot compile {SOURCE}"))),
     }
 }
 

@@ -32,12 +32,14 @@ mod mossetpe;
 mod mostestload;
 mod mostimeof;
 mod mrc;
+mod nproc;
 mod playground;
 mod proc;
 mod queue;
 mod simulate;
 mod syscalls;
 mod up;
+mod workers;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -205,6 +207,11 @@ const APPLETS: &[Applet] = &[
         run: at::run,
     },
     Applet {
+        name: "nproc",
+        command: nproc::command,
+        run: nproc::run,
+    },
+    Applet {
         name: "bench",
         command: bench::command,
         run: bench::run,
@@ -245,6 +252,7 @@ pub fn main() -> ! {
 /// Programs that mos starts itself, by `argv[0]` only.
 const INTERNAL: &[(&str, Run)] = &[
     (playground::spin::NAME, playground::spin::run),
+    (crate::home::program::TOOL_WRAPPER, workers::tool::run),
     (bench::INSIDE, bench::run_inside),
     (bench::worker::NAME, bench::worker::run),
     (bench::makespan::OUTSIDE, bench::makespan::run_outside),

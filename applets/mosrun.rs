@@ -24,6 +24,7 @@ use crate::applets::checkpoint;
 use crate::applets::common::{fail, leave_wrapper};
 use crate::applets::encoding::Encoding;
 use crate::applets::queue::{self, MOST};
+use crate::applets::workers::Workers;
 use batch::BatchOptions;
 pub use help::{command, command_batch, command_env, command_native};
 use instead::Instead;
@@ -68,8 +69,12 @@ fn start(name: &str, command: Command, batch: BatchOptions, args: &[OsString]) -
         batch,
         ..JobOptions::default()
     };
-    let wanted = parse(beginning(&wishes), &mut job, &args[1..]).and_then(|mut wanted| {
+    let mut wanted = parse(beginning(&wishes), &mut job, &args[1..]).and_then(|mut wanted| {
         job.batch.finish(&mut wanted)?;
+        let is_checkpoint = matches!(wanted, Wanted::Restart(..) | Wanted::Inspect(..));
+        if job.workers.is_some() && (is_checkpoint || job.is_batch_job()) {
+            return mistake("--workers cannot be used with -R, -I or a batch job");
+        }
         if let Wanted::Run(options) | Wanted::Queue(_, options) = &mut wanted {
             insist(&wishes, options)?;
             // A batch job's paths are those of its node.
@@ -79,6 +84,11 @@ fn start(name: &str, command: Command, batch: BatchOptions, args: &[OsString]) -
         }
         Ok(wanted)
     });
+    if let Ok(Wanted::Run(options) | Wanted::Queue(_, options)) = &mut wanted
+        && let Err(error) = job.export_workers(options)
+    {
+        return failed(name, (NOT_STARTED, plain(&error)));
+    }
     match wanted {
         Ok(Wanted::Run(options)) => {
             journal::note(&paths, &said(name, &args[1..]));
@@ -206,6 +216,12 @@ fn parse(mut options: Options, job: &mut JobOptions, args: &[OsString]) -> Resul
             b"--" => {
                 rest = after;
                 break;
+            }
+            _ if bytes == b"--workers" || bytes.starts_with(b"--workers=") => {
+                (job.workers, rest) = (Some(workers(&word.to_string_lossy())?), after);
+                if options.start == Location::Home {
+                    options.start = Location::Best;
+                }
             }
             [b'-', b'-', ..] => {
                 return mistake(format!("unknown option {}", word.to_string_lossy()));
@@ -338,6 +354,15 @@ fn value<'a>(
         ([], Some((next, after))) => Ok((text(next), after)),
         ([], None) => mistake(format!("option -{} needs a value", char::from(letter))),
         _ => Ok((text(OsStr::from_bytes(attached)), after)),
+    }
+}
+
+/// Parses `--workers[=N]`.
+fn workers(option: &str) -> Result<Workers, Mistake> {
+    match option.split_once('=').map(|(_, count)| count.parse()) {
+        None => Ok(Workers::OnePerCpu),
+        Some(Ok(count)) => Ok(Workers::Exactly(count)),
+        Some(Err(_)) => mistake(format!("{option}: expected a positive number")),
     }
 }
 

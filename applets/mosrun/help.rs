@@ -43,7 +43,7 @@ fn long(name: &'static str, help: &'static str) -> Arg {
         .help(help)
 }
 
-fn placement() -> [Arg; 5] {
+fn placement() -> [Arg; 6] {
     [
         flag("h", "Start on this node, the program's home (default)"),
         flag(
@@ -64,6 +64,12 @@ fn placement() -> [Arg; 5] {
             "MB",
             "Use only nodes with at least MB megabytes of free memory",
         ),
+        Arg::new("workers")
+            .long("workers")
+            .value_name("N")
+            .num_args(0..=1)
+            .require_equals(true)
+            .help("Like -b, and size process pools and builds for N CPUs (default: mos nproc)"),
     ]
 }
 

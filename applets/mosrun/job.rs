@@ -10,13 +10,16 @@ use crate::wire::queue::Allowed;
 
 use super::batch::BatchOptions;
 use super::queueing::{Placement, QueueOptions};
+use crate::applets::common::leave_wrapper;
 use crate::applets::job_ids;
+use crate::applets::workers::{Workers, tool};
 
 /// The options that decide where and when a job starts.
 #[derive(Default)]
 pub struct JobOptions {
     pub(super) batch: BatchOptions,
     pub(super) queued: QueueOptions,
+    pub(super) workers: Option<Workers>,
 }
 
 impl JobOptions {
@@ -30,9 +33,20 @@ impl JobOptions {
 
     /// Runs the job and exits as it does. Returns only on failure, with an exit status and a message.
     pub fn exec(&self, mut options: Options) -> (i32, String) {
+        if !self.is_batch_job() {
+            tool::prepare_job(&mut options);
+        }
         match self.wait(&mut options) {
             Ok(nodes) => self.batch.run_on(nodes, options),
             Err(error) => (NOT_STARTED, plain(&error)),
+        }
+    }
+
+    /// Applies `--workers` to the environment.
+    pub(super) fn export_workers(&self, options: &mut Options) -> io::Result<()> {
+        match self.workers {
+            Some(workers) => leave_wrapper(options).and_then(|()| workers.export()),
+            None => Ok(()),
         }
     }
 

@@ -14,7 +14,7 @@ use crate::home::habits;
 use crate::home::interface::{INSIDE, PRIVATE, Settings};
 use crate::home::mover::start::no_way;
 use crate::home::private::{self, Directories};
-use crate::home::program::of_32_bits;
+use crate::home::program::{WORKERS, of_32_bits};
 use crate::home::{bound, interception};
 use crate::sys::abi::EHOSTDOWN;
 use crate::sys::launch::{self as start, interface_open, interface_tell, name_checkpoints};
@@ -474,7 +474,8 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
         }
     };
     let strict = options.unsupported.is_some();
-    let optional = [strict, births, spreads, stays];
+    let has_workers = std::env::var_os(WORKERS).is_some();
+    let optional = [strict, births, spreads || has_workers, stays];
     rules.extend(interception::rules(intercept, optional));
     let rules = seccomp::program(&rules, seccomp::Verdict::Allow, seccomp::Verdict::Allow);
     // From its installation until somebody serves the listener, this process must make no call that is notified: not write, nor open a file.

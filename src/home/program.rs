@@ -14,6 +14,30 @@ const MOST_SCRIPTS: usize = 5;
 const HEAD: u64 = 256;
 const ELF_OF_32_BITS: &[u8] = b"\x7fELF\x01";
 
+/// The variable that holds the count of `mosrun --workers`.
+pub(crate) const WORKERS: &str = "MOS_WORKERS";
+/// The `argv[0]` with which this binary runs a [`Tool`].
+pub(crate) const TOOL_WRAPPER: &str = "mos-tool";
+
+/// A program whose defaults for a cluster cannot be set in the environment of the whole job.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tool {
+    Mpirun,
+    Ninja,
+    Nproc,
+}
+
+impl Tool {
+    pub(crate) fn named(path: &Path) -> Option<Tool> {
+        match (path.file_name()?.as_bytes(), path.file_stem()?.as_bytes()) {
+            (b"ninja" | b"ninja-build", _) => Some(Tool::Ninja),
+            (b"nproc", _) => Some(Tool::Nproc),
+            (_, b"mpirun" | b"mpiexec" | b"orterun") => Some(Tool::Mpirun),
+            _ => None,
+        }
+    }
+}
+
 /// The program of 32 bits that `file` is, or whose script it is.
 pub fn of_32_bits(file: &OsStr) -> Option<PathBuf> {
     let mut path = find(file)?;
@@ -30,7 +54,7 @@ pub fn of_32_bits(file: &OsStr) -> Option<PathBuf> {
     None
 }
 
-fn find(file: &OsStr) -> Option<PathBuf> {
+pub(crate) fn find(file: &OsStr) -> Option<PathBuf> {
     if file.as_bytes().contains(&b'/') {
         return is_program(Path::new(file)).then(|| file.into());
     }

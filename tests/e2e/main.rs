@@ -64,3 +64,4 @@ mod trees;
 mod up;
 mod usage;
 mod whole;
+mod workers;

@@ -54,6 +54,7 @@ fn options_of_help(text: &str) -> BTreeSet<String> {
         let words = line.split([' ', ',']).filter(|word| !word.is_empty());
         let options = words.take_while(|word| word.starts_with('-') && *word != "-");
         // "..." says that an option can be given several times.
+        let options = options.map(|word| word.split_once("[=").map_or(word, |(name, _)| name));
         found.extend(options.map(|word| word.trim_end_matches("...").to_string()));
     }
     found

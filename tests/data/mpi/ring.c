@@ -33,19 +33,22 @@ int main(int argc, char **argv) {
         goes_on = access("stop", F_OK) != 0;
         MPI_Bcast(&goes_on, 1, MPI_INT, 0, MPI_COMM_WORLD);
     }
-    MPI_Barrier(MPI_COMM_WORLD);
+    // One-sided operations use components of their own.
+    _Alignas(64) long one = 1, count = 0;
+    MPI_Win window;
+    MPI_Win_create(&count, sizeof count, 1, MPI_INFO_NULL, MPI_COMM_WORLD, &window);
+    MPI_Win_fence(0, window);
+    MPI_Accumulate(&one, 1, MPI_LONG, 0, 0, 1, MPI_LONG, MPI_SUM, window);
+    MPI_Win_fence(0, window);
+    MPI_Win_free(&window);
     if (me == 0) {
         FILE *told = fopen("told", "w");
-        fputs("right\n", told);
+        fputs(count == all ? "right\n" : "wrong count\n", told);
         fclose(told);
     }
-#ifdef MPICH
-    // Over TCP, MPI_Finalize of MPICH 4.0 often waits for ever, natively too: one process is in the last barrier, and another needs its answer
-    // (pmodels/mpich, pull request 6596).
-    if (me == 0)
-        MPI_Abort(MPI_COMM_WORLD, 0);
-    MPI_Barrier(MPI_COMM_WORLD);
-#endif
+    // The others reach MPI_Finalize while this rank still answers them. Over TCP, that makes MPICH 4.0 hang unless mos prevents it.
+    for (double end = MPI_Wtime() + 0.3; me == 1 && MPI_Wtime() < end;)
+        MPI_Iprobe(0, 0, MPI_COMM_WORLD, &goes_on, MPI_STATUS_IGNORE);
     MPI_Finalize();
     return 0;
 }

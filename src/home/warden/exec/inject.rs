@@ -166,7 +166,7 @@ fn syscalls(base: u64) -> [errand::RawCall; 2] {
 }
 
 /// Unused space in a program's vDSO. It has the same offset as in the warden's own.
-fn vdso_padding(areas: &[Area]) -> Option<u64> {
+pub(super) fn vdso_padding(areas: &[Area]) -> Option<u64> {
     static OFFSET: OnceLock<Option<u64>> = OnceLock::new();
     let start = |areas: &[Area]| {
         let vdso = areas.iter().find(|area| area.kind == Kind::Vdso)?;

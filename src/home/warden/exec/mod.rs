@@ -14,6 +14,7 @@
 mod idle;
 mod inject;
 mod loader;
+mod tools;
 
 use std::collections::HashMap;
 use std::io::{self, Write};
@@ -23,6 +24,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 pub use self::idle::IdleHosts;
 pub use self::inject::NewProgram;
 use self::loader::{Detour, Loaders};
+pub(crate) use self::tools::ToolExec;
 use crate::config::Optimization;
 use crate::home::filter::{LIBRARIES_MAPPED, NEEDS_STUB};
 use crate::home::interruptible;

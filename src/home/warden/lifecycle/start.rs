@@ -11,8 +11,9 @@ use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use crate::home::mover::start;
+use crate::home::program::Tool;
 use crate::home::warden::Warden;
-use crate::home::warden::exec::StartFromHome;
+use crate::home::warden::exec::{StartFromHome, ToolExec};
 use crate::home::warden::link::RESTART;
 use crate::home::warden::migration::{Departure, admission};
 use crate::home::warden::placement::{Candidate, complete_forecast};
@@ -39,6 +40,9 @@ impl Warden {
         {
             return None;
         }
+        if let Some(exec) = ToolExec::of(call).filter(|exec| self.may_wrap(exec, pid)) {
+            return self.wrap_tool(&exec, call, pid);
+        }
         if self.pins.may_apply(call) {
             self.locate(pid, call);
             if !self.mover_awaits(pid, call)
@@ -62,6 +66,31 @@ impl Warden {
             return Some(Response::Continue);
         }
         self.placement.enqueue(pid, Some(*call));
+        None
+    }
+
+    /// Whether a tool is to get its defaults for a cluster. MPI needs ranks that can migrate.
+    fn may_wrap(&mut self, exec: &ToolExec, pid: Pid) -> bool {
+        self.register(pid);
+        let is_mosrun = pid == self.tree.job().root && self.launcher.fd().is_some();
+        let is_movable = |it: &Process| !it.is_native() && !it.settings().locked;
+        (self.placement.is_enabled() || exec.has_workers)
+            && !is_mosrun
+            && (exec.tool != Tool::Mpirun || self.tree.is(pid, is_movable))
+    }
+
+    fn wrap_tool(&mut self, exec: &ToolExec, call: &Notification, pid: Pid) -> Option<Response> {
+        if self.mover_awaits(pid, call) {
+            return Some(RESTART);
+        }
+        // A process has only one tracer.
+        let is_starting = |it: &Process| it.request().is_some_and(|it| it.start.is_some());
+        if !stub::is_inside(call.ip) || self.tree.is(pid, is_starting) {
+            self.cancel_start(pid);
+        }
+        if let Err(error) = self.execs.wrap(exec, call, &self.listener) {
+            log::info!("the new program of process {pid} keeps its own defaults: {error}");
+        }
         None
     }
 

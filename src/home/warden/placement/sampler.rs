@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 
 use crate::config::{read_text, save};
 use crate::home::habits::{Habits, Prospect, WORTHWHILE};
+use crate::home::program::Tool;
+use crate::home::warden::exec::ToolExec;
 use crate::home::warden::placement::sample::Sample;
 use crate::home::warden::placement::scripts::is_shell;
 use crate::home::warden::tree::children_of;
@@ -91,12 +93,14 @@ impl Sampler {
     }
 
     /// Records an execve(2). Returns true if it must wait for placement: the program may gain from another
-    /// node, or several instances of it are being measured.
+    /// node, or several instances of it are being measured. A [`ToolExec`] waits too.
     pub fn on_exec(&self, call: &Notification) -> bool {
         let (pid, now) = (Pid(call.pid), Instant::now());
         let Some(program) = name(call) else {
             return false;
         };
+        let is_wrapped = Tool::named(Path::new(OsStr::from_bytes(&program))).is_some()
+            && ToolExec::of(call).is_some();
         let mut state = self.state();
         // A program that was never sampled may have failed to execute.
         let mut previous = state.running.remove(&pid);
@@ -118,7 +122,7 @@ impl Sampler {
             }
         };
         state.running.insert(pid, sample);
-        waits
+        waits || is_wrapped
     }
 
     /// Whether the program of a process is known to gain elsewhere.

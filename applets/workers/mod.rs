@@ -1,0 +1,71 @@
+//! Defaults that make process pools, builds and MPI use the cluster.
+//!
+//! The CPU count that the kernel reports is left alone, because it also sizes thread pools, whose
+//! threads all run on one node. Each tool is given its own setting instead: in the job's
+//! environment here, or by [`tool`] when it is executed.
+
+mod cache;
+mod mpi;
+pub mod tool;
+
+use std::env;
+use std::io;
+use std::num::NonZeroU32;
+
+use crate::applets::nproc::Cpus;
+use crate::home::program::WORKERS;
+use crate::sys::launch::set_variable;
+
+/// Variables that set a number of processes, and the text before the number. make reads
+/// `GNUMAKEFLAGS` first, so `MAKEFLAGS` and its command line override it.
+const VARIABLES: [(&str, &str); 5] = [
+    ("GNUMAKEFLAGS", "-j"),
+    ("CARGO_BUILD_JOBS", ""),
+    ("CMAKE_BUILD_PARALLEL_LEVEL", ""),
+    ("PYTEST_XDIST_AUTO_NUM_WORKERS", ""),
+    ("MC_CORES", ""),
+];
+
+/// The value of `mosrun --workers`.
+#[derive(Clone, Copy)]
+pub enum Workers {
+    OnePerCpu,
+    Exactly(NonZeroU32),
+}
+
+impl Workers {
+    /// Changes the environment that the job will inherit.
+    pub fn export(self) -> io::Result<()> {
+        let outer = inherited();
+        let count = match (self, outer) {
+            (Workers::Exactly(count), _) | (_, Some(count)) => count.get(),
+            (Workers::OnePerCpu, None) => Cpus::query()?.total(),
+        };
+        set_variable(WORKERS, Some(count.to_string().as_ref()));
+        for (name, prefix) in VARIABLES {
+            let of_outer_job = outer.map(|count| format!("{prefix}{count}").into());
+            let current = env::var_os(name);
+            if current.is_none() || current == of_outer_job {
+                set_variable(name, Some(format!("{prefix}{count}").as_ref()));
+            }
+        }
+        export_python_hook()
+    }
+}
+
+/// The worker count of the job that this process belongs to.
+fn inherited() -> Option<NonZeroU32> {
+    env::var(WORKERS).ok()?.parse().ok()
+}
+
+fn export_python_hook() -> io::Result<()> {
+    let mut directory = cache::store("sitecustomize.py", include_bytes!("sitecustomize.py"))?;
+    directory.pop();
+    // An empty entry would add the current directory.
+    let current = env::var_os("PYTHONPATH").filter(|path| !path.is_empty());
+    let others = current.iter().flat_map(env::split_paths);
+    let others = others.filter(|entry| *entry != directory);
+    let path = env::join_paths([directory.clone()].into_iter().chain(others));
+    set_variable("PYTHONPATH", Some(&path.map_err(io::Error::other)?));
+    Ok(())
+}

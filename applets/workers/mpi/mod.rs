@@ -1,0 +1,109 @@
+//! Selects TCP for an MPI job that has more ranks than its home has CPUs. Ranks poll their shared
+//! memory, which would keep them all at home.
+
+mod policy;
+mod settings;
+
+use std::env;
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use self::settings::{Settings, Source};
+use super::cache;
+use crate::applets::nproc::Cpus;
+use crate::home::program::find;
+use crate::sys::launch::set_variable;
+
+/// Built from `src/sys/mpich_progress.c`.
+const MPICH_PROGRESS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/mpich_progress.so"));
+
+/// Changes the environment of the launcher `file`.
+pub fn export(file: &OsStr, arguments: &[OsString]) -> io::Result<()> {
+    let Some(launcher) = find(file).and_then(|path| path.canonicalize().ok()) else {
+        return Ok(());
+    };
+    let mut settings = Settings::default();
+    for (name, value) in env::vars_os() {
+        settings.set(
+            &name.to_string_lossy(),
+            &value.to_string_lossy(),
+            Source::Environment,
+        );
+    }
+    let words: Vec<_> = arguments.iter().map(|it| it.to_string_lossy()).collect();
+    settings.read_arguments(&words, |word| find(word.as_ref()).is_some());
+    if settings.ranks() < 2 {
+        return Ok(());
+    }
+    let is_hydra = launcher.ends_with("mpiexec.hydra");
+    if !is_hydra {
+        if !launcher.with_file_name("ompi_info").exists() {
+            return Ok(());
+        }
+        read_mca_files(&mut settings, &launcher);
+    }
+    if !policy::spreads(&settings, Cpus::query()?) {
+        return Ok(());
+    }
+    let variables = match is_hydra {
+        true => policy::mpich(&settings),
+        false => policy::open_mpi(&settings),
+    };
+    if is_hydra && policy::mpich_uses_tcp(&settings) {
+        let mut preload = env::var_os("LD_PRELOAD").unwrap_or_default();
+        if !preload.is_empty() {
+            preload.push(":");
+        }
+        preload.push(cache::store("mpich_progress.so", MPICH_PROGRESS)?);
+        set_variable("LD_PRELOAD", Some(&preload));
+    }
+    for (name, value) in variables {
+        set_variable(name, Some(value.as_ref()));
+    }
+    Ok(())
+}
+
+/// Open MPI prefers the environment to these files, so mos must not set what they set.
+fn read_mca_files(settings: &mut Settings, launcher: &Path) {
+    let home = PathBuf::from(env::var_os("HOME").unwrap_or_default());
+    let prefix = launcher.ancestors().nth(2).unwrap_or(launcher);
+    let system = match (env::var_os("OPAL_SYSCONFDIR"), prefix.to_str()) {
+        (Some(directory), _) => directory.into(),
+        (None, Some("/usr")) => "/etc/openmpi".into(),
+        (None, Some("/usr/lib64/openmpi")) => "/etc/openmpi-x86_64".into(),
+        (None, _) => prefix.join("etc"),
+    };
+    let usual = [
+        (
+            "OMPI",
+            system.join("openmpi-mca-params.conf"),
+            Source::SystemFile,
+        ),
+        (
+            "PMIX",
+            system.join("pmix-mca-params.conf"),
+            Source::SystemFile,
+        ),
+        (
+            "PMIX",
+            "/etc/pmix-mca-params.conf".into(),
+            Source::SystemFile,
+        ),
+        (
+            "OMPI",
+            home.join(".openmpi/mca-params.conf"),
+            Source::UserFile,
+        ),
+        ("PMIX", home.join(".pmix/mca-params.conf"), Source::UserFile),
+        ("PRTE", home.join(".prte/mca-params.conf"), Source::UserFile),
+    ];
+    let named = settings.named_files().into_iter().rev();
+    let named = named.map(|file| ("OMPI", file, Source::UserFile));
+    for (project, file, source) in usual.into_iter().chain(named) {
+        if let Ok(bytes) = fs::read(file) {
+            settings.read_file(project, &String::from_utf8_lossy(&bytes), source);
+        }
+    }
+}

@@ -1,0 +1,162 @@
+"""Sizes Python's process pools for `mosrun --workers`.
+
+os.cpu_count() is not changed, because libraries size their thread pools by it. Each pool's default
+is replaced instead, when the program imports its module.
+"""
+
+import os
+import sys
+
+
+def is_worker():
+    """A pool within a worker keeps its usual size, or a job would have N * N processes."""
+    import multiprocessing
+
+    return multiprocessing.current_process().name != "MainProcess"
+
+
+def before(cls, name, change):
+    """Lets change(arguments) edit the arguments that were passed to a method, by name."""
+    import functools
+
+    method = getattr(cls, name)
+
+    @functools.wraps(method)
+    def wrapper(*args, **kwargs):
+        import inspect
+
+        call = inspect.signature(method).bind(*args, **kwargs)
+        if not is_worker():
+            change(call.arguments)
+        return method(*call.args, **call.kwargs)
+
+    setattr(cls, name, wrapper)
+
+
+def default(arguments, name, value):
+    if arguments.get(name) is None:
+        arguments[name] = value
+
+
+def patch_context(module, count):
+    def cpu_count(self):
+        return count
+
+    module.BaseContext.cpu_count = cpu_count
+
+
+def patch_pool(module, count):
+    def change(arguments):
+        if not isinstance(arguments["self"], module.ThreadPool):
+            default(arguments, "processes", count)
+
+    before(module.Pool, "__init__", change)
+
+
+def patch_executor(module, count):
+    before(module.ProcessPoolExecutor, "__init__", lambda it: default(it, "max_workers", count))
+
+
+def patch_joblib(module, count):
+    def change(arguments):
+        if (arguments.get("n_jobs") or 0) < 0:
+            arguments["n_jobs"] = max(count + 1 + arguments["n_jobs"], 1)
+
+    for backend in module.LokyBackend, module.MultiprocessingBackend:
+        before(backend, "effective_n_jobs", change)
+
+
+def patch_dask(module, count):
+    if not is_worker():
+        module.CPU_COUNT = count
+
+
+def patch_local_cluster(module, count):
+    node_cpus, with_process = module.CPU_COUNT, module.Nanny
+
+    def change(arguments):
+        processes = arguments.get("processes")
+        if processes is None:
+            processes = issubclass(arguments.get("worker_class") or with_process, with_process)
+        if processes and arguments.get("n_workers") is None:
+            threads = arguments["threads_per_worker"] = arguments.get("threads_per_worker") or 1
+            arguments["n_workers"] = max(count // threads, 1)
+            # Dask would divide the memory of one node among all workers.
+            share = min(threads / min(count, node_cpus), 1.0)
+            arguments.setdefault("worker_kwargs", {}).setdefault("memory_limit", share)
+
+    before(module.LocalCluster, "__init__", change)
+
+
+PATCHES = {
+    "multiprocessing.context": patch_context,
+    "multiprocessing.pool": patch_pool,
+    "concurrent.futures.process": patch_executor,
+    "joblib._parallel_backends": patch_joblib,
+    "dask.multiprocessing": patch_dask,
+    "distributed.deploy.local": patch_local_cluster,
+}
+
+
+class Loader:
+    """Runs a module with its real loader, then patches it."""
+
+    def __init__(self, loader, count):
+        self.loader, self.count = loader, count
+
+    def __getattr__(self, name):
+        return getattr(self.loader, name)
+
+    def exec_module(self, module):
+        module.__loader__ = module.__spec__.loader = self.loader
+        self.loader.exec_module(module)
+        patch(module, self.count)
+
+
+class Finder:
+    def __init__(self, count):
+        self.count = count
+
+    def find_spec(self, name, path=None, target=None):
+        if name not in PATCHES:
+            return None
+        for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
+            spec = hasattr(finder, "find_spec") and finder.find_spec(name, path, target)
+            if spec:
+                if hasattr(spec.loader, "exec_module"):
+                    spec.loader = Loader(spec.loader, self.count)
+                return spec
+        return None
+
+
+def patch(module, count):
+    try:
+        PATCHES[module.__name__](module, count)
+    except AttributeError as error:
+        message = "mosrun: warning: --workers does not support this version of %s: %s\n"
+        sys.stderr.write(message % (module.__name__, error))
+
+
+def install(count):
+    sys.meta_path.insert(0, Finder(count))
+    # A .pth file may have imported some already.
+    for name in PATCHES.keys() & sys.modules.keys():
+        patch(sys.modules[name], count)
+
+
+def import_hidden_module():
+    """Imports the sitecustomize that Python would have found without this one."""
+    sys.path[:] = [entry for entry in sys.path if entry != os.path.dirname(__file__)]
+    this = sys.modules.pop(__name__)
+    try:
+        __import__(__name__)
+    except ImportError as error:
+        if getattr(error, "name", __name__) != __name__:
+            raise
+    finally:
+        sys.modules.setdefault(__name__, this)
+
+
+if sys.version_info >= (3, 6) and os.environ.get("MOS_WORKERS", "").lstrip("0").isdecimal():
+    install(int(os.environ["MOS_WORKERS"]))
+import_hidden_module()

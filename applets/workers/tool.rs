@@ -1,0 +1,63 @@
+//! Defaults for a single run of a tool. mosrun adds them to its own program. For the job's other
+//! programs, the warden inserts `mos-tool PATH ARG0 [ARG]...`.
+
+use std::env;
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+
+use super::{inherited, mpi};
+use crate::applets::common::fail;
+use crate::home::launch::{Location, Options};
+use crate::home::program::{TOOL_WRAPPER, Tool};
+use crate::sys::launch::{exec, plain, set_variable};
+use crate::sys::process;
+
+const CANNOT_EXECUTE: i32 = 126;
+
+pub fn run(args: &[OsString]) -> i32 {
+    let [_, file, name, arguments @ ..] = args else {
+        return fail(TOOL_WRAPPER, "missing program");
+    };
+    let mut argv = vec![name.clone()];
+    argv.extend(prepare(file, arguments, true));
+    argv.extend_from_slice(arguments);
+    let error = exec(file, &argv);
+    eprintln!("mosrun: {}: {}", file.display(), plain(&error));
+    CANNOT_EXECUTE
+}
+
+/// Adds the defaults of the program that mosrun is about to execute.
+pub fn prepare_job(options: &mut Options) {
+    let first = 1 + usize::from(options.args_from_zero);
+    let may_spread =
+        (options.start == Location::Best || inherited().is_some()) && options.lock != Some(true);
+    if let Some(arguments) = options.program.get(first..)
+        // Files must not be opened with a wrapper's group. If this fails, so does the start.
+        && (!options.wrapped || process::give_up_group().is_ok())
+        && let Some(argument) = prepare(&options.program[0], arguments, may_spread)
+    {
+        options.program.insert(first, argument);
+    }
+}
+
+/// Changes the environment for `file`. Returns an argument to insert before `arguments`.
+fn prepare(file: &OsStr, arguments: &[OsString], may_spread: bool) -> Option<OsString> {
+    match Tool::named(Path::new(file))? {
+        Tool::Mpirun if may_spread => {
+            if let Err(error) = mpi::export(file, arguments) {
+                eprintln!("mosrun: warning: MPI is not configured for the cluster: {error}");
+            }
+        }
+        Tool::Nproc if env::var_os("OMP_NUM_THREADS").is_none() => {
+            set_variable("OMP_NUM_THREADS", Some(inherited()?.to_string().as_ref()));
+        }
+        // The last -j counts, but any -j makes ninja ignore a jobserver.
+        Tool::Ninja
+            if !env::var("MAKEFLAGS").is_ok_and(|it| it.contains("--jobserver-auth=fifo")) =>
+        {
+            return Some(format!("-j{}", inherited()?).into());
+        }
+        _ => {}
+    }
+    None
+}

@@ -1,0 +1,95 @@
+//! `mos nproc`, `mosrun --workers`, and the defaults of MPI launchers.
+
+use crate::support::scripts;
+
+const PRELUDE: &str = concat!(
+    "data=",
+    env!("CARGO_MANIFEST_DIR"),
+    r#"/tests/data/workers
+    cd $MOSIX_ROOT
+    export XDG_CACHE_HOME=$PWD/cache
+    unset MAKEFLAGS GNUMAKEFLAGS CARGO_BUILD_JOBS OMP_NUM_THREADS
+    prints() { want=$1; shift; got=$("$@" 2>&1); grep -qxe "$want" <<<"$got" || fail "$*: no $want in: $got"; }
+    omits() { want=$1; shift; got=$("$@") || fail "$*"; ! grep -e "$want" <<<"$got" || fail "$*"; }
+    "#
+);
+
+fn run(script: &str) {
+    scripts::playground(2, &format!("{PRELUDE}{script}"));
+}
+
+#[test]
+fn nproc_counts_the_nodes_that_accept_guests() {
+    run(r#"
+        both=$(mos nproc)
+        prints $both mosrun --workers nproc
+        mos at 2 mosctl block
+        is_half() { [ $(($(mos nproc) * 2)) = $both ]; }
+        until_ok is_half
+        prints $both mos at 2 mos nproc
+    "#);
+}
+
+#[test]
+fn build_tools_get_the_count_unless_they_have_one() {
+    run(r#"
+        prints 777 mosrun --workers=777 sh -c 'echo $(nproc)'
+        prints 777 mosrun --workers=777 mosrun --workers nproc
+        prints 777 mosrun --workers=777 -2 sh -c nproc
+        echo nproc >commands; prints 777 mosrun --workers=777 -S1 commands
+        prints $(nproc) mosrun -b sh -c nproc
+        # A remote shell, whose programs would start on its node.
+        prints '777 777' mosrun --workers=777 mosrun -L -2 sh -c 'echo $(nproc; nproc)'
+        MOS_DISABLE=exec-in-place prints 777 mosrun --workers=777 mosrun -L -2 sh -c nproc
+        prints 5 mosrun --workers=7 mosrun --workers=5 printenv CARGO_BUILD_JOBS
+        CARGO_BUILD_JOBS=3 prints 3 mosrun --workers=7 printenv CARGO_BUILD_JOBS
+        gcc -o ninja $data/tool.c
+        prints './ninja -j7 all' mosrun --workers=7 ./ninja all
+        prints 'name -j7 -j2' mosrun --workers=7 bash -c 'exec -a name ./ninja -j2'
+        for count in 0 -1 x ''; do prints '.*expected a positive.*' mosrun --workers=$count true; done
+        prints '.*cannot be used with.*' mosrun --workers -E true
+        needs make
+        printf 'all:\n\t@echo $(filter -j%%,$(MAKEFLAGS))\n' >Makefile
+        prints -j7 mosrun --workers=7 make
+        prints -j3 mosrun --workers=7 make -j3
+        MAKEFLAGS=-j3 prints -j3 mosrun --workers=7 make
+    "#);
+}
+
+#[test]
+fn python_process_pools_grow_and_thread_pools_do_not() {
+    run(r#"
+        mkdir site; echo 'print("own site")' >site/sitecustomize.py
+        PYTHONPATH=site mosrun --workers=5 python3 $data/pools.py >sizes || fail python
+        prints '5 5 5' cat sizes
+        prints 'own site' cat sizes
+        prints "$(python3 $data/pools.py | tail -1)" cat sizes
+    "#);
+}
+
+#[test]
+fn mpi_uses_tcp_if_it_exceeds_home_and_the_user_has_not_chosen() {
+    run(r#"
+        mkdir -p mpi/bin mpi/etc .openmpi
+        gcc -o mpi/bin/mpirun $data/tool.c; cp mpi/bin/mpirun mpi/bin/mpiexec.hydra; touch mpi/bin/ompi_info
+        echo 'btl = ^own' >mpi/etc/openmpi-mca-params.conf
+        export HOME=$PWD; fits=$(($(mos nproc) / 2))
+        open="mpi/bin/mpirun -np $((fits + 1))" hydra="mpi/bin/mpiexec.hydra -n $((fits + 1))"
+        prints 'OMPI_MCA_btl=^own,vader.*' mosrun -b $open true
+        prints 'OMPI_MCA_btl=^own,vader.*' mosrun -b sh -c "$open true"
+        omits _MCA_ mosrun -b mpi/bin/mpirun -np $fits true -n 9999
+        omits _MCA_ mosrun $open true
+        omits _MCA_ mosrun -b -L sh -c "$open true"
+        omits _MCA_ mosrun -b $open --hostfile hosts true
+        MOS_MPI=off omits _MCA_ mosrun -b $open true
+        omits _MCA_btl mosrun -b $open --mca btl self,vader true
+        OMPI_MCA_btl=self,vader prints OMPI_MCA_btl=self,vader mosrun -b $open true
+        echo '--mca btl_tcp_if_exclude eth0' >tune
+        omits if_include mosrun -b $open --tune tune true
+        printf '\357\273\277btl = self,vader\r\n' >.openmpi/mca-params.conf
+        omits _MCA_btl mosrun -b $open true
+        prints MPIR_CVAR_NOLOCAL=1 mosrun -b $hydra true
+        omits NOLOCAL mosrun -b $hydra -genv UCX_TLS sm true
+        MPIR_CVAR_NOLOCAL=0 omits UCX_TLS mosrun -b $hydra true
+    "#);
+}
