@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_stored_list_keeps_its_numbers() {
-        let text = "cluster 5f\n4 192.0.2.9 me@c # lab\n\n1 192.0.2.1 a";
+        let text = include_str!("../../tests/data/stored/up.hosts");
         let roster = Roster::parse(text, "f".into()).unwrap();
         assert_eq!(
             roster.identity(roster.next_number()),

@@ -1,4 +1,18 @@
-//! The public paths of earlier releases.
+//! The public paths and method names of earlier releases.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use crate::guest::ipc::{DirectStream, Links};
+use crate::image::HomeId;
+use crate::sys::ids::Pid;
+use crate::wire::channel::Token;
+use crate::wire::control::{Outcome, Target, Weighed};
+use crate::wire::ctl::FromHost;
+use crate::wire::shortcut::Note;
 
 pub mod actions {}
 pub mod leave {}
@@ -82,4 +96,116 @@ pub mod wait {
 }
 pub mod weight {
     pub use crate::guest::task::LoadStats as Weight;
+}
+
+#[doc(hidden)]
+impl desk::Desk {
+    pub fn quiet(home: HomeId) -> Self {
+        Self::unannounced(home, Arc::new(Mutex::new(Links::default())))
+    }
+
+    pub fn is_quiet(&self) -> bool {
+        self.is_unannounced()
+    }
+
+    pub fn is_halted(&self) -> bool {
+        self.is_stopped()
+    }
+
+    pub fn receives(&mut self, pid: i32, node: Ipv4Addr, nmigs: u32) {
+        self.set_guest(Pid(pid), node, nmigs);
+    }
+
+    pub fn has(&mut self, pid: i32, node: Ipv4Addr, nmigs: u32) {
+        self.receives(pid, node, nmigs);
+        if !self.is_unannounced() {
+            self.report_running();
+        }
+    }
+
+    pub fn next_word(&mut self) -> Option<desk::Notice> {
+        self.next_event()
+    }
+
+    pub fn patience(&self) -> Option<Duration> {
+        self.timeout()
+    }
+
+    pub fn open_door(&mut self) -> io::Result<Token> {
+        self.listen_for_peers()
+    }
+
+    pub fn serve_shortcuts(&mut self, are_readable: bool) {
+        self.serve_peers(|_| are_readable);
+    }
+
+    pub fn end_orders(&mut self, outcome: impl Fn(Target) -> Outcome) {
+        self.finish_requests(outcome);
+    }
+
+    pub fn tell(&mut self, message: &FromHost) {
+        self.send(message);
+    }
+
+    pub fn tell_running(&mut self) {
+        self.report_running();
+    }
+
+    pub fn tell_stays(&mut self, why: Option<String>) {
+        self.report_unmovable(why);
+    }
+
+    pub fn weigh(&mut self, load: Weighed) {
+        self.set_load(load);
+    }
+}
+
+#[doc(hidden)]
+impl DirectStream {
+    pub fn data(&self) -> Option<u64> {
+        self.epoll_data()
+    }
+
+    pub fn hear(&mut self) -> bool {
+        self.receive()
+    }
+
+    pub fn is_watched_for(&mut self, events: u32) {
+        self.set_epoll_events(events);
+    }
+
+    pub fn may_be_spun_on(&self) -> bool {
+        self.allows_spinning()
+    }
+
+    pub fn tell_list(&mut self) -> u32 {
+        self.take_epoll_events()
+    }
+}
+
+#[doc(hidden)]
+impl Links {
+    pub fn due(&self) -> Option<Instant> {
+        self.deadline()
+    }
+
+    pub fn enters(&mut self, socket: OwnedFd) {
+        self.accept(socket);
+    }
+
+    pub fn hear_note(&mut self, note: Note) {
+        self.on_note(note);
+    }
+
+    pub fn hear_resting(&mut self) {
+        self.read_reserved();
+    }
+
+    pub fn to_the_back(&mut self, key: u64) {
+        self.move_to_back(key);
+    }
+
+    pub fn wake(&mut self) {
+        self.cancel_reservations();
+    }
 }

@@ -49,6 +49,13 @@ impl CpuTime {
     }
 }
 
+/// Nanoseconds of user time.
+impl From<u64> for CpuTime {
+    fn from(user: u64) -> CpuTime {
+        CpuTime { user, system: 0 }
+    }
+}
+
 impl Add for CpuTime {
     type Output = CpuTime;
 

@@ -76,8 +76,13 @@ pub fn statm(here: &str, memory: &Footprint) -> String {
 }
 
 /// `stat`, from home's and the `statm` that goes with it. `away`: CPU time used elsewhere, by itself and by its children.
-pub fn stat(home: &str, statm: &str, signals: &Signals, away: [CpuTime; 2]) -> io::Result<String> {
-    changed(home, statm, signals, away).ok_or_else(|| procfs::bad("stat"))
+pub fn stat(
+    home: &str,
+    statm: &str,
+    signals: &Signals,
+    away: [impl Into<CpuTime>; 2],
+) -> io::Result<String> {
+    changed(home, statm, signals, away.map(Into::into)).ok_or_else(|| procfs::bad("stat"))
 }
 
 fn changed(home: &str, statm: &str, signals: &Signals, away: [CpuTime; 2]) -> Option<String> {

@@ -10,5 +10,6 @@ mod hosts;
 mod image;
 mod messages;
 mod paths;
+mod signatures;
 mod stored;
 mod stored_names;

@@ -1,9 +1,10 @@
-//! Configuration files as the first release had its samples: every later one reads them whole.
+//! Configuration files of earlier releases, which every later one must read.
 
 use std::path::{Path, PathBuf};
 
 use mos::config::{
-    BestNode, FreezeConf, Hosts, MosrunConf, NodeMap, Partner, PrivateConf, UserView, read_ports,
+    BatchConf, BestNode, Encryption, FreezeConf, Hosts, MosrunConf, NodeMap, Partner, Paths,
+    PrivateConf, QueueConf, UserView, read_ports,
 };
 
 fn file(name: &str) -> PathBuf {
@@ -38,4 +39,28 @@ fn files_of_the_first_release_say_what_they_said() {
     let mosrun = MosrunConf::read(&file("mosrun.conf")).unwrap();
     assert_eq!((mosrun.best, mosrun.need_memory), (BestNode::User, false));
     PrivateConf::read(&file("private.conf")).unwrap();
+}
+
+#[test]
+fn queue_batch_and_encryption_settings_keep_their_meaning() {
+    let path = file("queue.conf");
+    let text = std::fs::read_to_string(&path).unwrap();
+    let (queue, errors) = QueueConf::parse(&text, &path, &Paths::under(file("")));
+    assert!(errors.is_empty(), "{errors:?}");
+    let expected = QueueConf {
+        fair_share: true,
+        weights: [(1000, 3)].into(),
+        privileged: [0, 1001].into(),
+        urgent: 2,
+        out_of_order: 1,
+        max_running: Some(100),
+        user_run: false,
+    };
+    assert_eq!(queue, expected);
+    let batch = BatchConf::read(&file("batch.conf")).unwrap();
+    assert!(batch.accept && batch.root);
+    assert_eq!(
+        Encryption::read(&file("encryption")).unwrap(),
+        Encryption::Required
+    );
 }

@@ -8,29 +8,34 @@ use crate::wire::ctl::{ToHost, WHOLE};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadStats {
-    locked: bool,
+    pub locked: bool,
     /// Whether the process belongs to a script placed as a unit; `None` until home is asked.
-    is_unit: Option<bool>,
-    needmem: u32,
-    decay: u32,
-    cpujob: bool,
+    pub whole: Option<bool>,
+    pub needmem: u32,
+    pub decay: u32,
+    pub cpujob: bool,
     /// How often the user has cleared the statistics.
-    cleared: u32,
-    syscalls: u64,
-    bytes: u64,
+    pub cleared: u32,
+    pub calls: u64,
+    pub bytes: u64,
 }
 
 impl LoadStats {
     pub(super) fn on_fork(&self) -> LoadStats {
         LoadStats {
-            syscalls: 0,
+            calls: 0,
             bytes: 0,
             ..*self
         }
     }
 
+    /// The settings without the statistics, as a child gets them.
+    pub fn inherited(&self) -> LoadStats {
+        self.on_fork()
+    }
+
     pub fn count_syscalls(&mut self, change: i64) {
-        self.syscalls = self.syscalls.saturating_add_signed(change);
+        self.calls = self.calls.saturating_add_signed(change);
     }
 
     pub fn count_bytes(&mut self, bytes: usize) {
@@ -72,11 +77,11 @@ impl Task {
             decay: load.decay,
             cleared: load.cleared,
             count_calls: !load.cpujob,
-            calls: load.syscalls,
+            calls: load.calls,
             bytes: load.bytes,
             needs: Some(self.program().needs),
             // The commands of a script were forked here and have never migrated.
-            whole: load.is_unit == Some(true) && self.image.journey.nmigs > 0,
+            whole: load.whole == Some(true) && self.image.journey.nmigs > 0,
         });
     }
 }
@@ -84,9 +89,9 @@ impl Task {
 impl Current<'_> {
     /// Whether programs that this process and its children execute start on this node.
     pub fn keeps_programs(&mut self) -> io::Result<bool> {
-        if !self.load.locked && self.load.is_unit.is_none() {
-            self.load.is_unit = Some(self.deputy().ask_warden(WHOLE, 0, 0)? == 1);
+        if !self.load.locked && self.load.whole.is_none() {
+            self.load.whole = Some(self.deputy().ask_warden(WHOLE, 0, 0)? == 1);
         }
-        Ok(self.load.locked || self.load.is_unit == Some(true))
+        Ok(self.load.locked || self.load.whole == Some(true))
     }
 }

@@ -33,10 +33,27 @@ const _: () = assert!(image::MAX_THREADS as u64 * SLOT_LEN <= STUB_SIZE - TIMES)
 /// A syscall that a migration interrupted, and where the thread will repeat it.
 #[derive(Clone, Copy, Debug)]
 pub struct Repeated {
-    nr: u64,
-    code: i64,
-    rip: u64,
-    rsp: u64,
+    pub nr: u64,
+    pub code: i64,
+    pub rip: u64,
+    pub rsp: u64,
+}
+
+impl Repeated {
+    /// The interrupted syscall of a thread that has just arrived.
+    pub fn of(thread: &image::Thread) -> Option<Repeated> {
+        Restart::new(thread).repeated
+    }
+
+    /// Whether a thread with these registers is about to repeat it.
+    pub fn is_next(&self, regs: &Regs) -> bool {
+        (regs.orig_rax, regs.rax, regs.rip, regs.rsp) == (NO_CALL, self.nr, self.rip, self.rsp)
+    }
+
+    /// Its number, if [`Repeated::is_next`].
+    pub fn next(&self, regs: &Regs) -> Option<u64> {
+        self.is_next(regs).then_some(self.nr)
+    }
 }
 
 #[derive(Default)]
@@ -66,9 +83,7 @@ impl Restart {
 
     /// The syscall that a thread with these registers is about to repeat.
     fn next(&self, regs: &Regs) -> Option<Repeated> {
-        self.repeated.filter(|call| {
-            (regs.orig_rax, regs.rax, regs.rip, regs.rsp) == (NO_CALL, call.nr, call.rip, call.rsp)
-        })
+        self.repeated.filter(|call| call.is_next(regs))
     }
 
     fn corrected_code(&self, nr: u64, code: i64, regs: &Regs) -> i64 {

@@ -24,7 +24,25 @@ const MAX_FRAME: usize = 1 << 16;
 /// The mounts of a tree's private directories. Pathnames cannot identify private files: an
 /// inherited fd may refer to a public file of the same name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mounted(Vec<MountPoint>);
+#[serde(from = "MountPoints", into = "MountPoints")]
+pub struct Mounted(Vec<MountPoint>, directories::StorageRoot);
+
+/// The serialized form of [`Mounted`].
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "Mounted")]
+struct MountPoints(Vec<MountPoint>);
+
+impl From<MountPoints> for Mounted {
+    fn from(points: MountPoints) -> Mounted {
+        Mounted(points.0, Default::default())
+    }
+}
+
+impl From<Mounted> for MountPoints {
+    fn from(mounted: Mounted) -> MountPoints {
+        MountPoints(mounted.0)
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct MountPoint {

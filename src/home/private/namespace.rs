@@ -79,7 +79,7 @@ fn enter(directories: &Directories, covered: CoveredCwd, backing: &Backing) -> i
         let path = target.to_str().ok_or(ErrorKind::InvalidFilename)?.into();
         mounts::id_of(target).map(|id| MountPoint { path, id })
     });
-    let mounted = Mounted(points.collect::<io::Result<_>>()?);
+    let mounted = Mounted(points.collect::<io::Result<_>>()?, Default::default());
     // A nested private directory is an ordinary subdirectory.
     for name in resolved.iter().chain(&names) {
         create_private(name).map_err(about(name))?;

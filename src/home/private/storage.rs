@@ -1,6 +1,7 @@
 //! The storage of a tree's private files, and the accounting of its size.
 
 use std::collections::HashSet;
+use std::ffi::CString;
 use std::fs::{self, DirBuilder, File, Metadata, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -8,15 +9,15 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
 use crate::config::Paths;
 use crate::config::private::Whose;
-use crate::home::checkpoint::saved::private::Private;
-use crate::home::private::{Directories, MAX_FRAME, Mounted};
+use crate::home::private::directories::{Private, StorageRoot};
+use crate::home::private::{Directories, Lead, MAX_FRAME, Mounted};
 use crate::sys::{mounts, procfs, unix};
 use crate::wire::client::Client;
 use crate::wire::frame::{read_frame, write_frame};
@@ -44,7 +45,7 @@ pub struct Storage {
     pub names: Directories,
     mounted: Mounted,
     /// The directory on disk, and a lock that is held for as long as the tree is served.
-    disk: Option<(PathBuf, File)>,
+    disk: OnceLock<(PathBuf, File)>,
     /// Most bytes.
     limit: u64,
     /// How many more can be written before it is counted what there is.
@@ -70,7 +71,7 @@ impl Storage {
         Ok(Storage {
             names,
             mounted: Mounted::default(),
-            disk,
+            disk: disk.map(OnceLock::from).unwrap_or_default(),
             limit: place.map_or(MOST_IN_MEMORY, |place| u64::from(place.limit) * MEGABYTE),
             room: AtomicU64::new(0),
             counted: Mutex::new(None),
@@ -83,7 +84,7 @@ impl Storage {
     ///
     /// If mosrun has failed.
     pub fn share(mut self, mosrun: &mut UnixStream) -> io::Result<Storage> {
-        let backing = match &self.disk {
+        let backing = match self.disk.get() {
             Some((root, lock)) => Backing::Disk {
                 root: root.clone(),
                 // A filesystem of unknown size reports 0.
@@ -113,9 +114,10 @@ impl Storage {
 
     /// What a checkpoint must know of them.
     pub fn to_save(&self) -> Private {
+        let root = self.directory().cloned().unwrap_or_default();
         Private {
             names: self.names.names().to_vec(),
-            mounted: self.mounted.clone(),
+            mounted: Mounted(self.mounted.0.clone(), StorageRoot { root }),
         }
     }
 
@@ -142,7 +144,7 @@ impl Storage {
                 sum += contents(facts.blocks() * BLOCK, facts.len());
             }
         };
-        if let Some((root, _)) = &self.disk {
+        if let Some((root, _)) = self.disk.get() {
             count_below(root, &mut count);
         }
         for pid in pids {
@@ -162,9 +164,51 @@ impl Storage {
     }
 }
 
+/// Access by pathname, for library users who do not mount the storage with [`Storage::share`].
+impl Storage {
+    /// Creates a subdirectory for each private directory, in `/dev/shm` if there is no other place.
+    /// A failure is logged.
+    pub fn begin(&self) {
+        if let Err(error) = self.create_subdirectories() {
+            log::warn!("cannot create the private directories: {error}");
+        }
+    }
+
+    /// The real pathname of `name`, if it passes through a private directory and storage exists.
+    pub fn path(&self, name: &[u8]) -> Option<CString> {
+        let path = match self.names.lead(name)? {
+            Lead::Outside(path) => path,
+            Lead::Inside(index, rest) => {
+                self.begin();
+                let directory = self.directory()?.join(index.to_string());
+                [directory.as_os_str().as_bytes(), &rest[..]].concat()
+            }
+        };
+        CString::new(path).ok()
+    }
+
+    fn create_subdirectories(&self) -> io::Result<()> {
+        let (root, _) = match self.disk.get() {
+            Some(disk) => disk,
+            None => {
+                let new = directory(Path::new("/dev/shm"))?;
+                self.disk.get_or_init(|| new)
+            }
+        };
+        let paths = (0..self.names.names().len()).map(|index| root.join(index.to_string()));
+        paths
+            .filter(|path| !path.exists())
+            .try_for_each(|path| private_dir(&path))
+    }
+
+    fn directory(&self) -> Option<&PathBuf> {
+        self.disk.get().map(|(root, _)| root)
+    }
+}
+
 impl Drop for Storage {
     fn drop(&mut self) {
-        if let Some((root, _)) = &self.disk
+        if let Some((root, _)) = self.disk.get()
             && let Err(error) = remove(root)
         {
             log::warn!("{}: {error}", root.display());

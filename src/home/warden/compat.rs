@@ -1,4 +1,13 @@
-//! Library paths of earlier releases. New code does not use them.
+//! Library paths and method names of earlier releases. New code does not use them.
+
+use std::io;
+use std::os::fd::RawFd;
+use std::time::Duration;
+
+use crate::sys::abi::SYS_EXECVE;
+use crate::sys::ids::Pid;
+use crate::sys::seccomp::Notification;
+use crate::wire::control::{Begins, Expected, FileName, ToMosd};
 
 pub mod commands {
     pub use crate::home::warden::placement::scripts::{Commands, is_shell};
@@ -86,3 +95,142 @@ pub mod usage {
     };
 }
 pub mod views {}
+
+#[doc(hidden)]
+impl commands::Commands {
+    pub fn seen(&mut self, long: bool, time: Duration) {
+        self.record_interval(long, time);
+    }
+
+    pub fn spread(&self) -> bool {
+        self.prefer_separate()
+    }
+}
+
+#[doc(hidden)]
+impl ledger::Ledger {
+    pub fn used(&mut self, pid: i32, total: u64) {
+        self.record(Pid(pid), total);
+    }
+
+    pub fn used_by_children(&mut self, pid: i32, ns: u64) {
+        self.add_children(Pid(pid), ns);
+    }
+
+    pub fn used_by_threads(&mut self, pid: i32, threads: Vec<(i32, u64)>) {
+        let threads = threads.into_iter().map(|(tid, ns)| (Pid(tid), ns));
+        self.record_threads(Pid(pid), threads.collect());
+    }
+
+    pub fn is_told(&self, pid: i32) -> bool {
+        self.has_all_reports(Pid(pid))
+    }
+
+    pub fn ended_children(&self, pid: i32) -> impl Iterator<Item = i32> {
+        self.exited_children(Pid(pid)).map(i32::from)
+    }
+
+    pub fn ended(&self) -> Vec<i32> {
+        self.exited().into_iter().map(i32::from).collect()
+    }
+}
+
+#[doc(hidden)]
+impl runs::Runs {
+    pub fn bell(&self) -> RawFd {
+        self.fd()
+    }
+
+    pub fn offered(&self) -> Vec<i32> {
+        self.take_candidates().into_iter().map(i32::from).collect()
+    }
+
+    pub fn watch(&self) -> io::Result<()> {
+        self.spawn()
+    }
+
+    pub fn executes(&self, call: &Notification) -> bool {
+        self.on_exec(call)
+    }
+
+    pub fn placed(&self, pid: i32, begins: Begins) {
+        self.record_placement(Pid(pid), begins);
+    }
+
+    pub fn is_whole(&self, pid: i32) -> bool {
+        self.is_whole_script(Pid(pid))
+    }
+
+    pub fn told(&self, pid: i32) -> Option<Expected> {
+        self.prediction(Pid(pid))
+    }
+
+    pub fn used_away(&self, pid: i32, total: u64) {
+        self.record_remote_time(Pid(pid), total);
+    }
+
+    pub fn end(&self) {
+        self.finish();
+    }
+}
+
+#[doc(hidden)]
+impl safe::Lender {
+    pub fn keep(&mut self, file: safe::LeasedFile) -> safe::Lease {
+        self.register(file)
+    }
+
+    pub fn news(&self) -> Vec<ToMosd> {
+        self.take_changes()
+    }
+}
+
+#[doc(hidden)]
+impl safe::Lease {
+    pub fn is_wanted(&self) -> bool {
+        self.has_writer()
+    }
+
+    pub fn hear(&mut self, file: FileName) {
+        self.on_blocked_open(file);
+    }
+
+    pub fn is_lent(&self) -> ToMosd {
+        self.report()
+    }
+}
+
+#[doc(hidden)]
+impl sessions::Sessions {
+    pub fn first(&self) -> sessions::Inherited {
+        self.initial()
+    }
+}
+
+#[doc(hidden)]
+impl post::Post {
+    pub fn looks_soon(&mut self) {
+        self.scan_soon();
+    }
+}
+
+#[doc(hidden)]
+impl state::Shaking {
+    pub fn goes_on(&self) -> bool {
+        self.is_active()
+    }
+}
+
+#[doc(hidden)]
+impl proc::OwnRequest {
+    pub fn executor(&self) -> Option<i32> {
+        match self {
+            Self::Start { call, .. } => Some(call.pid),
+            _ => None,
+        }
+    }
+
+    pub fn is_execution(&self) -> bool {
+        matches!(self, Self::Start { call, .. } if call.nr as u64 == SYS_EXECVE)
+    }
+}

@@ -27,10 +27,10 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(200);
 const EXTRA_LOG: u64 = 1 << 20;
 
 pub struct DirectStream {
-    pub(super) key: Key,
+    pub key: Key,
     pub(super) pid: Pid,
-    pub(super) ends: Ends,
-    pub(super) flow: Flow,
+    pub ends: Ends,
+    pub flow: Flow,
     pub(super) link: Link,
     /// A hidden fd at home for writing unread data back.
     pub(super) handle: Option<Fd>,
@@ -56,7 +56,13 @@ pub(super) enum Link {
 
 impl DirectStream {
     /// Without a link, this side sends the invitation.
-    pub fn new(key: Key, pid: Pid, ends: Ends, link: Option<Connection>) -> DirectStream {
+    pub fn new(
+        key: Key,
+        pid: impl Into<Pid>,
+        ends: Ends,
+        link: Option<Connection>,
+    ) -> DirectStream {
+        let pid = pid.into();
         let mut flow = Flow::new(link.is_none(), ends.room);
         if link.is_some() {
             Remark::Greets(key).encode(&mut flow.out);

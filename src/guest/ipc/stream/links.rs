@@ -21,12 +21,12 @@ const MAX_INVITATIONS: usize = 16;
 
 #[derive(Default)]
 pub struct Links {
-    pub(super) all: Vec<DirectStream>,
-    invitations: Vec<(Instant, Note)>,
+    pub all: Vec<DirectStream>,
+    pub invitations: Vec<(Instant, Note)>,
     /// Notes for delegated streams.
     deferred: Vec<Note>,
     /// To be routed through the home node.
-    pub(super) notes: Vec<Note>,
+    pub notes: Vec<Note>,
     /// Blocked syscalls must be retried.
     pub(super) has_events: bool,
 }
@@ -151,7 +151,8 @@ impl Links {
         }
     }
 
-    pub fn take_invitation(&mut self, fd: Fd) -> Option<Note> {
+    pub fn take_invitation(&mut self, fd: impl Into<Fd>) -> Option<Note> {
+        let fd = fd.into();
         let is_for = |(at, note): &(Instant, Note)| {
             matches!(&note.says, Says::Invites { fds, .. } if fds.contains(&fd.0))
                 && at.elapsed() < IDLE_TIMEOUT

@@ -42,6 +42,23 @@ struct SystemTimes {
     threads: HashMap<Pid, u64>,
 }
 
+impl Default for Account {
+    fn default() -> Account {
+        Account {
+            start_time: 0,
+            parent: Pid(0),
+            own: 0,
+            children: 0,
+            awaits_report: false,
+            exited: false,
+            parent_child_faults: 0,
+            threads: Vec::new(),
+            reaped: VecDeque::new(),
+            system: SystemTimes::default(),
+        }
+    }
+}
+
 impl Account {
     fn with_children(&self) -> CpuTime {
         CpuTime::new(self.own, self.system.own) + CpuTime::new(self.children, self.system.children)
@@ -58,31 +75,22 @@ impl Ledger {
         self.accounts.is_empty()
     }
 
-    pub fn get(&self, pid: Pid) -> Option<&Account> {
-        self.accounts.get(&pid)
+    pub fn get(&self, pid: impl Into<Pid>) -> Option<&Account> {
+        self.accounts.get(&pid.into())
     }
 
-    pub fn get_mut(&mut self, pid: Pid) -> Option<&mut Account> {
-        self.accounts.get_mut(&pid)
+    pub fn get_mut(&mut self, pid: impl Into<Pid>) -> Option<&mut Account> {
+        self.accounts.get_mut(&pid.into())
     }
 
     /// Opens an account, replacing that of an earlier process with this pid.
-    pub fn open(&mut self, pid: Pid, start_time: u64, parent: Pid) {
-        self.accounts.insert(
-            pid,
-            Account {
-                start_time,
-                parent,
-                own: 0,
-                children: 0,
-                awaits_report: false,
-                exited: false,
-                parent_child_faults: 0,
-                threads: Vec::new(),
-                reaped: VecDeque::new(),
-                system: SystemTimes::default(),
-            },
-        );
+    pub fn open(&mut self, pid: impl Into<Pid>, start_time: u64, parent: impl Into<Pid>) {
+        let account = Account {
+            start_time,
+            parent: parent.into(),
+            ..Account::default()
+        };
+        self.accounts.insert(pid.into(), account);
     }
 
     /// Records the total of `pid`. A smaller value is out of date.
@@ -153,31 +161,42 @@ impl Ledger {
         }
     }
 
-    pub fn threads(&self, pid: Pid) -> Vec<(Pid, u64)> {
-        let account = self.accounts.get(&pid);
-        account.map_or(Vec::new(), |account| account.threads.clone())
+    pub fn threads<P: Into<Pid> + From<Pid>>(&self, pid: P) -> Vec<(P, u64)> {
+        let threads = self
+            .get(pid)
+            .into_iter()
+            .flat_map(|account| &account.threads);
+        threads.map(|&(tid, ns)| (tid.into(), ns)).collect()
     }
 
-    pub fn of_thread(&self, pid: Pid, tid: Pid) -> u64 {
-        let threads = self.accounts.get(&pid).map(|account| &account.threads);
+    pub fn of_thread(&self, pid: impl Into<Pid>, tid: impl Into<Pid>) -> u64 {
+        let tid = tid.into();
+        let threads = self
+            .accounts
+            .get(&pid.into())
+            .map(|account| &account.threads);
         let mut threads = threads.into_iter().flatten();
         threads
             .find(|(thread, _)| *thread == tid)
             .map_or(0, |(_, ns)| *ns)
     }
 
-    pub fn own(&self, pid: Pid) -> u64 {
-        self.accounts.get(&pid).map_or(0, |account| account.own)
+    pub fn own(&self, pid: impl Into<Pid>) -> u64 {
+        self.accounts
+            .get(&pid.into())
+            .map_or(0, |account| account.own)
     }
 
-    pub fn children(&self, pid: Pid) -> u64 {
+    pub fn children(&self, pid: impl Into<Pid>) -> u64 {
         self.accounts
-            .get(&pid)
+            .get(&pid.into())
             .map_or(0, |account| account.children)
     }
 
     /// The time of a child and its descendants, also just after it was reaped.
-    pub fn of_child(&self, parent: Pid, child: Pid) -> u64 {
+    pub fn of_child(&self, parent: impl Into<Pid>, child: impl Into<Pid>) -> u64 {
+        let parent = parent.into();
+        let child = child.into();
         self.child_time(parent, child).total()
     }
 
@@ -198,11 +217,15 @@ impl Ledger {
             .map_or(CpuTime::default(), |(_, time)| *time)
     }
 
-    pub fn children_of(&self, pid: Pid) -> impl Iterator<Item = (Pid, &Account)> {
+    pub fn children_of<P: Into<Pid> + From<Pid>>(
+        &self,
+        pid: P,
+    ) -> impl Iterator<Item = (P, &Account)> {
+        let pid: Pid = pid.into();
         self.accounts
             .iter()
             .filter(move |(_, account)| account.parent == pid)
-            .map(|(pid, account)| (*pid, account))
+            .map(|(pid, account)| (P::from(*pid), account))
     }
 
     /// Whether all reports for a process and its exited descendants have arrived.
@@ -249,7 +272,8 @@ impl Ledger {
     }
 
     /// Closes an account. Its time passes to the parent if that has waited for it.
-    pub fn close(&mut self, pid: Pid, waited_for: bool) {
+    pub fn close(&mut self, pid: impl Into<Pid>, waited_for: bool) {
+        let pid = pid.into();
         let Some(closed) = self.accounts.remove(&pid) else {
             return;
         };

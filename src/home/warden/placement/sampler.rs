@@ -126,9 +126,9 @@ impl Sampler {
     }
 
     /// Whether the program of a process is known to gain elsewhere.
-    pub fn may_gain(&self, pid: Pid) -> bool {
+    pub fn may_gain(&self, pid: impl Into<Pid>) -> bool {
         let state = self.state();
-        let sample = state.running.get(&pid);
+        let sample = state.running.get(&pid.into());
         sample.is_some_and(|sample| {
             let expected = state.history.expected_in_all(&sample.program);
             expected.is_some_and(|used| state.history.may_gain(&sample.program, used))
@@ -143,11 +143,11 @@ impl Sampler {
     }
 
     /// Whether a process is a forked child that is predicted to exit soon.
-    pub fn is_brief_worker(&self, pid: Pid) -> bool {
+    pub fn is_brief_worker(&self, pid: impl Into<Pid>) -> bool {
         let state = self.state();
         let sample = state
             .running
-            .get(&pid)
+            .get(&pid.into())
             .filter(|sample| sample.parent.is_some());
         let expected = sample.and_then(|sample| state.history.expected(&sample.program));
         expected.is_some_and(|used| used.seconds < BRIEF_SECONDS)
@@ -172,9 +172,9 @@ impl Sampler {
     }
 
     /// What the program of a process is expected to use.
-    pub fn forecast(&self, pid: Pid) -> Forecast {
+    pub fn forecast(&self, pid: impl Into<Pid>) -> Forecast {
         let state = self.state();
-        let sample = state.running.get(&pid);
+        let sample = state.running.get(&pid.into());
         sample
             .map(|sample| sample.forecast(state.history.expected_in_all(&sample.program)))
             .unwrap_or_default()

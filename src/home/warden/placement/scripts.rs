@@ -42,7 +42,8 @@ impl Commands {
     }
 
     /// Updates the children's usage, if `pid` runs the script `name`.
-    pub fn count(&mut self, pid: Pid, name: &[u8], age: Duration) {
+    pub fn count(&mut self, pid: impl Into<Pid>, name: &[u8], age: Duration) {
+        let pid = pid.into();
         let runs_script = || {
             let program = std::fs::read_link(format!("/proc/{pid}/exe"));
             !is_shell(name) && program.is_ok_and(|program| is_shell(program.as_os_str().as_bytes()))
