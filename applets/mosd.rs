@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use crate::config::Paths;
 use crate::node::{self, Options};
+use crate::sys::launch::set_variable;
 use clap::{Arg, ArgAction, Command, value_parser};
 
 use crate::applets::common::{fail, parse};
@@ -68,7 +69,11 @@ pub fn run(args: &[OsString]) -> i32 {
     };
     let paths = match matches.get_one::<PathBuf>("root") {
         Some(root) => match std::path::absolute(root) {
-            Ok(root) => Paths::under(root),
+            Ok(root) => {
+                // The hosts and relays that mosd starts find it through this variable.
+                set_variable("MOSIX_ROOT", Some(root.as_os_str()));
+                Paths::under(root)
+            }
             Err(error) => return fail("mosd", format!("{}: {error}", root.display())),
         },
         None => Paths::from_env(),

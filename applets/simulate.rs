@@ -179,6 +179,10 @@ fn simulate_balance(matches: &ArgMatches) -> io::Result<()> {
 fn given(file: &str) -> io::Result<Workload> {
     let named = |what: String| io::Error::other(format!("{file}: {what}"));
     let text = std::fs::read_to_string(file).map_err(|error| named(error.to_string()))?;
+    let text = text
+        .trim_start_matches('\u{feff}')
+        .replace("\r\n", "\n")
+        .replace('\r', "\n");
     workload::parse(file, &text).map_err(named)
 }
 

@@ -159,18 +159,14 @@ impl Cluster {
             options.push("--no-balance".into());
         }
         let own = match self.cpus_of(node) {
-            Some(cpus) => Some(cpus.len()),
-            None if !self.speeds.is_empty() => Some(1),
-            // Where nothing is decided, nobody needs to know what each node has.
-            None if !self.balance => None,
+            Some(cpus) => cpus.len(),
+            None if !self.speeds.is_empty() => 1,
             None => {
                 let all = affinity::allowed().map_or(1, |cpus| cpus.len());
-                Some((all / self.nodes as usize).max(1))
+                (all / self.nodes as usize).max(1)
             }
         };
-        if let Some(count) = own {
-            options.extend(["--cpus".into(), count.to_string()]);
-        }
+        options.extend(["--cpus".into(), own.to_string()]);
         if let Some(megabytes) = turn(&self.memory, node) {
             options.extend(["--memory".into(), megabytes.to_string()]);
         }

@@ -40,6 +40,12 @@ impl Trace {
                 _ if bytes.starts_with(b"\x1f\x8b") => {
                     Err("the file is compressed; use gunzip".into())
                 }
+                _ if bytes.contains(&0) => {
+                    Err("the file is binary or in UTF-16; convert it to UTF-8".into())
+                }
+                _ if bytes.trim_ascii().contains(&b'\r') => {
+                    Err("lines end in CR; convert the line ends to LF".into())
+                }
                 MAX_LINE => Err("the line is too long".into()),
                 _ => trace.add(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}')),
             };

@@ -315,9 +315,9 @@ pub fn parse(name: &str, text: &str) -> Result<Workload, String> {
         }
     }
     let nodes = workload.nodes.len();
-    if nodes == 0 || nodes > 10_000 {
+    if nodes == 0 {
         return Err(format!(
-            "cannot simulate {nodes} nodes: the range is 1 to 10000"
+            "cannot simulate {nodes} nodes: the range is 1 to {MAX_NODES}"
         ));
     }
     if let Some(job) = workload.jobs.iter().find(|job| job.home >= nodes) {
@@ -328,6 +328,8 @@ pub fn parse(name: &str, text: &str) -> Result<Workload, String> {
         .sort_by(|a, b| a.arrival.total_cmp(&b.arrival));
     Ok(workload)
 }
+
+const MAX_NODES: usize = 10_000;
 
 fn parse_line(workload: &mut Workload, line: &str) -> Result<(), String> {
     let mut words = line.split_whitespace();
@@ -347,7 +349,13 @@ fn parse_line(workload: &mut Workload, line: &str) -> Result<(), String> {
                 cpus: *cpus as u16,
                 memory_mb: *memory,
             };
-            let count = count.first().map_or(1, |count| *count as usize).min(10_000);
+            let count = count.first().map_or(1, |count| *count as usize);
+            if count > MAX_NODES - workload.nodes.len() {
+                return Err(format!("cannot simulate more than {MAX_NODES} nodes"));
+            }
+            if *cpus > u16::MAX.into() {
+                return Err(format!("a node has at most {} CPUs", u16::MAX));
+            }
             workload.nodes.extend(std::iter::repeat_n(node, count));
         }
         ("job" | "command", [arrival, home, work, memory, calls @ ..])

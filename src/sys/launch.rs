@@ -75,7 +75,7 @@ pub fn name_checkpoints(file: &str) -> io::Result<()> {
 
 /// Sets a variable of the environment for the program that this process becomes, or takes it away. Only for programs of one thread.
 pub fn set_variable(name: &str, value: Option<&OsStr>) {
-    // SAFETY: mosrun, the only one that becomes another program, has one thread: nobody else reads the environment meanwhile.
+    // SAFETY: the callers, mosrun and a starting mosd, have one thread: nobody else reads the environment meanwhile.
     unsafe {
         match value {
             Some(value) => std::env::set_var(name, value),

@@ -26,12 +26,17 @@ fn a_node_advertises_what_its_cgroup_allows() {
     in_mock_cgroup(
         r#"
         reports() { mosctl status 2 | grep -q "$1"; }
+        # The playground starts mosd with --cpus, which overrides the cgroup.
+        lock=$MOS_PLAYGROUND/node-2/etc/mosix/var/mosd.pid
+        kill $(cat $lock); flock $lock true
+        mos at 2 mosd -f --no-balance &>/dev/null &
         echo '50000 100000' >cpu.max
         echo $((512 << 20)) >memory.max
         echo $((500 << 20)) >memory.current
         echo active_file $((100 << 20)) >memory.stat
         until_ok reports '^Speed: *5000 units, 1 processor$'
         until_ok reports '^Memory: *112 MB .* 512 MB'
+        kill $!
         "#,
     );
 }

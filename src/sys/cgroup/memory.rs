@@ -88,7 +88,8 @@ impl Allowance {
     }
 }
 
-/// Clean page cache. The file LRU lists exclude tmpfs and locked pages.
+/// Clean page cache, and cached dentries and inodes, which only version 2 reports.
+/// The file LRU lists exclude tmpfs and locked pages.
 fn reclaimable(cgroup: &Cgroup) -> u64 {
     let keys = match cgroup.version {
         Version::V1 => [
@@ -107,6 +108,7 @@ fn reclaimable(cgroup: &Cgroup) -> u64 {
     let stat = cgroup.text("memory.stat");
     let [active, inactive, dirty, writeback] = keys.map(|key| field(&stat, key).unwrap_or(0));
     (active + inactive).saturating_sub(dirty + writeback)
+        + field(&stat, "slab_reclaimable").unwrap_or(0)
 }
 
 impl MemoryBudget {
@@ -133,6 +135,11 @@ mod tests {
             ("memory.current", "70", [u64::MAX; 2]),
             ("memory.max", "max", [u64::MAX; 2]),
             ("memory.max", "100", [30, 70]),
+            (
+                "memory.stat",
+                "slab_reclaimable 9\nslab_unreclaimable 7",
+                [39, 79],
+            ),
             ("memory.stat", "anon 5\ninactive_file 20", [50, 90]),
             (
                 "memory.stat",
