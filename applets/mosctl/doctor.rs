@@ -2,6 +2,7 @@
 
 mod configuration;
 mod encryption;
+mod modes;
 mod remedy;
 
 use std::io;
@@ -127,7 +128,14 @@ fn look(client: &mut Client, found: &mut Found) -> io::Result<()> {
         .extend(configuration::faults(HERE, &diagnosis, &own));
     let others = of_all(&status, &own, &Clusters::ask(client)?)?;
     let refusals: Vec<&String> = others.iter().filter_map(|it| it.refusal.as_ref()).collect();
-    found.ordered = stays(&own);
+    let mut reports = vec![("this node", &own)];
+    reports.extend(
+        others
+            .iter()
+            .flat_map(|it| &it.report)
+            .map(|(name, it)| (name.as_str(), it)),
+    );
+    found.ordered = modes::notes(&reports);
     encryption::check(&status, found);
     if let Some(first) = refusals.first()
         && refusals.len() == others.len()
@@ -159,22 +167,6 @@ fn show(found: &Found) {
     for what in &found.ordered {
         println!("Note: {}", printable(what));
     }
-}
-
-/// What this node's modes keep here.
-fn stays(own: &Report) -> Vec<String> {
-    let modes = [
-        (
-            own.stay,
-            "automatic migration from this node is disabled (enable it with mosctl nostay)",
-        ),
-        (
-            own.lstay,
-            "automatic migration of this node's own processes is disabled (enable it with mosctl nolstay)",
-        ),
-    ];
-    let on = modes.iter().filter(|(on, _)| *on);
-    on.map(|(_, what)| (*what).to_owned()).collect()
 }
 
 /// Checks this node's configuration without the help of mosd.
@@ -235,6 +227,8 @@ struct OfNode {
     faults: Vec<Fault>,
     /// Why it accepts no processes from this node, although it is reachable.
     refusal: Option<String>,
+    /// Its name in notes, and its status.
+    report: Option<(String, Report)>,
     /// Its name and its own check, if it belongs to this cluster.
     diagnosis: Option<(String, Diagnosis)>,
 }
@@ -289,11 +283,12 @@ fn of_node(node: &NodeInfo, own: &Report, clusters: &Clusters) -> OfNode {
                 let what = "reachable over TCP, but its UDP datagrams do not arrive";
                 faults.insert(0, Fault::new(&name, what, open_port("UDP", ports().udp)));
             }
-            let refuses = report.refuses.filter(|_| report.cut_off.is_none());
+            let refuses = report.refuses.as_ref().filter(|_| report.cut_off.is_none());
             let refusal = refuses.map(|why| format!("{name}: {why}"));
             OfNode {
                 faults,
                 refusal,
+                report: Some((format!("node {name}"), report)),
                 diagnosis,
             }
         }

@@ -174,10 +174,10 @@ fn call(name: &str, words: &[&str]) -> io::Result<()> {
         "nolstay" => set(Mode::LocalStay, false),
         "block" => set(Mode::Block, true),
         "noblock" => set(Mode::Block, false),
-        "expel" => order(Admin::Expel),
+        "expel" => drain(Admin::Expel),
         "bring" => order(Admin::Bring),
-        "shutdown" => order(Admin::Off { wait: true }),
-        "evacuate" => order(Admin::Evacuate),
+        "shutdown" => drain(Admin::Off { wait: true }),
+        "evacuate" => drain(Admin::Evacuate),
         "isolate" => set(Mode::Isolate, true),
         "rejoin" => rejoin(node),
         "maxguests" => max_guests(node),
@@ -189,6 +189,15 @@ fn call(name: &str, words: &[&str]) -> io::Result<()> {
         "localstatus" => local_status(),
         _ => raw_status(node),
     }
+}
+
+/// Evicts the guests, and warns of batch jobs, which cannot leave.
+fn drain(request: Admin) -> io::Result<()> {
+    order(request)?;
+    if let count @ 1.. = status::local_batch_jobs().running {
+        eprintln!("mosctl: batch jobs still running on this node: {count} (see mosps -A)");
+    }
+    Ok(())
 }
 
 /// Gives the order, and waits as long as it takes; if that is long, says which processes do not move.

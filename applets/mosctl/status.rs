@@ -5,8 +5,10 @@ use std::net::Ipv4Addr;
 
 use crate::config::Paths;
 use crate::node::read_report;
+use crate::wire::batch_table;
 use crate::wire::control::{FromMosd, NodeInfo, ToMosd};
-use crate::wire::frame::write_frame;
+use crate::wire::events::BatchCounts;
+use crate::wire::frame::{LIMIT_BEFORE_AUTH, read_frame, write_frame};
 use crate::wire::node::Opening;
 use crate::wire::report::Report;
 use serde::Serialize;
@@ -30,6 +32,12 @@ struct Asked {
     report: Option<Report>,
     /// Why it does not.
     silent: Option<String>,
+    /// `None` for an older release.
+    batch: Option<BatchCounts>,
+}
+
+pub fn local_batch_jobs() -> BatchCounts {
+    batch_table::count(&batch_table::live(&Paths::from_env()))
 }
 
 fn ask(name: Option<&str>) -> io::Result<Asked> {
@@ -50,6 +58,7 @@ fn ask(name: Option<&str>) -> io::Result<Asked> {
             configured,
             report: Some(own),
             silent: None,
+            batch: Some(local_batch_jobs()),
         });
     }
     let question = ToMosd::Relation { node: node.address };
@@ -59,7 +68,8 @@ fn ask(name: Option<&str>) -> io::Result<Asked> {
     let answer = client.connect_node(node.address).and_then(|mut stream| {
         stream.set_read_timeout(Some(cluster::REPORT_WAIT))?;
         write_frame(&mut stream, &Opening::Ask)?;
-        read_report(&mut stream)
+        let report = read_report(&mut stream)?;
+        Ok((report, read_frame(&mut stream, LIMIT_BEFORE_AUTH).ok()))
     });
     Ok(Asked {
         node,
@@ -68,7 +78,8 @@ fn ask(name: Option<&str>) -> io::Result<Asked> {
         local: false,
         configured,
         silent: answer.as_ref().err().map(io::Error::to_string),
-        report: answer.ok(),
+        batch: answer.as_ref().ok().and_then(|(_, batch)| *batch),
+        report: answer.ok().map(|(report, _)| report),
     })
 }
 
@@ -109,7 +120,7 @@ pub fn status(name: Option<&str>) -> io::Result<()> {
         }
         return Ok(());
     };
-    show(report);
+    show(report, asked.batch);
     if !asked.local {
         let why = asked.forbidden.as_ref().or(report.refuses.as_ref());
         match why {
@@ -154,6 +165,8 @@ struct Details<'a> {
     max_partner_guests: Option<u32>,
     refusal: Option<&'a str>,
     config_error: Option<&'a str>,
+    batch_running: Option<u32>,
+    batch_started: Option<u32>,
 }
 
 pub fn encoded_status(name: Option<&str>, encoding: Encoding) -> io::Result<()> {
@@ -180,6 +193,8 @@ pub fn encoded_status(name: Option<&str>, encoding: Encoding) -> io::Result<()> 
         max_partner_guests: report.max_guests,
         refusal: asked.forbidden.as_deref().or(report.refuses.as_deref()),
         config_error: report.complaint.as_deref(),
+        batch_running: asked.batch.map(|it| it.running),
+        batch_started: asked.batch.map(|it| it.started),
     });
     let record = Record {
         address: asked.node.address,
@@ -193,7 +208,7 @@ pub fn encoded_status(name: Option<&str>, encoding: Encoding) -> io::Result<()> 
     Ok(())
 }
 
-fn show(report: &Report) {
+fn show(report: &Report, batch: Option<BatchCounts>) {
     println!("Load:      {:.2}", f64::from(report.load) / 100.0);
     println!(
         "Speed:     {} units, {} processor{}",
@@ -222,6 +237,9 @@ fn show(report: &Report) {
         "Guests:    {} ({} of them from other clusters, {limit} allowed)",
         report.guests, report.foreign
     );
+    if let Some(BatchCounts { running, started }) = batch {
+        println!("Batch:     {running} running on this node, {started} started from it");
+    }
 }
 
 fn gigabytes(bytes: u64) -> f64 {
@@ -257,7 +275,7 @@ pub fn local_status() -> io::Result<()> {
             println!("Trouble:   {first}{more} (run mosctl doctor for details)");
         }
     }
-    show(&report);
+    show(&report, Some(local_batch_jobs()));
     match report.availability {
         u16::MAX => println!("Open to:   all"),
         0 => println!("Open to:   this cluster only"),

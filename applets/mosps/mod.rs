@@ -8,7 +8,9 @@ mod table;
 use std::ffi::OsString;
 use std::io;
 
+use crate::config::Paths;
 use crate::sys::{accounts, process, unix};
+use crate::wire::batch_table;
 use crate::wire::control::{Expected, Frozen, Place, ProcInfo, Returns};
 use crate::wire::queue::{Job, JobId, State};
 use clap::{Arg, ArgAction, Command};
@@ -106,6 +108,8 @@ fn show(options: &Options) -> io::Result<()> {
     let local = !options.guests_only;
     let guests = !options.local_only && !options.away_only;
     let mut procs = cluster::list(&mut client, local, guests)?;
+    let batch_jobs = batch_table::live(&Paths::from_env());
+    procs.extend(batch_jobs.iter().filter_map(|job| job.info()));
     let jobs = JobTable::fetch()?;
     let is_listed = |job: &&Job| job.state == State::Waiting || !options.jobs.is_empty();
     procs.extend(jobs.iter().filter(is_listed).map(without_warden));

@@ -6,6 +6,7 @@ mod clients;
 mod cluster;
 mod daemon;
 mod diagnosis;
+mod events;
 mod files;
 mod freezer;
 mod monitor;
@@ -16,8 +17,6 @@ mod requests;
 mod routing;
 mod sched;
 mod server;
-
-use std::io::Write;
 
 use crate::sys::unix;
 use cluster::Settings;
@@ -37,15 +36,14 @@ pub fn run(options: &Options) -> Result<(), String> {
     unix::umask(0o022);
     // The lock belongs to the open file, so the daemon inherits it.
     let lock = daemon::lock(&options.paths)?;
+    events::start_logging(LOG_FILTER, options.paths.log());
     if options.foreground {
-        log_to_stderr();
         return server::start(settings, options, &lock)?.serve(lock);
     }
     let startup = match daemon::background(&options.paths)? {
         Side::Parent(error) => return error.map_or(Ok(()), Err),
         Side::Daemon(startup) => startup,
     };
-    log_to_stderr();
     let written = lock.write_pid().map_err(|error| error.to_string());
     match written.and_then(|()| server::start(settings, options, &lock)) {
         Ok(mut server) => {
@@ -57,20 +55,4 @@ pub fn run(options: &Options) -> Result<(), String> {
             Err(why)
         }
     }
-}
-
-fn log_to_stderr() {
-    let environment = env_logger::Env::new().filter_or(LOG_FILTER, "info");
-    // Fails harmlessly if the process already has a logger, as in tests.
-    let _ = env_logger::Builder::from_env(environment)
-        .format(|out, record| {
-            writeln!(
-                out,
-                "mosd[{}]: {}: {}",
-                std::process::id(),
-                record.level(),
-                record.args().to_string().replace(char::is_control, "?")
-            )
-        })
-        .try_init();
 }

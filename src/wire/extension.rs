@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::{self, CodecError};
 use super::frame::to_frame;
+use super::release::Release;
 
 /// Precedes an extension, in place of the tag of a base message.
 const MARKER: u32 = u32::MAX;
@@ -61,9 +62,14 @@ impl<B: DeserializeOwned, E: DeserializeOwned> Incoming<B, E> {
     ///
     /// If it is malformed or unknown. No message is skipped, because its sender relies on it.
     pub(crate) fn decode(payload: &[u8]) -> Result<Self, CodecError> {
+        Self::decode_from(Release::This, payload)
+    }
+
+    /// Like [`Incoming::decode`], for a peer of any supported release.
+    pub(crate) fn decode_from(by: Release, payload: &[u8]) -> Result<Self, CodecError> {
         match payload.strip_prefix(&MARKER.to_le_bytes()) {
             Some(rest) => codec::decode(rest).map(Incoming::Extension),
-            None => codec::decode(payload).map(Incoming::Base),
+            None => codec::decode_from(by, payload).map(Incoming::Base),
         }
     }
 }

@@ -43,6 +43,8 @@ impl Load {
     pub const ENCRYPTS: u16 = 0x1000;
     /// Its administrator has set `encryption` to `off`.
     pub const ENCRYPTION_OFF: u16 = 0x2000;
+    /// It sends an `events::Summary` to monitors.
+    pub(crate) const SENDS_SUMMARY: u16 = 0x4000;
     /// Standard speed of a processor.
     pub const STANDARD_SPEED: u32 = 10_000;
 

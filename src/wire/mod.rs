@@ -3,6 +3,7 @@
 pub mod again;
 pub mod auth;
 pub mod batch;
+pub(crate) mod batch_table;
 pub mod bridge;
 pub mod bytes;
 pub mod channel;
@@ -14,6 +15,7 @@ pub mod cpu;
 pub mod ctl;
 pub(crate) mod ctl_ext;
 pub mod diagnosis;
+pub(crate) mod events;
 pub(crate) mod extension;
 pub mod frame;
 pub mod keys;

@@ -1,4 +1,4 @@
-//! `MOS_LOG_FILE`.
+//! mosd's log and `MOS_LOG_FILE`.
 
 use crate::support::scripts;
 
@@ -12,6 +12,24 @@ fn control_characters_are_replaced() {
         MOS_PROGRAMS="$PWD/$name/history" MOS_LOG=info MOS_LOG_FILE=$PWD/log mosrun -b sh -c '/bin/true; :'
         until_ok grep -q 'usage history' log
         grep -qF 'a?[2J?b' log && ! grep -q $'\e' log || fail "$(cat -v log)"
+        "#,
+    );
+}
+
+#[test]
+fn node_events_are_logged_with_times_and_the_log_is_rotated() {
+    scripts::playground(
+        2,
+        r#"
+        log=$MOSIX_ROOT/etc/mosix/var/mosd.log
+        until_ok grep 'node 2 .* is up' $log
+        truncate -s 8M $log
+        until_ok sh -c "! grep 'is up' $log"
+        grep -q 'is up' $log.1 || fail "the old lines are gone"
+        mosctl block; mos at 2 mosctl shutdown
+        until_ok grep 'node 2 .* is down' $log
+        grep -q "user $UID asked to refuse guests" $log || fail "$(cat $log)"
+        grep -avE '^[0-9-]{10}T[0-9:.]{12}Z mosd' $log && fail "a line has no time"
         "#,
     );
 }

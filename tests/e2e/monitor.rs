@@ -51,3 +51,8 @@ fn commands_print_json() {
         "#,
     );
 }
+
+#[test]
+fn all_tools_show_batch_jobs_modes_and_losses() {
+    with_monitor("python3 -m events || fail events");
+}

@@ -5,5 +5,6 @@ mod hostile;
 mod links;
 mod releases;
 mod security;
+mod settings;
 mod start;
 mod users;

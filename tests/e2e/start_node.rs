@@ -29,3 +29,22 @@ fn a_program_that_has_exited_no_longer_occupies_its_home() {
         "#,
     );
 }
+
+#[test]
+fn pinning_outlasts_freezing_and_stopping() {
+    scripts::playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT
+        mosrun -L -2 sleep 1000 </dev/null &>/dev/null & pid=$!; all=$pid
+        until_ok at_node $pid 2
+        move $pid freeze; move $pid continue
+        until_ok at_node $pid 2
+        move $pid chkstop; kill -CONT $pid
+        until_ok at_node $pid 2
+        for what in "frozen on request" unfrozen "checkpointed and stopped"; do
+            until_ok grep "process $pid (sleep) was $what" etc/mosix/var/mosd.log
+        done
+        "#,
+    );
+}

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use crate::config::{Hosts, Paths};
 use crate::sys::accounts;
 use crate::wire::control::{FromMosd, Nodes, ToMosd};
+use crate::wire::events::Summary;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
 use crate::wire::monitor::Activity;
 use crate::wire::node::Opening;
@@ -99,7 +100,7 @@ fn query_cluster(name: &mut dyn FnMut(Ipv4Addr) -> Option<String>) -> io::Result
 }
 
 fn update_home(shared: &Shared, node: Ipv4Addr, arguments: bool) {
-    let mut reply = query_home(node).map_err(|error| Refusal::from(error).why);
+    let mut reply = query_home(shared, node).map_err(|error| Refusal::from(error).why);
     if let Ok(Activity {
         processes, recent, ..
     }) = &mut reply
@@ -125,11 +126,25 @@ fn update_home(shared: &Shared, node: Ipv4Addr, arguments: bool) {
     shared.lock().homes.on_reply(node, reply, now_ms());
 }
 
-fn query_home(node: Ipv4Addr) -> io::Result<Activity> {
+/// Also stores the summary that follows the reply.
+fn query_home(shared: &Shared, node: Ipv4Addr) -> io::Result<Activity> {
     let mut stream = cluster::connect()?.connect_node(node)?;
     stream.set_read_timeout(Some(cluster::REPORT_WAIT))?;
     write_frame(&mut stream, &Opening::Monitor)?;
-    read_frame(&mut stream, LIMIT)
+    let activity = read_frame(&mut stream, LIMIT)?;
+    let follows = shared
+        .lock()
+        .homes
+        .get(node)
+        .is_some_and(|it| it.sends_summary);
+    let summary: Option<Summary> = follows
+        .then(|| read_frame(&mut stream, LIMIT))
+        .transpose()?;
+    for job in summary.iter().flat_map(|it| &it.batch_jobs) {
+        look_up_user(shared, job.info.uid);
+    }
+    shared.lock().homes.set_summary(node, summary);
+    Ok(activity)
 }
 
 fn look_up_user(shared: &Shared, uid: u32) {
@@ -148,12 +163,24 @@ fn watch_queue(shared: &Shared, arguments: bool) {
         for job in jobs.iter_mut().map(|entry| &mut entry.job) {
             look_up_user(shared, job.uid);
             if !arguments {
-                let program = job.command.split_whitespace().next().unwrap_or_default();
-                job.command = program.rsplit('/').next().unwrap_or_default().to_owned();
+                job.command = program_name(&job.command);
             }
         }
         shared.lock().queue.update(result);
         sleep(interval);
+    }
+}
+
+/// The file name in the first word of a queued command, where a backslash escapes a character.
+fn program_name(command: &str) -> String {
+    let (mut name, mut rest) = (String::new(), command.chars());
+    loop {
+        match rest.next() {
+            None | Some(' ') => return name,
+            Some('/') => name.clear(),
+            Some('\\') => name.extend(rest.next()),
+            Some(other) => name.push(other),
+        }
     }
 }
 

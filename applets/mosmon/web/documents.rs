@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::net::Ipv4Addr;
 
+use crate::wire::batch_table::BATCH_JOB;
 use crate::wire::control::{ON_ITS_WAY, Outcome, Place, ProcInfo};
 use crate::wire::queue::Entry;
 use serde::Serialize;
@@ -36,13 +37,22 @@ struct Overview<'a> {
 pub fn cluster(model: &Model) -> Vec<u8> {
     let (jobs_running, jobs_waiting) = model.job_counts().unzip();
     let activities = model.activities().filter_map(|(_, source)| source.last());
+    let summaries = model
+        .nodes()
+        .iter()
+        .filter_map(|it| model.homes.summary(it.address));
+    let batch_jobs = summaries.map(|it| it.batch.started);
     encode(&Overview {
         version: env!("CARGO_PKG_VERSION"),
         time_ms: now_ms(),
         here: model.cluster.last().map(|cluster| cluster.here),
         mosd: model.cluster.freshness(),
         nodes: model.nodes(),
-        processes: activities.map(|it| u64::from(it.count)).sum(),
+        processes: activities
+            .map(|it| it.count)
+            .chain(batch_jobs)
+            .map(u64::from)
+            .sum(),
         jobs_running,
         jobs_waiting,
         doctor: model.findings.freshness(),
@@ -72,6 +82,7 @@ struct Process<'a> {
 
 fn process_state(info: &ProcInfo, home: Ipv4Addr) -> &'static str {
     match info.place {
+        _ if info.stays.as_deref() == Some(BATCH_JOB) => "batch",
         _ if info.frozen.is_frozen() => "frozen",
         Place::Starting => "starting",
         Place::Leaving => "migrating",
@@ -107,20 +118,28 @@ pub fn processes(model: &Model) -> Vec<u8> {
             processes: Vec::new(),
         };
         if let Some(activity) = source.last() {
-            let rows = activity.processes.iter().take(rows_left).map(|it| Process {
-                pid: it.info.pid,
-                user: model.user(it.info.uid),
-                command: &it.command,
-                node: match it.info.place {
-                    Place::Away(node) => node,
-                    _ => node.primary,
-                },
-                state: process_state(&it.info, node.primary),
-                migrations: it.info.nmigs,
-                stays: reason_to_stay(&it.info, activity.stay),
-            });
+            let summary = model.homes.summary(node.address);
+            let batch_jobs = summary.iter().flat_map(|it| &it.batch_jobs);
+            let count = activity.count as usize + summary.map_or(0, |it| it.batch.started as usize);
+            let rows = activity
+                .processes
+                .iter()
+                .chain(batch_jobs)
+                .take(rows_left)
+                .map(|it| Process {
+                    pid: it.info.pid,
+                    user: model.user(it.info.uid),
+                    command: &it.command,
+                    node: match it.info.place {
+                        Place::Away(node) => node,
+                        _ => node.primary,
+                    },
+                    state: process_state(&it.info, node.primary),
+                    migrations: it.info.nmigs,
+                    stays: reason_to_stay(&it.info, activity.stay),
+                });
             home.processes = rows.collect();
-            home.omitted = (activity.count as usize).saturating_sub(home.processes.len());
+            home.omitted = count.saturating_sub(home.processes.len());
             rows_left -= home.processes.len();
         }
         homes.push(home);

@@ -7,6 +7,7 @@ use std::collections::{HashMap, VecDeque};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use crate::wire::events::Summary;
 use crate::wire::monitor::{Activity, Migration, Totals};
 
 use super::model::{INTERVAL, Source};
@@ -25,6 +26,9 @@ const MAX_MIGRATIONS: usize = 500;
 pub struct Home {
     /// Without `recent`, which is merged into [`Homes::migrations`].
     pub activity: Source<Activity>,
+    /// Received with the last `activity`, unless the node runs an older release.
+    pub summary: Option<Summary>,
+    pub sends_summary: bool,
     is_reachable: bool,
     is_active: bool,
     is_pending: bool,
@@ -74,6 +78,7 @@ impl Homes {
         self.table.reserve(previous.len());
         for node in nodes.iter().filter(|node| node.partner.is_none()) {
             let mut home = previous.remove(&node.address).unwrap_or_default();
+            home.sends_summary = node.sends_summary;
             home.is_reachable = node.is_reachable();
             if !home.is_reachable {
                 let why = node.error.as_deref().unwrap_or("the node does not respond");
@@ -108,13 +113,26 @@ impl Homes {
         taken
     }
 
+    /// Call this before [`Homes::on_reply`].
+    pub fn set_summary(&mut self, node: Ipv4Addr, summary: Option<Summary>) {
+        if let Some(home) = self.table.get_mut(&node) {
+            home.summary = summary;
+        }
+    }
+
+    pub fn summary(&self, node: Ipv4Addr) -> Option<&Summary> {
+        self.get(node)?.summary.as_ref()
+    }
+
     pub fn on_reply(&mut self, node: Ipv4Addr, mut reply: Result<Activity, String>, now_ms: u64) {
         let Some(home) = self.table.get_mut(&node) else {
             return;
         };
         if let Ok(activity) = &mut reply {
             let recent = std::mem::take(&mut activity.recent);
-            home.is_active = activity.count > 0 || recent.iter().any(|it| it.age_ms < ACTIVE_MS);
+            home.is_active = activity.count > 0
+                || home.summary.as_ref().is_some_and(|it| it.batch.started > 0)
+                || recent.iter().any(|it| it.age_ms < ACTIVE_MS);
             let known = match home.activity.last() {
                 Some(last) if last.instance == activity.instance => last.totals.clone(),
                 _ => Totals::default(),

@@ -79,6 +79,7 @@ pub fn render(model: &Model) -> Vec<u8> {
             .collect();
         processes(&mut out, &homes);
         pauses(&mut out, &homes);
+        summaries(&mut out, model);
     }
     queue(&mut out, model);
     if let Some(findings) = model.findings.current() {
@@ -160,6 +161,30 @@ fn processes(out: &mut Writer, homes: &[(String, &Activity)]) {
     );
     for (id, Activity { totals, .. }) in homes {
         out.sample(&[id], &totals.bytes);
+    }
+}
+
+fn summaries(out: &mut Writer, model: &Model) {
+    let current = model.activities().filter(|(_, it)| it.current().is_some());
+    let nodes: Vec<_> = current
+        .filter_map(|(it, _)| Some((label("node", &it.address), model.homes.summary(it.address)?)))
+        .collect();
+    out.begin(
+        "lost_jobs_total",
+        "counter",
+        "Jobs ended by a failure, by home node.",
+    );
+    for (id, summary) in &nodes {
+        out.sample(&[id, r#"kind="process""#], &summary.losses.processes);
+        out.sample(&[id, r#"kind="batch""#], &summary.losses.batch_jobs);
+    }
+    out.begin(
+        "node_batch_jobs",
+        "gauge",
+        "Batch jobs that run on the node.",
+    );
+    for (id, summary) in &nodes {
+        out.sample(&[id], &summary.batch.running);
     }
 }
 

@@ -82,6 +82,8 @@ pub struct Node {
     pub state: State,
     pub error: Option<String>,
     pub resources: Option<Resources>,
+    #[serde(skip)]
+    pub sends_summary: bool,
 }
 
 impl Node {
@@ -101,6 +103,9 @@ impl Node {
             host,
             partner,
             state,
+            sends_summary: info
+                .load
+                .is_some_and(|(it, _)| it.flags & Load::SENDS_SUMMARY != 0),
             error: info.trouble.map(|trouble| trouble.what),
             resources: report.map(Resources::new),
         }

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::io::{self, IsTerminal};
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::batch::{Link, Outcome, caller, cluster};
@@ -12,6 +13,7 @@ use crate::sys::unix;
 use crate::wire::again::with_mosd;
 use crate::wire::batch::{Answer, Query};
 use crate::wire::control::{FromMosd, ToMosd};
+use crate::wire::events::Event;
 
 use super::command_line;
 use super::node_list::Listed;
@@ -110,7 +112,7 @@ impl BatchOptions {
         }
         match nodes.map(|nodes| connect(nodes, &options)) {
             Some(Ok((node, link))) => {
-                let (status, why) = self.run_remotely(kind, link, &options);
+                let (status, why) = self.run_remotely(kind, node, link, &options);
                 (status, format!("{node}: {why}"))
             }
             Some(Err(error)) if !options.force => not_started(&error),
@@ -127,7 +129,7 @@ impl BatchOptions {
         }
     }
 
-    fn run_remotely(&self, kind: Kind, link: Link, options: &Options) -> Failure {
+    fn run_remotely(&self, kind: Kind, node: Ipv4Addr, link: Link, options: &Options) -> Failure {
         let (program, args) = match kind {
             Kind::Native => command_line::native(options),
             Kind::Migratable => command_line::migratable(options),
@@ -138,7 +140,10 @@ impl BatchOptions {
             Ok(request) => request,
             Err(error) => return not_started(&error),
         };
-        match caller::run(link, &request) {
+        report_start(Some(node), options);
+        let result = caller::run(link, &request);
+        report_end(&result);
+        match result {
             Ok(Outcome::Exited(status)) => std::process::exit(status),
             Ok(Outcome::Killed(signal)) => caller::die_by(signal),
             Ok(Outcome::NotStarted { status, why }) => (status, why),
@@ -159,7 +164,10 @@ impl BatchOptions {
             set_variable("PWD", Some(directory.as_os_str()));
         }
         match kind {
-            Kind::Native => launch::exec_native_with(&options),
+            Kind::Native => {
+                report_start(None, &options);
+                launch::exec_native_with(&options)
+            }
             Kind::Migratable => {
                 options.start = Location::Home;
                 options.checkpoints.anchor();
@@ -167,6 +175,26 @@ impl BatchOptions {
             }
         }
     }
+}
+
+fn report_start(node: Option<Ipv4Addr>, options: &Options) {
+    let name = options
+        .program
+        .first()
+        .and_then(|it| Path::new(it).file_name());
+    let command = name.unwrap_or_default().to_string_lossy().into_owned();
+    Event::BatchStarted { node, command }.report();
+}
+
+fn report_end(result: &io::Result<Outcome>) {
+    let how = match result {
+        Ok(Outcome::Exited(status)) => format!("exited with status {status}"),
+        Ok(Outcome::Killed(signal)) => format!("was killed by signal {signal}"),
+        Ok(Outcome::NotStarted { why, .. }) => format!("could not run: {why}"),
+        Err(error) => format!("was lost: {}", plain(error)),
+    };
+    let lost = result.is_err();
+    Event::BatchEnded { lost, how }.report();
 }
 
 fn ask(query: Query) -> io::Result<Answer> {

@@ -96,10 +96,15 @@ impl QueueOptions {
     }
 
     fn submission(&self, options: &Options) -> Submission {
-        let words = match options.program.is_empty() {
+        let mut words = match options.program.is_empty() {
             true => std::env::args_os().collect(),
             false => options.program.clone(),
         };
+        // Escaped, so that monitors can tell the program from its arguments.
+        if let Some(program) = words.first_mut() {
+            let text = program.to_string_lossy();
+            *program = text.replace('\\', r"\\").replace(' ', r"\ ").into();
+        }
         let command = words.join(" ".as_ref());
         Submission {
             ticket: Ticket(unix::random_u64()),

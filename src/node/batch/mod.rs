@@ -50,18 +50,19 @@ fn refusal(conf: BatchConf, origin: Option<Member>, uid: u32, owner: u32) -> Opt
 }
 
 /// Starts a relay on a connection that node `from` authenticated for `uid`, or refuses the job.
-/// `blocked` is the reason why this node takes no work at present, if any.
+/// `blocked` is the reason why this node takes no work at present, if any. Returns the relay's pid.
 pub fn admit(
     config: &Config,
     mut stream: TcpStream,
     from: Ipv4Addr,
     uid: u32,
     blocked: Option<String>,
-) -> io::Result<()> {
+) -> io::Result<Option<Pid>> {
     let refusal = refusal(config.batch, config.member(from), uid, unix::euid());
     if let Some(why) = refusal.map(str::to_owned).or(blocked) {
         log::info!("batch job of user {uid} from {from} refused: {why}");
-        return stream.write_all(&frame::to_frame(&Verdict::Refuse(why)));
+        stream.write_all(&frame::to_frame(&Verdict::Refuse(why)))?;
+        return Ok(None);
     }
     if config.log_mosrun {
         journal::note(
@@ -70,7 +71,8 @@ pub fn admit(
         );
     }
     stream.set_nonblocking(false)?;
-    spawn::same_binary("mos-relay", &[&uid.to_string()], vec![stream.into()]).map(drop)
+    let relay = spawn::same_binary("mos-relay", &[&uid.to_string()], vec![stream.into()])?;
+    Ok(Some(Pid(relay.id() as i32)))
 }
 
 /// The jobs that this node has placed, by their caller's pid. Load reports alone lag too much to

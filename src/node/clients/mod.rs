@@ -21,6 +21,8 @@ use crate::sys::socket::Peer;
 use crate::sys::{socket, unix};
 use crate::wire::codec;
 use crate::wire::control::{FromMosd, Outcome, Target, ToMosd};
+use crate::wire::events::Event;
+use crate::wire::extension::Incoming;
 use crate::wire::node::VERSION;
 use crate::wire::refusal::Refusal;
 use crate::wire::release::{Release, SILENT, Unlike};
@@ -226,7 +228,7 @@ impl Clients {
     }
 
     /// Decodes the next buffered request. After an error the client must be disconnected.
-    pub fn receive(&mut self, id: ClientId) -> io::Result<Option<(Peer, ToMosd)>> {
+    pub fn receive(&mut self, id: ClientId) -> io::Result<Option<(Peer, Incoming<ToMosd, Event>)>> {
         while let Some(client) = self.table.get_mut(&id)
             && let Some(frame) = client.conn.take()?
         {
@@ -244,8 +246,10 @@ impl Clients {
                     continue;
                 }
             }
-            let mut request = codec::decode_from(client.release(), &frame.payload)?;
-            client.namespace.translate_request(&mut request);
+            let mut request = Incoming::decode_from(client.release(), &frame.payload)?;
+            if let Incoming::Base(request) = &mut request {
+                client.namespace.translate_request(request);
+            }
             return Ok(Some((client.peer, request)));
         }
         Ok(None)

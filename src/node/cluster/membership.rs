@@ -200,6 +200,10 @@ impl Membership {
         self.gossip.name(node)
     }
 
+    pub fn standing(&self, node: Ipv4Addr) -> Standing {
+        self.gossip.standing(node)
+    }
+
     pub fn is_alive(&self, node: Ipv4Addr) -> bool {
         self.gossip.standing(node) == Standing::Up
     }

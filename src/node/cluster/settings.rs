@@ -51,14 +51,12 @@ impl Settings {
     pub fn set_mode(&mut self, mode: Mode, on: bool) -> bool {
         let changed = self.modes.set(mode, on);
         if changed {
-            log::info!("{mode:?} is {}", if on { "on" } else { "off" });
             self.modes.save(&self.config.paths.state());
         }
         changed
     }
 
     pub fn turn_off(&mut self) {
-        log::info!("turned off");
         self.modes.off = true;
         self.modes.save(&self.config.paths.state());
     }

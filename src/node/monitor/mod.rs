@@ -15,6 +15,7 @@ use crate::node::cluster::Cluster;
 use crate::node::requests::Listing;
 use crate::sys::{procfs, socket, unix};
 use crate::wire::control::{Outcome, Place, ProcInfo};
+use crate::wire::events::Summary;
 use crate::wire::frame;
 use crate::wire::monitor::{Activity, Migration, Process, Recent, Totals};
 
@@ -94,8 +95,14 @@ impl Monitor {
         self.waiting.len() == 1
     }
 
-    pub fn on_listing(&mut self, cluster: &Cluster, listing: &Listing) {
-        let frame: Rc<[u8]> = frame::to_frame(&self.activity(cluster, listing)).into();
+    pub fn on_listing(&mut self, cluster: &Cluster, listing: &Listing, mut summary: Summary) {
+        for job in &mut summary.batch_jobs {
+            if let Place::Away(node) = &mut job.info.place {
+                *node = cluster.primary_address(*node);
+            }
+        }
+        let activity = frame::to_frame(&self.activity(cluster, listing));
+        let frame: Rc<[u8]> = [activity, frame::to_frame(&summary)].concat().into();
         self.replies
             .extend(self.waiting.drain(..).map(|stream| Reply {
                 stream,

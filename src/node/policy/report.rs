@@ -12,6 +12,7 @@ use crate::node::cluster::Context;
 use crate::sys::process::realtime_ns;
 use crate::sys::procfs;
 use crate::wire::control::FromMosd;
+use crate::wire::events::BatchCounts;
 use crate::wire::frame;
 use crate::wire::release::Release;
 use crate::wire::report::Report;
@@ -111,7 +112,13 @@ impl Policy {
 
 impl ReportRequest {
     /// Returns the reply to a tool, or writes the reply to a node.
-    pub fn answer(self, policy: &Policy, cx: Context, speed: u32) -> Option<Message> {
+    pub fn answer(
+        self,
+        policy: &Policy,
+        cx: Context,
+        speed: u32,
+        batch: BatchCounts,
+    ) -> Option<Message> {
         match self {
             Self::Tool(client) => {
                 let report = policy.report(cx, cx.cluster.address(), speed);
@@ -119,8 +126,9 @@ impl ReportRequest {
             }
             Self::Node(mut stream, from, release) => {
                 let from = cx.cluster.map_address(from);
-                // An idle connection has buffer space for one small frame.
-                let report = frame::to_frame_for(release, &policy.report(cx, from, speed));
+                // An idle connection has buffer space for two small frames.
+                let mut report = frame::to_frame_for(release, &policy.report(cx, from, speed));
+                report.extend(frame::to_frame(&batch));
                 if let Err(error) = stream.write_all(&report) {
                     log::debug!("cannot send the status report to {from}: {error}");
                 }

@@ -57,7 +57,7 @@ impl Freezing {
         if let Some(pid) = self.pending.remove(&id)
             && let Outcome::Stayed(why) = outcome
         {
-            log::info!("process {pid}: {why}");
+            log::debug!("process {pid}: {why}");
             self.freezer.failed(pid.arg(), time);
         }
     }
@@ -125,7 +125,7 @@ impl Scheduler {
     fn freeze_or_thaw(&mut self, clients: &Clients, (owner, sample): &Sample, to: Target) {
         let (id, pid) = (clients.new_request_id(), Pid(sample.pid));
         self.freezing.pending.insert(id, pid);
-        log::info!("process {pid}: {to:?}");
+        log::debug!("process {pid}: {to:?}");
         // A freeze must not be delayed: the next round decides again from the load at that time.
         let busy = match to {
             Target::Continue => IfBusy::Wait,

@@ -5,6 +5,7 @@ use std::time::Instant;
 use super::{GOSSIP, LISTENER, Server};
 use crate::config::{Config, Overrides};
 use crate::node::clients::{ClientId, Message, is_trusted};
+use crate::node::events::log_admin;
 use crate::node::net;
 use crate::node::policy::Goal;
 use crate::wire::control::{Admin, Mode};
@@ -14,7 +15,10 @@ impl Server {
         match self.apply_admin(uid, request) {
             Ok(Some(goal)) => self.policy.wait_for(client, goal),
             Ok(None) => self.send(Message::done(client)),
-            Err(why) => self.send(Message::error(client, why)),
+            Err(why) => {
+                log::warn!("the request of user {uid} failed: {why}");
+                self.send(Message::error(client, why));
+            }
         }
     }
 
@@ -23,6 +27,7 @@ impl Server {
         if !is_trusted(uid) {
             return Err("permission denied: only the super-user of this node can do that".into());
         }
+        log_admin(uid, &request);
         let wait = match request {
             Admin::Expel => return Ok(Some(Goal::NoGuests)),
             Admin::Bring => return Ok(Some(Goal::AllHome)),

@@ -7,6 +7,7 @@ use super::{LEASES, Server};
 use crate::event::local::Turn;
 use crate::node::clients::{ClientId, Message, Role};
 use crate::node::cluster::Context;
+use crate::node::events::log_migration;
 use crate::node::net::{Dialed, Requester};
 use crate::node::policy::ReportRequest;
 use crate::node::requests;
@@ -16,6 +17,7 @@ use crate::sys::ids::{Fd, Pid};
 use crate::sys::process;
 use crate::sys::socket::Peer;
 use crate::wire::control::{FromMosd, ToMosd};
+use crate::wire::extension::Incoming;
 
 impl Server {
     pub(super) fn accept_clients(&mut self) {
@@ -38,8 +40,13 @@ impl Server {
 
     fn serve_client(&mut self, client: ClientId) -> io::Result<()> {
         while let Some((peer, request)) = self.clients.receive(client)? {
-            let reply = self.dispatch(client, peer, request);
-            self.send_all(reply);
+            match request {
+                Incoming::Base(request) => {
+                    let reply = self.dispatch(client, peer, request);
+                    self.send_all(reply);
+                }
+                Incoming::Extension(event) => self.events.on_event(&self.cluster, peer, event),
+            }
         }
         Ok(())
     }
@@ -85,7 +92,10 @@ impl Server {
                 self.sched.on_result(id, &outcome);
                 return self.requests.on_result(client, id, outcome);
             }
-            ToMosd::Migrated(migration) => self.monitor.record(peer.uid, migration),
+            ToMosd::Migrated(migration) => {
+                log_migration(cluster, peer.uid, &migration);
+                self.monitor.record(peer.uid, migration);
+            }
             ToMosd::Shake => {
                 self.send_all(requests::shake(cluster, clients, peer.uid));
                 return Some(Message::done(client));

@@ -20,6 +20,7 @@ use crate::node::clients::{ClientId, Clients, Message};
 use crate::node::cluster::{Cluster, Context, Settings, queue_view};
 use crate::node::daemon::{self, Lock, Options};
 use crate::node::diagnosis::Diagnoses;
+use crate::node::events::EventLog;
 use crate::node::files::{FileCache, Leases};
 use crate::node::freezer::{self, Freezer};
 use crate::node::monitor::Monitor;
@@ -65,6 +66,7 @@ pub struct Server {
     batch: batch::Placements,
     queue: Queue,
     monitor: Monitor,
+    events: EventLog,
 }
 
 /// Binds the ports and sockets. An error is a message for the user.
@@ -93,6 +95,7 @@ pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Serve
         batch: batch::Placements::default(),
         queue: Queue::new(&config.paths)?,
         monitor: Monitor::new(),
+        events: EventLog::new(&config.paths),
         sched: Scheduler::new(config, options, lock.is_restart()),
         clients,
         net,
@@ -123,7 +126,8 @@ impl Server {
             }
         }
         log::info!(
-            "node {} listening on TCP {}, UDP {}",
+            "mos {} started: node {} listening on TCP {}, UDP {}",
+            env!("CARGO_PKG_VERSION"),
             self.cluster.config().address,
             self.cluster.config().ports.tcp,
             self.cluster.config().ports.udp
@@ -179,12 +183,16 @@ impl Server {
         while let Some(signal) = self.signals.take() {
             match signal {
                 SIGCHLD => {
-                    while let Ok(Some((pid, _))) = unix::reap(-1, false) {
+                    while let Ok(Some((pid, ended))) = unix::reap(-1, false) {
+                        self.events.on_child_exit(&self.cluster, Pid(pid), ended);
                         self.policy.on_child_exit(Pid(pid));
                     }
                 }
                 SIGHUP => self.cluster.settings_mut().check_now(),
-                _ => exit = true,
+                _ => {
+                    log::info!("exiting on signal {signal}");
+                    exit = true;
+                }
             }
         }
         exit
@@ -243,6 +251,8 @@ impl Server {
             self.on_listing(listing);
         }
         self.monitor.flush(now);
+        let (cluster, clients) = (&self.cluster, &self.clients);
+        self.events.tick(Context { cluster, clients }, now);
         if self.cluster.settings_mut().begin_check(now) {
             self.check_config();
         }
@@ -254,7 +264,7 @@ impl Server {
     fn advertised_load(&mut self) -> Load {
         let mut load = self.with_sched(|sched, cx| sched.advertised_load(cx));
         load.flags |= batch::load_flags(self.cluster.config().batch) | self.queue.load_flags();
-        load.flags |= net::load_flags(&self.cluster.config().security);
+        load.flags |= net::load_flags(&self.cluster.config().security) | Load::SENDS_SUMMARY;
         load
     }
 
@@ -293,7 +303,9 @@ impl Server {
         let cx = Context { cluster, clients };
         match listing.purpose() {
             Purpose::List => self.send(listing.into_reply(cluster, clients)),
-            Purpose::Monitor => self.monitor.on_listing(cluster, &listing),
+            Purpose::Monitor => self
+                .monitor
+                .on_listing(cluster, &listing, self.events.summary()),
             Purpose::Move { .. } => {
                 let (messages, freezes) = self.requests.relay(cx, &listing);
                 if freezes {
@@ -309,7 +321,8 @@ impl Server {
                     for request in self.policy.take_report_requests() {
                         // The last load report may be older than the configuration.
                         let speed = self.advertised_load().speed;
-                        let reply = self.with_policy(|it, cx| request.answer(it, cx, speed));
+                        let batch = self.events.batch_counts();
+                        let reply = self.with_policy(|it, cx| request.answer(it, cx, speed, batch));
                         self.send_all(reply);
                     }
                 }

@@ -11,6 +11,7 @@ use super::Server;
 use crate::node::batch;
 use crate::node::clients::ClientId;
 use crate::node::cluster::check_queue_join;
+use crate::node::events::log_eviction;
 use crate::node::net::{Dialed, Opener, Progress, Requester, blocking};
 use crate::node::policy::ReportRequest;
 use crate::node::routing::{self, launch};
@@ -77,17 +78,22 @@ impl Server {
             Opening::Migrate(ref offer) => {
                 let (pid, home) = (offer.home_pid, offer.home);
                 if let Err(why) = self.with_policy(|it, cx| it.admit(cx, offer, from, opener)) {
-                    log::info!("guest from {home} refused: {why}");
+                    log::info!("user {uid}: process {pid} of {home} was refused: {why}");
                     return send_verdict(stream, Some(why));
                 }
                 let host = launch::host(blocking(stream)?, &opening, uid)?;
                 self.policy.on_host_started(host, home);
+                self.events.on_host_started(&self.cluster, host, offer);
                 self.cluster
                     .journal(&format!("process {pid} of {home} arrives from {from}"));
             }
             Opening::Batch => {
                 let refusal = self.with_policy(|policy, cx| policy.refusal(cx, from));
-                batch::admit(self.cluster.config(), stream.into(), from, uid, refusal)?;
+                let relay = batch::admit(self.cluster.config(), stream.into(), from, uid, refusal)?;
+                if let Some(relay) = relay {
+                    self.events
+                        .on_relay_started(&self.cluster, relay, uid, from);
+                }
             }
             Opening::Ask => {
                 self.policy
@@ -136,6 +142,7 @@ impl Server {
                 };
                 self.send(routing::pass(warden, opening.clone(), blocking(stream)?));
                 if let Opening::Evacuated { pid, .. } = opening {
+                    log_eviction(&self.cluster, uid, Pid(pid), from);
                     let freeze =
                         self.with_sched(|it, cx| it.on_evicted(cx, warden, Pid(pid), from));
                     self.send_all(freeze);

@@ -209,6 +209,7 @@ global_asm!(
     sock_stream = const libc::SOCK_STREAM,
     sock_cloexec = const libc::SOCK_CLOEXEC,
     sig_setmask = const libc::SIG_SETMASK,
+    open = const libc::SYS_open,
     sigkill = const libc::SIGKILL,
     sigstop = const libc::SIGSTOP,
     eintr = const libc::EINTR,

@@ -206,8 +206,13 @@
 2:  mov dword ptr [r15 + {parked}], 0
     ret
 
+/* Every thread tells the warden first, because any of them may be the one that kills the process. */
 /* One thread says it, whichever that is: what the first stub has for that. */
 .Lstub_die:
+    lea rdi, [rip + .Lstub_lost_name]
+    xor esi, esi
+    mov eax, {open}
+    syscall
     mov rcx, [r15 + {decision}]
     mov eax, {dying}
     xchg dword ptr [rcx], eax
@@ -229,6 +234,9 @@
     mov edi, 128 + {sigkill}
     mov eax, {exit_group}
     syscall
+
+.Lstub_lost_name:
+    .asciz "/proc/self/lost"
 
     .balign 8
 .Lstub_all:

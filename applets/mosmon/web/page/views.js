@@ -70,14 +70,14 @@ const nodes = {
 const processes = {
   document: "processes",
   tables: [
-    new Table("Processes", "No processes are running under mosrun.", [
+    new Table("Processes", "No processes are running under mosrun or mosbatch.", [
       ...PROCESS,
       { title: "Runs on", key: "node" },
       {
         title: "State",
         key: "state",
         format: staleState,
-        badge: { remote: "info", migrating: "good", frozen: "warn" },
+        badge: { remote: "info", batch: "info", migrating: "good", frozen: "warn" },
       },
       numeric("Migrations", "migrations"),
       { title: "Why it stays", key: "stays", style: "prose" },

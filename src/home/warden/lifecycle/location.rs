@@ -87,6 +87,7 @@ impl Warden {
 
     /// `pid` runs natively at home again.
     pub(super) fn on_return(&mut self, pid: Pid) {
+        self.record_rollback(pid);
         if let Some(process) = self.tree.get_mut(pid) {
             process.on_return();
             if process.take_deferred_stop() {
@@ -229,11 +230,19 @@ impl Warden {
         }
     }
 
+    /// Brings a process home without ending its pinning.
+    fn recall(&mut self, pid: Pid) {
+        if let Some(process) = self.tree.get(pid) {
+            self.pins.on_forced_return(process, self.tree.job().home);
+        }
+        self.send_to(pid, Target::Home);
+    }
+
     fn recall_for_reader(&mut self, pid: Pid, why: &str) -> bool {
         let process = self.tree.get_mut(pid);
         let allowed = process.is_some_and(|process| self.readers.try_recall(process, why));
         if allowed {
-            self.send_to(pid, Target::Home);
+            self.recall(pid);
         }
         allowed
     }
@@ -241,7 +250,7 @@ impl Warden {
     pub(crate) fn recall_for_writer(&mut self, pid: Pid) {
         if self.tree.is(pid, |it| self.leases.must_return(it)) {
             log::debug!("recalling process {pid}: a file that it maps is being written");
-            self.send_to(pid, Target::Home);
+            self.recall(pid);
         }
     }
 }

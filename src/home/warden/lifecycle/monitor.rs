@@ -1,4 +1,4 @@
-//! Reports migration attempts to mosd, which records them for monitors.
+//! Reports migration attempts and losses to mosd, for its log and for monitors.
 //!
 //! The sending side reports each attempt: the warden for a departure from home, otherwise the host.
 
@@ -9,6 +9,7 @@ use crate::home::warden::tree::Process;
 use crate::sys::ids::Pid;
 use crate::sys::procfs;
 use crate::wire::control::{Outcome, Target, ToMosd};
+use crate::wire::events::{Change, Event};
 use crate::wire::monitor::Migration;
 
 impl Warden {
@@ -28,6 +29,30 @@ impl Warden {
                 to,
                 outcome,
             }));
+        }
+    }
+
+    /// A thread of `pid` is about to kill it, because its channel has failed.
+    pub(crate) fn record_loss(&mut self, pid: Pid) {
+        self.register(pid);
+        if self.tree.update(pid, Process::mark_lost) == Some(true) {
+            let node = self.tree.get(pid).and_then(Process::node);
+            Event::of(pid, Change::Lost(node)).report();
+        }
+    }
+
+    /// Reports a process under `--survive` that is at home again, although nothing has migrated it.
+    pub(super) fn record_rollback(&self, pid: Pid) {
+        if let Some(process) = self.tree.get(pid)
+            && let Some(node) = process.node()
+            && process.settings().survives
+            && process.settings().nmigs > 0
+            && process.lacks_host()
+            && self.movers.of(pid).next().is_none()
+            && procfs::stat(pid.0).is_ok_and(|stat| !stat.exiting)
+        {
+            let text = format!("has no connection to {node} and continues at home");
+            Event::of(pid, Change::Warning(text)).report();
         }
     }
 

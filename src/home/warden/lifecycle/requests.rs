@@ -11,6 +11,7 @@ use crate::sys::ids::Pid;
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::stub;
 use crate::wire::control::{Outcome, Target, ToMosd};
+use crate::wire::events::{Change, Event};
 
 impl Warden {
     /// Submits a request for which nobody waits.
@@ -71,6 +72,9 @@ impl Warden {
         if needs_mover && !self.cpu_times.release(pid) {
             // It is retried when the warden has detached.
             return process.accept(request);
+        }
+        if request.to.is_at_home() && request.to != Target::Home {
+            self.pins.on_forced_return(process, home);
         }
         self.checkpoints.on_request(process, request.to);
         let Some(route) = route else {
@@ -189,6 +193,9 @@ impl Warden {
     pub(super) fn report(&mut self, pid: Pid, request: &Request, outcome: Outcome) {
         self.checkpoints
             .on_outcome(&self.tree, pid, request, &outcome);
+        if let Target::Freeze { .. } | Target::Continue | Target::Save(_) = request.to {
+            Event::of(pid, Change::Request(request.to, outcome.clone())).report();
+        }
         if let Some(may_stay) = request.start {
             self.on_start_outcome(pid, request.to, may_stay, &outcome);
         }

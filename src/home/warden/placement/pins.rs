@@ -54,7 +54,7 @@ impl Pins {
         Pins { enabled, pins }
     }
 
-    /// A process is about to return home for a syscall.
+    /// A process is about to return home, although nobody has asked for it to run there.
     pub fn on_forced_return(&mut self, process: &Process, home: Ipv4Addr) {
         if let Some(node) = process.node().filter(|node| self.enabled && *node != home) {
             let returns = process.returns().map_or(0, |returns| returns.times);
@@ -82,10 +82,11 @@ impl Pins {
         self.pins.retain(|_, pin| !which(pin.node));
     }
 
-    /// The pinned node of a process that is at home and has not been unlocked.
+    /// The pinned node of a process that runs at home and has not been unlocked.
     pub fn node(&self, tree: &Tree, pid: Pid) -> Option<Ipv4Addr> {
         let (pin, process) = (self.pins.get(&pid)?, tree.get(pid)?);
-        (process.is_home() && process.settings().locked && !process.is_native()).then_some(pin.node)
+        let runs_at_home = process.is_home() && !process.frozen().is_frozen();
+        (runs_at_home && process.settings().locked && !process.is_native()).then_some(pin.node)
     }
 
     pub fn any_waiting(&self, tree: &Tree) -> bool {

@@ -17,6 +17,7 @@ use crate::sys::ids::Pid;
 use crate::sys::poll::{self, Interest};
 use crate::sys::unix::{self, Ended, Fork};
 use crate::sys::{lent, process, socket};
+use crate::wire::events::{Change, Event};
 use crate::wire::frame::{read_frame, write_frame};
 
 /// The delay before a restart, so that a failing warden does not occupy a CPU.
@@ -82,6 +83,8 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
         if ready[0].hung_up {
             return Ok(());
         }
+        let text = "gets a new mos-warden, because the last one failed or was killed";
+        Event::of(Pid(job.pid), Change::Warning(text.into())).report();
     }
 }
 

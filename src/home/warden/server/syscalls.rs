@@ -26,6 +26,9 @@ use crate::wire::system_time::Account;
 /// Longer paths do not belong to the program interface.
 pub(super) const MAX_NAME: usize = 64;
 
+/// What a stub opens before it kills a process that cannot continue (`sys/stub/life.s`).
+const LOST: &str = "lost";
+
 /// An open(2) of a name of the program interface.
 #[derive(Clone, Copy)]
 struct Open<'a> {
@@ -181,6 +184,10 @@ impl Warden {
                 value,
             };
             return match stub::is_inside(call.ip) {
+                true if name == LOST => {
+                    self.record_loss(pid);
+                    Some(Response::Error(abi::ENOENT))
+                }
                 true => self.on_deputy_request(call, open),
                 false => self.on_interface(call, open),
             };

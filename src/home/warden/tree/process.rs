@@ -28,6 +28,7 @@ pub struct Process {
     guest_stopped: bool,
     /// It was continued only so that it can return home.
     stop_deferred: bool,
+    lost: bool,
     /// The value of `nmigs` for which the migration signal was last sent.
     signalled: u32,
     returns: Option<Returns>,
@@ -50,6 +51,7 @@ impl Process {
             frozen: park::why(pid.0),
             guest_stopped: false,
             stop_deferred: false,
+            lost: false,
             returns: None,
             proxy_for: None,
         }
@@ -233,6 +235,11 @@ impl Process {
 
     pub fn on_return(&mut self) {
         (self.place, self.host, self.guest_stopped) = (Place::Home, None, false);
+    }
+
+    /// Returns true the first time.
+    pub(crate) fn mark_lost(&mut self) -> bool {
+        !std::mem::replace(&mut self.lost, true)
     }
 
     pub fn on_host_lost(&mut self) {

@@ -1,0 +1,84 @@
+//! Logs changes in the membership of the cluster.
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+
+use crate::gossip::Standing;
+use crate::node::clients::Role;
+use crate::node::cluster::{Cluster, Context};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Unknown,
+    Up,
+    Unreachable,
+    Down,
+}
+
+/// The last logged state of every other node. `None` before the first update.
+#[derive(Default)]
+pub struct Nodes(Option<HashMap<Ipv4Addr, State>>);
+
+pub fn name(cluster: &Cluster, node: Ipv4Addr) -> String {
+    match cluster.config().view.number(cluster.map_address(node)) {
+        Some(number) => format!("node {number} ({node})"),
+        None => format!("node {node}"),
+    }
+}
+
+impl Nodes {
+    pub fn update(&mut self, cx: Context) {
+        let cluster = cx.cluster;
+        // A node that is turned off receives no gossip.
+        if cluster.modes().off {
+            return;
+        }
+        let mut states = HashMap::new();
+        for node in cluster
+            .config()
+            .world()
+            .filter(|it| *it != cluster.address())
+        {
+            states.entry(node).or_insert_with(|| {
+                let before = self.0.as_mut().map(|known| known.remove(&node));
+                if before == Some(None) {
+                    log::info!("{} was added to the configuration", name(cluster, node));
+                }
+                log_change(cx, node, before.flatten().unwrap_or(State::Unknown))
+            });
+        }
+        for node in self.0.replace(states).unwrap_or_default().into_keys() {
+            log::info!("{} was removed from the configuration", name(cluster, node));
+        }
+    }
+}
+
+/// Returns the current state.
+fn log_change(Context { cluster, clients }: Context, node: Ipv4Addr, before: State) -> State {
+    let standing = cluster.membership().standing(node);
+    let error = cluster.link_error(node, standing == Standing::Up);
+    let state = match standing {
+        _ if error.is_some() => State::Unreachable,
+        // Gossip starts anew when the map changes.
+        Standing::Unknown => before,
+        Standing::Up => State::Up,
+        Standing::Down => State::Down,
+    };
+    match error {
+        _ if state == before => {}
+        Some(why) => log::warn!("{} is unreachable: {why}", name(cluster, node)),
+        None if state == State::Up => log::info!("{} is up", name(cluster, node)),
+        None => {
+            let home = cluster.primary_address(node);
+            let guests = match clients
+                .select(|it| it.role() == Role::Host { home })
+                .count()
+            {
+                0 => String::new(),
+                count => format!("; it is the home of {count} of this node's guests"),
+            };
+            log::warn!("{} is down or turned off{guests}", name(cluster, node));
+        }
+    }
+    state
+}
