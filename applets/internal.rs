@@ -141,6 +141,7 @@ fn warden(args: &[OsString]) -> io::Result<i32> {
 
 /// Descriptor 3: the warden; 4: the connection on which the process comes home, or its memory is to follow it, for those jobs.
 fn mover(args: &[OsString]) -> io::Result<i32> {
+    Disabled::from_env().unwrap_or_default().apply();
     let job: mover::Job = job(args)?;
     let connection = match job {
         mover::Job::Back { .. } | mover::Job::Follow { .. } => {

@@ -33,6 +33,7 @@ pub use limits::{BestNode, MaxGuests, MosrunConf, read_hidden, read_retainpri, r
 pub use lines::{read_table, read_text};
 pub use map::{NodeMap, Range};
 pub use node::{Config, Member, Overrides, Ports, own_address, read_ports};
+pub(crate) use optimization::Feature;
 pub use optimization::{Disabled, Optimization};
 pub use partners::Partner;
 pub use paths::Paths;

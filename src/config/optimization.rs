@@ -42,6 +42,32 @@ const NAMES: &[(&str, Optimization)] = &[
     ("busy-polling", Optimization::BusyPolling),
 ];
 
+/// Further bits of the same set. [`Optimization`] is public, and cannot gain variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Feature {
+    RemoteShm = 12,
+    ShmRateLimit = 13,
+}
+
+const FEATURES: &[(&str, Feature)] = &[
+    ("remote-shm", Feature::RemoteShm),
+    ("shm-rate-limit", Feature::ShmRateLimit),
+];
+
+impl Feature {
+    pub(crate) fn is_enabled(self) -> bool {
+        Disabled::current().unwrap_or_default().0 & 1 << self as u16 == 0
+    }
+}
+
+fn bits_by_name() -> impl Iterator<Item = (&'static str, u16)> {
+    let features = FEATURES.iter().map(|(name, it)| (*name, 1 << *it as u16));
+    NAMES
+        .iter()
+        .map(|(name, it)| (*name, it.bit()))
+        .chain(features)
+}
+
 impl Optimization {
     /// Everything is enabled until [`Disabled::apply`] is called.
     pub fn is_enabled(self) -> bool {
@@ -86,11 +112,11 @@ impl FromStr for Disabled {
     fn from_str(text: &str) -> Result<Disabled, String> {
         let mut bits = 0;
         for word in text.split([',', ' ']).filter(|word| !word.is_empty()) {
-            bits |= match NAMES.iter().find(|(name, _)| *name == word) {
-                Some((_, optimization)) => optimization.bit(),
+            bits |= match bits_by_name().find(|(name, _)| *name == word) {
+                Some((_, bit)) => bit,
                 None if word == "all" => u16::MAX,
                 None => {
-                    let names: Vec<&str> = NAMES.iter().map(|(name, _)| *name).collect();
+                    let names: Vec<&str> = bits_by_name().map(|(name, _)| name).collect();
                     return Err(format!(
                         "{VARIABLE}: unknown optimization {word:?}; expected all, {}",
                         names.join(", ")

@@ -15,6 +15,7 @@ mod ipc;
 mod lifecycle;
 mod mm;
 mod rollback;
+mod shm;
 mod signal;
 mod task;
 
@@ -35,6 +36,7 @@ pub struct Guest {
     fs: fs::Files,
     ipc: ipc::Ipc,
     mm: mm::Memory,
+    shm: shm::SharedMemory,
     spawner: lifecycle::Spawner,
     idle_host: lifecycle::IdleHost,
 }

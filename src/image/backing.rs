@@ -61,7 +61,9 @@ impl Backings {
     pub fn seal(&self, fetched: &[usize]) -> io::Result<()> {
         let all = self.0.iter().enumerate();
         let mut open = all.filter(|(_, (_, backing, _))| !backing.is_final());
-        open.try_for_each(|(at, (_, backing, _))| backing.seal(fetched.contains(&at)))
+        open.try_for_each(|(at, (file, backing, _))| {
+            backing.seal(fetched.contains(&at) || file.is_placeholder())
+        })
     }
 
     /// What the guest's kernel calls each (an inode), and which file it is at home.

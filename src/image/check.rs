@@ -130,14 +130,14 @@ fn path(area: &Area) -> &str {
 fn area(area: &Area) -> Option<String> {
     let own = own_area(area);
     // Common memory depends on who else has it.
-    if own.is_some() || area.kind == Kind::Common || !area.shared {
+    if own.is_some() || area.kind == Kind::Common || !area.shared || area.is_forwarded() {
         return own;
     }
     let path = path(area);
     if path.is_empty() || path.starts_with("/memfd:") {
         return Some("it has shared memory".to_owned());
     }
-    if area.prot & PROT_WRITE != 0 || path.starts_with("/dev/") {
+    if area.prot & PROT_WRITE != 0 || path.starts_with("/dev/") && !path.starts_with(MEMORY_DIR) {
         return Some(format!("it shares memory: {path}"));
     }
     None
@@ -309,6 +309,11 @@ fn namespaces(pid: i32) -> Option<String> {
     };
     let other = others.into_iter().find(|(kind, _)| differ(kind));
     other.map(|(_, why)| why.to_owned())
+}
+
+/// Whether another process has, or could get, any of its nameless shared memory.
+pub(super) fn shares_common(pid: i32, areas: &[Area], filters: u32) -> bool {
+    common(pid, areas, filters).is_some() || commons::open_elsewhere(pid, areas, filters).is_some()
 }
 
 /// Common memory that others map. Who shares it is most often next of kin: a family of a thousand must not look at each other a million

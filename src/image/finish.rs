@@ -3,7 +3,7 @@
 use std::io;
 
 use crate::image::attributes::words;
-use crate::image::gadget::{Chore, PERMITS, SCRATCH, run_list};
+use crate::image::gadget::{Chore, PERMITS, SCRATCH, TIMES, run_list};
 use crate::image::kept::{self, Data};
 use crate::image::layout::Plot;
 use crate::image::restore::{Built, GuestBuilder, gadget, invalid};
@@ -22,6 +22,8 @@ use crate::sys::tracked;
 use crate::sys::{abi, process};
 
 const SYS_MMAP: u64 = 9;
+use crate::wire::channel::STUB_SIZE;
+
 const SYS_MPROTECT: u64 = 10;
 const SYS_CLOSE: u64 = 3;
 const SYS_SIGALTSTACK: u64 = 131;
@@ -300,8 +302,9 @@ impl GuestBuilder {
     fn install(&mut self, filter: &[u8]) -> io::Result<Listener> {
         const FPROG: usize = 16;
         let pid = self.empty.pid;
-        let scratch = self.stub + SCRATCH;
-        if filter.len() + FPROG > SCRATCH as usize {
+        // No thread uses this room yet.
+        let scratch = self.stub + TIMES;
+        if (filter.len() + FPROG) as u64 > STUB_SIZE - TIMES {
             return Err(invalid("the seccomp filter is too long"));
         }
         let program = scratch + FPROG as u64;

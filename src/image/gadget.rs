@@ -23,6 +23,9 @@ use crate::wire::channel::STUB_SIZE;
 
 /// Offset of the page for output of single calls.
 pub const SCRATCH: u64 = 0x1000;
+/// Offsets of the copy of an instruction that accesses forwarded memory, and of its operand.
+pub(crate) const RELOCATED: u64 = 0x20;
+pub(crate) const OPERAND: u64 = 2 * SCRATCH - 0x40;
 /// Offset of room for times that threads wait, which stays while the guest runs.
 pub const TIMES: u64 = STUB_SIZE - 0x4000;
 /// Offset of the code of the bypass.

@@ -187,8 +187,16 @@ pub fn places(program: &Program) -> io::Result<Vec<Plot>> {
         if area.start < program.stub + STUB_SIZE && program.stub < area.end {
             return Err(bad("overlap the stub"));
         }
+        let first_offset = if area.is_forwarded() {
+            super::forwarded::OFFSET
+        } else {
+            0
+        };
         let file = match &area.file {
-            Some(file) if !file.offset.is_multiple_of(PAGE) || file.offset > MAX_OFFSET => {
+            Some(file)
+                if !file.offset.is_multiple_of(PAGE)
+                    || file.offset.wrapping_sub(first_offset) > MAX_OFFSET =>
+            {
                 return Err(bad("have an invalid file offset"));
             }
             Some(file) => {
@@ -205,7 +213,7 @@ pub fn places(program: &Program) -> io::Result<Vec<Plot>> {
             }
             None => None,
         };
-        if area.shared && (file.is_none() || area.prot & PROT_WRITE != 0) {
+        if area.shared && !area.is_forwarded() && (file.is_none() || area.prot & PROT_WRITE != 0) {
             return Err(bad("include unsupported shared memory"));
         }
         let start = match area.kind {

@@ -93,7 +93,10 @@ fn is_plain(meta: &Meta) -> bool {
         && program.locked.is_empty()
         && (program.keys, program.barriers) == (0, 0)
         && !program.code_is_fixed
-        && program.areas.iter().all(|area| area.kind != Kind::Common)
+        && program
+            .areas
+            .iter()
+            .all(|area| area.kind != Kind::Common && !area.is_forwarded())
         && seat.held.is_empty()
         && seat.looks.is_empty()
         && !seat.private

@@ -1,5 +1,6 @@
 //! The near end of a channel: requests to a deputy's stub and its answers.
 
+pub(crate) mod access;
 mod asks;
 mod backlog;
 mod later;

@@ -13,6 +13,34 @@ macro_rules! words {
     ($($(#[$meta:meta])* $name:ident = $value:expr;)*) => { $($(#[$meta])* pub const $name: u64 = $value as u64;)* };
 }
 
+macro_rules! private_words {
+    ($($name:ident = $value:expr;)*) => { $(pub(crate) const $name: u64 = $value as u64;)* };
+}
+
+private_words! {
+    SYS_FUTEX_WAITV = libc::SYS_futex_waitv;
+    SYS_MSYNC = libc::SYS_msync;
+    SYS_MBIND = libc::SYS_mbind;
+    SYS_GETRANDOM = libc::SYS_getrandom;
+    SYS_GETTIMEOFDAY = libc::SYS_gettimeofday;
+    SYS_TIME = libc::SYS_time;
+    SYS_GET_MEMPOLICY = libc::SYS_get_mempolicy;
+    SYS_SET_MEMPOLICY = libc::SYS_set_mempolicy;
+    SYS_CLOCK_GETRES = libc::SYS_clock_getres;
+    SYS_GET_ROBUST_LIST = libc::SYS_get_robust_list;
+    SYS_MOVE_PAGES = libc::SYS_move_pages;
+    SYS_SHMAT = libc::SYS_shmat;
+    SYS_SHMDT = libc::SYS_shmdt;
+    SYS_SHMCTL = libc::SYS_shmctl;
+    SYS_FUTEX_WAKE = 454;
+    SYS_FUTEX_WAIT = 455;
+    SYS_FUTEX_REQUEUE = 456;
+    MAP_POPULATE = libc::MAP_POPULATE;
+}
+
+/// The offset of `si_addr` in `siginfo_t`.
+pub(crate) const SI_ADDR: usize = 16;
+
 words! {
     SYS_READ = libc::SYS_read;
     SYS_WRITE = libc::SYS_write;

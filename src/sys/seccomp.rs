@@ -1,5 +1,7 @@
 //! Filters of system calls: building them, installing them, and serving the listener of those that notify.
 
+pub(crate) mod addresses;
+
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::OnceLock;

@@ -22,6 +22,7 @@
 //! A pointer that the guest itself cannot use is replaced by one that no process can use: the home kernel finds the fault, in its
 //! own order among the errors, and before any effect.
 
+pub(crate) mod addresses;
 mod classify;
 mod descriptors;
 mod entries;
@@ -32,6 +33,7 @@ mod filter;
 mod follows;
 pub mod foregone;
 pub mod fork;
+pub(crate) mod futex;
 mod grows;
 pub mod interrupted;
 mod memory;
@@ -79,6 +81,23 @@ impl Forward {
     /// Whether the kernel goes on reading the input when the call is over: the area at home where that is must not be used again.
     pub fn is_lent(&self) -> bool {
         shapes::msghdr::lends(self.request.nr, &self.request.args)
+    }
+
+    /// A syscall without output, whose arguments may point to `input` at `base`.
+    pub(crate) fn with_input(nr: u64, args: [u64; 6], base: u64, input: Vec<u8>) -> Forward {
+        let request = Request {
+            nr,
+            args,
+            in_len: input.len() as u64,
+            ..Request::default()
+        };
+        Forward {
+            request,
+            input,
+            base,
+            unpack: Unpack::default(),
+            step: Portion::Only,
+        }
     }
 
     /// Continues a sleep or poll from the deputy's restart block. `out`: address and length of what it gives, the same in the guest.

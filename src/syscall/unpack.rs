@@ -83,6 +83,11 @@ impl Unpack {
         }
     }
 
+    /// The address and greatest length of each output.
+    pub(crate) fn outputs(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.copies.iter().map(|copy| (copy.to, copy.max))
+    }
+
     /// Writes the outputs to the guest and returns the value that the guest is to get: `value`, or `-EFAULT` when an output
     /// could not be stored, or fewer bytes when some of a stream could not; `-EIO` when the answer is too short.
     pub fn finish(&self, mem: &dyn GuestMemory, value: i64, out: &[u8]) -> i64 {

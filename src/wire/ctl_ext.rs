@@ -14,7 +14,10 @@ const GREETING: u64 = 1 << 63;
 
 /// From the host to the warden, about the process that the connection was opened for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum FromHostExt {}
+pub(crate) enum FromHostExt {
+    /// It is about to return home, and would soon be forced back if it left again.
+    Hold,
+}
 
 /// From the warden to the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +30,9 @@ pub(crate) enum ToHostExt {
 
 impl Message for FromHostExt {
     fn requires(&self) -> Option<Features> {
-        match *self {}
+        Some(match self {
+            FromHostExt::Hold => Features::HOLDS,
+        })
     }
 }
 

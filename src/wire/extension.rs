@@ -24,10 +24,12 @@ impl Features {
     pub(crate) const EXTENSIONS: Features = Features(1 << 0);
     /// The warden sends the tree's `MOS_DISABLE` setting unasked.
     pub(crate) const DISABLED_OPTIMIZATIONS: Features = Features(1 << 1);
+    /// The warden accepts requests to keep a returning process at home.
+    pub(crate) const HOLDS: Features = Features(1 << 2);
 
     /// What this build announces.
     pub(crate) const SUPPORTED: Features =
-        Features(Self::EXTENSIONS.0 | Self::DISABLED_OPTIMIZATIONS.0);
+        Features(Self::EXTENSIONS.0 | Self::DISABLED_OPTIMIZATIONS.0 | Self::HOLDS.0);
 
     pub(crate) fn contains(self, other: Features) -> bool {
         self.0 & other.0 == other.0

@@ -2,7 +2,7 @@
 
 use crate::support::scripts::{playground, shaken};
 
-/// A monitor that looks at itself has its answers where it is; shared memory is made at home, and its user can see that.
+/// A monitor that looks at itself has its answers where it is; shared code is mapped at home, and its user can see that.
 #[test]
 fn only_what_must_be_done_at_home_brings_a_process_home() {
     playground(
@@ -22,7 +22,7 @@ while word := input():
     if word == "map":
         with open(os.environ["MOSIX_ROOT"] + "/map", "w+b") as file:
             file.truncate(4096)
-            mmap.mmap(file.fileno(), 0).close()
+            mmap.mmap(file.fileno(), 0, prot=7).close()
     for name in "stat", "statm", "status", "smaps_rollup", "maps", "smaps", "cmdline", "environ", "schedstat", "auxv", "io", "oom_score":
         with open("/proc/self/" + name, "rb") as file:
             assert file.read(), name

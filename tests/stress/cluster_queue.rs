@@ -28,7 +28,7 @@ fn killed_daemons_neither_lose_nor_repeat_nor_reorder_jobs() {
     queued.cluster.kill_node(1);
     queued.started(800);
     queued.restart(1);
-    assert_eq!(queued.failures(), []);
+    assert_eq!(queued.failures(), [0; 0]);
     assert_eq!(queued.started(JOBS), order);
 }
 
@@ -44,7 +44,7 @@ fn jobs_outlast_the_daemon_of_their_target_node() {
         queued.started(10 * (round + 1));
         queued.restart(node);
     }
-    assert_eq!(queued.failures(), []);
+    assert_eq!(queued.failures(), [0; 0]);
     assert_eq!(queued.started(100), order);
 }
 

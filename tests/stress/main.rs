@@ -31,6 +31,7 @@ mod phases;
 mod places;
 mod private;
 mod queues;
+mod shared_memory;
 mod shortcuts;
 mod simulations;
 mod spread;

@@ -12,4 +12,5 @@ mod kernels;
 mod monitor;
 mod mpi;
 mod nfs;
+mod shared_memory;
 mod slurm;

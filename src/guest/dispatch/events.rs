@@ -8,7 +8,7 @@ use crate::guest::fastpath::SocketOwner;
 use crate::guest::host::{Activity, ignore_esrch};
 use crate::guest::ipc::PolledConnection;
 use crate::guest::task::{Ending, Phase, Thread, ThreadIndex, Wait};
-use crate::guest::{Guest, attributes, lifecycle, signal};
+use crate::guest::{Guest, attributes, lifecycle, shm, signal};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::tracee;
 use crate::sys::ids::Pid;
@@ -170,7 +170,14 @@ impl Guest {
         let tid = current.tid().0;
         match status {
             Status::SignalStop(signo) => {
-                signal::on_delivery_stop(current, signo, || self.fastpath.take_spurious_fault())
+                let Some(address) = shm::fault_address(current, signo) else {
+                    return signal::on_delivery_stop(current, signo, || {
+                        self.fastpath.take_spurious_fault()
+                    });
+                };
+                self.fastpath.end_burst();
+                let may_proceed = self.ipc.mailboxes().is_delivered();
+                self.shm.on_fault(current, address, may_proceed, &self.cpu)
             }
             Status::Event(..) | Status::GroupStop(_) if tracee::has_fault(tid).unwrap_or(false) => {
                 // Take the pending fault first, and request this stop again.
@@ -277,6 +284,7 @@ impl Guest {
                 && matches(current.thread().home_tid())
             {
                 let action = self.mm.on_lease(current, &call, is_granted)?;
+                let action = self.or_forwarded_mapping(index, &call, action)?;
                 self.apply(index, &call, action)?;
             }
         }

@@ -5,8 +5,9 @@ use std::time::Instant;
 
 use crate::guest::control::MigrationRequest;
 use crate::guest::fastpath::IoOutcome;
-use crate::guest::host::Syscall;
+use crate::guest::host::{Syscall, filter};
 use crate::guest::ipc::Revealed;
+use crate::guest::shm::{self, Use};
 use crate::guest::task::{Action, Progress, ThreadIndex};
 use crate::guest::{Guest, forward, fs, mm, rollback, signal};
 use crate::sys::abi::{self, EINTR, EINVAL};
@@ -49,6 +50,11 @@ impl Guest {
         offer!(self.admit(index, call)?);
         let current = &mut self.task.current(index);
         current.thread_mut().begin_syscall(call.nr);
+        match shm::classify(current, call) {
+            Use::None if filter::allows(call) => return Ok(Action::Native),
+            Use::None => {}
+            usage => return self.route_shared(index, call, usage),
+        }
         offer!(current.cpu_number_syscall(call));
         offer!(self.cpu.on_syscall(current, call)?);
         rollback::before_syscall(current, call)?;
@@ -94,6 +100,43 @@ impl Guest {
 
         // 7. The class in the syscall table.
         Ok(forward::plan_syscall(current, call, readahead))
+    }
+
+    /// The steps for a syscall that uses forwarded memory, which no cache or stream can serve.
+    fn route_shared(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        usage: Use,
+    ) -> io::Result<Action> {
+        let current = &mut self.task.current(index);
+        offer!(self.ipc.mailboxes().await_delivery(call));
+        if usage == Use::Buffer && current.fds().stream(call.fd()).is_some() {
+            self.ipc.streams().end_all(current)?;
+        }
+        self.fastpath.end_burst();
+        self.fs.bypass_cache(current, call)?;
+        current.load().count_syscalls(1);
+        forward::probe_target(current, call)?;
+        current.set_extra_mask(call)?;
+        offer!(current.deliver_before(call)?);
+        self.shm.on_syscall(current, call, usage)
+    }
+
+    /// Forwards a new shared mapping for which the guest would otherwise go home.
+    pub(super) fn or_forwarded_mapping(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        action: Action,
+    ) -> io::Result<Action> {
+        if let Action::GoHome(_) = action {
+            offer!(
+                self.shm
+                    .map(&mut self.task.current(index), call, &mut self.mm)?
+            );
+        }
+        Ok(action)
     }
 
     fn admit(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<Option<Action>> {
@@ -171,6 +214,7 @@ impl Guest {
             }
             Action::Execute(plan, progress) => {
                 let next = self.execute(index, call, *plan, progress)?;
+                let next = self.or_forwarded_mapping(index, call, next)?;
                 return self.apply(index, call, next);
             }
             Action::Pending => {}

@@ -104,6 +104,7 @@ fn save_progress(current: &mut Current, sent: &Forwarded) -> io::Result<()> {
 /// (signal(7)).
 fn restart_code(current: &mut Current, call: &Syscall) -> io::Result<i64> {
     let option = match call.nr {
+        abi::SYS_FUTEX if call.args[3] == 0 => return Ok(-abi::ERESTARTSYS),
         abi::SYS_CONNECT => Some(abi::SO_SNDTIMEO),
         nr => syscall::socket_wait(nr).map(|wait| wait.option),
     };

@@ -162,7 +162,7 @@ pub fn plan_syscall(current: &mut Current, call: &Syscall, readahead: u64) -> Ac
         time @ Resume::TimeLeft { .. } => *current.thread_mut().continuation() = time,
         _ => {}
     }
-    let (memory, home) = (current.memory(), home_layout(current, call));
+    let (home, memory) = (home_layout(current, call), current.full_memory());
     Action::execute(match readahead {
         0 => syscall::plan(nr, args, &memory, &home),
         more => syscall::read_ahead(nr, args, &memory, &home, more),
@@ -171,11 +171,12 @@ pub fn plan_syscall(current: &mut Current, call: &Syscall, readahead: u64) -> Ac
 
 /// Forwards a syscall whatever its class.
 pub fn to_home(current: &mut Current, call: &Syscall, progress: Progress) -> Action {
+    let home = home_layout(current, call);
     let plan = syscall::forward(
         call.nr,
         call.args,
-        &current.memory(),
-        &home_layout(current, call),
+        &current.full_memory(),
+        &home,
         progress.done,
     );
     Action::Execute(Box::new(plan), progress)
@@ -224,14 +225,15 @@ pub fn on_result(
 ) -> io::Result<ControlFlow<i64, Action>> {
     let (call, mut progress) = (&sent.call, sent.progress);
     let home = home_layout(current, call);
-    match syscall::after(
+    let next = syscall::after(
         &sent.forward,
         call.nr,
         call.args,
-        &current.memory(),
+        &current.full_memory(),
         &home,
         value,
-    ) {
+    );
+    match next {
         After::Done(result) if is_cut_short(current, sent, result) => {
             *current.thread_mut().continuation() = Resume::Written {
                 nr: call.nr,
@@ -264,7 +266,7 @@ fn is_cut_short(current: &mut Current, sent: &Forwarded, result: i64) -> bool {
         && !progress.signalled
         && result > 0
         && current.is_leaving()
-        && syscall::whole_transfer(call.nr, &call.args, &current.memory())
+        && syscall::whole_transfer(call.nr, &call.args, &current.full_memory())
             .is_some_and(|wanted| wanted > result as u64)
         && (!syscall::copies(call.nr) || current.is_regular_file(call.fd()).unwrap_or(false))
 }

@@ -89,9 +89,14 @@ impl Files {
         if let Some(action) = self.cache.read(current, call) {
             return Ok(Some(action));
         }
+        self.bypass_cache(current, call).map(|()| None)
+    }
+
+    /// Prepares home for a syscall that the cache does not serve.
+    pub fn bypass_cache(&mut self, current: &mut Current, call: &Syscall) -> io::Result<()> {
         self.cache.drop_readahead(current)?;
         current.fds_mut().invalidate_for(call);
-        Ok(None)
+        Ok(())
     }
 
     /// How many extra bytes to fetch with a read that has missed the cache.
@@ -136,7 +141,7 @@ impl Files {
         let result = sent
             .forward
             .unpack
-            .finish(&current.memory(), value, &output);
+            .finish(&current.full_memory(), value, &output);
         self.cache.on_reply(current, sent, (value, result), output)
     }
 

@@ -1,12 +1,17 @@
 //! The guest's seccomp filter. Anonymous memory, clocks and private futexes are local; everything
 //! else is intercepted.
 
+use std::ops::Range;
+use std::sync::OnceLock;
+
+use crate::guest::host::Syscall;
 use crate::guest::host::traced::{self, PARK};
-use crate::image::Meta;
+use crate::image::{Meta, ranges};
 use crate::sys::ptrace::SeccompStop;
 use crate::sys::seccomp::{self, Arg, CALLER_HIGH, CALLER_LOW, HIGH, Rule, Verdict};
 use crate::sys::{abi, bypass};
 use crate::syscall;
+use crate::wire::channel::ROOM;
 
 /// Local syscalls that the host must see, because they change the signal mask, move mappings or
 /// reveal the CPU number.
@@ -16,6 +21,17 @@ const TRACKED: [u64; 4] = [
     abi::SYS_RT_SIGRETURN,
     abi::SYS_MREMAP,
 ];
+
+/// Local syscalls whose addresses are in memory, where the filter cannot compare them with those of
+/// forwarded mappings.
+const INDIRECT: [u64; 3] = [
+    abi::SYS_SIGALTSTACK,
+    abi::SYS_FUTEX_WAITV,
+    abi::SYS_FUTEX_REQUEUE,
+];
+
+/// The rules of this host's filter, apart from those for forwarded mappings.
+static RULES: OnceLock<Vec<Rule>> = OnceLock::new();
 
 /// Local if their second argument is null.
 const QUERIES: [u64; 2] = [abi::SYS_RT_SIGACTION, abi::SYS_RT_SIGPROCMASK];
@@ -27,7 +43,8 @@ const UNMAPPING: [u64; 2] = [abi::SYS_MMAP, abi::SYS_MUNMAP];
 
 /// Allowed from the host's code page in the guest. A program that jumps there can affect only its
 /// own memory, handlers and local fds.
-const INJECTED: [u64; 14] = [
+const INJECTED: [u64; 15] = [
+    abi::SYS_SIGALTSTACK,
     abi::SYS_MMAP,
     abi::SYS_MUNMAP,
     abi::SYS_MREMAP,
@@ -44,9 +61,41 @@ const INJECTED: [u64; 14] = [
     abi::SYS_SET_TID_ADDRESS,
 ];
 
-/// Whether this syscall is never intercepted in any guest.
+/// Whether this syscall is local in every guest, unless it uses forwarded memory.
 pub fn is_local(nr: u64, args: &[u64; 6]) -> bool {
     !TRACKED.contains(&nr) && !UNMAPPING.contains(&nr) && syscall::is_allowed(nr, args)
+}
+
+/// Where new forwarded mappings are placed, since the filter cannot be changed.
+pub(crate) fn shm_window(stub: u64) -> Range<u64> {
+    stub + ROOM..stub + ROOM + (64 << 30)
+}
+
+/// Whether a syscall was intercepted only because it might use forwarded memory.
+pub(crate) fn allows(call: &Syscall) -> bool {
+    let holds = |test: &Arg| {
+        let word = match test.at {
+            CALLER_LOW => call.ip(),
+            CALLER_HIGH => call.ip() >> 32,
+            at => call.args[at % HIGH] >> (at / HIGH * 32),
+        };
+        word as u32 & test.mask == test.equals
+    };
+    let mut rules = RULES.get().into_iter().flatten();
+    INDIRECT.contains(&call.nr) || rules.any(|it| it.nr == call.nr && it.tests.iter().all(holds))
+}
+
+fn watched_ranges(meta: &Meta) -> Vec<Range<u64>> {
+    let window = shm_window(meta.program.stub);
+    let forwarded = meta.program.areas.iter().filter(|area| area.is_forwarded());
+    let all = forwarded
+        .map(|area| (area.start, area.end))
+        .chain([(window.start, window.end)]);
+    Vec::from_iter(
+        ranges::sorted(all.collect())
+            .into_iter()
+            .map(|(start, end)| start..end),
+    )
 }
 
 fn equal(at: usize, equals: u32) -> Arg {
@@ -60,9 +109,31 @@ fn equal(at: usize, equals: u32) -> Arg {
 /// Builds the BPF program. `clock` is the address from which the patched vDSO reads the process CPU
 /// clock.
 pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
+    let mut rules = local_rules(meta, clock);
+    RULES.get_or_init(|| rules.clone());
+    // 32-bit syscalls are intercepted too, and force the process home.
+    let [mut native, mut foreign] = [Verdict::Notify; 2];
+    if traced::is_enabled() {
+        [native, foreign] = SeccompStop::VERDICTS;
+        rules.push(Rule {
+            nr: PARK.0,
+            tests: vec![equal(0, PARK.1 as u32)],
+            verdict: Verdict::Notify,
+        });
+    }
+    let mut code = seccomp::program(&rules, native, foreign);
+    let (args, watched) = (syscall::addresses::ARGS, watched_ranges(meta));
+    seccomp::addresses::catch(&mut code, args, &watched, meta.program.stub, native);
+    code
+}
+
+fn local_rules(meta: &Meta, clock: Option<u64>) -> Vec<Rule> {
     let (stub, has_shared_memory_fds) = (meta.program.stub, !meta.seat.held.is_empty());
-    let is_tracked =
-        |nr: u64| TRACKED.contains(&nr) || (has_shared_memory_fds && UNMAPPING.contains(&nr));
+    let is_tracked = |nr: u64| {
+        INDIRECT.contains(&nr)
+            || TRACKED.contains(&nr)
+            || (has_shared_memory_fds && UNMAPPING.contains(&nr))
+    };
     let own_clock = clock.map(|at| Rule {
         nr: abi::SYS_CLOCK_GETTIME,
         tests: vec![
@@ -120,28 +191,26 @@ pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
     if meta.seat.private {
         rules.splice(..0, bypass::CALLS.map(from_host_page));
     }
-    // 32-bit syscalls are intercepted too, and force the process home.
-    if !traced::is_enabled() {
-        return seccomp::program(&rules, Verdict::Notify, Verdict::Notify);
-    }
-    rules.push(Rule {
-        nr: PARK.0,
-        tests: vec![equal(0, PARK.1 as u32)],
-        verdict: Verdict::Notify,
-    });
-    let [native, foreign] = SeccompStop::VERDICTS;
-    seccomp::program(&rules, native, foreign)
+    rules
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::image::{Area, forwarded, gadget};
+    use crate::wire::channel::STUB_SIZE;
 
     #[test]
-    fn the_longest_filter_fits_in_a_page() {
+    fn the_longest_filter_fits_in_its_room() {
         let mut meta = Meta::default();
         meta.seat.private = true;
+        meta.program.areas.extend((1..100).map(|n| Area {
+            start: n * n * abi::PAGE,
+            end: (n * n + 1) * abi::PAGE,
+            file: Some(forwarded::placeholder()),
+            ..Area::default()
+        }));
         let len = program(&meta, Some(1)).len() as u64;
-        assert!(len + 16 <= abi::PAGE, "{len}");
+        assert!(len + 16 <= STUB_SIZE - gadget::TIMES, "{len}");
     }
 }

@@ -25,6 +25,7 @@ use crate::guest::lifecycle::idle_host::IdleHost;
 use crate::guest::lifecycle::loader::MappedFiles;
 use crate::guest::lifecycle::spawner::Spawner;
 use crate::guest::mm::Memory;
+use crate::guest::shm::SharedMemory;
 use crate::guest::task::{Task, Thread, padded};
 use crate::image::{HomeId, Meta, restore};
 use crate::migrate::deputy::Deputy;
@@ -61,6 +62,7 @@ impl Guest {
     /// `ipc` holds the links that the task's control endpoint serves.
     pub(super) fn assemble(mut task: Task, mut ipc: Ipc, origin: StartFrom) -> Guest {
         let fastpath = FastPath::default();
+        let shm = SharedMemory::default();
         match origin {
             StartFrom::Migration {
                 mm,
@@ -77,12 +79,14 @@ impl Guest {
                 task,
                 ipc,
                 fastpath,
+                shm,
             },
             StartFrom::Fork(parent, fork) => {
                 task.inherit_on_fork(&parent.task, fork.flags & CLONE_VFORK != 0);
                 *ipc.mailboxes() = parent.ipc.mailboxes().on_fork(&parent.task, &mut task);
                 Guest {
                     mm: parent.mm.on_fork(&task),
+                    shm: parent.shm.on_fork(task.is_vfork_child()),
                     fs: parent.fs.on_fork(&task),
                     cpu: parent.cpu.on_fork(&task, fork),
                     attributes: parent.attributes,
@@ -98,6 +102,7 @@ impl Guest {
                 task.inherit_on_exec(&mut old.task);
                 Guest {
                     mm: old.mm.on_exec(&task, files),
+                    shm,
                     fs: old.fs.on_exec(&task),
                     cpu: old.cpu.on_exec(&task),
                     attributes: old.attributes,
@@ -120,6 +125,7 @@ impl Guest {
                 task,
                 ipc,
                 fastpath,
+                shm,
             },
         }
     }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 
-use crate::image::{Area, FileArea, Kind, areas};
+use crate::image::{Area, FileArea, Kind, areas, forwarded};
 use crate::sys::openers;
 
 #[derive(Clone, Debug, Default)]
@@ -67,6 +67,7 @@ impl FileMaps {
 pub fn is_exclusive(path: &str, shared: bool) -> bool {
     areas::is_for_monitors(path)
         || shared
+            && path != forwarded::PATH
             && !areas::is_common(path)
             && !areas::needs_no_lease(path)
             && !openers::is_of_system(Path::new(path))

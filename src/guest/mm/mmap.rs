@@ -8,7 +8,7 @@ use crate::guest::host::Syscall;
 use crate::guest::mm::Memory;
 use crate::guest::mm::file_cache::{cache_key, is_worth_caching};
 use crate::guest::mm::file_maps::is_exclusive;
-use crate::guest::task::{Action, Current, FileStat, Task, Wait};
+use crate::guest::task::{Action, Current, FileStat, Phase, Task, Wait};
 use crate::image::fetch::Part;
 use crate::image::pull::Puller;
 use crate::image::{Area, FileArea, areas, layout};
@@ -85,7 +85,10 @@ impl Memory {
         }
         let path = current.deputy().file_behind(fd.0)?;
         current.collect_signals()?;
-        self.files.has_exclusive |= is_exclusive(&path, true);
+        self.files.has_exclusive |= match prot & abi::PROT_WRITE {
+            0 => is_exclusive(&path, true),
+            _ => areas::is_for_monitors(&path),
+        };
         if prot & abi::PROT_WRITE != 0 {
             return match areas::is_for_monitors(&path) {
                 true => self.map_regular(current, call, stat, Some(path)),
@@ -153,8 +156,16 @@ impl Memory {
         if can_run_natively && self.installed.as_ref().is_some_and(covers) {
             return self.map_installed(current, call, stat, &file);
         }
+        let (is_leased, mut offsets) = (
+            matches!(current.thread().phase(), Phase::Blocked(_, Wait::Lease)),
+            call.args[5]..end,
+        );
         let cached = if is_shared {
-            None
+            let kept = self.leased.take(&file, &offsets);
+            kept.map(|(contents, all)| {
+                offsets = all;
+                contents
+            })
         } else {
             self.cache.get(current, &file, end)?
         };
@@ -192,6 +203,13 @@ impl Memory {
         if result > 0 {
             self.record(&copy.backing, &stat, counters)?;
             current.cache_stat(fd, stat);
+            if is_leased {
+                let range = (
+                    result as u64,
+                    (result as u64 + call.args[1]).next_multiple_of(PAGE),
+                );
+                self.leased.put(copy.file, copy.backing, offsets, range);
+            }
         }
         Ok(Action::Resume(result))
     }
@@ -218,6 +236,7 @@ impl Memory {
             };
         }
         self.new_mappings.add(current, address, len)?;
+        self.forget_leased(address, len);
         let result = self.cache.map_at_home(
             current,
             [address, len, prot, flags | abi::MAP_FIXED, fd, offset],
@@ -277,6 +296,7 @@ impl Memory {
         };
         self.unstash(current)?;
         self.new_mappings.add(current, start, len)?;
+        self.forget_leased(start, len);
         let home_flags = flags & !abi::MAP_FIXED_NOREPLACE | abi::MAP_FIXED;
         let result = current.try_home(
             abi::SYS_MMAP,

@@ -11,6 +11,7 @@ mod file_cache;
 mod file_maps;
 mod flags;
 mod home_copy;
+mod leased;
 mod mmap;
 mod post_copy;
 mod stash;
@@ -22,6 +23,7 @@ use std::time::Instant;
 use crate::guest::host::lock;
 use crate::guest::mm::flags::VmaFlags;
 use crate::guest::mm::home_copy::HomeCopy;
+use crate::guest::mm::leased::LeasedCopies;
 use crate::guest::mm::mmap::InstalledCopy;
 use crate::guest::mm::stash::Stash;
 use crate::guest::rollback::{self, NewMappings};
@@ -31,7 +33,7 @@ use crate::image::fetch::Missing;
 use crate::image::gadget::ours;
 use crate::image::pull::Puller;
 use crate::image::ranges::Range;
-use crate::image::{Area, FileArea, Program, areas};
+use crate::image::{Area, FileArea, Program, areas, forwarded};
 use crate::migrate::outgoing::Outgoing;
 use crate::sys::ids::Pid;
 use crate::sys::writes::WriteWatch;
@@ -59,6 +61,7 @@ pub struct Memory {
     files: FileMaps,
     cache: Arc<MappedFileCache>,
     installed: Option<InstalledCopy>,
+    leased: LeasedCopies,
     new_mappings: NewMappings,
     flags: VmaFlags,
     paging: Paging,
@@ -82,6 +85,7 @@ impl Memory {
             files: FileMaps::new(files, &task.program().areas),
             cache: Arc::default(),
             installed: None,
+            leased: LeasedCopies::new(&task.program().areas),
             new_mappings: NewMappings::default(),
             flags: VmaFlags::new(task.program()),
             paging,
@@ -97,6 +101,7 @@ impl Memory {
             files: self.files.clone(),
             installed: self.installed.clone(),
             flags: self.flags.on_fork(),
+            leased: LeasedCopies::new(&[]),
             ..self.on_exec(child, Vec::new())
         }
     }
@@ -110,6 +115,11 @@ impl Memory {
 
     pub fn files(&self) -> &FileMaps {
         &self.files
+    }
+
+    /// Records the local file that stands for forwarded mappings.
+    pub fn add_placeholder(&mut self, inode: u64) {
+        self.files.files.insert(inode, forwarded::placeholder());
     }
 
     pub fn cache(&self) -> &MappedFileCache {
@@ -155,6 +165,7 @@ impl Memory {
     }
 
     pub fn run_timers(&mut self, task: &mut Task) -> io::Result<()> {
+        ignore_disconnect(self.sweep_leased(task))?;
         ignore_disconnect(self.discard_if_due(task))?;
         ignore_disconnect(self.stash_if_due(task))
     }

@@ -108,6 +108,15 @@ pub fn reset_handlers(
     injector.finish().map(drop)
 }
 
+/// Gives the guest's kernel the program's action again. The thread must be stopped.
+pub fn reinstall(current: &Current, signo: i32) -> io::Result<()> {
+    let buffer = current.stub() + DATA;
+    mem::write_all(current.tid().0, buffer, &encode(current.sigaction(signo)))?;
+    current
+        .inject(abi::SYS_RT_SIGACTION, [signo as u64, buffer, 0, 8])
+        .map(drop)
+}
+
 /// Updates a new child's deputy, which mirrors the `old` actions.
 pub fn mirror_changes(current: &mut Current, old: &[SigAction]) -> io::Result<()> {
     let mut must_flush = false;

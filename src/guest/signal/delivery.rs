@@ -6,12 +6,9 @@ use crate::guest::host::ignore_esrch;
 use crate::guest::task::Current;
 use crate::migrate::deputy::SigInfo;
 use crate::migrate::tracee;
-use crate::sys::abi::{self, SI_CODE, SIG_DFL, SIG_IGN};
+use crate::sys::abi::{self, SI_ADDR, SI_CODE, SIG_DFL, SIG_IGN};
 use crate::sys::mem::{word32, word64};
 use crate::wire::ctl::FromHost;
-
-/// An offset in `siginfo_t`.
-const SI_ADDR: usize = 16;
 
 /// `is_spurious` says whether a memory fault occurred in mos's code, which the thread has since
 /// left.

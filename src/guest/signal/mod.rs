@@ -11,6 +11,6 @@ mod actions;
 mod delivery;
 mod sleep;
 
-pub use actions::{mirror_changes, reset_handlers, sigaction, sigprocmask, sigreturn};
+pub use actions::{mirror_changes, reinstall, reset_handlers, sigaction, sigprocmask, sigreturn};
 pub use delivery::on_delivery_stop;
 pub use sleep::{futex, nanosleep};

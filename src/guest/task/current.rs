@@ -182,9 +182,13 @@ impl Current<'_> {
     }
 
     /// Whether no other process shares the code, and all other threads are blocked at home.
+    /// Patched syscalls could not use forwarded memory.
     pub fn may_patch(&self) -> bool {
         let is_safe = |thread: &Thread| thread.tid() == self.tid() || thread.forwarded().is_some();
-        self.threads.iter().all(is_safe) && !self.is_vfork_child() && !self.program().code_is_fixed
+        self.threads.iter().all(is_safe)
+            && !self.is_vfork_child()
+            && !self.program().code_is_fixed
+            && self.forwarded_maps.is_empty()
     }
 
     /// Executes a syscall in the stopped thread. The filter must allow it from the host's page.

@@ -134,7 +134,7 @@ impl Current<'_> {
     pub fn reply_checking_fds(&mut self, call: &Syscall, result: i64) -> io::Result<()> {
         if result >= 0
             && !self.is_leaving()
-            && let Some(fd) = created(call, result, &self.memory())
+            && let Some(fd) = { created(call, result, &self.full_memory()) }
         {
             let is_low = self.is_low_on_fds(fd, self.threads.len())?;
             self.collect_signals()?;

@@ -14,6 +14,7 @@
 mod current;
 mod fd_reserve;
 mod fd_table;
+mod forwarded;
 mod getcpu;
 mod grace;
 mod load;
@@ -49,6 +50,7 @@ use crate::wire::channel::BIG_AREAS;
 
 pub use current::{HIGH_FDS, batched, padded};
 pub use fd_table::{FdKind, Medium, may_open_interface};
+pub use forwarded::ForwardedMaps;
 pub use grace::{GracePeriod, may_kill};
 pub use load::LoadStats;
 pub use migration::{Migration, PreCopy};
@@ -82,6 +84,7 @@ pub struct Task {
     threads: Vec<Thread>,
     fds: FdTable,
     fd_reserve: FdReserve,
+    forwarded_maps: ForwardedMaps,
     maps: Arc<Maps>,
     patches: Patches,
     cpu_numbers: CpuNumbers,
@@ -126,6 +129,7 @@ impl Task {
         let mut task = Task {
             overruns: overruns::Overruns::default(),
             maps,
+            forwarded_maps: ForwardedMaps::new(&image.program.areas),
             fds: FdTable::new(&image.seat.held),
             host,
             inbox,
@@ -151,6 +155,7 @@ impl Task {
 
     pub fn inherit_on_fork(&mut self, parent: &Task, is_vfork: bool) {
         self.fds.inherit(&parent.fds);
+        self.forwarded_maps = parent.forwarded_maps.on_fork(self.pid);
         self.cpu_numbers = parent.cpu_numbers;
         self.migration = parent.migration.on_fork();
         self.load = parent.load.on_fork();

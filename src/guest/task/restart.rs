@@ -7,7 +7,7 @@
 use std::io;
 use std::time::Instant;
 
-use crate::guest::host::{Syscall, is_local};
+use crate::guest::host::Syscall;
 use crate::guest::task::Current;
 use crate::guest::task::current::padded;
 use crate::guest::task::pending::ExtraMask;
@@ -21,6 +21,7 @@ use crate::migrate::tracee;
 use crate::sys::abi::{self, ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS, SYS_FUTEX};
 use crate::sys::mem;
 use crate::sys::regs::{Interrupted, NO_CALL, Regs, SYSCALL_LEN};
+use crate::syscall::futex::{self, Operation};
 use crate::syscall::interrupted::codes::{result_of_repeated, unheard_code};
 use crate::syscall::interrupted::timeouts::remainder_pointer;
 use crate::syscall::{self, Resume};
@@ -87,7 +88,10 @@ impl Restart {
     }
 
     fn corrected_code(&self, nr: u64, code: i64, regs: &Regs) -> i64 {
-        match code == -ERESTARTSYS && !self.was_blocked && !is_local(nr, &regs.args()) {
+        // No other syscall blocks in the guest's kernel.
+        let may_wait = futex::operation(nr, &regs.args()) == Some(Operation::Wait)
+            && !(nr == SYS_FUTEX && syscall::is_timed_futex(&regs.args()));
+        match code == -ERESTARTSYS && !self.was_blocked && !may_wait {
             true => unheard_code(nr, &regs.args()),
             false => code,
         }

@@ -10,7 +10,9 @@ use crate::image::calls::Calls;
 use crate::image::clocks::Clocks;
 use crate::image::marks::{self, Marks};
 use crate::image::way_back::WayBack;
-use crate::image::{Area, HomeId, Logbook, Meta, Program, Seat, Thread, capture, commons, vdso};
+use crate::image::{
+    Area, HomeId, Logbook, Meta, Program, Seat, Thread, capture, commons, forwarded, vdso,
+};
 use crate::migrate::fault;
 use crate::sys::limits::{self, RLIMIT_AS, RLIMIT_DATA};
 use crate::sys::pagemap::PAGE;
@@ -51,6 +53,13 @@ pub(in crate::home) fn complete(
     let common = commons::present(first, job.pid, &areas)?;
     let held_open = commons::descriptors(job.pid, &areas)?;
     let (threads, inner) = complete_threads(job, held)?;
+    if areas.iter().any(Area::is_forwarded)
+        && let Some(why) = threads
+            .iter()
+            .find_map(|it| forwarded::obstacle(it, &areas))
+    {
+        return Err(Refusal::passing(why));
+    }
     let soft_limit = |resource| limits::of(job.pid, resource).map(|(soft, _)| soft);
     // What is told of memory is told by a thread that lives.
     let stat = procfs::stat(threads[0].tid)?;

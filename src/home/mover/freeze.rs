@@ -54,7 +54,7 @@ fn try_freeze(
         return Ok(park::set_why(job.pid, &parked, order.why)?);
     }
     stubs::must_be_here(job.pid)?;
-    let before = crate::image::areas::areas(job.pid)?;
+    let before = super::shared::areas_to_check(job.pid)?;
     if let Some(why) = check::why_not(job.pid, &before, job.filters) {
         return Err(Refusal::lasting(why));
     }

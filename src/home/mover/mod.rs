@@ -21,6 +21,7 @@ mod places;
 pub mod reconcile;
 pub mod resume;
 pub mod seize;
+pub(super) mod shared;
 pub(super) mod sketch;
 mod space;
 pub mod start;

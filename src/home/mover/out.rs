@@ -1,38 +1,33 @@
 //! From home to another node.
 
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::config::Paths;
 use crate::home::bound;
 use crate::home::mover::capture::complete;
 use crate::home::mover::closed::Unprotected;
 use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::seize::{self, Held, HeldThread};
+use crate::home::mover::shared::{self, Views};
 use crate::home::mover::start::{self, Begins};
-use crate::home::mover::{FromMover, Leases, OutJob, View, mail, register, sketch, stubs, young};
-use crate::image::areas::needs_no_lease;
+use crate::home::mover::{OutJob, mail, register, sketch, stubs, young};
 use crate::image::ranges::Range;
 use crate::image::{Area, HomeId, Meta, Program, Thread, areas, check, shelved};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::mirror::mirrored_all;
 use crate::migrate::outgoing::{Late, Outgoing, worthwhile};
 use crate::migrate::rounds::PATIENCE_HOME;
-use crate::migrate::source::{self, FRAME_LIMIT, Rest, Takes};
+use crate::migrate::source::{self, Rest, Takes};
 use crate::migrate::{fault, limit_silence};
 use crate::sys::smaps::Noted;
 use crate::sys::writes::WriteWatch;
-use crate::sys::{lent, openers, probe, procfs, tracked};
+use crate::sys::{lent, probe, procfs, tracked};
 use crate::wire::channel::BIG_AREAS;
 use crate::wire::client::{Client, Welcome};
-use crate::wire::control::{Figures, Outcome, ToMosd};
+use crate::wire::control::{Figures, Outcome};
 use crate::wire::cpu::Cpu;
-use crate::wire::frame::{read_frame, write_frame};
 use crate::wire::node::{Offer, Opening};
 use crate::wire::refusal::Refusal;
 
@@ -69,18 +64,17 @@ fn try_out(
     let (needs, begins) = needs(job, &here.cpu);
     if job.has_place && procfs::status(job.pid)?.vm_rss_bytes < AT_ONCE {
         let whose = (identity(job, here.address)?, needs);
-        let lend = |areas: &[Area], warden: &mut UnixStream| borrow(&views(areas), warden);
-        if young::move_in(job, whose, warden, lend)? {
+        if young::move_in(job, whose, warden)? {
             return Ok((Outcome::Done, None));
         }
     }
     let asks = |bytes| offer_of(job, here.address, needs, begins, bytes);
-    let (taken, lent) = ask(job, warden, client, program, asks)?;
+    let (taken, mut views) = ask(job, warden, client, program, asks)?;
     let mut begun = Begun::default();
     let mut departure = Departure::begin(job, (here, needs), taken, warden, &mut begun)?;
-    departure.send_while_it_runs(warden, &mut begun)?;
+    departure.send_while_it_runs(warden, &mut begun, &views)?;
     let since = Instant::now();
-    let Held { mut threads, areas } = departure.stop(warden, begun, &lent)?;
+    let Held { mut threads, areas } = departure.stop(warden, begun, &mut views)?;
     let meta = departure.capture(&mut threads, areas)?;
     let (meta, late) = departure.send_last(meta, &mut threads[0].deputy, client)?;
     let (figures, rest) = departure.hand_over(&meta.program, &mut threads, late, since)?;
@@ -139,10 +133,14 @@ impl<'a> Departure<'a> {
         &mut self,
         warden: &mut UnixStream,
         begun: &mut Begun,
+        views: &Views,
     ) -> Result<(), Refusal> {
         let sketch = || {
             let id = identity(self.job, self.here.address)?;
-            let mut sketch = sketch::sketch(self.job, id, self.needs)?;
+            let mut sketch = sketch::sketch_with(self.job, id, self.needs, |areas| {
+                shared::mark(self.job.pid, areas, self.job.filters);
+                views.mark_refused(areas);
+            })?;
             sketch.program.huge.clone_from(&self.huge);
             Ok(sketch)
         };
@@ -150,17 +148,18 @@ impl<'a> Departure<'a> {
         self.outgoing.rounds(&mut self.conn, sketch, widen)
     }
 
-    /// `lent`: the views that were borrowed for it before.
-    fn stop(&self, warden: &mut UnixStream, begun: Begun, lent: &[View]) -> Result<Held, Refusal> {
+    fn stop(
+        &self,
+        warden: &mut UnixStream,
+        begun: Begun,
+        views: &mut Views,
+    ) -> Result<Held, Refusal> {
         let (job, starts) = (self.job, self.job.start.is_some());
         let lost = stubs::lost(self.there);
         let stopped = if starts { vec![job.pid] } else { Vec::new() };
-        let held = seize::seize(job.pid, stopped, job.filters, warden, &lost, begun)?;
-        let now = views(&held.areas);
-        if now.iter().any(|view| !lent.contains(view)) {
-            // It has just mapped another.
-            borrow(&now, warden)?;
-        }
+        let mut held = seize::seize(job.pid, stopped, job.filters, warden, &lost, begun)?;
+        // It may have just mapped another file.
+        views.lease(&mut held.areas, warden)?;
         if !starts && needs(job, &self.here.cpu).0 != self.needs {
             return Err(Refusal::passing("it called exec during the migration"));
         }
@@ -229,7 +228,7 @@ fn ask(
     client: &mut Client,
     program: &mut Option<Begins>,
     asks: impl Fn(u64) -> Result<Offer, Refusal>,
-) -> Result<(Taken, Vec<View>), Refusal> {
+) -> Result<(Taken, Views), Refusal> {
     if let Some(why) = probe::obstacle("the home node") {
         return Err(Refusal::lasting(why));
     }
@@ -237,21 +236,23 @@ fn ask(
         // What is not there is found while mosrun can still say so.
         let taken = offer(job, asks(0)?, client)?;
         *program = Some(start::wait_for_program(job, warden)?);
-        return Ok((taken, Vec::new()));
+        return Ok((taken, Views::default()));
     }
     if let Some(why) = lent::untraceable() {
         // Whatever the node says to it.
         return Err(Refusal::lasting(why));
     }
     stubs::must_be_here(job.pid)?;
-    let areas = areas::areas(job.pid)?;
+    let mut areas = areas::areas(job.pid)?;
+    shared::mark(job.pid, &mut areas, job.filters);
     // At a young one its warden has just looked, and all are looked at again when they stand still.
     let hindrance = (!job.is_young).then(|| check::why_not(job.pid, &areas, job.filters));
     if let Some(why) = hindrance.flatten() {
         return Err(Refusal::lasting(why));
     }
-    let views = views(&areas);
-    borrow(&views, warden)?;
+    let mut views = Views::default();
+    views.lease(&mut areas, warden)?;
+    areas.retain(|area| !area.is_forwarded());
     let bytes = areas.iter().map(|area| area.end - area.start).sum();
     Ok((offer(job, asks(bytes)?, client)?, views))
 }
@@ -338,50 +339,4 @@ fn reached(conn: &TcpStream) -> Result<Ipv4Addr, Refusal> {
         SocketAddr::V4(there) => Ok(*there.ip()),
         SocketAddr::V6(there) => Err(Refusal::lasting(format!("{there} is not an IPv4 address"))),
     }
-}
-
-/// The files that it maps shared and that need a lease.
-fn views(areas: &[Area]) -> Vec<View> {
-    let shared = areas.iter().filter(|area| area.shared && area.is_program());
-    let mut views: Vec<View> = Vec::new();
-    for file in shared.filter_map(|area| area.file.as_ref()) {
-        let (path, inode) = (file.path.clone(), file.inode);
-        let view = View { path, inode };
-        if !needs_no_lease(&view.path) && !views.contains(&view) {
-            views.push(view);
-        }
-    }
-    views
-}
-
-/// What it sees of them elsewhere is as they are now; so they must stay as they are.
-fn borrow(views: &[View], warden: &mut UnixStream) -> Result<(), Refusal> {
-    if views.is_empty() {
-        return Ok(());
-    }
-    // Before there are leases, for which some would not wait. Without mosd's help those fail.
-    if let Err(error) = hold_writers(views) {
-        log::debug!("mosd cannot block writers of mapped files: {error}");
-    }
-    write_frame(warden, &FromMover::Views(views.to_vec()))?;
-    match read_frame(warden, FRAME_LIMIT)? {
-        Leases::Taken => Ok(()),
-        Leases::Refused(why) => Err(Refusal::lasting(why)),
-    }
-}
-
-/// Has mosd hold who wants to write these files, for as long as this mover lives. Then its warden has said the same.
-fn hold_writers(views: &[View]) -> io::Result<()> {
-    let mut client = Client::connect(&Paths::from_env())?;
-    for view in views {
-        let path = Path::new(&view.path);
-        if !openers::is_of_system(path) {
-            let file = openers::reference(path)?;
-            let fd = file.as_raw_fd();
-            client.ask(&ToMosd::Lends { fd })?;
-        }
-    }
-    // The end of the connection would end it.
-    std::mem::forget(client);
-    Ok(())
 }

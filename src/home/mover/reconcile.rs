@@ -71,7 +71,7 @@ impl Reconciliation {
                 let common = is.kind == Kind::Common;
                 // Common memory cannot be written by force.
                 let writable = u64::from(is.prot) & abi::PROT_WRITE != 0;
-                if !is.shared && (writable || !common) {
+                if !should.shared && (writable || !common) {
                     let own = is.file.is_some() && !common;
                     self.kept.push(((start, end), own));
                 }
@@ -98,6 +98,9 @@ fn push_range(ranges: &mut Vec<(u64, u64)>, start: u64, end: u64) {
 /// Which file it is need not be compared: the process maps every file that its image does, in the same order. (The names that a
 /// host gives them are not always those of `/proc/PID/maps`.)
 fn same_backing(is: &Area, should: &Area, at: u64) -> bool {
+    if should.is_forwarded() {
+        return is.is_shared();
+    }
     let place = |area: &Area, file: &FileArea| file.offset + (at - area.start);
     let file = |area: &Area| area.file.as_ref().map(|file| place(area, file));
     let is_both = |kind: Kind| (is.kind == kind) == (should.kind == kind);

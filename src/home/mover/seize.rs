@@ -70,7 +70,10 @@ pub fn seize_as(
         GoesOn::Together => check::why_not_together,
         _ => check::why_not,
     };
-    let entered = stop::stop(pid, &mut tids, warden, &mut begun, goes_on).and_then(|areas| {
+    let entered = stop::stop(pid, &mut tids, warden, &mut begun, goes_on).and_then(|mut areas| {
+        if goes_on == GoesOn::Itself {
+            super::shared::mark(pid, &mut areas, filters);
+        }
         match may_not(pid, &areas, filters) {
             Some(why) => Err(Refusal::lasting(why)),
             None => enter(pid, &tids, areas, (lost, goes_on), &begun),

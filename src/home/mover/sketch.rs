@@ -262,7 +262,18 @@ pub fn noted(
 
 /// The image of a process that runs, as far as it can be seen from outside.
 pub fn sketch(job: &OutJob, home: HomeId, needs: Cpu) -> Result<Meta, Refusal> {
+    sketch_with(job, home, needs, |_| ())
+}
+
+/// Like [`sketch`], after `mark` has chosen the forwarded mappings.
+pub(super) fn sketch_with(
+    job: &OutJob,
+    home: HomeId,
+    needs: Cpu,
+    mark: impl FnOnce(&mut [Area]),
+) -> Result<Meta, Refusal> {
     let mut areas = areas::ascending(areas::areas(job.pid)?);
+    mark(&mut areas);
     if let Some(why) = check::why_not(job.pid, &areas, job.filters) {
         return Err(Refusal::lasting(why));
     }

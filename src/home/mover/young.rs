@@ -6,11 +6,12 @@ use std::os::unix::net::UnixStream;
 use crate::home::mover::capture::complete;
 use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::seize::{self, Held};
+use crate::home::mover::shared::Views;
 use crate::home::mover::stubs;
 use crate::home::mover::{FromMover, OutJob};
+use crate::image::HomeId;
 use crate::image::digest::Key;
 use crate::image::young::Young;
-use crate::image::{Area, HomeId};
 use crate::migrate::fault;
 use crate::migrate::mirror::mirrored_all;
 use crate::sys::errno::is_cut;
@@ -21,20 +22,21 @@ use crate::wire::ctl::{MOVES_IN, SUCCESSOR_AT};
 use crate::wire::frame::{LIMIT, read_frame, to_frame, write_frame};
 use crate::wire::refusal::Refusal;
 
-/// Whether it has left. If not, it runs on, and needs a host of its own. `borrow` sees to the views in its areas.
+/// Whether it has left. If not, it runs on, and needs a host of its own.
 pub(super) fn move_in(
     job: &OutJob,
     whose: (HomeId, Cpu),
     warden: &mut UnixStream,
-    borrow: impl FnOnce(&[Area], &mut UnixStream) -> Result<(), Refusal>,
 ) -> Result<bool, Refusal> {
     write_frame(warden, &FromMover::Key)?;
     let key: Key = read_frame(warden, LIMIT)?;
     stubs::must_be_here(job.pid)?;
     let (lost, begun) = (stubs::lost(job.node), Begun::default());
-    let Held { mut threads, areas } =
-        seize::seize(job.pid, Vec::new(), job.filters, warden, &lost, begun)?;
-    borrow(&areas, warden)?;
+    let Held {
+        mut threads,
+        mut areas,
+    } = seize::seize(job.pid, Vec::new(), job.filters, warden, &lost, begun)?;
+    Views::default().lease(&mut areas, warden)?;
     let mut meta = complete(job, whose, &mut threads, areas, None)?;
     meta.program.fit_frames(job.pid, true)?;
     meta.program.fit_state()?;

@@ -42,6 +42,7 @@ pub struct Warden {
     execs: exec::Execs,
     idle_hosts: exec::IdleHosts,
     placement: placement::Placement,
+    holds: placement::Holds,
     pins: placement::Pins,
     survivors: placement::Survivors,
     shaker: placement::Shaker,

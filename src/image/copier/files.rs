@@ -223,7 +223,7 @@ pub(super) fn own(area: &Area, map: &Pagemap) -> io::Result<Vec<Range>> {
 pub(super) fn mapped_files(areas: &[Area]) -> impl Iterator<Item = (&Area, &FileArea)> {
     let own = areas
         .iter()
-        .filter(|area| area.is_program() && area.kind != Kind::Common);
+        .filter(|area| area.is_program() && area.kind != Kind::Common && !area.is_forwarded());
     own.filter_map(|area| Some((area, area.file.as_ref()?)))
 }
 

@@ -50,8 +50,13 @@ impl Deputy {
 
     /// What a descriptor is open to, as home's `/proc` names it; empty if that cannot be told.
     pub fn file_behind(&mut self, fd: i32) -> io::Result<String> {
+        self.read_link(&format!("/proc/self/fd/{fd}"))
+    }
+
+    /// The start of the target of a symbolic link with a short path; empty on failure.
+    pub(crate) fn read_link(&mut self, path: &str) -> io::Result<String> {
         const MOST: u64 = 256;
-        let path = format!("/proc/self/fd/{fd}\0");
+        let path = format!("{path}\0");
         let place = self.base + channel::INLINE_IN;
         let request = Request {
             flags: channel::OUT_BY_RESULT,

@@ -72,6 +72,15 @@ pub const SIGINFO_LEN: usize = 128;
 
 /// This request is a call of the program itself: from now on there is no way back to the state at departure.
 pub const PROGRAM: u64 = 1;
+/// With [`NO_CALL`]: access shared memory; `nr` says how. The answer is [`ACCESS_DONE`] or `-EFAULT`.
+pub(crate) const ACCESS: u64 = 2;
+/// The arguments are destination, source and length.
+pub(crate) const ACCESS_COPY: u64 = 0;
+/// Atomically change a 64-bit word, and store its old value at `out_ptr`. The arguments are its
+/// address, the bits to change, the bits to compare, their expected value, and the operands of an
+/// AND and an XOR. `mask` is added last.
+pub(crate) const ACCESS_UPDATE: u64 = 1;
+pub(crate) const ACCESS_DONE: i64 = 1;
 /// The answer carries as many bytes more as the call's result says: so many, or so many units of the size that stands in the flags
 /// from bit [`UNIT_SHIFT`] on (0: bytes).
 pub const OUT_BY_RESULT: u64 = 4;

@@ -178,6 +178,8 @@ mos_stub_plain_end:
     jmp .Lstub_committed
 
 .Lstub_special:
+    test r12d, {access}
+    jnz .Lstub_access
     test r12d, {end_thread}
     jnz .Lstub_end_thread
     test r12d, {fork}

@@ -101,6 +101,21 @@
     mov r15, rsp
     and r15, -{stub_size}
     sub r8, r15
+    cmp dword ptr [rsi], {sigbus}
+    je 5f
+    cmp dword ptr [rsi], {sigsegv}
+    jne 6f
+5:  cmp dword ptr [rsi + {si_code}], 0
+    jle 6f
+    mov r9, [rdx + {uc_rip}]
+    add r9, r8
+    lea rcx, [rip + .Lstub_access]
+    lea rax, [rip + .Lstub_access_fault]
+    cmp r9, rcx
+    jb 6f
+    cmp r9, rax
+    jb 4f
+6:
     mov ecx, [r15 + {tail}]
     mov eax, ecx
     sub eax, [r15 + {kept}]

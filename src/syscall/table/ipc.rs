@@ -12,12 +12,12 @@ const AIO: &str = "kernel AIO";
 #[rustfmt::skip]
 pub const ROWS: &[Row] = &[
     fwd(29, "shmget", &[]),
-    home(30, "shmat", "System V shared memory"),
+    home(30, "shmat", "System V shared memory").note("only for a given address or SHM_EXEC; otherwise accesses are forwarded"),
     own(31, "shmctl", Own::ShmCtl),
     fwd(64, "semget", &[]),
     fwd(65, "semop", &[V, In(Times(2, 6))]).waits(Never),
     own(66, "semctl", Own::SemCtl),
-    host(67, "shmdt", HostCall::ShmDetach).note("EINVAL, since a process with an attached segment is never remote"),
+    host(67, "shmdt", HostCall::ShmDetach).note("detached both in the guest and at home"),
     fwd(68, "msgget", &[]),
     own(69, "msgsnd", Own::MsgSnd).waits(NoHandler),
     own(70, "msgrcv", Own::MsgRcv).waits(NoHandler),

@@ -71,7 +71,7 @@ const LOCKS: &str = "locked at home when the process returns; migrates home abov
 
 #[rustfmt::skip]
 pub const ROWS: &[Row] = &[
-    host(9, "mmap", HostCall::MapFile).local_if(ANONYMOUS).note("the host maps files; migrates home for shared memory"),
+    host(9, "mmap", HostCall::MapFile).local_if(ANONYMOUS).note("the host maps files; shared memory stays at home, and accesses are forwarded"),
     local(10, "mprotect"),
     local(11, "munmap"),
     local(12, "brk"),

@@ -128,7 +128,7 @@ pub const ROWS: &[Row] = &[
     home(172, "iopl", "I/O ports"),
     home(173, "ioperm", "I/O ports"),
     host(186, "gettid", HostCall::Tid),
-    host(202, "futex", HostCall::FutexWait).local_if(FUTEX).waits(NoHandler).time_out(TimeOut::Timespec(3)).note("the host intercepts waits with a relative timeout and operations that modify the futex word"),
+    host(202, "futex", HostCall::FutexWait).local_if(FUTEX).waits(NoHandler).time_out(TimeOut::Timespec(3)).note("forwarded for shared memory; the host intercepts waits with a relative timeout and operations that modify the futex word"),
     fwd(203, "sched_setaffinity", &[V, V, In(Int(1))]).note("applies to the home process"),
     fwd(204, "sched_getaffinity", &[V, V, Stream(Int(1))]).note("applies to the home process"),
     gone(205, "set_thread_area"),

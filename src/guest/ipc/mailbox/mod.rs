@@ -127,7 +127,7 @@ impl Mailboxes {
             .collect()
     }
 
-    fn is_delivered(&self) -> bool {
+    pub fn is_delivered(&self) -> bool {
         self.transport
             .as_ref()
             .is_none_or(|transport| transport.is_delivered())
@@ -167,13 +167,24 @@ impl Mailboxes {
                 _ => {}
             }
         }
-        if !UNOBSERVABLE.contains(&call.nr) && !self.is_delivered() {
-            return Ok(self.block(unheard_code(call.nr, &call.args)));
+        if !UNOBSERVABLE.contains(&call.nr)
+            && let Some(action) = self.await_delivery(call)
+        {
+            return Ok(served(action));
         }
         match file {
             Some(file) if call.nr == abi::SYS_IOCTL => self.ioctl(current, call, file),
             _ => self.before_poll(current, call).map(|()| None),
         }
+    }
+
+    /// Blocks a syscall that another process could observe until sent messages have arrived.
+    pub fn await_delivery(&mut self, call: &Syscall) -> Option<Action> {
+        (!self.is_delivered()).then(|| {
+            self.rendezvous.begin();
+            let restart = unheard_code(call.nr, &call.args);
+            Action::Block(Wait::Mailbox { restart })
+        })
     }
 
     fn set_nonblocking(&mut self, task: &Task, fd: Fd, nonblocking: bool) {

@@ -129,6 +129,12 @@ impl Current<'_> {
         ignore_esrch(area.map_or(Ok(()), |area| abort(self.tid(), &area)))
     }
 
+    /// The rseq area of the stopped thread, or 0.
+    pub fn rseq_address(&self) -> io::Result<u64> {
+        let real = || Stopped::known(self.tid().0).rseq();
+        Ok(self.thread().cpu_number.rseq.map_or_else(real, Ok)?.address)
+    }
+
     /// Handles a signal-delivery stop if the watchpoint has caused it, and returns whether it has.
     pub fn on_rseq_watchpoint(&mut self, signo: i32) -> io::Result<bool> {
         const TRAP_HWBKPT: u32 = 4;

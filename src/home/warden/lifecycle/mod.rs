@@ -62,6 +62,7 @@ impl Warden {
         self.leases.forget(pid);
         self.readers.forget(pid);
         self.pins.forget(pid);
+        self.holds.forget(pid);
         self.survivors.forget(pid);
         self.cpu_times.forget(pid);
         match self.tree.get(pid) {

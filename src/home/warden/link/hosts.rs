@@ -93,6 +93,10 @@ impl Hosts {
         self.0.contains_key(&id)
     }
 
+    pub(crate) fn get(&self, id: HostId) -> Option<&HostConnection> {
+        self.0.get(&id)
+    }
+
     pub fn remove(&mut self, id: HostId) -> Option<HostConnection> {
         self.0.remove(&id)
     }

@@ -4,9 +4,10 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use crate::home::mover::Freeze;
+use crate::home::mover::shared;
 use crate::home::warden::migration::Movers;
 use crate::home::warden::tree::{Process, Request, Tree, is_stopped};
-use crate::image::{areas, attributes, check};
+use crate::image::{attributes, check};
 use crate::sys::ids::Pid;
 use crate::sys::{lent, probe, process, procfs};
 use crate::syscall::table::process::TRACES;
@@ -159,7 +160,7 @@ pub fn obstacle(tree: &Tree, movers: &Movers, pid: Pid) -> Option<String> {
         return Some("it is frozen".to_owned());
     }
     let last = process.last_refusal();
-    match areas::areas(pid.0) {
+    match shared::areas_to_check(pid.0) {
         Ok(areas) => lent::untraceable()
             .or_else(|| probe::obstacle("the home node"))
             .or_else(|| check::apparent(pid.0, &areas, tree.job().filters))

@@ -157,7 +157,13 @@ impl Lease {
         ToMosd::Lends { fd }
     }
 
-    fn name(&self) -> io::Result<FileName> {
+    /// The file's inode number, if it has been deleted.
+    pub(super) fn deleted_inode(&self) -> Option<u64> {
+        let metadata = self.file.metadata().ok()?;
+        (metadata.nlink() == 0).then(|| metadata.ino())
+    }
+
+    pub(super) fn name(&self) -> io::Result<FileName> {
         let metadata = self.file.metadata()?;
         Ok((metadata.dev(), metadata.ino()))
     }

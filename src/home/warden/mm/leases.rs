@@ -84,9 +84,14 @@ impl FileLeases {
         let (Some(path), inode) = (path.to_str().map(str::to_owned), meta.ino()) else {
             return false;
         };
+        let is_same = |lease: &Lease| lease.name().is_ok_and(|name| name == (meta.dev(), inode));
+        let is_held = self
+            .by_process
+            .get(&pid)
+            .is_some_and(|it| it.leases.iter().any(is_same));
         match lease(&View { path, inode }) {
             Ok(file) if process.host() == Some(host) => {
-                if let Some(file) = file {
+                if let Some(file) = file.filter(|_| !is_held) {
                     let lease = self.registry.register(LeasedFile {
                         pid,
                         start_time,
@@ -183,6 +188,12 @@ impl FileLeases {
                 held.leases.clear();
             }
             held.was_home = home;
+            // An open lease would keep the space of a deleted file.
+            let is_mapped = |inode| {
+                procfs::maps(pid.0).map_or(true, |all| all.iter().any(|it| it.inode == inode))
+            };
+            held.leases
+                .retain(|it| it.deleted_inode().is_none_or(is_mapped));
         }
     }
 }

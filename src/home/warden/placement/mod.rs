@@ -6,6 +6,7 @@
 //! Fork and exec each begin a new usage sample, and migration keeps it. A pin is inherited on fork,
 //! kept across exec, and cleared when the process is remote again.
 
+mod holds;
 mod pins;
 mod queue;
 mod sample;
@@ -17,6 +18,7 @@ mod survival;
 use std::io;
 use std::time::{Duration, Instant};
 
+pub use self::holds::Holds;
 pub use self::pins::Pins;
 pub use self::queue::Candidate;
 use self::queue::Queue;
@@ -24,10 +26,11 @@ pub use self::shake::Shaker;
 pub use self::survival::Survivors;
 use crate::home::habits::WORTHWHILE;
 use crate::home::launch::WardenJob;
+use crate::home::mover::shared;
 use crate::home::warden::exec::Execs;
 use crate::home::warden::placement::sampler::Sampler;
 use crate::home::warden::tree::Tree;
-use crate::image::{areas, check};
+use crate::image::check;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
 use crate::sys::{affinity, load, procfs, tracked};
@@ -168,7 +171,7 @@ pub fn complete_forecast(
         && process.settings().needmem == 0
         && !execs.is_deputy(candidate.pid)
         && procfs::children(pid).ok()?.is_empty()
-        && check::why_not(pid, &areas::areas(pid).ok()?, tree.job().filters).is_none();
+        && check::why_not(pid, &shared::areas_to_check(pid).ok()?, tree.job().filters).is_none();
     let bytes = may_leave.then(|| procfs::own_bytes(pid))?.ok()?;
     forecast.runs_with = Some(u32::try_from(bytes / 1000).unwrap_or(u32::MAX));
     Some(forecast)

@@ -14,6 +14,7 @@ use crate::sys::ids::{Fd, Pid};
 use crate::sys::{procfs, unix};
 use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd, Weighed};
 use crate::wire::ctl::{FromHost, ToHost};
+use crate::wire::ctl_ext::FromHostExt;
 use crate::wire::extension::Incoming;
 use crate::wire::node::Opening;
 use crate::wire::shortcut::Note;
@@ -136,7 +137,11 @@ impl Warden {
         for message in messages {
             match message {
                 Incoming::Base(message) => self.on_host_message(host, message),
-                Incoming::Extension(message) => match message {},
+                Incoming::Extension(FromHostExt::Hold) => {
+                    if let Some(host) = self.hosts.get(host) {
+                        self.holds.begin(host.pid(), Instant::now());
+                    }
+                }
             }
         }
         if !open || !self.hosts.flush(host) {
@@ -227,7 +232,10 @@ impl Warden {
         Weighed {
             pid: pid.0,
             home: None,
-            movable: !settings.locked && !process.has_request() && !self.readers.are_recent(pid),
+            movable: !settings.locked
+                && !process.has_request()
+                && !self.readers.are_recent(pid)
+                && !self.holds.has(pid, Instant::now()),
             needmem: settings.needmem,
             decay: settings.decay,
             cleared: settings.cleared,

@@ -130,6 +130,7 @@ impl Warden {
             storage: kept.private,
             placement: Placement::new(job)?,
             idle_hosts: IdleHosts::new()?,
+            holds: Default::default(),
             pins: Pins::new(job.stays),
             checkpoints: Checkpoints::new(job.inherited.clone()),
             hosts: Default::default(),

@@ -108,6 +108,7 @@ impl Warden {
             }
             children_of(pid).for_each(|child| self.register(child));
             if let Some(node) = self.pinned_node(pid)
+                && !self.holds.has(pid, now)
                 && !self.execs.is_deputy(pid)
                 && admission::obstacle(&self.tree, &self.movers, pid).is_none()
             {

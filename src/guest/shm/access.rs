@@ -1,0 +1,233 @@
+//! Executes one instruction against memory at home.
+//!
+//! The guest's own CPU runs a copy of the instruction on a scratch operand, so results and flags
+//! are native. The host transfers that operand.
+
+use std::io;
+
+use super::instruction::{
+    self, Decoded, Effect, Function, MAX_INSTRUCTION, Operand, Scratch, StringOp,
+};
+use crate::guest::task::Current;
+use crate::image::{forwarded, gadget};
+use crate::migrate::deputy::access::{MAX_ACCESS, Update};
+use crate::migrate::tracee;
+use crate::sys::inject::Injector;
+use crate::sys::mem::{self, word64};
+use crate::sys::ptrace::{self, Stopped};
+use crate::sys::regs::Regs;
+use crate::sys::{abi, process};
+use crate::syscall::{Fault, GuestMemory};
+
+const DIRECTION_FLAG: u64 = 1 << 10;
+
+/// Except after `Io`, the thread is still before the instruction, and can repeat it at home.
+pub enum AccessError {
+    /// Completes "uses … on shared memory".
+    Unsupported(&'static str),
+    Fault,
+    Io(io::Error),
+}
+
+impl From<io::Error> for AccessError {
+    fn from(error: io::Error) -> AccessError {
+        match error.raw_os_error() {
+            Some(abi::EFAULT) => AccessError::Fault,
+            _ => AccessError::Io(error),
+        }
+    }
+}
+
+impl From<Fault> for AccessError {
+    fn from(_: Fault) -> AccessError {
+        AccessError::Fault
+    }
+}
+
+/// Completes the instruction that has faulted at `address`. Returns the bytes transferred.
+pub fn execute(current: &mut Current, address: u64) -> Result<u64, AccessError> {
+    let tid = current.tid().0;
+    let regs = tracee::regs(tid)?;
+    check_thread(current, &regs)?;
+    let mut bytes = [0; MAX_INSTRUCTION];
+    let len = mem::read(tid, regs.rip, &mut bytes).unwrap_or(0);
+    let scratch = Scratch {
+        code: current.stub() + gadget::RELOCATED,
+        data: current.stub() + gadget::OPERAND,
+    };
+    match instruction::decode(&bytes[..len], &regs, scratch) {
+        Some(Decoded::String(string)) => execute_string(current, &string, regs),
+        Some(Decoded::Operand(operand)) if address.wrapping_sub(operand.address) < operand.len => {
+            ptrace::poke(tid, scratch.code, &operand.code)?;
+            let mut cpu = Cpu {
+                injector: current.injector(current.tid())?,
+                scratch,
+                before: regs,
+                after: regs,
+            };
+            execute_operand(current, &operand, &mut cpu)?;
+            *cpu.injector.saved_mut() = Regs {
+                rip: operand.next_ip,
+                ..cpu.after
+            };
+            cpu.injector.finish()?;
+            Ok(operand.len)
+        }
+        _ => Err(AccessError::Unsupported("an unsupported instruction")),
+    }
+}
+
+fn check_thread(current: &Current, regs: &Regs) -> Result<(), AccessError> {
+    let (tid, maps) = (current.tid().0, current.forwarded_maps());
+    let (robust_list, _) = process::robust_list(tid)?;
+    let mut pending = current.thread().pending_signals();
+    Err(AccessError::Unsupported(if maps.contains(regs.rsp) {
+        "a stack"
+    } else if forwarded::has_robust_mutex(tid, robust_list, |at| maps.contains(at)) {
+        "a robust mutex"
+    } else if is_in_critical_section(current, regs)? {
+        "an rseq critical section"
+    } else if pending.any(|signo| signo == abi::SIGTRAP) {
+        "an instruction with SIGTRAP pending"
+    } else {
+        return Ok(());
+    }))
+}
+
+/// Per-CPU data is not exclusive across nodes.
+fn is_in_critical_section(current: &Current, regs: &Regs) -> io::Result<bool> {
+    let word = |address: u64, index: u64| {
+        let bytes = current
+            .memory()
+            .read_vec(address.wrapping_add(8 * index), 8);
+        bytes.map_or(0, |bytes| word64(&bytes, 0))
+    };
+    Ok(match word(current.rseq_address()?, 1) {
+        0 => false,
+        section => regs.rip.wrapping_sub(word(section, 1)) < word(section, 2),
+    })
+}
+
+/// Runs the relocated instruction, each time from the same general registers.
+struct Cpu {
+    injector: Injector,
+    scratch: Scratch,
+    before: Regs,
+    after: Regs,
+}
+
+impl Cpu {
+    /// Returns the operand as the instruction leaves it.
+    fn run(&mut self, operand: &[u8]) -> io::Result<Vec<u8>> {
+        let tid = self.injector.pid()?;
+        mem::write_all(tid, self.scratch.data, operand)?;
+        let start = Regs {
+            rip: self.scratch.code,
+            ..self.before
+        };
+        // A stale SIGTRAP stops the thread before the instruction.
+        self.after = start;
+        while self.after.rip == start.rip {
+            self.after = self.injector.run(&start)?;
+        }
+        mem::read_vec(tid, self.scratch.data, operand.len())
+    }
+
+    fn run_on_word(&mut self, word: u64) -> io::Result<u64> {
+        Ok(word64(&self.run(&word.to_le_bytes())?, 0))
+    }
+}
+
+fn execute_operand(
+    current: &mut Current,
+    operand: &Operand,
+    cpu: &mut Cpu,
+) -> Result<(), AccessError> {
+    let (address, len) = (operand.address, operand.len as usize);
+    let thread = Stopped::known(current.tid().0);
+    let memory = current.full_memory();
+    match operand.effect {
+        Effect::Load => drop(cpu.run(&memory.read_vec(address, len)?)?),
+        Effect::Modify => memory.write(address, &cpu.run(&memory.read_vec(address, len)?)?)?,
+        Effect::Store => {
+            let saved = operand.pops_x87.then(|| thread.xsave()).transpose()?;
+            if memory.write(address, &cpu.run(&vec![0; len])?).is_err() {
+                saved.map_or(Ok(()), |saved| thread.set_xsave(&saved))?;
+                return Err(AccessError::Fault);
+            }
+        }
+        Effect::MaskedStore => {
+            // The stored bytes are those that do not depend on the old contents.
+            let (data, other) = (cpu.run(&vec![0; len])?, cpu.run(&vec![!0; len])?);
+            let stored = Vec::from_iter((0..len).filter(|at| data[*at] == other[*at]));
+            for run in stored.chunk_by(|at, next| at + 1 == *next) {
+                memory.write(address + run[0] as u64, &data[run[0]..][..run.len()])?;
+            }
+        }
+        Effect::Atomic(function) => {
+            let update = derive_update(function, cpu)?;
+            let old = current.deputy().update(address, operand.len, update)??;
+            if update.expected != Some(old) {
+                cpu.run_on_word(old)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Finds the constants of a function by running the instruction on known operands.
+fn derive_update(function: Function, cpu: &mut Cpu) -> io::Result<Update> {
+    let (expected, and, xor, add) = match function {
+        Function::Add => (None, !0, 0, cpu.run_on_word(0)?),
+        Function::Negate => (None, !0, !0, 1),
+        Function::Bitwise => {
+            let of_zeros = cpu.run_on_word(0)?;
+            (None, of_zeros ^ cpu.run_on_word(!0)?, of_zeros, 0)
+        }
+        Function::ReplaceIf(old) => (Some(old), 0, cpu.run_on_word(old)?, 0),
+    };
+    Ok(Update {
+        expected,
+        and,
+        xor,
+        add,
+    })
+}
+
+/// Executes some iterations. The thread faults again for the rest.
+fn execute_string(
+    current: &mut Current,
+    string: &StringOp,
+    mut regs: Regs,
+) -> Result<u64, AccessError> {
+    let descends = regs.eflags & DIRECTION_FLAG != 0;
+    let left = if string.repeats { regs.rcx } else { 1 };
+    let room = match string.copies {
+        true => MAX_ACCESS.min(regs.rdi.abs_diff(regs.rsi)),
+        false => MAX_ACCESS,
+    };
+    let count = left.min(room / string.element).max(1);
+    let len = count * string.element;
+    let (below, step) = match descends {
+        true => (len - string.element, len.wrapping_neg()),
+        false => (0, len),
+    };
+    let memory = current.full_memory();
+    let data = match string.copies {
+        true => memory.read_vec(regs.rsi.wrapping_sub(below), len as usize)?,
+        false => regs.rax.to_le_bytes()[..string.element as usize].repeat(count as usize),
+    };
+    memory.write(regs.rdi.wrapping_sub(below), &data)?;
+    regs.rdi = regs.rdi.wrapping_add(step);
+    if string.copies {
+        regs.rsi = regs.rsi.wrapping_add(step);
+    }
+    if string.repeats {
+        regs.rcx = left.wrapping_sub(count);
+    }
+    if count == left {
+        regs.rip = string.next_ip;
+    }
+    tracee::set_regs(current.tid().0, &regs)?;
+    Ok(len)
+}

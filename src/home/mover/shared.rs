@@ -1,0 +1,114 @@
+//! Decides what becomes of each shared mapping of a departing process. A read-only mapping is
+//! copied if its file can be leased. Memory that nobody else has migrates. The rest is forwarded.
+
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+use crate::config::{Feature, Paths};
+use crate::home::mover::{FromMover, Leases, View};
+use crate::image::areas::needs_no_lease;
+use crate::image::{Area, FileArea, areas, forwarded};
+use crate::migrate::source::FRAME_LIMIT;
+use crate::sys::openers;
+use crate::wire::client::Client;
+use crate::wire::control::ToMosd;
+use crate::wire::frame::{read_frame, write_frame};
+use crate::wire::refusal::Refusal;
+
+/// Marks the mappings that are forwarded whatever leases are available.
+pub(in crate::home) fn mark(pid: i32, areas: &mut [Area], filters: u32) {
+    if Feature::RemoteShm.is_enabled() {
+        forwarded::mark(pid, areas, filters);
+    }
+}
+
+/// The mappings of a process, for a quick check of whether it could migrate: all that can be
+/// forwarded are marked.
+pub(in crate::home) fn areas_to_check(pid: i32) -> io::Result<Vec<Area>> {
+    let mut areas = areas::areas(pid)?;
+    if Feature::RemoteShm.is_enabled() {
+        forwarded::mark_files(&mut areas, |_, _| true);
+    }
+    Ok(areas)
+}
+
+/// The files for which a mover has requested leases.
+#[derive(Default)]
+pub(super) struct Views {
+    leased: Vec<View>,
+    refused: Vec<View>,
+}
+
+impl Views {
+    /// Leases the files of the remaining shared mappings, and marks those that get no lease.
+    pub fn lease(&mut self, areas: &mut [Area], warden: &mut UnixStream) -> Result<(), Refusal> {
+        self.mark_refused(areas);
+        let wanted = views(areas);
+        if wanted.iter().all(|view| self.leased.contains(view)) {
+            return Ok(());
+        }
+        // Before there are leases, for which some would not wait. Without mosd's help those fail.
+        if let Err(error) = hold_writers(&wanted) {
+            log::debug!("mosd holds no writers: {error}");
+        }
+        if let Err(why) = request(&wanted, warden) {
+            if !Feature::RemoteShm.is_enabled() {
+                return Err(why);
+            }
+            let is_refused = |view: &View| request(std::slice::from_ref(view), warden).is_err();
+            self.refused.extend(wanted.into_iter().filter(is_refused));
+            self.mark_refused(areas);
+            request(&views(areas), warden)?;
+        }
+        self.leased = views(areas);
+        Ok(())
+    }
+
+    pub fn mark_refused(&self, areas: &mut [Area]) {
+        forwarded::mark_files(areas, |_, file| self.refused.contains(&view(file)));
+    }
+}
+
+fn view(file: &FileArea) -> View {
+    let (path, inode) = (file.path.clone(), file.inode);
+    View { path, inode }
+}
+
+/// The files that need a lease.
+fn views(areas: &[Area]) -> Vec<View> {
+    let is_copied = |area: &&Area| area.shared && area.is_program() && !area.is_forwarded();
+    let files = areas::files(areas.iter().filter(is_copied));
+    Vec::from_iter(
+        files
+            .iter()
+            .filter(|it| !needs_no_lease(&it.path))
+            .map(view),
+    )
+}
+
+/// Has the warden replace this mover's leases.
+fn request(views: &[View], warden: &mut UnixStream) -> Result<(), Refusal> {
+    write_frame(warden, &FromMover::Views(views.to_vec()))?;
+    match read_frame(warden, FRAME_LIMIT)? {
+        Leases::Taken => Ok(()),
+        Leases::Refused(why) => Err(Refusal::lasting(why)),
+    }
+}
+
+/// Has mosd hold who wants to write these files, for as long as this mover lives. Then its warden has said the same.
+fn hold_writers(views: &[View]) -> io::Result<()> {
+    let mut client = Client::connect(&Paths::from_env())?;
+    for view in views {
+        let path = Path::new(&view.path);
+        if !openers::is_of_system(path) {
+            let file = openers::reference(path)?;
+            let fd = file.as_raw_fd();
+            client.ask(&ToMosd::Lends { fd })?;
+        }
+    }
+    // The end of the connection would end it.
+    std::mem::forget(client);
+    Ok(())
+}

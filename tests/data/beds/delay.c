@@ -1,0 +1,60 @@
+/* Creates the TUN device "relay" and returns each packet to it with the delay of a 1 Gbit/s link whose round trip is
+ * 0.2 ms. Each destination address has a link of its own. Prints a line when the device exists. */
+#include "../guests/t.h"
+#include <linux/if_tun.h>
+#include <net/if.h>
+#include <poll.h>
+#include <sched.h>
+#include <sys/ioctl.h>
+#include <sys/prctl.h>
+
+static const double ONE_WAY = 100e-6, PER_BYTE = 8e-9;
+/* The offset of the last byte of the destination address in an IPv4 header. */
+enum { DESTINATION = 19 };
+
+/* Ordered by arrival. */
+static struct packet {
+    struct packet *next;
+    double arrival;
+    ssize_t length;
+    unsigned char data[];
+} *queue;
+
+static void receive(int device) {
+    static unsigned char data[1 << 16];
+    static double busy_until[256];
+    ssize_t length = read(device, data, sizeof data);
+    CHECK(length > DESTINATION);
+    double now = t_now(), *busy = &busy_until[data[DESTINATION]];
+    *busy = (*busy > now ? *busy : now) + length * PER_BYTE;
+    struct packet *packet = malloc(sizeof *packet + length), **place = &queue;
+    while (*place && (*place)->arrival <= *busy + ONE_WAY)
+        place = &(*place)->next;
+    *packet = (struct packet){*place, *busy + ONE_WAY, length};
+    memcpy(packet->data, data, length);
+    *place = packet;
+}
+
+int main(void) {
+    int device = open("/dev/net/tun", O_RDWR);
+    CHECK(device >= 0);
+    struct ifreq request = {.ifr_name = "relay", .ifr_flags = IFF_TUN | IFF_NO_PI};
+    EQ(ioctl(device, TUNSETIFF, &request), 0);
+    prctl(PR_SET_TIMERSLACK, 1);
+    if (sched_setscheduler(0, SCHED_RR, &(struct sched_param){1}))
+        perror("the delay will grow under load: sched_setscheduler");
+    EQ(write(1, "\n", 1), 1);
+    for (;;) {
+        double left = queue ? queue->arrival - t_now() : 1;
+        if (left <= 0) {
+            struct packet *first = queue;
+            EQ(write(device, first->data, first->length), first->length);
+            queue = first->next;
+            free(first);
+            continue;
+        }
+        struct timespec timeout = {left, (left - (time_t)left) * 1e9};
+        if (ppoll(&(struct pollfd){device, POLLIN}, 1, &timeout, NULL) > 0)
+            receive(device);
+    }
+}
