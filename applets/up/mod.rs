@@ -131,7 +131,20 @@ pub fn run_up(args: &[OsString]) -> i32 {
         return served.map_or_else(|error| fail("mos up", error), |()| 0);
     }
     run(command_up(), args, |scope, hosts, matches| {
+        if scope == Scope::Personal {
+            refuse_in_mrc_job()?;
+        }
         setup::run(scope, hosts, matches.get_one("port").copied())
+    })
+}
+
+fn refuse_in_mrc_job() -> io::Result<()> {
+    std::env::var_os("MRC_BINARY").map_or(Ok(()), |binary| {
+        Err(io::Error::other(format!(
+            "a node started by an mrc job would end with the job; \
+             log in to this machine with ssh, and run \"{} up\" with the same arguments",
+            binary.display()
+        )))
     })
 }
 

@@ -11,3 +11,4 @@ mod protocol;
 pub mod relay;
 
 pub use protocol::{InputMode, Link, Outcome, Request};
+pub(crate) use protocol::{TERMINATING, ToRelay};

@@ -18,12 +18,27 @@ mod protocol;
 pub mod remote;
 mod server;
 mod transport;
+mod watchdog;
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::sys::unix::SignalFd;
 pub use exports::{Access, Export, Exports};
+
+/// A file's device and inode number.
+type Identity = (u64, u64);
+
+fn identity(file: &File) -> io::Result<Identity> {
+    file.metadata().map(|it| (it.dev(), it.ino()))
+}
+
+fn identity_at(path: &Path) -> Option<Identity> {
+    path.metadata().ok().map(|it| (it.dev(), it.ino()))
+}
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

@@ -22,8 +22,10 @@ pub enum Channel {
     Files,
     /// Why the target gives up.
     Failure,
-    /// Traffic that makes the target's TCP notice a dead peer.
+    /// Traffic that makes the target's TCP notice a dead peer. The launcher sends one to ask for one.
     Keepalive,
+    /// All processes of the job have ended.
+    Done,
 }
 
 #[derive(Clone)]
@@ -66,12 +68,12 @@ fn enlarge_for(len: u32, stream: &File) {
 
 /// Reads a packet of at most `limit` bytes.
 pub fn receive(stream: &mut BufReader<File>, limit: u32) -> io::Result<(Channel, Vec<u8>)> {
-    use Channel::{Failure, Files, Job, Keepalive};
+    use Channel::{Done, Failure, Files, Job, Keepalive};
     let mut header = [0; 5];
     stream.read_exact(&mut header)?;
     let [channel, len @ ..] = header;
     let len = u32::from_le_bytes(len);
-    match [Job, Files, Failure, Keepalive].get(usize::from(channel)) {
+    match [Job, Files, Failure, Keepalive, Done].get(usize::from(channel)) {
         Some(&channel) if len <= limit => {
             enlarge_for(len, stream.get_ref());
             let mut payload = vec![0; len as usize];

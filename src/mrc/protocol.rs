@@ -5,6 +5,7 @@
 //! so they need no IDs, and each one sees the effect of all earlier writes.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,10 @@ pub const MAX_DATA: u32 = 1 << 20;
 pub const HEAD: u32 = 64 << 10;
 /// The inode number of an export's root, as FUSE requires it.
 pub const ROOT: Ino = 1;
+/// The kernel sets this flag in an open for execve(2).
+pub const O_EXECUTE: i32 = 0x20;
+/// How long processes that write to an export may outlive their job.
+pub const WRITER_GRACE: Duration = Duration::from_secs(30);
 
 /// Identifies a file within an export. It is the real inode number wherever possible.
 pub type Ino = u64;
@@ -29,13 +34,35 @@ pub type Time = (i64, i64);
 pub struct Setup {
     /// The mount point of each export. Parents come first.
     pub mounts: Vec<(OsString, Access)>,
+    /// Where the directory of one export is also visible in another. Parents come first.
+    pub overlaps: Vec<Alias>,
+    /// Other paths that exported directories have on the launcher, because of symbolic links.
+    pub synonyms: Vec<Alias>,
+    pub launcher: Credentials,
     pub use_namespace: bool,
+}
+
+/// A bind mount on the target.
+#[derive(Serialize, Deserialize)]
+pub struct Alias {
+    pub original: OsString,
+    pub path: OsString,
+    pub access: Access,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Credentials {
+    pub uid: u32,
+    pub gid: u32,
+    pub groups: Vec<u32>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Attr {
     pub ino: Ino,
     pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
     /// 0 in a directory entry of which only the type is known.
     pub nlink: u32,
     pub size: u64,
@@ -82,8 +109,21 @@ pub enum NewFile {
 pub struct Changes {
     pub size: Option<u64>,
     pub mode: Option<u32>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
     /// As for utimensat(2).
     pub times: Option<[Time; 2]>,
+}
+
+/// Pages that were changed through a mapping.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Patch {
+    pub offset: u64,
+    #[serde(with = "crate::wire::bytes")]
+    pub data: Vec<u8>,
+    /// One bit for each byte of `data`, the lowest first. Only bytes whose bit is set are stored.
+    #[serde(with = "crate::wire::bytes")]
+    pub mask: Vec<u8>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -95,7 +135,7 @@ pub enum Request {
     ReadLink(FileRef),
     /// Returns at most this many entries.
     List(FileRef, usize),
-    StatFs,
+    StatFs(FileRef),
     Make(Entry, NewFile),
     Unlink(Entry),
     RemoveDir(Entry),
@@ -120,7 +160,12 @@ pub enum Request {
         offset: Option<u64>,
         #[serde(with = "crate::wire::bytes")]
         data: Vec<u8>,
+        /// The job's syscall waits for the reply.
+        awaited: bool,
     },
+    Patch(Handle, Patch),
+    /// Changes to a mapping had to be discarded, because they could not be merged.
+    Conflict(Handle),
     Allocate {
         handle: Handle,
         mode: i32,
@@ -143,6 +188,8 @@ pub struct Opened {
     pub attr: Attr,
     /// The last change is so old that another one would get a different timestamp.
     pub settled: bool,
+    /// The filesystem has so little space that writes should wait for their result.
+    pub nearly_full: bool,
     /// The first [`HEAD`] bytes, or nothing.
     #[serde(with = "crate::wire::bytes")]
     pub head: Vec<u8>,
@@ -159,6 +206,6 @@ pub enum Reply {
     Listing(Listing),
     Opened(Opened),
     Lock(RecordLock),
-    /// Total, free and available blocks, total and free inodes, and the block size.
-    StatFs([u64; 6]),
+    /// Total, free and available blocks, total and free inodes, the block size and `NAME_MAX`.
+    StatFs([u64; 7]),
 }

@@ -82,7 +82,7 @@ impl Drop for Transport {
 }
 
 /// Writes untrusted text to stderr, which may be a terminal in raw mode.
-fn show(text: &str) {
+pub fn show(text: &str) {
     let mut text = printable(text.replace('\r', ""));
     if io::stderr().is_terminal() {
         text = text.replace('\n', "\r\n");

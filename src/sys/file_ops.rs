@@ -2,7 +2,8 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
+use std::ops::Range;
 use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
@@ -61,6 +62,59 @@ pub fn append(file: &File, mut bytes: &[u8]) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Stores these ranges of `data`, which belongs at the page-aligned `offset`, and no other bytes.
+///
+/// The kernel copies them into a shared mapping. That takes one syscall for many ranges, and cannot
+/// raise `SIGBUS`. After an error, some ranges may have been stored.
+pub(crate) fn scatter(
+    file: &File,
+    offset: u64,
+    data: &[u8],
+    ranges: &[Range<usize>],
+) -> io::Result<()> {
+    let mut packed = Vec::with_capacity(data.len());
+    for range in ranges {
+        packed.extend_from_slice(&data[range.clone()]);
+    }
+    let mut source = super::unix::memfd(c"scatter")?;
+    source.write_all(&packed)?;
+    let (null, fd, len) = (std::ptr::null_mut(), file.as_raw_fd(), data.len());
+    // SAFETY: the kernel chooses an unused address.
+    let start = unsafe {
+        libc::mmap(
+            null,
+            len,
+            libc::PROT_WRITE,
+            libc::MAP_SHARED,
+            fd,
+            offset as i64,
+        )
+    };
+    check(start as i64)?;
+    let mut position = 0;
+    let result = ranges
+        .chunks(libc::UIO_MAXIOV as usize)
+        .try_for_each(|ranges| {
+            let part = |range: &Range<usize>| libc::iovec {
+                iov_base: start.wrapping_byte_add(range.start),
+                iov_len: range.len(),
+            };
+            let parts: Vec<_> = ranges.iter().map(part).collect();
+            let (fd, count) = (source.as_raw_fd(), parts.len() as i32);
+            // SAFETY: each range has indexed `data`, so it is within the mapping, which nothing else uses.
+            let copied =
+                check(unsafe { libc::preadv(fd, parts.as_ptr(), count, position) } as i64)?;
+            position += copied;
+            match copied as usize == parts.iter().map(|it| it.iov_len).sum::<usize>() {
+                true => Ok(()),
+                false => Err(io::ErrorKind::WriteZero.into()),
+            }
+        });
+    // SAFETY: there are no references into the mapping.
+    unsafe { libc::munmap(start, len) };
+    result
 }
 
 /// See fallocate(2).

@@ -1,32 +1,21 @@
 //! Conversions between the types of the file protocol and those of FUSE.
 
-use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    Errno, FileAttr, FileType, Generation, INodeNo, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry,
+    FileAttr, FileType, Generation, INodeNo, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry,
     TimeOrNow,
 };
 
-use super::Result;
 use super::cache::TTL;
 use super::names::Found;
+use super::{Owners, Result};
 use crate::mrc::protocol::{Attr, Time};
 use crate::sys::file_ops::RecordLock;
-use crate::sys::process;
 
 /// The I/O size that `stat` recommends, in bytes.
 const BLOCK_SIZE: u32 = 64 << 10;
 const NANOSECONDS: i128 = 1_000_000_000;
-
-/// All files appear to belong to the job's user and group. The server checks the real permissions.
-static OWNER: LazyLock<(u32, u32)> = LazyLock::new(|| (process::uid(), process::gid()));
-
-/// Permits only a `chown` that changes nothing.
-pub fn check_owner(uid: Option<u32>, gid: Option<u32>) -> Result<()> {
-    let unchanged = (uid.unwrap_or(OWNER.0), gid.unwrap_or(OWNER.1)) == *OWNER;
-    unchanged.then_some(()).ok_or(Errno::EPERM)
-}
 
 pub fn file_type(attr: &Attr) -> FileType {
     match attr.kind() {
@@ -40,7 +29,8 @@ pub fn file_type(attr: &Attr) -> FileType {
     }
 }
 
-pub fn file_attr(attr: &Attr) -> FileAttr {
+pub fn file_attr(owners: &Owners, attr: &Attr) -> FileAttr {
+    let (uid, gid) = owners.show(attr);
     FileAttr {
         ino: INodeNo(attr.ino),
         size: attr.size,
@@ -52,8 +42,8 @@ pub fn file_attr(attr: &Attr) -> FileAttr {
         kind: file_type(attr),
         perm: (attr.mode & !libc::S_IFMT) as u16,
         nlink: attr.nlink,
-        uid: OWNER.0,
-        gid: OWNER.1,
+        uid,
+        gid,
         rdev: 0,
         blksize: BLOCK_SIZE,
         flags: 0,
@@ -112,16 +102,16 @@ pub fn data(reply: ReplyData, result: Result<Vec<u8>>) {
     }
 }
 
-pub fn attr(reply: ReplyAttr, result: Result<Attr>) {
+pub fn attr(owners: &Owners, reply: ReplyAttr, result: Result<Attr>) {
     match result {
-        Ok(attr) => reply.attr(&Duration::ZERO, &file_attr(&attr)),
+        Ok(attr) => reply.attr(&Duration::ZERO, &file_attr(owners, &attr)),
         Err(errno) => reply.error(errno),
     }
 }
 
-pub fn entry(reply: ReplyEntry, result: Result<Found>) {
+pub fn entry(owners: &Owners, reply: ReplyEntry, result: Result<Found>) {
     let (attr, generation) = match result {
-        Ok((attr, generation)) => (file_attr(&attr), Generation(generation)),
+        Ok((attr, generation)) => (file_attr(owners, &attr), Generation(generation)),
         Err(errno) => return reply.error(errno),
     };
     // The server verifies a directory's path with every request that uses it.

@@ -1,28 +1,34 @@
 //! I/O on open files.
 //!
 //! A write is sent at once, but returns without waiting for the reply. If it fails, so do later
-//! writes, `fsync` and `close`.
+//! writes, `fsync` and `close`. On a filesystem that was nearly full at the open, it does wait.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use fuser::{Errno, INodeNo};
 
+use super::originals::{self, PAGE};
 use super::readahead::ReadAhead;
 use super::rpc::{Pending, Remote};
-use super::{Client, Result};
+use super::{Client, Result, State};
 use crate::mrc::lock;
-use crate::mrc::protocol::{Attr, Changes, FileRef, Handle, Ino, Reply, Request};
+use crate::mrc::protocol::{Attr, Changes, FileRef, Handle, Ino, Patch, Reply, Request};
 
 /// Dropping it closes the file on the server.
 pub struct OpenFile {
     remote: Remote,
     pub handle: Handle,
     pub flags: i32,
+    /// A thread ID.
+    pub opener: u32,
+    /// For a new file, the file that its creator was reading, or else the new file itself.
+    pub input: Option<Attr>,
     /// At the time of the open.
     pub attr: Attr,
     pub requested: Instant,
     settled: bool,
+    nearly_full: bool,
     ahead: Mutex<ReadAhead>,
     /// One write since the last flush. The server repeats an error, so a sample finds it.
     watched_write: Mutex<Option<Pending>>,
@@ -41,6 +47,9 @@ impl OpenFile {
             attr: opened.attr,
             requested,
             settled: opened.settled,
+            nearly_full: opened.nearly_full,
+            opener: 0,
+            input: None,
             ahead: Mutex::new(ReadAhead::new(head, requested)),
             watched_write: Mutex::new(None),
         })
@@ -49,6 +58,17 @@ impl OpenFile {
     /// Only the server knows the offset of appended data, and the page cache would split writes.
     pub fn bypasses_page_cache(&self) -> bool {
         self.flags & libc::O_APPEND != 0
+    }
+
+    fn send_write(&self, request: Request) -> Result<Pending> {
+        let mut watched = lock(&self.watched_write);
+        if let Some(write) = watched.as_ref().filter(|write| write.has_arrived()) {
+            write.done()?;
+            *watched = None;
+        }
+        let reply = self.remote.send(request);
+        watched.get_or_insert_with(|| reply.clone());
+        Ok(reply)
     }
 
     pub fn truncate(&mut self) -> Result<()> {
@@ -118,22 +138,123 @@ impl Client {
         read.finish()
     }
 
+    /// Reads into the page cache.
+    pub fn read_pages(&self, handle: Handle, offset: u64, len: u32) -> Result<Vec<u8>> {
+        let ino = self.file(handle)?.attr.ino;
+        let data = self.read(handle, offset, len)?;
+        let originals = &mut self.state().originals;
+        originals.fill(ino, offset, len as usize, &data);
+        originals.trim();
+        Ok(data)
+    }
+
+    /// Writes back pages of a shared mapping.
+    pub fn write_pages(&self, handle: Handle, offset: u64, data: &[u8]) -> Result<()> {
+        let file = self.file(handle)?;
+        let ino = file.attr.ino;
+        let pages: Vec<u64> = originals::split(offset, data).map(|it| it.0).collect();
+        let mut state = self.restore_originals(ino, &pages);
+        let mask = state.originals.changes(ino, offset, data);
+        state.originals.update(ino, offset, data);
+        state.originals.trim();
+        drop(state);
+        let Some(mask) = mask else {
+            return file.send_write(Request::Conflict(handle))?.done();
+        };
+        let data = data.to_vec();
+        file.send_write(Request::Patch(handle, Patch { offset, data, mask }))?;
+        self.note_change(ino);
+        Ok(())
+    }
+
+    /// Fetches the originals of these pages where only a digest is left.
+    fn restore_originals(&self, ino: Ino, pages: &[u64]) -> MutexGuard<'_, State> {
+        let mut state = self.state();
+        loop {
+            let source = |at| state.files.get(&state.originals.missing(ino, at)?).cloned();
+            let missing: Vec<_> = pages
+                .iter()
+                .filter_map(|at| Some((*at, source(*at)?)))
+                .collect();
+            if missing.is_empty() {
+                return state;
+            }
+            drop(state);
+            let mut replies = Vec::new();
+            for (offset, file) in missing {
+                let (handle, len) = (file.handle, PAGE as u32);
+                replies.push((
+                    offset,
+                    self.remote.send(Request::Read {
+                        handle,
+                        offset,
+                        len,
+                    }),
+                ));
+            }
+            // After a failed read, the digest does not match.
+            let current: Vec<_> = (replies.iter())
+                .map(|(at, reply)| (*at, reply.data().unwrap_or_default()))
+                .collect();
+            state = self.state();
+            for (at, page) in current {
+                state.originals.restore(ino, at, page);
+            }
+        }
+    }
+
+    /// Records data that the kernel has put in the page cache. Call it before sending that data.
+    fn update_originals(&self, ino: Ino, offset: u64, data: &[u8]) {
+        let partial = originals::split(offset, data).filter(|(.., part)| part.len() < PAGE);
+        let pages: Vec<u64> = partial.map(|it| it.0).collect();
+        let originals = &mut self.restore_originals(ino, &pages).originals;
+        originals.update(ino, offset, data);
+        originals.trim();
+    }
+
+    pub fn allocate(&self, handle: Handle, mode: i32, offset: u64, len: u64) -> Result<()> {
+        let ino = self.file(handle)?.attr.ino;
+        // The kernel drops the pages within a hole, but clears parts of those at its ends.
+        let edge = len.min(PAGE as u64);
+        let ends = match mode & (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) {
+            0 => Vec::new(),
+            _ => vec![offset, offset + len - edge],
+        };
+        if !ends.is_empty() {
+            let pages = [offset, offset + len].map(|at| at - at % PAGE as u64);
+            drop(self.restore_originals(ino, &pages));
+        }
+        let answer = self.call(Request::Allocate {
+            handle,
+            mode,
+            offset,
+            len,
+        });
+        self.note_change(ino);
+        answer.done()?;
+        for at in ends {
+            self.update_originals(ino, at, &[0; PAGE][..edge as usize]);
+        }
+        Ok(())
+    }
+
     /// `flags` are the file status flags that apply to this write.
     pub fn write(&self, handle: Handle, offset: u64, data: &[u8], flags: i32) -> Result<()> {
         let file = self.file(handle)?;
         let ino = file.attr.ino;
-        let mut watched = lock(&file.watched_write);
-        if let Some(write) = watched.as_ref().filter(|write| write.has_arrived()) {
-            write.done()?;
-            *watched = None;
+        if !file.bypasses_page_cache() && flags & libc::O_DIRECT == 0 {
+            self.update_originals(ino, offset, data);
         }
-        watched.get_or_insert(self.remote.send(Request::Write {
+        let reply = file.send_write(Request::Write {
             handle,
             offset: (flags & libc::O_APPEND == 0).then_some(offset),
             data: data.to_vec(),
-        }));
-        drop(watched);
+            awaited: file.nearly_full,
+        })?;
         self.note_change(ino);
+        if file.nearly_full {
+            reply.done()?;
+        }
         if file.bypasses_page_cache() {
             // For such a write, not all kernels update other readers or honor `O_SYNC`.
             if self.state().inodes.get(ino)?.handles.len() > 1 {
@@ -166,6 +287,7 @@ impl Client {
         let file = self.file(handle)?;
         let mut state = self.state();
         state.files.remove(&handle);
+        state.originals.close(file.attr.ino, handle);
         let inode = state.inodes.get(file.attr.ino)?;
         inode.handles.retain(|other| *other != handle);
         // Not at the open: the kernel drops older pages only after it has the reply.

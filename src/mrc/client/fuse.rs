@@ -15,9 +15,7 @@ use fuser::{
 
 use super::locks::LockRequest;
 use super::{Client, Result, convert};
-use crate::mrc::protocol::{Changes, FileRef, MAX_DATA, NewFile, Reply, Request};
-
-const NAME_MAX: u32 = 255;
+use crate::mrc::protocol::{Changes, FileRef, MAX_DATA, NewFile, ROOT, Reply, Request};
 
 pub struct Adapter(pub Arc<Client>);
 
@@ -38,7 +36,11 @@ impl Filesystem for Adapter {
     }
 
     fn lookup(&self, call: &Call, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        convert::entry(reply, self.0.lookup(call.pid(), (dir.0, name.into())));
+        convert::entry(
+            &self.0.owners,
+            reply,
+            self.0.lookup(call.pid(), (dir.0, name.into())),
+        );
     }
 
     fn forget(&self, _: &Call, ino: INodeNo, count: u64) {
@@ -46,12 +48,12 @@ impl Filesystem for Adapter {
     }
 
     fn getattr(&self, call: &Call, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        convert::attr(reply, self.0.getattr(call.pid(), ino.0));
+        convert::attr(&self.0.owners, reply, self.0.getattr(call.pid(), ino.0));
     }
 
     fn setattr(
         &self,
-        _: &Call,
+        call: &Call,
         ino: INodeNo,
         mode: Option<u32>,
         uid: Option<u32>,
@@ -71,9 +73,21 @@ impl Filesystem for Adapter {
         // Truncation sets the times itself, and does not require owning the file.
         let sets_times = size.is_none() && atime.or(mtime).is_some();
         let times = sets_times.then(|| [atime, mtime].map(convert::new_time));
-        let changes = Changes { size, mode, times };
-        let change = |()| self.0.setattr(ino.0, fh.map(|fh| fh.0), changes);
-        convert::attr(reply, convert::check_owner(uid, gid).and_then(change));
+        let mut changes = Changes {
+            size,
+            mode,
+            uid,
+            gid,
+            times,
+        };
+        self.0.translate_owner(call.pid(), ino.0, &mut changes);
+        let result = self.0.setattr(ino.0, fh.map(|fh| fh.0), changes);
+        if let Ok(attr) = &result
+            && (mode.or(gid).is_some() || matches!(mtime, Some(TimeOrNow::SpecificTime(_))))
+        {
+            self.0.owners.check_copy(attr);
+        }
+        convert::attr(&self.0.owners, reply, result);
     }
 
     fn access(&self, _: &Call, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
@@ -99,7 +113,11 @@ impl Filesystem for Adapter {
         reply: ReplyEntry,
     ) {
         let new = NewFile::Node(mode);
-        convert::entry(reply, self.0.make((dir.0, name.into()), new));
+        convert::entry(
+            &self.0.owners,
+            reply,
+            self.0.make((dir.0, name.into()), new),
+        );
     }
 
     fn mkdir(
@@ -113,7 +131,11 @@ impl Filesystem for Adapter {
         reply: ReplyEntry,
     ) {
         let new = NewFile::Node(mode | libc::S_IFDIR);
-        convert::entry(reply, self.0.make((dir.0, name.into()), new));
+        convert::entry(
+            &self.0.owners,
+            reply,
+            self.0.make((dir.0, name.into()), new),
+        );
     }
 
     fn symlink(
@@ -126,11 +148,19 @@ impl Filesystem for Adapter {
         reply: ReplyEntry,
     ) {
         let new = NewFile::Symlink(text.into());
-        convert::entry(reply, self.0.make((dir.0, name.into()), new));
+        convert::entry(
+            &self.0.owners,
+            reply,
+            self.0.make((dir.0, name.into()), new),
+        );
     }
 
     fn link(&self, _: &Call, ino: INodeNo, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        convert::entry(reply, self.0.link(ino.0, (dir.0, name.into())));
+        convert::entry(
+            &self.0.owners,
+            reply,
+            self.0.link(ino.0, (dir.0, name.into())),
+        );
     }
 
     fn unlink(&self, _: &Call, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -166,7 +196,7 @@ impl Filesystem for Adapter {
 
     fn create(
         &self,
-        _: &Call,
+        call: &Call,
         dir: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -176,9 +206,12 @@ impl Filesystem for Adapter {
         _: Owner,
         reply: ReplyCreate,
     ) {
-        match self.0.create((dir.0, name.into()), flags, mode) {
+        match self.0.create(call.pid(), (dir.0, name.into()), flags, mode) {
             Ok(((attr, generation), handle, flags)) => {
-                let (attr, fh) = (convert::file_attr(&attr), FileHandle(handle));
+                let (attr, fh) = (
+                    convert::file_attr(&self.0.owners, &attr),
+                    FileHandle(handle),
+                );
                 reply.created(&Duration::ZERO, &attr, Generation(generation), fh, flags);
             }
             Err(errno) => reply.error(errno),
@@ -193,10 +226,15 @@ impl Filesystem for Adapter {
         offset: u64,
         len: u32,
         _: OpenFlags,
-        _: Option<LockOwner>,
+        owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        convert::data(reply, self.0.read(fh.0, offset, len));
+        // Only a read that bypasses the page cache has an owner.
+        let result = match owner {
+            Some(_) => self.0.read(fh.0, offset, len),
+            None => self.0.read_pages(fh.0, offset, len),
+        };
+        convert::data(reply, result);
     }
 
     fn write(
@@ -211,9 +249,11 @@ impl Filesystem for Adapter {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let is_mapped = origin.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let flags = if is_mapped { 0 } else { flags.0 };
-        match self.0.write(fh.0, offset, data, flags) {
+        let result = match origin.contains(WriteFlags::FUSE_WRITE_CACHE) {
+            true => self.0.write_pages(fh.0, offset, data),
+            false => self.0.write(fh.0, offset, data, flags.0),
+        };
+        match result {
             Ok(()) => reply.written(data.len() as u32),
             Err(errno) => reply.error(errno),
         }
@@ -222,21 +262,14 @@ impl Filesystem for Adapter {
     fn fallocate(
         &self,
         _: &Call,
-        ino: INodeNo,
+        _: INodeNo,
         FileHandle(handle): FileHandle,
         offset: u64,
         len: u64,
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let answer = self.0.call(Request::Allocate {
-            handle,
-            mode,
-            offset,
-            len,
-        });
-        self.0.note_change(ino.0);
-        convert::empty(reply, answer.done());
+        convert::empty(reply, self.0.allocate(handle, mode, offset, len));
     }
 
     fn flush(&self, _: &Call, _: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
@@ -285,11 +318,27 @@ impl Filesystem for Adapter {
         reply.ok();
     }
 
-    fn statfs(&self, _: &Call, _: INodeNo, reply: ReplyStatfs) {
-        match self.0.call(Request::StatFs).wait() {
-            Ok(&Reply::StatFs([blocks, free, avail, files, ffree, size])) => {
+    fn statfs(&self, _: &Call, ino: INodeNo, reply: ReplyStatfs) {
+        let answer = match self.0.call_on(ino.0, Request::StatFs) {
+            Ok(answer) => answer,
+            // A removed directory has no path.
+            Err(_) => self
+                .0
+                .call(Request::StatFs(FileRef::Path(".".into(), ROOT))),
+        };
+        match answer.wait() {
+            Ok(&Reply::StatFs([blocks, free, avail, files, ffree, size, name_max])) => {
                 let size = size as u32;
-                reply.statfs(blocks, free, avail, files, ffree, size, NAME_MAX, size);
+                reply.statfs(
+                    blocks,
+                    free,
+                    avail,
+                    files,
+                    ffree,
+                    size,
+                    name_max as u32,
+                    size,
+                );
             }
             other => reply.error(other.err().unwrap_or(Errno::EIO)),
         }

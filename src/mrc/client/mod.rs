@@ -17,6 +17,8 @@ mod locks;
 mod lookups;
 mod names;
 mod open;
+mod originals;
+mod owners;
 mod readahead;
 mod rpc;
 
@@ -29,6 +31,7 @@ use fuser::{Config, Errno, MountOption, Notifier, Session};
 
 use super::protocol::{Handle, Request};
 use super::{Access, background, lock};
+pub use owners::Owners;
 use rpc::Pending;
 pub use rpc::{Connection, Remote};
 
@@ -39,6 +42,7 @@ type Result<T> = std::result::Result<T, Errno>;
 
 struct Client {
     remote: Remote,
+    owners: Arc<Owners>,
     /// Held shared from building a path until the reply is recorded, and exclusively by a rename.
     paths: RwLock<()>,
     state: Mutex<State>,
@@ -51,14 +55,16 @@ struct State {
     files: HashMap<Handle, Arc<files::OpenFile>>,
     directories: directories::Directories,
     lookups: lookups::Lookups,
+    originals: originals::Originals,
     retries: open::Retries,
     waiters: locks::Waiters,
 }
 
 /// Mounts an export, with `fusermount3` if necessary, and serves it until the process exits.
-pub fn mount(remote: Remote, path: &Path, access: Access) -> io::Result<()> {
+pub fn mount(remote: Remote, owners: Arc<Owners>, path: &Path, access: Access) -> io::Result<()> {
     let client = Arc::new(Client {
         remote,
+        owners,
         paths: RwLock::new(()),
         state: Mutex::new(State {
             inodes: inodes::Inodes::new(),
@@ -66,6 +72,7 @@ pub fn mount(remote: Remote, path: &Path, access: Access) -> io::Result<()> {
             files: HashMap::new(),
             directories: Default::default(),
             lookups: Default::default(),
+            originals: Default::default(),
             retries: Default::default(),
             waiters: Default::default(),
         }),

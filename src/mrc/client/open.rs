@@ -52,7 +52,7 @@ impl Client {
         let is_repeated = retry.as_ref().is_some_and(|retry| retry.ino == ino);
         let prepared = retry.and_then(|retry| retry.file);
         if let Some(file) = prepared.filter(|file| (file.attr.ino, file.flags) == (ino, flags)) {
-            return self.register(file);
+            return self.register(tid, file);
         }
         let mut state = self.state();
         let inode = state.inodes.get(ino)?;
@@ -66,7 +66,7 @@ impl Client {
         let entry = state.inodes.entry(&name);
         drop(state);
         if is_repeated && !has_name {
-            return self.reopen(ino, flags);
+            return self.reopen(tid, ino, flags);
         }
 
         let request = entry.map(|entry| Request::Open {
@@ -78,7 +78,7 @@ impl Client {
         let is_expected =
             |attr: Attr| attr.ino == ino && assumed_size.is_none_or(|size| size == attr.size);
         let file = match request.and_then(|request| self.request_open(request, flags)) {
-            Ok(file) if is_expected(file.attr) => return self.register(file),
+            Ok(file) if is_expected(file.attr) => return self.register(tid, file),
             Err(errno) if has_name && errno != Errno::ENOENT => return Err(errno),
             result => result.ok(),
         };
@@ -99,12 +99,21 @@ impl Client {
     }
 
     /// Opens a file without a name, as is possible through `/proc/PID/fd`.
-    fn reopen(&self, ino: Ino, flags: i32) -> Result<(Handle, FopenFlags)> {
+    fn reopen(&self, tid: u32, ino: Ino, flags: i32) -> Result<(Handle, FopenFlags)> {
         let open = self.any_file(ino).ok_or(Errno::ESTALE)?;
-        self.register(self.request_open(Request::Reopen(open.handle, flags), flags)?)
+        self.register(
+            tid,
+            self.request_open(Request::Reopen(open.handle, flags), flags)?,
+        )
     }
 
-    pub fn create(&self, name: Name, flags: i32, mode: u32) -> Result<(Found, Handle, FopenFlags)> {
+    pub fn create(
+        &self,
+        tid: u32,
+        name: Name,
+        flags: i32,
+        mode: u32,
+    ) -> Result<(Found, Handle, FopenFlags)> {
         let _paths = self.hold_paths();
         let entry = self.state().inodes.entry(&name)?;
         let mut file = self.request_open(
@@ -121,11 +130,12 @@ impl Client {
             file.truncate()?;
         }
         let attr = file.attr;
+        file.input = self.input_of(tid).or(Some(attr));
         let mut state = self.state();
         state.cache.invalidate(name.0);
         let generation = state.inodes.reference(name, attr).generation;
         drop(state);
-        let (handle, flags) = self.register(file)?;
+        let (handle, flags) = self.register(tid, file)?;
         Ok(((attr, generation), handle, flags))
     }
 
@@ -134,7 +144,11 @@ impl Client {
         OpenFile::new(self.remote.clone(), self.call(request), requested, flags)
     }
 
-    fn register(&self, file: OpenFile) -> Result<(Handle, FopenFlags)> {
+    fn register(&self, tid: u32, mut file: OpenFile) -> Result<(Handle, FopenFlags)> {
+        file.opener = tid;
+        // Pages that are already cached may have no recorded original.
+        let needs_originals =
+            file.flags & libc::O_ACCMODE == libc::O_RDWR && !file.bypasses_page_cache();
         let mut state = self.state();
         state.cache.insert_attr(file.attr, file.requested);
         let inode = state.inodes.get(file.attr.ino)?;
@@ -144,10 +158,13 @@ impl Client {
         let mut flags = FopenFlags::empty();
         flags.set(
             FopenFlags::FOPEN_KEEP_CACHE,
-            inode.cached == Some(file.attr.version()),
+            !needs_originals && inode.cached == Some(file.attr.version()),
         );
         flags.set(FopenFlags::FOPEN_DIRECT_IO, file.bypasses_page_cache());
         let handle = file.handle;
+        if needs_originals {
+            state.originals.open(file.attr.ino, handle);
+        }
         state.files.insert(handle, Arc::new(file));
         Ok((handle, flags))
     }

@@ -23,6 +23,11 @@ pub struct Scratch {
 impl Scratch {
     /// Creates it where mounts at `targets` will not hide it.
     pub fn outside(targets: Vec<PathBuf>) -> io::Result<Scratch> {
+        let targets = Vec::from_iter(
+            targets
+                .into_iter()
+                .map(|it| it.canonicalize().unwrap_or(it)),
+        );
         let name = format!("mrc-{:016x}", unix::random_u64());
         [std::env::temp_dir(), "/var/tmp".into(), "/dev/shm".into()]
             .iter()

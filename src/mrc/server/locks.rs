@@ -10,10 +10,9 @@ use std::collections::hash_map::Entry;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 
-use crate::mrc::Access;
 use crate::mrc::protocol::Handle;
+use crate::mrc::{Access, identity};
 use crate::sys::file_ops::{RecordLock, reopen};
 use crate::sys::openers::own_path;
 use crate::sys::unix;
@@ -132,10 +131,6 @@ impl Drop for Owner {
         let kind = libc::F_UNLCK;
         let _ = RecordLock { kind, ..WHOLE_FILE }.set(&self.description);
     }
-}
-
-fn identity(file: &File) -> io::Result<(u64, u64)> {
-    file.metadata().map(|it| (it.dev(), it.ino()))
 }
 
 /// Fails with `WouldBlock` if the file needs a reservation and is in use elsewhere.

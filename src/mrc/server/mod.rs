@@ -4,6 +4,8 @@
 
 mod files;
 mod locks;
+mod program;
+mod set;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -11,7 +13,7 @@ mod tree;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown, symlink};
 use std::path::Path;
 
 use super::protocol::{Changes, Entry, FileRef, NewFile, Opened, Reply, Request, Version};
@@ -20,6 +22,7 @@ use crate::sys::openers::own_path;
 use crate::sys::{file_ops, inodes};
 use files::{Files, SET_ID};
 use locks::Locks;
+pub use set::Servers;
 use tree::{Child, Tree};
 
 pub struct Server {
@@ -55,11 +58,6 @@ impl Server {
             .unwrap_or_else(|error| Reply::Failed(error.raw_os_error().unwrap_or(libc::EIO)))
     }
 
-    /// Describes the first write that failed after the job had been told that it succeeded.
-    pub fn failed_write(&self) -> Option<&str> {
-        self.files.failed_write()
-    }
-
     fn execute(&mut self, request: Request) -> io::Result<Reply> {
         match request {
             Request::Lookup(entry) => self.child(entry).and_then(|child| self.lookup(&child)),
@@ -70,7 +68,7 @@ impl Server {
                 file_ops::read_link(&self.resolve(&file)?).map(|text| Reply::Data(text.into_vec()))
             }
             Request::List(directory, limit) => self.list(&directory, limit),
-            Request::StatFs => self.tree.usage().map(Reply::StatFs),
+            Request::StatFs(file) => tree::usage(&self.resolve(&file)?).map(Reply::StatFs),
             Request::Make(entry, new) => self.make(entry, new),
             Request::Unlink(entry) => done(fs::remove_file(self.child(entry)?.path())),
             Request::RemoveDir(entry) => done(fs::remove_dir(self.child(entry)?.path())),
@@ -87,32 +85,30 @@ impl Server {
                 cached,
             } => {
                 let file = files::open(&self.child(entry)?, flags, mode)?;
-                self.opened(file, cached)
+                self.opened(file, flags, cached)
             }
             Request::Reopen(handle, flags) => {
-                self.opened(files::reopen(self.files.get(handle)?, flags)?, None)
+                self.opened(files::reopen(self.files.get(handle)?, flags)?, flags, None)
             }
             Request::Read {
                 handle,
                 offset,
                 len,
-            } => files::read(self.files.get(handle)?, offset, len).map(Reply::Data),
+            } => self.files.read(handle, offset, len).map(Reply::Data),
             Request::Write {
                 handle,
                 offset,
                 data,
-            } => done(self.files.write(handle, offset, &data)),
+                awaited,
+            } => done(self.files.write(handle, offset, &data, awaited)),
+            Request::Patch(handle, patch) => done(self.files.patch(handle, &patch)),
+            Request::Conflict(handle) => done(self.files.conflict(handle)),
             Request::Allocate {
                 handle,
                 mode,
                 offset,
                 len,
-            } => done(file_ops::allocate(
-                self.files.get(handle)?,
-                mode,
-                offset,
-                len,
-            )),
+            } => done(self.files.allocate(handle, mode, offset, len)),
             Request::Sync(FileRef::Open(handle)) => done(self.files.sync(handle)),
             Request::Sync(directory) => {
                 done(file_ops::reopen(&self.resolve(&directory)?, libc::O_DIRECTORY)?.sync_all())
@@ -183,6 +179,13 @@ impl Server {
             file.set_len(size)
                 .or_else(|_| files::reopen(&file, libc::O_WRONLY)?.set_len(size))?;
         }
+        if changes.uid.or(changes.gid).is_some() {
+            if let libc::S_IFCHR | libc::S_IFBLK = self.tree.attr(&file.metadata()?).kind() {
+                return errno(libc::EPERM);
+            }
+            // If the fd refers to a symbolic link, this changes the link itself.
+            chown(own_path(&file), changes.uid, changes.gid)?;
+        }
         if let Some(mode) = changes.mode {
             match self.tree.attr(&file.metadata()?).kind() {
                 libc::S_IFDIR => {}
@@ -198,13 +201,14 @@ impl Server {
         Ok(Reply::Attr(self.tree.attr(&file.metadata()?)))
     }
 
-    fn opened(&mut self, file: File, cached: Option<Version>) -> io::Result<Reply> {
+    fn opened(&mut self, file: File, flags: i32, cached: Option<Version>) -> io::Result<Reply> {
         let attr = self.tree.attr(&file.metadata()?);
         Ok(Reply::Opened(Opened {
             attr,
-            settled: files::is_settled(&attr),
+            settled: files::is_settled(attr.ctime),
+            nearly_full: flags & libc::O_ACCMODE != libc::O_RDONLY && files::is_nearly_full(&file),
             head: files::head(&file, &attr, cached),
-            handle: self.files.insert(file),
+            handle: self.files.insert(file, flags)?,
         }))
     }
 }
@@ -219,7 +223,7 @@ fn modifies(request: &Request) -> bool {
         | Request::GetAttr(_)
         | Request::ReadLink(_)
         | Request::List(..)
-        | Request::StatFs
+        | Request::StatFs(_)
         | Request::Read { .. }
         | Request::Sync(_)
         | Request::Flush(..)

@@ -69,7 +69,15 @@ fn open(name: &str, flags: i32, mode: u32) -> Request {
 
 fn change(file: &FileRef, size: Option<u64>, mode: Option<u32>) -> Request {
     let times = Some([(1, 0); 2]);
-    Request::SetAttr(file.clone(), Changes { size, mode, times })
+    Request::SetAttr(
+        file.clone(),
+        Changes {
+            size,
+            mode,
+            times,
+            ..Changes::default()
+        },
+    )
 }
 
 #[test]

@@ -54,6 +54,8 @@ impl Tree {
         Attr {
             ino: self.number(metadata.dev(), metadata.ino()),
             mode: metadata.mode(),
+            uid: metadata.uid(),
+            gid: metadata.gid(),
             nlink: metadata.nlink() as u32,
             size: metadata.size(),
             blocks: metadata.blocks(),
@@ -91,18 +93,19 @@ impl Tree {
         }
         Ok(listing)
     }
+}
 
-    pub fn usage(&self) -> io::Result<[u64; 6]> {
-        let fs = file_ops::statfs(&self.root)?;
-        Ok([
-            fs.f_blocks,
-            fs.f_bfree,
-            fs.f_bavail,
-            fs.f_files,
-            fs.f_ffree,
-            fs.f_frsize as u64,
-        ])
-    }
+pub fn usage(file: &File) -> io::Result<[u64; 7]> {
+    let fs = file_ops::statfs(file)?;
+    Ok([
+        fs.f_blocks,
+        fs.f_bfree,
+        fs.f_bavail,
+        fs.f_files,
+        fs.f_ffree,
+        fs.f_frsize as u64,
+        fs.f_namelen as u64,
+    ])
 }
 
 /// A single pathname component in a directory of the export.

@@ -1,28 +1,6 @@
 """Checks the guarantee of mrc(1) between two jobs, on the hosts given as arguments."""
-import os, subprocess, sys
-
-INTERPRETER = """
-import errno, os, sys
-from fcntl import *
-def get(name): return open(name).read()
-def put(name, text):
-    with open(name, "w") as file: file.write(text)
-for line in sys.stdin:
-    try: print(eval(line), flush=True)
-    except OSError as error: print(errno.errorcode[error.errno], flush=True)
-"""
-
-
-class Job(subprocess.Popen):
-    def __init__(self, host):
-        command = ["mrc", host, "python3", "-IS", "-c", INTERPRETER]
-        super().__init__(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-
-    def __call__(self, code, expected=None):
-        print(code, file=self.stdin, flush=True)
-        got = self.stdout.readline().strip()
-        assert got == expected if expected else got[0] != "E", (code, got[:99])
-
+import sys
+from job import Job
 
 a, b = map(Job, sys.argv[1:])
 

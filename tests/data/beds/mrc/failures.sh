@@ -21,7 +21,7 @@ for option in -T --no-namespace; do
         waitfor is_clean 2
         seq 50000 | cmp - closed
     done
-    mrc $option host2 sh -c 'setsid tail -f closed >/dev/null 2>&1 &'
+    expect 0 "*killing*: tail" mrc $option host2 sh -c 'setsid tail -f closed >/dev/null 2>&1 &'
     is_clean 2
 done
 
