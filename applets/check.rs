@@ -1,5 +1,7 @@
 //! mos check: what this machine allows.
 
+mod delegation;
+
 use std::ffi::OsString;
 
 use crate::sys::abilities::{self, Ability, Presence};
@@ -21,7 +23,8 @@ pub fn run(args: &[OsString]) -> i32 {
         Ok(matches) => matches,
         Err(status) => return status,
     };
-    let all = abilities::all();
+    let mut all = abilities::all();
+    delegation::add(&mut all);
     if let Some(encoding) = Encoding::selected(&matches) {
         match encoding.encode(&all) {
             Ok(text) => print!("{text}"),

@@ -46,7 +46,9 @@ pub fn untraceable() -> Option<String> {
     let why = match ptrace_scope() {
         0 | DECLARED => return None,
         2 if may_trace() || is_held() => return None,
-        2 => "kernel.yama.ptrace_scope is 2 and mosd is not running as root: see \"mos check\"",
+        2 => {
+            "kernel.yama.ptrace_scope is 2 and mosd did not delegate CAP_SYS_PTRACE to this job: run \"mos check\" as its user"
+        }
         _ => "kernel.yama.ptrace_scope is 3: see \"mos check\"",
     };
     Some(why.to_owned())

@@ -14,7 +14,7 @@ use super::lent;
 use super::limits;
 use super::openers::reference;
 use super::process::{effective_uid, pidfd_open, set_no_new_privs};
-use super::procfs::text;
+use super::procfs::{self, text};
 
 /// Names under `/proc/PID/ns`, and the flag of each for `setns`. One's own of pids counts for children only.
 const NAMESPACES: [(&str, i32); 7] = [
@@ -56,7 +56,7 @@ pub fn take_on(pid: i32, uid: u32) -> io::Result<Environment> {
             "its real, effective and saved user or group IDs differ",
         ));
     }
-    confined_alike(pid, numbers("Seccomp_filters:"))?;
+    confined_alike(pid)?;
     let environment = environment(&fs::read(format!("/proc/{pid}/environ"))?);
     let root = reference(Path::new(&format!("/proc/{pid}/root")))?;
     join_groups(pid)?;
@@ -90,17 +90,32 @@ fn unlike(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why.to_owned())
 }
 
+/// A restriction that cannot be copied to another process.
+pub(crate) enum Confinement {
+    Label,
+    Seccomp,
+}
+
+/// The restriction of `pid` that a child of `daemon` would escape.
+pub(crate) fn confinement(pid: i32, daemon: i32) -> Option<Confinement> {
+    // With several security modules, the first file shows the label of only one.
+    let labels = |pid: i32| {
+        ["current", "apparmor/current", "smack/current"]
+            .map(|file| fs::read(format!("/proc/{pid}/attr/{file}")).unwrap_or_default())
+    };
+    let filters = |pid| procfs::status(pid).map(|status| status.filters);
+    if labels(pid) != labels(daemon) {
+        return Some(Confinement::Label);
+    }
+    (filters(pid).unwrap_or(u32::MAX) > filters(daemon).unwrap_or(0))
+        .then_some(Confinement::Seccomp)
+}
+
 /// What the kernel keeps a process from is not taken over: it has to be the same already.
-fn confined_alike(pid: i32, filters: Vec<u32>) -> io::Result<()> {
-    let own = text(std::process::id() as i32, "status")?;
-    let own = own
-        .lines()
-        .find_map(|line| line.strip_prefix("Seccomp_filters:"));
-    let own = own.and_then(|value| value.trim().parse().ok());
-    let label = |of: &str| fs::read(format!("/proc/{of}/attr/current")).unwrap_or_default();
+fn confined_alike(pid: i32) -> io::Result<()> {
     let users = |of: &str| fs::read_link(format!("/proc/{of}/ns/user"));
     let other = pid.to_string();
-    if filters.first() > own.as_ref() || label(&other) != label("self") {
+    if confinement(pid, std::process::id() as i32).is_some() {
         return Err(unlike("it is confined by seccomp or a security module"));
     }
     if users(&other)? != users("self")? {

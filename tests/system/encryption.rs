@@ -15,7 +15,7 @@ const SHORT: &str = "node::security::required node::security::the_secret node::s
                      mail::other moves::a_second_thread batch_jobs::a_job_inherits";
 
 /// A command to which the program for the VM is appended. `MOS_VM_KERNEL` overrides `series`.
-fn vm(series: usize) -> Option<Command> {
+pub fn vm(series: usize) -> Option<Command> {
     let chosen = std::env::var_os("MOS_VM_KERNEL").map(Into::into);
     let kernel = chosen.or(kernels()[series].take());
     let has_virtiofsd = |dir: &&str| Path::new(dir).join("virtiofsd").exists();

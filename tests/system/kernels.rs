@@ -241,6 +241,17 @@ mosrun --portable once 100 2 0 2 || fail "once: status $?"
     }
 }
 
+#[test]
+fn a_security_label_that_prevents_migration_is_named() {
+    if require::tools(&["apparmor_parser"])
+        && let Some(mut vm) = crate::encryption::vm(1)
+    {
+        vm.arg("sh").arg(crate::support::source("beds/labels.sh"));
+        vm.args([crate::support::MOS, "apparmor_parser"]);
+        assert!(vm.status().unwrap().success());
+    }
+}
+
 fn try_settings(settings: &[Setting]) {
     if !require::tools(&["qemu-system-x86_64", "busybox", "cpio", "xz"]) {
         return;
