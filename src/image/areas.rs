@@ -86,9 +86,11 @@ pub fn anonymous_at(pid: i32, places: &[u64]) -> io::Result<Vec<Area>> {
 /// the stack, which was given all its room at once, begins where it is used.
 pub fn of_guest(pid: i32, built_from: &[Area]) -> io::Result<Vec<Area>> {
     let mut areas = areas(pid)?;
+    let is_special = |it: &&Area| matches!(it.kind, Kind::Vdso | Kind::Vvar | Kind::Droppable);
+    let special: Vec<&Area> = built_from.iter().filter(is_special).collect();
     for area in &mut areas {
         let named = |known: &&Area| known.start <= area.start && area.end <= known.end;
-        match (area.kind, built_from.iter().find(named)) {
+        match (area.kind, special.iter().copied().find(named)) {
             (Kind::Normal, Some(known)) if matches!(known.kind, Kind::Vdso | Kind::Vvar) => {
                 area.kind = known.kind;
             }

@@ -2,10 +2,10 @@
 
 mod ends;
 mod multicast;
+mod queue;
 mod tuning;
 
 use std::io;
-use std::mem::zeroed;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::Duration;
@@ -15,7 +15,9 @@ use super::process::owned;
 use super::socket::wait_writable;
 
 pub use ends::{Tcp, other_end, tcp, written};
+pub use queue::waiting;
 pub use tuning::Tuning;
+pub(crate) use tuning::unsaved_options;
 
 pub const UNIX: i32 = libc::AF_UNIX;
 pub const STREAM: i32 = libc::SOCK_STREAM;
@@ -29,7 +31,7 @@ const LONGEST_ADDRESS: usize = 128;
 const QUEUE: i32 = 4096;
 
 /// Options that a program sees and that a new socket does not have by itself: level and name.
-const OPTIONS: [(i32, i32); 11] = [
+const OPTIONS: [(i32, i32); 13] = [
     (libc::SOL_SOCKET, libc::SO_REUSEADDR),
     (libc::SOL_SOCKET, libc::SO_REUSEPORT),
     (libc::SOL_SOCKET, libc::SO_KEEPALIVE),
@@ -39,6 +41,8 @@ const OPTIONS: [(i32, i32); 11] = [
     (libc::SOL_SOCKET, libc::SO_RCVTIMEO),
     (libc::SOL_SOCKET, libc::SO_SNDTIMEO),
     (libc::SOL_SOCKET, libc::SO_OOBINLINE),
+    (libc::IPPROTO_IP, libc::IP_FREEBIND),
+    (libc::IPPROTO_IP, libc::IP_TRANSPARENT),
     (libc::IPPROTO_TCP, libc::TCP_NODELAY),
     (libc::IPPROTO_IPV6, libc::IPV6_V6ONLY),
 ];
@@ -227,57 +231,6 @@ pub fn loopbacks(domain: i32) -> Vec<Vec<u8>> {
     match domain {
         libc::AF_INET6 => vec![six(Ipv6Addr::LOCALHOST), six(own.to_ipv6_mapped())],
         _ => vec![[&family[..], &[0; 2], &own.octets(), &[0; 8]].concat()],
-    }
-}
-
-/// What has come and not been read: one piece for a stream, else a message each.
-///
-/// # Errors
-///
-/// When descriptors are among it.
-pub fn waiting(socket: &impl AsRawFd, kind: i32) -> io::Result<Vec<Vec<u8>>> {
-    let (fd, mut found) = (socket.as_raw_fd(), Vec::new());
-    // A Unix socket has as much as its other end may send.
-    let most = number(socket, libc::SO_RCVBUF)? as usize;
-    let mut room = vec![0; most.max(8 << 20) * 2];
-    if kind == STREAM {
-        let (len, _) = peek(fd, &mut room)?;
-        return Ok((len > 0)
-            .then(|| room[..len].to_vec())
-            .into_iter()
-            .collect());
-    }
-    // From now on a look begins behind the last one.
-    set_number(socket, libc::SO_PEEK_OFF, 0)?;
-    let looked = loop {
-        match peek(fd, &mut room) {
-            Ok((len, true)) => found.push(room[..len].to_vec()),
-            Ok(_) => break Ok(found),
-            Err(error) => break Err(error),
-        }
-    };
-    set_number(socket, libc::SO_PEEK_OFF, -1)?;
-    looked
-}
-
-/// How many bytes there are, and whether there is anything: a message may have none.
-fn peek(fd: RawFd, room: &mut [u8]) -> io::Result<(usize, bool)> {
-    let mut piece = libc::iovec {
-        iov_base: room.as_mut_ptr().cast(),
-        iov_len: room.len(),
-    };
-    // SAFETY: all-zero is an empty `msghdr`.
-    let mut message: libc::msghdr = unsafe { zeroed() };
-    (message.msg_iov, message.msg_iovlen) = (&raw mut piece, 1);
-    // SAFETY: the message has one piece of live memory, and no room for descriptors.
-    let len = unsafe { libc::recvmsg(fd, &raw mut message, libc::MSG_PEEK | libc::MSG_DONTWAIT) };
-    match check(len as i64) {
-        Ok(_) if message.msg_flags & libc::MSG_CTRUNC != 0 => Err(io::Error::other(
-            "it has a queued message that carries file descriptors",
-        )),
-        Ok(len) => Ok((len as usize, true)),
-        // Nothing is there, or it is not connected.
-        Err(_) => Ok((0, false)),
     }
 }
 

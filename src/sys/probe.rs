@@ -74,6 +74,19 @@ pub fn can_create_user_namespace() -> bool {
     passes_in_child(&|| namespace::unshare(namespace::NEW_USER).is_ok())
 }
 
+/// Whether the caller can create a PID namespace with its own `/proc`, and choose PIDs there.
+pub(crate) fn can_create_pid_namespace() -> bool {
+    passes_in_child(&|| {
+        (namespace::is_root() || namespace::unshare_user().is_ok())
+            && namespace::unshare(namespace::NEW_PID).is_ok()
+            && passes_in_child(&|| {
+                namespace::mount_own_proc()
+                    .and_then(|()| process::number_next(2))
+                    .is_ok()
+            })
+    })
+}
+
 /// Runs a test of syscalls. If a seccomp filter could kill the caller for them, a child runs it.
 pub fn passes(test: &dyn Fn() -> bool) -> bool {
     // SAFETY: this operation takes no arguments.

@@ -1,6 +1,7 @@
 //! What `/proc` tells of a process.
 
 mod descriptors;
+mod open_files;
 mod sockets;
 mod timers;
 
@@ -16,6 +17,7 @@ pub use descriptors::{
     Listed, blocks, descriptor, descriptors, facts, fds, how_open, listed, open_file,
     transfers_directly, writes,
 };
+pub(crate) use open_files::{is_epoll_target, sends_signals};
 pub use sockets::tcp_socket;
 pub use timers::{Timer, timers};
 

@@ -203,3 +203,70 @@ END
         "#,
     );
 }
+
+/// `hold OPTION KIND...` starts a job with those kinds of state.
+fn with_state(text: &str) {
+    let source = crate::support::source("checkpoints/state.py");
+    script(&format!(
+        "needs python3; py=$(python); hold() {{ start $1 $py -S {source:?} \"${{@:2}}\"; }}\n{text}"
+    ));
+}
+
+#[test]
+fn listed_state_is_restored_without_warnings() {
+    with_state(
+        r#"
+        for kinds in unlinked own_stdin terminal "unlinked messages nice_child zombie server"; do
+            hold "" $kinds 2>errors; chkexit; restart
+            ! grep . errors said || fail "$kinds"
+        done
+        "#,
+    );
+}
+
+#[test]
+fn unlisted_state_is_reported_and_left_intact() {
+    with_state(
+        r#"
+        hold --tree seals signal_io stale_epoll peek_offset pending_error datagram outside \
+            private_mapping threads 2>said
+        move $p checkpoint; completes
+        for what in seals signal-driven "epoll entry" "option 42" "pending error" datagrams pidfd \
+            /stat "private mapping" "separate directory" securebits; do said "omits .*$what"; done
+        [ $(nice) = 19 ] || said "nice value"
+        hold "" seals 2>said; move $p checkpoint; completes; said seals
+        "#,
+    );
+}
+
+#[test]
+fn state_that_would_lose_the_job_is_refused() {
+    with_state(
+        r#"
+        for kind in lease io_setup packet band removed; do
+            hold "" $kind; refused $p chkexit $kind; completes
+        done
+        hold --tree lease; refused $p chkexit lease; completes
+        hold --tree proc; refused $p chkexit "working directory"; completes
+        "#,
+    );
+}
+
+#[test]
+fn a_node_that_cannot_restore_pids_says_so_when_saving() {
+    script(
+        r#"
+        needs_namespaces
+        echo 'mosrun --tree -C c sleep 600 2>said & until grep -qx sleep /proc/$!/comm; do sleep 0.02; done
+            mosmigrate --wait $! chkexit || kill $!' >job
+        # The limit belongs to the outer namespace, and the inner one counts against it.
+        save() {
+            unshare -Ur sh -c "echo $1 >/proc/sys/user/max_user_namespaces &&
+                exec unshare --map-user=1000 --map-group=1000 mos playground -n 1 -- sh job" </dev/null
+            rm -f c.1
+        }
+        save 1; said "cannot be restarted on this node"
+        save 100; ! grep . said || fail "a needless warning"
+        "#,
+    );
+}

@@ -124,3 +124,19 @@ fn a_failed_periodic_checkpoint_is_reported_and_the_next_is_taken() {
         "#,
     );
 }
+
+#[test]
+fn ten_thousand_file_mappings_are_saved() {
+    let source = crate::support::source("checkpoints/state.py");
+    crate::support::scripts::playground(
+        1,
+        &format!(
+            r#"
+        needs python3; cd $MOSIX_ROOT
+        mosrun -C c $(python) -S {source:?} many_mappings </dev/null & p=$!
+        until_ok test -e ready; move $p chkexit; wait $p
+        touch go; mosrun -R c.1 || fail restart
+        "#
+        ),
+    );
+}

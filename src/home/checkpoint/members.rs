@@ -3,8 +3,12 @@
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
+use crate::config::Paths;
+use crate::home::checkpoint::saved::notice;
 use crate::home::checkpoint::saved::tree::Member;
-use crate::sys::{process, procfs};
+use crate::sys::credentials::Credentials;
+use crate::sys::{probe, process, procfs, socket};
+use crate::wire::client::Client;
 
 /// By which a program has a checkpoint taken.
 const ASKS: &str = "mosmigrate";
@@ -50,4 +54,23 @@ pub fn ended(pid: i32, family: &[i32]) -> Option<Member> {
 /// Whether `pid` has children other than a mosmigrate that requests the checkpoint.
 pub fn has_children(pid: i32) -> bool {
     procfs::children(pid).is_ok_and(|children| children.into_iter().any(|child| !asks(child)))
+}
+
+/// Warns the job of `pid` if this node could not give its processes their PIDs back.
+pub fn warn_unless_restartable(pid: i32) {
+    let may_restore = |pid| Credentials::of(pid).map(|it| it.may_restore());
+    let mosd_may_restore = || {
+        let mosd = Client::connect(&Paths::from_env()).and_then(|it| socket::peer(&it));
+        mosd.is_ok_and(|mosd| may_restore(mosd.pid).unwrap_or(mosd.uid == 0))
+    };
+    if !(may_restore(process::pid()).unwrap_or(false)
+        || mosd_may_restore()
+        || probe::can_create_pid_namespace())
+    {
+        notice::warn(
+            pid,
+            "this checkpoint cannot be restarted on this node until mosd runs as root \
+             or user and PID namespaces are permitted: see \"mos check\"",
+        );
+    }
 }

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use crate::home::checkpoint::members::has_children;
-use crate::home::checkpoint::saved::omissions::Omissions;
+use crate::home::checkpoint::saved::omissions::{self, Omissions};
 use crate::home::checkpoint::saved::record::Record;
 use crate::home::checkpoint::saved::series::Series;
 use crate::home::checkpoint::saved::unfinished::{Unfinished, place};
-use crate::home::checkpoint::saved::{Head, earlier, files};
+use crate::home::checkpoint::saved::{Head, earlier, files, stamp};
 use crate::home::filter;
 use crate::home::interface::Settings;
 use crate::home::mover::capture::complete;
@@ -106,10 +106,11 @@ pub(super) fn try_save(
     }
     // What cannot be kept is found before the process is stopped.
     standing::check_credentials(pid)?;
+    omissions::check(&[pid], &saving.inherited)?;
     if files_if_alone(pid, &[], saving)?.is_none() {
         return Ok(Attempt::NeedsTree);
     }
-    let omissions = Omissions::of(&[pid]);
+    let mut omissions = Omissions::of_job(&[pid], saving.private.is_some());
     fault::point("save.file")?;
     let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
     let mut unfinished = Unfinished::create(pid, &saving.file).map_err(cannot)?;
@@ -138,6 +139,9 @@ pub(super) fn try_save(
         record.share_no_more();
     }
     let mut stopped = stop(job, (id()?, needs), warden, (begun, noted))?;
+    omissions::check(&[pid], &saving.inherited)?;
+    omissions.add_stopped(pid, &mut stopped.threads[0].deputy)?;
+    omissions.add_descriptors(&[pid], &saving.inherited);
     let channels = stopped.program.threads.iter().map(|it| it.channel_fd);
     omissions.report(pid);
     let Some(files) = files_if_alone(pid, &channels.collect::<Vec<_>>(), saving)? else {
@@ -147,6 +151,14 @@ pub(super) fn try_save(
     let (mut head, program) = read_last(&mut stopped, saving, files, &mut memory, &mut record)?;
     head.omissions = omissions;
     head.stamps = head.data_files().stamps()?;
+    for file in head
+        .files
+        .iter()
+        .filter(|it| matches!(it.what, files::What::Unlinked { .. }))
+    {
+        let metadata = std::fs::metadata(format!("/proc/{}/fd/{}", procfs::living(pid), file.fd))?;
+        stamp::record_copy(&mut head.stamps, file.fd as usize, &metadata);
+    }
     let finish = || -> Result<(), Refusal> {
         fault::point("save.rest")?;
         let keep = |earlier: &File| match &at {

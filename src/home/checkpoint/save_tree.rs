@@ -8,11 +8,11 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::home::checkpoint::alike::Common;
-use crate::home::checkpoint::members::{asks, ended, kin};
+use crate::home::checkpoint::members::{asks, ended, kin, warn_unless_restartable};
 use crate::home::checkpoint::save::{self, Sink};
 use crate::home::checkpoint::saved::data_files::DataFiles;
 use crate::home::checkpoint::saved::earlier::Former;
-use crate::home::checkpoint::saved::omissions::Omissions;
+use crate::home::checkpoint::saved::omissions::{self, Omissions};
 use crate::home::checkpoint::saved::tree::catalogue::Catalogue;
 use crate::home::checkpoint::saved::tree::record::Record;
 use crate::home::checkpoint::saved::tree::{Member, Tree, restorable, under_way};
@@ -54,6 +54,7 @@ pub(super) fn try_save(
 ) -> Result<(), Refusal> {
     unix::ignore_file_limit();
     standing::check_credentials(job.pid)?;
+    warn_unless_restartable(job.pid);
     fault::point("save.file")?;
     let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
     let mut unfinished = Unfinished::create(job.pid, &saving.file).map_err(cannot)?;
@@ -75,13 +76,13 @@ pub(super) fn try_save(
     }
     let mut still = taking.stop(warden)?;
     let since = Instant::now();
-    omissions.add_tree(&taking.family(), &saving.inherited);
+    taking.examine(&mut still, &mut omissions)?;
     omissions.report(job.pid);
     let (mut tree, mut programs) = taking.read(&mut still)?;
     tree.omissions = omissions;
     restorable::check(&tree)?;
     let files = DataFiles::of_tree(&tree);
-    tree.stamps = files.stamps()?;
+    tree.stamps.extend(files.stamps()?);
     let count = still.len();
     let finish = || -> Result<(), Refusal> {
         fault::point("save.rest")?;
@@ -326,6 +327,19 @@ impl<'a> Taking<'a> {
         )
     }
 
+    /// Refuses or records the state that a restart would not restore.
+    fn examine(&self, still: &mut BTreeMap<i32, Held>, found: &mut Omissions) -> io::Result<()> {
+        let mut family = self.family();
+        family.retain(|pid| !asks(*pid));
+        omissions::check(&family, &self.saving.inherited)?;
+        found.add_tree(&family, &self.saving.inherited);
+        let members = family.iter().filter_map(|pid| kin(*pid, &family).ok());
+        found.add_sessions(members.collect());
+        still
+            .iter_mut()
+            .try_for_each(|(pid, held)| found.add_stopped(*pid, &mut held.threads[0].deputy))
+    }
+
     /// Reads all that is lacking of those that stand still.
     fn read(
         &mut self,
@@ -403,6 +417,7 @@ impl<'a> Taking<'a> {
         let tree = Tree {
             taken: taken.map_or(0, |since| since.as_secs()),
             members,
+            stamps: catalogue.stamps()?,
             things: catalogue.things,
             opened: catalogue.opened,
             ..Tree::default()

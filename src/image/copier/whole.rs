@@ -77,15 +77,18 @@ impl Whole {
         let mut look = self.copier.look_stopped(&program.areas)?;
         look.leave_out(program.marks.at(Mark::Guarded));
         let map = Pagemap::open(self.copier.pid)?;
+        let (mut kept, mut send) = (Vec::new(), Vec::new());
         for (area, file) in files(&program.areas) {
             let whole = [(area.start, area.end)];
             let changed = match self.has(area, file) {
                 true => map.ranges(area.start, area.end, Want::Own)?,
                 false => whole.to_vec(),
             };
-            look.kept = union(&look.kept, &minus(&whole, &changed));
-            look.send = union(&look.send, &changed);
+            kept.extend(minus(&whole, &changed));
+            send.extend(changed);
         }
+        look.kept = union(&look.kept, &kept);
+        look.send = union(&look.send, &send);
         let areas: Vec<Area> = program.areas.iter().cloned().map(own).collect();
         self.copier.send_last(&areas, &look, out)
     }
@@ -95,7 +98,10 @@ impl Whole {
         let same = |(known, _): &&(Area, Stamp)| {
             (known.start, known.end, &known.file) == (area.start, area.end, &area.file)
         };
-        let stamp = self.files.iter().find(same).map(|(_, stamp)| *stamp);
+        let index = self
+            .files
+            .partition_point(|(known, _)| known.start < area.start);
+        let stamp = self.files.get(index).filter(same).map(|(_, stamp)| *stamp);
         stamp.is_some() && stamp == self.copier.stamp(file)
     }
 }

@@ -38,7 +38,6 @@ const OPTIONS: [(i32, &[i32]); 5] = [
             libc::IP_RECVOPTS,
             libc::IP_RECVORIGDSTADDR,
             libc::IP_MINTTL,
-            libc::IP_FREEBIND,
             libc::IP_BIND_ADDRESS_NO_PORT,
         ],
     ),
@@ -133,6 +132,15 @@ impl Tuning {
                 (value != default).then_some((level, name, value))
             }));
         }
+        if kind(socket)?.1 == libc::SOCK_STREAM {
+            // The kernel records properties of the peer's SYN in these, and refuses to set them.
+            let recorded = [
+                (IPPROTO_IP, libc::IP_MULTICAST_TTL),
+                (IPPROTO_IPV6, libc::IPV6_MULTICAST_IF),
+                (IPPROTO_IPV6, libc::IPV6_MULTICAST_HOPS),
+            ];
+            options.retain(|(level, name, _)| !recorded.contains(&(*level, *name)));
+        }
         let filter = filter(fd)
             .map_err(|error| io::Error::other(format!("cannot read its filter: {error}")))?;
         let memberships = match kind(socket)? {
@@ -176,6 +184,53 @@ impl Tuning {
             unsafe { libc::setsockopt(fd, SOL_SOCKET, libc::SO_ATTACH_FILTER, value, len) };
         check(i64::from(result)).map(drop)
     }
+}
+
+/// A level, its highest option, and the options that are read-only, aliases, tuned by the kernel,
+/// or unsafe to query. Higher ones are not tried, because getsockopt(2) can have side effects.
+const SCANNED: [(i32, i32, &[i32]); 5] = [
+    (
+        SOL_SOCKET,
+        76,
+        &[
+            3, 4, 7, 8, 17, 26, 28, 30, 31, 49, 55, 56, 57, 59, 62, 66, 67, 74,
+        ],
+    ),
+    (IPPROTO_IP, 51, &[9, 14, 41, 48]),
+    (
+        IPPROTO_IPV6,
+        77,
+        &[1, 6, 24, 32, 48, 61, 64, 65, 68, 69, 75],
+    ),
+    (IPPROTO_TCP, 37, &[2, 10, 11, 12, 24, 26, 28, 29, 33, 35]),
+    (libc::IPPROTO_UDP, 104, &[]),
+];
+
+/// The levels and names of the options that differ from a new socket's and are not saved.
+pub(crate) fn unsaved_options(socket: &impl AsRawFd) -> Vec<(i32, i32)> {
+    let Ok(pristine) = kind(socket).and_then(new) else {
+        return Vec::new();
+    };
+    let is_saved = |(level, name): (i32, i32)| {
+        super::OPTIONS.contains(&(level, name))
+            || OPTIONS
+                .iter()
+                .any(|it| it.0 == level && it.1.contains(&name))
+    };
+    let is_changed = |id| {
+        option(pristine.as_raw_fd(), id)
+            .is_ok_and(|default| option(socket.as_raw_fd(), id).is_ok_and(|value| value != default))
+    };
+    let levels = match number(socket, libc::SO_DOMAIN) {
+        Ok(UNIX) => &SCANNED[..1],
+        _ => &SCANNED,
+    };
+    let all = levels.iter().flat_map(|&(level, last, skipped)| {
+        (1..=last)
+            .filter(|name| !skipped.contains(name))
+            .map(move |name| (level, name))
+    });
+    all.filter(|id| !is_saved(*id) && is_changed(*id)).collect()
 }
 
 fn filter(fd: RawFd) -> io::Result<Vec<u64>> {

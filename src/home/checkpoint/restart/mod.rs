@@ -18,7 +18,9 @@ use asking::{Others, ask};
 
 use crate::home::checkpoint::saved::options::Overrides;
 use crate::home::checkpoint::saved::relocation::Relocation;
-use crate::home::checkpoint::saved::{Checkpoint, Saved, files, is_damaged, private, with_path};
+use crate::home::checkpoint::saved::{
+    Checkpoint, Saved, files, is_damaged, private, stamp, with_path,
+};
 use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
 use crate::home::private::namespace::CoveredCwd;
@@ -155,5 +157,11 @@ fn reopen(saved: &mut Saved, others: &Others) -> io::Result<()> {
         })
     };
     files::reopen(&files, contents, others)?;
+    for file in files
+        .iter()
+        .filter(|it| it.same_as.is_none() && !others.contains_key(&it.fd))
+    {
+        stamp::restore_copy(&saved.head.stamps, file.fd as usize, file.fd)?;
+    }
     private::finish(&saved.head.files)
 }

@@ -197,6 +197,17 @@ impl<'a> Nursery<'a> {
     fn live(&self, at: usize) -> i32 {
         let member = &self.tree.members[at];
         if let Some(status) = member.ended {
+            // Its parent may wait for it by process group. The group may not exist yet or any more.
+            let _ = match member.session == member.pid {
+                true => process::setsid().map(drop),
+                false
+                    if member.group == member.pid
+                        || self.tree.living().any(|it| it.pid == member.group) =>
+                {
+                    process::join_group(member.group)
+                }
+                false => Ok(()),
+            };
             return end_as(status);
         }
         if let Err(error) = self.try_live(at, member) {

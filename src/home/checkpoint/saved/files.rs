@@ -245,6 +245,13 @@ fn once(pid: i32, fd: i32, what: What, others: &[OpenFile]) -> (What, Option<i32
 fn what(pid: i32, fd: i32, path: &str) -> io::Result<What> {
     let facts = std::fs::metadata(format!("/proc/{}/fd/{fd}", procfs::living(pid)))?;
     let kind = facts.file_type();
+    let names_a_pid =
+        identity::proc_owner(path).is_some_and(|it| it != pid || path.contains("/task/"));
+    if names_a_pid || kind.is_char_device() && path.ends_with("/ptmx") {
+        return Err(io::Error::other(format!(
+            "descriptor {fd} is {path}, which cannot be checkpointed"
+        )));
+    }
     Ok(
         if kind.is_file() && identity::is_replaceable((pid, fd), path, facts.nlink()) {
             What::Unlinked { bytes: facts.len() }
@@ -254,7 +261,9 @@ fn what(pid: i32, fd: i32, path: &str) -> io::Result<What> {
             What::Directory
         } else if kind.is_char_device() && !is_terminal(path) {
             What::Device
-        } else if kind.is_char_device() || STANDARD.contains(&fd) {
+        } else if kind.is_char_device()
+            || STANDARD.contains(&fd) && kind.is_fifo() && path.starts_with('/')
+        {
             What::Special
         } else {
             let what = match () {

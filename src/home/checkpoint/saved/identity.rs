@@ -14,6 +14,13 @@ pub(super) fn is_unlinked(path: &str) -> bool {
     path.ends_with(DELETED) || is_nfs_placeholder(path)
 }
 
+/// The process or thread whose directory in `/proc` contains `path`.
+pub(super) fn proc_owner(path: &str) -> Option<i32> {
+    let id = |text: &str| text.split(['/', ' ']).next()?.parse().ok();
+    let rest = path.strip_prefix("/proc/")?;
+    id(rest.split_once("/task/").map_or(rest, |(_, thread)| thread))
+}
+
 /// An NFS client renames an open file instead of unlinking it, and removes it on the last close.
 fn is_nfs_placeholder(path: &str) -> bool {
     const DIGITS: usize = 24;

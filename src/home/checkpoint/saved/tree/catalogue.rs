@@ -8,6 +8,7 @@ use std::path::Path;
 use super::{Descriptor, Opened, Socket, Thing, View, What, anonymous, is_passing, sockets};
 use crate::home::checkpoint::saved::files::{CLOSE_ON_EXEC, is_terminal};
 use crate::home::checkpoint::saved::identity::{self, is_unlinked};
+use crate::home::checkpoint::saved::stamp::{self, Stamps};
 use crate::image::areas::MEMORY_DIR;
 use crate::image::ranges::{self, Range};
 use crate::image::{Area, FileArea, Kind, commons};
@@ -191,6 +192,17 @@ impl<'a> Catalogue<'a> {
         Ok(self.add(Thing { name, what }, (facts.dev(), facts.ino()), source))
     }
 
+    /// The stamps of the files whose contents are in the checkpoint.
+    pub(crate) fn stamps(&self) -> io::Result<Stamps> {
+        let mut stamps = Stamps::new();
+        for (index, source) in self.sources.iter().enumerate() {
+            if let Source::File(file) = source {
+                stamp::record_copy(&mut stamps, index, &file.metadata()?);
+            }
+        }
+        Ok(stamps)
+    }
+
     /// The master of a terminal, if one of them has it.
     pub fn master_of(&self, terminal: u64) -> Option<usize> {
         self.names
@@ -225,7 +237,7 @@ impl<'a> Catalogue<'a> {
         if kind.is_fifo() {
             let both = pipe::both_ends(path)?;
             let (room, bytes) = (pipe::room(&both)?, pipe::contents(&both)?.len() as u64);
-            let what = match name.starts_with('/') {
+            let what = match name.starts_with('/') && facts.nlink() > 0 {
                 true => What::NamedPipe { bytes },
                 false => What::Pipe { bytes, room },
             };

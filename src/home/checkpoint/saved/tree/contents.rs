@@ -88,6 +88,9 @@ pub fn read(
     let mut part = vec![0; PART as usize];
     for (number, thing) in things.iter().enumerate() {
         for (offset, len) in thing.what.parts() {
+            if len == 0 && matches!(thing.what, What::Socket(_)) {
+                take(number, offset, &[])?;
+            }
             let mut at = 0;
             while at < len {
                 let part = &mut part[..(len - at).min(PART) as usize];

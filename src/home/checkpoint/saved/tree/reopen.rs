@@ -15,6 +15,7 @@ use super::{
 use crate::home::checkpoint::saved::files::{
     duplicate_memfd, for_a_copy, is_terminal, is_writable_memfd, open_as,
 };
+use crate::home::checkpoint::saved::stamp;
 use crate::sys::abi::ENXIO;
 use crate::sys::anonymous::list_add;
 use crate::sys::{connections, numbers, pipe, process, pty, unix};
@@ -80,6 +81,9 @@ pub fn open(saved: &SavedTree, others: &BTreeMap<i32, String>) -> io::Result<()>
         };
         let file = file.map_err(|error| about(thing, error))?;
         numbers::put(file, tree.opened_at(number), true)?;
+    }
+    for number in (0..tree.things.len()).filter(|number| !there.contains(number)) {
+        stamp::restore_copy(&tree.stamps, number, tree.thing_at(number))?;
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Detects process trees that can be recorded but that a restart could not recreate.
 
 use std::io;
+use std::path::Path;
 
 use super::sockets::sockets;
 use super::{Member, State, Tree};
@@ -10,7 +11,10 @@ use crate::sys::connections::{DATAGRAM, UNIX};
 ///
 /// Names the first process or socket that cannot be restored.
 pub fn check(tree: &Tree) -> io::Result<()> {
-    match process_groups(tree).or_else(|| datagram_sockets(tree)) {
+    match process_groups(tree)
+        .or_else(|| datagram_sockets(tree))
+        .or_else(|| socket_directories(tree))
+    {
         Some(what) => Err(io::Error::other(format!(
             "{what}, which cannot be checkpointed"
         ))),
@@ -37,6 +41,11 @@ fn restored_session<'a>(tree: &'a Tree, mut member: &'a Member) -> Option<i32> {
         }
         member = parent;
     }
+}
+
+/// Whether `member` returns to its session, or moves to that of mosrun with the first process.
+pub(crate) fn keeps_session(tree: &Tree, member: &Member) -> bool {
+    restored_session(tree, member).unwrap_or(tree.members[0].session) == member.session
 }
 
 /// setpgid(2) can join only an existing group in the caller's session.
@@ -68,5 +77,23 @@ fn datagram_sockets(tree: &Tree) -> Option<String> {
         };
         let name = socket.path().unwrap_or(&tree.things[index].name);
         Some(format!("Unix datagram socket {name:?} has {problem}"))
+    })
+}
+
+/// A socket is bound again by its pathname, from the directory of the first process that has it.
+fn socket_directories(tree: &Tree) -> Option<String> {
+    let mut bound =
+        sockets(&tree.things).filter(|(_, it)| matches!(it.state, State::Idle | State::Listens));
+    bound.find_map(|(index, socket)| {
+        let holds = |member: &&Member| {
+            member
+                .descriptors
+                .iter()
+                .any(|it| tree.opened[it.opened].thing == index)
+        };
+        let name = socket.path()?;
+        let path = Path::new(&tree.living().find(holds)?.directory).join(name);
+        (!path.parent()?.exists())
+            .then(|| format!("Unix socket {name:?} is in a removed directory"))
     })
 }

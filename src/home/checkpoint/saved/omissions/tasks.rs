@@ -1,0 +1,164 @@
+//! The allow-list for attributes of processes and threads.
+//!
+//! A restarted job inherits from `mosrun -R` whatever is not restored. The mover has the attributes
+//! with which the job was started, so any other difference from the mover will be lost.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::{fs, io};
+
+use super::fields;
+use crate::image::calls::{Calls, Question};
+use crate::sys::credentials::Credentials;
+use crate::sys::scheduling::Scheduling;
+use crate::sys::tuning::Tuning;
+use crate::sys::{abi, namespace, procfs};
+
+/// The lines of `/proc/PID/status` that may differ, besides memory sizes.
+const KNOWN_FIELDS: [&str; 3] = [
+    // Restored.
+    "Name Umask Tgid Pid PPid NStgid NSpid NSpgid NSsid Threads SigPnd ShdPnd SigBlk SigIgn SigCgt \
+     THP_enabled Speculation_Store_Bypass SpeculationIndirectBranch",
+    // Maintained by the kernel or the dynamic loader.
+    "State Ngid FDSize SigQ CoreDumping Mems_allowed Mems_allowed_list voluntary_ctxt_switches \
+     nonvoluntary_ctxt_switches x86_Thread_features_locked",
+    // Examined separately.
+    "TracerPid Seccomp Seccomp_filters untag_mask x86_Thread_features Cpus_allowed \
+     Cpus_allowed_list Gid Groups CapEff CapBnd",
+];
+
+/// The inheritable attributes of a thread.
+pub(super) struct Task {
+    /// Values by description.
+    attributes: BTreeMap<String, String>,
+    credentials: Credentials,
+    tuning: Tuning,
+    scheduling: Scheduling,
+}
+
+impl Task {
+    /// `private`: the job has the namespaces of `mosrun -X`, which a restart recreates.
+    pub(super) fn of(tid: i32, private: bool) -> io::Result<Task> {
+        let read = |file| {
+            fs::read(format!("/proc/{tid}/{file}"))
+                .map(|it| String::from_utf8_lossy(&it).into_owned())
+        };
+        let mut attributes = BTreeMap::new();
+        for (name, value) in fields(&read("status")?).filter(|(_, value)| !value.ends_with(" kB")) {
+            attributes.extend(describe(name).map(|what| (what, value.to_owned())));
+        }
+        for entry in fs::read_dir(format!("/proc/{tid}/ns"))? {
+            let kind = entry?.file_name().to_string_lossy().into_owned();
+            if !(private && ["mnt", "user"].contains(&kind.as_str())) {
+                // A PID namespace has no link until it has a process.
+                let link = procfs::namespace(tid, &kind).unwrap_or_default();
+                attributes.insert(format!("the {kind} namespace"), link);
+            }
+        }
+        for (file, what) in [
+            ("attr/current", "the security label"),
+            ("coredump_filter", "the core dump filter"),
+        ] {
+            attributes.insert(what.into(), read(file).unwrap_or_default());
+        }
+        let task = Task {
+            attributes,
+            credentials: Credentials::of(tid)?,
+            tuning: Tuning::of(tid)?,
+            scheduling: Scheduling::of(tid)?,
+        };
+        match procfs::thread_stat(tid)?.exiting {
+            true => Err(io::ErrorKind::NotFound.into()),
+            false => Ok(task),
+        }
+    }
+
+    /// Describes what this thread loses. A restart creates it from the `first` of its process.
+    pub(super) fn omitted(&self, first: &Task, mover: &Task) -> Vec<String> {
+        let (own, original) = (&self.credentials, &mover.credentials);
+        let inherited_nice = first.scheduling.nice.max(mover.scheduling.nice);
+        let checks = [
+            (!own.has_groups_of(original), "the changed group IDs"),
+            (
+                namespace::is_root() && !own.has_capabilities_of(original),
+                "the reduced capabilities",
+            ),
+            (self.scheduling.nice < inherited_nice, "the nice value"),
+            (
+                self.scheduling.policy == 0 && first.scheduling.policy != 0,
+                "the scheduling policy of a thread",
+            ),
+        ];
+        let changed = self.attributes.iter().filter(|(what, value)| {
+            // Without CAP_SYS_ADMIN, mosrun itself sets no_new_privs, and mosd may delegate capabilities.
+            let is_managed = *what == PRIVILEGES_FLAG || what.starts_with("the Cap");
+            mover.attributes.get(*what) != Some(value)
+                && (!is_managed || namespace::is_root() && original.may_restore())
+        });
+        let found = checks
+            .into_iter()
+            .filter_map(|(lost, what)| lost.then_some(what));
+        let found = found
+            .chain(self.tuning.changes(&mover.tuning))
+            .map(str::to_owned);
+        found.chain(changed.map(|(what, _)| what.clone())).collect()
+    }
+}
+
+const PRIVILEGES_FLAG: &str = "the NoNewPrivs attribute";
+
+fn describe(field: &str) -> Option<String> {
+    let mut known = KNOWN_FIELDS.iter().flat_map(|list| list.split(' '));
+    (!known.any(|name| name == field)).then(|| format!("the {field} attribute"))
+}
+
+/// Describes the omitted state that can be read reliably only while `pid` is stopped.
+pub(super) fn omitted_when_stopped(
+    pid: i32,
+    calls: &mut impl Calls,
+) -> io::Result<Vec<&'static str>> {
+    const PR_GET_DUMPABLE: u64 = 3;
+    const PR_GET_SECUREBITS: u64 = 27;
+    const PR_GET_IO_FLUSHER: u64 = 58;
+    const DEFAULTS: [(u64, i64, &str); 3] = [
+        (PR_GET_DUMPABLE, 1, "the dumpable attribute"),
+        (PR_GET_SECUREBITS, 0, "the securebits flags"),
+        (PR_GET_IO_FLUSHER, 0, "the IO_FLUSHER state"),
+    ];
+    let questions = DEFAULTS.map(|(option, ..)| Question {
+        nr: abi::SYS_PRCTL,
+        args: [option, 0, 0, 0, 0, 0],
+        at: None,
+    });
+    let mut found = Vec::new();
+    for ((value, _), (_, default, what)) in calls.ask(&questions)?.into_iter().zip(DEFAULTS) {
+        found.extend((value >= 0 && value != default).then_some(what));
+    }
+    let mut contexts = Vec::from_iter(
+        procfs::threads(pid)?
+            .into_iter()
+            .filter_map(filesystem_context),
+    );
+    contexts.dedup();
+    found.extend((contexts.len() > 1).then_some("the separate directory or umask of a thread"));
+    found.extend((exit_signal(pid) != Some(abi::SIGCHLD)).then_some("the termination signal"));
+    Ok(found)
+}
+
+fn filesystem_context(tid: i32) -> Option<(PathBuf, PathBuf, u32)> {
+    let link = |name| fs::read_link(format!("/proc/{tid}/{name}")).ok();
+    Some((link("cwd")?, link("root")?, procfs::status(tid).ok()?.umask))
+}
+
+/// The signal that the parent receives when `pid` exits.
+fn exit_signal(pid: i32) -> Option<i32> {
+    const FIELDS_AFTER_NAME: usize = 35;
+    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    stat.rsplit_once(") ")?
+        .1
+        .split(' ')
+        .nth(FIELDS_AFTER_NAME)?
+        .parse()
+        .ok()
+}
