@@ -2,14 +2,14 @@
 
 use std::io;
 use std::net::{Ipv4Addr, TcpStream};
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::relay::Relay;
 use super::{Link, account};
+use crate::config;
 use crate::sys::errno::is_cut;
 use crate::sys::launch::plain;
-use crate::sys::{socket, timeout, unix, zero_window};
+use crate::sys::{outage, socket, timeout, unix, watchdog};
 use crate::wire::again::with_mosd;
 use crate::wire::frame::{LIMIT_BEFORE_AUTH, read_frame, write_frame};
 use crate::wire::node::{Opening, Verdict};
@@ -26,7 +26,10 @@ pub fn connect(node: Ipv4Addr) -> io::Result<Link> {
     let mut stream = with_mosd(|client| client.connect_node(node))?;
     let why = match request_admission(&mut stream) {
         Ok(Verdict::Refuse(why)) => why,
-        Ok(_) => return Link::new(&stream, &stream),
+        Ok(_) => {
+            outage::set_timeout(&stream, outage::at_home(config::outage::timeout()))?;
+            return Link::new(&stream, &stream);
+        }
         Err(error) if is_cut(&error) => {
             "it closed the connection; its version of mos may not support batch jobs".into()
         }
@@ -58,8 +61,7 @@ pub fn serve(mut stream: TcpStream, uid: u32) -> io::Result<()> {
     write_frame(&mut stream, &Verdict::Accept)?;
     let mut relay = Relay::new(Link::new(&stream, &stream)?)?;
     // A stopped caller does not read, and may stay stopped for any length of time.
-    let stream = Arc::new(stream);
-    zero_window::tolerate(&stream)?;
+    let _kept = watchdog::keep(&stream, config::outage::timeout())?;
     let mut request = relay.read_request()?;
     // mos commands in the job must use this node's mosd.
     let root = std::env::var_os("MOSIX_ROOT").and_then(|root| std::path::absolute(root).ok());

@@ -10,6 +10,7 @@ mod lines;
 mod map;
 mod node;
 mod optimization;
+pub(crate) mod outage;
 mod own_name;
 pub mod partners;
 mod paths;

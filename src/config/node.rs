@@ -125,6 +125,7 @@ impl Config {
         check_size(&map, &partners, map_file)?;
         // A wrong mosrun.conf is mosrun's to obey, but the administrator is told of it here.
         MosrunConf::read(&paths.mosrun())?;
+        super::outage::read(paths)?;
         Ok(Config {
             address: match instead.address {
                 Some(address) => map.canonical(address).ok_or_else(|| {

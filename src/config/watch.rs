@@ -29,6 +29,7 @@ impl Fingerprint {
             paths.ports(),
             paths.freeze(),
             paths.batch(),
+            super::outage::file(paths),
             paths.private(),
             paths.retainpri(),
             paths.maxguests(),

@@ -27,6 +27,7 @@ use crate::sys::missing::{Device, Event};
 use crate::sys::pagemap::PAGE;
 use crate::sys::poll::{self, Interest};
 use crate::sys::process::{self, SIGKILL};
+use crate::sys::watchdog::has_expired;
 use crate::sys::writes::WriteWatch;
 
 /// What is had at once: at least, and at most when one part is needed after the other.
@@ -183,7 +184,7 @@ impl Parts {
         loop {
             if let Some(home) = lock(&self.home).as_mut() {
                 match home.give(part) {
-                    Err(error) if begun.elapsed() >= patience => return Err(error),
+                    Err(error) if has_expired(begun, patience) => return Err(error),
                     Err(error) => log::debug!("cannot fetch a mapped file; retrying: {error}"),
                     given => return given,
                 }

@@ -29,6 +29,7 @@ use crate::sys::pagemap::PAGE;
 use crate::sys::poll::{self, Interest, Source};
 use crate::sys::process::{self, SIGKILL};
 use crate::sys::timeout::scaled;
+use crate::sys::watchdog::has_expired;
 use crate::sys::writes::WriteWatch;
 
 /// How long to look for another source. A connected one has no timeout, because its cgroup may be
@@ -362,6 +363,9 @@ impl Open {
                 io::ErrorKind::UnexpectedEof
                     | io::ErrorKind::ConnectionReset
                     | io::ErrorKind::BrokenPipe
+                    | io::ErrorKind::TimedOut
+                    | io::ErrorKind::HostUnreachable
+                    | io::ErrorKind::NetworkUnreachable
             )
         };
         match done {
@@ -382,7 +386,7 @@ impl Open {
         };
         let lost_at = *self.lost_at.get_or_insert_with(Instant::now);
         match again(&late.ranges()) {
-            _ if lost_at.elapsed() >= scaled(RECONNECT_TIMEOUT) => return Err(why),
+            _ if has_expired(lost_at, scaled(RECONNECT_TIMEOUT)) => return Err(why),
             Ok(conn) => {
                 self.conn = conn;
                 self.asked.clear();

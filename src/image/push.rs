@@ -30,7 +30,7 @@ const AHEAD: u64 = 8;
 const AHEAD_DISTANT: u64 = 128;
 /// Bytes that are sent before it is looked whether a page is waited for.
 const AT_ONCE: u64 = 64 << 10;
-/// How long a target may need for what it has been sent.
+/// How long a target may need for what it has been sent, unless the connection has a read timeout.
 const SILENCE: Duration = Duration::from_secs(30);
 
 /// Sends these ranges (ascending) of a process that stands still, until the target has them all. `distant`: it may take long to hear of what
@@ -49,13 +49,10 @@ pub fn push(pid: i32, ranges: &[Range], conn: &TcpStream, distant: bool) -> io::
     let mut pages = left.total() / PAGE;
     let most = if distant { AHEAD_DISTANT } else { AHEAD };
     let mut taken = 0;
+    let silence = conn.read_timeout()?.unwrap_or(scaled(SILENCE));
     loop {
         let waits = ended || sender.batches >= taken + most;
-        let patience = if waits {
-            scaled(SILENCE)
-        } else {
-            Duration::ZERO
-        };
+        let patience = if waits { silence } else { Duration::ZERO };
         let heard = poll::wait(&[(conn.as_raw_fd(), Interest::Read)], Some(patience))?[0];
         if heard {
             let mut word = [0; 8];

@@ -22,7 +22,7 @@ use crate::migrate::answers::Answers;
 use crate::migrate::deputy::later::Later;
 use crate::sys::poll::{self, Interest, Source};
 use crate::sys::socket::{self, wait_readable};
-use crate::sys::{abi, connections, ktls, zero_window};
+use crate::sys::{abi, connections, ktls, watchdog};
 use crate::wire::channel::{self, AnswerHeader, REQUEST_LEN, Request, SIGINFO_LEN};
 
 /// A `siginfo_t` as the home kernel delivered it.
@@ -50,8 +50,8 @@ const MAX_OUT: usize = 64 << 20;
 /// Input that is put behind its header to be sent in one piece.
 const SHORT_INPUT: usize = 1024;
 
-/// Longer input may fill the receive buffer of a stopped deputy.
-const LONG_INPUT: usize = 16 << 10;
+/// A longer answer may fill the receive buffer.
+const LONG_ANSWER: usize = 16 << 10;
 
 /// How long an answer is waited for before anything else is.
 const SOON: Duration = Duration::from_millis(2);
@@ -123,6 +123,9 @@ impl Deputy {
         } else {
             self.stream.set_read_timeout(Some(SOON))?;
             self.stream.set_write_timeout(Some(SOON))?;
+        }
+        if let Err(error) = watchdog::watch(&self.stream, watchdog::Peer::Home) {
+            log::debug!("cannot watch the channel: {error}");
         }
         self.meanwhile = Some(meanwhile);
         Ok(self)
@@ -216,7 +219,7 @@ impl Deputy {
         );
         self.requests += 1;
         self.expected = (request.out_fixed + request.out_max) as usize;
-        if self.expected > LONG_INPUT && self.meanwhile.is_some() {
+        if self.expected > LONG_ANSWER && self.meanwhile.is_some() {
             backlog::register(&self.stream, &self.answers);
         }
         let header = request.encode();
@@ -225,12 +228,6 @@ impl Deputy {
             bytes[..REQUEST_LEN].copy_from_slice(&header);
             bytes[REQUEST_LEN..][..input.len()].copy_from_slice(input);
             return self.write_all(&bytes[..REQUEST_LEN + input.len()], &[]);
-        }
-        if input.len() > LONG_INPUT
-            && self.meanwhile.is_some()
-            && let Err(error) = zero_window::tolerate(&self.stream)
-        {
-            log::debug!("cannot watch the channel: {error}");
         }
         self.write_all(&header, input)
     }

@@ -4,13 +4,14 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use crate::config;
 use crate::image::calls::Calls;
 use crate::migrate::deputy::listed::{Given, ListedCall};
 use crate::migrate::deputy::{Deputy, Spare, StubFrame, checked};
 use crate::migrate::ticket::Ticket;
 use crate::sys::ktls::Keys;
 use crate::sys::socket::tcp_options;
-use crate::sys::{abi, stub};
+use crate::sys::{abi, outage, stub};
 use crate::wire::channel::{self, Request, Token};
 
 /// What became of a hand-over, to the former owner.
@@ -33,14 +34,24 @@ impl Deputy {
         ticket: impl Into<Ticket>,
     ) -> io::Result<u64> {
         let fd = self.open_socket()?;
-        let opened = self.connect_and_greet(fd, node, port, ticket.into());
+        let opened = self
+            .connect_and_greet(fd, node, port, ticket.into())
+            .and_then(|()| self.extend_timeout(fd));
         if opened.is_err() {
             self.close(fd)?;
         }
         opened.map(|()| fd)
     }
 
-    /// The same by one request, where the descriptor is to be at `least`; the deputy is in process `pid`. `None`: it cannot be so.
+    /// Lets the deputy's end of a channel outlast a network outage.
+    pub(crate) fn extend_timeout(&mut self, fd: u64) -> io::Result<()> {
+        let (level, name, value) = outage_option();
+        let args = [fd, level as u64, name as u64, 0, 4, 0];
+        self.call_with(abi::SYS_SETSOCKOPT, args, 3, &value.to_le_bytes())
+            .map(drop)
+    }
+
+    /// [`Deputy::open_channel`] by one request, where the descriptor is to be at `least`; the deputy is in process `pid`. `None`: it cannot be so.
     pub fn open_channel_at(
         &mut self,
         (pid, least): (i32, u64),
@@ -55,7 +66,14 @@ impl Deputy {
         let kind = abi::SOCK_STREAM | abi::SOCK_CLOEXEC;
         let socket = [word(abi::AF_INET), word(kind), none, none, none];
         let mut calls: Vec<ListedCall<'_>> = vec![call(abi::SYS_SOCKET, socket)];
-        let options = tcp_options();
+        let long = outage_option();
+        let options = tcp_options().map(|it| {
+            if (it.0, it.1) == (long.0, long.1) {
+                long
+            } else {
+                it
+            }
+        });
         let values = options.map(|(.., value)| value.to_le_bytes());
         let options = options.iter().zip(&values);
         calls.extend(options.map(|((level, name, _), value)| set_option(*level, *name, value)));
@@ -306,6 +324,10 @@ impl Deputy {
             _ => Err(wrong("first answer")),
         }
     }
+}
+
+fn outage_option() -> (i32, i32, i32) {
+    outage::timeout_option(outage::at_home(config::outage::timeout()))
 }
 
 fn set_option(level: i32, name: i32, value: &[u8]) -> ListedCall<'_> {

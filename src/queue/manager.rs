@@ -11,7 +11,7 @@ use crate::wire::queue::{Caller, Job, Listing, Millis, Query, Reply, Ticket, ToH
 
 /// How long scheduling is suspended for a live home that has jobs and has not joined.
 const JOIN_TIMEOUT: Millis = 15_000;
-/// How long the jobs of a disconnected home are kept. Its guests survive for the same time.
+/// How long the jobs of a disconnected home are kept, unless they run on other nodes.
 const HOME_TIMEOUT: Millis = 45_000;
 
 pub struct Manager {
@@ -27,6 +27,8 @@ pub struct Manager {
     awaited: HashMap<Ipv4Addr, Millis>,
     /// Disconnected homes, and since when.
     lost: HashMap<Ipv4Addr, Millis>,
+    /// How long jobs on other nodes wait for an unreachable home.
+    outage_timeout: Millis,
     outbox: Outbox,
 }
 
@@ -42,6 +44,7 @@ impl Manager {
             unconfirmed: HashSet::new(),
             awaited: HashMap::new(),
             lost: HashMap::new(),
+            outage_timeout: HOME_TIMEOUT,
             outbox: Outbox::new(),
         }
     }
@@ -64,12 +67,27 @@ impl Manager {
         let absent = homes.iter().filter(|home| !self.joined.contains(home));
         let since = |home| self.awaited.get(home).copied().unwrap_or(now);
         self.awaited = absent.map(|home| (*home, since(home))).collect();
-        let expired = self
-            .lost
-            .extract_if(|_, since| now.abs_diff(*since) > HOME_TIMEOUT);
-        for (home, _) in expired.collect::<Vec<_>>() {
-            self.forget(home);
+        let is_usable = |address| nodes.iter().any(|node| node.address == address);
+        for (home, since) in self.lost.clone() {
+            let absence = now.abs_diff(since);
+            if absence <= HOME_TIMEOUT {
+                continue;
+            }
+            let is_back_without_jobs = is_usable(home) && !homes.contains(&home);
+            if absence > self.outage_timeout || is_back_without_jobs {
+                self.lost.remove(&home);
+                self.forget(home);
+            } else {
+                self.retain(home, |job| {
+                    let mut cpus = job.reservation().into_iter().flat_map(|it| &it.cpus);
+                    cpus.any(|(node, _)| *node != home && is_usable(*node))
+                });
+            }
         }
+    }
+
+    pub(crate) fn set_outage_timeout(&mut self, timeout: Millis) {
+        self.outage_timeout = timeout;
     }
 
     /// While a node recovers no job starts, because later jobs would pass those that need that node.
@@ -163,10 +181,17 @@ impl Manager {
     }
 
     fn forget(&mut self, home: Ipv4Addr) {
-        let jobs = self.scheduler.jobs().filter(|job| job.home == home);
+        self.retain(home, |_| false);
+        self.scheduler.set_reachable(home, true);
+    }
+
+    fn retain(&mut self, home: Ipv4Addr, keep: impl Fn(&Job) -> bool) {
+        let jobs = self
+            .scheduler
+            .jobs()
+            .filter(|job| job.home == home && !keep(job));
         for ticket in jobs.map(|job| job.ticket).collect::<Vec<_>>() {
             self.scheduler.remove(ticket);
         }
-        self.scheduler.set_reachable(home, true);
     }
 }

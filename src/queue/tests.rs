@@ -251,6 +251,24 @@ fn the_manager_waits_for_homes_and_keeps_their_reservations() {
 }
 
 #[test]
+fn a_remote_job_keeps_its_reservation_until_its_home_is_given_up_or_has_rebooted() {
+    let nodes = [node(1, 1, 0), node(2, 0, 0)];
+    for (now, live) in [(700_000, &nodes[..1]), (510_000, &nodes[..])] {
+        let mut manager = Manager::new(address(1));
+        manager.set_outage_timeout(600_000);
+        manager.observe(0, &nodes[..1], &[]);
+        manager.receive(address(2), ToManager::Jobs(vec![job(1, |_| ())]));
+        manager.receive(address(1), ToManager::Jobs(vec![job(2, |_| ())]));
+        assert_eq!(started(&mut manager), [1]);
+        manager.disconnected(address(2));
+        manager.observe(500_000, &nodes[..1], &[]);
+        assert_eq!(started(&mut manager), [0u64; 0]);
+        manager.observe(now, live, &[]);
+        assert_eq!(started(&mut manager), [2]);
+    }
+}
+
+#[test]
 fn users_cannot_affect_the_jobs_of_others() {
     let (mut manager, home) = (Manager::new(address(1)), address(1));
     manager.configure(conf("max-running 0\nuser-run no"), Vec::new());

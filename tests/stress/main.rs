@@ -27,6 +27,7 @@ mod mospipe;
 mod moves;
 mod mrc;
 mod old_kernel;
+mod outages;
 mod phases;
 mod places;
 mod private;

@@ -76,6 +76,7 @@ impl Bed {
             .arg(source(&format!("beds/{}.sh", self.network)))
             .arg(dir)
             .arg(source(&format!("beds/{scenario}.sh")))
+            .env("MOS_SEED", super::random::seed().to_string())
             .env_remove("MOS_PLAYGROUND");
         let output = process::run(command, LIMIT);
         let out = String::from_utf8_lossy(&output.stdout);

@@ -4,6 +4,7 @@
 //! writes that may block, so that the main loop can always handle signals and read the link.
 
 mod input;
+mod outage;
 mod outbox;
 mod output;
 mod source;
@@ -26,6 +27,7 @@ use crate::sys::process;
 use crate::sys::unix::{SIGCHLD, SIGCONT, SIGTSTP, SIGTTOU, SignalFd};
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
 use input::Input;
+use outage::OutageWatch;
 use outbox::Outbox;
 use output::Output;
 use terminal::Terminal;
@@ -92,6 +94,7 @@ fn run_with(mut link: Link, request: &Request, terminal: Option<Terminal>) -> io
     let signals = SignalFd::new(&forwarded)?;
     let outbox = Outbox::start(link.writer.try_clone()?)?;
     let mut caller = Caller {
+        outage: OutageWatch::start(&link.reader)?,
         link: link.reader,
         input: Input::new(request.input, outbox.clone())?,
         outputs: [
@@ -104,8 +107,12 @@ fn run_with(mut link: Link, request: &Request, terminal: Option<Terminal>) -> io
         forwarded: 0,
         stop_requested: false,
     };
-    write_frame(&mut link.writer, request).map_err(lost)?;
-    let outcome = caller.serve();
+    let sent = write_frame(&mut link.writer, request).map_err(lost);
+    let mut outcome = sent.and_then(|()| caller.serve());
+    if let Some(signal) = caller.outage.take().and_then(OutageWatch::finish) {
+        caller.forwarded |= bit(signal);
+        outcome = outcome.or(Ok(Outcome::Killed(signal)));
+    }
     caller.signals.before().apply()?;
     let killed = matches!(outcome, Ok(Outcome::Killed(signal @ 1..=64)) if caller.forwarded & bit(signal) != 0);
     let [stdout, stderr] = caller
@@ -137,6 +144,7 @@ fn lost(error: io::Error) -> io::Error {
 
 struct Caller {
     link: File,
+    outage: Option<OutageWatch>,
     outbox: Outbox,
     input: Input,
     /// Indexed by [`Stream`].
@@ -200,6 +208,9 @@ impl Caller {
             self.stop_requested = signal == SIGTSTP;
         }
         self.forwarded |= bit(signal);
+        if let Some(outage) = &self.outage {
+            outage.on_signal(signal);
+        }
         self.outbox.send(ToRelay::Signal(signal));
     }
 

@@ -8,6 +8,7 @@
 //! keeps the endpoint. After a migration, the destination opens a new one.
 
 mod mosd;
+mod outage;
 mod requests;
 mod stop;
 mod wait;
@@ -20,11 +21,13 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::config::{Disabled, Paths};
+use crate::config::{self, Disabled, Paths};
+use crate::guest::control::outage::Leases;
 use crate::guest::control::requests::Requester;
 use crate::image::HomeId;
 use crate::sys::errno::gone;
 use crate::sys::ids::Pid;
+use crate::sys::outage::set_timeout;
 use crate::sys::poll::Source;
 use crate::sys::tracked::CpuClock;
 use crate::wire::channel::Token;
@@ -80,6 +83,7 @@ pub struct Control {
     guest: Option<GuestInfo>,
     /// The home process is stopped, so the guest must not run.
     stopped: bool,
+    leases: Leases,
     /// Pages of the stopped guest that a process at home is reading.
     wanted_pages: Vec<u64>,
     events: VecDeque<ControlEvent>,
@@ -122,6 +126,7 @@ impl Control {
             home,
             guest: None,
             stopped: false,
+            leases: Leases::None,
             wanted_pages: Vec::new(),
             events: VecDeque::new(),
             unanswered: BTreeMap::new(),
@@ -183,7 +188,7 @@ impl Control {
     }
 
     pub fn is_stopped(&self) -> bool {
-        self.stopped
+        self.stopped || self.leases == Leases::Expired
     }
 
     pub fn client(&mut self) -> io::Result<&mut Client> {
@@ -288,7 +293,11 @@ impl Control {
             None => self.warden.retry_in(),
         };
         let others = [mosd, wanted_pages, warden, self.peers.deadline().map(till)];
-        others.into_iter().flatten().min()
+        others
+            .into_iter()
+            .flatten()
+            .chain(self.lease_check_in())
+            .min()
     }
 
     fn has_buffered(&self) -> bool {
@@ -297,6 +306,7 @@ impl Control {
 
     /// Reads the ready connections and reopens lost ones.
     pub fn serve(&mut self, is_ready: impl Fn(Source) -> bool) {
+        self.check_leases();
         let [warden, mosd] = self.sources().map(is_ready);
         if warden {
             self.read_warden();
@@ -410,11 +420,13 @@ impl Control {
                     self.queue_request(MigrationRequest::by(Requester::Mosd(id), to, patient));
                 }
                 Ok((FromMosd::CgroupFrozen(trees), _)) => self.on_cgroup_frozen(&trees),
-                Ok((FromMosd::Evacuate, _)) => self.events.push_back(ControlEvent::Evacuate),
+                Ok((FromMosd::Evacuate, _)) => self.on_eviction(),
                 Ok((FromMosd::EvacuateStopped, _)) if self.stopped => {
                     self.send(&FromHost::MustLeave { pid: self.home.pid });
                 }
                 Ok((FromMosd::Channel { token }, Some(fd))) => {
+                    // An outage may begin before the channel is in use.
+                    let _ = set_timeout(&fd, config::outage::timeout());
                     self.channels.insert(token, fd);
                 }
                 Ok((FromMosd::Enters, Some(fd))) => self.peers.accept(fd),
@@ -452,7 +464,9 @@ impl Control {
             origpid: Some(self.home.pid),
             frozen: Frozen::NotApplicable,
             nmigs: guest.nmigs,
-            stays: guest.unmovable.clone().or_else(stopped),
+            stays: Control::describe_outage()
+                .or_else(|| guest.unmovable.clone())
+                .or_else(stopped),
             locked: false,
             cpu_away_ns: guest.cpu.nanoseconds(),
             returns: None,

@@ -10,6 +10,10 @@ impl Control {
     /// Threads in a syscall stop when it returns.
     pub(super) fn stop_guest(&mut self) {
         self.stopped = true;
+        self.interrupt_threads();
+    }
+
+    pub(super) fn interrupt_threads(&self) {
         for (tid, state) in self.threads() {
             if state != b't' {
                 let _ = tracee::interrupt(tid);

@@ -246,6 +246,11 @@ impl Guest {
             self.on_lease(|_| true, false)?;
             self.mm.on_warden_lost();
         }
+        let must_return = self.task.control().must_return();
+        if must_return && !self.task.migration().has_begun() {
+            self.task
+                .force_home("maps a shared file during a network outage")?;
+        }
         self.spawner.retry_postponed(&self.task);
         self.dispatch_all()
     }

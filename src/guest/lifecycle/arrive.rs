@@ -165,6 +165,9 @@ pub fn receive_guest(
                 return Err(error);
             }
         };
+    if !built.late.is_empty() {
+        Memory::expect_post_copy(&conn, sender, offer.home)?;
+    }
     let (task, origin) = create_task(&mut conn, control, &node, image, built, sigchld)?;
     drop(cached_files);
     let mut guest = Guest::assemble(task, ipc, origin);
@@ -173,7 +176,7 @@ pub fn receive_guest(
         .ipc
         .mailboxes()
         .restore(task, &mail)
-        .and_then(|()| take_ownership(task))
+        .and_then(|()| take_ownership(task, sender != offer.home))
     {
         guest.cpu.report_end(task);
         write_frame(&mut conn, &Started::No(error.to_string()))?;
@@ -248,8 +251,11 @@ fn create_task(
 
 /// Makes the handover final. Until now, the sender would have resumed the process if this host had
 /// died.
-fn take_ownership(task: &mut Task) -> io::Result<()> {
+fn take_ownership(task: &mut Task, is_onward: bool) -> io::Result<()> {
     fault::point("target.start")?;
+    if !task.can_roll_back() {
+        rollback::extend_timeouts(&mut task.first())?;
+    }
     if !task.is_single_threaded() {
         task.first().deputy().settle_all()?;
         if !task.can_roll_back() {
@@ -260,6 +266,9 @@ fn take_ownership(task: &mut Task) -> io::Result<()> {
     rollback::on_arrival(task)?;
     for thread in task.threads_mut() {
         thread.deputy_mut().disable_fallback()?;
+    }
+    if is_onward {
+        rollback::on_onward_migration(&mut task.first())?;
     }
     // The warden must know this host before the previous one exits, because `SIGSTOP` can delay
     // any reply of a deputy indefinitely.

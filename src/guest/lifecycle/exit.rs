@@ -2,13 +2,14 @@
 
 use std::io;
 
+use crate::config;
 use crate::guest::host::{Syscall, ignore_esrch};
 use crate::guest::task::{Action, Ending, Phase, Progress, ThreadIndex};
 use crate::guest::{Guest, forward};
 use crate::migrate::tracee;
-use crate::sys::abi;
 use crate::sys::ids::Pid;
 use crate::sys::scheduling::Scheduling;
+use crate::sys::{abi, watchdog};
 use crate::wire::control::Outcome;
 use crate::wire::refusal::Refusal;
 
@@ -69,6 +70,13 @@ impl Guest {
         let task = &mut self.task;
         if let Some(rest) = task.migration_mut().take_post_copy() {
             task.control().close();
+            // No other node has these pages.
+            let timeout = config::outage::timeout();
+            let _kept = rest
+                .conn
+                .set_read_timeout(Some(timeout))
+                .and_then(|()| rest.conn.set_write_timeout(None))
+                .and_then(|()| watchdog::keep(&rest.conn, timeout));
             rest.send(task.live_tid().0);
         }
         match next {

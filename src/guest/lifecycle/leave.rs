@@ -4,6 +4,7 @@ use std::io;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use crate::config;
 use crate::guest::Guest;
 use crate::guest::control::MigrationRequest;
 use crate::guest::host::{ignore_esrch, lock};
@@ -17,7 +18,7 @@ use crate::migrate::mirror::mirrored_all;
 use crate::migrate::outgoing::{Outgoing, send_mail};
 use crate::migrate::source::{self, Rest};
 use crate::migrate::tracee;
-use crate::sys::abi;
+use crate::sys::{abi, outage};
 use crate::wire::control::{Figures, Outcome, Target};
 use crate::wire::refusal::Refusal;
 
@@ -231,6 +232,9 @@ fn hand_over(
         true => node,
         false => task.first().deputy().reaches(node)?,
     };
+    if !unsent.is_empty() {
+        outage::set_timeout(&conn, config::outage::timeout())?;
+    }
     let mut deputies = Vec::from_iter(task.threads_mut().iter_mut().map(Thread::deputy_mut));
     let (figures, heard) = source::hand_over(&mut conn, &mut deputies, (address, stub), cost)?;
     if unsent.is_empty() {

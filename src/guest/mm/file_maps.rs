@@ -73,6 +73,13 @@ pub fn is_exclusive(path: &str, shared: bool) -> bool {
             && !openers::is_of_system(Path::new(path))
 }
 
+pub(super) fn is_leased(vma: &Area) -> bool {
+    let file = vma.file.as_ref().filter(|_| vma.is_program());
+    file.is_some_and(|file| {
+        is_exclusive(&file.path, vma.shared) && !areas::is_for_monitors(&file.path)
+    })
+}
+
 /// Local copies are all in memory, so the file at home determines the kind of a VMA.
 fn set_home_file(vma: &mut Area, file: &FileArea) {
     let offset = vma.file.as_ref().map_or(0, |local| local.offset);

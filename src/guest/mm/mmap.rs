@@ -96,7 +96,7 @@ impl Memory {
             };
         }
         if areas::needs_no_lease(&path) {
-            return self.map_regular(current, call, stat, None);
+            return self.map_regular(current, call, stat, Some(path));
         }
         let (pid, tid) = (current.home().pid, current.thread().home_tid().0);
         current
@@ -117,19 +117,21 @@ impl Memory {
                 "shared mapping of a file that may be written",
             ));
         }
+        current.control().on_lease_granted();
         match current.fstat(mapped_fd(call))? {
             Ok(stat) => self.map_regular(current, call, stat, None),
             Err(errno) => Ok(Action::Reply(errno)),
         }
     }
 
-    /// `counters` is the path of JVM performance counters, of which the guest maps a private copy.
+    /// `path` names a shared file that needs no lease, so that the next host can tell. Writable ones
+    /// are JVM performance counters, of which the guest maps a private copy.
     fn map_regular(
         &mut self,
         current: &mut Current,
         call: &Syscall,
         stat: FileStat,
-        counters: Option<String>,
+        path: Option<String>,
     ) -> io::Result<Action> {
         if current
             .migration()
@@ -186,7 +188,7 @@ impl Memory {
         if !current.stop_in(call)? {
             return Ok(Action::Pending);
         }
-        let sharing = if is_shared && counters.is_none() {
+        let sharing = if is_shared && prot & abi::PROT_WRITE == 0 {
             abi::MAP_SHARED
         } else {
             abi::MAP_PRIVATE
@@ -201,7 +203,7 @@ impl Memory {
         let result = self.map_by_injection(current, call, &mut copy)?;
         current.inject(abi::SYS_CLOSE, [local_fd.arg()])?;
         if result > 0 {
-            self.record(&copy.backing, &stat, counters)?;
+            self.record(&copy.backing, &stat, path)?;
             current.cache_stat(fd, stat);
             if is_leased {
                 let range = (
@@ -261,14 +263,9 @@ impl Memory {
         })
     }
 
-    fn record(
-        &mut self,
-        copy: &Backing,
-        stat: &FileStat,
-        counters: Option<String>,
-    ) -> io::Result<()> {
+    fn record(&mut self, copy: &Backing, stat: &FileStat, path: Option<String>) -> io::Result<()> {
         // The ctime distinguishes copies of different versions of a file.
-        let path = counters.unwrap_or_else(|| format!("{:?}", stat.ctime));
+        let path = path.unwrap_or_else(|| format!("{:?}", stat.ctime));
         self.files.files.insert(
             copy.inode()?,
             FileArea {

@@ -80,6 +80,9 @@ impl Memory {
             .as_ref()
             .map(Missing::parts)
             .unwrap_or_default();
+        if task.program().areas.iter().any(file_maps::is_leased) {
+            task.control().on_lease_granted();
+        }
         let sender = Outgoing::of_guest(task.pid().0, task.image(), paging.dirty.clone(), parts);
         Memory {
             files: FileMaps::new(files, &task.program().areas),

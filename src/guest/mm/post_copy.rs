@@ -2,8 +2,9 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
+use std::sync::Arc;
 
-use crate::config::{Named, Paths};
+use crate::config::{self, Named, Paths};
 use crate::guest::host::Syscall;
 use crate::guest::mm::Memory;
 use crate::guest::task::{Action, Task};
@@ -11,17 +12,32 @@ use crate::image::pull::{Again, Window};
 use crate::image::{HomeId, ranges};
 use crate::migrate::{fault, limit_silence};
 use crate::sys::poll::Source;
+use crate::sys::{outage, watchdog};
 use crate::wire::client::Client;
 use crate::wire::frame::write_frame;
 use crate::wire::node::Opening;
 
 pub struct PostCopy {
     transfer: Window,
+    /// Keeps a connection that cannot be reopened alive during an outage.
+    _kept: Option<Arc<TcpStream>>,
     /// Syscalls that need all memory.
     postponed: Vec<Syscall>,
 }
 
 impl Memory {
+    /// Call before the handover, after which the process depends on `conn` unless `sender` is home.
+    pub(crate) fn expect_post_copy(
+        conn: &TcpStream,
+        sender: IpAddr,
+        home: Ipv4Addr,
+    ) -> io::Result<()> {
+        match is_node(sender, home) {
+            true => Ok(()),
+            false => outage::set_timeout(conn, config::outage::timeout()),
+        }
+    }
+
     /// Starts demand paging, and post-copy on the migration's connection to `sender`.
     pub fn start_paging(&mut self, task: &Task, conn: TcpStream, sender: IpAddr) -> io::Result<()> {
         let home = task.home();
@@ -43,7 +59,9 @@ impl Memory {
         log::info!("process {pid} resumed with {bytes} bytes of memory left to transfer");
         // Only home keeps what it has sent, so only it can resume a broken transfer.
         let reconnect = is_node(sender, home.node).then(|| connector(home));
+        let keep = || watchdog::keep(&conn, config::outage::timeout());
         self.post_copy = Some(PostCopy {
+            _kept: reconnect.is_none().then(keep).and_then(Result::ok),
             transfer: puller.open(conn, reconnect)?,
             postponed: Vec::new(),
         });

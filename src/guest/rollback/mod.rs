@@ -8,16 +8,18 @@
 //! so they end it.
 
 use std::io;
+use std::net::Ipv4Addr;
 
+use crate::config;
 use crate::guest::host::Syscall;
-use crate::guest::task::{Current, FileStat, Task, batched, padded};
+use crate::guest::task::{Current, FileStat, Phase, Task, batched, padded};
 use crate::image::areas::TASK_END;
 use crate::image::ranges::{self, Range};
 use crate::image::way_back::WayBack;
 use crate::migrate::deputy::listed::Given;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word32;
-use crate::sys::{abi, procfs, socket, stub};
+use crate::sys::{abi, outage, procfs, socket, stub};
 use crate::syscall::GuestMemory;
 use crate::syscall::traces::{self, Trace};
 use crate::wire::channel::{LISTED_LEN, UNDO_LEN, UNDO_LIST};
@@ -37,6 +39,18 @@ fn state(task: &mut Task) -> Option<&mut WayBack> {
 pub fn on_arrival(task: &Task) -> io::Result<()> {
     let mut threads = task.threads().iter().filter(|_| task.can_roll_back());
     threads.try_for_each(|thread| socket::end_sooner(&thread.deputy().end()))
+}
+
+/// Lets the channels of a process that will not be rolled back outlast a network outage. Home comes
+/// first, so that it never gives up before this host does.
+pub(crate) fn extend_timeouts(current: &mut Current) -> io::Result<()> {
+    let threads = current.threads().iter();
+    let live = threads.filter(|thread| !matches!(thread.phase(), Phase::Exiting(_)));
+    for fd in Vec::from_iter(live.map(|thread| thread.channel_fd())) {
+        current.deputy().extend_timeout(fd.arg())?;
+    }
+    let mut ends = current.threads().iter().map(|thread| thread.deputy().end());
+    ends.try_for_each(|end| outage::set_timeout(&end, config::outage::timeout()))
 }
 
 /// Records how to undo a syscall, or commits if others could see it.
@@ -76,14 +90,14 @@ pub fn commit(current: &mut Current, why: Option<&str>) -> io::Result<()> {
         why.unwrap_or("it is exiting")
     );
     if let Some(why) = why {
-        extend_loss_message(current, why)?;
+        edit_loss_message(current, |text| {
+            format!("{text}It cannot resume at home: {why}\n")
+        })?;
     }
+    extend_timeouts(current)?;
     current.deputy().commit()?;
     if state.listed > 0 {
         current.call_home(abi::SYS_MUNMAP, [current.stub() + UNDO_LIST, UNDO_LEN])?;
-    }
-    for thread in current.threads() {
-        socket::tune_tcp(&thread.deputy().end())?;
     }
     current.collect_signals()?;
     let why = why.unwrap_or_default().to_owned();
@@ -92,12 +106,23 @@ pub fn commit(current: &mut Current, why: Option<&str>) -> io::Result<()> {
     Ok(())
 }
 
-fn extend_loss_message(current: &mut Current, why: &str) -> io::Result<()> {
+/// Replaces the previous node's address, which ends the first line of the message for a lost process.
+pub(crate) fn on_onward_migration(current: &mut Current) -> io::Result<()> {
+    let node = current.host().node().to_string();
+    edit_loss_message(current, |text| {
+        let previous = text
+            .split_whitespace()
+            .find(|word| word.parse::<Ipv4Addr>().is_ok());
+        previous.map_or_else(|| text.to_owned(), |word| text.replacen(word, &node, 1))
+    })
+}
+
+fn edit_loss_message(current: &mut Current, edit: impl FnOnce(&str) -> String) -> io::Result<()> {
     let (offset, capacity) = stub::LOST;
     let (base, deputy) = (current.stub(), current.deputy());
     let len = word32(&deputy.read_memory(base + stub::LOST_LEN, 4)?, 0);
-    let mut text = deputy.read_memory(base + offset, u64::from(len).min(capacity as u64))?;
-    text.extend(format!("It cannot resume at home: {why}\n").bytes());
+    let text = deputy.read_memory(base + offset, u64::from(len).min(capacity as u64))?;
+    let mut text = edit(&String::from_utf8_lossy(&text)).into_bytes();
     text.truncate(capacity);
     deputy.write_memory(base + offset, &text)?;
     deputy.write_memory(base + stub::LOST_LEN, &(text.len() as u32).to_le_bytes())

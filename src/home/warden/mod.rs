@@ -14,6 +14,7 @@ mod lifecycle;
 mod link;
 mod migration;
 mod mm;
+mod outage;
 mod placement;
 mod server;
 mod tree;
@@ -32,6 +33,7 @@ pub struct Warden {
     listener: link::Notifications,
     mosd: link::Mosd,
     hosts: link::Hosts,
+    outages: outage::Outages,
     tree: tree::Tree,
     movers: migration::Movers,
     cpu_times: cputime::CpuTimes,

@@ -26,6 +26,7 @@ pub fn check(paths: &Paths, findings: &mut Findings) {
         config::read_ports(&paths.ports()).err(),
         config::read_speed(&paths.speed()).err(),
         config::read_retainpri(&paths.retainpri()).err(),
+        config::outage::read(paths).err(),
         MaxGuests::read(&paths.maxguests()).err(),
     ];
     let (_, mut mosrun) = MosrunConf::read_valid(&paths.mosrun());

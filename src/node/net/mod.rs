@@ -18,6 +18,7 @@ use mio::{Interest, Registry, Token};
 
 use crate::config::{Config, Encryption, Security};
 use crate::node::clients::{ClientId, Message};
+use crate::sys::outage::limit_backoff;
 use crate::sys::socket;
 use crate::wire::auth::Caller;
 use crate::wire::control::FromMosd;
@@ -133,6 +134,7 @@ impl Net {
             drop(results);
             match result {
                 Ok((stream, SocketAddr::V4(from))) if socket::tune_tcp(&stream).is_ok() => {
+                    limit_backoff(&stream);
                     match self.add(stream, *from.ip(), registry) {
                         Ok(token) => return Some(token),
                         Err(error) => break error,

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use mio::net::TcpStream;
 
 use crate::config::Security;
+use crate::sys::outage::limit_backoff;
 use crate::sys::socket;
 use crate::wire::auth::{AuthError, Caller, Handshake};
 use crate::wire::unreached::{Unreached, Why};
@@ -29,6 +30,7 @@ impl<Tag> Dialing<Tag> {
     pub fn begin(own: Ipv4Addr, to: SocketAddrV4, tag: Tag, caller: Caller) -> io::Result<Self> {
         let stream = socket::connect_from(SocketAddrV4::new(own, 0), to)?;
         socket::tune_tcp(&stream)?;
+        limit_backoff(&stream);
         Ok(Dialing {
             stream: TcpStream::from_std(stream),
             tag,

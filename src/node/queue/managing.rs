@@ -46,6 +46,8 @@ impl Managing {
     pub fn configure(&mut self, settings: &Settings) {
         self.manager
             .configure(settings.conf().clone(), settings.warnings().to_vec());
+        self.manager
+            .set_outage_timeout(settings.outage_timeout().as_millis() as u64);
     }
 
     /// Takes a home's connection, in place of any earlier one.

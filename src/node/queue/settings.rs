@@ -1,9 +1,9 @@
 //! Keeps the contents of `queue.conf` current.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::users::{Uids, Users};
-use crate::config::{Paths, QueueConf, read_text};
+use crate::config::{Paths, QueueConf, outage, read_text};
 
 const MAX_WARNINGS: usize = 10;
 
@@ -14,6 +14,7 @@ pub struct Settings {
     conf: QueueConf,
     warnings: Vec<String>,
     users: Users,
+    outage_timeout: Duration,
 }
 
 impl Settings {
@@ -23,6 +24,10 @@ impl Settings {
 
     pub fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    pub(crate) fn outage_timeout(&self) -> Duration {
+        self.outage_timeout
     }
 
     /// Returns whether the file has changed, or more of its users have been found.
@@ -42,7 +47,8 @@ impl Settings {
         if changed {
             self.warnings.iter().for_each(|why| log::warn!("{why}"));
         }
-        changed
+        let timeout = outage::read_or_default(paths);
+        std::mem::replace(&mut self.outage_timeout, timeout) != timeout || changed
     }
 
     fn apply(&mut self, paths: &Paths) {

@@ -17,6 +17,7 @@ mod data;
 pub mod frame;
 pub mod layout;
 pub mod rest;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 pub mod timed;
@@ -25,6 +26,7 @@ pub use data::{
     ASIDE_AT, DECIDED, Data, HANDED, LANDING, LEAVING, LOST, LOST_LEN, OPENED, PARKED, SPARE, UNDO,
     landing, leads_home,
 };
+pub(crate) use snapshot::Snapshot;
 
 use std::mem::offset_of;
 

@@ -1,4 +1,6 @@
 # The cable is cut while a process is on its way, another runs elsewhere and a third sleeps elsewhere.
+for node in 1 2; do echo 0s >"$D/node-$node/etc/mosix/outage-timeout"; done
+errors() { sed '/is unreachable; waiting/d' "$1"; }
 count() { mosrun "$D/counter" "$D/$1" "$D/stop" "$2" 2>"$D/$1.err" & }
 count big 200
 big=$!
@@ -25,9 +27,9 @@ size=$(stat -c %s "$D/big")
 waitfor sh -c "test \$(stat -c %s '$D/big') -gt $size"
 echo "big runs on"
 wait $away && true
-echo "away $?: $(cat "$D/away.err")"
+echo "away $?: $(errors "$D/away.err")"
 wait $idle && true
-echo "idle $?: $(cat "$D/idle.err")"
+echo "idle $?: $(errors "$D/idle.err")"
 nobody() { ! on2 pgrep -f "^mos-host"; }
 waitfor nobody
 

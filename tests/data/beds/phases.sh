@@ -3,6 +3,7 @@
 # Runs in the order of moves: on the way out, until memory is still to follow; and on the way back.
 out="source.watch source.round source.meta source.pages source.switch source.push"
 back="target.round target.meta target.take"
+for node in 1 2; do echo 0s >"$D/node-$node/etc/mosix/outage-timeout"; done
 move() { mosmigrate --wait "$(cat "$D/$1.pid")" "$2" >"$D/$1.move" 2>&1; }
 # The mover that is to stand still there does.
 halted() {
@@ -40,7 +41,7 @@ done
 touch "$D/stop"
 for point in $out $back; do
     wait "$(cat "$D/$point.pid")" && true
-    echo "$point $?: $(cat "$D/$point.err")"
+    echo "$point $?: $(sed '/is unreachable; waiting/d' "$D/$point.err")"
     seq "$(wc -l <"$D/$point")" | cmp - "$D/$point"
 done
 # Nobody there waits for what does not come.

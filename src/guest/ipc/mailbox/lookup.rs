@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use crate::config::{Named, Paths};
+use crate::config::{self, Named, Paths};
 use crate::mail::{Address, Sender};
 use crate::sys::abi::{ECONNABORTED, ETIMEDOUT};
 use crate::sys::socket::{self, AbstractListener};
@@ -16,7 +16,6 @@ use crate::wire::frame::{LIMIT, read_frame, write_frame};
 use crate::wire::mail::{Doorway, Lead, Stream};
 use crate::wire::node::Opening;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const MIN_BACKOFF: Duration = Duration::from_millis(2);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 /// After this many failures at the last known location, the home node is asked.
@@ -78,7 +77,7 @@ pub fn find_mailbox(
                 }
             }
         }
-        if started.elapsed() > TIMEOUT {
+        if started.elapsed() > config::outage::timeout() {
             return Err(ETIMEDOUT);
         }
         std::thread::sleep(pause);

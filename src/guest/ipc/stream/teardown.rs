@@ -262,7 +262,8 @@ fn call_with_data(
 
 /// There is space for the data unless a third process has used it.
 fn write_at_home(deputy: &mut Deputy, fd: Fd, end: End, mut data: &[u8]) -> io::Result<()> {
-    let start = Instant::now();
+    // Time spent waiting for the network does not count.
+    let mut waited = Duration::ZERO;
     let (nr, flags) = match end {
         End::Socket => (abi::SYS_SENDTO, abi::MSG_NOSIGNAL | abi::MSG_DONTWAIT),
         _ => (abi::SYS_WRITE, 0),
@@ -272,12 +273,13 @@ fn write_at_home(deputy: &mut Deputy, fd: Fd, end: End, mut data: &[u8]) -> io::
             Ok(len) => data = &data[len as usize..],
             // No reader is left.
             Err(error) if error.raw_os_error() != Some(EAGAIN) => break,
-            Err(_) if start.elapsed() < WRITE_TIMEOUT => {
+            Err(_) if waited < WRITE_TIMEOUT => {
                 deputy.raw_call(
                     abi::SYS_FCNTL,
                     padded([fd.arg(), abi::F_SETPIPE_SZ, MOST_ROOM]),
                 )?;
                 std::thread::sleep(RETRY_INTERVAL);
+                waited += RETRY_INTERVAL;
             }
             Err(_) => {
                 return Err(io::Error::other(

@@ -9,9 +9,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::sys::connections;
+use crate::config;
 use crate::sys::ids::Pid;
 use crate::sys::poll::{self, Interest};
+use crate::sys::{connections, watchdog};
 use crate::wire::bridge::{Crossing, LONGEST};
 use crate::wire::frame::{FrameBuffer, read_frame, write_frame};
 use crate::wire::shortcut::Remark;
@@ -110,6 +111,7 @@ impl Relay {
     }
 
     fn serve(&mut self) -> io::Result<()> {
+        let _kept = watchdog::keep(&self.peer, config::outage::timeout())?;
         let until = Instant::now() + CLAIM_TIMEOUT;
         while self.handle.is_some() || !self.is_peer_done {
             let own = [&self.control, &self.handle].map(|one| one.as_ref().map(AsRawFd::as_raw_fd));

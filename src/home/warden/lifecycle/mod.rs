@@ -14,6 +14,7 @@ mod start;
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
+use std::time::Instant;
 
 use crate::home::warden::Warden;
 use crate::home::warden::cputime::Accounting;
@@ -68,6 +69,12 @@ impl Warden {
         match self.tree.get(pid) {
             Some(process) => self.checkpoints.reset(process),
             None => self.checkpoints.forget(pid),
+        }
+    }
+
+    pub(crate) fn scan_outages(&mut self, now: Instant) {
+        for pid in self.outages.scan(&self.tree, &self.hosts, now) {
+            self.wake_deputy(pid);
         }
     }
 

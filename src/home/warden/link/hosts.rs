@@ -4,10 +4,12 @@ use std::collections::HashMap;
 use std::io::{self, Write};
 use std::net::TcpStream;
 use std::os::fd::{AsRawFd, RawFd};
+use std::time::Duration;
 
 use crate::config::Disabled;
 use crate::home::warden::link::read_once;
 use crate::sys::ids::Pid;
+use crate::sys::outage::TcpInfo;
 use crate::sys::{connections, tracked};
 use crate::wire::ctl::FromHost;
 use crate::wire::ctl_ext::{FromHostExt, ToHostExt, announced};
@@ -95,6 +97,11 @@ impl Hosts {
 
     pub(crate) fn get(&self, id: HostId) -> Option<&HostConnection> {
         self.0.get(&id)
+    }
+
+    /// The time since the host last sent anything.
+    pub(crate) fn silence(&self, id: HostId) -> Option<Duration> {
+        Some(TcpInfo::of(&self.0.get(&id)?.stream).ok()?.since_data)
     }
 
     pub fn remove(&mut self, id: HostId) -> Option<HostConnection> {

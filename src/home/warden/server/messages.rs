@@ -269,7 +269,10 @@ impl Warden {
                 frozen => frozen,
             },
             nmigs: settings.nmigs,
-            stays: admission::obstacle(&self.tree, &self.movers, pid),
+            stays: process
+                .node()
+                .and(self.outages.describe(pid))
+                .or_else(|| admission::obstacle(&self.tree, &self.movers, pid)),
             locked: settings.locked,
             cpu_away_ns: self.cpu_times.remote_ns(pid),
             returns: process.returns().cloned(),

@@ -134,6 +134,7 @@ impl Warden {
             pins: Pins::new(job.stays),
             checkpoints: Checkpoints::new(job.inherited.clone()),
             hosts: Default::default(),
+            outages: Default::default(),
             movers: Default::default(),
             cpu_times: Default::default(),
             readers: Default::default(),

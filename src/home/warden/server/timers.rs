@@ -97,6 +97,7 @@ impl Warden {
             self.detect_rollback(pid);
             self.sync_stop(pid);
         }
+        self.scan_outages(now);
         self.gather();
         for pid in self.tree.pids() {
             self.serve_readers(pid);

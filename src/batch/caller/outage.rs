@@ -1,0 +1,98 @@
+//! Tells the user when the job's node is unreachable, and lets a signal end the wait.
+//!
+//! This needs a thread, because an outage can block the main loop in the middle of a message.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::net::TcpStream;
+use std::os::fd::OwnedFd;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use crate::config;
+use crate::sys::abi::bit;
+use crate::sys::outage::{self, Monitor};
+use crate::sys::unix::{SIGINT, SIGQUIT, SIGTERM};
+use crate::sys::{procfs, socket};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The precision of the kernel's times.
+const CLOCK_TICK: Duration = Duration::from_millis(10);
+const CANCELLING: [i32; 3] = [SIGINT, SIGQUIT, SIGTERM];
+
+pub(super) struct OutageWatch {
+    forwarded: mpsc::Sender<(i32, Instant)>,
+    thread: JoinHandle<io::Result<Option<i32>>>,
+}
+
+impl OutageWatch {
+    /// Returns `None` for a link that does not wait for the end of an outage.
+    pub(super) fn start(link: &File) -> io::Result<Option<OutageWatch>> {
+        let stream = TcpStream::from(OwnedFd::from(link.try_clone()?));
+        if !outage::is_extended(&stream) {
+            return Ok(None);
+        }
+        let (forwarded, signals) = mpsc::channel();
+        let thread = std::thread::Builder::new().spawn(move || watch(&stream, &signals))?;
+        Ok(Some(OutageWatch { forwarded, thread }))
+    }
+
+    /// Call before forwarding a signal.
+    pub(super) fn on_signal(&self, signal: i32) {
+        let _ = self.forwarded.send((signal, Instant::now()));
+    }
+
+    /// Returns the signal for which the link was closed, if any.
+    pub(super) fn finish(self) -> Option<i32> {
+        drop(self.forwarded);
+        self.thread.join().ok()?.ok()?
+    }
+}
+
+fn watch(stream: &TcpStream, signals: &mpsc::Receiver<(i32, Instant)>) -> io::Result<Option<i32>> {
+    let (node, timeout) = (stream.peer_addr()?.ip(), outage::timeout(stream)?);
+    let (mut monitor, mut undelivered) = (Monitor::default(), Vec::new());
+    while monitor.silence() < timeout {
+        match signals.recv_timeout(INTERVAL) {
+            Err(RecvTimeoutError::Disconnected) => return Ok(None),
+            received => undelivered.extend(received),
+        }
+        let was_unreachable = monitor.is_unreachable();
+        let info = monitor.update(stream)?;
+        undelivered.retain(|(_, at)| at.elapsed() < info.since_ack + CLOCK_TICK);
+        if !monitor.is_unreachable() {
+            continue;
+        }
+        if let Some(signal) = cancellation(&undelivered) {
+            tell_user(&format!(
+                "{node} is unreachable; the job will be killed when it responds"
+            ));
+            outage::abandon(stream);
+            return Ok(Some(signal));
+        }
+        if !was_unreachable {
+            tell_user(&config::outage::notice(node));
+        }
+    }
+    outage::abandon(stream);
+    Ok(None)
+}
+
+/// A signal that ends the wait, among those forwarded in vain or not read yet.
+fn cancellation(undelivered: &[(i32, Instant)]) -> Option<i32> {
+    let status = procfs::status(std::process::id() as i32).unwrap_or_default();
+    let all = undelivered
+        .iter()
+        .fold(status.shared_pending, |set, (signal, _)| set | bit(*signal));
+    CANCELLING
+        .into_iter()
+        .find(|signal| all & !status.ignored & bit(*signal) != 0)
+}
+
+fn tell_user(what: &str) {
+    if socket::wait_writable(&io::stderr(), Duration::ZERO).unwrap_or(false) {
+        let command = procfs::comm(std::process::id() as i32).unwrap_or_default();
+        let _ = io::stderr().write_all(format!("{command}: {what}\n").as_bytes());
+    }
+}
