@@ -39,8 +39,10 @@ def default(arguments, name, value):
 
 
 def patch_context(module, count):
+    original = module.BaseContext.cpu_count
+
     def cpu_count(self):
-        return count
+        return original(self) if is_worker() else count
 
     module.BaseContext.cpu_count = cpu_count
 

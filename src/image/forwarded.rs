@@ -11,11 +11,19 @@ use crate::image::{Area, FileArea, Kind, Thread, check};
 use crate::sys::{abi, mem, procfs};
 
 pub(crate) const PATH: &str = "[forwarded]";
-/// The file offset of a new placeholder mapping. Releases that cannot forward accesses reject it,
+/// The lowest file offset of a placeholder mapping. Releases that cannot forward accesses reject it,
 /// and so refuse the process.
 pub(crate) const OFFSET: u64 = 5 << 60;
+/// The distance between the offsets of different files.
+pub(crate) const FILE_SPAN: u64 = 1 << 40;
 /// The kernel's limit on the length of a robust list.
 const ROBUST_LIST_LIMIT: usize = 2048;
+
+/// Where a mapping of the file with this inode number starts in the placeholder. The offset survives
+/// `fork` and migration, and so records which files may be forwarded.
+pub(crate) fn offset_of(inode: u64) -> u64 {
+    OFFSET + inode % (1 << 20) * FILE_SPAN
+}
 
 pub(crate) fn placeholder() -> FileArea {
     FileArea {
@@ -92,12 +100,12 @@ pub(crate) fn mark_files(areas: &mut [Area], selects: impl Fn(&Area, &FileArea) 
     }
     selected.retain(|file| !copied.contains(file));
     for area in areas {
-        if area
-            .file
-            .as_ref()
-            .is_some_and(|it| selected.contains(&id(it)))
-        {
-            (area.kind, area.shared, area.file) = (Kind::Normal, true, Some(placeholder()));
+        if let Some(file) = area.file.as_mut().filter(|it| selected.contains(&id(it))) {
+            *file = FileArea {
+                offset: offset_of(file.inode),
+                ..placeholder()
+            };
+            (area.kind, area.shared) = (Kind::Normal, true);
         }
     }
 }

@@ -54,6 +54,28 @@ void ucp_worker_destroy(void *worker) {
     ORIGINAL(ucp_worker_destroy)(worker);
 }
 
+// Over TCP, MPICH would silently give each rank a separate window.
+static void refuse_shared_window(long communicator, void *caller) {
+    static const char text[] = "mosrun: MPI_Win_allocate_shared needs shared memory; set MOS_MPI=off\n";
+    extern ssize_t write(int fd, const void *buffer, size_t size);
+    extern void _exit(int status);
+    int (*get_size)(long, int *) = find("PMPI_Comm_size", caller), ranks;
+    if (get_size(communicator, &ranks) == 0 && ranks > 1) {
+        write(2, text, sizeof text - 1);
+        _exit(1);
+    }
+}
+
+#define SHARED_WINDOW(name) \
+    int name(long size, long unit, long info, long communicator, void *base, void *window) { \
+        refuse_shared_window(communicator, __builtin_return_address(0)); \
+        return ORIGINAL(name)(size, unit, info, communicator, base, window); \
+    }
+SHARED_WINDOW(MPI_Win_allocate_shared)
+SHARED_WINDOW(MPI_Win_allocate_shared_c)
+SHARED_WINDOW(PMPI_Win_allocate_shared)
+SHARED_WINDOW(PMPI_Win_allocate_shared_c)
+
 static int is_process_manager(int fd) {
     extern char *getenv(const char *name);
     extern int atoi(const char *text);

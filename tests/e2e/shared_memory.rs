@@ -69,6 +69,10 @@ cases!(mappings, 1, {
     mremap_sends_the_process_home: "remap",
     remote_fork: "forks",
     threads: "threads",
+    a_thread_that_blocks_sigbus: "thread_blocks_sigbus",
+    private_after_shared_at_home: "also_private shared_at_home",
+    private_after_shared: "also_private shared_first",
+    shared_after_private: "also_private private_first",
     a_read_only_copy_sees_later_writes: "later_write array",
     a_read_only_copy_in_dev_shm_sees_later_writes: "later_write /dev/shm/$OBJECT",
 });
@@ -105,6 +109,7 @@ fn memory_with_a_single_user_migrates_with_it() {
 fn read_only_files_are_copied() {
     script(
         "for file in array /dev/shm/$OBJECT; do passes $bin/mappings read_only $file; done
+        passes $bin/mappings partial_page
         not_forwarded",
     );
 }

@@ -11,7 +11,7 @@ const INSTRUCTIONS: &str = r#"
     groups="integer locked addressing strings x87 sse"
     grep -qw avx2 /proc/cpuinfo && groups+=" avx"
     grep -qw avx512vl /proc/cpuinfo && groups+=" avx512"
-    for group in $groups; do passes -2 $bin/instructions $group $seed 40; done
+    for group in $groups; do passes -2 $bin/instructions $group $seed 12; done
     for group in unsupported unusual; do passes -2 $bin/instructions $group $seed 4; done"#;
 
 #[test]

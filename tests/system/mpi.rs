@@ -38,3 +38,24 @@ fn open_mpi() {
 fn mpich() {
     processes_go_where_they_are_told("mpich");
 }
+
+#[test]
+fn mpich_shared_windows_work_or_are_refused() {
+    let source = crate::support::source("mpi/window.c");
+    let script = format!(
+        r#"
+        cd $MOSIX_ROOT
+        needs mpicc.mpich
+        mpicc.mpich -o window {source:?} || fail mpicc
+        export XDG_CACHE_HOME=$PWD/cache
+        mosrun -b mpirun.mpich -np 2 ./window || fail "the window is not shared"
+        mosrun -b mpirun.mpich -np 2 sh -c 'exec ./window' >said 2>&1 && fail "not refused"
+        grep -q MOS_MPI=off said || fail "no advice: $(cat said)"
+        "#
+    );
+    let cpu = mos::sys::affinity::allowed().unwrap()[0];
+    scripts::balanced(
+        &["-n", "2", "--no-balance", "--cpus", &format!("{cpu}/{cpu}")],
+        &script,
+    );
+}

@@ -7,7 +7,7 @@ mod settings;
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use self::settings::{Settings, Source};
@@ -44,7 +44,9 @@ pub fn export(file: &OsStr, arguments: &[OsString]) -> io::Result<()> {
         }
         read_mca_files(&mut settings, &launcher);
     }
-    if !policy::spreads(&settings, Cpus::query()?) {
+    if !policy::spreads(&settings, Cpus::query()?)
+        || is_hydra && arguments.iter().any(|it| imports_shared_windows(it))
+    {
         return Ok(());
     }
     let variables = match is_hydra {
@@ -63,6 +65,20 @@ pub fn export(file: &OsStr, arguments: &[OsString]) -> io::Result<()> {
         set_variable(name, Some(value.as_ref()));
     }
     Ok(())
+}
+
+/// Whether a word names a program that calls `MPI_Win_allocate_shared`. The preloaded library catches
+/// calls that this misses.
+fn imports_shared_windows(word: &OsStr) -> bool {
+    const SYMBOL: &[u8] = b"in_allocate_shared";
+    /// Dynamic symbols come before the code.
+    const HEAD_LEN: u64 = 4 << 20;
+    let mut head = Vec::new();
+    let file = find(word)
+        .filter(|path| path.is_file())
+        .and_then(|path| fs::File::open(path).ok());
+    file.is_some_and(|file| file.take(HEAD_LEN).read_to_end(&mut head).is_ok())
+        && head.windows(SYMBOL.len()).any(|bytes| bytes == SYMBOL)
 }
 
 /// Open MPI prefers the environment to these files, so mos must not set what they set.

@@ -102,6 +102,7 @@ pub fn mpich_uses_tcp(settings: &Settings) -> bool {
         // An InfiniBand device is named with its port, as in `mlx5_0:1`.
         && value("UCX_NET_DEVICES").is_none_or(|it| !it.contains(':'))
         && !matches!(settings.get("LD_PRELOAD"), Some((_, Source::CommandLine)))
+        && !matches!(settings.get("ASAN_OPTIONS"), Some((_, Source::CommandLine)))
 }
 
 pub fn mpich(settings: &Settings) -> Variables {
@@ -113,5 +114,12 @@ pub fn mpich(settings: &Settings) -> Variables {
         ("MPIR_CVAR_NOLOCAL", "1"),
         ("ASAN_OPTIONS", "verify_asan_link_order=0"),
     ];
-    defaults(settings, &[own, UCX_OVER_TCP].concat())
+    let mut variables = defaults(settings, &[own, UCX_OVER_TCP].concat());
+    let [_, (name, option)] = own;
+    variables.extend(
+        settings
+            .get(name)
+            .map(|(others, _)| (name, format!("{option}:{others}"))),
+    );
+    variables
 }

@@ -47,6 +47,7 @@ fn mapped_fd(call: &Syscall) -> Fd {
 /// The file offset at which the mapped data ends.
 fn mapped_end(call: &Syscall, file: &HomeFile) -> u64 {
     let [_, len, _, _, _, offset] = call.args;
+    let len = len.checked_next_multiple_of(PAGE).unwrap_or(len);
     offset + len.min(file.size.saturating_sub(offset))
 }
 
@@ -81,6 +82,9 @@ impl Memory {
             return Ok(Action::error(EINVAL));
         }
         if flags & abi::MAP_SHARED == 0 {
+            if current.forwarded_maps().may_have_file(stat.inode) {
+                return Ok(Action::GoHome("maps shared memory privately"));
+            }
             return self.map_regular(current, call, stat, None);
         }
         let path = current.deputy().file_behind(fd.0)?;

@@ -87,11 +87,20 @@ fn check_thread(current: &Current, regs: &Regs) -> Result<(), AccessError> {
         "a robust mutex"
     } else if is_in_critical_section(current, regs)? {
         "an rseq critical section"
+    } else if resets_shared_handler(current) {
+        "a thread that blocks SIGBUS"
     } else if pending.any(|signo| signo == abi::SIGTRAP) {
         "an instruction with SIGTRAP pending"
     } else {
         return Ok(());
     }))
+}
+
+/// Whether each fault removes the `SIGBUS` handler for a moment, which other threads could notice.
+fn resets_shared_handler(current: &Current) -> bool {
+    current.thread().mask() & abi::bit(abi::SIGBUS) != 0
+        && current.sigaction(abi::SIGBUS)[0] != abi::SIG_DFL
+        && !current.is_single_threaded()
 }
 
 /// Per-CPU data is not exclusive across nodes.

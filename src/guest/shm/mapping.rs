@@ -15,6 +15,7 @@ use crate::image::{areas, forwarded, ranges};
 use crate::migrate::deputy::listed::Given;
 use crate::sys::abi::{self, PAGE};
 use crate::sys::backing::Backing;
+use crate::sys::ids::Fd;
 use crate::sys::ipc;
 use crate::sys::mem::word64;
 
@@ -50,6 +51,14 @@ impl SharedMemory {
         let Some((len, prot)) = size_and_protection(current, call)? else {
             return Ok(None);
         };
+        let mut inode = 0;
+        if call.nr == abi::SYS_MMAP && call.args[3] & abi::MAP_ANONYMOUS == 0 {
+            // A copy of the same file would not show the writes.
+            match current.fstat(Fd::from_arg(call.args[4]))? {
+                Ok(stat) if !mm.files().may_have_copy(stat.inode) => inode = stat.inode,
+                _ => return Ok(None),
+            }
+        }
         let Some(range) = free_range(current, len)? else {
             return Ok(None);
         };
@@ -67,7 +76,7 @@ impl SharedMemory {
         if let errno @ ..0 = current.try_home(call.nr, args)? {
             return Ok(Some(Action::Reply(errno)));
         }
-        self.map_placeholder(current, call, mm, range, prot)
+        self.map_placeholder(current, call, mm, range, prot, forwarded::offset_of(inode))
             .map(Some)
     }
 
@@ -78,6 +87,7 @@ impl SharedMemory {
         mm: &mut Memory,
         range: Range<u64>,
         prot: u64,
+        offset: u64,
     ) -> io::Result<Action> {
         let file = match &self.placeholder {
             Some(file) => file,
@@ -94,14 +104,14 @@ impl SharedMemory {
         }
         let (start, len) = (range.start, range.end - range.start);
         let flags = abi::MAP_SHARED | abi::MAP_FIXED_NOREPLACE;
-        let args = [start, len, prot, flags, fd, forwarded::OFFSET];
+        let args = [start, len, prot, flags, fd, offset];
         let result = current.inject(abi::SYS_MMAP, args);
         current.inject(abi::SYS_CLOSE, [fd])?;
         if result.is_err() {
             current.try_home(abi::SYS_MUNMAP, [start, len])?;
             return Ok(Action::Resume(-i64::from(abi::ENOMEM)));
         }
-        current.forwarded_maps_mut().set(range, Some(prot));
+        current.forwarded_maps_mut().add(range, prot, offset);
         Ok(Action::Resume(start as i64))
     }
 
@@ -145,7 +155,7 @@ fn free_range(current: &Current, len: u64) -> io::Result<Option<Range<u64>>> {
     let used = ranges::sorted(vmas.iter().map(|vma| (vma.start, vma.end)).collect());
     let gaps = ranges::minus(&[(window.start, window.end)], &used);
     Ok(gaps.into_iter().find_map(|(start, end)| {
-        let start = start.next_multiple_of(HUGE_PAGE);
+        let start = start.next_multiple_of(if len < HUGE_PAGE { PAGE } else { HUGE_PAGE });
         (start < end && len <= end - start).then(|| start..start + len.next_multiple_of(PAGE))
     }))
 }

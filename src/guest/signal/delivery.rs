@@ -65,6 +65,8 @@ fn on_fault(current: &mut Current, signo: i32, info: SigInfo) -> io::Result<()> 
             true
         }
         (abi::SIGSEGV, abi::SEGV_MAPERR) => is_readable_at_home(current, address)?,
+        // Another thread's access to forwarded memory may have reset the handler.
+        (abi::SIGBUS, _) if !current.forwarded_maps().is_empty() => true,
         // A page of a mapped file could not be fetched.
         (abi::SIGBUS, abi::BUS_MCEERR_AR) => current.maps_file(address, 1)?,
         _ => false,

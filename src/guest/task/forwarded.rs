@@ -1,11 +1,12 @@
 //! The table of forwarded mappings, and memory access that reaches them.
 
 use std::cell::RefCell;
+use std::collections::HashSet;
 use std::io;
 use std::ops::Range;
 
 use crate::guest::task::{Current, Task};
-use crate::image::{Area, areas, ranges};
+use crate::image::{Area, areas, forwarded, ranges};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::deputy::access::MAX_ACCESS;
 use crate::sys::abi::{PROT_READ, PROT_WRITE};
@@ -18,17 +19,34 @@ pub struct Mapping {
     pub prot: u64,
 }
 
-/// Ascending and disjoint. The deputy has the same ranges with the same protection.
 #[derive(Clone, Debug, Default)]
-pub struct ForwardedMaps(Vec<Mapping>);
+pub struct ForwardedMaps {
+    /// Ascending and disjoint. The deputy has the same ranges with the same protection.
+    mappings: Vec<Mapping>,
+    /// The placeholder offsets of all files that have been forwarded.
+    files: HashSet<u64>,
+}
 
 impl ForwardedMaps {
     pub(super) fn new(areas: &[Area]) -> ForwardedMaps {
-        let forwarded = areas.iter().filter(|area| area.is_forwarded());
-        ForwardedMaps(Vec::from_iter(forwarded.map(|area| Mapping {
-            range: area.start..area.end,
-            prot: area.prot.into(),
-        })))
+        let mut maps = ForwardedMaps::default();
+        for area in areas {
+            if let Some(file) = area.file.as_ref().filter(|file| file.is_placeholder()) {
+                maps.add(area.start..area.end, area.prot.into(), file.offset);
+            }
+        }
+        maps
+    }
+
+    /// Records a new mapping of the placeholder at this file offset.
+    pub fn add(&mut self, range: Range<u64>, prot: u64, offset: u64) {
+        self.files.insert(offset - offset % forwarded::FILE_SPAN);
+        self.set(range, Some(prot));
+    }
+
+    /// Whether a copy of the file with this inode number might miss writes to a forwarded mapping.
+    pub fn may_have_file(&self, inode: u64) -> bool {
+        !self.is_empty() && self.files.contains(&forwarded::offset_of(inode))
     }
 
     /// A child lacks the mappings with `MADV_DONTFORK`.
@@ -38,18 +56,18 @@ impl ForwardedMaps {
             && let Ok(vmas) = areas::areas(child.0)
         {
             let mapped = ranges::sorted(vmas.iter().map(|vma| (vma.start, vma.end)).collect());
-            maps.0
+            maps.mappings
                 .retain(|it| ranges::holds(&mapped, it.range.start, it.range.end));
         }
         maps
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.mappings.is_empty()
     }
 
     pub fn at(&self, address: u64) -> Option<&Mapping> {
-        self.0[self.indices(address, 1)].first()
+        self.mappings[self.indices(address, 1)].first()
     }
 
     pub fn contains(&self, address: u64) -> bool {
@@ -68,35 +86,39 @@ impl ForwardedMaps {
     /// The parts of mappings that lie in a range.
     pub fn within(&self, start: u64, len: u64) -> Vec<Mapping> {
         let end = start.saturating_add(len);
-        Vec::from_iter(self.0[self.indices(start, len)].iter().map(|it| Mapping {
-            range: it.range.start.max(start)..it.range.end.min(end),
-            prot: it.prot,
-        }))
+        Vec::from_iter(
+            self.mappings[self.indices(start, len)]
+                .iter()
+                .map(|it| Mapping {
+                    range: it.range.start.max(start)..it.range.end.min(end),
+                    prot: it.prot,
+                }),
+        )
     }
 
     fn indices(&self, start: u64, len: u64) -> Range<usize> {
-        let first = self.0.partition_point(|it| it.range.end <= start);
+        let first = self.mappings.partition_point(|it| it.range.end <= start);
         let is_inside = |it: &Mapping| len > 0 && it.range.start < start.saturating_add(len);
-        first..first + self.0[first..].partition_point(is_inside)
+        first..first + self.mappings[first..].partition_point(is_inside)
     }
 
     /// Replaces a range with a mapping of this protection, or with nothing.
     pub fn set(&mut self, range: Range<u64>, prot: Option<u64>) {
         let indices = self.indices(range.start, range.end - range.start);
-        let old = &self.0[indices.clone()];
+        let old = &self.mappings[indices.clone()];
         let parts = [
             old.first().map(|it| (it.range.start..range.start, it.prot)),
             prot.map(|prot| (range.clone(), prot)),
             old.last().map(|it| (range.end..it.range.end, it.prot)),
         ];
         let parts = parts.into_iter().flatten().filter(|it| !it.0.is_empty());
-        self.0
+        self.mappings
             .splice(indices, parts.map(|(range, prot)| Mapping { range, prot }));
     }
 
     /// The length of the first piece of an access, and its protection if it is forwarded.
     fn piece(&self, address: u64, len: usize) -> (usize, Option<u64>) {
-        match self.0[self.indices(address, len as u64)].first() {
+        match self.mappings[self.indices(address, len as u64)].first() {
             None => (len, None),
             Some(next) if address < next.range.start => {
                 ((next.range.start - address) as usize, None)

@@ -301,6 +301,49 @@ static void later_write(void) {
     EQ(t_wait(child), 0);
 }
 
+/* A private mapping shows changes to the pages that it has not written. */
+static void also_private(void) {
+    migrate(strcmp(argument, "shared_at_home") ? 2 : HOME);
+    int fd = new_file("shared", PAGE), other = new_file("other", PAGE);
+    volatile char *shared = strcmp(argument, "private_first") ? map(fd, PAGE, RW) : NULL;
+    migrate(2);
+    *(volatile char *)map(other, PAGE, RW) = 1;
+    volatile char *private = mmap(NULL, PAGE, PROT_READ, MAP_PRIVATE, fd, 0);
+    *(shared ? shared : (char *)map(fd, PAGE, RW)) = 7;
+    EQ(*private, 7);
+}
+
+/* A mapping extends to the end of its last page. */
+static void partial_page(void) {
+    int fd = new_file("array", 4 * PAGE);
+    EQ(pwrite(fd, "x", 1, 200), 1);
+    close(fd);
+    fd = open("array", O_RDONLY);
+    migrate(2);
+    EQ(((char *)map(fd, 100, PROT_READ))[200], 'x');
+    EQ(((char *)mmap(NULL, 100, PROT_READ, MAP_PRIVATE, fd, 0))[200], 'x');
+    CHECK(stayed());
+}
+
+static void on_sigbus(int signal) { _exit(signal); }
+
+static void *add_with_signals_blocked(void *counter) {
+    sigset_t all;
+    sigfillset(&all);
+    pthread_sigmask(SIG_BLOCK, &all, NULL);
+    return add_fifty(counter);
+}
+
+static void thread_blocks_sigbus(void) {
+    pthread_t thread;
+    signal(SIGBUS, on_sigbus);
+    migrate(2);
+    EQ(pthread_create(&thread, NULL, add_with_signals_blocked, map_file(PAGE)), 0);
+    pthread_join(thread, NULL);
+    EQ(file_byte(0), 50);
+    CHECK(went_home() && signal(SIGBUS, SIG_DFL) == on_sigbus);
+}
+
 int main(int argc, char **argv) {
     argument = argc > 2 ? argv[2] : "";
     CHECK(object = getenv("OBJECT"));
@@ -320,5 +363,8 @@ int main(int argc, char **argv) {
     CASE(single_user);
     CASE(read_only);
     CASE(later_write);
+    CASE(also_private);
+    CASE(partial_page);
+    CASE(thread_blocks_sigbus);
     NO_SUCH_CASE;
 }
