@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::identity_at;
 use super::protocol::Alias;
+use crate::sys::filesystems;
 use crate::sys::launch::plain;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +103,7 @@ impl Exports {
                 return Err(refusal(&inner.source, &why));
             }
         }
+        refuse_hidden_overlaps(&sorted)?;
         Ok(Exports(sorted))
     }
 
@@ -165,6 +167,43 @@ impl Exports {
             .min_by_key(|(_, rest)| rest.as_os_str().len())?;
         Some(export.target.iter().chain(rest).collect())
     }
+}
+
+/// Refuses exports that share files only through a bind mount. The job would take a file's two paths
+/// for two files, and `mv` from one to the other would destroy it.
+fn refuse_hidden_overlaps(exports: &[Export]) -> io::Result<()> {
+    if exports.len() < 2 {
+        return Ok(());
+    }
+    // The exports that have a part of a directory, each with the relative path of that part.
+    let parts = |directory: &Path| {
+        Vec::from_iter(exports.iter().filter_map(|export| {
+            let whole = directory
+                .starts_with(&export.source)
+                .then_some(Path::new(""));
+            Some((
+                export,
+                whole.or(export.source.strip_prefix(directory).ok())?,
+            ))
+        }))
+    };
+    for (point, original) in filesystems::bind_mounts() {
+        for (one, its_part) in parts(&point) {
+            for (other, part) in parts(&original) {
+                if (part.starts_with(its_part) || its_part.starts_with(part))
+                    && one.path_to(other).or(other.path_to(one)).is_none()
+                    && identity_at(&point) == identity_at(&original)
+                {
+                    let why = format!(
+                        "it shares files with the export {:?} through the mount {point:?}",
+                        other.source
+                    );
+                    return Err(refusal(&one.source, &why));
+                }
+            }
+        }
+    }
+    Ok(())
 }
 
 fn alias(original: &Path, path: &Path, access: Access) -> Alias {

@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::OnceLock;
 
 use super::{Cgroup, Version};
+use crate::sys::filesystems::unescape;
 
 /// Always searched for cgroup v2, which may be mounted after the mount table was read.
 const DEFAULT_MOUNT: &str = "/sys/fs/cgroup";
@@ -43,7 +44,6 @@ fn parse(mountinfo: &str) -> Vec<Mount> {
 fn parse_line(line: &str) -> Option<Mount> {
     let (mount, filesystem) = line.split_once(" - ")?;
     let (mut paths, mut filesystem) = (mount.split(' ').skip(3), filesystem.split(' '));
-    let unescape = |path: &str| path.replace("\\040", " ").replace("\\134", "\\").into();
     Some(Mount {
         version: match filesystem.next()? {
             "cgroup" => Version::V1,

@@ -12,6 +12,11 @@ for user in $users; do
         stat -c %d:%i /x/a/b/f /y/b/f /z/f | uniq | wc -l; touch /y/b/f /x/a/b/f'
     expect 1 "*busy*" mrc -r a=/in -d other=/out host2 cp /in/b/f /out/link
     expect 255 "*do not overlap*" mrc --no-namespace -r .=/in -d a=/out host2 true
+    mkdir other/bound; mount -n --bind a/b other/bound
+    for export in other=/out other/bound=/out/bound; do
+        expect 255 "*through the mount*" mrc -d a=/in -d $export host2 mv /in/b/f /out/bound/
+    done
+    umount -n other/bound; rmdir other/bound
     expect 0 data cat a/b/f
 
     top=$PWD
