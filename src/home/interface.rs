@@ -92,7 +92,7 @@ impl Settings {
 /// reported. The last one is not of MOSIX: the process goes home and makes the call.
 pub const KILLS: u32 = 0;
 pub const REPORTED: u32 = 2;
-pub const DONE_AT_HOME: u32 = 3;
+pub const DONE_AT_HOME: u32 = crate::syscall::strict::DONE_AT_HOME;
 
 impl Default for Settings {
     fn default() -> Settings {

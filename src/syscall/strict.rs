@@ -11,6 +11,9 @@ const fn low(arg: u8, mask: u32, value: u32) -> Test {
 
 const MAP_SHARED: u32 = 1;
 const PROT_WRITE: u32 = 2;
+/// The setting of a process that was started without `-e`, `-w` and `-u`.
+pub(crate) const DONE_AT_HOME: u32 = 3;
+
 /// Options of prctl by which a thread names itself or its memory, which some do all the time.
 const NAMES: [u32; 2] = [15, 0x5356_4d41];
 /// Requests to terminals and their like.

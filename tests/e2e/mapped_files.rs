@@ -36,9 +36,9 @@ fn writes_to_another_users_file_are_seen() {
         setpriv --reuid 65534 --regid 65534 --clear-groups mosrun -L -2 ./view data <in >out &
         p=$!; exec 3>in
         echo >&3; until_ok grep old out
-        refused $p 2 "another user can write"
         echo new 1<>data; echo >&3; until_ok grep new out
-        chmod a-w data; move $p 2
+        at_node $p 2 || fail "its accesses were not forwarded"
+        chmod a-w data; move $p home; move $p 2
         exec 3>&-; wait $p || fail "status $?"
     "#;
     let view = compile::gcc("files/view.c", &[]);

@@ -18,6 +18,7 @@ use crate::sys::backing::Backing;
 use crate::sys::ids::Fd;
 use crate::sys::ipc;
 use crate::sys::mem::word64;
+use crate::syscall::strict;
 
 /// The flags of `mmap` that do not restrict the address or the kind of memory.
 const PLAIN_FLAGS: u64 =
@@ -41,6 +42,10 @@ impl SharedMemory {
         let is_shared = call.nr == abi::SYS_SHMAT
             || call.nr == abi::SYS_MMAP && call.args[3] & abi::MAP_SHARED != 0;
         if !is_shared || !Feature::RemoteShm.is_enabled() || current.is_vfork_child() {
+            return Ok(None);
+        }
+        // Under `mosrun -e`, `-w` or `-u`, the warden decides.
+        if u32::from(current.image().seat.unsupported) != strict::DONE_AT_HOME {
             return Ok(None);
         }
         if let Some(copy) = current.migration().pre_copy()

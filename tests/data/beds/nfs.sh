@@ -17,7 +17,7 @@ cd /tmp
 # The server grants no delegation, and the client therefore no lease, although nobody writes.
 echo 0 >/proc/sys/fs/leases-enable
 echo old >/export/data; mkfifo in
-mosrun view /nfs/data <in >out &
+MOS_DISABLE=remote-shm mosrun view /nfs/data <in >out &
 exec 3>in; echo >&3
 until grep -q old out; do kill -0 $!; usleep 50000; done
 mosmigrate --wait $! 2 2>&1 | tee said
