@@ -8,11 +8,10 @@ use crate::config::Paths;
 use crate::sys::ancestry::lineage;
 use crate::sys::launch::set_variable;
 use crate::sys::procfs;
+use crate::wire::queue::ext::TICKETS;
 use crate::wire::queue::{Job, JobId, MAX_NESTING, Ticket, client};
 
 const JOB_ID: &str = "MOS_JOB_ID";
-/// The tickets of the enclosing queued jobs, innermost first.
-const TICKETS: &str = "MOS_QUEUE_TICKETS";
 
 pub fn inherited() -> Option<JobId> {
     std::env::var(JOB_ID).ok()?.parse().ok()
@@ -30,7 +29,9 @@ pub fn enclosing() -> Vec<Ticket> {
 }
 
 pub fn export_enclosing(innermost: Ticket) {
-    let tickets = [innermost].into_iter().chain(enclosing());
+    let tickets = [innermost]
+        .into_iter()
+        .chain(enclosing().into_iter().filter(|it| *it != innermost));
     let words: Vec<String> = tickets.map(|ticket| ticket.0.to_string()).collect();
     set_variable(TICKETS, Some(words.join(",").as_ref()));
 }

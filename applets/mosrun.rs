@@ -71,6 +71,7 @@ fn start(name: &str, command: Command, batch: BatchOptions, args: &[OsString]) -
     };
     let mut wanted = parse(beginning(&wishes), &mut job, &args[1..]).and_then(|mut wanted| {
         job.batch.finish(&mut wanted)?;
+        job.queued.check(&wanted, job.batch.is_native())?;
         let is_checkpoint = matches!(wanted, Wanted::Restart(..) | Wanted::Inspect(..));
         if job.workers.is_some() && (is_checkpoint || job.is_batch_job()) {
             return mistake("--workers cannot be used with -R, -I or a batch job");
@@ -86,6 +87,12 @@ fn start(name: &str, command: Command, batch: BatchOptions, args: &[OsString]) -
     });
     if let Ok(Wanted::Run(options) | Wanted::Queue(_, options)) = &mut wanted
         && let Err(error) = job.export_workers(options)
+    {
+        return failed(name, (NOT_STARTED, plain(&error)));
+    }
+    if let Ok(Wanted::Run(options) | Wanted::Queue(_, options) | Wanted::Restart(_, _, options)) =
+        &mut wanted
+        && let Err(error) = job.queued.detach(options)
     {
         return failed(name, (NOT_STARTED, plain(&error)));
     }
@@ -223,9 +230,7 @@ fn parse(mut options: Options, job: &mut JobOptions, args: &[OsString]) -> Resul
                     options.start = Location::Best;
                 }
             }
-            [b'-', b'-', ..] => {
-                return mistake(format!("unknown option {}", word.to_string_lossy()));
-            }
+            [b'-', b'-', ..] => rest = job.queued.parse_long(word, after)?,
             [b'-', first, ..] if first.is_ascii_digit() => {
                 options.start = Location::Node(node_name(&bytes[1..])?);
                 rest = after;

@@ -5,6 +5,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
+use crate::config::{Paths, QueueConf, read_text};
 use crate::wire::control::{Admin, FromMosd, Nodes, ToMosd};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
@@ -79,7 +80,18 @@ fn act(matches: &ArgMatches) -> io::Result<()> {
         address: matches.get_one("p").copied(),
         partners: None,
         wait,
-    })
+    })?;
+    check_queue_conf()
+}
+
+/// mosd reads this file separately, so that an error in it affects only the queue.
+fn check_queue_conf() -> io::Result<()> {
+    let paths = Paths::from_env();
+    let text = read_text(&paths.queue()).map_err(|error| io::Error::other(error.to_string()))?;
+    match QueueConf::syntax_errors(&text.unwrap_or_default(), &paths).first() {
+        Some(error) => Err(io::Error::other(error.to_string())),
+        None => Ok(()),
+    }
 }
 
 fn show(all: bool) -> io::Result<()> {

@@ -122,9 +122,11 @@ pub const FIGURES: &[(About, Measure)] = &[
     (about("crowd-memory", "resident memory of mosd with 10,000 nodes", "", "MiB", AtMost(32.0)), crowd::memory),
     (about("crowd", "CPU time per second of mosd with 10,000 nodes", "", "ms", AtMost(10.0)), crowd::time),
     (about("queued", "1,000 jobs of 100 ms under mosrun -q, on two single-CPU nodes", BOTH, "/s", AtLeast(0.9)), queued::utilisation),
+    (about("queued-batch", "the same under mosbatch -q", BOTH, "/s", AtLeast(0.9)), queued::utilisation),
     (about("queued-slurm", "100 such jobs as a Slurm job array", BOTH, "/s", Reach::Print), queued::utilisation),
     (about("queued-lines", "a million lines waiting under mosrun -S1000 -q: CPU use of the manager", "", "%", AtMost(1.0)), queued::waiting),
     (about("queued-waiting", "10,000 waiting jobs: CPU use of the manager", "", "%", AtMost(1.0)), queued::waiting),
+    (about("queued-history", "mosq history over 100,000 jobs", "", "s", AtMost(1.0)), queued::history),
     (about("binary", "size of the mos binary", "", "MiB", AtMost(8.0)), binary),
 ];
 

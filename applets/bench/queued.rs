@@ -1,14 +1,15 @@
 //! The cluster-wide queue: how busy it keeps two nodes, and what waiting jobs cost.
 
 use std::fs;
-use std::io;
+use std::io::{self, BufRead};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::config::Paths;
 use crate::sys::procfs;
 use crate::sys::tracked::CpuClock;
-use crate::wire::queue::client;
+use crate::wire::queue::history::{End, Finished, History, Line, Usage};
+use crate::wire::queue::{Ticket, client};
 
 use super::jobs::{natively, playground, two_cpus};
 use super::lab::{Lab, progress};
@@ -33,7 +34,11 @@ pub fn utilisation(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
         ("slurm", 100, SLURM_NEEDS, isolated)
     } else {
         (
-            "queued",
+            if about.name == "queued-batch" {
+                "batch"
+            } else {
+                "queued"
+            },
             1000,
             "",
             playground(&format!("{one}/{other}"), &[]),
@@ -153,4 +158,67 @@ pub fn waiting(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
             procfs::own_bytes(job)?,
         ),
     ])
+}
+
+/// The time and memory that `mosq history` takes to list many jobs.
+pub fn history(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
+    lab.place(Placement::Any)?;
+    let root = lab.directory().join("queued-history");
+    let (paths, count) = (
+        Paths::under(&root),
+        if lab.quick() { 5000 } else { 100_000 },
+    );
+    fs::create_dir_all(paths.var())?;
+    for number in 0..count {
+        let time = 1_800_000_000_000 + number * 1000;
+        History::of(&paths).append(&Line::Job(Finished {
+            ticket: Ticket(!number),
+            pid: number as i32,
+            uid: 0,
+            id: None,
+            enclosing: Vec::new(),
+            node: Some([10, 0, 0, number as u8].into()),
+            submitted: time,
+            started: Some(time + 5000),
+            ended: time + 65_000,
+            end: End::Exited(0),
+            usage: Usage {
+                cpu_ms: Some(59_000),
+                peak_bytes: Some(1 << 30),
+            },
+            command: format!("./simulate --input data/{number}.in --output results/{number}.out"),
+        }))?;
+    }
+    let (begin, mut lines, mut peak) = (Instant::now(), 0, 0);
+    let mut mosq = Command::new(lab.command("mosq"))
+        .arg("history")
+        .env("MOSIX_ROOT", &root)
+        .stdout(Stdio::piped())
+        .spawn()?;
+    for line in mosq
+        .stdout
+        .take()
+        .into_iter()
+        .flat_map(|it| io::BufReader::new(it).lines())
+    {
+        if lines % 1000 == 0 {
+            peak = peak.max(procfs::status(mosq.id() as i32).map_or(0, |it| it.vm_rss_bytes));
+        }
+        lines += u64::from(line.is_ok());
+    }
+    let (status, seconds) = (mosq.wait()?, begin.elapsed().as_secs_f64());
+    fs::remove_dir_all(root)?;
+    if !status.success() || lines != count {
+        return Err(io::Error::other("mosq did not list every job"));
+    }
+    let memory = About {
+        what: "the same: resident memory",
+        unit: "MiB",
+        reach: Reach::AtMost(32.0),
+        ..about
+    };
+    let figure = |(about, value)| Figure::alone(about, Placement::Any, Spread::exact(value));
+    Ok([(about, seconds), (memory, peak as f64 / MEBI)]
+        .map(figure)
+        .into())
 }

@@ -11,6 +11,11 @@ queued() {
     wait
 }
 
+batch() {
+    for _ in $(seq "$count"); do mosbatch -q "$SPIN" $rounds >>results & done
+    wait
+}
+
 slurm() {
     sbatch -Q --array="1-$count" --open-mode=append -o results --wrap "exec '$SPIN' $rounds"
     while [ -n "$(squeue -h)" ]; do sleep 0.2; done

@@ -17,6 +17,11 @@ impl<R: BufRead, W: Write> Session<R, W> {
             .talk
             .yes("Accept batch jobs from this cluster?", old.accept)?;
         let root = accept && self.talk.yes("Also from root?", old.root)?;
-        self.write_kept(&file, &BatchConf { accept, root }.to_string(), |_| Ok(()))
+        let others = BatchConf::read_resources(&file).unwrap_or_default().text;
+        self.write_kept(
+            &file,
+            &(BatchConf { accept, root }.to_string() + &others),
+            |_| Ok(()),
+        )
     }
 }

@@ -1,5 +1,6 @@
 //! mosq: lists and controls the jobs in the cluster-wide queue.
 
+mod history;
 mod show;
 mod wait;
 
@@ -9,7 +10,7 @@ use std::io;
 use crate::config::Paths;
 use crate::wire::again::with_mosd;
 use crate::wire::queue::{Action, JobId, Listing, Selection, client};
-use clap::{Arg, Command};
+use clap::{Arg, ArgAction, Command};
 
 use crate::applets::cluster::{self, Names, Naming};
 use crate::applets::common::{USAGE, fail, parse, value};
@@ -21,6 +22,7 @@ const COMMANDS: &str = "Commands:
   listall                List the running and the waiting jobs
   why [PID [NODE]]       Say why jobs are waiting
   shares                 Show each user's part of the queue
+  history [PID]          List the finished jobs from this node
   wait                   Wait until your jobs from this node have ended
   run PID [NODE]         Start a job now, regardless of free resources
   abort PID [NODE]       Cancel a waiting job, or terminate a running one
@@ -34,9 +36,15 @@ pub fn command() -> Command {
     Command::new("mosq")
         .about("list and control the jobs queued with mosrun -q")
         .version(env!("CARGO_PKG_VERSION"))
-        .override_usage("mosq [-J ID] [--ron | --json] [COMMAND [ARG]...]")
+        .override_usage("mosq [-J ID] [--check] [--ron | --json] [COMMAND [ARG]...]")
         .arg(Arg::new("words").num_args(0..).hide(true))
         .arg(value("J", "ID", "Select the jobs with this job ID").value_parser(str::parse::<JobId>))
+        .arg(
+            Arg::new("check")
+                .long("check")
+                .action(ArgAction::SetTrue)
+                .help("With wait: exit with status 1 unless all jobs succeeded"),
+        )
         .args(Encoding::args(
             "Print listings in machine-readable form (RON)",
         ))
@@ -54,6 +62,7 @@ enum Task<'a> {
     Show(Format, Option<Target<'a>>),
     Control(Action, Target<'a>),
     Wait(Option<JobId>),
+    History(Option<Target<'a>>),
 }
 
 pub fn run(args: &[OsString]) -> i32 {
@@ -63,12 +72,21 @@ pub fn run(args: &[OsString]) -> i32 {
     };
     let words = matches.get_many("words").unwrap_or_default();
     let words: Vec<&str> = words.map(String::as_str).collect();
+    let checks = matches.get_flag("check");
     let result = match task(&words, matches.get_one("J").copied()) {
+        Ok(Task::Wait(id)) => match wait::wait(id) {
+            Ok(1..) if checks => return 1,
+            result => result.map(drop),
+        },
+        Ok(_) if checks => {
+            eprintln!("mosq: --check applies only to wait");
+            return USAGE;
+        }
+        Ok(Task::History(target)) => history::print(target, Encoding::selected(&matches)),
         Ok(Task::Show(format, target)) => list(format, target, Encoding::selected(&matches)),
         Ok(Task::Control(action, target)) => {
             resolve(target).and_then(|jobs| client::control(&Paths::from_env(), action, jobs))
         }
-        Ok(Task::Wait(id)) => wait::wait(id),
         Err(why) => {
             eprintln!("mosq: {why} (see \"mosq --help\")");
             return USAGE;
@@ -87,6 +105,8 @@ fn task<'a>(words: &[&'a str], id: Option<JobId>) -> Result<Task<'a>, String> {
     match *name {
         "shares" | "wait" if !rest.is_empty() => Err(format!("{name} takes no arguments")),
         "shares" if id.is_some() => Err("shares does not take -J".into()),
+        "history" if rest.len() > 1 => Err("run history on the job's home node".into()),
+        "history" => Ok(Task::History(target(rest, id)?)),
         "list" => show(Format::Waiting),
         "listall" => show(Format::All),
         "why" => show(Format::Reasons),

@@ -3,16 +3,16 @@
 use std::io;
 use std::net::Ipv4Addr;
 
+use crate::batch::cluster;
 use crate::home::launch::{Location, Options};
-use crate::sys::launch::{NOT_STARTED, plain};
 use crate::wire::again::with_mosd;
-use crate::wire::queue::Allowed;
+use crate::wire::queue::{Allowed, Ticket};
 
-use super::batch::BatchOptions;
-use super::queueing::{Placement, QueueOptions};
+use super::batch::{BatchOptions, Failure, Start, connect, exclude, not_started};
+use super::queueing::{Placement, QueueOptions, Retries};
 use crate::applets::common::leave_wrapper;
 use crate::applets::job_ids;
-use crate::applets::workers::{Workers, tool};
+use crate::applets::workers::{self, Workers, tool};
 
 /// The options that decide where and when a job starts.
 #[derive(Default)]
@@ -36,10 +36,87 @@ impl JobOptions {
         if !self.is_batch_job() {
             tool::prepare_job(&mut options);
         }
-        match self.wait(&mut options) {
-            Ok(nodes) => self.batch.run_on(nodes, options),
-            Err(error) => (NOT_STARTED, plain(&error)),
+        let (Ok(failure) | Err(failure)) = self.run(options);
+        failure
+    }
+
+    fn run(&self, mut options: Options) -> Result<Failure, Failure> {
+        let failure = |error| not_started(&error);
+        let mut queued = self.queued.with_ticket();
+        let mut retries = Retries::new(&queued).map_err(failure)?;
+        if self.is_batch_job() || retries.any_left() {
+            leave_wrapper(&mut options).map_err(failure)?;
         }
+        // The shim for nproc uses the same variable.
+        if workers::inherited().is_none() {
+            queued.export_threads();
+        }
+        let (ticket, mut nodes) = self.candidates(&queued, &options).map_err(failure)?;
+        loop {
+            let mut options = options.clone();
+            let start = match &mut nodes {
+                Some(nodes) if self.is_batch_job() => {
+                    match self.find_relay(&mut queued, nodes, &options) {
+                        Err((_, true)) if options.force => Start::Here(None),
+                        result => Start::Relay(result.map_err(|it| it.0)?),
+                    }
+                }
+                nodes => Start::Here(
+                    self.wait(&queued, nodes.clone(), &mut options)
+                        .map_err(failure)?,
+                ),
+            };
+            if let Some(start) = retries.attempt(start).map_err(failure)? {
+                return Ok(self.batch.run(start, options, ticket));
+            }
+        }
+    }
+
+    /// Waits until a node can start a batch job. The flag of a failure says that the nodes caused it.
+    fn find_relay(
+        &self,
+        queued: &mut QueueOptions,
+        nodes: &mut Vec<Ipv4Addr>,
+        options: &Options,
+    ) -> Result<cluster::Prepared, (Failure, bool)> {
+        let failure = |error| (not_started(&error), false);
+        let setup = self
+            .batch
+            .setup(options, queued.total_memory_mb(options), queued.gpus())
+            .map_err(failure)?;
+        let mut is_any = options.start == Location::Best;
+        while queued.is_queued() {
+            let allowed = match is_any {
+                true => Allowed::BatchNodes,
+                false => Allowed::BatchNodesOf(names_of(nodes).map_err(failure)?),
+            };
+            let Some(node) = queued
+                .wait(options, self.placement(allowed, options))
+                .map_err(failure)?
+            else {
+                break;
+            };
+            queued.decline(None);
+            let refusal = match cluster::prepare(node, &setup) {
+                Ok(relay) => return Ok(relay),
+                Err(refusal) => refusal,
+            };
+            queued.decline(Some(node));
+            if refusal.is_temporary {
+                continue;
+            }
+            // Nodes may have come up while the job waited.
+            if std::mem::take(&mut is_any)
+                && let Ok(Some(current)) = self.batch.candidates(options)
+            {
+                *nodes = current;
+            }
+            *nodes = names_of(nodes).map_err(failure)?;
+            if !exclude(nodes, node, &refusal, &setup) {
+                return Err(((refusal.status, refusal.why), true));
+            }
+        }
+        connect(nodes.clone(), options, &setup).map_err(|failure| (failure, true))
     }
 
     /// Applies `--workers` to the environment.
@@ -52,44 +129,59 @@ impl JobOptions {
 
     /// Waits until a restarted job may run, and sets its start node.
     pub fn place_restart(&self, options: &mut Options) -> io::Result<()> {
-        let nodes = self.wait(options)?;
+        let (_, nodes) = self.candidates(&self.queued, options)?;
+        let nodes = self.wait(&self.queued, nodes, options)?;
         self.batch.set_start(nodes, options);
         Ok(())
     }
 
-    /// Waits for a reservation if the job is queued. Returns [`BatchOptions::candidates`], with the
-    /// reserved node first; the others keep the job from failing if that node has just gone down.
-    fn wait(&self, options: &mut Options) -> io::Result<Option<Vec<Ipv4Addr>>> {
-        if !self.queued.is_queued() {
-            let ticket = self.queued.register(options)?;
-            // A batch job does not descend from this process, so only its environment links the two.
-            if let Some(ticket) = ticket.filter(|_| self.is_batch_job()) {
-                job_ids::export_enclosing(ticket);
+    /// The job's ticket, if mosd is to know the job, and [`BatchOptions::candidates`].
+    fn candidates(
+        &self,
+        queued: &QueueOptions,
+        options: &Options,
+    ) -> io::Result<(Option<Ticket>, Option<Vec<Ipv4Addr>>)> {
+        if queued.is_queued() {
+            return Ok((queued.ticket(), self.batch.candidates_to_await(options)?));
+        }
+        let ticket = queued.register(options)?;
+        // A batch job does not descend from this process, so only its environment links the two.
+        if let Some(ticket) = ticket.filter(|_| self.is_batch_job()) {
+            job_ids::export_enclosing(ticket);
+        }
+        Ok((ticket, self.batch.candidates(options)?))
+    }
+
+    fn placement(&self, allowed: Allowed, options: &Options) -> Placement {
+        Placement {
+            allowed,
+            single_node: options.lock == Some(true) || self.batch.is_native(),
+        }
+    }
+
+    /// Waits for a reservation if a job without a relay is queued. Returns what is left of `nodes`.
+    fn wait(
+        &self,
+        queued: &QueueOptions,
+        nodes: Option<Vec<Ipv4Addr>>,
+        options: &mut Options,
+    ) -> io::Result<Option<Vec<Ipv4Addr>>> {
+        let allowed = match &nodes {
+            _ if !queued.is_queued() => return Ok(nodes),
+            Some(nodes) => Allowed::Nodes(names_of(nodes)?),
+            None if self.is_batch_job() => Allowed::Home,
+            None => {
+                self.batch.set_start(None, options);
+                return queued.admit(options).map(|()| None);
             }
-            return self.batch.candidates(options);
-        }
-        let mut nodes = self.batch.candidates_to_await(options)?;
-        if nodes.is_none() && !self.is_batch_job() {
-            self.batch.set_start(None, options);
-            return self.queued.admit(options).map(|()| None);
-        }
-        let is_locked = options.lock == Some(true);
-        let placement = Placement {
-            allowed: match &nodes {
-                None => Allowed::Home,
-                Some(_) if options.start == Location::Best => Allowed::BatchNodes,
-                Some(nodes) if self.is_batch_job() => Allowed::BatchNodesOf(names_of(nodes)?),
-                Some(nodes) => Allowed::Nodes(names_of(nodes)?),
-            },
-            single_node: is_locked || self.batch.is_native(),
         };
-        if let (Some(reserved), Some(nodes)) = (self.queued.wait(options, placement)?, &mut nodes) {
-            nodes.retain(|node| *node != reserved);
-            nodes.insert(0, reserved);
-            options.start = Location::Node(reserved.to_string());
-            options.force |= !is_locked && !self.is_batch_job();
+        match queued.wait(options, self.placement(allowed, options))? {
+            Some(reserved) if nodes.is_some() => {
+                options.force |= options.lock != Some(true);
+                Ok(Some(vec![reserved]))
+            }
+            _ => Ok(nodes),
         }
-        Ok(nodes)
     }
 }
 

@@ -54,7 +54,7 @@ impl Workers {
 }
 
 /// The worker count of the job that this process belongs to.
-fn inherited() -> Option<NonZeroU32> {
+pub fn inherited() -> Option<NonZeroU32> {
     env::var(WORKERS).ok()?.parse().ok()
 }
 

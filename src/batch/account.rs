@@ -1,17 +1,25 @@
-//! A user's groups on this node.
+//! A user's account and login session on this node.
 //!
 //! A static binary cannot load NSS modules, so `getent` and `id` do the lookups. The files are read
 //! only on systems that lack these commands.
 
-use std::io;
+use std::io::{self, Read, Write};
 use std::path::Path;
-use std::process::Command;
+use std::process::{ChildStdin, Command, Stdio};
+use std::time::{Duration, UNIX_EPOCH};
 
 use crate::config::read_table;
-use crate::sys::job;
+use crate::sys::{job, socket};
+
+const SESSION_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// A login session, which lasts until this is dropped.
+pub struct Session {
+    _input: ChildStdin,
+}
 
 /// Gives this process the credentials that `uid` would have after logging in.
-pub fn switch_to(uid: u32) -> io::Result<()> {
+pub fn switch_to(uid: u32) -> io::Result<Option<Session>> {
     let passwd = output_of("getent", &["passwd", &uid.to_string()])?
         .unwrap_or_else(|| read_table(Path::new("/etc/passwd")));
     let (name, gid) =
@@ -25,7 +33,56 @@ pub fn switch_to(uid: u32) -> io::Result<()> {
     if groups.is_empty() {
         return Err(io::Error::other(format!("\"id -G {name}\" failed")));
     }
-    job::set_credentials(uid, gid, &groups)
+    let shadow = output_of("getent", &["shadow", name])?
+        .unwrap_or_else(|| read_table(Path::new("/etc/shadow")));
+    if has_expired(
+        &shadow,
+        name,
+        UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / 86_400,
+    ) {
+        return Err(io::Error::other("the account has expired"));
+    }
+    let has_logind = Path::new("/run/systemd/seats").exists();
+    let warn = |error: &io::Error| log::warn!("cannot open a login session for {name}: {error}");
+    let session = has_logind
+        .then(|| open_session(name).inspect_err(warn).ok())
+        .flatten();
+    job::set_credentials(uid, gid, &groups).map(|()| session)
+}
+
+/// While the user has a session, logind provides the runtime directory and does not remove the user's
+/// shared memory. A static binary cannot load PAM modules, so runuser(1) opens it.
+fn open_session(name: &str) -> io::Result<Session> {
+    let mut child = Command::new("setsid")
+        .args(["-f", "runuser", "-l", "-s", "/bin/cat", "--", name])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let pipes = child.stdin.take().zip(child.stdout.take());
+    child.wait()?;
+    let (mut input, mut output) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
+    // PAM modules may print messages before cat echoes this byte.
+    input.write_all(&[0])?;
+    let mut byte = [1];
+    while byte != [0] {
+        if !socket::wait_readable(&output, SESSION_TIMEOUT)? {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        output.read_exact(&mut byte)?;
+    }
+    Ok(Session { _input: input })
+}
+
+/// Whether the account has reached its expiration date, or the end of its password's inactivity
+/// period; see shadow(5). `today` is in days since the epoch.
+fn has_expired(shadow: &str, user: &str, today: u64) -> bool {
+    entries(shadow)
+        .filter(|fields| fields[0] == user)
+        .any(|fields| {
+            let days = |at: usize| fields.get(at)?.parse::<u32>().ok().map(u64::from);
+            let inactive = || Some(days(2).filter(|it| *it > 0)? + days(4)? + days(6)?);
+            days(7).is_some_and(|end| today >= end) || inactive().is_some_and(|end| today > end)
+        })
 }
 
 /// A command's output: empty if it fails, `None` if it is not installed.
@@ -60,6 +117,14 @@ fn memberships(groups: &str, user: &str) -> impl Iterator<Item = u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn accounts_expire_by_date_or_by_inactivity() {
+        let shadow = "a:!:10:0:99999:7:::\nb:x:10:0:99999:7::20:\nc:x:10:0:5:7:4::\n";
+        let expired = |today| ["a", "b", "c", "d"].map(|user| has_expired(shadow, user, today));
+        assert_eq!(expired(19), [false; 4]);
+        assert_eq!(expired(20), [false, true, true, false]);
+    }
 
     #[test]
     fn only_whole_fields_match() {

@@ -76,6 +76,18 @@ impl QueueConf {
         (conf, errors)
     }
 
+    /// The errors in `text` other than unknown users, whom a name service may find later.
+    pub(crate) fn syntax_errors(text: &str, paths: &Paths) -> Vec<ConfigError> {
+        QueueConf::parse_with(text, &paths.queue(), paths, &mut |_| Some(0)).1
+    }
+
+    /// The `hide-arguments` setting, which each home applies to its own jobs.
+    pub(crate) fn hides_arguments(text: &str) -> bool {
+        let values =
+            data_lines(text).filter_map(|(_, line)| line.trim().strip_prefix("hide-arguments"));
+        values.last().is_some_and(|value| value.trim() != "no")
+    }
+
     pub fn weight(&self, uid: u32) -> u32 {
         self.weights.get(&uid).copied().unwrap_or(1)
     }
@@ -93,6 +105,7 @@ impl QueueConf {
         match setting.split_whitespace().collect::<Vec<_>>()[..] {
             ["fair-share", value @ ("yes" | "no")] => self.fair_share = value == "yes",
             ["user-run", value @ ("yes" | "no")] => self.user_run = value == "yes",
+            ["hide-arguments", "yes" | "no"] => {}
             ["urgent", jobs] => self.urgent = count(jobs)?,
             ["out-of-order", jobs] => self.out_of_order = count(jobs)?,
             ["max-running", jobs] => self.max_running = Some(count(jobs)?),
@@ -106,7 +119,7 @@ impl QueueConf {
             _ => {
                 return Err(
                     "expected one of: fair-share yes|no, weight USER N, privileged USER, \
-                     urgent N, out-of-order N, max-running N, user-run yes|no"
+                     urgent N, out-of-order N, max-running N, user-run yes|no, hide-arguments yes|no"
                         .into(),
                 );
             }

@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
-use crate::wire::queue::{Allowed, Job, Millis, Needs, Reason};
+use crate::wire::queue::ext::Terms;
+use crate::wire::queue::{Allowed, Job, Millis, Reason};
 
 /// How long load reports may lag behind the start or end of a job.
 pub const REPORT_LAG: Millis = 10_000;
@@ -49,30 +50,70 @@ pub struct Node {
 pub struct Resources {
     pub cpus: i64,
     pub mb: i64,
+    pub gpus: i64,
+}
+
+/// What a job needs besides CPUs. A job with GPUs uses one node.
+#[derive(Clone, Copy)]
+pub struct Demand {
+    pub mb_per_cpu: i64,
+    pub gpus: i64,
+}
+
+impl Demand {
+    /// For a reservation of `cpus` CPUs, which may be fewer than the job has processes.
+    pub fn of(job: &Job, terms: Terms, cpus: i64) -> Demand {
+        let mb = i64::from(job.needs.memory_mb);
+        let mb_per_cpu = match (terms.is_threaded, job.needs.single_node) {
+            (true, _) => mb / cpus.max(1),
+            (false, true) => mb * i64::from(job.needs.processes) / cpus.max(1),
+            (false, false) => mb,
+        };
+        Demand {
+            mb_per_cpu,
+            gpus: terms.gpus.into(),
+        }
+    }
 }
 
 impl Resources {
-    /// Adds the resources of that many processes, or subtracts them if it is negative.
-    pub fn add(&mut self, processes: i64, needs: &Needs) {
-        self.cpus += processes;
-        self.mb = (self.mb).saturating_add(processes * i64::from(needs.memory_mb));
+    pub fn add(&mut self, cpus: i64, demand: Demand) {
+        self.cpus += cpus;
+        self.mb = self
+            .mb
+            .saturating_add(cpus.saturating_mul(demand.mb_per_cpu));
+        self.gpus += demand.gpus;
+    }
+
+    pub fn subtract(&mut self, cpus: i64, demand: Demand) {
+        self.add(
+            -cpus,
+            Demand {
+                gpus: -demand.gpus,
+                ..demand
+            },
+        );
     }
 
     pub fn min(self, other: Resources) -> Resources {
         Resources {
             cpus: self.cpus.min(other.cpus),
             mb: self.mb.min(other.mb),
+            gpus: self.gpus.min(other.gpus),
         }
     }
 
-    /// How many processes fit into the memory.
-    fn memory_slots(self, needs: &Needs) -> i64 {
-        let slots = self.mb.max(0).checked_div(needs.memory_mb.into());
-        slots.unwrap_or(needs.processes.into())
+    /// How many processes fit, given enough CPUs.
+    fn memory_slots(self, demand: Demand) -> i64 {
+        if self.gpus.max(0) < demand.gpus {
+            return 0;
+        }
+        let slots = self.mb.max(0).checked_div(demand.mb_per_cpu);
+        slots.unwrap_or(u16::MAX.into())
     }
 
-    fn slots(self, needs: &Needs) -> i64 {
-        self.cpus.max(0).min(self.memory_slots(needs))
+    fn slots(self, demand: Demand) -> i64 {
+        self.cpus.max(0).min(self.memory_slots(demand))
     }
 }
 
@@ -82,6 +123,7 @@ pub type Slots = Vec<(usize, i64)>;
 /// The part of a running job's reservation that its nested jobs do not use.
 pub struct Claim<'a> {
     pub job: &'a Job,
+    pub demand: Demand,
     pub since: Millis,
     pub slots: Slots,
 }
@@ -122,8 +164,6 @@ impl LoadFilter {
 #[derive(Clone, Copy, Default)]
 struct Reserved {
     all: Resources,
-    /// CPUs whose use must show in the node's report by now.
-    reported_cpus: i64,
     unallocated: Resources,
 }
 
@@ -133,12 +173,21 @@ pub struct Capacity {
     /// Sorted by address.
     nodes: Vec<Node>,
     filters: HashMap<Ipv4Addr, LoadFilter>,
+    gpus: HashMap<Ipv4Addr, u16>,
 }
 
 impl Capacity {
     pub fn set_nodes(&mut self, mut nodes: Vec<Node>) {
         nodes.sort_by_key(|node| node.address);
         self.nodes = nodes;
+    }
+
+    pub fn set_gpus(&mut self, gpus: HashMap<Ipv4Addr, u16>) {
+        self.gpus = gpus;
+    }
+
+    fn gpus(&self, node: &Node) -> i64 {
+        self.gpus.get(&node.address).copied().unwrap_or(0).into()
     }
 
     pub fn nodes(&self) -> &[Node] {
@@ -156,22 +205,17 @@ impl Capacity {
         for claim in claims {
             let age = now.abs_diff(claim.since);
             for &(node, cpus) in &claim.slots {
-                reserved[node].all.add(cpus, &claim.job.needs);
-                if age > REPORT_LAG {
-                    reserved[node].reported_cpus += cpus;
-                }
+                reserved[node].all.add(cpus, claim.demand);
                 if age < ALLOCATION_TIME {
-                    reserved[node].unallocated.add(cpus, &claim.job.needs);
+                    reserved[node].unallocated.add(cpus, claim.demand);
                 }
             }
         }
         let mut free = Vec::with_capacity(self.nodes.len());
-        let mut unexplained = 0;
         for (node, reserved) in self.nodes.iter().zip(&reserved) {
             let filter = self.filters.entry(node.address).or_default();
             let busy = node.busy_cpus.unwrap_or(0).min(node.cpus);
             let other = filter.other_load(busy.into(), reserved.all.cpus, now);
-            unexplained += other;
             let cpus = i64::from(node.cpus) - reserved.all.cpus - other;
             free.push(Resources {
                 cpus: if node.busy_cpus.is_some() {
@@ -181,16 +225,8 @@ impl Capacity {
                 },
                 mb: (i64::from(node.total_mb) - reserved.all.mb)
                     .min(i64::from(node.free_mb) - reserved.unallocated.mb),
+                gpus: self.gpus(node) - reserved.all.gpus,
             });
-        }
-        // A job that has migrated appears as an idle reservation on one node and as other load on
-        // another. It must count only once.
-        for ((node, reserved), free) in self.nodes.iter().zip(&reserved).zip(&mut free) {
-            if let Some(busy) = node.busy_cpus {
-                let migrated = (reserved.reported_cpus - i64::from(busy)).clamp(0, unexplained);
-                free.cpus += migrated;
-                unexplained -= migrated;
-            }
         }
         free
     }
@@ -203,16 +239,24 @@ pub struct Placer<'a> {
     candidates: Vec<usize>,
     /// CPUs to reserve: one for each process, or all that the job could ever use.
     width: i64,
+    demand: Demand,
 }
 
 impl<'a> Placer<'a> {
     /// Fails if the job could not run even on idle nodes.
     pub fn new(
         job: &'a Job,
-        nodes: &'a [Node],
+        terms: Terms,
+        capacity: &'a Capacity,
         is_declined: impl Fn(Ipv4Addr) -> bool,
     ) -> Result<Placer<'a>, Reason> {
-        let usable = |node: &Node| is_allowed(job, node) && !is_declined(node.address);
+        let nodes = capacity.nodes();
+        let usable = |node: &Node| {
+            is_allowed(job, node)
+                && !is_declined(node.address)
+                && capacity.gpus(node) >= terms.gpus.into()
+                && (!terms.is_threaded || node.cpus >= job.needs.processes)
+        };
         let candidates = (0..nodes.len()).filter(|at| usable(&nodes[*at])).collect();
         let needs = &job.needs;
         let width = needs.processes.max(1).into();
@@ -221,10 +265,12 @@ impl<'a> Placer<'a> {
             nodes,
             candidates,
             width,
+            demand: Demand::of(job, terms, width),
         };
         let idle = |at: usize| Resources {
             cpus: nodes[at].cpus.max(1).into(),
             mb: nodes[at].total_mb.into(),
+            gpus: capacity.gpus(&nodes[at]),
         };
         if placer.candidates.is_empty() {
             return Err(Reason::NoNode);
@@ -232,8 +278,23 @@ impl<'a> Placer<'a> {
         if !placer.has_memory(idle) {
             return Err(Reason::TooLarge);
         }
-        placer.width = width.min(placer.total(|at| idle(at).slots(needs)));
+        placer.width = width.min(placer.total(|at| idle(at).slots(placer.demand)));
+        placer.demand = Demand::of(job, terms, placer.width);
         Ok(placer)
+    }
+
+    pub fn demand(&self) -> Demand {
+        self.demand
+    }
+
+    pub fn may_use(&self, node: usize) -> bool {
+        self.candidates.binary_search(&node).is_ok()
+    }
+
+    pub fn has_gpus(&self, free: &[Resources]) -> bool {
+        self.candidates
+            .iter()
+            .any(|at| free[*at].gpus.max(0) >= self.demand.gpus)
     }
 
     fn total(&self, slots: impl Fn(usize) -> i64) -> i64 {
@@ -245,7 +306,7 @@ impl<'a> Placer<'a> {
     }
 
     pub fn has_memory(&self, free: impl Fn(usize) -> Resources) -> bool {
-        self.total(|at| free(at).memory_slots(&self.job.needs)) >= self.width
+        self.total(|at| free(at).memory_slots(self.demand)) >= self.width
     }
 
     pub fn has_cpus(&self, free: &[Resources]) -> bool {
@@ -265,7 +326,7 @@ impl<'a> Placer<'a> {
 
     /// Places the job within the free resources, if it fits.
     pub fn fit(&self, free: impl Fn(usize) -> Resources) -> Option<Slots> {
-        let slots = |at: usize| free(at).slots(&self.job.needs).min(self.width);
+        let slots = |at: usize| free(at).slots(self.demand).min(self.width);
         if self.total(slots) < self.width {
             return None;
         }
@@ -291,13 +352,19 @@ impl<'a> Placer<'a> {
         let (mut free, mut slots) = (free.to_vec(), Slots::new());
         for _ in 0..self.width / step {
             let cost = |at: &usize| {
-                let lacks_memory = free[*at].memory_slots(needs) < step;
-                (lacks_memory, Reverse(free[*at].cpus), self.preference(*at))
+                let lacks_memory = free[*at].memory_slots(self.demand) < step;
+                let lacks_gpus = free[*at].gpus.max(0) < self.demand.gpus;
+                (
+                    lacks_gpus,
+                    lacks_memory,
+                    Reverse(free[*at].cpus),
+                    self.preference(*at),
+                )
             };
             let Some(best) = self.candidates.iter().copied().min_by_key(cost) else {
                 break;
             };
-            free[best].add(-step, needs);
+            free[best].subtract(step, self.demand);
             match slots.iter_mut().find(|(at, _)| *at == best) {
                 Some((_, cpus)) => *cpus += step,
                 None => slots.push((best, step)),

@@ -7,6 +7,7 @@ use super::capacity::Node;
 use super::control::{self, Outbox};
 use super::scheduler::Scheduler;
 use crate::config::QueueConf;
+use crate::wire::queue::ext::ToManagerExt;
 use crate::wire::queue::{Caller, Job, Listing, Millis, Query, Reply, Ticket, ToHome, ToManager};
 
 /// How long scheduling is suspended for a live home that has jobs and has not joined.
@@ -126,6 +127,26 @@ impl Manager {
                 self.outbox.push((home, ToHome::Reply(number, reply)));
             }
         }
+    }
+
+    pub(crate) fn receive_ext(&mut self, home: Ipv4Addr, message: ToManagerExt) {
+        let ToManagerExt::Detailed(base, details) = message;
+        if let Some(base) = base {
+            self.receive(home, base);
+        }
+        for (ticket, details) in details {
+            if self
+                .scheduler
+                .get(ticket)
+                .is_some_and(|job| job.home == home)
+            {
+                self.scheduler.set_details(ticket, details);
+            }
+        }
+    }
+
+    pub(crate) fn set_gpus(&mut self, gpus: HashMap<Ipv4Addr, u16>) {
+        self.scheduler.set_gpus(gpus);
     }
 
     /// Starts the jobs that may start, and returns all messages for the homes.

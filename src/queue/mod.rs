@@ -4,6 +4,7 @@
 mod capacity;
 mod control;
 mod jobs;
+pub(crate) mod location;
 mod manager;
 mod plan;
 mod scheduler;

@@ -1,15 +1,21 @@
 //! One scheduling pass: decides which waiting jobs start now, and why the others do not.
 
+mod dependent;
+mod trial;
+
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::net::Ipv4Addr;
 
-use super::capacity::{Capacity, Claim, Node, Placer, REPORT_LAG, Resources, Slots};
+use super::capacity::{Capacity, Claim, Demand, Placer, Resources, Slots};
 use super::jobs::{Jobs, Rank, rank};
 use crate::config::QueueConf;
+use crate::wire::queue::ext::{Details, Mobility, Terms};
 use crate::wire::queue::{
     Allowed, Job, Millis, Needs, Reason, Reservation, Ticket, URGENT_PRIORITY,
 };
+use trial::Series;
+pub use trial::series;
 
 pub type Decision = Result<Reservation, Reason>;
 
@@ -30,6 +36,26 @@ pub struct Rules {
     /// With the time of the refusal.
     pub declined: HashMap<Declined, Millis>,
     pub unreachable_homes: HashSet<Ipv4Addr>,
+    /// Of the jobs that have any.
+    pub details: HashMap<Ticket, Details>,
+    /// The series of which a job has recently ended without being bound to its home, and when.
+    pub passed: HashMap<Series, Millis>,
+}
+
+impl Rules {
+    pub fn mobility(&self, job: &Job) -> Mobility {
+        self.details
+            .get(&job.ticket)
+            .map(|it| it.mobility)
+            .unwrap_or_default()
+    }
+
+    fn terms(&self, job: &Job) -> Terms {
+        self.details
+            .get(&job.ticket)
+            .map(|it| it.terms)
+            .unwrap_or_default()
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,7 +85,7 @@ struct UserLoad {
 pub struct Plan<'a> {
     jobs: &'a Jobs,
     rules: &'a Rules,
-    nodes: &'a [Node],
+    capacity: &'a Capacity,
     now: Millis,
     claims: Vec<Claim<'a>>,
     free: Vec<Resources>,
@@ -68,17 +94,22 @@ pub struct Plan<'a> {
     running: u32,
     urgent: u32,
     /// Saves repeating the placement for thousands of equal jobs.
-    rejected: HashMap<(Ipv4Addr, u32, &'a Needs), Reason>,
+    rejected: HashMap<(Series, &'a Needs, Terms), Reason>,
+    /// By home and node, the CPUs that jobs have left for a home that is now overcommitted. If more of
+    /// its jobs started there, its whole queue could end up running at home.
+    vacated: HashMap<(Ipv4Addr, usize), i64>,
 }
 
 impl<'a> Plan<'a> {
     pub fn new(jobs: &'a Jobs, rules: &'a Rules, capacity: &'a mut Capacity, now: Millis) -> Self {
-        let claims = claims(jobs, capacity);
+        let claims = claims(jobs, rules, capacity);
         let free = capacity.free(&claims, now);
+        let vacated = vacated_cpus(&claims, rules, capacity, &free);
         let mut plan = Plan {
             jobs,
             rules,
-            nodes: capacity.nodes(),
+            capacity,
+            vacated,
             now,
             claims: Vec::new(),
             free,
@@ -94,7 +125,7 @@ impl<'a> Plan<'a> {
 
     /// The decisions, in the order in which the jobs were considered.
     pub fn decide(mut self, extent: Extent) -> Vec<(Ticket, Decision)> {
-        let mut decisions = self.start_nested();
+        let mut decisions = self.start_dependent();
         let nested: HashSet<Ticket> = decisions.iter().map(|(ticket, _)| *ticket).collect();
         let remaining = |job: &&Job| !nested.contains(&job.ticket);
         let queues = self.jobs.waiting_by_user();
@@ -128,54 +159,11 @@ impl<'a> Plan<'a> {
 
     /// Starts a job regardless of its position and of free resources.
     pub fn force(&mut self, job: &'a Job) -> Decision {
-        let slots = self.placer(job)?.force(&self.free);
-        Ok(self.start(job, slots))
-    }
-
-    /// Starts nested jobs in the reservations of their parents, which may be waiting for them.
-    ///
-    /// Nested jobs may also wait for each other, as in a pipeline. So if none has started recently
-    /// and a CPU is idle, one more starts even though the parent's reservation is used up.
-    fn start_nested(&mut self) -> Vec<(Ticket, Decision)> {
-        let (jobs, mut decisions) = (self.jobs, Vec::new());
-        let mut lent = lent_cpus(jobs);
-        let is_recent = |job: &&Job| {
-            job.reservation()
-                .is_some_and(|it| self.now.abs_diff(it.since) <= REPORT_LAG)
-        };
-        let recent = jobs.running().filter(is_recent);
-        let mut progressing: HashSet<Ticket> = recent
-            .filter_map(|job| Some(jobs.parent(job)?.ticket))
-            .collect();
-        for job in jobs.waiting_nested() {
-            let Some(parent) = jobs.parent(job) else {
-                continue;
-            };
-            let lent = lent.entry(parent.ticket).or_default();
-            let is_used_up = *lent >= parent.reserved_cpus().into();
-            if is_used_up && progressing.contains(&parent.ticket)
-                || !self
-                    .placer(job)
-                    .is_ok_and(|it| !is_used_up || it.has_idle_node())
-            {
-                continue;
-            }
-            progressing.insert(parent.ticket);
-            let mut wanted = i64::from(job.needs.processes);
-            *lent += wanted;
-            let claim = self
-                .claims
-                .iter_mut()
-                .find(|it| it.job.ticket == parent.ticket);
-            for (node, cpus) in claim.into_iter().flat_map(|claim| &mut claim.slots) {
-                let taken = wanted.min(*cpus);
-                self.free[*node].add(taken, &parent.needs);
-                *cpus -= taken;
-                wanted -= taken;
-            }
-            decisions.push((job.ticket, self.force(job)));
+        let placer = self.placer(job)?;
+        if !placer.has_gpus(&self.free) {
+            return Err(Reason::NoNode);
         }
-        decisions
+        Ok(self.start(job, placer.force(&self.free)))
     }
 
     /// Lower goes first. Fair share compares present use, and then recent use.
@@ -221,13 +209,13 @@ impl<'a> Plan<'a> {
             return Err(Reason::HomeUnreachable);
         }
         let declined = &self.rules.declined;
-        Placer::new(job, self.nodes, |node| {
+        Placer::new(job, self.rules.terms(job), self.capacity, |node| {
             declined.contains_key(&Declined { home, uid, node })
         })
     }
 
     fn admit(&mut self, job: &'a Job) -> Result<Slots, Reason> {
-        let kind = (job.home, job.uid, &job.needs);
+        let kind = (series(job), &job.needs, self.rules.terms(job));
         if let Some(reason) = self.rejected.get(&kind) {
             return Err(*reason);
         }
@@ -238,13 +226,26 @@ impl<'a> Plan<'a> {
 
     fn place(&mut self, job: &'a Job) -> Result<Slots, Reason> {
         let placer = self.placer(job)?;
-        if self.is_urgent(job) {
+        let has_gpus = placer.has_gpus(&self.free);
+        if self.is_urgent(job) && has_gpus {
             return Ok(placer.force(&self.free));
         }
         if self.is_at_limit() {
             return Err(Reason::JobLimit);
         }
-        let free = |at: usize| self.free[at];
+        if self.lacks_memory_at_home(job) {
+            return Err(Reason::Memory);
+        }
+        let free = |at: usize| {
+            let vacated = self
+                .vacated
+                .get(&(job.home, at))
+                .filter(|_| !job.is_relayed());
+            Resources {
+                cpus: self.free[at].cpus - vacated.unwrap_or(&0),
+                ..self.free[at]
+            }
+        };
         let slots = match &self.hold {
             Some(hold) if hold.outlasted_by(job, self.now) => {
                 placer.fit(|at| free(at).min(hold.spare[at]))
@@ -257,7 +258,7 @@ impl<'a> Plan<'a> {
         if self.has_allowance(job) && placer.has_memory(free) {
             return Ok(placer.force(&self.free));
         }
-        if placer.fit(free).is_some() {
+        if placer.fit(|at| self.free[at]).is_some() {
             return Err(Reason::EarlierJob);
         }
         if !self.hold.as_ref().is_some_and(|hold| hold.is_complete)
@@ -266,6 +267,7 @@ impl<'a> Plan<'a> {
             self.hold = Some(hold.including(self.hold.take()));
         }
         Err(match placer.has_cpus(&self.free) {
+            _ if !has_gpus => Reason::NoNode,
             true => Reason::Memory,
             false => Reason::Cpus,
         })
@@ -280,11 +282,11 @@ impl<'a> Plan<'a> {
         let mut spare = self.free.clone();
         for claim in &self.claims {
             for &(node, cpus) in &claim.slots {
-                spare[node].add(cpus, &claim.job.needs);
+                spare[node].add(cpus, claim.demand);
             }
             if let Some(slots) = placer.fit(|at| spare[at]) {
                 for (node, cpus) in slots {
-                    spare[node].add(-cpus, &job.needs);
+                    spare[node].subtract(cpus, placer.demand());
                 }
                 let start = end(claim);
                 return Some(Hold {
@@ -299,16 +301,26 @@ impl<'a> Plan<'a> {
 
     fn start(&mut self, job: &'a Job, slots: Slots) -> Reservation {
         let since = self.now;
+        let demand = Demand::of(
+            job,
+            self.rules.terms(job),
+            slots.iter().map(|it| it.1).sum(),
+        );
         let mut hold = self.hold.as_mut().filter(|it| it.outlasted_by(job, since));
         let mut cpus = Vec::new();
         for &(node, count) in &slots {
-            self.free[node].add(-count, &job.needs);
+            self.free[node].subtract(count, demand);
             if let Some(hold) = &mut hold {
-                hold.spare[node].add(-count, &job.needs);
+                hold.spare[node].subtract(count, demand);
             }
-            cpus.push((self.nodes[node].address, count as u16));
+            cpus.push((self.capacity.nodes()[node].address, count as u16));
         }
-        self.count(Claim { job, since, slots });
+        self.count(Claim {
+            job,
+            demand,
+            since,
+            slots,
+        });
         Reservation { cpus, since }
     }
 
@@ -359,7 +371,7 @@ fn lent_cpus(jobs: &Jobs) -> HashMap<Ticket, i64> {
     lent
 }
 
-fn claims<'a>(jobs: &'a Jobs, capacity: &Capacity) -> Vec<Claim<'a>> {
+fn claims<'a>(jobs: &'a Jobs, rules: &Rules, capacity: &Capacity) -> Vec<Claim<'a>> {
     let lent = lent_cpus(jobs);
     let claim = |job: &'a Job| {
         let Reservation { cpus, since } = job.reservation()?;
@@ -370,7 +382,36 @@ fn claims<'a>(jobs: &'a Jobs, capacity: &Capacity) -> Vec<Claim<'a>> {
             Some((capacity.index(node)?, i64::from(cpus) - taken))
         };
         let (since, slots) = (*since, cpus.iter().filter_map(kept).collect());
-        Some(Claim { job, since, slots })
+        let demand = Demand::of(job, rules.terms(job), job.reserved_cpus().into());
+        Some(Claim {
+            job,
+            demand,
+            since,
+            slots,
+        })
     };
     jobs.running().filter_map(claim).collect()
+}
+
+fn vacated_cpus(
+    claims: &[Claim],
+    rules: &Rules,
+    capacity: &Capacity,
+    free: &[Resources],
+) -> HashMap<(Ipv4Addr, usize), i64> {
+    let mut vacated = HashMap::new();
+    for Claim { job, .. } in claims {
+        if let Some(details) = rules.details.get(&job.ticket)
+            && capacity
+                .index(job.home)
+                .is_some_and(|at| free[at].cpus < 0 || free[at].mb < 0)
+        {
+            for &(node, cpus) in &details.vacated {
+                if let Some(at) = capacity.index(node) {
+                    *vacated.entry((job.home, at)).or_default() += i64::from(cpus);
+                }
+            }
+        }
+    }
+    vacated
 }

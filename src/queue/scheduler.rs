@@ -1,18 +1,21 @@
 //! The jobs and nodes of a cluster, and the state that lasts from one scheduling pass to the next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 
 use super::capacity::{Access, Capacity, Node};
 use super::jobs::Jobs;
-use super::plan::{Declined, Extent, Plan, Rules};
+use super::plan::{Declined, Extent, Plan, Rules, series};
 use crate::config::QueueConf;
+use crate::wire::queue::ext::{Details, Mobility};
 use crate::wire::queue::{Entry, Job, Millis, Reason, Reservation, Share, State, Ticket};
 
 const USAGE_HALF_LIFE_SECONDS: f64 = 3600.0;
 /// How long a declined node is not offered again. Partners tend to refuse for longer.
 const RETRY_NODE: Millis = 3_000;
 const RETRY_PARTNER: Millis = 30_000;
+/// How long the end of a job spares the next ones of its series a trial.
+const TRIAL_VALIDITY: Millis = 10_000;
 
 #[derive(Default)]
 pub struct Scheduler {
@@ -35,6 +38,15 @@ impl Scheduler {
         self.capacity.set_nodes(nodes);
     }
 
+    pub(crate) fn set_gpus(&mut self, gpus: HashMap<Ipv4Addr, u16>) {
+        self.capacity.set_gpus(gpus);
+    }
+
+    /// The details last until the job is removed.
+    pub(crate) fn set_details(&mut self, ticket: Ticket, details: Details) {
+        self.rules.details.insert(ticket, details);
+    }
+
     /// Advances the clock, and charges users for the jobs that ran in the meantime.
     pub fn set_time(&mut self, now: Millis) {
         let seconds = now.saturating_sub(self.now) as f64 / 1000.0;
@@ -46,6 +58,9 @@ impl Scheduler {
         for job in self.jobs.running() {
             *usage.entry(job.uid).or_default() += charge * f64::from(job.reserved_cpus());
         }
+        self.rules
+            .passed
+            .retain(|_, at| now.abs_diff(*at) < TRIAL_VALIDITY);
         self.rules.declined.retain(|declined, at| {
             let node = self.capacity.index(declined.node);
             match node.map(|node| self.capacity.nodes()[node].access) {
@@ -73,7 +88,16 @@ impl Scheduler {
     }
 
     pub fn remove(&mut self, ticket: Ticket) {
-        self.jobs.remove(ticket);
+        if let Some(job) = self.jobs.remove(ticket)
+            && job.reservation().is_some()
+            && job.needs.memory_mb > 0
+        {
+            match self.rules.mobility(&job) {
+                Mobility::Bound => self.rules.passed.remove(&series(&job)),
+                _ => self.rules.passed.insert(series(&job), self.now),
+            };
+        }
+        self.rules.details.remove(&ticket);
     }
 
     pub fn get(&self, ticket: Ticket) -> Option<&Job> {

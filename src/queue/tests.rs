@@ -2,6 +2,7 @@ use std::net::Ipv4Addr;
 
 use super::*;
 use crate::config::{Paths, QueueConf};
+use crate::wire::queue::ext::{Details, Mobility};
 use crate::wire::queue::{
     Action, Allowed, Caller, Job, Needs, Query, Reason, Reply, Selection, State, Ticket, ToHome,
     ToManager,
@@ -147,14 +148,45 @@ fn other_load_counts_but_that_of_an_ended_job_does_not() {
 }
 
 #[test]
-fn a_migrated_job_counts_once() {
-    let mut queue = queue("", &[node(1, 1, 0), node(2, 1, 0)], 1);
+fn an_idle_reservation_is_not_given_away() {
+    let mut queue = queue("", &[node(1, 1, 0), node(2, 1, 1)], 3);
     assert_eq!(after(&mut queue, &[]), [1]);
     queue.set_time(60_000);
-    queue.set_nodes(vec![node(1, 1, 0), node(2, 1, 1)]);
-    (2..=3).for_each(|number| queue.put(job(number, |_| ())));
-    assert_eq!(after(&mut queue, &[]), [2]);
     assert_eq!(after(&mut queue, &[]), [0u64; 0]);
+}
+
+#[test]
+fn jobs_that_may_return_home_must_fit_there() {
+    for (verdict, expected) in [(Mobility::Bound, vec![]), (Mobility::Free, vec![2, 3])] {
+        let mut queue = queue("", &[1, 2, 3].map(|it| node(it, 1, 0)), 0);
+        let details = |mobility| Details {
+            mobility,
+            ..Details::default()
+        };
+        for number in 1..=3 {
+            queue.put(job(number, |it| it.needs.memory_mb = 600));
+            queue.set_details(Ticket(number), details(Mobility::Untested));
+        }
+        assert_eq!(after(&mut queue, &[]), [1]);
+        queue.set_details(Ticket(1), details(verdict));
+        assert_eq!(after(&mut queue, &[]), expected);
+    }
+}
+
+#[test]
+fn a_nested_job_waits_for_memory_unless_that_is_a_deadlock() {
+    let mut queue = queue("", &[node(1, 4, 0)], 0);
+    (1..=2).for_each(|number| queue.put(job(number, |it| it.needs.memory_mb = 400)));
+    assert_eq!(after(&mut queue, &[]), [1, 2]);
+    let nested = |parent| {
+        job(parent + 2, |it| {
+            (it.needs.memory_mb, it.enclosing) = (700, vec![Ticket(parent)])
+        })
+    };
+    queue.put(nested(1));
+    assert_eq!(after(&mut queue, &[]), [0u64; 0]);
+    queue.put(nested(2));
+    assert_eq!(after(&mut queue, &[]), [3]);
 }
 
 #[test]

@@ -148,6 +148,9 @@ fn submitted(job: &TraceJob, index: u64) -> Job {
 }
 
 #[cfg(test)]
+mod invariants;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::simulate::swf::Trace;

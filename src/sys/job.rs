@@ -1,5 +1,7 @@
 //! Credentials, inherited attributes and job control for programs run on behalf of a remote caller.
 
+pub(crate) mod exit;
+
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
@@ -106,4 +108,53 @@ pub fn in_background(terminal: &impl AsRawFd) -> bool {
     // SAFETY: takes no pointers.
     let foreground = unsafe { libc::tcgetpgrp(terminal.as_raw_fd()) };
     foreground > 0 && foreground != process::group()
+}
+
+/// The CPU time in milliseconds of all reaped descendants, and the largest resident size in bytes.
+pub(crate) fn children_usage() -> (u64, u64) {
+    // SAFETY: the structure consists of integers, and outlives the call.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_CHILDREN, &raw mut usage);
+        usage
+    };
+    let ms = |time: libc::timeval| (time.tv_sec * 1000 + time.tv_usec / 1000) as u64;
+    (
+        ms(usage.ru_utime) + ms(usage.ru_stime),
+        usage.ru_maxrss as u64 * 1024,
+    )
+}
+
+/// Seconds since the epoch as local time, in the form 2001-02-03T04:05:06.
+pub(crate) fn local_time(seconds: i64) -> String {
+    // SAFETY: all-zero is a valid `tm`, and both arguments outlive the call.
+    let tm = unsafe {
+        let mut tm: libc::tm = std::mem::zeroed();
+        libc::localtime_r(&raw const seconds, &raw mut tm);
+        tm
+    };
+    format!(
+        "{}-{:02}-{:02}T{:02}:{:02}:{:02}",
+        tm.tm_year + 1900,
+        tm.tm_mon + 1,
+        tm.tm_mday,
+        tm.tm_hour,
+        tm.tm_min,
+        tm.tm_sec
+    )
+}
+
+/// The number of NVIDIA devices or, without any, of ROCm devices.
+pub(crate) fn count_gpus() -> usize {
+    let entries = |path| std::fs::read_dir(path).into_iter().flatten().flatten();
+    // ROCm's topology also lists the CPUs, with the ID 0.
+    let is_gpu = |node: &std::fs::DirEntry| {
+        std::fs::read_to_string(node.path().join("gpu_id")).is_ok_and(|id| id.trim() != "0")
+    };
+    match entries("/proc/driver/nvidia/gpus").count() {
+        0 => entries("/sys/class/kfd/kfd/topology/nodes")
+            .filter(is_gpu)
+            .count(),
+        count => count,
+    }
 }

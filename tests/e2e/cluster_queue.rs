@@ -2,7 +2,7 @@
 
 use mos::sys::{affinity, unix};
 
-use crate::support::fixtures::queued::Queued;
+use crate::support::fixtures::queued::{Queued, scenario};
 use crate::support::scripts;
 
 /// `submit NODE ARG...` queues a job and sets `$job`; `is PID PRI` checks column 5 of its line.
@@ -72,6 +72,7 @@ fn nested_jobs_command_files_and_restarts_are_queued() {
         until_ok says "limit on running" mosq why -J5
         printf '\xef\xbb\xbfmax-running 1\r\nnonsense' >$conf
         says "queue.conf:2" mosq || fail "no warning"
+        printf '\xef\xbb\xbfmax-running 1\r\n' >$conf
         mosq wait -J5; same "$(cat out)" "nested 5 replaced"
 
         echo max-running 0 >$conf
@@ -151,4 +152,9 @@ fn a_restarted_manager_keeps_order_and_reservations() {
     unix::kill(running, unix::SIGKILL).unwrap();
     assert_eq!(queued.failures(), [running]);
     assert_eq!(queued.started(4), expected);
+}
+
+#[test]
+fn finished_and_aborted_jobs_leave_a_record() {
+    scenario("history");
 }

@@ -27,7 +27,7 @@ struct Figure {
     curve: Vec<f64>,
 }
 
-const NAMES: [&str; 72] = [
+const NAMES: [&str; 74] = [
     "getppid",
     "read",
     "write",
@@ -96,9 +96,11 @@ const NAMES: [&str; 72] = [
     "crowd-memory",
     "crowd",
     "queued",
+    "queued-batch",
     "queued-slurm",
     "queued-lines",
     "queued-waiting",
+    "queued-history",
     "binary",
 ];
 
@@ -140,6 +142,7 @@ fn every_figure_is_taken_and_can_be_read() {
                     "mpi-openmpi",
                     "mpi-mpich",
                     "queued",
+                    "queued-batch",
                     "queued-slurm",
                     "queue"
                 ]

@@ -6,7 +6,7 @@ use mos::wire::queue::{Reason, client};
 
 use crate::support::bed::{Bed, TWO_MACHINES};
 use crate::support::cluster::wait_until;
-use crate::support::fixtures::queued::Queued;
+use crate::support::fixtures::queued::{Queued, scenario};
 use crate::support::scripts;
 
 const JOBS: usize = 1000;
@@ -113,4 +113,34 @@ fn a_partner_gets_jobs_only_while_it_accepts_them() {
             .count()
             == 2
     });
+}
+
+#[test]
+fn each_gpu_has_one_job() {
+    scenario("gpus");
+}
+
+#[test]
+fn only_lost_jobs_are_retried() {
+    scenario("retry");
+}
+
+#[test]
+fn limits_settings_and_history_outlast_mosd() {
+    scenario("restart");
+}
+
+#[test]
+fn a_node_without_the_directory_fails_no_job() {
+    scenario("bad_node");
+}
+
+#[test]
+fn migrations_pipelines_and_hangups_stall_no_job() {
+    scenario("reality");
+}
+
+#[test]
+fn the_snakemake_profile_runs_a_workflow() {
+    scenario("snakemake");
 }

@@ -51,3 +51,13 @@ fn systemd_sends_guests_home_for_a_reboot_but_not_for_a_restart() {
         .arg(kernel);
     assert_passes(bed);
 }
+
+#[test]
+fn a_batch_job_gets_what_a_login_gets() {
+    if require::tools(&["systemctl", "dbus-daemon", "runuser", "setpriv"])
+        && let Some(mut vm) = crate::encryption::vm(0)
+    {
+        vm.arg("sh").arg(source("beds/batch_login.sh")).arg(MOS);
+        assert_passes(vm);
+    }
+}

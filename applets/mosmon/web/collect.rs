@@ -16,6 +16,7 @@ use crate::wire::monitor::Activity;
 use crate::wire::node::Opening;
 use crate::wire::queue::MAX_COMMAND;
 use crate::wire::queue::client::listing;
+use crate::wire::queue::history::History;
 use crate::wire::refusal::Refusal;
 
 use super::doctor;
@@ -166,6 +167,14 @@ fn watch_queue(shared: &Shared, arguments: bool) {
                 job.command = program_name(&job.command);
             }
         }
+        let mut finished = History::of(&Paths::from_env()).recent().unwrap_or_default();
+        for job in &mut finished {
+            look_up_user(shared, job.uid);
+            if !arguments {
+                job.command = program_name(&job.command);
+            }
+        }
+        shared.lock().finished = finished;
         shared.lock().queue.update(result);
         sleep(interval);
     }

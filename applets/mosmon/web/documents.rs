@@ -195,6 +195,19 @@ struct Queue<'a> {
     omitted: usize,
     jobs: Vec<Job<'a>>,
     shares: Vec<Share<'a>>,
+    finished: Vec<Finished<'a>>,
+}
+
+#[derive(Serialize)]
+struct Finished<'a> {
+    pid: i32,
+    user: &'a str,
+    command: &'a str,
+    node: Option<Ipv4Addr>,
+    ended_ms: u64,
+    result: String,
+    cpu_ms: Option<u64>,
+    peak_memory: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -245,12 +258,23 @@ pub fn queue(model: &Model) -> Vec<u8> {
         cpus: share.cpus,
         recent_cpu_seconds: share.recent_cpu_seconds,
     });
+    let finished = model.finished.iter().rev().map(|job| Finished {
+        pid: job.pid,
+        user: model.user(job.uid),
+        command: &job.command,
+        node: job.node,
+        ended_ms: job.ended,
+        result: job.end.label(),
+        cpu_ms: job.usage.cpu_ms,
+        peak_memory: job.usage.peak_bytes,
+    });
     encode(&Queue {
         source: model.queue.freshness(),
         warnings: listing.map_or(&[], |it| &it.warnings),
         omitted: entries.len().saturating_sub(MAX_ROWS),
         jobs: jobs.collect(),
         shares: shares.collect(),
+        finished: finished.collect(),
     })
 }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::sys::process::realtime_ns;
 use crate::wire::monitor::Activity;
 use crate::wire::queue::Listing;
+use crate::wire::queue::history::Finished;
 use serde::Serialize;
 
 use super::doctor::Findings;
@@ -83,6 +84,8 @@ pub struct Cluster {
 pub struct Model {
     pub cluster: Source<Cluster>,
     pub queue: Source<Listing>,
+    /// The last jobs that were submitted on this node and have ended, oldest first.
+    pub finished: Vec<Finished>,
     pub findings: Source<Findings>,
     pub homes: Homes,
     pub history: History,

@@ -5,8 +5,28 @@ use clap::{Arg, ArgAction, Command};
 use crate::applets::common::{flag, value};
 
 /// Options of mosrun that `mosbatch --help` repeats.
-const SHARED: [&str; 15] = [
-    "program", "q", "Q", "P", "D", "J", "r", "j", "F", "m", "S", "E", "M", "i", "z",
+const SHARED: [&str; 21] = [
+    "program",
+    "q",
+    "Q",
+    "P",
+    "D",
+    "J",
+    "r",
+    "j",
+    "F",
+    "m",
+    "S",
+    "E",
+    "M",
+    "i",
+    "z",
+    "threads",
+    "gpus",
+    "time-limit",
+    "retry",
+    "detach",
+    "output",
 ];
 
 pub fn node_list() -> Arg {

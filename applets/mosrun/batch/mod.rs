@@ -7,3 +7,4 @@ mod options;
 mod start;
 
 pub use options::BatchOptions;
+pub use start::{Failure, Start, connect, exclude, not_started};

@@ -1,39 +1,54 @@
 //! Lists the nodes that a job may use, and starts it on one of them.
 
 use std::collections::HashSet;
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::batch::{Link, Outcome, caller, cluster};
+use crate::batch::cluster::{self, Prepared, Refusal, Setup, Trailer};
+use crate::batch::{Outcome, caller};
 use crate::home::launch::{self, Location, Options};
 use crate::sys::launch::{NOT_STARTED, interface_open, plain, set_variable};
-use crate::sys::unix;
-use crate::wire::again::with_mosd;
+use crate::sys::{socket, unix};
+use crate::wire::again::{persist_for, with_mosd};
 use crate::wire::batch::{Answer, Query};
 use crate::wire::control::{FromMosd, ToMosd};
 use crate::wire::events::Event;
+use crate::wire::frame::{LIMIT_BEFORE_AUTH, read_frame};
+use crate::wire::queue::Ticket;
+use crate::wire::queue::client::confirms;
+use crate::wire::queue::ext::RequestExt;
+use crate::wire::queue::history::End;
 
 use super::command_line;
 use super::node_list::Listed;
 use super::options::{BatchOptions, Kind};
 use crate::applets::cluster::unexpected;
-use crate::applets::common::leave_wrapper;
 
 /// The exit status after losing the job or its I/O.
 const LOST: i32 = 255;
 /// How many candidates `-b` compares.
 const SAMPLE: usize = 1024;
+/// When this many nodes cannot start a job, the fault is taken to be the job's.
+const MAX_REFUSALS: usize = 64;
 /// How long gossip may take to report a restarted or newly enabled node.
 const GOSSIP_DELAY: Duration = Duration::from_secs(3);
+const TRAILER_TIMEOUT: Duration = Duration::from_millis(500);
 const MEMORY_RETRY: Duration = Duration::from_secs(1);
 
 /// An exit status and a message.
-type Failure = (i32, String);
+pub type Failure = (i32, String);
 
-fn not_started(error: &io::Error) -> Failure {
+pub fn not_started(error: &io::Error) -> Failure {
     (NOT_STARTED, plain(error))
+}
+
+/// Where a job starts.
+pub enum Start {
+    Relay(Prepared),
+    /// In this process. An ordinary job then migrates to the first of the nodes, if any.
+    Here(Option<Vec<Ipv4Addr>>),
 }
 
 impl BatchOptions {
@@ -101,22 +116,34 @@ impl BatchOptions {
         }
     }
 
-    /// Runs the job on one of its [`BatchOptions::candidates`]. Returns only on failure.
-    pub fn run_on(&self, nodes: Option<Vec<Ipv4Addr>>, mut options: Options) -> Failure {
-        let Some(kind) = self.kind else {
-            self.set_start(nodes, &mut options);
-            return launch::exec(options);
-        };
-        if let Err(error) = leave_wrapper(&mut options) {
-            return not_started(&error);
-        }
-        match nodes.map(|nodes| connect(nodes, &options)) {
-            Some(Ok((node, link))) => {
-                let (status, why) = self.run_remotely(kind, node, link, &options);
+    /// What a node must provide for the job.
+    pub fn setup(&self, options: &Options, memory_mb: u64, gpus: u16) -> io::Result<Setup> {
+        let (program, _) = command_line::native(options);
+        let request = caller::request(program, Vec::new(), self.directory.clone(), self.input)?;
+        Ok(Setup {
+            directory: request.directory,
+            program: request.program,
+            search: std::env::var_os("PATH"),
+            memory_mb,
+            gpus,
+        })
+    }
+
+    /// Runs the job, and reports its end to the queue if it has a ticket. Returns only on failure.
+    pub fn run(&self, start: Start, mut options: Options, ticket: Option<Ticket>) -> Failure {
+        match (start, self.kind) {
+            (Start::Relay(relay), _) => {
+                let node = relay.node;
+                let (status, why) = self
+                    .run_remotely(relay, &options, ticket)
+                    .unwrap_or_else(|error| not_started(&error));
                 (status, format!("{node}: {why}"))
             }
-            Some(Err(error)) if !options.force => not_started(&error),
-            _ => self.run_here(kind, options),
+            (Start::Here(_), Some(kind)) => self.run_here(kind, options),
+            (Start::Here(nodes), None) => {
+                self.set_start(nodes, &mut options);
+                launch::exec(options)
+            }
         }
     }
 
@@ -129,26 +156,46 @@ impl BatchOptions {
         }
     }
 
-    fn run_remotely(&self, kind: Kind, node: Ipv4Addr, link: Link, options: &Options) -> Failure {
-        let (program, args) = match kind {
-            Kind::Native => command_line::native(options),
-            Kind::Migratable => command_line::migratable(options),
+    fn run_remotely(
+        &self,
+        relay: Prepared,
+        options: &Options,
+        ticket: Option<Ticket>,
+    ) -> io::Result<Failure> {
+        let (program, args) = match self.is_native() {
+            true => command_line::native(options),
+            false => command_line::migratable(options),
         };
         // Under an outer mosrun, migrating this process would only slow down the job's I/O.
         let _ = interface_open("lock", 1, 1);
-        let request = match caller::request(program, args, self.directory.clone(), self.input) {
-            Ok(request) => request,
-            Err(error) => return not_started(&error),
-        };
-        report_start(Some(node), options);
-        let result = caller::run(link, &request);
+        let request = caller::request(program, args, self.directory.clone(), self.input)?;
+        let mut reader = relay.link.reader.try_clone()?;
+        report_start(Some(relay.node), options);
+        let result = caller::run(relay.link, &request);
         report_end(&result);
-        match result {
+        // No trailer comes if the caller was killed while the node was unreachable.
+        let follows = relay.has_trailer
+            && result.is_ok()
+            && socket::wait_readable(&reader, TRAILER_TIMEOUT).unwrap_or(false);
+        let trailer: Trailer = follows
+            .then(|| read_frame(&mut reader, LIMIT_BEFORE_AUTH).ok())
+            .flatten()
+            .unwrap_or_default();
+        let end = end_of(&result, &trailer);
+        if end == End::OutOfMemory {
+            let _ = writeln!(io::stderr(), "mosrun: {}: the job {end}", relay.node);
+        }
+        if let Some(ticket) = ticket {
+            // The job is over, so its caller need not outlast a long absence of mosd.
+            persist_for(None);
+            confirms(&RequestExt::Ended(ticket, relay.node, end, trailer.usage));
+        }
+        Ok(match result {
             Ok(Outcome::Exited(status)) => std::process::exit(status),
             Ok(Outcome::Killed(signal)) => caller::die_by(signal),
             Ok(Outcome::NotStarted { status, why }) => (status, why),
             Err(error) => (LOST, plain(&error)),
-        }
+        })
     }
 
     fn run_here(&self, kind: Kind, mut options: Options) -> Failure {
@@ -174,6 +221,19 @@ impl BatchOptions {
                 launch::exec(options)
             }
         }
+    }
+}
+
+fn end_of(result: &io::Result<Outcome>, trailer: &Trailer) -> End {
+    match result {
+        Ok(outcome) if trailer.ran_out_of_memory && *outcome != Outcome::Exited(0) => {
+            End::OutOfMemory
+        }
+        Ok(Outcome::Exited(status)) => End::Exited(*status),
+        Ok(Outcome::Killed(signal)) => End::Killed(*signal),
+        Ok(Outcome::NotStarted { .. }) => End::NotStarted,
+        Err(error) if caller::is_lost(error) => End::Lost,
+        Err(_) => End::Exited(LOST),
     }
 }
 
@@ -212,21 +272,74 @@ fn accepting_nodes() -> io::Result<Vec<Ipv4Addr>> {
     }
 }
 
-/// Tries the nodes until one admits the job: with `-b` the best first, otherwise in order.
-fn connect(mut nodes: Vec<Ipv4Addr>, options: &Options) -> io::Result<(Ipv4Addr, Link)> {
-    let mut refusal = io::Error::other("no node is available");
-    while let Some(&first) = nodes.first() {
+/// Tries the nodes until one can start the job: with `-b` the best first, otherwise in order.
+pub fn connect(
+    mut nodes: Vec<Ipv4Addr>,
+    options: &Options,
+    setup: &Setup,
+) -> Result<Prepared, Failure> {
+    let mut refusals = Vec::new();
+    while let Some(&first) = nodes.first()
+        && refusals
+            .iter()
+            .filter(|(_, it): &&(_, Refusal)| !it.is_temporary)
+            .count()
+            < MAX_REFUSALS
+    {
         let node = match options.start {
-            Location::Best => best(&nodes[..nodes.len().min(SAMPLE)], options)?,
+            Location::Best => best(&nodes[..nodes.len().min(SAMPLE)], options)
+                .map_err(|error| not_started(&error))?,
             _ => first,
         };
-        match cluster::connect(node) {
-            Ok(link) => return Ok((node, link)),
-            Err(error) => refusal = error,
+        match cluster::prepare(node, setup) {
+            Ok(relay) => {
+                refusals
+                    .iter()
+                    .for_each(|(node, it)| report_unfit(*node, it));
+                return Ok(relay);
+            }
+            Err(refusal) => refusals.push((node, refusal)),
         }
         nodes.retain(|other| *other != node);
     }
-    Err(refusal)
+    Err(refusals
+        .pop()
+        .map_or((NOT_STARTED, "no node is available".into()), |(_, it)| {
+            (it.status, it.why)
+        }))
+}
+
+/// Removes a node that has refused a queued job from its `nodes`. Returns whether another one may
+/// start it, so that a mistyped command does not wait for each node in turn.
+pub fn exclude(
+    nodes: &mut Vec<Ipv4Addr>,
+    node: Ipv4Addr,
+    refusal: &Refusal,
+    setup: &Setup,
+) -> bool {
+    nodes.retain(|other| *other != node);
+    let probe = Setup {
+        gpus: 0,
+        ..setup.clone()
+    };
+    for other in nodes.clone().into_iter().take(MAX_REFUSALS) {
+        match cluster::prepare(other, &probe) {
+            Ok(_) => {
+                report_unfit(node, refusal);
+                return true;
+            }
+            Err(refusal) if refusal.is_temporary => return true,
+            Err(_) => nodes.retain(|it| *it != other),
+        }
+    }
+    false
+}
+
+fn report_unfit(node: Ipv4Addr, refusal: &Refusal) {
+    if !refusal.is_temporary {
+        let why = refusal.why.trim_start_matches(&format!("{node}: "));
+        confirms(&RequestExt::Unfit(node, why.into()));
+    }
 }
 
 /// The best of `nodes`. Waits until one has the memory requested with `-m`.

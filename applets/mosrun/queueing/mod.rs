@@ -1,16 +1,24 @@
-//! The options for the cluster-wide queue: `-q`, `-Q`, `-P`, `-J` and `-D`.
+//! The options for the cluster-wide queue: `-q`, `-Q`, `-P`, `-J`, `-D` and those in [`long`].
 
+mod detach;
+mod feasible;
+mod long;
+mod retry;
 mod wait;
 
 use std::ffi::OsString;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
 
-use crate::wire::queue::{Allowed, JobId, Mode};
+use crate::wire::queue::ext::Terms;
+use crate::wire::queue::{Allowed, JobId, Mode, Ticket};
 use clap::Arg;
 
 use super::wanted::Mistake;
 use crate::applets::common::{flag, value};
+pub use retry::Retries;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueOptions {
     mode: Mode,
     priority: Option<u16>,
@@ -19,6 +27,15 @@ pub struct QueueOptions {
     id: Option<JobId>,
     /// `-h` was given. `Location::Home` alone does not tell, because it is also the default.
     wants_home: bool,
+    threads: Option<u16>,
+    terms: Terms,
+    retries: u16,
+    detaches: bool,
+    output: Option<PathBuf>,
+    /// With the pid that it is for: each line of `-S` needs its own.
+    ticket: Option<(i32, Ticket)>,
+    /// The node that was last reserved, if the job could not use it.
+    declined: Option<Ipv4Addr>,
 }
 
 /// The rest of the current word, and the remaining words.
@@ -97,7 +114,7 @@ impl QueueOptions {
         Ok(())
     }
 
-    pub fn help() -> [Arg; 5] {
+    pub fn help() -> impl Iterator<Item = Arg> {
         [
             flag(
                 "q",
@@ -120,6 +137,8 @@ impl QueueOptions {
                 "Set a job ID for mosq, mosps, moskillall and mosmigrate",
             ),
         ]
+        .into_iter()
+        .chain(long::help())
     }
 }
 

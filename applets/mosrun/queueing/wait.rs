@@ -13,18 +13,40 @@ use crate::wire::frame::{LIMIT_BEFORE_AUTH, read_frame, write_frame};
 use crate::wire::load::Load;
 use crate::wire::node::{Opening, Verdict};
 use crate::wire::queue::client::{Session, error_of};
+use crate::wire::queue::ext::{RequestExt, Terms};
 use crate::wire::queue::{
     Allowed, DEFAULT_PRIORITY, MAX_COMMAND, Mode, Needs, Purpose, Reply, Request, Submission,
     Ticket,
 };
 
-use super::{Placement, QueueOptions};
+use super::{Placement, QueueOptions, feasible};
 use crate::applets::{cluster, job_ids};
 
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl QueueOptions {
+    /// The ticket of this process, if it has been chosen.
+    pub fn ticket(&self) -> Option<Ticket> {
+        self.ticket
+            .filter(|it| it.0 == process::pid())
+            .map(|it| it.1)
+    }
+
+    /// A copy with which this process keeps its position however often it waits.
+    pub fn with_ticket(&self) -> QueueOptions {
+        let ticket = self.ticket().unwrap_or_else(|| Ticket(unix::random_u64()));
+        QueueOptions {
+            ticket: Some((process::pid(), ticket)),
+            ..self.clone()
+        }
+    }
+
+    /// Makes the next wait give up the reservation on `node`.
+    pub fn decline(&mut self, node: Option<Ipv4Addr>) {
+        self.declined = node;
+    }
+
     /// Waits until a migratable job may start, and sets its start node in `options`.
     pub fn admit(&self, options: &mut Options) -> io::Result<()> {
         let Some(node) = self.wait(options, self.placement(options)?)? else {
@@ -64,15 +86,22 @@ impl QueueOptions {
     /// or `None` if the job is to start without one. Adds variables to the job's environment.
     pub fn wait(&self, options: &Options, placement: Placement) -> io::Result<Option<Ipv4Addr>> {
         let needs = Needs {
-            processes: self.processes.unwrap_or(1),
+            processes: self.cpus(),
             memory_mb: options
                 .needmem
                 .or_else(launch::inherited_memory)
                 .unwrap_or(0),
-            expected_seconds: self.expected_seconds,
+            expected_seconds: self.expected_seconds.or(self.terms.limit_seconds),
             allowed: placement.allowed,
-            single_node: placement.single_node,
+            single_node: placement.single_node || self.terms.is_threaded,
         };
+        // A mosd that is down is reported, or waited for, by the submission.
+        if let Ok(Some(shortage)) = feasible::check(&needs, self.terms) {
+            if shortage.is_certain && (self.detaches || self.terms != Terms::default()) {
+                return Err(io::Error::other(shortage.what));
+            }
+            eprintln!("mosrun: {}; waiting until there is one", shortage.what);
+        }
         let submission = Submission {
             mode: self.mode,
             needs,
@@ -107,7 +136,7 @@ impl QueueOptions {
         }
         let command = words.join(" ".as_ref());
         Submission {
-            ticket: Ticket(unix::random_u64()),
+            ticket: self.ticket().unwrap_or_else(|| Ticket(unix::random_u64())),
             mode: Mode::Unqueued,
             id: self.id.or_else(job_ids::inherited),
             priority: self.priority.unwrap_or(DEFAULT_PRIORITY),
@@ -118,7 +147,7 @@ impl QueueOptions {
                 .chars()
                 .take(MAX_COMMAND)
                 .collect(),
-            declined: None,
+            declined: self.declined,
         }
     }
 
@@ -147,7 +176,14 @@ impl QueueOptions {
             }
         };
         loop {
-            match session.ask(&Request::Submit(submission.clone()), &mut notify)? {
+            let reply = match self.terms == Terms::default() || submission.mode == Mode::Unqueued {
+                true => session.ask(&Request::Submit(submission.clone()), &mut notify),
+                false => session.exchange(
+                    &RequestExt::Submit(submission.clone(), self.terms),
+                    &mut notify,
+                ),
+            };
+            match reply? {
                 Reply::Start { node, home } if node == home || accepts(node).unwrap_or(false) => {
                     job_ids::export_enclosing(submission.ticket);
                     return Ok(Some(node));

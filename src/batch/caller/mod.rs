@@ -134,8 +134,14 @@ fn context(what: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{what}: {}", plain(error)))
 }
 
+const LOST: &str = "lost the connection to the job";
+
+/// Whether an error of [`run`] is one of the link, and not of standard I/O.
+pub(crate) fn is_lost(error: &io::Error) -> bool {
+    error.to_string().starts_with(LOST)
+}
+
 fn lost(error: io::Error) -> io::Error {
-    const LOST: &str = "lost the connection to the job";
     match error.kind() {
         io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), LOST),
         _ => context(LOST, &error),

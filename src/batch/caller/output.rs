@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileTypeExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -157,6 +158,14 @@ impl Sink {
                     ) =>
                 {
                     poll::wait(&[(self.file.as_raw_fd(), Interest::Write)], None)?;
+                }
+                // The terminal has hung up. Closing the stream would kill the job with SIGPIPE, which a
+                // local command does not get.
+                Err(error)
+                    if error.raw_os_error() == Some(libc::EIO)
+                        && self.file.metadata()?.file_type().is_char_device() =>
+                {
+                    self.acknowledge(std::mem::take(&mut bytes).len())
                 }
                 Err(error) => return Err(error),
             }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::batch::protocol::{Outcome, TERMINATING};
 use crate::sys::job::Attributes;
-use crate::sys::unix::{self, Ended, SIGKILL, SIGTSTP};
-use crate::sys::{procfs, spawn};
+use crate::sys::unix::{self, Ended, SIGKILL, SIGTERM, SIGTSTP};
+use crate::sys::{ancestry, process, procfs, spawn};
 
 /// How long the other processes of an interrupted job may outlive its leader.
 const GRACE: Duration = Duration::from_secs(5);
@@ -24,11 +24,22 @@ enum State {
     Terminating(Ended, Instant),
 }
 
+/// Which processes the end of the job affects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    Group,
+    /// Also the descendants in other groups, if SIGTERM arrives or the link fails.
+    Descendants,
+    /// Those have been sent SIGTERM.
+    Terminated,
+}
+
 /// Dropping an unfinished group kills it.
 pub struct Group {
     /// The group's ID, as long as there are processes to signal.
     leader: Option<i32>,
     state: State,
+    reach: Reach,
     stop_requested: bool,
     /// The caller knows of a stop, and has not sent SIGCONT since.
     stop_reported: bool,
@@ -45,14 +56,26 @@ impl Group {
         Ok(Group {
             leader,
             state: State::Running,
+            reach: Reach::Group,
             stop_requested: false,
             stop_reported: false,
             attributes,
         })
     }
 
+    /// Declares that all descendants of this process belong to the job.
+    pub fn include_descendants(&mut self) {
+        self.reach = Reach::Descendants;
+    }
+
     pub fn signal(&mut self, signal: i32) {
         self.kill(signal);
+        if signal == SIGTERM && self.reach != Reach::Group {
+            self.reach = Reach::Terminated;
+            for (pid, _) in descendants().filter(|(_, group)| Some(*group) != self.leader) {
+                let _ = unix::kill(pid, SIGTERM);
+            }
+        }
         match signal {
             SIGTSTP => self.stop_requested = true,
             unix::SIGCONT => (self.stop_requested, self.stop_reported) = (false, false),
@@ -116,10 +139,11 @@ impl Group {
 
     /// The outcome, if the job is over. After a normal exit, detached processes keep running.
     pub fn finish(&mut self, output_closed: bool) -> Option<Outcome> {
+        let has_others = || self.reach == Reach::Terminated && descendants().next().is_some();
         let how = match self.state {
             State::Exited(status) if output_closed => Ended::Exited(status),
             State::Terminating(how, deadline)
-                if self.leader.is_none() || Instant::now() >= deadline =>
+                if self.leader.is_none() && !has_others() || Instant::now() >= deadline =>
             {
                 self.kill(SIGKILL);
                 how
@@ -127,6 +151,9 @@ impl Group {
             _ => return None,
         };
         self.leader = None;
+        if self.reach == Reach::Descendants {
+            self.reach = Reach::Group;
+        }
         Some(match how {
             Ended::Exited(status) => Outcome::Exited(status),
             Ended::Killed(signal) => Outcome::Killed(signal),
@@ -137,5 +164,21 @@ impl Group {
 impl Drop for Group {
     fn drop(&mut self) {
         self.kill(SIGKILL);
+        // Repeated, because a process may fork between being listed and being killed.
+        let mut killed = std::collections::HashSet::new();
+        while self.reach != Reach::Group {
+            let new: Vec<_> = descendants().filter(|it| killed.insert(it.0)).collect();
+            if new.is_empty() {
+                break;
+            }
+            new.iter().for_each(|it| drop(unix::kill(it.0, SIGKILL)));
+        }
     }
+}
+
+/// The pids and process groups of the live descendants. A warden exits after its processes.
+fn descendants() -> impl Iterator<Item = (i32, i32)> {
+    let is_program = |pid: &i32| !procfs::comm(*pid).is_ok_and(|it| it == "mos-warden");
+    let pids = ancestry::subtrees(vec![process::pid()], is_program).skip(1);
+    pids.filter_map(|pid| Some((pid, procfs::stat(pid).ok().filter(|it| !it.is_over())?.pgrp)))
 }

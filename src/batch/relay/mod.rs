@@ -6,7 +6,7 @@ mod output;
 mod readers;
 mod terminal;
 
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -16,14 +16,14 @@ use crate::sys::launch::{NOT_STARTED, plain};
 use crate::sys::poll::{self, Interest};
 use crate::sys::pty::Modes;
 use crate::sys::unix::{self, SIGCHLD, SignalFd};
-use crate::wire::frame::{LIMIT, read_frame, write_frame};
+use crate::wire::frame::{LIMIT, read_frame, to_frame, write_frame};
 use group::Group;
 use input::{Input, RECHECK};
 use output::Outputs;
 use terminal::Pty;
 
 /// A shell's exit status for a program that exists but cannot be executed.
-const NOT_EXECUTABLE: i32 = 126;
+pub(crate) const NOT_EXECUTABLE: i32 = 126;
 
 /// Runs one job. It takes over the process's working directory and reaps all of its children.
 pub struct Relay {
@@ -71,7 +71,25 @@ impl Relay {
             Ok(job) => self.supervise(job)?,
             Err(not_started) => not_started,
         };
-        write_frame(&mut self.link.writer, &ToCaller::Finished(outcome))?;
+        self.conclude(outcome, &[])
+    }
+
+    /// Runs the job of a relay that has no other children. [`Relay::conclude`] must follow.
+    pub(crate) fn run_alone(&mut self, request: Request) -> io::Result<Outcome> {
+        match Job::start(request, None) {
+            Ok(mut job) => {
+                job.group.include_descendants();
+                self.supervise(job)
+            }
+            Err(not_started) => Ok(not_started),
+        }
+    }
+
+    /// Sends the outcome and then `trailer`, and waits until the caller has closed the link.
+    pub(crate) fn conclude(mut self, outcome: Outcome, trailer: &[u8]) -> io::Result<()> {
+        self.link
+            .writer
+            .write_all(&[&to_frame(&ToCaller::Finished(outcome)), trailer].concat())?;
         // Closing a socket with unread data would reset it and discard output in transit.
         let _ = io::copy(&mut self.link.reader, &mut io::sink());
         Ok(())

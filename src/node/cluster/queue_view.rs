@@ -12,6 +12,7 @@ use crate::node::net::Net;
 use crate::node::queue::{Route, View};
 use crate::queue::{Access, BatchUsers, Node};
 use crate::wire::load::Load;
+use crate::wire::queue::ext::{SUPPORTS_EXTENSIONS, gpu_count};
 
 /// A node whose report of an unknown load is older than this has recovered, or failed again.
 const RECOVERY_MS: u64 = 10_000;
@@ -26,6 +27,7 @@ pub fn queue_view(cluster: &Cluster, net: &Net, own: Load, now: Instant) -> View
         manager: None,
         nodes: vec![node(address, Access::OwnCluster, &own)],
         members: HashSet::from([address]),
+        gpus: gpus(address, &own).into_iter().collect(),
         homes: Vec::new(),
         is_complete: true,
         is_recovering: own.unknown(),
@@ -45,6 +47,7 @@ pub fn queue_view(cluster: &Cluster, net: &Net, own: Load, now: Instant) -> View
         }
         view.nodes.push(node(name, Access::OwnCluster, &load));
         view.members.insert(name);
+        view.gpus.extend(gpus(name, &load));
         view.is_recovering |= load.unknown() && known.age < RECOVERY_MS;
         if load.flags & Load::HAS_QUEUED_JOBS != 0 {
             view.homes.push(name);
@@ -55,10 +58,15 @@ pub fn queue_view(cluster: &Cluster, net: &Net, own: Load, now: Instant) -> View
             view.manager = Some(Route {
                 from: net.source(other),
                 to,
+                has_extensions: load.flags & SUPPORTS_EXTENSIONS != 0,
             });
         }
     }
     view
+}
+
+fn gpus(address: Ipv4Addr, load: &Load) -> Option<(Ipv4Addr, u16)> {
+    Some((address, gpu_count(load.flags))).filter(|it| it.1 > 0)
 }
 
 fn node(address: Ipv4Addr, access: Access, load: &Load) -> Node {

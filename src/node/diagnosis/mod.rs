@@ -24,6 +24,9 @@ const MAX_CHARS: usize = 500;
 pub fn diagnose(paths: &Paths) -> Diagnosis {
     let mut findings = Findings::default();
     files::check(paths, &mut findings);
+    super::queue::unfit_nodes(paths)
+        .iter()
+        .for_each(|note| findings.note(note));
     directories::check(paths, &mut findings);
     findings.0
 }

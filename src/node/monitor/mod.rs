@@ -96,6 +96,10 @@ impl Monitor {
     }
 
     pub fn on_listing(&mut self, cluster: &Cluster, listing: &Listing, mut summary: Summary) {
+        // The queue requests listings too.
+        if self.waiting.is_empty() {
+            return;
+        }
         for job in &mut summary.batch_jobs {
             if let Place::Away(node) = &mut job.info.place {
                 *node = cluster.primary_address(*node);

@@ -9,7 +9,9 @@ use mio::net::{UnixListener, UnixStream};
 use super::connection::{Connection, Poller};
 use crate::sys::limits::{self, RLIMIT_NOFILE};
 use crate::sys::{socket, unix};
+use crate::wire::extension::Incoming;
 use crate::wire::frame::LIMIT_BEFORE_AUTH;
+use crate::wire::queue::ext::RequestExt;
 use crate::wire::queue::{Caller, Reply, Request};
 
 /// Long replies that one user may leave unread. The oldest is dropped to bound mosd's memory.
@@ -25,6 +27,7 @@ pub struct Requester {
 
 pub enum Event {
     Request(Requester, Request),
+    Extension(Requester, RequestExt),
     Closed(Requester),
 }
 
@@ -104,11 +107,14 @@ impl Clients {
         }
         let mut event = None;
         loop {
-            match client.connection.receive() {
+            match client.connection.receive_any() {
                 Ok(None) => return event,
                 Ok(Some(request)) if client.phase == Phase::Reading => {
                     client.phase = Phase::Pending;
-                    event = Some(Event::Request(requester, request));
+                    event = Some(match request {
+                        Incoming::Base(request) => Event::Request(requester, request),
+                        Incoming::Extension(request) => Event::Extension(requester, request),
+                    });
                 }
                 _ => break,
             }

@@ -10,6 +10,8 @@ use mio::{Events, Interest, Poll, Token};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::wire::codec;
+use crate::wire::extension::{Features, Incoming, Message};
 use crate::wire::frame::{self, FrameBuffer};
 use crate::wire::queue::MAX_MESSAGE;
 
@@ -77,10 +79,24 @@ impl<S: Read + Write> Connection<S> {
 
     /// The next message, if it has arrived. The end of the connection is an error.
     pub fn receive<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
+        Ok(self.payload()?.map(|it| codec::decode(&it)).transpose()?)
+    }
+
+    /// Like [`Connection::receive`], for a protocol with extensions.
+    pub fn receive_any<B: DeserializeOwned, E: DeserializeOwned>(
+        &mut self,
+    ) -> io::Result<Option<Incoming<B, E>>> {
+        Ok(self
+            .payload()?
+            .map(|it| Incoming::decode(&it))
+            .transpose()?)
+    }
+
+    fn payload(&mut self) -> io::Result<Option<Vec<u8>>> {
         let mut bytes = [0; 16 << 10];
         loop {
-            if let Some(message) = self.input.next()? {
-                return Ok(Some(message));
+            if let Some(frame) = self.input.take()? {
+                return Ok(Some(frame.payload));
             }
             match self.stream.read(&mut bytes) {
                 Ok(0) => return Err(io::Error::other("the connection was closed")),
@@ -94,6 +110,11 @@ impl<S: Read + Write> Connection<S> {
     /// Buffers a message for [`Connection::flush`].
     pub fn push(&mut self, message: &impl Serialize) {
         self.output.extend(&frame::to_frame(message));
+    }
+
+    pub fn push_extension(&mut self, message: &impl Message) {
+        self.output
+            .extend(Features::EXTENSIONS.frame(message).unwrap_or_default());
     }
 
     /// Sends as much as possible, and returns whether that was everything.

@@ -1,7 +1,6 @@
 //! The home's side of the queue: serves local commands, and exchanges messages with the manager.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use mio::Token;
@@ -9,14 +8,17 @@ use mio::Token;
 use super::clients::{Clients, Event, Requester};
 use super::connection::Poller;
 use super::jobs::LocalJobs;
-use crate::config::QueueConf;
+use super::settings::Settings;
+use super::unfit;
+use super::view::View;
+use crate::config::{Paths, QueueConf};
 use crate::queue::check_priority;
 use crate::sys::ancestry::lineage;
 use crate::sys::timeout::scaled;
 use crate::sys::{process, procfs};
-use crate::wire::queue::{
-    Job, JobId, Query, Reply, Request, Submission, Ticket, ToHome, ToManager,
-};
+use crate::wire::queue::ext::{RequestExt, Terms, ToManagerExt};
+use crate::wire::queue::history::{End, Scope, program};
+use crate::wire::queue::{Job, Query, Reply, Request, Submission, Ticket, ToHome, ToManager};
 
 /// After this time without a manager, queries fail and the jobs of `mosrun -Q` start.
 const MANAGER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,9 +33,7 @@ struct PendingQuery {
 
 /// A `mosq wait`.
 struct Waiter {
-    uid: u32,
-    id: Option<JobId>,
-    within: Option<Ticket>,
+    scope: Scope,
     /// These cannot end before the waiter does.
     ancestors: Vec<i32>,
     enclosing: Vec<Ticket>,
@@ -41,14 +41,7 @@ struct Waiter {
 
 impl Waiter {
     fn awaits(&self, job: &Job) -> bool {
-        let is_selected = match self.id {
-            Some(_) => self.id == job.id,
-            None => self
-                .within
-                .is_none_or(|outer| job.enclosing.contains(&outer)),
-        };
-        job.uid == self.uid
-            && is_selected
+        self.scope.covers(job.uid, job.id, &job.enclosing)
             && !self.ancestors.contains(&job.pid)
             && !self.enclosing.contains(&job.ticket)
     }
@@ -59,6 +52,14 @@ enum ManagerState {
     Ready,
     NotNeeded,
     AwaitedSince(Instant),
+}
+
+/// What the requests of local commands depend on.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    pub paths: &'a Paths,
+    pub view: &'a View,
+    pub settings: &'a Settings,
 }
 
 pub struct Home {
@@ -80,6 +81,10 @@ impl Home {
         }
     }
 
+    pub fn jobs(&mut self) -> &mut LocalJobs {
+        &mut self.jobs
+    }
+
     pub fn has_queued_jobs(&self) -> bool {
         self.jobs.queued().next().is_some()
     }
@@ -92,32 +97,19 @@ impl Home {
         self.clients.accept(poller);
     }
 
-    /// Serves a descriptor that is ready, if it is a client's or a job's.
-    pub fn ready(
-        &mut self,
-        token: Token,
-        address: Ipv4Addr,
-        conf: &QueueConf,
-        poller: &mut Poller,
-    ) {
+    /// Serves a descriptor that is ready, if it is a client's.
+    pub fn ready(&mut self, token: Token, cx: Context, poller: &mut Poller) {
         match self.clients.ready(token) {
-            None => self.jobs.ready(token),
+            None => {}
             Some(Event::Closed(from)) => {
                 self.jobs.client_closed(from.token);
                 self.queries.remove(&from.token);
                 self.waiters.remove(&from.token);
             }
             Some(Event::Request(from, Request::Submit(submission))) => {
-                let result = match self.jobs.contains(submission.ticket) {
-                    true => self.jobs.resubmit(from, &submission, poller),
-                    false => self
-                        .check(from, &submission, conf)
-                        .and_then(|()| self.jobs.submit(from, submission, address, poller)),
-                };
-                if let Err(reply) = result {
-                    self.clients.reply(token, &reply);
-                }
+                self.submit(from, (submission, Terms::default()), cx, poller);
             }
+            Some(Event::Extension(from, request)) => self.on_extension(from, request, cx, poller),
             Some(Event::Request(from, Request::Query(query))) => {
                 self.queries.insert(
                     token,
@@ -141,15 +133,73 @@ impl Home {
                 self.waiters.insert(
                     token,
                     Waiter {
-                        uid,
-                        id,
-                        within,
+                        scope: Scope { uid, id, within },
                         ancestors,
                         enclosing,
                     },
                 );
             }
         }
+    }
+
+    fn on_extension(
+        &mut self,
+        from: Requester,
+        request: RequestExt,
+        cx: Context,
+        poller: &mut Poller,
+    ) {
+        let uid = from.caller.uid;
+        let is_done = match request {
+            RequestExt::Submit(submission, terms) => {
+                return self.submit(from, (submission, terms), cx, poller);
+            }
+            RequestExt::IsKnown(ticket) => self.jobs.is_known(ticket),
+            RequestExt::Retry(ticket) => self.jobs.retry(uid, ticket),
+            RequestExt::Ended(ticket, node, end, usage) => {
+                self.jobs.on_batch_end(uid, ticket, node, end, usage);
+                true
+            }
+            RequestExt::Unfit(node, why) => {
+                cx.view.members.contains(&node) && unfit::note(cx.paths, node, uid, &why).is_ok()
+            }
+        };
+        let reply = if is_done {
+            Reply::Done
+        } else {
+            Reply::Failed("the request does not apply".into())
+        };
+        self.clients.reply(from.token, &reply);
+    }
+
+    fn submit(
+        &mut self,
+        from: Requester,
+        (mut submission, terms): (Submission, Terms),
+        cx: Context,
+        poller: &mut Poller,
+    ) {
+        if cx.settings.hides_arguments() {
+            submission.command = program(&submission.command).to_owned();
+        }
+        submission.needs.single_node |= terms.is_threaded || terms.gpus > 0;
+        let result = match self.jobs.contains(submission.ticket) {
+            true => self.jobs.resubmit(from, &submission, poller),
+            false => self
+                .check(from, &submission, cx.settings.conf())
+                .and_then(|()| {
+                    self.jobs
+                        .submit(from, (submission, terms), cx.view.address, poller)
+                }),
+        };
+        if let Err(reply) = result {
+            self.clients.reply(from.token, &reply);
+        }
+    }
+
+    fn detailed(&self, message: ToManager) -> ToManagerExt {
+        let details = self.jobs.details_for(&message);
+        ToManagerExt::Detailed(Some(message), details)
     }
 
     fn check(
@@ -169,9 +219,9 @@ impl Home {
     }
 
     /// The first message for a new manager.
-    pub fn join(&mut self) -> ToManager {
+    pub fn join(&mut self) -> ToManagerExt {
         self.jobs.take_changes();
-        ToManager::Jobs(self.jobs.queued().cloned().collect())
+        self.detailed(ToManager::Jobs(self.jobs.queued().cloned().collect()))
     }
 
     pub fn manager_lost(&mut self) {
@@ -192,7 +242,7 @@ impl Home {
         match message {
             ToHome::Ready => self.manager = ManagerState::Ready,
             ToHome::Update(job) => self.jobs.update(job, poller),
-            ToHome::Abort(ticket) => self.jobs.abort(ticket),
+            ToHome::Abort(ticket) => self.jobs.terminate(ticket, End::Aborted),
             ToHome::Reply(number, reply) => {
                 if let Some(pending) = self.queries.remove(&Token(number as usize)) {
                     self.clients.reply(pending.from.token, &reply);
@@ -202,7 +252,7 @@ impl Home {
     }
 
     /// The messages for the manager. Without one they can be dropped: [`Home::join`] replaces them.
-    pub fn take_messages(&mut self) -> Vec<ToManager> {
+    pub fn take_messages(&mut self) -> Vec<ToManagerExt> {
         let mut messages = self.jobs.take_changes();
         if self.manager == ManagerState::Ready {
             for (token, pending) in self.queries.iter_mut().take(MAX_QUERIES_SENT) {
@@ -215,7 +265,11 @@ impl Home {
                 }
             }
         }
+        let revised = Some(self.jobs.take_revised()).filter(|it| !it.is_empty());
+        let messages = messages.into_iter().map(|it| self.detailed(it));
         messages
+            .chain(revised.map(|it| ToManagerExt::Detailed(None, it)))
+            .collect()
     }
 
     /// Gives up on the manager if it has been missing for too long, for the reason `why`.
@@ -245,7 +299,8 @@ impl Home {
     pub fn answer_waiters(&mut self) {
         let is_done =
             |_: &Token, waiter: &mut Waiter| !self.jobs.iter().any(|job| waiter.awaits(job));
-        for (token, _) in self.waiters.extract_if(is_done) {
+        for (token, waiter) in self.waiters.extract_if(is_done) {
+            self.jobs.note_wait(waiter.scope);
             self.clients.reply(token, &Reply::Done);
         }
     }

@@ -1,5 +1,9 @@
 //! The jobs whose home is this node. This table is authoritative; the manager has a copy.
 
+mod ending;
+mod pipes;
+mod tracking;
+
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
@@ -8,13 +12,21 @@ use mio::Token;
 
 use super::clients::Requester;
 use super::connection::Poller;
-use super::store::{Record, Store};
+use super::store::{Record, Run, Store};
 use crate::sys::ancestry::lineage;
-use crate::sys::unix::{self, SIGCONT, SIGKILL, SIGTERM};
-use crate::sys::{ancestry, process, procfs};
+use crate::sys::{process, procfs};
+use crate::wire::queue::ext::{Details, Mobility, Terms};
+use crate::wire::queue::history::{End, History};
 use crate::wire::queue::{
-    Job, MAX_COMMAND, MAX_NESTING, Mode, Reply, State, Submission, Ticket, ToManager,
+    Allowed, Job, MAX_COMMAND, MAX_NESTING, Millis, Mode, Reply, State, Submission, Ticket,
+    ToManager,
 };
+use ending::Endings;
+use tracking::Tracking;
+
+pub fn now_ms() -> Millis {
+    process::realtime_ns() as u64 / 1_000_000
+}
 
 /// How the end of a job is noticed. Either way takes one descriptor.
 enum Watch {
@@ -22,7 +34,7 @@ enum Watch {
     Client(Token),
     Process {
         token: Token,
-        _pidfd: OwnedFd,
+        pidfd: OwnedFd,
     },
 }
 
@@ -40,6 +52,10 @@ struct Entry {
 
 pub struct LocalJobs {
     store: Store,
+    endings: Endings,
+    tracking: Tracking,
+    /// The jobs whose details the manager has to be told.
+    revised: Vec<Ticket>,
     entries: HashMap<Ticket, Entry>,
     by_pid: HashMap<i32, Ticket>,
     by_token: HashMap<Token, Ticket>,
@@ -50,9 +66,12 @@ pub struct LocalJobs {
 
 impl LocalJobs {
     /// Recovers the jobs of the previous mosd.
-    pub fn recover(store: Store, poller: &mut Poller) -> LocalJobs {
+    pub fn recover(store: Store, history: History, poller: &mut Poller) -> LocalJobs {
         let mut jobs = LocalJobs {
             store,
+            endings: Endings::new(history),
+            tracking: Tracking::default(),
+            revised: Vec::new(),
             entries: HashMap::new(),
             by_pid: HashMap::new(),
             by_token: HashMap::new(),
@@ -60,7 +79,7 @@ impl LocalJobs {
             changes: Vec::new(),
             replies: Vec::new(),
         };
-        for record in jobs.store.load() {
+        for record in jobs.endings.recover(&jobs.store) {
             jobs.last_arrival_ns = jobs.last_arrival_ns.max(record.job.arrival_ns);
             jobs.attach(Box::new(record), None, poller);
         }
@@ -84,6 +103,28 @@ impl LocalJobs {
         std::mem::take(&mut self.changes)
     }
 
+    /// The details that have changed since the last call.
+    pub fn take_revised(&mut self) -> Vec<(Ticket, Details)> {
+        let details = |ticket| Some((ticket, self.entries.get(&ticket)?.record.details.clone()));
+        self.revised.drain(..).filter_map(details).collect()
+    }
+
+    /// The details that must accompany a message.
+    pub fn details_for(&self, message: &ToManager) -> Vec<(Ticket, Details)> {
+        let jobs = match message {
+            ToManager::Jobs(jobs) => &jobs[..],
+            ToManager::Put(job) => std::slice::from_ref(job),
+            _ => &[],
+        };
+        let records = jobs
+            .iter()
+            .filter_map(|job| Some(&self.entries.get(&job.ticket)?.record));
+        records
+            .filter(|it| it.details != Details::default())
+            .map(|it| (it.job.ticket, it.details.clone()))
+            .collect()
+    }
+
     /// What clients have to be told since the last call.
     pub fn take_replies(&mut self) -> Vec<(Token, Reply)> {
         std::mem::take(&mut self.replies)
@@ -93,7 +134,7 @@ impl LocalJobs {
     pub fn submit(
         &mut self,
         from: Requester,
-        submission: Submission,
+        (submission, terms): (Submission, Terms),
         home: Ipv4Addr,
         poller: &mut Poller,
     ) -> Result<(), Reply> {
@@ -118,36 +159,58 @@ impl LocalJobs {
             },
         };
         self.inherit(&mut job);
-        // The process is a job already if that job has executed mosrun.
-        if let Some(old) = self
-            .by_pid
-            .get(&job.pid)
-            .copied()
-            .and_then(|it| self.remove(it))
-            && old.start_time == start_time
-            && old.job.reservation().is_some()
-        {
-            match mode {
-                Mode::Unqueued => {
-                    job = Job {
-                        id: job.id,
-                        ..old.job
-                    }
-                }
-                Mode::Required | Mode::Optional => job.arrival_ns = old.job.arrival_ns,
-            }
-        }
-        let record = Box::new(Record {
+        let details = initial_details(&job, terms);
+        let run = Run {
+            started: (mode == Mode::Unqueued).then(now_ms),
+            ..Run::default()
+        };
+        let mut record = Box::new(Record {
             job,
             mode,
             start_time,
+            details,
+            submitted: now_ms(),
+            run,
         });
+        self.succeed(&mut record);
         self.store.save(&record).map_err(Reply::Unavailable)?;
         if record.job.state != State::Unqueued {
             self.changes.push(ToManager::Put(record.job.clone()));
         }
         self.attach(record, Some(from.token), poller);
         Ok(())
+    }
+
+    /// Replaces the job with the same pid. It is the same process if that job has executed mosrun.
+    fn succeed(&mut self, new: &mut Record) {
+        let Some(&ticket) = self.by_pid.get(&new.job.pid) else {
+            return;
+        };
+        if self.entries[&ticket].record.start_time != new.start_time {
+            return self.finish(ticket, End::Unknown);
+        }
+        let Some((old, _)) = self.detach(ticket) else {
+            return;
+        };
+        self.discard(&old.job);
+        match new.mode {
+            _ if old.job.reservation().is_none() => {}
+            Mode::Unqueued => {
+                *new = Record {
+                    job: Job {
+                        id: new.job.id,
+                        ..old.job
+                    },
+                    mode: new.mode,
+                    ..*old
+                }
+            }
+            Mode::Required | Mode::Optional => {
+                new.job.arrival_ns = old.job.arrival_ns;
+                let limit = &mut new.details.terms.limit_seconds;
+                *limit = limit.or(old.details.terms.limit_seconds);
+            }
+        }
     }
 
     /// The jobs of a process and its ancestors, innermost first.
@@ -192,7 +255,21 @@ impl LocalJobs {
         let Some((mut record, _)) = own.and_then(|ticket| self.detach(ticket)) else {
             return Err(Reply::Failed("the job belongs to another process".into()));
         };
-        if submission.declined.is_some() && submission.declined == record.job.node() {
+        // A job that is retried does not know where its reservation has moved.
+        if record.run.end == Some(End::Retried)
+            || submission.declined.is_some() && submission.declined == record.job.node()
+        {
+            if let Some(node) = record.job.node() {
+                log::info!("{record} cannot use node {node}, and waits again");
+            }
+            record.job.needs.allowed = submission.needs.allowed.clone();
+            record.details = initial_details(&record.job, record.details.terms);
+            record.run = Run {
+                end: record.run.end.filter(|end| *end != End::Retried),
+                ..Run::default()
+            };
+            self.revised.push(submission.ticket);
+            self.changes.push(ToManager::Put(record.job.clone()));
             record.job.state = State::Waiting;
             self.save(&record);
             self.changes.push(ToManager::Declined(submission.ticket));
@@ -209,6 +286,10 @@ impl LocalJobs {
         let job = &mut record.job;
         if job.state == State::Waiting {
             (job.priority, job.arrival_ns, job.state) = (new.priority, new.arrival_ns, new.state);
+            record.run.started = (job.state != State::Waiting).then(now_ms);
+            if let Some(node) = job.node() {
+                log::info!("{record} leaves the queue to start on node {node}");
+            }
             self.save(&record);
         }
         self.attach(record, client, poller);
@@ -226,35 +307,10 @@ impl LocalJobs {
         }
     }
 
-    pub fn abort(&mut self, ticket: Ticket) {
-        let Some(Entry { record, watch }) = self.entries.get(&ticket) else {
-            return;
-        };
-        match (watch, &record.job.state) {
-            (Watch::Client(token), _) => {
-                let why = "the job was aborted while it waited in the queue";
-                self.replies.push((*token, Reply::Failed(why.into())));
-                self.remove(ticket);
-            }
-            // It has not reconnected since mosd was restarted, and must not submit itself again.
-            (_, State::Waiting) => signal_tree(record, &[SIGKILL]),
-            _ => signal_tree(record, &[SIGTERM, SIGCONT]),
-        }
-    }
-
     /// Removes the job that waited on this connection, if any.
     pub fn client_closed(&mut self, token: Token) {
         if let Some(ticket) = self.by_token.get(&token) {
-            self.remove(*ticket);
-        }
-    }
-
-    /// Removes a job if the descriptor that is ready is its pidfd.
-    pub fn ready(&mut self, token: Token) {
-        if let Some(ticket) = self.by_token.get(&token)
-            && matches!(self.entries[ticket].watch, Watch::Process { .. })
-        {
-            self.remove(*ticket);
+            self.finish(*ticket, End::NotStarted);
         }
     }
 
@@ -266,13 +322,14 @@ impl LocalJobs {
         let watch = match client {
             Some(token) if record.job.state == State::Waiting => Ok(Watch::Client(token)),
             _ => {
+                self.endings.expect(&record);
                 let node = record.job.node().filter(|_| record.mode != Mode::Unqueued);
                 let reply = node.map_or(Reply::Done, |node| Reply::Start { node, home });
                 self.replies.extend(client.map(|token| (token, reply)));
                 process::pidfd_open(pid).and_then(|pidfd| {
                     Ok(Watch::Process {
                         token: poller.watch(&pidfd)?,
-                        _pidfd: pidfd,
+                        pidfd,
                     })
                 })
             }
@@ -287,6 +344,7 @@ impl LocalJobs {
                 if record.process_exists() {
                     log::warn!("queue: cannot watch process {pid}: {error}");
                 }
+                self.endings.record(&record, End::Unknown);
                 self.discard(&record.job);
             }
         }
@@ -303,14 +361,17 @@ impl LocalJobs {
         ))
     }
 
-    fn remove(&mut self, ticket: Ticket) -> Option<Box<Record>> {
-        let (record, _) = self.detach(ticket)?;
-        self.discard(&record.job);
-        Some(record)
+    /// Moves a job to the history.
+    fn finish(&mut self, ticket: Ticket, status: End) {
+        if let Some((record, _)) = self.detach(ticket) {
+            self.endings.record(&record, status);
+            self.discard(&record.job);
+        }
     }
 
     fn discard(&mut self, job: &Job) {
         self.store.remove(job.pid);
+        self.endings.forget(job.ticket);
         self.changes.push(ToManager::Remove(job.ticket));
     }
 
@@ -321,16 +382,14 @@ impl LocalJobs {
     }
 }
 
-/// Signals a job's process and its descendants, as far as they belong to the job's user.
-fn signal_tree(record: &Record, signals: &[i32]) {
-    let uid = record.job.uid;
-    let root = Vec::from_iter(record.process_exists().then_some(record.job.pid));
-    for pid in ancestry::subtrees(root, |_| true) {
-        if uid == 0 || procfs::status(pid).is_ok_and(|status| status.uid == uid) {
-            // It may have exited in the meantime.
-            signals
-                .iter()
-                .for_each(|signal| drop(unix::kill(pid, *signal)));
-        }
+fn initial_details(job: &Job, terms: Terms) -> Details {
+    let mobility = match job.needs.allowed {
+        Allowed::Anywhere | Allowed::Nodes(_) if job.needs.memory_mb > 0 => Mobility::Untested,
+        _ => Mobility::Free,
+    };
+    Details {
+        terms,
+        mobility,
+        ..Details::default()
     }
 }

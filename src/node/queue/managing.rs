@@ -13,6 +13,7 @@ use super::settings::Settings;
 use super::view::View;
 use crate::queue::Manager;
 use crate::sys::process;
+use crate::wire::extension::Incoming;
 use crate::wire::queue::MAX_MESSAGE;
 
 pub struct Managing {
@@ -31,7 +32,7 @@ impl Managing {
         };
         managing.configure(settings);
         managing.observe(view);
-        managing.manager.receive(address, home.join());
+        managing.manager.receive_ext(address, home.join());
         managing
     }
 
@@ -74,16 +75,19 @@ impl Managing {
     ) -> bool {
         self.observe(view);
         for message in own.take_messages() {
-            self.manager.receive(self.address, message);
+            self.manager.receive_ext(self.address, message);
         }
         self.for_each_link(|manager, home, (token, connection)| {
             if !view.members.contains(&home) {
                 return Err(io::Error::other("the node is down"));
             }
             while ready.contains(token)
-                && let Some(message) = connection.receive()?
+                && let Some(message) = connection.receive_any()?
             {
-                manager.receive(home, message);
+                match message {
+                    Incoming::Base(message) => manager.receive(home, message),
+                    Incoming::Extension(message) => manager.receive_ext(home, message),
+                }
             }
             Ok(())
         });
@@ -103,6 +107,7 @@ impl Managing {
     fn observe(&mut self, view: &View) {
         let now = process::realtime_ns() as u64 / 1_000_000;
         self.manager.observe(now, &view.nodes, &view.homes);
+        self.manager.set_gpus(view.gpus.clone());
         self.manager.set_suspended(view.is_recovering);
     }
 

@@ -8,6 +8,7 @@ mod jobs;
 mod managing;
 mod settings;
 mod store;
+mod unfit;
 mod uplink;
 mod users;
 mod view;
@@ -19,15 +20,19 @@ use std::time::{Duration, Instant};
 use mio::net::TcpStream;
 
 use super::daemon;
-use crate::config::{Config, Paths};
+use crate::config::{BatchConf, Config, Paths};
+use crate::wire::control::{Place, ProcInfo};
 use crate::wire::load::Load;
+use crate::wire::queue::ext::{SUPPORTS_EXTENSIONS, gpu_flags};
+use crate::wire::queue::history::History;
 use clients::Clients;
 use connection::Poller;
-use home::Home;
+use home::{Context, Home};
 use jobs::LocalJobs;
 use managing::Managing;
 use settings::Settings;
 use store::Store;
+pub use unfit::unfit_nodes;
 use uplink::Uplink;
 pub use view::{Route, View};
 
@@ -48,6 +53,9 @@ pub struct Queue {
     settings: Settings,
     home: Home,
     role: Role,
+    gpus: usize,
+    /// A listing of the processes has been requested.
+    is_sampling: bool,
     /// Connections from homes that have arrived since the last turn.
     joining: Vec<(Ipv4Addr, TcpStream)>,
     next_turn: Option<Instant>,
@@ -62,13 +70,19 @@ impl Queue {
         let listener = daemon::public_socket(&paths.queue_socket())?;
         let mut poller = Poller::new().map_err(cannot)?;
         let clients = Clients::new(listener, &mut poller).map_err(cannot)?;
-        let jobs = LocalJobs::recover(Store::new(paths.var().join("queue")), &mut poller);
+        let jobs = LocalJobs::recover(
+            Store::new(paths.var().join("queue")),
+            History::of(paths),
+            &mut poller,
+        );
         let now = Instant::now();
         Ok(Queue {
             poller,
             settings: Settings::default(),
             home: Home::new(clients, jobs),
             role: Role::Undecided,
+            gpus: count_gpus(paths),
+            is_sampling: false,
             joining: Vec::new(),
             next_turn: Some(now),
             discovery_ends: Some(now + DISCOVERY),
@@ -80,8 +94,40 @@ impl Queue {
         self.next_turn = Some(Instant::now());
     }
 
-    /// Call this when gossip may have forgotten the live nodes.
-    pub fn rediscover(&mut self) {
+    /// Whether the caller must list this home's processes now, for [`Queue::on_listing`].
+    pub fn begin_sample(&mut self, now: Instant) -> bool {
+        let begins = !self.is_sampling && self.home.jobs().begin_sample(now);
+        self.is_sampling |= begins;
+        begins
+    }
+
+    /// `name` gives the address by which a node identifies itself.
+    pub fn on_listing<'a>(
+        &mut self,
+        processes: impl Iterator<Item = &'a ProcInfo>,
+        name: impl Fn(Ipv4Addr) -> Ipv4Addr,
+    ) {
+        if !std::mem::take(&mut self.is_sampling) {
+            return;
+        }
+        let named = processes.cloned().map(|mut info| {
+            if let Place::Away(node) = &mut info.place {
+                *node = name(*node);
+            }
+            (info.pid, info)
+        });
+        self.home.jobs().on_listing(&named.collect());
+    }
+
+    /// Call this when a process of this home has lost its node.
+    pub fn on_loss(&mut self, uid: u32, pid: i32) {
+        self.home.jobs().on_loss(uid, pid);
+    }
+
+    /// Call this when the configuration has changed. Gossip may then have forgotten the live nodes.
+    pub fn reconfigure(&mut self, paths: &Paths) {
+        self.gpus = count_gpus(paths);
+        self.wake();
         self.discovery_ends = Some(Instant::now() + DISCOVERY);
     }
 
@@ -97,9 +143,10 @@ impl Queue {
 
     /// The queue's flags in this node's load report.
     pub fn load_flags(&self) -> u16 {
+        let flags = Load::SUPPORTS_QUEUE | SUPPORTS_EXTENSIONS | gpu_flags(self.gpus);
         match self.home.has_queued_jobs() {
-            true => Load::SUPPORTS_QUEUE | Load::HAS_QUEUED_JOBS,
-            false => Load::SUPPORTS_QUEUE,
+            true => flags | Load::HAS_QUEUED_JOBS,
+            false => flags,
         }
     }
 
@@ -120,8 +167,16 @@ impl Queue {
         }
         self.elect(view, now);
         let (home, poller) = (&mut self.home, &mut self.poller);
+        let cx = Context {
+            paths: &config.paths,
+            view,
+            settings: &self.settings,
+        };
+        // Exits come first, so that replies reflect them.
+        ready.iter().for_each(|token| home.jobs().ready(*token));
+        home.jobs().check_endings(now);
         for token in &ready {
-            home.ready(*token, view.address, self.settings.conf(), poller);
+            home.ready(*token, cx, poller);
         }
         let trouble = match &self.role {
             Role::Member(uplink) => uplink.last_error(),
@@ -130,7 +185,7 @@ impl Queue {
         home.check_timeout(now, trouble, poller);
         // Events are edge-triggered, so turns are repeated until one finds none.
         let mut repeat = !ready.is_empty();
-        let mut is_idle = !home.needs_manager();
+        let mut is_idle = !home.needs_manager() && !home.jobs().has_timers();
         let joining = std::mem::take(&mut self.joining);
         match &mut self.role {
             Role::Undecided => drop(home.take_messages()),
@@ -172,6 +227,10 @@ impl Queue {
         };
         self.home.manager_lost();
     }
+}
+
+fn count_gpus(paths: &Paths) -> usize {
+    BatchConf::read_resources(&paths.batch()).map_or(0, |it| it.gpus().len())
 }
 
 impl AsRawFd for Queue {

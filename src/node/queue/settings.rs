@@ -14,12 +14,21 @@ pub struct Settings {
     conf: QueueConf,
     warnings: Vec<String>,
     users: Users,
+    hides_arguments: bool,
+    /// The file has been read at least once.
+    is_loaded: bool,
+    /// The last text without syntax errors. A copy on disk outlasts mosd.
+    valid: Option<String>,
     outage_timeout: Duration,
 }
 
 impl Settings {
     pub fn conf(&self) -> &QueueConf {
         &self.conf
+    }
+
+    pub fn hides_arguments(&self) -> bool {
+        self.hides_arguments
     }
 
     pub fn warnings(&self) -> &[String] {
@@ -35,10 +44,11 @@ impl Settings {
         let source = read_text(&paths.queue())
             .map_err(|error| error.to_string())
             .transpose();
-        let mut changed = source != self.source;
+        let mut changed = source != self.source || !self.is_loaded;
         if changed {
             self.source = source;
             self.apply(paths);
+            self.is_loaded = true;
         }
         if self.users.poll(Instant::now()) {
             self.apply(paths);
@@ -52,28 +62,51 @@ impl Settings {
     }
 
     fn apply(&mut self, paths: &Paths) {
-        let file = paths.queue();
-        match &self.source {
-            None => *self = Settings::default(),
-            Some(Err(why)) => self.warnings = vec![why.clone()],
+        let (file, copy) = (paths.queue(), paths.var().join("queue.conf.valid"));
+        let Some(source) = &self.source else {
+            let _ = std::fs::remove_file(copy);
+            *self = Settings::default();
+            return;
+        };
+        self.valid = self
+            .valid
+            .take()
+            .or_else(|| read_text(&copy).ok().flatten());
+        let mut warnings = match source {
+            Err(why) => vec![why.clone()],
             // A file that is being rewritten is empty for a moment, which must not lift the limits.
-            Some(Ok(text)) if text.is_empty() && self.conf != QueueConf::default() => {
-                let why = "is empty, so the previous settings apply; remove it to get the defaults";
-                self.warnings = vec![format!("{} {why}", file.display())];
+            Ok(text)
+                if text.is_empty()
+                    && (self.conf != QueueConf::default() || self.hides_arguments) =>
+            {
+                vec![format!(
+                    "{} is empty; remove it to get the defaults",
+                    file.display()
+                )]
             }
-            Some(Ok(text)) => {
-                let mut needed = Uids::new();
-                let mut find =
-                    |name: &str| *needed.entry(name.into()).or_insert(self.users.uid(name));
-                let (conf, errors) = QueueConf::parse_with(text, &file, paths, &mut find);
-                self.users.set(needed);
-                self.conf = conf;
-                self.warnings = errors
-                    .iter()
-                    .take(MAX_WARNINGS)
-                    .map(ToString::to_string)
-                    .collect();
+            Ok(text) => QueueConf::syntax_errors(text, paths)
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+        };
+        let text = source.as_deref().unwrap_or_default();
+        if warnings.is_empty() {
+            self.valid = Some(text.to_owned());
+            if let Err(error) = std::fs::write(&copy, text) {
+                log::warn!("cannot write {}: {error}", copy.display());
             }
+        } else if self.valid.is_some() {
+            warnings[0] += "; the previous settings apply";
         }
+        let (text, mut needed) = (self.valid.as_deref().unwrap_or(text), Uids::new());
+        let mut find = |name: &str| *needed.entry(name.into()).or_insert(self.users.uid(name));
+        let (conf, errors) = QueueConf::parse_with(text, &file, paths, &mut find);
+        self.users.set(needed);
+        if warnings.is_empty() {
+            warnings.extend(errors.iter().map(ToString::to_string));
+        }
+        warnings.truncate(MAX_WARNINGS);
+        (self.conf, self.warnings) = (conf, warnings);
+        self.hides_arguments = QueueConf::hides_arguments(text);
     }
 }

@@ -1,15 +1,18 @@
 //! One file for each job of this home, from which a restarted mosd recovers it. A job that has
-//! executed its program cannot register again. Nothing is synced, because no job survives a reboot.
+//! executed its program cannot register again. After a reboot, the files tell which jobs were lost.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use crate::sys::procfs;
-use crate::wire::queue::{Job, Mode};
+use crate::wire::queue::ext::Details;
+use crate::wire::queue::history::{End, Usage, program};
+use crate::wire::queue::{Job, Millis, Mode};
 
 #[derive(Serialize, Deserialize)]
 pub struct Record {
@@ -17,6 +20,36 @@ pub struct Record {
     pub mode: Mode,
     /// Distinguishes the process from a later one with the same pid.
     pub start_time: u64,
+    #[serde(default)]
+    pub details: Details,
+    /// 0 in the records of an earlier version.
+    #[serde(default)]
+    pub submitted: Millis,
+    #[serde(default)]
+    pub run: Run,
+}
+
+/// What is known of one attempt to run a job.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Run {
+    /// By this node's clock.
+    pub started: Option<Millis>,
+    /// As reported by the caller of a batch job.
+    pub node: Option<Ipv4Addr>,
+    /// Takes precedence over the process's exit status.
+    pub end: Option<End>,
+    pub has_lost_process: bool,
+    pub usage: Usage,
+}
+
+/// Names the job in the log.
+impl std::fmt::Display for Record {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Job {
+            pid, uid, command, ..
+        } = &self.job;
+        write!(f, "job {pid} ({}) of user {uid}", program(command))
+    }
 }
 
 impl Record {
@@ -37,15 +70,21 @@ impl Store {
         Store { dir, boot_id }
     }
 
-    /// The records of existing processes. Removes the others.
-    pub fn load(&self) -> Vec<Record> {
+    /// The records of existing processes. Passes the others to `on_ended`, and removes them.
+    pub fn load(&self, mut on_ended: impl FnMut(&Record, End)) -> Vec<Record> {
         let mut records = Vec::new();
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let path = entry.path();
-            match read(&path).filter(|it| path == self.path(it.job.pid) && it.process_exists()) {
-                Some(record) => records.push(record),
-                None => drop(fs::remove_file(path)),
+            match read(&path) {
+                Some(record) if path != self.path(record.job.pid) => on_ended(&record, End::Lost),
+                Some(record) if !record.process_exists() => on_ended(&record, End::Unknown),
+                Some(record) => {
+                    records.push(record);
+                    continue;
+                }
+                None => {}
             }
+            let _ = fs::remove_file(path);
         }
         records
     }

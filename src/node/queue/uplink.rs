@@ -13,6 +13,7 @@ use crate::config::Config;
 use crate::node::outgoing::{self, Dialing};
 use crate::wire::auth::Caller;
 use crate::wire::node::Opening;
+use crate::wire::queue::ext::ToManagerExt;
 use crate::wire::queue::{MAX_MESSAGE, Purpose};
 use crate::wire::release::Release;
 
@@ -65,12 +66,16 @@ impl Uplink {
             }
             closed @ Phase::Closed { .. } => Ok(closed),
             Phase::Connecting(mut dialing) => match dialing.advance(&config.security) {
-                Ok(true) => transfer(join(dialing.stream, config.address, home), home, poller),
+                Ok(true) => self.transfer(
+                    self.join(dialing.stream, config.address, home),
+                    home,
+                    poller,
+                ),
                 Ok(false) if now > dialing.until => Err(io::ErrorKind::TimedOut.into()),
                 Ok(false) => Ok(Phase::Connecting(dialing)),
                 Err(error) => Err(error),
             },
-            Phase::Open(connection) => transfer(connection, home, poller),
+            Phase::Open(connection) => self.transfer(connection, home, poller),
         };
         match next {
             Ok(phase) => self.phase = phase,
@@ -93,26 +98,36 @@ impl Uplink {
         poller.watch(&dialing.stream)?;
         Ok(Phase::Connecting(Box::new(dialing)))
     }
-}
 
-fn join(stream: TcpStream, address: Ipv4Addr, home: &mut Home) -> Connection<TcpStream> {
-    let mut connection = Connection::new(stream, MAX_MESSAGE);
-    connection.push(&Opening::Queue(Purpose::Join { home: address }));
-    connection.push(&home.join());
-    connection
-}
+    fn join(&self, stream: TcpStream, address: Ipv4Addr, home: &mut Home) -> Connection<TcpStream> {
+        let mut connection = Connection::new(stream, MAX_MESSAGE);
+        connection.push(&Opening::Queue(Purpose::Join { home: address }));
+        self.push(&mut connection, home.join());
+        connection
+    }
 
-fn transfer(
-    mut connection: Connection<TcpStream>,
-    home: &mut Home,
-    poller: &mut Poller,
-) -> io::Result<Phase> {
-    while let Some(message) = connection.receive()? {
-        home.receive(message, poller);
+    fn transfer(
+        &self,
+        mut connection: Connection<TcpStream>,
+        home: &mut Home,
+        poller: &mut Poller,
+    ) -> io::Result<Phase> {
+        while let Some(message) = connection.receive()? {
+            home.receive(message, poller);
+        }
+        for message in home.take_messages() {
+            self.push(&mut connection, message);
+        }
+        connection.flush()?;
+        Ok(Phase::Open(connection))
     }
-    for message in home.take_messages() {
-        connection.push(&message);
+
+    /// An older manager schedules the jobs without their details.
+    fn push(&self, connection: &mut Connection<TcpStream>, message: ToManagerExt) {
+        if self.route.has_extensions {
+            connection.push_extension(&message);
+        } else if let ToManagerExt::Detailed(Some(base), _) = message {
+            connection.push(&base);
+        }
     }
-    connection.flush()?;
-    Ok(Phase::Open(connection))
 }

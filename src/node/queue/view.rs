@@ -1,6 +1,6 @@
 //! What the queue needs to know about the cluster.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use crate::queue::Node;
@@ -10,6 +10,7 @@ use crate::queue::Node;
 pub struct Route {
     pub from: Ipv4Addr,
     pub to: SocketAddrV4,
+    pub has_extensions: bool,
 }
 
 pub struct View {
@@ -18,6 +19,8 @@ pub struct View {
     pub manager: Option<Route>,
     /// The nodes on which jobs may start.
     pub nodes: Vec<Node>,
+    /// Of the members that have any.
+    pub gpus: HashMap<Ipv4Addr, u16>,
     /// The live nodes of this cluster.
     pub members: HashSet<Ipv4Addr>,
     /// The other members that report having queued jobs.

@@ -101,7 +101,7 @@ impl Server {
                 .map_err(|error| net::cannot_listen_udp(config, &error))
         })?;
         self.sched.reconfigure(self.cluster.config(), config);
-        self.queue.rediscover();
+        self.queue.reconfigure(&config.paths);
         if config.security.offer != self.cluster.config().security.offer {
             self.queue.reconnect();
         }

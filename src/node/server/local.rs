@@ -17,6 +17,7 @@ use crate::sys::ids::{Fd, Pid};
 use crate::sys::process;
 use crate::sys::socket::Peer;
 use crate::wire::control::{FromMosd, ToMosd};
+use crate::wire::events::{Change, Event};
 use crate::wire::extension::Incoming;
 
 impl Server {
@@ -45,7 +46,17 @@ impl Server {
                     let reply = self.dispatch(client, peer, request);
                     self.send_all(reply);
                 }
-                Incoming::Extension(event) => self.events.on_event(&self.cluster, peer, event),
+                Incoming::Extension(event) => {
+                    if let Event::Process {
+                        pid,
+                        change: Change::Lost(_),
+                        ..
+                    } = event
+                    {
+                        self.queue.on_loss(peer.uid, pid);
+                    }
+                    self.events.on_event(&self.cluster, peer, event);
+                }
             }
         }
         Ok(())

@@ -236,6 +236,9 @@ impl Server {
             let load = self.advertised_load();
             let view = queue_view(&self.cluster, &self.net, load, now);
             self.queue.turn(self.cluster.config(), &view, now);
+            if self.queue.begin_sample(now) {
+                self.request(|requests, cx| requests.list_for_monitors(cx.clients));
+            }
         }
         if now >= self.next_accept {
             self.next_accept = now + ACCEPT_RETRY;
@@ -303,9 +306,14 @@ impl Server {
         let cx = Context { cluster, clients };
         match listing.purpose() {
             Purpose::List => self.send(listing.into_reply(cluster, clients)),
-            Purpose::Monitor => self
-                .monitor
-                .on_listing(cluster, &listing, self.events.summary()),
+            Purpose::Monitor => {
+                self.queue
+                    .on_listing(listing.processes().map(|it| it.1), |node| {
+                        cluster.primary_address(node)
+                    });
+                self.monitor
+                    .on_listing(cluster, &listing, self.events.summary());
+            }
             Purpose::Move { .. } => {
                 let (messages, freezes) = self.requests.relay(cx, &listing);
                 if freezes {

@@ -1,9 +1,10 @@
 //! Blocking requests to the queue socket of the local mosd.
 
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use super::ext::RequestExt;
 use super::{Action, Job, Listing, MAX_MESSAGE, Query, Reply, Request, Selection};
 use crate::config::Paths;
 use crate::sys::errno::is_cut;
@@ -11,7 +12,8 @@ use crate::sys::{socket, unix};
 use crate::wire::again::with_mosd;
 use crate::wire::client::{Client, connect_unix};
 use crate::wire::control::ToMosd;
-use crate::wire::frame::{read_frame, write_frame};
+use crate::wire::extension::{Features, Message};
+use crate::wire::frame::read_frame;
 
 /// Longer than mosd waits for the manager, so that mosd can report the cause.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(40);
@@ -80,15 +82,21 @@ fn connect_after(mut mosd: Client, paths: &Paths) -> io::Result<UnixStream> {
     })
 }
 
-fn send(stream: &mut UnixStream, request: &Request) -> io::Result<()> {
-    match write_frame(stream, request) {
+fn send(stream: &mut UnixStream, request: &impl Message) -> io::Result<()> {
+    match stream.write_all(&Features::EXTENSIONS.frame(request).unwrap_or_default()) {
         // mosd may have sent a refusal before it closed the connection.
         Err(error) if is_cut(&error) => Ok(()),
         result => result,
     }
 }
 
-fn ask(paths: &Paths, request: &Request) -> io::Result<Reply> {
+/// Whether mosd answers with `Done`. Waits for a mosd that is being restarted.
+pub(crate) fn confirms(request: &RequestExt) -> bool {
+    let ask = || ask(&Paths::from_env(), request);
+    matches!(ask().or_else(|_| with_mosd(|_| ask())), Ok(Reply::Done))
+}
+
+fn ask(paths: &Paths, request: &impl Message) -> io::Result<Reply> {
     let mut stream = connect(paths)?;
     stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
     send(&mut stream, request)?;
@@ -124,7 +132,16 @@ impl Session {
     /// # Errors
     ///
     /// If the node's directory has been removed, or the reply is malformed.
-    pub fn ask(&mut self, request: &Request, mut on_delay: impl FnMut()) -> io::Result<Reply> {
+    pub fn ask(&mut self, request: &Request, on_delay: impl FnMut()) -> io::Result<Reply> {
+        self.exchange(request, on_delay)
+    }
+
+    /// Like [`Session::ask`], also for extensions.
+    pub(crate) fn exchange(
+        &mut self,
+        request: &impl Message,
+        mut on_delay: impl FnMut(),
+    ) -> io::Result<Reply> {
         let mut delay = FIRST_RETRY;
         loop {
             let reconnect = || connect_unix(&self.paths.queue_socket()).ok();

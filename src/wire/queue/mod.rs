@@ -4,6 +4,8 @@
 //! Nodes are identified by their own address (`NodeInfo::name`), which is valid on every node.
 
 pub mod client;
+pub(crate) mod ext;
+pub(crate) mod history;
 
 use std::net::Ipv4Addr;
 
@@ -153,7 +155,7 @@ impl std::fmt::Display for Reason {
             Reason::EarlierJob => "the free resources are held for an earlier job",
             Reason::JobLimit => "the limit on running jobs is reached",
             Reason::TooLarge => "it needs more memory than the available nodes have",
-            Reason::NoNode => "the nodes that it may use are down or refuse it",
+            Reason::NoNode => "the nodes that it may use are down or refuse it, or lack free GPUs",
             Reason::HomeUnreachable => "its home node does not respond",
             Reason::Recovering => "the manager is waiting for a node to recover",
         })

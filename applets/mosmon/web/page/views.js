@@ -150,8 +150,16 @@ const queue = {
       numeric("Memory", "memory", (size) => (size ? bytes(size) : "")),
       { title: "Why it waits", key: "waiting", style: "prose" },
     ]),
+    new Table("Recent jobs from this node", "No job has ended yet.", [
+      ...PROCESS.filter((column) => column.key !== "home"),
+      { title: "Node", key: "node" },
+      { title: "Ended", key: "ended_ms", format: clock },
+      { title: "Result", key: "result" },
+      numeric("CPU time", "cpu_ms", duration),
+      numeric("Peak memory", "peak_memory", bytes),
+    ]),
   ],
-  read({ source, shares, jobs, warnings, omitted }, name) {
+  read({ source, shares, jobs, finished, warnings, omitted }, name) {
     const stale = isStale(source);
     const [cpus, weight] = [sum(shares, (it) => it.cpus), sum(shares, (it) => it.weight)];
     const users = shares.map((it) => ({
@@ -174,7 +182,8 @@ const queue = {
       omitted && `Too many jobs: ${number(omitted)} are not listed. Use mosq to see them.`,
       ...warnings,
     ];
-    return { rows: [users, rows], notes };
+    const ended = finished.map((job) => ({ ...job, node: name(job.node), nodes: [job.node] }));
+    return { rows: [users, rows, ended], notes };
   },
 };
 
