@@ -37,7 +37,7 @@ fn writes_to_another_users_file_are_seen() {
         p=$!; exec 3>in
         echo >&3; until_ok grep old out
         echo new 1<>data; echo >&3; until_ok grep new out
-        at_node $p 2 || fail "its accesses were not forwarded"
+        mosps -A | grep -Eq "^ *$p +[^ ]+ +2 " || fail "its accesses were not forwarded"
         chmod a-w data; move $p home; move $p 2
         exec 3>&-; wait $p || fail "status $?"
     "#;

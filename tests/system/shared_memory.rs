@@ -7,10 +7,7 @@ fn cpython(start_method: &str) {
     Setup::shaken(200).run(&format!(
         r#"
         /usr/bin/python3 -B -c 'import test._test_multiprocessing' || skip libpython3-testsuite
-        for class in Array Barrier Condition Event Heap Lock Pool Queue Semaphore SharedCTypes SharedMemory Value; do
-            classes+=" test.test_multiprocessing_{start_method}.WithProcessesTest$class"
-        done
-        TMPDIR=$PWD passes /usr/bin/python3 -B -m unittest -v $classes
+        TMPDIR=$PWD passes /usr/bin/python3 -B $data/cpython.py {start_method}
         forwarded 10 /dev/shm/
         "#
     ));
@@ -29,6 +26,16 @@ fn cpython_multiprocessing_with_forkserver() {
 #[test]
 fn cpython_multiprocessing_with_spawn() {
     cpython("spawn");
+}
+
+#[test]
+fn cpython_barrier_with_a_high_access_rate() {
+    Setup::default().run(
+        "/usr/bin/python3 -B -c 'import test._test_multiprocessing' || skip libpython3-testsuite
+        MOS_DISABLE= TMPDIR=$PWD passes -L -2 /usr/bin/python3 -B -m unittest \\
+            test.test_multiprocessing_fork.WithProcessesTestBarrier.test_thousand
+        forwarded 5 /dev/shm/",
+    );
 }
 
 #[test]
