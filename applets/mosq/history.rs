@@ -13,6 +13,7 @@ use crate::config::Paths;
 use crate::sys::job::local_time;
 use crate::sys::{accounts, unix};
 use crate::wire::queue::JobId;
+use crate::wire::queue::command::unescape;
 use crate::wire::queue::history::{End, Finished, History, Line};
 
 const TITLES: [&str; 11] = [
@@ -35,7 +36,7 @@ struct Record<'a> {
     signal: Option<i32>,
     cpu_ms: Option<u64>,
     peak_memory_bytes: Option<u64>,
-    command: &'a str,
+    command: String,
 }
 
 fn record(job: &Finished) -> Record<'_> {
@@ -57,7 +58,7 @@ fn record(job: &Finished) -> Record<'_> {
         signal,
         cpu_ms: job.usage.cpu_ms,
         peak_memory_bytes: job.usage.peak_bytes,
-        command: &job.command,
+        command: unescape(&job.command),
     }
 }
 
@@ -142,7 +143,7 @@ fn write_table(out: &mut impl Write, target: Option<Target>) -> io::Result<()> {
                 &seconds(job.usage.cpu_ms),
                 &number(job.usage.peak_bytes.map(|it| it.div_ceil(1 << 20))),
                 &job.end.label(),
-                &job.command.replace(char::is_control, "?"),
+                &unescape(&job.command).replace(char::is_control, "?"),
             ],
         )
     })

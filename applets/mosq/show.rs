@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal};
 use std::net::Ipv4Addr;
 
 use crate::sys::accounts;
+use crate::wire::queue::command::unescape;
 use crate::wire::queue::{Allowed, Entry, JobId, Listing, Reason, Share};
 use serde::Serialize;
 
@@ -33,7 +34,7 @@ struct Record<'a> {
     waiting: Option<Reason>,
     started_ms: Option<u64>,
     reserved: &'a [(Ipv4Addr, u16)],
-    command: &'a str,
+    command: String,
 }
 
 fn record(Entry { job, reason }: &Entry) -> Record<'_> {
@@ -49,7 +50,7 @@ fn record(Entry { job, reason }: &Entry) -> Record<'_> {
         waiting: *reason,
         started_ms: job.reservation().map(|it| it.since),
         reserved: job.reservation().map_or(&[], |it| &it.cpus),
-        command: &job.command,
+        command: unescape(&job.command),
     }
 }
 
@@ -87,7 +88,7 @@ pub fn print_table(format: Format, listing: &Listing, here: Ipv4Addr, names: &Na
             multi.into(),
             reason.map_or("RUN".into(), |_| job.priority.to_string()),
             from(job.home),
-            job.command.clone(),
+            unescape(&job.command),
         ]
     };
     let reason_row = |Entry { job, reason }: &Entry| {

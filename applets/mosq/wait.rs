@@ -9,6 +9,7 @@ use crate::sys::ancestry::lineage;
 use crate::sys::procfs::{self, Stat};
 use crate::sys::{process, unix};
 use crate::wire::queue::client::{Session, error_of};
+use crate::wire::queue::command::unescape;
 use crate::wire::queue::history::{Finished, History, Line, Scope};
 use crate::wire::queue::{JobId, Millis, Reply, Request, State};
 
@@ -46,7 +47,7 @@ pub fn wait(id: Option<JobId>) -> io::Result<usize> {
     }
     let failed = failures(scope, began)?;
     for job in failed.iter().take(MAX_LISTED) {
-        let command = job.command.replace(char::is_control, "?");
+        let command = unescape(&job.command).replace(char::is_control, "?");
         eprintln!("mosq: job {} {}: {command}", job.pid, job.end);
     }
     if let more @ 1.. = failed.len().saturating_sub(MAX_LISTED) {

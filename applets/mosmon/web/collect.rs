@@ -16,6 +16,7 @@ use crate::wire::monitor::Activity;
 use crate::wire::node::Opening;
 use crate::wire::queue::MAX_COMMAND;
 use crate::wire::queue::client::listing;
+use crate::wire::queue::command::{program, unescape};
 use crate::wire::queue::history::History;
 use crate::wire::refusal::Refusal;
 
@@ -163,16 +164,12 @@ fn watch_queue(shared: &Shared, arguments: bool) {
         let interval = INTERVAL.max(INTERVAL_PER_JOB * jobs.len() as u32);
         for job in jobs.iter_mut().map(|entry| &mut entry.job) {
             look_up_user(shared, job.uid);
-            if !arguments {
-                job.command = program_name(&job.command);
-            }
+            job.command = shown_command(&job.command, arguments);
         }
         let mut finished = History::of(&Paths::from_env()).recent().unwrap_or_default();
         for job in &mut finished {
             look_up_user(shared, job.uid);
-            if !arguments {
-                job.command = program_name(&job.command);
-            }
+            job.command = shown_command(&job.command, arguments);
         }
         shared.lock().finished = finished;
         shared.lock().queue.update(result);
@@ -180,17 +177,13 @@ fn watch_queue(shared: &Shared, arguments: bool) {
     }
 }
 
-/// The file name in the first word of a queued command, where a backslash escapes a character.
-fn program_name(command: &str) -> String {
-    let (mut name, mut rest) = (String::new(), command.chars());
-    loop {
-        match rest.next() {
-            None | Some(' ') => return name,
-            Some('/') => name.clear(),
-            Some('\\') => name.extend(rest.next()),
-            Some(other) => name.push(other),
-        }
+/// A queued command, or only the file name of its program.
+fn shown_command(command: &str, arguments: bool) -> String {
+    if arguments {
+        return unescape(command);
     }
+    let path = unescape(program(command));
+    path.rsplit('/').next().unwrap_or_default().to_owned()
 }
 
 fn watch_findings(shared: &Shared) {

@@ -13,6 +13,7 @@ use crate::wire::frame::{LIMIT_BEFORE_AUTH, read_frame, write_frame};
 use crate::wire::load::Load;
 use crate::wire::node::{Opening, Verdict};
 use crate::wire::queue::client::{Session, error_of};
+use crate::wire::queue::command::escape;
 use crate::wire::queue::ext::{RequestExt, Terms};
 use crate::wire::queue::{
     Allowed, DEFAULT_PRIORITY, MAX_COMMAND, Mode, Needs, Purpose, Reply, Request, Submission,
@@ -131,8 +132,7 @@ impl QueueOptions {
         };
         // Escaped, so that monitors can tell the program from its arguments.
         if let Some(program) = words.first_mut() {
-            let text = program.to_string_lossy();
-            *program = text.replace('\\', r"\\").replace(' ', r"\ ").into();
+            *program = escape(&program.to_string_lossy()).into();
         }
         let command = words.join(" ".as_ref());
         Submission {

@@ -164,9 +164,12 @@ impl Group {
 impl Drop for Group {
     fn drop(&mut self) {
         self.kill(SIGKILL);
+        if self.reach == Reach::Group {
+            return;
+        }
         // Repeated, because a process may fork between being listed and being killed.
         let mut killed = std::collections::HashSet::new();
-        while self.reach != Reach::Group {
+        loop {
             let new: Vec<_> = descendants().filter(|it| killed.insert(it.0)).collect();
             if new.is_empty() {
                 break;

@@ -16,8 +16,9 @@ use crate::queue::check_priority;
 use crate::sys::ancestry::lineage;
 use crate::sys::timeout::scaled;
 use crate::sys::{process, procfs};
+use crate::wire::queue::command::program;
 use crate::wire::queue::ext::{RequestExt, Terms, ToManagerExt};
-use crate::wire::queue::history::{End, Scope, program};
+use crate::wire::queue::history::{End, Scope};
 use crate::wire::queue::{Job, Query, Reply, Request, Submission, Ticket, ToHome, ToManager};
 
 /// After this time without a manager, queries fail and the jobs of `mosrun -Q` start.

@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::sys::procfs;
+use crate::wire::queue::command::program;
 use crate::wire::queue::ext::Details;
-use crate::wire::queue::history::{End, Usage, program};
+use crate::wire::queue::history::{End, Usage};
 use crate::wire::queue::{Job, Millis, Mode};
 
 #[derive(Serialize, Deserialize)]

@@ -8,8 +8,8 @@ use std::net::Ipv4Addr;
 use super::Plan;
 use crate::queue::capacity::{Claim, Demand};
 use crate::wire::queue::Job;
+use crate::wire::queue::command::program;
 use crate::wire::queue::ext::Mobility;
-use crate::wire::queue::history::program;
 
 /// Jobs with the same home, user, memory size and program are assumed to behave alike.
 pub type Series = (Ipv4Addr, u32, u32, u32);

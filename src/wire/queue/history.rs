@@ -211,14 +211,3 @@ impl History {
         Ok(())
     }
 }
-
-/// The first word of a job's command, in which a backslash escapes a character.
-pub(crate) fn program(command: &str) -> &str {
-    let mut is_escaped = false;
-    let end = command.find(|it| {
-        let is_end = it == ' ' && !is_escaped;
-        is_escaped = it == '\\' && !is_escaped;
-        is_end
-    });
-    &command[..end.unwrap_or(command.len())]
-}

@@ -4,6 +4,7 @@
 //! Nodes are identified by their own address (`NodeInfo::name`), which is valid on every node.
 
 pub mod client;
+pub(crate) mod command;
 pub(crate) mod ext;
 pub(crate) mod history;
 
