@@ -40,7 +40,8 @@ fn build_tools_get_the_count_unless_they_have_one() {
         prints $(nproc) mosrun -b sh -c nproc
         # A remote shell, whose programs would start on its node.
         prints '777 777' mosrun --workers=777 mosrun -L -2 sh -c 'echo $(nproc; nproc)'
-        MOS_DISABLE=exec-in-place prints 777 mosrun --workers=777 mosrun -L -2 sh -c nproc
+        MOS_DISABLE=exec-in-place prints 777 mosrun --workers=777 mosrun -L -2 sh -c \
+            'for i in 1 2 3 4 5 6 7 8; do nproc; done | sort -u | xargs'
         prints 5 mosrun --workers=7 mosrun --workers=5 printenv CARGO_BUILD_JOBS
         CARGO_BUILD_JOBS=3 prints 3 mosrun --workers=7 printenv CARGO_BUILD_JOBS
         gcc -o ninja $data/tool.c

@@ -231,6 +231,12 @@ impl Warden {
 
     /// A mover that exits without a result was killed. The process itself shows how far it got.
     pub(super) fn on_mover_exit(&mut self, id: MoverId) {
+        self.finish_mover(id, false);
+    }
+
+    /// The mover of a cancelled start has made no deputy. Interrupting the one that exists would
+    /// keep the next tracer from attaching.
+    pub(super) fn finish_mover(&mut self, id: MoverId, is_cancelled: bool) {
         let Some(mover) = self.movers.reap(id) else {
             return;
         };
@@ -258,7 +264,7 @@ impl Warden {
         }
         self.resume_syscalls(pid);
         // After a reported failure, a process at home is no deputy, whatever its memory contains.
-        if mover.succeeded().is_none_or(|done| !done && remote) {
+        if !is_cancelled && mover.succeeded().is_none_or(|done| !done && remote) {
             self.wake_deputy(pid);
         }
         self.retry(pid);

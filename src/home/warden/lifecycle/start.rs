@@ -223,7 +223,7 @@ impl Warden {
     /// The execve(2) has failed. Its mover must be gone before the process tries another program.
     pub(crate) fn cancel_start(&mut self, pid: Pid) {
         while let Some(id) = self.movers.kill_outbound(pid) {
-            self.on_mover_exit(id);
+            self.finish_mover(id, true);
         }
     }
 
