@@ -394,3 +394,5 @@ pub const RETURN_FD: [u64; 16] = [
     libc::SYS_pidfd_open as u64,
     libc::SYS_pidfd_getfd as u64,
 ];
+
+pub(crate) const SYS_KEYCTL: u64 = libc::SYS_keyctl as u64;

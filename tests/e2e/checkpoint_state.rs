@@ -229,10 +229,10 @@ fn unlisted_state_is_reported_and_left_intact() {
     with_state(
         r#"
         hold --tree seals signal_io stale_epoll peek_offset pending_error datagram outside \
-            private_mapping threads 2>said
+            private_mapping optional threads 2>said
         move $p checkpoint; completes
         for what in seals signal-driven "epoll entry" "option 42" "pending error" datagrams pidfd \
-            /stat "private mapping" "separate directory" securebits; do said "omits .*$what"; done
+            /stat "private mapping" "separate directory" securebits $(cat supported); do said "omits .*$what"; done
         [ $(nice) = 19 ] || said "nice value"
         hold "" seals 2>said; move $p checkpoint; completes; said seals
         "#,

@@ -116,6 +116,14 @@ def private_mapping():
     fd = scratch("private")
     os.write(fd, b"x"); keep(mmap.mmap(fd, 1, mmap.MAP_PRIVATE))
 
+def optional():
+    """Lists in the file `supported` what this kernel has let it change."""
+    KEYCTL, SET_MEMPOLICY, PROCESS_KEYRING, MPOL_LOCAL = 250, 238, -2, 4
+    results = {"keyring": libc.syscall(KEYCTL, 0, PROCESS_KEYRING, 1),
+               "NUMA": libc.syscall(SET_MEMPOLICY, MPOL_LOCAL, None, 0)}
+    with open("supported", "w") as file:
+        print(*(name for name, result in results.items() if result >= 0), file=file)
+
 def threads():
     CLONE_FS, PR_SET_KEEPCAPS = 0x200, 8
     in_thread(lambda: (libc.unshare(CLONE_FS), os.chdir("/")))

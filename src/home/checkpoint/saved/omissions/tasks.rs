@@ -58,6 +58,8 @@ impl Task {
         for (file, what) in [
             ("attr/current", "the security label"),
             ("coredump_filter", "the core dump filter"),
+            ("loginuid", "the login UID"),
+            ("cgroup", "the cgroup"),
         ] {
             attributes.insert(what.into(), read(file).unwrap_or_default());
         }
@@ -134,6 +136,7 @@ pub(super) fn omitted_when_stopped(
     for ((value, _), (_, default, what)) in calls.ask(&questions)?.into_iter().zip(DEFAULTS) {
         found.extend((value >= 0 && value != default).then_some(what));
     }
+    found.extend(keyrings_and_numa_policy(calls)?);
     let mut contexts = Vec::from_iter(
         procfs::threads(pid)?
             .into_iter()
@@ -143,6 +146,35 @@ pub(super) fn omitted_when_stopped(
     found.extend((contexts.len() > 1).then_some("the separate directory or umask of a thread"));
     found.extend((exit_signal(pid) != Some(abi::SIGCHLD)).then_some("the termination signal"));
     Ok(found)
+}
+
+fn keyrings_and_numa_policy(calls: &mut impl Calls) -> io::Result<Vec<&'static str>> {
+    const KEY_SPEC_THREAD_KEYRING: i64 = -1;
+    const KEY_SPEC_PROCESS_KEYRING: i64 = -2;
+    const KEYCTL_GET_KEYRING_ID: u64 = 0;
+    let keyring = |which: i64| Question {
+        nr: abi::SYS_KEYCTL,
+        args: [KEYCTL_GET_KEYRING_ID, which as u64, 0, 0, 0, 0],
+        at: None,
+    };
+    let policy = Question {
+        nr: abi::SYS_GET_MEMPOLICY,
+        args: [0; 6],
+        at: Some(0),
+    };
+    let replies = calls.ask(&[
+        keyring(KEY_SPEC_THREAD_KEYRING),
+        keyring(KEY_SPEC_PROCESS_KEYRING),
+        policy,
+    ])?;
+    let [(thread, _), (process, _), (result, [mode, ..])] = replies[..] else {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    };
+    let found = [
+        (thread > 0 || process > 0).then_some("the keyring"),
+        (result == 0 && mode as u32 != 0).then_some("the NUMA policy"),
+    ];
+    Ok(found.into_iter().flatten().collect())
 }
 
 fn filesystem_context(tid: i32) -> Option<(PathBuf, PathBuf, u32)> {
