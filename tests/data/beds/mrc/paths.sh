@@ -14,7 +14,7 @@ for user in $users; do
     expect 255 "*do not overlap*" mrc --no-namespace -r .=/in -d a=/out host2 true
     mkdir other/bound; mount -n --bind a/b other/bound
     for export in other=/out other/bound=/out/bound; do
-        expect 255 "*through the mount*" mrc -d a=/in -d $export host2 mv /in/b/f /out/bound/
+        expect 2 "*through the mount*" mrc -d a=/in -d $export host2 mv /in/b/f /out/bound/
     done
     umount -n other/bound; rmdir other/bound
     expect 0 data cat a/b/f
