@@ -11,6 +11,7 @@ use std::io;
 use crate::config::Paths;
 use crate::sys::{accounts, process, unix};
 use crate::wire::batch_table;
+use crate::wire::client::Client;
 use crate::wire::control::{Expected, Frozen, Place, ProcInfo, Returns};
 use crate::wire::queue::{Job, JobId, State};
 use clap::{Arg, ArgAction, Command};
@@ -97,6 +98,19 @@ pub fn run(args: &[OsString]) -> i32 {
     }
 }
 
+fn batch_jobs(client: &mut Client) -> io::Result<Vec<ProcInfo>> {
+    let records = batch_table::live(&Paths::from_env());
+    let mut jobs = Vec::from_iter(records.iter().filter_map(|job| job.info()));
+    if !jobs.is_empty() {
+        let mut silent = cluster::status(client)?.nodes;
+        silent.retain(|node| !node.alive);
+        for job in &mut jobs {
+            batch_table::note_outage(job, |node| silent.iter().all(|it| it.address != node));
+        }
+    }
+    Ok(jobs)
+}
+
 fn show(options: &Options) -> io::Result<()> {
     if !process::sees_others() {
         return Err(io::Error::other(
@@ -108,8 +122,7 @@ fn show(options: &Options) -> io::Result<()> {
     let local = !options.guests_only;
     let guests = !options.local_only && !options.away_only;
     let mut procs = cluster::list(&mut client, local, guests)?;
-    let batch_jobs = batch_table::live(&Paths::from_env());
-    procs.extend(batch_jobs.iter().filter_map(|job| job.info()));
+    procs.extend(batch_jobs(&mut client)?);
     let jobs = JobTable::fetch()?;
     let is_listed = |job: &&Job| job.state == State::Waiting || !options.jobs.is_empty();
     procs.extend(jobs.iter().filter(is_listed).map(without_warden));

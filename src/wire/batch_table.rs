@@ -15,7 +15,20 @@ use crate::config::Paths;
 use crate::sys::procfs;
 
 /// The reason why a batch job does not migrate, in listings.
-pub(crate) const BATCH_JOB: &str = "batch job";
+const BATCH_JOB: &str = "batch job";
+
+/// Adds to a batch job's row that its node does not respond, if `responds` says so.
+pub(crate) fn note_outage(info: &mut ProcInfo, responds: impl FnOnce(Ipv4Addr) -> bool) {
+    if matches!(info.place, Place::Away(node) if !responds(node)) {
+        info.stays = Some(format!("{BATCH_JOB}; its node does not respond"));
+    }
+}
+
+pub(crate) fn is_batch_job(info: &ProcInfo) -> bool {
+    info.stays
+        .as_ref()
+        .is_some_and(|why| why.starts_with(BATCH_JOB))
+}
 
 /// What the recorded process is.
 #[derive(Clone, Copy, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::net::Ipv4Addr;
 
-use crate::wire::batch_table::BATCH_JOB;
+use crate::wire::batch_table::is_batch_job;
 use crate::wire::control::{ON_ITS_WAY, Outcome, Place, ProcInfo};
 use crate::wire::queue::Entry;
 use serde::Serialize;
@@ -82,7 +82,7 @@ struct Process<'a> {
 
 fn process_state(info: &ProcInfo, home: Ipv4Addr) -> &'static str {
     match info.place {
-        _ if info.stays.as_deref() == Some(BATCH_JOB) => "batch",
+        _ if is_batch_job(info) => "batch",
         _ if info.frozen.is_frozen() => "frozen",
         Place::Starting => "starting",
         Place::Leaving => "migrating",

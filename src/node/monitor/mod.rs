@@ -3,7 +3,7 @@
 //!
 //! Requests that arrive during a listing share it. A restart of mosd resets the counters.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::rc::Rc;
@@ -14,6 +14,7 @@ use mio::net::TcpStream;
 use crate::node::cluster::Cluster;
 use crate::node::requests::Listing;
 use crate::sys::{procfs, socket, unix};
+use crate::wire::batch_table::note_outage;
 use crate::wire::control::{Outcome, Place, ProcInfo};
 use crate::wire::events::Summary;
 use crate::wire::frame;
@@ -100,7 +101,14 @@ impl Monitor {
         if self.waiting.is_empty() {
             return;
         }
+        // A `-M` job on this node is in the listing already.
+        let listed = HashSet::<i32>::from_iter(listing.processes().map(|(_, info)| info.pid));
+        let repeated = summary
+            .batch_jobs
+            .extract_if(.., |job| listed.contains(&job.info.pid));
+        summary.batch.started -= repeated.count() as u32;
         for job in &mut summary.batch_jobs {
+            note_outage(&mut job.info, |node| cluster.is_alive(node));
             if let Place::Away(node) = &mut job.info.place {
                 *node = cluster.primary_address(*node);
             }

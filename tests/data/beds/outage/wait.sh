@@ -40,6 +40,7 @@ for name in killed interrupted; do
 done
 report cancelled survivor
 waitfor sh -c 'mosps -Aw | grep "its node is unreachable"'
+waitfor sh -c 'mosps -Aw | grep "batch job; its node does not respond"'
 waitfor on 2 sh -c 'mosps -Vw | grep "its home node is unreachable"'
 waitfor grep "process $(cat mapper.pid) is paused" log
 (printf new 1<>shared) & writer=$!
