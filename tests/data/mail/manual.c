@@ -156,8 +156,10 @@ static void signalled(int mine)
 {
 	struct sigaction action = {.sa_handler = count};
 	sigaction(SIGALRM, &action, 0);
-	ualarm(50000, 0);
+	/* It repeats, because a migration can delay the read past the first alarm. */
+	ualarm(50000, 500000);
 	CHECK(fails(read(mine, text, 9), EINTR));
+	ualarm(0, 0);
 }
 
 static void copies(int mine, int them)
