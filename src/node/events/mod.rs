@@ -31,6 +31,7 @@ const MAX_LISTED: usize = 5000;
 pub struct EventLog {
     paths: Paths,
     next_check: Instant,
+    next_node_check: Instant,
     nodes: Nodes,
     losses: Losses,
     batch_jobs: HashMap<Pid, Record>,
@@ -44,6 +45,7 @@ impl EventLog {
     pub fn new(paths: &Paths) -> EventLog {
         EventLog {
             paths: paths.clone(),
+            next_node_check: Instant::now(),
             next_check: Instant::now(),
             nodes: Nodes::default(),
             losses: Losses::default(),
@@ -60,7 +62,10 @@ impl EventLog {
             return;
         }
         self.next_check = now + INTERVAL;
-        self.nodes.update(cx);
+        if now >= self.next_node_check {
+            self.nodes.update(cx);
+            self.next_node_check = now + self.nodes.interval();
+        }
         for pid in std::mem::take(&mut self.exited) {
             if self.batch_jobs.get(&pid).is_some_and(|it| !it.is_alive()) {
                 self.end_batch_job(cx.cluster, pid, false, "has ended; its status is unknown");

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use crate::gossip::Standing;
 use crate::node::clients::Role;
@@ -27,13 +28,19 @@ pub fn name(cluster: &Cluster, node: Ipv4Addr) -> String {
 }
 
 impl Nodes {
+    /// The least time between updates, which keeps their share of a CPU independent of the
+    /// cluster's size.
+    pub fn interval(&self) -> Duration {
+        Duration::from_millis(self.0.as_ref().map_or(0, HashMap::len) as u64)
+    }
+
     pub fn update(&mut self, cx: Context) {
         let cluster = cx.cluster;
         // A node that is turned off receives no gossip.
         if cluster.modes().off {
             return;
         }
-        let mut states = HashMap::new();
+        let mut states = HashMap::with_capacity(self.0.as_ref().map_or(0, HashMap::len));
         for node in cluster
             .config()
             .world()
