@@ -27,7 +27,7 @@ impl FileMaps {
     }
 
     /// Whether the guest has mapped a copy of a file with this inode number.
-    pub fn may_have_copy(&self, inode: u64) -> bool {
+    pub(crate) fn may_have_copy(&self, inode: u64) -> bool {
         self.files.values().any(|file| file.inode == inode)
     }
 
