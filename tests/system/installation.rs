@@ -1,5 +1,6 @@
 //! The packages, and the service under systemd. Nothing is installed on this machine.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ fn scratch(name: &str) -> Scratch {
 }
 
 fn assert_passes(bed: Command) {
-    let out = process::run(bed, Duration::from_secs(900));
+    let project = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let out = process::run_in(project, bed, Duration::from_secs(900));
     let said = String::from_utf8_lossy(&out.stdout) + String::from_utf8_lossy(&out.stderr);
     assert!(said.lines().any(|line| line.trim() == "passed"), "{said}");
 }

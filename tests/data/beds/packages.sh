@@ -9,7 +9,7 @@ done
 lintian --allow-root --fail-on error packages/mos_1.0_amd64.deb
 
 ip link set lo up
-cp mos "$tests/data/beds/package_life.sh" packages/
+cp mos "$tests/beds/package_life.sh" packages/
 for format in deb rpm; do
     mkdir $format; mount -t tmpfs layers $format
     mkdir $format/upper $format/work $format/root
