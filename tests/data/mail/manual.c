@@ -132,6 +132,7 @@ static void sending(int mine, int them)
 	CHECK(write(them, large, 32 << 20) == 32 << 20 && fcntl(them, F_SETFL, O_NONBLOCK) == 0);
 	CHECK(fails(write(them, large, 1), ENOSPC));
 	CHECK(read(mine, large, 1 << 25) == 1 << 25);
+	free(large);
 	for (count = 0; count < most && write(them, "x", 1) == 1; count++)
 		;
 	CHECK(count == most || count == 10000 && errno == ENOSPC);
@@ -148,7 +149,6 @@ static void sending(int mine, int them)
 	ends[0] = end_to(getppid());
 	CHECK(fails(write(ends[0], "x", 1), EACCES) && close(ends[0]) == 0 && fails(write(mine, "x", 1), EBADF));
 	CHECK(fails(read(them, text, 1), EBADF) && fstat(them, &facts) == 0 && S_ISFIFO(facts.st_mode));
-	free(large);
 }
 
 /* What is interrupted by a handler fails, or is made again, as with a pipe. */
