@@ -22,8 +22,14 @@ fn output(command: &mut Command) -> String {
 /// Writes the rustdoc JSON of `package` to `file`.
 fn document(package: &Path, file: &Path) {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("api");
-    let mut cargo = fresh(env!("CARGO"));
-    cargo.current_dir(package).env("CARGO_TARGET_DIR", &target);
+    let cargo = || {
+        let mut cargo = fresh(env!("CARGO"));
+        cargo.current_dir(package).env("CARGO_TARGET_DIR", &target);
+        cargo
+    };
+    // Cargo takes both revisions for one package, and would reuse the other's build script.
+    output(cargo().args(["clean", "--locked", "--package", "mos"]));
+    let mut cargo = cargo();
     // JSON output is an unstable feature.
     cargo.env("RUSTC_BOOTSTRAP", "mos");
     cargo.args(["rustdoc", "--locked", "--lib", "--", "-Zunstable-options"]);
