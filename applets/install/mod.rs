@@ -61,8 +61,12 @@ pub fn run(args: &[OsString]) -> i32 {
                 .is_none_or(|root| root == Path::new("/"))
                 && cluster::mosd_is_replaced()
             {
+                let restart = match crate::config::Paths::from_env().up_option() {
+                    Some(option) => format!("mos up{option}"),
+                    None => "systemctl restart mosd".into(),
+                };
                 println!(
-                    "mos: mosd is still running the old binary; restart it (systemctl restart mosd). Running processes are not affected."
+                    "mos: mosd is still running the old binary; restart it ({restart}). Running processes are not affected."
                 );
             }
             0

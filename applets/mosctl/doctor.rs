@@ -2,6 +2,7 @@
 
 mod configuration;
 mod encryption;
+mod managed;
 mod modes;
 mod remedy;
 
@@ -96,14 +97,12 @@ fn examine() -> io::Result<Found> {
                 format!("mosd is not responding: {error}"),
                 match error.kind() {
                     io::ErrorKind::PermissionDenied => "make those directories accessible",
-                    _ if Paths::personal() == Some(Paths::from_env()) => {
-                        "start it: run mos up on node 1"
-                    }
                     _ => "start it: systemctl start mosd, or mosd",
                 },
             ));
         }
     }
+    managed::adapt(&mut found, &Paths::from_env());
     Ok(found)
 }
 

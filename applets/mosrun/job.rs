@@ -1,9 +1,11 @@
 //! Starts a job: finds its candidate nodes, waits in the queue, and runs it.
 
+use std::fs::File;
 use std::io;
 use std::net::Ipv4Addr;
 
 use crate::batch::cluster;
+use crate::config::Paths;
 use crate::home::launch::{Location, Options};
 use crate::wire::again::with_mosd;
 use crate::wire::queue::{Allowed, Ticket};
@@ -27,8 +29,16 @@ impl JobOptions {
         self.batch.is_batch_job()
     }
 
-    pub fn queued(&self) -> &QueueOptions {
-        &self.queued
+    /// Registers a list of commands. If they cannot start without mosd, returns mosd's pid file:
+    /// `mos down` does not remove a node while a job has that open.
+    pub fn register_list(&self, options: &Options) -> io::Result<Option<File>> {
+        let needs_cluster = self.queued.register(options)?.is_some()
+            || self.is_batch_job()
+            || self.batch.has_list(options)
+            || options.needs_cluster();
+        Ok(File::open(Paths::from_env().lock())
+            .ok()
+            .filter(|_| needs_cluster))
     }
 
     /// Runs the job and exits as it does. Returns only on failure, with an exit status and a message.

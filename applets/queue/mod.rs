@@ -39,9 +39,10 @@ const SAME_WISH: Duration = Duration::from_secs(1);
 pub fn run(name: &str, most: usize, mut options: Options, job: JobOptions) -> i32 {
     let files = options.program.pop().unwrap_or_default();
     let (commands, failures) = names(&files);
+    let mut _registration = None;
     let begin = || {
         leave_wrapper(&mut options)?;
-        job.queued().register(&options)?;
+        _registration = job.register_list(&options)?;
         let ignored = procfs::status(std::process::id() as i32)?.ignored;
         let ignores = |signal: &i32| ignored & 1 << (signal - 1) != 0;
         if ignores(&SIGCHLD) {

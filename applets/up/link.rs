@@ -2,19 +2,21 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, IsTerminal};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use crate::ssh;
+use crate::sys::terminal::printable;
 use crate::sys::{socket, timeout, unix};
 use crate::wire::frame::{read_frame, write_frame};
 
-use super::protocol::{Facts, LIMIT, Reply, Request};
+use super::protocol::{Facts, LIMIT, Request, Response};
 use super::{AGENT, Scope};
 use crate::applets::common::announce;
 
@@ -22,6 +24,8 @@ use crate::applets::common::announce;
 const PARALLEL: usize = 10;
 /// How long a host may be silent, except while processes migrate.
 const TIMEOUT: Duration = Duration::from_secs(90);
+/// A longer wait is reported.
+pub const NOTICEABLE: Duration = Duration::from_secs(3);
 /// How much of the end of stderr is searched for the reason of a failure, in bytes.
 const STDERR_TAIL: u64 = 1024;
 
@@ -50,25 +54,8 @@ impl Link {
         Link::new(child, stdout, stderr, false)
     }
 
-    /// Connects to all hosts. Those that need a password or a new host key are then tried one at a
-    /// time, so that ssh's prompts do not mix.
-    pub fn to_all(scope: Scope, hosts: &[&str]) -> Vec<io::Result<Link>> {
-        let connect = |at: usize| Link::remote(scope, hosts[at], false);
-        let mut links = parallel("connecting", hosts.len(), &connect);
-        let may_prompt = |error: &io::Error| {
-            let text = error.to_string();
-            text.contains("Permission denied (") || text.contains("Host key verification failed")
-        };
-        for (link, host) in links.iter_mut().zip(hosts) {
-            if io::stdin().is_terminal() && link.as_ref().is_err_and(may_prompt) {
-                *link = Link::remote(scope, host, true);
-                announce("");
-            }
-        }
-        links
-    }
-
-    fn remote(scope: Scope, host: &str, interactive: bool) -> io::Result<Link> {
+    /// Fails with `PermissionDenied` if a jump host refuses the login.
+    pub fn remote(scope: Scope, host: &str, interactive: bool) -> io::Result<Link> {
         let stderr = unix::memfd(c"stderr")?;
         let mut command = ssh::command();
         command.args([
@@ -113,11 +100,20 @@ impl Link {
             .filter(|_| !self.broken.load(Relaxed));
         let mut stdin = stdin.ok_or_else(|| self.lost())?;
         write_frame(&mut stdin, request).map_err(|_| self.lost())?;
-        if !matches!(request, Request::Recall | Request::Remove) {
-            self.await_reply()?;
+        let mut shown = String::new();
+        loop {
+            if !matches!(request, Request::Recall | Request::Remove) {
+                self.await_reply()?;
+            }
+            match read_frame(&mut &self.replies, LIMIT).map_err(|_| self.lost())? {
+                Response::Done(reply) => return reply.map_err(io::Error::other),
+                Response::Waiting(what) if what == shown => {}
+                Response::Waiting(what) => {
+                    waiting_for(&self.facts.hostname, &what);
+                    shown = what;
+                }
+            }
         }
-        let reply: Reply = read_frame(&mut &self.replies, LIMIT).map_err(|_| self.lost())?;
-        reply.map_err(io::Error::other)
     }
 
     /// Makes a binary that was copied for this connection part of the node.
@@ -171,9 +167,45 @@ fn explain(what: &str, stderr: &File) -> io::Error {
     let mut tail = [0; STDERR_TAIL as usize];
     let count = stderr.read_at(&mut tail, size.saturating_sub(STDERR_TAIL));
     let tail = String::from_utf8_lossy(&tail[..count.unwrap_or(0)]);
-    io::Error::other(match tail.trim().lines().last() {
-        Some(line) => format!("{what} ({line})"),
-        None => what.to_owned(),
+    let mut lines = tail.trim().lines();
+    let Some(last) = lines.next_back() else {
+        return io::Error::other(what.to_owned());
+    };
+    match lines.rfind(|line| is_refusal(line)) {
+        Some(line) if !is_refusal(last) => io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            format!("the login to the jump host failed ({})", line.trim()),
+        ),
+        _ => io::Error::other(format!("{what} ({last})")),
+    }
+}
+
+/// Whether ssh's message is about a failure that a prompt could have avoided.
+pub fn is_refusal(text: &str) -> bool {
+    [
+        "Permission denied (",
+        "Host key verification failed",
+        "Too many authentication failures",
+    ]
+    .iter()
+    .any(|message| text.contains(message))
+}
+
+pub fn waiting_for(host: &str, what: &str) {
+    announce("");
+    eprintln!("{host}: waiting for {}", printable(what));
+}
+
+/// Runs `work`, and calls `report` once if it takes long.
+pub fn report_delay<T>(report: &(dyn Fn() + Sync), work: impl FnOnce() -> T) -> T {
+    std::thread::scope(|scope| {
+        let (_working, finished) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            if finished.recv_timeout(NOTICEABLE) == Err(RecvTimeoutError::Timeout) {
+                report();
+            }
+        });
+        work()
     })
 }
 

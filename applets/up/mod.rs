@@ -8,6 +8,8 @@
 mod agent;
 mod encryption;
 mod link;
+mod login;
+mod ports;
 mod protocol;
 mod roster;
 mod setup;
@@ -45,6 +47,14 @@ impl Scope {
             Scope::System => Err(io::Error::other(
                 "--system needs root on every machine; run it as root, and log in as root@HOST",
             )),
+        }
+    }
+
+    /// What follows `mos up` or `mos down` in a suggested command.
+    fn option(self) -> &'static str {
+        match self {
+            Scope::Personal => "",
+            Scope::System => " --system",
         }
     }
 
@@ -112,11 +122,13 @@ pub fn command_down() -> Command {
         .bin_name("mos down")
         .about("bring processes home and remove what mos up created")
         .version(env!("CARGO_PKG_VERSION"))
-        .arg(hosts("Hosts to remove [default: the whole cluster]"))
+        .arg(hosts(
+            "Hosts to remove, by name or node number [default: the whole cluster]",
+        ))
         .arg(switch("system", "Act on the cluster of mos up --system"))
         .arg(switch(
             "force",
-            "Drop unreachable hosts without cleaning them",
+            "Drop unreachable hosts, and abandon processes that depend on them",
         ))
 }
 

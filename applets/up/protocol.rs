@@ -18,6 +18,8 @@ pub struct Facts {
     pub addresses: Vec<Ipv4Addr>,
     /// That of the node which `mos up` has installed here, if any.
     pub identity: Option<String>,
+    /// A mos binary on the machine, as a command for a login shell.
+    pub program: String,
     pub can_encrypt: bool,
     /// The setting in the node's `encryption` file, if it has one.
     pub encryption: Option<String>,
@@ -27,6 +29,14 @@ pub struct Facts {
 pub enum Request {
     /// Fails if the machine cannot be a node. Changes nothing.
     Check,
+    /// Fails if a program other than the node's mosd uses this port.
+    CheckPort(Ipv4Addr, u16),
+    /// Fails if the node has processes.
+    CheckIdle,
+    /// Sets a port that `mos up` has chosen. Stops mosd if that is a change.
+    SetPort(u16),
+    /// Lets `Recall` and `Remove` abandon processes that cannot return home.
+    Force,
     /// Marks the node's directory with this identity.
     Claim(String),
     /// The agent's binary was copied for this command, and is to be removed with the node.
@@ -51,3 +61,11 @@ pub enum Request {
 
 /// A note for the user, which may be empty, or the reason for a failure.
 pub type Reply = Result<String, String>;
+
+/// An agent answers a request with any number of `Waiting`, and then `Done`.
+#[derive(Serialize, Deserialize)]
+pub enum Response {
+    /// What the agent waits for.
+    Waiting(String),
+    Done(Reply),
+}

@@ -24,6 +24,13 @@ pub struct Member {
     pub host: String,
 }
 
+impl Member {
+    /// The destination without its user.
+    fn name(&self) -> &str {
+        self.host.rsplit('@').next().unwrap_or_default()
+    }
+}
+
 impl fmt::Display for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "node {} ({}, {})", self.number, self.host, self.address)
@@ -39,13 +46,13 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// Reads the list, which is empty if this machine manages no cluster.
-    pub fn load(paths: &Paths) -> io::Result<Roster> {
+    /// Reads the list, which is empty if this machine manages no cluster. `force` skips invalid lines.
+    pub fn load(paths: &Paths, force: bool) -> io::Result<Roster> {
         let file = paths.etc().join(FILE);
-        Roster::parse(&read_text(&file)?.unwrap_or_default(), file)
+        Roster::parse(&read_text(&file)?.unwrap_or_default(), file, force)
     }
 
-    fn parse(text: &str, file: PathBuf) -> io::Result<Roster> {
+    fn parse(text: &str, file: PathBuf, force: bool) -> io::Result<Roster> {
         let cluster = format!("{:016x}", unix::random_u64());
         let mut roster = Roster {
             file,
@@ -54,10 +61,16 @@ impl Roster {
         };
         for (line, text) in (1..).zip(text.lines()) {
             if roster.parse_line(text).is_none() {
-                return Err(io::Error::other(format!(
+                let what = format!(
                     "{}:{line}: expected \"cluster ID\" or \"NUMBER ADDRESS HOST\"",
                     roster.file.display()
-                )));
+                );
+                if !force {
+                    return Err(io::Error::other(format!(
+                        "{what}; correct or delete the line"
+                    )));
+                }
+                eprintln!("{what}; line ignored");
             }
         }
         Ok(roster)
@@ -101,6 +114,32 @@ impl Roster {
         self.members.iter().find(|it| it.number == number)
     }
 
+    /// The host that a user means by its destination, its name without a user, its number or its address.
+    pub fn find(&self, name: &str) -> Option<&Member> {
+        let matches = |it: &&Member| {
+            [it.name(), &it.number.to_string(), &it.address.to_string()].contains(&name)
+        };
+        let matching: Vec<&Member> = self.remote().filter(matches).collect();
+        let unique = matching.first().copied().filter(|_| matching.len() == 1);
+        self.remote().find(|it| it.host == name).or(unique)
+    }
+
+    /// The nodes' names, in the format of `/etc/hosts`.
+    fn names(&self) -> String {
+        let mut text = String::new();
+        for member in &self.members {
+            let short = Some(member.name())
+                .filter(|it| *it != member.host && self.find(it) == Some(member));
+            for name in short.into_iter().chain([member.host.as_str()]) {
+                // A node's address never stands for another node.
+                if !self.members.iter().any(|it| name.parse() == Ok(it.address)) {
+                    text += &format!("{} {name}\n", member.address);
+                }
+            }
+        }
+        text
+    }
+
     pub fn next_number(&self) -> u32 {
         self.members
             .last()
@@ -123,7 +162,7 @@ impl Roster {
         format!("node {number} of cluster {}", self.cluster)
     }
 
-    /// The maps and the address for `member`.
+    /// The maps, the address and the node names for `member`.
     pub fn files(&self, member: &Member) -> Files {
         let numbers = self.lines(|it| format!("{} {} 1\n", it.number, it.address));
         vec![
@@ -133,6 +172,7 @@ impl Roster {
             ),
             ("userview.map".into(), numbers),
             ("mosip".into(), format!("{}\n", member.address)),
+            (Paths::UP_NAMES.into(), self.names()),
         ]
     }
 
@@ -148,7 +188,7 @@ mod tests {
     #[test]
     fn a_stored_list_keeps_its_numbers() {
         let text = include_str!("../../tests/data/stored/up.hosts");
-        let roster = Roster::parse(text, "f".into()).unwrap();
+        let roster = Roster::parse(text, "f".into(), false).unwrap();
         assert_eq!(
             roster.identity(roster.next_number()),
             "node 5 of cluster 5f"
@@ -156,7 +196,7 @@ mod tests {
         let files = roster.files(roster.remote().next().unwrap());
         assert_eq!(files[1].1, "1 192.0.2.1 1\n4 192.0.2.9 1\n");
         assert_eq!(files[2].1, "192.0.2.9\n");
-        let error = Roster::parse("\n2 b c", "f".into()).err().unwrap();
+        let error = Roster::parse("\n2 b c", "f".into(), false).err().unwrap();
         assert!(error.to_string().starts_with("f:2: expected"));
     }
 }

@@ -4,13 +4,14 @@ use std::fmt::Display;
 use std::io;
 use std::net::Ipv4Addr;
 
-use crate::config::{Paths, Ports, Secret, read_ports, read_text};
-use crate::sys::{socket, unix};
+use crate::config::{Paths, Secret, read_text};
+use crate::sys::socket;
 
 use super::link::{Link, parallel};
+use super::ports::Port;
 use super::protocol::{Facts, Files, Request};
 use super::roster::{FIRST, MAX_NODES, Member, Roster};
-use super::{Scope, encryption, verify};
+use super::{Scope, encryption, login, verify};
 
 struct Node {
     member: Member,
@@ -39,14 +40,23 @@ pub fn run(scope: Scope, hosts: &[String], port: Option<u16>) -> io::Result<bool
     let paths = scope.paths()?;
     let mut setup = Setup {
         scope,
-        roster: Roster::load(&paths)?,
+        roster: Roster::load(&paths, false)?,
         paths,
         nodes: Vec::new(),
         failed: Vec::new(),
         complete: true,
     };
-    let ports = setup.ports(port)?;
+    let existing = setup.roster.get(FIRST).map(|_| &setup.paths);
+    let mut ports = Port::initial(scope, existing, port)?;
     setup.connect(hosts)?;
+    if setup.nodes.len() == setup.roster.members().len() {
+        let nodes: Vec<_> = setup
+            .nodes
+            .iter()
+            .map(|it| (&it.member, &it.link))
+            .collect();
+        ports = ports.avoid_conflicts(&nodes);
+    }
     let started = setup.require_hosts().and_then(|()| setup.start(ports));
     if started.is_err() && setup.nodes[0].is_new() && setup.roster.remote().next().is_none() {
         setup.nodes[0].link.ask(&Request::Remove)?;
@@ -72,28 +82,6 @@ impl Setup {
             )),
             false => Ok(()),
         }
-    }
-
-    fn ports(&self, wanted: Option<u16>) -> io::Result<Ports> {
-        let both = |port| Ports {
-            tcp: port,
-            udp: port,
-        };
-        if self.roster.members().is_empty() || !self.paths.ports().exists() {
-            return Ok(wanted.map(both).unwrap_or(match self.scope {
-                // Users who share machines get different ports, below the ephemeral range.
-                Scope::Personal => both(20_000 + (unix::euid() % 10_000) as u16),
-                Scope::System => Ports::default(),
-            }));
-        }
-        let ports = read_ports(&self.paths.ports())?;
-        if wanted.is_some_and(|port| both(port) != ports) {
-            return Err(io::Error::other(format!(
-                "the cluster uses port {}; to change it, run \"mos down\" first",
-                ports.tcp
-            )));
-        }
-        Ok(ports)
     }
 
     /// The existing hosts, then the new ones.
@@ -122,9 +110,9 @@ impl Setup {
         let hosts = self.destinations(added)?;
         let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
         let local = Link::local(self.scope)?;
-        self.check_identity(FIRST, &local.facts)?;
+        self.check_identity(FIRST, None, &local.facts)?;
         local.ask(&Request::Check)?;
-        let links = Link::to_all(self.scope, &hosts);
+        let links = login::to_all(self.scope, &hosts);
         let checks = parallel("checking", links.len(), &|at| match &links[at] {
             Ok(link) => link.ask(&Request::Check),
             Err(error) => Err(io::Error::other(error.to_string())),
@@ -134,18 +122,27 @@ impl Setup {
         for ((host, link), check) in hosts.into_iter().zip(links).zip(checks) {
             if let Err(why) = check.and(link).and_then(|link| self.admit(host, link)) {
                 self.report(host, &why);
+                if self.roster.remote().any(|it| it.host == host) {
+                    let option = self.scope.option();
+                    eprintln!("To remove it from the cluster: mos down{option} --force {host}");
+                }
             }
         }
         Ok(())
     }
 
-    fn check_identity(&self, number: u32, facts: &Facts) -> io::Result<()> {
+    fn check_identity(&self, number: u32, host: Option<&str>, facts: &Facts) -> io::Result<()> {
         match &facts.identity {
             Some(found) if *found != self.roster.identity(number) => {
+                let ssh = std::env::var("MOS_SSH").unwrap_or_else(|_| "ssh".into());
+                let mos = host.map_or("mos".into(), |host| {
+                    format!("{ssh} {host} {}", facts.program)
+                });
                 Err(io::Error::other(format!(
                     "{} is already {found}; manage it from that cluster's node 1, \
-                 or run \"mos down\" on it",
-                    facts.hostname
+                     or remove it with \"{mos} down{}\"",
+                    facts.hostname,
+                    self.scope.option()
                 )))
             }
             _ => Ok(()),
@@ -168,7 +165,7 @@ impl Setup {
                     && facts.addresses.contains(&it.address)
         });
         let number = known.map_or(self.roster.next_number(), |it| it.number);
-        self.check_identity(number, facts)?;
+        self.check_identity(number, Some(host), facts)?;
         if let Some(why) = encryption::refusal(&self.facts(), facts) {
             return Err(io::Error::other(why));
         }
@@ -211,11 +208,10 @@ impl Setup {
     }
 
     /// The files that a node gets once. Node 1's are the model, since the user may change them.
-    fn settings(&self, ports: Ports) -> io::Result<Files> {
+    fn settings(&self, ports: Port) -> io::Result<Files> {
         let generate = || format!("{}\n", String::from_utf8_lossy(&Secret::generate().0));
         let secret = read_text(&self.paths.secret())?.unwrap_or_else(generate);
-        let ports = format!("tcp {}\nudp {}\n", ports.tcp, ports.udp);
-        let mut files = vec![("secret".into(), secret), ("ports".into(), ports)];
+        let mut files = vec![("secret".into(), secret), ("ports".into(), ports.text())];
         let complete = self.nodes.len() == self.roster.members().len();
         if let Some(setting) = encryption::setting(&self.facts(), complete) {
             files.push(("encryption".into(), format!("{setting}\n")));
@@ -223,7 +219,7 @@ impl Setup {
         Ok(files)
     }
 
-    fn start(&mut self, ports: Ports) -> io::Result<()> {
+    fn start(&mut self, ports: Port) -> io::Result<()> {
         let settings = Request::Create(self.settings(ports)?);
         let install = |setup: &Setup, node: &Node| {
             let Node { member, link } = node;
@@ -234,6 +230,7 @@ impl Setup {
             link.adopt_binary()?;
             link.ask(&settings)?;
             link.ask(&Request::Update(setup.roster.files(member)))?;
+            ports.apply(setup.scope, member, link)?;
             link.ask(&Request::Start)
         };
         // Node 1 is first, so that no host gets a secret which node 1 has not stored.
@@ -261,7 +258,7 @@ impl Setup {
     }
 
     /// After hosts were removed again. The remaining ones may all support encryption.
-    fn distribute_roster(&mut self, ports: Ports) -> io::Result<()> {
+    fn distribute_roster(&mut self, ports: Port) -> io::Result<()> {
         let settings = Request::Create(self.settings(ports)?);
         let update = |setup: &Setup, node: &Node| {
             node.link.ask(&settings)?;

@@ -2,24 +2,27 @@
 
 use std::io;
 
-use super::Scope;
 use super::link::{Link, parallel};
 use super::protocol::Request;
 use super::roster::{FIRST, Member, Roster};
+use super::{Scope, login};
 
 type Node = (Member, Link);
 
 /// Removes `hosts`, or all nodes. Returns whether that succeeded everywhere.
 pub fn run(scope: Scope, hosts: &[String], force: bool) -> io::Result<bool> {
-    let mut roster = Roster::load(&scope.paths()?)?;
-    let is_member = |host: &&String| roster.remote().any(|it| it.host == **host);
-    if let Some(host) = hosts.iter().find(|host| !is_member(host)) {
+    let mut roster = Roster::load(&scope.paths()?, force)?;
+    if let Some(host) = hosts.iter().find(|host| roster.find(host).is_none()) {
         let known: Vec<&str> = roster.remote().map(|it| it.host.as_str()).collect();
         return Err(io::Error::other(format!(
             "{host} is not among the hosts that were added from this machine: [{}]",
             known.join(", ")
         )));
     }
+    let numbers: Vec<u32> = hosts
+        .iter()
+        .filter_map(|host| Some(roster.find(host)?.number))
+        .collect();
     let local = Link::local(scope)?;
     let Some(identity) = &local.facts.identity else {
         println!(
@@ -31,14 +34,23 @@ pub fn run(scope: Scope, hosts: &[String], force: bool) -> io::Result<bool> {
         );
         return Ok(true);
     };
-    let here = |label, request| parallel(label, 1, &|_| local.ask(&request)).remove(0);
+    let here = |label, request| {
+        let result = parallel(label, 1, &|_| local.ask(&request)).remove(0);
+        result.map(|note| warn(&local.facts.hostname, &note))
+    };
+    if force {
+        local.ask(&Request::Force)?;
+    }
     if hosts.is_empty() {
         here("bringing processes home", Request::Recall)?;
     }
-    let leaves = |member: &Member| hosts.is_empty() || hosts.contains(&member.host);
+    let leaves = |member: &Member| hosts.is_empty() || numbers.contains(&member.number);
     let (nodes, mut complete) = connect(scope, &mut roster, &leaves, force);
     let leaving = nodes.iter().filter(|(member, _)| leaves(member)).collect();
     let recalled = step("bringing processes home", leaving, &|(_, link)| {
+        if force {
+            link.ask(&Request::Force)?;
+        }
         link.ask(&Request::Recall)
     });
     for (member, _) in step("stopping mosd", recalled, &|(_, link)| {
@@ -68,7 +80,7 @@ fn connect(
 ) -> (Vec<Node>, bool) {
     let members: Vec<Member> = roster.remote().cloned().collect();
     let hosts: Vec<&str> = members.iter().map(|it| it.host.as_str()).collect();
-    let links = Link::to_all(scope, &hosts);
+    let links = login::to_all(scope, &hosts);
     let mut nodes = Vec::new();
     for (member, link) in members.into_iter().zip(links) {
         let link = link.and_then(|link| match &link.facts.identity {
@@ -78,7 +90,13 @@ fn connect(
             None if !link.facts.addresses.contains(&member.address) => Err(io::Error::other(
                 format!("ssh no longer reaches the machine at {}", member.address),
             )),
-            _ => link.adopt_binary().map(|()| link),
+            _ => {
+                // A full disk must not prevent the removal.
+                if let Err(why) = link.adopt_binary() {
+                    warn(&member.host, &format!("the copied binary is kept: {why}"));
+                }
+                Ok(link)
+            }
         });
         match link {
             Ok(link) => nodes.push((member, link)),
@@ -87,8 +105,9 @@ fn connect(
                 println!("{member}: dropped, but not cleaned: {why}");
             }
             Err(why) => eprintln!(
-                "mos down: {}: {why}; try again later, or drop the host with --force",
-                member.host
+                "mos down: {0}: {why}; try again later, or drop the host with \"mos down{1} --force {0}\"",
+                member.host,
+                scope.option()
             ),
         }
     }
@@ -129,9 +148,18 @@ fn step<'a>(
     let mut succeeded = Vec::new();
     for (node, result) in nodes.into_iter().zip(results) {
         match result {
-            Ok(_) => succeeded.push(node),
+            Ok(note) => {
+                warn(&node.0.host, &note);
+                succeeded.push(node);
+            }
             Err(why) => eprintln!("mos down: {}: {why}", node.0.host),
         }
     }
     succeeded
+}
+
+fn warn(host: &str, note: &str) {
+    if !note.is_empty() {
+        eprintln!("mos down: {host}: warning: {note}");
+    }
 }

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A connection to the mosd of `paths`.
 pub fn client(paths: &Paths) -> io::Result<Client> {
     let client = Client::connect(paths)?;
-    client.set_timeout(Some(TIMEOUT))?;
+    client.set_timeout(Some(timeout::scaled(TIMEOUT)))?;
     Ok(client)
 }
 

@@ -30,6 +30,8 @@ pub trait Lookup {
 #[derive(Clone, Debug, Default)]
 pub struct Hosts {
     entries: Vec<(Ipv4Addr, Vec<String>)>,
+    /// The names that were given to `mos up`: any ssh destinations. They take precedence.
+    aliases: Vec<(Ipv4Addr, Vec<String>)>,
     ask_system: bool,
     /// The address in `mosip`.
     own: Option<Ipv4Addr>,
@@ -45,6 +47,7 @@ impl Hosts {
         };
         let mosip = read_mosip(&paths.mosip()).ok().flatten();
         Hosts {
+            aliases: Hosts::parse(&read_table(&paths.etc().join(Paths::UP_NAMES))).entries,
             ask_system: true,
             own: mosip.map(|(_, address)| address),
             ..Hosts::parse(&read_table(&file))
@@ -80,6 +83,7 @@ impl Hosts {
         let here = self
             .entries
             .iter()
+            .chain(&self.aliases)
             .find(|(a, _)| *a == address)
             .and_then(|(_, names)| names.first().cloned());
         here.or_else(|| {
@@ -116,7 +120,12 @@ impl Hosts {
 
 impl Lookup for Hosts {
     fn address(&self, name: &str) -> Result<Ipv4Addr, String> {
-        if let Ok(address) = name.parse() {
+        let same = |known: &String| known.eq_ignore_ascii_case(name);
+        let alias = self
+            .aliases
+            .iter()
+            .find(|(_, names)| names.iter().any(same));
+        if let Some(address) = alias.map(|it| it.0).or(name.parse().ok()) {
             return Ok(address);
         }
         reject_ipv6(name)?;
@@ -127,7 +136,6 @@ impl Lookup for Hosts {
         if !plain || name.starts_with('-') {
             return Err(format!("\"{name}\" is not a valid host name"));
         }
-        let same = |known: &String| known.eq_ignore_ascii_case(name);
         let listed = self
             .entries
             .iter()

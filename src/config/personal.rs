@@ -3,9 +3,10 @@
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use super::node::read_mosip;
 use super::{Config, Member, Paths};
 use crate::sys::unix;
 
@@ -23,12 +24,47 @@ pub fn host_name() -> io::Result<String> {
 }
 
 impl Paths {
+    /// Holds a node's identity. Without this file, a configuration was not written by `mos up`.
+    pub(crate) const UP_IDENTITY: &str = "up.node";
+    /// The names that were given to `mos up`, in the format of `/etc/hosts`.
+    pub(crate) const UP_NAMES: &str = "up.names";
+
+    /// If `mos up` manages this node: what follows `mos up` or `mos down` in a suggested command.
+    pub(crate) fn up_option(&self) -> Option<&'static str> {
+        let option = if self.is_system() { " --system" } else { "" };
+        self.etc()
+            .join(Paths::UP_IDENTITY)
+            .exists()
+            .then_some(option)
+    }
+
+    /// Tells the user how to start this node's mosd.
+    pub(crate) fn how_to_start(&self) -> String {
+        match self.up_option() {
+            Some(option) => format!("run mos up{option} on node 1"),
+            None if self.secret().exists() => "start it with \"mosd\"".into(),
+            None => "create a cluster with \"mos up HOST\", or configure the node and start it with \"mosd\"".into(),
+        }
+    }
+
     /// The user's node on this machine, whether or not it exists. The host name separates machines
     /// that share a home. `XDG_STATE_HOME` is ignored, since ssh sessions often lack it.
     pub fn personal() -> Option<Paths> {
         let home = PathBuf::from(std::env::var_os("HOME")?);
-        let root = home.join(".local/state/mos").join(host_name().ok()?);
-        root.is_absolute().then(|| Paths::under(root))
+        let nodes = Some(home.join(".local/state/mos")).filter(|it| it.is_absolute())?;
+        let root = nodes.join(host_name().ok()?);
+        let renamed = (!root.exists()).then(|| Paths::with_local_address(&nodes));
+        Some(renamed.flatten().unwrap_or_else(|| Paths::under(root)))
+    }
+
+    /// Finds the node of a machine whose host name has changed.
+    fn with_local_address(nodes: &Path) -> Option<Paths> {
+        let entries = nodes.read_dir().ok()?.flatten();
+        let local = unix::local_addresses().ok()?;
+        entries.map(|it| Paths::under(it.path())).find(|node| {
+            let mosip = read_mosip(&node.mosip()).ok().flatten();
+            mosip.is_some_and(|(_, it)| !it.is_loopback() && local.contains(&it))
+        })
     }
 
     /// The machine's node if it is configured, else the user's own if that is. Once a process has

@@ -80,6 +80,17 @@ pub struct Options {
     pub program: Vec<OsString>,
 }
 
+impl Options {
+    /// Whether the program may not simply start at home if mosd has been stopped.
+    pub(crate) fn needs_cluster(&self) -> bool {
+        match self.start {
+            Location::Home => false,
+            Location::Best => self.needmem.is_some(),
+            Location::Node(_) => !self.force,
+        }
+    }
+}
+
 /// What a warden is started with.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WardenJob {
@@ -368,7 +379,13 @@ fn inside(options: &Options) -> io::Result<()> {
         let node = with_mosd(|mut client| {
             let needs = portable(wanted, &mut client)?;
             resolve(options, needs, &mut client)
-        })?;
+        });
+        let is_optional = wanted.is_none() && !options.needs_cluster();
+        let node = match node {
+            // A job outlives its cluster, and continues at home.
+            Err(error) if is_optional && error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            node => node?,
+        };
         if options.start == Location::Home {
             return Ok(());
         }

@@ -55,11 +55,12 @@ impl Client {
         let stream = connect_unix(&path).map_err(|error| {
             let what = match error.kind() {
                 io::ErrorKind::NotFound => {
-                    format!("mos is not running on this node ({} does not exist): start it with \"mosd\"", path.display())
+                    format!("mos is not running on this node ({} does not exist): {}", path.display(), paths.how_to_start())
                 }
                 io::ErrorKind::ConnectionRefused => format!(
-                    "mos is not running on this node (stale socket {}): start it again with \"mosd\"",
-                    path.display()
+                    "mos is not running on this node (stale socket {}): {}",
+                    path.display(),
+                    paths.how_to_start()
                 ),
                 io::ErrorKind::PermissionDenied => format!(
                     "cannot reach mosd at {}: {error}: its directories must be accessible to all users (chmod 755)",

@@ -47,3 +47,29 @@ fn a_system_cluster_serves_all_users_and_leaves_no_files() {
         );
     }
 }
+
+#[test]
+fn names_ports_and_advice_work() {
+    expect(
+        "advice",
+        &[
+            "a jump host sees one failed login",
+            "names select nodes",
+            "a port in use is avoided",
+            "advice works",
+        ],
+    );
+}
+
+#[test]
+fn a_busy_or_broken_cluster_is_removed() {
+    expect(
+        "removal",
+        &[
+            "lists finish",
+            "unresponsive daemons are replaced",
+            "a node that cannot start is removed",
+            "a dead host is not awaited",
+        ],
+    );
+}

@@ -63,3 +63,15 @@ fn a_batch_job_gets_what_a_login_gets() {
         assert_passes(vm);
     }
 }
+
+#[test]
+fn a_personal_node_outlives_its_login() {
+    let polkit = std::path::Path::new("/lib/systemd/system/polkit.service");
+    if require::tools(&["systemctl", "dbus-daemon", "runuser"])
+        && require::that(polkit.exists(), "polkitd")
+        && let Some(mut vm) = crate::encryption::vm(0)
+    {
+        vm.arg("sh").arg(source("beds/up_logind.sh")).arg(MOS);
+        assert_passes(vm);
+    }
+}

@@ -116,6 +116,11 @@ impl BatchOptions {
             .as_ref()
             .filter(|list| list.location() == options.start)
     }
+
+    /// Whether `-j` chooses the job's node.
+    pub fn has_list(&self, options: &Options) -> bool {
+        self.list(options).is_some()
+    }
 }
 
 #[cfg(test)]

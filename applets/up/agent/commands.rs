@@ -33,6 +33,25 @@ pub fn install(scope: Scope, paths: &Paths, manifest: &mut Manifest) -> io::Resu
     installed.map(|()| bin)
 }
 
+/// A command that runs mos in a login on this machine, whatever its `PATH`.
+pub fn for_login(scope: Scope, paths: &Paths) -> io::Result<String> {
+    let installed = match scope {
+        Scope::Personal => paths.root().join("bin/mos"),
+        Scope::System => Path::new(SYSTEM_BIN).join("mos"),
+    };
+    let program = match installed.exists() {
+        true => installed,
+        false => std::env::current_exe()?,
+    };
+    // A login starts in the home directory, whose name might need quoting.
+    let home = std::env::var_os("HOME").unwrap_or_default();
+    Ok(program
+        .strip_prefix(home)
+        .unwrap_or(&program)
+        .display()
+        .to_string())
+}
+
 fn install_into(bin: &Path) -> io::Result<()> {
     let (own, new, program) = (
         std::env::current_exe()?,

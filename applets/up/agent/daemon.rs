@@ -2,20 +2,22 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::process::Command;
 
-use crate::config::{Config, Paths};
-use crate::guest::STOPPED;
+use crate::config::{Config, Paths, read_ports, read_text, save};
 use crate::ssh::build_id;
-use crate::sys::{socket, unix};
+use crate::sys::{procfs, socket, unix};
 use crate::wire::client::connect_unix;
-use crate::wire::control::{Admin, FromMosd, Outcome, Place, ToMosd};
-use crate::wire::queue::{State, client::local_jobs};
+use crate::wire::control::{Admin, FromMosd, Outcome, ToMosd};
 
+use super::{logind, waiting_for};
 use crate::applets::cluster;
 use crate::applets::common::named;
 use crate::applets::up::Scope;
+use crate::applets::up::link::report_delay;
+use crate::applets::up::ports::Port;
 use crate::applets::up::verify::{client, wait_until};
 
 /// In `var`: the build of the mosd that was started last.
@@ -38,7 +40,7 @@ impl<'a> Daemon<'a> {
     }
 
     /// Tests the lock rather than the pid, which may have been reused.
-    fn is_running(&self) -> io::Result<bool> {
+    pub fn is_running(&self) -> io::Result<bool> {
         match File::options().write(true).open(self.paths.lock()) {
             Ok(file) => Ok(!unix::try_lock(&file)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -46,29 +48,60 @@ impl<'a> Daemon<'a> {
         }
     }
 
+    pub fn responds(&self) -> io::Result<bool> {
+        let report = || drop(waiting_for("mosd to respond"));
+        // An error message, such as one about the protocol version, is a response too.
+        let ask = || client(self.paths)?.ask(&ToMosd::Lasts);
+        let is_response = |error: io::Error| error.kind() == io::ErrorKind::Other;
+        Ok(self.is_running()? && report_delay(&report, ask).err().is_none_or(is_response))
+    }
+
     /// Whether mosd is running and needs no restart.
     pub fn is_current(&self) -> io::Result<bool> {
         let started = fs::read_to_string(self.paths.var().join(STARTED)).ok();
-        Ok(self.is_running()? && started == Some(build_id()?))
+        Ok(started == Some(build_id()?) && self.responds()?)
     }
 
-    /// Whether mosd has run, is not running, and could be started at the same address.
-    pub fn has_died(&self) -> io::Result<bool> {
-        Ok(self.paths.var().join(STARTED).exists()
-            && !self.is_running()?
-            && unix::local_addresses()?.contains(&Config::read(self.paths)?.address))
+    pub fn has_run(&self) -> bool {
+        self.paths.lock().exists()
+    }
+
+    pub fn check_port(&self, address: Ipv4Addr, port: u16) -> io::Result<()> {
+        let own = read_ports(&self.paths.ports())
+            .ok()
+            .filter(|it| it.tcp == port);
+        if own.is_some() && self.is_running()? {
+            return Ok(());
+        }
+        let udp = own.map_or(port, |it| it.udp);
+        match TcpListener::bind((address, port)).and_then(|_| UdpSocket::bind((address, udp))) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(io::Error::other(
+                format!("another program uses port {port}"),
+            )),
+            // mosd explains other errors.
+            _ => Ok(()),
+        }
+    }
+
+    pub fn set_port(&self, port: u16) -> io::Result<()> {
+        let (file, port) = (self.paths.ports(), Port::Automatic(port));
+        if !port.is_in(read_text(&file)?) {
+            self.terminate()?;
+            save(&file, &port.text(), 0o644)?;
+        }
+        Ok(())
     }
 
     /// Starts the mosd in `bin`, replacing a running one. Returns a note for the user.
     pub fn start(&self, bin: &Path) -> io::Result<String> {
         // A running mosd tolerates an invalid file, but its replacement would not start.
         Config::read(self.paths)?;
-        let is_restart = self.paths.lock().exists();
-        let done = if self.is_running()? {
+        let is_restart = self.has_run();
+        let mut done = String::from(if self.is_running()? {
             "upgraded"
         } else {
             "started"
-        };
+        });
         if self.is_service() {
             systemctl(&["daemon-reload"])?;
             systemctl(&["enable", "mosd"])?;
@@ -80,8 +113,10 @@ impl<'a> Daemon<'a> {
                 ));
             }
         } else {
+            let (mut mosd, note) = logind::command(self.paths, &bin.join("mosd"))?;
+            done += &note;
             self.terminate()?;
-            run(Command::new(bin.join("mosd")).env("MOSIX_ROOT", self.paths.root()))?;
+            run(mosd.env("MOSIX_ROOT", self.paths.root()))?;
         }
         if is_restart {
             // A mosd that was killed while the node was off passes that state on.
@@ -91,12 +126,12 @@ impl<'a> Daemon<'a> {
         fs::write(self.paths.var().join(STARTED), build_id()?)?;
         Ok(match self.scope == Scope::System && !self.is_service() {
             true => format!("{done}; without systemd, install mosix.init to start mosd at boot"),
-            false => done.into(),
+            false => done,
         })
     }
 
     /// A restarted mosd delays its report until it has rediscovered the running processes.
-    fn await_recovery(&self) -> io::Result<()> {
+    pub fn await_recovery(&self) -> io::Result<()> {
         cluster::report(&mut client(self.paths)?).map(drop)
     }
 
@@ -117,97 +152,62 @@ impl<'a> Daemon<'a> {
         Ok(())
     }
 
-    /// Brings the node's processes home.
-    pub fn recall(&self) -> io::Result<()> {
-        if !self.is_running()? {
-            return Ok(());
-        }
-        self.await_recovery()?;
-        self.check_dependents()?;
-        self.check_stopped()?;
-        self.order(Admin::Bring)
-    }
-
-    /// Stops mosd for good, after all processes have returned to their homes.
+    /// Stops mosd for good.
     pub fn shut_down(&self) -> io::Result<()> {
-        if self.is_running()? {
-            self.order(Admin::Off { wait: true })?;
-            if let Err(error) = self.check_dependents() {
-                return self.turn_on().and(Err(error));
-            }
-        }
         if self.is_service() {
             systemctl(&["disable", "--now", "mosd"])?;
         }
         self.terminate()
     }
 
-    /// Fails if a process is stopped away from home, since waiting for it might never end.
-    fn check_stopped(&self) -> io::Result<()> {
-        let processes = cluster::list(&mut client(self.paths)?, true, true)?;
-        for process in processes {
-            let is_away = process.from.is_some() || process.place != Place::Home;
-            if is_away && process.stays.as_deref() == Some(STOPPED) {
-                let pid = process.origpid.unwrap_or(process.pid);
-                let home = process.from.map(|home| format!(" on {home}"));
-                return Err(io::Error::other(format!(
-                    "process {pid} is stopped and cannot return home; \
-                     run \"kill -CONT {pid}\"{} or kill it first",
-                    home.unwrap_or_default()
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// Fails if some process would never run again without mosd.
-    fn check_dependents(&self) -> io::Result<()> {
-        let processes = cluster::list(&mut client(self.paths)?, true, false)?;
-        if let Some(frozen) = processes.iter().find(|it| it.frozen.is_frozen()) {
-            return Err(io::Error::other(format!(
-                "process {0} is frozen; run \"mosmigrate {0} continue\" or kill it first",
-                frozen.pid
-            )));
-        }
-        match local_jobs(self.paths)?
-            .iter()
-            .find(|job| matches!(job.state, State::Waiting))
-        {
-            Some(job) => Err(io::Error::other(format!(
-                "process {} is waiting in the queue; run \"mosq wait\" or kill it first",
-                job.pid
-            ))),
-            None => Ok(()),
-        }
-    }
-
     fn order(&self, order: Admin) -> io::Result<()> {
-        let mut client = client(self.paths)?;
-        client.set_timeout(None)?;
-        match client.ask(&ToMosd::Admin(order))? {
-            FromMosd::Result(Outcome::Done) => Ok(()),
-            FromMosd::Result(Outcome::Stayed(why)) => Err(io::Error::other(why)),
-            _ => Err(cluster::unexpected()),
-        }
+        outcome(client(self.paths)?.ask(&ToMosd::Admin(order))?)
     }
 
     fn terminate(&self) -> io::Result<()> {
+        self.stop_with(unix::SIGTERM).or_else(|_| self.kill())
+    }
+
+    /// Running processes are not affected.
+    pub fn kill(&self) -> io::Result<()> {
+        self.stop_with(unix::SIGKILL)
+    }
+
+    fn stop_with(&self, signal: i32) -> io::Result<()> {
         if !self.is_running()? {
             return Ok(());
         }
-        // Unlike the pid file, the socket cannot name a process of another machine.
-        let socket = connect_unix(&self.paths.socket())?;
-        let pid = socket::peer_pid(&socket)?;
+        // The pid file may name a process of another machine.
+        let recorded = read_text(&self.paths.lock())?.and_then(|it| it.trim().parse().ok());
+        let pid = match recorded.filter(|pid| has_open(*pid, &self.paths.lock())) {
+            Some(pid) => pid,
+            None => socket::peer_pid(&connect_unix(&self.paths.socket())?)?,
+        };
         if pid > 0 {
-            unix::kill(pid, unix::SIGTERM)?;
+            unix::kill(pid, signal)?;
         }
-        match wait_until(&mut || Ok(!self.is_running()?))? {
+        let report = || drop(waiting_for(&format!("mosd (pid {pid}) to exit")));
+        match report_delay(&report, || wait_until(&mut || Ok(!self.is_running()?)))? {
             true => Ok(()),
             false => Err(io::Error::other(format!(
-                "mosd (pid {pid}) does not exit; kill it"
+                "mosd (pid {pid}) does not exit; check that the machine's filesystems respond"
             ))),
         }
     }
+}
+
+/// Interprets mosd's reply to an administrative request.
+pub fn outcome(reply: FromMosd) -> io::Result<()> {
+    match reply {
+        FromMosd::Result(Outcome::Done) => Ok(()),
+        FromMosd::Result(Outcome::Stayed(why)) => Err(io::Error::other(why)),
+        _ => Err(cluster::unexpected()),
+    }
+}
+
+pub fn has_open(pid: i32, file: &Path) -> bool {
+    let fds = procfs::fds(pid).unwrap_or_default();
+    fs::canonicalize(file).is_ok_and(|file| fds.iter().any(|(_, it)| Path::new(it) == file))
 }
 
 fn systemctl(args: &[&str]) -> io::Result<()> {
@@ -216,11 +216,16 @@ fn systemctl(args: &[&str]) -> io::Result<()> {
 
 /// Runs a command in the root directory. If it fails, its stderr becomes the error.
 pub fn run(command: &mut Command) -> io::Result<()> {
+    output_of(command).map(drop)
+}
+
+/// Like [`run`], and returns the command's stdout.
+pub fn output_of(command: &mut Command) -> io::Result<String> {
     let output = command.current_dir("/").output();
     let program = Path::new(command.get_program());
     let output = output.map_err(|error| named(program, error))?;
     match String::from_utf8_lossy(&output.stderr).trim() {
-        _ if output.status.success() => Ok(()),
+        _ if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).trim().into()),
         "" => Err(named(program, io::Error::other(output.status.to_string()))),
         text => Err(io::Error::other(text.replace('\n', "; "))),
     }

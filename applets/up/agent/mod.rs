@@ -2,6 +2,8 @@
 
 mod commands;
 mod daemon;
+mod drain;
+mod logind;
 mod manifest;
 mod settings;
 
@@ -16,20 +18,22 @@ use crate::sys::abilities::{self, Presence};
 use crate::sys::{ktls, process, unix};
 use crate::wire::frame::{read_frame, to_frame};
 
-use super::protocol::{Facts, LIMIT, Reply, Request};
+use super::protocol::{Facts, LIMIT, Reply, Request, Response};
 use super::{Scope, roster, verify};
 use crate::applets::common::named;
 use daemon::Daemon;
+use drain::Drain;
 use manifest::Manifest;
 
-/// Holds the node's identity. Without this file, a configuration was not written by `mos up`.
-const IDENTITY: &str = "up.node";
+const IDENTITY: &str = Paths::UP_IDENTITY;
 
 struct Agent {
     scope: Scope,
     paths: Paths,
     /// The node's directory has an identity, which the command has seen or assigned.
     claimed: bool,
+    /// See [`Request::Force`].
+    force: bool,
     manifest: Manifest,
     /// To be removed on exit, when agents that share the home directory have finished too.
     garbage: Vec<PathBuf>,
@@ -39,18 +43,13 @@ pub fn serve(scope: Scope) -> io::Result<()> {
     // mosd must not keep the caller's pipes open. `Request::Check` reports a kernel without this.
     let _ = process::close_range(3, u32::MAX);
     unix::umask(0o022);
-    let send = |frame: Vec<u8>| {
-        io::stdout()
-            .write_all(&frame)
-            .and_then(|()| io::stdout().flush())
-    };
     let opened = Agent::open(scope);
     let greeting = opened.as_ref().map(|(_, facts)| facts);
-    send(to_frame(&greeting.map_err(ToString::to_string)))?;
+    send(&greeting.map_err(ToString::to_string))?;
     let (mut agent, _) = opened?;
     while let Ok(request) = read_frame(&mut io::stdin(), LIMIT) {
         let reply: Reply = agent.handle(request).map_err(|error| error.to_string());
-        if send(to_frame(&reply)).is_err() {
+        if send(&Response::Done(reply)).is_err() {
             break;
         }
     }
@@ -60,6 +59,16 @@ pub fn serve(scope: Scope) -> io::Result<()> {
         .try_for_each(|path| manifest::remove(path))
 }
 
+fn send(message: &impl serde::Serialize) -> io::Result<()> {
+    io::stdout().write_all(&to_frame(message))?;
+    io::stdout().flush()
+}
+
+/// Tells the user what delays the current request. Fails if the command has exited.
+fn waiting_for(what: &str) -> io::Result<()> {
+    send(&Response::Waiting(what.into()))
+}
+
 impl Agent {
     fn open(scope: Scope) -> io::Result<(Agent, Facts)> {
         let paths = scope.paths()?;
@@ -67,12 +76,14 @@ impl Agent {
             hostname: crate::config::host_name()?,
             addresses: addresses()?,
             identity: read_text(&paths.etc().join(IDENTITY))?.map(|text| text.trim().into()),
+            program: commands::for_login(scope, &paths)?,
             can_encrypt: ktls::available(),
             encryption: settings::encryption(&paths),
         };
         let agent = Agent {
             scope,
             claimed: facts.identity.is_some(),
+            force: false,
             manifest: Manifest::load(&paths)?,
             paths,
             garbage: Vec::new(),
@@ -83,7 +94,11 @@ impl Agent {
     fn handle(&mut self, request: Request) -> io::Result<String> {
         let (paths, manifest) = (&self.paths, &mut self.manifest);
         let daemon = Daemon::new(self.scope, paths);
+        let drain = Drain::new(self.scope, paths, self.force);
         match request {
+            Request::Force => self.force = true,
+            Request::CheckPort(address, port) => daemon.check_port(address, port)?,
+            Request::CheckIdle => drain.check_idle()?,
             Request::Check => self.check()?,
             Request::Claim(identity) => self.claim(&identity)?,
             Request::AdoptBinary if self.claimed => {
@@ -97,6 +112,7 @@ impl Agent {
             _ if !self.claimed => return Err(io::Error::other("mos up has not set up this node")),
             Request::Create(files) => settings::create(self.scope, paths, manifest, files)?,
             Request::Update(files) => settings::update(paths, manifest, &files)?,
+            Request::SetPort(port) => daemon.set_port(port)?,
             Request::Start if daemon.is_current()? => {
                 return daemon.turn_on().map(|()| "running".into());
             }
@@ -108,14 +124,24 @@ impl Agent {
             Request::Reach(node) => verify::reach(paths, node)?,
             Request::Recall => {
                 // Processes outlive mosd, and only a new one can bring them home.
-                if daemon.has_died()? {
-                    daemon.start(&commands::install(self.scope, paths, manifest)?)?;
+                if daemon.has_run() && !daemon.responds()? {
+                    daemon.kill()?;
+                    let bin = commands::install(self.scope, paths, manifest);
+                    if let Err(why) = bin.and_then(|bin| daemon.start(&bin)) {
+                        return drain.without_daemon(&why);
+                    }
                 }
-                daemon.recall()?;
+                drain.recall()?;
             }
             Request::Remove => {
+                let note = drain.turn_off()?;
                 daemon.shut_down()?;
+                // Without lingering, logind would kill the jobs that mosd has started.
+                if drain.helpers(&["mos-relay", "mos-warden"])?.is_empty() {
+                    logind::restore(paths);
+                }
                 self.remove()?;
+                return Ok(note);
             }
         }
         Ok(String::new())

@@ -146,10 +146,11 @@ impl Resources {
         let cannot =
             |what: &str, error| Refusal::lasting(format!("cannot {what}: {}", plain(&error)));
         std::env::set_current_dir(&setup.directory).map_err(|error| {
-            cannot(
-                &format!("change to directory {}", setup.directory.display()),
-                error,
-            )
+            Refusal::lasting(format!(
+                "cannot change to directory {}: {}; choose another with -E/DIR or -M/DIR",
+                setup.directory.display(),
+                plain(&error)
+            ))
         })?;
         find_program(setup)?;
         let free = self

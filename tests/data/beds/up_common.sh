@@ -20,6 +20,11 @@ nodes_are() {
     [ "$(me mossetpe -r | sed 's/.*\.//' | sort | xargs)" = "$*" ] || fail "nodes are not $*"
 }
 
+kill_mosd() {
+    on "$1" kill -KILL "$(cat "$(etc "$1")/var/mosd.pid")"
+    waitfor flock -n "$(etc "$1")/var/mosd.pid" true
+}
+
 # A job that copies fd 7 to $D/job.
 start_job() {
     rm -f "$D/input" "$D/job"

@@ -1,0 +1,73 @@
+//! Decides in which order to log in to hosts.
+//!
+//! Hosts behind one jump host share its sshd, which blocks a client after a few failed logins
+//! (`PerSourcePenalties`). ssh does not apply `BatchMode` to a jump host, so parallel logins would
+//! also prompt for its password at the same time.
+
+use std::io::{self, IsTerminal};
+use std::process::Stdio;
+
+use crate::ssh;
+
+use super::Scope;
+use super::link::{Link, is_refusal, parallel, report_delay, waiting_for};
+use crate::applets::common::announce;
+
+/// Starts an agent on each host.
+pub fn to_all(scope: Scope, hosts: &[&str]) -> Vec<io::Result<Link>> {
+    let can_prompt = io::stdin().is_terminal();
+    let proxies = parallel("reading ssh_config", hosts.len(), &|at| {
+        (can_prompt || hosts.len() > 1).then(|| proxy(hosts[at]))?
+    });
+    let connect = |at: usize| {
+        let report = || waiting_for(hosts[at], "ssh");
+        report_delay(&report, || Link::remote(scope, hosts[at], false))
+    };
+    // The first host with the same proxy.
+    let leader = |at: usize| {
+        let first = proxies
+            .iter()
+            .position(|it| it.is_some() && *it == proxies[at]);
+        first.unwrap_or(at)
+    };
+    let first = parallel("connecting", hosts.len(), &|at| {
+        (proxies[at].is_none() || !can_prompt && leader(at) == at).then(|| connect(at))
+    });
+    if can_prompt {
+        let finish = |(link, host): (Option<io::Result<Link>>, &&str)| {
+            let link =
+                link.filter(|it| !it.as_ref().is_err_and(|why| is_refusal(&why.to_string())));
+            let link = link.unwrap_or_else(|| Link::remote(scope, host, true));
+            announce("");
+            link
+        };
+        return first.into_iter().zip(hosts).map(finish).collect();
+    }
+    let rest = parallel("connecting", hosts.len(), &|at| match &first[leader(at)] {
+        _ if first[at].is_some() => None,
+        Some(Err(why)) if why.kind() == io::ErrorKind::PermissionDenied => {
+            Some(Err(io::Error::other(format!("not tried: {why}"))))
+        }
+        _ => Some(connect(at)),
+    });
+    first
+        .into_iter()
+        .zip(rest)
+        .filter_map(|(first, rest)| first.or(rest))
+        .collect()
+}
+
+/// The first jump host, or the proxy command, that ssh would use for `host`.
+fn proxy(host: &str) -> Option<String> {
+    let mut ssh = ssh::command();
+    // The command keeps a replacement for ssh that ignores -G from starting a shell.
+    ssh.args(["-G", "--", host, "true"]).stdin(Stdio::null());
+    let settings = String::from_utf8(ssh.output().ok()?.stdout).ok()?;
+    settings
+        .lines()
+        .find_map(|line| match line.split_once(' ')? {
+            ("proxyjump", hops) => hops.split(',').next().map(Into::into),
+            ("proxycommand", command) => Some(command.into()),
+            _ => None,
+        })
+}
