@@ -34,25 +34,10 @@ pub fn run(scope: Scope, hosts: &[String], force: bool) -> io::Result<bool> {
         );
         return Ok(true);
     };
-    let here = |label, request| {
-        let result = parallel(label, 1, &|_| local.ask(&request)).remove(0);
-        result.map(|note| warn(&local.facts.hostname, &note))
-    };
-    if force {
-        local.ask(&Request::Force)?;
-    }
-    if hosts.is_empty() {
-        here("bringing processes home", Request::Recall)?;
-    }
     let leaves = |member: &Member| hosts.is_empty() || numbers.contains(&member.number);
     let (nodes, mut complete) = connect(scope, &mut roster, &leaves, force);
     let leaving = nodes.iter().filter(|(member, _)| leaves(member)).collect();
-    let recalled = step("bringing processes home", leaving, &|(_, link)| {
-        if force {
-            link.ask(&Request::Force)?;
-        }
-        link.ask(&Request::Recall)
-    });
+    let recalled = recall(hosts.is_empty().then_some(&local), leaving, force)?;
     for (member, _) in step("stopping mosd", recalled, &|(_, link)| {
         link.ask(&Request::Remove)
     }) {
@@ -61,7 +46,7 @@ pub fn run(scope: Scope, hosts: &[String], force: bool) -> io::Result<bool> {
     }
     complete &= !roster.remote().any(leaves);
     if hosts.is_empty() && complete {
-        here("stopping mosd", Request::Remove)?;
+        warn(&local.facts.hostname, &local.ask(&Request::Remove)?);
         match roster.get(FIRST) {
             Some(member) => println!("{member}: removed"),
             None => println!("{identity}: removed; the other nodes are managed from node 1"),
@@ -69,6 +54,28 @@ pub fn run(scope: Scope, hosts: &[String], force: bool) -> io::Result<bool> {
         return Ok(true);
     }
     Ok(distribute(&roster, &local, &nodes)? && complete)
+}
+
+/// Brings processes home, and returns the hosts on which that succeeded. All nodes work at once,
+/// because a process may be on one whose mosd has to be restarted first.
+fn recall<'a>(
+    local: Option<&Link>,
+    hosts: Vec<&'a Node>,
+    force: bool,
+) -> io::Result<Vec<&'a Node>> {
+    let ask = |link: &Link| -> io::Result<String> {
+        if force {
+            link.ask(&Request::Force)?;
+        }
+        link.ask(&Request::Recall)
+    };
+    std::thread::scope(|scope| {
+        let hosts = scope.spawn(|| step("bringing processes home", hosts, &|(_, link)| ask(link)));
+        if let Some(local) = local {
+            warn(&local.facts.hostname, &ask(local)?);
+        }
+        Ok(hosts.join().unwrap_or_default())
+    })
 }
 
 /// Returns the hosts that can be managed, and whether no others remain in `roster`.

@@ -73,6 +73,8 @@ pub fn create(
         };
         files.push(("batch.conf".into(), batch.to_string()));
         files.push(("single-user".into(), String::new()));
+        // Whoever writes it, it must not outlast the node and apply to the next cluster.
+        manifest.add_if_missing(&paths.encryption())?;
         let storage = paths.root().join("storage");
         // These files have no quoting.
         let is_one_field = |dir: &&str| !dir.contains(|c: char| c.is_whitespace() || c == '#');

@@ -23,6 +23,7 @@ exits 0 mos up host2
 start_job
 migrate_job 2
 kill -STOP "$(cat "$(etc 1)/var/mosd.pid")"
+rm "$(etc 2)/var/mosd.sock"
 on 2 hostname renamed
 exits 0 mos down
 says "waiting for mosd to respond"
@@ -32,6 +33,7 @@ echo "unresponsive daemons are replaced"
 
 exits 0 mos up host2
 start_job
+echo required >"$(etc 2)/encryption"
 for node in 1 2; do kill_mosd $node; echo invalid >"$(etc $node)/ports"; done
 exits 1 mos down
 says "jobs are running.*ports.*--force"
