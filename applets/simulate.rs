@@ -1,5 +1,6 @@
 //! mos simulate: the cluster's policies under a virtual clock.
 
+mod home;
 mod queue;
 
 use std::ffi::OsString;
@@ -23,8 +24,8 @@ pub fn command() -> Command {
             Arg::new("what")
                 .value_name("WHAT")
                 .required(true)
-                .value_parser(["gossip", "balance", "queue"])
-                .help("gossip: age of the load information on each node; balance: program run times; queue: waiting times"),
+                .value_parser(["gossip", "balance", "queue", "home"])
+                .help("gossip: age of the load information on each node; balance: program run times; queue: waiting times; home: remote CPUs that a home node can keep busy"),
         )
         .arg(
             Arg::new("nodes")
@@ -68,6 +69,7 @@ pub fn command() -> Command {
                 .help("For gossip: write a chart to FILE"),
         )
         .args(queue::args())
+        .args(home::args())
 }
 
 pub fn run(args: &[OsString]) -> i32 {
@@ -78,6 +80,10 @@ pub fn run(args: &[OsString]) -> i32 {
     let result = match matches.get_one("what").map(String::as_str) {
         Some("balance") => simulate_balance(&matches),
         Some("queue") => queue::simulate(&matches),
+        Some("home") => {
+            home::simulate(&matches);
+            Ok(())
+        }
         _ => simulate_gossip(&matches),
     };
     match result {

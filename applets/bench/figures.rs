@@ -21,6 +21,7 @@ use super::messages;
 use super::pauses;
 use super::queued;
 use super::report::{About, Figure, Placement, Ratio, Reach};
+use super::scale;
 use super::scratch;
 use super::stats::{Pairs, Spread};
 use super::taking::{copy, memory_to_move, one, placed, timed};
@@ -127,6 +128,9 @@ pub const FIGURES: &[(About, Measure)] = &[
     (about("queued-lines", "a million lines waiting under mosrun -S1000 -q: CPU use of the manager", "", "%", AtMost(1.0)), queued::waiting),
     (about("queued-waiting", "10,000 waiting jobs: CPU use of the manager", "", "%", AtMost(1.0)), queued::waiting),
     (about("queued-history", "mosq history over 100,000 jobs", "", "s", AtMost(1.0)), queued::history),
+    (about("scale-job", "processes of one job", "", "", Print), scale::sleepers),
+    (about("scale-jobs", "separate jobs", "", "", Print), scale::sleepers),
+    (about("scale-task", "home CPU time", "", "", AtMost(1.0)), scale::tasks),
     (about("binary", "size of the mos binary", "", "MiB", AtMost(8.0)), binary),
 ];
 

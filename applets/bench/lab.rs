@@ -40,6 +40,8 @@ pub struct Lab {
     quick: bool,
     /// Where jobs are measured besides on two nodes.
     pub besides: Vec<Placement>,
+    /// The sizes for the scale benchmarks, unless they are the default.
+    pub processes: Option<Vec<usize>>,
     /// Where things run now.
     placement: Placement,
 }
@@ -65,6 +67,7 @@ impl Lab {
             cpus: affinity::allowed()?,
             quick,
             besides,
+            processes: None,
             placement: Placement::Any,
         })
     }

@@ -20,6 +20,7 @@ mod pauses;
 mod peer;
 mod queued;
 mod report;
+mod scale;
 mod scratch;
 mod stats;
 mod taking;
@@ -68,10 +69,18 @@ pub fn command() -> Command {
                 .help("Also run the jobs benchmarks on a single node"),
         )
         .arg(
+            Arg::new("processes")
+                .long("processes")
+                .value_name("N")
+                .value_delimiter(',')
+                .value_parser(clap::value_parser!(u16).range(1..))
+                .help("Comma-separated sizes for the scale benchmarks [default: 20,200,2000]"),
+        )
+        .arg(
             Arg::new("names")
                 .value_name("NAME")
                 .num_args(0..)
-                .help("Benchmarks to run; \"jobs\" selects all jobs-* benchmarks [default: all]"),
+                .help("Benchmarks to run; \"jobs\" and \"scale\" select groups [default: all]"),
         )
 }
 
@@ -80,11 +89,12 @@ struct Options {
     quick: bool,
     besides: Vec<Placement>,
     names: Vec<String>,
+    processes: Option<Vec<usize>>,
 }
 
-/// `jobs` stands for all figures of jobs.
+/// `jobs` and `scale` stand for all benchmarks with that prefix.
 fn selects(name: &str, figure: &str) -> bool {
-    name == figure || name == "jobs" && figure.starts_with("jobs-")
+    name == figure || matches!(name, "jobs" | "scale") && figure.starts_with(name)
 }
 
 fn options(args: &[OsString]) -> Result<Options, i32> {
@@ -116,6 +126,9 @@ fn options(args: &[OsString]) -> Result<Options, i32> {
         besides: besides.map(|(_, placement)| placement).collect(),
         encoding: Encoding::selected(&matches),
         quick: matches.get_flag("quick"),
+        processes: matches
+            .get_many::<u16>("processes")
+            .map(|sizes| sizes.map(|it| usize::from(*it)).collect()),
         names,
     })
 }
@@ -171,6 +184,7 @@ fn measure(options: &Options) -> io::Result<i32> {
         println!("{}", report::heading());
     }
     let mut lab = Lab::open(options.quick, options.besides.clone())?;
+    lab.processes.clone_from(&options.processes);
     for (about, take) in FIGURES {
         if !options.names.is_empty() && !options.names.iter().any(|name| selects(name, about.name))
         {

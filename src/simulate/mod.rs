@@ -4,6 +4,7 @@
 pub mod balance;
 mod cluster;
 pub mod gossip;
+pub(crate) mod home;
 mod ideal;
 pub mod picture;
 pub mod queue;

@@ -28,6 +28,11 @@ pub fn own(resource: u32) -> io::Result<(u64, u64)> {
     Ok((old.rlim_cur, old.rlim_max))
 }
 
+/// The number of fds that this process may have open.
+pub(crate) fn max_fds() -> usize {
+    own(RLIMIT_NOFILE).map_or(0, |(soft, _)| soft as usize)
+}
+
 /// Sets soft and hard limit of this process.
 pub fn set_own(resource: u32, (soft, hard): (u64, u64)) -> io::Result<()> {
     let new = libc::rlimit64 {

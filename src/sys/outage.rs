@@ -22,6 +22,8 @@ use super::unix::check;
 pub(crate) const NETWORK_TIMEOUT: Duration = Duration::from_secs(45);
 /// The longest silence of a healthy connection.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
+/// The same, allowing for the inaccuracy of the kernel's timers.
+const KEEPALIVE_OVERDUE: Duration = Duration::from_secs(20);
 /// Two keepalives in each direction have been lost by then.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(25);
 
@@ -103,6 +105,14 @@ pub(crate) struct TcpInfo {
 }
 
 impl TcpInfo {
+    /// How soon a keepalive would be overdue. Zero if the connection may be failing.
+    pub(crate) fn healthy_for(&self) -> Duration {
+        match self.is_established && !self.is_retrying && !self.is_blocked {
+            true => scaled(KEEPALIVE_OVERDUE).saturating_sub(self.since_ack.min(self.since_data)),
+            false => Duration::ZERO,
+        }
+    }
+
     pub(crate) fn of(stream: &TcpStream) -> io::Result<TcpInfo> {
         const ESTABLISHED: u8 = 1;
         const UNACKED: usize = 24;
@@ -126,7 +136,8 @@ impl TcpInfo {
     }
 }
 
-/// Measures the silence of one connection, and adapts its options. Update it every second or two.
+/// Measures the silence of one connection, and adapts its options. Update it every second or two,
+/// or within [`TcpInfo::healthy_for`] while it is unused.
 #[derive(Default)]
 pub(crate) struct Monitor {
     /// The number of segments received, and when it last changed.
@@ -138,11 +149,13 @@ pub(crate) struct Monitor {
 impl Monitor {
     pub(crate) fn update(&mut self, stream: &TcpStream) -> io::Result<TcpInfo> {
         let (now, info) = (Instant::now(), TcpInfo::of(stream)?);
+        // These times ignore the peer's keepalives.
+        let earliest = now - scaled(KEEPALIVE_IDLE).min(info.since_ack.min(info.since_data));
         let heard = match self.heard {
             Some((count, at)) if count == info.segments_in => at,
-            Some(_) => now,
-            // These times ignore the peer's keepalives.
-            None => now - scaled(KEEPALIVE_IDLE).min(info.since_ack.min(info.since_data)),
+            // Something has arrived since the previous update.
+            Some((_, at)) => earliest.max(at + self.silence),
+            None => earliest,
         };
         (self.heard, self.silence) = (Some((info.segments_in, heard)), now - heard);
         let has_route = !info.is_retrying || has_route(stream);
@@ -164,6 +177,12 @@ impl Monitor {
 
     pub(crate) fn silence(&self) -> Duration {
         self.silence
+    }
+
+    /// The shortest time after which the peer can count as unreachable.
+    pub(crate) fn reachable_for(&self) -> Duration {
+        let left = |at: Instant| scaled(UNREACHABLE_AFTER).saturating_sub(at.elapsed());
+        self.last_heard().map(left).unwrap_or_default()
     }
 
     pub(crate) fn is_unreachable(&self) -> bool {

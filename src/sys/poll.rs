@@ -1,11 +1,16 @@
 //! Waiting for descriptors.
 
+mod exits;
+mod set;
+
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+pub(crate) use self::exits::Exits;
+pub(crate) use self::set::{Member, ReadSet};
 use super::errno::check;
 use super::process::owned;
 

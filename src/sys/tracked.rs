@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 
 use super::errno::{check, gone};
+use super::ids::Pid;
 use super::lent;
 use super::limits::{self, RLIMIT_NOFILE};
 use super::process;
@@ -73,6 +74,11 @@ pub fn process_clock(pid: i32) -> i32 {
     /// The kernel's encoding of "scheduler time of process PID" as a clock (`posix-timers.h`).
     const CPUCLOCK_SCHED: i32 = 2;
     (!pid << 3) | CPUCLOCK_SCHED
+}
+
+/// The CPU time of a process, until it is reaped. Much cheaper than any file in `/proc`.
+pub(crate) fn cpu_ns(pid: Pid) -> Option<u64> {
+    clock_ns(process_clock(pid.0)).ok()
 }
 
 /// Any clock, in nanoseconds.

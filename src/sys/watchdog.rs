@@ -9,16 +9,19 @@
 
 use std::io;
 use std::net::TcpStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use super::outage::{self, Monitor};
 use super::timeout::scaled;
 
 const INTERVAL: Duration = Duration::from_secs(2);
+/// A channel without data for this long is checked only once per keepalive.
+const IDLE_AFTER: Duration = Duration::from_secs(5);
 
 /// The thread runs while this is not empty.
 static WATCHED: Mutex<Vec<Watched>> = Mutex::new(Vec::new());
+static IN_USE: Condvar = Condvar::new();
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Peer {
@@ -34,6 +37,8 @@ struct Watched {
     last_retry: Option<Instant>,
     /// The timeout, while it is disabled.
     suspended: Option<Duration>,
+    /// How long it needs no update, unless it is used.
+    idle_for: Duration,
 }
 
 fn watched() -> MutexGuard<'static, Vec<Watched>> {
@@ -59,9 +64,23 @@ pub(crate) fn watch(stream: &Arc<TcpStream>, peer: Peer) -> io::Result<()> {
             monitor: Monitor::default(),
             last_retry: None,
             suspended: None,
+            idle_for: Duration::ZERO,
         });
+        IN_USE.notify_one();
     }
     Ok(())
+}
+
+/// Call when an idle channel may be used again.
+pub(crate) fn wake() {
+    IN_USE.notify_one();
+}
+
+/// The shortest time after which [`is_home_unreachable`] can hold.
+pub(crate) fn home_reachable_for() -> Duration {
+    let all = watched();
+    let times = channels(&all).map(|one| one.monitor.reachable_for());
+    times.min().unwrap_or_default()
 }
 
 /// Lets a connection outlast an outage of up to `timeout`, while the returned duplicate exists.
@@ -100,9 +119,23 @@ pub(crate) fn has_expired(since: Instant, limit: Duration) -> bool {
     heard.max().unwrap_or_else(Instant::now) >= retries.fold(since, Instant::max) + limit
 }
 
+fn pause() {
+    let all = watched();
+    let idle_for = all.iter().map(|one| one.idle_for).min().unwrap_or_default();
+    if idle_for <= scaled(INTERVAL) {
+        drop(all);
+    } else if IN_USE
+        .wait_timeout(all, idle_for)
+        .is_ok_and(|(_, wait)| wait.timed_out())
+    {
+        return;
+    }
+    std::thread::sleep(scaled(INTERVAL));
+}
+
 fn run() {
     loop {
-        std::thread::sleep(scaled(INTERVAL));
+        pause();
         let mut all = watched();
         let was_unreachable = are_unreachable(&all);
         all.retain_mut(|one| one.update().is_ok());
@@ -129,6 +162,14 @@ impl Watched {
         let current = outage::timeout(&stream)?;
         let suspended = self.suspended.take().filter(|_| current.is_zero());
         let timeout = suspended.unwrap_or(current);
+        let is_idle = self.peer == Peer::Home
+            && info.since_data >= IDLE_AFTER
+            && timeout > scaled(outage::NETWORK_TIMEOUT);
+        self.idle_for = if is_idle {
+            info.healthy_for()
+        } else {
+            Duration::ZERO
+        };
         if info.is_established && !timeout.is_zero() {
             // The kernel starts counting again when data is sent on a silent connection.
             if self.monitor.silence() >= timeout {

@@ -18,6 +18,7 @@ pub mod diagnosis;
 pub(crate) mod events;
 pub(crate) mod extension;
 pub mod frame;
+pub(crate) mod hints;
 pub mod keys;
 pub mod load;
 pub mod mail;

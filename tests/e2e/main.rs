@@ -51,6 +51,7 @@ mod queue_safety;
 mod queues;
 mod remote_state;
 mod restart_safety;
+mod scale;
 mod shared_memory;
 mod shortcuts;
 mod sites;

@@ -123,6 +123,13 @@ fn every_figure_is_taken_and_can_be_read() {
         .map(|figure| figure.name.as_str())
         .collect();
     names.dedup();
+    // Eight lines for each of two sizes and two kinds of job, and four for tasks.
+    assert_eq!(
+        names
+            .extract_if(.., |name| name.starts_with("scale-"))
+            .count(),
+        36
+    );
     // Not every machine has the namespaces for one of them, or the other program, or two CPUs.
     let skipped = |name: &str| found.skipped.iter().any(|(other, _)| other == name);
     assert!(

@@ -18,6 +18,7 @@ mod faults;
 mod freeze;
 mod guests;
 mod hostile_node;
+mod idle;
 mod idle_connections;
 mod kills;
 mod lanes;

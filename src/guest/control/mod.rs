@@ -7,6 +7,7 @@
 //! A forked child gets its own endpoint, which connects only if the child lives long enough. Exec
 //! keeps the endpoint. After a migration, the destination opens a new one.
 
+mod idle;
 mod mosd;
 mod outage;
 mod requests;
@@ -37,6 +38,7 @@ use crate::wire::ctl::{FromHost, ToHost};
 use crate::wire::ctl_ext::ToHostExt;
 use crate::wire::extension::{Incoming, Message};
 
+pub(crate) use idle::IdleTimer;
 pub use requests::MigrationRequest;
 pub use wait::Peers;
 pub use warden::WardenLink;

@@ -24,7 +24,8 @@ impl Control {
     }
 
     pub(super) fn lease_check_in(&self) -> Option<Duration> {
-        (self.leases == Leases::Held).then_some(LEASE_CHECK_INTERVAL)
+        (self.leases == Leases::Held)
+            .then(|| LEASE_CHECK_INTERVAL.max(watchdog::home_reachable_for()))
     }
 
     pub(super) fn check_leases(&mut self) {

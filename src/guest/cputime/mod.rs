@@ -162,6 +162,12 @@ impl CpuAccount {
         }
     }
 
+    /// Makes the warden check whether the home process has been stopped.
+    pub(crate) fn repeat_report(&self, task: &Task) {
+        let (pid, ns) = (task.home().pid, self.reported_ns);
+        task.control().send(&FromHost::Cpu { pid, ns });
+    }
+
     pub fn on_new_warden(&mut self, task: &Task) {
         self.reported_ns = 0;
         self.report(task);

@@ -1,19 +1,20 @@
 //! The event loop of one guest.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use crate::guest::control::{ControlEvent, MigrationRequest};
+use crate::guest::control::{ControlEvent, IdleTimer, MigrationRequest};
 use crate::guest::fastpath::SocketOwner;
 use crate::guest::host::{Activity, ignore_esrch};
 use crate::guest::ipc::PolledConnection;
 use crate::guest::task::{Ending, Phase, Thread, ThreadIndex, Wait};
 use crate::guest::{Guest, attributes, lifecycle, shm, signal};
-use crate::migrate::deputy::Deputy;
+use crate::migrate::deputy::{Deputy, Meanwhile};
 use crate::migrate::tracee;
 use crate::sys::ids::Pid;
 use crate::sys::poll::{Source, Watch};
 use crate::sys::status::{EVENT_SECCOMP, Status};
+use crate::sys::watchdog;
 use crate::wire::ctl::ToHost;
 
 /// The result of one wait.
@@ -32,18 +33,26 @@ impl Ready {
 impl Guest {
     pub(super) fn event_loop(&mut self) -> io::Result<Ending> {
         let (mut epoll, mut was_idle) = (Watch::new()?, false);
+        let mut idle = IdleTimer::start();
         loop {
             self.leave_if_ready()?;
             if let Some(ending) = self.task.take_ending() {
                 return Ok(ending);
             }
-            let ready = self.wait(&mut epoll, was_idle)?;
+            if !self.is_blocked() {
+                self.end_idle_period(&mut idle);
+            }
+            let ready = self.wait(&mut epoll, was_idle, &idle)?;
+            let [_, mosd] = self.task.control().sources();
+            if ready.sources.iter().any(|source| *source != mosd) {
+                self.end_idle_period(&mut idle);
+            }
             was_idle = ready.sources.is_empty();
             self.task.control().serve_peers(|source| ready.has(source));
             self.serve_threads(&ready)?;
             if !self.task.has_ended() {
                 self.serve_transfers(&ready)?;
-                self.serve_control(&ready)?;
+                self.serve_control(&ready, &mut idle)?;
             }
             if !self.task.has_ended() {
                 self.run_timers()?;
@@ -52,7 +61,31 @@ impl Guest {
         }
     }
 
-    fn wait(&mut self, epoll: &mut Watch, was_idle: bool) -> io::Result<Ready> {
+    /// Whether no thread can run without this host's knowledge.
+    fn is_blocked(&self) -> bool {
+        let is_blocked = |thread: &Thread| {
+            matches!(
+                thread.phase(),
+                Phase::Forwarded(_) | Phase::Blocked(_, Wait::Sleep(_)) | Phase::Vfork(_)
+            )
+        };
+        let migration = self.task.migration();
+        self.task.threads().iter().all(is_blocked)
+            && !migration.has_begun()
+            && !migration.has_postponed()
+    }
+
+    /// Returns whether the guest was idle.
+    fn end_idle_period(&self, idle: &mut IdleTimer) -> bool {
+        let was_idle = idle.reset();
+        if was_idle {
+            self.cpu.repeat_report(&self.task);
+            watchdog::wake();
+        }
+        was_idle
+    }
+
+    fn wait(&mut self, epoll: &mut Watch, was_idle: bool, idle: &IdleTimer) -> io::Result<Ready> {
         let mut ready = Ready::default();
         if self.forwarder.gets_quick_reply(&mut self.task) {
             ready.sources.push(self.task.first().deputy().source());
@@ -81,10 +114,16 @@ impl Guest {
                 .chain(task.control().all_sources())
                 .chain(connections.iter().map(PolledConnection::source)),
         );
+        let report_at = match shared {
+            // The guest that now receives `SIGCHLD` for this one may leave.
+            [_, Source::NONE, _] => self.cpu.deadline(),
+            _ => idle.postpone(self.cpu.deadline()),
+        };
+        let deadline = self.mm.deadline().map_or(report_at, |at| at.min(report_at));
         let timeout = match self.fastpath.timeout() {
             // Sockets are reclaimed before any other timer is due.
             Some(timeout) if !task.has_buffered_frame() => timeout,
-            _ => task.timeout(self.ipc.deadline(task, self.deadline())),
+            _ => task.timeout(self.ipc.deadline(task, deadline)),
         };
         let mut flags = Vec::new();
         epoll.wait(&sources, timeout.min(host_timeout), &mut flags)?;
@@ -225,12 +264,19 @@ impl Guest {
         Ok(())
     }
 
-    fn serve_control(&mut self, ready: &Ready) -> io::Result<()> {
+    fn serve_control(&mut self, ready: &Ready, idle: &mut IdleTimer) -> io::Result<()> {
         let [_, mosd] = self.task.control().sources();
         if ready.has(mosd) {
             self.task.publish_load(self.mm.is_in_post_copy());
         }
         self.task.control().serve(|source| ready.has(source));
+        let has_request = ready.has(mosd) && self.task.control().timeout() == Some(Duration::ZERO);
+        if has_request && self.end_idle_period(idle) {
+            // A migration must be refused if the home process is stopped.
+            self.task
+                .shared_control()
+                .wait(&[], Some(IdleTimer::REPLY_TIME))?;
+        }
         loop {
             self.leave_if_ready()?;
             if self.task.has_ended() {

@@ -16,6 +16,7 @@ mod migration;
 mod mm;
 mod outage;
 mod placement;
+mod polling;
 mod server;
 mod tree;
 
@@ -34,6 +35,8 @@ pub struct Warden {
     mosd: link::Mosd,
     hosts: link::Hosts,
     outages: outage::Outages,
+    polling: polling::Polling,
+    home_copies: mm::HomeCopies,
     tree: tree::Tree,
     movers: migration::Movers,
     cpu_times: cputime::CpuTimes,
@@ -54,4 +57,5 @@ pub struct Warden {
     storage: Option<Arc<Storage>>,
     wakeups: server::Wakeups,
     last_id: u64,
+    has_reported_limit: bool,
 }

@@ -1,19 +1,20 @@
 //! Processes whose node is unreachable.
 //!
 //! The evidence is the silence of a deputy's channels, because a control connection also fails
-//! with a mosd. Channels are examined only while the host sends no reports, and no duplicate of one
-//! is kept: it would hide the deputy's exit from the host. The state is rebuilt on every scan, so
-//! fork, exec and migration need no handling.
+//! with a mosd. Channels are examined only while the host sends no reports, and those of an idle
+//! process only if the control connection misses a keepalive. No duplicate of one is kept: it would
+//! hide the deputy's exit from the host. The state is rebuilt on every check, so fork, exec and
+//! migration need no handling.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::{Ipv4Addr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::config;
 use crate::home::mover::stubs;
 use crate::home::warden::link::Hosts;
-use crate::home::warden::tree::{Tree, is_stopped, next_scan};
+use crate::home::warden::tree::{Tree, is_stopped};
 use crate::image::areas;
 use crate::sys::ids::Pid;
 use crate::sys::outage::{self, Monitor};
@@ -21,16 +22,23 @@ use crate::sys::stub::Snapshot;
 use crate::sys::unix::{self, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 use crate::sys::{ktls, socket, tracked};
 
-const INTERVAL: Duration = Duration::from_secs(1);
 /// A host that is not blocked reports every second.
 const REPORT_OVERDUE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Outages {
     processes: HashMap<Pid, Watched>,
-    scan_at: Option<Instant>,
-    /// The user knows of the present outage.
-    is_reported: bool,
+    /// The user is told when the first one is added.
+    unreachable: HashSet<Pid>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Finding {
+    Healthy,
+    /// It must be checked every second.
+    Doubtful,
+    /// The deputy must be interrupted to notice the end of its channels.
+    Lost,
 }
 
 #[derive(Default)]
@@ -38,6 +46,7 @@ struct Watched {
     /// By the channel's local port.
     monitors: HashMap<u16, Monitor>,
     state: State,
+    is_doubtful: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -60,53 +69,52 @@ impl Outages {
             .then(|| "its node is unreachable".to_owned())
     }
 
-    /// Returns the deputies that must be interrupted to notice the end of their channels.
-    pub(super) fn scan(&mut self, tree: &Tree, hosts: &Hosts, now: Instant) -> Vec<Pid> {
-        let mut lost = Vec::new();
-        if self.scan_at.is_some_and(|at| now < at) {
-            return lost;
+    pub(super) fn forget(&mut self, pid: Pid) {
+        self.processes.remove(&pid);
+        self.unreachable.remove(&pid);
+    }
+
+    pub(super) fn check(&mut self, tree: &Tree, hosts: &Hosts, pid: Pid, is_idle: bool) -> Finding {
+        let control = tree.get(pid).and_then(|it| hosts.tcp_info(it.host()?));
+        let is_failing = control.as_ref().is_none_or(|it| it.healthy_for().is_zero());
+        let is_overdue =
+            control.is_none_or(|it| it.since_data > REPORT_OVERDUE) && (is_failing || !is_idle);
+        // One more update after an outage restores the socket options.
+        let known = self.processes.remove(&pid);
+        let watched = known.or_else(|| is_overdue.then(Watched::default));
+        let watched = watched.filter(|_| tree.is_alive(pid));
+        let Some((mut watched, node)) = watched.zip(tree.get(pid).and_then(|it| it.node())) else {
+            self.forget(pid);
+            return Finding::Healthy;
+        };
+        let before = watched.state;
+        match watched.update(tree, pid, node) {
+            Ok(()) if watched.state != before => self.report(tree, pid, node, watched.state),
+            Ok(()) => {}
+            Err(error) => log::debug!("cannot examine the channels of {pid}: {error}"),
         }
-        let mut previous = std::mem::take(&mut self.processes);
-        for process in tree.iter() {
-            let (pid, Some(node)) = (process.pid(), process.node()) else {
-                continue;
-            };
-            let silence = process.host().and_then(|host| hosts.silence(host));
-            let is_overdue = silence.is_none_or(|silence| silence > REPORT_OVERDUE);
-            // One more update after an outage restores the socket options.
-            let known = previous.remove(&pid);
-            let watched = known.or_else(|| is_overdue.then(Watched::default));
-            let Some(mut watched) = watched.filter(|_| process.is_alive()) else {
-                continue;
-            };
-            let before = watched.state;
-            match watched.update(tree, pid, node) {
-                Ok(()) if watched.state != before => self.report(tree, pid, node, watched.state),
-                Ok(()) => {}
-                Err(error) => log::debug!("cannot examine the channels of {pid}: {error}"),
-            }
-            // A deputy that is not blocked has acted by the second scan.
-            if [before, watched.state] == [State::Closed; 2] && !is_stopped(pid) {
-                lost.push(pid);
-            }
-            if is_overdue {
-                self.processes.insert(pid, watched);
-            }
+        let finding = match [before, watched.state] {
+            // A deputy that is not blocked has acted by the second check.
+            [State::Closed, State::Closed] if !is_stopped(pid) => Finding::Lost,
+            _ if is_failing || watched.is_doubtful => Finding::Doubtful,
+            _ => Finding::Healthy,
+        };
+        if is_overdue {
+            self.processes.insert(pid, watched);
+        } else {
+            self.forget(pid);
         }
-        self.is_reported &= self
-            .processes
-            .values()
-            .any(|it| it.state == State::Unreachable);
-        self.scan_at = Some(next_scan(now, INTERVAL));
-        lost
+        finding
     }
 
     fn report(&mut self, tree: &Tree, pid: Pid, node: Ipv4Addr, state: State) {
+        self.unreachable.remove(&pid);
         match state {
             State::Unreachable => {
                 let notice = config::outage::notice(node);
                 log::warn!("process {pid}: {notice}");
-                if !std::mem::replace(&mut self.is_reported, true) {
+                self.unreachable.insert(pid);
+                if self.unreachable.len() == 1 {
                     tell_user(tree, pid, &notice);
                 }
             }
@@ -120,6 +128,7 @@ impl Watched {
     fn update(&mut self, tree: &Tree, pid: Pid, node: Ipv4Addr) -> io::Result<()> {
         let timeout = outage::at_home(config::outage::timeout());
         let (mut monitors, mut is_open, mut is_cancelled) = (HashMap::new(), false, false);
+        self.is_doubtful = false;
         for channel in channels(pid)? {
             let port = channel.stream.local_addr()?.port();
             let mut monitor = self.monitors.remove(&port).unwrap_or_default();
@@ -128,6 +137,7 @@ impl Watched {
                 log::warn!("process {pid}: gave up waiting for {node}");
                 outage::abandon(&channel.stream);
             }
+            self.is_doubtful |= info.healthy_for().is_zero();
             is_open |= info.is_established;
             is_cancelled |= monitor.is_unreachable() && channel.has_termination_request()?;
             monitors.insert(port, monitor);
@@ -183,7 +193,7 @@ fn channels(pid: Pid) -> io::Result<impl Iterator<Item = Channel>> {
 
 /// Prefers the job's standard error, because a program may parse that of its child. Never waits
 /// for a full pipe.
-fn tell_user(tree: &Tree, pid: Pid, what: &str) {
+pub(super) fn tell_user(tree: &Tree, pid: Pid, what: &str) {
     let root = tree.job().root;
     let Pid(to) = if tree.is_alive(root) { root } else { pid };
     let stderr = tracked::copy_of_descriptor(to, 2);

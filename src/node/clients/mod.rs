@@ -10,6 +10,7 @@ use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
+use std::time::Instant;
 use std::{fmt, io};
 
 use mio::net::{UnixListener, UnixStream};
@@ -18,17 +19,18 @@ use mio::{Interest, Registry, Token};
 use crate::event::local::{LocalConn, Turn};
 use crate::sys::ids::Pid;
 use crate::sys::socket::Peer;
-use crate::sys::{socket, unix};
+use crate::sys::{limits, socket, unix};
 use crate::wire::codec;
 use crate::wire::control::{FromMosd, Outcome, Target, ToMosd};
 use crate::wire::events::Event;
 use crate::wire::extension::Incoming;
+use crate::wire::hints::Hint;
 use crate::wire::node::VERSION;
 use crate::wire::refusal::Refusal;
 use crate::wire::release::{Release, SILENT, Unlike};
 use pidns::PidNamespace;
 
-/// The connection limit of each untrusted user.
+/// The connection limit of each untrusted user, unless a quarter of the fd limit is more.
 const MAX_PER_USER: usize = 2000;
 /// Poll tokens up to this one belong to the event loop.
 const RESERVED_TOKENS: usize = 16;
@@ -117,6 +119,9 @@ pub struct Client {
     peer: Peer,
     namespace: PidNamespace,
     role: Role,
+    /// The hints of a warden.
+    root: Option<Pid>,
+    idle_since: Option<Instant>,
 }
 
 impl Client {
@@ -130,6 +135,31 @@ impl Client {
 
     pub fn release(&self) -> Release {
         self.conn.by
+    }
+
+    /// The first process of a warden's job.
+    pub(crate) fn root(&self) -> Option<Pid> {
+        self.root
+    }
+
+    /// Whether it is a warden whose load report changes only if a reported process runs.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.idle_since.is_some()
+    }
+
+    /// Whether it has been idle without interruption since `at`.
+    pub(crate) fn is_idle_since(&self, at: Instant) -> bool {
+        self.idle_since.is_some_and(|since| since < at)
+    }
+
+    fn on_hint(&mut self, hint: Hint) {
+        match hint {
+            // Its pids differ from mosd's, and one may be mapped to a mosrun that never runs.
+            _ if self.is_nested() => {}
+            Hint::Root(pid) => self.root = Some(pid),
+            Hint::Idle => self.idle_since = Some(Instant::now()),
+            Hint::Active => self.idle_since = None,
+        }
     }
 
     pub fn is_warden(&self) -> bool {
@@ -199,7 +229,7 @@ impl Clients {
     fn add(&mut self, mut stream: UnixStream, registry: &Registry) -> io::Result<ClientId> {
         let peer = socket::peer(&stream)?;
         let count = self.select(|other| other.peer.uid == peer.uid).count();
-        if !is_trusted(peer.uid) && count >= MAX_PER_USER {
+        if !is_trusted(peer.uid) && count >= MAX_PER_USER.max(limits::max_fds() / 4) {
             let why = format!("user {} already has {count} connections", peer.uid);
             return Err(io::Error::other(why));
         }
@@ -212,6 +242,8 @@ impl Clients {
             peer,
             namespace: PidNamespace::of(Pid(peer.pid)),
             role: Role::Tool,
+            root: None,
+            idle_since: None,
         };
         self.table.insert(self.last_id, client);
         Ok(self.last_id)
@@ -248,6 +280,10 @@ impl Clients {
             }
             let mut request = Incoming::decode_from(client.release(), &frame.payload)?;
             if let Incoming::Base(request) = &mut request {
+                if let Some(hint) = Hint::decode(request) {
+                    client.on_hint(hint);
+                    continue;
+                }
                 client.namespace.translate_request(request);
             }
             return Ok(Some((client.peer, request)));

@@ -7,12 +7,12 @@
 //!
 //! A lost or stale datagram is therefore harmless, and so is a restart of either mosd.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use crate::gossip::Note;
-use crate::node::clients::{Clients, Message, Role};
+use crate::node::clients::{ClientId, Clients, Message, Role};
 use crate::node::cluster::Context;
 use crate::sys::cgroup::Cgroups;
 use crate::sys::mem::word64;
@@ -21,6 +21,8 @@ use crate::wire::control::FromMosd;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one scan of the wardens answers all queries.
 const SCAN_LIFETIME: Duration = Duration::from_millis(500);
+/// How long an idle warden is assumed to stay in its cgroups.
+const CGROUPS_LIFETIME: Duration = Duration::from_secs(20);
 
 /// The notes. Their first byte is not a valid tag of the scheduler's notes.
 const QUERY: &[u8] = b"\x7fFQ";
@@ -38,6 +40,8 @@ pub struct Freezer {
     next_scan: Instant,
     /// This node's trees that were frozen at the last scan.
     frozen: Vec<u64>,
+    /// The cgroups of each warden, and when they were read.
+    cgroups: HashMap<ClientId, (Cgroups, Instant)>,
 }
 
 impl Freezer {
@@ -46,6 +50,7 @@ impl Freezer {
             next_poll: now,
             next_scan: now,
             frozen: Vec::new(),
+            cgroups: HashMap::new(),
         }
     }
 
@@ -88,10 +93,14 @@ impl Freezer {
         if now >= self.next_scan {
             self.next_scan = now + SCAN_LIFETIME;
             self.frozen.clear();
+            self.cgroups.retain(|id, (_, read_at)| {
+                now < *read_at + CGROUPS_LIFETIME && clients.get(*id).is_some_and(|it| it.is_idle())
+            });
             let mut states = BTreeMap::new();
-            for (_, client) in clients.iter() {
+            for (id, client) in clients.iter() {
                 if let Role::Warden { tree } = client.role() {
-                    let state = states.entry(Cgroups::of(client.peer().pid));
+                    let read = || (Cgroups::of(client.peer().pid), now);
+                    let state = states.entry(self.cgroups.entry(id).or_insert_with(read).0.clone());
                     self.frozen
                         .extend(state.or_insert_with_key(Cgroups::is_frozen).then_some(tree));
                 }

@@ -19,7 +19,7 @@ use crate::node::cluster::{Cluster, Context};
 use crate::node::net::Opener;
 use crate::node::requests::Listing;
 use crate::sys::ids::Pid;
-use crate::sys::probe;
+use crate::sys::{limits, probe};
 use crate::wire::control::{FromMosd, Place, Target};
 use crate::wire::node::{Offer, VERSION};
 use crate::wire::release::Release;
@@ -178,6 +178,15 @@ impl Policy {
             admission::refusal(rules, origin, occupancy, &self.recent, now)
         })
         .or_else(|| cx.cluster.unreachable_home(home))
+        .or_else(|| self.fd_shortage(cx.clients))
+    }
+
+    /// Keeps enough fds for the guests that are here to fork and to leave.
+    fn fd_shortage(&self, clients: &Clients) -> Option<String> {
+        let limit = limits::max_fds();
+        (clients.owners().count() + self.arriving.len() >= limit / 2).then(|| {
+            format!("mosd on that node is near its limit of {limit} open files (ulimit -Hn)")
+        })
     }
 
     /// Decides on a migration offer. Untrusted users may send only their own processes.

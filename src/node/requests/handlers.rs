@@ -6,8 +6,9 @@ use super::{Listing, Purpose, Requests, not_found};
 use crate::node::clients::{Client, ClientId, Clients, IfBusy, Message, is_trusted};
 use crate::node::cluster::{Cluster, Context};
 use crate::sys::ids::Pid;
-use crate::sys::{process, procfs};
+use crate::sys::{ancestry, process, procfs};
 use crate::wire::control::{FromMosd, Outcome, Place, ProcInfo, Target};
+use crate::wire::hints;
 
 /// A process up to this age may be a mosrun whose warden has not registered yet.
 const STARTUP_TIME: Duration = Duration::from_secs(3);
@@ -23,7 +24,13 @@ impl Requests {
     ) -> Vec<Message> {
         let owners: Vec<ClientId> = clients.select(filter).collect();
         let id = self.open(requester, purpose, &owners, now);
-        let query = |owner| Message::new(owner, FromMosd::ListYours { id });
+        let query = |owner| {
+            let id = match (purpose, clients.get(owner).and_then(Client::root)) {
+                (Purpose::Move { pid, .. }, Some(_)) => hints::with_pid(id, pid),
+                _ => id,
+            };
+            Message::new(owner, FromMosd::ListYours { id })
+        };
         owners.into_iter().map(query).collect()
     }
 
@@ -31,10 +38,32 @@ impl Requests {
         self.query(clients, Client::is_owner, (client, purpose), Instant::now())
     }
 
-    /// Lists all processes for mosd itself.
+    /// Lists all processes for mosd itself, which needs only their locations. Every probe by another
+    /// node causes this, so replies that are still valid are reused.
     pub fn scan(&mut self, clients: &Clients, now: Instant) -> Vec<Message> {
-        let request = (ClientId::MOSD, Purpose::Scan);
-        self.query(clients, Client::is_owner, request, now)
+        let valid_reply = |owner: &ClientId| {
+            let (client, (at, procs)) = (clients.get(*owner)?, self.last_reply.get(owner)?);
+            let is_valid = |info: &ProcInfo| {
+                let is_away = matches!(info.place, Place::Away(_)) && client.is_idle_since(*at);
+                (client.is_host() || is_away) && process::exists(info.pid)
+            };
+            (!procs.is_empty() && procs.iter().all(is_valid)).then(|| procs.clone())
+        };
+        let (mut asked, mut known) = (Vec::new(), Vec::new());
+        for owner in clients.owners() {
+            match valid_reply(&owner) {
+                Some(procs) => known.push((owner, procs)),
+                None => asked.push(owner),
+            }
+        }
+        let id = self.open(ClientId::MOSD, Purpose::Scan, &asked, now);
+        for (owner, procs) in known {
+            self.listings
+                .entry(id)
+                .and_modify(|it| it.add(owner, procs));
+        }
+        let query = |owner| Message::new(owner, FromMosd::ListYours { id });
+        asked.into_iter().map(query).collect()
     }
 
     /// Lists the processes whose home is this node, for monitors.
@@ -91,10 +120,26 @@ impl Requests {
         (pid, to): (Pid, Target),
         wait: bool,
     ) -> Vec<Message> {
-        match check_target(cx.cluster, to) {
-            Ok(to) => self.search(cx.clients, requester, Purpose::Move { pid, to, wait }),
-            Err(why) => vec![Message::refused(requester, why)],
+        let purpose = match check_target(cx.cluster, to) {
+            Ok(to) => Purpose::Move { pid, to, wait },
+            Err(why) => return vec![Message::refused(requester, why)],
+        };
+        // Most processes descend from their host, or from the first process of their job.
+        let lineage = Vec::from_iter(ancestry::lineage(pid.0).map(Pid));
+        let user = procfs::status(pid.0).ok().map(|status| status.uid);
+        let is_likely = |it: &Client| {
+            it.is_owner()
+                && lineage.contains(&it.root().unwrap_or(Pid(it.peer().pid)))
+                && (Some(it.peer().uid) == user || is_trusted(it.peer().uid))
+        };
+        if cx.clients.select(is_likely).next().is_none() {
+            return self.search(cx.clients, requester, purpose);
         }
+        let queries = self.query(cx.clients, is_likely, (requester, purpose), Instant::now());
+        self.listings
+            .entry(self.last)
+            .and_modify(|it| it.is_partial = true);
+        queries
     }
 
     /// Relays a migration request once its search has finished. Also returns whether it relayed a freeze.
@@ -128,7 +173,7 @@ impl Requests {
 
     fn on_not_found(&mut self, clients: &Clients, listing: &Listing, pid: Pid) -> Vec<Message> {
         let (requester, purpose) = (listing.requester, listing.purpose);
-        if self.is_stale(listing) {
+        if self.is_stale(listing) || listing.is_partial && listing.is_complete() {
             self.search(clients, requester, purpose)
         } else if let Some(deadline) = startup_deadline(pid, Instant::now()) {
             self.defer(requester, purpose, deadline);

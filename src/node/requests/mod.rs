@@ -13,6 +13,7 @@ use crate::node::clients::ClientId;
 use crate::sys::ids::Pid;
 use crate::sys::tracked;
 use crate::wire::control::{Outcome, ProcInfo, Target};
+use crate::wire::hints;
 use crate::wire::refusal::Refusal;
 pub use handlers::shake;
 
@@ -54,6 +55,8 @@ pub struct Listing {
     deadline: Instant,
     /// The generation at which it was opened.
     generation: u64,
+    /// Only the likely owners of a process were asked.
+    is_partial: bool,
 }
 
 impl Listing {
@@ -128,7 +131,7 @@ pub struct Requests {
     generation: u64,
     listings: HashMap<u64, Listing>,
     relayed: HashMap<u64, Relayed>,
-    last_reply: HashMap<ClientId, Vec<ProcInfo>>,
+    last_reply: HashMap<ClientId, (Instant, Vec<ProcInfo>)>,
 }
 
 impl Requests {
@@ -154,13 +157,18 @@ impl Requests {
             procs: Vec::new(),
             deadline: now + wait,
             generation: self.generation,
+            is_partial: false,
         };
         self.listings.insert(self.last, listing);
         self.last
     }
 
     fn record_reply(&mut self, id: u64, owner: ClientId, procs: Vec<ProcInfo>) {
-        self.last_reply.insert(owner, procs.clone());
+        let (id, only) = hints::split(id);
+        if only.is_none() {
+            self.last_reply
+                .insert(owner, (Instant::now(), procs.clone()));
+        }
         if let Some(listing) = self.listings.get_mut(&id)
             && listing.missing.remove(&owner)
         {
@@ -188,7 +196,7 @@ impl Requests {
     }
 
     fn fill_from_cache(&self, listing: &mut Listing) {
-        for (owner, procs) in &self.last_reply {
+        for (owner, (_, procs)) in &self.last_reply {
             if listing.missing.remove(owner) {
                 listing.add(*owner, procs.clone());
             }

@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::balance::{Bound, Process};
 use crate::sys::ids::Pid;
-use crate::sys::{process, procfs};
+use crate::sys::{process, procfs, tracked};
 use crate::wire::control::Weighed;
 
 /// The weight of one second in the smoothed CPU demand.
@@ -17,6 +17,9 @@ const MIN_CPU_SECONDS: f64 = 0.01;
 const RETAINED_CPU_SECONDS: f64 = 2.0 * MIN_CPU_SECONDS;
 /// A script with this many wakeups per second always has a command running.
 const BUSY_WAKEUPS: f64 = 10.0;
+/// A process that does not run is still sampled this often: its memory may be swapped out.
+const IDLE_INTERVAL: Duration = Duration::from_secs(120);
+const NEGLIGIBLE_DEMAND: f64 = 1e-4;
 const PAGE_MB: f64 = 4096.0 / 1_048_576.0;
 
 #[derive(Clone, Copy, Debug)]
@@ -39,23 +42,43 @@ struct Profile {
     decayed_bytes: f64,
     decayed_ran: f64,
     memory: f64,
+    /// Its CPU clock, unless it was runnable.
+    clock: Option<u64>,
+    /// Set if it did not run between two samples.
+    idle_until: Option<Instant>,
 }
 
 #[derive(Default)]
 pub struct Profiles(HashMap<Pid, Profile>);
 
 impl Profiles {
+    /// Finds the idle processes that have run again.
+    pub(crate) fn check_idle(&mut self, now: Instant) {
+        for (pid, it) in &mut self.0 {
+            it.idle_until
+                .take_if(|until| now >= *until || tracked::cpu_ns(*pid) != it.clock);
+        }
+    }
+
+    pub(crate) fn is_idle(&self, pid: Pid) -> bool {
+        self.0.get(&pid).is_some_and(|it| it.idle_until.is_some())
+    }
+
     /// Updates the given processes, forgets all others, and returns the new ones.
     pub fn measure(&mut self, samples: &[Weighed], now: Instant) -> Vec<Weighed> {
-        let before = std::mem::take(&mut self.0);
+        let before = std::mem::replace(&mut self.0, HashMap::with_capacity(samples.len()));
         let mut new = Vec::new();
         for sample in samples {
-            let Some(counted) = read_counters(sample, now) else {
+            let old = before.get(&Pid(sample.pid));
+            let unchanged = old.filter(|old| old.idle_until.is_some());
+            let unchanged = unchanged.map(|old| Profile { at: now, ..*old });
+            let Some(mut counted) = unchanged.or_else(|| read_counters(sample, now)) else {
                 continue;
             };
-            let old = before
-                .get(&Pid(sample.pid))
-                .filter(|old| old.start_time == counted.start_time);
+            let old = old.filter(|old| old.start_time == counted.start_time);
+            if old.is_some_and(|old| old.clock.is_some() && old.clock == counted.clock) {
+                counted.idle_until.get_or_insert(now + IDLE_INTERVAL);
+            }
             new.extend(old.is_none().then_some(*sample));
             let profile = old.map_or(counted, |old| old.advanced(&counted, sample));
             self.0.insert(Pid(sample.pid), profile);
@@ -65,7 +88,10 @@ impl Profiles {
 
     /// The summed CPU demand of the processes that still exist.
     pub fn running(&self) -> f64 {
-        let live = self.0.iter().filter(|(pid, _)| process::exists(pid.0));
+        let live = self
+            .0
+            .iter()
+            .filter(|(pid, it)| it.demand > NEGLIGIBLE_DEMAND && process::exists(pid.0));
         live.map(|(_, profile)| profile.demand).sum()
     }
 
@@ -159,6 +185,8 @@ fn read_counters(sample: &Weighed, now: Instant) -> Option<Profile> {
         decayed_bytes: 0.0,
         decayed_ran: 0.0,
         memory: stat.rss_pages as f64 * PAGE_MB,
+        clock: tracked::cpu_ns(Pid(sample.pid)).filter(|_| stat.state != b'R'),
+        idle_until: None,
     })
 }
 
@@ -206,7 +234,6 @@ impl Profile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     fn sample(decay: u32) -> Weighed {
         Weighed {
@@ -242,6 +269,8 @@ mod tests {
             decayed_bytes: 0.0,
             decayed_ran: 0.0,
             memory: 1.0,
+            clock: None,
+            idle_until: None,
         }
     }
 

@@ -8,6 +8,7 @@ use super::profiles::Profiles;
 use crate::balance::RESERVATION_MS;
 use crate::node::clients::{ClientId, Clients, Message, Role};
 use crate::sys::ids::Pid;
+use crate::sys::poll::Exits;
 use crate::sys::{ancestry, process};
 use crate::wire::control::{FromMosd, Weighed};
 
@@ -38,6 +39,7 @@ pub struct Workload {
     new_hosts: HashSet<ClientId>,
     /// Programs placed on other nodes.
     remote: HashMap<Pid, Ipv4Addr>,
+    exits: Exits,
 }
 
 impl Workload {
@@ -57,8 +59,10 @@ impl Workload {
 
     /// Forgets the remotely placed programs that have exited, and returns their nodes.
     pub fn take_remote_exits(&mut self) -> impl Iterator<Item = Ipv4Addr> {
-        let exited = self.remote.extract_if(|pid, _| !process::exists(pid.0));
-        exited.map(|(_, node)| node)
+        self.exits.exited().into_iter().filter_map(|pid| {
+            self.exits.unwatch(pid);
+            self.remote.remove(&pid)
+        })
     }
 
     pub fn add_reserved(&mut self, mosrun: Pid) {
@@ -79,11 +83,13 @@ impl Workload {
 
     pub fn add_local(&mut self, warden: ClientId, pid: Pid) {
         self.remote.remove(&pid);
+        self.exits.unwatch(pid);
         self.new_local.insert(pid, (warden, Instant::now()));
     }
 
     pub fn add_remote(&mut self, pid: Pid, node: Ipv4Addr) {
         self.remote.insert(pid, node);
+        self.exits.watch(pid);
     }
 
     /// Stops counting a process that is about to be placed. Returns whether its mosrun held a reservation.
@@ -111,15 +117,31 @@ impl Workload {
         Some(self.round.as_ref()?.started + ROUND_TIMEOUT)
     }
 
+    /// Queries the owners, except for those whose previous samples are still valid.
     pub fn begin_round(&mut self, clients: &Clients, now: Instant) -> Vec<Message> {
         self.round_id += 1;
+        self.profiles.check_idle(now);
+        let mut missing: HashSet<_> =
+            HashSet::from_iter(clients.select(|it| it.is_warden() && !it.is_idle()));
+        let mut unsampled: HashSet<_> = clients.select(|it| it.is_host()).collect();
+        let mut samples = self.samples.clone();
+        samples.retain(|(owner, _)| clients.get(*owner).is_some());
+        for (owner, sample) in &samples {
+            unsampled.remove(owner);
+            if !self.profiles.is_idle(Pid(sample.pid)) {
+                missing.insert(*owner);
+            }
+        }
+        missing.extend(unsampled);
+        samples.retain(|(owner, _)| !missing.contains(owner));
+        let query = |owner: &ClientId| Message::new(*owner, FromMosd::Weigh { id: self.round_id });
+        let queries = missing.iter().map(query).collect();
         self.round = Some(Round {
             started: now,
-            missing: clients.owners().collect(),
-            samples: Vec::new(),
+            missing,
+            samples,
         });
-        let query = |owner| Message::new(owner, FromMosd::Weigh { id: self.round_id });
-        clients.owners().map(query).collect()
+        queries
     }
 
     /// Records a reply, and returns whether the round is complete.

@@ -33,7 +33,6 @@ pub const USES_MAILBOXES: &str = "has a mailbox or sends messages (see direct_co
 /// The checkpoint state of one process.
 pub struct Schedule {
     series: Series,
-    due: Option<Instant>,
     failure: Option<String>,
     /// Where it goes after the checkpoint.
     return_to: Option<Ipv4Addr>,
@@ -45,6 +44,8 @@ pub struct Schedule {
 
 pub struct Checkpoints {
     schedules: HashMap<Pid, Schedule>,
+    /// The next periodic checkpoints.
+    due: HashMap<Pid, Instant>,
     group: Option<Group>,
     /// Pipes and sockets that the job has inherited.
     inherited: Vec<String>,
@@ -57,6 +58,7 @@ impl Checkpoints {
     pub fn new(inherited: Vec<String>) -> Checkpoints {
         Checkpoints {
             schedules: HashMap::new(),
+            due: HashMap::new(),
             group: None,
             inherited,
             exits: HashMap::new(),
@@ -69,7 +71,6 @@ impl Checkpoints {
         let named = settings.checkpoint_file.as_deref().map(Series::named);
         let schedule = Schedule {
             series: named.unwrap_or_else(|| Series::of(pid.0)),
-            due: None,
             failure: None,
             return_to: None,
             left: None,
@@ -81,6 +82,14 @@ impl Checkpoints {
 
     pub fn forget(&mut self, pid: Pid) {
         self.schedules.remove(&pid);
+        self.due.remove(&pid);
+    }
+
+    fn set_due(&mut self, pid: Pid, due: Option<Instant>) {
+        match due.filter(|_| self.schedules.contains_key(&pid)) {
+            Some(due) => self.due.insert(pid, due),
+            None => self.due.remove(&pid),
+        };
     }
 
     fn update(&mut self, pid: Pid, change: impl FnOnce(&mut Schedule)) {
@@ -90,7 +99,7 @@ impl Checkpoints {
     /// An interval of 0 disables periodic checkpoints.
     pub fn set_interval(&mut self, pid: Pid, minutes: u32) {
         let due = (minutes > 0).then(|| Instant::now() + MINUTE * minutes);
-        self.update(pid, |it| it.due = due);
+        self.set_due(pid, due);
     }
 
     /// Begins a series under the name at address `at`.
@@ -125,8 +134,7 @@ impl Checkpoints {
     }
 
     pub fn deadlines(&self) -> impl Iterator<Item = (Pid, Instant)> {
-        let all = self.schedules.iter();
-        all.filter_map(|(pid, schedule)| Some((*pid, schedule.due?)))
+        self.due.iter().map(|(pid, due)| (*pid, *due))
     }
 
     /// Schedules the next periodic checkpoint. Returns whether to take one now.
@@ -138,7 +146,7 @@ impl Checkpoints {
             false => MINUTE * process.settings().checkpoint_interval,
         };
         // An exited process may stay in the table, and must not keep the event loop busy.
-        self.update(process.pid(), |it| it.due = alive.then(|| now + delay));
+        self.set_due(process.pid(), alive.then(|| now + delay));
         alive && !busy
     }
 

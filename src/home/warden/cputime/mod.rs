@@ -11,7 +11,7 @@ mod trace;
 mod waiters;
 
 use std::collections::{HashMap, HashSet};
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::RawFd;
 use std::time::Duration;
 
 pub use self::query::{HeldCall, HostQuery, Query};
@@ -22,7 +22,7 @@ use crate::home::warden::migration::Movers;
 use crate::home::warden::tree::Tree;
 use crate::sys::ids::Pid;
 use crate::sys::limits::{self, RLIMIT_CPU};
-use crate::sys::poll::{self, Interest};
+use crate::sys::poll::Exits;
 use crate::sys::seccomp::Response;
 use crate::sys::{process, procfs};
 use crate::wire::system_time::Account;
@@ -32,8 +32,8 @@ pub const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub struct CpuTimes {
     ledger: Ledger,
-    /// One for each live process with an account.
-    pidfds: HashMap<Pid, OwnedFd>,
+    /// Watches each live process with an account.
+    exits: Exits,
     /// By thread.
     traced: HashMap<Pid, TracedCall>,
     held: Vec<HeldCall>,
@@ -87,21 +87,17 @@ impl CpuTimes {
         self.limit_signalled.remove(&pid);
     }
 
-    pub fn fds(&self) -> impl Iterator<Item = (Pid, RawFd)> {
-        self.pidfds.iter().map(|(pid, fd)| (*pid, fd.as_raw_fd()))
+    pub(crate) fn fd(&self) -> Option<RawFd> {
+        self.exits.fd()
     }
 
     pub fn unwatch(&mut self, pid: Pid) {
-        self.pidfds.remove(&pid);
+        self.exits.unwatch(pid);
     }
 
     /// The watched processes that have exited.
     pub fn exited(&self) -> Vec<Pid> {
-        let fds: Vec<_> = self.fds().map(|(_, fd)| (fd, Interest::Read)).collect();
-        let ready = poll::wait(&fds, Some(Duration::ZERO)).unwrap_or_default();
-        let all = self.fds().zip(ready);
-        all.filter_map(|((pid, _), ready)| ready.then_some(pid))
-            .collect()
+        self.exits.exited()
     }
 
     /// Passes the time of reaped processes to their parents.
@@ -155,10 +151,9 @@ impl Accounting<'_> {
             && let Ok(stat) = procfs::stat(pid.0)
             && self.times.ledger.get(pid).map(|account| account.start_time) != Some(stat.start_time)
             && procfs::status(pid.0).is_ok_and(|status| status.filters >= filters)
-            && let Ok(pidfd) = process::pidfd_open(pid.0)
         {
             self.times.ledger.open(pid, stat.start_time, Pid(stat.ppid));
-            self.times.pidfds.insert(pid, pidfd);
+            self.times.exits.watch(pid);
             pid = Pid(stat.ppid);
             self.restart_waits(pid);
         }

@@ -18,10 +18,12 @@ use crate::sys::ids::{Fd, Pid};
 use crate::sys::poll::{self, Interest};
 use crate::sys::scheduling::Scheduling;
 use crate::sys::seccomp::Notification;
-use crate::sys::{process, procfs, socket, tracked};
+use crate::sys::{limits, process, procfs, socket, tracked};
 use crate::wire::channel::PLACES;
 use crate::wire::ctl;
 
+/// The fd limit divided by this is the number of hosts that are kept.
+const FDS_PER_HOST: usize = 64;
 const MAX_IDLE: usize = 64;
 
 pub struct IdleHost {
@@ -109,7 +111,7 @@ impl IdleHosts {
             return ctl::NEVER;
         }
         self.free.retain(|host| !host.is_broken());
-        if self.free.len() >= MAX_IDLE {
+        if self.free.len() >= (limits::max_fds() / FDS_PER_HOST).clamp(1, MAX_IDLE) {
             return ctl::NOT_NOW;
         }
         let kept = ProcessContext::of(tree, pid).and_then(|context| {

@@ -40,6 +40,7 @@ impl Warden {
     pub(crate) fn on_departure(&mut self, pid: Pid, to: Departure) {
         self.tree
             .update(pid, |it| it.on_departure(to.node, to.nmigs));
+        self.check_soon(pid);
     }
 
     /// `host` reports that it runs `pid`. This is also how a new warden learns of remote processes.
@@ -67,6 +68,11 @@ impl Warden {
         self.mailboxes.on_hosted(pid);
         self.forward_lookups(pid);
         self.survivors.on_arrival(&self.tree, pid);
+        self.check_soon(pid);
+        // A remote fork needs no permission, so the limit applies only now.
+        if nmigs == 0 && node != self.home() && self.fd_shortage(pid).is_some() {
+            self.recall(pid);
+        }
     }
 
     /// `host` no longer has `pid`, which may already be with another host.
@@ -94,6 +100,7 @@ impl Warden {
                 let _ = unix::kill(pid.0, unix::SIGSTOP);
             }
             self.readers.release(pid);
+            self.check_soon(pid);
             self.mailboxes.scan_soon();
             self.resume_start(pid);
         }
@@ -128,6 +135,7 @@ impl Warden {
             // A host that has only lost this connection repeats the interrupted syscall.
             self.wake_deputy(pid);
             self.tree.update(pid, Process::on_host_lost);
+            self.check_soon(pid);
             self.detect_rollback(pid);
         }
         self.retry(pid);
@@ -245,6 +253,12 @@ impl Warden {
             self.recall(pid);
         }
         allowed
+    }
+
+    pub(crate) fn recall_for_writers(&mut self) {
+        for pid in self.leases.holders().collect::<Vec<_>>() {
+            self.recall_for_writer(pid);
+        }
     }
 
     pub(crate) fn recall_for_writer(&mut self, pid: Pid) {

@@ -6,6 +6,7 @@
 //! and exit; `start` handles exec; `requests`, `movers` and `location` handle migration.
 
 mod checkpoint;
+mod checks;
 mod location;
 mod monitor;
 mod movers;
@@ -14,12 +15,11 @@ mod start;
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
-use std::time::Instant;
 
 use crate::home::warden::Warden;
 use crate::home::warden::cputime::Accounting;
 use crate::home::warden::migration::Mover;
-use crate::home::warden::tree::{Process, caller, children_of};
+use crate::home::warden::tree::{Process, caller};
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::{Notification, Response};
 use crate::wire::control::Outcome;
@@ -54,12 +54,14 @@ impl Warden {
                 && self.execs.is_deputy(child)
             {
                 self.tree.update(child, |it| it.on_remote_fork(node));
+                self.check_soon(child);
             }
         }
     }
 
     /// Discards the state kept for `pid`. Call after its table entry was added, replaced or removed.
     pub(crate) fn reset_state(&mut self, pid: Pid) {
+        self.stop_checking(pid);
         self.leases.forget(pid);
         self.readers.forget(pid);
         self.pins.forget(pid);
@@ -72,29 +74,38 @@ impl Warden {
         }
     }
 
-    pub(crate) fn scan_outages(&mut self, now: Instant) {
-        for pid in self.outages.scan(&self.tree, &self.hosts, now) {
-            self.wake_deputy(pid);
+    /// Brings the process table up to date.
+    pub(crate) fn refresh(&mut self) {
+        self.refresh_from(self.tree.pids());
+    }
+
+    /// Like [`Warden::refresh`], but reads only the CPU clock of a process that has not run.
+    pub(crate) fn refresh_active(&mut self) {
+        let active = self.tree.take_active();
+        if !active.is_empty() {
+            self.mosd.set_active();
+            self.refresh_from(active);
         }
     }
 
-    /// Brings the process table up to date.
-    pub(crate) fn refresh(&mut self) {
-        let mut dead = self.tree.pids();
+    fn refresh_from(&mut self, pids: Vec<Pid>) {
+        let mut dead = pids.clone();
+        dead.retain(|pid| !self.tree.is_alive(*pid));
         // If a process exits during its checkpoint, the mover reports the outcome.
-        dead.retain(|pid| {
-            !self.tree.is_alive(*pid) && !self.movers.of(*pid).any(Mover::is_working_locally)
-        });
+        for pid in dead.extract_if(.., |pid| {
+            self.movers.of(*pid).any(Mover::is_working_locally)
+        }) {
+            self.tree.mark_active(pid);
+        }
+        let mut unvisited = VecDeque::from(pids);
         for orphan in self.tree.adopt_orphans() {
             self.reset_state(orphan);
+            unvisited.push_back(orphan);
         }
-        let mut unvisited = VecDeque::from(self.tree.pids());
         while let Some(parent) = unvisited.pop_front() {
-            for child in children_of(parent) {
-                if !self.tree.contains(child) {
-                    self.register(child);
-                    unvisited.push_back(child);
-                }
+            for child in self.tree.new_children(parent) {
+                self.register(child);
+                unvisited.push_back(child);
             }
         }
         for pid in dead {

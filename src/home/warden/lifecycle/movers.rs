@@ -75,6 +75,11 @@ impl Warden {
 
     /// Takes a process, or the program that it executes, to an idle or a new host on `node`.
     pub(super) fn depart(&mut self, pid: Pid, node: Ipv4Addr, start: Option<bool>) {
+        if node != self.home()
+            && let Some(why) = self.fd_shortage(pid)
+        {
+            return self.fail_departure(pid, refused(why));
+        }
         if start.is_some() && self.try_idle_host(pid, node) {
             return;
         }
@@ -93,7 +98,15 @@ impl Warden {
         match (spawned, host) {
             (Ok(id), Some(host)) => self.idle_hosts.reserve(id, host),
             (Ok(_), None) => {}
-            (Err(error), _) => self.fail_departure(pid, cannot_spawn(&error)),
+            (Err(error), _) => {
+                if error.kind() == io::ErrorKind::WouldBlock {
+                    self.report_limit(
+                        pid,
+                        "the limit on processes (ulimit -u, pids.max) is reached",
+                    );
+                }
+                self.fail_departure(pid, cannot_spawn(&error));
+            }
         }
     }
 
@@ -242,6 +255,7 @@ impl Warden {
         };
         let (pid, was_departing) = (mover.pid(), mover.departure().is_some());
         if was_departing && self.leases.mover_has_any(id) {
+            self.check_soon(pid);
             self.leases.transfer(id, &self.tree, pid);
         }
         let _released_last = self.leases.take_from_mover(id);

@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::io::{self, Write};
 use std::net::TcpStream;
-use std::os::fd::{AsRawFd, RawFd};
-use std::time::Duration;
+use std::os::fd::RawFd;
 
 use crate::config::Disabled;
 use crate::home::warden::link::read_once;
 use crate::sys::ids::Pid;
 use crate::sys::outage::TcpInfo;
+use crate::sys::poll::{Member, ReadSet};
 use crate::sys::{connections, tracked};
 use crate::wire::ctl::FromHost;
 use crate::wire::ctl_ext::{FromHostExt, ToHostExt, announced};
@@ -23,7 +23,7 @@ pub struct HostId(pub u64);
 type Received = Incoming<FromHost, FromHostExt>;
 
 pub struct HostConnection {
-    stream: TcpStream,
+    stream: Member<TcpStream>,
     buffer: FrameBuffer,
     pid: Pid,
     /// What the host has announced.
@@ -71,15 +71,22 @@ impl HostConnection {
 }
 
 #[derive(Default)]
-pub struct Hosts(HashMap<HostId, HostConnection>);
+pub struct Hosts {
+    all: HashMap<HostId, HostConnection>,
+    set: ReadSet,
+}
 
 impl Hosts {
     pub fn add(&mut self, id: HostId, pid: Pid, stream: TcpStream) {
-        if let Err(error) = stream.set_nonblocking(true) {
-            return log::warn!("host of {pid}: {error}");
-        }
+        let stream = match stream
+            .set_nonblocking(true)
+            .and_then(|()| self.set.add(id.0, stream))
+        {
+            Ok(stream) => stream,
+            Err(error) => return log::warn!("host of {pid}: {error}"),
+        };
         let buffer = FrameBuffer::new(1 << 20);
-        self.0.insert(
+        self.all.insert(
             id,
             HostConnection {
                 stream,
@@ -92,32 +99,37 @@ impl Hosts {
     }
 
     pub fn contains(&self, id: HostId) -> bool {
-        self.0.contains_key(&id)
+        self.all.contains_key(&id)
     }
 
     pub(crate) fn get(&self, id: HostId) -> Option<&HostConnection> {
-        self.0.get(&id)
+        self.all.get(&id)
     }
 
-    /// The time since the host last sent anything.
-    pub(crate) fn silence(&self, id: HostId) -> Option<Duration> {
-        Some(TcpInfo::of(&self.0.get(&id)?.stream).ok()?.since_data)
+    pub(crate) fn tcp_info(&self, id: HostId) -> Option<TcpInfo> {
+        TcpInfo::of(&self.all.get(&id)?.stream).ok()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.all.len()
     }
 
     pub fn remove(&mut self, id: HostId) -> Option<HostConnection> {
-        self.0.remove(&id)
+        self.all.remove(&id)
     }
 
-    pub fn fds(&self) -> impl Iterator<Item = (HostId, RawFd)> {
-        self.0
-            .iter()
-            .map(|(id, host)| (*id, host.stream.as_raw_fd()))
+    pub(crate) fn fd(&self) -> Option<RawFd> {
+        self.set.fd()
+    }
+
+    pub(crate) fn readable(&self) -> Vec<HostId> {
+        self.set.ready().into_iter().map(HostId).collect()
     }
 
     /// Returns false if the connection is closed or must be closed. An extension is left out if the
     /// host lacks its feature.
     pub(crate) fn send(&mut self, id: HostId, message: &impl Message) -> bool {
-        self.0.entry(id).and_modify(|host| host.enqueue(message));
+        self.all.entry(id).and_modify(|host| host.enqueue(message));
         self.flush(id)
     }
 
@@ -128,7 +140,7 @@ impl Hosts {
             pid,
             unsent,
             ..
-        }) = self.0.get_mut(&id)
+        }) = self.all.get_mut(&id)
         else {
             return false;
         };
@@ -142,14 +154,14 @@ impl Hosts {
     /// [`Hosts::flush`] after handling them.
     pub(crate) fn receive(&mut self, id: HostId) -> (Vec<Received>, bool) {
         let mut messages = Vec::new();
-        let Some(host) = self.0.get_mut(&id) else {
+        let Some(host) = self.all.get_mut(&id) else {
             return (messages, false);
         };
-        let open = read_once(&mut host.stream, &mut host.buffer);
+        let open = read_once(&mut *host.stream, &mut host.buffer);
         match &open {
             Ok(true) => {}
             // Otherwise the node would keep a port in TIME_WAIT for each former guest.
-            Ok(false) => connections::end_at_once(&host.stream),
+            Ok(false) => connections::end_at_once(&*host.stream),
             Err(error) => log::debug!("host of {}: {error}", host.pid),
         }
         if let Err(error) = host.decode(&mut messages) {
@@ -160,8 +172,8 @@ impl Hosts {
     }
 
     pub fn close_all(&mut self) {
-        for (_, host) in self.0.drain() {
-            connections::end_at_once(&host.stream);
+        for (_, host) in self.all.drain() {
+            connections::end_at_once(&*host.stream);
         }
     }
 }
@@ -190,13 +202,13 @@ mod tests {
         let mut host = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut hosts, id) = (Hosts::default(), HostId(1));
         hosts.add(id, Pid(7), listener.accept().unwrap().0);
-        hosts.0[&id].stream.set_nonblocking(false).unwrap();
+        hosts.all[&id].stream.set_nonblocking(false).unwrap();
         if let Some(features) = features {
             write_frame(&mut host, &greeting(7, features)).unwrap();
             assert_eq!(hosts.receive(id), (Vec::new(), true));
         }
         assert!(hosts.send(id, &STOP));
-        hosts.0[&id].stream.shutdown(Shutdown::Write).unwrap();
+        hosts.all[&id].stream.shutdown(Shutdown::Write).unwrap();
         let mut buffer = FrameBuffer::new(LIMIT);
         while buffer.fill(&mut host).unwrap() {}
         let frames = std::iter::from_fn(|| buffer.take().unwrap());

@@ -6,32 +6,42 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
 use crate::config::Paths;
+use crate::sys::ids::Pid;
 use crate::wire::again::with_mosd;
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, ToMosd};
 use crate::wire::cpu::Cpu;
+use crate::wire::hints::Hint;
 
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
+/// After this many load reports without an event, mosd is told that the job is idle.
+const IDLE_REPORTS: u32 = 3;
 
 pub struct Mosd {
     tree: u64,
+    root: Pid,
+    /// Load reports since the last event.
+    reports: u32,
     client: Option<Client>,
     retry_at: Instant,
 }
 
-fn register(mut client: Client, tree: u64) -> io::Result<(Client, Ipv4Addr, Cpu)> {
+fn register(mut client: Client, tree: u64, root: Pid) -> io::Result<(Client, Ipv4Addr, Cpu)> {
     let welcome = client.register(&ToMosd::Warden { tree, log: false })?;
+    client.send(&Hint::Root(root).encode())?;
     client.set_nonblocking(true)?;
     Ok((client, welcome.address, welcome.cpu))
 }
 
 impl Mosd {
     /// Registers the job. Also returns this node's address and CPU features.
-    pub fn connect(tree: u64) -> io::Result<(Mosd, Ipv4Addr, Cpu)> {
-        let (client, address, cpu) = with_mosd(|client| register(client, tree))?;
+    pub fn connect(tree: u64, root: Pid) -> io::Result<(Mosd, Ipv4Addr, Cpu)> {
+        let (client, address, cpu) = with_mosd(|client| register(client, tree, root))?;
         Ok((
             Mosd {
                 tree,
+                root,
+                reports: 0,
                 client: Some(client),
                 retry_at: Instant::now(),
             },
@@ -45,8 +55,9 @@ impl Mosd {
         let due = self.deadline().is_some_and(|at| now >= at);
         if due {
             self.retry_at = now + RECONNECT_INTERVAL;
-            let registered =
-                Client::connect(&Paths::from_env()).and_then(|new| register(new, self.tree));
+            let registered = Client::connect(&Paths::from_env())
+                .and_then(|new| register(new, self.tree, self.root));
+            self.reports = 0;
             self.client = registered.ok().map(|(client, ..)| client);
         }
         due
@@ -71,6 +82,20 @@ impl Mosd {
     /// Discards the message if mosd is gone: its successor does not wait for it.
     pub fn send(&mut self, message: &ToMosd) {
         self.client.take_if(|client| client.send(message).is_err());
+    }
+
+    /// Call for any event that may change the load report.
+    pub(crate) fn set_active(&mut self) {
+        if std::mem::take(&mut self.reports) >= IDLE_REPORTS {
+            self.send(&Hint::Active.encode());
+        }
+    }
+
+    pub(crate) fn on_load_reported(&mut self) {
+        self.reports = self.reports.saturating_add(1);
+        if self.reports == IDLE_REPORTS {
+            self.send(&Hint::Idle.encode());
+        }
     }
 
     pub fn receive(&mut self) -> Option<(FromMosd, Option<OwnedFd>)> {

@@ -112,6 +112,11 @@ impl LeaseRegistry {
         leases.collect()
     }
 
+    /// The number of leases that exist.
+    pub(crate) fn count(&self) -> usize {
+        Rc::strong_count(&self.supervisor) - 1
+    }
+
     /// Takes the unreported changes.
     pub fn take_changes(&self) -> Vec<ToMosd> {
         self.changes.take()

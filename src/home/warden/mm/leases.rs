@@ -162,6 +162,16 @@ impl FileLeases {
         self.all().for_each(|lease| lease.on_blocked_open(file));
     }
 
+    pub(crate) fn has(&self, pid: Pid) -> bool {
+        self.by_process
+            .get(&pid)
+            .is_some_and(|held| !held.leases.is_empty())
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.registry.count()
+    }
+
     pub fn holders(&self) -> impl Iterator<Item = Pid> {
         let all = self.by_process.iter();
         all.filter_map(|(pid, held)| (!held.leases.is_empty()).then_some(*pid))
@@ -175,11 +185,14 @@ impl FileLeases {
             && held.is_some_and(|held| held.leases.iter().any(Lease::has_writer))
     }
 
-    /// Releases the leases of processes that have exited or rolled back. The latter must be untraced
+    /// Releases the leases of a process that has exited or rolled back. The latter must be untraced
     /// at home in two consecutive sweeps, because a previous warden's mover may still be at work.
-    pub fn sweep(&mut self, tree: &Tree, movers: &Movers) {
-        let all = self.by_process.iter_mut();
-        for (&pid, held) in all.filter(|(_, held)| !held.leases.is_empty()) {
+    pub fn sweep(&mut self, tree: &Tree, movers: &Movers, pid: Pid) {
+        if let Some(held) = self
+            .by_process
+            .get_mut(&pid)
+            .filter(|held| !held.leases.is_empty())
+        {
             let alive = tree.is_alive(pid);
             let traced = procfs::status(pid.0).is_ok_and(|status| status.tracer != 0);
             let busy = movers.has(pid) || traced || stubs::in_stub(pid.0);

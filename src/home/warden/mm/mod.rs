@@ -9,22 +9,56 @@ pub mod keeper;
 mod leases;
 mod readers;
 
+use std::collections::{BTreeMap, HashMap};
+
 pub use self::leases::FileLeases;
 pub use self::readers::{ExternalReaders, ReaderAction, Readers, lend_device, set_device};
 use crate::home::warden::link::HostId;
-use crate::home::warden::tree::{Process, Tree};
+use crate::home::warden::tree::Tree;
+use crate::sys::cgroup::Cgroups;
 use crate::sys::ids::Pid;
 use crate::sys::{procfs, room};
 use crate::wire::ctl::ToHost;
 
-/// Asks hosts to give up home copies, which only speed up a return, if memory is short.
-pub fn reclaim(tree: &Tree) -> Vec<(HostId, ToHost)> {
-    const MIN_BYTES: u64 = 8 << 20;
-    let request = |process: &Process| {
-        let (host, Pid(pid)) = (process.host()?, process.pid());
-        let bytes = procfs::own_bytes(pid).ok()?;
-        (bytes >= MIN_BYTES && room::is_short(pid, bytes).ok()?)
-            .then_some((host, ToHost::FreeCopy { pid }))
-    };
-    tree.iter().filter_map(request).collect()
+/// The sizes of the large home copies, by the cgroups that they are charged to.
+#[derive(Default)]
+pub(crate) struct HomeCopies(BTreeMap<Cgroups, HashMap<Pid, u64>>);
+
+impl HomeCopies {
+    pub(crate) fn any(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    pub(crate) fn measure(&mut self, tree: &Tree, pid: Pid) {
+        const MIN_BYTES: u64 = 8 << 20;
+        self.forget(pid);
+        if tree.is(pid, |it| it.host().is_some())
+            && let Ok(bytes @ MIN_BYTES..) = procfs::own_bytes(pid.0)
+        {
+            self.0
+                .entry(Cgroups::of(pid.0))
+                .or_default()
+                .insert(pid, bytes);
+        }
+    }
+
+    pub(crate) fn forget(&mut self, pid: Pid) {
+        self.0.retain(|_, sizes| {
+            sizes.remove(&pid);
+            !sizes.is_empty()
+        });
+    }
+
+    /// Asks hosts to give up home copies, which only speed up a return, if memory is short.
+    pub(crate) fn reclaim(&self, tree: &Tree) -> Vec<(HostId, ToHost)> {
+        let is_short = |(pid, bytes): (&Pid, &u64)| room::is_short(pid.0, *bytes).unwrap_or(false);
+        let request = |pid: Pid| Some((tree.get(pid)?.host()?, ToHost::FreeCopy { pid: pid.0 }));
+        self.0
+            .values()
+            .filter(|sizes| sizes.iter().max_by_key(|it| it.1).is_some_and(is_short))
+            .flatten()
+            .filter(|copy| is_short(*copy))
+            .filter_map(|(pid, _)| request(*pid))
+            .collect()
+    }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
-use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::os::fd::{AsFd, RawFd};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,7 @@ use crate::sys::ids::{Fd, Pid};
 use crate::sys::mem::{self, word64};
 use crate::sys::missing::{Device, Filled};
 use crate::sys::pagemap::PAGE;
+use crate::sys::poll::{Member, ReadSet};
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::writes::WriteWatch;
 use crate::sys::{locked, stub, tracked};
@@ -51,7 +52,7 @@ pub fn lend_device(call: &Notification, listener: &Notifications) -> Response {
 /// The readers of one process.
 #[derive(Debug, Default)]
 pub struct Readers {
-    watch: Option<WriteWatch>,
+    watch: Option<Member<WriteWatch>>,
     /// Addresses of the pages that readers are blocked on.
     faults: Vec<u64>,
     requested: usize,
@@ -88,33 +89,44 @@ pub enum ReaderAction {
 }
 
 #[derive(Default)]
-pub struct ExternalReaders(HashMap<Pid, Readers>);
+pub struct ExternalReaders {
+    all: HashMap<Pid, Readers>,
+    set: ReadSet,
+}
 
 impl ExternalReaders {
-    pub fn fds(&self) -> impl Iterator<Item = (Pid, RawFd)> {
-        let all = self.0.iter();
-        all.filter_map(|(pid, readers)| Some((*pid, readers.watch.as_ref()?.as_raw_fd())))
+    pub(crate) fn fd(&self) -> Option<RawFd> {
+        self.set.fd()
+    }
+
+    /// The processes that have unread faults.
+    pub(crate) fn faulted(&self) -> Vec<Pid> {
+        self.set.ready().into_iter().map(Pid::from_arg).collect()
+    }
+
+    pub(crate) fn are_blocked(&self, pid: Pid) -> bool {
+        self.all.get(&pid).is_some_and(|it| !it.faults.is_empty())
     }
 
     /// Whether `pid` was read so recently that it should stay at home.
     pub fn are_recent(&self, pid: Pid) -> bool {
-        let until = self.0.get(&pid).and_then(|readers| readers.stays_until);
+        let until = self.all.get(&pid).and_then(|readers| readers.stays_until);
         until.is_some_and(|until| Instant::now() < until)
     }
 
     pub fn release(&mut self, pid: Pid) {
-        self.0.entry(pid).and_modify(Readers::release);
+        self.all.entry(pid).and_modify(Readers::release);
     }
 
     pub fn forget(&mut self, pid: Pid) {
-        self.0.remove(&pid);
+        self.all.remove(&pid);
     }
 
     /// Starts detection with the userfaultfd of a deputy at `ip`. Returns the number of ranges to stash.
     pub fn watch(&mut self, tree: &Tree, pid: Pid, ip: u64, fd: Fd) -> i64 {
-        match stub::first_of(ip).map(|base| register(pid, base, fd)) {
+        match stub::first_of(ip).map(|base| register(&mut self.set, pid, base, fd)) {
             Some(Ok((watch, count))) if tree.contains(pid) => {
-                let readers = self.0.entry(pid).or_default();
+                let readers = self.all.entry(pid).or_default();
                 // Readers blocked on the previous userfaultfd fault again.
                 readers.release();
                 readers.watch = Some(watch);
@@ -130,7 +142,7 @@ impl ExternalReaders {
 
     pub fn read_faults(&mut self, pid: Pid, movers: &Movers) {
         let ours: Vec<Pid> = movers.of(pid).map(Mover::own_pid).chain([pid]).collect();
-        while let Some(readers) = self.0.get_mut(&pid)
+        while let Some(readers) = self.all.get_mut(&pid)
             && let Some(watch) = &readers.watch
         {
             match watch.toucher() {
@@ -151,7 +163,7 @@ impl ExternalReaders {
 
     /// What to do for the blocked readers of a process.
     pub fn next_action(&mut self, process: &Process) -> Option<ReaderAction> {
-        let readers = self.0.get_mut(&process.pid())?;
+        let readers = self.all.get_mut(&process.pid())?;
         if process.is_home() || readers.faults.is_empty() {
             return None;
         }
@@ -177,7 +189,7 @@ impl ExternalReaders {
 
     /// Counts an attempt to recall a process. Returns false if none may be made.
     pub fn try_recall(&mut self, process: &mut Process, why: &str) -> bool {
-        let readers = self.0.entry(process.pid()).or_default();
+        let readers = self.all.entry(process.pid()).or_default();
         if process.has_request() || readers.attempts == MAX_ATTEMPTS {
             return false;
         }
@@ -194,7 +206,7 @@ impl ExternalReaders {
     /// Installs a page fetched from the host of a stopped process.
     pub fn on_page(&mut self, tree: &Tree, pid: Pid, at: u64, page: &[u8]) {
         let stopped = tree.is(pid, Process::is_guest_stopped);
-        let Some(readers) = self.0.get_mut(&pid).filter(|_| stopped) else {
+        let Some(readers) = self.all.get_mut(&pid).filter(|_| stopped) else {
             return;
         };
         readers.received += 1;
@@ -213,7 +225,7 @@ impl ExternalReaders {
 
     /// Makes the blocked reads fail.
     pub fn refuse(&mut self, tree: &Tree, pid: Pid) {
-        let Some(readers) = self.0.get_mut(&pid) else {
+        let Some(readers) = self.all.get_mut(&pid) else {
             return;
         };
         let (mut faults, watch) = (readers.faults.iter(), readers.watch.as_ref());
@@ -231,8 +243,14 @@ fn is_filled(result: io::Result<Filled>) -> bool {
 }
 
 /// Registers all memory that the guest may modify, and lists the ranges in the stub.
-fn register(pid: Pid, base: u64, fd: Fd) -> io::Result<(WriteWatch, i64)> {
+fn register(
+    set: &mut ReadSet,
+    pid: Pid,
+    base: u64,
+    fd: Fd,
+) -> io::Result<(Member<WriteWatch>, i64)> {
     let watch = WriteWatch::of_touchers(tracked::copy_of_descriptor(pid.0, fd.0)?)?;
+    let watch = set.add(pid.arg(), watch)?;
     let place = base + ASIDE;
     // The kernel would account locked memory again each time.
     let excluded = [excluded(pid, place)?, locked::ranges(pid.0)?].concat();

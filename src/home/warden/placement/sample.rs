@@ -14,6 +14,8 @@ const MAX_SECONDS: f64 = 1.0;
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 const AGE_DIVISOR: u32 = 8;
 const MAX_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval for a remote process whose deputy does not run.
+const IDLE_INTERVAL: Duration = Duration::from_secs(20);
 /// The same for detailed samples, which also count syscalls.
 const DETAIL_DIVISOR: u32 = 2;
 
@@ -29,6 +31,7 @@ pub struct Sample {
     /// Remote CPU time in nanoseconds.
     pub remote_ns: u64,
     pub commands: Commands,
+    pub has_children: bool,
     started_at: Instant,
     sampled_at: Instant,
     detail_at: Instant,
@@ -57,6 +60,7 @@ impl Sample {
             next_at: now + MIN_INTERVAL,
             remote_ns: 0,
             commands: Commands::default(),
+            has_children: false,
             started_at: now,
             sampled_at: now,
             detail_at: now,
@@ -81,6 +85,24 @@ impl Sample {
 
     pub fn needs_detail(&self, now: Instant) -> bool {
         now >= self.detail_at
+    }
+
+    /// Skips the sample of an older, childless process that has not run since the last one. The
+    /// next is due at a multiple of the interval after `epoch`, so that all share a wake-up.
+    pub fn skip_if_idle(&mut self, pid: Pid, epoch: Instant, now: Instant) -> bool {
+        let age = now - self.started_at;
+        let interval = match self.remote_ns {
+            1.. if age > IDLE_INTERVAL / 2 => IDLE_INTERVAL.as_secs(),
+            _ if age > AGE_DIVISOR * MAX_INTERVAL => MAX_INTERVAL.as_secs(),
+            _ => return false,
+        };
+        let is_idle = !self.has_children
+            && tracked::cpu_ns(pid).is_some_and(|ns| ns as f64 / 1e9 == self.latest.seconds);
+        if is_idle {
+            let next = ((now - epoch).as_secs() + 1).next_multiple_of(interval);
+            (self.sampled_at, self.next_at) = (now, epoch + Duration::from_secs(next));
+        }
+        is_idle
     }
 
     /// Returns false if the process has exited.

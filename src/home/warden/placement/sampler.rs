@@ -219,7 +219,8 @@ impl Sampler {
 
     fn run(&self) {
         self.load();
-        let mut save_at = Instant::now() + SAVE_INTERVAL;
+        let epoch = Instant::now();
+        let mut save_at = epoch + SAVE_INTERVAL;
         loop {
             let now = Instant::now();
             if now >= save_at {
@@ -227,7 +228,7 @@ impl Sampler {
                 self.save();
             }
             let mut state = self.state();
-            state.wake_at = state.measure(now);
+            state.wake_at = state.measure(epoch, now);
             if !state.candidates.is_empty() {
                 // A full counter is readable too.
                 let _ = (&self.0.eventfd).write(&1u64.to_ne_bytes());
@@ -252,7 +253,7 @@ impl State {
     }
 
     /// Takes the samples that are due, and returns the time of the next one.
-    fn measure(&mut self, now: Instant) -> Option<Instant> {
+    fn measure(&mut self, epoch: Instant, now: Instant) -> Option<Instant> {
         let due = self
             .running
             .iter()
@@ -261,6 +262,10 @@ impl State {
             let Some(mut sample) = self.running.remove(&pid) else {
                 continue;
             };
+            if sample.skip_if_idle(pid, epoch, now) {
+                self.running.insert(pid, sample);
+                continue;
+            }
             let detailed = sample.needs_detail(now);
             // A zombie still has a clock, and other instances may be waiting for its result.
             let is_new = self.history.expected(&sample.program).is_none();
@@ -311,7 +316,8 @@ impl State {
     fn find_children(&mut self, pid: Pid, sample: &mut Sample, now: Instant) {
         let children = Vec::from_iter(children_of(pid));
         let interval = MIN_INTERVAL * (1 + children.len() as u32 / CHILDREN_PER_STEP);
-        if !children.is_empty() {
+        sample.has_children = !children.is_empty();
+        if sample.has_children {
             let long = children.iter().any(|child| self.is_placed(*child));
             sample
                 .commands

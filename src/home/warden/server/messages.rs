@@ -9,13 +9,14 @@ use crate::home::mover::Job;
 use crate::home::warden::Warden;
 use crate::home::warden::link::{HostId, nodes};
 use crate::home::warden::migration::admission;
-use crate::home::warden::tree::{Process, Request, is_stopped, next_scan};
+use crate::home::warden::tree::{Process, Request, is_stopped, lineage, next_scan};
 use crate::sys::ids::{Fd, Pid};
-use crate::sys::{procfs, unix};
+use crate::sys::{procfs, tracked, unix};
 use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd, Weighed};
 use crate::wire::ctl::{FromHost, ToHost};
 use crate::wire::ctl_ext::FromHostExt;
 use crate::wire::extension::Incoming;
+use crate::wire::hints;
 use crate::wire::node::Opening;
 use crate::wire::shortcut::Note;
 
@@ -27,15 +28,12 @@ impl Warden {
     }
 
     fn on_mosd_message(&mut self, message: FromMosd, fd: Option<OwnedFd>) {
+        if !matches!(message, FromMosd::ListYours { .. } | FromMosd::Weigh { .. }) {
+            self.mosd.set_active();
+        }
         match message {
             FromMosd::ListYours { id } => {
-                self.refresh();
-                for pid in self.tree.pids() {
-                    self.tree.update(pid, Process::refresh_frozen);
-                }
-                let listed = self.tree.iter().filter(|process| !process.is_native());
-                let mut procs: Vec<_> = listed.map(|process| self.status(process)).collect();
-                procs.sort_by_key(|info| info.pid);
+                let procs = self.list(hints::split(id).1);
                 self.mosd.send(&ToMosd::Mine { id, procs });
             }
             FromMosd::Move {
@@ -64,20 +62,24 @@ impl Warden {
             // Without a reply, mosd keeps the previous values.
             FromMosd::Weigh { id } if Instant::now() >= self.wakeups.load_report_at => {
                 let begun = Instant::now();
-                self.refresh();
+                self.refresh_active();
                 let is_local =
                     |it: &&Process| it.is_home() && !it.is_native() && !it.starts_remotely();
                 let local = self.tree.iter().filter(is_local);
                 let procs = local.map(|process| self.load(process)).collect();
                 self.wakeups.load_report_at = next_scan(begun, Duration::ZERO);
                 self.mosd.send(&ToMosd::Weights { id, procs });
+                self.mosd.on_load_reported();
             }
             FromMosd::Arrived { opening } => {
                 if let Some(fd) = fd {
                     self.on_connection(&opening, fd.into());
                 }
             }
-            FromMosd::Wanted { file } => self.leases.on_wanted(file),
+            FromMosd::Wanted { file } => {
+                self.leases.on_wanted(file);
+                self.recall_for_writers();
+            }
             FromMosd::StartsAt { id, node } => {
                 if let Some(candidate) = self.placement.on_reply(id, node == self.home()) {
                     self.place(candidate, node);
@@ -88,9 +90,43 @@ impl Warden {
         }
     }
 
+    /// Describes all processes, or `only` one.
+    fn list(&mut self, only: Option<Pid>) -> Vec<ProcInfo> {
+        let is_descendant = |pid: &Pid| {
+            tracked::tgid(pid.0).is_ok_and(|tgid| tgid == pid.0)
+                && tracked::alive(pid.0)
+                && lineage(*pid).any(|it| self.tree.is_alive(it))
+        };
+        match only.filter(is_descendant) {
+            Some(pid) => self.register(pid),
+            None => self.refresh_active(),
+        }
+        let mut pids = only.map_or_else(|| self.tree.pids(), |pid| vec![pid]);
+        pids.sort_unstable();
+        for &pid in &pids {
+            self.tree.update(pid, Process::refresh_frozen);
+            if self.polling.has_run(pid, tracked::cpu_ns(pid)) {
+                self.on_activity(pid);
+            }
+        }
+        let listed = pids.into_iter().filter_map(|pid| self.tree.get(pid));
+        listed
+            .filter(|it| !it.is_native())
+            .map(|it| self.status(it))
+            .collect()
+    }
+
+    /// The stop of an idle process may not have been noticed yet.
+    fn on_activity(&mut self, pid: Pid) {
+        if self.polling.activate(pid, Instant::now()) {
+            self.sync_stop(pid);
+        }
+    }
+
     /// mosd has passed on a connection from another node.
     fn on_connection(&mut self, opening: &Opening, peer: TcpStream) {
         match *opening {
+            Opening::Ctl { pid, .. } if !self.may_accept_host(Pid(pid)) => {}
             Opening::Ctl { pid, .. } => {
                 let id = HostId(self.next_id());
                 self.hosts.add(id, Pid(pid), peer);
@@ -146,6 +182,8 @@ impl Warden {
         }
         if !open || !self.hosts.flush(host) {
             self.on_host_closed(host);
+        } else if let Some(host) = self.hosts.get(host) {
+            self.on_activity(host.pid());
         }
     }
 

@@ -22,11 +22,12 @@ use crate::home::warden::checkpoint::Checkpoints;
 use crate::home::warden::exec::IdleHosts;
 use crate::home::warden::fs::may_exceed_limit;
 use crate::home::warden::ipc::BridgeId;
-use crate::home::warden::link::{HostId, Launcher, Mosd, Notifications};
+use crate::home::warden::link::{Launcher, Mosd, Notifications};
 use crate::home::warden::migration::{Mover, MoverId};
 use crate::home::warden::mm::FileLeases;
 use crate::home::warden::placement::sampler::Sampler;
 use crate::home::warden::placement::{Pins, Placement};
+use crate::home::warden::polling::Polling;
 use crate::home::warden::server::supervisor::Persistent;
 use crate::home::warden::tree::{JobInfo, Request, Tree};
 use crate::mail::names;
@@ -45,6 +46,8 @@ pub struct Wakeups {
     lease_breaks: SignalFd,
     children: SignalFd,
     scan_at: Instant,
+    /// No remote process is checked before this time.
+    check_at: Instant,
     reclaim_at: Instant,
     /// Load queries before this time are ignored.
     load_report_at: Instant,
@@ -57,11 +60,12 @@ enum Source {
     Children,
     Sampler,
     Exit(Pid),
-    Readers(Pid),
+    Exits,
+    Readers,
     Interrupt(u64),
     Mover(MoverId),
     Bridge(BridgeId),
-    Host(HostId),
+    Hosts,
     Mosd,
     Launcher,
 }
@@ -106,7 +110,7 @@ impl Warden {
         listener: Notifications,
         kept: Persistent,
     ) -> io::Result<Warden> {
-        let (mosd, home, cpu) = Mosd::connect(job.tree)?;
+        let (mosd, home, cpu) = Mosd::connect(job.tree, Pid(job.pid))?;
         let info = JobInfo {
             id: job.tree,
             root: Pid(job.pid),
@@ -122,6 +126,7 @@ impl Warden {
                 lease_breaks: SignalFd::new(&[lease::WANTED])?,
                 children: SignalFd::new(&[SIGCHLD])?,
                 scan_at: Instant::now(),
+                check_at: Instant::now(),
                 reclaim_at: Instant::now(),
                 load_report_at: Instant::now(),
             },
@@ -135,6 +140,8 @@ impl Warden {
             checkpoints: Checkpoints::new(job.inherited.clone()),
             hosts: Default::default(),
             outages: Default::default(),
+            polling: Polling::new(Instant::now()),
+            home_copies: Default::default(),
             movers: Default::default(),
             cpu_times: Default::default(),
             readers: Default::default(),
@@ -145,6 +152,7 @@ impl Warden {
             shaker: Default::default(),
             launcher: Default::default(),
             last_id: 1,
+            has_reported_limit: false,
         };
         warden.tree.add(info.root, job.settings.clone());
         warden.reset_state(info.root);
@@ -154,6 +162,7 @@ impl Warden {
             }
             if warden.tree.is(pid, |it| it.start_time() == start_time) {
                 warden.leases.assign(pid, lease);
+                warden.check_soon(pid);
             }
         }
         Ok(warden)
@@ -177,7 +186,8 @@ impl Warden {
     }
 
     /// Effects are polled before their causes and served after them. A message that was sent before a
-    /// syscall is thus found together with it, and is handled first.
+    /// syscall is thus found together with it, and is handled first. The fds of remote processes are
+    /// in epoll sets, so the list does not grow with the job.
     fn sources(&self) -> Vec<(Source, RawFd)> {
         fn tag<T>(source: fn(T) -> Source) -> impl Fn((T, RawFd)) -> (Source, RawFd) {
             move |(id, fd)| (source(id), fd)
@@ -189,13 +199,13 @@ impl Warden {
         ];
         let (sampler, movers) = (self.placement.sampler(), self.movers.iter());
         all.extend(sampler.map(|sampler| (Source::Sampler, sampler.fd())));
-        all.extend(self.cpu_times.fds().map(tag(Source::Exit)));
+        all.extend(self.cpu_times.fd().map(|fd| (Source::Exits, fd)));
         all.extend(self.execs.fds().map(tag(Source::Exit)));
-        all.extend(self.readers.fds().map(tag(Source::Readers)));
+        all.extend(self.readers.fd().map(|fd| (Source::Readers, fd)));
         all.extend(self.movers.interrupt_fds().map(tag(Source::Interrupt)));
         all.extend(movers.map(|(id, mover)| (Source::Mover(id), mover.fd())));
         all.extend(self.streams.fds().map(tag(Source::Bridge)));
-        all.extend(self.hosts.fds().map(tag(Source::Host)));
+        all.extend(self.hosts.fd().map(|fd| (Source::Hosts, fd)));
         all.extend(self.mosd.fd().map(|fd| (Source::Mosd, fd)));
         all.extend(self.launcher.fd().map(|fd| (Source::Launcher, fd)));
         all
@@ -209,6 +219,9 @@ impl Warden {
             let fds: Vec<_> = sources.iter().map(|it| (it.1, Interest::Read)).collect();
             let ready = poll::wait_events(&fds, self.timeout())?;
             for ((source, _), events) in sources.into_iter().zip(ready).rev() {
+                if events.any() && !matches!(source, Source::Mosd) {
+                    self.mosd.set_active();
+                }
                 match source {
                     Source::Listener if events.readable => self.on_notification()?,
                     Source::Listener if events.hung_up => return self.shut_down(),
@@ -224,10 +237,17 @@ impl Warden {
         match source {
             Source::Listener => {}
             Source::Mosd => self.on_mosd_readable(),
-            Source::LeaseBreak => while self.wakeups.lease_breaks.take().is_some() {},
+            Source::LeaseBreak => {
+                while self.wakeups.lease_breaks.take().is_some() {}
+                self.recall_for_writers();
+            }
             Source::Sampler => self.placement.enqueue_running(self.tree.job().root),
             Source::Launcher => self.on_launched(),
-            Source::Host(host) => self.on_host_readable(host),
+            Source::Hosts => {
+                for host in self.hosts.readable() {
+                    self.on_host_readable(host);
+                }
+            }
             Source::Mover(id) => self.on_mover_readable(id),
             Source::Bridge(id) => {
                 for note in self.streams.receive(id) {
@@ -235,12 +255,16 @@ impl Warden {
                 }
             }
             Source::Interrupt(id) => self.on_interrupt_done(id),
-            Source::Readers(pid) => {
-                self.readers.read_faults(pid, &self.movers);
-                // The reader may just have stopped the process.
-                self.sync_stop(pid);
-                self.serve_readers(pid);
+            Source::Readers => {
+                for pid in self.readers.faulted() {
+                    self.readers.read_faults(pid, &self.movers);
+                    // The reader may just have stopped the process.
+                    self.sync_stop(pid);
+                    self.serve_readers(pid);
+                    self.check_soon(pid);
+                }
             }
+            Source::Exits => self.collect_exits(),
             Source::Exit(pid) => {
                 self.on_exit(pid);
                 self.collect_exits();

@@ -25,6 +25,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The entry point of `mos-warden`. `launch` is the connection to mosrun. Returns when the job ends.
 pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
+    // The program keeps its own limit.
+    if let Err(error) = unix::raise_file_limit() {
+        log::info!("cannot raise the limit on open files: {error}");
+    }
     let private = match job.private.is_empty() {
         true => None,
         false => Storage::create(job.private.clone().into())

@@ -6,13 +6,11 @@ use std::time::{Duration, Instant};
 use crate::home::warden::cputime::{HostQuery, Query};
 use crate::home::warden::migration::admission;
 use crate::home::warden::tree::{Request, children_of, next_scan};
-use crate::home::warden::{Warden, mm};
+use crate::home::warden::{Warden, polling};
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Response;
 use crate::wire::control::{After, Target};
 
-/// How often remote processes are checked for stops, rollbacks and tracers.
-const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 pub const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
 fn due(deadlines: impl Iterator<Item = (Pid, Instant)>, now: Instant) -> Vec<Pid> {
@@ -27,6 +25,8 @@ impl Warden {
         }
         let deadlines = [
             self.needs_scans().then_some(self.wakeups.scan_at),
+            self.next_check(),
+            self.home_copies.any().then_some(self.wakeups.reclaim_at),
             self.mosd.deadline(),
             self.cpu_times.deadline(),
             self.checkpoints.deadlines().map(|(_, at)| at).min(),
@@ -39,10 +39,11 @@ impl Warden {
     }
 
     fn needs_scans(&self) -> bool {
-        self.checkpoints.is_gathering()
-            || self.pins.any_waiting(&self.tree)
-            || self.tree.iter().any(|process| !process.is_home())
-            || self.leases.holders().next().is_some()
+        self.checkpoints.is_gathering() || self.pins.any_waiting(&self.tree)
+    }
+
+    fn next_check(&self) -> Option<Instant> {
+        Some(self.polling.deadline()?.max(self.wakeups.check_at))
     }
 
     pub(super) fn tick(&mut self) -> io::Result<()> {
@@ -55,22 +56,25 @@ impl Warden {
                 self.send_to(pid, self.mailboxes.adjust_target(&self.tree, pid, to));
             }
         }
-        for pid in self.leases.holders().collect::<Vec<_>>() {
-            self.recall_for_writer(pid);
-        }
         let now = Instant::now();
         if self.mosd.retry(now) {
             self.leases.report_all(&mut self.mosd);
             self.mailboxes.report_all(&mut self.mosd);
             self.on_mosd_readable();
         }
+        if self.next_check().is_some_and(|at| now >= at) {
+            for pid in self.polling.due(now) {
+                self.check(pid, now);
+            }
+            self.wakeups.check_at = next_scan(now, Duration::ZERO);
+        }
         if self.needs_scans() && now >= self.wakeups.scan_at {
             self.scan(now);
-            self.wakeups.scan_at = next_scan(now, SCAN_INTERVAL);
+            self.wakeups.scan_at = next_scan(now, polling::INTERVAL);
         }
-        if self.needs_scans() && now >= self.wakeups.reclaim_at {
+        if self.home_copies.any() && now >= self.wakeups.reclaim_at {
             let begun = Instant::now();
-            self.send_hosts(mm::reclaim(&self.tree));
+            self.send_hosts(self.home_copies.reclaim(&self.tree));
             self.wakeups.reclaim_at = next_scan(begun, RECLAIM_INTERVAL);
         }
         for pid in due(self.checkpoints.deadlines(), now) {
@@ -93,16 +97,7 @@ impl Warden {
     }
 
     fn scan(&mut self, now: Instant) {
-        for pid in self.tree.pids() {
-            self.detect_rollback(pid);
-            self.sync_stop(pid);
-        }
-        self.scan_outages(now);
         self.gather();
-        for pid in self.tree.pids() {
-            self.serve_readers(pid);
-        }
-        self.leases.sweep(&self.tree, &self.movers);
         for pid in self.pins.due(&self.tree, now) {
             if !self.pins.postpone(&self.tree, pid, now) {
                 continue;

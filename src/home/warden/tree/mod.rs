@@ -87,6 +87,38 @@ impl Tree {
         self.processes.keys().copied().collect()
     }
 
+    /// The processes that may have exited or gained children since the previous call: those that
+    /// have run, and in that case all parents, because orphans pass to an ancestor.
+    pub(crate) fn take_active(&mut self) -> Vec<Pid> {
+        let (mut active, mut parents) = (Vec::new(), Vec::new());
+        for (&pid, process) in &mut self.processes {
+            let clock = tracked::cpu_ns(pid);
+            let has_run = std::mem::replace(&mut process.clock, clock) != clock;
+            if has_run || clock.is_none() {
+                active.push(pid);
+            } else if process.is_parent {
+                parents.push(pid);
+            }
+        }
+        if !active.is_empty() {
+            active.extend(parents);
+        }
+        active
+    }
+
+    /// Makes the next [`Tree::take_active`] include `pid`.
+    pub(crate) fn mark_active(&mut self, pid: Pid) {
+        self.update(pid, |it| it.clock = None);
+    }
+
+    /// The children of `pid` that are not in the table.
+    pub(crate) fn new_children(&mut self, pid: Pid) -> Vec<Pid> {
+        let mut children = Vec::from_iter(children_of(pid));
+        self.update(pid, |it| it.is_parent = !children.is_empty());
+        children.retain(|child| !self.contains(*child));
+        children
+    }
+
     pub fn remove(&mut self, pid: Pid) -> Option<Process> {
         self.processes.remove(&pid)
     }

@@ -33,6 +33,9 @@ pub struct Process {
     signalled: u32,
     returns: Option<Returns>,
     proxy_for: Option<Pid>,
+    /// Its CPU time, and whether it had children, when the table was last refreshed.
+    pub(super) clock: Option<u64>,
+    pub(super) is_parent: bool,
 }
 
 impl Process {
@@ -54,6 +57,8 @@ impl Process {
             lost: false,
             returns: None,
             proxy_for: None,
+            clock: None,
+            is_parent: false,
         }
     }
 

@@ -1,0 +1,77 @@
+//! Hints between mosd and wardens that avoid queries to all processes.
+//!
+//! They are encoded in request IDs. A peer that does not know them ignores them, and is only slower.
+
+use super::control::{Outcome, ToMosd};
+use crate::sys::ids::Pid;
+
+/// Marks an ID whose bits 40 to 62 hold a pid. mosd numbers its requests from 1.
+const HINT: u64 = 1 << 63;
+const PID_SHIFT: u32 = 40;
+const MAX_PID: i32 = 1 << 22;
+
+/// Adds `pid` to the ID of a `ListYours` query, whose reply may then omit all other processes.
+pub(crate) fn with_pid(id: u64, pid: Pid) -> u64 {
+    HINT | (pid.0.clamp(0, MAX_PID) as u64) << PID_SHIFT | id
+}
+
+/// The inverse of [`with_pid`], for any ID.
+pub(crate) fn split(id: u64) -> (u64, Option<Pid>) {
+    match id & HINT {
+        0 => (id, None),
+        _ => (
+            id % (1 << PID_SHIFT),
+            Some(Pid::from_arg((id & !HINT) >> PID_SHIFT)),
+        ),
+    }
+}
+
+/// From a warden to mosd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hint {
+    /// The job's first process.
+    Root(Pid),
+    /// Its last load report stays valid until one of those processes runs, or it sends `Active`.
+    Idle,
+    Active,
+}
+
+impl Hint {
+    /// The outcome of a request that was never made.
+    pub(crate) fn encode(self) -> ToMosd {
+        let id = match self {
+            Hint::Root(pid) => with_pid(0, pid),
+            Hint::Idle => with_pid(1, Pid(0)),
+            Hint::Active => with_pid(2, Pid(0)),
+        };
+        let outcome = Outcome::Gone;
+        ToMosd::Moved { id, outcome }
+    }
+
+    pub(crate) fn decode(message: &ToMosd) -> Option<Hint> {
+        let ToMosd::Moved { id, .. } = message else {
+            return None;
+        };
+        match split(*id) {
+            (0, Some(pid)) => Some(Hint::Root(pid)),
+            (1, Some(_)) => Some(Hint::Idle),
+            (2, Some(_)) => Some(Hint::Active),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hints_differ_from_requests() {
+        for hint in [Hint::Root(Pid(MAX_PID - 1)), Hint::Idle, Hint::Active] {
+            assert_eq!(Hint::decode(&hint.encode()), Some(hint));
+        }
+        let outcome = Outcome::Gone;
+        assert_eq!(Hint::decode(&ToMosd::Moved { id: 1, outcome }), None);
+        assert_eq!(split(with_pid(9, Pid(-1))), (9, Some(Pid(0))));
+    }
+}
