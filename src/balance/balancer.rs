@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use super::model::{Costs, MEMORY_RESERVE, Process, Site};
 use super::promises::{Answer, Ask, Promises};
+use super::sharing::Sharing;
 use super::stream::Stream;
 use crate::gossip::Time;
 use crate::wire::refusal::Retry;
@@ -111,6 +112,8 @@ pub struct Balancer {
     /// What nodes have said lately when they were asked for programs of this node.
     heard: HashMap<Ipv4Addr, Heard>,
     stream: Stream,
+    /// An input, which the caller keeps current.
+    pub(crate) sharing: Sharing,
     last: u32,
     /// Not all that runs here is known yet.
     unaware: bool,
@@ -127,6 +130,7 @@ impl Balancer {
             shut: HashMap::new(),
             heard: HashMap::new(),
             stream: Stream::default(),
+            sharing: Sharing::default(),
             last: 0,
             unaware: false,
         }
@@ -190,9 +194,9 @@ impl Balancer {
                 .max(place.worth(0.0) * AS_REPORTED);
             asking.push(self.ask(Subject::Move(process.id), &place, process, least, now));
             view[to].running += process.demand;
-            view[to].mem_free -= process.size();
+            view[to].mem_free -= self.sharing.towards(process, place.node).size();
             here.running -= process.demand;
-            here.mem_free += process.memory;
+            here.mem_free += self.sharing.freed_by(process);
         }
         asking
     }
@@ -205,9 +209,8 @@ impl Balancer {
         let busy = asked
             || self.leaving.contains_key(&process.id)
             || self.resting.contains_key(&process.id);
-        process.movable
-            && !busy
-            && process.stayed >= STAY_FACTOR * self.costs.of_moving(process.memory)
+        let least_cost = self.costs.of_moving(self.sharing.freed_by(process));
+        process.movable && !busy && process.stayed >= STAY_FACTOR * least_cost
     }
 
     /// What one of the processes is worth at this node; next to nothing when memory is exhausted.
@@ -242,7 +245,7 @@ impl Balancer {
                 let mut suffices = false;
                 if here.mem_total > 0.0 && short > 0.0 {
                     // Memory first: the smallest that suffices, else the largest.
-                    let relief = process.memory / short;
+                    let relief = self.sharing.freed_by(process) / short;
                     suffices = relief >= 1.0;
                     gain *= if suffices {
                         1.0 / relief
@@ -274,7 +277,11 @@ impl Balancer {
         {
             return None;
         }
-        let cost = self.costs.of_moving(process.memory);
+        let memory = self.sharing.towards(process, place.node).memory;
+        let cost = self.costs.of_moving(memory);
+        if process.stayed < STAY_FACTOR * cost {
+            return None;
+        }
         let left = process.left();
         let stay = left / (stay * process.away(here, &self.costs));
         let gain = stay - cost - left / (go * process.away(place, &self.costs));
@@ -293,6 +300,7 @@ impl Balancer {
         worth: f64,
         now: Time,
     ) -> Asking {
+        let process = &self.sharing.towards(process, place.node);
         self.last = self.last.wrapping_add(1);
         self.asked.push(Open {
             what,
@@ -321,7 +329,7 @@ impl Balancer {
         (self.shut.is_empty() || !shut())
             && !place.blocked
             && process.may_go(place)
-            && fits(place, process)
+            && fits(place, &self.sharing.towards(process, place.node))
             && place.below_mark(process.demand)
     }
 
@@ -359,7 +367,11 @@ impl Balancer {
 
     /// The move of a process begins.
     pub fn leaves(&mut self, process: &Process, now: Time) {
-        let leaving = (process.demand, process.memory, now + MOVE_WAIT);
+        let leaving = (
+            process.demand,
+            self.sharing.freed_by(process),
+            now + MOVE_WAIT,
+        );
         self.leaving.insert(process.id, leaving);
     }
 

@@ -11,12 +11,14 @@ mod balancer;
 mod freezing;
 mod model;
 mod promises;
+mod sharing;
 mod stream;
 
 pub use balancer::{Asking, Balancer, Choice, Granted, Subject};
 pub use freezing::{Candidate, FreezeOrder, FreezeRules, Freezer};
 pub use model::{Bound, Costs, Process, Site};
 pub use promises::{Answer, Ask, Bargain, VALID as RESERVATION_MS};
+pub(crate) use sharing::{Group, Sharing};
 
 /// Milliseconds, as in `gossip`.
 pub use crate::gossip::Time;

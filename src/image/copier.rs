@@ -15,6 +15,7 @@ use std::sync::Arc;
 use crate::image::areas;
 use crate::image::commons::Present;
 use crate::image::fetch::Parts;
+use crate::image::inherited::Digests;
 use crate::image::marks::Mark;
 use crate::image::ranges::{Range, common, minus, push, sorted, total, union, within};
 use crate::image::send::{Provenance, Sender};
@@ -107,6 +108,8 @@ pub struct Copier {
     room: u64,
     /// The receiver is distant.
     squeeze: Option<Squeeze>,
+    /// What the receiver has before the first round.
+    inherited: Option<Digests>,
 }
 
 impl Copier {
@@ -126,6 +129,7 @@ impl Copier {
             parts: Parts::default(),
             room: USED,
             squeeze: None,
+            inherited: None,
         }
     }
 
@@ -146,6 +150,11 @@ impl Copier {
     /// Whether the receiver can have contents of files come when they are needed.
     pub fn set_fetches(&mut self, fetches: bool) {
         self.fetches = fetches;
+    }
+
+    /// To be called between the first image and its pages.
+    pub(crate) fn set_inherited(&mut self, digests: Digests) {
+        self.inherited = Some(digests);
     }
 
     /// Whether the receiver is distant.
@@ -190,6 +199,7 @@ impl Copier {
     /// The receiver has nothing (any more).
     pub fn forget(&mut self) {
         self.there.clear();
+        self.inherited = None;
         self.known.clear();
         self.room = USED;
         self.rounds = 0;
@@ -265,6 +275,7 @@ impl Copier {
     ) -> io::Result<u64> {
         let mut squeeze = self.squeeze;
         let mut sender = Sender::new(self.pid, out, squeeze.as_mut());
+        sender.inherited = self.inherited.take();
         self.send_files_early(areas, &mut sender)?;
         // Fresh memory is zeros. What came before, or is at home, must be told that it is now.
         let fresh = self.rounds == 0 && self.files != Files::There;
@@ -297,6 +308,7 @@ impl Copier {
         let map = Pagemap::open(self.pid)?;
         let mut squeeze = self.squeeze;
         let mut sender = Sender::new(self.pid, out, squeeze.as_mut());
+        sender.inherited = self.inherited.take();
         self.forget_changed();
         self.send_files(areas, &mut sender)?;
         self.send_common(areas, &look.common, &mut sender)?;

@@ -81,6 +81,9 @@ impl GuestBuilder {
             if let Some(rest) = left.checked_sub(ranges::total(&contents)) {
                 left = rest;
                 self.map_anew(&place, &contents)?;
+            } else if self.has_inherited(&place) {
+                // The kernel never merges a forked VMA with a new one.
+                self.map_anew(&place, &contents)?;
             }
         }
         Ok(())

@@ -156,7 +156,7 @@ pub fn replace_or_report(
         return Err(error);
     }
     let filled = builder
-        .clear_and_map(program)
+        .clear_and_map(program, None)
         .and_then(|()| builder.receive(&mut memory))
         .map_err(&report);
     if filled.is_err()

@@ -31,12 +31,12 @@ use crate::image::gate::Gate;
 use crate::image::layout::{self, Backed, Plot};
 use crate::image::marks::Marks;
 use crate::image::pull::Puller;
-use crate::image::ranges::Range;
+use crate::image::ranges::{Range, minus};
 use crate::image::sandbox::{self, Empty, Numbers};
 use crate::image::{Area, FileArea, Kind, Meta, MmLayout, Program, Thread, areas, vdso};
 use crate::sys::inject::Injector;
 use crate::sys::limits;
-use crate::sys::mem::{self, ProcMem};
+use crate::sys::mem::{self, Arena, ProcMem};
 use crate::sys::missing::Device;
 use crate::sys::ptrace::{EXITKILL, Now, Running, TRACECLONE, TRACEFORK, TRACESECCOMP, TRACEVFORK};
 use crate::sys::regs::REGS;
@@ -139,6 +139,8 @@ pub struct GuestBuilder {
     pub(super) came: Vec<Range>,
     /// Anonymous memory that earlier rounds have been about, as far as it is kept.
     pub(super) earlier: Vec<Range>,
+    /// The pages that it started with, from a store of inherited memory.
+    pub(super) inherited: Vec<Range>,
     pub(super) threads: Vec<Thread>,
     pub(super) actions: Vec<[u64; 4]>,
     pub(super) mm: MmLayout,
@@ -180,6 +182,17 @@ impl GuestBuilder {
         device: Option<&Device>,
         ready: &AtHand,
     ) -> io::Result<GuestBuilder> {
+        GuestBuilder::start(meta, conn, device, ready, None)
+    }
+
+    /// As `sketch`. The process keeps its copy of the caller's `arena`.
+    pub(super) fn start(
+        meta: &Meta,
+        conn: Option<BorrowedFd<'_>>,
+        device: Option<&Device>,
+        ready: &AtHand,
+        arena: Option<&Arena>,
+    ) -> io::Result<GuestBuilder> {
         let places = layout::places(&meta.program)?;
         let files = Backings::new(areas::files(&meta.program.areas), ready)?;
         let gate = Gate::new()?;
@@ -187,12 +200,12 @@ impl GuestBuilder {
         kept.extend(conn.map(|fd| fd.as_raw_fd()));
         kept.push(gate.inner());
         kept.extend(device.map(AsRawFd::as_raw_fd));
-        let empty = sandbox::start(meta, kept)?;
+        let empty = sandbox::start_with(meta, &kept, arena)?;
         let mut builder = GuestBuilder::of(empty, &meta.program, places, (files, gate))?;
         builder.conn = conn.map(|fd| fd.as_raw_fd());
         builder.seize()?;
         builder.open_watch(device)?;
-        builder.clear_and_map(&meta.program)?;
+        builder.clear_and_map(&meta.program, arena.map(Arena::range))?;
         Ok(builder)
     }
 
@@ -230,6 +243,7 @@ impl GuestBuilder {
             mentioned: Vec::new(),
             came: Vec::new(),
             earlier: Vec::new(),
+            inherited: Vec::new(),
             threads: program.threads.clone(),
             actions: program.actions.clone(),
             mm: program.mm,
@@ -293,12 +307,16 @@ impl GuestBuilder {
         Ok(())
     }
 
-    /// Steps 4 and 5.
-    pub(super) fn clear_and_map(&mut self, program: &Program) -> io::Result<()> {
+    /// Steps 4 and 5. The range `spared` stays mapped.
+    pub(super) fn clear_and_map(
+        &mut self,
+        program: &Program,
+        spared: Option<Range>,
+    ) -> io::Result<()> {
         let own = areas::areas(self.empty.pid)?;
         let same_code = vdso::hash(self.empty.pid, &own)? == program.vdso_hash;
         let taken = Some(&own).filter(|_| same_code && self.empty.clock_offsets == (0, 0));
-        let (mut calls, has_own) = cleared(taken, &program.areas, self.stub);
+        let (mut calls, has_own) = cleared(taken, &program.areas, self.stub, spared);
         self.has_own_vdso = has_own;
         if !has_own {
             let vdso = program.areas.iter().find(|area| area.kind == Kind::Vdso);
@@ -419,13 +437,18 @@ fn same_shape(here: &[&Area], home: &[&Area]) -> bool {
 }
 
 /// Takes away all that a process has but the room at its stub; true: its vDSO goes where `home` has it. `own`: its areas, if it may keep that.
-pub(super) fn cleared(own: Option<&Vec<Area>>, home: &[Area], stub: u64) -> (Vec<Chore>, bool) {
+pub(super) fn cleared(
+    own: Option<&Vec<Area>>,
+    home: &[Area],
+    stub: u64,
+    spared: Option<Range>,
+) -> (Vec<Chore>, bool) {
     let is_kernels = |area: &&Area| matches!(area.kind, Kind::Vdso | Kind::Vvar);
     let here: Vec<&Area> = own.into_iter().flatten().filter(is_kernels).collect();
     let home: Vec<&Area> = home.iter().filter(is_kernels).collect();
     let ours = (stub, stub + STUB_SIZE);
     if !same_shape(&here, &home) {
-        return (unmapped(&[ours]), false);
+        return (unmapped(&[ours], spared), false);
     }
     let aside = stub + STUB_SIZE + ASIDE;
     let by = |area: &Area| aside + (area.start - here[0].start);
@@ -434,7 +457,7 @@ pub(super) fn cleared(own: Option<&Vec<Area>>, home: &[Area], stub: u64) -> (Vec
         .iter()
         .map(|area| moved(area, area.start, by(area)))
         .collect();
-    calls.extend(unmapped(&[ours, (aside, by(last) + last.len())]));
+    calls.extend(unmapped(&[ours, (aside, by(last) + last.len())], spared));
     let back = here.iter().zip(home);
     calls.extend(back.map(|(from, to)| moved(from, by(from), to.start)));
     (calls, true)
@@ -445,9 +468,9 @@ fn moved(area: &Area, from: u64, to: u64) -> Chore {
     Chore::must("move the vDSO", SYS_MREMAP, args)
 }
 
-fn unmapped(kept: &[(u64, u64)]) -> Vec<Chore> {
+fn unmapped(kept: &[Range], spared: Option<Range>) -> Vec<Chore> {
     debug_assert!(kept.iter().all(|(_, end)| *end <= TASK_END));
-    let ranges = layout::outside(kept).into_iter();
+    let ranges = minus(&layout::outside(kept), spared.as_slice()).into_iter();
     ranges
         .map(|(start, end)| {
             Chore::must("clear memory", SYS_MUNMAP, [start, end - start, 0, 0, 0, 0])

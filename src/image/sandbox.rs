@@ -9,6 +9,7 @@ use std::os::unix::net::UnixStream;
 use crate::image::Meta;
 use crate::image::clocks::Clocks;
 use crate::sys::limits;
+use crate::sys::mem::{Advice, Arena};
 use crate::sys::namespace::{
     self, NEW_IPC, NEW_MOUNT, NEW_NET, NEW_PID, NEW_TIME, NEW_UTS, fork_sibling,
 };
@@ -40,10 +41,20 @@ pub struct Empty {
 /// Starts one; it keeps copies of these descriptors, under the same numbers. What the kernel does not permit is left out, but for what makes the
 /// process powerless.
 pub fn start(meta: &Meta, kept: Vec<RawFd>) -> io::Result<Empty> {
-    attempt(meta, &kept, true).or_else(|_| attempt(meta, &kept, false))
+    start_with(meta, &kept, None)
 }
 
-fn attempt(meta: &Meta, kept: &[RawFd], own_users: bool) -> io::Result<Empty> {
+/// Like [`start`], for a caller with an `arena` that only the empty process may keep.
+pub(super) fn start_with(meta: &Meta, kept: &[RawFd], arena: Option<&Arena>) -> io::Result<Empty> {
+    attempt(meta, kept, arena, true).or_else(|_| attempt(meta, kept, arena, false))
+}
+
+fn attempt(
+    meta: &Meta,
+    kept: &[RawFd],
+    arena: Option<&Arena>,
+    own_users: bool,
+) -> io::Result<Empty> {
     let (reader, writer) = io::pipe()?;
     let (asks, serves) = UnixStream::pair()?;
     let offsets = meta.ahead(&Clocks::here());
@@ -63,6 +74,7 @@ fn attempt(meta: &Meta, kept: &[RawFd], own_users: bool) -> io::Result<Empty> {
         offsets,
         own_users,
         kept,
+        arena,
         first: meta.program.threads.first().map_or(0, |thread| thread.tid),
     };
     let mut numbers = Numbers::Anchor(asks);
@@ -109,6 +121,7 @@ struct Plan<'a> {
     offsets: (i64, i64),
     own_users: bool,
     kept: &'a [RawFd],
+    arena: Option<&'a Arena>,
     /// The number that the process is to have in its namespace.
     first: i32,
 }
@@ -191,11 +204,17 @@ fn help(
     if namespace::unshare(NEW_MOUNT).is_ok() {
         let _ = namespace::empty_root();
     }
+    let advise = |advice| {
+        plan.arena
+            .map_or(Ok(()), |it| it.advise(it.range(), advice))
+    };
+    advise(Advice::DontFork)?;
     let anchor = if own_pids {
         fork_sibling(|| exit_code(anchor(serves, last.as_ref())))?
     } else {
         0
     };
+    advise(Advice::DoFork)?;
     if own_pids {
         numbers.next(plan.first)?;
     }

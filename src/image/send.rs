@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use miniz_oxide::deflate::compress_to_vec;
 
+use crate::image::inherited::Digests;
 use crate::image::pages::{BATCH_BYTES, BATCH_PIECES, HEADER, PACKED, PIECE, Piece};
 use crate::image::ranges::Range;
 use crate::image::squeeze::Squeeze;
@@ -76,6 +77,8 @@ pub(super) struct Sender<'a, W> {
     pub unread: Vec<Range>,
     /// Bytes of contents so far, as they were sent.
     pub bytes: u64,
+    /// Anonymous pages that the receiver has from another process. Equal ones are not sent.
+    pub inherited: Option<Digests>,
     /// Batches so far.
     pub batches: u64,
 }
@@ -95,6 +98,7 @@ impl<'a, W: Write> Sender<'a, W> {
             inherits: false,
             unread: Vec::new(),
             bytes: 0,
+            inherited: None,
             batches: 0,
         }
     }
@@ -265,7 +269,7 @@ impl<'a, W: Write> Sender<'a, W> {
     fn send(&mut self, parts: &[Part]) -> io::Result<()> {
         let mut pieces = Vec::with_capacity(parts.len());
         for part in parts {
-            divide(part, &self.buffer, &mut pieces);
+            divide(part, &self.buffer, self.inherited.as_ref(), &mut pieces);
         }
         for chunk in pieces.chunks(BATCH_PIECES) {
             let contents = chunk.iter().filter(|(piece, _)| piece.follows());
@@ -355,8 +359,13 @@ fn as_they_are<'a>(
     }
 }
 
-/// Divides a part where pages of zeros begin and end.
-fn divide(part: &Part, buffer: &[u8], pieces: &mut Vec<(Piece, usize)>) {
+/// Divides a part where pages of zeros, or pages that the receiver has, begin and end.
+fn divide(
+    part: &Part,
+    buffer: &[u8],
+    inherited: Option<&Digests>,
+    pieces: &mut Vec<(Piece, usize)>,
+) {
     let file = matches!(
         part.source,
         Provenance::File | Provenance::Covered | Provenance::Ended
@@ -377,13 +386,18 @@ fn divide(part: &Part, buffer: &[u8], pieces: &mut Vec<(Piece, usize)>) {
         let len = (part.len - offset).min(PAGE as usize);
         let at = part.at + offset;
         let zero = is_zero(&buffer[at..at + len]);
-        if zero && part.source == Provenance::Anonymous {
+        let addr = part.addr + offset as u64;
+        let matches = inherited.and_then(|it| it.matches(addr, &buffer[at..at + len]));
+        if zero && part.source == Provenance::Anonymous && matches.is_none() {
             continue;
         }
-        let addr = part.addr + offset as u64;
+        let kept = !zero && matches == Some(true);
         let at_work = pieces[first..].last().copied();
         match at_work {
-            Some((last, _)) if last.zero == zero && last.addr + u64::from(last.len) == addr => {
+            Some((last, _))
+                if (last.zero, last.kept) == (zero, kept)
+                    && last.addr + u64::from(last.len) == addr =>
+            {
                 pieces.last_mut().expect("just seen").0.len += len as u32;
             }
             _ => {
@@ -391,6 +405,7 @@ fn divide(part: &Part, buffer: &[u8], pieces: &mut Vec<(Piece, usize)>) {
                     addr,
                     len: len as u32,
                     zero,
+                    kept,
                     file,
                     ..Piece::default()
                 };

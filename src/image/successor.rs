@@ -252,7 +252,7 @@ pub fn lay_out(
     let mut injector = Injector::new(task, gadget(stub))?;
     seed::execute(&mut injector, stub, seed)?;
     let own = areas::areas(pid)?;
-    let (mut calls, has_own_vdso) = cleared(Some(&own), &program.areas, stub);
+    let (mut calls, has_own_vdso) = cleared(Some(&own), &program.areas, stub, None);
     if !has_own_vdso {
         return Err(io::Error::other(
             "the vDSO differs between the remote node and the home node",

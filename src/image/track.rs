@@ -155,9 +155,11 @@ impl GuestBuilder {
     }
 
     /// Whether a place is watched from now on. What is not counts as written for ever. So do huge pages: the kernel would divide each that is written.
+    /// It divides inherited ones in any case.
     pub(super) fn watch_place(&self, place: &Plot) -> bool {
         let add = |watch: &WriteWatch| watch.add(place.start, place.end).is_ok();
-        place.is_anonymous() && !self.is_huge(place) && self.watch.as_deref().is_some_and(add)
+        let stays_huge = self.is_huge(place) && !self.has_inherited(place);
+        place.is_anonymous() && !stays_huge && self.watch.as_deref().is_some_and(add)
     }
 
     /// What it has now counts as not written. Only where contents have come need the kernel look: it is stopped.

@@ -14,6 +14,7 @@ use crate::image::ranges::{self, Range};
 use crate::image::shelved::Candidate;
 use crate::image::{Meta, eager, layout};
 use crate::migrate::fault;
+use crate::migrate::inherited::{self, Offered};
 use crate::migrate::rounds::{LITTLE, Next, Rounds, WORTHWHILE};
 use crate::migrate::source::{Toll, reason};
 use crate::sys::writes::WriteWatch;
@@ -119,6 +120,8 @@ pub struct Outgoing {
     /// The rounds so far.
     rounds: Rounds,
     late: Late,
+    /// The receiver will answer the next image with the digests of its inherited memory.
+    expects_digests: bool,
 }
 
 /// Most ranges that home is said to have.
@@ -133,6 +136,7 @@ impl Outgoing {
             sent: Figures::default(),
             rounds: fresh(),
             late: Late::Never,
+            expects_digests: false,
         }
     }
 
@@ -160,6 +164,7 @@ impl Outgoing {
             sent: Figures::default(),
             rounds: fresh(),
             late: Late::Never,
+            expects_digests: false,
         }
     }
 
@@ -188,6 +193,7 @@ impl Outgoing {
         self.sent = Figures::default();
         self.rounds = fresh();
         self.late = Late::Never;
+        self.expects_digests = false;
         self.copier.begin(pid, files);
     }
 
@@ -210,6 +216,29 @@ impl Outgoing {
     /// Whether there can be rounds before the process stops.
     pub fn is_watched(&self) -> bool {
         self.copier.is_watched()
+    }
+
+    /// Completes an offer, after `set_distant`. `late` applies if the receiver supports post-copy.
+    pub(crate) fn negotiate(
+        &mut self,
+        conn: &mut TcpStream,
+        offered: Offered,
+        late: Late,
+    ) -> Result<(), Refusal> {
+        let accepted = offered.complete(conn, self.is_distant())?;
+        self.sent.bytes += accepted.bytes_sent;
+        self.expects_digests = accepted.shares;
+        self.set_fetches(accepted.takes.files);
+        self.set_late(late.only_if(accepted.takes.late));
+        Ok(())
+    }
+
+    fn send_image(&mut self, conn: &mut TcpStream, stage: &Stage) -> Result<(), Refusal> {
+        write_frame(conn, stage)?;
+        if std::mem::take(&mut self.expects_digests) {
+            self.copier.set_inherited(inherited::receive_digests(conn)?);
+        }
+        Ok(())
     }
 
     /// Finds out which of these files the receiver has: they are not sent with the process.
@@ -247,11 +276,16 @@ impl Outgoing {
             let began = Instant::now();
             let stage = Stage::Early(Box::new(meta));
             fault::point("source.round")?;
-            write_frame(conn, &stage)?;
+            let compared = if self.expects_digests {
+                look.bytes()
+            } else {
+                0
+            };
+            self.send_image(conn, &stage)?;
             let Stage::Early(meta) = stage else { continue };
             let sent = self.copier.send_round(&meta.program.areas, &look, conn);
             let sent = sent.map_err(|error| reason(conn, error))?;
-            self.rounds.sent(sent, began.elapsed());
+            self.rounds.sent(sent.max(compared), began.elapsed());
             self.sent.bytes += sent;
             self.sent.rounds += 1;
             self.early = Some(*meta);
@@ -298,7 +332,7 @@ impl Outgoing {
             self.sent.late = ranges::total(&late);
         }
         let stage = Stage::Last(Box::new(meta));
-        write_frame(conn, &stage)?;
+        self.send_image(conn, &stage)?;
         fault::point("source.pages")?;
         let (Stage::Last(meta) | Stage::Early(meta)) = stage else {
             return Err(Refusal::lasting("invalid final migration stage"));

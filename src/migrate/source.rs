@@ -52,15 +52,21 @@ pub struct Takes {
     pub files: bool,
 }
 
+impl Takes {
+    pub(super) fn of(verdict: Verdict) -> Result<Takes, Refusal> {
+        match verdict {
+            Verdict::Accept => Ok(Takes::default()),
+            Verdict::AcceptLate { files } => Ok(Takes { late: true, files }),
+            Verdict::Refuse(why) => Err(Refusal::lasting(why)),
+        }
+    }
+}
+
 /// Asks whether the receiver takes the process; nothing has been stopped yet.
 pub fn offer(conn: &mut TcpStream, opening: &Opening) -> Result<Takes, Refusal> {
     fault::point("source.offer")?;
     write_frame(conn, opening)?;
-    match read_frame(conn, FRAME_LIMIT)? {
-        Verdict::Accept => Ok(Takes::default()),
-        Verdict::AcceptLate { files } => Ok(Takes { late: true, files }),
-        Verdict::Refuse(why) => Err(Refusal::lasting(why)),
-    }
+    Takes::of(read_frame(conn, FRAME_LIMIT)?)
 }
 
 /// Waits until the receiver has built the process and gives it the deputies of all threads. On failure the sender still owns them,

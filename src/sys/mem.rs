@@ -1,5 +1,7 @@
 //! Memory of another process.
 
+mod arena;
+
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -11,6 +13,8 @@ use super::lent;
 use super::looks::noted;
 use super::procfs::living;
 use super::ptrace;
+
+pub(crate) use arena::{Advice, Arena};
 
 /// Room for contents of pages on their way. It begins in the middle of a page: many processors copy three times slower to an address that
 /// lies a few bytes behind the source's, both counted in their pages, and allocators put large rooms just there.

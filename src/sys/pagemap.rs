@@ -1,5 +1,7 @@
 //! Which pages of a process are there.
 
+mod inherited;
+
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -13,6 +15,7 @@ use super::procfs::living;
 use super::{abi, advice};
 
 pub use super::abi::PAGE;
+pub(crate) use inherited::{MIN_INHERITED, estimate_inherited};
 
 /// Which pages are looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

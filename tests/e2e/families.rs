@@ -1,5 +1,7 @@
 //! Processes that are away make others there, which are at home's command all the same.
 
+mod inherited;
+
 use mos::migrate::fault::FAMILY_POINTS;
 
 use crate::support::fixtures::families::HOLDER;

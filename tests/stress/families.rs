@@ -1,5 +1,7 @@
 //! Remote fork and exec under random migration, at each fault point, and in large numbers.
 
+mod inherited;
+
 use mos::migrate::fault::POINTS;
 
 use crate::support::fixtures::families::HOLDER;

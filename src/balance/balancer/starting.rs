@@ -74,6 +74,7 @@ impl Balancer {
             let hoped = if answer.is_some() {
                 surely
             } else {
+                let process = self.sharing.towards(process, place.node);
                 process.started(&place, process.finds(&place, 0.0), &self.costs)
             };
             let key = (hoped, surely, Reverse(heard.map_or(0, |heard| heard.until)));
@@ -107,6 +108,7 @@ impl Balancer {
 
     /// What a program that starts gets at another node.
     fn start_rate(&self, place: &Site, process: &Process) -> f64 {
+        let process = self.sharing.towards(process, place.node);
         process.started(place, process.finds(place, 1.0), &self.costs)
     }
 
@@ -135,7 +137,8 @@ impl Balancer {
             .flatten();
         if let Some((place, rate)) = chosen {
             let gets = (at_home * BETTER).max(rate * AS_REPORTED);
-            let least = process.must_find(&place, gets, &self.costs);
+            let charged = self.sharing.towards(process, place.node);
+            let least = charged.must_find(&place, gets, &self.costs);
             return Choice::Ask(self.ask(Subject::Start(start), &place, process, least, now));
         }
         if at_home == 0.0 {

@@ -11,6 +11,7 @@ use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
 
+use crate::guest::lifecycle::{Arrival, fork_server};
 use crate::guest::task::Ending;
 use crate::guest::{Guest, lifecycle};
 use crate::sys::missing::Device;
@@ -29,7 +30,17 @@ pub fn run(
     client: Client,
     device: Option<Device>,
 ) -> io::Result<Ending> {
-    let guest = lifecycle::receive_guest(conn, &offer, client, device.as_ref())?;
+    let (arrival, device) = (Arrival::register(conn, offer, client)?, device.as_ref());
+    match fork_server::delegate(arrival, &|arrival| {
+        receive_and_serve(arrival, device).map(drop)
+    })? {
+        Some(arrival) => receive_and_serve(arrival, device),
+        None => Ok(Ending::Moved),
+    }
+}
+
+fn receive_and_serve(arrival: Arrival, device: Option<&Device>) -> io::Result<Ending> {
+    let guest = lifecycle::receive_guest(arrival, device)?;
     let host = Arc::clone(guest.task.host());
     let ending = serve(guest);
     host.wait_for_all();

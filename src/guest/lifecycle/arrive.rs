@@ -13,12 +13,13 @@ use crate::guest::mm::{Memory, Paging};
 use crate::guest::task::{Task, Thread};
 use crate::guest::{Guest, rollback};
 use crate::image::backing::AtHand;
+use crate::image::inherited::Store;
 use crate::image::restore::{Built, GuestBuilder};
 use crate::image::{FileArea, HomeId, Meta, Moment, layout, seed, shelved};
 use crate::migrate::outgoing::Stage;
 use crate::migrate::rounds::MOST_STAGES;
 use crate::migrate::source::FRAME_LIMIT;
-use crate::migrate::{fault, limit_silence, target};
+use crate::migrate::{fault, inherited, limit_silence, target};
 use crate::sys::backing::Backing;
 use crate::sys::errno::is_gone;
 use crate::sys::ids::Pid;
@@ -49,6 +50,7 @@ fn receive_image(
     device: Option<&Device>,
     mut control: &Mutex<Control>,
     cached_files: &mut Vec<(FileArea, Backing)>,
+    mut store: Option<Store>,
 ) -> io::Result<(Meta, Built, Vec<u8>)> {
     let (mut restored, mut mail) = (None, Vec::new());
     for _ in 0..MOST_STAGES {
@@ -57,15 +59,27 @@ fn receive_image(
             Stage::Early(meta) => {
                 fault::point("target.round")?;
                 meta.program.check_sketch()?;
-                let builder =
-                    receive_round(restored, (conn, device, cached_files), offer, &meta, false)?;
+                let builder = receive_round(
+                    restored,
+                    store.take(),
+                    (conn, device, cached_files),
+                    offer,
+                    &meta,
+                    false,
+                )?;
                 restored = Some((builder, meta));
             }
             Stage::Last(meta) => {
                 fault::point("target.meta")?;
                 meta.check()?;
-                let builder =
-                    receive_round(restored, (conn, device, cached_files), offer, &meta, true)?;
+                let builder = receive_round(
+                    restored,
+                    store.take(),
+                    (conn, device, cached_files),
+                    offer,
+                    &meta,
+                    true,
+                )?;
                 let built = builder.finish(|clock| filter::program(&meta, clock))?;
                 return Ok((*meta, built, mail));
             }
@@ -91,6 +105,7 @@ fn offer_home(offer: &Offer) -> HomeId {
 
 fn receive_round(
     restored: Option<(GuestBuilder, Box<Meta>)>,
+    store: Option<Store>,
     (conn, device, cached_files): (&mut TcpStream, Option<&Device>, &AtHand),
     offer: &Offer,
     meta: &Meta,
@@ -107,9 +122,22 @@ fn receive_round(
         other => {
             drop(other);
             fault::point("target.build")?;
-            match last {
-                true => GuestBuilder::create(meta, Some(conn.as_fd()), device, cached_files)?,
-                false => GuestBuilder::sketch(meta, Some(conn.as_fd()), device, cached_files)?,
+            match store {
+                Some(store) => {
+                    let (builder, digests) = GuestBuilder::from_store(
+                        store,
+                        (meta, last),
+                        conn.as_fd(),
+                        device,
+                        cached_files,
+                    )?;
+                    inherited::send_digests(conn, digests)?;
+                    builder
+                }
+                None if last => {
+                    GuestBuilder::create(meta, Some(conn.as_fd()), device, cached_files)?
+                }
+                None => GuestBuilder::sketch(meta, Some(conn.as_fd()), device, cached_files)?,
             }
         }
     };
@@ -122,21 +150,46 @@ fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
+/// An offered process whose source waits for the verdict.
+pub struct Arrival {
+    pub(super) conn: TcpStream,
+    pub(super) offer: Offer,
+    pub(super) client: Client,
+    pub(super) node: Welcome,
+    /// The memory that this host has from a fork server.
+    pub(super) store: Option<Store>,
+}
+
+impl Arrival {
+    /// Registers the host with mosd, and refuses a process that this CPU cannot run.
+    pub fn register(mut conn: TcpStream, offer: Offer, mut client: Client) -> io::Result<Arrival> {
+        limit_silence(&conn)?;
+        let node = client.register(&ToMosd::Host { home: offer.home })?;
+        fault::point("target.verdict")?;
+        if let Some(why) = cpu_mismatch(&node.cpu, node.address, (&offer.needs, offer.begins)) {
+            return refuse(&mut conn, why);
+        }
+        Ok(Arrival {
+            conn,
+            offer,
+            client,
+            node,
+            store: None,
+        })
+    }
+}
+
 /// Returns the running guest. With a `device`, memory can follow by post-copy.
-pub fn receive_guest(
-    mut conn: TcpStream,
-    offer: &Offer,
-    mut client: Client,
-    device: Option<&Device>,
-) -> io::Result<Guest> {
-    limit_silence(&conn)?;
+pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Guest> {
+    let Arrival {
+        mut conn,
+        ref offer,
+        client,
+        node,
+        store,
+    } = arrival;
     let sender = conn.peer_addr()?.ip();
     let sigchld = SignalFd::new(&[SIGCHLD])?;
-    let node = client.register(&ToMosd::Host { home: offer.home })?;
-    fault::point("target.verdict")?;
-    if let Some(why) = cpu_mismatch(&node.cpu, node.address, (&offer.needs, offer.begins)) {
-        return refuse(&mut conn, why);
-    }
     fault::point("target.ctl")?;
     let ipc = Ipc::default();
     let control = match Control::new(client, offer_home(offer), ipc.streams().peers()) {
@@ -153,7 +206,7 @@ pub fn receive_guest(
     // mosd finds these by their fds, which must stay open until it has passed on the channels.
     let mut cached_files = Vec::new();
     let (image, built, mail) =
-        match receive_image(&mut conn, offer, device, &control, &mut cached_files) {
+        match receive_image(&mut conn, offer, device, &control, &mut cached_files, store) {
             Ok(received) => received,
             Err(error) => {
                 let why = match is_gone(&error) {
@@ -192,7 +245,7 @@ pub fn receive_guest(
     Ok(guest)
 }
 
-fn refuse<T>(conn: &mut TcpStream, why: String) -> io::Result<T> {
+pub(super) fn refuse<T>(conn: &mut TcpStream, why: String) -> io::Result<T> {
     write_frame(conn, &Verdict::Refuse(why.clone()))?;
     Err(io::Error::other(why))
 }

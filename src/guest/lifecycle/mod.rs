@@ -8,6 +8,7 @@ mod arrive;
 mod clone;
 mod exec;
 mod exit;
+pub mod fork_server;
 mod idle_host;
 mod leave;
 mod loader;
@@ -15,7 +16,7 @@ mod pre_copy;
 mod spawner;
 mod start;
 
-pub use arrive::{become_user, receive_guest};
+pub use arrive::{Arrival, become_user, receive_guest};
 pub use clone::resume_after_vfork;
 pub use exec::cancel_exec;
 pub use idle_host::IdleHost;

@@ -12,9 +12,10 @@ use crate::guest::mm::{FileMaps, Memory, program_vmas};
 use crate::guest::rollback;
 use crate::guest::task::{PreCopy, Task, Thread, ThreadIndex};
 use crate::image::{self, Area, HomeId, Meta, Moment, areas};
+use crate::migrate::inherited::{self, Offered};
+use crate::migrate::limit_silence;
 use crate::migrate::outgoing::{Late, Outgoing, worthwhile};
 use crate::migrate::rounds::PATIENCE_AWAY;
-use crate::migrate::{limit_silence, source};
 use crate::sys::ids::Pid;
 use crate::sys::poll::Source;
 use crate::sys::procfs;
@@ -27,13 +28,13 @@ use crate::wire::refusal::Refusal;
 const STOP_TIMEOUT: Duration = Duration::from_millis(5);
 const STOP_POLL_INTERVAL: Duration = Duration::from_micros(20);
 
-/// A connection to a node that has accepted the guest.
+/// A connection to a node that the guest was offered to.
 pub struct Outbound {
     conn: TcpStream,
     tid: Pid,
     to_home: bool,
     is_distant: bool,
-    fetches_files: bool,
+    offered: Offered,
     post_copy: Late,
 }
 
@@ -48,7 +49,7 @@ impl Outbound {
             client => client.connect_to_send(node, task.home().node),
         }?;
         limit_silence(&conn)?;
-        let accepted = source::offer(&mut conn, &opening(task, to_home)?)?;
+        let offered = inherited::offer(&mut conn, opening(task, to_home)?, task.live_tid().0)?;
         // Memory at home is overwritten from now on. If all deputies are busy, rollback has already
         // ended.
         if to_home && let Some(index) = task.idle_thread() {
@@ -56,24 +57,22 @@ impl Outbound {
             rollback::commit(current, Some("it was migrating home"))?;
             current.collect_signals()?;
         }
-        let post_copy =
-            Late::beyond(PATIENCE_AWAY).only_if(accepted.late && !task.migration().is_evicted());
+        let post_copy = Late::beyond(PATIENCE_AWAY).only_if(!task.migration().is_evicted());
         Ok(Outbound {
             conn,
             tid: task.live_tid(),
             to_home,
             is_distant,
-            fetches_files: accepted.files,
+            offered,
             post_copy,
         })
     }
 
     /// Configures the memory sender for this destination.
-    pub fn begin(self, sender: &mut Outgoing) -> io::Result<TcpStream> {
+    pub fn begin(mut self, sender: &mut Outgoing) -> Result<TcpStream, Refusal> {
         sender.begin(self.tid.0, self.to_home);
         sender.set_distant(&self.conn, self.is_distant)?;
-        sender.set_fetches(self.fetches_files);
-        sender.set_late(self.post_copy);
+        sender.negotiate(&mut self.conn, self.offered, self.post_copy)?;
         Ok(self.conn)
     }
 }

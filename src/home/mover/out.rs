@@ -16,10 +16,11 @@ use crate::home::mover::{OutJob, mail, register, sketch, stubs, young};
 use crate::image::ranges::Range;
 use crate::image::{Area, HomeId, Meta, Program, Thread, areas, check, shelved};
 use crate::migrate::deputy::Deputy;
+use crate::migrate::inherited::{self, Offered};
 use crate::migrate::mirror::mirrored_all;
 use crate::migrate::outgoing::{Late, Outgoing, worthwhile};
 use crate::migrate::rounds::PATIENCE_HOME;
-use crate::migrate::source::{self, Rest, Takes};
+use crate::migrate::source::{self, Rest};
 use crate::migrate::{fault, limit_silence};
 use crate::sys::smaps::Noted;
 use crate::sys::writes::WriteWatch;
@@ -100,7 +101,7 @@ impl<'a> Departure<'a> {
     fn begin(
         job: &'a OutJob,
         (here, needs): (Welcome, Cpu),
-        (mut conn, distant, takes): Taken,
+        (mut conn, distant, offered): Taken,
         warden: &mut UnixStream,
         begun: &mut Begun,
     ) -> Result<Departure<'a>, Refusal> {
@@ -108,8 +109,8 @@ impl<'a> Departure<'a> {
         let watch = watch(job, warden, starts, begun)?.map(Arc::new);
         let mut outgoing = Outgoing::from_home(job.pid, watch);
         outgoing.set_distant(&conn, distant)?;
-        outgoing.set_fetches(takes.files);
-        outgoing.set_late(Late::beyond(PATIENCE_HOME).only_if(takes.late && !starts));
+        let late = Late::beyond(PATIENCE_HOME).only_if(!starts);
+        outgoing.negotiate(&mut conn, offered, late)?;
         let files = shelved::candidates(job.pid, &areas::areas(job.pid)?, here.address);
         outgoing.ask_for(&mut conn, files)?;
         let huge = match outgoing.is_watched() {
@@ -321,16 +322,16 @@ fn offer_of(
     })
 }
 
-/// A connection to a node that takes the process, whether that is distant, and what may come late there.
-type Taken = (TcpStream, bool, Takes);
+/// A connection to a node that takes the process, whether that is distant, and its answer.
+type Taken = (TcpStream, bool, Offered);
 
 /// Asks the node whether it takes the process.
 fn offer(job: &OutJob, offer: Offer, client: &mut Client) -> Result<Taken, Refusal> {
     fault::point("source.connect")?;
     let (mut conn, distant) = client.connect_to_send(job.node, offer.home)?;
     limit_silence(&conn)?;
-    let takes = source::offer(&mut conn, &Opening::Migrate(offer))?;
-    Ok((conn, distant, takes))
+    let offered = inherited::offer(&mut conn, Opening::Migrate(offer), job.pid)?;
+    Ok((conn, distant, offered))
 }
 
 /// Where the node at the other end is reached from here.

@@ -26,7 +26,7 @@ impl Scheduler {
     pub fn sample_machine(&mut self) {
         if self.has_recovered() {
             self.meter
-                .sample(self.workload.running(), self.workload.profiles().memory());
+                .sample(self.workload.running(), self.used_memory());
         }
     }
 

@@ -12,6 +12,7 @@ mod load;
 mod meter;
 mod placement;
 mod profiles;
+mod workers;
 mod workload;
 
 use std::collections::HashMap;
@@ -34,6 +35,7 @@ use freeze::Freezing;
 pub use freeze::create_freeze_file;
 use meter::Meter;
 use placement::Placements;
+use workers::Workers;
 use workload::Workload;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,6 +63,7 @@ pub struct Scheduler {
     meter: Meter,
     features: CpuFeatures,
     workload: Workload,
+    workers: Workers,
     placements: Placements,
     freezing: Freezing,
     started: Instant,
@@ -87,6 +90,7 @@ impl Scheduler {
             meter: Meter::new(config.speed, options.cpus, options.memory),
             features: CpuFeatures::new(config),
             workload: Workload::default(),
+            workers: Workers::default(),
             placements: Placements::default(),
             freezing: Freezing::default(),
             started: now,
@@ -214,14 +218,12 @@ impl Scheduler {
             self.balancer.arrived();
         }
         let profiles = self.workload.profiles();
-        self.meter.sample_memory(profiles.memory());
-        let site = self.own_site(cx);
+        let speed = self.own_site(cx).speed;
         let mut processes = HashMap::new();
         for (owner, mut sample) in self.workload.samples() {
             sample.needs.get_or_insert(self.cpu());
             if !sample.frozen.is_frozen()
-                && let Some(mut it) =
-                    profiles.process(&sample, cx.cluster.address(), site.speed, now)
+                && let Some(mut it) = profiles.process(&sample, cx.cluster.address(), speed, now)
             {
                 it.cluster = cx.cluster.cluster_of(it.home);
                 processes.insert(Pid(sample.pid), (owner, it));
@@ -233,7 +235,12 @@ impl Scheduler {
             }
         }
         self.migrations.retain(|_, pid| processes.contains_key(pid));
+        self.workers
+            .update(processes.values().map(|(_, it)| it), now);
+        self.balancer.sharing = self.workers.sharing();
         self.processes = processes;
+        self.meter.sample_memory(self.used_memory());
+        let site = self.own_site(cx);
         // An earlier round may have missed owners that had not registered yet.
         if started >= self.recovery_ends {
             self.balancer.aware();
@@ -244,6 +251,12 @@ impl Scheduler {
         if self.auto_migrate {
             self.balance(cx, &site, now);
         }
+    }
+
+    /// The megabytes that the sampled processes occupy together.
+    fn used_memory(&self) -> f64 {
+        let ids = self.processes.keys().map(|pid| pid.arg());
+        (self.workload.profiles().memory() - self.balancer.sharing.duplicated(ids)).max(0.0)
     }
 
     fn balance(&mut self, cx: Context, site: &Site, now: Instant) {
@@ -305,6 +318,8 @@ impl Scheduler {
             return;
         };
         self.balancer.leaves(&process, self.time(now));
+        self.workers
+            .on_departure(pid, to, &mut self.balancer.sharing);
         let id = cx.clients.new_request_id();
         self.migrations.insert(id, pid);
         let target = match process.home == to {

@@ -184,6 +184,9 @@ impl Scheduler {
             return;
         };
         let process = estimate(cx.cluster.address(), request, site.speed);
+        if self.workers.add(&process, now) {
+            self.balancer.sharing = self.workers.sharing();
+        }
         let node = if request.starter == Starter::Nobody {
             self.balancer.best_for(&site, &process, &request.candidates)
         } else {
@@ -228,7 +231,11 @@ impl Scheduler {
         );
         match node == cx.cluster.address() {
             true => self.workload.add_local(client, pid),
-            false => self.workload.add_remote(pid, node),
+            false => {
+                self.workload.add_remote(pid, node);
+                self.workers
+                    .on_departure(pid, node, &mut self.balancer.sharing);
+            }
         }
         self.send(Message::new(client, FromMosd::StartsAt { id, node }));
     }
@@ -297,7 +304,7 @@ fn estimate(home: Ipv4Addr, request: &Request, speed: f64) -> Process {
     let forecast = forecast.unwrap_or_default();
     let rate = |sum: u32| work.map_or(0.0, |work| f64::from(sum) / work);
     Process {
-        id: 0,
+        id: request.exec.map_or(0, |exec| exec.pid.arg()),
         home,
         cluster: 0,
         used: 0.0,

@@ -1,0 +1,173 @@
+//! The extension of the migration protocol for [inherited memory](crate::image::inherited).
+//!
+//! ```text
+//! source                       target
+//! Offer with odd `bytes`  -->
+//!                         <--  Describe
+//! Summary                 -->
+//!                         <--  SendPages, if the node lacks them
+//! pages                   -->
+//!                         <--  Wait ...; Shares, unless sharing is impossible; Verdict
+//! first image             -->
+//!                         <--  Digests ...; Key (both only after Shares)
+//! ```
+//!
+//! `Offer::bytes` is otherwise a multiple of the page size. A target without the extension ignores
+//! it, and answers with its verdict at once.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufWriter, Read, Write};
+use std::net::TcpStream;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::config::Optimization;
+use crate::image::digest::Key;
+use crate::image::inherited::{Digests, Inherited};
+use crate::migrate::fault;
+use crate::migrate::source::{self, FRAME_LIMIT, Takes};
+use crate::wire::extension::{Features, Incoming, Message};
+use crate::wire::frame::{HEADER_LEN, write_frame};
+use crate::wire::node::{Built, Offer, Opening, Verdict};
+use crate::wire::refusal::Refusal;
+
+const ANNOUNCED: u64 = 1;
+
+/// Append variants only.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum ToSource {
+    Describe,
+    SendPages,
+    /// A keepalive while the pages arrive.
+    Wait,
+    Shares,
+    Digests(u64, #[serde(with = "crate::wire::bytes")] Vec<u8>),
+    Key(Key),
+}
+
+impl Message for ToSource {
+    fn requires(&self) -> Option<Features> {
+        Some(Features::EXTENSIONS)
+    }
+}
+
+impl ToSource {
+    pub(crate) fn send(&self, conn: &mut impl Write) -> io::Result<()> {
+        let frame = Features::EXTENSIONS.frame(self);
+        conn.write_all(&frame.ok_or(io::ErrorKind::Unsupported)?)
+    }
+}
+
+/// Whether the process has inherited memory, and its source understands [`ToSource`].
+pub(crate) fn is_announced(offer: &Offer) -> bool {
+    offer.bytes & ANNOUNCED != 0
+}
+
+/// An offer that has not been refused so far.
+pub(crate) enum Offered {
+    Accepted(Takes),
+    /// The target wants to know about this memory first.
+    Pending(Inherited),
+}
+
+#[derive(Default)]
+pub(super) struct Accepted {
+    pub(super) takes: Takes,
+    pub(super) bytes_sent: u64,
+    /// The target will answer the first image with digests.
+    pub(super) shares: bool,
+}
+
+/// Like [`source::offer`], and announces the inherited memory of local process `pid`.
+pub(crate) fn offer(
+    conn: &mut TcpStream,
+    mut opening: Opening,
+    pid: i32,
+) -> Result<Offered, Refusal> {
+    // A program that has yet to start has no size.
+    if let Opening::Migrate(offer) = &mut opening
+        && offer.bytes > 0
+        && Optimization::WorkerTemplates.is_enabled()
+        && let Ok(Some(inherited)) = Inherited::find(pid)
+    {
+        offer.bytes |= ANNOUNCED;
+        fault::point("source.offer")?;
+        write_frame(conn, &opening)?;
+        return match receive(conn)? {
+            Incoming::Base(verdict) => Takes::of(verdict).map(Offered::Accepted),
+            Incoming::Extension(ToSource::Describe) => Ok(Offered::Pending(inherited)),
+            Incoming::Extension(_) => Err(unexpected()),
+        };
+    }
+    source::offer(conn, &opening).map(Offered::Accepted)
+}
+
+impl Offered {
+    /// Waits for the verdict, which can take as long as a transfer of the inherited memory.
+    pub(super) fn complete(
+        self,
+        conn: &mut TcpStream,
+        is_distant: bool,
+    ) -> Result<Accepted, Refusal> {
+        let mut accepted = Accepted::default();
+        let inherited = match self {
+            Offered::Accepted(takes) => return Ok(Accepted { takes, ..accepted }),
+            Offered::Pending(inherited) => inherited,
+        };
+        write_frame(conn, &inherited.summary)?;
+        loop {
+            match receive::<Verdict>(conn)? {
+                Incoming::Base(verdict) => {
+                    return Takes::of(verdict).map(|takes| Accepted { takes, ..accepted });
+                }
+                Incoming::Extension(ToSource::SendPages) => {
+                    fault::point("inherited.send")?;
+                    accepted.bytes_sent += inherited.send(conn, is_distant)?;
+                }
+                Incoming::Extension(ToSource::Wait) => {}
+                Incoming::Extension(ToSource::Shares) => accepted.shares = true,
+                Incoming::Extension(_) => return Err(unexpected()),
+            }
+        }
+    }
+}
+
+pub(crate) fn send_digests(conn: &mut TcpStream, digests: Digests) -> io::Result<()> {
+    let mut out = BufWriter::new(conn);
+    for (start, run) in digests.runs {
+        ToSource::Digests(start, run).send(&mut out)?;
+    }
+    ToSource::Key(digests.key).send(&mut out)?;
+    out.flush()
+}
+
+pub(super) fn receive_digests(conn: &mut TcpStream) -> Result<Digests, Refusal> {
+    let mut runs = BTreeMap::new();
+    loop {
+        match receive(conn)? {
+            Incoming::Extension(ToSource::Digests(start, run)) => runs.insert(start, run),
+            Incoming::Extension(ToSource::Key(key)) if key.can_be() => {
+                return Ok(Digests { key, runs });
+            }
+            Incoming::Base(Built::Failed(why)) => return Err(Refusal::lasting(why)),
+            _ => return Err(unexpected()),
+        };
+    }
+}
+
+fn receive<B: DeserializeOwned>(conn: &mut TcpStream) -> io::Result<Incoming<B, ToSource>> {
+    let mut header = [0; HEADER_LEN];
+    conn.read_exact(&mut header)?;
+    let len = u32::from_le_bytes(header) as usize;
+    if len > FRAME_LIMIT {
+        return Err(io::Error::other(unexpected()));
+    }
+    let mut payload = vec![0; len];
+    conn.read_exact(&mut payload)?;
+    Ok(Incoming::decode(&payload)?)
+}
+
+fn unexpected() -> Refusal {
+    Refusal::lasting("the target node sent an unexpected message")
+}

@@ -1,0 +1,8 @@
+//! Forked workers share their parent's data on a remote node. The stress suite has more cases.
+
+use crate::support::fixtures::families::inherited::script;
+
+#[test]
+fn shared_data_behaves_as_anonymous_memory() {
+    script(&[], "passes semantics");
+}
