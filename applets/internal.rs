@@ -25,6 +25,7 @@ pub fn run(name: &str, args: &[OsString]) -> Option<i32> {
         "mos-warden" => warden,
         "mos-mover" => mover,
         "mos-relay" => relay,
+        "mos-link" => link,
         _ => return None,
     };
     // It was started by a link to this program that all processes have. Where it cannot be named it works all the same.
@@ -91,6 +92,11 @@ fn host(_: &[OsString]) -> io::Result<i32> {
 /// Descriptor 3: the connection of a batch job. The argument is the user for whom it was opened.
 fn relay(args: &[OsString]) -> io::Result<i32> {
     crate::batch::cluster::serve(unix::inherited_fd(3)?.into(), job(args)?).map(|()| 0)
+}
+
+/// Descriptor 3: the listening control socket.
+fn link(_: &[OsString]) -> io::Result<i32> {
+    crate::link::serve(Paths::from_env(), unix::inherited_fd(3)?.into()).map(|()| 0)
 }
 
 fn job<T: serde::de::DeserializeOwned>(args: &[OsString]) -> io::Result<T> {

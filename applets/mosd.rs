@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use crate::config::Paths;
+use crate::link::attach;
 use crate::node::{self, Options};
 use crate::sys::launch::set_variable;
 use clap::{Arg, ArgAction, Command, value_parser};
@@ -60,6 +61,12 @@ pub fn command() -> Command {
                 .action(ArgAction::SetTrue)
                 .help("Do not pass /dev/userfaultfd to users' processes"),
         )
+        .arg(
+            Arg::new("stdio")
+                .long("stdio")
+                .action(ArgAction::SetTrue)
+                .help("Carry a link to the running mosd on standard input and output"),
+        )
 }
 
 pub fn run(args: &[OsString]) -> i32 {
@@ -78,6 +85,9 @@ pub fn run(args: &[OsString]) -> i32 {
         },
         None => Paths::from_env(),
     };
+    if matches.get_flag("stdio") {
+        return attach::over_stdio(&paths).map_or_else(|error| fail("mosd", error), |()| 0);
+    }
     match node::run(&Options {
         paths,
         foreground: matches.get_flag("foreground"),

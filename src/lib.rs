@@ -12,6 +12,7 @@
 //! - `guest`: the host of a process that came from elsewhere.
 //! - `batch`: programs that run natively on another node, with relayed I/O and signals.
 //! - `ssh`: runs this binary on another machine through ssh.
+//! - `link`: relayed, encrypted and resumable links between nodes.
 //! - `mrc`: programs that run outside the cluster, with directories exported over ssh.
 //! - `gossip`: what nodes know of each other (pure).
 //! - `balance`: placement and migration policy (pure).
@@ -30,6 +31,7 @@ pub mod gossip;
 pub mod guest;
 pub mod home;
 pub mod image;
+mod link;
 pub mod mail;
 pub mod migrate;
 pub mod mrc;

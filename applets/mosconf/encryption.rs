@@ -10,7 +10,7 @@ use crate::wire::load::Load;
 use super::Session;
 use crate::applets::cluster;
 
-const CHOICES: &str = "Connections between nodes are encrypted with kernel TLS.
+const CHOICES: &str = "Connections between nodes are encrypted with kernel TLS, or else by a relay.
   required:  refuse nodes that do not encrypt
   preferred: encrypt whenever both nodes can
   off:       never encrypt";
@@ -23,16 +23,9 @@ impl<R: BufRead, W: Write> Session<R, W> {
             false => self.or_said(Encryption::read(&file), Encryption::default())?,
         };
         self.talk.say(CHOICES)?;
-        let may_require = self.image || ktls::available();
-        let parse = |word: &str| match word.parse()? {
-            Encryption::Required if !may_require => {
-                Err("this node lacks kernel TLS: run \"modprobe tls\" as root".into())
-            }
-            setting => Ok(setting),
-        };
-        let setting = self
-            .talk
-            .ask_until("Encryption", &default.to_string(), parse)?;
+        let setting =
+            self.talk
+                .ask_until("Encryption", &default.to_string(), str::parse::<Encryption>)?;
         self.write_kept(&file, &format!("{setting}\n"), |_| Ok(()))
     }
 

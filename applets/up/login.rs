@@ -57,13 +57,17 @@ pub fn to_all(scope: Scope, hosts: &[&str]) -> Vec<io::Result<Link>> {
         .collect()
 }
 
-/// The first jump host, or the proxy command, that ssh would use for `host`.
-fn proxy(host: &str) -> Option<String> {
+/// The configuration that ssh would use for `host`.
+pub fn ssh_settings(host: &str) -> Option<String> {
     let mut ssh = ssh::command();
     // The command keeps a replacement for ssh that ignores -G from starting a shell.
     ssh.args(["-G", "--", host, "true"]).stdin(Stdio::null());
-    let settings = String::from_utf8(ssh.output().ok()?.stdout).ok()?;
-    settings
+    String::from_utf8(ssh.output().ok()?.stdout).ok()
+}
+
+/// The first jump host, or the proxy command, that ssh would use for `host`.
+fn proxy(host: &str) -> Option<String> {
+    ssh_settings(host)?
         .lines()
         .find_map(|line| match line.split_once(' ')? {
             ("proxyjump", hops) => hops.split(',').next().map(Into::into),

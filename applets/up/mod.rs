@@ -12,6 +12,7 @@ mod login;
 mod ports;
 mod protocol;
 mod roster;
+mod routes;
 mod setup;
 mod teardown;
 mod verify;

@@ -1,8 +1,10 @@
 //! Messages between the command and its agents. Both are the same build, so there are no versions.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
+
+use crate::config::links::Route;
 
 /// The limit for one message, in bytes.
 pub const LIMIT: usize = 1 << 20;
@@ -16,6 +18,12 @@ pub struct Facts {
     pub hostname: String,
     /// All but loopback addresses. The one that ssh connected to is first.
     pub addresses: Vec<Ipv4Addr>,
+    /// The address that ssh connected to, of either family.
+    pub server: Option<IpAddr>,
+    /// Equal for two logins to one machine.
+    pub machine: String,
+    /// Connects an ssh session to the node's link process.
+    pub carrier_command: String,
     /// That of the node which `mos up` has installed here, if any.
     pub identity: Option<String>,
     /// A mos binary on the machine, as a command for a login shell.
@@ -23,6 +31,12 @@ pub struct Facts {
     pub can_encrypt: bool,
     /// The setting in the node's `encryption` file, if it has one.
     pub encryption: Option<String>,
+}
+
+impl Facts {
+    pub fn has_address(&self, address: Ipv4Addr) -> bool {
+        address.is_loopback() || self.addresses.contains(&address)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -51,7 +65,13 @@ pub enum Request {
     Reload,
     /// Makes the commands available in the user's `PATH`.
     LinkCommands,
-    /// Fails unless mosd can exchange TCP and UDP traffic with this node.
+    /// Accepts links on the address that ssh connected to.
+    Listen,
+    /// Tries to reach each node at its possible addresses. The note is a list of `Reach` in JSON.
+    Probe(Vec<(Ipv4Addr, Vec<IpAddr>)>),
+    /// Sets or removes entries of the `links` file, and reloads mosd.
+    Route(Vec<(Ipv4Addr, Option<Route>)>),
+    /// Fails unless mosd can connect to and exchange load reports with this node.
     Reach(Ipv4Addr),
     /// Brings the node's processes home. Fails if any of them cannot run without mosd.
     Recall,

@@ -1,5 +1,7 @@
 //! The steps of `mos up`. A failure on this machine ends the command; any other affects one host.
 
+mod network;
+
 use std::fmt::Display;
 use std::io;
 use std::net::Ipv4Addr;
@@ -11,6 +13,7 @@ use super::link::{Link, parallel};
 use super::ports::Port;
 use super::protocol::{Facts, Files, Request};
 use super::roster::{FIRST, MAX_NODES, Member, Roster};
+use super::routes::loopback_address;
 use super::{Scope, encryption, login, verify};
 
 struct Node {
@@ -118,7 +121,7 @@ impl Setup {
             Err(error) => Err(io::Error::other(error.to_string())),
         });
         let (name, address) = (local.facts.hostname.clone(), own_address(&links));
-        self.add(FIRST, &name, local, address)?;
+        self.add(FIRST, &name, local, address);
         for ((host, link), check) in hosts.into_iter().zip(links).zip(checks) {
             if let Err(why) = check.and(link).and_then(|link| self.admit(host, link)) {
                 self.report(host, &why);
@@ -152,8 +155,7 @@ impl Setup {
     fn admit(&mut self, host: &str, link: Link) -> io::Result<()> {
         let facts = &link.facts;
         let is_same = |node: &&Node| {
-            node.link.facts.hostname == facts.hostname
-                && facts.addresses.contains(&node.member.address)
+            node.link.facts.hostname == facts.hostname && node.link.facts.machine == facts.machine
         };
         if let Some(node) = self.nodes.iter().find(is_same) {
             println!("{host} is the same machine as node {}", node.member.number);
@@ -162,41 +164,29 @@ impl Setup {
         let known = self.roster.remote().find(|it| {
             it.host == host
                 || facts.identity == Some(self.roster.identity(it.number))
-                    && facts.addresses.contains(&it.address)
+                    && facts.has_address(it.address)
         });
         let number = known.map_or(self.roster.next_number(), |it| it.number);
         self.check_identity(number, Some(host), facts)?;
-        if let Some(why) = encryption::refusal(&self.facts(), facts) {
-            return Err(io::Error::other(why));
-        }
-        self.add(number, host, link, None)
+        self.add(number, host, link, None);
+        Ok(())
     }
 
-    /// A node keeps its address for as long as the machine has it.
-    fn add(
-        &mut self,
-        number: u32,
-        host: &str,
-        link: Link,
-        best: Option<Ipv4Addr>,
-    ) -> io::Result<()> {
-        let addresses = &link.facts.addresses;
+    /// A node keeps its address for as long as the machine has it. A machine without an IPv4
+    /// address that is unique in the cluster gets a loopback address.
+    fn add(&mut self, number: u32, host: &str, link: Link, best: Option<Ipv4Addr>) {
         let previous = self.roster.get(number).map(|it| it.address);
-        let mut choices = [previous, best, addresses.first().copied()]
-            .into_iter()
-            .flatten();
-        let Some(address) = choices.find(|address| addresses.contains(address)) else {
-            return Err(io::Error::other(
-                "a node needs an IPv4 address besides loopback",
-            ));
+        let choices = [previous, best, link.facts.addresses.first().copied()];
+        let is_usable = |address: &Ipv4Addr| {
+            let mut members = self.roster.members().iter();
+            link.facts.has_address(*address)
+                && members.all(|it| it.address != *address || it.number == number)
         };
-        let mut members = self.roster.members().iter();
-        if let Some(other) = members.find(|it| it.address == address && it.number != number) {
-            return Err(io::Error::other(format!(
-                "{} has the same address, {address}; nodes must reach each other without NAT",
-                other.host
-            )));
-        }
+        let address = choices
+            .into_iter()
+            .flatten()
+            .find(is_usable)
+            .unwrap_or(loopback_address(number));
         let member = Member {
             number,
             address,
@@ -204,7 +194,6 @@ impl Setup {
         };
         self.roster.insert(member.clone());
         self.nodes.push(Node { member, link });
-        Ok(())
     }
 
     /// The files that a node gets once. Node 1's are the model, since the user may change them.
@@ -245,6 +234,7 @@ impl Setup {
         }
         let listed = self.roster.members().len();
         self.on_hosts("starting mosd", &install)?;
+        self.choose_paths()?;
         self.on_hosts("testing the network", &|setup, node| {
             verify::reach(&setup.paths, node.member.address)?;
             node.link
@@ -257,7 +247,7 @@ impl Setup {
         Ok(())
     }
 
-    /// After hosts were removed again. The remaining ones may all support encryption.
+    /// After hosts were removed again.
     fn distribute_roster(&mut self, ports: Port) -> io::Result<()> {
         let settings = Request::Create(self.settings(ports)?);
         let update = |setup: &Setup, node: &Node| {

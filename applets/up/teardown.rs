@@ -94,9 +94,10 @@ fn connect(
             Some(found) if *found != roster.identity(member.number) => {
                 Err(io::Error::other(format!("it is now {found}")))
             }
-            None if !link.facts.addresses.contains(&member.address) => Err(io::Error::other(
-                format!("ssh no longer reaches the machine at {}", member.address),
-            )),
+            None if !link.facts.has_address(member.address) => Err(io::Error::other(format!(
+                "ssh no longer reaches the machine at {}",
+                member.address
+            ))),
             _ => {
                 // A full disk must not prevent the removal.
                 if let Err(why) = link.adopt_binary() {

@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::config::{Paths, read_ports};
+use crate::config::Paths;
 use crate::node::read_report;
 use crate::sys::terminal::printable;
 use crate::sys::{socket, timeout};
@@ -41,27 +41,20 @@ pub fn wait_until(condition: &mut dyn FnMut() -> io::Result<bool>) -> io::Result
 
 /// Fails unless the node of `paths` can connect to `node` and receives its load reports.
 pub fn reach(paths: &Paths, node: Ipv4Addr) -> io::Result<()> {
-    let ports = read_ports(&paths.ports())?;
-    let failed = |why: String| {
-        io::Error::other(format!(
-            "{why}; nodes must reach each other on TCP port {} and UDP port {}, without NAT",
-            ports.tcp, ports.udp
-        ))
-    };
     let mut client = client(paths)?;
     let report = client.connect_node(node).and_then(|mut stream| {
         stream.set_read_timeout(Some(TIMEOUT))?;
         write_frame(&mut stream, &Opening::Ask)?;
         read_report(&mut stream)
     });
-    report.map_err(|error| failed(error.to_string()))?;
+    report?;
     let heard = wait_until(&mut || {
         let nodes = cluster::status(&mut client)?.nodes;
         Ok(nodes.iter().any(|it| it.address == node && it.alive))
     })?;
     heard
         .then_some(())
-        .ok_or_else(|| failed(format!("no UDP datagrams arrive from {node}")))
+        .ok_or_else(|| io::Error::other(format!("no load reports arrive from {node}")))
 }
 
 fn command(paths: &Paths, name: &str) -> Command {

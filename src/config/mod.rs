@@ -7,6 +7,7 @@ mod hosts;
 pub mod journal;
 mod limits;
 mod lines;
+pub(crate) mod links;
 mod map;
 mod node;
 mod optimization;

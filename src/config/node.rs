@@ -126,6 +126,7 @@ impl Config {
         // A wrong mosrun.conf is mosrun's to obey, but the administrator is told of it here.
         MosrunConf::read(&paths.mosrun())?;
         super::outage::read(paths)?;
+        super::links::LinksConf::read(paths)?;
         Ok(Config {
             address: match instead.address {
                 Some(address) => map.canonical(address).ok_or_else(|| {
@@ -209,7 +210,7 @@ impl Config {
                     self.paths.userview().display()
                 )
             })?,
-            Named::Address(address) => address,
+            Named::Address(address) => super::links::node_behind(&self.paths, address),
         };
         self.canonical(address)
             .ok_or_else(|| format!("{node}: not in map"))

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -63,7 +64,11 @@ impl Paths {
         let local = unix::local_addresses().ok()?;
         entries.map(|it| Paths::under(it.path())).find(|node| {
             let mosip = read_mosip(&node.mosip()).ok().flatten();
-            mosip.is_some_and(|(_, it)| !it.is_loopback() && local.contains(&it))
+            mosip.is_some_and(|(_, it)| match it.is_loopback() {
+                // Every machine has that address, but only one can connect to the node's socket.
+                true => UnixStream::connect(node.socket()).is_ok(),
+                false => local.contains(&it),
+            })
         })
     }
 

@@ -62,7 +62,7 @@ pub struct Security {
     /// `secret.new` and `secret.old`, which other nodes may use instead.
     pub alternatives: Vec<Secret>,
     pub setting: Encryption,
-    /// What it asks of other nodes: the setting, or `Off` if the kernel cannot encrypt.
+    /// What it asks on direct connections: the setting, or `Off` if the kernel cannot encrypt.
     pub offer: Encryption,
 }
 
@@ -79,7 +79,7 @@ impl Security {
 
     /// # Errors
     ///
-    /// If a file is invalid, or encryption is required and the kernel lacks it.
+    /// If a file is invalid.
     pub fn read(paths: &Paths) -> Result<Security, ConfigError> {
         let optional = |file: PathBuf| file.exists().then(|| read_secret(&file)).transpose();
         // A secret moves through the files in this order, so a concurrent change cannot hide it.
@@ -88,11 +88,6 @@ impl Security {
         let old = optional(paths.old_secret());
         let setting = Encryption::read(&paths.encryption())?;
         let can_encrypt = setting != Encryption::Off && ktls::available();
-        if setting == Encryption::Required && !can_encrypt {
-            let what = "encryption is required, but kernel TLS is not available: \
-                        run \"modprobe tls\" as root, or write \"preferred\" to this file";
-            return Err(ConfigError::new(&paths.encryption(), 0, what));
-        }
         Ok(Security {
             secret,
             alternatives: new?.into_iter().chain(old?).collect(),

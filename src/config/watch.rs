@@ -30,6 +30,7 @@ impl Fingerprint {
             paths.freeze(),
             paths.batch(),
             super::outage::file(paths),
+            super::links::file(paths),
             paths.private(),
             paths.retainpri(),
             paths.maxguests(),

@@ -75,7 +75,7 @@ pub fn start(
 ///
 /// Also if that time is exceeded.
 pub fn start_within(
-    mut ssh: Command,
+    ssh: Command,
     host: &str,
     args: &[&OsStr],
     progress: &mut dyn FnMut(u64, u64),
@@ -83,6 +83,33 @@ pub fn start_within(
 ) -> io::Result<Session> {
     let size = std::fs::metadata(BINARY)?.len();
     let script = script(&build_id()?, size, args);
+    run(
+        ssh,
+        host,
+        &script,
+        &mut |sent| progress(sent, size),
+        timeout,
+    )
+}
+
+/// Runs one line of sh on `host`, and copies nothing.
+pub(crate) fn start_command(
+    ssh: Command,
+    host: &str,
+    command: &str,
+    timeout: Option<Duration>,
+) -> io::Result<Session> {
+    let script = format!("echo {PREFIX}ready; exec {command}\n");
+    run(ssh, host, script.as_bytes(), &mut |_| {}, timeout)
+}
+
+fn run(
+    mut ssh: Command,
+    host: &str,
+    script: &[u8],
+    progress: &mut dyn FnMut(u64),
+    timeout: Option<Duration>,
+) -> io::Result<Session> {
     ssh.args(["--", host, LOGIN_COMMAND]);
     let spawned = ssh.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| {
@@ -97,9 +124,7 @@ pub fn start_within(
         child,
         copied: false,
     };
-    match bootstrap(Pipes::new(&mut session, timeout), &script, &mut |sent| {
-        progress(sent, size)
-    }) {
+    match bootstrap(Pipes::new(&mut session, timeout), script, progress) {
         Ok(copied) => Ok(Session { copied, ..session }),
         Err(error) => Err(session.abort(error)),
     }

@@ -125,8 +125,8 @@ pub fn all() -> Vec<Ability> {
             ktls::available(),
             Presence::Lacking,
             [
-                "connections to other nodes are not encrypted",
-                "run \"modprobe tls\" as root, then mossetpe; without CONFIG_TLS, use WireGuard",
+                "connections to other nodes are encrypted by a relay, which is slower",
+                "run \"modprobe tls\" as root, then mossetpe",
             ],
         ),
         clock(),

@@ -38,6 +38,7 @@ pub mod load;
 pub mod locked;
 pub mod locks;
 pub mod looks;
+pub(crate) mod loopback;
 mod maps;
 pub mod mem;
 pub mod missing;

@@ -42,6 +42,19 @@ pub fn in_new_session(command: &mut Command) {
     unsafe { command.pre_exec(|| check(libc::setsid()).map(|_| ())) };
 }
 
+/// Adds to `command`: the child can use the terminal, but ignores a hangup and Ctrl-Z.
+pub(crate) fn without_terminal_signals(command: &mut Command) {
+    let hook = || {
+        for signal in [libc::SIGHUP, libc::SIGTSTP] {
+            // SAFETY: takes no pointers, and installs no handler.
+            unsafe { libc::signal(signal, libc::SIG_IGN) };
+        }
+        Ok(())
+    };
+    // SAFETY: the hook makes system calls only.
+    unsafe { command.pre_exec(hook) };
+}
+
 /// Adds to `command`: the child gets `signal` when this thread ends.
 pub fn dies_with_us(command: &mut Command, signal: i32) {
     let parent = std::process::id() as i32;

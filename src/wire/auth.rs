@@ -8,7 +8,7 @@
 //!
 //! If both hellos offer encryption, request and reply are a Noise handshake, and the kernel encrypts
 //! all that follows with its keys. The responder sends nothing that depends on the secret until it
-//! has verified the request.
+//! has verified the request. If only a relayed link can encrypt, the exchange ends after the hellos.
 
 mod hello;
 mod proof;
@@ -25,7 +25,7 @@ use sha2::Sha256;
 
 use super::node::VERSION;
 use super::release::Release;
-use crate::config::Security;
+use crate::config::{Encryption, Security};
 use crate::sys::ktls::Keys;
 pub use hello::HELLO_LEN;
 use hello::{Hello, Method};
@@ -65,7 +65,7 @@ impl fmt::Display for AuthError {
                 "it uses version {theirs} of the node protocol and this node uses version {ours}: install the same version of mos on both"
             ),
             AuthError::PeerIsPlain => f.write_str(
-                "this node requires encryption, but the other has it off or lacks kernel TLS",
+                "this node requires encryption, but the other has it off, or one of them lacks kernel TLS and cannot relay",
             ),
             AuthError::PeerRequiresEncryption => {
                 f.write_str("it requires encryption, but this node has it off or lacks kernel TLS")
@@ -137,6 +137,7 @@ enum State {
     Request(Method),
     Reply(Method, Proof),
     Done,
+    NeedsLink,
     Failed,
 }
 
@@ -184,6 +185,17 @@ impl Handshake {
         }
     }
 
+    /// Announces that this side can use a relayed link. Returns the hello, which has changed.
+    pub(crate) fn offer_link(&mut self) -> &[u8] {
+        self.ours.offer_link(self.security.setting);
+        &self.ours.0
+    }
+
+    /// The initiator must connect again, through a link.
+    pub(crate) fn needs_link(&self) -> bool {
+        matches!(self.state, State::NeedsLink)
+    }
+
     /// [`Handshake::outgoing`] without encryption.
     pub fn initiator(secret: &[u8], uid: u32, by: Release) -> (Handshake, Vec<u8>) {
         Handshake::outgoing(&Security::plain(secret), Caller::new(uid, by))
@@ -200,7 +212,7 @@ impl Handshake {
             State::Hello => HELLO_LEN,
             State::Request(method) => request_len(method),
             State::Reply(method, _) => 1 + reply_len(method),
-            State::Done | State::Failed => 0,
+            State::Done | State::NeedsLink | State::Failed => 0,
         };
         whole - self.input.len()
     }
@@ -255,7 +267,7 @@ impl Handshake {
             State::Hello => self.on_hello(&input, &mut out),
             State::Request(method) => self.on_request(method, &input, &mut out),
             State::Reply(_, proof) => self.on_reply(proof, &input),
-            State::Done => Ok(State::Done),
+            ended @ (State::Done | State::NeedsLink) => Ok(ended),
             State::Failed => Err(AuthError::Secret),
         };
         (out, next.map(|next| self.state = next))
@@ -272,7 +284,16 @@ impl Handshake {
             }
             out.extend(self.ours.0);
         }
+        if self.ours.needs_link(&self.theirs) {
+            return Ok(State::NeedsLink);
+        }
         let method = self.ours.negotiate(&self.theirs, self.allows_legacy)?;
+        match (method, self.security.setting, self.theirs.link_offer()) {
+            (Method::Noise, ..) => {}
+            (_, Encryption::Required, _) => return Err(AuthError::PeerIsPlain),
+            (_, _, Encryption::Required) => return Err(AuthError::PeerRequiresEncryption),
+            _ => {}
+        }
         if !self.initiator {
             return Ok(State::Request(method));
         }

@@ -3,6 +3,7 @@
 mod control;
 mod hostile;
 mod links;
+mod relayed;
 mod releases;
 mod security;
 mod settings;

@@ -12,7 +12,13 @@ const SWITCH: Bed = Bed {
 #[test]
 fn jobs_wait_unless_they_are_killed_or_evicted_or_their_node_reboots() {
     let expected = include_str!("../data/beds/outage/wait.expected");
-    SWITCH.expect("outage/wait", &Vec::from_iter(expected.lines()));
+    SWITCH.expect("outage/direct", &Vec::from_iter(expected.lines()));
+}
+
+#[test]
+fn jobs_do_the_same_on_relayed_links() {
+    let expected = include_str!("../data/beds/outage/wait.expected");
+    SWITCH.expect("outage/relayed", &Vec::from_iter(expected.lines()));
 }
 
 #[test]

@@ -73,3 +73,17 @@ fn a_busy_or_broken_cluster_is_removed() {
         ],
     );
 }
+
+#[test]
+fn hosts_join_through_links_that_resume() {
+    if require::that(std::path::Path::new("/proc/net/if_inet6").exists(), "IPv6") {
+        let lines = [
+            "paths are chosen",
+            "everything works",
+            "links resume",
+            "a login is repeated",
+            "removed",
+        ];
+        expect("links", &lines);
+    }
+}

@@ -9,16 +9,14 @@ use crate::applets::cluster::Status;
 /// How the description of each of these faults begins.
 pub const NOT_ENCRYPTED: &str = "its connections are not encrypted";
 /// The remedy if a node refuses an unencrypted connection.
-pub const MISMATCH: &str = "enable kernel TLS (modprobe tls, then mossetpe) and use the same \
-                            /etc/mosix/encryption on both nodes";
+pub const MISMATCH: &str = "use the same /etc/mosix/encryption and release of mos on both nodes";
 const OFF: (&str, &str) = (
     "encryption is set to off",
     "write \"preferred\" or \"required\" to /etc/mosix/encryption",
 );
 const UNSUPPORTED: (&str, &str) = (
-    "it lacks kernel TLS, or runs an older mos",
-    "run \"modprobe tls\" as root, then mossetpe; or use WireGuard, and write \"off\" to \
-     /etc/mosix/encryption on all nodes",
+    "it runs an older mos, without kernel TLS",
+    "upgrade mos there",
 );
 
 pub(super) fn check(status: &Status, found: &mut Found) {

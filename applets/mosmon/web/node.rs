@@ -25,7 +25,7 @@ pub enum State {
 pub enum Encryption {
     On,
     Off,
-    /// The node lacks kernel TLS, or runs an older release.
+    /// The node runs an older release, without kernel TLS.
     Unavailable,
 }
 

@@ -16,7 +16,7 @@ use crate::applets::common::named;
 use crate::applets::install;
 use crate::applets::up::Scope;
 
-const SYSTEM_BIN: &str = "/usr/local/bin";
+pub const SYSTEM_BIN: &str = "/usr/local/bin";
 
 /// Returns the directory of the commands.
 pub fn install(scope: Scope, paths: &Paths, manifest: &mut Manifest) -> io::Result<PathBuf> {

@@ -5,6 +5,7 @@ mod daemon;
 mod drain;
 mod logind;
 mod manifest;
+mod network;
 mod settings;
 
 use std::fs::{self, File, Permissions};
@@ -77,6 +78,9 @@ impl Agent {
             addresses: addresses()?,
             identity: read_text(&paths.etc().join(IDENTITY))?.map(|text| text.trim().into()),
             program: commands::for_login(scope, &paths)?,
+            server: network::server_address(),
+            machine: network::machine_id(),
+            carrier_command: network::carrier_command(scope, &paths),
             can_encrypt: ktls::available(),
             encryption: settings::encryption(&paths),
         };
@@ -121,6 +125,9 @@ impl Agent {
             }
             Request::Reload => daemon.reload()?,
             Request::LinkCommands => return commands::link_into_path(paths),
+            Request::Listen => network::listen(paths, manifest, &daemon)?,
+            Request::Probe(targets) => return network::probe(paths, &targets),
+            Request::Route(routes) => network::set_routes(paths, manifest, &daemon, routes)?,
             Request::Reach(node) => verify::reach(paths, node)?,
             Request::Recall => {
                 // Processes outlive mosd, and only a new one can bring them home.
@@ -214,12 +221,8 @@ impl Agent {
 fn addresses() -> io::Result<Vec<Ipv4Addr>> {
     let mut addresses = unix::local_addresses()?;
     addresses.retain(|address| !address.is_loopback());
-    let connection = std::env::var("SSH_CONNECTION").unwrap_or_default();
-    let server = connection
-        .split(' ')
-        .nth(2)
-        .and_then(|word| word.parse().ok());
-    if let Some(at) = addresses.iter().position(|it| Some(*it) == server) {
+    let server = network::server_address();
+    if let Some(at) = addresses.iter().position(|it| server == Some((*it).into())) {
         addresses.swap(0, at);
     }
     Ok(addresses)

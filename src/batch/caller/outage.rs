@@ -51,7 +51,7 @@ impl OutageWatch {
 }
 
 fn watch(stream: &TcpStream, signals: &mpsc::Receiver<(i32, Instant)>) -> io::Result<Option<i32>> {
-    let (node, timeout) = (stream.peer_addr()?.ip(), outage::timeout(stream)?);
+    let (node, timeout) = (config::links::peer_node(stream)?, outage::timeout(stream)?);
     let (mut monitor, mut undelivered) = (Monitor::default(), Vec::new());
     while monitor.silence() < timeout {
         match signals.recv_timeout(INTERVAL) {

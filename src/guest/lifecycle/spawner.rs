@@ -98,14 +98,10 @@ impl Spawner {
     }
 
     fn connect(&mut self, current: &mut Current) -> io::Result<Option<(OwnedFd, Fd)>> {
-        let (node, port, mut control) = (
-            current.host().node(),
-            current.host().port(),
-            current.shared_control(),
-        );
+        let (port, mut control) = (current.host().port(), current.shared_control());
         let address = match self.address {
             Some(address) => address,
-            None => *self.address.insert(current.deputy().reaches(node)?),
+            None => *self.address.insert(current.deputy().channel_peer()?),
         };
         // The caller's own channel shows how high an fd may be.
         let own = current.thread().channel_fd().arg();

@@ -4,6 +4,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use crate::config::{Paths, links};
 use crate::image::{Area, Kind, areas};
 use crate::sys::{abi, mem, procfs, stub, tracked};
 use crate::wire::channel::{BIG, CODE, DATA, PLACES, ROOM, STUB_SIZE, THREADS};
@@ -18,6 +19,7 @@ const LEAVES: Duration = Duration::from_secs(1);
 
 /// What a stub says when its process is lost with the node at this address.
 pub fn lost(there: Ipv4Addr) -> String {
+    let there = links::node_behind(&Paths::from_env(), there);
     format!("\nmosrun: Lost communication with {there}\n")
 }
 

@@ -37,6 +37,25 @@ impl Deputy {
         Ok(u32::try_from(value).map_or(node, Ipv4Addr::from))
     }
 
+    /// The address to which the deputy's end of this channel is connected.
+    pub(crate) fn channel_peer(&mut self) -> io::Result<Ipv4Addr> {
+        const SOCKADDR_LEN: u64 = 16;
+        let len_at = self.base + channel::INLINE_IN;
+        let request = Request {
+            nr: libc::SYS_getpeername as u64,
+            args: [self.channel_fd as u64, len_at + 8, len_at, 0, 0, 0],
+            in_len: 8,
+            out_ptr: len_at + 8,
+            out_fixed: SOCKADDR_LEN,
+            ..Request::default()
+        };
+        let (result, address) = self.rpc(&request, &SOCKADDR_LEN.to_le_bytes())?;
+        match (result, address.get(4..8)) {
+            (0, Some(&[a, b, c, d])) => Ok(Ipv4Addr::new(a, b, c, d)),
+            _ => Err(io::ErrorKind::NotConnected.into()),
+        }
+    }
+
     /// Reads the deputy's memory.
     pub fn read_memory(&mut self, addr: u64, len: u64) -> io::Result<Vec<u8>> {
         let request = Request {

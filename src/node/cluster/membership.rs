@@ -10,9 +10,10 @@ use mio::net::UdpSocket;
 use mio::{Registry, Token};
 
 use super::datagrams::{Datagrams, Received};
-use crate::config::Config;
+use crate::config::{Config, Secret};
 use crate::gossip::{Gossip, Known, Load, MAX_DATAGRAM, Message, Note, Standing, Time};
-use crate::node::net::{Address, Sockets};
+use crate::link::probe;
+use crate::node::net::{Address, Links, Sockets};
 use crate::sys::unix::random_u64;
 
 /// The most datagrams read from one socket per event.
@@ -21,6 +22,8 @@ const RECEIVE_BATCH: usize = 256;
 pub struct Membership {
     gossip: Gossip<Load>,
     sockets: Sockets<UdpSocket>,
+    links: Links,
+    secret: Secret,
     datagrams: Datagrams,
     started: Instant,
     nodes: Arc<[Ipv4Addr]>,
@@ -45,7 +48,7 @@ fn new_incarnation() -> u64 {
 }
 
 impl Membership {
-    pub fn new(config: &Config, now: Instant) -> io::Result<Membership> {
+    pub fn new(config: &Config, links: Links, now: Instant) -> io::Result<Membership> {
         let sockets = Sockets::new(config.address, config.ports.udp, UdpSocket::bind)?;
         let nodes = nodes_of(config);
         let mut gossip = Gossip::new(config.address, Arc::clone(&nodes), new_incarnation(), 0);
@@ -53,6 +56,8 @@ impl Membership {
         Ok(Membership {
             gossip,
             sockets,
+            links,
+            secret: config.secret.clone(),
             datagrams: Datagrams::new(&config.security),
             started: now,
             nodes,
@@ -86,6 +91,7 @@ impl Membership {
         }
         self.gossip.set_aliases(config.aliases());
         self.datagrams.reconfigure(&config.security);
+        self.secret = config.secret.clone();
         self.wrong_secret.clear();
         Ok(())
     }
@@ -133,7 +139,12 @@ impl Membership {
                     break;
                 };
                 match socket.recv_from(&mut bytes) {
-                    Ok((n, from)) => notes.extend(self.on_datagram(&bytes[..n], from, now)),
+                    Ok((n, SocketAddr::V4(from))) if probe::is_request(&bytes[..n]) => {
+                        let reply =
+                            probe::reply(&self.secret, &bytes[..n], *from.ip(), self.sockets.own());
+                        let _ = reply.map(|reply| socket.send_to(&reply, from.into()));
+                    }
+                    Ok((n, from)) => notes.extend(self.on_datagram(&bytes[..n], Some(from), now)),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                     // For example ECONNREFUSED, caused by an earlier datagram.
                     Err(_) => {}
@@ -143,14 +154,20 @@ impl Membership {
         notes
     }
 
-    fn on_datagram(&mut self, bytes: &[u8], from: SocketAddr, now: Instant) -> Option<Note> {
+    /// `from` is unknown for a datagram that came through a link.
+    pub fn on_datagram(
+        &mut self,
+        bytes: &[u8],
+        from: Option<SocketAddr>,
+        now: Instant,
+    ) -> Option<Note> {
         // A node that is off must still notice an upgrade, in order to send its guests home.
         let message = match self.datagrams.open(bytes, now) {
             _ if self.off => return None,
             Received::Message(message) => message,
             Received::Copy => return None,
             Received::Invalid => {
-                self.record_wrong_secret(from);
+                self.record_wrong_secret(from?);
                 return None;
             }
         };
@@ -178,7 +195,10 @@ impl Membership {
         let socket = self.sockets.sender(message.to);
         // Gossip tolerates loss.
         for datagram in self.datagrams.seal(message, Instant::now()) {
-            let _ = socket.send_to(&datagram, SocketAddr::V4(to));
+            let _ = match self.links.has_route(message.to) {
+                true => self.links.send_datagram(message.to, datagram),
+                false => socket.send_to(&datagram, SocketAddr::V4(to)).map(drop),
+            };
         }
     }
 

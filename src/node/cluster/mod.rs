@@ -42,10 +42,10 @@ pub struct Cluster {
 
 impl Cluster {
     /// Binds the gossip port.
-    pub fn new(settings: Settings) -> Result<Cluster, String> {
+    pub fn new(settings: Settings, links: net::Links) -> Result<Cluster, String> {
         let (config, now) = (settings.config(), Instant::now());
-        let membership =
-            Membership::new(config, now).map_err(|error| net::cannot_listen_udp(config, &error))?;
+        let membership = Membership::new(config, links, now)
+            .map_err(|error| net::cannot_listen_udp(config, &error))?;
         Ok(Cluster {
             settings,
             membership,

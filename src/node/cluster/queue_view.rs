@@ -23,6 +23,7 @@ const BUSY_PERCENT: u32 = 70;
 pub fn queue_view(cluster: &Cluster, net: &Net, own: Load, now: Instant) -> View {
     let address = cluster.address();
     let mut view = View {
+        links: net.links().clone(),
         address,
         manager: None,
         nodes: vec![node(address, Access::OwnCluster, &own)],

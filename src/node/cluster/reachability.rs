@@ -97,6 +97,11 @@ impl Reachability {
         }
     }
 
+    /// Forgets all results, after a change of routes.
+    pub fn reset(&mut self) {
+        *self = Reachability::new(Instant::now());
+    }
+
     fn record_inbound(&mut self, node: Ipv4Addr, cut_off: Option<Unreached>) {
         match cut_off {
             Some(why) => self.inbound.insert(node, why),

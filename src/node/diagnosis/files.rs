@@ -5,8 +5,7 @@ use std::io::ErrorKind;
 
 use super::Findings;
 use crate::config::{
-    self, BatchConf, Config, Hosts, MaxGuests, MosrunConf, NodeMap, Partner, Paths, QueueConf,
-    UserView,
+    self, BatchConf, Config, Hosts, MaxGuests, MosrunConf, Partner, Paths, QueueConf, UserView,
 };
 use crate::wire::cpu::Cpu;
 
@@ -27,6 +26,7 @@ pub fn check(paths: &Paths, findings: &mut Findings) {
         config::read_speed(&paths.speed()).err(),
         config::read_retainpri(&paths.retainpri()).err(),
         config::outage::read(paths).err(),
+        config::links::LinksConf::read(paths).err(),
         MaxGuests::read(&paths.maxguests()).err(),
     ];
     let (_, mut mosrun) = MosrunConf::read_valid(&paths.mosrun());
@@ -49,7 +49,11 @@ pub fn check(paths: &Paths, findings: &mut Findings) {
 }
 
 fn nodes(config: &Config, findings: &mut Findings) {
-    if mixes_loopback(&config.map) {
+    let links = config::links::LinksConf::read(&config.paths).unwrap_or_default();
+    let is_reachable = |node: std::net::Ipv4Addr| {
+        node.is_loopback() == config.address.is_loopback() || links.routes.contains_key(&node)
+    };
+    if !config.map.nodes().all(is_reachable) {
         let file = config.paths.map();
         findings.fault(
             &format!("{} has both loopback and network addresses", file.display()),
@@ -62,11 +66,6 @@ fn nodes(config: &Config, findings: &mut Findings) {
             "node {number} of userview.map, {node}, is neither in mosix.map nor in a partner cluster"
         ));
     }
-}
-
-fn mixes_loopback(map: &NodeMap) -> bool {
-    let loopback = map.ranges.iter().filter(|range| range.first.is_loopback());
-    (1..map.ranges.len()).contains(&loopback.count())
 }
 
 fn hidden_features(paths: &Paths, findings: &mut Findings) {

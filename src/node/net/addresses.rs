@@ -11,7 +11,7 @@ use crate::sys::{socket, unix};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Address {
-    address: Ipv4Addr,
+    pub(super) address: Ipv4Addr,
     /// It is on another interface than the primary address.
     other_network: bool,
 }

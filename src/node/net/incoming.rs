@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 
+use super::links::Medium;
 use crate::config::{Config, Encryption, Security};
+use crate::link;
 use crate::wire::auth::{Handshake, NODE_MAGIC, Service};
 use crate::wire::channel::{CHANNEL_MAGIC, MAIL_MAGIC, TOKEN_LEN, Token};
 use crate::wire::codec;
@@ -38,6 +40,10 @@ pub struct Opener {
 #[derive(Debug)]
 pub enum Progress {
     Waiting,
+    /// The peer connects again, through a link.
+    Redirected,
+    /// For the link process.
+    Carrier,
     Channel(Token),
     Mailbox(Token),
     /// Authenticated.
@@ -61,14 +67,16 @@ pub struct Incoming {
     pub(super) from: Ipv4Addr,
     pub(super) deadline: Instant,
     pub(super) priority: Priority,
+    medium: Medium,
     phase: Phase,
 }
 
 impl Incoming {
-    pub fn new(stream: TcpStream, from: Ipv4Addr, now: Instant) -> Incoming {
+    pub fn new(stream: TcpStream, from: Ipv4Addr, medium: Medium, now: Instant) -> Incoming {
         Incoming {
             stream,
             from,
+            medium,
             deadline: now + TIMEOUT,
             priority: Priority::default(),
             phase: Phase::Magic(Vec::new()),
@@ -115,7 +123,9 @@ impl Incoming {
         match &mut self.phase {
             Phase::Magic(have) => {
                 have.extend_from_slice(bytes);
-                if have.len() == NODE_MAGIC.len() {
+                if have == link::MAGIC {
+                    return Ok(Some(Progress::Carrier));
+                } else if have.len() == NODE_MAGIC.len() {
                     let magic = std::mem::take(have);
                     self.phase = self.begin(&magic, &config.security, known)?;
                 }
@@ -135,7 +145,11 @@ impl Incoming {
             Phase::Handshake(handshake, service) => {
                 self.priority.has_sent_hello |= bytes.len() == handshake.wanted();
                 handshake.advance(&mut self.stream, bytes)?;
-                if let Some(target) = handshake.target()
+                if handshake.needs_link() {
+                    return Ok(Some(Progress::Redirected));
+                }
+                // A link has verified its target.
+                if let Some(target) = handshake.target().filter(|_| self.medium != Medium::Link)
                     && config.canonical(target) != Some(config.address)
                     && self.stream.local_addr()?.ip() != target
                 {
@@ -187,7 +201,8 @@ impl Incoming {
             Some(Service::Node) if !known => return refuse("not in map"),
             Some(service) => service,
         };
-        let mut handshake = Handshake::incoming(security, service);
+        let mut handshake = Handshake::incoming(&self.medium.security(security), service);
+        handshake.offer_link();
         handshake.feed(magic).1?;
         Ok(Phase::Handshake(Box::new(handshake), service))
     }

@@ -5,6 +5,7 @@
 
 mod addresses;
 mod incoming;
+mod links;
 pub mod outgoing;
 
 use std::collections::HashMap;
@@ -27,6 +28,8 @@ use crate::wire::unreached::{Unreached, Why};
 pub use addresses::{Address, Sockets, local_addresses};
 use incoming::Incoming;
 pub use incoming::{Opener, Progress};
+pub use links::Links;
+use links::Medium;
 use outgoing::Dialing;
 
 const MAX_INCOMING: usize = 256;
@@ -77,6 +80,7 @@ impl Dialed {
 }
 
 pub struct Net {
+    links: Links,
     listeners: Sockets<TcpListener>,
     incoming: HashMap<Token, Incoming>,
     outgoing: HashMap<Token, Dialing<Requester>>,
@@ -84,13 +88,18 @@ pub struct Net {
 }
 
 impl Net {
-    pub fn new(config: &Config) -> Result<Net, String> {
+    pub fn new(config: &Config, links: Links) -> Result<Net, String> {
         Ok(Net {
+            links,
             listeners: listen(config)?,
             incoming: HashMap::new(),
             outgoing: HashMap::new(),
             last_token: Token(TOKEN_BASE),
         })
+    }
+
+    pub fn links(&self) -> &Links {
+        &self.links
     }
 
     pub fn register(&mut self, poller: (&Registry, Token)) -> io::Result<()> {
@@ -135,7 +144,12 @@ impl Net {
             match result {
                 Ok((stream, SocketAddr::V4(from))) if socket::tune_tcp(&stream).is_ok() => {
                     limit_backoff(&stream);
-                    match self.add(stream, *from.ip(), registry) {
+                    let medium = match *from.ip() {
+                        node if node == self.listeners.own() => Medium::Local,
+                        node if self.links.has_route(node) => Medium::WrongRoute,
+                        _ => Medium::Network,
+                    };
+                    match self.add(stream, *from.ip(), medium, registry) {
                         Ok(token) => return Some(token),
                         Err(error) => break error,
                     }
@@ -148,10 +162,23 @@ impl Net {
         None
     }
 
+    /// Adds a connection that the link process has received from node `from`.
+    pub fn accept_relayed(
+        &mut self,
+        fd: OwnedFd,
+        from: Ipv4Addr,
+        registry: &Registry,
+    ) -> io::Result<Token> {
+        socket::tune_tcp(&fd)?;
+        limit_backoff(&fd);
+        self.add(TcpStream::from_std(fd.into()), from, Medium::Link, registry)
+    }
+
     fn add(
         &mut self,
         mut stream: TcpStream,
         from: Ipv4Addr,
+        medium: Medium,
         registry: &Registry,
     ) -> io::Result<Token> {
         let ranks = self
@@ -165,8 +192,10 @@ impl Net {
         }
         self.last_token.0 += 1;
         registry.register(&mut stream, self.last_token, Interest::READABLE)?;
-        self.incoming
-            .insert(self.last_token, Incoming::new(stream, from, Instant::now()));
+        self.incoming.insert(
+            self.last_token,
+            Incoming::new(stream, from, medium, Instant::now()),
+        );
         Ok(self.last_token)
     }
 
@@ -202,8 +231,8 @@ impl Net {
         registry: &Registry,
     ) -> Option<Dialed> {
         let to = SocketAddrV4::new(node, self.listeners.port());
-        let started =
-            Dialing::begin(self.source(node), to, requester, caller).and_then(|mut it| {
+        let started = Dialing::begin(&self.links, self.source(node), to, requester, caller)
+            .and_then(|mut it| {
                 self.last_token.0 += 1;
                 let interest = Interest::READABLE | Interest::WRITABLE;
                 registry.register(&mut it.stream, self.last_token, interest)?;
@@ -221,7 +250,10 @@ impl Net {
         registry: &Registry,
     ) -> Option<Dialed> {
         let mut connection = self.outgoing.remove(&token)?;
-        let result = match connection.advance(security) {
+        let watch = |it: &mut TcpStream| {
+            registry.register(it, token, Interest::READABLE | Interest::WRITABLE)
+        };
+        let result = match connection.advance(&self.links, security, watch) {
             Ok(false) => {
                 self.outgoing.insert(token, connection);
                 return None;
@@ -287,9 +319,8 @@ fn would_block<T>(result: &io::Result<T>) -> bool {
 
 /// The flags of this node's load report.
 pub fn load_flags(security: &Security) -> u16 {
-    match (security.setting, security.offer) {
-        (Encryption::Off, _) => Load::ENCRYPTION_OFF,
-        (_, Encryption::Off) => 0,
+    match security.setting {
+        Encryption::Off => Load::ENCRYPTION_OFF,
         _ => Load::ENCRYPTS,
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 
+use super::links::{Links, Medium};
 use crate::config::Security;
 use crate::sys::outage::limit_backoff;
 use crate::sys::socket;
@@ -22,17 +23,29 @@ pub struct Dialing<Tag = (usize, u64)> {
     pub(super) node: Ipv4Addr,
     pub until: Instant,
     caller: Caller,
+    route: (Ipv4Addr, SocketAddrV4),
+    medium: Medium,
     handshake: Option<Handshake>,
 }
 
 impl<Tag> Dialing<Tag> {
     /// Starts to connect from `own` to `to`.
-    pub fn begin(own: Ipv4Addr, to: SocketAddrV4, tag: Tag, caller: Caller) -> io::Result<Self> {
-        let stream = socket::connect_from(SocketAddrV4::new(own, 0), to)?;
-        socket::tune_tcp(&stream)?;
-        limit_backoff(&stream);
+    pub fn begin(
+        links: &Links,
+        own: Ipv4Addr,
+        to: SocketAddrV4,
+        tag: Tag,
+        caller: Caller,
+    ) -> io::Result<Self> {
+        let medium = match *to.ip() {
+            node if node == own => Medium::Local,
+            node if links.is_relayed(node)? => Medium::Link,
+            _ => Medium::Network,
+        };
         Ok(Dialing {
-            stream: TcpStream::from_std(stream),
+            stream: connect(links, (own, to), medium)?,
+            route: (own, to),
+            medium,
             tag,
             node: *to.ip(),
             until: Instant::now() + TIMEOUT,
@@ -44,8 +57,31 @@ impl<Tag> Dialing<Tag> {
         })
     }
 
-    /// Continues the handshake. Returns true once the connection is authenticated.
-    pub fn advance(&mut self, security: &Security) -> io::Result<bool> {
+    /// Continues the handshake. Returns true once the connection is authenticated. If it turns out
+    /// to need a link, `stream` is replaced and passed to `watch`.
+    pub fn advance(
+        &mut self,
+        links: &Links,
+        security: &Security,
+        watch: impl FnOnce(&mut TcpStream) -> io::Result<()>,
+    ) -> io::Result<bool> {
+        let has_ended = self
+            .shake_hands(security)
+            .map_err(|error| match self.medium {
+                Medium::Link if error.get_ref().is_none() => {
+                    links.failure(self.node).unwrap_or(error)
+                }
+                _ => error,
+            })?;
+        if self.handshake.take_if(|it| it.needs_link()).is_none() {
+            return Ok(has_ended);
+        }
+        self.medium = Medium::Link;
+        self.stream = connect(links, self.route, self.medium)?;
+        watch(&mut self.stream).map(|()| false)
+    }
+
+    fn shake_hands(&mut self, security: &Security) -> io::Result<bool> {
         if self.handshake.is_none() && !self.connected(security)? {
             return Ok(false);
         }
@@ -53,7 +89,7 @@ impl<Tag> Dialing<Tag> {
             return Ok(false);
         };
         let mut bytes = [0; 64];
-        while !handshake.done() {
+        while !handshake.done() && !handshake.needs_link() {
             let wanted = handshake.wanted().min(bytes.len());
             match self.stream.read(&mut bytes[..wanted]) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -76,11 +112,26 @@ impl<Tag> Dialing<Tag> {
             Err(error) if error.kind() == io::ErrorKind::NotConnected => return Ok(false),
             Err(error) => return Err(error),
         }
-        let (handshake, hello) = Handshake::outgoing(security, self.caller);
-        self.stream.write_all(&hello)?;
+        let (mut handshake, _) = Handshake::outgoing(&self.medium.security(security), self.caller);
+        self.stream.write_all(handshake.offer_link())?;
         self.handshake = Some(handshake);
         Ok(true)
     }
+}
+
+fn connect(
+    links: &Links,
+    (mut own, mut to): (Ipv4Addr, SocketAddrV4),
+    medium: Medium,
+) -> io::Result<TcpStream> {
+    if medium == Medium::Link {
+        to.set_ip(links.open(*to.ip(), own)?);
+        own = Ipv4Addr::LOCALHOST;
+    }
+    let stream = socket::connect_from(SocketAddrV4::new(own, 0), to)?;
+    socket::tune_tcp(&stream)?;
+    limit_backoff(&stream);
+    Ok(TcpStream::from_std(stream))
 }
 
 /// Why a node could not be reached.

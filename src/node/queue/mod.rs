@@ -216,7 +216,7 @@ impl Queue {
         let is_known = self.discovery_ends.is_none();
         self.role = match (&self.role, view.manager) {
             (Role::Member(uplink), Some(route)) if uplink.route() == route => return,
-            (_, Some(route)) => Role::Member(Uplink::new(route, now)),
+            (_, Some(route)) => Role::Member(Uplink::new(route, view.links.clone(), now)),
             (_, None) if !is_known => Role::Undecided,
             (Role::Manager(managing), None) if managing.address() == view.address => return,
             (_, None) => Role::Manager(Box::new(Managing::new(

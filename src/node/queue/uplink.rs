@@ -10,6 +10,7 @@ use super::connection::{Connection, Poller};
 use super::home::Home;
 use super::view::Route;
 use crate::config::Config;
+use crate::node::net::Links;
 use crate::node::outgoing::{self, Dialing};
 use crate::wire::auth::Caller;
 use crate::wire::node::Opening;
@@ -27,15 +28,17 @@ enum Phase {
 
 pub struct Uplink {
     route: Route,
+    links: Links,
     phase: Phase,
     last_error: String,
 }
 
 impl Uplink {
-    pub fn new(route: Route, now: Instant) -> Uplink {
+    pub fn new(route: Route, links: Links, now: Instant) -> Uplink {
         let last_error = format!("{}: no response", route.to.ip());
         Uplink {
             route,
+            links,
             phase: Phase::Closed { retry_at: now },
             last_error,
         }
@@ -65,16 +68,20 @@ impl Uplink {
                 self.dial(poller)
             }
             closed @ Phase::Closed { .. } => Ok(closed),
-            Phase::Connecting(mut dialing) => match dialing.advance(&config.security) {
-                Ok(true) => self.transfer(
-                    self.join(dialing.stream, config.address, home),
-                    home,
-                    poller,
-                ),
-                Ok(false) if now > dialing.until => Err(io::ErrorKind::TimedOut.into()),
-                Ok(false) => Ok(Phase::Connecting(dialing)),
-                Err(error) => Err(error),
-            },
+            Phase::Connecting(mut dialing) => {
+                match dialing.advance(&self.links, &config.security, |it| {
+                    poller.watch(it).map(drop)
+                }) {
+                    Ok(true) => self.transfer(
+                        self.join(dialing.stream, config.address, home),
+                        home,
+                        poller,
+                    ),
+                    Ok(false) if now > dialing.until => Err(io::ErrorKind::TimedOut.into()),
+                    Ok(false) => Ok(Phase::Connecting(dialing)),
+                    Err(error) => Err(error),
+                }
+            }
             Phase::Open(connection) => self.transfer(connection, home, poller),
         };
         match next {
@@ -94,7 +101,7 @@ impl Uplink {
     fn dial(&self, poller: &mut Poller) -> io::Result<Phase> {
         // The connection is root's, because it carries the jobs of all users.
         let caller = Caller::new(0, Release::This);
-        let dialing = Dialing::begin(self.route.from, self.route.to, (0, 0), caller)?;
+        let dialing = Dialing::begin(&self.links, self.route.from, self.route.to, (0, 0), caller)?;
         poller.watch(&dialing.stream)?;
         Ok(Phase::Connecting(Box::new(dialing)))
     }

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use crate::node::net::Links;
 use crate::queue::Node;
 
 /// How to reach a manager on another node.
@@ -14,6 +15,7 @@ pub struct Route {
 }
 
 pub struct View {
+    pub links: Links,
     pub address: Ipv4Addr,
     /// `None` if this node is the manager.
     pub manager: Option<Route>,

@@ -102,7 +102,8 @@ impl Server {
         })?;
         self.sched.reconfigure(self.cluster.config(), config);
         self.queue.reconfigure(&config.paths);
-        if config.security.offer != self.cluster.config().security.offer {
+        let (new, old) = (&config.security, &self.cluster.config().security);
+        if (new.setting, new.offer) != (old.setting, old.offer) {
             self.queue.reconnect();
         }
         Ok(())
@@ -114,5 +115,9 @@ impl Server {
         let (registry, membership) = (self.poll.registry(), self.cluster.membership_mut());
         self.net.rebind(&addresses, (registry, LISTENER));
         membership.rebind(&addresses, (registry, GOSSIP));
+        let is_node = |node| self.cluster.settings().lookup(node).is_some();
+        if self.net.links().reconfigure(self.cluster.config(), is_node) {
+            self.cluster.reachability_mut().reset();
+        }
     }
 }

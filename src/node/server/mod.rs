@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 
+use crate::gossip::Note;
 use crate::node::batch;
 use crate::node::clients::{ClientId, Clients, Message};
 use crate::node::cluster::{Cluster, Context, Settings, queue_view};
@@ -24,7 +25,7 @@ use crate::node::events::EventLog;
 use crate::node::files::{FileCache, Leases};
 use crate::node::freezer::{self, Freezer};
 use crate::node::monitor::Monitor;
-use crate::node::net::{self, Net, Requester};
+use crate::node::net::{self, Links, Net, Requester};
 use crate::node::policy::Policy;
 use crate::node::queue::Queue;
 use crate::node::requests::{Listing, Purpose, Requests};
@@ -45,6 +46,7 @@ const CONTROL: Token = Token(1);
 const GOSSIP: Token = Token(2);
 const SIGNALS: Token = Token(3);
 const LEASES: Token = Token(4);
+const LINKS: Token = Token(5);
 const QUEUE: Token = Token(9);
 
 pub struct Server {
@@ -72,8 +74,11 @@ pub struct Server {
 /// Binds the ports and sockets. An error is a message for the user.
 pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Server, String> {
     let cannot = |error: io::Error| format!("cannot start: {error}");
-    let net = Net::new(settings.config())?;
-    let cluster = Cluster::new(settings)?;
+    let poll = Poll::new().map_err(cannot)?;
+    let registry = poll.registry().try_clone().map_err(cannot)?;
+    let links = Links::new(settings.config(), (registry, LINKS));
+    let net = Net::new(settings.config(), links.clone())?;
+    let cluster = Cluster::new(settings, links)?;
     let config = cluster.config();
     daemon::create_default_directories(config);
     let clients = Clients::new(daemon::public_socket(&config.paths.socket())?);
@@ -81,7 +86,7 @@ pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Serve
     // The wardens that mosd starts must not be reparented to another process.
     unix::become_subreaper().map_err(cannot)?;
     let mut server = Server {
-        poll: Poll::new().map_err(cannot)?,
+        poll,
         signals: SignalFd::new(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM]).map_err(cannot)?,
         next_accept: Instant::now(),
         lends_device: options.lends_device,
@@ -157,6 +162,7 @@ impl Server {
                     LISTENER => self.accept_nodes(),
                     CONTROL => self.accept_clients(),
                     GOSSIP => self.receive_gossip(),
+                    LINKS => self.receive_from_links(),
                     QUEUE => self.queue.wake(),
                     LEASES => {
                         let requests = self.leases.break_requests();
@@ -243,6 +249,7 @@ impl Server {
         if now >= self.next_accept {
             self.next_accept = now + ACCEPT_RETRY;
             self.accept_nodes();
+            self.receive_from_links();
             self.accept_clients();
         }
         self.leases.expire(now);
@@ -274,9 +281,13 @@ impl Server {
     fn receive_gossip(&mut self) {
         let now = Instant::now();
         for note in self.cluster.membership_mut().receive(now) {
-            self.schedule(|sched, cx| sched.on_note(cx, &note, now));
-            self.with_freezer(|freezer, cx| freezer.on_note(cx, &note, now));
+            self.on_note(&note, now);
         }
+    }
+
+    fn on_note(&mut self, note: &Note, now: Instant) {
+        self.schedule(|sched, cx| sched.on_note(cx, note, now));
+        self.with_freezer(|freezer, cx| freezer.on_note(cx, note, now));
     }
 
     fn enforce_policy(&mut self, now: Instant) {

@@ -8,6 +8,7 @@ use mio::Token;
 use mio::net::TcpStream;
 
 use super::Server;
+use crate::link::control::Event;
 use crate::node::batch;
 use crate::node::clients::ClientId;
 use crate::node::cluster::check_queue_join;
@@ -36,6 +37,31 @@ impl Server {
         self.next_accept = Instant::now();
     }
 
+    pub(super) fn receive_from_links(&mut self) {
+        let now = Instant::now();
+        for _ in 0..ACCEPT_BATCH {
+            match self.net.links().next_event() {
+                None => return,
+                Some((Event::Notice(text), _)) => log::info!("{text}"),
+                Some((Event::Datagram(bytes), _)) => {
+                    if let Some(note) = self.cluster.membership_mut().on_datagram(&bytes, None, now)
+                    {
+                        self.on_note(&note, now);
+                    }
+                }
+                Some((Event::Stream(from), fd)) => {
+                    let fd = fd.ok_or_else(|| io::Error::other("too many open files"));
+                    match fd.and_then(|fd| self.net.accept_relayed(fd, from, self.poll.registry()))
+                    {
+                        Ok(token) => self.incoming_ready(token),
+                        Err(error) => log::warn!("cannot accept a connection: {error}"),
+                    }
+                }
+            }
+        }
+        self.next_accept = now;
+    }
+
     pub(super) fn incoming_ready(&mut self, token: Token) {
         let (config, registry) = (self.cluster.config(), self.poll.registry());
         let accepts = |peer| self.cluster.accepts(peer);
@@ -45,7 +71,17 @@ impl Server {
             return;
         };
         let message = match progress {
-            Progress::Waiting => None,
+            Progress::Waiting | Progress::Redirected => None,
+            Progress::Carrier => {
+                if let Err(error) = self
+                    .net
+                    .links()
+                    .pass_carrier(self.cluster.map_address(from), stream)
+                {
+                    log::warn!("cannot accept a link from {from}: {error}");
+                }
+                None
+            }
             Progress::Channel(token) => self.routes.on_channel(token, stream),
             Progress::Mailbox(token) => self.routes.on_mailbox_sender(&token, stream),
             Progress::Opened { opening, opener } => {

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The length and the first two fields never change, so that any two versions can name each other.
-//! A mosd of version 27 sends a nonce in place of the last four.
+//! A mosd of version 27 sends a nonce in place of the last four. A mosd that can relay replaces the
+//! first four bytes of the nonce with "RLY" and its `encryption` setting.
 
 use std::net::Ipv4Addr;
 
@@ -17,6 +18,8 @@ use crate::wire::node::VERSION;
 /// Bytes of a hello.
 pub const HELLO_LEN: usize = 44;
 const MARKER: &[u8; 8] = b"MOSKEYS1";
+const LINK_PREFERRED: &[u8; 4] = b"RLY\x01";
+const LINK_REQUIRED: &[u8; 4] = b"RLY\x02";
 const LEGACY_VERSION: u32 = 27;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +76,36 @@ impl Hello {
             [2] => Some(Encryption::Required),
             _ => None,
         }
+    }
+
+    pub fn offer_link(&mut self, setting: Encryption) {
+        self.0[25..29].copy_from_slice(match setting {
+            Encryption::Off => return,
+            Encryption::Preferred => LINK_PREFERRED,
+            Encryption::Required => LINK_REQUIRED,
+        });
+    }
+
+    pub fn link_offer(&self) -> Encryption {
+        match self.0[25..].first_chunk() {
+            Some(LINK_PREFERRED) => Encryption::Preferred,
+            Some(LINK_REQUIRED) => Encryption::Required,
+            _ => Encryption::Off,
+        }
+    }
+
+    /// Whether both nodes want encryption, and one lacks kernel TLS. Loopback traffic reaches no
+    /// network, so it is relayed only if encryption is required.
+    pub fn needs_link(&self, peer: &Hello) -> bool {
+        let offers = [self.link_offer(), peer.link_offer()];
+        let is_loopback = self
+            .target()
+            .or(peer.target())
+            .is_some_and(|it| it.is_loopback());
+        self.version() == peer.version()
+            && [self.offer(), peer.offer()].contains(&Some(Encryption::Off))
+            && !offers.contains(&Encryption::Off)
+            && (!is_loopback || offers.contains(&Encryption::Required))
     }
 
     /// Every method authenticates both hellos, so altering one cannot select a weaker method.

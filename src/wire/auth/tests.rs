@@ -250,3 +250,43 @@ fn upgraded_nodes_cannot_be_made_to_use_the_old_handshake() {
     let mut b = Handshake::incoming(&offering(Required), Service::Node);
     assert_eq!(b.feed(&legacy_hello()).1, Err(AuthError::PeerIsPlain));
 }
+
+#[test]
+fn nodes_without_kernel_tls_use_a_link_if_both_can() {
+    use crate::config::Encryption::{Off, Preferred, Required};
+    // The setting, the offer for a direct connection, and whether the release has links.
+    let outcome = |nodes: [(_, _, bool); 2]| {
+        let [ours, theirs] = nodes.map(|(setting, offer, _)| Security {
+            setting,
+            offer,
+            ..Security::plain(b"secret")
+        });
+        let (initiator, _) = Handshake::outgoing(&ours, Caller::new(0, Release::This));
+        let mut ends = [initiator, Handshake::incoming(&theirs, Service::Node)];
+        for (end, _) in ends.iter_mut().zip(nodes).filter(|(_, node)| node.2) {
+            end.offer_link();
+        }
+        let hellos = [ends[1].ours.0, ends[0].ours.0];
+        (0..2)
+            .try_for_each(|at| ends[at].feed(&hellos[at]).1)
+            .ok()?;
+        Some(ends.map(|it| it.needs_link()))
+    };
+    let (with_tls, without) = ((Required, Required, true), (Preferred, Off, true));
+    let (strict, old) = ((Required, Off, true), (Preferred, Off, false));
+    for (one, other, is_relayed) in [
+        (with_tls, with_tls, Some(false)),
+        (with_tls, without, Some(true)),
+        (without, strict, Some(true)),
+        (without, old, Some(false)),
+        (without, (Off, Off, true), Some(false)),
+        (strict, old, None),
+        (strict, (Preferred, Preferred, false), None),
+    ] {
+        let expected = is_relayed.map(|it| [it; 2]);
+        assert_eq!(
+            [outcome([one, other]), outcome([other, one])],
+            [expected; 2]
+        );
+    }
+}

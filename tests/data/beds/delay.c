@@ -8,7 +8,10 @@
 #include <sys/ioctl.h>
 #include <sys/prctl.h>
 
-static const double ONE_WAY = 100e-6, PER_BYTE = 8e-9;
+#ifndef ONE_WAY_SECONDS
+#define ONE_WAY_SECONDS 100e-6
+#endif
+static const double ONE_WAY = ONE_WAY_SECONDS, PER_BYTE = 8e-9;
 /* The offset of the last byte of the destination address in an IPv4 header. */
 enum { DESTINATION = 19 };
 

@@ -1,5 +1,8 @@
 # This machine's own fire-wall lets no connection in. It can connect to machine 2, which could not say anything to it then.
 # All it asks gets through, and all is well but for what others ask.
+# A relayed link would work in both directions.
+for node in 1 2; do echo off >"$D/node-$node/etc/mosix/encryption"; done
+mossetpe; on2 mossetpe
 mosrun sh -c 'while :; do :; done' &
 p=$!
 mosrun -2 sh -c 'while :; do (:); echo; done' >"$D/beats" &

@@ -7,11 +7,8 @@ echo "Authorized users only" >"$D/home-3/banner"
 exits 0 mos up host2
 says "node 2 (host2, 10.88.0.2): a test process migrated"
 says "No fault found"
-if [ -e "$(etc 1)/encryption" ]; then
-    grep -qx required "$(etc 2)/encryption"
-else
-    says "NOT encrypted"
-fi
+grep -qx required "$(etc 2)/encryption"
+says "node 2 .*: \(direct, with kernel TLS\|relayed over TCP; .*modprobe tls\)"
 [ "$(me mosbatch -2 hostname)" = host2 ]
 start_job
 migrate_job 2

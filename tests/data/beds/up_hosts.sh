@@ -11,9 +11,11 @@ echo 'echo -n hello' | tee "$D/home-2/tester/.cshrc" >"$D/home-2/tester/.bashrc"
 machine 4
 for dir in /run/home /tmp; do on 4 mount -n -o remount,bind,noexec $dir; done
 on 4 mount -n -t tmpfs -o size=64k full /var/tmp
-# 5 is behind a firewall.
+# On 5, another program has the cluster's port.
 machine 5
-on 5 ip rule add ipproto tcp dport 24000 prohibit
+on 5 perl -MIO::Socket -e '$s = IO::Socket::INET->new(LocalPort => 24000, Listen => 1) or die;
+    open F, ">/tmp/bound"; sleep' &
+waitfor on 5 test -e /tmp/bound
 machine 6 /bin/false
 machine 7
 me ssh host7 'd=.local/state/mos/host7/etc/mosix; mkdir -p $d; echo mine >$d/mosix.map'
@@ -23,7 +25,7 @@ says "no cluster was created"
 is_clean 5 1
 
 exits 1 mos up --port 24000 host2 host3 host4 host5 host6 host7 10.88.0.2
-says "^mos up: host5: .*TCP port 24000"
+says "^mos up: host5: .*port 24000"
 says "^mos up: host6: the login ended with status 1"
 says "^mos up: host7: .*mosix.map was written or edited outside mos up"
 says "10.88.0.2 is the same machine as node 2"

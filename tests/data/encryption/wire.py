@@ -1,10 +1,14 @@
 """Runs three nodes behind a relay, in a virtual machine. The argument is the mos binary.
+With a second argument, "relayed", it runs in a user namespace instead, and the nodes have neither
+capabilities nor kernel TLS.
 
 Each check also runs with encryption off, to show that the relay would notice a failure.
 """
 
+import ctypes
 import os
 import signal
+import struct
 import subprocess
 import sys
 import tempfile
@@ -14,13 +18,15 @@ from pathlib import Path
 from relay import Relay
 
 NODES = (1, 2, 3)
+RELAYED = sys.argv[2:] == ["relayed"]
+UNPRIVILEGED = ["setpriv", "--inh-caps=-all", "--ambient-caps=-all"] if RELAYED else []
 # The unencrypted bytes of the connecting and the accepting side.
 PREAMBLES = {b"MOSNODE1": (96, 93), b"MOSMAIL2": (96, 93), b"MOSCHAN1": (32, 0)}
 
 
 def start(*command, node=1, stdin=subprocess.PIPE):
     return subprocess.Popen(
-        ["nsenter", f"--net=/run/netns/node{node}", *map(str, command)],
+        ["nsenter", f"--net=/run/netns/node{node}", *UNPRIVILEGED, *map(str, command)],
         env={**os.environ, "MOSIX_ROOT": os.path.abspath(str(node))},
         stdin=stdin, stdout=subprocess.PIPE,
     )
@@ -187,9 +193,11 @@ def start_nodes(mos):
     settings = {
         "mosix.map": "10.88.0.1 3 p",
         "userview.map": "1 10.88.0.1 3",
+        "queue.conf": "out-of-order 1",
         "batch.conf": "accept yes\nroot yes",
         "secret": "mos-key-" + os.urandom(32).hex(),
-        "encryption": "required",
+        "encryption": "preferred" if RELAYED else "required",
+        "ports": "tcp 20253\nudp 20253" if RELAYED else "",
     }
     for node in NODES:
         os.makedirs(f"{node}/etc/mosix")
@@ -200,10 +208,42 @@ def start_nodes(mos):
     doctor_says("No fault found")
 
 
+def hide_kernel_tls():
+    """Installs a seccomp filter that makes setsockopt(IPPROTO_TCP, TCP_ULP) fail with ENOENT."""
+    load, equals, give = 0x20, 0x15, 0x06
+    rules = [(load, 0, 0, 0), (equals, 0, 5, 54), (load, 0, 0, 24), (equals, 0, 3, 6),
+             (load, 0, 0, 32), (equals, 0, 1, 31), (give, 0, 0, 0x50002), (give, 0, 0, 0x7FFF0000)]
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *rule) for rule in rules))
+    assert ctypes.CDLL(None).prctl(22, 2, struct.pack("HP", len(rules), ctypes.addressof(code))) == 0
+
+
+def check_a_link_repeats_altered_data():
+    process = perl(2, r'print "\n"; <STDIN>; print "a" x 7777')
+    previous = relay.rewrite
+
+    def rewrite(flow, payload):
+        if flow[:2] != (2, 1) or len(payload) < 3000:
+            return payload
+        relay.rewrite = previous
+        return alter(None, payload)
+
+    relay.rewrite = rewrite
+    assert finish(process) == b"a" * 7777 and relay.rewrite is previous
+
+
 os.chdir(tempfile.mkdtemp())
+if RELAYED:
+    subprocess.run(["mount", "-n", "-t", "tmpfs", "run", "/run"], check=True)
+    hide_kernel_tls()
 relay = Relay(NODES)
 start_nodes(sys.argv[1])
 check_markers(visible=False)
+if RELAYED:
+    check_a_link_repeats_altered_data()
+    assert not any(b"MARKER" in it or b"MOSCHAN1" in it for it in list(relay.streams.values()))
+    configure("off")
+    assert all(b"BATCH-MARKER" in relay.between(*link) for link in batch())
+    sys.exit()
 check_only_records_follow_preambles()
 for change in alter, replay:
     assert tamper(change) == (set(), -signal.SIGKILL), change

@@ -59,8 +59,9 @@ fn required_never_falls_back() {
     };
     let is_encrypted = |from, to| {
         let stream = cluster.client(from).connect_node(cluster.address(to));
+        let is_relayed = |it: &TcpStream| it.peer_addr().unwrap().ip() != cluster.address(to);
         stream
-            .map(|it| ktls::is_active(&it))
+            .map(|it| ktls::is_active(&it) || is_relayed(&it))
             .map_err(|error| error.to_string())
     };
     assert!(set(1, "# on\nyes\n").contains("encryption:2: expected"));
@@ -68,22 +69,22 @@ fn required_never_falls_back() {
     assert_eq!(is_encrypted(1, 2), Ok(ktls::available()));
     assert_eq!(set(2, "off"), "");
     assert_eq!(is_encrypted(1, 2), Ok(false));
-    let error = set(1, "required");
-    if ktls::available() {
-        assert!(
-            is_encrypted(1, 2)
-                .unwrap_err()
-                .contains("this node requires encryption")
-        );
-        assert!(
-            is_encrypted(2, 1)
-                .unwrap_err()
-                .contains("it requires encryption")
-        );
-    } else {
-        assert!(error.contains("modprobe tls"), "{error}");
-        assert!(errors(&cluster.tool(1, &["mosd"])).contains("modprobe tls"));
-    }
+    assert_eq!(set(1, "required"), "");
+    assert!(
+        is_encrypted(1, 2)
+            .unwrap_err()
+            .contains("this node requires encryption")
+    );
+    assert!(
+        is_encrypted(2, 1)
+            .unwrap_err()
+            .contains("it requires encryption")
+    );
+    assert_eq!(set(2, "preferred"), "");
+    assert_eq!(
+        [is_encrypted(2, 1), is_encrypted(1, 2)],
+        [Ok(true), Ok(true)]
+    );
 }
 
 #[test]

@@ -19,7 +19,7 @@ const staleState = (state, row) => (row.stale ? `${state} (stale)` : state);
 
 const ENCRYPTION_REMEDIES = {
   off: 'write "preferred" or "required" to /etc/mosix/encryption',
-  unavailable: 'run "modprobe tls" and mossetpe as root, and upgrade mos if it is older',
+  unavailable: "upgrade mos",
 };
 
 function encryptionNotes(all) {

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 
 use crate::config::Hosts;
 use crate::config::{Named, Paths, UserView};
+use crate::link::control;
 use crate::sys::unix;
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, ToMosd};
@@ -19,13 +20,19 @@ pub fn resolve(number: u32) -> Option<Ipv4Addr> {
     Some(Client::node(&Paths::from_env(), node)?.name)
 }
 
-/// The address at which a node is reachable from here.
+/// The address to which a deputy connects in order to reach a node.
 pub fn address(name: Ipv4Addr) -> Ipv4Addr {
+    let node = map_address(name);
+    // In case of doubt the connection must fail, because a direct one might not be encrypted.
+    control::proxy(&Paths::from_env(), node).map_or(Ipv4Addr::BROADCAST, |it| it.unwrap_or(node))
+}
+
+fn map_address(name: Ipv4Addr) -> Ipv4Addr {
     Client::node(&Paths::from_env(), Named::Address(name)).map_or(name, |node| node.address)
 }
 
 pub fn is_same(one: Ipv4Addr, other: Ipv4Addr) -> bool {
-    one == other || address(one) == address(other)
+    one == other || map_address(one) == map_address(other)
 }
 
 /// A node as programs see it: its number if it has one, or else its address.
@@ -34,7 +41,7 @@ pub fn number(node: Ipv4Addr) -> u32 {
     let view = UserView::read(&paths.userview(), &Hosts::of(&paths));
     let number = |node| view.as_ref().ok().and_then(|view| view.number(node));
     number(node).unwrap_or_else(|| {
-        let address = address(node);
+        let address = map_address(node);
         number(address).unwrap_or(address.into())
     })
 }

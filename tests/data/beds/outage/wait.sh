@@ -33,6 +33,8 @@ kill "$(cat killed.pid)"
 kill -INT "$(cat interrupted.pid)"
 waitfor grep unreachable cancelled.err
 kill -INT "$(cat cancelled.pid)"
+# A link takes a signal for later delivery until it has noticed the outage.
+[ ! -e node-1/etc/mosix/links ] || kill -INT "$(cat interrupted.pid)" 2>/dev/null || :
 # These two may end before the user is told to wait.
 for name in killed interrupted; do
     finish $name

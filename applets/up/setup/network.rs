@@ -1,0 +1,138 @@
+//! Probes the network between the running nodes, and sets up the links that they need.
+
+use std::io::{self, IsTerminal};
+use std::net::IpAddr;
+use std::process::Command;
+
+use super::{Node, Setup, show};
+use crate::applets::up::link::parallel;
+use crate::applets::up::login;
+use crate::applets::up::protocol::Request;
+use crate::applets::up::roster::FIRST;
+use crate::applets::up::routes::{Reach, Survey, loopback_address};
+use crate::config::links::{LinksConf, Route};
+use crate::config::read_ports;
+use crate::link::{attach, control};
+
+/// Each address that does not respond costs a timeout.
+const MAX_ADDRESSES: usize = 4;
+
+impl Setup {
+    pub(super) fn choose_paths(&mut self) -> io::Result<()> {
+        self.on_hosts("preparing links", &|_, node| {
+            node.link.ask(&Request::Listen)
+        })?;
+        let survey = self.survey();
+        if survey.first_only_calls() {
+            self.detach_first_from_its_address()?;
+        }
+        let machines = Vec::from_iter(self.nodes.iter().map(|it| (&it.member, &it.link.facts)));
+        let port = read_ports(&self.paths.ports())?.tcp;
+        for (at, (member, _)) in machines.iter().enumerate().skip(1) {
+            show(member, &survey.describe(at, &machines, port));
+            survey
+                .describe_others(at, &machines, port)
+                .iter()
+                .for_each(|it| show(member, it));
+        }
+        let request = |at: usize| {
+            (
+                machines[at].0.number,
+                Request::Route(survey.routes(at, &machines)),
+            )
+        };
+        let requests = std::collections::BTreeMap::from_iter((0..machines.len()).map(request));
+        let apply = |setup: &Setup, node: &Node| {
+            node.link
+                .ask(&Request::Update(setup.roster.files(&node.member)))?;
+            node.link.ask(&requests[&node.member.number])
+        };
+        self.on_hosts("setting up links", &apply)?;
+        apply(self, &self.nodes[0])?;
+        self.log_in()
+    }
+
+    fn survey(&self) -> Survey {
+        let count = self.nodes.len();
+        let targets = parallel("looking up addresses", count, &|at| {
+            (self.nodes[at].member.address, addresses(&self.nodes[at]))
+        });
+        let request = Request::Probe(targets);
+        Survey(parallel("probing the network", count, &|at| {
+            // The next step reports an agent that has failed.
+            let reply = self.nodes[at].link.ask(&request).unwrap_or_default();
+            let mut row: Vec<Reach> = serde_json::from_str(&reply).unwrap_or_default();
+            row.resize(count, Reach::default());
+            row
+        }))
+    }
+
+    /// Gives node 1 an address that it keeps on other networks, if nothing uses the present one.
+    fn detach_first_from_its_address(&mut self) -> io::Result<()> {
+        let is_idle = |node: &Node| node.link.ask(&Request::CheckIdle).is_ok();
+        if !self.nodes[0].member.address.is_loopback()
+            && self.nodes.len() == self.roster.members().len()
+            && self.nodes.iter().all(is_idle)
+        {
+            self.nodes[0].member.address = loopback_address(FIRST);
+            self.roster.insert(self.nodes[0].member.clone());
+            self.roster.save()?;
+        }
+        Ok(())
+    }
+
+    /// Opens the ssh carriers that are missing. The link process cannot ask for a password.
+    fn log_in(&mut self) -> io::Result<()> {
+        let conf = LinksConf::read(&self.paths)?;
+        let terminal = io::stdin().is_terminal().then(|| std::sync::Mutex::new(()));
+        self.on_hosts("opening ssh links", &|setup, node| {
+            let address = node.member.address;
+            if let Some(Route::Ssh { host, command }) = conf.routes.get(&address) {
+                let turn = terminal.as_ref().map(|it| it.lock());
+                if !control::ask(&setup.paths, &control::Request::Status(address))?.is_up {
+                    crate::applets::common::announce("");
+                    attach::over_ssh(&setup.paths, address, (host, command), turn.is_some())?;
+                }
+            }
+            Ok(String::new())
+        })
+    }
+}
+
+/// Where others may reach a node: at its own address, where its sshd listens, or at the address
+/// that ssh called, which differs on most cloud servers.
+fn addresses(node: &Node) -> Vec<IpAddr> {
+    let mut all = vec![IpAddr::from(node.member.address)];
+    if node.member.number != FIRST {
+        all.extend(node.link.facts.server);
+        all.extend(resolve(&node.member.host).unwrap_or_default());
+    }
+    let is_new = |at: &usize| !all[..*at].contains(&all[*at]) && !all[*at].is_loopback();
+    (0..all.len())
+        .filter(is_new)
+        .map(|at| all[at])
+        .take(MAX_ADDRESSES)
+        .collect()
+}
+
+fn resolve(host: &str) -> Option<Vec<IpAddr>> {
+    let settings = login::ssh_settings(host)?;
+    let name = settings
+        .lines()
+        .find_map(|line| line.strip_prefix("hostname "))?;
+    if let Ok(address) = name.parse() {
+        return Some(vec![address]);
+    }
+    // A static binary cannot load the modules of nsswitch.conf.
+    let found = Command::new("getent")
+        .args(["--", "ahosts", name])
+        .output()
+        .ok()?;
+    let found = String::from_utf8_lossy(&found.stdout);
+    Some(
+        found
+            .split_whitespace()
+            .filter_map(|it| it.parse().ok())
+            .collect(),
+    )
+}
