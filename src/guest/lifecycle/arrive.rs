@@ -1,6 +1,7 @@
 //! Receives a migrating process: admits it, restores it, and takes over its deputies.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, PipeWriter};
 use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
@@ -15,6 +16,7 @@ use crate::guest::{Guest, rollback};
 use crate::image::backing::AtHand;
 use crate::image::inherited::Store;
 use crate::image::restore::{Built, GuestBuilder};
+use crate::image::shelved::Shelf;
 use crate::image::{FileArea, HomeId, Meta, Moment, layout, seed, shelved};
 use crate::migrate::outgoing::Stage;
 use crate::migrate::rounds::MOST_STAGES;
@@ -27,7 +29,7 @@ use crate::sys::missing::Device;
 use crate::sys::unix::{SIGCHLD, SignalFd};
 use crate::sys::{holes, namespace, process};
 use crate::wire::client::{Client, Welcome};
-use crate::wire::control::ToMosd;
+use crate::wire::control::{HomeFile, ToMosd};
 use crate::wire::frame::{read_frame, write_frame};
 use crate::wire::node::{Built as BuildResult, Offer, Started, Verdict};
 use crate::wire::unreached;
@@ -43,19 +45,40 @@ pub fn become_user(uid: u32) -> io::Result<()> {
     Ok(())
 }
 
+/// The node's cache of mapped files. A pool's files are worth caching from its second worker on.
+struct NodeCache<'a> {
+    control: &'a Mutex<Control>,
+    has_siblings: bool,
+}
+
+impl Shelf for NodeCache<'_> {
+    fn find(&mut self, file: &HomeFile) -> (Option<File>, bool) {
+        let (contents, is_popular) = self.control.find(file);
+        (contents, is_popular || self.has_siblings)
+    }
+
+    fn keep(&mut self, file: &HomeFile, contents: &Backing) {
+        self.control.keep(file, contents);
+    }
+}
+
 /// `cached_files` gets the mapped files that this node already has.
 fn receive_image(
     conn: &mut TcpStream,
     offer: &Offer,
     device: Option<&Device>,
-    mut control: &Mutex<Control>,
+    control: &Mutex<Control>,
     cached_files: &mut Vec<(FileArea, Backing)>,
-    mut store: Option<Store>,
+    forked: Option<Forked>,
 ) -> io::Result<(Meta, Built, Vec<u8>)> {
     let (mut restored, mut mail) = (None, Vec::new());
+    let has_siblings = forked.as_ref().is_some_and(|it| it.has_siblings);
+    let (mut store, mut turn) = forked.map(|it| (it.store, it.turn)).unzip();
     for _ in 0..MOST_STAGES {
         target::await_word(conn, control)?;
-        match read_frame(conn, FRAME_LIMIT)? {
+        let stage = read_frame(conn, FRAME_LIMIT)?;
+        let _turn = turn.take().filter(|_| matches!(stage, Stage::Files(_)));
+        match stage {
             Stage::Early(meta) => {
                 fault::point("target.round")?;
                 meta.program.check_sketch()?;
@@ -85,7 +108,11 @@ fn receive_image(
             }
             Stage::Mail(part) => mail.extend(part),
             Stage::Files(asked) if restored.is_none() && cached_files.is_empty() => {
-                *cached_files = shelved::take(conn, (asked, offer.home), &mut control)?;
+                let mut cache = NodeCache {
+                    control,
+                    has_siblings,
+                };
+                *cached_files = shelved::take(conn, (asked, offer.home), &mut cache)?;
             }
             Stage::Files(_) => return Err(invalid("mapped files received out of order")),
         }
@@ -156,8 +183,15 @@ pub struct Arrival {
     pub(super) offer: Offer,
     pub(super) client: Client,
     pub(super) node: Welcome,
-    /// The memory that this host has from a fork server.
-    pub(super) store: Option<Store>,
+    pub(super) forked: Option<Forked>,
+}
+
+/// What a host has from its fork server.
+pub(super) struct Forked {
+    pub(super) store: Store,
+    /// The server delays the next host until this is closed, so that only one fills the file cache.
+    pub(super) turn: PipeWriter,
+    pub(super) has_siblings: bool,
 }
 
 impl Arrival {
@@ -174,7 +208,7 @@ impl Arrival {
             offer,
             client,
             node,
-            store: None,
+            forked: None,
         })
     }
 }
@@ -186,7 +220,7 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
         ref offer,
         client,
         node,
-        store,
+        forked,
     } = arrival;
     let sender = conn.peer_addr()?.ip();
     let sigchld = SignalFd::new(&[SIGCHLD])?;
@@ -205,19 +239,25 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
     write_frame(&mut conn, &verdict)?;
     // mosd finds these by their fds, which must stay open until it has passed on the channels.
     let mut cached_files = Vec::new();
-    let (image, built, mail) =
-        match receive_image(&mut conn, offer, device, &control, &mut cached_files, store) {
-            Ok(received) => received,
-            Err(error) => {
-                let why = match is_gone(&error) {
-                    true => "it was killed, possibly for lack of memory".to_owned(),
-                    false => error.to_string(),
-                };
-                let why = format!("cannot restore the process on the target node: {why}");
-                write_frame(&mut conn, &BuildResult::Failed(why))?;
-                return Err(error);
-            }
-        };
+    let (image, built, mail) = match receive_image(
+        &mut conn,
+        offer,
+        device,
+        &control,
+        &mut cached_files,
+        forked,
+    ) {
+        Ok(received) => received,
+        Err(error) => {
+            let why = match is_gone(&error) {
+                true => "it was killed, possibly for lack of memory".to_owned(),
+                false => error.to_string(),
+            };
+            let why = format!("cannot restore the process on the target node: {why}");
+            write_frame(&mut conn, &BuildResult::Failed(why))?;
+            return Err(error);
+        }
+    };
     if !built.late.is_empty() {
         Memory::expect_post_copy(&conn, sender, offer.home)?;
     }

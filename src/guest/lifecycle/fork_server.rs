@@ -19,7 +19,7 @@ use rustix::process::{DumpableBehavior, dumpable_behavior};
 use sha2::{Digest, Sha256};
 
 use crate::config::Paths;
-use crate::guest::lifecycle::arrive::{Arrival, refuse};
+use crate::guest::lifecycle::arrive::{Arrival, Forked, refuse};
 use crate::image::inherited::{Samples, Store, Summary};
 use crate::migrate::fault;
 use crate::migrate::inherited::{self, ToSource};
@@ -39,7 +39,7 @@ const SLOTS: u32 = 8;
 const ATTEMPTS: u32 = 8;
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 const KEEPALIVE: Duration = Duration::from_secs(1);
-/// How long a server waits for a host that has connected.
+/// How long a server and a host wait for each other, once the data is there.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between scans for unused pages, at least, and as a multiple of a scan's CPU time.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -252,11 +252,18 @@ impl Server {
             let _ = caller.write_all(&[OTHER_DATA]);
             return Ok(self);
         };
-        let (mut server, pid) = fork_with(self, |server| {
-            drop((server.listener, server.pagemap, server.hosts));
-            host(take_connection(caller, offer, server.store)?)
+        let (done, turn) = io::pipe()?;
+        let ((mut server, done), pid) = fork_with((self, done), |(server, done)| {
+            let forked = Forked {
+                store: server.store,
+                turn,
+                has_siblings: !server.hosts.is_empty(),
+            };
+            drop((server.listener, server.pagemap, server.hosts, done));
+            host(take_connection(caller, offer, forked)?)
         })?;
         server.hosts.extend(process::pidfd_open(pid));
+        socket::wait_readable(&done, REQUEST_TIMEOUT)?;
         Ok(server)
     }
 
@@ -283,7 +290,7 @@ fn open_proc_files() -> io::Result<(Pagemap, File)> {
 }
 
 /// The first steps of a forked host.
-fn take_connection(mut caller: UnixStream, offer: Offer, store: Store) -> io::Result<Arrival> {
+fn take_connection(mut caller: UnixStream, offer: Offer, forked: Forked) -> io::Result<Arrival> {
     process::set_name("mos-host")?;
     caller.write_all(&[FORKED])?;
     let conn = socket::recv_with_fd(&caller, &mut [0])?
@@ -292,6 +299,6 @@ fn take_connection(mut caller: UnixStream, offer: Offer, store: Store) -> io::Re
     fault::point("inherited.forked")?;
     let mut arrival = Arrival::register(conn.into(), offer, Client::connect(&Paths::from_env())?)?;
     ToSource::Shares.send(&mut arrival.conn)?;
-    arrival.store = Some(store);
+    arrival.forked = Some(forked);
     Ok(arrival)
 }
