@@ -37,6 +37,9 @@ const MOST: u64 = 2 << 20;
 const QUICK: Duration = Duration::from_millis(1);
 /// A connection that nobody needs is closed.
 const IDLE: Duration = Duration::from_secs(5);
+/// Finding unmapped files lists all VMAs, so it waits for this many unmappings or a pause this long.
+const UNMAP_BATCH: u32 = 16;
+const UNMAP_PAUSE: Duration = Duration::from_millis(50);
 /// How long home is tried, whose mosd may be about to be restarted, for a process that waits, and for a move; and how soon again, at first
 /// and at last.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -347,11 +350,17 @@ struct Server {
 impl Server {
     fn run(&mut self, control: &UnixStream) -> io::Result<()> {
         let fds = [self.watch.as_raw_fd(), control.as_raw_fd()].map(|fd| (fd, Interest::Read));
-        let mut idle = None;
+        let (mut idle, mut unmapped) = (None, 0);
         loop {
-            let ready = poll::wait(&fds, idle)?;
+            let pause = (unmapped > 0).then_some(UNMAP_PAUSE);
+            let ready = poll::wait(&fds, pause.or(idle))?;
             if ready[1] {
                 return Ok(());
+            }
+            if unmapped >= UNMAP_BATCH || unmapped > 0 && !ready[0] {
+                self.parts.forget_unmapped(self.pid);
+                unmapped = 0;
+                continue;
             }
             if !ready[0] {
                 if let Some(home) = lock(&self.parts.home).as_mut() {
@@ -364,7 +373,7 @@ impl Server {
             while let Some(event) = self.watch.event()? {
                 match event {
                     Event::Fault(page) => self.fetch(page)?,
-                    Event::Gone { .. } => self.parts.forget_unmapped(self.pid),
+                    Event::Gone { .. } => unmapped += 1,
                 }
             }
         }

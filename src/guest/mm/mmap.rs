@@ -374,7 +374,8 @@ impl Memory {
     }
 
     fn may_page_on_demand(&self, task: &Task, len: u64) -> io::Result<bool> {
-        if self.paging.files.is_none() {
+        // Listing the VMAs for each small segment would make loading libraries quadratic.
+        if self.paging.files.is_none() || !layout::may_be_fetched(len, areas::TASK_END) {
             return Ok(false);
         }
         let vmas = areas::areas(task.live_tid().0)?;
