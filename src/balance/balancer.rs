@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
+use super::links::Links;
 use super::model::{Costs, MEMORY_RESERVE, Process, Site};
 use super::promises::{Answer, Ask, Promises};
 use super::sharing::Sharing;
@@ -101,6 +102,8 @@ struct Heard {
 /// One node's policy.
 pub struct Balancer {
     costs: Costs,
+    /// The caller keeps the measurements current.
+    pub(crate) links: Links,
     promises: Promises,
     asked: Vec<Open>,
     /// Processes on their way out: demand and memory, and until when they count as such.
@@ -123,6 +126,7 @@ impl Balancer {
     pub fn new(costs: Costs) -> Balancer {
         Balancer {
             costs,
+            links: Links::default(),
             promises: Promises::default(),
             asked: Vec::new(),
             leaving: HashMap::new(),
@@ -173,6 +177,7 @@ impl Balancer {
         now: Time,
     ) -> Vec<Asking> {
         self.forget(now);
+        self.links.begin_round(here, now);
         if self.unaware {
             return Vec::new();
         }
@@ -224,6 +229,9 @@ impl Balancer {
     fn least_worth(&self, stay: f64, here: &Site, process: &Process, there: &Site) -> f64 {
         let ratio = if swaps(here) {
             1.0
+        } else if self.links.affects(process, there) {
+            // `Links::gain` has compared the two nodes.
+            0.0
         } else {
             process.away(here, &self.costs) / process.away(there, &self.costs)
         };
@@ -270,6 +278,20 @@ impl Balancer {
         (place, go): (&Site, f64),
     ) -> Option<f64> {
         let swapping = swaps(here);
+        if !swapping && self.links.affects(process, place) {
+            let may = process.demand >= LEAST_DEMAND
+                && place.node != here.node
+                && self.takes(place, process);
+            let concurrent = self.asked.len() + self.leaving.len();
+            return self
+                .links
+                .gain(
+                    &self.sharing.towards(process, place.node),
+                    (here, place),
+                    concurrent,
+                )
+                .filter(|_| may);
+        }
         if go < self.least_worth(stay, here, process, place)
             || process.busy(here, &self.costs) < LEAST_DEMAND && !swapping
             || place.node == here.node
@@ -353,6 +375,9 @@ impl Balancer {
         if let Some(seconds) = open.way.filter(|_| answer.yes) {
             self.stream.leaves(seconds, now);
         }
+        if let (Subject::Move(process), true) = (open.what, answer.yes) {
+            self.links.on_departure(process, from);
+        }
         if answer.shut {
             self.shut.insert((from, open.home), now + SHUT);
         }
@@ -383,6 +408,7 @@ impl Balancer {
     /// A process that was to leave has refused.
     pub fn stayed(&mut self, process: u64, retry: Retry, now: Time) {
         self.leaving.remove(&process);
+        self.links.on_failure(process);
         let rest = match retry {
             Retry::Soon => SHORT_REST,
             Retry::AfterChange => REST,

@@ -9,6 +9,7 @@
 
 mod balancer;
 mod freezing;
+mod links;
 mod model;
 mod promises;
 mod sharing;
@@ -16,6 +17,7 @@ mod stream;
 
 pub use balancer::{Asking, Balancer, Choice, Granted, Subject};
 pub use freezing::{Candidate, FreezeOrder, FreezeRules, Freezer};
+pub(crate) use links::{Link, Links};
 pub use model::{Bound, Costs, Process, Site};
 pub use promises::{Answer, Ask, Bargain, VALID as RESERVATION_MS};
 pub(crate) use sharing::{Group, Sharing};

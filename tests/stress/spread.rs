@@ -172,3 +172,17 @@ fn a_daemon_that_begins_anew_draws_no_herd() {
         "#,
     );
 }
+
+#[test]
+fn only_computation_crosses_a_slow_link() {
+    let tun = std::fs::File::options().write(true).open("/dev/net/tun");
+    if crate::support::require::that(tun.is_ok(), "/dev/net/tun") {
+        let steps = [
+            "measured",
+            "new programs start at home",
+            "a worker leaves",
+            "it returns for its syscalls",
+        ];
+        crate::support::bed::TWO_MACHINES.expect("slow_link", &steps);
+    }
+}

@@ -75,7 +75,8 @@ impl Balancer {
                 surely
             } else {
                 let process = self.sharing.towards(process, place.node);
-                process.started(&place, process.finds(&place, 0.0), &self.costs)
+                self.links
+                    .started(&process, &place, process.finds(&place, 0.0), self.costs)
             };
             let key = (hoped, surely, Reverse(heard.map_or(0, |heard| heard.until)));
             if hoped > at_home * BETTER && best.is_none_or(|(_, other)| key > other) {
@@ -109,7 +110,8 @@ impl Balancer {
     /// What a program that starts gets at another node.
     fn start_rate(&self, place: &Site, process: &Process) -> f64 {
         let process = self.sharing.towards(process, place.node);
-        process.started(place, process.finds(place, 1.0), &self.costs)
+        self.links
+            .started(&process, place, process.finds(place, 1.0), self.costs)
     }
 
     /// Where a program is best started; `process` is what is known of it, `view` leaves this node out, and so many were asked already.
@@ -138,7 +140,7 @@ impl Balancer {
         if let Some((place, rate)) = chosen {
             let gets = (at_home * BETTER).max(rate * AS_REPORTED);
             let charged = self.sharing.towards(process, place.node);
-            let least = charged.must_find(&place, gets, &self.costs);
+            let least = charged.must_find(&place, gets, &self.links.costs(place.node, self.costs));
             return Choice::Ask(self.ask(Subject::Start(start), &place, process, least, now));
         }
         if at_home == 0.0 {

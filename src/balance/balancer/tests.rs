@@ -1,3 +1,4 @@
+mod links;
 mod workers;
 
 use super::*;

@@ -3,6 +3,7 @@
 //! mosd answers each request on a thread, because a name service or a network filesystem may block.
 //! If mosd is not running, doctor calls [`diagnose`] itself.
 
+pub(super) mod bandwidth;
 mod directories;
 mod files;
 
@@ -47,6 +48,7 @@ impl Diagnoses {
             if let Err(error) = write_frame(&mut stream, &diagnose(&paths)) {
                 log::debug!("cannot send the result of the configuration check: {error}");
             }
+            let _ = bandwidth::acknowledge(&mut stream);
             drop(running);
         });
         thread.map(drop)

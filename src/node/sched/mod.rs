@@ -11,7 +11,9 @@ mod freeze;
 mod load;
 mod meter;
 mod placement;
+mod probes;
 mod profiles;
+mod traffic;
 mod workers;
 mod workload;
 
@@ -35,6 +37,8 @@ use freeze::Freezing;
 pub use freeze::create_freeze_file;
 use meter::Meter;
 use placement::Placements;
+use probes::Probes;
+use traffic::Traffic;
 use workers::Workers;
 use workload::Workload;
 
@@ -60,6 +64,8 @@ pub enum Action {
 pub struct Scheduler {
     auto_migrate: bool,
     balancer: Balancer,
+    probes: Probes,
+    traffic: Traffic,
     meter: Meter,
     features: CpuFeatures,
     workload: Workload,
@@ -87,6 +93,8 @@ impl Scheduler {
         Scheduler {
             auto_migrate: options.balance,
             balancer,
+            probes: Probes::default(),
+            traffic: Traffic::default(),
             meter: Meter::new(config.speed, options.cpus, options.memory),
             features: CpuFeatures::new(config),
             workload: Workload::default(),
@@ -226,9 +234,12 @@ impl Scheduler {
                 && let Some(mut it) = profiles.process(&sample, cx.cluster.address(), speed, now)
             {
                 it.cluster = cx.cluster.cluster_of(it.home);
+                self.traffic
+                    .sample(&mut it, &sample, speed, &self.balancer.links);
                 processes.insert(Pid(sample.pid), (owner, it));
             }
         }
+        self.traffic.end_round(&mut self.balancer.links);
         for pid in self.processes.keys() {
             if !processes.contains_key(pid) {
                 self.balancer.left(pid.arg());
@@ -267,6 +278,12 @@ impl Scheduler {
             let is_local = process.home == cx.cluster.address();
             process.movable &= if is_local { local_may } else { guests_may };
         }
+        // A migration would distort the result.
+        if self.migrations.is_empty() {
+            let (paths, links) = (&cx.cluster.config().paths, &mut self.balancer.links);
+            self.probes
+                .test_bandwidth(paths, (&candidates, &processes), now, links);
+        }
         let time = self.time(now);
         for request in self.balancer.consider(site, &processes, &candidates, time) {
             self.reserve(cx.cluster, &request);
@@ -297,6 +314,9 @@ impl Scheduler {
                 self.actions.extend(wants_reply.then_some(reply));
             }
             Ok(Bargain::Answer(answer)) => {
+                let links = &mut self.balancer.links;
+                self.actions
+                    .extend(self.probes.on_reply(from, answer.id, now, links));
                 if let Some(reply) = self.balancer.answered(from, &answer, time) {
                     match reply.what {
                         Subject::Start(id) => self.on_placement_reply(cx, id, &reply, now),

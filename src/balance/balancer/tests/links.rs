@@ -1,0 +1,132 @@
+//! Decisions over a link of 30 ms and 50 Mbit/s.
+
+use super::*;
+use crate::balance::Link;
+
+const LINK: Link = Link {
+    round_trip_s: 0.03,
+    mb_per_s: 6.25,
+};
+
+fn far_from(node: Ipv4Addr) -> Balancer {
+    let mut balancer = Balancer::new(Costs::default());
+    balancer.links.set(node, Some(LINK));
+    balancer
+}
+
+/// The second in which one of two equal processes leaves the only CPU of A for B.
+fn departure(balancer: &mut Balancer, model: Process) -> Option<u64> {
+    (1..1000).find(|&second| {
+        let (stayed, now) = (second as f64, second * 1000);
+        let aged = Process {
+            stayed,
+            used: stayed / 2.0,
+            ..model
+        };
+        let asked = balancer.consider(&place(A, 2.0), &[aged], &[place(B, 0.0)], now);
+        asked.iter().any(|it| {
+            let answer = Balancer::new(Costs::default()).asked(A, &it.ask, &place(B, 0.0), now);
+            balancer.answered(B, &answer, now).unwrap().yes
+        })
+    })
+}
+
+#[test]
+fn a_process_leaves_only_if_it_gains_and_the_pause_is_a_tenth_of_its_age() {
+    for memory in [1.0, 14.0, 500.0] {
+        for (calls, call_mb, leaves) in [
+            (0.0, 0.0, true),
+            (0.6, 0.1, true),
+            (12.0, 0.0, false),
+            (1.0, 7.0, false),
+        ] {
+            let model = Process {
+                memory,
+                calls,
+                call_mb,
+                ..process(1, 0.0)
+            };
+            let second = departure(&mut far_from(B), model);
+            assert_eq!(second.is_some(), leaves, "{model:?}");
+            if let Some(second) = second {
+                let arrival = second as f64 + LINK.migration_s(memory);
+                assert!(LINK.migration_s(0.0) <= 0.1 * arrival, "{model:?}");
+                assert!(second <= 12 || memory > 14.0, "{model:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_process_that_has_returned_or_may_return_waits_longer() {
+    let mut balancer = far_from(B);
+    let seconds = [(); 3].map(|()| departure(&mut balancer, process(1, 0.0)).unwrap());
+    assert_eq!(
+        (seconds[1] - seconds[0], seconds[2] - seconds[1]),
+        (60, 120)
+    );
+    balancer.links.set_uncertain([2].into());
+    assert!(departure(&mut balancer, process(2, 0.0)).unwrap() > 4 * seconds[0]);
+}
+
+#[test]
+fn the_nearer_of_two_idle_nodes_wins() {
+    let old = [Process {
+        stayed: 100.0,
+        ..process(1, 50.0)
+    }];
+    for (far, near) in [(B, C), (C, B)] {
+        let view = [place(B, 0.0), place(C, 0.0)];
+        assert_eq!(
+            far_from(far).consider(&place(A, 2.0), &old, &view, 0)[0].to,
+            near
+        );
+    }
+}
+
+#[test]
+fn a_guest_that_waits_for_the_link_returns_to_a_busy_home() {
+    for (calls, expected) in [(4.0, vec![]), (100.0, vec![A])] {
+        let guest = [Process {
+            calls,
+            ..process(1, 5.0)
+        }];
+        let view = [place(A, 1.0), place(C, 0.0)];
+        let asked = far_from(A).consider(&place(B, 1.0), &guest, &view, 0);
+        assert_eq!(Vec::from_iter(asked.iter().map(|it| it.to)), expected);
+        assert!(
+            asked
+                .iter()
+                .all(|it| far_from(B).asked(B, &it.ask, &view[0], 0).yes)
+        );
+    }
+}
+
+#[test]
+fn only_long_programs_of_a_long_job_start_remotely() {
+    let starts_remotely = |work, mem_free, now| {
+        let (mut balancer, home) = (
+            far_from(B),
+            Site {
+                mem_free,
+                ..place(A, 3.0)
+            },
+        );
+        let program = Process {
+            work,
+            memory: 0.0,
+            needs: 100.0,
+            ..process(0, 0.0)
+        };
+        balancer.consider(&home, &[], &[], now);
+        matches!(
+            balancer.place(1, &home, &program, (&[place(B, 0.0)], 0), now),
+            Choice::Ask(_)
+        )
+    };
+    assert!(starts_remotely(Some(5.0), 900.0, 30_000));
+    assert!(!starts_remotely(Some(5.0), 900.0, 1000));
+    assert!(!starts_remotely(Some(2.0), 900.0, 30_000));
+    assert!(!starts_remotely(None, 900.0, 30_000));
+    assert!(starts_remotely(None, 60.0, 0));
+}

@@ -1,0 +1,197 @@
+//! Placement and migration over links that are slower than the LAN which [`Costs::default`] assumes.
+//!
+//! A wrong decision costs seconds there. A process is therefore judged by its own speed instead of
+//! its marginal utility, and leaves only once that cost is small compared with the time it has run.
+
+use std::collections::{HashMap, HashSet};
+use std::net::Ipv4Addr;
+
+use super::model::{Costs, Process, Site};
+use crate::gossip::Time;
+
+/// Sequential round trips of a migration, most of them with the process stopped.
+const MIGRATION_TRIPS: f64 = 35.0;
+/// The same for a remote start, including the dynamic loader's syscalls.
+const START_TRIPS: f64 = 70.0;
+/// Forwarded operations for each read or write, which are all that the kernel counts at home.
+const UNCOUNTED: f64 = 3.0;
+/// The share of its run time that a job may lose by a wrong decision.
+const TOLERANCE: f64 = 0.1;
+/// A start may always be delayed by this many seconds.
+const NEGLIGIBLE_S: f64 = 0.25;
+/// The limit on a remote start's overhead, relative to the program's predicted CPU time.
+const MAX_OVERHEAD: f64 = 0.5;
+/// Rates a node that should be used only if no other has the memory.
+const LAST_RESORT: f64 = 1e-6;
+/// Seconds until a guest's syscall rate is known.
+const OBSERVATION_S: f64 = 1.5;
+/// The minimum time between a process's first two departures. It doubles with each one.
+const BACKOFF: Time = 60_000;
+const MAX_DOUBLINGS: u32 = 6;
+/// The load per CPU from which a node counts as busy.
+const BUSY: f64 = 0.75;
+
+/// The path from this node to another.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Link {
+    pub round_trip_s: f64,
+    pub mb_per_s: f64,
+}
+
+impl Link {
+    const LOCAL: Link = Link {
+        round_trip_s: 0.0,
+        mb_per_s: f64::INFINITY,
+    };
+
+    /// The seconds that forwarding these syscalls takes.
+    pub fn forwarding_s(self, calls: f64, megabytes: f64) -> f64 {
+        calls * self.round_trip_s + megabytes / self.mb_per_s
+    }
+
+    pub fn migration_s(self, megabytes: f64) -> f64 {
+        Costs::default().move_s + self.forwarding_s(MIGRATION_TRIPS, megabytes)
+    }
+
+    fn followed_by(self, next: Link) -> Link {
+        Link {
+            round_trip_s: self.round_trip_s + next.round_trip_s,
+            mb_per_s: self.mb_per_s.min(next.mb_per_s),
+        }
+    }
+}
+
+/// This node's slow links, and the state of the policy for them.
+#[derive(Default)]
+pub(crate) struct Links {
+    slow: HashMap<Ipv4Addr, Link>,
+    /// Processes whose system time suggests many uncounted syscalls.
+    uncertain: HashSet<u64>,
+    /// How often a process has left home over a slow link, and when it may do so again.
+    departures: HashMap<u64, (u32, Time)>,
+    /// When this node last had spare CPU time.
+    idle_at: Time,
+    now: Time,
+}
+
+impl Links {
+    /// `None` means that the default costs apply.
+    pub fn set(&mut self, node: Ipv4Addr, link: Option<Link>) {
+        match link {
+            Some(link) => self.slow.insert(node, link),
+            None => self.slow.remove(&node),
+        };
+    }
+
+    pub fn get(&self, node: Ipv4Addr) -> Option<Link> {
+        self.slow.get(&node).copied()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.slow.is_empty()
+    }
+
+    pub fn set_uncertain(&mut self, processes: HashSet<u64>) {
+        self.uncertain = processes;
+    }
+
+    pub(super) fn begin_round(&mut self, here: &Site, now: Time) {
+        self.now = now;
+        if here.running < BUSY * here.cpus {
+            self.idle_at = now;
+        }
+        self.departures
+            .retain(|_, (_, until)| now < *until + (BACKOFF << MAX_DOUBLINGS));
+    }
+
+    pub(super) fn on_departure(&mut self, process: u64, to: Ipv4Addr) {
+        if self.slow.contains_key(&to) {
+            let (count, until) = self.departures.entry(process).or_default();
+            *until = self.now + (BACKOFF << MAX_DOUBLINGS.min(*count));
+            *count += 1;
+        }
+    }
+
+    pub(super) fn on_failure(&mut self, process: u64) {
+        self.departures.remove(&process);
+    }
+
+    /// Whether [`Links::gain`] decides on this migration.
+    pub(super) fn affects(&self, process: &Process, to: &Site) -> bool {
+        self.slow.contains_key(&to.node) || self.slow.contains_key(&process.home)
+    }
+
+    /// The seconds that a process gains by migrating, if it should. `concurrent` other migrations
+    /// share the bandwidth.
+    pub(super) fn gain(
+        &self,
+        process: &Process,
+        (here, to): (&Site, &Site),
+        concurrent: usize,
+    ) -> Option<f64> {
+        let (leaves, returns) = (process.home == here.node, process.home == to.node);
+        let to_home = self.get(process.home).unwrap_or(Link::LOCAL);
+        let link = self.get(to.node).unwrap_or(Link {
+            mb_per_s: Costs::default().move_mb_per_s,
+            ..Link::LOCAL
+        });
+        let cost = link.migration_s(process.memory * (1 + concurrent) as f64);
+        let pause = link.migration_s(0.0);
+        let min_stay = match self.uncertain.contains(&process.id) {
+            _ if returns => OBSERVATION_S,
+            // It may have to come back at once.
+            true => (cost + OBSERVATION_S + pause) / TOLERANCE,
+            false => cost.max(pause / TOLERANCE - (cost - pause)),
+        };
+        let is_held = self
+            .departures
+            .get(&process.id)
+            .is_some_and(|it| self.now < it.1);
+        if process.stayed < min_stay || leaves && is_held {
+            return None;
+        }
+        let calls = process.calls * if leaves { UNCOUNTED } else { 1.0 };
+        let remaining_s = |site: &Site, more: f64, to_home: Link| {
+            let waiting = to_home.forwarding_s(calls, process.call_mb) / here.speed;
+            process.left() * (1.0 / site.rate(more) + waiting) / process.abroad(site)
+        };
+        // The path from a third node to the home is at worst the one through this node.
+        let from_target = if returns {
+            Link::LOCAL
+        } else {
+            to_home.followed_by(link)
+        };
+        let staying = remaining_s(here, 0.0, to_home);
+        let gain = staying - cost - remaining_s(to, 1.0, from_target);
+        (gain > TOLERANCE * staying).then_some(gain)
+    }
+
+    /// The costs of starting a program on `node`.
+    pub(super) fn costs(&self, node: Ipv4Addr, default: Costs) -> Costs {
+        self.get(node).map_or(default, |link| Costs {
+            move_s: link.migration_s(0.0),
+            start_s: default.start_s + START_TRIPS * link.round_trip_s,
+            move_mb_per_s: link.mb_per_s,
+            call_s: UNCOUNTED * link.round_trip_s,
+            call_mb_per_s: link.mb_per_s,
+        })
+    }
+
+    /// Like [`Process::started`]. Programs that might lose start at home, and can migrate later.
+    pub(super) fn started(&self, process: &Process, at: &Site, rate: f64, default: Costs) -> f64 {
+        let costs = self.costs(at.node, default);
+        let rate = process.started(at, rate, &costs);
+        let Some(link) = self.get(at.node) else {
+            return rate;
+        };
+        // A prediction can be wrong. The job's age is unknown, so that of the load stands in.
+        let busy_s = self.now.saturating_sub(self.idle_at) as f64 / 1000.0;
+        let delay = process.way(&costs);
+        let waiting = link.forwarding_s(UNCOUNTED * process.calls, process.call_mb);
+        let is_safe = delay <= NEGLIGIBLE_S.max(TOLERANCE * busy_s)
+            && process.work.map_or(delay <= NEGLIGIBLE_S, |work| {
+                delay / work + waiting <= MAX_OVERHEAD
+            });
+        if is_safe { rate } else { rate * LAST_RESORT }
+    }
+}

@@ -1,0 +1,63 @@
+//! Measures the bandwidth to another mosd, on the connection of a finished diagnosis.
+//!
+//! The caller sends growing bursts of blocks, and the callee acknowledges each block with one byte.
+//! Only these acknowledgments are timed, because a socket may lead to a local relay. An older mosd
+//! closes the connection instead.
+
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
+use std::time::{Duration, Instant};
+
+use crate::config::Paths;
+use crate::wire::client::Client;
+use crate::wire::diagnosis::Diagnosis;
+use crate::wire::frame::{LIMIT, read_frame, write_frame};
+use crate::wire::node::Opening;
+
+/// Larger than the window of ssh's compression.
+const BLOCK: usize = 64 << 10;
+/// Each burst is twice as long as the previous one.
+const BURSTS: u32 = 8;
+/// A burst that takes this long, and several round trips, is the last.
+const SUFFICIENT_S: f64 = 0.2;
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+fn prepare(stream: &TcpStream) -> io::Result<()> {
+    // A relayed stream need not be a TCP socket.
+    let _ = stream.set_nodelay(true);
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))
+}
+
+/// Returns megabytes per second. Blocks, and must not be called on mosd's main thread.
+pub(crate) fn measure(paths: &Paths, node: Ipv4Addr, round_trip_s: f64) -> io::Result<f64> {
+    let mut stream = Client::connect(paths)?.connect_node(node)?;
+    prepare(&stream)?;
+    write_frame(&mut stream, &Opening::Diagnose)?;
+    let _: Diagnosis = read_frame(&mut stream, LIMIT)?;
+    let mut block = vec![0; BLOCK];
+    std::fs::File::open("/dev/urandom")?.read_exact(&mut block)?;
+    let mut rate = 0.0;
+    for blocks in (0..BURSTS).map(|burst| 1usize << burst) {
+        let started = Instant::now();
+        (0..blocks).try_for_each(|_| stream.write_all(&block))?;
+        stream.read_exact(&mut vec![0; blocks])?;
+        let elapsed = started.elapsed().as_secs_f64();
+        rate = (blocks * BLOCK) as f64 / 1e6 / (elapsed - round_trip_s).max(elapsed / 2.0);
+        if elapsed > SUFFICIENT_S + 4.0 * round_trip_s {
+            break;
+        }
+    }
+    Ok(rate)
+}
+
+/// Fails when the caller closes the connection, which is the usual end.
+pub(super) fn acknowledge(stream: &mut TcpStream) -> io::Result<()> {
+    prepare(stream)?;
+    let mut block = vec![0; BLOCK];
+    for _ in 0..1u32 << BURSTS {
+        stream.read_exact(&mut block)?;
+        stream.write_all(&[0])?;
+    }
+    Ok(())
+}
