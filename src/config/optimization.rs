@@ -47,11 +47,13 @@ const NAMES: &[(&str, Optimization)] = &[
 pub(crate) enum Feature {
     RemoteShm = 12,
     ShmRateLimit = 13,
+    SharedReads = 15,
 }
 
 const FEATURES: &[(&str, Feature)] = &[
     ("remote-shm", Feature::RemoteShm),
     ("shm-rate-limit", Feature::ShmRateLimit),
+    ("shared-reads", Feature::SharedReads),
 ];
 
 impl Feature {

@@ -6,6 +6,7 @@ mod backlog;
 mod later;
 pub mod listed;
 pub mod pages;
+pub(crate) mod script;
 mod signals;
 #[cfg(test)]
 mod tests;

@@ -35,6 +35,15 @@ private_words! {
     SYS_FUTEX_WAKE = 454;
     SYS_FUTEX_WAIT = 455;
     SYS_FUTEX_REQUEUE = 456;
+    SYS_FACCESSAT2 = libc::SYS_faccessat2;
+    SYS_GETCWD = libc::SYS_getcwd;
+    SYS_FSTATFS = libc::SYS_fstatfs;
+    SYS_GETDENTS64 = libc::SYS_getdents64;
+    SYS_NAME_TO_HANDLE_AT = libc::SYS_name_to_handle_at;
+    AT_EACCESS = libc::AT_EACCESS;
+    AT_NO_AUTOMOUNT = libc::AT_NO_AUTOMOUNT;
+    O_PATH = libc::O_PATH;
+    POSIX_FADV_SEQUENTIAL = libc::POSIX_FADV_SEQUENTIAL;
     MAP_POPULATE = libc::MAP_POPULATE;
 }
 
@@ -309,6 +318,17 @@ pub const ENXIO: i32 = libc::ENXIO;
 pub const EPERM: i32 = libc::EPERM;
 pub const EXDEV: i32 = libc::EXDEV;
 pub const EOPNOTSUPP: i32 = libc::EOPNOTSUPP;
+pub(crate) const ENOTDIR: i32 = libc::ENOTDIR;
+pub(crate) const ENOTTY: i32 = libc::ENOTTY;
+
+/// The `fcntl` commands that take a lock or lease.
+pub(crate) const LOCK_COMMANDS: [i32; 5] = [
+    libc::F_SETLK,
+    libc::F_SETLKW,
+    libc::F_OFD_SETLK,
+    libc::F_OFD_SETLKW,
+    libc::F_SETLEASE,
+];
 
 /// Kernel-internal results that an interrupted call shows to a tracer.
 pub const ERESTARTSYS: i64 = 512;

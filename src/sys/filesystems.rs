@@ -1,6 +1,7 @@
 //! Operations on whole filesystems.
 
 use std::fs;
+use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 
 /// Writes all modified data and metadata to disk and waits for completion (sync(2)).
@@ -63,4 +64,89 @@ pub(crate) fn bind_mounts() -> Vec<(PathBuf, PathBuf)> {
         }
     }
     pairs
+}
+
+/// The size of `struct statfs`, whose first word is one of these types.
+pub(crate) const STATFS_LEN: usize = 120;
+pub(crate) const NFS: u64 = libc::NFS_SUPER_MAGIC as u64;
+pub(crate) const PROCFS: u64 = libc::PROC_SUPER_MAGIC as u64;
+
+/// Whether a filesystem type updates the change time before the first write through a new mapping,
+/// and can be changed only through this kernel. tmpfs, for one, does not.
+pub(crate) fn timestamps_all_writers(kind: u64) -> bool {
+    [
+        libc::EXT4_SUPER_MAGIC,
+        libc::XFS_SUPER_MAGIC,
+        libc::BTRFS_SUPER_MAGIC,
+    ]
+    .contains(&(kind as _))
+}
+
+/// A `struct file_handle` of the largest size.
+pub(crate) type FileHandle = [u8; 8 + libc::MAX_HANDLE_SZ as usize];
+
+/// The input of name_to_handle_at(2).
+pub(crate) fn empty_handle() -> FileHandle {
+    std::array::from_fn(|index| {
+        if index == 0 {
+            libc::MAX_HANDLE_SZ as u8
+        } else {
+            0
+        }
+    })
+}
+
+/// On NFS, this contains the server's handle.
+pub(crate) fn handle_of(file: &fs::File) -> Option<FileHandle> {
+    let (mut handle, mut mount) = (empty_handle(), 0i32);
+    let (nr, fd, to) = (
+        libc::SYS_name_to_handle_at,
+        file.as_raw_fd(),
+        handle.as_mut_ptr(),
+    );
+    // SAFETY: the path is a C string, `handle` has the room that its header states, and `mount` is an int.
+    let result = unsafe {
+        libc::syscall(
+            nr,
+            fd,
+            c"".as_ptr(),
+            to,
+            &raw mut mount,
+            libc::AT_EMPTY_PATH,
+        )
+    };
+    (result == 0).then_some(handle)
+}
+
+pub(crate) struct NfsMount {
+    pub(crate) device: u64,
+    /// The server's network address.
+    pub(crate) server: String,
+    /// The mounted directory, as the server names it.
+    pub(crate) export: PathBuf,
+    pub(crate) point: PathBuf,
+}
+
+/// The NFS mounts in the text of a `/proc/PID/mountinfo`.
+pub(crate) fn nfs_mounts(table: &[u8]) -> Vec<NfsMount> {
+    let parse = |line: &str| {
+        let (mount, filesystem) = line.split_once(" - ")?;
+        let ["nfs" | "nfs4", source, options] = Vec::from_iter(filesystem.split(' '))[..] else {
+            return None;
+        };
+        let (major, minor) = mount.split(' ').nth(2)?.split_once(':')?;
+        Some(NfsMount {
+            device: libc::makedev(major.parse().ok()?, minor.parse().ok()?),
+            server: options
+                .split(',')
+                .find_map(|it| it.strip_prefix("addr="))?
+                .to_owned(),
+            export: unescape(&source[source.find(":/")? + 1..]),
+            point: unescape(mount.split(' ').nth(4)?),
+        })
+    };
+    String::from_utf8_lossy(table)
+        .lines()
+        .filter_map(parse)
+        .collect()
 }

@@ -449,17 +449,14 @@ impl<'a> Pack<'a> {
                 }
             }
         }
-        let filled = |piece: &&mut Piece| !piece.bytes.is_empty();
-        let mut pieces = self.pieces.iter_mut().filter(filled);
-        if let (Some(only), None) = (pieces.next(), pieces.next())
-            && only.at == 0
-        {
-            // It is there already, but for the padding.
-            let mut input = std::mem::take(&mut only.bytes);
-            input.resize(in_len, 0);
-            return input;
-        }
-        let mut input = vec![0; in_len];
+        // The piece at the start, usually the data of a write, is not copied.
+        let first = self
+            .pieces
+            .iter_mut()
+            .find(|piece| piece.at == 0 && !piece.bytes.is_empty());
+        let mut input = first.map_or_else(Vec::new, |piece| std::mem::take(&mut piece.bytes));
+        input.reserve_exact(in_len.saturating_sub(input.len()));
+        input.resize(in_len, 0);
         for piece in self.pieces.iter().filter(|piece| !piece.bytes.is_empty()) {
             let at = piece.at as usize;
             input[at..at + piece.bytes.len()].copy_from_slice(&piece.bytes);

@@ -1,5 +1,7 @@
 //! Messages on mosd's control socket. A connection says first who it is (`ToMosd::Warden`, `Host`, `Mover`) or is a tool's.
 
+mod segment;
+
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 

@@ -15,6 +15,7 @@ mod containers;
 mod cpu_numbers;
 mod families;
 mod faults;
+mod file_cache;
 mod freeze;
 mod guests;
 mod hostile_node;

@@ -1,4 +1,4 @@
-//! Checkpoints and migration of jobs whose files are on NFS.
+//! Checkpoints, migration and direct reads of jobs whose files are on NFS.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,6 +10,15 @@ use crate::support::{MOS, Scratch, compile, process, require};
 
 #[test]
 fn unlinked_files_are_restored_and_refused_leases_are_explained() {
+    run("scenario");
+}
+
+#[test]
+fn guests_read_directly_from_the_server() {
+    run("direct");
+}
+
+fn run(scenario: &str) {
     if !require::tools(&["qemu-system-x86_64", "busybox", "cpio"]) {
         return;
     }
@@ -28,10 +37,16 @@ fn unlinked_files_are_restored_and_refused_leases_are_explained() {
     gcc.arg(tests.join("checkpoints/unlinked.c"));
     assert!(strip.status().unwrap().success() && gcc.status().unwrap().success());
     std::fs::copy(compile::gcc("files/view.c", &["-static"]), bin.join("view")).unwrap();
+    std::fs::copy(
+        compile::gcc("files/reader.c", &["-static"]),
+        bin.join("reader"),
+    )
+    .unwrap();
     let mut bed = fresh("sh");
     bed.arg(tests.join("beds/nfs.sh"))
         .arg(scratch.path())
-        .arg(kernel);
+        .arg(kernel)
+        .arg(scenario);
     let out = process::run(bed, Duration::from_secs(900));
     let said = String::from_utf8_lossy(&out.stdout) + String::from_utf8_lossy(&out.stderr);
     assert!(said.lines().any(|line| line.trim() == "passed"), "{said}");

@@ -17,13 +17,18 @@ use crate::sys::timeout::scaled;
 use crate::wire::control::{HomeFile, ToMosd};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
+/// Doing without a cache segment costs more than waiting for a busy mosd.
+const SEGMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Control {
-    /// Looks up a file in the node's mapped-file cache.
+    /// Looks up a mapped file or a segment in the node's cache.
     pub fn contents(&mut self, file: &HomeFile) -> Option<File> {
         self.found = None;
         self.send_to_mosd(&ToMosd::Contents { file: file.clone() });
-        let found = self.read_until(LOOKUP_TIMEOUT, |control| {
+        let timeout = file
+            .segment_len()
+            .map_or(LOOKUP_TIMEOUT, |_| SEGMENT_TIMEOUT);
+        let found = self.read_until(timeout, |control| {
             Ok(control.found.take_if(|(found, _)| found == file))
         });
         let (_, contents) = found.ok()?;

@@ -32,10 +32,7 @@ impl Guest {
             && let Some(call) = self.task.inbox().take()
         {
             match self.task.thread_with_tid(call.tid()) {
-                Some(index) if !call.is_interruptible() => {
-                    let action = self.route(index, &call)?;
-                    self.apply(index, &call, action)?;
-                }
+                Some(index) if !call.is_interruptible() => self.dispatch(index, &call)?,
                 _ => self
                     .task
                     .host()
@@ -45,11 +42,26 @@ impl Guest {
         Ok(())
     }
 
+    /// For load balancing, a syscall counts only if it has needed a request to home.
+    fn dispatch(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<()> {
+        let before = self.task.current(index).deputy().requests;
+        let action = self.route(index, call)?;
+        // A postponed syscall is counted later, and IPC only polls at home.
+        let counts = !matches!(action, Action::Pending);
+        self.apply(index, call, action)?;
+        if counts && !self.task.has_ended() && self.task.current(index).deputy().requests != before
+        {
+            self.task.load().count_syscalls(1);
+        }
+        Ok(())
+    }
+
     fn route(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<Action> {
         // 1. Can the syscall run here and now?
         offer!(self.admit(index, call)?);
         let current = &mut self.task.current(index);
         current.thread_mut().begin_syscall(call.nr);
+        self.fs.begin_syscall(current, call)?;
         match shm::classify(current, call) {
             Use::None if filter::allows(call) => return Ok(Action::Native),
             Use::None => {}
@@ -66,10 +78,9 @@ impl Guest {
         }
         self.fastpath.end_burst();
 
-        // 3. Cached file data. After a miss, the file offsets at home are correct.
+        // 3. Open files. After a miss, the file offsets at home are correct.
         offer!(self.fs.try_cached(current, call)?);
         let readahead = self.fs.readahead_for(current, call)?;
-        current.load().count_syscalls(1);
         forward::probe_target(current, call)?;
 
         // 4. Local syscalls that the host only tracks.
@@ -116,7 +127,6 @@ impl Guest {
         }
         self.fastpath.end_burst();
         self.fs.bypass_cache(current, call)?;
-        current.load().count_syscalls(1);
         forward::probe_target(current, call)?;
         current.set_extra_mask(call)?;
         offer!(current.deliver_before(call)?);

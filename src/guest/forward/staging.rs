@@ -26,6 +26,19 @@ pub fn grow_staging(
     })
 }
 
+/// The address of a buffer of at least `len` bytes, if home can map one.
+pub fn staging_area(current: &mut Current, len: u64) -> io::Result<Option<u64>> {
+    let staging = *current.thread_mut().staging();
+    if staging.is_pinned || staging.area.is_none_or(|(_, size)| size < len) {
+        map(current, len.next_multiple_of(PAGE))?;
+    }
+    Ok(current
+        .thread_mut()
+        .staging()
+        .area
+        .map(|(address, _)| address))
+}
+
 fn map(current: &mut Current, len: u64) -> io::Result<bool> {
     let slot = reserved_slot(current.stub(), current.deputy().base).filter(|_| len < BIG_SIZE);
     // Pinned pages stay valid for the kernel after they are unmapped.

@@ -7,7 +7,7 @@
 use std::io;
 
 use crate::guest::host::Syscall;
-use crate::guest::task::{Action, Current, FdKind, may_open_interface};
+use crate::guest::task::{Action, Current, may_open_interface};
 use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word32;
@@ -19,13 +19,8 @@ pub(super) fn try_defer(current: &mut Current, call: &Syscall) -> io::Result<Opt
     let Some(known) = table.predict(call) else {
         return Ok(None);
     };
-    let is_plain = |fd: Fd| {
-        table.kind(fd) == FdKind::Home
-            && !table.is_hidden(fd)
-            && !table.shared_memory().contains(fd.0)
-    };
-    if !is_plain(call.fd())
-        || call.nr == abi::SYS_DUP2 && !is_plain(Fd::from_arg(call.args[1]))
+    if !table.is_plain(call.fd())
+        || call.nr == abi::SYS_DUP2 && !table.is_plain(Fd::from_arg(call.args[1]))
         || !current.may_defer()
     {
         return Ok(None);
@@ -65,10 +60,7 @@ pub(super) fn record_success(current: &mut Current, call: &Syscall, result: i64)
     if !current.is_single_threaded() {
         return change;
     }
-    let mut proven = foregone::shows(nr, &args, result, before.proven);
-    if nr == abi::SYS_LSEEK && args[2] == abi::SEEK_SET && before.is_read_only {
-        proven.get_or_insert_default().seeks = result == args[1] as i64;
-    }
+    let proven = foregone::shows(nr, &args, result, before.proven);
     if proven.is_some() && proven != before.proven {
         current.fds_mut().info_mut(call.fd()).proven = proven;
     }

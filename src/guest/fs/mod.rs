@@ -5,7 +5,7 @@
 //! or contents that it depends on.
 //!
 //! Private files are written back before fork, exec and migration, and the caches start empty
-//! afterwards; only the host's access history is shared. Open procfs files migrate, but force the
+//! afterwards; only the node's cache segments are shared. Open procfs files migrate, but force the
 //! process home to fork.
 
 mod cache;
@@ -15,7 +15,6 @@ mod private;
 mod proc_files;
 
 use std::io;
-use std::sync::Arc;
 
 use crate::guest::cputime::CpuAccount;
 use crate::guest::fs::cache::FileCache;
@@ -43,7 +42,7 @@ impl Files {
     pub fn new(task: &mut Task) -> Files {
         Files {
             procfs: ProcFiles::restore(task),
-            ..Files::with_cache(FileCache::new(Arc::default(), &task.program().comm))
+            ..Files::with_cache(FileCache::new(&task.program().comm))
         }
     }
 
@@ -64,7 +63,7 @@ impl Files {
     }
 
     pub fn on_program_end(&mut self) {
-        self.cache.publish_trace();
+        self.cache.on_program_end();
     }
 
     pub fn procfs(&mut self) -> &mut ProcFiles {
@@ -75,19 +74,24 @@ impl Files {
         &self.private
     }
 
-    /// Answers `read`, `fstat` and `close` from the cache. Otherwise corrects the file offsets at
+    /// Must precede anything else that is done for a syscall.
+    pub fn begin_syscall(&mut self, current: &mut Current, call: &Syscall) -> io::Result<()> {
+        self.cache.begin_syscall(current, call)
+    }
+
+    /// Answers a syscall on an open file from the cache. Otherwise corrects the file offsets at
     /// home.
     pub fn try_cached(
         &mut self,
         current: &mut Current,
         call: &Syscall,
     ) -> io::Result<Option<Action>> {
-        if let Some(action) = self.cache.fstat_or_close(current, call)? {
-            return Ok(Some(action));
-        }
         self.procfs.before_syscall(current, call)?;
-        if let Some(action) = self.cache.read(current, call) {
-            return Ok(Some(action));
+        if current.fds().is_plain(call.fd()) {
+            let served = self.cache.on_fd(current, call);
+            if let Some(action) = finish_cached(current, served)? {
+                return Ok(Some(action));
+            }
         }
         self.bypass_cache(current, call).map(|()| None)
     }
@@ -125,7 +129,11 @@ impl Files {
         match action {
             Some(action) => Ok(Some(action)),
             None if has_private => self.private.on_syscall(current, call),
-            None => self.cache.look_up(current, call),
+            None if current.fds().is_plain(call.fd()) => {
+                let served = self.cache.on_path(current, call);
+                finish_cached(current, served)
+            }
+            None => Ok(None),
         }
     }
 
@@ -183,6 +191,19 @@ impl Files {
         self.procfs.translate_offsets(current, to_home)?;
         self.private.write_back(current)?;
         self.cache.drop_readahead(current)
+    }
+}
+
+/// Signals that came with a batch precede the reply. After a miss they stay with the deputy, where
+/// they abort the forwarded syscall.
+fn finish_cached(
+    current: &mut Current,
+    served: io::Result<Option<Action>>,
+) -> io::Result<Option<Action>> {
+    match current.unless_disconnected(served)? {
+        Some(Some(action)) => current.collect_signals().map(|()| Some(action)),
+        Some(None) => Ok(None),
+        None => Ok(Some(Action::Pending)),
     }
 }
 

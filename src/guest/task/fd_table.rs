@@ -47,9 +47,8 @@ pub enum Medium {
 pub struct FdInfo {
     pub medium: Option<Medium>,
     pub stat: Option<(FileStat, Stamp)>,
-    /// A regular file opened for reading, so nobody waits for it to be closed.
-    pub is_read_only: bool,
-    pub can_read_ahead: Option<bool>,
+    /// The ID of its open file description in the file cache.
+    pub file: Option<u64>,
     /// No other fd in any process shares its file offset.
     pub is_exclusive: bool,
     /// The warden has said that it is not a private file.
@@ -110,6 +109,19 @@ impl FdTable {
 
     pub fn kind(&self, fd: Fd) -> FdKind {
         self.kinds.get(&fd).copied().unwrap_or_default()
+    }
+
+    /// Whether an fd is the program's, and all of its state is at home.
+    pub fn is_plain(&self, fd: Fd) -> bool {
+        self.kind(fd) == FdKind::Home && !self.is_hidden(fd) && !self.shared_memory.contains(fd.0)
+    }
+
+    pub fn open_files(&self) -> impl Iterator<Item = u64> {
+        self.info.values().filter_map(|info| info.file)
+    }
+
+    pub fn proven_limit(&self) -> u32 {
+        self.proven_limit
     }
 
     pub fn set_kind(&mut self, fd: Fd, kind: FdKind) {
@@ -244,6 +256,7 @@ impl FdTable {
             }
             Change::Copied { from, to } => {
                 self.info_mut(Fd(from)).is_exclusive = false;
+                self.info_mut(Fd(to)).file = self.info(Fd(from)).file;
                 self.set_kind(Fd(to), self.kind(Fd(from)));
             }
             Change::Sent => {}

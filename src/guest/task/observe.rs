@@ -98,6 +98,16 @@ impl Stamp {
         }
     }
 
+    #[cfg(test)]
+    pub fn lasting(version: Version) -> Stamp {
+        let at = Instant::now() + Duration::from_secs(3600);
+        Stamp { version, at }
+    }
+
+    pub fn version(self) -> Version {
+        self.version
+    }
+
     pub fn is_valid(self, now: Version) -> bool {
         self.version == now && self.at.elapsed() < MAX_AGE
     }

@@ -124,6 +124,7 @@ impl Current<'_> {
 
     /// Handles a signal that the home kernel has delivered to the deputy.
     pub fn receive_signal(&mut self, info: Box<SigInfo>) -> io::Result<()> {
+        self.invalidate_caches();
         if let Some(rollback) = &mut self.image.journey.way_back {
             rollback.signals += 1;
         }

@@ -29,6 +29,8 @@ pub struct FileStat {
 impl FileStat {
     /// The size of `struct stat`.
     pub const LEN: usize = 144;
+    /// The offset of `st_blocks`.
+    pub const BLOCKS: usize = 64;
     const S_IFMT: u32 = 0o170_000;
 
     pub fn parse(stat: &[u8]) -> FileStat {
@@ -38,13 +40,18 @@ impl FileStat {
             links: word64(stat, 16),
             mode: word32(stat, 24),
             size: word64(stat, 48),
-            blocks: word64(stat, 64),
+            blocks: word64(stat, Self::BLOCKS),
             ctime: [word64(stat, 104), word64(stat, 112)],
         }
     }
 
     pub fn is_regular(&self) -> bool {
         self.mode & Self::S_IFMT == 0o100_000
+    }
+
+    pub fn is_same_version(&self, other: &FileStat) -> bool {
+        let version = |it: &FileStat| (it.dev, it.inode, it.size, it.ctime);
+        version(self) == version(other)
     }
 
     pub fn is_pipe(&self) -> bool {

@@ -89,18 +89,26 @@ impl Later {
     /// Adds one; false: there are many now.
     pub(super) fn add(&mut self, call: Left) -> bool {
         self.begin();
-        self.calls.push(call);
-        self.calls.len() < MANY
+        self.push(call)
     }
 
     /// The same for one that others may be waiting for, and that may use any number of a descriptor.
     pub(super) fn add_soon(&mut self, call: Left) -> bool {
         self.begin();
         self.close_spares();
+        self.due = self.due.min(Some(Instant::now() + LAG));
+        self.push(call)
+    }
+
+    pub(super) fn cancel_seek(&mut self, fd: u64) -> bool {
+        let index = self.calls.iter().position(|call| call.seeks() == Some(fd));
+        index.map(|index| self.calls.remove(index)).is_some()
+    }
+
+    fn push(&mut self, call: Left) -> bool {
         if call.seeks().is_some() && self.calls.last().and_then(Left::seeks) == call.seeks() {
             self.calls.pop();
         }
-        self.due = self.due.min(Some(Instant::now() + LAG));
         self.calls.push(call);
         self.calls.len() < MANY
     }

@@ -22,7 +22,7 @@ const PLAIN: u64 = channel::PROGRAM
     | channel::HEARD
     | 0xffff << channel::HEARD_SHIFT;
 /// Longer input is not copied for that.
-const SHORT: usize = 4096;
+const SHORT: usize = 256 << 10;
 
 /// An argument of a call.
 #[derive(Clone, Copy, Debug)]
@@ -165,6 +165,11 @@ impl Deputy {
         self.make_room(has_room)
     }
 
+    /// Withdraws a deferred `lseek` of `fd`. Returns false if there is none.
+    pub(crate) fn cancel_seek(&mut self, fd: u64) -> bool {
+        self.later.cancel_seek(fd)
+    }
+
     fn make_room(&mut self, has_room: bool) -> io::Result<()> {
         match has_room {
             true => Ok(()),
@@ -227,7 +232,8 @@ impl Deputy {
         if !is_plain || request.in_ptr != 0 || request.mask != 0 || input.len() > SHORT {
             return None;
         }
-        let mut all = input.to_vec();
+        let mut all = Vec::with_capacity(input.len() + (self.later.len() + 1) * LISTED_LEN);
+        all.extend_from_slice(input);
         all.resize(input.len().next_multiple_of(8), 0);
         let mask = self.base + channel::INLINE_IN + all.len() as u64;
         let left = self.later.take();

@@ -7,9 +7,10 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use crate::node::clients::{ClientId, Clients, Message};
-use crate::sys::backing;
+use crate::node::files::segments::Segments;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::socket::Peer;
+use crate::sys::{backing, room};
 use crate::wire::control::{FromMosd, HomeFile};
 
 /// Entries unused for this long are dropped.
@@ -18,6 +19,7 @@ const IDLE: Duration = Duration::from_secs(900);
 /// A file is worth fetching whole once this many hosts have missed it.
 const POPULAR: usize = 3;
 const MAX_MISSES: usize = 1024;
+const PRESSURE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keyed by uid, so that users cannot learn what others run.
 #[derive(Default)]
@@ -25,6 +27,9 @@ pub struct FileCache {
     files: HashMap<(u32, HomeFile), Entry>,
     /// The hosts that have missed each file.
     misses: HashMap<(u32, HomeFile), Vec<ClientId>>,
+    /// These have a separate budget, so that a large input does not evict the libraries.
+    segments: Segments,
+    pressure_checked: Option<Instant>,
 }
 
 struct Entry {
@@ -78,6 +83,16 @@ impl FileCache {
     pub fn expire(&mut self, now: Instant) {
         let is_used = |entry: &Entry| now.saturating_duration_since(entry.used) < IDLE;
         self.files.retain(|_, entry| is_used(entry));
+        self.segments.expire(now, IDLE);
+        let is_due = self
+            .pressure_checked
+            .is_none_or(|at| now >= at + PRESSURE_INTERVAL);
+        if is_due && self.segments.bytes() > 0 {
+            self.pressure_checked = Some(now);
+            if room::available().is_ok_and(|free| free < 2 * self.segments.bytes()) {
+                self.segments.expire(now, Duration::ZERO);
+            }
+        }
     }
 
     /// Answers a host's request for a file. `memory_mb` is the node's total memory.
@@ -91,6 +106,14 @@ impl FileCache {
         let Some(uid) = clients.uid(host) else {
             return Vec::new();
         };
+        if file.segment_len().is_some() {
+            let capacity = || capacity(memory_mb).min(room::available().unwrap_or(0) / 4);
+            let fd = self
+                .segments
+                .open(uid, &file, capacity, Instant::now())
+                .map(OwnedFd::from);
+            return vec![Message::new(host, FromMosd::Contents { file }).with_fd(fd)];
+        }
         let found = self.find(uid, &file, Instant::now());
         let fd = found.and_then(|it| it.try_clone().ok()).map(OwnedFd::from);
         let cacheable = !clients.is_outdated(host) && file.size <= capacity(memory_mb) / 2;

@@ -158,26 +158,31 @@ pub fn gather(pack: &mut Pack, list: &[(u64, u64)]) -> (Id, u64) {
         let same: Vec<(u64, u64)> = list.iter().map(|&(_, len)| (BAD, len)).collect();
         return (pack.input(iovecs(&same)), 0);
     }
-    let mut data = Vec::new();
+    // The vector follows the data, so that this buffer can become the request.
+    let mut data = Vec::with_capacity((total(list) + IOVEC * list.len() as u64) as usize + 256);
     // Behind a byte that cannot be read none is looked at.
     let mut sent: Vec<(u64, u64)> = list.iter().map(|&(_, len)| (UNUSABLE, len)).collect();
     let mut readable_to = 0;
     let mut cut = false;
     for &(base, len) in list {
-        let part = readable(pack.mem, base, len as usize);
-        data.extend_from_slice(&part);
-        readable_to += usize::from(!part.is_empty() || len == 0);
-        cut = (part.len() as u64) < len;
-        if cut {
-            cut = !part.is_empty();
+        let start = data.len();
+        data.resize(start + len as usize, 0);
+        if pack.mem.read(base, &mut data[start..]).is_err() {
+            data.truncate(start);
+            data.extend(readable(pack.mem, base, len as usize));
+        }
+        let count = (data.len() - start) as u64;
+        readable_to += usize::from(count > 0 || len == 0);
+        if count < len {
+            cut = count > 0;
             break;
         }
     }
     let total = data.len() as u64;
+    let data = (total > 0).then(|| pack.input(data));
     let vector = pack.input(iovecs(&sent));
     sent.truncate(readable_to);
-    if total > 0 {
-        let id = pack.input(data);
+    if let Some(id) = data {
         point_all(pack, vector, id, &sent);
         if cut {
             pack.fenced.get_or_insert(id);

@@ -162,7 +162,8 @@ fn whole_blocks_are_aligned() {
         assert_eq!(request.args[1] % 4096, 0);
     }
     let write = forwarded(plan(nr::PWRITEV, [3, 0x20_0000, 2, 0, 0, 0], &mem, &HOME));
-    for iovec in write.input[..32].chunks(16) {
+    let vector = (write.request.args[1] - write.base) as usize;
+    for iovec in write.input[vector..][..32].chunks(16) {
         let base = u64::from_le_bytes(iovec[..8].try_into().unwrap());
         assert_eq!(base % 512, 0);
         assert_eq!(write.input[(base - write.base) as usize], 7);
@@ -252,7 +253,9 @@ fn a_vector_ends_where_it_cannot_be_read() {
         let write = forwarded(plan(nr::WRITEV, [3, at, 3, 0, 0, 0], &mem, &HOME));
         assert_eq!(write.request.args[2], 3);
         let base = |at: usize| u64::from_le_bytes(write.input[at..at + 8].try_into().unwrap());
-        [0, 16, 32].map(|iovec| (write.input[iovec + 8], base(iovec) >= write.base))
+        let start = (write.request.args[1] - write.base) as usize;
+        [start, start + 16, start + 32]
+            .map(|iovec| (write.input[iovec + 8], base(iovec) >= write.base))
     };
     let (there, not) = ((8, true), (8, false));
     assert_eq!(lengths(0x20_0000), [there, not, not]);

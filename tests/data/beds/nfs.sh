@@ -1,6 +1,6 @@
-# Unlinked and mapped files on NFS, in a virtual machine that mounts its own export and has no
-# network device. $1 is a scratch directory with mos, unlinked and view in $1/root/bin, and $2 an
-# unpacked kernel with uncompressed modules. Prints "passed" on success.
+# Files on NFS, in a virtual machine that mounts its own export and has no network device. $1 is a
+# scratch directory with mos, unlinked, view and reader in $1/root/bin, $2 an unpacked kernel with
+# uncompressed modules, and $3 "scenario" or "direct". Prints "passed" on success.
 set -eu
 cd "$1/root"
 mkdir -p proc sys dev tmp modules export nfs
@@ -42,13 +42,49 @@ done
 echo passed
 END
 
-cat >init <<'END'
-#!/bin/sh
-export PATH=/bin HOME=/tmp
-mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
-ip link set lo up
-while read module; do insmod /modules/$module.ko; done </modules/order
-mount -t tmpfs export /export; mount -t nfsd nfsd /proc/fs/nfsd
+# Hosts use /nfs. The job has a mount of its own, with a separate page cache as on another machine.
+cat >direct <<'END'
+set -e
+if [ $# = 0 ]; then exec unshare -m sh $0 job; fi
+cd /tmp; mkfifo in out store stored
+umount /nfs
+mount -t nfs4 -o vers=4.2,addr=127.0.0.1,clientaddr=127.0.0.1,sec=sys,nosharecache 127.0.0.1:/ /nfs
+start() { mosrun -L -2 reader $file <in >out 5>&- & exec 3>in 4<out; }
+stop() { exec 3>&- 4<&-; wait $!; }
+# check WHAT [CONDITION]: the condition is on the KiB that went through home.
+check() {
+    echo >&3; read sum sent <&4; echo "$1: $sent KiB through home"
+    [ $sum = $(echo | reader $file | cut -d' ' -f1) ]
+    [ $sent ${2:-} ]
+}
+file=/nfs/data
+exec 5>$file; head -c 4194304 /dev/urandom >&5
+start; check "just written" "-lt 512"
+echo changed | dd of=$file bs=1k seek=3000 conv=notrunc 2>/dev/null
+check "changed while open"; stop; exec 5>&-
+
+reader $file store <store >stored & exec 6>store 7<stored
+for round in 1 2; do
+    start; check "reopened" "-lt 512"
+    echo >&6; read line <&7; check "mapped write"; stop
+done
+exec 6>&- 7<&-; wait
+
+start; check "before the restart" "-lt 512"
+echo 0 >/proc/fs/nfsd/threads; echo 1 >/proc/sys/vm/drop_caches
+(sleep 3; sh /serve) 3>&- &
+check "server restart"; stop; wait
+start; check "after the restart" "-lt 512"; stop
+
+# The hosts now have another file of the same server, with the same size, under this path.
+head -c 4194304 /dev/urandom >/nfs/other
+nsenter -t 1 -m mount -o bind /nfs/other $file
+start; check "another file" "-ge 4096"; stop
+echo passed
+END
+cp "$3" chosen
+
+cat >serve <<'END'
 # Fill the kernel's export caches, as mountd would. The flags are fsid and no_subtree_check.
 never=2147483647
 echo "nfsd 127.0.0.1 $never local" >/proc/net/rpc/auth.unix.ip/channel
@@ -57,8 +93,18 @@ printf '%s\n' "local 1 \\x00000000 $never /export" >/proc/net/rpc/nfsd.fh/channe
 echo "-3 +4" >/proc/fs/nfsd/versions
 echo 10 >/proc/fs/nfsd/nfsv4gracetime; echo 10 >/proc/sys/fs/nfs/nlm_grace_period
 echo 2 >/proc/fs/nfsd/threads
+END
+
+cat >init <<'END'
+#!/bin/sh
+export PATH=/bin HOME=/tmp
+mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
+ip link set lo up
+while read module; do insmod /modules/$module.ko; done </modules/order
+mount -t tmpfs export /export; mount -t nfsd nfsd /proc/fs/nfsd
+sh /serve
 mount -t nfs4 -o vers=4.2,addr=127.0.0.1,clientaddr=127.0.0.1,sec=sys 127.0.0.1:/ /nfs &&
-    mos playground -n 2 --no-balance -- sh /scenario
+    mos playground -n 2 --no-balance -- sh /chosen
 poweroff -nf
 END
 chmod +x init

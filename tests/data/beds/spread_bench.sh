@@ -1,13 +1,15 @@
 #!/bin/bash
-usage="usage: $0 BINARY [pool] [make] [pipeline] [counter] [loopback] [gigabit]"
+usage="usage: $0 BINARY [pool] [make] [pipeline] [counter] [import] [headers] [find] [grep] [readers] [loopback] [gigabit]"
 # Times "mosrun -b" on two one-CPU nodes, alternating with native runs and with another tool. All outputs must be equal.
-# The default is every case on both links. Run it as root; it uses namespaces of its own.
+# The default is these four cases on both links. Run it as root; it uses namespaces of its own.
 #
 #   case      native     other tool
 #   pool      two CPUs   a running Dask cluster with one worker on each node
 #   make      two CPUs   distcc
 #   pipeline  two CPUs   socat, with the second stage placed on node 2
 #   counter   one CPU    none
+#
+# The other cases measure file access. They run twice under "mosrun -L -2", and the second run is timed.
 #
 # "speed" is native time / time. "mos-first" has no usage history. The "-map" rows leave out the interpreter's startup, imports
 # and connecting to Dask; they include starting the pool.
@@ -104,6 +106,31 @@ END
     job=./counter native_cpus=0
 }
 
+on_node_2() { job=$1 native_cpus=1 mode=--time-second options="-L -2"; }
+
+prepare_import() { on_node_2 "$PYTHON -c 'import numpy; print(numpy.pi)'"; }
+
+prepare_headers() {
+    for n in {1..200}; do
+        seq -f "int f${n}_%g(const char *name, long size);" 100 >h$n.h
+        echo "#include <h$n.h>"
+    done >unit.c
+    on_node_2 "cc -isystem $PWD -c unit.c && echo compiled"
+}
+
+make_tree() {
+    mkdir -p $(seq -f tree/%g $((SIZE * 5)))
+    for directory in tree/*; do for n in {1..20}; do printf '%2000s\n' "$directory/$n" >"$directory/$n"; done; done
+}
+prepare_find() { make_tree; on_node_2 "find tree -name 7"; }
+prepare_grep() { make_tree; on_node_2 "grep -rl tree/1/7 tree"; }
+
+# Each run starts with a new version of the file.
+prepare_readers() {
+    head -c $((SIZE * 5))M /dev/urandom >input
+    on_node_2 "touch input; sleep 0.2; for _ in 1 2 3 4 5 6 7 8; do cksum input & done; wait"
+}
+
 # Sends all packets through delay.c, except those from 127.0.0.1 to itself.
 delay_packets() {
     gcc -O2 -o delay "${self%/*}/delay.c"
@@ -155,14 +182,14 @@ time_run() {
 }
 
 time_mos() {
-    "$binary" playground -n 2 --cpus 0/1 -- env MOS_PROGRAMS="$PWD/history" "$self" --time "$1" mosrun -b sh -c "$job" </dev/null
+    "$binary" playground -n 2 --cpus 0/1 -- env MOS_PROGRAMS="$PWD/history" "$self" $mode "$1" mosrun $options sh -c "$job" </dev/null
 }
 
 # Prints the median, minimum and maximum in seconds.
 summary() { sort -n "$1.us" | awk '{ t[NR] = $1 / 1e6 } END { print (t[int((NR + 1) / 2)] + t[int(NR / 2) + 1]) / 2, t[1], t[NR] }'; }
 
 measure() {
-    local job peer= peer_job= native_cpus=0,1 servers=()
+    local job peer= peer_job= native_cpus=0,1 mode=--time options=-b servers=()
     "prepare_$1"
     # Servers are stopped during the other runs, because idle Dask processes use CPU time.
     signal_servers() { [ -z "$peer_job" ] || kill "-$1" "${servers[@]}"; }
@@ -171,7 +198,7 @@ measure() {
         [ ! -t 2 ] || printf '  %s: round %d of %d\r' "$1" "$round" "$ROUNDS" >&2
         signal_servers STOP
         time_run native taskset -c $native_cpus sh -c "$job"
-        [ "$round" != 1 ] || time_mos mos-first
+        [ "$round" != 1 ] || [ $mode != --time ] || time_mos mos-first
         time_mos mos
         signal_servers CONT
         [ -z "$peer_job" ] || time_run $peer taskset -c 0 sh -c "$peer_job"
@@ -185,6 +212,7 @@ measure() {
 
 case ${1:-} in
 --time) time_run "${@:2}" ;;
+--time-second) "${@:3}" >/dev/null; time_run "${@:2}" ;;
 --link)
     ip link set lo up
     [ "$2" = loopback ] || delay_packets
@@ -196,7 +224,7 @@ case ${1:-} in
     binary=$(realpath "$1") cases= links=
     for word in "${@:2}"; do
         case $word in
-        pool | make | pipeline | counter) cases+=" $word" ;;
+        pool | make | pipeline | counter | import | headers | find | grep | readers) cases+=" $word" ;;
         loopback | gigabit) links+=" $word" ;;
         *) die "$usage" ;;
         esac

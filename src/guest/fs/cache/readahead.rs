@@ -7,11 +7,11 @@ use std::io;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::may_use_cache;
+use super::open_file::OpenFile;
 use crate::config::Optimization;
 use crate::guest::fs::cache::FileCache;
 use crate::guest::host::Syscall;
-use crate::guest::task::{Action, Current, Forwarded, Stamp, Version, padded};
+use crate::guest::task::{Current, Forwarded, Stamp, Version, padded};
 use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::syscall::GuestMemory;
@@ -91,8 +91,6 @@ struct Window {
     rest: Range<usize>,
     initial_len: usize,
     reaches_eof: bool,
-    /// It came with the open.
-    is_preloaded: bool,
     stamp: Stamp,
 }
 
@@ -128,15 +126,6 @@ impl Readahead {
         (enough && read.follows(&run.last)).then_some(rest.start..end)
     }
 
-    /// The dynamic loader reads headers a second time with `pread64`.
-    fn reread(&self, read: &Read, version: Version) -> Option<&[u8]> {
-        let (_, window) = self.valid(version)?;
-        let matches =
-            window.is_preloaded && (read.nr, read.fd) == (abi::SYS_PREAD64, window.read.fd);
-        let rest = window.data.get(read.offset as usize..)?;
-        rest.get(..read.len as usize).filter(|_| matches)
-    }
-
     fn served(&mut self, read: Read, bytes: usize) {
         if let (Some(run), Some(window)) = (&mut self.run, &mut self.window) {
             window.rest.start += bytes;
@@ -158,50 +147,8 @@ impl Readahead {
             .min(run.reads.into());
         read.len * reads.min(MAX_BYTES / read.len).saturating_sub(1)
     }
-}
-
-impl Readahead {
-    /// Takes the start of a file, of which `wanted` bytes were requested with the open.
-    pub(super) fn preload(
-        &mut self,
-        current: &mut Current,
-        fd: Fd,
-        data: &[u8],
-        wanted: u64,
-    ) -> io::Result<()> {
-        let (len, version) = (data.len(), current.version());
-        current.deputy().call_later(
-            abi::SYS_LSEEK,
-            padded([fd.arg(), len as u64, abi::SEEK_SET]),
-        )?;
-        let read = Read {
-            nr: abi::SYS_READ,
-            fd,
-            buffer: 0,
-            len: 0,
-            offset: 0,
-        };
-        self.run = Some(Run::new(read, version));
-        self.window = Some(Window {
-            read,
-            data: data.to_vec(),
-            rest: 0..len,
-            initial_len: len,
-            reaches_eof: (len as u64) < wanted,
-            is_preloaded: true,
-            stamp: Stamp::new(version),
-        });
-        Ok(())
-    }
 
     fn copy_out(&mut self, current: &Current, read: Read) -> Option<usize> {
-        if let Some(data) = self.reread(&read, current.version()) {
-            return current
-                .memory()
-                .write(read.buffer, data)
-                .ok()
-                .map(|()| data.len());
-        }
         let range = self.next_range(&read, current.version())?;
         let len = range.len();
         current
@@ -214,11 +161,10 @@ impl Readahead {
 }
 
 impl FileCache {
-    pub fn read(&mut self, current: &Current, call: &Syscall) -> Option<Action> {
-        let read = Read::of(call).filter(|_| may_use_cache(current))?;
-        let count = self.readahead.copy_out(current, read)?;
-        self.learn_from_read(call, count as u64);
-        Some(Action::Reply(count as i64))
+    pub(super) fn read_window(&mut self, current: &Current, call: &Syscall) -> Option<i64> {
+        let read = Read::of(call)
+            .filter(|_| current.is_single_threaded() && !current.thread().has_signals())?;
+        Some(self.readahead.copy_out(current, read)? as i64)
     }
 
     pub fn readahead_for(&mut self, current: &mut Current, call: &Syscall) -> io::Result<u64> {
@@ -238,7 +184,7 @@ impl FileCache {
         let is_allowed = extra > 0
             && Optimization::Readahead.is_enabled()
             && current.is_single_threaded()
-            && can_read_ahead(current, &read, run)?;
+            && can_read_ahead(self.files.get_or_add(current, read.fd), current, &read, run)?;
         Ok(if is_allowed { extra } else { 0 })
     }
 
@@ -250,11 +196,13 @@ impl FileCache {
         (value, result): (i64, i64),
         data: Vec<u8>,
     ) -> i64 {
+        if matches!(sent.call.nr, abi::SYS_READ | abi::SYS_PREAD64) && value > 0 {
+            self.files.get_or_add(current, sent.call.fd()).forwarded += data.len() as u64;
+        }
         let Some(read) = Read::of(&sent.call) else {
             current.deputy().reuse(data);
             return result;
         };
-        self.learn_from_read(&sent.call, result.max(0) as u64);
         let (request, version) = (&sent.forward.request, current.version());
         let count = (value.max(0) as u64).min(request.out_max);
         if count > read.len {
@@ -266,7 +214,6 @@ impl FileCache {
                 initial_len: rest.len(),
                 rest,
                 reaches_eof: count < request.out_max,
-                is_preloaded: false,
                 stamp: Stamp::new(version),
             });
         } else {
@@ -293,7 +240,6 @@ impl FileCache {
         let unread = window.rest.len();
         current.deputy().reuse(window.data);
         match unread {
-            _ if window.is_preloaded => {}
             0 => state.threshold = MIN_THRESHOLD,
             _ if unread > window.initial_len / 2 => {
                 state.threshold = (state.threshold * 2).min(MAX_THRESHOLD)
@@ -316,17 +262,22 @@ impl FileCache {
 }
 
 /// Requires a regular file with blocks, which excludes generated files such as those in procfs.
-fn can_read_ahead(current: &mut Current, read: &Read, run: &Run) -> io::Result<bool> {
+fn can_read_ahead(
+    file: &mut OpenFile,
+    current: &mut Current,
+    read: &Read,
+    run: &Run,
+) -> io::Result<bool> {
     /// Only a run this long justifies the warden's scan for other users of the file offset.
     const LONG_RUN: u32 = 32;
     let info = current.fds().info(read.fd);
     let is_exclusive = read.nr == abi::SYS_PREAD64 || info.is_exclusive;
-    if info.can_read_ahead == Some(false)
+    if file.can_read_ahead == Some(false)
         || !is_exclusive && (current.fds().has_sent() || run.reads < LONG_RUN)
     {
         return Ok(false);
     }
-    if is_exclusive && info.can_read_ahead == Some(true) {
+    if is_exclusive && file.can_read_ahead == Some(true) {
         return Ok(true);
     }
     let can = current
@@ -334,7 +285,7 @@ fn can_read_ahead(current: &mut Current, read: &Read, run: &Run) -> io::Result<b
         .is_ok_and(|stat| stat.is_regular() && stat.blocks > 0)
         && (is_exclusive || current.deputy().has_alone(read.fd.0)?);
     let info = current.fds_mut().info_mut(read.fd);
-    info.can_read_ahead = Some(can);
+    file.can_read_ahead = Some(can);
     info.is_exclusive |= can && !is_exclusive;
     current.collect_signals().map(|()| can)
 }
@@ -367,7 +318,6 @@ mod tests {
             initial_len: window,
             rest: 64..64 + window,
             reaches_eof,
-            is_preloaded: false,
             stamp: Stamp::new(Version::after(7)),
         };
         Readahead {

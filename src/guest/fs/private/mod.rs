@@ -179,7 +179,6 @@ impl PrivateFiles {
     }
 
     fn run_locally(&mut self, current: &mut Current, call: &Syscall) -> io::Result<Action> {
-        current.load().count_syscalls(-1);
         current.clear_extra_mask()?;
         ignore_esrch(self.permit(current, call))?;
         Ok(Action::Native)

@@ -4,6 +4,7 @@
 //! exec and migration need no handling.
 
 pub mod exclusive;
+pub(super) mod stable;
 
 use std::ffi::OsStr;
 use std::fs::Metadata;

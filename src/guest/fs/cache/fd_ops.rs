@@ -1,0 +1,229 @@
+//! Serves syscalls on open files.
+
+use std::io;
+
+use super::FileCache;
+use super::open_file::{FileOp, FileType, Read, View};
+use crate::config::Optimization;
+use crate::guest::fs::deferred::record_success;
+use crate::guest::host::Syscall;
+use crate::guest::task::{Action, Current, FileStat, padded};
+use crate::sys::abi;
+use crate::sys::ids::Fd;
+use crate::syscall::GuestMemory;
+
+impl FileCache {
+    /// Dispatches on the open file in the first argument, which must be served by home.
+    pub fn on_fd(&mut self, current: &mut Current, call: &Syscall) -> io::Result<Option<Action>> {
+        let fd = call.fd();
+        let file_type = self
+            .files
+            .get(current, fd)
+            .map_or(FileType::Unknown, |it| it.file_type);
+        let op = file_type.dispatch(call.nr, &call.args);
+        if let Some(op) = op {
+            self.note(current, fd, op);
+        }
+        let result = match self.read_window(current, call) {
+            Some(count) => Some(count),
+            None => {
+                self.drop_readahead(current)?;
+                match op.filter(|_| self.is_usable(current)) {
+                    Some(op) => self.serve(current, call, op)?,
+                    None => None,
+                }
+            }
+        };
+        if let (Some(FileOp::Read(_)), Some(count)) = (op, result) {
+            self.files.get_or_add(current, fd).sequential += count as u64;
+        }
+        Ok(result.map(Action::Reply))
+    }
+
+    /// Tracks the access pattern, wherever the syscall is served.
+    fn note(&mut self, current: &Current, fd: Fd, op: FileOp) {
+        match (op, self.files.get(current, fd)) {
+            (FileOp::Lock, _) => self.uses_locks = true,
+            (FileOp::Duplicate { .. }, _) => self.duplicates_directories = true,
+            (FileOp::Seek { offset, whence }, Some(file))
+                if (offset, whence) != (0, abi::SEEK_CUR) =>
+            {
+                file.sequential = 0
+            }
+            (FileOp::Read(read), Some(file)) => {
+                if let Some(offset) = read.offset
+                    && std::mem::replace(&mut file.next_offset, offset + read.len) != offset
+                {
+                    file.sequential = 0;
+                }
+                self.head_size.on_read(fd, read);
+            }
+            _ => {}
+        }
+    }
+
+    fn serve(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        op: FileOp,
+    ) -> io::Result<Option<i64>> {
+        let (fd, may_defer) = (call.fd(), Optimization::DeferredSyscalls.is_enabled());
+        Ok(match op {
+            FileOp::Read(read) => match self.read_head(current, fd, read) {
+                Some((start, count)) => self.finish_read(current, fd, read, start, count)?,
+                None => self.read_blocks(current, fd, read)?,
+            },
+            FileOp::List { buffer, len } => self.list(current, fd, buffer, len),
+            FileOp::Stat { buffer, path } => {
+                let memory = current.memory();
+                let view = self
+                    .view(current, fd)
+                    .filter(|_| path.is_none_or(|path| memory.read_cstr(path, 1).is_ok()));
+                view.and_then(|view| memory.write(buffer, &view.stat).ok())
+                    .map(|()| 0)
+            }
+            FileOp::Seek { offset, whence } => match self
+                .view(current, fd)
+                .and_then(|view| seek_target(view, offset, whence))
+            {
+                Some(target) => self
+                    .seek(current, fd, target)
+                    .map(|()| Some(target as i64))?,
+                None => None,
+            },
+            FileOp::GetFlags => self
+                .view(current, fd)
+                .and_then(|view| Some(view.flags? as i64)),
+            FileOp::IsTerminal => Some(-i64::from(abi::ENOTTY)),
+            FileOp::Defer if may_defer => defer(current, call, 0)?,
+            FileOp::Duplicate { min } if current.may_defer() => {
+                match self.lowest_free_fd(current, min) {
+                    Some(new) => {
+                        self.mark_fd(new, false);
+                        defer(current, call, new.0.into())?
+                    }
+                    None => None,
+                }
+            }
+            // Closing releases locks, for which others may be waiting.
+            FileOp::Close if may_defer && !self.uses_locks => {
+                let result = defer(current, call, 0)?;
+                self.mark_fd(fd, true);
+                self.batch.forget(fd);
+                self.files.collect(current);
+                result
+            }
+            FileOp::Defer | FileOp::Duplicate { .. } | FileOp::Close | FileOp::Lock => None,
+        })
+    }
+
+    /// The file's view, if it is valid.
+    pub(super) fn view(&mut self, current: &Current, fd: Fd) -> Option<&mut View> {
+        let view = self.files.get(current, fd)?.view.as_mut()?;
+        self.batch
+            .advance_to(view.position, current.version())
+            .then_some(view)
+    }
+
+    /// Returns the offset and the number of the bytes read.
+    fn read_head(&mut self, current: &Current, fd: Fd, read: Read) -> Option<(u64, u64)> {
+        let view = self.view(current, fd)?;
+        let (start, head) = (read.offset.or(view.offset)?, view.head.as_mut()?);
+        // Home copied earlier bytes earlier. The dynamic loader rereads headers, which do not change.
+        if start < head.cursor && !head.data.starts_with(b"\x7fELF") {
+            return None;
+        }
+        let rest = head.data.get(start as usize..)?;
+        let data = rest
+            .get(..read.len as usize)
+            .or(head.reaches_end.then_some(rest))?;
+        current.memory().write(read.buffer, data).ok()?;
+        head.cursor = start + data.len() as u64;
+        if let Some(stat) = head.stat_after.take() {
+            view.stat = stat;
+        }
+        Some((start, data.len() as u64))
+    }
+
+    pub(super) fn finish_read(
+        &mut self,
+        current: &mut Current,
+        fd: Fd,
+        read: Read,
+        start: u64,
+        count: u64,
+    ) -> io::Result<Option<i64>> {
+        if read.offset.is_none() {
+            self.seek(current, fd, start + count)?;
+        }
+        Ok(Some(count as i64))
+    }
+
+    fn list(&mut self, current: &mut Current, fd: Fd, buffer: u64, len: u32) -> Option<i64> {
+        let view = self.files.get(current, fd)?.view.as_mut()?;
+        let head = view
+            .head
+            .as_mut()
+            .filter(|head| head.data.len() <= len as usize)?;
+        if !self.batch.advance_to(head.position, current.version()) {
+            return None;
+        }
+        if head.data.is_empty() {
+            return head.reaches_end.then_some(0);
+        }
+        current.memory().write(buffer, &head.data).ok()?;
+        if !current.deputy().cancel_seek(fd.arg()) {
+            return None;
+        }
+        let count = head.data.len() as i64;
+        self.predictor.set_listing(std::mem::take(&mut head.data));
+        Some(count)
+    }
+
+    /// Sets the file offset, after the view was found valid for the current syscall.
+    fn seek(&mut self, current: &mut Current, fd: Fd, offset: u64) -> io::Result<()> {
+        let view = self
+            .files
+            .get(current, fd)
+            .and_then(|file| file.view.as_mut());
+        match view.and_then(|view| view.offset.replace(offset)) == Some(offset) {
+            true => Ok(()),
+            false => current
+                .deputy()
+                .call_later(abi::SYS_LSEEK, padded([fd.arg(), offset, abi::SEEK_SET])),
+        }
+    }
+
+    fn lowest_free_fd(&self, current: &Current, min: u32) -> Option<Fd> {
+        let free = self
+            .free_fds
+            .filter(|_| self.batch.is_latest(current.version()))?;
+        let fd = (min..u32::BITS).find(|fd| free >> fd & 1 == 1)?;
+        (fd < current.fds().proven_limit()).then_some(Fd(fd as i32))
+    }
+
+    pub(super) fn mark_fd(&mut self, fd: Fd, is_free: bool) {
+        if let (Some(free), Some(bit)) = (&mut self.free_fds, 1u32.checked_shl(fd.0 as u32)) {
+            *free = if is_free { *free | bit } else { *free & !bit };
+        }
+    }
+}
+
+/// Every filesystem accepts offsets up to the end of the file.
+fn seek_target(view: &View, offset: i64, whence: u64) -> Option<u64> {
+    let (now, size) = (view.offset?, FileStat::parse(&view.stat).size);
+    let base = match whence {
+        abi::SEEK_SET => 0,
+        abi::SEEK_CUR => now,
+        _ => return None,
+    };
+    base.checked_add_signed(offset)
+        .filter(|target| *target <= size)
+}
+
+fn defer(current: &mut Current, call: &Syscall, result: i64) -> io::Result<Option<i64>> {
+    current.deputy().call_later(call.nr, call.args)?;
+    record_success(current, call, result);
+    Ok(Some(result))
+}

@@ -1,0 +1,13 @@
+//! The file cache under random changes.
+
+use crate::support::fixtures::coherence::compare_with_native;
+
+#[test]
+fn guests_on_one_node_see_every_change() {
+    compare_with_native(1000, "2 2");
+}
+
+#[test]
+fn guests_on_two_nodes_see_every_change() {
+    compare_with_native(1000, "2 3");
+}
