@@ -22,6 +22,8 @@ enum What {
     },
     /// `struct ifconf`: a length and a pointer.
     IfConf,
+    /// `struct ifreq` with a pointer to an ethtool command.
+    Ethtool,
     /// Pointers in it that cannot be known here.
     Nested,
     /// A query of an address space through `/proc`. Like the files that need home, it is allowed under `mosrun -e`.
@@ -64,6 +66,7 @@ pub fn ioctl(mut pack: Pack) -> Plan {
             }
         }
         IfConf => if_conf(&mut pack),
+        Ethtool => return ethtool(pack),
         AddressSpace => return Plan::GoHome("inspects memory through /proc"),
         Nested => return Plan::GoHome(WHY),
         Unknown => {
@@ -87,7 +90,7 @@ pub fn ioctl(mut pack: Pack) -> Plan {
 
 /// Whether only home can make the request, as it has pointers in its data.
 pub fn is_for_home(args: &[u64; 6]) -> bool {
-    args[2] >= LOWEST && what(args[1] as u32) == Nested
+    args[2] >= LOWEST && matches!(what(args[1] as u32), Nested | Ethtool)
 }
 
 /// Drivers read what they declare as output, and fill less: both ways where the guest's memory can be read.
@@ -124,6 +127,33 @@ fn if_conf(pack: &mut Pack) {
         pack.point_inside(holder, 8, id, 0);
         pack.give_by(id, buffer, room, 0, (holder, 0, 4), When::Success);
     }
+}
+
+/// SIOCETHTOOL: forwards the queries with which MPI libraries choose a network interface.
+fn ethtool(mut pack: Pack) -> Plan {
+    const IFREQ: usize = 40;
+    const IFR_DATA: usize = 16;
+    let read = || {
+        let ifreq = bytes(pack.mem, pack.args[2], IFREQ).ok()?;
+        let address = word64(&ifreq, IFR_DATA);
+        let len = match word32(&bytes(pack.mem, address, 4).ok()?, 0) {
+            // ETHTOOL_GSET, ETHTOOL_GDRVINFO, ETHTOOL_GLINK.
+            1 => 44,
+            3 => 196,
+            10 => 8,
+            _ => return None,
+        };
+        Some((ifreq, address, bytes(pack.mem, address, len).ok()?))
+    };
+    let Some((ifreq, address, command)) = read() else {
+        return Plan::GoHome(WHY);
+    };
+    let len = command.len() as u64;
+    let (holder, id) = (pack.input(ifreq), pack.in_out(command));
+    pack.point_arg(2, holder);
+    pack.point_inside(holder, IFR_DATA, id, 0);
+    pack.give(id, 0, address, len, When::Success);
+    pack.finish()
 }
 
 fn what(request: u32) -> What {
@@ -281,8 +311,9 @@ fn socket(request: u32) -> What {
         0x8903..=0x8905 => Out(4),
         0x8906 | 0x8907 => Out(16),
         0x8912 => IfConf,
-        // Routes have a name by pointer; ethtool, bonds, bridges, time stamping, private requests too.
-        0x890b | 0x890c | 0x8946 | 0x8990..=0x89af | 0x89b0 | 0x89b1 | 0x89f0..=0x89ff => Nested,
+        0x8946 => Ethtool,
+        // Routes have a name by pointer; bonds, bridges, time stamping, private requests too.
+        0x890b | 0x890c | 0x8990..=0x89af | 0x89b0 | 0x89b1 | 0x89f0..=0x89ff => Nested,
         0x8953..=0x8955 | 0x8960..=0x8962 => InOut(ARPREQ),
         0x8910..=0x894f | 0x8970 | 0x8971 => InOut(IFREQ),
         _ => Unknown,

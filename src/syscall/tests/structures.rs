@@ -133,6 +133,25 @@ fn requests_to_devices() {
 }
 
 #[test]
+fn ethtool_queries_give_the_native_result() {
+    let deputy = Deputy::new();
+    let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let fd = socket.as_raw_fd() as u64;
+    let query = |command: u32, ioctl: &dyn Fn(u64) -> i64| {
+        let mut data = [7u32; 64];
+        data[0] = command;
+        let mut ifreq = [u16::from_le_bytes(*b"lo").into(), 0, at(&mut data), 0, 0];
+        (ioctl(at(&mut ifreq)), data)
+    };
+    let forwarded = |ifreq| deputy.call(16, &[fd, 0x8946, ifreq]);
+    let native = |ifreq| trial::call(16, [fd, 0x8946, ifreq, 0, 0, 0]);
+    for command in [1, 3, 10] {
+        assert_eq!(query(command, &forwarded), query(command, &native));
+    }
+    assert_eq!(query(10, &forwarded).1[..3], [10, 1, 7]);
+}
+
+#[test]
 fn locks_of_files() {
     let deputy = Deputy::new();
     let dir = Dir::new("locks");
