@@ -6,7 +6,7 @@ use crate::support::{compile, scripts};
 fn remote_results_match_native_results() {
     let program = compile::gcc("guests/syscall_edges.c", &[]);
     let script = r#"
-        for case in msgsnd migrate_pages procmap clocks sigchld; do
+        for case in msgsnd migrate_pages procmap clocks sigchld fast_timer; do
             "$program" $case >native && mosrun -L -2 "$program" $case >remote || fail "status of $case"
             diff native remote || fail $case
         done

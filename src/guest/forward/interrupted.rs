@@ -22,6 +22,8 @@ pub fn on_interrupted(current: &mut Current, sent: Forwarded, value: i64) -> io:
     let Forwarded { call, progress, .. } = sent;
     if value != ABORTED {
         current.thread_mut().record_wait(&call);
+    } else {
+        current.thread_mut().starvation.on_preempted();
     }
     let mask = current.temporary_mask(&call);
     if progress.signalled && current.has_deliverable_under(mask.unwrap_or(current.thread().mask()))

@@ -1,6 +1,7 @@
 //! `rt_sigaction`, `rt_sigprocmask` and `rt_sigreturn`.
 
 use std::io;
+use std::time::Instant;
 
 use crate::guest::host::Syscall;
 use crate::guest::task::{Action, Current, FRAME_MASK, Task, padded};
@@ -178,13 +179,34 @@ pub fn sigreturn(current: &mut Current, call: &Syscall) -> io::Result<Action> {
             "returns from a signal handler into the home node's getcpu",
         ));
     }
+    if is_starved(current, sp) {
+        return Ok(Action::GoHome("receives signals too often"));
+    }
     // The handler's `ret` has popped the return address.
     if let Some(mask) = read_word(current, sp.wrapping_add(FRAME_MASK - 8)) {
         current.thread_mut().record_mask(mask);
         current.sync_mask()?;
     }
     current.collect_signals()?;
+    if current.has_deliverable() {
+        current.thread_mut().starvation.on_preempted();
+    }
     Ok(Action::Native)
+}
+
+fn is_starved(current: &mut Current, ucontext: u64) -> bool {
+    const MCONTEXT: u64 = 40;
+    let mut context = std::array::from_fn(|_| 0);
+    mem::read_exact(
+        current.tid().0,
+        ucontext.wrapping_add(MCONTEXT),
+        &mut context,
+    )
+    .is_ok()
+        && current
+            .thread_mut()
+            .starvation
+            .on_sigreturn(context, Instant::now())
 }
 
 fn read_word(current: &Current, address: u64) -> Option<u64> {

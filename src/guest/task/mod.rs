@@ -25,6 +25,7 @@ mod patch;
 mod pending;
 mod reply;
 mod restart;
+mod starvation;
 mod stat;
 mod thread;
 mod trampoline;

@@ -194,6 +194,9 @@ impl Current<'_> {
     /// Lets pending signals precede a syscall. Blocked ones return to the deputy, where it may look
     /// for them.
     pub fn deliver_before(&mut self, call: &Syscall) -> io::Result<Option<Action>> {
+        if self.has_deliverable() {
+            self.thread_mut().starvation.on_preempted();
+        }
         while self.thread().has_pending() {
             if !self.is_leaving() {
                 if self.has_deliverable_under(!self.masked_by(call.nr, &call.args)) {

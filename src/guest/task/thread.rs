@@ -9,6 +9,7 @@ use crate::guest::task::getcpu::CpuNumber;
 use crate::guest::task::grace::GracePeriod;
 use crate::guest::task::pending::ExtraMask;
 use crate::guest::task::restart::Restart;
+use crate::guest::task::starvation::Starvation;
 use crate::image::attributes::words::Words;
 use crate::image::calls::Injected;
 use crate::image::ranges::Range;
@@ -115,6 +116,7 @@ pub struct Thread {
     pub(super) restart: Restart,
     pub(super) resume: Resume,
     pub(super) grace: Option<GracePeriod>,
+    pub(crate) starvation: Starvation,
     /// When to ask the warden again to interrupt the deputy.
     pub(super) interrupt_at: Option<Instant>,
     /// The warden has not yet confirmed the last such request.
@@ -150,6 +152,7 @@ impl Thread {
             restart: Restart::new(image),
             resume: image.resume.clone(),
             grace: None,
+            starvation: Starvation::default(),
             interrupt_at: None,
             is_interrupting: false,
             first_seen: None,

@@ -66,11 +66,24 @@ static void sigchld(void) {
     }
 }
 
+// The period is shorter than a remote signal or a large forwarded read takes.
+static void fast_timer(void) {
+    static char buffer[1 << 20];
+    int fd = open("/dev/zero", O_RDONLY), failed = 0;
+    signal(SIGALRM, count);
+    setitimer(ITIMER_REAL, &(struct itimerval){{0, 60}, {0, 60}}, 0);
+    for (int i = 0; i < 100 || !handled; i++)
+        failed += read(fd, buffer, sizeof buffer) <= 0;
+    signal(SIGALRM, SIG_IGN);
+    printf("%d\n", failed);
+}
+
 int main(int argc, char **argv) {
     if (!strcmp(argv[1], "msgsnd")) messages();
     else if (!strcmp(argv[1], "migrate_pages")) masks();
     else if (!strcmp(argv[1], "procmap")) procmap();
     else if (!strcmp(argv[1], "clocks")) clocks();
     else if (!strcmp(argv[1], "sigchld")) sigchld();
+    else if (!strcmp(argv[1], "fast_timer")) fast_timer();
     else return 2;
 }
