@@ -112,8 +112,8 @@ pub fn sleepers(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
         let start = cost(&mut cluster, rounds, |it| it.run("mosrun -2 true"))?;
         cluster.expect_remote(size)?;
         let (first_trip, first_start) = *first.get_or_insert((trip, start));
-        let sides: [(_, fn(Sides) -> f64); 2] =
-            [("home", |it| it.home), ("remote", |it| it.remote)];
+        let home: fn(Sides) -> f64 = |it| it.home;
+        let sides = [("home", home), ("remote", |it| it.remote)];
         for (side, of) in sides {
             let line = |name, what, unit, limit| {
                 let what = format!("{what} ({side}; {size} {} on {nodes} nodes)", about.what);
