@@ -229,7 +229,7 @@ fn unlisted_state_is_reported_and_left_intact() {
     with_state(
         r#"
         hold --tree seals signal_io stale_epoll peek_offset pending_error datagram outside \
-            private_mapping optional threads 2>said
+            private_mapping threads optional 2>said
         move $p checkpoint; completes
         for what in seals signal-driven "epoll entry" "option 42" "pending error" datagrams pidfd \
             /stat "private mapping" "separate directory" securebits $(cat supported); do said "omits .*$what"; done

@@ -118,8 +118,9 @@ def private_mapping():
 
 def optional():
     """Lists in the file `supported` what this kernel has let it change."""
-    KEYCTL, SET_MEMPOLICY, PROCESS_KEYRING, MPOL_LOCAL = 250, 238, -2, 4
+    KEYCTL, SET_MEMPOLICY, PROCESS_KEYRING, MPOL_LOCAL, MCL_FUTURE = 250, 238, -2, 4, 2
     results = {"keyring": libc.syscall(KEYCTL, 0, PROCESS_KEYRING, 1),
+               "MCL_FUTURE": libc.mlockall(MCL_FUTURE),
                "NUMA": libc.syscall(SET_MEMPOLICY, MPOL_LOCAL, None, 0)}
     with open("supported", "w") as file:
         print(*(name for name, result in results.items() if result >= 0), file=file)

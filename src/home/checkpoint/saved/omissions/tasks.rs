@@ -137,6 +137,7 @@ pub(super) fn omitted_when_stopped(
         found.extend((value >= 0 && value != default).then_some(what));
     }
     found.extend(keyrings_and_numa_policy(calls)?);
+    found.extend(locks_new_mappings(calls)?.then_some("the MCL_FUTURE setting"));
     let mut contexts = Vec::from_iter(
         procfs::threads(pid)?
             .into_iter()
@@ -175,6 +176,19 @@ fn keyrings_and_numa_policy(calls: &mut impl Calls) -> io::Result<Vec<&'static s
         (result == 0 && mode as u32 != 0).then_some("the NUMA policy"),
     ];
     Ok(found.into_iter().flatten().collect())
+}
+
+/// The kernel does not show this setting of mlockall(2), but refuses to discard locked pages.
+fn locks_new_mappings(calls: &mut impl Calls) -> io::Result<bool> {
+    let flags = abi::MAP_PRIVATE | abi::MAP_ANONYMOUS;
+    let page = calls.raw_call(abi::SYS_MMAP, [0, 1, 0, flags, u64::MAX, 0])?;
+    let Ok(page) = u64::try_from(page) else {
+        // RLIMIT_MEMLOCK applies only with this setting.
+        return Ok(page == -i64::from(abi::EAGAIN));
+    };
+    let result = calls.raw_call(abi::SYS_MADVISE, [page, 1, abi::MADV_DONTNEED, 0, 0, 0])?;
+    calls.raw_call(abi::SYS_MUNMAP, [page, 1, 0, 0, 0, 0])?;
+    Ok(result == -i64::from(abi::EINVAL))
 }
 
 fn filesystem_context(tid: i32) -> Option<(PathBuf, PathBuf, u32)> {
