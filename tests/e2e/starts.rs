@@ -390,6 +390,13 @@ fn few_descriptors_are_enough() {
     let script = r#"
         said=$(ulimit -n 32; mosrun -L -2 sh -c '/bin/echo there' 2>&1)
         [ "$said" = there ] || fail "$said"
+        # The warden counts a child only if that lives long enough to register.
+        cd $MOSIX_ROOT; mkfifo gate
+        (ulimit -n 32; exec mosrun -L -2 sh -c 'cat gate; :' >said 2>&1) & job=$!
+        is_guest() { child=$(pgrep -P $job cat) && mos at 2 mosps -V | grep " $child "; }
+        until_ok is_guest
+        move $child 1; move $child 2; echo there >gate
+        wait $job && [ "$(cat said)" = there ] || fail "$(cat said)"
         "#;
     scripts::playground(2, script);
 }

@@ -12,6 +12,8 @@ use crate::wire::events::{Change, Event};
 
 /// The fds that a warden needs whatever the size of its job.
 const RESERVED_FDS: usize = 32;
+/// Those include the fds for this many remote processes, such as a shell and its command.
+const MIN_REMOTE: usize = 2;
 /// Sixteenths of the fd limit up to which processes may be remote, and up to which the hosts of
 /// further ones are accepted in order to recall them. The rest is for pidfds and idle hosts.
 const REMOTE_SHARE: usize = 10;
@@ -75,7 +77,7 @@ impl Warden {
         needed > limits::max_fds() * sixteenths / 16
     }
 
-    /// Why the job can have no further remote process besides `pid`. One is always possible.
+    /// Why the job can have no further remote process besides `pid`.
     pub(super) fn fd_shortage(&mut self, pid: Pid) -> Option<String> {
         // The first test is cheaper, but includes processes that have just returned or exited.
         if !self.exceeds(self.polling.count(), REMOTE_SHARE) {
@@ -83,8 +85,10 @@ impl Warden {
         }
         let is_remote = |it: &&Process| !it.is_home() && it.pid() != pid;
         let remote = self.tree.iter().filter(is_remote).count();
-        let is_alone = remote == 0 && self.movers.iter().all(|(_, it)| it.departure().is_none());
-        if is_alone || !self.exceeds(remote, REMOTE_SHARE) {
+        let leaving = self.movers.iter().filter(|(_, it)| {
+            it.departure().is_some() && it.pid() != pid && self.tree.is(it.pid(), Process::is_home)
+        });
+        if remote + leaving.count() < MIN_REMOTE || !self.exceeds(remote, REMOTE_SHARE) {
             return None;
         }
         let why = format!(
@@ -99,7 +103,7 @@ impl Warden {
     pub(crate) fn may_accept_host(&self, pid: Pid) -> bool {
         !self.exceeds(self.hosts.count(), CONNECTED_SHARE)
             || self.movers.is_empty() && !self.exceeds(self.hosts.count(), CONNECTED_SHARE + 1)
-            || self.hosts.count() < 2
+            || self.hosts.count() < MIN_REMOTE
             || self
                 .tree
                 .is(pid, |it| it.has_request() || it.settings().nmigs > 0)
