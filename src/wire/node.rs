@@ -11,6 +11,9 @@ use super::mail::{Sender, Stream};
 /// Version of everything below; nodes of different versions refuse each other, naming both.
 pub const VERSION: u32 = 28;
 
+/// The group of a host that has dropped root for its user.
+pub(crate) const HOST_GID: u32 = 65534;
+
 /// What a node connection is for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Opening {

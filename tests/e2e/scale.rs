@@ -72,3 +72,16 @@ fn a_node_that_is_short_of_fds_refuses_guests() {
     "#;
     scripts::playground(2, &format!("{JOB}{script}"));
 }
+
+#[test]
+fn the_guests_of_ordinary_users_are_counted_and_expelled() {
+    let script = r#"
+        needs setpriv; chmod 711 $MOS_PLAYGROUND; cd /
+        setpriv --reuid 4711 --regid 4711 --clear-groups mosrun sleep 300 & guest=$!; all=$guest
+        is_here() { mosps -A | grep "^ *$guest .* here  *here "; }
+        until_ok is_here; move $guest 2
+        mos at 2 mosctl expel
+        until_ok is_here
+    "#;
+    scripts::as_root(2, script);
+}

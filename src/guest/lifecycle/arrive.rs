@@ -31,16 +31,14 @@ use crate::sys::{holes, namespace, process};
 use crate::wire::client::{Client, Welcome};
 use crate::wire::control::{HomeFile, ToMosd};
 use crate::wire::frame::{read_frame, write_frame};
-use crate::wire::node::{Built as BuildResult, Offer, Started, Verdict};
+use crate::wire::node::{Built as BuildResult, HOST_GID, Offer, Started, Verdict};
 use crate::wire::unreached;
-
-const NOBODY: u32 = 65534;
 
 /// Drops root for the user who sent the process. Groups are not authenticated, so the host gets
 /// none.
 pub fn become_user(uid: u32) -> io::Result<()> {
     if namespace::is_root() && uid != 0 {
-        process::set_user(uid, NOBODY)?;
+        process::set_user(uid, HOST_GID)?;
     }
     Ok(())
 }

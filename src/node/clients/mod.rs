@@ -25,7 +25,7 @@ use crate::wire::control::{FromMosd, Outcome, Target, ToMosd};
 use crate::wire::events::Event;
 use crate::wire::extension::Incoming;
 use crate::wire::hints::Hint;
-use crate::wire::node::VERSION;
+use crate::wire::node::{HOST_GID, VERSION};
 use crate::wire::refusal::Refusal;
 use crate::wire::release::{Release, SILENT, Unlike};
 use pidns::PidNamespace;
@@ -168,6 +168,11 @@ impl Client {
 
     pub fn is_host(&self) -> bool {
         matches!(self.role, Role::Host { .. })
+    }
+
+    /// Whether it has the credentials that mosd gives a host. Any user can register as one.
+    pub(crate) fn has_host_credentials(&self) -> bool {
+        is_trusted(self.peer.uid) || self.peer.gid == HOST_GID
     }
 
     /// Whether it manages processes.

@@ -143,7 +143,7 @@ impl Policy {
     /// All guests in order of arrival, each with its host if that has registered.
     pub fn guests(&self, cx: Context) -> Vec<(Option<ClientId>, Origin)> {
         let hosts = cx.clients.iter().filter_map(|(id, it)| match it.role() {
-            Role::Host { home } if is_trusted(it.peer().uid) && home != cx.cluster.address() => {
+            Role::Host { home } if it.has_host_credentials() && home != cx.cluster.address() => {
                 Some((Some(id), home))
             }
             _ => None,
