@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Optimization;
-use crate::image::digest::Key;
+use crate::image::digest::{Digest, Key};
 use crate::image::inherited::{Digests, Inherited};
 use crate::migrate::fault;
 use crate::migrate::source::{self, FRAME_LIMIT, Takes};
@@ -142,11 +142,16 @@ pub(crate) fn send_digests(conn: &mut TcpStream, digests: Digests) -> io::Result
     out.flush()
 }
 
-pub(super) fn receive_digests(conn: &mut TcpStream) -> Result<Digests, Refusal> {
+/// Accepts no more digests than the process has `pages`.
+pub(super) fn receive_digests(conn: &mut impl Read, mut pages: u64) -> Result<Digests, Refusal> {
     let mut runs = BTreeMap::new();
     loop {
         match receive(conn)? {
-            Incoming::Extension(ToSource::Digests(start, run)) => runs.insert(start, run),
+            Incoming::Extension(ToSource::Digests(start, run)) if !run.is_empty() => {
+                let count = run.len().div_ceil(size_of::<Digest>()) as u64;
+                pages = pages.checked_sub(count).ok_or_else(unexpected)?;
+                runs.insert(start, run)
+            }
             Incoming::Extension(ToSource::Key(key)) if key.can_be() => {
                 return Ok(Digests { key, runs });
             }
@@ -156,7 +161,7 @@ pub(super) fn receive_digests(conn: &mut TcpStream) -> Result<Digests, Refusal> 
     }
 }
 
-fn receive<B: DeserializeOwned>(conn: &mut TcpStream) -> io::Result<Incoming<B, ToSource>> {
+fn receive<B: DeserializeOwned>(conn: &mut impl Read) -> io::Result<Incoming<B, ToSource>> {
     let mut header = [0; HEADER_LEN];
     conn.read_exact(&mut header)?;
     let len = u32::from_le_bytes(header) as usize;
@@ -170,4 +175,23 @@ fn receive<B: DeserializeOwned>(conn: &mut TcpStream) -> io::Result<Incoming<B, 
 
 fn unexpected() -> Refusal {
     Refusal::lasting("the target node sent an unexpected message")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_cannot_send_digests_without_end() {
+        let is_accepted = |counts: &[usize]| {
+            let mut input = Vec::new();
+            for count in counts {
+                let run = vec![0; count * size_of::<Digest>()];
+                ToSource::Digests(0, run).send(&mut input).unwrap();
+            }
+            ToSource::Key(Key::new().unwrap()).send(&mut input).unwrap();
+            receive_digests(&mut &input[..], 3).is_ok()
+        };
+        assert!(is_accepted(&[2, 1]) && !is_accepted(&[2, 2]) && !is_accepted(&[0]));
+    }
 }

@@ -17,6 +17,7 @@ use crate::migrate::fault;
 use crate::migrate::inherited::{self, Offered};
 use crate::migrate::rounds::{LITTLE, Next, Rounds, WORTHWHILE};
 use crate::migrate::source::{Toll, reason};
+use crate::sys::pagemap::PAGE;
 use crate::sys::writes::WriteWatch;
 use crate::sys::{procfs, socket};
 use crate::wire::control::Figures;
@@ -235,8 +236,12 @@ impl Outgoing {
 
     fn send_image(&mut self, conn: &mut TcpStream, stage: &Stage) -> Result<(), Refusal> {
         write_frame(conn, stage)?;
-        if std::mem::take(&mut self.expects_digests) {
-            self.copier.set_inherited(inherited::receive_digests(conn)?);
+        if std::mem::take(&mut self.expects_digests)
+            && let Stage::Early(meta) | Stage::Last(meta) = stage
+        {
+            let pages = meta.program.areas.iter().map(|it| it.len() / PAGE).sum();
+            self.copier
+                .set_inherited(inherited::receive_digests(conn, pages)?);
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use crate::node::cluster::{Cluster, Context};
 use crate::sys::ids::Pid;
 use crate::sys::socket::Peer;
 use crate::sys::unix::Ended;
+use crate::sys::{process, procfs};
 use crate::wire::batch_table::{self, Part, Record};
 use crate::wire::control::{Admin, After, Frozen, Mode, Outcome, Target};
 use crate::wire::events::{BatchCounts, Change, Event, Losses, Summary};
@@ -122,6 +123,14 @@ impl EventLog {
         let (uid, pid, home) = (offer.uid, offer.home_pid, name(cluster, offer.home));
         log::info!("user {uid}: process {pid} of {home} was admitted (mos-host {host})");
         self.hosts.insert(host, offer.home);
+    }
+
+    /// A host that a fork server has started is also a child of mosd.
+    pub(crate) fn on_host_registered(&mut self, host: Pid, home: Ipv4Addr) {
+        let is_child = || procfs::stat(host.0).is_ok_and(|it| it.ppid == process::pid());
+        if !self.hosts.contains_key(&host) && is_child() {
+            self.hosts.insert(host, home);
+        }
     }
 
     pub fn on_child_exit(&mut self, cluster: &Cluster, pid: Pid, ended: Ended) {

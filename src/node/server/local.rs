@@ -155,6 +155,7 @@ impl Server {
 
     fn register_host(&mut self, client: ClientId, pid: Pid, home: Ipv4Addr) {
         self.policy.on_host_registered(pid);
+        self.events.on_host_registered(pid, home);
         self.sched.on_host(client);
         self.welcome(client, Role::Host { home });
     }

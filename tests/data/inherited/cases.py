@@ -1,13 +1,15 @@
 """cases.py NAME: forked workers over 40 MiB. Their memory is compared with that of a twin at home."""
 import mmap
 import os
+import re
 import signal
 import subprocess
 import sys
 import zlib
 from multiprocessing.connection import Pipe
+from pathlib import Path
 
-from common import fork_servers, migrate, resident, wait_until
+from common import fork_servers, migrate, processes, read, resident, wait_until
 
 MIB = 1 << 20
 SIZE = 40 * MIB
@@ -129,6 +131,30 @@ def killed_server():
     wait_until(lambda: not fork_servers(2))
     assert not second.shares_on(2)
     assert first.run() == second.run() == zlib.crc32(data)
+
+
+def killed_host():
+    migrate([Worker().pid], 2)
+    server, = fork_servers(2)
+    host, = {int(it) for pid in processes(2) for it in re.findall(r"TracerPid:.([1-9]\d*)", read(pid, "status"))}
+    os.kill(host, signal.SIGKILL)
+    log = Path(os.environ["MOS_PLAYGROUND"], "node-2/etc/mosix/var/mosd.log")
+    wait_until(lambda: re.search(f"mos-host {host} .* killed by signal 9", log.read_text()))
+    wait_until(lambda: server not in processes(2))
+
+
+def hold():
+    """Keeps a worker on node 2 until the file `done` exists. Its data is the same in every run."""
+    data[:] = b"x" * SIZE
+    worker = Worker()
+    migrate([worker.pid], 2)
+    Path(f"held-{os.getuid()}").touch()
+    wait_until(lambda: os.path.exists("done"))
+    assert worker.run() == zlib.crc32(data)
+
+
+def two_servers():
+    assert len(fork_servers(2)) == 2
 
 
 def unshared():

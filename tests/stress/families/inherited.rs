@@ -1,8 +1,13 @@
 //! Forked workers share their parent's data on a remote node.
 
+use std::os::unix::process::CommandExt;
+
+use mos::sys::spawn::fresh;
+
 use crate::support::fixtures::families::inherited::{prelude, script};
 use crate::support::fixtures::old_kernel;
-use crate::support::scripts::as_root;
+use crate::support::scripts::{as_root, run_by};
+use crate::support::{Scratch, require};
 
 #[test]
 fn a_pool_that_migrates_at_once_needs_one_copy() {
@@ -74,4 +79,35 @@ fn a_failure_leaves_the_worker_at_home() {
 #[test]
 fn pages_are_released_with_their_last_user() {
     script(&[], "passes release");
+}
+
+#[test]
+fn the_death_of_a_forked_host_is_logged() {
+    script(&[], "passes killed_host");
+}
+
+#[test]
+fn users_with_equal_data_get_separate_copies() {
+    let text = r#"needs setpriv setarch; chmod 711 $MOSIX_ROOT/..
+        for user in 4711 4712; do
+            as="setpriv --reuid $user --regid $user --clear-groups setarch -R" passes hold &
+            holders="$holders $!"; until_ok test -e held-$user
+        done
+        passes two_servers; touch done
+        for pid in $holders; do wait $pid || fail "a user's worker"; done"#;
+    as_root(2, &(prelude() + text));
+}
+
+#[test]
+fn sharing_works_with_an_unprivileged_mosd() {
+    if require::root() {
+        let scratch = Scratch::new("unprivileged");
+        let mut command = fresh(scratch.copy_mos());
+        command.uid(4711).gid(4711).current_dir("/");
+        run_by(
+            command,
+            &["-n", "2", "--no-balance"],
+            &(prelude() + "passes semantics"),
+        );
+    }
 }
