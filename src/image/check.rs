@@ -54,6 +54,13 @@ pub fn why_not(pid: i32, areas: &[Area], expected_filters: u32) -> Option<String
         .or_else(|| commons::open_elsewhere(pid, areas, expected_filters))
 }
 
+/// As [`why_not`], at a cost that does not depend on the number of its siblings. This suffices
+/// before the process is stopped and checked again, and after an exec, which unshares the fd table.
+pub(crate) fn why_not_alone(pid: i32, areas: &[Area], expected_filters: u32) -> Option<String> {
+    apparent(pid, areas, expected_filters)
+        .or_else(|| commons::open_elsewhere(pid, areas, expected_filters))
+}
+
 /// Why it cannot be saved now together with those that it shares memory with.
 pub fn why_not_together(pid: i32, areas: &[Area], expected_filters: u32) -> Option<String> {
     memory_with(areas, own_area)

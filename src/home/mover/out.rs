@@ -247,7 +247,7 @@ fn ask(
     let mut areas = areas::areas(job.pid)?;
     shared::mark(job.pid, &mut areas, job.filters);
     // At a young one its warden has just looked, and all are looked at again when they stand still.
-    let hindrance = (!job.is_young).then(|| check::why_not(job.pid, &areas, job.filters));
+    let hindrance = (!job.is_young).then(|| check::why_not_alone(job.pid, &areas, job.filters));
     if let Some(why) = hindrance.flatten() {
         return Err(Refusal::lasting(why));
     }

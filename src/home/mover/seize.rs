@@ -68,6 +68,8 @@ pub fn seize_as(
     let given = tids.len();
     let may_not = match goes_on {
         GoesOn::Together => check::why_not_together,
+        // Only a program that has not begun yet is stopped already.
+        _ if given > 0 => check::why_not_alone,
         _ => check::why_not,
     };
     let entered = stop::stop(pid, &mut tids, warden, &mut begun, goes_on).and_then(|mut areas| {

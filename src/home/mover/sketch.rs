@@ -274,7 +274,7 @@ pub(super) fn sketch_with(
 ) -> Result<Meta, Refusal> {
     let mut areas = areas::ascending(areas::areas(job.pid)?);
     mark(&mut areas);
-    if let Some(why) = check::why_not(job.pid, &areas, job.filters) {
+    if let Some(why) = check::why_not_alone(job.pid, &areas, job.filters) {
         return Err(Refusal::lasting(why));
     }
     let (stub, _) = stubs::place(job.pid, &areas)?;

@@ -171,7 +171,8 @@ pub fn complete_forecast(
         && process.settings().needmem == 0
         && !execs.is_deputy(candidate.pid)
         && procfs::children(pid).ok()?.is_empty()
-        && check::why_not(pid, &shared::areas_to_check(pid).ok()?, tree.job().filters).is_none();
+        && check::why_not_alone(pid, &shared::areas_to_check(pid).ok()?, tree.job().filters)
+            .is_none();
     let bytes = may_leave.then(|| procfs::own_bytes(pid))?.ok()?;
     forecast.runs_with = Some(u32::try_from(bytes / 1000).unwrap_or(u32::MAX));
     Some(forecast)

@@ -9,7 +9,7 @@ mod process;
 mod request;
 mod sessions;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -213,7 +213,11 @@ impl Tree {
             return added;
         }
         let session = |pid: &Pid| procfs::stat(pid.0).ok().map(|stat| Pid(stat.session));
-        let mut in_use: Vec<Pid> = self.processes.keys().filter_map(session).collect();
+        // A leader cannot leave its session, so the others need to be read only after its exit.
+        let mut in_use: HashSet<Pid> = self.sessions.by_sid.keys().copied().collect();
+        if !in_use.iter().all(|leader| self.contains(*leader)) {
+            in_use = self.processes.keys().filter_map(session).collect();
+        }
         for reaper in std::mem::take(&mut self.sessions.ancestors) {
             let Ok(children) = procfs::children(reaper.0) else {
                 continue;
@@ -227,7 +231,7 @@ impl Tree {
                     && self.may_contain(child)
                 {
                     added.extend(self.add_child(child, &inherited).then_some(child));
-                    in_use.push(Pid(stat.session));
+                    in_use.insert(Pid(stat.session));
                 }
             }
         }
