@@ -75,6 +75,16 @@ pub fn running() -> io::Result<u32> {
     })
 }
 
+/// The number of threads on this machine, modulo 65,536.
+pub(crate) fn threads() -> u16 {
+    // SAFETY: the structure consists of integers, and outlives the call.
+    unsafe {
+        let mut info: libc::sysinfo = std::mem::zeroed();
+        libc::sysinfo(&raw mut info);
+        info.procs
+    }
+}
+
 /// The number of each online CPU, and how long it has run processes.
 pub fn busy_times() -> Vec<(usize, Duration)> {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();

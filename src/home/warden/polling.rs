@@ -17,6 +17,9 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_AFTER: Duration = Duration::from_secs(4);
 /// Short enough to notice an outage well within the network timeout.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
+/// The idle interval is one second for this many threads on the machine. That bounds the checks of
+/// all wardens together, and keeps the delay short where there are few.
+const THREADS_PER_SECOND: u16 = 250;
 const FULL_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_FULL_INTERVAL: Duration = Duration::from_secs(120);
 /// The most checks between two events.
@@ -44,6 +47,7 @@ struct Entry {
 pub(super) struct Polling {
     /// Checks are due at multiples of their interval after this, so that they share wake-ups.
     epoch: Instant,
+    idle_interval: Duration,
     entries: HashMap<Pid, Entry>,
     queue: BTreeSet<(Instant, Pid)>,
 }
@@ -53,9 +57,15 @@ impl Polling {
         let (entries, queue) = Default::default();
         Polling {
             epoch,
+            idle_interval: FULL_INTERVAL,
             entries,
             queue,
         }
+    }
+
+    pub(super) fn set_machine_threads(&mut self, threads: u16) {
+        let interval = Duration::from_secs((threads / THREADS_PER_SECOND).into());
+        self.idle_interval = interval.min(scaled(MAX_INTERVAL)).max(FULL_INTERVAL);
     }
 
     pub(super) fn count(&self) -> usize {
@@ -117,7 +127,7 @@ impl Polling {
             _ if has_run => (INTERVAL, FULL_INTERVAL, Check::State),
             _ if idle < IDLE_AFTER => (INTERVAL, FULL_INTERVAL, Check::Nothing),
             _ if idle < MAX_INTERVAL => (FULL_INTERVAL, IDLE_FULL_INTERVAL, Check::Idle),
-            _ => (scaled(MAX_INTERVAL), IDLE_FULL_INTERVAL, Check::Idle),
+            _ => (self.idle_interval, IDLE_FULL_INTERVAL, Check::Idle),
         };
         let is_full = now >= entry.full_at + full_interval;
         if is_full {
@@ -156,13 +166,14 @@ mod tests {
             (check, polling.deadline().unwrap() - now)
         };
         assert!(!polling.activate(pid, start));
-        for clock in [1, 2] {
+        for (clock, threads, idle) in [(1, 100, FULL_INTERVAL), (2, 9000, scaled(MAX_INTERVAL))] {
+            polling.set_machine_threads(threads);
             let (check, interval) = step(&mut polling, clock);
             assert!(matches!(check, Check::State | Check::Full) && interval == INTERVAL);
             let checks = [(); 30].map(|()| step(&mut polling, clock));
             assert_eq!(checks[0], (Check::Nothing, INTERVAL));
             assert!(checks.contains(&(Check::Full, INTERVAL)));
-            assert_eq!(checks[29], (Check::Idle, scaled(MAX_INTERVAL)));
+            assert_eq!(checks[29], (Check::Idle, idle));
         }
         let now = polling.deadline().unwrap() - FULL_INTERVAL;
         assert!(polling.activate(pid, now));

@@ -21,8 +21,8 @@ use crate::wire::control::FromMosd;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one scan of the wardens answers all queries.
 const SCAN_LIFETIME: Duration = Duration::from_millis(500);
-/// How long an idle warden is assumed to stay in its cgroups.
-const CGROUPS_LIFETIME: Duration = Duration::from_secs(20);
+/// How long an idle warden is assumed to stay in its cgroups, for each warden on the node.
+const CGROUPS_LIFETIME: Duration = Duration::from_millis(10);
 
 /// The notes. Their first byte is not a valid tag of the scheduler's notes.
 const QUERY: &[u8] = b"\x7fFQ";
@@ -93,8 +93,9 @@ impl Freezer {
         if now >= self.next_scan {
             self.next_scan = now + SCAN_LIFETIME;
             self.frozen.clear();
+            let lifetime = CGROUPS_LIFETIME * self.cgroups.len() as u32;
             self.cgroups.retain(|id, (_, read_at)| {
-                now < *read_at + CGROUPS_LIFETIME && clients.get(*id).is_some_and(|it| it.is_idle())
+                now < *read_at + lifetime && clients.get(*id).is_some_and(|it| it.is_idle())
             });
             let mut states = BTreeMap::new();
             for (id, client) in clients.iter() {

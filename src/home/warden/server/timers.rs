@@ -8,6 +8,7 @@ use crate::home::warden::migration::admission;
 use crate::home::warden::tree::{Request, children_of, next_scan};
 use crate::home::warden::{Warden, polling};
 use crate::sys::ids::Pid;
+use crate::sys::load;
 use crate::sys::seccomp::Response;
 use crate::wire::control::{After, Target};
 
@@ -63,6 +64,7 @@ impl Warden {
             self.on_mosd_readable();
         }
         if self.next_check().is_some_and(|at| now >= at) {
+            self.polling.set_machine_threads(load::threads());
             for pid in self.polling.due(now) {
                 self.check(pid, now);
             }
