@@ -8,10 +8,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::config::{Hosts, NodeMap, Paths, Ports, Security, UserView, read_ports, save};
+use crate::config::{
+    Encryption, Hosts, NodeMap, Paths, Ports, Security, UserView, read_ports, save,
+};
+use crate::link::control;
 use crate::node::read_report;
 use crate::sys::{socket, unix};
 use crate::wire::auth;
+use crate::wire::connecting::Connecting;
 use crate::wire::control::Admin;
 use crate::wire::frame::{LIMIT_BEFORE_AUTH, read_frame, write_frame};
 use crate::wire::node::{Opening, Verdict};
@@ -216,8 +220,8 @@ impl Caller {
                             return;
                         }
                         let node = Ipv4Addr::from(u32::from(first) + offset);
-                        if let Ok(stream) = self.reach(node) {
-                            let answer = self.ask(stream);
+                        if self.reach(node).is_ok() {
+                            let answer = self.ask(node);
                             // A thread that panicked would have ended the scope.
                             answers
                                 .lock()
@@ -253,16 +257,30 @@ impl Caller {
         Ok(stream)
     }
 
-    fn ask(&self, mut stream: TcpStream) -> io::Result<Report> {
-        auth::connect_with(&mut stream, &self.security, unix::uid())?;
+    /// An authenticated connection, which is relayed if one of mosd would be.
+    fn open(&self, node: Ipv4Addr) -> io::Result<TcpStream> {
+        let paths = Paths::from_env();
+        // This makes mosd open a link if necessary. Its other connections need a node of the map.
+        Connecting::to_host(&paths, node)?.wait(cluster::REPORT_WAIT)?;
+        let proxy = control::proxy(&paths, node)?;
+        let mut security = self.security.clone();
+        if proxy.is_some() || node == self.own && security.offer == Encryption::Off {
+            (security.setting, security.offer) = (Encryption::Off, Encryption::Off);
+        }
+        let mut stream = self.reach(proxy.unwrap_or(node))?;
+        auth::connect_with(&mut stream, &security, unix::uid())?;
+        Ok(stream)
+    }
+
+    fn ask(&self, node: Ipv4Addr) -> io::Result<Report> {
+        let mut stream = self.open(node)?;
         stream.set_read_timeout(Some(cluster::REPORT_WAIT))?;
         write_frame(&mut stream, &Opening::Ask)?;
         read_report(&mut stream)
     }
 
     fn configure(&self, node: Ipv4Addr, map: &str, view: Option<&str>) -> io::Result<()> {
-        let mut stream = self.reach(node)?;
-        auth::connect_with(&mut stream, &self.security, unix::uid())?;
+        let mut stream = self.open(node)?;
         let opening = Opening::Configure {
             map: map.to_string(),
             view: view.map(str::to_string),

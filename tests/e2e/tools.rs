@@ -334,6 +334,8 @@ fn nodes_without_a_map_find_each_other() {
             while mosctl status; do sleep 0.05; done
             rm -f $MOSIX_ROOT/etc/mosix/*.map; until mosd --await-map; do sleep 0.05; done' >/dev/null 2>&1; }
         stop() { mos at $1 sh -c 'kill $(cat $MOSIX_ROOT/etc/mosix/var/mosd.pid)'; }
+        # Without kernel TLS, this needs relayed links.
+        for n in 1 2; do echo required >$MOSIX_ROOT/../node-$n/etc/mosix/encryption; done
         for n in 1 2 3; do restart $n; done
         [ "$(mossetpe -r)" = $address ] || fail "it is not alone"
         echo another >$MOSIX_ROOT/../node-3/etc/mosix/secret
