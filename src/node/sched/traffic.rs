@@ -16,7 +16,8 @@ const MIN_CPU_S: f64 = 1e-3;
 /// A process with less CPU demand does not migrate, and is not examined.
 const MIN_DEMAND: f64 = 0.1;
 /// A process with less than this much user time per unit of system time may make many syscalls.
-const USER_PER_SYSTEM: u64 = 20;
+/// Page faults and interrupts alone can give a young computation over 5% system time.
+const USER_PER_SYSTEM: u64 = 6;
 
 /// Elapsed seconds, CPU seconds, syscalls and megabytes.
 type Counters = [f64; 4];
