@@ -80,8 +80,20 @@ fn e2e_passes_with_encryption_required() {
 
 #[test]
 fn a_relay_can_neither_read_nor_alter_traffic() {
+    watch_the_wire(&[]);
+}
+
+#[test]
+fn nodes_with_and_without_kernel_tls_work_together() {
+    for node in ["1", "2"] {
+        watch_the_wire(&["mixed", node]);
+    }
+}
+
+fn watch_the_wire(args: &[&str]) {
     let Some(mut vm) = vm(0) else { return };
     vm.arg("python3").arg(source("encryption/wire.py")).arg(MOS);
+    vm.args(args);
     let project = Path::new(env!("CARGO_MANIFEST_DIR"));
     let out = process::run_in(project, vm, Duration::from_secs(1800));
     let text = [out.stdout, out.stderr].concat();

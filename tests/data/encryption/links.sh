@@ -27,6 +27,18 @@ if [ "$(id -u)" = 0 ]; then
     is_answered 0 && ! is_answered 65534 || fail "the proxy must serve only its owner"
 fi
 
+# Invalid handshakes and requests end only their own connections.
+(cd "$(etc 3)" && perl -MIO::Socket -e 'srand 1; $SIG{PIPE} = "IGNORE";
+    for $length (0 .. 50, 65535) {
+        $junk = pack "C*", map rand 256, 1 .. $length;
+        $tcp = IO::Socket::INET->new($ARGV[0]) or die;
+        print $tcp "MOSLINK1", pack "v/a", $junk;
+        $unix = IO::Socket::UNIX->new(Peer => "var/link.sock", Type => SOCK_SEQPACKET) or die;
+        send $unix, $junk, 0;
+        1 while sysread $tcp, $_, 99;
+    }' "$a3:$(sed -n 's/^tcp //p' ports)") || fail "invalid input"
+works unharmed
+
 kill -9 $mosd3
 mosrun -3 true 2>&1 | grep -q "is mosd running" || fail "no reason for the failure"
 mos at 3 mosd --no-balance 7>&- || fail "restart"

@@ -1,6 +1,6 @@
 """Runs three nodes behind a relay, in a virtual machine. The argument is the mos binary.
 With a second argument, "relayed", it runs in a user namespace instead, and the nodes have neither
-capabilities nor kernel TLS.
+capabilities nor kernel TLS. With "mixed N", only node N lacks kernel TLS.
 
 Each check also runs with encryption off, to show that the relay would notice a failure.
 """
@@ -19,6 +19,7 @@ from relay import Relay
 
 NODES = (1, 2, 3)
 RELAYED = sys.argv[2:] == ["relayed"]
+WITHOUT_TLS = int(sys.argv[3]) if sys.argv[2:3] == ["mixed"] else None
 UNPRIVILEGED = ["setpriv", "--inh-caps=-all", "--ambient-caps=-all"] if RELAYED else []
 # The unencrypted bytes of the connecting and the accepting side.
 PREAMBLES = {b"MOSNODE1": (96, 93), b"MOSMAIL2": (96, 93), b"MOSCHAN1": (32, 0)}
@@ -29,6 +30,7 @@ def start(*command, node=1, stdin=subprocess.PIPE):
         ["nsenter", f"--net=/run/netns/node{node}", *UNPRIVILEGED, *map(str, command)],
         env={**os.environ, "MOSIX_ROOT": os.path.abspath(str(node))},
         stdin=stdin, stdout=subprocess.PIPE,
+        preexec_fn=hide_kernel_tls if node == WITHOUT_TLS else None,
     )
 
 
@@ -238,6 +240,12 @@ if RELAYED:
 relay = Relay(NODES)
 start_nodes(sys.argv[1])
 check_markers(visible=False)
+if WITHOUT_TLS:
+    for flow, data in list(relay.streams.items()):
+        assert b"MARKER" not in data, flow
+        assert WITHOUT_TLS in flow[:2] or not data.startswith(b"MOSLINK1"), flow
+    assert any(it.startswith(b"MOSLINK1") for it in list(relay.streams.values()))
+    sys.exit()
 if RELAYED:
     check_a_link_repeats_altered_data()
     assert not any(b"MARKER" in it or b"MOSCHAN1" in it for it in list(relay.streams.values()))
