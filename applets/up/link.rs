@@ -11,11 +11,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use crate::ssh;
+use crate::ssh::{self, is_refusal};
 use crate::sys::terminal::printable;
 use crate::sys::{socket, timeout, unix};
 use crate::wire::frame::{read_frame, write_frame};
 
+use super::login::SharedLogin;
 use super::protocol::{Facts, LIMIT, Request, Response};
 use super::{AGENT, Scope};
 use crate::applets::common::announce;
@@ -35,6 +36,7 @@ pub struct Link {
     /// The binary was copied to the host for this connection.
     copied: bool,
     child: Child,
+    shared: Option<SharedLogin>,
     replies: File,
     stderr: File,
     /// A reply is missing, so later ones could not be matched with their requests.
@@ -55,9 +57,17 @@ impl Link {
     }
 
     /// Fails with `PermissionDenied` if a jump host refuses the login.
-    pub fn remote(scope: Scope, host: &str, interactive: bool) -> io::Result<Link> {
+    pub fn remote(
+        scope: Scope,
+        host: &str,
+        interactive: bool,
+        shared: Option<SharedLogin>,
+    ) -> io::Result<Link> {
         let stderr = unix::memfd(c"stderr")?;
         let mut command = ssh::command();
+        if let Some(shared) = &shared {
+            shared.offer(&mut command);
+        }
         command.args([
             "-a",
             "-x",
@@ -72,7 +82,18 @@ impl Link {
         let mut session = ssh::start_within(command, host, &arguments(scope), &mut progress, limit)
             .map_err(|error| explain(&error.to_string(), &stderr))?;
         session.child.stdin = Some(session.stdin);
-        Link::new(session.child, session.stdout, stderr, session.copied)
+        let mut link = Link::new(session.child, session.stdout, stderr, session.copied)?;
+        link.shared = shared;
+        Ok(link)
+    }
+
+    /// The command for another session on this host.
+    pub fn ssh(&self) -> Command {
+        let mut command = ssh::command();
+        if let Some(shared) = &self.shared {
+            shared.reuse(&mut command);
+        }
+        command
     }
 
     fn new(child: Child, stdout: ChildStdout, stderr: File, copied: bool) -> io::Result<Link> {
@@ -80,6 +101,7 @@ impl Link {
             facts: Facts::default(),
             copied,
             child,
+            shared: None,
             replies: std::os::fd::OwnedFd::from(stdout).into(),
             stderr,
             broken: AtomicBool::new(false),
@@ -178,17 +200,6 @@ fn explain(what: &str, stderr: &File) -> io::Error {
         ),
         _ => io::Error::other(format!("{what} ({last})")),
     }
-}
-
-/// Whether ssh's message is about a failure that a prompt could have avoided.
-pub fn is_refusal(text: &str) -> bool {
-    [
-        "Permission denied (",
-        "Host key verification failed",
-        "Too many authentication failures",
-    ]
-    .iter()
-    .any(|message| text.contains(message))
 }
 
 pub fn waiting_for(host: &str, what: &str) {

@@ -4,24 +4,64 @@
 //! (`PerSourcePenalties`). ssh does not apply `BatchMode` to a jump host, so parallel logins would
 //! also prompt for its password at the same time.
 
+use std::fs::{self, DirBuilder};
 use std::io::{self, IsTerminal};
-use std::process::Stdio;
+use std::os::unix::fs::DirBuilderExt;
+use std::process::{Command, Stdio};
 
-use crate::ssh;
+use crate::ssh::{self, is_refusal};
+use crate::sys::{spawn, unix};
 
 use super::Scope;
-use super::link::{Link, is_refusal, parallel, report_delay, waiting_for};
+use super::link::{Link, parallel, report_delay, waiting_for};
 use crate::applets::common::announce;
 
-/// Starts an agent on each host.
-pub fn to_all(scope: Scope, hosts: &[&str]) -> Vec<io::Result<Link>> {
+/// The private directory of an ssh control socket, through which a link reuses a login that may
+/// have needed a password. The connection ends with its last session.
+pub struct SharedLogin(String);
+
+impl SharedLogin {
+    /// `None` if the user's configuration already shares connections, or /tmp is not writable.
+    fn new(host: &str) -> Option<SharedLogin> {
+        ssh_settings(host).filter(|it| !it.contains("\ncontrolpath "))?;
+        // TMPDIR may be too long for a socket address.
+        let dir = format!("/tmp/mos-ssh-{:016x}", unix::random_u64());
+        DirBuilder::new().mode(0o700).create(&dir).ok()?;
+        Some(SharedLogin(dir))
+    }
+
+    /// Makes `ssh` offer its connection. Precedes other options, because ssh uses the first value.
+    pub fn offer(&self, ssh: &mut Command) {
+        self.reuse(ssh);
+        // An outage must not end a connection that only the user can open again.
+        ssh.args([
+            "-oControlMaster=yes",
+            "-oControlPersist=1",
+            "-oServerAliveInterval=0",
+        ]);
+        spawn::without_terminal_signals(ssh);
+    }
+
+    pub fn reuse(&self, ssh: &mut Command) {
+        ssh.arg(format!("-oControlPath={}/socket", self.0));
+    }
+}
+
+impl Drop for SharedLogin {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Starts an agent on each host. `for_links`: interactive logins are to be reused.
+pub fn to_all(scope: Scope, hosts: &[&str], for_links: bool) -> Vec<io::Result<Link>> {
     let can_prompt = io::stdin().is_terminal();
     let proxies = parallel("reading ssh_config", hosts.len(), &|at| {
         (can_prompt || hosts.len() > 1).then(|| proxy(hosts[at]))?
     });
     let connect = |at: usize| {
         let report = || waiting_for(hosts[at], "ssh");
-        report_delay(&report, || Link::remote(scope, hosts[at], false))
+        report_delay(&report, || Link::remote(scope, hosts[at], false, None))
     };
     // The first host with the same proxy.
     let leader = |at: usize| {
@@ -37,7 +77,10 @@ pub fn to_all(scope: Scope, hosts: &[&str]) -> Vec<io::Result<Link>> {
         let finish = |(link, host): (Option<io::Result<Link>>, &&str)| {
             let link =
                 link.filter(|it| !it.as_ref().is_err_and(|why| is_refusal(&why.to_string())));
-            let link = link.unwrap_or_else(|| Link::remote(scope, host, true));
+            let link = link.unwrap_or_else(|| {
+                let shared = for_links.then(|| SharedLogin::new(host)).flatten();
+                Link::remote(scope, host, true, shared)
+            });
             announce("");
             link
         };

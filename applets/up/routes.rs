@@ -43,10 +43,12 @@ impl Survey {
     }
 
     /// Whether node 1 opens all of its links itself, and so needs no address that others reach.
-    pub fn first_only_calls(&self) -> bool {
+    /// `prefers_link` selects the hosts for which a link may replace a direct path.
+    pub fn first_only_calls(&self, prefers_link: impl Fn(usize) -> bool) -> bool {
         self.0.len() > 1
             && (1..self.0.len()).all(|at| match self.path(0, at) {
                 Path::Tcp => self.0[0][at].tcp.is_some(),
+                Path::Direct => prefers_link(at),
                 path => path == Path::Ssh,
             })
     }
@@ -54,7 +56,7 @@ impl Survey {
     /// The entries for the `links` file of one node. `None` removes an entry.
     pub fn routes(&self, from: usize, nodes: &[Machine]) -> Vec<(Ipv4Addr, Option<Route>)> {
         let route = |to: usize| match self.path(from, to) {
-            Path::Direct => None,
+            Path::Direct if from.min(to) > 0 || !nodes[0].0.address.is_loopback() => None,
             Path::Ssh if from == 0 => Some(Route::Ssh {
                 host: nodes[to].0.host.clone(),
                 command: nodes[to].1.carrier_command.clone(),
@@ -79,15 +81,17 @@ impl Survey {
             true => "create the cluster again",
             false => "repeat mos up",
         };
+        let tls = match lacks_tls(pair.map(|it| it.1)) {
+            true => format!("run \"modprobe tls\" as root on {unable}, "),
+            false => String::new(),
+        };
         match self.path(0, at) {
             Path::Direct if is_off => "direct, without encryption".into(),
             Path::Direct if unable.is_empty() => "direct, with kernel TLS".into(),
-            Path::Direct => format!(
-                "relayed over TCP; for a direct path, run \"modprobe tls\" as root on {unable}, and {then}"
-            ),
+            Path::Direct => format!("relayed over TCP; for a direct path, {tls}and {then}"),
             Path::Tcp => format!(
                 "relayed over TCP; for a direct path, let both machines reach each other on TCP and \
-                 UDP port {port} over IPv4 without NAT, and {then}"
+                 UDP port {port} over IPv4 without NAT, {tls}and {then}"
             ),
             Path::Ssh | Path::ThroughFirst => format!(
                 "relayed over ssh; for a faster path, open TCP port {port} on it, and repeat mos up"
@@ -115,6 +119,14 @@ impl Survey {
 }
 
 pub type Machine<'a> = (&'a Member, &'a Facts);
+
+/// Whether two nodes need a link in order to encrypt.
+pub fn lacks_tls(pair: [&Facts; 2]) -> bool {
+    pair.iter().any(|it| !it.can_encrypt)
+        && pair
+            .iter()
+            .all(|it| it.encryption.as_deref() != Some("off"))
+}
 
 /// The address of a node that only links reach. Its machine has it on any network.
 pub fn loopback_address(number: u32) -> Ipv4Addr {
@@ -146,7 +158,7 @@ mod tests {
         ] {
             let survey = Survey(vec![vec![none, there], vec![back, none]]);
             assert_eq!([survey.path(0, 1), survey.path(1, 0)], [path; 2]);
-            assert_eq!(survey.first_only_calls(), only_calls);
+            assert_eq!(survey.first_only_calls(|_| false), only_calls);
         }
         assert_eq!(
             Survey(vec![vec![none; 3]; 3]).path(2, 1),

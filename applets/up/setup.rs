@@ -115,7 +115,7 @@ impl Setup {
         let local = Link::local(self.scope)?;
         self.check_identity(FIRST, None, &local.facts)?;
         local.ask(&Request::Check)?;
-        let links = login::to_all(self.scope, &hosts);
+        let links = login::to_all(self.scope, &hosts, true);
         let checks = parallel("checking", links.len(), &|at| match &links[at] {
             Ok(link) => link.ask(&Request::Check),
             Err(error) => Err(io::Error::other(error.to_string())),

@@ -87,7 +87,7 @@ fn connect(
 ) -> (Vec<Node>, bool) {
     let members: Vec<Member> = roster.remote().cloned().collect();
     let hosts: Vec<&str> = members.iter().map(|it| it.host.as_str()).collect();
-    let links = login::to_all(scope, &hosts);
+    let links = login::to_all(scope, &hosts, false);
     let mut nodes = Vec::new();
     for (member, link) in members.into_iter().zip(links) {
         let link = link.and_then(|link| match &link.facts.identity {

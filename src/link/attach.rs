@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Read, Seek};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::process::Child;
+use std::process::{Child, Command};
 use std::time::Duration;
 
 use super::control::{Control, Failure, Request};
@@ -31,11 +31,11 @@ fn pass(paths: &Paths, fds: &[BorrowedFd<'_>], node: Option<Ipv4Addr>) -> io::Re
 pub(crate) fn over_ssh(
     paths: &Paths,
     node: Ipv4Addr,
+    mut ssh: Command,
     (host, command): (&str, &str),
     may_prompt: bool,
 ) -> Result<Child, Failure> {
     let mut stderr = unix::memfd(c"stderr")?;
-    let mut ssh = ssh::command();
     // The link decides when a silent session has failed.
     ssh.args(["-a", "-x", "-oServerAliveInterval=0", "-oConnectTimeout=10"]);
     ssh.args((!may_prompt).then_some("-oBatchMode=yes"));
@@ -45,13 +45,13 @@ pub(crate) fn over_ssh(
         let mut text = Vec::new();
         let _ = stderr.rewind().and_then(|()| stderr.read_to_end(&mut text));
         let text = String::from_utf8_lossy(&text);
-        let why = text
-            .trim()
-            .lines()
-            .last()
+        // Other lines follow the refusal of a jump host.
+        let refusal = text.lines().rfind(|line| ssh::is_refusal(line));
+        let why = refusal
+            .or(text.trim().lines().last())
             .map_or(error.to_string(), printable);
         let what = format!("ssh {host}: {why:.300}");
-        match why.contains("Permission denied") || why.contains("Host key verification") {
+        match refusal.is_some() {
             true => Failure::Login(what),
             false => Failure::Other(what),
         }

@@ -21,13 +21,15 @@ use serde::{Deserialize, Serialize};
 use snow::{Builder, HandshakeState, TransportState};
 
 use super::poller::{self, Input, unless_blocked};
-use crate::sys::{outage, socket};
+use crate::sys::{outage, pipe, socket};
 use crate::wire::auth::AuthError;
 use crate::wire::codec;
 use crate::wire::keys::Key;
 
 pub(crate) const MAGIC: &[u8; 8] = b"MOSLINK1";
 pub const MAX_RECORD: usize = u16::MAX as usize;
+/// With the default size, ssh and the link process would take turns for each record.
+const PIPE_SIZE: u64 = 256 << 10;
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 
 /// One link process. Another `instance` at the same address has none of its streams.
@@ -83,6 +85,7 @@ impl Transport {
     pub fn new(reader: OwnedFd, writer: Option<OwnedFd>, ssh: Option<OwnedFd>) -> io::Result<Self> {
         for fd in writer.iter().chain([&reader]) {
             rustix::io::ioctl_fionbio(fd, true)?;
+            pipe::make_room(fd, PIPE_SIZE);
         }
         let (reader, writer) = (reader.into(), writer.map(File::from));
         Ok(Transport {
@@ -127,7 +130,7 @@ struct Buffer {
 
 impl Buffer {
     fn new() -> Buffer {
-        let bytes = vec![0; 2 * (2 + MAX_RECORD)];
+        let bytes = vec![0; 4 * (2 + MAX_RECORD)];
         Buffer {
             bytes,
             start: 0,
@@ -140,7 +143,7 @@ impl Buffer {
     }
 
     fn space(&mut self) -> &mut [u8] {
-        if self.start > 0 {
+        if self.start == self.end || self.bytes.len() - self.end < 2 + MAX_RECORD {
             self.bytes.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
         }

@@ -3,7 +3,7 @@
 //! A link process with open streams outlives an upgrade of mosd, so these messages must not change.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
@@ -14,7 +14,7 @@ use rustix::net::RecvFlags;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::config::links::LinksConf;
+use crate::config::links::{LinksConf, is_proxy};
 use crate::config::{Paths, Secret};
 use crate::sys::{loopback, socket, spawn};
 use crate::wire::auth::{AuthError, keyed};
@@ -39,7 +39,7 @@ pub(crate) struct Settings {
     pub outage_seconds: u64,
 }
 
-/// Any user may send `Status`; the rest is for root and the owner of the node.
+/// Any user may send `Status` and `Backlog`; the rest is for root and the owner of the node.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Answered by a [`Status`].
@@ -65,6 +65,17 @@ pub(crate) enum Request {
     Attach(Option<Ipv4Addr>),
     /// ssh could not reach the node.
     Failed(Ipv4Addr, Failure),
+    /// Answered by the [`Backlog`] of the socket with this local and peer address.
+    Backlog(SocketAddr, SocketAddr),
+}
+
+/// What the socket of a relayed connection does not show, because loopback acknowledges at once.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Backlog {
+    /// What the link process has accepted, and the other node has not acknowledged.
+    pub bytes: u32,
+    /// The time since anything arrived from the other node.
+    pub silence: Duration,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -81,7 +92,6 @@ pub(crate) struct Status {
     /// Connections to this address reach the node.
     pub proxy: Option<Ipv4Addr>,
     pub has_link: bool,
-    pub is_up: bool,
     pub failure: Option<Failure>,
 }
 
@@ -200,10 +210,24 @@ fn is_absent(error: &io::Error) -> bool {
 
 /// Sends `Status` or `Open`. Without a link process, there are no links.
 pub(crate) fn ask(paths: &Paths, request: &Request) -> io::Result<Status> {
+    query(paths, request)
+}
+
+/// Empty for a direct connection, or if the link process does not respond.
+pub(crate) fn backlog(stream: &TcpStream) -> Backlog {
+    match (stream.local_addr(), stream.peer_addr()) {
+        (Ok(local), Ok(SocketAddr::V4(peer))) if is_proxy(*peer.ip()) => {
+            query(&Paths::from_env(), &Request::Backlog(local, peer.into())).unwrap_or_default()
+        }
+        _ => Backlog::default(),
+    }
+}
+
+fn query<T: Default + DeserializeOwned>(paths: &Paths, request: &Request) -> io::Result<T> {
     let exchange = |control: Control| control.send(request, None).and_then(|()| control.receive());
     match Control::connect(paths).and_then(exchange) {
-        Ok((status, _)) => Ok(status),
-        Err(error) if is_absent(&error) => Ok(Status::default()),
+        Ok((reply, _)) => Ok(reply),
+        Err(error) if is_absent(&error) => Ok(T::default()),
         Err(error) => Err(io::Error::other(format!(
             "mos-link does not respond: {error}"
         ))),

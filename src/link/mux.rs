@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use mio::Registry;
 use mio::event::Event;
 
 use super::carrier::{Carrier, Identity};
+use super::control::Backlog;
 use super::frame::{Frame, StreamId, Violation};
 use super::poller::{self, Key};
 use super::session::Session;
@@ -95,6 +96,15 @@ impl Link {
 
     pub fn idle_time(&self) -> Duration {
         self.used.elapsed()
+    }
+
+    /// `local` and `peer` are the addresses of the process's socket.
+    pub fn backlog(&self, local: SocketAddr, peer: SocketAddr) -> Option<Backlog> {
+        let (id, stream) = self.streams.iter().find(|it| it.1.serves(local, peer))?;
+        Some(Backlog {
+            bytes: (stream.unread() + self.session.unacknowledged(*id)) as u32,
+            silence: self.silence(),
+        })
     }
 
     pub fn attach(&mut self, carrier: Carrier, registry: &Registry) -> io::Result<()> {
@@ -215,7 +225,7 @@ impl Link {
             | Frame::Refuse(id) => {
                 // An unknown stream has ended here.
                 if let Some(stream) = self.streams.get_mut(&id) {
-                    stream.on_frame(frame, self.heard)?;
+                    stream.on_frame(frame, &mut self.session, self.heard)?;
                     self.ready.push(id);
                 }
                 matches!(frame, Frame::Refuse(_)).then_some(Arrival::Refusal)

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use super::frame::{Frame, MAX_PAYLOAD, Violation};
+use super::frame::{Frame, MAX_PAYLOAD, StreamId, Violation};
 use super::window::Window;
 
 /// Fewer bytes than this are acknowledged only with the next frame.
@@ -55,6 +55,15 @@ impl Session {
             false if last <= self.acked => INTERACTIVE,
             false => 0,
         }
+    }
+
+    /// The bytes of a stream that the peer has not acknowledged.
+    pub fn unacknowledged(&self, stream: StreamId) -> usize {
+        let payload = |record| match Frame::decode(record) {
+            Some((_, _, Frame::Data(id, bytes))) if id == stream => bytes.len(),
+            _ => 0,
+        };
+        self.kept.iter().map(|(record, _)| payload(record)).sum()
     }
 
     pub fn is_drained(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use mio::event::Event;
@@ -58,6 +58,16 @@ impl Stream {
         }
     }
 
+    /// Whether the other end of its socket has these addresses.
+    pub fn serves(&self, local: SocketAddr, peer: SocketAddr) -> bool {
+        self.socket.peer_addr().ok() == Some(local) && self.socket.local_addr().ok() == Some(peer)
+    }
+
+    /// The bytes from the local process that are still in the socket.
+    pub fn unread(&self) -> usize {
+        rustix::io::ioctl_fionread(&self.socket).unwrap_or(0) as usize
+    }
+
     pub fn set_muted(&self, muted: bool) {
         if let Err(error) = loopback::set_muted(&self.socket, muted) {
             log::warn!("cannot pass an outage on to a connection: {error}");
@@ -83,11 +93,18 @@ impl Stream {
         }
     }
 
-    pub fn on_frame(&mut self, frame: Frame<'_>, now: Instant) -> Result<(), Violation> {
+    pub fn on_frame(
+        &mut self,
+        frame: Frame<'_>,
+        session: &mut Session,
+        now: Instant,
+    ) -> Result<(), Violation> {
         match (frame, self.output) {
             (Frame::Data(_, bytes), Output::Open) => {
                 self.credit.on_received(bytes.len())?;
-                self.pending.extend(bytes);
+                if self.on_data(bytes, session).is_err() {
+                    self.output = Output::Broken;
+                }
             }
             (Frame::Credit(_, count), _) => {
                 self.may_send = self.may_send.saturating_add(count as usize);
@@ -99,6 +116,24 @@ impl Stream {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Copies only what the socket does not take at once.
+    fn on_data(&mut self, mut bytes: &[u8], session: &mut Session) -> io::Result<()> {
+        if self.pending.is_empty()
+            && let Some(count) = unless_blocked(self.socket.write(bytes))?
+        {
+            self.on_delivered(count, session);
+            bytes = &bytes[count..];
+        }
+        self.pending.extend(bytes);
+        Ok(())
+    }
+
+    fn on_delivered(&mut self, count: usize, session: &mut Session) {
+        if let Some(grant) = self.credit.on_delivered(count) {
+            session.send(Frame::Credit(self.id, grant));
+        }
     }
 
     /// Moves data in both directions, with at most one read. Returns whether the stream has ended.
@@ -128,9 +163,7 @@ impl Stream {
                 return Ok(());
             };
             self.pending.drain(..count);
-            if let Some(grant) = self.credit.on_delivered(count) {
-                session.send(Frame::Credit(self.id, grant));
-            }
+            self.on_delivered(count, session);
         }
         self.pending.shrink_to(INITIAL_CREDIT);
         if self.output == Output::Finishing {

@@ -92,6 +92,17 @@ pub fn start_within(
     )
 }
 
+/// Whether ssh's message is about a failure that a prompt could have avoided.
+pub(crate) fn is_refusal(text: &str) -> bool {
+    [
+        "Permission denied (",
+        "Host key verification failed",
+        "Too many authentication failures",
+    ]
+    .iter()
+    .any(|message| text.contains(message))
+}
+
 /// Runs one line of sh on `host`, and copies nothing.
 pub(crate) fn start_command(
     ssh: Command,

@@ -42,14 +42,18 @@ pub fn in_new_session(command: &mut Command) {
     unsafe { command.pre_exec(|| check(libc::setsid()).map(|_| ())) };
 }
 
-/// Adds to `command`: the child can use the terminal, but ignores a hangup and Ctrl-Z.
+/// Adds to `command`: the child can use the terminal, but blocks a hangup and Ctrl-Z. Ignoring
+/// them would not do, because ssh installs handlers when it shares a connection.
 pub(crate) fn without_terminal_signals(command: &mut Command) {
     let hook = || {
-        for signal in [libc::SIGHUP, libc::SIGTSTP] {
-            // SAFETY: takes no pointers, and installs no handler.
-            unsafe { libc::signal(signal, libc::SIG_IGN) };
-        }
-        Ok(())
+        // SAFETY: a zeroed set is empty, and it outlives the calls.
+        check(unsafe {
+            let mut set = std::mem::zeroed();
+            libc::sigaddset(&raw mut set, libc::SIGHUP);
+            libc::sigaddset(&raw mut set, libc::SIGTSTP);
+            libc::sigprocmask(libc::SIG_BLOCK, &raw const set, std::ptr::null_mut())
+        })
+        .map(drop)
     };
     // SAFETY: the hook makes system calls only.
     unsafe { command.pre_exec(hook) };

@@ -75,6 +75,20 @@ fn a_busy_or_broken_cluster_is_removed() {
 }
 
 #[test]
+fn a_laptop_changes_networks_sleeps_and_logs_in_with_a_password() {
+    if require::root() && require::tools(&["nft"]) {
+        let lines = [
+            "a new lease",
+            "NAT",
+            "suspended",
+            "one prompt for each login",
+            "removed",
+        ];
+        expect("laptop", &lines);
+    }
+}
+
+#[test]
 fn hosts_join_through_links_that_resume() {
     if require::that(std::path::Path::new("/proc/net/if_inet6").exists(), "IPv6") {
         let lines = [

@@ -1,18 +1,18 @@
 //! Probes the network between the running nodes, and sets up the links that they need.
 
 use std::io::{self, IsTerminal};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
 
 use super::{Node, Setup, show};
 use crate::applets::up::link::parallel;
-use crate::applets::up::login;
 use crate::applets::up::protocol::Request;
 use crate::applets::up::roster::FIRST;
-use crate::applets::up::routes::{Reach, Survey, loopback_address};
+use crate::applets::up::routes::{Reach, Survey, lacks_tls, loopback_address};
+use crate::applets::up::{Scope, login};
 use crate::config::links::{LinksConf, Route};
 use crate::config::read_ports;
-use crate::link::{attach, control};
+use crate::link::attach;
 
 /// Each address that does not respond costs a timeout.
 const MAX_ADDRESSES: usize = 4;
@@ -23,7 +23,11 @@ impl Setup {
             node.link.ask(&Request::Listen)
         })?;
         let survey = self.survey();
-        if survey.first_only_calls() {
+        let facts = self.facts();
+        let may_move = self.scope == Scope::Personal
+            && self.nodes[0].is_new()
+            && is_leased(self.nodes[0].member.address);
+        if survey.first_only_calls(|at| may_move && lacks_tls([facts[0], facts[at]])) {
             self.detach_first_from_its_address()?;
         }
         let machines = Vec::from_iter(self.nodes.iter().map(|it| (&it.member, &it.link.facts)));
@@ -81,7 +85,8 @@ impl Setup {
         Ok(())
     }
 
-    /// Opens the ssh carriers that are missing. The link process cannot ask for a password.
+    /// Replaces all ssh carriers. The link process cannot ask for a password, and may not have
+    /// noticed yet that a carrier has failed.
     fn log_in(&mut self) -> io::Result<()> {
         let conf = LinksConf::read(&self.paths)?;
         let terminal = io::stdin().is_terminal().then(|| std::sync::Mutex::new(()));
@@ -89,14 +94,33 @@ impl Setup {
             let address = node.member.address;
             if let Some(Route::Ssh { host, command }) = conf.routes.get(&address) {
                 let turn = terminal.as_ref().map(|it| it.lock());
-                if !control::ask(&setup.paths, &control::Request::Status(address))?.is_up {
-                    crate::applets::common::announce("");
-                    attach::over_ssh(&setup.paths, address, (host, command), turn.is_some())?;
-                }
+                crate::applets::common::announce("");
+                attach::over_ssh(
+                    &setup.paths,
+                    address,
+                    node.link.ssh(),
+                    (host, command),
+                    turn.is_some(),
+                )?;
             }
             Ok(String::new())
         })
     }
+}
+
+/// Whether an address of this machine has a limited lifetime, as one from DHCP does.
+fn is_leased(address: Ipv4Addr) -> bool {
+    let mut ip = Command::new("ip");
+    ip.args([
+        "-4",
+        "-o",
+        "address",
+        "show",
+        "dynamic",
+        "to",
+        &address.to_string(),
+    ]);
+    ip.output().is_ok_and(|it| !it.stdout.is_empty())
 }
 
 /// Where others may reach a node: at its own address, where its sshd listens, or at the address

@@ -11,6 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::config;
+use crate::link::control;
 use crate::sys::abi::bit;
 use crate::sys::outage::{self, Monitor};
 use crate::sys::unix::{SIGINT, SIGQUIT, SIGTERM};
@@ -59,8 +60,11 @@ fn watch(stream: &TcpStream, signals: &mpsc::Receiver<(i32, Instant)>) -> io::Re
             received => undelivered.extend(received),
         }
         let was_unreachable = monitor.is_unreachable();
-        let info = monitor.update(stream)?;
-        undelivered.retain(|(_, at)| at.elapsed() < info.since_ack + CLOCK_TICK);
+        let (now, info) = (Instant::now(), monitor.update(stream)?);
+        if !undelivered.is_empty() {
+            let silence = info.since_ack.max(control::backlog(stream).silence);
+            undelivered.retain(|(_, at)| now - *at < silence + CLOCK_TICK);
+        }
         if !monitor.is_unreachable() {
             continue;
         }

@@ -16,6 +16,7 @@ use crate::home::mover::stubs;
 use crate::home::warden::link::Hosts;
 use crate::home::warden::tree::{Tree, is_stopped};
 use crate::image::areas;
+use crate::link::control;
 use crate::sys::ids::Pid;
 use crate::sys::outage::{self, Monitor};
 use crate::sys::stub::Snapshot;
@@ -164,13 +165,16 @@ impl Watched {
 
 impl Channel {
     fn has_termination_request(&self) -> io::Result<bool> {
+        let is_encrypted = ktls::is_active(&self.stream);
+        let is_in_last = |bytes| {
+            let signals = self.stub.undelivered_signals(bytes, is_encrypted);
+            [SIGINT, SIGQUIT, SIGTERM]
+                .iter()
+                .any(|signal| signals.contains(signal))
+        };
         let bytes = outage::unacknowledged(&self.stream)?;
-        let signals = self
-            .stub
-            .undelivered_signals(bytes, ktls::is_active(&self.stream));
-        Ok([SIGINT, SIGQUIT, SIGTERM]
-            .iter()
-            .any(|signal| signals.contains(signal)))
+        // The first test avoids a query for most channels.
+        Ok(is_in_last(u32::MAX) && is_in_last(bytes + control::backlog(&self.stream).bytes))
     }
 }
 

@@ -13,7 +13,6 @@ use super::{LISTENERS, Server};
 use crate::config::links::Route;
 use crate::link::carrier::Transport;
 use crate::link::control::{Control, Event, Failure, Request, Status};
-use crate::link::mux::Link;
 use crate::link::poller::{self, unless_blocked};
 use crate::sys::{socket, unix};
 
@@ -129,6 +128,10 @@ impl Server {
         {
             match request {
                 Request::Status(node) => self.reply(id, &self.status(node))?,
+                Request::Backlog(local, peer) => {
+                    let backlog = self.links.values().find_map(|it| it.backlog(local, peer));
+                    self.reply(id, &backlog.unwrap_or_default())?;
+                }
                 _ if !is_owner(client.uid) => return Err(io::ErrorKind::PermissionDenied.into()),
                 Request::Open { node, source } => {
                     let status = self.open(node, source);
@@ -165,9 +168,9 @@ impl Server {
     }
 
     /// Also closes the connection.
-    fn reply(&mut self, id: u64, status: &Status) -> io::Result<()> {
+    fn reply(&mut self, id: u64, reply: &impl serde::Serialize) -> io::Result<()> {
         let client = self.clients.all.remove(&id);
-        client.map_or(Ok(()), |client| client.control.send(status, None))
+        client.map_or(Ok(()), |client| client.control.send(reply, None))
     }
 
     fn open(&mut self, node: Ipv4Addr, source: Ipv4Addr) -> Status {
@@ -198,7 +201,6 @@ impl Server {
         Status {
             proxy: peer.map(|it| it.proxy.address),
             has_link: self.links_to(node).next().is_some(),
-            is_up: self.links_to(node).any(Link::is_up),
             failure: peer.and_then(|it| it.failure.clone()),
         }
     }

@@ -13,6 +13,7 @@ job handled mosrun -L -2 perl -e "$catches"
 kill -INT "$(cat handled.pid)"
 waitfor grep caught handled.out
 job cancelled mosbatch -2 perl -e "$counts" cancelled
+job early mosbatch -2 perl -e "$counts" cancelled
 job evicted mosrun -L -4 perl -e "$counts"
 job rebooted mosrun -L -4 perl -e '$| = 1; print "1\n"; pipe R, W; <R>'
 waitfor mosmigrate --wait "$(cat rebooted.pid)" 5
@@ -30,17 +31,15 @@ on 3 ip link set cable down
 sleep 30 & outage=$!
 touch cut
 kill "$(cat killed.pid)"
-kill -INT "$(cat interrupted.pid)"
+kill -INT "$(cat interrupted.pid)" "$(cat early.pid)"
 waitfor grep unreachable cancelled.err
 kill -INT "$(cat cancelled.pid)"
-# A link takes a signal for later delivery until it has noticed the outage.
-[ ! -e node-1/etc/mosix/links ] || kill -INT "$(cat interrupted.pid)" 2>/dev/null || :
 # These two may end before the user is told to wait.
 for name in killed interrupted; do
     finish $name
     echo "$name $status" $(grep -o "its signal handler cannot run" $name.err)
 done
-report cancelled survivor
+report early cancelled survivor
 waitfor sh -c 'mosps -Aw | grep "its node is unreachable"'
 waitfor sh -c 'mosps -Aw | grep "batch job; its node does not respond"'
 waitfor on 2 sh -c 'mosps -Vw | grep "its home node is unreachable"'
