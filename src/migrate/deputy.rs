@@ -202,16 +202,16 @@ impl Deputy {
             self.answer()?;
         }
         if !self.later.is_empty() {
-            if let Some((request, input)) = self.with_later(request, input) {
-                return self.send_now(&request, &input);
+            if let Some((request, list)) = self.with_later(request, input) {
+                return self.send_now(&request, input, &list);
             }
             self.make_later()?;
         }
-        self.send_now(request, input)
+        self.send_now(request, input, &[])
     }
 
-    fn send_now(&mut self, request: &Request, input: &[u8]) -> io::Result<()> {
-        debug_assert_eq!(request.in_len as usize, input.len());
+    fn send_now(&mut self, request: &Request, input: &[u8], list: &[u8]) -> io::Result<()> {
+        debug_assert_eq!(request.in_len as usize, input.len() + list.len());
         log::trace!(
             "request {} flags {:#x} {:x?}",
             request.nr,
@@ -224,25 +224,20 @@ impl Deputy {
             backlog::register(&self.stream, &self.answers);
         }
         let header = request.encode();
-        if input.len() <= SHORT_INPUT {
+        if input.len() <= SHORT_INPUT && list.is_empty() {
             let mut bytes = [0; REQUEST_LEN + SHORT_INPUT];
             bytes[..REQUEST_LEN].copy_from_slice(&header);
             bytes[REQUEST_LEN..][..input.len()].copy_from_slice(input);
-            return self.write_all(&bytes[..REQUEST_LEN + input.len()], &[]);
+            return self.write_all(&mut [IoSlice::new(&bytes[..REQUEST_LEN + input.len()])]);
         }
-        self.write_all(&header, input)
+        self.write_all(&mut [&header[..], input, list].map(IoSlice::new))
     }
 
-    fn write_all(&mut self, mut first: &[u8], mut second: &[u8]) -> io::Result<()> {
-        while !first.is_empty() || !second.is_empty() {
-            let parts = [IoSlice::new(first), IoSlice::new(second)];
-            match (&*self.stream).write_vectored(&parts) {
+    fn write_all(&mut self, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+        while !parts.is_empty() {
+            match (&*self.stream).write_vectored(parts) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(sent) => {
-                    let of_first = sent.min(first.len());
-                    first = &first[of_first..];
-                    second = &second[sent - of_first..];
-                }
+                Ok(sent) => IoSlice::advance_slices(&mut parts, sent),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.wait_for(&[(self.raw_fd(), Interest::Write)])?;
@@ -310,7 +305,7 @@ impl Deputy {
         if self.is_unheeded || !self.later.is_empty() {
             return Ok(None);
         }
-        self.send_now(request, input)?;
+        self.send_now(request, input, &[])?;
         while self.answers() {
             match self.read_frame()? {
                 StubFrame::Reply { value, .. } => return Ok(Some(value)),

@@ -82,6 +82,16 @@ pub(crate) fn timestamps_all_writers(kind: u64) -> bool {
     .contains(&(kind as _))
 }
 
+pub(crate) const O_NOATIME: u64 = libc::O_NOATIME as u64;
+pub(crate) const SEEK_DATA: u64 = libc::SEEK_DATA as u64;
+/// `FS_IOC_FIEMAP`.
+pub(crate) const FIEMAP: u64 = 0xc020_660b;
+
+/// A `struct fiemap` for one byte and no extents. Its `FIEMAP_FLAG_SYNC` applies to the whole file.
+pub(crate) fn syncing_fiemap() -> Vec<u8> {
+    [0, 1, 1, 0].map(u64::to_le_bytes).concat()
+}
+
 /// A `struct file_handle` of the largest size.
 pub(crate) type FileHandle = [u8; 8 + libc::MAX_HANDLE_SZ as usize];
 

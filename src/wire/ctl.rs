@@ -21,9 +21,6 @@ pub const ADDRESS_OF: &str = "addressof";
 /// of its guest, which is the open's third argument: the value is 1 then, otherwise 0.
 pub const HAS_ALONE: &str = "hasalone";
 
-/// The pseudo-file that returns 1 if the file whose fd is the third argument cannot change unless its change time does.
-pub(crate) const IS_STABLE: &str = "isstable";
-
 /// Name in the program interface by which a host has the warden watch who touches the home process's memory, by a `userfaultfd` of that process whose
 /// number is the open's third argument. The warden writes a list for `channel::LIST` to where `channel::ASIDE` says, which puts the memory aside; before, that
 /// place begins with the count of ranges that are to stay where they are, and those (64-bit numbers). The value is the length of the list, or 0.

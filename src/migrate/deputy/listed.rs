@@ -21,7 +21,7 @@ const PLAIN: u64 = channel::PROGRAM
     | channel::OUT_BY_RESULT
     | channel::HEARD
     | 0xffff << channel::HEARD_SHIFT;
-/// Longer input is not copied for that.
+/// Longer input may leave no room for the list.
 const SHORT: usize = 256 << 10;
 
 /// An argument of a call.
@@ -165,6 +165,16 @@ impl Deputy {
         self.make_room(has_room)
     }
 
+    /// Defers a read of a file's first byte, which updates its access time.
+    pub(crate) fn read_later(&mut self, fd: u64) -> io::Result<()> {
+        let has_room = self.later.add(Left {
+            nr: abi::SYS_PREAD64,
+            args: [fd, 0, 1, 0, 0, 0],
+            input: Some((1, vec![0])),
+        });
+        self.make_room(has_room)
+    }
+
     /// Withdraws a deferred `lseek` of `fd`. Returns false if there is none.
     pub(crate) fn cancel_seek(&mut self, fd: u64) -> bool {
         self.later.cancel_seek(fd)
@@ -222,7 +232,7 @@ impl Deputy {
         Ok(())
     }
 
-    /// This request with the calls that were left for later before its own, if it can have a list.
+    /// This request with the calls that were left for later before its own, if it can have a list, and what follows its input.
     pub(super) fn with_later(
         &mut self,
         request: &Request,
@@ -232,15 +242,13 @@ impl Deputy {
         if !is_plain || request.in_ptr != 0 || request.mask != 0 || input.len() > SHORT {
             return None;
         }
-        let mut all = Vec::with_capacity(input.len() + (self.later.len() + 1) * LISTED_LEN);
-        all.extend_from_slice(input);
-        all.resize(input.len().next_multiple_of(8), 0);
-        let mask = self.base + channel::INLINE_IN + all.len() as u64;
+        let mut all = vec![0; input.len().next_multiple_of(8) - input.len()];
+        let mask = self.base + channel::INLINE_IN + (input.len() + all.len()) as u64;
         let left = self.later.take();
         all.extend(encode(&Vec::from_iter(left.iter().map(line_of)), mask).0);
         let joined = Request {
             flags: request.flags | channel::LIST,
-            in_len: all.len() as u64,
+            in_len: (input.len() + all.len()) as u64,
             mask,
             ..request.clone()
         };

@@ -9,7 +9,7 @@ usage="usage: $0 BINARY [pool] [make] [pipeline] [counter] [import] [headers] [f
 #   pipeline  two CPUs   socat, with the second stage placed on node 2
 #   counter   one CPU    none
 #
-# The other cases measure file access. They run twice under "mosrun -L -2", and the second run is timed.
+# The other cases measure file access. They run under "mosrun -L -2". Except for "readers", a second run is timed.
 #
 # "speed" is native time / time. "mos-first" has no usage history. The "-map" rows leave out the interpreter's startup, imports
 # and connecting to Dask; they include starting the pool.
@@ -125,10 +125,12 @@ make_tree() {
 prepare_find() { make_tree; on_node_2 "find tree -name 7"; }
 prepare_grep() { make_tree; on_node_2 "grep -rl tree/1/7 tree"; }
 
-# Each run starts with a new version of the file.
+# Each run starts with an empty cache, which takes only files that are a second old.
 prepare_readers() {
     head -c $((SIZE * 5))M /dev/urandom >input
-    on_node_2 "touch input; sleep 0.2; for _ in 1 2 3 4 5 6 7 8; do cksum input & done; wait"
+    sync input; sleep 1
+    on_node_2 "for _ in 1 2 3 4 5 6 7 8; do cksum input & done; wait"
+    mode=--time
 }
 
 # Sends all packets through delay.c, except those from 127.0.0.1 to itself.

@@ -12,7 +12,7 @@
 enum { LARGE = 1200 << 10, NAMES = 6 };
 enum { PIPE, SIGNAL, MEMORY, CHILD, SELF, LOCK, WAYS };
 static const char *names[NAMES] = {"a", "b", "d/a", "e/a", "link/a", "large"};
-static int inbox[3][2], me, may_mount, kept;
+static int inbox[3][2], me, may_mount, is_remote, kept;
 static volatile sig_atomic_t signalled;
 static volatile struct { int step, pids[3]; } *shared;
 static unsigned long sum;
@@ -27,7 +27,7 @@ static void change(unsigned seed) {
     int what = rand_r(&seed) % 13, value = rand_r(&seed), fd = -1;
     const char *name = names[rand_r(&seed) % (NAMES - 1)], *other = names[rand_r(&seed) % (NAMES - 1)];
     switch (what) {
-    case 0 ... 2: add(pwrite(fd = open(name, O_WRONLY | O_CREAT, 0644), &value, 4, value % 50)); break;
+    case 0 ... 2: add(pwrite(fd = open(name, O_WRONLY | O_CREAT, 0644), &value, 4, value % 2 ? value % 50 : 8188 + value % 50 * 8)); break;
     case 3: rename(name, other); break;
     case 4: unlink(name); break;
     case 5: chmod(name, 0200 | (value & 0555)); break;
@@ -46,8 +46,8 @@ static void change(unsigned seed) {
         if (me || value % 3 == 0)
             munmap(mapped, LARGE), mapped = 0;
         break;
-    /* The large file becomes old enough to be cached. */
-    default: usleep(120000);
+    /* The files become old enough to be cached. */
+    default: usleep(is_remote && value % 3 == 0 ? 1050000 : 0);
     }
     close(fd);
 }
@@ -57,7 +57,7 @@ static void read_all(int fd, size_t piece) {
     struct stat status;
     EQ(fstat(fd, &status), 0);
     add(status.st_size), add(fcntl(fd, F_GETFL));
-    for (long count; memset(data, 0, 64), (count = add(read(fd, data, piece))) > 0;)
+    for (long count; memset(data, 0, 9000), (count = add(read(fd, data, piece))) > 0;)
         for (long i = 0; i * 8 < count; i++)
             add(data[i] == -1 ? 1 : data[i]);
     add(lseek(fd, 0, SEEK_CUR));
@@ -176,7 +176,7 @@ static void play(unsigned seed, int steps, int node) {
 }
 
 int main(int argc, char **argv) {
-    may_mount = argc > 5;
+    may_mount = argc > 5, is_remote = atoi(argv[3]);
     EQ(system("mkdir d e; ln -s d link; touch lock data flag; seq 300000 | head -c 1228800 >large"), 0);
     shared = mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     signal(SIGUSR1, on_signal);

@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <signal.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <sys/time.h>
@@ -34,12 +35,39 @@ static void replace_with_fifo(const char *path) {
     assert(unlink(path) == 0 && mkfifo(path, 0600) == 0);
 }
 
+static void check_access_times(const char *path, const char *other) {
+    struct stat status;
+    for (int round = 0; round < 8; round++) {
+        assert(utimes(path, (struct timeval[]){{1}, {1}}) == 0);
+        read_file(other);
+        int fd = open(path, O_RDONLY), reads = round % 4;
+        assert(!reads || read(fd, &status, 1) == 1);
+        assert((round == 7 ? fstat(fd, &status) : stat(path, &status)) == 0);
+        getppid();
+        dprintf(1, "%d %o\n", status.st_atime > 1, fcntl(fd, F_GETFL));
+        close(fd);
+    }
+}
+
+static void check_closed_fd(const char *path) {
+    char name[12];
+    struct stat status;
+    int fds = open("/proc/self/fd", O_RDONLY), fd = open(path, O_RDONLY);
+    sprintf(name, "%d", fd);
+    assert(fstatat(fds, name, &status, 0) == 0 && close(fd) == 0);
+    assert(fstatat(fds, name, &status, 0) == -1);
+}
+
 static void on_alarm(int signo) {}
 
 int main(int argc, char **argv) {
     if (!strcmp(argv[1], "read")) {
         read_file(argv[2]);
         read_file(argv[3]);
+    } else if (!strcmp(argv[1], "atime")) {
+        check_access_times(argv[2], argv[3]);
+    } else if (!strcmp(argv[1], "closed")) {
+        check_closed_fd(argv[2]);
     } else if (!strcmp(argv[1], "lock")) {
         int fd = lock(argv[3]);
         read_file(argv[2]);

@@ -77,10 +77,23 @@ impl Batch {
         self.entries[self.cursor].as_ref()
     }
 
-    /// Call when `fd` is closed without a request.
+    /// Call when `fd` is closed or created without a request.
     pub fn forget(&mut self, fd: Fd) {
+        // Any path with that number may lead through `/proc/self/fd`.
+        let number = fd.0.to_string();
+        let has_number = |path: &[u8]| {
+            path.split(|byte| *byte == b'/')
+                .any(|it| it == number.as_bytes())
+        };
         for entry in &mut self.entries {
-            entry.take_if(|(query, _)| query.fd == fd);
+            entry.take_if(|(query, _)| query.fd == fd || has_number(&query.path));
+        }
+    }
+
+    /// Call when a file's status changes without a request.
+    pub fn forget_inode(&mut self, inode: u64) {
+        for entry in &mut self.entries {
+            entry.take_if(|(query, answer)| answer.inode(query.kind) == Some(inode));
         }
     }
 }

@@ -4,11 +4,13 @@
 //! version after the block was read, and is used only while the file has a valid view.
 
 use std::io;
+use std::time::Duration;
 
 use super::nfs::NfsFile;
 use super::open_file::{FileType, Read, View};
 use super::query::{Asked, Kind, Query};
 use super::segment::{BLOCK, Extents, Lookup};
+use super::stable::{Clock, Proof, is_old};
 use super::{FileCache, new_script};
 use crate::config::{Feature, Optimization};
 use crate::guest::forward;
@@ -18,7 +20,6 @@ use crate::sys::ids::Fd;
 use crate::sys::mem::word64;
 use crate::sys::{abi, filesystems};
 use crate::syscall::GuestMemory;
-use crate::wire::ctl::IS_STABLE;
 
 /// Smaller files do not repay the requests that find a source.
 pub const MIN_FILE: u64 = 512 << 10;
@@ -86,10 +87,13 @@ impl FileCache {
         {
             return Ok(None);
         }
-        let Some((version, filesystem)) = self.identify(current, fd)? else {
+        let Some((version, filesystem, now)) = self.identify(current, fd)? else {
             self.files.get_or_add(current, fd).search_at = u64::MAX;
             return Ok(None);
         };
+        if filesystem != filesystems::NFS && !is_old(&version, now) {
+            return Ok(None);
+        }
         if read.offset.is_none() && !current.fds().info(fd).is_exclusive {
             if current.fds().has_sent() || !current.deputy().has_alone(fd.0)? {
                 return Ok(None);
@@ -99,8 +103,15 @@ impl FileCache {
         let source = if filesystem == filesystems::NFS {
             NfsFile::open(current, fd, version)?.map(Source::Nfs)
         } else {
-            let is_stable = current.deputy().ask_warden(IS_STABLE, 0, fd.arg())? == 1;
-            is_stable.then(|| Source::Cache(Extents::new(version.identity(current.home().node))))
+            let mut script = new_script(current);
+            let proof = Proof::ask(&mut script, Arg::Word(fd.arg()));
+            // This updates the access time.
+            let byte = Arg::Output(script.output(1));
+            let read = script.call(abi::SYS_PREAD64, &[Arg::Word(fd.arg()), byte, Arg::Word(1)]);
+            let results = self.validate(current, fd, &version, (script, None))?;
+            results
+                .is_some_and(|it| proof.holds(&it, &version) && it.value(read) == 1)
+                .then(|| Source::Cache(Extents::new(version.identity(current.home().node))))
         };
         Ok(source.map(|source| Blocks {
             version,
@@ -110,12 +121,18 @@ impl FileCache {
         }))
     }
 
-    /// Finds the file's type. Returns its status and filesystem type if it may have a source.
-    fn identify(&mut self, current: &mut Current, fd: Fd) -> io::Result<Option<(FileStat, u64)>> {
+    /// Finds the file's type. If it may have a source, returns its status, its filesystem type and
+    /// home's time.
+    fn identify(
+        &mut self,
+        current: &mut Current,
+        fd: Fd,
+    ) -> io::Result<Option<(FileStat, u64, Duration)>> {
         let mut script = new_script(current);
         let stat = Asked::fstat(&mut script, Arg::Word(fd.arg()));
         let statfs = Query::new(Kind::Fstatfs, fd, Vec::new()).ask(&mut script);
         let flags = script.call(abi::SYS_FCNTL, &[fd.arg(), abi::F_GETFL].map(Arg::Word));
+        let clock = Clock::ask(&mut script);
         let results = self.request(current, script, None)?;
         let (Some(stat), Some(statfs)) = (stat.success(&results), statfs.success(&results)) else {
             return Ok(None);
@@ -128,7 +145,8 @@ impl FileCache {
         }
         let is_supported =
             filesystem == filesystems::NFS || filesystems::timestamps_all_writers(filesystem);
-        Ok((is_plain && is_supported && stat.size >= MIN_FILE).then_some((stat, filesystem)))
+        Ok((is_plain && is_supported && stat.size >= MIN_FILE)
+            .then(|| (stat, filesystem, clock.time(&results))))
     }
 
     /// Returns the offset and the number of the bytes read, or `None` to give up the source.
@@ -253,6 +271,7 @@ impl FileCache {
             View {
                 position,
                 stat,
+                has_access_time: true,
                 flags: None,
                 offset,
                 head: None,

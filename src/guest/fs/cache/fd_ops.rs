@@ -3,7 +3,7 @@
 use std::io;
 
 use super::FileCache;
-use super::open_file::{FileOp, FileType, Read, View};
+use super::open_file::{FileOp, FileType, FirstRead, Read, View};
 use crate::config::Optimization;
 use crate::guest::fs::deferred::record_success;
 use crate::guest::host::Syscall;
@@ -44,6 +44,10 @@ impl FileCache {
     fn note(&mut self, current: &Current, fd: Fd, op: FileOp) {
         match (op, self.files.get(current, fd)) {
             (FileOp::Lock, _) => self.uses_locks = true,
+            (FileOp::Stat { .. }, _) => self.head_size.on_stat(fd),
+            (FileOp::Close, _) if self.head_size.last_fd() == Some(fd) => {
+                self.head_size.learn(self.predictor.history())
+            }
             (FileOp::Duplicate { .. }, _) => self.duplicates_directories = true,
             (FileOp::Seek { offset, whence }, Some(file))
                 if (offset, whence) != (0, abi::SEEK_CUR) =>
@@ -71,7 +75,10 @@ impl FileCache {
         let (fd, may_defer) = (call.fd(), Optimization::DeferredSyscalls.is_enabled());
         Ok(match op {
             FileOp::Read(read) => match self.read_head(current, fd, read) {
-                Some((start, count)) => self.finish_read(current, fd, read, start, count)?,
+                Some((start, count)) => {
+                    self.update_access_time(current, fd)?;
+                    self.finish_read(current, fd, read, start, count)?
+                }
                 None => self.read_blocks(current, fd, read)?,
             },
             FileOp::List { buffer, len } => self.list(current, fd, buffer, len),
@@ -79,6 +86,7 @@ impl FileCache {
                 let memory = current.memory();
                 let view = self
                     .view(current, fd)
+                    .filter(|view| view.has_access_time)
                     .filter(|_| path.is_none_or(|path| memory.read_cstr(path, 1).is_ok()));
                 view.and_then(|view| memory.write(buffer, &view.stat).ok())
                     .map(|()| 0)
@@ -101,6 +109,7 @@ impl FileCache {
                 match self.lowest_free_fd(current, min) {
                     Some(new) => {
                         self.mark_fd(new, false);
+                        self.batch.forget(new);
                         defer(current, call, new.0.into())?
                     }
                     None => None,
@@ -140,10 +149,23 @@ impl FileCache {
             .or(head.reaches_end.then_some(rest))?;
         current.memory().write(read.buffer, data).ok()?;
         head.cursor = start + data.len() as u64;
-        if let Some(stat) = head.stat_after.take() {
-            view.stat = stat;
-        }
         Some((start, data.len() as u64))
+    }
+
+    fn update_access_time(&mut self, current: &mut Current, fd: Fd) -> io::Result<()> {
+        let Some(view) = self.files.get(current, fd).and_then(|it| it.view.as_mut()) else {
+            return Ok(());
+        };
+        match view.head.as_mut().and_then(|head| head.first_read.take()) {
+            Some(FirstRead::Reveal(stat)) => view.stat = stat,
+            Some(FirstRead::Repeat) => {
+                view.has_access_time = false;
+                self.batch.forget_inode(FileStat::parse(&view.stat).inode);
+                current.deputy().read_later(fd.arg())?;
+            }
+            None => {}
+        }
+        Ok(())
     }
 
     pub(super) fn finish_read(

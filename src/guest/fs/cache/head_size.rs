@@ -1,44 +1,78 @@
 //! Decides how much of a file to read with its open: as much as the program read of it last time,
-//! or else of the previous file.
+//! or else of the previous file with that extension, or else of the previous file.
 
-use super::history::History;
+use std::collections::BTreeMap;
+
+use super::history::{History, key};
 use super::open_file::Read;
 use crate::sys::ids::Fd;
 
 /// Sizes are counted in these. One covers the two reads of the dynamic loader.
 const UNIT: u64 = 1024;
-const MAX_UNITS: u8 = 128;
+const MAX_EXTENSIONS: usize = 64;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    units: u8,
+    /// The program calls `fstat` after it has read.
+    pub needs_access_time: bool,
+}
+
+impl Usage {
+    pub fn bytes(self) -> u64 {
+        u64::from(self.units) * UNIT
+    }
+}
+
+#[derive(Clone, Copy)]
+pub struct Choice {
+    pub usage: Usage,
+    key: Option<u64>,
+    extension: u64,
+}
 
 struct Opened {
     fd: Fd,
-    key: Option<u64>,
+    choice: Choice,
     size: u64,
     /// The end of what the program has tried to read.
     wanted: u64,
+    needs_access_time: bool,
 }
 
 #[derive(Default)]
 pub struct HeadSize {
     last: Option<Opened>,
-    chosen: u8,
-    default: u8,
+    by_extension: BTreeMap<u64, Usage>,
+    default: Usage,
 }
 
 impl HeadSize {
     /// `key` identifies the path in the history.
-    pub fn choose(&mut self, history: &History, key: Option<u64>) -> u64 {
+    pub fn choose(&mut self, history: &History, key: Option<u64>, name: &[u8]) -> Choice {
         self.learn(history);
-        let recorded = key.and_then(|key| history.get(key)?.first().copied());
-        self.chosen = recorded.unwrap_or(self.default).min(MAX_UNITS);
-        u64::from(self.chosen) * UNIT
+        let extension = extension(name);
+        let usage = match key.and_then(|key| history.get(key)).as_deref() {
+            Some(&[units, flag]) => Usage {
+                units,
+                needs_access_time: flag != 0,
+            },
+            _ => *self.by_extension.get(&extension).unwrap_or(&self.default),
+        };
+        Choice {
+            usage,
+            key,
+            extension,
+        }
     }
 
-    pub fn on_open(&mut self, fd: Fd, key: Option<u64>, size: u64) {
+    pub fn on_open(&mut self, fd: Fd, choice: Choice, size: u64) {
         self.last = Some(Opened {
             fd,
-            key,
+            choice,
             size,
             wanted: 0,
+            needs_access_time: false,
         });
     }
 
@@ -53,16 +87,62 @@ impl HeadSize {
         }
     }
 
+    pub fn on_stat(&mut self, fd: Fd) {
+        if let Some(last) = self.last.as_mut().filter(|last| last.fd == fd) {
+            last.needs_access_time |= last.wanted > 0;
+        }
+    }
+
     pub fn learn(&mut self, history: &History) {
         let Some(last) = self.last.take() else {
             return;
         };
-        self.default = match last.wanted >= last.size {
-            true => MAX_UNITS,
-            false => last.wanted.div_ceil(UNIT).min(MAX_UNITS.into()) as u8,
+        let units = match last.wanted >= last.size {
+            true => u8::MAX,
+            false => last.wanted.div_ceil(UNIT).try_into().unwrap_or(u8::MAX),
         };
-        if let Some(key) = last.key.filter(|_| self.default != self.chosen) {
-            history.put(key, &[self.default]);
+        let usage = Usage {
+            units,
+            needs_access_time: last.needs_access_time,
+        };
+        self.default.units = units;
+        if self.by_extension.len() == MAX_EXTENSIONS {
+            self.by_extension.clear();
         }
+        self.by_extension.insert(last.choice.extension, usage);
+        if let Some(key) = last.choice.key.filter(|_| usage != last.choice.usage) {
+            history.put(key, &[units, usage.needs_access_time.into()]);
+        }
+    }
+}
+
+/// Identifies the last extension that is not a number.
+fn extension(name: &[u8]) -> u64 {
+    let parts = Vec::from_iter(name.split(|byte| *byte == b'.').skip(1));
+    key(parts.iter().rfind(|it| !it.iter().all(u8::is_ascii_digit)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn libraries_and_modules_are_told_apart() {
+        let (history, mut sizes) = (History::default(), HeadSize::default());
+        let mut open = |name: &str, len| {
+            let choice = sizes.choose(&history, None, name.as_bytes());
+            sizes.on_open(Fd(3), choice, 9000);
+            sizes.on_read(
+                Fd(3),
+                Read {
+                    buffer: 0,
+                    len,
+                    offset: None,
+                },
+            );
+            choice.usage.units
+        };
+        assert_eq!([open("libc.so.6", 832), open("a.pyc", 9001)], [0, 1]);
+        assert_eq!([open("b.abi3.so", 832), open("b.pyc", 9001)], [1, 255]);
     }
 }

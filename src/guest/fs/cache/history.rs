@@ -6,6 +6,7 @@
 use std::collections::HashSet;
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Mutex;
 
@@ -17,9 +18,17 @@ use crate::sys::mem::word32;
 use crate::sys::unix;
 use crate::wire::control::HomeFile;
 
-const SLOT: usize = 1024;
-const SLOTS: u64 = 16384;
-const LEN: u64 = SLOTS * SLOT as u64;
+const SLOT: usize = 256;
+const TABLE: Table<SLOT> = Table {
+    start: 0,
+    slots: 48 << 10,
+};
+/// A second copy of the few values that fill their slot.
+const LONG: Table<1024> = Table {
+    start: TABLE.end(),
+    slots: 4 << 10,
+};
+const LEN: u64 = LONG.end();
 /// The checksum and the length.
 const HEADER: usize = 8;
 const MAX_ROOTS: usize = 4096;
@@ -59,6 +68,40 @@ fn checksum(key: u64, value: &[u8]) -> u32 {
     crc32fast::hash(value) ^ (key >> 32) as u32
 }
 
+/// The layout of a hash table in a segment, with slots of `SLOT` bytes.
+pub struct Table<const SLOT: usize> {
+    pub start: u64,
+    pub slots: u64,
+}
+
+impl<const SLOT: usize> Table<SLOT> {
+    pub const fn end(&self) -> u64 {
+        self.start + self.slots * SLOT as u64
+    }
+
+    fn offset(&self, key: u64) -> u64 {
+        self.start + (key % self.slots) * SLOT as u64
+    }
+
+    /// Fails if mosd has evicted the segment.
+    pub fn get(&self, segment: &File, key: u64) -> io::Result<Option<Vec<u8>>> {
+        let mut slot = [0; SLOT];
+        segment.read_exact_at(&mut slot, self.offset(key))?;
+        let value = slot[HEADER..].get(..word32(&slot, 4) as usize);
+        Ok(value
+            .filter(|it| word32(&slot, 0) == checksum(key, it))
+            .map(Vec::from))
+    }
+
+    /// Truncates a long value.
+    pub fn put(&self, segment: &File, key: u64, value: &[u8]) {
+        let value = &value[..value.len().min(SLOT - HEADER)];
+        let header = [checksum(key, value), value.len() as u32].map(u32::to_le_bytes);
+        // The next read detects an eviction.
+        let _ = segment.write_all_at(&[header.as_flattened(), value].concat(), self.offset(key));
+    }
+}
+
 impl History {
     /// Opens the node's table if necessary, or else a private one.
     pub fn attach(&self, task: &Task) {
@@ -71,30 +114,24 @@ impl History {
     }
 
     pub fn get(&self, key: u64) -> Option<Vec<u8>> {
-        let (mut table, mut slot) = (lock(&self.table), [0; SLOT]);
-        if table
-            .as_ref()?
-            .read_exact_at(&mut slot, key % SLOTS * SLOT as u64)
-            .is_err()
-        {
-            // mosd has evicted it.
+        let mut table = lock(&self.table);
+        let found = TABLE.get(table.as_ref()?, key);
+        if found.is_err() {
             *table = None;
-            return None;
         }
-        let value = slot[HEADER..].get(..word32(&slot, 4) as usize)?;
-        (word32(&slot, 0) == checksum(key, value)).then(|| value.to_vec())
+        let value = found.ok()??;
+        match value.len() < SLOT - HEADER {
+            true => Some(value),
+            false => LONG.get(table.as_ref()?, key).ok()?.or(Some(value)),
+        }
     }
 
-    /// Truncates a long value.
     pub fn put(&self, key: u64, value: &[u8]) {
-        let value = &value[..value.len().min(SLOT - HEADER)];
-        let header = [checksum(key, value), value.len() as u32].map(u32::to_le_bytes);
         if let Some(table) = &*lock(&self.table) {
-            // The next read detects an eviction.
-            let _ = table.write_all_at(
-                &[header.as_flattened(), value].concat(),
-                key % SLOTS * SLOT as u64,
-            );
+            if value.len() >= SLOT - HEADER {
+                LONG.put(table, key, value);
+            }
+            TABLE.put(table, key, value);
         }
     }
 
@@ -179,6 +216,6 @@ mod tests {
         history.put(key(1), &encode(&all));
         let found = Vec::from_iter(decode(&history.get(key(1)).unwrap()));
         assert!(found.len() > 100 && all.starts_with(&found));
-        assert_eq!(history.get(key(1) ^ 1 << 40), None);
+        assert_eq!(history.get(key(1).wrapping_add(TABLE.slots << 32)), None);
     }
 }

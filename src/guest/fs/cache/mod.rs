@@ -2,11 +2,12 @@
 //!
 //! Each request also executes the queries that are likely to follow. The results form a [`Batch`],
 //! which is valid until the program can have learned anything newer. What outlives a batch is shared
-//! by a user's guests on the node: the access history, and the blocks of large files.
+//! by a user's guests on the node: the access history, small files, and the blocks of large files.
 
 mod batch;
 mod blocks;
 mod fd_ops;
+mod head;
 mod head_size;
 mod history;
 mod nfs;
@@ -16,9 +17,11 @@ mod predict;
 mod query;
 mod readahead;
 mod segment;
+mod small_files;
+mod stable;
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use self::batch::Batch;
 use self::head_size::HeadSize;
@@ -28,6 +31,7 @@ use self::opening::Open;
 use self::predict::Predictor;
 use self::query::{Answer, Asked, CWD, Kind, Query, read_path};
 use self::readahead::Readahead;
+use self::small_files::SmallFiles;
 use crate::config::Optimization;
 use crate::guest::host::Syscall;
 use crate::guest::task::{Action, Current, Thread};
@@ -45,6 +49,7 @@ pub struct FileCache {
     files: OpenFiles,
     predictor: Predictor,
     head_size: HeadSize,
+    small_files: Arc<Mutex<SmallFiles>>,
     readahead: Readahead,
     /// The thread that made the last syscalls, and their number.
     streak: (Pid, u32),
@@ -69,6 +74,7 @@ impl FileCache {
             files: OpenFiles::default(),
             predictor: Predictor::new(history, program),
             head_size: HeadSize::default(),
+            small_files: Arc::default(),
             readahead: Readahead::default(),
             streak: (Pid(0), 0),
             free_fds: None,
@@ -81,14 +87,18 @@ impl FileCache {
 
     /// A child has a separate history, since it usually does something else.
     pub fn on_fork(&self, program: &str) -> FileCache {
-        FileCache::with_history(
-            Arc::clone(self.predictor.history()),
-            key((program, "child")),
-        )
+        self.successor(key((program, "child")))
     }
 
     pub fn on_exec(&self, program: &str) -> FileCache {
-        FileCache::with_history(Arc::clone(self.predictor.history()), key(program))
+        self.successor(key(program))
+    }
+
+    fn successor(&self, program: u64) -> FileCache {
+        FileCache {
+            small_files: Arc::clone(&self.small_files),
+            ..FileCache::with_history(Arc::clone(self.predictor.history()), program)
+        }
     }
 
     pub fn on_program_end(&mut self) {

@@ -7,9 +7,12 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread::JoinHandle;
 use std::time::{Duration, UNIX_EPOCH};
 
+use crate::guest::host::lock;
 use crate::guest::task::{Current, FileStat, padded};
 use crate::sys::abi;
 use crate::sys::filesystems::{FileHandle, NfsMount, empty_handle, handle_of, nfs_mounts};
@@ -26,16 +29,26 @@ const TICK: Duration = Duration::from_millis(20);
 /// A generous bound on the difference between that clock and this node's.
 const MAX_SKEW: Duration = Duration::from_secs(3600);
 
+/// The threads that have timed out. While one is blocked, the host starts no others.
+static STALLED: Mutex<Vec<JoinHandle<Option<()>>>> = Mutex::new(Vec::new());
+
+fn is_stalled() -> bool {
+    let mut threads = lock(&STALLED);
+    threads.retain(|thread| !thread.is_finished());
+    !threads.is_empty()
+}
+
 /// A thread makes all syscalls on the mount, because they can block indefinitely.
 pub struct NfsFile {
     requests: Sender<(u64, Vec<u8>)>,
     replies: Receiver<Vec<u8>>,
+    thread: Option<JoinHandle<Option<()>>>,
 }
 
 impl NfsFile {
     /// The search continues in the background; if it fails, so does the first read.
     pub fn open(current: &mut Current, fd: Fd, version: FileStat) -> io::Result<Option<NfsFile>> {
-        if version.size < MIN_FILE || version.ctime[1] == 0 {
+        if version.size < MIN_FILE || version.ctime[1] == 0 || is_stalled() {
             return Ok(None);
         }
         let local = nfs_mounts(&fs::read("/proc/self/mountinfo").unwrap_or_default());
@@ -73,17 +86,23 @@ impl NfsFile {
         let thread = std::thread::Builder::new()
             .name("nfs".to_owned())
             .spawn(serve);
-        Ok(thread.ok().map(|_| NfsFile { requests, replies }))
+        Ok(thread.ok().map(|thread| NfsFile {
+            requests,
+            replies,
+            thread: Some(thread),
+        }))
     }
 
     /// Fills `data`. After a failure, the file must not be used again.
-    pub fn read(&self, offset: u64, data: &mut Vec<u8>) -> bool {
-        self.requests.send((offset, std::mem::take(data))).is_ok()
-            && self
-                .replies
-                .recv_timeout(TIMEOUT)
-                .map(|filled| *data = filled)
-                .is_ok()
+    pub fn read(&mut self, offset: u64, data: &mut Vec<u8>) -> bool {
+        if self.requests.send((offset, std::mem::take(data))).is_err() {
+            return false;
+        }
+        let reply = self.replies.recv_timeout(TIMEOUT);
+        if reply == Err(mpsc::RecvTimeoutError::Timeout) {
+            lock(&STALLED).extend(self.thread.take());
+        }
+        reply.map(|filled| *data = filled).is_ok()
     }
 }
 

@@ -23,6 +23,8 @@ pub enum FileType {
 pub struct View {
     pub position: Position,
     pub stat: Vec<u8>,
+    /// No read has outdated `stat`.
+    pub has_access_time: bool,
     /// The result of `F_GETFL`.
     pub flags: Option<u64>,
     /// `None` if it is shared. Home's copy follows by a deferred `lseek`.
@@ -37,8 +39,15 @@ pub struct Head {
     pub reaches_end: bool,
     /// Where the last read ended.
     pub cursor: u64,
-    /// The status with the new access time, until the program reads.
-    pub stat_after: Option<Vec<u8>>,
+    pub first_read: Option<FirstRead>,
+}
+
+/// How the program's first read updates the access time.
+pub enum FirstRead {
+    /// Home has not updated it, and must read again.
+    Repeat,
+    /// This status has the new time.
+    Reveal(Vec<u8>),
 }
 
 #[derive(Default)]

@@ -4,6 +4,7 @@
 
 use std::io;
 
+use super::head::AskedHead;
 use super::open_file::{FileType, Head, View};
 use super::query::{Answer, Asked, CWD, Kind, Query, read_path};
 use super::{FileCache, blocks, new_script};
@@ -27,17 +28,12 @@ const LISTING_LEN: u64 = 32 << 10;
 pub struct Open {
     /// The `stat` that resolves the path in the same way.
     pub lookup: Query,
-    flags: u64,
+    pub flags: u64,
 }
 
 /// The syscalls that follow the open and its `fstat`.
 enum Contents {
-    File {
-        read: Step,
-        len: u64,
-        stat: Asked,
-        key: Option<u64>,
-    },
+    File(Box<AskedHead>),
     /// fts(3) repeats the lookup and asks for the filesystem type before it reads.
     Directory {
         lookup: Asked,
@@ -100,7 +96,10 @@ impl FileCache {
         let (opened, guard) = open.ask(&mut script);
         let stat = Asked::fstat(&mut script, Arg::Result(opened));
         let contents = match guard {
-            Some(_) => self.ask_file(&mut script, open, Arg::Result(opened), stat),
+            Some(_) => {
+                let head = self.ask_head(current, &mut script, open, Arg::Result(opened), stat);
+                Contents::File(Box::new(head))
+            }
             None => ask_directory(&mut script, open, Arg::Result(opened)),
         };
         let probes = (guard.is_none() && self.duplicates_directories && self.free_fds.is_none())
@@ -137,7 +136,7 @@ impl FileCache {
             self.mark_fd(fd, false);
             self.predictor.end_run();
             if let Some(stat) = stat.success(&results) {
-                self.on_opened(current, (fd, open), stat, &contents, &results);
+                self.on_opened(current, (fd, open), stat, contents, &results);
             }
             Action::ReplyCheckingFds(value)
         } else if value == -i64::from(ENOENT) || guard.as_ref().is_some_and(Answer::is_missing) {
@@ -155,64 +154,30 @@ impl FileCache {
         Ok(Some(action))
     }
 
-    fn ask_file(&mut self, script: &mut Script, open: &Open, fd: Arg, stat: Asked) -> Contents {
-        let key = (open.lookup.fd == CWD).then(|| self.predictor.key_of("head", &open.lookup));
-        let len = match Optimization::Readahead.is_enabled() {
-            true => self.head_size.choose(self.predictor.history(), key),
-            false => 0,
-        };
-        // The path may have changed since its `stat`.
-        let args = [fd, Arg::Tail, Arg::Word(len), Arg::Word(0)];
-        let read = script.call_if(stat.output + FileStat::BLOCKS, 3, abi::SYS_PREAD64, &args);
-        script.return_tail(read, len);
-        Contents::File {
-            read,
-            len,
-            stat: Asked::fstat(script, fd),
-            key,
-        }
-    }
-
     fn on_opened(
         &mut self,
         current: &mut Current,
         (fd, open): (Fd, &Open),
         stat: Vec<u8>,
-        contents: &Contents,
+        contents: Contents,
         results: &Results,
     ) {
         let (status, position) = (FileStat::parse(&stat), self.batch.push_position());
-        let (file_type, head) = match *contents {
-            Contents::File {
-                read,
-                len,
-                stat,
-                key,
-            } if status.is_regular() => {
-                let Some(data) = results.tail(read) else {
-                    return;
-                };
-                self.head_size.on_open(fd, key, status.size);
+        let (file_type, head) = match contents {
+            Contents::File(asked) if status.is_regular() && asked.has_read(results) => {
+                self.head_size.on_open(fd, asked.choice, status.size);
                 current.cache_stat(fd, status);
                 let info = current.fds_mut().info_mut(fd);
                 info.medium = Some(Medium::File);
                 if let Some(proven) = &mut info.proven {
                     proven.seeks = true;
                 }
-                // The status and the data share a position only if they agree.
-                let after = stat
-                    .success(results)
-                    .filter(|it| FileStat::parse(it).is_same_version(&status));
-                let head = after.map(|after| Head {
-                    position,
-                    data: data.to_vec(),
-                    reaches_end: data.len() as u64 == status.size && status.size < len,
-                    cursor: 0,
-                    stat_after: Some(after),
-                });
-                (FileType::Regular, head)
+                (
+                    FileType::Regular,
+                    self.take_head(*asked, results, &status, position),
+                )
             }
-            Contents::File { .. } => return,
+            Contents::File(_) => return,
             Contents::Directory {
                 lookup,
                 statfs,
@@ -236,7 +201,7 @@ impl FileCache {
                         data: results.tail(list)?.to_vec(),
                         reaches_end: results.value(more) == 0,
                         cursor: 0,
-                        stat_after: None,
+                        first_read: None,
                     })
                 });
                 (FileType::Directory, head)
@@ -249,6 +214,7 @@ impl FileCache {
             View {
                 position,
                 stat,
+                has_access_time: true,
                 flags,
                 offset: Some(0),
                 head,

@@ -3,7 +3,7 @@
 //! A *run* is the queries between two requests that cannot be avoided, such as successful opens.
 //! For each request within a run, the history records the rest of the run.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use super::history::{History, decode, encode, key};
@@ -13,6 +13,8 @@ use crate::config::Optimization;
 const MAX_RUN: usize = 96;
 const MAX_RECENT: usize = 128;
 const MAX_REPEATED: usize = 32;
+const MAX_SUCCESSORS: usize = 1024;
+const MAX_CHAIN: usize = 8;
 
 /// A request, and where its successors are recorded.
 pub struct Anchor {
@@ -31,7 +33,12 @@ pub struct Predictor {
     anchors: Vec<(Anchor, usize)>,
     run_key: u64,
     previous_key: u64,
-    recent: VecDeque<Query>,
+    /// With their keys, which compare faster.
+    recent: VecDeque<(u64, Query)>,
+    /// What has last followed a query in this process.
+    next_query: HashMap<u64, Query>,
+    /// The same for names within any one directory.
+    next_name: HashMap<u64, Vec<u8>>,
     /// The output of the last `getdents64`.
     listing: Vec<u8>,
 }
@@ -46,6 +53,8 @@ impl Predictor {
             run_key: 0,
             previous_key: 0,
             recent: VecDeque::new(),
+            next_query: HashMap::new(),
+            next_name: HashMap::new(),
             listing: Vec::new(),
         }
     }
@@ -86,6 +95,8 @@ impl Predictor {
         let (rank, recorded) = found.unwrap_or((keys.len(), Vec::new()));
         let mut queries = Vec::from_iter(decode(&recorded).take(MAX_RUN));
         if rank > 1 {
+            queries.splice(..0, self.chain(query));
+            queries.truncate(MAX_RUN);
             queries.extend(self.repeated());
         }
         let expected = (rank == 0 || queries.is_empty()).then(|| queries.clone());
@@ -112,15 +123,49 @@ impl Predictor {
         (rest.next()? == name).then(|| rest.take(count).map(sibling).collect())
     }
 
+    /// Continues a search that the process has made before: through the same directories, or for
+    /// the same names in another directory.
+    fn chain(&self, query: &Query) -> Vec<Query> {
+        let next = |query: &Query| {
+            let (directory, name) = query.split();
+            self.next_query.get(&key(query)).cloned().or_else(|| {
+                let path = [directory, self.next_name.get(&key(name))?].concat();
+                Some(Query {
+                    path,
+                    ..query.clone()
+                })
+            })
+        };
+        std::iter::successors(next(query), next)
+            .take(MAX_CHAIN)
+            .collect()
+    }
+
+    fn note_successor(&mut self, query: &Query) {
+        let Some(previous) = self.run.last().filter(|it| it.fd == CWD && query.fd == CWD) else {
+            return;
+        };
+        if self.next_query.len() == MAX_SUCCESSORS {
+            self.next_query.clear();
+            self.next_name.clear();
+        }
+        self.next_query.insert(key(previous), query.clone());
+        let ((directory, first), (other, second)) = (previous.split(), query.split());
+        if directory == other {
+            self.next_name.insert(key(first), second.to_vec());
+        }
+    }
+
     /// The recent queries that were repeated. Sorting puts them in the order of any path walk.
     fn repeated(&self) -> Vec<Query> {
         let mut all = Vec::from_iter(&self.recent);
-        all.sort_unstable();
-        let groups = all.chunk_by(|a, b| a == b).filter(|group| group.len() > 1);
-        groups
-            .take(MAX_REPEATED)
-            .map(|group| group[0].clone())
-            .collect()
+        all.sort_unstable_by_key(|(key, _)| *key);
+        let groups = all
+            .chunk_by(|a, b| a.0 == b.0)
+            .filter(|group| group.len() > 1);
+        let mut repeated = Vec::from_iter(groups.map(|group| &group[0].1));
+        repeated.sort_unstable();
+        repeated.into_iter().take(MAX_REPEATED).cloned().collect()
     }
 
     /// Records a query that the program has made.
@@ -131,11 +176,12 @@ impl Predictor {
         if self.run.len() == 2 * MAX_RUN {
             self.end_run();
         }
+        self.note_successor(query);
         self.run.push(query.clone());
         if query.fd == CWD {
             self.previous_key = key(query);
             self.recent.truncate(MAX_RECENT - 1);
-            self.recent.push_front(query.clone());
+            self.recent.push_front((self.previous_key, query.clone()));
         }
     }
 
@@ -204,6 +250,17 @@ mod tests {
         assert_eq!(run(&history, 1, "temporary", &["x"]), 3);
         assert_eq!(run(&history, 1, "a", &[]), 3);
         assert_eq!(run(&history, 1, "a", &[]), 0);
+    }
+
+    #[test]
+    fn a_search_is_continued_in_another_directory() {
+        let stat = |path: &str| Query::new(Kind::Stat, CWD, path.into());
+        let mut predictor = Predictor::new(Arc::default(), 1);
+        for path in ["a/x.so", "a/x.abi3.so", "a/x.py"] {
+            predictor.on_query(&stat(path));
+        }
+        let (predicted, _) = predictor.predict(&stat("b/x.so"), false);
+        assert_eq!(predicted, ["b/x.abi3.so", "b/x.py"].map(stat));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::migrate::deputy::script::{Arg, Results, Script, Step};
 use crate::sys::abi::{self, AT_SYMLINK_NOFOLLOW, EACCES, EINVAL, ENOENT};
 use crate::sys::filesystems::STATFS_LEN;
 use crate::sys::ids::Fd;
+use crate::sys::mem::word64;
 use crate::sys::mount_id::STATX_LEN;
 use crate::syscall::GuestMemory;
 
@@ -205,6 +206,16 @@ impl Asked {
 }
 
 impl Answer {
+    /// The inode number, if this is a file's status.
+    pub fn inode(&self, kind: Kind) -> Option<u64> {
+        const STX_INO: usize = 32;
+        match (kind, self.value) {
+            (Kind::Stat, 0) => Some(FileStat::parse(&self.output).inode),
+            (Kind::Statx, 0) => Some(word64(&self.output, STX_INO)),
+            _ => None,
+        }
+    }
+
     pub fn is_missing(&self) -> bool {
         self.value == -i64::from(ENOENT)
     }

@@ -4,7 +4,6 @@
 //! exec and migration need no handling.
 
 pub mod exclusive;
-pub(super) mod stable;
 
 use std::ffi::OsStr;
 use std::fs::Metadata;

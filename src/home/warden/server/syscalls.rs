@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use crate::config::Disabled;
 use crate::home::interface::{self, Ask, Wanted};
 use crate::home::warden::cputime::HostQuery;
-use crate::home::warden::fs::{PendingWrite, exclusive, is_private_path, may_lend, stable};
+use crate::home::warden::fs::{PendingWrite, exclusive, is_private_path, may_lend};
 use crate::home::warden::link::{nodes, response};
 use crate::home::warden::migration::{admission, yama};
 use crate::home::warden::tree::{Process, caller};
@@ -41,13 +41,12 @@ struct Open<'a> {
 
 /// Requests of hosts that are slow or have side effects. Those that start a program are absent:
 /// they need to trace the caller, and recognize a repetition themselves.
-const HELD_HOST_REQUESTS: [&str; 15] = [
+const HELD_HOST_REQUESTS: [&str; 14] = [
     ctl::AWAY_TIME,
     ctl::USED,
     ctl::LEGACY,
     ctl::ADDRESS_OF,
     ctl::HAS_ALONE,
-    ctl::IS_STABLE,
     ctl::LENDS,
     ctl::MAIL_PLUG,
     ctl::MAIL_FILL,
@@ -228,7 +227,6 @@ impl Warden {
             ctl::LEGACY => self.on_child_time(pid, value),
             ctl::ADDRESS_OF => returns(u32::from(nodes::address(node))),
             ctl::HAS_ALONE => returns(exclusive::is_sole_owner(pid, fd)),
-            ctl::IS_STABLE => returns(stable::is_stable(pid, fd).unwrap_or(false)),
             ctl::LENDS if self.storage.as_ref().is_some_and(|it| it.has(pid.0, fd.0)) => {
                 self.refresh();
                 let lent = may_lend(&self.tree, pid, fd);
