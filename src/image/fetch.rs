@@ -202,6 +202,9 @@ impl Parts {
     fn forget_unmapped(&self, pid: i32) {
         // Whoever adds one has mapped it before.
         let mut all = lock(&self.all);
+        if all.is_empty() {
+            return;
+        }
         // A process that has ended needs no more.
         let areas = areas::areas(pid).unwrap_or_default();
         let mapped: Vec<u64> = areas

@@ -24,6 +24,7 @@ mod idle_connections;
 mod kills;
 mod lanes;
 mod large;
+mod libraries;
 mod mail;
 mod mospipe;
 mod moves;

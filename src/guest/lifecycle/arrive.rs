@@ -10,7 +10,7 @@ use crate::guest::control::Control;
 use crate::guest::host::{Host, Inbox, cpu_mismatch, filter};
 use crate::guest::ipc::Ipc;
 use crate::guest::lifecycle::start::{StartAt, StartFrom, start_threads};
-use crate::guest::mm::{Memory, Paging};
+use crate::guest::mm::{FetchLock, Memory, Paging};
 use crate::guest::task::{Task, Thread};
 use crate::guest::{Guest, rollback};
 use crate::image::backing::AtHand;
@@ -47,11 +47,19 @@ pub fn become_user(uid: u32) -> io::Result<()> {
 struct NodeCache<'a> {
     control: &'a Mutex<Control>,
     has_siblings: bool,
+    /// Only the first large miss takes a lock, so that the source waits only once.
+    has_waited: bool,
+    lock: Option<FetchLock>,
 }
 
 impl Shelf for NodeCache<'_> {
     fn find(&mut self, file: &HomeFile) -> (Option<File>, bool) {
-        let (contents, is_popular) = self.control.find(file);
+        let (mut contents, is_popular) = self.control.find(file);
+        if contents.is_none() && file.size >= FetchLock::MIN_SIZE && !self.has_waited {
+            let lock = FetchLock::acquire(self.control, file);
+            contents = self.control.find(file).0;
+            (self.has_waited, self.lock) = (true, lock.filter(|_| contents.is_none()));
+        }
         (contents, is_popular || self.has_siblings)
     }
 
@@ -109,6 +117,8 @@ fn receive_image(
                 let mut cache = NodeCache {
                     control,
                     has_siblings,
+                    has_waited: false,
+                    lock: None,
                 };
                 *cached_files = shelved::take(conn, (asked, offer.home), &mut cache)?;
             }

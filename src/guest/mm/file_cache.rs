@@ -3,11 +3,13 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Mutex;
 
 use crate::guest::host::lock;
+use crate::guest::mm::fetch_lock::FetchLock;
 use crate::guest::task::{Current, FileStat, Task, batched, padded};
 use crate::image::calls::{self, Calls};
 use crate::image::shelved::{self, BUILT, LEAST};
@@ -52,13 +54,29 @@ impl MappedFileCache {
         is_new
     }
 
-    /// This node's copy of a file, if it extends to `end`.
-    pub(super) fn get(
+    /// This node's copy of a file, after any transfer of it that is in progress. On a miss, others
+    /// wait for the caller while it holds the lock.
+    pub(super) fn get_or_lock(
         &self,
         task: &Task,
         file: &HomeFile,
-        end: u64,
-    ) -> io::Result<Option<Backing>> {
+        offsets: &Range<u64>,
+    ) -> io::Result<Result<Backing, Option<FetchLock>>> {
+        if let Some(copy) = self.get(task, file, offsets.end)? {
+            return Ok(Ok(copy));
+        }
+        // Only a copy of the start of a file can be cached.
+        if offsets.start == 0
+            && file.size >= FetchLock::MIN_SIZE
+            && let Some(lock) = FetchLock::acquire(&task.shared_control(), file)
+        {
+            return Ok(self.get(task, file, offsets.end)?.ok_or(Some(lock)));
+        }
+        Ok(Err(None))
+    }
+
+    /// This node's copy of a file, if it extends to `end`.
+    fn get(&self, task: &Task, file: &HomeFile, end: u64) -> io::Result<Option<Backing>> {
         let contents = match self.with_entry(file, |entry| entry.contents.try_clone()) {
             Some(contents) => contents?,
             None if file.size < LEAST => return Ok(None),
@@ -120,9 +138,10 @@ impl MappedFileCache {
         file: &HomeFile,
         end: u64,
     ) -> io::Result<Backing> {
-        if let Some(copy) = self.get(current, file, end)? {
-            return Ok(copy);
-        }
+        let _lock = match self.get_or_lock(current, file, &(0..end))? {
+            Ok(copy) => return Ok(copy),
+            Err(lock) => lock,
+        };
         let path = format!("{path}\0");
         let fd = Fd::from_arg(current.deputy().call_with(
             abi::SYS_OPEN,
@@ -200,7 +219,8 @@ pub(super) fn is_worth_caching(
     file: &HomeFile,
     address: u64,
 ) -> io::Result<bool> {
-    if !current.control().is_popular(file) {
+    let is_popular = current.control().is_popular(file);
+    if !is_popular || !has_stable_ctime(current, file)? {
         return Ok(false);
     }
     Ok(

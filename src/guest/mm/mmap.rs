@@ -51,6 +51,12 @@ fn mapped_end(call: &Syscall, file: &HomeFile) -> u64 {
     offset + len.min(file.size.saturating_sub(offset))
 }
 
+fn mapped_file_bytes(task: &Task) -> io::Result<u64> {
+    let vmas = areas::areas(task.live_tid().0)?;
+    let files = vmas.iter().filter(|vma| vma.file.is_some());
+    Ok(files.map(Area::len).sum())
+}
+
 fn failure(error: &io::Error) -> i64 {
     -i64::from(error.raw_os_error().unwrap_or(ENOMEM))
 }
@@ -172,11 +178,15 @@ impl Memory {
                 offsets = all;
                 contents
             })
+            .ok_or(None)
         } else {
-            self.cache.get(current, &file, end)?
+            self.cache.get_or_lock(current, &file, &offsets)?
         };
-        let is_complete = cached.is_some();
-        let backing = cached.map_or_else(Backing::new, Ok)?;
+        let is_complete = cached.is_ok();
+        let (backing, _lock) = match cached {
+            Ok(backing) => (backing, None),
+            Err(lock) => (Backing::new()?, lock),
+        };
         if is_complete && can_run_natively {
             current.install_fd(call, backing.as_fd(), fd)?;
             self.record(&backing, &stat, None)?;
@@ -347,9 +357,12 @@ impl Memory {
     ) -> io::Result<bool> {
         let (fd, [_, len, _, flags, _, offset]) = (mapped_fd(call), call.args);
         let (end, is_private) = (mapped_end(call, &copy.file), flags & abi::MAP_SHARED == 0);
+        // Listing the VMAs comes last, because it makes loading libraries quadratic.
         if is_private
-            && self.may_page_on_demand(current, len)?
+            && self.paging.files.is_some()
+            && layout::may_be_fetched(len, areas::TASK_END)
             && !(offset == 0 && is_worth_caching(current, fd, &copy.file, start)?)
+            && layout::may_be_fetched(len, mapped_file_bytes(current)?)
         {
             copy.backing.extend(end)?;
             copy.backing.seal(true)?;
@@ -371,16 +384,6 @@ impl Memory {
             self.cache.offer(current, fd, &copy.file, &copy.backing)?;
         }
         Ok(false)
-    }
-
-    fn may_page_on_demand(&self, task: &Task, len: u64) -> io::Result<bool> {
-        // Listing the VMAs for each small segment would make loading libraries quadratic.
-        if self.paging.files.is_none() || !layout::may_be_fetched(len, areas::TASK_END) {
-            return Ok(false);
-        }
-        let vmas = areas::areas(task.live_tid().0)?;
-        let files = vmas.iter().filter(|vma| vma.file.is_some());
-        Ok(layout::may_be_fetched(len, files.map(Area::len).sum()))
     }
 
     pub fn mremap(&self, task: &Task, call: &Syscall) -> io::Result<Action> {

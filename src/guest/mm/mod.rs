@@ -7,6 +7,7 @@
 //! pages. Exec keeps only the mapped-file cache. On migration the VMAs are captured under their
 //! names at home.
 
+mod fetch_lock;
 mod file_cache;
 mod file_maps;
 mod flags;
@@ -38,6 +39,7 @@ use crate::migrate::outgoing::Outgoing;
 use crate::sys::ids::Pid;
 use crate::sys::writes::WriteWatch;
 
+pub(crate) use fetch_lock::FetchLock;
 pub use file_cache::MappedFileCache;
 pub use file_maps::FileMaps;
 pub use mmap::check_unmap;

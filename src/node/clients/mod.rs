@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use mio::net::{UnixListener, UnixStream};
@@ -119,6 +119,7 @@ pub struct Client {
     peer: Peer,
     namespace: PidNamespace,
     role: Role,
+    connected_at: Instant,
     /// The hints of a warden.
     root: Option<Pid>,
     idle_since: Option<Instant>,
@@ -247,6 +248,7 @@ impl Clients {
             peer,
             namespace: PidNamespace::of(Pid(peer.pid)),
             role: Role::Tool,
+            connected_at: Instant::now(),
             root: None,
             idle_since: None,
         };
@@ -370,6 +372,18 @@ impl Clients {
 
     pub fn uid(&self, id: ClientId) -> Option<u32> {
         Some(self.get(id)?.peer.uid)
+    }
+
+    /// Whether another process of its user and role connected within `window` of it.
+    pub(crate) fn has_sibling(&self, id: ClientId, window: Duration) -> bool {
+        self.get(id).is_some_and(|one| {
+            self.table.values().any(|other| {
+                let (a, b) = (one.connected_at, other.connected_at);
+                (other.role, other.peer.uid) == (one.role, one.peer.uid)
+                    && other.peer.pid != one.peer.pid
+                    && a.max(b) - a.min(b) < window
+            })
+        })
     }
 
     /// Whether the client was started before the last upgrade.

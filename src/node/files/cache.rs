@@ -18,6 +18,8 @@ const IDLE: Duration = Duration::from_secs(900);
 
 /// A file is worth fetching whole once this many hosts have missed it.
 const POPULAR: usize = 3;
+/// Hosts that start this close together probably run one program, so their first miss suffices.
+const SIBLING_WINDOW: Duration = Duration::from_secs(1);
 const MAX_MISSES: usize = 1024;
 const PRESSURE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -118,7 +120,11 @@ impl FileCache {
         let fd = found.and_then(|it| it.try_clone().ok()).map(OwnedFd::from);
         let cacheable = !clients.is_outdated(host) && file.size <= capacity(memory_mb) / 2;
         let mut replies = Vec::new();
-        if fd.is_none() && cacheable && self.record_miss((uid, file.clone()), host) {
+        if fd.is_none()
+            && cacheable
+            && (clients.has_sibling(host, SIBLING_WINDOW)
+                || self.record_miss((uid, file.clone()), host))
+        {
             replies.push(Message::new(host, FromMosd::Popular { file: file.clone() }));
         }
         replies.push(Message::new(host, FromMosd::Contents { file }).with_fd(fd));

@@ -28,6 +28,11 @@ impl HomeFile {
         }
     }
 
+    /// The empty segment in which hosts lock the files that they are fetching from `home`.
+    pub(crate) fn locks(home: Ipv4Addr) -> HomeFile {
+        HomeFile::history(home, 0)
+    }
+
     pub(crate) fn is_history(&self) -> bool {
         self.name == (0, 0)
     }
