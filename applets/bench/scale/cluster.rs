@@ -25,6 +25,11 @@ pub struct Sides {
 }
 
 impl Sides {
+    pub const ZERO: Sides = Sides {
+        home: 0.0,
+        remote: 0.0,
+    };
+
     /// The increase since `before`, divided by `count`.
     pub fn per(self, before: Sides, count: f64) -> Sides {
         Sides {

@@ -42,15 +42,20 @@ fn exact(about: About, value: f64) -> Figure {
     Figure::alone(about, Placement::Any, Spread::exact(value))
 }
 
-/// CPU milliseconds per operation.
+/// CPU milliseconds per operation, without the `idle` percentage. That matters because reading the
+/// clocks of thousands of processes takes longer than the operations.
 fn cost(
     cluster: &mut Cluster,
     rounds: usize,
+    idle: Sides,
     operation: impl Fn(&mut Cluster) -> io::Result<()>,
 ) -> io::Result<Sides> {
     operation(cluster)?;
-    let before = cluster.cpu();
+    let (begun, mut before) = (Instant::now(), cluster.cpu());
     (0..rounds).try_for_each(|_| operation(cluster))?;
+    let ms_per_percent = begun.elapsed().as_secs_f64() * 10.0;
+    before.home += idle.home * ms_per_percent;
+    before.remote += idle.remote * ms_per_percent;
     Ok(cluster.cpu().per(before, rounds as f64))
 }
 
@@ -77,7 +82,7 @@ fn check_limits(processes: usize) -> io::Result<()> {
 pub fn sleepers(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     let (default_sizes, settle_time, watch_time, rounds) = match lab.quick() {
         true => (&QUICK_SIZES[..], QUICK_TIME, QUICK_TIME, 2),
-        false => (&SIZES[..], SETTLE_TIME, WATCH_TIME, 20),
+        false => (&SIZES[..], SETTLE_TIME, WATCH_TIME, 100),
     };
     let mut sizes = lab.processes.clone().unwrap_or(default_sizes.to_vec());
     sizes.sort_unstable();
@@ -85,12 +90,8 @@ pub fn sleepers(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
     check_limits(most)?;
     lab.place(Placement::Any)?;
     let nodes = MAX_NODES.min(1 + most.div_ceil(PROCESSES_PER_NODE));
-    let launcher: &[&str] = if about.name == "scale-job" {
-        &["mosrun"]
-    } else {
-        &[]
-    };
-    let mut cluster = Cluster::start(lab, nodes, launcher)?;
+    let launcher = (about.name == "scale-job").then_some("mosrun");
+    let mut cluster = Cluster::start(lab, nodes, launcher.as_slice())?;
     let (empty, mut pids, mut first, mut figures) =
         (cluster.memory(), Vec::new(), None, Vec::new());
     for size in sizes {
@@ -108,8 +109,10 @@ pub fn sleepers(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
             watch(&cluster, watch_time),
             cluster.memory().per(empty, size as f64),
         );
-        let trip = cost(&mut cluster, rounds, |it| it.round_trip(pids[0]))?;
-        let start = cost(&mut cluster, rounds, |it| it.run("mosrun -2 true"))?;
+        // A quick run does not wait until the cluster is idle.
+        let idle = if lab.quick() { Sides::ZERO } else { cpu };
+        let trip = cost(&mut cluster, rounds, idle, |it| it.round_trip(pids[0]))?;
+        let start = cost(&mut cluster, rounds, idle, |it| it.run("mosrun -2 true"))?;
         cluster.expect_remote(size)?;
         let (first_trip, first_start) = *first.get_or_insert((trip, start));
         let home: fn(Sides) -> f64 = |it| it.home;
@@ -190,8 +193,8 @@ pub fn tasks(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
         .run("command -v cc >/dev/null")
         .map_err(|_| lacks("needs cc".into()))?;
     std::fs::write(&file, source(TRIAL_FUNCTIONS))?;
-    let functions =
-        TRIAL_FUNCTIONS as f64 * milliseconds / cost(&mut cluster, 1, compile)?.home.max(10.0);
+    let functions = TRIAL_FUNCTIONS as f64 * milliseconds
+        / cost(&mut cluster, 1, Sides::ZERO, compile)?.home.max(10.0);
     let idle = watch(&cluster, time);
     for _ in 0..BUSY {
         cluster.spawn(2, "while :; do :; done")?;
@@ -203,8 +206,10 @@ pub fn tasks(lab: &mut Lab, about: About) -> io::Result<Vec<Figure>> {
 
     let mut cluster = Cluster::start(lab, 2, &["mosrun", "-L", "-2"])?;
     std::fs::write(&file, source(functions as usize))?;
-    let minimal = cost(&mut cluster, 20 * rounds, |it| it.run("/bin/true"))?;
-    let Sides { home, remote } = cost(&mut cluster, rounds, compile)?;
+    let minimal = cost(&mut cluster, 20 * rounds, Sides::ZERO, |it| {
+        it.run("/bin/true")
+    })?;
+    let Sides { home, remote } = cost(&mut cluster, rounds, Sides::ZERO, compile)?;
     cluster.expect_remote(1)?;
     #[rustfmt::skip]
     let lines = [
