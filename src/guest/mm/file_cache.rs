@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::guest::host::lock;
 use crate::guest::mm::fetch_lock::FetchLock;
@@ -21,6 +22,8 @@ use crate::wire::control::HomeFile;
 
 /// Each entry holds an fd open.
 const MAX_ENTRIES: usize = 256;
+/// Only the dynamic loader sets this flag.
+const MAP_DENYWRITE: u64 = 0x800;
 const READ_SIZE: u64 = 256 << 10;
 
 struct Entry {
@@ -112,20 +115,41 @@ impl MappedFileCache {
         Ok(())
     }
 
-    /// Maps a file in the deputy. This is deferred if it has succeeded before.
+    /// Maps a file in the deputy. This is deferred if it has succeeded before. The first request
+    /// for a library also tries the protections of its other segments.
     pub(super) fn map_at_home(
         &self,
         current: &mut Current,
         args: [u64; 6],
         file: &HomeFile,
     ) -> io::Result<i64> {
-        let bit = 1 << (args[2] & (abi::PROT_READ | abi::PROT_WRITE | abi::PROT_EXEC));
-        if self.with_entry(file, |entry| entry.protections & bit != 0) == Some(true) {
+        let bit = |prot: u64| 1u8 << (prot & (abi::PROT_READ | abi::PROT_WRITE | abi::PROT_EXEC));
+        if self.with_entry(file, |entry| entry.protections & bit(args[2]) != 0) == Some(true) {
             return current.deputy().call_later(abi::SYS_MMAP, args).map(|()| 0);
         }
-        let result = current.try_home(abi::SYS_MMAP, args)?;
+        // Each mapping replaces the previous one, and the last cannot fail if another has succeeded.
+        let is_library = args[2] == abi::PROT_READ && args[3] & MAP_DENYWRITE != 0;
+        let extras: &[u64] = if is_library {
+            &[abi::PROT_EXEC, abi::PROT_WRITE, 0]
+        } else {
+            &[0]
+        };
+        let calls = Vec::from_iter(extras.iter().map(|extra| {
+            let mut args = args;
+            args[2] |= extra;
+            batched(abi::SYS_MMAP, args.map(Given::Word))
+        }));
+        let requests = current.deputy().requests;
+        let mut result = 0;
+        for (extra, (value, _)) in extras.iter().zip(current.deputy().list(&calls)?) {
+            result = value;
+            if result >= 0 {
+                self.with_entry(file, |entry| entry.protections |= bit(args[2] | extra));
+            }
+        }
         if result >= 0 {
-            self.with_entry(file, |entry| entry.protections |= bit);
+            // The program learns no more than from a deferred mapping, so cached lookups stay valid.
+            current.deputy().requests = requests;
         }
         Ok(result)
     }
@@ -239,10 +263,18 @@ fn is_system_file(current: &mut Current, fd: Fd) -> io::Result<bool> {
 /// Whether another change to the file would give it a different ctime.
 fn has_stable_ctime(current: &mut Current, file: &HomeFile) -> io::Result<bool> {
     const CLOCK_REALTIME: u64 = 0;
+    /// The last reading, in seconds. All guests of a host have the same home.
+    static HOME_TIME: AtomicU64 = AtomicU64::new(0);
+    if shelved::is_past(file, HOME_TIME.load(Ordering::Relaxed)) {
+        return Ok(true);
+    }
     let (result, now) =
         current
             .deputy()
             .call_out(abi::SYS_CLOCK_GETTIME, padded([CLOCK_REALTIME]), 1, 16)?;
     let [seconds, ..] = calls::words(&now);
+    if result == 0 {
+        HOME_TIME.store(seconds, Ordering::Relaxed);
+    }
     Ok(result == 0 && shelved::is_past(file, seconds))
 }
