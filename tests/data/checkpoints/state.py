@@ -116,11 +116,19 @@ def private_mapping():
     fd = scratch("private")
     os.write(fd, b"x"); keep(mmap.mmap(fd, 1, mmap.MAP_PRIVATE))
 
+def landlock():
+    CREATE_RULESET, RESTRICT_SELF, MAKE_BLOCK = 444, 446, 1 << 11
+    rules = libc.syscall(CREATE_RULESET, ctypes.byref(ctypes.c_ulong(MAKE_BLOCK)), 8, 0)
+    result = libc.syscall(RESTRICT_SELF, rules, 0)
+    libc.close(rules)
+    return result
+
 def optional():
     """Lists in the file `supported` what this kernel has let it change."""
     KEYCTL, SET_MEMPOLICY, PROCESS_KEYRING, MPOL_LOCAL, MCL_FUTURE = 250, 238, -2, 4, 2
     results = {"keyring": libc.syscall(KEYCTL, 0, PROCESS_KEYRING, 1),
                "MCL_FUTURE": libc.mlockall(MCL_FUTURE),
+               "Landlock": landlock(),
                "NUMA": libc.syscall(SET_MEMPOLICY, MPOL_LOCAL, None, 0)}
     with open("supported", "w") as file:
         print(*(name for name, result in results.items() if result >= 0), file=file)

@@ -7,12 +7,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{fs, io};
 
+use rustix::process::{DumpableBehavior, dumpable_behavior};
+
 use super::fields;
 use crate::image::calls::{Calls, Question};
 use crate::sys::credentials::Credentials;
 use crate::sys::scheduling::Scheduling;
 use crate::sys::tuning::Tuning;
-use crate::sys::{abi, namespace, procfs};
+use crate::sys::{abi, namespace, process, procfs};
 
 /// The lines of `/proc/PID/status` that may differ, besides memory sizes.
 const KNOWN_FIELDS: [&str; 3] = [
@@ -138,6 +140,7 @@ pub(super) fn omitted_when_stopped(
     }
     found.extend(keyrings_and_numa_policy(calls)?);
     found.extend(locks_new_mappings(calls)?.then_some("the MCL_FUTURE setting"));
+    found.extend(has_landlock_rules(pid, calls)?.then_some("the Landlock rules"));
     let mut contexts = Vec::from_iter(
         procfs::threads(pid)?
             .into_iter()
@@ -189,6 +192,32 @@ fn locks_new_mappings(calls: &mut impl Calls) -> io::Result<bool> {
     let result = calls.raw_call(abi::SYS_MADVISE, [page, 1, abi::MADV_DONTNEED, 0, 0, 0])?;
     calls.raw_call(abi::SYS_MUNMAP, [page, 1, 0, 0, 0, 0])?;
     Ok(result == -i64::from(abi::EINVAL))
+}
+
+/// The kernel does not show Landlock rules, but forbids inspecting a process that lacks them.
+/// That is conclusive only if `pid` would otherwise be allowed to inspect the mover.
+fn has_landlock_rules(pid: i32, calls: &mut impl Calls) -> io::Result<bool> {
+    let identity = |pid| {
+        let status = fs::read(format!("/proc/{pid}/status")).ok()?;
+        let mut parts = Vec::from_iter(
+            fields(&String::from_utf8_lossy(&status))
+                .filter(|(name, _)| ["Uid", "Gid", "CapPrm"].contains(name))
+                .map(|(_, value)| value.to_owned()),
+        );
+        for kind in ["pid", "user"] {
+            parts.push(procfs::namespace(pid, kind).ok()?);
+        }
+        Some(parts)
+    };
+    let mut is_denied = |target: i32| {
+        let result = calls.raw_call(abi::SYS_GET_ROBUST_LIST, [target as u64, 0, 0, 0, 0, 0]);
+        result.map(|it| it == -i64::from(abi::EPERM))
+    };
+    let mover = process::pid();
+    Ok(is_denied(mover)?
+        && !is_denied(0)?
+        && dumpable_behavior()? == DumpableBehavior::Dumpable
+        && identity(pid).is_some_and(|it| Some(it) == identity(mover)))
 }
 
 fn filesystem_context(tid: i32) -> Option<(PathBuf, PathBuf, u32)> {
