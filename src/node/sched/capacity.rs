@@ -15,6 +15,8 @@ pub struct CpuCapacity {
     online: f64,
     /// The CPU time that any processes have taken from this capacity, if known.
     used: Option<Duration>,
+    /// The capacity is a quota, and not a set of CPUs.
+    is_quota: bool,
 }
 
 impl CpuCapacity {
@@ -23,6 +25,7 @@ impl CpuCapacity {
             cpus: cpus.into(),
             online: cpus.into(),
             used: None,
+            is_quota: false,
         }
     }
 
@@ -42,6 +45,7 @@ impl CpuCapacity {
             cpus,
             online: count.max(busy.len() as f64),
             used,
+            is_quota: cpus < count,
         }
     }
 
@@ -71,6 +75,8 @@ impl CpuCapacity {
                     .min(self.cpus);
                 match self.online - self.cpus {
                     0.0 => unmanaged,
+                    // Threads that leave one of our CPUs idle are bound to other CPUs.
+                    _ if !self.is_quota && busy < self.cpus - 0.5 => (busy - managed).max(0.0),
                     rest => (busy - managed).max(unmanaged - rest).max(0.0),
                 }
             }
@@ -102,6 +108,7 @@ mod tests {
             cpus,
             online: 64.0,
             used: Some(Duration::from_secs(used)),
+            is_quota: true,
         }
     }
 
@@ -110,6 +117,17 @@ mod tests {
         let offered = [0.5, 1.5, 2.0].map(|cpus| part_of_64(cpus, 0));
         let offered = offered.map(|it| (it.count(), it.scale(10_000)));
         assert_eq!(offered, [(1, 5_000), (2, 7_500), (2, 10_000)]);
+    }
+
+    #[test]
+    fn an_overload_of_other_cpus_does_not_count() {
+        let set = |used| CpuCapacity {
+            is_quota: false,
+            ..part_of_64(4.0, used)
+        };
+        let earlier = (&set(0), Duration::from_secs(1));
+        assert_eq!(set(0).competitors(earlier, 0.0, 70.0), 0.0);
+        assert_eq!(set(4).competitors(earlier, 0.0, 70.0), 10.0);
     }
 
     #[test]
