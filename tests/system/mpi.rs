@@ -35,6 +35,29 @@ fn open_mpi() {
 }
 
 #[test]
+fn open_mpi_ranks_stay_remote_while_they_start() {
+    let source = crate::support::source("mpi/ring.c");
+    let script = format!(
+        r#"
+        cd $MOSIX_ROOT
+        needs mpicc.openmpi
+        mpicc.openmpi -O1 -o ring {source:?} || fail mpicc
+        export XDG_CACHE_HOME=$PWD/cache
+        mosrun -b mpirun.openmpi --allow-run-as-root -np 2 mosrun -2 ./ring & job=$!
+        until_ok test -e begun
+        [ $(mosps | grep -c ' 2  *here .*ring') = 2 ] || fail "a rank is not remote"
+        mosps | grep RETURNS && fail "a rank has returned"
+        touch stop; wait $job || fail mpirun
+        "#
+    );
+    let cpu = mos::sys::affinity::allowed().unwrap()[0];
+    scripts::balanced(
+        &["-n", "2", "--no-balance", "--cpus", &format!("{cpu}/{cpu}")],
+        &script,
+    );
+}
+
+#[test]
 fn mpich() {
     processes_go_where_they_are_told("mpich");
 }

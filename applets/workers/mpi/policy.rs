@@ -14,7 +14,12 @@ const NO_OVERSUBSCRIPTION: &str = "-nooversubscribe OMPI_MCA_rmaps_base_no_overs
 const MAPPING: &str = "-map-by OMPI_MCA_rmaps_base_mapping_policy";
 const BINDING: &str = "-bind-to -bind-to-core -bind-to-socket -cpu-set -cpu-list -cpus-per-proc \
     -cpus-per-rank OMPI_MCA_hwloc_base_cpu_list";
-const UCX_OVER_TCP: [(&str, &str); 2] = [("UCX_TLS", "self,tcp"), ("UCX_NET_DEVICES", "lo")];
+/// TCP needs no memory events, and UCX's test of them (`SHM_REMAP`) would send each rank home.
+const UCX_OVER_TCP: [(&str, &str); 3] = [
+    ("UCX_TLS", "self,tcp"),
+    ("UCX_NET_DEVICES", "lo"),
+    ("UCX_MEM_EVENTS", "no"),
+];
 
 pub fn spreads(settings: &Settings, cpus: Cpus) -> bool {
     settings.ranks() > cpus.home
@@ -114,7 +119,7 @@ pub fn mpich(settings: &Settings) -> Variables {
         ("MPIR_CVAR_NOLOCAL", "1"),
         ("ASAN_OPTIONS", "verify_asan_link_order=0"),
     ];
-    let mut variables = defaults(settings, &[own, UCX_OVER_TCP].concat());
+    let mut variables = defaults(settings, &[&own[..], &UCX_OVER_TCP].concat());
     let [_, (name, option)] = own;
     variables.extend(
         settings
