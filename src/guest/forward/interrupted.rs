@@ -22,6 +22,7 @@ pub fn on_interrupted(current: &mut Current, sent: Forwarded, value: i64) -> io:
     let Forwarded { call, progress, .. } = sent;
     if value != ABORTED {
         current.thread_mut().record_wait(&call);
+        current.thread_mut().starvation.reset();
     } else {
         current.thread_mut().starvation.on_preempted();
     }

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Instant;
 
+use crate::guest::control::MigrationRequest;
 use crate::guest::host::Syscall;
 use crate::guest::task::{Action, Current, FRAME_MASK, Task, padded};
 use crate::image::successor::actions_after;
@@ -180,7 +181,9 @@ pub fn sigreturn(current: &mut Current, call: &Syscall) -> io::Result<Action> {
         ));
     }
     if is_starved(current, sp) {
-        return Ok(Action::GoHome("receives signals too often"));
+        let (restart, why) = (-abi::ERESTARTNOINTR, "receives signals too often");
+        current.reply_and_leave(call, restart, MigrationRequest::TRY_HOME, why)?;
+        return Ok(Action::Pending);
     }
     // The handler's `ret` has popped the return address.
     if let Some(mask) = read_word(current, sp.wrapping_add(FRAME_MASK - 8)) {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 pub(crate) type Context = [u8; 17 * 8];
 
 const MIN_PREEMPTIONS: u32 = 16;
-const MIN_TIME: Duration = Duration::from_millis(100);
+const MIN_TIME: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(crate) struct Starvation {
@@ -20,6 +20,11 @@ pub(crate) struct Starvation {
 }
 
 impl Starvation {
+    /// Records that the thread has got as far as it would natively, such as into a blocking syscall.
+    pub(crate) fn reset(&mut self) {
+        *self = Starvation::default();
+    }
+
     /// Records a signal that came before the thread could continue or its syscall could start.
     pub(crate) fn on_preempted(&mut self) {
         self.preemptions = self.preemptions.saturating_add(1);
@@ -29,7 +34,12 @@ impl Starvation {
     pub(crate) fn on_sigreturn(&mut self, context: Context, now: Instant) -> bool {
         match self.stalled {
             Some((previous, since)) if previous == context => {
-                self.preemptions >= MIN_PREEMPTIONS && now - since >= MIN_TIME
+                let is_starved = self.preemptions >= MIN_PREEMPTIONS && now - since >= MIN_TIME;
+                if is_starved {
+                    // The return home may fail.
+                    self.reset();
+                }
+                is_starved
             }
             _ => {
                 (self.stalled, self.preemptions) = (Some((context, now)), 0);
@@ -50,7 +60,7 @@ mod tests {
                 starvation.on_preempted();
             }
             let context = [if advances { tick } else { 0 }; 17 * 8];
-            starvation.on_sigreturn(context, start + Duration::from_millis(tick.into()))
+            starvation.on_sigreturn(context, start + 5 * Duration::from_millis(tick.into()))
         })
     }
 
