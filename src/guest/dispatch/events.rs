@@ -334,7 +334,8 @@ impl Guest {
             if let Phase::Blocked(call, Wait::Lease) = *current.thread().phase()
                 && matches(current.thread().home_tid())
             {
-                let action = self.mm.on_lease(current, &call, is_granted)?;
+                let known = self.fs.mapped_stat(current, &call);
+                let action = self.mm.on_lease(current, &call, known, is_granted)?;
                 let action = self.or_forwarded_mapping(index, &call, action)?;
                 self.apply(index, &call, action)?;
             }

@@ -84,7 +84,7 @@ impl Guest {
         if mailboxes.is_parked() {
             mailboxes.resume(current)?;
         }
-        let old_kind = current.fds().kind(call.fd());
+        let old = current.fds().get(call.fd());
         if let Some(change) = self.fs.record(current, call, result) {
             if mailboxes.on_fd_change(current, &change) {
                 return Ok(Action::ReplyAndGoHome(
@@ -96,10 +96,7 @@ impl Guest {
                 rollback::after_open(current, Fd(fd))?;
                 self.ipc.streams().after_open(current, call, Fd(fd))?;
             }
-            if let Some(action) = self
-                .fs
-                .on_fd_change(current, call, result, &change, old_kind)?
-            {
+            if let Some(action) = self.fs.on_fd_change(current, call, result, &change, &old)? {
                 return Ok(action);
             }
         }

@@ -73,13 +73,16 @@ impl Guest {
         fs::revoke_permits(current, call)?;
 
         // 2. Mailbox and stream fds. Any other syscall is ordered after their data.
-        if let Some((outcome, revealed)) = self.ipc.on_syscall(current, call, &mut self.fastpath)? {
+        let mut server = current.fds().server(call.nr, &call.args);
+        let fastpath = &mut self.fastpath;
+        let served = self.ipc.on_syscall(current, call, &mut server, fastpath)?;
+        if let Some((outcome, revealed)) = served {
             return self.complete_ipc(index, call, outcome, revealed);
         }
         self.fastpath.end_burst();
 
         // 3. Open files. After a miss, the file offsets at home are correct.
-        offer!(self.fs.try_cached(current, call)?);
+        offer!(self.fs.try_cached(current, call, server)?);
         let readahead = self.fs.readahead_for(current, call)?;
         forward::probe_target(current, call)?;
 
@@ -96,11 +99,11 @@ impl Guest {
         current.set_extra_mask(call)?;
         offer!(current.deliver_before(call)?);
 
-        // 6. Known results, files by fd kind, and paths.
+        // 6. Known results, procfs and private files, and paths.
         offer!(self.attributes.cached_id(call));
         offer!(current.overrun_syscall(call)?);
         let (maps, cpu) = (self.mm.files(), &mut self.cpu);
-        if let Some(action) = self.fs.on_syscall(current, call, maps, cpu)? {
+        if let Some(action) = self.fs.on_syscall(current, call, server, maps, cpu)? {
             if let Action::ReplyCheckingFds(fd) = action {
                 self.ipc
                     .streams()
@@ -122,7 +125,7 @@ impl Guest {
     ) -> io::Result<Action> {
         let current = &mut self.task.current(index);
         offer!(self.ipc.mailboxes().await_delivery(call));
-        if usage == Use::Buffer && current.fds().stream(call.fd()).is_some() {
+        if usage == Use::Buffer && current.fds().get(call.fd()).stream().is_some() {
             self.ipc.streams().end_all(current)?;
         }
         self.fastpath.end_burst();
@@ -268,7 +271,10 @@ impl Guest {
             HostCall::SigProcMask => signal::sigprocmask(current, call)?,
             HostCall::NanoSleep | HostCall::ClockNanoSleep => signal::nanosleep(current, call)?,
             HostCall::FutexWait => signal::futex(current, call),
-            HostCall::MapFile => self.mm.mmap_file(current, call)?,
+            HostCall::MapFile => {
+                let known = self.fs.mapped_stat(current, call);
+                self.mm.mmap_file(current, call, known)?
+            }
             HostCall::MapOwn => self.mm.mmap_anonymous(current, call)?,
             HostCall::Advise => self.mm.madvise(current, call)?,
             HostCall::Key => self.mm.pkey(current, call)?,

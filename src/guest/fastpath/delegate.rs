@@ -11,7 +11,7 @@ use crate::guest::fastpath::control_block::ControlBlock;
 use crate::guest::fastpath::spin::PollSet;
 use crate::guest::fastpath::{Delegation, Endpoint, FastPath, SocketState};
 use crate::guest::host::{Syscall, ignore_esrch};
-use crate::guest::task::{Action, Current, FdKind, Patches, Task};
+use crate::guest::task::{Action, Current, Descriptor, Patches, Task};
 use crate::sys::abi::{self, SIG_IGN};
 use crate::sys::ids::Fd;
 use crate::sys::{bypass, ktls, lane, limits};
@@ -22,7 +22,7 @@ pub trait SocketOwner {
     /// send log.
     fn delegate(
         &self,
-        kind: FdKind,
+        descriptor: &Descriptor,
         block: &Arc<ControlBlock>,
         used: Vec<std::ops::Range<u64>>,
         is_spinning: bool,
@@ -70,7 +70,7 @@ impl FastPath {
             IoOutcome::Transfer(result @ 1..)
                 if lane::CALLS.contains(&call.nr) && (0..bypass::WAITS).contains(&fd.0) =>
             {
-                let is_due = self.count(result as u64, current.fds().stream(fd).is_some())
+                let is_due = self.count(result as u64, current.fds().get(fd).stream().is_some())
                     && may_delegate(current, owner, deadline);
                 if is_due && current.patches().patch(stub, call) {
                     self.add_fd(fd);
@@ -154,14 +154,16 @@ impl FastPath {
         used.sort_unstable();
         used.dedup();
         while let Some(fd) = used.pop().filter(|_| self.delegated.len() < lane::LANES) {
-            let kind = task.fds().kind(fd);
+            let descriptor = task.fds().get(fd);
             let Some((endpoint, terms, socket)) =
-                owner.delegate(kind, block, self.logs(), self.is_spinning())
+                owner.delegate(&descriptor, block, self.logs(), self.is_spinning())
             else {
                 continue;
             };
             let fds: Vec<Fd> = used
-                .extract_if(.., |other| task.fds().kind(*other) == kind)
+                .extract_if(.., |other| {
+                    task.fds().get(*other).has_same_kind(&descriptor)
+                })
                 .chain([fd])
                 .collect();
             let index = self.delegated.len();
@@ -176,7 +178,7 @@ impl FastPath {
                 index,
                 &terms,
                 fd,
-                block_fd.filter(|_| matches!(kind, FdKind::Mail(_)) && !is_encrypted),
+                block_fd.filter(|_| descriptor.mail().is_some() && !is_encrypted),
             )?;
             if is_encrypted {
                 block.forbid_blocking_sends(index)?;
@@ -241,7 +243,7 @@ impl FastPath {
     ) -> Option<Fd> {
         let is_large = call.nr == abi::SYS_WRITE
             && call.args[2] >= lane::LONG_FRAME
-            && matches!(task.fds().kind(call.fd()), FdKind::Mail(_));
+            && task.fds().get(call.fd()).mail().is_some();
         if is_large && self.block_fd.is_none() {
             let fd = task.threads()[0].channel_fd();
             let installed = block

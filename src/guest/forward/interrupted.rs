@@ -56,14 +56,14 @@ fn use_short_pieces(current: &mut Current, sent: &Forwarded) -> io::Result<()> {
     let is_large = sent.forward.input.len() as u64 > SHORT_PIECE && syscall::sends(sent.call.nr);
     if !is_large
         || matches!(
-            current.fds().info(fd).medium,
+            current.fds().get(fd).medium,
             Some(Medium::File | Medium::Stream)
         )
     {
         return Ok(());
     }
     if sockets::is_stream(current.deputy(), fd.arg())? {
-        current.fds_mut().info_mut(fd).medium = Some(Medium::Stream);
+        current.fds_mut().get_mut(fd).medium = Some(Medium::Stream);
     }
     current.collect_signals()
 }

@@ -53,7 +53,7 @@ impl Forwarder {
                 syscall::time_out_ns(nr, &call.args, &current.memory()).map(Duration::from_nanos);
         }
         progress.uninterruptible |= syscall::is_long_write(nr, &call.args)
-            && current.fds().info(call.fd()).medium == Some(Medium::File);
+            && current.fds().get(call.fd()).medium == Some(Medium::File);
         self.expects_reply = progress.done == 0;
         send(current, call, forward, progress)
     }
@@ -118,7 +118,7 @@ fn send(
 /// Where a syscall's buffers can be placed at home.
 pub fn home_layout(current: &mut Current, call: &Syscall) -> Home {
     let is_stream =
-        syscall::sends(call.nr) && current.fds().info(call.fd()).medium == Some(Medium::Stream);
+        syscall::sends(call.nr) && current.fds().get(call.fd()).medium == Some(Medium::Stream);
     let staging = *current.thread_mut().staging();
     Home {
         piece: if is_stream { SHORT_PIECE } else { PIECE },

@@ -19,8 +19,7 @@ pub(super) fn try_defer(current: &mut Current, call: &Syscall) -> io::Result<Opt
     let Some(known) = table.predict(call) else {
         return Ok(None);
     };
-    if !table.is_plain(call.fd())
-        || call.nr == abi::SYS_DUP2 && !table.is_plain(Fd::from_arg(call.args[1]))
+    if call.nr == abi::SYS_DUP2 && !table.is_plain(Fd::from_arg(call.args[1]))
         || !current.may_defer()
     {
         return Ok(None);
@@ -40,11 +39,11 @@ pub(super) fn try_defer(current: &mut Current, call: &Syscall) -> io::Result<Opt
 pub(super) fn record_success(current: &mut Current, call: &Syscall, result: i64) -> Option<Change> {
     let Syscall { nr, args, .. } = *call;
     let table = current.fds_mut();
-    let (before, change) = (table.info(call.fd()), table.change_by(call, result));
+    let (before, change) = (table.get(call.fd()), table.change_by(call, result));
     table.on_success(change.as_ref());
     let opened = match change {
         Some(Change::Opened(fd)) if may_open_interface(call) => {
-            table.info_mut(Fd(fd)).is_exclusive = false;
+            table.get_mut(Fd(fd)).is_exclusive = false;
             None
         }
         Some(Change::Opened(fd)) => Some(Fd(fd)),
@@ -62,7 +61,7 @@ pub(super) fn record_success(current: &mut Current, call: &Syscall, result: i64)
     }
     let proven = foregone::shows(nr, &args, result, before.proven);
     if proven.is_some() && proven != before.proven {
-        current.fds_mut().info_mut(call.fd()).proven = proven;
+        current.fds_mut().get_mut(call.fd()).proven = proven;
     }
     if let Some(Change::Copied { to, .. }) = change {
         current

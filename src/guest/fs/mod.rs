@@ -21,8 +21,8 @@ use crate::guest::fs::cache::FileCache;
 use crate::guest::fs::private::PrivateFiles;
 use crate::guest::fs::proc_files::ProcFiles;
 use crate::guest::host::Syscall;
-use crate::guest::mm::FileMaps;
-use crate::guest::task::{Action, Current, FdKind, Forwarded, Task};
+use crate::guest::mm::{CachedStat, FileMaps, mapped_fd};
+use crate::guest::task::{Action, Current, Descriptor, Forwarded, Server, Task};
 use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word64;
@@ -85,9 +85,10 @@ impl Files {
         &mut self,
         current: &mut Current,
         call: &Syscall,
+        server: Server,
     ) -> io::Result<Option<Action>> {
         self.procfs.before_syscall(current, call)?;
-        if current.fds().is_plain(call.fd()) {
+        if server == Server::Cache {
             let served = self.cache.on_fd(current, call);
             if let Some(action) = finish_cached(current, served)? {
                 return Ok(Some(action));
@@ -108,32 +109,36 @@ impl Files {
         self.cache.readahead_for(current, call)
     }
 
-    /// Routes a syscall by the kind of its fd. The last two arguments supply procfs contents.
+    /// The cached status of the file of an `mmap`.
+    pub fn mapped_stat(&mut self, current: &mut Current, call: &Syscall) -> &mut CachedStat {
+        self.cache.mapped_stat(current, mapped_fd(call))
+    }
+
+    /// Passes a syscall to its server. The last two arguments supply procfs contents.
     pub fn on_syscall(
         &mut self,
         current: &mut Current,
         call: &Syscall,
+        server: Server,
         maps: &FileMaps,
         cpu: &mut CpuAccount,
     ) -> io::Result<Option<Action>> {
-        let fd = match call.nr {
-            abi::SYS_SENDFILE => Fd::from_arg(call.args[1]),
-            _ => call.fd(),
-        };
         let has_private = current.image().seat.private;
-        let action = match current.fds().kind(fd) {
-            FdKind::Procfs(id) => self.procfs.on_syscall(current, call, id, maps, cpu)?,
-            FdKind::Home if !has_private => deferred::try_defer(current, call)?,
-            FdKind::Home | FdKind::Private(_) | FdKind::Mail(_) | FdKind::Stream(_) => None,
+        let action = match server {
+            Server::Procfs(id) => self.procfs.on_syscall(current, call, id, maps, cpu)?,
+            Server::Private => self.private.on_fd(current, call)?,
+            Server::Cache if !has_private => match deferred::try_defer(current, call)? {
+                None => {
+                    let served = self.cache.on_path(current, call);
+                    finish_cached(current, served)?
+                }
+                action => action,
+            },
+            Server::Cache | Server::Mailbox(_) | Server::Stream(_) | Server::Home => None,
         };
         match action {
-            Some(action) => Ok(Some(action)),
-            None if has_private => self.private.on_syscall(current, call),
-            None if current.fds().is_plain(call.fd()) => {
-                let served = self.cache.on_path(current, call);
-                finish_cached(current, served)
-            }
-            None => Ok(None),
+            None if has_private => self.private.before_syscall(current, call),
+            action => Ok(action),
         }
     }
 
@@ -166,15 +171,14 @@ impl Files {
         change
     }
 
-    /// Applies a successful syscall to local files. `old_kind` is what its first argument was
-    /// before.
+    /// Applies a successful syscall to local files. `old` is what its first argument was before.
     pub fn on_fd_change(
         &mut self,
         current: &mut Current,
         call: &Syscall,
         result: i64,
         change: &Change,
-        old_kind: FdKind,
+        old: &Descriptor,
     ) -> io::Result<Option<Action>> {
         if let Change::Opened(fd) = change
             && let Some(action) = self.procfs.on_open(current, call, Fd(*fd))?
@@ -182,7 +186,7 @@ impl Files {
             return Ok(Some(action));
         }
         self.private
-            .on_fd_change(current, call, result, change, old_kind)
+            .on_fd_change(current, call, result, change, old)
     }
 
     /// Brings all files at home up to date for a migration.

@@ -23,7 +23,7 @@ use crate::guest::fastpath::{
 use crate::guest::host::Syscall;
 use crate::guest::ipc::mailbox::Mailboxes;
 use crate::guest::ipc::stream::Streams;
-use crate::guest::task::{Action, Current, FdKind, Freshness, Task};
+use crate::guest::task::{Action, Current, Descriptor, Freshness, Server, Task};
 use crate::wire::shortcut::Key;
 
 pub use connection::PolledConnection;
@@ -88,17 +88,26 @@ impl Ipc {
         &self.streams
     }
 
-    /// Serves a syscall on an IPC fd, or prepares the home node for any other.
+    /// Serves a syscall on an IPC fd, or prepares the home node for any other. Updates `server`
+    /// if a stream starts or ends.
     pub fn on_syscall(
         &mut self,
         current: &mut Current,
         call: &Syscall,
+        server: &mut Server,
         fastpath: &mut FastPath,
     ) -> io::Result<Served> {
-        match self.mailboxes.on_syscall(current, call)? {
-            None => self.streams.on_syscall(current, call, fastpath),
-            served => Ok(served),
+        if let Server::Mailbox(inode) = *server {
+            return self.mailboxes.on_fd(current, call, inode);
         }
+        let served = match self.mailboxes.before_syscall(current, call)? {
+            None => self.streams.on_syscall(current, call, server, fastpath)?,
+            served => served,
+        };
+        if let (None, Server::Stream(_)) = (&served, *server) {
+            *server = current.fds().server(call.nr, &call.args);
+        }
+        Ok(served)
     }
 
     /// Delivers what the guest has sent, and tells senders where it has migrated.
@@ -111,15 +120,14 @@ impl Ipc {
 impl SocketOwner for Ipc {
     fn delegate(
         &self,
-        kind: FdKind,
+        descriptor: &Descriptor,
         block: &Arc<ControlBlock>,
         used: Vec<std::ops::Range<u64>>,
         is_spinning: bool,
     ) -> Option<Delegation> {
-        match kind {
-            FdKind::Stream(key) => self.streams.links().get(key)?.delegate(used, is_spinning),
-            FdKind::Mail(inode) => self.mailboxes.delegate(inode, block, used),
-            _ => None,
+        match descriptor.stream() {
+            Some(key) => self.streams.links().get(key)?.delegate(used, is_spinning),
+            None => self.mailboxes.delegate(descriptor.mail()?, block, used),
         }
     }
 

@@ -8,7 +8,7 @@ use crate::guest::host::Syscall;
 use crate::guest::mm::Memory;
 use crate::guest::mm::file_cache::{cache_key, is_worth_caching};
 use crate::guest::mm::file_maps::is_exclusive;
-use crate::guest::task::{Action, Current, FileStat, Phase, Task, Wait};
+use crate::guest::task::{Action, Current, FileStat, Phase, Stamp, Task, Wait};
 use crate::image::fetch::Part;
 use crate::image::pull::Puller;
 use crate::image::{Area, FileArea, areas, layout};
@@ -40,7 +40,10 @@ struct LocalCopy {
     is_complete: bool,
 }
 
-fn mapped_fd(call: &Syscall) -> Fd {
+/// The status of an open file, which the file cache keeps for its next `mmap`.
+pub type CachedStat = Option<(FileStat, Stamp)>;
+
+pub fn mapped_fd(call: &Syscall) -> Fd {
     Fd::from_arg(call.args[4])
 }
 
@@ -71,15 +74,23 @@ pub fn check_unmap(task: &Task, call: &Syscall) -> io::Result<Option<Action>> {
 }
 
 impl Memory {
-    pub fn mmap_file(&mut self, current: &mut Current, call: &Syscall) -> io::Result<Action> {
+    pub fn mmap_file(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        known: &mut CachedStat,
+    ) -> io::Result<Action> {
         let (fd, [_, len, prot, flags, _, offset]) = (mapped_fd(call), call.args);
         if current.program().code_is_fixed && prot & abi::PROT_EXEC != 0 {
             // Mapping in steps would add execute permission.
             return Ok(Action::GoHome("maps executable memory under PR_SET_MDWE"));
         }
-        let stat = match current.cached_fstat(fd)? {
-            Ok(stat) => stat,
-            Err(errno) => return Ok(Action::Reply(errno)),
+        let stat = match *known {
+            Some((stat, stamp)) if stamp.is_valid(current.version()) => stat,
+            _ => match current.fstat(fd)? {
+                Ok(stat) => stat,
+                Err(errno) => return Ok(Action::Reply(errno)),
+            },
         };
         if !stat.is_regular() {
             return Ok(Action::GoHome("maps a device"));
@@ -91,7 +102,7 @@ impl Memory {
             if current.forwarded_maps().may_have_file(stat.inode) {
                 return Ok(Action::GoHome("maps shared memory privately"));
             }
-            return self.map_regular(current, call, stat, None);
+            return self.map_regular(current, call, stat, known, None);
         }
         let path = current.deputy().file_behind(fd.0)?;
         current.collect_signals()?;
@@ -101,12 +112,12 @@ impl Memory {
         };
         if prot & abi::PROT_WRITE != 0 {
             return match areas::is_for_monitors(&path) {
-                true => self.map_regular(current, call, stat, Some(path)),
+                true => self.map_regular(current, call, stat, known, Some(path)),
                 false => Ok(Action::GoHome("writable shared mapping of a file")),
             };
         }
         if areas::needs_no_lease(&path) {
-            return self.map_regular(current, call, stat, Some(path));
+            return self.map_regular(current, call, stat, known, Some(path));
         }
         let (pid, tid) = (current.home().pid, current.thread().home_tid().0);
         current
@@ -120,6 +131,7 @@ impl Memory {
         &mut self,
         current: &mut Current,
         call: &Syscall,
+        known: &mut CachedStat,
         is_granted: bool,
     ) -> io::Result<Action> {
         if !is_granted {
@@ -129,7 +141,7 @@ impl Memory {
         }
         current.control().on_lease_granted();
         match current.fstat(mapped_fd(call))? {
-            Ok(stat) => self.map_regular(current, call, stat, None),
+            Ok(stat) => self.map_regular(current, call, stat, known, None),
             Err(errno) => Ok(Action::Reply(errno)),
         }
     }
@@ -141,6 +153,7 @@ impl Memory {
         current: &mut Current,
         call: &Syscall,
         stat: FileStat,
+        known: &mut CachedStat,
         path: Option<String>,
     ) -> io::Result<Action> {
         if current
@@ -166,7 +179,7 @@ impl Memory {
                 && end <= copy.len
         };
         if can_run_natively && self.installed.as_ref().is_some_and(covers) {
-            return self.map_installed(current, call, stat, &file);
+            return self.map_installed(current, call, stat, known, &file);
         }
         let (is_leased, mut offsets) = (
             matches!(current.thread().phase(), Phase::Blocked(_, Wait::Lease)),
@@ -196,7 +209,7 @@ impl Memory {
                 len: backing.size(),
                 installs: current.fds().installs(),
             });
-            return self.map_installed(current, call, stat, &file);
+            return self.map_installed(current, call, stat, known, &file);
         }
         let local_fd = current.add_fd(call, backing.as_fd())?;
         if !current.stop_in(call)? {
@@ -218,7 +231,7 @@ impl Memory {
         current.inject(abi::SYS_CLOSE, [local_fd.arg()])?;
         if result > 0 {
             self.record(&copy.backing, &stat, path)?;
-            current.cache_stat(fd, stat);
+            *known = Some((stat, Stamp::new(current.version())));
             if is_leased {
                 let range = (
                     result as u64,
@@ -237,6 +250,7 @@ impl Memory {
         current: &mut Current,
         call: &Syscall,
         stat: FileStat,
+        known: &mut CachedStat,
         file: &HomeFile,
     ) -> io::Result<Action> {
         let [mut address, len, prot, flags, fd, offset] = call.args;
@@ -265,7 +279,7 @@ impl Memory {
                 .parts()
                 .replaced(address, (address + len).next_multiple_of(PAGE));
         }
-        current.cache_stat(mapped_fd(call), stat);
+        *known = Some((stat, Stamp::new(current.version())));
         Ok(match (is_fixed, result) {
             (true, 0..) => Action::Native,
             (true, _) => Action::Reply(result),

@@ -42,7 +42,7 @@ use crate::sys::writes::WriteWatch;
 pub(crate) use fetch_lock::FetchLock;
 pub use file_cache::MappedFileCache;
 pub use file_maps::FileMaps;
-pub use mmap::check_unmap;
+pub use mmap::{CachedStat, check_unmap, mapped_fd};
 pub use post_copy::PostCopy;
 
 /// A fork fetches at most this much of mapped files, since nobody would handle the child's faults.

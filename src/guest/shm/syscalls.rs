@@ -5,7 +5,7 @@ use std::cell::Cell;
 use crate::guest::forward::home_layout;
 use crate::guest::host::Syscall;
 use crate::guest::shm::futex;
-use crate::guest::task::{Current, FdKind, ForwardedMaps};
+use crate::guest::task::{Current, ForwardedMaps};
 use crate::sys::abi::*;
 use crate::sys::mem::word64;
 use crate::syscall::{self, Fault, GuestMemory, MappedMemory, Plan, addresses, fork};
@@ -64,11 +64,9 @@ pub fn classify(current: &mut Current, call: &Syscall) -> Use {
         SYS_CLONE | SYS_CLONE3 => clone_uses(current, call),
         nr if OPAQUE.contains(&nr) && !VECTORED.contains(&nr) && !may_reach(maps, call) => false,
         nr if has_buffer(current, call) => {
+            let descriptor = current.fds().get(call.fd());
             let is_at_home = !current.image().seat.private
-                && matches!(
-                    current.fds().kind(call.fd()),
-                    FdKind::Home | FdKind::Stream(_)
-                );
+                && (descriptor.is_at_home() || descriptor.stream().is_some());
             if OPAQUE.contains(&nr) && is_at_home {
                 return Use::Buffer;
             }

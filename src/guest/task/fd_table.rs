@@ -1,70 +1,25 @@
-//! The fd table: who serves each fd, and what is cached about it.
+//! The fd table: a [`Descriptor`] for each fd.
 //!
 //! Every fd is open at home. Only this table tracks `close` and `dup`, so nothing outlives the
 //! reuse of a number.
 
-pub(super) mod write_rate;
+pub(super) mod descriptor;
+mod write_rate;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::guest::host::Syscall;
-use crate::guest::task::fd_table::write_rate::WriteRate;
-use crate::guest::task::observe::Stamp;
-use crate::guest::task::stat::FileStat;
+use crate::guest::task::fd_table::descriptor::{Descriptor, FdKind};
 use crate::sys::ids::Fd;
 use crate::syscall::foregone::{self, Around, Foregone, Shown};
 use crate::syscall::streams::Transfer;
 use crate::syscall::{Change, Fds, GuestMemory, ProcessMemory};
-use crate::wire::shortcut::Key;
-
-/// Who serves reads and writes. The value identifies the open file within that subsystem.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum FdKind {
-    #[default]
-    Home,
-    /// A private file whose contents are on this node.
-    Private(u64),
-    /// An emulated procfs file.
-    Procfs(u64),
-    /// A mailbox or a connection to one, by the inode of its placeholder pipe.
-    Mail(u64),
-    /// A direct stream.
-    Stream(Key),
-}
-
-/// How large transfers are forwarded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Medium {
-    /// A regular file: uninterruptibly.
-    File,
-    /// A pipe, or a socket on which a signal has aborted one: in short pieces.
-    Stream,
-    Other,
-}
-
-/// Cached properties of an fd. The default is always safe.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct FdInfo {
-    pub medium: Option<Medium>,
-    pub stat: Option<(FileStat, Stamp)>,
-    /// The ID of its open file description in the file cache.
-    pub file: Option<u64>,
-    /// No other fd in any process shares its file offset.
-    pub is_exclusive: bool,
-    /// The warden has said that it is not a private file.
-    pub is_public: bool,
-    /// Transfers while it might have been one.
-    pub transfers: u32,
-    pub writes: WriteRate,
-    /// What earlier results have proved, if only that it is open.
-    pub proven: Option<Shown>,
-}
 
 #[derive(Debug, Default)]
 pub struct FdTable {
-    /// The fds that are not [`FdKind::Home`].
-    kinds: BTreeMap<Fd, FdKind>,
-    info: BTreeMap<Fd, FdInfo>,
+    entries: BTreeMap<Fd, Descriptor>,
+    /// An index of the entries that are not [`FdKind::Home`].
+    local: BTreeSet<Fd>,
     /// Channels and other fds of mos, which the program must not see.
     hidden: Fds,
     /// Fds of mapped shared memory. Any syscall on them forces the process home.
@@ -100,24 +55,24 @@ impl FdTable {
     pub(super) fn inherit(&mut self, parent: &FdTable) {
         self.proven_limit = parent.proven_limit;
         self.installs = parent.installs;
-        for (fd, info) in &parent.info {
-            if parent.kind(*fd) == FdKind::Home && info.proven.is_some() {
-                self.info_mut(*fd).proven = info.proven;
+        for (fd, info) in &parent.entries {
+            if info.is_at_home() && info.proven.is_some() {
+                self.get_mut(*fd).proven = info.proven;
             }
         }
     }
 
-    pub fn kind(&self, fd: Fd) -> FdKind {
-        self.kinds.get(&fd).copied().unwrap_or_default()
-    }
-
     /// Whether an fd is the program's, and all of its state is at home.
     pub fn is_plain(&self, fd: Fd) -> bool {
-        self.kind(fd) == FdKind::Home && !self.is_hidden(fd) && !self.shared_memory.contains(fd.0)
+        self.get(fd).is_at_home() && !self.is_reserved(fd)
+    }
+
+    fn is_reserved(&self, fd: Fd) -> bool {
+        self.is_hidden(fd) || self.shared_memory.contains(fd.0)
     }
 
     pub fn open_files(&self) -> impl Iterator<Item = u64> {
-        self.info.values().filter_map(|info| info.file)
+        self.entries.values().filter_map(|info| info.file)
     }
 
     pub fn proven_limit(&self) -> u32 {
@@ -125,53 +80,37 @@ impl FdTable {
     }
 
     pub fn set_kind(&mut self, fd: Fd, kind: FdKind) {
+        self.get_mut(fd).kind = kind;
         match kind {
-            FdKind::Home => self.kinds.remove(&fd),
-            _ => self.kinds.insert(fd, kind),
+            FdKind::Home => self.local.remove(&fd),
+            _ => self.local.insert(fd),
         };
     }
 
     /// The fds that are served on this node.
-    pub fn local(&self) -> impl Iterator<Item = (Fd, FdKind)> {
-        self.kinds.iter().map(|(fd, kind)| (*fd, *kind))
-    }
-
-    pub fn contains(&self, kind: FdKind) -> bool {
-        self.kinds.values().any(|other| *other == kind)
+    pub fn local(&self) -> impl Iterator<Item = (Fd, Descriptor)> {
+        self.local.iter().map(|fd| (*fd, self.get(*fd)))
     }
 
     pub fn mail_fds(&self) -> impl Iterator<Item = (Fd, u64)> {
-        self.local().filter_map(|(fd, kind)| match kind {
-            FdKind::Mail(inode) => Some((fd, inode)),
-            _ => None,
-        })
-    }
-
-    pub fn stream(&self, fd: Fd) -> Option<Key> {
-        match self.kind(fd) {
-            FdKind::Stream(key) => Some(key),
-            _ => None,
-        }
+        self.local().filter_map(|(fd, it)| Some((fd, it.mail()?)))
     }
 
     pub fn has_ipc(&self) -> bool {
-        self.kinds
-            .values()
-            .any(|kind| matches!(kind, FdKind::Mail(_) | FdKind::Stream(_)))
+        self.local()
+            .any(|(_, it)| it.mail().is_some() || it.stream().is_some())
     }
 
     pub fn has_procfs(&self) -> bool {
-        self.kinds
-            .values()
-            .any(|kind| matches!(kind, FdKind::Procfs(_)))
+        self.local().any(|(_, it)| it.procfs().is_some())
     }
 
-    pub fn info(&self, fd: Fd) -> FdInfo {
-        self.info.get(&fd).copied().unwrap_or_default()
+    pub fn get(&self, fd: Fd) -> Descriptor {
+        self.entries.get(&fd).copied().unwrap_or_default()
     }
 
-    pub fn info_mut(&mut self, fd: Fd) -> &mut FdInfo {
-        self.info.entry(fd).or_default()
+    pub fn get_mut(&mut self, fd: Fd) -> &mut Descriptor {
+        self.entries.entry(fd).or_default()
     }
 
     pub fn hidden(&self) -> &Fds {
@@ -215,7 +154,7 @@ impl FdTable {
             Change::Sent => {
                 Transfer::of(call.nr, &call.args, &ProcessMemory(call.tid().0)).is_none()
             }
-            Change::Opened(fd) => self.kind(Fd(*fd)) == FdKind::Home || !may_open_interface(call),
+            Change::Opened(fd) => self.get(Fd(*fd)).is_at_home() || !may_open_interface(call),
             _ => true,
         }
     }
@@ -232,13 +171,14 @@ impl FdTable {
 
     fn invalidate(&mut self, change: &Change) {
         match change {
-            Change::Closed(range) if range.start() == range.end() => {
-                self.info.remove(&Fd(*range.start()));
+            Change::Closed(range) if range.start() == range.end() => self.reset(Fd(*range.start())),
+            Change::Closed(range) => {
+                let fds = self.entries.keys().filter(|fd| range.contains(&fd.0));
+                for fd in Vec::from_iter(fds.copied()) {
+                    self.reset(fd);
+                }
             }
-            Change::Closed(range) => self.info.retain(|fd, _| !range.contains(&fd.0)),
-            Change::Copied { to, .. } | Change::Opened(to) => {
-                self.info.remove(&Fd(*to));
-            }
+            Change::Copied { to, .. } | Change::Opened(to) => self.reset(Fd(*to)),
             Change::Sent => {
                 self.has_sent = true;
                 self.share_all();
@@ -246,18 +186,30 @@ impl FdTable {
         }
     }
 
+    /// Keeps only the kind, which changes when the syscall has succeeded.
+    fn reset(&mut self, fd: Fd) {
+        if let Some(old) = self.entries.remove(&fd).filter(|it| !it.is_at_home()) {
+            self.get_mut(fd).kind = old.kind;
+        }
+    }
+
     pub fn apply(&mut self, change: &Change) {
         self.invalidate(change);
         match *change {
-            Change::Closed(ref range) => self.kinds.retain(|fd, _| !range.contains(&fd.0)),
+            Change::Closed(ref range) => {
+                for fd in self.local.iter().filter(|fd| range.contains(&fd.0)) {
+                    self.entries.remove(fd);
+                }
+                self.local.retain(|fd| !range.contains(&fd.0));
+            }
             Change::Opened(fd) => {
                 self.set_kind(Fd(fd), FdKind::Home);
-                self.info_mut(Fd(fd)).is_exclusive = true;
+                self.get_mut(Fd(fd)).is_exclusive = true;
             }
             Change::Copied { from, to } => {
-                self.info_mut(Fd(from)).is_exclusive = false;
-                self.info_mut(Fd(to)).file = self.info(Fd(from)).file;
-                self.set_kind(Fd(to), self.kind(Fd(from)));
+                self.get_mut(Fd(from)).is_exclusive = false;
+                self.get_mut(Fd(to)).file = self.get(Fd(from)).file;
+                self.set_kind(Fd(to), self.get(Fd(from)).kind);
             }
             Change::Sent => {}
         }
@@ -277,7 +229,7 @@ impl FdTable {
 
     pub fn prove_new(&mut self, fd: Fd, proven: Shown) {
         self.proven_limit = self.proven_limit.max(fd.0 as u32 + 1);
-        self.info_mut(fd).proven = Some(proven);
+        self.get_mut(fd).proven = Some(proven);
     }
 
     /// The result of a syscall on an fd, if earlier results determine it.
@@ -286,17 +238,19 @@ impl FdTable {
             is_just_copied: self.newest == Some((call.fd(), true)),
             allowed: self.proven_limit,
         };
-        foregone::of_descriptor(call.nr, &call.args, self.info(call.fd()).proven?, context)
+        foregone::of_descriptor(call.nr, &call.args, self.get(call.fd()).proven?, context)
     }
 
     pub fn forget_proven(&mut self) {
         self.proven_limit = 0;
-        self.info.values_mut().for_each(|info| info.proven = None);
+        self.entries
+            .values_mut()
+            .for_each(|info| info.proven = None);
     }
 
     /// Another process may now share every open file.
     pub fn share_all(&mut self) {
-        self.info
+        self.entries
             .values_mut()
             .for_each(|info| info.is_exclusive = false);
     }
@@ -315,7 +269,7 @@ mod tests {
             if let Some(change) = Change::intended(nr, &[args[0], args[1], 0, 0, 0, 0]) {
                 table.invalidate(&change);
             }
-            (3..6).filter(|fd| table.info(Fd(*fd)).is_exclusive).count()
+            (3..6).filter(|fd| table.get(Fd(*fd)).is_exclusive).count()
         };
         assert_eq!(left(abi::SYS_CLOSE, [4, 0]), 2);
         assert_eq!(left(abi::SYS_CLOSE_RANGE, [4, 9]), 1);
@@ -325,6 +279,20 @@ mod tests {
         assert_eq!(left(abi::SYS_SENDMSG, [9, 0]), 0);
         assert_eq!(left(abi::SYS_READ, [4, 0]), 3);
         assert!(table.has_sent());
+    }
+
+    #[test]
+    fn the_kind_lasts_until_a_close_has_succeeded() {
+        for close in [Change::Closed(3..=3), Change::Closed(0..=9)] {
+            let mut table = FdTable::default();
+            table.apply(&Change::Opened(3));
+            table.set_kind(Fd(3), FdKind::Procfs(7));
+            table.invalidate(&close);
+            assert_eq!(table.get(Fd(3)).procfs(), Some(7));
+            assert!(table.has_procfs() && !table.get(Fd(3)).is_exclusive);
+            table.apply(&close);
+            assert!(table.entries.is_empty() && table.local.is_empty());
+        }
     }
 
     #[test]

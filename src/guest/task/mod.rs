@@ -50,7 +50,8 @@ use crate::syscall::Resume;
 use crate::wire::channel::BIG_AREAS;
 
 pub use current::{HIGH_FDS, batched, padded};
-pub use fd_table::{FdKind, Medium, may_open_interface};
+pub use fd_table::descriptor::{Descriptor, FdKind, Medium, Server, is_read_or_write};
+pub use fd_table::may_open_interface;
 pub use forwarded::ForwardedMaps;
 pub use grace::{GracePeriod, may_kill};
 pub use load::LoadStats;

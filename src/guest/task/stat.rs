@@ -3,10 +3,7 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use crate::guest::task::Current;
-use crate::guest::task::current::padded;
-use crate::guest::task::fd_table::Medium;
-use crate::guest::task::observe::Stamp;
+use crate::guest::task::{Current, Medium, padded};
 use crate::image::calls::Calls;
 use crate::sys::abi;
 use crate::sys::ids::Fd;
@@ -95,28 +92,17 @@ impl Current<'_> {
         })
     }
 
-    pub fn cached_fstat(&mut self, fd: Fd) -> io::Result<Result<FileStat, i64>> {
-        match self.fds.info(fd).stat {
-            Some((stat, stamp)) if stamp.is_valid(self.version()) => Ok(Ok(stat)),
-            _ => self.fstat(fd),
-        }
-    }
-
-    pub fn cache_stat(&mut self, fd: Fd, stat: FileStat) {
-        self.fds.info_mut(fd).stat = Some((stat, Stamp::new(self.version())));
-    }
-
     /// Asks home once for each open fd.
     pub fn is_regular_file(&mut self, fd: Fd) -> io::Result<bool> {
-        if self.fds.info(fd).medium.is_none()
+        if self.fds.get(fd).medium.is_none()
             && let Ok(stat) = self.fstat(fd)?
         {
-            self.fds.info_mut(fd).medium = Some(match (stat.is_regular(), stat.is_pipe()) {
+            self.fds.get_mut(fd).medium = Some(match (stat.is_regular(), stat.is_pipe()) {
                 (true, _) => Medium::File,
                 (_, true) => Medium::Stream,
                 _ => Medium::Other,
             });
         }
-        Ok(self.fds.info(fd).medium == Some(Medium::File))
+        Ok(self.fds.get(fd).medium == Some(Medium::File))
     }
 }

@@ -94,11 +94,11 @@ impl FileCache {
         if filesystem != filesystems::NFS && !is_old(&version, now) {
             return Ok(None);
         }
-        if read.offset.is_none() && !current.fds().info(fd).is_exclusive {
+        if read.offset.is_none() && !current.fds().get(fd).is_exclusive {
             if current.fds().has_sent() || !current.deputy().has_alone(fd.0)? {
                 return Ok(None);
             }
-            current.fds_mut().info_mut(fd).is_exclusive = true;
+            current.fds_mut().get_mut(fd).is_exclusive = true;
         }
         let source = if filesystem == filesystems::NFS {
             NfsFile::open(current, fd, version)?.map(Source::Nfs)
@@ -263,7 +263,7 @@ impl FileCache {
         };
         let offset = u64::try_from(results.value(offset))
             .ok()
-            .filter(|_| current.fds().info(fd).is_exclusive);
+            .filter(|_| current.fds().get(fd).is_exclusive);
         let position = self.batch.push_position();
         self.files.set_view(
             current,

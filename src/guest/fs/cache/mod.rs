@@ -34,10 +34,11 @@ use self::readahead::Readahead;
 use self::small_files::SmallFiles;
 use crate::config::Optimization;
 use crate::guest::host::Syscall;
+use crate::guest::mm::CachedStat;
 use crate::guest::task::{Action, Current, Thread};
 use crate::migrate::deputy::script::{Results, Script};
 use crate::sys::abi::{self, ENOENT};
-use crate::sys::ids::Pid;
+use crate::sys::ids::{Fd, Pid};
 use crate::syscall::GuestMemory;
 
 /// The host serves no other thread during a batch, so one of several threads uses the cache only
@@ -194,10 +195,15 @@ impl FileCache {
     }
 
     /// The status that `mmap` would use precedes the result that was just taken.
-    fn on_hit(&self, current: &mut Current) {
-        if let Some(fd) = self.head_size.last_fd() {
-            current.fds_mut().info_mut(fd).stat = None;
+    fn on_hit(&mut self, current: &Current) {
+        let fd = self.head_size.last_fd();
+        if let Some(file) = fd.and_then(|fd| self.files.get(current, fd)) {
+            file.mapped_stat = None;
         }
+    }
+
+    pub fn mapped_stat(&mut self, current: &mut Current, fd: Fd) -> &mut CachedStat {
+        &mut self.files.get_or_add(current, fd).mapped_stat
     }
 
     fn answer(&mut self, current: &mut Current, query: &Query) -> io::Result<Option<Answer>> {

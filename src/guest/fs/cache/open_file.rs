@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::batch::Position;
 use super::blocks::Blocks;
+use crate::guest::mm::CachedStat;
 use crate::guest::task::Task;
 use crate::sys::abi;
 use crate::sys::ids::Fd;
@@ -54,6 +55,7 @@ pub enum FirstRead {
 pub struct OpenFile {
     pub file_type: FileType,
     pub view: Option<View>,
+    pub mapped_stat: CachedStat,
     /// The node's own source of the contents.
     pub blocks: Option<Blocks>,
     pub can_read_ahead: Option<bool>,
@@ -79,7 +81,7 @@ pub struct OpenFiles {
 
 impl OpenFiles {
     pub fn get(&mut self, task: &Task, fd: Fd) -> Option<&mut OpenFile> {
-        self.files.get_mut(&task.fds().info(fd).file?)
+        self.files.get_mut(&task.fds().get(fd).file?)
     }
 
     pub fn get_or_add(&mut self, task: &mut Task, fd: Fd) -> &mut OpenFile {
@@ -88,7 +90,7 @@ impl OpenFiles {
     }
 
     fn id(&mut self, task: &mut Task, fd: Fd) -> u64 {
-        *task.fds_mut().info_mut(fd).file.get_or_insert_with(|| {
+        *task.fds_mut().get_mut(fd).file.get_or_insert_with(|| {
             self.last_id += 1;
             self.last_id
         })

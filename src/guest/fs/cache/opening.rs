@@ -11,7 +11,7 @@ use super::{FileCache, blocks, new_script};
 use crate::config::Optimization;
 use crate::guest::fs::deferred::record_success;
 use crate::guest::host::Syscall;
-use crate::guest::task::{Action, Current, FileStat, Medium, padded};
+use crate::guest::task::{Action, Current, FileStat, Medium, Stamp, padded};
 use crate::migrate::deputy::script::{Arg, Results, Script, Step};
 use crate::sys::abi::{self, EBADF, EFAULT, ENOENT};
 use crate::sys::filesystems::PROCFS;
@@ -166,8 +166,9 @@ impl FileCache {
         let (file_type, head) = match contents {
             Contents::File(asked) if status.is_regular() && asked.has_read(results) => {
                 self.head_size.on_open(fd, asked.choice, status.size);
-                current.cache_stat(fd, status);
-                let info = current.fds_mut().info_mut(fd);
+                let stamp = Stamp::new(current.version());
+                *self.mapped_stat(current, fd) = Some((status, stamp));
+                let info = current.fds_mut().get_mut(fd);
                 info.medium = Some(Medium::File);
                 if let Some(proven) = &mut info.proven {
                     proven.seeks = true;

@@ -270,7 +270,7 @@ fn can_read_ahead(
 ) -> io::Result<bool> {
     /// Only a run this long justifies the warden's scan for other users of the file offset.
     const LONG_RUN: u32 = 32;
-    let info = current.fds().info(read.fd);
+    let info = current.fds().get(read.fd);
     let is_exclusive = read.nr == abi::SYS_PREAD64 || info.is_exclusive;
     if file.can_read_ahead == Some(false)
         || !is_exclusive && (current.fds().has_sent() || run.reads < LONG_RUN)
@@ -284,7 +284,7 @@ fn can_read_ahead(
         .fstat(read.fd)?
         .is_ok_and(|stat| stat.is_regular() && stat.blocks > 0)
         && (is_exclusive || current.deputy().has_alone(read.fd.0)?);
-    let info = current.fds_mut().info_mut(read.fd);
+    let info = current.fds_mut().get_mut(read.fd);
     file.can_read_ahead = Some(can);
     info.is_exclusive |= can && !is_exclusive;
     current.collect_signals().map(|()| can)

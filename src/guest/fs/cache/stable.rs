@@ -13,7 +13,7 @@ use crate::sys::abi;
 use crate::sys::filesystems::{FIEMAP, SEEK_DATA, syncing_fiemap, timestamps_all_writers};
 use crate::sys::mem::word64;
 
-/// Covers the granularity of timestamps, and direct writes in flight.
+/// Covers the granularity of timestamps, and most direct writes and write faults in flight.
 const MIN_AGE: Duration = Duration::from_secs(1);
 /// A larger file may have too many dirty pages to wait for, until the kernel has written them.
 const MAX_FLUSH: u64 = 1 << 30;

@@ -40,7 +40,7 @@ impl PrivateFiles {
         if !(0..Fds::END).contains(&fd.0) {
             return Ok(None);
         }
-        let info = current.fds_mut().info_mut(fd);
+        let info = current.fds_mut().get_mut(fd);
         info.transfers = info.transfers.saturating_add(1);
         if info.is_public
             || info.transfers <= MIN_TRANSFERS
@@ -64,7 +64,7 @@ impl PrivateFiles {
                 self.backoff_until = Some(Instant::now() + BACKOFF);
                 action = self.release(current, Action::GoHome(NEEDS_HOME))?;
             }
-            _ => current.fds_mut().info_mut(fd).is_public = true,
+            _ => current.fds_mut().get_mut(fd).is_public = true,
         }
         current.collect_signals().map(|()| action)
     }

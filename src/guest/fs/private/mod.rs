@@ -17,32 +17,12 @@ use std::time::Instant;
 
 use crate::guest::fs::private::store::Store;
 use crate::guest::host::{Syscall, ignore_esrch};
-use crate::guest::task::{Action, Current, FdKind, Task};
+use crate::guest::task::{Action, Current, Descriptor, Task, is_read_or_write};
 use crate::sys::bypass::{self, Permit};
 use crate::sys::ids::Fd;
 use crate::sys::{abi, procfs};
 use crate::syscall::{self, Change, fork, grows};
 
-const TRANSFERS: [u64; 10] = [
-    abi::SYS_READ,
-    abi::SYS_WRITE,
-    abi::SYS_PREAD64,
-    abi::SYS_PWRITE64,
-    abi::SYS_READV,
-    abi::SYS_WRITEV,
-    abi::SYS_PREADV,
-    abi::SYS_PWRITEV,
-    abi::SYS_PREADV2,
-    abi::SYS_PWRITEV2,
-];
-/// Other syscalls that run on the local copy.
-const LOCAL: [u64; 5] = [
-    abi::SYS_LSEEK,
-    abi::SYS_FTRUNCATE,
-    abi::SYS_FSYNC,
-    abi::SYS_FDATASYNC,
-    abi::SYS_FADVISE64,
-];
 const NEED_SIZE: [u64; 6] = [
     abi::SYS_STAT,
     abi::SYS_LSTAT,
@@ -103,7 +83,7 @@ struct Description {
 #[derive(Default)]
 pub struct PrivateFiles {
     files: HashMap<FileId, LocalFile>,
-    /// By the ID in [`FdKind::Private`].
+    /// By [`Descriptor::private`].
     descriptions: BTreeMap<u64, Description>,
     store: Option<Store>,
     backoff_until: Option<Instant>,
@@ -121,38 +101,28 @@ pub fn revoke_permits(task: &mut Task, call: &Syscall) -> io::Result<()> {
 
 impl PrivateFiles {
     fn get(&mut self, task: &Task, fd: Fd) -> Option<(&mut Description, &mut LocalFile)> {
-        let FdKind::Private(id) = task.fds().kind(fd) else {
-            return None;
-        };
-        let open = self.descriptions.get_mut(&id)?;
+        let open = self.descriptions.get_mut(&task.fds().get(fd).private()?)?;
         let local = self.files.get_mut(&open.id)?;
         Some((open, local))
     }
 
-    /// Runs a syscall on a local copy, or prepares the home node for it.
-    pub(super) fn on_syscall(
+    /// Prepares the home node for a syscall. A transfer may instead fetch its file, and run here.
+    pub(super) fn before_syscall(
         &mut self,
         current: &mut Current,
         call: &Syscall,
     ) -> io::Result<Option<Action>> {
-        let (nr, fd) = (call.nr, call.fd());
-        // A transfer that started at home must end there.
-        if current.thread_mut().continuation().nr() == Some(nr) {
+        if started_at_home(current, call) {
             return Ok(None);
         }
-        if TRANSFERS.contains(&nr) {
-            return self.transfer(current, call);
+        if is_read_or_write(call.nr) {
+            let action = self.acquire(current, call)?;
+            return Ok(self.on_fd(current, call)?.or(action));
         }
         if self.files.is_empty() {
             return Ok(None);
         }
-        if LOCAL.contains(&nr)
-            && let Some((_, local)) = self.get(current, fd)
-        {
-            local.is_dirty |= nr == abi::SYS_FTRUNCATE;
-            return self.run_locally(current, call).map(Some);
-        }
-        if NEED_SIZE.contains(&nr) {
+        if NEED_SIZE.contains(&call.nr) {
             return self.update_sizes(current).map(|()| None);
         }
         match needs_contents(current, call) {
@@ -161,27 +131,29 @@ impl PrivateFiles {
         }
     }
 
-    fn transfer(&mut self, current: &mut Current, call: &Syscall) -> io::Result<Option<Action>> {
-        if self.get(current, call.fd()).is_none() {
-            let action = self.acquire(current, call)?;
-            if self.get(current, call.fd()).is_none() {
-                return Ok(action);
+    /// Runs a syscall on the local copy, if there is one.
+    pub(super) fn on_fd(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+    ) -> io::Result<Option<Action>> {
+        match self.get(current, call.fd()) {
+            Some((_, local)) if !started_at_home(current, call) => {
+                local.is_dirty |= call.nr == abi::SYS_FTRUNCATE
             }
+            _ => return Ok(None),
         }
-        if let Some(growth) = grows(call.nr, &call.args, &current.memory())
+        if is_read_or_write(call.nr)
+            && let Some(growth) = grows(call.nr, &call.args, &current.memory())
             && !self.reserve(current, &growth)?
         {
             return Ok(Some(Action::GoHome(
                 "has no space for private files on the remote node",
             )));
         }
-        self.run_locally(current, call).map(Some)
-    }
-
-    fn run_locally(&mut self, current: &mut Current, call: &Syscall) -> io::Result<Action> {
         current.clear_extra_mask()?;
         ignore_esrch(self.permit(current, call))?;
-        Ok(Action::Native)
+        Ok(Some(Action::Native))
     }
 
     /// Lets further I/O on the fd run without interception.
@@ -234,15 +206,13 @@ impl PrivateFiles {
         call: &Syscall,
         result: i64,
         change: &Change,
-        old_kind: FdKind,
+        old: &Descriptor,
     ) -> io::Result<Option<Action>> {
         if self.files.is_empty() {
             return Ok(None);
         }
         let is_mirrored = match *change {
-            Change::Closed(_)
-                if call.nr == abi::SYS_CLOSE && matches!(old_kind, FdKind::Private(_)) =>
-            {
+            Change::Closed(_) if call.nr == abi::SYS_CLOSE && old.private().is_some() => {
                 self.prune_if_due(current)?;
                 current.clear_extra_mask()?;
                 return Ok(Some(Action::Native));
@@ -276,6 +246,11 @@ impl PrivateFiles {
     }
 }
 
+/// Such a transfer must also end there.
+fn started_at_home(current: &mut Current, call: &Syscall) -> bool {
+    current.thread_mut().continuation().nr() == Some(call.nr)
+}
+
 fn needs_contents(current: &Current, call: &Syscall) -> bool {
     let Syscall { nr, args, .. } = *call;
     match nr {
@@ -287,7 +262,8 @@ fn needs_contents(current: &Current, call: &Syscall) -> bool {
         abi::SYS_IOCTL if args[1] == abi::TCGETS => false,
         _ if IGNORE_CONTENTS.contains(&nr) => false,
         _ if AFFECT_ANY.contains(&nr) => true,
-        _ => syscall::descriptors(nr, &args)
-            .any(|fd| matches!(current.fds().kind(Fd(fd)), FdKind::Private(_))),
+        _ => {
+            syscall::descriptors(nr, &args).any(|fd| current.fds().get(Fd(fd)).private().is_some())
+        }
     }
 }

@@ -57,9 +57,8 @@ impl PrivateFiles {
     }
 
     pub(super) fn drop_closed_descriptions(&mut self, task: &Task) {
-        let open: HashSet<FdKind> = task.fds().local().map(|(_, kind)| kind).collect();
-        self.descriptions
-            .retain(|key, _| open.contains(&FdKind::Private(*key)));
+        let open = HashSet::<u64>::from_iter(task.fds().local().filter_map(|(_, it)| it.private()));
+        self.descriptions.retain(|key, _| open.contains(key));
     }
 
     /// The files that the program no longer has open, with their handles.

@@ -136,17 +136,14 @@ impl ProcFiles {
 
     fn add(&mut self, task: &mut Task, fd: Fd, file: ProcFile) {
         self.files
-            .retain(|id, _| task.fds().contains(FdKind::Procfs(*id)));
+            .retain(|id, _| task.fds().local().any(|(_, it)| it.procfs() == Some(*id)));
         let id = self.files.last_key_value().map_or(0, |(id, _)| id + 1);
         self.files.insert(id, file);
         task.fds_mut().set_kind(fd, FdKind::Procfs(id));
     }
 
     fn get(&mut self, task: &Task, fd: Fd) -> Option<&mut ProcFile> {
-        let FdKind::Procfs(id) = task.fds().kind(fd) else {
-            return None;
-        };
-        self.files.get_mut(&id)
+        self.files.get_mut(&task.fds().get(fd).procfs()?)
     }
 
     /// Whether a syscall reads more of a snapshot. It is served even if the guest is about to
@@ -179,7 +176,7 @@ impl ProcFiles {
         let (Some(read), Some(file)) = (Read::parse(call, &memory), self.files.get_mut(&id)) else {
             return Ok(None);
         };
-        let is_exclusive = current.fds().info(fd).is_exclusive;
+        let is_exclusive = current.fds().get(fd).is_exclusive;
         let start = match read.offset.or(file.offset.filter(|_| is_exclusive)) {
             Some(offset) => offset,
             None => match current.try_home(abi::SYS_LSEEK, [fd.arg(), 0, abi::SEEK_CUR])? {

@@ -20,7 +20,7 @@ use crate::guest::ipc::connection::PolledConnection;
 use crate::guest::ipc::mailbox::migration::Rendezvous;
 use crate::guest::ipc::mailbox::transport::Transport;
 use crate::guest::ipc::{Served, served};
-use crate::guest::task::{Action, Current, FdKind, Task, Wait};
+use crate::guest::task::{Action, Current, Task, Wait};
 use crate::sys::abi::{self, EINVAL};
 use crate::sys::ids::Fd;
 use crate::sys::poll::Source;
@@ -43,23 +43,6 @@ const UNOBSERVABLE: [u64; 13] = [
     abi::SYS_FUTEX,
     abi::SYS_NANOSLEEP,
     abi::SYS_CLOCK_NANOSLEEP,
-];
-const TRANSFERS: [u64; 4] = [
-    abi::SYS_READ,
-    abi::SYS_READV,
-    abi::SYS_WRITE,
-    abi::SYS_WRITEV,
-];
-const UNSUPPORTED: [u64; 9] = [
-    abi::SYS_PREADV,
-    abi::SYS_PREADV2,
-    abi::SYS_PWRITEV,
-    abi::SYS_PWRITEV2,
-    abi::SYS_SENDFILE,
-    abi::SYS_SPLICE,
-    abi::SYS_TEE,
-    abi::SYS_VMSPLICE,
-    abi::SYS_COPY_FILE_RANGE,
 ];
 
 /// The open file description of a mailbox, or of a connection to one.
@@ -85,7 +68,7 @@ impl MailFile {
 pub struct Mailboxes {
     /// Created on first use.
     transport: Option<Arc<Transport>>,
-    /// By the inode in [`FdKind::Mail`].
+    /// By the inode of the placeholder pipe.
     files: BTreeMap<u64, MailFile>,
     /// The address of the program's receive conditions, or 0.
     filter: u64,
@@ -103,17 +86,11 @@ impl Mailboxes {
     }
 
     fn file(&self, task: &Task, fd: Fd) -> Option<MailFile> {
-        let FdKind::Mail(inode) = task.fds().kind(fd) else {
-            return None;
-        };
-        self.files.get(&inode).copied()
+        self.files.get(&task.fds().get(fd).mail()?).copied()
     }
 
     fn file_mut(&mut self, task: &Task, fd: Fd) -> Option<&mut MailFile> {
-        let FdKind::Mail(inode) = task.fds().kind(fd) else {
-            return None;
-        };
-        self.files.get_mut(&inode)
+        self.files.get_mut(&task.fds().get(fd).mail()?)
     }
 
     fn is_outgoing(&self, task: &Task, fd: Fd) -> bool {
@@ -133,7 +110,37 @@ impl Mailboxes {
             .is_none_or(|transport| transport.is_delivered())
     }
 
-    pub(super) fn on_syscall(
+    pub(super) fn on_fd(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        inode: u64,
+    ) -> io::Result<Served> {
+        let Some(&file) = self.files.get(&inode) else {
+            return self.before_syscall(current, call);
+        };
+        Ok(served(match call.nr {
+            abi::SYS_READ | abi::SYS_READV | abi::SYS_WRITE | abi::SYS_WRITEV => {
+                return self.transfer(current, call, file);
+            }
+            abi::SYS_FCNTL if call.args[1] == abi::F_GETFL => {
+                let status = if file.nonblocking { abi::O_NONBLOCK } else { 0 };
+                Action::Reply(i64::from(file.is_outgoing()) | status as i64)
+            }
+            abi::SYS_FCNTL if call.args[1] == abi::F_SETFL => {
+                self.set_nonblocking(current, call.fd(), call.args[2] & abi::O_NONBLOCK != 0);
+                Action::Reply(0)
+            }
+            abi::SYS_IOCTL => match self.await_delivery(call) {
+                Some(action) => action,
+                None => return self.ioctl(current, call, file),
+            },
+            _ => Action::error(EINVAL),
+        }))
+    }
+
+    /// Opens mailbox paths, and orders any other syscall after the messages that were sent.
+    pub(super) fn before_syscall(
         &mut self,
         current: &mut Current,
         call: &Syscall,
@@ -144,38 +151,12 @@ impl Mailboxes {
         if self.is_empty() {
             return Ok(None);
         }
-        let file = self.file(current, call.fd());
-        if let Some(file) = file {
-            let flags = call.args[2];
-            match (call.nr, call.args[1]) {
-                (nr, _) if TRANSFERS.contains(&nr) => return self.transfer(current, call, file),
-                (nr, _) if UNSUPPORTED.contains(&nr) => return Ok(served(Action::error(EINVAL))),
-                (abi::SYS_FCNTL, abi::F_GETFL) => {
-                    let status = if file.nonblocking {
-                        abi::O_NONBLOCK as i64
-                    } else {
-                        0
-                    };
-                    return Ok(served(Action::Reply(
-                        i64::from(file.is_outgoing()) | status,
-                    )));
-                }
-                (abi::SYS_FCNTL, abi::F_SETFL) => {
-                    self.set_nonblocking(current, call.fd(), flags & abi::O_NONBLOCK != 0);
-                    return Ok(served(Action::Reply(0)));
-                }
-                _ => {}
-            }
-        }
         if !UNOBSERVABLE.contains(&call.nr)
             && let Some(action) = self.await_delivery(call)
         {
             return Ok(served(action));
         }
-        match file {
-            Some(file) if call.nr == abi::SYS_IOCTL => self.ioctl(current, call, file),
-            _ => self.before_poll(current, call).map(|()| None),
-        }
+        self.before_poll(current, call).map(|()| None)
     }
 
     /// Blocks a syscall that another process could observe until sent messages have arrived.

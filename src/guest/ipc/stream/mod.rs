@@ -18,7 +18,7 @@ use crate::guest::host::{Syscall, lock};
 use crate::guest::ipc::stream::link::DirectStream;
 use crate::guest::ipc::stream::links::Links;
 use crate::guest::ipc::{Served, served};
-use crate::guest::task::{Action, Current, Task, Thread, Wait, padded};
+use crate::guest::task::{Action, Current, Medium, Server, Task, Thread, Wait, padded};
 use crate::image::calls::Calls;
 use crate::migrate::deputy::checked;
 use crate::sys::abi;
@@ -76,13 +76,16 @@ impl Streams {
         &mut self,
         current: &mut Current,
         call: &Syscall,
+        server: &mut Server,
         fastpath: &mut FastPath,
     ) -> io::Result<Served> {
         if let Some(transfer) = Transfer::of(call.nr, &call.args, &current.memory()) {
-            self.set_up_if_busy(current, transfer)?;
-            return match current.fds().stream(Fd(transfer.fd)) {
-                Some(key) => self.transfer(current, call, key, transfer),
-                None => Ok(None),
+            if self.set_up_if_busy(current, transfer)? {
+                *server = current.fds().server(call.nr, &call.args);
+            }
+            return match *server {
+                Server::Stream(key) => self.transfer(current, call, key, transfer),
+                _ => Ok(None),
             };
         }
         if self.links().all.is_empty() {
@@ -128,7 +131,8 @@ impl Streams {
         if flags & (abi::O_DIRECTORY | abi::O_NOFOLLOW) != 0 || self.links().all.is_empty() {
             return Ok(());
         }
-        if current.cached_fstat(fd)?.is_ok_and(|stat| stat.is_pipe()) {
+        let is_file = current.fds().get(fd).medium == Some(Medium::File);
+        if !is_file && current.fstat(fd)?.is_ok_and(|stat| stat.is_pipe()) {
             self.end_all(current)?;
         }
         current.collect_signals()

@@ -67,7 +67,7 @@ impl Streams {
         let mut links = self.links();
         let convert = |entry: &Polled| {
             let pollfd = |events| u64::from(entry.fd as u32) | u64::from(events) << 32;
-            let Some(key) = task.fds().stream(Fd(entry.fd)) else {
+            let Some(key) = task.fds().get(Fd(entry.fd)).stream() else {
                 return (entry.happened == 0).then_some((pollfd(entry.wanted), None));
             };
             let events = entry.wanted & !WRITABLE;
@@ -99,7 +99,8 @@ impl Streams {
         let keys = Vec::from_iter(entries.iter().map(|entry| {
             current
                 .fds()
-                .stream(Fd(entry.fd))
+                .get(Fd(entry.fd))
+                .stream()
                 .filter(|key| drained.contains(key))
         }));
         let others = entries.iter().zip(&keys).filter(|(_, key)| key.is_none());

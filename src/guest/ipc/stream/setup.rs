@@ -31,41 +31,39 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const SCAN_FACTOR: u32 = 4;
 
 impl Streams {
+    /// Returns whether the kind of the fd may have changed.
     pub(super) fn set_up_if_busy(
         &self,
         current: &mut Current,
         transfer: Transfer,
-    ) -> io::Result<()> {
+    ) -> io::Result<bool> {
         if !Optimization::DirectStreams.is_enabled() {
-            return Ok(());
+            return Ok(false);
         }
         let fd = Fd(transfer.fd);
         let invitation = self.links().take_invitation(fd);
         if let Some(invitation) = invitation {
-            return self.accept(current, fd, &invitation);
+            return self.accept(current, fd, &invitation).map(|()| true);
         }
-        if transfer.reads
-            || current.fds().kind(fd) != FdKind::Home
-            || !(0..Fds::END).contains(&fd.0)
-        {
-            return Ok(());
+        if transfer.reads || !current.fds().get(fd).is_at_home() || !(0..Fds::END).contains(&fd.0) {
+            return Ok(false);
         }
-        let rate = &mut current.fds_mut().info_mut(fd).writes;
+        let rate = &mut current.fds_mut().get_mut(fd).writes;
         if !rate.count(transfer.known_len())
             || self.links().all.iter().any(DirectStream::is_awaited)
         {
-            return Ok(());
+            return Ok(false);
         }
         rate.back_off();
         let start = Instant::now();
         let Some(ends) = find_ends(current, fd)? else {
-            return Ok(());
+            return Ok(false);
         };
         let key = unix::random_u64();
         let mut stream = DirectStream::new(key, current.home_pid(), ends, None);
         stream.last_check.0 += start.elapsed() * SCAN_FACTOR;
         self.add(current, stream);
-        self.invite(current, key)
+        self.invite(current, key).map(|()| true)
     }
 
     fn invite(&self, current: &mut Current, key: Key) -> io::Result<()> {
@@ -97,7 +95,7 @@ impl Streams {
         else {
             return Ok(());
         };
-        if let Some(own) = current.fds().stream(fd) {
+        if let Some(own) = current.fds().get(fd).stream() {
             if !self.with(own, |stream| stream.is_awaited())? {
                 return Ok(());
             }
@@ -238,7 +236,7 @@ fn find_ends(current: &mut Current, fd: Fd) -> io::Result<Option<Ends>> {
     }
     current.collect_signals()?;
     let is_plain =
-        |fd: &i32| current.fds().kind(Fd(*fd)) == FdKind::Home && !current.fds().is_hidden(Fd(*fd));
+        |fd: &i32| current.fds().get(Fd(*fd)).is_at_home() && !current.fds().is_hidden(Fd(*fd));
     // The handshake waits for I/O in progress, but another syscall might close or duplicate the fd.
     let is_io = |call: &Syscall| {
         readiness::waits(call.nr)

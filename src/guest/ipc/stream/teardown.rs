@@ -79,7 +79,7 @@ impl Streams {
             current.fds_mut().set_kind(fd, FdKind::Home);
             current
                 .fds_mut()
-                .info_mut(fd)
+                .get_mut(fd)
                 .writes
                 .on_stream_closed(carried);
         }
