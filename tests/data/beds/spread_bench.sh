@@ -128,7 +128,7 @@ prepare_grep() { make_tree; on_node_2 "grep -rl tree/1/7 tree"; }
 # Each run starts with an empty cache, which takes only files that are a second old.
 prepare_readers() {
     head -c $((SIZE * 5))M /dev/urandom >input
-    sync input; sleep 1
+    sync input; sleep 60
     on_node_2 "for _ in 1 2 3 4 5 6 7 8; do cksum input & done; wait"
     mode=--time
 }

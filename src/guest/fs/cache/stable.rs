@@ -4,6 +4,7 @@
 //! Home therefore waits for running writes and cleans the pages. A lease would rule out both, but
 //! makes other programs' nonblocking opens fail.
 
+use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::query::{Asked, CWD, Kind, Query};
@@ -13,20 +14,20 @@ use crate::sys::abi;
 use crate::sys::filesystems::{FIEMAP, SEEK_DATA, syncing_fiemap, timestamps_all_writers};
 use crate::sys::mem::word64;
 
-/// Covers the granularity of timestamps, and most direct writes and write faults in flight.
-const MIN_AGE: Duration = Duration::from_secs(1);
-/// A larger file may have too many dirty pages to wait for, until the kernel has written them.
-const MAX_FLUSH: u64 = 1 << 30;
-const WRITEBACK_AGE: Duration = Duration::from_secs(60);
+/// No lock waits for direct writes and write faults, so the age must exceed their duration. This is
+/// twice the kernel's usual I/O timeout, and also leaves few dirty pages to flush.
+const MIN_AGE_S: u64 = 60;
+
+static MIN_AGE: LazyLock<Duration> = LazyLock::new(|| {
+    let seconds = std::env::var("MOS_CACHE_AGE")
+        .ok()
+        .and_then(|it| it.parse().ok());
+    Duration::from_secs(seconds.unwrap_or(MIN_AGE_S).max(1))
+});
 
 /// Whether the last change is long enough before `now`.
 pub fn is_old(file: &FileStat, now: Duration) -> bool {
-    let needed = if file.size > MAX_FLUSH {
-        WRITEBACK_AGE
-    } else {
-        MIN_AGE
-    };
-    file.ctime[1] != 0 && now.saturating_sub(time(file.ctime)) >= needed
+    file.ctime[1] != 0 && now.saturating_sub(time(file.ctime)) >= *MIN_AGE
 }
 
 /// The same by this node's clock, which proves nothing.
@@ -101,16 +102,14 @@ mod tests {
 
     #[test]
     fn recent_coarse_and_invalid_times_identify_nothing() {
-        let old = |ctime, size| {
+        let old = |ctime| {
             let file = FileStat {
                 ctime,
-                size,
                 ..FileStat::parse(&[0; FileStat::LEN])
             };
             is_old(&file, Duration::from_secs(100))
         };
-        assert!(old([98, 1], 1) && old([1, 1], u64::MAX));
-        assert!(!old([99, 1], 1) && !old([98, 1], u64::MAX));
-        assert!(!old([1, 0], 1) && !old([u64::MAX; 2], 1));
+        assert!(old([39, 1]) && !old([40, 1]));
+        assert!(!old([1, 0]) && !old([u64::MAX; 2]));
     }
 }
