@@ -109,11 +109,13 @@ impl Scheduler {
             .sample(limit, MAX_REPORT_AGE, now, usable);
         // These go first: a node is not used until it has answered the query for its features.
         let sent = Instant::now();
-        self.actions.extend(
-            reports
-                .iter()
-                .filter_map(|it| self.probes.ping(it.node, sent)),
-        );
+        if !self.processes.is_empty() || self.probes.runs_while_idle() {
+            self.actions.extend(
+                reports
+                    .iter()
+                    .filter_map(|it| self.probes.ping(it.node, sent)),
+            );
+        }
         let queries = self.features.query(reports.iter().map(|it| it.node), now);
         self.actions.extend(queries);
         let sites = reports.iter().map(|report| {

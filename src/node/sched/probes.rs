@@ -97,6 +97,13 @@ pub struct Probes {
 }
 
 impl Probes {
+    /// Whether a node without processes should ping. In a large cluster, that would multiply the
+    /// idle traffic.
+    pub fn runs_while_idle(&self) -> bool {
+        const MAX_PEERS: usize = 64;
+        self.peers.len() <= MAX_PEERS
+    }
+
     /// Begins a series of pings if one is due.
     pub fn ping(&mut self, node: Ipv4Addr, now: Instant) -> Option<Action> {
         let peer = self.peers.entry(node).or_default();
