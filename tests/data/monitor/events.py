@@ -74,7 +74,7 @@ job.stdout.readline()
 kill_host(job)
 assert job.wait() == -9
 logged(1, f"process {job.pid} .* was lost: its connection to node 2")
-assert LOGS[1].read_text().count("was lost") == 2
+assert LOGS[1].read_text().count("was lost") == 2, LOGS[1].read_text()
 until("the counters", lambda: total('lost.*"process"') == total('lost.*"batch"') == 1)
 until("no batch jobs", lambda: batch_counts(1) == batch_counts(2) == (0, 0))
 

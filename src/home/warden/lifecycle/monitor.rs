@@ -35,7 +35,7 @@ impl Warden {
     /// A thread of `pid` is about to kill it, because its channel has failed.
     pub(crate) fn record_loss(&mut self, pid: Pid) {
         self.register(pid);
-        if self.tree.update(pid, Process::mark_lost) == Some(true) {
+        if self.tree.mark_lost(pid) {
             let node = self.tree.get(pid).and_then(Process::node);
             Event::of(pid, Change::Lost(node)).report();
         }

@@ -148,7 +148,8 @@ impl Tree {
 
     /// The (child, parent) pairs to add so that `pid` is known, ancestors first.
     pub fn missing_lineage(&self, pid: Pid) -> Vec<(Pid, Pid)> {
-        if self.is_alive(pid) {
+        // A zombie keeps its entry: notifications of its threads may still be handled.
+        if self.is(pid, Process::exists) {
             return Vec::new();
         }
         let parent_of = |pid| parent(pid).unwrap_or(Pid(0));
@@ -168,6 +169,12 @@ impl Tree {
             .rev()
             .map(|pair| (pair[0], pair[1]))
             .collect()
+    }
+
+    /// Whether the loss of `pid` is still to be reported. Each of its threads announces it.
+    pub(crate) fn mark_lost(&mut self, pid: Pid) -> bool {
+        // The entry of a dead process may have been removed and added again.
+        self.is_alive(pid) && self.update(pid, Process::mark_lost) == Some(true)
     }
 
     /// Whether the entry for `pid` still describes a running process.
@@ -282,6 +289,33 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_late_notification_neither_replaces_an_entry_nor_repeats_a_loss() {
+        let mut sleep = std::process::Command::new("sleep");
+        let mut child = sleep.arg("1000").spawn().unwrap();
+        let (pid, settings) = (Pid(child.id() as i32), Settings::default());
+        let job = JobInfo {
+            id: 1,
+            root: pid,
+            filters: 0,
+            home: Ipv4Addr::LOCALHOST,
+            cpu: Cpu::default(),
+            portable: None,
+        };
+        let record = unix::memfd(c"sessions").unwrap();
+        let mut tree = Tree::new(job, Sessions::new(record, Vec::new(), &settings).unwrap());
+        tree.add(pid, settings.clone());
+        let reports = [tree.mark_lost(pid), tree.mark_lost(pid)];
+        child.kill().unwrap();
+        while tree.is_alive(pid) {
+            std::thread::yield_now();
+        }
+        assert_eq!(reports, [true, false]);
+        assert!(tree.missing_lineage(pid).is_empty());
+        assert!(tree.add(pid, settings) && !tree.mark_lost(pid));
+        child.wait().unwrap();
+    }
 
     #[test]
     fn a_slow_scan_is_not_due_again_when_it_is_over() {

@@ -76,8 +76,17 @@ impl Process {
     }
 
     pub fn is_alive(&self) -> bool {
+        self.exists_with(|stat| !stat.is_over())
+    }
+
+    /// Like [`Process::is_alive`], but also true of a zombie.
+    pub(super) fn exists(&self) -> bool {
+        self.exists_with(|_| true)
+    }
+
+    fn exists_with(&self, test: impl FnOnce(&procfs::Stat) -> bool) -> bool {
         match procfs::stat(self.pid.0) {
-            Ok(stat) => stat.start_time == self.start_time && !stat.is_over(),
+            Ok(stat) => stat.start_time == self.start_time && test(&stat),
             // /proc may have been unmounted.
             Err(_) => !process::sees_others() && process::exists(self.pid.0),
         }
@@ -243,7 +252,7 @@ impl Process {
     }
 
     /// Returns true the first time.
-    pub(crate) fn mark_lost(&mut self) -> bool {
+    pub(super) fn mark_lost(&mut self) -> bool {
         !std::mem::replace(&mut self.lost, true)
     }
 
