@@ -74,6 +74,13 @@ impl Attributes {
     }
 }
 
+/// The serial number of the caller's session keyring, or -1.
+pub(crate) fn session_keyring() -> i64 {
+    let (get_id, session) = (libc::KEYCTL_GET_KEYRING_ID, libc::KEY_SPEC_SESSION_KEYRING);
+    // SAFETY: this operation takes no pointers.
+    unsafe { libc::syscall(libc::SYS_keyctl, get_id, session, 0usize) }
+}
+
 /// Irrevocably changes all user and group IDs, and leaves the session keyring.
 pub fn set_credentials(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
     // The kernel takes -1 to mean "unchanged".

@@ -126,7 +126,9 @@ def landlock():
 def optional():
     """Lists in the file `supported` what this kernel has let it change."""
     KEYCTL, SET_MEMPOLICY, PROCESS_KEYRING, MPOL_LOCAL, MCL_FUTURE = 250, 238, -2, 4, 2
-    results = {"keyring": libc.syscall(KEYCTL, 0, PROCESS_KEYRING, 1),
+    GET_ID, JOIN_SESSION = 0, 1
+    results = {"the.keyring": libc.syscall(KEYCTL, GET_ID, PROCESS_KEYRING, 1),
+               "session.keyring": libc.syscall(KEYCTL, JOIN_SESSION, None),
                "MCL_FUTURE": libc.mlockall(MCL_FUTURE),
                "Landlock": landlock(),
                "NUMA": libc.syscall(SET_MEMPOLICY, MPOL_LOCAL, None, 0)}

@@ -14,7 +14,7 @@ use crate::image::calls::{Calls, Question};
 use crate::sys::credentials::Credentials;
 use crate::sys::scheduling::Scheduling;
 use crate::sys::tuning::Tuning;
-use crate::sys::{abi, namespace, process, procfs};
+use crate::sys::{abi, job, namespace, process, procfs};
 
 /// The lines of `/proc/PID/status` that may differ, besides memory sizes.
 const KNOWN_FIELDS: [&str; 3] = [
@@ -138,7 +138,7 @@ pub(super) fn omitted_when_stopped(
     for ((value, _), (_, default, what)) in calls.ask(&questions)?.into_iter().zip(DEFAULTS) {
         found.extend((value >= 0 && value != default).then_some(what));
     }
-    found.extend(keyrings_and_numa_policy(calls)?);
+    found.extend(keyrings_and_numa_policy(pid, calls)?);
     found.extend(locks_new_mappings(calls)?.then_some("the MCL_FUTURE setting"));
     found.extend(has_landlock_rules(pid, calls)?.then_some("the Landlock rules"));
     let mut contexts = Vec::from_iter(
@@ -152,9 +152,10 @@ pub(super) fn omitted_when_stopped(
     Ok(found)
 }
 
-fn keyrings_and_numa_policy(calls: &mut impl Calls) -> io::Result<Vec<&'static str>> {
+fn keyrings_and_numa_policy(pid: i32, calls: &mut impl Calls) -> io::Result<Vec<&'static str>> {
     const KEY_SPEC_THREAD_KEYRING: i64 = -1;
     const KEY_SPEC_PROCESS_KEYRING: i64 = -2;
+    const KEY_SPEC_SESSION_KEYRING: i64 = -3;
     const KEYCTL_GET_KEYRING_ID: u64 = 0;
     let keyring = |which: i64| Question {
         nr: abi::SYS_KEYCTL,
@@ -169,12 +170,23 @@ fn keyrings_and_numa_policy(calls: &mut impl Calls) -> io::Result<Vec<&'static s
     let replies = calls.ask(&[
         keyring(KEY_SPEC_THREAD_KEYRING),
         keyring(KEY_SPEC_PROCESS_KEYRING),
+        keyring(KEY_SPEC_SESSION_KEYRING),
         policy,
     ])?;
-    let [(thread, _), (process, _), (result, [mode, ..])] = replies[..] else {
+    let [
+        (thread, _),
+        (process, _),
+        (session, _),
+        (result, [mode, ..]),
+    ] = replies[..]
+    else {
         return Err(io::ErrorKind::UnexpectedEof.into());
     };
+    // Each user namespace has a default session keyring of its own.
+    let [own, original] = [pid, process::pid()].map(|it| procfs::namespace(it, "user").ok());
+    let has_joined = session > 0 && own == original && session != job::session_keyring();
     let found = [
+        has_joined.then_some("the session keyring"),
         (thread > 0 || process > 0).then_some("the keyring"),
         (result == 0 && mode as u32 != 0).then_some("the NUMA policy"),
     ];
