@@ -5,8 +5,8 @@ use clap::{Arg, ArgMatches};
 use crate::simulate::home::{HomeCosts, MAX_CPUS, UTILIZATION};
 
 /// Results of `mos bench scale-task`, in milliseconds: `true` and `compile`, and `busy`.
-const TASK_COSTS: &str = "5.1,58";
-const BUSY_COST: &str = "1.3";
+const TASK_COSTS: &str = "3.1,49";
+const BUSY_COST: &str = "0.52";
 const TASK_SECONDS: [f64; 6] = [0.1, 0.3, 1.0, 3.0, 10.0, 60.0];
 
 fn milliseconds(text: &str) -> Result<f64, &'static str> {

@@ -125,7 +125,7 @@ make_tree() {
 prepare_find() { make_tree; on_node_2 "find tree -name 7"; }
 prepare_grep() { make_tree; on_node_2 "grep -rl tree/1/7 tree"; }
 
-# Each run starts with an empty cache, which takes only files that are a second old.
+# Each run starts with an empty cache, which takes only files that are a minute old.
 prepare_readers() {
     head -c $((SIZE * 5))M /dev/urandom >input
     sync input; sleep 60
