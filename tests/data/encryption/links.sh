@@ -40,6 +40,9 @@ fi
 works unharmed
 
 kill -9 $mosd3
+# The link process passes connections to mosd until its last thread has exited.
+has_exited() { ! grep -qsv ') Z ' /proc/$1/task/*/stat; }
+until_ok has_exited $mosd3
 mosrun -3 true 2>&1 | grep -q "is mosd running" || fail "no reason for the failure"
 mos at 3 mosd --no-balance 7>&- || fail "restart"
 works restarted
