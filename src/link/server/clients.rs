@@ -180,9 +180,7 @@ impl Server {
         );
         match self.peer(node) {
             Ok(_) if uses_ssh => {}
-            Ok(peer) => {
-                (peer.source, peer.failure, peer.next_call) = (Some(source), None, Instant::now())
-            }
+            Ok(peer) => peer.on_open(source, Instant::now()),
             Err(error) => {
                 let failure = Some(Failure::Other(format!(
                     "cannot create a proxy address: {error}"

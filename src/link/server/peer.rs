@@ -14,6 +14,8 @@ use crate::sys::{loopback, unix};
 const TCP_RETRY: Duration = Duration::from_secs(1);
 const MAX_SSH_RETRY: Duration = Duration::from_secs(30);
 const LOGIN_RETRY: Duration = Duration::from_secs(600);
+/// mosd asks for the reason only when it sees a connection close, and may open another before that.
+const FAILURE_KEPT: Duration = Duration::from_secs(5);
 
 pub struct Peer {
     pub proxy: Proxy,
@@ -27,6 +29,7 @@ pub struct Peer {
     pub requested: Instant,
     pub was_linked: bool,
     pub failure: Option<Failure>,
+    failed_at: Instant,
     /// The route has changed since the present carrier was opened.
     pub is_rerouted: bool,
     pub next_call: Instant,
@@ -43,10 +46,22 @@ impl Peer {
             requested: Instant::now(),
             was_linked: false,
             failure: None,
+            failed_at: Instant::now(),
             is_rerouted: false,
             next_call: Instant::now(),
             failures: 0,
         }
+    }
+
+    /// mosd is about to connect to the proxy address.
+    pub fn on_open(&mut self, source: Ipv4Addr, now: Instant) {
+        self.failure
+            .take_if(|_| now >= self.failed_at + FAILURE_KEPT);
+        (self.source, self.next_call) = (Some(source), now);
+    }
+
+    pub fn set_failure(&mut self, failure: Failure) {
+        (self.failure, self.failed_at) = (Some(failure), Instant::now());
     }
 
     pub fn on_carrier(&mut self) {
@@ -68,7 +83,7 @@ impl Peer {
     }
 
     pub fn refuse_waiting(&mut self, failure: Failure) {
-        self.failure = Some(failure);
+        self.set_failure(failure);
         if self.waiting_since.take().is_some() {
             std::iter::from_fn(|| self.proxy.listener.accept().ok())
                 .take(8192)
@@ -126,5 +141,27 @@ impl Proxy {
 impl Drop for Proxy {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.file);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_connection_keeps_the_reason_of_a_recent_failure() {
+        let address = Ipv4Addr::LOCALHOST;
+        let proxy = Proxy {
+            address,
+            listener: loopback::listen(address, 0).unwrap(),
+            private: loopback::listen(address, 0).unwrap(),
+            file: PathBuf::new(),
+        };
+        let mut peer = Peer::new(proxy, 1);
+        peer.set_failure(Failure::NoDaemon);
+        peer.on_open(address, peer.failed_at);
+        assert!(peer.failure == Some(Failure::NoDaemon));
+        peer.on_open(address, peer.failed_at + FAILURE_KEPT);
+        assert!(peer.failure.is_none());
     }
 }

@@ -125,7 +125,7 @@ impl Server {
             Arrival::Datagram(bytes, None) => self.clients.tell_mosd(Event::Datagram(bytes), None),
             Arrival::Refusal => {
                 if let Some(peer) = self.peers.get_mut(&node) {
-                    peer.failure = Some(Failure::NoDaemon);
+                    peer.set_failure(Failure::NoDaemon);
                 }
             }
             Arrival::CarrierLost(error) => {
