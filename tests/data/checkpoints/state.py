@@ -69,7 +69,8 @@ def zombie():
 
 def server():
     listener, client, poll = socket(), keep(socket()), select.epoll()
-    listener.bind(("127.0.0.1", 0)); listener.listen(); client.connect(listener.getsockname())
+    # Other tests could take a port of 127.0.0.1 before the restart.
+    listener.bind(("127.0.0.77", 0)); listener.listen(); client.connect(listener.getsockname())
     poll.register(keep(listener)._accept()[0]); poll.register(libc.eventfd(1, 0))
     keep(socket(AF_INET, SOCK_DGRAM)).connect(listener.getsockname())
     return lambda: sorted(poll.poll(0))
