@@ -109,6 +109,7 @@ poweroff -nf
 END
 chmod +x init
 find . | cpio -o -H newc --quiet >../image
+# The clock counts instructions, so that a busy host cannot make a direct read time out.
 exec qemu-system-x86_64 -M q35 -accel tcg -cpu Haswell-noTSX -m 256 -nodefaults -display none \
-    -no-reboot -serial stdio -kernel "$2"/boot/vmlinuz* -initrd ../image \
+    -icount shift=0 -no-reboot -serial stdio -kernel "$2"/boot/vmlinuz* -initrd ../image \
     -append "console=ttyS0 quiet panic=-1 no_timer_check" </dev/null
