@@ -23,8 +23,8 @@ on2 mosq wait
 for node in 1 2; do seq 500 | cmp - "$D/ran-$node"; done
 echo "each job ran once, in order"
 
-# Gossip passes, but no TCP connection reaches the manager.
+# Gossip passes, but no TCP connection reaches the manager, even on a link that the manager has opened.
 limit 0
-on2 ip rule add ipproto tcp dport 20253 prohibit
+on2 ip rule add ipproto tcp prohibit
 on2 sh -c "$restart"
 on2 mosrun -Q echo "-Q ran" 2>&1 | grep -o -e "the queue is unavailable" -e "-Q ran"
