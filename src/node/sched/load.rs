@@ -109,7 +109,7 @@ impl Scheduler {
             .sample(limit, MAX_REPORT_AGE, now, usable);
         // These go first: a node is not used until it has answered the query for its features.
         let sent = Instant::now();
-        if !self.processes.is_empty() || self.probes.runs_while_idle() {
+        if !self.saves_traffic() {
             self.actions.extend(
                 reports
                     .iter()

@@ -47,6 +47,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERY_TIME: Duration = Duration::from_secs(2);
 /// The number of random nodes considered in each round.
 const CANDIDATES: usize = 24;
+/// An idle node of a large cluster samples others only to learn their CPU features in advance.
+const IDLE_CANDIDATES: usize = 4;
 
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
@@ -271,7 +273,11 @@ impl Scheduler {
     }
 
     fn balance(&mut self, cx: Context, site: &Site, now: Instant) {
-        let candidates = self.candidates(cx.cluster, CANDIDATES, now);
+        let limit = match self.saves_traffic() {
+            true => IDLE_CANDIDATES,
+            false => CANDIDATES,
+        };
+        let candidates = self.candidates(cx.cluster, limit, now);
         let (local_may, guests_may) = cx.cluster.modes().may_migrate();
         let mut processes: Vec<Process> = self.processes.values().map(|(_, it)| *it).collect();
         for process in &mut processes {
@@ -288,6 +294,11 @@ impl Scheduler {
         for request in self.balancer.consider(site, &processes, &candidates, time) {
             self.reserve(cx.cluster, &request);
         }
+    }
+
+    /// Whether this is an idle node of a large cluster.
+    fn saves_traffic(&self) -> bool {
+        self.processes.is_empty() && !self.probes.runs_while_idle()
     }
 
     /// Requests a reservation on another node.
