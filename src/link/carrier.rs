@@ -23,8 +23,8 @@ use snow::{Builder, HandshakeState, TransportState};
 use super::poller::{self, Input, unless_blocked};
 use crate::sys::{outage, pipe, socket};
 use crate::wire::auth::AuthError;
-use crate::wire::codec;
 use crate::wire::keys::Key;
+use crate::wire::{codec, noise};
 
 pub(crate) const MAGIC: &[u8; 8] = b"MOSLINK1";
 pub const MAX_RECORD: usize = u16::MAX as usize;
@@ -311,7 +311,7 @@ impl Carrier {
 }
 
 fn builder(key: &Key) -> Result<Builder<'_>, snow::Error> {
-    Builder::new(PATTERN.parse()?).psk(0, key)?.prologue(MAGIC)
+    noise::builder(PATTERN)?.psk(0, key)?.prologue(MAGIC)
 }
 
 fn invalid(error: snow::Error) -> io::Error {

@@ -24,6 +24,7 @@ pub mod load;
 pub mod mail;
 pub mod monitor;
 pub mod node;
+pub(crate) mod noise;
 pub mod queue;
 pub mod refusal;
 pub mod release;

@@ -9,13 +9,14 @@
 //! The hellos are also the Noise prologue. They hold a nonce of each side, which prevents replay.
 
 use hmac::Mac;
-use snow::{Builder, HandshakeState};
+use snow::HandshakeState;
 
 use super::hello::Method;
 use super::{HmacSha256, keyed};
 use crate::config::Secret;
 use crate::sys::ktls::{KEY_LEN, Keys};
 use crate::wire::keys::{Key, Purpose, derive};
+use crate::wire::noise;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 const INITIATOR: &str = "mos initiator";
@@ -110,9 +111,7 @@ impl Proof {
 }
 
 fn noise(key: &Key, hellos: &[u8], initiator: bool) -> Result<HandshakeState, snow::Error> {
-    let builder = Builder::new(PATTERN.parse()?)
-        .psk(0, key)?
-        .prologue(hellos)?;
+    let builder = noise::builder(PATTERN)?.psk(0, key)?.prologue(hellos)?;
     match initiator {
         true => builder.build_initiator(),
         false => builder.build_responder(),

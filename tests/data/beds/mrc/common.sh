@@ -4,6 +4,7 @@ chmod -R a+rX /run/bed/mrc
 export T=/run/bed/mrc LC_ALL=C PATH=/run/bed/bin:/usr/bin:/bin:/usr/sbin:/sbin
 
 # target N starts a machine. Under root it gets its own /dev, in which everyone may use FUSE.
+# It has no /dev/random, which encrypted links must not need.
 target() {
     machine "$1"
     [ "$users" = tester ] || on "$1" sh -ec 'mount -n -t tmpfs -o mode=755 dev /dev; cd /dev

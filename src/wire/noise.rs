@@ -1,0 +1,44 @@
+//! Noise handshakes whose ephemeral keys come from getrandom(2).
+//!
+//! In a static binary, snow's own source needs `/dev/random`, which a container may lack.
+
+use snow::params::{CipherChoice, DHChoice, HashChoice};
+use snow::resolvers::{CryptoResolver, DefaultResolver};
+use snow::types::{Cipher, Dh, Hash, Random};
+use snow::{Builder, Error};
+
+use crate::sys::unix;
+
+pub(crate) fn builder<'a>(pattern: &str) -> Result<Builder<'a>, Error> {
+    Ok(Builder::with_resolver(
+        pattern.parse()?,
+        Box::new(KernelRandom),
+    ))
+}
+
+struct KernelRandom;
+
+impl Random for KernelRandom {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Error> {
+        unix::random(bytes);
+        Ok(())
+    }
+}
+
+impl CryptoResolver for KernelRandom {
+    fn resolve_rng(&self) -> Option<Box<dyn Random>> {
+        Some(Box::new(KernelRandom))
+    }
+
+    fn resolve_dh(&self, choice: &DHChoice) -> Option<Box<dyn Dh>> {
+        DefaultResolver.resolve_dh(choice)
+    }
+
+    fn resolve_hash(&self, choice: &HashChoice) -> Option<Box<dyn Hash>> {
+        DefaultResolver.resolve_hash(choice)
+    }
+
+    fn resolve_cipher(&self, choice: &CipherChoice) -> Option<Box<dyn Cipher>> {
+        DefaultResolver.resolve_cipher(choice)
+    }
+}
