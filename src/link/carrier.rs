@@ -30,7 +30,6 @@ pub(crate) const MAGIC: &[u8; 8] = b"MOSLINK1";
 pub const MAX_RECORD: usize = u16::MAX as usize;
 /// With the default size, ssh and the link process would take turns for each record.
 const PIPE_SIZE: u64 = 256 << 10;
-const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 
 /// One link process. Another `instance` at the same address has none of its streams.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -171,7 +170,7 @@ impl Buffer {
 
 impl Carrier {
     pub fn initiate(transport: Transport, key: &Key, hello: &Hello) -> io::Result<Carrier> {
-        let mut noise = builder(key)
+        let mut noise = noise::builder(key, MAGIC)
             .and_then(Builder::build_initiator)
             .map_err(invalid)?;
         let mut carrier = Carrier::respond(transport, &[], false);
@@ -265,7 +264,9 @@ impl Carrier {
             }
             Cipher::Responding(keys) => {
                 let verify = |key| {
-                    let mut noise = builder(key).and_then(Builder::build_responder).ok()?;
+                    let mut noise = noise::builder(key, MAGIC)
+                        .and_then(Builder::build_responder)
+                        .ok()?;
                     noise.read_message(message, &mut []).ok().map(|_| noise)
                 };
                 let Some(mut noise) = keys.iter().find_map(verify) else {
@@ -308,10 +309,6 @@ impl Carrier {
         }
         Ok(true)
     }
-}
-
-fn builder(key: &Key) -> Result<Builder<'_>, snow::Error> {
-    noise::builder(PATTERN)?.psk(0, key)?.prologue(MAGIC)
 }
 
 fn invalid(error: snow::Error) -> io::Error {

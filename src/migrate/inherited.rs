@@ -28,7 +28,7 @@ use crate::image::inherited::{Digests, Inherited};
 use crate::migrate::fault;
 use crate::migrate::source::{self, FRAME_LIMIT, Takes};
 use crate::wire::extension::{Features, Incoming, Message};
-use crate::wire::frame::{HEADER_LEN, write_frame};
+use crate::wire::frame::{read_payload, write_frame};
 use crate::wire::node::{Built, Offer, Opening, Verdict};
 use crate::wire::refusal::Refusal;
 
@@ -162,15 +162,7 @@ pub(super) fn receive_digests(conn: &mut impl Read, mut pages: u64) -> Result<Di
 }
 
 fn receive<B: DeserializeOwned>(conn: &mut impl Read) -> io::Result<Incoming<B, ToSource>> {
-    let mut header = [0; HEADER_LEN];
-    conn.read_exact(&mut header)?;
-    let len = u32::from_le_bytes(header) as usize;
-    if len > FRAME_LIMIT {
-        return Err(io::Error::other(unexpected()));
-    }
-    let mut payload = vec![0; len];
-    conn.read_exact(&mut payload)?;
-    Ok(Incoming::decode(&payload)?)
+    Ok(Incoming::decode(&read_payload(conn, FRAME_LIMIT)?)?)
 }
 
 fn unexpected() -> Refusal {

@@ -53,6 +53,11 @@ pub fn write_frame<T: Serialize + ?Sized>(stream: &mut impl Write, value: &T) ->
 ///
 /// `UnexpectedEof` when the stream ends, `InvalidData` when the frame is too long or not a `T`, or those of the stream.
 pub fn read_frame<T: DeserializeOwned>(stream: &mut impl Read, limit: usize) -> io::Result<T> {
+    Ok(codec::decode(&read_payload(stream, limit)?)?)
+}
+
+/// Like [`read_frame`], without decoding.
+pub(crate) fn read_payload(stream: &mut impl Read, limit: usize) -> io::Result<Vec<u8>> {
     let mut header = [0; HEADER_LEN];
     stream.read_exact(&mut header)?;
     let len = check_len(u32::from_le_bytes(header), limit)?;
@@ -62,7 +67,7 @@ pub fn read_frame<T: DeserializeOwned>(stream: &mut impl Read, limit: usize) -> 
     if bytes.len() < len {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    Ok(codec::decode(&bytes)?)
+    Ok(bytes)
 }
 
 /// Checks a frame's length.

@@ -8,12 +8,14 @@ use snow::types::{Cipher, Dh, Hash, Random};
 use snow::{Builder, Error};
 
 use crate::sys::unix;
+use crate::wire::keys::Key;
 
-pub(crate) fn builder<'a>(pattern: &str) -> Result<Builder<'a>, Error> {
-    Ok(Builder::with_resolver(
-        pattern.parse()?,
-        Box::new(KernelRandom),
-    ))
+const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
+
+pub(crate) fn builder<'a>(key: &'a Key, prologue: &'a [u8]) -> Result<Builder<'a>, Error> {
+    Builder::with_resolver(PATTERN.parse()?, Box::new(KernelRandom))
+        .psk(0, key)?
+        .prologue(prologue)
 }
 
 struct KernelRandom;

@@ -13,6 +13,7 @@ use crate::image::shelved;
 use crate::migrate::deputy::Meanwhile;
 use crate::migrate::target::{CHANNEL_WAIT, Reception};
 use crate::sys::backing::Backing;
+use crate::sys::openers::own_path;
 use crate::sys::timeout::scaled;
 use crate::wire::control::{HomeFile, ToMosd};
 
@@ -21,6 +22,16 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Control {
+    /// Opens a cache segment anew, because all hosts get the same open file description from mosd.
+    pub(crate) fn lockable_segment(&mut self, name: &HomeFile) -> Option<File> {
+        let shared = self.contents(name)?;
+        File::options()
+            .read(true)
+            .write(true)
+            .open(own_path(&shared))
+            .ok()
+    }
+
     /// Looks up a mapped file or a segment in the node's cache.
     pub fn contents(&mut self, file: &HomeFile) -> Option<File> {
         self.found = None;

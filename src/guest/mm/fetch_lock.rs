@@ -4,8 +4,7 @@
 //! file. The lock only saves work: a host that cannot get it fetches its own copy.
 
 use std::fs::File;
-use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd;
+use std::io::ErrorKind;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -33,30 +32,23 @@ impl FetchLock {
 
     /// Waits until no other guest is fetching `file`.
     pub(crate) fn acquire(control: &Mutex<Control>, file: &HomeFile) -> Option<FetchLock> {
-        let segment = lock(control).contents(&HomeFile::locks(file.home))?;
-        let wait = MAX_WAIT.min(MIN_WAIT + Duration::from_millis(file.size / BYTES_PER_MS));
-        let deadline = Instant::now() + wait;
-        loop {
-            match FetchLock::try_acquire(&segment, file) {
-                Err(error)
-                    if error.kind() == ErrorKind::WouldBlock && Instant::now() < deadline =>
-                {
-                    control.wait(&[], Some(RETRY_INTERVAL)).ok()?;
-                }
-                result => return result.ok(),
-            }
-        }
-    }
-
-    fn try_acquire(segment: &File, file: &HomeFile) -> io::Result<FetchLock> {
-        // All hosts get the same open file description from mosd.
-        let path = format!("/proc/self/fd/{}", segment.as_raw_fd());
-        let own = File::options().write(true).open(path)?;
+        let segment = lock(control).lockable_segment(&HomeFile::locks(file.home))?;
         let byte = RecordLock {
             kind: libc::F_WRLCK,
             start: crc32fast::hash(&codec::encode(file)).into(),
             len: 1,
         };
-        byte.set(&own).map(|()| FetchLock { _file: own })
+        let wait = MAX_WAIT.min(MIN_WAIT + Duration::from_millis(file.size / BYTES_PER_MS));
+        let deadline = Instant::now() + wait;
+        loop {
+            match byte.set(&segment) {
+                Err(error)
+                    if error.kind() == ErrorKind::WouldBlock && Instant::now() < deadline =>
+                {
+                    control.wait(&[], Some(RETRY_INTERVAL)).ok()?;
+                }
+                result => return result.ok().map(|()| FetchLock { _file: segment }),
+            }
+        }
     }
 }

@@ -46,9 +46,19 @@ impl FileStat {
         self.mode & Self::S_IFMT == 0o100_000
     }
 
+    /// The size, followed by the other fields that identify the file's contents.
+    pub fn version(&self) -> [u64; 5] {
+        [
+            self.size,
+            self.dev,
+            self.inode,
+            self.ctime[0],
+            self.ctime[1],
+        ]
+    }
+
     pub fn is_same_version(&self, other: &FileStat) -> bool {
-        let version = |it: &FileStat| (it.dev, it.inode, it.size, it.ctime);
-        version(self) == version(other)
+        self.version() == other.version()
     }
 
     pub fn is_pipe(&self) -> bool {

@@ -9,6 +9,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::time::{Duration, Instant};
 
 use crate::config::Paths;
+use crate::sys::unix;
 use crate::wire::client::Client;
 use crate::wire::diagnosis::Diagnosis;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
@@ -36,7 +37,7 @@ pub(crate) fn measure(paths: &Paths, node: Ipv4Addr, round_trip_s: f64) -> io::R
     write_frame(&mut stream, &Opening::Diagnose)?;
     let _: Diagnosis = read_frame(&mut stream, LIMIT)?;
     let mut block = vec![0; BLOCK];
-    std::fs::File::open("/dev/urandom")?.read_exact(&mut block)?;
+    unix::random(&mut block);
     let mut rate = 0.0;
     for blocks in (0..BURSTS).map(|burst| 1usize << burst) {
         let started = Instant::now();

@@ -18,7 +18,6 @@ use crate::sys::ktls::{KEY_LEN, Keys};
 use crate::wire::keys::{Key, Purpose, derive};
 use crate::wire::noise;
 
-const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 const INITIATOR: &str = "mos initiator";
 const RESPONDER: &str = "mos responder";
 
@@ -111,7 +110,7 @@ impl Proof {
 }
 
 fn noise(key: &Key, hellos: &[u8], initiator: bool) -> Result<HandshakeState, snow::Error> {
-    let builder = noise::builder(PATTERN)?.psk(0, key)?.prologue(hellos)?;
+    let builder = noise::builder(key, hellos)?;
     match initiator {
         true => builder.build_initiator(),
         false => builder.build_responder(),

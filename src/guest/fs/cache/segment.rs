@@ -11,7 +11,6 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::guest::task::Task;
 use crate::sys::abi::PAGE;
-use crate::sys::openers::own_path;
 use crate::wire::control::HomeFile;
 
 pub const BLOCK: u64 = 1 << 20;
@@ -52,15 +51,8 @@ impl Extents {
         let (number, index) = (offset / EXTENT, offset % EXTENT / BLOCK);
         if self.open.as_ref().is_none_or(|open| open.number != number) {
             let len = PAGE + EXTENT.min(self.file.size - number * EXTENT);
-            let shared = task
-                .control()
-                .contents(&self.file.segment(number, len as u32)?)?;
-            // The lock needs an open file description of its own.
-            let segment = File::options()
-                .read(true)
-                .write(true)
-                .open(own_path(&shared))
-                .ok()?;
+            let name = self.file.segment(number, len as u32)?;
+            let segment = task.control().lockable_segment(&name)?;
             self.open = Some(Extent {
                 number,
                 segment,

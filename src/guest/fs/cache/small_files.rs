@@ -12,7 +12,6 @@ use rustix::fs::{FlockOperation, flock};
 use super::history::Table;
 use crate::guest::task::{FileStat, Task};
 use crate::sys::mem::word64;
-use crate::sys::openers::own_path;
 use crate::wire::control::HomeFile;
 
 /// Less is sent as quickly as it is found.
@@ -43,18 +42,8 @@ pub struct Entry {
 
 impl Entry {
     pub fn describes(&self, file: &FileStat) -> bool {
-        self.version == version(file)
+        self.version == file.version()
     }
-}
-
-fn version(file: &FileStat) -> [u64; 5] {
-    [
-        file.size,
-        file.dev,
-        file.inode,
-        file.ctime[0],
-        file.ctime[1],
-    ]
 }
 
 /// Shared by the guests of a host.
@@ -72,15 +61,7 @@ impl SmallFiles {
                 name: (0, 1),
                 ..HomeFile::history(task.home().node, (RING_AT + RING) as u32)
             };
-            // The lock needs an open file description of its own.
-            let reopen = |it: File| {
-                File::options()
-                    .read(true)
-                    .write(true)
-                    .open(own_path(&it))
-                    .ok()
-            };
-            self.segment = task.control().contents(&name).and_then(reopen);
+            self.segment = task.control().lockable_segment(&name);
         }
     }
 
@@ -110,7 +91,7 @@ impl SmallFiles {
             State::Stored(data) => append(segment, data),
         };
         if let Some(position) = position {
-            let words = [position].into_iter().chain(version(file));
+            let words = [position].into_iter().chain(file.version());
             TABLE.put(
                 segment,
                 key,
