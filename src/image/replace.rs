@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::image::ahead::Ahead;
 use crate::image::alarms::Alarms;
+use crate::image::attributes::coredump_filter;
 use crate::image::backing::Backings;
 use crate::image::gadget::{Chore, SCRATCH, run_list};
 use crate::image::gate::Gate;
@@ -222,6 +223,7 @@ impl GuestBuilder {
             .alarms
             .set(self.injector()?, stub + SCRATCH, &numbers)?;
         replacement.standing.set(self.injector()?, stub + SCRATCH)?;
+        coredump_filter::restore(pid, &program.words)?;
         let there = areas::of_guest(pid, &program.areas)?;
         let injector = self.injector()?;
         if let Some(call) = vdso::find_syscall(pid, &there) {

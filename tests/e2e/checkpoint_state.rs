@@ -80,6 +80,23 @@ fn omitted_state_is_reported() {
 }
 
 #[test]
+fn the_core_dump_filter_is_restored() {
+    script(
+        r#"
+        filter=/proc/self/coredump_filter
+        for as in "" "$unprivileged"; do
+            start sh -c "echo 0x37 >$filter; $pause; cat $filter" &>out; chkexit
+            resume; $as mosrun -R c.1 2>said
+            [ "$(cat out said)" = 00000037 ] || fail "$(cat out said)"
+            start --tree sh -c "echo 0x37 >$filter; (echo 0 >$filter; $pause; cat $filter); cat $filter" &>out
+            chkexit; resume; $as mosrun -R c.1 2>said
+            [ "$(echo $(cat out said))" = "00000000 00000037" ] || fail "$(cat out said)"
+        done
+        "#,
+    );
+}
+
+#[test]
 fn system_v_objects_are_reported() {
     script(
         r#"

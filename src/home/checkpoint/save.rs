@@ -22,6 +22,7 @@ use crate::home::mover::seize::{self, Held, HeldThread};
 use crate::home::mover::stop::GoesOn;
 use crate::home::mover::{OutJob, Saving, out, sketch, stubs};
 use crate::image::alarms::Alarms;
+use crate::image::attributes::coredump_filter;
 use crate::image::calls::Calls;
 use crate::image::copier::whole::{self, Whole};
 use crate::image::depot::put::Earlier;
@@ -261,7 +262,7 @@ fn read_last(
     record.add_unlinked(&head).map_err(cannot)?;
     fault::point("save.read")?;
     let mut program = std::mem::take(&mut stopped.program);
-    make_lasting(&mut program, saving.asked)?;
+    make_lasting(pid, &mut program, saving.asked)?;
     Ok((head, program))
 }
 
@@ -390,10 +391,15 @@ pub(super) fn command_of(pid: i32) -> io::Result<(String, String)> {
     Ok((command, directory.to_string_lossy().into_owned()))
 }
 
-/// Leaves out what the process has only here and now.
-pub(super) fn make_lasting(program: &mut Program, asked: Option<(i32, i64)>) -> io::Result<()> {
+/// Leaves out what the process has only here and now, and adds its core dump filter.
+pub(super) fn make_lasting(
+    pid: i32,
+    program: &mut Program,
+    asked: Option<(i32, i64)>,
+) -> io::Result<()> {
     let areas = std::mem::take(&mut program.areas);
     program.areas = areas.into_iter().map(whole::own).collect();
+    coredump_filter::save(pid, &mut program.words)?;
 
     match asked {
         Some((tid, value)) => match program.threads.iter_mut().find(|thread| thread.tid == tid) {

@@ -407,7 +407,7 @@ impl<'a> Taking<'a> {
             let asked = self.saving.asked;
             let own =
                 asked.filter(|(tid, _)| program.threads.iter().any(|thread| thread.tid == *tid));
-            save::make_lasting(&mut program, own)?;
+            save::make_lasting(member.pid, &mut program, own)?;
             programs.push((program, part.intake));
         }
         catalogue.check_views()?;

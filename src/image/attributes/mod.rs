@@ -2,6 +2,7 @@
 //! the process is away ([`table`]), and those of them that are a word which a call tells and sets ([`words`]). Memory has a table of its own
 //! ([`marks`]).
 
+pub(crate) mod coredump_filter;
 pub mod table;
 pub mod words;
 

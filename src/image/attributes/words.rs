@@ -56,6 +56,9 @@ const SCHEDULING: [u8; 4] = [1, 2, 3, 4];
 const USUAL_CLAMPS: u64 = 1024 << 32;
 const RESET: u64 = 1 << 32;
 
+/// The ID of [`super::coredump_filter`], which no syscall reads or sets.
+pub(super) const COREDUMP_FILTER: u8 = 16;
+
 const fn option(option: u64, about: u64) -> Question {
     Question {
         nr: abi::SYS_PRCTL,
@@ -266,6 +269,7 @@ mod tests {
     #[test]
     fn numbers_are_used_once() {
         let mut ids: Vec<u8> = WORDS.iter().map(|word| word.id).chain(SCHEDULING).collect();
+        ids.push(COREDUMP_FILTER);
         ids.sort_unstable();
         assert!(ids.windows(2).all(|pair| pair[0] < pair[1]));
     }

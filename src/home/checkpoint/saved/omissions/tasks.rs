@@ -59,7 +59,6 @@ impl Task {
         }
         for (file, what) in [
             ("attr/current", "the security label"),
-            ("coredump_filter", "the core dump filter"),
             ("loginuid", "the login UID"),
             ("cgroup", "the cgroup"),
         ] {
