@@ -97,6 +97,43 @@ fn the_core_dump_filter_is_restored() {
 }
 
 #[test]
+fn a_refused_checkpoint_reports_no_omissions() {
+    script(
+        r#"
+        omit="echo 997 >/proc/self/oom_score_adj"
+        for tree in "" --tree; do
+            start $tree sh -c "$omit; exec 5>$(printf '\377'); $pause" 2>>errors
+            refused $p chkexit "could not reopen"; completes
+        done
+        start --tree setsid sh -c "$omit; (sleep 300 & echo \$! >orphan); $pause" 2>>errors
+        refused $p chkexit "is an orphan"; kill $(cat orphan); completes
+        ! grep omits errors || fail "a needless warning"
+        "#,
+    );
+}
+
+#[test]
+fn output_after_a_restart_follows_the_warnings() {
+    script(
+        r#"
+        job="echo 997 >/proc/self/oom_score_adj; $pause; echo end >&2"
+        check() {
+            start "$@" >/dev/null 2>errors; chkexit; restart
+            expected="mosrun: warning: the checkpoint omits the OOM score adjustment of process $p end"
+            [ "$(echo $(cat errors))" = "$expected" ] || fail "$*: $(cat errors)"
+            ! grep -v omits said || fail "$*"
+        }
+        check sh -c "$job"
+        check --tree sh -c "$job"
+        check --tree bash -c "exec 2> >(exec cat >&2); $job; exec 2>&-; wait \$!"
+        for tree in "" --tree; do
+            check $tree sh -c "exec 3>&2 2>log 4<log; rm log; $job; cat <&4 >&3"
+        done
+        "#,
+    );
+}
+
+#[test]
 fn system_v_objects_are_reported() {
     script(
         r#"

@@ -4,7 +4,6 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 
 use crate::config::Paths;
-use crate::home::checkpoint::saved::notice;
 use crate::home::checkpoint::saved::tree::Member;
 use crate::sys::credentials::Credentials;
 use crate::sys::{probe, process, procfs, socket};
@@ -56,21 +55,17 @@ pub fn has_children(pid: i32) -> bool {
     procfs::children(pid).is_ok_and(|children| children.into_iter().any(|child| !asks(child)))
 }
 
-/// Warns the job of `pid` if this node could not give its processes their PIDs back.
-pub fn warn_unless_restartable(pid: i32) {
+/// The warning to print if this node could not give processes their PIDs back.
+pub fn restart_warning() -> Option<String> {
     let may_restore = |pid| Credentials::of(pid).map(|it| it.may_restore());
     let mosd_may_restore = || {
         let mosd = Client::connect(&Paths::from_env()).and_then(|it| socket::peer(&it));
         mosd.is_ok_and(|mosd| may_restore(mosd.pid).unwrap_or(mosd.uid == 0))
     };
-    if !(may_restore(process::pid()).unwrap_or(false)
+    let is_restartable = may_restore(process::pid()).unwrap_or(false)
         || mosd_may_restore()
-        || probe::can_create_pid_namespace())
-    {
-        notice::warn(
-            pid,
-            "this checkpoint cannot be restarted on this node until mosd runs as root \
-             or user and PID namespaces are permitted: see \"mos check\"",
-        );
-    }
+        || probe::can_create_pid_namespace();
+    let warning = "this checkpoint cannot be restarted on this node until mosd runs as root \
+                   or user and PID namespaces are permitted: see \"mos check\"";
+    (!is_restartable).then(|| warning.to_owned())
 }

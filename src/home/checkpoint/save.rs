@@ -143,14 +143,15 @@ pub(super) fn try_save(
     omissions::check(&[pid], &saving.inherited)?;
     omissions.add_stopped(pid, &mut stopped.threads[0].deputy)?;
     omissions.add_descriptors(&[pid], &saving.inherited);
-    let channels = stopped.program.threads.iter().map(|it| it.channel_fd);
-    omissions.report(pid);
-    let Some(files) = files_if_alone(pid, &channels.collect::<Vec<_>>(), saving)? else {
+    let channels = Vec::from_iter(stopped.program.threads.iter().map(|it| it.channel_fd));
+    let Some(files) = files_if_alone(pid, &channels, saving)? else {
         seize::let_go(pid, stopped.threads);
         return Ok(Attempt::NeedsTree);
     };
     let (mut head, program) = read_last(&mut stopped, saving, files, &mut memory, &mut record)?;
     head.omissions = omissions;
+    report_omissions(&mut head, &channels, saving)?;
+    record.add_unlinked(&head).map_err(cannot)?;
     head.stamps = head.data_files().stamps()?;
     for file in head
         .files
@@ -173,6 +174,21 @@ pub(super) fn try_save(
     };
     stopped.release(pid, saving.then, finish)?;
     Ok(Attempt::Saved)
+}
+
+/// Prints the warnings unless the checkpoint is refused. That changes the job's standard error, so
+/// the open files other than `ours` are recorded again.
+fn report_omissions(head: &mut Head, ours: &[i32], saving: &Saving) -> io::Result<()> {
+    if head.omissions.warnings().next().is_none() {
+        return Ok(());
+    }
+    head.data_files().stamps()?;
+    head.omissions.report(head.pid);
+    head.files = files::of(head.pid, ours, &saving.inherited)?;
+    if let Some(private) = &saving.private {
+        private.list(head.pid, &mut head.files)?;
+    }
+    Ok(())
 }
 
 /// Makes the process of `thread` call exit_group(2).
@@ -240,7 +256,7 @@ fn stop(
     })
 }
 
-/// Reads all that is lacking of a process that stands still.
+/// Reads the attributes and the remaining memory of a stopped process.
 fn read_last(
     stopped: &mut Stopped,
     saving: &Saving,
@@ -259,7 +275,6 @@ fn read_last(
     opened.close(deputy)?;
     let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
     read.map_err(cannot)?;
-    record.add_unlinked(&head).map_err(cannot)?;
     fault::point("save.read")?;
     let mut program = std::mem::take(&mut stopped.program);
     make_lasting(pid, &mut program, saving.asked)?;

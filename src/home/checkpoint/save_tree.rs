@@ -5,10 +5,10 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use crate::home::checkpoint::alike::Common;
-use crate::home::checkpoint::members::{asks, ended, kin, warn_unless_restartable};
+use crate::home::checkpoint::members::{asks, ended, kin, restart_warning};
 use crate::home::checkpoint::save::{self, Sink};
 use crate::home::checkpoint::saved::data_files::DataFiles;
 use crate::home::checkpoint::saved::earlier::Former;
@@ -54,7 +54,7 @@ pub(super) fn try_save(
 ) -> Result<(), Refusal> {
     unix::ignore_file_limit();
     standing::check_credentials(job.pid)?;
-    warn_unless_restartable(job.pid);
+    let mut warnings = Vec::from_iter(restart_warning());
     fault::point("save.file")?;
     let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
     let mut unfinished = Unfinished::create(job.pid, &saving.file).map_err(cannot)?;
@@ -77,10 +77,9 @@ pub(super) fn try_save(
     let mut still = taking.stop(warden)?;
     let since = Instant::now();
     taking.examine(&mut still, &mut omissions)?;
-    omissions.report(job.pid);
-    let (mut tree, mut programs) = taking.read(&mut still)?;
+    warnings.extend(omissions.warnings());
+    let (mut tree, mut programs) = taking.read(&mut still, &warnings)?;
     tree.omissions = omissions;
-    restorable::check(&tree)?;
     let files = DataFiles::of_tree(&tree);
     tree.stamps.extend(files.stamps()?);
     let count = still.len();
@@ -340,21 +339,16 @@ impl<'a> Taking<'a> {
             .try_for_each(|(pid, held)| found.add_stopped(*pid, &mut held.threads[0].deputy))
     }
 
-    /// Reads all that is lacking of those that stand still.
+    /// Reads all that is lacking of those that stand still, and prints `warnings` unless they are refused.
     fn read(
         &mut self,
         still: &mut BTreeMap<i32, Held>,
+        warnings: &[String],
     ) -> Result<(Tree, Vec<(Program, Intake)>), Refusal> {
         let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", self.saving.file));
         let mut catalogue = Catalogue::new(&self.saving.inherited);
         let (family, mut members, mut images) = (self.family(), Vec::new(), Vec::new());
-        let written: BTreeSet<(u64, u64)> = still
-            .values()
-            .flat_map(|held| &held.areas)
-            .filter(|area| area.shared && area.prot & PROT_WRITE != 0)
-            .filter_map(|area| area.file.as_ref())
-            .map(|file| (file.dev, file.inode))
-            .collect();
+        let written = written_files(still);
         for pid in &family {
             let Some(held) = still.get_mut(pid) else {
                 members.extend(ended(*pid, &family));
@@ -411,17 +405,16 @@ impl<'a> Taking<'a> {
             programs.push((program, part.intake));
         }
         catalogue.check_views()?;
-        self.record.add_contents(&catalogue).map_err(cannot)?;
         fault::point("save.read")?;
-        let taken = SystemTime::now().duration_since(UNIX_EPOCH);
-        let tree = Tree {
-            taken: taken.map_or(0, |since| since.as_secs()),
-            members,
-            stamps: catalogue.stamps()?,
-            things: catalogue.things,
-            opened: catalogue.opened,
-            ..Tree::default()
-        };
+        let mut tree = catalogue.tree(members)?;
+        restorable::check(&tree)?;
+        if !warnings.is_empty() {
+            // This is the last check that can refuse the job.
+            DataFiles::of_tree(&tree).stamps()?;
+            catalogue.warn(&tree.members[0], warnings)?;
+            tree = catalogue.tree(tree.members)?;
+        }
+        self.record.add_contents(&catalogue).map_err(cannot)?;
         Ok((tree, programs))
     }
 
@@ -472,6 +465,17 @@ fn inherited(settings: &Settings) -> Settings {
         nmigs: 0,
         ..settings.without_checkpoints()
     }
+}
+
+/// The device and inode of each file that has a writable shared mapping.
+fn written_files(still: &BTreeMap<i32, Held>) -> BTreeSet<(u64, u64)> {
+    still
+        .values()
+        .flat_map(|held| &held.areas)
+        .filter(|area| area.shared && area.prot & PROT_WRITE != 0)
+        .filter_map(|area| area.file.as_ref())
+        .map(|file| (file.dev, file.inode))
+        .collect()
 }
 
 /// Whether others may see what is written there.

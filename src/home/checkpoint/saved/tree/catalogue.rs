@@ -4,10 +4,14 @@ use std::fs::{File, Metadata, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
-use super::{Descriptor, Opened, Socket, Thing, View, What, anonymous, is_passing, sockets};
+use super::{
+    Descriptor, Member, Opened, Socket, Thing, Tree, View, What, anonymous, is_passing, sockets,
+};
 use crate::home::checkpoint::saved::files::{CLOSE_ON_EXEC, is_terminal};
 use crate::home::checkpoint::saved::identity::{self, is_unlinked};
+use crate::home::checkpoint::saved::notice;
 use crate::home::checkpoint::saved::stamp::{self, Stamps};
 use crate::image::areas::MEMORY_DIR;
 use crate::image::ranges::{self, Range};
@@ -192,8 +196,40 @@ impl<'a> Catalogue<'a> {
         Ok(self.add(Thing { name, what }, (facts.dev(), facts.ino()), source))
     }
 
+    /// Prints `warnings` on the standard error of `member`, and records its new offset and size.
+    pub(crate) fn warn(&mut self, member: &Member, warnings: &[String]) -> io::Result<()> {
+        let pid = member.pid;
+        warnings.iter().for_each(|text| notice::warn(pid, text));
+        let Some(stderr) = member.descriptors.iter().find(|it| it.fd == 2) else {
+            return Ok(());
+        };
+        let opened = &mut self.opened[stderr.opened];
+        (_, opened.position) = procfs::how_open(&procfs::facts(pid, 2)?)?;
+        let index = opened.thing;
+        // The contents of sockets and terminals have already been copied.
+        if let Source::File(file) = &self.sources[index] {
+            let path = format!("/proc/{}/fd/2", procfs::living(pid));
+            let name = &self.things[index].name;
+            (self.things[index].what, self.sources[index]) =
+                self.look((pid, 2), name, &file.metadata()?, path.as_ref())?;
+        }
+        Ok(())
+    }
+
+    /// Describes `members` together with everything that they have open or mapped.
+    pub(crate) fn tree(&self, members: Vec<Member>) -> io::Result<Tree> {
+        Ok(Tree {
+            taken: UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()),
+            members,
+            stamps: self.stamps()?,
+            things: self.things.clone(),
+            opened: self.opened.clone(),
+            ..Tree::default()
+        })
+    }
+
     /// The stamps of the files whose contents are in the checkpoint.
-    pub(crate) fn stamps(&self) -> io::Result<Stamps> {
+    fn stamps(&self) -> io::Result<Stamps> {
         let mut stamps = Stamps::new();
         for (index, source) in self.sources.iter().enumerate() {
             if let Source::File(file) = source {
