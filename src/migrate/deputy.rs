@@ -273,6 +273,7 @@ impl Deputy {
         }
         let (answer, out) = next?;
         if answer.kind == channel::KIND_REPLY {
+            log::trace!("reply of {} bytes", out.len());
             self.heard = answer.signals;
             let value = answer.value;
             return Ok(StubFrame::Reply { value, out });

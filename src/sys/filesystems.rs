@@ -1,8 +1,14 @@
 //! Operations on whole filesystems.
 
 use std::fs;
+use std::mem::offset_of;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
+
+use rustix::fs::StatFs;
+
+use super::mem::word64;
+use super::stub::script::Test;
 
 /// Writes all modified data and metadata to disk and waits for completion (sync(2)).
 pub fn sync_all() {
@@ -71,25 +77,62 @@ pub(crate) const STATFS_LEN: usize = 120;
 pub(crate) const NFS: u64 = libc::NFS_SUPER_MAGIC as u64;
 pub(crate) const PROCFS: u64 = libc::PROC_SUPER_MAGIC as u64;
 
-/// Whether a filesystem type updates the change time before the first write through a new mapping,
-/// and can be changed only through this kernel. tmpfs, for one, does not.
-pub(crate) fn timestamps_all_writers(kind: u64) -> bool {
-    [
-        libc::EXT4_SUPER_MAGIC,
-        libc::XFS_SUPER_MAGIC,
-        libc::BTRFS_SUPER_MAGIC,
-    ]
-    .contains(&(kind as _))
+/// The type and mount flags in a `struct statfs`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Filesystem {
+    pub(crate) kind: u64,
+    flags: u64,
+}
+
+impl Filesystem {
+    pub(crate) fn parse(statfs: &[u8]) -> Filesystem {
+        Filesystem {
+            kind: word64(statfs, offset_of!(StatFs, f_type)),
+            flags: word64(statfs, offset_of!(StatFs, f_flags)),
+        }
+    }
+
+    /// Checks that an `fstatfs` in a script reports the same mount flags.
+    pub(crate) fn same_flags(self) -> Test {
+        Test::equals(offset_of!(StatFs, f_flags), !0, self.flags)
+    }
+
+    /// Whether it stores ordinary files, and needs no server to open or read them.
+    pub(crate) fn is_local(self) -> bool {
+        const EROFS: i64 = 0xe0f5_e1e2;
+        const SQUASHFS: i64 = 0x7371_7368;
+        const ZFS: i64 = 0x2fc1_2fc1;
+        [
+            libc::BTRFS_SUPER_MAGIC,
+            libc::EXT4_SUPER_MAGIC,
+            libc::F2FS_SUPER_MAGIC,
+            libc::OVERLAYFS_SUPER_MAGIC,
+            libc::TMPFS_MAGIC,
+            libc::XFS_SUPER_MAGIC,
+            EROFS,
+            SQUASHFS,
+            ZFS,
+        ]
+        .contains(&(self.kind as i64))
+    }
+
+    /// Whether reads never update access times.
+    pub(crate) fn is_noatime(self) -> bool {
+        self.flags & (libc::ST_NOATIME | libc::ST_RDONLY) != 0
+    }
+
+    pub(crate) fn is_relatime(self) -> bool {
+        self.flags & libc::ST_RELATIME != 0
+    }
 }
 
 pub(crate) const O_NOATIME: u64 = libc::O_NOATIME as u64;
-pub(crate) const SEEK_DATA: u64 = libc::SEEK_DATA as u64;
-/// `FS_IOC_FIEMAP`.
-pub(crate) const FIEMAP: u64 = 0xc020_660b;
 
-/// A `struct fiemap` for one byte and no extents. Its `FIEMAP_FLAG_SYNC` applies to the whole file.
-pub(crate) fn syncing_fiemap() -> Vec<u8> {
-    [0, 1, 1, 0].map(u64::to_le_bytes).concat()
+/// The `struct open_how` for an open that does not follow the links in `/proc/PID/fd`.
+pub(crate) fn open_how(flags: u64) -> Vec<u8> {
+    [flags, 0, libc::RESOLVE_NO_MAGICLINKS]
+        .map(u64::to_le_bytes)
+        .concat()
 }
 
 /// A `struct file_handle` of the largest size.

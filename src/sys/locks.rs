@@ -54,6 +54,19 @@ pub fn locked_inodes(pid: i32) -> std::io::Result<Vec<u64>> {
         .collect())
 }
 
+/// Whether a process certainly holds no lock or lease that it could lose by opening and closing a file.
+pub(crate) fn is_unlocked(pid: i32) -> bool {
+    let tid = procfs::living(pid);
+    let is_safe = |line: &str| one(line).is_some_and(|lock| lock.owner != Owner::Process);
+    let is_unlocked = |fd| {
+        procfs::text(tid, &format!("fdinfo/{fd}")).is_ok_and(|info| {
+            let mut locks = info.lines().filter_map(|line| line.strip_prefix("lock:"));
+            locks.all(is_safe)
+        })
+    };
+    procfs::descriptors(pid).is_ok_and(|fds| !fds.is_empty() && fds.into_iter().all(is_unlocked))
+}
+
 /// `1: POSIX  ADVISORY  WRITE 359 00:13:11691 0 EOF`
 fn one(line: &str) -> Option<Lock> {
     let words: Vec<&str> = line.split_ascii_whitespace().collect();

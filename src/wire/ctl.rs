@@ -20,6 +20,8 @@ pub const ADDRESS_OF: &str = "addressof";
 /// Name in the program interface by which a host asks, through its deputy, whether no other process has the open file behind a descriptor
 /// of its guest, which is the open's third argument: the value is 1 then, otherwise 0.
 pub const HAS_ALONE: &str = "hasalone";
+/// 1 if the process holds no record lock and no lease.
+pub(crate) const UNLOCKED: &str = "unlocked";
 
 /// Name in the program interface by which a host has the warden watch who touches the home process's memory, by a `userfaultfd` of that process whose
 /// number is the open's third argument. The warden writes a list for `channel::LIST` to where `channel::ASIDE` says, which puts the memory aside; before, that

@@ -1,9 +1,11 @@
 //! The file cache saves requests, is never stale, and has no side effects.
 
+use std::process::Command;
+
 use mos::sys::spawn::fresh;
 
 use crate::support::fixtures::coherence;
-use crate::support::{MOS, compile, require, scripts};
+use crate::support::{MOS, Scratch, compile, random, require, scripts};
 
 fn run(script: &str) {
     let program = compile::gcc("files/prefetch.c", &[]);
@@ -45,66 +47,126 @@ fn random_changes_are_seen_as_natively() {
     coherence::compare_with_native(100, "2 2");
 }
 
-/// Provides `reader`, and 4 MiB of `data`.
-fn with_large_file(script: &str) -> String {
-    let reader = compile::gcc("files/reader.c", &[]);
-    format!(
+/// Compares a scenario of `ahead.c` with its native run.
+fn open_ahead(mode: &str) {
+    let (program, seed) = (compile::gcc("files/ahead.c", &[]), random::seed() as u32);
+    let script = format!(
         r#"
-        cd $MOSIX_ROOT; cp '{}' reader; head -c 4M /dev/urandom >data; chmod a+rx . reader
-        case $(stat -fc %T .) in ext2/ext3|xfs|btrfs) ;; *) skip "a temporary directory on ext4, XFS or Btrfs";; esac
-        is_old() {{ [ $(($(date +%s%3N) - $(stat -c %.3Z data | tr -d .,))) -gt 1050 ]; }}
-        # Sets `sent`, in KiB.
-        check() {{
-            until_ok is_old
-            read -r expected _ < <(echo | ./reader data)
-            read -r sum sent < <(echo | "$@" mosrun -L -2 ./reader data)
-            [ "$sum" = $expected ] || fail "wrong data"
-        }}
-        {script}"#,
-        reader.display()
-    )
+        cp '{}' p; umask 022
+        for side in native remote; do
+            mkdir -p $side/d{{0..39}}; for n in {{0..39}}; do seq $n 50 >$side/f$n; done
+        done
+        (cd native; ../p {mode} 0 {seed}) >expected || fail natively
+        (cd remote; mosrun ../p {mode} 2 {seed}) >actual || fail remotely
+        diff expected actual || fail "different results"
+        grep -aq 'opened ahead' $MOS_LOG_FILE || fail "nothing was opened ahead"
+        "#,
+        program.display()
+    );
+    traced(fresh(MOS), &script);
 }
 
 #[test]
-fn a_large_file_is_sent_once_until_it_changes() {
+fn opening_ahead_releases_no_lock() {
+    open_ahead("locks");
+}
+
+#[test]
+fn no_fifo_is_opened_ahead() {
+    open_ahead("fifo");
+}
+
+#[test]
+fn opening_ahead_changes_no_access_time() {
+    open_ahead("atime");
+}
+
+#[test]
+fn files_that_were_opened_ahead_get_native_numbers_flags_and_offsets() {
+    open_ahead("fds");
+}
+
+/// Runs a script in the playground that `command` starts, with these functions:
+///
+/// - `remotely COMMAND...` compares the output with a native run. It sets `requests`, and `sent` to
+///   the KiB in their replies.
+/// - `check PREFIX...` does that for `reader`, on 4 MiB of `data`.
+fn traced(mut command: Command, script: &str) {
+    let (reader, scratch) = (
+        compile::gcc("files/reader.c", &["-static"]),
+        Scratch::new("traced"),
+    );
+    let script = format!(
+        r#"
+        cd $MOSIX_ROOT; cp '{}' reader; head -c 4M /dev/urandom >data
+        case $(stat -fc %T .) in nfs|fuse*|v9fs) skip "a local temporary directory";; esac
+        : >$MOS_LOG_FILE; chmod a+rwx $MOS_LOG_FILE; chmod a+rx . reader ${{MOS_LOG_FILE%/*}}
+        remotely() {{
+            : >$MOS_LOG_FILE
+            echo | "$@" | cut -d' ' -f1 >expected
+            echo | $prefix mosrun -L -2 "$@" | cut -d' ' -f1 | cmp - expected || fail "wrong output: $*"
+            read -r requests sent < <(awk '/ reply of / {{ n++; b += $(NF-1) }} END {{ print n + 0, int(b / 1024) }}' $MOS_LOG_FILE)
+            [ $requests -gt 0 ] || fail "no requests: $*"
+        }}
+        check() {{ prefix="$*" remotely ./reader data; }}
+        {script}"#,
+        reader.display()
+    );
+    command
+        .env("MOS_LOG", "mos::migrate::deputy=trace,mos::guest::fs=trace")
+        .env("MOS_LOG_FILE", scratch.path().join("log"))
+        .env("LC_ALL", "C");
+    scripts::run_by(command, &["-n", "2", "--no-balance"], &script);
+}
+
+/// A second store through a mapping changes no timestamp, like the rest of a write in progress.
+#[test]
+fn only_the_changed_parts_of_a_large_file_are_sent_again() {
     let script = r#"
         check; check; [ $sent -lt 512 ] || fail "$sent KiB sent again"
         check env MOS_DISABLE=shared-reads; [ $sent -ge 4096 ] || fail "not disabled"
         coproc ./reader data store
-        for store in 1 2; do echo >&${COPROC[1]}; read -ru ${COPROC[0]}; check; done
+        for store in 1 2 3; do echo >&${COPROC[1]}; read -ru ${COPROC[0]}; check; done
+        [ $sent -lt 512 ] || fail "$sent KiB sent for one byte"
         echo end >&${COPROC[1]}; wait
-        check; check; [ $sent -lt 512 ] || fail "$sent KiB sent after the writer has gone"
         "#;
-    scripts::playground(2, &with_large_file(script));
+    traced(fresh(MOS), script);
 }
 
 #[test]
 fn a_small_file_is_shared_until_it_changes() {
     let script = r#"
-        truncate -s 100K data; coproc ./reader data store
-        is_shared() {
-            mosrun -L -2 cat /proc/self/io data /proc/self/io | cat >out
-            tail -n +8 out | cmp -n 100K data - || fail "wrong data"
-            set -- $(grep -ao 'rchar: [0-9]*' out); [ $(($4 - $2)) -lt 50000 ]
-        }
+        truncate -s 240K data; coproc ./reader data store
+        for run in 1 2 3 4; do remotely cksum data; done
         for store in 1 2; do
-            echo >&${COPROC[1]}; read -ru ${COPROC[0]}; until_ok is_old
-            ! is_shared || fail "not sent"; until_ok is_shared
+            echo >&${COPROC[1]}; read -ru ${COPROC[0]}
+            remotely cksum data; changed=$sent
+            remotely cksum data; [ $((changed - sent)) -gt 200 ] || fail "$changed, then $sent KiB"
         done
         echo end >&${COPROC[1]}; wait
         "#;
-    scripts::playground(2, &with_large_file(script));
+    traced(fresh(MOS), script);
+}
+
+#[test]
+fn other_jobs_reuse_attributes_links_and_listings() {
+    let script = r#"
+        long=$(printf %0100d 0); mkdir -p tree/d{1..20}
+        for directory in tree/*; do ln -s /${long}{1..100} $directory; done
+        for run in 1 2 3 4; do remotely find data; done
+        # Each format needs one more kind of result, of at least 100 bytes for each of 2000 links.
+        for format in %f %s %l; do
+            remotely find tree -printf $format; first=$sent
+            remotely find tree -printf $format; [ $((first - sent)) -gt 150 ] || fail "$format: $first, then $sent KiB"
+        done
+        ln -sfn other tree/d7/${long}7; mv tree/d8/{${long}8,new}
+        remotely find tree -printf %f%s%l
+        "#;
+    traced(fresh(MOS), script);
 }
 
 #[test]
 fn cached_data_is_released_when_memory_is_short() {
-    let probe = fresh("unshare").args(["-m", "true"]).output();
-    if !require::that(
-        probe.is_ok_and(|it| it.status.success()),
-        "a mount namespace",
-    ) {
-        return;
-    }
     let script = r#"
         check; check; [ $sent -lt 512 ] || fail "$sent KiB sent again"
         sed 's/^MemAvailable:.*/MemAvailable: 1024 kB/' /proc/meminfo >meminfo
@@ -115,18 +177,39 @@ fn cached_data_is_released_when_memory_is_short() {
         }
         until_ok is_released
         "#;
-    let mut command = fresh("unshare");
-    command.args(["-m", MOS]);
-    scripts::run_by(
-        command,
-        &["-n", "2", "--no-balance"],
-        &with_large_file(script),
-    );
+    with_own_mounts(script);
+}
+
+#[test]
+fn a_read_only_mount_says_nothing_about_access_times_in_another() {
+    let script = r#"
+        mkdir rw ro; for n in {1..30}; do echo $n >rw/$n; done; mount --bind -o ro rw ro
+        for last in 20 21 22; do
+            ln -sf ../rw/30 rw/link; remotely cksum $(seq -f ro/%g $last) ro/link
+            touch -a -d @1 rw/30; remotely test -e ro/link
+            remotely cksum $(seq -f ro/%g $last)
+            [ $(stat -c %X rw/30) = 1 ] || fail "an unused file was read"
+        done
+        umount ro
+        "#;
+    with_own_mounts(script);
+}
+
+fn with_own_mounts(script: &str) {
+    let probe = fresh("unshare").args(["-m", "true"]).output();
+    if require::that(
+        probe.is_ok_and(|it| it.status.success()),
+        "a mount namespace",
+    ) {
+        let mut command = fresh("unshare");
+        command.args(["-m", MOS]);
+        traced(command, script);
+    }
 }
 
 #[test]
 fn load_balancing_counts_only_the_syscalls_that_go_home() {
-    let scratch = crate::support::Scratch::new("counted");
+    let scratch = Scratch::new("counted");
     let log = scratch.path().join("log");
     let script = r#"
         cd $MOSIX_ROOT; head -c 5000 /dev/zero >data
@@ -154,27 +237,21 @@ fn users_do_not_share_cached_data() {
         check $user; [ $sent -lt 512 ] || fail "$sent KiB sent again"
         chmod 0 data; ! $user mosrun -L -2 cat data >/dev/null || fail "it read without permission"
         "#;
-    scripts::as_root(2, &with_large_file(script));
+    if require::root() {
+        let scratch = Scratch::new("users");
+        traced(fresh(scratch.copy_mos()), script);
+    }
 }
 
 #[test]
-fn a_tree_is_read_with_about_one_request_for_each_file() {
-    let scratch = crate::support::Scratch::new("requests");
-    let log = scratch.path().join("log");
+fn a_tree_is_read_with_few_requests() {
     let script = r#"
-        cd $MOSIX_ROOT; mkdir -p tree/{1..4}; for file in tree/{1..4}/{1..100}; do echo $file >$file; done
-        at_most() {
-            : >$MOS_LOG_FILE; mosrun -L -2 "${@:2}" >actual; "${@:2}" | cmp - actual || fail "$*"
-            count=$(grep -ac ' request ' $MOS_LOG_FILE)
-            [ $count -gt 0 ] && [ $count -le $1 ] || fail "$count requests: $*"
-        }
-        at_most 1000 grep -r 77 tree
+        mkdir -p tree/{1..4}; for file in tree/{1..4}/{1..100}; do echo $file >$file; done
+        at_most() { remotely "${@:2}"; [ $requests -le $1 ] || fail "$requests requests: $*"; }
+        opens_ahead() { [ $(grep -ac 'opened ahead' $MOS_LOG_FILE) -ge 100 ] || fail "few were opened ahead"; }
+        at_most 1000 grep -r 77 tree; opens_ahead
         at_most 400 du -b tree
+        mkdir -p empty/{1..400}; remotely find empty; opens_ahead
         "#;
-    let variables = [
-        ("MOS_LOG", "mos::migrate::deputy=trace"),
-        ("MOS_LOG_FILE", log.to_str().unwrap()),
-        ("LC_ALL", "C"),
-    ];
-    scripts::with_all(&variables, &["-n", "2", "--no-balance"], script);
+    traced(fresh(MOS), script);
 }

@@ -95,8 +95,6 @@ fn run(options: &[&str], script: &str) {
 /// In a playground that `command`, a mos binary, starts.
 pub fn run_by(mut command: Command, options: &[&str], script: &str) {
     command.arg("playground").args(options);
-    // Otherwise the file cache would share none of a test's own files.
-    command.env("MOS_CACHE_AGE", "1");
     let shaken = options.contains(&"--shake").then(|| {
         command.args(["--seed", &random::seed().to_string()]);
         Arrivals::of(&mut command)

@@ -20,30 +20,38 @@ pub struct FileStat {
     pub size: u64,
     pub blocks: u64,
     /// Seconds and nanoseconds.
+    pub atime: [u64; 2],
+    pub mtime: [u64; 2],
     pub ctime: [u64; 2],
 }
 
 impl FileStat {
     /// The size of `struct stat`.
     pub const LEN: usize = 144;
-    /// The offset of `st_blocks`.
+    /// The offsets of `st_dev`, `st_mode` and `st_blocks`.
+    pub const DEV: usize = 0;
+    pub const MODE: usize = 24;
     pub const BLOCKS: usize = 64;
-    const S_IFMT: u32 = 0o170_000;
+    pub const S_IFMT: u32 = 0o170_000;
+    pub const S_IFREG: u32 = 0o100_000;
+    pub const S_IFDIR: u32 = 0o040_000;
 
     pub fn parse(stat: &[u8]) -> FileStat {
         FileStat {
-            dev: word64(stat, 0),
+            dev: word64(stat, Self::DEV),
             inode: word64(stat, 8),
             links: word64(stat, 16),
-            mode: word32(stat, 24),
+            mode: word32(stat, Self::MODE),
             size: word64(stat, 48),
             blocks: word64(stat, Self::BLOCKS),
+            atime: [word64(stat, 72), word64(stat, 80)],
+            mtime: [word64(stat, 88), word64(stat, 96)],
             ctime: [word64(stat, 104), word64(stat, 112)],
         }
     }
 
     pub fn is_regular(&self) -> bool {
-        self.mode & Self::S_IFMT == 0o100_000
+        self.mode & Self::S_IFMT == Self::S_IFREG
     }
 
     /// The size, followed by the other fields that identify the file's contents.
@@ -67,7 +75,7 @@ impl FileStat {
 
     /// Whether it is a regular file or a directory, which can be opened without side effects.
     pub fn is_plain(&self) -> bool {
-        self.is_regular() || self.mode & Self::S_IFMT == 0o040_000
+        self.is_regular() || self.mode & Self::S_IFMT == Self::S_IFDIR
     }
 
     /// The file's identity across the cluster.

@@ -7,7 +7,7 @@ use super::Deputy;
 use crate::image::calls::Calls;
 use crate::sys::abi;
 use crate::wire::channel::{self, Request};
-use crate::wire::ctl::{ADDRESS_OF, HAS_ALONE};
+use crate::wire::ctl::{ADDRESS_OF, HAS_ALONE, UNLOCKED};
 
 impl Deputy {
     /// Asks the warden by an open of the program interface, in `mode` (0 to 2), about what the third argument says. Gives the value,
@@ -29,6 +29,11 @@ impl Deputy {
     /// Whether no other process has the open file behind a descriptor.
     pub fn has_alone(&mut self, fd: i32) -> io::Result<bool> {
         Ok(self.ask_warden(HAS_ALONE, 0, fd as u64)? == 1)
+    }
+
+    /// Whether the process is known to hold no record lock and no lease.
+    pub(crate) fn is_unlocked(&mut self) -> io::Result<bool> {
+        Ok(self.ask_warden(UNLOCKED, 0, 0)? == 1)
     }
 
     /// Where home reaches the node that calls itself so.

@@ -9,8 +9,10 @@ use crate::sys::abi;
 const PATIENCE: Duration = Duration::from_millis(10);
 /// The same for those that others may be waiting for.
 const LAG: Duration = Duration::from_millis(2);
+/// Replaces `PATIENCE` while there are spare fds. It exceeds the time for which they can be used.
+const SPARE_LIFETIME: Duration = Duration::from_millis(25);
 /// More are not kept.
-const MANY: usize = 64;
+const MANY: usize = 256;
 
 /// A call that is still to be made.
 #[derive(Debug, PartialEq, Eq)]
@@ -54,7 +56,9 @@ impl Later {
 
     /// Home has opened these.
     pub(super) fn spare(&mut self, fds: Vec<i32>) {
-        self.begin();
+        if self.is_empty() {
+            self.due = Some(Instant::now() + SPARE_LIFETIME);
+        }
         self.spares = fds;
     }
 
@@ -65,6 +69,7 @@ impl Later {
 
     /// The program has what is behind one of them by this number, which may be another one's.
     pub(super) fn give(&mut self, spare: i32, number: i32, cloexec: u64) {
+        self.begin();
         let at = self.spares.iter().position(|other| *other == number);
         let was_spare = at.map(|at| self.spares.remove(at)).is_some();
         if spare == number {
@@ -101,7 +106,7 @@ impl Later {
     }
 
     pub(super) fn cancel_seek(&mut self, fd: u64) -> bool {
-        let index = self.calls.iter().position(|call| call.seeks() == Some(fd));
+        let index = self.calls.iter().rposition(|call| call.seeks() == Some(fd));
         index.map(|index| self.calls.remove(index)).is_some()
     }
 

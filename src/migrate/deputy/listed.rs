@@ -175,7 +175,13 @@ impl Deputy {
         self.make_room(has_room)
     }
 
-    /// Withdraws a deferred `lseek` of `fd`. Returns false if there is none.
+    /// Takes the deferred syscalls, as a list at the address `place`.
+    pub(super) fn take_deferred(&mut self, place: u64) -> Vec<u8> {
+        let left = self.later.take();
+        encode(&Vec::from_iter(left.iter().map(line_of)), place).0
+    }
+
+    /// Withdraws the last deferred `lseek` of `fd`. Returns false if there is none.
     pub(crate) fn cancel_seek(&mut self, fd: u64) -> bool {
         self.later.cancel_seek(fd)
     }
@@ -244,8 +250,7 @@ impl Deputy {
         }
         let mut all = vec![0; input.len().next_multiple_of(8) - input.len()];
         let mask = self.base + channel::INLINE_IN + (input.len() + all.len()) as u64;
-        let left = self.later.take();
-        all.extend(encode(&Vec::from_iter(left.iter().map(line_of)), mask).0);
+        all.extend(self.take_deferred(mask));
         let joined = Request {
             flags: request.flags | channel::LIST,
             in_len: (input.len() + all.len()) as u64,

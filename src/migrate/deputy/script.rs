@@ -1,219 +1,208 @@
-//! A list of syscalls in one request, in which a syscall can depend on an earlier result.
+//! Builds [scripts](crate::sys::stub::script) and reads their results.
 //!
-//! The stub has no branches or variables. Values are moved by `process_vm_writev` on the deputy
-//! itself; where that is forbidden, the dependent syscalls fail on their invalid arguments.
-//!
-//! The buffer at home holds inputs, the list, outputs, and a tail. The request carries the first
-//! two, and the reply the last three.
+//! The buffer at home holds the deferred syscalls, the inputs, the entries, the key, and the reply.
 
 use std::io;
+use std::ops::Range;
+use std::sync::LazyLock;
 
 use super::Deputy;
-use crate::sys::abi;
-use crate::sys::ids::Pid;
-use crate::sys::mem::word64;
-use crate::wire::channel::{self, LISTED_LEN, Request};
+use crate::sys::stub::script::{
+    COUNTED, Call, ENTRY_LEN, Entry, FLAGS, Key, OPENS_FD, RECORD_LEN, Record, SLACK, Test, USES_FD,
+};
+use crate::wire::channel::{self, Request};
 
-/// A list entry has the syscall number, six arguments, the result, and room for two iovecs.
-const WORDS: usize = LISTED_LEN / 8;
-const RESULT: usize = 7;
-const IOVECS: usize = 8;
+static KEY: LazyLock<Key> = LazyLock::new(Key::random);
 
-/// An argument. Addresses are offsets in one part of the buffer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Arg {
     Word(u64),
+    /// From [`Script::input`].
     Input(usize),
-    List(usize),
+    /// A buffer of this size, which a successful syscall fills.
     Output(usize),
-    Tail,
-    /// The result of an earlier syscall.
-    Result(Step),
+    /// A buffer of this size, of which the syscall returns the used length.
+    Counted(usize),
+    /// As the first argument: the result of the last [`Script::open`].
+    Opened,
 }
 
-/// A syscall of a script.
-#[derive(Clone, Copy, Debug)]
+/// A syscall or test of a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Step(usize);
 
-impl Step {
-    fn offset(self, word: usize) -> usize {
-        self.0 * LISTED_LEN + word * 8
-    }
-
-    fn address(self, word: usize) -> Arg {
-        Arg::List(self.offset(word))
-    }
+#[derive(Default)]
+pub(crate) struct Script {
+    inputs: Vec<u8>,
+    entries: Vec<Entry>,
+    /// The steps and arguments that are offsets in `inputs`.
+    pointers: Vec<(Step, usize)>,
+    max_reply: usize,
+    needs_key: bool,
+    flags: u64,
 }
 
-pub(crate) struct Script {
-    tid: Pid,
-    inputs: Vec<u8>,
-    list: Vec<[Arg; WORDS]>,
-    /// The list offsets of the highest bytes of arguments that start out invalid.
-    disabled: Vec<usize>,
-    outputs: usize,
-    /// The iovec that describes the filled part of the tail, and the tail's size.
-    tail: Option<(Arg, u64)>,
-    flags: u64,
+#[derive(Clone)]
+struct Outcome {
+    value: i64,
+    /// `None` if the output was as expected.
+    sent: Option<Range<usize>>,
 }
 
 pub(crate) struct Results {
     bytes: Vec<u8>,
-    outputs: usize,
-    tail: usize,
+    outcomes: Vec<Option<Outcome>>,
     /// The size of the request and the reply.
     pub(crate) traffic: usize,
 }
 
 impl Script {
-    /// `tid` is the deputy's.
-    pub(crate) fn new(tid: Pid) -> Script {
-        Script {
-            tid,
-            inputs: Vec::new(),
-            list: Vec::new(),
-            disabled: Vec::new(),
-            outputs: 0,
-            tail: None,
-            flags: 0,
-        }
-    }
+    /// More than any script has.
+    const ALL_ENTRIES: usize = 1 << 20;
 
     /// Makes the stub discard its rollback state.
     pub(crate) fn commit(&mut self) {
         self.flags |= channel::COMMIT;
     }
 
+    /// In bytes.
+    pub(crate) fn size(&self) -> usize {
+        self.inputs.len() + self.entries.len() * ENTRY_LEN
+    }
+
     /// Adds `bytes` and a terminating NUL.
     pub(crate) fn input(&mut self, bytes: &[u8]) -> Arg {
         let start = self.inputs.len();
         self.inputs.extend_from_slice(bytes);
-        self.inputs
-            .resize((self.inputs.len() + 1).next_multiple_of(8), 0);
+        self.inputs.push(0);
         Arg::Input(start)
     }
 
-    /// Reserves an uninitialized output buffer, and returns its offset.
-    pub(crate) fn output(&mut self, len: usize) -> usize {
-        self.outputs += len;
-        self.outputs - len
+    pub(crate) fn call(&mut self, nr: u64, args: &[Arg]) -> Step {
+        self.add(nr, args, 0)
     }
 
-    pub(crate) fn call(&mut self, nr: u64, args: &[Arg]) -> Step {
-        let step = self.step_after(0, args);
+    pub(crate) fn open(&mut self, nr: u64, args: &[Arg]) -> Step {
+        self.commit();
+        self.add(nr, args, OPENS_FD)
+    }
+
+    fn add(&mut self, nr: u64, args: &[Arg], flags: u8) -> Step {
+        let step = Step(self.entries.len());
+        let mut call = Call {
+            nr,
+            flags,
+            ..Call::default()
+        };
         for (index, arg) in args.iter().enumerate() {
-            if let Arg::Result(earlier) = arg {
-                self.copy((earlier.address(RESULT), 8), (step.address(1 + index), 8));
+            match *arg {
+                Arg::Word(word) => call.args[index] = word,
+                Arg::Input(offset) => {
+                    call.args[index] = offset as u64;
+                    self.pointers.push((step, index));
+                }
+                Arg::Output(size) => call.output = Some((index, size as u32)),
+                Arg::Counted(size) => {
+                    call.output = Some((index, size as u32));
+                    call.flags |= COUNTED;
+                }
+                Arg::Opened => call.flags |= USES_FD,
             }
         }
-        self.list.push(entry(nr, args));
+        self.max_reply += RECORD_LEN + call.output.map_or(0, |(_, size)| size as usize);
+        self.entries.push(Entry::Call(call));
         step
     }
 
-    /// Unless the output word at offset `condition` is positive, argument `index` has its highest
-    /// bit set. The kernel then rejects a pointer or file offset before it touches any file.
-    pub(crate) fn call_if(
-        &mut self,
-        condition: usize,
-        index: usize,
-        nr: u64,
-        args: &[Arg],
-    ) -> Step {
-        let (enable, zero) = (Step(self.list.len() + 1), self.input(&[]));
-        let highest_byte = self.step_after(2, args).offset(1 + index) + 7;
-        // The condition becomes the length of the source of the second copy.
-        self.copy((Arg::Output(condition), 8), (enable.address(IOVECS + 1), 8));
-        self.copy((zero, 0), (Arg::List(highest_byte), 1));
-        self.disabled.push(highest_byte);
-        self.call(nr, args)
+    /// Has home omit the output of `step` if it equals `output`.
+    pub(crate) fn expect(&mut self, step: Step, output: &[u8]) {
+        if let (Entry::Call(call), [_, ..]) = (&mut self.entries[step.0], output) {
+            call.cached = Some((output.len() as u32, KEY.digest(output)));
+            self.needs_key = true;
+        }
     }
 
-    /// Returns as many bytes of the tail as the result of `step` says, at most `len`.
-    pub(crate) fn return_tail(&mut self, step: Step, len: u64) {
-        self.list[step.0][IOVECS] = Arg::Tail;
-        self.copy((step.address(RESULT), 8), (step.address(IOVECS + 1), 8));
-        self.tail = Some((step.address(IOVECS), len));
+    /// If the last syscall fails the test, skips to [`Script::resume`], or else to the end.
+    pub(crate) fn require(&mut self, test: Test) -> Step {
+        self.entries
+            .push(Entry::SkipUnless(test, Script::ALL_ENTRIES));
+        Step(self.entries.len() - 1)
     }
 
-    /// The position of a syscall that follows `others` and the copies for its own arguments.
-    fn step_after(&self, others: usize, args: &[Arg]) -> Step {
-        let copies = args.iter().filter(|arg| matches!(arg, Arg::Result(_)));
-        Step(self.list.len() + others + copies.count())
+    pub(crate) fn resume(&mut self, test: Step) {
+        if let [Entry::SkipUnless(_, count), rest @ ..] = &mut self.entries[test.0..] {
+            *count = rest.len();
+        }
     }
 
-    fn copy(&mut self, from: (Arg, u64), to: (Arg, u64)) {
-        let step = Step(self.list.len());
-        let mut entry = self.copy_entry(step.address(IOVECS), step.address(IOVECS + 2));
-        entry[IOVECS..].copy_from_slice(&[from.0, Arg::Word(from.1), to.0, Arg::Word(to.1)]);
-        self.list.push(entry);
-    }
-
-    fn copy_entry(&self, from: Arg, to: Arg) -> [Arg; WORDS] {
-        let [tid, one] = [self.tid.arg(), 1].map(Arg::Word);
-        entry(abi::SYS_PROCESS_VM_WRITEV, &[tid, from, one, to, one])
-    }
-
-    /// The request for a buffer at `base`. The `deferred` syscalls run first.
-    fn encode(&self, base: u64, deferred: &[[Arg; WORDS]]) -> (Request, Vec<u8>) {
-        let list = self.inputs.len() + deferred.len() * LISTED_LEN;
-        let outputs = list + self.list.len() * LISTED_LEN + 8;
-        let resolve = |arg: Arg| match arg {
-            Arg::Word(word) => word,
-            Arg::Input(offset) => base + offset as u64,
-            Arg::List(offset) => base + (list + offset) as u64,
-            Arg::Output(offset) => base + (outputs + offset) as u64,
-            Arg::Tail => base + (outputs + self.outputs) as u64,
-            Arg::Result(_) => u64::MAX,
-        };
-        let mut input = Vec::with_capacity(outputs);
+    /// Appends the script to `input`, which starts the `buffer`.
+    fn encode(&mut self, buffer: &Range<u64>, input: &mut Vec<u8>) -> Request {
+        let end = |input: &[u8]| buffer.start + input.len() as u64;
+        for (step, index) in self.pointers.drain(..) {
+            if let Entry::Call(call) = &mut self.entries[step.0] {
+                call.args[index] += end(input);
+            }
+        }
         input.extend_from_slice(&self.inputs);
-        for arg in deferred.iter().chain(&self.list).flatten() {
-            input.extend_from_slice(&resolve(*arg).to_le_bytes());
+        input.resize(input.len().next_multiple_of(8), 0);
+        let first = end(input);
+        for entry in &self.entries {
+            input.extend_from_slice(entry.encode().map(u64::to_le_bytes).as_flattened());
         }
-        input.extend_from_slice(&u64::MAX.to_le_bytes());
-        for offset in &self.disabled {
-            input[list + offset] = 0x80;
+        let key = end(input);
+        if self.needs_key {
+            input.extend(KEY.encode().flat_map(u64::to_le_bytes));
         }
-        // The request's own result sizes the reply, so it copies the tail onto itself.
-        let (own, out_max) = match self.tail {
-            Some((iovec, len)) => (self.copy_entry(iovec, iovec), len),
-            None => (entry(abi::SYS_GETPID, &[]), 0),
-        };
-        let request = Request {
-            flags: self.flags | channel::LIST | channel::OUT_BY_RESULT,
-            nr: resolve(own[0]),
-            args: std::array::from_fn(|index| resolve(own[1 + index])),
+        Request {
+            flags: self.flags | FLAGS | channel::LIST,
+            args: [first, key, buffer.end - SLACK as u64, 0, 0, 0],
             in_len: input.len() as u64,
-            in_ptr: 0,
-            out_ptr: base + list as u64,
-            out_fixed: (outputs + self.outputs - list) as u64,
-            out_max,
-            mask: base + self.inputs.len() as u64,
-        };
-        (request, input)
+            out_ptr: end(input),
+            out_max: (buffer.end - end(input)).min(self.max_reply as u64),
+            ..Request::default()
+        }
     }
-}
 
-fn entry(nr: u64, args: &[Arg]) -> [Arg; WORDS] {
-    let mut entry = [Arg::Word(0); WORDS];
-    entry[0] = Arg::Word(nr);
-    entry[1..=args.len()].copy_from_slice(args);
-    entry
+    /// `first` is the address of the entries. Returns `None` if the reply does not fit them.
+    fn decode(&self, first: u64, reply: &[u8]) -> Option<Vec<Option<Outcome>>> {
+        let (mut outcomes, mut offset) = (vec![None; self.entries.len()], 0);
+        while offset != reply.len() {
+            let Record { entry, len, value } = Record::decode(reply.get(offset..)?.first_chunk()?);
+            let index = entry.wrapping_sub(first as u32) as usize / ENTRY_LEN;
+            let Entry::Call(call) = self.entries.get(index)? else {
+                return None;
+            };
+            let size = i64::from(call.output.map_or(0, |(_, size)| size));
+            let filled = match value {
+                0.. if call.flags & COUNTED == 0 => size,
+                _ => value.max(0),
+            };
+            if filled > size || filled != i64::from(len.or(call.cached.map(|(len, _)| len))?) {
+                return None;
+            }
+            let start = offset + RECORD_LEN;
+            offset = start + len.unwrap_or(0) as usize;
+            let sent = len.map(|_| start..offset);
+            outcomes[index] = Some(Outcome { value, sent });
+        }
+        Some(outcomes)
+    }
 }
 
 impl Results {
-    /// The result or `-errno`.
-    pub(crate) fn value(&self, step: Step) -> i64 {
-        word64(&self.bytes, step.offset(RESULT)) as i64
+    /// Whether the stub is too old for scripts.
+    pub(crate) fn is_unsupported(&self) -> bool {
+        self.bytes.is_empty()
     }
 
-    pub(crate) fn output(&self, offset: usize, len: usize) -> &[u8] {
-        &self.bytes[self.outputs + offset..][..len]
+    /// The result or `-errno`, unless the syscall was skipped.
+    pub(crate) fn value(&self, step: Step) -> Option<i64> {
+        Some(self.outcomes[step.0].as_ref()?.value)
     }
 
-    /// What `step` has stored in the tail, unless it has failed.
-    pub(crate) fn tail(&self, step: Step) -> Option<&[u8]> {
-        Some(&self.bytes[self.tail..]).filter(|tail| tail.len() as i64 == self.value(step))
+    /// The output, unless it was as expected.
+    pub(crate) fn sent(&self, step: Step) -> Option<&[u8]> {
+        Some(&self.bytes[self.outcomes[step.0].as_ref()?.sent.clone()?])
     }
 
     /// For [`Deputy::reuse`].
@@ -223,28 +212,48 @@ impl Results {
 }
 
 impl Deputy {
-    /// Runs a script in the stub's staging buffer, or in a larger one at `area`. It must fit.
-    pub(crate) fn run(&mut self, mut script: Script, area: Option<u64>) -> io::Result<Results> {
-        let deferred = Vec::from_iter(self.later.take().into_iter().map(|call| {
-            let mut args = call.args.map(Arg::Word);
-            if let Some((index, input)) = &call.input {
-                args[*index] = script.input(input);
-            }
-            entry(call.nr, &args)
-        }));
-        let base = area.unwrap_or(self.base + channel::INLINE_IN);
-        let (mut request, input) = script.encode(base, &deferred);
-        request.in_ptr = area.unwrap_or(0);
-        let (bytes, tail) = (self.rpc(&request, &input)?.1, request.out_fixed as usize);
-        if bytes.len() < tail {
-            let what = "the home process sent a truncated reply";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
-        }
+    /// Runs a script, which starts with a syscall, in the stub's staging buffer or in a larger `area`.
+    /// It ends early if the buffer is full.
+    pub(crate) fn run(
+        &mut self,
+        mut script: Script,
+        area: Option<Range<u64>>,
+    ) -> io::Result<Results> {
+        let in_ptr = area.as_ref().map_or(0, |area| area.start);
+        let buffer = area.unwrap_or(self.base + channel::INLINE_IN..self.base + channel::PARKING);
+        let mut input = self.take_deferred(buffer.start);
+        let request = Request {
+            in_ptr,
+            ..script.encode(&buffer, &mut input)
+        };
+        let (_, bytes) = self.rpc(&request, &input)?;
+        let outcomes = script.decode(request.args[0], &bytes).ok_or_else(|| {
+            let what = "the home process sent an invalid reply";
+            io::Error::new(io::ErrorKind::InvalidData, what)
+        })?;
         Ok(Results {
             traffic: input.len() + bytes.len(),
             bytes,
-            outputs: tail - script.outputs,
-            tail,
+            outcomes,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_that_do_not_fit_the_script_are_rejected() {
+        let mut script = Script::default();
+        script.call(0, &[Arg::Counted(8)]);
+        let is_valid = |words: &[u32]| {
+            let reply = Vec::from_iter(words.iter().flat_map(|word| word.to_le_bytes()));
+            script.decode(64, &reply).is_some()
+        };
+        assert!(is_valid(&[]) && is_valid(&[64, 4, 4, 0, 7]));
+        assert!(!is_valid(&[64, 4, 4, 0]) && !is_valid(&[64, 4]));
+        assert!(!is_valid(&[128, 0, 0, 0]) && !is_valid(&[64, 0, 4, 0]));
+        assert!(!is_valid(&[64, 12, 12, 0, 7, 7, 7]) && !is_valid(&[64, u32::MAX, 4, 0]));
     }
 }

@@ -15,6 +15,9 @@ use crate::wire::control::HomeFile;
 
 /// Each holds an fd open.
 const MAX_SEGMENTS: usize = 256;
+/// A store that was requested this recently is not evicted for another segment. Its hosts would
+/// create it again at once.
+const IN_USE: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Segments(HashMap<(u32, HomeFile), Segment>);
@@ -54,12 +57,19 @@ impl Segments {
         let key = (uid, name.clone());
         if !self.0.contains_key(&key) {
             let capacity = capacity();
-            let len = name.segment_len().filter(|len| *len <= capacity)?;
+            let in_use = self
+                .0
+                .iter()
+                .filter(|((_, name), it)| name.is_store() && now < it.used + IN_USE);
+            let reserved: u64 = in_use.map(|(_, it)| it.len).sum();
+            let len = name
+                .segment_len()
+                .filter(|len| *len <= capacity.saturating_sub(reserved))?;
             while self.0.len() >= MAX_SEGMENTS || self.bytes() + len > capacity {
                 let oldest = self
                     .0
                     .iter()
-                    .min_by_key(|((_, name), it)| (name.is_history(), it.used));
+                    .min_by_key(|((_, name), it)| (name.is_store(), it.used));
                 let oldest = oldest?.0.clone();
                 self.0.remove(&oldest);
             }
@@ -91,7 +101,7 @@ mod tests {
     #[test]
     fn segments_are_per_user_and_eviction_frees_them() {
         let (mut segments, start) = (Segments::default(), Instant::now());
-        let name = HomeFile::history(Ipv4Addr::LOCALHOST, 40);
+        let name = HomeFile::store(Ipv4Addr::LOCALHOST, 40);
         let mut open = |uid, second| {
             segments
                 .open(uid, &name, || 100, start + Duration::from_secs(second))
@@ -106,10 +116,11 @@ mod tests {
         assert!(own.write_all_at(&[1], 40).is_err());
         let foreign = open(8, 1);
         assert_eq!([&open(7, 2), &foreign].map(first_byte), [Some(1), Some(0)]);
-        open(9, 3);
+        open(9, 31);
         assert_eq!([&own, &foreign].map(first_byte), [Some(1), None]);
         assert!(foreign.write_all_at(&[1], 0).is_err());
         assert!(segments.open(8, &name, || 39, start).is_none());
+        assert!(segments.open(8, &name, || 100, start).is_none());
         segments.expire(start, Duration::ZERO);
         assert_eq!((segments.bytes(), first_byte(&own)), (0, None));
     }

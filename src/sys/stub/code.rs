@@ -15,7 +15,7 @@ use std::arch::global_asm;
 use std::mem::offset_of;
 
 use super::data::{self, Page, QUEUE, QUEUED_LEN};
-use super::layout;
+use super::{layout, script};
 
 unsafe extern "C" {
     static mos_stub_begin: u8;
@@ -115,7 +115,14 @@ global_asm!(
     include_str!("rest.s"),
     include_str!("timed.s"),
     include_str!("access.s"),
+    include_str!("script.s"),
     include_str!("life.s"),
+    entry_len = const script::ENTRY_LEN,
+    record_len = const script::RECORD_LEN,
+    chunk = const script::CHUNK,
+    uses_fd = const script::USES_FD,
+    opens_fd = const script::OPENS_FD,
+    counted = const script::COUNTED,
     access = const layout::ACCESS,
     access_copy = const layout::ACCESS_COPY,
     access_done = const layout::ACCESS_DONE,

@@ -103,6 +103,7 @@ pub const LISTED_LEN: usize = 96;
 /// the mask is in the request's `mask`.
 pub const SET_MASK: u64 = 256;
 /// The call is a `clone` of a thread with a stack of its own, on which the address of the entry of its own stub lies.
+/// With [`NO_CALL`]: run a script (`script.rs`), after any [`LIST`].
 pub const THREAD: u64 = 1024;
 /// The call is a `clone` of a process. That serves the channel whose descriptor is in the request's `mask`, which its parent closes, also if the call fails.
 /// It does so in the first stub, whose base is `args[5]`.

@@ -17,6 +17,7 @@ mod data;
 pub mod frame;
 pub mod layout;
 pub mod rest;
+pub(crate) mod script;
 mod snapshot;
 #[cfg(test)]
 mod tests;

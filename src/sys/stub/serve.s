@@ -100,7 +100,7 @@ mos_stub_plain_end:
 .Lstub_answer:
     mov [r15 + {answer} + 8], rax
     mov rdx, r14
-    test r12d, {out_by_result}
+    test r12b, {out_by_result}
     jz 1f
     test rax, rax
     jle 1f
@@ -178,7 +178,7 @@ mos_stub_plain_end:
     jmp .Lstub_committed
 
 .Lstub_special:
-    test r12d, {access}
+    test r12b, {access}
     jnz .Lstub_access
     test r12d, {end_thread}
     jnz .Lstub_end_thread
@@ -207,11 +207,11 @@ mos_stub_plain_end:
     je 2f
     xor eax, eax
     jmp .Lstub_called
-2:  test r12d, {get_actions}
+2:  test r12b, {get_actions}
     jz 3f
     mov r8, r13
     call .Lstub_read_actions
-3:  test r12d, {set_actions}
+3:  test r12b, {set_actions}
     jz 4f
     mov r8, [rbx + 72]
     call .Lstub_write_actions
@@ -229,6 +229,8 @@ mos_stub_plain_end:
 7:  mov rbp, [rbx + 96]
     test r12d, {no_call} | {get_actions} | {set_actions}
     jz .Lstub_load
+    test r12d, {thread}
+    jnz .Lstub_script
     xor eax, eax
     jmp .Lstub_answer
 

@@ -9,6 +9,7 @@ use crate::wire::channel::*;
 
 mod child;
 mod landing;
+mod scripts;
 mod signals;
 
 use child::{BASE, Child, FD, SPARE, start, start_with};

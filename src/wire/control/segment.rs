@@ -18,8 +18,8 @@ impl HomeFile {
         })
     }
 
-    /// The segment for the access history of the programs from `home`.
-    pub(crate) fn history(home: Ipv4Addr, len: u32) -> HomeFile {
+    /// A segment of the key-value store for the guests from `home`.
+    pub(crate) fn store(home: Ipv4Addr, len: u32) -> HomeFile {
         HomeFile {
             home,
             name: (0, 0),
@@ -30,10 +30,10 @@ impl HomeFile {
 
     /// The empty segment in which hosts lock the files that they are fetching from `home`.
     pub(crate) fn locks(home: Ipv4Addr) -> HomeFile {
-        HomeFile::history(home, 0)
+        HomeFile::store(home, 0)
     }
 
-    pub(crate) fn is_history(&self) -> bool {
+    pub(crate) fn is_store(&self) -> bool {
         self.name == (0, 0)
     }
 

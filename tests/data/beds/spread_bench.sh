@@ -125,10 +125,10 @@ make_tree() {
 prepare_find() { make_tree; on_node_2 "find tree -name 7"; }
 prepare_grep() { make_tree; on_node_2 "grep -rl tree/1/7 tree"; }
 
-# Each run starts with an empty cache, which takes only files that are a minute old.
+# Each run starts with an empty cache.
 prepare_readers() {
     head -c $((SIZE * 5))M /dev/urandom >input
-    sync input; sleep 60
+    sync input
     on_node_2 "for _ in 1 2 3 4 5 6 7 8; do cksum input & done; wait"
     mode=--time
 }

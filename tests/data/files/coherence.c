@@ -12,7 +12,7 @@
 enum { LARGE = 1200 << 10, NAMES = 6 };
 enum { PIPE, SIGNAL, MEMORY, CHILD, SELF, LOCK, WAYS };
 static const char *names[NAMES] = {"a", "b", "d/a", "e/a", "link/a", "large"};
-static int inbox[3][2], me, may_mount, is_remote, kept;
+static int inbox[3][2], me, may_mount, kept;
 static volatile sig_atomic_t signalled;
 static volatile struct { int step, pids[3]; } *shared;
 static unsigned long sum;
@@ -24,7 +24,7 @@ static long add(long value) { return sum = sum * 1000003 + (value == -1 ? -errno
 
 static void change(unsigned seed) {
     static char *mapped;
-    int what = rand_r(&seed) % 13, value = rand_r(&seed), fd = -1;
+    int what = rand_r(&seed) % 12, value = rand_r(&seed), fd = -1;
     const char *name = names[rand_r(&seed) % (NAMES - 1)], *other = names[rand_r(&seed) % (NAMES - 1)];
     switch (what) {
     case 0 ... 2: add(pwrite(fd = open(name, O_WRONLY | O_CREAT, 0644), &value, 4, value % 2 ? value % 50 : 8188 + value % 50 * 8)); break;
@@ -45,9 +45,6 @@ static void change(unsigned seed) {
         mapped[LARGE - 1] = value;
         if (me || value % 3 == 0)
             munmap(mapped, LARGE), mapped = 0;
-        break;
-    /* The files become old enough to be cached. */
-    default: usleep(is_remote && value % 3 == 0 ? 1050000 : 0);
     }
     close(fd);
 }
@@ -176,7 +173,7 @@ static void play(unsigned seed, int steps, int node) {
 }
 
 int main(int argc, char **argv) {
-    may_mount = argc > 5, is_remote = atoi(argv[3]);
+    may_mount = argc > 5;
     EQ(system("mkdir d e; ln -s d link; touch lock data flag; seq 300000 | head -c 1228800 >large"), 0);
     shared = mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     signal(SIGUSR1, on_signal);

@@ -4,8 +4,9 @@
 //! A batch is not a snapshot. If a program could see a flag file and then use an earlier result for
 //! the data that the flag announces, that result would be stale.
 
+use super::opening::Opened;
 use super::query::{Answer, Query};
-use crate::guest::task::{Stamp, Version};
+use crate::guest::task::{FileStat, Stamp, Version};
 use crate::sys::ids::Fd;
 
 /// The place in a batch of results that an open file keeps.
@@ -15,11 +16,18 @@ pub struct Position {
     index: usize,
 }
 
+enum Outcome {
+    /// With the query's [`Query::named_fds`].
+    Answer(Answer, Vec<Fd>),
+    /// A file that home has opened ahead.
+    Opened(Box<Opened>),
+}
+
 #[derive(Default)]
 pub struct Batch {
     number: u64,
     stamp: Option<Stamp>,
-    entries: Vec<Option<(Query, Answer)>>,
+    entries: Vec<Option<(Query, Outcome)>>,
     /// The entry that was used last. It may be used again.
     cursor: usize,
 }
@@ -32,7 +40,24 @@ impl Batch {
     }
 
     pub fn push(&mut self, query: Query, answer: Option<Answer>) {
-        self.entries.push(answer.map(|answer| (query, answer)));
+        if let Some(answer) = answer {
+            let position = self.push_position();
+            self.set(position, query, answer);
+        }
+    }
+
+    pub fn set(&mut self, position: Position, query: Query, answer: Answer) {
+        let outcome = Outcome::Answer(answer, query.named_fds());
+        self.entries[position.index] = Some((query, outcome));
+    }
+
+    pub fn set_opened(&mut self, query: Query, opened: Opened) {
+        let index = opened.position.index;
+        self.entries[index] = Some((query, Outcome::Opened(Box::new(opened))));
+    }
+
+    pub fn stamp(&self) -> Option<Stamp> {
+        self.stamp
     }
 
     pub fn push_position(&mut self) -> Position {
@@ -64,36 +89,56 @@ impl Batch {
     }
 
     /// Advances to the first entry that answers `query`.
-    pub fn take(&mut self, query: &Query, version: Version) -> Option<&(Query, Answer)> {
+    pub fn take(&mut self, query: &Query, version: Version) -> Option<(&Query, &Answer)> {
+        let entry = self.find(version, |(asked, outcome)| {
+            matches!(outcome, Outcome::Answer(answer, _)
+                if asked == query || answer.is_missing() && asked.implies_missing(query))
+        });
+        match entry?.as_ref()? {
+            (asked, Outcome::Answer(answer, _)) => Some((asked, answer)),
+            (_, Outcome::Opened(_)) => None,
+        }
+    }
+
+    /// The same for an open, whose entry is used only once.
+    pub fn take_opened(&mut self, query: &Query, version: Version) -> Option<Opened> {
+        match self.find(version, |(asked, _)| asked == query)?.take()? {
+            (_, Outcome::Opened(opened)) => Some(*opened),
+            (_, Outcome::Answer(..)) => None,
+        }
+    }
+
+    fn find(
+        &mut self,
+        version: Version,
+        matches: impl Fn(&(Query, Outcome)) -> bool,
+    ) -> Option<&mut Option<(Query, Outcome)>> {
         if !self.is_valid(version) {
             return None;
         }
-        let answers = |(asked, answer): &(Query, Answer)| {
-            asked == query || answer.is_missing() && asked.implies_missing(query)
-        };
         self.cursor += self.entries[self.cursor..]
             .iter()
-            .position(|entry| entry.as_ref().is_some_and(answers))?;
-        self.entries[self.cursor].as_ref()
+            .position(|entry| entry.as_ref().is_some_and(&matches))?;
+        Some(&mut self.entries[self.cursor])
     }
 
-    /// Call when `fd` is closed or created without a request.
+    /// Call when `fd` is not what it was during the script.
     pub fn forget(&mut self, fd: Fd) {
-        // Any path with that number may lead through `/proc/self/fd`.
-        let number = fd.0.to_string();
-        let has_number = |path: &[u8]| {
-            path.split(|byte| *byte == b'/')
-                .any(|it| it == number.as_bytes())
-        };
-        for entry in &mut self.entries {
-            entry.take_if(|(query, _)| query.fd == fd || has_number(&query.path));
+        for entry in &mut self.entries[self.cursor..] {
+            entry.take_if(|(query, outcome)| {
+                query.fd == fd
+                    || matches!(outcome, Outcome::Answer(_, named) if named.contains(&fd))
+            });
         }
     }
 
     /// Call when a file's status changes without a request.
     pub fn forget_inode(&mut self, inode: u64) {
-        for entry in &mut self.entries {
-            entry.take_if(|(query, answer)| answer.inode(query.kind) == Some(inode));
+        for entry in &mut self.entries[self.cursor..] {
+            entry.take_if(|(query, outcome)| match outcome {
+                Outcome::Answer(answer, _) => answer.inode(query.kind) == Some(inode),
+                Outcome::Opened(opened) => FileStat::parse(&opened.stat).inode == inode,
+            });
         }
     }
 }

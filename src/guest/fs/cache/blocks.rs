@@ -1,24 +1,24 @@
 //! Sequential reads of large files from this node: from its cache, or from an NFS server.
 //!
-//! Blocks belong to one version of a file. A block is accepted only if home still reports that
-//! version after the block was read, and is used only while the file has a valid view.
+//! Each request confirms a *window* of the file, which is read forwards while the batch is valid.
+//! Home compares cached data with the file. For data from the server, it reports the file's version.
 
 use std::io;
-use std::time::Duration;
+use std::ops::Range;
 
+use super::FileCache;
+use super::fetch::{Fetch, Fetched};
 use super::nfs::NfsFile;
 use super::open_file::{FileType, Read, View};
-use super::query::{Asked, Kind, Query};
+use super::query::Asked;
 use super::segment::{BLOCK, Extents, Lookup};
-use super::stable::{Clock, Proof, is_old};
-use super::{FileCache, new_script};
 use crate::config::{Feature, Optimization};
 use crate::guest::forward;
 use crate::guest::task::{Current, FileStat};
-use crate::migrate::deputy::script::{Arg, Results, Script};
+use crate::migrate::deputy::script::{Arg, Step};
+use crate::sys::abi;
+use crate::sys::filesystems::{Filesystem, NFS};
 use crate::sys::ids::Fd;
-use crate::sys::mem::word64;
-use crate::sys::{abi, filesystems};
 use crate::syscall::GuestMemory;
 
 /// Smaller files do not repay the requests that find a source.
@@ -27,20 +27,41 @@ pub const MIN_FILE: u64 = 512 << 10;
 const MIN_RUN: u64 = 128 << 10;
 /// Each file has a buffer and an fd in the host.
 const MAX_FILES: usize = 16;
-/// Room for a script and its deferred syscalls.
-const SCRIPT_LEN: u64 = 32 << 10;
-
-enum Source {
-    Cache(Extents),
-    Nfs(NfsFile),
-}
+const MAX_WINDOW: u64 = 4 * BLOCK;
+/// Home compares this much at a time, which stays in its CPU's cache.
+const PIECE: usize = 128 << 10;
+/// Room for a script, its deferred syscalls and a window. Home touches only what it sends.
+const AREA: u64 = (64 << 10) + MAX_WINDOW;
 
 pub struct Blocks {
     version: FileStat,
-    source: Source,
+    server: Option<NfsFile>,
+    extents: Extents,
     /// The file offset of `data`.
-    loaded: Option<u64>,
+    start: u64,
     data: Vec<u8>,
+    /// The file offsets in `data` that the program has read. Earlier ones may be outdated.
+    used: Range<u64>,
+}
+
+impl Blocks {
+    /// Returns false if the server is not, or no longer, used.
+    fn read_directly(&mut self, offset: u64, len: u64) -> bool {
+        // Its data stays valid as long as the file's version does.
+        if self.server.is_some() && self.at(offset).is_empty() {
+            (self.start, self.used) = (offset, offset..offset);
+            self.server
+                .take_if(|file| !file.read(offset, len as usize, &mut self.data));
+        }
+        self.server.is_some()
+    }
+
+    /// The rest of the window.
+    fn at(&self, offset: u64) -> &[u8] {
+        let rest = (offset >= self.used.end).then(|| (offset - self.start) as usize..);
+        rest.and_then(|rest| self.data.get(rest))
+            .unwrap_or_default()
+    }
 }
 
 impl FileCache {
@@ -87,66 +108,58 @@ impl FileCache {
         {
             return Ok(None);
         }
-        let Some((version, filesystem, now)) = self.identify(current, fd)? else {
+        let Some((version, filesystem, offset)) = self.identify(current, fd)? else {
             self.files.get_or_add(current, fd).search_at = u64::MAX;
             return Ok(None);
         };
-        if filesystem != filesystems::NFS && !is_old(&version, now) {
-            return Ok(None);
-        }
         if read.offset.is_none() && !current.fds().get(fd).is_exclusive {
             if current.fds().has_sent() || !current.deputy().has_alone(fd.0)? {
                 return Ok(None);
             }
             current.fds_mut().get_mut(fd).is_exclusive = true;
         }
-        let source = if filesystem == filesystems::NFS {
-            NfsFile::open(current, fd, version)?.map(Source::Nfs)
-        } else {
-            let mut script = new_script(current);
-            let proof = Proof::ask(&mut script, Arg::Word(fd.arg()));
-            // This updates the access time.
-            let byte = Arg::Output(script.output(1));
-            let read = script.call(abi::SYS_PREAD64, &[Arg::Word(fd.arg()), byte, Arg::Word(1)]);
-            let results = self.validate(current, fd, &version, (script, None))?;
-            results
-                .is_some_and(|it| proof.holds(&it, &version) && it.value(read) == 1)
-                .then(|| Source::Cache(Extents::new(version.identity(current.home().node))))
-        };
-        Ok(source.map(|source| Blocks {
+        Ok(Some(Blocks {
             version,
-            source,
-            loaded: None,
+            server: match filesystem.kind {
+                NFS => NfsFile::open(current, fd, version)?,
+                _ => None,
+            },
+            extents: Extents::new(version.identity(current.home().node)),
+            start: offset,
             data: Vec::new(),
+            used: offset..offset,
         }))
     }
 
-    /// Finds the file's type. If it may have a source, returns its status, its filesystem type and
-    /// home's time.
+    /// Finds the file's type. If it may have a source, returns its status, filesystem and offset.
     fn identify(
         &mut self,
         current: &mut Current,
         fd: Fd,
-    ) -> io::Result<Option<(FileStat, u64, Duration)>> {
-        let mut script = new_script(current);
-        let stat = Asked::fstat(&mut script, Arg::Word(fd.arg()));
-        let statfs = Query::new(Kind::Fstatfs, fd, Vec::new()).ask(&mut script);
+    ) -> io::Result<Option<(FileStat, Filesystem, u64)>> {
+        let mut fetch = self.begin(current);
+        let [offset, stat] = ask_state(&mut fetch, fd);
+        let script = &mut fetch.script;
+        let statfs = Asked::fstatfs(script, Arg::Word(fd.arg())).step;
         let flags = script.call(abi::SYS_FCNTL, &[fd.arg(), abi::F_GETFL].map(Arg::Word));
-        let clock = Clock::ask(&mut script);
-        let results = self.request(current, script, None)?;
-        let (Some(stat), Some(statfs)) = (stat.success(&results), statfs.success(&results)) else {
+        let fetched = self.request(current, fetch, None)?;
+        let (Some(stat), Some(statfs), Some(flags)) = (
+            fetched.output(stat),
+            fetched.output(statfs),
+            fetched.value(flags),
+        ) else {
             return Ok(None);
         };
-        let (stat, filesystem) = (FileStat::parse(&stat), word64(&statfs, 0));
-        let is_plain = stat.is_regular()
-            && results.value(flags) as u64 & (abi::O_ACCMODE | abi::O_DIRECT | abi::O_PATH) == 0;
+        let (stat, filesystem) = (FileStat::parse(stat), Filesystem::parse(statfs));
+        let is_plain =
+            stat.is_regular() && flags as u64 & (abi::O_ACCMODE | abi::O_DIRECT | abi::O_PATH) == 0;
         if !is_plain {
             self.files.get_or_add(current, fd).file_type = FileType::Other;
         }
-        let is_supported =
-            filesystem == filesystems::NFS || filesystems::timestamps_all_writers(filesystem);
+        let is_supported = filesystem.kind == NFS || filesystem.is_local();
+        let offset = fetched.value(offset).unwrap_or(0) as u64;
         Ok((is_plain && is_supported && stat.size >= MIN_FILE)
-            .then(|| (stat, filesystem, clock.time(&results))))
+            .then_some((stat, filesystem, offset)))
     }
 
     /// Returns the offset and the number of the bytes read, or `None` to give up the source.
@@ -157,14 +170,13 @@ impl FileCache {
         blocks: &mut Blocks,
         read: Read,
     ) -> io::Result<Option<(u64, u64)>> {
-        if self.view(current, fd).is_none() {
-            let script = new_script(current);
-            if self
-                .validate(current, fd, &blocks.version, (script, None))?
-                .is_none()
-            {
-                return Ok(None);
-            }
+        let used = |blocks: &Blocks| blocks.used.end - blocks.used.start;
+        // The same request finds the file offset, which is probably where the last read ended.
+        let guess = read.offset.unwrap_or(blocks.used.end);
+        if self.view(current, fd).is_none()
+            && !self.load(current, fd, blocks, guess, read.len.max(used(blocks)))?
+        {
+            return Ok(None);
         }
         let view = self
             .files
@@ -175,108 +187,125 @@ impl FileCache {
         };
         let (mut offset, end) = (start, blocks.version.size.min(start + read.len));
         while offset < end {
-            let block = offset - offset % BLOCK;
-            if blocks.loaded.replace(block) != Some(block)
-                && !self.load(current, fd, blocks, block)?
+            let ahead = if offset == blocks.used.end {
+                2 * used(blocks)
+            } else {
+                0
+            };
+            if blocks.at(offset).is_empty()
+                && !self.load(current, fd, blocks, offset, ahead.max(end - offset))?
             {
                 return Ok(None);
             }
-            let data = &blocks.data[(offset - block) as usize..BLOCK.min(end - block) as usize];
-            if current
-                .memory()
-                .write(read.buffer.wrapping_add(offset - start), data)
-                .is_err()
-            {
+            let (data, address) = (blocks.at(offset), read.buffer.wrapping_add(offset - start));
+            let data = &data[..data.len().min((end - offset) as usize)];
+            if current.memory().write(address, data).is_err() {
                 return Ok(None);
             }
             offset += data.len() as u64;
+            blocks.used.end = offset;
         }
         Ok(Some((start, offset - start)))
     }
 
+    /// Moves the window to `offset`, with about `len` bytes. It is empty only at the end of the file.
     fn load(
         &mut self,
         current: &mut Current,
         fd: Fd,
         blocks: &mut Blocks,
         offset: u64,
+        len: u64,
     ) -> io::Result<bool> {
-        let Blocks {
-            version,
-            source,
-            data,
-            ..
-        } = blocks;
-        let (len, mut script) = (BLOCK.min(version.size - offset), new_script(current));
-        data.resize(len as usize, 0);
-        let vacancy = match source {
-            Source::Nfs(file) => {
-                return Ok(file.read(offset, data)
-                    && self
-                        .validate(current, fd, version, (script, None))?
-                        .is_some());
+        let (version, rest) = (blocks.version, blocks.version.size.saturating_sub(offset));
+        if rest == 0 {
+            blocks.data.clear();
+        }
+        if rest == 0 || blocks.read_directly(offset, len.clamp(BLOCK, MAX_WINDOW).min(rest)) {
+            let fetch = self.begin(current);
+            return Ok(self.validate(current, fd, &version, fetch, None)?.is_some());
+        }
+        (blocks.start, blocks.used) = (offset, offset..offset);
+        let (len, data) = (len.min(MAX_WINDOW).min(rest) as usize, &mut blocks.data);
+        let (Some(area), Some(lookup)) = (
+            forward::staging_area(current, AREA)?,
+            blocks.extents.read(current, offset, len, data),
+        ) else {
+            return Ok(false);
+        };
+        let is_hit = matches!(lookup, Lookup::Hit(_));
+        if !is_hit {
+            blocks.start -= offset % BLOCK;
+            data.resize(BLOCK.min(version.size - blocks.start) as usize, 0);
+        }
+        let (mut fetch, offsets) = (self.begin(current), (blocks.start..).step_by(PIECE));
+        let reads = Vec::from_iter(data.chunks(PIECE).zip(offsets).map(|(piece, offset)| {
+            let [fd, len, at] = [fd.arg(), piece.len() as u64, offset].map(Arg::Word);
+            let args = [fd, Arg::Counted(piece.len()), len, at];
+            let step = fetch.script.call(abi::SYS_PREAD64, &args);
+            if is_hit {
+                fetch.script.expect(step, piece);
             }
-            Source::Cache(extents) => match extents.read(current, offset, data) {
-                Some(Lookup::Miss(vacancy)) => vacancy,
-                found => return Ok(found.is_some()),
-            },
-        };
-        let Some(area) = forward::staging_area(current, BLOCK + SCRIPT_LEN)? else {
+            (step, offset)
+        }));
+        let Some(fetched) = self.validate(current, fd, &version, fetch, Some(area..area + AREA))?
+        else {
             return Ok(false);
         };
-        let output = script.output(data.len());
-        let args = [
-            Arg::Word(fd.arg()),
-            Arg::Output(output),
-            Arg::Word(len),
-            Arg::Word(offset),
-        ];
-        let read = script.call(abi::SYS_PREAD64, &args);
-        let results = self.validate(current, fd, version, (script, Some(area)))?;
-        let Some(results) = results.filter(|it| it.value(read) == len as i64) else {
-            return Ok(false);
-        };
-        data.copy_from_slice(results.output(output, len as usize));
-        vacancy.fill(data);
-        current.deputy().reuse(results.into_buffer());
+        for (piece, (step, offset)) in data.chunks_mut(PIECE).zip(reads) {
+            if fetched.value(step) != Some(piece.len() as i64) {
+                return Ok(false);
+            }
+            if let Some(sent) = fetched.results.sent(step) {
+                piece.copy_from_slice(sent);
+                lookup.write(offset, sent);
+            }
+        }
+        lookup.finish();
+        current.deputy().reuse(fetched.results.into_buffer());
         Ok(true)
     }
 
-    /// Runs a script and renews the file's view. Returns `None` if the file has changed.
+    /// Runs a script and renews the file's view. Returns `None` if the file has another version.
     fn validate(
         &mut self,
         current: &mut Current,
         fd: Fd,
         version: &FileStat,
-        (mut script, area): (Script, Option<u64>),
-    ) -> io::Result<Option<Results>> {
+        mut fetch: Fetch,
+        area: Option<Range<u64>>,
+    ) -> io::Result<Option<Fetched>> {
         // The program's reads move the file offset.
-        script.commit();
-        let offset = script.call(abi::SYS_LSEEK, &[fd.arg(), 0, abi::SEEK_CUR].map(Arg::Word));
-        let stat = Asked::fstat(&mut script, Arg::Word(fd.arg()));
-        let results = self.request(current, script, area)?;
-        let Some(stat) = stat
-            .success(&results)
-            .filter(|it| FileStat::parse(it).is_same_version(version))
-        else {
+        fetch.script.commit();
+        let [offset, stat] = ask_state(&mut fetch, fd);
+        let fetched = self.request(current, fetch, area)?;
+        let stat = fetched.output(stat);
+        let Some(stat) = stat.filter(|it| FileStat::parse(it).is_same_version(version)) else {
             return Ok(None);
         };
-        let offset = u64::try_from(results.value(offset))
-            .ok()
-            .filter(|_| current.fds().get(fd).is_exclusive);
-        let position = self.batch.push_position();
-        self.files.set_view(
-            current,
+        let offset = fetched.value(offset).and_then(|it| it.try_into().ok());
+        let view = View {
             fd,
-            View {
-                position,
-                stat,
-                has_access_time: true,
-                flags: None,
-                offset,
-                head: None,
-            },
-        );
-        Ok(Some(results))
+            position: self.batch.push_position(),
+            stat: stat.to_vec(),
+            has_access_time: true,
+            flags: None,
+            offset: offset.filter(|_| current.fds().get(fd).is_exclusive),
+            head: None,
+        };
+        self.files.set_view(current, view);
+        Ok(Some(fetched))
     }
+}
+
+/// The file offset and the status.
+fn ask_state(fetch: &mut Fetch, fd: Fd) -> [Step; 2] {
+    let (script, args) = (
+        &mut fetch.script,
+        [fd.arg(), 0, abi::SEEK_CUR].map(Arg::Word),
+    );
+    [
+        script.call(abi::SYS_LSEEK, &args),
+        Asked::fstat(script, args[0]).step,
+    ]
 }

@@ -43,7 +43,6 @@ impl FileCache {
     /// Tracks the access pattern, wherever the syscall is served.
     fn note(&mut self, current: &Current, fd: Fd, op: FileOp) {
         match (op, self.files.get(current, fd)) {
-            (FileOp::Lock, _) => self.uses_locks = true,
             (FileOp::Stat { .. }, _) => self.head_size.on_stat(fd),
             (FileOp::Close, _) if self.head_size.last_fd() == Some(fd) => {
                 self.head_size.learn(self.predictor.history())
@@ -81,7 +80,13 @@ impl FileCache {
                 }
                 None => self.read_blocks(current, fd, read)?,
             },
-            FileOp::List { buffer, len } => self.list(current, fd, buffer, len),
+            FileOp::List { buffer, len } => {
+                let count = self.list(current, fd, buffer, len);
+                if count.is_some() {
+                    self.update_access_time(current, fd)?;
+                }
+                count
+            }
             FileOp::Stat { buffer, path } => {
                 let memory = current.memory();
                 let view = self
@@ -105,25 +110,16 @@ impl FileCache {
                 .and_then(|view| Some(view.flags? as i64)),
             FileOp::IsTerminal => Some(-i64::from(abi::ENOTTY)),
             FileOp::Defer if may_defer => defer(current, call, 0)?,
-            FileOp::Duplicate { min } if current.may_defer() => {
-                match self.lowest_free_fd(current, min) {
-                    Some(new) => {
-                        self.mark_fd(new, false);
-                        self.batch.forget(new);
-                        defer(current, call, new.0.into())?
-                    }
-                    None => None,
-                }
-            }
+            FileOp::Duplicate { min } if current.may_defer() => self.duplicate(current, call, min),
             // Closing releases locks, for which others may be waiting.
             FileOp::Close if may_defer && !self.uses_locks => {
                 let result = defer(current, call, 0)?;
-                self.mark_fd(fd, true);
+                self.free_fds.on_close(fd);
                 self.batch.forget(fd);
                 self.files.collect(current);
                 result
             }
-            FileOp::Defer | FileOp::Duplicate { .. } | FileOp::Close | FileOp::Lock => None,
+            FileOp::Defer | FileOp::Duplicate { .. } | FileOp::Close => None,
         })
     }
 
@@ -160,8 +156,12 @@ impl FileCache {
             Some(FirstRead::Reveal(stat)) => view.stat = stat,
             Some(FirstRead::Repeat) => {
                 view.has_access_time = false;
-                self.batch.forget_inode(FileStat::parse(&view.stat).inode);
-                current.deputy().read_later(fd.arg())?;
+                let (status, deputy) = (FileStat::parse(&view.stat), current.deputy());
+                self.batch.forget_inode(status.inode);
+                match status.is_regular() {
+                    true => deputy.read_later(fd.arg())?,
+                    false => deputy.call_later(abi::SYS_GETDENTS64, padded([fd.arg()]))?,
+                }
             }
             None => {}
         }
@@ -183,7 +183,8 @@ impl FileCache {
     }
 
     fn list(&mut self, current: &mut Current, fd: Fd, buffer: u64, len: u32) -> Option<i64> {
-        let view = self.files.get(current, fd)?.view.as_mut()?;
+        let file = self.files.get(current, fd)?;
+        let view = file.view.as_mut().filter(|view| view.fd == fd)?;
         let head = view
             .head
             .as_mut()
@@ -199,7 +200,8 @@ impl FileCache {
             return None;
         }
         let count = head.data.len() as i64;
-        self.predictor.set_listing(std::mem::take(&mut head.data));
+        self.scan
+            .on_listing(file.path_key, std::mem::take(&mut head.data));
         Some(count)
     }
 
@@ -217,18 +219,13 @@ impl FileCache {
         }
     }
 
-    fn lowest_free_fd(&self, current: &Current, min: u32) -> Option<Fd> {
-        let free = self
-            .free_fds
-            .filter(|_| self.batch.is_latest(current.version()))?;
-        let fd = (min..u32::BITS).find(|fd| free >> fd & 1 == 1)?;
-        (fd < current.fds().proven_limit()).then_some(Fd(fd as i32))
-    }
-
-    pub(super) fn mark_fd(&mut self, fd: Fd, is_free: bool) {
-        if let (Some(free), Some(bit)) = (&mut self.free_fds, 1u32.checked_shl(fd.0 as u32)) {
-            *free = if is_free { *free | bit } else { *free & !bit };
-        }
+    fn duplicate(&mut self, current: &mut Current, call: &Syscall, min: Fd) -> Option<i64> {
+        self.check_continuity(current);
+        let new = self.free_fds.take(min)?;
+        current.deputy().give(call.fd().0, new.0, abi::O_CLOEXEC);
+        self.batch.forget(new);
+        record_success(current, call, new.0.into());
+        Some(new.0.into())
     }
 }
 

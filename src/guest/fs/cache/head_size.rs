@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::history::{History, key};
+use super::history::History;
 use super::open_file::Read;
+use super::store::key;
 use crate::sys::ids::Fd;
 
 /// Sizes are counted in these. One covers the two reads of the dynamic loader.

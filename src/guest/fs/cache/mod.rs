@@ -1,42 +1,45 @@
 //! The file cache: lookups, attributes, directories and data. See `docs/internals/files.md`.
 //!
-//! Each request also executes the queries that are likely to follow. The results form a [`Batch`],
-//! which is valid until the program can have learned anything newer. What outlives a batch is shared
-//! by a user's guests on the node: the access history, small files, and the blocks of large files.
+//! A user's guests on a node share the cached results. A request has home revalidate those that the
+//! program is likely to use next. They form a [`Batch`], which is valid until the program can have
+//! learned anything newer.
 
+mod ahead;
 mod batch;
 mod blocks;
 mod fd_ops;
-mod head;
+mod fetch;
 mod head_size;
 mod history;
 mod nfs;
 mod open_file;
 mod opening;
+mod path_ops;
 mod predict;
 mod query;
 mod readahead;
+mod scan;
 mod segment;
-mod small_files;
-mod stable;
+mod store;
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::ops::Range;
+use std::sync::Arc;
 
+use self::ahead::{FreeFds, OpenAhead};
 use self::batch::Batch;
+use self::fetch::{Fetch, Fetched};
 use self::head_size::HeadSize;
-use self::history::{History, key};
+use self::history::History;
 use self::open_file::OpenFiles;
-use self::opening::Open;
 use self::predict::Predictor;
-use self::query::{Answer, Asked, CWD, Kind, Query, read_path};
+use self::query::{CWD, Kind, Query, read_path};
 use self::readahead::Readahead;
-use self::small_files::SmallFiles;
-use crate::config::Optimization;
+use self::scan::Scan;
+use self::store::key;
 use crate::guest::host::Syscall;
 use crate::guest::mm::CachedStat;
 use crate::guest::task::{Action, Current, Thread};
-use crate::migrate::deputy::script::{Results, Script};
 use crate::sys::abi::{self, ENOENT};
 use crate::sys::ids::{Fd, Pid};
 use crate::syscall::GuestMemory;
@@ -50,17 +53,17 @@ pub struct FileCache {
     files: OpenFiles,
     predictor: Predictor,
     head_size: HeadSize,
-    small_files: Arc<Mutex<SmallFiles>>,
+    scan: Scan,
+    ahead: OpenAhead,
     readahead: Readahead,
     /// The thread that made the last syscalls, and their number.
     streak: (Pid, u32),
-    /// A bit for each low fd that is free, as long as all requests are batches.
-    free_fds: Option<u32>,
+    free_fds: FreeFds,
     duplicates_directories: bool,
     uses_locks: bool,
     /// An `execve` has failed with `ENOENT`.
     searches_path: bool,
-    /// Home forbids the syscall that passes values within a script.
+    /// The stub is of a release without scripts.
     scripts_fail: bool,
 }
 
@@ -75,10 +78,11 @@ impl FileCache {
             files: OpenFiles::default(),
             predictor: Predictor::new(history, program),
             head_size: HeadSize::default(),
-            small_files: Arc::default(),
+            scan: Scan::default(),
+            ahead: OpenAhead::default(),
             readahead: Readahead::default(),
             streak: (Pid(0), 0),
-            free_fds: None,
+            free_fds: FreeFds::default(),
             duplicates_directories: false,
             uses_locks: false,
             searches_path: false,
@@ -96,10 +100,7 @@ impl FileCache {
     }
 
     fn successor(&self, program: u64) -> FileCache {
-        FileCache {
-            small_files: Arc::clone(&self.small_files),
-            ..FileCache::with_history(Arc::clone(self.predictor.history()), program)
-        }
+        FileCache::with_history(Arc::clone(self.predictor.history()), program)
     }
 
     pub fn on_program_end(&mut self) {
@@ -115,6 +116,11 @@ impl FileCache {
             // The program may be waiting for a change.
             current.invalidate_caches();
         }
+        if call.nr == abi::SYS_FCNTL && abi::LOCK_COMMANDS.contains(&(call.args[1] as i32)) {
+            self.ahead.on_lock();
+            self.uses_locks = true;
+        }
+        self.uses_locks |= call.nr == abi::SYS_FLOCK;
         let (tid, count) = std::mem::replace(&mut self.streak, (current.tid(), 1));
         if tid == current.tid() {
             self.streak.1 = count.saturating_add(1);
@@ -129,6 +135,7 @@ impl FileCache {
         let is_alone = current.is_single_threaded()
             || self.streak.1 >= MIN_STREAK && current.threads().iter().all(Thread::has_idle_deputy);
         is_alone
+            && !self.scripts_fail
             && !current.thread().has_signals()
             && !current.is_leaving()
             && !current.image().seat.private
@@ -139,19 +146,9 @@ impl FileCache {
         if !self.is_usable(current) {
             return Ok(None);
         }
-        if let Some(open) = Open::decode(current, call) {
-            if self.take_missing(current, &open.lookup) {
-                return Ok(Some(Action::error(ENOENT)));
-            }
-            let is_batched = Optimization::OpenBatching.is_enabled()
-                && open.is_plain()
-                && !self.scripts_fail
-                && !current.can_roll_back();
-            return if is_batched {
-                self.open(current, call, &open)
-            } else {
-                Ok(None)
-            };
+        if let Some(query) = Query::decode_open(call.nr, &call.args, &current.memory()) {
+            let query = self.locate(current, query);
+            return self.open(current, call, &query);
         }
         if let Some(query) = program_lookup(current, call) {
             return Ok(self
@@ -161,6 +158,7 @@ impl FileCache {
         let Some((query, buffer)) = Query::decode(call.nr, &call.args, &current.memory()) else {
             return Ok(None);
         };
+        let query = self.locate(current, query);
         let answer = self.answer(current, &query)?;
         Ok(answer
             .and_then(|it| it.store(&buffer, &current.memory()))
@@ -173,7 +171,7 @@ impl FileCache {
             self.predictor.history(),
             self.predictor.key_of("exec", query),
         );
-        history.attach(current);
+        history.store.attach(current);
         if self.searches_path || history.get(key).is_some_and(|failed| failed == [1]) {
             self.searches_path = self
                 .answer(current, query)?
@@ -185,60 +183,21 @@ impl FileCache {
         Ok(self.searches_path)
     }
 
-    fn take_missing(&mut self, current: &mut Current, query: &Query) -> bool {
-        match self.batch.take(query, current.version()) {
-            Some((asked, answer)) if answer.is_missing() => self.predictor.on_query(asked),
-            _ => return false,
-        }
-        self.on_hit(current);
-        true
-    }
-
-    /// The status that `mmap` would use precedes the result that was just taken.
-    fn on_hit(&mut self, current: &Current) {
-        let fd = self.head_size.last_fd();
-        if let Some(file) = fd.and_then(|fd| self.files.get(current, fd)) {
-            file.mapped_stat = None;
-        }
-    }
-
     pub fn mapped_stat(&mut self, current: &mut Current, fd: Fd) -> &mut CachedStat {
         &mut self.files.get_or_add(current, fd).mapped_stat
     }
 
-    fn answer(&mut self, current: &mut Current, query: &Query) -> io::Result<Option<Answer>> {
-        if !Optimization::LookupCache.is_enabled() {
-            return Ok(None);
-        }
-        if let Some((asked, answer)) = self.batch.take(query, current.version()) {
-            self.predictor.on_query(asked);
-            let answer = answer.clone();
-            self.on_hit(current);
-            return Ok(Some(answer));
-        }
-        self.prepare(current);
-        let (mut queries, anchor) = self.predictor.predict(query, false);
-        queries.insert(0, query.clone());
-        let mut script = new_script(current);
-        let asked = Vec::from_iter(queries.iter().map(|query| query.ask(&mut script)));
-        let results = self.request(current, script, None)?;
-        let answer = asked[0].answer(&results);
-        self.predictor.on_query(query);
-        self.predictor.on_request(anchor);
-        self.keep(current, queries, &asked, results);
-        Ok(answer)
-    }
-
-    /// Precedes a prediction.
-    fn prepare(&mut self, current: &Current) {
-        self.predictor.history().attach(current);
+    /// Starts a script. Until its request, the process's fds must not change.
+    fn begin(&mut self, current: &Current) -> Fetch {
+        self.predictor.history().store.attach(current);
         self.check_continuity(current);
+        Fetch::new(&self.predictor.history().store)
     }
 
     fn check_continuity(&mut self, current: &Current) {
         if !self.batch.is_latest(current.version()) {
             self.predictor.end_run();
-            self.free_fds = None;
+            self.free_fds = FreeFds::default();
         }
     }
 
@@ -246,27 +205,14 @@ impl FileCache {
     fn request(
         &mut self,
         current: &mut Current,
-        script: Script,
-        area: Option<u64>,
-    ) -> io::Result<Results> {
-        self.check_continuity(current);
-        let results = current.deputy().run(script, area)?;
-        current.load().count_bytes(results.traffic);
+        fetch: Fetch,
+        area: Option<Range<u64>>,
+    ) -> io::Result<Fetched> {
+        let fetched = fetch.run(current.deputy(), area)?;
+        current.load().count_bytes(fetched.results.traffic);
+        self.scripts_fail = fetched.results.is_unsupported();
         self.batch.restart(current.version());
-        Ok(results)
-    }
-
-    fn keep(
-        &mut self,
-        current: &mut Current,
-        queries: Vec<Query>,
-        asked: &[Asked],
-        results: Results,
-    ) {
-        for (query, asked) in queries.into_iter().zip(asked) {
-            self.batch.push(query, asked.answer(&results));
-        }
-        current.deputy().reuse(results.into_buffer());
+        Ok(fetched)
     }
 
     /// Learns from a forwarded syscall.
@@ -279,7 +225,8 @@ impl FileCache {
                 let listing = current
                     .memory()
                     .read_vec(call.args[1], (result as usize).min(64 << 10));
-                self.predictor.set_listing(listing.unwrap_or_default());
+                let directory = self.files.get_or_add(current, call.fd()).path_key;
+                self.scan.on_listing(directory, listing.unwrap_or_default());
             }
             (abi::SYS_EXECVE, _) if result == -i64::from(ENOENT) => {
                 self.searches_path = true;
@@ -293,10 +240,6 @@ impl FileCache {
         }
         self.files.collect(current);
     }
-}
-
-fn new_script(current: &Current) -> Script {
-    Script::new(current.thread().home_tid())
 }
 
 fn program_lookup(current: &Current, call: &Syscall) -> Option<Query> {

@@ -93,8 +93,9 @@ impl NfsFile {
         }))
     }
 
-    /// Fills `data`. After a failure, the file must not be used again.
-    pub fn read(&mut self, offset: u64, data: &mut Vec<u8>) -> bool {
+    /// Reads `len` bytes into `data`. After a failure, the file must not be used again.
+    pub fn read(&mut self, offset: u64, len: usize, data: &mut Vec<u8>) -> bool {
+        data.resize(len, 0);
         if self.requests.send((offset, std::mem::take(data))).is_err() {
             return false;
         }

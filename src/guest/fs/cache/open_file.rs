@@ -22,6 +22,8 @@ pub enum FileType {
 /// What home has reported about an open file. Like the batch, it ends with the next request, so no
 /// other process can have obtained the file meanwhile.
 pub struct View {
+    /// The fd for which it was obtained.
+    pub fd: Fd,
     pub position: Position,
     pub stat: Vec<u8>,
     /// No read has outdated `stat`.
@@ -54,6 +56,8 @@ pub enum FirstRead {
 #[derive(Default)]
 pub struct OpenFile {
     pub file_type: FileType,
+    /// Identifies the path by which a directory was opened.
+    pub path_key: u64,
     pub view: Option<View>,
     pub mapped_stat: CachedStat,
     /// The node's own source of the contents.
@@ -96,7 +100,8 @@ impl OpenFiles {
         })
     }
 
-    pub fn set_view(&mut self, task: &mut Task, fd: Fd, view: View) {
+    pub fn set_view(&mut self, task: &mut Task, view: View) {
+        let fd = view.fd;
         if let Some(previous) = self.files.get_mut(&self.viewed) {
             previous.view = None;
         }
@@ -157,9 +162,8 @@ pub enum FileOp {
     /// Returns 0, and changes nothing that is cached.
     Defer,
     Duplicate {
-        min: u32,
+        min: Fd,
     },
-    Lock,
     Close,
 }
 
@@ -179,8 +183,6 @@ impl FileType {
             }))
         };
         Some(match (self, nr) {
-            (_, abi::SYS_FLOCK) => FileOp::Lock,
-            (_, abi::SYS_FCNTL) if abi::LOCK_COMMANDS.contains(&(b as i32)) => FileOp::Lock,
             (Unknown | Regular, abi::SYS_READ) => read(None)?,
             (Unknown | Regular, abi::SYS_PREAD64) if d < MAX_OFFSET => read(Some(d))?,
             (Unknown | Regular, abi::SYS_LSEEK) => FileOp::Seek {
@@ -208,7 +210,7 @@ impl FileType {
                 len: c as u32,
             },
             (Directory, abi::SYS_FCNTL) if b == abi::F_DUPFD_CLOEXEC => FileOp::Duplicate {
-                min: c.try_into().ok()?,
+                min: Fd(c.try_into().ok()?),
             },
             _ => return None,
         })
@@ -233,7 +235,6 @@ mod tests {
         assert_eq!(served(abi::SYS_GETDENTS64, [3, 8, 99]), [Directory]);
         assert_eq!(served(abi::SYS_CLOSE, [3]), [Regular, Directory]);
         assert_eq!(served(abi::SYS_IOCTL, [3, abi::TCGETS]), [Regular]);
-        assert_eq!(served(abi::SYS_FLOCK, [3, 2]).len(), 4);
     }
 
     #[test]

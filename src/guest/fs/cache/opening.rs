@@ -1,249 +1,263 @@
-//! Opens a file or directory for reading, and fetches its status and start in the same request.
-//!
-//! Home performs every open when the program asks for it, and thus decides on permission.
+//! The part of a script that opens a file or directory for reading, and fetches its status and start.
 
-use std::io;
-
-use super::head::AskedHead;
-use super::open_file::{FileType, Head, View};
-use super::query::{Answer, Asked, CWD, Kind, Query, read_path};
-use super::{FileCache, blocks, new_script};
+use super::ahead::{Guard, OpenAhead};
+use super::batch::{Batch, Position};
+use super::fetch::{Fetch, Fetched};
+use super::head_size::Choice;
+use super::open_file::{FirstRead, Head};
+use super::query::{Answer, Asked, Query};
+use super::store::key;
 use crate::config::Optimization;
-use crate::guest::fs::deferred::record_success;
-use crate::guest::host::Syscall;
-use crate::guest::task::{Action, Current, FileStat, Medium, Stamp, padded};
-use crate::migrate::deputy::script::{Arg, Results, Script, Step};
-use crate::sys::abi::{self, EBADF, EFAULT, ENOENT};
-use crate::sys::filesystems::PROCFS;
+use crate::guest::task::FileStat;
+use crate::migrate::deputy::script::{Arg, Script, Step};
+use crate::sys::abi;
+use crate::sys::filesystems::{Filesystem, O_NOATIME, PROCFS, open_how};
 use crate::sys::ids::Fd;
-use crate::sys::mem::word64;
+use crate::sys::stub::script::Test;
 use crate::syscall::PAST_WARDEN;
 
-/// The flags that `F_GETFL` reports, and all that a batched open may have.
-const STATUS_FLAGS: u64 = abi::O_LARGEFILE | abi::O_NONBLOCK | abi::O_NOFOLLOW | abi::O_DIRECTORY;
-const PLAIN_FLAGS: u64 = STATUS_FLAGS | abi::O_CLOEXEC | abi::O_NOCTTY;
 /// The buffer size of glibc's `readdir`.
-const LISTING_LEN: u64 = 32 << 10;
+const LISTING_LEN: usize = 32 << 10;
+/// FIFOs, devices and generated files have no blocks. They may block or need emulation.
+const HAS_BLOCKS: Test = Test::differs(FileStat::BLOCKS, 0);
 
-pub struct Open {
-    /// The `stat` that resolves the path in the same way.
-    pub lookup: Query,
-    pub flags: u64,
+pub struct AskedOpen {
+    /// The `stat` that decides whether to open.
+    lookup: Option<Asked>,
+    open: Step,
+    stat: Step,
+    statfs: Option<Asked>,
+    /// Sets `O_NOATIME`, which only the file's owner may.
+    no_atime: Option<Step>,
+    /// Sets the flags that the program has asked for.
+    restore: Option<Step>,
+    contents: Contents,
 }
 
-/// The syscalls that follow the open and its `fstat`.
 enum Contents {
-    File(Box<AskedHead>),
-    /// fts(3) repeats the lookup and asks for the filesystem type before it reads.
+    File {
+        choice: Choice,
+        read: Step,
+        stat: Step,
+    },
+    /// fts(3) repeats the lookup before it reads.
     Directory {
         lookup: Asked,
-        statfs: Asked,
         list: Option<[Step; 2]>,
     },
 }
 
-impl Open {
-    /// Accepts opens that do not create the file.
-    pub fn decode(current: &Current, call: &Syscall) -> Option<Open> {
-        let (fd, path, flags) = match (call.nr, call.args) {
-            (abi::SYS_OPEN, [path, flags, ..]) => (CWD, path, flags),
-            (abi::SYS_OPENAT, [_, path, flags, ..]) => (call.fd(), path, flags),
-            _ => return None,
+/// An open file at home.
+pub struct Opened {
+    pub fd: Fd,
+    pub position: Position,
+    pub stat: Vec<u8>,
+    /// The place for an `fstatfs`, and its result.
+    pub statfs: Option<(Position, Answer)>,
+    /// `None` for a directory.
+    pub choice: Option<Choice>,
+    pub head: Option<Head>,
+}
+
+impl AskedOpen {
+    /// The open that the program is waiting for. `choice` is `None` for a directory.
+    pub fn now(
+        fetch: &mut Fetch,
+        query: &Query,
+        choice: Option<Choice>,
+        ahead: &OpenAhead,
+    ) -> Self {
+        let lookup = choice.map(|_| query.lookup().ask(fetch));
+        let mut tests = Vec::from_iter(lookup.map(|_| fetch.script.require(HAS_BLOCKS)));
+        let [fd, flags] = [query.fd.arg(), u64::from(query.flags) | PAST_WARDEN].map(Arg::Word);
+        let path = fetch.script.input(&query.path);
+        let open = fetch.script.open(abi::SYS_OPENAT, &[fd, path, flags]);
+        let stat = fstat(fetch, query);
+        let script = &mut fetch.script;
+        // The path may have changed since its lookup.
+        tests.extend(choice.map(|_| script.require(HAS_BLOCKS)));
+        let is_new = choice.map(|_| script.require(Test::differs(FileStat::DEV, ahead.device())));
+        let statfs = Asked::fstatfs(script, Arg::Opened);
+        is_new.into_iter().for_each(|test| script.resume(test));
+        let no_atime = choice
+            .filter(|it| head_len(*it) > 0 && !it.usage.needs_access_time)
+            .map(|_| set_flags(script, query, O_NOATIME));
+        let contents = Contents::ask(fetch, query, choice);
+        let restore = no_atime.map(|_| set_flags(&mut fetch.script, query, 0));
+        tests.into_iter().for_each(|test| fetch.script.resume(test));
+        AskedOpen {
+            lookup,
+            open,
+            stat,
+            statfs: Some(statfs),
+            no_atime,
+            restore,
+            contents,
+        }
+    }
+
+    /// A predicted open. The script ends there unless the open is safe and succeeds.
+    pub fn ahead(
+        fetch: &mut Fetch,
+        query: &Query,
+        choice: Option<Choice>,
+        ahead: &OpenAhead,
+    ) -> Option<Self> {
+        let lookup = query.lookup().ask(fetch);
+        let cached = fetch.cache(lookup.step, query.lookup().key());
+        let cached = cached.filter(|it| it.len() == FileStat::LEN);
+        let file_type = choice.map_or(FileStat::S_IFDIR, |_| FileStat::S_IFREG);
+        let has_type = Test::equals(FileStat::MODE, FileStat::S_IFMT.into(), file_type.into());
+        let guard = ahead.guard(cached.map(FileStat::parse).as_ref())?;
+        let (is_safe, no_atime) = match guard {
+            Guard::Unchanged(_) => (Test::UNCHANGED, 0),
+            Guard::Device(device) => (Test::equals(FileStat::DEV, !0, device), O_NOATIME),
         };
-        if flags & (abi::O_CREAT | abi::O_TMPFILE) != 0 {
+        let check = |script: &mut Script| [has_type, is_safe].map(|test| script.require(test));
+        let script = &mut fetch.script;
+        check(script);
+        let how = open_how(u64::from(query.flags) | abi::O_NONBLOCK | abi::O_NOCTTY | no_atime);
+        let [fd, len] = [query.fd.arg(), how.len() as u64].map(Arg::Word);
+        let args = [fd, script.input(&query.path), script.input(&how), len];
+        let open = script.open(abi::SYS_OPENAT2, &args);
+        let stat = fstat(fetch, query);
+        check(&mut fetch.script);
+        if let Guard::Unchanged(mount) = guard {
+            Asked::fstatfs(&mut fetch.script, Arg::Opened);
+            fetch.script.require(mount.same_flags());
+        }
+        let contents = Contents::ask(fetch, query, choice);
+        Some(AskedOpen {
+            lookup: Some(lookup),
+            open,
+            stat,
+            statfs: None,
+            no_atime: (no_atime != 0).then_some(open),
+            restore: Some(set_flags(&mut fetch.script, query, 0)),
+            contents,
+        })
+    }
+
+    pub fn step(&self) -> Step {
+        self.open
+    }
+
+    /// The result of the open, or the error of the lookup that has prevented it.
+    pub fn value(&self, fetched: &Fetched) -> Option<i64> {
+        let error = || fetched.value(self.lookup?.step).filter(|it| *it < 0);
+        fetched.value(self.open).or_else(error)
+    }
+
+    /// Adds positions to the batch. Returns `None` unless the host can serve the file.
+    pub fn finish(
+        &self,
+        query: &Query,
+        fetched: &Fetched,
+        batch: &mut Batch,
+        ahead: &mut OpenAhead,
+    ) -> Option<Opened> {
+        let (fd, stat) = (fetched.fd(self.open)?, fetched.output(self.stat)?);
+        let (status, position) = (FileStat::parse(stat), batch.push_position());
+        if self.restore.is_some_and(|it| fetched.value(it) != Some(0)) {
             return None;
         }
-        let mut lookup = Query::new(Kind::Stat, fd, read_path(&current.memory(), path)?);
-        if flags & abi::O_NOFOLLOW != 0 {
-            lookup.flags = abi::AT_SYMLINK_NOFOLLOW as u16;
+        let filesystem = self.statfs.and_then(|it| fetched.output(it.step));
+        let filesystem = filesystem.map(Filesystem::parse);
+        if let Some(filesystem) = filesystem {
+            ahead.on_filesystem(status.dev, filesystem);
         }
-        Some(Open { lookup, flags })
-    }
-
-    pub fn is_plain(&self) -> bool {
-        self.flags & !PLAIN_FLAGS == 0
-            && ![b"/dev/", b"/sys/"]
-                .iter()
-                .any(|it| self.lookup.path.starts_with(*it))
-    }
-
-    /// FIFOs, devices and generated files have no blocks. They may block or need emulation, so the
-    /// script does not open them. Also returns the `stat` that decides this.
-    fn ask(&self, script: &mut Script) -> (Step, Option<Asked>) {
-        let [fd, flags] = [self.lookup.fd.arg(), self.flags | PAST_WARDEN].map(Arg::Word);
-        let args = [fd, script.input(&self.lookup.path), flags];
-        script.commit();
-        if self.flags & abi::O_DIRECTORY != 0 {
-            return (script.call(abi::SYS_OPENAT, &args), None);
-        }
-        let guard = self.lookup.ask(script);
-        (
-            script.call_if(guard.output + FileStat::BLOCKS, 1, abi::SYS_OPENAT, &args),
-            Some(guard),
-        )
-    }
-}
-
-impl FileCache {
-    pub(super) fn open(
-        &mut self,
-        current: &mut Current,
-        call: &Syscall,
-        open: &Open,
-    ) -> io::Result<Option<Action>> {
-        self.prepare(current);
-        let mut script = new_script(current);
-        let (opened, guard) = open.ask(&mut script);
-        let stat = Asked::fstat(&mut script, Arg::Result(opened));
-        let contents = match guard {
-            Some(_) => {
-                let head = self.ask_head(current, &mut script, open, Arg::Result(opened), stat);
-                Contents::File(Box::new(head))
+        let repeat = self.no_atime.and_then(|step| fetched.output(step));
+        let repeat = repeat.map(|_| FirstRead::Repeat);
+        let (choice, statfs, head) = match self.contents {
+            Contents::File { choice, read, stat } => {
+                let data = fetched.output(read).filter(|_| status.is_regular())?;
+                // The status shares the position of the data only if the two agree.
+                let after = fetched.output(stat);
+                let after = after.filter(|it| FileStat::parse(it).is_same_version(&status));
+                let head = after.map(|after| Head {
+                    position,
+                    data: data.to_vec(),
+                    reaches_end: data.len() as u64 == status.size && data.len() < head_len(choice),
+                    cursor: 0,
+                    first_read: repeat.or_else(|| Some(FirstRead::Reveal(after.to_vec()))),
+                });
+                (Some(choice), None, head)
             }
-            None => ask_directory(&mut script, open, Arg::Result(opened)),
-        };
-        let probes = (guard.is_none() && self.duplicates_directories && self.free_fds.is_none())
-            .then(|| {
-                Vec::from_iter((0..u32::BITS).map(|fd| {
-                    script.call(abi::SYS_FCNTL, &[fd.into(), abi::F_GETFD].map(Arg::Word))
-                }))
-            });
-        let (predicted, anchor) = self.predictor.predict(&open.lookup, true);
-        let asked = Vec::from_iter(predicted.iter().map(|query| query.ask(&mut script)));
-        let results = self.request(current, script, None)?;
-        if let Some(probes) = probes {
-            let is_free = |probe: &Step| u32::from(results.value(*probe) == -i64::from(EBADF));
-            self.free_fds = Some(
-                probes
-                    .iter()
-                    .rfold(0, |free, probe| free << 1 | is_free(probe)),
-            );
-        }
-        let (value, guard) = (
-            results.value(opened),
-            guard.and_then(|it| it.answer(&results)),
-        );
-        let action = if value >= 0 {
-            record_success(current, call, value);
-            let fd = Fd(value as i32);
-            if let Contents::Directory { list: Some(_), .. } = contents {
-                // Seeking in a directory that changes can lose entries, so `list` cancels this
-                // if the program takes the listing.
-                current
-                    .deputy()
-                    .call_later(abi::SYS_LSEEK, padded([fd.arg()]))?;
-            }
-            self.mark_fd(fd, false);
-            self.predictor.end_run();
-            if let Some(stat) = stat.success(&results) {
-                self.on_opened(current, (fd, open), stat, contents, &results);
-            }
-            Action::ReplyCheckingFds(value)
-        } else if value == -i64::from(ENOENT) || guard.as_ref().is_some_and(Answer::is_missing) {
-            self.predictor.on_query(&open.lookup);
-            Action::error(ENOENT)
-        } else {
-            self.scripts_fail |= value == -i64::from(EFAULT)
-                && guard.is_some_and(|it| it.value == 0 && FileStat::parse(&it.output).blocks > 0);
-            return Ok(
-                (value == -i64::from(abi::EINTR)).then_some(Action::Reply(-abi::ERESTARTSYS))
-            );
-        };
-        self.predictor.on_request(anchor);
-        self.keep(current, predicted, &asked, results);
-        Ok(Some(action))
-    }
-
-    fn on_opened(
-        &mut self,
-        current: &mut Current,
-        (fd, open): (Fd, &Open),
-        stat: Vec<u8>,
-        contents: Contents,
-        results: &Results,
-    ) {
-        let (status, position) = (FileStat::parse(&stat), self.batch.push_position());
-        let (file_type, head) = match contents {
-            Contents::File(asked) if status.is_regular() && asked.has_read(results) => {
-                self.head_size.on_open(fd, asked.choice, status.size);
-                let stamp = Stamp::new(current.version());
-                *self.mapped_stat(current, fd) = Some((status, stamp));
-                let info = current.fds_mut().get_mut(fd);
-                info.medium = Some(Medium::File);
-                if let Some(proven) = &mut info.proven {
-                    proven.seeks = true;
-                }
-                (
-                    FileType::Regular,
-                    self.take_head(*asked, results, &status, position),
-                )
-            }
-            Contents::File(_) => return,
-            Contents::Directory {
-                lookup,
-                statfs,
-                list,
-            } => {
-                // Listings of procfs must hide the channels.
-                if statfs
-                    .success(results)
-                    .is_none_or(|it| word64(&it, 0) == PROCFS)
-                {
-                    return;
-                }
-                self.batch.push(open.lookup.clone(), lookup.answer(results));
-                self.batch.push(
-                    Query::new(Kind::Fstatfs, fd, Vec::new()),
-                    statfs.answer(results),
-                );
+            // Listings of procfs must hide the channels.
+            _ if self.statfs.is_some() && filesystem?.kind == PROCFS => return None,
+            Contents::Directory { lookup, list } => {
+                batch.push(query.lookup(), lookup.answer(fetched));
+                let statfs = self.statfs.and_then(|it| it.answer(fetched));
+                let statfs = statfs.map(|answer| (batch.push_position(), answer));
                 let head = list.and_then(|[list, more]| {
                     Some(Head {
-                        position: self.batch.push_position(),
-                        data: results.tail(list)?.to_vec(),
-                        reaches_end: results.value(more) == 0,
+                        position: batch.push_position(),
+                        data: fetched.output(list)?.to_vec(),
+                        reaches_end: fetched.value(more) == Some(0),
                         cursor: 0,
-                        first_read: None,
+                        first_read: repeat,
                     })
                 });
-                (FileType::Directory, head)
+                (None, statfs, head)
             }
         };
-        let flags = Some(open.flags & STATUS_FLAGS | abi::O_LARGEFILE);
-        self.files.set_view(
-            current,
+        Some(Opened {
             fd,
-            View {
-                position,
-                stat,
-                has_access_time: true,
-                flags,
-                offset: Some(0),
-                head,
+            position,
+            stat: stat.to_vec(),
+            statfs,
+            choice,
+            head,
+        })
+    }
+}
+
+impl Contents {
+    fn ask(fetch: &mut Fetch, query: &Query, choice: Option<Choice>) -> Contents {
+        let read = |fetch: &mut Fetch, nr, len| {
+            let args = [Arg::Opened, Arg::Counted(len), Arg::Word(len as u64)];
+            let step = fetch.script.call(nr, &args);
+            if len > 0 {
+                fetch.cache(step, key((query.path_key(), len)));
+            }
+            step
+        };
+        match choice {
+            Some(choice) => Contents::File {
+                choice,
+                read: read(fetch, abi::SYS_PREAD64, head_len(choice)),
+                stat: fstat(fetch, query),
             },
-        );
-        let file = self.files.get_or_add(current, fd);
-        (file.file_type, file.can_read_ahead) = (file_type, Some(status.is_regular()));
-        if status.size < blocks::MIN_FILE {
-            file.search_at = u64::MAX;
+            None => Contents::Directory {
+                lookup: query.lookup().ask(fetch),
+                // An empty buffer is an error except at the end.
+                list: is_listed(query)
+                    .then(|| [LISTING_LEN, 0].map(|len| read(fetch, abi::SYS_GETDENTS64, len))),
+            },
         }
     }
 }
 
-fn ask_directory(script: &mut Script, open: &Open, fd: Arg) -> Contents {
-    let lookup = open.lookup.ask(script);
-    let statfs = Query::new(Kind::Fstatfs, CWD, Vec::new()).ask_at(script, fd);
-    // opendir(3) sets this flag; programs that only need a handle do not.
-    let list =
-        (open.flags & abi::O_NONBLOCK != 0 && Optimization::Readahead.is_enabled()).then(|| {
-            // An empty buffer is an error except at the end.
-            let steps = [LISTING_LEN, 0]
-                .map(|len| script.call(abi::SYS_GETDENTS64, &[fd, Arg::Tail, Arg::Word(len)]));
-            script.return_tail(steps[0], LISTING_LEN);
-            steps
-        });
-    Contents::Directory {
-        lookup,
-        statfs,
-        list,
+/// Whether an open comes with a listing. opendir(3) sets `O_NONBLOCK`; programs that only need a
+/// handle do not.
+pub fn is_listed(open: &Query) -> bool {
+    open.has_flags(abi::O_DIRECTORY | abi::O_NONBLOCK) && Optimization::Readahead.is_enabled()
+}
+
+fn head_len(choice: Choice) -> usize {
+    match Optimization::Readahead.is_enabled() {
+        true => choice.usage.bytes() as usize,
+        false => 0,
     }
+}
+
+fn fstat(fetch: &mut Fetch, open: &Query) -> Step {
+    let step = Asked::fstat(&mut fetch.script, Arg::Opened).step;
+    fetch.cache(step, open.lookup().key());
+    step
+}
+
+fn set_flags(script: &mut Script, open: &Query, more: u64) -> Step {
+    let [command, flags] = [abi::F_SETFL, u64::from(open.flags) | more].map(Arg::Word);
+    script.call(abi::SYS_FCNTL, &[Arg::Opened, command, flags])
 }

@@ -1,16 +1,16 @@
 //! Predicts the queries that follow a request.
 //!
-//! A *run* is the queries between two requests that cannot be avoided, such as successful opens.
-//! For each request within a run, the history records the rest of the run.
+//! A *run* is the queries up to the next successful open or forwarded syscall. For each request
+//! within a run, the history records the rest of the run. For each open, it records the next run.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use super::history::{History, decode, encode, key};
+use super::history::{History, decode, encode};
 use super::query::{CWD, Kind, Query};
-use crate::config::Optimization;
+use super::store::key;
 
-const MAX_RUN: usize = 96;
+pub const MAX_RUN: usize = 96;
 const MAX_RECENT: usize = 128;
 const MAX_REPEATED: usize = 32;
 const MAX_SUCCESSORS: usize = 1024;
@@ -39,8 +39,6 @@ pub struct Predictor {
     next_query: HashMap<u64, Query>,
     /// The same for names within any one directory.
     next_name: HashMap<u64, Vec<u8>>,
-    /// The output of the last `getdents64`.
-    listing: Vec<u8>,
 }
 
 impl Predictor {
@@ -55,7 +53,6 @@ impl Predictor {
             recent: VecDeque::new(),
             next_query: HashMap::new(),
             next_name: HashMap::new(),
-            listing: Vec::new(),
         }
     }
 
@@ -68,59 +65,71 @@ impl Predictor {
         key((self.program, fact, query))
     }
 
-    pub fn set_listing(&mut self, listing: Vec<u8>) {
-        self.listing = listing;
+    /// The likely successors of a query, through at most `opens` further opens.
+    pub fn predict(&mut self, query: &Query, opens: usize) -> (Vec<Query>, Option<Anchor>) {
+        let Some(mut anchor) = self.anchor(query) else {
+            return (Vec::new(), None);
+        };
+        let [_, own, by_predecessor] = anchor.keys;
+        let known = anchor.expected.clone().or_else(|| self.recall(own));
+        let mut queries = known.unwrap_or_else(|| self.guess(query, by_predecessor));
+        if queries.is_empty() {
+            anchor.expected = Some(Vec::new());
+        }
+        let starts_run = query.kind == Kind::Open || self.anchors.is_empty();
+        let mut run_key = if starts_run { own } else { self.run_key };
+        for _ in 0..opens {
+            let Some(open) = queries.last().filter(|it| it.kind == Kind::Open) else {
+                break;
+            };
+            let own = self.key_of("query", open);
+            let run = self
+                .recall(key((own, run_key)))
+                .or_else(|| self.recall(own));
+            match run.filter(|run| !run.is_empty() && queries.len() < 2 * MAX_RUN) {
+                Some(run) => queries.extend(run),
+                None => break,
+            }
+            run_key = own;
+        }
+        queries.retain(|query| self.history.has_root(query));
+        (queries, Some(anchor))
     }
 
-    /// The likely successors of a query, or of an open of its path.
-    pub fn predict(&mut self, query: &Query, is_open: bool) -> (Vec<Query>, Option<Anchor>) {
-        if !Optimization::LookupCache.is_enabled() {
-            return (Vec::new(), None);
-        }
-        let siblings = if is_open { None } else { self.siblings(query) };
-        if siblings.is_some() || query.fd != CWD {
-            return (siblings.unwrap_or_default(), None);
+    /// Precedes the recording of the query itself.
+    pub fn anchor(&mut self, query: &Query) -> Option<Anchor> {
+        if query.fd != CWD {
+            return None;
         }
         if self.run.len() >= MAX_RUN {
             self.end_run();
         }
         self.history.note_root(query);
-        let own = self.key_of(if is_open { "open" } else { "query" }, query);
+        let (own, is_open) = (self.key_of("query", query), query.kind == Kind::Open);
         let keys = [
             key((own, self.run_key)),
             own,
             key((self.program, is_open, self.previous_key)),
         ];
-        let found = (0..keys.len()).find_map(|rank| Some((rank, self.history.get(keys[rank])?)));
-        let (rank, recorded) = found.unwrap_or((keys.len(), Vec::new()));
-        let mut queries = Vec::from_iter(decode(&recorded).take(MAX_RUN));
-        if rank > 1 {
-            queries.splice(..0, self.chain(query));
-            queries.truncate(MAX_RUN);
-            queries.extend(self.repeated());
-        }
-        let expected = (rank == 0 || queries.is_empty()).then(|| queries.clone());
-        queries.retain(|query| self.history.has_root(query));
-        (queries, Some(Anchor { keys, expected }))
+        let expected = self.recall(keys[0]);
+        Some(Anchor { keys, expected })
     }
 
-    /// The next entries of a directory, if the program is going through them in order.
-    fn siblings(&self, query: &Query) -> Option<Vec<Query>> {
-        let (directory, name) = query.split();
-        let previous = self
-            .run
-            .last()
-            .filter(|it| it.kind == query.kind && it.split().0 == directory)?
-            .split()
-            .1;
-        let names = names(&self.listing).filter(|name| !matches!(*name, b"." | b".."));
-        let mut rest = names.skip_while(|name| *name != previous).skip(1);
-        let sibling = |name| Query {
-            path: [directory, name].concat(),
-            ..query.clone()
+    fn recall(&self, key: u64) -> Option<Vec<Query>> {
+        Some(decode(&self.history.get(key)?).take(MAX_RUN).collect())
+    }
+
+    /// Lookups that may follow a query without a history.
+    fn guess(&self, query: &Query, by_predecessor: u64) -> Vec<Query> {
+        let mut queries = match query.kind {
+            Kind::Open => self.chain(&query.lookup()),
+            _ => self.chain(query),
         };
-        let count = MAX_RUN.min(4 * self.run.len());
-        (rest.next()? == name).then(|| rest.take(count).map(sibling).collect())
+        let recorded = self.recall(by_predecessor).into_iter().flatten();
+        queries.extend(recorded.filter(|it| it.kind != Kind::Open));
+        queries.truncate(MAX_RUN);
+        queries.extend(self.repeated());
+        queries
     }
 
     /// Continues a search that the process has made before: through the same directories, or for
@@ -185,6 +194,12 @@ impl Predictor {
         }
     }
 
+    /// Records a successful open.
+    pub fn on_open(&mut self, query: &Query) {
+        self.run.push(query.clone());
+        self.end_run();
+    }
+
     /// Makes the next queries the successors of a request.
     pub fn on_request(&mut self, anchor: Option<Anchor>) {
         let Some(anchor) = anchor.filter(|_| self.anchors.len() < MAX_RUN) else {
@@ -212,28 +227,32 @@ impl Predictor {
     }
 }
 
-/// The names in the output of `getdents64`.
-fn names(mut listing: &[u8]) -> impl Iterator<Item = &[u8]> {
-    /// Offsets in `struct linux_dirent64`.
-    const D_RECLEN: usize = 16;
-    const D_NAME: usize = 19;
-    std::iter::from_fn(move || {
-        let len = u16::from_le_bytes(*listing.get(D_RECLEN..)?.first_chunk()?);
-        let (entry, rest) = listing.split_at_checked(len.into())?;
-        listing = rest;
-        entry.get(D_NAME..)?.split(|byte| *byte == 0).next()
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn open(path: &str) -> Query {
+        Query::new(Kind::Open, CWD, path.into())
+    }
+
+    #[test]
+    fn a_prediction_continues_through_opens() {
+        let mut predictor = Predictor::new(Arc::new(History::private()), 1);
+        let opens = ["a", "b", "c", "d", "e"].map(open);
+        for query in &opens {
+            let anchor = predictor.anchor(query);
+            predictor.on_open(query);
+            predictor.on_request(anchor);
+        }
+        assert_eq!(predictor.predict(&opens[0], 1).0, opens[1..3]);
+        assert_eq!(predictor.predict(&opens[1], 9).0, opens[2..]);
+    }
 
     /// Opens a file, makes some queries, and returns how many were predicted.
     fn run(history: &Arc<History>, program: u64, opened: &str, paths: &[&str]) -> usize {
         let stat = |path: &str| Query::new(Kind::Stat, CWD, path.into());
         let mut predictor = Predictor::new(Arc::clone(history), program);
-        let (predicted, anchor) = predictor.predict(&stat(opened), true);
+        let (predicted, anchor) = predictor.predict(&open(opened), 0);
         predictor.on_request(anchor);
         paths
             .iter()
@@ -259,7 +278,7 @@ mod tests {
         for path in ["a/x.so", "a/x.abi3.so", "a/x.py"] {
             predictor.on_query(&stat(path));
         }
-        let (predicted, _) = predictor.predict(&stat("b/x.so"), false);
+        let (predicted, _) = predictor.predict(&stat("b/x.so"), 0);
         assert_eq!(predicted, ["b/x.abi3.so", "b/x.py"].map(stat));
     }
 

@@ -1,7 +1,9 @@
 //! Syscalls that only inspect the filesystem, so that home may execute them in advance.
 
+use super::fetch::{Fetch, Fetched};
+use super::store::key;
 use crate::guest::task::FileStat;
-use crate::migrate::deputy::script::{Arg, Results, Script, Step};
+use crate::migrate::deputy::script::{Arg, Script, Step};
 use crate::sys::abi::{self, AT_SYMLINK_NOFOLLOW, EACCES, EINVAL, ENOENT};
 use crate::sys::filesystems::STATFS_LEN;
 use crate::sys::ids::Fd;
@@ -12,6 +14,10 @@ use crate::syscall::GuestMemory;
 pub const CWD: Fd = Fd(abi::AT_FDCWD);
 pub const MAX_PATH: usize = 512;
 const MAX_LINK: usize = 128;
+/// The flags that `F_GETFL` reports, and all that a batched open may have.
+pub const STATUS_FLAGS: u64 =
+    abi::O_LARGEFILE | abi::O_NONBLOCK | abi::O_NOFOLLOW | abi::O_DIRECTORY;
+const PLAIN_FLAGS: u64 = STATUS_FLAGS | abi::O_CLOEXEC | abi::O_NOCTTY;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Kind {
@@ -20,6 +26,7 @@ pub enum Kind {
     Readlink,
     Access,
     Getcwd,
+    Open,
     Fstatfs,
 }
 
@@ -28,9 +35,11 @@ pub struct Query {
     /// Without the NUL.
     pub path: Vec<u8>,
     pub fd: Fd,
+    /// The [`path_key`] of `fd` if it is known to be a directory outside procfs, and otherwise 0.
+    pub base: u64,
     pub kind: Kind,
-    /// `AT_*` flags.
-    pub flags: u16,
+    /// `AT_*` flags, or those of an open.
+    pub flags: u32,
     /// The mode of `access`, or the mask of `statx`.
     pub mask: u16,
 }
@@ -45,8 +54,7 @@ pub struct Answer {
 #[derive(Clone, Copy)]
 pub struct Asked {
     kind: Kind,
-    step: Step,
-    pub output: usize,
+    pub step: Step,
 }
 
 /// Where the program wants the output.
@@ -63,13 +71,21 @@ pub fn read_path(memory: &dyn GuestMemory, address: u64) -> Option<Vec<u8>> {
     (!path.is_empty() && !excluded.iter().any(|it| path.starts_with(it))).then_some(path)
 }
 
+/// Identifies a path relative to the directory with the key `base`. The current directory is 0.
+pub fn path_key(base: u64, path: &[u8]) -> u64 {
+    let names = path.split(|byte| *byte == b'/');
+    let names = names.filter(|name| !matches!(*name, b"" | b"."));
+    let start = if path.starts_with(b"/") { 1 } else { base };
+    names.fold(start, |parent, name| key((parent, name)))
+}
+
 impl Kind {
     fn output_len(self) -> usize {
         match self {
             Kind::Stat => FileStat::LEN,
             Kind::Statx => STATX_LEN,
             Kind::Readlink => MAX_LINK,
-            Kind::Access => 0,
+            Kind::Access | Kind::Open => 0,
             Kind::Getcwd => MAX_PATH,
             Kind::Fstatfs => STATFS_LEN,
         }
@@ -83,6 +99,7 @@ impl Query {
             path,
             fd,
             kind,
+            base: 0,
             flags: 0,
             mask: 0,
         }
@@ -116,7 +133,7 @@ impl Query {
             _ => read_path(memory, path)?,
         };
         let query = Query {
-            flags: flags as u16,
+            flags: flags as u32,
             mask: mask.try_into().ok()?,
             ..Query::new(kind, Fd::from_arg(fd), path)
         };
@@ -124,26 +141,91 @@ impl Query {
         Some((query, Buffer { address, len }))
     }
 
-    pub fn ask(&self, script: &mut Script) -> Asked {
-        self.ask_at(script, Arg::Word(self.fd.arg()))
+    /// Accepts opens that do not create the file.
+    pub fn decode_open(nr: u64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<Query> {
+        let (fd, path, flags) = match (nr, *args) {
+            (abi::SYS_OPEN, [path, flags, ..]) => (CWD, path, flags),
+            (abi::SYS_OPENAT, [fd, path, flags, ..]) => (Fd::from_arg(fd), path, flags),
+            _ => return None,
+        };
+        if flags & (abi::O_CREAT | abi::O_TMPFILE) != 0 {
+            return None;
+        }
+        Some(Query {
+            flags: flags as u32,
+            ..Query::new(Kind::Open, fd, read_path(memory, path)?)
+        })
     }
 
-    /// Like [`Query::ask`], for an fd whose number only the script knows.
-    pub fn ask_at(&self, script: &mut Script, fd: Arg) -> Asked {
-        let (kind, len) = (self.kind, self.kind.output_len());
-        let (path, output) = (script.input(&self.path), script.output(len));
-        let [flags, mask, len] = [self.flags.into(), self.mask.into(), len as u64].map(Arg::Word);
-        let to = Arg::Output(output);
+    pub fn has_flags(&self, flags: u64) -> bool {
+        u64::from(self.flags) & flags == flags
+    }
+
+    pub fn is_plain_open(&self) -> bool {
+        let is_special = self.path.starts_with(b"/dev/") || self.path.starts_with(b"/sys/");
+        u64::from(self.flags) & !PLAIN_FLAGS == 0 && !is_special
+    }
+
+    /// The `stat` that resolves the path in the same way as this open.
+    pub fn lookup(&self) -> Query {
+        Query {
+            kind: Kind::Stat,
+            flags: match self.has_flags(abi::O_NOFOLLOW) {
+                true => AT_SYMLINK_NOFOLLOW as u32,
+                false => 0,
+            },
+            ..self.clone()
+        }
+    }
+
+    pub fn path_key(&self) -> u64 {
+        path_key(self.base, &self.path)
+    }
+
+    /// Identifies the output in the store.
+    pub fn key(&self) -> u64 {
+        key((self.base, &self.path, self.kind, self.flags, self.mask))
+    }
+
+    /// For an open, this asks for its lookup.
+    pub fn ask(&self, fetch: &mut Fetch) -> Asked {
+        let (kind, len, script) = (self.kind, self.kind.output_len(), &mut fetch.script);
+        let (path, to, text) = (
+            script.input(&self.path),
+            Arg::Output(len),
+            Arg::Counted(len),
+        );
+        let [fd, flags, mask, len] = [
+            self.fd.arg(),
+            self.flags.into(),
+            self.mask.into(),
+            len as u64,
+        ]
+        .map(Arg::Word);
         let step = match kind {
             Kind::Stat => script.call(abi::SYS_NEWFSTATAT, &[fd, path, to, flags]),
             Kind::Statx => script.call(abi::SYS_STATX, &[fd, path, flags, mask, to]),
-            Kind::Readlink => script.call(abi::SYS_READLINKAT, &[fd, path, to, len]),
+            Kind::Readlink => script.call(abi::SYS_READLINKAT, &[fd, path, text, len]),
             Kind::Access if self.flags == 0 => script.call(abi::SYS_FACCESSAT, &[fd, path, mask]),
             Kind::Access => script.call(abi::SYS_FACCESSAT2, &[fd, path, mask, flags]),
-            Kind::Getcwd => script.call(abi::SYS_GETCWD, &[to, len]),
-            Kind::Fstatfs => script.call(abi::SYS_FSTATFS, &[fd, to]),
+            Kind::Getcwd => script.call(abi::SYS_GETCWD, &[text, len]),
+            Kind::Fstatfs => return Asked::fstatfs(script, fd),
+            Kind::Open => return self.lookup().ask(fetch),
         };
-        Asked { kind, step, output }
+        if !matches!(kind, Kind::Access | Kind::Getcwd) {
+            fetch.cache(step, self.key());
+        }
+        Asked { kind, step }
+    }
+
+    /// The fds to which the path may lead through `/proc/self/fd`.
+    pub fn named_fds(&self) -> Vec<Fd> {
+        if self.base != 0 && !self.path.contains(&b'/') {
+            return Vec::new();
+        }
+        let names = self.path.split(|byte| *byte == b'/');
+        let numbers = names.filter(|name| name.iter().all(u8::is_ascii_digit));
+        Vec::from_iter(numbers.filter_map(|it| str::from_utf8(it).ok()?.parse().ok().map(Fd)))
     }
 
     /// Whether `other` fails with `ENOENT` if this query does.
@@ -171,37 +253,33 @@ impl Query {
 
 impl Asked {
     pub fn fstat(script: &mut Script, fd: Arg) -> Asked {
-        let output = script.output(FileStat::LEN);
-        let step = script.call(abi::SYS_FSTAT, &[fd, Arg::Output(output)]);
         Asked {
             kind: Kind::Stat,
-            step,
-            output,
+            step: script.call(abi::SYS_FSTAT, &[fd, Arg::Output(FileStat::LEN)]),
+        }
+    }
+
+    pub fn fstatfs(script: &mut Script, fd: Arg) -> Asked {
+        Asked {
+            kind: Kind::Fstatfs,
+            step: script.call(abi::SYS_FSTATFS, &[fd, Arg::Output(STATFS_LEN)]),
         }
     }
 
     /// `None` for a truncated link, and for errors that do not describe the file.
-    pub fn answer(self, results: &Results) -> Option<Answer> {
-        let (value, most) = (results.value(self.step), self.kind.output_len());
-        let len = match self.kind {
+    pub fn answer(self, fetched: &Fetched) -> Option<Answer> {
+        let value = fetched.value(self.step)?;
+        let is_usable = match self.kind {
             _ if value < 0 => [ENOENT, EINVAL, EACCES, abi::ENOTDIR]
                 .iter()
-                .any(|errno| value == -i64::from(*errno))
-                .then_some(0)?,
-            Kind::Readlink | Kind::Getcwd => Some(value as usize).filter(|len| *len < most)?,
-            _ => most,
+                .any(|errno| value == -i64::from(*errno)),
+            Kind::Readlink | Kind::Getcwd => (value as usize) < self.kind.output_len(),
+            _ => true,
         };
-        Some(Answer {
+        is_usable.then(|| Answer {
             value,
-            output: results.output(self.output, len).to_vec(),
+            output: fetched.output(self.step).unwrap_or_default().to_vec(),
         })
-    }
-
-    /// The output, if the syscall has succeeded.
-    pub fn success(self, results: &Results) -> Option<Vec<u8>> {
-        self.answer(results)
-            .filter(|it| it.value >= 0)
-            .map(|it| it.output)
     }
 }
 

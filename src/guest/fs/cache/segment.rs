@@ -1,7 +1,7 @@
 //! File data in the node's cache segments.
 //!
-//! A segment holds one extent of one version of a file, after a page with a presence byte for each
-//! block. All hosts would write the same data, so the lock only avoids duplicate transfers.
+//! A segment holds one extent of a file, after a page with a presence byte for each
+//! block. Home confirms the data before it is used, so the lock only avoids duplicate transfers.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -31,7 +31,7 @@ struct Extent {
 }
 
 pub enum Lookup<'a> {
-    Hit,
+    Hit(&'a File),
     Miss(Vacancy<'a>),
 }
 
@@ -43,11 +43,24 @@ pub struct Vacancy<'a> {
 
 impl Extents {
     pub fn new(file: HomeFile) -> Extents {
+        // Most of a changed file may still be the same. Hosts of earlier releases would also use a
+        // segment with a change time unconfirmed.
+        let file = HomeFile {
+            changed: [0; 2],
+            ..file
+        };
         Extents { file, open: None }
     }
 
-    /// Reads the block at `offset`. Returns `None` if the node has no room for it.
-    pub fn read(&mut self, task: &Task, offset: u64, data: &mut [u8]) -> Option<Lookup<'_>> {
+    /// Reads up to `len` bytes into `data`, until a block is missing. Returns `None` if the node has
+    /// no room for the extent.
+    pub fn read(
+        &mut self,
+        task: &Task,
+        offset: u64,
+        len: usize,
+        data: &mut Vec<u8>,
+    ) -> Option<Lookup<'_>> {
         let (number, index) = (offset / EXTENT, offset % EXTENT / BLOCK);
         if self.open.as_ref().is_none_or(|open| open.number != number) {
             let len = PAGE + EXTENT.min(self.file.size - number * EXTENT);
@@ -65,7 +78,7 @@ impl Extents {
             ..
         } = self.open.as_mut()?;
         let (vacancy, start) = (Vacancy { segment, index }, Instant::now());
-        while !vacancy.is_filled()
+        while vacancy.present() == 0
             && flock(vacancy.segment, FlockOperation::NonBlockingLockExclusive).is_err()
         {
             if start.elapsed() >= *lock_timeout {
@@ -74,32 +87,48 @@ impl Extents {
             }
             std::thread::sleep(LOCK_INTERVAL);
         }
-        // An eviction during the read can turn data into zeros.
-        let is_hit = vacancy.is_filled()
-            && vacancy
+        let present = (vacancy.present() * BLOCK).saturating_sub(offset % BLOCK);
+        if present > 0 {
+            data.resize(len.min(present as usize), 0);
+            if vacancy
                 .segment
-                .read_exact_at(data, PAGE + index * BLOCK)
+                .read_exact_at(data, PAGE + offset % EXTENT)
                 .is_ok()
-            && vacancy.is_filled();
-        Some(if is_hit {
-            Lookup::Hit
-        } else {
-            Lookup::Miss(vacancy)
-        })
+            {
+                return Some(Lookup::Hit(vacancy.segment));
+            }
+        }
+        Some(Lookup::Miss(vacancy))
+    }
+}
+
+impl Lookup<'_> {
+    /// Stores data that home has sent for the file offset `offset`.
+    pub fn write(&self, offset: u64, data: &[u8]) {
+        let (Lookup::Hit(segment) | Lookup::Miss(Vacancy { segment, .. })) = self;
+        write(segment, PAGE + offset % EXTENT, data);
+    }
+
+    /// Marks a missing block as present.
+    pub fn finish(self) {
+        if let Lookup::Miss(vacancy) = self {
+            write(vacancy.segment, vacancy.index, &[1]);
+        }
+    }
+}
+
+fn write(segment: &File, position: u64, data: &[u8]) {
+    if let Err(error) = segment.write_all_at(data, position) {
+        log::debug!("block not cached: {error}");
     }
 }
 
 impl Vacancy<'_> {
-    fn is_filled(&self) -> bool {
-        let mut present = [0];
-        self.segment.read_exact_at(&mut present, self.index).is_ok() && present == [1]
-    }
-
-    pub fn fill(self, data: &[u8]) {
-        let written = self.segment.write_all_at(data, PAGE + self.index * BLOCK);
-        if let Err(error) = written.and_then(|()| self.segment.write_all_at(&[1], self.index)) {
-            log::debug!("block not cached: {error}");
-        }
+    /// The number of consecutive blocks that are present, starting with this one.
+    fn present(&self) -> u64 {
+        let mut flags = [0; (EXTENT / BLOCK) as usize];
+        let len = self.segment.read_at(&mut flags, self.index).unwrap_or(0);
+        flags[..len].iter().take_while(|flag| **flag == 1).count() as u64
     }
 }
 

@@ -16,7 +16,7 @@ use crate::home::warden::{Warden, mm};
 use crate::mail::names;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::seccomp::{Notification, Response};
-use crate::sys::{abi, mem, procfs, stub, tracked, unix};
+use crate::sys::{abi, locks, mem, procfs, stub, tracked, unix};
 use crate::syscall::{GROWING, strict, table};
 use crate::wire::control::{After, Target, ToMosd};
 use crate::wire::ctl;
@@ -41,12 +41,13 @@ struct Open<'a> {
 
 /// Requests of hosts that are slow or have side effects. Those that start a program are absent:
 /// they need to trace the caller, and recognize a repetition themselves.
-const HELD_HOST_REQUESTS: [&str; 14] = [
+const HELD_HOST_REQUESTS: [&str; 15] = [
     ctl::AWAY_TIME,
     ctl::USED,
     ctl::LEGACY,
     ctl::ADDRESS_OF,
     ctl::HAS_ALONE,
+    ctl::UNLOCKED,
     ctl::LENDS,
     ctl::MAIL_PLUG,
     ctl::MAIL_FILL,
@@ -227,6 +228,7 @@ impl Warden {
             ctl::LEGACY => self.on_child_time(pid, value),
             ctl::ADDRESS_OF => returns(u32::from(nodes::address(node))),
             ctl::HAS_ALONE => returns(exclusive::is_sole_owner(pid, fd)),
+            ctl::UNLOCKED => returns(locks::is_unlocked(pid.0)),
             ctl::LENDS if self.storage.as_ref().is_some_and(|it| it.has(pid.0, fd.0)) => {
                 self.refresh();
                 let lent = may_lend(&self.tree, pid, fd);

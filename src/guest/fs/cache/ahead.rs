@@ -1,0 +1,189 @@
+//! Decides which files home may open before the program asks, and how many.
+//!
+//! Such an open must not block, release a lock or change an access time. Its fd is a *spare*, which
+//! the deputy closes before any other request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::UNIX_EPOCH;
+
+use crate::guest::task::FileStat;
+use crate::sys::filesystems::Filesystem;
+use crate::sys::ids::Fd;
+
+const MAX_OPENS: usize = 24;
+/// The opens that justify a request to check for locks.
+const MIN_OPENS: u32 = 8;
+/// Also bounds the duplicates that are deferred in a row.
+const MAX_FREE: usize = 64;
+const MAX_DEVICES: usize = 64;
+
+/// How many files or directories one request opens ahead.
+#[derive(Clone, Copy, Default)]
+pub struct Window {
+    /// One is always allowed.
+    extra: usize,
+    asked: usize,
+    used: usize,
+}
+
+impl Window {
+    /// Returns false if the window is full.
+    pub fn take(&mut self) -> bool {
+        let has_room = self.asked <= self.extra;
+        self.asked += usize::from(has_room);
+        has_room
+    }
+
+    pub fn on_use(&mut self) {
+        self.used += 1;
+    }
+
+    fn restart(&mut self) {
+        if self.used < self.asked {
+            self.extra = (self.extra + self.used).saturating_sub(1) / 2;
+        } else if self.used > self.extra {
+            self.extra = (self.used + self.used / 2).min(MAX_OPENS - 1);
+        }
+        (self.asked, self.used) = (0, 0);
+    }
+}
+
+/// What home checks before it opens a file ahead.
+#[derive(Clone, Copy)]
+pub enum Guard {
+    /// The status is the cached one, with which a read does not update the access time on such a mount.
+    Unchanged(Filesystem),
+    /// The file is on this device, and can be opened with `O_NOATIME`.
+    Device(u64),
+}
+
+#[derive(Default)]
+pub struct OpenAhead {
+    /// For files and for directories.
+    windows: [Window; 2],
+    /// The process holds no record lock or lease.
+    is_unlocked: bool,
+    opens: u32,
+    filesystems: BTreeMap<u64, Filesystem>,
+    /// Of the file that was opened last.
+    device: u64,
+}
+
+impl OpenAhead {
+    pub fn on_lock(&mut self) {
+        self.is_unlocked = false;
+    }
+
+    /// Counts an open. Returns whether to ask home about locks, which gets ever rarer.
+    pub fn wants_lock_check(&mut self) -> bool {
+        self.opens = self.opens.saturating_add(1);
+        !self.is_unlocked && self.opens >= MIN_OPENS && self.opens.is_power_of_two()
+    }
+
+    pub fn on_unlocked(&mut self) {
+        self.is_unlocked = true;
+    }
+
+    /// Starts a request, and returns how many opens are worth predicting.
+    pub fn restart(&mut self) -> usize {
+        self.windows.iter_mut().for_each(Window::restart);
+        match self.is_unlocked {
+            true => self.windows.iter().map(|it| it.extra + 1).sum(),
+            false => 0,
+        }
+    }
+
+    pub fn window(&mut self, is_directory: bool) -> &mut Window {
+        &mut self.windows[usize::from(is_directory)]
+    }
+
+    pub fn device(&self) -> u64 {
+        self.device
+    }
+
+    pub fn on_filesystem(&mut self, device: u64, filesystem: Filesystem) {
+        if self.filesystems.len() == MAX_DEVICES {
+            self.filesystems.clear();
+        }
+        self.filesystems.insert(device, filesystem);
+        self.device = device;
+    }
+
+    /// `None` if the file is probably not on a local filesystem that the process has used.
+    pub fn guard(&self, cached: Option<&FileStat>) -> Option<Guard> {
+        let device = cached.map_or(self.device, |stat| stat.dev);
+        let filesystem = self.filesystems.get(&device).filter(|it| it.is_local())?;
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        Some(match cached {
+            Some(stat) if keeps_access_time(*filesystem, stat, now) => {
+                Guard::Unchanged(*filesystem)
+            }
+            _ => Guard::Device(device),
+        })
+    }
+}
+
+fn keeps_access_time(filesystem: Filesystem, stat: &FileStat, now: u64) -> bool {
+    /// `relatime` allows a day. The rest covers the difference between the nodes' clocks.
+    const MAX_AGE_S: u64 = 23 * 3600;
+    let is_recent =
+        stat.atime > stat.mtime.max(stat.ctime) && stat.atime[0].abs_diff(now) < MAX_AGE_S;
+    filesystem.is_noatime() || filesystem.is_relatime() && is_recent
+}
+
+/// The fd numbers that the program does not use, as long as all requests are scripts.
+#[derive(Default)]
+pub struct FreeFds {
+    free: BTreeSet<Fd>,
+    /// Nothing is known from this number on.
+    end: i32,
+}
+
+impl FreeFds {
+    /// Home has found `fd` to be the lowest free one. Call this for every open of a script.
+    pub fn on_allocated(&mut self, fd: Fd) {
+        self.end = self.end.max(fd.0.saturating_add(1));
+        self.free.insert(fd);
+    }
+
+    pub fn on_close(&mut self, fd: Fd) {
+        if fd.0 < self.end {
+            self.free.insert(fd);
+        }
+        if self.free.len() > MAX_FREE {
+            *self = FreeFds::default();
+        }
+    }
+
+    /// Gives the program the lowest free number from `min` on.
+    pub fn take(&mut self, min: Fd) -> Option<Fd> {
+        let fd = *self.free.range(min..).next()?;
+        self.free.take(&fd)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_window_follows_what_the_program_uses() {
+        let mut window = Window::default();
+        let sizes = [99, 99, 99, 99, 99, 99, 99, 4, 0, 0, 0, 0].map(|wanted| {
+            window.restart();
+            while window.take() {}
+            window.used = window.asked.min(wanted);
+            window.asked
+        });
+        assert_eq!(sizes, [1, 2, 4, 7, 11, 17, 24, 24, 14, 7, 3, 1]);
+    }
+
+    #[test]
+    fn a_number_is_given_only_if_all_lower_ones_are_known() {
+        let mut fds = FreeFds::default();
+        fds.on_allocated(Fd(5));
+        [1, 9].into_iter().for_each(|fd| fds.on_close(Fd(fd)));
+        let taken = [3, 3, 0, 0].map(|min| fds.take(Fd(min)));
+        assert_eq!(taken, [Some(Fd(5)), None, Some(Fd(1)), None]);
+    }
+}

@@ -1,0 +1,317 @@
+//! Serves lookups and read-only opens, from the batch or with a request that starts a new one.
+
+use std::io;
+
+use super::fetch::{Fetch, Fetched};
+use super::head_size::Choice;
+use super::open_file::{FileType, View};
+use super::opening::{AskedOpen, Opened, is_listed};
+use super::predict::{Anchor, MAX_RUN};
+use super::query::{Answer, Asked, CWD, Kind, Query, STATUS_FLAGS};
+use super::{FileCache, blocks};
+use crate::config::Optimization;
+use crate::guest::fs::deferred::record_success;
+use crate::guest::host::Syscall;
+use crate::guest::task::{Action, Current, FileStat, Medium, padded};
+use crate::migrate::deputy::script::{Arg, Step};
+use crate::sys::abi::{self, EINTR, ENOENT};
+use crate::sys::ids::Fd;
+use crate::syscall::PAST_WARDEN;
+
+/// Leaves room in the stub's buffer for the start of any file.
+const MAX_SCRIPT: usize = 48 << 10;
+/// The fd numbers that are kept free for the duplicates that fts(3) makes of a directory.
+const DUPLICATES: usize = 3;
+
+enum Prediction {
+    Lookup(Asked),
+    Open(AskedOpen),
+}
+
+/// The rest of a script, after the query that the program is waiting for.
+#[derive(Default)]
+struct Predictions {
+    queries: Vec<(Query, Prediction)>,
+    /// The syscalls that open spare fds.
+    spares: Vec<Step>,
+    anchor: Option<Anchor>,
+}
+
+impl FileCache {
+    /// Completes a decoded query with what is known of its directory fd.
+    pub(super) fn locate(&mut self, current: &Current, query: Query) -> Query {
+        let base = self
+            .files
+            .get(current, query.fd)
+            .map_or(0, |it| it.path_key);
+        Query { base, ..query }
+    }
+
+    pub(super) fn answer(
+        &mut self,
+        current: &mut Current,
+        query: &Query,
+    ) -> io::Result<Option<Answer>> {
+        if !Optimization::LookupCache.is_enabled() {
+            return Ok(None);
+        }
+        if let Some((asked, answer)) = self.batch.take(query, current.version()) {
+            self.scan.on_query(query);
+            self.predictor.on_query(asked);
+            let answer = answer.clone();
+            self.on_hit(current);
+            return Ok(Some(answer));
+        }
+        let mut fetch = self.begin(current);
+        let asked = query.ask(&mut fetch);
+        let (predictions, fetched) = self.request_ahead(current, fetch, query)?;
+        let answer = asked.answer(&fetched);
+        self.predictor.on_query(query);
+        self.batch.push(query.clone(), answer.clone());
+        self.keep(current, predictions, fetched);
+        Ok(answer)
+    }
+
+    pub(super) fn open(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        query: &Query,
+    ) -> io::Result<Option<Action>> {
+        if let Some(fd) = self.take_opened(current, call, query)? {
+            return Ok(Some(Action::ReplyCheckingFds(fd.0.into())));
+        }
+        if let Some((asked, answer)) = self.batch.take(&query.lookup(), current.version())
+            && answer.is_missing()
+        {
+            self.predictor.on_query(asked);
+            self.on_hit(current);
+            return Ok(Some(Action::error(ENOENT)));
+        }
+        if !Optimization::OpenBatching.is_enabled()
+            || !query.is_plain_open()
+            || current.can_roll_back()
+        {
+            return Ok(None);
+        }
+        let mut fetch = self.begin(current);
+        if may_open_ahead(current)
+            && self.ahead.wants_lock_check()
+            && current.deputy().is_unlocked()?
+        {
+            self.ahead.on_unlocked();
+        }
+        let asked = AskedOpen::now(&mut fetch, query, self.choose_head(query), &self.ahead);
+        let (mut predictions, fetched) = self.request_ahead(current, fetch, query)?;
+        let action = if let Some(fd) = fetched.fd(asked.step()) {
+            self.free_fds.on_allocated(fd);
+            self.free_fds.take(fd);
+            let opened = asked.finish(query, &fetched, &mut self.batch, &mut self.ahead);
+            self.on_open(current, call, query, (fd, opened))?;
+            Some(Action::ReplyCheckingFds(fd.0.into()))
+        } else if asked.value(&fetched) == Some(-i64::from(ENOENT)) {
+            self.predictor.on_query(&query.lookup());
+            Some(Action::error(ENOENT))
+        } else {
+            predictions.queries.clear();
+            (asked.value(&fetched) == Some(-i64::from(EINTR)))
+                .then_some(Action::Reply(-abi::ERESTARTSYS))
+        };
+        self.keep(current, predictions, fetched);
+        Ok(action)
+    }
+
+    /// Gives the program a file that home has opened ahead.
+    fn take_opened(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        query: &Query,
+    ) -> io::Result<Option<Fd>> {
+        let opened = self.batch.take_opened(query, current.version());
+        let Some(opened) = opened.filter(|it| current.deputy().has_spare(it.fd.0)) else {
+            return Ok(None);
+        };
+        let Some(fd) = self.free_fds.take(Fd(0)) else {
+            return Ok(None);
+        };
+        log::trace!("fd {fd} was opened ahead");
+        current.deputy().give(opened.fd.0, fd.0, query.flags.into());
+        self.batch.forget(fd);
+        self.ahead.window(opened.choice.is_none()).on_use();
+        self.scan.on_query(query);
+        self.on_hit(current);
+        let anchor = self.predictor.anchor(query);
+        self.on_open(current, call, query, (fd, Some(opened)))?;
+        self.predictor.on_request(anchor);
+        Ok(Some(fd))
+    }
+
+    fn on_open(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        query: &Query,
+        (fd, opened): (Fd, Option<Opened>),
+    ) -> io::Result<()> {
+        record_success(current, call, fd.0.into());
+        self.predictor.on_open(query);
+        if is_listed(query) {
+            // Seeking in a directory that changes can lose entries, so `list` cancels this if the
+            // program takes the listing.
+            current
+                .deputy()
+                .call_later(abi::SYS_LSEEK, padded([fd.arg()]))?;
+        }
+        let Some(opened) = opened else {
+            return Ok(());
+        };
+        let (status, file) = (
+            FileStat::parse(&opened.stat),
+            self.files.get_or_add(current, fd),
+        );
+        file.can_read_ahead = Some(status.is_regular());
+        if status.size < blocks::MIN_FILE {
+            file.search_at = u64::MAX;
+        }
+        if let Some(choice) = opened.choice {
+            file.file_type = FileType::Regular;
+            file.mapped_stat = self.batch.stamp().map(|stamp| (status, stamp));
+            self.head_size.learn(self.predictor.history());
+            self.head_size.on_open(fd, choice, status.size);
+            let info = current.fds_mut().get_mut(fd);
+            info.medium = Some(Medium::File);
+            if let Some(proven) = &mut info.proven {
+                proven.seeks = true;
+            }
+        } else {
+            (file.file_type, file.path_key) = (FileType::Directory, query.path_key());
+            self.scan.on_directory_open(file.path_key);
+        }
+        if let Some((position, answer)) = opened.statfs {
+            let query = self.locate(current, Query::new(Kind::Fstatfs, fd, Vec::new()));
+            self.batch.set(position, query, answer);
+        }
+        let view = View {
+            fd,
+            position: opened.position,
+            stat: opened.stat,
+            has_access_time: true,
+            flags: Some(u64::from(query.flags) & STATUS_FLAGS | abi::O_LARGEFILE),
+            offset: Some(0),
+            head: opened.head,
+        };
+        self.files.set_view(current, view);
+        Ok(())
+    }
+
+    /// The status that `mmap` would use precedes the result that was just taken.
+    fn on_hit(&mut self, current: &Current) {
+        let fd = self.head_size.last_fd();
+        if let Some(file) = fd.and_then(|fd| self.files.get(current, fd)) {
+            file.mapped_stat = None;
+        }
+    }
+
+    /// `None` for a directory.
+    fn choose_head(&mut self, open: &Query) -> Option<Choice> {
+        (!open.has_flags(abi::O_DIRECTORY)).then(|| {
+            let key = (open.fd == CWD).then(|| self.predictor.key_of("head", open));
+            self.head_size
+                .choose(self.predictor.history(), key, open.split().1)
+        })
+    }
+
+    /// Runs the script of `first` with its likely successors.
+    fn request_ahead(
+        &mut self,
+        current: &mut Current,
+        mut fetch: Fetch,
+        first: &Query,
+    ) -> io::Result<(Predictions, Fetched)> {
+        let predictions = self.predict(current, &mut fetch, first);
+        let fetched = self.request(current, fetch, None)?;
+        let spares = predictions.spares.iter().filter_map(|it| fetched.fd(*it));
+        current.deputy().spare(spares.map(|fd| fd.0).collect());
+        Ok((predictions, fetched))
+    }
+
+    fn predict(&mut self, current: &Current, fetch: &mut Fetch, first: &Query) -> Predictions {
+        let opens = if may_open_ahead(current) {
+            self.ahead.restart()
+        } else {
+            0
+        };
+        let (queries, anchor) = match self.scan.on_query(first) {
+            _ if !Optimization::LookupCache.is_enabled() => (Vec::new(), None),
+            true => (
+                self.scan.predict(first, MAX_RUN),
+                self.predictor.anchor(first),
+            ),
+            false => self.predictor.predict(first, opens),
+        };
+        let mut predictions = Predictions {
+            anchor,
+            ..Predictions::default()
+        };
+        let opens_directory = is_listed(first) || opens > 0 && queries.iter().any(is_listed);
+        if self.duplicates_directories && opens_directory {
+            let args = [
+                fetch.script.input(b"/"),
+                Arg::Word(abi::O_PATH | PAST_WARDEN),
+            ];
+            let open = |_| fetch.script.open(abi::SYS_OPEN, &args);
+            predictions.spares.extend((0..DUPLICATES).map(open));
+        }
+        for query in queries {
+            let prediction = match query.kind {
+                _ if fetch.script.size() > MAX_SCRIPT => None,
+                Kind::Open if opens == 0 => None,
+                Kind::Open => self.open_ahead(fetch, &query).map(Prediction::Open),
+                _ => Some(Prediction::Lookup(query.ask(fetch))),
+            };
+            let Some(prediction) = prediction else {
+                break;
+            };
+            if let Prediction::Open(asked) = &prediction {
+                predictions.spares.push(asked.step());
+            }
+            predictions.queries.push((query, prediction));
+        }
+        predictions
+    }
+
+    fn open_ahead(&mut self, fetch: &mut Fetch, query: &Query) -> Option<AskedOpen> {
+        let window = self.ahead.window(query.has_flags(abi::O_DIRECTORY));
+        (query.is_plain_open() && window.take())
+            .then(|| AskedOpen::ahead(fetch, query, self.choose_head(query), &self.ahead))?
+    }
+
+    /// Adds the results of the predictions to the batch.
+    fn keep(&mut self, current: &mut Current, predictions: Predictions, fetched: Fetched) {
+        self.predictor.on_request(predictions.anchor);
+        for (query, prediction) in predictions.queries {
+            match prediction {
+                Prediction::Lookup(asked) => self.batch.push(query, asked.answer(&fetched)),
+                Prediction::Open(asked) => {
+                    if let Some(opened) =
+                        asked.finish(&query, &fetched, &mut self.batch, &mut self.ahead)
+                    {
+                        self.batch.set_opened(query, opened);
+                    }
+                }
+            }
+        }
+        for fd in predictions.spares.iter().filter_map(|it| fetched.fd(*it)) {
+            self.free_fds.on_allocated(fd);
+            self.batch.forget(fd);
+        }
+        current.deputy().reuse(fetched.results.into_buffer());
+    }
+}
+
+fn may_open_ahead(current: &Current) -> bool {
+    use Optimization::{DeferredSyscalls, LookupCache, LookupPrefetch, OpenBatching};
+    let needed = [DeferredSyscalls, LookupCache, LookupPrefetch, OpenBatching];
+    needed.into_iter().all(Optimization::is_enabled) && !current.can_roll_back()
+}
