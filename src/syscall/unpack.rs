@@ -88,6 +88,18 @@ impl Unpack {
         self.copies.iter().map(|copy| (copy.to, copy.max))
     }
 
+    /// Whether `finish` would omit directory entries, because they are named like hidden fds.
+    pub(crate) fn hides_entries(&self, value: i64, out: &[u8]) -> bool {
+        let entries = &out[..out.len().min(value.max(0) as usize)];
+        self.hide
+            .as_ref()
+            .is_some_and(|fds| super::entries::without(entries, fds).len() < entries.len())
+    }
+
+    pub(crate) fn keep_all_entries(&mut self) {
+        self.hide = None;
+    }
+
     /// Writes the outputs to the guest and returns the value that the guest is to get: `value`, or `-EFAULT` when an output
     /// could not be stored, or fewer bytes when some of a stream could not; `-EIO` when the answer is too short.
     pub fn finish(&self, mem: &dyn GuestMemory, value: i64, out: &[u8]) -> i64 {

@@ -43,6 +43,17 @@ fn a_closed_fd_is_not_found_by_a_relative_path() {
 }
 
 #[test]
+fn only_procfs_listings_omit_the_number_of_the_channel() {
+    let script = r#"
+        mkdir numbers; touch numbers/{1..2100}; ulimit -Sn 1024
+        for disabled in "" all; do
+            prefix="env MOS_DISABLE=$disabled" remotely ls numbers /proc/self/fd
+        done
+        "#;
+    traced(fresh(MOS), script);
+}
+
+#[test]
 fn random_changes_are_seen_as_natively() {
     coherence::compare_with_native(100, "2 2");
 }

@@ -52,7 +52,7 @@ impl Guest {
     fn on_reply(
         &mut self,
         index: ThreadIndex,
-        sent: Forwarded,
+        mut sent: Forwarded,
         value: i64,
         output: Vec<u8>,
     ) -> io::Result<Action> {
@@ -70,7 +70,10 @@ impl Guest {
             self.cpu.on_forward();
             return forward::on_interrupted(current, sent, value);
         }
-        let value = self.fs.unpack(current, &sent, value, output);
+        let unpacked = self.fs.unpack(current, &mut sent, value, output);
+        let Some(value) = current.unless_disconnected(unpacked)? else {
+            return Ok(Action::Pending);
+        };
         match forward::on_result(current, &sent, value)? {
             ControlFlow::Continue(action) => Ok(action),
             ControlFlow::Break(result) => self.complete(index, &sent.call, result),

@@ -22,8 +22,10 @@ use crate::guest::fs::private::PrivateFiles;
 use crate::guest::fs::proc_files::ProcFiles;
 use crate::guest::host::Syscall;
 use crate::guest::mm::{CachedStat, FileMaps, mapped_fd};
-use crate::guest::task::{Action, Current, Descriptor, Forwarded, Server, Task};
+use crate::guest::task::{Action, Current, Descriptor, Forwarded, Server, Task, padded};
+use crate::image::calls::Calls;
 use crate::sys::abi;
+use crate::sys::filesystems::{Filesystem, PROCFS, STATFS_LEN};
 use crate::sys::ids::Fd;
 use crate::sys::mem::word64;
 use crate::syscall::{Change, GuestMemory};
@@ -147,15 +149,16 @@ impl Files {
     pub fn unpack(
         &mut self,
         current: &mut Current,
-        sent: &Forwarded,
+        sent: &mut Forwarded,
         value: i64,
         output: Vec<u8>,
-    ) -> i64 {
-        let result = sent
-            .forward
-            .unpack
-            .finish(&current.full_memory(), value, &output);
-        self.cache.on_reply(current, sent, (value, result), output)
+    ) -> io::Result<i64> {
+        let unpack = &mut sent.forward.unpack;
+        if unpack.hides_entries(value, &output) && !is_in_procfs(current, sent.call.fd())? {
+            unpack.keep_all_entries();
+        }
+        let result = unpack.finish(&current.full_memory(), value, &output);
+        Ok(self.cache.on_reply(current, sent, (value, result), output))
     }
 
     /// Updates the fd table and the caches after a forwarded syscall, and returns its effect on
@@ -209,6 +212,13 @@ fn finish_cached(
         Some(None) => Ok(None),
         None => Ok(Some(Action::Pending)),
     }
+}
+
+fn is_in_procfs(current: &mut Current, fd: Fd) -> io::Result<bool> {
+    let (args, len) = (padded([fd.arg()]), STATFS_LEN as u64);
+    let (result, statfs) = current.deputy().call_out(abi::SYS_FSTATFS, args, 1, len)?;
+    current.collect_signals()?;
+    Ok(result == 0 && Filesystem::parse(&statfs).kind == PROCFS)
 }
 
 /// The path pointer and flags of `open`, `openat` or `openat2`.
