@@ -90,6 +90,55 @@ END
     );
 }
 
+/// No process has the pid, so mosrun finds out only when it creates that member.
+#[test]
+fn a_pid_held_by_a_process_group_is_restored_in_a_namespace() {
+    script(
+        r#"
+        needs_namespaces
+        cat >job.py <<'END'
+import _socket, os, time
+server = _socket.socket(_socket.AF_UNIX); server.bind(""); server.listen()
+def run(name):
+    os.setpgid(0, 0); pid = os.getpid()
+    with open(name, "w") as file: print(pid, file=file)
+    while not os.path.exists("go"): time.sleep(0.05)
+    os.write(1, b"%d" % (pid == os.getpid()))
+if not os.fork():
+    if not os.fork(): run("orphan")
+    while not os.path.exists("listed"): time.sleep(0.05)
+    os._exit(0)
+os.wait()
+if not os.fork(): run("child"); os._exit(0)
+run("top"); os.wait(); os._exit(7)
+END
+        is_gone() { ! kill -0 $1 2>/dev/null; }
+        all_done() { [ "$(cat out)" = 111 ]; }
+        nested_or_gone() {
+            is_gone $p && return
+            for q in $(pgrep -P $p); do readlink /proc/$q/ns/pid; done | grep -qvF $(readlink /proc/$$/ns/pid)
+        }
+        hold() {
+            mkdir $1; cd $1
+            mosrun --tree -C $PWD/keep $python -S ../job.py >out 2>job-errors </dev/null & p=$!
+            until_ok test -s orphan; until_ok known $(cat orphan); touch listed
+            until_ok test -s top -a -s child
+            perl -e 'setpgrp 0, shift or die; open F, ">held"; sleep 300' $(cat $1) & holder=$!
+            trap 'kill $holder; touch go' EXIT
+            until_ok test -e held; saved $p chkexit; wait $p
+            for pid in $(cat top child orphan); do until_ok is_gone $pid; done
+            mosrun -R keep.1 2>errors & p=$!
+            until_ok nested_or_gone; is_gone $p && fail "$1: $(cat errors)"
+            until_ok known $p; saved $p
+            touch go; wait $p; [ $? = 7 ] || fail "$1: wrong status: $(cat errors)"
+            until_ok all_done
+        }
+        cases=; for name in top child orphan; do (hold $name) & cases="$cases $!"; done
+        for case in $cases; do wait $case || fail "a restart failed"; done
+        "#,
+    );
+}
+
 #[test]
 fn what_cannot_be_kept_is_named() {
     script(

@@ -1,6 +1,6 @@
 //! Processes that cannot have their numbers on this node go on in a pid namespace of their own, together with their warden.
 
-use std::io::{self, PipeReader, Read};
+use std::io::{self, PipeReader, PipeWriter, Read};
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
@@ -45,17 +45,42 @@ pub fn must_be_free(tree: &Tree) -> io::Result<()> {
     Ok(())
 }
 
-/// Has a child in a new namespace do `restart`, and stands for that child until it has ended; its exit status.
-pub fn run(tree: &Tree, restart: impl FnOnce() -> io::Result<i32>) -> io::Result<i32> {
+/// Runs `restart` in a child in a new pid namespace.
+pub fn start(tree: &Tree, restart: impl FnOnce() -> io::Result<i32>) -> io::Result<Attendant> {
+    let (child, _until_then) = spawn(tree, Parent::Caller, restart)?;
+    attendant(tree, child)
+}
+
+/// The parent of the processes that [`spawn`] creates.
+#[derive(Clone, Copy)]
+pub enum Parent {
+    Caller,
+    CallersParent,
+}
+
+impl Parent {
+    fn fork(self, child: impl FnOnce() -> i32) -> io::Result<i32> {
+        match self {
+            Parent::Caller => process::fork(child),
+            Parent::CallersParent => namespace::fork_sibling(child),
+        }
+    }
+}
+
+/// Creates a pid namespace, and a process in it that runs `restart` once the returned pipe is closed.
+pub fn spawn(
+    tree: &Tree,
+    parent: Parent,
+    restart: impl FnOnce() -> io::Result<i32>,
+) -> io::Result<(i32, PipeWriter)> {
     let as_user = !namespace::is_root();
     if as_user {
         namespace::unshare_user()?;
     }
     namespace::unshare(namespace::NEW_PID)?;
     let (mut begins, until_then) = io::pipe()?;
-    process::fork(|| i32::from(adopt_orphans(&begins).is_err()))?;
+    parent.fork(|| i32::from(adopt_orphans(&begins).is_err()))?;
     let mut until_then = Some(until_then);
-    let leads = tree.members[0].group == tree.members[0].pid;
     let inside = || {
         process::set_parent_death_signal(process::SIGKILL)?;
         until_then = None;
@@ -68,19 +93,23 @@ pub fn run(tree: &Tree, restart: impl FnOnce() -> io::Result<i32>) -> io::Result
         }
         restart()
     };
-    let child = process::fork(|| {
+    let child = parent.fork(|| {
         inside().unwrap_or_else(|error: io::Error| {
             eprintln!("mosrun: {}", crate::sys::terminal::printable(&error));
             NOT_STARTED
         })
     })?;
+    Ok((child, until_then.expect("only the child closes it")))
+}
+
+/// Prepares to wait for a `child` from [`spawn`].
+pub fn attendant(tree: &Tree, child: i32) -> io::Result<Attendant> {
+    let leads = tree.members[0].group == tree.members[0].pid;
     if leads {
         // Groups outside have no number there, so it could not tell whether its own has the terminal.
         process::lead_group(child)?;
     }
-    let attendant = Attendant::new(child, leads.then_some(child))?;
-    drop(until_then);
-    attendant.attend()
+    Attendant::new(child, leads.then_some(child))
 }
 
 /// The first of [`OURS`] numbers that none of them has.

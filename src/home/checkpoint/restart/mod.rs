@@ -6,6 +6,7 @@ mod asking;
 mod attend;
 mod clock;
 mod preflight;
+mod standby;
 mod tree;
 
 use std::fs::File;

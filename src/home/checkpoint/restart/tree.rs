@@ -7,16 +7,18 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, PipeReader, PipeWriter, Read, Write};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::FileTypeExt;
 use std::time::{Duration, Instant};
 
 use super::apart;
 use super::asking::{Others, ask};
 use super::attend::{Attendant, end_by};
+use super::standby::Standby;
 use crate::home::checkpoint::restore::ARE_THERE;
 use crate::home::checkpoint::saved::options::Overrides;
 use crate::home::checkpoint::saved::relocation::Relocation;
 use crate::home::checkpoint::saved::tree::record::SavedTree;
-use crate::home::checkpoint::saved::tree::{Member, Tree, reopen, restorable};
+use crate::home::checkpoint::saved::tree::{Member, Tree, What, reopen, restorable};
 use crate::home::interface::{DONE_AT_HOME, RESTART};
 use crate::home::launch::{self, Options};
 use crate::sys::launch::{NOT_STARTED, interface_open};
@@ -41,25 +43,6 @@ pub fn restart(
     node: Option<Ipv4Addr>,
     overrides: Overrides,
 ) -> io::Result<i32> {
-    let Err(why) = apart::must_be_free(&saved.tree) else {
-        return restart_here(file, saved, others, node, overrides);
-    };
-    let tree = saved.tree.clone();
-    let ended = apart::run(&tree, || restart_here(file, saved, others, node, overrides));
-    ended.map_err(|error| {
-        io::Error::other(format!(
-            "{why}; creating a pid namespace also failed: {error}"
-        ))
-    })
-}
-
-fn restart_here(
-    file: File,
-    saved: SavedTree,
-    others: &Others,
-    node: Option<Ipv4Addr>,
-    overrides: Overrides,
-) -> io::Result<i32> {
     let beyond = saved.tree.opened_at(saved.tree.opened.len());
     let (files, hard) = limits::own(RLIMIT_NOFILE)?;
     limits::set_own(RLIMIT_NOFILE, (hard, hard))?;
@@ -72,45 +55,104 @@ fn restart_here(
     let mut saved = SavedTree::open(own.into())?;
     Relocation::apply_to_tree(&mut saved.tree, &file);
     drop(file);
-    let first = &saved.tree.members[0];
-    let unsupported = first.settings.unsupported;
-    let options = Options {
-        unsupported: (unsupported != DONE_AT_HOME).then_some(unsupported as u8),
-        ..Options::default()
+    let job = Job {
+        saved,
+        checkpoint,
+        others,
+        node,
+        overrides,
+        files,
     };
-    let until_then = launch::enter_until(&options, beyond)?;
-    // Within an older tree, nothing else keeps its children here until they are what they were.
-    interface_open("lock", 1, 1)?;
-    reopen::open(&saved, others)?;
-    let (waiting, attendant) = {
-        let nursery = Nursery::new(&saved.tree, files)?;
-        nursery.make(0)?;
-        for (at, member) in saved.tree.members.iter().enumerate().skip(1) {
-            if member.parent == 0 {
-                nursery.make_orphan(at)?;
+    job.start()?.attend()
+}
+
+/// What each attempt to restart needs.
+struct Job<'a> {
+    saved: SavedTree,
+    checkpoint: OwnedFd,
+    others: &'a Others,
+    node: Option<Ipv4Addr>,
+    overrides: Overrides,
+    /// The soft limit of open files that mosrun was started with.
+    files: u64,
+}
+
+impl Job<'_> {
+    /// Restarts in this pid namespace if possible, and otherwise in a new one.
+    fn start(self) -> io::Result<Attendant> {
+        let tree = &self.saved.tree;
+        let inside = || self.start_here(None)?.attend();
+        match apart::must_be_free(tree) {
+            Err(why) => apart::start(tree, inside).map_err(|error| both_failed(&why, &error)),
+            Ok(()) if self.opens_existing_fifo() => self.start_here(None),
+            Ok(()) => self.start_here(Some(Standby::fork(tree, inside)?)),
+        }
+    }
+
+    /// If so, a second attempt could give an outside reader an early end of file, or the saved data twice.
+    fn opens_existing_fifo(&self) -> bool {
+        let things = self.saved.tree.things.iter();
+        let fifos = things.filter(|it| matches!(it.what, What::NamedPipe { .. }));
+        let mut paths = fifos.map(|it| &it.name).chain(self.others.values());
+        paths.any(|path| std::fs::metadata(path).is_ok_and(|it| it.file_type().is_fifo()))
+    }
+
+    /// Restarts in this pid namespace, or through `standby` if the processes cannot be created here.
+    fn start_here(&self, standby: Option<Standby>) -> io::Result<Attendant> {
+        let tree = &self.saved.tree;
+        let beyond = tree.opened_at(tree.opened.len());
+        let first = &tree.members[0];
+        let unsupported = first.settings.unsupported;
+        let options = Options {
+            unsupported: (unsupported != DONE_AT_HOME).then_some(unsupported as u8),
+            ..Options::default()
+        };
+        let until_then = launch::enter_until(&options, beyond)?;
+        // Within an older tree, nothing else keeps its children here until they are what they were.
+        interface_open("lock", 1, 1)?;
+        reopen::open(&self.saved, self.others)?;
+        let created = match (Nursery::new(tree, self.files)?.create(), standby) {
+            (Ok(created), _) => created,
+            (Err(why), None) => return Err(why),
+            (Err(why), Some(standby)) => {
+                if until_then.is_some() {
+                    // Requests for the pid of mosrun must reach the warden in the namespace.
+                    interface_open("mosnative", 1, 1)?;
+                }
+                return standby
+                    .activate(tree)
+                    .map_err(|error| both_failed(&why, &error));
             }
-        }
-        if let Some(last) = nursery.last.get() {
-            // Numbers should not come again soon.
-            next_number(last + 1)?;
-        }
-        // A pipe of which they have closed one end must be so when they go on.
-        let aside = saved.tree.aside();
-        if aside < beyond {
-            process::close_range(aside as u32, beyond as u32 - 1)?;
-        }
+        };
+        let waiting = created.raise()?;
         let front = (first.group == first.pid).then_some(first.foreground);
-        (nursery.raise()?, Attendant::new(first.pid, front)?)
-    };
-    if let Some(node) = node {
-        interface_open(RESTART, 2, u32::from(node).into())?;
+        let attendant = Attendant::new(first.pid, front)?;
+        if let Some(node) = self.node {
+            interface_open(RESTART, 2, u32::from(node).into())?;
+        }
+        let checkpoint = numbers::above(&self.checkpoint, beyond)?;
+        let said = ask(checkpoint, beyond, None, self.overrides)?;
+        if said != ARE_THERE {
+            return Err(io::Error::other(said));
+        }
+        drop((waiting, until_then));
+        Ok(attendant)
     }
-    let said = ask(checkpoint, beyond, None, overrides)?;
-    if said != ARE_THERE {
-        return Err(io::Error::other(said));
+}
+
+fn both_failed(why: &io::Error, error: &io::Error) -> io::Error {
+    io::Error::other(format!(
+        "{why}; creating a pid namespace also failed: {error}"
+    ))
+}
+
+/// Closes what [`reopen::open`] has opened.
+fn close_reopened(tree: &Tree) -> io::Result<()> {
+    let (aside, beyond) = (tree.aside(), tree.opened_at(tree.opened.len()));
+    if aside < beyond {
+        process::close_range(aside as u32, beyond as u32 - 1)?;
     }
-    drop((waiting, saved, until_then));
-    attendant.attend()
+    Ok(())
 }
 
 /// Makes the processes. Each says when it is ready, twice, and waits for the word to go on, which comes once.
@@ -149,8 +191,8 @@ impl<'a> Nursery<'a> {
     /// Makes one of them, with all that it has made.
     fn make(&self, at: usize) -> io::Result<()> {
         let wanted = self.tree.members[at].pid;
-        let until = Instant::now() + PATIENCE;
-        while Instant::now() < until {
+        let begun = Instant::now();
+        while begun.elapsed() < PATIENCE {
             match process::fork_numbered(wanted, || self.live(at)) {
                 Ok(_) => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -161,9 +203,8 @@ impl<'a> Nursery<'a> {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
             }
-            if process::exists(wanted) {
-                std::thread::sleep(Duration::from_millis(1));
-            }
+            // A lost race is retried at once, a pid that stays in use less and less often.
+            std::thread::sleep(begun.elapsed() / 50);
         }
         Err(io::Error::other(format!("cannot restore pid {wanted}")))
     }
@@ -214,6 +255,8 @@ impl<'a> Nursery<'a> {
             let why = format!("process {}: {error}", member.pid);
             self.say(&why.replace('\n', " "));
         }
+        // On exit, mosrun could see the pipe close before the socket addresses are free.
+        let _ = close_reopened(self.tree);
         NOT_STARTED
     }
 
@@ -275,32 +318,59 @@ impl<'a> Nursery<'a> {
         (&self.hears_on[round]).read_exact(&mut [0])
     }
 
-    /// Has all of them be ready. The end of what it gives is the end of those that have not gone on by then.
-    fn raise(self) -> io::Result<PipeWriter> {
-        let Nursery {
-            tree,
-            says,
-            hears,
-            says_on,
-            hears_on,
-            ..
-        } = self;
-        let [mut says_on, end] = says_on;
-        drop((says, hears_on));
-        let (count, mut words) = (tree.living().count(), BufReader::new(hears).lines());
-        for round in 0..2 {
-            for _ in 0..count {
-                let word = words.next().transpose()?;
-                match word.as_deref() {
-                    Some(READY) => {}
-                    Some(why) => return Err(io::Error::other(why.to_owned())),
-                    None => return Err(io::Error::other("a process exited during the restart")),
-                }
-            }
-            if round == 0 {
-                says_on.write_all(&vec![0; count])?;
+    /// Creates all processes. After an error, they have exited and the reopened files are closed.
+    fn create(self) -> io::Result<Created> {
+        let tree = self.tree;
+        let mut orphans = (1..tree.members.len()).filter(|at| tree.members[*at].parent == 0);
+        let made = self
+            .make(0)
+            .and_then(|()| orphans.try_for_each(|at| self.make_orphan(at)));
+        // Numbers should not come again soon.
+        let reset = self.last.get().map_or(Ok(()), |last| next_number(last + 1));
+        // A pipe of which they have closed one end must be so when they go on.
+        let made = made.and(reset).and(close_reopened(tree));
+        drop((self.says, self.hears_on));
+        let mut created = Created {
+            count: tree.living().count(),
+            hears: BufReader::new(self.hears),
+            says_on: self.says_on,
+        };
+        let Err(why) = made.and_then(|()| created.await_ready()) else {
+            return Ok(created);
+        };
+        drop(created.says_on);
+        io::copy(&mut created.hears, &mut io::sink())?;
+        // This fails if the first one was not created.
+        let _ = unix::reap(tree.members[0].pid, true);
+        Err(why)
+    }
+}
+
+/// Processes that have their pids, and wait in [`Nursery::wait`].
+struct Created {
+    count: usize,
+    hears: BufReader<PipeReader>,
+    says_on: [PipeWriter; 2],
+}
+
+impl Created {
+    fn await_ready(&mut self) -> io::Result<()> {
+        let mut words = (&mut self.hears).lines();
+        for _ in 0..self.count {
+            match words.next().transpose()?.as_deref() {
+                Some(READY) => {}
+                Some(why) => return Err(io::Error::other(why.to_owned())),
+                None => return Err(io::Error::other("a process exited during the restart")),
             }
         }
+        Ok(())
+    }
+
+    /// Has all of them be ready. The end of what it gives is the end of those that have not gone on by then.
+    fn raise(mut self) -> io::Result<PipeWriter> {
+        self.says_on[0].write_all(&vec![0; self.count])?;
+        self.await_ready()?;
+        let [_, end] = self.says_on;
         Ok(end)
     }
 }
