@@ -140,6 +140,20 @@ END
 }
 
 #[test]
+fn a_restart_under_another_mosrun_leaves_the_owner_of_a_pid_alone() {
+    script(
+        r#"
+        mosrun --tree -C $PWD/keep perl -e 'open F, ">ready"; select undef, undef, undef, 0.05 until -e "go"; exit 7' \
+            >out 2>&1 </dev/null & p=$!
+        until_ok test -e ready; saved $p
+        ! mosrun mosrun -R keep.1 2>errors || fail restarted
+        grep -q 'cannot restore pid\|restoring pids requires' errors || fail "$(cat errors)"
+        touch go; wait $p; [ $? = 7 ] || fail "the job was killed"
+        "#,
+    );
+}
+
+#[test]
 fn what_cannot_be_kept_is_named() {
     script(
         r#"

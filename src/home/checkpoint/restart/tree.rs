@@ -19,7 +19,7 @@ use crate::home::checkpoint::saved::options::Overrides;
 use crate::home::checkpoint::saved::relocation::Relocation;
 use crate::home::checkpoint::saved::tree::record::SavedTree;
 use crate::home::checkpoint::saved::tree::{Member, Tree, What, reopen, restorable};
-use crate::home::interface::{DONE_AT_HOME, RESTART};
+use crate::home::interface::{DONE_AT_HOME, INSIDE, RESTART};
 use crate::home::launch::{self, Options};
 use crate::sys::launch::{NOT_STARTED, interface_open};
 use crate::sys::limits::{self, RLIMIT_NOFILE};
@@ -83,6 +83,8 @@ impl Job<'_> {
         let tree = &self.saved.tree;
         let inside = || self.start_here(None)?.attend();
         match apart::must_be_free(tree) {
+            // The mover of an enclosing tree would take the current owners of the pids for the job.
+            Err(why) if interface_open(INSIDE, 1, 1).is_ok() => Err(why),
             Err(why) => apart::start(tree, inside).map_err(|error| both_failed(&why, &error)),
             Ok(()) if self.opens_existing_fifo() => self.start_here(None),
             Ok(()) => self.start_here(Some(Standby::fork(tree, inside)?)),
@@ -108,6 +110,8 @@ impl Job<'_> {
             ..Options::default()
         };
         let until_then = launch::enter_until(&options, beyond)?;
+        // The warden of an enclosing tree cannot restore processes in another pid namespace.
+        let standby = standby.filter(|_| until_then.is_some());
         // Within an older tree, nothing else keeps its children here until they are what they were.
         interface_open("lock", 1, 1)?;
         reopen::open(&self.saved, self.others)?;
@@ -115,10 +119,8 @@ impl Job<'_> {
             (Ok(created), _) => created,
             (Err(why), None) => return Err(why),
             (Err(why), Some(standby)) => {
-                if until_then.is_some() {
-                    // Requests for the pid of mosrun must reach the warden in the namespace.
-                    interface_open("mosnative", 1, 1)?;
-                }
+                // Requests for the pid of mosrun must reach the warden in the namespace.
+                interface_open("mosnative", 1, 1)?;
                 return standby
                     .activate(tree)
                     .map_err(|error| both_failed(&why, &error));
