@@ -9,8 +9,10 @@ mod mpi;
 pub mod tool;
 
 use std::env;
+use std::fs;
 use std::io;
 use std::num::NonZeroU32;
+use std::path::PathBuf;
 
 use crate::applets::nproc::Cpus;
 use crate::home::program::WORKERS;
@@ -46,11 +48,37 @@ impl Workers {
             let of_outer_job = outer.map(|count| format!("{prefix}{count}").into());
             let current = env::var_os(name);
             if current.is_none() || current == of_outer_job {
-                set_variable(name, Some(format!("{prefix}{count}").as_ref()));
+                let value = (!would_override_user(name)).then(|| format!("{prefix}{count}"));
+                set_variable(name, value.as_ref().map(AsRef::as_ref));
             }
         }
         export_python_hook()
     }
+}
+
+/// Whether this variable would take precedence over a count that the user has set elsewhere.
+fn would_override_user(name: &str) -> bool {
+    match name {
+        // cmake puts its count on the command line of make.
+        "CMAKE_BUILD_PARALLEL_LEVEL" => env::var("MAKEFLAGS").is_ok_and(|flags| {
+            (flags.split_whitespace()).any(|word| word.trim_start_matches('-').starts_with('j'))
+        }),
+        "CARGO_BUILD_JOBS" => cargo_config_sets_jobs(),
+        _ => false,
+    }
+}
+
+fn cargo_config_sets_jobs() -> bool {
+    let current = env::current_dir().unwrap_or_default();
+    let home = env::var_os("CARGO_HOME").map(PathBuf::from);
+    let home = home.or_else(|| Some(env::home_dir()?.join(".cargo")));
+    let sets_jobs = |line: &str| {
+        let key = line.split_once('=').map(|(key, _)| key.trim());
+        matches!(key, Some("jobs" | "build.jobs"))
+    };
+    (current.ancestors().map(|it| it.join(".cargo")).chain(home))
+        .flat_map(|directory| ["config", "config.toml"].map(|name| directory.join(name)))
+        .any(|file| fs::read_to_string(file).is_ok_and(|text| text.lines().any(sets_jobs)))
 }
 
 /// The worker count of the job that this process belongs to.

@@ -2,17 +2,21 @@
 
 os.cpu_count() is not changed, because libraries size their thread pools by it. Each pool's default
 is replaced instead, when the program imports its module.
+
+A count that the program can ask for is the same in every process, because it may divide its input
+by it. Only the size of a pool depends on who creates it.
 """
 
 import os
 import sys
 
+DIRECTORY = os.path.dirname(__file__)
+
 
 def is_worker():
     """A pool within a worker keeps its usual size, or a job would have N * N processes."""
-    import multiprocessing
-
-    return multiprocessing.current_process().name != "MainProcess"
+    modules = map(sys.modules.get, ["multiprocessing.process", "multiprocess.process"])
+    return any(it and it.current_process().name != "MainProcess" for it in modules)
 
 
 def before(cls, name, change):
@@ -26,25 +30,36 @@ def before(cls, name, change):
         import inspect
 
         call = inspect.signature(method).bind(*args, **kwargs)
-        if not is_worker():
-            change(call.arguments)
+        change(call.arguments)
         return method(*call.args, **call.kwargs)
 
     setattr(cls, name, wrapper)
 
 
 def default(arguments, name, value):
-    if arguments.get(name) is None:
+    if arguments.get(name) is None and not is_worker():
         arguments[name] = value
 
 
 def patch_context(module, count):
-    original = module.BaseContext.cpu_count
-
     def cpu_count(self):
-        return original(self) if is_worker() else count
+        return count
 
     module.BaseContext.cpu_count = cpu_count
+
+
+def patch_process(module, count):
+    """A spawned child needs this module too, even if the program has replaced its environment."""
+    start = module.BaseProcess.start
+
+    def start_with_hook(self):
+        path = os.environ.get("PYTHONPATH", "")
+        if path.split(":")[0] != DIRECTORY:
+            os.environ["PYTHONPATH"] = DIRECTORY + (path and ":" + path)
+        os.environ.setdefault("MOS_WORKERS", str(count))
+        return start(self)
+
+    module.BaseProcess.start = start_with_hook
 
 
 def patch_pool(module, count):
@@ -60,17 +75,30 @@ def patch_executor(module, count):
 
 
 def patch_joblib(module, count):
-    def change(arguments):
-        if (arguments.get("n_jobs") or 0) < 0:
-            arguments["n_jobs"] = max(count + 1 + arguments["n_jobs"], 1)
+    node_cpus, threading = module.cpu_count, module.ThreadingBackend
 
-    for backend in module.LokyBackend, module.MultiprocessingBackend:
-        before(backend, "effective_n_jobs", change)
+    def job_cpus():
+        return min(count, int(os.environ.get("LOKY_MAX_CPU_COUNT", count)))
+
+    def resolve(arguments, cpus):
+        if (arguments.get("n_jobs") or 0) < 0:
+            arguments["n_jobs"] = max(cpus() + 1 + arguments["n_jobs"], 1)
+
+    def size_pool(arguments):
+        # n_jobs is only an upper limit, so a nested pool may be smaller.
+        if is_worker() and arguments.get("n_jobs") == job_cpus() > node_cpus():
+            arguments["n_jobs"] = -1
+        if is_worker() or isinstance(arguments["self"], threading):
+            resolve(arguments, node_cpus)
+
+    for backend in module.LokyBackend, module.MultiprocessingBackend, threading:
+        before(backend, "effective_n_jobs", lambda it: resolve(it, job_cpus))
+        before(backend, "configure", size_pool)
 
 
 def patch_dask(module, count):
-    if not is_worker():
-        module.CPU_COUNT = count
+    setting = module.config.get
+    before(module, "get", lambda it: default(it, "num_workers", setting("num_workers", 0) or count))
 
 
 def patch_local_cluster(module, count):
@@ -80,7 +108,7 @@ def patch_local_cluster(module, count):
         processes = arguments.get("processes")
         if processes is None:
             processes = issubclass(arguments.get("worker_class") or with_process, with_process)
-        if processes and arguments.get("n_workers") is None:
+        if processes and arguments.get("n_workers") is None and not is_worker():
             threads = arguments["threads_per_worker"] = arguments.get("threads_per_worker") or 1
             arguments["n_workers"] = max(count // threads, 1)
             # Dask would divide the memory of one node among all workers.
@@ -93,6 +121,7 @@ def patch_local_cluster(module, count):
 PATCHES = {
     "multiprocessing.context": patch_context,
     "multiprocessing.pool": patch_pool,
+    "multiprocessing.process": patch_process,
     "concurrent.futures.process": patch_executor,
     "joblib._parallel_backends": patch_joblib,
     "dask.multiprocessing": patch_dask,
@@ -148,7 +177,7 @@ def install(count):
 
 def import_hidden_module():
     """Imports the sitecustomize that Python would have found without this one."""
-    sys.path[:] = [entry for entry in sys.path if entry != os.path.dirname(__file__)]
+    sys.path[:] = [entry for entry in sys.path if entry != DIRECTORY]
     this = sys.modules.pop(__name__)
     try:
         __import__(__name__)
@@ -159,6 +188,13 @@ def import_hidden_module():
         sys.modules.setdefault(__name__, this)
 
 
-if sys.version_info >= (3, 6) and os.environ.get("MOS_WORKERS", "").lstrip("0").isdecimal():
-    install(int(os.environ["MOS_WORKERS"]))
+def worker_count():
+    """Returns 0 without --workers, or if the user has given Python a count."""
+    own = sys._xoptions.get("cpu_count") or os.environ.get("PYTHON_CPU_COUNT") or "default"
+    count = os.environ.get("MOS_WORKERS", "")
+    return int(count) if count.isdecimal() and (own == "default" or sys.version_info < (3, 13)) else 0
+
+
+if sys.version_info >= (3, 6) and worker_count():
+    install(worker_count())
 import_hidden_module()

@@ -7,7 +7,7 @@ const PRELUDE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     r#"/tests/data/workers
     cd $MOSIX_ROOT
-    export XDG_CACHE_HOME=$PWD/cache
+    export XDG_CACHE_HOME=$PWD/cache CARGO_HOME=$PWD/cargo
     unset MAKEFLAGS GNUMAKEFLAGS CARGO_BUILD_JOBS OMP_NUM_THREADS
     prints() { want=$1; shift; got=$("$@" 2>&1); grep -qxe "$want" <<<"$got" || fail "$*: no $want in: $got"; }
     omits() { want=$1; shift; got=$("$@") || fail "$*"; ! grep -e "$want" <<<"$got" || fail "$*"; }
@@ -44,6 +44,9 @@ fn build_tools_get_the_count_unless_they_have_one() {
             'for i in 1 2 3 4 5 6 7 8; do nproc; done | sort -u | xargs'
         prints 5 mosrun --workers=7 mosrun --workers=5 printenv CARGO_BUILD_JOBS
         CARGO_BUILD_JOBS=3 prints 3 mosrun --workers=7 printenv CARGO_BUILD_JOBS
+        MAKEFLAGS=-j1 omits CMAKE_BUILD mosrun --workers=7 env
+        mkdir .cargo; printf '[build]\r\njobs = 1\r\n' >.cargo/config.toml
+        omits CARGO_BUILD_JOBS mosrun --workers=7 env
         gcc -o ninja $data/tool.c
         prints './ninja -j7 all' mosrun --workers=7 ./ninja all
         prints 'name -j7 -j2' mosrun --workers=7 bash -c 'exec -a name ./ninja -j2'
@@ -65,6 +68,21 @@ fn python_process_pools_grow_and_thread_pools_do_not() {
         prints '5 5 5' cat sizes
         prints 'own site' cat sizes
         prints "$(python3 $data/pools.py | tail -1)" cat sizes
+    "#);
+}
+
+#[test]
+fn every_python_process_gets_the_same_count() {
+    run("prints '{77}' mosrun --workers=77 python3 $data/counts.py");
+}
+
+#[test]
+fn joblib_has_one_count_and_obeys_its_own_limit() {
+    run(r#"
+        /usr/bin/python3 -c 'import joblib' || skip python3-joblib
+        prints '{77}' mosrun --workers=77 /usr/bin/python3 $data/counts.py joblib
+        LOKY_MAX_CPU_COUNT=3 prints 3 mosrun --workers=77 /usr/bin/python3 -c \
+            'import joblib; print(joblib.effective_n_jobs(-1))'
     "#);
 }
 

@@ -54,7 +54,10 @@ pub fn open_mpi(settings: &Settings) -> Variables {
         && !mappings.any(|(policy, _)| policy.to_lowercase().contains("oversub"))
     {
         wanted.push(("OMPI_MCA_rmaps_base_oversubscribe", "1"));
-        wanted.push(("PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe"));
+        // Open MPI 5 has two names for the policy.
+        if !settings.has_any("OMPI_MCA_rmaps_base_mapping_policy") {
+            wanted.push(("PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe"));
+        }
     }
     let btl = exclude(
         settings,

@@ -1,0 +1,31 @@
+"""Usage: counts.py [joblib]. Prints the set of CPU counts that a parent and its workers see."""
+import multiprocessing
+import os
+import sys
+
+AT_IMPORT = multiprocessing.cpu_count()
+
+
+def counts():
+    return {AT_IMPORT, multiprocessing.cpu_count()}
+
+
+def joblib_counts():
+    count = joblib.effective_n_jobs(-1)
+    for size in -1, count:
+        assert joblib.Parallel(size)._initialize_backend() <= joblib.cpu_count(), "nested pool"
+    return {count, multiprocessing.cpu_count()}
+
+
+if __name__ == "__main__":
+    os.environ["PYTHONPATH"] = "elsewhere"
+    seen = counts()
+    if sys.argv[1:]:
+        import joblib
+
+        seen.update([joblib.effective_n_jobs(-1)], *joblib.Parallel(2)([joblib.delayed(joblib_counts)()]))
+    else:
+        for method in multiprocessing.get_all_start_methods():
+            with multiprocessing.get_context(method).Pool(1) as pool:
+                seen |= pool.apply(counts)
+    print(seen)
