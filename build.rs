@@ -39,6 +39,7 @@ fn main() {
     if let Err(error) = write_scripts(&out)
         .and_then(|()| list_files(&out))
         .and_then(|()| build_preload(&out))
+        .and_then(|()| build_stage(&out))
     {
         println!("cargo::error={}: {error}", out.display());
     }
@@ -59,15 +60,47 @@ fn main() {
 fn build_preload(out: &Path) -> io::Result<()> {
     const SOURCE: &str = "src/sys/mpich_progress.c";
     println!("cargo::rerun-if-changed={SOURCE}");
-    let status = Command::new(env::var_os("CC").unwrap_or_else(|| "cc".into()))
+    run(c_compiler()
         .args(["-O2", "-s", "-shared", "-fPIC", "-nostdlib"])
         .args(["-fno-stack-protector", "-ftls-model=initial-exec"])
         .args([SOURCE, "-o"])
-        .arg(out.join("mpich_progress.so"))
-        .status()?;
-    match status.success() {
+        .arg(out.join("mpich_progress.so")))
+}
+
+/// Compiles the stub's second stage to position-independent machine code, the same in every profile.
+fn build_stage(out: &Path) -> io::Result<()> {
+    const SOURCE: &str = "src/sys/stub/stage";
+    println!("cargo::rerun-if-changed={SOURCE}");
+    println!("cargo::rerun-if-changed=src/sys/stub/layout.rs");
+    println!("cargo::rustc-check-cfg=cfg(stage)");
+    let from_cargo = |name| env::var_os(name).expect("cargo sets it");
+    run(Command::new(from_cargo("RUSTC"))
+        .args([
+            "--edition=2024",
+            "--crate-type=lib",
+            "--emit=obj",
+            "--cfg=stage",
+        ])
+        .args(["-Copt-level=2", "-Ccodegen-units=1", "-Cpanic=abort"])
+        // With RELRO, calls would go through a GOT.
+        .args(["-Crelocation-model=pie", "-Crelro-level=off", "--target"])
+        .arg(from_cargo("TARGET"))
+        .args([&format!("{SOURCE}/standalone.rs"), "-o"])
+        .arg(out.join("stage.o")))?;
+    run(c_compiler()
+        .args(["-nostdlib", "-static", "-no-pie", "-Wl,--build-id=none"])
+        .args([&format!("-Wl,-T,{SOURCE}/stage.ld"), "-o"])
+        .args([out.join("stage.bin"), out.join("stage.o")]))
+}
+
+fn c_compiler() -> Command {
+    Command::new(env::var_os("CC").unwrap_or_else(|| "cc".into()))
+}
+
+fn run(command: &mut Command) -> io::Result<()> {
+    match command.status()?.success() {
         true => Ok(()),
-        false => Err(io::Error::other(format!("cannot compile {SOURCE}"))),
+        false => Err(io::Error::other(format!("{command:?} failed"))),
     }
 }
 
@@ -99,11 +132,7 @@ fn list_files(out: &Path) -> io::Result<()> {
 
 /// The compiler that links prints a path if it has the file. Where it cannot be asked, rustc tells what is wrong.
 fn has_static_libc() -> bool {
-    let compiler = env::var_os("CC").unwrap_or_else(|| "cc".into());
-    match Command::new(compiler)
-        .arg("-print-file-name=libc.a")
-        .output()
-    {
+    match c_compiler().arg("-print-file-name=libc.a").output() {
         Ok(out) => String::from_utf8_lossy(&out.stdout).trim().contains('/'),
         Err(_) => true,
     }

@@ -15,6 +15,7 @@
 //! plus, with [`OUT_BY_RESULT`], `min(max(value, 0) × unit, out_max)` more.
 
 pub use crate::sys::stub::layout::*;
+use crate::sys::stub::stage::request::Operation;
 
 /// One request. All addresses are of the deputy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,6 +32,18 @@ pub struct Request {
 }
 
 impl Request {
+    /// A request to the second stage, without input or output.
+    pub(crate) fn of(operation: Operation) -> Request {
+        let header = operation.encode();
+        Request {
+            flags: header.flags,
+            nr: header.nr,
+            args: header.args,
+            mask: header.mask,
+            ..Request::default()
+        }
+    }
+
     /// The header's bytes.
     pub fn encode(&self) -> [u8; REQUEST_LEN] {
         let words = [

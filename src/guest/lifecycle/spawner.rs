@@ -322,8 +322,11 @@ fn write_stub(current: &mut Current, base: u64, channel: Fd) -> io::Result<()> {
     current.call_home(abi::SYS_MMAP, [base, STUB_SIZE, prot, flags, u64::MAX])?;
     let data = stub::Data::new(channel.0).follows(current.stub()).encode();
     let deputy = current.deputy();
-    deputy.write_memory(base + CODE, stub::code())?;
-    deputy.write_memory(base + DATA, &data)?;
+    // The data follows the first page, so one request writes both.
+    let [(_, page), (stage_offset, stage)] = stub::segments();
+    let padding = vec![0; (DATA - CODE) as usize - page.len()];
+    deputy.write_memory(base + CODE, &[page, &padding, &data].concat())?;
+    deputy.write_memory(base + stage_offset, stage)?;
     deputy.write_memory(
         base + STACK_TOP - 8,
         &(base + CODE + stub::ENTRY).to_le_bytes(),

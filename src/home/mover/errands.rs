@@ -10,7 +10,7 @@ use crate::sys::ptrace::{Stopped, wait_stop};
 use crate::sys::regs::{Interrupted, Regs};
 use crate::sys::status::Status;
 use crate::sys::{abi, errand, mem, process};
-use crate::wire::channel::{CODE, DATA, PARKING, STUB_SIZE, THREADS, stub_of};
+use crate::wire::channel::{CODE, DATA, PARKING, STAGE, STAGE_SIZE, STUB_SIZE, THREADS, stub_of};
 use crate::wire::refusal::Refusal;
 
 /// Maps the first stub if it is not there, and `more` others, by errands of the process's first thread, which is back where it was then. True:
@@ -59,7 +59,10 @@ pub fn map_stubs(
             let (stub, fixed) = (stub_of(base, at), if at == 0 { anew } else { again });
             let code = map(stub + CODE, DATA - CODE, abi::PROT_READ | exec, again);
             let calls = [map(stub, STUB_SIZE, read_write, fixed), code];
-            if !run_errand((thread, was), None, &calls, areas, held)? {
+            let stage = map(stub + STAGE, STAGE_SIZE, abi::PROT_READ | exec, again);
+            if !run_errand((thread, was), None, &calls, areas, held)?
+                || !run_errand((thread, was), None, &[stage], areas, held)?
+            {
                 return Err(Refusal::lasting("cannot map the migration stub"));
             }
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::config::{Paths, links};
 use crate::image::{Area, Kind, areas};
 use crate::sys::{abi, mem, procfs, stub, tracked};
-use crate::wire::channel::{BIG, CODE, DATA, PLACES, ROOM, STUB_SIZE, THREADS};
+use crate::wire::channel::{BIG, CODE, DATA, PLACES, ROOM, STAGE_SIZE, STUB_SIZE, THREADS};
 use crate::wire::refusal::Refusal;
 
 /// Why a deputy is left alone.
@@ -87,11 +87,12 @@ pub fn place(pid: i32, areas: &[Area]) -> Result<(u64, bool), Refusal> {
 /// The base of the stub that is in this area.
 pub fn stub_at(pid: i32, area: &Area) -> Option<u64> {
     let like = area.len() == STUB_SIZE && is_like_stub(area) || is_code(area);
-    let mut code = vec![0; stub::code().len()];
+    let [(_, page), _] = stub::segments();
+    let mut code = vec![0; page.len()];
     let is_stub = like
         && PLACES.contains(&area.start)
         && mem::read_exact(pid, area.start + CODE, &mut code).is_ok()
-        && code == stub::code();
+        && code == page;
     is_stub.then_some(area.start)
 }
 
@@ -146,7 +147,7 @@ fn is_like_stub(area: &Area) -> bool {
 
 /// Where a process allows no memory that is writable and executable (`PR_SET_MDWE`), the code of its stubs lies apart from their data.
 fn is_code(area: &Area) -> bool {
-    is_own(area, abi::PROT_READ | abi::PROT_EXEC) && area.len() == DATA - CODE
+    is_own(area, abi::PROT_READ | abi::PROT_EXEC) && [DATA - CODE, STAGE_SIZE].contains(&area.len())
 }
 
 fn is_own(area: &Area, prot: u64) -> bool {
@@ -158,10 +159,11 @@ pub(super) fn is_divided(base: u64, areas: &[Area]) -> bool {
     areas.iter().any(|area| area.start == base && is_code(area))
 }
 
-/// Puts a stub's code into its page, which the process itself may not write.
+/// Puts a stub's code into its pages, which the process itself may not write.
 pub fn write_code(pid: i32, base: u64) -> io::Result<()> {
-    match mem::write_all(pid, base + CODE, stub::code()) {
-        Err(_) => mem::ProcMem::open(pid)?.write_all(base + CODE, stub::code()),
-        written => written,
+    for (offset, code) in stub::segments() {
+        mem::write_all(pid, base + offset, code)
+            .or_else(|_| mem::ProcMem::open(pid)?.write_all(base + offset, code))?;
     }
+    Ok(())
 }

@@ -4,10 +4,9 @@ use std::io;
 
 use super::Deputy;
 use crate::sys::mem::word64;
+use crate::sys::stub::stage::request::{ACCESS_DONE, Extent, Operation, WordUpdate};
 use crate::syscall::Fault;
-use crate::wire::channel::{
-    ACCESS, ACCESS_COPY, ACCESS_DONE, ACCESS_UPDATE, INLINE_IN, NO_CALL, Request,
-};
+use crate::wire::channel::{INLINE_IN, Request};
 
 /// The most bytes that one load or store transfers.
 pub(crate) const MAX_ACCESS: u64 = 256 << 10;
@@ -36,22 +35,43 @@ impl Deputy {
     }
 
     pub(crate) fn load(&mut self, address: u64, len: u64) -> io::Result<Result<Vec<u8>, Fault>> {
-        let request = Request {
-            nr: ACCESS_COPY,
-            args: [self.base + INLINE_IN, address, len, 0, 0, 0],
-            out_fixed: len,
-            ..Request::default()
-        };
-        self.access(request, &[])
+        let (to, from) = (self.base + INLINE_IN, address);
+        self.access(Operation::Copy { to, from, len }, &[], len)
     }
 
     pub(crate) fn store(&mut self, address: u64, data: &[u8]) -> io::Result<Result<(), Fault>> {
-        let request = Request {
-            nr: ACCESS_COPY,
-            args: [address, self.base + INLINE_IN, data.len() as u64, 0, 0, 0],
-            ..Request::default()
+        let (to, from, len) = (address, self.base + INLINE_IN, data.len() as u64);
+        Ok(self
+            .access(Operation::Copy { to, from, len }, data, 0)?
+            .map(drop))
+    }
+
+    /// Stores consecutive parts of `data`, in order. Returns false if the stub is too old for that.
+    pub(crate) fn scatter(
+        &mut self,
+        extents: &[Extent],
+        data: &[u8],
+    ) -> io::Result<Result<bool, Fault>> {
+        let mut input = Vec::from_iter(
+            extents
+                .as_flattened()
+                .iter()
+                .flat_map(|it| it.to_le_bytes()),
+        );
+        let operation = Operation::Scatter {
+            extents: self.base + INLINE_IN,
+            count: extents.len() as u64,
+            data: self.base + INLINE_IN + input.len() as u64,
         };
-        Ok(self.access(request, data)?.map(drop))
+        input.extend_from_slice(data);
+        let request = Request {
+            in_len: input.len() as u64,
+            ..Request::of(operation)
+        };
+        Ok(match self.rpc(&request, &input)?.0 {
+            ..0 => Err(Fault),
+            value => Ok(value == ACCESS_DONE),
+        })
     }
 
     /// Returns the old value of an operand that [fits](Update::fits).
@@ -64,30 +84,36 @@ impl Deputy {
         let word = address.min((address | (CACHE_LINE - 1)) - 7);
         let (shift, bits) = (8 * (address - word), u64::MAX >> (64 - 8 * len));
         let placed = |value: u64| (value & bits) << shift;
-        let request = Request {
-            nr: ACCESS_UPDATE,
-            args: [
-                word,
-                placed(bits),
-                update.expected.map_or(0, |_| placed(bits)),
-                update.expected.map_or(0, placed),
-                placed(update.and),
-                placed(update.xor),
-            ],
-            mask: placed(update.add),
-            out_fixed: 8,
-            ..Request::default()
+        let update = WordUpdate {
+            changed: placed(bits),
+            compared: update.expected.map_or(0, |_| placed(bits)),
+            expected: update.expected.map_or(0, placed),
+            and: placed(update.and),
+            xor: placed(update.xor),
+            add: placed(update.add),
         };
-        let old = self.access(request, &[])?;
+        let old = self.access(
+            Operation::Update {
+                address: word,
+                update,
+            },
+            &[],
+            8,
+        )?;
         Ok(old.map(|old| word64(&old, 0) >> shift & bits))
     }
 
-    fn access(&mut self, request: Request, input: &[u8]) -> io::Result<Result<Vec<u8>, Fault>> {
+    fn access(
+        &mut self,
+        operation: Operation,
+        input: &[u8],
+        out_fixed: u64,
+    ) -> io::Result<Result<Vec<u8>, Fault>> {
         let request = Request {
-            flags: NO_CALL | ACCESS,
+            out_fixed,
             in_len: input.len() as u64,
             out_ptr: self.base + INLINE_IN,
-            ..request
+            ..Request::of(operation)
         };
         Ok(match self.rpc(&request, input)? {
             (ACCESS_DONE, output) if output.len() as u64 == request.out_fixed => Ok(output),

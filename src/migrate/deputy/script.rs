@@ -8,8 +8,9 @@ use std::sync::LazyLock;
 
 use super::Deputy;
 use crate::sys::stub::script::{
-    COUNTED, Call, ENTRY_LEN, Entry, FLAGS, Key, OPENS_FD, RECORD_LEN, Record, SLACK, Test, USES_FD,
+    COUNTED, Call, ENTRY_LEN, Entry, Key, OPENS_FD, RECORD_LEN, Record, SLACK, Test, USES_FD,
 };
+use crate::sys::stub::stage::request::Operation;
 use crate::wire::channel::{self, Request};
 
 static KEY: LazyLock<Key> = LazyLock::new(Key::random);
@@ -153,13 +154,14 @@ impl Script {
         if self.needs_key {
             input.extend(KEY.encode().flat_map(u64::to_le_bytes));
         }
+        let limit = buffer.end - SLACK as u64;
+        let request = Request::of(Operation::Script { first, key, limit });
         Request {
-            flags: self.flags | FLAGS | channel::LIST,
-            args: [first, key, buffer.end - SLACK as u64, 0, 0, 0],
+            flags: request.flags | self.flags | channel::LIST,
             in_len: input.len() as u64,
             out_ptr: end(input),
             out_max: (buffer.end - end(input)).min(self.max_reply as u64),
-            ..Request::default()
+            ..request
         }
     }
 

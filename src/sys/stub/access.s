@@ -1,65 +1,79 @@
-/* The stub: one access to shared memory (layout::ACCESS). Only faults are unblocked meanwhile, and the
-   handler turns them into a jump to .Lstub_access_fault. */
+/* The stub: the calls to the second stage, and the routines that it calls (stage/standalone.rs). */
 
+/* Accesses to shared memory. The handler turns a fault into a jump to .Lstub_access_fault. */
+    .org mos_stub_begin + {access_begin}, 0xcc
 .Lstub_access:
-    push {all_but_faults}
-    mov edi, {sig_setmask}
-    mov rsi, rsp
-    mov rdx, rsp
-    mov r10d, 8
-    mov eax, {rt_sigprocmask}
-    syscall
-    mov rdi, [rbx + 16]
-    mov rsi, [rbx + 24]
-    mov rcx, [rbx + 32]
-    cmp qword ptr [rbx + 8], {access_copy}
-    je 3f
+.Lstub_compare_exchange:
+    mov rax, rsi
+    lock cmpxchg [rdi], rdx
+    jmp 5f
 
-/* Update the bits rsi of the word at rdi. A failed comparison still writes, as cmpxchg does. */
-    mov rax, [rdi]
-1:  mov rdx, rax
-    and rdx, rcx
-    cmp rdx, [rbx + 40]
-    mov rdx, rax
-    jne 2f
-    and rdx, [rbx + 48]
-    xor rdx, [rbx + 56]
-    add rdx, [rbx + 104]
-    xor rdx, rax
-    and rdx, rsi
-    xor rdx, rax
-2:  lock cmpxchg [rdi], rdx
-    jne 1b
-    mov [r13], rax
-    jmp 8f
-
-/* Copy with the widest moves, so that whatever the CPU accesses atomically stays atomic. */
-3:  cmp rcx, 16
-    jb 4f
+.Lstub_copy:
+    cmp rdx, 16
+    jb 1f
     movups xmm0, [rsi]
     movups [rdi], xmm0
     add rsi, 16
     add rdi, 16
-    sub rcx, 16
-    jmp 3b
-4:  test cl, 8
-    jz 5f
+    sub rdx, 16
+    jmp .Lstub_copy
+1:  test dl, 8
+    jz 2f
     movsq
-5:  test cl, 4
-    jz 6f
+2:  test dl, 4
+    jz 3f
     movsd
-6:  test cl, 2
-    jz 7f
+3:  test dl, 2
+    jz 4f
     movsw
-7:  test cl, 1
-    jz 8f
+4:  test dl, 1
+    jz 5f
     movsb
-8:  mov ebp, {access_done}
-    jmp 9f
+5:  xor edx, edx
+    ret
+
+    .org mos_stub_begin + {access_fault}, 0xcc
 .Lstub_access_fault:
-    mov rbp, -{efault}
-9:  mov rsi, rsp
-    call .Lstub_set_mask
-    pop rax
-    mov rax, rbp
+    mov edx, 1
+    ret
+
+/* Makes the syscall of the header at rdi like that of a request. With ACCESS, that code returns. */
+.Lstub_abortable:
+    push rbx
+    push r12
+    push r15
+    lea r15, [rip + mos_stub_begin]
+    mov rbx, rdi
+    mov r12, [rbx]
+    or r12, {access}
+    call .Lstub_load
+    pop r15
+    pop r12
+    pop rbx
+    ret
+
+/* Serves a request without a syscall of its own. */
+.Lstub_operation:
+    mov rdi, rbx
+    mov esi, [r15 + {channel}]
+    lea rdx, [rip + .Lstub_abortable]
+    lea rcx, [rip + .Lstub_copy]
+    lea r8, [rip + .Lstub_compare_exchange]
+    lea rax, [r15 + {stage}]
+    call .Lstub_call_stage
+    mov r14, rdx
     jmp .Lstub_answer
+
+/* Makes the syscalls of the list at rbp. */
+.Lstub_make_calls:
+    mov rdi, rbp
+    lea rax, [r15 + {stage_list}]
+
+/* Calls the C function at rax. */
+.Lstub_call_stage:
+    push rbp
+    mov rbp, rsp
+    and rsp, -16
+    call rax
+    leave
+    ret

@@ -15,7 +15,7 @@ use std::arch::global_asm;
 use std::mem::offset_of;
 
 use super::data::{self, Page, QUEUE, QUEUED_LEN};
-use super::{layout, script};
+use super::layout;
 
 unsafe extern "C" {
     static mos_stub_begin: u8;
@@ -108,6 +108,12 @@ const fn at(field: usize) -> u64 {
 const FIRST: u64 = layout::REQUEST_LEN as u64 + (64 << 10);
 const _: () = assert!(FIRST <= layout::STAGING_SIZE);
 
+// A host writes the stubs of new threads, while the handler and the mover are of the home node's
+// release. The offsets that those two know must therefore never change.
+const REST_BEGIN: u64 = 0x95d;
+const ACCESS_BEGIN: u64 = 0xa26;
+const ACCESS_FAULT: u64 = 0xac5;
+
 global_asm!(
     include_str!("serve.s"),
     include_str!("move.s"),
@@ -115,18 +121,13 @@ global_asm!(
     include_str!("rest.s"),
     include_str!("timed.s"),
     include_str!("access.s"),
-    include_str!("script.s"),
     include_str!("life.s"),
-    entry_len = const script::ENTRY_LEN,
-    record_len = const script::RECORD_LEN,
-    chunk = const script::CHUNK,
-    uses_fd = const script::USES_FD,
-    opens_fd = const script::OPENS_FD,
-    counted = const script::COUNTED,
+    stage = const layout::STAGE,
+    stage_list = const layout::STAGE_LIST,
+    rest_begin = const REST_BEGIN,
+    access_begin = const ACCESS_BEGIN,
+    access_fault = const ACCESS_FAULT,
     access = const layout::ACCESS,
-    access_copy = const layout::ACCESS_COPY,
-    access_done = const layout::ACCESS_DONE,
-    all_but_faults = const !(1 << (libc::SIGBUS - 1) | 1 << (libc::SIGSEGV - 1)),
     sigbus = const libc::SIGBUS,
     sigsegv = const libc::SIGSEGV,
     si_code = const crate::sys::abi::SI_CODE,

@@ -51,7 +51,12 @@ pub const DATA: u64 = 0x1000;
 pub const FRAME: u64 = 0x3000;
 /// Room for the rollback frame.
 pub const FRAME_SIZE: u64 = 0x5000;
-/// Offset just past the stub's stack, which grows down to `FRAME + FRAME_SIZE`.
+/// Offset and size of the second stage (read and execute), which starts with its entry for operations.
+pub(crate) const STAGE: u64 = FRAME + FRAME_SIZE;
+pub(crate) const STAGE_SIZE: u64 = 0x2000;
+/// Offset of its entry for lists.
+pub(crate) const STAGE_LIST: u64 = STAGE + 8;
+/// Offset just past the stub's stack, which grows down to the second stage.
 pub const STACK_TOP: u64 = 0x10000;
 /// Offset of the staging area; a request's header is received at its beginning. What comes behind the header begins a page, as
 /// direct transfers to devices (`O_DIRECT`) demand.
@@ -72,15 +77,8 @@ pub const SIGINFO_LEN: usize = 128;
 
 /// This request is a call of the program itself: from now on there is no way back to the state at departure.
 pub const PROGRAM: u64 = 1;
-/// With [`NO_CALL`]: access shared memory; `nr` says how. The answer is [`ACCESS_DONE`] or `-EFAULT`.
+/// With [`NO_CALL`]: part of the encoding of `stage::request::Operation`.
 pub(crate) const ACCESS: u64 = 2;
-/// The arguments are destination, source and length.
-pub(crate) const ACCESS_COPY: u64 = 0;
-/// Atomically change a 64-bit word, and store its old value at `out_ptr`. The arguments are its
-/// address, the bits to change, the bits to compare, their expected value, and the operands of an
-/// AND and an XOR. `mask` is added last.
-pub(crate) const ACCESS_UPDATE: u64 = 1;
-pub(crate) const ACCESS_DONE: i64 = 1;
 /// The answer carries as many bytes more as the call's result says: so many, or so many units of the size that stands in the flags
 /// from bit [`UNIT_SHIFT`] on (0: bytes).
 pub const OUT_BY_RESULT: u64 = 4;

@@ -4,6 +4,7 @@
 //! B + CODE       one page of code (code.rs)
 //! B + DATA       state, saved signal actions, queue of caught signals (data.rs)
 //! B + FRAME      rollback frame, a complete `rt_sigframe` (frame.rs)
+//! B + STAGE      the second stage, compiled from Rust (stage/)
 //!   … STACK_TOP  stack
 //! B + STAGING    a request's header, its inline input, output of calls
 //! ```
@@ -19,6 +20,7 @@ pub mod layout;
 pub mod rest;
 pub(crate) mod script;
 mod snapshot;
+pub(crate) mod stage;
 #[cfg(test)]
 mod tests;
 pub mod timed;
@@ -30,8 +32,9 @@ pub use data::{
 pub(crate) use snapshot::Snapshot;
 
 use std::mem::offset_of;
+use std::sync::LazyLock;
 
-use layout::{DATA, INTERRUPTED};
+use layout::{CODE, DATA, INTERRUPTED, STAGE, STAGE_SIZE};
 
 /// Offset of the first instruction: connect (if told to), then serve.
 pub const ENTRY: u64 = 0;
@@ -45,9 +48,22 @@ const CALL_END: u64 = 0x7a;
 /// The same of other calls.
 const PLAIN_END: u64 = 0x91;
 
-/// The stub's code, to be copied to `B + CODE`.
+const STAGE_CODE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/stage.bin"));
+const _: () = assert!(STAGE_CODE.len() as u64 <= STAGE_SIZE);
+
+/// The offsets and code of the first page and of the second stage.
+pub(crate) fn segments() -> [(u64, &'static [u8]); 2] {
+    [(CODE, code::bytes()), (STAGE, STAGE_CODE)]
+}
+
+/// The stub's code, to be copied to `B + CODE` before its data and rollback frame.
 pub fn code() -> &'static [u8] {
-    code::bytes()
+    static IMAGE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let mut image = code::bytes().to_vec();
+        image.resize(STAGE as usize, 0);
+        [&image, STAGE_CODE].concat()
+    });
+    &IMAGE
 }
 
 /// Offset of the signal handler (for actions with `SA_SIGINFO` and all signals blocked).

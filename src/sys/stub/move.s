@@ -63,23 +63,6 @@
     syscall
 1:  ret
 
-/* Make the calls of the list at rbp, one after the other: number, arguments, result, room. rbp ends where the list does. */
-.Lstub_make_calls:
-    mov rax, [rbp]
-    cmp rax, -1
-    je 1f
-    mov rdi, [rbp + 8]
-    mov rsi, [rbp + 16]
-    mov rdx, [rbp + 24]
-    mov r10, [rbp + 32]
-    mov r8, [rbp + 40]
-    mov r9, [rbp + 48]
-    syscall
-    mov [rbp + 56], rax
-    add rbp, {listed_len}
-    jmp .Lstub_make_calls
-1:  ret
-
 /* Receive rdx > 0 bytes to rdi. */
 .Lstub_receive_all:
     mov rsi, rdi

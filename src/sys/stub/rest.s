@@ -9,6 +9,7 @@
     jmp rcx
     .endm
     .globl mos_stub_rest, mos_stub_rest_cut, mos_stub_rest_made, mos_stub_rest_whole, mos_stub_rest_end
+    .org mos_stub_begin + {rest_begin}, 0xcc
 mos_stub_rest:
     syscall
     jmp .Lstub_rest_made

@@ -1,30 +1,19 @@
 //! The format of scripts: lists of syscalls whose outputs are sent only if the host lacks them.
 //!
-//! A request with [`FLAGS`] has three addresses as arguments: the first [`Entry`]; the end of the
+//! `Operation::Script` has three addresses: the first [`Entry`]; the end of the
 //! entries, where the [`Key`] lies; and a limit for the reply. For each syscall that it executes, the
 //! stub appends a [`Record`] and the output at `out_ptr`. It stops before an output that might pass
 //! the limit, and writes up to [`SLACK`] bytes beyond that.
+//!
+//! Each output is followed by [`CHUNK`] zeros, which is what a test finds after a failure.
 
-use super::layout::{NO_CALL, THREAD};
+use super::stage::digest::CHUNK;
+pub(crate) use super::stage::digest::Key;
+pub(crate) use super::stage::request::script::*;
 use crate::sys::mem::{word32, word64};
 use crate::sys::{abi, unix};
 
-/// The stubs of earlier releases send an empty reply.
-pub(crate) const FLAGS: u64 = NO_CALL | THREAD;
-pub(crate) const ENTRY_LEN: usize = 64;
-pub(crate) const RECORD_LEN: usize = 16;
 pub(crate) const SLACK: usize = RECORD_LEN + CHUNK;
-/// Each output is followed by this many zeros, which is what a test finds after a failure.
-pub(super) const CHUNK: usize = 256;
-
-/// The first argument is the result of the last syscall with [`OPENS_FD`].
-pub(crate) const USES_FD: u8 = 1;
-pub(crate) const OPENS_FD: u8 = 2;
-/// The result is the length of the output.
-pub(crate) const COUNTED: u8 = 4;
-
-/// In place of a length.
-const NONE: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Entry {
@@ -140,17 +129,6 @@ impl Record {
     }
 }
 
-/// The key of a universal hash function that is small enough for the stub.
-///
-/// NH reduces each chunk to 128 bits. Their 32-bit parts are the coefficients of a polynomial modulo
-/// 2^61 - 1, which is evaluated at a point below 2^60. Two inputs of equal length and n chunks thus
-/// collide for at most 2^-64 + 4n / 2^60 of the keys: about 2^-48 for 256 KiB.
-pub(crate) struct Key {
-    pairs: [[u64; 2]; CHUNK / 16],
-    /// Times 8, so that a product splits at bit 61.
-    point: u64,
-}
-
 impl Key {
     pub fn random() -> Key {
         let mut bytes = [0; CHUNK + 8];
@@ -170,21 +148,5 @@ impl Key {
         last[..rest.len()].copy_from_slice(rest);
         let chunks = chunks.iter().chain((!rest.is_empty()).then_some(&last));
         chunks.fold(0, |digest, chunk| self.add(digest, chunk))
-    }
-
-    fn add(&self, mut digest: u64, chunk: &[u8; CHUNK]) -> u64 {
-        let mut sum = 0u128;
-        for (words, key) in chunk.as_chunks().0.iter().zip(&self.pairs) {
-            let words = u128::from_le_bytes(*words);
-            let low = (words as u64).wrapping_add(key[0]);
-            let high = ((words >> 64) as u64).wrapping_add(key[1]);
-            sum = sum.wrapping_add(u128::from(low) * u128::from(high));
-        }
-        for _ in 0..4 {
-            let product = u128::from(digest + u64::from(sum as u32)) * u128::from(self.point);
-            digest = (product >> 64) as u64 + (product as u64 >> 3);
-            sum >>= 32;
-        }
-        digest
     }
 }

@@ -93,7 +93,7 @@ mos_stub_plain_end:
     jz .Lstub_plain
     jmp .Lstub_call
 .Lstub_called:
-    test r12d, {set_mask} | {thread} | {fork}
+    test r12d, {set_mask} | {thread} | {fork} | {access}
     jnz .Lstub_after
 
 /* Answer with the value rax. */
@@ -178,8 +178,6 @@ mos_stub_plain_end:
     jmp .Lstub_committed
 
 .Lstub_special:
-    test r12b, {access}
-    jnz .Lstub_access
     test r12d, {end_thread}
     jnz .Lstub_end_thread
     test r12d, {fork}
@@ -229,13 +227,12 @@ mos_stub_plain_end:
 7:  mov rbp, [rbx + 96]
     test r12d, {no_call} | {get_actions} | {set_actions}
     jz .Lstub_load
-    test r12d, {thread}
-    jnz .Lstub_script
-    xor eax, eax
-    jmp .Lstub_answer
+    jmp .Lstub_operation
 
-/* After a call with THREAD, FORK or SET_MASK. */
+/* After a call with THREAD, FORK or SET_MASK, or one of the second stage. */
 .Lstub_after:
+    test r12b, {access}
+    jnz 1f
     test r12d, {fork}
     jnz .Lstub_forked
     test rax, rax
@@ -243,7 +240,7 @@ mos_stub_plain_end:
     test r12d, {thread}
     jz 2f
 /* The new thread: on its stack it has the entry of its own stub. */
-    ret
+1:  ret
 2:  mov rcx, [rbx + 104]
     mov [r15 + {mask}], rcx
     jmp .Lstub_answer

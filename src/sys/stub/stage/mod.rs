@@ -1,0 +1,23 @@
+//! The stub's second stage, which serves the requests that are more than one syscall.
+//!
+//! `build.rs` compiles this directory separately, from `standalone.rs`. That code runs in the deputy
+//! at any address, so it can have no panic, allocation, writable static or pointer constant. The
+//! link fails if it does. The library compiles the formats too, and its unit tests everything.
+
+pub(crate) mod digest;
+#[cfg(any(stage, test))]
+mod machine;
+#[cfg(any(stage, test))]
+mod queue;
+pub(crate) mod request;
+#[cfg(any(stage, test))]
+mod script;
+#[cfg(any(stage, test))]
+mod semaphore;
+#[cfg(any(stage, test))]
+mod serve;
+#[cfg(test)]
+mod tests;
+
+#[cfg(stage)]
+pub(crate) use {machine::*, serve::*};

@@ -1,0 +1,108 @@
+//! Executes lists and operations.
+
+use core::slice;
+
+use super::super::layout::LISTED_LEN;
+use super::machine::{Fault, Machine, syscall};
+use super::request::{ACCESS_DONE, Extent, Header, Operation, Transfer, WordUpdate};
+use super::{queue, script};
+
+const SYS_RT_SIGPROCMASK: u64 = 14;
+const SIG_SETMASK: u64 = 2;
+const SIGBUS: u64 = 7;
+const SIGSEGV: u64 = 11;
+const EFAULT: i64 = 14;
+
+#[repr(C)]
+pub struct Answer {
+    pub value: i64,
+    /// The bytes to send from `out_ptr`.
+    pub len: u64,
+}
+
+#[repr(C, packed)]
+pub struct ListEntry {
+    nr: u64,
+    args: [u64; 6],
+    result: i64,
+}
+
+/// Makes the syscalls of a list. One may write the arguments of a later one.
+///
+/// # Safety
+///
+/// The list must be writable and end with the number -1.
+pub unsafe fn run_list(mut entry: *mut ListEntry) {
+    // SAFETY: see above; nothing is borrowed.
+    unsafe {
+        while (*entry).nr != u64::MAX {
+            (*entry).result = syscall((*entry).nr, (*entry).args);
+            entry = entry.byte_add(LISTED_LEN);
+        }
+    }
+}
+
+/// # Safety
+///
+/// The operation's buffers must be valid and aligned, except those in shared memory.
+pub unsafe fn serve(machine: &impl Machine, header: &Header) -> Answer {
+    let (out, mut len) = (header.out_ptr, header.out_fixed);
+    let value = match Operation::decode(header) {
+        None => 0,
+        Some(Operation::Copy { to, from, len }) => access(|| machine.copy(to, from, len)),
+        Some(Operation::Update { address, update }) => access(|| {
+            let old = machine.update(address, |old| updated(old, &update))?;
+            machine.copy(out, &raw const old as u64, 8)
+        }),
+        Some(Operation::Scatter {
+            extents,
+            count,
+            mut data,
+        }) => access(|| {
+            // SAFETY: see above.
+            let extents =
+                unsafe { slice::from_raw_parts(extents as *const Extent, count as usize) };
+            for &[to, len] in extents {
+                machine.copy(to, data, len)?;
+                data += len;
+            }
+            Ok(())
+        }),
+        Some(Operation::Script { first, key, limit }) => {
+            // SAFETY: see above.
+            len = unsafe { script::run(first, key, out, limit) } - out;
+            len as i64
+        }
+        Some(Operation::Queue { count, data }) => {
+            // SAFETY: see above.
+            let transfers =
+                unsafe { slice::from_raw_parts_mut(out as *mut Transfer, count as usize) };
+            len = queue::run(machine, transfers, data, out + len) - out;
+            0
+        }
+    };
+    Answer { value, len }
+}
+
+fn updated(old: u64, update: &WordUpdate) -> u64 {
+    if old & update.compared != update.expected {
+        return old;
+    }
+    let new = (old & update.and ^ update.xor).wrapping_add(update.add);
+    old & !update.changed | new & update.changed
+}
+
+/// Unblocks faults during an access, since a blocked one would kill the process.
+fn access(run: impl FnOnce() -> Result<(), Fault>) -> i64 {
+    let mask = swap_mask(!(1 << (SIGBUS - 1) | 1 << (SIGSEGV - 1)));
+    let result = run();
+    swap_mask(mask);
+    result.map_or(-EFAULT, |()| ACCESS_DONE)
+}
+
+fn swap_mask(mut mask: u64) -> u64 {
+    let address = &raw mut mask as u64;
+    // SAFETY: it writes only `mask`.
+    unsafe { syscall(SYS_RT_SIGPROCMASK, [SIG_SETMASK, address, address, 8, 0, 0]) };
+    mask
+}
