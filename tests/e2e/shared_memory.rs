@@ -39,6 +39,32 @@ fn the_vector_instructions_of_this_cpu() {
     );
 }
 
+cases!(copies, 1, {
+    registers_and_flags_are_the_cpus: "registers",
+    a_fault_has_the_right_address: "truncated",
+});
+
+/// The settings select glibc's vector loops, with ordinary and non-temporal stores.
+#[test]
+fn a_large_copy_takes_few_requests() {
+    let setup = Setup {
+        logs_requests: true,
+        ..Setup::default()
+    };
+    setup.run(
+        r#"
+        loops=glibc.cpu.x86_rep_movsb_threshold=9000000:glibc.cpu.x86_rep_stosb_threshold=9000000
+        for threshold in 9000000 100000; do
+            before=$(requests)
+            GLIBC_TUNABLES=$loops:glibc.cpu.x86_non_temporal_threshold=$threshold passes $bin/copies library
+            count=$(($(requests) - before))
+            [ $count -lt 120 ] || fail "$count requests, with those of the migration"
+        done
+        forwarded 2
+        "#,
+    );
+}
+
 cases!(litmus, 2, {
     message_passing: "message_passing 30",
     fenced_store_buffering: "store_buffering 10",

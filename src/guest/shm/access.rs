@@ -5,10 +5,13 @@
 
 use std::io;
 
+use iced_x86::Instruction;
+
+use super::bulk;
 use super::instruction::{
     self, Decoded, Effect, Function, MAX_INSTRUCTION, Operand, Scratch, StringOp,
 };
-use crate::guest::task::Current;
+use crate::guest::task::{Current, ForwardedMaps};
 use crate::image::{forwarded, gadget};
 use crate::migrate::deputy::access::{MAX_ACCESS, Update};
 use crate::migrate::tracee;
@@ -58,20 +61,24 @@ pub fn execute(current: &mut Current, address: u64) -> Result<u64, AccessError> 
     match instruction::decode(&bytes[..len], &regs, scratch) {
         Some(Decoded::String(string)) => execute_string(current, &string, regs),
         Some(Decoded::Operand(operand)) if address.wrapping_sub(operand.address) < operand.len => {
-            ptrace::poke(tid, scratch.code, &operand.code)?;
             let mut cpu = Cpu {
                 injector: current.injector(current.tid())?,
                 scratch,
                 before: regs,
                 after: regs,
             };
-            execute_operand(current, &operand, &mut cpu)?;
-            *cpu.injector.saved_mut() = Regs {
-                rip: operand.next_ip,
-                ..cpu.after
+            let len = match execute_loop(current, &operand, &mut cpu)? {
+                Some(len) => len,
+                None => {
+                    ptrace::poke(tid, scratch.code, &operand.code)?;
+                    execute_operand(current, &operand, &mut cpu)?;
+                    cpu.after.rip = operand.next_ip;
+                    operand.len
+                }
             };
+            *cpu.injector.saved_mut() = cpu.after;
             cpu.injector.finish()?;
-            Ok(operand.len)
+            Ok(len)
         }
         _ => Err(AccessError::Unsupported("an unsupported instruction")),
     }
@@ -145,6 +152,50 @@ impl Cpu {
     fn run_on_word(&mut self, word: u64) -> io::Result<u64> {
         Ok(word64(&self.run(&word.to_le_bytes())?, 0))
     }
+
+    fn run_other(&mut self, other: &Instruction, operand: &[u8]) -> io::Result<Vec<u8>> {
+        let code = instruction::relocate(*other, self.scratch).ok_or(io::ErrorKind::InvalidData)?;
+        ptrace::poke(self.injector.pid()?, self.scratch.code, &code)?;
+        self.run(operand)
+    }
+}
+
+impl bulk::Thread for (&ForwardedMaps, &mut Cpu) {
+    fn may_store(&self, address: u64, len: u64) -> bool {
+        let mapping = self.0.at(address);
+        mapping.is_some_and(|it| it.prot & abi::PROT_WRITE != 0 && len <= it.range.end - address)
+    }
+
+    fn stored_by(&mut self, store: &Instruction) -> Option<Vec<u8>> {
+        self.1
+            .run_other(store, &vec![0; store.memory_size().size()])
+            .ok()
+    }
+}
+
+/// Executes some iterations if a store belongs to a copy loop. Returns the bytes stored.
+fn execute_loop(
+    current: &mut Current,
+    first: &Operand,
+    cpu: &mut Cpu,
+) -> Result<Option<u64>, AccessError> {
+    if first.effect != Effect::Store || first.len < 16 {
+        return Ok(None);
+    }
+    let (regs, mut thread) = (cpu.before, (current.forwarded_maps(), &mut *cpu));
+    let Some(batch) = bulk::interpret(regs, &current.memory(), &mut thread) else {
+        return Ok(None);
+    };
+    if !current.deputy().scatter(&batch.extents, &batch.data)?? {
+        return Ok(None);
+    }
+    for vector in &batch.vectors {
+        if let Some(load) = &vector.load {
+            cpu.run_other(load, &vector.bytes)?;
+        }
+    }
+    cpu.after = batch.regs;
+    Ok(Some(batch.data.len() as u64))
 }
 
 fn execute_operand(

@@ -26,7 +26,7 @@ pub struct Operand {
     pub address: u64,
     pub len: u64,
     pub effect: Effect,
-    /// The same instruction with its operand in the scratch buffer, followed by a trap.
+    /// From [`relocate`].
     pub code: Vec<u8>,
     pub next_ip: u64,
     pub pops_x87: bool,
@@ -98,7 +98,7 @@ fn string(instruction: &Instruction) -> Option<StringOp> {
     })
 }
 
-fn operand(mut instruction: Instruction, regs: &Regs, scratch: Scratch) -> Option<Operand> {
+fn operand(instruction: Instruction, regs: &Regs, scratch: Scratch) -> Option<Operand> {
     use Mnemonic::{Clflush, Clflushopt, Clwb};
     let index = instruction.op_kinds().position(|it| it == OpKind::Memory)? as u32;
     let len = instruction.memory_size().size() as u64;
@@ -124,7 +124,19 @@ fn operand(mut instruction: Instruction, regs: &Regs, scratch: Scratch) -> Optio
         _ => return None,
     };
     let pops_x87 = instruction.fpu_stack_increment_info().increment() > 0;
+    let data = scratch.data.wrapping_add_signed(-offset);
+    Some(Operand {
+        address,
+        len,
+        effect,
+        code: relocate(instruction, Scratch { data, ..scratch })?,
+        next_ip: instruction.next_ip(),
+        pops_x87,
+    })
+}
 
+/// Encodes an instruction with its operand in the scratch buffer, followed by a trap.
+pub fn relocate(mut instruction: Instruction, scratch: Scratch) -> Option<Vec<u8>> {
     instruction.set_segment_prefix(Register::None);
     if !ABSOLUTE.contains(&instruction.code()) {
         instruction.set_memory_base(Register::RIP);
@@ -132,18 +144,11 @@ fn operand(mut instruction: Instruction, regs: &Regs, scratch: Scratch) -> Optio
     instruction.set_memory_index(Register::None);
     instruction.set_memory_index_scale(1);
     instruction.set_memory_displ_size(8);
-    instruction.set_memory_displacement64(scratch.data.wrapping_add_signed(-offset));
+    instruction.set_memory_displacement64(scratch.data);
     let mut encoder = Encoder::new(64);
     encoder.encode(&instruction, scratch.code).ok()?;
     encoder.write_u8(INT3);
-    Some(Operand {
-        address,
-        len,
-        effect,
-        code: encoder.take_buffer(),
-        next_ip: instruction.next_ip(),
-        pops_x87,
-    })
+    Some(encoder.take_buffer())
 }
 
 fn is_masked(instruction: &Instruction) -> bool {
@@ -186,7 +191,7 @@ fn bit_string_offset(instruction: &Instruction, regs: &Regs, len: u64) -> Option
 }
 
 /// The value of an address register, or the base of a segment.
-fn value(regs: &Regs, register: Register) -> Option<u64> {
+pub fn value(regs: &Regs, register: Register) -> Option<u64> {
     let general = [
         regs.rax, regs.rcx, regs.rdx, regs.rbx, regs.rsp, regs.rbp, regs.rsi, regs.rdi, regs.r8,
         regs.r9, regs.r10, regs.r11, regs.r12, regs.r13, regs.r14, regs.r15,

@@ -9,6 +9,7 @@
 //! starts anew on fork, exec and migration.
 
 mod access;
+mod bulk;
 mod futex;
 mod instruction;
 mod mapping;
