@@ -129,10 +129,13 @@ impl JobOptions {
         connect(nodes.clone(), options, &setup).map_err(|failure| (failure, true))
     }
 
-    /// Applies `--workers` to the environment.
+    /// Applies `--workers` or `-b` to the environment.
     pub(super) fn export_workers(&self, options: &mut Options) -> io::Result<()> {
         match self.workers {
             Some(workers) => leave_wrapper(options).and_then(|()| workers.export()),
+            None if options.start == Location::Best && !self.is_batch_job() => {
+                leave_wrapper(options).map(|()| workers::export_fast_queues())
+            }
             None => Ok(()),
         }
     }

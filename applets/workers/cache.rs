@@ -10,11 +10,22 @@ use std::path::{Path, PathBuf};
 use crate::applets::common::named;
 use crate::sys::unix;
 
-/// Returns the path of a file with these contents, alone in its directory. Each version has its own
-/// path, so an upgrade does not affect running jobs or checkpoints.
-pub fn store(name: &str, contents: &[u8]) -> io::Result<PathBuf> {
+/// A name and contents.
+pub type File = (&'static str, &'static [u8]);
+
+/// Returns a directory with just these files. Each version has its own, so an upgrade does not
+/// affect running jobs or checkpoints.
+pub fn store(files: &[File]) -> io::Result<PathBuf> {
+    let mut hasher = crc32fast::Hasher::new();
+    files
+        .iter()
+        .for_each(|(_, contents)| hasher.update(contents));
+    let store_all = |directory: &Path| {
+        let stored = files.iter().try_for_each(|file| store_in(directory, *file));
+        stored.map(|()| directory.to_owned())
+    };
     let variable = |name| env::var_os(name).map(PathBuf::from);
-    let version = format!("{:08x}", crc32fast::hash(contents));
+    let version = format!("{:08x}", hasher.finalize());
     let cached = variable("XDG_CACHE_HOME")
         .or_else(|| Some(variable("HOME")?.join(".cache")))
         .filter(|cache| {
@@ -22,20 +33,20 @@ pub fn store(name: &str, contents: &[u8]) -> io::Result<PathBuf> {
             let nearest = cache.ancestors().find_map(|it| it.metadata().ok());
             nearest.is_some_and(|it| it.uid() == unix::euid())
         })
-        .and_then(|cache| store_in(&cache.join("mos").join(&version), name, contents).ok());
-    if let Some(file) = cached {
-        return Ok(file);
+        .and_then(|cache| store_all(&cache.join("mos").join(&version)).ok());
+    if let Some(directory) = cached {
+        return Ok(directory);
     }
     let directory = env::temp_dir().join(format!("mos-{}-{version}", unix::euid()));
-    store_in(&directory, name, contents).map_err(|error| {
-        let error = named(&directory, error);
+    store_all(&directory).map_err(|error| {
+        let (name, error) = (files[0].0, named(&directory, error));
         io::Error::other(format!(
             "cannot store {name}: {error}; set XDG_CACHE_HOME to a directory of your own"
         ))
     })
 }
 
-fn store_in(directory: &Path, name: &str, contents: &[u8]) -> io::Result<PathBuf> {
+fn store_in(directory: &Path, (name, contents): File) -> io::Result<()> {
     let bytes = directory.as_os_str().as_bytes();
     if directory.is_relative() || bytes.iter().any(|byte| b": ".contains(byte)) {
         return Err(io::Error::other("the name cannot be used in a search path"));
@@ -61,5 +72,5 @@ fn store_in(directory: &Path, name: &str, contents: &[u8]) -> io::Result<PathBuf
         // A library cannot be loaded from a `noexec` mount.
         rustix::fs::access(&file, rustix::fs::Access::EXEC_OK)?;
     }
-    Ok(file)
+    Ok(())
 }

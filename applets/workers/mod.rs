@@ -15,6 +15,7 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use crate::applets::nproc::Cpus;
+use crate::config::{Disabled, Feature};
 use crate::home::program::WORKERS;
 use crate::sys::launch::set_variable;
 
@@ -86,9 +87,20 @@ pub fn inherited() -> Option<NonZeroU32> {
     env::var(WORKERS).ok()?.parse().ok()
 }
 
+/// Enables the fast path for Python's queues under `-b`. A job runs correctly without it.
+pub fn export_fast_queues() {
+    if Disabled::from_env().is_ok_and(|disabled| disabled.allows(Feature::PoolQueues))
+        && let Err(error) = export_python_hook()
+    {
+        log::debug!("no Python hook: {error}");
+    }
+}
+
 fn export_python_hook() -> io::Result<()> {
-    let mut directory = cache::store("sitecustomize.py", include_bytes!("sitecustomize.py"))?;
-    directory.pop();
+    let directory = cache::store(&[
+        ("sitecustomize.py", include_bytes!("sitecustomize.py")),
+        ("queues.py", include_bytes!("queues.py")),
+    ])?;
     // An empty entry would add the current directory.
     let current = env::var_os("PYTHONPATH").filter(|path| !path.is_empty());
     let others = current.iter().flat_map(env::split_paths);

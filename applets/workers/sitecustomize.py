@@ -1,4 +1,4 @@
-"""Sizes Python's process pools for `mosrun --workers`.
+"""Sizes Python's process pools for `mosrun --workers`, and loads the fast path for their queues.
 
 os.cpu_count() is not changed, because libraries size their thread pools by it. Each pool's default
 is replaced instead, when the program imports its module.
@@ -127,6 +127,46 @@ PATCHES = {
     "dask.multiprocessing": patch_dask,
     "distributed.deploy.local": patch_local_cluster,
 }
+QUEUE_MODULES = {
+    "concurrent.futures.process",
+    "joblib.externals.loky.backend.queues",
+    "joblib.pool",
+    "loky.backend.queues",
+    "multiprocess.pool",
+    "multiprocess.queues",
+    "multiprocessing.pool",
+    "multiprocessing.queues",
+}
+
+
+def has_fast_queues():
+    """The deputy knows the semaphores of glibc only."""
+    disabled = set(os.environ.get("MOS_DISABLE", "").replace(",", " ").split())
+    try:
+        libc = os.confstr("CS_GNU_LIBC_VERSION").split()[1].split(".")
+    except (AttributeError, OSError, ValueError):
+        return False
+    return (
+        sys.implementation.name == "cpython"
+        and (3, 8) <= sys.version_info < (3, 15)
+        and (int(libc[0]), int(libc[1])) >= (2, 21)
+        and sys.maxsize > 1 << 32
+        and not disabled & {"all", "pool-queues"}
+    )
+
+
+def patch_queues(module):
+    from importlib.machinery import SourceFileLoader
+
+    name = "_mos_queues"
+    if name not in sys.modules:
+        queues = type(sys)(name)
+        try:
+            SourceFileLoader(name, os.path.join(DIRECTORY, "queues.py")).exec_module(queues)
+        except OSError:  # The cache directory has been cleared.
+            return
+        sys.modules.setdefault(name, queues)
+    sys.modules[name].patch(module)
 
 
 class Loader:
@@ -149,7 +189,7 @@ class Finder:
         self.count = count
 
     def find_spec(self, name, path=None, target=None):
-        if name not in PATCHES:
+        if name not in QUEUE_MODULES and not (self.count and name in PATCHES):
             return None
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
             spec = hasattr(finder, "find_spec") and finder.find_spec(name, path, target)
@@ -161,8 +201,11 @@ class Finder:
 
 
 def patch(module, count):
+    if module.__name__ in QUEUE_MODULES and has_fast_queues():
+        patch_queues(module)
     try:
-        PATCHES[module.__name__](module, count)
+        if count and module.__name__ in PATCHES:
+            PATCHES[module.__name__](module, count)
     except AttributeError as error:
         message = "mosrun: warning: --workers does not support this version of %s: %s\n"
         sys.stderr.write(message % (module.__name__, error))
@@ -171,7 +214,7 @@ def patch(module, count):
 def install(count):
     sys.meta_path.insert(0, Finder(count))
     # A .pth file may have imported some already.
-    for name in PATCHES.keys() & sys.modules.keys():
+    for name in (PATCHES.keys() | QUEUE_MODULES) & sys.modules.keys():
         patch(sys.modules[name], count)
 
 
@@ -195,6 +238,6 @@ def worker_count():
     return int(count) if count.isdecimal() and (own == "default" or sys.version_info < (3, 13)) else 0
 
 
-if sys.version_info >= (3, 6) and worker_count():
+if sys.version_info >= (3, 6):
     install(worker_count())
 import_hidden_module()

@@ -47,18 +47,20 @@ const NAMES: &[(&str, Optimization)] = &[
 pub(crate) enum Feature {
     RemoteShm = 12,
     ShmRateLimit = 13,
+    PoolQueues = 14,
     SharedReads = 15,
 }
 
 const FEATURES: &[(&str, Feature)] = &[
     ("remote-shm", Feature::RemoteShm),
     ("shm-rate-limit", Feature::ShmRateLimit),
+    ("pool-queues", Feature::PoolQueues),
     ("shared-reads", Feature::SharedReads),
 ];
 
 impl Feature {
     pub(crate) fn is_enabled(self) -> bool {
-        Disabled::current().unwrap_or_default().0 & 1 << self as u16 == 0
+        Disabled::current().unwrap_or_default().allows(self)
     }
 }
 
@@ -101,6 +103,10 @@ impl Disabled {
 
     pub fn current() -> Option<Disabled> {
         DISABLED.get().copied()
+    }
+
+    pub(crate) fn allows(self, feature: Feature) -> bool {
+        self.0 & 1 << feature as u16 == 0
     }
 
     fn contains(self, optimization: Optimization) -> bool {

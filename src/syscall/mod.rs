@@ -41,6 +41,7 @@ pub mod nr;
 mod pack;
 mod plan;
 pub mod print;
+pub(crate) mod queue;
 pub mod readiness;
 mod row;
 mod shape;

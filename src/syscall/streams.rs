@@ -1,6 +1,7 @@
 //! What calls mean for a pipe or a connection whose bytes are not at home: which only move bytes, and which need more than that.
 
 use super::memory::{Fault, GuestMemory, word64};
+use super::queue::{QueueCall, is_queue_call};
 use super::shapes::msghdr::{CONTROL_LEN, FLAGS, IOV, IOV_LEN, MSGHDR};
 use super::shapes::vectors::{MAX_RW, vector};
 use super::{descriptors, fork};
@@ -32,6 +33,7 @@ pub struct Transfer {
 impl Transfer {
     pub fn of(nr: u64, args: &[u64; 6], mem: &dyn GuestMemory) -> Option<Transfer> {
         let (place, flags) = match nr {
+            _ if is_queue_call(nr, args) => return None,
             abi::SYS_READ | abi::SYS_WRITE | abi::SYS_READV | abi::SYS_WRITEV => {
                 ((args[1], args[2]), None)
             }
@@ -189,6 +191,7 @@ impl Concerns {
 
 pub fn concerns(nr: u64, args: &[u64; 6], mem: &dyn GuestMemory) -> Concerns {
     let these = match nr {
+        _ if is_queue_call(nr, args) => QueueCall::parse(args, mem).map(|it| it.fds().collect()),
         abi::SYS_FORK | abi::SYS_VFORK | abi::SYS_CLONE | abi::SYS_CLONE3 => {
             let asked = fork::parse(nr, args, mem);
             let is_thread = asked.is_ok_and(|asked| asked.flags & fork::CLONE_THREAD != 0);

@@ -44,6 +44,7 @@ mod optimizations;
 mod path_search;
 mod places;
 mod playground;
+mod pool_queues;
 mod prefetch;
 mod private;
 mod private_mounts;

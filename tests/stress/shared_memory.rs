@@ -58,3 +58,29 @@ fn python_pools_with_every_start_method() {
 fn four_sqlite_wal_writers_under_shake() {
     Setup::shaken(50).run("passes python3 $data/wal.py; forwarded 4 wal.db-shm");
 }
+
+#[test]
+fn python_queues_survive_random_migration() {
+    let setup = Setup {
+        logs_requests: true,
+        ..Setup::shaken(50)
+    };
+    setup.run(
+        "TASKS=2000 LARGEST=100000000 passes -b $(python) $data/queues.py fork \\
+            pool executor max_tasks exactly_once sizes
+        used_queues",
+    );
+}
+
+#[test]
+fn joblib_uses_the_fast_path_for_queues() {
+    let setup = Setup {
+        logs_requests: true,
+        ..Setup::default()
+    };
+    setup.run(
+        r#"/usr/bin/python3 -c 'import joblib' || skip python3-joblib
+        passes --workers=2 -L -h /usr/bin/python3 $data/queues.py fork joblib
+        [ $(queue_requests) -ge 590 ] || fail "$(queue_requests) requests for 400 tasks""#,
+    );
+}

@@ -2,15 +2,25 @@
 
 use crate::support::fixtures::shared_memory::Setup;
 
-/// Runs the test classes that use shared memory between processes.
-fn cpython(start_method: &str) {
-    Setup::shaken(200).run(&format!(
+/// Runs the test classes that use shared memory between processes, with the fast path for queues.
+fn cpython(suite: &str) {
+    let setup = Setup {
+        logs_requests: true,
+        ..Setup::shaken(200)
+    };
+    setup.run(&format!(
         r#"
-        /usr/bin/python3 -B -c 'import test._test_multiprocessing' || skip libpython3-testsuite
-        TMPDIR=$PWD passes /usr/bin/python3 -B $data/cpython.py {start_method}
+        /usr/bin/python3 -B -c 'import test._test_multiprocessing' || skip libpython3.X-testsuite
+        TMPDIR=$PWD passes -b /usr/bin/python3 -B $data/cpython.py {suite}
         forwarded 10 /dev/shm/
+        used_queues
         "#
     ));
+}
+
+#[test]
+fn cpython_process_pool_executor() {
+    cpython("futures");
 }
 
 #[test]
@@ -31,7 +41,7 @@ fn cpython_multiprocessing_with_spawn() {
 #[test]
 fn cpython_barrier_with_a_high_access_rate() {
     Setup::default().run(
-        "/usr/bin/python3 -B -c 'import test._test_multiprocessing' || skip libpython3-testsuite
+        "/usr/bin/python3 -B -c 'import test._test_multiprocessing' || skip libpython3.X-testsuite
         MOS_DISABLE= TMPDIR=$PWD passes -L -2 /usr/bin/python3 -B -m unittest \\
             test.test_multiprocessing_fork.WithProcessesTestBarrier.test_thousand
         forwarded 5 /dev/shm/",

@@ -58,7 +58,8 @@ pub fn export(file: &OsStr, arguments: &[OsString]) -> io::Result<()> {
         if !preload.is_empty() {
             preload.push(":");
         }
-        preload.push(cache::store("mpich_progress.so", MPICH_PROGRESS)?);
+        let name = "mpich_progress.so";
+        preload.push(cache::store(&[(name, MPICH_PROGRESS)])?.join(name));
         set_variable("LD_PRELOAD", Some(&preload));
     }
     for (name, value) in variables {

@@ -14,6 +14,7 @@ use crate::sys::abi::{self, EINTR, EINVAL};
 use crate::sys::ids::Fd;
 use crate::sys::seccomp::Response;
 use crate::syscall::interrupted::codes::unheard_code;
+use crate::syscall::queue::{QueueCall, is_queue_call};
 use crate::syscall::{HostCall, Plan};
 
 /// Returns a subsystem's action, unless it has passed.
@@ -62,6 +63,9 @@ impl Guest {
         let current = &mut self.task.current(index);
         current.thread_mut().begin_syscall(call.nr);
         self.fs.begin_syscall(current, call)?;
+        if is_queue_call(call.nr, &call.args) {
+            return self.route_queue(index, call);
+        }
         match shm::classify(current, call) {
             Use::None if filter::allows(call) => return Ok(Action::Native),
             Use::None => {}
@@ -134,6 +138,27 @@ impl Guest {
         current.set_extra_mask(call)?;
         offer!(current.deliver_before(call)?);
         self.shm.on_syscall(current, call, usage)
+    }
+
+    /// The steps for a request of the Python hook.
+    fn route_queue(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<Action> {
+        let current = &mut self.task.current(index);
+        let queue = match QueueCall::parse(&call.args, &current.memory()) {
+            // An empty one asks whether the process is remote.
+            _ if call.args[2] == 0 => return Ok(Action::Reply(0)),
+            None => return Ok(Action::error(abi::EBADF)),
+            Some(queue) => queue,
+        };
+        offer!(self.ipc.mailboxes().await_delivery(call));
+        if queue
+            .fds()
+            .any(|fd| current.fds().get(Fd(fd)).stream().is_some())
+        {
+            self.ipc.streams().end_all(current)?;
+        }
+        self.fastpath.end_burst();
+        self.fs.bypass_cache(current, call)?;
+        self.shm.on_queue_call(current, call, &queue)
     }
 
     /// Forwards a new shared mapping for which the guest would otherwise go home.

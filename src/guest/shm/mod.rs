@@ -13,6 +13,7 @@ mod bulk;
 mod futex;
 mod instruction;
 mod mapping;
+mod queue;
 mod rate;
 mod syscalls;
 

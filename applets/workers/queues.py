@@ -1,0 +1,383 @@
+"""Makes each get and put of a multiprocessing queue one request from a remote process.
+
+The deputy takes the queue's real lock, moves one message and releases the lock, so that no other
+process waits for the network. src/syscall/queue.rs describes the syscall. Whatever the deputy leaves
+undone is done here with ordinary syscalls, which also raise the usual errors.
+"""
+
+import sys
+from errno import EBADF, EOPNOTSUPP
+from functools import partial, wraps
+from os import read, write, writev
+from struct import pack
+from time import monotonic
+
+QUEUE_FD = -0x6D6F71
+# The fields, kinds and statuses of Transfer in src/sys/stub/stage/request.rs.
+KIND, FD, LOCK, SLOTS, TIMEOUT_NS, REMAINING, CAPACITY, IS_LOCKED, DONE, STATUS = range(10)
+ACQUIRE, READ, WRITE = range(3)
+ABORTED, COMPLETE, INCOMPLETE, TIMED_OUT, FAILED = range(5)
+
+# At home, a process asks whether it has migrated at most this often, and while it waits for a lock
+# at least this often (seconds).
+PROBE_INTERVAL, RECHECK_INTERVAL = 0.002, 0.25
+MIN_BUFFER, MAX_BUFFER = 128 << 10, 8 << 20
+# The host recognizes a process that signals keep from making progress only in an ordinary syscall.
+MAX_ABORTS = 8
+MAX_TIMEOUT = 1e6
+
+# When the process was last found at home; None while it is remote.
+home_at = float("-inf")
+spare_buffers = []
+
+
+def request(vector):
+    """Returns whether a host has accepted it."""
+    global home_at
+    try:
+        writev(QUEUE_FD, vector)
+    except OSError as error:
+        if error.errno == EBADF:
+            home_at = monotonic()
+        elif error.errno != EOPNOTSUPP:
+            raise
+        return False
+    home_at = None
+    return True
+
+
+def is_remote():
+    last = home_at
+    return last is None or monotonic() - last > PROBE_INTERVAL and request(())
+
+
+def time_left(deadline):
+    return None if deadline is None else max(deadline - monotonic(), 0)
+
+
+def acquire_briefly(lock, deadline):
+    limit = RECHECK_INTERVAL if deadline is None else min(time_left(deadline), RECHECK_INTERVAL)
+    return lock.acquire(True, limit)
+
+
+class Transfer:
+    """Acquires a semaphore. The subclasses then move a message, and release it."""
+
+    kind, buffer = ACQUIRE, b""
+
+    def __init__(self, lock, connection=None, slots=None):
+        self.lock, self.connection, self.slots = lock, connection, slots
+        self.words = words = memoryview(bytearray(80)).cast("q")
+        words[KIND], words[LOCK], words[SLOTS] = self.kind, lock.handle, slots.handle if slots else 0
+
+    def vector(self, timeout):
+        words = self.words
+        words[FD] = self.connection.fileno() if self.connection else -1
+        words[TIMEOUT_NS] = -1 if timeout is None else int(timeout * 1e9)
+        words[STATUS] = ABORTED
+        return [words, self.buffer]
+
+    def run(self, deadline=None):
+        """Returns False after a timeout."""
+        words, aborts = self.words, 0
+        try:
+            self.absorb()
+            while words[STATUS] != COMPLETE:
+                if words[STATUS] != FAILED and aborts < MAX_ABORTS and is_remote():
+                    if not request(self.vector(time_left(deadline))) and home_at is None:
+                        words[STATUS] = FAILED
+                    if words[STATUS] == TIMED_OUT:
+                        return False
+                    aborts = aborts + 1 if words[STATUS] == ABORTED else 0
+                    self.absorb()
+                elif words[IS_LOCKED]:
+                    return self.finish_natively(deadline)
+                else:
+                    words[IS_LOCKED] = acquire_briefly(self.lock, deadline)
+                    if not words[IS_LOCKED] and time_left(deadline) == 0:
+                        return False
+            words[IS_LOCKED] = 0
+            return True
+        finally:
+            if words[IS_LOCKED]:
+                self.lock.release()
+
+    def absorb(self):
+        """Accounts for the bytes of the last request."""
+
+    def finish_natively(self, deadline):
+        self.words[IS_LOCKED] = 0
+        return True
+
+
+class Write(Transfer):
+    kind, next_read = WRITE, None
+
+    def vector(self, timeout):
+        vector = super().vector(timeout)
+        # Other workers hold the lock briefly, but this one must not wait here for a task.
+        return vector + self.next_read.vector(0.002) if self.next_read else vector
+
+    def absorb(self):
+        if self.words[DONE]:
+            self.buffer = self.buffer[self.words[DONE] :]
+            self.words[REMAINING], self.words[DONE] = len(self.buffer), 0
+
+    def finish_natively(self, deadline):
+        while self.buffer:
+            self.buffer = self.buffer[write(self.connection.fileno(), self.buffer) :]
+        return True
+
+
+class Read(Transfer):
+    kind = READ
+
+    def __init__(self, *args):
+        super().__init__(*args)
+        self.data = bytearray()
+
+    def bounds(self):
+        """Where the message starts and ends in the data. Until that is known, the prefix ends there."""
+        field, start = (4, 12) if self.data[:4] == b"\xff\xff\xff\xff" else (0, 4)
+        size = int.from_bytes(self.data[field:start], "big") if len(self.data) >= start else 0
+        return start, start + size
+
+    def vector(self, timeout):
+        try:
+            self.buffer = self.buffer or spare_buffers.pop()
+        except IndexError:
+            self.buffer = bytearray(MIN_BUFFER)
+        # The next message of a similar size will fit.
+        size = len(self.data) + self.words[REMAINING]
+        if len(self.buffer) < min(size, MAX_BUFFER):
+            self.buffer = bytearray(min(2 * size, MAX_BUFFER))
+        return super().vector(timeout)
+
+    def absorb(self):
+        words = self.words
+        if words[DONE]:
+            self.data += memoryview(self.buffer)[: words[DONE]]
+            start, end = self.bounds()
+            words[REMAINING], words[DONE] = end - len(self.data), 0
+            if len(self.data) < start:
+                words[STATUS] = FAILED
+
+    def finish_natively(self, deadline):
+        if not self.data and deadline is not None and not self.connection.poll(time_left(deadline)):
+            return False
+        while missing := self.bounds()[1] - len(self.data):
+            part = read(self.connection.fileno(), min(missing, MIN_BUFFER))
+            if not part and len(self.data) in (0, self.bounds()[0]):
+                raise EOFError
+            if not part:
+                raise OSError("got end of file during message")
+            self.data += part
+        if self.slots:
+            self.slots.release()
+        return True
+
+    def message(self, deadline):
+        is_complete = self.run(deadline)
+        if self.buffer:
+            spare_buffers.append(self.buffer)
+        return memoryview(self.data)[self.bounds()[0] :] if is_complete else None
+
+
+class WorkerLoop:
+    """A pool's worker gets a task right after it puts a result, so one request does both."""
+
+    def __init__(self, reader=None, writer=None, max_tasks=None):
+        self.reader, self.writer, self.tasks_left = reader, writer, max_tasks or float("inf")
+        # The arguments of the next Read if one is certain, and that Read once it has started.
+        self.next_source = self.started = None
+
+
+loop = WorkerLoop()
+
+
+def receive_bytes(lock, connection, slots, deadline):
+    """Returns None after a timeout."""
+    is_locked = False
+    try:
+        is_locked = not is_remote() and acquire_briefly(lock, deadline)
+        if is_locked and not is_remote():
+            if deadline is not None and not connection.poll(time_left(deadline)):
+                return None
+            message = connection.recv_bytes()
+            if slots:
+                slots.release()
+            return message
+        transfer = Read(lock, connection, slots)
+        transfer.words[IS_LOCKED], is_locked = is_locked, False
+        return transfer.message(deadline)
+    finally:
+        if is_locked:
+            lock.release()
+
+
+def receive(loads, lock, connection, slots=None, deadline=None):
+    is_task = connection is loop.reader
+    if is_task and loop.started:
+        started, loop.started = loop.started, None
+        message = started.message(deadline)
+    else:
+        message = receive_bytes(lock, connection, slots, deadline)
+    if message is None:
+        raise sys.modules["queue"].Empty
+    item = loads(message)
+    if is_task:
+        loop.tasks_left -= 1
+        loop.next_source = item is not None and loop.tasks_left > 0 and (lock, connection, slots)
+    return item
+
+
+def send_bytes(lock, connection, message):
+    if not is_remote() or len(message) >= 1 << 31:
+        with lock:
+            return connection.send_bytes(message)
+    transfer = Write(lock, connection)
+    transfer.buffer = memoryview(pack("!i", len(message)) + message)
+    if connection is loop.writer and loop.next_source:
+        source, loop.next_source = loop.next_source, None
+        transfer.next_read = loop.started = Read(*source)
+    transfer.run()
+
+
+class View:
+    """An object with some attributes replaced. A queue's own methods run on it, and do the pickling."""
+
+    def __init__(self, original, **replaced):
+        self.__dict__.update(replaced, original=original)
+
+    def __getattr__(self, name):
+        return getattr(self.original, name)
+
+
+def plain_lock(lock, connection):
+    """Returns the lock's semaphore, unless a subclass has changed the lock or the framing."""
+    is_plain = type(connection) in connection_types and type(lock).__name__ == "Lock"
+    return getattr(lock, "_semlock", None) if is_plain else None
+
+
+def deadline_of(block, timeout):
+    return monotonic() if not block else None if timeout is None else monotonic() + timeout
+
+
+def is_plain_timeout(timeout):
+    # With green threads, a timed get lets the others run.
+    return timeout is None or timeout < MAX_TIMEOUT and not ("gevent" in sys.modules or "eventlet" in sys.modules)
+
+
+def simple_get(original, module):
+    def get(self):
+        lock = plain_lock(self._rlock, self._reader)
+        return receive(module._ForkingPickler.loads, lock, self._reader) if lock else original(self)
+
+    return get
+
+
+def simple_put(original, module):
+    def put(self, obj):
+        if lock := is_remote() and plain_lock(self._wlock, self._writer):
+            writer = View(self._writer, send_bytes=partial(send_bytes, lock, self._writer))
+            self = View(self, _wlock=None, _writer=writer)
+        return original(self, obj)
+
+    return put
+
+
+def queue_get(original, module):
+    def get(self, block=True, timeout=None):
+        reader = getattr(self._recv_bytes, "__self__", None)
+        lock = plain_lock(self._rlock, reader)
+        if not lock or self._closed or not is_plain_timeout(timeout):
+            return original(self, block, timeout)
+        loads = module._ForkingPickler.loads
+        return receive(loads, lock, reader, self._sem._semlock, deadline_of(block, timeout))
+
+    return get
+
+
+def queue_put(original, module):
+    def put(self, obj, block=True, timeout=None):
+        if is_remote() and is_plain_timeout(timeout):
+            slot = Transfer(self._sem._semlock)
+            self = View(self, _sem=View(self._sem, acquire=lambda *args: slot.run(deadline_of(*args))))
+        return original(self, obj, block, timeout)
+
+    return put
+
+
+def feeder(original, module):
+    def feed(buffer, notempty, send, write_lock, *args, **kwargs):
+        writer = getattr(send, "__self__", None)
+        if lock := plain_lock(write_lock, writer):
+            send = partial(send_bytes, lock, writer)
+            write_lock = View(lock, acquire=lambda: True, release=lambda: None)
+        return original(buffer, notempty, send, write_lock, *args, **kwargs)
+
+    return feed
+
+
+def joblib_methods(original, module):
+    def make_methods(self):
+        from multiprocessing.reduction import ForkingPickler
+
+        original(self)
+        locks = plain_lock(self._rlock, self._reader), plain_lock(self._wlock, self._writer)
+        if all(locks):
+            send = partial(send_bytes, locks[1], self._writer)
+            writer = View(self._writer, send_bytes=send, send=lambda it: send(ForkingPickler.dumps(it)))
+            view = View(self, _wlock=None, _writer=writer)
+            original(view)
+            self.get, self.put = partial(receive, ForkingPickler.loads, locks[0], self._reader), view.put
+
+    return make_methods
+
+
+def worker(original, module):
+    def run(*args, **kwargs):
+        global loop
+        if not kwargs and hasattr(args[0], "_reader"):
+            loop = WorkerLoop(args[0]._reader, getattr(args[1], "_writer", None), *args[4:5])
+        return original(*args, **kwargs)
+
+    return run
+
+
+# The private names that the known versions of the replaced functions use.
+KNOWN_NAMES = set(
+    """_ExceptionWithTraceback _ForkingPickler _base _buffer _closed _helper_reraises_exception _notempty
+    _poll _reader _recv _recv_bytes _reducers _rlock _sem _send _sendback_result _sentinel _start_thread
+    _thread _wlock _writer""".split()
+)
+WRITERS = [("SimpleQueue", "put", simple_put), ("Queue", "_feed", feeder)]
+QUEUES = [("SimpleQueue", "get", simple_get), ("Queue", "get", queue_get), ("Queue", "put", queue_put)]
+# For each module: the class, if any, the function, and what wraps it.
+PATCHES = {
+    "concurrent.futures.process": [("", "_process_worker", worker)],
+    "joblib.externals.loky.backend.queues": WRITERS,
+    "joblib.pool": [("CustomizablePicklingQueue", "_make_methods", joblib_methods)],
+    "loky.backend.queues": WRITERS,
+    "multiprocess.pool": [("", "worker", worker)],
+    "multiprocess.queues": QUEUES + WRITERS,
+    "multiprocessing.pool": [("", "worker", worker)],
+    "multiprocessing.queues": QUEUES + WRITERS,
+}
+connection_types = set()
+
+
+def patch(module):
+    """Leaves the functions of an unknown version alone."""
+    for package in "multiprocessing", "multiprocess":
+        connection_types.add(getattr(sys.modules.get(package + ".connection"), "Connection", None))
+    for cls, name, wrap in PATCHES[module.__name__]:
+        owner = getattr(module, cls, None) if cls else module
+        original = getattr(owner, name, None)
+        code = name in getattr(owner, "__dict__", ()) and getattr(original, "__code__", None)
+        if not code or not {it for it in code.co_names if it[0] == "_" != it[-1]} <= KNOWN_NAMES:
+            continue
+        if wrap is not feeder:
+            setattr(owner, name, wraps(original)(wrap(original, module)))
+        elif code.co_varnames[2:4] == ("send_bytes", "writelock"):
+            setattr(owner, name, staticmethod(wraps(original)(wrap(original, module))))

@@ -1,0 +1,151 @@
+//! The syscall with which the Python hook has its deputy operate a `multiprocessing` queue.
+//!
+//! It is `writev` on an impossible fd, so that Python needs no `ctypes`, and gets `EBADF` at home
+//! and from the hosts of earlier releases. The vector has a [`Transfer`] and its buffer for each
+//! transfer, and only the last one may read. The result is 0.
+
+use std::mem::offset_of;
+
+use super::memory::{Fault, GuestMemory, word64};
+use super::unpack::{Copy, Count, Unpack, When};
+use super::{Forward, Portion, nr, segments};
+use crate::sys::stub::stage::request::{Operation, Status, Transfer};
+use crate::wire::channel::Request;
+
+const FD: i32 = -0x6d6f71;
+const MAX_TRANSFERS: u64 = 2;
+/// How much of a message home buffers.
+const MAX_CAPACITY: u64 = 8 << 20;
+const TRANSFER_LEN: usize = size_of::<Transfer>();
+
+pub(crate) fn is_queue_call(nr: u64, args: &[u64; 6]) -> bool {
+    nr == nr::WRITEV && args[0] as i32 == FD
+}
+
+struct Part {
+    transfer: Transfer,
+    /// The guest's addresses of the transfer and of its data.
+    address: u64,
+    buffer: u64,
+}
+
+pub(crate) struct QueueCall(Vec<Part>);
+
+impl QueueCall {
+    /// Returns `None` if it is malformed.
+    pub fn parse(
+        &[_, vector, count, ..]: &[u64; 6],
+        memory: &dyn GuestMemory,
+    ) -> Option<QueueCall> {
+        let vector = (count <= 2 * MAX_TRANSFERS).then(|| segments(memory, vector, count))??;
+        let mut parts = Vec::new();
+        for &[(address, len), (buffer, capacity)] in vector.as_chunks().0 {
+            let bytes = memory.read_vec(address, TRANSFER_LEN).ok()?;
+            let transfer = Transfer {
+                capacity: capacity.min(MAX_CAPACITY),
+                done: 0,
+                // The stub of an earlier release leaves this unchanged.
+                status: Status::Failed as u64,
+                ..Transfer::from_words(std::array::from_fn(|index| word64(&bytes, 8 * index)))
+            };
+            let is_valid = match transfer.kind {
+                Transfer::ACQUIRE | Transfer::READ => 2 * (parts.len() + 1) == vector.len(),
+                kind => kind == Transfer::WRITE,
+            };
+            if !is_valid || len != TRANSFER_LEN as u64 {
+                return None;
+            }
+            parts.push(Part {
+                transfer,
+                address,
+                buffer,
+            });
+        }
+        Some(QueueCall(parts))
+    }
+
+    pub fn fds(&self) -> impl Iterator<Item = i32> {
+        let transfers = self.0.iter().map(|part| part.transfer);
+        transfers
+            .filter(|it| it.kind != Transfer::ACQUIRE)
+            .map(|it| it.fd as i32)
+    }
+
+    pub fn semaphores(&self) -> impl Iterator<Item = u64> {
+        let slots = self
+            .0
+            .iter()
+            .map(|part| part.transfer.slots)
+            .filter(|at| *at != 0);
+        self.0.iter().map(|part| part.transfer.lock).chain(slots)
+    }
+
+    /// The size of the buffer that it needs at home.
+    pub fn staging_len(&self) -> u64 {
+        let len = |part: &Part| TRANSFER_LEN as u64 + part.transfer.capacity.next_multiple_of(8);
+        self.0.iter().map(len).sum()
+    }
+
+    /// The buffer at `base` gets the data to write, the transfers, and the data that is read.
+    pub fn forward(&self, memory: &dyn GuestMemory, base: u64) -> Result<Forward, Fault> {
+        let (mut input, mut transfers, mut copies) = (Vec::new(), Vec::new(), Vec::new());
+        let mut output = |from, to, max, count| {
+            copies.push(Copy {
+                from,
+                to,
+                max,
+                count,
+                skip: 0,
+                when: When::Success,
+                lenient: false,
+            })
+        };
+        let mut out_max = 0;
+        for &Part {
+            transfer,
+            address,
+            buffer,
+        } in &self.0
+        {
+            let start = transfers.len();
+            transfers.extend_from_slice(transfer.to_words().map(u64::to_le_bytes).as_flattened());
+            output(start, address, TRANSFER_LEN as u64, Count::All);
+            if transfer.kind == Transfer::WRITE {
+                input.append(&mut memory.read_vec(buffer, transfer.capacity as usize)?);
+            } else {
+                let offset = start + offset_of!(Transfer, done);
+                out_max = transfer.capacity;
+                output(
+                    transfers.len(),
+                    buffer,
+                    out_max,
+                    Count::At { offset, width: 8 },
+                );
+            }
+        }
+        input.resize(input.len().next_multiple_of(8), 0);
+        let request = Request {
+            in_len: (input.len() + transfers.len()) as u64,
+            in_ptr: base,
+            out_ptr: base + input.len() as u64,
+            out_fixed: transfers.len() as u64,
+            out_max,
+            ..Request::of(Operation::Queue {
+                count: self.0.len() as u64,
+                data: base,
+            })
+        };
+        input.append(&mut transfers);
+        let unpack = Unpack {
+            copies,
+            ..Unpack::default()
+        };
+        Ok(Forward {
+            request,
+            input,
+            base,
+            unpack,
+            step: Portion::Only,
+        })
+    }
+}
