@@ -15,7 +15,7 @@ use std::sync::Arc;
 use crate::image::areas;
 use crate::image::commons::Present;
 use crate::image::fetch::Parts;
-use crate::image::inherited::Digests;
+use crate::image::inherited::{Digests, Inherited};
 use crate::image::marks::Mark;
 use crate::image::ranges::{Range, common, minus, push, sorted, total, union, within};
 use crate::image::send::{Provenance, Sender};
@@ -145,6 +145,20 @@ impl Copier {
     /// Whether the receiver is distant: contents are packed while that is faster.
     pub fn set_distant(&mut self, distant: bool) {
         self.squeeze = distant.then(Squeeze::default);
+    }
+
+    /// Compresses from the first batch on, until the link has been measured.
+    pub(crate) fn assume_slow_link(&mut self) {
+        self.squeeze = Some(Squeeze::for_slow_link());
+    }
+
+    /// Returns the bytes sent.
+    pub(crate) fn send_inherited(
+        &mut self,
+        pages: &Inherited,
+        out: &mut impl Write,
+    ) -> io::Result<u64> {
+        pages.send(out, self.squeeze.as_mut())
     }
 
     /// Whether the receiver can have contents of files come when they are needed.

@@ -28,6 +28,7 @@ pub mod digest;
 pub mod eager;
 mod executable;
 pub mod fetch;
+pub(crate) mod file_stream;
 pub(crate) mod inherited;
 mod late;
 pub mod own;

@@ -37,7 +37,7 @@ pub const BUILT: [&[u8]; 5] = [
 ];
 /// Of so many files one move asks, and so many bytes it brings for the shelf.
 const MANY: usize = 256;
-const BROUGHT: u64 = 64 << 20;
+pub(crate) const BROUGHT: u64 = 64 << 20;
 /// Bytes of a file that are passed on at once.
 const PART: usize = 256 << 10;
 
@@ -173,7 +173,17 @@ pub fn give(
     asked: Vec<Candidate>,
     open: impl Fn(&FileArea) -> Option<File>,
 ) -> io::Result<(Vec<Candidate>, u64)> {
-    let answers: Vec<Has> = read_frame(conn, LIMIT)?;
+    let answers = read_frame(conn, LIMIT)?;
+    give_wanted(conn, asked, answers, open)
+}
+
+/// The rest of [`give`], once the answers have been read.
+pub(super) fn give_wanted(
+    conn: &mut impl Write,
+    asked: Vec<Candidate>,
+    answers: Vec<Has>,
+    open: impl Fn(&FileArea) -> Option<File>,
+) -> io::Result<(Vec<Candidate>, u64)> {
     let (mut there, mut bytes) = (Vec::new(), 0);
     for (candidate, has) in asked.into_iter().zip(answers) {
         if has == Has::Wants {
@@ -203,10 +213,7 @@ pub fn take(
     (asked, home): (Vec<Candidate>, Ipv4Addr),
     shelf: &mut impl Shelf,
 ) -> io::Result<Vec<(FileArea, Backing)>> {
-    if asked.len() > MANY || asked.iter().any(|one| one.file.home != home) {
-        let why = "the mapped files belong to another process";
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
-    }
+    check_candidates(&asked, home)?;
     let (mut here, mut wanted, mut answers) = (Vec::new(), Vec::new(), Vec::new());
     let mut room = BROUGHT;
     for Candidate { area, file, end } in asked {
@@ -236,6 +243,14 @@ pub fn take(
         }
     }
     Ok(here)
+}
+
+pub(crate) fn check_candidates(asked: &[Candidate], home: Ipv4Addr) -> io::Result<()> {
+    if asked.len() > MANY || asked.iter().any(|one| one.file.home != home) {
+        let why = "the mapped files belong to another process";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    Ok(())
 }
 
 /// Reads exactly so many bytes; `put` gets each part and its offset.

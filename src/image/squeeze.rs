@@ -31,6 +31,14 @@ pub struct Squeeze {
 }
 
 impl Squeeze {
+    /// Assumes 100 Mbit/s until the link has been measured.
+    pub(super) fn for_slow_link() -> Squeeze {
+        Squeeze {
+            link: 80.0,
+            ..Squeeze::default()
+        }
+    }
+
     /// Whether the next batch is to be packed.
     pub fn packs(&mut self) -> bool {
         self.tries = false;

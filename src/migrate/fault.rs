@@ -69,8 +69,14 @@ pub const FAMILY_POINTS: &[&str] = &["fork.home", "fork.here", "exec.image", "ex
 /// Those of a young process that moves into the place of a guest: it runs on at home then.
 pub const YOUNG_POINTS: &[&str] = &["young.ready", "young.image", "young.built"];
 
-/// Those of the transfer of inherited memory, before the verdict.
-const INHERITED_POINTS: &[&str] = &["inherited.send", "inherited.receive", "inherited.forked"];
+/// Those of the transfer of inherited memory and of libraries, before the image.
+const SHARING_POINTS: &[&str] = &[
+    "inherited.send",
+    "inherited.receive",
+    "inherited.forked",
+    "libraries.send",
+    "libraries.receive",
+];
 
 /// The target has closed the previous owner's channels.
 pub const RELEASED_POINT: &str = "target.released";
@@ -147,7 +153,7 @@ pub fn point(name: &'static str) -> io::Result<()> {
             POINTS,
             FAMILY_POINTS,
             YOUNG_POINTS,
-            INHERITED_POINTS,
+            SHARING_POINTS,
             FREEZE_POINTS,
             LATE_POINTS,
             SAVE_POINTS,

@@ -23,16 +23,21 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Optimization;
+use crate::image::copier::Copier;
 use crate::image::digest::{Digest, Key};
 use crate::image::inherited::{Digests, Inherited};
-use crate::migrate::fault;
+use crate::migrate::route::Route;
 use crate::migrate::source::{self, FRAME_LIMIT, Takes};
+use crate::migrate::{fault, libraries};
+use crate::sys::pagemap::MIN_INHERITED;
 use crate::wire::extension::{Features, Incoming, Message};
 use crate::wire::frame::{read_payload, write_frame};
 use crate::wire::node::{Built, Offer, Opening, Verdict};
 use crate::wire::refusal::Refusal;
 
 const ANNOUNCED: u64 = 1;
+/// On a LAN, less is sent in the time that sharing takes to set up.
+const MIN_ON_NETWORK: u64 = 2 << 20;
 
 /// Append variants only.
 #[derive(Serialize, Deserialize)]
@@ -79,17 +84,25 @@ pub(super) struct Accepted {
     pub(super) shares: bool,
 }
 
-/// Like [`source::offer`], and announces the inherited memory of local process `pid`.
+/// Like [`source::offer`], and announces the extensions and the inherited memory of local process `pid`.
 pub(crate) fn offer(
     conn: &mut TcpStream,
     mut opening: Opening,
     pid: i32,
+    route: Route,
 ) -> Result<Offered, Refusal> {
+    let min_bytes = match route {
+        Route::Loopback => MIN_INHERITED,
+        _ => MIN_ON_NETWORK,
+    };
+    if let Opening::Migrate(offer) = &mut opening {
+        offer.bytes |= libraries::ANNOUNCED;
+    }
     // A program that has yet to start has no size.
     if let Opening::Migrate(offer) = &mut opening
-        && offer.bytes > 0
+        && offer.bytes > libraries::ANNOUNCED
         && Optimization::WorkerTemplates.is_enabled()
-        && let Ok(Some(inherited)) = Inherited::find(pid)
+        && let Ok(Some(inherited)) = Inherited::find(pid, min_bytes)
     {
         offer.bytes |= ANNOUNCED;
         fault::point("source.offer")?;
@@ -108,7 +121,7 @@ impl Offered {
     pub(super) fn complete(
         self,
         conn: &mut TcpStream,
-        is_distant: bool,
+        copier: &mut Copier,
     ) -> Result<Accepted, Refusal> {
         let mut accepted = Accepted::default();
         let inherited = match self {
@@ -123,7 +136,7 @@ impl Offered {
                 }
                 Incoming::Extension(ToSource::SendPages) => {
                     fault::point("inherited.send")?;
-                    accepted.bytes_sent += inherited.send(conn, is_distant)?;
+                    accepted.bytes_sent += copier.send_inherited(&inherited, conn)?;
                 }
                 Incoming::Extension(ToSource::Wait) => {}
                 Incoming::Extension(ToSource::Shares) => accepted.shares = true,

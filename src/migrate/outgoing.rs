@@ -12,11 +12,12 @@ use crate::image::fetch::Parts;
 use crate::image::marks::Mark;
 use crate::image::ranges::{self, Range};
 use crate::image::shelved::Candidate;
-use crate::image::{Meta, eager, layout};
-use crate::migrate::fault;
+use crate::image::{Area, Meta, eager, layout};
 use crate::migrate::inherited::{self, Offered};
 use crate::migrate::rounds::{LITTLE, Next, Rounds, WORTHWHILE};
+use crate::migrate::route::Route;
 use crate::migrate::source::{Toll, reason};
+use crate::migrate::{fault, libraries};
 use crate::sys::pagemap::PAGE;
 use crate::sys::writes::WriteWatch;
 use crate::sys::{procfs, socket};
@@ -123,6 +124,7 @@ pub struct Outgoing {
     late: Late,
     /// The receiver will answer the next image with the digests of its inherited memory.
     expects_digests: bool,
+    is_distant: bool,
 }
 
 /// Most ranges that home is said to have.
@@ -138,6 +140,7 @@ impl Outgoing {
             rounds: fresh(),
             late: Late::Never,
             expects_digests: false,
+            is_distant: false,
         }
     }
 
@@ -166,6 +169,7 @@ impl Outgoing {
             rounds: fresh(),
             late: Late::Never,
             expects_digests: false,
+            is_distant: false,
         }
     }
 
@@ -200,10 +204,7 @@ impl Outgoing {
 
     /// Whether the network to the receiver may be slow: memory is packed then, while that is faster.
     pub fn set_distant(&mut self, conn: &TcpStream, distant: bool) -> io::Result<()> {
-        log::debug!(
-            "migration: adaptive compression is {}",
-            if distant { "on" } else { "off" }
-        );
+        self.is_distant = distant;
         self.copier.set_distant(distant);
         // What waits in the kernel when the process stops, it waits for.
         socket::keep_little(conn)
@@ -211,7 +212,7 @@ impl Outgoing {
 
     /// Whether the network to the receiver may be slow.
     pub fn is_distant(&self) -> bool {
-        self.copier.is_distant()
+        self.is_distant
     }
 
     /// Whether there can be rounds before the process stops.
@@ -224,9 +225,15 @@ impl Outgoing {
         &mut self,
         conn: &mut TcpStream,
         offered: Offered,
+        route: Route,
         late: Late,
     ) -> Result<(), Refusal> {
-        let accepted = offered.complete(conn, self.is_distant())?;
+        match route {
+            Route::Loopback => {}
+            Route::Network => self.copier.set_distant(true),
+            Route::ProbablySlow => self.copier.assume_slow_link(),
+        }
+        let accepted = offered.complete(conn, &mut self.copier)?;
         self.sent.bytes += accepted.bytes_sent;
         self.expects_digests = accepted.shares;
         self.set_fetches(accepted.takes.files);
@@ -251,10 +258,15 @@ impl Outgoing {
         fault::point("source.files")?;
         if !files.is_empty() {
             write_frame(conn, &Stage::Files(files.clone()))?;
-            let given = self.copier.shelve(conn, files);
+            let given = libraries::serve(conn, &mut self.copier, files);
             self.sent.bytes += given.map_err(|error| reason(conn, error))?;
         }
         Ok(())
+    }
+
+    /// The memory that the receiver needs for copies of mapped files, after `ask_for`.
+    pub(crate) fn file_bytes(&self, areas: &[Area]) -> u64 {
+        self.copier.file_bytes(areas)
     }
 
     /// Sends memory while its process runs on, until it is better stopped; none if what is written is not known. `sketch` gives its image

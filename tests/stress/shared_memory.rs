@@ -37,6 +37,7 @@ fn litmus_tests_under_shake() {
 #[test]
 fn litmus_tests_as_an_ordinary_user_on_an_old_kernel() {
     Setup {
+        logs_requests: false,
         unprivileged: true,
         old_kernel: true,
         shake_ms: None,

@@ -34,11 +34,20 @@ impl Control {
 
     /// Looks up a mapped file or a segment in the node's cache.
     pub fn contents(&mut self, file: &HomeFile) -> Option<File> {
-        self.found = None;
-        self.send_to_mosd(&ToMosd::Contents { file: file.clone() });
         let timeout = file
             .segment_len()
             .map_or(LOOKUP_TIMEOUT, |_| SEGMENT_TIMEOUT);
+        self.contents_within(file, timeout)
+    }
+
+    /// Like [`Control::contents`], for a process that runs elsewhere meanwhile.
+    pub(crate) fn await_contents(&mut self, file: &HomeFile) -> Option<File> {
+        self.contents_within(file, SEGMENT_TIMEOUT)
+    }
+
+    fn contents_within(&mut self, file: &HomeFile, timeout: Duration) -> Option<File> {
+        self.found = None;
+        self.send_to_mosd(&ToMosd::Contents { file: file.clone() });
         let found = self.read_until(timeout, |control| {
             Ok(control.found.take_if(|(found, _)| found == file))
         });

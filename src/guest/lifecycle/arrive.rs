@@ -1,7 +1,6 @@
 //! Receives a migrating process: admits it, restores it, and takes over its deputies.
 
-use std::fs::File;
-use std::io::{self, PipeWriter};
+use std::io;
 use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
@@ -9,19 +8,19 @@ use std::sync::{Arc, Mutex};
 use crate::guest::control::Control;
 use crate::guest::host::{Host, Inbox, cpu_mismatch, filter};
 use crate::guest::ipc::Ipc;
+use crate::guest::lifecycle::libraries::Libraries;
 use crate::guest::lifecycle::start::{StartAt, StartFrom, start_threads};
-use crate::guest::mm::{FetchLock, Memory, Paging};
+use crate::guest::mm::{Memory, Paging};
 use crate::guest::task::{Task, Thread};
 use crate::guest::{Guest, rollback};
 use crate::image::backing::AtHand;
 use crate::image::inherited::Store;
 use crate::image::restore::{Built, GuestBuilder};
-use crate::image::shelved::Shelf;
 use crate::image::{FileArea, HomeId, Meta, Moment, layout, seed, shelved};
 use crate::migrate::outgoing::Stage;
 use crate::migrate::rounds::MOST_STAGES;
 use crate::migrate::source::FRAME_LIMIT;
-use crate::migrate::{fault, inherited, limit_silence, target};
+use crate::migrate::{fault, inherited, libraries, limit_silence, target};
 use crate::sys::backing::Backing;
 use crate::sys::errno::is_gone;
 use crate::sys::ids::Pid;
@@ -29,7 +28,7 @@ use crate::sys::missing::Device;
 use crate::sys::unix::{SIGCHLD, SignalFd};
 use crate::sys::{holes, namespace, process};
 use crate::wire::client::{Client, Welcome};
-use crate::wire::control::{HomeFile, ToMosd};
+use crate::wire::control::ToMosd;
 use crate::wire::frame::{read_frame, write_frame};
 use crate::wire::node::{Built as BuildResult, HOST_GID, Offer, Started, Verdict};
 use crate::wire::unreached;
@@ -43,31 +42,6 @@ pub fn become_user(uid: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// The node's cache of mapped files. A pool's files are worth caching from its second worker on.
-struct NodeCache<'a> {
-    control: &'a Mutex<Control>,
-    has_siblings: bool,
-    /// Only the first large miss takes a lock, so that the source waits only once.
-    has_waited: bool,
-    lock: Option<FetchLock>,
-}
-
-impl Shelf for NodeCache<'_> {
-    fn find(&mut self, file: &HomeFile) -> (Option<File>, bool) {
-        let (mut contents, is_popular) = self.control.find(file);
-        if contents.is_none() && file.size >= FetchLock::MIN_SIZE && !self.has_waited {
-            let lock = FetchLock::acquire(self.control, file);
-            contents = self.control.find(file).0;
-            (self.has_waited, self.lock) = (true, lock.filter(|_| contents.is_none()));
-        }
-        (contents, is_popular || self.has_siblings)
-    }
-
-    fn keep(&mut self, file: &HomeFile, contents: &Backing) {
-        self.control.keep(file, contents);
-    }
-}
-
 /// `cached_files` gets the mapped files that this node already has.
 fn receive_image(
     conn: &mut TcpStream,
@@ -79,12 +53,10 @@ fn receive_image(
 ) -> io::Result<(Meta, Built, Vec<u8>)> {
     let (mut restored, mut mail) = (None, Vec::new());
     let has_siblings = forked.as_ref().is_some_and(|it| it.has_siblings);
-    let (mut store, mut turn) = forked.map(|it| (it.store, it.turn)).unzip();
+    let mut store = forked.map(|it| it.store);
     for _ in 0..MOST_STAGES {
         target::await_word(conn, control)?;
-        let stage = read_frame(conn, FRAME_LIMIT)?;
-        let _turn = turn.take().filter(|_| matches!(stage, Stage::Files(_)));
-        match stage {
+        match read_frame(conn, FRAME_LIMIT)? {
             Stage::Early(meta) => {
                 fault::point("target.round")?;
                 meta.program.check_sketch()?;
@@ -114,13 +86,17 @@ fn receive_image(
             }
             Stage::Mail(part) => mail.extend(part),
             Stage::Files(asked) if restored.is_none() && cached_files.is_empty() => {
-                let mut cache = NodeCache {
+                let (home, can_page) = (offer.home, device.is_some() && holes::stay());
+                let cache = Libraries {
                     control,
+                    home,
+                    can_page,
                     has_siblings,
-                    has_waited: false,
-                    lock: None,
                 };
-                *cached_files = shelved::take(conn, (asked, offer.home), &mut cache)?;
+                *cached_files = match libraries::is_announced(offer) {
+                    true => cache.obtain(conn, asked)?,
+                    false => shelved::take(conn, (asked, home), &mut &*control)?,
+                };
             }
             Stage::Files(_) => return Err(invalid("mapped files received out of order")),
         }
@@ -197,8 +173,6 @@ pub struct Arrival {
 /// What a host has from its fork server.
 pub(super) struct Forked {
     pub(super) store: Store,
-    /// The server delays the next host until this is closed, so that only one fills the file cache.
-    pub(super) turn: PipeWriter,
     pub(super) has_siblings: bool,
 }
 

@@ -252,18 +252,15 @@ impl Server {
             let _ = caller.write_all(&[OTHER_DATA]);
             return Ok(self);
         };
-        let (done, turn) = io::pipe()?;
-        let ((mut server, done), pid) = fork_with((self, done), |(server, done)| {
+        let (mut server, pid) = fork_with(self, |server| {
             let forked = Forked {
                 store: server.store,
-                turn,
                 has_siblings: !server.hosts.is_empty(),
             };
-            drop((server.listener, server.pagemap, server.hosts, done));
+            drop((server.listener, server.pagemap, server.hosts));
             host(take_connection(caller, offer, forked)?)
         })?;
         server.hosts.extend(process::pidfd_open(pid));
-        socket::wait_readable(&done, REQUEST_TIMEOUT)?;
         Ok(server)
     }
 

@@ -11,6 +11,7 @@ mod exit;
 pub mod fork_server;
 mod idle_host;
 mod leave;
+mod libraries;
 mod loader;
 mod pre_copy;
 mod spawner;

@@ -16,6 +16,7 @@ use crate::migrate::inherited::{self, Offered};
 use crate::migrate::limit_silence;
 use crate::migrate::outgoing::{Late, Outgoing, worthwhile};
 use crate::migrate::rounds::PATIENCE_AWAY;
+use crate::migrate::route::Route;
 use crate::sys::ids::Pid;
 use crate::sys::poll::Source;
 use crate::sys::procfs;
@@ -35,6 +36,7 @@ pub struct Outbound {
     to_home: bool,
     is_distant: bool,
     offered: Offered,
+    route: Route,
     post_copy: Late,
 }
 
@@ -44,12 +46,15 @@ impl Outbound {
         if to_home {
             mm.unstash(&mut task.current(task.idle_thread().unwrap_or(ThreadIndex::FIRST)))?;
         }
+        let began = Instant::now();
         let (mut conn, is_distant) = match task.control().client()? {
             client if to_home => client.connect_to_return(node),
             client => client.connect_to_send(node, task.home().node),
         }?;
+        let route = Route::estimate(node, began);
         limit_silence(&conn)?;
-        let offered = inherited::offer(&mut conn, opening(task, to_home)?, task.live_tid().0)?;
+        let offered =
+            inherited::offer(&mut conn, opening(task, to_home)?, task.live_tid().0, route)?;
         // Memory at home is overwritten from now on. If all deputies are busy, rollback has already
         // ended.
         if to_home && let Some(index) = task.idle_thread() {
@@ -64,6 +69,7 @@ impl Outbound {
             to_home,
             is_distant,
             offered,
+            route,
             post_copy,
         })
     }
@@ -72,7 +78,7 @@ impl Outbound {
     pub fn begin(mut self, sender: &mut Outgoing) -> Result<TcpStream, Refusal> {
         sender.begin(self.tid.0, self.to_home);
         sender.set_distant(&self.conn, self.is_distant)?;
-        sender.negotiate(&mut self.conn, self.offered, self.post_copy)?;
+        sender.negotiate(&mut self.conn, self.offered, self.route, self.post_copy)?;
         Ok(self.conn)
     }
 }

@@ -20,6 +20,7 @@ use crate::migrate::inherited::{self, Offered};
 use crate::migrate::mirror::mirrored_all;
 use crate::migrate::outgoing::{Late, Outgoing, worthwhile};
 use crate::migrate::rounds::PATIENCE_HOME;
+use crate::migrate::route::Route;
 use crate::migrate::source::{self, Rest};
 use crate::migrate::{fault, limit_silence};
 use crate::sys::smaps::Noted;
@@ -73,6 +74,7 @@ fn try_out(
     let (taken, mut views) = ask(job, warden, client, program, asks)?;
     let mut begun = Begun::default();
     let mut departure = Departure::begin(job, (here, needs), taken, warden, &mut begun)?;
+    departure.check_room(client, &views)?;
     departure.send_while_it_runs(warden, &mut begun, &views)?;
     let since = Instant::now();
     let Held { mut threads, areas } = departure.stop(warden, begun, &mut views)?;
@@ -101,7 +103,7 @@ impl<'a> Departure<'a> {
     fn begin(
         job: &'a OutJob,
         (here, needs): (Welcome, Cpu),
-        (mut conn, distant, offered): Taken,
+        (mut conn, distant, offered, route): Taken,
         warden: &mut UnixStream,
         begun: &mut Begun,
     ) -> Result<Departure<'a>, Refusal> {
@@ -110,7 +112,7 @@ impl<'a> Departure<'a> {
         let mut outgoing = Outgoing::from_home(job.pid, watch);
         outgoing.set_distant(&conn, distant)?;
         let late = Late::beyond(PATIENCE_HOME).only_if(!starts);
-        outgoing.negotiate(&mut conn, offered, late)?;
+        outgoing.negotiate(&mut conn, offered, route, late)?;
         let files = shelved::candidates(job.pid, &areas::areas(job.pid)?, here.address);
         outgoing.ask_for(&mut conn, files)?;
         let huge = match outgoing.is_watched() {
@@ -128,6 +130,31 @@ impl<'a> Departure<'a> {
             huge,
             noted: sketch::noted_early(job.pid)?,
         })
+    }
+
+    /// Placement counts resident memory only, but the target needs a copy of most mapped files.
+    fn check_room(&self, client: &mut Client, views: &Views) -> Result<(), Refusal> {
+        const NEGLIGIBLE_MB: u64 = 64;
+        let mut areas = areas::areas(self.job.pid)?;
+        let mapped = areas.iter().filter(|area| area.file.is_some());
+        if mapped.map(Area::len).sum::<u64>() >> 20 < NEGLIGIBLE_MB {
+            return Ok(());
+        }
+        shared::mark(self.job.pid, &mut areas, self.job.filters);
+        views.mark_refused(&mut areas);
+        let needed_mb = self.outgoing.file_bytes(&areas) >> 20;
+        match client
+            .resolve(&self.job.node.to_string())
+            .map(|node| node.load)
+        {
+            Ok(Some((load, _))) if needed_mb > NEGLIGIBLE_MB.max(load.mem_free.into()) => {
+                Err(Refusal::lasting(format!(
+                    "its mapped files need {needed_mb} MB, but the target node has {} MB free",
+                    load.mem_free
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn send_while_it_runs(
@@ -323,15 +350,17 @@ fn offer_of(
 }
 
 /// A connection to a node that takes the process, whether that is distant, and its answer.
-type Taken = (TcpStream, bool, Offered);
+type Taken = (TcpStream, bool, Offered, Route);
 
 /// Asks the node whether it takes the process.
 fn offer(job: &OutJob, offer: Offer, client: &mut Client) -> Result<Taken, Refusal> {
     fault::point("source.connect")?;
+    let began = Instant::now();
     let (mut conn, distant) = client.connect_to_send(job.node, offer.home)?;
+    let route = Route::estimate(job.node, began);
     limit_silence(&conn)?;
-    let offered = inherited::offer(&mut conn, Opening::Migrate(offer), job.pid)?;
-    Ok((conn, distant, offered))
+    let offered = inherited::offer(&mut conn, Opening::Migrate(offer), job.pid, route)?;
+    Ok((conn, distant, offered, route))
 }
 
 /// Where the node at the other end is reached from here.

@@ -1,5 +1,6 @@
 //! What the receiver of a process needs of the files that it maps, and has of them.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
@@ -10,8 +11,8 @@ use super::{Copier, Files, SentFile, Stamp, shifted};
 use crate::image::areas::is_for_monitors;
 use crate::image::ranges::{Range, common, minus, total, union};
 use crate::image::send::{Provenance, Sender};
-use crate::image::shelved::{self, Candidate};
-use crate::image::{Area, FileArea, Kind, layout};
+use crate::image::shelved::{self, Candidate, Has};
+use crate::image::{Area, FileArea, Kind, file_stream, layout};
 use crate::sys::pagemap::{Pagemap, Want};
 use crate::sys::unseen;
 
@@ -39,6 +40,44 @@ impl Copier {
         let (there, bytes) = shelved::give(conn, asked, open)?;
         self.shelved = there;
         Ok(bytes)
+    }
+
+    /// Like [`Copier::shelve`], once the answers have been read.
+    pub(crate) fn on_cached(
+        &mut self,
+        conn: &mut impl Write,
+        asked: Vec<Candidate>,
+        answers: Vec<Has>,
+    ) -> io::Result<u64> {
+        let bytes;
+        (self.shelved, bytes) = shelved::give_wanted(conn, asked, answers, open)?;
+        Ok(bytes)
+    }
+
+    /// Sends the start of a file for the receiver's cache. Returns the bytes sent.
+    pub(crate) fn send_file(
+        &mut self,
+        conn: &mut impl Write,
+        file: &FileArea,
+        len: u64,
+    ) -> io::Result<u64> {
+        file_stream::send(conn, open(file), len, self.squeeze.as_mut())
+    }
+
+    /// The memory that the receiver needs for the files that it neither has nor pages in on demand.
+    pub(crate) fn file_bytes(&self, areas: &[Area]) -> u64 {
+        let (fetched, mut mapped) = (self.fetched(areas), BTreeMap::new());
+        for (area, file) in self.unshelved(areas) {
+            if !fetched.iter().any(|it| it.is_of(file)) {
+                *mapped.entry(&file.path).or_insert(0) += area.len();
+            }
+        }
+        // A mapping may cover holes, or extend far beyond the end of its file.
+        let allocated = |path| fs::metadata(path).map_or(0, |it| it.blocks() * 512);
+        mapped
+            .into_iter()
+            .map(|(path, len)| len.min(allocated(path)))
+            .sum()
     }
 
     /// The path of a file on the receiver's shelf whose contents there no longer do for a process with these areas.

@@ -19,7 +19,7 @@ use crate::image::send::{Provenance, Sender};
 use crate::image::squeeze::Squeeze;
 use crate::image::{Area, Kind, areas};
 use crate::sys::mem::ProcMem;
-use crate::sys::pagemap::{MIN_INHERITED, PAGE, Pagemap, Want};
+use crate::sys::pagemap::{PAGE, Pagemap, Want};
 use crate::sys::{locked, procfs};
 
 pub(crate) use store::Store;
@@ -50,9 +50,9 @@ pub(crate) struct Inherited {
 }
 
 impl Inherited {
-    /// `None` if there are too few to be worth a store.
-    pub(crate) fn find(pid: i32) -> io::Result<Option<Inherited>> {
-        if procfs::own_bytes(pid)? < MIN_INHERITED {
+    /// `None` if they have less than `min_bytes`.
+    pub(crate) fn find(pid: i32, min_bytes: u64) -> io::Result<Option<Inherited>> {
+        if procfs::own_bytes(pid)? < min_bytes {
             return Ok(None);
         }
         let (map, areas) = (Pagemap::open(pid)?, areas::ascending(areas::areas(pid)?));
@@ -66,7 +66,7 @@ impl Inherited {
             }
         }
         let bytes = ranges::total(&pages);
-        if bytes < MIN_INHERITED {
+        if bytes < min_bytes {
             return Ok(None);
         }
         let vdso = areas.iter().find(|area| area.kind == Kind::Vdso);
@@ -85,9 +85,12 @@ impl Inherited {
     }
 
     /// Sends the pages for [`Store::receive`], and returns the number of bytes sent.
-    pub(crate) fn send(&self, out: &mut impl Write, may_compress: bool) -> io::Result<u64> {
-        let mut squeeze = may_compress.then(Squeeze::default);
-        let mut sender = Sender::new(self.pid, out, squeeze.as_mut());
+    pub(super) fn send(
+        &self,
+        out: &mut impl Write,
+        squeeze: Option<&mut Squeeze>,
+    ) -> io::Result<u64> {
+        let mut sender = Sender::new(self.pid, out, squeeze);
         for (start, end) in &self.pages {
             sender.range(*start, *end, Provenance::Anonymous)?;
         }

@@ -15,6 +15,11 @@ fn a_pool_that_migrates_at_once_needs_one_copy() {
 }
 
 #[test]
+fn small_workers_share_on_a_real_network() {
+    script(&[("MOS_SLOW_LINK", "1")], "pool_shares 8 16 120");
+}
+
+#[test]
 fn workers_share_again_after_an_onward_migration() {
     script(&[], "passes onward_and_home");
 }
