@@ -99,7 +99,7 @@ pub fn export_fast_queues() {
 fn export_python_hook() -> io::Result<()> {
     let directory = cache::store(&[
         ("sitecustomize.py", include_bytes!("sitecustomize.py")),
-        ("queues.py", include_bytes!("queues.py")),
+        ("_mos_queues.py", include_bytes!("queues.py")),
     ])?;
     // An empty entry would add the current directory.
     let current = env::var_os("PYTHONPATH").filter(|path| !path.is_empty());

@@ -91,7 +91,8 @@ class Transfer:
                     aborts = aborts + 1 if words[STATUS] == ABORTED else 0
                     self.absorb()
                 elif words[IS_LOCKED]:
-                    return self.finish_natively(deadline)
+                    words[STATUS] = COMPLETE if self.finish_natively(deadline) else TIMED_OUT
+                    return words[STATUS] == COMPLETE
                 else:
                     words[IS_LOCKED] = acquire_briefly(self.lock, deadline)
                     if not words[IS_LOCKED] and time_left(deadline) == 0:
@@ -100,6 +101,7 @@ class Transfer:
             return True
         finally:
             if words[IS_LOCKED]:
+                words[IS_LOCKED] = 0
                 self.lock.release()
 
     def absorb(self):
@@ -241,6 +243,9 @@ def send_bytes(lock, connection, message):
         source, loop.next_source = loop.next_source, None
         transfer.next_read = loop.started = Read(*source)
     transfer.run()
+    if transfer.next_read and transfer.next_read.words[IS_LOCKED]:
+        # The destructors of the last task run next, and must not do so under the lock.
+        transfer.next_read.run()
 
 
 class View:
@@ -251,6 +256,9 @@ class View:
 
     def __getattr__(self, name):
         return getattr(self.original, name)
+
+    def __repr__(self):
+        return repr(self.original)
 
 
 def plain_lock(lock, connection):

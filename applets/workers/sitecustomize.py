@@ -11,6 +11,8 @@ import os
 import sys
 
 DIRECTORY = os.path.dirname(__file__)
+# A barrier has a party for each CPU, so even a nested pool needs that many processes.
+has_full_barrier = False
 
 
 def is_worker():
@@ -37,7 +39,7 @@ def before(cls, name, change):
 
 
 def default(arguments, name, value):
-    if arguments.get(name) is None and not is_worker():
+    if arguments.get(name) is None and (has_full_barrier or not is_worker()):
         arguments[name] = value
 
 
@@ -45,21 +47,34 @@ def patch_context(module, count):
     def cpu_count(self):
         return count
 
+    def on_barrier(arguments):
+        global has_full_barrier
+        has_full_barrier |= arguments["parties"] in (count - 1, count, count + 1)
+
     module.BaseContext.cpu_count = cpu_count
+    before(module.BaseContext, "Barrier", on_barrier)
 
 
-def patch_process(module, count):
-    """A spawned child needs this module too, even if the program has replaced its environment."""
-    start = module.BaseProcess.start
+def patch_popen(module, count):
+    """A new interpreter needs this module too, even if the program has replaced its environment."""
+    from _thread import RLock
 
-    def start_with_hook(self):
-        path = os.environ.get("PYTHONPATH", "")
-        if path.split(":")[0] != DIRECTORY:
-            os.environ["PYTHONPATH"] = DIRECTORY + (path and ":" + path)
-        os.environ.setdefault("MOS_WORKERS", str(count))
-        return start(self)
+    launch, locks = module.Popen._launch, {}
 
-    module.BaseProcess.start = start_with_hook
+    def launch_with_hook(self, process):
+        # A forked child must not wait for a thread of its parent.
+        with locks.setdefault(os.getpid(), RLock()):
+            path, workers = os.environ.get("PYTHONPATH"), os.environ.get("MOS_WORKERS")
+            if not path or path.split(":")[0] != DIRECTORY or workers != str(count):
+                os.environ.update(PYTHONPATH=DIRECTORY + (":" + path if path else ""), MOS_WORKERS=str(count))
+                try:
+                    return launch(self, process)
+                finally:
+                    for name, value in ("PYTHONPATH", path), ("MOS_WORKERS", workers):
+                        os.environ.pop(name, None) if value is None else os.environ.update({name: value})
+        return launch(self, process)
+
+    module.Popen._launch = launch_with_hook
 
 
 def patch_pool(module, count):
@@ -121,7 +136,9 @@ def patch_local_cluster(module, count):
 PATCHES = {
     "multiprocessing.context": patch_context,
     "multiprocessing.pool": patch_pool,
-    "multiprocessing.process": patch_process,
+    "multiprocessing.popen_forkserver": patch_popen,
+    "multiprocessing.popen_spawn_posix": patch_popen,
+    "joblib.externals.loky.backend.popen_loky_posix": patch_popen,
     "concurrent.futures.process": patch_executor,
     "joblib._parallel_backends": patch_joblib,
     "dask.multiprocessing": patch_dask,
@@ -162,7 +179,7 @@ def patch_queues(module):
     if name not in sys.modules:
         queues = type(sys)(name)
         try:
-            SourceFileLoader(name, os.path.join(DIRECTORY, "queues.py")).exec_module(queues)
+            SourceFileLoader(name, os.path.join(DIRECTORY, name + ".py")).exec_module(queues)
         except OSError:  # The cache directory has been cleared.
             return
         sys.modules.setdefault(name, queues)

@@ -90,6 +90,8 @@ pub struct Deputy {
     meanwhile: Option<Arc<dyn Meanwhile>>,
     /// A short read timeout would break the channel, so `poll` replaces it.
     polls: bool,
+    /// Until the stub has proved too old.
+    may_scatter: bool,
 }
 
 impl Deputy {
@@ -110,6 +112,7 @@ impl Deputy {
             later: Later::default(),
             is_unheeded: false,
             meanwhile: None,
+            may_scatter: true,
         }
     }
 

@@ -179,7 +179,7 @@ fn execute_loop(
     first: &Operand,
     cpu: &mut Cpu,
 ) -> Result<Option<u64>, AccessError> {
-    if first.effect != Effect::Store || first.len < 16 {
+    if first.effect != Effect::Store || first.len < 16 || !current.deputy().may_scatter() {
         return Ok(None);
     }
     let (regs, mut thread) = (cpu.before, (current.forwarded_maps(), &mut *cpu));

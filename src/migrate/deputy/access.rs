@@ -46,6 +46,10 @@ impl Deputy {
             .map(drop))
     }
 
+    pub(crate) fn may_scatter(&self) -> bool {
+        self.may_scatter
+    }
+
     /// Stores consecutive parts of `data`, in order. Returns false if the stub is too old for that.
     pub(crate) fn scatter(
         &mut self,
@@ -70,7 +74,10 @@ impl Deputy {
         };
         Ok(match self.rpc(&request, &input)?.0 {
             ..0 => Err(Fault),
-            value => Ok(value == ACCESS_DONE),
+            value => {
+                self.may_scatter = value == ACCESS_DONE;
+                Ok(self.may_scatter)
+            }
         })
     }
 

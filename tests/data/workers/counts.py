@@ -10,6 +10,13 @@ def counts():
     return {AT_IMPORT, multiprocessing.cpu_count()}
 
 
+def pool_for_barrier():
+    from concurrent.futures import ProcessPoolExecutor
+
+    parties = multiprocessing.Barrier(AT_IMPORT).parties
+    assert ProcessPoolExecutor()._max_workers == parties
+
+
 def joblib_counts():
     count = joblib.effective_n_jobs(-1)
     for size in -1, count:
@@ -28,4 +35,9 @@ if __name__ == "__main__":
         for method in multiprocessing.get_all_start_methods():
             with multiprocessing.get_context(method).Pool(1) as pool:
                 seen |= pool.apply(counts)
+        process = multiprocessing.Process(target=pool_for_barrier)
+        process.start()
+        process.join()
+        assert process.exitcode == 0
+    assert os.environ["PYTHONPATH"] == "elsewhere"
     print(seen)
