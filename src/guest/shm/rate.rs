@@ -12,6 +12,8 @@ const MAX_SLOWDOWN: u32 = 4;
 const IDLE_DIVISOR: u32 = 20;
 /// Earlier computation pays for a burst of accesses, up to this long.
 const MAX_CREDIT: Duration = Duration::from_millis(250);
+/// The same for large copies, such as of a task's result.
+const MAX_BULK_CREDIT: Duration = Duration::from_secs(2);
 /// A transfer counts as one more access for each such amount.
 const BYTES_PER_ACCESS: u64 = 16 << 10;
 
@@ -19,6 +21,7 @@ pub struct RateLimit {
     since: Instant,
     cpu_before: Duration,
     accesses: u32,
+    requests: u32,
     cost: Duration,
     fastest: Duration,
     credit: Duration,
@@ -31,9 +34,10 @@ impl RateLimit {
             since: now,
             cpu_before: cpu,
             accesses: 0,
+            requests: 0,
             cost: Duration::ZERO,
             fastest: Duration::MAX,
-            credit: cpu.min(MAX_CREDIT),
+            credit: cpu,
         }
     }
 
@@ -49,14 +53,17 @@ impl RateLimit {
         self.fastest = self.fastest.min(end - start);
         self.cost += (end - start).min(self.fastest * MAX_SLOWDOWN * weight);
         self.accesses += weight;
+        self.requests += 1;
         if self.cost < SAMPLE_COST || self.accesses < SAMPLE_ACCESSES {
             return None;
         }
         let sample = std::mem::replace(self, RateLimit::new(end, cpu()));
         let computed = self.cpu_before.saturating_sub(sample.cpu_before);
         let elapsed = end - sample.since;
-        let allowed = sample.credit + computed.max(elapsed / IDLE_DIVISOR);
-        self.credit = allowed.saturating_sub(sample.cost).min(MAX_CREDIT);
+        let is_bulk = sample.accesses > 2 * sample.requests;
+        let max_credit = if is_bulk { MAX_BULK_CREDIT } else { MAX_CREDIT };
+        let allowed = sample.credit.min(max_credit) + computed.max(elapsed / IDLE_DIVISOR);
+        self.credit = allowed.saturating_sub(sample.cost);
         (sample.cost > allowed)
             .then(|| (f64::from(sample.accesses) / elapsed.as_secs_f64()).round() as u64)
     }
@@ -94,6 +101,19 @@ mod tests {
                 .is_some()
         };
         assert_eq!((1..10_000).find(exceeds), Some(3000));
+    }
+
+    #[test]
+    fn a_large_copy_may_take_as_long_as_its_computation() {
+        let (start, cpu) = (Instant::now(), Duration::from_secs(1));
+        let at = |count| start + count * Duration::from_millis(10);
+        let mut limit = RateLimit::new(start, cpu);
+        let exceeds = |count: &u32| {
+            limit
+                .record((at(count - 1), at(*count)), 256 << 10, || cpu)
+                .is_some()
+        };
+        assert_eq!((1..1000).find(exceeds), Some(112));
     }
 
     #[test]
