@@ -2,12 +2,14 @@
 //!
 //! A link process with open streams outlives an upgrade of mosd, so these messages must not change.
 
+use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::net::RecvFlags;
@@ -167,7 +169,14 @@ impl Control {
         // The link process takes its settings from the first connection.
         let control = Control::connect(paths)?;
         std::fs::set_permissions(&path, PermissionsExt::from_mode(0o666))?;
-        spawn::same_binary("mos-link", &[], vec![listener.into()])?;
+        let mut link = spawn::same_binary_command("mos-link", &[], vec![listener.into()]);
+        // During its startup, mosd still has the standard streams of its caller, who may be waiting
+        // for their end. Only a mosd in the foreground has no log file.
+        link.stdin(Stdio::null()).stdout(Stdio::null());
+        if let Ok(log) = File::options().append(true).open(paths.log()) {
+            link.stderr(log);
+        }
+        link.spawn()?;
         Ok(control)
     }
 

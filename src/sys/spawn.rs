@@ -92,12 +92,17 @@ pub fn fresh(program: impl AsRef<OsStr>) -> Command {
 ///
 /// When processes or descriptors have run out.
 pub fn same_binary(applet: &str, args: &[&str], fds: Vec<OwnedFd>) -> io::Result<Child> {
+    same_binary_command(applet, args, fds).spawn()
+}
+
+/// The command that [`same_binary`] runs.
+pub(crate) fn same_binary_command(applet: &str, args: &[&str], fds: Vec<OwnedFd>) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0(applet).args(args);
     pass_fds(&mut command, fds);
     in_new_session(&mut command);
     with_signal_mask(&mut command, SignalMask::empty());
-    command.spawn()
+    command
 }
 
 /// Becomes this very binary under the name `applet`, with this environment and the descriptors that are not closed on exec, in the root

@@ -40,3 +40,20 @@ fn an_ordinary_user_without_kernel_tls_sends_no_plaintext() {
 fn a_link_outlives_mosd_and_its_loss_is_reported() {
     playground(3, include_str!("../../data/encryption/links.sh"));
 }
+
+#[test]
+fn the_link_process_does_not_inherit_the_output_of_the_caller_of_mosd() {
+    playground(
+        2,
+        r#"
+        cd $MOSIX_ROOT/etc/mosix
+        echo "$(address 2) accept" >links.new
+        kill $(<var/mosd.pid); until_ok flock -n var/mosd.pid true
+        mv links.new links; rm -f var/link.sock
+        { mosd 2>&1 | cat; : >returned; } &
+        trap 'kill $(<var/mosd.pid)' EXIT
+        until_ok test -e returned
+        [ -S var/link.sock ] || fail "no link process"
+        "#,
+    );
+}
