@@ -12,13 +12,18 @@ pub fn setting<'a>(nodes: &[&'a Facts], complete: bool) -> Option<&'a str> {
     existing.or((complete && nodes.iter().all(encrypts)).then_some(REQUIRED))
 }
 
-/// Tells the user whether the traffic between `nodes` is encrypted.
-pub fn summary(nodes: &[&Facts]) -> String {
+/// Tells the user whether the traffic between `nodes` is encrypted, and for which processes not.
+pub fn summary(nodes: &[&Facts], unencrypted: &[String]) -> String {
     match nodes
         .iter()
         .find(|it| it.encryption.as_deref() == Some("off"))
     {
-        None => "Traffic between these nodes is encrypted.".into(),
+        None if unencrypted.is_empty() => "Traffic between these nodes is encrypted.".into(),
+        None => format!(
+            "Warning: new jobs are encrypted, but the traffic of these running jobs is NOT \
+             encrypted until they end or return home (mosmigrate PID home):\n  {}",
+            unencrypted.join("\n  ")
+        ),
         Some(node) => format!(
             "Warning: traffic is NOT encrypted, so use this cluster only on a trusted network.\n\
              Cause: encryption is set to \"off\" on {}.",
@@ -49,7 +54,7 @@ mod tests {
         assert_eq!(setting(&[able, new], true), Some(REQUIRED));
         assert_eq!(setting(&[able, able], false), None);
         assert_eq!(setting(&[able, old], true), None);
-        assert!(!summary(&[able, new]).contains("NOT"));
+        assert!(!summary(&[able, new], &[]).contains("NOT"));
     }
 
     #[test]
@@ -58,6 +63,6 @@ mod tests {
         let (strict, off) = (&node(true, Some(REQUIRED)), &node(true, Some("off")));
         assert_eq!(setting(&[strict, able], false), Some(REQUIRED));
         assert_eq!(setting(&[off, able], true), Some("off"));
-        assert!(summary(&[off, able]).contains("NOT"));
+        assert!(summary(&[off, able], &[]).contains("NOT"));
     }
 }

@@ -5,15 +5,16 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, ChildStdout, Command, Stdio};
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use crate::ssh::{self, is_refusal};
+use crate::ssh::timed::{self, Pipe};
+use crate::ssh::{self, is_refusal, sharing};
 use crate::sys::terminal::printable;
-use crate::sys::{socket, timeout, unix};
+use crate::sys::{timeout, unix};
 use crate::wire::frame::{read_frame, write_frame};
 
 use super::login::SharedLogin;
@@ -23,8 +24,11 @@ use crate::applets::common::announce;
 
 /// A jump host's sshd drops connections if more than ten are unauthenticated.
 const PARALLEL: usize = 10;
-/// How long a host may be silent, except while processes migrate.
+/// How long a host may be silent. An agent reports longer waits as they go on.
 const TIMEOUT: Duration = Duration::from_secs(90);
+/// For a local program. It is shorter than [`TIMEOUT`], so that an agent can name the program.
+pub const PROGRAM_TIMEOUT: Duration = Duration::from_secs(75);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A longer wait is reported.
 pub const NOTICEABLE: Duration = Duration::from_secs(3);
 /// How much of the end of stderr is searched for the reason of a failure, in bytes.
@@ -37,10 +41,9 @@ pub struct Link {
     copied: bool,
     child: Child,
     shared: Option<SharedLogin>,
-    replies: File,
+    /// `None` after a failure, because later replies could not be matched with their requests.
+    pipes: Mutex<Option<(ChildStdin, ChildStdout)>>,
     stderr: File,
-    /// A reply is missing, so later ones could not be matched with their requests.
-    broken: AtomicBool,
 }
 
 impl Link {
@@ -52,19 +55,24 @@ impl Link {
             .args(arguments(scope))
             .stderr(stderr.try_clone()?);
         let mut child = agent.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let stdin = child.stdin.take().expect("stdin is piped");
         let stdout = child.stdout.take().expect("stdout is piped");
-        Link::new(child, stdout, stderr, false)
+        Link::new(child, (stdin, stdout), stderr, false)
     }
 
-    /// Fails with `PermissionDenied` if a jump host refuses the login.
+    /// Fails with `PermissionDenied` if a jump host refuses the login. `for_links`: the login is
+    /// to be reused.
     pub fn remote(
         scope: Scope,
         host: &str,
         interactive: bool,
-        shared: Option<SharedLogin>,
+        for_links: bool,
     ) -> io::Result<Link> {
         let stderr = unix::memfd(c"stderr")?;
-        let mut command = ssh::command();
+        let (mut command, master) = sharing::command_for(host);
+        let shared = (for_links && !master.is_used())
+            .then(SharedLogin::new)
+            .flatten();
         if let Some(shared) = &shared {
             shared.offer(&mut command);
         }
@@ -76,58 +84,52 @@ impl Link {
         ]);
         command.args((!interactive).then_some("-oBatchMode=yes"));
         command.stderr(stderr.try_clone()?);
-        let limit = (!interactive).then(|| timeout::scaled(TIMEOUT));
+        let limit = Some(match interactive {
+            true => ssh::PROMPT_TIMEOUT,
+            false => timeout::scaled(TIMEOUT),
+        });
         let mut progress =
             |sent, total| announce(&format!("copying mos to {host}: {}%", sent * 100 / total));
-        let mut session = ssh::start_within(command, host, &arguments(scope), &mut progress, limit)
+        let session = ssh::start_within(command, host, &arguments(scope), &mut progress, limit)
             .map_err(|error| explain(&error.to_string(), &stderr))?;
-        session.child.stdin = Some(session.stdin);
-        let mut link = Link::new(session.child, session.stdout, stderr, session.copied)?;
+        let pipes = (session.stdin, session.stdout);
+        let mut link = Link::new(session.child, pipes, stderr, session.copied)?;
         link.shared = shared;
         Ok(link)
     }
 
-    /// The command for another session on this host.
-    pub fn ssh(&self) -> Command {
+    /// The command for another session on the connection of a [`SharedLogin`].
+    pub fn shared_ssh(&self) -> Option<Command> {
         let mut command = ssh::command();
-        if let Some(shared) = &self.shared {
-            shared.reuse(&mut command);
-        }
-        command
+        self.shared.as_ref()?.reuse(&mut command);
+        Some(command)
     }
 
-    fn new(child: Child, stdout: ChildStdout, stderr: File, copied: bool) -> io::Result<Link> {
+    fn new(
+        child: Child,
+        pipes: (ChildStdin, ChildStdout),
+        stderr: File,
+        copied: bool,
+    ) -> io::Result<Link> {
         let mut link = Link {
             facts: Facts::default(),
             copied,
             child,
             shared: None,
-            replies: std::os::fd::OwnedFd::from(stdout).into(),
+            pipes: Mutex::new(Some(pipes)),
             stderr,
-            broken: AtomicBool::new(false),
         };
-        link.await_reply()?;
-        let facts: Result<Facts, String> =
-            read_frame(&mut &link.replies, LIMIT).map_err(|_| link.lost())?;
+        let facts: Result<Facts, String> = link.transfer(|_, stdout| read_frame(stdout, LIMIT))?;
         link.facts = facts.map_err(io::Error::other)?;
         Ok(link)
     }
 
     /// Returns the agent's note for the user, which may be empty.
     pub fn ask(&self, request: &Request) -> io::Result<String> {
-        let stdin = self
-            .child
-            .stdin
-            .as_ref()
-            .filter(|_| !self.broken.load(Relaxed));
-        let mut stdin = stdin.ok_or_else(|| self.lost())?;
-        write_frame(&mut stdin, request).map_err(|_| self.lost())?;
+        self.transfer(|stdin, _| write_frame(stdin, request))?;
         let mut shown = String::new();
         loop {
-            if !matches!(request, Request::Recall | Request::Remove) {
-                self.await_reply()?;
-            }
-            match read_frame(&mut &self.replies, LIMIT).map_err(|_| self.lost())? {
+            match self.transfer(|_, stdout| read_frame(stdout, LIMIT))? {
                 Response::Done(reply) => return reply.map_err(io::Error::other),
                 Response::Waiting(what) if what == shown => {}
                 Response::Waiting(what) => {
@@ -146,31 +148,31 @@ impl Link {
         Ok(())
     }
 
-    fn await_reply(&self) -> io::Result<()> {
-        let limit = timeout::scaled(TIMEOUT);
-        if socket::wait_readable(&self.replies, limit)? {
-            return Ok(());
-        }
-        self.broken.store(true, Relaxed);
-        Err(io::Error::other(format!(
-            "no response for {} s",
-            limit.as_secs()
-        )))
-    }
-
-    fn lost(&self) -> io::Error {
-        self.broken.store(true, Relaxed);
-        explain("the connection was lost", &self.stderr)
+    /// All I/O with the agent goes through this function, and so has a timeout.
+    fn transfer<T>(
+        &self,
+        action: impl FnOnce(&mut Pipe<ChildStdin>, &mut Pipe<ChildStdout>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let lost = || explain("the connection was lost", &self.stderr);
+        let mut pipes = self.pipes.lock().map_err(|_| lost())?;
+        let (stdin, stdout) = pipes.as_mut().ok_or_else(lost)?;
+        let limit = Some(timeout::scaled(TIMEOUT));
+        action(&mut Pipe(stdin, limit), &mut Pipe(stdout, limit)).map_err(|error| {
+            *pipes = None;
+            match error.kind() {
+                io::ErrorKind::TimedOut => error,
+                _ => lost(),
+            }
+        })
     }
 }
 
 impl Drop for Link {
     fn drop(&mut self) {
-        self.child.stdin = None;
-        if self.broken.load(Relaxed) || self.await_reply().is_err() {
-            let _ = self.child.kill();
-        }
-        let _ = self.child.wait();
+        let pipes = self.pipes.get_mut().ok().and_then(Option::take);
+        // At the end of its input, the agent removes its remaining files and exits.
+        let limit = pipes.map_or(Duration::ZERO, |_| EXIT_TIMEOUT);
+        let _ = timed::wait(&mut self.child, limit);
     }
 }
 

@@ -7,9 +7,10 @@
 use std::fs::{self, DirBuilder};
 use std::io::{self, IsTerminal};
 use std::os::unix::fs::DirBuilderExt;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use crate::ssh::{self, is_refusal};
+use crate::ssh::is_refusal;
+use crate::ssh::sharing::Settings;
 use crate::sys::{spawn, unix};
 
 use super::Scope;
@@ -21,9 +22,8 @@ use crate::applets::common::announce;
 pub struct SharedLogin(String);
 
 impl SharedLogin {
-    /// `None` if the user's configuration already shares connections, or /tmp is not writable.
-    fn new(host: &str) -> Option<SharedLogin> {
-        ssh_settings(host).filter(|it| !it.contains("\ncontrolpath "))?;
+    /// `None` if /tmp is not writable.
+    pub fn new() -> Option<SharedLogin> {
         // TMPDIR may be too long for a socket address.
         let dir = format!("/tmp/mos-ssh-{:016x}", unix::random_u64());
         DirBuilder::new().mode(0o700).create(&dir).ok()?;
@@ -43,7 +43,7 @@ impl SharedLogin {
     }
 
     pub fn reuse(&self, ssh: &mut Command) {
-        ssh.arg(format!("-oControlPath={}/socket", self.0));
+        ssh.arg(format!("-S{}/socket", self.0));
     }
 }
 
@@ -61,7 +61,7 @@ pub fn to_all(scope: Scope, hosts: &[&str], for_links: bool) -> Vec<io::Result<L
     });
     let connect = |at: usize| {
         let report = || waiting_for(hosts[at], "ssh");
-        report_delay(&report, || Link::remote(scope, hosts[at], false, None))
+        report_delay(&report, || Link::remote(scope, hosts[at], false, false))
     };
     // The first host with the same proxy.
     let leader = |at: usize| {
@@ -77,10 +77,7 @@ pub fn to_all(scope: Scope, hosts: &[&str], for_links: bool) -> Vec<io::Result<L
         let finish = |(link, host): (Option<io::Result<Link>>, &&str)| {
             let link =
                 link.filter(|it| !it.as_ref().is_err_and(|why| is_refusal(&why.to_string())));
-            let link = link.unwrap_or_else(|| {
-                let shared = for_links.then(|| SharedLogin::new(host)).flatten();
-                Link::remote(scope, host, true, shared)
-            });
+            let link = link.unwrap_or_else(|| Link::remote(scope, host, true, for_links));
             announce("");
             link
         };
@@ -100,21 +97,11 @@ pub fn to_all(scope: Scope, hosts: &[&str], for_links: bool) -> Vec<io::Result<L
         .collect()
 }
 
-/// The configuration that ssh would use for `host`.
-pub fn ssh_settings(host: &str) -> Option<String> {
-    let mut ssh = ssh::command();
-    // The command keeps a replacement for ssh that ignores -G from starting a shell.
-    ssh.args(["-G", "--", host, "true"]).stdin(Stdio::null());
-    String::from_utf8(ssh.output().ok()?.stdout).ok()
-}
-
 /// The first jump host, or the proxy command, that ssh would use for `host`.
 fn proxy(host: &str) -> Option<String> {
-    ssh_settings(host)?
-        .lines()
-        .find_map(|line| match line.split_once(' ')? {
-            ("proxyjump", hops) => hops.split(',').next().map(Into::into),
-            ("proxycommand", command) => Some(command.into()),
-            _ => None,
-        })
+    let settings = Settings::of(host);
+    let jump = settings
+        .get("proxyjump")
+        .and_then(|it| it.split(',').next());
+    jump.or(settings.get("proxycommand")).map(Into::into)
 }

@@ -73,6 +73,8 @@ pub enum Request {
     Route(Vec<(Ipv4Addr, Option<Route>)>),
     /// Fails unless mosd can connect to and exchange load reports with this node.
     Reach(Ipv4Addr),
+    /// Lists the processes with unencrypted connections, given the nodes that lack kernel TLS.
+    Unencrypted(Vec<Ipv4Addr>),
     /// Brings the node's processes home. Fails if any of them cannot run without mosd.
     Recall,
     /// Expels guests, stops mosd and removes the node.

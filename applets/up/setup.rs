@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 
 use crate::config::{Paths, Secret, read_text};
 use crate::sys::socket;
+use crate::sys::terminal::printable;
 
 use super::link::{Link, parallel};
 use super::ports::Port;
@@ -291,6 +292,23 @@ impl Setup {
         Ok(())
     }
 
+    /// Describes the processes whose connections are not encrypted, with their home nodes.
+    fn unencrypted(&self) -> Vec<String> {
+        let without_tls = self.nodes.iter().filter(|it| !it.link.facts.can_encrypt);
+        let request = Request::Unencrypted(without_tls.map(|it| it.member.address).collect());
+        let list = |at: usize| {
+            let Node { member, link } = &self.nodes[at];
+            let found = link.ask(&request);
+            let found = found.unwrap_or_else(|why| format!("cannot check its jobs: {why}"));
+            Vec::from_iter(
+                found
+                    .lines()
+                    .map(|it| format!("{member}: {}", printable(it))),
+            )
+        };
+        parallel("checking running jobs", self.nodes.len(), &list).concat()
+    }
+
     /// Tests the running cluster, and tells the user how to use it.
     fn finish(mut self) -> io::Result<bool> {
         let hosts: Vec<Member> = self.nodes[1..].iter().map(|it| it.member.clone()).collect();
@@ -303,7 +321,10 @@ impl Setup {
             }
         }
         let healthy = verify::doctor(&self.paths)?;
-        println!("{}", encryption::summary(&self.facts()));
+        println!(
+            "{}",
+            encryption::summary(&self.facts(), &self.unencrypted())
+        );
         match self.scope {
             Scope::Personal => println!("{}", self.nodes[0].link.ask(&Request::LinkCommands)?),
             Scope::System => println!("All users can use mosrun. For batch jobs, see mosbatch(1)."),

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::Paths;
 use crate::node::read_report;
+use crate::ssh::timed;
 use crate::sys::terminal::printable;
 use crate::sys::{socket, timeout};
 use crate::wire::client::Client;
@@ -18,6 +19,8 @@ use crate::wire::node::Opening;
 use crate::applets::cluster;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// It waits for nodes that do not respond.
+const DOCTOR_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A connection to the mosd of `paths`.
@@ -67,8 +70,10 @@ fn command(paths: &Paths, name: &str) -> Command {
 /// works without encryption, so that is left to [`super::encryption::summary`].
 pub fn doctor(paths: &Paths) -> io::Result<bool> {
     let mut mosctl = command(paths, "mosctl");
-    mosctl.args(["doctor", "--json"]).stderr(Stdio::inherit());
-    let output = mosctl.output()?;
+    mosctl.args(["doctor", "--json"]);
+    let output = timed::output(&mut mosctl, DOCTOR_TIMEOUT)
+        .map_err(|error| io::Error::other(format!("mosctl doctor failed: {error}")))?;
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
     let faults: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout)
         .map_err(|_| io::Error::other(format!("mosctl doctor failed ({})", output.status)))?;
     let mut healthy = true;
@@ -99,8 +104,7 @@ pub fn migration(paths: &Paths, node: Ipv4Addr) -> io::Result<()> {
     if result.is_err() {
         let _ = cat.kill();
     }
-    cat.wait()?;
-    result
+    result.and(timed::wait(&mut cat, TIMEOUT).map(drop))
 }
 
 fn round_trip(paths: &Paths, node: Ipv4Addr, cat: &mut Child) -> io::Result<()> {

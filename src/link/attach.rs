@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::control::{Control, Failure, Request};
 use crate::config::Paths;
-use crate::ssh;
+use crate::ssh::sharing::{self, Master};
+use crate::ssh::{self, timed};
 use crate::sys::terminal::printable;
 use crate::sys::{process, spawn, unix};
 
@@ -28,6 +29,25 @@ fn pass(paths: &Paths, fds: &[BorrowedFd<'_>], node: Option<Ipv4Addr>) -> io::Re
 
 /// Logs in to `host` and makes the session the carrier for `node`. With `may_prompt`, ssh can ask
 /// for a password. Returns the ssh process, which outlives the caller and its terminal.
+pub(crate) fn log_in(
+    paths: &Paths,
+    node: Ipv4Addr,
+    route: (&str, &str),
+    may_prompt: bool,
+) -> Result<Child, Failure> {
+    let (ssh, master) = sharing::command_for(route.0);
+    if master == Master::Foreground {
+        // A link would keep the user from logging out, so it shares only to avoid a prompt.
+        let mut unshared = ssh::command();
+        unshared.arg("-Snone");
+        if let Ok(child) = over_ssh(paths, node, unshared, route, false) {
+            return Ok(child);
+        }
+    }
+    over_ssh(paths, node, ssh, route, may_prompt)
+}
+
+/// Like [`log_in`], with a given ssh command.
 pub(crate) fn over_ssh(
     paths: &Paths,
     node: Ipv4Addr,
@@ -38,9 +58,13 @@ pub(crate) fn over_ssh(
     let mut stderr = unix::memfd(c"stderr")?;
     // The link decides when a silent session has failed.
     ssh.args(["-a", "-x", "-oServerAliveInterval=0", "-oConnectTimeout=10"]);
+    ssh.arg("-oControlMaster=no");
     ssh.args((!may_prompt).then_some("-oBatchMode=yes"));
     spawn::without_terminal_signals(ssh.stderr(stderr.try_clone()?));
-    let timeout = (!may_prompt).then_some(LOGIN_TIMEOUT);
+    let timeout = Some(match may_prompt {
+        true => ssh::PROMPT_TIMEOUT,
+        false => LOGIN_TIMEOUT,
+    });
     let mut session = ssh::start_command(ssh, host, command, timeout).map_err(|error| {
         let mut text = Vec::new();
         let _ = stderr.rewind().and_then(|()| stderr.read_to_end(&mut text));
@@ -61,7 +85,7 @@ pub(crate) fn over_ssh(
         pass(paths, &fds, Some(node))
     });
     if let Err(error) = passed {
-        let _ = session.child.kill().and_then(|()| session.child.wait());
+        let _ = timed::wait(&mut session.child, Duration::ZERO);
         return Err(error.into());
     }
     Ok(session.child)

@@ -62,7 +62,7 @@ pub fn run(job: Job, progress: &mut dyn FnMut(u64, u64)) -> io::Result<Outcome> 
     let mut request = caller::request(program, job.command, Some(job.directory), job.input)?;
     request.environment = job.environment;
 
-    let (_transport, reader, mut writer) = Transport::connect(&job.host, progress)?;
+    let (transport, reader, mut writer) = Transport::connect(&job.host, progress)?;
     let setup = Setup {
         mounts,
         overlaps,
@@ -90,6 +90,7 @@ pub fn run(job: Job, progress: &mut dyn FnMut(u64, u64)) -> io::Result<Outcome> 
         activity: Activity::default(),
         attributes: request.attributes.clone(),
         has_terminal: terminal.is_some(),
+        detects_outage: transport.is_shared,
     };
     let finished = dispatcher.start(reader, watchdog)?;
     let outcome = if terminal.is_some() {
@@ -139,8 +140,7 @@ impl Dispatcher {
     fn start(mut self, reader: File, watchdog: Watchdog) -> io::Result<mpsc::Receiver<bool>> {
         let (ended, finished) = mpsc::channel();
         let (job, failure, aborted) = (self.job.try_clone()?, self.failure.clone(), ended.clone());
-        let give_up = Box::new(move || {
-            let why = "interrupted while the target does not answer; the job may still be running";
+        let give_up = Box::new(move |why: &str| {
             failure.get_or_init(|| why.into());
             let _ = job.shutdown(Shutdown::Both);
             let _ = aborted.send(false);

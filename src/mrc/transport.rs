@@ -12,13 +12,13 @@ use libc::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2}
 
 use super::background;
 use super::remote::AGENT;
-use crate::ssh;
+use crate::ssh::{self, sharing};
 use crate::sys::terminal::printable;
 use crate::sys::unix::SignalFd;
 use crate::sys::{process, socket, spawn, timeout};
 
 /// ssh gives up after three of these without an answer.
-const ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+pub const ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// How long ssh may take to exit once it is no longer needed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// ssh stays in this process group so that it can prompt, but these signals are meant for the job.
@@ -27,6 +27,8 @@ const FOR_THE_JOB: [i32; 7] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR
 /// Dropping it ends ssh.
 pub struct Transport {
     ssh: Option<Child>,
+    /// The session uses a master connection, to which its `ServerAliveInterval` does not apply.
+    pub is_shared: bool,
     /// Disconnects when all of ssh's messages have been shown.
     messages: mpsc::Receiver<()>,
 }
@@ -47,12 +49,13 @@ impl Transport {
             }
             drop(shown);
         }))?;
+        let (mut command, master) = sharing::command_for(host);
         let mut transport = Transport {
             ssh: None,
+            is_shared: master.is_used(),
             messages,
         };
 
-        let mut command = ssh::command();
         let interval = timeout::scaled(ALIVE_INTERVAL).as_secs();
         command.arg(format!("-oServerAliveInterval={interval}"));
         command.args(["-oForwardAgent=no", "-oForwardX11=no"]);

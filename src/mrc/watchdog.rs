@@ -2,6 +2,7 @@
 //!
 //! Signals and Ctrl-C are meant for the job, which may handle them. They end mrc itself only if the
 //! target does not answer the ping that follows each of them.
+//! The watchdog also detects a lost connection where ssh does not.
 
 use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
@@ -11,12 +12,16 @@ use std::time::Duration;
 
 use super::background;
 use super::mux::{Channel, Sender};
+use super::transport::ALIVE_INTERVAL;
 use crate::batch::{TERMINATING, ToRelay};
 use crate::sys::job::Attributes;
+use crate::sys::timeout::scaled;
 use crate::wire::codec;
 use crate::wire::frame::HEADER_LEN;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The target sends a packet in each [`ALIVE_INTERVAL`].
+const MAX_SILENT_INTERVALS: u32 = 4;
 /// The number of packets that may wait for ssh. The job's flow control normally allows fewer.
 const QUEUE: usize = 2048;
 /// Longer frames are neither signals nor keystrokes.
@@ -42,6 +47,27 @@ impl Activity {
     fn is_silent_since(&self, count: u64) -> bool {
         self.now() == count && count.is_multiple_of(2)
     }
+
+    /// Returns why to give up, or `None` when the job has ended. `pings` has the count at each ping.
+    fn await_failure(&self, pings: &mpsc::Receiver<u64>, detects_outage: bool) -> Option<&str> {
+        // Intervals are counted, because time also passes while this process is stopped.
+        let mut silent = 0;
+        while silent < MAX_SILENT_INTERVALS {
+            let before = self.now();
+            match pings.recv_timeout(scaled(ALIVE_INTERVAL)) {
+                Ok(count) if count == self.now() => {
+                    std::thread::sleep(ANSWER_TIMEOUT);
+                    if self.is_silent_since(count) {
+                        return Some("interrupted while the target does not answer");
+                    }
+                }
+                Err(mpsc::RecvTimeoutError::Disconnected) => return None,
+                Err(_) if detects_outage && self.is_silent_since(before) => silent += 1,
+                _ => silent = 0,
+            }
+        }
+        Some("lost the connection")
+    }
 }
 
 pub struct Watchdog {
@@ -49,6 +75,8 @@ pub struct Watchdog {
     /// For the signals that the job ignores, as under nohup(1).
     pub attributes: Attributes,
     pub has_terminal: bool,
+    /// Also give up after a long silence without a signal.
+    pub detects_outage: bool,
 }
 
 impl Watchdog {
@@ -57,20 +85,17 @@ impl Watchdog {
         self,
         mut link: UnixStream,
         sender: Sender,
-        give_up: Box<dyn FnOnce() + Send>,
+        give_up: Box<dyn FnOnce(&str) + Send>,
     ) -> io::Result<()> {
         let (queue, packets) = mpsc::sync_channel::<(Channel, Vec<u8>)>(QUEUE);
         background(Box::new(move || {
             let _ = (packets.iter()).try_for_each(|(channel, data)| sender.send(channel, &data));
         }))?;
         let (timer, pings) = mpsc::channel();
-        let activity = self.activity.clone();
+        let (activity, detects_outage) = (self.activity.clone(), self.detects_outage);
         background(Box::new(move || {
-            for count in pings.iter().filter(|count| activity.now() == *count) {
-                std::thread::sleep(ANSWER_TIMEOUT);
-                if activity.is_silent_since(count) {
-                    return give_up();
-                }
+            if let Some(why) = activity.await_failure(&pings, detects_outage) {
+                give_up(&format!("{why}; the job may still be running"));
             }
         }))?;
         background(Box::new(move || {

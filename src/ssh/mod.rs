@@ -6,7 +6,8 @@
 //! prefix, so that the output of shell startup files can be skipped.
 
 mod build_id;
-mod pipes;
+pub(crate) mod sharing;
+pub(crate) mod timed;
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -18,13 +19,15 @@ use std::time::Duration;
 use crate::sys::terminal::printable;
 
 pub use build_id::{build_id, build_id_of};
-use pipes::Pipes;
+use timed::Pipe;
 
 const BINARY: &str = "/proc/self/exe";
 const LOGIN_COMMAND: &str = r#"exec /bin/sh -c 'read -r mos_script && eval "$mos_script"'"#;
 const PREFIX: &str = "mos-bootstrap: ";
 /// Limit in bytes for the output of shell startup files.
 const MAX_SKIPPED: u64 = 1 << 20;
+/// For a login that may prompt. By default, sshd gives up sooner.
+pub(crate) const PROMPT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// This binary, running on another machine.
 #[derive(Debug)]
@@ -135,32 +138,39 @@ fn run(
         child,
         copied: false,
     };
-    match bootstrap(Pipes::new(&mut session, timeout), script, progress) {
+    match bootstrap(&mut session, script, progress, timeout) {
         Ok(copied) => Ok(Session { copied, ..session }),
         Err(error) => Err(session.abort(error)),
     }
 }
 
 /// Returns whether the binary was copied.
-fn bootstrap(mut pipes: Pipes, script: &[u8], progress: &mut dyn FnMut(u64)) -> io::Result<bool> {
-    pipes.write_all(script)?;
+fn bootstrap(
+    session: &mut Session,
+    script: &[u8],
+    progress: &mut dyn FnMut(u64),
+    timeout: Option<Duration>,
+) -> io::Result<bool> {
+    let mut stdin = Pipe(&mut session.stdin, timeout);
+    let mut stdout = Pipe(&mut session.stdout, timeout);
+    stdin.write_all(script)?;
     let mut copied = false;
     loop {
-        match next_message(&mut pipes)?.as_str() {
+        match next_message(&mut stdout)?.as_str() {
             "ready" => return Ok(copied),
-            "send" => send_binary(&mut pipes, progress)?,
+            "send" => send_binary(&mut stdin, progress)?,
             failure => return Err(io::Error::other(printable(failure))),
         }
         copied = true;
     }
 }
 
-fn send_binary(pipes: &mut Pipes, progress: &mut dyn FnMut(u64)) -> io::Result<()> {
+fn send_binary(stdin: &mut dyn Write, progress: &mut dyn FnMut(u64)) -> io::Result<()> {
     let mut binary = File::open(BINARY)?;
     let mut buffer = vec![0; 256 << 10];
     let mut sent = 0;
     while let count @ 1.. = binary.read(&mut buffer)? {
-        pipes.write_all(&buffer[..count])?;
+        stdin.write_all(&buffer[..count])?;
         sent += count as u64;
         progress(sent);
     }
@@ -170,13 +180,10 @@ fn send_binary(pipes: &mut Pipes, progress: &mut dyn FnMut(u64)) -> io::Result<(
 impl Session {
     /// Reaps ssh. If it ended by itself, its exit status says more than `error`.
     fn abort(mut self, error: io::Error) -> io::Error {
-        use io::ErrorKind::{BrokenPipe, UnexpectedEof};
+        use io::ErrorKind::{BrokenPipe, TimedOut, UnexpectedEof};
         drop((self.stdin, self.stdout));
         let ended = matches!(error.kind(), BrokenPipe | UnexpectedEof);
-        if !ended {
-            let _ = self.child.kill();
-        }
-        match self.child.wait() {
+        match timed::wait(&mut self.child, timed::EXIT_TIMEOUT) {
             Ok(status) if ended => io::Error::other(match status.code() {
                 Some(255) | None => "the ssh connection failed".to_owned(),
                 Some(code) => format!(
@@ -184,6 +191,10 @@ impl Session {
                      the account must be allowed to run /bin/sh"
                 ),
             }),
+            _ if error.kind() == TimedOut => io::Error::new(
+                TimedOut,
+                format!("{error}; check the host's home directory and shell startup files"),
+            ),
             _ => error,
         }
     }

@@ -18,6 +18,7 @@ pub use descriptors::{
     transfers_directly, writes,
 };
 pub(crate) use open_files::{is_epoll_target, sends_signals};
+pub(crate) use sockets::tcp_peers;
 pub use sockets::tcp_socket;
 pub use timers::{Timer, timers};
 

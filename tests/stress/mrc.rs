@@ -56,3 +56,8 @@ fn background_processes_finish_and_interrupts_need_no_network() {
 fn exports_do_not_hide_the_node_of_the_target() {
     run("node", &[]);
 }
+
+#[test]
+fn jobs_work_with_shared_ssh_connections() {
+    run("master", &[]);
+}

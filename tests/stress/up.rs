@@ -101,3 +101,24 @@ fn hosts_join_through_links_that_resume() {
         expect("links", &lines);
     }
 }
+
+#[test]
+fn shared_ssh_connections_are_used_only_where_they_work() {
+    let lines = [
+        "a login does not wait for the link",
+        "a master replaces the key",
+        "a dead master is bypassed",
+        "so is that of a jump host",
+    ];
+    expect("sharing", &lines);
+}
+
+#[test]
+fn repeated_commands_return_and_report_running_jobs() {
+    let lines = [
+        "unencrypted jobs are listed",
+        "a stuck process is reported",
+        "a host with links restarts",
+    ];
+    expect("restarts", &lines);
+}

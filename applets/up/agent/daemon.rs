@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::config::{Config, Paths, read_ports, read_text, save};
-use crate::ssh::build_id;
+use crate::ssh::{build_id, timed};
 use crate::sys::{procfs, socket, unix};
 use crate::wire::client::connect_unix;
 use crate::wire::control::{Admin, FromMosd, Outcome, ToMosd};
@@ -16,7 +16,7 @@ use super::{logind, waiting_for};
 use crate::applets::cluster;
 use crate::applets::common::named;
 use crate::applets::up::Scope;
-use crate::applets::up::link::report_delay;
+use crate::applets::up::link::{PROGRAM_TIMEOUT, report_delay};
 use crate::applets::up::ports::Port;
 use crate::applets::up::verify::{client, wait_until};
 
@@ -221,8 +221,11 @@ pub fn run(command: &mut Command) -> io::Result<()> {
 
 /// Like [`run`], and returns the command's stdout.
 pub fn output_of(command: &mut Command) -> io::Result<String> {
-    let output = command.current_dir("/").output();
-    let program = Path::new(command.get_program());
+    let name = command.get_program().display().to_string();
+    let report = || drop(waiting_for(&name));
+    command.current_dir("/");
+    let output = report_delay(&report, || timed::output(command, PROGRAM_TIMEOUT));
+    let program = Path::new(&name);
     let output = output.map_err(|error| named(program, error))?;
     match String::from_utf8_lossy(&output.stderr).trim() {
         _ if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).trim().into()),

@@ -21,6 +21,8 @@ use crate::applets::up::verify::client;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for nodes that count as down.
 const GRACE: Duration = Duration::from_secs(10);
+/// How long to wait if no process returns home.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// How many processes a message names.
 const NAMED: usize = 3;
 
@@ -111,6 +113,7 @@ impl<'a> Drain<'a> {
         let mut mosd = client(self.paths)?;
         mosd.send(&ToMosd::Admin(order))?;
         let mut last_reachable = Instant::now();
+        let (mut fewest, mut last_progress) = (usize::MAX, Instant::now());
         while !socket::wait_readable(&mosd, POLL_INTERVAL)? {
             let mut pending = self.processes(guests)?;
             pending.retain(is_remote);
@@ -124,6 +127,16 @@ impl<'a> Drain<'a> {
                 return self.abandon(format!(
                     "{what} cannot return home: the other node does not respond"
                 ));
+            }
+            if pending.len() < fewest {
+                (fewest, last_progress) = (pending.len(), Instant::now());
+            } else if last_progress.elapsed() > timeout::scaled(STALL_TIMEOUT) {
+                // Even --force must not end a large process that is still migrating.
+                return Err(io::Error::other(format!(
+                    "{what} did not return home within {} s; see mosps, \
+                     and repeat this command to wait longer",
+                    last_progress.elapsed().as_secs()
+                )));
             }
             waiting_for(&format!("{what} to return home"))?;
         }

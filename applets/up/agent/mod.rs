@@ -7,6 +7,7 @@ mod logind;
 mod manifest;
 mod network;
 mod settings;
+mod unencrypted;
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
@@ -129,6 +130,7 @@ impl Agent {
             Request::Probe(targets) => return network::probe(paths, &targets),
             Request::Route(routes) => network::set_routes(paths, manifest, &daemon, routes)?,
             Request::Reach(node) => verify::reach(paths, node)?,
+            Request::Unencrypted(nodes) => return unencrypted::processes(paths, &nodes),
             Request::Recall => {
                 // Processes outlive mosd, and only a new one can bring them home.
                 if daemon.has_run() && !daemon.responds()? {

@@ -5,14 +5,16 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
 
 use super::{Node, Setup, show};
-use crate::applets::up::link::parallel;
+use crate::applets::up::Scope;
+use crate::applets::up::link::{PROGRAM_TIMEOUT, parallel};
 use crate::applets::up::protocol::Request;
 use crate::applets::up::roster::FIRST;
 use crate::applets::up::routes::{Reach, Survey, lacks_tls, loopback_address};
-use crate::applets::up::{Scope, login};
 use crate::config::links::{LinksConf, Route};
 use crate::config::read_ports;
 use crate::link::attach;
+use crate::ssh::sharing::Settings;
+use crate::ssh::timed;
 
 /// Each address that does not respond costs a timeout.
 const MAX_ADDRESSES: usize = 4;
@@ -95,13 +97,11 @@ impl Setup {
             if let Some(Route::Ssh { host, command }) = conf.routes.get(&address) {
                 let turn = terminal.as_ref().map(|it| it.lock());
                 crate::applets::common::announce("");
-                attach::over_ssh(
-                    &setup.paths,
-                    address,
-                    node.link.ssh(),
-                    (host, command),
-                    turn.is_some(),
-                )?;
+                let (route, may_prompt) = ((host.as_str(), command.as_str()), turn.is_some());
+                match node.link.shared_ssh() {
+                    Some(ssh) => attach::over_ssh(&setup.paths, address, ssh, route, may_prompt)?,
+                    None => attach::log_in(&setup.paths, address, route, may_prompt)?,
+                };
             }
             Ok(String::new())
         })
@@ -120,7 +120,7 @@ fn is_leased(address: Ipv4Addr) -> bool {
         "to",
         &address.to_string(),
     ]);
-    ip.output().is_ok_and(|it| !it.stdout.is_empty())
+    timed::output(&mut ip, PROGRAM_TIMEOUT).is_ok_and(|it| !it.stdout.is_empty())
 }
 
 /// Where others may reach a node: at its own address, where its sshd listens, or at the address
@@ -140,18 +140,14 @@ fn addresses(node: &Node) -> Vec<IpAddr> {
 }
 
 fn resolve(host: &str) -> Option<Vec<IpAddr>> {
-    let settings = login::ssh_settings(host)?;
-    let name = settings
-        .lines()
-        .find_map(|line| line.strip_prefix("hostname "))?;
+    let settings = Settings::of(host);
+    let name = settings.get("hostname")?;
     if let Ok(address) = name.parse() {
         return Some(vec![address]);
     }
     // A static binary cannot load the modules of nsswitch.conf.
-    let found = Command::new("getent")
-        .args(["--", "ahosts", name])
-        .output()
-        .ok()?;
+    let mut getent = Command::new("getent");
+    let found = timed::output(getent.args(["--", "ahosts", name]), PROGRAM_TIMEOUT).ok()?;
     let found = String::from_utf8_lossy(&found.stdout);
     Some(
         found

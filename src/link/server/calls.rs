@@ -14,7 +14,6 @@ use crate::link::carrier::{Carrier, Hello, Identity, Transport, Welcome};
 use crate::link::control::{Control, Failure, Request};
 use crate::link::mux::Link;
 use crate::link::poller::{self, MAX_KEY};
-use crate::ssh;
 use crate::sys::unix;
 use crate::wire::codec;
 
@@ -81,13 +80,7 @@ impl Server {
         self.next_login = Instant::now() + LOGIN_INTERVAL;
         self.peer(node)?.next_call = Instant::now() + 2 * attach::LOGIN_TIMEOUT;
         let paths = self.paths.clone();
-        let run = move || match attach::over_ssh(
-            &paths,
-            node,
-            ssh::command(),
-            (&host, &command),
-            false,
-        ) {
+        let run = move || match attach::log_in(&paths, node, (&host, &command), false) {
             Ok(mut ssh) => ssh.wait().map(drop),
             Err(failure) => Control::connect(&paths)?.send(&Request::Failed(node, failure), None),
         };

@@ -1,5 +1,6 @@
 //! The TCP sockets of a process's network.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use super::{living, text};
@@ -15,6 +16,15 @@ pub fn tcp_socket(pid: i32, own: SocketAddr, other: SocketAddr) -> Option<u64> {
         })
     };
     in_table("net/tcp").or_else(|| in_table("net/tcp6"))
+}
+
+/// The inode and the peer address of each IPv4 socket.
+pub(crate) fn tcp_peers(pid: i32) -> io::Result<Vec<(u64, SocketAddr)>> {
+    let parse = |line: &str| {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        Some((words.get(9)?.parse().ok()?, address(words.get(2)?)?))
+    };
+    Ok(text(pid, "net/tcp")?.lines().filter_map(parse).collect())
 }
 
 /// The kernel prints words of 32 bits as this processor has them in memory.
