@@ -385,11 +385,3 @@ fn files_of_all_sizes() {
         "ls -l /proc/self/fd/ | wc -l; stat -c %s /etc/passwd; readlink /proc/self/exe; df / >/dev/null && echo ok",
     );
 }
-
-/// A command of one's own: `MOS_TRIAL='command' cargo test loopback::by_hand -- --nocapture`.
-#[test]
-fn by_hand() {
-    if let Ok(code) = std::env::var("MOS_TRIAL") {
-        std::process::exit(run(&mut shell(&code)));
-    }
-}
