@@ -41,7 +41,10 @@ pub fn run(name: &str, args: &[OsString]) -> Option<i32> {
             status
         }
         Err(error) => {
-            log::warn!("{name}: {error}");
+            match name {
+                "mos-host" => crate::migrate::log_host_error(name, &error),
+                _ => log::warn!("{name}: {error}"),
+            }
             1
         }
     })

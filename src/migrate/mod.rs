@@ -56,6 +56,21 @@ pub fn limit_silence(conn: &TcpStream) -> io::Result<()> {
     conn.set_write_timeout(Some(scaled(SILENCE)))
 }
 
+/// Logs the error that has ended a host's work for one process.
+///
+/// A process may be killed at home during any request or migration, as the workers of a pool
+/// routinely are. That closes its connections. If the cause is a fault, the home node reports it.
+pub(crate) fn log_host_error(who: &str, error: &io::Error) {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    match error.kind() {
+        // An error with a message of its own is about something else, such as mosd.
+        BrokenPipe | ConnectionReset | UnexpectedEof if error.get_ref().is_none() => {
+            log::debug!("{who}: the other node has closed the connection");
+        }
+        _ => log::warn!("{who}: {error}"),
+    }
+}
+
 // Paths of earlier releases.
 #[doc(hidden)]
 pub use self::outgoing as live;

@@ -176,7 +176,7 @@ fn fork_with<T>(state: T, child: impl FnOnce(T) -> io::Result<()>) -> io::Result
         let result = process::setsid().and_then(|()| state.take().map_or(Ok(()), child));
         i32::from(
             result
-                .inspect_err(|error| log::warn!("mos-host: {error}"))
+                .inspect_err(|error| crate::migrate::log_host_error("mos-host", error))
                 .is_err(),
         )
     })?;
