@@ -144,6 +144,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_stored_file_keeps_its_meaning() {
+        let text = include_str!("../../tests/data/stored/links");
+        let ssh = |host: &str, command: &str| Route::Ssh {
+            host: host.into(),
+            command: command.into(),
+        };
+        let node = |last| Ipv4Addr::new(10, 0, 0, last);
+        let routes = BTreeMap::from([
+            (node(2), Route::Tcp("2001:db8::2".parse().unwrap())),
+            (
+                node(3),
+                ssh("ann@gamma", "~/bin/mosd --root ~/node --stdio"),
+            ),
+            (node(4), ssh("delta", "mosd --stdio")),
+            (node(5), Route::Via(node(2))),
+            (Ipv4Addr::new(127, 0, 64, 1), Route::Accept),
+        ]);
+        let listen = vec!["fd00::1".parse().unwrap()];
+        let conf = LinksConf::parse(text, Path::new(FILE)).unwrap();
+        assert_eq!(conf, LinksConf { routes, listen });
+    }
+
+    #[test]
     fn routes_are_read_and_written() {
         let parse = |text| LinksConf::parse(text, Path::new("f")).map_err(|it| it.to_string());
         let text = "listen ::1\n10.0.0.1 tcp 2001:db8::1\n10.0.0.2 ssh me@b mosd --stdio\n\

@@ -211,3 +211,39 @@ impl History {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    /// Later releases may add fields.
+    fn includes(new: &Value, old: &Value) -> bool {
+        match old {
+            Value::Object(old) => old.iter().all(|(key, it)| includes(&new[key], it)),
+            Value::Array(old) => old
+                .iter()
+                .enumerate()
+                .all(|(at, it)| includes(&new[at], it)),
+            _ => new == old,
+        }
+    }
+
+    #[test]
+    fn a_stored_history_is_read_without_loss() {
+        let history = History {
+            current: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/stored/history").into(),
+            older: PathBuf::new(),
+        };
+        let text = fs::read_to_string(&history.current).unwrap();
+        let mut stored = text.lines();
+        let check = |line| {
+            let old = serde_json::from_str(stored.next().unwrap())?;
+            assert!(includes(&serde_json::to_value(line)?, &old), "{old}");
+            Ok(())
+        };
+        history.read(check).unwrap();
+        assert_eq!(stored.next(), None);
+    }
+}
