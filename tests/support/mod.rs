@@ -11,6 +11,7 @@ pub mod guests;
 pub mod parts;
 pub mod process;
 pub mod random;
+pub mod release;
 pub mod require;
 mod scratch;
 pub mod scripts;

@@ -3,77 +3,86 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use mos::sys::spawn::fresh;
 
-use crate::support::{Scratch, require, source};
+use crate::support::release::{self, output};
+use crate::support::{Scratch, check_all, source};
 
-const RELEASE: &str = "05a173ac";
-const TOP: &str = env!("CARGO_MANIFEST_DIR");
-
-fn output(command: &mut Command) -> String {
-    let out = command.output().unwrap();
-    let errors = String::from_utf8_lossy(&out.stderr);
-    assert!(out.status.success(), "{command:?}: {errors}");
-    String::from_utf8(out.stdout).unwrap()
-}
+const RELEASES: [&str; 2] = ["05a173a", release::PREVIOUS];
+const JSON: [&str; 3] = [
+    "-Zunstable-options",
+    "--output-format=json",
+    "--document-hidden-items",
+];
 
 /// Writes the rustdoc JSON of `package` to `file`.
 fn document(package: &Path, file: &Path) {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("api");
-    let cargo = || {
-        let mut cargo = fresh(env!("CARGO"));
-        cargo.current_dir(package).env("CARGO_TARGET_DIR", &target);
-        cargo
-    };
-    // Cargo takes both revisions for one package, and would reuse the other's build script.
-    output(cargo().args(["clean", "--locked", "--package", "mos"]));
-    let mut cargo = cargo();
+    let mut cargo = fresh(env!("CARGO"));
+    cargo.current_dir(package).env("CARGO_TARGET_DIR", &target);
     // JSON output is an unstable feature.
     cargo.env("RUSTC_BOOTSTRAP", "mos");
-    cargo.args(["rustdoc", "--locked", "--lib", "--", "-Zunstable-options"]);
-    cargo.args(["--output-format=json", "--document-hidden-items"]);
+    cargo
+        .args(["rustdoc", "--locked", "--lib", "--"])
+        .args(JSON);
     output(cargo.arg("--cap-lints=allow"));
-    // Both packages write this file. Removing it keeps one from passing for the other.
+    // All revisions write this file. Removing it keeps one from passing for another.
     let json = target.join("doc/mos.json");
     fs::copy(&json, file).unwrap();
     fs::remove_file(json).unwrap();
 }
 
-#[test]
-fn the_public_interface_is_that_of_the_release() {
-    if !require::tools(&["git", "tar"]) {
-        return;
-    }
-    let scratch = Scratch::new("api");
-    let [archive, old, new] =
-        ["old.tar", "old.json", "new.json"].map(|name| scratch.path().join(name));
-    let mut git = fresh("git");
-    git.args(["-C", TOP, "archive", RELEASE, "-o"])
-        .arg(&archive);
-    if !git.output().unwrap().status.success() {
-        return require::report(&format!("a clone that has commit {RELEASE}"));
-    }
+/// Each argument is a JSON file and the directory of its source.
+fn compare(old: [&Path; 2], new: [&Path; 2]) -> String {
     output(
-        fresh("tar")
-            .current_dir(scratch.path())
-            .arg("xf")
-            .arg(archive),
-    );
-    document(scratch.path(), &old);
-    document(Path::new(TOP), &new);
+        fresh("python3")
+            .arg(source("api/compare.py"))
+            .args(old)
+            .args(new),
+    )
+}
 
-    let found = output(fresh("python3").args([source("api/compare.py"), old, new]));
-    let found: BTreeSet<&str> = found.lines().collect();
-    let accepted = fs::read_to_string(source("api/accepted.txt")).unwrap();
-    let accepted = accepted.lines().filter(|line| line.starts_with(['+', '-']));
-    let accepted: BTreeSet<&str> = accepted.collect();
-    assert!(
-        found == accepted,
-        "restore what is marked \"-\", and make what is marked \"+\" pub(crate): {:#?}\n\
-         in tests/data/api/accepted.txt, but no longer found: {:#?}",
-        &found - &accepted,
-        &accepted - &found,
-    );
+#[test]
+fn the_public_interface_is_that_of_the_releases() {
+    let (scratch, top) = (Scratch::new("api"), Path::new(env!("CARGO_MANIFEST_DIR")));
+    let [old, new] = ["old.json", "new.json"].map(|name| scratch.path().join(name));
+    document(top, &new);
+    let differences = RELEASES.map(|commit| {
+        let package = release::package(commit)?;
+        document(&package, &old);
+        Some((commit, compare([&old, &package], [&new, top])))
+    });
+    check_all(differences.into_iter().flatten(), |(commit, found)| {
+        let found: BTreeSet<&str> = found.lines().collect();
+        let accepted = fs::read_to_string(source(&format!("api/{commit}.txt"))).unwrap();
+        let accepted = accepted.lines().filter(|line| line.starts_with(['+', '-']));
+        let accepted: BTreeSet<&str> = accepted.collect();
+        assert!(
+            found == accepted,
+            "restore what is marked \"-\", and make what is marked \"+\" pub(crate): {:#?}\n\
+             in tests/data/api/{commit}.txt, but no longer found: {:#?}",
+            &found - &accepted,
+            &accepted - &found,
+        );
+    });
+}
+
+#[test]
+fn changes_outside_signatures_are_detected() {
+    let scratch = Scratch::new("api-sample");
+    let sample = fs::read_to_string(source("api/sample.rs")).unwrap();
+    let [old, new] = [("old", "= false"), ("new", "= true")].map(|(name, value)| {
+        let file = scratch.path().join(format!("{name}.rs"));
+        fs::write(&file, sample.replace("= false", value)).unwrap();
+        let mut rustdoc = fresh("rustdoc");
+        rustdoc.env("RUSTC_BOOTSTRAP", "1").args(JSON).arg(&file);
+        output(rustdoc.args(["--cfg", name, "-o"]).arg(scratch.path()));
+        file.with_extension("json")
+    });
+    let found = compare([&old, scratch.path()], [&new, scratch.path()]);
+    let paths = found.lines().filter_map(|it| it.split(' ').nth(1));
+    let paths = BTreeSet::from_iter(paths.map(|it| it.trim_end_matches(':')));
+    let expected = "Bounded::Item Closed Closed::Variant Code::First Derived Flags::BIT Items NUMBER TEXT TIME";
+    assert_eq!(paths, expected.split(' ').collect(), "{found}");
 }

@@ -8,7 +8,7 @@ use mos::sys::spawn::{self, fresh};
 use mos::sys::unix::SIGTERM;
 
 use crate::kernels::kernels;
-use crate::support::{MOS, compile, process, require, source};
+use crate::support::{MOS, compile, process, release, require, source};
 
 /// The tests of `e2e` that run unless `MOS_VM_TESTS` has other arguments for it.
 const SHORT: &str = "node::security::required node::security::the_secret node::security::mosconf \
@@ -111,11 +111,11 @@ fn guests_use_encrypted_sockets_themselves() {
     assert!(vm.status().unwrap().success());
 }
 
-/// Runs on this machine. `MOS_PREVIOUS` is a binary of the previous release.
+/// Runs on this machine.
 #[test]
 fn a_rolling_upgrade_loses_no_process() {
-    let Some(previous) = std::env::var_os("MOS_PREVIOUS") else {
-        return require::report("MOS_PREVIOUS");
+    let Some(previous) = release::previous_binary() else {
+        return;
     };
     let mut command = fresh(previous);
     command.args(["playground", "--no-balance", "--", "bash"]);

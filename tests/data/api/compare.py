@@ -1,16 +1,22 @@
-"""Usage: compare.py OLD.json NEW.json
+"""Usage: compare.py OLD.json OLD_DIR NEW.json NEW_DIR
 
 Compares two library interfaces, given as rustdoc JSON with hidden items. Prints "- FACT" for each
 fact that only OLD has, and "+ FACT" for each that only NEW has. A fact is a public path with its
 signature, a trait implementation, or the complete list of a type's fields or variants. Types are
 identified by their public paths, so moving one behind a re-export changes nothing.
+
+The directories are those in which rustdoc ran. It evaluates only scalar constants, so the others
+are compared by their source. Tables of structs, such as that of the syscalls, may change.
 """
 import json
+import re
 import sys
+from pathlib import Path
 
 TYPES = ("struct", "enum", "union", "trait")
 # The other automatic traits are unstable, or concern only unwinding and pinning.
 AUTO_TRAITS = ("Send", "Sync")
+TOKEN = re.compile(r'"(?:\\.|[^"\\])*"|//[^\n]*|\w+|\S', re.S)
 
 
 def tagged(value):
@@ -18,8 +24,31 @@ def tagged(value):
     return (value, None) if isinstance(value, str) else next(iter(value.items()))
 
 
+def initializer(tokens, name, start=0, outer=()):
+    """The expression of the first constant `name` from `start`, with those of its file expanded."""
+    found = (at for at in range(start, len(tokens)) if tokens[at:at + 3] == ["const", name, ":"])
+    at = next(found, None)
+    if at is None or name in outer:
+        return name
+    words, depth = [], 0
+    for token in tokens[tokens.index("=", at) + 1:]:
+        depth += (token in "([{") - (token in ")]}")
+        if token == ";" and depth == 0:
+            break
+        if token in ")]}" and words[-1] == ",":
+            words.pop()
+        is_local = token.isidentifier() and token.isupper() and words[-2:] != [":", ":"]
+        words.append(initializer(tokens, token, 0, (*outer, name)) if is_local else token)
+    return re.sub(r"\\\n\s*", "", "".join(words)).replace("\n", "\\n")
+
+
+def tokenize(lines):
+    return [token for token in TOKEN.findall("".join(lines).replace("'\"'", "'\\x22'")) if token[:2] != "//"]
+
+
 class Interface:
-    def __init__(self, file, earlier=None):
+    def __init__(self, file, directory, earlier=None):
+        self.directory = Path(directory)
         with open(file, encoding="utf-8") as text:
             self.crate = json.load(text)
         self.index = {item["id"]: item for item in self.crate["index"].values()}
@@ -92,7 +121,30 @@ class Interface:
                  "angle_bracketed": "<{}>", "impl_trait": "impl {}", "dyn_trait": "dyn {}"}
         return forms.get(tag, "{}").format(self.show(body)).replace("<>", "")
 
+    def value(self, item, body):
+        if body.get("const", {}).get("value"):
+            return body["const"]["value"]
+        if "resolved_path" in body["type"].get("borrowed_ref", {}).get("type", {}).get("slice", {}):
+            return "a table"
+        lines = (self.directory / item["span"]["filename"]).read_text("utf-8").splitlines(True)
+        return initializer(tokenize(lines), item["name"], len(tokenize(lines[:item["span"]["begin"][0] - 1])))
+
+    def properties(self, path, item):
+        """The facts that are not part of a signature."""
+        kind, body = tagged(item["inner"])
+        if any(it in ("non_exhaustive", "#[non_exhaustive]") for it in item["attrs"]):
+            yield f"{path}: non_exhaustive"
+        if kind in ("trait", "assoc_type"):
+            yield from (f"{path}: requires {self.show(bound)}" for bound in body["bounds"])
+        if kind == "trait":
+            yield from (f"{path}: {flag}" for flag in ("is_unsafe", "is_dyn_compatible") if body[flag])
+        if kind == "constant" or kind == "assoc_const" and body["value"]:
+            yield f"{path} = {self.value(item, body)}"
+        if kind == "variant" and body["discriminant"]:
+            yield f"{path} = {body['discriminant']['value']}"
+
     def describe(self, path, key):
+        yield from self.properties(path, self.index[key])
         kind, body = tagged(self.index[key]["inner"])
         if kind == "struct_field":
             yield f"{path}: {self.show(body)}"
@@ -137,6 +189,9 @@ class Interface:
             elif not impl["blanket_impl"] and not impl["is_negative"]:
                 if not impl["is_synthetic"] or trait["path"] in AUTO_TRAITS:
                     yield f"{path}: impl {self.path(trait)}"
+                for key in impl["items"]:
+                    if "function" not in self.index[key]["inner"]:
+                        yield from self.describe(f"{path} as {self.path(trait)}::{self.index[key]['name']}", key)
 
     def facts(self):
         facts = set()
@@ -146,9 +201,9 @@ class Interface:
         return facts
 
 
-def main(old_file, new_file):
-    old = Interface(old_file)
-    before, after = old.facts(), Interface(new_file, old).facts()
+def main(old_file, old_dir, new_file, new_dir):
+    old = Interface(old_file, old_dir)
+    before, after = old.facts(), Interface(new_file, new_dir, old).facts()
     for fact in sorted(before ^ after):
         print("-" if fact in before else "+", fact)
 
