@@ -1,14 +1,14 @@
 //! One scheduling pass: decides which waiting jobs start now, and why the others do not.
 
 mod dependent;
+mod order;
 mod trial;
 
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 
 use super::capacity::{Capacity, Claim, Demand, Placer, Resources, Slots};
-use super::jobs::{Jobs, Rank, rank};
+use super::jobs::Jobs;
 use crate::config::QueueConf;
 use crate::wire::queue::ext::{Details, Mobility, Terms};
 use crate::wire::queue::{
@@ -130,11 +130,14 @@ impl<'a> Plan<'a> {
         let remaining = |job: &&Job| !nested.contains(&job.ticket);
         let queues = self.jobs.waiting_by_user();
         let mut queues: Vec<_> = queues.map(|it| it.filter(remaining).peekable()).collect();
-        let mut heads = BinaryHeap::new();
+        let mut heads = Vec::new();
         for (user, queue) in queues.iter_mut().enumerate() {
-            heads.extend(queue.peek().map(|job| Reverse((self.order(job), user))));
+            let first = queue
+                .peek()
+                .filter(|job| extent == Extent::AllJobs || self.could_start(job));
+            heads.extend(first.map(|job| (self.position(job), user)));
         }
-        while let Some(Reverse((_, user))) = heads.pop() {
+        while let Some(user) = order::take_next(&mut heads) {
             let Some(job) = queues[user].next() else {
                 continue;
             };
@@ -148,11 +151,7 @@ impl<'a> Plan<'a> {
             if decision.is_ok() || extent == Extent::AllJobs {
                 decisions.push((job.ticket, decision));
             }
-            heads.extend(
-                queues[user]
-                    .peek()
-                    .map(|job| Reverse((self.order(job), user))),
-            );
+            heads.extend(queues[user].peek().map(|job| (self.position(job), user)));
         }
         decisions
     }
@@ -164,17 +163,6 @@ impl<'a> Plan<'a> {
             return Err(Reason::NoNode);
         }
         Ok(self.start(job, placer.force(&self.free)))
-    }
-
-    /// Lower goes first. Fair share compares present use, and then recent use.
-    fn order(&self, job: &Job) -> (u16, [u64; 2], Rank) {
-        let mut share = [0; 2];
-        if self.rules.conf.fair_share {
-            let weight = f64::from(self.rules.conf.weight(job.uid));
-            let recent = self.rules.usage.get(&job.uid).copied().unwrap_or(0.0);
-            share = [self.user(job).cpus as f64, recent].map(|used| (used * 1e6 / weight) as u64);
-        }
-        (job.priority, share, rank(job))
     }
 
     fn user(&self, job: &Job) -> UserLoad {

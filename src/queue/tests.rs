@@ -204,6 +204,57 @@ fn fair_share_divides_cpus_and_time_by_weight() {
 }
 
 #[test]
+fn weights_apply_however_few_jobs_fit() {
+    for (cpus, width, limit) in [(2, 1, 9), (3, 1, 9), (5, 1, 9), (4, 2, 9), (40, 1, 2)] {
+        let settings = format!("fair-share yes\nweight 2 3\nmax-running {limit}");
+        let mut queue = queue(&settings, &[node(1, cpus, 0)], 0);
+        for number in 0..400 {
+            queue.put(job(number, |it| {
+                (it.uid, it.needs.processes) = (1 + number as u32 % 2, width)
+            }));
+        }
+        let mut started = after(&mut queue, &[]);
+        for round in 0..100 {
+            queue.set_time(round as u64 * 1000);
+            started.extend(after(&mut queue, &started[round..=round]));
+        }
+        let heavy = started[..100].iter().filter(|it| *it % 2 == 1).count();
+        assert!(heavy.abs_diff(75) <= 2, "{heavy}% with {cpus} CPUs");
+    }
+}
+
+#[test]
+fn past_use_does_not_cost_a_user_the_present_share() {
+    let mut queue = queue("fair-share yes", &[node(1, 4, 0)], 8);
+    let first = after(&mut queue, &[]);
+    queue.set_time(3_600_000);
+    (11..=14).for_each(|number| queue.put(job(number, |it| it.uid = 2)));
+    assert_eq!(after(&mut queue, &first), [11, 5, 12, 6]);
+}
+
+#[test]
+fn a_hold_covers_nested_jobs_and_pipelines() {
+    let mut queue = queue("", &[node(1, 1, 0)], 2);
+    assert_eq!(after(&mut queue, &[]), [1]);
+    queue.set_conf(conf("max-running 0"));
+    let piped_to = vec![Ticket(1)];
+    queue.set_details(
+        Ticket(2),
+        Details {
+            piped_to,
+            ..Details::default()
+        },
+    );
+    queue.put(job(3, |it| it.enclosing = vec![Ticket(1)]));
+    queue.set_time(60_000);
+    assert_eq!(after(&mut queue, &[]), [0u64; 0]);
+    assert_eq!(reasons(&mut queue), [Reason::JobLimit; 2]);
+    queue.set_conf(conf("max-running 1"));
+    assert_eq!(after(&mut queue, &[]), [3]);
+    assert_eq!(after(&mut queue, &[3]), [2]);
+}
+
+#[test]
 fn only_the_allowed_number_of_urgent_jobs_exceeds_the_limit() {
     let mut queue = queue("max-running 1\nurgent 1", &[node(1, 8, 0)], 2);
     assert_eq!(after(&mut queue, &[]), [1]);

@@ -10,8 +10,12 @@ use crate::wire::queue::{Job, State, Ticket};
 
 impl<'a> Plan<'a> {
     /// Nested jobs take turns in the reservation of their parent. Beyond that, one more job starts
-    /// if a CPU is idle and no related job has started recently.
+    /// if a CPU is idle and no related job has started recently. Applying `max-running` could
+    /// deadlock them, so they obey only a hold of the whole queue.
     pub(super) fn start_dependent(&mut self) -> Vec<(Ticket, Decision)> {
+        if self.rules.conf.max_running == Some(0) {
+            return Vec::new();
+        }
         let (jobs, mut decisions) = (self.jobs, Vec::new());
         let piped = self.piped();
         let enclosing = jobs.waiting_nested().flat_map(|job| &job.enclosing);
