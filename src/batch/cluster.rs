@@ -12,7 +12,7 @@ use crate::config;
 use crate::sys::errno::is_cut;
 use crate::sys::launch::plain;
 use crate::sys::limits::{self, RLIMIT_MEMLOCK};
-use crate::sys::{outage, socket, timeout, unix, watchdog};
+use crate::sys::{job, outage, socket, timeout, unix, watchdog};
 use crate::wire::again::with_mosd;
 use crate::wire::extension::{Features, Incoming};
 use crate::wire::frame::{
@@ -148,8 +148,11 @@ fn log_in(uid: u32) -> io::Result<(Resources, Option<account::Session>)> {
     // Lets the job have its caller's limit. An ordinary user's mosd cannot raise it.
     let _ = limits::set_own(RLIMIT_MEMLOCK, (u64::MAX, u64::MAX));
     let resources = Resources::open(&config::Paths::from_env())?;
+    let mosd_keyring = job::session_keyring();
     let session = (uid != unix::euid()).then(|| account::switch_to(uid));
-    Ok((resources, session.transpose()?.flatten()))
+    let session = session.transpose()?.flatten();
+    job::attach_user_keyring(mosd_keyring);
+    Ok((resources, session))
 }
 
 /// Reads one frame, and nothing beyond it.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::ConfigError;
+use super::gpus::{Gpus, is_uuid};
 use super::lines::{data_lines, read_text};
 
 const EXPECTED: &str = "expected one of: accept yes|no, root yes|no, gpus LIST|none, \
@@ -30,14 +31,12 @@ pub(crate) struct BatchResources {
 }
 
 impl BatchResources {
-    /// The names by which CUDA and ROCm select this node's devices.
-    pub(crate) fn gpus(&self) -> Vec<String> {
-        let detect = || {
-            (0..crate::sys::job::count_gpus())
-                .map(|it| it.to_string())
-                .collect()
-        };
-        self.gpus.clone().unwrap_or_else(detect)
+    /// Call this with mosd's environment.
+    pub(crate) fn gpus(&self) -> Gpus {
+        let detected = crate::sys::job::count_gpus();
+        Gpus::new(self.gpus.as_deref(), detected, |name| {
+            std::env::var(name).ok()
+        })
     }
 
     fn set(&mut self, words: &[&str]) -> Result<(), &'static str> {
@@ -50,9 +49,7 @@ impl BatchResources {
                     .flat_map(|it| it.split_terminator(','))
                     .map(str::to_owned)
                 {
-                    let is_uuid = (name.starts_with("GPU-") || name.starts_with("MIG-"))
-                        && !name.contains('/');
-                    if names.contains(&name) || !is_uuid && name.parse::<u8>().is_err() {
+                    if names.contains(&name) || !is_uuid(&name) && name.parse::<u8>().is_err() {
                         return Err(
                             "expected distinct device numbers or UUIDs, such as \"gpus 0,1\"",
                         );

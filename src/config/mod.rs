@@ -3,6 +3,7 @@
 mod agreement;
 mod batch;
 pub mod freeze;
+pub(crate) mod gpus;
 mod hosts;
 pub mod journal;
 mod limits;

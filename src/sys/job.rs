@@ -81,14 +81,40 @@ pub(crate) fn session_keyring() -> i64 {
     unsafe { libc::syscall(libc::SYS_keyctl, get_id, session, 0usize) }
 }
 
+/// Fails where keyrings are unavailable, or if the user's quota of keys is used up.
+fn join_new_session_keyring() {
+    // SAFETY: a null name requests a new keyring.
+    unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_JOIN_SESSION_KEYRING, 0usize) };
+}
+
+/// Unless the session keyring has a link to the user keyring, replaces it with one that does, as
+/// pam_keyinit(8) would. Without that link, a process cannot read its user's keys.
+/// The keyring with the serial number `shared` is never modified.
+pub(crate) fn attach_user_keyring(shared: i64) {
+    let (session, user) = (libc::KEY_SPEC_SESSION_KEYRING, libc::KEY_SPEC_USER_KEYRING);
+    let (kind, name) = (
+        c"keyring".as_ptr(),
+        format!("_uid.{}\0", super::unix::uid()),
+    );
+    let (keyctl, search) = (libc::SYS_keyctl, libc::KEYCTL_SEARCH);
+    // SAFETY: both strings end with a null byte and outlive the call.
+    if unsafe { libc::syscall(keyctl, search, session, kind, name.as_ptr(), 0usize) } > 0 {
+        return;
+    }
+    join_new_session_keyring();
+    if session_keyring() != shared {
+        // SAFETY: this operation takes no pointers.
+        unsafe { libc::syscall(keyctl, libc::KEYCTL_LINK, user, session) };
+    }
+}
+
 /// Irrevocably changes all user and group IDs, and leaves the session keyring.
 pub fn set_credentials(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
     // The kernel takes -1 to mean "unchanged".
     if uid == u32::MAX || gid == u32::MAX {
         return Err(io::ErrorKind::InvalidInput.into());
     }
-    // SAFETY: a null name requests a new keyring. The call fails where keyrings are unavailable.
-    unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_JOIN_SESSION_KEYRING, 0usize) };
+    join_new_session_keyring();
     // SAFETY: pointer and length are those of one live slice; the other calls take no pointers.
     unsafe {
         check(libc::setgroups(groups.len(), groups.as_ptr()))?;
@@ -151,17 +177,13 @@ pub(crate) fn local_time(seconds: i64) -> String {
     )
 }
 
-/// The number of NVIDIA devices or, without any, of ROCm devices.
-pub(crate) fn count_gpus() -> usize {
+/// The numbers of NVIDIA devices and of ROCm devices.
+pub(crate) fn count_gpus() -> (usize, usize) {
     let entries = |path| std::fs::read_dir(path).into_iter().flatten().flatten();
     // ROCm's topology also lists the CPUs, with the ID 0.
     let is_gpu = |node: &std::fs::DirEntry| {
         std::fs::read_to_string(node.path().join("gpu_id")).is_ok_and(|id| id.trim() != "0")
     };
-    match entries("/proc/driver/nvidia/gpus").count() {
-        0 => entries("/sys/class/kfd/kfd/topology/nodes")
-            .filter(is_gpu)
-            .count(),
-        count => count,
-    }
+    let amd = entries("/sys/class/kfd/kfd/topology/nodes").filter(is_gpu);
+    (entries("/proc/driver/nvidia/gpus").count(), amd.count())
 }

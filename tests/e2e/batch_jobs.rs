@@ -195,3 +195,20 @@ fn a_job_has_its_callers_uid_and_the_nodes_groups() {
         "#;
     scripts::as_root(2, &format!("{HELPERS}{script}"));
 }
+
+#[test]
+fn a_job_can_read_its_users_keys() {
+    let script = r#"
+        needs setpriv
+        keys='($ADD_KEY, $KEYCTL, $JOIN, $UNLINK, $READ, $USER) = (248, 250, 1, 9, 11, -4);'
+        perl -e "$keys"'exit(syscall($KEYCTL, $JOIN, 0) < 0)' || skip keyrings
+        read_key='@key = ("user", "mos-test-$$", "abc"); $key = syscall $ADD_KEY, @key, 3, $USER;
+            print syscall $KEYCTL, $READ, $key, 0, 0; syscall $KEYCTL, $UNLINK, $key, $USER'
+        # Like a systemd service, this mosd has an empty session keyring.
+        restart 2 perl -e "$keys"'syscall $KEYCTL, $JOIN, 0; exec @ARGV'; until_ok mosbatch -2 true
+        for uid in 0 65534; do
+            prints 3 setpriv --reuid $uid mosbatch -2 -E/ perl -e "$keys$read_key"
+        done
+        "#;
+    scripts::as_root(2, &format!("{HELPERS}{script}"));
+}

@@ -136,12 +136,12 @@ impl QueueOptions {
         u64::from(options.needmem.unwrap_or(0)) * u64::from(self.processes.unwrap_or(1))
     }
 
-    /// Tells a queued job its number of CPUs.
+    /// Tells each process of a queued job how many CPUs are reserved for it.
     pub fn export_threads(&self) {
         let given = std::env::var_os(THREADS);
         if self.is_queued() && (given.is_none() || given == std::env::var_os(OWN_THREADS)) {
             for name in [THREADS, OWN_THREADS] {
-                set_variable(name, Some(self.cpus().to_string().as_ref()));
+                set_variable(name, Some(self.threads.unwrap_or(1).to_string().as_ref()));
             }
         }
     }

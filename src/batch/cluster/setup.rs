@@ -6,13 +6,15 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 
 use crate::batch::Request;
 use crate::batch::relay::NOT_EXECUTABLE;
+use crate::config::gpus::{self, Gpus};
 use crate::config::{BatchConf, Paths};
 use crate::sys::launch::{NOT_STARTED, plain};
 use crate::sys::{job, process, unix};
@@ -73,7 +75,8 @@ pub(crate) struct Trailer {
 /// The node's resources, opened while the relay still has mosd's privileges.
 pub(super) struct Resources {
     /// Names and lock files. The locks keep devices exclusive whatever the queue's managers decide.
-    gpus: Vec<(String, File)>,
+    locks: Vec<(String, File)>,
+    gpus: Gpus,
     reserved: Vec<String>,
     cgroup: Option<PathBuf>,
     memory_max: Option<File>,
@@ -92,12 +95,10 @@ impl Resources {
                 .open(path)
                 .map(|file| (name, file))
         };
-        let gpus = conf
-            .gpus()
-            .into_iter()
-            .map(lock)
-            .collect::<io::Result<_>>()?;
+        let gpus = conf.gpus();
+        let locks = gpus.names.iter().cloned().map(lock);
         let mut resources = Resources {
+            locks: locks.collect::<io::Result<_>>()?,
             gpus,
             reserved: Vec::new(),
             cgroup: None,
@@ -154,7 +155,7 @@ impl Resources {
         })?;
         find_program(setup)?;
         let free = self
-            .gpus
+            .locks
             .iter()
             .filter(|it| unix::try_lock(&it.1).unwrap_or(false));
         self.reserved = free
@@ -175,23 +176,41 @@ impl Resources {
     pub fn adapt(&self, request: &mut Request) {
         let runtime = OsString::from(format!("/run/user/{}", unix::uid()));
         let base = PathBuf::from(&request.directory);
-        let exists = |path: &OsString| base.join(path).is_dir();
-        for (name, default) in [("TMPDIR", "/tmp".into()), ("XDG_RUNTIME_DIR", runtime)] {
+        for (name, default, must_own) in [
+            ("TMPDIR", "/tmp".into(), false),
+            ("XDG_RUNTIME_DIR", runtime, true),
+        ] {
+            // The same path may belong to another user here.
+            let is_usable = |path: &OsString| {
+                let path = base.join(path);
+                fs::metadata(&path)
+                    .is_ok_and(|it| it.is_dir() && (!must_own || it.uid() == unix::uid()))
+                    && access(&path, Access::WRITE_OK | Access::EXEC_OK).is_ok()
+            };
             if request
                 .environment
                 .iter()
-                .any(|it| it.0 == name && !exists(&it.1))
+                .any(|it| it.0 == name && !is_usable(&it.1))
             {
-                request.set_variable(name, Some(default).filter(exists));
+                request.set_variable(name, Some(default).filter(is_usable));
             }
         }
+        self.select_gpus(request);
+    }
+
+    /// A reservation overrides the caller's choice of devices, which overrides mosd's.
+    fn select_gpus(&self, request: &mut Request) {
+        let is_given = |name: &&str| request.environment.iter().any(|it| it.0 == **name);
         if !self.reserved.is_empty() {
-            for name in ["CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES"] {
-                request.set_variable(name, Some(self.reserved.join(",").into()));
+            for name in gpus::variables() {
+                request.set_variable(name, self.gpus.value(name, &self.reserved).map(Into::into));
             }
-            // Without this, HIP would apply CUDA's list to the devices that ROCr's list has left.
-            let all: Vec<String> = (0..self.reserved.len()).map(|it| it.to_string()).collect();
-            request.set_variable("HIP_VISIBLE_DEVICES", Some(all.join(",").into()));
+        } else if !gpus::SELECTORS.iter().any(is_given)
+            && gpus::SELECTORS
+                .iter()
+                .any(|it| std::env::var_os(it).is_some())
+        {
+            gpus::variables().for_each(|name| request.set_variable(name, std::env::var_os(name)));
         }
     }
 
@@ -221,7 +240,7 @@ fn find_program(setup: &Setup) -> Result<(), Refusal> {
     };
     let (mut status, mut errno) = (NOT_STARTED, libc::ENOENT);
     for path in std::env::split_paths(&search).map(|it| it.join(&setup.program)) {
-        match rustix::fs::access(&path, rustix::fs::Access::EXEC_OK) {
+        match access(&path, Access::EXEC_OK) {
             Ok(()) => return Ok(()),
             Err(rustix::io::Errno::ACCESS) => (status, errno) = (NOT_EXECUTABLE, libc::EACCES),
             Err(_) => {}

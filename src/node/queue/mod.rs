@@ -230,7 +230,7 @@ impl Queue {
 }
 
 fn count_gpus(paths: &Paths) -> usize {
-    BatchConf::read_resources(&paths.batch()).map_or(0, |it| it.gpus().len())
+    BatchConf::read_resources(&paths.batch()).map_or(0, |it| it.gpus().names.len())
 }
 
 impl AsRawFd for Queue {
