@@ -1,6 +1,7 @@
 //! The JSON documents that the page reads. Sizes are in bytes, and times in milliseconds.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::net::Ipv4Addr;
 
 use crate::wire::batch_table::is_batch_job;
@@ -110,6 +111,10 @@ fn reason_to_stay(info: &ProcInfo, node_stays: bool) -> Option<Cow<'_, str>> {
 
 pub fn processes(model: &Model) -> Vec<u8> {
     let (mut homes, mut rows_left) = (Vec::new(), MAX_ROWS);
+    // A warden lists a waiting line of `mosrun -S`, or a nested job, like any other process.
+    let jobs = model.queue.last().into_iter().flat_map(|it| &it.jobs);
+    let waiting = jobs.filter(|it| it.reason.is_some());
+    let waiting: HashSet<_> = waiting.map(|it| (it.job.home, it.job.pid)).collect();
     for (node, source) in model.activities() {
         let mut home = Home {
             home: node.primary,
@@ -137,6 +142,14 @@ pub fn processes(model: &Model) -> Vec<u8> {
                     state: process_state(&it.info, node.primary),
                     migrations: it.info.nmigs,
                     stays: reason_to_stay(&it.info, activity.stay),
+                })
+                .map(|row| match waiting.contains(&(node.primary, row.pid)) {
+                    true => Process {
+                        state: "waiting",
+                        stays: Some("queued".into()),
+                        ..row
+                    },
+                    false => row,
                 });
             home.processes = rows.collect();
             home.omitted = count.saturating_sub(home.processes.len());

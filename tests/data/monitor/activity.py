@@ -62,6 +62,17 @@ assert queue["shares"][0]["cpus"] == 1, queue
 verbose, url = start_monitor("--arguments")
 until("the job's arguments", lambda: f"sleep {ARGUMENT}" in get("/api/queue", url))
 until("arguments", lambda: processes(url).get(job, {}).get("command") == f"sleep {ARGUMENT}")
+
+with open(os.environ["MOSIX_ROOT"] + "/etc/mosix/queue.conf", "w") as conf:
+    conf.write("max-running 0")
+run("mossetpe")
+lines = subprocess.Popen(["mosrun", "-q", "-S1", "-"], stdin=subprocess.PIPE)
+lines.stdin.write(b"true\n")
+lines.stdin.close()
+until("the line", lambda: ("waiting", "queued") in [(it["state"], it["stays"]) for it in processes().values()])
+assert processes()[job]["state"] == "home"
+lines.terminate()
+lines.wait()
 for started in pid, job, verbose.pid:
     os.kill(started, 9)
 
