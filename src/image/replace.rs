@@ -13,6 +13,7 @@ use crate::image::attributes::coredump_filter;
 use crate::image::backing::Backings;
 use crate::image::gadget::{Chore, SCRATCH, run_list};
 use crate::image::gate::Gate;
+use crate::image::marks::Mark;
 use crate::image::owners::Owners;
 use crate::image::pending::Pending;
 use crate::image::restore::{GuestBuilder, gadget};
@@ -176,6 +177,8 @@ impl GuestBuilder {
             program, threads, ..
         } = replacement;
         self.drop_the_rest()?;
+        // The vDSO keeps the state of getrandom(2) there, so each restart would repeat its output.
+        self.make_zero(program.marks.at(Mark::Droppable))?;
         self.write_copy()?;
         let mut calls: Vec<Chore> = replacement.shared.iter().map(Shared::mapping).collect();
         calls.extend(self.last_calls(replacement.closed)?);
