@@ -270,9 +270,68 @@ fn with_state(text: &str) {
 fn listed_state_is_restored_without_warnings() {
     with_state(
         r#"
-        for kinds in unlinked own_stdin terminal "unlinked messages nice_child zombie server"; do
+        for kinds in "unlinked owner droppable" own_stdin terminal "unlinked messages nice_child zombie server"; do
             hold "" $kinds 2>errors; chkexit; restart
             ! grep . errors said || fail "$kinds"
+        done
+        "#,
+    );
+}
+
+#[test]
+fn owners_groups_and_peers_are_restored() {
+    with_state(
+        r#"
+        hold "" owner socket_file fifo groups peers droppable 2>errors; chkexit; rm fifo; resume
+        (trap '' CHLD; exec mosrun -R c.1) 2>said || fail "$(cat errors said)"
+        ! grep . errors said || fail "a needless warning"
+        mkdir private.d; hold -X$PWD/private.d private_owner; chkexit; restart
+        if [ $(id -u) = 0 ]; then
+            hold "" owner 2>errors; chkexit; resume
+            setpriv --bounding-set -chown mosrun -R c.1 2>said; said "cannot restore the owner"
+        fi
+        "#,
+    );
+}
+
+#[test]
+fn an_orphan_is_saved_or_reported() {
+    script(
+        r#"
+        start_python "" "reader, writer = os.pipe()
+            if not os.fork(): os.fork() or (os.close(writer), os.read(reader, 1)); os._exit(0)
+            os.wait()" "" 2>said
+        move $p checkpoint; completes
+        mosrun -I c.1 | grep -q "child of 0" || said "omits orphaned process"
+        "#,
+    );
+}
+
+#[test]
+fn a_limit_on_open_files_that_prevents_a_restart_is_reported() {
+    script(
+        r#"
+        ulimit -n 300
+        start --tree bash -c "exec 290</dev/null; $pause" 2>errors; chkexit; cp errors said; said "ulimit -Hn"
+        mosrun -R c.1 2>said; said "ulimit -Hn"
+        "#,
+    );
+}
+
+#[test]
+fn a_restart_releases_the_checkpoint_file() {
+    script(
+        r#"
+        needs_namespaces
+        holders() { find /proc/[0-9]*/{fd,map_files} -lname "$PWD/c.*" 2>/dev/null; }
+        is_released() { [ -z "$(holders)" ]; }
+        # A tree whose original still exists restarts in a pid namespace.
+        for case in "chkexit" "chkexit --tree" "chkstop --tree"; do
+            set -- $case
+            start $2 sh -c "$pause; : >resumed; exec sleep 600"; move $p $1
+            is_released <c.1 && fail "an open file is not detected"
+            resume; mosrun -R c.1 & all=$!; [ $1 = chkexit ] || all+=" $p"
+            until_ok rm resumed; until_ok is_released; kill -9 $all; all=; wait
         done
         "#,
     );
@@ -282,10 +341,11 @@ fn listed_state_is_restored_without_warnings() {
 fn unlisted_state_is_reported_and_left_intact() {
     with_state(
         r#"
-        hold --tree seals signal_io stale_epoll peek_offset pending_error datagram outside \
+        hold --tree reaped_leader seals signal_io stale_epoll peek_offset pending_error datagram outside \
             private_mapping threads optional 2>said
         move $p checkpoint; completes
         for what in seals signal-driven "epoll entry" "option 42" "pending error" datagrams pidfd \
+            "process group" "peer credentials" \
             /stat "private mapping" "separate directory" securebits $(cat supported); do said "omits .*$what"; done
         [ $(nice) = 19 ] || said "nice value"
         hold "" seals 2>said; move $p checkpoint; completes; said seals

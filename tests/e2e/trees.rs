@@ -113,6 +113,7 @@ if not os.fork(): run("child"); os._exit(0)
 run("top"); os.wait(); os._exit(7)
 END
         is_gone() { ! kill -0 $1 2>/dev/null; }
+        is_released() { ! find /proc/[0-9]*/fd -lname "$PWD/keep.1" 2>/dev/null | grep -q .; }
         all_done() { [ "$(cat out)" = 111 ]; }
         nested_or_gone() {
             is_gone $p && return
@@ -129,7 +130,7 @@ END
             for pid in $(cat top child orphan); do until_ok is_gone $pid; done
             mosrun -R keep.1 2>errors & p=$!
             until_ok nested_or_gone; is_gone $p && fail "$1: $(cat errors)"
-            until_ok known $p; saved $p
+            until_ok known $p; until_ok is_released; saved $p
             touch go; wait $p; [ $? = 7 ] || fail "$1: wrong status: $(cat errors)"
             until_ok all_done
         }

@@ -1,5 +1,6 @@
 //! What the processes that are saved together are to each other.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
@@ -20,6 +21,28 @@ pub fn asks(pid: i32) -> bool {
     };
     let tool = || procfs::comm(pid).is_ok_and(|comm| comm == ASKS);
     tool() && name(pid).is_some() && name(pid) == name(process::pid())
+}
+
+/// `top`, `others` and the descendants of both, parents before their children.
+pub(super) fn family(top: i32, others: BTreeSet<i32>) -> Vec<i32> {
+    let (mut found, mut seen, mut next) = (Vec::new(), BTreeSet::new(), 0);
+    let is_orphan = |pid: &&i32| procfs::stat(**pid).is_ok_and(|it| !others.contains(&it.ppid));
+    // The last pass finds those that were orphaned meanwhile.
+    for &root in [&top]
+        .into_iter()
+        .chain(others.iter().filter(is_orphan))
+        .chain(&others)
+    {
+        if seen.insert(root) && (root == top || procfs::stat(root).is_ok()) {
+            found.push(root);
+        }
+        while let Some(&pid) = found.get(next) {
+            let children = procfs::children(pid).unwrap_or_default();
+            found.extend(children.into_iter().filter(|child| seen.insert(*child)));
+            next += 1;
+        }
+    }
+    found
 }
 
 /// Its parent, group and session.

@@ -112,6 +112,7 @@ pub(super) fn try_save(
         return Ok(Attempt::NeedsTree);
     }
     let mut omissions = Omissions::of_job(&[pid], saving.private.is_some());
+    omissions.add_unknown_orphans(&[pid], job.filters);
     fault::point("save.file")?;
     let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
     let mut unfinished = Unfinished::create(pid, &saving.file).map_err(cannot)?;
@@ -153,14 +154,7 @@ pub(super) fn try_save(
     report_omissions(&mut head, &channels, saving)?;
     record.add_unlinked(&head).map_err(cannot)?;
     head.stamps = head.data_files().stamps()?;
-    for file in head
-        .files
-        .iter()
-        .filter(|it| matches!(it.what, files::What::Unlinked { .. }))
-    {
-        let metadata = std::fs::metadata(format!("/proc/{}/fd/{}", procfs::living(pid), file.fd))?;
-        stamp::record_copy(&mut head.stamps, file.fd as usize, &metadata);
-    }
+    stamp_copies(&mut head)?;
     let finish = || -> Result<(), Refusal> {
         fault::point("save.rest")?;
         let keep = |earlier: &File| match &at {
@@ -174,6 +168,25 @@ pub(super) fn try_save(
     };
     stopped.release(pid, saving.then, finish)?;
     Ok(Attempt::Saved)
+}
+
+/// Records the metadata of the files that a restart recreates.
+fn stamp_copies(head: &mut Head) -> io::Result<()> {
+    for file in &head.files {
+        let path = match (&file.what, &file.source) {
+            (files::What::Unlinked { .. }, _) => {
+                format!("/proc/{}/fd/{}", procfs::living(head.pid), file.fd).into()
+            }
+            (files::What::Private { .. }, Some(path)) if file.target.is_none() => path.clone(),
+            _ => continue,
+        };
+        stamp::record_copy(
+            &mut head.stamps,
+            file.fd as usize,
+            &std::fs::metadata(path)?,
+        );
+    }
+    Ok(())
 }
 
 /// Prints the warnings unless the checkpoint is refused. That changes the job's standard error, so

@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use crate::home::checkpoint::alike::Common;
-use crate::home::checkpoint::members::{asks, ended, kin, restart_warning};
+use crate::home::checkpoint::members::{asks, ended, family, kin, restart_warning};
 use crate::home::checkpoint::save::{self, Sink};
 use crate::home::checkpoint::saved::data_files::DataFiles;
 use crate::home::checkpoint::saved::earlier::Former;
@@ -54,7 +54,7 @@ pub(super) fn try_save(
 ) -> Result<(), Refusal> {
     unix::ignore_file_limit();
     standing::check_credentials(job.pid)?;
-    let mut warnings = Vec::from_iter(restart_warning());
+    let warning = restart_warning();
     fault::point("save.file")?;
     let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
     let mut unfinished = Unfinished::create(job.pid, &saving.file).map_err(cannot)?;
@@ -70,6 +70,7 @@ pub(super) fn try_save(
         former: save::before(job.pid, &saving.settings).and_then(|path| Former::find(&path)),
     };
     let mut omissions = Omissions::of(&taking.family());
+    omissions.add_unknown_orphans(&taking.family(), job.filters);
     let goes_on = saving.then == After::GoesOn;
     if goes_on {
         taking.write_early(warden)?;
@@ -77,8 +78,7 @@ pub(super) fn try_save(
     let mut still = taking.stop(warden)?;
     let since = Instant::now();
     taking.examine(&mut still, &mut omissions)?;
-    warnings.extend(omissions.warnings());
-    let (mut tree, mut programs) = taking.read(&mut still, &warnings)?;
+    let (mut tree, mut programs) = taking.read(&mut still, &mut omissions, warning)?;
     tree.omissions = omissions;
     let files = DataFiles::of_tree(&tree);
     tree.stamps.extend(files.stamps()?);
@@ -189,21 +189,7 @@ impl<'a> Taking<'a> {
 
     /// All of them, parents before their children.
     fn family(&self) -> Vec<i32> {
-        let mut found = vec![self.job.pid];
-        let mut seen: BTreeSet<i32> = found.iter().copied().collect();
-        let (mut at, mut others) = (0, self.others.iter());
-        loop {
-            while let Some(pid) = found.get(at) {
-                let children = procfs::children(*pid).unwrap_or_default();
-                found.extend(children.into_iter().filter(|child| seen.insert(*child)));
-                at += 1;
-            }
-            // Those whose parents have ended.
-            match others.find(|other| procfs::stat(other.pid).is_ok() && seen.insert(other.pid)) {
-                Some(other) => found.push(other.pid),
-                None => return found,
-            }
-        }
+        family(self.job.pid, self.others.iter().map(|it| it.pid).collect())
     }
 
     /// Writes most of the memory of the large ones while they run.
@@ -257,7 +243,7 @@ impl<'a> Taking<'a> {
 
     /// Has all of them stand still at an instant at which the kernel shows all that they have sent each other, if one comes soon.
     fn stop(&mut self, warden: &mut UnixStream) -> Result<BTreeMap<i32, Held>, Refusal> {
-        let (until, mut still, mut time) = (Instant::now() + PATIENCE, BTreeMap::new(), A_MOMENT);
+        let (mut first_pass, mut still, mut time) = (None, BTreeMap::new(), A_MOMENT);
         loop {
             self.stop_the_rest(&mut still, warden)?;
             let mut takers = under_way::takers(still.keys().copied(), &self.saving.inherited);
@@ -265,7 +251,9 @@ impl<'a> Taking<'a> {
                 // It would ask again.
                 takers.remove(&self.job.pid);
             }
-            if takers.is_empty() || Instant::now() >= until {
+            if takers.is_empty()
+                || first_pass.get_or_insert_with(Instant::now).elapsed() >= PATIENCE
+            {
                 break;
             }
             let_go(takers.iter().filter_map(|pid| still.remove_entry(pid)));
@@ -285,7 +273,8 @@ impl<'a> Taking<'a> {
         still: &mut BTreeMap<i32, Held>,
         warden: &mut UnixStream,
     ) -> Result<(), Refusal> {
-        let until = Instant::now() + PATIENCE;
+        // The first pass over a large tree can take longer than the retries may.
+        let mut first_pass = None;
         loop {
             let mut new = self.family();
             new.retain(|pid| !still.contains_key(pid) && tracked::alive(*pid) && !asks(*pid));
@@ -300,8 +289,9 @@ impl<'a> Taking<'a> {
                     Err(why) => lacks = Some(why.of_process(pid)),
                 }
             }
+            let waited = first_pass.get_or_insert_with(Instant::now).elapsed();
             match lacks {
-                Some(why) if Instant::now() >= until => return Err(why),
+                Some(why) if waited >= PATIENCE => return Err(why),
                 Some(_) => std::thread::sleep(A_MOMENT),
                 None => {}
             }
@@ -332,48 +322,27 @@ impl<'a> Taking<'a> {
         family.retain(|pid| !asks(*pid));
         omissions::check(&family, &self.saving.inherited)?;
         found.add_tree(&family, &self.saving.inherited);
-        let members = family.iter().filter_map(|pid| kin(*pid, &family).ok());
-        found.add_sessions(members.collect());
         still
             .iter_mut()
             .try_for_each(|(pid, held)| found.add_stopped(*pid, &mut held.threads[0].deputy))
     }
 
-    /// Reads all that is lacking of those that stand still, and prints `warnings` unless they are refused.
+    /// Reads all that is lacking of those that stand still, and prints the warnings unless they are refused.
     fn read(
         &mut self,
         still: &mut BTreeMap<i32, Held>,
-        warnings: &[String],
+        omissions: &mut Omissions,
+        warning: Option<String>,
     ) -> Result<(Tree, Vec<(Program, Intake)>), Refusal> {
         let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", self.saving.file));
         let mut catalogue = Catalogue::new(&self.saving.inherited);
-        let (family, mut members, mut images) = (self.family(), Vec::new(), Vec::new());
         let written = written_files(still);
-        for pid in &family {
-            let Some(held) = still.get_mut(pid) else {
-                members.extend(ended(*pid, &family));
-                continue;
-            };
-            let program = self.image(*pid, held, &written)?;
-            let channels = program.threads.iter().map(|thread| thread.channel_fd);
-            let deputy = &mut held.threads[0].deputy;
-            let (threads, alarms) = save::besides(*pid, &program.threads, deputy)?;
-            let member = self.member(*pid, &family)?;
-            members.push(Member {
-                standing: standing::of(deputy, *pid, member.parent != 0)?,
-                threads,
-                alarms,
-                descriptors: catalogue.descriptors(*pid, &channels.collect::<Vec<_>>())?,
-                ..member
-            });
-            images.push(program);
-        }
-        catalogue.settle()?;
-        for member in &mut members {
-            let terminal = procfs::stat(member.pid).map_or(0, |stat| stat.terminal);
-            member.terminal = pty::number(terminal).and_then(|it| catalogue.master_of(it.into()));
-            member.has_outer_terminal = terminal != 0 && member.terminal.is_none();
-        }
+        let (members, images) = self.read_members(still, &mut catalogue, &written)?;
+        // Refuse before reading the memory, which takes longest.
+        let outline = catalogue.tree(members)?;
+        restorable::check(&outline)?;
+        omissions.add_members(&outline);
+        let mut members = outline.members;
         let mut programs: Vec<(Program, Intake)> = Vec::new();
         let mut common = Common::default();
         let living = members.iter_mut().filter(|member| member.ended.is_none());
@@ -407,15 +376,52 @@ impl<'a> Taking<'a> {
         catalogue.check_views()?;
         fault::point("save.read")?;
         let mut tree = catalogue.tree(members)?;
-        restorable::check(&tree)?;
+        let mut warnings = Vec::from_iter(warning.or(restorable::descriptor_shortage(&tree)));
+        warnings.extend(omissions.warnings());
         if !warnings.is_empty() {
             // This is the last check that can refuse the job.
             DataFiles::of_tree(&tree).stamps()?;
-            catalogue.warn(&tree.members[0], warnings)?;
+            catalogue.warn(&tree.members[0], &warnings)?;
             tree = catalogue.tree(tree.members)?;
         }
         self.record.add_contents(&catalogue).map_err(cannot)?;
         Ok((tree, programs))
+    }
+
+    /// Describes all processes, and the programs of those that are alive.
+    fn read_members(
+        &self,
+        still: &mut BTreeMap<i32, Held>,
+        catalogue: &mut Catalogue,
+        written: &BTreeSet<(u64, u64)>,
+    ) -> Result<(Vec<Member>, Vec<Program>), Refusal> {
+        let (family, mut members, mut images) = (self.family(), Vec::new(), Vec::new());
+        for pid in &family {
+            let Some(held) = still.get_mut(pid) else {
+                members.extend(ended(*pid, &family));
+                continue;
+            };
+            let program = self.image(*pid, held, written)?;
+            let channels = program.threads.iter().map(|thread| thread.channel_fd);
+            let deputy = &mut held.threads[0].deputy;
+            let (threads, alarms) = save::besides(*pid, &program.threads, deputy)?;
+            let member = self.member(*pid, &family)?;
+            members.push(Member {
+                standing: standing::of(deputy, *pid, member.parent != 0)?,
+                threads,
+                alarms,
+                descriptors: catalogue.descriptors(*pid, &channels.collect::<Vec<_>>())?,
+                ..member
+            });
+            images.push(program);
+        }
+        catalogue.settle()?;
+        for member in &mut members {
+            let terminal = procfs::stat(member.pid).map_or(0, |stat| stat.terminal);
+            member.terminal = pty::number(terminal).and_then(|it| catalogue.master_of(it.into()));
+            member.has_outer_terminal = terminal != 0 && member.terminal.is_none();
+        }
+        Ok((members, images))
     }
 
     fn member(&self, pid: i32, family: &[i32]) -> io::Result<Member> {

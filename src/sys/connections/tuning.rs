@@ -105,6 +105,8 @@ pub struct Tuning {
     /// Classic BPF instructions, each a `struct sock_filter`.
     filter: Vec<u64>,
     memberships: Vec<Membership>,
+    /// The pid in `SO_PEERCRED`.
+    pub(crate) peer: Option<i32>,
 }
 
 impl Tuning {
@@ -151,6 +153,10 @@ impl Tuning {
             options,
             filter,
             memberships,
+            peer: crate::sys::socket::peer(socket)
+                .ok()
+                .map(|it| it.pid)
+                .filter(|pid| *pid > 0),
         })
     }
 

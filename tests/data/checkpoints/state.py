@@ -29,7 +29,70 @@ def finally_equal(read, expected):
     return lambda: read() if os.path.exists(top + "/go") else expected
 
 
+def child(action=lambda: None):
+    """Returns once the child has run `action`. The child exits with the job."""
+    (done, is_done), (reader, writer) = os.pipe(), os.pipe()
+    if (pid := os.fork()) == 0:
+        action(); os.write(is_done, b"x"); os.close(writer); os.read(reader, 1); os._exit(0)
+    os.read(done, 1)
+    return pid
+
+
+def make_zombie(pid):
+    os.kill(pid, 9); os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+
+
+def give_away(file):
+    if os.getuid() == 0:
+        os.chown(file, 12, 34)
+    os.chmod(file, 0o4750)
+    return lambda: ((it := os.stat(file)).st_uid, it.st_gid, it.st_mode)
+
+
 # Restored.
+
+def owner():
+    fd = scratch("owned")
+    os.unlink("owned")
+    return give_away(fd)
+
+def private_owner():
+    os.mknod("private.d/file")
+    return give_away("private.d/file")
+
+def socket_file():
+    keep(socket(AF_UNIX)).bind("bound")
+    return give_away("bound")
+
+def fifo():
+    os.mkfifo("fifo")
+    return give_away(os.open("fifo", os.O_RDWR))
+
+def groups():
+    pids = [child() for _ in range(6)]
+    for member, leader in (0, 0), (1, 0), (3, 3), (2, 3), (4, 3):
+        os.setpgid(pids[member], pids[leader])
+    for index in 1, 3, 4, 5:
+        make_zombie(pids[index])
+    exited = lambda pid: os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT | os.WNOHANG)
+    return lambda: [(os.getpgid(it) == os.getpgrp() or os.getpgid(it), exited(it)) for it in pids]
+
+def peers():
+    listener, client = socket(AF_UNIX), socket(AF_UNIX)
+    listener.bind(""); listener.listen(); child(lambda: client.connect(listener.getsockname()))
+    ends = [listener, client, socket(fileno=listener._accept()[0]), socketpair()[0],
+            *socketpair(), *socketpair(AF_UNIX, SOCK_DGRAM)]
+    return lambda: [it.getsockopt(SOL_SOCKET, SO_PEERCRED, 12) for it in ends]
+
+def droppable():
+    """A restart must clear it, because the vDSO keeps the state of getrandom in such memory."""
+    MAP_DROPPABLE = 8
+    try:
+        memory = mmap.mmap(-1, 4096, MAP_DROPPABLE)
+    except OSError:  # before Linux 6.11
+        return None
+    memory[0] = 1
+    return finally_equal(lambda: memory[0], 0)
 
 def unlinked():
     fd = scratch("unlinked")
@@ -84,6 +147,13 @@ def many_mappings():
 
 
 # Reported.
+
+def reaped_leader():
+    listener = keep(socket(AF_UNIX))
+    listener.bind("")
+    leader, member = child(listener.listen), child()
+    os.setpgid(leader, leader); os.setpgid(member, leader)
+    make_zombie(member); make_zombie(leader); os.waitpid(leader, 0)
 
 def seals():
     fcntl.fcntl(os.memfd_create("m", os.MFD_ALLOW_SEALING), fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)

@@ -12,7 +12,7 @@ mod tree;
 use std::fs::File;
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use asking::{Others, ask};
@@ -135,7 +135,11 @@ fn become_it(
     };
     let _until_then = launch::enter_until(&options, aside)?;
     // Private files are there only now.
-    reopen(&mut saved, others)?;
+    reopen(
+        &mut saved,
+        others,
+        errors.map_or(io::stderr().as_fd(), AsFd::as_fd),
+    )?;
     if saved.head.directory_is_private {
         chdir(&saved.head.directory)?;
     }
@@ -147,7 +151,7 @@ fn become_it(
 }
 
 /// Has this process have all files of the checkpoint.
-fn reopen(saved: &mut Saved, others: &Others) -> io::Result<()> {
+fn reopen(saved: &mut Saved, others: &Others, errors: BorrowedFd<'_>) -> io::Result<()> {
     let mut files = saved.head.files.clone();
     let made = private::make(&files)?;
     files.retain(|file| !made.contains_key(&file.fd));
@@ -158,11 +162,19 @@ fn reopen(saved: &mut Saved, others: &Others) -> io::Result<()> {
         })
     };
     files::reopen(&files, contents, others)?;
-    for file in files
-        .iter()
-        .filter(|it| it.same_as.is_none() && !others.contains_key(&it.fd))
-    {
-        stamp::restore_copy(&saved.head.stamps, file.fd as usize, file.fd)?;
+    // A directory precedes its files, and its permissions may deny access to them.
+    for file in saved.head.files.iter().rev() {
+        private::finish(std::slice::from_ref(file))?;
+        if file.same_as.is_none() && !others.contains_key(&file.fd) {
+            let link = format!("/proc/self/fd/{}", file.fd);
+            let path = made.get(&file.fd).unwrap_or(&link);
+            stamp::restore(
+                &saved.head.stamps,
+                file.fd as usize,
+                (&file.path, path),
+                &errors,
+            )?;
+        }
     }
-    private::finish(&saved.head.files)
+    Ok(())
 }

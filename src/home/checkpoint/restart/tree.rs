@@ -1,14 +1,14 @@
 //! Processes that were saved together go on: mosrun opens what they had, makes each by its number from its own parent, and has a mover make them what
 //! they were. Then it waits for the first one.
 
-use std::cell::Cell;
 use std::cmp::Reverse;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, PipeReader, PipeWriter, Read, Write};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
-use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 use super::apart;
 use super::asking::{Others, ask};
@@ -17,17 +17,15 @@ use super::standby::Standby;
 use crate::home::checkpoint::restore::ARE_THERE;
 use crate::home::checkpoint::saved::options::Overrides;
 use crate::home::checkpoint::saved::relocation::Relocation;
+use crate::home::checkpoint::saved::tree::pids::{self, Pids};
 use crate::home::checkpoint::saved::tree::record::SavedTree;
 use crate::home::checkpoint::saved::tree::{Member, Tree, What, reopen, restorable};
 use crate::home::interface::{DONE_AT_HOME, INSIDE, RESTART};
 use crate::home::launch::{self, Options};
 use crate::sys::launch::{NOT_STARTED, interface_open};
 use crate::sys::limits::{self, RLIMIT_NOFILE};
-use crate::sys::{numbers, process, terminal, unix};
-use crate::wire::again::next_number;
+use crate::sys::{job, numbers, process, terminal, unix};
 
-/// How long a number is tried that others take in between.
-const PATIENCE: Duration = Duration::from_secs(10);
 /// What a process says that is as far as the others are to be.
 const READY: &str = "";
 
@@ -43,6 +41,11 @@ pub fn restart(
     node: Option<Ipv4Addr>,
     overrides: Overrides,
 ) -> io::Result<i32> {
+    if let Some(why) = restorable::descriptor_shortage(&saved.tree) {
+        return Err(io::Error::other(why));
+    }
+    // If the caller ignores SIGCHLD, children could neither be waited for nor become zombies.
+    job::keep_zombies();
     let beyond = saved.tree.opened_at(saved.tree.opened.len());
     let (files, hard) = limits::own(RLIMIT_NOFILE)?;
     limits::set_own(RLIMIT_NOFILE, (hard, hard))?;
@@ -114,8 +117,12 @@ impl Job<'_> {
         let standby = standby.filter(|_| until_then.is_some());
         // Within an older tree, nothing else keeps its children here until they are what they were.
         interface_open("lock", 1, 1)?;
-        reopen::open(&self.saved, self.others)?;
-        let created = match (Nursery::new(tree, self.files)?.create(), standby) {
+        let created = match reopen::open(&self.saved, self.others) {
+            Ok(()) => Nursery::new(tree, self.files)?.create(),
+            Err(why) if why.kind() == pids::UNAVAILABLE => close_reopened(tree).and(Err(why)),
+            Err(why) => return Err(why),
+        };
+        let created = match (created, standby) {
             (Ok(created), _) => created,
             (Err(why), None) => return Err(why),
             (Err(why), Some(standby)) => {
@@ -162,8 +169,8 @@ struct Nursery<'a> {
     tree: &'a Tree,
     /// The soft limit of open files that they are to have.
     files: u64,
-    /// The number that was given last, if it has had to be changed.
-    last: Cell<Option<i32>>,
+    pids: Pids,
+    groups: restorable::Groups<'a>,
     says: PipeWriter,
     hears: PipeReader,
     says_on: [PipeWriter; 2],
@@ -182,7 +189,8 @@ impl<'a> Nursery<'a> {
         Ok(Nursery {
             tree,
             files,
-            last: Cell::new(None),
+            pids: Pids::default(),
+            groups: restorable::Groups::of(tree),
             says,
             hears,
             says_on: [first.1, second.1],
@@ -192,39 +200,7 @@ impl<'a> Nursery<'a> {
 
     /// Makes one of them, with all that it has made.
     fn make(&self, at: usize) -> io::Result<()> {
-        let wanted = self.tree.members[at].pid;
-        let begun = Instant::now();
-        while begun.elapsed() < PATIENCE {
-            match process::fork_numbered(wanted, || self.live(at)) {
-                Ok(_) => return Ok(()),
-                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                    if self.try_make(at, wanted)? {
-                        return Ok(());
-                    }
-                }
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(error),
-            }
-            // A lost race is retried at once, a pid that stays in use less and less often.
-            std::thread::sleep(begun.elapsed() / 50);
-        }
-        Err(io::Error::other(format!("cannot restore pid {wanted}")))
-    }
-
-    /// By a number that somebody else says. False: another process was made in between.
-    fn try_make(&self, at: usize, wanted: i32) -> io::Result<bool> {
-        if self.last.get().is_none() {
-            self.last.set(process::last_number().ok());
-        }
-        next_number(wanted)?;
-        let made = process::fork(|| match process::pid() == wanted {
-            true => self.live(at),
-            false => 0,
-        })?;
-        if made != wanted {
-            unix::reap(made, true)?;
-        }
-        Ok(made == wanted)
+        self.pids.fork(self.tree.members[at].pid, || self.live(at))
     }
 
     /// Makes one whose parent has ended before.
@@ -239,20 +215,6 @@ impl<'a> Nursery<'a> {
     /// The life of one until it is what it was: a mover makes it that while it waits.
     fn live(&self, at: usize) -> i32 {
         let member = &self.tree.members[at];
-        if let Some(status) = member.ended {
-            // Its parent may wait for it by process group. The group may not exist yet or any more.
-            let _ = match member.session == member.pid {
-                true => process::setsid().map(drop),
-                false
-                    if member.group == member.pid
-                        || self.tree.living().any(|it| it.pid == member.group) =>
-                {
-                    process::join_group(member.group)
-                }
-                false => Ok(()),
-            };
-            return end_as(status);
-        }
         if let Err(error) = self.try_live(at, member) {
             let why = format!("process {}: {error}", member.pid);
             self.say(&why.replace('\n', " "));
@@ -262,7 +224,7 @@ impl<'a> Nursery<'a> {
         NOT_STARTED
     }
 
-    fn try_live(&self, at: usize, member: &Member) -> io::Result<()> {
+    fn try_live(&self, at: usize, member: &'a Member) -> io::Result<()> {
         if at == 0 {
             // Who ends mosrun by force means the program.
             process::set_parent_death_signal(process::SIGKILL)?;
@@ -272,10 +234,11 @@ impl<'a> Nursery<'a> {
         // Others who make processes meanwhile get the numbers behind the last one: so the highest comes first.
         let mut children: Vec<(usize, &Member)> = children.collect();
         children.sort_by_key(|(_, child)| Reverse(child.pid));
-        let children = children.into_iter();
         let leads = restorable::creates_session(self.tree, member);
-        let (before, after): (Vec<_>, Vec<_>) =
-            children.partition(|(_, child)| leads && child.session != member.session);
+        let (before, after): (Vec<_>, Vec<_>) = children
+            .iter()
+            .copied()
+            .partition(|(_, child)| leads && child.session != member.session);
         for (at, _) in before {
             self.make(at)?;
         }
@@ -289,9 +252,19 @@ impl<'a> Nursery<'a> {
             self.make(at)?;
         }
         self.wait(0)?;
-        let leader = |other: &Member| other.pid == member.group && other.ended.is_none();
-        if member.group != member.pid && self.tree.members.iter().any(leader) {
+        if member.group != member.pid && self.groups.can_join(member) {
             process::join_group(member.group)?;
+        }
+        if let Some(status) = member.ended {
+            process::exit_now(end_as(status));
+        }
+        // The restored program must find its zombies, and get no second SIGCHLD for them.
+        let zombies = children.iter().filter(|(_, it)| it.ended.is_some());
+        for pid in zombies.filter_map(|(_, it)| Pid::from_raw(it.pid)) {
+            waitid(
+                WaitId::Pid(pid),
+                WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+            )?;
         }
         if leads && member.terminal.is_some() {
             // A group that has ended meanwhile has it no more.
@@ -327,17 +300,17 @@ impl<'a> Nursery<'a> {
         let made = self
             .make(0)
             .and_then(|()| orphans.try_for_each(|at| self.make_orphan(at)));
-        // Numbers should not come again soon.
-        let reset = self.last.get().map_or(Ok(()), |last| next_number(last + 1));
+        let reset = self.pids.finish();
         // A pipe of which they have closed one end must be so when they go on.
         let made = made.and(reset).and(close_reopened(tree));
         drop((self.says, self.hears_on));
         let mut created = Created {
-            count: tree.living().count(),
+            count: tree.members.len(),
+            living: tree.living().count(),
             hears: BufReader::new(self.hears),
             says_on: self.says_on,
         };
-        let Err(why) = made.and_then(|()| created.await_ready()) else {
+        let Err(why) = made.and_then(|()| created.await_ready(created.count)) else {
             return Ok(created);
         };
         drop(created.says_on);
@@ -351,14 +324,15 @@ impl<'a> Nursery<'a> {
 /// Processes that have their pids, and wait in [`Nursery::wait`].
 struct Created {
     count: usize,
+    living: usize,
     hears: BufReader<PipeReader>,
     says_on: [PipeWriter; 2],
 }
 
 impl Created {
-    fn await_ready(&mut self) -> io::Result<()> {
+    fn await_ready(&mut self, count: usize) -> io::Result<()> {
         let mut words = (&mut self.hears).lines();
-        for _ in 0..self.count {
+        for _ in 0..count {
             match words.next().transpose()?.as_deref() {
                 Some(READY) => {}
                 Some(why) => return Err(io::Error::other(why.to_owned())),
@@ -371,7 +345,7 @@ impl Created {
     /// Has all of them be ready. The end of what it gives is the end of those that have not gone on by then.
     fn raise(mut self) -> io::Result<PipeWriter> {
         self.says_on[0].write_all(&vec![0; self.count])?;
-        self.await_ready()?;
+        self.await_ready(self.living)?;
         let [_, end] = self.says_on;
         Ok(end)
     }

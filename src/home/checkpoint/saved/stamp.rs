@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{MetadataExt, chown};
 
 use rustix::fs::{AtFlags, CWD, Mode, Timespec, Timestamps, chmod, utimensat};
+use rustix::process::{getegid, geteuid};
 use serde::{Deserialize, Serialize};
 
 /// The size and modification time of a regular file.
@@ -17,6 +19,9 @@ pub struct Stamp {
     mtime: (i64, i64),
     /// Permission bits, only for a file that is stored in the checkpoint.
     mode: Option<u32>,
+    /// The owner and group of such a file, unless they are those of the job.
+    uid: Option<u32>,
+    gid: Option<u32>,
 }
 
 impl Stamp {
@@ -24,7 +29,7 @@ impl Stamp {
         metadata.is_file().then(|| Stamp {
             size: metadata.len(),
             mtime: (metadata.mtime(), metadata.mtime_nsec()),
-            mode: None,
+            ..Stamp::default()
         })
     }
 
@@ -37,27 +42,44 @@ impl Stamp {
 /// descriptor or an index into a tree's objects.
 pub type Stamps = BTreeMap<String, Stamp>;
 
-/// Records the permissions and modification time of stored file `index`.
+/// Records the owner, permissions and modification time of stored file `index`.
 pub(crate) fn record_copy(stamps: &mut Stamps, index: usize, metadata: &Metadata) {
-    if let Some(stamp) = Stamp::of(metadata) {
-        let mode = Some(metadata.mode() & 0o7777);
-        stamps.insert(format!("stored:{index}"), Stamp { mode, ..stamp });
-    }
+    let stamp = Stamp {
+        size: metadata.len(),
+        mtime: (metadata.mtime(), metadata.mtime_nsec()),
+        mode: Some(metadata.mode() & 0o7777),
+        uid: Some(metadata.uid()).filter(|it| *it != geteuid().as_raw()),
+        gid: Some(metadata.gid()).filter(|it| *it != getegid().as_raw()),
+    };
+    stamps.insert(format!("stored:{index}"), stamp);
 }
 
-/// Applies them to the copy that is open as `fd`. It may be impossible to reopen afterwards.
-pub(crate) fn restore_copy(stamps: &Stamps, index: usize, fd: i32) -> io::Result<()> {
+/// Applies them to the copy of `name` at `path`, which may be impossible to reopen afterwards.
+/// Prints a warning on `errors` if the owner cannot be restored.
+pub(crate) fn restore(
+    stamps: &Stamps,
+    index: usize,
+    (name, path): (&str, &str),
+    errors: &impl AsFd,
+) -> io::Result<()> {
     if let Some(stamp) = stamps.get(&format!("stored:{index}"))
         && let Some(mode) = stamp.mode
     {
-        let (path, (tv_sec, tv_nsec)) = (format!("/proc/self/fd/{fd}"), stamp.mtime);
+        let (tv_sec, tv_nsec) = stamp.mtime;
         let time = Timespec { tv_sec, tv_nsec };
         let times = Timestamps {
             last_access: time,
             last_modification: time,
         };
-        utimensat(CWD, &path, &times, AtFlags::empty())?;
-        chmod(&path, Mode::from_raw_mode(mode))?;
+        utimensat(CWD, path, &times, AtFlags::empty())?;
+        let mut mode = Mode::from_raw_mode(mode);
+        if stamp.uid.or(stamp.gid).is_some() && chown(path, stamp.uid, stamp.gid).is_err() {
+            let warning =
+                format!("mosrun: warning: cannot restore the owner or group of {name:?}\n");
+            let _ = rustix::io::write(errors, warning.as_bytes());
+            mode.remove(Mode::SUID | Mode::SGID);
+        }
+        chmod(path, mode)?;
     }
     Ok(())
 }

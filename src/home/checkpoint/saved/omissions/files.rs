@@ -7,14 +7,14 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
-use rustix::fs::{Access, OFlags, access, fcntl_get_seals, major, statfs};
+use rustix::fs::{Access, OFlags, access, fcntl_get_seals, flistxattr, major, statfs};
 use rustix::io::Errno;
 
 use super::{Omissions, fields, is_readable, refusal};
 use crate::home::checkpoint::saved::files::is_terminal;
 use crate::home::checkpoint::saved::identity::{is_unlinked, proc_owner};
 use crate::sys::connections::{self, DATAGRAM, UNIX};
-use crate::sys::{locks, procfs, tracked, unix};
+use crate::sys::{locks, process, procfs, socket, tracked, unix};
 
 /// The lines of fdinfo that are restored, identify the file, or are examined elsewhere.
 const KNOWN_FIELDS: &str = "pos,flags,mnt_id,ino,lock,scm_fds,tty-index,tfd,sigmask,Pid,NSpid,\
@@ -130,6 +130,13 @@ impl OpenFile {
         }
         if kind.is_socket() {
             found.extend(omitted_by_socket(&file));
+            // The mover is the peer of the channel.
+            let is_known = |pid| saved.contains(&pid) || pid == process::pid();
+            if socket::peer(&file).is_ok_and(|it| it.uid != u32::MAX && !is_known(it.pid)) {
+                found.push("the peer credentials of a socket".into());
+            }
+        } else if kind.is_file() && is_unlinked(name) && has_user_xattrs(&file) {
+            found.push(format!("the extended attributes of {name:?}"));
         }
         found
     }
@@ -167,6 +174,14 @@ impl OpenFile {
             .map(is_open)
             .collect()
     }
+}
+
+fn has_user_xattrs(file: &OwnedFd) -> bool {
+    let mut list = vec![0u8; 1 << 16];
+    let len = flistxattr(file, &mut list[..]).unwrap_or(0);
+    list[..len]
+        .split(|it| *it == 0)
+        .any(|name| name.starts_with(b"user."))
 }
 
 fn omitted_field((name, value): (&str, &str), saved: &[i32]) -> Option<String> {

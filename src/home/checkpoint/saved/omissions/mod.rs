@@ -6,6 +6,7 @@
 
 mod files;
 mod memory;
+mod orphans;
 mod tasks;
 
 use std::collections::BTreeSet;
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use self::files::OpenFile;
 use self::tasks::Task;
-use super::tree::{Member, Tree, restorable};
+use super::tree::{Tree, restorable};
 use super::{identity, notice};
 use crate::image::calls::Calls;
 use crate::sys::{ipc_users, process, procfs, pty, socket, tracked};
@@ -106,35 +107,33 @@ impl Omissions {
         self.add_private_mappings(&files, pids);
     }
 
-    /// Adds the sessions that a restart will not recreate.
-    pub(crate) fn add_sessions(&mut self, members: Vec<Member>) {
-        let tree = &Tree {
-            members,
-            ..Tree::default()
-        };
-        for member in tree
-            .members
-            .iter()
-            .filter(|it| !restorable::keeps_session(tree, it))
-        {
-            self.add(member.pid, "the session");
+    /// Adds the sessions, process groups and exit statuses that a restart will not recreate.
+    pub(crate) fn add_members(&mut self, tree: &Tree) {
+        const CORE_DUMPED: i32 = 0x80;
+        let groups = restorable::Groups::of(tree);
+        for member in &tree.members {
+            for (is_lost, what) in [
+                (!groups.keeps_session(member), "the session"),
+                (!groups.keeps_group(member), "the process group"),
+                (
+                    member.ended.unwrap_or(0) & CORE_DUMPED != 0,
+                    "the core dump flag",
+                ),
+            ] {
+                if is_lost {
+                    self.add(member.pid, what);
+                }
+            }
         }
     }
 
     /// Adds the state of a stopped process tree, whose top process is the first of `pids`.
     pub fn add_tree(&mut self, pids: &[i32], inherited: &[String]) {
-        let group = |pid: &i32| procfs::stat(*pid).ok().map(|stat| stat.pgrp);
-        let top_group = pids.first().and_then(group);
         let living: BTreeSet<i32> = pids
             .iter()
             .copied()
             .filter(|pid| tracked::alive(*pid))
             .collect();
-        for &pid in &living {
-            if group(&pid).is_some_and(|it| Some(it) != top_group && !living.contains(&it)) {
-                self.add(pid, "the leaderless process group");
-            }
-        }
         self.add_descriptors(pids, inherited);
         self.add_terminal_input(&living);
     }

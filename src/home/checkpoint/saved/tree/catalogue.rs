@@ -13,6 +13,7 @@ use crate::home::checkpoint::saved::files::{CLOSE_ON_EXEC, is_terminal};
 use crate::home::checkpoint::saved::identity::{self, is_unlinked};
 use crate::home::checkpoint::saved::notice;
 use crate::home::checkpoint::saved::stamp::{self, Stamps};
+use crate::home::checkpoint::saved::unfinished::place;
 use crate::image::areas::MEMORY_DIR;
 use crate::image::ranges::{self, Range};
 use crate::image::{Area, FileArea, Kind, commons};
@@ -228,15 +229,31 @@ impl<'a> Catalogue<'a> {
         })
     }
 
-    /// The stamps of the files whose contents are in the checkpoint.
+    /// The stamps of the files that a restart may have to recreate.
     fn stamps(&self) -> io::Result<Stamps> {
         let mut stamps = Stamps::new();
         for (index, source) in self.sources.iter().enumerate() {
-            if let Source::File(file) = source {
-                stamp::record_copy(&mut stamps, index, &file.metadata()?);
+            let Thing { name, what } = &self.things[index];
+            let metadata = match (what, source) {
+                (What::Held { .. } | What::NamedPipe { .. }, Source::File(file)) => {
+                    Some(file.metadata()?)
+                }
+                (What::Held { mode: Some(_), .. }, _) => std::fs::metadata(name).ok(),
+                (What::Socket(socket), _) => self.socket_file(index, socket),
+                _ => None,
+            };
+            if let Some(metadata) = metadata {
+                stamp::record_copy(&mut stamps, index, &metadata);
             }
         }
         Ok(stamps)
+    }
+
+    fn socket_file(&self, index: usize, socket: &Socket) -> Option<Metadata> {
+        let path = socket.path()?;
+        let (pid, _) = self.holders[self.opened.iter().position(|it| it.thing == index)?];
+        let metadata = place(pid, path).metadata().ok();
+        metadata.filter(|it| it.file_type().is_socket())
     }
 
     /// The master of a terminal, if one of them has it.

@@ -3,6 +3,8 @@
 pub mod anonymous;
 pub mod catalogue;
 pub mod contents;
+mod peers;
+pub(crate) mod pids;
 pub mod record;
 pub mod reopen;
 pub mod restorable;

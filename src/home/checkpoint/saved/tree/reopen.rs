@@ -41,6 +41,12 @@ pub fn open(saved: &SavedTree, others: &BTreeMap<i32, String>) -> io::Result<()>
         .filter(|(_, thing)| is_there(thing))
         .map(|(number, _)| number)
         .collect();
+    let is_recreated = |number: &usize| match &tree.things[*number].what {
+        What::Held { .. } => !there.contains(number),
+        What::NamedPipe { .. } => !Path::new(&tree.things[*number].name).exists(),
+        _ => false,
+    };
+    let recreated = Vec::from_iter((0..tree.things.len()).filter(is_recreated));
     for (number, thing) in tree.things.iter().enumerate() {
         let held = match there.contains(&number) {
             true => open_there(&thing.name).map(Some),
@@ -82,8 +88,14 @@ pub fn open(saved: &SavedTree, others: &BTreeMap<i32, String>) -> io::Result<()>
         let file = file.map_err(|error| about(thing, error))?;
         numbers::put(file, tree.opened_at(number), true)?;
     }
-    for number in (0..tree.things.len()).filter(|number| !there.contains(number)) {
-        stamp::restore_copy(&tree.stamps, number, tree.thing_at(number))?;
+    for number in recreated {
+        let path = format!("/proc/self/fd/{}", tree.thing_at(number));
+        stamp::restore(
+            &tree.stamps,
+            number,
+            (&tree.things[number].name, &path),
+            &io::stderr(),
+        )?;
     }
     Ok(())
 }

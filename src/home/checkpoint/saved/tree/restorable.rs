@@ -1,11 +1,13 @@
 //! Detects process trees that can be recorded but that a restart could not recreate.
 
+use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 
 use super::sockets::sockets;
 use super::{Member, State, Tree};
 use crate::sys::connections::{DATAGRAM, UNIX};
+use crate::sys::limits::{self, RLIMIT_NOFILE};
 
 /// # Errors
 ///
@@ -28,37 +30,85 @@ pub fn creates_session(tree: &Tree, member: &Member) -> bool {
     member.session == member.pid && !(is_first && member.has_outer_terminal)
 }
 
-/// The session of `member` after a restart, or `None` for that of mosrun.
-fn restored_session<'a>(tree: &'a Tree, mut member: &'a Member) -> Option<i32> {
-    if creates_session(tree, member) {
-        return Some(member.pid);
-    }
-    loop {
-        let parent = tree.living().find(|other| other.pid == member.parent)?;
-        // Children in other sessions are forked before their parent calls setsid(2).
-        if creates_session(tree, parent) && member.session == parent.session {
-            return Some(parent.pid);
-        }
-        member = parent;
-    }
+/// A message if the hard limit on open files is too low for a restart, which keeps all the files of
+/// the tree, and some of its own, above the tree's highest descriptor.
+pub(crate) fn descriptor_shortage(tree: &Tree) -> Option<String> {
+    const OWN: u64 = 12;
+    let needed = tree.opened_at(tree.opened.len()) as u64 + OWN;
+    let (_, hard) = limits::own(RLIMIT_NOFILE).ok()?;
+    (hard < needed).then(|| {
+        format!("a restart needs a limit of {needed} open files, but \"ulimit -Hn\" is {hard}")
+    })
 }
 
-/// Whether `member` returns to its session, or moves to that of mosrun with the first process.
-pub(crate) fn keeps_session(tree: &Tree, member: &Member) -> bool {
-    restored_session(tree, member).unwrap_or(tree.members[0].session) == member.session
+/// The sessions and process groups that a restart gives to the members of a tree.
+pub(crate) struct Groups<'a> {
+    tree: &'a Tree,
+    by_pid: HashMap<i32, &'a Member>,
+}
+
+impl<'a> Groups<'a> {
+    pub fn of(tree: &'a Tree) -> Self {
+        let by_pid = tree.members.iter().map(|it| (it.pid, it)).collect();
+        Groups { tree, by_pid }
+    }
+
+    /// The nearest of `member` and its ancestors that `leads`, and passes its ID down to `member`.
+    fn inherited(&self, member: &'a Member, leads: impl Fn(&Member) -> bool) -> Option<i32> {
+        let (mut child, mut current) = (member, member);
+        // The bound protects against a cycle in a damaged checkpoint.
+        for _ in &self.tree.members {
+            // Children in other sessions are forked before their parent calls setsid(2).
+            if leads(current)
+                && (child.session == current.session || !creates_session(self.tree, current))
+            {
+                return Some(current.pid);
+            }
+            (child, current) = (current, self.by_pid.get(&current.parent)?);
+        }
+        None
+    }
+
+    /// `None` is the session of mosrun.
+    fn session(&self, member: &'a Member) -> Option<i32> {
+        self.inherited(member, |it| creates_session(self.tree, it))
+    }
+
+    /// Whether the process group of `member` is recreated, and in a session from which it can join.
+    pub fn can_join(&self, member: &'a Member) -> bool {
+        self.by_pid.get(&member.group).is_some_and(|leader| {
+            leader.group == leader.pid && self.session(leader) == self.session(member)
+        })
+    }
+
+    /// Whether `member` returns to its session, or moves to that of mosrun with the first process.
+    pub fn keeps_session(&self, member: &'a Member) -> bool {
+        self.session(member).unwrap_or(self.tree.members[0].session) == member.session
+    }
+
+    /// The same for its process group.
+    pub fn keeps_group(&self, member: &'a Member) -> bool {
+        self.can_join(member)
+            || member.group == self.tree.members[0].group
+                && self.inherited(member, |it| it.group == it.pid).is_none()
+    }
 }
 
 /// setpgid(2) can join only an existing group in the caller's session.
 fn process_groups(tree: &Tree) -> Option<String> {
+    let groups = Groups::of(tree);
     tree.living().find_map(|member| {
-        let leader = tree.living().find(|other| other.pid == member.group)?;
+        let leader = groups
+            .by_pid
+            .get(&member.group)
+            .filter(|it| it.ended.is_none())?;
         let (pid, group) = (member.pid, member.group);
         if leader.group != group {
             return Some(format!(
                 "process {pid} is in a process group that its leader {group} has left"
             ));
         }
-        (restored_session(tree, member) != restored_session(tree, leader))
+        (!groups.can_join(member))
             .then(|| format!("process {pid} is an orphan in session {}", member.session))
     })
 }

@@ -9,7 +9,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use super::{Descriptor, Socket, State, Thing, Tree, What};
+use super::{Descriptor, Socket, State, Thing, Tree, What, peers};
+use crate::home::checkpoint::saved::stamp;
 use crate::sys::abi::EADDRINUSE;
 use crate::sys::connections::{self, BOTH_WAYS, DATAGRAM, FROM_IT, STREAM, UNIX};
 use crate::sys::{openers, socket};
@@ -152,6 +153,13 @@ impl Socket {
         }
     }
 
+    /// Restores the owner and permissions of the file that [`Socket::bind`] has created.
+    fn restore_file(&self, tree: &Tree, index: usize) -> io::Result<()> {
+        self.path().map_or(Ok(()), |path| {
+            stamp::restore(&tree.stamps, index, (path, path), &io::stderr())
+        })
+    }
+
     /// The file that stands for it, if it has one.
     pub(super) fn path(&self) -> Option<&str> {
         let name = self.address.get(2..).filter(|_| self.kind.0 == UNIX)?;
@@ -259,7 +267,8 @@ pub fn make(tree: &Tree) -> io::Result<Made> {
         let make = || {
             let new = socket.make()?;
             socket.bind(&new)?;
-            connections::listen(&new).map(|()| new)
+            socket.restore_file(tree, at)?;
+            peers::listen(tree, socket, &new).map(|()| new)
         };
         made.things.insert(
             at,
@@ -290,6 +299,7 @@ pub fn make(tree: &Tree) -> io::Result<Made> {
                 let make = || {
                     let new = socket.make()?;
                     socket.bind(&new)?;
+                    socket.restore_file(tree, at)?;
                     if socket.state == State::Connected {
                         connections::connect(&new, &socket.other)?;
                     }
@@ -313,9 +323,9 @@ fn connected(
     socket: &Socket,
     other: Option<&Socket>,
 ) -> io::Result<[OwnedFd; 2]> {
-    let (domain, kind, _) = socket.kind;
+    let (domain, ..) = socket.kind;
     if domain == UNIX {
-        let ends = connections::pair(kind)?;
+        let ends = peers::connect(tree, socket, other)?;
         connections::set_options(&ends[0], &socket.options);
         if let Some(other) = other {
             connections::set_options(&ends[1], &other.options);
