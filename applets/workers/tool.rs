@@ -48,7 +48,11 @@ fn prepare(file: &OsStr, arguments: &[OsString], may_spread: bool) -> Option<OsS
                 eprintln!("mosrun: warning: MPI is not configured for the cluster: {error}");
             }
         }
-        Tool::Nproc if env::var_os("OMP_NUM_THREADS").is_none() => {
+        // The queue's value is not the user's.
+        Tool::Nproc
+            if [None, env::var_os("MOS_QUEUE_THREADS")]
+                .contains(&env::var_os("OMP_NUM_THREADS")) =>
+        {
             set_variable("OMP_NUM_THREADS", Some(inherited()?.to_string().as_ref()));
         }
         // The last -j counts, but any -j makes ninja ignore a jobserver.

@@ -36,6 +36,8 @@ fn build_tools_get_the_count_unless_they_have_one() {
         prints 777 mosrun --workers=777 sh -c 'echo $(nproc)'
         prints 777 mosrun --workers=777 mosrun --workers nproc
         prints 777 mosrun --workers=777 -2 sh -c nproc
+        OMP_NUM_THREADS=1 MOS_QUEUE_THREADS=1 prints 777 mosrun --workers=777 nproc
+        OMP_NUM_THREADS=3 prints 3 mosrun --workers=777 nproc
         echo nproc >commands; prints 777 mosrun --workers=777 -S1 commands
         prints $(nproc) mosrun -b sh -c nproc
         # A remote shell, whose programs would start on its node.
