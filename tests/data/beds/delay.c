@@ -11,7 +11,10 @@
 #ifndef ONE_WAY_SECONDS
 #define ONE_WAY_SECONDS 100e-6
 #endif
-static const double ONE_WAY = ONE_WAY_SECONDS, PER_BYTE = 8e-9;
+#ifndef BYTE_SECONDS
+#define BYTE_SECONDS 8e-9
+#endif
+static const double ONE_WAY = ONE_WAY_SECONDS, PER_BYTE = BYTE_SECONDS;
 /* The offset of the last byte of the destination address in an IPv4 header. */
 enum { DESTINATION = 19 };
 
