@@ -205,8 +205,7 @@ impl Parts {
         if all.is_empty() {
             return;
         }
-        // A process that has ended needs no more.
-        let areas = areas::areas(pid).unwrap_or_default();
+        let Ok(areas) = areas::areas(pid) else { return };
         let mapped: Vec<u64> = areas
             .iter()
             .filter_map(|area| Some(area.file.as_ref()?.inode))

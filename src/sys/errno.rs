@@ -29,6 +29,19 @@ pub fn is_gone(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ESRCH | libc::ECHILD))
 }
 
+/// Whether a failed read of `/proc/PID` shows that the process is gone.
+pub(crate) fn is_absent(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH))
+}
+
+/// Whether the caller has run out of fds or memory, which says nothing about what it asked for.
+pub(crate) fn is_shortage(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM)
+    )
+}
+
 /// "The process has ended", as an error.
 pub fn gone() -> io::Error {
     io::Error::from_raw_os_error(libc::ESRCH)

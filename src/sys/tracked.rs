@@ -189,12 +189,22 @@ pub fn tracer(tid: i32) -> Option<i32> {
 
 /// Whether the process is there and not a zombie.
 pub fn alive(pid: i32) -> bool {
-    procfs::stat(pid).is_ok_and(|stat| !stat.is_over())
+    exists_with(pid, |stat| !stat.is_over())
+}
+
+/// Whether a process exists and its status passes `test`. If `/proc` is unmounted or the read fails
+/// for another reason, existence alone decides.
+pub(crate) fn exists_with(pid: i32, test: impl FnOnce(&procfs::Stat) -> bool) -> bool {
+    match procfs::stat(pid) {
+        Ok(stat) => test(&stat),
+        Err(error) if super::errno::is_absent(&error) && super::process::sees_others() => false,
+        Err(_) => super::process::exists(pid),
+    }
 }
 
 /// Whether nothing of a process runs on: it has ended, or is about to.
 pub fn ends(pid: i32) -> bool {
-    !alive(pid) || procfs::stat(procfs::living(pid)).map_or(true, |stat| stat.exiting)
+    !alive(pid) || !exists_with(procfs::living(pid), |stat| !stat.exiting)
 }
 
 /// Bytes that a process has read and written so far, sockets included.

@@ -105,7 +105,9 @@ impl Record {
     }
 
     pub(crate) fn is_alive(&self) -> bool {
-        procfs::stat(self.pid).is_ok_and(|it| it.start_time == self.start_time && !it.is_over())
+        crate::sys::tracked::exists_with(self.pid, |it| {
+            it.start_time == self.start_time && !it.is_over()
+        })
     }
 
     /// The job's row in a listing. `None` for a relay that has no child at present.

@@ -36,6 +36,7 @@ use crate::home::warden::tree::{Process, Tree};
 use crate::migrate::tracee;
 use crate::sys::abi::EBUSY;
 use crate::sys::errno::gone;
+use crate::sys::errno::is_shortage;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::ptrace::{Running, Stopped, TRACEEXEC};
 use crate::sys::seccomp::{Notification, Response};
@@ -97,7 +98,7 @@ impl Execs {
 
     /// Whether a process is a deputy, or will be one again after its exec.
     pub fn is_deputy(&self, pid: Pid) -> bool {
-        self.is_pending(pid) || stubs::is_deputy(pid.0).unwrap_or(false)
+        self.is_pending(pid) || stubs::is_deputy(pid.0).unwrap_or_else(|error| is_shortage(&error))
     }
 
     pub fn fds(&self) -> impl Iterator<Item = (Pid, RawFd)> {

@@ -9,7 +9,7 @@ use crate::home::mover::park;
 use crate::home::warden::link::HostId;
 use crate::home::warden::tree::Inherited;
 use crate::sys::ids::Pid;
-use crate::sys::{process, procfs, unix};
+use crate::sys::{procfs, tracked, unix};
 use crate::wire::control::{Frozen, Place, Returns};
 use crate::wire::ctl::ToHost;
 
@@ -85,11 +85,9 @@ impl Process {
     }
 
     fn exists_with(&self, test: impl FnOnce(&procfs::Stat) -> bool) -> bool {
-        match procfs::stat(self.pid.0) {
-            Ok(stat) => stat.start_time == self.start_time && test(&stat),
-            // /proc may have been unmounted.
-            Err(_) => !process::sees_others() && process::exists(self.pid.0),
-        }
+        tracked::exists_with(self.pid.0, |stat| {
+            stat.start_time == self.start_time && test(stat)
+        })
     }
 
     pub fn pid(&self) -> Pid {
