@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -16,7 +15,7 @@ use crate::node::clients::{ClientId, Message};
 use crate::sys::ids::Fd;
 use crate::sys::openers::{self, Desk, FileOpener, is_of_system, own_path};
 use crate::sys::socket::Peer;
-use crate::sys::turn;
+use crate::sys::{procfs, turn};
 use crate::wire::control::{FileName, FromMosd};
 
 /// The default of `fs.lease-break-time`.
@@ -33,9 +32,13 @@ impl Leases {
 
     /// Monitors the file that a client has open as `fd`. A blocked open wakes the poller.
     pub fn add(&mut self, client: ClientId, peer: Peer, fd: Fd, poller: (&Registry, Token)) {
-        let path = format!("/proc/{}/fd/{fd}", peer.pid);
+        let holder = Holder {
+            client,
+            pid: peer.pid,
+            fd,
+        };
         if let Some(monitor) = self.0.get_or_init(|| Monitor::new(poller.0, poller.1).ok())
-            && let Err(error) = monitor.add(client, peer.uid, path.as_ref())
+            && let Err(error) = monitor.add(holder, peer.uid)
         {
             log::debug!("non-blocking opens of a leased file will fail: {error}");
         }
@@ -60,7 +63,7 @@ impl Leases {
     pub fn break_requests(&mut self) -> Vec<Message> {
         let breaks = self.monitor().into_iter().flat_map(|it| it.take_breaks());
         let messages = breaks.flat_map(|(file, holders)| {
-            let request = move |to| Message::new(to, FromMosd::Wanted { file });
+            let request = move |to: Holder| Message::new(to.client, FromMosd::Wanted { file });
             holders.into_iter().map(request)
         });
         messages.collect()
@@ -88,8 +91,32 @@ struct State {
 struct Lease {
     /// An `O_PATH` reference.
     file: File,
-    /// One entry per lease, so a client may appear more than once.
-    holders: Vec<ClientId>,
+    /// A client may appear more than once. At least one of its entries is current.
+    holders: Vec<Holder>,
+}
+
+/// A warden's lease, or the `O_PATH` reference of a mover that is about to ask for one.
+#[derive(Clone, Copy, PartialEq)]
+struct Holder {
+    client: ClientId,
+    pid: i32,
+    fd: Fd,
+}
+
+impl Holder {
+    fn path(self) -> String {
+        format!("/proc/{}/fd/{}", self.pid, self.fd)
+    }
+
+    /// A warden does not wait for mosd, and may have reused the fd.
+    fn holds(self, name: FileName) -> bool {
+        let is_reference = |info: &str| {
+            procfs::how_open(info).is_ok_and(|it| it.0 & rustix::fs::OFlags::PATH.bits() != 0)
+        };
+        procfs::facts(self.pid, self.fd.0)
+            .is_ok_and(|it| it.contains(" LEASE ") || is_reference(&it))
+            && fs::metadata(self.path()).is_ok_and(|it| (it.dev(), it.ino()) == name)
+    }
 }
 
 struct BlockedOpen {
@@ -117,24 +144,30 @@ impl Monitor {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn add(&self, client: ClientId, uid: u32, path: &Path) -> io::Result<()> {
-        let file = openers::reference(path)?;
+    fn add(&self, holder: Holder, uid: u32) -> io::Result<()> {
+        let file = openers::reference(holder.path().as_ref())?;
         let metadata = file.metadata()?;
+        let name = (metadata.dev(), metadata.ino());
         // As with leases, only the owner of a file may block others.
         let permitted = uid == 0 || uid == metadata.uid();
-        if !permitted || !metadata.is_file() || is_of_system(&fs::read_link(own_path(&file))?) {
+        if !permitted
+            || !holder.holds(name)
+            || !metadata.is_file()
+            || is_of_system(&fs::read_link(own_path(&file))?)
+        {
             return Ok(());
         }
         let mut state = self.state();
-        let lease = state.files.entry((metadata.dev(), metadata.ino()));
+        let lease = state.files.entry(name);
         let lease = lease.or_insert_with(|| Lease {
             file,
             holders: Vec::new(),
         });
-        lease.holders.push(client);
+        if !lease.holders.contains(&holder) {
+            lease.holders.push(holder);
+        }
         self.fanotify.mark(&own_path(&lease.file))?;
         // The new holder must also be notified of blocked opens.
-        let name = (metadata.dev(), metadata.ino());
         let mut waiting = state.blocked.iter_mut().filter(|it| it.name == name);
         if waiting.any(|blocked| std::mem::take(&mut blocked.notified)) {
             self.waker.wake()?;
@@ -142,16 +175,16 @@ impl Monitor {
         Ok(())
     }
 
-    /// Removes one lease of a client, or `all` of them.
+    /// Removes the released leases of a client, or `all` of them.
     fn remove(&self, name: FileName, client: ClientId, all: bool) {
         let mut state = self.state();
         let Some(lease) = state.files.get_mut(&name) else {
             return;
         };
-        match lease.holders.iter().position(|id| *id == client) {
-            Some(_) if all => lease.holders.retain(|id| *id != client),
-            Some(at) => drop(lease.holders.swap_remove(at)),
-            None => return,
+        while let Some(at) = lease.holders.iter().position(|it| it.client == client)
+            && (all || !lease.holders[at].holds(name))
+        {
+            lease.holders.swap_remove(at);
         }
         if lease.holders.is_empty()
             && let Some(lease) = state.files.remove(&name)
@@ -171,7 +204,7 @@ impl Monitor {
         }
     }
 
-    fn take_breaks(&self) -> Vec<(FileName, Vec<ClientId>)> {
+    fn take_breaks(&self) -> Vec<(FileName, Vec<Holder>)> {
         let mut state = self.state();
         let State { files, blocked } = &mut *state;
         let new = blocked.iter_mut().filter(|blocked| !blocked.notified);
