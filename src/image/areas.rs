@@ -22,10 +22,10 @@ const PROT_EXEC: u32 = 4;
 pub(super) const ANONYMOUS: &str = "/dev/zero (deleted)";
 const NAMED: &str = "[anon_shmem:";
 /// A file that `memfd_create` has made.
-pub(super) const MEMORY_FILE: &str = "/memfd:";
+pub(crate) const MEMORY_FILE: &str = "/memfd:";
 /// Where `shm_open` makes files.
 pub const MEMORY_DIR: &str = "/dev/shm/";
-const DELETED: &str = " (deleted)";
+pub(crate) const DELETED: &str = " (deleted)";
 
 /// One area of memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,6 +7,7 @@ use std::cell::LazyCell;
 use std::collections::HashSet;
 
 use crate::image::areas::{ANONYMOUS, MEMORY_DIR, is_common};
+use crate::image::copies::{self, Access, Treatment};
 use crate::image::{Area, FileArea, Kind, Thread, check};
 use crate::sys::{abi, mem, procfs};
 
@@ -78,8 +79,7 @@ pub(crate) fn mark(pid: i32, areas: &mut [Area], filters: u32) {
     mark_files(areas, |area, file| match area.kind {
         Kind::Common => shares_common,
         _ => {
-            u64::from(area.prot) & abi::PROT_WRITE != 0
-                || file.path.starts_with("/SYSV")
+            copies::treatment(&file.path, Access::shared(area.prot.into())) == Treatment::Forward
                 || is_written(file)
         }
     });

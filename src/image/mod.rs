@@ -9,6 +9,7 @@ pub mod capture;
 pub mod check;
 pub mod clocks;
 pub mod commons;
+pub(crate) mod copies;
 pub(crate) mod forwarded;
 pub mod frames;
 pub mod marks;

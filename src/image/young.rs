@@ -3,7 +3,6 @@
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +13,6 @@ use crate::image::ranges::{self, Range};
 use crate::image::successor::LONGEST;
 use crate::image::{Area, FileArea, Kind, Meta, areas, own, shelved};
 use crate::sys::mem::{Buffer, ProcMem};
-use crate::sys::openers;
 use crate::sys::pagemap::PAGE;
 use crate::wire::control::HomeFile;
 
@@ -107,7 +105,7 @@ fn is_plain(meta: &Meta) -> bool {
 fn lasting(pid: i32, area: &FileArea, areas: &[Area], home: Ipv4Addr) -> Option<HomeFile> {
     let file = shelved::home_file(area, home)?;
     let replaced_whole =
-        || openers::is_of_system(Path::new(&area.path)) || shelved::maps_built(pid, area, areas);
+        || super::copies::is_runtime_data(&area.path) || shelved::maps_built(pid, area, areas);
     let is_past = shelved::is_past(&file, shelved::now());
     (file.size <= LONGEST && is_past && replaced_whole()).then_some(file)
 }

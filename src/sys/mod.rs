@@ -89,5 +89,6 @@ pub mod turn;
 pub mod unix;
 pub mod unseen;
 pub(crate) mod watchdog;
+pub(crate) mod writers;
 pub mod writes;
 pub mod zero_window;

@@ -157,7 +157,7 @@ pub fn own_path(file: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
-/// What all programs of a node open, and nobody changes in place. Who opens these is never held: were it for long, nothing would go on.
+/// What all programs of a node open. Who opens these is never held: were it for long, nothing would go on.
 pub fn is_of_system(path: &Path) -> bool {
     path.starts_with("/usr")
 }

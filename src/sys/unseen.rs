@@ -55,7 +55,7 @@ pub fn open(path: &Path) -> io::Result<File> {
     }
 }
 
-fn open_plainly(path: &Path) -> io::Result<File> {
+pub(crate) fn open_plainly(path: &Path) -> io::Result<File> {
     let mut open = File::options();
     open.read(true).custom_flags(libc::O_NONBLOCK).open(path)
 }

@@ -23,6 +23,15 @@ pub const HAS_ALONE: &str = "hasalone";
 /// 1 if the process holds no record lock and no lease.
 pub(crate) const UNLOCKED: &str = "unlocked";
 
+/// Whether the host may copy the file of an fd for a mapping. The reply is 0 if not, [`UNLEASED`],
+/// or a greater version number. Two leases have the same version only if no writer came between.
+pub(crate) const COPY_SHARED: &str = "copyshared";
+pub(crate) const COPY_PRIVATE: &str = "copyprivate";
+pub(crate) const UNLEASED: i64 = 1;
+/// Release leases. The reply is 1 if the process still has any, and otherwise 0.
+pub(crate) const RELEASE_UNMAPPED: &str = "releaseunmapped";
+pub(crate) const RELEASE_ALL: &str = "releaseall";
+
 /// Name in the program interface by which a host has the warden watch who touches the home process's memory, by a `userfaultfd` of that process whose
 /// number is the open's third argument. The warden writes a list for `channel::LIST` to where `channel::ASIDE` says, which puts the memory aside; before, that
 /// place begins with the count of ranges that are to stay where they are, and those (64-bit numbers). The value is the length of the list, or 0.

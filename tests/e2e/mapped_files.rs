@@ -1,6 +1,55 @@
 //! A remote process never sees outdated contents of a mapped file.
 
-use crate::support::{compile, scripts};
+use crate::support::{compile, random, scripts};
+
+/// Runs `turns.c` natively and on three nodes, and then `copies.c`, in a directory `work` that
+/// `wrapper` may mount. The wrapper runs its arguments.
+fn comparison(wrapper: &str) -> String {
+    let [turns, copies] =
+        ["files/turns.c", "files/copies.c"].map(|it| compile::gcc(it, &["-static"]));
+    let (turns, copies, seed) = (turns.display(), copies.display(), random::seed());
+    format!(
+        r#"
+        dir=$(mktemp -d); trap 'rm -rf $dir' EXIT; cd $dir
+        cp '{turns}' '{copies}' .; mkdir work lower upper scratch; chmod -R a+rwX .
+        {wrapper} sh -ec 'cd work; ulimit -n 128
+            ../turns {seed} 80 >../native 2>/dev/null
+            mosrun ../turns {seed} 80 >../remote 2>../errors
+            mosrun ../copies' || fail "status $?: $(cat errors)"
+        diff native remote || fail "the traces differ"
+        grep -q '^3 kinds' errors || fail "$(cat errors)"
+        "#
+    )
+}
+
+const OVERLAY: &str = "-t overlay -o lowerdir=lower,upperdir=upper,workdir=scratch";
+/// A root mosd would hide leases from nonblocking opens, so the user has a cluster of their own.
+const AS_USER: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups \
+    env -i PATH=$PATH HOME=$dir mos playground -n 3 --no-balance --";
+
+fn compare_as_user_on(filesystem: &str) {
+    let mount = format!("mount {filesystem} none work");
+    let wrapper = format!(
+        r#"needs setpriv; unshare -m {mount} || skip "{mount}"
+        unshare -m sh -c '{mount} && exec "$@"' - {AS_USER}"#
+    );
+    scripts::as_root(1, &comparison(&wrapper));
+}
+
+#[test]
+fn mappings_behave_natively() {
+    scripts::playground(3, &comparison(""));
+}
+
+#[test]
+fn an_ordinary_users_mappings_behave_natively_on_overlayfs() {
+    compare_as_user_on(OVERLAY);
+}
+
+#[test]
+fn an_ordinary_users_mappings_behave_natively_on_tmpfs() {
+    compare_as_user_on("-t tmpfs");
+}
 
 #[test]
 fn images_with_equal_timestamps_are_cached_separately() {

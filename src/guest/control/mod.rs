@@ -377,6 +377,7 @@ impl Control {
     }
 
     fn on_warden_message(&mut self, message: ToHost) {
+        self.track_writers(&message);
         match message {
             ToHost::Stop { .. } => self.stop_guest(),
             ToHost::Continue { .. } => self.stopped = false,

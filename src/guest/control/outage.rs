@@ -1,17 +1,23 @@
 //! What a host does while its guest's home node is unreachable.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::guest::control::{Control, ControlEvent};
+use crate::sys::timeout::scaled;
 use crate::sys::watchdog;
+use crate::wire::control::Target;
+use crate::wire::ctl::ToHost;
 
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Well below the default of `fs.lease-break-time`.
+const MAX_WRITER_WAIT: Duration = Duration::from_secs(20);
 
 /// Whether the guest has copies of files that only a lease at home keeps from changing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leases {
     None,
-    Held,
+    /// With the time since which a writer may have been waiting.
+    Held(Option<Instant>),
     /// The kernel at home may break them unnoticed, so the guest must not run here again.
     Expired,
 }
@@ -19,17 +25,47 @@ pub(super) enum Leases {
 impl Control {
     pub(crate) fn on_lease_granted(&mut self) {
         if self.leases == Leases::None {
-            self.leases = Leases::Held;
+            self.leases = Leases::Held(None);
+        }
+    }
+
+    pub(crate) fn on_leases_released(&mut self) {
+        if self.leases != Leases::Expired {
+            self.leases = Leases::None;
+        }
+    }
+
+    /// A writer may be waiting while the guest is stopped or has been recalled.
+    pub(super) fn track_writers(&mut self, message: &ToHost) {
+        self.check_leases();
+        match (&mut self.leases, message) {
+            (
+                Leases::Held(since @ None),
+                ToHost::Stop { .. }
+                | ToHost::Move {
+                    to: Target::Home, ..
+                },
+            ) => {
+                *since = Some(Instant::now());
+            }
+            (Leases::Held(since), ToHost::Continue { .. }) => *since = None,
+            _ => {}
         }
     }
 
     pub(super) fn lease_check_in(&self) -> Option<Duration> {
-        (self.leases == Leases::Held)
-            .then(|| LEASE_CHECK_INTERVAL.max(watchdog::home_reachable_for()))
+        match self.leases {
+            Leases::Held(None) => Some(LEASE_CHECK_INTERVAL.max(watchdog::home_reachable_for())),
+            Leases::Held(Some(_)) => Some(LEASE_CHECK_INTERVAL),
+            Leases::None | Leases::Expired => None,
+        }
     }
 
     pub(super) fn check_leases(&mut self) {
-        if self.leases == Leases::Held && watchdog::is_home_unreachable() {
+        let is_overdue = |since: Instant| since.elapsed() > scaled(MAX_WRITER_WAIT);
+        if let Leases::Held(since) = self.leases
+            && (since.is_some_and(is_overdue) || watchdog::is_home_unreachable())
+        {
             let pid = self.home.pid;
             log::info!("process {pid} is paused: a file that it maps could change at home");
             self.leases = Leases::Expired;

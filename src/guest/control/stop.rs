@@ -26,6 +26,7 @@ impl Control {
         if trees.contains(&self.home.tree) && self.guest.is_some() && !self.stopped {
             let pid = self.home.pid;
             self.stop_guest();
+            self.track_writers(&ToHost::Stop { pid });
             self.events
                 .push_back(ControlEvent::Warden(ToHost::Stop { pid }));
             self.send(&FromHost::Suspended { pid });

@@ -289,13 +289,12 @@ impl Guest {
         }
         if self.task.control().has_lost_warden() {
             self.task.on_deputies_interrupted(|_| true);
-            self.on_lease(|_| true, false)?;
             self.mm.on_warden_lost();
         }
         let must_return = self.task.control().must_return();
         if must_return && !self.task.migration().has_begun() {
             self.task
-                .force_home("maps a shared file during a network outage")?;
+                .force_home("maps a file whose lease may have expired")?;
         }
         self.spawner.retry_postponed(&self.task);
         self.dispatch_all()
@@ -315,7 +314,8 @@ impl Guest {
                 ToHost::Continue { .. } => task.on_home_continued()?,
                 ToHost::Settings { .. } => task.load().configure(&message),
                 ToHost::FreeCopy { .. } => self.mm.discard_home_copy(),
-                ToHost::View { tid, lent, .. } => self.on_lease(|other| other == Pid(tid), lent)?,
+                // Only hosts of older releases ask for this.
+                ToHost::View { .. } => {}
                 ToHost::Letters { stream, from, .. } => {
                     self.ipc.mailboxes().on_new_sender(task, stream, from)
                 }
@@ -323,22 +323,6 @@ impl Guest {
                 // The control endpoint handles these itself.
                 ToHost::Move { .. } | ToHost::Show { .. } | ToHost::Note(_) => {}
             },
-        }
-        Ok(())
-    }
-
-    /// Continues the shared `mmap` of a thread with a matching home tid.
-    fn on_lease(&mut self, matches: impl Fn(Pid) -> bool, is_granted: bool) -> io::Result<()> {
-        for index in self.task.thread_indices() {
-            let current = &mut self.task.current(index);
-            if let Phase::Blocked(call, Wait::Lease) = *current.thread().phase()
-                && matches(current.thread().home_tid())
-            {
-                let known = self.fs.mapped_stat(current, &call);
-                let action = self.mm.on_lease(current, &call, known, is_granted)?;
-                let action = self.or_forwarded_mapping(index, &call, action)?;
-                self.apply(index, &call, action)?;
-            }
         }
         Ok(())
     }

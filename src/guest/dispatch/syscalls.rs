@@ -9,7 +9,7 @@ use crate::guest::host::{Syscall, filter};
 use crate::guest::ipc::Revealed;
 use crate::guest::shm::{self, Use};
 use crate::guest::task::{Action, Progress, ThreadIndex};
-use crate::guest::{Guest, forward, fs, mm, rollback, signal};
+use crate::guest::{Guest, forward, fs, rollback, signal};
 use crate::sys::abi::{self, EINTR, EINVAL};
 use crate::sys::ids::Fd;
 use crate::sys::seccomp::Response;
@@ -67,7 +67,7 @@ impl Guest {
             return self.route_queue(index, call);
         }
         match shm::classify(current, call) {
-            Use::None if filter::allows(call) => return Ok(Action::Native),
+            Use::None if filter::allows(call) || self.mm.allows(call) => return Ok(Action::Native),
             Use::None => {}
             usage => return self.route_shared(index, call, usage),
         }
@@ -95,7 +95,7 @@ impl Guest {
             abi::SYS_RT_SIGRETURN => return signal::sigreturn(current, call),
             abi::SYS_RESTART_SYSCALL => return Ok(Action::error(EINTR)),
             abi::SYS_MREMAP => return self.mm.mremap(current, call),
-            abi::SYS_MMAP | abi::SYS_MUNMAP => offer!(mm::check_unmap(current, call)?),
+            abi::SYS_MMAP | abi::SYS_MUNMAP => offer!(self.mm.unmap(current, call)?),
             _ => {}
         }
 
@@ -162,7 +162,7 @@ impl Guest {
     }
 
     /// Forwards a new shared mapping for which the guest would otherwise go home.
-    pub(super) fn or_forwarded_mapping(
+    fn or_forwarded_mapping(
         &mut self,
         index: ThreadIndex,
         call: &Syscall,

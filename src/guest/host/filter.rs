@@ -38,7 +38,7 @@ const QUERIES: [u64; 2] = [abi::SYS_RT_SIGACTION, abi::SYS_RT_SIGPROCMASK];
 
 const CLOCK_PROCESS_CPUTIME_ID: u32 = 2;
 
-/// Intercepted if the guest has shared memory open at home.
+/// Intercepted if they could remove a file mapping.
 const UNMAPPING: [u64; 2] = [abi::SYS_MMAP, abi::SYS_MUNMAP];
 
 /// Allowed from the host's code page in the guest. A program that jumps there can affect only its
@@ -128,12 +128,9 @@ pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
 }
 
 fn local_rules(meta: &Meta, clock: Option<u64>) -> Vec<Rule> {
-    let (stub, has_shared_memory_fds) = (meta.program.stub, !meta.seat.held.is_empty());
-    let is_tracked = |nr: u64| {
-        INDIRECT.contains(&nr)
-            || TRACKED.contains(&nr)
-            || (has_shared_memory_fds && UNMAPPING.contains(&nr))
-    };
+    let stub = meta.program.stub;
+    let is_tracked =
+        |nr: u64| INDIRECT.contains(&nr) || TRACKED.contains(&nr) || nr == abi::SYS_MUNMAP;
     let own_clock = clock.map(|at| Rule {
         nr: abi::SYS_CLOCK_GETTIME,
         tests: vec![
@@ -160,6 +157,12 @@ fn local_rules(meta: &Meta, clock: Option<u64>) -> Vec<Rule> {
             verdict: Verdict::Allow,
         })
         .collect();
+    for rule in rules.iter_mut().filter(|rule| rule.nr == abi::SYS_MMAP) {
+        rule.tests.push(Arg {
+            mask: abi::MAP_FIXED as u32,
+            ..equal(3, 0)
+        });
+    }
     rules.extend(own_clock);
     rules.extend(QUERIES.map(|nr| Rule {
         nr,

@@ -118,7 +118,7 @@ impl Guest {
         if fork.flags & CLONE_PIDFD != 0 && !can_store_pidfd(current, fork) {
             return Ok(Action::error(EFAULT));
         }
-        if let Some(why) = fork_obstacle(current, &self.mm, is_vfork)? {
+        if let Some(why) = fork_obstacle(current, &mut self.mm, is_vfork)? {
             return go_home_to_fork(current, why);
         }
         let channel = match self.spawner.open_channel(current, call) {
@@ -298,11 +298,17 @@ fn can_store_pidfd(current: &Current, fork: &Fork) -> bool {
         .is_ok()
 }
 
-fn fork_obstacle(task: &Task, mm: &Memory, is_vfork: bool) -> io::Result<Option<&'static str>> {
+fn fork_obstacle(
+    task: &mut Current,
+    mm: &mut Memory,
+    is_vfork: bool,
+) -> io::Result<Option<&'static str>> {
     Ok(if !mm.fetch_for_fork()? {
         Some("forks before its mapped files have been transferred")
     } else if task.fds().has_procfs() {
         Some("forks with its own /proc files open")
+    } else if !is_vfork && mm.release_unmapped(task)? {
+        Some("forks with a leased copy of a mapped file")
     } else {
         mm.would_share_with_child(task, is_vfork)?
             .then_some("forks and shares memory with its child")

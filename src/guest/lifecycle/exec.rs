@@ -34,6 +34,12 @@ impl Guest {
         call: &Syscall,
     ) -> io::Result<Action> {
         let current = &mut self.task.current(index);
+        if self.mm.release_unmapped(current)? {
+            // The lease must end before the new program starts, but last if the syscall fails.
+            return Ok(Action::GoHome(
+                "calls exec with a leased copy of a mapped file",
+            ));
+        }
         let plan = syscall::plan_exec(
             call.nr,
             call.args,

@@ -29,15 +29,17 @@ impl Guest {
             current.deputy().end_thread(call.args[0])?;
             return Ok(Action::Pending);
         }
+        let had_leases = self.mm.release_on_exit(current)?;
         if !self.cpu.leave_with_parent(current) {
             self.cpu.report_children(current)?;
             self.cpu.report_final(current)?;
-            if !self.idle_host.offer(current, &self.mm)? {
+            if self.idle_host.offer(current, &self.mm)? {
+                current.end(Ending::Vacant);
+            } else if !had_leases {
                 return Ok(forward::to_home(current, call, Progress::default()));
             }
-            current.end(Ending::Vacant);
         }
-        // Its CPU time or its host has been given away, so no signal may prevent the exit.
+        // Its CPU time, host or leases have been given away, so no signal may prevent the exit.
         current.deputy().signals.clear();
         Ok(forward::to_home_uninterruptibly(current, call))
     }

@@ -5,7 +5,6 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
-use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,17 +12,18 @@ use crate::guest::host::lock;
 use crate::guest::mm::fetch_lock::FetchLock;
 use crate::guest::task::{Current, FileStat, Task, batched, padded};
 use crate::image::calls::{self, Calls};
+use crate::image::copies;
 use crate::image::shelved::{self, BUILT, LEAST};
 use crate::migrate::deputy::listed::Given;
 use crate::sys::backing::Backing;
 use crate::sys::ids::Fd;
-use crate::sys::{abi, mount_id, openers};
+use crate::sys::{abi, mount_id};
 use crate::wire::control::HomeFile;
 
 /// Each entry holds an fd open.
 const MAX_ENTRIES: usize = 256;
 /// Only the dynamic loader sets this flag.
-const MAP_DENYWRITE: u64 = 0x800;
+pub(super) const MAP_DENYWRITE: u64 = 0x800;
 const READ_SIZE: u64 = 256 << 10;
 
 struct Entry {
@@ -31,6 +31,7 @@ struct Entry {
     contents: File,
     /// One bit for each protection with which mapping it at home has succeeded.
     protections: u8,
+    is_runtime_data: bool,
 }
 
 #[derive(Default)]
@@ -44,6 +45,15 @@ impl MappedFileCache {
             .map(access)
     }
 
+    /// Whether an earlier mapping has shown this, which saves asking for the path.
+    pub(super) fn is_runtime_data(&self, file: &HomeFile) -> bool {
+        self.with_entry(file, |entry| entry.is_runtime_data) == Some(true)
+    }
+
+    pub(super) fn mark_runtime_data(&self, file: &HomeFile) {
+        self.with_entry(file, |entry| entry.is_runtime_data = true);
+    }
+
     fn insert(&self, file: &HomeFile, contents: File) -> bool {
         let mut entries = lock(&self.0);
         let is_new = entries.len() < MAX_ENTRIES && entries.iter().all(|entry| entry.file != *file);
@@ -52,6 +62,7 @@ impl MappedFileCache {
                 file: file.clone(),
                 contents,
                 protections: 0,
+                is_runtime_data: false,
             });
         }
         is_new
@@ -98,12 +109,12 @@ impl MappedFileCache {
     pub(super) fn offer(
         &self,
         current: &mut Current,
-        fd: Fd,
+        is_runtime_data: bool,
         file: &HomeFile,
         copy: &Backing,
     ) -> io::Result<()> {
         let is_binary = BUILT.iter().any(|magic| copy.begins_with(magic));
-        if !(is_binary || is_system_file(current, fd)?) || !has_stable_ctime(current, file)? {
+        if !(is_binary || is_runtime_data) || !has_stable_ctime(current, file)? {
             return Ok(());
         }
         copy.close()?;
@@ -166,6 +177,7 @@ impl MappedFileCache {
             Ok(copy) => return Ok(copy),
             Err(lock) => lock,
         };
+        let is_runtime_data = copies::is_runtime_data(path);
         let path = format!("{path}\0");
         let fd = Fd::from_arg(current.deputy().call_with(
             abi::SYS_OPEN,
@@ -175,7 +187,7 @@ impl MappedFileCache {
         )?);
         let copy = fetch(current, fd, file, end);
         if let Ok(copy) = &copy {
-            self.offer(current, fd, file, copy)?;
+            self.offer(current, is_runtime_data, file, copy)?;
         }
         current.close_at_home(fd)?;
         copy
@@ -239,7 +251,7 @@ pub(super) fn cache_key(current: &mut Current, fd: Fd, stat: &FileStat) -> io::R
 /// Whether to fetch all of a large file for the cache. The deputy maps its start at `address`.
 pub(super) fn is_worth_caching(
     current: &mut Current,
-    fd: Fd,
+    is_runtime_data: bool,
     file: &HomeFile,
     address: u64,
 ) -> io::Result<bool> {
@@ -247,17 +259,7 @@ pub(super) fn is_worth_caching(
     if !is_popular || !has_stable_ctime(current, file)? {
         return Ok(false);
     }
-    Ok(
-        shelved::is_built(&current.deputy().read_memory(address, abi::PAGE)?)
-            || is_system_file(current, fd)?,
-    )
-}
-
-/// Locales, message catalogs and the like.
-fn is_system_file(current: &mut Current, fd: Fd) -> io::Result<bool> {
-    Ok(openers::is_of_system(Path::new(
-        &current.deputy().file_behind(fd.0)?,
-    )))
+    Ok(shelved::is_built(&current.deputy().read_memory(address, abi::PAGE)?) || is_runtime_data)
 }
 
 /// Whether another change to the file would give it a different ctime.

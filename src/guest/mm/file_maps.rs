@@ -2,15 +2,13 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::path::Path;
 
-use crate::image::{Area, FileArea, Kind, areas, forwarded};
-use crate::sys::openers;
+use crate::image::{Area, FileArea, Kind, areas};
 
 #[derive(Clone, Debug, Default)]
 pub struct FileMaps {
     pub(super) files: HashMap<u64, FileArea>,
-    /// Some mapping cannot be inherited by a child; see [`is_exclusive`].
+    /// It has a copy of JVM performance counters, which a child cannot inherit.
     pub(super) has_exclusive: bool,
 }
 
@@ -18,7 +16,7 @@ impl FileMaps {
     pub fn new(files: Vec<(u64, FileArea)>, areas: &[Area]) -> FileMaps {
         let exclusive = |vma: &Area| {
             let file = vma.file.as_ref().filter(|_| vma.is_program());
-            file.is_some_and(|file| is_exclusive(&file.path, vma.shared))
+            file.is_some_and(|file| areas::is_for_monitors(&file.path))
         };
         FileMaps {
             files: files.into_iter().collect(),
@@ -66,23 +64,6 @@ impl FileMaps {
         }
         Ok(())
     }
-}
-
-/// Whether a mapping is leased to one process, or is a copy of JVM performance counters.
-pub fn is_exclusive(path: &str, shared: bool) -> bool {
-    areas::is_for_monitors(path)
-        || shared
-            && path != forwarded::PATH
-            && !areas::is_common(path)
-            && !areas::needs_no_lease(path)
-            && !openers::is_of_system(Path::new(path))
-}
-
-pub(super) fn is_leased(vma: &Area) -> bool {
-    let file = vma.file.as_ref().filter(|_| vma.is_program());
-    file.is_some_and(|file| {
-        is_exclusive(&file.path, vma.shared) && !areas::is_for_monitors(&file.path)
-    })
 }
 
 /// Local copies are all in memory, so the file at home determines the kind of a VMA.

@@ -1,125 +1,125 @@
-//! Copies of files that the guest maps shared and read-only, under a lease.
+//! Leases on the data files of which the guest has copies.
 //!
-//! A pool's worker maps the same array again for each task, so its copy is kept for a moment.
-//! Afterwards the deputy unmaps the file too, or deleting it would free no space.
+//! A pool's worker maps the same array again for each task, so its copy outlives the lease for a
+//! moment. It is reused if the next lease has the same version.
 
 use std::io;
 use std::ops::Range as Offsets;
 use std::time::{Duration, Instant};
 
 use crate::guest::mm::Memory;
-use crate::guest::mm::file_maps::is_exclusive;
-use crate::guest::task::Task;
-use crate::image::ranges::{self, Range};
-use crate::image::{Area, areas};
+use crate::guest::task::{Current, FileStat, batched};
+use crate::image::ranges::Range;
+use crate::migrate::deputy::listed::Given;
 use crate::sys::abi;
 use crate::sys::backing::Backing;
+use crate::sys::ids::Fd;
 use crate::wire::control::HomeFile;
+use crate::wire::ctl::{COPY_PRIVATE, COPY_SHARED, RELEASE_ALL, RELEASE_UNMAPPED, UNLEASED};
 
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+const KEEP_TIME: Duration = Duration::from_secs(1);
 /// Each holds an fd open.
 const MAX_COPIES: usize = 16;
 
-struct KeptCopy {
-    file: HomeFile,
-    offsets: Offsets<u64>,
-    contents: Backing,
-    was_used: bool,
+pub struct KeptCopy {
+    pub file: HomeFile,
+    pub version: i64,
+    pub offsets: Offsets<u64>,
+    pub contents: Backing,
+    /// Where it was last mapped.
+    pub address: u64,
+    pub expires: Option<Instant>,
 }
 
-pub struct LeasedCopies {
-    copies: Vec<KeptCopy>,
-    /// Where the deputy maps such files.
-    at_home: Vec<Range>,
-    swept_at: Instant,
-}
+#[derive(Default)]
+pub struct LeasedCopies(Vec<KeptCopy>);
 
 impl LeasedCopies {
-    pub fn new(areas: &[Area]) -> LeasedCopies {
-        let is_leased = |area: &&Area| {
-            area.shared
-                && area
-                    .file
-                    .as_ref()
-                    .is_some_and(|it| is_exclusive(&it.path, true))
-        };
-        LeasedCopies {
-            copies: Vec::new(),
-            at_home: Vec::from_iter(areas.iter().filter(is_leased).map(|it| (it.start, it.end))),
-            swept_at: Instant::now(),
-        }
-    }
-
-    /// Removes and returns a copy that has these offsets, with all offsets that it has.
+    /// Removes and returns a copy that has these offsets.
     pub fn take(
         &mut self,
         file: &HomeFile,
+        version: i64,
         wanted: &Offsets<u64>,
-    ) -> Option<(Backing, Offsets<u64>)> {
-        let index = self.copies.iter().position(|it| {
-            it.file == *file && it.offsets.start <= wanted.start && wanted.end <= it.offsets.end
+    ) -> Option<KeptCopy> {
+        let index = self.0.iter().position(|it| {
+            (&it.file, it.version) == (file, version)
+                && it.offsets.start <= wanted.start
+                && wanted.end <= it.offsets.end
         })?;
-        let copy = self.copies.remove(index);
-        Some((copy.contents, copy.offsets))
+        Some(self.0.remove(index))
     }
 
-    /// Records a copy that is now mapped at `range`.
-    pub fn put(&mut self, file: HomeFile, contents: Backing, offsets: Offsets<u64>, range: Range) {
-        if self.copies.len() == MAX_COPIES {
-            self.copies.remove(0);
+    pub fn put(&mut self, copy: KeptCopy) {
+        if self.0.len() == MAX_COPIES {
+            self.0.remove(0);
         }
-        self.copies.push(KeptCopy {
-            file,
-            offsets,
-            contents,
-            was_used: true,
-        });
-        self.at_home = ranges::union(&self.at_home, &[range]);
+        self.0.push(copy);
+    }
+
+    pub fn on_unmap(&mut self, (start, end): Range) {
+        for copy in self
+            .0
+            .iter_mut()
+            .filter(|it| (start..end).contains(&it.address))
+        {
+            copy.expires.get_or_insert(Instant::now() + KEEP_TIME);
+        }
+    }
+
+    pub fn expire(&mut self) {
+        self.0
+            .retain(|it| it.expires.is_none_or(|at| Instant::now() < at));
     }
 }
 
 impl Memory {
-    /// Releases what the guest has unmapped.
-    pub(super) fn sweep_leased(&mut self, task: &mut Task) -> io::Result<()> {
-        let leased = &mut self.leased;
-        if leased.at_home.is_empty() && leased.copies.is_empty()
-            || leased.swept_at.elapsed() < SWEEP_INTERVAL
-        {
-            return Ok(());
-        }
-        leased.swept_at = Instant::now();
-        // A guest that has died has nothing to release.
-        let Ok(mut vmas) = areas::areas(task.live_tid().0) else {
-            return Ok(());
-        };
-        vmas.retain(|vma| vma.file.is_some());
-        leased.copies.retain_mut(|copy| {
-            let inode = copy.contents.inode().ok();
-            let is_mapped = vmas
-                .iter()
-                .any(|vma| vma.file.as_ref().map(|it| it.inode) == inode);
-            std::mem::replace(&mut copy.was_used, is_mapped) || is_mapped
-        });
-        let mapped = ranges::sorted(vmas.iter().map(|vma| (vma.start, vma.end)).collect());
-        let unmapped = ranges::minus(&leased.at_home, &mapped);
-        if !unmapped.is_empty()
-            && !task.can_roll_back()
-            && let Some(index) = self.maintenance_thread(task)
-        {
-            let current = &mut task.current(index);
-            self.unstash(current)?;
-            for (start, end) in &unmapped {
-                current.try_home(abi::SYS_MUNMAP, [*start, end - start])?;
+    /// Asks the warden whether a file may be copied. If so, returns its version and final status.
+    pub(super) fn lease(
+        &mut self,
+        current: &mut Current,
+        fd: Fd,
+        is_shared: bool,
+    ) -> io::Result<Option<(i64, FileStat)>> {
+        let name = if is_shared { COPY_SHARED } else { COPY_PRIVATE };
+        let (path, fd) = (format!("/proc/self/{name}\0"), Given::Word(fd.arg()));
+        let calls = [
+            batched(
+                abi::SYS_OPEN,
+                [Given::Text(path.as_bytes()), Given::Word(0), fd],
+            ),
+            batched(abi::SYS_FSTAT, [fd, Given::Room(FileStat::LEN)]),
+        ];
+        loop {
+            let [(reply, _), (0, stat)] = &current.deputy().list(&calls)?[..] else {
+                return Ok(None);
+            };
+            let version = match *reply {
+                errno if errno == -i64::from(abi::EINTR) => continue,
+                // The warden is of a release that copies every private mapping.
+                errno if errno == -i64::from(abi::ENOENT) && !is_shared => UNLEASED,
+                ..UNLEASED => return Ok(None),
+                version => version,
+            };
+            if version != UNLEASED {
+                self.may_have_leases = true;
+                current.control().on_lease_granted();
             }
-            self.leased.at_home = ranges::minus(&self.leased.at_home, &unmapped);
+            return Ok(Some((version, FileStat::parse(stat))));
         }
-        Ok(())
     }
 
-    /// Call before the deputy maps something else in a range.
-    pub fn forget_leased(&mut self, start: u64, len: u64) {
-        let range = (start, start.saturating_add(len).min(areas::TASK_END));
-        let range = (range.0, range.1.next_multiple_of(abi::PAGE));
-        self.leased.at_home = ranges::minus(&self.leased.at_home, &[range]);
+    /// Releases the leases on files that the deputy no longer maps. Returns whether any remain.
+    pub fn release_unmapped(&mut self, current: &mut Current) -> io::Result<bool> {
+        if self.may_have_leases && current.deputy().ask_warden(RELEASE_UNMAPPED, 0, 0)? == 0 {
+            self.may_have_leases = false;
+            current.control().on_leases_released();
+        }
+        Ok(self.may_have_leases)
+    }
+
+    /// Releases all leases before the parent can learn of the exit. Returns whether there were any.
+    pub fn release_on_exit(&mut self, current: &mut Current) -> io::Result<bool> {
+        Ok(self.may_have_leases && current.deputy().ask_warden(RELEASE_ALL, 0, 0)? == 0)
     }
 }

@@ -1,4 +1,4 @@
-//! `mmap` of files, `munmap` and `mremap`.
+//! `mmap` of files, and `mremap`.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use crate::guest::host::Syscall;
 use crate::guest::mm::Memory;
-use crate::guest::mm::file_cache::{cache_key, is_worth_caching};
-use crate::guest::mm::file_maps::is_exclusive;
-use crate::guest::task::{Action, Current, FileStat, Phase, Stamp, Task, Wait};
+use crate::guest::mm::file_cache::{MAP_DENYWRITE, cache_key, is_worth_caching};
+use crate::guest::mm::leased::KeptCopy;
+use crate::guest::mm::unmap::pages;
+use crate::guest::task::{Action, Current, FileStat, Stamp, Task};
+use crate::image::copies::{self, Access, RUNTIME_DATA, Treatment};
 use crate::image::fetch::Part;
 use crate::image::pull::Puller;
 use crate::image::{Area, FileArea, areas, layout};
@@ -17,7 +19,6 @@ use crate::sys::backing::Backing;
 use crate::sys::ids::Fd;
 use crate::sys::pagemap::PAGE;
 use crate::wire::control::HomeFile;
-use crate::wire::ctl::FromHost;
 
 const READ_SIZE: u64 = 1 << 20;
 
@@ -30,13 +31,29 @@ pub struct InstalledCopy {
     installs: u64,
 }
 
+/// A file that may be copied.
+struct Source {
+    stat: FileStat,
+    file: HomeFile,
+    /// Empty for a library.
+    path: String,
+    /// The warden's reply, for a data file.
+    version: Option<i64>,
+}
+
+impl Source {
+    fn is_runtime_data(&self) -> bool {
+        copies::is_runtime_data(&self.path)
+    }
+}
+
 /// A file that is being mapped by injection.
-struct LocalCopy {
+struct LocalCopy<'a> {
     backing: Backing,
     local_fd: Fd,
     /// `MAP_PRIVATE` or `MAP_SHARED`.
     sharing: u64,
-    file: HomeFile,
+    source: &'a Source,
     is_complete: bool,
 }
 
@@ -60,17 +77,14 @@ fn mapped_file_bytes(task: &Task) -> io::Result<u64> {
     Ok(files.map(Area::len).sum())
 }
 
-fn failure(error: &io::Error) -> i64 {
+pub(super) fn failure(error: &io::Error) -> i64 {
     -i64::from(error.raw_os_error().unwrap_or(ENOMEM))
 }
 
-/// Sends the guest home if an `mmap` or `munmap` may remove shared memory that is open there.
-pub fn check_unmap(task: &Task, call: &Syscall) -> io::Result<Option<Action>> {
-    let [start, len, _, flags, ..] = call.args;
-    let unmaps = call.nr == abi::SYS_MUNMAP || flags & abi::MAP_FIXED != 0;
-    let loses_data =
-        unmaps && !task.fds().shared_memory().is_empty() && task.maps_file(start, len)?;
-    Ok(loses_data.then_some(Action::GoHome("unmaps shared memory that it has open")))
+/// Whether a mover is changing the mappings at home.
+pub(super) fn is_returning(task: &Task) -> bool {
+    let pre_copy = task.migration().pre_copy();
+    pre_copy.is_some_and(|copy| task.is_return_home(copy.request.to))
 }
 
 impl Memory {
@@ -98,102 +112,102 @@ impl Memory {
         if len == 0 || offset % PAGE != 0 {
             return Ok(Action::error(EINVAL));
         }
-        if flags & abi::MAP_SHARED == 0 {
-            if current.forwarded_maps().may_have_file(stat.inode) {
-                return Ok(Action::GoHome("maps shared memory privately"));
-            }
-            return self.map_regular(current, call, stat, known, None);
+        if flags & abi::MAP_SHARED == 0 && current.forwarded_maps().may_have_file(stat.inode) {
+            return Ok(Action::GoHome("maps shared memory privately"));
         }
-        let path = current.deputy().file_behind(fd.0)?;
-        current.collect_signals()?;
-        self.files.has_exclusive |= match prot & abi::PROT_WRITE {
-            0 => is_exclusive(&path, true),
-            _ => areas::is_for_monitors(&path),
-        };
-        if prot & abi::PROT_WRITE != 0 {
-            return match areas::is_for_monitors(&path) {
-                true => self.map_regular(current, call, stat, known, Some(path)),
-                false => Ok(Action::GoHome("writable shared mapping of a file")),
-            };
-        }
-        if areas::needs_no_lease(&path) {
-            return self.map_regular(current, call, stat, known, Some(path));
-        }
-        let (pid, tid) = (current.home().pid, current.thread().home_tid().0);
-        current
-            .control()
-            .send(&FromHost::View { pid, tid, fd: fd.0 });
-        Ok(Action::Block(Wait::Lease))
-    }
-
-    /// Continues a shared `mmap`. With a lease, any writer waits until the guest is home.
-    pub fn on_lease(
-        &mut self,
-        current: &mut Current,
-        call: &Syscall,
-        known: &mut CachedStat,
-        is_granted: bool,
-    ) -> io::Result<Action> {
-        if !is_granted {
-            return Ok(Action::GoHome(
-                "shared mapping of a file that may be written",
-            ));
-        }
-        current.control().on_lease_granted();
-        match current.fstat(mapped_fd(call))? {
-            Ok(stat) => self.map_regular(current, call, stat, known, None),
-            Err(errno) => Ok(Action::Reply(errno)),
-        }
-    }
-
-    /// `path` names a shared file that needs no lease, so that the next host can tell. Writable ones
-    /// are JVM performance counters, of which the guest maps a private copy.
-    fn map_regular(
-        &mut self,
-        current: &mut Current,
-        call: &Syscall,
-        stat: FileStat,
-        known: &mut CachedStat,
-        path: Option<String>,
-    ) -> io::Result<Action> {
-        if current
-            .migration()
-            .pre_copy()
-            .is_some_and(|copy| current.is_return_home(copy.request.to))
-        {
+        if is_returning(current) {
             return Ok(Action::GoHome("maps a file while migrating home"));
         }
-        let (fd, [_, _, prot, flags, ..]) = (mapped_fd(call), call.args);
-        let file = cache_key(current, fd, &stat)?;
-        let stat = FileStat {
-            ctime: file.changed,
-            ..stat
+        let source = match self.admit(current, call, stat)? {
+            Ok(source) => source,
+            Err(why) => return Ok(Action::GoHome(why)),
         };
-        let (end, is_shared) = (mapped_end(call, &file), flags & abi::MAP_SHARED != 0);
+        let replaces_file = self.removes_file(call);
+        let action = self.map_copy(current, call, &source)?;
+        *known = Some((source.stat, Stamp::new(current.version())));
+        if replaces_file || matches!(action, Action::Reply(..0) | Action::Resume(..0)) {
+            self.release_unmapped(current)?;
+        }
+        Ok(action)
+    }
+
+    /// Applies [`copies`] to a new mapping. The inner error says why the file may not be copied.
+    fn admit(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        mut stat: FileStat,
+    ) -> io::Result<Result<Source, &'static str>> {
+        let (fd, [_, _, prot, flags, ..]) = (mapped_fd(call), call.args);
+        let access = match (flags & abi::MAP_SHARED, flags & MAP_DENYWRITE) {
+            (0, 0) => Access::Private,
+            (0, _) => Access::Code,
+            _ => Access::shared(prot),
+        };
+        let (mut file, mut version) = (cache_key(current, fd, &stat)?, None);
+        let path = match access {
+            Access::Code => String::new(),
+            Access::Private if self.cache.is_runtime_data(&file) => RUNTIME_DATA.to_owned(),
+            _ => {
+                // The program learns nothing from this, so cached lookups stay valid.
+                let requests = current.deputy().requests;
+                let path = current.deputy().file_behind(fd.0)?;
+                current.deputy().requests = requests;
+                path
+            }
+        };
+        match copies::treatment(&path, access) {
+            Treatment::Copy => self.files.has_exclusive |= areas::is_for_monitors(&path),
+            Treatment::Forward => return Ok(Err("writable shared mapping of a file")),
+            Treatment::Lease => {
+                let Some((reply, now)) = self.lease(current, fd, access != Access::Private)? else {
+                    return Ok(Err("maps a file that may be written"));
+                };
+                if now.identity(file.home) != file {
+                    file = cache_key(current, fd, &now)?;
+                }
+                (stat, version) = (now, Some(reply));
+            }
+        }
+        stat.ctime = file.changed;
+        Ok(Ok(Source {
+            stat,
+            file,
+            path,
+            version,
+        }))
+    }
+
+    /// A writable shared file holds JVM performance counters, of which the guest maps a private copy.
+    fn map_copy(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        source: &Source,
+    ) -> io::Result<Action> {
+        let (fd, [_, _, prot, flags, ..], file) = (mapped_fd(call), call.args, &source.file);
+        let (end, is_shared) = (mapped_end(call, file), flags & abi::MAP_SHARED != 0);
         let can_run_natively = !is_shared
             && flags & abi::MAP_FIXED_NOREPLACE == 0
             && prot & abi::PROT_READ != 0
             && current.is_single_threaded();
         let covers = |copy: &InstalledCopy| {
-            (copy.fd, &copy.file, copy.installs) == (fd, &file, current.fds().installs())
+            (copy.fd, &copy.file, copy.installs) == (fd, file, current.fds().installs())
                 && end <= copy.len
         };
         if can_run_natively && self.installed.as_ref().is_some_and(covers) {
-            return self.map_installed(current, call, stat, known, &file);
+            return self.map_installed(current, call, source);
         }
-        let (is_leased, mut offsets) = (
-            matches!(current.thread().phase(), Phase::Blocked(_, Wait::Lease)),
-            call.args[5]..end,
-        );
+        let (version, mut offsets) = (source.version.filter(|_| is_shared), call.args[5]..end);
         let cached = if is_shared {
-            let kept = self.leased.take(&file, &offsets);
-            kept.map(|(contents, all)| {
-                offsets = all;
-                contents
+            let kept = version.and_then(|it| self.leased.take(file, it, &offsets));
+            kept.map(|copy| {
+                offsets = copy.offsets;
+                copy.contents
             })
             .ok_or(None)
         } else {
-            self.cache.get_or_lock(current, &file, &offsets)?
+            self.cache.get_or_lock(current, file, &offsets)?
         };
         let is_complete = cached.is_ok();
         let (backing, _lock) = match cached {
@@ -202,14 +216,14 @@ impl Memory {
         };
         if is_complete && can_run_natively {
             current.install_fd(call, backing.as_fd(), fd)?;
-            self.record(&backing, &stat, None)?;
+            self.record(&backing, source)?;
             self.installed = Some(InstalledCopy {
                 fd,
                 file: file.clone(),
                 len: backing.size(),
                 installs: current.fds().installs(),
             });
-            return self.map_installed(current, call, stat, known, &file);
+            return self.map_installed(current, call, source);
         }
         let local_fd = current.add_fd(call, backing.as_fd())?;
         if !current.stop_in(call)? {
@@ -224,20 +238,22 @@ impl Memory {
             backing,
             local_fd,
             sharing,
-            file,
+            source,
             is_complete,
         };
         let result = self.map_by_injection(current, call, &mut copy)?;
         current.inject(abi::SYS_CLOSE, [local_fd.arg()])?;
         if result > 0 {
-            self.record(&copy.backing, &stat, path)?;
-            *known = Some((stat, Stamp::new(current.version())));
-            if is_leased {
-                let range = (
-                    result as u64,
-                    (result as u64 + call.args[1]).next_multiple_of(PAGE),
-                );
-                self.leased.put(copy.file, copy.backing, offsets, range);
+            self.record(&copy.backing, source)?;
+            if let Some(version) = version {
+                self.leased.put(KeptCopy {
+                    file: file.clone(),
+                    version,
+                    offsets,
+                    contents: copy.backing,
+                    address: result as u64,
+                    expires: None,
+                });
             }
         }
         Ok(Action::Resume(result))
@@ -249,9 +265,7 @@ impl Memory {
         &mut self,
         current: &mut Current,
         call: &Syscall,
-        stat: FileStat,
-        known: &mut CachedStat,
-        file: &HomeFile,
+        source: &Source,
     ) -> io::Result<Action> {
         let [mut address, len, prot, flags, fd, offset] = call.args;
         self.unstash(current)?;
@@ -266,20 +280,14 @@ impl Memory {
             };
         }
         self.new_mappings.add(current, address, len)?;
-        self.forget_leased(address, len);
         let result = self.cache.map_at_home(
             current,
             [address, len, prot, flags | abi::MAP_FIXED, fd, offset],
-            file,
+            &source.file,
         )?;
-        if result >= 0
-            && let Some(pager) = &self.paging.files
-        {
-            pager
-                .parts()
-                .replaced(address, (address + len).next_multiple_of(PAGE));
+        if result >= 0 {
+            self.on_mapped(address, len, source);
         }
-        *known = Some((stat, Stamp::new(current.version())));
         Ok(match (is_fixed, result) {
             (true, 0..) => Action::Native,
             (true, _) => Action::Reply(result),
@@ -291,9 +299,25 @@ impl Memory {
         })
     }
 
-    fn record(&mut self, copy: &Backing, stat: &FileStat, path: Option<String>) -> io::Result<()> {
-        // The ctime distinguishes copies of different versions of a file.
-        let path = path.unwrap_or_else(|| format!("{:?}", stat.ctime));
+    fn on_mapped(&mut self, start: u64, len: u64, source: &Source) {
+        self.forget_mappings(pages(start, len));
+        match source.is_runtime_data() {
+            true => self.cache.mark_runtime_data(&source.file),
+            false => self
+                .at_home
+                .add(pages(start, len), source.version.is_some()),
+        }
+    }
+
+    /// The ctime in the name distinguishes versions of a file. The rest tells the next host that no
+    /// lease is needed.
+    fn record(&mut self, copy: &Backing, source: &Source) -> io::Result<()> {
+        let Source { stat, path, .. } = source;
+        let path = match path {
+            _ if areas::is_for_monitors(path) || areas::needs_no_lease(path) => path.clone(),
+            _ if source.is_runtime_data() => format!("{:?}/{RUNTIME_DATA}", stat.ctime),
+            _ => format!("{:?}", stat.ctime),
+        };
         self.files.files.insert(
             copy.inode()?,
             FileArea {
@@ -321,7 +345,6 @@ impl Memory {
         };
         self.unstash(current)?;
         self.new_mappings.add(current, start, len)?;
-        self.forget_leased(start, len);
         let home_flags = flags & !abi::MAP_FIXED_NOREPLACE | abi::MAP_FIXED;
         let result = current.try_home(
             abi::SYS_MMAP,
@@ -344,19 +367,16 @@ impl Memory {
             abi::SYS_MMAP,
             [start, len, first_prot, flags, copy.local_fd.arg(), offset],
         )?;
-        if let Some(pager) = &self.paging.files {
-            let end = (start + len).next_multiple_of(PAGE);
-            pager.parts().replaced(start, end);
-            if on_demand {
-                let file = Arc::new(copy.backing.file()?);
-                pager.add(Part {
-                    start,
-                    end,
-                    offset,
-                    file,
-                })?;
-                current.inject(abi::SYS_MPROTECT, [start, len, prot])?;
-            }
+        self.on_mapped(start, len, copy.source);
+        if on_demand && let Some(pager) = &self.paging.files {
+            let ((start, end), file) = (pages(start, len), Arc::new(copy.backing.file()?));
+            pager.add(Part {
+                start,
+                end,
+                offset,
+                file,
+            })?;
+            current.inject(abi::SYS_MPROTECT, [start, len, prot])?;
         }
         Ok(start as i64)
     }
@@ -369,13 +389,14 @@ impl Memory {
         copy: &mut LocalCopy,
         start: u64,
     ) -> io::Result<bool> {
-        let (fd, [_, len, _, flags, _, offset]) = (mapped_fd(call), call.args);
-        let (end, is_private) = (mapped_end(call, &copy.file), flags & abi::MAP_SHARED == 0);
+        let [_, len, _, flags, _, offset] = call.args;
+        let (file, is_runtime_data) = (&copy.source.file, copy.source.is_runtime_data());
+        let (end, is_private) = (mapped_end(call, file), flags & abi::MAP_SHARED == 0);
         // Listing the VMAs comes last, because it makes loading libraries quadratic.
         if is_private
             && self.paging.files.is_some()
             && layout::may_be_fetched(len, areas::TASK_END)
-            && !(offset == 0 && is_worth_caching(current, fd, &copy.file, start)?)
+            && !(offset == 0 && is_worth_caching(current, is_runtime_data, file, start)?)
             && layout::may_be_fetched(len, mapped_file_bytes(current)?)
         {
             copy.backing.extend(end)?;
@@ -395,17 +416,16 @@ impl Memory {
         }
         copy.backing.seal(false)?;
         if is_private && offset == 0 {
-            self.cache.offer(current, fd, &copy.file, &copy.backing)?;
+            self.cache
+                .offer(current, is_runtime_data, file, &copy.backing)?;
         }
         Ok(false)
     }
 
     pub fn mremap(&self, task: &Task, call: &Syscall) -> io::Result<Action> {
         let [start, len, new_len, flags, new_start, _] = call.args;
-        let may_replace_shared =
-            flags & abi::MREMAP_FIXED != 0 && !task.fds().shared_memory().is_empty();
         if task.maps_file(start, len.max(1))?
-            || may_replace_shared && task.maps_file(new_start, new_len)?
+            || flags & abi::MREMAP_FIXED != 0 && task.maps_file(new_start, new_len)?
         {
             return Ok(Action::GoHome("remaps a mapped file"));
         }

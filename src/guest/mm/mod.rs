@@ -16,6 +16,7 @@ mod leased;
 mod mmap;
 mod post_copy;
 mod stash;
+mod unmap;
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -27,6 +28,7 @@ use crate::guest::mm::home_copy::HomeCopy;
 use crate::guest::mm::leased::LeasedCopies;
 use crate::guest::mm::mmap::InstalledCopy;
 use crate::guest::mm::stash::Stash;
+use crate::guest::mm::unmap::HomeMappings;
 use crate::guest::rollback::{self, NewMappings};
 use crate::guest::task::{Current, Task, ThreadIndex, ignore_disconnect};
 use crate::image::copier::watched;
@@ -34,7 +36,7 @@ use crate::image::fetch::Missing;
 use crate::image::gadget::ours;
 use crate::image::pull::Puller;
 use crate::image::ranges::Range;
-use crate::image::{Area, FileArea, Program, areas, forwarded};
+use crate::image::{Area, FileArea, Program, areas, copies, forwarded};
 use crate::migrate::outgoing::Outgoing;
 use crate::sys::ids::Pid;
 use crate::sys::writes::WriteWatch;
@@ -42,7 +44,7 @@ use crate::sys::writes::WriteWatch;
 pub(crate) use fetch_lock::FetchLock;
 pub use file_cache::MappedFileCache;
 pub use file_maps::FileMaps;
-pub use mmap::{CachedStat, check_unmap, mapped_fd};
+pub use mmap::{CachedStat, mapped_fd};
 pub use post_copy::PostCopy;
 
 /// A fork fetches at most this much of mapped files, since nobody would handle the child's faults.
@@ -63,6 +65,8 @@ pub struct Memory {
     files: FileMaps,
     cache: Arc<MappedFileCache>,
     installed: Option<InstalledCopy>,
+    at_home: HomeMappings,
+    may_have_leases: bool,
     leased: LeasedCopies,
     new_mappings: NewMappings,
     flags: VmaFlags,
@@ -82,7 +86,8 @@ impl Memory {
             .as_ref()
             .map(Missing::parts)
             .unwrap_or_default();
-        if task.program().areas.iter().any(file_maps::is_leased) {
+        let may_have_leases = !copies::to_lease(&task.program().areas, |_| false).is_empty();
+        if may_have_leases {
             task.control().on_lease_granted();
         }
         let sender = Outgoing::of_guest(task.pid().0, task.image(), paging.dirty.clone(), parts);
@@ -90,7 +95,9 @@ impl Memory {
             files: FileMaps::new(files, &task.program().areas),
             cache: Arc::default(),
             installed: None,
-            leased: LeasedCopies::new(&task.program().areas),
+            at_home: HomeMappings::new(&task.program().areas),
+            may_have_leases,
+            leased: LeasedCopies::default(),
             new_mappings: NewMappings::default(),
             flags: VmaFlags::new(task.program()),
             paging,
@@ -102,13 +109,16 @@ impl Memory {
     }
 
     pub fn on_fork(&self, child: &Task) -> Memory {
-        Memory {
+        let memory = Memory {
             files: self.files.clone(),
             installed: self.installed.clone(),
             flags: self.flags.on_fork(),
-            leased: LeasedCopies::new(&[]),
+            at_home: self.at_home.clone(),
+            may_have_leases: false,
             ..self.on_exec(child, Vec::new())
-        }
+        };
+        child.control().on_leases_released();
+        memory
     }
 
     pub fn on_exec(&self, task: &Task, files: Vec<(u64, FileArea)>) -> Memory {
@@ -170,7 +180,7 @@ impl Memory {
     }
 
     pub fn run_timers(&mut self, task: &mut Task) -> io::Result<()> {
-        ignore_disconnect(self.sweep_leased(task))?;
+        self.leased.expire();
         ignore_disconnect(self.discard_if_due(task))?;
         ignore_disconnect(self.stash_if_due(task))
     }

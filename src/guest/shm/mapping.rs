@@ -71,7 +71,6 @@ impl SharedMemory {
             return Ok(None);
         }
         self.commit(current)?;
-        mm.forget_leased(range.start, len);
         mm.unstash(current)?;
         let [id, _, third, flags, fd, offset] = call.args;
         let args = match call.nr {

@@ -60,8 +60,6 @@ pub struct Sleep {
 #[derive(Clone, Copy)]
 pub enum Wait {
     Sleep(Sleep),
-    /// For the warden to allow a shared file mapping.
-    Lease,
     Mailbox {
         restart: i64,
     },

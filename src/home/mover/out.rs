@@ -187,7 +187,7 @@ impl<'a> Departure<'a> {
         let stopped = if starts { vec![job.pid] } else { Vec::new() };
         let mut held = seize::seize(job.pid, stopped, job.filters, warden, &lost, begun)?;
         // It may have just mapped another file.
-        views.lease(&mut held.areas, warden)?;
+        views.lease(job.pid, &mut held.areas, warden)?;
         if !starts && needs(job, &self.here.cpu).0 != self.needs {
             return Err(Refusal::passing("it called exec during the migration"));
         }
@@ -279,7 +279,7 @@ fn ask(
         return Err(Refusal::lasting(why));
     }
     let mut views = Views::default();
-    views.lease(&mut areas, warden)?;
+    views.lease(job.pid, &mut areas, warden)?;
     areas.retain(|area| !area.is_forwarded());
     let bytes = areas.iter().map(|area| area.end - area.start).sum();
     Ok((offer(job, asks(bytes)?, client)?, views))

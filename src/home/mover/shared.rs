@@ -1,6 +1,6 @@
-//! Decides what becomes of each shared mapping of a departing process. A read-only mapping is
-//! copied if its file can be leased. Memory that nobody else has migrates. The rest is forwarded.
+//! Applies [`copies`] to the mappings of a departing process.
 
+use std::cell::LazyCell;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
@@ -8,10 +8,9 @@ use std::path::Path;
 
 use crate::config::{Feature, Paths};
 use crate::home::mover::{FromMover, Leases, View};
-use crate::image::areas::needs_no_lease;
-use crate::image::{Area, FileArea, areas, forwarded};
+use crate::image::{Area, FileArea, areas, copies, forwarded};
 use crate::migrate::source::FRAME_LIMIT;
-use crate::sys::openers;
+use crate::sys::{openers, procfs, tracked};
 use crate::wire::client::Client;
 use crate::wire::control::ToMosd;
 use crate::wire::frame::{read_frame, write_frame};
@@ -42,15 +41,22 @@ pub(super) struct Views {
 }
 
 impl Views {
-    /// Leases the files of the remaining shared mappings, and marks those that get no lease.
-    pub fn lease(&mut self, areas: &mut [Area], warden: &mut UnixStream) -> Result<(), Refusal> {
+    /// Leases the files of the remaining data mappings, and marks those that get no lease.
+    pub fn lease(
+        &mut self,
+        pid: i32,
+        areas: &mut [Area],
+        warden: &mut UnixStream,
+    ) -> Result<(), Refusal> {
         self.mark_refused(areas);
-        let wanted = views(areas);
-        if wanted.iter().all(|view| self.leased.contains(view)) {
+        let wanted = views(pid, areas);
+        if wanted.is_empty() && self.leased.is_empty() {
             return Ok(());
         }
         // Before there are leases, for which some would not wait. Without mosd's help those fail.
-        if let Err(error) = hold_writers(&wanted) {
+        if wanted != self.leased
+            && let Err(error) = hold_writers(&wanted)
+        {
             log::debug!("mosd holds no writers: {error}");
         }
         if let Err(why) = request(&wanted, warden) {
@@ -60,9 +66,9 @@ impl Views {
             let is_refused = |view: &View| request(std::slice::from_ref(view), warden).is_err();
             self.refused.extend(wanted.into_iter().filter(is_refused));
             self.mark_refused(areas);
-            request(&views(areas), warden)?;
+            request(&views(pid, areas), warden)?;
         }
-        self.leased = views(areas);
+        self.leased = views(pid, areas);
         Ok(())
     }
 
@@ -77,15 +83,15 @@ fn view(file: &FileArea) -> View {
 }
 
 /// The files that need a lease.
-fn views(areas: &[Area]) -> Vec<View> {
-    let is_copied = |area: &&Area| area.shared && area.is_program() && !area.is_forwarded();
-    let files = areas::files(areas.iter().filter(is_copied));
-    Vec::from_iter(
-        files
-            .iter()
-            .filter(|it| !needs_no_lease(&it.path))
-            .map(view),
-    )
+fn views(pid: i32, areas: &[Area]) -> Vec<View> {
+    let fds = LazyCell::new(|| procfs::fds(pid).ok());
+    let is_open = |file: &FileArea| {
+        let is_it = |(fd, path): &(i32, String)| {
+            *path == file.path && !tracked::file_of(pid, *fd).is_ok_and(|it| it.1 != file.inode)
+        };
+        fds.as_ref().is_none_or(|fds| fds.iter().any(is_it))
+    };
+    Vec::from_iter(copies::to_lease(areas, is_open).iter().map(view))
 }
 
 /// Has the warden replace this mover's leases.
@@ -102,8 +108,9 @@ fn hold_writers(views: &[View]) -> io::Result<()> {
     let mut client = Client::connect(&Paths::from_env())?;
     for view in views {
         let path = Path::new(&view.path);
-        if !openers::is_of_system(path) {
-            let file = openers::reference(path)?;
+        if !openers::is_of_system(path)
+            && let Ok(file) = openers::reference(path)
+        {
             let fd = file.as_raw_fd();
             client.ask(&ToMosd::Lends { fd })?;
         }

@@ -36,7 +36,7 @@ pub(super) fn move_in(
         mut threads,
         mut areas,
     } = seize::seize(job.pid, Vec::new(), job.filters, warden, &lost, begun)?;
-    Views::default().lease(&mut areas, warden)?;
+    Views::default().lease(job.pid, &mut areas, warden)?;
     let mut meta = complete(job, whose, &mut threads, areas, None)?;
     meta.program.fit_frames(job.pid, true)?;
     meta.program.fit_state()?;

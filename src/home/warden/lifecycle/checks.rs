@@ -71,10 +71,18 @@ impl Warden {
     }
 
     /// Each remote process needs a control connection and a userfaultfd.
+    fn needed_fds(&self, remote: usize) -> usize {
+        RESERVED_FDS + 2 * remote + 3 * self.movers.iter().count() + 2 * self.execs.fds().count()
+    }
+
     fn exceeds(&self, remote: usize, sixteenths: usize) -> bool {
-        let others = 3 * self.movers.iter().count() + 2 * self.execs.fds().count();
-        let needed = RESERVED_FDS + 2 * remote + self.leases.count() + others;
-        needed > limits::max_fds() * sixteenths / 16
+        self.needed_fds(remote) + self.leases.count() > limits::max_fds() * sixteenths / 16
+    }
+
+    pub(crate) fn max_leases(&self) -> usize {
+        let fds = limits::max_fds() * REMOTE_SHARE / 16;
+        fds.saturating_sub(self.needed_fds(self.polling.count()))
+            .max(MIN_REMOTE)
     }
 
     /// Why the job can have no further remote process besides `pid`.

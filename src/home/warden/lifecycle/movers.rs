@@ -169,7 +169,10 @@ impl Warden {
             }
             FromMover::Views(_) if self.movers.get(id).is_none() => {}
             FromMover::Views(views) => {
-                let reply = self.leases.acquire_for_mover(id, &self.tree, pid, &views);
+                let limit = self.max_leases();
+                let reply = self
+                    .leases
+                    .acquire_for_mover(id, &self.tree, pid, &views, limit);
                 // mosd must know before the mover, which has reported the same files, exits.
                 self.leases.report_changes(&mut self.mosd);
                 self.movers.send(id, &reply);
@@ -184,6 +187,7 @@ impl Warden {
                 threads,
                 nmigs,
             } => {
+                self.leases.release(pid);
                 self.record_cpu_time(pid, cpu_ns);
                 self.cpu_times.record_threads(pid, threads);
                 self.accounting().set_remote(pid, false);

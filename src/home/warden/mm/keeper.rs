@@ -162,10 +162,8 @@ impl Lease {
         ToMosd::Lends { fd }
     }
 
-    /// The file's inode number, if it has been deleted.
-    pub(super) fn deleted_inode(&self) -> Option<u64> {
-        let metadata = self.file.metadata().ok()?;
-        (metadata.nlink() == 0).then(|| metadata.ino())
+    pub(super) fn file(&self) -> &File {
+        &self.file
     }
 
     pub(super) fn name(&self) -> io::Result<FileName> {

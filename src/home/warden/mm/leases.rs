@@ -1,33 +1,62 @@
-//! Leases on files that a remote process maps shared. The process has a copy of each, so a writer
+//! Leases on the data files that a remote process maps. The process has a copy of each, so a writer
 //! blocks on the lease until the process is back at home.
 
-use std::collections::HashMap;
-use std::fs::{self, File};
-use std::io::ErrorKind;
+use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 
 use crate::home::mover::{Leases, View, stubs};
-use crate::home::warden::link::{HostId, Mosd};
+use crate::home::warden::link::Mosd;
 use crate::home::warden::migration::{MoverId, Movers};
 use crate::home::warden::mm::keeper::{Lease, LeaseRegistry, LeasedFile};
+use crate::home::warden::mm::mapped_file::{MappedFile, NoCopy};
+use crate::home::warden::mm::released::ReleasedFiles;
 use crate::home::warden::tree::{Process, Tree};
+use crate::image::areas;
+use crate::image::copies::{self, Treatment};
 use crate::sys::ids::{Fd, Pid};
-use crate::sys::{lease, openers, procfs, unix, unseen};
+use crate::sys::writers::{self, MappedId};
+use crate::sys::{procfs, unix};
 use crate::wire::control::FileName;
+use crate::wire::ctl::UNLEASED;
 
 pub struct FileLeases {
     registry: LeaseRegistry,
     by_process: HashMap<Pid, Held>,
     /// Leases of processes that have not left yet.
-    by_mover: HashMap<MoverId, Vec<Lease>>,
+    by_mover: HashMap<MoverId, (Pid, Vec<Grant>)>,
+    released: ReleasedFiles,
 }
 
 #[derive(Default)]
 struct Held {
-    leases: Vec<Lease>,
+    leases: Vec<Grant>,
     /// The last sweep found the process at home.
     was_home: bool,
+}
+
+pub struct Grant {
+    lease: Lease,
+    id: Option<MappedId>,
+    version: i64,
+    /// The host may keep its copy after the release.
+    is_shared: bool,
+}
+
+impl Grant {
+    /// Files of different Btrfs subvolumes can have the same ID.
+    fn covers(&self, mapped: &MappedFile) -> bool {
+        let has_name = |name| self.lease.name().is_ok_and(|it| it == name);
+        self.id == Some(mapped.id)
+            && mapped
+                .file
+                .metadata()
+                .is_ok_and(|it| has_name((it.dev(), it.ino())))
+    }
+}
+
+/// Random, so that it differs from those of previous wardens.
+fn new_version() -> i64 {
+    UNLEASED + 1 + (unix::random_u64() >> 2) as i64
 }
 
 impl FileLeases {
@@ -36,6 +65,7 @@ impl FileLeases {
             registry,
             by_process: HashMap::new(),
             by_mover: HashMap::new(),
+            released: ReleasedFiles::default(),
         }
     }
 
@@ -45,73 +75,171 @@ impl FileLeases {
     }
 
     pub fn assign(&mut self, pid: Pid, lease: Lease) {
-        self.by_process.entry(pid).or_default().leases.push(lease);
+        self.by_process.entry(pid).or_default().leases.push(Grant {
+            id: writers::mapped_id(lease.file()).ok(),
+            lease,
+            version: new_version(),
+            is_shared: false,
+        });
     }
 
-    /// Takes all leases that a mover needs, or none.
+    /// Decides whether `pid` may have a copy, adds any new lease to `held`, and returns the version.
+    /// The warden has fds for `limit` leases.
+    fn acquire(
+        &mut self,
+        tree: &Tree,
+        pid: Pid,
+        mapped: MappedFile,
+        held: &mut Vec<Grant>,
+        limit: usize,
+    ) -> Result<i64, NoCopy> {
+        if let Some(grant) = held.iter().find(|it| it.covers(&mapped)) {
+            return (!grant.lease.has_writer())
+                .then_some(grant.version)
+                .ok_or(NoCopy::Written);
+        }
+        if !mapped.lease(pid)? {
+            return Ok(UNLEASED);
+        }
+        if self.count() >= limit {
+            return Err(NoCopy::NoFds);
+        }
+        let other = self
+            .all()
+            .find(|it| it.covers(&mapped) && !it.lease.has_writer());
+        let known = other
+            .map(|it| it.version)
+            .or_else(|| self.released.version(&mapped.file));
+        let MappedFile {
+            file,
+            id,
+            is_shared,
+            ..
+        } = mapped;
+        if known.is_none() && writers::is_stacked(&file)? && writers::has_mapped_writer(id)? {
+            return Err(NoCopy::Written);
+        }
+        let start_time = tree.get(pid).map_or(0, Process::start_time);
+        let lease = self.registry.register(LeasedFile {
+            pid,
+            start_time,
+            file,
+        });
+        let (id, version) = (Some(id), known.unwrap_or_else(new_version));
+        held.push(Grant {
+            lease,
+            id,
+            version,
+            is_shared,
+        });
+        Ok(version)
+    }
+
+    /// Replaces the leases of a mover.
     pub fn acquire_for_mover(
         &mut self,
         id: MoverId,
         tree: &Tree,
         pid: Pid,
         views: &[View],
+        limit: usize,
     ) -> Leases {
-        let start_time = tree.get(pid).map_or(0, Process::start_time);
-        match views.iter().map(lease).collect::<Result<Vec<_>, _>>() {
-            Ok(files) => {
-                let register = |file| {
-                    self.registry.register(LeasedFile {
-                        pid,
-                        start_time,
-                        file,
-                    })
-                };
-                let leases = files.into_iter().flatten().map(register).collect();
-                self.by_mover.insert(id, leases);
-                Leases::Taken
+        let areas = match areas::areas(pid.0) {
+            Ok(areas) => areas,
+            Err(error) => return Leases::Refused(format!("cannot read its mappings: {error}")),
+        };
+        let views = HashSet::<_>::from_iter(views.iter().map(|it| (it.inode, &it.path)));
+        let (mut held, mut seen) = (self.take_from_mover(id), HashSet::new());
+        held.retain(|it| {
+            views
+                .iter()
+                .any(|view| it.id.is_some_and(|id| id.1 == view.0))
+        });
+        for (area, file, _) in copies::classify(&areas) {
+            if !views.contains(&(file.inode, &file.path))
+                || !seen.insert((file.dev, file.inode, &file.path, area.is_shared()))
+            {
+                continue;
             }
-            Err(why) => Leases::Refused(why),
+            let result = MappedFile::of_area(pid, area, file).and_then(|mapped| {
+                mapped.map_or(Ok(UNLEASED), |it| {
+                    self.acquire(tree, pid, it, &mut held, limit)
+                })
+            });
+            if let Err(cause) = result {
+                let what = if area.is_shared() {
+                    "shares memory"
+                } else {
+                    "maps a file"
+                };
+                return Leases::Refused(format!("it {what} {cause}: {}", file.path));
+            }
         }
+        self.by_mover.insert(id, (pid, held));
+        Leases::Taken
     }
 
-    /// Takes a lease on a file that a guest is about to map. Returns whether it may.
-    pub fn acquire_for_guest(&mut self, host: HostId, process: &Process, tid: Pid, fd: Fd) -> bool {
-        let (pid, start_time) = (process.pid(), process.start_time());
-        let link = format!("/proc/{pid}/task/{tid}/fd/{fd}");
-        let (Ok(path), Ok(meta)) = (fs::read_link(&link), fs::metadata(&link)) else {
-            return false;
-        };
-        let (Some(path), inode) = (path.to_str().map(str::to_owned), meta.ino()) else {
-            return false;
-        };
-        let is_same = |lease: &Lease| lease.name().is_ok_and(|name| name == (meta.dev(), inode));
-        let is_held = self
+    /// Returns the version of a file that a guest is about to map, or 0 if it may not be copied.
+    pub fn acquire_for_guest(
+        &mut self,
+        tree: &Tree,
+        pid: Pid,
+        fd: Fd,
+        is_shared: bool,
+        limit: usize,
+    ) -> i64 {
+        let mut held = self.by_process.remove(&pid).unwrap_or_default();
+        let version = MappedFile::of_fd(pid, fd, is_shared)
+            .and_then(|mapped| self.acquire(tree, pid, mapped, &mut held.leases, limit));
+        self.by_process.insert(pid, held);
+        version
+            .inspect_err(|cause| log::debug!("process {pid} maps a file {cause}"))
+            .unwrap_or(0)
+    }
+
+    /// Call before each request of a host. The departure is complete,
+    /// although the mover may not have said so yet.
+    pub fn on_host_request(&mut self, pid: Pid) {
+        let held = self.by_process.entry(pid).or_default();
+        for (_, (_, leases)) in self.by_mover.extract_if(|_, (of, _)| *of == pid) {
+            held.leases.extend(leases);
+        }
+        held.was_home = false;
+    }
+
+    /// Releases the leases on files that a deputy no longer maps as data. Only its host knows when
+    /// no `mmap` is in progress.
+    pub fn release_unmapped(&mut self, pid: Pid) {
+        let Some(held) = self
             .by_process
-            .get(&pid)
-            .is_some_and(|it| it.leases.iter().any(is_same));
-        match lease(&View { path, inode }) {
-            Ok(file) if process.host() == Some(host) => {
-                if let Some(file) = file.filter(|_| !is_held) {
-                    let lease = self.registry.register(LeasedFile {
-                        pid,
-                        start_time,
-                        file,
-                    });
-                    self.assign(pid, lease);
-                }
-                true
+            .get_mut(&pid)
+            .filter(|it| !it.leases.is_empty())
+        else {
+            return;
+        };
+        let Ok(areas) = areas::areas(pid.0) else {
+            return;
+        };
+        let data = copies::classify(&areas).filter(|(.., it)| *it != Treatment::Copy);
+        let ids = data.map(|(_, file, _)| (file.dev, file.inode));
+        let mapped = HashSet::<_>::from_iter(ids);
+        let is_unmapped = |it: &mut Grant| it.id.is_some_and(|id| !mapped.contains(&id));
+        for grant in held.leases.extract_if(.., is_unmapped) {
+            if grant.is_shared && !grant.lease.has_writer() {
+                self.released.add(grant.lease.file(), grant.version);
             }
-            _ => false,
         }
     }
 
     pub fn mover_has_any(&self, id: MoverId) -> bool {
-        self.by_mover.get(&id).is_some_and(|all| !all.is_empty())
+        self.by_mover
+            .get(&id)
+            .is_some_and(|(_, all)| !all.is_empty())
     }
 
     /// The leases are released when the result is dropped.
-    pub fn take_from_mover(&mut self, id: MoverId) -> Vec<Lease> {
-        self.by_mover.remove(&id).unwrap_or_default()
+    pub fn take_from_mover(&mut self, id: MoverId) -> Vec<Grant> {
+        self.by_mover.remove(&id).map(|it| it.1).unwrap_or_default()
     }
 
     pub fn release_movers(&mut self) {
@@ -138,13 +266,15 @@ impl FileLeases {
         self.by_process.remove(&pid);
     }
 
-    fn all(&mut self) -> impl Iterator<Item = &mut Lease> {
+    fn all(&mut self) -> impl Iterator<Item = &mut Grant> {
         let held = self.by_process.values_mut().map(|held| &mut held.leases);
-        held.chain(self.by_mover.values_mut()).flatten()
+        held.chain(self.by_mover.values_mut().map(|it| &mut it.1))
+            .flatten()
     }
 
     /// Reports the leases taken and released since the last report.
-    pub fn report_changes(&self, mosd: &mut Mosd) {
+    pub fn report_changes(&mut self, mosd: &mut Mosd) {
+        self.released.expire();
         self.registry
             .take_changes()
             .iter()
@@ -154,12 +284,12 @@ impl FileLeases {
     /// Reports all leases to a restarted mosd.
     pub fn report_all(&mut self, mosd: &mut Mosd) {
         self.registry.take_changes();
-        self.all().for_each(|lease| mosd.send(&lease.report()));
+        self.all().for_each(|it| mosd.send(&it.lease.report()));
     }
 
     /// mosd has blocked an open of `file`.
     pub fn on_wanted(&mut self, file: FileName) {
-        self.all().for_each(|lease| lease.on_blocked_open(file));
+        self.all().for_each(|it| it.lease.on_blocked_open(file));
     }
 
     pub(crate) fn has(&self, pid: Pid) -> bool {
@@ -182,7 +312,7 @@ impl FileLeases {
         let held = self.by_process.get(&process.pid());
         !process.has_request()
             && !process.is_home()
-            && held.is_some_and(|held| held.leases.iter().any(Lease::has_writer))
+            && held.is_some_and(|held| held.leases.iter().any(|it| it.lease.has_writer()))
     }
 
     /// Releases the leases of a process that has exited or rolled back. The latter must be untraced
@@ -194,61 +324,13 @@ impl FileLeases {
             .filter(|held| !held.leases.is_empty())
         {
             let alive = tree.is_alive(pid);
-            let traced = procfs::status(pid.0).is_ok_and(|status| status.tracer != 0);
+            let traced = !procfs::status(pid.0).is_ok_and(|status| status.tracer == 0);
             let busy = movers.has(pid) || traced || stubs::in_stub(pid.0);
             let home = !busy && tree.is(pid, |it| it.is_home() && !it.has_request());
             if !alive || home && held.was_home {
                 held.leases.clear();
             }
             held.was_home = home;
-            // An open lease would keep the space of a deleted file.
-            let is_mapped = |inode| {
-                procfs::maps(pid.0).map_or(true, |all| all.iter().any(|it| it.inode == inode))
-            };
-            held.leases
-                .retain(|it| it.deleted_inode().is_none_or(is_mapped));
         }
     }
-}
-
-/// Whether a copy can stand in for a file whose writers cannot be detected.
-fn may_copy(path: &Path, file: &File) -> bool {
-    // The C library's character sets and the Java runtime, wherever they are installed.
-    const INSTALLED: [&str; 2] = ["gconv-modules.cache", "lib/modules"];
-    // Fontconfig replaces its files. Hosts of older releases also ask for SSSD's cache.
-    const CACHES: [&str; 2] = ["/var/cache/fontconfig", "/var/lib/sss/mc"];
-    openers::is_of_system(path)
-        || INSTALLED.iter().any(|name| path.ends_with(name))
-        || CACHES.iter().any(|dir| path.starts_with(dir))
-        || file
-            .metadata()
-            .is_ok_and(|meta| meta.permissions().readonly())
-}
-
-/// Takes a lease on a file. Returns `None` if none is available and none is needed.
-fn lease(view: &View) -> Result<Option<File>, String> {
-    let why = || format!("it shares memory: {}", view.path);
-    let file = unseen::open(Path::new(&view.path)).map_err(|_| why())?;
-    if !file.metadata().is_ok_and(|meta| meta.ino() == view.inode) {
-        return Err(why());
-    }
-    let Err(error) = lease::take(&file) else {
-        return Ok(Some(file));
-    };
-    let is_busy = error.kind() == ErrorKind::WouldBlock;
-    let may_write = unix::may_write(&view.path);
-    let cause = if is_busy && !lease::needs_delegation(&file) {
-        "that is being written"
-    } else if !may_write && may_copy(Path::new(&view.path), &file) {
-        return Ok(None);
-    } else if is_busy {
-        "for which the file server grants no lease"
-    } else if error.kind() == ErrorKind::InvalidInput {
-        "on a filesystem without leases"
-    } else if may_write {
-        return Err(why());
-    } else {
-        "that another user can write"
-    };
-    Err(format!("it shares memory {cause}: {}", view.path))
 }

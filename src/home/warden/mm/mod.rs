@@ -1,13 +1,15 @@
-//! What remains at home of a remote process's memory: leases on the files that it maps shared,
+//! What remains at home of a remote process's memory: leases on the data files that it maps,
 //! detection of external readers, and the home copy of its pages.
 //!
 //! No other process may see stale memory: an access blocks until the process has returned. The
-//! state is per process, is not inherited on fork and is kept across exec. It is set up when the
+//! state is per process and is not inherited on fork. It is set up when the
 //! process leaves and released when it returns.
 
 pub mod keeper;
 mod leases;
+mod mapped_file;
 mod readers;
+mod released;
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -222,10 +222,9 @@ impl Warden {
                 self.tree
                     .update(pid, |it| it.set_remote_obstacle(host, why));
             }
-            FromHost::View { pid, tid, fd } => {
-                let lent = self.tree.is(Pid(pid), |it| {
-                    self.leases.acquire_for_guest(host, it, Pid(tid), Fd(fd))
-                });
+            FromHost::View { pid, tid, .. } => {
+                // A host of an older release would never release the lease. It forwards instead.
+                let lent = false;
                 self.send_host(host, &ToHost::View { pid, tid, lent });
             }
             FromHost::Suspended { .. } => self.on_guest_suspended(host, pid),

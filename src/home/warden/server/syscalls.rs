@@ -41,13 +41,16 @@ struct Open<'a> {
 
 /// Requests of hosts that are slow or have side effects. Those that start a program are absent:
 /// they need to trace the caller, and recognize a repetition themselves.
-const HELD_HOST_REQUESTS: [&str; 15] = [
+const HELD_HOST_REQUESTS: [&str; 18] = [
     ctl::AWAY_TIME,
     ctl::USED,
     ctl::LEGACY,
     ctl::ADDRESS_OF,
     ctl::HAS_ALONE,
     ctl::UNLOCKED,
+    ctl::COPY_SHARED,
+    ctl::COPY_PRIVATE,
+    ctl::RELEASE_UNMAPPED,
     ctl::LENDS,
     ctl::MAIL_PLUG,
     ctl::MAIL_FILL,
@@ -229,6 +232,10 @@ impl Warden {
             ctl::ADDRESS_OF => returns(u32::from(nodes::address(node))),
             ctl::HAS_ALONE => returns(exclusive::is_sole_owner(pid, fd)),
             ctl::UNLOCKED => returns(locks::is_unlocked(pid.0)),
+            ctl::COPY_SHARED | ctl::COPY_PRIVATE | ctl::RELEASE_UNMAPPED | ctl::RELEASE_ALL => {
+                self.locate(pid, call);
+                returns(self.on_lease_request(pid, name, fd))
+            }
             ctl::LENDS if self.storage.as_ref().is_some_and(|it| it.has(pid.0, fd.0)) => {
                 self.refresh();
                 let lent = may_lend(&self.tree, pid, fd);
@@ -278,6 +285,29 @@ impl Warden {
                 None => self.on_interface(call, open)?,
             },
         })
+    }
+
+    fn on_lease_request(&mut self, pid: Pid, name: &str, fd: Fd) -> i64 {
+        self.leases.on_host_request(pid);
+        let reply = match name {
+            ctl::RELEASE_ALL => {
+                self.leases.release(pid);
+                0
+            }
+            ctl::RELEASE_UNMAPPED => {
+                self.leases.release_unmapped(pid);
+                self.leases.has(pid).into()
+            }
+            _ if !self.tree.contains(pid) => 0,
+            _ => {
+                let (is_shared, limit) = (name == ctl::COPY_SHARED, self.max_leases());
+                self.check_soon(pid);
+                self.leases
+                    .acquire_for_guest(&self.tree, pid, fd, is_shared, limit)
+            }
+        };
+        self.leases.report_changes(&mut self.mosd);
+        reply
     }
 
     /// Records the CPU time of exited children. The reply says whether each must be reported separately.

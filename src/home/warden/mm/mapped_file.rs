@@ -1,0 +1,155 @@
+//! Opens a file that a process maps, and finds out whether writers can be excluded.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use crate::image::copies::{self, Unleased};
+use crate::image::{Area, FileArea, areas, forwarded, shelved};
+use crate::sys::ids::{Fd, Pid};
+use crate::sys::writers::{self, MappedId};
+use crate::sys::{lease, openers, procfs, unix, unseen};
+
+/// Why a file may not be copied. The text completes "it maps a file …".
+#[derive(Debug)]
+pub(super) enum NoCopy {
+    Written,
+    Reachable,
+    NoDelegation,
+    Unsupported,
+    NotOwner,
+    NoFds,
+    Io(io::Error),
+}
+
+impl From<io::Error> for NoCopy {
+    fn from(error: io::Error) -> NoCopy {
+        NoCopy::Io(error)
+    }
+}
+
+impl fmt::Display for NoCopy {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            NoCopy::Written => "that is being written",
+            NoCopy::Reachable => "that others can open through /proc",
+            NoCopy::NoDelegation => "for which the file server grants no lease",
+            NoCopy::Unsupported => "on a filesystem without leases",
+            NoCopy::NotOwner => "that another user can write",
+            NoCopy::NoFds => "whose lease would exceed the limit on open files",
+            NoCopy::Io(error) => {
+                return write!(out, "that cannot be checked for writers ({error})");
+            }
+        })
+    }
+}
+
+pub(super) struct MappedFile {
+    pub file: File,
+    pub id: MappedId,
+    pub is_shared: bool,
+    path: String,
+}
+
+impl MappedFile {
+    fn open(link: &str, path: &str, is_shared: bool) -> Result<MappedFile, NoCopy> {
+        let link = Path::new(link);
+        if !forwarded::is_memory(path) || !link.metadata()?.is_file() {
+            return Err(NoCopy::Unsupported);
+        }
+        let file = match openers::is_of_system(Path::new(path)) {
+            true => unseen::open_plainly(link)?,
+            false => unseen::open(link)?,
+        };
+        let (id, path) = (writers::mapped_id(&file)?, path.to_owned());
+        Ok(MappedFile {
+            file,
+            id,
+            is_shared,
+            path,
+        })
+    }
+
+    pub(super) fn of_fd(pid: Pid, fd: Fd, is_shared: bool) -> Result<MappedFile, NoCopy> {
+        let path = procfs::descriptor(pid.0, fd.0)?;
+        MappedFile::open(&fd_link(pid.0, fd.0), &path, is_shared)
+    }
+
+    /// Returns `None` for a deleted file that nobody can write any more.
+    pub(super) fn of_area(
+        pid: Pid,
+        area: &Area,
+        file: &FileArea,
+    ) -> Result<Option<MappedFile>, NoCopy> {
+        let (id, path, tid) = ((file.dev, file.inode), &file.path, procfs::living(pid.0));
+        let open = |link: String| {
+            let found = MappedFile::open(&link, path, area.is_shared());
+            found.map(|it| Some(it).filter(|it| it.id == id))
+        };
+        let links = [
+            path.clone(),
+            format!("/proc/{tid}/root{path}"),
+            format!("/proc/{tid}/map_files/{:x}-{:x}", area.start, area.end),
+        ];
+        if !path.starts_with(areas::MEMORY_FILE)
+            && let Some(found) = links.into_iter().find_map(|link| open(link).ok()?)
+        {
+            return Ok(Some(found));
+        }
+        for holder in [pid.0].into_iter().chain(procfs::processes()?) {
+            for (fd, target) in writers::if_visible(procfs::fds(holder))? {
+                if target == *path
+                    && let Some(found) = open(fd_link(holder, fd))?
+                {
+                    return Ok(Some(found));
+                }
+            }
+        }
+        // It could have another name, so forwarding is safer.
+        if area.is_shared() || !path.ends_with(areas::DELETED) {
+            return Err(io::Error::from(ErrorKind::NotFound).into());
+        }
+        match writers::has_mapped_writer(id)? {
+            true => Err(NoCopy::Written),
+            false => Ok(None),
+        }
+    }
+
+    /// Takes a lease. Returns false if `pid` may have a copy without one.
+    pub(super) fn lease(&self, pid: Pid) -> Result<bool, NoCopy> {
+        if self.path.starts_with(areas::MEMORY_FILE) {
+            // A lease would ignore the fd that memfd_create(2) has returned.
+            return writers::is_sealed(&self.file)
+                .then_some(false)
+                .ok_or(NoCopy::Reachable);
+        }
+        let cause = match lease::take(&self.file).map_err(|error| (error.kind(), error)) {
+            Ok(()) => return Ok(true),
+            Err((ErrorKind::WouldBlock, _)) if lease::needs_delegation(&self.file) => {
+                NoCopy::NoDelegation
+            }
+            Err((ErrorKind::WouldBlock, _)) => return Err(NoCopy::Written),
+            Err((ErrorKind::InvalidInput, _)) => NoCopy::Unsupported,
+            Err((ErrorKind::PermissionDenied, _)) => NoCopy::NotOwner,
+            Err((_, error)) => return Err(error.into()),
+        };
+        let mut fds = procfs::fds(pid.0)?.into_iter();
+        if fds.any(|(fd, path)| path == self.path && procfs::writes(pid.0, fd).unwrap_or(true)) {
+            return Err(NoCopy::Written);
+        }
+        let mut start = [0; 32];
+        let file = Unleased {
+            is_shared: self.is_shared,
+            is_writable: unix::may_write(&openers::own_path(&self.file).to_string_lossy()),
+            is_read_only: self.file.metadata()?.permissions().readonly(),
+            is_built: self.file.read_at(&mut start, 0).is_ok() && shelved::is_built(&start),
+        };
+        copies::without_lease(file).then_some(false).ok_or(cause)
+    }
+}
+
+fn fd_link(pid: i32, fd: i32) -> String {
+    format!("/proc/{}/fd/{fd}", procfs::living(pid))
+}

@@ -1,0 +1,96 @@
+//! Finds the writers of a file that a lease does not reveal.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+use rustix::fs::{SealFlags, fcntl_get_seals, fstatfs};
+
+use super::errno::{check, is_absent};
+use super::openers::own_path;
+use super::{process, procfs};
+
+/// The device and inode number in `/proc/PID/maps`. On overlayfs and Btrfs, stat(2) gives others.
+pub(crate) type MappedId = (u64, u64);
+
+pub(crate) fn mapped_id(file: &File) -> io::Result<MappedId> {
+    let (null, fd) = (std::ptr::null_mut(), file.as_raw_fd());
+    // SAFETY: the kernel chooses an unused address, and nothing accesses the mapping.
+    let start = unsafe { libc::mmap(null, 1, libc::PROT_NONE, libc::MAP_PRIVATE, fd, 0) };
+    check(start as i64)?;
+    let maps = procfs::maps(process::pid());
+    // SAFETY: removes only the mapping made above.
+    unsafe { libc::munmap(start, 1) };
+    let own = maps?.into_iter().find(|it| it.start == start as u64);
+    own.map(|it| (it.dev, it.inode))
+        .ok_or(ErrorKind::NotFound.into())
+}
+
+/// Whether a mapping may refer to a file of an underlying filesystem. Once its fd is closed, it
+/// does not prevent a lease.
+pub(crate) fn is_stacked(file: &File) -> io::Result<bool> {
+    Ok([libc::OVERLAYFS_SUPER_MAGIC, libc::FUSE_SUPER_MAGIC].contains(&fstatfs(file)?.f_type))
+}
+
+pub(crate) fn is_sealed(file: &File) -> bool {
+    fcntl_get_seals(file).is_ok_and(|it| it.contains(SealFlags::WRITE | SealFlags::SHRINK))
+}
+
+/// Treats a process as having nothing if it has exited or may not be inspected.
+pub(crate) fn if_visible<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    match result {
+        Err(error) if is_absent(&error) || error.kind() == ErrorKind::PermissionDenied => {
+            Ok(T::default())
+        }
+        other => other,
+    }
+}
+
+/// Whether a visible process has a shared mapping of the file that is or could become writable.
+pub(crate) fn has_mapped_writer(id: MappedId) -> io::Result<bool> {
+    for pid in procfs::processes()? {
+        // The link has the access mode of the fd that was mapped.
+        let is_read_only = |it: &procfs::Mapping| {
+            let link = format!(
+                "/proc/{}/map_files/{:x}-{:x}",
+                procfs::living(pid),
+                it.start,
+                it.end
+            );
+            fs::symlink_metadata(link).is_ok_and(|link| link.permissions().readonly())
+        };
+        let mut maps = if_visible(procfs::maps(pid))?.into_iter();
+        if maps.any(|it| it.shared && (it.dev, it.inode) == id && (it.write || !is_read_only(&it)))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// inotify watches, each of which ends when its file is modified or closed by a writer. They keep
+/// neither the file nor its filesystem busy.
+pub(crate) struct WriterWatches(OwnedFd);
+
+impl WriterWatches {
+    pub(crate) fn new() -> io::Result<WriterWatches> {
+        Ok(WriterWatches(inotify::init(
+            CreateFlags::CLOEXEC | CreateFlags::NONBLOCK,
+        )?))
+    }
+
+    /// Returns the same ID for a file for as long as its watch lasts.
+    pub(crate) fn add(&self, file: &File) -> io::Result<i32> {
+        while rustix::io::read(&self.0, &mut [0u8; 4096]).is_ok() {}
+        // Without `MASK_ADD`, the kernel would clear the mask of an existing watch for a moment.
+        let how = WatchFlags::ONESHOT | WatchFlags::MASK_ADD;
+        let flags = WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE | how;
+        Ok(inotify::add_watch(&self.0, own_path(file), flags)?)
+    }
+
+    pub(crate) fn remove(&self, id: i32) {
+        // It may have ended.
+        let _ = inotify::remove_watch(&self.0, id);
+    }
+}
