@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use crate::image::{Area, FileArea, Kind, areas};
+use crate::image::{Area, FileArea, Kind, areas, ranges};
 use crate::sys::abi::PROT_EXEC;
 
 /// The file name under which a host records runtime data, whose path it does not keep.
@@ -105,6 +105,13 @@ pub(crate) fn classify(areas: &[Area]) -> impl Iterator<Item = (&Area, &FileArea
         };
         (area, file, treatment(&file.path, access))
     })
+}
+
+/// The copied mappings that can hold a lock or a lease at home.
+pub(crate) fn data_ranges(areas: &[Area]) -> Vec<ranges::Range> {
+    let data = classify(areas)
+        .filter(|(_, file, it)| *it != Treatment::Copy && file.path != areas::ANONYMOUS);
+    ranges::sorted(data.map(|(area, ..)| (area.start, area.end)).collect())
 }
 
 impl Access {

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use crate::guest::control::MigrationRequest;
 use crate::guest::fastpath::IoOutcome;
-use crate::guest::host::{Syscall, filter};
+use crate::guest::host::Syscall;
 use crate::guest::ipc::Revealed;
 use crate::guest::shm::{self, Use};
 use crate::guest::task::{Action, Progress, ThreadIndex};
@@ -63,11 +63,12 @@ impl Guest {
         let current = &mut self.task.current(index);
         current.thread_mut().begin_syscall(call.nr);
         self.fs.begin_syscall(current, call)?;
+        self.mm.poll_unwatched(current)?;
         if is_queue_call(call.nr, &call.args) {
             return self.route_queue(index, call);
         }
         match shm::classify(current, call) {
-            Use::None if filter::allows(call) || self.mm.allows(call) => return Ok(Action::Native),
+            Use::None if self.mm.allows(call) => return Ok(Action::Native),
             Use::None => {}
             usage => return self.route_shared(index, call, usage),
         }

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use crate::guest::host::Syscall;
 use crate::guest::host::traced::{self, PARK};
-use crate::image::{Meta, ranges};
+use crate::image::{Meta, copies, ranges};
 use crate::sys::ptrace::SeccompStop;
 use crate::sys::seccomp::{self, Arg, CALLER_HIGH, CALLER_LOW, HIGH, Rule, Verdict};
 use crate::sys::{abi, bypass};
@@ -33,12 +33,14 @@ const INDIRECT: [u64; 3] = [
 /// The rules of this host's filter, apart from those for forwarded mappings.
 static RULES: OnceLock<Vec<Rule>> = OnceLock::new();
 
+static WATCHED: OnceLock<Vec<ranges::Range>> = OnceLock::new();
+
 /// Local if their second argument is null.
 const QUERIES: [u64; 2] = [abi::SYS_RT_SIGACTION, abi::SYS_RT_SIGPROCMASK];
 
 const CLOCK_PROCESS_CPUTIME_ID: u32 = 2;
 
-/// Intercepted if they could remove a file mapping.
+/// Always intercepted if the guest has shared memory open at home.
 const UNMAPPING: [u64; 2] = [abi::SYS_MMAP, abi::SYS_MUNMAP];
 
 /// Allowed from the host's code page in the guest. A program that jumps there can affect only its
@@ -66,7 +68,7 @@ pub fn is_local(nr: u64, args: &[u64; 6]) -> bool {
     !TRACKED.contains(&nr) && !UNMAPPING.contains(&nr) && syscall::is_allowed(nr, args)
 }
 
-/// Where new forwarded mappings are placed, since the filter cannot be changed.
+/// Where new mappings of data are placed, since the filter cannot be changed.
 pub(crate) fn shm_window(stub: u64) -> Range<u64> {
     stub + ROOM..stub + ROOM + (64 << 30)
 }
@@ -85,17 +87,21 @@ pub(crate) fn allows(call: &Syscall) -> bool {
     INDIRECT.contains(&call.nr) || rules.any(|it| it.nr == call.nr && it.tests.iter().all(holds))
 }
 
+/// Where this host's filter intercepts every `munmap`.
+pub(crate) fn watched() -> &'static [ranges::Range] {
+    WATCHED.get().map_or(&[], Vec::as_slice)
+}
+
 fn watched_ranges(meta: &Meta) -> Vec<Range<u64>> {
     let window = shm_window(meta.program.stub);
     let forwarded = meta.program.areas.iter().filter(|area| area.is_forwarded());
     let all = forwarded
         .map(|area| (area.start, area.end))
+        .chain(copies::data_ranges(&meta.program.areas))
         .chain([(window.start, window.end)]);
-    Vec::from_iter(
-        ranges::sorted(all.collect())
-            .into_iter()
-            .map(|(start, end)| start..end),
-    )
+    let all = ranges::sorted(all.collect());
+    WATCHED.get_or_init(|| all.clone());
+    Vec::from_iter(all.into_iter().map(|(start, end)| start..end))
 }
 
 fn equal(at: usize, equals: u32) -> Arg {
@@ -128,9 +134,12 @@ pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
 }
 
 fn local_rules(meta: &Meta, clock: Option<u64>) -> Vec<Rule> {
-    let stub = meta.program.stub;
-    let is_tracked =
-        |nr: u64| INDIRECT.contains(&nr) || TRACKED.contains(&nr) || nr == abi::SYS_MUNMAP;
+    let (stub, has_shared_memory_fds) = (meta.program.stub, !meta.seat.held.is_empty());
+    let is_tracked = |nr: u64| {
+        INDIRECT.contains(&nr)
+            || TRACKED.contains(&nr)
+            || (has_shared_memory_fds && UNMAPPING.contains(&nr))
+    };
     let own_clock = clock.map(|at| Rule {
         nr: abi::SYS_CLOCK_GETTIME,
         tests: vec![
@@ -157,10 +166,11 @@ fn local_rules(meta: &Meta, clock: Option<u64>) -> Vec<Rule> {
             verdict: Verdict::Allow,
         })
         .collect();
-    for rule in rules.iter_mut().filter(|rule| rule.nr == abi::SYS_MMAP) {
+    // Allocators unmap whole pages, whereas dlclose(3) passes the exact size of a library.
+    for rule in rules.iter_mut().filter(|rule| rule.nr == abi::SYS_MUNMAP) {
         rule.tests.push(Arg {
-            mask: abi::MAP_FIXED as u32,
-            ..equal(3, 0)
+            mask: abi::PAGE as u32 - 1,
+            ..equal(1, 0)
         });
     }
     rules.extend(own_clock);

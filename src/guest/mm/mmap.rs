@@ -1,4 +1,4 @@
-//! `mmap` of files, and `mremap`.
+//! `mmap` of files.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -8,11 +8,10 @@ use crate::guest::host::Syscall;
 use crate::guest::mm::Memory;
 use crate::guest::mm::file_cache::{MAP_DENYWRITE, cache_key, is_worth_caching};
 use crate::guest::mm::leased::KeptCopy;
-use crate::guest::mm::unmap::pages;
+use crate::guest::mm::unmap::{free_range, pages};
 use crate::guest::task::{Action, Current, FileStat, Stamp, Task};
 use crate::image::copies::{self, Access, RUNTIME_DATA, Treatment};
 use crate::image::fetch::Part;
-use crate::image::pull::Puller;
 use crate::image::{Area, FileArea, areas, layout};
 use crate::sys::abi::{self, EINVAL, ENOMEM};
 use crate::sys::backing::Backing;
@@ -21,6 +20,7 @@ use crate::sys::pagemap::PAGE;
 use crate::wire::control::HomeFile;
 
 const READ_SIZE: u64 = 1 << 20;
+const PLACEMENT: u64 = abi::MAP_FIXED | abi::MAP_FIXED_NOREPLACE | abi::MAP_32BIT;
 
 /// A cached copy that the guest's kernel has open under the program's fd, for further segments.
 #[derive(Clone)]
@@ -123,7 +123,11 @@ impl Memory {
             Err(why) => return Ok(Action::GoHome(why)),
         };
         let replaces_file = self.removes_file(call);
-        let action = self.map_copy(current, call, &source)?;
+        let mut placed = *call;
+        if source.version.is_some() && call.args[0] == 0 && flags & PLACEMENT == 0 {
+            placed.args[0] = free_range(current, len)?.map_or(0, |range| range.start);
+        }
+        let action = self.map_copy(current, &placed, &source)?;
         *known = Some((source.stat, Stamp::new(current.version())));
         if replaces_file || matches!(action, Action::Reply(..0) | Action::Resume(..0)) {
             self.release_unmapped(current)?;
@@ -187,8 +191,10 @@ impl Memory {
     ) -> io::Result<Action> {
         let (fd, [_, _, prot, flags, ..], file) = (mapped_fd(call), call.args, &source.file);
         let (end, is_shared) = (mapped_end(call, file), flags & abi::MAP_SHARED != 0);
+        // Data must be mapped before `poll_unwatched` looks for it.
         let can_run_natively = !is_shared
             && flags & abi::MAP_FIXED_NOREPLACE == 0
+            && (flags & abi::MAP_FIXED == 0 || source.version.is_none())
             && prot & abi::PROT_READ != 0
             && current.is_single_threaded();
         let covers = |copy: &InstalledCopy| {
@@ -421,43 +427,6 @@ impl Memory {
         }
         Ok(false)
     }
-
-    pub fn mremap(&self, task: &Task, call: &Syscall) -> io::Result<Action> {
-        let [start, len, new_len, flags, new_start, _] = call.args;
-        if task.maps_file(start, len.max(1))?
-            || flags & abi::MREMAP_FIXED != 0 && task.maps_file(new_start, new_len)?
-        {
-            return Ok(Action::GoHome("remaps a mapped file"));
-        }
-        if start.is_multiple_of(PAGE)
-            && len > 0
-            && let Some(end) = start.saturating_add(len).checked_next_multiple_of(PAGE)
-        {
-            self.unregister(task, start, end)?;
-        }
-        Ok(Action::Native)
-    }
-
-    /// Removes a range from the userfaultfds, because `mremap` fails on a partly registered one.
-    fn unregister(&self, task: &Task, start: u64, end: u64) -> io::Result<()> {
-        let all = [
-            self.paging.dirty.as_deref(),
-            self.paging.post_copy.as_ref().map(Puller::watch),
-        ];
-        let remove = |start, end| {
-            start < end
-                && all
-                    .iter()
-                    .flatten()
-                    .any(|uffd| uffd.remove(start, end).is_ok())
-        };
-        if !remove(start, end) {
-            for vma in areas::areas(task.live_tid().0)? {
-                remove(vma.start.max(start), vma.end.min(end));
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Has the guest's kernel choose and reserve the address, unless it is fixed.
@@ -465,7 +434,7 @@ fn reserve(current: &Current, hint: u64, len: u64, flags: u64) -> io::Result<u64
     if flags & abi::MAP_FIXED != 0 {
         return Ok(hint);
     }
-    let placement = flags & (abi::MAP_FIXED_NOREPLACE | abi::MAP_32BIT);
+    let placement = flags & PLACEMENT;
     let flags = placement | abi::MAP_PRIVATE | abi::MAP_ANONYMOUS | abi::MAP_NORESERVE;
     current.inject(abi::SYS_MMAP, [hint, len, abi::PROT_NONE, flags, u64::MAX])
 }

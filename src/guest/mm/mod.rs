@@ -46,6 +46,7 @@ pub use file_cache::MappedFileCache;
 pub use file_maps::FileMaps;
 pub use mmap::{CachedStat, mapped_fd};
 pub use post_copy::PostCopy;
+pub use unmap::free_range;
 
 /// A fork fetches at most this much of mapped files, since nobody would handle the child's faults.
 const MAX_FETCH_ON_FORK: u64 = 64 << 20;
@@ -181,6 +182,9 @@ impl Memory {
 
     pub fn run_timers(&mut self, task: &mut Task) -> io::Result<()> {
         self.leased.expire();
+        if let Some(index) = self.maintenance_thread(task) {
+            ignore_disconnect(self.poll_unwatched(&mut task.current(index)))?;
+        }
         ignore_disconnect(self.discard_if_due(task))?;
         ignore_disconnect(self.stash_if_due(task))
     }

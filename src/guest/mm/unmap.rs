@@ -1,17 +1,21 @@
 //! Unmaps a file at home when the guest does. The deputy's mapping would otherwise keep its locks,
 //! its lease and its disk space.
+//!
+//! The filter watches the data mappings that the guest arrives with, and the window in which new ones
+//! are placed. Any others are checked before each syscall, through which alone that could be noticed.
 
 use std::io;
 
-use crate::guest::host::Syscall;
+use crate::guest::host::{Syscall, filter};
 use crate::guest::mm::Memory;
 use crate::guest::mm::mmap::{failure, is_returning};
 use crate::guest::rollback;
-use crate::guest::task::{Action, Current, padded};
-use crate::image::copies::{self, Treatment};
+use crate::guest::task::{Action, Current, Task, padded};
+use crate::image::copies;
+use crate::image::pull::Puller;
 use crate::image::ranges::{self, Range};
 use crate::image::{Area, areas};
-use crate::sys::abi;
+use crate::sys::abi::{self, PAGE};
 use crate::syscall;
 
 /// Where the deputy maps the files of which the guest has copies. Runtime data is omitted, to save
@@ -21,36 +25,53 @@ pub struct HomeMappings {
     all: Vec<Range>,
     /// Those that are not programs or libraries.
     data: Vec<Range>,
+    /// Those of `data` that the filter does not watch. Adjacent ones are not merged.
+    unwatched: Vec<Range>,
     /// Those that a rollback would need.
     original: Vec<Range>,
 }
 
 impl HomeMappings {
     pub fn new(areas: &[Area]) -> HomeMappings {
-        let mut mappings = HomeMappings::default();
-        for (area, file, treatment) in copies::classify(areas) {
-            if !copies::is_runtime_data(&file.path) {
-                ranges::push(&mut mappings.all, (area.start, area.end));
-            }
-            if treatment != Treatment::Copy {
-                ranges::push(&mut mappings.data, (area.start, area.end));
-            }
+        let files =
+            copies::classify(areas).filter(|(_, file, _)| !copies::is_runtime_data(&file.path));
+        let all = ranges::sorted(files.map(|(area, ..)| (area.start, area.end)).collect());
+        let data = copies::data_ranges(areas);
+        HomeMappings {
+            unwatched: ranges::minus(&data, filter::watched()),
+            original: all.clone(),
+            all,
+            data,
         }
-        mappings.original.clone_from(&mappings.all);
-        mappings
     }
 
     pub fn add(&mut self, range: Range, is_data: bool) {
         self.all = ranges::union(&self.all, &[range]);
         if is_data {
             self.data = ranges::union(&self.data, &[range]);
+            self.unwatched
+                .extend(ranges::minus(&[range], filter::watched()));
+            self.unwatched.sort_unstable();
         }
     }
 }
 
 pub(super) fn pages(start: u64, len: u64) -> Range {
     let end = start.saturating_add(len).min(areas::TASK_END);
-    (start, end.next_multiple_of(abi::PAGE).max(start))
+    (start, end.next_multiple_of(PAGE).max(start))
+}
+
+/// Finds room where the guest's filter watches addresses. Huge pages need the alignment.
+pub fn free_range(current: &Current, len: u64) -> io::Result<Option<std::ops::Range<u64>>> {
+    const HUGE_PAGE: u64 = 2 << 20;
+    let window = filter::shm_window(current.stub());
+    let vmas = areas::areas(current.tid().0)?;
+    let used = ranges::sorted(vmas.iter().map(|vma| (vma.start, vma.end)).collect());
+    let gaps = ranges::minus(&[(window.start, window.end)], &used);
+    Ok(gaps.into_iter().find_map(|(start, end)| {
+        let start = start.next_multiple_of(if len < HUGE_PAGE { PAGE } else { HUGE_PAGE });
+        (start < end && len <= end - start).then(|| start..start + len.next_multiple_of(PAGE))
+    }))
 }
 
 fn overlaps(ranges: &[Range], (start, end): Range) -> bool {
@@ -73,9 +94,12 @@ impl Memory {
         }
     }
 
-    /// Whether a syscall was intercepted only because it might have unmapped a file.
+    /// Whether a syscall was intercepted only because of its address or length.
     pub fn allows(&self, call: &Syscall) -> bool {
-        maps_no_file(call) && !self.removes_file(call)
+        match maps_no_file(call) {
+            true => !self.removes_file(call),
+            false => filter::allows(call),
+        }
     }
 
     /// Serves a `munmap` or an anonymous `mmap` that removes a file mapping.
@@ -108,6 +132,16 @@ impl Memory {
         )))
     }
 
+    pub fn poll_unwatched(&mut self, current: &mut Current) -> io::Result<()> {
+        for (start, end) in self.at_home.unwatched.clone() {
+            if !is_returning(current) && matches!(current.maps_file(start, end - start), Ok(false))
+            {
+                self.unmap_at_home(current, (start, end))?;
+            }
+        }
+        Ok(())
+    }
+
     fn unmap_at_home(&mut self, current: &mut Current, range: Range) -> io::Result<()> {
         if overlaps(&self.at_home.original, range) {
             rollback::commit(current, Some("it unmapped a file"))?;
@@ -124,9 +158,50 @@ impl Memory {
         current.deputy().make_later()
     }
 
+    pub fn mremap(&self, task: &Task, call: &Syscall) -> io::Result<Action> {
+        let [start, len, new_len, flags, new_start, _] = call.args;
+        if task.maps_file(start, len.max(1))?
+            || flags & abi::MREMAP_FIXED != 0 && task.maps_file(new_start, new_len)?
+        {
+            return Ok(Action::GoHome("remaps a mapped file"));
+        }
+        if start.is_multiple_of(PAGE)
+            && len > 0
+            && let Some(end) = start.saturating_add(len).checked_next_multiple_of(PAGE)
+        {
+            self.unregister(task, start, end)?;
+        }
+        Ok(Action::Native)
+    }
+
+    /// Removes a range from the userfaultfds, because `mremap` fails on a partly registered one.
+    fn unregister(&self, task: &Task, start: u64, end: u64) -> io::Result<()> {
+        let all = [
+            self.paging.dirty.as_deref(),
+            self.paging.post_copy.as_ref().map(Puller::watch),
+        ];
+        let remove = |start, end| {
+            start < end
+                && all
+                    .iter()
+                    .flatten()
+                    .any(|uffd| uffd.remove(start, end).is_ok())
+        };
+        if !remove(start, end) {
+            for vma in areas::areas(task.live_tid().0)? {
+                remove(vma.start.max(start), vma.end.min(end));
+            }
+        }
+        Ok(())
+    }
+
     /// Call when the deputy's mappings in a range are removed or replaced.
     pub(super) fn forget_mappings(&mut self, range: Range) {
-        for list in [&mut self.at_home.all, &mut self.at_home.data] {
+        for list in [
+            &mut self.at_home.all,
+            &mut self.at_home.data,
+            &mut self.at_home.unwatched,
+        ] {
             *list = ranges::minus(list, &[range]);
         }
         self.leased.on_unmap(range);

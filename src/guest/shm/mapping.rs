@@ -6,12 +6,12 @@ use std::os::fd::AsFd;
 
 use crate::config::Feature;
 use crate::guest::host::{Syscall, filter};
-use crate::guest::mm::Memory;
+use crate::guest::mm::{Memory, free_range};
 use crate::guest::rollback;
 use crate::guest::shm::SharedMemory;
 use crate::guest::task::{Action, Current, batched, padded};
 use crate::image::calls::Calls;
-use crate::image::{areas, forwarded, ranges};
+use crate::image::{areas, forwarded};
 use crate::migrate::deputy::listed::Given;
 use crate::sys::abi::{self, PAGE};
 use crate::sys::backing::Backing;
@@ -149,19 +149,6 @@ fn size_and_protection(current: &mut Current, call: &Syscall) -> io::Result<Opti
             || !current.fds().shared_memory().contains(fd as i32)
                 && forwarded::is_memory(&current.deputy().file_behind(fd as i32)?));
     Ok(is_plain.then_some((len, prot)))
-}
-
-/// Finds room where the guest's filter watches addresses. Huge pages need the alignment.
-fn free_range(current: &Current, len: u64) -> io::Result<Option<Range<u64>>> {
-    const HUGE_PAGE: u64 = 2 << 20;
-    let window = filter::shm_window(current.stub());
-    let vmas = areas::areas(current.tid().0)?;
-    let used = ranges::sorted(vmas.iter().map(|vma| (vma.start, vma.end)).collect());
-    let gaps = ranges::minus(&[(window.start, window.end)], &used);
-    Ok(gaps.into_iter().find_map(|(start, end)| {
-        let start = start.next_multiple_of(if len < HUGE_PAGE { PAGE } else { HUGE_PAGE });
-        (start < end && len <= end - start).then(|| start..start + len.next_multiple_of(PAGE))
-    }))
 }
 
 /// Serves a syscall on a range that includes forwarded memory. Returns `None` if it must be made at

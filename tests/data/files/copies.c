@@ -96,6 +96,15 @@ static void more_files_than_fds(void) {
     EQ(*at[0], 3);
 }
 
+static void chosen_address_is_unmapped(void) {
+    t_migrate(2);
+    int fd = open("data", O_RDONLY);
+    void *at = (void *)(1L << 40);
+    CHECK(!flock(fd, LOCK_SH) && mmap(at, PAGE, PROT_READ, MAP_PRIVATE, fd, 0) == at);
+    CHECK(!close(fd) && !munmap(at, PAGE));
+    CHECK(!flock(open("data", O_RDWR), LOCK_EX | LOCK_NB) && node() == 2);
+}
+
 static void exits_with_a_lease(void) {
     t_migrate(2);
     CHECK(*map("data", O_RDONLY, MAP_PRIVATE) == 1 && node() == 2);
@@ -110,6 +119,7 @@ int main(int argc, char **argv) {
     void (*cases[])(void) = {
         exits_with_a_lease, executes_with_a_lease, memfd_is_opened_through_proc, private_memfd_is_written,
         mapping_becomes_writable, file_changes_between_mappings, deleted_file_migrates, more_files_than_fds,
+        chosen_address_is_unmapped,
     };
     store("data", O_NONBLOCK, 1);
     for (int i = 0; argc == 1 && i < sizeof cases / sizeof *cases; i++) {
