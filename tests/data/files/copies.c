@@ -1,6 +1,7 @@
 /* Cases of stale or unreleased copies that turns.c does not reach. Needs "ulimit -n 128". */
 #include "../guests/t.h"
 #include <sys/file.h>
+#include <sys/prctl.h>
 
 enum { PAGE = 4096, MANY = 150 };
 
@@ -105,6 +106,27 @@ static void chosen_address_is_unmapped(void) {
     CHECK(!flock(open("data", O_RDWR), LOCK_EX | LOCK_NB) && node() == 2);
 }
 
+/* The warden must know where it is in order to recall it. */
+static void orphan_is_recalled(void) {
+    int status;
+    prctl(PR_SET_CHILD_SUBREAPER, 1);
+    if (fork()) {
+        while (wait(&status) > 0)
+            EQ(status, 0);
+        return;
+    }
+    t_migrate(2);
+    pid_t parent = getpid();
+    if (fork())
+        return;
+    while (getppid() == parent)
+        sched_yield();
+    EQ(node(), 2);
+    char *at = map("data", O_RDONLY, MAP_SHARED);
+    store("data", 0, 2);
+    EQ(*at, 2);
+}
+
 static void exits_with_a_lease(void) {
     t_migrate(2);
     CHECK(*map("data", O_RDONLY, MAP_PRIVATE) == 1 && node() == 2);
@@ -119,7 +141,7 @@ int main(int argc, char **argv) {
     void (*cases[])(void) = {
         exits_with_a_lease, executes_with_a_lease, memfd_is_opened_through_proc, private_memfd_is_written,
         mapping_becomes_writable, file_changes_between_mappings, deleted_file_migrates, more_files_than_fds,
-        chosen_address_is_unmapped,
+        chosen_address_is_unmapped, orphan_is_recalled,
     };
     store("data", O_NONBLOCK, 1);
     for (int i = 0; argc == 1 && i < sizeof cases / sizeof *cases; i++) {

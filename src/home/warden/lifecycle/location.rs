@@ -1,7 +1,8 @@
 //! Tracks where processes run. Reports of hosts and movers can arrive in any order, or never.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
+use crate::config::links;
 use crate::home::mover::stubs;
 use crate::home::warden::Warden;
 use crate::home::warden::link::HostId;
@@ -12,9 +13,20 @@ use crate::home::warden::tree::{Process, is_stopped};
 use crate::sys::cgroup::Cgroups;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
-use crate::sys::{procfs, stub, unix};
+use crate::sys::stub::Snapshot;
+use crate::sys::{procfs, stub, tracked, unix};
 use crate::wire::control::Target;
 use crate::wire::ctl::ToHost;
+
+/// The node to which the deputy that makes `call` is connected.
+fn channel_node(pid: Pid, call: &Notification) -> Option<Ipv4Addr> {
+    let stub = Snapshot::read(pid.0, stub::first_of(call.ip)?).ok()?;
+    let channel = tracked::copy_of_descriptor(pid.0, stub.channel()).ok()?;
+    match links::peer_node(&channel.into()).ok()? {
+        IpAddr::V4(node) => Some(node),
+        IpAddr::V6(_) => None,
+    }
+}
 
 impl Warden {
     /// Returns false if the host is gone.
@@ -118,6 +130,14 @@ impl Warden {
             (Some(true), true) => {
                 if let Some(departure) = self.movers.departure(pid) {
                     self.on_departure(pid, departure);
+                } else if self.tree.is(pid, |it| it.settings().nmigs == 0)
+                    && !self.movers.has(pid)
+                    && !self.execs.is_pending(pid)
+                    && let Some(node) = channel_node(pid, call)
+                {
+                    // It was forked remotely, and its parent has exited or returned since.
+                    self.tree.update(pid, |it| it.on_remote_fork(node));
+                    self.check_soon(pid);
                 }
             }
             _ => {}
