@@ -33,6 +33,11 @@ pub(crate) fn is_stacked(file: &File) -> io::Result<bool> {
     Ok([libc::OVERLAYFS_SUPER_MAGIC, libc::FUSE_SUPER_MAGIC].contains(&fstatfs(file)?.f_type))
 }
 
+/// Whether the first store through a new mapping always updates the change time.
+pub(crate) fn stores_update_ctime(file: &File) -> bool {
+    fstatfs(file).is_ok_and(|it| it.f_type != libc::TMPFS_MAGIC)
+}
+
 pub(crate) fn is_sealed(file: &File) -> bool {
     fcntl_get_seals(file).is_ok_and(|it| it.contains(SealFlags::WRITE | SealFlags::SHRINK))
 }

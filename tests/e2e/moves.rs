@@ -275,7 +275,7 @@ fn a_file_that_is_cut_while_its_process_leaves_ends_there() {
 }
 
 #[test]
-fn copies_of_what_a_file_was_and_is_stay_apart() {
+fn private_mappings_follow_their_file() {
     viewed(
         r#"
         begin
@@ -284,9 +284,9 @@ fn copies_of_what_a_file_was_and_is_stay_apart() {
         tell copy " a a"
         tell drop " a"
         fill b
-        tell copy " a b"
+        tell copy " b b"
         move $p 3
-        tell look " a b"
+        tell look " b b"
         kill $p
         "#,
     );

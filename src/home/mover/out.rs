@@ -280,6 +280,7 @@ fn ask(
     }
     let mut views = Views::default();
     views.lease(job.pid, &mut areas, warden)?;
+    views.release_private(&areas, warden)?;
     areas.retain(|area| !area.is_forwarded());
     let bytes = areas.iter().map(|area| area.end - area.start).sum();
     Ok((offer(job, asks(bytes)?, client)?, views))

@@ -2,6 +2,7 @@
 
 use std::cell::LazyCell;
 use std::io;
+use std::mem::ManuallyDrop;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -38,6 +39,8 @@ pub(in crate::home) fn areas_to_check(pid: i32) -> io::Result<Vec<Area>> {
 pub(super) struct Views {
     leased: Vec<View>,
     refused: Vec<View>,
+    /// mosd blocks writers while these are open, normally until the mover exits.
+    holds: ManuallyDrop<Vec<Client>>,
 }
 
 impl Views {
@@ -55,7 +58,7 @@ impl Views {
         }
         // Before there are leases, for which some would not wait. Without mosd's help those fail.
         if wanted != self.leased
-            && let Err(error) = hold_writers(&wanted)
+            && let Err(error) = hold_writers(&wanted).map(|client| self.holds.push(client))
         {
             log::debug!("mosd holds no writers: {error}");
         }
@@ -69,6 +72,23 @@ impl Views {
             request(&views(pid, areas), warden)?;
         }
         self.leased = views(pid, areas);
+        Ok(())
+    }
+
+    /// Lets others write privately mapped files during pre-copy. They have no writer now, so their
+    /// change times will show any.
+    pub fn release_private(
+        &mut self,
+        areas: &[Area],
+        warden: &mut UnixStream,
+    ) -> Result<(), Refusal> {
+        let shared = areas::files(areas.iter().filter(|area| area.is_shared()));
+        let (shared, before) = (Vec::from_iter(shared.iter().map(view)), self.leased.len());
+        self.leased.retain(|it| shared.contains(it));
+        if self.leased.len() < before {
+            request(&self.leased, warden)?;
+            self.holds.clear();
+        }
         Ok(())
     }
 
@@ -103,8 +123,8 @@ fn request(views: &[View], warden: &mut UnixStream) -> Result<(), Refusal> {
     }
 }
 
-/// Has mosd hold who wants to write these files, for as long as this mover lives. Then its warden has said the same.
-fn hold_writers(views: &[View]) -> io::Result<()> {
+/// Has mosd hold who wants to write these files, while the connection lasts. Then its warden has said the same.
+fn hold_writers(views: &[View]) -> io::Result<Client> {
     let mut client = Client::connect(&Paths::from_env())?;
     for view in views {
         let path = Path::new(&view.path);
@@ -115,7 +135,5 @@ fn hold_writers(views: &[View]) -> io::Result<()> {
             client.ask(&ToMosd::Lends { fd })?;
         }
     }
-    // The end of the connection would end it.
-    std::mem::forget(client);
-    Ok(())
+    Ok(client)
 }

@@ -14,7 +14,7 @@ use crate::image::send::{Provenance, Sender};
 use crate::image::shelved::{self, Candidate, Has};
 use crate::image::{Area, FileArea, Kind, file_stream, layout};
 use crate::sys::pagemap::{Pagemap, Want};
-use crate::sys::unseen;
+use crate::sys::{unseen, writers};
 
 /// What a receiver needs of an area's file.
 enum Needed {
@@ -146,6 +146,10 @@ impl Copier {
                 continue;
             }
             let Some(contents) = open(file) else { continue };
+            // A private mapping is leased only for the last round.
+            if !area.shared && !writers::stores_update_ctime(&contents) {
+                continue;
+            }
             let own = own(area, &map)?;
             let needed = self.needed(area, file, &fetched, &map)?;
             for (start, end) in self.lacking(area, file, &own, needed) {
