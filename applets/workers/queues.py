@@ -20,35 +20,35 @@ ABORTED, COMPLETE, INCOMPLETE, TIMED_OUT, FAILED = range(5)
 
 # At home, a process asks whether it has migrated at most this often, and while it waits for a lock
 # at least this often (seconds).
-PROBE_INTERVAL, RECHECK_INTERVAL = 0.002, 0.25
+PROBE_INTERVAL, RECHECK_INTERVAL = 0.05, 0.25
 MIN_BUFFER, MAX_BUFFER = 128 << 10, 8 << 20
 # The host recognizes a process that signals keep from making progress only in an ordinary syscall.
 MAX_ABORTS = 8
 MAX_TIMEOUT = 1e6
 
-# When the process was last found at home; None while it is remote.
-home_at = float("-inf")
+# Until when the process is taken to be at home.
+UNKNOWN, REMOTE = -1.0, -2.0
+home_until = UNKNOWN
 spare_buffers = []
 
 
 def request(vector):
     """Returns whether a host has accepted it."""
-    global home_at
+    global home_until
     try:
         writev(QUEUE_FD, vector)
     except OSError as error:
         if error.errno == EBADF:
-            home_at = monotonic()
+            home_until = monotonic() + PROBE_INTERVAL
         elif error.errno != EOPNOTSUPP:
             raise
         return False
-    home_at = None
+    home_until = REMOTE
     return True
 
 
 def is_remote():
-    last = home_at
-    return last is None or monotonic() - last > PROBE_INTERVAL and request(())
+    return home_until == REMOTE or monotonic() >= home_until and request(())
 
 
 def time_left(deadline):
@@ -84,7 +84,7 @@ class Transfer:
             self.absorb()
             while words[STATUS] != COMPLETE:
                 if words[STATUS] != FAILED and aborts < MAX_ABORTS and is_remote():
-                    if not request(self.vector(time_left(deadline))) and home_at is None:
+                    if not request(self.vector(time_left(deadline))) and home_until == REMOTE:
                         words[STATUS] = FAILED
                     if words[STATUS] == TIMED_OUT:
                         return False
@@ -188,49 +188,49 @@ class Read(Transfer):
 class WorkerLoop:
     """A pool's worker gets a task right after it puts a result, so one request does both."""
 
-    def __init__(self, reader=None, writer=None, max_tasks=None):
-        self.reader, self.writer, self.tasks_left = reader, writer, max_tasks or float("inf")
-        # The arguments of the next Read if one is certain, and that Read once it has started.
-        self.next_source = self.started = None
+    def __init__(self, reader=None, writer=None):
+        self.reader, self.writer = reader, writer
+        # The Read of the next task, and whether a put has started it.
+        self.next_read, self.has_started = None, False
 
 
 loop = WorkerLoop()
 
 
-def receive_bytes(lock, connection, slots, deadline):
-    """Returns None after a timeout."""
-    is_locked = False
-    try:
-        is_locked = not is_remote() and acquire_briefly(lock, deadline)
-        if is_locked and not is_remote():
-            if deadline is not None and not connection.poll(time_left(deadline)):
-                return None
-            message = connection.recv_bytes()
-            if slots:
-                slots.release()
-            return message
+def receive(loads, lock, connection, slots=None, deadline=None, is_locked=False):
+    is_task, transfer = connection is loop.reader, None
+    if is_task:
+        transfer, loop.next_read = loop.next_read, None
+    if not transfer:
         transfer = Read(lock, connection, slots)
-        transfer.words[IS_LOCKED], is_locked = is_locked, False
-        return transfer.message(deadline)
-    finally:
-        if is_locked:
-            lock.release()
-
-
-def receive(loads, lock, connection, slots=None, deadline=None):
-    is_task = connection is loop.reader
-    if is_task and loop.started:
-        started, loop.started = loop.started, None
-        message = started.message(deadline)
-    else:
-        message = receive_bytes(lock, connection, slots, deadline)
+        transfer.words[IS_LOCKED] = is_locked
+    message = transfer.message(deadline)
     if message is None:
         raise sys.modules["queue"].Empty
     item = loads(message)
-    if is_task:
-        loop.tasks_left -= 1
-        loop.next_source = item is not None and loop.tasks_left > 0 and (lock, connection, slots)
+    if is_task and item is not None and home_until == REMOTE:
+        loop.next_read, loop.has_started = Read(lock, connection, slots), False
     return item
+
+
+def get_item(loads, lock, connection, slots=None, deadline=None):
+    """Like receive, but at home it usually takes no more steps than the queue's own method."""
+    is_locked = False
+    try:
+        if (monotonic() < home_until or not is_remote()) and not loop.next_read:
+            is_locked = lock.acquire(False) or acquire_briefly(lock, deadline)
+        if not is_locked or monotonic() >= home_until and is_remote():
+            was_locked, is_locked = is_locked, False
+            return receive(loads, lock, connection, slots, deadline, was_locked)
+        if deadline is not None and not connection.poll(time_left(deadline)):
+            raise sys.modules["queue"].Empty
+        message = connection.recv_bytes()
+        if slots:
+            slots.release()
+    finally:
+        if is_locked:
+            lock.release()
+    return loads(message)
 
 
 def send_bytes(lock, connection, message):
@@ -239,9 +239,8 @@ def send_bytes(lock, connection, message):
             return connection.send_bytes(message)
     transfer = Write(lock, connection)
     transfer.buffer = memoryview(pack("!i", len(message)) + message)
-    if connection is loop.writer and loop.next_source:
-        source, loop.next_source = loop.next_source, None
-        transfer.next_read = loop.started = Read(*source)
+    if connection is loop.writer and not loop.has_started:
+        transfer.next_read, loop.has_started = loop.next_read, True
     transfer.run()
     if transfer.next_read and transfer.next_read.words[IS_LOCKED]:
         # The destructors of the last task run next, and must not do so under the lock.
@@ -279,14 +278,14 @@ def is_plain_timeout(timeout):
 def simple_get(original, module):
     def get(self):
         lock = plain_lock(self._rlock, self._reader)
-        return receive(module._ForkingPickler.loads, lock, self._reader) if lock else original(self)
+        return get_item(module._ForkingPickler.loads, lock, self._reader) if lock else original(self)
 
     return get
 
 
 def simple_put(original, module):
     def put(self, obj):
-        if lock := is_remote() and plain_lock(self._wlock, self._writer):
+        if lock := monotonic() >= home_until and is_remote() and plain_lock(self._wlock, self._writer):
             writer = View(self._writer, send_bytes=partial(send_bytes, lock, self._writer))
             self = View(self, _wlock=None, _writer=writer)
         return original(self, obj)
@@ -301,7 +300,7 @@ def queue_get(original, module):
         if not lock or self._closed or not is_plain_timeout(timeout):
             return original(self, block, timeout)
         loads = module._ForkingPickler.loads
-        return receive(loads, lock, reader, self._sem._semlock, deadline_of(block, timeout))
+        return get_item(loads, lock, reader, self._sem._semlock, deadline_of(block, timeout))
 
     return get
 
@@ -338,7 +337,7 @@ def joblib_methods(original, module):
             writer = View(self._writer, send_bytes=send, send=lambda it: send(ForkingPickler.dumps(it)))
             view = View(self, _wlock=None, _writer=writer)
             original(view)
-            self.get, self.put = partial(receive, ForkingPickler.loads, locks[0], self._reader), view.put
+            self.get, self.put = partial(get_item, ForkingPickler.loads, locks[0], self._reader), view.put
 
     return make_methods
 
@@ -346,8 +345,9 @@ def joblib_methods(original, module):
 def worker(original, module):
     def run(*args, **kwargs):
         global loop
-        if not kwargs and hasattr(args[0], "_reader"):
-            loop = WorkerLoop(args[0]._reader, getattr(args[1], "_writer", None), *args[4:5])
+        # With a limit on its tasks, the fifth argument, a put may be the worker's last step.
+        if not kwargs and hasattr(args[0], "_reader") and not any(args[4:5]):
+            loop = WorkerLoop(args[0]._reader, getattr(args[1], "_writer", None))
         return original(*args, **kwargs)
 
     return run

@@ -22,6 +22,8 @@ def is_remote():
 def leave():
     if not is_remote():
         os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2 + os.getpid() % 2)
+        while "_mos_queues" in sys.modules and not sys.modules["_mos_queues"].is_remote() and is_remote():
+            time.sleep(0.01)
 
 
 def run_remotely(function, *args):
