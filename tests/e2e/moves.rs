@@ -315,7 +315,7 @@ fn a_program_that_a_node_has_is_not_sent_again_until_it_changes() {
             [ $status = $1 ] || fail "it has ended with $status, not $1"
         }
         build 1
-        for n in 1 2 3; do visit 9; [ $sent -ge 4 ] || fail "only $sent MB"; done
+        visit 9; [ $sent -ge 4 ] || fail "only $sent MB"
         visit 9; [ $sent = 0 ] || fail "$sent MB once more"
         build 2
         visit 10; [ $sent -ge 4 ] || fail "only $sent MB of the new one"
