@@ -239,7 +239,7 @@ impl Child {
         let (pid, home_pid) = (task.pid(), task.home_pid());
         let (host, inbox) = (Arc::clone(task.host()), Arc::clone(task.inbox()));
         if let Err(error) = self.attach().and_then(|()| serve(self.guest)) {
-            log::warn!("process {home_pid}: {error}");
+            crate::migrate::log_host_error(&format!("process {home_pid}"), &error);
             discard(&host, &inbox, pid);
         }
         if let Some(parent) = self.vfork_parent {
