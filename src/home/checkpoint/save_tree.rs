@@ -27,11 +27,11 @@ use crate::home::mover::{Other, OutJob, Saving, out, sketch, stubs};
 use crate::image::areas::MEMORY_DIR;
 use crate::image::copier::whole::Whole;
 use crate::image::depot::put::Intake;
-use crate::image::{Area, FileArea, Kind, Program, areas, standing};
+use crate::image::{Area, FileArea, Kind, Program, areas, copies, standing};
 use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
 use crate::sys::errno::gone;
-use crate::sys::{abi, connections, openers, procfs, pty, room, tracked, unix};
+use crate::sys::{abi, connections, procfs, pty, room, tracked, unix};
 use crate::wire::client::Welcome;
 use crate::wire::control::After;
 use crate::wire::cpu::Cpu;
@@ -489,10 +489,10 @@ fn may_share(area: &Area) -> bool {
     area.kind == Kind::Common || area.shared
 }
 
-/// Whether an area is to be of the same memory as others again, or as its file. Of the system's files each has a copy, unless one of them writes there.
+/// Whether an area is to be of the same memory as others again, or as its file. Of runtime data each has a copy, unless one of them writes there.
 fn is_shared(area: &Area, written: &BTreeSet<(u64, u64)>) -> bool {
     let may_change = |file: &FileArea| {
-        written.contains(&(file.dev, file.inode)) || !openers::is_of_system(file.path.as_ref())
+        written.contains(&(file.dev, file.inode)) || !copies::is_runtime_data(&file.path)
     };
     area.kind == Kind::Common || area.shared && area.file.as_ref().is_some_and(may_change)
 }
