@@ -10,6 +10,7 @@ use crate::home::warden::Warden;
 use crate::home::warden::link::{HostId, nodes};
 use crate::home::warden::migration::admission;
 use crate::home::warden::tree::{Process, Request, is_stopped, lineage, next_scan};
+use crate::image::copies;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::{procfs, tracked, unix};
 use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd, Weighed};
@@ -222,9 +223,9 @@ impl Warden {
                 self.tree
                     .update(pid, |it| it.set_remote_obstacle(host, why));
             }
-            FromHost::View { pid, tid, .. } => {
+            FromHost::View { pid, tid, fd } => {
                 // A host of an older release would never release the lease. It forwards instead.
-                let lent = false;
+                let lent = procfs::descriptor(pid, fd).is_ok_and(|it| copies::is_runtime_data(&it));
                 self.send_host(host, &ToHost::View { pid, tid, lent });
             }
             FromHost::Suspended { .. } => self.on_guest_suspended(host, pid),
