@@ -97,7 +97,7 @@ impl Guest {
             abi::SYS_RESTART_SYSCALL => return Ok(Action::error(EINTR)),
             abi::SYS_MREMAP => return self.mm.mremap(current, call),
             abi::SYS_MMAP | abi::SYS_MUNMAP => offer!(self.mm.unmap(current, call)?),
-            _ => {}
+            _ => offer!(self.mm.before_open(current, call)?),
         }
 
         // 5. Pending signals precede everything else.

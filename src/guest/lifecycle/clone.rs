@@ -307,7 +307,7 @@ fn fork_obstacle(
         Some("forks before its mapped files have been transferred")
     } else if task.fds().has_procfs() {
         Some("forks with its own /proc files open")
-    } else if !is_vfork && mm.release_unmapped(task)? {
+    } else if mm.release_unmapped(task)? {
         Some("forks with a leased copy of a mapped file")
     } else {
         mm.would_share_with_child(task, is_vfork)?

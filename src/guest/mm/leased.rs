@@ -7,13 +7,17 @@ use std::io;
 use std::ops::Range as Offsets;
 use std::time::{Duration, Instant};
 
+use crate::guest::host::Syscall;
 use crate::guest::mm::Memory;
-use crate::guest::task::{Current, FileStat, batched};
+use crate::guest::task::{Action, Current, FileStat, batched};
+use crate::image::areas;
 use crate::image::ranges::Range;
 use crate::migrate::deputy::listed::Given;
 use crate::sys::abi;
 use crate::sys::backing::Backing;
 use crate::sys::ids::Fd;
+use crate::sys::mem::word64;
+use crate::syscall::GuestMemory;
 use crate::wire::control::HomeFile;
 use crate::wire::ctl::{COPY_PRIVATE, COPY_SHARED, RELEASE_ALL, RELEASE_UNMAPPED, UNLEASED};
 
@@ -107,6 +111,50 @@ impl Memory {
             }
             return Ok(Some((version, FileStat::parse(stat))));
         }
+    }
+
+    /// Sends the process home before it opens a leased file for writing. That open would wait for
+    /// its own return, and could fail with `EAGAIN` or `EINTR`.
+    pub fn before_open(&self, current: &mut Current, call: &Syscall) -> io::Result<Option<Action>> {
+        const PATH_MAX: usize = 4096;
+        let cwd = abi::AT_FDCWD as u64;
+        let (directory, path, flags) = match (call.nr, call.args) {
+            _ if !self.may_have_leases => return Ok(None),
+            (abi::SYS_OPEN, [path, flags, ..]) => (cwd, path, flags),
+            (abi::SYS_OPENAT, [directory, path, flags, ..]) => (directory, path, flags),
+            (abi::SYS_OPENAT2, [directory, path, how, ..]) => {
+                let how = current.memory().read_vec(how, 8);
+                (directory, path, how.map_or(0, |how| word64(&how, 0)))
+            }
+            (abi::SYS_CREAT | abi::SYS_TRUNCATE, [path, ..]) => (cwd, path, abi::O_TRUNC),
+            _ => return Ok(None),
+        };
+        if flags & (abi::O_ACCMODE | abi::O_TRUNC) == 0 {
+            return Ok(None);
+        }
+        let Ok(path) = current.memory().read_cstr(path, PATH_MAX) else {
+            return Ok(None);
+        };
+        let args = [
+            Given::Word(directory),
+            Given::Text(&path),
+            Given::Room(FileStat::LEN),
+        ];
+        let results = current
+            .deputy()
+            .list(&[batched(abi::SYS_NEWFSTATAT, args)])?;
+        current.collect_signals()?;
+        let inode = match &results[..] {
+            [(0, stat)] if FileStat::parse(stat).is_regular() => FileStat::parse(stat).inode,
+            _ => return Ok(None),
+        };
+        let mut vmas = areas::areas(current.tid().0)?;
+        self.files.label_known(&mut vmas);
+        let is_mapped = vmas
+            .iter()
+            .flat_map(|it| &it.file)
+            .any(|it| it.inode == inode);
+        Ok(is_mapped.then_some(Action::GoHome("writes to a file that it has mapped")))
     }
 
     /// Releases the leases on files that the deputy no longer maps. Returns whether any remain.

@@ -13,6 +13,7 @@ use crate::home::mover::space::Space;
 use crate::home::mover::{FromMover, marks, register, resume, stubs};
 use crate::image::Moment;
 use crate::image::calls::Calls;
+use crate::image::copies;
 use crate::image::marks::Marks;
 use crate::image::pages::Got;
 use crate::image::ranges::{self, Range};
@@ -23,7 +24,7 @@ use crate::migrate::rounds::MOST_STAGES;
 use crate::migrate::source::FRAME_LIMIT;
 use crate::migrate::{fault, limit_silence, target};
 use crate::sys::pagemap::{Pagemap, Want};
-use crate::sys::{abi, advice, mem, tracked};
+use crate::sys::{abi, advice, mem, socket, tracked};
 use crate::wire::channel::{BIG, ROOM};
 use crate::wire::client::Client;
 use crate::wire::control::{Figures, Outcome};
@@ -296,6 +297,9 @@ impl Arrival {
             };
             // A warden that was killed learns nothing; the process goes on all the same.
             let _ = write_frame(warden, &told);
+            if !copies::to_lease(&self.meta.program.areas, |_| false).is_empty() {
+                let _ = await_lease_release(warden);
+            }
         }
         resume::resume(self.pid, &self.meta, deputies)
     }
@@ -401,6 +405,16 @@ impl Arrival {
 
 fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
+/// The process must not meet its own leases. The warden handles messages in order, so any reply
+/// shows that it has released them.
+fn await_lease_release(warden: &mut UnixStream) -> io::Result<()> {
+    write_frame(warden, &FromMover::Views(Vec::new()))?;
+    if socket::wait_readable(warden, std::time::Duration::from_secs(5))? {
+        let _: super::Leases = read_frame(warden, FRAME_LIMIT)?;
+    }
+    Ok(())
 }
 
 fn reserved(meta: &Meta) -> (u64, u64) {

@@ -137,11 +137,27 @@ static void executes_with_a_lease(void) {
     CHECK(!execl("/proc/self/exe", "copies", "write", NULL));
 }
 
+static void writes_without_blocking(void) {
+    t_migrate(2);
+    char *at = map("data", O_RDONLY, MAP_PRIVATE);
+    store("data", O_NONBLOCK, 2);
+    EQ(*at, 2);
+}
+
+static void vfork_child_writes(void) {
+    t_migrate(2);
+    volatile char *at = map("data", O_RDONLY, MAP_PRIVATE);
+    pid_t child = vfork();
+    if (!child)
+        store("data", O_NONBLOCK, 2), _exit(0);
+    CHECK(t_wait(child) == 0 && *at == 2);
+}
+
 int main(int argc, char **argv) {
     void (*cases[])(void) = {
         exits_with_a_lease, executes_with_a_lease, memfd_is_opened_through_proc, private_memfd_is_written,
         mapping_becomes_writable, file_changes_between_mappings, deleted_file_migrates, more_files_than_fds,
-        chosen_address_is_unmapped, orphan_is_recalled,
+        chosen_address_is_unmapped, orphan_is_recalled, writes_without_blocking, vfork_child_writes,
     };
     store("data", O_NONBLOCK, 1);
     for (int i = 0; argc == 1 && i < sizeof cases / sizeof *cases; i++) {
