@@ -154,6 +154,7 @@ impl Current<'_> {
     pub(super) fn wake_for_signal(&mut self) -> io::Result<()> {
         match *self.thread().phase() {
             _ if !self.has_deliverable() => return Ok(()),
+            Phase::Blocked(_, Wait::Lease) => return Ok(()),
             Phase::Blocked(
                 call,
                 Wait::Sleep(Sleep {
@@ -177,6 +178,7 @@ impl Current<'_> {
             return Ok(());
         };
         let result = match wait {
+            Wait::Lease => -ERESTARTNOINTR,
             Wait::Mailbox { restart } => restart,
             Wait::Sleep(sleep) => {
                 let left = sleep.until.saturating_duration_since(Instant::now());

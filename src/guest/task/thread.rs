@@ -60,6 +60,8 @@ pub struct Sleep {
 #[derive(Clone, Copy)]
 pub enum Wait {
     Sleep(Sleep),
+    /// Unused, but part of the published library.
+    Lease,
     Mailbox {
         restart: i64,
     },
