@@ -17,6 +17,7 @@ pub(super) fn send(
     len: u64,
     squeeze: Option<&mut Squeeze>,
 ) -> io::Result<u64> {
+    // No process is read.
     let mut sender = Sender::new(0, out, squeeze);
     if let Some(file) = file {
         sender.contents((0, len.next_multiple_of(PAGE)), &file, 0)?;

@@ -175,7 +175,7 @@ impl<'a, W: Write> Sender<'a, W> {
         let parts = std::mem::take(&mut self.parts);
         let wanted = std::mem::take(&mut self.fill);
         let read = parts.iter().filter(|part| part.source.is_read());
-        if wanted > 0 && self.read_inherited(read.clone()).unwrap_or(false) {
+        if wanted == 0 || self.read_inherited(read.clone()).unwrap_or(false) {
             return self.send(&parts);
         }
         let ranges: Vec<(u64, usize)> = read.map(|part| (part.addr, part.len)).collect();
