@@ -110,7 +110,7 @@ int main(int count, char **words) {
     assert(sbrk(-(uintptr_t)sbrk(0) % PAGE) != (void *)-1);
     for (int n = 0; n < AREAS; n++) {
         areas[n].pages = n == LARGE ? 400 : 8;
-        areas[n].at = n == HEAP ? sbrk(8 * PAGE) : mapped(areas[n].pages, n == OF_FILE ? open("/usr/bin/env", O_RDONLY) : -1);
+        areas[n].at = n == HEAP ? sbrk(8 * PAGE) : mapped(areas[n].pages, n == OF_FILE ? open("/lib64/ld-linux-x86-64.so.2", O_RDONLY) : -1);
     }
     assert(!madvise(areas[WIPED].at, 8 * PAGE, MADV_WIPEONFORK));
     memset(areas[LARGE].at, 7, areas[LARGE].pages * PAGE);
