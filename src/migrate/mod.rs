@@ -29,6 +29,7 @@ pub mod answers;
 pub mod deputy;
 pub mod fault;
 mod hand_over;
+pub(crate) mod incoming;
 pub(crate) mod inherited;
 pub mod ipc;
 pub(crate) mod libraries;

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use crate::home::checkpoint::members::has_children;
@@ -15,12 +14,11 @@ use crate::home::checkpoint::saved::unfinished::{Unfinished, place};
 use crate::home::checkpoint::saved::{Head, earlier, files, stamp};
 use crate::home::filter;
 use crate::home::interface::Settings;
-use crate::home::mover::capture::complete;
-use crate::home::mover::closed::Unprotected;
 use crate::home::mover::interrupted::begun::Begun;
-use crate::home::mover::seize::{self, Held, HeldThread};
+use crate::home::mover::process::{Process, Running, Stopped};
+use crate::home::mover::seize::{self, HeldThread};
 use crate::home::mover::stop::GoesOn;
-use crate::home::mover::{OutJob, Saving, out, sketch, stubs};
+use crate::home::mover::{OutJob, Saving, sketch, stubs};
 use crate::image::alarms::Alarms;
 use crate::image::attributes::coredump_filter;
 use crate::image::calls::Calls;
@@ -29,18 +27,16 @@ use crate::image::depot::put::Earlier;
 use crate::image::pending;
 use crate::image::replace::Besides;
 use crate::image::standing;
-use crate::image::{Area, HomeId, Kind, Program, Thread, alarms, areas, check};
+use crate::image::{Area, Kind, Program, Thread, alarms, areas, check};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
 use crate::migrate::rounds::{LITTLE, Next, Rounds};
 use crate::sys::regs::{NO_CALL, Regs, SYSCALL_LEN};
-use crate::sys::smaps::Noted;
 use crate::sys::{abi, procfs, room, unix};
 use crate::syscall::Resume;
 use crate::wire::client::Welcome;
 use crate::wire::control::After;
-use crate::wire::cpu::Cpu;
 use crate::wire::refusal::Refusal;
 
 /// Nobody ever hears it: the process has not left.
@@ -97,77 +93,148 @@ pub(super) fn try_save(
     warden: &mut UnixStream,
     welcome: &Welcome,
 ) -> Result<Attempt, Refusal> {
-    let pid = job.pid;
-    // As for a freeze: it is not the program that writes.
+    // Exceeding RLIMIT_FSIZE then counts as a full disk.
     unix::ignore_file_limit();
-    stubs::must_be_here(pid)?;
-    let before = areas::areas(pid)?;
-    if let Some(why) = check::why_not(pid, &before, job.filters) {
+    check_savable(job, saving)?;
+    if files_if_alone(job.pid, &[], saving)?.is_none() {
+        return Ok(Attempt::NeedsTree);
+    }
+    let mut checkpoint = Checkpoint::create(job, saving)?;
+    let mut running = Running::new(Process::new(job, welcome), warden, GoesOn::Another);
+    let mut memory = checkpoint.pre_copy(&mut running)?;
+    let mut stopped = running.stop(LOST, |_, _| Ok(()))?;
+    let Some(mut head) = checkpoint.describe(&mut stopped)? else {
+        seize::let_go(job.pid, stopped.threads);
+        return Ok(Attempt::NeedsTree);
+    };
+    let program = checkpoint.copy_last(&mut stopped, &mut memory)?;
+    checkpoint.record_files(&mut head, &program)?;
+    release(stopped, saving.then, || checkpoint.commit(head, &program))?;
+    Ok(Attempt::Saved)
+}
+
+/// Finds obstacles before the process is stopped.
+fn check_savable(job: &OutJob, saving: &Saving) -> Result<(), Refusal> {
+    stubs::must_be_here(job.pid)?;
+    if let Some(why) = check::why_not(job.pid, &areas::areas(job.pid)?, job.filters) {
         return Err(Refusal::lasting(why));
     }
-    // What cannot be kept is found before the process is stopped.
-    standing::check_credentials(pid)?;
-    omissions::check(&[pid], &saving.inherited)?;
-    if files_if_alone(pid, &[], saving)?.is_none() {
-        return Ok(Attempt::NeedsTree);
+    standing::check_credentials(job.pid)?;
+    omissions::check(&[job.pid], &saving.inherited)?;
+    Ok(())
+}
+
+/// A checkpoint that is being written. Its methods are the phases, in order.
+struct Checkpoint<'a> {
+    saving: &'a Saving,
+    record: Record,
+    file: Unfinished,
+    /// The earlier checkpoint that supplies unchanged pages.
+    base: Option<PathBuf>,
+    omissions: Omissions,
+}
+
+impl<'a> Checkpoint<'a> {
+    fn create(job: &OutJob, saving: &'a Saving) -> Result<Self, Refusal> {
+        let mut omissions = Omissions::of_job(&[job.pid], saving.private.is_some());
+        omissions.add_unknown_orphans(&[job.pid], job.filters);
+        fault::point("save.file")?;
+        let file = Unfinished::create(job.pid, &saving.file).map_err(file_error(saving))?;
+        let (earlier, base) = earlier(job.pid, &saving.settings)?.unzip();
+        Ok(Checkpoint {
+            saving,
+            record: Record::begin(&file.file, earlier).map_err(file_error(saving))?,
+            file,
+            base,
+            omissions,
+        })
     }
-    let mut omissions = Omissions::of_job(&[pid], saving.private.is_some());
-    omissions.add_unknown_orphans(&[pid], job.filters);
-    fault::point("save.file")?;
-    let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
-    let mut unfinished = Unfinished::create(pid, &saving.file).map_err(cannot)?;
-    let file = unfinished.file.try_clone()?;
-    let (earlier, at) = earlier(pid, &saving.settings)?.unzip();
-    let mut record = Record::begin(&file, earlier).map_err(cannot)?;
-    let goes_on = saving.then == After::GoesOn;
-    let mut begun = Begun::of_sleeps();
-    let watch = match goes_on && worthwhile(pid)? {
-        true => sketch::watch(pid, warden, &mut begun)?.map(Arc::new),
-        false => None,
-    };
-    let mut memory = Whole::new(pid, watch);
-    let noted = sketch::noted_early(pid)?;
-    let (needs, _) = out::needs(job, &welcome.cpu);
-    let id = || out::identity(job, welcome.address);
-    if goes_on {
-        let areas = || Ok(sketch::sketch(job, id()?, needs)?.program.areas);
+
+    /// Shortens the pause of a process that will continue afterwards.
+    fn pre_copy(&mut self, running: &mut Running) -> Result<Whole, Refusal> {
+        let process = running.process;
+        if self.saving.then != After::GoesOn {
+            return Ok(Whole::new(process.job.pid, None));
+        }
+        let mut memory = Whole::new(process.job.pid, running.track_writes()?);
+        running.read_vma_flags()?;
         rounds(
-            (&mut memory, &mut begun),
-            &mut record,
-            warden,
-            cannot,
-            areas,
+            (&mut memory, &mut running.interrupted),
+            &mut self.record,
+            running.warden,
+            file_error(self.saving),
+            || Ok(process.running_image(|_| ())?.program.areas),
         )?;
-        record.share_no_more();
+        self.record.share_no_more();
+        Ok(memory)
     }
-    let mut stopped = stop(job, (id()?, needs), warden, (begun, noted))?;
-    omissions::check(&[pid], &saving.inherited)?;
-    omissions.add_stopped(pid, &mut stopped.threads[0].deputy)?;
-    omissions.add_descriptors(&[pid], &saving.inherited);
-    let channels = Vec::from_iter(stopped.program.threads.iter().map(|it| it.channel_fd));
-    let Some(files) = files_if_alone(pid, &channels, saving)? else {
-        seize::let_go(pid, stopped.threads);
-        return Ok(Attempt::NeedsTree);
-    };
-    let (mut head, program) = read_last(&mut stopped, saving, files, &mut memory, &mut record)?;
-    head.omissions = omissions;
-    report_omissions(&mut head, &channels, saving)?;
-    record.add_unlinked(&head).map_err(cannot)?;
-    head.stamps = head.data_files().stamps()?;
-    stamp_copies(&mut head)?;
-    let finish = || -> Result<(), Refusal> {
+
+    /// Reads the state that a migration leaves at home. Returns `None` if the process must now be
+    /// saved as a tree.
+    fn describe(&mut self, stopped: &mut Stopped) -> Result<Option<Head>, Refusal> {
+        let (pid, saving) = (stopped.pid(), self.saving);
+        let (program, deputy) = (&stopped.image.program, &mut stopped.threads[0].deputy);
+        if program.areas.iter().any(|area| area.kind == Kind::Common) {
+            return Err(Refusal::lasting("it has shared anonymous memory"));
+        }
+        fault::point("save.image")?;
+        omissions::check(&[pid], &saving.inherited)?;
+        self.omissions.add_stopped(pid, deputy)?;
+        self.omissions.add_descriptors(&[pid], &saving.inherited);
+        let Some(files) = files_if_alone(pid, &channel_fds(program), saving)? else {
+            return Ok(None);
+        };
+        Ok(Some(Head {
+            standing: standing::of(deputy, pid, false)?,
+            omissions: std::mem::take(&mut self.omissions),
+            ..head(pid, saving, besides(pid, &program.threads, deputy)?, files)?
+        }))
+    }
+
+    fn copy_last(&mut self, stopped: &mut Stopped, memory: &mut Whole) -> Result<Program, Refusal> {
+        stopped.read_memory(|image, _| {
+            let sent = memory.send_last(&image.program, &mut self.record.memory());
+            sent.map_err(file_error(self.saving))
+        })?;
+        fault::point("save.read")?;
+        let mut program = std::mem::take(&mut stopped.image.program);
+        make_lasting(stopped.pid(), &mut program, self.saving.asked)?;
+        Ok(program)
+    }
+
+    fn record_files(&mut self, head: &mut Head, program: &Program) -> Result<(), Refusal> {
+        report_omissions(head, &channel_fds(program), self.saving)?;
+        self.record
+            .add_unlinked(head)
+            .map_err(file_error(self.saving))?;
+        head.stamps = head.data_files().stamps()?;
+        Ok(stamp_copies(head)?)
+    }
+
+    /// Completes the file and gives it its name.
+    fn commit(mut self, mut head: Head, program: &Program) -> Result<(), Refusal> {
         fault::point("save.rest")?;
-        let keep = |earlier: &File| match &at {
-            Some(at) => unfinished.keep(earlier, at),
+        let link_base = |earlier: &File| match &self.base {
+            Some(path) => self.file.keep(earlier, path),
             None => Err(io::ErrorKind::NotFound.into()),
         };
-        record.finish(&mut head, &program, keep).map_err(cannot)?;
+        self.record
+            .finish(&mut head, program, link_base)
+            .map_err(file_error(self.saving))?;
         head.data_files().sync()?;
         fault::point("save.written")?;
-        unfinished.finish(head.earlier.as_deref()).map_err(cannot)
-    };
-    stopped.release(pid, saving.then, finish)?;
-    Ok(Attempt::Saved)
+        self.file
+            .finish(head.earlier.as_deref())
+            .map_err(file_error(self.saving))
+    }
+}
+
+fn file_error(saving: &Saving) -> impl Fn(io::Error) -> Refusal {
+    |error| Refusal::lasting(format!("{}: {error}", saving.file))
+}
+
+fn channel_fds(program: &Program) -> Vec<i32> {
+    program.threads.iter().map(|it| it.channel_fd).collect()
 }
 
 /// Records the metadata of the files that a restart recreates.
@@ -211,87 +278,25 @@ pub(super) fn exit(thread: &mut HeldThread, status: u8) {
     let _ = thread.deputy.raw_call(abi::SYS_EXIT_GROUP, args);
 }
 
-/// A process that stands still; it runs on when its threads are let go.
-struct Stopped {
-    threads: Vec<HeldThread>,
-    program: Program,
-    since: Instant,
-}
-
-impl Stopped {
-    /// Resumes the process before `commit`, or stops or terminates it once that has succeeded.
-    fn release(
-        mut self,
-        pid: i32,
-        then: After,
-        commit: impl FnOnce() -> Result<(), Refusal>,
-    ) -> Result<(), Refusal> {
-        if then == After::GoesOn {
-            seize::let_go(pid, self.threads);
-            let stood = self.since.elapsed().as_micros();
-            log::info!("process {pid} was paused for {stood} us");
-            return commit();
-        }
-        commit()?;
-        match then.exit_status() {
-            Some(status) => exit(&mut self.threads[0], status),
-            None => unix::kill(pid, abi::SIGSTOP)?,
-        }
-        Ok(())
+/// Resumes the process before `commit`, or stops or terminates it once that has succeeded.
+fn release(
+    mut stopped: Stopped,
+    then: After,
+    commit: impl FnOnce() -> Result<(), Refusal>,
+) -> Result<(), Refusal> {
+    let pid = stopped.pid();
+    if then == After::GoesOn {
+        seize::let_go(pid, stopped.threads);
+        let pause = stopped.since.elapsed().as_micros();
+        log::info!("process {pid} was paused for {pause} us");
+        return commit();
     }
-}
-
-fn stop(
-    job: &OutJob,
-    whose: (HomeId, Cpu),
-    warden: &mut UnixStream,
-    (begun, noted): (Begun, Option<Vec<Noted>>),
-) -> Result<Stopped, Refusal> {
-    let since = Instant::now();
-    let Held { mut threads, areas } = seize::seize_as(
-        job.pid,
-        Vec::new(),
-        job.filters,
-        warden,
-        LOST,
-        begun,
-        GoesOn::Another,
-    )?;
-    let program = complete(job, whose, &mut threads, areas, noted)?.program;
-    if program.areas.iter().any(|area| area.kind == Kind::Common) {
-        return Err(Refusal::lasting("it has shared anonymous memory"));
+    commit()?;
+    match then.exit_status() {
+        Some(status) => exit(&mut stopped.threads[0], status),
+        None => unix::kill(pid, abi::SIGSTOP)?,
     }
-    fault::point("save.image")?;
-    Ok(Stopped {
-        threads,
-        program,
-        since,
-    })
-}
-
-/// Reads the attributes and the remaining memory of a stopped process.
-fn read_last(
-    stopped: &mut Stopped,
-    saving: &Saving,
-    files: Vec<files::OpenFile>,
-    memory: &mut Whole,
-    record: &mut Record,
-) -> Result<(Head, Program), Refusal> {
-    let (pid, program) = (memory.pid(), &stopped.program);
-    let deputy = &mut stopped.threads[0].deputy;
-    let head = Head {
-        standing: standing::of(deputy, pid, false)?,
-        ..head(pid, saving, besides(pid, &program.threads, deputy)?, files)?
-    };
-    let opened = Unprotected::open(pid, &program.areas, deputy)?;
-    let read = memory.send_last(program, &mut record.memory());
-    opened.close(deputy)?;
-    let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
-    read.map_err(cannot)?;
-    fault::point("save.read")?;
-    let mut program = std::mem::take(&mut stopped.program);
-    make_lasting(pid, &mut program, saving.asked)?;
-    Ok((head, program))
+    Ok(())
 }
 
 /// The earlier checkpoint from which this one has what is the same, and where it is. Of little memory there is none.

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write};
-use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
@@ -18,12 +17,12 @@ use crate::home::checkpoint::saved::tree::record::Record;
 use crate::home::checkpoint::saved::tree::{Member, Tree, restorable, under_way};
 use crate::home::checkpoint::saved::unfinished::Unfinished;
 use crate::home::interface::Settings;
-use crate::home::mover::capture::complete;
 use crate::home::mover::closed::Unprotected;
 use crate::home::mover::interrupted::begun::Begun;
+use crate::home::mover::process::Process;
 use crate::home::mover::seize::{self, Held};
 use crate::home::mover::stop::GoesOn;
-use crate::home::mover::{Other, OutJob, Saving, out, sketch, stubs};
+use crate::home::mover::{Other, OutJob, Saving, sketch, stubs};
 use crate::image::areas::MEMORY_DIR;
 use crate::image::copier::whole::Whole;
 use crate::image::depot::put::Intake;
@@ -34,7 +33,6 @@ use crate::sys::errno::gone;
 use crate::sys::{abi, connections, procfs, pty, room, tracked, unix};
 use crate::wire::client::Welcome;
 use crate::wire::control::After;
-use crate::wire::cpu::Cpu;
 use crate::wire::refusal::Refusal;
 
 /// How long it is tried to have all of them stand still: one may be making a process, or in a call that does not end at once.
@@ -64,7 +62,7 @@ pub(super) fn try_save(
         job,
         saving,
         others,
-        here: (welcome.address, welcome.cpu),
+        here: *welcome,
         record,
         parts: BTreeMap::new(),
         former: save::before(job.pid, &saving.settings).and_then(|path| Former::find(&path)),
@@ -135,7 +133,7 @@ struct Taking<'a> {
     job: &'a OutJob,
     saving: &'a Saving,
     others: &'a [Other],
-    here: (Ipv4Addr, Cpu),
+    here: Welcome,
     record: Record,
     /// Of those that have memory there already.
     parts: BTreeMap<i32, Part>,
@@ -450,9 +448,6 @@ impl<'a> Taking<'a> {
         written: &BTreeSet<(u64, u64)>,
     ) -> Result<Program, Refusal> {
         let job = self.job_of(pid);
-        let (address, cpu) = &self.here;
-        let (needs, _) = out::needs(&job, cpu);
-        let id = out::identity(&job, *address)?;
         let mut areas = std::mem::take(&mut held.areas);
         for area in areas.iter_mut().filter(|area| is_shared(area, written)) {
             let path = area.file.as_ref().map_or("", |file| &file.path);
@@ -461,7 +456,8 @@ impl<'a> Taking<'a> {
                 (area.kind, area.shared) = (Kind::Common, false);
             }
         }
-        Ok(complete(&job, (id, needs), &mut held.threads, areas, None)?.program)
+        let process = Process::new(&job, &self.here);
+        Ok(process.image(&mut held.threads, areas, None)?.program)
     }
 }
 

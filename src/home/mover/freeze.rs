@@ -1,26 +1,21 @@
-//! Freezing: the memory of a process at home goes to a file, and the process waits, holding the file, for somebody to bring it back.
+//! Freezes a process: writes its memory to a file, which the process holds open until it is thawed.
 
 use std::fs::File;
-use std::io::{self, Seek};
+use std::io;
 use std::os::unix::net::UnixStream;
 
-use crate::home::mover::capture::complete;
-use crate::home::mover::closed::Unprotected;
 use crate::home::mover::fits::Size;
-use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::job::outcome;
 use crate::home::mover::places::Places;
-use crate::home::mover::seize::{self, Held, HeldThread};
-use crate::home::mover::{Freeze, OutJob, out, park, register, stubs};
-use crate::image::copier;
-use crate::image::store::{self, Aim};
+use crate::home::mover::process::{Process, Running, Stopped};
+use crate::home::mover::stop::GoesOn;
+use crate::home::mover::{Freeze, OutJob, image_file, park, register, shared, stubs};
 use crate::image::{Area, Kind, Meta, check};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::fault;
 use crate::sys::{abi, advice, locked, nameless, procfs, tracked, unix};
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
-use crate::wire::frame::write_frame;
 use crate::wire::refusal::Refusal;
 
 /// Said when the process dies because nobody can bring it back.
@@ -46,16 +41,34 @@ fn try_freeze(
     warden: &mut UnixStream,
     client: &mut Client,
 ) -> Result<(), Refusal> {
-    let welcome = register(client)?;
-    let home = welcome.address;
-    // The limit of files' sizes is for the program's own files; here it is as good as a full disk.
+    let node = register(client)?;
+    // Exceeding RLIMIT_FSIZE then counts as a full disk.
     unix::ignore_file_limit();
-    if let Some(parked) = park::parked(job.pid)? {
-        return Ok(park::set_why(job.pid, &parked, order.why)?);
+    if let Some(frozen) = park::parked(job.pid)? {
+        return Ok(park::set_why(job.pid, &frozen, order.why)?);
     }
+    check_freezable(job)?;
+    let process = Process::new(job, &node);
+    fault::point("freeze.file")?;
+    let mut directories = Places::of(job.pid, process.id()?.uid, client)?;
+    let first = directories.next()?;
+
+    let mut stopped = Running::new(process, warden, GoesOn::Itself).stop(LOST, |_, _| Ok(()))?;
+    let file = write_image(&mut stopped, first, &mut directories)?;
+    let file = file.ok_or_else(|| no_space(job.pid, order))?;
+    block_handled_signals(&mut stopped)?;
+    pass_file(&mut stopped, &file, order)?;
+    // The process is frozen now, even if it keeps its memory.
+    if let Err(error) = release_memory(&mut stopped) {
+        log::info!("process {}: {error}", job.pid);
+    }
+    Ok(())
+}
+
+fn check_freezable(job: &OutJob) -> Result<(), Refusal> {
     stubs::must_be_here(job.pid)?;
-    let before = super::shared::areas_to_check(job.pid)?;
-    if let Some(why) = check::why_not(job.pid, &before, job.filters) {
+    let vmas = shared::areas_to_check(job.pid)?;
+    if let Some(why) = check::why_not(job.pid, &vmas, job.filters) {
         return Err(Refusal::lasting(why));
     }
     if !locked::ranges(job.pid)?.is_empty() {
@@ -63,98 +76,49 @@ fn try_freeze(
             "it has locked memory, which must not be written to disk",
         ));
     }
-    fault::point("freeze.file")?;
-    let id = out::identity(job, home)?;
-    let mut files = Places::of(job.pid, id.uid, client)?;
-    let file = files.next()?;
-    let begun = Begun::default();
-    let Held { mut threads, areas } =
-        seize::seize(job.pid, Vec::new(), job.filters, warden, LOST, begun)?;
-    let (needs, _) = out::needs(job, &welcome.cpu);
-    let meta = complete(job, (id, needs), &mut threads, areas, None)?;
-    fault::point("freeze.image")?;
-    let size = Size::of(job.pid, &meta.program.areas)?;
-    let opened = Unprotected::open(job.pid, &meta.program.areas, &mut threads[0].deputy)?;
-    let image = write_somewhere(job.pid, (&meta, &size), file, &mut files);
-    opened.close(&mut threads[0].deputy)?;
-    let image = image?.ok_or_else(|| no_space(job.pid, order))?;
-    still(&mut threads, &meta)?;
-    fault::point("freeze.park")?;
-    // Until this mover has ended nobody else deals with it.
-    nameless::have(&image)?;
-    park::park(job.pid, &mut threads, &image, order.why)?;
-    // It is frozen, whatever becomes of the rest.
-    if let Err(error) = fault::point("freeze.parked").and_then(|()| {
-        let deputy = &mut threads[0].deputy;
-        // From now on the file is the process: there is no way back to the memory that it had.
-        deputy.commit()?;
-        fault::point("freeze.drop")?;
-        for (held, thread) in threads.iter_mut().zip(&meta.program.threads) {
-            held.deputy.give_up_rseq(thread.rseq)?;
-        }
-        drop_memory(&mut threads[0].deputy, &meta)
-    }) {
-        log::info!("process {}: {error}", job.pid);
-    }
     Ok(())
 }
 
-/// Signals that have a handler wait in the kernel; those that end or stop the process do so.
-fn still(threads: &mut [HeldThread], meta: &Meta) -> io::Result<()> {
+fn write_image(
+    stopped: &mut Stopped,
+    first: Option<File>,
+    directories: &mut Places<'_>,
+) -> Result<Option<File>, Refusal> {
+    fault::point("freeze.image")?;
+    let size = Size::of(stopped.pid(), &stopped.image.program.areas)?;
+    stopped.read_memory(|image, _| Ok(image_file::write(image, &size, first, directories)?))
+}
+
+/// Signals with a handler stay pending. The others have their usual effect.
+fn block_handled_signals(stopped: &mut Stopped) -> io::Result<()> {
+    let program = &stopped.image.program;
     let handled = (1..)
-        .zip(&meta.program.actions)
+        .zip(&program.actions)
         .filter(|(_, action)| ![abi::SIG_DFL, abi::SIG_IGN].contains(&action[0]))
         .fold(0, |mask, (signo, _)| mask | abi::bit(signo));
-    for (held, thread) in threads.iter_mut().zip(&meta.program.threads) {
+    for (held, thread) in stopped.threads.iter_mut().zip(&program.threads) {
         held.deputy.set_mask(handled | thread.mask)?;
     }
     Ok(())
 }
 
-/// Writes the image to the first file that has room, beginning with `file`; `None`: there is no other.
-fn write_somewhere(
-    pid: i32,
-    (meta, size): (&Meta, &Size),
-    mut file: Option<File>,
-    files: &mut Places<'_>,
-) -> Result<Option<File>, Refusal> {
-    while let Some(at) = file {
-        match write(pid, meta, size, &at) {
-            Ok(()) => return Ok(Some(at)),
-            Err(error) if is_full(&error) => file = next(files, pid),
-            Err(error) => return Err(error.into()),
-        }
+fn pass_file(stopped: &mut Stopped, file: &File, order: Freeze) -> Result<(), Refusal> {
+    fault::point("freeze.park")?;
+    // This lock excludes other movers until the file is closed.
+    nameless::have(file)?;
+    park::park(stopped.pid(), &mut stopped.threads, file, order.why)
+}
+
+/// Gives up rollback first: afterwards only the file has the process's memory.
+fn release_memory(stopped: &mut Stopped) -> io::Result<()> {
+    let Stopped { image, threads, .. } = stopped;
+    fault::point("freeze.parked")?;
+    threads[0].deputy.commit()?;
+    fault::point("freeze.drop")?;
+    for (held, thread) in threads.iter_mut().zip(&image.program.threads) {
+        held.deputy.give_up_rseq(thread.rseq)?;
     }
-    Ok(None)
-}
-
-/// Another directory, after one was full; what cannot be used is as good as full.
-fn next(files: &mut Places<'_>, pid: i32) -> Option<File> {
-    files.next().unwrap_or_else(|error| {
-        log::info!("process {pid}: {error}");
-        None
-    })
-}
-
-/// Writes the image: as fast as can be, or, where there is no space for that, as small.
-fn write(pid: i32, meta: &Meta, size: &Size, file: &File) -> io::Result<()> {
-    let mut full = io::Error::from(io::ErrorKind::StorageFull);
-    for aim in size.ways(nameless::room(file)) {
-        file.set_len(0)?;
-        { file }.rewind()?;
-        match write_by(*aim, pid, meta, file) {
-            Err(error) if is_full(&error) => full = error,
-            result => return result,
-        }
-    }
-    Err(full)
-}
-
-fn write_by(aim: Aim, pid: i32, meta: &Meta, file: &File) -> io::Result<()> {
-    let mut writer = store::Writer::new(file, store::FROZEN, aim)?;
-    write_frame(&mut writer, meta)?;
-    copier::send_own(pid, meta, &mut writer)?;
-    writer.finish()
+    drop_memory(&mut threads[0].deputy, image)
 }
 
 fn is_own(area: &Area) -> bool {
@@ -201,13 +165,6 @@ pub fn drop_memory(deputy: &mut Deputy, meta: &Meta) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-fn is_full(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
-    )
 }
 
 /// There is no space anywhere: what becomes of the process then.

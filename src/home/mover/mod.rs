@@ -1,6 +1,7 @@
 //! One move that touches home, in a process of its own: it may be killed at any moment without loss to the program. Where memory is still to
 //! follow one that runs elsewhere already (late memory), another one sends the rest.
 
+mod arrival;
 pub mod back;
 pub(super) mod capture;
 pub mod closed;
@@ -9,6 +10,7 @@ mod fits;
 pub(super) mod follow;
 pub(super) mod freeze;
 mod holds;
+mod image_file;
 pub mod interrupted;
 pub(super) mod job;
 mod joins;
@@ -18,6 +20,7 @@ mod marks;
 pub mod out;
 pub mod park;
 mod places;
+pub(super) mod process;
 pub mod reconcile;
 pub mod resume;
 pub mod seize;

@@ -1,4 +1,4 @@
-//! The end of a freeze: the memory comes back from the file, and the process goes on at home.
+//! Thaws a frozen process: restores its memory from its file, and resumes it at home.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -6,10 +6,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 
-use crate::home::mover::back::Arrival;
+use crate::home::mover::arrival::{Arrival, Vdso};
 use crate::home::mover::freeze::drop_memory;
 use crate::home::mover::park::{self, Parked};
-use crate::image::{Meta, pages, store};
+use crate::image::{Meta, store};
 use crate::migrate::deputy::{Deputy, StubFrame};
 use crate::migrate::fault;
 use crate::migrate::source::FRAME_LIMIT;
@@ -73,18 +73,21 @@ fn try_thaw(pid: i32, parked: &Parked, mut file: File) -> io::Result<()> {
     let mut reader = store::Reader::new(file, store::FROZEN)?;
     let meta: Meta = read_frame(&mut reader, FRAME_LIMIT)?;
     let mut deputies = deputies(pid, parked, &meta)?;
-    let mut arrival = Arrival::new(pid, meta.clone())?;
+    meta.check()?;
+    let mut arrival = Arrival::new(pid, meta, None)?;
+    arrival.check_files()?;
     let brought = fault::point("thaw.pages")
-        .and_then(|()| pages::receive(&mut reader, &mut |addr, got| arrival.got(addr, got)))
+        .and_then(|()| arrival.receive(&mut reader))
         .and_then(|()| fault::point("thaw.resume"));
     if let Err(error) = brought {
-        if let Err(error) = drop_memory(&mut deputies[0], &meta) {
+        if let Err(error) = drop_memory(&mut deputies[0], &arrival.meta) {
             log::info!("process {pid}: {error}");
         }
         return Err(error);
     }
     let end = park::take(pid, parked.fds[1])?;
-    arrival.finish(deputies, None)?;
+    arrival.restore(&mut deputies, Vdso::FromImage)?;
+    arrival.resume(deputies)?;
     has_left(end)
 }
 
