@@ -9,6 +9,7 @@ use crate::applets::cluster;
 use crate::applets::common::{fail, parse};
 use crate::wire::again::with_mosd;
 use crate::wire::control::{FromMosd, NodeInfo, ToMosd};
+use crate::wire::load::Load;
 
 pub fn command() -> Command {
     Command::new("nproc")
@@ -39,6 +40,17 @@ pub struct Cpus {
 
 impl Cpus {
     pub fn query() -> io::Result<Cpus> {
+        Cpus::with_memory(None)
+    }
+
+    /// Counts only as many CPUs of a node as it has free memory for, at `needs_mb` each.
+    pub fn with_memory(needs_mb: Option<u32>) -> io::Result<Cpus> {
+        let usable = |(load, _): (Load, _)| {
+            // Placement keeps a twentieth in reserve.
+            let room_mb = load.mem_free.saturating_sub(load.mem_total.div_ceil(20));
+            let fitting = needs_mb.and_then(|mb| room_mb.checked_div(mb));
+            u32::from(load.cpus.max(1)).min(fitting.unwrap_or(u32::MAX))
+        };
         with_mosd(|mut client| {
             let status = cluster::status(&mut client)?;
             let FromMosd::World { own, .. } = client.ask(&ToMosd::World)? else {
@@ -52,11 +64,8 @@ impl Cpus {
                 .filter(|node| node.name != status.me.name && node.alive && node.trouble.is_none())
                 .filter_map(|node| node.load.filter(|(load, _)| !load.blocked()));
             Ok(Cpus {
-                home: status
-                    .me
-                    .load
-                    .map_or(1, |(load, _)| load.cpus.max(1).into()),
-                remote: remote.map(|(load, _)| u32::from(load.cpus)).sum(),
+                home: status.me.load.map_or(1, usable),
+                remote: remote.map(usable).sum(),
             })
         })
     }

@@ -132,7 +132,7 @@ impl JobOptions {
     /// Applies `--workers` or `-b` to the environment.
     pub(super) fn export_workers(&self, options: &mut Options) -> io::Result<()> {
         match self.workers {
-            Some(workers) => leave_wrapper(options).and_then(|()| workers.export()),
+            Some(workers) => leave_wrapper(options).and_then(|()| workers.export(options.needmem)),
             None if options.start == Location::Best && !self.is_batch_job() => {
                 leave_wrapper(options).map(|()| workers::export_fast_queues())
             }

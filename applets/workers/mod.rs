@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use crate::applets::nproc::Cpus;
 use crate::config::{Disabled, Feature};
-use crate::home::program::WORKERS;
+use crate::home::program::{WORKERS, set_parent_of_workers};
 use crate::sys::launch::set_variable;
 
 /// Variables that set a number of processes, and the text before the number. make reads
@@ -38,11 +38,11 @@ pub enum Workers {
 
 impl Workers {
     /// Changes the environment that the job will inherit.
-    pub fn export(self) -> io::Result<()> {
+    pub fn export(self, needs_mb: Option<u32>) -> io::Result<()> {
         let outer = inherited();
         let count = match (self, outer) {
             (Workers::Exactly(count), _) | (_, Some(count)) => count.get(),
-            (Workers::OnePerCpu, None) => Cpus::query()?.total(),
+            (Workers::OnePerCpu, None) => Cpus::with_memory(needs_mb)?.total().max(1),
         };
         set_variable(WORKERS, Some(count.to_string().as_ref()));
         for (name, prefix) in VARIABLES {
@@ -53,6 +53,7 @@ impl Workers {
                 set_variable(name, value.as_ref().map(AsRef::as_ref));
             }
         }
+        set_parent_of_workers();
         export_python_hook()
     }
 }

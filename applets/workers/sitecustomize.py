@@ -1,4 +1,5 @@
-"""Sizes Python's process pools for `mosrun --workers`, and loads the fast path for their queues.
+"""Sizes Python's process pools for `mosrun --workers`, announces their workers, and loads the
+fast path for their queues.
 
 os.cpu_count() is not changed, because libraries size their thread pools by it. Each pool's default
 is replaced instead, when the program imports its module.
@@ -13,6 +14,78 @@ import sys
 DIRECTORY = os.path.dirname(__file__)
 # A barrier has a party for each CPU, so even a nested pool needs that many processes.
 has_full_barrier = False
+# The values of home::program::Announcement.
+PARENT, FORKED, SPAWNED, FINISHED = range(1, 5)
+WORKER_FUNCTIONS = ".pool.worker", ".process._process_worker", ".process_executor._process_worker"
+WORKER_ARGUMENT = "--mos-worker"
+# Pools that follow each other within this many seconds are left to measurement.
+MIN_POOL_INTERVAL = 0.5
+is_starting_worker = False
+
+
+def announce(what):
+    """A worker's announcement returns on the node that it is placed on."""
+    try:
+        os.open("/proc/self/mospool", os.O_CREAT, what)
+    except OSError:  # It always fails.
+        pass
+
+
+def patch_process(module):
+    from time import monotonic
+
+    cls, last_pool = module.BaseProcess, [float("-inf")]
+    start, bootstrap = cls.start, cls._bootstrap
+
+    def is_lasting_worker(process):
+        target, args = getattr(process, "_target", None), getattr(process, "_args", ())
+        if type(target) is not type(start):
+            return False
+        name = "%s.%s" % (target.__module__, target.__name__)
+        if not name.endswith(WORKER_FUNCTIONS) or not args or not hasattr(args[0], "_reader"):
+            return False
+        queue, now = args[0], monotonic()
+        if not hasattr(queue, "_mos_is_lasting"):
+            max_tasks = "loky" not in name and len(args) > 4 and args[4]
+            queue._mos_is_lasting = not max_tasks and now - last_pool[0] > MIN_POOL_INTERVAL
+            last_pool[0] = now
+        return queue._mos_is_lasting
+
+    def start_and_announce(self):
+        global is_starting_worker
+        is_starting_worker = is_lasting_worker(self)
+        if is_starting_worker:
+            self._mos_is_worker = True
+            announce(PARENT)
+        return start(self)
+
+    def bootstrap_where_placed(self, *args, **kwargs):
+        if "_mos_is_worker" not in vars(self):
+            return bootstrap(self, *args, **kwargs)
+        announce(FORKED)
+        try:
+            return bootstrap(self, *args, **kwargs)
+        finally:
+            announce(FINISHED)
+
+    cls.start, cls._bootstrap = start_and_announce, bootstrap_where_placed
+
+
+def patch_spawn(module):
+    """A spawned worker announces itself before it imports the program."""
+    command = module.get_command_line
+    module.get_command_line = lambda **kwargs: command(**kwargs) + [WORKER_ARGUMENT] * is_starting_worker
+
+
+def patch_helper(cls, name):
+    """Keeps a helper process from being taken for a worker."""
+    method = getattr(cls, name)
+
+    def announce_and_call(*args, **kwargs):
+        announce(PARENT)
+        return method(*args, **kwargs)
+
+    setattr(cls, name, announce_and_call)
 
 
 def is_worker():
@@ -144,6 +217,15 @@ PATCHES = {
     "dask.multiprocessing": patch_dask,
     "distributed.deploy.local": patch_local_cluster,
 }
+ANNOUNCERS = {
+    "multiprocess.process": patch_process,
+    "multiprocessing.process": patch_process,
+    "multiprocessing.spawn": patch_spawn,
+    "multiprocessing.managers": lambda it: patch_helper(it.BaseManager, "start"),
+    "multiprocessing.pool": lambda it: patch_helper(it.Pool, "_setup_queues"),
+    "concurrent.futures.process": lambda it: patch_helper(it._SafeQueue, "__init__"),
+    "joblib.executor": lambda it: patch_helper(it, "get_memmapping_executor"),
+}
 QUEUE_MODULES = {
     "concurrent.futures.process",
     "joblib.externals.loky.backend.queues",
@@ -206,7 +288,7 @@ class Finder:
         self.count = count
 
     def find_spec(self, name, path=None, target=None):
-        if name not in QUEUE_MODULES and not (self.count and name in PATCHES):
+        if name not in QUEUE_MODULES and name not in ANNOUNCERS and not (self.count and name in PATCHES):
             return None
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
             spec = hasattr(finder, "find_spec") and finder.find_spec(name, path, target)
@@ -221,6 +303,11 @@ def patch(module, count):
     if module.__name__ in QUEUE_MODULES and has_fast_queues():
         patch_queues(module)
     try:
+        if module.__name__ in ANNOUNCERS:
+            ANNOUNCERS[module.__name__](module)
+    except AttributeError:  # Its workers are placed by their measured CPU time.
+        pass
+    try:
         if count and module.__name__ in PATCHES:
             PATCHES[module.__name__](module, count)
     except AttributeError as error:
@@ -231,7 +318,7 @@ def patch(module, count):
 def install(count):
     sys.meta_path.insert(0, Finder(count))
     # A .pth file may have imported some already.
-    for name in (PATCHES.keys() | QUEUE_MODULES) & sys.modules.keys():
+    for name in (PATCHES.keys() | ANNOUNCERS.keys() | QUEUE_MODULES) & sys.modules.keys():
         patch(sys.modules[name], count)
 
 
@@ -256,5 +343,8 @@ def worker_count():
 
 
 if sys.version_info >= (3, 6):
+    words = getattr(sys, "argv", [])
+    if words[-1:] == [WORKER_ARGUMENT] or words[1:2] == ["--process-name"] and "LokyProcess" in str(words):
+        announce(SPAWNED)
     install(worker_count())
 import_hidden_module()

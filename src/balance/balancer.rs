@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use super::links::Links;
 use super::model::{Costs, MEMORY_RESERVE, Process, Site};
+use super::pools::Pools;
 use super::promises::{Answer, Ask, Promises};
 use super::sharing::Sharing;
 use super::stream::Stream;
@@ -13,8 +14,12 @@ use crate::wire::refusal::Retry;
 
 mod starting;
 
-/// Questions that are open, and moves that are under way, at most.
-const MAX_OPEN: usize = 8;
+/// The most transfer time, in seconds, of the migrations in progress. All share this node's uplink.
+const MAX_BACKLOG_S: f64 = 4.0;
+/// The least that one of them counts, for the CPU time that it takes.
+const MIN_TRANSFER_S: f64 = 0.02;
+/// This many are allowed whatever their size, because the link may be faster than assumed.
+const MIN_CONCURRENT: usize = 4;
 /// After it has said that it takes none from there, a node is not asked again for so many milliseconds.
 const SHUT: Time = 10_000;
 /// A question without answer is given up after so many milliseconds.
@@ -114,6 +119,9 @@ pub struct Balancer {
     shut: HashMap<(Ipv4Addr, Ipv4Addr), Time>,
     /// What nodes have said lately when they were asked for programs of this node.
     heard: HashMap<Ipv4Addr, Heard>,
+    /// The transfer time of each process that was considered for leaving.
+    transfers: HashMap<u64, f64>,
+    pub(crate) pools: Pools,
     stream: Stream,
     /// An input, which the caller keeps current.
     pub(crate) sharing: Sharing,
@@ -133,6 +141,8 @@ impl Balancer {
             resting: HashMap::new(),
             shut: HashMap::new(),
             heard: HashMap::new(),
+            transfers: HashMap::new(),
+            pools: Pools::default(),
             stream: Stream::default(),
             sharing: Sharing::default(),
             last: 0,
@@ -183,12 +193,17 @@ impl Balancer {
         }
         let mut here = self.expected(here);
         let mut view: Vec<Site> = view.to_vec();
+        for process in processes {
+            self.pools
+                .on_seen(process.id, here.node, !process.movable, now);
+        }
         let mut candidates: Vec<&Process> = processes
             .iter()
-            .filter(|process| self.may_move(process))
+            .filter(|process| self.may_move(process, &here))
+            .filter(|it| swaps(&here) || !self.pools.is_settling(it.id, here.node, now))
             .collect();
         let mut asking = Vec::new();
-        while self.asked.len() + self.leaving.len() < MAX_OPEN {
+        while self.transfers.len() < MIN_CONCURRENT || self.backlog_s() < MAX_BACKLOG_S {
             let Some((at, to)) = self.best(&here, &candidates, &view) else {
                 break;
             };
@@ -198,6 +213,10 @@ impl Balancer {
                 .least_worth(self.worth_here(&here), &here, process, &place)
                 .max(place.worth(0.0) * AS_REPORTED);
             asking.push(self.ask(Subject::Move(process.id), &place, process, least, now));
+            let sent_mb = self.sharing.towards(process, place.node).memory;
+            let seconds = sent_mb / self.links.costs(place.node, self.costs).move_mb_per_s;
+            self.transfers
+                .insert(process.id, seconds.max(MIN_TRANSFER_S));
             view[to].running += process.demand;
             view[to].mem_free -= self.sharing.towards(process, place.node).size();
             here.running -= process.demand;
@@ -206,7 +225,11 @@ impl Balancer {
         asking
     }
 
-    fn may_move(&self, process: &Process) -> bool {
+    fn backlog_s(&self) -> f64 {
+        self.transfers.values().sum()
+    }
+
+    fn may_move(&self, process: &Process, here: &Site) -> bool {
         let asked = self
             .asked
             .iter()
@@ -215,7 +238,7 @@ impl Balancer {
             || self.leaving.contains_key(&process.id)
             || self.resting.contains_key(&process.id);
         let least_cost = self.costs.of_moving(self.sharing.freed_by(process));
-        process.movable && !busy && process.stayed >= STAY_FACTOR * least_cost
+        process.movable && !busy && process.stayed >= min_stay(process, here, least_cost)
     }
 
     /// What one of the processes is worth at this node; next to nothing when memory is exhausted.
@@ -243,11 +266,14 @@ impl Balancer {
         let short = MEMORY_RESERVE * here.mem_total - here.mem_free;
         // Logarithms are taken once, however many processes there are.
         let stay = self.worth_here(here);
+        let backlog_s = self.backlog_s();
         let worths: Vec<f64> = view.iter().map(|place| place.worth(0.0)).collect();
         let mut best: Option<((bool, f64), usize, usize)> = None;
         for (at, process) in candidates.iter().enumerate() {
             for (to, place) in view.iter().enumerate() {
-                let Some(mut gain) = self.gain((here, stay), process, (place, worths[to])) else {
+                let Some(mut gain) =
+                    self.gain((here, stay), process, (place, worths[to]), backlog_s)
+                else {
                     continue;
                 };
                 let mut suffices = false;
@@ -276,19 +302,19 @@ impl Balancer {
         (here, stay): (&Site, f64),
         process: &Process,
         (place, go): (&Site, f64),
+        backlog_s: f64,
     ) -> Option<f64> {
         let swapping = swaps(here);
         if !swapping && self.links.affects(process, place) {
             let may = process.demand >= LEAST_DEMAND
                 && place.node != here.node
                 && self.takes(place, process);
-            let concurrent = self.asked.len() + self.leaving.len();
             return self
                 .links
                 .gain(
                     &self.sharing.towards(process, place.node),
                     (here, place),
-                    concurrent,
+                    backlog_s,
                 )
                 .filter(|_| may);
         }
@@ -301,7 +327,7 @@ impl Balancer {
         }
         let memory = self.sharing.towards(process, place.node).memory;
         let cost = self.costs.of_moving(memory);
-        if process.stayed < STAY_FACTOR * cost {
+        if process.stayed < min_stay(process, here, cost) {
             return None;
         }
         let left = process.left();
@@ -430,6 +456,10 @@ impl Balancer {
         self.heard.retain(|_, heard| heard.until > now);
         let is_start = |open: &Open| matches!(open.what, Subject::Start(_));
         self.asked.retain(|open| open.until > now || is_start(open));
+        self.transfers.retain(|id, _| {
+            self.leaving.contains_key(id)
+                || self.asked.iter().any(|it| it.what == Subject::Move(*id))
+        });
     }
 
     /// Forgets what is no longer valid; what has waited for an answer in vain.
@@ -438,6 +468,15 @@ impl Balancer {
         let lost = late.map(|open| open.what).collect();
         self.forget(now);
         lost
+    }
+}
+
+/// The seconds for which a process must have been here before a migration that takes `cost`. A pause
+/// costs it less where it gets only a share of a CPU.
+fn min_stay(process: &Process, here: &Site, cost: f64) -> f64 {
+    match process.home == here.node {
+        true => STAY_FACTOR * cost * here.rate(-1.0) / here.speed,
+        false => STAY_FACTOR * cost,
     }
 }
 

@@ -31,6 +31,9 @@ const MAX_DOUBLINGS: u32 = 6;
 /// The load per CPU from which a node counts as busy.
 const BUSY: f64 = 0.75;
 
+/// The run time that is assumed for a job that has no prediction.
+const TYPICAL_JOB_S: f64 = 10.0;
+
 /// The path from this node to another.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Link {
@@ -69,6 +72,7 @@ pub(crate) struct Links {
     uncertain: HashSet<u64>,
     /// How often a process has left home over a slow link, and when it may do so again.
     departures: HashMap<u64, (u32, Time)>,
+    deterred: HashSet<u64>,
     /// When this node last had spare CPU time.
     idle_at: Time,
     now: Time,
@@ -112,6 +116,26 @@ impl Links {
         }
     }
 
+    /// Whether a process has left over a slow link so recently that it may not leave again.
+    pub(crate) fn is_held(&self, process: u64) -> bool {
+        self.departures
+            .get(&process)
+            .is_some_and(|it| self.now < it.1)
+    }
+
+    /// Sets the processes that may not leave over a slow link, because a sibling has returned.
+    pub(crate) fn set_deterred(&mut self, processes: HashSet<u64>) {
+        self.deterred = processes;
+    }
+
+    /// The `speed` of `node` for a typical job of `home`, its start included. Between two other
+    /// nodes, the path is taken to be slow if this node has a slow link to only one.
+    pub(crate) fn speed_for(&self, home: Ipv4Addr, node: Ipv4Addr, speed: u32) -> u32 {
+        let link = self.get(home).xor(self.get(node));
+        let start_s = link.map_or(0.0, |it| it.forwarding_s(START_TRIPS, 0.0));
+        (f64::from(speed) * TYPICAL_JOB_S / (TYPICAL_JOB_S + start_s)) as u32
+    }
+
     pub(super) fn on_failure(&mut self, process: u64) {
         self.departures.remove(&process);
     }
@@ -121,13 +145,13 @@ impl Links {
         self.slow.contains_key(&to.node) || self.slow.contains_key(&process.home)
     }
 
-    /// The seconds that a process gains by migrating, if it should. `concurrent` other migrations
-    /// share the bandwidth.
+    /// The seconds that a process gains by migrating, if it should. Other migrations occupy the
+    /// uplink for `backlog_s`.
     pub(super) fn gain(
         &self,
         process: &Process,
         (here, to): (&Site, &Site),
-        concurrent: usize,
+        backlog_s: f64,
     ) -> Option<f64> {
         let (leaves, returns) = (process.home == here.node, process.home == to.node);
         let to_home = self.get(process.home).unwrap_or(Link::LOCAL);
@@ -135,7 +159,7 @@ impl Links {
             mb_per_s: Costs::default().move_mb_per_s,
             ..Link::LOCAL
         });
-        let cost = link.migration_s(process.memory * (1 + concurrent) as f64);
+        let cost = link.migration_s(process.memory) + backlog_s;
         let pause = link.migration_s(0.0);
         let min_stay = match self.uncertain.contains(&process.id) {
             _ if returns => OBSERVATION_S,
@@ -143,10 +167,7 @@ impl Links {
             true => (cost + OBSERVATION_S + pause) / TOLERANCE,
             false => cost.max(pause / TOLERANCE - (cost - pause)),
         };
-        let is_held = self
-            .departures
-            .get(&process.id)
-            .is_some_and(|it| self.now < it.1);
+        let is_held = self.is_held(process.id) || self.deterred.contains(&process.id);
         if process.stayed < min_stay || leaves && is_held {
             return None;
         }

@@ -11,6 +11,7 @@ mod balancer;
 mod freezing;
 mod links;
 mod model;
+mod pools;
 mod promises;
 mod sharing;
 mod stream;

@@ -18,9 +18,15 @@ pub(crate) struct Sharing {
     members: HashMap<u64, (Group, f64)>,
     /// The most megabytes of each group that were sent to each node.
     copies: HashMap<(Group, Ipv4Addr), f64>,
+    /// The megabytes of each process's mapped files that this node has not sent yet.
+    unsent_files: HashMap<u64, f64>,
 }
 
 impl Sharing {
+    pub(crate) fn add_unsent_files(&mut self, id: u64, megabytes: f64) {
+        self.unsent_files.insert(id, megabytes);
+    }
+
     /// Adds a process, with the node that it has left or is leaving for.
     pub(crate) fn add(
         &mut self,
@@ -43,7 +49,11 @@ impl Sharing {
             .filter(|_| node != process.home);
         let present =
             member.and_then(|(group, shared)| Some(self.copies.get(&(*group, node))?.min(*shared)));
-        discounted(process, present)
+        let mut charged = discounted(process, present);
+        if node != process.home {
+            charged.memory += self.unsent_files.get(&process.id).unwrap_or(&0.0);
+        }
+        charged
     }
 
     /// The megabytes that its departure is expected to free.

@@ -14,6 +14,7 @@ use crate::home::habits;
 use crate::home::interface::{INSIDE, PRIVATE, Settings};
 use crate::home::mover::start::no_way;
 use crate::home::private::{self, Directories};
+use crate::home::program::{Announcement, is_parent_of_workers};
 use crate::home::program::{WORKERS, of_32_bits};
 use crate::home::{bound, interception};
 use crate::sys::abi::EHOSTDOWN;
@@ -295,6 +296,7 @@ fn resolve(
 ) -> io::Result<Option<Ipv4Addr>> {
     let name = match &options.start {
         Location::Home => return Ok(None),
+        Location::Best if is_parent_of_workers() => return Ok(None),
         Location::Best => return best(options, needs, client).map(Some),
         Location::Node(name) => name,
     };
@@ -372,6 +374,7 @@ fn inside(options: &Options) -> io::Result<()> {
     // A warden of an earlier release lacks this setting.
     let keeps_node = matches!(options.start, Location::Node(_));
     let _ = interface_open("moskeepnode", 1, keeps_node.into());
+    announce_workers(options);
     let wanted = options
         .portable
         .filter(|wanted| *wanted != bound::inherited());
@@ -395,6 +398,13 @@ fn inside(options: &Options) -> io::Result<()> {
         interface_open(name, 1, i64::from(number)).map_err(not_started)?;
     }
     Ok(())
+}
+
+fn announce_workers(options: &Options) {
+    if options.start == Location::Best && is_parent_of_workers() {
+        // It always fails.
+        let _ = interface_open(Announcement::NAME, 1, Announcement::Job as i64);
+    }
 }
 
 /// The warden has said why.
@@ -512,7 +522,10 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
         say_if_long(&ours, || node.to_string());
     }
     match read_frame(&mut ours, 1 << 16)? {
-        Ready::Yes => Ok(ours),
+        Ready::Yes => {
+            announce_workers(options);
+            Ok(ours)
+        }
         Ready::No(why) => Err(io::Error::other(why)),
     }
 }

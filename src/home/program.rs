@@ -6,6 +6,7 @@ use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Where it looks if there is no `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/bin:/bin:/usr/bin";
@@ -18,6 +19,47 @@ const ELF_OF_32_BITS: &[u8] = b"\x7fELF\x01";
 pub(crate) const WORKERS: &str = "MOS_WORKERS";
 /// The `argv[0]` with which this binary runs a [`Tool`].
 pub(crate) const TOOL_WRAPPER: &str = "mos-tool";
+
+/// What a process tells its warden about pools: the mode with which it opens [`Announcement::NAME`]
+/// in `/proc/self`. `applets/workers/sitecustomize.py` has the same numbers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Announcement {
+    /// The job runs under `--workers`.
+    Job = 0,
+    /// Those of its children that are workers will say so.
+    Parent = 1,
+    /// It is a worker, and waits until it is placed.
+    Forked = 2,
+    Spawned = 3,
+    /// Its pool has no more tasks.
+    Finished = 4,
+}
+
+impl Announcement {
+    pub(crate) const NAME: &str = "mospool";
+
+    pub(crate) fn of(value: u64) -> Option<Announcement> {
+        let all = [
+            Self::Job,
+            Self::Parent,
+            Self::Forked,
+            Self::Spawned,
+            Self::Finished,
+        ];
+        all.into_iter().find(|it| *it as u64 == value)
+    }
+}
+
+/// The pid of the mosrun that was given `--workers`. The commands of a list have other pids.
+static PARENT_OF_WORKERS: AtomicU32 = AtomicU32::new(0);
+
+pub(crate) fn set_parent_of_workers() {
+    PARENT_OF_WORKERS.store(std::process::id(), Ordering::Relaxed);
+}
+
+pub(crate) fn is_parent_of_workers() -> bool {
+    PARENT_OF_WORKERS.load(Ordering::Relaxed) == std::process::id()
+}
 
 /// A program whose defaults for a cluster cannot be set in the environment of the whole job.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -26,6 +26,32 @@ pub(crate) fn split(id: u64) -> (u64, Option<Pid>) {
     }
 }
 
+/// Says that a `Starts` query is about a worker of a pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Worker {
+    /// From `mosrun -m`.
+    pub(crate) needs_mb: u32,
+    /// It may start behind a slow link.
+    pub(crate) any_link: bool,
+}
+
+impl Worker {
+    const ANY_LINK: u64 = 1 << 62;
+    const MAX_MB: u32 = (1 << 22) - 1;
+
+    pub(crate) fn query(self, id: u64) -> u64 {
+        let link = if self.any_link { Self::ANY_LINK } else { 0 };
+        HINT | link | u64::from(self.needs_mb.min(Self::MAX_MB)) << PID_SHIFT | id
+    }
+
+    pub(crate) fn of_query(id: u64) -> Option<Worker> {
+        (id & HINT != 0).then_some(Worker {
+            needs_mb: (id >> PID_SHIFT) as u32 & Self::MAX_MB,
+            any_link: id & Self::ANY_LINK != 0,
+        })
+    }
+}
+
 /// From a warden to mosd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hint {

@@ -114,3 +114,46 @@ fn mpi_uses_tcp_if_it_exceeds_home_and_the_user_has_not_chosen() {
         MPIR_CVAR_NOLOCAL=0 omits UCX_TLS mosrun -b $hydra true
     "#);
 }
+
+/// Three nodes of one CPU, with these megabytes of memory.
+fn run_balanced(memory: &str, script: &str) {
+    let options = ["-n", "3", "--cpus", "0", "--memory", memory];
+    let ready = "export MOS_PROGRAMS=; mosrun --portable true";
+    scripts::balanced(&options, &format!("{PRELUDE}{ready}\n{script}"));
+}
+
+#[test]
+fn workers_are_spread_evenly_before_their_first_task() {
+    for method in ["fork", "spawn"] {
+        let want = "nodes 0 0 2 2 3 3 migrations 1 parent 0";
+        let job = format!("mosrun --workers $(python) $data/placed.py {method} 6 0");
+        run_balanced("4000", &format!("prints '{want}' {job}"));
+    }
+}
+
+#[test]
+fn workers_allocate_only_where_their_memory_fits() {
+    run_balanced(
+        "100,4000,4000",
+        r#"
+        prints 2 mosrun --workers -m100 nproc
+        mosrun --workers -m100 $(python) $data/placed.py fork 4 100 >out || fail python
+        prints 'nodes 2 2 3 3 .*' cat out
+        [ $(tail -1 out) -lt 100 ] || fail "home held $(tail -1 out) MB"
+    "#,
+    );
+}
+
+/// They use no CPU time, so nothing else would place them.
+#[test]
+fn instances_of_an_unknown_program_are_taken_for_workers() {
+    run_balanced(
+        "4000",
+        r#"
+        yes 1000 | head -6 | mosrun --workers xargs -P6 -n1 sleep 2>/dev/null & parent=$!
+        has_two() { [ $(mosps | grep -c " $1 *here .*sleep") = 2 ]; }
+        until_ok has_two 2; until_ok has_two 3
+        pkill -P $parent
+    "#,
+    );
+}

@@ -18,6 +18,9 @@ const HEARD: Time = 1000;
 /// What a place at home is worth where somebody would be frozen for it.
 const FROZEN: f64 = 0.01;
 
+/// A worker does not start on a node where its syscalls would leave it less of its speed.
+const MIN_EFFICIENCY: f64 = 0.5;
+
 impl Heard {
     fn upon(&self, place: &Site) -> Site {
         Site {
@@ -37,6 +40,34 @@ impl Balancer {
             Some(place) if self.start_rate(place, process) > at_home * BETTER => Some(place.node),
             _ => (at_home > 0.0).then_some(here.node),
         }
+    }
+
+    /// Chooses the node of a pool's worker. `here` lacks the load of the worker's own job. Nodes
+    /// behind slow links are used only with `any_link`, or for their memory.
+    pub(crate) fn place_worker(
+        &mut self,
+        here: &Site,
+        process: &Process,
+        view: &[Site],
+        any_link: bool,
+        now: Time,
+    ) -> Ipv4Addr {
+        let usable = view
+            .iter()
+            .filter(|it| it.cluster == 0 && self.takes(it, process));
+        let (mut good, poor): (Vec<Site>, Vec<Site>) = usable.partition(|site| {
+            (any_link || self.links.get(site.node).is_none())
+                && process.away(site, &self.links.costs(site.node, self.costs)) >= MIN_EFFICIENCY
+        });
+        good.push(*here);
+        let choose = |sites: Vec<Site>| self.pools.choose(&sites, here.node, process.needs, now);
+        let node = [good, poor]
+            .into_iter()
+            .find_map(choose)
+            .unwrap_or(here.node);
+        self.pools.add(process.id, node, process.needs, now);
+        self.links.on_departure(process.id, node);
+        node
     }
 
     /// Where a program gets most, of other nodes.

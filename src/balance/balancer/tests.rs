@@ -1,4 +1,5 @@
 mod links;
+mod pools;
 mod workers;
 
 use super::*;
@@ -202,16 +203,21 @@ fn a_node_without_memory_gives_away_what_suffices() {
 #[test]
 fn questions_and_moves_are_limited_and_forgotten() {
     let mut balancer = Balancer::new(Costs::default());
-    let many: Vec<Process> = (0..40).map(|id| process(id, 1.0)).collect();
+    let many: Vec<Process> = (0..40)
+        .map(|id| Process {
+            memory: 25.0,
+            ..process(id, 1.0)
+        })
+        .collect();
     let view: Vec<Site> = (10..50)
         .map(|n| place(Ipv4Addr::new(10, 0, 1, n), 0.0))
         .collect();
     assert_eq!(
         balancer.consider(&place(A, 40.0), &many, &view, 0).len(),
-        MAX_OPEN
+        16
     );
     assert_eq!(balancer.consider(&place(A, 40.0), &many, &view, 0).len(), 0);
-    assert_eq!(balancer.expire(ANSWER_WAIT).len(), MAX_OPEN);
+    assert_eq!(balancer.expire(ANSWER_WAIT).len(), 16);
     balancer.leaves(&many[0], 0);
     assert_eq!(balancer.expected(&place(A, 40.0)).running, 39.0);
     balancer.stayed(0, Retry::AfterChange, 0);

@@ -46,6 +46,7 @@ pub struct Warden {
     streams: ipc::Streams,
     execs: exec::Execs,
     idle_hosts: exec::IdleHosts,
+    pool_workers: placement::PoolWorkers,
     placement: placement::Placement,
     holds: placement::Holds,
     pins: placement::Pins,

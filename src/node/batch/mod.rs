@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::{Duration, Instant};
 
+use crate::balance::Links;
 use crate::config::{BatchConf, Config, Member, journal};
 use crate::node::cluster::Membership;
 use crate::sys::ids::Pid;
@@ -100,6 +101,7 @@ impl Placements {
         caller: Peer,
         config: &Config,
         gossip: &Membership,
+        links: &Links,
     ) -> Answer {
         let now = Instant::now();
         let report = |node| {
@@ -130,7 +132,14 @@ impl Placements {
             Query::Choose { nodes, megabytes } => {
                 self.0
                     .retain(|pid, _| *pid != Pid(caller.pid) && process::exists(pid.0));
-                let reports: Vec<Report> = nodes.into_iter().filter_map(report).collect();
+                let mut reports: Vec<Report> = nodes.into_iter().filter_map(report).collect();
+                for Report { node, load, .. } in &mut reports {
+                    let speed = links.speed_for(config.address, *node, load.speed);
+                    if speed != load.speed {
+                        (load.load, load.speed) =
+                            (Load::standardized(load.running(), speed, load.cpus), speed);
+                    }
+                }
                 self.choose(Pid(caller.pid), megabytes, &reports, now)
             }
         }

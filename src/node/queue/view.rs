@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use crate::balance;
 use crate::node::net::Links;
 use crate::queue::Node;
 
@@ -31,4 +32,19 @@ pub struct View {
     pub is_complete: bool,
     /// A member has just restarted, and does not know its load yet.
     pub is_recovering: bool,
+}
+
+impl View {
+    /// Lowers the speed of each node that all homes of queued jobs reach over a slow link.
+    pub fn charge_links(&mut self, links: &balance::Links) {
+        for node in &mut self.nodes {
+            let speed_for = |home: &Ipv4Addr| links.speed_for(*home, node.address, node.speed);
+            node.speed = self
+                .homes
+                .iter()
+                .map(speed_for)
+                .max()
+                .unwrap_or(speed_for(&self.address));
+        }
+    }
 }

@@ -44,8 +44,9 @@ impl Requests {
         let valid_reply = |owner: &ClientId| {
             let (client, (at, procs)) = (clients.get(*owner)?, self.last_reply.get(owner)?);
             let is_valid = |info: &ProcInfo| {
-                let is_away = matches!(info.place, Place::Away(_)) && client.is_idle_since(*at);
-                (client.is_host() || is_away) && process::exists(info.pid)
+                let is_settled =
+                    matches!(info.place, Place::Away(_) | Place::Home) && client.is_idle_since(*at);
+                (client.is_host() || is_settled) && process::exists(info.pid)
             };
             (!procs.is_empty() && procs.iter().all(is_valid)).then(|| procs.clone())
         };

@@ -130,6 +130,8 @@ impl Scheduler {
                 ..site
             }
         });
-        sites.collect()
+        let mut sites = Vec::from_iter(sites);
+        self.balancer.pools.correct(&mut sites, self.time(now));
+        sites
     }
 }

@@ -17,11 +17,11 @@ mod traffic;
 mod workers;
 mod workload;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use crate::balance::{Asking, Balancer, Bargain, Costs, Process, Site, Subject};
+use crate::balance::{Asking, Balancer, Bargain, Costs, Links, Process, Site, Subject};
 use crate::config::Config;
 use crate::gossip::Note;
 use crate::node::clients::{ClientId, Clients, IfBusy, Message, Role};
@@ -79,6 +79,8 @@ pub struct Scheduler {
     next_round: Instant,
     /// The unfrozen processes of the last round, with their owners.
     processes: HashMap<Pid, (ClientId, Process)>,
+    /// The wardens of which a process has just come back over a slow link.
+    deterred: HashSet<ClientId>,
     /// Migrations in progress, by request ID.
     migrations: HashMap<u64, Pid>,
     /// The result of the current call; empty between calls.
@@ -107,6 +109,7 @@ impl Scheduler {
             recovery_ends,
             next_round: now + SAMPLE_INTERVAL,
             processes: HashMap::new(),
+            deterred: HashSet::new(),
             migrations: HashMap::new(),
             actions: Vec::new(),
         }
@@ -131,6 +134,10 @@ impl Scheduler {
 
     pub fn common_cpu(&mut self, cluster: &Cluster, client: ClientId) -> Vec<Action> {
         self.features.common(cluster, client)
+    }
+
+    pub(crate) fn links(&self) -> &Links {
+        &self.balancer.links
     }
 
     pub fn memory_mb(&self) -> u32 {
@@ -272,7 +279,20 @@ impl Scheduler {
         (self.workload.profiles().memory() - self.balancer.sharing.duplicated(ids)).max(0.0)
     }
 
+    /// Keeps a job off slow links while one of its processes may not repeat its trip over one.
+    fn deter_siblings(&mut self) {
+        let (links, processes) = (&mut self.balancer.links, self.processes.values());
+        let returned = processes
+            .clone()
+            .filter(|(_, it)| it.movable && links.is_held(it.id));
+        self.deterred = returned.map(|(warden, _)| *warden).collect();
+        let siblings = processes.filter(|(warden, _)| self.deterred.contains(warden));
+        links.set_deterred(siblings.map(|(_, it)| it.id).collect());
+    }
+
     fn balance(&mut self, cx: Context, site: &Site, now: Instant) {
+        self.collect_exits(now);
+        self.deter_siblings();
         let limit = match self.saves_traffic() {
             true => IDLE_CANDIDATES,
             false => CANDIDATES,
@@ -284,13 +304,13 @@ impl Scheduler {
             let is_local = process.home == cx.cluster.address();
             process.movable &= if is_local { local_may } else { guests_may };
         }
+        let time = self.time(now);
         // A migration would distort the result.
-        if self.migrations.is_empty() {
+        if self.migrations.is_empty() && !self.balancer.pools.are_leaving(site.node, time) {
             let (paths, links) = (&cx.cluster.config().paths, &mut self.balancer.links);
             self.probes
                 .test_bandwidth(paths, (&candidates, &processes), now, links);
         }
-        let time = self.time(now);
         for request in self.balancer.consider(site, &processes, &candidates, time) {
             self.reserve(cx.cluster, &request);
         }

@@ -10,6 +10,7 @@ use crate::node::clients::{ClientId, Clients, Message};
 use crate::sys::ids::Pid;
 use crate::wire::control::{Forecast, FromMosd, Frozen, Place, ProcInfo, Starter};
 use crate::wire::cpu::Cpu;
+use crate::wire::hints::Worker;
 
 /// The number of random nodes considered for a program.
 const CANDIDATES: usize = 64;
@@ -132,7 +133,11 @@ impl Scheduler {
         if self.workload.exclude(pid) {
             self.balancer.arrived();
         }
+        self.balancer
+            .pools
+            .remove(pid.arg(), self.time(Instant::now()));
         let mut request = Request::new(warden, Bound { needs, begins });
+        request.memory = Worker::of_query(id).map_or(0, |it| it.needs_mb);
         request.exec = Some(Exec { id, pid, forecast });
         self.enqueue(cx, request)
     }
@@ -160,6 +165,7 @@ impl Scheduler {
                 self.placements.resume_at = in_flight.iter().min().map(|at| *at + IN_FLIGHT_TIME);
                 return;
             }
+            self.collect_exits(now);
             let candidates = self.candidates(cx.cluster, CANDIDATES, now);
             if let Some(request) = self.placements.pending.get_mut(&id) {
                 (request.candidates, request.attempts) = (candidates, 0);
@@ -172,10 +178,17 @@ impl Scheduler {
         }
     }
 
-    fn place(&mut self, cx: Context, id: u64, now: Instant) {
-        for node in self.workload.take_remote_exits() {
-            self.balancer.ended_at(node);
+    pub(super) fn collect_exits(&mut self, now: Instant) {
+        let time = self.time(now);
+        for (pid, node) in self.workload.take_exits() {
+            self.balancer.pools.remove(pid.arg(), time);
+            if let Some(node) = node {
+                self.balancer.ended_at(node);
+            }
         }
+    }
+
+    fn place(&mut self, cx: Context, id: u64, now: Instant) {
         for _ in 0..self.workload.take_unused_reservations() {
             self.balancer.arrived();
         }
@@ -187,7 +200,15 @@ impl Scheduler {
         if self.workers.add(&process, now) {
             self.balancer.sharing = self.workers.sharing();
         }
-        let node = if request.starter == Starter::Nobody {
+        let node = if let Some(worker) = request.exec.and_then(|it| Worker::of_query(it.id)) {
+            let running = (site.running - self.workload.running_of(request.client)).max(0.0);
+            let any_link = worker.any_link && !self.deterred.contains(&request.client);
+            let (here, others) = (Site { running, ..site }, &request.candidates);
+            Some(
+                self.balancer
+                    .place_worker(&here, &process, others, any_link, time),
+            )
+        } else if request.starter == Starter::Nobody {
             self.balancer.best_for(&site, &process, &request.candidates)
         } else {
             let search = (&request.candidates[..], request.attempts);
@@ -230,7 +251,12 @@ impl Scheduler {
             describe(&request.candidates)
         );
         match node == cx.cluster.address() {
-            true => self.workload.add_local(client, pid),
+            true => {
+                self.workload.add_local(client, pid);
+                if Worker::of_query(id).is_some() {
+                    self.workload.watch(pid);
+                }
+            }
             false => {
                 self.workload.add_remote(pid, node);
                 self.workers
@@ -247,6 +273,7 @@ impl Scheduler {
         reply: &Granted,
         now: Instant,
     ) {
+        self.collect_exits(now);
         match reply.yes {
             true => self.finish_placement(cx, id, Some(reply.to)),
             false => self.place(cx, id, now),

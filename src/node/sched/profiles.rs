@@ -95,6 +95,10 @@ impl Profiles {
         live.map(|(_, profile)| profile.demand).sum()
     }
 
+    pub fn demand(&self, pid: Pid) -> f64 {
+        self.0.get(&pid).map_or(0.0, |it| it.demand)
+    }
+
     pub fn forget(&mut self, pid: Pid) {
         self.0.remove(&pid);
     }

@@ -57,12 +57,29 @@ impl Workload {
         self.samples.iter().copied()
     }
 
-    /// Forgets the remotely placed programs that have exited, and returns their nodes.
-    pub fn take_remote_exits(&mut self) -> impl Iterator<Item = Ipv4Addr> {
-        self.exits.exited().into_iter().filter_map(|pid| {
+    /// The part of [`Workload::running`] that the job of `warden` has.
+    pub fn running_of(&self, warden: ClientId) -> f64 {
+        let new = self
+            .new_local
+            .iter()
+            .filter(|(pid, it)| it.0 == warden && process::exists(pid.0));
+        let sampled = self.samples().filter(|(owner, _)| *owner == warden);
+        new.count() as f64
+            + sampled
+                .map(|(_, it)| self.profiles.demand(Pid(it.pid)))
+                .sum::<f64>()
+    }
+
+    /// Forgets the watched processes that have exited, and returns them with their remote nodes.
+    pub fn take_exits(&mut self) -> impl Iterator<Item = (Pid, Option<Ipv4Addr>)> {
+        self.exits.exited().into_iter().map(|pid| {
             self.exits.unwatch(pid);
-            self.remote.remove(&pid)
+            (pid, self.remote.remove(&pid))
         })
+    }
+
+    pub fn watch(&mut self, pid: Pid) {
+        self.exits.watch(pid);
     }
 
     pub fn add_reserved(&mut self, mosrun: Pid) {

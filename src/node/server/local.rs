@@ -123,7 +123,7 @@ impl Server {
             ToMosd::Common => self.schedule(|sched, cx| sched.common_cpu(cx.cluster, client)),
             ToMosd::FreezeFile { tried } => return Some(create_freeze_file(config, client, tried)),
             ToMosd::Batch(query) => {
-                let answer = self.batch.answer(query, peer, config, cluster.membership());
+                let answer = self.batch.answer(query, peer, config, cluster.membership(), self.sched.links());
                 return reply(FromMosd::Batch(answer));
             }
             ToMosd::Lends { fd } => {

@@ -240,7 +240,8 @@ impl Server {
         self.with_freezer(|freezer, cx| freezer.tick(cx, now));
         if self.queue.next_deadline().is_some_and(|at| at <= now) {
             let load = self.advertised_load();
-            let view = queue_view(&self.cluster, &self.net, load, now);
+            let mut view = queue_view(&self.cluster, &self.net, load, now);
+            view.charge_links(self.sched.links());
             self.queue.turn(self.cluster.config(), &view, now);
             if self.queue.begin_sample(now) {
                 self.request(|requests, cx| requests.list_for_monitors(cx.clients));

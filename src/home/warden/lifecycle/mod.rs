@@ -10,6 +10,7 @@ mod checks;
 mod location;
 mod monitor;
 mod movers;
+mod pool;
 mod requests;
 mod start;
 
@@ -66,6 +67,7 @@ impl Warden {
         self.readers.forget(pid);
         self.pins.forget(pid);
         self.holds.forget(pid);
+        self.pool_workers.forget(pid);
         self.survivors.forget(pid);
         self.cpu_times.forget(pid);
         match self.tree.get(pid) {

@@ -213,7 +213,11 @@ impl Warden {
                 self.listener.reply(&call, RESTART);
             }
         }
-        if let Some(call) = self.placement.withdraw(pid) {
+        if let Some(call) = self
+            .placement
+            .withdraw(pid)
+            .or_else(|| self.pool_workers.withdraw(pid))
+        {
             self.listener.reply(&call, RESTART);
         }
         if let Some(process) = self.tree.get_mut(pid)

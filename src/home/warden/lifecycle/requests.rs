@@ -12,6 +12,7 @@ use crate::sys::seccomp::{Notification, Response};
 use crate::sys::stub;
 use crate::wire::control::{Outcome, Target, ToMosd};
 use crate::wire::events::{Change, Event};
+use crate::wire::refusal::Refusal;
 
 impl Warden {
     /// Submits a request for which nobody waits.
@@ -89,6 +90,10 @@ impl Warden {
             }
             Route::Checkpoint(then) => self.checkpoint(pid, then),
             Route::Hold => {}
+            Route::Depart(_) if request.is_worker && self.is_held(pid) => {
+                let why = Refusal::passing("a sibling has had to return home");
+                self.complete(pid, Outcome::Stayed(why));
+            }
             Route::Depart(node) => {
                 let throttled = request.start.is_none() && self.movers.is_saturated();
                 match throttled || self.cpu_times.blocks_departure(pid, &self.movers) {
@@ -183,6 +188,7 @@ impl Warden {
             None => {}
         }
         self.report(pid, &request, outcome);
+        self.release_worker(pid);
         // Before the next request, which could keep it away.
         self.recall_for_writer(pid);
         self.resume_syscalls(pid);

@@ -16,13 +16,14 @@ use crate::home::warden::Warden;
 use crate::home::warden::exec::{StartFromHome, ToolExec};
 use crate::home::warden::link::RESTART;
 use crate::home::warden::migration::{Departure, admission};
-use crate::home::warden::placement::{Candidate, complete_forecast};
+use crate::home::warden::placement::{Candidate, WORKER_MS, complete_forecast};
 use crate::home::warden::tree::{Process, Request, caller, children_of};
 use crate::sys::abi::{EBUSY, EHOSTDOWN, SYS_EXECVE};
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::{Notification, Response, can_wait_killable};
 use crate::sys::{stub, tracked};
 use crate::wire::control::{Begins, Frozen, Outcome, Target};
+use crate::wire::hints::Worker;
 use crate::wire::refusal::{Refusal, Retry};
 
 impl Warden {
@@ -109,10 +110,27 @@ impl Warden {
             && self.mosd.is_connected()
     }
 
-    fn may_place(&mut self, pid: Pid) -> bool {
+    /// Keeps a returning process and its siblings from leaving again automatically.
+    pub(crate) fn hold_at_home(&mut self, pid: Pid) {
+        self.holds.begin(pid, Instant::now());
+        if let Some(siblings) = self.placement.siblings(pid) {
+            self.holds.extend_to(pid, siblings);
+        }
+    }
+
+    pub(crate) fn is_held(&self, pid: Pid) -> bool {
+        let now = Instant::now();
+        self.holds.has(pid, now)
+            || self
+                .holds
+                .has_siblings(|| self.placement.siblings(pid), now)
+    }
+
+    pub(super) fn may_place(&mut self, pid: Pid) -> bool {
         self.register(pid);
         self.tree
             .is(pid, |it| !it.settings().locked && self.is_available(it))
+            && !self.is_held(pid)
     }
 
     /// The pinned node of a process that is free to go there.
@@ -136,18 +154,31 @@ impl Warden {
     /// Asks mosd to place queued candidates. Those without a timely reply stay at home.
     pub(crate) fn run_placement(&mut self, now: Instant) {
         self.placement.end_pause(now);
-        while let Some(candidate) = self.placement.next_overdue(now) {
+        for pid in self.pool_workers.take_overdue(now) {
+            self.release_worker(pid);
+        }
+        while let Some(candidate) = self.placement.next_overdue(now, self.movers.is_saturated()) {
             self.place(candidate, self.home());
         }
         while !self.movers.is_saturated()
             && self.mosd.is_connected()
             && let Some((candidate, forecast)) = self.placement.next_candidate()
         {
+            let is_worker = self.placement.expects_workers()
+                && forecast.is_some_and(|it| it.milliseconds >= WORKER_MS);
             let forecast = forecast
-                .filter(|_| self.may_place(candidate.pid))
-                .and_then(|it| complete_forecast(candidate, it, &self.tree, &self.execs));
+                .filter(|_| {
+                    self.may_place(candidate.pid) && !self.placement.is_coordinator(candidate.pid)
+                })
+                .and_then(|it| {
+                    complete_forecast(candidate, it, is_worker, &self.tree, &self.execs)
+                });
             if let Some(forecast) = forecast {
-                let id = self.next_id();
+                let mut id = self.next_id();
+                if let Some(process) = self.tree.get(candidate.pid).filter(|_| is_worker) {
+                    let (needs_mb, any_link) = (process.settings().needmem, false);
+                    id = Worker { needs_mb, any_link }.query(id);
+                }
                 self.mosd.send(&self.placement.ask(id, candidate, forecast));
             } else if let Some(call) = candidate.call {
                 self.placement.throttle(candidate.pid);

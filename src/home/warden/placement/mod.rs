@@ -7,19 +7,23 @@
 //! kept across exec, and cleared when the process is remote again.
 
 mod holds;
+mod names;
 mod pins;
+mod pool;
 mod queue;
 mod sample;
 pub mod sampler;
 pub mod scripts;
 mod shake;
 mod survival;
+mod trials;
 
 use std::io;
 use std::time::{Duration, Instant};
 
 pub use self::holds::Holds;
 pub use self::pins::Pins;
+pub use self::pool::PoolWorkers;
 pub use self::queue::Candidate;
 use self::queue::Queue;
 pub use self::shake::Shaker;
@@ -35,6 +39,10 @@ use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
 use crate::sys::{affinity, load, procfs, tracked};
 use crate::wire::control::{Begins, Forecast, Frozen, ToMosd};
+use crate::wire::hints::Worker;
+
+/// The least CPU time of a worker, which is also what is assumed without a history.
+pub const WORKER_MS: u32 = 1000;
 
 pub struct Placement {
     /// Present under `mosrun -b`.
@@ -66,6 +74,20 @@ impl Placement {
 
     pub fn is_brief_worker(&self, pid: Pid) -> bool {
         self.sampler().is_some_and(|it| it.is_brief_worker(pid))
+    }
+
+    pub fn expects_workers(&self) -> bool {
+        self.sampler().is_some_and(Sampler::expects_workers)
+    }
+
+    /// Whether `pid` stays at home because it serves workers, or is about to start them.
+    pub fn is_coordinator(&self, pid: Pid) -> bool {
+        self.sampler().is_some_and(|it| it.is_coordinator(pid))
+    }
+
+    pub fn siblings(&self, pid: Pid) -> Option<holds::Siblings> {
+        let program = self.sampler()?.program(pid)?;
+        Some((Pid(procfs::stat(pid.0).ok()?.ppid), program))
     }
 
     pub fn record(&self, pid: Pid, begins: Begins) {
@@ -111,14 +133,18 @@ impl Placement {
     }
 
     /// Takes a candidate for which mosd has not replied in time.
-    pub fn next_overdue(&mut self, now: Instant) -> Option<Candidate> {
-        self.queue.late(now, load::is_crowded)
+    pub fn next_overdue(&mut self, now: Instant, lacks_movers: bool) -> Option<Candidate> {
+        self.queue.late(now, || lacks_movers || load::is_crowded())
     }
 
     /// Takes the next candidate, with a forecast if it may gain from another node.
     pub fn next_candidate(&mut self) -> Option<(Candidate, Option<Forecast>)> {
         let candidate = self.queue.next_to_ask()?;
         let pid = candidate.pid;
+        if candidate.call.is_some() && self.sampler().is_some_and(|it| it.awaits_trial(pid)) {
+            self.queue.postpone(candidate, Instant::now());
+            return None;
+        }
         let forecast = self.sampler().and_then(|sampler| {
             let forecast = sampler.forecast(pid);
             let may_gain = candidate.call.is_none() || sampler.may_gain(pid);
@@ -136,7 +162,11 @@ impl Placement {
 
     pub fn on_reply(&mut self, id: u64, stays_home: bool) -> Option<Candidate> {
         let candidate = self.queue.on_reply(id, Instant::now())?;
-        if stays_home && candidate.call.is_some() && self.queue.has_waiting() {
+        if stays_home
+            && Worker::of_query(id).is_none()
+            && candidate.call.is_some()
+            && self.queue.has_waiting()
+        {
             self.throttle(candidate.pid);
         }
         Some(candidate)
@@ -154,10 +184,11 @@ impl Placement {
 }
 
 /// Adds the size of a candidate that is already running, or returns `None` if it should stay: a
-/// parent forks faster at home, and a process with a declared size has been placed for that.
+/// parent forks faster at home, and only a query about a worker can include a declared size.
 pub fn complete_forecast(
     candidate: Candidate,
     mut forecast: Forecast,
+    is_worker: bool,
     tree: &Tree,
     execs: &Execs,
 ) -> Option<Forecast> {
@@ -168,7 +199,7 @@ pub fn complete_forecast(
     let may_leave = process.is_home()
         && process.frozen() == Frozen::No
         && process.settings().nmigs == 0
-        && process.settings().needmem == 0
+        && (is_worker || process.settings().needmem == 0)
         && !execs.is_deputy(candidate.pid)
         && procfs::children(pid).ok()?.is_empty()
         && check::why_not_alone(pid, &shared::areas_to_check(pid).ok()?, tree.job().filters)

@@ -60,6 +60,12 @@ impl Queue {
         self.waiting.pop_front().map(|(one, _)| one)
     }
 
+    /// Puts the last candidate back, and pauses for a moment.
+    pub fn postpone(&mut self, one: Candidate, now: Instant) {
+        self.waiting.push_front((one, now));
+        (self.paused_until, self.advanced) = (Some(now + POLL_INTERVAL), Some(now));
+    }
+
     pub fn on_asked(&mut self, id: u64, one: Candidate, now: Instant) {
         self.asked.insert(id, (one, now));
     }

@@ -32,6 +32,10 @@ pub struct Sample {
     pub remote_ns: u64,
     pub commands: Commands,
     pub has_children: bool,
+    /// Its workers announce themselves.
+    pub has_pool: bool,
+    /// Its parent has such a pool, so it is a helper unless it announces itself.
+    pub is_in_pool: bool,
     started_at: Instant,
     sampled_at: Instant,
     detail_at: Instant,
@@ -61,6 +65,8 @@ impl Sample {
             remote_ns: 0,
             commands: Commands::default(),
             has_children: false,
+            has_pool: false,
+            is_in_pool: false,
             started_at: now,
             sampled_at: now,
             detail_at: now,
@@ -75,6 +81,7 @@ impl Sample {
     pub fn on_fork(&self, pid: Pid) -> Sample {
         Sample {
             parent: Some(pid),
+            is_in_pool: self.has_pool,
             ..Sample::on_exec(name_of_children(&self.program), None, None)
         }
     }

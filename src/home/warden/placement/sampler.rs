@@ -1,13 +1,12 @@
 //! A thread that samples the job's programs at growing intervals and maintains the usage history. It needs
 //! no notification of forks or exits.
 
-use std::collections::HashMap;
-use std::ffi::{OsStr, OsString};
+use std::collections::{HashMap, HashSet};
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,15 +15,18 @@ use crate::config::{read_text, save};
 use crate::home::habits::{Habits, Prospect, WORTHWHILE};
 use crate::home::program::Tool;
 use crate::home::warden::exec::ToolExec;
+use crate::home::warden::placement::WORKER_MS;
+use crate::home::warden::placement::names::name;
 use crate::home::warden::placement::sample::Sample;
-use crate::home::warden::placement::scripts::is_shell;
+use crate::home::warden::placement::trials::Trials;
 use crate::home::warden::tree::children_of;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
-use crate::sys::{mem, poll, tracked};
+use crate::sys::{affinity, poll, procfs, tracked};
 use crate::wire::control::{Begins, Expected, Forecast};
 
-const PATH_MAX: usize = 4096;
+pub use super::names::program_of;
+
 /// The minimum sampling interval, so that many short programs cost one wakeup.
 const MIN_INTERVAL: Duration = Duration::from_millis(8);
 /// How long a parent of workers is sampled at the minimum interval.
@@ -37,6 +39,9 @@ const BRIEF_SECONDS: f64 = 2.0;
 const MAX_TRIALS: usize = 8;
 /// The history is also saved when the job ends.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The CPU seconds after which a job is no longer expected to start workers soon.
+const MAX_SETUP_SECONDS: f64 = 30.0;
 
 #[derive(Clone)]
 pub struct Sampler(Arc<Shared>);
@@ -56,6 +61,11 @@ struct State {
     /// The time of the next sample, if anything runs.
     wake_at: Option<Instant>,
     candidates: Vec<Pid>,
+    /// Present under `--workers`.
+    trials: Option<Trials>,
+    /// The programs whose history is only that of an instance that is still running.
+    unfinished: HashSet<Vec<u8>>,
+    has_pools: bool,
 }
 
 impl Sampler {
@@ -108,13 +118,22 @@ impl Sampler {
             previous.measure(pid, now, true);
             previous.record(&mut state.history, previous.used());
         }
+        if let Some(previous) = previous.as_ref().filter(|it| it.program != program) {
+            state.end_trial(&previous.program);
+        }
         let expected = state.history.expected_in_all(&program);
-        let sample = Sample::on_exec(program, previous.as_ref(), expected);
+        let mut sample = Sample::on_exec(program, previous.as_ref(), expected);
+        // One of the pool's helpers may be a fork server.
+        sample.is_in_pool = state.is_spawned_by_pool(pid, &sample.program);
+        sample.has_pool = sample.is_in_pool;
+        state.consider_trial(&sample, now);
         if state.wake_at.is_none_or(|wake_at| wake_at > sample.next_at) {
             state.wake_at = Some(sample.next_at);
             self.0.rescheduled.notify_one();
         }
         let waits = match expected {
+            _ if sample.is_in_pool => false,
+            _ if state.is_worker(&sample) || state.awaits_trial(&sample) => true,
             Some(used) => state.history.may_gain(&sample.program, used),
             None => {
                 let same_program = |other: &&Sample| other.program == sample.program;
@@ -131,8 +150,70 @@ impl Sampler {
         let sample = state.running.get(&pid.into());
         sample.is_some_and(|sample| {
             let expected = state.history.expected_in_all(&sample.program);
-            expected.is_some_and(|used| state.history.may_gain(&sample.program, used))
+            state.is_worker(sample)
+                || expected.is_some_and(|used| state.history.may_gain(&sample.program, used))
         })
+    }
+
+    pub(crate) fn expect_workers(&self) {
+        let cpus = affinity::allowed().map_or(1, |all| all.len());
+        self.state().trials.get_or_insert_with(|| Trials::new(cpus));
+    }
+
+    pub(crate) fn expects_workers(&self) -> bool {
+        self.state().trials.is_some()
+    }
+
+    /// The workers of `parent` will announce themselves.
+    pub(crate) fn on_pool(&self, parent: Pid) {
+        let mut state = self.state();
+        state.has_pools = true;
+        state
+            .running
+            .entry(parent)
+            .and_modify(|it| it.has_pool = true);
+    }
+
+    /// A worker has announced itself, and is not to be placed again.
+    pub(crate) fn on_worker(&self, pid: Pid, parent: Pid) {
+        let running = &mut self.state().running;
+        let known = running.remove(&pid);
+        if let Some(mut sample) = known.or_else(|| Some(running.get(&parent)?.on_fork(parent))) {
+            sample.has_pool = false;
+            sample.set_placed_for(f64::INFINITY);
+            running.insert(pid, sample);
+        }
+    }
+
+    pub(crate) fn awaits_trial(&self, pid: Pid) -> bool {
+        let state = self.state();
+        state
+            .running
+            .get(&pid)
+            .is_some_and(|it| state.awaits_trial(it))
+    }
+
+    /// Whether `pid` has workers or, under `--workers`, is still the only process that computes.
+    pub(crate) fn is_coordinator(&self, pid: Pid) -> bool {
+        let state = self.state();
+        let Some(sample) = state.running.get(&pid) else {
+            return false;
+        };
+        let is_peer = |(other, it): (&Pid, &Sample)| {
+            *other != pid
+                && !it.has_children
+                && (it.program == sample.program || it.used().seconds >= WORTHWHILE)
+        };
+        let is_alone =
+            || sample.used().seconds < MAX_SETUP_SECONDS && !state.running.iter().any(is_peer);
+        match sample.has_children {
+            true => sample.has_pool || sample.forked_at.is_some(),
+            false => state.trials.is_some() && sample.begins == Begins::Unasked && is_alone(),
+        }
+    }
+
+    pub(crate) fn program(&self, pid: Pid) -> Option<Vec<u8>> {
+        Some(self.state().running.get(&pid)?.program.clone())
     }
 
     /// Records a placement decision.
@@ -174,10 +255,15 @@ impl Sampler {
     /// What the program of a process is expected to use.
     pub fn forecast(&self, pid: impl Into<Pid>) -> Forecast {
         let state = self.state();
-        let sample = state.running.get(&pid.into());
-        sample
-            .map(|sample| sample.forecast(state.history.expected_in_all(&sample.program)))
-            .unwrap_or_default()
+        let Some(sample) = state.running.get(&pid.into()) else {
+            return Forecast::default();
+        };
+        let mut forecast = sample.forecast(state.history.expected_in_all(&sample.program));
+        if state.is_worker(sample) {
+            // Its syscalls so far are mostly those of its start, so they are not scaled.
+            forecast.milliseconds = forecast.milliseconds.max(WORKER_MS);
+        }
+        forecast
     }
 
     /// Records the total remote CPU time of a process.
@@ -245,6 +331,62 @@ impl Sampler {
 }
 
 impl State {
+    /// Whether `pid` is a Python interpreter whose parent has a pool.
+    fn is_spawned_by_pool(&self, pid: Pid, program: &[u8]) -> bool {
+        let name = program.rsplit(|byte| *byte == b'/').next();
+        let parent = || self.running.get(&Pid(procfs::stat(pid.0).ok()?.ppid));
+        self.has_pools
+            && name.is_some_and(|it| it.starts_with(b"python"))
+            && parent().is_some_and(|it| it.has_pool)
+    }
+
+    fn consider_trial(&mut self, new: &Sample, now: Instant) {
+        if let Some(trials) = &mut self.trials
+            && !new.is_in_pool
+            && (self.history.expected(&new.program).is_none()
+                || self.unfinished.contains(&new.program))
+        {
+            let others = self.running.values().filter(|it| it.program == new.program);
+            let count = || match others.clone().any(|it| it.has_children) {
+                true => 0,
+                false => others.count(),
+            };
+            trials.on_instance(&new.program, count, now);
+        }
+    }
+
+    fn end_trial(&mut self, program: &[u8]) {
+        self.unfinished.remove(program);
+        self.trials.iter_mut().for_each(|it| it.end(program));
+    }
+
+    fn awaits_trial(&self, sample: &Sample) -> bool {
+        self.trials
+            .as_ref()
+            .is_some_and(|it| it.is_pending(&sample.program))
+    }
+
+    fn is_worker(&self, sample: &Sample) -> bool {
+        !sample.is_in_pool
+            && self
+                .trials
+                .as_ref()
+                .is_some_and(|it| it.is_worker(&sample.program))
+    }
+
+    /// Offers the running instances of each program that has passed its trial.
+    fn advance_trials(&mut self, now: Instant) {
+        for program in self.trials.iter_mut().flat_map(|it| it.advance(now)) {
+            for (pid, sample) in &mut self.running {
+                if sample.program == program && !sample.is_in_pool && sample.begins != Begins::There
+                {
+                    sample.set_placed_for(f64::INFINITY);
+                    self.candidates.push(*pid);
+                }
+            }
+        }
+    }
+
     fn record_all(&mut self) {
         let now = Instant::now();
         for (_, sample) in std::mem::take(&mut self.running) {
@@ -272,16 +414,19 @@ impl State {
             let has_exited = is_new && detailed && !tracked::alive(pid.0);
             if !sample.measure(pid, now, detailed) || has_exited {
                 sample.record(&mut self.history, sample.final_usage(now));
+                self.end_trial(&sample.program);
                 continue;
             }
             if sample.take_overrun() {
-                if self.history.prospect(&sample.program) != Prospect::ForksWorkers {
+                let is_placed = self.awaits_trial(&sample) || self.is_worker(&sample);
+                if !is_placed && self.history.prospect(&sample.program) != Prospect::ForksWorkers {
                     self.candidates.push(pid);
                 }
                 // Other instances need not wait for its exit.
                 let known = self.history.expected(&sample.program);
                 if known.is_none() {
                     self.history.learn(&sample.program, sample.used());
+                    self.unfinished.insert(sample.program.clone());
                 }
                 if let Some(parent) = sample
                     .parent
@@ -299,6 +444,7 @@ impl State {
             }
             self.running.insert(pid, sample);
         }
+        self.advance_trials(now);
         let next = self.running.values().map(|sample| sample.next_at).min();
         next.map(|next| next.max(now + MIN_INTERVAL))
     }
@@ -318,6 +464,7 @@ impl State {
         let interval = MIN_INTERVAL * (1 + children.len() as u32 / CHILDREN_PER_STEP);
         sample.has_children = !children.is_empty();
         if sample.has_children {
+            self.end_trial(&sample.program);
             let long = children.iter().any(|child| self.is_placed(*child));
             sample
                 .commands
@@ -328,9 +475,16 @@ impl State {
                 continue;
             }
             let mut new = sample.on_fork(pid);
-            let expected = self.history.expected(&new.program);
-            if let Some(used) = expected.filter(|used| used.seconds >= WORTHWHILE) {
-                new.set_placed_for(used.seconds);
+            self.consider_trial(&new, now);
+            let expected = match self.is_worker(&new) {
+                true => Some(f64::INFINITY),
+                false => self.history.expected(&new.program).map(|used| used.seconds),
+            };
+            if self.awaits_trial(&new) {
+                sample.forked_at = Some(now);
+            } else if let Some(seconds) = expected.filter(|it| *it >= WORTHWHILE && !new.is_in_pool)
+            {
+                new.set_placed_for(seconds);
                 self.candidates.push(child);
                 sample.forked_at = Some(now);
             }
@@ -340,55 +494,4 @@ impl State {
             sample.next_at = sample.next_at.min(now + interval);
         }
     }
-}
-
-/// The absolute path of the file that an execve(2) names.
-pub fn program_of(call: &Notification) -> Option<Vec<u8>> {
-    let name = mem::read_string(call.pid, call.args[0], PATH_MAX).ok()?;
-    absolute_path(Pid(call.pid), name)
-}
-
-/// The program's name in the usage history, or `None` if the `execve` will fail. A shell that runs a
-/// script has the script's name.
-fn name(call: &Notification) -> Option<Vec<u8>> {
-    let path = mem::read_string(call.pid, call.args[0], PATH_MAX).ok()?;
-    // `execvp` tries each directory of PATH in turn.
-    if !may_execute(Pid(call.pid), Path::new(OsStr::from_bytes(&path))) {
-        return None;
-    }
-    let script = is_shell(&path).then(|| script(call)).flatten();
-    absolute_path(Pid(call.pid), script.unwrap_or(path))
-}
-
-/// Returns false if `path` is known not to be an executable file for process `pid`.
-fn may_execute(pid: Pid, path: &Path) -> bool {
-    // These would resolve to the warden's own files.
-    if path.starts_with("/proc") || path.starts_with("/dev/fd") {
-        return true;
-    }
-    let (base, rest) = path
-        .strip_prefix("/")
-        .map_or(("cwd", path), |rest| ("root", rest));
-    let base = PathBuf::from(format!("/proc/{pid}/{base}"));
-    match base.join(rest).metadata() {
-        Ok(file) => file.is_file() && file.mode() & 0o111 != 0,
-        Err(error) => error.kind() == io::ErrorKind::PermissionDenied && !base.exists(),
-    }
-}
-
-fn absolute_path(pid: Pid, name: Vec<u8>) -> Option<Vec<u8>> {
-    if name.starts_with(b"/") {
-        return Some(name);
-    }
-    let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
-    let path = directory.join(OsString::from_vec(name));
-    Some(path.into_os_string().into_vec())
-}
-
-/// The first argument, unless that is an option.
-fn script(call: &Notification) -> Option<Vec<u8>> {
-    let pointers = mem::read_vec(call.pid, call.args[1], 16).ok()?;
-    let first = mem::read_string(call.pid, mem::word64(&pointers, 8), PATH_MAX).ok()?;
-    let is_name = first.first().is_some_and(|byte| !b"-+".contains(byte));
-    is_name.then_some(first)
 }

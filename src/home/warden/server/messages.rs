@@ -82,7 +82,9 @@ impl Warden {
                 self.recall_for_writers();
             }
             FromMosd::StartsAt { id, node } => {
-                if let Some(candidate) = self.placement.on_reply(id, node == self.home()) {
+                if let Some(pid) = self.pool_workers.on_reply(id) {
+                    self.place_worker(pid, node);
+                } else if let Some(candidate) = self.placement.on_reply(id, node == self.home()) {
                     self.place(candidate, node);
                 }
             }
@@ -176,7 +178,7 @@ impl Warden {
                 Incoming::Base(message) => self.on_host_message(host, message),
                 Incoming::Extension(FromHostExt::Hold) => {
                     if let Some(host) = self.hosts.get(host) {
-                        self.holds.begin(host.pid(), Instant::now());
+                        self.hold_at_home(host.pid());
                     }
                 }
             }
@@ -273,7 +275,8 @@ impl Warden {
             movable: !settings.locked
                 && !process.has_request()
                 && !self.readers.are_recent(pid)
-                && !self.holds.has(pid, Instant::now()),
+                && !self.is_held(pid)
+                && !self.placement.is_coordinator(pid),
             needmem: settings.needmem,
             decay: settings.decay,
             cleared: settings.cleared,

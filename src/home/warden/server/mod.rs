@@ -135,6 +135,7 @@ impl Warden {
             storage: kept.private,
             placement: Placement::new(job)?,
             idle_hosts: IdleHosts::new()?,
+            pool_workers: Default::default(),
             holds: Default::default(),
             pins: Pins::new(job.stays),
             checkpoints: Checkpoints::new(job.inherited.clone()),

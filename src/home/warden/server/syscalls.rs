@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 
 use crate::config::Disabled;
 use crate::home::interface::{self, Ask, Wanted};
+use crate::home::program::Announcement;
 use crate::home::warden::cputime::HostQuery;
 use crate::home::warden::fs::{PendingWrite, exclusive, is_private_path, may_lend};
 use crate::home::warden::link::{nodes, response};
@@ -359,6 +360,7 @@ impl Warden {
                 let storage = self.storage.as_ref();
                 returns(storage.is_some_and(|it| is_private_path(it, pid, value)))
             }
+            Announcement::NAME => self.on_announcement(call, pid, value)?,
             "mosstart" | "mosstartf" => {
                 self.on_nested_mosrun(call, pid, (value as u32).into(), name == "mosstartf")?
             }

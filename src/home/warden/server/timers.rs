@@ -33,6 +33,7 @@ impl Warden {
             self.checkpoints.deadlines().map(|(_, at)| at).min(),
             self.survivors.deadlines().map(|(_, at)| at).min(),
             self.placement.deadline(),
+            self.pool_workers.deadline(),
             self.mailboxes.deadline(),
         ];
         let next = deadlines.into_iter().flatten().min();

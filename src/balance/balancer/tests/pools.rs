@@ -1,0 +1,98 @@
+//! Workers that are placed as they start.
+
+use super::*;
+use crate::balance::Link;
+
+fn wide(node: Ipv4Addr, cpus: f64, running: f64) -> Site {
+    Site {
+        cpus,
+        ..place(node, running)
+    }
+}
+
+/// How many of `count` workers go to A, B and C.
+fn spread(
+    balancer: &mut Balancer,
+    sites: [Site; 3],
+    count: u64,
+    needs: f64,
+    any_link: bool,
+) -> [usize; 3] {
+    let nodes = Vec::from_iter((0..count).map(|id| {
+        let worker = Process {
+            needs,
+            ..process(id, 0.0)
+        };
+        balancer.place_worker(&sites[0], &worker, &sites[1..], any_link, 0)
+    }));
+    [A, B, C].map(|node| nodes.iter().filter(|it| **it == node).count())
+}
+
+#[test]
+fn workers_follow_the_idle_cpus_and_the_memory() {
+    for (busy, count, needs, expected) in [
+        (0.0, 2, 0.0, [2, 0, 0]),
+        (0.0, 8, 0.0, [2, 4, 2]),
+        (0.0, 28, 0.0, [4, 16, 8]),
+        (5.0, 9, 0.0, [2, 3, 4]),
+        (0.0, 3, 500.0, [1, 1, 1]),
+    ] {
+        let sites = [wide(A, 2.0, 0.0), wide(B, 8.0, busy), wide(C, 4.0, 0.0)];
+        assert_eq!(
+            spread(
+                &mut Balancer::new(Costs::default()),
+                sites,
+                count,
+                needs,
+                false
+            ),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_slow_link_is_used_on_request_or_for_memory() {
+    for (needs, any_link, expected) in [
+        (0.0, true, [1, 1, 1]),
+        (0.0, false, [2, 0, 1]),
+        (500.0, false, [1, 1, 1]),
+    ] {
+        let mut balancer = Balancer::new(Costs::default());
+        balancer.links.set(
+            B,
+            Some(Link {
+                round_trip_s: 0.025,
+                mb_per_s: 6.0,
+            }),
+        );
+        assert_eq!(
+            spread(
+                &mut balancer,
+                [A, B, C].map(|it| place(it, 0.0)),
+                3,
+                needs,
+                any_link
+            ),
+            expected
+        );
+        assert_eq!(
+            [(A, B), (B, C), (A, C), (B, B)]
+                .map(|(home, node)| balancer.links.speed_for(home, node, 100)),
+            [85, 85, 100, 100]
+        );
+    }
+}
+
+#[test]
+fn a_placed_worker_is_not_moved_for_outdated_reports() {
+    let mut balancer = Balancer::new(Costs::default());
+    let sites = [A, B, C].map(|it| place(it, 0.0));
+    spread(&mut balancer, sites, 6, 0.0, false);
+    let mut moves = |now| {
+        balancer
+            .consider(&place(A, 2.0), &[process(0, 9.0)], &sites[1..], now)
+            .len()
+    };
+    assert_eq!([moves(1000), moves(9000)], [0, 1]);
+}

@@ -1,0 +1,158 @@
+//! Spreads the workers of pools evenly, as they start.
+//!
+//! Load reports cannot do that: they lag, and do not show a worker that is migrating or waits for its
+//! first task. A node's workers are counted here instead, so no reservation is needed.
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+
+use super::model::{MEMORY_RESERVE, Site};
+use crate::gossip::Time;
+
+/// How long load reports may miss a change.
+const REPORT_DELAY: Time = 5000;
+/// How long one estimate of a node's other load is used.
+const BASELINE_AGE: Time = 10_000;
+/// A CPU counts as taken by other work from this use.
+const BUSY: f64 = 0.75;
+
+struct Worker {
+    node: Ipv4Addr,
+    needs_mb: f64,
+    /// Until then, its node's report may lack it.
+    unreported_until: Time,
+}
+
+/// A node without the workers that were placed on it.
+#[derive(Clone, Copy)]
+struct Baseline {
+    running: f64,
+    room_mb: f64,
+    until: Time,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Usage {
+    count: f64,
+    needs_mb: f64,
+}
+
+#[derive(Default)]
+pub(crate) struct Pools {
+    workers: HashMap<u64, Worker>,
+    /// The nodes of exited workers, and until when reports may include those.
+    exited: Vec<(Ipv4Addr, Time)>,
+    baselines: HashMap<Ipv4Addr, Baseline>,
+}
+
+impl Pools {
+    /// The least loaded of `sites` that has `needs_mb` to spare. Idle CPUs at `home` come first.
+    pub(super) fn choose(
+        &mut self,
+        sites: &[Site],
+        home: Ipv4Addr,
+        needs_mb: f64,
+        now: Time,
+    ) -> Option<Ipv4Addr> {
+        self.baselines.retain(|_, it| now < it.until);
+        self.exited.retain(|(_, until)| now < *until);
+        let usage = self.usage(|_| true);
+        let rate = |site: &Site| {
+            let used = usage.get(&site.node).copied().unwrap_or_default();
+            let baseline = self.baseline(site, used, now);
+            let running = baseline.running + used.count + 1.0;
+            let has_memory = needs_mb == 0.0 || used.needs_mb + needs_mb <= baseline.room_mb;
+            let speed = Site { running, ..*site }.rate(0.0);
+            let is_home = site.node == home;
+            let rank = (
+                is_home && running <= site.cpus,
+                speed,
+                is_home,
+                site.cpus / running,
+            );
+            (has_memory && running <= site.most).then_some((rank, site.node))
+        };
+        let best = sites
+            .iter()
+            .filter_map(rate)
+            .reduce(|a, b| if b.0 > a.0 { b } else { a });
+        best.map(|(_, node)| node)
+    }
+
+    fn usage(&self, counts: impl Fn(&Worker) -> bool) -> HashMap<Ipv4Addr, Usage> {
+        let mut nodes = HashMap::<_, Usage>::new();
+        for worker in self.workers.values().filter(|it| counts(it)) {
+            let usage = nodes.entry(worker.node).or_default();
+            usage.count += 1.0;
+            usage.needs_mb += worker.needs_mb;
+        }
+        nodes
+    }
+
+    fn baseline(&mut self, site: &Site, used: Usage, now: Time) -> Baseline {
+        let running = (site.running + 1.0 - BUSY).floor();
+        let baseline = self.baselines.entry(site.node).or_insert_with(|| {
+            let exited = self.exited.iter().filter(|it| it.0 == site.node).count();
+            let usable_mb = site.mem_total * (1.0 - MEMORY_RESERVE);
+            Baseline {
+                running: (running - used.count - exited as f64).max(0.0),
+                room_mb: (site.room() + used.needs_mb).min(usable_mb),
+                until: now + BASELINE_AGE,
+            }
+        });
+        baseline.running = baseline.running.min(running);
+        baseline.room_mb = baseline.room_mb.max(site.room());
+        *baseline
+    }
+
+    pub(super) fn add(&mut self, id: u64, node: Ipv4Addr, needs_mb: f64, now: Time) {
+        let unreported_until = now + REPORT_DELAY;
+        self.workers.insert(
+            id,
+            Worker {
+                node,
+                needs_mb,
+                unreported_until,
+            },
+        );
+    }
+
+    /// Call when a process exits, or is about to be placed again.
+    pub(crate) fn remove(&mut self, id: u64, now: Time) {
+        if let Some(worker) = self.workers.remove(&id) {
+            self.exited.push((worker.node, now + REPORT_DELAY));
+        }
+    }
+
+    /// Takes a process that is on this node, `home`.
+    pub(super) fn on_seen(&mut self, id: u64, home: Ipv4Addr, is_leaving: bool, now: Time) {
+        match self.workers.get_mut(&id).filter(|it| it.node != home) {
+            Some(worker) if is_leaving => worker.unreported_until = now + REPORT_DELAY,
+            Some(worker) if now >= worker.unreported_until => worker.node = home,
+            _ => {}
+        }
+    }
+
+    /// Whether `id` was placed at `home` so recently that its siblings' departures distort the load.
+    pub(super) fn is_settling(&self, id: u64, home: Ipv4Addr, now: Time) -> bool {
+        self.workers
+            .get(&id)
+            .is_some_and(|it| now < it.unreported_until)
+            && self.are_leaving(home, now)
+    }
+
+    pub(crate) fn are_leaving(&self, home: Ipv4Addr, now: Time) -> bool {
+        self.workers
+            .values()
+            .any(|it| it.node != home && now < it.unreported_until)
+    }
+
+    /// Adds the workers that the reports of other nodes may lack.
+    pub(crate) fn correct(&self, sites: &mut [Site], now: Time) {
+        let unreported = self.usage(|it| now < it.unreported_until);
+        for site in sites {
+            let count = unreported.get(&site.node).map_or(0.0, |it| it.count);
+            site.running = site.running.max(count);
+        }
+    }
+}

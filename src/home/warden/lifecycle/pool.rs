@@ -1,0 +1,99 @@
+//! Serves the announcements of `mosrun --workers` and of the Python hook.
+
+use std::net::Ipv4Addr;
+use std::time::Instant;
+
+use crate::home::program::Announcement;
+use crate::home::warden::Warden;
+use crate::home::warden::link::RESTART;
+use crate::home::warden::placement::{Candidate, WORKER_MS, complete_forecast};
+use crate::home::warden::tree::Process;
+use crate::sys::ids::Pid;
+use crate::sys::seccomp::{Notification, Response};
+use crate::sys::{abi, procfs, stub};
+use crate::wire::control::{Forecast, ToMosd};
+use crate::wire::hints::Worker;
+
+/// What the kernel would reply. Any other result would pass for an fd.
+const DONE: Response = Response::Error(abi::ENOENT);
+
+impl Warden {
+    /// `None` leaves the caller blocked.
+    pub(crate) fn on_announcement(
+        &mut self,
+        call: &Notification,
+        pid: Pid,
+        value: u64,
+    ) -> Option<Response> {
+        let (Some(sampler), Some(what)) = (self.placement.sampler(), Announcement::of(value))
+        else {
+            return Some(DONE);
+        };
+        match what {
+            Announcement::Job => sampler.expect_workers(),
+            Announcement::Parent => sampler.on_pool(pid),
+            Announcement::Finished => {
+                for sibling in self.pool_workers.waiting_siblings(pid) {
+                    self.release_worker(sibling);
+                }
+            }
+            _ if stub::is_inside(call.ip) => {}
+            Announcement::Forked | Announcement::Spawned => {
+                if self.mover_awaits(pid, call) {
+                    return Some(RESTART);
+                }
+                if !self.pool_workers.has(pid) {
+                    self.ask_for_worker(pid, what);
+                }
+                return (!self.pool_workers.block(pid, call)).then_some(DONE);
+            }
+        }
+        Some(DONE)
+    }
+
+    /// Returns `None` if the worker must stay at home.
+    fn ask_for_worker(&mut self, pid: Pid, what: Announcement) -> Option<()> {
+        let parent = Pid(procfs::stat(pid.0)
+            .ok()
+            .filter(|_| self.may_place(pid))?
+            .ppid);
+        let forecast = Forecast {
+            milliseconds: WORKER_MS,
+            ..Forecast::default()
+        };
+        let forecast = complete_forecast(
+            Candidate { pid, call: None },
+            forecast,
+            true,
+            &self.tree,
+            &self.execs,
+        )?;
+        let worker = Worker {
+            needs_mb: self.tree.get(pid)?.settings().needmem,
+            // A spawned worker has yet to import its modules.
+            any_link: what == Announcement::Forked && self.placement.expects_workers(),
+        };
+        self.placement.sampler()?.on_worker(pid, parent);
+        let id = worker.query(self.next_id());
+        self.pool_workers.add(pid, parent, id, Instant::now());
+        self.mosd.send(&ToMosd::Starts {
+            id,
+            pid: pid.0,
+            forecast,
+        });
+        Some(())
+    }
+
+    pub(crate) fn place_worker(&mut self, pid: Pid, node: Ipv4Addr) {
+        self.place(Candidate { pid, call: None }, node);
+        if !self.tree.is(pid, Process::has_request) {
+            self.release_worker(pid);
+        }
+    }
+
+    pub(super) fn release_worker(&mut self, pid: Pid) {
+        if let Some(call) = self.pool_workers.release(pid) {
+            self.listener.reply(&call, DONE);
+        }
+    }
+}
