@@ -1,5 +1,5 @@
 # What a guest could reach on machine 2, if it could reach anything: a file, a socket, a process of the same user.
-on2 sh -c 'mkdir -p /run/canary && mount -t tmpfs canary /run/canary && echo alive >/run/canary/file'
+on2 sh -c 'mount -t tmpfs run /run && mkdir /run/canary && echo alive >/run/canary/file'
 on2 python3 -c '
 import socket
 s = socket.create_server(("127.0.0.1", 7777))

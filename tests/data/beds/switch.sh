@@ -5,14 +5,11 @@
 # rejoin N...   undoes that
 # crash N       ends machine N without a packet, and boot N starts it again
 . "${0%/*}/bed.sh"
+run_mos_without_capabilities
 cd "$D"
 export MOSIX_ROOT="$D/node-1" MOS_LOG_FILE="$D/log"
 
-create() {
-    unshare --net --mount --pid --fork --kill-child --mount-proc sh -c 'sleep infinity & wait' 2>/dev/null &
-    has_started() { pgrep -P $! -x sh >"init-$1"; }
-    waitfor has_started "$1"
-}
+create() { new_machine; echo "$init" >"init-$1"; }
 on() (
     machine=$1; shift
     [ "$machine" != 1 ] || exec "$@"
@@ -48,14 +45,11 @@ fail() { echo "$*"; tail -n 5 ./*.err; tail -n 40 log; exit 1; }
 create switch
 for bridge in lan apart; do on switch ip link add $bridge up type bridge; done
 for node in 1 2 3 4 5; do
-    etc=node-$node/etc/mosix
-    mkdir -p $etc/var
+    configure_node "node-$node"
     echo "10.87.0.1 5" >$etc/mosix.map
     echo "1 10.87.0.1 5" >$etc/userview.map
     echo "10.87.0.$node" >$etc/mosip
-    printf 'tcp 20253\nudp 20253\n' >$etc/ports
     printf 'accept yes\nroot yes\n' >$etc/batch.conf
-    (umask 077; echo "the password of a test" >$etc/secret)
     boot $node
 done
 for node in 2 3 4 5; do waitfor mosrun -$node true; done

@@ -3,10 +3,10 @@
 #
 # For scenarios: on2 CMD… runs a command on machine 2; the cable is the interface "cable" here; waitfor CMD… waits until it succeeds.
 . "${0%/*}/bed.sh"
+run_mos_without_capabilities
 
-unshare --net --mount --pid --fork --kill-child --mount-proc sleep infinity &
-waitfor sh -c "pgrep -P $!"
-machine2=$(pgrep -P $!)
+new_machine
+machine2=$init
 on2() { nsenter -t "$machine2" -n -m -p env MOSIX_ROOT="$D/node-2" "$@"; }
 
 ip link set lo up
@@ -18,15 +18,12 @@ ip link set cable up
 on2 ip link set cable up
 
 for node in 1 2; do
-    etc=$D/node-$node/etc/mosix
-    mkdir -p "$etc/var"
+    configure_node "$D/node-$node"
     # Small: a scenario may fill it.
     mount -t tmpfs -o size=64k var "$etc/var"
     echo "10.87.0.1 2" >"$etc/mosix.map"
     echo "1 10.87.0.1 2" >"$etc/userview.map"
     echo "10.87.0.$node" >"$etc/mosip"
-    printf 'tcp 20253\nudp 20253\n' >"$etc/ports"
-    (umask 077; echo "the password of a test" >"$etc/secret")
 done
 export MOSIX_ROOT="$D/node-1"
 mosd -f --no-balance >"$D/mosd-1" 2>&1 &

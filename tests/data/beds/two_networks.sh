@@ -5,6 +5,7 @@
 #
 # For scenarios: on NODE CMD… runs a command on a2, b1 or b2; waitfor CMD… waits until it succeeds; eth and ib are the interfaces of each.
 . "${0%/*}/bed.sh"
+run_mos_without_capabilities
 
 on() {
     eval "machine=\$machine_$1 root=\$D/$1"
@@ -23,13 +24,11 @@ ip link add eth type bridge
 ip link set eth up
 ip addr add 10.9.0.11/24 dev eth
 for name in a2 b1 b2; do
-    unshare --net --mount --pid --fork --kill-child --mount-proc sleep infinity &
-    waitfor sh -c "pgrep -P $!"
-    eval "machine_$name=$(pgrep -P $!)"
-    eval "machine=\$machine_$name"
+    new_machine
+    eval "machine_$name=$init"
     on $name ip link set lo up
     on $name sh -c 'for file in all default; do echo 1 >/proc/sys/net/ipv4/conf/$file/rp_filter; done'
-    ip link add port-$name type veth peer name eth netns "$machine"
+    ip link add port-$name type veth peer name eth netns "$init"
     ip link set port-$name master eth up
 done
 ip link add ib type veth peer name ib netns "$machine_a2"
@@ -45,16 +44,13 @@ ip link set ib up
 for name in a2 b1 b2; do on $name ip link set eth up; on $name ip link set ib up; done
 
 for name in a1 a2 b1 b2; do
-    etc=$D/$name/etc/mosix
-    mkdir -p "$etc/var"
+    configure_node "$D/$name"
     case $name in
     a?) printf '10.8.1.1 2 p\n10.9.0.21 2\n10.8.2.1=10.9.0.21\n10.8.2.2=10.9.0.22\n' >"$etc/mosix.map"
         printf '1 10.8.1.1 2\n3 10.9.0.21 2\n' >"$etc/userview.map" ;;
     b?) printf '10.8.2.1 2 p\n10.9.0.11 2\n10.8.1.1=10.9.0.11\n10.8.1.2=10.9.0.12\n' >"$etc/mosix.map"
         printf '3 10.8.2.1 2\n1 10.9.0.11 2\n' >"$etc/userview.map" ;;
     esac
-    printf 'tcp 20253\nudp 20253\n' >"$etc/ports"
-    (umask 077; echo "the password of a test" >"$etc/secret")
 done
 export MOSIX_ROOT="$D/a1"
 mosd -f --no-balance >"$D/mosd-a1" 2>&1 &
