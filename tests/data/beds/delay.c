@@ -1,5 +1,6 @@
-/* Creates the TUN device "relay" and returns each packet to it with the delay of a 1 Gbit/s link whose round trip is
- * 0.2 ms. Each destination address has a link of its own. Prints a line when the device exists. */
+/* Usage: delay ROUND-TRIP-SECONDS BITS-PER-SECOND
+ * Creates the TUN device "relay" and returns each packet to it with the delay of one link, which joins the address
+ * that ends in .1 to all others. Prints a line when the device exists. */
 #include "../guests/t.h"
 #include <linux/if_tun.h>
 #include <net/if.h>
@@ -8,13 +9,8 @@
 #include <sys/ioctl.h>
 #include <sys/prctl.h>
 
-#ifndef ONE_WAY_SECONDS
-#define ONE_WAY_SECONDS 100e-6
-#endif
-#ifndef BYTE_SECONDS
-#define BYTE_SECONDS 8e-9
-#endif
-static const double ONE_WAY = ONE_WAY_SECONDS, PER_BYTE = BYTE_SECONDS;
+/* A packet that would wait longer for the link is dropped. */
+static const double BUFFER_SECONDS = 0.1;
 /* The offset of the last byte of the destination address in an IPv4 header. */
 enum { DESTINATION = 19 };
 
@@ -26,22 +22,26 @@ static struct packet {
     unsigned char data[];
 } *queue;
 
-static void receive(int device) {
+static void receive(int device, double one_way, double per_byte) {
     static unsigned char data[1 << 16];
-    static double busy_until[256];
+    static double busy_until[2];
     ssize_t length = read(device, data, sizeof data);
     CHECK(length > DESTINATION);
-    double now = t_now(), *busy = &busy_until[data[DESTINATION]];
-    *busy = (*busy > now ? *busy : now) + length * PER_BYTE;
+    double now = t_now(), *busy = &busy_until[data[DESTINATION] == 1];
+    if (*busy > now + BUFFER_SECONDS)
+        return;
+    *busy = (*busy > now ? *busy : now) + length * per_byte;
     struct packet *packet = malloc(sizeof *packet + length), **place = &queue;
-    while (*place && (*place)->arrival <= *busy + ONE_WAY)
+    while (*place && (*place)->arrival <= *busy + one_way)
         place = &(*place)->next;
-    *packet = (struct packet){*place, *busy + ONE_WAY, length};
+    *packet = (struct packet){*place, *busy + one_way, length};
     memcpy(packet->data, data, length);
     *place = packet;
 }
 
-int main(void) {
+int main(int argc, char **argv) {
+    EQ(argc, 3);
+    double one_way = atof(argv[1]) / 2, per_byte = 8 / atof(argv[2]);
     int device = open("/dev/net/tun", O_RDWR);
     CHECK(device >= 0);
     struct ifreq request = {.ifr_name = "relay", .ifr_flags = IFF_TUN | IFF_NO_PI};
@@ -61,6 +61,6 @@ int main(void) {
         }
         struct timespec timeout = {left, (left - (time_t)left) * 1e9};
         if (ppoll(&(struct pollfd){device, POLLIN}, 1, &timeout, NULL) > 0)
-            receive(device);
+            receive(device, one_way, per_byte);
     }
 }

@@ -1,5 +1,16 @@
-# Placement over a slow link.
-. "${scenario%/*}/slow_common.sh"
+# Placement on two one-CPU nodes that are 30 ms and 50 Mbit/s apart.
+cd "$D"
+export MOS_PROGRAMS="$D/history"
+sh "${scenario%/*}/delay.sh" 30e-3 50e6
+
+stop='pid=$MOSIX_ROOT/etc/mosix/var/mosd.pid; kill $(cat $pid); flock $pid true'
+sh -c "$stop"
+on2 sh -c "$stop"
+log=MOS_LOG=info,mos::node::sched=debug
+env $log mosd -f --cpus 1 >mosd-1 2>&1 &
+on2 env $log mosd -f --cpus 1 >mosd-2 2>&1 &
+waitfor alive
+
 migrations() { grep -c "migrated from node $1" mosd-1 || :; }
 has_migrated() { [ "$(migrations "$1")" -gt "$2" ]; }
 

@@ -1,6 +1,6 @@
-"""Usage: slow_pool.py TASKS SECONDS [chatty]. Two workers run tasks of this much CPU time.
+"""Usage: slow_pool.py TASKS SECONDS. Two workers run tasks of this much CPU time.
 
-With "chatty", or once a file of that name exists, the tasks make frequent syscalls.
+Once the file "chatty" exists, the tasks make frequent syscalls.
 """
 import multiprocessing
 import os
@@ -10,7 +10,7 @@ import time
 
 def task(number):
     end = time.process_time() + float(sys.argv[2])
-    chatty = sys.argv[3:] or os.path.exists("chatty")
+    chatty = os.path.exists("chatty")
     while time.process_time() < end:
         sum(range(200 if chatty else 500_000))
         if chatty:

@@ -1,0 +1,38 @@
+"""Usage: rate.py WORKERS SECONDS pool|executor|joblib|dask
+
+Prints its workers' PIDs. For each line of input, it runs tasks for about SECONDS and prints their rate.
+"""
+import multiprocessing
+import sys
+import time
+from concurrent.futures import ProcessPoolExecutor
+
+
+def mapper(kind, workers):
+    fork = multiprocessing.get_context("fork")
+    if kind == "dask":
+        import distributed
+
+        client = distributed.Client()
+        return lambda function, tasks: client.gather(client.map(function, tasks, pure=False))
+    if kind == "joblib":
+        import joblib
+
+        return lambda function, tasks: joblib.Parallel(workers, batch_size=1)(map(joblib.delayed(function), tasks))
+    if kind == "executor":
+        return ProcessPoolExecutor(workers, fork).map
+    pool = fork.Pool(workers)
+    return lambda function, tasks: pool.map(function, tasks, 1)
+
+
+workers, seconds = int(sys.argv[1]), float(sys.argv[2])
+run, count = mapper(sys.argv[3], workers), 8 * workers
+list(run(time.sleep, [0.1] * workers))
+print(*[it.pid for it in multiprocessing.active_children()], flush=True)
+for _ in sys.stdin:
+    began = time.monotonic()
+    results = list(run(hex, range(count)))
+    rate = count / (time.monotonic() - began)
+    assert results == list(map(hex, range(count))), "wrong results"
+    count = max(8 * workers, int(rate * seconds))
+    print(rate, flush=True)

@@ -1,0 +1,201 @@
+"""The measurements. Each creates a cluster and returns one row of a table, whose caption is its docstring."""
+import os
+import signal
+import statistics
+import sys
+import time
+from collections import Counter
+from pathlib import Path
+
+from cluster import HOME, PYTHON, TIMEOUT, Cluster, finish, has_output, read_line, sent_mb, shell, wait_until
+
+SAMPLE_SECONDS = 0.1
+
+
+def progress(step):
+    print(f" {step}", end="", file=sys.stderr, flush=True)
+
+
+def compare(outputs):
+    assert len(set(outputs)) == 1, f"the results differ: {outputs}"
+
+
+def timed(cluster, command):
+    """Returns the output of a command, its elapsed time, and a lower bound of its remote CPU time."""
+    before, after = cluster.remote_programs(), {}
+    began, job = time.monotonic(), cluster.start(command)
+    while not has_output(job, SAMPLE_SECONDS):
+        assert time.monotonic() < began + TIMEOUT, f"timed out: {command}"
+        after.update(cluster.remote_programs())
+    output = finish(job)
+    return output, time.monotonic() - began, sum(it - before.get(pid, 0) for pid, it in after.items())
+
+
+def speed(options, link, job):
+    """Elapsed seconds on two nodes with one real CPU each. A first run has no history and empty caches.
+    Dask's cluster is already running. "% remote" is the job's CPU time on the server, per elapsed time.
+    At scale 2, speed-primes is the README's example."""
+    cluster, row, outputs = Cluster(link), {}, []
+    count = max(2, round(options.scale * {"primes": 15, "joblib": 10, "make": 12, "xargs": 12}[job]))
+    command = {
+        "primes": f"{PYTHON} primes.py {count}",
+        "joblib": f"{PYTHON} primes_with.py joblib {count}",
+        "make": f"make -srB UNITS={count}",
+        "xargs": f"sh xargs.sh {count}",
+    }[job]
+    with_dask = {"primes": "dask", "joblib": "joblib-dask"}.get(job)
+
+    def run(side, command):
+        progress(side)
+        output, row[side], remote = timed(cluster, command)
+        outputs.append(output)
+        if side != "home alone":
+            row[f"% remote, {side}"] = 100 * remote / row[side]
+
+    for side in ["home alone", "mos", "Dask"][:: options.direction]:
+        if side == "home alone":
+            run(side, command)
+        elif side == "mos":
+            run("mos first", f"{options.mosrun} --workers {command}")
+            run("mos later", f"{options.mosrun} --workers {command}")
+        elif with_dask:
+            with cluster.dask([HOME, *cluster.servers], threads=1):
+                run(side, f"{PYTHON} primes_with.py {with_dask} {count}")
+    compare(outputs)
+    row["speed-up, later"] = row["home alone"] / row["mos later"]
+    return dict(sorted(row.items(), key=lambda it: it[0].startswith("%")))
+
+
+def ask(job):
+    print(file=job.stdin, flush=True)
+    return read_line(job)
+
+
+def expect_remote(cluster, count):
+    found = len(cluster.remote_programs())
+    assert found == count, f"{found} processes are remote instead of {count}"
+
+
+def rate(options, link, kind):
+    """Trivial tasks per second, as the median of three turns. The 16 workers of mos are placed with
+    mosmigrate; Dask has 16 threads in two processes. Emulated: two servers share one real CPU."""
+    cluster, workers = Cluster(link, servers=2, cpus=8), 16
+    command = f"{PYTHON} rate.py {workers} {options.scale}"
+    jobs = {
+        "home alone": cluster.start(f"{command} {kind}"),
+        "mos": cluster.start(f"{options.mosrun} --workers -L -h {command} {kind}"),
+    }
+    read_line(jobs["home alone"])
+    cluster.migrate(read_line(jobs["mos"]).split())
+    with cluster.dask(cluster.servers, threads=workers // 2):
+        jobs["Dask"] = cluster.start(f"{command} dask")
+        read_line(jobs["Dask"])
+        turns = [{side: float(ask(job)) for side, job in jobs.items()} for _ in range(4)]
+        expect_remote(cluster, workers + 2)
+    # The first turn only sizes the others.
+    return {side: statistics.median(it[side] for it in turns[1:]) for side in jobs}
+
+
+def report_home_load(runnable):
+    """Updates home's /proc/stat. The real one would include the servers' processes."""
+    times = " 0" * 10
+    with open("stat", "r+") as file:
+        file.write(f"cpu {times}\ncpu0{times}\nbtime 0\nprocs_running {runnable + 1:06}\n")
+
+
+def time_to_fill(cluster, options):
+    """Returns the seconds until 90% of the servers' CPUs are busy, and the percentage reached."""
+    began = time.monotonic()
+    while True:
+        time.sleep(SAMPLE_SECONDS)
+        runnable = Counter(it.node for it in cluster.processes() if it.is_runnable and not it.is_mos)
+        report_home_load(runnable.pop(HOME, 0))
+        percent = 100 * sum(min(it, options.cpus) for it in runnable.values()) / (cluster.cpus - 1)
+        elapsed = time.monotonic() - began
+        if percent >= 90 or elapsed > options.limit:
+            return elapsed if percent >= 90 else float("inf"), percent
+
+
+def end_spinning(job):
+    os.killpg(job.pid, signal.SIGURG)
+    return job.poll() is not None
+
+
+def fill(options, link, kind):
+    """Seconds until 90% of the CPUs of {servers} servers with {cpus} each are busy ("inf": not within {limit} s).
+    Emulated: the servers share one real CPU, which their tasks keep yielding, and the later run is given
+    the history of workers that computed for a minute. This shows placement, not speed-up."""
+    shell("gcc -O2 -o spin spin.c; gcc -O2 -shared -fPIC -o spin.so spin.c; touch stat")
+    os.environ["MOS_PROGRAMS"] = os.path.abspath("history")
+    report_home_load(0)
+    shell("mount --bind stat /proc/stat")
+    cluster, row = Cluster(link, options.servers, options.cpus), {}
+    # A real server has an idle CPU for its daemons. Without one, its link would seem slow.
+    for daemon in cluster.processes():
+        if daemon.node != HOME:
+            shell(f"chrt --all-tasks --reset-on-fork --rr --pid 1 {daemon.pid}")
+    Path("tasks").write_text("".join(f"{n}\n" for n in range(cluster.cpus)))
+    command, worker = {
+        "pool": (f"{PYTHON} spin.py {cluster.cpus}", f"{sys.executable} (forked)"),
+        "xargs": (f"xargs -a tasks -n1 -P{cluster.cpus} $PWD/spin", os.path.abspath("spin")),
+    }[kind]
+    for run in "first", "later":
+        progress(run)
+        before, job = sent_mb(), cluster.start(f"{options.mosrun} --workers {command}")
+        row[run], row[f"% busy, {run}"] = time_to_fill(cluster, options)
+        row[f"MB sent, {run}"] = sent_mb() - before
+        report_home_load(0)
+        wait_until(lambda: end_spinning(job), "the end of the job")
+        assert sorted(map(int, finish(job).split())) == [n * n for n in range(cluster.cpus)], "wrong results"
+        if run == "first":
+            # The warden saves the history, and the load reports expire.
+            time.sleep(2)
+            finish(cluster.start(f"echo '60 {worker}' >history"))
+    return row
+
+
+def traffic(options, link, kind, servers, batches):
+    """MB that home sends until workers, placed with mosmigrate, have each done a task. bytes-N: eight forked
+    workers with numpy and 16 MB of their parent's random data go to N servers. bytes-pandas: three spawned
+    workers that have imported pandas go to one server in turn. Emulated: the servers share one real CPU."""
+    cluster, sizes = Cluster(link, servers, cpus=8), []
+    expected = finish(cluster.start(f"{PYTHON} workers.py {kind} 0"))
+    job = cluster.start(f"{options.mosrun} --workers -L -h {PYTHON} workers.py {kind} {sum(batches)}")
+    pids = read_line(job).split()
+    for count in batches:
+        before = sent_mb()
+        cluster.migrate([pids.pop() for _ in range(count)])
+        compare([expected, ask(job)])
+        sizes.append(sent_mb() - before)
+    expect_remote(cluster, sum(batches))
+    each = zip(["first worker", "second", "third"], sizes) if len(sizes) > 1 else []
+    return {"all workers": sum(sizes), **dict(each)}
+
+
+def imports(options, link, module):
+    """Seconds to start Python on a server and import a module. Each run is a new job."""
+    cluster, row, outputs = Cluster(link), {}, []
+    command = f"{PYTHON} -uc 'import sys, {module}; print(dir({module})); sys.stdin.read()'"
+    finish(cluster.start(command))
+    remote = f"{options.mosrun} -L -r{cluster.servers[0]}"
+    for side, prefix in ("home alone", ""), ("first", remote), ("second", remote):
+        progress(side)
+        before, began, job = sent_mb(), time.monotonic(), cluster.start(f"{prefix} {command}")
+        outputs.append(read_line(job))
+        row[side] = time.monotonic() - began
+        if prefix:
+            row[f"MB sent, {side}"] = sent_mb() - before
+            expect_remote(cluster, 1)
+        finish(job)
+    compare(outputs)
+    return row
+
+
+ROWS = {
+    **{f"speed-{it}": (speed, it) for it in ("primes", "joblib", "make", "xargs")},
+    **{f"rate-{it}": (rate, it) for it in ("pool", "executor", "joblib")},
+    **{f"fill-{it}": (fill, it) for it in ("pool", "xargs")},
+    **{f"bytes-{it}": (traffic, "numpy", it, [8]) for it in (1, 8)},
+    "bytes-pandas": (traffic, "pandas", 1, [1, 1, 1]),
+    **{f"import-{it}": (imports, it) for it in ("numpy", "pandas")},
+}
