@@ -41,7 +41,6 @@ mod send;
 pub mod shelved;
 mod squeeze;
 pub mod store;
-pub mod young;
 
 // Building: a process is made from an image.
 pub mod backing;
@@ -58,7 +57,6 @@ pub mod restore;
 pub mod sandbox;
 pub mod seed;
 pub mod successor;
-pub mod template;
 mod track;
 
 pub use areas::{Area, FileArea, Kind};
@@ -66,5 +64,8 @@ pub use meta::{HomeId, Logbook, Meta, OwnFile, Seat};
 pub use program::{MAX_THREADS, MmLayout, Moment, Program, Thread};
 
 // Paths of earlier releases.
+mod compat;
+#[doc(hidden)]
+pub use self::compat::{template, young};
 #[doc(hidden)]
 pub use crate::syscall::Resume;

@@ -60,13 +60,8 @@ pub trait Origin {
     fn contents(&mut self, ranges: &[Range]) -> io::Result<Vec<u8>>;
 }
 
-/// Gives them to stopped process `pid`; `came` is shown the contents of each range. Home reads the next ones meanwhile.
-pub(super) fn fill(
-    pid: i32,
-    own: &[Range],
-    origin: &mut impl Origin,
-    mut came: impl FnMut(Range, &[u8]),
-) -> io::Result<()> {
+/// Gives them to stopped process `pid`. Home reads the next ones meanwhile.
+pub(super) fn fill(pid: i32, own: &[Range], origin: &mut impl Origin) -> io::Result<()> {
     let mut batches = batches(own).into_iter().peekable();
     batches
         .peek()
@@ -83,7 +78,6 @@ pub(super) fn fill(
             (part, rest) = rest.split_at((end - start) as usize);
             mem::write_all(pid, start, part)
                 .or_else(|_| ProcMem::open(pid)?.write_all(start, part))?;
-            came((start, end), part);
         }
     }
     Ok(())

@@ -288,7 +288,7 @@ pub fn take_over(
         return Err(io::ErrorKind::InvalidData.into());
     }
     pieces.iter().try_for_each(|piece| write(pid, piece))?;
-    own::fill(pid, fetched, origin, |_, _| ())?;
+    own::fill(pid, fetched, origin)?;
     leave_as(injector, first)
 }
 

@@ -66,7 +66,7 @@ pub const FREEZE_POINTS: &[&str] = &[
 /// Those of a fork away from home, which fails then, and of a program that is to take a guest's place, which runs at home then.
 pub const FAMILY_POINTS: &[&str] = &["fork.home", "fork.here", "exec.image", "exec.built"];
 
-/// Those of a young process that moves into the place of a guest: it runs on at home then.
+/// Points of earlier releases, which mos no longer reaches.
 pub const YOUNG_POINTS: &[&str] = &["young.ready", "young.image", "young.built"];
 
 /// Those of the transfer of inherited memory and of libraries, before the image.

@@ -60,8 +60,10 @@ pub const EXECUTES: &str = "executes";
 /// The answer to the call is the length then of an `image::successor::Successor` (a frame) at [`SUCCESSOR_AT`] in the range of the stub.
 pub const SUCCEEDS: &str = "succeeds";
 /// The mode of that open, and of [`VACANT`], by a host that fetches pages from the deputy. Programs may come to it with their libraries mapped, and a frame of
-/// `image::successor::Fetched` behind the first; and young processes may move in.
+/// `image::successor::Fetched` behind the first.
 pub const FETCHES: u32 = 1;
+/// Replaces [`FETCHES`] for [`VACANT`], after which an older warden would also send forked workers.
+pub(crate) const FETCHES_PROGRAMS: u32 = 2;
 /// Behind what a request for all signal actions has there.
 pub const SUCCESSOR_AT: u64 = INLINE_IN + 0x2000;
 
@@ -80,9 +82,7 @@ pub const KEPT: i64 = 1;
 pub const NOT_NOW: i64 = 2;
 pub const NEVER: i64 = 0;
 
-/// Name in the program interface by which a mover has the warden give its deputy the channel to such a place: the open's third argument has the length of an
-/// `image::young::Young` (a frame) at [`SUCCESSOR_AT`] and, in its lower half, the descriptor of the deputy's channel. The host there hears of it as of a program,
-/// with [`IS_YOUNG`] added, and then gets the answer to this call.
+/// Earlier releases used these two to send a forked worker to an idle host.
 pub const MOVES_IN: &str = "movesin";
 pub const IS_YOUNG: u64 = 1 << 31;
 

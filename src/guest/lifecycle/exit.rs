@@ -96,7 +96,7 @@ impl Guest {
 }
 
 /// Kills a process without letting the release of its memory delay others, such as its parent.
-pub(super) fn kill_in_background(pid: Pid) {
+fn kill_in_background(pid: Pid) {
     // It may be dead already, and older kernels have no slices.
     let _ = Scheduling::of(pid.0).and_then(|now| {
         Scheduling {

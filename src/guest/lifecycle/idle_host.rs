@@ -1,7 +1,6 @@
-//! Reuses the host of an exited guest for the next program or forked worker from the same home.
+//! Reuses the host of an exited guest for the next program from the same home.
 //!
-//! The warden keeps the channel open. The next guest is a copy of the cleared process, or of a
-//! worker template.
+//! The warden keeps the channel open. The next guest is a copy of the cleared process.
 
 use std::io;
 use std::sync::Arc;
@@ -12,8 +11,7 @@ use crate::guest::control::Control;
 use crate::guest::host::Inbox;
 use crate::guest::ipc::Ipc;
 use crate::guest::lifecycle::exec::is_replaceable;
-use crate::guest::lifecycle::exit::kill_in_background;
-use crate::guest::lifecycle::loader::{Template, load_program, load_worker, unload};
+use crate::guest::lifecycle::loader::{load_program, unload};
 use crate::guest::lifecycle::start::{
     Connections, StartAt, StartFrom, discard, prepare_to_park, start_threads, wait_until_parked,
 };
@@ -23,16 +21,14 @@ use crate::guest::{Guest, signal};
 use crate::image::attributes::words::{self, Of};
 use crate::image::calls::Question;
 use crate::image::successor::{self, Fetched, Successor};
-use crate::image::young::Young;
-use crate::image::{self, HomeId, Meta, Moment, capture};
+use crate::image::{self, HomeId, Meta, capture};
 use crate::migrate::deputy::{Deputy, StubFrame};
 use crate::migrate::mirror::mirrored_all;
 use crate::migrate::tracee;
 use crate::sys::abi::{self, SIG_DFL, SIG_IGN};
 use crate::sys::ids::Pid;
 use crate::sys::procfs;
-use crate::wire::ctl::{FETCHES, IS_YOUNG, KEPT, NEVER, SUCCESSOR_AT, VACANT};
-use crate::wire::frame::{LIMIT, read_frame};
+use crate::wire::ctl::{FETCHES_PROGRAMS, KEPT, NEVER, SUCCESSOR_AT, VACANT};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,14 +36,12 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct IdleHost {
     /// The warden will never reuse this host. Shared by its guests.
     is_unwanted: Arc<AtomicBool>,
-    template: Option<Template>,
 }
 
 impl IdleHost {
     pub(super) fn inherited(&self) -> IdleHost {
         IdleHost {
             is_unwanted: Arc::clone(&self.is_unwanted),
-            template: None,
         }
     }
 
@@ -63,23 +57,18 @@ impl IdleHost {
             u64::from(u32::from(current.host().node())) << 32 | current.thread().channel_fd().arg();
         let reply = current
             .deputy()
-            .ask_warden(VACANT, FETCHES.into(), packed)?;
+            .ask_warden(VACANT, FETCHES_PROGRAMS.into(), packed)?;
         self.is_unwanted.fetch_or(reply <= NEVER, Ordering::Relaxed);
         current.collect_signals()?;
         Ok(reply == KEPT)
     }
 }
 
-enum Payload {
-    Program(Box<(Successor, Fetched)>),
-    Worker(Box<Young>),
-}
-
 /// A process that home has offered and this host has admitted.
 struct Admitted {
     connections: Connections,
     image: Meta,
-    payload: Payload,
+    program: (Successor, Fetched),
 }
 
 impl Guest {
@@ -91,35 +80,22 @@ impl Guest {
         // Disconnect from mosd first: home asks at once whether this node has capacity.
         *self.task.control() =
             Control::unannounced(self.task.home().clone(), Ipc::default().streams().peers());
-        let template = self.idle_host.template.take();
-        match template {
-            Some(_) => kill_in_background(self.task.pid()),
-            None => unload(&mut self.task.first(), &exit)?,
-        }
+        unload(&mut self.task.first(), &exit)?;
         self.task.host().mark_blocked(self.task.inbox());
         let Some(next) = admit_next(&mut self.task.first())? else {
             return Ok(None);
         };
-        let (inbox, original) = (
-            Arc::new(Inbox::new()?),
-            template.as_ref().map_or(self.task.pid(), Template::pid),
-        );
+        let (inbox, original) = (Arc::new(Inbox::new()?), self.task.pid());
         self.task.host().add_thread(original, self.task.inbox());
         let pid = self
             .spawner
             .copy_for(&self.task, original, Pid(next.image.seat.home.pid))?;
-        self.start_next(next, pid, &inbox, template)
+        self.start_next(next, pid, &inbox)
             .map(Some)
             .inspect_err(|_| discard(self.task.host(), &inbox, pid))
     }
 
-    fn start_next(
-        &self,
-        next: Admitted,
-        pid: Pid,
-        inbox: &Arc<Inbox>,
-        mut template: Option<Template>,
-    ) -> io::Result<Guest> {
+    fn start_next(&self, next: Admitted, pid: Pid, inbox: &Arc<Inbox>) -> io::Result<Guest> {
         let thread = next.image.program.threads[0].clone();
         let (mut blank, ipc) =
             next.connections
@@ -135,21 +111,10 @@ impl Guest {
         prepare_to_park(&blank)?;
         tracee::cont(pid.0, 0)?;
         let (call, cache) = (wait_until_parked(&blank)?, self.mm.cache());
-        let current = &mut blank.first();
-        let ((task, files), at) = match &next.payload {
-            Payload::Program(program) => (
-                load_program(current, &call, cache, program)?,
-                StartAt::Entry,
-            ),
-            Payload::Worker(worker) => (
-                load_worker(current, &call, cache, worker, &mut template)?,
-                StartAt::Snapshot,
-            ),
-        };
+        let (task, files) = load_program(&mut blank.first(), &call, cache, &next.program)?;
         let mut guest = Guest::assemble(task, ipc, StartFrom::IdleHost(self, files));
-        start_threads(&mut guest.task, at)?;
+        start_threads(&mut guest.task, StartAt::Entry)?;
         guest.task.control().register();
-        guest.idle_host.template = template.filter(|_| matches!(next.payload, Payload::Worker(_)));
         Ok(guest)
     }
 }
@@ -158,15 +123,7 @@ fn admit_next(previous: &mut Current) -> io::Result<Option<Admitted>> {
     let Some(header) = next_reply(previous.deputy())? else {
         return Ok(None);
     };
-    let (pid, len, is_worker) = (
-        (header >> 32) as i32,
-        header & (IS_YOUNG - 1),
-        header & IS_YOUNG != 0,
-    );
-    // A worker's deputy confirms that it has the channel.
-    if is_worker && next_reply(previous.deputy())?.is_none() {
-        return Ok(None);
-    }
+    let (pid, len) = ((header >> 32) as i32, u64::from(header as u32));
     let (home, stub) = (
         HomeId {
             pid,
@@ -178,24 +135,13 @@ fn admit_next(previous: &mut Current) -> io::Result<Option<Admitted>> {
     let mut connections = Connections::new(home.clone(), Deputy::new(channel, stub, 0))?;
     let deputy = &mut connections.deputy;
     let description = deputy.read_memory(stub + SUCCESSOR_AT, len)?;
-    let (mut image, payload) = if is_worker {
-        let worker = Box::new(read_frame(&mut &description[..], LIMIT)?);
-        (
-            admit_worker(previous, deputy, &worker)?,
-            Payload::Worker(worker),
-        )
-    } else {
-        let program = Box::new(successor::read(&description)?);
-        (
-            admit_program(previous, deputy, &program.0, Pid(pid))?,
-            Payload::Program(program),
-        )
-    };
+    let program = successor::read(&description)?;
+    let mut image = admit_program(previous, deputy, &program.0, Pid(pid))?;
     image.seat.home = home;
     Ok(Some(Admitted {
         connections,
         image,
-        payload,
+        program,
     }))
 }
 
@@ -212,34 +158,6 @@ fn next_reply(deputy: &mut Deputy) -> io::Result<Option<u64>> {
     Ok(None)
 }
 
-/// The new process inherits the previous guest's attributes, so they must be equal.
-fn require_same(is_same: bool) -> io::Result<()> {
-    match is_same {
-        true => Ok(()),
-        false => Err(io::Error::other("the process has unusual attributes")),
-    }
-}
-
-fn admit_worker(previous: &Current, deputy: &mut Deputy, worker: &Young) -> io::Result<Meta> {
-    worker.meta.check()?;
-    let (new, old) = (&worker.meta.program, previous.program());
-    if let Some(why) = previous.host().cpu_mismatch(&new.needs, false) {
-        return Err(io::Error::other(why));
-    }
-    let owner = |home: &HomeId| (home.node, home.tree, home.uid);
-    require_same(
-        owner(&worker.meta.seat.home) == owner(previous.home())
-            && (new.stub, &new.vdso_hash, &new.words) == (old.stub, &old.vdso_hash, &old.words)
-            && new.threads[0].words == *previous.thread().attributes(),
-    )?;
-    deputy.channel_fd = new.threads[0].channel_fd;
-    let mut image = worker.meta.clone();
-    // Wait if the monotonic clock would otherwise go backwards.
-    std::thread::sleep(image.arrived(Moment::now(previous.clock_offsets().0)));
-    image.journey.nmigs += 1;
-    Ok(image)
-}
-
 /// Returns the image of the process as if it were about to call exec here.
 fn admit_program(
     previous: &Current,
@@ -250,7 +168,10 @@ fn admit_program(
     deputy.channel_fd = program.thread.channel_fd;
     let mut image = previous.image().clone();
     image.program.actions = deputy.actions()?;
-    require_same(has_same_attributes(previous, deputy)?)?;
+    // The new process inherits the previous guest's attributes.
+    if !has_same_attributes(previous, deputy)? {
+        return Err(io::Error::other("the process has unusual attributes"));
+    }
     deputy.set_actions(&mirrored_all(&image.program.actions, previous.stub()))?;
     image.program.threads = vec![image::Thread {
         tid: pid.0,

@@ -281,12 +281,12 @@ impl Spawner {
     }
 }
 
-pub(super) fn reap(tid: Pid) {
+fn reap(tid: Pid) {
     while tracee::wait(tid.0).is_ok_and(|status| !status.is_end()) {}
 }
 
 /// Forks a stopped process into another child of the host. Returns what [`inject_clone`] does.
-pub(super) fn copy_process(task: &Task, original: Pid, wanted: Pid) -> io::Result<(Pid, Pid)> {
+fn copy_process(task: &Task, original: Pid, wanted: Pid) -> io::Result<(Pid, Pid)> {
     let fork = Fork {
         flags: CLONE_PARENT,
         exit_signal: abi::SIGCHLD as u64,

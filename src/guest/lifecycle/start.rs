@@ -6,7 +6,7 @@
 //! | migration | built by `image::restore` | sent by the previous owner |
 //! | fork | cloned from the parent | inherited |
 //! | in-place exec | the same | `loader` |
-//! | idle host | cloned from a template | `loader` |
+//! | idle host | cloned from the cleared previous guest | `loader` |
 
 use std::io;
 use std::sync::{Arc, Mutex};

@@ -104,7 +104,7 @@ pub struct OutJob {
     /// It has just begun, and is to do its work elsewhere.
     #[serde(default)]
     pub is_young: bool,
-    /// Its warden has a place for it there.
+    /// Ignored. Only wardens of earlier releases set it.
     #[serde(default)]
     pub has_place: bool,
 }
@@ -132,7 +132,7 @@ pub enum FromMover {
     Attends { pid: i32, first: i32 },
     /// The move is over.
     Result(Outcome),
-    /// By which key are digests of pages made? That is the answer.
+    /// No longer sent.
     Key,
 }
 

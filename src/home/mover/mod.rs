@@ -31,7 +31,6 @@ pub mod start;
 pub(super) mod stop;
 pub mod stubs;
 pub(super) mod thaw;
-mod young;
 
 pub use self::job::{Freeze, FromMover, Job, Leases, Other, OutJob, Saving, View, register};
 #[doc(hidden)]

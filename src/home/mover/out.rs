@@ -12,7 +12,7 @@ use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::seize::{self, Held, HeldThread};
 use crate::home::mover::shared::{self, Views};
 use crate::home::mover::start::{self, Begins};
-use crate::home::mover::{OutJob, mail, register, sketch, stubs, young};
+use crate::home::mover::{OutJob, mail, register, sketch, stubs};
 use crate::image::ranges::Range;
 use crate::image::{Area, HomeId, Meta, Program, Thread, areas, check, shelved};
 use crate::migrate::deputy::Deputy;
@@ -64,12 +64,6 @@ fn try_out(
 ) -> Result<(Outcome, Option<Rest>), Refusal> {
     let here = register(client)?;
     let (needs, begins) = needs(job, &here.cpu);
-    if job.has_place && procfs::status(job.pid)?.vm_rss_bytes < AT_ONCE {
-        let whose = (identity(job, here.address)?, needs);
-        if young::move_in(job, whose, warden)? {
-            return Ok((Outcome::Done, None));
-        }
-    }
     let asks = |bytes| offer_of(job, here.address, needs, begins, bytes);
     let (taken, mut views) = ask(job, warden, client, program, asks)?;
     let mut begun = Begun::default();

@@ -1,23 +1,18 @@
-//! Hosts whose guest has exited. Reusing one saves a new host and, for an exec, also a mover.
+//! Hosts whose guest has exited. Reusing one saves a new host and a mover.
 
-use std::collections::HashMap;
 use std::fs;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
-use super::{Channel, announcement};
+use super::Channel;
 use crate::config::Optimization;
-use crate::home::mover::{OutJob, seize, stubs};
-use crate::home::warden::link::Notifications;
-use crate::home::warden::migration::{Departure, MoverId, Movers};
+use crate::home::mover::{seize, stubs};
 use crate::home::warden::tree::Tree;
-use crate::image::digest::Key;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::poll::{self, Interest};
 use crate::sys::scheduling::Scheduling;
-use crate::sys::seccomp::Notification;
 use crate::sys::{limits, process, procfs, socket, tracked};
 use crate::wire::channel::PLACES;
 use crate::wire::ctl;
@@ -84,27 +79,12 @@ impl IdleHost {
     }
 }
 
+#[derive(Default)]
 pub struct IdleHosts {
     free: Vec<IdleHost>,
-    /// Reserved for forked workers, which movers capture.
-    reserved: HashMap<MoverId, IdleHost>,
-    digest_key: Key,
 }
 
 impl IdleHosts {
-    pub fn new() -> io::Result<IdleHosts> {
-        Ok(IdleHosts {
-            free: Vec::new(),
-            reserved: HashMap::new(),
-            digest_key: Key::new()?,
-        })
-    }
-
-    /// The key of the page digests by which workers are compared with a host's template.
-    pub fn digest_key(&self) -> &Key {
-        &self.digest_key
-    }
-
     /// Serves `wire::ctl::VACANT`: keeps the host of an exiting guest.
     pub fn add(&mut self, tree: &Tree, pid: Pid, mode: u32, value: u64) -> i64 {
         if !Optimization::HostReuse.is_enabled() {
@@ -120,7 +100,7 @@ impl IdleHosts {
                 socket: tracked::copy_of_descriptor(pid.0, value as i32)?.into(),
                 previous: process::pidfd_open(pid.0)?,
                 context,
-                fetches: mode == ctl::FETCHES,
+                fetches: matches!(mode, ctl::FETCHES | ctl::FETCHES_PROGRAMS),
             });
             Ok(ctl::KEPT)
         });
@@ -148,42 +128,5 @@ impl IdleHosts {
                 && test(host)
         })?;
         Some(self.free.swap_remove(at))
-    }
-
-    /// Takes a host for a short-lived worker. Others need a new host, which tracks dirty pages.
-    pub fn acquire_for_worker(&mut self, tree: &Tree, job: &OutJob) -> Option<IdleHost> {
-        let plain = !job.survives && !job.private && !job.parked && job.plugs.is_empty();
-        (Optimization::WorkerTemplates.is_enabled() && job.is_young && plain)
-            .then(|| self.acquire(tree, Pid(job.pid), job.node, |host| host.fetches))?
-    }
-
-    pub fn reserve(&mut self, mover: MoverId, host: IdleHost) {
-        self.reserved.insert(mover, host);
-    }
-
-    pub fn release(&mut self, mover: MoverId) {
-        self.free.extend(self.reserved.remove(&mover));
-    }
-
-    /// Serves `wire::ctl::MOVES_IN`: connects a worker's deputy to its reserved host. Returns `None`,
-    /// without replying, on failure.
-    pub fn connect_worker(
-        &mut self,
-        call: &Notification,
-        pid: Pid,
-        value: u64,
-        movers: &Movers,
-        listener: &Notifications,
-    ) -> Option<Departure> {
-        let mut own = movers.iter().filter(|(_, mover)| mover.pid() == pid);
-        let (departure, mut host) =
-            own.find_map(|(id, mover)| Some((mover.departure()?, self.reserved.remove(&id)?)))?;
-        let node = departure.node;
-        host.socket
-            .write_all(&announcement(pid, value >> 32 | ctl::IS_YOUNG))
-            .and_then(|()| listener.answer_at(call.id, host.socket.as_fd(), value as i32))
-            .inspect_err(|error| log::debug!("{pid} cannot use an idle host on {node}: {error}"))
-            .ok()?;
-        Some(departure)
     }
 }

@@ -83,30 +83,21 @@ impl Warden {
         if start.is_some() && self.try_idle_host(pid, node) {
             return;
         }
-        let Some(mut job) = self.mover_job(pid, node, start) else {
+        let Some(job) = self.mover_job(pid, node, start) else {
             return;
         };
-        let host = match self.placement.is_brief_worker(pid) {
-            true => self.idle_hosts.acquire_for_worker(&self.tree, &job),
-            false => None,
-        };
-        job.has_place = host.is_some();
         self.accounting().set_remote(pid, true);
         let parked = self.mailboxes.parked(pid).map(File::try_clone).transpose();
         let spawned =
             parked.and_then(|file| self.spawn_mover(pid, &Job::Out(job), file.map(OwnedFd::from)));
-        match (spawned, host) {
-            (Ok(id), Some(host)) => self.idle_hosts.reserve(id, host),
-            (Ok(_), None) => {}
-            (Err(error), _) => {
-                if error.kind() == io::ErrorKind::WouldBlock {
-                    self.report_limit(
-                        pid,
-                        "the limit on processes (ulimit -u, pids.max) is reached",
-                    );
-                }
-                self.fail_departure(pid, cannot_spawn(&error));
+        if let Err(error) = spawned {
+            if error.kind() == io::ErrorKind::WouldBlock {
+                self.report_limit(
+                    pid,
+                    "the limit on processes (ulimit -u, pids.max) is reached",
+                );
             }
+            self.fail_departure(pid, cannot_spawn(&error));
         }
     }
 
@@ -177,7 +168,7 @@ impl Warden {
                 self.leases.report_changes(&mut self.mosd);
                 self.movers.send(id, &reply);
             }
-            FromMover::Key => self.movers.send(id, self.idle_hosts.digest_key()),
+            FromMover::Key => {}
             FromMover::Seized(pid) => self.on_seized(Pid(pid)),
             FromMover::RunsOn(pid) => {
                 self.tree.update(Pid(pid), |it| it.set_seized(false));
@@ -267,7 +258,6 @@ impl Warden {
             self.leases.transfer(id, &self.tree, pid);
         }
         let _released_last = self.leases.take_from_mover(id);
-        self.idle_hosts.release(id);
         if mover.is_working_locally() {
             let frozen = park::why_once_settled(pid.0) != Frozen::No;
             let target = self.tree.get(pid).and_then(Process::target);

@@ -134,7 +134,7 @@ impl Warden {
             leases: FileLeases::new(kept.leases),
             storage: kept.private,
             placement: Placement::new(job)?,
-            idle_hosts: IdleHosts::new()?,
+            idle_hosts: IdleHosts::default(),
             pool_workers: Default::default(),
             holds: Default::default(),
             pins: Pins::new(job.stays),

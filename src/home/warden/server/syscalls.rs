@@ -260,15 +260,9 @@ impl Warden {
             ctl::WHOLE => returns(self.placement.is_whole_script(pid)),
             ctl::DISABLED => returns(Disabled::current().unwrap_or_default().0),
             ctl::VACANT if !self.placement.is_enabled() => returns(ctl::NEVER),
+            // Only new programs reuse hosts, so those of a pool would accumulate.
+            ctl::VACANT if self.placement.is_brief_worker(pid) => returns(ctl::NOT_NOW),
             ctl::VACANT => returns(self.idle_hosts.add(&self.tree, pid, mode, value)),
-            ctl::MOVES_IN => {
-                let (hosts, movers) = (&mut self.idle_hosts, &self.movers);
-                if let Some(to) = hosts.connect_worker(call, pid, value, movers, &self.listener) {
-                    self.on_departure(pid, to);
-                    return None;
-                }
-                Response::Error(abi::EBUSY)
-            }
             ctl::SUCCEEDS if value == 0 => {
                 self.execs.cancel(pid);
                 returns(0)
