@@ -85,6 +85,9 @@ impl GuestBuilder {
             self.note(pieces)?;
         }
         self.has_contents = true;
+        if let Some(inheritance) = &mut self.inheritance {
+            inheritance.is_first_round = false;
+        }
         self.note_writes()
     }
 
@@ -119,7 +122,7 @@ impl GuestBuilder {
         run_list(self.injector()?, stub, &calls).map(drop)
     }
 
-    /// Remembers what a batch was about; zeros take the place of what came before, and only what came before can be kept.
+    /// Remembers what a batch was about; zeros take the place of what came before, and only what came before or is inherited can be kept.
     fn note(&mut self, pieces: &[Piece]) -> io::Result<()> {
         let mut zeros = Vec::new();
         for piece in pieces.iter().filter(|piece| !piece.file) {
@@ -127,8 +130,10 @@ impl GuestBuilder {
             let anonymous = self.place_of(range.0, range.1 - range.0)?.is_anonymous();
             let there = anonymous && ranges::holds(&self.kept, range.0, range.1);
             if piece.kept && !there {
-                return Err(invalid("memory contents are missing"));
-            } else if piece.late && !(anonymous && self.late_watch.is_some()) {
+                self.copy_from_store(range, anonymous)?;
+                self.came.push(range);
+            }
+            if piece.late && !(anonymous && self.late_watch.is_some()) {
                 return Err(invalid("pages not eligible for post-copy"));
             } else if piece.late {
                 let ascends = self.late.last().is_none_or(|last| last.1 <= range.0);

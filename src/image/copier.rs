@@ -108,7 +108,8 @@ pub struct Copier {
     room: u64,
     /// The receiver is distant.
     squeeze: Option<Squeeze>,
-    /// What the receiver has before the first round.
+    /// The receiver's store. Anonymous pages are compared with it in the first round, and private
+    /// pages of files in the last, which alone sends them.
     inherited: Option<Digests>,
 }
 
@@ -166,7 +167,7 @@ impl Copier {
         self.fetches = fetches;
     }
 
-    /// To be called between the first image and its pages.
+    /// To be called before the first round.
     pub(crate) fn set_inherited(&mut self, digests: Digests) {
         self.inherited = Some(digests);
     }
@@ -289,8 +290,9 @@ impl Copier {
     ) -> io::Result<u64> {
         let mut squeeze = self.squeeze;
         let mut sender = Sender::new(self.pid, out, squeeze.as_mut());
-        sender.inherited = self.inherited.take();
         self.send_files_early(areas, &mut sender)?;
+        sender.flush()?;
+        sender.inherited = self.inherited.as_ref().filter(|_| self.rounds == 0);
         // Fresh memory is zeros. What came before, or is at home, must be told that it is now.
         let fresh = self.rounds == 0 && self.files != Files::There;
         let source = if fresh {
@@ -322,10 +324,11 @@ impl Copier {
         let map = Pagemap::open(self.pid)?;
         let mut squeeze = self.squeeze;
         let mut sender = Sender::new(self.pid, out, squeeze.as_mut());
-        sender.inherited = self.inherited.take();
         self.forget_changed();
         self.send_files(areas, &mut sender)?;
         self.send_common(areas, &look.common, &mut sender)?;
+        let inherited = self.inherited.take();
+        sender.inherited = inherited.as_ref();
         for area in areas.iter().filter(|area| !area.shared) {
             if area.kind == Kind::Vdso {
                 sender.range(area.start, area.end, Provenance::Own)?;
@@ -337,6 +340,7 @@ impl Copier {
         }
         // In batches without those, a guest receives its memory by itself.
         sender.flush()?;
+        sender.inherited.take_if(|_| self.rounds > 0);
         for area in areas.iter().filter(|area| is_anonymous(area)) {
             for (start, end) in within(&look.send, area.start, area.end) {
                 sender.range(start, end, Provenance::Anonymous)?;

@@ -28,6 +28,7 @@ use crate::image::backing::{AtHand, Backings};
 use crate::image::fetch::Missing;
 use crate::image::gadget::{self, Chore, SCRATCH, run_list};
 use crate::image::gate::Gate;
+use crate::image::inherited::Inheritance;
 use crate::image::layout::{self, Backed, Plot};
 use crate::image::marks::Marks;
 use crate::image::pull::Puller;
@@ -139,8 +140,7 @@ pub struct GuestBuilder {
     pub(super) came: Vec<Range>,
     /// Anonymous memory that earlier rounds have been about, as far as it is kept.
     pub(super) earlier: Vec<Range>,
-    /// The pages that it started with, from a store of inherited memory.
-    pub(super) inherited: Vec<Range>,
+    pub(super) inheritance: Option<Inheritance>,
     pub(super) threads: Vec<Thread>,
     pub(super) actions: Vec<[u64; 4]>,
     pub(super) mm: MmLayout,
@@ -243,7 +243,7 @@ impl GuestBuilder {
             mentioned: Vec::new(),
             came: Vec::new(),
             earlier: Vec::new(),
-            inherited: Vec::new(),
+            inheritance: None,
             threads: program.threads.clone(),
             actions: program.actions.clone(),
             mm: program.mm,

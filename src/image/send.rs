@@ -23,6 +23,8 @@ const SMALL_BATCH: usize = 256 << 10;
 const FIRST_BATCHES: u64 = 64;
 /// Less is sent as it is.
 const LEAST_PACKED: usize = 16 << 10;
+/// The buffers of sockets and relays accept about this much at once, however slow the link is.
+const BUFFERED: u64 = 1 << 20;
 
 /// Whose the bytes of a range are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,8 +79,8 @@ pub(super) struct Sender<'a, W> {
     pub unread: Vec<Range>,
     /// Bytes of contents so far, as they were sent.
     pub bytes: u64,
-    /// Anonymous pages that the receiver has from another process. Equal ones are not sent.
-    pub inherited: Option<Digests>,
+    /// Private pages that the receiver has from another process. Equal ones are not sent.
+    pub inherited: Option<&'a Digests>,
     /// Batches so far.
     pub batches: u64,
 }
@@ -269,7 +271,7 @@ impl<'a, W: Write> Sender<'a, W> {
     fn send(&mut self, parts: &[Part]) -> io::Result<()> {
         let mut pieces = Vec::with_capacity(parts.len());
         for part in parts {
-            divide(part, &self.buffer, self.inherited.as_ref(), &mut pieces);
+            divide(part, &self.buffer, self.inherited, &mut pieces);
         }
         for chunk in pieces.chunks(BATCH_PIECES) {
             let contents = chunk.iter().filter(|(piece, _)| piece.follows());
@@ -313,6 +315,7 @@ impl<'a, W: Write> Sender<'a, W> {
             // So little says nothing of the link.
             _ if bytes < LEAST_PACKED => {}
             Some(squeeze) if packing.is_zero() => squeeze.sent(bytes, sending),
+            Some(_) if self.bytes < BUFFERED => {}
             Some(squeeze) => squeeze.sent_packed(bytes, sent, packing, sending),
             None => {}
         }

@@ -2,42 +2,47 @@
 //!
 //! ```text
 //! source                       target
-//! Offer with odd `bytes`  -->
+//! Offer with ANNOUNCED    -->
 //!                         <--  Describe
 //! Summary                 -->
 //!                         <--  SendPages, if the node lacks them
 //! pages                   -->
-//!                         <--  Wait ...; Shares, unless sharing is impossible; Verdict
-//! first image             -->
-//!                         <--  Digests ...; Key (both only after Shares)
+//!                         <--  Wait ...
+//!                         <--  Digests ... and Key, unless sharing is impossible
+//!                         <--  Verdict
 //! ```
 //!
-//! `Offer::bytes` is otherwise a multiple of the page size. A target without the extension ignores
-//! it, and answers with its verdict at once.
+//! The migration then continues as usual, except that its images may be compressed. A target without
+//! the extension answers the offer with its verdict.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Read, Write};
 use std::net::TcpStream;
 
-use serde::de::DeserializeOwned;
+use miniz_oxide::deflate::compress_to_vec;
+use miniz_oxide::inflate::decompress_to_vec_with_limit;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Optimization;
 use crate::image::copier::Copier;
 use crate::image::digest::{Digest, Key};
 use crate::image::inherited::{Digests, Inherited};
+use crate::migrate::outgoing::Stage;
 use crate::migrate::route::Route;
 use crate::migrate::source::{self, FRAME_LIMIT, Takes};
 use crate::migrate::{fault, libraries};
 use crate::sys::pagemap::MIN_INHERITED;
+use crate::wire::codec;
 use crate::wire::extension::{Features, Incoming, Message};
 use crate::wire::frame::{read_payload, write_frame};
-use crate::wire::node::{Built, Offer, Opening, Verdict};
+use crate::wire::node::{Offer, Opening, Verdict};
 use crate::wire::refusal::Refusal;
 
-const ANNOUNCED: u64 = 1;
+/// A bit of `Offer::bytes`, which is otherwise a multiple of the page size. Bit 0 announced an
+/// earlier form of this extension, and must not be reused.
+const ANNOUNCED: u64 = 1 << 10;
 /// On a LAN, less is sent in the time that sharing takes to set up.
-const MIN_ON_NETWORK: u64 = 2 << 20;
+const MIN_ON_NETWORK: u64 = 256 << 10;
 
 /// Append variants only.
 #[derive(Serialize, Deserialize)]
@@ -46,7 +51,6 @@ pub(crate) enum ToSource {
     SendPages,
     /// A keepalive while the pages arrive.
     Wait,
-    Shares,
     Digests(u64, #[serde(with = "crate::wire::bytes")] Vec<u8>),
     Key(Key),
 }
@@ -59,8 +63,20 @@ impl Message for ToSource {
 
 impl ToSource {
     pub(crate) fn send(&self, conn: &mut impl Write) -> io::Result<()> {
-        let frame = Features::EXTENSIONS.frame(self);
-        conn.write_all(&frame.ok_or(io::ErrorKind::Unsupported)?)
+        send(conn, self)
+    }
+}
+
+/// Append variants only.
+#[derive(Serialize, Deserialize)]
+enum ToTarget {
+    /// A deflated [`Stage`]. An image repeats the path of a library for each of its VMAs.
+    Compressed(#[serde(with = "crate::wire::bytes")] Vec<u8>),
+}
+
+impl Message for ToTarget {
+    fn requires(&self) -> Option<Features> {
+        Some(Features::EXTENSIONS)
     }
 }
 
@@ -80,7 +96,7 @@ pub(crate) enum Offered {
 pub(super) struct Accepted {
     pub(super) takes: Takes,
     pub(super) bytes_sent: u64,
-    /// The target will answer the first image with digests.
+    /// The target has a store for the process.
     pub(super) shares: bool,
 }
 
@@ -129,20 +145,53 @@ impl Offered {
             Offered::Pending(inherited) => inherited,
         };
         write_frame(conn, &inherited.summary)?;
+        let mut digests = DigestRuns::new(inherited.summary.fingerprint.max_pages);
         loop {
-            match receive::<Verdict>(conn)? {
+            let message = match receive(conn)? {
                 Incoming::Base(verdict) => {
                     return Takes::of(verdict).map(|takes| Accepted { takes, ..accepted });
                 }
-                Incoming::Extension(ToSource::SendPages) => {
+                Incoming::Extension(message) => message,
+            };
+            match message {
+                ToSource::SendPages => {
                     fault::point("inherited.send")?;
                     accepted.bytes_sent += copier.send_inherited(&inherited, conn)?;
                 }
-                Incoming::Extension(ToSource::Wait) => {}
-                Incoming::Extension(ToSource::Shares) => accepted.shares = true,
-                Incoming::Extension(_) => return Err(unexpected()),
+                ToSource::Wait => {}
+                ToSource::Digests(start, run) => digests.add(start, run)?,
+                ToSource::Key(key) if key.can_be() => {
+                    let runs = std::mem::take(&mut digests.runs);
+                    copier.set_inherited(Digests { key, runs });
+                    accepted.shares = true;
+                }
+                ToSource::Describe | ToSource::Key(_) => return Err(unexpected()),
             }
         }
+    }
+}
+
+/// The digests received so far.
+struct DigestRuns {
+    runs: BTreeMap<u64, Vec<u8>>,
+    /// How many more are accepted.
+    left: u64,
+}
+
+impl DigestRuns {
+    fn new(left: u64) -> DigestRuns {
+        let runs = BTreeMap::new();
+        DigestRuns { runs, left }
+    }
+
+    fn add(&mut self, start: u64, run: Vec<u8>) -> Result<(), Refusal> {
+        let count = run.len().div_ceil(size_of::<Digest>()) as u64;
+        if !(1..=self.left).contains(&count) {
+            return Err(unexpected());
+        }
+        self.left -= count;
+        self.runs.insert(start, run);
+        Ok(())
     }
 }
 
@@ -155,26 +204,30 @@ pub(crate) fn send_digests(conn: &mut TcpStream, digests: Digests) -> io::Result
     out.flush()
 }
 
-/// Accepts no more digests than the process has `pages`.
-pub(super) fn receive_digests(conn: &mut impl Read, mut pages: u64) -> Result<Digests, Refusal> {
-    let mut runs = BTreeMap::new();
-    loop {
-        match receive(conn)? {
-            Incoming::Extension(ToSource::Digests(start, run)) if !run.is_empty() => {
-                let count = run.len().div_ceil(size_of::<Digest>()) as u64;
-                pages = pages.checked_sub(count).ok_or_else(unexpected)?;
-                runs.insert(start, run)
-            }
-            Incoming::Extension(ToSource::Key(key)) if key.can_be() => {
-                return Ok(Digests { key, runs });
-            }
-            Incoming::Base(Built::Failed(why)) => return Err(Refusal::lasting(why)),
-            _ => return Err(unexpected()),
-        };
+/// Only for a target that [shares](Accepted::shares).
+pub(super) fn send_compressed(conn: &mut impl Write, stage: &Stage) -> io::Result<()> {
+    const FASTEST: u8 = 1;
+    let bytes = compress_to_vec(&codec::encode(stage), FASTEST);
+    send(conn, &ToTarget::Compressed(bytes))
+}
+
+/// Reads a stage, which may be compressed.
+pub(crate) fn receive_stage(conn: &mut impl Read) -> io::Result<Stage> {
+    match Incoming::decode(&read_payload(conn, FRAME_LIMIT)?)? {
+        Incoming::Base(stage) => Ok(stage),
+        Incoming::Extension(ToTarget::Compressed(bytes)) => {
+            let bytes = decompress_to_vec_with_limit(&bytes, FRAME_LIMIT);
+            Ok(codec::decode(&bytes.or(Err(io::ErrorKind::InvalidData))?)?)
+        }
     }
 }
 
-fn receive<B: DeserializeOwned>(conn: &mut impl Read) -> io::Result<Incoming<B, ToSource>> {
+fn send(conn: &mut impl Write, message: &impl Message) -> io::Result<()> {
+    let frame = Features::EXTENSIONS.frame(message);
+    conn.write_all(&frame.ok_or(io::ErrorKind::Unsupported)?)
+}
+
+fn receive(conn: &mut impl Read) -> io::Result<Incoming<Verdict, ToSource>> {
     Ok(Incoming::decode(&read_payload(conn, FRAME_LIMIT)?)?)
 }
 
@@ -189,13 +242,9 @@ mod tests {
     #[test]
     fn a_target_cannot_send_digests_without_end() {
         let is_accepted = |counts: &[usize]| {
-            let mut input = Vec::new();
-            for count in counts {
-                let run = vec![0; count * size_of::<Digest>()];
-                ToSource::Digests(0, run).send(&mut input).unwrap();
-            }
-            ToSource::Key(Key::new().unwrap()).send(&mut input).unwrap();
-            receive_digests(&mut &input[..], 3).is_ok()
+            let mut digests = DigestRuns::new(3);
+            let mut runs = counts.iter().map(|it| vec![0; it * size_of::<Digest>()]);
+            runs.all(|run| digests.add(0, run).is_ok())
         };
         assert!(is_accepted(&[2, 1]) && !is_accepted(&[2, 2]) && !is_accepted(&[0]));
     }

@@ -18,7 +18,6 @@ use crate::migrate::rounds::{LITTLE, Next, Rounds, WORTHWHILE};
 use crate::migrate::route::Route;
 use crate::migrate::source::{Toll, reason};
 use crate::migrate::{fault, libraries};
-use crate::sys::pagemap::PAGE;
 use crate::sys::writes::WriteWatch;
 use crate::sys::{procfs, socket};
 use crate::wire::control::Figures;
@@ -122,8 +121,8 @@ pub struct Outgoing {
     /// The rounds so far.
     rounds: Rounds,
     late: Late,
-    /// The receiver will answer the next image with the digests of its inherited memory.
-    expects_digests: bool,
+    /// The receiver has a store of the process's inherited memory.
+    shares: bool,
     is_distant: bool,
 }
 
@@ -139,7 +138,7 @@ impl Outgoing {
             sent: Figures::default(),
             rounds: fresh(),
             late: Late::Never,
-            expects_digests: false,
+            shares: false,
             is_distant: false,
         }
     }
@@ -168,7 +167,7 @@ impl Outgoing {
             sent: Figures::default(),
             rounds: fresh(),
             late: Late::Never,
-            expects_digests: false,
+            shares: false,
             is_distant: false,
         }
     }
@@ -198,7 +197,7 @@ impl Outgoing {
         self.sent = Figures::default();
         self.rounds = fresh();
         self.late = Late::Never;
-        self.expects_digests = false;
+        self.shares = false;
         self.copier.begin(pid, files);
     }
 
@@ -235,22 +234,17 @@ impl Outgoing {
         }
         let accepted = offered.complete(conn, &mut self.copier)?;
         self.sent.bytes += accepted.bytes_sent;
-        self.expects_digests = accepted.shares;
+        self.shares = accepted.shares;
         self.set_fetches(accepted.takes.files);
         self.set_late(late.only_if(accepted.takes.late));
         Ok(())
     }
 
-    fn send_image(&mut self, conn: &mut TcpStream, stage: &Stage) -> Result<(), Refusal> {
-        write_frame(conn, stage)?;
-        if std::mem::take(&mut self.expects_digests)
-            && let Stage::Early(meta) | Stage::Last(meta) = stage
-        {
-            let pages = meta.program.areas.iter().map(|it| it.len() / PAGE).sum();
-            self.copier
-                .set_inherited(inherited::receive_digests(conn, pages)?);
+    fn send_image(&self, conn: &mut TcpStream, stage: &Stage) -> io::Result<()> {
+        match self.shares {
+            true => inherited::send_compressed(conn, stage),
+            false => write_frame(conn, stage),
         }
-        Ok(())
     }
 
     /// Finds out which of these files the receiver has: they are not sent with the process.
@@ -293,7 +287,7 @@ impl Outgoing {
             let began = Instant::now();
             let stage = Stage::Early(Box::new(meta));
             fault::point("source.round")?;
-            let compared = if self.expects_digests {
+            let compared = if self.shares && self.early.is_none() {
                 look.bytes()
             } else {
                 0

@@ -1,6 +1,4 @@
-//! Pools of forked workers that reuse idle hosts, also at each fault point.
-
-use mos::migrate::fault::YOUNG_POINTS;
+//! Pools that fork a worker for each task, also at each fault point of the fork server.
 
 use crate::support::scripts;
 
@@ -38,24 +36,23 @@ fn logged(fault: &str, script: &str) {
 }
 
 #[test]
-fn a_worker_gets_only_the_pages_that_the_one_before_had_not() {
+fn short_workers_reuse_a_fork_server() {
     let script = r#"
-        # Of some 450.
-        few() { pool; [ -e differs ] || [ $(grep -cE 'lacks [0-9]{1,2} of its [0-9]{3} pages' $MOS_LOG_FILE) -gt 3 ]; }
-        until_ok few; is_right
-        hosts() { grep -lsz "^MOSIX_ROOT=$(dirname $MOSIX_ROOT)/node-2\$" $(pgrep -x mos-host | sed 's|.*|/proc/&/environ|') </dev/null; }
+        reused() { pool; [ -e differs ] || [ $(grep -c 'shares the memory of' $MOS_LOG_FILE) -gt 3 ]; }
+        until_ok reused; is_right
+        hosts() { grep -lsz "^MOSIX_ROOT=$(dirname $MOSIX_ROOT)/node-2\$" $(pgrep -x 'mos-host|mos-forkserver' | sed 's|.*|/proc/&/environ|') </dev/null; }
         none() { [ -z "$(hosts)" ]; }; until_ok none
         "#;
     logged("none", &format!("rounds=32; {POOL}{script}"));
 }
 
 #[test]
-fn a_worker_that_cannot_move_in_runs_on_at_home() {
+fn a_worker_that_cannot_migrate_runs_on_at_home() {
     let script = r#"
         fired() { pool; [ -e differs ] || grep -q "fault point ${MOS_FAULT%:*}" $MOS_LOG_FILE; }
         until_ok fired; is_right
         "#;
-    for point in YOUNG_POINTS {
+    for point in ["inherited.send", "inherited.receive", "inherited.forked"] {
         for how in ["", ":die"] {
             logged(
                 &format!("{point}{how}"),

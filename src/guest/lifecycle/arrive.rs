@@ -19,7 +19,6 @@ use crate::image::restore::{Built, GuestBuilder};
 use crate::image::{FileArea, HomeId, Meta, Moment, layout, seed, shelved};
 use crate::migrate::outgoing::Stage;
 use crate::migrate::rounds::MOST_STAGES;
-use crate::migrate::source::FRAME_LIMIT;
 use crate::migrate::{fault, inherited, libraries, limit_silence, target};
 use crate::sys::backing::Backing;
 use crate::sys::errno::is_gone;
@@ -29,7 +28,7 @@ use crate::sys::unix::{SIGCHLD, SignalFd};
 use crate::sys::{holes, namespace, process};
 use crate::wire::client::{Client, Welcome};
 use crate::wire::control::ToMosd;
-use crate::wire::frame::{read_frame, write_frame};
+use crate::wire::frame::write_frame;
 use crate::wire::node::{Built as BuildResult, HOST_GID, Offer, Started, Verdict};
 use crate::wire::unreached;
 
@@ -56,7 +55,7 @@ fn receive_image(
     let mut store = forked.map(|it| it.store);
     for _ in 0..MOST_STAGES {
         target::await_word(conn, control)?;
-        match read_frame(conn, FRAME_LIMIT)? {
+        match inherited::receive_stage(conn)? {
             Stage::Early(meta) => {
                 fault::point("target.round")?;
                 meta.program.check_sketch()?;
@@ -134,17 +133,13 @@ fn receive_round(
             drop(other);
             fault::point("target.build")?;
             match store {
-                Some(store) => {
-                    let (builder, digests) = GuestBuilder::from_store(
-                        store,
-                        (meta, last),
-                        conn.as_fd(),
-                        device,
-                        cached_files,
-                    )?;
-                    inherited::send_digests(conn, digests)?;
-                    builder
-                }
+                Some(store) => GuestBuilder::from_store(
+                    store,
+                    (meta, last),
+                    conn.as_fd(),
+                    device,
+                    cached_files,
+                )?,
                 None if last => {
                     GuestBuilder::create(meta, Some(conn.as_fd()), device, cached_files)?
                 }

@@ -7,7 +7,7 @@
 //! server afterwards.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind};
 use std::net::TcpStream;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
@@ -16,11 +16,12 @@ use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::time::{Duration, Instant};
 
 use rustix::process::{DumpableBehavior, dumpable_behavior};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::config::Paths;
 use crate::guest::lifecycle::arrive::{Arrival, Forked, refuse};
-use crate::image::inherited::{Samples, Store, Summary};
+use crate::image::inherited::{Fingerprint, Store, Summary};
 use crate::migrate::fault;
 use crate::migrate::inherited::{self, ToSource};
 use crate::migrate::source::FRAME_LIMIT;
@@ -41,13 +42,26 @@ const RETRY_DELAY: Duration = Duration::from_millis(2);
 const KEEPALIVE: Duration = Duration::from_secs(1);
 /// How long a server and a host wait for each other, once the data is there.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval between scans for unused pages, at least, and as a multiple of a scan's CPU time.
-const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the store stays complete after a host has started or exited: a pool that forks for each
+/// task is about to send its next worker.
+const LINGER: Duration = Duration::from_secs(1);
+/// The interval between scans for unused pages, as a multiple of a scan's CPU time.
 const SCAN_RATIO: u32 = 500;
 
-/// The server's one-byte replies.
-const OTHER_DATA: u8 = 0;
-const FORKED: u8 = 1;
+/// From the host that mosd started to a server.
+#[derive(Serialize, Deserialize)]
+struct Request {
+    offer: Offer,
+    /// `None` if the store was made from this process, however it has changed since.
+    fingerprint: Option<Fingerprint>,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+enum Reply {
+    OtherData,
+    /// From the new host, which now expects the connection.
+    Forked,
+}
 
 /// Restores and serves a guest.
 type HostMain<'a> = &'a dyn Fn(Arrival) -> io::Result<()>;
@@ -67,13 +81,13 @@ pub fn delegate(mut arrival: Arrival, host: HostMain) -> io::Result<Option<Arriv
                 return start_server(arrival, &summary, listener, host);
             }
             let reply = match connect(&address) {
-                Ok(server) => pass_connection(&mut arrival, &summary.samples, server)?,
+                Ok(server) => pass_connection(&mut arrival, Some(&summary.fingerprint), server)?,
                 Err(error) if error.kind() == ErrorKind::ConnectionRefused => None,
                 Err(_) => break,
             };
             match reply {
-                Some(FORKED) => return Ok(None),
-                Some(_) => break,
+                Some(Reply::Forked) => return Ok(None),
+                Some(Reply::OtherData) => break,
                 None => std::thread::sleep(RETRY_DELAY * (1 << attempt)),
             }
         }
@@ -82,7 +96,7 @@ pub fn delegate(mut arrival: Arrival, host: HostMain) -> io::Result<Option<Arriv
 }
 
 /// Memory is shared only between processes for which this is equal.
-fn owner(offer: &Offer) -> impl PartialEq + serde::Serialize + use<> {
+fn owner(offer: &Offer) -> impl PartialEq + Serialize + use<> {
     (offer.home, offer.tree, offer.uid, offer.gid)
 }
 
@@ -122,18 +136,21 @@ fn check_peer(stream: &UnixStream) -> io::Result<()> {
 /// Returns the server's reply, or `None` if it has exited or could not fork.
 fn pass_connection(
     arrival: &mut Arrival,
-    samples: &Samples,
+    fingerprint: Option<&Fingerprint>,
     mut server: UnixStream,
-) -> io::Result<Option<u8>> {
-    if write_frame(&mut server, &(&arrival.offer, samples)).is_err() {
+) -> io::Result<Option<Reply>> {
+    let request = Request {
+        offer: arrival.offer.clone(),
+        fingerprint: fingerprint.cloned(),
+    };
+    if write_frame(&mut server, &request).is_err() {
         return Ok(None);
     }
     while !socket::wait_readable(&server, KEEPALIVE)? {
         ToSource::Wait.send(&mut arrival.conn)?;
     }
-    let mut byte = [0];
-    let reply = server.read_exact(&mut byte).ok().map(|()| byte[0]);
-    if reply == Some(FORKED) {
+    let reply = read_frame(&mut server, LIMIT_BEFORE_AUTH).ok();
+    if reply == Some(Reply::Forked) {
         socket::send_with_fd(&server, &[0], Some(arrival.conn.as_fd()))?;
         // mosd must count this host until the new one has registered and closed the socket.
         socket::wait_readable(&server, REQUEST_TIMEOUT)?;
@@ -159,9 +176,8 @@ fn start_server(
         server.run(theirs, host)
     })?
     .0;
-    // Without samples the server cannot decline, however the process has changed since.
-    match pass_connection(&mut arrival, &Samples::new(), ours)? {
-        Some(FORKED) => Ok(None),
+    match pass_connection(&mut arrival, None, ours)? {
+        Some(Reply::Forked) => Ok(None),
         _ => refuse(
             &mut arrival.conn,
             "the target node could not store its memory".to_owned(),
@@ -191,6 +207,7 @@ struct Server {
     pagemap: Pagemap,
     /// The pidfds of its hosts.
     hosts: Vec<OwnedFd>,
+    has_forked: bool,
 }
 
 impl Server {
@@ -214,13 +231,14 @@ impl Server {
             listener,
             pagemap,
             hosts: Vec::new(),
+            has_forked: false,
         })
     }
 
     /// Returns when its memory is no longer in use.
     fn run(mut self, first: UnixStream, host: HostMain) -> io::Result<()> {
         self = self.answer(first, host)?;
-        let mut next_scan = Instant::now() + SCAN_INTERVAL;
+        let mut next_scan = Instant::now() + LINGER;
         while !self.store.is_depleted() {
             let fds = self
                 .hosts
@@ -229,18 +247,23 @@ impl Server {
                 .chain([self.listener.as_raw_fd()]);
             let fds: Vec<_> = fds.map(|fd| (fd, Interest::Read)).collect();
             let timeout = next_scan.saturating_duration_since(Instant::now());
-            let mut ready = poll::wait(&fds, Some(timeout))?.into_iter();
+            let ready = poll::wait(&fds, Some(timeout))?;
+            if ready.contains(&true) {
+                next_scan = Instant::now() + LINGER;
+            }
+            let mut ready = ready.into_iter();
             self.hosts.retain(|_| ready.next() == Some(false));
             if ready.next() == Some(true) {
                 let (caller, _) = self.listener.accept()?;
                 self = self.answer(caller, host)?;
-            } else if self.hosts.is_empty() {
-                break;
             } else if Instant::now() >= next_scan {
+                if self.hosts.is_empty() {
+                    break;
+                }
                 let before = process::thread_ns();
                 self.store.release_unused(&self.pagemap)?;
                 let cost = Duration::from_nanos(process::thread_ns().abs_diff(before));
-                next_scan = Instant::now() + SCAN_INTERVAL.max(cost * SCAN_RATIO);
+                next_scan = Instant::now() + LINGER.max(cost * SCAN_RATIO);
             }
         }
         Ok(())
@@ -249,18 +272,23 @@ impl Server {
     fn answer(self, mut caller: UnixStream, host: HostMain) -> io::Result<Server> {
         let Ok(Some(offer)) = self.read_request(&mut caller) else {
             // The caller may have exited.
-            let _ = caller.write_all(&[OTHER_DATA]);
+            let _ = write_frame(&mut caller, &Reply::OtherData);
             return Ok(self);
         };
+        if self.has_forked {
+            let (pid, first) = (offer.home_pid, self.first.home_pid);
+            log::debug!("process {pid} shares the memory of process {first}");
+        }
         let (mut server, pid) = fork_with(self, |server| {
             let forked = Forked {
                 store: server.store,
-                has_siblings: !server.hosts.is_empty(),
+                has_siblings: server.has_forked,
             };
             drop((server.listener, server.pagemap, server.hosts));
             host(take_connection(caller, offer, forked)?)
         })?;
         server.hosts.extend(process::pidfd_open(pid));
+        server.has_forked = true;
         Ok(server)
     }
 
@@ -268,8 +296,9 @@ impl Server {
     fn read_request(&self, caller: &mut UnixStream) -> io::Result<Option<Offer>> {
         check_peer(caller)?;
         caller.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-        let (offer, samples): (Offer, Samples) = read_frame(caller, LIMIT_BEFORE_AUTH)?;
-        Ok((owner(&offer) == owner(&self.first) && self.store.suits(&samples)).then_some(offer))
+        let Request { offer, fingerprint } = read_frame(caller, LIMIT_BEFORE_AUTH)?;
+        let suits = fingerprint.is_none_or(|it| self.store.suits(&it));
+        Ok((owner(&offer) == owner(&self.first) && suits).then_some(offer))
     }
 }
 
@@ -289,13 +318,13 @@ fn open_proc_files() -> io::Result<(Pagemap, File)> {
 /// The first steps of a forked host.
 fn take_connection(mut caller: UnixStream, offer: Offer, forked: Forked) -> io::Result<Arrival> {
     process::set_name("mos-host")?;
-    caller.write_all(&[FORKED])?;
+    write_frame(&mut caller, &Reply::Forked)?;
     let conn = socket::recv_with_fd(&caller, &mut [0])?
         .1
         .ok_or(ErrorKind::UnexpectedEof)?;
     fault::point("inherited.forked")?;
     let mut arrival = Arrival::register(conn.into(), offer, Client::connect(&Paths::from_env())?)?;
-    ToSource::Shares.send(&mut arrival.conn)?;
+    inherited::send_digests(&mut arrival.conn, forked.store.digests())?;
     arrival.forked = Some(forked);
     Ok(arrival)
 }

@@ -354,7 +354,9 @@ fn offer(job: &OutJob, offer: Offer, client: &mut Client) -> Result<Taken, Refus
     let (mut conn, distant) = client.connect_to_send(job.node, offer.home)?;
     let route = Route::estimate(job.node, began);
     limit_silence(&conn)?;
-    let offered = inherited::offer(&mut conn, Opening::Migrate(offer), job.pid, route)?;
+    // More workers will follow this one, so sharing pays even on loopback.
+    let assumed = if job.is_young { Route::Network } else { route };
+    let offered = inherited::offer(&mut conn, Opening::Migrate(offer), job.pid, assumed)?;
     Ok((conn, distant, offered, route))
 }
 

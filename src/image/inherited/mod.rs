@@ -1,4 +1,4 @@
-//! Inherited memory: anonymous pages that processes share copy-on-write since a `fork`.
+//! Inherited memory: private pages that processes share copy-on-write since a `fork`.
 //!
 //! The source finds them ([`Inherited`]) and sends them to a node once. There they stay in a
 //! [`Store`], from which each guest gets them by `fork`. The store is not a consistent snapshot of
@@ -12,32 +12,45 @@ use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
-use crate::image::copier::is_anonymous;
 use crate::image::digest::{Digest, Key};
 use crate::image::ranges::{self, Range};
 use crate::image::send::{Provenance, Sender};
 use crate::image::squeeze::Squeeze;
-use crate::image::{Area, Kind, areas};
+use crate::image::{Area, Kind, areas, own};
 use crate::sys::mem::ProcMem;
 use crate::sys::pagemap::{PAGE, Pagemap, Want};
 use crate::sys::{locked, procfs};
 
+pub(super) use adopt::Inheritance;
 pub(crate) use store::Store;
 
 const SAMPLES: u64 = 64;
+/// Workers modify much the same pages in the same way as they start, so up to this many bytes of
+/// the first worker's own pages are stored too. More are probably its working data.
+const MAX_MODIFIED: u64 = 4 << 20;
+/// Reading `smaps` is slow, and less memory gains little from huge pages.
+const MIN_FOR_HUGE_PAGES: u64 = 32 << 20;
 
-/// Addresses and CRCs of a few pages. They choose a store, but never decide a page's contents.
-pub(crate) type Samples = Vec<(u64, u32)>;
+/// Chooses a store, but never decides a page's contents.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Fingerprint {
+    /// The addresses and CRCs of a few pages.
+    samples: Vec<(u64, u32)>,
+    /// The most digests that the source accepts.
+    pub(crate) max_pages: u64,
+}
 
 /// What a target needs to find or create the store for a process.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Summary {
     /// The address of the vDSO, which is equal in all forks of a program.
     pub(crate) address_space: u64,
     pub(crate) bytes: u64,
-    pub(crate) samples: Samples,
-    /// The VMAs that have inherited pages.
-    vmas: Vec<Range>,
+    pub(crate) fingerprint: Fingerprint,
+    /// The VMAs whose pages guests share with the store.
+    shared: Vec<Range>,
+    /// The VMAs whose pages guests copy from it: file mappings and the stack.
+    copied: Vec<Range>,
     /// The ranges with `MADV_HUGEPAGE`.
     huge: Vec<Range>,
 }
@@ -56,28 +69,39 @@ impl Inherited {
             return Ok(None);
         }
         let (map, areas) = (Pagemap::open(pid)?, areas::ascending(areas::areas(pid)?));
-        let (mut pages, mut vmas) = (Vec::new(), Vec::new());
-        let is_eligible = |area: &&Area| is_anonymous(area) && can_share(area.kind, area.prot);
-        for area in areas.iter().filter(is_eligible) {
-            let found = map.inherited(&map.ranges(area.start, area.end, Want::Contents)?)?;
+        let (mut private, mut summary) = (Vec::new(), Summary::default());
+        for area in areas.iter().filter(|area| can_store(area)) {
+            let (want, vmas) = match area.file.is_none() && can_share(area.kind, area.prot) {
+                true => (Want::Contents, &mut summary.shared),
+                false => (Want::Own, &mut summary.copied),
+            };
+            let found = map.ranges(area.start, area.end, want)?;
             if !found.is_empty() {
-                ranges::push(&mut vmas, (area.start, area.end));
-                pages.extend(found);
+                ranges::push(vmas, (area.start, area.end));
+                private.extend(found);
             }
         }
-        let bytes = ranges::total(&pages);
-        if bytes < min_bytes {
+        let private = ranges::sorted(private);
+        let inherited = map.inherited(&private)?;
+        if ranges::total(&inherited) < min_bytes {
             return Ok(None);
         }
-        let vdso = areas.iter().find(|area| area.kind == Kind::Vdso);
-        let summary = Summary {
-            address_space: vdso.map_or(0, |area| area.start),
-            bytes,
-            samples: sample(pid, &pages)?,
-            vmas,
-            huge: ranges::sorted(locked::huge(pid)?),
+        summary.fingerprint = Fingerprint {
+            samples: sample(pid, &inherited)?,
+            max_pages: 2 * ranges::total(&private) / PAGE,
         };
-        Ok((!summary.samples.is_empty()).then_some(Inherited {
+        let pages = match ranges::total(&private) - ranges::total(&inherited) {
+            ..=MAX_MODIFIED => private,
+            _ => inherited,
+        };
+        let vdso = areas.iter().find(|area| area.kind == Kind::Vdso);
+        summary.address_space = vdso.map_or(0, |area| area.start);
+        summary.bytes = ranges::total(&pages);
+        if summary.bytes >= MIN_FOR_HUGE_PAGES {
+            summary.huge = ranges::sorted(locked::huge(pid)?);
+        }
+        let has_data = !summary.fingerprint.samples.is_empty();
+        Ok(has_data.then_some(Inherited {
             pid,
             pages,
             summary,
@@ -99,29 +123,29 @@ impl Inherited {
     }
 }
 
+fn can_store(area: &Area) -> bool {
+    matches!(area.kind, Kind::Normal | Kind::Heap | Kind::Stack) && area.prot != 0 && !area.shared
+}
+
+/// Whether an anonymous VMA can be replaced by a part of the store's.
 fn can_share(kind: Kind, prot: u32) -> bool {
     matches!(kind, Kind::Normal | Kind::Heap) && prot != 0
 }
 
-fn addresses(pages: &[Range]) -> impl Iterator<Item = u64> {
-    pages
-        .iter()
-        .flat_map(|(start, end)| (*start..*end).step_by(PAGE as usize))
-}
-
 /// Evenly spaced pages, except for zero pages, which are never stored.
-fn sample(pid: i32, pages: &[Range]) -> io::Result<Samples> {
+fn sample(pid: i32, pages: &[Range]) -> io::Result<Vec<(u64, u32)>> {
     // `process_vm_readv` would give the process its own copy of each page.
     let (memory, mut page) = (ProcMem::open(pid)?, [0; PAGE as usize]);
     let step = (ranges::total(pages) / PAGE / SAMPLES) as usize | 1;
-    let samples = addresses(pages).step_by(step).filter_map(|address| {
+    let addresses = pages.iter().copied().flat_map(own::addresses);
+    let samples = addresses.step_by(step).filter_map(|address| {
         memory.read_exact(address, &mut page).ok()?;
         (page != [0; PAGE as usize]).then(|| (address, crc32fast::hash(&page)))
     });
     Ok(samples.collect())
 }
 
-/// The digests of all pages that a new guest has from a store. Its other memory is zero.
+/// The digests of all pages in a store.
 pub(crate) struct Digests {
     pub(crate) key: Key,
     /// Little-endian digests of consecutive pages, by the address of the first.
@@ -129,7 +153,7 @@ pub(crate) struct Digests {
 }
 
 impl Digests {
-    /// Whether the guest's page at `address` equals `contents`; `None` if it has no page there.
+    /// Whether the store's page at `address` equals `contents`; `None` if it has no page there.
     pub(super) fn matches(&self, address: u64, contents: &[u8]) -> Option<bool> {
         let (start, run) = self.runs.range(..=address).next_back()?;
         let digest = run.as_chunks().0.get(((address - start) / PAGE) as usize)?;

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
-use super::{Digests, Samples, Summary};
+use super::{Digests, Fingerprint, Summary};
 use crate::image::areas::TASK_END;
 use crate::image::digest::{Digest, Key};
 use crate::image::pages::{self, Got};
 use crate::image::ranges::{self, Range};
-use crate::image::restore::invalid;
 use crate::sys::mem::{Advice, Arena};
 use crate::sys::pagemap::{PAGE, Pagemap};
 
@@ -20,6 +19,25 @@ const HUGE_PAGE: u64 = 2 << 20;
 const MARGIN: u64 = 256 << 20;
 /// The most digests in one message.
 const RUN_PAGES: usize = 1 << 16;
+
+/// A violation of the protocol by the source.
+#[derive(Debug, thiserror::Error)]
+enum StoreError {
+    #[error("invalid ranges of inherited memory")]
+    InvalidVma,
+    #[error("inherited pages are unaligned or out of order")]
+    Misplaced,
+    #[error("inherited pages outside any mapping")]
+    OutsideVmas,
+    #[error("inherited pages without contents")]
+    NoContents,
+}
+
+impl From<StoreError> for io::Error {
+    fn from(error: StoreError) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, error)
+    }
+}
 
 /// A range of the program's addresses that lies within one VMA of the arena.
 #[derive(Clone, Copy)]
@@ -56,6 +74,8 @@ pub(crate) struct Store {
     pages: Vec<Page>,
     /// Those that have not been released. The rest of the arena is zero.
     pub(super) held: Vec<Range>,
+    /// No guest maps the pages in these ranges, so they are never released.
+    copied: Vec<Range>,
 }
 
 impl Store {
@@ -64,14 +84,15 @@ impl Store {
         let is_valid = |(start, end): &Range| {
             start < end && *end <= TASK_END && (start | end).is_multiple_of(PAGE)
         };
-        if !summary.vmas.iter().chain(&summary.huge).all(is_valid) {
-            return Err(invalid("invalid ranges of inherited memory"));
+        let vmas = summary.shared.iter().chain(&summary.copied);
+        if !vmas.clone().chain(&summary.huge).all(is_valid) {
+            return Err(StoreError::InvalidVma.into());
         }
         let widen = |(start, end): &Range| {
             let start = start.saturating_sub(MARGIN) / HUGE_PAGE * HUGE_PAGE;
             (start, end.next_multiple_of(HUGE_PAGE))
         };
-        let extents = ranges::sorted(summary.vmas.iter().map(widen).collect());
+        let extents = ranges::sorted(vmas.map(widen).collect());
         let arena = Arena::new(ARENA_ADDRESS, ranges::total(&extents))?;
         let huge = ranges::common(&extents, &ranges::sorted(summary.huge.clone()));
         let mut parts = [ranges::minus(&extents, &huge), huge.clone()].concat();
@@ -96,6 +117,7 @@ impl Store {
             key: Key::new()?,
             pages: Vec::new(),
             held: Vec::new(),
+            copied: ranges::sorted(summary.copied.clone()),
         })
     }
 
@@ -110,18 +132,17 @@ impl Store {
     pub(crate) fn receive(&mut self, conn: &mut impl Read) -> io::Result<()> {
         pages::receive(conn, &mut |address, got| match got {
             Got::Contents(data) => self.append(address, data),
-            Got::Kept(_) => Err(invalid("inherited pages without contents")),
+            Got::Kept(_) => Err(StoreError::NoContents.into()),
         })
     }
 
     fn append(&mut self, mut start: u64, mut data: &[u8]) -> io::Result<()> {
         let ascends = self.held.last().is_none_or(|last| last.1 <= start);
         if !ascends || !(start | data.len() as u64).is_multiple_of(PAGE) {
-            return Err(invalid("inherited pages are unaligned or out of order"));
+            return Err(StoreError::Misplaced.into());
         }
         while !data.is_empty() {
-            let outside = || invalid("inherited pages outside any mapping");
-            let region = self.region_at(start).ok_or_else(outside)?;
+            let region = self.region_at(start).ok_or(StoreError::OutsideVmas)?;
             let end = region.end.min(start + data.len() as u64);
             let (part, rest) = data.split_at((end - start) as usize);
             let stored = region.in_arena((start, end));
@@ -145,19 +166,32 @@ impl Store {
         Ok(())
     }
 
-    /// Whether it has received three quarters of the sampled pages.
-    pub(crate) fn suits(&self, samples: &Samples) -> bool {
+    /// Reads the held page at `address`.
+    pub(super) fn read(&self, address: u64, page: &mut [u8]) -> io::Result<()> {
+        let range = (address, address + PAGE);
+        let region = self.region_at(address);
+        let region = region.filter(|_| ranges::holds(&self.held, range.0, range.1));
+        self.arena.read(
+            region.ok_or(StoreError::NoContents)?.in_arena(range).0,
+            page,
+        )
+    }
+
+    /// Whether it has received three quarters of the sampled pages, and is not too large.
+    pub(crate) fn suits(&self, Fingerprint { samples, max_pages }: &Fingerprint) -> bool {
         let is_known = |(address, crc): &&(u64, u32)| {
             let found = self.pages.binary_search_by_key(address, |it| it.address);
             found.is_ok_and(|index| self.pages[index].crc == *crc)
         };
         samples.iter().filter(is_known).count() * 4 >= samples.len() * 3
+            && ranges::total(&self.held) / PAGE <= *max_pages
     }
 
     /// Frees the pages that no other process maps. `map` is that of the caller.
     pub(crate) fn release_unused(&mut self, map: &Pagemap) -> io::Result<()> {
+        let shared = ranges::minus(&self.held, &self.copied);
         for region in &self.regions {
-            let held = ranges::within(&self.held, region.start, region.end);
+            let held = ranges::within(&shared, region.start, region.end);
             let held: Vec<Range> = held.map(|range| region.in_arena(range)).collect();
             let mut released = Vec::new();
             for unused in map.exclusive(&held)? {
@@ -174,18 +208,17 @@ impl Store {
         ranges::total(&self.held) <= self.pages.len() as u64 * PAGE / 4
     }
 
-    /// Unmaps the store, and returns the digests of `used`, a subset of the held pages.
-    pub(super) fn into_digests(self, used: &[Range]) -> Digests {
+    pub(crate) fn digests(&self) -> Digests {
         let index = |address| self.pages.partition_point(|it| it.address < address);
         let mut runs = BTreeMap::new();
-        for (start, end) in used {
+        for (start, end) in &self.held {
             for run in self.pages[index(*start)..index(*end)].chunks(RUN_PAGES) {
                 let digests = run.iter().flat_map(|page| page.digest.to_le_bytes());
                 runs.insert(run[0].address, digests.collect());
             }
         }
         Digests {
-            key: self.key,
+            key: self.key.clone(),
             runs,
         }
     }
@@ -200,11 +233,9 @@ mod tests {
 
     fn store(vma: Range) -> io::Result<Store> {
         Store::new(&Summary {
-            address_space: 0,
-            bytes: 0,
-            samples: Vec::new(),
-            vmas: vec![vma],
+            shared: vec![vma],
             huge: vec![(START + PAGE, START + HUGE_PAGE)],
+            ..Summary::default()
         })
     }
 
@@ -219,16 +250,19 @@ mod tests {
             assert!(store.append(address, &ONES).is_err(), "{address:x}");
         }
         assert!(store.append(START + PAGE, &ONES[1..]).is_err());
+        assert!(store.read(START + PAGE, &mut [0; PAGE as usize]).is_err());
     }
 
     #[test]
     fn pages_match_by_address_and_contents() {
         let mut store = store((START, START + HUGE_PAGE)).unwrap();
-        store.append(START, &ONES.repeat(3)).unwrap();
+        store.append(START, &ONES.repeat(2)).unwrap();
         let crc = crc32fast::hash(&ONES);
-        assert!(store.suits(&vec![(START + PAGE, crc)]));
-        assert!(!store.suits(&vec![(START, crc), (START + PAGE, !crc)]));
-        let digests = store.into_digests(&[(START, START + 2 * PAGE)]);
+        let suits = |samples, max_pages| store.suits(&Fingerprint { samples, max_pages });
+        assert!(suits(vec![(START + PAGE, crc)], 2));
+        assert!(!suits(vec![(START + PAGE, crc)], 1));
+        assert!(!suits(vec![(START, crc), (START + PAGE, !crc)], 2));
+        let digests = store.digests();
         assert_eq!(digests.matches(START + PAGE, &ONES), Some(true));
         assert_eq!(digests.matches(START, &[0; PAGE as usize]), Some(false));
         assert_eq!(digests.matches(START + 2 * PAGE, &ONES), None);

@@ -51,6 +51,13 @@ impl Arena {
         Ok(())
     }
 
+    pub(crate) fn read(&self, start: u64, data: &mut [u8]) -> io::Result<()> {
+        self.check_range(start, start.saturating_add(data.len() as u64))?;
+        // SAFETY: the range is in the mapping, into which no reference exists.
+        unsafe { std::ptr::copy_nonoverlapping(start as *const u8, data.as_mut_ptr(), data.len()) };
+        Ok(())
+    }
+
     /// A child that is forked under [`Advice::DontFork`] must neither use nor drop the arena.
     pub(crate) fn advise(&self, (start, end): (u64, u64), advice: Advice) -> io::Result<()> {
         self.check_range(start, end)?;

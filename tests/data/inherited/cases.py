@@ -93,6 +93,22 @@ def semantics():
     assert first.run() == checksum
 
 
+def mapped_file():
+    """The data is in the modified pages of a private file mapping."""
+    global data
+    Path("file").write_bytes(b"f" * 4 * MIB)
+    os.truncate("file", SIZE)
+    with open("file") as file:
+        data = mmap.mmap(file.fileno(), SIZE, mmap.MAP_PRIVATE)
+    randomize()
+    first, second = Worker(), Worker()
+    checksums = [first.run("fill(0, 1)"), second.run("fill(1, 2); fill(2, 0); discard(3)")]
+    assert migrate([first.pid], 2) > SIZE / 2 > migrate([second.pid], 2)
+    assert [first.run(), second.run()] == checksums
+    migrate([second.pid], "home")
+    assert second.run() == checksums[1]
+
+
 def onward_and_home():
     first, second = Worker(), Worker()
     for node in 2, 3:

@@ -76,7 +76,6 @@ static void work(int round) {
     struct sigaction action = {.sa_handler = handler, .sa_flags = SA_ONSTACK}, was;
     assert(!sigaction(signo, &action, 0));
     areas[WIPED].at[0] = 1;
-    /* One that a place does not take. */
     if (round % 16 == 15) assert(!mlock(areas[WIPED].at, PAGE));
     uint64_t first = sum();
     while (clock() < CLOCKS_PER_SEC / 12) assert(sum() == first);
@@ -86,7 +85,6 @@ static void work(int round) {
     if (!fork()) _exit(areas[WIPED].at[0]);
     assert(wait(&status) > 0 && status == 0);
     pthread_t thread;
-    /* After that its host takes no other worker. */
     if (round % 16 == 7) assert(!pthread_create(&thread, 0, nothing, 0));
     assert(sbrk(0) == areas[HEAP].at + areas[HEAP].pages * PAGE && sbrk(PAGE) != (void *)-1);
     for (int n = 0; n < AREAS; n++) {
