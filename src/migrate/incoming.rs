@@ -5,11 +5,9 @@ use std::net::TcpStream;
 
 use crate::image::Meta;
 use crate::image::shelved::Candidate;
-use crate::migrate::fault;
 use crate::migrate::outgoing::Stage;
 use crate::migrate::rounds::MOST_STAGES;
-use crate::migrate::source::FRAME_LIMIT;
-use crate::wire::frame::read_frame;
+use crate::migrate::{fault, inherited};
 
 /// A [`Stage`] that has been validated.
 pub(crate) enum Part {
@@ -33,7 +31,7 @@ impl Incoming {
         if self.parts > MOST_STAGES {
             return Err(io::Error::other("the image has too many parts"));
         }
-        let (image, is_last) = match read_frame(conn, FRAME_LIMIT)? {
+        let (image, is_last) = match inherited::receive_stage(conn)? {
             Stage::Early(image) => {
                 fault::point("target.round")?;
                 image.program.check_sketch()?;

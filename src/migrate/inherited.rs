@@ -212,7 +212,7 @@ pub(super) fn send_compressed(conn: &mut impl Write, stage: &Stage) -> io::Resul
 }
 
 /// Reads a stage, which may be compressed.
-pub(crate) fn receive_stage(conn: &mut impl Read) -> io::Result<Stage> {
+pub(super) fn receive_stage(conn: &mut impl Read) -> io::Result<Stage> {
     match Incoming::decode(&read_payload(conn, FRAME_LIMIT)?)? {
         Incoming::Base(stage) => Ok(stage),
         Incoming::Extension(ToTarget::Compressed(bytes)) => {

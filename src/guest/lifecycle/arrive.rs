@@ -17,9 +17,8 @@ use crate::image::backing::AtHand;
 use crate::image::inherited::Store;
 use crate::image::restore::{Built, GuestBuilder};
 use crate::image::{FileArea, HomeId, Meta, Moment, layout, seed, shelved};
-use crate::migrate::outgoing::Stage;
-use crate::migrate::rounds::MOST_STAGES;
-use crate::migrate::{fault, inherited, libraries, limit_silence, target};
+use crate::migrate::incoming::{Incoming, Part};
+use crate::migrate::{fault, libraries, limit_silence, target};
 use crate::sys::backing::Backing;
 use crate::sys::errno::is_gone;
 use crate::sys::ids::Pid;
@@ -53,38 +52,27 @@ fn receive_image(
     let (mut restored, mut mail) = (None, Vec::new());
     let has_siblings = forked.as_ref().is_some_and(|it| it.has_siblings);
     let mut store = forked.map(|it| it.store);
-    for _ in 0..MOST_STAGES {
+    let mut incoming = Incoming::default();
+    loop {
         target::await_word(conn, control)?;
-        match inherited::receive_stage(conn)? {
-            Stage::Early(meta) => {
-                fault::point("target.round")?;
-                meta.program.check_sketch()?;
+        match incoming.next(conn)? {
+            Part::Round { image, is_last } => {
                 let builder = receive_round(
                     restored,
                     store.take(),
                     (conn, device, cached_files),
                     offer,
-                    &meta,
-                    false,
+                    &image,
+                    is_last,
                 )?;
-                restored = Some((builder, meta));
+                if is_last {
+                    let built = builder.finish(|clock| filter::program(&image, clock))?;
+                    return Ok((*image, built, mail));
+                }
+                restored = Some((builder, image));
             }
-            Stage::Last(meta) => {
-                fault::point("target.meta")?;
-                meta.check()?;
-                let builder = receive_round(
-                    restored,
-                    store.take(),
-                    (conn, device, cached_files),
-                    offer,
-                    &meta,
-                    true,
-                )?;
-                let built = builder.finish(|clock| filter::program(&meta, clock))?;
-                return Ok((*meta, built, mail));
-            }
-            Stage::Mail(part) => mail.extend(part),
-            Stage::Files(asked) if restored.is_none() && cached_files.is_empty() => {
+            Part::Mail(part) => mail.extend(part),
+            Part::Files(asked) if restored.is_none() && cached_files.is_empty() => {
                 let (home, can_page) = (offer.home, device.is_some() && holes::stay());
                 let cache = Libraries {
                     control,
@@ -97,10 +85,9 @@ fn receive_image(
                     false => shelved::take(conn, (asked, home), &mut &*control)?,
                 };
             }
-            Stage::Files(_) => return Err(invalid("mapped files received out of order")),
+            Part::Files(_) => return Err(invalid("mapped files received out of order")),
         }
     }
-    Err(invalid("the image has too many parts"))
 }
 
 fn offer_home(offer: &Offer) -> HomeId {
