@@ -30,6 +30,7 @@ fi
 
 %postun
 if [ "$1" = 0 ]; then
+    rm -rf /var/cache/mos
     rmdir /freeze /private 2>/dev/null || :
     [ ! -d /run/systemd/system ] || systemctl daemon-reload || :
 fi

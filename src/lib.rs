@@ -7,6 +7,7 @@
 //! - `image`: a stopped process as data: capture and restore.
 //! - `syscall`: what a call means: one table, one row a call; how its arguments travel.
 //! - `mail`: messages between processes: mailboxes, filters, room, shortcuts of pipes (pure).
+//! - `cache`: transfers mapped files to a node's cache, from the nearest place that has them.
 //! - `migrate`: moving one process: the phases and who owns the process in each.
 //! - `home`: mosrun, warden, mover: the home half of every process.
 //! - `guest`: the host of a process that came from elsewhere.
@@ -25,6 +26,7 @@
 mod applets;
 pub mod balance;
 pub mod batch;
+mod cache;
 pub mod config;
 pub mod event;
 pub mod gossip;

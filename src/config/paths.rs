@@ -42,6 +42,14 @@ impl Paths {
         self.etc().join("var")
     }
 
+    /// The directory of cached libraries.
+    pub(crate) fn cache(&self) -> PathBuf {
+        match self.is_system() {
+            true => "/var/cache/mos".into(),
+            false => self.var().join("cache"),
+        }
+    }
+
     /// The nodes of the cluster.
     pub fn map(&self) -> PathBuf {
         self.etc().join("mosix.map")

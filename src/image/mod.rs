@@ -29,7 +29,6 @@ pub mod digest;
 pub mod eager;
 mod executable;
 pub mod fetch;
-pub(crate) mod file_stream;
 pub(crate) mod inherited;
 mod late;
 pub mod own;
@@ -39,7 +38,7 @@ pub mod pull;
 pub mod push;
 mod send;
 pub mod shelved;
-mod squeeze;
+pub(crate) mod squeeze;
 pub mod store;
 
 // Building: a process is made from an image.

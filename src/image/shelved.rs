@@ -17,8 +17,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 
 use crate::image::areas::{self, Area, FileArea, Kind};
+use crate::image::copies;
 use crate::sys::backing::Backing;
-use crate::sys::{mem, mount_id};
+use crate::sys::{mem, mount_id, unseen};
 use crate::wire::control::HomeFile;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
 
@@ -36,7 +37,7 @@ pub const BUILT: [&[u8]; 5] = [
     b"glibc-ld.so.cache",
 ];
 /// Of so many files one move asks, and so many bytes it brings for the shelf.
-const MANY: usize = 256;
+pub(crate) const MANY: usize = 256;
 pub(crate) const BROUGHT: u64 = 64 << 20;
 /// Bytes of a file that are passed on at once.
 const PART: usize = 256 << 10;
@@ -70,28 +71,74 @@ pub trait Shelf {
 
 /// Those of process `pid` of this `home`.
 pub fn candidates(pid: i32, areas: &[Area], home: Ipv4Addr) -> Vec<Candidate> {
+    let all = programs(pid, areas, home).into_iter();
+    all.filter(|it| it.file.size >= LEAST).take(MANY).collect()
+}
+
+/// The privately mapped files that their names identify, largest first.
+pub(crate) fn programs(pid: i32, areas: &[Area], home: Ipv4Addr) -> Vec<Candidate> {
     let now = now();
     let candidate = |area: FileArea| {
-        let file = home_file(&area, home)?;
-        let fits = file.size >= LEAST && is_past(&file, now);
+        let file = home_file(&area, home).filter(|it| is_past(it, now))?;
         let end = copied_to(&area, areas)?.min(file.size);
-        (fits && maps_built(pid, &area, areas)).then_some(Candidate { area, file, end })
+        let is_program = maps_built(pid, &area, areas)
+            || copies::is_runtime_data(&area.path) && is_mostly_mapped(&area, areas, end);
+        is_program.then_some(Candidate { area, file, end })
     };
     let files = areas::files(areas.iter().filter(|area| area.is_program()));
-    files.into_iter().filter_map(candidate).take(MANY).collect()
+    let mut all = Vec::from_iter(files.into_iter().filter_map(candidate));
+    all.sort_by_key(|it| std::cmp::Reverse(it.end));
+    all
+}
+
+/// The leased files with a shared mapping.
+pub(crate) fn data(
+    areas: &[Area],
+    home: Ipv4Addr,
+    is_leased: impl Fn(&FileArea) -> bool,
+) -> Vec<Candidate> {
+    let candidate = |area: FileArea| {
+        let file = home_file(&area, home)?;
+        let end = mapped_to(&area, areas)?.min(file.size);
+        is_mostly_mapped(&area, areas, end).then_some(Candidate { area, file, end })
+    };
+    let files = areas::files(areas.iter().filter(|area| area.is_program() && area.shared));
+    files
+        .into_iter()
+        .filter(is_leased)
+        .filter_map(candidate)
+        .collect()
+}
+
+/// A cached copy starts at offset 0, which would be wasteful for a small window.
+fn is_mostly_mapped(file: &FileArea, areas: &[Area], end: u64) -> bool {
+    mappings(file, areas).map(|it| it.0.len()).sum::<u64>() >= end / 2
+}
+
+/// Opens the file that an area maps, unless it has been replaced.
+pub(crate) fn open(file: &FileArea) -> Option<File> {
+    let opened = unseen::open(file.path.as_ref()).ok()?;
+    let facts = opened.metadata().ok()?;
+    (facts.is_file() && file.is_file(&facts)).then_some(opened)
 }
 
 impl Candidate {
     /// Whether the contents on the shelf still stand for it in a process with these areas.
     pub fn holds(&self, areas: &[Area]) -> bool {
-        let is_same = || home_file(&self.area, self.file.home).as_ref() == Some(&self.file);
-        copied_to(&self.area, areas)
+        copied_to(&self.area, areas).is_some() && self.covers(areas, true)
+    }
+
+    /// Like [`Candidate::holds`], for shared mappings too. Only at home can the file have changed.
+    pub(super) fn covers(&self, areas: &[Area], is_home: bool) -> bool {
+        let is_same =
+            || !is_home || home_file(&self.area, self.file.home).as_ref() == Some(&self.file);
+        mapped_to(&self.area, areas)
             .is_some_and(|end| end == 0 || end.min(self.file.size) <= self.end && is_same())
     }
 }
 
 /// Seconds by this node's clock.
-pub(super) fn now() -> u64 {
+pub(crate) fn now() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.map_or(0, |since| since.as_secs())
 }
@@ -106,7 +153,7 @@ pub(super) fn home_file(area: &FileArea, home: Ipv4Addr) -> Option<HomeFile> {
 /// Image builders store change times of their own choice, in whole seconds, so files of two images
 /// can agree in device, inode, size and time. Such a file is identified only within one mount, whose
 /// ID replaces the nanoseconds. Without an ID they stay zero, and the file is not cached.
-pub(super) fn cache_key(path: &str, facts: &Metadata, home: Ipv4Addr) -> HomeFile {
+pub(crate) fn cache_key(path: &str, facts: &Metadata, home: Ipv4Addr) -> HomeFile {
     let mut file = known_as(facts, home);
     if is_ambiguous(&file) {
         file.changed[1] = mount_id::of(path).unwrap_or(0);
@@ -149,9 +196,13 @@ fn mappings<'a>(file: &'a FileArea, areas: &'a [Area]) -> impl Iterator<Item = (
 
 /// Up to which offset it is mapped, if there are only private copies of it.
 fn copied_to(file: &FileArea, areas: &[Area]) -> Option<u64> {
+    mapped_to(file, areas).filter(|_| mappings(file, areas).all(|it| !it.0.shared))
+}
+
+/// Up to which offset it is mapped, unless it is shared memory.
+pub(crate) fn mapped_to(file: &FileArea, areas: &[Area]) -> Option<u64> {
     mappings(file, areas).try_fold(0, |end: u64, (area, offset)| {
-        let is_copy = !area.shared && area.kind == Kind::Normal;
-        is_copy.then(|| end.max(offset + area.len()))
+        (area.kind == Kind::Normal).then(|| end.max(offset + area.len()))
     })
 }
 

@@ -32,7 +32,7 @@ pub struct Squeeze {
 
 impl Squeeze {
     /// Assumes 100 Mbit/s until the link has been measured.
-    pub(super) fn for_slow_link() -> Squeeze {
+    pub(crate) fn for_slow_link() -> Squeeze {
         Squeeze {
             link: 80.0,
             ..Squeeze::default()

@@ -1,39 +1,39 @@
-//! The extension of the migration protocol by which a node gets each program and library once.
+//! The source's side of the phase in which the target gets the mapped files into its cache.
 //!
 //! ```text
-//! source                        target
-//! Offer with ANNOUNCED     -->
-//! Stage::Files             -->
-//!                          <--  Send, for files that no other host is receiving
-//! those files              -->
-//!                          <--  Wait ..., while another host receives the rest
-//!                          <--  the answer of `image::shelved`, which wants nothing
+//! source                                      target
+//! Offer with ANNOUNCED                   -->
+//! Stage::Files, programs by name         -->
+//!                                        <--  which of them it has or wants
+//! `cache::protocol`, for the wanted ones <->
+//! and those that were not named
 //! ```
 //!
-//! The process runs meanwhile. A target without the extension sends only the last message.
+//! The process runs meanwhile. A target without the extension answers as in `image::shelved`.
 
 use std::io::{self, Write};
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, TcpStream};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cache::content::Kind;
+use crate::cache::provider::Provider;
 use crate::image::copier::Copier;
-use crate::image::shelved::{Candidate, Has};
+use crate::image::shelved::{self, Candidate, Has};
+use crate::image::{Area, FileArea};
 use crate::migrate::fault;
+use crate::migrate::outgoing::Stage;
 use crate::wire::extension::{Features, Incoming, Message};
-use crate::wire::frame::{LIMIT, read_payload};
+use crate::wire::frame::{LIMIT, read_payload, write_frame};
 use crate::wire::node::Offer;
 
-/// A bit of `Offer::bytes`, which is otherwise a multiple of the page size.
-pub(super) const ANNOUNCED: u64 = 2;
+/// A bit of `Offer::bytes`, which is otherwise a multiple of the page size. 2 has had another meaning.
+pub(super) const ANNOUNCED: u64 = 256;
 
 /// Append variants only.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum ToSource {
-    /// The index of each file, and how much of its start to send.
-    Send(Vec<(u32, u64)>),
-    /// A keepalive.
-    Wait,
+    Cached(Vec<Has>),
 }
 
 impl Message for ToSource {
@@ -52,26 +52,74 @@ pub(crate) fn is_announced(offer: &Offer) -> bool {
     offer.bytes & ANNOUNCED != 0
 }
 
-/// The source's side, after `Stage::Files`. Returns the bytes sent.
-pub(super) fn serve(
-    conn: &mut TcpStream,
-    copier: &mut Copier,
-    files: Vec<Candidate>,
-) -> io::Result<u64> {
-    let mut bytes = 0;
-    loop {
-        match Incoming::<Vec<Has>, _>::decode(&read_payload(conn, LIMIT)?)? {
-            Incoming::Base(answers) => return Ok(bytes + copier.on_cached(conn, files, answers)?),
-            Incoming::Extension(ToSource::Wait) => {}
-            Incoming::Extension(ToSource::Send(wanted)) => {
-                fault::point("libraries.send")?;
-                for (index, len) in wanted {
-                    let file = files
-                        .get(index as usize)
-                        .ok_or(io::ErrorKind::InvalidData)?;
-                    bytes += copier.send_file(conn, &file.area, len.min(file.file.size))?;
-                }
+/// The files of a process that a cache can hold.
+#[derive(Default)]
+pub(crate) struct MappedFiles {
+    programs: Vec<Candidate>,
+    data: Vec<Candidate>,
+    /// Each file at home, the inode of a guest's copy, and how far it is mapped.
+    copies: Vec<(FileArea, u64, u64)>,
+}
+
+impl MappedFiles {
+    pub(crate) fn at_home(
+        pid: i32,
+        areas: &[Area],
+        home: Ipv4Addr,
+        is_leased: impl Fn(&FileArea) -> bool,
+    ) -> MappedFiles {
+        MappedFiles {
+            programs: shelved::programs(pid, areas, home),
+            data: shelved::data(areas, home, is_leased),
+            copies: Vec::new(),
+        }
+    }
+
+    /// `areas` name the files at home, and `copies` gives the inode of each file's copy.
+    pub(crate) fn of_guest(areas: &[Area], copies: Vec<(FileArea, u64)>) -> MappedFiles {
+        let with_end =
+            |(file, inode)| shelved::mapped_to(&file, areas).map(|end| (file, inode, end));
+        MappedFiles {
+            copies: copies.into_iter().filter_map(with_end).collect(),
+            ..MappedFiles::default()
+        }
+    }
+
+    /// Tells `copier` which files the target has afterwards. Returns the bytes sent.
+    pub(super) fn share(self, conn: &mut TcpStream, copier: &mut Copier) -> io::Result<u64> {
+        if self.programs.is_empty() && self.data.is_empty() && self.copies.is_empty() {
+            return Ok(0);
+        }
+        let named = Vec::from_iter(self.programs.iter().take(shelved::MANY).cloned());
+        write_frame(conn, &Stage::Files(named.clone()))?;
+        let mut answers = match Incoming::decode(&read_payload(conn, LIMIT)?)? {
+            Incoming::Base(answers) => return copier.on_cached(conn, named, answers),
+            Incoming::Extension(ToSource::Cached(answers)) => answers,
+        };
+        answers.resize(self.programs.len() + self.data.len(), Has::Wants);
+        let (mut provider, mut cached) = (Provider::new(conn, copier.compression()), Vec::new());
+        let programs = self.programs.into_iter().map(|it| (it, Kind::Program));
+        let data = self.data.into_iter().map(|it| (it, Kind::Data));
+        for ((file, kind), answer) in programs.chain(data).zip(answers) {
+            if answer == Has::Yes {
+                cached.push(file);
+            } else if answer == Has::Wants
+                && let Some(opened) = shelved::open(&file.area)
+            {
+                provider.add_file(file, kind, opened);
             }
         }
+        for (area, inode, end) in self.copies {
+            provider.add_copy(area, inode, end);
+        }
+        fault::point("libraries.send")?;
+        let (received, bytes) = provider.serve()?;
+        cached.extend(received.into_iter().map(|it| Candidate {
+            area: it.area,
+            file: it.content.file,
+            end: it.content.len,
+        }));
+        copier.set_cached(cached);
+        Ok(bytes)
     }
 }

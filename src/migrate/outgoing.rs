@@ -252,9 +252,21 @@ impl Outgoing {
         fault::point("source.files")?;
         if !files.is_empty() {
             write_frame(conn, &Stage::Files(files.clone()))?;
-            let given = libraries::serve(conn, &mut self.copier, files);
+            let given = self.copier.shelve(conn, files);
             self.sent.bytes += given.map_err(|error| reason(conn, error))?;
         }
+        Ok(())
+    }
+
+    /// Like [`Outgoing::ask_for`], after an offer that has announced the extensions.
+    pub(crate) fn share_files(
+        &mut self,
+        conn: &mut TcpStream,
+        files: libraries::MappedFiles,
+    ) -> Result<(), Refusal> {
+        fault::point("source.files")?;
+        let sent = files.share(conn, &mut self.copier);
+        self.sent.bytes += sent.map_err(|error| reason(conn, error))?;
         Ok(())
     }
 

@@ -3,12 +3,16 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
+
+use crate::image::squeeze::Squeeze;
+
 /// Connecting takes at least one round trip, and on a LAN far less than this.
 const SLOW_CONNECT: Duration = Duration::from_millis(20);
 /// For tests, whose nodes are on loopback.
 const SLOW_VARIABLE: &str = "MOS_SLOW_LINK";
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Route {
     /// Saving bytes costs more than copying them.
     Loopback,
@@ -18,6 +22,14 @@ pub(crate) enum Route {
 }
 
 impl Route {
+    pub(crate) fn compression(self) -> Option<Squeeze> {
+        match self {
+            Route::Loopback => None,
+            Route::Network => Some(Squeeze::default()),
+            Route::ProbablySlow => Some(Squeeze::for_slow_link()),
+        }
+    }
+
     /// Call this once connected. `began` is when the connection was requested.
     pub(crate) fn estimate(node: Ipv4Addr, began: Instant) -> Route {
         match began.elapsed() {

@@ -27,6 +27,23 @@ pub fn type_of(device: u64) -> Option<String> {
     Some(mount.split_once(" - ")?.1.split(' ').next()?.to_owned())
 }
 
+/// Each mount point, and whether its filesystem is on a disk of this machine.
+pub(crate) fn disk_mounts() -> Vec<(PathBuf, bool)> {
+    const TYPES: &str = "bcachefs btrfs erofs ext2 ext3 ext4 f2fs overlay squashfs xfs zfs";
+    let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let parse = |line: &str| {
+        let kind = line.split_once(" - ")?.1.split(' ').next()?;
+        Some((
+            unescape(line.split(' ').nth(4)?),
+            TYPES.split(' ').any(|it| it == kind),
+        ))
+    };
+    String::from_utf8_lossy(&table)
+        .lines()
+        .filter_map(parse)
+        .collect()
+}
+
 /// Decodes a path in `/proc/PID/mountinfo`.
 pub(super) fn unescape(path: &str) -> PathBuf {
     let escapes = [

@@ -26,10 +26,13 @@ impl Features {
     pub(crate) const DISABLED_OPTIMIZATIONS: Features = Features(1 << 1);
     /// The warden accepts requests to keep a returning process at home.
     pub(crate) const HOLDS: Features = Features(1 << 2);
+    /// The warden's movers answer `cache::protocol::OpenFile`.
+    pub(crate) const OPEN_FILES: Features = Features(1 << 3);
 
     /// What this build announces.
-    pub(crate) const SUPPORTED: Features =
-        Features(Self::EXTENSIONS.0 | Self::DISABLED_OPTIMIZATIONS.0 | Self::HOLDS.0);
+    pub(crate) const SUPPORTED: Features = Features(
+        Self::EXTENSIONS.0 | Self::DISABLED_OPTIMIZATIONS.0 | Self::HOLDS.0 | Self::OPEN_FILES.0,
+    );
 
     pub(crate) fn contains(self, other: Features) -> bool {
         self.0 & other.0 == other.0

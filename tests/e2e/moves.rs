@@ -294,8 +294,9 @@ fn private_mappings_follow_their_file() {
 
 #[test]
 fn a_program_that_a_node_has_is_not_sent_again_until_it_changes() {
-    playground(
-        2,
+    crate::support::scripts::with(
+        ("MOS_NO_LOCAL_FILES", "1"),
+        &["-n", "2", "--no-balance"],
         r#"
         cd $MOSIX_ROOT; mkfifo words; exec 3<>words
         build() {

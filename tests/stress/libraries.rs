@@ -1,4 +1,4 @@
-//! Programs that load one large library at the same time.
+//! The node cache: processes that map the same large files.
 
 use std::os::unix::process::CommandExt;
 
@@ -39,51 +39,101 @@ END
     scripts::playground(2, script);
 }
 
-/// Four workers with a library that exceeds what a migration brings along where files can be paged.
+/// `pool` starts four workers with 24 MB of program and 16 MB of mapped data. `spread NODE...`
+/// migrates them at the same time, and `sent MIN MAX` checks the megabytes that their source sent.
 const POOL: &str = r#"
     cd $MOS_PLAYGROUND
     gcc -xc -o pool - <<'END' || fail gcc
+#include <fcntl.h>
 #include <stdio.h>
+#include <sys/mman.h>
 #include <unistd.h>
-__asm__(".section .rodata; data: .fill 80000000, 1, 7; .text");
-extern const volatile char data[];
+__asm__(".section .rodata; text: .fill 24000000, 1, 7; .text");
+extern const volatile char text[];
 int main(void) {
+    char *data = mmap(0, 16000000, PROT_READ, MAP_SHARED, open("array", O_RDONLY), 0);
     fork(), fork();
     dprintf(1, "%d\n", getpid());
     while (access("go", F_OK))
         usleep(50000);
-    return dprintf(2, "%d\n", data[0] + data[79999999]) < 0;
+    return dprintf(2, "%d\n", text[0] + text[23999999] + data[15999999]) < 0;
 }
 END
+    yes | head -c 16000000 >array
     is_old() { [ $(($(date +%s) - $(stat -c %Z pool))) -gt 3 ]; }
     four() { [ $(grep -c "$1" $2) = 4 ]; }
-    mosrun ./pool >>pids 2>>sums &
-    until_ok four . pids; until_ok is_old
-    xargs -a pids -P4 -I{} mosmigrate --wait {} 2 >report 2>&1; status=$?
-    touch go; until_ok four '^14$' sums
+    pool() { rm -f go pids sums; mosrun ./pool >>pids 2>>sums & until_ok four . pids; until_ok is_old; }
+    spread() { printf '%s\n' $* | paste pids - | xargs -n2 -P4 mosmigrate --wait >report 2>&1; }
+    sent() {
+        mb=$(grep -o '[0-9.]* MB' report | awk '{ sum += $1 } END { print int(sum) }')
+        four MB report && [ $mb -ge $1 -a $mb -le $2 ] || fail "not $1 to $2 MB: $(cat report)"
+    }
+    end() { touch go; until_ok four '^24$' sums; }
+    var() { mos at $1 sh -c 'echo $MOSIX_ROOT/etc/mosix/var'; }
+    stop() { kill $(cat $(var $1)/mosd.pid); until_ok flock -n $(var $1)/mosd.pid true; }
 "#;
 
+const NO_LOCAL_FILES: (&str, &str) = ("MOS_NO_LOCAL_FILES", "1");
+
 /// A playground whose hosts cannot page files in on demand.
-fn unprivileged(fault: &str, options: &[&str], script: &str) {
+fn unprivileged(variables: &[(&str, &str)], options: &[&str], script: &str) {
     let scratch = Scratch::new("libraries");
     let mut command = fresh(scratch.copy_mos());
     if mos::sys::unix::euid() == 0 {
         command.uid(4711).gid(4711).current_dir("/");
     }
-    command.envs((!fault.is_empty()).then_some(("MOS_FAULT", fault)));
-    scripts::run_by(
-        command,
-        &[&["-n", "2", "--no-balance"], options].concat(),
-        script,
+    command.envs(variables.iter().copied());
+    scripts::run_by(command, &[&["--no-balance"], options].concat(), script);
+}
+
+fn pool(variables: &[(&str, &str)], nodes: &str, script: &str) {
+    unprivileged(variables, &["-n", nodes], &format!("{POOL}{script}"));
+}
+
+#[test]
+fn concurrent_migrations_send_each_file_once() {
+    let script = "pool; spread 2 2 2 2; sent 38 45; spread 3 3 3 3; sent 38 45; spread 2 2 2 2; sent 0 2; end";
+    pool(&[NO_LOCAL_FILES], "3", script);
+}
+
+#[test]
+fn nodes_fetch_from_each_other() {
+    pool(
+        &[NO_LOCAL_FILES],
+        "5",
+        "pool; spread 2 3 4 5; sent 38 45; end",
     );
 }
 
 #[test]
-fn concurrent_migrations_send_a_library_once() {
-    let check = r#"
-        sent=$(grep -o '[0-9.]* MB' report | awk '{ sum += $1 } END { print int(sum) }')
-        [ $status = 0 -a $sent -ge 76 -a $sent -lt 90 ] || fail "$(cat report)""#;
-    unprivileged("", &[], &format!("{POOL}{check}"));
+fn home_replaces_a_peer_that_is_down() {
+    let script = "pool; spread 2 2 2 2; end; stop 2; pool; spread 3 3 3 3; sent 38 45; end";
+    pool(&[NO_LOCAL_FILES], "3", script);
+}
+
+const NEEDS_DISK: &str = r#"case $(stat -fc %T .) in tmpfs | nfs) skip "a local disk";; esac"#;
+
+#[test]
+fn identical_local_files_are_not_sent() {
+    pool(
+        &[],
+        "2",
+        &format!("{NEEDS_DISK}; pool; spread 2 2 2 2; sent 0 2; end"),
+    );
+}
+
+#[test]
+fn only_intact_programs_outlast_a_restart() {
+    let script = r#"
+        large() { find $(var 2)/cache -name '*-*' -size +10M; }
+        is_saved() { cmp -n 24000000 pool "$(large)"; }
+        visit() { pool; spread 2 2 2 2; sent $1 $2; end; until_ok is_saved; }
+        restart() { stop 2; mos at 2 mosd --no-balance; until_ok mosrun -2 true; }
+        visit 38 45; [ $(stat -c %a $(var 2)/cache) = 700 ] || fail "others can read it"
+        restart; visit 15 18
+        printf x | dd of=$(large) bs=1M seek=9 conv=notrunc
+        restart; visit 38 45; stop 2"#;
+    pool(&[NO_LOCAL_FILES], "2", &format!("{NEEDS_DISK}{script}"));
 }
 
 #[test]
@@ -94,12 +144,36 @@ fn a_failed_transfer_leaves_the_workers_at_home() {
         "libraries.receive",
         "libraries.receive:die",
     ] {
-        unprivileged(
-            fault,
-            &[],
-            &format!("{POOL} [ $status != 0 ] || fail migrated"),
+        pool(
+            &[("MOS_FAULT", fault)],
+            "2",
+            "pool; spread 2 2 2 2 && fail migrated; end",
         );
     }
+}
+
+/// On tmpfs, a store through a mapping need not change the file's times.
+#[test]
+fn remote_workers_share_the_current_version_of_an_array() {
+    let script = r#"
+        cd $MOS_PLAYGROUND; array=$(mktemp /dev/shm/mos-array.XXXXXX); trap "rm $array" EXIT
+        yes | head -c 7M >$array
+        three() { [ $(grep -cx $1 out) = 3 ]; }
+        for value in 1 2; do
+            /usr/bin/python3 -c "import mmap, os
+data = mmap.mmap(os.open('$array', os.O_RDWR), 0); data[-2]; data[-1] = $value"
+            for _ in 1 2 3; do
+                mosrun -L -2 /usr/bin/python3 -c "import mmap, os, signal
+data = mmap.mmap(os.open('$array', 0), 0, prot=mmap.PROT_READ)
+os.write(1, b'%d\n' % data[-1]), signal.pause()" >>out &
+            done
+            until_ok three $value
+            copies=$(mos at 2 mosps -V | awk 'NR > 1 { print "/proc/" $1 "/maps" }' |
+                xargs perl -ane '/(\w+)-(\w+).*mos-file/ && hex($2) - hex($1) == 7 << 20 and print "$F[4]\n"')
+            kill $(jobs -p); wait
+            [ $(wc -l <<<"$copies") = 3 ] && [ $(sort -u <<<"$copies" | wc -l) = 1 ] || fail $copies
+        done"#;
+    unprivileged(&[], &["-n", "2"], script);
 }
 
 #[test]
@@ -107,12 +181,13 @@ fn a_mapped_dataset_must_fit_in_the_target() {
     let script = r#"
         cd $MOS_PLAYGROUND; yes | head -c 150M >full; truncate -s 150M sparse
         maps() {
-            mosrun /usr/bin/python3 -c 'import mmap, os, signal, sys
+            rm -rf $1.ready; mosrun $2 /usr/bin/python3 -c 'import mmap, os, signal, sys
 data = mmap.mmap(os.open(sys.argv[1], 0), 0, prot=mmap.PROT_READ)
 os.mkdir(sys.argv[1] + ".ready"), signal.pause()' $1 &
             all="$all $!"; until_ok test -d $1.ready
         }
         maps full; refused $! 2 "its mapped files need 15"
-        maps sparse; move $! 2"#;
-    unprivileged("", &["--memory", "8000,100"], script);
+        maps sparse; move $! 2
+        maps full "-L -2"; mosps | grep -q "^ *$! .*does not fit" || fail "it has not returned""#;
+    unprivileged(&[], &["-n", "2", "--memory", "8000,100"], script);
 }

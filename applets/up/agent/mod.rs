@@ -196,6 +196,7 @@ impl Agent {
     }
 
     fn remove(&mut self) -> io::Result<()> {
+        manifest::remove_tree(&self.paths.cache())?;
         manifest::remove_tree(&self.paths.var())?;
         let own = std::env::current_exe()?;
         for path in self.manifest.newest_first() {

@@ -36,7 +36,7 @@ use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, Frozen, HomeFile, Place, ProcInfo, Target, ToMosd, Weighed};
 use crate::wire::ctl::{FromHost, ToHost};
 use crate::wire::ctl_ext::ToHostExt;
-use crate::wire::extension::{Incoming, Message};
+use crate::wire::extension::{Features, Incoming, Message};
 
 pub(crate) use idle::IdleTimer;
 pub use requests::MigrationRequest;
@@ -242,6 +242,10 @@ impl Control {
         if let Some(guest) = &mut self.guest {
             guest.load = Some(load);
         }
+    }
+
+    pub(crate) fn warden_has(&self, feature: Features) -> bool {
+        self.warden.features.contains(feature)
     }
 
     pub fn has_warden(&self) -> bool {

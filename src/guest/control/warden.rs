@@ -32,7 +32,7 @@ pub struct WardenLink {
     retry_at: Instant,
     is_plain: bool,
     /// What the warden has announced on this connection.
-    features: Features,
+    pub(super) features: Features,
 }
 
 impl WardenLink {

@@ -13,6 +13,7 @@ use crate::guest::rollback;
 use crate::guest::task::{PreCopy, Task, Thread, ThreadIndex};
 use crate::image::{self, Area, HomeId, Meta, Moment, areas};
 use crate::migrate::inherited::{self, Offered};
+use crate::migrate::libraries::MappedFiles;
 use crate::migrate::limit_silence;
 use crate::migrate::outgoing::{Late, Outgoing, worthwhile};
 use crate::migrate::rounds::PATIENCE_AWAY;
@@ -38,6 +39,8 @@ pub struct Outbound {
     offered: Offered,
     route: Route,
     post_copy: Late,
+    /// `None` for a return home.
+    files: Option<MappedFiles>,
 }
 
 impl Outbound {
@@ -71,6 +74,7 @@ impl Outbound {
             offered,
             route,
             post_copy,
+            files: (!to_home).then(|| mm.files().cacheable(task)).transpose()?,
         })
     }
 
@@ -79,6 +83,9 @@ impl Outbound {
         sender.begin(self.tid.0, self.to_home);
         sender.set_distant(&self.conn, self.is_distant)?;
         sender.negotiate(&mut self.conn, self.offered, self.route, self.post_copy)?;
+        if let Some(files) = self.files {
+            sender.share_files(&mut self.conn, files)?;
+        }
         Ok(self.conn)
     }
 }

@@ -8,12 +8,13 @@ use std::os::fd::AsRawFd;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::cache::protocol::OpenFile;
 use crate::guest::host::lock;
-use crate::guest::mm::fetch_lock::FetchLock;
+use crate::guest::mm::downloads::{Claims, Downloads, MIN_PROGRAM};
 use crate::guest::task::{Current, FileStat, Task, batched, padded};
 use crate::image::calls::{self, Calls};
 use crate::image::copies;
-use crate::image::shelved::{self, BUILT, LEAST};
+use crate::image::shelved::{self, BUILT};
 use crate::migrate::deputy::listed::Given;
 use crate::sys::backing::Backing;
 use crate::sys::ids::Fd;
@@ -21,7 +22,7 @@ use crate::sys::{abi, mount_id};
 use crate::wire::control::HomeFile;
 
 /// Each entry holds an fd open.
-const MAX_ENTRIES: usize = 256;
+const MAX_ENTRIES: usize = 512;
 /// Only the dynamic loader sets this flag.
 pub(super) const MAP_DENYWRITE: u64 = 0x800;
 const READ_SIZE: u64 = 256 << 10;
@@ -54,7 +55,7 @@ impl MappedFileCache {
         self.with_entry(file, |entry| entry.is_runtime_data = true);
     }
 
-    fn insert(&self, file: &HomeFile, contents: File) -> bool {
+    pub(super) fn insert(&self, file: &HomeFile, contents: File) -> bool {
         let mut entries = lock(&self.0);
         let is_new = entries.len() < MAX_ENTRIES && entries.iter().all(|entry| entry.file != *file);
         if is_new {
@@ -69,39 +70,35 @@ impl MappedFileCache {
     }
 
     /// This node's copy of a file, after any transfer of it that is in progress. On a miss, others
-    /// wait for the caller while it holds the lock.
+    /// wait for the caller while it has its `claims`.
     pub(super) fn get_or_lock(
         &self,
         task: &Task,
         file: &HomeFile,
         offsets: &Range<u64>,
-    ) -> io::Result<Result<Backing, Option<FetchLock>>> {
-        if let Some(copy) = self.get(task, file, offsets.end)? {
-            return Ok(Ok(copy));
-        }
+        claims: &mut Claims,
+    ) -> io::Result<Option<Backing>> {
+        let copy = self.get(task, file, offsets.end)?;
         // Only a copy of the start of a file can be cached.
-        if offsets.start == 0
-            && file.size >= FetchLock::MIN_SIZE
-            && let Some(lock) = FetchLock::acquire(&task.shared_control(), file)
-        {
-            return Ok(self.get(task, file, offsets.end)?.ok_or(Some(lock)));
+        if copy.is_some() || offsets.start > 0 || offsets.end < MIN_PROGRAM {
+            return Ok(copy);
         }
-        Ok(Err(None))
+        claims.lock(task, file)?;
+        self.get(task, file, offsets.end)
     }
 
     /// This node's copy of a file, if it extends to `end`.
     fn get(&self, task: &Task, file: &HomeFile, end: u64) -> io::Result<Option<Backing>> {
-        let contents = match self.with_entry(file, |entry| entry.contents.try_clone()) {
-            Some(contents) => contents?,
-            None if file.size < LEAST => return Ok(None),
-            None => {
-                let Some(contents) = task.control().contents(file) else {
-                    return Ok(None);
-                };
-                self.insert(file, contents.try_clone()?);
-                contents
+        if let Some(contents) = self.with_entry(file, |entry| entry.contents.try_clone()) {
+            let copy = Backing::of(contents?)?;
+            if copy.reaches(end) {
+                return Ok(Some(copy));
             }
+        }
+        let Some(contents) = task.control().contents(file) else {
+            return Ok(None);
         };
+        self.insert(file, contents.try_clone()?);
         Ok(Some(Backing::of(contents)?).filter(|copy| copy.reaches(end)))
     }
 
@@ -120,8 +117,12 @@ impl MappedFileCache {
         copy.close()?;
         let contents = copy.file()?;
         let local_fd = contents.as_raw_fd();
-        if self.insert(file, contents) && file.size >= LEAST {
+        if self.insert(file, contents) {
             current.control().keep(file, local_fd);
+            if copy.size() >= MIN_PROGRAM {
+                // After this reply, those who wait for the caller's claim find the file.
+                current.control().await_contents(file);
+            }
         }
         Ok(())
     }
@@ -173,10 +174,10 @@ impl MappedFileCache {
         file: &HomeFile,
         end: u64,
     ) -> io::Result<Backing> {
-        let _lock = match self.get_or_lock(current, file, &(0..end))? {
-            Ok(copy) => return Ok(copy),
-            Err(lock) => lock,
-        };
+        let mut claims = Claims::default();
+        if let Some(copy) = self.get_or_lock(current, file, &(0..end), &mut claims)? {
+            return Ok(copy);
+        }
         let is_runtime_data = copies::is_runtime_data(path);
         let path = format!("{path}\0");
         let fd = Fd::from_arg(current.deputy().call_with(
@@ -185,6 +186,17 @@ impl MappedFileCache {
             0,
             path.as_bytes(),
         )?);
+        let wanted = OpenFile {
+            fd: fd.0,
+            file: file.clone(),
+            end,
+            may_be_program: true,
+            may_be_data: false,
+        };
+        if let Some((copy, _)) = Downloads::default().get(current, &mut claims, &wanted)? {
+            self.insert(file, copy.file()?);
+            return current.close_at_home(fd).map(|_| copy);
+        }
         let copy = fetch(current, fd, file, end);
         if let Ok(copy) = &copy {
             self.offer(current, is_runtime_data, file, copy)?;

@@ -3,7 +3,10 @@
 use std::collections::HashMap;
 use std::io;
 
+use crate::guest::mm::program_vmas;
+use crate::guest::task::Task;
 use crate::image::{Area, FileArea, Kind, areas};
+use crate::migrate::libraries::MappedFiles;
 
 #[derive(Clone, Debug, Default)]
 pub struct FileMaps {
@@ -37,6 +40,17 @@ impl FileMaps {
         };
         let shared = |vma: &Area| (vma.shared || vma.kind == Kind::Common) && !maps_file(vma);
         areas.iter().any(shared)
+    }
+
+    /// The copies that the cache of the guest's next node can hold.
+    pub(crate) fn cacheable(&self, task: &Task) -> io::Result<MappedFiles> {
+        let mut vmas = program_vmas(task.live_tid(), task.program())?;
+        let local = areas::files(vmas.iter().filter(|vma| vma.is_program()));
+        let copies = local
+            .iter()
+            .filter_map(|it| Some((self.files.get(&it.inode)?.clone(), it.inode)));
+        self.label_known(&mut vmas);
+        Ok(MappedFiles::of_guest(&vmas, copies.collect()))
     }
 
     /// Like [`FileMaps::label`] for a running guest: drops VMAs that were mapped just now.

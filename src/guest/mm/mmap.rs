@@ -4,15 +4,17 @@ use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use crate::cache::content::Kind;
 use crate::guest::host::Syscall;
 use crate::guest::mm::Memory;
+use crate::guest::mm::downloads::Claims;
 use crate::guest::mm::file_cache::{MAP_DENYWRITE, cache_key, is_worth_caching};
 use crate::guest::mm::leased::KeptCopy;
 use crate::guest::mm::unmap::{free_range, pages};
 use crate::guest::task::{Action, Current, FileStat, Stamp, Task};
 use crate::image::copies::{self, Access, RUNTIME_DATA, Treatment};
 use crate::image::fetch::Part;
-use crate::image::{Area, FileArea, areas, layout};
+use crate::image::{FileArea, areas};
 use crate::sys::abi::{self, EINVAL, ENOMEM};
 use crate::sys::backing::Backing;
 use crate::sys::ids::Fd;
@@ -20,6 +22,7 @@ use crate::sys::pagemap::PAGE;
 use crate::wire::control::HomeFile;
 
 const READ_SIZE: u64 = 1 << 20;
+const NO_ROOM: &str = "maps a file that does not fit in the node's memory";
 const PLACEMENT: u64 = abi::MAP_FIXED | abi::MAP_FIXED_NOREPLACE | abi::MAP_32BIT;
 
 /// A cached copy that the guest's kernel has open under the program's fd, for further segments.
@@ -32,13 +35,13 @@ pub struct InstalledCopy {
 }
 
 /// A file that may be copied.
-struct Source {
-    stat: FileStat,
-    file: HomeFile,
+pub(super) struct Source {
+    pub stat: FileStat,
+    pub file: HomeFile,
     /// Empty for a library.
     path: String,
     /// The warden's reply, for a data file.
-    version: Option<i64>,
+    pub version: Option<i64>,
 }
 
 impl Source {
@@ -69,12 +72,6 @@ fn mapped_end(call: &Syscall, file: &HomeFile) -> u64 {
     let [_, len, _, _, _, offset] = call.args;
     let len = len.checked_next_multiple_of(PAGE).unwrap_or(len);
     offset + len.min(file.size.saturating_sub(offset))
-}
-
-fn mapped_file_bytes(task: &Task) -> io::Result<u64> {
-    let vmas = areas::areas(task.live_tid().0)?;
-    let files = vmas.iter().filter(|vma| vma.file.is_some());
-    Ok(files.map(Area::len).sum())
 }
 
 pub(super) fn failure(error: &io::Error) -> i64 {
@@ -205,22 +202,16 @@ impl Memory {
             return self.map_installed(current, call, source);
         }
         let (version, mut offsets) = (source.version.filter(|_| is_shared), call.args[5]..end);
-        let cached = if is_shared {
-            let kept = version.and_then(|it| self.leased.take(file, it, &offsets));
-            kept.map(|copy| {
-                offsets = copy.offsets;
-                copy.contents
-            })
-            .ok_or(None)
-        } else {
-            self.cache.get_or_lock(current, file, &offsets)?
+        let mut claims = Claims::default();
+        let cached = self.find_copy(current, call, source, &mut offsets, &mut claims)?;
+        let (is_complete, bytes) = (cached.is_some(), self.copy_size(call, source, &offsets));
+        let (backing, kind) = match cached {
+            Some(found) => found,
+            None if claims.reserve(bytes) => (Backing::new()?, Kind::Data),
+            None => return Ok(Action::GoHome(NO_ROOM)),
         };
-        let is_complete = cached.is_ok();
-        let (backing, _lock) = match cached {
-            Ok(backing) => (backing, None),
-            Err(lock) => (Backing::new()?, lock),
-        };
-        if is_complete && can_run_natively {
+        // An installed copy would outlive a lease.
+        if kind == Kind::Program && can_run_natively {
             current.install_fd(call, backing.as_fd(), fd)?;
             self.record(&backing, source)?;
             self.installed = Some(InstalledCopy {
@@ -395,15 +386,11 @@ impl Memory {
         copy: &mut LocalCopy,
         start: u64,
     ) -> io::Result<bool> {
-        let [_, len, _, flags, _, offset] = call.args;
+        let [_, _, _, flags, _, offset] = call.args;
         let (file, is_runtime_data) = (&copy.source.file, copy.source.is_runtime_data());
         let (end, is_private) = (mapped_end(call, file), flags & abi::MAP_SHARED == 0);
-        // Listing the VMAs comes last, because it makes loading libraries quadratic.
-        if is_private
-            && self.paging.files.is_some()
-            && layout::may_be_fetched(len, areas::TASK_END)
+        if self.can_page(current, call)?
             && !(offset == 0 && is_worth_caching(current, is_runtime_data, file, start)?)
-            && layout::may_be_fetched(len, mapped_file_bytes(current)?)
         {
             copy.backing.extend(end)?;
             copy.backing.seal(true)?;

@@ -7,9 +7,10 @@
 //! pages. Exec keeps only the mapped-file cache. On migration the VMAs are captured under their
 //! names at home.
 
-mod fetch_lock;
+mod downloads;
 mod file_cache;
 mod file_maps;
+mod find_copy;
 mod flags;
 mod home_copy;
 mod leased;
@@ -23,6 +24,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use crate::guest::host::lock;
+use crate::guest::mm::downloads::Downloads;
 use crate::guest::mm::flags::VmaFlags;
 use crate::guest::mm::home_copy::HomeCopy;
 use crate::guest::mm::leased::LeasedCopies;
@@ -41,7 +43,6 @@ use crate::migrate::outgoing::Outgoing;
 use crate::sys::ids::Pid;
 use crate::sys::writes::WriteWatch;
 
-pub(crate) use fetch_lock::FetchLock;
 pub use file_cache::MappedFileCache;
 pub use file_maps::FileMaps;
 pub use mmap::{CachedStat, mapped_fd};
@@ -65,6 +66,7 @@ pub struct Paging {
 pub struct Memory {
     files: FileMaps,
     cache: Arc<MappedFileCache>,
+    downloads: Downloads,
     installed: Option<InstalledCopy>,
     at_home: HomeMappings,
     may_have_leases: bool,
@@ -95,6 +97,7 @@ impl Memory {
         Memory {
             files: FileMaps::new(files, &task.program().areas),
             cache: Arc::default(),
+            downloads: Downloads::default(),
             installed: None,
             at_home: HomeMappings::new(&task.program().areas),
             may_have_leases,
@@ -177,11 +180,13 @@ impl Memory {
             .deadline()
             .into_iter()
             .chain(self.stash.deadline())
+            .chain(self.downloads.deadline())
             .min()
     }
 
     pub fn run_timers(&mut self, task: &mut Task) -> io::Result<()> {
         self.leased.expire();
+        self.downloads.expire();
         if let Some(index) = self.maintenance_thread(task) {
             ignore_disconnect(self.poll_unwatched(&mut task.current(index)))?;
         }

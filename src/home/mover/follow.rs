@@ -3,12 +3,15 @@
 use std::io;
 use std::net::TcpStream;
 
+use crate::cache::open_files;
+use crate::cache::protocol::OPEN_FILES;
 use crate::home::mover::stubs;
 use crate::image::areas::TASK_END;
 use crate::image::fetch;
 use crate::image::push;
 use crate::image::ranges::{self, Range};
 use crate::migrate::limit_silence;
+use crate::migrate::route::Route;
 use crate::migrate::source::FRAME_LIMIT;
 use crate::sys::pagemap::PAGE;
 use crate::wire::frame::read_frame;
@@ -17,7 +20,7 @@ use crate::wire::frame::read_frame;
 /// that fails the host asks another time.
 pub fn follow(pid: i32, conn: TcpStream) {
     match try_follow(pid, conn) {
-        Ok(bytes) => log::info!("process {pid}: post-copy sent the last {bytes} bytes from home"),
+        Ok(bytes) => log::info!("process {pid}: sent {bytes} bytes of memory or mapped files"),
         Err(error) => log::warn!("process {pid}: post-copy failed: {error}"),
     }
 }
@@ -30,6 +33,10 @@ fn try_follow(pid: i32, mut conn: TcpStream) -> io::Result<u64> {
     let wanted: Vec<Range> = read_frame(&mut conn, FRAME_LIMIT)?;
     if wanted.is_empty() {
         return fetch::serve(pid, &conn);
+    }
+    if wanted == OPEN_FILES {
+        let route: Route = read_frame(&mut conn, FRAME_LIMIT)?;
+        return Ok(open_files::serve(pid, &conn, route.compression())?);
     }
     if !are_pages(&wanted) {
         return Err(io::Error::new(

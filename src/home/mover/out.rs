@@ -14,7 +14,7 @@ use crate::home::mover::shared::{self, Views};
 use crate::home::mover::start::{self, Begins};
 use crate::home::mover::{OutJob, mail, register, sketch, stubs};
 use crate::image::ranges::Range;
-use crate::image::{Area, HomeId, Meta, Program, Thread, areas, check, shelved};
+use crate::image::{Area, HomeId, Meta, Program, Thread, areas, check};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::inherited::{self, Offered};
 use crate::migrate::mirror::mirrored_all;
@@ -67,7 +67,7 @@ fn try_out(
     let asks = |bytes| offer_of(job, here.address, needs, begins, bytes);
     let (taken, mut views) = ask(job, warden, client, program, asks)?;
     let mut begun = Begun::default();
-    let mut departure = Departure::begin(job, (here, needs), taken, warden, &mut begun)?;
+    let mut departure = Departure::begin(job, (here, needs), taken, warden, &mut begun, &views)?;
     departure.check_room(client, &views)?;
     departure.send_while_it_runs(warden, &mut begun, &views)?;
     let since = Instant::now();
@@ -100,6 +100,7 @@ impl<'a> Departure<'a> {
         (mut conn, distant, offered, route): Taken,
         warden: &mut UnixStream,
         begun: &mut Begun,
+        views: &Views,
     ) -> Result<Departure<'a>, Refusal> {
         let starts = job.start.is_some();
         let watch = watch(job, warden, starts, begun)?.map(Arc::new);
@@ -107,8 +108,7 @@ impl<'a> Departure<'a> {
         outgoing.set_distant(&conn, distant)?;
         let late = Late::beyond(PATIENCE_HOME).only_if(!starts);
         outgoing.negotiate(&mut conn, offered, route, late)?;
-        let files = shelved::candidates(job.pid, &areas::areas(job.pid)?, here.address);
-        outgoing.ask_for(&mut conn, files)?;
+        outgoing.share_files(&mut conn, views.cacheable(job.pid, here.address)?)?;
         let huge = match outgoing.is_watched() {
             true => sketch::huge(job.pid)?,
             false => Vec::new(),

@@ -3,6 +3,7 @@
 use std::cell::LazyCell;
 use std::io;
 use std::mem::ManuallyDrop;
+use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -10,6 +11,7 @@ use std::path::Path;
 use crate::config::{Feature, Paths};
 use crate::home::mover::{FromMover, Leases, View};
 use crate::image::{Area, FileArea, areas, copies, forwarded};
+use crate::migrate::libraries::MappedFiles;
 use crate::migrate::source::FRAME_LIMIT;
 use crate::sys::{openers, procfs, tracked};
 use crate::wire::client::Client;
@@ -90,6 +92,17 @@ impl Views {
             self.holds.clear();
         }
         Ok(())
+    }
+
+    /// The mapped files that the target's cache can hold.
+    pub fn cacheable(&self, pid: i32, home: Ipv4Addr) -> io::Result<MappedFiles> {
+        let is_leased = |file: &FileArea| self.leased.contains(&view(file));
+        Ok(MappedFiles::at_home(
+            pid,
+            &areas::areas(pid)?,
+            home,
+            is_leased,
+        ))
     }
 
     pub fn mark_refused(&self, areas: &mut [Area]) {

@@ -1,20 +1,21 @@
 //! What the receiver of a process needs of the files that it maps, and has of them.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::{Copier, Files, SentFile, Stamp, shifted};
 use crate::image::areas::is_for_monitors;
 use crate::image::ranges::{Range, common, minus, total, union};
 use crate::image::send::{Provenance, Sender};
+pub(super) use crate::image::shelved::open;
 use crate::image::shelved::{self, Candidate, Has};
-use crate::image::{Area, FileArea, Kind, file_stream, layout};
+use crate::image::squeeze::Squeeze;
+use crate::image::{Area, FileArea, Kind, layout};
 use crate::sys::pagemap::{Pagemap, Want};
-use crate::sys::{unseen, writers};
+use crate::sys::writers;
 
 /// What a receiver needs of an area's file.
 enum Needed {
@@ -54,23 +55,21 @@ impl Copier {
         Ok(bytes)
     }
 
-    /// Sends the start of a file for the receiver's cache. Returns the bytes sent.
-    pub(crate) fn send_file(
-        &mut self,
-        conn: &mut impl Write,
-        file: &FileArea,
-        len: u64,
-    ) -> io::Result<u64> {
-        file_stream::send(conn, open(file), len, self.squeeze.as_mut())
+    /// Omits these files from the image.
+    pub(crate) fn set_cached(&mut self, files: Vec<Candidate>) {
+        self.shelved = files;
     }
 
-    /// The memory that the receiver needs for the files that it neither has nor pages in on demand.
+    pub(crate) fn compression(&mut self) -> Option<&mut Squeeze> {
+        self.squeeze.as_mut()
+    }
+
+    /// The memory that the receiver may need for the files that it does not have. Pages that it
+    /// fetches on demand count too, because it cannot evict them.
     pub(crate) fn file_bytes(&self, areas: &[Area]) -> u64 {
-        let (fetched, mut mapped) = (self.fetched(areas), BTreeMap::new());
+        let mut mapped = BTreeMap::new();
         for (area, file) in self.unshelved(areas) {
-            if !fetched.iter().any(|it| it.is_of(file)) {
-                *mapped.entry(&file.path).or_insert(0) += area.len();
-            }
+            *mapped.entry(&file.path).or_insert(0) += area.len();
         }
         // A mapping may cover holes, or extend far beyond the end of its file.
         let allocated = |path| fs::metadata(path).map_or(0, |it| it.blocks() * 512);
@@ -82,7 +81,8 @@ impl Copier {
 
     /// The path of a file on the receiver's shelf whose contents there no longer do for a process with these areas.
     pub fn outdated(&self, areas: &[Area]) -> Option<&str> {
-        let outdated = self.shelved.iter().find(|one| !one.holds(areas));
+        let is_home = self.files == Files::Send;
+        let outdated = self.shelved.iter().find(|one| !one.covers(areas, is_home));
         outdated.map(|one| one.area.path.as_str())
     }
 
@@ -268,11 +268,4 @@ pub(super) fn mapped_files(areas: &[Area]) -> impl Iterator<Item = (&Area, &File
         .iter()
         .filter(|area| area.is_program() && area.kind != Kind::Common && !area.is_forwarded());
     own.filter_map(|area| Some((area, area.file.as_ref()?)))
-}
-
-/// The file that an area maps, to be read; `None` if it cannot be, or is another by now.
-pub(super) fn open(file: &FileArea) -> Option<File> {
-    let opened = unseen::open(Path::new(&file.path)).ok()?;
-    let facts = opened.metadata().ok()?;
-    (facts.is_file() && file.is_file(&facts)).then_some(opened)
 }

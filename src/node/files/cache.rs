@@ -1,197 +1,271 @@
-//! An LRU cache of the programs and libraries that guests map, so that each is fetched from home once.
+//! The cache as the event loop sees it, and the state that it shares with the threads.
 
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
+use std::net::TcpStream;
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use crate::cache::content::{Digest, Kind};
+use crate::cache::service::SERVICE;
+use crate::config::Paths;
 use crate::node::clients::{ClientId, Clients, Message};
-use crate::node::files::segments::Segments;
-use crate::sys::ids::{Fd, Pid};
+use crate::node::files::claims::Claims;
+use crate::node::files::directory::Directory;
+use crate::node::files::disk::Disk;
+use crate::node::files::store::{Budget, Class, Entry, Name, Store};
+use crate::node::files::{peer, session};
+use crate::sys::ids::Fd;
 use crate::sys::socket::Peer;
-use crate::sys::{backing, room};
+use crate::sys::{limits, room, unseen};
 use crate::wire::control::{FromMosd, HomeFile};
-
-/// Entries unused for this long are dropped.
-const IDLE: Duration = Duration::from_secs(900);
 
 /// A file is worth fetching whole once this many hosts have missed it.
 const POPULAR: usize = 3;
 /// Hosts that start this close together probably run one program, so their first miss suffices.
 const SIBLING_WINDOW: Duration = Duration::from_secs(1);
 const MAX_MISSES: usize = 1024;
-const PRESSURE_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_THREADS_PER_USER: usize = 512;
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A host does not serve its other connections while it waits for a reply.
+const MAX_WAIT: Duration = Duration::from_millis(100);
 
-/// Keyed by uid, so that users cannot learn what others run.
-#[derive(Default)]
 pub struct FileCache {
-    files: HashMap<(u32, HomeFile), Entry>,
+    shared: Arc<Shared>,
     /// The hosts that have missed each file.
-    misses: HashMap<(u32, HomeFile), Vec<ClientId>>,
-    /// These have a separate budget, so that a large input does not evict the libraries.
-    segments: Segments,
-    pressure_checked: Option<Instant>,
-}
-
-struct Entry {
-    contents: File,
-    bytes: u64,
-    used: Instant,
+    misses: HashMap<Name, Vec<ClientId>>,
+    /// With the uid that each serves.
+    threads: Vec<(u32, JoinHandle<()>)>,
+    next_expiry: Instant,
 }
 
 impl FileCache {
-    fn find(&mut self, uid: u32, file: &HomeFile, now: Instant) -> Option<&File> {
-        let entry = self.files.get_mut(&(uid, file.clone()))?;
-        entry.used = now;
-        Some(&entry.contents)
+    pub fn new(paths: &Paths) -> FileCache {
+        FileCache {
+            shared: Arc::new(Shared {
+                state: Mutex::default(),
+                changed: Condvar::new(),
+                disk: Disk::new(paths.cache()),
+            }),
+            misses: HashMap::new(),
+            threads: Vec::new(),
+            next_expiry: Instant::now(),
+        }
     }
 
-    /// Returns whether the host should fetch the whole file for the cache.
-    fn record_miss(&mut self, name: (u32, HomeFile), host: ClientId) -> bool {
-        if self.misses.len() == MAX_MISSES {
-            self.misses.clear();
-        }
-        let hosts = self.misses.entry(name).or_default();
-        if !hosts.contains(&host) {
-            hosts.push(host);
-        }
-        let popular = hosts.len() == POPULAR;
-        if popular {
-            hosts.clear();
-        }
-        popular
-    }
-
-    /// Inserts an entry, evicting the least recently used ones to stay within `capacity` bytes.
-    fn insert(&mut self, name: (u32, HomeFile), entry: Entry, capacity: u64) {
-        if entry.bytes > capacity {
+    /// `memory_mb` is the node's total memory.
+    pub fn tick(&mut self, memory_mb: u32, now: Instant) {
+        if now < self.next_expiry {
             return;
         }
-        self.files.remove(&name);
-        while self.bytes() + entry.bytes > capacity
-            && let Some((oldest, _)) = self.files.iter().min_by_key(|(_, entry)| entry.used)
-        {
-            let oldest = oldest.clone();
-            self.files.remove(&oldest);
-        }
-        self.files.insert(name, entry);
-    }
-
-    fn bytes(&self) -> u64 {
-        self.files.values().map(|entry| entry.bytes).sum()
-    }
-
-    pub fn expire(&mut self, now: Instant) {
-        let is_used = |entry: &Entry| now.saturating_duration_since(entry.used) < IDLE;
-        self.files.retain(|_, entry| is_used(entry));
-        self.segments.expire(now, IDLE);
-        let is_due = self
-            .pressure_checked
-            .is_none_or(|at| now >= at + PRESSURE_INTERVAL);
-        if is_due && self.segments.bytes() > 0 {
-            self.pressure_checked = Some(now);
-            if room::available().is_ok_and(|free| free < 2 * self.segments.bytes()) {
-                self.segments.expire(now, Duration::ZERO);
-            }
+        self.next_expiry = now + EXPIRY_INTERVAL;
+        self.threads.retain(|it| !it.1.is_finished());
+        let state = &mut *self.shared.state();
+        state.memory = u64::from(memory_mb) << 20;
+        state.directory.expire(now);
+        state.store.expire(now);
+        if state.store.bytes() > 0 {
+            state.measure();
+            state.store.trim(state.budget(), now);
         }
     }
 
-    /// Answers a host's request for a file. `memory_mb` is the node's total memory.
-    pub fn lookup(
-        &mut self,
-        clients: &Clients,
-        host: ClientId,
-        file: HomeFile,
-        memory_mb: u32,
-    ) -> Vec<Message> {
+    /// Answers a request for a program, a segment or a connection to the service.
+    pub fn lookup(&mut self, clients: &Clients, host: ClientId, file: HomeFile) -> Vec<Message> {
         let Some(uid) = clients.uid(host) else {
             return Vec::new();
         };
-        if file.segment_len().is_some() {
-            let capacity = || capacity(memory_mb).min(room::available().unwrap_or(0) / 4);
+        let (name, mut replies) = ((uid, file.clone()), Vec::new());
+        let fd = if file == SERVICE {
+            self.start_session(host, uid).ok()
+        } else if let Some(len) = file.segment_len() {
+            self.shared.state().segment(name, len)
+        } else {
             let fd = self
-                .segments
-                .open(uid, &file, capacity, Instant::now())
-                .map(OwnedFd::from);
-            return vec![Message::new(host, FromMosd::Contents { file }).with_fd(fd)];
-        }
-        let found = self.find(uid, &file, Instant::now());
-        let fd = found.and_then(|it| it.try_clone().ok()).map(OwnedFd::from);
-        let cacheable = !clients.is_outdated(host) && file.size <= capacity(memory_mb) / 2;
-        let mut replies = Vec::new();
-        if fd.is_none()
-            && cacheable
-            && (clients.has_sibling(host, SIBLING_WINDOW)
-                || self.record_miss((uid, file.clone()), host))
-        {
-            replies.push(Message::new(host, FromMosd::Popular { file: file.clone() }));
-        }
+                .shared
+                .state()
+                .open(&name, Class::Mapped(Kind::Program));
+            if fd.is_none() && self.is_popular(clients, host, name) {
+                replies.push(Message::new(host, FromMosd::Popular { file: file.clone() }));
+            }
+            fd
+        };
         replies.push(Message::new(host, FromMosd::Contents { file }).with_fd(fd));
         replies
     }
 
-    /// Caches the contents that a host has open as `fd`.
-    pub fn store(&mut self, host: Peer, file: HomeFile, fd: Fd, memory_mb: u32) {
-        match open_sealed(Pid(host.pid), fd) {
-            Ok(entry) => self.insert((host.uid, file), entry, capacity(memory_mb)),
+    /// Caches a program that a host has read through its deputy, and has open as `fd`.
+    pub fn store(&mut self, host: Peer, file: HomeFile, fd: Fd) {
+        let opened = unseen::open_plainly(format!("/proc/{}/fd/{fd}", host.pid).as_ref());
+        match opened.and_then(|it| Entry::sealed(Arc::new(it), Kind::Program, None)) {
+            Ok(entry) => self.shared.state().insert((host.uid, file), entry),
             Err(error) => log::debug!("file not cached: {error}"),
         }
     }
-}
 
-/// The cache size in bytes: 1/16 of the node's memory, at most 1 GiB.
-fn capacity(memory_mb: u32) -> u64 {
-    ((u64::from(memory_mb) << 20) / 16).min(1 << 30)
-}
-
-fn open_sealed(pid: Pid, fd: Fd) -> io::Result<Entry> {
-    let contents = File::open(format!("/proc/{pid}/fd/{fd}"))?;
-    if !backing::is_final(&contents) {
-        return Err(io::Error::other("the file is not sealed"));
+    /// Serves a connection on which another node has authenticated `uid`.
+    pub fn serve_peer(&mut self, uid: u32, conn: TcpStream) -> io::Result<()> {
+        self.spawn(uid, move |shared| peer::serve(shared, uid, conn))
     }
-    Ok(Entry {
-        bytes: contents.metadata()?.len(),
-        contents,
-        used: Instant::now(),
-    })
+
+    fn start_session(&mut self, id: ClientId, uid: u32) -> io::Result<OwnedFd> {
+        let (ours, theirs) = UnixStream::pair()?;
+        self.spawn(uid, move |shared| {
+            Ok(session::serve(shared, id, uid, &ours)?)
+        })?;
+        Ok(theirs.into())
+    }
+
+    fn spawn(
+        &mut self,
+        uid: u32,
+        serve: impl FnOnce(&Shared) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        self.threads.retain(|it| !it.1.is_finished());
+        if self.threads.iter().filter(|it| it.0 == uid).count() >= MAX_THREADS_PER_USER {
+            return Err(io::ErrorKind::QuotaExceeded.into());
+        }
+        let shared = Arc::clone(&self.shared);
+        let thread = std::thread::Builder::new()
+            .name("cache".to_owned())
+            .spawn(move || {
+                if let Err(error) = serve(&shared) {
+                    log::debug!("a connection to the cache has failed: {error}");
+                }
+            })?;
+        self.threads.push((uid, thread));
+        Ok(())
+    }
+
+    /// Records a miss. Returns whether the host should fetch the whole file for the cache.
+    fn is_popular(&mut self, clients: &Clients, host: ClientId, name: Name) -> bool {
+        if clients.is_outdated(host) || name.1.size > self.shared.state().memory / 32 {
+            return false;
+        }
+        if self.misses.len() == MAX_MISSES {
+            self.misses.clear();
+        }
+        let hosts = self.misses.entry(name).or_default();
+        if hosts.len() < POPULAR && !hosts.contains(&host) {
+            hosts.push(host);
+        }
+        hosts.len() == POPULAR || clients.has_sibling(host, SIBLING_WINDOW)
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::net::Ipv4Addr;
+pub(super) struct Shared {
+    state: Mutex<State>,
+    /// Signals the end of a claim.
+    changed: Condvar,
+    pub disk: Disk,
+}
 
-    #[test]
-    fn the_least_recently_used_file_is_evicted() {
-        let begin = Instant::now();
-        let at = |second: u64| begin + Duration::from_secs(second);
-        let file = |inode: u64| HomeFile {
-            home: Ipv4Addr::LOCALHOST,
-            name: (1, inode),
-            size: 0,
-            changed: [0; 2],
-        };
-        let entry = |bytes: u64, second: u64| Entry {
-            contents: File::open("/dev/null").unwrap(),
-            bytes,
-            used: at(second),
-        };
-        let mut cache = FileCache::default();
-        cache.insert((7, file(1)), entry(40, 0), 100);
-        cache.insert((7, file(2)), entry(40, 1), 100);
-        assert!(cache.find(7, &file(1), at(2)).is_some());
-        assert!(cache.find(8, &file(1), at(2)).is_none(), "another user's");
-        cache.insert((7, file(4)), entry(101, 3), 100);
-        cache.insert((7, file(3)), entry(50, 3), 100);
-        assert!(cache.find(7, &file(2), at(4)).is_none());
-        assert!(cache.find(7, &file(1), at(4)).is_some());
-        // Replacing an entry frees its old size.
-        cache.insert((7, file(3)), entry(60, 5), 100);
-        assert_eq!(cache.bytes(), 100);
-        cache.expire(at(4) + IDLE);
-        assert_eq!((cache.files.len(), cache.bytes()), (1, 60));
-        let popular = [1, 1, 2, 3, 4].map(|host| cache.record_miss((7, file(9)), ClientId(host)));
-        assert_eq!(popular, [false, false, false, true, false]);
+impl Shared {
+    /// The event loop needs this lock too, so it is never held while blocking.
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    pub(super) fn update(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.state());
+        self.changed.notify_all();
+    }
+
+    /// Waits for at most [`MAX_WAIT`].
+    pub(super) fn wait_while(&self, is_busy: impl Fn(&mut State) -> bool) -> MutexGuard<'_, State> {
+        let result = self
+            .changed
+            .wait_timeout_while(self.state(), MAX_WAIT, is_busy);
+        result.unwrap_or_else(PoisonError::into_inner).0
+    }
+
+    /// A file of `uid` in memory or on disk.
+    pub(super) fn find(&self, uid: u32, digest: Digest) -> Option<Arc<File>> {
+        let is_it = |it: &Entry| it.digest == Some(digest);
+        let in_memory = self
+            .state()
+            .store
+            .find(uid, is_it)
+            .map(|it| Arc::clone(&it.1.file));
+        in_memory.or_else(|| self.disk.open(uid, digest).map(Arc::new))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub store: Store,
+    pub claims: Claims,
+    pub directory: Directory,
+    /// The node's total memory in bytes.
+    memory: u64,
+    /// What would have been available without the cache, when that was last measured.
+    spare: u64,
+}
+
+impl State {
+    /// Returns the available memory.
+    fn measure(&mut self) -> u64 {
+        let available = room::available().unwrap_or(self.memory).min(self.memory);
+        self.spare = available + self.store.bytes();
+        available
+    }
+
+    fn budget(&self) -> Budget {
+        Budget {
+            bytes: (self.memory / 8).min(self.spare / 4),
+            entries: max_entries(),
+        }
+    }
+
+    pub(super) fn insert(&mut self, name: Name, entry: Entry) {
+        if self.store.bytes() == 0 {
+            self.measure();
+        }
+        if self.store.bytes().saturating_add(entry.len) <= self.memory {
+            self.store
+                .insert(name, entry, self.budget(), Instant::now());
+        }
+    }
+
+    /// The memory that would be left for further copies after one of `bytes`, if that fits. A tenth
+    /// of what is available stays free for the processes themselves.
+    pub(super) fn room_after(&mut self, bytes: u64) -> Option<u64> {
+        let needed = self.claims.reserved_bytes().checked_add(bytes)?;
+        let left = |available: u64| (available - available / 10).checked_sub(needed);
+        left(self.measure()).or_else(|| {
+            left(self.spare)?;
+            self.store.shed(Instant::now());
+            left(self.measure())
+        })
+    }
+
+    fn open(&mut self, name: &Name, class: Class) -> Option<OwnedFd> {
+        let entry = self
+            .store
+            .get(name, Instant::now())
+            .filter(|it| it.class == class)?;
+        entry.file.try_clone().ok().map(OwnedFd::from)
+    }
+
+    /// Finds or creates a segment.
+    fn segment(&mut self, name: Name, len: u64) -> Option<OwnedFd> {
+        let class = if name.1.is_store() {
+            Class::KeyValue
+        } else {
+            Class::Blocks
+        };
+        self.open(&name, class).or_else(|| {
+            self.insert(name.clone(), Entry::segment(class, len).ok()?);
+            self.open(&name, class)
+        })
+    }
+}
+
+/// The limit on entries, and separately on claims. Each holds an fd open.
+pub(super) fn max_entries() -> usize {
+    (limits::max_fds() / 4).min(4096)
 }

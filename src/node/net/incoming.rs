@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use mio::net::TcpStream;
 
 use super::links::Medium;
+use crate::cache::protocol::ToPeer;
 use crate::config::{Config, Encryption, Security};
 use crate::link;
 use crate::wire::auth::{Handshake, NODE_MAGIC, Service};
 use crate::wire::channel::{CHANNEL_MAGIC, MAIL_MAGIC, TOKEN_LEN, Token};
-use crate::wire::codec;
+use crate::wire::extension::Incoming as Message;
 use crate::wire::frame::{FrameBuffer, LIMIT_BEFORE_AUTH};
 use crate::wire::node::Opening;
 use crate::wire::release::Release;
@@ -46,6 +47,8 @@ pub enum Progress {
     Carrier,
     Channel(Token),
     Mailbox(Token),
+    /// Authenticated, and for this node's cache.
+    Cache(Opener),
     /// Authenticated.
     Opened {
         opening: Opening,
@@ -171,10 +174,12 @@ impl Incoming {
             Phase::Opening { input, opener } => {
                 input.feed(bytes);
                 if let Some(frame) = input.take()? {
-                    return Ok(Some(Progress::Opened {
-                        opening: codec::decode_from(opener.release, &frame.payload)?,
-                        opener: *opener,
-                    }));
+                    let opener = *opener;
+                    let progress = match Message::decode_from(opener.release, &frame.payload)? {
+                        Message::Base(opening) => Progress::Opened { opening, opener },
+                        Message::Extension(ToPeer::Open) => Progress::Cache(opener),
+                    };
+                    return Ok(Some(progress));
                 }
             }
         }

@@ -132,12 +132,10 @@ impl Server {
             }
             ToMosd::HasBack { file } => self.leases.remove(client, file),
             ToMosd::Contents { file } => {
-                let replies = self.cache.lookup(clients, client, file, self.sched.memory_mb());
+                let replies = self.cache.lookup(clients, client, file);
                 self.send_all(replies);
             }
-            ToMosd::Keep { file, fd } => {
-                self.cache.store(peer, file, Fd(fd), self.sched.memory_mb());
-            }
+            ToMosd::Keep { file, fd } => self.cache.store(peer, file, Fd(fd)),
         }
         None
     }

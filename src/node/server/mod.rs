@@ -93,7 +93,7 @@ pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Serve
         routes: Routes::new(),
         requests: Requests::default(),
         policy: Policy::new(),
-        cache: FileCache::default(),
+        cache: FileCache::new(&config.paths),
         leases: Leases::default(),
         freezer: Freezer::new(Instant::now()),
         diagnoses: Diagnoses::default(),
@@ -254,7 +254,7 @@ impl Server {
             self.accept_clients();
         }
         self.leases.expire(now);
-        self.cache.expire(now);
+        self.cache.tick(self.sched.memory_mb(), now);
         self.routes.expire(now);
         self.expire_connections(now);
         self.request(|requests, _| requests.expire(now));

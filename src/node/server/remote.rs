@@ -84,6 +84,12 @@ impl Server {
             }
             Progress::Channel(token) => self.routes.on_channel(token, stream),
             Progress::Mailbox(token) => self.routes.on_mailbox_sender(&token, stream),
+            Progress::Cache(opener) => {
+                if let Err(error) = self.serve_cache(stream, from, opener) {
+                    log::info!("cannot send cached files to {from}: {error}");
+                }
+                None
+            }
             Progress::Opened { opening, opener } => {
                 if let Some(from) = self.cluster.on_connection(from, &opening)
                     && let Err(error) = self.dispatch_opening(stream, from, opening, opener)
@@ -94,6 +100,16 @@ impl Server {
             }
         };
         self.send_all(message);
+    }
+
+    fn serve_cache(&mut self, stream: TcpStream, from: Ipv4Addr, opener: Opener) -> io::Result<()> {
+        let from = self
+            .cluster
+            .settings()
+            .lookup(from)
+            .ok_or(io::ErrorKind::PermissionDenied)?;
+        let uid = self.cluster.config().local_uid(from, opener.uid);
+        self.cache.serve_peer(uid, blocking(stream)?.into())
     }
 
     fn dispatch_opening(

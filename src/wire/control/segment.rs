@@ -28,11 +28,6 @@ impl HomeFile {
         }
     }
 
-    /// The empty segment in which hosts lock the files that they are fetching from `home`.
-    pub(crate) fn locks(home: Ipv4Addr) -> HomeFile {
-        HomeFile::store(home, 0)
-    }
-
     pub(crate) fn is_store(&self) -> bool {
         self.name == (0, 0)
     }
