@@ -12,6 +12,7 @@ pub(crate) mod protocol;
 pub(crate) mod provider;
 pub(crate) mod receiver;
 pub(crate) mod service;
+pub(crate) mod snapshot;
 pub(crate) mod stream;
 
 use std::time::Duration;

@@ -124,7 +124,7 @@ impl<'a> Provider<'a> {
         }
     }
 
-    fn service(&mut self) -> &mut Service {
+    pub(super) fn service(&mut self) -> &mut Service {
         self.service.get_or_insert_with(Service::connect)
     }
 
@@ -157,7 +157,7 @@ impl<'a> Provider<'a> {
         digest
     }
 
-    fn keep_alive(&mut self) -> io::Result<()> {
+    pub(super) fn keep_alive(&mut self) -> io::Result<()> {
         if self.last_keepalive.elapsed() < KEEPALIVE {
             return Ok(());
         }

@@ -42,6 +42,8 @@ pub(crate) enum Request {
     Lock(HomeFile),
     /// Reserves memory for a copy outside the cache. The reply is `Granted` or `NoRoom`.
     Reserve(u64),
+    /// Like `Reserve`, but reserves nothing.
+    Fits(u64),
     Renew,
     /// Ends all claims.
     Release,
@@ -58,6 +60,8 @@ pub(crate) enum Request {
     Route(Ipv4Addr, Vec<Digest>),
     /// This node has failed to deliver these contents.
     Forget(Ipv4Addr, Vec<Digest>),
+    /// Whichever version is in memory under this name. The reply is `Found` or `Missing`.
+    Get(HomeFile),
 }
 
 /// Append variants only.

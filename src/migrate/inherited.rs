@@ -30,7 +30,7 @@ use crate::image::inherited::{Digests, Inherited};
 use crate::migrate::outgoing::Stage;
 use crate::migrate::route::Route;
 use crate::migrate::source::{self, FRAME_LIMIT, Takes};
-use crate::migrate::{fault, libraries};
+use crate::migrate::{fault, libraries, pool_snapshot};
 use crate::sys::pagemap::MIN_INHERITED;
 use crate::wire::codec;
 use crate::wire::extension::{Features, Incoming, Message};
@@ -53,6 +53,10 @@ pub(crate) enum ToSource {
     Wait,
     Digests(u64, #[serde(with = "crate::wire::bytes")] Vec<u8>),
     Key(Key),
+    /// Like `SendPages`, through `pool_snapshot`. `SendPages` follows if that fails.
+    SendSnapshot {
+        tree: u64,
+    },
 }
 
 impl Message for ToSource {
@@ -154,6 +158,10 @@ impl Offered {
                 Incoming::Extension(message) => message,
             };
             match message {
+                ToSource::SendSnapshot { tree } => {
+                    fault::point("inherited.send")?;
+                    accepted.bytes_sent += pool_snapshot::provide(conn, copier, tree, &inherited)?;
+                }
                 ToSource::SendPages => {
                     fault::point("inherited.send")?;
                     accepted.bytes_sent += copier.send_inherited(&inherited, conn)?;

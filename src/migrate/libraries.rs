@@ -33,7 +33,8 @@ pub(super) const ANNOUNCED: u64 = 256;
 /// Append variants only.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum ToSource {
-    Cached(Vec<Has>),
+    /// With the node's memory in bytes. A larger file is not worth a digest.
+    Cached(Vec<Has>, u64),
 }
 
 impl Message for ToSource {
@@ -92,9 +93,9 @@ impl MappedFiles {
         }
         let named = Vec::from_iter(self.programs.iter().take(shelved::MANY).cloned());
         write_frame(conn, &Stage::Files(named.clone()))?;
-        let mut answers = match Incoming::decode(&read_payload(conn, LIMIT)?)? {
+        let (mut answers, memory) = match Incoming::decode(&read_payload(conn, LIMIT)?)? {
             Incoming::Base(answers) => return copier.on_cached(conn, named, answers),
-            Incoming::Extension(ToSource::Cached(answers)) => answers,
+            Incoming::Extension(ToSource::Cached(answers, memory)) => (answers, memory),
         };
         answers.resize(self.programs.len() + self.data.len(), Has::Wants);
         let (mut provider, mut cached) = (Provider::new(conn, copier.compression()), Vec::new());
@@ -104,6 +105,7 @@ impl MappedFiles {
             if answer == Has::Yes {
                 cached.push(file);
             } else if answer == Has::Wants
+                && file.end < memory
                 && let Some(opened) = shelved::open(&file.area)
             {
                 provider.add_file(file, kind, opened);

@@ -35,6 +35,7 @@ pub mod ipc;
 pub(crate) mod libraries;
 pub mod mirror;
 pub mod outgoing;
+pub(crate) mod pool_snapshot;
 pub mod rounds;
 pub(crate) mod route;
 pub mod sockets;

@@ -106,6 +106,22 @@ fn nodes_fetch_from_each_other() {
 }
 
 #[test]
+fn inherited_memory_leaves_home_once() {
+    let script = r#"
+        cd $MOS_PLAYGROUND; four() { [ $(grep -c $1 $2) = 4 ]; }
+        mosrun /usr/bin/python3 -c 'import os, time, zlib
+data = os.urandom(30 << 20); crc = zlib.crc32(data)
+os.fork(), os.fork(), os.write(1, b"%d\n" % os.getpid())
+while not os.path.exists("go"): time.sleep(0.05)
+os.write(2, b"%r\n" % (zlib.crc32(data) == crc))' >>pids 2>>results &
+        until_ok four . pids
+        seq 2 5 | paste pids - | xargs -n2 -P4 mosmigrate --wait >report || fail "$(cat report)"
+        touch go; until_ok four True results
+        grep -o '[0-9.]* MB' report | awk '{ sum += $1 } END { exit sum < 30 || sum > 58 }' || fail "$(cat report)""#;
+    unprivileged(&[("MOS_SLOW_LINK", "1")], &["-n", "5"], script);
+}
+
+#[test]
 fn home_replaces_a_peer_that_is_down() {
     let script = "pool; spread 2 2 2 2; end; stop 2; pool; spread 3 3 3 3; sent 38 45; end";
     pool(&[NO_LOCAL_FILES], "3", script);
@@ -181,13 +197,14 @@ fn a_mapped_dataset_must_fit_in_the_target() {
     let script = r#"
         cd $MOS_PLAYGROUND; yes | head -c 150M >full; truncate -s 150M sparse
         maps() {
-            rm -rf $1.ready; mosrun $2 /usr/bin/python3 -c 'import mmap, os, signal, sys
-data = mmap.mmap(os.open(sys.argv[1], 0), 0, prot=mmap.PROT_READ)
-os.mkdir(sys.argv[1] + ".ready"), signal.pause()' $1 &
+            rm -rf $1.ready; mosrun $3 /usr/bin/python3 -c 'import mmap, os, signal, sys
+data = mmap.mmap(os.open(sys.argv[1], 0), 0, int(sys.argv[2]), mmap.PROT_READ)
+os.mkdir(sys.argv[1] + ".ready"), signal.pause()' $1 $2 &
             all="$all $!"; until_ok test -d $1.ready
         }
-        maps full; refused $! 2 "its mapped files need 15"
-        maps sparse; move $! 2
-        maps full "-L -2"; mosps | grep -q "^ *$! .*does not fit" || fail "it has not returned""#;
+        shared=1 private=2
+        maps full $shared; refused $! 2 "its mapped files need 15"
+        maps sparse $shared; move $! 2
+        maps full $private "-L -2"; at_node $! here || fail "it has not returned""#;
     unprivileged(&[], &["-n", "2", "--memory", "8000,100"], script);
 }

@@ -8,7 +8,6 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::net::TcpStream;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::FileExt;
@@ -24,6 +23,7 @@ use crate::guest::lifecycle::arrive::{Arrival, Forked, refuse};
 use crate::image::inherited::{Fingerprint, Store, Summary};
 use crate::migrate::fault;
 use crate::migrate::inherited::{self, ToSource};
+use crate::migrate::pool_snapshot;
 use crate::migrate::source::FRAME_LIMIT;
 use crate::sys::namespace::fork_sibling;
 use crate::sys::pagemap::Pagemap;
@@ -164,15 +164,24 @@ fn start_server(
     listener: UnixListener,
     host: HostMain,
 ) -> io::Result<Option<Arrival>> {
+    let (other, pages) =
+        pool_snapshot::request(&mut arrival.conn, &arrival.offer, summary.bytes)?.unzip();
+    let summary = other.as_ref().unwrap_or(summary);
     let fits = room::left(process::pid()).is_ok_and(|left| left > summary.bytes);
     let Some(Ok(store)) = fits.then(|| Store::new(summary)) else {
         return Ok(Some(arrival));
     };
     let (ours, theirs) = UnixStream::pair()?;
-    ToSource::SendPages.send(&mut arrival.conn)?;
+    if pages.is_none() {
+        ToSource::SendPages.send(&mut arrival.conn)?;
+    }
     let (mut arrival, ours) = fork_with((arrival, ours), |(arrival, ours)| {
         drop((arrival.client, ours));
-        let server = Server::receive(arrival.conn, arrival.offer, store, listener)?;
+        let pages: Box<dyn io::Read> = match (pages, arrival.conn) {
+            (Some(file), _) => Box::new(file),
+            (None, conn) => Box::new(conn),
+        };
+        let server = Server::receive(pages, arrival.offer, store, listener)?;
         server.run(theirs, host)
     })?
     .0;
@@ -212,7 +221,7 @@ struct Server {
 
 impl Server {
     fn receive(
-        mut conn: TcpStream,
+        mut conn: impl io::Read,
         first: Offer,
         mut store: Store,
         listener: UnixListener,

@@ -15,6 +15,7 @@ use crate::migrate::deputy::Meanwhile;
 use crate::migrate::fault;
 use crate::migrate::libraries::ToSource;
 use crate::sys::backing::Backing;
+use crate::sys::load;
 
 pub(super) struct Libraries<'a> {
     pub control: &'a Mutex<Control>,
@@ -34,7 +35,8 @@ impl Libraries<'_> {
     ) -> io::Result<Vec<(FileArea, Backing)>> {
         shelved::check_candidates(&files, self.home)?;
         let mut copies = Vec::new();
-        ToSource::Cached(self.look_up(files, &mut copies)).send(conn)?;
+        let memory = load::memory().map_or(u64::MAX, |it| u64::from(it.total) << 20);
+        ToSource::Cached(self.look_up(files, &mut copies), memory).send(conn)?;
         fault::point("libraries.receive")?;
         let poll: receiver::Poll = &|fds, timeout| self.control.wait(fds, timeout);
         let received = receiver::receive(conn, self.home, &mut None, poll)?;

@@ -47,6 +47,21 @@ impl Claims {
         Ok(())
     }
 
+    /// Whether a download can succeed. Home would otherwise compute the digest in vain.
+    fn may_fit(&mut self, task: &Task, wanted: &OpenFile) -> io::Result<bool> {
+        if wanted.end < NEGLIGIBLE {
+            return Ok(true);
+        }
+        if let Some(Reply::Granted) = self.ask(&Request::Fits(wanted.end)) {
+            return Ok(true);
+        }
+        self.lock(task, &wanted.file)?;
+        Ok(matches!(
+            self.ask(&Request::Get(wanted.file.clone())),
+            Some(Reply::Found)
+        ))
+    }
+
     /// Returns whether the node has room for a copy, besides those that others are making.
     pub(super) fn reserve(&mut self, bytes: u64) -> bool {
         bytes < NEGLIGIBLE
@@ -72,6 +87,7 @@ impl Downloads {
         if !is_large
             || claims.0.as_ref().is_some_and(Service::has_failed)
             || !current.control().warden_has(Features::OPEN_FILES)
+            || !claims.may_fit(current, wanted)?
         {
             return Ok(None);
         }

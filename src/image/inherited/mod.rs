@@ -108,8 +108,21 @@ impl Inherited {
         }))
     }
 
+    /// Whether another process had about as many pages, and nearly all sampled ones are equal.
+    pub(crate) fn is_like(&self, other: &Summary) -> bool {
+        let (Ok(memory), mut page) = (ProcMem::open(self.pid), [0; PAGE as usize]) else {
+            return false;
+        };
+        let samples = &other.fingerprint.samples;
+        let equal = samples.iter().filter(|(address, crc)| {
+            memory.read_exact(*address, &mut page).is_ok() && crc32fast::hash(&page) == *crc
+        });
+        self.summary.bytes.abs_diff(other.bytes) <= self.summary.bytes / 4
+            && equal.count() * 8 >= samples.len() * 7
+    }
+
     /// Sends the pages for [`Store::receive`], and returns the number of bytes sent.
-    pub(super) fn send(
+    pub(crate) fn send(
         &self,
         out: &mut impl Write,
         squeeze: Option<&mut Squeeze>,

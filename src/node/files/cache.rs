@@ -57,7 +57,7 @@ impl FileCache {
         }
     }
 
-    /// `memory_mb` is the node's total memory.
+    /// `memory_mb` is the node's total memory, or 0 just after a restart.
     pub fn tick(&mut self, memory_mb: u32, now: Instant) {
         if now < self.next_expiry {
             return;
@@ -65,7 +65,10 @@ impl FileCache {
         self.next_expiry = now + EXPIRY_INTERVAL;
         self.threads.retain(|it| !it.1.is_finished());
         let state = &mut *self.shared.state();
-        state.memory = u64::from(memory_mb) << 20;
+        state.memory = match memory_mb {
+            0 => room::available().unwrap_or(0),
+            _ => u64::from(memory_mb) << 20,
+        };
         state.directory.expire(now);
         state.store.expire(now);
         if state.store.bytes() > 0 {

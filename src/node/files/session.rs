@@ -20,6 +20,10 @@ use crate::sys::backing::Backing;
 
 type Answer = (Reply, Option<Arc<File>>);
 
+fn found(file: Option<Arc<File>>) -> Answer {
+    (file.as_ref().map_or(Reply::Missing, |_| Reply::Found), file)
+}
+
 pub(super) fn serve(
     shared: &Shared,
     id: ClientId,
@@ -82,14 +86,17 @@ impl<'a> Session<'a> {
                 return reply(self.lock(&mut self.wait_for(&work), work));
             }
             Request::Reserve(bytes) => return reply(self.reserve(bytes)),
+            Request::Fits(bytes) => {
+                let room = shared.state().room_after(bytes);
+                return reply(room.map_or(Reply::NoRoom, |_| Reply::Granted));
+            }
             Request::Renew => shared.state().claims.renew(id, Instant::now()),
             Request::Release => shared.update(|state| state.claims.release(id)),
-            Request::Find(digest) => {
-                let file = shared.find(uid, digest);
-                return Ok(vec![(
-                    file.as_ref().map_or(Reply::Missing, |_| Reply::Found),
-                    file,
-                )]);
+            Request::Find(digest) => return Ok(vec![found(shared.find(uid, digest))]),
+            Request::Get(file) => {
+                let mut state = shared.state();
+                let entry = state.store.get(&(uid, file), Instant::now());
+                return Ok(vec![found(entry.map(|it| Arc::clone(&it.file)))]);
             }
             Request::Insert {
                 content,
