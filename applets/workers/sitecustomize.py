@@ -15,12 +15,13 @@ DIRECTORY = os.path.dirname(__file__)
 # A barrier has a party for each CPU, so even a nested pool needs that many processes.
 has_full_barrier = False
 # The values of home::program::Announcement.
-PARENT, FORKED, SPAWNED, FINISHED = range(1, 5)
+PARENT, FORKED, SPAWNED, FINISHED, HELPER = range(1, 6)
 WORKER_FUNCTIONS = ".pool.worker", ".process._process_worker", ".process_executor._process_worker"
-WORKER_ARGUMENT = "--mos-worker"
+ARGUMENTS = {SPAWNED: "--mos-worker", HELPER: "--mos-helper"}
+HELPER_COMMANDS = b"resource_tracker import main", b"forkserver import main"
 # Pools that follow each other within this many seconds are left to measurement.
 MIN_POOL_INTERVAL = 0.5
-is_starting_worker = False
+starting_role = None
 
 
 def announce(what):
@@ -52,17 +53,20 @@ def patch_process(module):
         return queue._mos_is_lasting
 
     def start_and_announce(self):
-        global is_starting_worker
-        is_starting_worker = is_lasting_worker(self)
-        if is_starting_worker:
-            self._mos_is_worker = True
+        global starting_role
+        is_manager = getattr(getattr(self, "_target", None), "__name__", None) == "_run_server"
+        role = starting_role = HELPER if is_manager else SPAWNED if is_lasting_worker(self) else None
+        if role:
+            self._mos_role = role
             announce(PARENT)
         return start(self)
 
     def bootstrap_where_placed(self, *args, **kwargs):
-        if "_mos_is_worker" not in vars(self):
+        role = vars(self).get("_mos_role")
+        if not role:
             return bootstrap(self, *args, **kwargs)
-        announce(FORKED)
+        # The warden ignores a worker's second announcement.
+        announce(FORKED if role == SPAWNED else role)
         try:
             return bootstrap(self, *args, **kwargs)
         finally:
@@ -74,11 +78,28 @@ def patch_process(module):
 def patch_spawn(module):
     """A spawned worker announces itself before it imports the program."""
     command = module.get_command_line
-    module.get_command_line = lambda **kwargs: command(**kwargs) + [WORKER_ARGUMENT] * is_starting_worker
+
+    def command_with_role(**kwargs):
+        return command(**kwargs) + [word for role, word in ARGUMENTS.items() if role == starting_role]
+
+    module.get_command_line = command_with_role
+
+
+def announce_role():
+    words = getattr(sys, "argv", [])
+    for role, word in ARGUMENTS.items():
+        if words[-1:] == [word]:
+            return announce(role)
+    if words[1:2] == ["--process-name"] and "LokyProcess" in str(words):
+        announce(SPAWNED)
+    elif words[:1] == ["-c"] and os.path.exists("/proc/self/cmdline"):
+        with open("/proc/self/cmdline", "rb") as file:
+            if any(map(file.read().__contains__, HELPER_COMMANDS)):
+                announce(HELPER)
 
 
 def patch_helper(cls, name):
-    """Keeps a helper process from being taken for a worker."""
+    """This method may start a resource tracker, which must not be placed before it can say what it is."""
     method = getattr(cls, name)
 
     def announce_and_call(*args, **kwargs):
@@ -221,7 +242,6 @@ ANNOUNCERS = {
     "multiprocess.process": patch_process,
     "multiprocessing.process": patch_process,
     "multiprocessing.spawn": patch_spawn,
-    "multiprocessing.managers": lambda it: patch_helper(it.BaseManager, "start"),
     "multiprocessing.pool": lambda it: patch_helper(it.Pool, "_setup_queues"),
     "concurrent.futures.process": lambda it: patch_helper(it._SafeQueue, "__init__"),
     "joblib.executor": lambda it: patch_helper(it, "get_memmapping_executor"),
@@ -343,8 +363,6 @@ def worker_count():
 
 
 if sys.version_info >= (3, 6):
-    words = getattr(sys, "argv", [])
-    if words[-1:] == [WORKER_ARGUMENT] or words[1:2] == ["--process-name"] and "LokyProcess" in str(words):
-        announce(SPAWNED)
+    announce_role()
     install(worker_count())
 import_hidden_module()

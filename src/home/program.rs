@@ -33,6 +33,8 @@ pub(crate) enum Announcement {
     Spawned = 3,
     /// Its pool has no more tasks.
     Finished = 4,
+    /// It serves workers, as a manager or fork server does, and stays at home.
+    Helper = 5,
 }
 
 impl Announcement {
@@ -45,6 +47,7 @@ impl Announcement {
             Self::Forked,
             Self::Spawned,
             Self::Finished,
+            Self::Helper,
         ];
         all.into_iter().find(|it| *it as u64 == value)
     }

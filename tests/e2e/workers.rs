@@ -124,7 +124,7 @@ fn run_balanced(memory: &str, script: &str) {
 
 #[test]
 fn workers_are_spread_evenly_before_their_first_task() {
-    for method in ["fork", "spawn"] {
+    for method in ["fork", "spawn", "forkserver"] {
         let want = "nodes 0 0 2 2 3 3 migrations 1 parent 0";
         let job = format!("mosrun --workers $(python) $data/placed.py {method} 6 0");
         run_balanced("4000", &format!("prints '{want}' {job}"));

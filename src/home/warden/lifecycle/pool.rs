@@ -32,6 +32,7 @@ impl Warden {
         match what {
             Announcement::Job => sampler.expect_workers(),
             Announcement::Parent => sampler.on_pool(pid),
+            Announcement::Helper => sampler.on_helper(pid),
             Announcement::Finished => {
                 for sibling in self.pool_workers.waiting_siblings(pid) {
                     self.release_worker(sibling);
@@ -73,7 +74,7 @@ impl Warden {
             // A spawned worker has yet to import its modules.
             any_link: what == Announcement::Forked && self.placement.expects_workers(),
         };
-        self.placement.sampler()?.on_worker(pid, parent);
+        self.placement.sampler()?.on_worker(pid);
         let id = worker.query(self.next_id());
         self.pool_workers.add(pid, parent, id, Instant::now());
         self.mosd.send(&ToMosd::Starts {

@@ -34,8 +34,9 @@ pub struct Sample {
     pub has_children: bool,
     /// Its workers announce themselves.
     pub has_pool: bool,
-    /// Its parent has such a pool, so it is a helper unless it announces itself.
+    /// Its parent has such a pool, so no prediction applies to it.
     pub is_in_pool: bool,
+    pub is_helper: bool,
     started_at: Instant,
     sampled_at: Instant,
     detail_at: Instant,
@@ -67,6 +68,7 @@ impl Sample {
             has_children: false,
             has_pool: false,
             is_in_pool: false,
+            is_helper: false,
             started_at: now,
             sampled_at: now,
             detail_at: now,

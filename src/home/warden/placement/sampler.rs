@@ -42,6 +42,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The CPU seconds after which a job is no longer expected to start workers soon.
 const MAX_SETUP_SECONDS: f64 = 30.0;
+/// The CPU time that Python may need before it can announce itself.
+const INTERPRETER_START_SECONDS: f64 = 0.1;
 
 #[derive(Clone)]
 pub struct Sampler(Arc<Shared>);
@@ -123,9 +125,10 @@ impl Sampler {
         }
         let expected = state.history.expected_in_all(&program);
         let mut sample = Sample::on_exec(program, previous.as_ref(), expected);
-        // One of the pool's helpers may be a fork server.
         sample.is_in_pool = state.is_spawned_by_pool(pid, &sample.program);
-        sample.has_pool = sample.is_in_pool;
+        if sample.is_in_pool {
+            sample.set_placed_for(INTERPRETER_START_SECONDS);
+        }
         state.consider_trial(&sample, now);
         if state.wake_at.is_none_or(|wake_at| wake_at > sample.next_at) {
             state.wake_at = Some(sample.next_at);
@@ -175,13 +178,15 @@ impl Sampler {
     }
 
     /// A worker has announced itself, and is not to be placed again.
-    pub(crate) fn on_worker(&self, pid: Pid, parent: Pid) {
-        let running = &mut self.state().running;
-        let known = running.remove(&pid);
-        if let Some(mut sample) = known.or_else(|| Some(running.get(&parent)?.on_fork(parent))) {
-            sample.has_pool = false;
+    pub(crate) fn on_worker(&self, pid: Pid) {
+        if let Some(sample) = self.state().find_or_add(pid) {
             sample.set_placed_for(f64::INFINITY);
-            running.insert(pid, sample);
+        }
+    }
+
+    pub(crate) fn on_helper(&self, pid: Pid) {
+        if let Some(sample) = self.state().find_or_add(pid) {
+            (sample.is_helper, sample.has_pool) = (true, true);
         }
     }
 
@@ -207,6 +212,7 @@ impl Sampler {
         let is_alone =
             || sample.used().seconds < MAX_SETUP_SECONDS && !state.running.iter().any(is_peer);
         match sample.has_children {
+            _ if sample.is_helper => true,
             true => sample.has_pool || sample.forked_at.is_some(),
             false => state.trials.is_some() && sample.begins == Begins::Unasked && is_alone(),
         }
@@ -331,6 +337,16 @@ impl Sampler {
 }
 
 impl State {
+    /// A forked child can announce itself before the thread has found it.
+    fn find_or_add(&mut self, pid: Pid) -> Option<&mut Sample> {
+        if !self.running.contains_key(&pid) {
+            let parent = Pid(procfs::stat(pid.0).ok()?.ppid);
+            self.running
+                .insert(pid, self.running.get(&parent)?.on_fork(parent));
+        }
+        self.running.get_mut(&pid)
+    }
+
     /// Whether `pid` is a Python interpreter whose parent has a pool.
     fn is_spawned_by_pool(&self, pid: Pid, program: &[u8]) -> bool {
         let name = program.rsplit(|byte| *byte == b'/').next();
