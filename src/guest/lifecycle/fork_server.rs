@@ -74,6 +74,15 @@ pub fn delegate(mut arrival: Arrival, host: HostMain) -> io::Result<Option<Arriv
     }
     ToSource::Describe.send(&mut arrival.conn)?;
     let summary: Summary = read_frame(&mut arrival.conn, FRAME_LIMIT)?;
+    let fingerprint = Some(&summary.fingerprint);
+    // A suitable server can follow the slot of one that has exited.
+    for slot in 1..SLOTS {
+        if let Ok(server) = connect(&address(&arrival, &summary, slot)?)
+            && pass_connection(&mut arrival, fingerprint, server)? == Some(Reply::Forked)
+        {
+            return Ok(None);
+        }
+    }
     for slot in 0..SLOTS {
         let address = address(&arrival, &summary, slot)?;
         for attempt in 0..ATTEMPTS {
@@ -81,7 +90,7 @@ pub fn delegate(mut arrival: Arrival, host: HostMain) -> io::Result<Option<Arriv
                 return start_server(arrival, &summary, listener, host);
             }
             let reply = match connect(&address) {
-                Ok(server) => pass_connection(&mut arrival, Some(&summary.fingerprint), server)?,
+                Ok(server) => pass_connection(&mut arrival, fingerprint, server)?,
                 Err(error) if error.kind() == ErrorKind::ConnectionRefused => None,
                 Err(_) => break,
             };
@@ -256,15 +265,17 @@ impl Server {
                 .chain([self.listener.as_raw_fd()]);
             let fds: Vec<_> = fds.map(|fd| (fd, Interest::Read)).collect();
             let timeout = next_scan.saturating_duration_since(Instant::now());
-            let ready = poll::wait(&fds, Some(timeout))?;
-            if ready.contains(&true) {
-                next_scan = Instant::now() + LINGER;
-            }
-            let mut ready = ready.into_iter();
+            let mut ready = poll::wait(&fds, Some(timeout))?.into_iter();
+            let previous = self.hosts.len();
             self.hosts.retain(|_| ready.next() == Some(false));
+            let remaining = self.hosts.len();
             if ready.next() == Some(true) {
                 let (caller, _) = self.listener.accept()?;
                 self = self.answer(caller, host)?;
+            }
+            // Callers with other data must not keep the store alive.
+            if remaining < previous || self.hosts.len() > remaining {
+                next_scan = Instant::now() + LINGER;
             } else if Instant::now() >= next_scan {
                 if self.hosts.is_empty() {
                     break;

@@ -125,6 +125,10 @@ def other_data():
     assert [it.shares_on(2) for it in (old[0], new[0], new[1], old[1])] == [False, False, True, True]
     assert len(fork_servers(2)) == 2
     assert [it.run() for it in old + new] == [checksum] * 2 + [zlib.crc32(data)] * 2
+    for worker in old:
+        worker.end()
+    wait_until(lambda: len(fork_servers(2)) == 1)
+    assert Worker().shares_on(2)
 
 
 def release():
