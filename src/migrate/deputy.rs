@@ -92,6 +92,7 @@ pub struct Deputy {
     polls: bool,
     /// Until the stub has proved too old.
     may_scatter: bool,
+    may_compress: bool,
 }
 
 impl Deputy {
@@ -113,6 +114,7 @@ impl Deputy {
             is_unheeded: false,
             meanwhile: None,
             may_scatter: true,
+            may_compress: true,
         }
     }
 

@@ -7,11 +7,17 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 use super::Deputy;
+use crate::sys::abi;
 use crate::sys::stub::script::{
-    COUNTED, Call, ENTRY_LEN, Entry, Key, OPENS_FD, RECORD_LEN, Record, SLACK, Test, USES_FD,
+    COUNTED, Call, ENTRY_LEN, Entry, Key, OPENS_FD, PROBES_MAPPING, RECORD_LEN, Record, SLACK,
+    Test, USES_FD,
 };
+use crate::sys::stub::stage::lz77;
 use crate::sys::stub::stage::request::Operation;
 use crate::wire::channel::{self, Request};
+
+/// Shorter requests take only a few packets.
+const MIN_COMPRESSED: usize = 4 << 10;
 
 static KEY: LazyLock<Key> = LazyLock::new(Key::random);
 
@@ -86,6 +92,12 @@ impl Script {
     pub(crate) fn open(&mut self, nr: u64, args: &[Arg]) -> Step {
         self.commit();
         self.add(nr, args, OPENS_FD)
+    }
+
+    /// Returns 0 if the file that was opened last can be mapped privately with `prot`.
+    pub(crate) fn probe_mapping(&mut self, prot: u64) -> Step {
+        let args = [0, abi::PAGE, prot, abi::MAP_PRIVATE, u64::MAX];
+        self.add(abi::SYS_MMAP, &args.map(Arg::Word), PROBES_MAPPING)
     }
 
     fn add(&mut self, nr: u64, args: &[Arg], flags: u8) -> Step {
@@ -228,16 +240,54 @@ impl Deputy {
             in_ptr,
             ..script.encode(&buffer, &mut input)
         };
-        let (_, bytes) = self.rpc(&request, &input)?;
+        let (sent, bytes) = match self.run_compressed(&request, &input, buffer.start)? {
+            Some(done) => done,
+            None => (input.len(), self.rpc(&request, &input)?.1),
+        };
         let outcomes = script.decode(request.args[0], &bytes).ok_or_else(|| {
             let what = "the home process sent an invalid reply";
             io::Error::new(io::ErrorKind::InvalidData, what)
         })?;
         Ok(Results {
-            traffic: input.len() + bytes.len(),
+            traffic: sent + bytes.len(),
             bytes,
             outcomes,
         })
+    }
+
+    /// Returns the number of bytes sent and the reply, or `None` if nothing was executed. `list` is the
+    /// address of the input.
+    fn run_compressed(
+        &mut self,
+        plain: &Request,
+        input: &[u8],
+        list: u64,
+    ) -> io::Result<Option<(usize, Vec<u8>)>> {
+        if !self.may_compress || input.len() < MIN_COMPRESSED {
+            return Ok(None);
+        }
+        let ([first, key, limit, ..], input) = (plain.args, lz77::compress(input));
+        // It is received in the buffer of the reply.
+        if plain.out_ptr + input.len() as u64 > limit {
+            return Ok(None);
+        }
+        let request = Request::of(Operation::CompressedScript {
+            first,
+            key,
+            limit,
+            list,
+        });
+        let request = Request {
+            flags: request.flags | plain.flags & channel::COMMIT,
+            in_ptr: plain.out_ptr,
+            in_len: input.len() as u64,
+            out_ptr: plain.out_ptr,
+            out_max: plain.out_max,
+            ..request
+        };
+        let (_, reply) = self.rpc(&request, &input)?;
+        self.may_compress = !reply.is_empty();
+        Ok(self.may_compress.then_some((input.len(), reply)))
     }
 }
 

@@ -5,6 +5,7 @@
 //! link fails if it does. The library compiles the formats too, and its unit tests everything.
 
 pub(crate) mod digest;
+pub(crate) mod lz77;
 #[cfg(any(stage, test))]
 mod machine;
 #[cfg(any(stage, test))]

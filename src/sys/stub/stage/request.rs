@@ -34,6 +34,13 @@ pub(crate) enum Operation {
     Scatter { extents: u64, count: u64, data: u64 },
     /// Runs the entries from `first` to `key`, with a reply from `out_ptr` to at most `limit`.
     Script { first: u64, key: u64, limit: u64 },
+    /// Decompresses the input to `list`, runs the list there, and continues as `Script`.
+    CompressedScript {
+        first: u64,
+        key: u64,
+        limit: u64,
+        list: u64,
+    },
     /// Performs the `count` [`Transfer`]s at `out_ptr` until one is incomplete. The reply has them,
     /// followed by what was read. Writes take their bytes from `data`.
     Queue { count: u64, data: u64 },
@@ -45,6 +52,7 @@ const UPDATE: (u64, u64) = (ACCESS, 1);
 const SCRIPT: (u64, u64) = (THREAD, 0);
 const SCATTER: (u64, u64) = (0, 1 << 32);
 const QUEUE: (u64, u64) = (0, 2 << 32);
+const COMPRESSED_SCRIPT: (u64, u64) = (0, 3 << 32);
 
 impl Operation {
     pub fn encode(self) -> Header {
@@ -70,6 +78,12 @@ impl Operation {
                 data,
             } => (SCATTER, [extents, count, data, 0, 0, 0], 0),
             Operation::Script { first, key, limit } => (SCRIPT, [first, key, limit, 0, 0, 0], 0),
+            Operation::CompressedScript {
+                first,
+                key,
+                limit,
+                list,
+            } => (COMPRESSED_SCRIPT, [first, key, limit, list, 0, 0], 0),
             Operation::Queue { count, data } => (QUEUE, [count, data, 0, 0, 0, 0], 0),
         };
         Header {
@@ -103,6 +117,12 @@ impl Operation {
                     data,
                 },
                 (SCRIPT, [first, key, limit, ..]) => Operation::Script { first, key, limit },
+                (COMPRESSED_SCRIPT, [first, key, limit, list, ..]) => Operation::CompressedScript {
+                    first,
+                    key,
+                    limit,
+                    list,
+                },
                 (QUEUE, [count, data, ..]) => Operation::Queue { count, data },
                 _ => return None,
             },
@@ -133,6 +153,9 @@ pub(crate) mod script {
     pub const OPENS_FD: u8 = 2;
     /// The result is the length of the output.
     pub const COUNTED: u8 = 4;
+    /// An `mmap` of the same fd as with [`USES_FD`], which is undone at once. Older stubs ignore
+    /// this flag, so the entry must have an invalid fd.
+    pub const PROBES_MAPPING: u8 = 8;
     /// In place of a length.
     pub const NONE: u32 = u32::MAX;
 }

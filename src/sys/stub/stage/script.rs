@@ -4,7 +4,11 @@ use core::{ptr, slice};
 
 use super::digest::{CHUNK, Key};
 use super::machine::syscall;
-use super::request::script::{COUNTED, ENTRY_LEN, NONE, OPENS_FD, RECORD_LEN, USES_FD};
+use super::request::script::{
+    COUNTED, ENTRY_LEN, NONE, OPENS_FD, PROBES_MAPPING, RECORD_LEN, USES_FD,
+};
+
+const SYS_MUNMAP: u64 = 11;
 
 #[repr(C)]
 struct Call {
@@ -85,7 +89,12 @@ unsafe fn execute(call: *mut Call, record: u64, opened: &mut u64, key: *const Ke
         } else {
             first
         };
-        let value = syscall(call.nr as u64, [first, b, c, d, e, 0]);
+        let is_probe = call.flags & PROBES_MAPPING != 0;
+        let fifth = if is_probe { *opened } else { e };
+        let mut value = syscall(call.nr as u64, [first, b, c, d, fifth, 0]);
+        if is_probe && value >= 0 {
+            value = syscall(SYS_MUNMAP, [value as u64, b, 0, 0, 0, 0]);
+        }
         if call.flags & OPENS_FD != 0 {
             *opened = u64::from(value as u32);
         }

@@ -5,7 +5,7 @@ use core::slice;
 use super::super::layout::LISTED_LEN;
 use super::machine::{Fault, Machine, syscall};
 use super::request::{ACCESS_DONE, Extent, Header, Operation, Transfer, WordUpdate};
-use super::{queue, script};
+use super::{lz77, queue, script};
 
 const SYS_RT_SIGPROCMASK: u64 = 14;
 const SIG_SETMASK: u64 = 2;
@@ -71,6 +71,22 @@ pub unsafe fn serve(machine: &impl Machine, header: &Header) -> Answer {
         Some(Operation::Script { first, key, limit }) => {
             // SAFETY: see above.
             len = unsafe { script::run(first, key, out, limit) } - out;
+            len as i64
+        }
+        Some(Operation::CompressedScript {
+            first,
+            key,
+            limit,
+            list,
+        }) => {
+            // SAFETY: see above.
+            unsafe {
+                let input =
+                    slice::from_raw_parts(header.in_ptr as *const u8, header.in_len as usize);
+                lz77::decompress(input, list as *mut u8);
+                run_list(list as *mut ListEntry);
+                len = script::run(first, key, out, limit) - out;
+            }
             len as i64
         }
         Some(Operation::Queue { count, data }) => {
