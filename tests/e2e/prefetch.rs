@@ -71,6 +71,7 @@ fn open_ahead(mode: &str) {
         (cd remote; mosrun ../p {mode} 2 {seed}) >actual || fail remotely
         diff expected actual || fail "different results"
         grep -aq 'opened ahead' $MOS_LOG_FILE || fail "nothing was opened ahead"
+        [ {mode} != pause ] || grep -aq revalidating $MOS_LOG_FILE || fail "old data was used"
         "#,
         program.display()
     );
@@ -95,6 +96,49 @@ fn opening_ahead_changes_no_access_time() {
 #[test]
 fn files_that_were_opened_ahead_get_native_numbers_flags_and_offsets() {
     open_ahead("fds");
+}
+
+#[test]
+fn a_change_by_another_thread_is_seen_in_a_file_that_was_opened_ahead() {
+    open_ahead("thread");
+}
+
+#[test]
+fn an_open_file_is_revalidated_after_a_pause() {
+    open_ahead("pause");
+}
+
+/// A script that creates `modules` and its files, and runs it once.
+fn modules() -> String {
+    format!(
+        r#"
+        cp '{}' modules; echo 'int count[9000] = {{1}}; int next(void) {{ return ++*count; }}' >m.c
+        gcc -shared -fPIC -o m.so m.c; for n in {{0..39}}; do cp m.so m$n.so; echo $n >m$n.txt; done
+        is_cacheable() {{ [ $(date +%s) -gt $(($(stat -c %Z m39.so) + 2)) ]; }}
+        until_ok is_cacheable; remotely ./modules
+        "#,
+        compile::gcc("files/modules.c", &["-pthread"]).display()
+    )
+}
+
+/// Each module has two opens and four mappings. The limit allows a busy machine to let batches expire.
+#[test]
+fn a_second_process_loads_modules_with_few_requests() {
+    let script = r#"
+        remotely ./modules
+        requests=$(sed -n '/request 110 /,/request 110 /p' $MOS_LOG_FILE | grep -ac 'reply of')
+        [ $requests -gt 0 ] && [ $requests -lt 160 ] || fail "$requests requests"
+        "#;
+    traced(fresh(MOS), &(modules() + script));
+}
+
+#[test]
+fn a_cached_library_is_not_loaded_from_a_noexec_mount() {
+    let script = r#"
+        mount --bind -o noexec m30.so m30.so; remotely ./modules; umount m30.so
+        grep -q 0 expected || fail "the mount had no effect"
+        "#;
+    with_own_mounts(&(modules() + script));
 }
 
 /// Runs a script in the playground that `command` starts, with these functions:

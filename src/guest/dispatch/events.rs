@@ -339,7 +339,7 @@ impl Guest {
         self.dispatch_all()?;
         let task = &mut self.task;
         if self.cpu.report_if_due(task) && !task.is_leaving() && !task.has_ended() {
-            attributes::sync_scheduling(task)?;
+            self.fs.keeping_fds(task, attributes::sync_scheduling)?;
             if self.fs.private().exceeds_quota(task) {
                 task.force_home("exceeds the remote node's limit on private files")?;
             }

@@ -297,10 +297,9 @@ impl Guest {
             HostCall::SigProcMask => signal::sigprocmask(current, call)?,
             HostCall::NanoSleep | HostCall::ClockNanoSleep => signal::nanosleep(current, call)?,
             HostCall::FutexWait => signal::futex(current, call),
-            HostCall::MapFile => {
-                let known = self.fs.mapped_stat(current, call);
-                self.mm.mmap_file(current, call, known)?
-            }
+            HostCall::MapFile => self.fs.with_mapped_stat(current, call, |current, known| {
+                self.mm.mmap_file(current, call, known)
+            })?,
             HostCall::MapOwn => self.mm.mmap_anonymous(current, call)?,
             HostCall::Advise => self.mm.madvise(current, call)?,
             HostCall::Key => self.mm.pkey(current, call)?,

@@ -82,6 +82,10 @@ fn send(
     forward: Forward,
     progress: Progress,
 ) -> io::Result<Action> {
+    if !current.is_single_threaded() && current.deputy().has_deferred_mapping() {
+        // Another thread's request, which may need the mapping, could overtake this one.
+        current.flush_deferred(|_| true)?;
+    }
     let mut sent = Box::new(Forwarded {
         call: *call,
         forward,

@@ -111,9 +111,19 @@ impl Files {
         self.cache.readahead_for(current, call)
     }
 
-    /// The cached status of the file of an `mmap`.
-    pub fn mapped_stat(&mut self, current: &mut Current, call: &Syscall) -> &mut CachedStat {
-        self.cache.mapped_stat(current, mapped_fd(call))
+    /// Has `map` serve an `mmap` with the cached status of its file.
+    pub fn with_mapped_stat<T>(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        map: impl FnOnce(&mut Current, &mut CachedStat) -> T,
+    ) -> T {
+        self.cache.with_mapped_stat(current, mapped_fd(call), map)
+    }
+
+    /// Runs `poll`, whose requests use no fd. Cached results expire, but can be revalidated.
+    pub fn keeping_fds<T>(&mut self, task: &mut Task, poll: impl FnOnce(&mut Task) -> T) -> T {
+        self.cache.keeping_fds(task, poll)
     }
 
     /// Passes a syscall to its server. The last two arguments supply procfs contents.
@@ -194,6 +204,9 @@ impl Files {
 
     /// Brings all files at home up to date for a migration.
     pub fn write_back(&mut self, current: &mut Current, to_home: bool) -> io::Result<()> {
+        if !current.is_single_threaded() {
+            current.flush_deferred(|_| true)?;
+        }
         self.procfs.flush_offset(current)?;
         self.procfs.translate_offsets(current, to_home)?;
         self.private.write_back(current)?;

@@ -97,14 +97,14 @@ impl Memory {
     }
 }
 
-/// Whether a thread's deputy will neither allocate an fd nor exit.
+/// Whether a thread's deputy will not allocate an fd, map a file or exit.
 fn is_settled(thread: &Thread) -> bool {
     match thread.forwarded() {
         Some(sent) => {
             !matches!(sent.call.nr, abi::SYS_RECVMSG | abi::SYS_RECVMMSG)
                 && sent.sent_at.elapsed() >= SETTLE_TIME
         }
-        None => thread.has_idle_deputy(),
+        None => thread.has_idle_deputy() && !thread.deputy().has_deferred_mapping(),
     }
 }
 
@@ -126,7 +126,8 @@ fn stash_pages(current: &mut Current) -> io::Result<Stash> {
     }
     if count <= 0 {
         deputy.call(abi::SYS_MUNMAP, padded([list, ASIDE_LIST]))?;
-        return Ok(match fd == -i64::from(abi::EPERM) {
+        // Without a privileged mosd, the warden has only a placeholder for the device.
+        return Ok(match [abi::EPERM, abi::ENOTTY].contains(&(-fd as i32)) {
             true => Stash::Impossible,
             false => Stash::DueAt(Instant::now() + RETRY_INTERVAL),
         });

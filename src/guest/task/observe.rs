@@ -8,8 +8,10 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::config::Optimization;
-use crate::guest::task::{Current, Task, ignore_disconnect};
-use crate::sys::ids::Pid;
+use crate::guest::task::{Current, Descriptor, Task, ignore_disconnect};
+use crate::image::areas::TASK_END;
+use crate::sys::abi;
+use crate::sys::ids::{Fd, Pid};
 use crate::wire::shortcut::Key;
 
 /// A program can also infer events from its clock, but none more recent than this.
@@ -50,6 +52,10 @@ impl Freshness {
 
 /// Bounds the staleness that a program could detect with its clock alone.
 const MAX_AGE: Duration = Duration::from_millis(20);
+/// A stamp can be renewed for this multiple of its request's duration, so that a program spends
+/// little of its time on revalidation even if home is slow to reply.
+const LIFETIME_FACTOR: u32 = 16;
+const MAX_LIFETIME: Duration = Duration::from_millis(250);
 
 /// Changes with every request to the deputy, and with [`Task::observe_outside`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,24 +90,55 @@ impl Version {
 }
 
 /// When cached file data or metadata was fetched. This is the validity rule of all file caches.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Stamp {
     version: Version,
-    at: Instant,
+    expires: Instant,
+    /// No renewal extends beyond this.
+    limit: Instant,
 }
 
 impl Stamp {
     pub fn new(version: Version) -> Stamp {
+        Stamp::renewable(version, Duration::ZERO)
+    }
+
+    /// For the reply to a request that has taken `latency`.
+    pub fn renewable(version: Version, latency: Duration) -> Stamp {
+        let now = Instant::now();
         Stamp {
             version,
-            at: Instant::now(),
+            expires: now + MAX_AGE,
+            limit: now + (latency * LIFETIME_FACTOR).clamp(MAX_AGE, MAX_LIFETIME),
         }
+    }
+
+    /// Call when a syscall that found the stamp valid shows that the program is neither waiting nor
+    /// polling.
+    pub fn renew(&mut self, now: Instant) {
+        self.expires = (now + MAX_AGE).clamp(self.expires, self.limit);
+    }
+
+    pub fn limit(self) -> Instant {
+        self.limit
     }
 
     #[cfg(test)]
     pub fn lasting(version: Version) -> Stamp {
         let at = Instant::now() + Duration::from_secs(3600);
-        Stamp { version, at }
+        Stamp {
+            version,
+            expires: at,
+            limit: at,
+        }
+    }
+
+    #[must_use]
+    pub fn expired(self) -> Stamp {
+        Stamp {
+            expires: Instant::now(),
+            ..self
+        }
     }
 
     pub fn version(self) -> Version {
@@ -109,7 +146,7 @@ impl Stamp {
     }
 
     pub fn is_valid(self, now: Version) -> bool {
-        self.version == now && self.at.elapsed() < MAX_AGE
+        self.version == now && Instant::now() < self.expires
     }
 }
 
@@ -133,6 +170,12 @@ impl Task {
     pub fn observe_outside(&mut self) -> io::Result<()> {
         self.invalidate_caches();
         self.flush_deferred(|_| true)
+    }
+
+    /// The present version of the thread that had `earlier`, if only requests have changed it.
+    pub fn version_since(&mut self, earlier: Version) -> Option<Version> {
+        let index = self.thread_with_tid(earlier.tid)?;
+        Some(self.current(index).version()).filter(|now| now.has_same_epoch(earlier))
     }
 
     pub fn invalidate_caches(&mut self) {
@@ -173,6 +216,24 @@ impl Task {
 }
 
 impl Current<'_> {
+    /// Defers the deputy's `mmap` of a library segment if it is known to succeed. Returns whether it is.
+    pub fn defer_mapping(&mut self, args: [u64; 6]) -> io::Result<bool> {
+        const LOADER_FLAGS: u64 = abi::MAP_PRIVATE | abi::MAP_FIXED | libc::MAP_DENYWRITE as u64;
+        const MAX_LEN: u64 = 1 << 32;
+        let [address, len, prot, flags, fd, offset] = args;
+        let succeeds = self.fds.get(Fd::from_arg(fd)).is_mappable
+            && flags == LOADER_FLAGS
+            && Descriptor::PROTECTIONS.iter().any(|it| prot & !it == 0)
+            && (address | offset).is_multiple_of(abi::PAGE)
+            && len.max(offset) < MAX_LEN
+            && (MAX_LEN..TASK_END - len).contains(&address)
+            && self.program().memory_limits == [u64::MAX; 2];
+        if succeeds {
+            self.deputy().call_later(abi::SYS_MMAP, args)?;
+        }
+        Ok(succeeds)
+    }
+
     pub fn version(&self) -> Version {
         Version {
             tid: self.tid(),
@@ -185,6 +246,22 @@ impl Current<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_slow_request_allows_renewals() {
+        let lifetimes = [0, 1, 5, 25, 9000].map(|latency| {
+            let mut stamp = Stamp::renewable(Version::after(1), Duration::from_millis(latency));
+            let start = stamp.expires - MAX_AGE;
+            [10, 1000].map(|age| {
+                stamp.renew(start + Duration::from_millis(age));
+                (stamp.expires - start).as_millis()
+            })
+        });
+        assert_eq!(
+            lifetimes,
+            [[20, 20], [20, 20], [30, 80], [30, 250], [30, 250]]
+        );
+    }
 
     #[test]
     fn data_from_a_stream_bounds_everything_but_that_stream() {

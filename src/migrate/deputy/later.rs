@@ -9,10 +9,8 @@ use crate::sys::abi;
 const PATIENCE: Duration = Duration::from_millis(10);
 /// The same for those that others may be waiting for.
 const LAG: Duration = Duration::from_millis(2);
-/// Replaces `PATIENCE` while there are spare fds. It exceeds the time for which they can be used.
-const SPARE_LIFETIME: Duration = Duration::from_millis(25);
 /// More are not kept.
-const MANY: usize = 256;
+const MANY: usize = 384;
 
 /// A call that is still to be made.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,6 +41,8 @@ pub(super) struct Later {
     spares: Vec<i32>,
     /// Of the first of them.
     due: Option<Instant>,
+    /// `PATIENCE` starts no earlier than this.
+    pub(super) held_until: Option<Instant>,
 }
 
 impl Later {
@@ -54,11 +54,13 @@ impl Later {
         self.calls.len() + self.spares.len()
     }
 
+    pub(super) fn has_mapping(&self) -> bool {
+        self.calls.iter().any(|call| call.nr == abi::SYS_MMAP)
+    }
+
     /// Home has opened these.
     pub(super) fn spare(&mut self, fds: Vec<i32>) {
-        if self.is_empty() {
-            self.due = Some(Instant::now() + SPARE_LIFETIME);
-        }
+        self.begin();
         self.spares = fds;
     }
 
@@ -125,7 +127,10 @@ impl Later {
 
     fn begin(&mut self) {
         if self.is_empty() {
-            self.due = Some(Instant::now() + PATIENCE);
+            self.due = self
+                .held_until
+                .max(Some(Instant::now()))
+                .map(|start| start + PATIENCE);
         }
     }
 
@@ -137,6 +142,7 @@ impl Later {
     /// Takes them, for a longer list.
     pub(super) fn take(&mut self) -> Vec<Left> {
         self.close_spares();
+        self.held_until = None;
         std::mem::take(&mut self.calls)
     }
 }
@@ -161,6 +167,18 @@ mod tests {
         assert!(later.close(4));
         assert_eq!(later.take(), [closing(6)]);
         assert!(later.due().is_none());
+    }
+
+    #[test]
+    fn a_syscall_for_which_others_may_wait_is_not_held() {
+        let mut later = Later {
+            held_until: Some(Instant::now() + Duration::from_secs(3600)),
+            ..Later::default()
+        };
+        later.spare(vec![5]);
+        assert!(later.due() > later.held_until);
+        later.add_soon(closing(3));
+        assert!(later.due() < later.held_until);
     }
 
     #[test]

@@ -181,6 +181,15 @@ impl Deputy {
         encode(&Vec::from_iter(left.iter().map(line_of)), place).0
     }
 
+    /// Keeps the next spare fds and [`Deputy::call_later`] syscalls until `time` or the next request.
+    pub(crate) fn hold_deferred(&mut self, time: Instant) {
+        self.later.held_until = Some(time);
+    }
+
+    pub(crate) fn has_deferred_mapping(&self) -> bool {
+        self.later.has_mapping()
+    }
+
     /// Withdraws the last deferred `lseek` of `fd`. Returns false if there is none.
     pub(crate) fn cancel_seek(&mut self, fd: u64) -> bool {
         self.later.cancel_seek(fd)

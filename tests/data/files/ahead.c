@@ -2,6 +2,8 @@
  * Its output is the same natively (NODE 0). */
 #include "../guests/t.h"
 #include <dirent.h>
+#include <pthread.h>
+#include <semaphore.h>
 #include <sys/inotify.h>
 #include <sys/time.h>
 
@@ -103,6 +105,42 @@ static void use_fds(unsigned seed) {
         add(fcntl(fd, F_GETFD));
 }
 
+static sem_t wanted, changed;
+
+static void *change_files(void *unused) {
+    int fd = open(name(STOP), O_WRONLY);
+    for (char mark = 'a'; !sem_post(&changed) && !sem_wait(&wanted); mark++)
+        EQ(pwrite(fd, &mark, 1, 0), 1);
+    return unused;
+}
+
+/* Another thread changes the next file, with too few syscalls to take the cache away from this one. */
+static void see_other_thread(void) {
+    pthread_t thread;
+    CHECK(!sem_init(&wanted, 0, 0) && !sem_init(&changed, 0, 0));
+    CHECK(!pthread_create(&thread, NULL, change_files, NULL) && !sem_wait(&changed));
+    for (char mark = 'a', found; mark < 'e'; mark++) {
+        train(), read_first(STOP);
+        CHECK(!sem_post(&wanted) && !sem_wait(&changed));
+        int fd = open(name(STOP), O_RDONLY);
+        CHECK(read(fd, &found, 1) == 1 && found == mark && !close(fd));
+    }
+}
+
+/* The host does not see these pauses, which outlast the cached data. */
+static void pause_in_files(void) {
+    train();
+    for (int n = 0; n < FILES; n++) {
+        int fd = add(open(name(n), O_RDONLY)), data = 0;
+        add(read(fd, &data, 3)), add(data);
+        for (double start = t_now(); n % 10 == 9 && t_now() < start + 0.021;) {}
+        add(read(fd, &data, 3)), add(data), add(lseek(fd, 0, SEEK_CUR));
+        if (n % 20 == 19)
+            getppid(), add(fcntl(fd, F_GETFL)), add(read(fd, &data, 3)), add(data);
+        add(close(fd));
+    }
+}
+
 int main(int argc, char **argv) {
     closefrom(3);
     migrate(node = atoi(argv[2]));
@@ -112,6 +150,10 @@ int main(int argc, char **argv) {
         leave_fifo();
     else if (!strcmp(argv[1], "atime"))
         keep_access_times();
+    else if (!strcmp(argv[1], "thread"))
+        see_other_thread();
+    else if (!strcmp(argv[1], "pause"))
+        pause_in_files();
     else
         use_fds(atol(argv[3]));
     CHECK(!node || open("/proc/self/whereami", 0) == node);

@@ -10,11 +10,11 @@ use crate::guest::task::FileStat;
 use crate::sys::filesystems::Filesystem;
 use crate::sys::ids::Fd;
 
-const MAX_OPENS: usize = 24;
+const MAX_OPENS: usize = 48;
 /// The opens that justify a request to check for locks.
 const MIN_OPENS: u32 = 8;
 /// Also bounds the duplicates that are deferred in a row.
-const MAX_FREE: usize = 64;
+const MAX_FREE: usize = 2 * MAX_OPENS + 16;
 const MAX_DEVICES: usize = 64;
 
 /// How many files or directories one request opens ahead.
@@ -38,8 +38,11 @@ impl Window {
         self.used += 1;
     }
 
-    fn restart(&mut self) {
-        if self.used < self.asked {
+    fn restart(&mut self, was_cut_short: bool) {
+        if self.used < self.asked && was_cut_short {
+            // The prediction may have been right. This converges to about twice the average use.
+            self.extra = self.extra.min((7 * self.extra + 2 * self.used + 4) / 8);
+        } else if self.used < self.asked {
             self.extra = (self.extra + self.used).saturating_sub(1) / 2;
         } else if self.used > self.extra {
             self.extra = (self.used + self.used / 2).min(MAX_OPENS - 1);
@@ -84,9 +87,12 @@ impl OpenAhead {
         self.is_unlocked = true;
     }
 
-    /// Starts a request, and returns how many opens are worth predicting.
-    pub fn restart(&mut self) -> usize {
-        self.windows.iter_mut().for_each(Window::restart);
+    /// Starts a request, and returns how many opens are worth predicting. `was_cut_short` says that
+    /// the previous batch has become invalid without the program's doing.
+    pub fn restart(&mut self, was_cut_short: bool) -> usize {
+        self.windows
+            .iter_mut()
+            .for_each(|it| it.restart(was_cut_short));
         match self.is_unlocked {
             true => self.windows.iter().map(|it| it.extra + 1).sum(),
             false => 0,
@@ -169,13 +175,13 @@ mod tests {
     #[test]
     fn the_window_follows_what_the_program_uses() {
         let mut window = Window::default();
-        let sizes = [99, 99, 99, 99, 99, 99, 99, 4, 0, 0, 0, 0].map(|wanted| {
-            window.restart();
+        let sizes = [99, 99, 99, 99, 99, 99, 99, 99, 99, 4, 0, 0, 0, 0].map(|wanted| {
+            window.restart(false);
             while window.take() {}
             window.used = window.asked.min(wanted);
             window.asked
         });
-        assert_eq!(sizes, [1, 2, 4, 7, 11, 17, 24, 24, 14, 7, 3, 1]);
+        assert_eq!(sizes, [1, 2, 4, 7, 11, 17, 26, 40, 48, 48, 26, 13, 6, 3]);
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! A batch is not a snapshot. If a program could see a flag file and then use an earlier result for
 //! the data that the flag announces, that result would be stale.
 
+use std::time::Instant;
+
 use super::opening::Opened;
 use super::query::{Answer, Query};
 use crate::guest::task::{FileStat, Stamp, Version};
@@ -34,9 +36,9 @@ pub struct Batch {
 
 impl Batch {
     /// Invalidates all entries and positions.
-    pub fn restart(&mut self, version: Version) {
+    pub fn restart(&mut self, stamp: Stamp) {
         self.entries.clear();
-        (self.number, self.stamp, self.cursor) = (self.number + 1, Some(Stamp::new(version)), 0);
+        (self.number, self.stamp, self.cursor) = (self.number + 1, Some(stamp), 0);
     }
 
     pub fn push(&mut self, query: Query, answer: Option<Answer>) {
@@ -73,8 +75,33 @@ impl Batch {
         self.stamp.is_some_and(|stamp| stamp.version() == version)
     }
 
-    fn is_valid(&self, version: Version) -> bool {
+    pub fn is_valid(&self, version: Version) -> bool {
         self.stamp.is_some_and(|stamp| stamp.is_valid(version))
+    }
+
+    /// Whether only their age prevents the use of the results at `position`.
+    pub fn has_expired_at(&self, position: Position, version: Version) -> bool {
+        (position.batch, position.index) == (self.number, self.cursor)
+            && self.is_latest(version)
+            && !self.is_valid(version)
+    }
+
+    /// Treats the requests up to `version` like the passage of time.
+    pub fn expire(&mut self, version: Version) {
+        self.stamp = Some(Stamp::new(version).expired());
+    }
+
+    /// See [`Stamp::renew`].
+    pub fn renew(&mut self) {
+        if let Some(stamp) = &mut self.stamp {
+            stamp.renew(Instant::now());
+        }
+    }
+
+    fn move_cursor(&mut self, index: usize) {
+        if std::mem::replace(&mut self.cursor, index) != index {
+            self.renew();
+        }
     }
 
     /// Whether the results at `position` may be used. If so, earlier ones no longer may.
@@ -83,7 +110,7 @@ impl Batch {
             && position.index >= self.cursor
             && self.is_valid(version);
         if is_usable {
-            self.cursor = position.index;
+            self.move_cursor(position.index);
         }
         is_usable
     }
@@ -116,9 +143,10 @@ impl Batch {
         if !self.is_valid(version) {
             return None;
         }
-        self.cursor += self.entries[self.cursor..]
+        let skipped = self.entries[self.cursor..]
             .iter()
             .position(|entry| entry.as_ref().is_some_and(&matches))?;
+        self.move_cursor(self.cursor + skipped);
         Some(&mut self.entries[self.cursor])
     }
 
@@ -179,7 +207,7 @@ mod tests {
             .map(|path| batch.take(&query(Kind::Stat, path), now).is_some());
         assert_eq!(hits, [true, true, false, true, false]);
         assert!(!batch.advance_to(start, now));
-        batch.restart(now);
+        batch.restart(Stamp::lasting(now));
         assert!(!batch.advance_to(start, now));
     }
 
@@ -191,6 +219,20 @@ mod tests {
         assert_eq!(hits, [false, false, true]);
         batch.forget(Fd(3));
         assert!(batch.take(&a, now).is_none());
+    }
+
+    #[test]
+    fn polling_does_not_renew_a_batch() {
+        let ((mut batch, _), now) = (missing(&["a", "b"]), Version::after(1));
+        batch.move_cursor(1);
+        batch.stamp = batch.stamp.map(Stamp::expired);
+        assert!(batch.take(&query(Kind::Stat, "b"), now).is_none());
+        let is_renewed = [1, 2].map(|index| {
+            let before = batch.stamp;
+            batch.move_cursor(index);
+            batch.stamp != before
+        });
+        assert_eq!(is_renewed, [false, true]);
     }
 
     #[test]

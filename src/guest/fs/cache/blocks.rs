@@ -21,8 +21,8 @@ use crate::sys::filesystems::{Filesystem, NFS};
 use crate::sys::ids::Fd;
 use crate::syscall::GuestMemory;
 
-/// Smaller files do not repay the requests that find a source.
-pub const MIN_FILE: u64 = 512 << 10;
+/// Smaller files can come with their open.
+pub const MIN_FILE: u64 = 255 << 10;
 /// The bytes after which reads count as sequential.
 const MIN_RUN: u64 = 128 << 10;
 /// Each file has a buffer and an fd in the host.
@@ -137,6 +137,7 @@ impl FileCache {
         current: &mut Current,
         fd: Fd,
     ) -> io::Result<Option<(FileStat, Filesystem, u64)>> {
+        self.predictor.end_run();
         let mut fetch = self.begin(current);
         let [offset, stat] = ask_state(&mut fetch, fd);
         let script = &mut fetch.script;
@@ -292,6 +293,7 @@ impl FileCache {
             flags: None,
             offset: offset.filter(|_| current.fds().get(fd).is_exclusive),
             head: None,
+            origin: None,
         };
         self.files.set_view(current, view);
         Ok(Some(fetched))

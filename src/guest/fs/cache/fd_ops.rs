@@ -23,6 +23,7 @@ impl FileCache {
         let op = file_type.dispatch(call.nr, &call.args);
         if let Some(op) = op {
             self.note(current, fd, op);
+            self.is_cacheable = file_type != FileType::Unknown;
         }
         let result = match self.read_window(current, call) {
             Some(count) => Some(count),
@@ -72,6 +73,12 @@ impl FileCache {
         op: FileOp,
     ) -> io::Result<Option<i64>> {
         let (fd, may_defer) = (call.fd(), Optimization::DeferredSyscalls.is_enabled());
+        if matches!(
+            op,
+            FileOp::Read(_) | FileOp::Stat { .. } | FileOp::Seek { .. }
+        ) {
+            self.revalidate(current, fd)?;
+        }
         Ok(match op {
             FileOp::Read(read) => match self.read_head(current, fd, read) {
                 Some((start, count)) => {

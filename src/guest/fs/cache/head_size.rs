@@ -17,6 +17,7 @@ pub struct Usage {
     units: u8,
     /// The program calls `fstat` after it has read.
     pub needs_access_time: bool,
+    pub is_library: bool,
 }
 
 impl Usage {
@@ -29,6 +30,7 @@ impl Usage {
 pub struct Choice {
     pub usage: Usage,
     key: Option<u64>,
+    is_recorded: bool,
     extension: u64,
 }
 
@@ -39,6 +41,7 @@ struct Opened {
     /// The end of what the program has tried to read.
     wanted: u64,
     needs_access_time: bool,
+    is_library: bool,
 }
 
 #[derive(Default)]
@@ -53,16 +56,19 @@ impl HeadSize {
     pub fn choose(&mut self, history: &History, key: Option<u64>, name: &[u8]) -> Choice {
         self.learn(history);
         let extension = extension(name);
-        let usage = match key.and_then(|key| history.get(key)).as_deref() {
-            Some(&[units, flag]) => Usage {
+        let recorded = key.and_then(|key| history.get(key));
+        let usage = match recorded.as_deref() {
+            Some(&[units, flags]) => Usage {
                 units,
-                needs_access_time: flag != 0,
+                needs_access_time: flags & 1 != 0,
+                is_library: flags & 2 != 0,
             },
             _ => *self.by_extension.get(&extension).unwrap_or(&self.default),
         };
         Choice {
             usage,
             key,
+            is_recorded: recorded.is_some(),
             extension,
         }
     }
@@ -74,6 +80,7 @@ impl HeadSize {
             size,
             wanted: 0,
             needs_access_time: false,
+            is_library: false,
         });
     }
 
@@ -94,6 +101,12 @@ impl HeadSize {
         }
     }
 
+    pub fn on_library(&mut self, fd: Fd) {
+        if let Some(last) = self.last.as_mut().filter(|last| last.fd == fd) {
+            last.is_library = true;
+        }
+    }
+
     pub fn learn(&mut self, history: &History) {
         let Some(last) = self.last.take() else {
             return;
@@ -105,14 +118,18 @@ impl HeadSize {
         let usage = Usage {
             units,
             needs_access_time: last.needs_access_time,
+            is_library: last.is_library,
         };
         self.default.units = units;
         if self.by_extension.len() == MAX_EXTENSIONS {
             self.by_extension.clear();
         }
         self.by_extension.insert(last.choice.extension, usage);
-        if let Some(key) = last.choice.key.filter(|_| usage != last.choice.usage) {
-            history.put(key, &[units, usage.needs_access_time.into()]);
+        // A right guess is recorded too: an open ahead has to guess earlier.
+        let is_new = !last.choice.is_recorded || usage != last.choice.usage;
+        if let Some(key) = last.choice.key.filter(|_| is_new) {
+            let flags = u8::from(usage.needs_access_time) | u8::from(usage.is_library) << 1;
+            history.put(key, &[units, flags]);
         }
     }
 }

@@ -25,6 +25,7 @@ mod store;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use self::ahead::{FreeFds, OpenAhead};
 use self::batch::Batch;
@@ -38,8 +39,8 @@ use self::readahead::Readahead;
 use self::scan::Scan;
 use self::store::key;
 use crate::guest::host::Syscall;
-use crate::guest::mm::CachedStat;
-use crate::guest::task::{Action, Current, Thread};
+use crate::guest::mm::{CachedStat, mapped_fd};
+use crate::guest::task::{Action, Current, Stamp, Task, Thread};
 use crate::sys::abi::{self, ENOENT};
 use crate::sys::ids::{Fd, Pid};
 use crate::syscall::GuestMemory;
@@ -47,6 +48,10 @@ use crate::syscall::GuestMemory;
 /// The host serves no other thread during a batch, so one of several threads uses the cache only
 /// after this many consecutive syscalls.
 const MIN_STREAK: u32 = 16;
+/// Each syscall of another thread subtracts `MIN_STREAK`, so a long streak outlasts a thread's start.
+const MAX_STREAK: u32 = 8 * MIN_STREAK;
+/// Limits the effect of one request that has blocked.
+const MAX_LATENCY: Duration = Duration::from_millis(30);
 
 pub struct FileCache {
     batch: Batch,
@@ -56,8 +61,13 @@ pub struct FileCache {
     scan: Scan,
     ahead: OpenAhead,
     readahead: Readahead,
-    /// The thread that made the last syscalls, and their number.
+    /// The thread that has made most of the recent syscalls, and their number.
     streak: (Pid, u32),
+    last_caller: Pid,
+    /// The cache serves syscalls like the current one, even if it has missed this time.
+    is_cacheable: bool,
+    /// A decaying maximum of the durations of requests, which vary widely on a busy machine.
+    latency: Duration,
     free_fds: FreeFds,
     duplicates_directories: bool,
     uses_locks: bool,
@@ -82,6 +92,9 @@ impl FileCache {
             ahead: OpenAhead::default(),
             readahead: Readahead::default(),
             streak: (Pid(0), 0),
+            last_caller: Pid(0),
+            is_cacheable: false,
+            latency: Duration::ZERO,
             free_fds: FreeFds::default(),
             duplicates_directories: false,
             uses_locks: false,
@@ -121,10 +134,19 @@ impl FileCache {
             self.uses_locks = true;
         }
         self.uses_locks |= call.nr == abi::SYS_FLOCK;
-        let (tid, count) = std::mem::replace(&mut self.streak, (current.tid(), 1));
-        if tid == current.tid() {
-            self.streak.1 = count.saturating_add(1);
-        } else if !current.is_single_threaded() {
+        if call.nr == abi::SYS_MMAP && call.args[2] & abi::PROT_EXEC != 0 {
+            self.head_size.on_library(mapped_fd(call));
+        }
+        self.is_cacheable = false;
+        let caller = current.tid();
+        self.streak = match self.streak {
+            (tid, count) if tid == caller => (tid, MAX_STREAK.min(count + 1)),
+            (tid, count) if count > MIN_STREAK => (tid, count - MIN_STREAK),
+            _ => (caller, 1),
+        };
+        if std::mem::replace(&mut self.last_caller, caller) != caller
+            && !current.is_single_threaded()
+        {
             // Threads have separate deputies, and may have told each other anything.
             current.observe_outside()?;
         }
@@ -133,7 +155,9 @@ impl FileCache {
 
     fn is_usable(&self, current: &Current) -> bool {
         let is_alone = current.is_single_threaded()
-            || self.streak.1 >= MIN_STREAK && current.threads().iter().all(Thread::has_idle_deputy);
+            || self.streak.0 == current.tid()
+                && self.streak.1 >= MIN_STREAK
+                && current.threads().iter().all(Thread::has_idle_deputy);
         is_alone
             && !self.scripts_fail
             && !current.thread().has_signals()
@@ -183,8 +207,32 @@ impl FileCache {
         Ok(self.searches_path)
     }
 
-    pub fn mapped_stat(&mut self, current: &mut Current, fd: Fd) -> &mut CachedStat {
-        &mut self.files.get_or_add(current, fd).mapped_stat
+    pub fn with_mapped_stat<T>(
+        &mut self,
+        current: &mut Current,
+        fd: Fd,
+        map: impl FnOnce(&mut Current, &mut CachedStat) -> T,
+    ) -> T {
+        let was_valid = self.batch.is_valid(current.version());
+        let file = self.files.get_or_add(current, fd);
+        let result = map(current, &mut file.mapped_stat);
+        if was_valid {
+            self.batch.renew();
+        }
+        result
+    }
+
+    pub fn keeping_fds<T>(&mut self, task: &mut Task, poll: impl FnOnce(&mut Task) -> T) -> T {
+        let latest = self
+            .batch
+            .stamp()
+            .map(Stamp::version)
+            .filter(|it| task.version_since(*it) == Some(*it));
+        let result = poll(task);
+        if let Some(now) = latest.and_then(|it| task.version_since(it)) {
+            self.batch.expire(now);
+        }
+        result
     }
 
     /// Starts a script. Until its request, the process's fds must not change.
@@ -195,8 +243,11 @@ impl FileCache {
     }
 
     fn check_continuity(&mut self, current: &Current) {
-        if !self.batch.is_latest(current.version()) {
+        let (stamp, now) = (self.batch.stamp(), current.version());
+        if !stamp.is_some_and(|it| it.version().has_same_epoch(now)) {
             self.predictor.end_run();
+        }
+        if !self.batch.is_latest(now) {
             self.free_fds = FreeFds::default();
         }
     }
@@ -208,15 +259,22 @@ impl FileCache {
         fetch: Fetch,
         area: Option<Range<u64>>,
     ) -> io::Result<Fetched> {
+        let start = Instant::now();
         let fetched = fetch.run(current.deputy(), area)?;
         current.load().count_bytes(fetched.results.traffic);
         self.scripts_fail = fetched.results.is_unsupported();
-        self.batch.restart(current.version());
+        self.latency = start.elapsed().min(MAX_LATENCY).max(self.latency * 7 / 8);
+        let stamp = Stamp::renewable(current.version(), self.latency);
+        current.deputy().hold_deferred(stamp.limit());
+        self.batch.restart(stamp);
         Ok(fetched)
     }
 
     /// Learns from a forwarded syscall.
     pub fn on_result(&mut self, current: &mut Current, call: &Syscall, result: i64) {
+        if !self.is_cacheable {
+            self.predictor.end_run();
+        }
         match (call.nr, result) {
             (abi::SYS_READ | abi::SYS_PREAD64, 1..) => {
                 self.files.get_or_add(current, call.fd()).sequential += result as u64;

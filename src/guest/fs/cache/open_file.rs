@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::batch::Position;
 use super::blocks::Blocks;
+use super::head_size::Choice;
+use super::query::Query;
 use crate::guest::mm::CachedStat;
 use crate::guest::task::Task;
 use crate::sys::abi;
@@ -33,6 +35,8 @@ pub struct View {
     /// `None` if it is shared. Home's copy follows by a deferred `lseek`.
     pub offset: Option<u64>,
     pub head: Option<Head>,
+    /// The open of a regular file, until the view has been revalidated.
+    pub origin: Option<(Query, Choice)>,
 }
 
 /// The start of a file or directory, which came with the open.

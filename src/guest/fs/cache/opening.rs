@@ -8,7 +8,7 @@ use super::open_file::{FirstRead, Head};
 use super::query::{Answer, Asked, Query};
 use super::store::key;
 use crate::config::Optimization;
-use crate::guest::task::FileStat;
+use crate::guest::task::{Descriptor, FileStat};
 use crate::migrate::deputy::script::{Arg, Script, Step};
 use crate::sys::abi;
 use crate::sys::filesystems::{Filesystem, O_NOATIME, PROCFS, open_how};
@@ -38,6 +38,7 @@ enum Contents {
     File {
         choice: Choice,
         read: Step,
+        mappings: Option<[Step; 2]>,
         stat: Step,
     },
     /// fts(3) repeats the lookup before it reads.
@@ -57,6 +58,7 @@ pub struct Opened {
     /// `None` for a directory.
     pub choice: Option<Choice>,
     pub head: Option<Head>,
+    pub is_mappable: bool,
 }
 
 impl AskedOpen {
@@ -68,14 +70,39 @@ impl AskedOpen {
         ahead: &OpenAhead,
     ) -> Self {
         let lookup = choice.map(|_| query.lookup().ask(fetch));
-        let mut tests = Vec::from_iter(lookup.map(|_| fetch.script.require(HAS_BLOCKS)));
+        let test = lookup.map(|_| fetch.script.require(HAS_BLOCKS));
         let [fd, flags] = [query.fd.arg(), u64::from(query.flags) | PAST_WARDEN].map(Arg::Word);
         let path = fetch.script.input(&query.path);
         let open = fetch.script.open(abi::SYS_OPENAT, &[fd, path, flags]);
+        let asked = AskedOpen::inspect(fetch, query, open, choice, ahead);
+        test.into_iter().for_each(|test| fetch.script.resume(test));
+        AskedOpen { lookup, ..asked }
+    }
+
+    /// The same results for a regular file that `query` has already opened as `fd`.
+    pub fn again(
+        fetch: &mut Fetch,
+        query: &Query,
+        fd: Fd,
+        choice: Choice,
+        ahead: &OpenAhead,
+    ) -> Self {
+        // This only returns the fd.
+        let open = fetch.script.open(abi::SYS_DUP2, &[Arg::Word(fd.arg()); 2]);
+        AskedOpen::inspect(fetch, query, open, Some(choice), ahead)
+    }
+
+    fn inspect(
+        fetch: &mut Fetch,
+        query: &Query,
+        open: Step,
+        choice: Option<Choice>,
+        ahead: &OpenAhead,
+    ) -> Self {
         let stat = fstat(fetch, query);
         let script = &mut fetch.script;
         // The path may have changed since its lookup.
-        tests.extend(choice.map(|_| script.require(HAS_BLOCKS)));
+        let test = choice.map(|_| script.require(HAS_BLOCKS));
         let is_new = choice.map(|_| script.require(Test::differs(FileStat::DEV, ahead.device())));
         let statfs = Asked::fstatfs(script, Arg::Opened);
         is_new.into_iter().for_each(|test| script.resume(test));
@@ -84,9 +111,9 @@ impl AskedOpen {
             .map(|_| set_flags(script, query, O_NOATIME));
         let contents = Contents::ask(fetch, query, choice);
         let restore = no_atime.map(|_| set_flags(&mut fetch.script, query, 0));
-        tests.into_iter().for_each(|test| fetch.script.resume(test));
+        test.into_iter().for_each(|test| fetch.script.resume(test));
         AskedOpen {
-            lookup,
+            lookup: None,
             open,
             stat,
             statfs: Some(statfs),
@@ -168,8 +195,16 @@ impl AskedOpen {
         }
         let repeat = self.no_atime.and_then(|step| fetched.output(step));
         let repeat = repeat.map(|_| FirstRead::Repeat);
+        let mut is_mappable = false;
         let (choice, statfs, head) = match self.contents {
-            Contents::File { choice, read, stat } => {
+            Contents::File {
+                choice,
+                read,
+                mappings,
+                stat,
+            } => {
+                is_mappable =
+                    mappings.map(|it| it.map(|step| fetched.value(step))) == Some([Some(0); 2]);
                 let data = fetched.output(read).filter(|_| status.is_regular())?;
                 // The status shares the position of the data only if the two agree.
                 let after = fetched.output(stat);
@@ -208,6 +243,7 @@ impl AskedOpen {
             statfs,
             choice,
             head,
+            is_mappable,
         })
     }
 }
@@ -226,6 +262,11 @@ impl Contents {
             Some(choice) => Contents::File {
                 choice,
                 read: read(fetch, abi::SYS_PREAD64, head_len(choice)),
+                // A mapping affects the access time as the read does.
+                mappings: (choice.usage.is_library
+                    && head_len(choice) > 0
+                    && Optimization::DeferredSyscalls.is_enabled())
+                .then(|| Descriptor::PROTECTIONS.map(|it| fetch.script.probe_mapping(it))),
                 stat: fstat(fetch, query),
             },
             None => Contents::Directory {

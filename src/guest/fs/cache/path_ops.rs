@@ -19,7 +19,7 @@ use crate::sys::ids::Fd;
 use crate::syscall::PAST_WARDEN;
 
 /// Leaves room in the stub's buffer for the start of any file.
-const MAX_SCRIPT: usize = 48 << 10;
+const MAX_SCRIPT: usize = 96 << 10;
 /// The fd numbers that are kept free for the duplicates that fts(3) makes of a directory.
 const DUPLICATES: usize = 3;
 
@@ -181,6 +181,7 @@ impl FileCache {
             self.head_size.on_open(fd, choice, status.size);
             let info = current.fds_mut().get_mut(fd);
             info.medium = Some(Medium::File);
+            info.is_mappable = opened.is_mappable;
             if let Some(proven) = &mut info.proven {
                 proven.seeks = true;
             }
@@ -200,8 +201,40 @@ impl FileCache {
             flags: Some(u64::from(query.flags) & STATUS_FLAGS | abi::O_LARGEFILE),
             offset: Some(0),
             head: opened.head,
+            origin: opened.choice.map(|choice| (query.clone(), choice)),
         };
         self.files.set_view(current, view);
+        Ok(())
+    }
+
+    /// Revalidates the view that came with an open if it has expired, at most once. That request
+    /// replaces one for each further syscall on the file.
+    pub(super) fn revalidate(&mut self, current: &mut Current, fd: Fd) -> io::Result<()> {
+        let view = self.files.get(current, fd).and_then(|it| it.view.as_mut());
+        let Some((query, choice)) = view
+            .filter(|view| self.batch.has_expired_at(view.position, current.version()))
+            .and_then(|view| view.origin.take())
+        else {
+            return Ok(());
+        };
+        log::trace!("revalidating fd {fd}");
+        let mut fetch = self.begin(current);
+        let asked = AskedOpen::again(&mut fetch, &query, fd, choice, &self.ahead);
+        let (mut predictions, fetched) = self.request_ahead(current, fetch, &query)?;
+        let file = self.files.get_or_add(current, fd);
+        if let Some(opened) = asked.finish(&query, &fetched, &mut self.batch, &mut self.ahead)
+            && let Some(view) = &mut file.view
+        {
+            file.mapped_stat = self
+                .batch
+                .stamp()
+                .map(|stamp| (FileStat::parse(&opened.stat), stamp));
+            (view.position, view.stat, view.head) = (opened.position, opened.stat, opened.head);
+            view.has_access_time = true;
+        }
+        // The open is already recorded.
+        predictions.anchor = None;
+        self.keep(current, predictions, fetched);
         Ok(())
     }
 
@@ -238,17 +271,18 @@ impl FileCache {
 
     fn predict(&mut self, current: &Current, fetch: &mut Fetch, first: &Query) -> Predictions {
         let opens = if may_open_ahead(current) {
-            self.ahead.restart()
+            self.ahead
+                .restart(self.predictor.is_in_run() && !self.batch.is_valid(current.version()))
         } else {
             0
         };
         let (queries, anchor) = match self.scan.on_query(first) {
             _ if !Optimization::LookupCache.is_enabled() => (Vec::new(), None),
-            true => (
+            true if self.predictor.rest_of_run(first).is_none() => (
                 self.scan.predict(first, MAX_RUN),
                 self.predictor.anchor(first),
             ),
-            false => self.predictor.predict(first, opens),
+            _ => self.predictor.predict(first, opens),
         };
         let mut predictions = Predictions {
             anchor,

@@ -1,7 +1,8 @@
 //! Predicts the queries that follow a request.
 //!
-//! A *run* is the queries up to the next successful open or forwarded syscall. For each request
-//! within a run, the history records the rest of the run. For each open, it records the next run.
+//! A *run* is the queries up to the next successful open or syscall that is always forwarded. Cache
+//! misses do not end it, since the next program may not have them. For each request within a run, the
+//! history records the rest of the run. For each open, it records the next run.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -71,12 +72,15 @@ impl Predictor {
             return (Vec::new(), None);
         };
         let [_, own, by_predecessor] = anchor.keys;
-        let known = anchor.expected.clone().or_else(|| self.recall(own));
+        let rest = self.rest_of_run(query).filter(|rest| !rest.is_empty());
+        let starts_run = rest.is_none() && (query.kind == Kind::Open || self.anchors.is_empty());
+        let known = rest
+            .or_else(|| anchor.expected.clone())
+            .or_else(|| self.recall(own));
         let mut queries = known.unwrap_or_else(|| self.guess(query, by_predecessor));
         if queries.is_empty() {
             anchor.expected = Some(Vec::new());
         }
-        let starts_run = query.kind == Kind::Open || self.anchors.is_empty();
         let mut run_key = if starts_run { own } else { self.run_key };
         for _ in 0..opens {
             let Some(open) = queries.last().filter(|it| it.kind == Kind::Open) else {
@@ -86,7 +90,7 @@ impl Predictor {
             let run = self
                 .recall(key((own, run_key)))
                 .or_else(|| self.recall(own));
-            match run.filter(|run| !run.is_empty() && queries.len() < 2 * MAX_RUN) {
+            match run.filter(|run| !run.is_empty() && queries.len() < 3 * MAX_RUN) {
                 Some(run) => queries.extend(run),
                 None => break,
             }
@@ -94,6 +98,21 @@ impl Predictor {
         }
         queries.retain(|query| self.history.has_root(query));
         (queries, Some(anchor))
+    }
+
+    /// What has followed `query` at this point of the current run. The query alone is ambiguous if it
+    /// is part of many runs, like the lookup of a directory in a search path.
+    pub fn rest_of_run(&self, query: &Query) -> Option<Vec<Query>> {
+        let (first, start) = self.anchors.first()?;
+        let run = first
+            .expected
+            .clone()
+            .or_else(|| self.recall(first.keys[1]))?;
+        // The last query may be repeated, and a failed open is recorded as its lookup.
+        let rest = run.get((self.run.len() - start).saturating_sub(1)..)?;
+        let find = |query: &Query| rest.iter().position(|it| it == query);
+        let index = find(query).or_else(|| find(&query.lookup()))?;
+        Some(rest[index + 1..].to_vec())
     }
 
     /// Precedes the recording of the query itself.
@@ -211,6 +230,10 @@ impl Predictor {
         self.anchors.push((anchor, self.run.len()));
     }
 
+    pub fn is_in_run(&self) -> bool {
+        !self.anchors.is_empty()
+    }
+
     pub fn end_run(&mut self) {
         for (index, (anchor, start)) in self.anchors.drain(..).enumerate() {
             let rest = self.run[start..].iter().take_while(|query| query.fd == CWD);
@@ -246,6 +269,20 @@ mod tests {
         }
         assert_eq!(predictor.predict(&opens[0], 1).0, opens[1..3]);
         assert_eq!(predictor.predict(&opens[1], 9).0, opens[2..]);
+    }
+
+    #[test]
+    fn a_query_of_many_runs_continues_the_current_one() {
+        let history = Arc::new(History::private());
+        run(&history, 1, "a", &["path", "x"]);
+        run(&history, 1, "b", &["path", "y"]);
+        let mut predictor = Predictor::new(history, 1);
+        let anchor = predictor.anchor(&open("a"));
+        predictor.on_request(anchor);
+        assert_eq!(
+            predictor.predict(&open("path").lookup(), 0).0,
+            [open("x").lookup()]
+        );
     }
 
     /// Opens a file, makes some queries, and returns how many were predicted.

@@ -41,6 +41,8 @@ pub struct Descriptor {
     pub file: Option<u64>,
     /// No other fd in any process shares its file offset.
     pub is_exclusive: bool,
+    /// Home has mapped it privately with each of [`Descriptor::PROTECTIONS`].
+    pub is_mappable: bool,
     /// The warden has said that it is not a private file.
     pub is_public: bool,
     /// Transfers while it might have been one.
@@ -51,6 +53,9 @@ pub struct Descriptor {
 }
 
 impl Descriptor {
+    /// Those of a library's code and data.
+    pub const PROTECTIONS: [u64; 2] = [PROT_READ | PROT_EXEC, PROT_READ | PROT_WRITE];
+
     pub fn is_at_home(&self) -> bool {
         self.kind == FdKind::Home
     }
