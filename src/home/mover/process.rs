@@ -15,7 +15,6 @@ use crate::home::mover::seize::{self, Held, HeldThread};
 use crate::home::mover::stop::GoesOn;
 use crate::home::mover::{OutJob, sketch};
 use crate::image::{Area, HomeId, Meta};
-use crate::migrate::deputy::Deputy;
 use crate::migrate::outgoing::worthwhile;
 use crate::sys::procfs;
 use crate::sys::smaps::Noted;
@@ -73,7 +72,7 @@ impl<'a> Process<'a> {
 
     /// Its present memory layout, without thread state. `mark` chooses the forwarded mappings.
     pub fn running_image(&self, mark: impl FnOnce(&mut [Area])) -> Result<Meta, Refusal> {
-        sketch::sketch_with(self.job, self.id()?, self.required_cpu(), mark)
+        sketch::running_image(self.job, self.id()?, self.required_cpu(), mark)
     }
 
     /// Its image. `vma_flags` are read now if they were not read before it stopped.
@@ -180,11 +179,6 @@ pub(in crate::home) struct Stopped {
 impl Stopped {
     pub fn pid(&self) -> i32 {
         self.image.seat.home.pid
-    }
-
-    /// The first thread's deputy.
-    pub fn deputy(&mut self) -> &mut Deputy {
-        &mut self.threads[0].deputy
     }
 
     /// Calls `read` while all memory is readable, telling it which was made so for this call.

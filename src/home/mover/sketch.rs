@@ -261,12 +261,8 @@ pub fn noted(
 }
 
 /// The image of a process that runs, as far as it can be seen from outside.
-pub fn sketch(job: &OutJob, home: HomeId, needs: Cpu) -> Result<Meta, Refusal> {
-    sketch_with(job, home, needs, |_| ())
-}
-
-/// Like [`sketch`], after `mark` has chosen the forwarded mappings.
-pub(super) fn sketch_with(
+/// `mark` chooses the forwarded mappings.
+pub(super) fn running_image(
     job: &OutJob,
     home: HomeId,
     needs: Cpu,
