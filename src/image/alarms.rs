@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::image::calls::Calls;
+use crate::image::error::ImageError;
 use crate::sys::inject::Injector;
 use crate::sys::{abi, mem, procfs};
 
@@ -184,7 +185,7 @@ impl Timer {
                 break;
             }
         }
-        Err(io::Error::other("cannot restore the ID of a POSIX timer"))
+        Err(ImageError::TimerId.into())
     }
 }
 

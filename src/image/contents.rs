@@ -2,11 +2,12 @@
 
 use std::io::{self, Read};
 
+use crate::image::error::InvalidImage;
 use crate::image::gadget::{Chore, DATA, DATA_LEN, run_list};
 use crate::image::layout::Plot;
 use crate::image::pages::{self, Piece, ZEROS};
 use crate::image::ranges::{self, Range};
-use crate::image::restore::{GuestBuilder, invalid};
+use crate::image::restore::GuestBuilder;
 use crate::image::{Kind, layout};
 use crate::sys::abi;
 use crate::sys::mem;
@@ -26,14 +27,12 @@ impl GuestBuilder {
                 if let Some((start, bytes)) = &mut self.copy {
                     let at = addr.wrapping_sub(*start) as usize;
                     let place = bytes.get_mut(at..at.saturating_add(data.len()));
-                    place
-                        .ok_or_else(|| invalid("page data for a second vDSO"))?
-                        .copy_from_slice(data);
+                    place.ok_or(InvalidImage::SecondVdso)?.copy_from_slice(data);
                 }
                 Ok(())
             }
             Kind::Vvar => Ok(()),
-            _ if place.shared => Err(invalid("private page data in a shared mapping")),
+            _ if place.shared => Err(InvalidImage::PrivatePagesInSharedVma.into()),
             _ if place.first_prot() == 0 => self.forced.write_all(addr, data),
             _ => mem::write_all(self.empty.pid, addr, data),
         }
@@ -44,7 +43,7 @@ impl GuestBuilder {
         let (addr, len) = (piece.addr, u64::from(piece.len));
         let place = self.place_of(addr, len)?;
         let (start, backed) = (place.start, place.file);
-        let backed = backed.ok_or_else(|| invalid("page data for a file that is not mapped"))?;
+        let backed = backed.ok_or(InvalidImage::PagesOfUnmappedFile)?;
         let file = self.files.at(&backed);
         let offset = backed.offset + (addr - start);
         match (piece.kept, piece.zero) {
@@ -57,7 +56,7 @@ impl GuestBuilder {
 
     fn place_of(&self, addr: u64, len: u64) -> io::Result<&Plot> {
         layout::holding(&self.places, addr, len)
-            .ok_or_else(|| invalid("page data outside any mapping"))
+            .ok_or_else(|| InvalidImage::PagesOutsideVmas.into())
     }
 
     /// Step 6. What comes on the connection that was given to `create` the process receives by itself, where it can.
@@ -134,11 +133,11 @@ impl GuestBuilder {
                 self.came.push(range);
             }
             if piece.late && !(anonymous && self.late_watch.is_some()) {
-                return Err(invalid("pages not eligible for post-copy"));
+                return Err(InvalidImage::IneligibleForPostCopy.into());
             } else if piece.late {
                 let ascends = self.late.last().is_none_or(|last| last.1 <= range.0);
                 if !ascends || range.0 % PAGE != 0 || range.1 % PAGE != 0 {
-                    return Err(invalid("pages not eligible for post-copy"));
+                    return Err(InvalidImage::IneligibleForPostCopy.into());
                 }
                 ranges::push(&mut self.late, range);
             } else if !anonymous {
@@ -173,7 +172,7 @@ impl GuestBuilder {
     /// Lets the process receive the contents of a batch into its own memory; gives how many bytes it got.
     fn receive_inside(&mut self, pieces: &[Piece], bytes: usize) -> io::Result<usize> {
         const MSGHDR: u64 = 56;
-        let conn = self.conn.ok_or_else(|| invalid("no connection"))? as u64;
+        let conn = self.conn.ok_or(InvalidImage::NoConnection)? as u64;
         if bytes == 0 {
             return Ok(0);
         }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use crate::image::areas;
 use crate::image::commons::Present;
+use crate::image::error::ImageError;
 use crate::image::fetch::Parts;
 use crate::image::inherited::{Digests, Inherited};
 use crate::image::marks::Mark;
@@ -360,8 +361,7 @@ impl Copier {
             holding.any(|area| area.prot & PROT_READ == 0)
         };
         if sender.unread.iter().any(closed) {
-            let why = "it has PROT_NONE memory, which this kernel does not allow mos to read (proc_mem.force_override)";
-            return Err(io::Error::other(why));
+            return Err(ImageError::UnreadableMemory.into());
         }
         Ok(sender.bytes)
     }

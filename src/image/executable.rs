@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 
+use crate::image::error::ImageError;
 use crate::image::{areas, vdso};
 use crate::sys::inject::Injector;
 use crate::sys::ptrace::Stopped;
@@ -56,12 +57,7 @@ pub(super) fn load(task: Stopped, path: &str) -> io::Result<Stopped> {
 }
 
 pub(super) fn syscall_instruction(pid: i32) -> io::Result<u64> {
-    vdso::find_syscall(pid, &areas::areas(pid)?).ok_or_else(|| {
-        io::Error::new(
-            io::ErrorKind::NotFound,
-            "no syscall instruction in the vDSO",
-        )
-    })
+    vdso::find_syscall(pid, &areas::areas(pid)?).ok_or_else(|| ImageError::NoSyscallInVdso.into())
 }
 
 /// Whether executing `path` leaves a process traceable, in 64-bit mode and with the same IDs.

@@ -3,10 +3,11 @@
 use std::io;
 
 use crate::image::attributes::words;
+use crate::image::error::InvalidImage;
 use crate::image::gadget::{Chore, PERMITS, SCRATCH, TIMES, run_list};
 use crate::image::kept::{self, Data};
 use crate::image::layout::Plot;
-use crate::image::restore::{Built, GuestBuilder, gadget, invalid};
+use crate::image::restore::{Built, GuestBuilder, gadget};
 use crate::image::sandbox::Numbers;
 use crate::image::vdso::{self, clock::Detour};
 use crate::image::{Kind, Thread, ranges};
@@ -305,7 +306,7 @@ impl GuestBuilder {
         // No thread uses this room yet.
         let scratch = self.stub + TIMES;
         if (filter.len() + FPROG) as u64 > STUB_SIZE - TIMES {
-            return Err(invalid("the seccomp filter is too long"));
+            return Err(InvalidImage::FilterTooLong.into());
         }
         let program = scratch + FPROG as u64;
         mem::write_all(pid, scratch, &seccomp::fprog_bytes(filter, program))?;
@@ -364,7 +365,7 @@ fn registers(thread: &Thread) -> io::Result<Regs> {
         .regs
         .as_slice()
         .try_into()
-        .map_err(|_| invalid("registers"))?;
+        .map_err(|_| InvalidImage::IncompleteRegisters)?;
     Ok(Regs::from_array(words))
 }
 

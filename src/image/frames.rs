@@ -5,6 +5,7 @@
 use std::io;
 use std::ops::Range;
 
+use crate::image::error::ImageError;
 use crate::image::program::KERNELS;
 use crate::image::{Area, Program};
 use crate::sys::abi::RED_ZONE;
@@ -148,10 +149,7 @@ fn changes(stack: &[u8], keep: u64, careful: bool) -> io::Result<Vec<Change>> {
         };
         let lost = frame.in_use & !(keep | KERNELS);
         if careful && lost != 0 {
-            return Err(io::Error::other(format!(
-                "a signal handler interrupted it while it used register state {}, a CPU feature hidden from it",
-                lost.trailing_zeros()
-            )));
+            return Err(ImageError::HiddenRegistersInFrame(lost.trailing_zeros()).into());
         }
         if frame.features & !keep != 0 {
             found.extend(frame.cut(keep).map(|(offset, with)| (at + offset, with)));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use crate::image::error::InvalidImage;
 use crate::image::{Area, FileArea, Kind, Meta, Program, ranges};
 use crate::sys::pagemap::PAGE;
 use crate::wire::channel::STUB_SIZE;
@@ -161,20 +162,14 @@ pub fn continues(before: &Meta, after: &Meta) -> bool {
 
 /// The program's areas of a guest, ascending; checked, so that nothing from the wire can touch anything but them.
 pub fn places(program: &Program) -> io::Result<Vec<Plot>> {
-    let bad = |what: &str| {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("the memory mappings in the image {what}"),
-        )
-    };
     if program.areas.len() > MAX_AREAS {
-        return Err(bad("are too numerous"));
+        return Err(InvalidImage::TooManyVmas.into());
     }
     if !program.stub.is_multiple_of(PAGE)
         || program.stub == 0
         || program.stub >= TASK_END - STUB_ROOM
     {
-        return Err(bad("have an invalid stub address"));
+        return Err(InvalidImage::InvalidStubAddress.into());
     }
     let (files, mut last) = (files(&program.areas), 0);
     let mut places: Vec<Plot> = Vec::with_capacity(program.areas.len());
@@ -182,10 +177,10 @@ pub fn places(program: &Program) -> io::Result<Vec<Plot>> {
         let after = places.last().map_or(PAGE, |last| last.end);
         let aligned = area.start.is_multiple_of(PAGE) && area.end.is_multiple_of(PAGE);
         if !aligned || area.start >= area.end || area.start < after || area.end > TASK_END {
-            return Err(bad("overlap or are empty"));
+            return Err(InvalidImage::OverlappingVmas.into());
         }
         if area.start < program.stub + STUB_SIZE && program.stub < area.end {
-            return Err(bad("overlap the stub"));
+            return Err(InvalidImage::VmaOverlapsStub.into());
         }
         let first_offset = if area.is_forwarded() {
             super::forwarded::OFFSET
@@ -197,7 +192,7 @@ pub fn places(program: &Program) -> io::Result<Vec<Plot>> {
                 if !file.offset.is_multiple_of(PAGE)
                     || file.offset.wrapping_sub(first_offset) > MAX_OFFSET =>
             {
-                return Err(bad("have an invalid file offset"));
+                return Err(InvalidImage::InvalidFileOffset.into());
             }
             Some(file) => {
                 // It is mostly the same one as before, or the next.
@@ -209,12 +204,12 @@ pub fn places(program: &Program) -> io::Result<Vec<Plot>> {
                 })
             }
             None if area.kind == Kind::Common => {
-                return Err(bad("include shared memory without a backing file"));
+                return Err(InvalidImage::SharedWithoutFile.into());
             }
             None => None,
         };
         if area.shared && !area.is_forwarded() && (file.is_none() || area.prot & PROT_WRITE != 0) {
-            return Err(bad("include unsupported shared memory"));
+            return Err(InvalidImage::UnsupportedSharedVma.into());
         }
         let start = match area.kind {
             Kind::Stack => stack_start(area, after, program),

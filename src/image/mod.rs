@@ -10,6 +10,7 @@ pub mod check;
 pub mod clocks;
 pub mod commons;
 pub(crate) mod copies;
+pub(crate) mod error;
 pub(crate) mod forwarded;
 pub mod frames;
 pub mod marks;

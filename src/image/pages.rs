@@ -18,6 +18,8 @@ use std::io::{self, Read};
 
 use miniz_oxide::inflate::decompress_to_vec_with_limit;
 
+use crate::image::error::InvalidImage;
+
 /// Most bytes of contents in a batch.
 pub const BATCH_BYTES: usize = 1 << 21;
 /// Most pieces in a batch.
@@ -105,7 +107,7 @@ impl Head {
 }
 
 fn bad() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "invalid page batch")
+    InvalidImage::InvalidBatch.into()
 }
 
 /// Reads the head of a batch; its contents follow on the connection. `None`: the end.
@@ -181,10 +183,7 @@ pub fn receive(
     let mut buffer = Vec::new();
     while let Some(head) = read_head(conn)? {
         if head.pieces.iter().any(|piece| piece.file || piece.late) {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "unexpected file or post-copy pages",
-            ));
+            return Err(InvalidImage::UnexpectedPages.into());
         }
         head.read_contents(conn, 0, &mut buffer)?;
         give(&head.pieces, &buffer, sink)?;

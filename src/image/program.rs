@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::image::areas::{Area, TASK_END};
 use crate::image::attributes::words::Words;
 use crate::image::commons::Present;
+use crate::image::error::ImageError;
+use crate::image::error::InvalidImage;
 use crate::image::marks::Marks;
 use crate::image::ranges::{Range, ascend};
 use crate::sys::cpu;
@@ -87,9 +89,7 @@ impl Program {
             .map(|thread| cpu::xsave_in_use(&thread.xsave));
         if let Some(more) = used.find(|used| used & !state != 0) {
             let component = (more & !state).trailing_zeros();
-            return Err(io::Error::other(format!(
-                "it uses register state {component}, a CPU feature hidden from it"
-            )));
+            return Err(ImageError::HiddenRegisters(component).into());
         }
         self.cut_state();
         Ok(())
@@ -135,7 +135,7 @@ impl Program {
 }
 
 pub(super) fn incomplete() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the image is incomplete")
+    InvalidImage::Incomplete.into()
 }
 
 /// When an image was made, all its threads having stopped if it is the last one.
@@ -202,12 +202,7 @@ impl Thread {
     /// `InvalidData` when they are not.
     pub fn registers(&self) -> io::Result<[u64; REGS]> {
         let all = self.regs.as_slice().try_into();
-        all.map_err(|_| {
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the register state in the image is incomplete",
-            )
-        })
+        all.map_err(|_| InvalidImage::IncompleteRegisters.into())
     }
 }
 

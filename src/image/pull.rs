@@ -19,6 +19,8 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use crate::image::error::ImageError;
+use crate::image::error::InvalidImage;
 use crate::image::late::Late;
 use crate::image::pages;
 use crate::image::pull::fill::{Contents, fill_one, forget};
@@ -336,9 +338,7 @@ impl Server {
         };
         if !self.late.is_empty() {
             return match open.ended && open.held.is_empty() {
-                true => Err(io::Error::other(
-                    "its memory was not transferred completely",
-                )),
+                true => Err(ImageError::PostCopyIncomplete.into()),
                 false => Ok(()),
             };
         }
@@ -427,10 +427,7 @@ impl Open {
             let whole =
                 piece.addr.is_multiple_of(PAGE) && u64::from(piece.len).is_multiple_of(PAGE);
             if piece.file || piece.kept || piece.late || !whole {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "invalid post-copy data",
-                ));
+                return Err(InvalidImage::InvalidPostCopy.into());
             }
             if piece.zero {
                 self.held.push((piece.addr, Contents::Zeros(len)));

@@ -4,9 +4,10 @@ use std::io;
 use std::os::fd::AsFd;
 
 use crate::image::backing::{AtHand, backing_of};
+use crate::image::error::InvalidImage;
 use crate::image::gadget::{Chore, DATA, run_list};
 use crate::image::layout::{self, Backed, Plot};
-use crate::image::restore::{GuestBuilder, invalid};
+use crate::image::restore::GuestBuilder;
 use crate::image::{FileArea, Kind, Program, areas, ranges};
 use crate::sys::mem;
 use crate::sys::pagemap::{Pagemap, Want};
@@ -136,7 +137,7 @@ impl GuestBuilder {
         mem::read_exact(pid, base + CONTROL, &mut control)?;
         let there = i32::from_le_bytes(control[16..20].try_into().expect("four bytes"));
         if control[0] != 20 {
-            return Err(invalid("cannot pass a file to the guest"));
+            return Err(InvalidImage::FdNotPassed.into());
         }
         Ok(self.files.add(file, backing, there))
     }

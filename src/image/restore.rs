@@ -25,6 +25,7 @@ use std::sync::Arc;
 use crate::image::areas::TASK_END;
 use crate::image::attributes::words::Words;
 use crate::image::backing::{AtHand, Backings};
+use crate::image::error::InvalidImage;
 use crate::image::fetch::Missing;
 use crate::image::gadget::{self, Chore, SCRATCH, run_list};
 use crate::image::gate::Gate;
@@ -390,7 +391,7 @@ fn check_whole(program: &Program) -> io::Result<()> {
         || !program.threads.iter().all(whole)
         || program.actions.len() != 64
     {
-        return Err(invalid("the image is incomplete"));
+        return Err(InvalidImage::Incomplete.into());
     }
     Ok(())
 }
@@ -399,10 +400,6 @@ impl Drop for GuestBuilder {
     fn drop(&mut self) {
         self.empty.destroy();
     }
-}
-
-pub(super) fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
 fn limits(program: &Program, places: &[Plot]) -> [(u32, u64); 2] {

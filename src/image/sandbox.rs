@@ -8,6 +8,7 @@ use std::os::unix::net::UnixStream;
 
 use crate::image::Meta;
 use crate::image::clocks::Clocks;
+use crate::image::error::ImageError;
 use crate::sys::limits;
 use crate::sys::mem::{Advice, Arena};
 use crate::sys::namespace::{
@@ -84,7 +85,7 @@ fn attempt(
     let (started, ready) = await_start(reader);
     wait_for(helper)?;
     let Some((pid, anchor, clocks)) = started else {
-        return Err(io::Error::other("cannot create the guest process"));
+        return Err(ImageError::CreateGuest.into());
     };
     let clock_offsets = if clocks { (0, 0) } else { offsets };
     let empty = Empty {
@@ -98,7 +99,7 @@ fn attempt(
         return Ok(empty);
     }
     empty.destroy();
-    Err(io::Error::other("cannot sandbox the guest process"))
+    Err(ImageError::Sandbox.into())
 }
 
 impl Empty {

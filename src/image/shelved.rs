@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::image::areas::{self, Area, FileArea, Kind};
 use crate::image::copies;
+use crate::image::error::InvalidImage;
 use crate::sys::backing::Backing;
 use crate::sys::{mem, mount_id, unseen};
 use crate::wire::control::HomeFile;
@@ -298,8 +299,7 @@ pub fn take(
 
 pub(crate) fn check_candidates(asked: &[Candidate], home: Ipv4Addr) -> io::Result<()> {
     if asked.len() > MANY || asked.iter().any(|one| one.file.home != home) {
-        let why = "the mapped files belong to another process";
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        return Err(InvalidImage::ForeignFiles.into());
     }
     Ok(())
 }

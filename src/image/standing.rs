@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use serde::{Deserialize, Serialize};
 
 use crate::image::calls::Calls;
+use crate::image::error::ImageError;
 use crate::sys::inject::Injector;
 use crate::sys::limits::{self, RLIMIT_NOFILE, RLIMIT_STACK};
 use crate::sys::{abi, mem, mounts, process, procfs};
@@ -66,9 +67,7 @@ pub fn check_credentials(pid: i32) -> io::Result<()> {
         |pid: i32| std::fs::metadata(format!("/proc/{pid}/root")).map(|it| (it.dev(), it.ino()));
     let same_root = root(its)? == root(ours)? || mounts::has_mirrored_root(its);
     if procfs::status(its)?.users != procfs::status(ours)?.users || !same_root {
-        return Err(io::Error::other(format!(
-            "process {pid} changed its user or root directory, so it cannot be checkpointed"
-        )));
+        return Err(ImageError::ChangedCredentials(pid).into());
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use miniz_oxide::deflate::compress_to_vec;
 use miniz_oxide::inflate::decompress_to_vec_with_limit;
 
 use super::pace::Pace;
+use crate::image::error::InvalidImage;
 
 /// So begin the memory of a frozen process, and a checkpoint of each version.
 pub const FROZEN: &[u8; 8] = b"MOSFRZ02";
@@ -178,7 +179,7 @@ impl<R: Read> Read for Reader<R> {
 }
 
 fn bad() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "not a process image")
+    InvalidImage::NotAnImage.into()
 }
 
 #[cfg(test)]

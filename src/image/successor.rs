@@ -12,6 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use serde::{Deserialize, Serialize};
 
 use crate::image::capture;
+use crate::image::error::ImageError;
 use crate::image::finish::leave_as;
 use crate::image::gadget::{Chore, SCRATCH, run_list};
 use crate::image::kept::Data;
@@ -83,7 +84,7 @@ impl Successor {
         let stat = procfs::stat(pid)?;
         let found = areas::files(&areas);
         if locks_any(pid, &found)? {
-            return Err(io::Error::other("it holds a lock on a file that it maps"));
+            return Err(ImageError::MappedFileLocked.into());
         }
         let files = found
             .iter()
@@ -117,7 +118,7 @@ impl Successor {
     pub fn fetched(&self, unchanged: &[Range]) -> io::Result<Fetched> {
         let rest = self.areas.iter().filter(|area| area.kind != Kind::Stack);
         let own = own::find(self.thread.tid, rest)?;
-        let own = own.ok_or_else(|| io::Error::other("it has PROT_NONE memory"))?;
+        let own = own.ok_or(ImageError::ProtNone)?;
         Ok(ranges::minus(&own, &ranges::sorted(unchanged.to_vec())))
     }
 
@@ -181,7 +182,7 @@ fn home_file(pid: i32, path: &str, inode: u64) -> io::Result<HomeFile> {
     let rooted = format!("/proc/{pid}/root{path}");
     let found = fs::metadata(&rooted)?;
     if found.ino() != inode {
-        return Err(io::Error::other(format!("{path} has been replaced")));
+        return Err(ImageError::FileReplaced(path.to_string()).into());
     }
     Ok(shelved::cache_key(&rooted, &found, Ipv4Addr::UNSPECIFIED))
 }
@@ -254,9 +255,7 @@ pub fn lay_out(
     let own = areas::areas(pid)?;
     let (mut calls, has_own_vdso) = cleared(Some(&own), &program.areas, stub, None);
     if !has_own_vdso {
-        return Err(io::Error::other(
-            "the vDSO differs between the remote node and the home node",
-        ));
+        return Err(ImageError::DifferentVdso.into());
     }
     let places = places.iter();
     let places = places.filter(|place| !matches!(place.kind, Kind::Vdso | Kind::Vvar));

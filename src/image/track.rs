@@ -4,12 +4,14 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use crate::image::error::ImageError;
+use crate::image::error::InvalidImage;
 use crate::image::fetch::{Missing, Part};
 use crate::image::gadget::Chore;
 use crate::image::layout::{self, Backed, Plot};
 use crate::image::pull::Puller;
 use crate::image::ranges::{self, Range};
-use crate::image::restore::{GuestBuilder, invalid};
+use crate::image::restore::GuestBuilder;
 use crate::sys::abi;
 use crate::sys::missing::Device;
 use crate::sys::pagemap::{Pagemap, Want};
@@ -39,7 +41,7 @@ impl GuestBuilder {
             let (nr, args) = device.call();
             let mut take = || {
                 self.take_from(nr, args)?
-                    .ok_or_else(|| invalid("no userfaultfd"))
+                    .ok_or_else(|| InvalidImage::NoUserfaultfd.into())
             };
             let (late, missing) = (take()?, take()?);
             self.late_watch = Some(Arc::new(WriteWatch::with_events(late)?));
@@ -72,7 +74,7 @@ impl GuestBuilder {
         for (address, size, _) in needed {
             let end = address.saturating_add(u64::from(size));
             if ranges::within(&self.late, address, end).next().is_some() {
-                return Err(invalid("pages needed to resume were deferred to post-copy"));
+                return Err(InvalidImage::EssentialPagesDeferred.into());
             }
         }
         let Some(late_watch) = self.late_watch.take().filter(|_| !self.late.is_empty()) else {
@@ -80,10 +82,7 @@ impl GuestBuilder {
         };
         // As long as the source has the process, it can stay there.
         if room::left(self.pid()).is_ok_and(|room| room < ranges::total(&self.late)) {
-            return Err(io::Error::new(
-                io::ErrorKind::OutOfMemory,
-                "not enough memory for the process",
-            ));
+            return Err(ImageError::OutOfMemory.into());
         }
         let watch = Arc::clone(&late_watch);
         self.puller = Some(Puller::start(watch, self.pid(), &self.late)?);

@@ -9,6 +9,8 @@ use std::io;
 use sha2::{Digest, Sha256};
 
 use self::elf::{CLOCK_GETTIME, end, entry, errands_at, symbols};
+use crate::image::error::ImageError;
+use crate::image::error::InvalidImage;
 use crate::image::{Area, Kind};
 use crate::sys::abi::SYSCALL;
 use crate::sys::mem;
@@ -31,7 +33,7 @@ pub fn read(pid: i32, areas: &[Area]) -> io::Result<(u64, Vec<u8>)> {
     let area = areas
         .iter()
         .find(|area| area.kind == Kind::Vdso && area.len() <= MAX_LEN)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "it has no vDSO"))?;
+        .ok_or(ImageError::NoVdso)?;
     Ok((area.start, read_at(pid, area.start, area.len() as usize)?))
 }
 
@@ -84,8 +86,7 @@ pub fn find_syscall(pid: i32, areas: &[Area]) -> Option<u64> {
 
 /// Replaces the exported functions of a vDSO, mostly by syscalls, so that it runs with any kernel.
 pub fn patch(code: &mut [u8]) -> io::Result<()> {
-    let symbols = symbols(code)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the vDSO is damaged"))?;
+    let symbols = symbols(code).ok_or(InvalidImage::DamagedVdso)?;
     for (name, offset) in symbols {
         let plain = name.strip_prefix("__vdso_").unwrap_or(&name);
         let Some((_, nr)) = FUNCTIONS.iter().find(|(known, _)| *known == plain) else {

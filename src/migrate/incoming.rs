@@ -5,6 +5,7 @@ use std::net::TcpStream;
 
 use crate::image::Meta;
 use crate::image::shelved::Candidate;
+use crate::migrate::error::ProtocolError;
 use crate::migrate::outgoing::Stage;
 use crate::migrate::rounds::MOST_STAGES;
 use crate::migrate::{fault, inherited};
@@ -29,7 +30,7 @@ impl Incoming {
     pub(crate) fn next(&mut self, conn: &mut TcpStream) -> io::Result<Part> {
         self.parts += 1;
         if self.parts > MOST_STAGES {
-            return Err(io::Error::other("the image has too many parts"));
+            return Err(ProtocolError::TooManyParts.into());
         }
         let (image, is_last) = match inherited::receive_stage(conn)? {
             Stage::Early(image) => {

@@ -27,6 +27,7 @@ use crate::config::Optimization;
 use crate::image::copier::Copier;
 use crate::image::digest::{Digest, Key};
 use crate::image::inherited::{Digests, Inherited};
+use crate::migrate::error::ProtocolError;
 use crate::migrate::outgoing::Stage;
 use crate::migrate::route::Route;
 use crate::migrate::source::{self, FRAME_LIMIT, Takes};
@@ -240,7 +241,7 @@ fn receive(conn: &mut impl Read) -> io::Result<Incoming<Verdict, ToSource>> {
 }
 
 fn unexpected() -> Refusal {
-    Refusal::lasting("the target node sent an unexpected message")
+    ProtocolError::UnexpectedMessage.into()
 }
 
 #[cfg(test)]

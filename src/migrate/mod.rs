@@ -27,6 +27,7 @@ use crate::sys::timeout::scaled;
 
 pub mod answers;
 pub mod deputy;
+pub(crate) mod error;
 pub mod fault;
 mod hand_over;
 pub(crate) mod incoming;

@@ -13,6 +13,7 @@ use crate::image::marks::Mark;
 use crate::image::ranges::{self, Range};
 use crate::image::shelved::Candidate;
 use crate::image::{Area, Meta, eager, layout};
+use crate::migrate::error::ProtocolError;
 use crate::migrate::inherited::{self, Offered};
 use crate::migrate::rounds::{LITTLE, Next, Rounds, WORTHWHILE};
 use crate::migrate::route::Route;
@@ -326,9 +327,7 @@ impl Outgoing {
     ) -> Result<(Meta, Vec<Range>), Refusal> {
         fault::point("source.meta")?;
         if let Some(path) = self.copier.outdated(&meta.program.areas) {
-            return Err(Refusal::passing(format!(
-                "{path} changed during the migration"
-            )));
+            return Err(ProtocolError::FileChanged(path.to_string()).into());
         }
         self.follow(&meta)?;
         let mut look = self.copier.look_stopped(&meta.program.areas)?;

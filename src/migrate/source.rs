@@ -3,6 +3,7 @@
 use crate::image::push;
 use crate::image::ranges::{self, Range};
 use crate::migrate::deputy::{Deputy, Spare};
+use crate::migrate::error::ProtocolError;
 use crate::migrate::fault;
 use crate::migrate::hand_over::Handed;
 use crate::migrate::ticket::Ticket;
@@ -103,7 +104,7 @@ pub fn hand_over(
     for (deputy, spare) in deputies.iter_mut().zip(&spares) {
         deputy.switch(spare.opened)?;
     }
-    let mut why = Refusal::lasting("the target node aborted before the process resumed");
+    let mut why = Refusal::from(ProtocolError::TargetAborted);
     let mut heard = false;
     match await_word(conn, deputies[0]) {
         Ok(None) => {}
@@ -113,9 +114,7 @@ pub fn hand_over(
     }
     let (all, error) = all_handed_over(deputies, &spares)?;
     if let Some(error) = error {
-        why = Refusal::lasting(format!(
-            "the home process cannot switch its connection: {error}"
-        ));
+        why = Refusal::from(ProtocolError::Switch(error));
     }
     if all {
         Ok((toll.figures(), heard))
@@ -237,9 +236,7 @@ fn prepare(
     let (port, tokens) = match read_frame(conn, FRAME_LIMIT)? {
         Built::Ready { port, tokens } if tokens.len() == deputies.len() => (port, tokens),
         Built::Ready { .. } => {
-            return Err(Refusal::lasting(
-                "the target node expects a different number of threads",
-            ));
+            return Err(ProtocolError::ThreadMismatch.into());
         }
         Built::Failed(why) => return Err(Refusal::lasting(why)),
     };

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::image::Thread;
 use crate::migrate::deputy::{Deputy, Meanwhile, Spare};
+use crate::migrate::error::ProtocolError;
 use crate::migrate::source::{FRAME_LIMIT, Toll};
 use crate::migrate::ticket::Ticket;
 use crate::migrate::{SILENCE, fault};
@@ -70,10 +71,7 @@ pub fn take_deputies(
     let toll = Toll::new(switching.figures, Instant::now());
     fault::point("target.channel")?;
     if [switching.fds.len(), switching.spares.len()] != [threads.len(); 2] {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the channels do not match the threads",
-        ));
+        return Err(ProtocolError::ChannelMismatch.into());
     }
     let mut channels = reception.channels(&tokens)?;
     fault::point("target.take")?;

@@ -6,6 +6,7 @@
 
 use std::io;
 
+use crate::migrate::error::ProtocolError;
 use crate::sys::ktls::{KEY_LEN, Keys};
 use crate::wire::channel::Token;
 
@@ -32,8 +33,7 @@ impl Ticket {
     ///
     /// If `text` is not from [`Ticket::issue`].
     pub fn parse(text: &str) -> io::Result<Ticket> {
-        Ticket::decode(text)
-            .ok_or_else(|| io::Error::other("the target node sent an invalid token"))
+        Ticket::decode(text).ok_or_else(|| ProtocolError::InvalidToken.into())
     }
 
     fn decode(text: &str) -> Option<Ticket> {

@@ -17,6 +17,7 @@ use crate::image::backing::AtHand;
 use crate::image::inherited::Store;
 use crate::image::restore::{Built, GuestBuilder};
 use crate::image::{FileArea, HomeId, Meta, Moment, layout, seed, shelved};
+use crate::migrate::error::ProtocolError;
 use crate::migrate::incoming::{Incoming, Part};
 use crate::migrate::{fault, libraries, limit_silence, target};
 use crate::sys::backing::Backing;
@@ -85,7 +86,7 @@ fn receive_image(
                     false => shelved::take(conn, (asked, home), &mut &*control)?,
                 };
             }
-            Part::Files(_) => return Err(invalid("mapped files received out of order")),
+            Part::Files(_) => return Err(ProtocolError::UnexpectedPart.into()),
         }
     }
 }
@@ -109,7 +110,7 @@ fn receive_round(
     last: bool,
 ) -> io::Result<GuestBuilder> {
     if meta.seat.home != offer_home(offer) {
-        return Err(invalid("the image does not match the offered process"));
+        return Err(ProtocolError::WrongProcess.into());
     }
     let mut builder = match restored {
         Some((mut builder, before)) if layout::continues(&before, meta) => {
@@ -137,10 +138,6 @@ fn receive_round(
     fault::point("target.pages")?;
     builder.receive(conn)?;
     Ok(builder)
-}
-
-fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
 /// An offered process whose source waits for the verdict.

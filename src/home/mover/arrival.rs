@@ -9,6 +9,7 @@ use crate::home::mover::reconcile::{self, Reconciliation};
 use crate::home::mover::space::Space;
 use crate::home::mover::{joins, marks, resume};
 use crate::image::calls::Calls;
+use crate::image::error::InvalidImage;
 use crate::image::marks::Marks;
 use crate::image::pages::Got;
 use crate::image::ranges::{self, Range};
@@ -69,7 +70,7 @@ impl Arrival {
     /// Fails unless the deputy maps all files of the final image.
     pub(super) fn check_files(&self) -> io::Result<()> {
         match self.plan.lacking.first() {
-            Some((start, _)) => Err(invalid(&format!("no file is mapped at {start:#x} at home"))),
+            Some((start, _)) => Err(InvalidImage::FileNotMappedAtHome(*start).into()),
             None => Ok(()),
         }
     }
@@ -133,7 +134,7 @@ impl Arrival {
         for (from, to) in ranges::minus(&[(addr, end)], &self.anonymous) {
             let waiting = self.waiting.range(from..to).count() as u64;
             if waiting != (to - from) / PAGE {
-                return Err(invalid("memory contents are missing"));
+                return Err(InvalidImage::MissingPages.into());
             }
         }
         self.right.push((addr, end));
@@ -302,10 +303,6 @@ impl Arrival {
         }
         Ok(())
     }
-}
-
-fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
 fn reserved(meta: &Meta) -> (u64, u64) {

@@ -6,8 +6,10 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use crate::home::mover::arrival::{Arrival, Vdso};
+use crate::home::mover::error::MoverError;
 use crate::home::mover::{FromMover, Leases, register, stubs};
 use crate::image::{Meta, Moment, copies};
+use crate::migrate::error::ProtocolError;
 use crate::migrate::incoming::{Incoming, Part};
 use crate::migrate::source::FRAME_LIMIT;
 use crate::migrate::{fault, limit_silence, target};
@@ -65,7 +67,7 @@ fn try_back(
 fn accept(pid: i32, conn: &mut TcpStream, client: &mut Client) -> io::Result<u16> {
     limit_silence(conn)?;
     if !stubs::is_deputy(pid)? {
-        return Err(io::Error::other("it is already at home"));
+        return Err(MoverError::AlreadyAtHome.into());
     }
     let port = register(client)?.port;
     fault::point("target.verdict")?;
@@ -79,7 +81,7 @@ fn receive(pid: i32, conn: &mut TcpStream) -> io::Result<Arrival> {
     loop {
         // Home already has the mapped files and the mailbox.
         let Part::Round { image, is_last } = incoming.next(conn)? else {
-            return Err(io::Error::other("the image has an unexpected part"));
+            return Err(ProtocolError::UnexpectedPart.into());
         };
         let mut arrival = Arrival::new(pid, *image, previous)?;
         if is_last {

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::home::mover::error::MoverError;
 use crate::home::mover::stubs::is_divided;
 use crate::image::{Area, Thread, frames, vdso};
 use crate::migrate::{fault, tracee};
@@ -63,7 +64,7 @@ pub fn map_stubs(
             if !run_errand((thread, was), None, &calls, areas, held)?
                 || !run_errand((thread, was), None, &[stage], areas, held)?
             {
-                return Err(Refusal::lasting("cannot map the migration stub"));
+                return Err(MoverError::MapStub.into());
             }
         }
         Ok(true)
@@ -82,7 +83,7 @@ fn on_errands<T>(
 ) -> Result<T, Refusal> {
     let was = tracee::regs(thread.tid)?;
     if !was.is_64_bit() {
-        return Err(Refusal::lasting("it runs 32-bit code"));
+        return Err(MoverError::Code32Bit.into());
     }
     let mut held = 0;
     let done = work(&was, &mut held);
@@ -121,7 +122,7 @@ fn run_errand(
     let code = errand::code(&was.restarted(), thread.mask, calls);
     let at = place
         .or_else(|| vdso::room(pid, areas))
-        .ok_or_else(|| Refusal::lasting("its vDSO has no space for the migration code"))?;
+        .ok_or(MoverError::VdsoFull)?;
     mem::ProcMem::open(pid)?.write_all(at, &code)?;
     send(pid, at)?;
     let (mut passed, mut refused) = (0, false);
@@ -132,7 +133,7 @@ fn run_errand(
         let result = tracee::regs(pid)?.rax;
         refused |= result as i64 == -i64::from(abi::EACCES);
         if result != args[0] && !refused {
-            return Err(Refusal::lasting("cannot map the migration stub"));
+            return Err(MoverError::MapStub.into());
         }
     }
     Ok(!refused)

@@ -5,8 +5,10 @@ use std::net::TcpStream;
 
 use crate::cache::open_files;
 use crate::cache::protocol::OPEN_FILES;
+use crate::home::mover::error::MoverError;
 use crate::home::mover::stubs;
 use crate::image::areas::TASK_END;
+use crate::image::error::InvalidImage;
 use crate::image::fetch;
 use crate::image::push;
 use crate::image::ranges::{self, Range};
@@ -28,7 +30,7 @@ pub fn follow(pid: i32, conn: TcpStream) {
 fn try_follow(pid: i32, mut conn: TcpStream) -> io::Result<u64> {
     limit_silence(&conn)?;
     if !stubs::is_deputy(pid)? {
-        return Err(io::Error::other("it is at home"));
+        return Err(MoverError::AlreadyAtHome.into());
     }
     let wanted: Vec<Range> = read_frame(&mut conn, FRAME_LIMIT)?;
     if wanted.is_empty() {
@@ -39,10 +41,7 @@ fn try_follow(pid: i32, mut conn: TcpStream) -> io::Result<u64> {
         return Ok(open_files::serve(pid, &conn, route.compression())?);
     }
     if !are_pages(&wanted) {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "invalid list of memory ranges",
-        ));
+        return Err(InvalidImage::InvalidRanges.into());
     }
     push::push(pid, &wanted, &conn, false)?;
     Ok(ranges::total(&wanted))

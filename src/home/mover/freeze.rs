@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::net::UnixStream;
 
+use crate::home::mover::error::MoverError;
 use crate::home::mover::fits::Size;
 use crate::home::mover::job::outcome;
 use crate::home::mover::places::Places;
@@ -72,9 +73,7 @@ fn check_freezable(job: &OutJob) -> Result<(), Refusal> {
         return Err(Refusal::lasting(why));
     }
     if !locked::ranges(job.pid)?.is_empty() {
-        return Err(Refusal::lasting(
-            "it has locked memory, which must not be written to disk",
-        ));
+        return Err(MoverError::LockedMemory.into());
     }
     Ok(())
 }

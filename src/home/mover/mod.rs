@@ -6,6 +6,7 @@ pub mod back;
 pub(super) mod capture;
 pub mod closed;
 pub mod errands;
+mod error;
 mod fits;
 pub(super) mod follow;
 pub(super) mod freeze;

@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
+use crate::home::mover::error::MoverError;
 use crate::home::mover::process::{Process, Running, Stopped};
 use crate::home::mover::shared::{self, Views};
 use crate::home::mover::start::{self, Begins};
@@ -196,10 +197,7 @@ impl<'a> Departure<'a> {
             .map(|node| node.load)
         {
             Ok(Some((load, _))) if needed_mb > NEGLIGIBLE_MB.max(load.mem_free.into()) => {
-                Err(Refusal::lasting(format!(
-                    "its mapped files need {needed_mb} MB, but the target node has {} MB free",
-                    load.mem_free
-                )))
+                Err(MoverError::FilesTooLarge(needed_mb, load.mem_free).into())
             }
             _ => Ok(()),
         }
@@ -231,7 +229,7 @@ impl<'a> Departure<'a> {
             // It may have just mapped another file.
             self.leases.lease(pid, vmas, warden)?;
             match self.process.requires_other_cpu() {
-                true => Err(Refusal::passing("it called exec during the migration")),
+                true => Err(MoverError::Executed.into()),
                 false => Ok(()),
             }
         })?;
@@ -291,6 +289,6 @@ impl<'a> Departure<'a> {
 fn peer_address(conn: &TcpStream) -> Result<Ipv4Addr, Refusal> {
     match conn.peer_addr()? {
         SocketAddr::V4(there) => Ok(*there.ip()),
-        SocketAddr::V6(there) => Err(Refusal::lasting(format!("{there} is not an IPv4 address"))),
+        SocketAddr::V6(there) => Err(MoverError::NotIpv4(there).into()),
     }
 }

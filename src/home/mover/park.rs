@@ -12,6 +12,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
+use crate::home::mover::error::MoverError;
 use crate::home::mover::seize::{self, HeldThread};
 use crate::home::mover::stubs;
 use crate::image::calls::Calls;
@@ -126,7 +127,7 @@ pub fn take(pid: i32, fd: u64) -> io::Result<OwnedFd> {
 pub fn park(pid: i32, held: &mut [HeldThread], image: &File, why: Frozen) -> Result<(), Refusal> {
     let count = held.len() + 1;
     if count > MOST_FDS {
-        return Err(Refusal::lasting("it has too many threads to be frozen"));
+        return Err(MoverError::TooManyThreads.into());
     }
     // Two more for the way there.
     seize::free_descriptors(pid, count + 2)?;
@@ -156,7 +157,7 @@ pub fn park(pid: i32, held: &mut [HeldThread], image: &File, why: Frozen) -> Res
     for fd in got {
         first.call(abi::SYS_CLOSE, [fd, 0, 0, 0, 0, 0])?;
     }
-    Err(Refusal::lasting("it has too many open files to be frozen"))
+    Err(MoverError::TooManyFiles.into())
 }
 
 /// A connection with the process: our end, and the number of its own.

@@ -8,6 +8,7 @@
 use std::io;
 use std::time::Duration;
 
+use crate::home::mover::error::MoverError;
 use crate::home::mover::interrupted::armed::Timed;
 use crate::home::mover::interrupted::{times, transfers_back, waits};
 use crate::image::{Meta, Thread};
@@ -397,9 +398,7 @@ fn set_altstack(thread: &Thread, deputy: &mut Deputy) -> io::Result<()> {
 fn frame(thread: &Thread, regs: &[u64; 27], at: u64) -> io::Result<Vec<u8>> {
     let frame = stub::frame::build(regs, &thread.xsave, thread.mask, thread.altstack, at);
     if frame.len() as u64 > FRAME_SIZE {
-        return Err(io::Error::other(
-            "its CPU state is too large for the migration stub",
-        ));
+        return Err(MoverError::CpuStateTooLarge.into());
     }
     Ok(frame)
 }

@@ -9,10 +9,12 @@ use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
+use crate::home::mover::error::MoverError;
 use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::interrupted::{lasting, times, transfers, waits};
 use crate::home::mover::stop::{self, GoesOn};
 use crate::home::mover::stubs;
+use crate::image::error::InvalidImage;
 use crate::image::{Area, Thread, capture, check};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::fault;
@@ -201,8 +203,7 @@ pub fn write_stub(
     with: impl FnOnce(stub::Data) -> stub::Data,
 ) -> Result<(), Refusal> {
     let at = thread.stub;
-    let frame = way_back(thread, at)?
-        .ok_or_else(|| Refusal::lasting("its CPU state is too large for the migration stub"))?;
+    let frame = way_back(thread, at)?.ok_or(MoverError::CpuStateTooLarge)?;
     let data = stub::Data::new(thread.channel_fd)
         .rollback(at + FRAME)
         .follows(base);
@@ -225,9 +226,7 @@ pub fn free_descriptors(pid: i32, wanted: usize) -> Result<Vec<i32>, Refusal> {
     if free.len() == wanted {
         Ok(free)
     } else {
-        Err(Refusal::lasting(
-            "it has no free file descriptor for the connection to the remote node",
-        ))
+        Err(MoverError::NoFreeFd.into())
     }
 }
 
@@ -247,13 +246,9 @@ fn accept(entry: Entry) -> Result<Held, Refusal> {
     } = entry;
     let mut channels = BTreeMap::new();
     for _ in &threads {
-        let channel: OwnedFd = listener.accept(stop::WAIT).map_err(|error| {
-            Refusal::lasting(format!(
-                "it cannot connect to mos-mover (is it in another network namespace?): {error}"
-            ))
-        })?;
+        let channel: OwnedFd = listener.accept(stop::WAIT).map_err(MoverError::Connect)?;
         if peer_pid(&channel)? != pid {
-            return Err(Refusal::lasting("unexpected connection to mos-mover"));
+            return Err(MoverError::UnexpectedConnection.into());
         }
         let mut stream = UnixStream::from(channel);
         let mut tid = [0; 4];
@@ -264,7 +259,7 @@ fn accept(entry: Entry) -> Result<Held, Refusal> {
     for thread in threads {
         let channel = channels
             .remove(&thread.tid)
-            .ok_or_else(|| Refusal::lasting("a thread did not connect to mos-mover"))?;
+            .ok_or(MoverError::ThreadNotConnected)?;
         held.push(HeldThread {
             deputy: Deputy::new(channel, thread.stub, thread.channel_fd),
             thread,
@@ -285,5 +280,5 @@ pub use super::stubs::{AWAY, deputy, in_stub, is_deputy, mark_ours, place, servi
 /// Checks that `regs` is a complete `user_regs_struct`.
 pub fn words(regs: &[u64]) -> io::Result<[u64; 27]> {
     regs.try_into()
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "incomplete registers"))
+        .map_err(|_| InvalidImage::IncompleteRegisters.into())
 }

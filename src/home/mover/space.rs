@@ -4,6 +4,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use crate::image::error::ImageError;
 use crate::image::ranges;
 use crate::sys::pagemap::{Pagemap, Want};
 use crate::sys::{room, unix};
@@ -86,10 +87,7 @@ impl Space {
                 Instant::now() + patience
             });
             if until <= Instant::now() {
-                return Err(io::Error::new(
-                    io::ErrorKind::OutOfMemory,
-                    "not enough memory on its home node",
-                ));
+                return Err(ImageError::HomeOutOfMemory.into());
             }
             std::thread::sleep(AGAIN);
         }

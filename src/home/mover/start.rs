@@ -7,7 +7,9 @@ use std::io::Write;
 use std::os::unix::net::UnixStream;
 
 use crate::home::interruptible;
+use crate::home::mover::error::MoverError;
 use crate::home::mover::{FromMover, OutJob};
+use crate::image::error::ImageError;
 use crate::image::{areas, check, vdso};
 use crate::migrate::tracee;
 use crate::sys::launch::NOT_STARTED;
@@ -43,10 +45,10 @@ pub fn wait_for_program(job: &OutJob, warden: &mut UnixStream) -> Result<Begins,
             Status::Event(EVENT_STOP, _) if executed => return Ok(Begins { errors }),
             _ if job.executes && !executed && interruptible::resume_execve(pid, status) => {}
             Status::Event(EVENT_STOP, _) | Status::SyscallStop if job.executes => {
-                return Err(Refusal::lasting("it did not execute a program"));
+                return Err(MoverError::NoProgram.into());
             }
             Status::Exited(_) | Status::Signaled(..) => {
-                return Err(Refusal::lasting("it has exited"));
+                return Err(MoverError::Exited.into());
             }
             Status::GroupStop(_) => tracee::listen(pid)?,
             status => {
@@ -121,8 +123,7 @@ fn end(pid: i32) {
 /// Has a program that is stopped before its first instruction end as if mosrun had not found it.
 fn exit(pid: i32) -> Result<(), Refusal> {
     let regs = tracee::regs(pid)?;
-    let gadget = vdso::find_syscall(pid, &areas::areas(pid)?)
-        .ok_or_else(|| Refusal::lasting("it has no vDSO"))?;
+    let gadget = vdso::find_syscall(pid, &areas::areas(pid)?).ok_or(ImageError::NoVdso)?;
     let args = [NOT_STARTED as u64, 0, 0, 0, 0, 0];
     tracee::set_regs(pid, &regs.with_call(gadget, abi::SYS_EXIT_GROUP, args))?;
     Ok(tracee::detach(pid)?)

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use crate::home::interruptible;
+use crate::home::mover::error::MoverError;
 use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::interrupted::{times, transfers_back};
 use crate::home::mover::{FromMover, holds, looks, stubs};
@@ -93,7 +94,7 @@ pub fn stop(
         }
     };
     if tids.is_empty() {
-        return Err(Refusal::lasting("it has exited"));
+        return Err(MoverError::Exited.into());
     }
     transfers_back::check(pid, tids, &areas)?;
     holds::check(tids)?;
@@ -104,7 +105,7 @@ pub fn stop(
 /// first of a process, which stands for it, comes last.
 fn seize_all(tids: &[i32], seized: &mut Vec<i32>) -> Result<(), Refusal> {
     if tids.first().is_some_and(|tid| tracked::dumps_core(*tid)) {
-        return Err(Refusal::lasting("it has exited"));
+        return Err(MoverError::Exited.into());
     }
     for tid in tids.iter().rev() {
         match seize(*tid) {
@@ -210,11 +211,11 @@ fn to_next_call(pid: i32, tid: i32, deadline: Instant) -> Result<bool, Refusal> 
 }
 
 fn busy() -> Refusal {
-    Refusal::passing("it is busy in the kernel and cannot be stopped now")
+    MoverError::InKernel.into()
 }
 
 fn halted() -> Refusal {
-    Refusal::lasting("it is stopped")
+    MoverError::Stopped.into()
 }
 
 /// Lets threads run on a little that cannot go on elsewhere from where they are: in the vDSO, or about to use a number that they will not

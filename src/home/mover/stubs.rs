@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use crate::config::{Paths, links};
+use crate::home::mover::error::MoverError;
 use crate::image::{Area, Kind, areas};
 use crate::sys::{abi, mem, procfs, stub, tracked};
 use crate::wire::channel::{BIG, CODE, DATA, PLACES, ROOM, STAGE_SIZE, STUB_SIZE, THREADS};
@@ -79,9 +80,7 @@ pub fn place(pid: i32, areas: &[Area]) -> Result<(u64, bool), Refusal> {
         .into_iter()
         .find(|start| free(*start))
         .map(|start| (start, true))
-        .ok_or_else(|| {
-            Refusal::lasting("its address space has no free range for the migration stub")
-        })
+        .ok_or_else(|| MoverError::NoSpaceForStub.into())
 }
 
 /// The base of the stub that is in this area.
@@ -132,9 +131,7 @@ pub fn mark_ours(base: u64, areas: &mut [Area]) -> Result<(), Refusal> {
         let others = base + THREADS <= area.start && area.end <= base + BIG;
         let part = divided && (is_code(area) || is_own(area, abi::PROT_READ | abi::PROT_WRITE));
         if !(is_like_stub(area) || part) || !(first || others) {
-            return Err(Refusal::lasting(
-                "it has memory in the address range reserved for migration stubs",
-            ));
+            return Err(MoverError::StubRangeInUse.into());
         }
         area.kind = Kind::Stub;
     }

@@ -9,6 +9,7 @@ use std::os::unix::net::UnixStream;
 use crate::home::mover::arrival::{Arrival, Vdso};
 use crate::home::mover::freeze::drop_memory;
 use crate::home::mover::park::{self, Parked};
+use crate::image::error::InvalidImage;
 use crate::image::{Meta, store};
 use crate::migrate::deputy::{Deputy, StubFrame};
 use crate::migrate::fault;
@@ -103,10 +104,7 @@ fn has_left(end: OwnedFd) -> io::Result<()> {
 fn deputies(pid: i32, parked: &Parked, meta: &Meta) -> io::Result<Vec<Deputy>> {
     let ends = &parked.fds[1..];
     if ends.len() != meta.program.threads.len() || meta.program.threads.is_empty() {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the image does not match the threads of the process",
-        ));
+        return Err(InvalidImage::ThreadMismatch.into());
     }
     let mut deputies = Vec::with_capacity(ends.len());
     for (thread, end) in meta.program.threads.iter().zip(ends) {

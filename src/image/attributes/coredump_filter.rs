@@ -3,6 +3,7 @@
 use std::{fs, io};
 
 use super::words::{COREDUMP_FILTER, Words};
+use crate::image::error::ImageError;
 use crate::sys::procfs;
 
 /// Adds the filter of `pid` to `words`.
@@ -16,9 +17,7 @@ pub(crate) fn restore(pid: i32, words: &Words) -> io::Result<()> {
     if let Some((_, saved)) = words.iter().find(|(id, _)| *id == COREDUMP_FILTER)
         && read(pid)?.is_some_and(|current| current != *saved)
     {
-        fs::write(path(pid), format!("{saved:#x}")).map_err(|error| {
-            io::Error::other(format!("cannot restore the core dump filter: {error}"))
-        })?;
+        fs::write(path(pid), format!("{saved:#x}")).map_err(ImageError::CoredumpFilter)?;
     }
     Ok(())
 }

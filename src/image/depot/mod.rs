@@ -16,6 +16,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 
 use crate::image::Area;
+use crate::image::error::InvalidImage;
 use crate::image::pages::BATCH_BYTES;
 use crate::image::ranges::Range;
 use crate::sys::pagemap::PAGE;
@@ -219,7 +220,7 @@ impl Table {
 }
 
 fn bad() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "invalid page data")
+    InvalidImage::InvalidPages.into()
 }
 
 #[cfg(test)]

@@ -5,10 +5,11 @@ use std::os::fd::BorrowedFd;
 
 use super::{Store, can_share};
 use crate::image::backing::AtHand;
+use crate::image::error::InvalidImage;
 use crate::image::gadget::{Chore, run_list};
 use crate::image::layout::{self, Plot};
 use crate::image::ranges::{self, Range};
-use crate::image::restore::{GuestBuilder, invalid};
+use crate::image::restore::GuestBuilder;
 use crate::image::{Meta, own};
 use crate::sys::abi::{self, PAGE};
 use crate::sys::mem::Advice;
@@ -106,7 +107,7 @@ impl GuestBuilder {
             let inheritance = self.inheritance.as_ref();
             let Inheritance { store, .. } = inheritance
                 .filter(|it| it.is_first_round || !is_anonymous)
-                .ok_or_else(|| invalid("memory contents are missing"))?;
+                .ok_or(InvalidImage::MissingPages)?;
             let mut data = vec![0; COPY_BYTES.min(end - first) as usize];
             for (address, page) in own::addresses((first, end)).zip(data.chunks_mut(PAGE as usize))
             {

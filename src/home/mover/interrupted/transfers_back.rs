@@ -3,6 +3,7 @@
 
 use std::io;
 
+use crate::home::mover::error::MoverError;
 use crate::home::mover::interrupted::transfers;
 use crate::home::mover::stubs;
 use crate::image::{Area, Thread};
@@ -114,9 +115,7 @@ pub fn apart<T: Send>(pid: i32, work: impl FnOnce() -> T + Send) -> io::Result<T
     let tracer = |tid: &i32| procfs::status(*tid).map_or(0, |status| status.tracer);
     std::thread::scope(|scope| {
         let worker = scope.spawn(|| (process::gettid(), work()));
-        let (id, done) = worker
-            .join()
-            .map_err(|_| io::Error::other("resuming failed"))?;
+        let (id, done) = worker.join().map_err(|_| MoverError::Resume)?;
         // The kernel says that a thread has ended before it has let go of what that traces.
         let tids = procfs::threads(pid).unwrap_or_default();
         while tids.iter().any(|tid| tracer(tid) == id) {
@@ -181,9 +180,7 @@ pub fn check(pid: i32, tids: &[i32], areas: &[Area]) -> Result<(), Refusal> {
             continue;
         }
         if is_to_return(pid, &rest, tids, areas)? {
-            return Err(Refusal::lasting(
-                "it is in a signal handler that interrupted a syscall begun on a remote node",
-            ));
+            return Err(MoverError::InRemoteSyscall.into());
         }
         close(pid, base)?;
     }
