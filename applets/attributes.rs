@@ -15,6 +15,6 @@ pub fn run(args: &[OsString]) -> i32 {
     if let Err(status) = parse(command(), args) {
         return status;
     }
-    print!("{}", crate::image::attributes::print());
+    print!("{}", crate::image::format::attributes::print());
     0
 }

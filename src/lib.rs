@@ -22,6 +22,16 @@
 //! - `node`: mosd.
 //! - `applets`: the commands, behind [`main`].
 
+/// Keeps the public path of each module that has moved to a directory below the calling one.
+macro_rules! moved_modules {
+    ($($old:ident => $($new:ident)::+,)*) => {$(
+        pub mod $old {
+            #[allow(unused_imports, reason = "some hold only methods")]
+            pub use super::$($new)::+::*;
+        }
+    )*};
+}
+
 #[path = "../applets/mod.rs"]
 mod applets;
 pub mod balance;

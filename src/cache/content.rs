@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::image::pages::ZEROS;
+use crate::image::format::pages::ZEROS;
 use crate::sys::backing::Backing;
 use crate::sys::mem::{word32, word64};
 use crate::sys::pagemap::PAGE;

@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
 use crate::cache::content::loadable_len;
-use crate::image::shelved::LEAST;
+use crate::image::transfer::cached_files::LEAST;
 use crate::sys::openers::own_path;
 use crate::sys::{filesystems, unseen};
 

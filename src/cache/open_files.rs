@@ -11,8 +11,9 @@ use crate::cache::content::Kind;
 use crate::cache::protocol::OpenFile;
 use crate::cache::provider::Provider;
 use crate::cache::stream::Squeeze;
-use crate::image::shelved::{self, Candidate};
-use crate::image::{FileArea, copies};
+use crate::image::FileArea;
+use crate::image::capture::copies;
+use crate::image::transfer::cached_files::{self, Candidate};
 use crate::sys::{openers, procfs, socket, unseen};
 use crate::wire::frame::{LIMIT, read_frame};
 
@@ -52,8 +53,8 @@ fn open(pid: i32, wanted: OpenFile) -> Option<(Candidate, Kind, File)> {
     let mut start = [0; 32];
     opened.read_exact_at(&mut start, 0).ok()?;
     let is_program = wanted.may_be_program
-        && (shelved::is_built(&start) || copies::is_runtime_data(&path))
-        && shelved::is_past(&file, shelved::now());
+        && (cached_files::is_built(&start) || copies::is_runtime_data(&path))
+        && cached_files::is_past(&file, cached_files::now());
     let kind = match is_program {
         true => Kind::Program,
         false => wanted.may_be_data.then_some(Kind::Data)?,

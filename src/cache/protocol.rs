@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cache::content::Content;
 use crate::image::FileArea;
-use crate::image::ranges::Range;
+use crate::image::format::ranges::Range;
 use crate::wire::control::HomeFile;
 use crate::wire::extension::{Features, Message};
 

@@ -12,7 +12,8 @@ use crate::cache::service::{Reply, Request, Service};
 use crate::cache::stream::{self, Header, Squeeze};
 use crate::cache::{Error, KEEPALIVE};
 use crate::config::links;
-use crate::image::{FileArea, shelved};
+use crate::image::FileArea;
+use crate::image::transfer::cached_files;
 use crate::sys::openers::own_path;
 use crate::sys::pagemap::PAGE;
 use crate::wire::control::HomeFile;
@@ -41,8 +42,8 @@ impl<'a> Provider<'a> {
 
     /// Adds a file of this node, unless it has changed or is not worth caching. A data file must
     /// have no writer for as long as the receiver uses it.
-    pub(crate) fn add_file(&mut self, mapped: shelved::Candidate, kind: Kind, opened: File) {
-        let shelved::Candidate { area, file, end } = mapped;
+    pub(crate) fn add_file(&mut self, mapped: cached_files::Candidate, kind: Kind, opened: File) {
+        let cached_files::Candidate { area, file, end } = mapped;
         let end = end
             .min(file.size)
             .max(content::loadable_len(&opened).unwrap_or(0));
@@ -58,7 +59,7 @@ impl<'a> Provider<'a> {
         }
         let is_unchanged = || {
             let path = own_path(&opened);
-            let key = |it| shelved::cache_key(&path.to_string_lossy(), &it, file.home);
+            let key = |it| cached_files::cache_key(&path.to_string_lossy(), &it, file.home);
             opened.metadata().is_ok_and(|it| key(it) == file)
         };
         if is_unchanged()

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cache::Error;
 use crate::cache::content::{CHUNK, is_zero};
-pub(crate) use crate::image::squeeze::Squeeze;
+pub(crate) use crate::image::transfer::compression::Squeeze;
 use crate::wire::frame::{read_frame, write_frame};
 
 const FASTEST_LEVEL: u8 = 1;

@@ -2,9 +2,11 @@
 
 use std::io;
 
-use crate::home::mover::closed::protect;
-use crate::image::vdso::{self, clock::Detour};
-use crate::image::{Meta, areas};
+use crate::home::mover::capture::unprotect::protect;
+use crate::image::Meta;
+use crate::image::format::areas;
+use crate::image::format::vdso;
+use crate::image::format::vdso::clock::Detour;
 use crate::migrate::deputy::Deputy;
 use crate::sys::cpu_clock::Elsewhere;
 use crate::sys::{abi, mem};

@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
 use crate::home::checkpoint::{restore, take};
-use crate::home::mover::{FromMover, Job, back, follow, freeze, out, thaw};
+use crate::home::mover::{FromMover, Job, depart, freeze, post_copy, return_home, thaw};
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 use crate::wire::frame::write_frame;
@@ -20,17 +20,17 @@ pub fn run(
     let mut rest = None;
     let outcome = match job {
         Job::Out(job) => {
-            let (outcome, late) = out::out(&job, &mut warden, &mut client);
+            let (outcome, late) = depart::out(&job, &mut warden, &mut client);
             rest = late.map(|late| (late, job.pid));
             outcome
         }
         Job::Back { pid, .. } => match connection {
-            Some(conn) => back::back(pid, conn, &mut warden, &mut client),
+            Some(conn) => return_home::back(pid, conn, &mut warden, &mut client),
             None => Outcome::Stayed(Refusal::lasting("no connection to the other node")),
         },
         Job::Follow { pid } => {
             if let Some(conn) = connection {
-                follow::follow(pid, conn);
+                post_copy::follow(pid, conn);
             }
             return 0;
         }

@@ -1,71 +1,62 @@
-//! A stopped process as data: what capture makes, what restore builds, what a migration sends and a checkpoint writes.
+//! A process as data, and the parts from which migration, freezing and checkpoints are built.
+//!
+//! | directory | job |
+//! |---|---|
+//! | `format` | defines what an image holds |
+//! | `capture` | reads a stopped process, and decides whether it can migrate |
+//! | `transfer` | sends the pages that a receiver lacks |
+//! | `restore` | builds a process from an image |
+//! | `store` | keeps an image in a file |
+//!
+//! Each imports only those above it.
 
-// Format: what an image holds, and how that is read from a process.
-pub mod alarms;
-pub mod areas;
-pub mod attributes;
-pub mod calls;
 pub mod capture;
-pub mod check;
-pub mod clocks;
-pub mod commons;
-pub(crate) mod copies;
-pub(crate) mod error;
-pub(crate) mod forwarded;
-pub mod frames;
-pub mod marks;
-mod meta;
-pub mod pending;
-mod program;
-pub mod ranges;
-pub mod standing;
-pub mod vdso;
-pub mod way_back;
-
-// Transport: contents of memory on their way to a node or a file.
-mod ahead;
-pub mod copier;
-pub mod depot;
-pub mod digest;
-pub mod eager;
-mod executable;
-pub mod fetch;
-pub(crate) mod inherited;
-mod late;
-pub mod own;
-mod pace;
-pub mod pages;
-pub mod pull;
-pub mod push;
-mod send;
-pub mod shelved;
-pub(crate) mod squeeze;
-pub mod store;
-
-// Building: a process is made from an image.
-pub mod backing;
-mod contents;
-mod finish;
-pub mod gadget;
-mod gate;
-mod kept;
-pub mod layout;
-mod owners;
-pub mod relayout;
-pub mod replace;
+pub(crate) mod format;
 pub mod restore;
-pub mod sandbox;
-pub mod seed;
-pub mod successor;
-mod track;
+pub mod store;
+pub(crate) mod transfer;
 
-pub use areas::{Area, FileArea, Kind};
-pub use meta::{HomeId, Logbook, Meta, OwnFile, Seat};
-pub use program::{MAX_THREADS, MmLayout, Moment, Program, Thread};
+pub use format::areas::{Area, FileArea, Kind};
+pub use format::meta::{HomeId, Logbook, Meta, OwnFile, Seat};
+pub use format::program::{MAX_THREADS, MmLayout, Moment, Program, Thread};
 
 // Paths of earlier releases.
-mod compat;
 #[doc(hidden)]
-pub use self::compat::{template, young};
+pub use self::restore::compat::{template, young};
 #[doc(hidden)]
 pub use crate::syscall::Resume;
+
+moved_modules! {
+    alarms => format::alarms,
+    areas => format::areas,
+    attributes => format::attributes,
+    backing => restore::backing,
+    calls => format::calls,
+    check => capture::check,
+    clocks => format::clocks,
+    commons => format::shared_anonymous,
+    copier => transfer::copier,
+    depot => store::page_file,
+    digest => format::digest,
+    eager => transfer::eager,
+    fetch => transfer::demand_paging,
+    frames => format::signal_frames,
+    gadget => format::gadget,
+    layout => transfer::layout,
+    marks => format::vma_flags,
+    own => transfer::deputy_pages,
+    pages => format::pages,
+    pending => format::pending_signals,
+    pull => transfer::pull,
+    push => transfer::push,
+    ranges => format::ranges,
+    relayout => restore::relayout,
+    replace => restore::replace,
+    sandbox => restore::sandbox,
+    seed => restore::seed,
+    shelved => transfer::cached_files,
+    standing => format::home_attributes,
+    successor => restore::successor,
+    vdso => format::vdso,
+    way_back => format::rollback,
+}

@@ -4,7 +4,7 @@ use std::io;
 use std::net::TcpStream;
 
 use crate::image::Meta;
-use crate::image::shelved::Candidate;
+use crate::image::transfer::cached_files::Candidate;
 use crate::migrate::error::ProtocolError;
 use crate::migrate::outgoing::Stage;
 use crate::migrate::rounds::MOST_STAGES;

@@ -1,4 +1,4 @@
-//! The extension of the migration protocol for [inherited memory](crate::image::inherited).
+//! The extension of the migration protocol for [inherited memory](crate::image::transfer::inherited).
 //!
 //! ```text
 //! source                       target
@@ -24,9 +24,9 @@ use miniz_oxide::inflate::decompress_to_vec_with_limit;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Optimization;
-use crate::image::copier::Copier;
-use crate::image::digest::{Digest, Key};
-use crate::image::inherited::{Digests, Inherited};
+use crate::image::format::digest::{Digest, Key};
+use crate::image::transfer::copier::Copier;
+use crate::image::transfer::inherited::{Digests, Inherited};
 use crate::migrate::error::ProtocolError;
 use crate::migrate::outgoing::Stage;
 use crate::migrate::route::Route;

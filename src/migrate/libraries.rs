@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::cache::content::Kind;
 use crate::cache::provider::Provider;
-use crate::image::copier::Copier;
-use crate::image::shelved::{self, Candidate, Has};
+use crate::image::transfer::cached_files::{self, Candidate, Has};
+use crate::image::transfer::copier::Copier;
 use crate::image::{Area, FileArea};
 use crate::migrate::fault;
 use crate::migrate::outgoing::Stage;
@@ -70,8 +70,8 @@ impl MappedFiles {
         is_leased: impl Fn(&FileArea) -> bool,
     ) -> MappedFiles {
         MappedFiles {
-            programs: shelved::programs(pid, areas, home),
-            data: shelved::data(areas, home, is_leased),
+            programs: cached_files::programs(pid, areas, home),
+            data: cached_files::data(areas, home, is_leased),
             copies: Vec::new(),
         }
     }
@@ -79,7 +79,7 @@ impl MappedFiles {
     /// `areas` name the files at home, and `copies` gives the inode of each file's copy.
     pub(crate) fn of_guest(areas: &[Area], copies: Vec<(FileArea, u64)>) -> MappedFiles {
         let with_end =
-            |(file, inode)| shelved::mapped_to(&file, areas).map(|end| (file, inode, end));
+            |(file, inode)| cached_files::mapped_to(&file, areas).map(|end| (file, inode, end));
         MappedFiles {
             copies: copies.into_iter().filter_map(with_end).collect(),
             ..MappedFiles::default()
@@ -91,7 +91,7 @@ impl MappedFiles {
         if self.programs.is_empty() && self.data.is_empty() && self.copies.is_empty() {
             return Ok(0);
         }
-        let named = Vec::from_iter(self.programs.iter().take(shelved::MANY).cloned());
+        let named = Vec::from_iter(self.programs.iter().take(cached_files::MANY).cloned());
         write_frame(conn, &Stage::Files(named.clone()))?;
         let (mut answers, memory) = match Incoming::decode(&read_payload(conn, LIMIT)?)? {
             Incoming::Base(answers) => return copier.on_cached(conn, named, answers),
@@ -106,7 +106,7 @@ impl MappedFiles {
                 cached.push(file);
             } else if answer == Has::Wants
                 && file.end < memory
-                && let Some(opened) = shelved::open(&file.area)
+                && let Some(opened) = cached_files::open(&file.area)
             {
                 provider.add_file(file, kind, opened);
             }

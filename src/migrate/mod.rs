@@ -25,24 +25,18 @@ use std::time::Duration;
 
 use crate::sys::timeout::scaled;
 
-pub mod answers;
 pub mod deputy;
 pub(crate) mod error;
 pub mod fault;
-mod hand_over;
 pub(crate) mod incoming;
 pub(crate) mod inherited;
-pub mod ipc;
 pub(crate) mod libraries;
-pub mod mirror;
 pub mod outgoing;
 pub(crate) mod pool_snapshot;
 pub mod rounds;
 pub(crate) mod route;
-pub mod sockets;
 pub mod source;
 pub mod target;
-pub mod ticket;
 pub mod tracee;
 
 /// How long either end of a move may be silent, or not read, before the move is given up. Between two words nothing is to be
@@ -77,3 +71,11 @@ pub(crate) fn log_host_error(who: &str, error: &io::Error) {
 // Paths of earlier releases.
 #[doc(hidden)]
 pub use self::outgoing as live;
+
+moved_modules! {
+    answers => deputy::answers,
+    ipc => deputy::ipc,
+    mirror => deputy::mirror,
+    sockets => deputy::sockets,
+    ticket => deputy::ticket,
+}

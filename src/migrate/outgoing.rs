@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::image::copier::{Copier, Files, is_anonymous};
-use crate::image::fetch::Parts;
-use crate::image::marks::Mark;
-use crate::image::ranges::{self, Range};
-use crate::image::shelved::Candidate;
-use crate::image::{Area, Meta, eager, layout};
+use crate::image::format::ranges::{self, Range};
+use crate::image::format::vma_flags::Mark;
+use crate::image::transfer::cached_files::Candidate;
+use crate::image::transfer::copier::{Copier, Files, is_anonymous};
+use crate::image::transfer::demand_paging::Parts;
+use crate::image::transfer::{eager, layout};
+use crate::image::{Area, Meta};
 use crate::migrate::error::ProtocolError;
 use crate::migrate::inherited::{self, Offered};
 use crate::migrate::rounds::{LITTLE, Next, Rounds, WORTHWHILE};
@@ -80,7 +81,7 @@ pub enum Stage {
     Last(Box<Meta>),
     /// A part of what the process has of messages (`mail::carried`), before the last stage.
     Mail(#[serde(with = "crate::wire::bytes")] Vec<u8>),
-    /// Before all others, from home: files that the receiver may have ([`shelved`](crate::image::shelved)).
+    /// Before all others, from home: files that the receiver may have ([`shelved`](crate::image::transfer::cached_files)).
     Files(Vec<Candidate>),
 }
 
@@ -277,7 +278,7 @@ impl Outgoing {
     }
 
     /// Sends memory while its process runs on, until it is better stopped; none if what is written is not known. `sketch` gives its image
-    /// as it is now; `widen` has it stand still for a moment, and [watches](crate::image::copier::watched::widen) its new areas.
+    /// as it is now; `widen` has it stand still for a moment, and [watches](crate::image::transfer::copier::watched::widen) its new areas.
     pub fn rounds(
         &mut self,
         conn: &mut TcpStream,

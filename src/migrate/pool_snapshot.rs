@@ -10,8 +10,8 @@ use std::time::Instant;
 
 use crate::cache::snapshot::{self, Snapshot};
 use crate::config::links;
-use crate::image::copier::Copier;
-use crate::image::inherited::{Inherited, Summary};
+use crate::image::transfer::copier::Copier;
+use crate::image::transfer::inherited::{Inherited, Summary};
 use crate::migrate::inherited::ToSource;
 use crate::migrate::libraries;
 use crate::migrate::route::Route;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::image::squeeze::Squeeze;
+use crate::image::transfer::compression::Squeeze;
 
 /// Connecting takes at least one round trip, and on a LAN far less than this.
 const SLOW_CONNECT: Duration = Duration::from_millis(20);

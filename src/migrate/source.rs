@@ -1,12 +1,12 @@
 //! The sending end, from the offer to the switch of the channel; the same for a mover at home and for a host.
 
-use crate::image::push;
-use crate::image::ranges::{self, Range};
+use crate::image::format::ranges::{self, Range};
+use crate::image::transfer::push;
+use crate::migrate::deputy::hand_over::Handed;
+use crate::migrate::deputy::ticket::Ticket;
 use crate::migrate::deputy::{Deputy, Spare};
 use crate::migrate::error::ProtocolError;
 use crate::migrate::fault;
-use crate::migrate::hand_over::Handed;
-use crate::migrate::ticket::Ticket;
 use crate::sys::poll::Interest;
 use crate::wire::channel::Token;
 use crate::wire::control::Figures;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::image::Thread;
+use crate::migrate::deputy::ticket::Ticket;
 use crate::migrate::deputy::{Deputy, Meanwhile, Spare};
 use crate::migrate::error::ProtocolError;
 use crate::migrate::source::{FRAME_LIMIT, Toll};
-use crate::migrate::ticket::Ticket;
 use crate::migrate::{SILENCE, fault};
 use crate::sys::poll::Interest;
 use crate::sys::process::random;

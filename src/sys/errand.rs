@@ -80,7 +80,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
-    use crate::image::{areas, frames};
+    use crate::image::format::{areas, signal_frames};
     use crate::sys::process::kill;
     use crate::sys::ptrace::{Now, Running, wait_for};
     use crate::sys::regs::NO_CALL;
@@ -200,7 +200,7 @@ mod tests {
             let task = Running::seize(pid, 0).unwrap().stop_past_signals();
             let task = task.unwrap().unwrap();
             let areas = areas::areas(pid).unwrap();
-            strayed += frames::lead_back(pid, task.regs().unwrap().rsp, &areas, at).unwrap();
+            strayed += signal_frames::lead_back(pid, task.regs().unwrap().rsp, &areas, at).unwrap();
             mem::write_all(pid, at, &vec![0xcc; len()]).unwrap();
             task.detach(0).unwrap();
             mem::write_all(pid, end + 72, &[1]).unwrap();

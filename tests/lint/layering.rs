@@ -232,6 +232,17 @@ fn subsystems_have_no_import_cycles() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// Each file counts as a part too, so a shared directory cannot import an operation.
+#[test]
+fn the_parts_of_the_migration_engine_have_no_import_cycles() {
+    let modules = imports::of_library();
+    for parent in ["image::", "home::mover::"] {
+        let part = |module: &str| Some(module.strip_prefix(parent)?.split("::").next()?.to_owned());
+        let wrong = cycles(&modules, part);
+        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    }
+}
+
 #[test]
 fn subsystems_do_not_name_the_whole_state() {
     let mut wrong = Vec::new();

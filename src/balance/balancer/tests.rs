@@ -222,11 +222,11 @@ fn questions_and_moves_are_limited_and_forgotten() {
     assert_eq!(balancer.expected(&place(A, 40.0)).running, 39.0);
     balancer.stayed(0, Retry::AfterChange, 0);
     balancer.stayed(1, Retry::Soon, 0);
-    assert!(!balancer.may_move(&many[1]));
+    assert!(!balancer.may_move(&many[1], &place(A, 40.0)));
     balancer.expire(SHORT_REST);
-    assert!(!balancer.may_move(&many[0]) && balancer.may_move(&many[1]));
+    assert!(!balancer.may_move(&many[0], &place(A, 40.0)) && balancer.may_move(&many[1]));
     balancer.expire(REST);
-    assert!(balancer.may_move(&many[0]));
+    assert!(balancer.may_move(&many[0], &place(A, 40.0)));
 }
 
 #[test]

@@ -10,9 +10,11 @@ use std::io;
 
 use crate::guest::host::Syscall;
 use crate::guest::task::{Action, Current, Task, padded};
-use crate::image::attributes::words;
-use crate::image::calls::{self, Calls, Question};
-use crate::image::{Area, Kind, areas, layout, restore};
+use crate::image::format::areas;
+use crate::image::format::attributes::words;
+use crate::image::format::calls::{self, Calls, Question};
+use crate::image::transfer::layout;
+use crate::image::{Area, Kind, restore};
 use crate::sys::limits::{self, RLIMIT_AS, RLIMIT_DATA, RLIMIT_STACK};
 use crate::sys::scheduling::Scheduling;
 use crate::sys::{abi, mem, turn};

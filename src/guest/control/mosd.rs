@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::guest::control::Control;
 use crate::guest::host::lock;
-use crate::image::shelved;
+use crate::image::transfer::cached_files;
 use crate::migrate::deputy::Meanwhile;
 use crate::migrate::target::{CHANNEL_WAIT, Reception};
 use crate::sys::backing::Backing;
@@ -123,7 +123,7 @@ impl Reception for Arc<Mutex<Control>> {
     }
 }
 
-impl shelved::Shelf for &Mutex<Control> {
+impl cached_files::Shelf for &Mutex<Control> {
     fn find(&mut self, file: &HomeFile) -> (Option<File>, bool) {
         let mut control = lock(self);
         (control.contents(file), control.is_popular(file))

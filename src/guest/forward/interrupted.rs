@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{send, wait_for_socket};
 use crate::guest::host::Syscall;
 use crate::guest::task::{Action, Current, Forwarded, Medium, Progress};
-use crate::migrate::sockets;
+use crate::migrate::deputy::sockets;
 use crate::sys::abi::{self, EINTR, ERESTARTNOHAND};
 use crate::sys::ids::Fd;
 use crate::syscall::interrupted::codes::{unheard_code, waiting_code};

@@ -23,7 +23,7 @@ use crate::guest::fs::proc_files::ProcFiles;
 use crate::guest::host::Syscall;
 use crate::guest::mm::{CachedStat, FileMaps, mapped_fd};
 use crate::guest::task::{Action, Current, Descriptor, Forwarded, Server, Task, padded};
-use crate::image::calls::Calls;
+use crate::image::format::calls::Calls;
 use crate::sys::abi;
 use crate::sys::filesystems::{Filesystem, PROCFS, STATFS_LEN};
 use crate::sys::ids::Fd;

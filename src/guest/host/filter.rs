@@ -6,7 +6,9 @@ use std::sync::OnceLock;
 
 use crate::guest::host::Syscall;
 use crate::guest::host::traced::{self, PARK};
-use crate::image::{Meta, copies, ranges};
+use crate::image::Meta;
+use crate::image::capture::copies;
+use crate::image::format::ranges;
 use crate::sys::ptrace::SeccompStop;
 use crate::sys::seccomp::{self, Arg, CALLER_HIGH, CALLER_LOW, HIGH, Rule, Verdict};
 use crate::sys::{abi, bypass};
@@ -210,7 +212,9 @@ fn local_rules(meta: &Meta, clock: Option<u64>) -> Vec<Rule> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image::{Area, forwarded, gadget};
+    use crate::image::Area;
+    use crate::image::capture::forwarded;
+    use crate::image::format::gadget;
     use crate::wire::channel::STUB_SIZE;
 
     #[test]

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use crate::guest::host::inbox::Inbox;
 use crate::guest::host::{Syscall, ignore_esrch, lock, traced};
-use crate::image::sandbox::Numbers;
+use crate::image::restore::sandbox::Numbers;
 use crate::sys::abi::ENOSYS;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::inject::{Injector, Notified};

@@ -13,10 +13,12 @@ use crate::guest::lifecycle::start::{StartAt, StartFrom, start_threads};
 use crate::guest::mm::{Memory, Paging};
 use crate::guest::task::{Task, Thread};
 use crate::guest::{Guest, rollback};
-use crate::image::backing::AtHand;
-use crate::image::inherited::Store;
+use crate::image::restore::backing::AtHand;
+use crate::image::restore::seed;
 use crate::image::restore::{Built, GuestBuilder};
-use crate::image::{FileArea, HomeId, Meta, Moment, layout, seed, shelved};
+use crate::image::transfer::inherited::Store;
+use crate::image::transfer::{cached_files, layout};
+use crate::image::{FileArea, HomeId, Meta, Moment};
 use crate::migrate::error::ProtocolError;
 use crate::migrate::incoming::{Incoming, Part};
 use crate::migrate::{fault, libraries, limit_silence, target};
@@ -83,7 +85,7 @@ fn receive_image(
                 };
                 *cached_files = match libraries::is_announced(offer) {
                     true => cache.obtain(conn, asked)?,
-                    false => shelved::take(conn, (asked, home), &mut &*control)?,
+                    false => cached_files::take(conn, (asked, home), &mut &*control)?,
                 };
             }
             Part::Files(_) => return Err(ProtocolError::UnexpectedPart.into()),

@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 
 use crate::config::Paths;
 use crate::guest::lifecycle::arrive::{Arrival, Forked, refuse};
-use crate::image::inherited::{Fingerprint, Store, Summary};
+use crate::image::transfer::inherited::{Fingerprint, Store, Summary};
 use crate::migrate::fault;
 use crate::migrate::inherited::{self, ToSource};
 use crate::migrate::pool_snapshot;

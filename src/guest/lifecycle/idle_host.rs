@@ -18,12 +18,12 @@ use crate::guest::lifecycle::start::{
 use crate::guest::mm::Memory;
 use crate::guest::task::{Current, Thread, padded};
 use crate::guest::{Guest, signal};
-use crate::image::attributes::words::{self, Of};
-use crate::image::calls::Question;
-use crate::image::successor::{self, Fetched, Successor};
+use crate::image::format::attributes::words::{self, Of};
+use crate::image::format::calls::Question;
+use crate::image::restore::successor::{self, Fetched, Successor};
 use crate::image::{self, HomeId, Meta, capture};
+use crate::migrate::deputy::mirror::mirrored_all;
 use crate::migrate::deputy::{Deputy, StubFrame};
-use crate::migrate::mirror::mirrored_all;
 use crate::migrate::tracee;
 use crate::sys::abi::{self, SIG_DFL, SIG_IGN};
 use crate::sys::ids::Pid;

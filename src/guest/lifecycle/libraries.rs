@@ -9,8 +9,9 @@ use crate::cache::local::LocalFiles;
 use crate::cache::receiver;
 use crate::guest::control::Control;
 use crate::guest::host::lock;
-use crate::image::shelved::{self, Candidate, Has};
-use crate::image::{FileArea, layout};
+use crate::image::FileArea;
+use crate::image::transfer::cached_files::{self, Candidate, Has};
+use crate::image::transfer::layout;
 use crate::migrate::deputy::Meanwhile;
 use crate::migrate::fault;
 use crate::migrate::libraries::ToSource;
@@ -33,7 +34,7 @@ impl Libraries<'_> {
         conn: &mut TcpStream,
         files: Vec<Candidate>,
     ) -> io::Result<Vec<(FileArea, Backing)>> {
-        shelved::check_candidates(&files, self.home)?;
+        cached_files::check_candidates(&files, self.home)?;
         let mut copies = Vec::new();
         let memory = load::memory().map_or(u64::MAX, |it| u64::from(it.total) << 20);
         ToSource::Cached(self.look_up(files, &mut copies), memory).send(conn)?;
@@ -47,7 +48,7 @@ impl Libraries<'_> {
     /// A missing file is wanted if the migration would carry all of it anyway, or others need it too.
     fn look_up(&self, files: Vec<Candidate>, copies: &mut Vec<(FileArea, Backing)>) -> Vec<Has> {
         let total = files.iter().map(|it| it.end).fold(0, u64::saturating_add);
-        let (mut budget, local) = (shelved::BROUGHT, LazyCell::new(LocalFiles::new));
+        let (mut budget, local) = (cached_files::BROUGHT, LazyCell::new(LocalFiles::new));
         Vec::from_iter(files.into_iter().map(|Candidate { area, file, end }| {
             let found = lock(self.control).await_contents(&file);
             if let Some(Ok(copy)) = found.map(Backing::of)

@@ -6,9 +6,9 @@ use std::os::fd::OwnedFd;
 
 use crate::guest::host::Syscall;
 use crate::guest::task::{Action, Current, HIGH_FDS, Task, Thread, ThreadIndex, padded};
+use crate::migrate::deputy::ticket::Ticket;
 use crate::migrate::deputy::{Deputy, checked};
 use crate::migrate::target::{self, Reception};
-use crate::migrate::ticket::Ticket;
 use crate::migrate::tracee;
 use crate::sys::abi::{self, EAGAIN, ESRCH};
 use crate::sys::ids::{Fd, Pid};

@@ -12,9 +12,9 @@ use crate::cache::protocol::OpenFile;
 use crate::guest::host::lock;
 use crate::guest::mm::downloads::{Claims, Downloads, MIN_PROGRAM};
 use crate::guest::task::{Current, FileStat, Task, batched, padded};
-use crate::image::calls::{self, Calls};
-use crate::image::copies;
-use crate::image::shelved::{self, BUILT};
+use crate::image::capture::copies;
+use crate::image::format::calls::{self, Calls};
+use crate::image::transfer::cached_files::{self, BUILT};
 use crate::migrate::deputy::listed::Given;
 use crate::sys::backing::Backing;
 use crate::sys::ids::Fd;
@@ -212,7 +212,7 @@ fn fetch(current: &mut Current, fd: Fd, file: &HomeFile, end: u64) -> io::Result
         .ok()
         .map(|stat| stat.identity(current.home().node));
     if let Some(opened) = &mut opened
-        && shelved::is_ambiguous(opened)
+        && cached_files::is_ambiguous(opened)
     {
         // The process maps the file, so its device cannot have been reused for another image.
         opened.changed[1] = file.changed[1];
@@ -239,7 +239,7 @@ fn fetch(current: &mut Current, fd: Fd, file: &HomeFile, end: u64) -> io::Result
 /// The cache key of an open file, computed as the home node does.
 pub(super) fn cache_key(current: &mut Current, fd: Fd, stat: &FileStat) -> io::Result<HomeFile> {
     let mut file = stat.identity(current.home().node);
-    if !shelved::is_ambiguous(&file) {
+    if !cached_files::is_ambiguous(&file) {
         return Ok(file);
     }
     let statx = |path: &'static std::ffi::CStr| {
@@ -271,7 +271,10 @@ pub(super) fn is_worth_caching(
     if !is_popular || !has_stable_ctime(current, file)? {
         return Ok(false);
     }
-    Ok(shelved::is_built(&current.deputy().read_memory(address, abi::PAGE)?) || is_runtime_data)
+    Ok(
+        cached_files::is_built(&current.deputy().read_memory(address, abi::PAGE)?)
+            || is_runtime_data,
+    )
 }
 
 /// Whether another change to the file would give it a different ctime.
@@ -279,7 +282,7 @@ fn has_stable_ctime(current: &mut Current, file: &HomeFile) -> io::Result<bool> 
     const CLOCK_REALTIME: u64 = 0;
     /// The last reading, in seconds. All guests of a host have the same home.
     static HOME_TIME: AtomicU64 = AtomicU64::new(0);
-    if shelved::is_past(file, HOME_TIME.load(Ordering::Relaxed)) {
+    if cached_files::is_past(file, HOME_TIME.load(Ordering::Relaxed)) {
         return Ok(true);
     }
     let (result, now) =
@@ -290,5 +293,5 @@ fn has_stable_ctime(current: &mut Current, file: &HomeFile) -> io::Result<bool> 
     if result == 0 {
         HOME_TIME.store(seconds, Ordering::Relaxed);
     }
-    Ok(result == 0 && shelved::is_past(file, seconds))
+    Ok(result == 0 && cached_files::is_past(file, seconds))
 }

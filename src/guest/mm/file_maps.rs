@@ -5,7 +5,8 @@ use std::io;
 
 use crate::guest::mm::program_vmas;
 use crate::guest::task::Task;
-use crate::image::{Area, FileArea, Kind, areas};
+use crate::image::format::areas;
+use crate::image::{Area, FileArea, Kind};
 use crate::migrate::libraries::MappedFiles;
 
 #[derive(Clone, Debug, Default)]

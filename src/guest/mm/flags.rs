@@ -5,11 +5,12 @@ use std::io;
 use crate::guest::host::Syscall;
 use crate::guest::mm::Memory;
 use crate::guest::task::{Action, Current, Task, padded};
-use crate::image::calls::{self, Calls, Injected};
-use crate::image::check::{LOCKED_MAX, own_memory};
-use crate::image::marks::{self, Mark, Marks};
-use crate::image::ranges::{self, sorted};
-use crate::image::{Area, Kind, Program, areas, commons};
+use crate::image::capture::check::{LOCKED_MAX, own_memory};
+use crate::image::format::calls::{self, Calls, Injected};
+use crate::image::format::ranges::{self, sorted};
+use crate::image::format::vma_flags::{self, Mark, Marks};
+use crate::image::format::{areas, shared_anonymous};
+use crate::image::{Area, Kind, Program};
 use crate::sys::pagemap::PAGE;
 use crate::sys::{abi, advice, cpu, limits, locked};
 use crate::syscall;
@@ -67,7 +68,7 @@ impl VmaFlags {
 impl Memory {
     pub fn madvise(&mut self, current: &mut Current, call: &Syscall) -> io::Result<Action> {
         let [start, len, operation, ..] = call.args;
-        if marks::concerns(operation) {
+        if vma_flags::concerns(operation) {
             return self
                 .flags
                 .set(current, call.nr, operation, advice::is_known(operation));
@@ -163,7 +164,7 @@ impl Memory {
             }
         }
         self.files.label(&mut vmas)?;
-        program.common = commons::present(
+        program.common = shared_anonymous::present(
             &mut Injected::new(task.injector(tid)?, task.stub() + DATA),
             tid.0,
             &vmas,

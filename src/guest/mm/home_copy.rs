@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use crate::guest::mm::Memory;
 use crate::guest::task::{Current, Task};
 use crate::image::Program;
-use crate::image::copier::is_anonymous;
-use crate::image::ranges::{Range, minus, sorted};
+use crate::image::format::ranges::{Range, minus, sorted};
+use crate::image::transfer::copier::is_anonymous;
 use crate::sys::abi;
 use crate::sys::pagemap::PAGE;
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::guest::mm::Memory;
 use crate::guest::task::{Current, Task, Thread, padded};
-use crate::image::calls::Calls;
+use crate::image::format::calls::Calls;
 use crate::migrate::deputy::Deputy;
 use crate::sys::missing::Device;
 use crate::sys::pagemap::PAGE;

@@ -11,10 +11,11 @@ use crate::guest::mm::Memory;
 use crate::guest::mm::mmap::{failure, is_returning};
 use crate::guest::rollback;
 use crate::guest::task::{Action, Current, Task, padded};
-use crate::image::copies;
-use crate::image::pull::Puller;
-use crate::image::ranges::{self, Range};
-use crate::image::{Area, areas};
+use crate::image::Area;
+use crate::image::capture::copies;
+use crate::image::format::areas;
+use crate::image::format::ranges::{self, Range};
+use crate::image::transfer::pull::Puller;
 use crate::sys::abi::{self, PAGE};
 use crate::syscall;
 

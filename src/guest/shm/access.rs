@@ -12,7 +12,8 @@ use super::instruction::{
     self, Decoded, Effect, Function, MAX_INSTRUCTION, Operand, Scratch, StringOp,
 };
 use crate::guest::task::{Current, ForwardedMaps};
-use crate::image::{forwarded, gadget};
+use crate::image::capture::forwarded;
+use crate::image::format::gadget;
 use crate::migrate::deputy::access::{MAX_ACCESS, Update};
 use crate::migrate::tracee;
 use crate::sys::inject::Injector;

@@ -10,7 +10,7 @@ use crate::guest::host::{Syscall, ignore_esrch};
 use crate::guest::task::observe::Freshness;
 use crate::guest::task::thread::{Phase, Thread};
 use crate::guest::task::{Current, Ending, Task, ThreadIndex};
-use crate::image::calls::Calls;
+use crate::image::format::calls::Calls;
 use crate::image::restore::gadget;
 use crate::migrate::deputy::listed::{Given, ListedCall};
 use crate::migrate::deputy::{Deputy, checked};

@@ -9,7 +9,7 @@ use crate::guest::control::MigrationRequest;
 use crate::guest::host::Syscall;
 use crate::guest::task::Current;
 use crate::guest::task::reply::Action;
-use crate::image::calls::{Calls, Question};
+use crate::image::format::calls::{Calls, Question};
 use crate::migrate::deputy::{Deputy, checked};
 use crate::sys::abi;
 use crate::sys::mem::{word32, word64};

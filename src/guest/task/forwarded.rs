@@ -6,7 +6,9 @@ use std::io;
 use std::ops::Range;
 
 use crate::guest::task::{Current, Task};
-use crate::image::{Area, areas, forwarded, ranges};
+use crate::image::Area;
+use crate::image::capture::forwarded;
+use crate::image::format::{areas, ranges};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::deputy::access::MAX_ACCESS;
 use crate::sys::abi::{PROT_READ, PROT_WRITE};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::Optimization;
 use crate::guest::task::{Current, Descriptor, Task, ignore_disconnect};
-use crate::image::areas::TASK_END;
+use crate::image::format::areas::TASK_END;
 use crate::sys::abi;
 use crate::sys::ids::{Fd, Pid};
 use crate::wire::shortcut::Key;

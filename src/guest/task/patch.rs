@@ -9,7 +9,7 @@ use std::io;
 use crate::config::Optimization;
 use crate::guest::host::Syscall;
 use crate::guest::task::trampoline::Trampoline;
-use crate::image::gadget::{BYPASS, PERMITS};
+use crate::image::format::gadget::{BYPASS, PERMITS};
 use crate::sys::abi::PAGE;
 use crate::sys::bypass::{self, CALL_LEN, PERMIT_LEN, Permit};
 use crate::sys::errno::gone;

@@ -4,7 +4,7 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use crate::guest::task::{Current, Medium, padded};
-use crate::image::calls::Calls;
+use crate::image::format::calls::Calls;
 use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::sys::mem::{word32, word64};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::image::depot::put::{Intake, Kin};
+use crate::image::store::page_file::put::{Intake, Kin};
 use crate::image::{Area, Program};
 
 /// Where which of the programs maps files.

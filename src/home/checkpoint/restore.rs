@@ -12,7 +12,7 @@ use crate::home::checkpoint::saved::{Checkpoint, Saved, with_path};
 use crate::home::mover::interrupted::lasting;
 use crate::home::mover::{FromMover, register};
 use crate::image::Program;
-use crate::image::replace::{self, Replacement, Shared};
+use crate::image::restore::replace::{self, Replacement, Shared};
 use crate::migrate::fault;
 use crate::sys::locks::Lock;
 use crate::sys::tracked::copy_of_descriptor;

@@ -14,20 +14,24 @@ use crate::home::checkpoint::saved::unfinished::{Unfinished, place};
 use crate::home::checkpoint::saved::{Head, earlier, files, stamp};
 use crate::home::filter;
 use crate::home::interface::Settings;
+use crate::home::mover::capture::process::{Process, Running, Stopped};
+use crate::home::mover::capture::seize::{self, HeldThread};
+use crate::home::mover::capture::stop::GoesOn;
+use crate::home::mover::capture::tracking;
+use crate::home::mover::inject::stubs;
 use crate::home::mover::interrupted::begun::Begun;
-use crate::home::mover::process::{Process, Running, Stopped};
-use crate::home::mover::seize::{self, HeldThread};
-use crate::home::mover::stop::GoesOn;
-use crate::home::mover::{OutJob, Saving, sketch, stubs};
-use crate::image::alarms::Alarms;
-use crate::image::attributes::coredump_filter;
-use crate::image::calls::Calls;
-use crate::image::copier::whole::{self, Whole};
-use crate::image::depot::put::Earlier;
-use crate::image::pending;
-use crate::image::replace::Besides;
-use crate::image::standing;
-use crate::image::{Area, Kind, Program, Thread, alarms, areas, check};
+use crate::home::mover::{OutJob, Saving};
+use crate::image::capture::check;
+use crate::image::format::alarms::Alarms;
+use crate::image::format::attributes::coredump_filter;
+use crate::image::format::calls::Calls;
+use crate::image::format::home_attributes;
+use crate::image::format::pending_signals;
+use crate::image::format::{alarms, areas};
+use crate::image::restore::replace::Besides;
+use crate::image::store::page_file::put::Earlier;
+use crate::image::transfer::copier::whole::{self, Whole};
+use crate::image::{Area, Kind, Program, Thread};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
@@ -119,7 +123,7 @@ fn check_savable(job: &OutJob, saving: &Saving) -> Result<(), Refusal> {
     if let Some(why) = check::why_not(job.pid, &areas::areas(job.pid)?, job.filters) {
         return Err(Refusal::lasting(why));
     }
-    standing::check_credentials(job.pid)?;
+    home_attributes::check_credentials(job.pid)?;
     omissions::check(&[job.pid], &saving.inherited)?;
     Ok(())
 }
@@ -185,7 +189,7 @@ impl<'a> Checkpoint<'a> {
             return Ok(None);
         };
         Ok(Some(Head {
-            standing: standing::of(deputy, pid, false)?,
+            standing: home_attributes::of(deputy, pid, false)?,
             omissions: std::mem::take(&mut self.omissions),
             ..head(pid, saving, besides(pid, &program.threads, deputy)?, files)?
         }))
@@ -328,7 +332,7 @@ pub(super) fn rounds(
     while let Some(watch) = memory.watch() {
         let mut areas = list()?;
         if rounds.wants_watched(memory.unwatched(&areas)?) {
-            sketch::widen(&watch, memory.pid(), warden, begun);
+            tracking::widen(&watch, memory.pid(), warden, begun);
             areas = list()?;
         }
         let look = memory.look(&areas)?;
@@ -405,7 +409,7 @@ fn of_thread(thread: &Thread, is_first: bool) -> io::Result<Besides> {
     let signals = (status.pending | of_all) & !abi::bit(abi::SIGKILL);
     let pending = match signals {
         0 => Vec::new(),
-        _ => pending::of(thread.tid, is_first)?,
+        _ => pending_signals::of(thread.tid, is_first)?,
     };
     Ok(Besides {
         name: procfs::comm(thread.tid)?,

@@ -17,16 +17,20 @@ use crate::home::checkpoint::saved::tree::record::Record;
 use crate::home::checkpoint::saved::tree::{Member, Tree, restorable, under_way};
 use crate::home::checkpoint::saved::unfinished::Unfinished;
 use crate::home::interface::Settings;
-use crate::home::mover::closed::Unprotected;
+use crate::home::mover::capture::process::Process;
+use crate::home::mover::capture::seize::{self, Held};
+use crate::home::mover::capture::stop::GoesOn;
+use crate::home::mover::capture::tracking;
+use crate::home::mover::capture::unprotect::Unprotected;
+use crate::home::mover::inject::stubs;
 use crate::home::mover::interrupted::begun::Begun;
-use crate::home::mover::process::Process;
-use crate::home::mover::seize::{self, Held};
-use crate::home::mover::stop::GoesOn;
-use crate::home::mover::{Other, OutJob, Saving, sketch, stubs};
-use crate::image::areas::MEMORY_DIR;
-use crate::image::copier::whole::Whole;
-use crate::image::depot::put::Intake;
-use crate::image::{Area, FileArea, Kind, Program, areas, copies, standing};
+use crate::home::mover::{Other, OutJob, Saving};
+use crate::image::capture::copies;
+use crate::image::format::areas::MEMORY_DIR;
+use crate::image::format::{areas, home_attributes};
+use crate::image::store::page_file::put::Intake;
+use crate::image::transfer::copier::whole::Whole;
+use crate::image::{Area, FileArea, Kind, Program};
 use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
 use crate::sys::errno::gone;
@@ -51,7 +55,7 @@ pub(super) fn try_save(
     welcome: &Welcome,
 ) -> Result<(), Refusal> {
     unix::ignore_file_limit();
-    standing::check_credentials(job.pid)?;
+    home_attributes::check_credentials(job.pid)?;
     let warning = restart_warning();
     fault::point("save.file")?;
     let cannot = |error: io::Error| Refusal::lasting(format!("{}: {error}", saving.file));
@@ -196,7 +200,7 @@ impl<'a> Taking<'a> {
         large.retain(|pid| worthwhile(*pid).unwrap_or(false) && !asks(*pid));
         for pid in &large {
             let mut part = Part::none(*pid);
-            let watch = sketch::watch(*pid, warden, &mut part.begun);
+            let watch = tracking::watch(*pid, warden, &mut part.begun);
             if let Ok(Some(watch)) = watch {
                 part.memory = Whole::new(*pid, Some(watch.into()));
                 let earlier = self.former.as_mut();
@@ -405,7 +409,7 @@ impl<'a> Taking<'a> {
             let (threads, alarms) = save::besides(*pid, &program.threads, deputy)?;
             let member = self.member(*pid, &family)?;
             members.push(Member {
-                standing: standing::of(deputy, *pid, member.parent != 0)?,
+                standing: home_attributes::of(deputy, *pid, member.parent != 0)?,
                 threads,
                 alarms,
                 descriptors: catalogue.descriptors(*pid, &channels.collect::<Vec<_>>())?,

@@ -1,37 +1,24 @@
-//! One move that touches home, in a process of its own: it may be killed at any moment without loss to the program. Where memory is still to
-//! follow one that runs elsewhere already (late memory), another one sends the rest.
+//! A mover performs one operation on a process at its home, and may be killed at any moment without
+//! harm to it.
+//!
+//! Each operation is a file with a list of phases; read `depart` first. The directories hold the
+//! parts that they share with each other and with checkpoints.
 
-mod arrival;
-pub mod back;
-pub(super) mod capture;
-pub mod closed;
-pub mod errands;
-mod error;
-mod fits;
-pub(super) mod follow;
+pub(crate) mod depart;
 pub(super) mod freeze;
-mod holds;
-mod image_file;
-pub mod interrupted;
-pub(super) mod job;
-mod joins;
-mod looks;
-mod mail;
-mod marks;
-pub mod out;
-pub mod park;
-mod places;
-pub(super) mod process;
-pub mod reconcile;
-pub mod resume;
-pub mod seize;
-pub(super) mod shared;
-pub(super) mod sketch;
-mod space;
+pub(super) mod post_copy;
+pub(crate) mod return_home;
 pub mod start;
-pub(super) mod stop;
-pub mod stubs;
 pub(super) mod thaw;
+
+pub(crate) mod capture;
+pub(crate) mod inject;
+pub mod interrupted;
+pub(crate) mod restore;
+pub(crate) mod store;
+
+mod error;
+pub(super) mod job;
 
 pub use self::job::{Freeze, FromMover, Job, Leases, Other, OutJob, Saving, View, register};
 #[doc(hidden)]
@@ -47,4 +34,16 @@ pub mod rest {
         apart, attend, check, close, comes, goes_on, keep, leave, read,
     };
     pub use super::stubs::all as stubs;
+}
+
+moved_modules! {
+    back => return_home,
+    closed => capture::unprotect,
+    errands => inject::errands,
+    out => depart,
+    park => store::park,
+    reconcile => restore::reconcile,
+    resume => restore::resume,
+    seize => capture::seize,
+    stubs => inject::stubs,
 }

@@ -6,10 +6,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 
-use crate::home::mover::arrival::{Arrival, Vdso};
 use crate::home::mover::freeze::drop_memory;
-use crate::home::mover::park::{self, Parked};
-use crate::image::error::InvalidImage;
+use crate::home::mover::restore::arrival::{Arrival, Vdso};
+use crate::home::mover::store::park::{self, Parked};
+use crate::image::format::error::InvalidImage;
 use crate::image::{Meta, store};
 use crate::migrate::deputy::{Deputy, StubFrame};
 use crate::migrate::fault;

@@ -12,10 +12,10 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
 use crate::config;
-use crate::home::mover::stubs;
+use crate::home::mover::inject::stubs;
 use crate::home::warden::link::Hosts;
 use crate::home::warden::tree::{Tree, is_stopped};
-use crate::image::areas;
+use crate::image::format::areas;
 use crate::link::control;
 use crate::sys::ids::Pid;
 use crate::sys::outage::{self, Monitor};

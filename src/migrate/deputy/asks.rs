@@ -4,7 +4,7 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use super::Deputy;
-use crate::image::calls::Calls;
+use crate::image::format::calls::Calls;
 use crate::sys::abi;
 use crate::wire::channel::{self, Request};
 use crate::wire::ctl::{ADDRESS_OF, HAS_ALONE, UNLOCKED};

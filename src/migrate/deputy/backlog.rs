@@ -9,7 +9,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use crate::migrate::answers::Answers;
+use crate::migrate::deputy::answers::Answers;
 use crate::sys::poll::Interest;
 
 /// How often a blocked owner empties the other channels.

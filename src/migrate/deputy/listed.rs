@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::Deputy;
 use super::later::Left;
-use crate::image::calls::{Calls, Question, Reply, words};
+use crate::image::format::calls::{Calls, Question, Reply, words};
 use crate::sys::abi;
 use crate::wire::channel::{self, LISTED_LEN, Request};
 

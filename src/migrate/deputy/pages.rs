@@ -3,8 +3,8 @@
 use std::io;
 
 use super::Deputy;
-use crate::image::own::Origin;
-use crate::image::ranges::{Range, total};
+use crate::image::format::ranges::{Range, total};
+use crate::image::transfer::deputy_pages::Origin;
 use crate::sys::abi;
 use crate::wire::channel::{INLINE_IN, NO_CALL, OUT_BY_RESULT, Request};
 

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::{Deputy, checked};
-use crate::image::calls::words;
+use crate::image::format::calls::words;
 use crate::sys::abi;
 use crate::wire::channel::{self, Request};
 

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::image::successor::{Overlay, Successor};
-use crate::image::way_back::WayBack;
+use crate::image::format::rollback::WayBack;
+use crate::image::restore::successor::{Overlay, Successor};
 use crate::image::young::Young;
 use crate::image::{Area, Logbook, Meta, Program, Seat, Thread};
 use crate::migrate::outgoing::Stage;

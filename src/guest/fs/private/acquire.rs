@@ -12,7 +12,7 @@ use crate::guest::fs::private::PrivateFiles;
 use crate::guest::fs::private::store::Store;
 use crate::guest::host::Syscall;
 use crate::guest::task::{Action, Current, FdKind, FileStat, Thread, padded};
-use crate::image::calls::{Calls, Question};
+use crate::image::format::calls::{Calls, Question};
 use crate::migrate::deputy::Deputy;
 use crate::sys::abi;
 use crate::sys::errno::is_cut;

@@ -8,7 +8,7 @@ use super::{FileId, LocalFile, TRANSFER_SIZE};
 use crate::guest::fs::private::PrivateFiles;
 use crate::guest::host::ignore_esrch;
 use crate::guest::task::{Current, FdKind, Task};
-use crate::image::ranges;
+use crate::image::format::ranges;
 use crate::migrate::deputy::checked;
 use crate::sys::ids::Fd;
 use crate::sys::{abi, backing};

@@ -19,7 +19,7 @@ use crate::guest::ipc::stream::link::DirectStream;
 use crate::guest::ipc::stream::links::Links;
 use crate::guest::ipc::{Served, served};
 use crate::guest::task::{Action, Current, Medium, Server, Task, Thread, Wait, padded};
-use crate::image::calls::Calls;
+use crate::image::format::calls::Calls;
 use crate::migrate::deputy::checked;
 use crate::sys::abi;
 use crate::sys::ids::{Fd, Pid};

@@ -9,7 +9,7 @@ use crate::guest::ipc::stream::Streams;
 use crate::guest::ipc::stream::epoll_wait::rearm_epoll;
 use crate::guest::ipc::stream::link::{DirectStream, IDLE_TIMEOUT};
 use crate::guest::task::{Current, FdKind, Task, ThreadIndex, padded};
-use crate::image::calls::Calls;
+use crate::image::format::calls::Calls;
 use crate::mail::flow::Unread;
 use crate::migrate::deputy::{Deputy, Meanwhile, checked};
 use crate::sys::abi::{self, EAGAIN};

@@ -7,8 +7,9 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::guest::task::{Current, Thread};
-use crate::image::vdso::getcpu::{self, Emulation};
-use crate::image::{Kind, vdso};
+use crate::image::Kind;
+use crate::image::format::vdso;
+use crate::image::format::vdso::getcpu::{self, Emulation};
 use crate::migrate::tracee;
 use crate::sys::ids::Pid;
 use crate::sys::regs::NO_CALL;

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use crate::home::checkpoint::saved::Saved;
 use crate::home::checkpoint::saved::tree::record::SavedTree;
-use crate::image::depot::Table;
-use crate::image::depot::put::Earlier;
+use crate::image::store::page_file::Table;
+use crate::image::store::page_file::put::Earlier;
 use crate::sys::unix;
 
 const ALL_WRITE: u32 = 0o222;

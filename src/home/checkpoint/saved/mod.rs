@@ -1,7 +1,7 @@
 //! A checkpoint (mosix-checkpoint(5)): all that a program needs to go on in another process, at any later time.
 //!
 //! Those of version 1 are one [`store`]: the [`Head`] and the image, both as text with the length in front; contents of unlinked files in the order of
-//! the head; memory as [`pages`](crate::image::pages) has it, complete. Those of version 2 end with a store that has both texts, and tells where the
+//! the head; memory as [`pages`](crate::image::format::pages) has it, complete. Those of version 2 end with a store that has both texts, and tells where the
 //! rest is ([`record`]): a store with contents of unlinked files, and the pages of a [`depot`].
 
 pub mod data_files;
@@ -35,12 +35,12 @@ use crate::home::checkpoint::saved::stamp::Stamps;
 use crate::home::checkpoint::saved::tree::record::SavedTree;
 use crate::home::interface::Settings;
 use crate::image::Program;
-use crate::image::alarms::Alarms;
-use crate::image::depot::Table;
-use crate::image::depot::take::{Files, Outlet};
-use crate::image::replace::Besides;
-use crate::image::standing::Standing;
+use crate::image::format::alarms::Alarms;
+use crate::image::format::home_attributes::Standing;
+use crate::image::restore::replace::Besides;
 use crate::image::store;
+use crate::image::store::page_file::Table;
+use crate::image::store::page_file::take::{Files, Outlet};
 use crate::sys::abi;
 
 pub use parts::{is_damaged, with_path};

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::image::depot::growing::Growing;
-use crate::image::depot::{Extent, Table};
 use crate::image::store;
+use crate::image::store::page_file::growing::Growing;
+use crate::image::store::page_file::{Extent, Table};
 
 /// The longest text: an image of 65,000 areas and 500 threads has less.
 const LONGEST: u32 = 64 << 20;

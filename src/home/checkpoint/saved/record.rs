@@ -7,8 +7,8 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use crate::home::checkpoint::saved::Head;
 use crate::home::checkpoint::saved::parts::{settle, write_text};
 use crate::image::Program;
-use crate::image::depot::growing::Growing;
-use crate::image::depot::put::{Earlier, Intake};
+use crate::image::store::page_file::growing::Growing;
+use crate::image::store::page_file::put::{Earlier, Intake};
 use crate::image::store::{self, Aim};
 use crate::sys::procfs;
 

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::migrate::{sockets, tracee};
+use crate::migrate::deputy::sockets;
+use crate::migrate::tracee;
 use crate::sys::regs::{Interrupted, Regs};
 use crate::sys::{abi, procfs, sched};
 use crate::syscall::{self, ProcessMemory};

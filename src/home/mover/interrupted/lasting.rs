@@ -4,10 +4,10 @@
 use std::io;
 
 use crate::home::filter;
+use crate::home::mover::inject::stubs;
 use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::interrupted::{times, transfers, transfers_back};
-use crate::home::mover::stubs;
-use crate::image::replace::Replaced;
+use crate::image::restore::replace::Replaced;
 use crate::image::{Program, Thread};
 use crate::migrate::tracee;
 use crate::sys::process::realtime_ns;

@@ -4,8 +4,8 @@
 use std::io;
 
 use crate::home::mover::error::MoverError;
+use crate::home::mover::inject::stubs;
 use crate::home::mover::interrupted::transfers;
-use crate::home::mover::stubs;
 use crate::image::{Area, Thread};
 use crate::migrate::tracee;
 use crate::sys::abi::{self, DefaultAction};

@@ -3,11 +3,13 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use crate::home::mover::{Job, Other, OutJob, Saving, stubs};
+use crate::home::mover::inject::stubs;
+use crate::home::mover::{Job, Other, OutJob, Saving};
 use crate::home::warden::checkpoint::Checkpoints;
 use crate::home::warden::migration::Movers;
 use crate::home::warden::tree::{Process, Tree, children_of};
-use crate::image::{Area, Kind, areas};
+use crate::image::format::areas;
+use crate::image::{Area, Kind};
 use crate::sys::ids::Pid;
 use crate::sys::{abi, procfs};
 use crate::wire::control::{After, Target};

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
-use crate::home::mover::stubs;
+use crate::home::mover::inject::stubs;
 use crate::home::warden::cputime::{Accounting, CpuTimes};
 use crate::home::warden::link::Notifications;
 use crate::home::warden::migration::Movers;

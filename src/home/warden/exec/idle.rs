@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::Channel;
 use crate::config::Optimization;
-use crate::home::mover::{seize, stubs};
+use crate::home::mover::capture::seize;
+use crate::home::mover::inject::stubs;
 use crate::home::warden::tree::Tree;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::poll::{self, Interest};

@@ -8,8 +8,9 @@ use std::collections::HashMap;
 use std::io;
 
 use crate::home::filter::LIBRARIES_MAPPED;
-use crate::image::ranges::Range;
-use crate::image::{Area, areas};
+use crate::image::Area;
+use crate::image::format::areas;
+use crate::image::format::ranges::Range;
 use crate::migrate::tracee;
 use crate::sys::abi::{self, PAGE, RED_ZONE, SYSCALL};
 use crate::sys::ids::Pid;

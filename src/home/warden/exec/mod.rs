@@ -28,7 +28,7 @@ pub(crate) use self::tools::ToolExec;
 use crate::config::Optimization;
 use crate::home::filter::{LIBRARIES_MAPPED, NEEDS_STUB};
 use crate::home::interruptible;
-use crate::home::mover::stubs;
+use crate::home::mover::inject::stubs;
 use crate::home::warden::link::Notifications;
 use crate::home::warden::migration::Departure;
 use crate::home::warden::migration::admission::refused;

@@ -16,7 +16,7 @@ use super::inject::vdso_padding;
 use crate::home::interruptible;
 use crate::home::program::{TOOL_WRAPPER, Tool, WORKERS};
 use crate::home::warden::link::Notifications;
-use crate::image::areas;
+use crate::image::format::areas;
 use crate::migrate::tracee;
 use crate::sys::ids::Pid;
 use crate::sys::ptrace::{Running, Stopped, TRACEEXEC};

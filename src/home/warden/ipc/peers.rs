@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use crate::config::{Named, Paths};
-use crate::home::mover::stubs;
+use crate::home::mover::inject::stubs;
 use crate::home::warden::fs::exclusive::{FdTable, fd_table, inode, may_share, other_processes};
 use crate::sys::abi::{EPERM, O_ACCMODE, O_ASYNC, O_DIRECT, O_NONBLOCK};
 use crate::sys::ids::{Fd, Pid};

@@ -9,7 +9,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use super::bridge::Bridge;
 use super::peers;
 use crate::config::Paths;
-use crate::home::mover::stubs;
+use crate::home::mover::inject::stubs;
 use crate::home::warden::link::{HostId, Mosd};
 use crate::home::warden::tree::{Process, Tree};
 use crate::sys::ids::{Fd, Pid};

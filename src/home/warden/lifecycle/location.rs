@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::config::links;
-use crate::home::mover::stubs;
+use crate::home::mover::inject::stubs;
 use crate::home::warden::Warden;
 use crate::home::warden::link::HostId;
 use crate::home::warden::migration::Departure;

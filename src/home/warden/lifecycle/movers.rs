@@ -5,7 +5,9 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 
-use crate::home::mover::{FromMover, Job, OutJob, park, stubs};
+use crate::home::mover::inject::stubs;
+use crate::home::mover::store::park;
+use crate::home::mover::{FromMover, Job, OutJob};
 use crate::home::warden::Warden;
 use crate::home::warden::link::RESTART;
 use crate::home::warden::migration::admission::refused;

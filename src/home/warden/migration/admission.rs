@@ -4,10 +4,11 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use crate::home::mover::Freeze;
-use crate::home::mover::shared;
+use crate::home::mover::capture::shared;
 use crate::home::warden::migration::Movers;
 use crate::home::warden::tree::{Process, Request, Tree, is_stopped};
-use crate::image::{attributes, check};
+use crate::image::capture::check;
+use crate::image::format::attributes;
 use crate::sys::ids::Pid;
 use crate::sys::{lent, probe, process, procfs};
 use crate::syscall::table::process::TRACES;

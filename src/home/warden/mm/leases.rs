@@ -4,15 +4,16 @@
 use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
 
-use crate::home::mover::{Leases, View, stubs};
+use crate::home::mover::inject::stubs;
+use crate::home::mover::{Leases, View};
 use crate::home::warden::link::Mosd;
 use crate::home::warden::migration::{MoverId, Movers};
 use crate::home::warden::mm::keeper::{Lease, LeaseRegistry, LeasedFile};
 use crate::home::warden::mm::mapped_file::{MappedFile, NoCopy};
 use crate::home::warden::mm::released::ReleasedFiles;
 use crate::home::warden::tree::{Process, Tree};
-use crate::image::areas;
-use crate::image::copies::{self, Treatment};
+use crate::image::capture::copies::{self, Treatment};
+use crate::image::format::areas;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::writers::{self, MappedId};
 use crate::sys::{procfs, unix};

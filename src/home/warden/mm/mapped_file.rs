@@ -6,8 +6,11 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::image::copies::{self, Unleased};
-use crate::image::{Area, FileArea, areas, forwarded, shelved};
+use crate::image::capture::copies::{self, Unleased};
+use crate::image::capture::forwarded;
+use crate::image::format::areas;
+use crate::image::transfer::cached_files;
+use crate::image::{Area, FileArea};
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::writers::{self, MappedId};
 use crate::sys::{lease, openers, procfs, unix, unseen};
@@ -144,7 +147,7 @@ impl MappedFile {
             is_shared: self.is_shared,
             is_writable: unix::may_write(&openers::own_path(&self.file).to_string_lossy()),
             is_read_only: self.file.metadata()?.permissions().readonly(),
-            is_built: self.file.read_at(&mut start, 0).is_ok() && shelved::is_built(&start),
+            is_built: self.file.read_at(&mut start, 0).is_ok() && cached_files::is_built(&start),
         };
         copies::without_lease(file).then_some(false).ok_or(cause)
     }

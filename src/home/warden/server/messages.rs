@@ -10,7 +10,7 @@ use crate::home::warden::Warden;
 use crate::home::warden::link::{HostId, nodes};
 use crate::home::warden::migration::admission;
 use crate::home::warden::tree::{Process, Request, is_stopped, lineage, next_scan};
-use crate::image::copies;
+use crate::image::capture::copies;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::{procfs, tracked, unix};
 use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd, Weighed};

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use super::request::Requests;
 use crate::home::interface::Settings;
-use crate::home::mover::park;
+use crate::home::mover::store::park;
 use crate::home::warden::link::HostId;
 use crate::home::warden::tree::Inherited;
 use crate::sys::ids::Pid;

@@ -3,8 +3,9 @@
 use std::io;
 
 use super::refusal;
-use crate::image::marks::{Fate, ROWS};
-use crate::image::{Area, areas};
+use crate::image::Area;
+use crate::image::format::areas;
+use crate::image::format::vma_flags::{Fate, ROWS};
 use crate::sys::smaps;
 
 /// Fails if `pid` maps a kernel object, which a copy of its pages cannot replace.

@@ -20,7 +20,7 @@ use self::files::OpenFile;
 use self::tasks::Task;
 use super::tree::{Tree, restorable};
 use super::{identity, notice};
-use crate::image::calls::Calls;
+use crate::image::format::calls::Calls;
 use crate::sys::{ipc_users, process, procfs, pty, socket, tracked};
 
 /// Fails if `pids` cannot be saved. Call this before opening any of their files.

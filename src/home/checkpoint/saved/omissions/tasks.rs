@@ -10,7 +10,7 @@ use std::{fs, io};
 use rustix::process::{DumpableBehavior, dumpable_behavior};
 
 use super::fields;
-use crate::image::calls::{Calls, Question};
+use crate::image::format::calls::{Calls, Question};
 use crate::sys::credentials::Credentials;
 use crate::sys::scheduling::Scheduling;
 use crate::sys::tuning::Tuning;

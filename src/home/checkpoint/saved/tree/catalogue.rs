@@ -14,9 +14,10 @@ use crate::home::checkpoint::saved::identity::{self, is_unlinked};
 use crate::home::checkpoint::saved::notice;
 use crate::home::checkpoint::saved::stamp::{self, Stamps};
 use crate::home::checkpoint::saved::unfinished::place;
-use crate::image::areas::MEMORY_DIR;
-use crate::image::ranges::{self, Range};
-use crate::image::{Area, FileArea, Kind, commons};
+use crate::image::format::areas::MEMORY_DIR;
+use crate::image::format::ranges::{self, Range};
+use crate::image::format::shared_anonymous;
+use crate::image::{Area, FileArea, Kind};
 use crate::sys::mem::ProcMem;
 use crate::sys::{abi, backing, locks, pipe, process, procfs, pty, tracked};
 
@@ -436,7 +437,7 @@ impl<'a> Catalogue<'a> {
 
 /// The part of a mapping that lies before the end of its file, if any.
 fn readable_part(pid: i32, area: &Area) -> io::Result<Vec<Range>> {
-    let end = commons::end_of_file(&ProcMem::open(procfs::living(pid))?, area);
+    let end = shared_anonymous::end_of_file(&ProcMem::open(procfs::living(pid))?, area);
     Ok(Vec::from_iter(
         (area.start < end).then_some((area.start, end)),
     ))

@@ -9,10 +9,10 @@ use crate::home::checkpoint::saved::parts::{
     self, Reader, damaged, needed, read_text, settle, write_text,
 };
 use crate::image::Program;
-use crate::image::depot::Table;
-use crate::image::depot::growing::Growing;
-use crate::image::depot::put::{Inlet, Intake};
-use crate::image::depot::take::{Files, Outlet};
+use crate::image::store::page_file::Table;
+use crate::image::store::page_file::growing::Growing;
+use crate::image::store::page_file::put::{Inlet, Intake};
+use crate::image::store::page_file::take::{Files, Outlet};
 use crate::image::store::{self, Aim};
 
 pub struct Record {

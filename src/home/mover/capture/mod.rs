@@ -1,0 +1,12 @@
+//! Stops a process at home and reads its state. Start with [`process`].
+
+pub(super) mod mail;
+pub(super) mod obstacles;
+pub(super) mod proc_reads;
+pub(crate) mod process;
+pub(crate) mod seize;
+pub(crate) mod shared;
+pub(crate) mod state;
+pub(crate) mod stop;
+pub(crate) mod tracking;
+pub(crate) mod unprotect;

@@ -1,0 +1,196 @@
+//! The states of a process at home while it is captured: [`Running`], then [`Stopped`].
+//!
+//! Departure, freezing and checkpoints differ only in where they send the memory.
+
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::home::bound;
+use crate::home::mover::OutJob;
+use crate::home::mover::capture::seize::{self, Held, HeldThread};
+use crate::home::mover::capture::state::complete;
+use crate::home::mover::capture::stop::GoesOn;
+use crate::home::mover::capture::tracking;
+use crate::home::mover::capture::unprotect::Unprotected;
+use crate::home::mover::interrupted::begun::Begun;
+use crate::image::{Area, HomeId, Meta};
+use crate::migrate::outgoing::worthwhile;
+use crate::sys::procfs;
+use crate::sys::smaps::Noted;
+use crate::sys::writes::WriteWatch;
+use crate::wire::client::Welcome;
+use crate::wire::cpu::Cpu;
+use crate::wire::refusal::Refusal;
+
+/// The process that a mover works on.
+#[derive(Clone, Copy)]
+pub(in crate::home) struct Process<'a> {
+    pub job: &'a OutJob,
+    home: std::net::Ipv4Addr,
+    home_cpu: Cpu,
+    /// The CPU features to which `mosrun --portable` restricted it when the mover began.
+    portable: Option<Cpu>,
+}
+
+impl<'a> Process<'a> {
+    pub fn new(job: &'a OutJob, node: &Welcome) -> Self {
+        Process {
+            job,
+            home: node.address,
+            home_cpu: node.cpu,
+            portable: portable_cpu(job, &node.cpu),
+        }
+    }
+
+    /// Read anew each time, because a running process can change its credentials.
+    pub fn id(&self) -> io::Result<HomeId> {
+        let status = procfs::status(self.job.pid)?;
+        Ok(HomeId {
+            node: self.home,
+            pid: self.job.pid,
+            tree: self.job.tree,
+            uid: status.uid,
+            gid: status.gid,
+        })
+    }
+
+    pub fn required_cpu(&self) -> Cpu {
+        self.portable.unwrap_or(self.home_cpu)
+    }
+
+    /// Whether it has yet to start, and will then depend on the CPU features that it finds.
+    pub fn adopts_target_cpu(&self) -> bool {
+        self.job.start.is_some() && self.portable.is_none()
+    }
+
+    /// Whether an `execve` has changed the CPU features that it requires.
+    pub fn requires_other_cpu(&self) -> bool {
+        let now = || portable_cpu(self.job, &self.home_cpu).unwrap_or(self.home_cpu);
+        self.job.start.is_none() && now() != self.required_cpu()
+    }
+
+    /// Its present memory layout, without thread state. `mark` chooses the forwarded mappings.
+    pub fn running_image(&self, mark: impl FnOnce(&mut [Area])) -> Result<Meta, Refusal> {
+        tracking::running_image(self.job, self.id()?, self.required_cpu(), mark)
+    }
+
+    /// Its image. `vma_flags` are read now if they were not read before it stopped.
+    pub fn image(
+        &self,
+        threads: &mut [HeldThread],
+        vmas: Vec<Area>,
+        vma_flags: Option<Vec<Noted>>,
+    ) -> Result<Meta, Refusal> {
+        let owner = (self.id()?, self.required_cpu());
+        complete(self.job, owner, threads, vmas, vma_flags)
+    }
+}
+
+fn portable_cpu(job: &OutJob, home: &Cpu) -> Option<Cpu> {
+    // A program that is about to start does not have its environment yet.
+    let from_environment = || bound::portable(job.pid, home).filter(|_| !job.saw_more);
+    job.start.and(job.portable).or_else(from_environment)
+}
+
+/// A process that runs, apart from the short stops that dirty tracking needs.
+pub(in crate::home) struct Running<'a> {
+    pub process: Process<'a>,
+    pub warden: &'a mut UnixStream,
+    /// The syscalls that those stops have interrupted.
+    pub interrupted: Begun,
+    resumes_as: GoesOn,
+    vma_flags: Option<Vec<Noted>>,
+}
+
+impl<'a> Running<'a> {
+    pub fn new(process: Process<'a>, warden: &'a mut UnixStream, resumes_as: GoesOn) -> Self {
+        let interrupted = match resumes_as {
+            GoesOn::Itself => Begun::default(),
+            _ => Begun::of_sleeps(),
+        };
+        Running {
+            process,
+            warden,
+            interrupted,
+            resumes_as,
+            vma_flags: None,
+        }
+    }
+
+    /// Starts dirty tracking if the kernel has it and the process is large enough for pre-copy.
+    pub fn track_writes(&mut self) -> Result<Option<Arc<WriteWatch>>, Refusal> {
+        let pid = self.process.job.pid;
+        if !worthwhile(pid)? {
+            return Ok(None);
+        }
+        Ok(tracking::watch(pid, self.warden, &mut self.interrupted)?.map(Arc::new))
+    }
+
+    pub fn track_new_vmas(&mut self, tracker: &WriteWatch) {
+        let pid = self.process.job.pid;
+        tracking::widen(tracker, pid, self.warden, &mut self.interrupted);
+    }
+
+    /// Reads `smaps` now, to keep that out of a large process's pause.
+    pub fn read_vma_flags(&mut self) -> Result<(), Refusal> {
+        self.vma_flags = tracking::noted_early(self.process.job.pid)?;
+        Ok(())
+    }
+
+    /// Stops and captures the process, unless `check` refuses its final VMAs. Its stub prints
+    /// `if_lost` should it ever lose the memory.
+    pub fn stop(
+        self,
+        if_lost: &str,
+        check: impl FnOnce(&mut Vec<Area>, &mut UnixStream) -> Result<(), Refusal>,
+    ) -> Result<Stopped, Refusal> {
+        let (job, since) = (self.process.job, Instant::now());
+        let already_stopped = Vec::from_iter(job.start.map(|_| job.pid));
+        let Held {
+            mut threads,
+            mut areas,
+        } = seize::seize_as(
+            job.pid,
+            already_stopped,
+            job.filters,
+            self.warden,
+            if_lost,
+            self.interrupted,
+            self.resumes_as,
+        )?;
+        check(&mut areas, self.warden)?;
+        Ok(Stopped {
+            image: self.process.image(&mut threads, areas, self.vma_flags)?,
+            threads,
+            since,
+        })
+    }
+}
+
+/// A process whose threads wait in their stubs. Unless they have another owner by then, they resume
+/// when this is dropped or the mover dies.
+pub(in crate::home) struct Stopped {
+    pub image: Meta,
+    pub threads: Vec<HeldThread>,
+    pub since: Instant,
+}
+
+impl Stopped {
+    pub fn pid(&self) -> i32 {
+        self.image.seat.home.pid
+    }
+
+    /// Calls `read` while all memory is readable, telling it which was made so for this call.
+    pub fn read_memory<T>(
+        &mut self,
+        read: impl FnOnce(&Meta, &Unprotected) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        let (pid, deputy) = (self.pid(), &mut self.threads[0].deputy);
+        let unprotected = Unprotected::open(pid, &self.image.program.areas, deputy)?;
+        let result = read(&self.image, &unprotected);
+        unprotected.close(deputy)?;
+        result
+    }
+}

@@ -1,0 +1,287 @@
+//! Getting into a running process: stop it by ptrace, put the stub in, let go. From then on everything is asked over the channel.
+//!
+//! The mover may be killed between any two of these steps: the kernel then lets the process run with what it has. So each change of
+//! registers leads to code that comes to a good end without us: an errand that makes calls and goes on as before, or the stub, which
+//! rolls back by itself.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+
+use crate::home::mover::capture::stop::{self, GoesOn};
+use crate::home::mover::error::MoverError;
+use crate::home::mover::inject::stubs;
+use crate::home::mover::interrupted::begun::Begun;
+use crate::home::mover::interrupted::{lasting, times, transfers, waits};
+use crate::image::capture::{self, check};
+use crate::image::format::error::InvalidImage;
+use crate::image::{Area, Thread};
+use crate::migrate::deputy::Deputy;
+use crate::migrate::fault;
+use crate::migrate::tracee;
+use crate::sys::process::random;
+use crate::sys::socket::{AbstractListener, peer_pid};
+use crate::sys::stub;
+use crate::sys::{mem, tracked};
+use crate::syscall::Fds;
+use crate::wire::channel::{DATA, FRAME, FRAME_SIZE, stub_of};
+use crate::wire::refusal::Refusal;
+
+/// An alternate stack that `rt_sigreturn` finds invalid and therefore ignores: the process keeps the one that it has, which cannot be
+/// read from outside.
+const KEEP_ALTSTACK: (u64, i32, u64) = (0, 7, 0);
+
+/// One thread of a process that stands in its stub and serves the mover.
+pub struct HeldThread {
+    pub deputy: Deputy,
+    pub thread: Thread,
+}
+
+/// A process all of whose threads do. The first is the one whose stub has the process's signal handler.
+pub struct Held {
+    pub threads: Vec<HeldThread>,
+    pub areas: Vec<Area>,
+}
+
+/// Stops `pid`, puts the stubs in and connects them; `tids` are the threads that are stopped already, and stay so if this fails. All others
+/// run on then. `begun`: what is known of a stop before.
+pub fn seize(
+    pid: i32,
+    tids: Vec<i32>,
+    filters: u32,
+    warden: &mut UnixStream,
+    lost: &str,
+    begun: Begun,
+) -> Result<Held, Refusal> {
+    seize_as(pid, tids, filters, warden, lost, begun, GoesOn::Itself)
+}
+
+/// The same for a process that may go on as another one.
+pub fn seize_as(
+    pid: i32,
+    mut tids: Vec<i32>,
+    filters: u32,
+    warden: &mut UnixStream,
+    lost: &str,
+    mut begun: Begun,
+    goes_on: GoesOn,
+) -> Result<Held, Refusal> {
+    fault::point("source.stop")?;
+    let given = tids.len();
+    let may_not = match goes_on {
+        GoesOn::Together => check::why_not_together,
+        // Only a program that has not begun yet is stopped already.
+        _ if given > 0 => check::why_not_alone,
+        _ => check::why_not,
+    };
+    let entered = stop::stop(pid, &mut tids, warden, &mut begun, goes_on).and_then(|mut areas| {
+        if goes_on == GoesOn::Itself {
+            super::shared::mark(pid, &mut areas, filters);
+        }
+        match may_not(pid, &areas, filters) {
+            Some(why) => Err(Refusal::lasting(why)),
+            None => enter(pid, &tids, areas, (lost, goes_on), &begun),
+        }
+    });
+    match entered {
+        Ok(entry) => accept(entry),
+        Err(why) => {
+            // Detaching lets them run on; from what died meanwhile, or is on its way already, there is nothing to detach.
+            for tid in tids.into_iter().skip(given) {
+                let _ = match waits::into_call(pid, tid) {
+                    // It is let go when this mover ends, which is soon.
+                    Ok(Some(task)) => waits::enter(task),
+                    _ => tracee::detach(tid),
+                };
+            }
+            Err(why)
+        }
+    }
+}
+
+struct Entry {
+    pid: i32,
+    listener: AbstractListener,
+    threads: Vec<Thread>,
+    areas: Vec<Area>,
+}
+
+fn enter(
+    pid: i32,
+    tids: &[i32],
+    mut areas: Vec<Area>,
+    (lost, goes_on): (&str, GoesOn),
+    begun: &Begun,
+) -> Result<Entry, Refusal> {
+    let mut threads = Vec::with_capacity(tids.len());
+    for tid in tids {
+        let mut thread = capture::thread_state(*tid, &areas)?;
+        transfers::leaves(pid, &mut thread)?;
+        threads.push(thread);
+    }
+    let (base, fresh) = stubs::place(pid, &areas)?;
+    let stubs: Vec<u64> = match fresh {
+        true => Vec::new(),
+        false => stubs::all(base, &areas).collect(),
+    };
+    for thread in &mut threads {
+        times::leaves(pid, thread, begun)?;
+        times::goes_on(pid, &stubs, thread, begun)?;
+        if goes_on != GoesOn::Itself {
+            lasting::leaves(pid, thread, begun)?;
+        }
+    }
+    stubs::mark_ours(base, &mut areas)?;
+    let channels = free_descriptors(pid, threads.len())?;
+    for ((at, thread), channel_fd) in (0..).zip(&mut threads).zip(channels) {
+        thread.stub = stub_of(base, at);
+        thread.channel_fd = channel_fd;
+        thread.rseq_at_home = true;
+    }
+    let mut name = [0; 16];
+    random(&mut name)?;
+    let name = format!("mos-mover-{:032x}", u128::from_le_bytes(name));
+    let listener = AbstractListener::bind(&name)?;
+    fault::point("source.stub")?;
+    map_stubs(&threads[0], base, fresh, threads.len() as u64 - 1, &areas)?;
+    for thread in &threads {
+        write_stub(pid, base, thread, |data| {
+            let greeting = thread.tid.to_le_bytes();
+            data.connect_abstract(&name).greeting(&greeting).lost(lost)
+        })?;
+        if goes_on != GoesOn::Itself {
+            let (regs, at) = (
+                lasting::goes_on(pid, thread.stub, thread)?,
+                thread.stub + FRAME,
+            );
+            mem::write_all(pid, at, &frame(thread, &regs, at))?;
+        }
+    }
+    for thread in &threads {
+        start(thread.tid, thread.stub)?;
+    }
+    Ok(Entry {
+        pid,
+        listener,
+        threads,
+        areas,
+    })
+}
+
+/// Lets a process run on that has stood still for a checkpoint. If that fails, its threads go on as they stood.
+pub fn let_go(pid: i32, mut threads: Vec<HeldThread>) {
+    let mut all = || {
+        let tids: Vec<i32> = threads.iter().map(|held| held.thread.tid).collect();
+        let actions = threads[0].deputy.actions()?;
+        let saved = threads.iter().map(|held| &held.thread);
+        for (thread, _, regs) in lasting::woken(pid, saved.zip(tids), &actions)? {
+            let at = thread.stub + FRAME;
+            mem::write_all(pid, at, &frame(thread, &regs, at))?;
+        }
+        Ok::<(), io::Error>(())
+    };
+    if let Err(error) = all() {
+        log::debug!("cannot update the resume frames of process {pid}: {error}");
+    }
+}
+
+/// The frame in the stub at `at` by which a thread goes on where it was, without us; `None`: it has no room there.
+pub fn way_back(thread: &Thread, at: u64) -> io::Result<Option<Vec<u8>>> {
+    let frame = frame(thread, &transfers::ends(thread)?, at + FRAME);
+    Ok(Some(frame).filter(|frame| frame.len() as u64 <= FRAME_SIZE))
+}
+
+fn frame(thread: &Thread, regs: &[u64; 27], place: u64) -> Vec<u8> {
+    stub::frame::build(regs, &thread.xsave, thread.mask, KEEP_ALTSTACK, place)
+}
+
+/// Puts the stub of a thread in its place, where `base` is the first one's. `with` says what it is to do besides leading back.
+pub fn write_stub(
+    pid: i32,
+    base: u64,
+    thread: &Thread,
+    with: impl FnOnce(stub::Data) -> stub::Data,
+) -> Result<(), Refusal> {
+    let at = thread.stub;
+    let frame = way_back(thread, at)?.ok_or(MoverError::CpuStateTooLarge)?;
+    let data = stub::Data::new(thread.channel_fd)
+        .rollback(at + FRAME)
+        .follows(base);
+    let data = with(data).encode();
+    stubs::write_code(pid, at)?;
+    mem::write_all(pid, at + DATA, &data)?;
+    mem::write_all(pid, at + FRAME, &frame)?;
+    Ok(())
+}
+
+/// Numbers for the channels that the process does not use, under its limit.
+pub fn free_descriptors(pid: i32, wanted: usize) -> Result<Vec<i32>, Refusal> {
+    let limit = tracked::open_files_limit(pid)?.min(Fds::END as u64);
+    let used = tracked::descriptors(pid)?;
+    let free: Vec<i32> = (3..limit as i32)
+        .rev()
+        .filter(|fd| !used.contains(fd))
+        .take(wanted)
+        .collect();
+    if free.len() == wanted {
+        Ok(free)
+    } else {
+        Err(MoverError::NoFreeFd.into())
+    }
+}
+
+/// Sends the process into the stub, all signals blocked, and lets go of it.
+fn start(pid: i32, base: u64) -> io::Result<()> {
+    send(pid, base + stub::ENTRY)?;
+    tracee::detach(pid)
+}
+
+/// Takes the connections of all threads, each of which says its number.
+fn accept(entry: Entry) -> Result<Held, Refusal> {
+    let Entry {
+        pid,
+        listener,
+        threads,
+        areas,
+    } = entry;
+    let mut channels = BTreeMap::new();
+    for _ in &threads {
+        let channel: OwnedFd = listener.accept(stop::WAIT).map_err(MoverError::Connect)?;
+        if peer_pid(&channel)? != pid {
+            return Err(MoverError::UnexpectedConnection.into());
+        }
+        let mut stream = UnixStream::from(channel);
+        let mut tid = [0; 4];
+        stream.read_exact(&mut tid)?;
+        channels.insert(i32::from_le_bytes(tid), OwnedFd::from(stream));
+    }
+    let mut held = Vec::with_capacity(threads.len());
+    for thread in threads {
+        let channel = channels
+            .remove(&thread.tid)
+            .ok_or(MoverError::ThreadNotConnected)?;
+        held.push(HeldThread {
+            deputy: Deputy::new(channel, thread.stub, thread.channel_fd),
+            thread,
+        });
+    }
+    Ok(Held {
+        threads: held,
+        areas,
+    })
+}
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use crate::home::mover::inject::errands::{map_stubs, pass_calls, send};
+#[doc(hidden)]
+pub use crate::home::mover::inject::stubs::{
+    AWAY, deputy, in_stub, is_deputy, mark_ours, place, serving, stub_at,
+};
+
+/// Checks that `regs` is a complete `user_regs_struct`.
+pub fn words(regs: &[u64]) -> io::Result<[u64; 27]> {
+    regs.try_into()
+        .map_err(|_| InvalidImage::IncompleteRegisters.into())
+}

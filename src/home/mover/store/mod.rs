@@ -1,0 +1,6 @@
+//! The file of a frozen process.
+
+pub(super) mod directories;
+pub(super) mod image_file;
+pub(crate) mod park;
+pub(super) mod size;
