@@ -278,11 +278,11 @@ impl Memory {
             };
         }
         self.new_mappings.add(current, address, len)?;
-        let result = self.cache.map_at_home(
-            current,
-            [address, len, prot, flags | abi::MAP_FIXED, fd, offset],
-            &source.file,
-        )?;
+        let args = [address, len, prot, flags | abi::MAP_FIXED, fd, offset];
+        let result = match current.defer_mapping(args)? {
+            true => 0,
+            false => self.cache.map_at_home(current, args, &source.file)?,
+        };
         if result >= 0 {
             self.on_mapped(address, len, source);
         }
@@ -344,10 +344,11 @@ impl Memory {
         self.unstash(current)?;
         self.new_mappings.add(current, start, len)?;
         let home_flags = flags & !abi::MAP_FIXED_NOREPLACE | abi::MAP_FIXED;
-        let result = current.try_home(
-            abi::SYS_MMAP,
-            [start, len, prot | abi::PROT_READ, home_flags, fd, offset],
-        )?;
+        let args = [start, len, prot | abi::PROT_READ, home_flags, fd, offset];
+        let result = match copy.is_complete && current.defer_mapping(args)? {
+            true => 0,
+            false => current.try_home(abi::SYS_MMAP, args)?,
+        };
         if result < 0 {
             if flags & abi::MAP_FIXED == 0 {
                 current.inject(abi::SYS_MUNMAP, [start, len])?;
