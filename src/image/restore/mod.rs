@@ -130,55 +130,55 @@ pub struct Built {
 
 /// A guest under construction. Dropped, it is no more.
 pub struct GuestBuilder {
-    pub(super) empty: Empty,
-    pub(super) injector: Option<Injector>,
-    pub(super) stub: u64,
-    pub(super) places: Vec<Plot>,
-    pub(super) files: Backings,
+    empty: Empty,
+    injector: Option<Injector>,
+    stub: u64,
+    places: Vec<Plot>,
+    files: Backings,
     /// The copy of home's vDSO that is to be patched, when this kernel's is not used: its address and bytes.
-    pub(super) copy: Option<(u64, Vec<u8>)>,
-    pub(super) has_own_vdso: bool,
-    pub(super) forced: ProcMem,
-    pub(super) conn: Option<i32>,
+    copy: Option<(u64, Vec<u8>)>,
+    has_own_vdso: bool,
+    forced: ProcMem,
+    conn: Option<i32>,
     /// Descriptors for files that later layouts map go through it.
-    pub(super) gate: Gate,
-    pub(super) watch: Option<Arc<WriteWatch>>,
+    gate: Gate,
+    watch: Option<Arc<WriteWatch>>,
     /// By which contents can come late.
-    pub(super) late_watch: Option<Arc<WriteWatch>>,
-    pub(super) puller: Option<Puller>,
-    pub(super) missing: Option<Missing>,
+    late_watch: Option<Arc<WriteWatch>>,
+    puller: Option<Puller>,
+    missing: Option<Missing>,
     /// Contents that come when it runs.
-    pub(super) late: Vec<Range>,
+    late: Vec<Range>,
     /// Contents have come before, for an earlier layout.
-    pub(super) has_contents: bool,
+    has_contents: bool,
     /// What of that the last change of the layout has left.
-    pub(super) kept: Vec<Range>,
+    kept: Vec<Range>,
     /// Anonymous memory that this round has been about so far, zeros apart.
-    pub(super) mentioned: Vec<Range>,
+    mentioned: Vec<Range>,
     /// Of that, what contents have come of.
-    pub(super) came: Vec<Range>,
+    came: Vec<Range>,
     /// Anonymous memory that earlier rounds have been about, as far as it is kept.
-    pub(super) earlier: Vec<Range>,
-    pub(super) inheritance: Option<Inheritance>,
-    pub(super) threads: Vec<Thread>,
-    pub(super) actions: Vec<[u64; 4]>,
-    pub(super) mm: MmLayout,
+    earlier: Vec<Range>,
+    inheritance: Option<Inheritance>,
+    threads: Vec<Thread>,
+    actions: Vec<[u64; 4]>,
+    mm: MmLayout,
     /// Soft limits of data and of the address space.
-    pub(super) limits: [(u32, u64); 2],
+    limits: [(u32, u64); 2],
     /// Memory that is to be locked.
-    pub(super) locked: Vec<Range>,
+    locked: Vec<Range>,
     /// Memory that is to have huge pages.
-    pub(super) huge: Vec<Range>,
+    huge: Vec<Range>,
     /// What its kernel is to keep of its memory.
-    pub(super) marks: Marks,
+    marks: Marks,
     /// Its protection keys, a bit each.
-    pub(super) keys: u16,
+    keys: u16,
     /// No memory is to become executable.
-    pub(super) code_is_fixed: bool,
+    code_is_fixed: bool,
     /// `membarrier` commands by which it is to register.
-    pub(super) barriers: u32,
+    barriers: u32,
     /// Attributes that all its threads are to have.
-    pub(super) words: Words,
+    words: Words,
 }
 
 impl GuestBuilder {
@@ -205,7 +205,7 @@ impl GuestBuilder {
     }
 
     /// As `sketch`. The process keeps its copy of the caller's `arena`.
-    pub(super) fn start(
+    fn start(
         meta: &Meta,
         conn: Option<BorrowedFd<'_>>,
         device: Option<&Device>,
@@ -229,7 +229,7 @@ impl GuestBuilder {
     }
 
     /// With what an image says, for a process that is still to be emptied.
-    pub(super) fn of(
+    fn of(
         empty: Empty,
         program: &Program,
         places: Vec<Plot>,
@@ -283,16 +283,16 @@ impl GuestBuilder {
         self.empty.pid
     }
 
-    pub(super) fn injector(&mut self) -> io::Result<&mut Injector> {
+    fn injector(&mut self) -> io::Result<&mut Injector> {
         self.injector.as_mut().ok_or_else(crate::sys::errno::gone)
     }
 
-    pub(super) fn seize(&mut self) -> io::Result<()> {
+    fn seize(&mut self) -> io::Result<()> {
         self.seize_as(None)
     }
 
     /// Like [`Self::seize`], for a process whose `/proc/PID/exe` is to point to `executable`.
-    pub(super) fn seize_as(&mut self, executable: Option<&str>) -> io::Result<()> {
+    fn seize_as(&mut self, executable: Option<&str>) -> io::Result<()> {
         let mut running = Running::seize(self.empty.pid, TRACED)?;
         let task = loop {
             match running.stop()? {
@@ -327,7 +327,7 @@ impl GuestBuilder {
     }
 
     /// Steps 4 and 5. The range `spared` stays mapped.
-    pub(super) fn clear_and_map(
+    fn clear_and_map(
         &mut self,
         program: &Program,
         spared: Option<Range>,
@@ -353,7 +353,7 @@ impl GuestBuilder {
     }
 
     /// What does not concern the layout is as this image has it, which is the last one.
-    pub(super) fn set_state(&mut self, program: &Program) -> io::Result<()> {
+    fn set_state(&mut self, program: &Program) -> io::Result<()> {
         check_whole(program)?;
         self.threads = program.threads.clone();
         self.actions = program.actions.clone();
@@ -369,7 +369,7 @@ impl GuestBuilder {
     }
 
     /// Fresh memory where the process has some, or its copy of a file's.
-    pub(super) fn mapping(&self, place: &Plot) -> Chore {
+    fn mapping(&self, place: &Plot) -> Chore {
         mapping(place, place.first_prot(), |backed| {
             self.files.descriptor(backed)
         })
@@ -377,7 +377,7 @@ impl GuestBuilder {
 }
 
 /// The same with this protection; `descriptor` gives the files their numbers.
-pub(super) fn mapping(place: &Plot, prot: u32, descriptor: impl Fn(&Backed) -> RawFd) -> Chore {
+fn mapping(place: &Plot, prot: u32, descriptor: impl Fn(&Backed) -> RawFd) -> Chore {
     let grows = if place.kind == Kind::Stack {
         MAP_GROWSDOWN
     } else {
@@ -452,7 +452,7 @@ fn same_shape(here: &[&Area], home: &[&Area]) -> bool {
 }
 
 /// Takes away all that a process has but the room at its stub; true: its vDSO goes where `home` has it. `own`: its areas, if it may keep that.
-pub(super) fn cleared(
+fn cleared(
     own: Option<&Vec<Area>>,
     home: &[Area],
     stub: u64,
