@@ -20,6 +20,8 @@ const MAX_BACKLOG_S: f64 = 4.0;
 const MIN_TRANSFER_S: f64 = 0.02;
 /// This many are allowed whatever their size, because the link may be faster than assumed.
 const MIN_CONCURRENT: usize = 4;
+/// Bounds the time that one round takes from the event loop.
+const MAX_COMPARISONS: usize = 1_000_000;
 /// After it has said that it takes none from there, a node is not asked again for so many milliseconds.
 const SHUT: Time = 10_000;
 /// A question without answer is given up after so many milliseconds.
@@ -193,17 +195,17 @@ impl Balancer {
         }
         let mut here = self.expected(here);
         let mut view: Vec<Site> = view.to_vec();
-        for process in processes {
-            self.pools
-                .on_seen(process.id, here.node, !process.movable, now);
-        }
+        self.pools.update(processes, here.node, now);
         let mut candidates: Vec<&Process> = processes
             .iter()
             .filter(|process| self.may_move(process, &here))
             .filter(|it| swaps(&here) || !self.pools.is_settling(it.id, here.node, now))
             .collect();
         let mut asking = Vec::new();
-        while self.transfers.len() < MIN_CONCURRENT || self.backlog_s() < MAX_BACKLOG_S {
+        let most = (MAX_COMPARISONS / (candidates.len() * view.len()).max(1)).max(MIN_CONCURRENT);
+        while asking.len() < most
+            && (self.transfers.len() < MIN_CONCURRENT || self.backlog_s() < MAX_BACKLOG_S)
+        {
             let Some((at, to)) = self.best(&here, &candidates, &view) else {
                 break;
             };

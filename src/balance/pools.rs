@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
-use super::model::{MEMORY_RESERVE, Site};
+use super::model::{MEMORY_RESERVE, Process, Site};
 use crate::gossip::Time;
 
 /// How long load reports may miss a change.
@@ -21,6 +21,9 @@ struct Worker {
     needs_mb: f64,
     /// Until then, its node's report may lack it.
     unreported_until: Time,
+    has_left: bool,
+    /// It was counted at home, but uses no CPU there.
+    is_idle: bool,
 }
 
 /// A node without the workers that were placed on it.
@@ -79,11 +82,24 @@ impl Pools {
         best.map(|(_, node)| node)
     }
 
+    /// For a worker that [`Pools::choose`] has found no memory for.
+    pub(super) fn roomiest(&self, sites: &[Site], needs_mb: f64) -> Option<Ipv4Addr> {
+        let usage = self.usage(|_| true);
+        let spare = |site: &Site| {
+            let needed = usage.get(&site.node).map_or(0.0, |it| it.needs_mb);
+            self.baselines.get(&site.node).map_or(0.0, |it| it.room_mb) / (needed + needs_mb)
+        };
+        sites
+            .iter()
+            .max_by(|a, b| spare(a).total_cmp(&spare(b)))
+            .map(|it| it.node)
+    }
+
     fn usage(&self, counts: impl Fn(&Worker) -> bool) -> HashMap<Ipv4Addr, Usage> {
         let mut nodes = HashMap::<_, Usage>::new();
         for worker in self.workers.values().filter(|it| counts(it)) {
             let usage = nodes.entry(worker.node).or_default();
-            usage.count += 1.0;
+            usage.count += f64::from(!worker.is_idle);
             usage.needs_mb += worker.needs_mb;
         }
         nodes
@@ -113,6 +129,8 @@ impl Pools {
                 node,
                 needs_mb,
                 unreported_until,
+                has_left: false,
+                is_idle: false,
             },
         );
     }
@@ -124,12 +142,25 @@ impl Pools {
         }
     }
 
-    /// Takes a process that is on this node, `home`.
-    pub(super) fn on_seen(&mut self, id: u64, home: Ipv4Addr, is_leaving: bool, now: Time) {
-        match self.workers.get_mut(&id).filter(|it| it.node != home) {
-            Some(worker) if is_leaving => worker.unreported_until = now + REPORT_DELAY,
-            Some(worker) if now >= worker.unreported_until => worker.node = home,
-            _ => {}
+    /// Takes the processes that are on this node, `home`.
+    pub(super) fn update(&mut self, local: &[Process], home: Ipv4Addr, now: Time) {
+        if self.workers.is_empty() {
+            return;
+        }
+        let local: HashMap<u64, &Process> = local.iter().map(|it| (it.id, it)).collect();
+        for (id, worker) in &mut self.workers {
+            let is_reported = now >= worker.unreported_until;
+            match local.get(id) {
+                None if worker.node == home => worker.is_idle = is_reported,
+                None => worker.has_left = true,
+                Some(it) if worker.node != home && !worker.has_left && !it.movable => {
+                    worker.unreported_until = now + REPORT_DELAY;
+                }
+                Some(it) if is_reported => {
+                    (worker.node, worker.is_idle) = (home, it.demand < 1.0 - BUSY)
+                }
+                Some(_) => {}
+            }
         }
     }
 

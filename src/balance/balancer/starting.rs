@@ -60,11 +60,12 @@ impl Balancer {
                 && process.away(site, &self.links.costs(site.node, self.costs)) >= MIN_EFFICIENCY
         });
         good.push(*here);
-        let choose = |sites: Vec<Site>| self.pools.choose(&sites, here.node, process.needs, now);
-        let node = [good, poor]
-            .into_iter()
-            .find_map(choose)
-            .unwrap_or(here.node);
+        let choose = |sites: &Vec<Site>| self.pools.choose(sites, here.node, process.needs, now);
+        let mut node = [&good, &poor].into_iter().find_map(choose);
+        if node.is_none() && process.needs > 0.0 {
+            node = self.pools.roomiest(&[good, poor].concat(), process.needs);
+        }
+        let node = node.unwrap_or(here.node);
         self.pools.add(process.id, node, process.needs, now);
         self.links.on_departure(process.id, node);
         node

@@ -75,7 +75,7 @@ fn migrate(
     departure.pre_copy(&mut running)?;
     let mut stopped = departure.stop(running)?;
     let unsent = departure.send_last_round(&mut stopped, client)?;
-    departure.hand_over(stopped, unsent)
+    departure.hand_over(&mut stopped, unsent)
 }
 
 /// Refuses a process that cannot migrate, and leases the data files that it maps. Also returns the
@@ -267,7 +267,7 @@ impl<'a> Departure<'a> {
     /// Connects the deputies to the target, which owns the process from then on.
     fn hand_over(
         mut self,
-        mut stopped: Stopped,
+        stopped: &mut Stopped,
         unsent: Vec<Range>,
     ) -> Result<(Outcome, Option<Rest>), Refusal> {
         let program = &stopped.image.program;

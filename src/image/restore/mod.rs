@@ -327,11 +327,7 @@ impl GuestBuilder {
     }
 
     /// Steps 4 and 5. The range `spared` stays mapped.
-    fn clear_and_map(
-        &mut self,
-        program: &Program,
-        spared: Option<Range>,
-    ) -> io::Result<()> {
+    fn clear_and_map(&mut self, program: &Program, spared: Option<Range>) -> io::Result<()> {
         let own = areas::areas(self.empty.pid)?;
         let same_code = vdso::hash(self.empty.pid, &own)? == program.vdso_hash;
         let taken = Some(&own).filter(|_| same_code && self.empty.clock_offsets == (0, 0));

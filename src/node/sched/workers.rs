@@ -96,12 +96,14 @@ impl Workers {
             if self.sent_files.len() > MAX_SENT_FILES {
                 self.sent_files.clear();
             }
-            self.sent_files.extend(worker.files.keys());
+            let files = std::mem::take(&mut worker.files).into_keys();
+            let new_files = files.filter(|id| self.sent_files.insert(*id)).count();
             worker.sent = Some((node, Instant::now()));
-            for worker in self.known.values_mut() {
-                worker.files.retain(|id, _| !self.sent_files.contains(id));
+            if new_files > 0 {
+                *sharing = self.sharing();
+            } else if let Some(shared) = worker.shared {
+                sharing.add(pid.arg(), shared, Some(node));
             }
-            *sharing = self.sharing();
         }
     }
 

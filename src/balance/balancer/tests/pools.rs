@@ -36,6 +36,7 @@ fn workers_follow_the_idle_cpus_and_the_memory() {
         (0.0, 28, 0.0, [4, 16, 8]),
         (5.0, 9, 0.0, [2, 3, 4]),
         (0.0, 3, 500.0, [1, 1, 1]),
+        (0.0, 6, 500.0, [2, 2, 2]),
     ] {
         let sites = [wide(A, 2.0, 0.0), wide(B, 8.0, busy), wide(C, 4.0, 0.0)];
         assert_eq!(

@@ -19,7 +19,7 @@ use crate::home::warden::link::HostId;
 use crate::home::warden::tree::Tree;
 use crate::sys::cgroup::Cgroups;
 use crate::sys::ids::Pid;
-use crate::sys::{procfs, room};
+use crate::sys::{pagemap, procfs, room};
 use crate::wire::ctl::ToHost;
 
 /// The sizes of the large home copies, by the cgroups that they are charged to.
@@ -51,9 +51,19 @@ impl HomeCopies {
         });
     }
 
-    /// Asks hosts to give up home copies, which only speed up a return, if memory is short.
-    pub(crate) fn reclaim(&self, tree: &Tree) -> Vec<(HostId, ToHost)> {
-        let is_short = |(pid, bytes): (&Pid, &u64)| room::is_short(pid.0, *bytes).unwrap_or(false);
+    /// Asks hosts to give up home copies, which only speed up a return, if memory is short. With
+    /// `has_workers`, which rarely return, large copies go at once.
+    pub(crate) fn reclaim(&self, tree: &Tree, has_workers: bool) -> Vec<(HostId, ToHost)> {
+        const LARGE_BYTES: u64 = 64 << 20;
+        let is_short = |(pid, bytes): (&Pid, &u64)| {
+            // Memory that it shares with its parent would not be freed.
+            let own_bytes =
+                || bytes.saturating_sub(pagemap::estimate_inherited(pid.0).unwrap_or(*bytes));
+            let is_unneeded =
+                has_workers && *bytes >= LARGE_BYTES && !tree.is(*pid, |it| it.settings().survives);
+            is_unneeded && own_bytes() >= LARGE_BYTES
+                || room::is_short(pid.0, *bytes).unwrap_or(false)
+        };
         let request = |pid: Pid| Some((tree.get(pid)?.host()?, ToHost::FreeCopy { pid: pid.0 }));
         self.0
             .values()

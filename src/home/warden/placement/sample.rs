@@ -37,6 +37,8 @@ pub struct Sample {
     /// Its parent has such a pool, so no prediction applies to it.
     pub is_in_pool: bool,
     pub is_helper: bool,
+    /// The CPU seconds that it had used when it last started a child.
+    pub seconds_at_fork: f64,
     started_at: Instant,
     sampled_at: Instant,
     detail_at: Instant,
@@ -69,6 +71,7 @@ impl Sample {
             has_pool: false,
             is_in_pool: false,
             is_helper: false,
+            seconds_at_fork: 0.0,
             started_at: now,
             sampled_at: now,
             detail_at: now,

@@ -42,6 +42,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The CPU seconds after which a job is no longer expected to start workers soon.
 const MAX_SETUP_SECONDS: f64 = 30.0;
+/// A parent that uses more after starting its workers has work of its own.
+const MAX_SERVING_SECONDS: f64 = 5.0;
 /// The CPU time that Python may need before it can announce itself.
 const INTERPRETER_START_SECONDS: f64 = 0.1;
 
@@ -174,7 +176,7 @@ impl Sampler {
         state
             .running
             .entry(parent)
-            .and_modify(|it| it.has_pool = true);
+            .and_modify(|it| (it.has_pool, it.seconds_at_fork) = (true, it.used().seconds));
     }
 
     /// A worker has announced itself, and is not to be placed again.
@@ -213,7 +215,10 @@ impl Sampler {
             || sample.used().seconds < MAX_SETUP_SECONDS && !state.running.iter().any(is_peer);
         match sample.has_children {
             _ if sample.is_helper => true,
-            true => sample.has_pool || sample.forked_at.is_some(),
+            true => {
+                (sample.has_pool || sample.forked_at.is_some())
+                    && sample.used().seconds < sample.seconds_at_fork + MAX_SERVING_SECONDS
+            }
             false => state.trials.is_some() && sample.begins == Begins::Unasked && is_alone(),
         }
     }
@@ -490,6 +495,7 @@ impl State {
             if self.running.contains_key(&child) {
                 continue;
             }
+            sample.seconds_at_fork = sample.used().seconds;
             let mut new = sample.on_fork(pid);
             self.consider_trial(&new, now);
             let expected = match self.is_worker(&new) {

@@ -77,7 +77,10 @@ impl Warden {
         }
         if self.home_copies.any() && now >= self.wakeups.reclaim_at {
             let begun = Instant::now();
-            self.send_hosts(self.home_copies.reclaim(&self.tree));
+            self.send_hosts(
+                self.home_copies
+                    .reclaim(&self.tree, self.placement.expects_workers()),
+            );
             self.wakeups.reclaim_at = next_scan(begun, RECLAIM_INTERVAL);
         }
         for pid in due(self.checkpoints.deadlines(), now) {
