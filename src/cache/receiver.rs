@@ -9,7 +9,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::cache::content::{self, CHUNK, Kind, PartialCopy};
+use crate::cache::content::{self, CHUNK, PartialCopy};
 use crate::cache::local::{self, LocalFiles};
 use crate::cache::protocol::{MAX_FILES, Offered, ToPeer, ToProvider, ToReceiver};
 use crate::cache::service::{Reply, Request, Service};
@@ -96,8 +96,9 @@ impl Receiver<'_> {
             let mut claims = self.claim(&mut pending);
             claims.retain(|it| !self.copy_cached(it.index) && !self.copy_local(it.index, &local));
             if !claims.is_empty() {
-                self.fetch(claims)?;
+                let result = self.fetch(claims);
                 self.service.send(&Request::Release, None);
+                result?;
             }
             self.waiter.keep_alive()?;
         }
@@ -252,11 +253,8 @@ impl Receiver<'_> {
     }
 
     fn set_copy(&mut self, index: usize, file: File) {
-        let file = match self.offer[index].content.kind {
-            Kind::Program => Ok(file),
-            // Before Linux 6.7, a shared mapping of a sealed file needs a read-only fd.
-            Kind::Data => File::open(own_path(&file)),
-        };
+        // Before Linux 6.7, a shared mapping of a sealed file needs a read-only fd.
+        let file = File::open(own_path(&file));
         self.copies[index] = file.and_then(Backing::of).ok();
     }
 }

@@ -19,7 +19,7 @@ use crate::config::Paths;
 use crate::sys::socket;
 use crate::wire::client::Client;
 use crate::wire::control::{HomeFile, ToMosd};
-use crate::wire::frame::{LIMIT, read_frame, to_frame};
+use crate::wire::frame::{read_frame, to_frame};
 
 /// Looking up this file returns a connection. A mosd without the service reports a miss.
 pub(crate) const SERVICE: HomeFile = HomeFile {
@@ -146,6 +146,9 @@ pub(crate) fn send(
     stream.write_all(&frame[sent..])
 }
 
+/// Enough for the longest list of files.
+pub(crate) const MAX_REQUEST: usize = 256 << 10;
+
 pub(crate) fn receive<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<(T, Option<File>)> {
     let mut first = [0];
     let (len, fd) = loop {
@@ -154,6 +157,6 @@ pub(crate) fn receive<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<(T
             result => break result?,
         }
     };
-    let message = read_frame(&mut first[..len].chain(stream), LIMIT)?;
+    let message = read_frame(&mut first[..len].chain(stream), MAX_REQUEST)?;
     Ok((message, fd.map(File::from)))
 }

@@ -224,7 +224,10 @@ fn questions_and_moves_are_limited_and_forgotten() {
     balancer.stayed(1, Retry::Soon, 0);
     assert!(!balancer.may_move(&many[1], &place(A, 40.0)));
     balancer.expire(SHORT_REST);
-    assert!(!balancer.may_move(&many[0], &place(A, 40.0)) && balancer.may_move(&many[1]));
+    assert!(
+        !balancer.may_move(&many[0], &place(A, 40.0))
+            && balancer.may_move(&many[1], &place(A, 40.0))
+    );
     balancer.expire(REST);
     assert!(balancer.may_move(&many[0], &place(A, 40.0)));
 }

@@ -131,6 +131,11 @@ impl Guest {
     fn send(&mut self, target: Target) -> Result<Figures, Refusal> {
         let to_home = self.task.is_return_home(target);
         let mut conn = match self.task.migration_mut().take_pre_copied() {
+            Some(_) if !to_home && self.mm.files().has_newer_copy(&self.task)? => {
+                return Err(Refusal::passing(
+                    "it mapped a file again during the migration",
+                ));
+            }
             Some(conn) => conn,
             None => {
                 let outbound = Outbound::connect(&mut self.task, &mut self.mm, target)?;

@@ -75,7 +75,9 @@ impl Outbound {
             offered,
             route,
             post_copy,
-            files: (!to_home).then(|| mm.files().cacheable(task)).transpose()?,
+            files: (!to_home)
+                .then(|| mm.files_mut().cacheable(task))
+                .transpose()?,
         })
     }
 

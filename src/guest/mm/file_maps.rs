@@ -14,6 +14,8 @@ pub struct FileMaps {
     pub(super) files: HashMap<u64, FileArea>,
     /// It has a copy of JVM performance counters, which a child cannot inherit.
     pub(super) has_exclusive: bool,
+    /// The copies that were mapped when the last onward migration began.
+    offered: Vec<(FileArea, u64)>,
 }
 
 impl FileMaps {
@@ -25,6 +27,7 @@ impl FileMaps {
         FileMaps {
             files: files.into_iter().collect(),
             has_exclusive: areas.iter().any(exclusive),
+            offered: Vec::new(),
         }
     }
 
@@ -44,14 +47,31 @@ impl FileMaps {
     }
 
     /// The copies that the cache of the guest's next node can hold.
-    pub(crate) fn cacheable(&self, task: &Task) -> io::Result<MappedFiles> {
+    pub(crate) fn cacheable(&mut self, task: &Task) -> io::Result<MappedFiles> {
         let mut vmas = program_vmas(task.live_tid(), task.program())?;
         let local = areas::files(vmas.iter().filter(|vma| vma.is_program()));
         let copies = local
             .iter()
             .filter_map(|it| Some((self.files.get(&it.inode)?.clone(), it.inode)));
+        self.offered = copies.collect();
         self.label_known(&mut vmas);
-        Ok(MappedFiles::of_guest(&vmas, copies.collect()))
+        Ok(MappedFiles::of_guest(&vmas, self.offered.clone()))
+    }
+
+    /// Whether one of those files has been copied again since. Data can change while it is unmapped,
+    /// without a new change time.
+    pub(crate) fn has_newer_copy(&self, task: &Task) -> io::Result<bool> {
+        let is_newer = |local: &FileArea| {
+            self.offered.iter().all(|it| it.1 != local.inode)
+                && self
+                    .offered
+                    .iter()
+                    .any(|it| self.files.get(&local.inode) == Some(&it.0))
+        };
+        let vmas = program_vmas(task.live_tid(), task.program())?;
+        Ok(areas::files(vmas.iter().filter(|vma| vma.is_program()))
+            .iter()
+            .any(is_newer))
     }
 
     /// Like [`FileMaps::label`] for a running guest: drops VMAs that were mapped just now.

@@ -138,6 +138,10 @@ impl Memory {
         &self.files
     }
 
+    pub(crate) fn files_mut(&mut self) -> &mut FileMaps {
+        &mut self.files
+    }
+
     /// Records the local file that stands for forwarded mappings.
     pub fn add_placeholder(&mut self, inode: u64) {
         self.files.files.insert(inode, forwarded::placeholder());

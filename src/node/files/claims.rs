@@ -3,12 +3,15 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::cache::STALL_TIMEOUT;
 use crate::cache::content::Digest;
 use crate::node::clients::ClientId;
 use crate::node::files::store::Name;
+
+/// Bounds the effect of a stopped process on the others.
+const RESERVATION_TIME: Duration = Duration::from_secs(300);
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Work {
@@ -33,7 +36,7 @@ struct Claim {
 pub(super) struct Claims {
     claims: HashMap<Work, Claim>,
     /// Bytes of copies that are being made outside the cache.
-    reservations: HashMap<ClientId, u64>,
+    reservations: HashMap<ClientId, (u64, Instant)>,
 }
 
 impl Claims {
@@ -60,7 +63,7 @@ impl Claims {
     }
 
     pub(super) fn reserve(&mut self, owner: ClientId, bytes: u64) {
-        self.reservations.insert(owner, bytes);
+        self.reservations.insert(owner, (bytes, Instant::now()));
     }
 
     pub(super) fn download(&self, name: Name, now: Instant) -> Option<&Download> {
@@ -87,7 +90,17 @@ impl Claims {
     }
 
     pub(super) fn reserved_bytes(&self) -> u64 {
-        let claimed = self.claims.values().map(|it| &it.bytes);
-        claimed.chain(self.reservations.values()).sum()
+        let claimed = self
+            .claims
+            .values()
+            .filter(|it| it.renewed.elapsed() < STALL_TIMEOUT);
+        let reserved = self
+            .reservations
+            .values()
+            .filter(|it| it.1.elapsed() < RESERVATION_TIME);
+        claimed
+            .map(|it| it.bytes)
+            .chain(reserved.map(|it| it.0))
+            .sum()
     }
 }

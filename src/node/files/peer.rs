@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::cache::content::{self, CHUNK, Content};
+use crate::cache::service::MAX_REQUEST;
 use crate::cache::stream::{self, Header, Squeeze};
 use crate::cache::{KEEPALIVE, STALL_TIMEOUT};
 use crate::config::links;
 use crate::node::files::cache::Shared;
 use crate::sys::socket;
-use crate::wire::frame::{LIMIT, read_frame, write_frame};
+use crate::wire::frame::{read_frame, write_frame};
 
 /// A file in memory cannot be polled for growth.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
@@ -23,7 +24,7 @@ pub(super) fn serve(shared: &Shared, uid: u32, mut conn: TcpStream) -> io::Resul
     conn.set_write_timeout(Some(STALL_TIMEOUT))?;
     socket::keep_little(&conn)?;
     let squeeze = (!links::peer_node(&conn)?.is_loopback()).then(Squeeze::default);
-    let wanted: Vec<Content> = read_frame(&mut conn, LIMIT)?;
+    let wanted: Vec<Content> = read_frame(&mut conn, MAX_REQUEST)?;
     let mut peer = Peer {
         shared,
         uid,

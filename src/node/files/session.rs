@@ -2,15 +2,17 @@
 //!
 //! Its digests are not checked, because they affect only its own user.
 
+use std::collections::HashSet;
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Instant;
 
-use crate::cache::Error;
 use crate::cache::content::{self, Content, Kind};
 use crate::cache::protocol::MAX_FILES;
 use crate::cache::service::{self, Reply, Request};
+use crate::cache::{Error, STALL_TIMEOUT};
 use crate::node::clients::ClientId;
 use crate::node::files::cache::{Shared, State, max_entries};
 use crate::node::files::claims::{Download, Work};
@@ -37,6 +39,7 @@ pub(super) fn serve(
         hashing: None,
         to_save: Vec::new(),
     };
+    stream.set_write_timeout(Some(STALL_TIMEOUT))?;
     let result = session.run(stream);
     shared.update(|state| state.claims.release(id));
     if let Err(error) = shared.disk.save(uid, &session.to_save) {
@@ -136,7 +139,9 @@ impl<'a> Session<'a> {
         let (work, mut watch) = (Work::Hash(name.clone()), None);
         if kind == Kind::Data {
             let watches = self.shared.state().directory.watches(Instant::now());
-            watch = watches.and_then(|it| it.add(file));
+            // Another user's file has no lease, so it may have a writer that inotify does not report.
+            let can_lease = self.uid == 0 || file.metadata().is_ok_and(|it| it.uid() == self.uid);
+            watch = watches.filter(|_| can_lease).and_then(|it| it.add(file));
             if watch.is_none() {
                 return Reply::Granted;
             }
@@ -155,9 +160,12 @@ impl<'a> Session<'a> {
             return Vec::new();
         };
         let mut state = self.wait_for(&Work::Fetch((self.uid, last.file.clone())));
-        let mut room = None;
+        let (mut room, mut seen) = (None, HashSet::new());
         all.iter()
-            .map(|it| self.claim(&mut state, it, &mut room))
+            .map(|it| match seen.insert(&it.file) {
+                true => self.claim(&mut state, it, &mut room),
+                false => (Reply::NoRoom, None),
+            })
             .collect()
     }
 
@@ -202,6 +210,9 @@ impl<'a> Session<'a> {
     }
 
     fn insert(&mut self, content: Content, file: File, is_downloaded: bool) -> Result<(), Error> {
+        if content.len > file.metadata()?.len() {
+            return Err(Error::UnexpectedMessage);
+        }
         let (name, file) = ((self.uid, content.file.clone()), Arc::new(file));
         let entry = Entry::sealed(Arc::clone(&file), content.kind, Some(content.digest))?;
         self.shared.update(|state| {
