@@ -16,6 +16,7 @@ use std::os::unix::ffi::OsStrExt;
 use crate::config::{BestNode, Disabled, MosrunConf, Paths, journal};
 use crate::home::launch::{self, Checkpoints, Location, Options};
 use crate::home::restart::restart;
+use crate::home::summary::Format;
 use crate::sys::launch::{NOT_STARTED, plain};
 use crate::sys::unix;
 use clap::Command;
@@ -73,8 +74,11 @@ fn start(name: &str, command: Command, batch: BatchOptions, args: &[OsString]) -
         job.batch.finish(&mut wanted)?;
         job.queued.check(&wanted, job.batch.is_native())?;
         let is_checkpoint = matches!(wanted, Wanted::Restart(..) | Wanted::Inspect(..));
-        if job.workers.is_some() && (is_checkpoint || job.is_batch_job()) {
-            return mistake("--workers cannot be used with -R, -I or a batch job");
+        let option = (job.workers.map(|_| "--workers")).or(job.summary.map(|_| "--summary"));
+        if let Some(option) = option.filter(|_| is_checkpoint || job.is_batch_job()) {
+            return mistake(format!(
+                "{option} cannot be used with -R, -I or a batch job"
+            ));
         }
         if let Wanted::Run(options) | Wanted::Queue(_, options) = &mut wanted {
             insist(&wishes, options)?;
@@ -86,7 +90,9 @@ fn start(name: &str, command: Command, batch: BatchOptions, args: &[OsString]) -
         Ok(wanted)
     });
     if let Ok(Wanted::Run(options) | Wanted::Queue(_, options)) = &mut wanted
-        && let Err(error) = job.export_workers(options)
+        && let Err(error) = job
+            .export_workers(options)
+            .and_then(|()| job.request_summary(options))
     {
         return failed(name, (NOT_STARTED, plain(&error)));
     }
@@ -230,6 +236,9 @@ fn parse(mut options: Options, job: &mut JobOptions, args: &[OsString]) -> Resul
                     options.start = Location::Best;
                 }
             }
+            _ if bytes == b"--summary" || bytes.starts_with(b"--summary=") => {
+                (job.summary, rest) = (Some(summary(&word.to_string_lossy())?), after);
+            }
             [b'-', b'-', ..] => rest = job.queued.parse_long(word, after)?,
             [b'-', first, ..] if first.is_ascii_digit() => {
                 options.start = Location::Node(node_name(&bytes[1..])?);
@@ -240,6 +249,14 @@ fn parse(mut options: Options, job: &mut JobOptions, args: &[OsString]) -> Resul
             [b'-', _, ..] => rest = letters(&mut options, &mut instead, job, &bytes[1..], after)?,
             _ => break,
         }
+    }
+    if job.summary.is_some()
+        && instead
+            .encoding
+            .take_if(|it| matches!(it, Encoding::Json))
+            .is_some()
+    {
+        job.summary = Some(Format::Json);
     }
     let place = Options {
         start: options.start.clone(),
@@ -368,6 +385,15 @@ fn workers(option: &str) -> Result<Workers, Mistake> {
         None => Ok(Workers::OnePerCpu),
         Some(Ok(count)) => Ok(Workers::Exactly(count)),
         Some(Err(_)) => mistake(format!("{option}: expected a positive number")),
+    }
+}
+
+/// Parses `--summary[=FORMAT]`.
+fn summary(option: &str) -> Result<Format, Mistake> {
+    match option.split_once('=') {
+        None | Some((_, "text")) => Ok(Format::Text),
+        Some((_, "json")) => Ok(Format::Json),
+        Some(_) => mistake(format!("{option}: expected text or json")),
     }
 }
 

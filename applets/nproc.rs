@@ -2,14 +2,25 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::time::{Duration, Instant};
 
 use clap::Command;
 
 use crate::applets::cluster;
 use crate::applets::common::{fail, parse};
+use crate::config::{MosrunConf, Paths};
+use crate::home::bound;
+use crate::home::summary::Cpus;
 use crate::wire::again::with_mosd;
-use crate::wire::control::{FromMosd, NodeInfo, ToMosd};
+use crate::wire::client::Client;
+use crate::wire::control::{FromMosd, NodeInfo, Nodes, ToMosd};
+use crate::wire::events::Event;
+use crate::wire::extension::Features;
 use crate::wire::load::Load;
+
+/// A node that has not reported its CPU features by then is counted.
+const FEATURES_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub fn command() -> Command {
     Command::new("nproc")
@@ -21,7 +32,8 @@ pub fn run(args: &[OsString]) -> i32 {
     if let Err(status) = parse(command(), args) {
         return status;
     }
-    match Cpus::query() {
+    let (conf, _) = MosrunConf::read_valid(&Paths::from_env().mosrun());
+    match count(None, conf.portable.then_some(true)) {
         Ok(cpus) => {
             println!("{}", cpus.total());
             0
@@ -30,47 +42,69 @@ pub fn run(args: &[OsString]) -> i32 {
     }
 }
 
-/// The CPUs that a job of this node can use, whether or not they are busy.
-#[derive(Clone, Copy)]
-pub struct Cpus {
-    pub home: u32,
-    /// On the other nodes of this cluster that respond and accept guests.
-    pub remote: u32,
+/// The CPUs for a job of this node. A node counts only as many as it has free memory for, at
+/// `needs_mb` each. `portable` is the job's option, if it has one.
+pub fn count(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<Cpus> {
+    let usable = |load: Load| {
+        // Placement keeps a twentieth in reserve.
+        let room_mb = load.mem_free.saturating_sub(load.mem_total.div_ceil(20));
+        let fitting = needs_mb.and_then(|mb| room_mb.checked_div(mb));
+        u32::from(load.cpus.max(1)).min(fitting.unwrap_or(u32::MAX))
+    };
+    let accepts = |load: &Load| load.flags & (Load::BLOCKED | Load::CANNOT_HOST) == 0;
+    with_mosd(|mut client| {
+        let status = cluster::status(&mut client)?;
+        let FromMosd::World { own, .. } = client.ask(&ToMosd::World)? else {
+            return Err(cluster::unexpected());
+        };
+        let incompatible = match portable.unwrap_or_else(bound::inherited) {
+            true => Vec::new(),
+            // An older mosd closes the connection.
+            false => incompatible_nodes(&mut client).unwrap_or_default(),
+        };
+        let home = status.me.load.map_or(1, |(load, _)| usable(load));
+        let mut cpus = Cpus {
+            home,
+            ..Cpus::default()
+        };
+        let others = (status.nodes.iter().filter(|node| includes(&own, node)))
+            .filter(|node| node.name != status.me.name && node.alive && node.trouble.is_none())
+            .filter_map(|node| Some((node, node.load?.0)));
+        for (node, load) in others.filter(|(_, load)| accepts(load)) {
+            let all = u32::from(load.cpus.max(1));
+            if includes(&incompatible, node) {
+                cpus.incompatible += all;
+            } else {
+                cpus.remote += usable(load);
+                cpus.without_memory += all - usable(load);
+            }
+        }
+        Ok(cpus)
+    })
 }
 
-impl Cpus {
-    pub fn query() -> io::Result<Cpus> {
-        Cpus::with_memory(None)
-    }
+fn includes(ranges: &[Nodes], node: &NodeInfo) -> bool {
+    let offset = |first| u32::from(node.address).wrapping_sub(u32::from(first));
+    ranges.iter().any(|&(first, count)| offset(first) < count)
+}
 
-    /// Counts only as many CPUs of a node as it has free memory for, at `needs_mb` each.
-    pub fn with_memory(needs_mb: Option<u32>) -> io::Result<Cpus> {
-        let usable = |(load, _): (Load, _)| {
-            // Placement keeps a twentieth in reserve.
-            let room_mb = load.mem_free.saturating_sub(load.mem_total.div_ceil(20));
-            let fitting = needs_mb.and_then(|mb| room_mb.checked_div(mb));
-            u32::from(load.cpus.max(1)).min(fitting.unwrap_or(u32::MAX))
-        };
-        with_mosd(|mut client| {
-            let status = cluster::status(&mut client)?;
-            let FromMosd::World { own, .. } = client.ask(&ToMosd::World)? else {
-                return Err(cluster::unexpected());
-            };
-            let is_member = |node: &&NodeInfo| {
-                let offset = |first| u32::from(node.address).wrapping_sub(u32::from(first));
-                own.iter().any(|&(first, count)| offset(first) < count)
-            };
-            let remote = (status.nodes.iter().filter(is_member))
-                .filter(|node| node.name != status.me.name && node.alive && node.trouble.is_none())
-                .filter_map(|node| node.load.filter(|(load, _)| !load.blocked()));
-            Ok(Cpus {
-                home: status.me.load.map_or(1, usable),
-                remote: remote.map(usable).sum(),
-            })
-        })
+fn incompatible_nodes(client: &mut Client) -> io::Result<Vec<Nodes>> {
+    // This makes mosd query the nodes whose features it does not know.
+    let deadline = Instant::now() + FEATURES_TIMEOUT;
+    while matches!(
+        client.ask(&ToMosd::Common)?,
+        FromMosd::Common { unknown: 1.., .. }
+    ) && Instant::now() < deadline
+    {
+        std::thread::sleep(POLL_INTERVAL);
     }
-
-    pub fn total(self) -> u32 {
-        self.home + self.remote
+    client.send_frame(
+        Features::EXTENSIONS
+            .frame(&Event::IncompatibleNodes)
+            .unwrap_or_default(),
+    )?;
+    match client.answer()? {
+        FromMosd::World { own, .. } => Ok(own),
+        _ => Err(cluster::unexpected()),
     }
 }

@@ -73,8 +73,14 @@ fn placement() -> [Arg; 6] {
     ]
 }
 
-fn migration() -> [Arg; 12] {
+fn migration() -> [Arg; 13] {
     [
+        Arg::new("summary")
+            .long("summary")
+            .value_name("text|json")
+            .num_args(0..=1)
+            .require_equals(true)
+            .help("When the job ends, report its use of the cluster and the main obstacle"),
         flag("L", "Disable automatic migration"),
         flag("l", "Enable automatic migration (undo -L)"),
         flag(

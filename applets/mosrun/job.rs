@@ -1,20 +1,21 @@
 //! Starts a job: finds its candidate nodes, waits in the queue, and runs it.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::net::Ipv4Addr;
 
 use crate::batch::cluster;
 use crate::config::Paths;
 use crate::home::launch::{Location, Options};
+use crate::home::summary::{self, Format};
 use crate::wire::again::with_mosd;
 use crate::wire::queue::{Allowed, Ticket};
 
 use super::batch::{BatchOptions, Failure, Start, connect, exclude, not_started};
 use super::queueing::{Placement, QueueOptions, Retries};
 use crate::applets::common::leave_wrapper;
-use crate::applets::job_ids;
 use crate::applets::workers::{self, Workers, tool};
+use crate::applets::{job_ids, nproc};
 
 /// The options that decide where and when a job starts.
 #[derive(Default)]
@@ -22,6 +23,7 @@ pub struct JobOptions {
     pub(super) batch: BatchOptions,
     pub(super) queued: QueueOptions,
     pub(super) workers: Option<Workers>,
+    pub(super) summary: Option<Format>,
 }
 
 impl JobOptions {
@@ -132,12 +134,33 @@ impl JobOptions {
     /// Applies `--workers` or `-b` to the environment.
     pub(super) fn export_workers(&self, options: &mut Options) -> io::Result<()> {
         match self.workers {
-            Some(workers) => leave_wrapper(options).and_then(|()| workers.export(options.needmem)),
+            Some(workers) => leave_wrapper(options)
+                .and_then(|()| workers.export(options.needmem, options.portable)),
             None if options.start == Location::Best && !self.is_batch_job() => {
                 leave_wrapper(options).map(|()| workers::export_fast_queues())
             }
             None => Ok(()),
         }
+    }
+
+    /// Applies `--summary`. On a terminal, `--workers` alone asks for a hint.
+    pub(super) fn request_summary(&self, options: &Options) -> io::Result<()> {
+        let has_workers = self.workers.is_some();
+        let hint = (has_workers && io::stderr().is_terminal()).then_some(Format::Hint);
+        let Some(format) = self.summary.or(hint) else {
+            return Ok(());
+        };
+        match nproc::count(options.needmem, options.portable) {
+            Ok(cpus) => summary::Request {
+                format,
+                cpus,
+                has_workers,
+            }
+            .submit(),
+            Err(error) if self.summary.is_some() => return Err(error),
+            Err(_) => {}
+        }
+        Ok(())
     }
 
     /// Waits until a restarted job may run, and sets its start node.

@@ -5,6 +5,7 @@
 //! environment here, or by [`tool`] when it is executed.
 
 mod cache;
+mod go;
 mod mpi;
 pub mod tool;
 
@@ -14,7 +15,7 @@ use std::io;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
-use crate::applets::nproc::Cpus;
+use crate::applets::nproc;
 use crate::config::{Disabled, Feature};
 use crate::home::program::{WORKERS, set_parent_of_workers};
 use crate::sys::launch::set_variable;
@@ -29,6 +30,12 @@ const VARIABLES: [(&str, &str); 5] = [
     ("MC_CORES", ""),
 ];
 
+/// R's future package takes the least of several counts. This list omits those of the local machine.
+const R_METHODS: (&str, &str) = (
+    "R_PARALLELLY_AVAILABLECORES_METHODS",
+    "MOS_WORKERS,mc.cores,BiocParallel,_R_CHECK_LIMIT_CORES_,custom",
+);
+
 /// The value of `mosrun --workers`.
 #[derive(Clone, Copy)]
 pub enum Workers {
@@ -38,11 +45,11 @@ pub enum Workers {
 
 impl Workers {
     /// Changes the environment that the job will inherit.
-    pub fn export(self, needs_mb: Option<u32>) -> io::Result<()> {
+    pub fn export(self, needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<()> {
         let outer = inherited();
         let count = match (self, outer) {
             (Workers::Exactly(count), _) | (_, Some(count)) => count.get(),
-            (Workers::OnePerCpu, None) => Cpus::with_memory(needs_mb)?.total().max(1),
+            (Workers::OnePerCpu, None) => nproc::count(needs_mb, portable)?.total().max(1),
         };
         set_variable(WORKERS, Some(count.to_string().as_ref()));
         for (name, prefix) in VARIABLES {
@@ -52,6 +59,10 @@ impl Workers {
                 let value = (!would_override_user(name)).then(|| format!("{prefix}{count}"));
                 set_variable(name, value.as_ref().map(AsRef::as_ref));
             }
+        }
+        go::export(count, outer);
+        if env::var_os(R_METHODS.0).is_none() {
+            set_variable(R_METHODS.0, Some(R_METHODS.1.as_ref()));
         }
         set_parent_of_workers();
         export_python_hook()

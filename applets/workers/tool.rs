@@ -19,7 +19,7 @@ pub fn run(args: &[OsString]) -> i32 {
         return fail(TOOL_WRAPPER, "missing program");
     };
     let mut argv = vec![name.clone()];
-    argv.extend(prepare(file, arguments, true));
+    argv.extend(prepare(file, arguments, true).unwrap_or_default());
     argv.extend_from_slice(arguments);
     let error = exec(file, &argv);
     eprintln!("mosrun: {}: {}", file.display(), plain(&error));
@@ -34,20 +34,21 @@ pub fn prepare_job(options: &mut Options) {
     if let Some(arguments) = options.program.get(first..)
         // Files must not be opened with a wrapper's group. If this fails, so does the start.
         && (!options.wrapped || process::give_up_group().is_ok())
-        && let Some(argument) = prepare(&options.program[0], arguments, may_spread)
+        && let Some(added) = prepare(&options.program[0], arguments, may_spread)
     {
-        options.program.insert(first, argument);
+        options.program.splice(first..first, added);
     }
 }
 
-/// Changes the environment for `file`. Returns an argument to insert before `arguments`.
-fn prepare(file: &OsStr, arguments: &[OsString], may_spread: bool) -> Option<OsString> {
+/// Changes the environment for `file`. Returns what to insert before `arguments`.
+fn prepare(file: &OsStr, arguments: &[OsString], may_spread: bool) -> Option<Vec<OsString>> {
     match Tool::named(Path::new(file))? {
-        Tool::Mpirun if may_spread => {
-            if let Err(error) = mpi::export(file, arguments) {
-                eprintln!("mosrun: warning: MPI is not configured for the cluster: {error}");
+        Tool::Mpirun if may_spread => match mpi::export(file, arguments) {
+            Ok(ranks) => return Some(vec!["-n".into(), ranks?.to_string().into()]),
+            Err(error) => {
+                eprintln!("mosrun: warning: MPI is not configured for the cluster: {error}")
             }
-        }
+        },
         // The queue's value is not the user's.
         Tool::Nproc
             if [None, env::var_os("MOS_QUEUE_THREADS")]
@@ -59,7 +60,7 @@ fn prepare(file: &OsStr, arguments: &[OsString], may_spread: bool) -> Option<OsS
         Tool::Ninja
             if !env::var("MAKEFLAGS").is_ok_and(|it| it.contains("--jobserver-auth=fifo")) =>
         {
-            return Some(format!("-j{}", inherited()?).into());
+            return Some(vec![format!("-j{}", inherited()?).into()]);
         }
         _ => {}
     }

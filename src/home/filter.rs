@@ -1,8 +1,9 @@
 //! The seccomp filter of a `mosrun` tree. All that it does not name costs nothing but the kernel's cached "allow".
 
-use crate::sys::abi;
+use crate::home::summary::SYS_PTRACE;
 use crate::sys::launch::OWN_REQUEST;
 use crate::sys::seccomp::{Arg, CALLER_HIGH, CALLER_LOW, HIGH, Rule, Verdict};
+use crate::sys::{abi, optional};
 use crate::syscall::{Row, Test, strict, table};
 use crate::wire::channel::{PLACES, ROOM};
 
@@ -97,6 +98,31 @@ pub fn minimal_rules(options: [bool; 4]) -> Vec<Rule> {
     }
     process_tracking(&mut rules, options);
     rules
+}
+
+/// The rules for syscalls that a runtime may be able to do without.
+pub(super) fn optional_features() -> Vec<Rule> {
+    let wants_rings = std::env::var("UV_USE_IO_URING").as_deref() == Ok("1");
+    (optional::CANDIDATES.into_iter())
+        .filter(|(nr, _)| !wants_rings || *nr != optional::SYS_IO_URING_SETUP)
+        .map(|(nr, args)| notify_if(nr, args))
+        .collect()
+}
+
+/// The rules for the start of tracing, to which the exit trap of a summary must give way.
+pub(super) fn attaching() -> Vec<Rule> {
+    const PTRACE_TRACEME: u32 = 0;
+    const PTRACE_ATTACH: u32 = 16;
+    const PTRACE_SEIZE: u32 = 0x4206;
+    [PTRACE_TRACEME, PTRACE_ATTACH, PTRACE_SEIZE]
+        .map(|request| notify_if(SYS_PTRACE, &[(0, request)]))
+        .into()
+}
+
+fn notify_if(nr: u64, args: &[(usize, u32)]) -> Rule {
+    let tests = args.iter().map(|&(at, value)| is(at, value)).collect();
+    let verdict = Verdict::Notify;
+    Rule { nr, tests, verdict }
 }
 
 fn process_tracking(rules: &mut Vec<Rule>, [strict, births, spreads, stays]: [bool; 4]) {

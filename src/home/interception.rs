@@ -17,7 +17,11 @@ pub fn is_wanted(option: Option<bool>) -> bool {
 
 pub fn rules(intercept: bool, optional: [bool; 4]) -> Vec<Rule> {
     match intercept {
-        true => filter::rules(optional, &clocks::calls()),
+        true => [
+            filter::optional_features(),
+            filter::rules(optional, &clocks::calls()),
+        ]
+        .concat(),
         false => filter::minimal_rules(optional),
     }
 }
@@ -29,7 +33,11 @@ pub fn check_inherited(intercept: Option<bool>) -> io::Result<()> {
         Some(false) if is_intercepted() => "--no-intercept",
         _ => return Ok(()),
     };
-    Err(io::Error::other(format!(
+    Err(not_outermost(option))
+}
+
+pub fn not_outermost(option: &str) -> io::Error {
+    io::Error::other(format!(
         "cannot apply {option} within a job: pass it to the outermost mosrun"
-    )))
+    ))
 }

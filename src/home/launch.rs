@@ -16,7 +16,7 @@ use crate::home::mover::start::no_way;
 use crate::home::private::{self, Directories};
 use crate::home::program::{Announcement, is_parent_of_workers};
 use crate::home::program::{WORKERS, of_32_bits};
-use crate::home::{bound, interception};
+use crate::home::{bound, filter, interception, summary};
 use crate::sys::abi::EHOSTDOWN;
 use crate::sys::launch::{self as start, interface_open, interface_tell, name_checkpoints};
 use crate::sys::{lent, numbers, process, procfs, seccomp, socket, unix};
@@ -187,10 +187,16 @@ fn prepare(options: &Options) -> io::Result<Option<UnixStream>> {
     }
     // A warden that began before an upgrade may know only the second name.
     let is_inside = || interface_open(INSIDE, 1, 1).or_else(|_| interface_open("whereami", 0, 0));
-    if is_inside().is_ok() {
-        inside(options).map(|()| None)
+    let summary = summary::Request::take();
+    let has_summary = summary.is_some_and(summary::Request::is_explicit);
+    if is_inside().is_err() {
+        let connection = outside(options, has_summary)?;
+        summary.map_or(Ok(()), summary::Request::send)?;
+        Ok(Some(connection))
+    } else if has_summary {
+        Err(interception::not_outermost("--summary"))
     } else {
-        outside(options).map(Some)
+        inside(options).map(|()| None)
     }
 }
 
@@ -449,7 +455,7 @@ fn is_there(mut stream: UnixStream) -> io::Result<(UnixStream, Introduction)> {
     Ok((stream, introduction))
 }
 
-fn outside(options: &Options) -> io::Result<UnixStream> {
+fn outside(options: &Options, has_summary: bool) -> io::Result<UnixStream> {
     if !process::sees_others() {
         let why = "/proc is not mounted, and migration requires it: mount -t proc proc /proc";
         return Err(io::Error::other(why));
@@ -504,6 +510,7 @@ fn outside(options: &Options) -> io::Result<UnixStream> {
     let has_workers = std::env::var_os(WORKERS).is_some();
     let optional = [strict, births, spreads || has_workers, stays];
     rules.extend(interception::rules(intercept, optional));
+    rules.extend(has_summary.then(filter::attaching).unwrap_or_default());
     let rules = seccomp::program(&rules, seccomp::Verdict::Allow, seccomp::Verdict::Allow);
     // From its installation until somebody serves the listener, this process must make no call that is notified: not write, nor open a file.
     let filters = procfs::status(pid)?.filters + 1;

@@ -15,6 +15,7 @@ mod mover_main;
 pub mod private;
 pub mod program;
 pub mod shake;
+pub(crate) mod summary;
 pub mod warden;
 
 #[doc(hidden)]

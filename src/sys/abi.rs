@@ -176,6 +176,7 @@ words! {
     SYS_EXECVEAT = libc::SYS_execveat;
     SYS_EXIT = libc::SYS_exit;
     SYS_EXIT_GROUP = libc::SYS_exit_group;
+    SYS_UNLINK = libc::SYS_unlink;
     SYS_KILL = libc::SYS_kill;
     SYS_PRCTL = libc::SYS_prctl;
     SYS_ARCH_PRCTL = libc::SYS_arch_prctl;

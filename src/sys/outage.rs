@@ -196,7 +196,7 @@ fn has_route(stream: &TcpStream) -> bool {
     look_up().is_ok()
 }
 
-fn option<const LEN: usize>(stream: &TcpStream, name: i32) -> io::Result<[u8; LEN]> {
+pub(super) fn option<const LEN: usize>(stream: &impl AsRawFd, name: i32) -> io::Result<[u8; LEN]> {
     let (mut value, mut len) = ([0u8; LEN], LEN as libc::socklen_t);
     let (fd, to) = (stream.as_raw_fd(), value.as_mut_ptr().cast());
     // SAFETY: the kernel writes at most `len` bytes to `value`, and both outlive the call.

@@ -259,8 +259,12 @@ impl Client {
     ///
     /// `BrokenPipe` when mosd has gone, `TimedOut` when it does not read.
     pub fn send(&mut self, message: &ToMosd) -> io::Result<()> {
+        self.send_frame(frame::to_frame(message))
+    }
+
+    pub(crate) fn send_frame(&mut self, frame: Vec<u8>) -> io::Result<()> {
         let mut bytes = std::mem::take(&mut self.greeting);
-        bytes.extend(frame::to_frame(message));
+        bytes.extend(frame);
         let mut left = &bytes[..];
         while !left.is_empty() {
             match self.stream.write(left) {

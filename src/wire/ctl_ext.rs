@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::control::Outcome;
 use super::ctl::{FromHost, ToHost};
 use super::extension::{Features, Message};
+use crate::sys::tcp_counters::TcpCounters;
 
 /// Set in the request ID of a greeting. Wardens number their requests from 1.
 const GREETING: u64 = 1 << 63;
@@ -17,6 +18,8 @@ const GREETING: u64 = 1 << 63;
 pub(crate) enum FromHostExt {
     /// It is about to return home, and would soon be forced back if it left again.
     Hold,
+    /// It has ended, and its channels have carried this much.
+    Traffic(TcpCounters),
 }
 
 /// From the warden to the host.
@@ -32,6 +35,7 @@ impl Message for FromHostExt {
     fn requires(&self) -> Option<Features> {
         Some(match self {
             FromHostExt::Hold => Features::HOLDS,
+            FromHostExt::Traffic(_) => Features::TRAFFIC,
         })
     }
 }

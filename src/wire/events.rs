@@ -35,6 +35,8 @@ pub(crate) enum Event {
     },
     /// The sender's batch job has ended. `how` continues the sentence "The job ...".
     BatchEnded { lost: bool, how: String },
+    /// Asks which nodes lack CPU features of this one. They are `own` in a `FromMosd::World`.
+    IncompatibleNodes,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

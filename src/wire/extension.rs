@@ -28,10 +28,16 @@ impl Features {
     pub(crate) const HOLDS: Features = Features(1 << 2);
     /// The warden's movers answer `cache::protocol::OpenFile`.
     pub(crate) const OPEN_FILES: Features = Features(1 << 3);
+    /// The warden accepts the final counters of a guest's channels.
+    pub(crate) const TRAFFIC: Features = Features(1 << 8);
 
     /// What this build announces.
     pub(crate) const SUPPORTED: Features = Features(
-        Self::EXTENSIONS.0 | Self::DISABLED_OPTIMIZATIONS.0 | Self::HOLDS.0 | Self::OPEN_FILES.0,
+        Self::EXTENSIONS.0
+            | Self::DISABLED_OPTIMIZATIONS.0
+            | Self::HOLDS.0
+            | Self::OPEN_FILES.0
+            | Self::TRAFFIC.0,
     );
 
     pub(crate) fn contains(self, other: Features) -> bool {

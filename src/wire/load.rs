@@ -35,6 +35,8 @@ impl Load {
     pub const BATCH: u16 = 8;
     /// Accepts root's batch jobs.
     pub const ROOT_BATCH: u16 = 16;
+    /// Its kernel or container forbids syscalls that guests need.
+    pub(crate) const CANNOT_HOST: u16 = 0x80;
     /// Its mosd can be the manager of the cluster-wide queue.
     pub const SUPPORTS_QUEUE: u16 = 0x100;
     /// It is the home of jobs in that queue.

@@ -58,6 +58,7 @@ mod shortcuts;
 mod sites;
 mod start_node;
 mod starts;
+mod summary;
 mod survivors;
 mod syscall_edges;
 mod system_time;

@@ -8,7 +8,7 @@ const PRELUDE: &str = concat!(
     r#"/tests/data/workers
     cd $MOSIX_ROOT
     export XDG_CACHE_HOME=$PWD/cache CARGO_HOME=$PWD/cargo
-    unset MAKEFLAGS GNUMAKEFLAGS CARGO_BUILD_JOBS OMP_NUM_THREADS
+    unset MAKEFLAGS GNUMAKEFLAGS CARGO_BUILD_JOBS OMP_NUM_THREADS GOMAXPROCS
     prints() { want=$1; shift; got=$("$@" 2>&1); grep -qxe "$want" <<<"$got" || fail "$*: no $want in: $got"; }
     omits() { want=$1; shift; got=$("$@") || fail "$*"; ! grep -e "$want" <<<"$got" || fail "$*"; }
     "#
@@ -31,6 +31,33 @@ fn nproc_counts_the_nodes_that_accept_guests() {
 }
 
 #[test]
+fn a_node_without_the_cpu_features_counts_only_for_a_portable_job() {
+    run(r#"
+        mos at 2 sh -c 'echo popcnt >$MOSIX_ROOT/etc/mosix/hidefeatures; mossetpe'
+        both=$(mos at 2 mos nproc)
+        is_half() { [ $(($(mosrun --workers nproc) * 2)) = $both ]; }
+        until_ok is_half
+        prints $both mosrun --workers --portable nproc
+        prints '.*remedy: .*--portable' mosrun --summary true
+    "#);
+}
+
+#[test]
+fn only_runtimes_with_a_fallback_are_denied_what_keeps_them_at_home() {
+    run(r#"
+        gcc -o other $data/ring.c; gcc -rdynamic -o libuv $data/ring.c
+        prints 'none on node 0' mosrun ./libuv
+        prints 'fd on node 0' mosrun ./other
+        ./other 256 | grep -q fd || skip io_uring
+        prints 'none on node 0' mosrun ./libuv 256
+        prints 'none on node 2' mosrun -2 ./libuv 256
+        prints 'fd on node 0' mosrun ./other 256
+        prints 'fd on node 0' mosrun -2 ./other 256
+        prints 'fd on node 0' mosrun ./libuv 64
+    "#);
+}
+
+#[test]
 fn build_tools_get_the_count_unless_they_have_one() {
     run(r#"
         prints 777 mosrun --workers=777 sh -c 'echo $(nproc)'
@@ -49,6 +76,9 @@ fn build_tools_get_the_count_unless_they_have_one() {
         MAKEFLAGS=-j1 omits CMAKE_BUILD mosrun --workers=7 env
         mkdir .cargo; printf '[build]\r\njobs = 1\r\n' >.cargo/config.toml
         omits CARGO_BUILD_JOBS mosrun --workers=7 env
+        GOFLAGS=-p=2 prints '-p=5 -p=2' mosrun --workers=7 mosrun --workers=5 printenv GOFLAGS
+        echo GOFLAGS=-mod=mod >goenv
+        GOFLAGS= GOENV=goenv prints '-p=7 -mod=mod' mosrun --workers=7 printenv GOFLAGS
         gcc -o ninja $data/tool.c
         prints './ninja -j7 all' mosrun --workers=7 ./ninja all
         prints 'name -j7 -j2' mosrun --workers=7 bash -c 'exec -a name ./ninja -j2'
@@ -100,6 +130,10 @@ fn mpi_uses_tcp_if_it_exceeds_home_and_the_user_has_not_chosen() {
         prints 'OMPI_MCA_btl=^own,vader.*' mosrun -b sh -c "$open true"
         omits _MCA_ mosrun -b mpi/bin/mpirun -np $fits true -n 9999
         omits _MCA_ mosrun $open true
+        prints '.*mpirun -n 777 true' mosrun --workers=777 sh -c 'mpi/bin/mpirun true'
+        for own in '-np 1 true' '--map-by ppr:1:core true' 'true : true' --version; do
+            prints "mpi/bin/mpirun $own" mosrun --workers=777 mpi/bin/mpirun $own
+        done
         omits _MCA_ mosrun -b -L sh -c "$open true"
         omits _MCA_ mosrun -b $open --hostfile hosts true
         MOS_MPI=off omits _MCA_ mosrun -b $open true

@@ -11,18 +11,19 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use self::settings::{Settings, Source};
-use super::cache;
-use crate::applets::nproc::Cpus;
+use super::{cache, inherited};
+use crate::applets::nproc;
 use crate::home::program::find;
 use crate::sys::launch::set_variable;
 
 /// Built from `src/sys/mpich_progress.c`.
 const MPICH_PROGRESS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/mpich_progress.so"));
 
-/// Changes the environment of the launcher `file`.
-pub fn export(file: &OsStr, arguments: &[OsString]) -> io::Result<()> {
+/// Changes the environment of the launcher `file`. Returns the number of ranks to add to its
+/// arguments, if `--workers` decides it.
+pub fn export(file: &OsStr, arguments: &[OsString]) -> io::Result<Option<u32>> {
     let Some(launcher) = find(file).and_then(|path| path.canonicalize().ok()) else {
-        return Ok(());
+        return Ok(None);
     };
     let mut settings = Settings::default();
     for (name, value) in env::vars_os() {
@@ -34,20 +35,28 @@ pub fn export(file: &OsStr, arguments: &[OsString]) -> io::Result<()> {
     }
     let words: Vec<_> = arguments.iter().map(|it| it.to_string_lossy()).collect();
     settings.read_arguments(&words, |word| find(word.as_ref()).is_some());
-    if settings.ranks() < 2 {
-        return Ok(());
+    if settings.ranks() < 2 && inherited().is_none() {
+        return Ok(None);
     }
     let is_hydra = launcher.ends_with("mpiexec.hydra");
     if !is_hydra {
         if !launcher.with_file_name("ompi_info").exists() {
-            return Ok(());
+            return Ok(None);
         }
         read_mca_files(&mut settings, &launcher);
     }
-    if !policy::spreads(&settings, Cpus::query()?)
-        || is_hydra && arguments.iter().any(|it| imports_shared_windows(it))
-    {
-        return Ok(());
+    let ranks = inherited()
+        .map(u32::from)
+        .filter(|_| policy::lacks_count(&settings));
+    settings.set_ranks(ranks.unwrap_or(settings.ranks()));
+    // mosrun has not applied --portable yet, so all nodes count.
+    let spreads =
+        settings.ranks() > 1 && policy::spreads(&settings, nproc::count(None, Some(true))?);
+    if !is_hydra && (spreads || ranks.is_some()) {
+        set_all(policy::oversubscription(&settings));
+    }
+    if !spreads || is_hydra && arguments.iter().any(|it| imports_shared_windows(it)) {
+        return Ok(ranks);
     }
     let variables = match is_hydra {
         true => policy::mpich(&settings),
@@ -62,10 +71,14 @@ pub fn export(file: &OsStr, arguments: &[OsString]) -> io::Result<()> {
         preload.push(cache::store(&[(name, MPICH_PROGRESS)])?.join(name));
         set_variable("LD_PRELOAD", Some(&preload));
     }
+    set_all(variables);
+    Ok(ranks)
+}
+
+fn set_all(variables: policy::Variables) {
     for (name, value) in variables {
         set_variable(name, Some(value.as_ref()));
     }
-    Ok(())
 }
 
 /// Whether a word names a program that calls `MPI_Win_allocate_shared`. The preloaded library catches

@@ -1,7 +1,7 @@
 //! Which variables an MPI job needs in order to spread, given the user's own settings.
 
 use super::settings::{Settings, Source};
-use crate::applets::nproc::Cpus;
+use crate::home::summary::Cpus;
 
 pub type Variables = Vec<(&'static str, String)>;
 
@@ -20,6 +20,17 @@ const UCX_OVER_TCP: [(&str, &str); 3] = [
     ("UCX_NET_DEVICES", "lo"),
     ("UCX_MEM_EVENTS", "no"),
 ];
+
+/// Whether the user has left the number of ranks to the launcher.
+pub fn lacks_count(settings: &Settings) -> bool {
+    const COUNTS: &str = "-np -npernode -npersocket -pernode -ppn -ppr -perhost -cpu-set -cpu-list \
+        -cpus-per-proc -cpus-per-rank PRTE_MCA_rmaps_default_mapping_policy";
+    settings.has_one_program()
+        && ![COUNTS, HOST_LISTS, MAPPING, NO_OVERSUBSCRIPTION]
+            .iter()
+            .any(|names| settings.has_any(names))
+        && !matches!(settings.get("MOS_MPI"), Some(("off", _)))
+}
 
 pub fn spreads(settings: &Settings, cpus: Cpus) -> bool {
     settings.ranks() > cpus.home
@@ -47,7 +58,8 @@ fn exclude(settings: &Settings, name: &str, more: &str, needed: &str) -> Option<
     (allows_needed && source != Source::CommandLine).then(|| format!("{list},{more}"))
 }
 
-pub fn open_mpi(settings: &Settings) -> Variables {
+/// Lets Open MPI start more ranks than the home node has cores.
+pub fn oversubscription(settings: &Settings) -> Variables {
     let mut wanted = Vec::new();
     let mut mappings = MAPPING.split(' ').filter_map(|name| settings.get(name));
     if !settings.has_any(NO_OVERSUBSCRIPTION)
@@ -59,6 +71,10 @@ pub fn open_mpi(settings: &Settings) -> Variables {
             wanted.push(("PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe"));
         }
     }
+    defaults(settings, &wanted)
+}
+
+pub fn open_mpi(settings: &Settings) -> Variables {
     let btl = exclude(
         settings,
         "OMPI_MCA_btl",
@@ -70,9 +86,9 @@ pub fn open_mpi(settings: &Settings) -> Variables {
     let uses_tcp = (btl.is_some() || is_only_tcp(chosen("OMPI_MCA_btl")))
         && (pml.is_some() || chosen("OMPI_MCA_pml") == "ob1");
     if !uses_tcp {
-        return defaults(settings, &wanted);
+        return Vec::new();
     }
-    wanted.push(("PMIX_MCA_gds", "hash"));
+    let mut wanted = vec![("PMIX_MCA_gds", "hash")];
     if !settings.has_any("OMPI_MCA_btl_tcp_if_exclude") {
         wanted.push(("OMPI_MCA_btl_tcp_if_include", "lo"));
     }

@@ -17,12 +17,21 @@ pub enum Source {
 pub struct Settings {
     values: HashMap<String, (String, Source)>,
     ranks: u32,
+    programs: usize,
 }
 
 impl Settings {
     /// The number of ranks on the command line; 0 if the launcher chooses it.
     pub fn ranks(&self) -> u32 {
         self.ranks
+    }
+
+    pub fn set_ranks(&mut self, ranks: u32) {
+        self.ranks = ranks;
+    }
+
+    pub fn has_one_program(&self) -> bool {
+        self.programs == 1
     }
 
     pub fn get(&self, name: &str) -> Option<(&str, Source)> {
@@ -60,7 +69,7 @@ impl Settings {
                 let (name, value) = match (option, first.split_once('=')) {
                     ("n" | "np" | "c" | "N", _) => {
                         self.ranks = self.ranks.saturating_add(first.parse().unwrap_or(0));
-                        continue;
+                        ("-np".into(), first)
                     }
                     ("mca" | "gmca" | "omca", _) => (format!("OMPI_MCA_{first}"), second()),
                     ("pmixmca" | "gpmixmca", _) => (format!("PMIX_MCA_{first}"), second()),
@@ -71,6 +80,7 @@ impl Settings {
                 };
                 self.set(&name, value, Source::CommandLine);
             }
+            self.programs += usize::from(words.peek().is_some());
         }
     }
 

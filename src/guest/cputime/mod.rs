@@ -22,9 +22,11 @@ use crate::guest::cputime::system_time::{Reading, SystemTime};
 use crate::guest::task::{Current, Task};
 use crate::sys::cpu_time::CpuTime;
 use crate::sys::ids::Pid;
+use crate::sys::tcp_counters::TcpCounters;
 use crate::sys::tracked::CpuClock;
 use crate::syscall::fork::Fork;
 use crate::wire::ctl::{FromHost, LEGACY, LEGACY_BITS, USED};
+use crate::wire::ctl_ext::FromHostExt;
 use crate::wire::system_time::{Account, UNREPORTED};
 
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -121,6 +123,8 @@ impl CpuAccount {
 
     /// Reports what the image does not carry.
     pub fn before_migration(&mut self, current: &mut Current) -> io::Result<()> {
+        // The next host's total does not say where the time was used.
+        self.report(current);
         self.report_children(current)?;
         self.report_system_time(current)
     }
@@ -211,6 +215,12 @@ impl CpuAccount {
         if !self.children.is_left_with_parent() {
             threads.push((UNREPORTED, self.system.unreported(self.reading())));
         }
+        let channels = task.threads().iter().map(|it| it.deputy().end());
+        let traffic = channels
+            .filter_map(|it| TcpCounters::of(&it))
+            .reduce(TcpCounters::plus);
+        task.control()
+            .try_send(&FromHostExt::Traffic(traffic.unwrap_or_default()));
         task.control().send(&FromHost::Left {
             pid,
             cpu_ns,

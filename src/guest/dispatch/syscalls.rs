@@ -8,10 +8,11 @@ use crate::guest::fastpath::IoOutcome;
 use crate::guest::host::Syscall;
 use crate::guest::ipc::Revealed;
 use crate::guest::shm::{self, Use};
-use crate::guest::task::{Action, Progress, ThreadIndex};
+use crate::guest::task::{Action, Current, Progress, ThreadIndex};
 use crate::guest::{Guest, forward, fs, rollback, signal};
 use crate::sys::abi::{self, EINTR, EINVAL};
 use crate::sys::ids::Fd;
+use crate::sys::optional;
 use crate::sys::seccomp::Response;
 use crate::syscall::interrupted::codes::unheard_code;
 use crate::syscall::queue::{QueueCall, is_queue_call};
@@ -24,6 +25,20 @@ macro_rules! offer {
             return Ok(action);
         }
     };
+}
+
+/// Fails a syscall that its caller can do without.
+fn deny(current: &mut Current, call: &Syscall) -> io::Result<Action> {
+    if call.nr == abi::SYS_MMAP
+        && let Ok(path) = current.deputy().file_behind(call.args[4] as i32)
+        && optional::is_leftover(&path)
+    {
+        let path = path + "\0";
+        current
+            .deputy()
+            .try_call_with(abi::SYS_UNLINK, [0; 6], 0, path.as_bytes())?;
+    }
+    Ok(Action::error(abi::ENOSYS))
 }
 
 impl Guest {
@@ -64,6 +79,9 @@ impl Guest {
         current.thread_mut().begin_syscall(call.nr);
         self.fs.begin_syscall(current, call)?;
         self.mm.poll_unwatched(current)?;
+        if optional::is_denied(call.tid().0, call.nr, &call.args) {
+            return deny(current, call);
+        }
         if is_queue_call(call.nr, &call.args) {
             return self.route_queue(index, call);
         }

@@ -18,6 +18,7 @@ mod outage;
 mod placement;
 mod polling;
 mod server;
+mod summary;
 mod tree;
 
 use std::sync::Arc;
@@ -54,6 +55,7 @@ pub struct Warden {
     shaker: placement::Shaker,
     checkpoints: checkpoint::Checkpoints,
     launcher: link::Launcher,
+    summary: Option<summary::Summary>,
     /// The job's private files (`mosrun -X`).
     storage: Option<Arc<Storage>>,
     wakeups: server::Wakeups,

@@ -100,6 +100,7 @@ impl EventLog {
                     Change::Warning(text) => log::warn!("{process} {text}"),
                 }
             }
+            Event::IncompatibleNodes => {}
             Event::BatchStarted { node, command } => {
                 let part = node.map_or(Part::Local, |node| Part::Caller { node });
                 let command = command.chars().take(MAX_NAME).collect();

@@ -78,6 +78,18 @@ impl CpuFeatures {
             .collect()
     }
 
+    /// The nodes known to lack features that a process of this node may use.
+    pub(super) fn incompatible(&self) -> FromMosd {
+        let nodes = self
+            .known
+            .iter()
+            .filter(|(_, (cpu, _))| cpu.lacks(&self.own).is_some());
+        FromMosd::World {
+            own: nodes.map(|(node, _)| (*node, 1)).collect(),
+            partners: Vec::new(),
+        }
+    }
+
     /// Replies with the features that all live nodes of this cluster share.
     pub fn common(&mut self, cluster: &Cluster, client: ClientId) -> Vec<Action> {
         let is_peer = |node: &Ipv4Addr| *node != cluster.address() && cluster.is_alive(*node);

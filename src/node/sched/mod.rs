@@ -30,7 +30,7 @@ use crate::node::daemon::Options;
 use crate::node::policy::Policy;
 use crate::sys::ids::Pid;
 use crate::wire::codec;
-use crate::wire::control::{Outcome, Target, Weighed};
+use crate::wire::control::{FromMosd, Outcome, Target, Weighed};
 use crate::wire::cpu::Cpu;
 use features::CpuFeatures;
 use freeze::Freezing;
@@ -130,6 +130,10 @@ impl Scheduler {
 
     pub fn cpu(&self) -> Cpu {
         self.features.own()
+    }
+
+    pub(crate) fn incompatible_nodes(&self) -> FromMosd {
+        self.features.incompatible()
     }
 
     pub fn common_cpu(&mut self, cluster: &Cluster, client: ClientId) -> Vec<Action> {

@@ -46,6 +46,9 @@ impl Server {
                     let reply = self.dispatch(client, peer, request);
                     self.send_all(reply);
                 }
+                Incoming::Extension(Event::IncompatibleNodes) => {
+                    self.send_all(Some(Message::new(client, self.sched.incompatible_nodes())));
+                }
                 Incoming::Extension(event) => {
                     if let Event::Process {
                         pid,

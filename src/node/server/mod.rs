@@ -33,6 +33,7 @@ use crate::node::routing::Routes;
 use crate::node::sched::{self, Action, Scheduler};
 use crate::sys::abilities::{self, Presence};
 use crate::sys::ids::Pid;
+use crate::sys::probe;
 use crate::sys::unix::{self, SIGCHLD, SIGHUP, SIGINT, SIGTERM, SignalFd};
 use crate::wire::codec;
 use crate::wire::load::Load;
@@ -276,6 +277,9 @@ impl Server {
         let mut load = self.with_sched(|sched, cx| sched.advertised_load(cx));
         load.flags |= batch::load_flags(self.cluster.config().batch) | self.queue.load_flags();
         load.flags |= net::load_flags(&self.cluster.config().security) | Load::SENDS_SUMMARY;
+        if !probe::missing().is_empty() {
+            load.flags |= Load::CANNOT_HOST;
+        }
         load
     }
 

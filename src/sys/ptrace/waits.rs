@@ -74,7 +74,7 @@ pub fn stop_is_there(pid: i32) -> io::Result<bool> {
     Ok(wait_stopped(pid, libc::WNOHANG | libc::WNOWAIT)?.is_some())
 }
 
-fn wait_stopped(pid: i32, flags: i32) -> io::Result<Option<Status>> {
+pub(super) fn wait_stopped(pid: i32, flags: i32) -> io::Result<Option<Status>> {
     let info = match report(libc::P_PID, pid, libc::WSTOPPED | flags) {
         Err(error) if error.raw_os_error() == Some(libc::ECHILD) => return Err(gone()),
         info => info?,

@@ -100,6 +100,12 @@ impl CpuTimes {
         self.exits.exited()
     }
 
+    /// Whether a host has yet to report the time of a process that has exited, or is `exiting`.
+    pub(crate) fn awaits_final_reports(&self, exiting: &[Pid]) -> bool {
+        let awaits = |pid: &Pid| self.ledger.get(*pid).is_some_and(|it| it.awaits_report);
+        exiting.iter().any(awaits) || self.ledger.exited().iter().any(awaits)
+    }
+
     /// Passes the time of reaped processes to their parents.
     pub fn close_reaped(&mut self) {
         for pid in self.ledger.exited() {

@@ -19,7 +19,7 @@ use crate::wire::control::Target;
 use crate::wire::ctl::ToHost;
 
 /// The node to which the deputy that makes `call` is connected.
-fn channel_node(pid: Pid, call: &Notification) -> Option<Ipv4Addr> {
+pub(super) fn channel_node(pid: Pid, call: &Notification) -> Option<Ipv4Addr> {
     let stub = Snapshot::read(pid.0, stub::first_of(call.ip)?).ok()?;
     let channel = tracked::copy_of_descriptor(pid.0, stub.channel()).ok()?;
     match links::peer_node(&channel.into()).ok()? {
@@ -64,6 +64,7 @@ impl Warden {
         nmigs: u32,
         stopped: bool,
     ) {
+        self.summarize(|it| it.on_arrival(host, pid, node));
         if self.tree.may_contain(pid) {
             self.register(pid);
         }
@@ -150,6 +151,7 @@ impl Warden {
         };
         let pid = connection.pid();
         self.movers.on_host_closed(host);
+        self.summarize(|it| it.on_host_closed(host));
         self.tree.update(pid, |it| it.withdraw_from(host));
         if self.tree.is(pid, |it| it.host() == Some(host)) {
             // A host that has only lost this connection repeats the interrupted syscall.

@@ -13,10 +13,12 @@ mod movers;
 mod pool;
 mod requests;
 mod start;
+mod summary;
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 
+pub(super) use self::summary::Reporter;
 use crate::home::warden::Warden;
 use crate::home::warden::cputime::Accounting;
 use crate::home::warden::migration::Mover;
@@ -141,11 +143,14 @@ impl Warden {
     }
 
     /// Records the total remote CPU time of `pid`.
-    pub(crate) fn record_cpu_time(&mut self, pid: Pid, ns: u64) {
+    pub(crate) fn record_cpu_time(&mut self, pid: Pid, ns: u64, from: Reporter) {
         if let Some(sampler) = self.placement.sampler() {
             sampler.record_remote_time(pid, ns);
         }
+        let before = self.cpu_times.remote_ns(pid);
         self.accounting().record(pid, ns);
+        let added = self.cpu_times.remote_ns(pid).saturating_sub(before);
+        self.attribute_time(pid, added, from);
     }
 
     /// Serves a wait, or another syscall that reports CPU time. `None` leaves it blocked.

@@ -22,6 +22,7 @@ impl Warden {
     ) {
         // A process with a mailbox can move to and from a host on its home node.
         if from != to {
+            self.summarize(|it| it.on_migration(&outcome));
             self.mosd.send(&ToMosd::Migrated(Migration {
                 pid: pid.0,
                 command: procfs::comm(pid.0).unwrap_or_default(),
@@ -38,6 +39,9 @@ impl Warden {
         if self.tree.mark_lost(pid) {
             let node = self.tree.get(pid).and_then(Process::node);
             Event::of(pid, Change::Lost(node)).report();
+            if let Some(node) = node {
+                self.summarize(|it| it.note(format!("processes were lost with node {node}")));
+            }
         }
     }
 

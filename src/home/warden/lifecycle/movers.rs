@@ -5,6 +5,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 
+use super::Reporter;
 use crate::home::mover::inject::stubs;
 use crate::home::mover::store::park;
 use crate::home::mover::{FromMover, Job, OutJob};
@@ -14,6 +15,7 @@ use crate::home::warden::migration::admission::refused;
 use crate::home::warden::migration::{Departure, MoverId, Task};
 use crate::home::warden::tree::{OwnRequest, Process};
 use crate::sys::ids::Pid;
+use crate::sys::ptrace::exit_trap;
 use crate::sys::seccomp::Notification;
 use crate::wire::control::{Frozen, Outcome, Target};
 use crate::wire::refusal::Refusal;
@@ -37,7 +39,17 @@ impl Warden {
         fd: Option<OwnedFd>,
     ) -> io::Result<MoverId> {
         let id = MoverId(self.next_id());
-        self.movers.spawn(id, pid, job, fd).map(|()| id)
+        let copy = self
+            .summary
+            .as_ref()
+            .and_then(|_| fd.as_ref()?.try_clone().ok());
+        let traced = match job {
+            Job::SaveTree(..) => self.tree.job().root,
+            _ => pid,
+        };
+        exit_trap::yield_to(traced, || self.movers.spawn(id, pid, job, fd))?;
+        self.summarize(|it| it.traffic.watch(id, copy));
+        Ok(id)
     }
 
     /// Describes a process at home for a mover.
@@ -121,6 +133,7 @@ impl Warden {
             // The mover of an abandoned return may still be writing.
             return self.movers.queue_return(pid, connection);
         }
+        self.summarize(|it| it.traffic.read_channels(pid));
         let tree = self.tree.job().id;
         let job = Job::Back { pid: pid.0, tree };
         if let Err(error) = self.spawn_mover(pid, &job, Some(connection)) {
@@ -153,6 +166,7 @@ impl Warden {
     }
 
     fn on_mover_message(&mut self, id: MoverId, pid: Pid, message: FromMover) {
+        self.measure_departure(id, &message);
         match message {
             FromMover::Attached => {
                 if !self.answer_start(pid, Ok(())) && stubs::is_deputy(pid.0).unwrap_or(false) {
@@ -181,7 +195,7 @@ impl Warden {
                 nmigs,
             } => {
                 self.leases.release(pid);
-                self.record_cpu_time(pid, cpu_ns);
+                self.record_cpu_time(pid, cpu_ns, Reporter::Mover);
                 self.cpu_times.record_threads(pid, threads);
                 self.accounting().set_remote(pid, false);
                 if let Some(process) = self.tree.get_mut(pid) {
@@ -254,6 +268,7 @@ impl Warden {
         let Some(mover) = self.movers.reap(id) else {
             return;
         };
+        self.summarize(|it| it.traffic.on_mover_exit(id));
         let (pid, was_departing) = (mover.pid(), mover.departure().is_some());
         if was_departing && self.leases.mover_has_any(id) {
             self.check_soon(pid);

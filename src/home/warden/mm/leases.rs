@@ -15,6 +15,7 @@ use crate::home::warden::tree::{Process, Tree};
 use crate::image::capture::copies::{self, Treatment};
 use crate::image::format::areas;
 use crate::sys::ids::{Fd, Pid};
+use crate::sys::ptrace::exit_trap;
 use crate::sys::writers::{self, MappedId};
 use crate::sys::{procfs, unix};
 use crate::wire::control::FileName;
@@ -325,7 +326,8 @@ impl FileLeases {
             .filter(|held| !held.leases.is_empty())
         {
             let alive = tree.is_alive(pid);
-            let traced = !procfs::status(pid.0).is_ok_and(|status| status.tracer == 0);
+            let traced = !procfs::status(pid.0).is_ok_and(|status| status.tracer == 0)
+                && !exit_trap::is_set(pid);
             let busy = movers.has(pid) || traced || stubs::in_stub(pid.0);
             let home = !busy && tree.is(pid, |it| it.is_home() && !it.has_request());
             if !alive || home && held.was_home {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use crate::home::bound;
 use crate::home::mover::Job;
 use crate::home::warden::Warden;
+use crate::home::warden::lifecycle::Reporter;
 use crate::home::warden::link::{HostId, nodes};
 use crate::home::warden::migration::admission;
 use crate::home::warden::tree::{Process, Request, is_stopped, lineage, next_scan};
@@ -176,6 +177,11 @@ impl Warden {
         for message in messages {
             match message {
                 Incoming::Base(message) => self.on_host_message(host, message),
+                Incoming::Extension(FromHostExt::Traffic(counters)) => {
+                    if let Some(pid) = self.hosts.get(host).map(|it| it.pid()) {
+                        self.summarize(|it| it.traffic.on_final_report(pid, counters));
+                    }
+                }
                 Incoming::Extension(FromHostExt::Hold) => {
                     if let Some(host) = self.hosts.get(host) {
                         self.hold_at_home(host.pid());
@@ -202,7 +208,7 @@ impl Warden {
             FromHost::Left {
                 cpu_ns, threads, ..
             } => {
-                self.record_cpu_time(pid, cpu_ns);
+                self.record_cpu_time(pid, cpu_ns, Reporter::Host(host));
                 self.on_host_left(host, pid, threads);
             }
             FromHost::Interrupt { .. } => {
@@ -218,7 +224,7 @@ impl Warden {
                 from, to, outcome, ..
             } => self.record_migration(pid, from, to, outcome),
             FromHost::Cpu { ns, .. } => {
-                self.record_cpu_time(pid, ns);
+                self.record_cpu_time(pid, ns, Reporter::Host(host));
                 self.accounting().enforce_limit(pid, ns);
             }
             FromHost::Stays { why, .. } => {

@@ -12,13 +12,14 @@ mod timers;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 pub use self::timers::RECLAIM_INTERVAL;
 use crate::home::interface;
 use crate::home::launch::{Hello, Ready, WardenJob};
 use crate::home::warden::Warden;
 use crate::home::warden::checkpoint::Checkpoints;
+use crate::home::warden::cputime::FINAL_REPORT_TIMEOUT;
 use crate::home::warden::exec::IdleHosts;
 use crate::home::warden::fs::may_exceed_limit;
 use crate::home::warden::ipc::BridgeId;
@@ -34,9 +35,10 @@ use crate::mail::names;
 use crate::sys::abi::{self, SYS_EXECVE};
 use crate::sys::ids::Pid;
 use crate::sys::poll::{self, Interest};
+use crate::sys::ptrace::exit_trap;
 use crate::sys::seccomp::Notification;
 use crate::sys::unix::{SIGCHLD, SignalFd};
-use crate::sys::{lease, mem, procfs};
+use crate::sys::{lease, mem, optional, procfs, tracked};
 use crate::syscall::GROWING;
 use crate::wire::again;
 use crate::wire::frame::write_frame;
@@ -56,6 +58,7 @@ pub struct Wakeups {
 #[derive(Clone, Copy)]
 enum Source {
     Listener,
+    RootExit,
     LeaseBreak,
     Children,
     Sampler,
@@ -152,6 +155,7 @@ impl Warden {
             survivors: Default::default(),
             shaker: Default::default(),
             launcher: Default::default(),
+            summary: None,
             last_id: 1,
             has_reported_limit: false,
         };
@@ -198,6 +202,7 @@ impl Warden {
             (Source::LeaseBreak, self.wakeups.lease_breaks.as_raw_fd()),
             (Source::Children, self.wakeups.children.as_raw_fd()),
         ];
+        all.extend(self.summary.as_ref().map(|it| (Source::RootExit, it.fd())));
         let (sampler, movers) = (self.placement.sampler(), self.movers.iter());
         all.extend(sampler.map(|sampler| (Source::Sampler, sampler.fd())));
         all.extend(self.cpu_times.fd().map(|fd| (Source::Exits, fd)));
@@ -237,6 +242,7 @@ impl Warden {
     fn on_ready(&mut self, source: Source) {
         match source {
             Source::Listener => {}
+            Source::RootExit => self.finish_summary(),
             Source::Mosd => self.on_mosd_readable(),
             Source::LeaseBreak => {
                 while self.wakeups.lease_breaks.take().is_some() {}
@@ -272,6 +278,7 @@ impl Warden {
             }
             Source::Children => {
                 while self.wakeups.children.take().is_some() {}
+                exit_trap::serve();
                 self.listener.reap_callers();
                 for (tid, pid, _) in self.cpu_times.traced_threads() {
                     while self.cpu_times.advance(tid) {
@@ -286,7 +293,42 @@ impl Warden {
         }
     }
 
+    /// Waits for the last reports of hosts and movers, and prints the summary.
+    fn finish_summary(&mut self) {
+        self.summary.take_if(|it| it.is_hint());
+        let Some(elapsed) = self.summary.as_ref().map(|it| it.elapsed()) else {
+            return;
+        };
+        let deadline = Instant::now() + FINAL_REPORT_TIMEOUT;
+        // The listener hangs up before the last processes have become zombies.
+        let mut exiting = self.tree.pids();
+        exiting.retain(|pid| tracked::ends(pid.0));
+        while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+            self.collect_exits();
+            let is_incomplete = self.cpu_times.awaits_final_reports(&exiting)
+                || self.movers.holds(self.tree.job().root);
+            let mut sources = self.sources();
+            sources.retain(|it| {
+                matches!(
+                    it.0,
+                    Source::Hosts | Source::Mover(_) | Source::Mosd | Source::Interrupt(_)
+                )
+            });
+            let fds: Vec<_> = sources.iter().map(|it| (it.1, Interest::Read)).collect();
+            let timeout = if is_incomplete { left } else { Duration::ZERO };
+            let ready = poll::wait(&fds, Some(timeout)).unwrap_or_default();
+            match ready.iter().rposition(|it| *it) {
+                Some(index) => self.on_ready(sources[index].0),
+                None => break,
+            }
+        }
+        if let Some(summary) = self.summary.take() {
+            summary.finish(&self.tree, elapsed);
+        }
+    }
+
     fn shut_down(&mut self) -> io::Result<()> {
+        self.finish_summary();
         if let Some(sampler) = self.placement.sampler() {
             sampler.finish();
         }
@@ -310,6 +352,7 @@ impl Warden {
 /// Whether a syscall may be more than the open of an ordinary file, which continues at once.
 pub fn concerns_warden(notification: &Notification) -> bool {
     let path = match notification.nr as u64 {
+        nr if optional::is_candidate(nr, &notification.args) => return true,
         abi::SYS_OPEN => notification.args[0],
         abi::SYS_OPENAT => notification.args[1],
         _ => return true,

@@ -8,8 +8,10 @@ use std::os::unix::fs::FileExt;
 use crate::config::Disabled;
 use crate::home::interface::{self, Ask, Wanted};
 use crate::home::program::Announcement;
+use crate::home::summary::{self, SYS_PTRACE};
 use crate::home::warden::cputime::HostQuery;
 use crate::home::warden::fs::{PendingWrite, exclusive, is_private_path, may_lend};
+use crate::home::warden::lifecycle::Reporter;
 use crate::home::warden::link::{nodes, response};
 use crate::home::warden::migration::{admission, yama};
 use crate::home::warden::tree::{Process, caller};
@@ -17,7 +19,7 @@ use crate::home::warden::{Warden, mm};
 use crate::mail::names;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::seccomp::{Notification, Response};
-use crate::sys::{abi, locks, mem, procfs, stub, tracked, unix};
+use crate::sys::{abi, locks, mem, optional, procfs, stub, tracked, unix};
 use crate::syscall::{GROWING, strict, table};
 use crate::wire::control::{After, Target, ToMosd};
 use crate::wire::ctl;
@@ -81,6 +83,17 @@ fn returns(value: impl Into<i64>) -> Response {
     Response::Value(value.into())
 }
 
+/// Fails a syscall that its caller can do without.
+fn deny(call: &Notification) -> Response {
+    if call.nr as u64 == abi::SYS_MMAP
+        && let Ok(path) = procfs::descriptor(call.pid, call.args[4] as i32)
+        && optional::is_leftover(&path)
+    {
+        let _ = std::fs::remove_file(format!("/proc/{}/root{path}", call.pid));
+    }
+    Response::Error(abi::ENOSYS)
+}
+
 impl Warden {
     pub(super) fn on_notification(&mut self) -> io::Result<()> {
         if let Some(call) = self.listener.recv()?
@@ -99,7 +112,13 @@ impl Warden {
             return Ok(None);
         }
         let [a, b, c, d, ..] = call.args;
+        if call.nr as u64 == SYS_PTRACE {
+            // Request 0 is `PTRACE_TRACEME`.
+            let tracee = if a == 0 { call.pid } else { b as i32 };
+            self.summarize(|it| it.on_attach(Pid(tracee)));
+        }
         Ok(match call.nr as u64 {
+            nr if optional::is_denied(call.pid, nr, &call.args) => Some(deny(call)),
             nr if self.storage.is_some() && GROWING.contains(&nr) => {
                 self.check_write(call).or(Some(Response::Continue))
             }
@@ -193,7 +212,12 @@ impl Warden {
                     self.record_loss(pid);
                     Some(Response::Error(abi::ENOENT))
                 }
-                true => self.on_deputy_request(call, open),
+                true => {
+                    if matches!(name, ctl::USED | ctl::VACANT) {
+                        self.before_remote_exit(pid);
+                    }
+                    self.on_deputy_request(call, open)
+                }
                 false => self.on_interface(call, open),
             };
         }
@@ -226,10 +250,10 @@ impl Warden {
                 self.on_time_query(HostQuery::new(*call, pid, mode, Pid::from_arg(value)))?
             }
             ctl::USED => {
-                self.record_cpu_time(pid, value);
+                self.record_cpu_time(pid, value, Reporter::Deputy(pid, call));
                 returns(0)
             }
-            ctl::LEGACY => self.on_child_time(pid, value),
+            ctl::LEGACY => self.on_child_time(call, pid, value),
             ctl::ADDRESS_OF => returns(u32::from(nodes::address(node))),
             ctl::HAS_ALONE => returns(exclusive::is_sole_owner(pid, fd)),
             ctl::UNLOCKED => returns(locks::is_unlocked(pid.0)),
@@ -306,13 +330,14 @@ impl Warden {
     }
 
     /// Records the CPU time of exited children. The reply says whether each must be reported separately.
-    fn on_child_time(&mut self, parent: Pid, value: u64) -> Response {
+    fn on_child_time(&mut self, call: &Notification, parent: Pid, value: u64) -> Response {
         let child = Pid::from_arg(value >> ctl::LEGACY_BITS);
         let ns = value % (1 << ctl::LEGACY_BITS);
         if child == Pid(0) && ns > 0 {
             self.accounting().add_children(parent, ns);
+            self.attribute_time(parent, ns, Reporter::Deputy(parent, call));
         } else if procfs::stat(child.0).is_ok_and(|stat| stat.ppid == parent.0) {
-            self.record_cpu_time(child, ns);
+            self.record_cpu_time(child, ns, Reporter::Deputy(parent, call));
         }
         returns(self.placement.is_enabled())
     }
@@ -354,6 +379,7 @@ impl Warden {
                 let storage = self.storage.as_ref();
                 returns(storage.is_some_and(|it| is_private_path(it, pid, value)))
             }
+            summary::Request::NAME => self.begin_summary(pid, value),
             Announcement::NAME => self.on_announcement(call, pid, value)?,
             "mosstart" | "mosstartf" => {
                 self.on_nested_mosrun(call, pid, (value as u32).into(), name == "mosstartf")?

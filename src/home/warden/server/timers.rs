@@ -35,6 +35,7 @@ impl Warden {
             self.placement.deadline(),
             self.pool_workers.deadline(),
             self.mailboxes.deadline(),
+            self.summary.as_ref().map(|it| it.deadline()),
         ];
         let next = deadlines.into_iter().flatten().min();
         next.map(|at| at.saturating_duration_since(Instant::now()))
@@ -50,6 +51,7 @@ impl Warden {
 
     pub(super) fn tick(&mut self) -> io::Result<()> {
         self.retry_time_queries()?;
+        self.set_exit_trap();
         for pid in self.shaker.next_batch() {
             // During a tree checkpoint, new processes would leave as fast as others return.
             if !self.checkpoints.is_gathering()
@@ -95,6 +97,7 @@ impl Warden {
             }
         }
         self.run_placement(now);
+        self.sample_job(now);
         self.leases.report_changes(&mut self.mosd);
         if self.mailboxes.deadline().is_some_and(|at| now >= at) {
             self.scan_mailboxes(now);

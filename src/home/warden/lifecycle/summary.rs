@@ -1,0 +1,99 @@
+//! Passes the job's events to its summary, if it has one.
+
+use std::net::Ipv4Addr;
+use std::time::Instant;
+
+use super::location::channel_node;
+use crate::home::mover::FromMover;
+use crate::home::warden::Warden;
+use crate::home::warden::link::{HostId, response};
+use crate::home::warden::migration::MoverId;
+use crate::home::warden::summary::Summary;
+use crate::sys::abi::EINVAL;
+use crate::sys::ids::Pid;
+use crate::sys::seccomp::{Notification, Response};
+use crate::wire::control::Outcome;
+
+/// Where a report of remote CPU time has come from.
+#[derive(Clone, Copy)]
+pub(crate) enum Reporter<'a> {
+    Host(HostId),
+    Deputy(Pid, &'a Notification),
+    Mover,
+}
+
+impl Warden {
+    /// Any subsystem's event can add a line: `self.summarize(|it| it.note(text))`.
+    pub(in crate::home::warden) fn summarize(&mut self, record: impl FnOnce(&mut Summary)) {
+        if let Some(summary) = &mut self.summary {
+            record(summary);
+        }
+    }
+
+    pub(crate) fn begin_summary(&mut self, pid: Pid, address: u64) -> Response {
+        if pid != self.tree.job().root {
+            return Response::Error(EINVAL);
+        }
+        let begun = Summary::new(pid, address).map(|it| self.summary = Some(it));
+        self.set_exit_trap();
+        response(begun.map(|()| 0), EINVAL)
+    }
+
+    pub(crate) fn set_exit_trap(&self) {
+        let root = self.tree.job().root;
+        if let Some(summary) = &self.summary
+            && !self.movers.holds(root)
+            && !self.execs.is_pending(root)
+            && !self.cpu_times.is_tracing(root)
+        {
+            summary.set_trap();
+        }
+    }
+
+    pub(crate) fn sample_job(&mut self, now: Instant) {
+        if self.summary.as_ref().is_some_and(|it| now >= it.deadline()) {
+            self.refresh_active();
+            self.summary = self.summary.take().and_then(|mut summary| {
+                summary.sample(&self.tree, &self.movers, |pid| self.is_held(pid));
+                (!summary.is_hint() || !summary.try_hint()).then_some(summary)
+            });
+        }
+    }
+
+    /// The guest of `pid` is about to end. Its mover may not have reported yet, but has detached.
+    pub(crate) fn before_remote_exit(&mut self, pid: Pid) {
+        let is_root = pid == self.tree.job().root;
+        self.summarize(|summary| {
+            summary.traffic.read_channels(pid);
+            if is_root {
+                summary.set_trap();
+            }
+        });
+    }
+
+    /// Adds `ns` nanoseconds to the node on which `pid` has used them.
+    pub(crate) fn attribute_time(&mut self, pid: Pid, ns: u64, from: Reporter) {
+        let Some(summary) = self.summary.as_mut().filter(|_| ns > 0) else {
+            return;
+        };
+        let node: Option<Ipv4Addr> = match from {
+            Reporter::Host(host) => summary.node_of(host),
+            Reporter::Deputy(caller, call) => channel_node(caller, call),
+            Reporter::Mover => None,
+        };
+        if let Some(node) = node.or_else(|| self.tree.get(pid)?.node()) {
+            summary.add_time(node, ns);
+        }
+    }
+
+    pub(super) fn measure_departure(&mut self, id: MoverId, message: &FromMover) {
+        if let Some(summary) = &mut self.summary
+            && let Some(mover) = self.movers.get(id).filter(|it| it.departure().is_some())
+        {
+            summary.traffic.find(id, mover.own_pid());
+            if let FromMover::Result(Outcome::Moved(figures)) = message {
+                summary.traffic.on_moved(id, figures.bytes);
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The CPU time that a job has used on its home node.
+//!
+//! The kernel adds the time of a child to the parent that waits for it. For other processes, such
+//! as orphans, the last sample counts.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use crate::sys::ids::Pid;
+use crate::sys::{procfs, tracked};
+
+#[derive(Clone, Copy)]
+pub struct Reading {
+    pid: Pid,
+    start_time: u64,
+    parent: Pid,
+    is_runnable: bool,
+    own_ns: u64,
+    /// Of the children that it has waited for.
+    waited_ns: u64,
+}
+
+impl Reading {
+    pub fn of(pid: Pid) -> Option<Reading> {
+        let stat = procfs::stat(pid.0).ok()?;
+        Some(Reading {
+            pid,
+            start_time: stat.start_time,
+            parent: Pid(stat.ppid),
+            is_runnable: stat.state == b'R',
+            own_ns: tracked::cpu_ns(pid)?,
+            waited_ns: stat.child_utime_ns + stat.child_stime_ns,
+        })
+    }
+}
+
+struct Account {
+    last: Reading,
+    /// The last samples of its descendants that have exited.
+    exited_ns: u64,
+}
+
+impl Account {
+    fn total_ns(&self) -> u64 {
+        self.last.own_ns + self.last.waited_ns.max(self.exited_ns)
+    }
+}
+
+pub struct HomeTime {
+    accounts: HashMap<Pid, Account>,
+    /// Of processes that have exited and left no ancestor in the job.
+    orphans_ns: u64,
+    /// What the first process had used before it became the job.
+    before_ns: u64,
+}
+
+impl HomeTime {
+    pub fn new(root: Option<Reading>) -> HomeTime {
+        let root = root.map(|last| Account {
+            last,
+            exited_ns: last.waited_ns,
+        });
+        HomeTime {
+            before_ns: root.as_ref().map_or(0, Account::total_ns),
+            accounts: root.into_iter().map(|it| (it.last.pid, it)).collect(),
+            orphans_ns: 0,
+        }
+    }
+
+    /// Takes the readings of all processes. Returns those that are runnable, or have computed for
+    /// half of `interval`.
+    pub fn update(&mut self, readings: Vec<Reading>, interval: Duration) -> Vec<Pid> {
+        let (mut gone, mut busy) = (std::mem::take(&mut self.accounts), Vec::new());
+        for last in readings {
+            let is_same = gone
+                .get(&last.pid)
+                .is_some_and(|it| it.last.start_time == last.start_time);
+            let known = is_same.then(|| gone.remove(&last.pid)).flatten();
+            let (own_ns, exited_ns) = known.map_or((0, 0), |it| (it.last.own_ns, it.exited_ns));
+            let used = Duration::from_nanos(last.own_ns.saturating_sub(own_ns));
+            busy.extend((last.is_runnable || used > interval / 2).then_some(last.pid));
+            self.accounts.insert(last.pid, Account { last, exited_ns });
+        }
+        for account in gone.values() {
+            // A reused pid could form a cycle.
+            let lineage = std::iter::successors(Some(account), |it| gone.get(&it.last.parent));
+            let oldest = lineage.take(gone.len()).last().unwrap_or(account);
+            match self.accounts.get_mut(&oldest.last.parent) {
+                Some(ancestor) => ancestor.exited_ns += account.total_ns(),
+                None => self.orphans_ns += account.total_ns(),
+            }
+        }
+        busy
+    }
+
+    pub fn total(&self) -> Duration {
+        let live: u64 = self.accounts.values().map(Account::total_ns).sum();
+        Duration::from_nanos((live + self.orphans_ns).saturating_sub(self.before_ns))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reading(&(pid, parent, own_ns, waited_ns): &(i32, i32, u64, u64)) -> Reading {
+        let (pid, parent) = (Pid(pid), Pid(parent));
+        Reading {
+            pid,
+            start_time: 0,
+            parent,
+            is_runnable: false,
+            own_ns,
+            waited_ns,
+        }
+    }
+
+    #[test]
+    fn each_process_counts_once_whether_or_not_it_is_waited_for() {
+        let mut time = HomeTime::new(Some(reading(&(2, 1, 1, 100))));
+        let mut total = |all: &[_]| {
+            time.update(all.iter().map(reading).collect(), Duration::ZERO);
+            time.total().as_nanos()
+        };
+        assert_eq!(
+            total(&[(2, 1, 2, 100), (3, 2, 10, 0), (4, 3, 20, 0), (5, 1, 40, 0)]),
+            71
+        );
+        assert_eq!(total(&[(2, 1, 2, 100)]), 71);
+        assert_eq!(total(&[(2, 1, 2, 135)]), 76);
+        assert_eq!(total(&[]), 76);
+    }
+}

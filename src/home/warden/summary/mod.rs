@@ -1,0 +1,281 @@
+//! `mosrun --summary`: measures a job, and explains it when its first process ends.
+//!
+//! That process is traced whenever nothing else needs to trace it, so that its parent sees its end
+//! only after the summary. Notifying exit_group(2) instead would let a signal make that call fail.
+//! The totals are per job, and outlive fork, exec and migration, but not the warden.
+
+mod home_time;
+mod obstacle;
+mod report;
+mod traffic;
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+use std::io::{self, Write};
+use std::net::Ipv4Addr;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::time::{Duration, Instant};
+
+use self::home_time::{HomeTime, Reading};
+use self::obstacle::{Activity, Facts, Kind};
+use self::report::{NodeTime, Report, rounded};
+use self::traffic::Traffic;
+use crate::home::summary::{Format, Request};
+use crate::home::warden::link::{HostId, nodes};
+use crate::home::warden::migration::{Movers, admission};
+use crate::home::warden::tree::{Process, Tree};
+use crate::sys::ids::Pid;
+use crate::sys::ptrace::exit_trap;
+use crate::sys::{mem, process, socket, terminal, tracked};
+use crate::wire::control::Outcome;
+
+/// The job is sampled at a fraction of its age, within these bounds.
+const AGE_DIVISOR: u32 = 20;
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause is at least this many times as long as the sample took.
+const COST_FACTOR: u32 = 30;
+/// How long a job computes at home before it gets a hint.
+const HINT_DELAY: Duration = Duration::from_secs(10);
+/// How long a full standard error may delay the end of the job.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_REQUEST_LEN: usize = 512;
+const MAX_NOTES: usize = 8;
+
+pub struct Summary {
+    request: Request,
+    root: Pid,
+    pidfd: OwnedFd,
+    /// mosrun's own, which the program may close or redirect.
+    stderr: File,
+    may_trap: bool,
+    started_at: Instant,
+    sampled_at: Instant,
+    next_at: Instant,
+    home_time: HomeTime,
+    remote_time: BTreeMap<Ipv4Addr, Duration>,
+    host_nodes: HashMap<HostId, Ipv4Addr>,
+    activity: Activity,
+    samples: usize,
+    pub traffic: Traffic,
+    migrations: u64,
+    notes: Vec<String>,
+}
+
+impl Summary {
+    /// `address` is that of the request in the memory of `root`.
+    pub fn new(root: Pid, address: u64) -> io::Result<Summary> {
+        let text = mem::read_string(root.0, address, MAX_REQUEST_LEN)?;
+        let request: Request =
+            ron::from_str(&String::from_utf8_lossy(&text)).map_err(io::Error::other)?;
+        let now = Instant::now();
+        Ok(Summary {
+            request,
+            root,
+            pidfd: process::pidfd_open(root.0)?,
+            stderr: tracked::copy_of_descriptor(root.0, 2)?.into(),
+            may_trap: request.is_explicit(),
+            started_at: now,
+            sampled_at: now,
+            next_at: now + MIN_INTERVAL,
+            home_time: HomeTime::new(Reading::of(root)),
+            remote_time: BTreeMap::new(),
+            host_nodes: HashMap::new(),
+            activity: Activity::default(),
+            samples: 0,
+            traffic: Traffic::default(),
+            migrations: 0,
+            notes: Vec::new(),
+        })
+    }
+
+    /// Readable when the first process has ended.
+    pub fn fd(&self) -> RawFd {
+        self.pidfd.as_raw_fd()
+    }
+
+    pub fn deadline(&self) -> Instant {
+        self.next_at
+    }
+
+    /// Call when no mover is about to trace the first process.
+    pub fn set_trap(&self) {
+        if self.may_trap {
+            exit_trap::set(self.root);
+        }
+    }
+
+    /// A debugger or sanitizer within the job is about to trace `pid`.
+    pub fn on_attach(&mut self, pid: Pid) {
+        if pid == self.root {
+            self.may_trap = false;
+            exit_trap::remove();
+        }
+    }
+
+    /// Adds a line, unless it is there already.
+    pub fn note(&mut self, line: String) {
+        if self.notes.len() < MAX_NOTES && !self.notes.contains(&line) {
+            self.notes.push(line);
+        }
+    }
+
+    pub fn on_arrival(&mut self, host: HostId, pid: Pid, node: Ipv4Addr) {
+        self.host_nodes.insert(host, node);
+        self.traffic.read_channels(pid);
+    }
+
+    pub fn on_host_closed(&mut self, host: HostId) {
+        self.host_nodes.remove(&host);
+    }
+
+    pub fn node_of(&self, host: HostId) -> Option<Ipv4Addr> {
+        self.host_nodes.get(&host).copied()
+    }
+
+    pub fn add_time(&mut self, node: Ipv4Addr, ns: u64) {
+        let total = self.remote_time.entry(node).or_default();
+        *total = total.saturating_add(Duration::from_nanos(ns));
+    }
+
+    pub fn on_migration(&mut self, outcome: &Outcome) {
+        self.migrations += u64::from(outcome.is_done());
+    }
+
+    /// `is_held` tells whether shared memory keeps a process from leaving again.
+    pub fn sample(&mut self, tree: &Tree, movers: &Movers, is_held: impl Fn(Pid) -> bool) {
+        let now = Instant::now();
+        let interval = now - std::mem::replace(&mut self.sampled_at, now);
+        let mut busy = self.read_times(tree, interval);
+        busy.retain(|pid| tree.is(*pid, Process::is_home));
+        let mut remote = 0;
+        for process in tree.iter().filter(|it| !it.is_home()) {
+            self.traffic.read_channels(process.pid());
+            remote += 1;
+        }
+        self.traffic.prune(tree);
+        // Examining a process is slow, so they take turns to stand for all.
+        self.samples += 1;
+        let examined = (self.samples.checked_rem(busy.len())).and_then(|it| tree.get(busy[it]));
+        let reason = examined.and_then(|it| reason_to_stay(it, tree, movers, is_held(it.pid())));
+        self.activity
+            .add(interval, busy.len() as u32, remote, reason);
+        let pause = ((now - self.started_at) / AGE_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL);
+        self.next_at = now + pause.max(COST_FACTOR * now.elapsed());
+    }
+
+    /// Returns the processes that are computing.
+    fn read_times(&mut self, tree: &Tree, interval: Duration) -> Vec<Pid> {
+        // A child that is read before its parent could be counted in both.
+        let mut order = Vec::from_iter(tree.iter().map(|it| (it.start_time(), it.pid())));
+        order.retain(|(_, pid)| *pid != self.root);
+        order.sort_unstable();
+        let pids = [self.root]
+            .into_iter()
+            .chain(order.into_iter().map(|it| it.1));
+        self.home_time
+            .update(pids.filter_map(Reading::of).collect(), interval)
+    }
+
+    pub fn elapsed(&self) -> Duration {
+        self.started_at.elapsed()
+    }
+
+    fn facts(&self, elapsed: Duration) -> Facts<'_> {
+        Facts {
+            cpus: self.request.cpus,
+            has_workers: self.request.has_workers,
+            elapsed: elapsed.as_secs_f64(),
+            home_time: self.home_time.total().as_secs_f64(),
+            remote_time: self.remote_time.values().map(Duration::as_secs_f64).sum(),
+            round_trips: self.traffic.round_trips(),
+            activity: &self.activity,
+        }
+    }
+
+    pub fn is_hint(&self) -> bool {
+        !self.request.is_explicit()
+    }
+
+    /// Prints the hint if it is due. Returns true if none is needed any more.
+    pub fn try_hint(&self) -> bool {
+        if self.migrations > 0 || self.elapsed() < HINT_DELAY {
+            return self.migrations > 0;
+        }
+        let found = obstacle::choose(&self.facts(self.elapsed()));
+        let Some(found) = found.filter(|it| it.kind != Kind::Waiting) else {
+            return false;
+        };
+        let (cause, remedy) = (found.cause, found.remedy);
+        let text = format!("mosrun: the job has not left this node: {cause}; {remedy}\n");
+        self.write(&text, Duration::ZERO)
+    }
+
+    /// Prints the summary, and lets the parent see the end of the first process.
+    pub fn finish(mut self, tree: &Tree, elapsed: Duration) {
+        self.read_times(tree, Duration::ZERO);
+        (tree.iter().filter(|it| !it.is_home()))
+            .for_each(|it| self.traffic.read_channels(it.pid()));
+        let report = self.report(tree.job().home, elapsed);
+        let text = match self.request.format {
+            Format::Json => serde_json::to_string(&report).unwrap_or_default() + "\n",
+            Format::Text | Format::Hint => report.to_string(),
+        };
+        let is_written = self.write(&text, WRITE_TIMEOUT);
+        exit_trap::remove();
+        // The caller may read only after it has waited.
+        if !is_written && !self.write(&text, WRITE_TIMEOUT) {
+            log::info!("cannot write the summary of job {}", self.root);
+        }
+    }
+
+    fn report(&self, home: Ipv4Addr, elapsed: Duration) -> Report {
+        let (facts, home) = (self.facts(elapsed), nodes::number(home));
+        let mut times = BTreeMap::from([(home, facts.home_time)]);
+        for (node, time) in &self.remote_time {
+            *times.entry(nodes::number(*node)).or_default() += time.as_secs_f64();
+        }
+        let entry = |(node, seconds)| NodeTime::new(node, node == home, seconds);
+        let mut nodes = Vec::from_iter(times.into_iter().map(entry));
+        nodes.sort_by_key(|it| !it.home);
+        let traffic = self.traffic.total();
+        Report {
+            elapsed_seconds: rounded(facts.elapsed),
+            cpu_seconds: rounded(facts.home_time + facts.remote_time),
+            average_cpus: rounded(facts.average_cpus()),
+            available_cpus: facts.cpus.total(),
+            nodes,
+            migrations: self.migrations,
+            bytes_sent: traffic.sent,
+            bytes_received: traffic.received,
+            obstacle: obstacle::choose(&facts),
+            notes: self.notes.clone(),
+        }
+    }
+
+    fn write(&self, text: &str, timeout: Duration) -> bool {
+        socket::wait_writable(&self.stderr, timeout).unwrap_or(false)
+            && (&self.stderr)
+                .write_all(terminal::printable(text).as_bytes())
+                .is_ok()
+    }
+}
+
+/// What keeps a process at home, other than the load balancer's choice.
+fn reason_to_stay(
+    process: &Process,
+    tree: &Tree,
+    movers: &Movers,
+    is_held: bool,
+) -> Option<String> {
+    let reason = match process.returns() {
+        _ if process.has_request() => None,
+        _ if process.is_native() => Some("it runs under mosnative".to_owned()),
+        _ if process.settings().locked => Some(obstacle::LOCKED.to_owned()),
+        _ if is_held => Some("it uses writable shared memory heavily".to_owned()),
+        returns => admission::obstacle(tree, movers, process.pid())
+            .or_else(|| process.last_refusal())
+            .or_else(|| Some(format!("it had to return ({})", returns?.why))),
+    };
+    reason.filter(|_| !tracked::ends(process.pid().0))
+}

@@ -1,0 +1,87 @@
+//! The summary as text and as JSON. The field names are documented in mosrun(1).
+
+use std::fmt;
+use std::net::Ipv4Addr;
+
+use serde::Serialize;
+
+use super::obstacle::Obstacle;
+
+/// The text gives one total for any further nodes.
+const MAX_NODES: usize = 8;
+
+#[derive(Serialize)]
+pub struct Report {
+    pub elapsed_seconds: f64,
+    pub cpu_seconds: f64,
+    pub average_cpus: f64,
+    pub available_cpus: u32,
+    pub nodes: Vec<NodeTime>,
+    pub migrations: u64,
+    pub bytes_sent: u64,
+    pub bytes_received: u64,
+    pub obstacle: Option<Obstacle>,
+    pub notes: Vec<String>,
+}
+
+#[derive(Serialize)]
+pub struct NodeTime {
+    node: String,
+    pub home: bool,
+    cpu_seconds: f64,
+}
+
+impl NodeTime {
+    /// `number` is an address if the node has no number.
+    pub fn new(number: u32, home: bool, seconds: f64) -> NodeTime {
+        let node = match number {
+            0..=0xffff => number.to_string(),
+            _ => Ipv4Addr::from(number).to_string(),
+        };
+        NodeTime {
+            node,
+            home,
+            cpu_seconds: rounded(seconds),
+        }
+    }
+}
+
+pub fn rounded(value: f64) -> f64 {
+    (value * 1000.0).round() / 1000.0
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut line = |label: &str, text: &str| writeln!(f, "mosrun: {label:9} {text}");
+        line("elapsed:", &format!("{:.2} s", self.elapsed_seconds))?;
+        let (used, available) = (self.average_cpus, self.available_cpus);
+        line(
+            "CPUs:",
+            &format!("{used:.1} of {available} in use on average"),
+        )?;
+        let (named, rest) = self.nodes.split_at(self.nodes.len().min(MAX_NODES));
+        let mut parts = Vec::from_iter(named.iter().map(|it| match it.home {
+            true => format!("home: {:.2} s", it.cpu_seconds),
+            false => format!("node {}: {:.2} s", it.node, it.cpu_seconds),
+        }));
+        if !rest.is_empty() {
+            let seconds: f64 = rest.iter().map(|it| it.cpu_seconds).sum();
+            parts.push(format!("{} more: {seconds:.2} s", rest.len()));
+        }
+        line(
+            "CPU time:",
+            &format!("{:.2} s ({})", self.cpu_seconds, parts.join(", ")),
+        )?;
+        let [sent, received] = [self.bytes_sent, self.bytes_received].map(|it| it as f64 / 1e6);
+        let (count, plural) = (self.migrations, if self.migrations == 1 { "" } else { "s" });
+        line(
+            "network:",
+            &format!("{sent:.1} MB sent, {received:.1} MB received, {count} migration{plural}"),
+        )?;
+        match &self.obstacle {
+            Some(it) => line("obstacle:", &it.cause).and_then(|()| line("remedy:", it.remedy))?,
+            None => line("obstacle:", "none")?,
+        }
+        self.notes.iter().try_for_each(|note| line("note:", note))
+    }
+}
