@@ -302,8 +302,13 @@ fn resolve(
 ) -> io::Result<Option<Ipv4Addr>> {
     let name = match &options.start {
         Location::Home => return Ok(None),
-        Location::Best if is_parent_of_workers() => return Ok(None),
-        Location::Best => return best(options, needs, client).map(Some),
+        Location::Best if has_workers(options) => {
+            if options.needmem.is_some() {
+                best(options, needs, Starter::Nobody, client)?;
+            }
+            return Ok(None);
+        }
+        Location::Best => return best(options, needs, Starter::Asker, client).map(Some),
         Location::Node(name) => name,
     };
     match client.resolve(name) {
@@ -318,12 +323,17 @@ fn resolve(
 }
 
 /// The best node to start on, be it this one; when memory was asked for, there is one sooner or later.
-fn best(options: &Options, needs: Option<Cpu>, client: &mut Client) -> io::Result<Ipv4Addr> {
+fn best(
+    options: &Options,
+    needs: Option<Cpu>,
+    starts: Starter,
+    client: &mut Client,
+) -> io::Result<Ipv4Addr> {
     let memory = options.needmem.unwrap_or(0);
     let question = ToMosd::Best {
         memory,
         wait: options.needmem.is_some(),
-        starts: Starter::Asker,
+        starts,
         needs,
     };
     client.send(&question)?;
@@ -406,8 +416,13 @@ fn inside(options: &Options) -> io::Result<()> {
     Ok(())
 }
 
+/// The commands of a list are placed themselves.
+fn has_workers(options: &Options) -> bool {
+    options.start == Location::Best && is_parent_of_workers() && !options.quiet
+}
+
 fn announce_workers(options: &Options) {
-    if options.start == Location::Best && is_parent_of_workers() {
+    if has_workers(options) {
         // It always fails.
         let _ = interface_open(Announcement::NAME, 1, Announcement::Job as i64);
     }

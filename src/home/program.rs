@@ -6,7 +6,7 @@ use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Where it looks if there is no `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/bin:/bin:/usr/bin";
@@ -53,15 +53,15 @@ impl Announcement {
     }
 }
 
-/// The pid of the mosrun that was given `--workers`. The commands of a list have other pids.
-static PARENT_OF_WORKERS: AtomicU32 = AtomicU32::new(0);
+/// This mosrun was given `--workers`, and has not just inherited the count.
+static PARENT_OF_WORKERS: AtomicBool = AtomicBool::new(false);
 
 pub(crate) fn set_parent_of_workers() {
-    PARENT_OF_WORKERS.store(std::process::id(), Ordering::Relaxed);
+    PARENT_OF_WORKERS.store(true, Ordering::Relaxed);
 }
 
 pub(crate) fn is_parent_of_workers() -> bool {
-    PARENT_OF_WORKERS.load(Ordering::Relaxed) == std::process::id()
+    PARENT_OF_WORKERS.load(Ordering::Relaxed)
 }
 
 /// A program whose defaults for a cluster cannot be set in the environment of the whole job.
