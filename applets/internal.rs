@@ -12,7 +12,7 @@ use crate::node::LOG_FILTER;
 use crate::sys::lent;
 use crate::sys::missing::Device;
 use crate::sys::unix::{self, Fork};
-use crate::sys::{likeness, process, spawn};
+use crate::sys::{likeness, process, shutdown, spawn};
 use crate::wire::client::Client;
 use crate::wire::codec;
 use crate::wire::node::Opening;
@@ -79,6 +79,8 @@ fn client() -> io::Result<Client> {
 
 /// Descriptor 3: the connection; 4: a file with the encoded opening, and the user for whom it was opened.
 fn host(_: &[OsString]) -> io::Result<i32> {
+    // At shutdown, mosd evacuates the guests. Fork servers inherit the mask, but guests do not.
+    shutdown::block_signals()?;
     let conn = TcpStream::from(unix::inherited_fd(3)?);
     let mut bytes = Vec::new();
     std::fs::File::from(unix::inherited_fd(4)?).read_to_end(&mut bytes)?;

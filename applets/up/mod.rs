@@ -11,6 +11,7 @@ mod link;
 mod login;
 mod ports;
 mod protocol;
+mod rejoin;
 mod roster;
 mod routes;
 mod setup;
@@ -20,8 +21,9 @@ mod verify;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
+use std::time::Duration;
 
-use crate::config::Paths;
+use crate::config::{self, Paths};
 use crate::sys::unix;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
@@ -29,6 +31,7 @@ use crate::applets::common::{announce, fail, named, parse};
 
 /// The first argument of `mos up` when it runs as an agent.
 const AGENT: &str = "--agent";
+const LOCK_RETRY: Duration = Duration::from_millis(100);
 
 /// Whom a cluster serves.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,20 +62,29 @@ impl Scope {
         }
     }
 
-    /// Excludes other `mos up` and `mos down` commands. The node's directory may not exist yet.
-    fn lock(self) -> io::Result<File> {
+    /// The node's directory may not exist yet.
+    fn lock_file(self) -> io::Result<File> {
         let dir = match self {
             Scope::Personal => std::env::var_os("HOME").unwrap_or_default(),
             Scope::System => "/etc".into(),
         };
-        let file = File::open(&dir).map_err(|error| named(dir.as_ref(), error))?;
+        File::open(&dir).map_err(|error| named(dir.as_ref(), error))
+    }
+
+    /// Excludes other `mos up` and `mos down` commands, and waits while a host is rejoining.
+    fn lock(self) -> io::Result<File> {
+        let file = self.lock_file()?;
         // Some network filesystems have no locks.
-        match unix::try_lock(&file) {
-            Ok(false) => Err(io::Error::other(
-                "another mos up or mos down is running; wait until it has finished",
-            )),
-            _ => Ok(file),
+        while let Ok(false) = unix::try_lock(&file) {
+            if !rejoin::try_lock_shared(&self.lock_file()?) {
+                return Err(io::Error::other(
+                    "another mos up or mos down is running; wait until it has finished",
+                ));
+            }
+            announce("waiting for a host that is rejoining");
+            std::thread::sleep(LOCK_RETRY);
         }
+        Ok(file)
     }
 }
 
@@ -116,6 +128,15 @@ pub fn command_up() -> Command {
                 .value_parser(value_parser!(u16).range(1..))
                 .help("TCP and UDP port of a new cluster"),
         )
+        .arg(
+            Arg::new("rejoin")
+                .long("rejoin")
+                .value_name("yes|no")
+                .value_parser(["yes", "no"])
+                .hide_possible_values(true)
+                .conflicts_with("system")
+                .help("Whether to restart hosts through ssh after a reboot"),
+        )
 }
 
 pub fn command_down() -> Command {
@@ -143,11 +164,18 @@ pub fn run_up(args: &[OsString]) -> i32 {
         });
         return served.map_or_else(|error| fail("mos up", error), |()| 0);
     }
+    if let [_, first, address] = args
+        && first == config::rejoin::ARGUMENT
+        && let Ok(address) = address.to_string_lossy().parse()
+    {
+        return rejoin::run(address).unwrap_or_else(|error| fail("mos up", error));
+    }
     run(command_up(), args, |scope, hosts, matches| {
         if scope == Scope::Personal {
             refuse_in_mrc_job()?;
         }
-        setup::run(scope, hosts, matches.get_one("port").copied())
+        let rejoin = matches.get_one::<String>("rejoin").map(|it| it == "yes");
+        setup::run(scope, hosts, matches.get_one("port").copied(), rejoin)
     })
 }
 

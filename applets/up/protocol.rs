@@ -31,6 +31,18 @@ pub struct Facts {
     pub can_encrypt: bool,
     /// The setting in the node's `encryption` file, if it has one.
     pub encryption: Option<String>,
+    pub daemon: DaemonState,
+}
+
+/// Whether the node's mosd is running, or why not.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub enum DaemonState {
+    Running,
+    /// On purpose, or it has never run.
+    #[default]
+    Stopped,
+    Crashed,
+    Rebooted,
 }
 
 impl Facts {

@@ -10,7 +10,7 @@ use crate::sys::unix;
 
 use super::protocol::Files;
 
-pub const FILE: &str = "up.hosts";
+pub const FILE: &str = crate::config::rejoin::HOSTS;
 /// The number of the node that manages the cluster.
 pub const FIRST: u32 = 1;
 /// Each node takes one line of `mosix.map`.

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::io;
 use std::net::Ipv4Addr;
 
+use crate::config::rejoin::DISABLED;
 use crate::config::{Paths, Secret, read_text};
 use crate::sys::socket;
 use crate::sys::terminal::printable;
@@ -40,7 +41,12 @@ struct Setup {
 }
 
 /// Returns whether all hosts work.
-pub fn run(scope: Scope, hosts: &[String], port: Option<u16>) -> io::Result<bool> {
+pub fn run(
+    scope: Scope,
+    hosts: &[String],
+    port: Option<u16>,
+    rejoin: Option<bool>,
+) -> io::Result<bool> {
     let paths = scope.paths()?;
     let mut setup = Setup {
         scope,
@@ -66,6 +72,9 @@ pub fn run(scope: Scope, hosts: &[String], port: Option<u16>) -> io::Result<bool
         setup.nodes[0].link.ask(&Request::Remove)?;
     }
     started?;
+    if let Some(is_enabled) = rejoin {
+        setup.set_rejoin(is_enabled)?;
+    }
     setup.finish()
 }
 
@@ -73,6 +82,17 @@ impl Setup {
     fn report(&mut self, host: &str, why: &dyn Display) {
         eprintln!("mos up: {host}: {why}");
         self.complete = false;
+    }
+
+    fn set_rejoin(&self, is_enabled: bool) -> io::Result<()> {
+        let file = self.paths.etc().join(DISABLED);
+        if !is_enabled {
+            let files = vec![(DISABLED.into(), String::new())];
+            self.nodes[0].link.ask(&Request::Create(files))?;
+        } else if file.exists() {
+            std::fs::remove_file(file)?;
+        }
+        Ok(())
     }
 
     fn facts(&self) -> Vec<&Facts> {

@@ -19,6 +19,7 @@ mod paths;
 mod personal;
 pub mod private;
 mod queue;
+pub(crate) mod rejoin;
 mod save;
 mod secret;
 mod security;

@@ -16,7 +16,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
+use crate::sys::spawn;
 use crate::sys::terminal::printable;
+use crate::sys::unix::SignalMask;
 
 pub use build_id::{build_id, build_id_of};
 use timed::Pipe;
@@ -50,6 +52,8 @@ pub fn command() -> Command {
     let words = custom.as_bytes().split(u8::is_ascii_whitespace);
     let mut words = words.filter(|word| !word.is_empty()).map(OsStr::from_bytes);
     let mut ssh = Command::new(words.next().unwrap_or(OsStr::new("ssh")));
+    // The link process blocks SIGTERM, with which it ends ssh.
+    spawn::with_signal_mask(&mut ssh, SignalMask::empty());
     // Override the settings that are meant for interactive logins.
     ssh.args(words)
         .args(["-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes"]);

@@ -72,6 +72,7 @@ pub mod room;
 pub mod sched;
 pub mod scheduling;
 pub mod seccomp;
+pub(crate) mod shutdown;
 pub mod smaps;
 pub mod socket;
 pub mod spawn;

@@ -20,6 +20,8 @@ pub(crate) enum FromHostExt {
     Hold,
     /// It has ended, and its channels have carried this much.
     Traffic(TcpCounters),
+    /// Its guest has ended for this reason, and its channels are about to close.
+    Lost(String),
 }
 
 /// From the warden to the host.
@@ -29,6 +31,8 @@ pub(crate) enum ToHostExt {
     Features(Features),
     /// The bits of the tree's `config::Disabled`.
     DisabledOptimizations(u16),
+    /// The reply to [`FromHostExt::Lost`].
+    LossRecorded,
 }
 
 impl Message for FromHostExt {
@@ -36,6 +40,7 @@ impl Message for FromHostExt {
         Some(match self {
             FromHostExt::Hold => Features::HOLDS,
             FromHostExt::Traffic(_) => Features::TRAFFIC,
+            FromHostExt::Lost(_) => Features::LOSS_CAUSES,
         })
     }
 }
@@ -45,6 +50,7 @@ impl Message for ToHostExt {
         Some(match self {
             ToHostExt::Features(_) => Features::EXTENSIONS,
             ToHostExt::DisabledOptimizations(_) => Features::DISABLED_OPTIMIZATIONS,
+            ToHostExt::LossRecorded => Features::LOSS_CAUSES,
         })
     }
 }

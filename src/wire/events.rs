@@ -47,6 +47,8 @@ pub(crate) enum Change {
     Request(Target, Outcome),
     /// Anything else. The text continues the sentence "The process ...".
     Warning(String),
+    /// Like `Lost`, with a known cause.
+    LostOn(Ipv4Addr, String),
 }
 
 impl Message for Event {

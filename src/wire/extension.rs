@@ -30,6 +30,8 @@ impl Features {
     pub(crate) const OPEN_FILES: Features = Features(1 << 3);
     /// The warden accepts the final counters of a guest's channels.
     pub(crate) const TRAFFIC: Features = Features(1 << 8);
+    /// The warden accepts the cause of a loss.
+    pub(crate) const LOSS_CAUSES: Features = Features(1 << 12);
 
     /// What this build announces.
     pub(crate) const SUPPORTED: Features = Features(
@@ -37,7 +39,8 @@ impl Features {
             | Self::DISABLED_OPTIMIZATIONS.0
             | Self::HOLDS.0
             | Self::OPEN_FILES.0
-            | Self::TRAFFIC.0,
+            | Self::TRAFFIC.0
+            | Self::LOSS_CAUSES.0,
     );
 
     pub(crate) fn contains(self, other: Features) -> bool {

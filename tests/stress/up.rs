@@ -122,3 +122,17 @@ fn repeated_commands_return_and_report_running_jobs() {
     ];
     expect("restarts", &lines);
 }
+
+#[test]
+fn hosts_evacuate_at_shutdown_and_rejoin_after_a_reboot() {
+    let lines = [
+        "a restart leaves guests in place",
+        "guests move to another server",
+        "guests return over a new ssh session",
+        "hosts rejoin",
+        "logind announces a shutdown",
+        "a reboot is reported",
+        "rejoining can be refused or disabled",
+    ];
+    expect("reboots", &lines);
+}

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use crate::config::{Config, Paths, read_ports, read_text, save};
 use crate::ssh::{build_id, timed};
-use crate::sys::{procfs, socket, unix};
+use crate::sys::{procfs, shutdown, socket, unix};
 use crate::wire::client::connect_unix;
 use crate::wire::control::{Admin, FromMosd, Outcome, ToMosd};
 
@@ -18,10 +18,13 @@ use crate::applets::common::named;
 use crate::applets::up::Scope;
 use crate::applets::up::link::{PROGRAM_TIMEOUT, report_delay};
 use crate::applets::up::ports::Port;
+use crate::applets::up::protocol::DaemonState;
 use crate::applets::up::verify::{client, wait_until};
 
 /// In `var`: the build of the mosd that was started last.
 const STARTED: &str = "up.started";
+/// In `var`: the boot during which that happened.
+const BOOT: &str = "up.boot";
 const UNIT: &str = "/usr/local/lib/systemd/system/mosd.service";
 
 pub struct Daemon<'a> {
@@ -45,6 +48,19 @@ impl<'a> Daemon<'a> {
             Ok(file) => Ok(!unix::try_lock(&file)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(named(&self.paths.lock(), error)),
+        }
+    }
+
+    pub fn state(&self) -> DaemonState {
+        let boot = fs::read_to_string(self.paths.var().join(BOOT));
+        if self.is_running().unwrap_or(false) {
+            DaemonState::Running
+        } else if boot.is_ok_and(|boot| boot != shutdown::boot_identity()) {
+            DaemonState::Rebooted
+        } else if self.paths.socket().exists() {
+            DaemonState::Crashed
+        } else {
+            DaemonState::Stopped
         }
     }
 
@@ -118,6 +134,7 @@ impl<'a> Daemon<'a> {
             self.terminate()?;
             run(mosd.env("MOSIX_ROOT", self.paths.root()))?;
         }
+        fs::write(self.paths.var().join(BOOT), shutdown::boot_identity())?;
         if is_restart {
             // A mosd that was killed while the node was off passes that state on.
             self.turn_on()?;
@@ -165,7 +182,8 @@ impl<'a> Daemon<'a> {
     }
 
     fn terminate(&self) -> io::Result<()> {
-        self.stop_with(unix::SIGTERM).or_else(|_| self.kill())
+        // Unlike SIGTERM, this never evacuates the guests.
+        self.stop_with(unix::SIGINT).or_else(|_| self.kill())
     }
 
     /// Running processes are not affected.

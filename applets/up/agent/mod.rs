@@ -84,6 +84,7 @@ impl Agent {
             carrier_command: network::carrier_command(scope, &paths),
             can_encrypt: ktls::available(),
             encryption: settings::encryption(&paths),
+            daemon: Daemon::new(scope, &paths).state(),
         };
         let agent = Agent {
             scope,

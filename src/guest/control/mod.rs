@@ -8,6 +8,7 @@
 //! keeps the endpoint. After a migration, the destination opens a new one.
 
 mod idle;
+pub(crate) mod loss;
 mod mosd;
 mod outage;
 mod requests;
@@ -81,6 +82,7 @@ pub struct Control {
     warden: WardenLink,
     /// The connection to the warden has failed since that was last checked.
     lost: bool,
+    is_loss_recorded: bool,
     home: HomeId,
     guest: Option<GuestInfo>,
     /// The home process is stopped, so the guest must not run.
@@ -125,6 +127,7 @@ impl Control {
             was_expected: false,
             warden: WardenLink::new(),
             lost: false,
+            is_loss_recorded: false,
             home,
             guest: None,
             stopped: false,
@@ -370,6 +373,7 @@ impl Control {
         for message in self.warden.receive_all() {
             match message {
                 Incoming::Base(message) => self.on_warden_message(message),
+                Incoming::Extension(ToHostExt::LossRecorded) => self.is_loss_recorded = true,
                 // The link has recorded them.
                 Incoming::Extension(ToHostExt::Features(_)) => {}
                 Incoming::Extension(ToHostExt::DisabledOptimizations(bits)) => {

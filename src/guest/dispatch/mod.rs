@@ -11,10 +11,12 @@ use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
 
+use crate::guest::control::loss;
 use crate::guest::lifecycle::{Arrival, fork_server};
-use crate::guest::task::Ending;
+use crate::guest::task::{Ending, Task};
 use crate::guest::{Guest, lifecycle};
 use crate::sys::missing::Device;
+use crate::sys::tracked;
 use crate::wire::client::Client;
 use crate::wire::node::Offer;
 
@@ -40,11 +42,22 @@ pub fn run(
 }
 
 fn receive_and_serve(arrival: Arrival, device: Option<&Device>) -> io::Result<Ending> {
+    loss::count_oom_kills();
     let guest = lifecycle::receive_guest(arrival, device)?;
     let host = Arc::clone(guest.task.host());
     let ending = serve(guest);
     host.wait_for_all();
     ending
+}
+
+/// `None` if the process is not lost, or if a connection has failed.
+fn cause_of_loss(task: &Task, ending: &io::Result<Ending>) -> Option<String> {
+    match ending {
+        Ok(Ending::GuestDied) => Some(loss::cause_of_death().into()),
+        Err(_) if tracked::ends(task.pid().0) => Some(loss::cause_of_death().into()),
+        Err(error) if error.kind() == io::ErrorKind::Other => Some(error.to_string()),
+        _ => None,
+    }
 }
 
 /// Serves a guest and those that reuse its host. Returns how the last one ended.
@@ -55,6 +68,10 @@ fn receive_and_serve(arrival: Arrival, device: Option<&Device>) -> io::Result<En
 pub fn serve(mut guest: Guest) -> io::Result<Ending> {
     loop {
         let ending = guest.event_loop();
+        if let Some(cause) = cause_of_loss(&guest.task, &ending) {
+            // Home notices the loss in any case.
+            let _ = loss::report(&guest.task.shared_control(), cause);
+        }
         match guest.finish(ending.as_ref().ok()) {
             Some(next) => guest = next,
             None => return ending,

@@ -25,7 +25,7 @@ pub fn on_delivery_stop(
         return deliver(current, signo, info);
     }
     let info = tracee::siginfo(current.tid().0)?;
-    // Only the host sends signals to a guest, so this is a duplicate or was withdrawn.
+    // It is a duplicate, was withdrawn, or is from another process on this node, as at shutdown.
     let is_stale = word32(&info, SI_CODE) as i32 <= 0;
     if is_stale || matches!(signo, abi::SIGSEGV | abi::SIGBUS) && is_spurious() {
         return current.cont(0);

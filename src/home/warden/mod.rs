@@ -12,6 +12,7 @@ mod fs;
 mod ipc;
 mod lifecycle;
 mod link;
+mod losses;
 mod migration;
 mod mm;
 mod outage;
@@ -36,6 +37,7 @@ pub struct Warden {
     mosd: link::Mosd,
     hosts: link::Hosts,
     outages: outage::Outages,
+    losses: losses::Losses,
     polling: polling::Polling,
     home_copies: mm::HomeCopies,
     tree: tree::Tree,

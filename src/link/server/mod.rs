@@ -21,8 +21,9 @@ use super::mux::{Link, PING_INTERVAL};
 use super::poller::{self, Key};
 use crate::config::Paths;
 use crate::config::links::Route;
+use crate::sys::ids::Pid;
 use crate::sys::timeout::scaled;
-use crate::sys::{outage, unix};
+use crate::sys::{outage, process, shutdown, unix};
 use calls::Handshake;
 use clients::Clients;
 use peer::{Peer, Proxy};
@@ -58,6 +59,8 @@ struct Server {
 
 /// The first connection to `listener` is from mosd.
 pub(crate) fn serve(paths: Paths, listener: UnixListener) -> io::Result<()> {
+    // Guests need their links to leave a machine that shuts down.
+    shutdown::block_signals()?;
     let mosd = Control(listener.accept()?.0);
     let (Request::Configure(settings), _) = mosd.receive()? else {
         return Err(io::ErrorKind::InvalidData.into());
@@ -114,12 +117,14 @@ impl Server {
         Ok(())
     }
 
-    /// A node that was removed does not wait for the end of an outage.
+    /// A node that was removed or shuts down does not wait for the end of an outage.
     fn is_needed_without_mosd(&self) -> bool {
         let exists = || control::socket_path(&self.paths).exists();
         self.links.values().any(|link| match link.is_up() {
             true => link.is_busy(),
-            false => link.has_streams() && exists(),
+            false => {
+                link.has_streams() && exists() && !shutdown::was_signalled(Pid(process::pid()))
+            }
         })
     }
 

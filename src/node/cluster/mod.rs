@@ -9,6 +9,7 @@ mod membership;
 mod modes;
 mod queue_view;
 mod reachability;
+mod rejoin;
 mod settings;
 
 use std::net::Ipv4Addr;
@@ -25,6 +26,7 @@ pub use membership::Membership;
 use modes::Modes;
 pub use queue_view::{check_queue_join, queue_view};
 use reachability::Reachability;
+pub use rejoin::Rejoin;
 pub use settings::Settings;
 
 /// The read-only view of the node that `requests` and `policy` borrow.

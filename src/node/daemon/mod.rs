@@ -4,6 +4,7 @@
 //! the next one detects a restart.
 
 mod directories;
+mod shutdown;
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Seek, Write};
@@ -21,6 +22,7 @@ use crate::sys::tracked;
 use crate::sys::unix::{self, Fork};
 use crate::wire::client::with_short_path;
 pub use directories::create_default_directories;
+pub use shutdown::{Shutdown, Step};
 
 /// A killed process may block in the kernel forever.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);

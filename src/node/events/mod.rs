@@ -84,7 +84,8 @@ impl EventLog {
                 command,
                 change,
             } => {
-                self.losses.processes += u64::from(matches!(change, Change::Lost(_)));
+                self.losses.processes +=
+                    u64::from(matches!(change, Change::Lost(_) | Change::LostOn(..)));
                 let process = process(peer.uid, pid, &command);
                 match change {
                     Change::Lost(Some(node)) => {
@@ -95,6 +96,9 @@ impl EventLog {
                     }
                     Change::Lost(None) => {
                         log::error!("{process} was lost: its memory could not be restored")
+                    }
+                    Change::LostOn(node, cause) => {
+                        log::error!("{process} was lost on {}: {cause}", name(cluster, node));
                     }
                     Change::Request(target, outcome) => log_request(&process, target, &outcome),
                     Change::Warning(text) => log::warn!("{process} {text}"),

@@ -6,6 +6,7 @@
 //! restart, the node reports an unknown load until wardens and hosts have had time to register.
 
 mod capacity;
+mod evacuation;
 mod features;
 mod freeze;
 mod load;

@@ -22,6 +22,15 @@ impl Server {
         }
     }
 
+    /// Turns the node off, and sends its guests to other servers or home.
+    pub(super) fn evacuate(&mut self) {
+        log::warn!("the machine is shutting down; evacuating its guests");
+        self.schedule(|sched, cx| sched.disperse_guests(cx, Instant::now()));
+        self.cluster.settings_mut().turn_off();
+        self.policy.invalidate();
+        self.policy.wait_for(ClientId::MOSD, Goal::Evacuated);
+    }
+
     /// Returns the goal that the reply must wait for, if any.
     fn apply_admin(&mut self, uid: u32, request: Admin) -> Result<Option<Goal>, String> {
         if !is_trusted(uid) {

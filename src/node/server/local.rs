@@ -52,7 +52,7 @@ impl Server {
                 Incoming::Extension(event) => {
                     if let Event::Process {
                         pid,
-                        change: Change::Lost(_),
+                        change: Change::Lost(_) | Change::LostOn(..),
                         ..
                     } = event
                     {
@@ -158,6 +158,13 @@ impl Server {
         self.policy.on_host_registered(pid);
         self.events.on_host_registered(pid, home);
         self.sched.on_host(client);
+        let is_genuine = self
+            .clients
+            .get(client)
+            .is_some_and(|it| it.has_host_credentials());
+        if is_genuine && home != self.cluster.address() {
+            self.shutdown.on_host(&self.cluster.config().paths, pid);
+        }
         self.welcome(client, Role::Host { home });
     }
 

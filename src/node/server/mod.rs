@@ -18,8 +18,8 @@ use mio::{Events, Interest, Poll, Token};
 use crate::gossip::Note;
 use crate::node::batch;
 use crate::node::clients::{ClientId, Clients, Message};
-use crate::node::cluster::{Cluster, Context, Settings, queue_view};
-use crate::node::daemon::{self, Lock, Options};
+use crate::node::cluster::{Cluster, Context, Rejoin, Settings, queue_view};
+use crate::node::daemon::{self, Lock, Options, Shutdown, Step};
 use crate::node::diagnosis::Diagnoses;
 use crate::node::events::EventLog;
 use crate::node::files::{FileCache, Leases};
@@ -34,7 +34,7 @@ use crate::node::sched::{self, Action, Scheduler};
 use crate::sys::abilities::{self, Presence};
 use crate::sys::ids::Pid;
 use crate::sys::probe;
-use crate::sys::unix::{self, SIGCHLD, SIGHUP, SIGINT, SIGTERM, SignalFd};
+use crate::sys::unix::{self, SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1, SignalFd};
 use crate::wire::codec;
 use crate::wire::load::Load;
 use crate::wire::release::Release;
@@ -70,6 +70,8 @@ pub struct Server {
     queue: Queue,
     monitor: Monitor,
     events: EventLog,
+    rejoin: Rejoin,
+    shutdown: Shutdown,
 }
 
 /// Binds the ports and sockets. An error is a message for the user.
@@ -88,7 +90,7 @@ pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Serve
     unix::become_subreaper().map_err(cannot)?;
     let mut server = Server {
         poll,
-        signals: SignalFd::new(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM]).map_err(cannot)?,
+        signals: SignalFd::new(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1]).map_err(cannot)?,
         next_accept: Instant::now(),
         lends_device: options.lends_device,
         routes: Routes::new(),
@@ -103,6 +105,8 @@ pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Serve
         monitor: Monitor::new(),
         events: EventLog::new(&config.paths),
         sched: Scheduler::new(config, options, lock.is_restart()),
+        rejoin: Rejoin::default(),
+        shutdown: Shutdown::default(),
         clients,
         net,
         cluster,
@@ -123,7 +127,7 @@ impl Server {
         add(self.signals.as_raw_fd(), SIGNALS)
     }
 
-    /// Runs until SIGTERM or SIGINT. Fails only if polling does.
+    /// Runs until a signal ends mosd. Fails only if polling does.
     pub fn serve(&mut self, _lock: Lock) -> Result<(), String> {
         for one in abilities::all() {
             if one.state != Presence::Here {
@@ -150,16 +154,10 @@ impl Server {
                 Err(error) => return Err(format!("cannot wait for events: {error}")),
                 Ok(()) => {}
             }
+            let mut is_interrupted = false;
             for event in &events {
                 match event.token() {
-                    SIGNALS => {
-                        if self.handle_signals() {
-                            let paths = &self.cluster.config().paths;
-                            let _ = std::fs::remove_file(paths.socket());
-                            self.cluster.modes().save_on_exit(&paths.state());
-                            return Ok(());
-                        }
-                    }
+                    SIGNALS => is_interrupted |= self.handle_signals(),
                     LISTENER => self.accept_nodes(),
                     CONTROL => self.accept_clients(),
                     GOSSIP => self.receive_gossip(),
@@ -181,10 +179,20 @@ impl Server {
             for client in self.clients.take_backlog() {
                 self.client_ready(client);
             }
+            match self.shutdown.step(Instant::now()) {
+                Step::Continue if !is_interrupted => {}
+                Step::Evacuate if !is_interrupted => self.evacuate(),
+                _ => {
+                    let paths = &self.cluster.config().paths;
+                    let _ = std::fs::remove_file(paths.socket());
+                    self.cluster.modes().save_on_exit(&paths.state());
+                    return Ok(());
+                }
+            }
         }
     }
 
-    /// Returns whether mosd must exit.
+    /// Returns whether mosd must exit at once.
     fn handle_signals(&mut self) -> bool {
         let mut exit = false;
         while let Some(signal) = self.signals.take() {
@@ -193,12 +201,16 @@ impl Server {
                     while let Ok(Some((pid, ended))) = unix::reap(-1, false) {
                         self.events.on_child_exit(&self.cluster, Pid(pid), ended);
                         self.policy.on_child_exit(Pid(pid));
+                        self.shutdown.on_child_exit(Pid(pid));
+                        self.rejoin.on_child_exit(Pid(pid), ended, Instant::now());
                     }
                 }
+                SIGUSR1 => self.shutdown.on_announcement(),
                 SIGHUP => self.cluster.settings_mut().check_now(),
                 _ => {
                     log::info!("exiting on signal {signal}");
-                    exit = true;
+                    self.shutdown.on_sigterm(Instant::now());
+                    exit |= signal == SIGINT;
                 }
             }
         }
@@ -215,6 +227,7 @@ impl Server {
             self.requests.next_deadline(),
             self.queue.next_deadline(),
             self.monitor.next_deadline(now),
+            self.shutdown.next_deadline(now),
             Some(self.cluster.next_deadline()),
             Some(self.freezer.next_deadline()),
             Some(self.policy.next_deadline()),
@@ -263,6 +276,7 @@ impl Server {
             self.on_listing(listing);
         }
         self.monitor.flush(now);
+        self.rejoin.tick(&self.cluster, now);
         let (cluster, clients) = (&self.cluster, &self.clients);
         self.events.tick(Context { cluster, clients }, now);
         if self.cluster.settings_mut().begin_check(now) {

@@ -39,7 +39,7 @@ wait $attacker && true
 echo "status $?"
 kill $watcher
 [ "$(sort -n "$D/memory" | tail -1)" -lt 131072 ] || echo "a host had $(sort -n "$D/memory" | tail -1) KiB"
-sort -u "$D/hostile.err"
+sed "/ (hostile) was lost on /d" "$D/hostile.err" | sort -u
 on2 sh -c "test \"\$(cat /run/canary/file)\" = alive && test ! -e /run/canary/touched && kill -0 $victim" && echo "canaries alive"
 nobody() { ! on2 pgrep -f "^mos-host"; }
 waitfor nobody

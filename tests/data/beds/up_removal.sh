@@ -17,6 +17,8 @@ end_list
 start_list -b
 exits 0 mos down
 end_list
+# The Python hook of -b is not part of the cluster.
+rm -r .cache/mos
 echo "lists finish"
 
 exits 0 mos up host2

@@ -182,6 +182,7 @@ impl Warden {
                         self.summarize(|it| it.traffic.on_final_report(pid, counters));
                     }
                 }
+                Incoming::Extension(FromHostExt::Lost(cause)) => self.on_guest_lost(host, &cause),
                 Incoming::Extension(FromHostExt::Hold) => {
                     if let Some(host) = self.hosts.get(host) {
                         self.hold_at_home(host.pid());
@@ -205,6 +206,10 @@ impl Warden {
                 halted,
                 ..
             } => self.on_arrival(host, pid, node, nmigs, halted),
+            // It has not returned home, and its deputy may have to be interrupted.
+            FromHost::Left { cpu_ns, .. } if self.losses.is_reported_by(host, pid) => {
+                self.record_cpu_time(pid, cpu_ns, Reporter::Host(host));
+            }
             FromHost::Left {
                 cpu_ns, threads, ..
             } => {

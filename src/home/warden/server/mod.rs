@@ -144,6 +144,7 @@ impl Warden {
             checkpoints: Checkpoints::new(job.inherited.clone()),
             hosts: Default::default(),
             outages: Default::default(),
+            losses: Default::default(),
             polling: Polling::new(Instant::now()),
             home_copies: Default::default(),
             movers: Default::default(),

@@ -31,6 +31,8 @@ pub(super) const MAX_NAME: usize = 64;
 
 /// What a stub opens before it kills a process that cannot continue (`sys/stub/life.s`).
 const LOST: &str = "lost";
+/// Fails with `EOWNERDEAD` if the mode is the pid of a lost process (`applets/workers/losses.py`).
+const WAS_LOST: &str = "moslost";
 
 /// An open(2) of a name of the program interface.
 #[derive(Clone, Copy)]
@@ -212,6 +214,10 @@ impl Warden {
                     self.record_loss(pid);
                     Some(Response::Error(abi::ENOENT))
                 }
+                _ if name == WAS_LOST => match self.losses.contains(Pid::from_arg(value)) {
+                    true => Some(Response::Error(libc::EOWNERDEAD)),
+                    false => Some(Response::Error(abi::ENOENT)),
+                },
                 true => {
                     if matches!(name, ctl::USED | ctl::VACANT) {
                         self.before_remote_exit(pid);

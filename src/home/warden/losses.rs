@@ -1,0 +1,80 @@
+//! Why processes were lost, as far as that is known. A new warden starts without this knowledge.
+
+use std::collections::{HashMap, HashSet};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, TcpStream};
+use std::time::{Duration, Instant};
+
+use crate::config::links::LinksConf;
+use crate::config::{Paths, read_ports, rejoin};
+use crate::home::warden::link::HostId;
+use crate::home::warden::tree::{Process, Tree};
+use crate::sys::ids::Pid;
+
+/// The time within which all processes on a failed node are found to be lost.
+const RECENT: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+
+struct Report {
+    host: HostId,
+    /// A process that has recovered may be lost again, for another reason.
+    nmigs: u32,
+    cause: String,
+}
+
+#[derive(Default)]
+pub(super) struct Losses {
+    reports: HashMap<Pid, Report>,
+    /// When each node was probed, and whether it refused the connection.
+    probes: HashMap<Ipv4Addr, (Instant, bool)>,
+    lost: HashSet<Pid>,
+}
+
+impl Losses {
+    pub(super) fn on_report(&mut self, tree: &Tree, host: HostId, pid: Pid, cause: &str) {
+        self.reports.retain(|pid, _| tree.is_alive(*pid));
+        if let Some(process) = tree.get(pid).filter(|it| it.is_alive()) {
+            let (nmigs, cause) = (process.settings().nmigs, format!("{cause:.200}"));
+            self.reports.insert(pid, Report { host, nmigs, cause });
+        }
+    }
+
+    pub(super) fn is_reported_by(&self, host: HostId, pid: Pid) -> bool {
+        self.reports.get(&pid).is_some_and(|it| it.host == host)
+    }
+
+    pub(super) fn contains(&self, pid: Pid) -> bool {
+        self.lost.contains(&pid)
+    }
+
+    /// Records a process that cannot recover, and returns the cause.
+    pub(super) fn add(&mut self, process: &Process) -> Option<String> {
+        self.lost.insert(process.pid());
+        match self.reports.remove(&process.pid()) {
+            Some(report) if report.nmigs == process.settings().nmigs => Some(report.cause),
+            _ => self.node_failure(process.node()?).map(Into::into),
+        }
+    }
+
+    fn node_failure(&mut self, node: Ipv4Addr) -> Option<&'static str> {
+        let paths = Some(Paths::from_env()).filter(rejoin::is_personal)?;
+        let found = rejoin::reboot_file(&paths, node).metadata();
+        let age = found.ok().and_then(|it| it.modified().ok()?.elapsed().ok());
+        if age.is_some_and(|age| age < RECENT) {
+            return Some("that node has rebooted");
+        }
+        // On a direct path, the new kernel resets the channel before anyone has logged in.
+        self.probes.retain(|_, (at, _)| at.elapsed() < RECENT);
+        let probe = || (Instant::now(), is_up_without_mosd(&paths, node));
+        let (_, is_refused) = *self.probes.entry(node).or_insert_with(probe);
+        is_refused.then_some("that node has rebooted, or mos was killed there")
+    }
+}
+
+fn is_up_without_mosd(paths: &Paths, node: Ipv4Addr) -> bool {
+    LinksConf::read(paths).is_ok_and(|conf| !conf.routes.contains_key(&node))
+        && read_ports(&paths.ports()).is_ok_and(|ports| {
+            TcpStream::connect_timeout(&(node, ports.tcp).into(), PROBE_TIMEOUT)
+                .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        })
+}
