@@ -112,6 +112,7 @@ fn export_python_hook() -> io::Result<()> {
     let directory = cache::store(&[
         ("sitecustomize.py", include_bytes!("sitecustomize.py")),
         ("_mos_queues.py", include_bytes!("queues.py")),
+        ("_mos_losses.py", include_bytes!("losses.py")),
     ])?;
     // An empty entry would add the current directory.
     let current = env::var_os("PYTHONPATH").filter(|path| !path.is_empty());

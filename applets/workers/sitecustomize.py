@@ -246,6 +246,12 @@ ANNOUNCERS = {
     "concurrent.futures.process": lambda it: patch_helper(it._SafeQueue, "__init__"),
     "joblib.executor": lambda it: patch_helper(it, "get_memmapping_executor"),
 }
+POOL_MODULES = {
+    "concurrent.futures.process",
+    "joblib.externals.loky.process_executor",
+    "multiprocess.pool",
+    "multiprocessing.pool",
+}
 QUEUE_MODULES = {
     "concurrent.futures.process",
     "joblib.externals.loky.backend.queues",
@@ -256,6 +262,7 @@ QUEUE_MODULES = {
     "multiprocessing.pool",
     "multiprocessing.queues",
 }
+ALWAYS_PATCHED = ANNOUNCERS.keys() | POOL_MODULES | QUEUE_MODULES
 
 
 def has_fast_queues():
@@ -274,17 +281,16 @@ def has_fast_queues():
     )
 
 
-def patch_queues(module):
+def patch_with(name, module):
     from importlib.machinery import SourceFileLoader
 
-    name = "_mos_queues"
     if name not in sys.modules:
-        queues = type(sys)(name)
+        patcher = type(sys)(name)
         try:
-            SourceFileLoader(name, os.path.join(DIRECTORY, name + ".py")).exec_module(queues)
+            SourceFileLoader(name, os.path.join(DIRECTORY, name + ".py")).exec_module(patcher)
         except OSError:  # The cache directory has been cleared.
             return
-        sys.modules.setdefault(name, queues)
+        sys.modules.setdefault(name, patcher)
     sys.modules[name].patch(module)
 
 
@@ -308,7 +314,7 @@ class Finder:
         self.count = count
 
     def find_spec(self, name, path=None, target=None):
-        if name not in QUEUE_MODULES and name not in ANNOUNCERS and not (self.count and name in PATCHES):
+        if name not in ALWAYS_PATCHED and not (self.count and name in PATCHES):
             return None
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
             spec = hasattr(finder, "find_spec") and finder.find_spec(name, path, target)
@@ -321,7 +327,9 @@ class Finder:
 
 def patch(module, count):
     if module.__name__ in QUEUE_MODULES and has_fast_queues():
-        patch_queues(module)
+        patch_with("_mos_queues", module)
+    if module.__name__ in POOL_MODULES and sys.version_info < (3, 15):
+        patch_with("_mos_losses", module)
     try:
         if module.__name__ in ANNOUNCERS:
             ANNOUNCERS[module.__name__](module)
@@ -338,7 +346,7 @@ def patch(module, count):
 def install(count):
     sys.meta_path.insert(0, Finder(count))
     # A .pth file may have imported some already.
-    for name in (PATCHES.keys() | ANNOUNCERS.keys() | QUEUE_MODULES) & sys.modules.keys():
+    for name in (PATCHES.keys() | ALWAYS_PATCHED) & sys.modules.keys():
         patch(sys.modules[name], count)
 
 

@@ -29,6 +29,7 @@ mod itself;
 mod kills;
 mod lanes;
 mod log_file;
+mod losses;
 mod mail;
 mod mapped_files;
 mod mixed;
