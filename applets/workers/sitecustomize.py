@@ -17,7 +17,6 @@ has_full_barrier = False
 # The values of home::program::Announcement.
 PARENT, FORKED, SPAWNED, FINISHED, HELPER = range(1, 6)
 WORKER_FUNCTIONS = ".pool.worker", ".process._process_worker", ".process_executor._process_worker"
-ARGUMENTS = {SPAWNED: "--mos-worker", HELPER: "--mos-helper"}
 HELPER_COMMANDS = b"resource_tracker import main", b"forkserver import main"
 # Pools that follow each other within this many seconds are left to measurement.
 MIN_POOL_INTERVAL = 0.5
@@ -77,19 +76,19 @@ def patch_process(module):
 
 def patch_spawn(module):
     """A spawned worker announces itself before it imports the program."""
-    command = module.get_command_line
+    get_data, prepare = module.get_preparation_data, module.prepare
 
-    def command_with_role(**kwargs):
-        return command(**kwargs) + [word for role, word in ARGUMENTS.items() if role == starting_role]
+    def announce_and_prepare(data):
+        if data.get("mos_role"):
+            announce(data["mos_role"])
+        return prepare(data)
 
-    module.get_command_line = command_with_role
+    module.get_preparation_data = lambda *args, **kwargs: dict(get_data(*args, **kwargs), mos_role=starting_role)
+    module.prepare = announce_and_prepare
 
 
 def announce_role():
     words = getattr(sys, "argv", [])
-    for role, word in ARGUMENTS.items():
-        if words[-1:] == [word]:
-            return announce(role)
     if words[1:2] == ["--process-name"] and "LokyProcess" in str(words):
         announce(SPAWNED)
     elif words[:1] == ["-c"] and os.path.exists("/proc/self/cmdline"):

@@ -497,6 +497,9 @@ impl State {
             }
             sample.seconds_at_fork = sample.used().seconds;
             let mut new = sample.on_fork(pid);
+            if sample.is_helper {
+                new.set_placed_for(INTERPRETER_START_SECONDS);
+            }
             self.consider_trial(&new, now);
             let expected = match self.is_worker(&new) {
                 true => Some(f64::INFINITY),
