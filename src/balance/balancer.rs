@@ -474,10 +474,10 @@ impl Balancer {
 }
 
 /// The seconds for which a process must have been here before a migration that takes `cost`. A pause
-/// costs it less where it gets only a share of a CPU.
+/// costs it less where it gets under half of a CPU.
 fn min_stay(process: &Process, here: &Site, cost: f64) -> f64 {
     match process.home == here.node {
-        true => STAY_FACTOR * cost * here.rate(-1.0) / here.speed,
+        true => STAY_FACTOR * cost * (2.0 * here.rate(-1.0) / here.speed).min(1.0),
         false => STAY_FACTOR * cost,
     }
 }

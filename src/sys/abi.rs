@@ -19,6 +19,7 @@ macro_rules! private_words {
 
 private_words! {
     SYS_FUTEX_WAITV = libc::SYS_futex_waitv;
+    SYS_UNLINK = libc::SYS_unlink;
     SYS_MSYNC = libc::SYS_msync;
     SYS_MBIND = libc::SYS_mbind;
     SYS_GETRANDOM = libc::SYS_getrandom;
@@ -176,7 +177,6 @@ words! {
     SYS_EXECVEAT = libc::SYS_execveat;
     SYS_EXIT = libc::SYS_exit;
     SYS_EXIT_GROUP = libc::SYS_exit_group;
-    SYS_UNLINK = libc::SYS_unlink;
     SYS_KILL = libc::SYS_kill;
     SYS_PRCTL = libc::SYS_prctl;
     SYS_ARCH_PRCTL = libc::SYS_arch_prctl;

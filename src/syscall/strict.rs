@@ -44,8 +44,8 @@ pub fn is_looked_at(nr: u64) -> bool {
 /// What it is that only home can do, in words.
 pub fn unsupported(nr: u64, args: &[u64; 6]) -> Option<String> {
     match nr {
-        // The filter has seen that it is shared and can be written.
-        nr::MMAP => Some("shared memory (MAP_SHARED)".to_owned()),
+        // The filter has seen that it is shared.
+        nr::MMAP if args[2] as u32 & PROT_WRITE != 0 => Some("shared memory (MAP_SHARED)".to_owned()),
         nr::PRCTL => matches!(prctl::class(args), Some(Class::GoHome(_)))
             .then(|| format!("prctl option #{}", args[0] as u32)),
         nr::IOCTL => ioctl::is_for_home(args).then(|| format!("ioctl {:#x}", args[1] as u32)),

@@ -1,6 +1,6 @@
 //! Why processes were lost, as far as that is known. A new warden starts without this knowledge.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::{Duration, Instant};
@@ -27,7 +27,8 @@ pub(super) struct Losses {
     reports: HashMap<Pid, Report>,
     /// When each node was probed, and whether it refused the connection.
     probes: HashMap<Ipv4Addr, (Instant, bool)>,
-    lost: HashSet<Pid>,
+    /// Entries expire, because pids are reused.
+    lost: HashMap<Pid, Instant>,
 }
 
 impl Losses {
@@ -44,12 +45,14 @@ impl Losses {
     }
 
     pub(super) fn contains(&self, pid: Pid) -> bool {
-        self.lost.contains(&pid)
+        self.lost
+            .get(&pid)
+            .is_some_and(|at| at.elapsed() < 10 * RECENT)
     }
 
     /// Records a process that cannot recover, and returns the cause.
     pub(super) fn add(&mut self, process: &Process) -> Option<String> {
-        self.lost.insert(process.pid());
+        self.lost.insert(process.pid(), Instant::now());
         match self.reports.remove(&process.pid()) {
             Some(report) if report.nmigs == process.settings().nmigs => Some(report.cause),
             _ => self.node_failure(process.node()?).map(Into::into),
