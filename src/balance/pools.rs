@@ -148,6 +148,8 @@ impl Pools {
             return;
         }
         let local: HashMap<u64, &Process> = local.iter().map(|it| (it.id, it)).collect();
+        // A pool hands out no task until all its workers exist.
+        let is_starting = self.are_leaving(home, now);
         for (id, worker) in &mut self.workers {
             let is_reported = now >= worker.unreported_until;
             match local.get(id) {
@@ -156,7 +158,7 @@ impl Pools {
                 Some(it) if worker.node != home && !worker.has_left && !it.movable => {
                     worker.unreported_until = now + REPORT_DELAY;
                 }
-                Some(it) if is_reported => {
+                Some(it) if is_reported && !is_starting => {
                     (worker.node, worker.is_idle) = (home, it.demand < 1.0 - BUSY)
                 }
                 Some(_) => {}

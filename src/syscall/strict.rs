@@ -45,7 +45,9 @@ pub fn is_looked_at(nr: u64) -> bool {
 pub fn unsupported(nr: u64, args: &[u64; 6]) -> Option<String> {
     match nr {
         // The filter has seen that it is shared.
-        nr::MMAP if args[2] as u32 & PROT_WRITE != 0 => Some("shared memory (MAP_SHARED)".to_owned()),
+        nr::MMAP if args[2] as u32 & PROT_WRITE != 0 => {
+            Some("shared memory (MAP_SHARED)".to_owned())
+        }
         nr::PRCTL => matches!(prctl::class(args), Some(Class::GoHome(_)))
             .then(|| format!("prctl option #{}", args[0] as u32)),
         nr::IOCTL => ioctl::is_for_home(args).then(|| format!("ioctl {:#x}", args[1] as u32)),

@@ -268,7 +268,9 @@ impl State {
     }
 }
 
-/// The limit on entries, and separately on claims. Each holds an fd open.
+/// The limit on entries, and separately on claims. Each holds an fd open, and guests may take half
+/// of all fds.
 pub(super) fn max_entries() -> usize {
-    (limits::max_fds() / 4).min(4096)
+    const OTHER_FDS: usize = 24;
+    ((limits::max_fds() / 2).saturating_sub(OTHER_FDS) / 2).clamp(1, 4096)
 }
