@@ -149,10 +149,11 @@ fn mpi_uses_tcp_if_it_exceeds_home_and_the_user_has_not_chosen() {
     "#);
 }
 
-/// Three nodes of one CPU, with these megabytes of memory.
+/// Three nodes of one CPU, with these megabytes of memory. Only home balances.
 fn run_balanced(memory: &str, script: &str) {
     let options = ["-n", "3", "--cpus", "0", "--memory", memory];
-    let ready = "export MOS_PROGRAMS=; mosrun --portable true";
+    let ready = "export MOS_PROGRAMS=; mosrun --portable true
+        mos at 2 mosctl stay; mos at 3 mosctl stay";
     scripts::balanced(&options, &format!("{PRELUDE}{ready}\n{script}"));
 }
 

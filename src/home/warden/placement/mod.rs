@@ -85,6 +85,11 @@ impl Placement {
         self.sampler().is_some_and(|it| it.is_coordinator(pid))
     }
 
+    /// Whether mosd's balancer may migrate `pid`.
+    pub fn may_balance(&self, pid: Pid) -> bool {
+        !self.is_coordinator(pid) && !self.sampler().is_some_and(|it| it.is_starting_in_pool(pid))
+    }
+
     pub fn siblings(&self, pid: Pid) -> Option<holds::Siblings> {
         let program = self.sampler()?.program(pid)?;
         Some((Pid(procfs::stat(pid.0).ok()?.ppid), program))

@@ -91,6 +91,14 @@ impl Sample {
         }
     }
 
+    /// Whether it belongs to a pool whose workers may still be announcing themselves.
+    pub fn is_starting_in_pool(&self) -> bool {
+        const MAX_AGE: Duration = Duration::from_secs(20);
+        self.is_in_pool
+            && self.used().seconds < MAX_SECONDS / 2.0
+            && self.started_at.elapsed() < MAX_AGE
+    }
+
     pub fn was_sampled(&self) -> bool {
         self.sampled_at > self.started_at
     }

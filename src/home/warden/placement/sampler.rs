@@ -223,6 +223,11 @@ impl Sampler {
         }
     }
 
+    pub(crate) fn is_starting_in_pool(&self, pid: Pid) -> bool {
+        let running = &self.state().running;
+        running.get(&pid).is_some_and(Sample::is_starting_in_pool)
+    }
+
     pub(crate) fn program(&self, pid: Pid) -> Option<Vec<u8>> {
         Some(self.state().running.get(&pid)?.program.clone())
     }

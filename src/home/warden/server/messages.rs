@@ -287,7 +287,7 @@ impl Warden {
                 && !process.has_request()
                 && !self.readers.are_recent(pid)
                 && !self.is_held(pid)
-                && !self.placement.is_coordinator(pid),
+                && self.placement.may_balance(pid),
             needmem: settings.needmem,
             decay: settings.decay,
             cleared: settings.cleared,
