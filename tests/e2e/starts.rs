@@ -79,6 +79,7 @@ fn programs_start_where_it_pays() {
 #!/usr/bin/perl
 my $left = $ARGV[0] * 2e7;
 1 while $left-- > 0;
+select undef, undef, undef, 0.05 while -e "unseen";
 my $where = "/proc/self/whereami";
 print syscall(2, $where, 0), "\n";
 END
@@ -92,7 +93,8 @@ END
         # Where mosd is too busy to say a word in time, programs start here.
         spread() { several work 0.3 >where; grep -q 2 where && grep -q 0 where; }; until_ok spread
         [ "$(several short 0 | sort -u)" = 0 ] || fail "a short one started elsewhere"
-        mosrun -b sh -c './work 2; true' >where & said() { mosps | grep -q " [0-9.]* s, best [a-z]* .*work 2$"; }; until_ok said; wait $!
+        touch unseen
+        mosrun -b sh -c './work 2; true' >where & said() { mosps | grep -q " [0-9.]* s, best [a-z]* .*work 2$"; }; until_ok said; rm unseen; wait $!
         (unset MOS_PROGRAMS; HOME=$PWD mosrun -b sh -c './work 0.1'); kept() { grep -q "work$" .cache/mos/programs; }; until_ok kept
         [ "$(mosrun -b -L sh -c 'for i in 1 2 3; do ./work 0.1 & done; wait' | sort -u | wc -l)" = 1 ] || fail "locked, and started elsewhere than their shell"
         # What cannot be executed fails as ever.
