@@ -14,6 +14,7 @@ pub mod host;
 mod ipc;
 mod lifecycle;
 mod mm;
+mod recovery;
 mod rollback;
 mod shm;
 mod signal;
@@ -36,6 +37,7 @@ pub struct Guest {
     fs: fs::Files,
     ipc: ipc::Ipc,
     mm: mm::Memory,
+    recovery: recovery::Recovery,
     shm: shm::SharedMemory,
     spawner: lifecycle::Spawner,
     idle_host: lifecycle::IdleHost,

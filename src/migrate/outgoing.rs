@@ -179,6 +179,10 @@ impl Outgoing {
         self.copier.forget_home();
     }
 
+    pub(crate) fn copier(&mut self) -> &mut Copier {
+        &mut self.copier
+    }
+
     /// When the rest may come late; to be said before `last`.
     pub fn set_late(&mut self, late: Late) {
         self.late = late;

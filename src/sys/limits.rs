@@ -95,6 +95,7 @@ fn parse(text: &str, resource: u32) -> Option<(u64, u64)> {
         // In seconds.
         RLIMIT_CPU => "Max cpu time",
         RLIMIT_AS => "Max address space",
+        RLIMIT_FSIZE => "Max file size",
         RLIMIT_DATA => "Max data size",
         RLIMIT_STACK => "Max stack size",
         RLIMIT_CORE => "Max core file size",

@@ -59,3 +59,8 @@ pub fn has_second_word(nr: u64, args: &[u64; 6]) -> bool {
     ];
     nr == SYS_FUTEX && commands.contains(&(args[1] & COMMAND))
 }
+
+/// Whether repeating a futex syscall causes at most a spurious wakeup.
+pub(crate) fn is_repeatable(nr: u64, args: &[u64; 6]) -> bool {
+    nr != SYS_FUTEX_REQUEUE && !has_second_word(nr, args)
+}

@@ -44,6 +44,7 @@ pub mod print;
 pub(crate) mod queue;
 pub mod readiness;
 mod row;
+pub(crate) mod saved;
 mod shape;
 mod shapes;
 pub mod streams;

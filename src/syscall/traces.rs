@@ -47,7 +47,7 @@ pub fn trace(nr: u64, args: &[u64; 6]) -> Trace {
     }
 }
 
-const TCGETS: u64 = 0x5401;
+pub(crate) const TCGETS: u64 = 0x5401;
 const TIOCGWINSZ: u64 = 0x5413;
 
 fn only_looks(flags: u64) -> bool {

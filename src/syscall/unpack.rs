@@ -26,7 +26,7 @@ impl When {
 }
 
 /// How many bytes of an output are valid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) enum Count {
     All,
     /// The result times this.
@@ -39,7 +39,7 @@ pub(super) enum Count {
 }
 
 /// One output: bytes of the answer and where they go.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct Copy {
     /// Offset in the answer.
     pub from: usize,
@@ -50,6 +50,7 @@ pub(super) struct Copy {
     pub count: Count,
     /// Bytes of the count that lie before this output (in an earlier segment).
     pub skip: u64,
+    #[serde(with = "super::saved::SavedWhen")]
     pub when: When,
     /// A fault is not worth an error (the bytes may be what the guest has already).
     pub lenient: bool,

@@ -216,6 +216,8 @@ impl Guest {
                 };
                 self.fastpath.end_burst();
                 let may_proceed = self.ipc.mailboxes().is_delivered();
+                self.protect_access(index)?;
+                let current = &mut self.task.current(index);
                 self.shm.on_fault(current, address, may_proceed, &self.cpu)
             }
             Status::Event(..) | Status::GroupStop(_) if tracee::has_fault(tid).unwrap_or(false) => {
@@ -343,6 +345,7 @@ impl Guest {
             if self.fs.private().exceeds_quota(task) {
                 task.force_home("exceeds the remote node's limit on private files")?;
             }
+            self.take_point_if_due()?;
             self.dispatch_all()?;
         }
         if self.task.has_ended() {

@@ -96,7 +96,9 @@ impl Guest {
                 ));
             }
             if let Change::Opened(fd) = change {
-                rollback::after_open(current, Fd(fd))?;
+                if !self.recovery.logs(current, call) {
+                    rollback::after_open(current, Fd(fd))?;
+                }
                 self.ipc.streams().after_open(current, call, Fd(fd))?;
             }
             if let Some(action) = self.fs.on_fd_change(current, call, result, &change, &old)? {

@@ -8,7 +8,7 @@ use crate::guest::fastpath::IoOutcome;
 use crate::guest::host::Syscall;
 use crate::guest::ipc::Revealed;
 use crate::guest::shm::{self, Use};
-use crate::guest::task::{Action, Current, Progress, ThreadIndex};
+use crate::guest::task::{Action, Current, Progress, Server, ThreadIndex};
 use crate::guest::{Guest, forward, fs, rollback, signal};
 use crate::sys::abi::{self, EINTR, EINVAL};
 use crate::sys::ids::Fd;
@@ -82,6 +82,10 @@ impl Guest {
         if optional::is_denied(call.tid().0, call.nr, &call.args) {
             return deny(current, call);
         }
+        if current.has_journal() {
+            offer!(self.protect(index, call)?);
+        }
+        let current = &mut self.task.current(index);
         if is_queue_call(call.nr, &call.args) {
             return self.route_queue(index, call);
         }
@@ -97,6 +101,10 @@ impl Guest {
 
         // 2. Mailbox and stream fds. Any other syscall is ordered after their data.
         let mut server = current.fds().server(call.nr, &call.args);
+        let is_logged = self.recovery.logs(current, call);
+        if is_logged && server == Server::Cache {
+            server = Server::Home;
+        }
         let fastpath = &mut self.fastpath;
         let served = self.ipc.on_syscall(current, call, &mut server, fastpath)?;
         if let Some((outcome, revealed)) = served {
@@ -106,7 +114,10 @@ impl Guest {
 
         // 3. Open files. After a miss, the file offsets at home are correct.
         offer!(self.fs.try_cached(current, call, server)?);
-        let readahead = self.fs.readahead_for(current, call)?;
+        let readahead = match is_logged {
+            true => 0,
+            false => self.fs.readahead_for(current, call)?,
+        };
         forward::probe_target(current, call)?;
 
         // 4. Local syscalls that the host only tracks.
@@ -287,11 +298,16 @@ impl Guest {
         index: ThreadIndex,
         call: &Syscall,
         plan: Plan,
-        progress: Progress,
+        mut progress: Progress,
     ) -> io::Result<Action> {
         let current = &mut self.task.current(index);
         match plan {
-            Plan::Forward(request) => {
+            Plan::Forward(mut request) => {
+                if self.recovery.logs(current, call) {
+                    offer!(self.log_request(index, call, &mut request)?);
+                    progress.migrating |= self.task.is_leaving();
+                }
+                let current = &mut self.task.current(index);
                 self.cpu.on_forward();
                 self.forwarder.start(current, call, request, progress)
             }

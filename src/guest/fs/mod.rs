@@ -106,6 +106,10 @@ impl Files {
         Ok(())
     }
 
+    pub fn drop_readahead(&mut self, current: &mut Current) -> io::Result<()> {
+        self.cache.drop_readahead(current)
+    }
+
     /// How many extra bytes to fetch with a read that has missed the cache.
     pub fn readahead_for(&mut self, current: &mut Current, call: &Syscall) -> io::Result<u64> {
         self.cache.readahead_for(current, call)

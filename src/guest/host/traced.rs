@@ -7,7 +7,7 @@
 //! Only [`PARK`] is still notified. It has no effect and may be repeated.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::sys::abi::{EFAULT, ENOENT, ESRCH, SIGSTOP, SYSCALL};
@@ -25,8 +25,15 @@ pub const PARK: (u64, u64) = (0xfff, 0x006d_6f73);
 /// How often to check whether [`PARK`] was interrupted before its notification was received.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
+static IS_REQUIRED: AtomicBool = AtomicBool::new(false);
+
+/// Uses ptrace stops on any kernel: recovery points need the registers of threads in syscalls.
+pub fn require() {
+    IS_REQUIRED.store(true, Ordering::Relaxed);
+}
+
 pub fn is_enabled() -> bool {
-    !seccomp::can_wait_killable()
+    !seccomp::can_wait_killable() || IS_REQUIRED.load(Ordering::Relaxed)
 }
 
 /// Whether the caller is in a seccomp stop.

@@ -69,6 +69,9 @@ fn receive_image(
                     is_last,
                 )?;
                 if is_last {
+                    if image.journey.way_back.is_some() {
+                        crate::guest::host::require_ptrace_stops();
+                    }
                     let built = builder.finish(|clock| filter::program(&image, clock))?;
                     return Ok((*image, built, mail));
                 }
@@ -243,6 +246,7 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
     guest
         .mm
         .start_paging(task, conn, sender)
+        .and_then(|()| guest.recovery.on_arrival(&mut task.first(), &guest.mm))
         .and_then(|()| start_threads(task, StartAt::Snapshot))
         .inspect_err(|_| guest.cpu.report_end(task))?;
     Ok(guest)

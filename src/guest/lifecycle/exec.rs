@@ -100,6 +100,7 @@ pub(super) fn is_replaceable(task: &Task, mm: &Memory) -> bool {
         && task.is_single_threaded()
         && !task.migration().has_begun()
         && !mm.is_in_post_copy()
+        && !task.has_journal()
         && !task.image().seat.private
         && !task.program().code_is_fixed
         && !fds.has_procfs()

@@ -10,7 +10,7 @@ use crate::guest::control::MigrationRequest;
 use crate::guest::host::{ignore_esrch, lock};
 use crate::guest::lifecycle::pre_copy::{Outbound, should_pre_copy, start_pre_copy};
 use crate::guest::mm::program_vmas;
-use crate::guest::task::{Ending, Task, Thread, ignore_disconnect};
+use crate::guest::task::{Ending, Task, Thread, ThreadIndex, ignore_disconnect};
 use crate::image::format::ranges::Range;
 use crate::image::{Meta, Moment};
 use crate::migrate::deputy::Meanwhile;
@@ -61,6 +61,10 @@ impl Guest {
     pub(in crate::guest) fn leave_if_ready(&mut self) -> io::Result<()> {
         while let Some(request) = self.task.ready_to_leave() {
             self.mm.wait_for_post_copy();
+            if self.task.is_return_home(request.to) {
+                // The return overwrites pages at home on which an older point depends.
+                self.take_point(ThreadIndex::FIRST, None, (0, 0))?;
+            }
             match self.send_with_retries(&request)? {
                 Ok(figures) => {
                     let (task, ms) = (&mut self.task, self.cpu.local_ns() / 1_000_000);
@@ -101,7 +105,9 @@ impl Guest {
                 };
             }
             // Several returning guests could otherwise fill home's memory with partial images.
-            ignore_disconnect(self.mm.discard_home_copy_now(current))?;
+            if !current.has_journal() {
+                ignore_disconnect(self.mm.discard_home_copy_now(current))?;
+            }
             // Give up on a guest that can never be captured.
             self.capture().map_err(io::Error::other)?;
             self.task.shared_control().wait(&[], Some(backoff))?;
@@ -119,7 +125,9 @@ impl Guest {
             current.deputy().set_actions(&actions)?;
             self.fs.procfs().translate_offsets(current, false)?;
             current.image_mut().journey.home_marks = None;
-            self.mm.discard_home_copy();
+            if !current.has_journal() {
+                self.mm.discard_home_copy();
+            }
         }
         self.ipc.mailboxes().resume(current)?;
         for index in self.task.thread_indices() {

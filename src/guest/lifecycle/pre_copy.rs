@@ -61,12 +61,16 @@ impl Outbound {
             inherited::offer(&mut conn, opening(task, to_home)?, task.live_tid().0, route)?;
         // Memory at home is overwritten from now on. If all deputies are busy, rollback has already
         // ended.
-        if to_home && let Some(index) = task.idle_thread() {
+        if to_home
+            && !task.has_journal()
+            && let Some(index) = task.idle_thread()
+        {
             let current = &mut task.current(index);
             rollback::commit(current, Some("it was migrating home"))?;
             current.collect_signals()?;
         }
-        let post_copy = Late::beyond(PATIENCE_AWAY).only_if(!task.migration().is_evicted());
+        let post_copy = Late::beyond(PATIENCE_AWAY)
+            .only_if(!task.migration().is_evicted() && !task.has_journal());
         Ok(Outbound {
             conn,
             tid: task.live_tid(),
@@ -121,7 +125,9 @@ fn opening(task: &Task, to_home: bool) -> io::Result<Opening> {
 
 pub(super) fn should_pre_copy(task: &Task, mm: &Memory, target: Target) -> bool {
     let home_is_busy = task.uses_home_memory() || mm.is_stashed() && task.idle_thread().is_none();
-    lock(mm.sender()).is_watched()
+    // Recovery points use the same dirty bits.
+    !task.has_journal()
+        && lock(mm.sender()).is_watched()
         && !(task.is_return_home(target) && home_is_busy)
         && worthwhile(task.live_tid().0).unwrap_or(false)
 }

@@ -13,6 +13,7 @@ use crate::migrate::tracee;
 use crate::sys::abi::{self, EAGAIN, ESRCH};
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::ktls;
+use crate::sys::procfs;
 use crate::sys::ptrace::{Stopped, wait_stop};
 use crate::sys::seccomp::Response;
 use crate::sys::{mem, stub};
@@ -148,7 +149,7 @@ impl Spawner {
         let base = self.free_stub(current)?;
         write_stub(current, base, fd)?;
         let request = Request {
-            flags: PROGRAM | THREAD,
+            flags: THREAD | if current.has_journal() { 0 } else { PROGRAM },
             nr: abi::SYS_CLONE,
             args: padded([DEPUTY_FLAGS, base + STACK_TOP - 8]),
             ..Request::default()
@@ -268,6 +269,15 @@ impl Spawner {
         );
     }
 
+    /// Waits until the kernel has cleared the tids of the threads that have exited.
+    pub fn await_exits(&self) {
+        for tid in &self.zombies {
+            while procfs::thread_stat(tid.0).is_ok_and(|stat| stat.state != b'Z') {
+                std::thread::yield_now();
+            }
+        }
+    }
+
     /// Reaps a killed guest, its leader last.
     pub(super) fn reap_all(&mut self, task: &Task) {
         let tids = task
@@ -320,7 +330,11 @@ fn write_stub(current: &mut Current, base: u64, channel: Fd) -> io::Result<()> {
     let prot = abi::PROT_READ | abi::PROT_WRITE | abi::PROT_EXEC;
     let flags = abi::MAP_PRIVATE | abi::MAP_ANONYMOUS | abi::MAP_NORESERVE | abi::MAP_FIXED;
     current.call_home(abi::SYS_MMAP, [base, STUB_SIZE, prot, flags, u64::MAX])?;
-    let data = stub::Data::new(channel.0).follows(current.stub()).encode();
+    // A stub without a rollback frame dies with its channel. After a recovery point none is used.
+    let data = stub::Data::new(channel.0)
+        .follows(current.stub())
+        .rollback(current.has_journal().into())
+        .encode();
     let deputy = current.deputy();
     // The data follows the first page, so one request writes both.
     let [(_, page), (stage_offset, stage)] = stub::segments();

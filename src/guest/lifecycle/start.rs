@@ -63,6 +63,7 @@ impl Guest {
     pub(super) fn assemble(mut task: Task, mut ipc: Ipc, origin: StartFrom) -> Guest {
         let fastpath = FastPath::default();
         let shm = SharedMemory::default();
+        let recovery = Default::default();
         match origin {
             StartFrom::Migration {
                 mm,
@@ -79,6 +80,7 @@ impl Guest {
                 task,
                 ipc,
                 fastpath,
+                recovery,
                 shm,
             },
             StartFrom::Fork(parent, fork) => {
@@ -96,6 +98,7 @@ impl Guest {
                     task,
                     ipc,
                     fastpath,
+                    recovery,
                 }
             }
             StartFrom::Exec(old, files) => {
@@ -112,6 +115,7 @@ impl Guest {
                     task,
                     ipc,
                     fastpath,
+                    recovery,
                 }
             }
             StartFrom::IdleHost(previous, files) => Guest {
@@ -125,6 +129,7 @@ impl Guest {
                 task,
                 ipc,
                 fastpath,
+                recovery,
                 shm,
             },
         }

@@ -146,8 +146,17 @@ impl Memory {
         Ok(Action::Native)
     }
 
+    /// Like [`Memory::capture_vmas`], and finds the pages of shared memory that migrates.
+    pub fn capture(&self, task: &Task, vmas: Vec<Area>, program: &mut Program) -> io::Result<()> {
+        self.capture_vmas(task, vmas, program)?;
+        let tid = task.live_tid();
+        let mut calls = Injected::new(task.injector(tid)?, task.stub() + DATA);
+        program.common = shared_anonymous::present(&mut calls, tid.0, &program.areas)?;
+        Ok(())
+    }
+
     /// Stores the VMAs of the stopped guest in `program`, with their flags and locks.
-    pub fn capture(
+    pub fn capture_vmas(
         &self,
         task: &Task,
         mut vmas: Vec<Area>,
@@ -164,11 +173,6 @@ impl Memory {
             }
         }
         self.files.label(&mut vmas)?;
-        program.common = shared_anonymous::present(
-            &mut Injected::new(task.injector(tid)?, task.stub() + DATA),
-            tid.0,
-            &vmas,
-        )?;
         program.locked = match self.flags.may_have_locks {
             true => locked::ranges(tid.0)?,
             false => Vec::new(),

@@ -37,6 +37,7 @@ use crate::image::capture::{copies, forwarded};
 use crate::image::format::areas;
 use crate::image::format::gadget::ours;
 use crate::image::format::ranges::Range;
+use crate::image::transfer::copier::changes::Changes;
 use crate::image::transfer::copier::watched;
 use crate::image::transfer::demand_paging::Missing;
 use crate::image::transfer::pull::Puller;
@@ -49,7 +50,7 @@ pub use file_cache::MappedFileCache;
 pub use file_maps::FileMaps;
 pub use mmap::{CachedStat, mapped_fd};
 pub use post_copy::PostCopy;
-pub use unmap::free_range;
+pub use unmap::{free_range, pages};
 
 /// A fork fetches at most this much of mapped files, since nobody would handle the child's faults.
 const MAX_FETCH_ON_FORK: u64 = 64 << 20;
@@ -179,6 +180,18 @@ impl Memory {
         self.paging.dirty.as_deref().map_or(Ok(()), |dirty| {
             watched::widen(dirty, task.live_tid().0, &vmas)
         })
+    }
+
+    /// For a recovery point. No thread may be running.
+    pub(crate) fn take_changes(
+        &self,
+        task: &Task,
+        program: &Program,
+        replaced: Range,
+    ) -> io::Result<Changes> {
+        lock(&self.sender)
+            .copier()
+            .take_changes(task.live_tid().0, program, replaced)
     }
 
     pub fn deadline(&self) -> Option<Instant> {

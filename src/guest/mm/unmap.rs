@@ -57,7 +57,7 @@ impl HomeMappings {
     }
 }
 
-pub(super) fn pages(start: u64, len: u64) -> Range {
+pub fn pages(start: u64, len: u64) -> Range {
     let end = start.saturating_add(len).min(areas::TASK_END);
     (start, end.next_multiple_of(PAGE).max(start))
 }
@@ -133,7 +133,15 @@ impl Memory {
         )))
     }
 
+    /// The last recovery point may need the mappings, so the next one releases them.
     pub fn poll_unwatched(&mut self, current: &mut Current) -> io::Result<()> {
+        match current.has_journal() {
+            true => Ok(()),
+            false => self.release_unwatched(current),
+        }
+    }
+
+    pub fn release_unwatched(&mut self, current: &mut Current) -> io::Result<()> {
         for (start, end) in self.at_home.unwatched.clone() {
             if !is_returning(current) && matches!(current.maps_file(start, end - start), Ok(false))
             {
@@ -144,7 +152,7 @@ impl Memory {
     }
 
     fn unmap_at_home(&mut self, current: &mut Current, range: Range) -> io::Result<()> {
-        if overlaps(&self.at_home.original, range) {
+        if overlaps(&self.at_home.original, range) && !current.has_journal() {
             rollback::commit(current, Some("it unmapped a file"))?;
             self.at_home.original.clear();
         }

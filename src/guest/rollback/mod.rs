@@ -4,8 +4,10 @@
 //! what the guest has done since. Changes at home are recorded in an undo list that the stub
 //! executes.
 //!
-//! The state is `WayBack` in the image, and migrates with it. Fork and exec are visible to others,
-//! so they end it.
+//! Each recovery point replaces the departure and empties the list. Without a journal, as with a home
+//! node of an earlier release, the first visible effect ends the protection.
+//!
+//! The state is `WayBack` in the image, and migrates with it.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -16,9 +18,11 @@ use crate::guest::task::{Current, FileStat, Phase, Task, batched, padded};
 use crate::image::format::areas::TASK_END;
 use crate::image::format::ranges::{self, Range};
 use crate::image::format::rollback::WayBack;
+use crate::migrate::deputy::access::Update;
 use crate::migrate::deputy::listed::Given;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word32;
+use crate::sys::stub::stage::journal;
 use crate::sys::{abi, outage, procfs, socket, stub};
 use crate::syscall::GuestMemory;
 use crate::syscall::traces::{self, Trace};
@@ -53,15 +57,31 @@ pub(crate) fn extend_timeouts(current: &mut Current) -> io::Result<()> {
     ends.try_for_each(|end| outage::set_timeout(&end, config::outage::timeout()))
 }
 
-/// Records how to undo a syscall, or commits if others could see it.
+/// Without a journal: records how to undo a syscall, or commits if others could see it.
 pub fn before_syscall(current: &mut Current, call: &Syscall) -> io::Result<()> {
+    let has_journal = current.has_journal();
     let Some(state) = state(current) else {
         return Ok(());
     };
-    if state.signals > MAX_SIGNALS {
-        return commit(current, Some("it received too many signals"));
+    if has_journal {
+        Ok(())
+    } else if state.signals > MAX_SIGNALS {
+        commit(current, Some("it received too many signals"))
+    } else if call.nr == abi::SYS_EXIT_GROUP {
+        commit(current, None)
+    } else if prepare_undo(current, call)? {
+        Ok(())
+    } else {
+        commit(current, Some(&traces::told(call.nr, &call.args)))
     }
-    let can_undo = match traces::trace(call.nr, &call.args) {
+}
+
+/// Returns false if the syscall cannot be undone.
+pub fn prepare_undo(current: &mut Current, call: &Syscall) -> io::Result<bool> {
+    let Some(state) = state(current) else {
+        return Ok(false);
+    };
+    Ok(match traces::trace(call.nr, &call.args) {
         Trace::Nothing => true,
         Trace::Position(fd) => {
             state.opened.contains(&fd)
@@ -70,13 +90,31 @@ pub fn before_syscall(current: &mut Current, call: &Syscall) -> io::Result<()> {
         }
         Trace::Descriptor(path_arg) => is_invisible_open(current, call, path_arg)?,
         Trace::Closed(fd) => state.opened.contains(&fd),
-        Trace::End => return commit(current, None),
-        Trace::Seen => false,
+        Trace::End | Trace::Seen => false,
+    })
+}
+
+/// Whether a recovery point should make room in the undo list or in the stub's signal queue.
+pub fn is_nearly_full(task: &Task) -> bool {
+    let state = task.image().journey.way_back.as_ref();
+    state.is_some_and(|it| it.listed > MAX_ENTRIES / 2 || it.signals > MAX_SIGNALS / 2)
+}
+
+pub fn on_point(task: &mut Task) {
+    task.image_mut().journey.way_back = Some(WayBack::default());
+}
+
+fn close_journal(current: &mut Current) -> io::Result<()> {
+    let Some(fd) = current.take_journal() else {
+        return Ok(());
     };
-    match can_undo {
-        true => Ok(()),
-        false => commit(current, Some(&traces::told(call.nr, &call.args))),
-    }
+    let (base, deputy) = (current.stub(), current.deputy());
+    let update = Update::replace(journal::JOURNALED.into(), stub::COMMITTED.into());
+    deputy
+        .update(base + stub::DECIDED, 4, update)?
+        .map_err(|_| io::ErrorKind::InvalidData)?;
+    deputy.write_memory(base + journal::FD, &[0; 8])?;
+    current.close_at_home(fd)
 }
 
 /// Gives up the state at departure. `why` is shown if the process is lost later.
@@ -95,6 +133,7 @@ pub fn commit(current: &mut Current, why: Option<&str>) -> io::Result<()> {
         })?;
     }
     extend_timeouts(current)?;
+    close_journal(current)?;
     current.deputy().commit()?;
     if state.listed > 0 {
         current.call_home(abi::SYS_MUNMAP, [current.stub() + UNDO_LIST, UNDO_LEN])?;
@@ -146,7 +185,7 @@ pub struct NewMappings(Vec<Range>);
 impl NewMappings {
     /// Call before mapping a file at home. That can be undone only where nothing was mapped.
     pub fn add(&mut self, current: &mut Current, start: u64, len: u64) -> io::Result<()> {
-        if !current.can_roll_back() {
+        if !current.can_roll_back() || current.has_journal() {
             return Ok(());
         }
         let end = start

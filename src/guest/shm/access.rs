@@ -24,6 +24,7 @@ use crate::sys::{abi, process};
 use crate::syscall::{Fault, GuestMemory};
 
 const DIRECTION_FLAG: u64 = 1 << 10;
+const UNRECOVERABLE: AccessError = AccessError::Unsupported("a write that --survive cannot log");
 
 /// Except after `Io`, the thread is still before the instruction, and can repeat it at home.
 pub enum AccessError {
@@ -53,13 +54,8 @@ pub fn execute(current: &mut Current, address: u64) -> Result<u64, AccessError> 
     let tid = current.tid().0;
     let regs = tracee::regs(tid)?;
     check_thread(current, &regs)?;
-    let mut bytes = [0; MAX_INSTRUCTION];
-    let len = mem::read(tid, regs.rip, &mut bytes).unwrap_or(0);
-    let scratch = Scratch {
-        code: current.stub() + gadget::RELOCATED,
-        data: current.stub() + gadget::OPERAND,
-    };
-    match instruction::decode(&bytes[..len], &regs, scratch) {
+    let (decoded, scratch) = decode(current, &regs);
+    match decoded {
         Some(Decoded::String(string)) => execute_string(current, &string, regs),
         Some(Decoded::Operand(operand)) if address.wrapping_sub(operand.address) < operand.len => {
             let mut cpu = Cpu {
@@ -72,7 +68,10 @@ pub fn execute(current: &mut Current, address: u64) -> Result<u64, AccessError> 
                 Some(len) => len,
                 None => {
                     ptrace::poke(tid, scratch.code, &operand.code)?;
-                    execute_operand(current, &operand, &mut cpu)?;
+                    match current.has_journal() && operand.effect != Effect::Load {
+                        true => execute_logged(current, &operand, &mut cpu)?,
+                        false => execute_operand(current, &operand, &mut cpu)?,
+                    }
                     cpu.after.rip = operand.next_ip;
                     operand.len
                 }
@@ -83,6 +82,26 @@ pub fn execute(current: &mut Current, address: u64) -> Result<u64, AccessError> 
         }
         _ => Err(AccessError::Unsupported("an unsupported instruction")),
     }
+}
+
+fn decode(current: &Current, regs: &Regs) -> (Option<Decoded>, Scratch) {
+    let mut bytes = [0; MAX_INSTRUCTION];
+    let len = mem::read(current.tid().0, regs.rip, &mut bytes).unwrap_or(0);
+    let scratch = Scratch {
+        code: current.stub() + gadget::RELOCATED,
+        data: current.stub() + gadget::OPERAND,
+    };
+    (instruction::decode(&bytes[..len], regs, scratch), scratch)
+}
+
+/// Whether the instruction that has faulted writes to forwarded memory.
+pub fn is_store(current: &Current) -> io::Result<bool> {
+    let regs = tracee::regs(current.tid().0)?;
+    Ok(match decode(current, &regs).0 {
+        Some(Decoded::Operand(operand)) => operand.effect != Effect::Load,
+        Some(Decoded::String(_)) => current.forwarded_maps().contains(regs.rdi),
+        _ => false,
+    })
 }
 
 fn check_thread(current: &Current, regs: &Regs) -> Result<(), AccessError> {
@@ -180,7 +199,11 @@ fn execute_loop(
     first: &Operand,
     cpu: &mut Cpu,
 ) -> Result<Option<u64>, AccessError> {
-    if first.effect != Effect::Store || first.len < 16 || !current.deputy().may_scatter() {
+    if first.effect != Effect::Store
+        || first.len < 16
+        || current.has_journal()
+        || !current.deputy().may_scatter()
+    {
         return Ok(None);
     }
     let (regs, mut thread) = (cpu.before, (current.forwarded_maps(), &mut *cpu));
@@ -236,6 +259,58 @@ fn execute_operand(
     Ok(())
 }
 
+/// Executes a write as one request whose outcome is known beforehand, so that a recovery can complete
+/// the instruction. An atomic one becomes a compare-and-swap.
+fn execute_logged(
+    current: &mut Current,
+    operand: &Operand,
+    cpu: &mut Cpu,
+) -> Result<(), AccessError> {
+    const MAX_ATTEMPTS: usize = 64;
+    let (address, len) = (operand.address, operand.len as usize);
+    if operand.pops_x87 {
+        return Err(UNRECOVERABLE);
+    }
+    for _ in 0..MAX_ATTEMPTS {
+        let old = match operand.effect {
+            Effect::Store | Effect::MaskedStore => vec![0; len],
+            _ => current.full_memory().read_vec(address, len)?,
+        };
+        let mut new = cpu.run(&old)?;
+        if operand.effect == Effect::MaskedStore {
+            let other = cpu.run(&vec![!0; len])?;
+            new.truncate((0..len).filter(|at| new[*at] == other[*at]).count());
+            if !other.starts_with(&new) {
+                break;
+            }
+        }
+        let expected = matches!(operand.effect, Effect::Atomic(_)).then_some(&old[..]);
+        let after = Regs {
+            rip: operand.next_ip,
+            ..cpu.after
+        };
+        if store_logged(current, address, &new, expected, &after)? {
+            return Ok(());
+        }
+    }
+    Err(UNRECOVERABLE)
+}
+
+fn store_logged(
+    current: &mut Current,
+    address: u64,
+    data: &[u8],
+    expected: Option<&[u8]>,
+    after: &Regs,
+) -> Result<bool, AccessError> {
+    if !current.forwarded_maps().covers(address, data.len() as u64) {
+        return Err(UNRECOVERABLE);
+    }
+    Ok(current
+        .deputy()
+        .store_logged(address, data, expected, after)??)
+}
+
 /// Finds the constants of a function by running the instruction on known operands.
 fn derive_update(function: Function, cpu: &mut Cpu) -> io::Result<Update> {
     let (expected, and, xor, add) = match function {
@@ -278,7 +353,7 @@ fn execute_string(
         true => memory.read_vec(regs.rsi.wrapping_sub(below), len as usize)?,
         false => regs.rax.to_le_bytes()[..string.element as usize].repeat(count as usize),
     };
-    memory.write(regs.rdi.wrapping_sub(below), &data)?;
+    let destination = regs.rdi.wrapping_sub(below);
     regs.rdi = regs.rdi.wrapping_add(step);
     if string.copies {
         regs.rsi = regs.rsi.wrapping_add(step);
@@ -288,6 +363,11 @@ fn execute_string(
     }
     if count == left {
         regs.rip = string.next_ip;
+    }
+    if current.has_journal() && current.forwarded_maps().overlaps(destination, len) {
+        store_logged(current, destination, &data, None, &regs)?;
+    } else {
+        current.full_memory().write(destination, &data)?;
     }
     tracee::set_regs(current.tid().0, &regs)?;
     Ok(len)

@@ -122,7 +122,7 @@ impl SharedMemory {
 
     /// Others can see what the guest does from now on, so it can no longer be rolled back.
     pub(super) fn commit(&mut self, current: &mut Current) -> io::Result<()> {
-        if !std::mem::replace(&mut self.is_committed, true) {
+        if !current.has_journal() && !std::mem::replace(&mut self.is_committed, true) {
             rollback::commit(current, Some("it used shared memory"))?;
         }
         Ok(())

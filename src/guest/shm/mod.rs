@@ -35,6 +35,7 @@ use crate::sys::mem::{word32, word64};
 use crate::syscall;
 use crate::wire::ctl_ext::FromHostExt;
 
+pub use access::is_store;
 pub use syscalls::{Use, classify};
 
 #[derive(Default)]

@@ -25,6 +25,7 @@ mod patch;
 mod pending;
 mod reply;
 mod restart;
+mod snapshot;
 mod starvation;
 mod stat;
 mod thread;
@@ -42,7 +43,7 @@ use crate::guest::task::observe::Observed;
 use crate::image::{HomeId, Meta, Program, restore};
 use crate::sys::abi;
 use crate::sys::errno::is_cut;
-use crate::sys::ids::Pid;
+use crate::sys::ids::{Fd, Pid};
 use crate::sys::inject::Injector;
 use crate::sys::procfs::{self, Maps};
 use crate::sys::ptrace::Stopped;
@@ -98,6 +99,8 @@ pub struct Task {
     vfork_parent: Option<Arc<Inbox>>,
     ending: Option<Ending>,
     overruns: overruns::Overruns,
+    /// The deputy's fd for recovery points.
+    journal: Option<Fd>,
 }
 
 impl Task {
@@ -148,6 +151,7 @@ impl Task {
             clock_offsets,
             vfork_parent: None,
             ending: None,
+            journal: None,
         };
         for thread in threads {
             task.add_thread(thread);
@@ -285,9 +289,22 @@ impl Task {
         self.control().is_stopped()
     }
 
-    /// Whether home can still resume the process from its state at departure.
+    /// Whether home can still resume the process from its departure or its last recovery point.
     pub fn can_roll_back(&self) -> bool {
         self.image.journey.way_back.is_some()
+    }
+
+    pub fn has_journal(&self) -> bool {
+        self.journal.is_some()
+    }
+
+    pub fn set_journal(&mut self, fd: Fd) {
+        self.fds.hide(fd);
+        self.journal = Some(fd);
+    }
+
+    pub fn take_journal(&mut self) -> Option<Fd> {
+        self.journal.take().inspect(|fd| self.fds.unhide(*fd))
     }
 
     pub fn has_ended(&self) -> bool {

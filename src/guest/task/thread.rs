@@ -125,8 +125,8 @@ pub struct Thread {
     first_seen: Option<(u64, Instant)>,
     staging: Staging,
     exec_by: Option<ExecBy>,
-    clear_tid: u64,
-    rseq: (u64, u32, u32),
+    pub(super) clear_tid: u64,
+    pub(super) rseq: (u64, u32, u32),
     rseq_at_home: bool,
     pub(super) cpu_number: CpuNumber,
     /// Attributes with non-default values.

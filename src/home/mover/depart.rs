@@ -166,7 +166,7 @@ impl<'a> Departure<'a> {
         };
         let mut memory = Outgoing::from_home(job.pid, tracker);
         memory.set_distant(&target.conn, target.is_distant)?;
-        let post_copy = Late::beyond(PATIENCE_HOME).only_if(job.start.is_none());
+        let post_copy = Late::beyond(PATIENCE_HOME).only_if(job.start.is_none() && !job.survives);
         memory.negotiate(&mut target.conn, target.reply, target.route, post_copy)?;
         Ok(Departure {
             process: running.process,

@@ -24,7 +24,7 @@ pub enum Job {
     Follow { pid: i32 },
     /// Take the memory of a process at home to a file; the node is this one.
     Freeze(OutJob, Freeze),
-    /// Bring it back from there.
+    /// Bring it back from there, or from its last recovery point.
     Thaw { pid: i32 },
     /// Take a checkpoint of a process at home.
     Save(OutJob, Saving),

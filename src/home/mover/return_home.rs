@@ -98,7 +98,7 @@ fn receive(pid: i32, conn: &mut TcpStream) -> io::Result<Arrival> {
     }
 }
 
-fn report_return(image: &Meta, warden: &mut UnixStream) -> io::Result<()> {
+pub(super) fn report_return(image: &Meta, warden: &mut UnixStream) -> io::Result<()> {
     let threads = image.program.threads.iter();
     let report = FromMover::Home {
         cpu_ns: image.journey.cpu_away_ns,

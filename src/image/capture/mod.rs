@@ -40,15 +40,19 @@ const SS_ONSTACK: i32 = 1;
 /// and `pending` are left to the caller.
 pub fn thread_state(tid: i32, areas: &[Area]) -> io::Result<Thread> {
     let task = leave_vdso(Stopped::known(tid), areas)?;
-    let regs = task.regs()?;
-    let raw = regs;
+    state_with(&task, task.regs()?, areas)
+}
+
+/// Like [`thread_state`] for a thread that has left the vDSO, as if it had these registers.
+pub(crate) fn state_with(task: &Stopped, raw: Regs, areas: &[Area]) -> io::Result<Thread> {
+    let tid = task.pid();
     let (mut regs, resume) = settled(&raw, &ProcessMemory(tid));
     let mut repeats = regs.rip != raw.rip;
     if let Some(begin) = call_in_vdso(tid, areas, regs.rip)? {
         (regs.rip, repeats) = (begin, false);
     }
     let rseq = task.rseq()?;
-    leave_critical_section(&task, &rseq, &mut regs)?;
+    leave_critical_section(task, &rseq, &mut regs)?;
     Ok(Thread {
         tid,
         regs: regs.to_array().to_vec(),
@@ -137,7 +141,7 @@ fn read_words<const N: usize>(pid: i32, addr: u64) -> io::Result<[u64; N]> {
 }
 
 /// Lets a thread that is inside the vDSO, which may differ elsewhere, finish there.
-fn leave_vdso(mut task: Stopped, areas: &[Area]) -> io::Result<Stopped> {
+pub(crate) fn leave_vdso(mut task: Stopped, areas: &[Area]) -> io::Result<Stopped> {
     let pid = task.pid();
     if !is_in_vdso(pid, areas)? {
         return Ok(task);

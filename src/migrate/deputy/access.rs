@@ -22,6 +22,30 @@ pub(crate) struct Update {
 }
 
 impl Update {
+    pub fn replace(old: u64, new: u64) -> Update {
+        Update {
+            expected: Some(old),
+            xor: new,
+            ..Update::default()
+        }
+    }
+
+    /// The address of a word that contains the operand, and the same update of that word.
+    pub(super) fn in_word(self, address: u64, len: u64) -> (u64, WordUpdate) {
+        let word = address.min((address | (CACHE_LINE - 1)) - 7);
+        let (shift, bits) = (8 * (address - word), u64::MAX >> (64 - 8 * len));
+        let placed = |value: u64| (value & bits) << shift;
+        let update = WordUpdate {
+            changed: placed(bits),
+            compared: self.expected.map_or(0, |_| placed(bits)),
+            expected: self.expected.map_or(0, placed),
+            and: placed(self.and),
+            xor: placed(self.xor),
+            add: placed(self.add),
+        };
+        (word, update)
+    }
+
     /// Whether an operand lies in eight bytes of one cache line.
     pub fn fits(address: u64, len: u64) -> bool {
         len <= 8 && address % CACHE_LINE + len <= CACHE_LINE
@@ -88,17 +112,7 @@ impl Deputy {
         len: u64,
         update: Update,
     ) -> io::Result<Result<u64, Fault>> {
-        let word = address.min((address | (CACHE_LINE - 1)) - 7);
-        let (shift, bits) = (8 * (address - word), u64::MAX >> (64 - 8 * len));
-        let placed = |value: u64| (value & bits) << shift;
-        let update = WordUpdate {
-            changed: placed(bits),
-            compared: update.expected.map_or(0, |_| placed(bits)),
-            expected: update.expected.map_or(0, placed),
-            and: placed(update.and),
-            xor: placed(update.xor),
-            add: placed(update.add),
-        };
+        let (word, update) = update.in_word(address, len);
         let old = self.access(
             Operation::Update {
                 address: word,
@@ -107,7 +121,7 @@ impl Deputy {
             &[],
             8,
         )?;
-        Ok(old.map(|old| word64(&old, 0) >> shift & bits))
+        Ok(old.map(|old| (word64(&old, 0) & update.changed) >> (8 * (address - word))))
     }
 
     fn access(

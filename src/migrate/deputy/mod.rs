@@ -6,6 +6,7 @@ mod asks;
 mod backlog;
 pub(super) mod hand_over;
 pub(crate) mod ipc;
+pub(crate) mod journal;
 mod later;
 pub mod listed;
 pub(crate) mod mirror;
@@ -370,7 +371,7 @@ impl Deputy {
     /// Has it end its thread; it closes the channel.
     pub fn end_thread(&mut self, code: u64) -> io::Result<()> {
         let request = Request {
-            flags: channel::PROGRAM | channel::END_THREAD,
+            flags: channel::END_THREAD,
             args: [code, 0, 0, 0, 0, 0],
             ..Request::default()
         };

@@ -16,6 +16,7 @@ use std::mem::offset_of;
 
 use super::data::{self, Page, QUEUE, QUEUED_LEN};
 use super::layout;
+use super::stage::journal;
 
 unsafe extern "C" {
     static mos_stub_begin: u8;
@@ -124,6 +125,10 @@ global_asm!(
     include_str!("life.s"),
     stage = const layout::STAGE,
     stage_list = const layout::STAGE_LIST,
+    stage_save = const layout::STAGE_SAVE,
+    stage_await = const layout::STAGE_AWAIT,
+    journaled = const journal::JOURNALED,
+    journal_fd = const journal::FD - journal::DECIDED,
     rest_begin = const REST_BEGIN,
     access_begin = const ACCESS_BEGIN,
     access_fault = const ACCESS_FAULT,

@@ -3,6 +3,7 @@
 use std::mem::offset_of;
 
 use super::layout::{AT_HOME, DATA, FINAL, FRAME, SIGINFO_LEN};
+use super::stage::journal;
 use crate::sys::mem::word32;
 
 /// Signals that the stub can keep. When it has no more room, it blocks all signals, and the kernel keeps the rest.
@@ -20,7 +21,7 @@ const LOST_MAX: usize = 256;
 /// There is a way back.
 pub(super) const UNDECIDED: u32 = 0;
 /// There is none any more: the first program's request has come.
-pub(super) const COMMITTED: u32 = 1;
+pub(crate) const COMMITTED: u32 = 1;
 /// One thread takes it, and gives the signal actions back.
 pub(super) const ROLLING_BACK: u32 = 2;
 /// That is done: all others may follow.
@@ -129,7 +130,9 @@ pub(super) struct Page {
     pub queue: [[u8; QUEUED_LEN]; QUEUE],
 }
 
-const _: () = assert!(size_of::<Page>() as u64 <= FRAME - DATA);
+const _: () = assert!(size_of::<Page>() as u64 <= journal::FD - DATA && journal::PEER < FRAME);
+const _: () = assert!(journal::DECIDED == DECIDED && journal::UNDO == UNDO);
+const _: () = assert!(journal::DECISION == DATA + offset_of!(Page, decision) as u64);
 
 /// Offset of the spare channel's number (32 bits) in the stub's range.
 pub const SPARE: u64 = DATA + offset_of!(Page, spare) as u64;

@@ -56,6 +56,9 @@ pub(crate) const STAGE: u64 = FRAME + FRAME_SIZE;
 pub(crate) const STAGE_SIZE: u64 = 0x2000;
 /// Offset of its entry for lists.
 pub(crate) const STAGE_LIST: u64 = STAGE + 8;
+/// Offsets of its entries for saving a reply, and for waiting for a recovery.
+pub(crate) const STAGE_SAVE: u64 = STAGE + 16;
+pub(crate) const STAGE_AWAIT: u64 = STAGE + 24;
 /// Offset just past the stub's stack, which grows down to the second stage.
 pub const STACK_TOP: u64 = 0x10000;
 /// Offset of the staging area; a request's header is received at its beginning. What comes behind the header begins a page, as

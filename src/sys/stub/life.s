@@ -105,6 +105,8 @@
     lock cmpxchg dword ptr [rcx], edx
     cmp eax, {committed}
     je .Lstub_die
+    cmp eax, {journaled}
+    je .Lstub_recover
     cmp eax, {undecided}
     jne 1f
     call .Lstub_put_back
@@ -158,6 +160,13 @@
     jz 3f
     mov eax, {close}
     syscall
+3:  mov rcx, [r15 + {decision}]
+    xor edi, edi
+    xchg edi, [rcx + {journal_fd}]
+    test edi, edi
+    jz 3f
+    mov eax, {close}
+    syscall
 3:  call .Lstub_close_opened
     call .Lstub_unpark
     mov edi, [r15 + {channel}]
@@ -205,6 +214,30 @@
     jmp 1b
 2:  mov dword ptr [r15 + {parked}], 0
     ret
+
+/* The request has LOGGED, and its output has rdx bytes. */
+.Lstub_save_reply:
+    push rdx
+    mov rdi, r15
+    mov rsi, [r15 + {answer} + 8]
+    mov rcx, r13
+    lea rax, [r15 + {stage_save}]
+    call .Lstub_call_stage
+    pop rdx
+    jmp .Lstub_reply_saved
+
+/* Serve the mover that recovers the process. It reads the queued signals itself. */
+.Lstub_recover:
+    lea rsp, [r15 + {stack_top}]
+    mov eax, [r15 + {tail}]
+    mov [r15 + {head}], eax
+    mov [r15 + {masked}], r12d
+    mov rdi, r15
+    mov esi, [r15 + {channel}]
+    lea rax, [r15 + {stage_await}]
+    call .Lstub_call_stage
+    test al, al
+    jnz .Lstub_receive
 
 /* Every thread tells the warden first, because any of them may be the one that kills the process. */
 /* One thread says it, whichever that is: what the first stub has for that. */

@@ -25,6 +25,7 @@ pub(crate) mod stage;
 mod tests;
 pub mod timed;
 
+pub(crate) use data::COMMITTED;
 pub use data::{
     ASIDE_AT, DECIDED, Data, HANDED, LANDING, LEAVING, LOST, LOST_LEN, OPENED, PARKED, SPARE, UNDO,
     landing, leads_home,

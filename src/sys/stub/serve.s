@@ -106,12 +106,16 @@ mos_stub_plain_end:
     jle 1f
     mov rcx, r12
     shr rcx, {unit_shift}
+    and ecx, 0x7fffffff /* without LOGGED */
     jz 4f
     imul rax, rcx
 4:  cmp rax, rbp
     cmova rax, rbp
     add rdx, rax
 1:  mov [r15 + {answer} + 4], edx
+    test r12, r12
+    js .Lstub_save_reply
+.Lstub_reply_saved:
     mov ecx, [r15 + {head}]
     cmp ecx, [r15 + {tail}]
     jne 3f

@@ -26,6 +26,17 @@ impl Snapshot {
         word32(&self.0, offset_of!(Page, channel)) as i32
     }
 
+    /// The `siginfo_t` of each signal caught after the first `count`, unless some were overwritten.
+    pub(crate) fn signals_since(&self, count: u16) -> Option<Vec<Vec<u8>>> {
+        let tail = word32(&self.0, offset_of!(Page, tail)) as u16;
+        let (first, len) = (usize::from(count), usize::from(tail.wrapping_sub(count)));
+        let info = |index: usize| {
+            let slot = &self.0[offset_of!(Page, queue) + index % QUEUE * QUEUED_LEN..];
+            slot[HEADER_LEN as usize..QUEUED_LEN].to_vec()
+        };
+        (len <= QUEUE).then(|| (first..first + len).map(info).collect())
+    }
+
     /// The caught signals that have not reached the host, given that the last `unacknowledged`
     /// bytes of the channel have not. Those bytes are signals and at most one reply.
     pub(crate) fn undelivered_signals(&self, unacknowledged: u32, encrypted: bool) -> Vec<i32> {

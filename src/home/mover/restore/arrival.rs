@@ -86,7 +86,7 @@ impl Arrival {
 
     /// Contents for one run of pages. They go straight into the home process where it has the area: it does not use its
     /// memory while it is away, and the host has told it to forget the way back.
-    fn page(&mut self, addr: u64, data: &[u8]) -> io::Result<()> {
+    pub(crate) fn page(&mut self, addr: u64, data: &[u8]) -> io::Result<()> {
         let mut at = addr;
         let end = addr + data.len() as u64;
         while at < end {
@@ -130,7 +130,7 @@ impl Arrival {
     }
 
     /// What it has not written while it was away is still here; or it came in an earlier stage.
-    fn kept(&mut self, addr: u64, len: u64) -> io::Result<()> {
+    pub(crate) fn kept(&mut self, addr: u64, len: u64) -> io::Result<()> {
         let end = addr + len;
         for (from, to) in ranges::minus(&[(addr, end)], &self.anonymous) {
             let waiting = self.waiting.range(from..to).count() as u64;

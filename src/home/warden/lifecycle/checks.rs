@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use crate::home::mover::recovery;
 use crate::home::warden::Warden;
 use crate::home::warden::outage::{Finding, tell_user};
 use crate::home::warden::polling::Check;
@@ -47,6 +48,13 @@ impl Warden {
     fn check_state(&mut self, pid: Pid, now: Instant) {
         self.mosd.set_active();
         self.detect_rollback(pid);
+        if self.tree.is(pid, |it| {
+            it.settings().survives && it.lacks_host() && !it.is_guest_stopped()
+        }) && recovery::has_point(pid.0)
+        {
+            // The deputy may have blocked just after it was last woken.
+            self.wake_deputy(pid);
+        }
         self.sync_stop(pid);
         self.serve_readers(pid);
         self.leases.sweep(&self.tree, &self.movers, pid);

@@ -11,6 +11,7 @@ mod location;
 mod monitor;
 mod movers;
 mod pool;
+mod recovery;
 mod requests;
 mod start;
 mod summary;

@@ -100,6 +100,9 @@ impl Warden {
         let Some(job) = self.mover_job(pid, node, start) else {
             return;
         };
+        if job.survives && (job.private || !job.plugs.is_empty()) {
+            self.on_unprotected(pid, "it has private files or a mailbox");
+        }
         self.accounting().set_remote(pid, true);
         let parked = self.mailboxes.parked(pid).map(File::try_clone).transpose();
         let spawned =

@@ -234,7 +234,11 @@ impl Warden {
 
     /// Returns false if `pid` is not blocked in an execve(2), or no idle host suits it.
     pub(super) fn try_idle_host(&mut self, pid: Pid, node: Ipv4Addr) -> bool {
-        let Some(process) = self.tree.get(pid).filter(|it| it.is_blocked_in_exec()) else {
+        let Some(process) = self
+            .tree
+            .get(pid)
+            .filter(|it| it.is_blocked_in_exec() && !it.settings().survives)
+        else {
             return false;
         };
         let nmigs = process.settings().nmigs;

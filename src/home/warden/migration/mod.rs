@@ -186,6 +186,13 @@ impl Movers {
         }
     }
 
+    /// Records that a mover brings its process home.
+    pub fn set_inbound(&mut self, id: MoverId) {
+        self.running
+            .entry(id)
+            .and_modify(|it| it.task = Task::Inbound);
+    }
+
     /// Records that a mover also holds `pid`.
     pub fn extend(&mut self, id: MoverId, pid: Pid) {
         if let Some(mover) = self.running.get_mut(&id).filter(|mover| mover.pid != pid) {

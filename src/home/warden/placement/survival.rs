@@ -1,11 +1,15 @@
-//! `mosrun --survive`: a process periodically returns home and leaves again. This refreshes the
-//! state to which it rolls back if its node fails.
+//! `mosrun --survive`: the history of each process's protection.
+//!
+//! A process without recovery points periodically returns home and leaves again. That refreshes the
+//! state to which it rolls back, and gives it a new journal if it can have one.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use crate::home::warden::tree::Tree;
+use crate::home::mover::recovery::Protection;
+use crate::home::warden::tree::{Process, Tree};
+use crate::image::store::journal::TOO_EXPENSIVE;
 use crate::sys::ids::Pid;
 
 /// The minimum remote time while rollback is possible, and after a side effect has ruled it out.
@@ -18,15 +22,24 @@ const BYTES_PER_SECOND: f64 = (256 << 20) as f64;
 /// A process stays remote at least this many times as long as a round trip takes.
 const TRIP_FACTOR: u32 = 20;
 const MAX_DOUBLINGS: u32 = 6;
+/// A process is recovered at most this often within this time.
+const MAX_LOSSES: usize = 10;
+const LOSS_WINDOW: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
-pub struct Survivors(HashMap<Pid, Survival>);
+pub struct Survivors {
+    processes: HashMap<Pid, Survival>,
+    has_given_notice: bool,
+}
 
 impl Survivors {
     pub fn on_arrival(&mut self, tree: &Tree, pid: Pid) {
         let home = Some(tree.job().home);
         if tree.is(pid, |it| it.settings().survives && it.node() != home) {
-            self.0.entry(pid).or_default().on_departure(Instant::now());
+            self.processes
+                .entry(pid)
+                .or_default()
+                .on_departure(Instant::now());
         }
     }
 
@@ -34,29 +47,66 @@ impl Survivors {
     pub fn on_side_effect(&mut self, tree: &Tree, pid: Pid, why: &str, bytes: u64) {
         log::debug!("process {pid} can no longer roll back: {why}");
         if tree.contains(pid) && !why.is_empty() {
-            let survival = self.0.entry(pid).or_default();
+            let survival = self.processes.entry(pid).or_default();
             survival.on_side_effect(Instant::now(), bytes);
+            survival.why = Some(why.to_owned());
+            if why == TOO_EXPENSIVE {
+                survival.due = Some(Instant::now() + survival.pause(PROTECTED));
+            }
         }
     }
 
+    pub fn is_first_notice(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_given_notice, true)
+    }
+
+    /// Counts a loss.
+    pub fn may_recover(&mut self, pid: Pid, now: Instant) -> bool {
+        let losses = &mut self.processes.entry(pid).or_default().losses;
+        losses.retain(|at| now - *at < LOSS_WINDOW);
+        losses.push(now);
+        losses.len() <= MAX_LOSSES
+    }
+
+    /// For mosps: whether and why a process under `--survive` would be lost with its node.
+    pub fn describe(&self, process: &Process) -> Option<String> {
+        let is_exposed = process.settings().survives
+            && !process.is_home()
+            && Protection::of(process.pid().0)? == Protection::None;
+        let why = self
+            .processes
+            .get(&process.pid())
+            .and_then(|it| it.why.as_ref());
+        is_exposed.then(|| {
+            why.map_or("unprotected".to_owned(), |why| {
+                format!("unprotected: {why}")
+            })
+        })
+    }
+
     pub fn on_failure(&mut self, pid: Pid) {
-        self.0.entry(pid).and_modify(Survival::on_failure);
+        self.processes.entry(pid).and_modify(Survival::on_failure);
     }
 
     pub fn forget(&mut self, pid: Pid) {
-        self.0.remove(&pid);
+        self.processes.remove(&pid);
     }
 
     pub fn deadlines(&self) -> impl Iterator<Item = (Pid, Instant)> {
-        self.0.iter().filter_map(|(pid, it)| Some((*pid, it.due?)))
+        self.processes
+            .iter()
+            .filter_map(|(pid, it)| Some((*pid, it.due?)))
     }
 
     /// Returns the node to go back to, if a round trip should begin now.
     pub fn on_due(&mut self, tree: &Tree, pid: Pid, now: Instant) -> Option<Ipv4Addr> {
-        let survival = self.0.get_mut(&pid)?;
+        let survival = self.processes.get_mut(&pid)?;
         survival.due = None;
         let process = tree.get(pid).filter(|process| process.is_alive())?;
         let node = process.node()?;
+        if let Some(Protection::Journal { .. }) = Protection::of(pid.0) {
+            return None;
+        }
         if process.has_request() || process.is_guest_stopped() {
             survival.due = Some(now + RETRY);
             return None;
@@ -74,6 +124,9 @@ struct Survival {
     round_trip: Duration,
     /// The number of consecutive departures that a side effect followed at once.
     doublings: u32,
+    /// What last ended its protection.
+    why: Option<String>,
+    losses: Vec<Instant>,
 }
 
 impl Survival {

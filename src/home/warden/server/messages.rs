@@ -254,6 +254,7 @@ impl Warden {
                 }
             }
             FromHost::Seen { why, bytes, .. } => {
+                self.on_unprotected(pid, &why);
                 self.survivors.on_side_effect(&self.tree, pid, &why, bytes)
             }
             FromHost::Note(note) => self.route_note(note),
@@ -329,7 +330,10 @@ impl Warden {
             cpu_away_ns: self.cpu_times.remote_ns(pid),
             returns: process.returns().cloned(),
             expected: self.placement.sampler().and_then(|it| it.prediction(pid)),
-            unsaved: self.checkpoints.failure(pid),
+            unsaved: self
+                .checkpoints
+                .failure(pid)
+                .or_else(|| self.survivors.describe(process)),
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::home::warden::link::{nodes, response};
 use crate::home::warden::migration::{admission, yama};
 use crate::home::warden::tree::{Process, caller};
 use crate::home::warden::{Warden, mm};
+use crate::image::store::journal;
 use crate::mail::names;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::seccomp::{Notification, Response};
@@ -278,6 +279,15 @@ impl Warden {
             }
             ctl::ENDS | ctl::OTHER_END | ctl::BRIDGE => {
                 self.return_file(call, self.streams.open(pid, name, value))
+            }
+            journal::CREATE => {
+                self.listener.hold(call, name, mode, value)?;
+                let file = self.create_journal(pid);
+                self.return_file(call, file)
+            }
+            journal::RECOVER => {
+                self.recover(pid);
+                returns(0)
             }
             ctl::DEVICE => mm::lend_device(call, &self.listener),
             ctl::ONLOOKERS => {

@@ -5,6 +5,7 @@
 //! memory read. So what is written while it is read is found by the next look. Memory that is new, or has taken the place of other
 //! memory, is not watched: a look finds that, and what the receiver has there counts no more.
 
+pub(crate) mod changes;
 mod files;
 pub mod watched;
 pub mod whole;

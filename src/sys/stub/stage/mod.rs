@@ -5,11 +5,14 @@
 //! link fails if it does. The library compiles the formats too, and its unit tests everything.
 
 pub(crate) mod digest;
+pub(crate) mod journal;
 pub(crate) mod lz77;
 #[cfg(any(stage, test))]
 mod machine;
 #[cfg(any(stage, test))]
 mod queue;
+#[cfg(any(stage, test))]
+mod recovery;
 pub(crate) mod request;
 #[cfg(any(stage, test))]
 mod script;
@@ -21,4 +24,4 @@ mod serve;
 mod tests;
 
 #[cfg(stage)]
-pub(crate) use {machine::*, serve::*};
+pub(crate) use {machine::*, recovery::Base, serve::*};

@@ -32,6 +32,14 @@ pub(crate) enum Operation {
     Update { address: u64, update: WordUpdate },
     /// Stores consecutive parts of `data` in `count` [`Extent`]s, in order.
     Scatter { extents: u64, count: u64, data: u64 },
+    /// Writes the input of the stub at `base` to the journal. Unless `start` is 0, the records from
+    /// there on become the recovery point.
+    Append {
+        base: u64,
+        len: u64,
+        offset: u64,
+        start: u64,
+    },
     /// Runs the entries from `first` to `key`, with a reply from `out_ptr` to at most `limit`.
     Script { first: u64, key: u64, limit: u64 },
     /// Decompresses the input to `list`, runs the list there, and continues as `Script`.
@@ -50,6 +58,7 @@ pub(crate) enum Operation {
 const COPY: (u64, u64) = (ACCESS, 0);
 const UPDATE: (u64, u64) = (ACCESS, 1);
 const SCRIPT: (u64, u64) = (THREAD, 0);
+const APPEND: (u64, u64) = (0, 16 << 32);
 const SCATTER: (u64, u64) = (0, 1 << 32);
 const QUEUE: (u64, u64) = (0, 2 << 32);
 const COMPRESSED_SCRIPT: (u64, u64) = (0, 3 << 32);
@@ -57,6 +66,12 @@ const COMPRESSED_SCRIPT: (u64, u64) = (0, 3 << 32);
 impl Operation {
     pub fn encode(self) -> Header {
         let ((flags, nr), args, mask) = match self {
+            Operation::Append {
+                base,
+                len,
+                offset,
+                start,
+            } => (APPEND, [base, len, offset, start, 0, 0], 0),
             Operation::Copy { to, from, len } => (COPY, [to, from, len, 0, 0, 0], 0),
             Operation::Update {
                 address,
@@ -99,6 +114,12 @@ impl Operation {
     pub fn decode(header: &Header) -> Option<Operation> {
         Some(
             match ((header.flags & (ACCESS | THREAD), header.nr), header.args) {
+                (APPEND, [base, len, offset, start, ..]) => Operation::Append {
+                    base,
+                    len,
+                    offset,
+                    start,
+                },
                 (COPY, [to, from, len, ..]) => Operation::Copy { to, from, len },
                 (UPDATE, [address, changed, compared, expected, and, xor]) => Operation::Update {
                     address,

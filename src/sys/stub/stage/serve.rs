@@ -4,6 +4,7 @@ use core::slice;
 
 use super::super::layout::LISTED_LEN;
 use super::machine::{Fault, Machine, syscall};
+use super::recovery::Base;
 use super::request::{ACCESS_DONE, Extent, Header, Operation, Transfer, WordUpdate};
 use super::{lz77, queue, script};
 
@@ -49,6 +50,15 @@ pub unsafe fn serve(machine: &impl Machine, header: &Header) -> Answer {
     let (out, mut len) = (header.out_ptr, header.out_fixed);
     let value = match Operation::decode(header) {
         None => 0,
+        Some(Operation::Append {
+            base,
+            len,
+            offset,
+            start,
+        }) => {
+            // SAFETY: see above.
+            unsafe { Base::new(base) }.append(header.in_ptr, len, offset, start)
+        }
         Some(Operation::Copy { to, from, len }) => access(|| machine.copy(to, from, len)),
         Some(Operation::Update { address, update }) => access(|| {
             let old = machine.update(address, |old| updated(old, &update))?;

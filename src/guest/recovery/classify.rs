@@ -1,0 +1,125 @@
+//! Decides what must precede a syscall so that the process stays recoverable.
+
+use std::io;
+
+use crate::guest::host::Syscall;
+use crate::guest::mm::{Memory, pages};
+use crate::guest::rollback;
+use crate::guest::shm::Use;
+use crate::guest::task::{Current, Forwarded, Thread};
+use crate::image::capture::forwarded::has_robust_mutex;
+use crate::image::format::ranges::Range;
+use crate::sys::stub::stage::journal::LOGGED;
+use crate::sys::{abi, limits, process};
+use crate::syscall::queue::is_queue_call;
+use crate::syscall::traces::{self, Trace};
+use crate::syscall::{self, GuestMemory, fork, futex, table};
+
+const FIRST_REALTIME: i32 = 32;
+
+pub enum Need {
+    /// It has no effect at home, or one that the undo list reverses.
+    Nothing,
+    /// A point, since it changes the deputy's threads or mappings. It may replace this range.
+    Point(Range),
+    /// A point before each of its requests, whose replies are logged.
+    Log,
+    /// Only a process at home can make it safely.
+    Home(&'static str),
+    /// The end of protection.
+    Commit(&'static str),
+}
+
+pub fn classify(
+    current: &mut Current,
+    call: &Syscall,
+    usage: Use,
+    mm: &Memory,
+) -> io::Result<Need> {
+    const UNSUPPORTED: Need = Need::Home("makes a syscall that --survive cannot repeat");
+    let is_blocked =
+        |signo| signo >= FIRST_REALTIME && current.thread().mask() & abi::bit(signo) != 0;
+    if call.nr != abi::SYS_RT_SIGRETURN && current.thread().pending_signals().any(is_blocked) {
+        // It would be returned to the deputy, and be queued again by a recovery.
+        return Ok(Need::Home("blocks a real-time signal under --survive"));
+    }
+    let [first, second, third, flags, ..] = call.args;
+    let name = table::find(call.nr).map_or("", |row| row.name);
+    Ok(match (name, usage) {
+        _ if is_queue_call(call.nr, &call.args) && third == 0 => Need::Nothing,
+        (_, Use::Futex) if futex::is_repeatable(call.nr, &call.args) => Need::Nothing,
+        (_, Use::Futex) => Need::Log,
+        (_, Use::Buffer) if syscall::sends(call.nr) => Need::Log,
+        ("munmap", Use::Mapping) => Need::Point(pages(first, second)),
+        ("mprotect" | "msync", Use::Mapping) | (_, Use::Unsupported(_)) => Need::Nothing,
+        (_, Use::Buffer | Use::Mapping) => UNSUPPORTED,
+        _ if mm.allows(call) => Need::Nothing,
+        ("mmap", _) if flags & abi::MAP_FIXED == 0 => Need::Point((0, 0)),
+        ("mmap" | "munmap", _) => Need::Point(pages(first, second)),
+        ("clone" | "clone3" | "fork" | "vfork", _) => {
+            match fork::parse(call.nr, &call.args, &current.memory()) {
+                Ok(fork) if fork.flags & fork::CLONE_THREAD != 0 => Need::Point((0, 0)),
+                Ok(_) => Need::Home("forks under --survive"),
+                Err(_) => Need::Nothing,
+            }
+        }
+        ("exit", _) if current.is_single_threaded() => Need::Nothing,
+        ("exit", _) if is_plain_exit(current)? => Need::Point((0, 0)),
+        ("exit" | "shmat" | "close_range" | "vmsplice" | "pkey_alloc" | "pkey_free", _) => {
+            UNSUPPORTED
+        }
+        // The limit would apply to the journal.
+        ("setrlimit", _) if first as u32 == limits::RLIMIT_FSIZE => UNSUPPORTED,
+        ("prlimit64", _) if second as u32 == limits::RLIMIT_FSIZE && third != 0 => UNSUPPORTED,
+        // If these succeed, nothing is left to recover.
+        ("execve" | "execveat" | "exit_group", _) => Need::Nothing,
+        _ if opens_mailbox(current, call) => Need::Commit("it uses a mailbox"),
+        _ => match traces::trace(call.nr, &call.args) {
+            Trace::Nothing => Need::Nothing,
+            _ if !races_with_log(current, call) && rollback::prepare_undo(current, call)? => {
+                Need::Nothing
+            }
+            _ => Need::Log,
+        },
+    })
+}
+
+/// Whether clearing its tid is all that a recovery must do for a thread that has exited.
+fn is_plain_exit(current: &Current) -> io::Result<bool> {
+    let tid = current.tid().0;
+    Ok(current.thread().deputy().base != current.stub()
+        && !has_robust_mutex(tid, process::robust_list(tid)?.0, |at| at != 0))
+}
+
+fn opens_mailbox(current: &Current, call: &Syscall) -> bool {
+    const PREFIX: &[u8] = b"/proc/mosix/m";
+    let start = |(path, _)| current.memory().read_vec(path, PREFIX.len()).ok();
+    call.as_open()
+        .and_then(start)
+        .is_some_and(|it| it == PREFIX)
+}
+
+pub fn is_logged(sent: &Forwarded) -> bool {
+    sent.forward.request.flags & LOGGED != 0
+}
+
+/// Whether a request in flight depends on the undo list, which the next point clears.
+pub fn needs_undo(sent: &Forwarded) -> bool {
+    let trace = traces::trace(sent.call.nr, &sent.call.args);
+    !is_logged(sent)
+        && matches!(
+            trace,
+            Trace::Position(_) | Trace::Descriptor(_) | Trace::Closed(_)
+        )
+}
+
+/// Whether undoing `call` could also undo a request in flight, by closing its fd or moving its offset.
+fn races_with_log(current: &Current, call: &Syscall) -> bool {
+    let in_flight = current.threads().iter().filter_map(Thread::forwarded);
+    in_flight
+        .filter(|sent| is_logged(sent))
+        .any(|sent| match sent.call.nr {
+            abi::SYS_READ | abi::SYS_RECVFROM | abi::SYS_WRITEV => sent.call.fd() == call.fd(),
+            nr => !syscall::waits_for_child(nr),
+        })
+}

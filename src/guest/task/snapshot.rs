@@ -1,0 +1,105 @@
+//! Reads the state of threads that continue afterwards. Unlike a migration, this interrupts no
+//! forwarded syscall, so it requires that syscalls are intercepted with ptrace stops.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use crate::guest::task::{Phase, Task, Thread, ThreadIndex, Wait};
+use crate::image::{self, Area, capture};
+use crate::migrate::tracee;
+use crate::sys::errno::gone;
+use crate::sys::mem::word32;
+use crate::sys::ptrace::Stopped;
+use crate::sys::status::{EVENT_SECCOMP, Status};
+use crate::sys::{abi, procfs};
+use crate::syscall::Resume;
+use crate::syscall::interrupted::codes::{unheard_code, waiting_code};
+
+const POLL_INTERVAL: Duration = Duration::from_micros(50);
+
+impl Task {
+    /// Stops all threads. The event loop sees these stops later and resumes them, except for those
+    /// returned, which the caller must resume.
+    pub fn pause(&mut self) -> io::Result<Vec<ThreadIndex>> {
+        let is_running = |thread: &&Thread| tracee::regs(thread.tid().0).is_err();
+        self.threads
+            .iter()
+            .filter(is_running)
+            .try_for_each(Thread::interrupt)?;
+        let mut held = Vec::new();
+        for (index, thread) in self.threads.iter_mut().enumerate() {
+            let tid = thread.tid().0;
+            while tracee::regs(tid).is_err() {
+                if procfs::thread_stat(tid)?.state == b'Z' {
+                    return Err(gone());
+                }
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            let vmas = &self.image.program.areas;
+            if thread.is_in_seccomp_stop()? || !capture::is_in_vdso(tid, vmas)? {
+                continue;
+            }
+            if !thread.in_ptrace_stop {
+                if let Status::SignalStop(signo) = tracee::wait(tid)? {
+                    thread.suppressed.push(signo);
+                }
+                thread.mark_stopped();
+                held.push(ThreadIndex(index));
+            }
+            capture::leave_vdso(Stopped::known(tid), vmas)?;
+        }
+        Ok(held)
+    }
+}
+
+impl Thread {
+    fn is_in_seccomp_stop(&self) -> io::Result<bool> {
+        let code = word32(&tracee::siginfo(self.tid().0)?, abi::SI_CODE) as i32;
+        Ok(code == abi::SIGTRAP | EVENT_SECCOMP << 8)
+    }
+
+    /// The image of a paused thread, without its alternate stack. It repeats any syscall that it is in.
+    pub fn snapshot(&self, stub: u64, vmas: &[Area]) -> io::Result<image::Thread> {
+        let emulated_rseq = self.cpu_number.capture(self.tid())?;
+        let mut regs = tracee::regs(self.tid().0)?;
+        if self.is_in_seccomp_stop()? {
+            // Once the stop has been reported, the number is in the upper half.
+            if regs.orig_rax as u32 == u32::MAX {
+                regs.orig_rax >>= 32;
+            }
+            regs.rax = match self.phase() {
+                _ if regs.orig_rax == abi::SYS_RESTART_SYSCALL => -abi::ERESTART_RESTARTBLOCK,
+                Phase::Blocked(..) => waiting_code(regs.orig_rax),
+                _ => unheard_code(regs.orig_rax, &regs.args()),
+            } as u64;
+        }
+        let mut captured = capture::state_with(&Stopped::known(self.tid().0), regs, vmas)?;
+        let resume = match (self.phase(), self.capture_futex_wait(stub, &mut captured)?) {
+            (Phase::Blocked(call, Wait::Sleep(sleep)), _) => Resume::until(
+                call.nr,
+                sleep.until.saturating_duration_since(Instant::now()),
+            ),
+            // The deputy may use up its restart block after this.
+            (_, Resume::RestartBlock { .. }) => Resume::Nothing,
+            (_, resume) => resume,
+        };
+        let rseq = emulated_rseq.unwrap_or(captured.rseq);
+        let signals = self.pending.iter().chain(&self.deputy().signals);
+        Ok(image::Thread {
+            tid: self.home_tid().0,
+            stub: self.deputy().base,
+            channel_fd: self.deputy().channel_fd,
+            rseq: if rseq.0 == self.rseq.0 {
+                self.rseq
+            } else {
+                rseq
+            },
+            clear_tid: self.clear_tid,
+            mask: self.mask,
+            pending: signals.map(|info| info.to_vec()).collect(),
+            cpu_away_ns: self.remote_cpu_ns(),
+            resume,
+            ..captured
+        })
+    }
+}

@@ -1,0 +1,93 @@
+//! Cuts all deputies of a process off from their host, and takes them over.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{Shutdown, TcpStream};
+use std::time::Duration;
+
+use super::word;
+use crate::home::mover::inject::stubs;
+use crate::image::format::areas;
+use crate::migrate::deputy::Deputy;
+use crate::sys::errno::gone;
+use crate::sys::ptrace::Running;
+use crate::sys::stub::stage::journal::{PEER, WAITER};
+use crate::sys::stub::{self, Snapshot};
+use crate::sys::{abi, mem, procfs, tracked};
+use crate::wire::channel::{Request, STUB_SIZE};
+
+const MIN_DELAY: Duration = Duration::from_millis(1);
+const MAX_DELAY: Duration = Duration::from_millis(100);
+
+/// Returns the deputies by tid. No request of the host runs afterwards.
+pub(super) fn take_deputies(pid: i32, first: u64) -> io::Result<HashMap<i32, Deputy>> {
+    let mut delay = MIN_DELAY;
+    let waiting = loop {
+        let mut waiting = HashMap::new();
+        for base in stubs::all(first, &areas::areas(pid)?) {
+            if word(pid, base + PEER)? != 0 {
+                waiting.insert(word(pid, base + WAITER)? as i32, base);
+            }
+        }
+        let mut busy = procfs::threads(pid)?;
+        busy.retain(|tid| {
+            !waiting.contains_key(tid) && procfs::thread_stat(*tid).is_ok_and(|it| it.state != b'Z')
+        });
+        if busy.is_empty() {
+            break waiting;
+        }
+        for tid in busy {
+            if let Err(error) = disconnect(pid, tid) {
+                log::debug!("cannot disconnect thread {tid} yet: {error}");
+            }
+        }
+        std::thread::sleep(delay);
+        delay = (delay * 2).min(MAX_DELAY);
+    };
+    let take = |(tid, base)| Ok((tid, take(pid, base)?));
+    let deputies = waiting.into_iter().map(take).collect::<io::Result<_>>()?;
+    mem::write_all(pid, first + stub::HANDED, &[0; 4])?;
+    Ok(deputies)
+}
+
+/// Shuts a thread's channel down, and interrupts its syscall.
+fn disconnect(pid: i32, tid: i32) -> io::Result<()> {
+    let thread = Running::seize(tid, 0)?
+        .stop_past_signals()?
+        .ok_or_else(gone)?;
+    let mut regs = thread.regs()?;
+    let base = regs.rsp & !(STUB_SIZE - 1);
+    if word(pid, base + WAITER)? == 0 {
+        let channel = tracked::copy_of_descriptor(pid, Snapshot::read(pid, base)?.channel());
+        // It may have been reset, or closed by a thread that is exiting.
+        let _ = channel.and_then(|fd| TcpStream::from(fd).shutdown(Shutdown::Both));
+        if let Some(changed) = stub::after_interrupt(regs.rip, regs.rax, regs.orig_rax, base) {
+            (regs.rax, regs.orig_rax) = changed;
+            thread.set_regs(&regs)?;
+        }
+    }
+    thread.detach(0)
+}
+
+/// Afterwards, the thread asks for another mover if this one dies.
+fn take(pid: i32, base: u64) -> io::Result<Deputy> {
+    let peer = word(pid, base + PEER)? - 1;
+    let channel = tracked::copy_of_descriptor(pid, peer as i32)?;
+    let mut deputy = Deputy::new(channel, base, Snapshot::read(pid, base)?.channel());
+    // One request closes an fd and clears the words that name it.
+    let mut close = |fd, offset, in_len| {
+        let request = Request {
+            nr: abi::SYS_CLOSE,
+            args: [fd, 0, 0, 0, 0, 0],
+            in_ptr: base + offset,
+            in_len,
+            ..Request::default()
+        };
+        deputy.rpc(&request, &vec![0; in_len as usize])
+    };
+    close(peer, WAITER, PEER + 8 - WAITER)?;
+    if let spare @ 1.. = word(pid, base + stub::SPARE)? as u32 {
+        close(spare.into(), stub::SPARE, 4)?;
+    }
+    Ok(deputy)
+}

@@ -1,0 +1,135 @@
+//! Writes the journal, and waits for a mover when the channel is lost.
+
+use core::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
+
+use super::super::layout::{ABORTED, UNDO_LEN};
+use super::journal::*;
+use super::machine::syscall;
+use super::request::ACCESS_DONE;
+
+const SYS_OPEN: u64 = 2;
+const SYS_CLOSE: u64 = 3;
+const SYS_POLL: u64 = 7;
+const SYS_MUNMAP: u64 = 11;
+const SYS_PWRITE64: u64 = 18;
+const SYS_SOCKETPAIR: u64 = 53;
+const SYS_GETTID: u64 = 186;
+const SYS_DUP3: u64 = 292;
+const AF_UNIX: u64 = 1;
+const SOCK_STREAM: u64 = 1;
+const O_CLOEXEC: u64 = 0o2_000_000;
+const POLLIN: u64 = 1;
+const EINTR: i64 = 4;
+const ENOSPC: i64 = 28;
+const ENOSYS: i64 = 38;
+const ECANCELED: i64 = 125;
+/// The warden may be busy with the process, or be restarted.
+const REPEAT_MS: u64 = 100;
+
+/// The address of a stub of this process.
+#[repr(transparent)]
+#[derive(Clone, Copy)]
+pub struct Base(u64);
+
+impl Base {
+    /// # Safety
+    ///
+    /// A running stub must be at `address`.
+    pub unsafe fn new(address: u64) -> Base {
+        Base(address)
+    }
+
+    fn word(self, offset: u64) -> &'static AtomicU64 {
+        // SAFETY: the offsets are those of aligned words in the data page, which stays mapped.
+        unsafe { AtomicU64::from_ptr((self.0 + offset) as *mut u64) }
+    }
+
+    fn first(self) -> Base {
+        Base(self.word(DECISION).load(SeqCst) - DECIDED)
+    }
+
+    fn decided(self) -> &'static AtomicU32 {
+        // SAFETY: as in `word`.
+        unsafe { AtomicU32::from_ptr((self.first().0 + DECIDED) as *mut u32) }
+    }
+
+    /// The error is `-errno`.
+    fn write(self, data: u64, len: u64, offset: u64) -> Result<(), i64> {
+        let mut done = 0;
+        while done < len {
+            let fd = self.first().word(FD).load(SeqCst);
+            if fd == 0 {
+                return Err(-ECANCELED);
+            }
+            let args = [fd, data + done, len - done, offset + done, 0, 0];
+            // SAFETY: it only reads memory.
+            match unsafe { syscall(SYS_PWRITE64, args) } {
+                0 => return Err(-ENOSPC),
+                count @ 1.. => done += count as u64,
+                errno if errno == -EINTR => {}
+                errno => return Err(errno),
+            }
+        }
+        Ok(())
+    }
+
+    /// Serves `Operation::Append`.
+    pub fn append(self, data: u64, len: u64, offset: u64, start: u64) -> i64 {
+        if let Err(errno) = self.write(data, len, offset) {
+            return errno;
+        }
+        if start == 0 {
+            return ACCESS_DONE;
+        }
+        // Another thread may have begun to roll back to the departure.
+        let decided = self
+            .decided()
+            .compare_exchange(0, JOURNALED, SeqCst, SeqCst);
+        if decided.is_err_and(|it| it != JOURNALED) {
+            return -ECANCELED;
+        }
+        let first = self.first();
+        first.word(START).store(start, SeqCst);
+        first.word(END).store(offset + len, SeqCst);
+        first.word(HAS_PRINTED).store(0, SeqCst);
+        self.save_reply(ABORTED, 0, 0);
+        if let list @ 1.. = first.word(UNDO).swap(0, SeqCst) {
+            // SAFETY: nothing refers to the undo list any more.
+            unsafe { syscall(SYS_MUNMAP, [list, UNDO_LEN, 0, 0, 0, 0]) };
+        }
+        ACCESS_DONE
+    }
+
+    pub extern "C" fn save_reply(self, value: i64, len: u64, output: u64) {
+        let saved = self.write(output, len, reply_offset(self.first().0, self.0));
+        self.word(REPLY_VALUE).store(value as u64, SeqCst);
+        self.word(REPLY_LEN)
+            .store(saved.map_or(u64::MAX, |()| len), SeqCst);
+    }
+
+    /// Replaces the channel, which cuts off the old host, and waits for the first request of a mover.
+    /// Returns false if the process must die. All signals must be blocked.
+    #[cfg_attr(test, allow(dead_code))]
+    pub extern "C" fn await_mover(self, channel: u64) -> bool {
+        // SAFETY: these syscalls write only to `pair` and `poll`.
+        let call = |nr, a, b, c, d| unsafe { syscall(nr, [a, b, c, d, 0, 0]) };
+        self.word(WAITER)
+            .store(call(SYS_GETTID, 0, 0, 0, 0) as u64, SeqCst);
+        let (mut pair, kind) = ([0u32; 2], SOCK_STREAM | O_CLOEXEC);
+        if call(SYS_SOCKETPAIR, AF_UNIX, kind, 0, &raw mut pair as u64) < 0
+            || call(SYS_DUP3, pair[0].into(), channel, O_CLOEXEC, 0) < 0
+        {
+            return false;
+        }
+        call(SYS_CLOSE, pair[0].into(), 0, 0, 0);
+        self.word(PEER).store(u64::from(pair[1]) + 1, SeqCst);
+        let path = c"/proc/self/mosrecover".as_ptr() as u64;
+        while self.decided().load(SeqCst) == JOURNALED && call(SYS_OPEN, path, 0, 0, 0) != -ENOSYS {
+            let mut poll = channel | POLLIN << 32;
+            if call(SYS_POLL, &raw mut poll as u64, 1, REPEAT_MS, 0) > 0 {
+                return true;
+            }
+        }
+        false
+    }
+}
