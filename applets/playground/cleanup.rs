@@ -24,6 +24,17 @@ pub fn kill_descendants() {
     kill_all(|_| true);
 }
 
+/// Kills a process below this one, and its descendants. Returns false if there is no such process.
+pub fn kill_subtree(root: i32) -> bool {
+    let is_found = descendants().contains(&root) && unix::kill(root, SIGSTOP).is_ok();
+    if is_found {
+        for pid in descendants_of(root).into_iter().chain([root]) {
+            let _ = unix::kill(pid, SIGKILL);
+        }
+    }
+    is_found
+}
+
 /// They are stopped first, so that none sees another go and complains on the terminal.
 fn kill_all(concerned: impl Fn(&i32) -> bool) {
     let until = Instant::now() + PATIENCE;
@@ -58,6 +69,10 @@ fn reap_all() {
 
 /// All processes below this one.
 fn descendants() -> Vec<i32> {
+    descendants_of(std::process::id() as i32)
+}
+
+fn descendants_of(root: i32) -> Vec<i32> {
     let mut children: HashMap<i32, Vec<i32>> = HashMap::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry
@@ -72,7 +87,7 @@ fn descendants() -> Vec<i32> {
         }
     }
     let mut found = Vec::new();
-    let mut next = vec![std::process::id() as i32];
+    let mut next = vec![root];
     while let Some(pid) = next.pop() {
         let below = children.remove(&pid).unwrap_or_default();
         found.extend(&below);

@@ -54,6 +54,14 @@ pub fn command() -> Command {
                 .help("Seed for the destinations that --shake chooses [default: random]"),
         )
         .arg(
+            Arg::new("crash")
+                .long("crash")
+                .value_name("SECONDS")
+                .value_parser(value_parser!(u32))
+                .requires("command")
+                .help("Kill the last node and its guests after SECONDS"),
+        )
+        .arg(
             Arg::new("no-balance")
                 .long("no-balance")
                 .action(ArgAction::SetTrue)
@@ -123,6 +131,7 @@ fn options(matches: &ArgMatches) -> Options {
             .copied()
             .collect(),
         web: matches.get_one("web").copied(),
+        crash: matches.get_one("crash").copied(),
         keep: matches.get_flag("keep"),
         dir: matches.get_one("dir").cloned(),
         command: matches
@@ -159,6 +168,7 @@ pub fn run_own(name: &'static str, nodes: u32, speeds: &[u32], args: &[OsString]
         speeds: speeds.to_vec(),
         memory: Vec::new(),
         web: None,
+        crash: None,
         keep: false,
         dir: None,
         command,

@@ -20,6 +20,8 @@ pub struct Options {
     pub memory: Vec<u32>,
     /// The web monitor's address.
     pub web: Option<SocketAddr>,
+    /// After how many seconds the last node is killed.
+    pub crash: Option<u32>,
     pub keep: bool,
     pub dir: Option<PathBuf>,
     pub command: Vec<OsString>,

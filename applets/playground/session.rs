@@ -14,7 +14,7 @@ use crate::wire::control::ToMosd;
 
 use super::cluster::{Cluster, enter};
 use super::options::Options;
-use super::{dashboard, demo};
+use super::{cleanup, dashboard, demo};
 use crate::applets::common::fail;
 
 /// How long the command may take to end when the playground is told to.
@@ -72,6 +72,8 @@ struct Session {
     shaker: Option<Shaker>,
     /// When the command is killed, having been told to end.
     kill_at: Option<Instant>,
+    /// When to kill which node.
+    crash: Option<(Instant, Paths)>,
 }
 
 impl Session {
@@ -84,6 +86,10 @@ impl Session {
             pid,
             shaker,
             kill_at: None,
+            crash: options.crash.map(|seconds| {
+                let at = Instant::now() + Duration::from_secs(seconds.into());
+                (at, Paths::under(cluster.root(cluster.nodes())))
+            }),
         }
     }
 
@@ -102,6 +108,7 @@ impl Session {
                 .iter()
                 .map(|shaker| shaker.next)
                 .chain(self.kill_at)
+                .chain(self.crash.as_ref().map(|(at, _)| *at))
                 .min();
             let timeout = next.map_or(Duration::from_secs(3600), |next| {
                 next.saturating_duration_since(now)
@@ -117,10 +124,21 @@ impl Session {
                 let _ = unix::kill(self.pid, SIGKILL);
                 self.kill_at = None;
             }
+            if let Some((_, node)) = self.crash.take_if(|(at, _)| *at <= Instant::now()) {
+                crash(&node);
+            }
             if let Some(shaker) = &mut self.shaker {
                 shaker.shake_if_due();
             }
         }
+    }
+}
+
+fn crash(node: &Paths) {
+    let mosd = std::fs::read_to_string(node.lock()).unwrap_or_default();
+    match mosd.trim().parse().is_ok_and(cleanup::kill_subtree) {
+        true => eprintln!("playground: killed the last node"),
+        false => eprintln!("playground: the last node is not running"),
     }
 }
 
