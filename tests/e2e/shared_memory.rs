@@ -250,8 +250,7 @@ fn survive_does_not_repeat_an_access() {
         until_ok grep 0 shared; move $job 2; touch start; until_ok grep 1 shared
         {KILL_HOSTS}
         touch stop; wait $job; status=$?
-        # It survives only if it has been home for a new rollback point since the access.
-        [ $status = 0 ] || [ $status = 137 ] || fail "status $status: $(cat errors)"
+        [ $status = 0 ] || fail "status $status: $(cat errors)"
         [ $(cat shared) = 1 ] || fail "the increment was made $(cat shared) times"
         forwarded 1
         "#

@@ -1,6 +1,7 @@
 //! Processes that survive the node that they are at (`mosrun --survive`).
 
 use crate::support::scripts::playground;
+use crate::support::source;
 
 /// `node_dies` ends all hosts: they have the processes that are away.
 const PRELUDE: &str = r#"
@@ -56,21 +57,55 @@ END
 }
 
 #[test]
-fn one_that_others_have_seen_ends_and_says_why() {
+fn effects_of_threads_happen_once() {
+    let source = source("recovery/effects.c");
+    script(&format!(
+        r#"
+        gcc -pthread -o threads {source:?} || fail gcc
+        mosrun --survive ./threads >out 2>&1 & p=$!
+        until_ok test -s effects
+        exceeds() {{ [ $(stat -c %s effects) -gt $1 ]; }}
+        for round in 1 2 3; do
+            move $p 2; until_ok exceeds $(($(stat -c %s effects) + 16)); at_node $p 2 || fail "it has returned"
+            node_dies; until_ok at_home $p
+        done
+        touch stop; wait $p; [ "$(cat out)" = ok ] || fail "$(cat out)"
+        "#
+    ));
+}
+
+#[test]
+fn a_process_that_is_lost_again_and_again_is_given_up() {
     script(
         r#"
-        mosrun --survive -2 $python -c '
-print("seen", flush=True)
-while True: pass' >out 2>errors & p=$!
-        until_ok grep -q seen out; node_dies; wait $p; [ $? = 137 ] || fail "it goes on: $(cat errors)"
-        grep -q 'It cannot resume at home: other processes may have seen the effect of its syscall .write., descriptor 1$' errors || fail "$(cat errors)"
+        mkfifo in; exec 3<>in
+        mosrun --survive perl -pe '$| = 1' <in >out 2>errors & p=$!
+        echo 0 >&3; until_ok test -s out
+        for n in $(seq 11); do until_ok at_home $p; move $p 2; echo $n >&3; until_ok grep -x $n out; node_dies; done
+        wait $p; [ $? = 137 ] && grep -q "lost too often" errors || fail "$(cat errors)"
+        seq 0 11 | cmp - out || fail "$(cat out)"
         "#,
     );
 }
 
-/// Files that it has mapped since are gone again. If one has taken the place of its memory, home has that no more.
 #[test]
-fn mappings_are_put_back_or_end_the_way_back() {
+fn a_full_disk_ends_the_protection_visibly() {
+    script(
+        r#"
+        unshare -m true || skip root
+        mkdir small
+        FREEZE_DIR=$PWD/small unshare -m sh -c 'mount -t tmpfs -o size=4k none small && exec "$@"' - \
+            mosrun --survive -2 perl -e '$| = 1; until (-e "stop") { print ++$n, "\n"; select undef, undef, undef, .02 }' >out 2>errors & p=$!
+        is_shown() { mosps -w | grep "unprotected: .*No space"; }
+        until_ok is_shown; touch stop; wait $p || fail "status $?"
+        [ $(grep -c "would not survive" errors) = 1 ] || fail "$(cat errors)"
+        seq $(wc -l <out) | cmp - out || fail "wrong output"
+        "#,
+    );
+}
+
+#[test]
+fn a_new_mapping_may_replace_memory() {
     script(
         r#"
         cat >maps.c <<'END'
@@ -95,18 +130,17 @@ END
             node_dies; touch go; wait $p
         }
         lose || fail "status $?: $(cat errors)"
-        lose over; status=$?
-        # It ends, unless it has been home in between to be safe again.
-        [ $status = 137 ] || [ $status = 0 ] || fail "status $status: $(cat errors)"
+        lose over || fail "status $?: $(cat errors)"
         "#,
     );
 }
 
-/// It is soon as safe as before.
+/// The file size limit rules out a journal.
 #[test]
 fn one_that_others_have_seen_comes_home_and_leaves_again() {
     script(
         r#"
+        ulimit -f 100000
         mosrun --survive -2 $python -c '
 import os
 print("seen", flush=True)

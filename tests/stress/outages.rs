@@ -34,3 +34,14 @@ fn random_faults_lose_only_the_jobs_of_a_crashed_node() {
         SWITCH.expect("outage/soak", &["all jobs are accounted for"]);
     }
 }
+
+#[test]
+fn survivors_have_each_effect_once_despite_random_losses() {
+    let bed = Bed {
+        program: "old_kernel/mask.c",
+        ..SWITCH
+    };
+    if require::tools(&["make", "/usr/bin/python3"]) {
+        bed.expect("outage/survive", &["all jobs are correct"]);
+    }
+}

@@ -1,9 +1,11 @@
-/* mask COMMAND...: runs a command without the features that Linux 5.14 lacks and 5.19 has. */
+/* mask COMMAND...: runs a command without the features that Linux 5.14 lacks and 5.19 has.
+   With MASK_TRACKING set, it also lacks the dirty tracking of 6.7. */
 #include <errno.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <stddef.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -17,7 +19,11 @@ enum { WAIT_KILLABLE_RECV = 1 << 5, DONTNEED_LOCKED = 24, BUF_LOCK = 72 };
     BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | error)
 
 int main(int argc, char **argv) {
+    const unsigned PAGEMAP_SCAN = 0xc0606610, UFFDIO_API = 0xc018aa3f;
+    unsigned masked_ioctl = getenv("MASK_TRACKING") ? SYS_ioctl : 0xffff;
     struct sock_filter code[] = {
+        REJECT(masked_ioctl, 1, BPF_JEQ, PAGEMAP_SCAN, ENOTTY),
+        REJECT(masked_ioctl, 1, BPF_JEQ, UFFDIO_API, EINVAL),
         REJECT(SYS_seccomp, 1, BPF_JSET, WAIT_KILLABLE_RECV, EINVAL),
         REJECT(SYS_madvise, 2, BPF_JEQ, DONTNEED_LOCKED, EINVAL),
         REJECT(SYS_getsockopt, 2, BPF_JEQ, BUF_LOCK, ENOPROTOOPT),

@@ -79,7 +79,7 @@ for name in $jobs; do
     esac
     if grep -q "$loss" $name.err; then echo "$name was lost" >&2; continue; fi
     [ $status = 0 ] || fail "$name: status $status"
-    ! grep -v "is unreachable; waiting" $name.err || fail "$name printed errors"
+    ! grep -v -e "is unreachable; waiting" -e "would not survive" $name.err || fail "$name printed errors"
     seq "$(cat $name.steps)" | sh "${name%%-*}" | cmp - $name.out || fail "$name: wrong output"
 done
 for node in 1 2 3 4 5; do waitfor on $node sh -c '! pgrep -f "^mos-(host|relay|mover)"'; done
