@@ -13,7 +13,7 @@ use crate::sys::abi;
 use crate::sys::stub::stage::journal::LOGGED;
 use crate::syscall::queue::is_queue_call;
 use crate::syscall::saved::SavedRequest;
-use crate::syscall::{self, Forward, Portion};
+use crate::syscall::{Forward, Portion};
 
 impl Guest {
     /// Prepares a process with a journal for a syscall.
@@ -22,7 +22,7 @@ impl Guest {
         index: ThreadIndex,
         call: &Syscall,
     ) -> io::Result<Option<Action>> {
-        if rollback::is_nearly_full(&self.task) && !self.task.fds().has_procfs() {
+        if self.recovery.is_urgent(&self.task) {
             self.take_point(index, None, (0, 0))?;
         }
         let current = &mut self.task.current(index);
@@ -60,10 +60,9 @@ impl Guest {
                 more: true,
                 ..
             }
-        ) && !syscall::sends(call.nr)
-            && self.task.current(index).is_regular_file(call.fd())?
+        ) && self.task.current(index).is_regular_file(call.fd())?
         {
-            // A recovery could only return a short count.
+            // A recovery might return a short count.
             return Ok(Some(Action::GoHome(
                 "makes a very large transfer under --survive",
             )));

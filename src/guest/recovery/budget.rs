@@ -32,6 +32,10 @@ impl Budget {
         self.paid_at.unwrap_or(now).saturating_duration_since(now) / PAYBACK_DIVISOR
     }
 
+    pub fn is_unused(&self) -> bool {
+        self.paid_at.is_none()
+    }
+
     pub fn is_tight(&self, now: Instant) -> bool {
         self.debt(now).max(self.last_cost) > TIGHT
     }

@@ -128,6 +128,13 @@ impl Recovery {
                 .is_some_and(|it| it.logged == Some(call.id()))
     }
 
+    /// Whether a point must precede the next syscall. A rollback to the departure would not wake all of
+    /// several threads.
+    pub fn is_urgent(&self, task: &Task) -> bool {
+        let needs_first = !task.is_single_threaded() && self.budget.is_unused();
+        (needs_first || rollback::is_nearly_full(task)) && !task.fds().has_procfs()
+    }
+
     pub fn is_due(&self, task: &Task, cpu: &CpuAccount) -> bool {
         task.has_journal()
             && !task.fds().has_procfs()

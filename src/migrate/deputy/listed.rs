@@ -336,7 +336,12 @@ impl Deputy {
                 all.push((*nr, given));
             }
         }
-        let mut done = self.list_with(channel::COMMIT, &all)?;
+        let flags = if self.is_protected {
+            0
+        } else {
+            channel::COMMIT
+        };
+        let mut done = self.list_with(flags, &all)?;
         let mut fine = true;
         for (opens, wants) in wants.iter().rev() {
             let (written, _) = done.remove(at(*opens) + 1);

@@ -99,6 +99,8 @@ pub struct Deputy {
     polls: bool,
     /// Until the stub has proved too old.
     may_scatter: bool,
+    /// Its process has a journal, so opening a channel must not end rollback.
+    pub(crate) is_protected: bool,
     may_compress: bool,
 }
 
@@ -121,6 +123,7 @@ impl Deputy {
             is_unheeded: false,
             meanwhile: None,
             may_scatter: true,
+            is_protected: false,
             may_compress: true,
         }
     }

@@ -184,6 +184,7 @@ global_asm!(
     lost = const offset_of!(Page, lost) - offset_of!(Page, decided),
     saved = const at(offset_of!(Page, saved)),
     slots = const at(offset_of!(Page, queue)),
+    last_caught = const at(offset_of!(Page, last_caught)),
     queue = const QUEUE,
     queued_len = const QUEUED_LEN,
     siginfo_len = const layout::SIGINFO_LEN,

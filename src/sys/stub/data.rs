@@ -128,6 +128,8 @@ pub(super) struct Page {
     /// The program's 64 actions as they were when the stub started.
     pub saved: [[u64; 4]; 64],
     pub queue: [[u8; QUEUED_LEN]; QUEUE],
+    /// For each signal, the value of `tail` after it was last caught.
+    pub last_caught: [u32; 64],
 }
 
 const _: () = assert!(size_of::<Page>() as u64 <= journal::FD - DATA && journal::PEER < FRAME);

@@ -127,6 +127,9 @@
     mov dword ptr [rdi], {kind_signal}
     mov dword ptr [rdi + 4], {siginfo_len}
     movsxd rax, dword ptr [rsi]
+    mov ecx, [r15 + {tail}]
+    inc ecx
+    mov [r15 + 4 * rax + {last_caught} - 4], ecx
     mov [rdi + 8], rax
     add rdi, 16
     mov ecx, {siginfo_len} / 8

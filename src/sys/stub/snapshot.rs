@@ -7,6 +7,7 @@ use super::data::{Page, QUEUE, QUEUED_LEN};
 use super::layout::DATA;
 use crate::sys::mem::{self, word32};
 
+const FIRST_REALTIME: usize = 32;
 const HEADER_LEN: u32 = 16;
 /// What encryption adds to each record.
 const RECORD_OVERHEAD: u32 = 22;
@@ -26,7 +27,8 @@ impl Snapshot {
         word32(&self.0, offset_of!(Page, channel)) as i32
     }
 
-    /// The `siginfo_t` of each signal caught after the first `count`, unless some were overwritten.
+    /// The `siginfo_t` of each signal caught after the first `count`, unless one was overwritten that
+    /// would not have merged with a later one.
     pub(crate) fn signals_since(&self, count: u16) -> Option<Vec<Vec<u8>>> {
         let tail = word32(&self.0, offset_of!(Page, tail)) as u16;
         let (first, len) = (usize::from(count), usize::from(tail.wrapping_sub(count)));
@@ -34,7 +36,13 @@ impl Snapshot {
             let slot = &self.0[offset_of!(Page, queue) + index % QUEUE * QUEUED_LEN..];
             slot[HEADER_LEN as usize..QUEUED_LEN].to_vec()
         };
-        (len <= QUEUE).then(|| (first..first + len).map(info).collect())
+        let is_lost = |signo: usize| {
+            let last = word32(&self.0, offset_of!(Page, last_caught) + 4 * (signo - 1));
+            let age = usize::from(tail.wrapping_sub(last as u16));
+            last != 0 && age < len && (age >= QUEUE || signo >= FIRST_REALTIME)
+        };
+        let kept = first + len.saturating_sub(QUEUE)..first + len;
+        (len <= QUEUE || !(1..=64).any(is_lost)).then(|| kept.map(info).collect())
     }
 
     /// The caught signals that have not reached the host, given that the last `unacknowledged`

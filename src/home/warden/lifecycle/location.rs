@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use crate::config::links;
 use crate::home::mover::inject::stubs;
+use crate::home::mover::recovery;
 use crate::home::warden::Warden;
 use crate::home::warden::link::HostId;
 use crate::home::warden::migration::Departure;
@@ -159,6 +160,13 @@ impl Warden {
             self.tree.update(pid, Process::on_host_lost);
             self.check_soon(pid);
             self.detect_rollback(pid);
+        } else if self
+            .tree
+            .is(pid, |it| it.settings().survives && it.is_home())
+            && recovery::has_point(pid.0)
+        {
+            // A host that fails reports that the process has left.
+            self.wake_deputy(pid);
         }
         self.retry(pid);
     }
