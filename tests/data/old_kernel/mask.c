@@ -10,7 +10,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-enum { WAIT_KILLABLE_RECV = 1 << 5, DONTNEED_LOCKED = 24, BUF_LOCK = 72 };
+enum { WAIT_KILLABLE_RECV = 1 << 5, DONTNEED_LOCKED = 24, BUF_LOCK = 72, GUARD_INSTALL = 102, NONE = 0xffff };
 
 #define LOAD(field) BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, field))
 #define REJECT(number, arg, test, value, error)                      \
@@ -20,10 +20,11 @@ enum { WAIT_KILLABLE_RECV = 1 << 5, DONTNEED_LOCKED = 24, BUF_LOCK = 72 };
 
 int main(int argc, char **argv) {
     const unsigned PAGEMAP_SCAN = 0xc0606610, UFFDIO_API = 0xc018aa3f;
-    unsigned masked_ioctl = getenv("MASK_TRACKING") ? SYS_ioctl : 0xffff;
+    const char *lacks_tracking = getenv("MASK_TRACKING");
     struct sock_filter code[] = {
-        REJECT(masked_ioctl, 1, BPF_JEQ, PAGEMAP_SCAN, ENOTTY),
-        REJECT(masked_ioctl, 1, BPF_JEQ, UFFDIO_API, EINVAL),
+        REJECT(lacks_tracking ? SYS_ioctl : NONE, 1, BPF_JEQ, PAGEMAP_SCAN, ENOTTY),
+        REJECT(lacks_tracking ? SYS_ioctl : NONE, 1, BPF_JEQ, UFFDIO_API, EINVAL),
+        REJECT(lacks_tracking ? SYS_madvise : NONE, 2, BPF_JEQ, GUARD_INSTALL, EINVAL),
         REJECT(SYS_seccomp, 1, BPF_JSET, WAIT_KILLABLE_RECV, EINVAL),
         REJECT(SYS_madvise, 2, BPF_JEQ, DONTNEED_LOCKED, EINVAL),
         REJECT(SYS_getsockopt, 2, BPF_JEQ, BUF_LOCK, ENOPROTOOPT),

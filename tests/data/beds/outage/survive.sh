@@ -21,6 +21,12 @@ lose_server() {
     [ $kind != simulation ] || sleep 1
     draw 12; fault=$pick
     echo "$kind: fault $fault on machine $node with $(processes $node | wc -l) processes" | tee -a log >&2
+    draw 8
+    if [ $pick -le 3 ]; then
+        # The loss interrupts a migration, home or onward.
+        for pid in $(processes $node); do mosmigrate $pid $pick >/dev/null 2>&1 || :; done
+        draw 300; sleep "$(printf 0.%03d $pick)"
+    fi
     case $fault in
     1) isolate $node; waitfor is_vacated; rejoin $node; waitfor mosrun -$node true ;;
     2) reboot $node ;;
@@ -39,6 +45,8 @@ kinds="threads pool executor joblib make simulation"
 for round in $(seq "${MOS_ROUNDS:-1}"); do for kind in ${MOS_GUESTS:-$kinds}; do
     rm -f effects stop
     case $kind in threads) set -- ./threads ;; *) set -- /usr/bin/python3 "$programs/jobs.py" $kind ;; esac
+    # Each command of the build starts remotely.
+    [ $kind != make ] || set -- -L -2 -F "$@"
     FREEZE_DIR=$D mosrun --survive --workers=2 "$@" >job.out 2>job.err </dev/null &
     echo $! >job.pid
     waitfor test -s effects
