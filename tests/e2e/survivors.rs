@@ -81,7 +81,7 @@ fn a_process_that_is_lost_again_and_again_is_given_up() {
         mkfifo in; exec 3<>in
         mosrun --survive perl -pe '$| = 1' <in >out 2>errors & p=$!
         echo 0 >&3; until_ok test -s out
-        for n in $(seq 11); do until_ok at_home $p; move $p 2; echo $n >&3; until_ok grep -x $n out; node_dies; done
+        for line in $(seq 11); do until_ok at_home $p; move $p 2; echo $line >&3; until_ok grep -x $line out; node_dies; done
         wait $p; [ $? = 137 ] && grep -q "lost too often" errors || fail "$(cat errors)"
         seq 0 11 | cmp - out || fail "$(cat out)"
         "#,
