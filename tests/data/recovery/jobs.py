@@ -14,7 +14,7 @@ MAKEFILE = """%.o:
 \tnm $@ | sed 's/.* f//' >>effects; rm $@
 """
 MCLAPPLY = """
-task <- function(n) { sum(sqrt(1:3e6)); cat(paste0(n, "\n"), file = "effects", append = TRUE); n * n }
+task <- function(n) { Sys.sleep(0.5); cat(paste0(n, "\n"), file = "effects", append = TRUE); n * n }
 done <- 0
 while (done == 0 || !file.exists("stop")) {
     batch <- done + 0:39
