@@ -68,7 +68,7 @@ impl Deputy {
         let mut calls: Vec<ListedCall<'_>> = vec![call(abi::SYS_SOCKET, socket)];
         let long = outage_option();
         let options = tcp_options().map(|it| {
-            if (it.0, it.1) == (long.0, long.1) {
+            if (it.0, it.1) == (long.0, long.1) && !self.is_protected {
                 long
             } else {
                 it
