@@ -154,7 +154,10 @@ fn warden(args: &[OsString]) -> io::Result<i32> {
 fn mover(args: &[OsString]) -> io::Result<i32> {
     Disabled::from_env().unwrap_or_default().apply();
     let job: mover::Job = job(args)?;
-    let connection = match job {
+    let connection = match &job {
+        mover::Job::Out(job) if mover::recovery::is_recovery(job) => {
+            return mover::recovery::run(job, unix::inherited_fd(3)?.into()).map(|()| 0);
+        }
         mover::Job::Back { .. } | mover::Job::Follow { .. } => {
             Some(TcpStream::from(unix::inherited_fd(4)?))
         }

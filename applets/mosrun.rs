@@ -222,6 +222,9 @@ fn parse(mut options: Options, job: &mut JobOptions, args: &[OsString]) -> Resul
             b"--intercept" => (options.intercept, rest) = (Some(true), after),
             b"--no-intercept" => (options.intercept, rest) = (Some(false), after),
             b"--survive" => (options.survives, rest) = (true, after),
+            b"--no-survive" => {
+                (options.survives, job.declines_survive, rest) = (false, true, after)
+            }
             b"--tree" => (options.checkpoints.tree, rest) = (true, after),
             b"--truncate" => (instead.truncate, rest) = (true, after),
             b"--ron" => (instead.encoding, rest) = (Some(Encoding::Ron), after),
@@ -280,6 +283,15 @@ fn parse(mut options: Options, job: &mut JobOptions, args: &[OsString]) -> Resul
             "-X cannot be used with --tree: checkpoints of a process tree cannot store private files",
         );
     }
+    with_operands(options, &instead, rest)
+}
+
+/// Completes the options with a program or a commands file.
+fn with_operands(
+    mut options: Options,
+    instead: &Instead,
+    rest: &[OsString],
+) -> Result<Wanted, Mistake> {
     options.program = rest.to_vec();
     match (instead.queue, rest) {
         (None, []) => mistake("missing program"),

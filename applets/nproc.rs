@@ -13,7 +13,7 @@ use crate::home::bound;
 use crate::home::summary::Cpus;
 use crate::wire::again::with_mosd;
 use crate::wire::client::Client;
-use crate::wire::control::{FromMosd, NodeInfo, Nodes, ToMosd};
+use crate::wire::control::{FromMosd, Nodes, ToMosd};
 use crate::wire::events::Event;
 use crate::wire::extension::Features;
 use crate::wire::load::Load;
@@ -46,12 +46,9 @@ pub fn run(args: &[OsString]) -> i32 {
 /// `needs_mb` each. `portable` is the job's option, if it has one.
 pub fn count(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<Cpus> {
     let usable = |load: Load| {
-        // Placement keeps a twentieth in reserve.
-        let room_mb = load.mem_free.saturating_sub(load.mem_total.div_ceil(20));
-        let fitting = needs_mb.and_then(|mb| room_mb.checked_div(mb));
+        let fitting = needs_mb.and_then(|mb| load.room_mb().checked_div(mb));
         u32::from(load.cpus.max(1)).min(fitting.unwrap_or(u32::MAX))
     };
-    let accepts = |load: &Load| load.flags & (Load::BLOCKED | Load::CANNOT_HOST) == 0;
     with_mosd(|mut client| {
         let status = cluster::status(&mut client)?;
         let FromMosd::World { own, .. } = client.ask(&ToMosd::World)? else {
@@ -67,12 +64,13 @@ pub fn count(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<Cpus> 
             home,
             ..Cpus::default()
         };
-        let others = (status.nodes.iter().filter(|node| includes(&own, node)))
-            .filter(|node| node.name != status.me.name && node.alive && node.trouble.is_none())
-            .filter_map(|node| Some((node, node.load?.0)));
-        for (node, load) in others.filter(|(_, load)| accepts(load)) {
+        let others = status
+            .nodes
+            .iter()
+            .filter(|it| it.name != status.me.name && it.is_in(&own));
+        for (node, load) in others.filter_map(|it| Some((it, it.load_if_available()?))) {
             let all = u32::from(load.cpus.max(1));
-            if includes(&incompatible, node) {
+            if node.is_in(&incompatible) {
                 cpus.incompatible += all;
             } else {
                 cpus.remote += usable(load);
@@ -81,11 +79,6 @@ pub fn count(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<Cpus> 
         }
         Ok(cpus)
     })
-}
-
-fn includes(ranges: &[Nodes], node: &NodeInfo) -> bool {
-    let offset = |first| u32::from(node.address).wrapping_sub(u32::from(first));
-    ranges.iter().any(|&(first, count)| offset(first) < count)
 }
 
 fn incompatible_nodes(client: &mut Client) -> io::Result<Vec<Nodes>> {

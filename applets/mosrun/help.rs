@@ -73,7 +73,7 @@ fn placement() -> [Arg; 6] {
     ]
 }
 
-fn migration() -> [Arg; 13] {
+fn migration() -> [Arg; 14] {
     [
         Arg::new("summary")
             .long("summary")
@@ -100,8 +100,9 @@ fn migration() -> [Arg; 13] {
         ),
         long(
             "survive",
-            "Resume at home, if possible, when the remote node fails",
+            "Resume processes elsewhere when their remote node fails",
         ),
+        long("no-survive", "Take no recovery points under --workers"),
         long("portable", "Use only CPU features that all nodes have"),
         long(
             "no-portable",

@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use crate::batch::cluster;
 use crate::config::Paths;
 use crate::home::launch::{Location, Options};
+use crate::home::program::imply_survive;
 use crate::home::summary::{self, Format};
 use crate::wire::again::with_mosd;
 use crate::wire::queue::{Allowed, Ticket};
@@ -23,6 +24,8 @@ pub struct JobOptions {
     pub(super) batch: BatchOptions,
     pub(super) queued: QueueOptions,
     pub(super) workers: Option<Workers>,
+    /// `--no-survive`
+    pub(super) declines_survive: bool,
     pub(super) summary: Option<Format>,
 }
 
@@ -133,6 +136,9 @@ impl JobOptions {
 
     /// Applies `--workers` or `-b` to the environment.
     pub(super) fn export_workers(&self, options: &mut Options) -> io::Result<()> {
+        if self.workers.is_some() && !self.declines_survive {
+            imply_survive();
+        }
         match self.workers {
             Some(workers) => leave_wrapper(options)
                 .and_then(|()| workers.export(options.needmem, options.portable)),

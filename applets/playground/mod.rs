@@ -25,6 +25,28 @@ use cluster::Cluster;
 pub use cluster::enter;
 use options::Options;
 
+fn disturbances() -> [Arg; 3] {
+    [
+        Arg::new("shake")
+            .long("shake")
+            .value_name("MS")
+            .value_parser(value_parser!(u64).range(1..))
+            .help("Migrate every migratable process to a random node every MS milliseconds"),
+        Arg::new("seed")
+            .long("seed")
+            .value_name("NUMBER")
+            .value_parser(value_parser!(u64))
+            .requires("shake")
+            .help("Seed for the destinations that --shake chooses [default: random]"),
+        Arg::new("crash")
+            .long("crash")
+            .value_name("SECONDS")
+            .value_parser(value_parser!(u32))
+            .requires("command")
+            .help("Kill the last node and its guests after SECONDS"),
+    ]
+}
+
 pub fn command() -> Command {
     Command::new("playground")
         .about("run a command or a demo in a temporary cluster on this machine")
@@ -38,29 +60,7 @@ pub fn command() -> Command {
                 .value_parser(value_parser!(u32).range(1..=250))
                 .help("Number of nodes"),
         )
-        .arg(
-            Arg::new("shake")
-                .long("shake")
-                .value_name("MS")
-                .value_parser(value_parser!(u64).range(1..))
-                .help("Migrate every migratable process to a random node every MS milliseconds"),
-        )
-        .arg(
-            Arg::new("seed")
-                .long("seed")
-                .value_name("NUMBER")
-                .value_parser(value_parser!(u64))
-                .requires("shake")
-                .help("Seed for the destinations that --shake chooses [default: random]"),
-        )
-        .arg(
-            Arg::new("crash")
-                .long("crash")
-                .value_name("SECONDS")
-                .value_parser(value_parser!(u32))
-                .requires("command")
-                .help("Kill the last node and its guests after SECONDS"),
-        )
+        .args(disturbances())
         .arg(
             Arg::new("no-balance")
                 .long("no-balance")

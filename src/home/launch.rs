@@ -14,7 +14,7 @@ use crate::home::habits;
 use crate::home::interface::{INSIDE, PRIVATE, Settings};
 use crate::home::mover::start::no_way;
 use crate::home::private::{self, Directories};
-use crate::home::program::{Announcement, is_parent_of_workers};
+use crate::home::program::{Announcement, implies_survive, is_parent_of_workers};
 use crate::home::program::{WORKERS, of_32_bits};
 use crate::home::{bound, filter, interception, summary};
 use crate::sys::abi::EHOSTDOWN;
@@ -422,9 +422,13 @@ fn has_workers(options: &Options) -> bool {
 }
 
 fn announce_workers(options: &Options) {
+    // It always fails.
+    let announce = |what: Announcement| drop(interface_open(Announcement::NAME, 1, what as i64));
     if has_workers(options) {
-        // It always fails.
-        let _ = interface_open(Announcement::NAME, 1, Announcement::Job as i64);
+        announce(Announcement::Job);
+    }
+    if implies_survive() {
+        announce(Announcement::Survive);
     }
 }
 

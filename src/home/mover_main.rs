@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
 use crate::home::checkpoint::{restore, take};
-use crate::home::mover::{FromMover, Job, depart, freeze, post_copy, recovery, return_home, thaw};
+use crate::home::mover::{FromMover, Job, depart, freeze, post_copy, return_home, thaw};
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 use crate::wire::frame::write_frame;
@@ -35,7 +35,6 @@ pub fn run(
             return 0;
         }
         Job::Freeze(job, order) => freeze::freeze(&job, order, &mut warden, &mut client),
-        Job::Thaw { pid } if recovery::has_point(pid) => recovery::recover(pid, &mut warden),
         Job::Thaw { pid } => thaw::thaw(pid),
         Job::Save(job, saving) => take::of_process(&job, &saving, &mut warden, &mut client),
         Job::SaveTree(job, saving, others) => {

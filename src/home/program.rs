@@ -35,6 +35,8 @@ pub(crate) enum Announcement {
     Finished = 4,
     /// It serves workers, as a manager or fork server does, and stays at home.
     Helper = 5,
+    /// The job is to survive the loss of nodes, as far as that is cheap.
+    Survive = 6,
 }
 
 impl Announcement {
@@ -48,6 +50,7 @@ impl Announcement {
             Self::Spawned,
             Self::Finished,
             Self::Helper,
+            Self::Survive,
         ];
         all.into_iter().find(|it| *it as u64 == value)
     }
@@ -62,6 +65,17 @@ pub(crate) fn set_parent_of_workers() {
 
 pub(crate) fn is_parent_of_workers() -> bool {
     PARENT_OF_WORKERS.load(Ordering::Relaxed)
+}
+
+/// It was not given `--no-survive` as well.
+static IMPLIES_SURVIVE: AtomicBool = AtomicBool::new(false);
+
+pub(crate) fn imply_survive() {
+    IMPLIES_SURVIVE.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn implies_survive() -> bool {
+    IMPLIES_SURVIVE.load(Ordering::Relaxed)
 }
 
 /// A program whose defaults for a cluster cannot be set in the environment of the whole job.

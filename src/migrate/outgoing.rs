@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::image::format::ranges::{self, Range};
 use crate::image::format::vma_flags::Mark;
 use crate::image::transfer::cached_files::Candidate;
+use crate::image::transfer::copier::changes::SavedPages;
 use crate::image::transfer::copier::{Copier, Files, is_anonymous};
 use crate::image::transfer::demand_paging::Parts;
 use crate::image::transfer::{eager, layout};
@@ -367,6 +368,22 @@ impl Outgoing {
         let sent = self.copier.send_last(&meta.program.areas, &look, conn);
         self.sent.bytes += sent.map_err(|error| reason(conn, error))? + self.sent.late;
         Ok((*meta, late))
+    }
+
+    /// Sends a recovery point as the only round.
+    pub(crate) fn send_saved(
+        &mut self,
+        conn: &mut TcpStream,
+        image: &Meta,
+        saved: &dyn SavedPages,
+    ) -> Result<(), Refusal> {
+        if let Some(path) = self.copier.outdated(&image.program.areas) {
+            return Err(ProtocolError::FileChanged(path.to_string()).into());
+        }
+        self.send_image(conn, &Stage::Last(Box::new(image.clone())))?;
+        let sent = self.copier.send_saved(&image.program.areas, saved, conn);
+        self.sent.bytes += sent.map_err(|error| reason(conn, error))?;
+        Ok(())
     }
 
     /// What the move has taken so far, of a process that was told to stop at `since`.

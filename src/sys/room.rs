@@ -17,11 +17,16 @@ pub fn available() -> io::Result<u64> {
     left_with(&Cgroups::own(), 0)
 }
 
+/// Bytes that `pid` can allocate without swapping.
+pub(crate) fn without_swap(pid: i32) -> io::Result<u64> {
+    left_with(&Cgroups::of(pid), 0)
+}
+
 /// Whether `pid` should release `bytes` that it can do without: less than that is available to it,
 /// or less than a quarter of the machine's memory.
 pub fn is_short(pid: i32, bytes: u64) -> io::Result<bool> {
     let node = load::memory()?;
-    Ok(node.available < node.total / 4 || left_with(&Cgroups::of(pid), 0)? < bytes)
+    Ok(node.available < node.total / 4 || without_swap(pid)? < bytes)
 }
 
 fn left_with(cgroups: &Cgroups, swap: u64) -> io::Result<u64> {

@@ -402,6 +402,19 @@ pub struct NodeInfo {
     pub trouble: Option<Unreached>,
 }
 
+impl NodeInfo {
+    pub(crate) fn is_in(&self, ranges: &[Nodes]) -> bool {
+        let offset = |first| u32::from(self.address).wrapping_sub(u32::from(first));
+        ranges.iter().any(|&(first, count)| offset(first) < count)
+    }
+
+    /// Its load, if it accepts guests.
+    pub(crate) fn load_if_available(&self) -> Option<Load> {
+        let (load, _) = self.load.filter(|_| self.alive && self.trouble.is_none())?;
+        (load.flags & (Load::BLOCKED | Load::CANNOT_HOST) == 0).then_some(load)
+    }
+}
+
 /// What mosd says to a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromMosd {

@@ -24,6 +24,10 @@ pub(crate) enum FromHostExt {
     Lost(String),
 }
 
+/// A cause in [`FromHostExt::Lost`] that the warden acts on.
+pub(crate) const OUT_OF_MEMORY: &str =
+    "it was killed there, probably by the OOM killer (out of memory)";
+
 /// From the warden to the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ToHostExt {

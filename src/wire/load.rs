@@ -50,6 +50,14 @@ impl Load {
     /// Standard speed of a processor.
     pub const STANDARD_SPEED: u32 = 10_000;
 
+    /// The part of a node's memory that placement leaves free.
+    pub(crate) const MEMORY_RESERVE: f64 = 0.05;
+
+    /// The memory for further guests.
+    pub(crate) fn room_mb(&self) -> u32 {
+        (f64::from(self.mem_free) - f64::from(self.mem_total) * Load::MEMORY_RESERVE) as u32
+    }
+
     /// The standardized load of so many running processes (in hundredths).
     pub fn standardized(running: u32, speed: u32, cpus: u16) -> u32 {
         let power = u64::from(speed.max(1)) * u64::from(cpus.max(1));

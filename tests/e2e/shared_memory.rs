@@ -246,7 +246,7 @@ fn a_lost_node_ends_only_its_guest() {
 fn survive_does_not_repeat_an_access() {
     script(&format!(
         r#"
-        mosrun --survive $bin/worker once 2>errors & job=$!
+        FREEZE_DIR=$PWD mosrun --survive $bin/worker once 2>errors & job=$!
         until_ok grep 0 shared; move $job 2; touch start; until_ok grep 1 shared
         {KILL_HOSTS}
         touch stop; wait $job; status=$?

@@ -7,16 +7,25 @@ use crate::support::source;
 const PRELUDE: &str = r#"
 cd $MOSIX_ROOT
 python=$(python)
+export FREEZE_DIR=$PWD XDG_CACHE_HOME=$PWD/cache
 node_dies() {
-    for daemon in $(pgrep -P $PPID); do for host in $(pgrep -P $daemon); do
-        case "$(tr '\0' ' ' </proc/$host/cmdline)" in mos-host*) kill -9 $host;; esac
-    done; done
+    kill -9 $(pgrep -f '^mos-host' -P $(pgrep -d, -P $PPID))
 }
 at_home() { at_node $1 here; }
+has_lines() { [ $(wc -l <log) -ge $1 ]; }
+run_to() { truncate -s $1 limit; until_ok has_lines $1; }
+migrations() { mosps -n | awk -v p=$1 '$1 == p { print $6 }'; }
 "#;
 
 fn script(text: &str) {
-    playground(2, &format!("{PRELUDE}{text}"));
+    with_nodes(2, text);
+}
+
+fn with_nodes(nodes: u32, text: &str) {
+    playground(
+        nodes,
+        &format!("data={:?}{PRELUDE}{text}", source("recovery")),
+    );
 }
 
 /// What it has read and opened since it left is as it was then.
@@ -58,20 +67,119 @@ END
 
 #[test]
 fn effects_of_threads_happen_once() {
-    let source = source("recovery/effects.c");
-    script(&format!(
+    with_nodes(
+        3,
         r#"
-        gcc -pthread -o threads {source:?} || fail gcc
-        mosrun --survive ./threads >out 2>&1 & p=$!
-        until_ok test -s effects
-        exceeds() {{ [ $(stat -c %s effects) -gt $1 ]; }}
-        for round in 1 2 3; do
-            move $p 2; until_ok exceeds $(($(stat -c %s effects) + 16)); at_node $p 2 || fail "it has returned"
-            node_dies; until_ok at_home $p
+        gcc -pthread -o threads $data/effects.c || fail gcc
+        exceeds() { [ $(stat -c %s effects) -gt $1 ]; }
+        works_on() { until_ok at_node $p $1; until_ok exceeds $(($(stat -c %s effects) + 16)); at_node $p $1 || fail "it has left $1"; }
+        for case in "-l 3" "-L here"; do
+            set -- $case; rm -f effects stop
+            mosrun --survive $1 ./threads >out 2>&1 & p=$!
+            until_ok test -s effects
+            for round in 1 2; do move $p 2; works_on 2; node_dies; works_on $2; done
+            touch stop; wait $p; [ "$(cat out)" = ok ] || fail "$(cat out)"
         done
-        touch stop; wait $p; [ "$(cat out)" = ok ] || fail "$(cat out)"
-        "#
-    ));
+        "#,
+    );
+}
+
+#[test]
+fn a_pool_under_workers_finishes_after_a_loss() {
+    script(
+        r#"
+        cat >pool.py <<'END'
+import multiprocessing, os, time
+def task(n):
+    while not os.path.exists("stop"): time.sleep(0.02)
+    return os.getpid()
+with multiprocessing.get_context("fork").Pool(1) as pool:
+    worker = pool.apply(os.getpid)
+    print(worker, flush=True)
+    assert pool.map(task, range(3), 1) == [worker] * 3
+END
+        mosrun --workers -L -h --summary $python pool.py >pid 2>errors & p=$!
+        until_ok test -s pid; worker=$(cat pid)
+        until_ok grep -E '^(230|270|23) ' /proc/$worker/syscall
+        move $worker 2; node_dies; until_ok at_home $worker; touch stop
+        wait $p || fail "status $?: $(cat errors)"
+        until_ok grep "was recovered" errors
+        "#,
+    );
+}
+
+/// Its limit is lowered before the loss, so the lines that are missing afterwards were undone.
+#[test]
+fn a_log_is_truncated_if_its_lines_cannot_have_points() {
+    with_nodes(
+        3,
+        r#"
+        for mode in w reopen; do
+            rm -f log stop; : >limit
+            mosrun --survive $python -S $data/logger.py $mode 48 2>errors & p=$!
+            until_ok test -e log; move $p 2; run_to 12
+            : >limit; node_dies; until_ok at_node $p 3
+            ! has_lines 12 || fail "$mode: nothing was undone"
+            run_to 12; touch stop; wait $p || fail "status $?: $(cat errors)"
+            seq 12 | cmp - log && [ ! -s errors ] || fail "$mode: $(cat log errors)"
+        done
+        "#,
+    );
+}
+
+#[test]
+fn a_recovery_never_truncates_the_lines_of_another_process() {
+    script(
+        r#"
+        : >limit; mosrun --survive $python -S $data/logger.py w 32 2>errors & p=$!
+        until_ok test -e log; move $p 2; run_to 8
+        echo 9 >>log; node_dies; wait $p
+        [ $? = 137 ] && grep -q "another process has changed .*/log" errors || fail "$(cat errors)"
+        seq 9 | cmp - log || fail "$(cat log)"
+        "#,
+    );
+}
+
+/// The cgroup is a mock, which only the job sees.
+#[test]
+fn a_process_that_does_not_fit_at_home_waits_for_a_node() {
+    with_nodes(
+        3,
+        r#"
+        unshare -m true && grep -q '^0::' /proc/self/cgroup || skip "root and cgroup v2"
+        mkdir cgroup; : >limit
+        unshare -m sh -c 'mount --bind cgroup /sys/fs/cgroup && exec "$@"' - \
+            mosrun --survive -2 $python -S $data/logger.py a 32 2>errors & p=$!
+        run_to 2
+        echo $((100 << 20)) >cgroup/memory.current; echo $((120 << 20)) >cgroup/memory.max
+        for node in 2 3; do mos at $node mosctl block; done
+        node_dies; until_ok grep "waits for a node with [0-9]* MB" errors
+        mosps -w | grep -q "waits for a node" || fail "$(mosps -w)"
+        mos at 3 mosctl noblock; until_ok at_node $p 3; run_to 3
+        [ $(awk '/^VmHWM/ { print $2 }' /proc/$p/status) -lt 32000 ] || fail "its memory has been at home"
+        touch stop; wait $p && seq 3 | cmp - log || fail "$(cat log errors)"
+        "#,
+    );
+}
+
+#[test]
+fn files_opened_since_the_last_point_are_closed_again() {
+    script(
+        r#"
+        cat >opens.pl <<'END'
+sub await { select undef, undef, undef, .02 until -e $_[0] }
+mkdir "ready"; await "away";
+@files = map { open my $file, "<", $0; sysread $file, my $text, $_; $file } 1 .. 30;
+await "stop";
+print fileno $_, " ", sysseek($_, 0, 1), "\n" for @files;
+END
+        touch away stop; perl opens.pl >native; rm -r ready away stop
+        mosrun --survive perl opens.pl >out & p=$!
+        until_ok test -e ready; move $p 2; touch away
+        until_ok grep '^pos:.30$' /proc/$p/fdinfo/$(awk 'END { print $1 }' native)
+        node_dies; until_ok at_home $p; touch stop; wait $p; cmp native out || fail "$(cat out)"
+        "#,
+    );
 }
 
 #[test]
@@ -89,17 +197,46 @@ fn a_process_that_is_lost_again_and_again_is_given_up() {
 }
 
 #[test]
-fn a_full_disk_ends_the_protection_visibly() {
+fn a_full_disk_suspends_the_protection_visibly() {
     script(
         r#"
         unshare -m true || skip root
         mkdir small
-        FREEZE_DIR=$PWD/small unshare -m sh -c 'mount -t tmpfs -o size=4k none small && exec "$@"' - \
-            mosrun --survive -2 perl -e '$| = 1; until (-e "stop") { print ++$n, "\n"; select undef, undef, undef, .02 }' >out 2>errors & p=$!
-        is_shown() { mosps -w | grep "unprotected: .*No space"; }
-        until_ok is_shown; touch stop; wait $p || fail "status $?"
+        FREEZE_DIR=$PWD/small unshare -m sh -c 'mount -t tmpfs -o size=64m none small && fallocate -l 64m small/full && exec "$@"' - \
+            mosrun --survive --summary -2 perl -e '$| = 1; until (-e "stop") { print ++$n, "\n"; select undef, undef, undef, .1 }' >>log 2>errors & p=$!
+        is_shown() { mosps -w | grep "unprotected: .*disk is nearly full"; }
+        is_protected() { ! is_shown; }
+        until_ok is_shown; rm /proc/$p/cwd/small/full; until_ok is_protected
+        [ $(migrations $p) = 1 ] || fail "it has been at home"
+        node_dies; until_ok at_home $p; touch stop; wait $p || fail "status $?: $(cat errors)"
+        until_ok grep "was unprotected" errors
         [ $(grep -c "would not survive" errors) = 1 ] || fail "$(cat errors)"
-        seq $(wc -l <out) | cmp - out || fail "wrong output"
+        seq $(wc -l <log) | cmp - log || fail "wrong output"
+        "#,
+    );
+}
+
+#[test]
+fn the_loss_of_an_unprotected_process_says_why() {
+    script(
+        r#"
+        mosrun --survive -2 perl -e 'open F, "/proc/self/status"; <F>; mkdir "ready"; sleep 600' 2>errors & p=$!
+        until_ok test -e ready; node_dies; wait $p; [ $? = 137 ] || fail "it goes on: $(cat errors)"
+        grep -A1 "Lost communication with" errors | grep -q "^It cannot resume at home: .*/proc files" || fail "$(cat errors)"
+        "#,
+    );
+}
+
+#[test]
+fn workers_protects_a_parent_and_its_remotely_forked_child() {
+    script(
+        r#"
+        mosrun --workers -h mosrun -L -2 perl -e '$| = 1; $child = fork; print "$child\n" if $child;
+            select undef, undef, undef, .05 until -e "stop"; wait; print "end\n"' >>log 2>errors & p=$!
+        until_ok test -s log; child=$(cat log)
+        are_protected() { at_node $p 2 && at_node $child 2 && ! mosps -w | grep unprotected; }
+        until_ok are_protected; node_dies; until_ok at_home $p; until_ok at_home $child; touch stop
+        wait $p && [ "$(echo $(cat log errors))" = "$child end end" ] || fail "$(cat log errors)"
         "#,
     );
 }
@@ -147,7 +284,7 @@ print("seen", flush=True)
 while not os.path.exists("go"): pass
 print("ends")' >out 2>errors & p=$!
         until_ok grep -q seen out
-        back() { [ $(mosps -n | awk -v p=$1 '$1 == p { print $6 }') -ge 3 ] && at_node $1 2; }
+        back() { [ $(migrations $1) -ge 3 ] && at_node $1 2; }
         until_ok back $p; node_dies; until_ok at_home $p; touch go
         wait $p || fail "status $?: $(cat errors)"
         [ "$(tr '\n' ' ' <out)" = "seen ends " ] || fail "$(cat out)"

@@ -1,5 +1,7 @@
 //! Network outages that last longer than the network timeout.
 
+use mos::sys::spawn::fresh;
+
 use crate::support::bed::Bed;
 use crate::support::require;
 
@@ -35,13 +37,41 @@ fn random_faults_lose_only_the_jobs_of_a_crashed_node() {
     }
 }
 
-#[test]
-fn survivors_have_each_effect_once_despite_random_losses() {
+fn survives_random_losses(scenario: &str, tools: &[&str]) {
     let bed = Bed {
         program: "old_kernel/mask.c",
         ..SWITCH
     };
-    if require::tools(&["make", "/usr/bin/python3"]) {
-        bed.expect("outage/survive", &["all jobs are correct"]);
+    if require::tools(&["/usr/bin/python3"]) && require::tools(tools) {
+        bed.expect(
+            &format!("outage/survive_{scenario}"),
+            &["all jobs are correct"],
+        );
     }
+}
+
+#[test]
+fn threads_and_pools_survive_random_losses() {
+    match fresh("/usr/bin/python3")
+        .args(["-c", "import joblib"])
+        .output()
+    {
+        Ok(output) if output.status.success() => survives_random_losses("pools", &[]),
+        _ => require::skip("python3-joblib"),
+    }
+}
+
+#[test]
+fn builds_survive_random_losses() {
+    survives_random_losses("make", &["make", "flock"]);
+}
+
+#[test]
+fn large_simulations_survive_random_losses() {
+    survives_random_losses("simulation", &[]);
+}
+
+#[test]
+fn r_workers_survive_random_losses() {
+    survives_random_losses("r", &["Rscript"]);
 }

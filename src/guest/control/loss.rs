@@ -9,7 +9,7 @@ use crate::guest::control::Control;
 use crate::guest::host::lock;
 use crate::migrate::deputy::Meanwhile;
 use crate::sys::watchdog;
-use crate::wire::ctl_ext::FromHostExt;
+use crate::wire::ctl_ext::{FromHostExt, OUT_OF_MEMORY};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -33,7 +33,7 @@ pub(crate) fn count_oom_kills() {
 pub(crate) fn cause_of_death() -> &'static str {
     let total = oom_kills().unwrap_or(0);
     match KNOWN_OOM_KILLS.fetch_update(Relaxed, Relaxed, |it| (it < total).then(|| it + 1)) {
-        Ok(_) => "it was killed there, probably by the OOM killer (out of memory)",
+        Ok(_) => OUT_OF_MEMORY,
         Err(_) => "it was killed there by SIGKILL",
     }
 }

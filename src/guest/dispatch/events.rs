@@ -160,7 +160,10 @@ impl Guest {
             .threads()
             .iter()
             .filter(|thread| ready.has(thread.deputy().source()));
-        for tid in Vec::from_iter(readable.map(Thread::tid)) {
+        for (position, tid) in Vec::from_iter(readable.map(Thread::tid))
+            .into_iter()
+            .enumerate()
+        {
             if self
                 .task
                 .patches()
@@ -172,6 +175,8 @@ impl Guest {
                 std::thread::yield_now();
             } else if !self.task.has_ended()
                 && let Some(index) = self.task.thread_with_tid(tid)
+                // A recovery point may have read the frame meanwhile.
+                && (position == 0 || self.recovery.mode().is_none() || self.task.current(index).deputy().has_frame())
             {
                 self.read_channel(index)?;
             }
@@ -345,6 +350,11 @@ impl Guest {
             if self.fs.private().exceeds_quota(task) {
                 task.force_home("exceeds the remote node's limit on private files")?;
             }
+            self.take_point_if_due()?;
+            self.dispatch_all()?;
+        } else if !task.has_ended()
+            && (self.mm.discard_awaits_point(task) || self.recovery.is_renewal_due(task))
+        {
             self.take_point_if_due()?;
             self.dispatch_all()?;
         }

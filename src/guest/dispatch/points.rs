@@ -1,78 +1,160 @@
 //! The steps around a recovery point that involve other subsystems.
 
 use std::io;
+use std::time::Instant;
 
 use crate::guest::host::Syscall;
-use crate::guest::recovery::{self, Need};
+use crate::guest::recovery::{self, Need, Purpose};
 use crate::guest::shm::{self, Use};
 use crate::guest::task::{Action, Thread, ThreadIndex};
 use crate::guest::{Guest, rollback};
-use crate::image::format::ranges::Range;
-use crate::image::store::journal::Effect;
+use crate::image::store::journal::{Effect, FITS, Mode};
 use crate::sys::abi;
 use crate::sys::stub::stage::journal::LOGGED;
 use crate::syscall::queue::is_queue_call;
 use crate::syscall::saved::SavedRequest;
 use crate::syscall::{Forward, Portion};
 
+const MAY_END_PROTECTION: [u64; 5] = [
+    abi::SYS_EXIT_GROUP,
+    abi::SYS_CLONE,
+    abi::SYS_CLONE3,
+    abi::SYS_FORK,
+    abi::SYS_VFORK,
+];
+
 impl Guest {
-    /// Prepares a process with a journal for a syscall.
+    /// Keeps the process recoverable through a syscall.
     pub(super) fn protect(
         &mut self,
         index: ThreadIndex,
         call: &Syscall,
     ) -> io::Result<Option<Action>> {
-        if self.recovery.is_urgent(&self.task) {
-            self.take_point(index, None, (0, 0))?;
+        let Some(mode) = self.recovery.mode() else {
+            return Ok(None);
+        };
+        if self.task.has_journal() && self.recovery.is_urgent(&self.task) {
+            self.take_point(index, Purpose::default())?;
+        } else if !call.is_exec() && !MAY_END_PROTECTION.contains(&call.nr) {
+            self.renew_protection(index)?;
         }
         let current = &mut self.task.current(index);
         match call.nr {
             // A point has interrupted a futex wait.
             abi::SYS_RESTART_SYSCALL => return Ok(Some(Action::Native)),
-            abi::SYS_SIGALTSTACK => self.recovery.on_sigaltstack(current, call)?,
+            abi::SYS_SIGALTSTACK => current.track_altstack(call)?,
             _ => {}
+        }
+        if !current.has_journal() {
+            return Ok(None);
         }
         let usage = match is_queue_call(call.nr, &call.args) {
             true => Use::None,
             false => shm::classify(current, call),
         };
-        match recovery::classify(current, call, usage, &self.mm)? {
+        match recovery::classify(current, call, usage, (&self.mm, mode))? {
             Need::Nothing => {}
-            Need::Point(replaced) => self.take_point(index, None, replaced)?,
-            Need::Log => self.recovery.on_effect(current, call)?,
-            Need::Home(why) => return Ok(Some(Action::GoHome(why))),
+            Need::Open => self.recovery.before_open(current)?,
+            Need::Point(replaced) => {
+                self.take_point(
+                    index,
+                    Purpose {
+                        replaced,
+                        ..Purpose::default()
+                    },
+                )?;
+            }
+            Need::Log => self.recovery.on_effect(call),
+            Need::Home(why) => return self.go_home_or_commit(index, why),
             Need::Commit(why) => rollback::commit(current, Some(why))?,
+            Need::Exit => rollback::commit_with_next_request(current),
         }
         self.task.current(index).collect_signals().map(|()| None)
     }
 
+    /// For a syscall that no point can protect.
+    fn go_home_or_commit(
+        &mut self,
+        index: ThreadIndex,
+        why: &'static str,
+    ) -> io::Result<Option<Action>> {
+        let current = &mut self.task.current(index);
+        if self.recovery.mode() == Some(Mode::Requested) {
+            self.recovery.report_size(current)?;
+            if current.deputy().ask_warden(FITS, 0, 0)? != 0 {
+                return Ok(Some(Action::GoHome(why)));
+            }
+        }
+        rollback::commit_before_request(current, Some(&format!("it {why}"))).map(|()| None)
+    }
+
     /// Takes the point that precedes a request with an effect.
-    pub(super) fn log_request(
+    pub(super) fn protect_request(
         &mut self,
         index: ThreadIndex,
         call: &Syscall,
         forward: &mut Forward,
     ) -> io::Result<Option<Action>> {
-        if matches!(
-            forward.step,
+        let current = &mut self.task.current(index);
+        self.recovery.classify_open(current, call)?;
+        if !self.recovery.logs(current, call) {
+            return Ok(None);
+        }
+        let output = match forward.step {
+            // A recovery might return a short count.
             Portion::Piece {
                 done: 0,
                 more: true,
                 ..
+            } if current.is_regular_file(call.fd())? => {
+                return self
+                    .go_home_or_commit(index, "makes a very large transfer under --survive");
             }
-        ) && self.task.current(index).is_regular_file(call.fd())?
-        {
-            // A recovery might return a short count.
-            return Ok(Some(Action::GoHome(
-                "makes a very large transfer under --survive",
-            )));
+            Portion::Only
+            | Portion::Piece {
+                done: 0,
+                more: false,
+                ..
+            } if self.mm.has_point() => self.recovery.as_output(current, call)?,
+            _ => None,
+        };
+        if let Some(output) = output {
+            let (start, is_optional) = (
+                Instant::now(),
+                self.recovery.may_omit_point(current, &output)?,
+            );
+            if (!is_optional || self.recovery.allows_optional_point())
+                && self.log_request(index, forward, is_optional)?
+            {
+                self.recovery.on_point_before(&output, start.elapsed());
+                return Ok(None);
+            }
+            let current = &mut self.task.current(index);
+            if !current.has_journal() || self.recovery.omit_point(current, &output, forward)? {
+                return Ok(None);
+            }
         }
-        let effect = Effect::Syscall(SavedRequest::of(forward));
-        self.take_point(index, Some(effect), (0, 0))?;
-        if self.task.has_journal() {
+        self.log_request(index, forward, false).map(|_| None)
+    }
+
+    fn log_request(
+        &mut self,
+        index: ThreadIndex,
+        forward: &mut Forward,
+        is_optional: bool,
+    ) -> io::Result<bool> {
+        let purpose = Purpose::effect(Effect::Syscall(SavedRequest::of(forward)));
+        let is_stored = self.take_point(
+            index,
+            Purpose {
+                is_optional,
+                ..purpose
+            },
+        )?;
+        if is_stored {
             forward.request.flags |= LOGGED;
         }
-        Ok(None)
+        Ok(is_stored)
     }
 
     /// Call at a fault in forwarded memory.
@@ -80,26 +162,56 @@ impl Guest {
         let current = &mut self.task.current(index);
         if current.has_journal() && !current.is_leaving() && shm::is_store(current)? {
             current.thread_mut().mark_stopped();
-            self.take_point(index, Some(Effect::Store), (0, 0))?;
+            self.take_point(index, Purpose::effect(Effect::Store))?;
         }
         Ok(())
     }
 
     pub(super) fn take_point_if_due(&mut self) -> io::Result<()> {
-        let is_due = self.recovery.is_due(&self.task, &self.cpu) && !self.task.is_stopped();
-        match self.task.idle_thread().filter(|_| is_due) {
-            Some(index) => self.take_point(index, None, (0, 0)),
-            None => Ok(()),
+        let is_active =
+            self.recovery.mode().is_some() && !self.task.is_stopped() && !self.task.is_leaving();
+        let Some(index) = self.task.idle_thread().filter(|_| is_active) else {
+            return Ok(());
+        };
+        if self.mm.discard_awaits_point(&self.task) {
+            self.save_home_copy(index)?;
+        } else if self.recovery.is_due(&self.task, &self.cpu) {
+            self.take_point(index, Purpose::OPTIONAL)?;
+        } else if self.task.has_journal() {
+            self.recovery.report_size(&mut self.task.current(index))?;
+        } else {
+            self.renew_protection(index)?;
         }
+        self.task.current(index).collect_signals()
     }
 
-    /// Does nothing without a journal. The thread's deputy must be idle.
+    /// Takes a point that does not need the copy of the memory at home.
+    pub(in crate::guest) fn save_home_copy(&mut self, index: ThreadIndex) -> io::Result<()> {
+        self.mm.forget_home_copy();
+        self.take_point(index, Purpose::default()).map(drop)
+    }
+
+    fn renew_protection(&mut self, index: ThreadIndex) -> io::Result<()> {
+        // Direct socket I/O has patched the program's code.
+        if !self.fastpath.is_mapped()
+            && self
+                .recovery
+                .renew(&mut self.task.current(index), &self.mm)?
+        {
+            self.mm.on_new_journal();
+            if self.take_point(index, Purpose::default())? {
+                rollback::shorten_timeouts(&mut self.task.current(index))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a point was stored. The thread's deputy must be idle.
     pub(in crate::guest) fn take_point(
         &mut self,
         index: ThreadIndex,
-        effect: Option<Effect>,
-        replaced: Range,
-    ) -> io::Result<()> {
+        purpose: Purpose,
+    ) -> io::Result<bool> {
         let is_unsettled = |thread: &Thread| thread.forwarded().is_some_and(recovery::needs_undo);
         while self.task.has_journal()
             && let Some(other) = self.task.find_thread(is_unsettled)
@@ -110,7 +222,7 @@ impl Guest {
             }
         }
         if !self.task.has_journal() {
-            return Ok(());
+            return Ok(false);
         }
         self.spawner.await_exits();
         let current = &mut self.task.current(index);
@@ -121,6 +233,6 @@ impl Guest {
             }
         }
         self.recovery
-            .take_point(current, (&mut self.mm, &self.cpu), effect, replaced)
+            .take_point(current, (&mut self.mm, &self.cpu), purpose)
     }
 }

@@ -82,9 +82,7 @@ impl Guest {
         if optional::is_denied(call.tid().0, call.nr, &call.args) {
             return deny(current, call);
         }
-        if current.has_journal() {
-            offer!(self.protect(index, call)?);
-        }
+        offer!(self.protect(index, call)?);
         let current = &mut self.task.current(index);
         if is_queue_call(call.nr, &call.args) {
             return self.route_queue(index, call);
@@ -139,6 +137,9 @@ impl Guest {
         let (maps, cpu) = (self.mm.files(), &mut self.cpu);
         if let Some(action) = self.fs.on_syscall(current, call, server, maps, cpu)? {
             if let Action::ReplyCheckingFds(fd) = action {
+                if fd >= 0 && matches!(call.nr, abi::SYS_OPEN | abi::SYS_OPENAT) {
+                    rollback::after_open(current, Fd(fd as i32))?;
+                }
                 self.ipc
                     .streams()
                     .after_open(current, call, Fd(fd as i32))?;
@@ -303,8 +304,8 @@ impl Guest {
         let current = &mut self.task.current(index);
         match plan {
             Plan::Forward(mut request) => {
-                if self.recovery.logs(current, call) {
-                    offer!(self.log_request(index, call, &mut request)?);
+                if current.has_journal() {
+                    offer!(self.protect_request(index, call, &mut request)?);
                     progress.migrating |= self.task.is_leaving();
                 }
                 let current = &mut self.task.current(index);

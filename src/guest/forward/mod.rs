@@ -107,7 +107,7 @@ fn send(
     // The stub discards its rollback state on a request marked as the program's.
     let program = if current.can_roll_back() { 0 } else { PROGRAM };
     let flags = &mut sent.forward.request.flags;
-    *flags &= !(u64::from(u16::MAX) << HEARD_SHIFT);
+    *flags &= !(PROGRAM | u64::from(u16::MAX) << HEARD_SHIFT);
     *flags |= program | abortable | current.deputy().heard();
     current.thread_mut().staging().is_pinned |= sent.forward.is_lent();
     current.load().count_bytes(sent.forward.input.len());

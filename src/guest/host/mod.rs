@@ -23,7 +23,9 @@ pub use filter::is_local;
 pub use inbox::Inbox;
 pub use router::{Activity, Host, cpu_mismatch};
 pub use traced::PARK;
-pub(in crate::guest) use traced::require as require_ptrace_stops;
+pub(in crate::guest) use traced::{
+    is_required as requires_ptrace_stops, require as require_ptrace_stops,
+};
 
 /// An intercepted syscall, whose thread is blocked until the host responds.
 #[derive(Clone, Copy, Debug)]

@@ -32,8 +32,12 @@ pub fn require() {
     IS_REQUIRED.store(true, Ordering::Relaxed);
 }
 
+pub fn is_required() -> bool {
+    IS_REQUIRED.load(Ordering::Relaxed)
+}
+
 pub fn is_enabled() -> bool {
-    !seccomp::can_wait_killable() || IS_REQUIRED.load(Ordering::Relaxed)
+    !seccomp::can_wait_killable() || is_required()
 }
 
 /// Whether the caller is in a seccomp stop.

@@ -12,7 +12,7 @@ use crate::guest::lifecycle::libraries::Libraries;
 use crate::guest::lifecycle::start::{StartAt, StartFrom, start_threads};
 use crate::guest::mm::{Memory, Paging};
 use crate::guest::task::{Task, Thread};
-use crate::guest::{Guest, rollback};
+use crate::guest::{Guest, recovery, rollback};
 use crate::image::restore::backing::AtHand;
 use crate::image::restore::seed;
 use crate::image::restore::{Built, GuestBuilder};
@@ -69,9 +69,7 @@ fn receive_image(
                     is_last,
                 )?;
                 if is_last {
-                    if image.journey.way_back.is_some() {
-                        crate::guest::host::require_ptrace_stops();
-                    }
+                    recovery::prepare_host(offer, &image);
                     let built = builder.finish(|clock| filter::program(&image, clock))?;
                     return Ok((*image, built, mail));
                 }
@@ -246,7 +244,7 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
     guest
         .mm
         .start_paging(task, conn, sender)
-        .and_then(|()| guest.recovery.on_arrival(&mut task.first(), &guest.mm))
+        .and_then(|()| guest.recovery.on_arrival(&mut task.first(), &mut guest.mm))
         .and_then(|()| start_threads(task, StartAt::Snapshot))
         .inspect_err(|_| guest.cpu.report_end(task))?;
     Ok(guest)
@@ -313,19 +311,20 @@ fn create_task(
 /// died.
 fn take_ownership(task: &mut Task, is_onward: bool) -> io::Result<()> {
     fault::point("target.start")?;
-    if !task.can_roll_back() {
-        rollback::extend_timeouts(&mut task.first())?;
-    }
-    if !task.is_single_threaded() {
+    if task.can_roll_back() {
+        // The stubs remember their spare fds, and close them if this host dies first.
         task.first().deputy().settle_all()?;
-        if !task.can_roll_back() {
+        rollback::on_arrival(task)?;
+    } else {
+        rollback::extend_timeouts(&mut task.first())?;
+        if !task.is_single_threaded() {
+            task.first().deputy().settle_all()?;
             // Some threads must never roll back without the others.
             task.first().deputy().commit()?;
         }
-    }
-    rollback::on_arrival(task)?;
-    for thread in task.threads_mut() {
-        thread.deputy_mut().disable_fallback()?;
+        for thread in task.threads_mut() {
+            thread.deputy_mut().disable_fallback()?;
+        }
     }
     if is_onward {
         rollback::on_onward_migration(&mut task.first())?;

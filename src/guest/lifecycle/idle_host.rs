@@ -16,6 +16,7 @@ use crate::guest::lifecycle::start::{
     Connections, StartAt, StartFrom, discard, prepare_to_park, start_threads, wait_until_parked,
 };
 use crate::guest::mm::Memory;
+use crate::guest::rollback;
 use crate::guest::task::{Current, Thread, padded};
 use crate::guest::{Guest, signal};
 use crate::image::format::attributes::words::{self, Of};
@@ -113,6 +114,10 @@ impl Guest {
         let (call, cache) = (wait_until_parked(&blank)?, self.mm.cache());
         let (task, files) = load_program(&mut blank.first(), &call, cache, &next.program)?;
         let mut guest = Guest::assemble(task, ipc, StartFrom::IdleHost(self, files));
+        if guest.recovery.mode().is_some() {
+            // The previous user of the channel may have been protected.
+            rollback::extend_timeouts(&mut guest.task.first())?;
+        }
         start_threads(&mut guest.task, StartAt::Entry)?;
         guest.task.control().register();
         Ok(guest)

@@ -10,6 +10,7 @@ use crate::guest::control::MigrationRequest;
 use crate::guest::host::{ignore_esrch, lock};
 use crate::guest::lifecycle::pre_copy::{Outbound, should_pre_copy, start_pre_copy};
 use crate::guest::mm::program_vmas;
+use crate::guest::recovery::Purpose;
 use crate::guest::task::{Ending, Task, Thread, ThreadIndex, ignore_disconnect};
 use crate::image::format::ranges::Range;
 use crate::image::{Meta, Moment};
@@ -63,7 +64,7 @@ impl Guest {
             self.mm.wait_for_post_copy();
             if self.task.is_return_home(request.to) {
                 // The return overwrites pages at home on which an older point depends.
-                self.take_point(ThreadIndex::FIRST, None, (0, 0))?;
+                self.take_point(ThreadIndex::FIRST, Purpose::default())?;
             }
             match self.send_with_retries(&request)? {
                 Ok(figures) => {
@@ -105,9 +106,10 @@ impl Guest {
                 };
             }
             // Several returning guests could otherwise fill home's memory with partial images.
-            if !current.has_journal() {
-                ignore_disconnect(self.mm.discard_home_copy_now(current))?;
+            if self.mm.needs_home_copy(current) {
+                self.save_home_copy(ThreadIndex::FIRST)?;
             }
+            ignore_disconnect(self.mm.discard_home_copy_now(&mut self.task.first()))?;
             // Give up on a guest that can never be captured.
             self.capture().map_err(io::Error::other)?;
             self.task.shared_control().wait(&[], Some(backoff))?;
@@ -125,9 +127,7 @@ impl Guest {
             current.deputy().set_actions(&actions)?;
             self.fs.procfs().translate_offsets(current, false)?;
             current.image_mut().journey.home_marks = None;
-            if !current.has_journal() {
-                self.mm.discard_home_copy();
-            }
+            self.mm.discard_home_copy();
         }
         self.ipc.mailboxes().resume(current)?;
         for index in self.task.thread_indices() {

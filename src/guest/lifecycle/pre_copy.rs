@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use crate::guest::control::{MigrationRequest, STOPPED};
 use crate::guest::host::lock;
 use crate::guest::mm::{FileMaps, Memory, program_vmas};
-use crate::guest::rollback;
 use crate::guest::task::{PreCopy, Task, Thread, ThreadIndex};
+use crate::guest::{recovery, rollback};
 use crate::image::format::areas;
 use crate::image::{self, Area, HomeId, Meta, Moment};
 use crate::migrate::inherited::{self, Offered};
@@ -117,7 +117,7 @@ fn opening(task: &Task, to_home: bool) -> io::Result<Opening> {
         nmigs: task.image().journey.nmigs,
     };
     Ok(match to_home {
-        false => Opening::Migrate(offer),
+        false => Opening::Migrate(recovery::mark_offer(offer)),
         true if task.migration().is_evicted() => Opening::Evacuated { tree, pid, offer },
         true => Opening::Return { tree, pid, offer },
     })

@@ -116,7 +116,6 @@ impl Spawner {
             let (ticket, keys) = Ticket::issue(&token, encrypted);
             Ok((token, Ticket::parse(&ticket)?, keys))
         };
-        current.deputy().is_protected = current.has_journal();
         let (mut token, mut ticket, mut keys) = announce()?;
         let mut fd = current
             .deputy()

@@ -63,7 +63,12 @@ impl Guest {
     pub(super) fn assemble(mut task: Task, mut ipc: Ipc, origin: StartFrom) -> Guest {
         let fastpath = FastPath::default();
         let shm = SharedMemory::default();
-        let recovery = Default::default();
+        let recovery = match &origin {
+            StartFrom::Migration { .. } => Default::default(),
+            StartFrom::Fork(parent, _) => parent.recovery.on_fork(),
+            StartFrom::Exec(old, _) => old.recovery.on_exec(),
+            StartFrom::IdleHost(previous, _) => previous.recovery.on_reuse(),
+        };
         match origin {
             StartFrom::Migration {
                 mm,

@@ -52,6 +52,10 @@ impl Memory {
         self.home_copy.schedule();
     }
 
+    pub(crate) fn discard_awaits_point(&self, task: &Task) -> bool {
+        self.home_copy.at.is_some() && self.needs_home_copy(task)
+    }
+
     /// Discards all of it while the guest is stopped.
     pub fn discard_home_copy_now(&mut self, current: &mut Current) -> io::Result<()> {
         if !current.uses_home_memory() {
@@ -65,7 +69,10 @@ impl Memory {
 
     pub(super) fn discard_if_due(&mut self, task: &mut Task) -> io::Result<()> {
         if self.home_copy.at.is_some_and(|at| at <= Instant::now()) {
-            match self.maintenance_thread(task) {
+            match self
+                .maintenance_thread(task)
+                .filter(|_| !self.needs_home_copy(task))
+            {
                 Some(index) => self.discard_piece(&mut task.current(index))?,
                 None => self.home_copy.at = Some(Instant::now() + RETRY_INTERVAL),
             }

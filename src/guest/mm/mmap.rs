@@ -272,12 +272,12 @@ impl Memory {
             if !current.stop_in(call)? {
                 return Ok(Action::Pending);
             }
-            address = match current.inject(abi::SYS_MMAP, call.args) {
+            address = match self.inject_mmap(current, call.args) {
                 Ok(address) => address,
                 Err(error) => return Ok(Action::Resume(failure(&error))),
             };
         }
-        self.new_mappings.add(current, address, len)?;
+        self.before_home_mmap(current, address, len, flags)?;
         let args = [address, len, prot, flags | abi::MAP_FIXED, fd, offset];
         let result = match current.defer_mapping(args)? {
             true => 0,
@@ -337,12 +337,12 @@ impl Memory {
         copy: &mut LocalCopy,
     ) -> io::Result<i64> {
         let [hint, len, prot, flags, fd, offset] = call.args;
-        let start = match reserve(current, hint, len, flags) {
+        let start = match reserve(self, current, hint, len, flags) {
             Ok(start) => start,
             Err(error) => return Ok(failure(&error)),
         };
         self.unstash(current)?;
-        self.new_mappings.add(current, start, len)?;
+        self.before_home_mmap(current, start, len, flags)?;
         let home_flags = flags & !abi::MAP_FIXED_NOREPLACE | abi::MAP_FIXED;
         let args = [start, len, prot | abi::PROT_READ, home_flags, fd, offset];
         let result = match copy.is_complete && current.defer_mapping(args)? {
@@ -419,11 +419,11 @@ impl Memory {
 }
 
 /// Has the guest's kernel choose and reserve the address, unless it is fixed.
-fn reserve(current: &Current, hint: u64, len: u64, flags: u64) -> io::Result<u64> {
+fn reserve(mm: &Memory, current: &Current, hint: u64, len: u64, flags: u64) -> io::Result<u64> {
     if flags & abi::MAP_FIXED != 0 {
         return Ok(hint);
     }
     let placement = flags & PLACEMENT;
     let flags = placement | abi::MAP_PRIVATE | abi::MAP_ANONYMOUS | abi::MAP_NORESERVE;
-    current.inject(abi::SYS_MMAP, [hint, len, abi::PROT_NONE, flags, u64::MAX])
+    mm.inject_mmap(current, [hint, len, abi::PROT_NONE, flags, u64::MAX, 0])
 }

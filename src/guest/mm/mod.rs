@@ -7,6 +7,7 @@
 //! pages. Exec keeps only the mapped-file cache. On migration the VMAs are captured under their
 //! names at home.
 
+mod changes;
 mod downloads;
 mod file_cache;
 mod file_maps;
@@ -23,7 +24,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use crate::guest::host::lock;
+use crate::guest::mm::changes::LastPoint;
 use crate::guest::mm::downloads::Downloads;
 use crate::guest::mm::flags::VmaFlags;
 use crate::guest::mm::home_copy::HomeCopy;
@@ -37,7 +38,6 @@ use crate::image::capture::{copies, forwarded};
 use crate::image::format::areas;
 use crate::image::format::gadget::ours;
 use crate::image::format::ranges::Range;
-use crate::image::transfer::copier::changes::Changes;
 use crate::image::transfer::copier::watched;
 use crate::image::transfer::demand_paging::Missing;
 use crate::image::transfer::pull::Puller;
@@ -46,6 +46,7 @@ use crate::migrate::outgoing::Outgoing;
 use crate::sys::ids::Pid;
 use crate::sys::writes::WriteWatch;
 
+pub use changes::read_pages;
 pub use file_cache::MappedFileCache;
 pub use file_maps::FileMaps;
 pub use mmap::{CachedStat, mapped_fd};
@@ -81,6 +82,7 @@ pub struct Memory {
     /// Locked by the pre-copy thread while that runs.
     sender: Arc<Mutex<Outgoing>>,
     home_copy: HomeCopy,
+    last_point: LastPoint,
     stash: Stash,
 }
 
@@ -111,6 +113,7 @@ impl Memory {
             post_copy: None,
             sender: Arc::new(Mutex::new(sender)),
             home_copy: HomeCopy::default(),
+            last_point: LastPoint::default(),
             stash: Stash::scheduled(),
         }
     }
@@ -182,18 +185,6 @@ impl Memory {
         })
     }
 
-    /// For a recovery point. No thread may be running.
-    pub(crate) fn take_changes(
-        &self,
-        task: &Task,
-        program: &Program,
-        replaced: Range,
-    ) -> io::Result<Changes> {
-        lock(&self.sender)
-            .copier()
-            .take_changes(task.live_tid().0, program, replaced)
-    }
-
     pub fn deadline(&self) -> Option<Instant> {
         self.home_copy
             .deadline()
@@ -223,9 +214,11 @@ impl Memory {
     }
 
     /// Without the copy at home, rollback is impossible and a return must send every page.
-    fn on_home_copy_lost(&self, current: &mut Current) -> io::Result<()> {
-        rollback::commit(current, Some("the home node was low on memory"))?;
-        lock(&self.sender).forget_home();
+    fn on_home_copy_lost(&mut self, current: &mut Current) -> io::Result<()> {
+        if !current.has_journal() || self.needs_home_copy(current) {
+            rollback::commit(current, Some("the home node was low on memory"))?;
+        }
+        self.forget_home_copy();
         Ok(())
     }
 }

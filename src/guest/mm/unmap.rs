@@ -75,7 +75,7 @@ pub fn free_range(current: &Current, len: u64) -> io::Result<Option<std::ops::Ra
     }))
 }
 
-fn overlaps(ranges: &[Range], (start, end): Range) -> bool {
+pub(super) fn overlaps(ranges: &[Range], (start, end): Range) -> bool {
     let next = ranges.get(ranges.partition_point(|it| it.1 <= start));
     next.is_some_and(|it| it.0 < end)
 }
@@ -141,7 +141,7 @@ impl Memory {
         }
     }
 
-    pub fn release_unwatched(&mut self, current: &mut Current) -> io::Result<()> {
+    pub(crate) fn release_unwatched(&mut self, current: &mut Current) -> io::Result<()> {
         for (start, end) in self.at_home.unwatched.clone() {
             if !is_returning(current) && matches!(current.maps_file(start, end - start), Ok(false))
             {

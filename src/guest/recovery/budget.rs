@@ -2,50 +2,160 @@
 
 use std::time::{Duration, Instant};
 
-/// Each second between points pays for half a second of them. The rest is debt.
-const PAYBACK_DIVISOR: u32 = 2;
-const MAX_DEBT: Duration = Duration::from_secs(10);
-/// Beyond this debt, or this cost of the last point, terminal output gets no points.
-const TIGHT: Duration = Duration::from_millis(250);
-/// A process without effects gets a point after this much CPU time, or this multiple of the last
-/// point's cost.
-const MIN_INTERVAL: Duration = Duration::from_secs(10);
-const INTERVAL_FACTOR: u32 = 50;
+use crate::image::store::journal::Mode;
 
-#[derive(Default)]
+/// Seconds. A long quiet phase must not pay for a long wasteful one.
+const MAX_CREDIT: f64 = 120.0;
+/// Requested protection may save all memory this often in a row, however long that takes.
+const DEBT_FACTOR: f64 = 4.0;
+/// Points that can be omitted take one part in this many of the time.
+const OPTIONAL_DIVISOR: u32 = 50;
+const OPTIONAL_BURST: Duration = Duration::from_secs(1);
+/// A point may have been slow only because the process was stopped.
+const MAX_INTERVAL: Duration = Duration::from_secs(3600);
+/// The CPU time after which a process without effects gets a point.
+const MIN_INTERVAL: Duration = Duration::from_secs(10);
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+/// A shorter backoff only counts the renewals.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(4);
+const MAX_BACKOFF: Duration = Duration::from_secs(600);
+
+/// The expected time for a point of this size, on a link that other processes use too.
+pub fn estimate(bytes: u64) -> Duration {
+    const BYTES_PER_MS: u64 = 25_000;
+    Duration::from_millis(10 + bytes / BYTES_PER_MS)
+}
+
+#[derive(Clone)]
 pub struct Budget {
-    paid_at: Option<Instant>,
-    last_cost: Duration,
+    mode: Mode,
+    /// The seconds that were left for points at `since`.
+    credit: f64,
+    since: Instant,
+    longest: Duration,
+    /// When the next optional point is affordable.
+    optional_at: Instant,
     last_cpu: Duration,
+    renew_at: Instant,
+    backoff: Duration,
 }
 
 impl Budget {
-    pub fn record(&mut self, start: Instant, end: Instant, cpu: Duration) {
-        (self.last_cost, self.last_cpu) = (end - start, cpu);
-        // One slow point proves little: the process may have been stopped, or have just filled its
-        // memory.
-        let debt = self.debt(start) + self.last_cost.min(MAX_DEBT / 2);
-        self.paid_at = Some(end + debt * PAYBACK_DIVISOR);
+    pub fn new(mode: Mode, now: Instant) -> Budget {
+        Budget {
+            mode,
+            credit: initial_credit(mode),
+            since: now,
+            longest: Duration::ZERO,
+            optional_at: if mode == Mode::Implied {
+                now + MIN_INTERVAL
+            } else {
+                now
+            },
+            last_cpu: Duration::ZERO,
+            renew_at: now,
+            backoff: MIN_BACKOFF,
+        }
     }
 
-    fn debt(&self, now: Instant) -> Duration {
-        self.paid_at.unwrap_or(now).saturating_duration_since(now) / PAYBACK_DIVISOR
+    /// Most children exit before they could pay for a point.
+    pub fn on_fork(&self, now: Instant) -> Budget {
+        Budget {
+            credit: 0.0,
+            ..Budget::new(self.mode, now)
+        }
     }
 
-    pub fn is_unused(&self) -> bool {
-        self.paid_at.is_none()
+    pub fn mode(&self) -> Mode {
+        self.mode
     }
 
-    pub fn is_tight(&self, now: Instant) -> bool {
-        self.debt(now).max(self.last_cost) > TIGHT
+    fn credit(&self, now: Instant) -> f64 {
+        let earned = (now - self.since).as_secs_f64() * credit_per_second(self.mode);
+        (self.credit + earned).min(MAX_CREDIT)
     }
 
-    pub fn is_exhausted(&self, now: Instant) -> bool {
-        self.debt(now) > MAX_DEBT
+    /// How long a point may take that starts now.
+    pub fn time_limit(&self, now: Instant) -> Duration {
+        let credit = self.credit(now);
+        match self.mode {
+            Mode::Requested if credit + DEBT_FACTOR * self.longest.as_secs_f64() > 0.0 => {
+                Duration::MAX
+            }
+            _ => Duration::from_secs_f64(credit.max(0.0)),
+        }
     }
 
-    pub fn is_due(&self, cpu: Duration) -> bool {
-        cpu > self.last_cpu + MIN_INTERVAL.max(self.last_cost * INTERVAL_FACTOR)
+    pub fn charge(&mut self, start: Instant, end: Instant) {
+        let cost = end - start;
+        (self.credit, self.since) = (self.credit(start) - cost.as_secs_f64(), end);
+        self.longest = self.longest.max(cost);
+        let pause = (cost * OPTIONAL_DIVISOR).min(MAX_INTERVAL);
+        let latest = self.optional_at.max(end + pause.max(MIN_INTERVAL));
+        self.optional_at = latest.min(self.optional_at.max(start) + pause);
+    }
+
+    pub fn on_point(&mut self, cpu: Duration) {
+        self.last_cpu = cpu;
+    }
+
+    /// A point was too expensive, or could not be stored.
+    pub fn on_failure(&mut self, now: Instant) {
+        self.optional_at = self.optional_at.max(now + MIN_INTERVAL);
+        self.backoff = self.backoff.max(BACKOFF_AFTER_FAILURE);
+        self.renew_at = self.renew_at.max(now + BACKOFF_AFTER_FAILURE);
+    }
+
+    pub fn allows_optional(&self, now: Instant) -> bool {
+        self.optional_at <= now + OPTIONAL_BURST
+    }
+
+    pub fn is_due(&self, now: Instant, cpu: Duration) -> bool {
+        cpu > self.last_cpu + MIN_INTERVAL && self.allows_optional(now)
+    }
+
+    pub fn is_renewal_due(&self, now: Instant) -> bool {
+        self.renew_at <= now
+    }
+
+    /// Whether to protect a process of this size again now. Schedules the next attempt.
+    pub fn begin_renewal(&mut self, now: Instant, bytes: u64) -> bool {
+        let (needed, credit) = (estimate(bytes).as_secs_f64(), self.credit(now));
+        let missing = needed.min(MAX_CREDIT) - credit;
+        if missing > 0.0 {
+            // The process may shrink.
+            let wait = Duration::from_secs_f64(missing / credit_per_second(self.mode));
+            self.renew_at = now + wait.min(BACKOFF_AFTER_FAILURE);
+            return false;
+        }
+        (self.credit, self.since) = (credit.min(needed + initial_credit(self.mode)), now);
+        self.backoff = match now > self.renew_at + 2 * self.backoff {
+            true => MIN_BACKOFF,
+            false => MAX_BACKOFF.min(2 * self.backoff),
+        };
+        // A parent that waits for its child has no later chance.
+        self.renew_at = if self.backoff < FIRST_PAUSE {
+            now
+        } else {
+            now + self.backoff
+        };
+        true
+    }
+}
+
+fn initial_credit(mode: Mode) -> f64 {
+    match mode {
+        Mode::Requested => 10.0,
+        Mode::Implied => 0.3,
+    }
+}
+
+/// For each second between points.
+fn credit_per_second(mode: Mode) -> f64 {
+    match mode {
+        Mode::Requested => 0.5,
+        Mode::Implied => 0.1,
     }
 }
 
@@ -53,20 +163,57 @@ impl Budget {
 mod tests {
     use super::*;
 
-    fn affordable_points(cost_ms: u64, pause_ms: u64) -> Option<usize> {
-        let (mut budget, mut now) = (Budget::default(), Instant::now());
+    fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    fn affordable_points(mode: Mode, cost_ms: u64, pause_ms: u64) -> Option<usize> {
+        let mut now = Instant::now();
+        let mut budget = Budget::new(mode, now);
         (0..10_000).find(|_| {
-            let end = now + Duration::from_millis(cost_ms);
-            budget.record(now, end, Duration::ZERO);
-            now = end + Duration::from_millis(pause_ms);
-            budget.is_exhausted(now)
+            let is_refused = budget.time_limit(now) < ms(cost_ms);
+            budget.charge(now, now + ms(cost_ms));
+            now += ms(cost_ms + pause_ms);
+            is_refused
         })
     }
 
     #[test]
-    fn points_may_take_a_third_of_the_time() {
-        assert_eq!(affordable_points(100, 200), None);
-        assert_eq!(affordable_points(100, 100), Some(200));
-        assert_eq!(affordable_points(60_000, 0), Some(2));
+    fn requested_points_may_take_a_third_of_the_time() {
+        assert_eq!(affordable_points(Mode::Requested, 125, 250), None);
+        assert_eq!(affordable_points(Mode::Requested, 125, 125), Some(168));
+        assert_eq!(affordable_points(Mode::Requested, 60_000, 20_000), Some(5));
+    }
+
+    #[test]
+    fn implied_points_may_add_a_tenth() {
+        assert_eq!(affordable_points(Mode::Implied, 99, 1000), None);
+        assert_eq!(affordable_points(Mode::Implied, 125, 0), Some(2));
+        assert_eq!(affordable_points(Mode::Implied, 1000, 60_000), Some(0));
+    }
+
+    #[test]
+    fn a_slow_point_delays_the_next_optional_one() {
+        let start = Instant::now();
+        let mut budget = Budget::new(Mode::Requested, start);
+        budget.charge(start, start + ms(2000));
+        assert!(!budget.is_due(start + ms(90_000), ms(90_000)));
+        assert!(budget.is_due(start + ms(100_000), ms(90_000)));
+        assert!(!budget.is_due(start + ms(100_000), ms(1000)));
+    }
+
+    #[test]
+    fn futile_renewals_become_rare() {
+        let start = Instant::now();
+        let mut budget = Budget::new(Mode::Implied, start);
+        let renewals = Vec::from_iter((0..300).filter(|second| {
+            let now = start + ms(1000 * second);
+            let renews = budget.is_renewal_due(now) && budget.begin_renewal(now, 25_000_000);
+            if renews {
+                budget.on_failure(now);
+            }
+            renews
+        }));
+        assert_eq!(renewals, [8, 12, 20, 36, 68, 132, 260]);
     }
 }

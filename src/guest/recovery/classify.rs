@@ -9,7 +9,9 @@ use crate::guest::shm::Use;
 use crate::guest::task::{Current, Forwarded, Thread};
 use crate::image::capture::forwarded::has_robust_mutex;
 use crate::image::format::ranges::Range;
-use crate::sys::stub::stage::journal::LOGGED;
+use crate::image::store::journal::Mode;
+use crate::migrate::deputy::sockets;
+use crate::sys::stub::stage::journal::{COUNTED, LOGGED};
 use crate::sys::{abi, limits, process};
 use crate::syscall::queue::is_queue_call;
 use crate::syscall::traces::{self, Trace};
@@ -20,6 +22,8 @@ const FIRST_REALTIME: i32 = 32;
 pub enum Need {
     /// It has no effect at home, or one that the undo list reverses.
     Nothing,
+    /// It opens a file for reading. `Recovery::classify_open` decides if the file cache does not.
+    Open,
     /// A point, since it changes the deputy's threads or mappings. It may replace this range.
     Point(Range),
     /// A point before each of its requests, whose replies are logged.
@@ -28,13 +32,15 @@ pub enum Need {
     Home(&'static str),
     /// The end of protection.
     Commit(&'static str),
+    /// The same as the process exits, so that its host can be reused.
+    Exit,
 }
 
 pub fn classify(
     current: &mut Current,
     call: &Syscall,
     usage: Use,
-    mm: &Memory,
+    (mm, mode): (&Memory, Mode),
 ) -> io::Result<Need> {
     const UNSUPPORTED: Need = Need::Home("makes a syscall that --survive cannot repeat");
     let is_blocked =
@@ -43,7 +49,7 @@ pub fn classify(
         // It would be returned to the deputy, and be queued again by a recovery.
         return Ok(Need::Home("blocks a real-time signal under --survive"));
     }
-    let [first, second, third, flags, ..] = call.args;
+    let [first, second, third, ..] = call.args;
     let name = table::find(call.nr).map_or("", |row| row.name);
     Ok(match (name, usage) {
         _ if is_queue_call(call.nr, &call.args) && third == 0 => Need::Nothing,
@@ -55,8 +61,14 @@ pub fn classify(
         ("msync", Use::Mapping) | (_, Use::Unsupported(_)) => Need::Nothing,
         (_, Use::Buffer | Use::Mapping) => UNSUPPORTED,
         _ if mm.allows(call) => Need::Nothing,
-        ("mmap", _) if flags & abi::MAP_FIXED == 0 => Need::Point((0, 0)),
-        ("mmap" | "munmap", _) => Need::Point(pages(first, second)),
+        ("mmap" | "munmap", _) => before_mapping(call, mm),
+        // A recovery would complete a short datagram with the next one.
+        ("recvfrom" | "recvmsg", _)
+            if syscall::whole_transfer(call.nr, &call.args, &current.memory()).is_some()
+                && !sockets::is_stream(current.deputy(), first)? =>
+        {
+            UNSUPPORTED
+        }
         ("clone" | "clone3" | "fork" | "vfork", _) => {
             match fork::parse(call.nr, &call.args, &current.memory()) {
                 Ok(fork) if fork.flags & fork::CLONE_THREAD != 0 => Need::Point((0, 0)),
@@ -72,17 +84,41 @@ pub fn classify(
         // The limit would apply to the journal.
         ("setrlimit", _) if first as u32 == limits::RLIMIT_FSIZE => UNSUPPORTED,
         ("prlimit64", _) if second as u32 == limits::RLIMIT_FSIZE && third != 0 => UNSUPPORTED,
+        ("execve" | "execveat", _) if mode == Mode::Implied => Need::Commit("it has called exec"),
+        ("exit_group", _)
+            if mode == Mode::Implied
+                && !current.thread().has_pending()
+                && current.deputy().signals.is_empty() =>
+        {
+            Need::Exit
+        }
         // If these succeed, nothing is left to recover.
         ("execve" | "execveat" | "exit_group", _) => Need::Nothing,
         _ if opens_mailbox(current, call) => Need::Commit("it uses a mailbox"),
         _ => match traces::trace(call.nr, &call.args) {
             Trace::Nothing => Need::Nothing,
+            Trace::Descriptor(_) => Need::Open,
             _ if !races_with_log(current, call) && rollback::prepare_undo(current, call)? => {
                 Need::Nothing
             }
             _ => Need::Log,
         },
     })
+}
+
+/// A recovery removes new file mappings, but cannot restore what they have replaced.
+fn before_mapping(call: &Syscall, mm: &Memory) -> Need {
+    let [start, len, _, flags, ..] = call.args;
+    let is_unmap = call.nr == abi::SYS_MUNMAP;
+    let replaced = match is_unmap || flags & (abi::MAP_FIXED | abi::MAP_FIXED_NOREPLACE) != 0 {
+        true => pages(start, len),
+        false => (0, 0),
+    };
+    // Forwarded mappings take no care to avoid what the last point needs.
+    match !is_unmap && flags & abi::MAP_SHARED != 0 || mm.is_needed_at_home(replaced) {
+        true => Need::Point(replaced),
+        false => Need::Nothing,
+    }
 }
 
 /// Whether clearing its tid is all that a recovery must do for a thread that has exited.
@@ -101,26 +137,35 @@ fn opens_mailbox(current: &Current, call: &Syscall) -> bool {
 }
 
 pub fn is_logged(sent: &Forwarded) -> bool {
-    sent.forward.request.flags & LOGGED != 0
+    sent.forward.request.flags & (LOGGED | COUNTED) == LOGGED
 }
 
-/// Whether a request in flight depends on the undo list, which the next point clears.
+/// Whether a request in flight depends on the undo list, which the next point clears. Output to a
+/// terminal does not, and may block.
 pub fn needs_undo(sent: &Forwarded) -> bool {
     let trace = traces::trace(sent.call.nr, &sent.call.args);
     !is_logged(sent)
-        && matches!(
-            trace,
-            Trace::Position(_) | Trace::Descriptor(_) | Trace::Closed(_)
-        )
+        && (matches!(trace, Trace::Position(_) | Trace::Closed(_))
+            || matches!(sent.call.nr, abi::SYS_OPEN | abi::SYS_OPENAT)
+            || sent.forward.request.flags & COUNTED != 0)
 }
 
-/// Whether undoing `call` could also undo a request in flight, by closing its fd or moving its offset.
-fn races_with_log(current: &Current, call: &Syscall) -> bool {
+fn logged_calls<'a>(current: &'a Current) -> impl Iterator<Item = &'a Syscall> {
     let in_flight = current.threads().iter().filter_map(Thread::forwarded);
     in_flight
         .filter(|sent| is_logged(sent))
-        .any(|sent| match sent.call.nr {
-            abi::SYS_READ | abi::SYS_RECVFROM | abi::SYS_WRITEV => sent.call.fd() == call.fd(),
-            nr => !syscall::waits_for_child(nr),
-        })
+        .map(|sent| &sent.call)
+}
+
+/// Whether a logged request in flight may create an fd, which the undo list must not close.
+pub fn may_allocate_fd(current: &Current) -> bool {
+    logged_calls(current).any(|it| {
+        !matches!(it.nr, abi::SYS_READ | abi::SYS_RECVFROM | abi::SYS_WRITEV)
+            && !syscall::waits_for_child(it.nr)
+    })
+}
+
+/// Whether undoing `call` could also undo a request in flight, by closing its fd or moving its offset.
+pub fn races_with_log(current: &Current, call: &Syscall) -> bool {
+    may_allocate_fd(current) || logged_calls(current).any(|it| it.fd() == call.fd())
 }

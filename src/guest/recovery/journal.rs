@@ -1,93 +1,136 @@
 //! Appends recovery points to the journal at home.
 
 use std::io;
+use std::time::Instant;
 
+use super::budget::estimate;
+use crate::guest::mm::read_pages;
 use crate::guest::task::Current;
 use crate::image::format::ranges::{Range, minus, total};
-use crate::image::store::journal::{Point, Writer};
+use crate::image::store::journal::{Point, SPACE, Writer};
 use crate::migrate::tracee;
 use crate::sys::ids::Fd;
-use crate::sys::mem::ProcMem;
 use crate::sys::stub::stage::journal::FIRST_RECORD;
 use crate::wire::channel::{INLINE_IN, PARKING};
 
 const MAX_REQUEST: usize = (PARKING - INLINE_IN) as usize;
-const READ_SIZE: usize = 64 << 10;
 /// The log starts anew when it exceeds this size plus this multiple of the memory that it holds.
 const MIN_LIMIT: u64 = 32 << 20;
 const LIMIT_FACTOR: u64 = 2;
+/// The free space at home is checked each time that this much has been written.
+const SPACE_INTERVAL: u64 = 2 << 20;
 const PUNCH_HOLE: u64 = (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE) as u64;
 
 #[derive(Debug, thiserror::Error)]
-pub enum LogError {
+pub enum PointError {
     #[error("its recovery point cannot be stored at home: {0}")]
     Storage(io::Error),
-    /// The guest or its channel has failed.
-    #[error(transparent)]
-    Lost(#[from] io::Error),
+    #[error("its recovery points take too much time")]
+    TooExpensive,
+    #[error("{0}")]
+    Unsupported(&'static str),
+    /// The journal cannot be continued after this.
+    #[error("its recovery point has failed: {0}")]
+    Failed(#[from] io::Error),
 }
 
 pub struct Log {
     fd: Fd,
     writer: Writer,
-    /// File offsets.
-    start: u64,
-    end: u64,
-    /// The pages that the last point has in the log.
+    /// The file offsets of the writer's records, and of those that the last point needs.
+    written: Range,
+    committed: Range,
+    check_space_at: u64,
+    /// The pages whose contents the writer knows, unless they have been dirtied since.
     saved: Vec<Range>,
 }
 
 impl Log {
-    /// The records before `start` stay valid until the first point is complete.
-    pub fn new(fd: Fd, start: u64) -> io::Result<Log> {
+    /// The records before `end` stay valid until the first point is complete.
+    pub fn new(fd: Fd, end: u64) -> io::Result<Log> {
         Ok(Log {
             fd,
             writer: Writer::new()?,
-            start,
-            end: start,
+            written: (end, end),
+            committed: (FIRST_RECORD, end),
+            check_space_at: end,
             saved: Vec::new(),
         })
     }
 
-    /// `dirty` covers the pages that may have changed since the last point. Returns the bytes sent.
+    /// `dirty` covers the pages that may have changed since the last call. Returns the bytes sent.
+    /// After a failure, the previous point is still valid.
     pub fn write(
         &mut self,
         current: &mut Current,
         point: Point,
         dirty: &[Range],
-    ) -> Result<u64, LogError> {
-        if self.end - self.start > MIN_LIMIT + LIMIT_FACTOR * total(&point.saved) {
-            *self = Log::new(self.fd, self.end)?;
+        deadline: Option<Instant>,
+    ) -> Result<u64, PointError> {
+        let fits = |bytes| deadline.is_none_or(|it| Instant::now() + estimate(bytes) < it);
+        let (size, new) = (
+            total(&point.saved),
+            total(&minus(&point.saved, &self.saved)),
+        );
+        self.saved = minus(&self.saved, dirty);
+        if !fits(new) {
+            return Err(PointError::TooExpensive);
         }
-        let (tid, before) = (current.tid().0, self.end);
-        let (memory, mut buffer) = (ProcMem::open(tid)?, vec![0; READ_SIZE]);
-        for (start, end) in minus(&point.saved, &minus(&self.saved, dirty)) {
-            for address in (start..end).step_by(READ_SIZE) {
-                let pages = &mut buffer[..READ_SIZE.min((end - address) as usize)];
-                memory.read_exact(address, pages)?;
+        if total(&[self.written]) > MIN_LIMIT + LIMIT_FACTOR * size && fits(size) {
+            self.restart(current)?;
+        }
+        let before = self.written.1;
+        let result = self.append(current, point, deadline);
+        if let Err(PointError::Storage(_)) = result {
+            self.restart(current)?;
+        }
+        result.map(|()| self.written.1 - before)
+    }
+
+    fn append(
+        &mut self,
+        current: &mut Current,
+        point: Point,
+        deadline: Option<Instant>,
+    ) -> Result<(), PointError> {
+        read_pages(
+            current.tid(),
+            &minus(&point.saved, &self.saved),
+            |address, pages| {
+                if deadline.is_some_and(|it| it < Instant::now()) {
+                    return Err(PointError::TooExpensive);
+                }
                 self.writer.add_pages(address, pages);
-                self.send_full_requests(current)?;
-            }
-        }
+                self.send_full_requests(current)
+            },
+        )?;
         self.saved.clone_from(&point.saved);
         self.writer.add_point(point);
         self.send_full_requests(current)?;
         // A guest that has been killed appears to have no memory.
-        tracee::regs(tid)?;
-        self.send(current, self.writer.output.len(), Some(self.start))?;
-        if before == self.start && before > FIRST_RECORD {
-            let args = [
-                self.fd.arg(),
-                PUNCH_HOLE,
-                FIRST_RECORD,
-                before - FIRST_RECORD,
-            ];
-            current.try_home(libc::SYS_fallocate as u64, args)?;
-        }
-        Ok(self.end - before)
+        tracee::regs(current.tid().0)?;
+        self.send(current, self.writer.output.len(), Some(self.written.0))?;
+        let obsolete = (self.committed.0, self.written.0);
+        self.committed = self.written;
+        Ok(self.free(current, obsolete)?)
     }
 
-    fn send_full_requests(&mut self, current: &mut Current) -> Result<(), LogError> {
+    /// Makes the next point independent of all earlier records.
+    fn restart(&mut self, current: &mut Current) -> io::Result<()> {
+        self.free(current, (self.committed.1, self.written.1))?;
+        *self = Log::new(self.fd, self.committed.1)?;
+        Ok(())
+    }
+
+    fn free(&self, current: &mut Current, (start, end): Range) -> io::Result<()> {
+        if start < end {
+            let args = [self.fd.arg(), PUNCH_HOLE, start, end - start];
+            current.try_home(libc::SYS_fallocate as u64, args)?;
+        }
+        Ok(())
+    }
+
+    fn send_full_requests(&mut self, current: &mut Current) -> Result<(), PointError> {
         while self.writer.output.len() > MAX_REQUEST {
             self.send(current, MAX_REQUEST, None)?;
         }
@@ -99,12 +142,22 @@ impl Log {
         current: &mut Current,
         len: usize,
         start: Option<u64>,
-    ) -> Result<(), LogError> {
-        let stored = current
-            .deputy()
-            .append(&self.writer.output[..len], self.end, start)?;
+    ) -> Result<(), PointError> {
+        let (deputy, offset) = (current.deputy(), self.written.1);
+        if offset >= self.check_space_at {
+            if deputy.ask_warden(SPACE, 0, self.fd.arg())? == 0 {
+                return Err(PointError::Storage(io::Error::other(
+                    "the disk is nearly full",
+                )));
+            }
+            self.check_space_at = offset + SPACE_INTERVAL;
+        }
+        let stored = deputy.append(&self.writer.output[..len], offset, start)?;
         self.writer.output.drain(..len);
-        self.end += len as u64;
-        stored.map_err(LogError::Storage)
+        self.written.1 += len as u64;
+        stored.map_err(|error| match error.raw_os_error() {
+            Some(libc::ECANCELED) => PointError::Failed(error),
+            _ => PointError::Storage(error),
+        })
     }
 }

@@ -22,7 +22,6 @@ use crate::migrate::deputy::access::Update;
 use crate::migrate::deputy::listed::Given;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word32;
-use crate::sys::stub::stage::journal;
 use crate::sys::{abi, outage, procfs, socket, stub};
 use crate::syscall::GuestMemory;
 use crate::syscall::traces::{self, Trace};
@@ -33,6 +32,9 @@ use crate::wire::ctl::FromHost;
 const MAX_ENTRIES: u64 = UNDO_LEN / LISTED_LEN as u64 - 1;
 /// The stub can replay 32, and a few may arrive before the next syscall.
 const MAX_SIGNALS: u32 = 24;
+/// The fds among which the file cache opens files in advance.
+const COVERED_FDS: u64 = 192;
+const REASON: &str = "It cannot resume at home: ";
 const PATH_MAX: usize = 4096;
 
 fn state(task: &mut Task) -> Option<&mut WayBack> {
@@ -88,7 +90,7 @@ pub fn prepare_undo(current: &mut Current, call: &Syscall) -> io::Result<bool> {
                 || state.positions.contains(&fd)
                 || save_offset(current, Fd(fd))?
         }
-        Trace::Descriptor(path_arg) => is_invisible_open(current, call, path_arg)?,
+        Trace::Descriptor(_) => is_invisible_open(current, call)?,
         Trace::Closed(fd) => state.opened.contains(&fd),
         Trace::End | Trace::Seen => false,
     })
@@ -100,25 +102,69 @@ pub fn is_nearly_full(task: &Task) -> bool {
     state.is_some_and(|it| it.listed > MAX_ENTRIES / 2 || it.signals > MAX_SIGNALS / 2)
 }
 
-pub fn on_point(task: &mut Task) {
-    task.image_mut().journey.way_back = Some(WayBack::default());
+/// Whether a recovery would deliver signals again.
+pub fn has_signals(task: &Task) -> bool {
+    task.image()
+        .journey
+        .way_back
+        .as_ref()
+        .is_some_and(|it| it.signals > 0)
 }
 
-fn close_journal(current: &mut Current) -> io::Result<()> {
-    let Some(fd) = current.take_journal() else {
-        return Ok(());
-    };
-    let (base, deputy) = (current.stub(), current.deputy());
-    let update = Update::replace(journal::JOURNALED.into(), stub::COMMITTED.into());
-    deputy
-        .update(base + stub::DECIDED, 4, update)?
-        .map_err(|_| io::ErrorKind::InvalidData)?;
-    deputy.write_memory(base + journal::FD, &[0; 8])?;
-    current.close_at_home(fd)
+pub fn on_point(task: &mut Task) {
+    task.image_mut().journey.way_back = Some(WayBack::default());
+    task.set_fds_covered(false);
+}
+
+/// Lets the stubs of a committed process outlive their channels again, once there is a recovery point.
+/// Returns false if they are of an earlier release.
+pub fn prepare_stubs(current: &mut Current) -> io::Result<bool> {
+    let bases = Vec::from_iter(current.threads().iter().map(|it| it.deputy().base));
+    let (first, deputy) = (current.stub(), current.deputy());
+    if deputy.append(&[], 0, None)?.is_err() {
+        return Ok(false);
+    }
+    for base in bases {
+        if deputy.read_memory(base + stub::ROLLBACK, 8)? == [0; 8] {
+            // It has no frame to roll back to.
+            let commit = Update::replace(0, stub::COMMITTED.into());
+            deputy
+                .update(first + stub::DECIDED, 4, commit)?
+                .map_err(|_| io::ErrorKind::InvalidData)?;
+            deputy.write_memory(base + stub::ROLLBACK, &1u64.to_le_bytes())?;
+        }
+    }
+    Ok(true)
+}
+
+/// Reverses [`extend_timeouts`] for a process that is protected again.
+pub fn shorten_timeouts(current: &mut Current) -> io::Result<()> {
+    on_arrival(current)?;
+    for fd in Vec::from_iter(current.threads().iter().map(|it| it.channel_fd())) {
+        current.deputy().shorten_timeout(fd.arg())?;
+    }
+    Ok(())
+}
+
+/// Commits without any request of its own, for a process that exits.
+pub fn commit_with_next_request(task: &mut Task) {
+    task.image_mut().journey.way_back = None;
+    task.set_journal(None);
 }
 
 /// Gives up the state at departure. `why` is shown if the process is lost later.
 pub fn commit(current: &mut Current, why: Option<&str>) -> io::Result<()> {
+    let was_protected = current.can_roll_back();
+    commit_before_request(current, why)?;
+    if was_protected {
+        current.collect_signals()
+    } else {
+        Ok(())
+    }
+}
+
+/// Like [`commit`], but signals stay with the deputy, where they interrupt the next request.
+pub fn commit_before_request(current: &mut Current, why: Option<&str>) -> io::Result<()> {
     let Some(state) = current.image_mut().journey.way_back.take() else {
         return current.deputy().commit();
     };
@@ -129,16 +175,18 @@ pub fn commit(current: &mut Current, why: Option<&str>) -> io::Result<()> {
     );
     if let Some(why) = why {
         edit_loss_message(current, |text| {
-            format!("{text}It cannot resume at home: {why}\n")
+            // Its protection may have ended before.
+            let start = text.split(REASON).next().unwrap_or_default();
+            format!("{start}{REASON}{why}\n")
         })?;
     }
     extend_timeouts(current)?;
-    close_journal(current)?;
+    // The stub closes the journal.
+    current.set_journal(None);
     current.deputy().commit()?;
     if state.listed > 0 {
         current.call_home(abi::SYS_MUNMAP, [current.stub() + UNDO_LIST, UNDO_LEN])?;
     }
-    current.collect_signals()?;
     let why = why.unwrap_or_default().to_owned();
     let bytes = procfs::status(current.live_tid().0).map_or(0, |status| status.vm_rss_bytes);
     current.control().send(&FromHost::Seen { pid, why, bytes });
@@ -178,6 +226,32 @@ pub fn after_open(current: &mut Current, fd: Fd) -> io::Result<()> {
     }
 }
 
+/// Makes the undo list close all low fds that are free now, so that an open needs no entry of its own.
+pub fn cover_free_fds(current: &mut Current) -> io::Result<()> {
+    let probe = |fd| batched(abi::SYS_FCNTL, [fd, abi::F_GETFD].map(Given::Word));
+    let results = current
+        .deputy()
+        .list(&Vec::from_iter((0..COVERED_FDS).map(probe)))?;
+    let mut free = Vec::new();
+    for (fd, _) in (0..).zip(results).filter(|(_, (result, _))| *result < 0) {
+        ranges::push(&mut free, (fd, fd + 1));
+    }
+    if ranges::total(&free) < COVERED_FDS / 3 {
+        return Ok(());
+    }
+    let close = |&(start, end): &Range| (abi::SYS_CLOSE_RANGE, padded([start, end - 1]));
+    let is_listed = add_undos(current, &Vec::from_iter(free.iter().map(close)))?;
+    let Some(state) = state(current).filter(|_| is_listed) else {
+        return Ok(());
+    };
+    state.opened.extend(
+        free.into_iter()
+            .flat_map(|(start, end)| start as i32..end as i32),
+    );
+    current.set_fds_covered(true);
+    Ok(())
+}
+
 /// The ranges at home that the undo list unmaps.
 #[derive(Default)]
 pub struct NewMappings(Vec<Range>);
@@ -215,15 +289,26 @@ fn save_offset(current: &mut Current, fd: Fd) -> io::Result<bool> {
     }
     let offset = current.try_home(abi::SYS_LSEEK, [fd.arg(), 0, abi::SEEK_CUR])?;
     current.collect_signals()?;
-    let (Ok(offset), Some(state)) = (u64::try_from(offset), state(current)) else {
-        return Ok(false);
-    };
-    state.positions.push(fd.0);
+    Ok(offset >= 0 && restore_offset(current, fd, offset as u64)?)
+}
+
+/// Makes the undo list restore a file offset, unless it has an earlier one. Returns false if it is full.
+pub fn restore_offset(current: &mut Current, fd: Fd, offset: u64) -> io::Result<bool> {
+    match state(current) {
+        Some(it) if it.opened.contains(&fd.0) || it.positions.contains(&fd.0) => return Ok(true),
+        Some(it) => it.positions.push(fd.0),
+        None => {}
+    }
     add_undo(current, abi::SYS_LSEEK, padded([fd.arg(), offset]))
 }
 
 /// Opening a FIFO, a device or a path of the program interface can have side effects.
-fn is_invisible_open(current: &mut Current, call: &Syscall, path_arg: usize) -> io::Result<bool> {
+pub fn is_invisible_open(current: &mut Current, call: &Syscall) -> io::Result<bool> {
+    let path_arg = usize::from(call.nr == abi::SYS_OPENAT);
+    let flags = call.args[path_arg + 1];
+    if flags & (abi::O_TRUNC | libc::O_EXCL as u64) != 0 {
+        return Ok(false);
+    }
     let Ok(path) = current.memory().read_cstr(call.args[path_arg], PATH_MAX) else {
         return Ok(true);
     };
@@ -241,33 +326,52 @@ fn is_invisible_open(current: &mut Current, call: &Syscall, path_arg: usize) -> 
         ],
     );
     let results = current.deputy().list(&[stat])?;
-    current.collect_signals()?;
+    if !current.has_journal() {
+        // Otherwise the request follows at once, and any signal interrupts it.
+        current.collect_signals()?;
+    }
     Ok(results.first().is_some_and(|(result, stat)| match result {
+        0.. if flags & abi::O_ACCMODE != 0 => FileStat::parse(stat).is_regular(),
         0.. => FileStat::parse(stat).is_plain(),
-        _ => !path.starts_with(b"/proc/"),
+        _ => flags & abi::O_CREAT == 0 && !path.starts_with(b"/proc/"),
     }))
 }
 
 /// Returns false if the list is full.
 fn add_undo(current: &mut Current, nr: u64, args: [u64; 6]) -> io::Result<bool> {
-    let Some(state) = state(current).filter(|state| state.listed < MAX_ENTRIES) else {
+    add_undos(current, &[(nr, args)])
+}
+
+fn add_undos(current: &mut Current, calls: &[(u64, [u64; 6])]) -> io::Result<bool> {
+    let count = calls.len() as u64;
+    let Some(state) = state(current).filter(|state| state.listed + count <= MAX_ENTRIES) else {
         return Ok(false);
     };
     let index = state.listed;
-    state.listed += 1;
+    state.listed += count;
+    let mut entries = Vec::new();
+    for (nr, args) in calls {
+        entries.extend(
+            [nr].into_iter()
+                .chain(args)
+                .flat_map(|word| word.to_le_bytes()),
+        );
+        entries.resize(entries.len().next_multiple_of(LISTED_LEN), 0);
+    }
     let (base, deputy) = (current.stub(), current.deputy());
-    let list = base + UNDO_LIST;
+    let address = base + UNDO_LIST + index * LISTED_LEN as u64;
+    // One word, which is written last, makes the entries valid.
     if index == 0 {
         let prot = abi::PROT_READ | abi::PROT_WRITE;
         let flags = abi::MAP_PRIVATE | abi::MAP_ANONYMOUS | abi::MAP_FIXED;
-        deputy.call(abi::SYS_MMAP, [list, UNDO_LEN, prot, flags, u64::MAX, 0])?;
+        deputy.call(abi::SYS_MMAP, [address, UNDO_LEN, prot, flags, u64::MAX, 0])?;
         // Every unused entry is a terminator.
-        deputy.write_memory(list, &[0xff; UNDO_LEN as usize])?;
-        deputy.write_memory(base + stub::UNDO, &list.to_le_bytes())?;
+        entries.resize(UNDO_LEN as usize, 0xff);
+        deputy.write_memory(address, &entries)?;
+        deputy.write_memory(base + stub::UNDO, &address.to_le_bytes())?;
+    } else {
+        deputy.write_memory(address + 8, &entries[8..])?;
+        deputy.write_memory(address, &entries[..8])?;
     }
-    // The syscall number is written last, so that the list is always valid.
-    let entry = list + index * LISTED_LEN as u64;
-    deputy.write_memory(entry + 8, &args.map(u64::to_le_bytes).concat())?;
-    deputy.write_memory(entry, &nr.to_le_bytes())?;
     Ok(true)
 }

@@ -181,6 +181,12 @@ impl Current<'_> {
         Ok(high.map(Fd::from_arg))
     }
 
+    /// Stores a word at this offset in the first stub.
+    pub(crate) fn set_stub_word(&mut self, offset: u64, value: u64) -> io::Result<()> {
+        let address = self.stub() + offset;
+        self.deputy().write_memory(address, &value.to_le_bytes())
+    }
+
     /// Whether no other process shares the code, and all other threads are blocked at home.
     /// Patched syscalls could not use forwarded memory.
     pub fn may_patch(&self) -> bool {

@@ -101,6 +101,8 @@ pub struct Task {
     overruns: overruns::Overruns,
     /// The deputy's fd for recovery points.
     journal: Option<Fd>,
+    /// The undo list closes every fd that the file cache may open.
+    are_fds_covered: bool,
 }
 
 impl Task {
@@ -152,6 +154,7 @@ impl Task {
             vfork_parent: None,
             ending: None,
             journal: None,
+            are_fds_covered: false,
         };
         for thread in threads {
             task.add_thread(thread);
@@ -294,17 +297,29 @@ impl Task {
         self.image.journey.way_back.is_some()
     }
 
-    pub fn has_journal(&self) -> bool {
+    pub(crate) fn has_journal(&self) -> bool {
         self.journal.is_some()
     }
 
-    pub fn set_journal(&mut self, fd: Fd) {
-        self.fds.hide(fd);
-        self.journal = Some(fd);
+    pub(crate) fn set_journal(&mut self, journal: Option<Fd>) {
+        if let Some(fd) = std::mem::replace(&mut self.journal, journal) {
+            self.fds.unhide(fd);
+        }
+        if let Some(fd) = journal {
+            self.fds.hide(fd);
+        }
+        for thread in &mut self.threads {
+            thread.deputy_mut().is_protected = journal.is_some();
+        }
     }
 
-    pub fn take_journal(&mut self) -> Option<Fd> {
-        self.journal.take().inspect(|fd| self.fds.unhide(*fd))
+    pub(crate) fn set_fds_covered(&mut self, are_covered: bool) {
+        self.are_fds_covered = are_covered;
+    }
+
+    /// Whether the file cache may open files at home.
+    pub(crate) fn may_batch_opens(&self) -> bool {
+        !self.can_roll_back() || self.are_fds_covered
     }
 
     pub fn has_ended(&self) -> bool {
@@ -367,7 +382,8 @@ impl Task {
         self.current(ThreadIndex::FIRST)
     }
 
-    pub fn add_thread(&mut self, thread: Thread) -> ThreadIndex {
+    pub fn add_thread(&mut self, mut thread: Thread) -> ThreadIndex {
+        thread.deputy_mut().is_protected = self.has_journal();
         self.host.add_thread(thread.tid(), &self.inbox);
         self.fds.hide(thread.channel_fd());
         self.threads.push(thread);

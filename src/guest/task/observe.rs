@@ -202,7 +202,7 @@ impl Task {
             && !thread.has_pending()
             && !thread.has_extra_mask()
             && !self.fds.has_ipc()
-            && !self.can_roll_back()
+            && self.may_batch_opens()
             && !self.is_leaving()
     }
 

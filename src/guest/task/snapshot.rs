@@ -4,29 +4,30 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::guest::task::{Phase, Task, Thread, ThreadIndex, Wait};
+use crate::guest::host::Syscall;
+use crate::guest::task::{Current, Phase, Task, Thread, ThreadIndex, Wait};
 use crate::image::{self, Area, capture};
 use crate::migrate::tracee;
 use crate::sys::errno::gone;
-use crate::sys::mem::word32;
+use crate::sys::mem::{word32, word64};
 use crate::sys::ptrace::Stopped;
 use crate::sys::status::{EVENT_SECCOMP, Status};
 use crate::sys::{abi, procfs};
-use crate::syscall::Resume;
 use crate::syscall::interrupted::codes::{unheard_code, waiting_code};
+use crate::syscall::{GuestMemory, Resume};
 
+const NO_ALTSTACK: (u64, i32, u64) = (0, libc::SS_DISABLE, 0);
 const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 impl Task {
     /// Stops all threads. The event loop sees these stops later and resumes them, except for those
-    /// returned, which the caller must resume.
-    pub fn pause(&mut self) -> io::Result<Vec<ThreadIndex>> {
+    /// added to `held`, which the caller must resume.
+    pub(crate) fn pause(&mut self, held: &mut Vec<ThreadIndex>) -> io::Result<()> {
         let is_running = |thread: &&Thread| tracee::regs(thread.tid().0).is_err();
         self.threads
             .iter()
             .filter(is_running)
             .try_for_each(Thread::interrupt)?;
-        let mut held = Vec::new();
         for (index, thread) in self.threads.iter_mut().enumerate() {
             let tid = thread.tid().0;
             while tracee::regs(tid).is_err() {
@@ -48,7 +49,27 @@ impl Task {
             }
             capture::leave_vdso(Stopped::known(tid), vmas)?;
         }
-        Ok(held)
+        Ok(())
+    }
+}
+
+impl Current<'_> {
+    /// Call before the guest's kernel executes a `sigaltstack`.
+    pub(crate) fn track_altstack(&mut self, call: &Syscall) -> io::Result<()> {
+        let (start, _, size) = self.thread().altstack;
+        let is_in_use = tracee::regs(call.tid().0)?.rsp.wrapping_sub(start) < size;
+        if !is_in_use && let Ok(new) = self.memory().read_vec(call.args[0], 24) {
+            let (flags, size) = (word32(&new, 8) as i32, word64(&new, 16));
+            // The sign bit is `SS_AUTODISARM`.
+            self.thread_mut().altstack = match flags & i32::MAX {
+                libc::SS_DISABLE => NO_ALTSTACK,
+                0 | libc::SS_ONSTACK if size >= libc::MINSIGSTKSZ as u64 => {
+                    (word64(&new, 0), flags & i32::MIN, size)
+                }
+                _ => return Ok(()),
+            };
+        }
+        Ok(())
     }
 }
 
@@ -58,8 +79,8 @@ impl Thread {
         Ok(code == abi::SIGTRAP | EVENT_SECCOMP << 8)
     }
 
-    /// The image of a paused thread, without its alternate stack. It repeats any syscall that it is in.
-    pub fn snapshot(&self, stub: u64, vmas: &[Area]) -> io::Result<image::Thread> {
+    /// The image of a paused thread. It repeats any syscall that it is in.
+    pub(crate) fn snapshot(&self, stub: u64, vmas: &[Area]) -> io::Result<image::Thread> {
         let emulated_rseq = self.cpu_number.capture(self.tid())?;
         let mut regs = tracee::regs(self.tid().0)?;
         if self.is_in_seccomp_stop()? {
@@ -94,6 +115,12 @@ impl Thread {
             } else {
                 rseq
             },
+            altstack: if self.altstack.2 == 0 {
+                NO_ALTSTACK
+            } else {
+                self.altstack
+            },
+            words: self.attributes.clone(),
             clear_tid: self.clear_tid,
             mask: self.mask,
             pending: signals.map(|info| info.to_vec()).collect(),

@@ -127,10 +127,12 @@ pub struct Thread {
     exec_by: Option<ExecBy>,
     pub(super) clear_tid: u64,
     pub(super) rseq: (u64, u32, u32),
+    /// Tracked for recovery points, because a thread in a syscall cannot be asked for it.
+    pub(super) altstack: (u64, i32, u64),
     rseq_at_home: bool,
     pub(super) cpu_number: CpuNumber,
     /// Attributes with non-default values.
-    attributes: Words,
+    pub(super) attributes: Words,
     cpu: CpuClock,
     earlier_cpu_ns: u64,
 }
@@ -160,6 +162,7 @@ impl Thread {
             exec_by: None,
             clear_tid: image.clear_tid,
             rseq: image.rseq,
+            altstack: image.altstack,
             rseq_at_home: image.rseq_at_home,
             cpu_number: CpuNumber::default(),
             attributes: image.words.clone(),
@@ -182,6 +185,7 @@ impl Thread {
         child.cpu_number = self.cpu_number.on_clone(fork);
         match fork.flags & fork::CLONE_THREAD {
             0 => Thread {
+                altstack: self.altstack,
                 rseq: self.rseq,
                 rseq_at_home: self.rseq_at_home,
                 deputy_mask: self.deputy_mask,

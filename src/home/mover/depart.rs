@@ -30,6 +30,7 @@ use crate::sys::{lent, probe, procfs, tracked};
 use crate::wire::channel::BIG_AREAS;
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
+use crate::wire::cpu::Cpu;
 use crate::wire::node::{Offer, Opening};
 use crate::wire::refusal::Refusal;
 
@@ -64,7 +65,7 @@ fn migrate(
     let process = Process::new(job, &register(client)?);
     let (leases, bytes) = check_and_lease(job, warden)?;
     // The offer precedes a remote start's execve, so that mosrun can report a refusal.
-    let target = offer(&process, bytes, client)?;
+    let target = offer(&process, process.required_cpu(), bytes, client)?;
     if job.start.is_some() {
         *program = Some(start::wait_for_program(job, warden)?);
     }
@@ -102,14 +103,19 @@ fn check_and_lease(job: &OutJob, warden: &mut UnixStream) -> Result<(Views, u64)
 }
 
 /// A node that has not refused the offer.
-struct Target {
-    conn: TcpStream,
-    is_distant: bool,
-    route: Route,
-    reply: Offered,
+pub(super) struct Target {
+    pub conn: TcpStream,
+    pub is_distant: bool,
+    pub route: Route,
+    pub reply: Offered,
 }
 
-fn offer(process: &Process, bytes: u64, client: &mut Client) -> Result<Target, Refusal> {
+pub(super) fn offer(
+    process: &Process,
+    needs: Cpu,
+    bytes: u64,
+    client: &mut Client,
+) -> Result<Target, Refusal> {
     let (job, id) = (process.job, process.id()?);
     let offer = Offer {
         home: id.node,
@@ -118,7 +124,7 @@ fn offer(process: &Process, bytes: u64, client: &mut Client) -> Result<Target, R
         uid: id.uid,
         gid: id.gid,
         bytes,
-        needs: process.required_cpu(),
+        needs,
         begins: process.adopts_target_cpu(),
         nmigs: job.nmigs,
     };
@@ -290,7 +296,7 @@ impl<'a> Departure<'a> {
     }
 }
 
-fn peer_address(conn: &TcpStream) -> Result<Ipv4Addr, Refusal> {
+pub(super) fn peer_address(conn: &TcpStream) -> Result<Ipv4Addr, Refusal> {
     match conn.peer_addr()? {
         SocketAddr::V4(there) => Ok(*there.ip()),
         SocketAddr::V6(there) => Err(MoverError::NotIpv4(there).into()),

@@ -16,7 +16,8 @@ use crate::wire::refusal::Refusal;
 /// What a mover is to do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Job {
-    /// Take process `pid` from home to `node`.
+    /// Take process `pid` from home to `node`. One that has lost its host resumes there from its last
+    /// recovery point.
     Out(OutJob),
     /// Receive process `pid` back; the connection is descriptor 4.
     Back { pid: i32, tree: u64 },
@@ -24,7 +25,7 @@ pub enum Job {
     Follow { pid: i32 },
     /// Take the memory of a process at home to a file; the node is this one.
     Freeze(OutJob, Freeze),
-    /// Bring it back from there, or from its last recovery point.
+    /// Bring it back from there.
     Thaw { pid: i32 },
     /// Take a checkpoint of a process at home.
     Save(OutJob, Saving),

@@ -7,7 +7,7 @@
 pub(crate) mod depart;
 pub(super) mod freeze;
 pub(super) mod post_copy;
-pub(super) mod recovery;
+pub(crate) mod recovery;
 pub(crate) mod return_home;
 pub mod start;
 pub(super) mod thaw;

@@ -10,6 +10,7 @@ use crate::config::{Paths, read_ports, rejoin};
 use crate::home::warden::link::HostId;
 use crate::home::warden::tree::{Process, Tree};
 use crate::sys::ids::Pid;
+use crate::wire::ctl_ext::OUT_OF_MEMORY;
 
 /// The time within which all processes on a failed node are found to be lost.
 const RECENT: Duration = Duration::from_secs(60);
@@ -42,6 +43,11 @@ impl Losses {
 
     pub(super) fn is_reported_by(&self, host: HostId, pid: Pid) -> bool {
         self.reports.get(&pid).is_some_and(|it| it.host == host)
+    }
+
+    pub(super) fn is_out_of_memory(&self, process: &Process) -> bool {
+        let report = self.reports.get(&process.pid());
+        report.is_some_and(|it| it.nmigs == process.settings().nmigs && it.cause == OUT_OF_MEMORY)
     }
 
     pub(super) fn contains(&self, pid: Pid) -> bool {

@@ -54,6 +54,7 @@ pub struct Warden {
     holds: placement::Holds,
     pins: placement::Pins,
     survivors: placement::Survivors,
+    recoveries: placement::recovery::Recoveries,
     shaker: placement::Shaker,
     checkpoints: checkpoint::Checkpoints,
     launcher: link::Launcher,

@@ -17,16 +17,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::image::Meta;
 use crate::image::format::digest::{Digest, Key};
-use crate::image::format::ranges::Range;
+use crate::image::format::ranges::{self, Range};
 use crate::sys::mem::word64;
+use crate::sys::stub::stage::journal::{FIRST_RECORD, MAX_REPLY};
 use crate::syscall::saved::SavedRequest;
 use crate::wire::codec;
 
 /// Names that a deputy opens to ask the warden for a journal, and for its recovery.
 pub(crate) const CREATE: &str = "mosjournal";
 pub(crate) const RECOVER: &str = "mosrecover";
-/// A reason for the end of protection, after which it is not soon restored.
-pub(crate) const TOO_EXPENSIVE: &str = "its recovery points take too much time";
+/// Names of queries: the [`Mode`], whether the journal with a given fd may grow, and whether home has
+/// memory for the process.
+pub(crate) const MODE: &str = "mosprotect";
+pub(crate) const SPACE: &str = "mosspace";
+pub(crate) const FITS: &str = "mosfits";
+/// The file offset of the table of [`Append`]s.
+pub(crate) const APPENDS: u64 = FIRST_RECORD - MAX_REPLY;
 
 const PAGE: usize = 4096;
 const LINE: usize = PAGE / 64;
@@ -35,6 +41,53 @@ const FROM_ZEROS: u64 = 1;
 const POINT_ADDRESS: u64 = 1 << 62;
 /// How many pages a writer keeps in order to find their changed lines.
 const MAX_COPIES: usize = 8192;
+
+/// Why a process is protected.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Mode {
+    /// By `--survive`. Protection comes before speed.
+    Requested = 1,
+    /// By `--workers`, as far as that is cheap.
+    Implied = 2,
+}
+
+impl Mode {
+    pub fn of(value: i64) -> Option<Mode> {
+        [Mode::Requested, Mode::Implied]
+            .into_iter()
+            .find(|it| *it as i64 == value)
+    }
+}
+
+/// A file that the process has extended since the last point.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Append {
+    pub fd: i32,
+    /// In case that fd has been closed.
+    pub path: String,
+    /// The device and inode number.
+    pub id: (u64, u64),
+    /// Its size before.
+    pub size: u64,
+}
+
+impl Append {
+    pub fn encode(table: &[Append]) -> Vec<u8> {
+        with_length(&codec::encode(&table))
+    }
+
+    pub fn read(journal: &File) -> io::Result<Vec<Append>> {
+        let mut len = [0; 8];
+        journal.read_exact_at(&mut len, APPENDS)?;
+        let mut bytes = vec![0; u64::from_le_bytes(len).min(MAX_REPLY) as usize];
+        journal.read_exact_at(&mut bytes, APPENDS + 8)?;
+        codec::decode(&bytes).map_err(|_| damaged())
+    }
+}
+
+fn with_length(bytes: &[u8]) -> Vec<u8> {
+    [&bytes.len().to_le_bytes()[..], bytes].concat()
+}
 
 /// A request with an effect, which a thread has sent or is about to send.
 #[derive(Serialize, Deserialize)]
@@ -56,6 +109,22 @@ pub(crate) struct Point {
     pub unchanged: Vec<Range>,
     /// Pages in the journal. All others are zeros, or those of their file.
     pub saved: Vec<Range>,
+}
+
+impl Point {
+    /// The deputy's pages and file mappings that a recovery uses.
+    pub fn needed_at_home(&self) -> Vec<Range> {
+        let files = self
+            .image
+            .program
+            .areas
+            .iter()
+            .filter(|it| it.file.is_some());
+        ranges::union(
+            &ranges::sorted(files.map(|it| (it.start, it.end)).collect()),
+            &self.unchanged,
+        )
+    }
 }
 
 enum Known {
@@ -112,8 +181,7 @@ impl Writer {
     pub fn add_point(&mut self, mut point: Point) {
         // The VMAs are the largest part and rarely change, so nothing of variable size precedes them.
         let vmas = std::mem::take(&mut point.image.program.areas);
-        let encoded = codec::encode(&(vmas, point));
-        let mut bytes = [&encoded.len().to_le_bytes()[..], &encoded].concat();
+        let mut bytes = with_length(&codec::encode(&(vmas, point)));
         bytes.resize(bytes.len().next_multiple_of(PAGE), 0);
         self.add_pages(POINT_ADDRESS, &bytes);
     }
@@ -131,15 +199,15 @@ fn encode(address: u64, old: &[u8], new: &[u8], output: &mut Vec<u8>) {
     output[start + 8..start + HEADER].copy_from_slice(&lines.to_le_bytes());
 }
 
-pub(crate) struct Reader<'a> {
-    file: &'a File,
+pub(crate) struct Reader {
+    file: File,
     /// The file offsets and lines of the records that make up each page.
     index: HashMap<u64, Vec<(u64, u64)>>,
 }
 
-impl<'a> Reader<'a> {
-    pub fn new(file: &'a File, (mut offset, end): Range) -> io::Result<Reader<'a>> {
-        let (mut input, mut index) = (BufReader::new(file), HashMap::new());
+impl Reader {
+    pub fn new(file: File, (mut offset, end): Range) -> io::Result<Reader> {
+        let (mut input, mut index) = (BufReader::new(&file), HashMap::new());
         input.seek(SeekFrom::Start(offset))?;
         while offset < end {
             let mut header = [0; HEADER];

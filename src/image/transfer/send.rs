@@ -10,6 +10,7 @@ use miniz_oxide::deflate::compress_to_vec;
 use crate::image::format::pages::{BATCH_BYTES, BATCH_PIECES, HEADER, PACKED, PIECE, Piece};
 use crate::image::format::ranges::Range;
 use crate::image::transfer::compression::Squeeze;
+use crate::image::transfer::copier::changes::SavedPages;
 use crate::image::transfer::inherited::Digests;
 use crate::sys::errno::EFAULT;
 use crate::sys::mem::{self, Buffer, ProcMem};
@@ -81,6 +82,8 @@ pub(crate) struct Sender<'a, W> {
     pub bytes: u64,
     /// Private pages that the receiver has from another process. Equal ones are not sent.
     pub inherited: Option<&'a Digests>,
+    /// Replaces the memory of the process.
+    pub saved: Option<&'a dyn SavedPages>,
     /// Batches so far.
     pub batches: u64,
 }
@@ -101,6 +104,7 @@ impl<'a, W: Write> Sender<'a, W> {
             unread: Vec::new(),
             bytes: 0,
             inherited: None,
+            saved: None,
             batches: 0,
         }
     }
@@ -177,6 +181,12 @@ impl<'a, W: Write> Sender<'a, W> {
         let parts = std::mem::take(&mut self.parts);
         let wanted = std::mem::take(&mut self.fill);
         let read = parts.iter().filter(|part| part.source.is_read());
+        if let Some(saved) = self.saved {
+            for part in read {
+                saved.read(part.addr, &mut self.buffer[part.at..][..part.len])?;
+            }
+            return self.send(&parts);
+        }
         if wanted == 0 || self.read_inherited(read.clone()).unwrap_or(false) {
             return self.send(&parts);
         }

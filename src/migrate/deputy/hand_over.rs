@@ -45,7 +45,23 @@ impl Deputy {
 
     /// Lets the deputy's end of a channel outlast a network outage.
     pub(crate) fn extend_timeout(&mut self, fd: u64) -> io::Result<()> {
-        let (level, name, value) = outage_option();
+        self.set_socket_option(fd, outage_option())
+    }
+
+    /// Reverses [`Deputy::extend_timeout`].
+    pub(crate) fn shorten_timeout(&mut self, fd: u64) -> io::Result<()> {
+        let (level, name, _) = outage_option();
+        let mut defaults = tcp_options()
+            .into_iter()
+            .filter(|it| (it.0, it.1) == (level, name));
+        defaults.try_for_each(|option| self.set_socket_option(fd, option))
+    }
+
+    fn set_socket_option(
+        &mut self,
+        fd: u64,
+        (level, name, value): (i32, i32, i32),
+    ) -> io::Result<()> {
         let args = [fd, level as u64, name as u64, 0, 4, 0];
         self.call_with(abi::SYS_SETSOCKOPT, args, 3, &value.to_le_bytes())
             .map(drop)
@@ -232,14 +248,26 @@ impl Deputy {
         self.write_memory(self.base + stub::SPARE, &[0; 8])
     }
 
-    /// Closes the previous channel, after [`Deputy::disable_fallback`]. Its owner then exits.
+    /// Closes the previous channel, once the handover is final. Its owner then exits.
     pub fn release_previous_owner(&mut self) -> io::Result<()> {
         self.spare.take().map_or(Ok(()), |it| self.close_spare(it))
     }
 
     fn close_spare(&mut self, spare: Spare) -> io::Result<()> {
-        self.close(spare.former)?;
-        self.close(spare.opened)
+        self.close_recorded(spare.former, stub::SPARE, 4)?;
+        self.close_recorded(spare.opened, stub::OPENED, 4)
+    }
+
+    /// Closes an fd and clears the `len` bytes of the stub that name it, in one request.
+    pub(crate) fn close_recorded(&mut self, fd: u64, offset: u64, len: u64) -> io::Result<()> {
+        let request = Request {
+            nr: abi::SYS_CLOSE,
+            args: [fd, 0, 0, 0, 0, 0],
+            in_ptr: self.base + offset,
+            in_len: len,
+            ..Request::default()
+        };
+        checked(self.rpc(&request, &vec![0; len as usize])?.0).map(drop)
     }
 
     /// Before the threads of a process are handed over: none of them is final. `first`: base of its first stub.

@@ -99,7 +99,7 @@ pub struct Deputy {
     polls: bool,
     /// Until the stub has proved too old.
     may_scatter: bool,
-    /// Its process has a journal, so opening a channel must not end rollback.
+    /// Its process has a journal, so opening files and channels must not end rollback.
     pub(crate) is_protected: bool,
     may_compress: bool,
 }

@@ -233,6 +233,9 @@ impl Deputy {
         mut script: Script,
         area: Option<Range<u64>>,
     ) -> io::Result<Results> {
+        if self.is_protected {
+            script.flags &= !channel::COMMIT;
+        }
         let in_ptr = area.as_ref().map_or(0, |area| area.start);
         let buffer = area.unwrap_or(self.base + channel::INLINE_IN..self.base + channel::PARKING);
         let mut input = self.take_deferred(buffer.start);

@@ -21,7 +21,7 @@ const LOST_MAX: usize = 256;
 /// There is a way back.
 pub(super) const UNDECIDED: u32 = 0;
 /// There is none any more: the first program's request has come.
-pub(crate) const COMMITTED: u32 = 1;
+pub(crate) const COMMITTED: u32 = journal::COMMITTED;
 /// One thread takes it, and gives the signal actions back.
 pub(super) const ROLLING_BACK: u32 = 2;
 /// That is done: all others may follow.
@@ -132,10 +132,17 @@ pub(super) struct Page {
     pub last_caught: [u32; 64],
 }
 
-const _: () = assert!(size_of::<Page>() as u64 <= journal::FD - DATA && journal::PEER < FRAME);
+const _: () = assert!(size_of::<Page>() as u64 <= journal::FD - DATA && journal::RENEWS < FRAME);
 const _: () = assert!(journal::DECIDED == DECIDED && journal::UNDO == UNDO);
 const _: () = assert!(journal::DECISION == DATA + offset_of!(Page, decision) as u64);
 
+/// The part of the data page that recovery points use. [`Data::encode`] does not cover it.
+pub(crate) const RECOVERY_STATE: [std::ops::Range<u64>; 2] = [
+    DATA + offset_of!(Page, last_caught) as u64..DATA + size_of::<Page>() as u64,
+    journal::FD..FRAME,
+];
+/// Offset of the address of the rollback frame. If that is 0, the stub dies with its channel.
+pub(crate) const ROLLBACK: u64 = DATA + offset_of!(Page, rollback) as u64;
 /// Offset of the spare channel's number (32 bits) in the stub's range.
 pub const SPARE: u64 = DATA + offset_of!(Page, spare) as u64;
 

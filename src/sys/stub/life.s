@@ -155,19 +155,8 @@
     syscall
     inc dword ptr [r15 + {head}]
     jmp 1b
-2:  mov edi, [r15 + {spare}]
-    test edi, edi
-    jz 3f
-    mov eax, {close}
-    syscall
-3:  mov rcx, [r15 + {decision}]
-    xor edi, edi
-    xchg edi, [rcx + {journal_fd}]
-    test edi, edi
-    jz 3f
-    mov eax, {close}
-    syscall
-3:  call .Lstub_close_opened
+2:  call .Lstub_close_journal
+    call .Lstub_close_opened
     call .Lstub_unpark
     mov edi, [r15 + {channel}]
     mov eax, {close}
@@ -187,9 +176,15 @@
     mov eax, {rt_sigreturn}
     syscall
 
-/* Close what was opened for the channel of an owner who is none, or has it by another number. */
+/* Close the fds of an unfinished handover: the spare channel, and the first fd of the new one. */
 .Lstub_close_opened:
-    mov edi, [r15 + {opened}]
+    xor edi, edi
+    xchg edi, [r15 + {spare}]
+    test edi, edi
+    jz 1f
+    mov eax, {close}
+    syscall
+1:  mov edi, [r15 + {opened}]
     mov dword ptr [r15 + {opened}], 0
     sub edi, 1
     jc 1f
@@ -215,12 +210,23 @@
 2:  mov dword ptr [r15 + {parked}], 0
     ret
 
+.Lstub_close_journal:
+    mov rcx, [r15 + {decision}]
+    xor edi, edi
+    xchg edi, [rcx + {journal_fd}]
+    test edi, edi
+    jz 1f
+    mov eax, {close}
+    syscall
+1:  ret
+
 /* The request has LOGGED, and its output has rdx bytes. */
 .Lstub_save_reply:
     push rdx
     mov rdi, r15
     mov rsi, [r15 + {answer} + 8]
     mov rcx, r13
+    mov r8, r12
     lea rax, [r15 + {stage_save}]
     call .Lstub_call_stage
     pop rdx
@@ -232,6 +238,7 @@
     mov eax, [r15 + {tail}]
     mov [r15 + {head}], eax
     mov [r15 + {masked}], r12d
+    call .Lstub_close_opened
     mov rdi, r15
     mov esi, [r15 + {channel}]
     lea rax, [r15 + {stage_await}]

@@ -25,11 +25,11 @@ pub(crate) mod stage;
 mod tests;
 pub mod timed;
 
-pub(crate) use data::COMMITTED;
 pub use data::{
     ASIDE_AT, DECIDED, Data, HANDED, LANDING, LEAVING, LOST, LOST_LEN, OPENED, PARKED, SPARE, UNDO,
     landing, leads_home,
 };
+pub(crate) use data::{COMMITTED, RECOVERY_STATE, ROLLBACK};
 pub(crate) use snapshot::Snapshot;
 
 use std::mem::offset_of;

@@ -106,7 +106,7 @@ mos_stub_plain_end:
     jle 1f
     mov rcx, r12
     shr rcx, {unit_shift}
-    and ecx, 0x7fffffff /* without LOGGED */
+    and ecx, 0x3fffffff /* without LOGGED and COUNTED */
     jz 4f
     imul rax, rcx
 4:  cmp rax, rbp
@@ -171,10 +171,13 @@ mos_stub_plain_end:
 .Lstub_commit:
     mov rcx, [r15 + {decision}]
     mov edx, {committed}
+    mov eax, {journaled}
+    lock cmpxchg dword ptr [rcx], edx
     mov eax, {undecided}
     lock cmpxchg dword ptr [rcx], edx
     cmp eax, {rolling_back}
     jae .Lstub_lost
+    call .Lstub_close_journal
     mov qword ptr [r15 + {rollback}], 0
     mov eax, [r15 + {head}]
     mov [r15 + {kept}], eax

@@ -57,7 +57,7 @@ logged(1, f"batch job {batch.pid} .* on node 2 .* was lost")
 assert start("mosbatch", "-2", "false").wait() == 1
 logged(1, r"\(false\) .* exited with status 1")
 assert start("mosrun", "-2", "sh", "-c", "kill -9 $$").wait() == -9
-job = start("mosrun", "--survive", "sh", "-c", "echo; while :; do :; done")
+job = start("mosrun", "-L", "--survive", "sh", "-c", "echo; while :; do :; done")
 job.stdout.readline()
 run("mosmigrate", "--wait", job.pid, 2)
 kill_host(job)

@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 #include <time.h>
 #include <unistd.h>
@@ -43,6 +44,12 @@ static void map_file(long n) {
     assert(munmap(page, 2 * PAGE) == 0);
 }
 
+static long microseconds(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * 1000000 + now.tv_nsec / 1000;
+}
+
 int main(void) {
     static long message[WORDS];
     int log = open("effects", O_RDONLY | O_CREAT, 0600), file = open("counter", O_RDWR | O_CREAT | O_TRUNC, 0600);
@@ -52,6 +59,7 @@ int main(void) {
     signal(SIGRTMIN, on_signal);
     pthread_create(&reader, NULL, echo, NULL);
     for (long n = 0, got; access("stop", F_OK); n++) {
+        long start = microseconds();
         for (int i = 0; i < WORDS; i++) message[i] = n + i;
         assert(write(data[1], message, sizeof message) == sizeof message);
         assert(read(replies[1], &got, sizeof got) == sizeof got && got == n);
@@ -62,7 +70,8 @@ int main(void) {
         assert(__sync_fetch_and_add(shared, 1) == n && shared[1]++ == n);
         assert(tgkill(getpid(), gettid(), SIGRTMIN) == 0 && signals == n + 1);
         map_file(n);
-        usleep(5000);
+        // Recovery points may take only a third of the time. A long round has included a loss.
+        usleep(MIN(2 * (microseconds() - start), 1000000));
     }
     close(data[1]);
     pthread_join(reader, NULL);

@@ -1,7 +1,9 @@
 """jobs.py KIND works until the file `stop` exists, and checks that each effect happened once."""
 
 import concurrent.futures
+import fcntl
 import itertools
+import mmap
 import multiprocessing
 import os
 import subprocess
@@ -12,9 +14,17 @@ BATCH = 8
 MAKEFILE = """%.o:
 \techo 'int f$*(void) { return $*; }' | gcc -include stdlib.h -O2 -xc -c -o $@ -
 \tnm $@ | sed 's/.* f//' >>effects; rm $@
+\tflock counter sh -c 'read n <counter; printf %08d $$(expr $$n + 1) 1<>counter'
 """
 MCLAPPLY = """
-task <- function(n) { Sys.sleep(0.5); cat(paste0(n, "\n"), file = "effects", append = TRUE); n * n }
+task <- function(n) {
+    for (i in 1:2000000) n + i
+    cat(paste0(n, "\n"), file = "effects", append = TRUE)
+    while (!dir.create("lock", showWarnings = FALSE)) Sys.sleep(0.2)
+    writeLines(format(scan("counter", quiet = TRUE) + 1), "counter")
+    file.remove("lock")
+    n * n
+}
 done <- 0
 while (done == 0 || !file.exists("stop")) {
     batch <- done + 0:39
@@ -27,9 +37,12 @@ counter = None
 
 
 def task(n):
-    sum(range(300_000))
+    sum(range(3_000_000))
     with open("effects", "a") as file:
         file.write(f"{n}\n")
+    with open("counter", "r+") as file, mmap.mmap(file.fileno(), 8) as digits:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        digits[:] = b"%08d" % (int(digits[:]) + 1)
     if counter is not None:
         with counter.get_lock():
             counter.value += 1
@@ -86,20 +99,23 @@ def mclapply():
 
 
 def simulation():
-    """Changes a fiftieth of its 500 MB between two lines."""
+    """Changes every page of its 500 MB between two lines."""
     cells, step = bytearray(b"\1") * (500 << 20), 0
     with open("effects", "w", 1) as log:
         while step == 0 or not os.path.exists("stop"):
-            for index in range(step % 50 * 4096, len(cells), 50 * 4096):
-                cells[index] += 1
+            for index in range(0, len(cells), 4096):
+                cells[index] = (cells[index] + 1) % 256
             print(step, file=log)
             step += 1
             time.sleep(1)
-    assert sum(cells[::4096]) == len(cells) // 4096 // 50 * (50 + step)
+    assert set(cells[::4096]) == {(1 + step) % 256} and set(cells[1::4096]) == {1}
     return step
 
 
 if __name__ == "__main__":
+    with open("counter", "w") as file:
+        file.write("0" * 8)
     count = globals()[sys.argv[1]]()
+    assert sys.argv[1] == "simulation" or int(open("counter").read()) == count
     assert sorted(map(int, open("effects"))) == list(range(count))
     print("ok")

@@ -90,7 +90,7 @@ impl FileCache {
         }
         if !Optimization::OpenBatching.is_enabled()
             || !query.is_plain_open()
-            || current.can_roll_back()
+            || !current.may_batch_opens()
         {
             return Ok(None);
         }
@@ -347,5 +347,5 @@ impl FileCache {
 fn may_open_ahead(current: &Current) -> bool {
     use Optimization::{DeferredSyscalls, LookupCache, LookupPrefetch, OpenBatching};
     let needed = [DeferredSyscalls, LookupCache, LookupPrefetch, OpenBatching];
-    needed.into_iter().all(Optimization::is_enabled) && !current.can_roll_back()
+    needed.into_iter().all(Optimization::is_enabled) && current.may_batch_opens()
 }

@@ -211,6 +211,9 @@ pub fn write_stub(
     let data = with(data).encode();
     stubs::write_code(pid, at)?;
     mem::write_all(pid, at + DATA, &data)?;
+    for range in stub::RECOVERY_STATE {
+        mem::write_all(pid, at + range.start, &vec![0; range.count()])?;
+    }
     mem::write_all(pid, at + FRAME, &frame)?;
     Ok(())
 }

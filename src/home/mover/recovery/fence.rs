@@ -1,23 +1,43 @@
 //! Cuts all deputies of a process off from their host, and takes them over.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::io;
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
-use super::word;
+use super::state::word;
 use crate::home::mover::inject::stubs;
 use crate::image::format::areas;
 use crate::migrate::deputy::Deputy;
 use crate::sys::errno::gone;
 use crate::sys::ptrace::Running;
-use crate::sys::stub::stage::journal::{PEER, WAITER};
+use crate::sys::stub::stage::journal::{FD, PEER, WAITER};
 use crate::sys::stub::{self, Snapshot};
-use crate::sys::{abi, mem, procfs, tracked};
-use crate::wire::channel::{Request, STUB_SIZE};
+use crate::sys::{mem, nameless, procfs, tracked};
+use crate::wire::channel::STUB_SIZE;
 
 const MIN_DELAY: Duration = Duration::from_millis(1);
 const MAX_DELAY: Duration = Duration::from_millis(100);
+
+/// Returns the first stub and the locked journal, unless the process no longer waits for a mover. That
+/// of a killed warden may have served it.
+pub(super) fn claim(pid: i32) -> io::Result<Option<(u64, File)>> {
+    let Some(first) = stubs::deputy(pid)? else {
+        return Ok(None);
+    };
+    let fd @ 1.. = word(pid, first + FD)? else {
+        return Ok(None);
+    };
+    let journal = File::from(tracked::copy_of_descriptor(pid, fd as i32)?);
+    if let Err(error) = nameless::have(&journal) {
+        log::debug!("cannot lock the journal of process {pid}: {error}");
+    }
+    let is_waiting = |base| word(pid, base + PEER).is_ok_and(|peer| peer != 0);
+    Ok(stubs::all(first, &areas::areas(pid)?)
+        .any(is_waiting)
+        .then_some((first, journal)))
+}
 
 /// Returns the deputies by tid. No request of the host runs afterwards.
 pub(super) fn take_deputies(pid: i32, first: u64) -> io::Result<HashMap<i32, Deputy>> {
@@ -74,20 +94,6 @@ fn take(pid: i32, base: u64) -> io::Result<Deputy> {
     let peer = word(pid, base + PEER)? - 1;
     let channel = tracked::copy_of_descriptor(pid, peer as i32)?;
     let mut deputy = Deputy::new(channel, base, Snapshot::read(pid, base)?.channel());
-    // One request closes an fd and clears the words that name it.
-    let mut close = |fd, offset, in_len| {
-        let request = Request {
-            nr: abi::SYS_CLOSE,
-            args: [fd, 0, 0, 0, 0, 0],
-            in_ptr: base + offset,
-            in_len,
-            ..Request::default()
-        };
-        deputy.rpc(&request, &vec![0; in_len as usize])
-    };
-    close(peer, WAITER, PEER + 8 - WAITER)?;
-    if let spare @ 1.. = word(pid, base + stub::SPARE)? as u32 {
-        close(spare.into(), stub::SPARE, 4)?;
-    }
+    deputy.close_recorded(peer, WAITER, PEER + 8 - WAITER)?;
     Ok(deputy)
 }

@@ -130,7 +130,7 @@ impl Arrival {
     }
 
     /// What it has not written while it was away is still here; or it came in an earlier stage.
-    pub(crate) fn kept(&mut self, addr: u64, len: u64) -> io::Result<()> {
+    fn kept(&mut self, addr: u64, len: u64) -> io::Result<()> {
         let end = addr + len;
         for (from, to) in ranges::minus(&[(addr, end)], &self.anonymous) {
             let waiting = self.waiting.range(from..to).count() as u64;
@@ -139,6 +139,16 @@ impl Arrival {
             }
         }
         self.right.push((addr, end));
+        Ok(())
+    }
+
+    /// Like [`Arrival::kept`], for pages that may also be private copies of a file's.
+    pub(crate) fn keep(&mut self, pages: &[Range]) -> io::Result<()> {
+        let mapped = ranges::sorted(self.plan.kept.iter().map(|it| it.0).collect());
+        if !ranges::minus(pages, &mapped).is_empty() {
+            return Err(InvalidImage::MissingPages.into());
+        }
+        self.right.extend(pages);
         Ok(())
     }
 

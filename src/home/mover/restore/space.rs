@@ -51,9 +51,13 @@ impl Space {
         if self.spend(end - start) {
             return Ok(());
         }
-        // Only what is not there takes more.
+        // Only missing and copy-on-write pages take more.
         let want = if file { Want::Own } else { Want::Contents };
-        let there = Pagemap::open(self.pid)?.ranges(start, end, want)?;
+        let map = Pagemap::open(self.pid)?;
+        if map.has_inherited(start, end)? {
+            return self.take(end - start, held);
+        }
+        let there = map.ranges(start, end, want)?;
         self.take((end - start).saturating_sub(ranges::total(&there)), held)
     }
 

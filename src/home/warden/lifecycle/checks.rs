@@ -48,9 +48,11 @@ impl Warden {
     fn check_state(&mut self, pid: Pid, now: Instant) {
         self.mosd.set_active();
         self.detect_rollback(pid);
-        if self.tree.is(pid, |it| {
-            it.settings().survives && it.lacks_host() && !it.is_guest_stopped()
-        }) && recovery::has_point(pid.0)
+        if self
+            .tree
+            .is(pid, |it| it.lacks_host() && !it.is_guest_stopped())
+            && !self.recoveries.is_pending(pid)
+            && recovery::has_point(pid.0)
         {
             // The deputy may have blocked just after it was last woken.
             self.wake_deputy(pid);

@@ -69,11 +69,19 @@ impl Warden {
         if self.tree.may_contain(pid) {
             self.register(pid);
         }
+        if nmigs > 0 && self.tree.is(pid, |it| it.settings().nmigs == 0) && !self.movers.has(pid) {
+            self.survivors.adopt(&self.tree, pid, nmigs);
+        }
+        // The lost host may connect again.
+        let is_known = self.tree.is(pid, |it| it.settings().nmigs == nmigs);
         let process = self.tree.get_mut(pid);
         if !process.is_some_and(|it| it.on_arrival(host, node, nmigs, stopped)) {
             return;
         }
         self.accounting().set_remote(pid, true);
+        if self.recoveries.is_pending(pid) && !is_known {
+            self.on_recovered(pid, node);
+        }
         self.unpin(pid);
         self.tree.update(pid, Process::notify_migration);
         self.send_hosts(self.tree.get(pid).and_then(Process::settings_message));
@@ -93,7 +101,8 @@ impl Warden {
     pub(crate) fn on_host_left(&mut self, host: HostId, pid: Pid, threads: Vec<(i32, u64)>) {
         let was_current = self.tree.is(pid, |it| it.host() == Some(host));
         let elsewhere = !was_current && self.tree.is(pid, |it| !it.is_home());
-        if self.tree.is_alive(pid) && (elsewhere || self.movers.departure(pid).is_some()) {
+        let is_leaving = self.movers.departure(pid).is_some() || self.recoveries.is_pending(pid);
+        if self.tree.is_alive(pid) && (elsewhere || is_leaving) {
             return;
         }
         self.mailboxes.scan_soon();
@@ -107,7 +116,10 @@ impl Warden {
 
     /// `pid` runs natively at home again.
     pub(super) fn on_return(&mut self, pid: Pid) {
-        self.record_rollback(pid);
+        match self.recoveries.is_pending(pid) {
+            true => self.on_recovered(pid, self.home()),
+            false => self.record_rollback(pid),
+        }
         if let Some(process) = self.tree.get_mut(pid) {
             process.on_return();
             if process.take_deferred_stop() {
@@ -162,7 +174,7 @@ impl Warden {
             self.detect_rollback(pid);
         } else if self
             .tree
-            .is(pid, |it| it.settings().survives && it.is_home())
+            .is(pid, |it| self.survivors.mode(it).is_some() && it.is_home())
             && recovery::has_point(pid.0)
         {
             // A host that fails reports that the process has left.

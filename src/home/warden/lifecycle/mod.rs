@@ -11,6 +11,7 @@ mod location;
 mod monitor;
 mod movers;
 mod pool;
+mod protection;
 mod recovery;
 mod requests;
 mod start;
@@ -72,6 +73,7 @@ impl Warden {
         self.holds.forget(pid);
         self.pool_workers.forget(pid);
         self.survivors.forget(pid);
+        self.recoveries.forget(pid);
         self.cpu_times.forget(pid);
         match self.tree.get(pid) {
             Some(process) => self.checkpoints.reset(process),

@@ -63,17 +63,16 @@ impl Warden {
     }
 
     /// Reports a process under `--survive` that is at home again, although nothing has migrated it.
-    pub(super) fn record_rollback(&self, pid: Pid) {
+    pub(super) fn record_rollback(&mut self, pid: Pid) {
         if let Some(process) = self.tree.get(pid)
             && let Some(node) = process.node()
-            && process.settings().survives
+            && self.survivors.mode(process).is_some()
             && process.settings().nmigs > 0
             && process.lacks_host()
             && self.movers.of(pid).next().is_none()
             && procfs::stat(pid.0).is_ok_and(|stat| !stat.exiting)
         {
-            let text = format!("has no connection to {node} and continues at home");
-            Event::of(pid, Change::Warning(text)).report();
+            self.report_recovery(pid, Some(node), self.home());
         }
     }
 

@@ -78,7 +78,7 @@ impl Warden {
             executor: exec.map(|call| call.pid),
             portable: job.portable.filter(|_| pid == job.root),
             saw_more: process.exceeded_cpu_mask(),
-            survives: process.settings().survives,
+            survives: self.survivors.mode(process).is_some(),
             private: self.storage.is_some(),
             plugs: self.mailboxes.placeholders(pid),
             parked: self.mailboxes.parked(pid).is_some(),
@@ -101,7 +101,7 @@ impl Warden {
             return;
         };
         if job.survives && (job.private || !job.plugs.is_empty()) {
-            self.on_unprotected(pid, "it has private files or a mailbox");
+            self.on_unprotectable(pid, "it has private files or a mailbox");
         }
         self.accounting().set_remote(pid, true);
         let parked = self.mailboxes.parked(pid).map(File::try_clone).transpose();
@@ -247,6 +247,15 @@ impl Warden {
                 }
                 self.complete_departure(pid, departure, outcome);
             }
+            Some(Task::Recovery(to)) => {
+                if outcome.is_done() {
+                    self.leases.transfer(id, &self.tree, pid);
+                    self.on_departure(pid, to);
+                    self.on_recovered(pid, to.node);
+                }
+                self.record_migration(pid, self.home(), to.node, outcome);
+                self.retry(pid);
+            }
             Some(Task::Inbound) if !outcome.is_done() => self.retry(pid),
             Some(Task::Inbound) => {
                 self.leases.release(pid);
@@ -273,7 +282,7 @@ impl Warden {
         };
         self.summarize(|it| it.traffic.on_mover_exit(id));
         let (pid, was_departing) = (mover.pid(), mover.departure().is_some());
-        if was_departing && self.leases.mover_has_any(id) {
+        if (was_departing || mover.is_recovering()) && self.leases.mover_has_any(id) {
             self.check_soon(pid);
             self.leases.transfer(id, &self.tree, pid);
         }

@@ -25,12 +25,16 @@ impl Warden {
         pid: Pid,
         value: u64,
     ) -> Option<Response> {
+        if Announcement::of(value) == Some(Announcement::Survive) {
+            self.survivors.imply();
+        }
         let (Some(sampler), Some(what)) = (self.placement.sampler(), Announcement::of(value))
         else {
             return Some(DONE);
         };
         match what {
             Announcement::Job => sampler.expect_workers(),
+            Announcement::Survive => {}
             Announcement::Parent => sampler.on_pool(pid),
             Announcement::Helper => sampler.on_helper(pid),
             Announcement::Finished => {

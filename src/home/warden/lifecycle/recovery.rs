@@ -1,78 +1,152 @@
-//! `mosrun --survive`: provides journals, starts recoveries, and reports unprotected processes.
+//! Starts the recovery of a process that has lost its host.
 
-use std::fs::File;
-use std::io;
+use std::net::Ipv4Addr;
 use std::time::Instant;
 
+use crate::config;
 use crate::home::mover::Job;
 use crate::home::mover::recovery::{self, Protection};
 use crate::home::warden::Warden;
+use crate::home::warden::link::nodes;
+use crate::home::warden::migration::{Departure, Task};
 use crate::home::warden::outage::tell_user;
-use crate::home::warden::tree::Process;
+use crate::home::warden::placement::recovery::{Cluster, GiveUp, Loss};
 use crate::sys::ids::Pid;
-use crate::sys::{limits, nameless, procfs};
+use crate::sys::{abi, pagemap, procfs, room};
 use crate::wire::events::{Change, Event};
 
-const DIRECTORY: &str = "/var/tmp";
-
 impl Warden {
-    pub(crate) fn create_journal(&mut self, pid: Pid) -> io::Result<File> {
-        create_journal(pid).inspect_err(|error| {
-            self.on_unprotected(pid, &format!("its journal cannot be created: {error}"));
-        })
-    }
-
     /// Each deputy that has lost its channel repeats this request until a mover serves it.
-    pub(crate) fn recover(&mut self, pid: Pid) {
+    pub(super) fn recover(&mut self, pid: Pid) {
+        let now = Instant::now();
         self.register(pid);
         // A mover may be waiting for an execve(2) that the host has announced.
         self.cancel_start(pid);
-        let Some(Protection::Journal { has_printed, .. }) = Protection::of(pid.0) else {
+        if self.movers.holds(pid)
+            || self.movers.is_saturated()
+            || self.recoveries.is_paused(pid, now)
+        {
+            return;
+        }
+        let Some(protection) = Protection::of(pid.0).filter(|it| it.has_point()) else {
             return;
         };
-        if self.movers.holds(pid) {
+        let before = self.recoveries.describe(pid);
+        match self.choose_node(pid, protection, now) {
+            Ok(Some(node)) => self.start_recovery(pid, node),
+            Ok(None) => {
+                if let Some(state) = self
+                    .recoveries
+                    .describe(pid)
+                    .filter(|it| before.as_ref() != Some(it))
+                {
+                    self.report_wait(pid, protection, &state);
+                }
+            }
+            Err(why) => {
+                tell_user(
+                    &self.tree,
+                    pid,
+                    &format!("process {pid} cannot be recovered: {why}"),
+                );
+                recovery::abandon(pid.0);
+            }
+        }
+    }
+
+    fn choose_node(
+        &mut self,
+        pid: Pid,
+        protection: Protection,
+        now: Instant,
+    ) -> Result<Option<Ipv4Addr>, GiveUp> {
+        if let Some(process) = self
+            .tree
+            .get(pid)
+            .filter(|_| !self.recoveries.is_pending(pid))
+        {
+            let loss = Loss {
+                node: process.node(),
+                is_out_of_memory: self.losses.is_out_of_memory(process),
+                is_locked: process.settings().locked,
+                needs_mb: (protection.size >> 20).max(process.settings().needmem.into()),
+            };
+            self.recoveries
+                .begin(pid, loss, now, config::outage::timeout())?;
+        }
+        let cluster = Cluster {
+            home: self.home(),
+            home_room_mb: home_room_mb(pid),
+            servers: &nodes::servers().unwrap_or_default(),
+        };
+        match self.recoveries.next(pid, &cluster, now)? {
+            None if has_termination_request(pid) => Err(GiveUp::Cancelled),
+            choice => Ok(choice),
+        }
+    }
+
+    fn start_recovery(&mut self, pid: Pid, node: Ipv4Addr) {
+        let Some(mut job) = self.mover_job(pid, node, None) else {
             return;
+        };
+        recovery::mark(&mut job, self.home());
+        let task = match node == self.home() {
+            true => Task::Inbound,
+            false => Task::Recovery(Departure {
+                node,
+                nmigs: job.nmigs,
+            }),
+        };
+        match self.spawn_mover(pid, &Job::Out(job), None) {
+            Ok(id) => self.movers.set_task(id, task),
+            Err(error) => log::warn!("cannot recover process {pid} yet: {error}"),
         }
-        if !self.survivors.may_recover(pid, Instant::now()) {
-            return recovery::abandon(pid.0, "it has been lost too often");
-        }
-        match self.spawn_mover(pid, &Job::Thaw { pid: pid.0 }, None) {
-            Ok(id) => self.movers.set_inbound(id),
-            Err(error) => return log::warn!("cannot recover process {pid}: {error}"),
-        }
-        let node = self.tree.get(pid).and_then(Process::node);
-        let node = node.map_or("its node".to_owned(), |node| node.to_string());
-        let text = format!("has no connection to {node} and continues at home");
-        if has_printed {
-            tell_user(
-                &self.tree,
-                pid,
-                &format!("process {pid} {text}; its terminal output may repeat"),
-            );
+    }
+
+    fn report_wait(&mut self, pid: Pid, protection: Protection, state: &str) {
+        let text = format!("has lost its node; {state}");
+        // Standard error may be one of the files that the recovery must truncate.
+        if !protection.has_appended && self.recoveries.count_waiting() == 1 {
+            tell_user(&self.tree, pid, &format!("process {pid} {text}"));
         }
         Event::of(pid, Change::Warning(text)).report();
     }
 
-    /// Tells the user, once for the job.
-    pub(crate) fn on_unprotected(&mut self, pid: Pid, why: &str) {
-        if !why.is_empty() && self.survivors.is_first_notice() {
-            let text = format!("would not survive the loss of its node: {why}");
-            tell_user(&self.tree, pid, &format!("process {pid} {text}"));
-            Event::of(pid, Change::Warning(text)).report();
+    pub(super) fn on_recovered(&mut self, pid: Pid, node: Ipv4Addr) {
+        if let Some(loss) = self.recoveries.finish(pid) {
+            self.report_recovery(pid, loss.node, node);
         }
+    }
+
+    pub(super) fn report_recovery(&mut self, pid: Pid, lost: Option<Ipv4Addr>, node: Ipv4Addr) {
+        let lost = lost.map_or("its node".to_owned(), |it| it.to_string());
+        let place = match node == self.home() {
+            true => "at home".to_owned(),
+            false => format!("on {node}"),
+        };
+        self.summarize(|it| it.note(format!("a process was recovered after its loss on {lost}")));
+        let text = format!("has no connection to {lost} and continues {place}");
+        Event::of(pid, Change::Warning(text)).report();
     }
 }
 
-fn create_journal(pid: Pid) -> io::Result<File> {
-    if limits::of(pid.0, limits::RLIMIT_FSIZE)?.0 != u64::MAX {
-        return Err(io::Error::other("the file size is limited (ulimit -f)"));
-    }
-    let environment = std::fs::read(format!("/proc/{}/environ", procfs::living(pid.0)))?;
-    let mut variables = environment.split(|byte| *byte == 0);
-    let chosen = variables.find_map(|it| str::from_utf8(it.strip_prefix(b"FREEZE_DIR=")?).ok());
-    let directory = chosen.filter(|it| it.starts_with('/')).unwrap_or(DIRECTORY);
-    nameless::as_user(procfs::status(pid.0)?.uid, || {
-        nameless::create(directory.as_ref())
-    })
-    .map_err(|error| io::Error::other(format!("{directory}: {error}")))
+/// The size up to which `pid` may return. A mover holds the pages of new mappings a second time.
+pub(super) fn home_room_mb(pid: Pid) -> u64 {
+    const RESERVE: u64 = 64 << 20;
+    let free = room::without_swap(pid.0)
+        .unwrap_or(u64::MAX)
+        .saturating_sub(RESERVE);
+    // Its stale pages are reused, except for those that it shares with its parent.
+    let stale = procfs::own_bytes(pid.0).unwrap_or(0);
+    (free / 2 + stale.saturating_sub(pagemap::estimate_inherited(pid.0).unwrap_or(stale))) >> 20
+}
+
+/// A deputy blocks all signals while it waits.
+fn has_termination_request(pid: Pid) -> bool {
+    let signals: u64 = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM]
+        .map(abi::bit)
+        .iter()
+        .sum();
+    procfs::status(pid.0)
+        .is_ok_and(|it| (it.pending | it.shared_pending) & !it.ignored & signals != 0)
 }

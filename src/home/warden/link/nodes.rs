@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Seek, Write};
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use crate::config::Hosts;
 use crate::config::{Named, Paths, UserView};
@@ -10,6 +11,7 @@ use crate::link::control;
 use crate::sys::unix;
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, ToMosd};
+use crate::wire::load::Load;
 
 /// The canonical address of a node, given its number or an address as an integer.
 pub fn resolve(number: u32) -> Option<Ipv4Addr> {
@@ -51,6 +53,23 @@ pub fn in_cluster(number: u32) -> bool {
     let reply = resolve(number)
         .map(|node| Client::connect(&Paths::from_env())?.ask(&ToMosd::Relation { node }));
     matches!(reply, Some(Ok(FromMosd::Relation { partner: None, .. })))
+}
+
+/// The other nodes of this cluster that accept guests.
+pub fn servers() -> io::Result<Vec<(Ipv4Addr, Load)>> {
+    let mut client = Client::connect(&Paths::from_env())?;
+    client.set_timeout(Some(Duration::from_secs(2)))?;
+    let (FromMosd::Status { me, nodes, .. }, FromMosd::World { own, .. }) =
+        (client.ask(&ToMosd::Status)?, client.ask(&ToMosd::World)?)
+    else {
+        return Err(io::ErrorKind::InvalidData.into());
+    };
+    let others = nodes
+        .iter()
+        .filter(|it| it.name != me.name && it.is_in(&own));
+    Ok(others
+        .filter_map(|it| Some((it.name, it.load_if_available()?)))
+        .collect())
 }
 
 /// Creates the contents of the program interface's priority file.

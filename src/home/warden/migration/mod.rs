@@ -39,6 +39,8 @@ pub struct Departure {
 #[derive(Clone, Copy)]
 pub enum Task {
     Outbound(Departure),
+    /// A recovery on another node, which is not the subject of any request.
+    Recovery(Departure),
     /// A freeze, thaw or checkpoint.
     Local,
     /// A return or restart. Also any mover that only sends remaining pages.
@@ -78,6 +80,10 @@ impl Mover {
 
     pub fn is_local(&self) -> bool {
         matches!(self.task, Task::Local)
+    }
+
+    pub(crate) fn is_recovering(&self) -> bool {
+        matches!(self.task, Task::Recovery(_)) && self.succeeded.is_none()
     }
 
     pub fn is_working_locally(&self) -> bool {
@@ -186,11 +192,9 @@ impl Movers {
         }
     }
 
-    /// Records that a mover brings its process home.
-    pub fn set_inbound(&mut self, id: MoverId) {
-        self.running
-            .entry(id)
-            .and_modify(|it| it.task = Task::Inbound);
+    /// Corrects the task that was assumed from its job.
+    pub fn set_task(&mut self, id: MoverId, task: Task) {
+        self.running.entry(id).and_modify(|it| it.task = task);
     }
 
     /// Records that a mover also holds `pid`.
@@ -280,7 +284,8 @@ impl Movers {
     }
 
     pub fn is_saturated(&self) -> bool {
-        self.running.values().filter_map(Mover::departure).count() >= MAX_DEPARTURES
+        let sends = |it: &&Mover| it.departure().is_some() || it.is_recovering();
+        self.running.values().filter(sends).count() >= MAX_DEPARTURES
     }
 
     pub fn queued_departures(&self) -> &VecDeque<Pid> {

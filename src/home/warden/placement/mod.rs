@@ -1,5 +1,5 @@
 //! Decides where processes should run: placement at exec (`mosrun -b`), pinned nodes (`-L`),
-//! periodic returns (`--survive`) and random migration for tests.
+//! recovery and periodic returns (`--survive`) and random migration for tests.
 //!
 //! Nothing here migrates a process; decisions are returned to the caller. Under `-b`, mosd places
 //! each program that its usage history predicts to be long, and new processes that turn out so.
@@ -11,6 +11,7 @@ mod names;
 mod pins;
 mod pool;
 mod queue;
+pub mod recovery;
 mod sample;
 pub mod sampler;
 pub mod scripts;
@@ -27,7 +28,7 @@ pub use self::pool::PoolWorkers;
 pub use self::queue::Candidate;
 use self::queue::Queue;
 pub use self::shake::Shaker;
-pub use self::survival::Survivors;
+pub use self::survival::{Renewal, Survivors};
 use crate::home::habits::WORTHWHILE;
 use crate::home::launch::WardenJob;
 use crate::home::mover::capture::shared;

@@ -1,6 +1,6 @@
 //! `mosrun --survive`: the history of each process's protection.
 //!
-//! A process without recovery points periodically returns home and leaves again. That refreshes the
+//! A process whose host takes no recovery points periodically returns home and leaves again. That refreshes the
 //! state to which it rolls back, and gives it a new journal if it can have one.
 
 use std::collections::HashMap;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::tree::{Process, Tree};
-use crate::image::store::journal::TOO_EXPENSIVE;
+use crate::image::store::journal::Mode;
 use crate::sys::ids::Pid;
 
 /// The minimum remote time while rollback is possible, and after a side effect has ruled it out.
@@ -22,24 +22,51 @@ const BYTES_PER_SECOND: f64 = (256 << 20) as f64;
 /// A process stays remote at least this many times as long as a round trip takes.
 const TRIP_FACTOR: u32 = 20;
 const MAX_DOUBLINGS: u32 = 6;
-/// A process is recovered at most this often within this time.
-const MAX_LOSSES: usize = 10;
-const LOSS_WINDOW: Duration = Duration::from_secs(600);
+/// A shorter gap in implied protection is not reported.
+const NOTICE_DELAY: Duration = Duration::from_secs(10);
+
+pub enum Renewal {
+    /// Migrate the process home and back to this node.
+    RoundTrip(Ipv4Addr),
+    /// Report that it is still unprotected, for this reason.
+    Overdue(String),
+}
 
 #[derive(Default)]
 pub struct Survivors {
     processes: HashMap<Pid, Survival>,
+    /// The job runs under `--workers`, without `--no-survive`.
+    is_implied: bool,
     has_given_notice: bool,
 }
 
 impl Survivors {
+    pub fn imply(&mut self) {
+        self.is_implied = true;
+    }
+
+    /// Learns from a process that had left under an earlier warden whether protection is implied.
+    pub fn adopt(&mut self, tree: &Tree, pid: Pid, nmigs: u32) {
+        self.is_implied |= tree.is(pid, |it| self.mode(it).is_none())
+            && Protection::of(pid.0).is_some_and(|it| it.is_renewed_by_host(nmigs));
+    }
+
+    pub fn mode(&self, process: &Process) -> Option<Mode> {
+        match process.settings().survives {
+            true => Some(Mode::Requested),
+            false => self.is_implied.then_some(Mode::Implied),
+        }
+    }
+
     pub fn on_arrival(&mut self, tree: &Tree, pid: Pid) {
         let home = Some(tree.job().home);
-        if tree.is(pid, |it| it.settings().survives && it.node() != home) {
-            self.processes
-                .entry(pid)
-                .or_default()
-                .on_departure(Instant::now());
+        let remote = tree.get(pid).filter(|it| it.node() != home);
+        if let Some(mode) = remote.and_then(|it| self.mode(it)) {
+            let (survival, now) = (self.processes.entry(pid).or_default(), Instant::now());
+            match mode {
+                Mode::Requested => survival.on_departure(now),
+                Mode::Implied => survival.due = Some(now + NOTICE_DELAY),
+            }
         }
     }
 
@@ -48,10 +75,11 @@ impl Survivors {
         log::debug!("process {pid} can no longer roll back: {why}");
         if tree.contains(pid) && !why.is_empty() {
             let survival = self.processes.entry(pid).or_default();
-            survival.on_side_effect(Instant::now(), bytes);
             survival.why = Some(why.to_owned());
-            if why == TOO_EXPENSIVE {
-                survival.due = Some(Instant::now() + survival.pause(PROTECTED));
+            if tree.is(pid, |it| it.settings().survives) {
+                survival.on_side_effect(Instant::now(), bytes);
+            } else {
+                survival.due.get_or_insert(Instant::now() + NOTICE_DELAY);
             }
         }
     }
@@ -60,19 +88,11 @@ impl Survivors {
         !std::mem::replace(&mut self.has_given_notice, true)
     }
 
-    /// Counts a loss.
-    pub fn may_recover(&mut self, pid: Pid, now: Instant) -> bool {
-        let losses = &mut self.processes.entry(pid).or_default().losses;
-        losses.retain(|at| now - *at < LOSS_WINDOW);
-        losses.push(now);
-        losses.len() <= MAX_LOSSES
-    }
-
     /// For mosps: whether and why a process under `--survive` would be lost with its node.
     pub fn describe(&self, process: &Process) -> Option<String> {
-        let is_exposed = process.settings().survives
+        let is_exposed = self.mode(process).is_some()
             && !process.is_home()
-            && Protection::of(process.pid().0)? == Protection::None;
+            && Protection::of(process.pid().0)?.has_ended();
         let why = self
             .processes
             .get(&process.pid())
@@ -98,13 +118,22 @@ impl Survivors {
             .filter_map(|(pid, it)| Some((*pid, it.due?)))
     }
 
-    /// Returns the node to go back to, if a round trip should begin now.
-    pub fn on_due(&mut self, tree: &Tree, pid: Pid, now: Instant) -> Option<Ipv4Addr> {
+    pub fn on_due(&mut self, tree: &Tree, pid: Pid, now: Instant) -> Option<Renewal> {
         let survival = self.processes.get_mut(&pid)?;
         survival.due = None;
         let process = tree.get(pid).filter(|process| process.is_alive())?;
         let node = process.node()?;
-        if let Some(Protection::Journal { .. }) = Protection::of(pid.0) {
+        let protection = Protection::of(pid.0)?;
+        if !process.settings().survives {
+            let why = survival
+                .why
+                .as_deref()
+                .unwrap_or("it has no recovery point yet");
+            return protection
+                .has_ended()
+                .then(|| Renewal::Overdue(why.to_owned()));
+        }
+        if protection.is_renewed_by_host(process.settings().nmigs) {
             return None;
         }
         if process.has_request() || process.is_guest_stopped() {
@@ -112,7 +141,7 @@ impl Survivors {
             return None;
         }
         survival.on_recall(now);
-        Some(node)
+        Some(Renewal::RoundTrip(node))
     }
 }
 
@@ -126,7 +155,6 @@ struct Survival {
     doublings: u32,
     /// What last ended its protection.
     why: Option<String>,
-    losses: Vec<Instant>,
 }
 
 impl Survival {

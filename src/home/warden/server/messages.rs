@@ -253,10 +253,7 @@ impl Warden {
                     process.count_return(why);
                 }
             }
-            FromHost::Seen { why, bytes, .. } => {
-                self.on_unprotected(pid, &why);
-                self.survivors.on_side_effect(&self.tree, pid, &why, bytes)
-            }
+            FromHost::Seen { why, bytes, .. } => self.on_unprotected(pid, &why, bytes),
             FromHost::Note(note) => self.route_note(note),
             FromHost::Shows { at, page, .. } => self.readers.on_page(&self.tree, pid, at, &page),
             FromHost::Knows { stream, door, .. } => self
@@ -325,6 +322,7 @@ impl Warden {
             stays: process
                 .node()
                 .and(self.outages.describe(pid))
+                .or_else(|| self.recoveries.describe(pid))
                 .or_else(|| admission::obstacle(&self.tree, &self.movers, pid)),
             locked: settings.locked,
             cpu_away_ns: self.cpu_times.remote_ns(pid),

@@ -154,6 +154,7 @@ impl Warden {
             streams: Default::default(),
             execs: Default::default(),
             survivors: Default::default(),
+            recoveries: Default::default(),
             shaker: Default::default(),
             launcher: Default::default(),
             summary: None,

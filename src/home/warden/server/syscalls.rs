@@ -285,9 +285,8 @@ impl Warden {
                 let file = self.create_journal(pid);
                 self.return_file(call, file)
             }
-            journal::RECOVER => {
-                self.recover(pid);
-                returns(0)
+            journal::MODE | journal::SPACE | journal::FITS | journal::RECOVER => {
+                returns(self.on_journal_request(pid, name, value))
             }
             ctl::DEVICE => mm::lend_device(call, &self.listener),
             ctl::ONLOOKERS => {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::home::warden::cputime::{HostQuery, Query};
 use crate::home::warden::migration::admission;
-use crate::home::warden::tree::{Request, children_of, next_scan};
+use crate::home::warden::tree::{children_of, next_scan};
 use crate::home::warden::{Warden, polling};
 use crate::sys::ids::Pid;
 use crate::sys::load;
@@ -91,10 +91,7 @@ impl Warden {
             }
         }
         for pid in due(self.survivors.deadlines(), now) {
-            if let Some(node) = self.survivors.on_due(&self.tree, pid, now) {
-                self.send_to(pid, Target::Home);
-                self.submit(pid, Request::queued(Target::Node(node)));
-            }
+            self.renew_protection(pid, now);
         }
         self.run_placement(now);
         self.sample_job(now);

@@ -1,11 +1,11 @@
-//! What a stopped guest has changed since its last recovery point.
+//! Recovery points: what a stopped guest has changed since the last one, and sending one to a node.
 
-use std::io;
+use std::io::{self, Write};
 
-use super::{Copier, is_anonymous, watched};
-use crate::image::Program;
-use crate::image::format::ranges::{Range, common, minus, sorted, union};
+use super::{Copier, Survey, is_anonymous, watched};
+use crate::image::format::ranges::{Range, common, minus, push, sorted, union};
 use crate::image::format::vma_flags::Mark;
+use crate::image::{Area, Program};
 use crate::sys::pagemap::{Pagemap, Want};
 
 pub(crate) struct Changes {
@@ -17,7 +17,28 @@ pub(crate) struct Changes {
     pub dirty: Vec<Range>,
 }
 
+/// The private memory of a process whose deputy has only its mapped files.
+pub(crate) trait SavedPages {
+    /// The pages that are neither zeros nor those of a file.
+    fn ranges(&self) -> Vec<Range>;
+    fn read(&self, address: u64, buffer: &mut [u8]) -> io::Result<()>;
+}
+
 impl Copier {
+    /// Like [`Copier::send_last`].
+    pub(crate) fn send_saved(
+        &mut self,
+        areas: &[Area],
+        saved: &dyn SavedPages,
+        out: &mut impl Write,
+    ) -> io::Result<u64> {
+        let pages = Survey {
+            send: saved.ranges(),
+            ..Survey::default()
+        };
+        self.send_rest(areas, &pages, Some(saved), out)
+    }
+
     /// Home is about to lose its copy of the `replaced` range. No pre-copy may come between two calls.
     pub(crate) fn take_changes(
         &mut self,
@@ -30,17 +51,26 @@ impl Copier {
         }
         self.take_added();
         let (map, mut dirty, mut present) = (Pagemap::open(pid)?, self.marked.clone(), Vec::new());
+        let mut files = Vec::new();
         for vma in program
             .areas
             .iter()
             .filter(|it| it.is_program() && !it.shared)
         {
-            let (written, want) = match is_anonymous(vma) {
-                true => (self.written(vma, &map)?, Want::Contents),
-                false => (None, Want::Own),
-            };
-            dirty.extend(written.unwrap_or_else(|| vec![(vma.start, vma.end)]));
-            present.extend(map.ranges(vma.start, vma.end, want)?);
+            if is_anonymous(vma) {
+                dirty.extend(
+                    self.written(vma, &map)?
+                        .unwrap_or_else(|| vec![(vma.start, vma.end)]),
+                );
+                present.extend(map.ranges(vma.start, vma.end, Want::Contents)?);
+            } else {
+                push(&mut files, (vma.start, vma.end));
+            }
+        }
+        // Most VMAs are segments of adjacent libraries, which one scan covers.
+        for (start, end) in files {
+            dirty.push((start, end));
+            present.extend(map.ranges(start, end, Want::Own)?);
         }
         let present = minus(&sorted(present), program.marks.at(Mark::Guarded));
         let dirty = union(&sorted(dirty), &[replaced]);

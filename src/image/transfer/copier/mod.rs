@@ -323,6 +323,16 @@ impl Copier {
         look: &Survey,
         out: &mut impl Write,
     ) -> io::Result<u64> {
+        self.send_rest(areas, look, None, out)
+    }
+
+    fn send_rest(
+        &mut self,
+        areas: &[Area],
+        look: &Survey,
+        saved: Option<&dyn changes::SavedPages>,
+        out: &mut impl Write,
+    ) -> io::Result<u64> {
         let map = Pagemap::open(self.pid)?;
         let mut squeeze = self.squeeze;
         let mut sender = Sender::new(self.pid, out, squeeze.as_mut());
@@ -330,12 +340,16 @@ impl Copier {
         self.send_files(areas, &mut sender)?;
         self.send_common(areas, &look.common, &mut sender)?;
         let inherited = self.inherited.take();
-        sender.inherited = inherited.as_ref();
+        (sender.inherited, sender.saved) = (inherited.as_ref(), saved);
         for area in areas.iter().filter(|area| !area.shared) {
             if area.kind == Kind::Vdso {
                 sender.range(area.start, area.end, Provenance::Own)?;
             } else if area.is_program() && area.file.is_some() && area.kind != Kind::Common {
-                for (start, end) in map.ranges(area.start, area.end, Want::Own)? {
+                let own = match saved {
+                    Some(_) => within(&look.send, area.start, area.end).collect(),
+                    None => map.ranges(area.start, area.end, Want::Own)?,
+                };
+                for (start, end) in own {
                     sender.range(start, end, Provenance::Own)?;
                 }
             }

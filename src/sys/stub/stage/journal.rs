@@ -5,9 +5,12 @@ use super::super::layout::{DATA, FRAME, STUB_SIZE, THREADS};
 
 /// A request flag: save the reply before sending it.
 pub(crate) const LOGGED: u64 = 1 << 63;
+/// With `LOGGED`: add the result to [`APPENDED`] instead.
+pub(crate) const COUNTED: u64 = 1 << 62;
 
-/// A value of the stub's decision word: the process can be recovered from its journal. A request
-/// with `PROGRAM` or `COMMIT` is then not executed, and starts the recovery.
+/// Values of the stub's decision word: the process dies with its channel, or it can be recovered from
+/// its journal. A request with `PROGRAM` or `COMMIT` sets the first, and closes the journal.
+pub(crate) const COMMITTED: u32 = 1;
 pub(crate) const JOURNALED: u32 = 5;
 
 /// Offsets of fields of the data page in a stub.
@@ -20,8 +23,14 @@ pub(crate) const FD: u64 = FRAME - 128;
 /// The file offsets between which the committed records lie.
 pub(crate) const START: u64 = FD + 8;
 pub(crate) const END: u64 = FD + 16;
-/// Nonzero if the process has written to a terminal since the last point.
-pub(crate) const HAS_PRINTED: u64 = FD + 24;
+/// The fd of a terminal that the process has written to since the last point, or 0.
+pub(crate) const TERMINAL: u64 = FD + 24;
+/// The bytes that it has appended to files since then.
+pub(crate) const APPENDED: u64 = FD + 64;
+/// The most memory that it has been seen to use, in bytes.
+pub(crate) const SIZE: u64 = FD + 72;
+/// One more than its migration count, if its host renews its protection.
+pub(crate) const RENEWS: u64 = FD + 80;
 
 /// Offsets of 64-bit words in each stub. The result of the last logged request, or `ABORTED`:
 pub(crate) const REPLY_VALUE: u64 = FD + 32;

@@ -82,17 +82,20 @@ impl Base {
             return ACCESS_DONE;
         }
         // Another thread may have begun to roll back to the departure.
-        let decided = self
+        let protect = |it| matches!(it, 0 | COMMITTED | JOURNALED).then_some(JOURNALED);
+        if self
             .decided()
-            .compare_exchange(0, JOURNALED, SeqCst, SeqCst);
-        if decided.is_err_and(|it| it != JOURNALED) {
+            .fetch_update(SeqCst, SeqCst, protect)
+            .is_err()
+        {
             return -ECANCELED;
         }
         let first = self.first();
         first.word(START).store(start, SeqCst);
         first.word(END).store(offset + len, SeqCst);
-        first.word(HAS_PRINTED).store(0, SeqCst);
-        self.save_reply(ABORTED, 0, 0);
+        first.word(TERMINAL).store(0, SeqCst);
+        first.word(APPENDED).store(0, SeqCst);
+        self.save_reply(ABORTED, 0, 0, LOGGED);
         if let list @ 1.. = first.word(UNDO).swap(0, SeqCst) {
             // SAFETY: nothing refers to the undo list any more.
             unsafe { syscall(SYS_MUNMAP, [list, UNDO_LEN, 0, 0, 0, 0]) };
@@ -100,7 +103,13 @@ impl Base {
         ACCESS_DONE
     }
 
-    pub extern "C" fn save_reply(self, value: i64, len: u64, output: u64) {
+    pub extern "C" fn save_reply(self, value: i64, len: u64, output: u64, flags: u64) {
+        if flags & COUNTED != 0 {
+            self.first()
+                .word(APPENDED)
+                .fetch_add(value.max(0) as u64, SeqCst);
+            return;
+        }
         let saved = self.write(output, len, reply_offset(self.first().0, self.0));
         self.word(REPLY_VALUE).store(value as u64, SeqCst);
         self.word(REPLY_LEN)

@@ -1,5 +1,5 @@
 # Jobs under --survive lose their servers at random moments, and check their own effects.
-# Machine 4 lacks dirty tracking, and all else that Linux 5.14 lacks.
+# The caller sets $kinds. Machine 4 lacks dirty tracking, and all else that Linux 5.14 lacks.
 state=$(echo "$MOS_SEED" | cksum | cut -d ' ' -f 1)
 # Sets $pick to a number from 1 to $1.
 draw() { state=$(((state * 1103515245 + 12345) % 2147483648)); pick=$((state / 65536 % $1 + 1)); }
@@ -7,18 +7,26 @@ start_mosd() { on "$1" $([ "$1" != 4 ] || echo env MASK_TRACKING=1 ./mask) mosd 
 reboot() { crash "$1"; boot "$1"; waitfor mosrun "-$1" true; }
 processes() { mosps -n | awk -v node="$1" '$1 + 0 && (node == "" || $0 ~ " " node " +here ") { print $1 }'; }
 is_vacated() { [ -z "$(processes $node)" ]; }
+has_progressed() { [ "$(stat -c %s effects)" -gt "$size" ] || [ -s job.err ]; }
 # The process of a short command may be gone before it is remote.
 send_away() {
     for pid in $(processes "" | sort -rn); do mosmigrate --wait $pid $node || :; done
     ! is_vacated || [ -s job.err ]
 }
 hosts() { pgrep -d "$1" --ns "$(cat init-$node)" --nslist pid -f '^mos-host' || :; }
+# Kills the matching processes of all machines soon after a loss.
+interrupt_recovery() {
+    kill -9 $(hosts ' ') || :
+    draw 200; sleep "$(printf 0.%03d $pick)"
+    pkill -9 -f "$1" || :
+}
 
 lose_server() {
     draw 3; node=$((pick + 1))
     waitfor send_away
     draw 999; sleep "$(printf 0.%03d $pick)"
-    [ $kind != simulation ] || sleep 1
+    # Its points become too slow for each line, so that a recovery must truncate the log.
+    [ $kind != simulation ] || { size=$(($(stat -c %s effects) + 4)); waitfor has_progressed; }
     draw 12; fault=$pick
     echo "$kind: fault $fault on machine $node with $(processes $node | wc -l) processes" | tee -a log >&2
     draw 8
@@ -31,19 +39,19 @@ lose_server() {
     1) isolate $node; waitfor is_vacated; rejoin $node; waitfor mosrun -$node true ;;
     2) reboot $node ;;
     3 | 4 | 5) kill -9 $(pgrep -P "$(hosts ,)") || : ;;
-    6 | 7 | 8) kill -9 $(hosts ' ') || :; draw 5; sleep 0.0$pick; kill -9 $(pgrep -f '^mos-mover Thaw') || : ;;
+    6 | 7) interrupt_recovery '^mos-mover' ;;
+    8 | 9) interrupt_recovery '^mos-host' ;;
     *) kill -9 $(hosts ' ') || : ;;
     esac 2>/dev/null
-    waitfor is_vacated
+    size=$(stat -c %s effects)
+    waitfor has_progressed
 }
 
 programs=${scenario%/*}/../../recovery
 gcc -pthread -o threads "$programs/effects.c"
 reboot 4
-kinds="threads pool executor joblib make simulation"
-! command -v Rscript >/dev/null || kinds="$kinds mclapply"
-for round in $(seq "${MOS_ROUNDS:-1}"); do for kind in ${MOS_GUESTS:-$kinds}; do
-    rm -f effects stop
+for round in $(seq "${MOS_ROUNDS:-1}"); do for kind in $kinds; do
+    rm -f effects counter stop
     case $kind in threads) set -- ./threads ;; *) set -- /usr/bin/python3 "$programs/jobs.py" $kind ;; esac
     # Each command of the build starts remotely.
     [ $kind != make ] || set -- -L -2 -F "$@"
@@ -56,5 +64,5 @@ for round in $(seq "${MOS_ROUNDS:-1}"); do for kind in ${MOS_GUESTS:-$kinds}; do
     finish job
     [ "$status $(cat job.out job.err)" = "0 ok" ] || fail "$kind: status $status"
 done; done
-grep -q "continues at home" mosd-1 || fail "nothing was recovered"
+grep -q "has no connection to .* and continues" mosd-1 || fail "nothing was recovered"
 echo "all jobs are correct"

@@ -1,0 +1,211 @@
+//! What a recovery point must save, and which of the deputy's memory it depends on instead.
+
+use std::collections::HashMap;
+use std::io;
+
+use crate::guest::host::{filter, lock};
+use crate::guest::mm::unmap::overlaps;
+use crate::guest::mm::{Memory, pages};
+use crate::guest::rollback;
+use crate::guest::task::{Current, Task};
+use crate::image::Program;
+use crate::image::format::areas;
+use crate::image::format::digest::{Digest, Key};
+use crate::image::format::ranges::{self, Range, common, minus, sorted, union};
+use crate::image::transfer::copier::changes::Changes;
+use crate::sys::abi::{self, PAGE};
+use crate::sys::ids::Pid;
+use crate::sys::mem::ProcMem;
+
+#[derive(Default)]
+pub(super) struct LastPoint {
+    baseline: Option<Baseline>,
+    /// The deputy's pages and file mappings that it needs. `None` before this host's first point.
+    needed: Option<Vec<Range>>,
+    home_copy: HomeCopyUse,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum HomeCopyUse {
+    #[default]
+    Needed,
+    /// The next point will save all pages, so that the copy can be discarded.
+    Unwanted,
+    Unneeded,
+}
+
+/// Pages without dirty tracking that are still as the deputy has them.
+struct Baseline {
+    key: Key,
+    ranges: Vec<Range>,
+    digests: HashMap<u64, Digest>,
+}
+
+impl Baseline {
+    /// Drops the pages that have changed since the first call.
+    fn update(&mut self, tid: Pid) -> io::Result<()> {
+        read_pages(tid, &std::mem::take(&mut self.ranges), |start, pages| {
+            for (page, digest) in (start..)
+                .step_by(PAGE as usize)
+                .zip(self.key.digests(pages))
+            {
+                if *self.digests.entry(page).or_insert(digest) == digest {
+                    ranges::push(&mut self.ranges, (page, page + PAGE));
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Passes the contents of `ranges` to `visit`, in pieces. Pages shared with other processes stay so.
+pub fn read_pages<E: From<io::Error>>(
+    tid: Pid,
+    ranges: &[Range],
+    mut visit: impl FnMut(u64, &[u8]) -> Result<(), E>,
+) -> Result<(), E> {
+    const PIECE: usize = 64 << 10;
+    let (memory, mut buffer) = (ProcMem::open(tid.0)?, vec![0; PIECE]);
+    for &(start, end) in ranges {
+        for address in (start..end).step_by(PIECE) {
+            let pages = &mut buffer[..PIECE.min((end - address) as usize)];
+            memory.read_exact(address, pages)?;
+            visit(address, pages)?;
+        }
+    }
+    Ok(())
+}
+
+impl Memory {
+    /// Call before an arriving guest runs.
+    pub(crate) fn record_baseline(&mut self, task: &Task, max_bytes: u64) -> io::Result<()> {
+        let vmas = task.program().areas.iter();
+        let untracked = vmas.filter(|it| it.file.is_some() || self.paging.dirty.is_none());
+        let untracked = sorted(untracked.map(|it| (it.start, it.end)).collect());
+        let mut ranges = common(
+            &self.take_changes(task, task.program(), (0, 0))?.not_at_home,
+            &untracked,
+        );
+        if let Some(at_home) = &task.image().journey.home_has {
+            ranges = common(&ranges, at_home);
+        }
+        if ranges::total(&ranges) > max_bytes {
+            return Ok(());
+        }
+        let baseline = Baseline {
+            key: Key::new()?,
+            ranges,
+            digests: HashMap::new(),
+        };
+        self.last_point
+            .baseline
+            .insert(baseline)
+            .update(task.live_tid())
+    }
+
+    /// The deputy is about to lose the `replaced` range. No thread may be running.
+    pub(crate) fn take_changes(
+        &mut self,
+        task: &Task,
+        program: &Program,
+        replaced: Range,
+    ) -> io::Result<Changes> {
+        let tid = task.live_tid();
+        let mut changes = lock(&self.sender)
+            .copier()
+            .take_changes(tid.0, program, replaced)?;
+        if let Some(baseline) = &mut self.last_point.baseline {
+            baseline.ranges = minus(&common(&baseline.ranges, &changes.not_at_home), &[replaced]);
+            baseline.update(tid)?;
+            changes.at_home = union(&changes.at_home, &baseline.ranges);
+            changes.not_at_home = minus(&changes.not_at_home, &baseline.ranges);
+        }
+        Ok(changes)
+    }
+
+    pub(crate) fn on_point(&mut self, needed: Vec<Range>) {
+        self.last_point.needed = Some(needed);
+        if self.last_point.home_copy == HomeCopyUse::Unwanted {
+            self.last_point.home_copy = HomeCopyUse::Unneeded;
+        }
+    }
+
+    /// The deputy's memory may have changed in any way while the process was unprotected.
+    pub(crate) fn on_new_journal(&mut self) {
+        (self.last_point.baseline, self.last_point.needed) = (None, None);
+    }
+
+    pub(crate) fn has_point(&self) -> bool {
+        self.last_point.needed.is_some()
+    }
+
+    /// Whether the last point may need anything that the deputy has in this range.
+    pub(crate) fn is_needed_at_home(&self, range: Range) -> bool {
+        self.last_point
+            .needed
+            .as_ref()
+            .is_none_or(|it| overlaps(it, range))
+    }
+
+    /// Whether the copy at home must stay until the next point.
+    pub(crate) fn needs_home_copy(&self, task: &Task) -> bool {
+        task.has_journal() && self.last_point.home_copy != HomeCopyUse::Unneeded
+    }
+
+    /// Makes the next point save all pages.
+    pub(crate) fn forget_home_copy(&mut self) {
+        lock(&self.sender).forget_home();
+        self.last_point.baseline = None;
+        if self.last_point.home_copy == HomeCopyUse::Needed {
+            self.last_point.home_copy = HomeCopyUse::Unwanted;
+        }
+    }
+
+    /// Executes an `mmap` in the guest, whose address the deputy will use too. The kernel may choose
+    /// a range that the program has freed but the last point needs.
+    pub(super) fn inject_mmap(&self, current: &Current, mut args: [u64; 6]) -> io::Result<u64> {
+        let (start, end) = pages(current.inject(abi::SYS_MMAP, args)?, args[1]);
+        let needed = self.last_point.needed.as_ref();
+        let Some(needed) = needed.filter(|it| current.has_journal() && overlaps(it, (start, end)))
+        else {
+            return Ok(start);
+        };
+        if args[3] & abi::MAP_FIXED_NOREPLACE != 0 {
+            return Ok(start);
+        }
+        current.inject(abi::SYS_MUNMAP, [start, end - start])?;
+        let vmas = areas::areas(current.tid().0)?;
+        let used = union(
+            &sorted(vmas.iter().map(|it| (it.start, it.end)).collect()),
+            needed,
+        );
+        let window = filter::shm_window(current.stub());
+        let top = if window.contains(&start) {
+            window.end
+        } else {
+            end
+        };
+        let gap = minus(&[(0, top)], &used)
+            .into_iter()
+            .rfind(|it| it.1 - it.0 >= end - start);
+        args[0] = gap.map_or(0, |it| it.1 - (end - start));
+        current.inject(abi::SYS_MMAP, args)
+    }
+
+    /// Call before the deputy maps a file. A fixed mapping has had its point, if it needs one.
+    pub(super) fn before_home_mmap(
+        &mut self,
+        current: &mut Current,
+        start: u64,
+        len: u64,
+        flags: u64,
+    ) -> io::Result<()> {
+        if current.has_journal()
+            && flags & abi::MAP_FIXED == 0
+            && self.is_needed_at_home(pages(start, len))
+        {
+            rollback::commit(current, Some("it mapped a file over existing memory"))?;
+        }
+        self.new_mappings.add(current, start, len)
+    }
+}

@@ -1,0 +1,247 @@
+//! Brings the deputy and the last recovery point into agreement.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+
+use super::memory::SavedMemory;
+use super::state::{has_point, set_word, word};
+use super::{RecoveryError, appends, fence};
+use crate::home::mover::restore::reconcile;
+use crate::image::format::calls::Calls;
+use crate::image::format::rollback::WayBack;
+use crate::image::format::{areas, ranges};
+use crate::image::store::journal::{Effect, Point, Reader};
+use crate::image::{Area, Kind, Meta, Thread};
+use crate::migrate::deputy::Deputy;
+use crate::migrate::deputy::journal::after_store;
+use crate::sys::mem::{self, word64};
+use crate::sys::regs::Regs;
+use crate::sys::stub::stage::journal;
+use crate::sys::stub::{self, Snapshot};
+use crate::sys::{abi, procfs, tracked};
+use crate::syscall::interrupted::codes::{give_result, waiting_code};
+use crate::syscall::saved::Completion;
+use crate::syscall::{GuestMemory, Resume};
+use crate::wire::channel::{END_THREAD, LISTED_LEN, NO_CALL, PUT_BACK, ROOM, Request, UNDO_LEN};
+
+/// A process that is ready to resume on any node.
+pub(super) struct Rewound {
+    pub image: Meta,
+    pub memory: SavedMemory,
+    pub deputies: Vec<Deputy>,
+}
+
+pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
+    let deputies = fence::take_deputies(pid, first)?;
+    if !has_point(pid) {
+        return Err(RecoveryError::Unprotected.into());
+    }
+    let read = |offset| word(pid, first + offset);
+    let reader = Reader::new(
+        file.try_clone()?,
+        (read(journal::START)?, read(journal::END)?),
+    )?;
+    let mut point = reader.point()?;
+    let (mut deputies, exited) = match_threads(pid, &mut point, deputies)?;
+    appends::truncate(pid, first, file)?;
+    undo(
+        pid,
+        first,
+        deputies.first_mut().ok_or(RecoveryError::MissingThread)?,
+    )?;
+    announce_repetition(pid, first)?;
+    reserve_replaced(pid, &mut point)?;
+
+    let memory = SavedMemory::new(pid, reader, &point)?;
+    for thread in exited {
+        // The kernel also ignores a bad address.
+        let _ = memory.write(thread.clear_tid, &[0; 4]);
+    }
+    let mut image = point.image;
+    for (thread, (_, effect)) in image.program.threads.iter_mut().zip(point.threads) {
+        if let Some(effect) = effect {
+            complete(
+                &memory,
+                thread,
+                effect,
+                saved_reply(pid, file, first, thread.stub)?,
+            )?;
+        }
+    }
+    memory.check()?;
+    image.journey.way_back = Some(WayBack::default());
+    Ok(Rewound {
+        image,
+        memory,
+        deputies,
+    })
+}
+
+fn announce_repetition(pid: i32, first: u64) -> io::Result<()> {
+    if let fd @ 1.. = word(pid, first + journal::TERMINAL)? {
+        let notice =
+            format!("\nmosrun: process {pid} has lost its node; its output may repeat from here\n");
+        // The terminal may have hung up.
+        let _ = tracked::copy_of_descriptor(pid, fd as i32)
+            .and_then(|fd| File::from(fd).write_all(notice.as_bytes()));
+    }
+    set_word(pid, first + journal::TERMINAL, 0)
+}
+
+/// Ends the threads created since the point, and adds the signals caught since then. Returns the
+/// deputies in the point's order, and the threads that have exited, which it removes from the point.
+fn match_threads(
+    pid: i32,
+    point: &mut Point,
+    mut found: HashMap<i32, Deputy>,
+) -> io::Result<(Vec<Deputy>, Vec<Thread>)> {
+    let signals = |stub, count| {
+        let signals = Snapshot::read(pid, stub)?.signals_since(count);
+        signals.ok_or_else(|| io::Error::from(RecoveryError::TooManySignals))
+    };
+    let (threads, mut deputies, mut exited) =
+        (&mut point.image.program.threads, Vec::new(), Vec::new());
+    let mut orphaned = Vec::new();
+    for (mut thread, state) in std::mem::take(threads)
+        .into_iter()
+        .zip(std::mem::take(&mut point.threads))
+    {
+        thread.pending.extend(signals(thread.stub, state.0)?);
+        if let Some(deputy) = found.remove(&thread.tid) {
+            threads.push(thread);
+            point.threads.push(state);
+            deputies.push(deputy);
+        } else if thread
+            .interrupted
+            .is_some_and(|(nr, _)| nr == abi::SYS_EXIT)
+        {
+            orphaned.append(&mut thread.pending);
+            exited.push(thread);
+        } else {
+            return Err(RecoveryError::MissingThread.into());
+        }
+    }
+    for (tid, mut deputy) in found {
+        // The kernel keeps these, because another mover would no longer find the thread.
+        if let (Some(thread), Some(heir)) = (threads.first(), deputies.first_mut()) {
+            for info in signals(deputy.base, 0)? {
+                heir.queue_signal(pid, thread.tid, &info)?;
+            }
+        }
+        deputy.send(
+            &Request {
+                flags: END_THREAD,
+                ..Request::default()
+            },
+            &[],
+        )?;
+        while procfs::threads(pid)?.contains(&tid) {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+    }
+    if let Some(thread) = threads.first_mut() {
+        thread.pending.append(&mut orphaned);
+    }
+    Ok((deputies, exited))
+}
+
+/// Restores the stashed pages, and the fds and file offsets as of the point.
+fn undo(pid: i32, first: u64, deputy: &mut Deputy) -> io::Result<()> {
+    let request = Request {
+        flags: PUT_BACK | NO_CALL,
+        ..Request::default()
+    };
+    if deputy.rpc(&request, &[])?.0 != 0 {
+        return Err(RecoveryError::MissingMemory.into());
+    }
+    let list @ 1.. = word(pid, first + stub::UNDO)? else {
+        return Ok(());
+    };
+    let entries = mem::read_vec(pid, list, UNDO_LEN as usize)?;
+    for entry in entries.chunks_exact(LISTED_LEN).rev() {
+        if word64(entry, 0) != u64::MAX {
+            deputy.raw_call(
+                word64(entry, 0),
+                std::array::from_fn(|index| word64(entry, 8 + 8 * index)),
+            )?;
+        }
+    }
+    set_word(pid, first + stub::UNDO, 0)?;
+    deputy
+        .call(abi::SYS_MUNMAP, [list, UNDO_LEN, 0, 0, 0, 0])
+        .map(drop)
+}
+
+/// If the deputy has already replaced a file mapping, inaccessible memory holds its place until the
+/// thread repeats that syscall.
+fn reserve_replaced(pid: i32, point: &mut Point) -> io::Result<()> {
+    let program = &mut point.image.program;
+    let plan = reconcile::plan(
+        &areas::areas(pid)?,
+        &program.areas,
+        (program.stub, program.stub + ROOM),
+    );
+    let gone = ranges::common(&plan.lacking, &[point.replaced]);
+    point.saved = ranges::minus(&point.saved, &gone);
+    for vma in std::mem::take(&mut program.areas) {
+        for (start, end) in ranges::minus(&[(vma.start, vma.end)], &gone) {
+            let mut part = Area {
+                start,
+                end,
+                ..vma.clone()
+            };
+            if let Some(file) = &mut part.file {
+                file.offset += start - vma.start;
+            }
+            program.areas.push(part);
+        }
+        for (start, end) in ranges::within(&gone, vma.start, vma.end) {
+            program.areas.push(Area {
+                start,
+                end,
+                prot: 0,
+                shared: false,
+                file: None,
+                kind: Kind::Normal,
+            });
+        }
+    }
+    program.areas.sort_by_key(|vma| vma.start);
+    Ok(())
+}
+
+fn saved_reply(pid: i32, file: &File, first: u64, base: u64) -> io::Result<(i64, Vec<u8>)> {
+    let len @ ..=journal::MAX_REPLY = word(pid, base + journal::REPLY_LEN)? else {
+        return Err(RecoveryError::MissingReply.into());
+    };
+    let mut output = vec![0; len as usize];
+    file.read_exact_at(&mut output, journal::reply_offset(first, base))?;
+    Ok((word(pid, base + journal::REPLY_VALUE)? as i64, output))
+}
+
+/// Moves a thread past its request, as far as the deputy has executed that.
+fn complete(
+    memory: &SavedMemory,
+    thread: &mut Thread,
+    effect: Effect,
+    (value, output): (i64, Vec<u8>),
+) -> io::Result<()> {
+    let mut regs = thread.registers()?;
+    let (nr, args) = (Regs::from_array(regs).rax, Regs::from_array(regs).args());
+    match effect {
+        Effect::Store => regs = after_store(value, &output).unwrap_or(regs),
+        Effect::Syscall(request) => match request.complete((nr, args), memory, value, &output) {
+            Completion::NotStarted => {}
+            Completion::Interrupted => thread.interrupted = Some((nr, waiting_code(nr))),
+            Completion::Partial(bytes) => thread.resume = Resume::Written { nr, bytes },
+            Completion::Returns(result) => {
+                give_result(&mut regs, result);
+                (thread.interrupted, thread.resume) = (None, Resume::Nothing);
+            }
+        },
+    }
+    thread.regs = regs.to_vec();
+    Ok(())
+}

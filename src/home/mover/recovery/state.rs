@@ -1,0 +1,66 @@
+//! What the stub of a deputy records about its protection.
+
+use std::io;
+
+use crate::home::mover::inject::stubs;
+use crate::sys::mem::{self, word64};
+use crate::sys::stub;
+use crate::sys::stub::stage::journal::{self, JOURNALED};
+
+#[derive(Clone, Copy)]
+pub(in crate::home) struct Protection {
+    decided: u32,
+    renews: u64,
+    /// The memory that the process needs, in bytes.
+    pub size: u64,
+    /// A recovery will have to truncate files.
+    pub has_appended: bool,
+}
+
+impl Protection {
+    /// `None` unless the process is a deputy.
+    pub fn of(pid: i32) -> Option<Protection> {
+        let first = stubs::deputy(pid).ok()??;
+        let read = |offset| word(pid, first + offset).ok();
+        Some(Protection {
+            decided: read(stub::DECIDED)? as u32,
+            renews: read(journal::RENEWS)?,
+            size: read(journal::SIZE)?,
+            has_appended: read(journal::APPENDED)? != 0,
+        })
+    }
+
+    pub fn has_point(self) -> bool {
+        self.decided == JOURNALED
+    }
+
+    /// Whether the process would be lost with its host.
+    pub fn has_ended(self) -> bool {
+        self.decided == stub::COMMITTED
+    }
+
+    /// Whether the host of a process with this migration count takes recovery points when it can.
+    pub fn is_renewed_by_host(self, nmigs: u32) -> bool {
+        self.renews == u64::from(nmigs) + 1
+    }
+}
+
+pub(in crate::home) fn has_point(pid: i32) -> bool {
+    Protection::of(pid).is_some_and(Protection::has_point)
+}
+
+/// Makes a process that waits for its recovery die like an unprotected one.
+pub(in crate::home) fn abandon(pid: i32) {
+    if let Ok(Some(first)) = stubs::deputy(pid) {
+        // It may have been killed.
+        let _ = mem::write_all(pid, first + stub::DECIDED, &stub::COMMITTED.to_le_bytes());
+    }
+}
+
+pub(super) fn word(pid: i32, address: u64) -> io::Result<u64> {
+    Ok(word64(&mem::read_vec(pid, address, 8)?, 0))
+}
+
+pub(super) fn set_word(pid: i32, address: u64, value: u64) -> io::Result<()> {
+    mem::write_all(pid, address, &value.to_le_bytes())
+}

@@ -1,0 +1,308 @@
+//! Decides where a process resumes that has lost its host, and when to give it up. No I/O.
+//!
+//! Other nodes come before home, which may be much smaller than the node that was lost.
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use crate::sys::ids::Pid;
+use crate::wire::load::Load;
+
+/// A process is recovered at most this often within [`LOSS_WINDOW`].
+const MAX_LOSSES: usize = 10;
+const LOSS_WINDOW: Duration = Duration::from_secs(600);
+/// In its whole life, since it may take long to grow again.
+const MAX_OOM_KILLS: u32 = 3;
+/// How long load reports may miss a failure or a recovered process.
+const REPORT_DELAY: Duration = Duration::from_secs(15);
+/// The pause after every node has been tried.
+const RETRY: Duration = Duration::from_secs(2);
+
+/// What is known when a process first asks for its recovery.
+#[derive(Clone, Copy)]
+pub struct Loss {
+    pub node: Option<Ipv4Addr>,
+    pub is_out_of_memory: bool,
+    pub is_locked: bool,
+    pub needs_mb: u64,
+}
+
+pub struct Cluster<'a> {
+    pub home: Ipv4Addr,
+    /// What a process may take there.
+    pub home_room_mb: u64,
+    /// The other nodes that accept guests.
+    pub servers: &'a [(Ipv4Addr, Load)],
+}
+
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum GiveUp {
+    #[error("it has been lost too often")]
+    TooOften,
+    #[error("it has run out of memory again and again")]
+    OutOfMemory,
+    #[error("no node has accepted it, with its {0} MB of memory")]
+    NoNode(u64),
+    #[error("it was told to terminate while it had no node")]
+    Cancelled,
+}
+
+#[derive(Default)]
+pub struct Recoveries {
+    histories: HashMap<Pid, History>,
+    pending: HashMap<Pid, Pending>,
+    /// When each node last lost a process.
+    failures: HashMap<Ipv4Addr, Instant>,
+    /// The node, size and time of recent attempts.
+    placed: HashMap<Pid, (Ipv4Addr, u64, Instant)>,
+}
+
+#[derive(Default)]
+struct History {
+    losses: Vec<Instant>,
+    oom_kills: u32,
+}
+
+struct Pending {
+    loss: Loss,
+    prefers_home: bool,
+    tried: Vec<Ipv4Addr>,
+    /// Set once every node has been tried.
+    retry_at: Option<Instant>,
+    deadline: Instant,
+}
+
+impl Recoveries {
+    pub fn is_pending(&self, pid: Pid) -> bool {
+        self.pending.contains_key(&pid)
+    }
+
+    pub fn is_paused(&self, pid: Pid, now: Instant) -> bool {
+        self.pending
+            .get(&pid)
+            .is_some_and(|it| it.retry_at > Some(now))
+    }
+
+    pub fn count_waiting(&self) -> usize {
+        self.pending
+            .values()
+            .filter(|it| it.retry_at.is_some())
+            .count()
+    }
+
+    /// The state as mosps shows it.
+    pub fn describe(&self, pid: Pid) -> Option<String> {
+        let pending = self.pending.get(&pid)?;
+        Some(match pending.retry_at {
+            Some(_) => format!(
+                "its recovery waits for a node with {} MB of free memory",
+                pending.loss.needs_mb
+            ),
+            None => "it is being recovered".to_owned(),
+        })
+    }
+
+    /// The process waits up to `timeout` for a node.
+    pub fn begin(
+        &mut self,
+        pid: Pid,
+        loss: Loss,
+        now: Instant,
+        timeout: Duration,
+    ) -> Result<(), GiveUp> {
+        self.failures.extend(loss.node.map(|node| (node, now)));
+        let history = self.histories.entry(pid).or_default();
+        history.losses.retain(|at| now - *at < LOSS_WINDOW);
+        history.losses.push(now);
+        history.oom_kills += u32::from(loss.is_out_of_memory);
+        if history.oom_kills > MAX_OOM_KILLS {
+            return Err(GiveUp::OutOfMemory);
+        } else if history.losses.len() > MAX_LOSSES {
+            return Err(GiveUp::TooOften);
+        }
+        let pending = Pending {
+            loss,
+            // It may be unable to run as a guest at all.
+            prefers_home: loss.is_locked || history.losses.len() > MAX_LOSSES / 2,
+            tried: Vec::new(),
+            retry_at: None,
+            // The node has just freed all that the process could get.
+            deadline: now
+                + if loss.is_out_of_memory {
+                    timeout.min(REPORT_DELAY)
+                } else {
+                    timeout
+                },
+        };
+        self.pending.insert(pid, pending);
+        Ok(())
+    }
+
+    /// The node for the next attempt, or `None` if the process must wait.
+    pub fn next(
+        &mut self,
+        pid: Pid,
+        cluster: &Cluster,
+        now: Instant,
+    ) -> Result<Option<Ipv4Addr>, GiveUp> {
+        let is_pending = |pid: &Pid| self.pending.contains_key(pid);
+        self.placed
+            .retain(|other, it| *other != pid && (now - it.2 < REPORT_DELAY || is_pending(other)));
+        self.failures.retain(|_, at| now - *at < REPORT_DELAY);
+        let choice = self
+            .pending
+            .get(&pid)
+            .and_then(|it| self.choose(it, cluster));
+        match (self.pending.get_mut(&pid), choice) {
+            (Some(pending), Some(node)) => {
+                pending.tried.push(node);
+                self.placed.insert(pid, (node, pending.loss.needs_mb, now));
+            }
+            (Some(pending), None) if now >= pending.deadline => {
+                return Err(GiveUp::NoNode(pending.loss.needs_mb));
+            }
+            (Some(pending), None) => {
+                (pending.tried, pending.retry_at) = (Vec::new(), Some(now + RETRY))
+            }
+            (None, _) => {}
+        }
+        Ok(choice)
+    }
+
+    fn choose(&self, pending: &Pending, cluster: &Cluster) -> Option<Ipv4Addr> {
+        let loss = pending.loss;
+        let placed = |node| {
+            self.placed
+                .values()
+                .filter(move |it| it.0 == node)
+                .map(|it| it.1)
+        };
+        let suits = |node, room_mb| {
+            !pending.tried.contains(&node) && placed(node).sum::<u64>() + loss.needs_mb <= room_mb
+        };
+        let best_server = |has_failed| {
+            let servers = cluster.servers.iter().filter(|(node, load)| {
+                self.failures.contains_key(node) == has_failed
+                    && suits(*node, load.room_mb().into())
+            });
+            let best = servers.min_by_key(|(node, load)| {
+                let running = load.running() + 100 * (placed(*node).count() as u32 + 1);
+                Load::standardized(running, load.speed, load.cpus)
+            });
+            best.map(|it| it.0)
+        };
+        // What has exhausted the memory of a server would exhaust that of a smaller home.
+        let is_smaller = |(node, load): &(_, Load)| {
+            Some(*node) == loss.node && u64::from(load.mem_total) < cluster.home_room_mb
+        };
+        let home = Some(cluster.home)
+            .filter(|home| suits(*home, cluster.home_room_mb))
+            .filter(|_| !loss.is_out_of_memory || cluster.servers.iter().any(is_smaller));
+        home.filter(|_| pending.prefers_home)
+            .or_else(|| best_server(false))
+            .or(home)
+            .or_else(|| best_server(true))
+    }
+
+    /// The process runs again. Returns its loss, if it was being recovered.
+    pub fn finish(&mut self, pid: Pid) -> Option<Loss> {
+        self.pending.remove(&pid).map(|it| it.loss)
+    }
+
+    pub fn forget(&mut self, pid: Pid) {
+        self.histories.remove(&pid);
+        self.pending.remove(&pid);
+        self.placed.remove(&pid);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(100);
+    const LOSS: Loss = Loss {
+        node: Some(node(2)),
+        is_out_of_memory: false,
+        is_locked: false,
+        needs_mb: 400,
+    };
+
+    const fn node(number: u8) -> Ipv4Addr {
+        Ipv4Addr::new(10, 0, 0, number)
+    }
+
+    /// Home has room for one process, and each server for two.
+    fn next(recoveries: &mut Recoveries, pid: i32, now: Instant) -> Result<Option<u8>, GiveUp> {
+        let load = Load {
+            speed: Load::STANDARD_SPEED,
+            cpus: 1,
+            mem_total: 1000,
+            mem_free: 900,
+            ..Load::default()
+        };
+        let cluster = Cluster {
+            home: node(1),
+            home_room_mb: 500,
+            servers: &[2, 3, 4].map(|it| (node(it), load)),
+        };
+        Ok(recoveries
+            .next(Pid(pid), &cluster, now)?
+            .map(|it| it.octets()[3]))
+    }
+
+    fn attempts(loss: Loss) -> Vec<u8> {
+        let (mut recoveries, now) = (Recoveries::default(), Instant::now());
+        recoveries.begin(Pid(1), loss, now, TIMEOUT).unwrap();
+        std::iter::from_fn(|| next(&mut recoveries, 1, now).unwrap()).collect()
+    }
+
+    #[test]
+    fn healthy_servers_come_first() {
+        assert_eq!(attempts(LOSS), [3, 4, 1, 2]);
+        assert_eq!(
+            attempts(Loss {
+                is_locked: true,
+                ..LOSS
+            }),
+            [1, 3, 4, 2]
+        );
+        assert_eq!(
+            attempts(Loss {
+                needs_mb: 600,
+                ..LOSS
+            }),
+            [3, 4, 2]
+        );
+    }
+
+    #[test]
+    fn processes_are_spread_and_wait_for_memory() {
+        let (mut recoveries, now) = (Recoveries::default(), Instant::now());
+        let nodes = (1..=8).filter_map(|pid| {
+            recoveries.begin(Pid(pid), LOSS, now, TIMEOUT).unwrap();
+            next(&mut recoveries, pid, now).unwrap()
+        });
+        assert_eq!(Vec::from_iter(nodes), [3, 4, 3, 4, 1, 2, 2]);
+        assert!(recoveries.is_paused(Pid(8), now));
+        assert_eq!(
+            next(&mut recoveries, 8, now + TIMEOUT),
+            Err(GiveUp::NoNode(400))
+        );
+    }
+
+    #[test]
+    fn a_process_that_exhausts_memory_stays_away_from_home() {
+        let loss = Loss {
+            is_out_of_memory: true,
+            is_locked: true,
+            ..LOSS
+        };
+        assert_eq!(attempts(loss), [3, 4, 2]);
+        let (mut recoveries, now) = (Recoveries::default(), Instant::now());
+        let results =
+            [0, 1, 2, 3].map(|n| recoveries.begin(Pid(1), loss, now + n * LOSS_WINDOW, TIMEOUT));
+        assert_eq!(results, [Ok(()), Ok(()), Ok(()), Err(GiveUp::OutOfMemory)]);
+    }
+}

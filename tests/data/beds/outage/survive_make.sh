@@ -1,0 +1,2 @@
+kinds=make
+. "${scenario%/*}/survive.sh"

@@ -1,0 +1,2 @@
+kinds="threads pool executor joblib"
+. "${scenario%/*}/survive.sh"

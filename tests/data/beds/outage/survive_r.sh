@@ -1,0 +1,2 @@
+kinds=mclapply
+. "${scenario%/*}/survive.sh"

@@ -1,0 +1,2 @@
+kinds=simulation
+. "${scenario%/*}/survive.sh"
