@@ -57,6 +57,10 @@ def sent_mb():
     return int(Path("/proc/net/dev").read_text().split("cable:")[1].split()[8]) / 1e6
 
 
+def received_mb():
+    return int(Path("/proc/net/dev").read_text().split("cable:")[1].split()[0]) / 1e6
+
+
 class Cluster:
     def __init__(self, link, servers=1, cpus=1):
         self.servers = [f"10.87.0.{n + 2}" for n in range(servers)]

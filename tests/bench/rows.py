@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from cluster import HOME, PYTHON, TIMEOUT, Cluster, finish, has_output, read_line, sent_mb, shell, wait_until
+from cluster import HOME, PYTHON, TIMEOUT, Cluster, finish, has_output, read_line, received_mb, sent_mb, shell, wait_until
 
 SAMPLE_SECONDS = 0.1
 
@@ -94,6 +94,41 @@ def rate(options, link, kind):
         expect_remote(cluster, workers + 2)
     # The first turn only sizes the others.
     return {side: statistics.median(it[side] for it in turns[1:]) for side in jobs}
+
+
+def survive(options, link, work, kind):
+    """Tasks of about one second on a server, with --no-survive ("without") and --survive ("with"), in five
+    alternating turns of four tasks. "outside" is the elapsed time beyond the tasks' own CPU time, and
+    varies much less than the seconds. "resumed" is the seconds until killed workers are on another server."""
+    cluster, jobs, turns = Cluster(link, servers=2, cpus=2), {}, {"without": [], "with": []}
+    command = f"{PYTHON} tasks.py {work} {kind}"
+    repeats = int(finish(cluster.start(f"{command} 0")))
+    finish(cluster.start("mosctl stay"))
+    for server in cluster.servers:
+        finish(cluster.start("mosctl stay", server))
+    for side, option in ("without", "--no-survive"), ("with", "--survive"):
+        others = set(cluster.remote_programs())
+        jobs[side] = cluster.start(f"{options.mosrun} --workers -h {option} {command} {repeats}")
+        pids = read_line(jobs[side]).split()
+        for pid in pids:
+            cluster.migrate([pid])
+    for turn in range(5):
+        progress(turn + 1)
+        for side in list(jobs)[:: (-1) ** turn]:
+            before = received_mb()
+            elapsed, cpu, results = ask(jobs[side]).split(maxsplit=2)
+            turns[side].append((float(elapsed), float(cpu), (received_mb() - before) * 250, results))
+    expect_remote(cluster, 2 * len(pids))
+    began, row = time.monotonic(), {}
+    for guest in set(cluster.remote_programs()) - others:
+        os.kill(guest, signal.SIGKILL)
+    wait_until(lambda: finish(cluster.start("mosps -I")).count(cluster.servers[1]) == len(pids), "the recovery")
+    resumed = time.monotonic() - began
+    compare([ask(jobs["with"]).split(maxsplit=2)[2], *(it[3] for side in turns.values() for it in side)])
+    for side, values in turns.items():
+        elapsed, cpu, kilobytes = map(statistics.mean, list(zip(*values))[:3])
+        row |= {f"seconds {side}": elapsed, f"outside {side}, %": 100 * (elapsed / cpu - 1)}
+    return row | {"kB per task": kilobytes, "resumed": resumed}
 
 
 def report_home_load(runnable):
@@ -194,6 +229,9 @@ def imports(options, link, module):
 ROWS = {
     **{f"speed-{it}": (speed, it) for it in ("primes", "joblib", "make", "xargs")},
     **{f"rate-{it}": (rate, it) for it in ("pool", "executor", "joblib")},
+    "survive-python": (survive, "python", "pool"),
+    "survive-sort": (survive, "sort", "executor"),
+    "survive-tree": (survive, "tree", "joblib"),
     **{f"fill-{it}": (fill, it) for it in ("pool", "xargs")},
     **{f"bytes-{it}": (traffic, "numpy", it, [8]) for it in (1, 8)},
     "bytes-pandas": (traffic, "pandas", 1, [1, 1, 1]),
