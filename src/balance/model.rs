@@ -64,7 +64,7 @@ pub struct Site {
 }
 
 /// With less of its memory free than this share, a node does not take more, and begins to give away.
-pub const MEMORY_RESERVE: f64 = 0.05;
+pub const MEMORY_RESERVE: f64 = Load::MEMORY_RESERVE;
 
 impl Site {
     pub fn new(node: Ipv4Addr, load: &Load) -> Site {

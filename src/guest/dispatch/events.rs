@@ -160,10 +160,10 @@ impl Guest {
             .threads()
             .iter()
             .filter(|thread| ready.has(thread.deputy().source()));
-        for (position, tid) in Vec::from_iter(readable.map(Thread::tid))
-            .into_iter()
-            .enumerate()
-        {
+        let tids = Vec::from_iter(readable.map(Thread::tid));
+        for (position, tid) in tids.into_iter().enumerate() {
+            // A recovery point for an earlier thread may have read this one's frame.
+            let is_ready = position == 0 || self.recovery.mode().is_none();
             if self
                 .task
                 .patches()
@@ -175,8 +175,7 @@ impl Guest {
                 std::thread::yield_now();
             } else if !self.task.has_ended()
                 && let Some(index) = self.task.thread_with_tid(tid)
-                // A recovery point may have read the frame meanwhile.
-                && (position == 0 || self.recovery.mode().is_none() || self.task.current(index).deputy().has_frame())
+                && (is_ready || self.task.current(index).deputy().has_frame())
             {
                 self.read_channel(index)?;
             }
