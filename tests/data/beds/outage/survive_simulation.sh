@@ -1,2 +1,2 @@
-kinds=simulation
+kinds=simulation losses=2
 . "${scenario%/*}/survive.sh"
