@@ -81,6 +81,9 @@ const SHARING_POINTS: &[&str] = &[
 /// The target has closed the previous owner's channels.
 pub const RELEASED_POINT: &str = "target.released";
 
+/// The deputy has a userfaultfd open, for the pages that its host is about to stash.
+pub(crate) const STASH_POINT: &str = "stash.registered";
+
 /// The link of a shortcut breaks, with bytes on it.
 pub const LINK_POINT: &str = "shortcut.link";
 
@@ -157,7 +160,7 @@ pub fn point(name: &'static str) -> io::Result<()> {
             FREEZE_POINTS,
             LATE_POINTS,
             SAVE_POINTS,
-            &[LINK_POINT, RELEASED_POINT]
+            &[LINK_POINT, RELEASED_POINT, STASH_POINT]
         ]
         .iter()
         .any(|points| points.contains(&name)),

@@ -1,7 +1,7 @@
 //! Processes that survive the node that they are at (`mosrun --survive`).
 
-use crate::support::scripts::playground;
-use crate::support::source;
+use crate::support::scripts::{faulty, playground};
+use crate::support::{require, source};
 
 /// `node_dies` ends all hosts: they have the processes that are away.
 const PRELUDE: &str = r#"
@@ -239,6 +239,19 @@ fn workers_protects_a_parent_and_its_remotely_forked_child() {
         wait $p && [ "$(echo $(cat log errors))" = "$child end end" ] || fail "$(cat log errors)"
         "#,
     );
+}
+
+#[test]
+fn a_host_may_die_while_the_deputy_has_a_userfaultfd() {
+    if require::userfaultfd() {
+        let text = r#"
+        mosrun --survive -L perl -e 'mkdir "ready"; select undef, undef, undef, .02 until -e "stop"; @a = 1 .. 1e5' & p=$!
+        until_ok test -e ready; move $p 2; until_ok at_home $p
+        ! ls -l /proc/$p/fd | grep -F '[userfaultfd]' || fail "it has kept the fd"
+        touch stop; wait $p || fail "status $?"
+        "#;
+        faulty("stash.registered:die", &format!("{PRELUDE}{text}"));
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@ use crate::guest::mm::Memory;
 use crate::guest::task::{Current, Task, Thread, padded};
 use crate::image::format::calls::Calls;
 use crate::migrate::deputy::Deputy;
+use crate::migrate::fault;
 use crate::sys::missing::Device;
 use crate::sys::pagemap::PAGE;
 use crate::sys::{abi, stub, writes};
@@ -122,6 +123,7 @@ fn stash_pages(current: &mut Current) -> io::Result<Stash> {
     let (fd, mut count) = (open_userfaultfd(deputy)?, 0);
     if fd >= 0 {
         count = deputy.ask_warden(ONLOOKERS, 0, fd as u64)?;
+        fault::point(fault::STASH_POINT)?;
         deputy.call(abi::SYS_CLOSE, padded([fd as u64]))?;
     }
     if count <= 0 {

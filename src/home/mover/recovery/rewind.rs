@@ -149,6 +149,12 @@ fn match_threads(
 
 /// Restores the stashed pages, and the fds and file offsets as of the point.
 fn undo(pid: i32, first: u64, deputy: &mut Deputy) -> io::Result<()> {
+    // The host may have died while it stashed pages. A remote program has no userfaultfd of its own.
+    for (fd, path) in procfs::fds(pid)? {
+        if path == "anon_inode:[userfaultfd]" {
+            deputy.call(abi::SYS_CLOSE, [fd as u64, 0, 0, 0, 0, 0])?;
+        }
+    }
     let request = Request {
         flags: PUT_BACK | NO_CALL,
         ..Request::default()

@@ -89,6 +89,8 @@ impl Warden {
         let Some(mut job) = self.mover_job(pid, node, None) else {
             return;
         };
+        // The mover must not block on pages that were about to be stashed.
+        self.readers.release(pid);
         recovery::mark(&mut job, self.home());
         let task = match node == self.home() {
             true => Task::Inbound,
