@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::guest::rollback;
 use crate::guest::task::{Current, FileStat, batched};
-use crate::image::store::journal::{APPENDS, Append, Mode};
+use crate::image::store::journal::{APPENDS, Append};
 use crate::migrate::deputy::listed::Given;
 use crate::sys::abi;
 use crate::sys::ids::Fd;
@@ -93,17 +93,10 @@ impl Appends {
     }
 
     /// Whether no other process is likely to write to the file. Only a process that would otherwise
-    /// lose a protection that it has asked for relies on the file's history.
-    pub fn is_private(
-        &mut self,
-        current: &mut Current,
-        target: &Target,
-        mode: Mode,
-    ) -> io::Result<bool> {
+    /// lose its protection relies on the file's history.
+    pub fn is_private(&mut self, current: &mut Current, target: &Target) -> io::Result<bool> {
         let history = self.history.entry(target.id).or_default();
-        if mode == Mode::Requested
-            && history.slow_points >= SLOW_POINTS << history.surprises.min(16)
-        {
+        if history.slow_points >= SLOW_POINTS << history.surprises.min(16) {
             return Ok(true);
         }
         if history.surprises > 0 || history.has_shared_offset || target.has_append_flag {

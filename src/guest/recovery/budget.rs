@@ -21,10 +21,47 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(4);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 
-/// The expected time for a point of this size, on a link that other processes use too.
-pub fn estimate(bytes: u64) -> Duration {
-    const BYTES_PER_MS: u64 = 25_000;
-    Duration::from_millis(10 + bytes / BYTES_PER_MS)
+/// Seconds that implied protection has for large points only. Imports and new data need a few of those,
+/// whereas a process whose small points are too frequent stays that way.
+const RESERVE: f64 = 5.0;
+const LARGE_BYTES: u64 = 1 << 20;
+
+/// In bytes per second.
+#[derive(Clone, Copy)]
+struct Speed(f64);
+
+impl Speed {
+    const LAN: Speed = Speed(100e6);
+
+    fn time_for(self, bytes: u64) -> Duration {
+        Duration::from_secs_f64(0.01 + bytes as f64 / self.0)
+    }
+}
+
+/// The time that one point may take.
+#[derive(Clone, Copy)]
+pub struct Limit {
+    deadline: Option<Instant>,
+    speed: Speed,
+}
+
+impl Limit {
+    /// Whether there is time to send this much, at the speed of the last large point.
+    pub fn allows(self, now: Instant, bytes: u64) -> bool {
+        self.deadline
+            .is_none_or(|it| now + self.speed.time_for(bytes) < it)
+    }
+
+    /// Whether work that has progressed this far since `start` will end too late. Other processes may
+    /// share the link, so only its own progress tells.
+    pub fn is_exceeded(self, (start, now): (Instant, Instant), done: u64, total: u64) -> bool {
+        const MIN_SAMPLE: Duration = Duration::from_millis(200);
+        let end = match now - start {
+            elapsed if elapsed < MIN_SAMPLE || done == 0 => now,
+            elapsed => start + elapsed.mul_f64(total as f64 / done as f64),
+        };
+        self.deadline.is_some_and(|it| it < end)
+    }
 }
 
 #[derive(Clone)]
@@ -33,6 +70,8 @@ pub struct Budget {
     /// The seconds that were left for points at `since`.
     credit: f64,
     since: Instant,
+    reserve: f64,
+    speed: Speed,
     longest: Duration,
     /// When the next optional point is affordable.
     optional_at: Instant,
@@ -47,6 +86,8 @@ impl Budget {
             mode,
             credit: initial_credit(mode),
             since: now,
+            reserve: if mode == Mode::Implied { RESERVE } else { 0.0 },
+            speed: Speed::LAN,
             longest: Duration::ZERO,
             optional_at: if mode == Mode::Implied {
                 now + MIN_INTERVAL
@@ -76,20 +117,30 @@ impl Budget {
         (self.credit + earned).min(MAX_CREDIT)
     }
 
-    /// How long a point may take that starts now.
-    pub fn time_limit(&self, now: Instant) -> Duration {
+    /// For a point that starts now.
+    pub fn limit(&self, now: Instant) -> Limit {
         let credit = self.credit(now);
-        match self.mode {
-            Mode::Requested if credit + DEBT_FACTOR * self.longest.as_secs_f64() > 0.0 => {
-                Duration::MAX
-            }
-            _ => Duration::from_secs_f64(credit.max(0.0)),
+        let deadline = match self.mode {
+            Mode::Requested if credit + DEBT_FACTOR * self.longest.as_secs_f64() > 0.0 => None,
+            _ if credit > 0.0 => Some(now + Duration::from_secs_f64(credit + self.reserve)),
+            _ => Some(now),
+        };
+        Limit {
+            deadline,
+            speed: self.speed,
         }
     }
 
-    pub fn charge(&mut self, start: Instant, end: Instant) {
-        let cost = end - start;
-        (self.credit, self.since) = (self.credit(start) - cost.as_secs_f64(), end);
+    /// Accounts for a point, complete or not, that has sent this many bytes.
+    pub fn charge(&mut self, start: Instant, end: Instant, bytes: u64) {
+        let (cost, mut from_reserve) = (end - start, 0.0);
+        if bytes >= LARGE_BYTES {
+            self.speed = Speed(bytes as f64 / cost.as_secs_f64());
+            from_reserve = self.reserve.min(cost.as_secs_f64());
+        }
+        self.reserve -= from_reserve;
+        self.credit = self.credit(start) + from_reserve - cost.as_secs_f64();
+        self.since = end;
         self.longest = self.longest.max(cost);
         let pause = (cost * OPTIONAL_DIVISOR).min(MAX_INTERVAL);
         let latest = self.optional_at.max(end + pause.max(MIN_INTERVAL));
@@ -121,7 +172,7 @@ impl Budget {
 
     /// Whether to protect a process of this size again now. Schedules the next attempt.
     pub fn begin_renewal(&mut self, now: Instant, bytes: u64) -> bool {
-        let (needed, credit) = (estimate(bytes).as_secs_f64(), self.credit(now));
+        let (needed, credit) = (self.speed.time_for(bytes).as_secs_f64(), self.credit(now));
         let missing = needed.min(MAX_CREDIT) - credit;
         if missing > 0.0 {
             // The process may shrink.
@@ -147,7 +198,7 @@ impl Budget {
 fn initial_credit(mode: Mode) -> f64 {
     match mode {
         Mode::Requested => 10.0,
-        Mode::Implied => 0.3,
+        Mode::Implied => 0.5,
     }
 }
 
@@ -155,7 +206,7 @@ fn initial_credit(mode: Mode) -> f64 {
 fn credit_per_second(mode: Mode) -> f64 {
     match mode {
         Mode::Requested => 0.5,
-        Mode::Implied => 0.1,
+        Mode::Implied => 0.25,
     }
 }
 
@@ -167,12 +218,13 @@ mod tests {
         Duration::from_millis(count)
     }
 
-    fn affordable_points(mode: Mode, cost_ms: u64, pause_ms: u64) -> Option<usize> {
+    fn affordable_points(mode: Mode, cost_ms: u64, pause_ms: u64, bytes: u64) -> Option<usize> {
         let mut now = Instant::now();
         let mut budget = Budget::new(mode, now);
         (0..10_000).find(|_| {
-            let is_refused = budget.time_limit(now) < ms(cost_ms);
-            budget.charge(now, now + ms(cost_ms));
+            let end = now + ms(cost_ms);
+            let is_refused = budget.limit(now).is_exceeded((now, end), 1, 1);
+            budget.charge(now, end, bytes);
             now += ms(cost_ms + pause_ms);
             is_refused
         })
@@ -180,23 +232,44 @@ mod tests {
 
     #[test]
     fn requested_points_may_take_a_third_of_the_time() {
-        assert_eq!(affordable_points(Mode::Requested, 125, 250), None);
-        assert_eq!(affordable_points(Mode::Requested, 125, 125), Some(168));
-        assert_eq!(affordable_points(Mode::Requested, 60_000, 20_000), Some(5));
+        assert_eq!(affordable_points(Mode::Requested, 125, 250, 0), None);
+        assert_eq!(affordable_points(Mode::Requested, 125, 125, 0), Some(168));
+        assert_eq!(
+            affordable_points(Mode::Requested, 60_000, 20_000, 0),
+            Some(5)
+        );
     }
 
     #[test]
-    fn implied_points_may_add_a_tenth() {
-        assert_eq!(affordable_points(Mode::Implied, 99, 1000), None);
-        assert_eq!(affordable_points(Mode::Implied, 125, 0), Some(2));
-        assert_eq!(affordable_points(Mode::Implied, 1000, 60_000), Some(0));
+    fn implied_points_may_take_a_fifth_of_the_time() {
+        assert_eq!(affordable_points(Mode::Implied, 249, 1000, 0), None);
+        assert_eq!(affordable_points(Mode::Implied, 125, 0, 0), Some(4));
+    }
+
+    #[test]
+    fn only_large_points_use_the_reserve() {
+        assert_eq!(affordable_points(Mode::Implied, 1000, 0, 0), Some(1));
+        assert_eq!(affordable_points(Mode::Implied, 1000, 0, 1 << 26), Some(5));
+        assert_eq!(affordable_points(Mode::Implied, 6000, 0, 1 << 30), Some(0));
+    }
+
+    #[test]
+    fn a_slow_link_is_noticed_early_and_remembered() {
+        let (start, total) = (Instant::now(), 100_000_000);
+        let mut budget = Budget::new(Mode::Implied, start);
+        let (limit, now) = (budget.limit(start), start + ms(250));
+        assert!(limit.allows(start, total));
+        assert!(!limit.is_exceeded((start, now), total / 20, total));
+        assert!(limit.is_exceeded((start, now), total / 50, total));
+        budget.charge(start, now, total / 50);
+        assert!(!budget.limit(now).allows(now, total));
     }
 
     #[test]
     fn a_slow_point_delays_the_next_optional_one() {
         let start = Instant::now();
         let mut budget = Budget::new(Mode::Requested, start);
-        budget.charge(start, start + ms(2000));
+        budget.charge(start, start + ms(2000), 0);
         assert!(!budget.is_due(start + ms(90_000), ms(90_000)));
         assert!(budget.is_due(start + ms(100_000), ms(90_000)));
         assert!(!budget.is_due(start + ms(100_000), ms(1000)));
@@ -208,12 +281,12 @@ mod tests {
         let mut budget = Budget::new(Mode::Implied, start);
         let renewals = Vec::from_iter((0..300).filter(|second| {
             let now = start + ms(1000 * second);
-            let renews = budget.is_renewal_due(now) && budget.begin_renewal(now, 25_000_000);
+            let renews = budget.is_renewal_due(now) && budget.begin_renewal(now, 200_000_000);
             if renews {
                 budget.on_failure(now);
             }
             renews
         }));
-        assert_eq!(renewals, [8, 12, 20, 36, 68, 132, 260]);
+        assert_eq!(renewals, [7, 11, 19, 35, 67, 131, 259]);
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Instant;
 
-use super::budget::estimate;
+use super::budget::Limit;
 use crate::guest::mm::read_pages;
 use crate::guest::task::Current;
 use crate::image::format::ranges::{Range, minus, total};
@@ -41,6 +41,8 @@ pub struct Log {
     written: Range,
     committed: Range,
     check_space_at: u64,
+    /// The bytes sent since the last call of [`Log::take_sent`].
+    sent: u64,
     /// The pages whose contents the writer knows, unless they have been dirtied since.
     saved: Vec<Range>,
 }
@@ -54,20 +56,25 @@ impl Log {
             written: (end, end),
             committed: (FIRST_RECORD, end),
             check_space_at: end,
+            sent: 0,
             saved: Vec::new(),
         })
     }
 
-    /// `dirty` covers the pages that may have changed since the last call. Returns the bytes sent.
+    pub fn take_sent(&mut self) -> u64 {
+        std::mem::take(&mut self.sent)
+    }
+
+    /// `dirty` covers the pages that may have changed since the last call.
     /// After a failure, the previous point is still valid.
     pub fn write(
         &mut self,
         current: &mut Current,
         point: Point,
         dirty: &[Range],
-        deadline: Option<Instant>,
-    ) -> Result<u64, PointError> {
-        let fits = |bytes| deadline.is_none_or(|it| Instant::now() + estimate(bytes) < it);
+        limit: Limit,
+    ) -> Result<(), PointError> {
+        let fits = |bytes| limit.allows(Instant::now(), bytes);
         let (size, new) = (
             total(&point.saved),
             total(&minus(&point.saved, &self.saved)),
@@ -79,31 +86,29 @@ impl Log {
         if total(&[self.written]) > MIN_LIMIT + LIMIT_FACTOR * size && fits(size) {
             self.restart(current)?;
         }
-        let before = self.written.1;
-        let result = self.append(current, point, deadline);
+        let result = self.append(current, point, limit);
         if let Err(PointError::Storage(_)) = result {
             self.restart(current)?;
         }
-        result.map(|()| self.written.1 - before)
+        result
     }
 
     fn append(
         &mut self,
         current: &mut Current,
         point: Point,
-        deadline: Option<Instant>,
+        limit: Limit,
     ) -> Result<(), PointError> {
-        read_pages(
-            current.tid(),
-            &minus(&point.saved, &self.saved),
-            |address, pages| {
-                if deadline.is_some_and(|it| it < Instant::now()) {
-                    return Err(PointError::TooExpensive);
-                }
-                self.writer.add_pages(address, pages);
-                self.send_full_requests(current)
-            },
-        )?;
+        let changed = minus(&point.saved, &self.saved);
+        let (start, size, mut done) = (Instant::now(), total(&changed), 0);
+        read_pages(current.tid(), &changed, |address, pages| {
+            if limit.is_exceeded((start, Instant::now()), done, size) {
+                return Err(PointError::TooExpensive);
+            }
+            done += pages.len() as u64;
+            self.writer.add_pages(address, pages);
+            self.send_full_requests(current)
+        })?;
         self.saved.clone_from(&point.saved);
         self.writer.add_point(point);
         self.send_full_requests(current)?;
@@ -155,6 +160,7 @@ impl Log {
         let stored = deputy.append(&self.writer.output[..len], offset, start)?;
         self.writer.output.drain(..len);
         self.written.1 += len as u64;
+        self.sent += len as u64;
         stored.map_err(|error| match error.raw_os_error() {
             Some(libc::ECANCELED) => PointError::Failed(error),
             _ => PointError::Storage(error),

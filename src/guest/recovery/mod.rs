@@ -135,9 +135,9 @@ impl Recovery {
     }
 
     pub fn may_omit_point(&mut self, current: &mut Current, output: &Output) -> io::Result<bool> {
-        match (output, self.mode()) {
-            (Output::File(target), Some(mode)) => self.appends.is_private(current, target, mode),
-            _ => Ok(true),
+        match output {
+            Output::File(target) => self.appends.is_private(current, target),
+            Output::Terminal(_) => Ok(true),
         }
     }
 

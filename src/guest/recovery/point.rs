@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::journal::PointError;
+use super::journal::{Log, PointError};
 use super::{Recovery, caught_signals, classify};
 use crate::guest::cputime::CpuAccount;
 use crate::guest::mm::{Memory, program_vmas};
@@ -86,11 +86,12 @@ impl Recovery {
             self.budget.as_mut().ok_or(io::ErrorKind::NotFound)?,
             Instant::now(),
         );
-        budget.charge(start, end);
-        log::debug!(target: "mos::recovery", "process {pid}: point in {:?}: {result:?}", end - start);
+        let (bytes, cost) = (self.log.as_mut().map_or(0, Log::take_sent), end - start);
+        budget.charge(start, end, bytes);
+        current.load().count_bytes(bytes as usize);
+        log::debug!(target: "mos::recovery", "process {pid}: point of {bytes} bytes in {cost:?}: {result:?}");
         match result {
-            Ok(bytes) => {
-                current.load().count_bytes(bytes as usize);
+            Ok(()) => {
                 rollback::on_point(current);
                 self.appends.on_point();
                 (self.has_opened, self.caught) = (false, caught_signals(current));
@@ -110,7 +111,6 @@ impl Recovery {
         }
     }
 
-    /// Returns the bytes sent.
     fn write(
         &mut self,
         current: &mut Current,
@@ -122,7 +122,7 @@ impl Recovery {
             ..
         }: Purpose,
         start: Instant,
-    ) -> Result<u64, PointError> {
+    ) -> Result<(), PointError> {
         if let Some(why) = obstacle(current, &image.program.areas) {
             return Err(PointError::Unsupported(why));
         }
@@ -145,13 +145,10 @@ impl Recovery {
             unchanged: changes.at_home,
             saved: changes.not_at_home,
         };
-        let (needed, deadline) = (
-            point.needed_at_home(),
-            start.checked_add(budget.time_limit(start)),
-        );
-        let bytes = log.write(current, point, &changes.dirty, deadline)?;
+        let needed = point.needed_at_home();
+        log.write(current, point, &changes.dirty, budget.limit(start))?;
         mm.on_point(needed);
-        Ok(bytes)
+        Ok(())
     }
 
     /// Tells home how much memory the process needs wherever it is recovered.

@@ -112,7 +112,7 @@ impl Recovery {
             rollback::on_point(current);
         }
         if let Some(budget) = &mut self.budget {
-            budget.charge(start, Instant::now());
+            budget.charge(start, Instant::now(), 0);
         }
         Ok(is_created)
     }
