@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::unpack::Copy;
-use super::{Forward, GuestMemory, Portion, Unpack, When, whole_transfer};
+use super::{Forward, GuestMemory, Portion, Unpack, When, copies, nr, whole_transfer};
 use crate::sys::abi::EINTR;
 use crate::sys::regs::is_to_repeat;
 use crate::wire::channel::{ABORTED, INTERRUPTED};
@@ -73,10 +73,27 @@ impl SavedRequest {
         };
         let value = unpack.finish(memory, value, output);
         let total = self.done + value.max(0) as u64;
-        match whole_transfer(nr, &args, memory) {
+        match whole_transfer(nr, &args, memory).filter(|_| !may_end_early(nr, &args, memory)) {
             Some(wanted) if value > 0 && total < wanted => Completion::Partial(total),
             _ if total > 0 => Completion::Returns(total as i64),
             _ => Completion::Returns(value),
         }
+    }
+}
+
+/// Whether a short count can be final although the fd would block. The program may have received it
+/// already, and the rest of the transfer could wait for ever, or repeat data.
+fn may_end_early(nr: u64, args: &[u64; 6], memory: &dyn GuestMemory) -> bool {
+    const CONTROL_LEN: u64 = std::mem::offset_of!(libc::msghdr, msg_controllen) as u64;
+    let peeks = |flags| flags & libc::MSG_PEEK as u64 != 0;
+    let has_control = || {
+        memory
+            .read_vec(args[1] + CONTROL_LEN, 8)
+            .is_ok_and(|it| it != [0; 8])
+    };
+    match nr {
+        nr::RECVFROM => peeks(args[3]),
+        nr::RECVMSG => peeks(args[2]) || has_control(),
+        _ => copies(nr),
     }
 }

@@ -47,6 +47,20 @@ pub fn trace(nr: u64, args: &[u64; 6]) -> Trace {
     }
 }
 
+/// Whether a syscall that leaves nothing at home may block there.
+pub(crate) fn waits(nr: u64) -> bool {
+    const WAITS: [&str; 7] = [
+        "clock_nanosleep",
+        "futex",
+        "poll",
+        "ppoll",
+        "pselect6",
+        "restart_syscall",
+        "select",
+    ];
+    table::find(nr).is_some_and(|row| WAITS.contains(&row.name))
+}
+
 pub(crate) const TCGETS: u64 = 0x5401;
 const TIOCGWINSZ: u64 = 0x5413;
 

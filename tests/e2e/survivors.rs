@@ -8,9 +8,8 @@ const PRELUDE: &str = r#"
 cd $MOSIX_ROOT
 python=$(python)
 export FREEZE_DIR=$PWD XDG_CACHE_HOME=$PWD/cache
-node_dies() {
-    kill -9 $(pgrep -f '^mos-host' -P $(pgrep -d, -P $PPID))
-}
+hosts() { pgrep -d "$1" -f '^mos-host' -P $(pgrep -d, -P $PPID); }
+node_dies() { kill -9 $(hosts ' '); }
 at_home() { at_node $1 here; }
 has_lines() { [ $(wc -l <log) -ge $1 ]; }
 run_to() { truncate -s $1 limit; until_ok has_lines $1; }
@@ -85,6 +84,62 @@ fn effects_of_threads_happen_once() {
 }
 
 #[test]
+fn the_last_steps_before_a_loss_have_their_native_results() {
+    with_nodes(
+        3,
+        r#"
+        gcc -o steps $data/last_steps.c || fail gcc
+        for case in record_lock memory_limit short_sendfile short_peek interrupted_wait discarded_signal; do
+            touch stop; ./steps $case <steps >native; rm stop
+            mosrun --survive -l -2 ./steps $case <steps >out 2>&1 & p=$!
+            until_ok grep '^pos:.1$' /proc/$p/fdinfo/0
+            node_dies; until_ok at_node $p 3; touch stop
+            until_ok test -s out; wait $p; cmp native out || fail "$case: $(cat native out)"
+        done
+        "#,
+    );
+}
+
+const FORKS: &str = r#"
+gcc -pthread -o forks $data/forks.c || fail gcc
+start() { rm -rf effects exec interfere* stop; mosrun "$@" >out 2>errors & p=$!; }
+has_forked() { child=$(pgrep -P $p) && [ /proc/$child/fd/1 -ef effects ]; }
+interfere() { touch interfere; until_ok test -e interfered; }
+ends_well() {
+    touch exec stop interfere; wait $p || fail "status $?: $(cat errors)"
+    [ "$(cat out errors)" = "$(cat effects) 0" ] || fail "$(cat out errors effects)"
+}
+"#;
+
+#[test]
+fn a_vfork_is_repeated_unless_its_child_has_called_exec() {
+    let text = r#"
+        kill_child() { kill -9 $(pgrep -n -P $(hosts ,)); }
+        for step in : interfere; do for victim in node_dies kill_child; do
+            start --survive -2 ./forks; until_ok has_forked; until_ok at_node $child 2; $step
+            $victim; until_ok test ! -e /proc/$child; ends_well
+        done; done
+        for step in : interfere; do
+            start --survive -2 ./forks; until_ok has_forked; $step; touch exec; until_ok test -s effects
+            [ $(migrations $p) = 1 ] || fail "it has been at home"
+            mosmigrate --wait $child home; node_dies; until_ok at_home $p; ends_well
+            [ $(cat effects) = $child ] || fail "it has another child"
+        done
+        "#;
+    script(&format!("{FORKS}{text}"));
+}
+
+#[test]
+fn a_host_may_die_during_a_vfork() {
+    for point in ["fork.home:die", "fork.here:die"] {
+        let text =
+            "start --survive -L -2 ./forks; until_ok at_home $p; until_ok has_forked; ends_well";
+        let data = source("recovery");
+        faulty(point, &format!("data={data:?}{PRELUDE}{FORKS}{text}"));
+    }
+}
+
+#[test]
 fn a_pool_under_workers_finishes_after_a_loss() {
     script(
         r#"
@@ -104,6 +159,32 @@ END
         move $worker 2; node_dies; until_ok at_home $worker; touch stop
         wait $p || fail "status $?: $(cat errors)"
         until_ok grep "was recovered" errors
+        "#,
+    );
+}
+
+#[test]
+fn workers_protects_a_process_that_has_grown() {
+    script(
+        r#"
+        : >limit; mosrun --workers -L -h $python -S $data/logger.py a 24 2>errors & p=$!
+        until_ok test -e log; move $p 2; run_to 1
+        node_dies; until_ok at_home $p; touch stop; wait $p || fail "status $?: $(cat errors)"
+        seq 1 | cmp - log || fail "$(cat log)"
+        "#,
+    );
+}
+
+#[test]
+fn lines_that_signal_handlers_have_written_stay() {
+    script(
+        r#"
+        mosrun --survive -2 perl -e 'open LOG, ">log"; $SIG{USR1} = sub { $memory = chr(++$n) x 3e7; syswrite LOG, "$n
+" };
+            mkdir "ready"; select undef, undef, undef, .02 until -e "stop"' & p=$!
+        until_ok test -e ready
+        for line in 1 2 3 4; do kill -USR1 $p; until_ok has_lines $line; done
+        node_dies; until_ok at_home $p; touch stop; wait $p && seq 4 | cmp - log || fail "$(cat log)"
         "#,
     );
 }

@@ -45,14 +45,18 @@ impl Guest {
             abi::SYS_SIGALTSTACK => current.track_altstack(call)?,
             _ => {}
         }
-        if !current.has_journal() {
+        let need = if current.is_provisional() {
+            recovery::classify_in_child(current, call, mode)?
+        } else if current.has_journal() {
+            let usage = match is_queue_call(call.nr, &call.args) {
+                true => Use::None,
+                false => shm::classify(current, call),
+            };
+            recovery::classify(current, call, usage, (&self.mm, mode))?
+        } else {
             return Ok(None);
-        }
-        let usage = match is_queue_call(call.nr, &call.args) {
-            true => Use::None,
-            false => shm::classify(current, call),
         };
-        match recovery::classify(current, call, usage, (&self.mm, mode))? {
+        match need {
             Need::Nothing => {}
             Need::Open => self.recovery.before_open(current)?,
             Need::Point(replaced) => {
@@ -155,6 +159,17 @@ impl Guest {
             forward.request.flags |= LOGGED;
         }
         Ok(is_stored)
+    }
+
+    /// Takes the point that precedes a fork. That is logged if the process still has a journal.
+    pub(in crate::guest) fn protect_fork(&mut self, index: ThreadIndex) -> io::Result<()> {
+        if self.take_point(index, Purpose::effect(Effect::Fork(None)))? {
+            let current = &mut self.task.current(index);
+            if !recovery::prepare_fork(current)? {
+                rollback::commit_before_request(current, Some("its journal cannot be written"))?;
+            }
+        }
+        Ok(())
     }
 
     /// Call at a fault in forwarded memory.

@@ -30,6 +30,7 @@ struct Queue {
     stopped: bool,
     /// The home pids of vfork children that have released the guest's memory.
     vfork_done: Vec<Pid>,
+    has_vfork_failed: bool,
 }
 
 impl Inbox {
@@ -137,7 +138,16 @@ impl Inbox {
         self.wake();
     }
 
-    pub fn take_vfork_done(&self) -> Vec<Pid> {
-        std::mem::take(&mut lock(&self.queue).vfork_done)
+    /// Call before [`Inbox::vfork_done`].
+    pub fn vfork_failed(&self) {
+        lock(&self.queue).has_vfork_failed = true;
+    }
+
+    pub fn take_vfork_done(&self) -> io::Result<Vec<Pid>> {
+        let mut queue = lock(&self.queue);
+        match queue.has_vfork_failed {
+            true => Err(io::Error::other("its child was lost before exec")),
+            false => Ok(std::mem::take(&mut queue.vfork_done)),
+        }
     }
 }

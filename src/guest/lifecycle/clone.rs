@@ -15,7 +15,7 @@ use crate::guest::lifecycle::start::{
 };
 use crate::guest::mm::Memory;
 use crate::guest::task::{Action, Current, Ending, Phase, Task, Thread, ThreadIndex, padded};
-use crate::guest::{Guest, signal};
+use crate::guest::{Guest, rollback, signal};
 use crate::image::Logbook;
 use crate::image::format::calls::{Calls, Question};
 use crate::image::restore::TRACED;
@@ -29,6 +29,7 @@ use crate::sys::ptrace::Running;
 use crate::sys::regs::Regs;
 use crate::sys::seccomp::Response;
 use crate::sys::status::Status;
+use crate::sys::stub::stage::journal::LOGGED;
 use crate::sys::{mem, tracked};
 use crate::syscall::fork::{
     self, CLONE_CLEAR_SIGHAND, CLONE_PARENT, CLONE_PIDFD, CLONE_VFORK, Fork,
@@ -128,6 +129,8 @@ impl Guest {
             }
             NewChannel::Later => return Ok(Action::Pending),
         };
+        self.protect_fork(index)?;
+        let current = &mut self.task.current(index);
         if !current.stop_in(call)? {
             return Ok(Action::Pending);
         }
@@ -149,7 +152,10 @@ impl Guest {
         let mut current = self.task.current(index);
         current.sync_mask()?;
         if is_vfork && result > 0 {
-            current.thread_mut().enter(Phase::Vfork(Pid(result)));
+            current.thread_mut().enter(Phase::Vfork {
+                child: Pid(result),
+                nr: call.nr,
+            });
             return Ok(Action::Pending);
         }
         Ok(Action::Resume(result.into()))
@@ -159,10 +165,13 @@ impl Guest {
         &mut self,
         index: ThreadIndex,
         fork: &Fork,
-        home: HomeChild,
+        mut home: HomeChild,
         serve: Serve,
     ) -> io::Result<()> {
         fault::point("fork.home")?;
+        if self.task.has_journal() && fork.flags & CLONE_VFORK == 0 {
+            home.deputy.commit()?;
+        }
         let inbox = Arc::new(Inbox::new()?);
         let flags = CLONE_PARENT | fork.flags & !(CLONE_VFORK | CLONE_PIDFD | CLONE_CLEAR_SIGHAND);
         let pid = self.spawner.clone_caller(
@@ -196,6 +205,7 @@ impl Guest {
             cpu_away_ns: 0,
             nmigs: 0,
             home_has: Some(Vec::new()),
+            way_back: None,
             ..image.journey
         };
         if fork.flags & CLONE_CLEAR_SIGHAND != 0 {
@@ -238,7 +248,11 @@ impl Child {
         let task = &self.guest.task;
         let (pid, home_pid) = (task.pid(), task.home_pid());
         let (host, inbox) = (Arc::clone(task.host()), Arc::clone(task.inbox()));
-        if let Err(error) = self.attach().and_then(|()| serve(self.guest)) {
+        let attached = self.attach();
+        if attached.is_err() {
+            self.guest.task.fail_provisional_fork();
+        }
+        if let Err(error) = attached.and_then(|()| serve(self.guest)) {
             crate::migrate::log_host_error(&format!("process {home_pid}"), &error);
             discard(&host, &inbox, pid);
         }
@@ -278,10 +292,8 @@ pub fn resume_after_vfork(task: &mut Task) -> io::Result<()> {
     if task.find_thread(Thread::is_in_vfork).is_none() {
         return Ok(());
     }
-    for child in task.inbox().take_vfork_done() {
-        if let Some(index) =
-            task.find_thread(|thread| matches!(thread.phase(), Phase::Vfork(pid) if *pid == child))
-        {
+    for child in task.inbox().take_vfork_done()? {
+        if let Some(index) = task.find_thread(|thread| thread.vfork_child() == Some(child)) {
             let mut current = task.current(index);
             current.thread_mut().enter(Phase::Running);
             current.resume_with(child.0.into())?;
@@ -339,7 +351,12 @@ fn fork_deputy(
         fork.flags & CLONE_PIDFD,
     );
     let request = Request {
-        flags: PROGRAM | FORK,
+        flags: FORK
+            | if current.has_journal() {
+                LOGGED
+            } else {
+                PROGRAM
+            },
         nr: abi::SYS_CLONE,
         args: [pidfd_flag | fork.exit_signal, 0, buffer, 0, 0, stub],
         mask: fd.arg(),
@@ -375,6 +392,8 @@ fn finish_fork(
         "process {}: cannot fork on this node: {error}",
         current.home_pid()
     );
+    // A recovery would take the fork for a success.
+    rollback::commit_before_request(current, Some("a fork has failed"))?;
     current.try_home(abi::SYS_KILL, [pid.arg(), abi::SIGKILL as u64])?;
     current.try_home(abi::SYS_WAIT4, [pid.arg(), 0, abi::WALL])?;
     if let Some(fd) = pidfd {

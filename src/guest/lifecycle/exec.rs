@@ -101,6 +101,7 @@ pub(super) fn is_replaceable(task: &Task, mm: &Memory) -> bool {
         && !task.migration().has_begun()
         && !mm.is_in_post_copy()
         && !task.has_journal()
+        && !task.is_provisional()
         && !task.image().seat.private
         && !task.program().code_is_fixed
         && !fds.has_procfs()

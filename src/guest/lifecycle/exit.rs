@@ -48,6 +48,9 @@ impl Guest {
     /// after an error.
     pub(in crate::guest) fn finish(mut self, ending: Option<&Ending>) -> Option<Guest> {
         let task = &mut self.task;
+        if matches!(ending, None | Some(Ending::GuestDied)) {
+            task.fail_provisional_fork();
+        }
         if let Err(error) = self.fastpath.shut_down(task, &self.ipc) {
             log::warn!("direct socket I/O of process {}: {error}", task.home_pid());
         }

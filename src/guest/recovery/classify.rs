@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::forks::classify_fork;
 use crate::guest::host::Syscall;
 use crate::guest::mm::{Memory, pages};
 use crate::guest::rollback;
@@ -15,7 +16,7 @@ use crate::sys::stub::stage::journal::{COUNTED, LOGGED};
 use crate::sys::{abi, limits, process};
 use crate::syscall::queue::is_queue_call;
 use crate::syscall::traces::{self, Trace};
-use crate::syscall::{self, GuestMemory, fork, futex, table};
+use crate::syscall::{self, Follows, GuestMemory, fork, futex, table};
 
 const FIRST_REALTIME: i32 = 32;
 
@@ -71,8 +72,7 @@ pub fn classify(
         }
         ("clone" | "clone3" | "fork" | "vfork", _) => {
             match fork::parse(call.nr, &call.args, &current.memory()) {
-                Ok(fork) if fork.flags & fork::CLONE_THREAD != 0 => Need::Point((0, 0)),
-                Ok(_) => Need::Home("forks under --survive"),
+                Ok(fork) => classify_fork(current, &fork, mode)?,
                 Err(_) => Need::Nothing,
             }
         }
@@ -84,7 +84,7 @@ pub fn classify(
         // The limit would apply to the journal.
         ("setrlimit", _) if first as u32 == limits::RLIMIT_FSIZE => UNSUPPORTED,
         ("prlimit64", _) if second as u32 == limits::RLIMIT_FSIZE && third != 0 => UNSUPPORTED,
-        ("execve" | "execveat", _) if mode == Mode::Implied => Need::Commit("it has called exec"),
+        ("execve" | "execveat", _) => before_exec(current, mode)?,
         ("exit_group", _)
             if mode == Mode::Implied
                 && !current.thread().has_pending()
@@ -92,8 +92,11 @@ pub fn classify(
         {
             Need::Exit
         }
-        // If these succeed, nothing is left to recover.
-        ("execve" | "execveat" | "exit_group", _) => Need::Nothing,
+        ("exit_group", _) => Need::Nothing,
+        // A recovery does not apply these to the guest, so they must be repeated.
+        ("personality", _) if is_mirrored(call) => UNSUPPORTED,
+        _ if is_mirrored(call) => Need::Point((0, 0)),
+        ("rt_sigaction", _) if may_discard_signal(current, call) => Need::Point((0, 0)),
         _ if opens_mailbox(current, call) => Need::Commit("it uses a mailbox"),
         _ => match traces::trace(call.nr, &call.args) {
             Trace::Nothing => Need::Nothing,
@@ -104,6 +107,31 @@ pub fn classify(
             _ => Need::Log,
         },
     })
+}
+
+/// If exec succeeds, nothing is left to recover. But only an unprotected guest can be replaced in place,
+/// which the short commands of a script need.
+pub(super) fn before_exec(current: &mut Current, mode: Mode) -> io::Result<Need> {
+    Ok(match mode == Mode::Implied && current.keeps_programs()? {
+        true => Need::Commit("it has called exec"),
+        false => Need::Nothing,
+    })
+}
+
+fn is_mirrored(call: &Syscall) -> bool {
+    matches!(syscall::follows(call.nr, &call.args), Follows::Same)
+}
+
+/// Whether a `sigaction` ignores a blocked signal, which the program may have seen pending.
+fn may_discard_signal(current: &Current, call: &Syscall) -> bool {
+    let [signo @ 1..=64, new @ (1..), ..] = call.args else {
+        return false;
+    };
+    current.thread().mask() & abi::bit(signo as i32) != 0
+        && current
+            .memory()
+            .read_vec(new, 8)
+            .is_ok_and(|it| it == abi::SIG_IGN.to_le_bytes())
 }
 
 /// A recovery removes new file mappings, but cannot restore what they have replaced.

@@ -4,12 +4,13 @@
 //! - Whatever else has changed at home since the last point can be undone (`rollback`, `appends`).
 //! - If a required point fails, the protection ends until `start` renews it.
 //!
-//! A child and a program executed in place inherit only the budget, and start unprotected. On
-//! migration, the next host continues the same journal.
+//! A child (`forks`) and a program executed in place inherit only the budget. On migration, the next
+//! host continues the same journal.
 
 mod appends;
 mod budget;
 mod classify;
+mod forks;
 mod journal;
 mod point;
 mod start;
@@ -21,6 +22,7 @@ use std::time::{Duration, Instant};
 use self::appends::{Appends, Target};
 use self::budget::Budget;
 pub use self::classify::{Need, classify, needs_undo};
+pub use self::forks::{classify_in_child, prepare_fork};
 use self::journal::Log;
 pub use self::point::Purpose;
 pub use self::start::{mark_offer, prepare_host};
@@ -48,6 +50,10 @@ pub struct Recovery {
     has_opened: bool,
     /// The signals that had handlers at the last point.
     caught: u64,
+    /// Those that all threads blocked.
+    blocked: u64,
+    /// Whether it is known to hold no record lock.
+    is_unlocked: Option<bool>,
     /// The size of the process, as the stub has it.
     size: u64,
 }
@@ -86,6 +92,9 @@ impl Recovery {
 
     /// Has the requests of a syscall logged.
     pub fn on_effect(&mut self, call: &Syscall) {
+        if call.nr == abi::SYS_FCNTL && abi::LOCK_COMMANDS.contains(&(call.args[1] as i32)) {
+            self.is_unlocked = None;
+        }
         self.logged.insert(call.tid(), call.id());
     }
 
@@ -95,10 +104,21 @@ impl Recovery {
 
     /// Lets the file cache serve the opens until the next point.
     pub fn before_open(&mut self, current: &mut Current) -> io::Result<()> {
-        if classify::may_allocate_fd(current) || std::mem::replace(&mut self.has_opened, true) {
+        if !self.may_undo_open(current)? || std::mem::replace(&mut self.has_opened, true) {
             return Ok(());
         }
         rollback::cover_free_fds(current)
+    }
+
+    /// A recovery closes the new fd, which would release the process's record locks on that file.
+    fn may_undo_open(&mut self, current: &mut Current) -> io::Result<bool> {
+        if classify::may_allocate_fd(current) {
+            return Ok(false);
+        }
+        if self.is_unlocked.is_none() {
+            self.is_unlocked = Some(current.deputy().is_unlocked()?);
+        }
+        Ok(self.is_unlocked == Some(true))
     }
 
     /// Call before forwarding a syscall. An open is classified only now, because that takes a request,
@@ -108,7 +128,7 @@ impl Recovery {
             return Ok(());
         }
         self.on_effect(call);
-        if !classify::may_allocate_fd(current) && rollback::is_invisible_open(current, call)? {
+        if self.may_undo_open(current)? && rollback::is_invisible_open(current, call)? {
             self.logged.remove(&call.tid());
         }
         Ok(())
@@ -136,6 +156,8 @@ impl Recovery {
 
     pub fn may_omit_point(&mut self, current: &mut Current, output: &Output) -> io::Result<bool> {
         match output {
+            // A recovery delivers these all at once, so that standard signals merge.
+            Output::File(_) if rollback::has_signals(current) => Ok(false),
             Output::File(target) => self.appends.is_private(current, target),
             Output::Terminal(_) => Ok(true),
         }
@@ -170,7 +192,8 @@ impl Recovery {
         }
     }
 
-    /// Whether to take an optional point. After a recovery, a signal must find its handler installed.
+    /// Whether to take an optional point. After a recovery, a signal must find its handler installed,
+    /// or be blocked.
     pub fn is_due(&self, task: &Task, cpu: &CpuAccount) -> bool {
         let budget = self
             .budget
@@ -178,13 +201,15 @@ impl Recovery {
             .filter(|_| task.has_journal() && !task.fds().has_procfs());
         budget.is_some_and(|it| {
             it.is_due(Instant::now(), Duration::from_nanos(cpu.local_ns()))
-                || self.has_new_handler(task) && self.allows_optional_point()
+                || (self.has_new_handler(task) || blocked_signals(task) & !self.blocked != 0)
+                    && self.allows_optional_point()
         })
     }
 
-    /// Whether a point must precede the next syscall.
+    /// Whether a point must precede the next syscall. A recovery delivers signals at once, so a wait
+    /// that one of them has ended must not be repeated.
     pub fn is_urgent(&self, task: &Task) -> bool {
-        rollback::is_nearly_full(task) && !task.fds().has_procfs()
+        (rollback::is_nearly_full(task) || task.was_woken()) && !task.fds().has_procfs()
             || rollback::has_signals(task) && self.has_new_handler(task)
     }
 
@@ -198,6 +223,10 @@ fn caught_signals(task: &Task) -> u64 {
     actions
         .map(|(action, bit)| u64::from(action[0] > libc::SIG_IGN as u64) << bit)
         .sum()
+}
+
+fn blocked_signals(task: &Task) -> u64 {
+    task.threads().iter().fold(!0, |all, it| all & it.mask())
 }
 
 fn is_terminal(current: &mut Current, fd: Fd) -> io::Result<bool> {

@@ -4,7 +4,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::journal::{Log, PointError};
-use super::{Recovery, caught_signals, classify};
+use super::{Recovery, blocked_signals, caught_signals, classify};
 use crate::guest::cputime::CpuAccount;
 use crate::guest::mm::{Memory, program_vmas};
 use crate::guest::rollback;
@@ -92,9 +92,10 @@ impl Recovery {
         log::debug!(target: "mos::recovery", "process {pid}: point of {bytes} bytes in {cost:?}: {result:?}");
         match result {
             Ok(()) => {
-                rollback::on_point(current);
+                current.on_point();
                 self.appends.on_point();
                 (self.has_opened, self.caught) = (false, caught_signals(current));
+                self.blocked = blocked_signals(current);
                 self.report_size(current)?;
                 mm.release_unwatched(current).map(|()| true)
             }
@@ -135,6 +136,7 @@ impl Recovery {
         let threads = Vec::from_iter(current.threads().iter().map(|thread| {
             let sent = thread.forwarded().filter(|sent| classify::is_logged(sent));
             let sent = sent.map(|sent| Effect::Syscall(SavedRequest::of(&sent.forward)));
+            let sent = sent.or(thread.vfork_child().map(|it| Effect::Fork(Some(it.0))));
             let next = effect.take_if(|_| thread.tid() == current.tid());
             (thread.deputy().signal_count(), next.or(sent))
         }));

@@ -109,7 +109,7 @@ impl Recovery {
         }
         let is_created = rollback::prepare_stubs(current)? && self.create(current)?;
         if is_created {
-            rollback::on_point(current);
+            current.on_point();
         }
         if let Some(budget) = &mut self.budget {
             budget.charge(start, Instant::now(), 0);

@@ -90,7 +90,10 @@ pub fn prepare_undo(current: &mut Current, call: &Syscall) -> io::Result<bool> {
                 || state.positions.contains(&fd)
                 || save_offset(current, Fd(fd))?
         }
-        Trace::Descriptor(_) => is_invisible_open(current, call)?,
+        // Closing the fd would release the record locks on its file.
+        Trace::Descriptor(_) => {
+            current.deputy().is_unlocked()? && is_invisible_open(current, call)?
+        }
         Trace::Closed(fd) => state.opened.contains(&fd),
         Trace::End | Trace::Seen => false,
     })
@@ -109,11 +112,6 @@ pub fn has_signals(task: &Task) -> bool {
         .way_back
         .as_ref()
         .is_some_and(|it| it.signals > 0)
-}
-
-pub fn on_point(task: &mut Task) {
-    task.image_mut().journey.way_back = Some(WayBack::default());
-    task.set_fds_covered(false);
 }
 
 /// Lets the stubs of a committed process outlive their channels again, once there is a recovery point.
@@ -166,6 +164,7 @@ pub fn commit(current: &mut Current, why: Option<&str>) -> io::Result<()> {
 /// Like [`commit`], but signals stay with the deputy, where they interrupt the next request.
 pub fn commit_before_request(current: &mut Current, why: Option<&str>) -> io::Result<()> {
     let Some(state) = current.image_mut().journey.way_back.take() else {
+        current.set_journal(None);
         return current.deputy().commit();
     };
     let pid = current.home().pid;
@@ -248,7 +247,7 @@ pub fn cover_free_fds(current: &mut Current) -> io::Result<()> {
         free.into_iter()
             .flat_map(|(start, end)| start as i32..end as i32),
     );
-    current.set_fds_covered(true);
+    current.set_fds_covered();
     Ok(())
 }
 

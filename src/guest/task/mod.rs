@@ -103,6 +103,10 @@ pub struct Task {
     journal: Option<Fd>,
     /// The undo list closes every fd that the file cache may open.
     are_fds_covered: bool,
+    /// The parent's journal, which a provisional child has instead (`guest::recovery::forks`).
+    parent_journal: Option<Fd>,
+    /// A signal has ended a wait since the last recovery point.
+    was_woken: bool,
 }
 
 impl Task {
@@ -155,6 +159,8 @@ impl Task {
             ending: None,
             journal: None,
             are_fds_covered: false,
+            parent_journal: None,
+            was_woken: false,
         };
         for thread in threads {
             task.add_thread(thread);
@@ -169,6 +175,10 @@ impl Task {
         self.migration = parent.migration.on_fork();
         self.load = parent.load.on_fork();
         self.vfork_parent = is_vfork.then(|| Arc::clone(&parent.inbox));
+        self.parent_journal = parent.journal.filter(|_| is_vfork);
+        if let Some(fd) = self.parent_journal {
+            self.fds.hide(fd);
+        }
     }
 
     /// Also resumes a vfork parent.
@@ -301,8 +311,22 @@ impl Task {
         self.journal.is_some()
     }
 
+    /// Whether the recovery of its parent would repeat its fork.
+    pub(crate) fn is_provisional(&self) -> bool {
+        self.parent_journal.is_some()
+    }
+
+    /// Has the parent of a provisional child recovered, as if it had been lost too.
+    pub(crate) fn fail_provisional_fork(&self) {
+        if let Some(parent) = self.vfork_parent.as_ref().filter(|_| self.is_provisional()) {
+            parent.vfork_failed();
+        }
+    }
+
     pub(crate) fn set_journal(&mut self, journal: Option<Fd>) {
-        if let Some(fd) = std::mem::replace(&mut self.journal, journal) {
+        if let Some(fd) =
+            std::mem::replace(&mut self.journal, journal).or(self.parent_journal.take())
+        {
             self.fds.unhide(fd);
         }
         if let Some(fd) = journal {
@@ -313,8 +337,17 @@ impl Task {
         }
     }
 
-    pub(crate) fn set_fds_covered(&mut self, are_covered: bool) {
-        self.are_fds_covered = are_covered;
+    pub(crate) fn set_fds_covered(&mut self) {
+        self.are_fds_covered = true;
+    }
+
+    pub(crate) fn was_woken(&self) -> bool {
+        self.was_woken
+    }
+
+    pub(crate) fn on_point(&mut self) {
+        self.image.journey.way_back = Some(Default::default());
+        (self.are_fds_covered, self.was_woken) = (false, false);
     }
 
     /// Whether the file cache may open files at home.

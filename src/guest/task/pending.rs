@@ -5,7 +5,7 @@ use std::io;
 use crate::guest::control::MigrationRequest;
 use crate::guest::host::{Syscall, ignore_esrch};
 use crate::guest::task::reply::Action;
-use crate::guest::task::thread::Thread;
+use crate::guest::task::thread::{Phase, Thread};
 use crate::guest::task::{Current, Task, overruns};
 use crate::migrate::deputy::SigInfo;
 use crate::migrate::tracee;
@@ -14,8 +14,8 @@ use crate::sys::mem::{self, word32};
 use crate::sys::process::tgkill;
 use crate::sys::seccomp::Response;
 use crate::sys::status::Status;
-use crate::syscall;
 use crate::syscall::interrupted::codes::unheard_code;
+use crate::syscall::{self, traces};
 
 /// The offset of the saved mask in `rt_sigframe`, after the return address, `uc_flags`, `uc_link`,
 /// `uc_stack` and `uc_mcontext`.
@@ -134,6 +134,12 @@ impl Current<'_> {
             SIG_DFL => return self.default_action(info),
             _ => {}
         }
+        let ends_wait = match self.thread().phase() {
+            Phase::Blocked(..) => true,
+            Phase::Forwarded(sent) => traces::waits(sent.call.nr),
+            _ => false,
+        };
+        self.was_woken |= ends_wait;
         let thread = self.thread_mut();
         if overruns::merge(&mut thread.pending, &info)
             || signo < FIRST_REALTIME && thread.pending_signals().any(|other| other == signo)

@@ -77,7 +77,10 @@ pub enum Phase {
     Forwarded(Box<Forwarded>),
     Blocked(Syscall, Wait),
     /// Suspended until the child with this home pid calls exec or exits.
-    Vfork(Pid),
+    Vfork {
+        child: Pid,
+        nr: u64,
+    },
     /// In `exit`, waiting for its deputy to exit first.
     Exiting(Syscall),
 }
@@ -264,7 +267,14 @@ impl Thread {
     }
 
     pub fn is_in_vfork(&self) -> bool {
-        matches!(self.phase, Phase::Vfork(_))
+        self.vfork_child().is_some()
+    }
+
+    pub fn vfork_child(&self) -> Option<Pid> {
+        match self.phase {
+            Phase::Vfork { child, .. } => Some(child),
+            _ => None,
+        }
     }
 
     pub fn has_idle_deputy(&self) -> bool {

@@ -26,11 +26,12 @@ use crate::wire::codec;
 /// Names that a deputy opens to ask the warden for a journal, and for its recovery.
 pub(crate) const CREATE: &str = "mosjournal";
 pub(crate) const RECOVER: &str = "mosrecover";
-/// Names of queries: the [`Mode`], whether the journal with a given fd may grow, and whether home has
-/// memory for the process.
+/// Names of queries: the [`Mode`], whether the journal with a given fd may grow, whether home has
+/// memory for the process, and whether it supports [`Effect::Fork`].
 pub(crate) const MODE: &str = "mosprotect";
 pub(crate) const SPACE: &str = "mosspace";
 pub(crate) const FITS: &str = "mosfits";
+pub(crate) const FORKS: &str = "mosforks";
 /// The file offset of the table of [`Append`]s.
 pub(crate) const APPENDS: u64 = FIRST_RECORD - MAX_REPLY;
 
@@ -95,6 +96,8 @@ pub(crate) enum Effect {
     Syscall(SavedRequest),
     /// A write to shared memory. Its reply has the registers that follow it.
     Store,
+    /// The child's pid is in the reply, unless the host already knows it.
+    Fork(Option<i32>),
 }
 
 #[derive(Serialize, Deserialize)]

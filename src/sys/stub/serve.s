@@ -287,6 +287,9 @@ mos_stub_plain_end:
     mov [r15 + {tail}], eax
     mov [r15 + {head}], eax
     mov [r15 + {kept}], eax
+/* After a logged fork, it is provisional until its first commit. */
+    test r12, r12
+    js 1f
     mov [r15 + {rollback}], rax
 1:  push rax
     mov eax, {close}

@@ -5,6 +5,7 @@
 
 mod appends;
 mod fence;
+mod forks;
 mod memory;
 mod resume;
 mod rewind;

@@ -7,15 +7,16 @@ use std::os::unix::fs::FileExt;
 
 use super::memory::SavedMemory;
 use super::state::{has_point, set_word, word};
-use super::{RecoveryError, appends, fence};
+use super::{RecoveryError, appends, fence, forks};
 use crate::home::mover::restore::reconcile;
 use crate::image::format::calls::Calls;
 use crate::image::format::rollback::WayBack;
 use crate::image::format::{areas, ranges};
 use crate::image::store::journal::{Effect, Point, Reader};
-use crate::image::{Area, Kind, Meta, Thread};
+use crate::image::{Area, Kind, Meta, Program, Thread};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::deputy::journal::after_store;
+use crate::sys::limits::{self, RLIMIT_AS, RLIMIT_DATA, RLIMIT_STACK};
 use crate::sys::mem::{self, word64};
 use crate::sys::regs::Regs;
 use crate::sys::stub::stage::journal;
@@ -60,16 +61,14 @@ pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
         let _ = memory.write(thread.clear_tid, &[0; 4]);
     }
     let mut image = point.image;
-    for (thread, (_, effect)) in image.program.threads.iter_mut().zip(point.threads) {
-        if let Some(effect) = effect {
-            complete(
-                &memory,
-                thread,
-                effect,
-                saved_reply(pid, file, first, thread.stub)?,
-            )?;
-        }
+    let threads = image.program.threads.iter_mut().zip(&mut deputies);
+    for ((thread, deputy), (_, effect)) in threads.zip(point.threads) {
+        let Some(effect) = effect else { continue };
+        let reply = saved_reply(pid, file, first, thread.stub)?;
+        let stands = |child| forks::settle((pid, first), deputy, child, file);
+        complete(&memory, thread, effect, reply, stands)?;
     }
+    read_limits(pid, &mut image.program)?;
     memory.check()?;
     image.journey.way_back = Some(WayBack::default());
     Ok(Rewound {
@@ -77,6 +76,14 @@ pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
         memory,
         deputies,
     })
+}
+
+/// The last effect may have changed one of the limits that a guest has too.
+fn read_limits(pid: i32, program: &mut Program) -> io::Result<()> {
+    let soft = |resource| limits::of(pid, resource).map(|it| it.0);
+    program.memory_limits = [soft(RLIMIT_DATA)?, soft(RLIMIT_AS)?];
+    program.stack_limit = limits::of(pid, RLIMIT_STACK)?;
+    Ok(())
 }
 
 fn announce_repetition(pid: i32, first: u64) -> io::Result<()> {
@@ -233,20 +240,29 @@ fn complete(
     thread: &mut Thread,
     effect: Effect,
     (value, output): (i64, Vec<u8>),
+    fork_stands: impl FnOnce(i32) -> io::Result<bool>,
 ) -> io::Result<()> {
     let mut regs = thread.registers()?;
     let (nr, args) = (Regs::from_array(regs).rax, Regs::from_array(regs).args());
-    match effect {
-        Effect::Store => regs = after_store(value, &output).unwrap_or(regs),
-        Effect::Syscall(request) => match request.complete((nr, args), memory, value, &output) {
-            Completion::NotStarted => {}
-            Completion::Interrupted => thread.interrupted = Some((nr, waiting_code(nr))),
-            Completion::Partial(bytes) => thread.resume = Resume::Written { nr, bytes },
-            Completion::Returns(result) => {
-                give_result(&mut regs, result);
-                (thread.interrupted, thread.resume) = (None, Resume::Nothing);
-            }
+    let completion = match effect {
+        Effect::Store => {
+            thread.regs = after_store(value, &output).unwrap_or(regs).to_vec();
+            return Ok(());
+        }
+        Effect::Syscall(request) => request.complete((nr, args), memory, value, &output),
+        Effect::Fork(child) => match child.or(i32::try_from(value).ok()) {
+            Some(child @ 1..) if fork_stands(child)? => Completion::Returns(child.into()),
+            _ => Completion::NotStarted,
         },
+    };
+    match completion {
+        Completion::NotStarted => {}
+        Completion::Interrupted => thread.interrupted = Some((nr, waiting_code(nr))),
+        Completion::Partial(bytes) => thread.resume = Resume::Written { nr, bytes },
+        Completion::Returns(result) => {
+            give_result(&mut regs, result);
+            (thread.interrupted, thread.resume) = (None, Resume::Nothing);
+        }
     }
     thread.regs = regs.to_vec();
     Ok(())

@@ -31,6 +31,7 @@ impl Warden {
                 self.recover(pid);
                 0
             }
+            journal::FORKS => 1,
             journal::SPACE => may_grow(pid, value).unwrap_or(true).into(),
             journal::FITS => Protection::of(pid.0)
                 .is_some_and(|it| it.size >> 20 <= home_room_mb(pid))

@@ -285,7 +285,7 @@ impl Warden {
                 let file = self.create_journal(pid);
                 self.return_file(call, file)
             }
-            journal::MODE | journal::SPACE | journal::FITS | journal::RECOVER => {
+            journal::MODE | journal::SPACE | journal::FITS | journal::FORKS | journal::RECOVER => {
                 returns(self.on_journal_request(pid, name, value))
             }
             ctl::DEVICE => mm::lend_device(call, &self.listener),

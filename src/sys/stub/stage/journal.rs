@@ -32,6 +32,9 @@ pub(crate) const SIZE: u64 = FD + 72;
 /// One more than its migration count, if its host renews its protection.
 pub(crate) const RENEWS: u64 = FD + 80;
 
+/// The [`Forker`] of a fork since the last point, or 0. The child inherits it.
+pub(crate) const FORKER: u64 = FD + 120;
+
 /// Offsets of 64-bit words in each stub. The result of the last logged request, or `ABORTED`:
 pub(crate) const REPLY_VALUE: u64 = FD + 32;
 /// The length of its output, or `u64::MAX` if that could not be saved.
@@ -48,4 +51,23 @@ pub(crate) const MAX_REPLY: u64 = 64 << 20;
 /// The file offset of the reply of the stub at `base`.
 pub(crate) fn reply_offset(first: u64, base: u64) -> u64 {
     (base - first).saturating_sub(THREADS - STUB_SIZE) / STUB_SIZE * MAX_REPLY
+}
+
+/// The pid and the reply slot of a thread that forks.
+#[derive(Clone, Copy)]
+pub(crate) struct Forker(pub u64);
+
+impl Forker {
+    pub fn new(pid: i32, first: u64, base: u64) -> Forker {
+        Forker((pid as u64) << 32 | (reply_offset(first, base) / MAX_REPLY))
+    }
+
+    pub fn pid(self) -> i32 {
+        (self.0 >> 32) as i32
+    }
+
+    /// The file offset at which a child that exits without an effect writes its pid.
+    pub fn marker(self) -> u64 {
+        (u64::from(self.0 as u32) + 1) * MAX_REPLY - 4
+    }
 }

@@ -12,13 +12,16 @@ const SYS_CLOSE: u64 = 3;
 const SYS_POLL: u64 = 7;
 const SYS_MUNMAP: u64 = 11;
 const SYS_PWRITE64: u64 = 18;
+const SYS_GETPID: u64 = 39;
 const SYS_SOCKETPAIR: u64 = 53;
+const SYS_KILL: u64 = 62;
 const SYS_GETTID: u64 = 186;
 const SYS_DUP3: u64 = 292;
 const AF_UNIX: u64 = 1;
 const SOCK_STREAM: u64 = 1;
 const O_CLOEXEC: u64 = 0o2_000_000;
 const POLLIN: u64 = 1;
+const SIGKILL: u64 = 9;
 const EINTR: i64 = 4;
 const ENOSPC: i64 = 28;
 const ENOSYS: i64 = 38;
@@ -95,6 +98,7 @@ impl Base {
         first.word(END).store(offset + len, SeqCst);
         first.word(TERMINAL).store(0, SeqCst);
         first.word(APPENDED).store(0, SeqCst);
+        first.word(FORKER).store(0, SeqCst);
         self.save_reply(ABORTED, 0, 0, LOGGED);
         if let list @ 1.. = first.word(UNDO).swap(0, SeqCst) {
             // SAFETY: nothing refers to the undo list any more.
@@ -116,10 +120,31 @@ impl Base {
             .store(saved.map_or(u64::MAX, |()| len), SeqCst);
     }
 
+    /// A child that still has its parent's journal has had no effect. It leaves a marker there and
+    /// dies, so that the parent's recovery repeats the fork. Returns false for any other process.
+    fn cancel_fork(self) -> bool {
+        // SAFETY: it has no arguments.
+        let pid = unsafe { syscall(SYS_GETPID, [0; 6]) } as i32;
+        let forker = Forker(self.first().word(FORKER).load(SeqCst));
+        let is_child = forker.0 != 0 && forker.pid() != pid;
+        if is_child
+            && self
+                .write(&raw const pid as u64, 4, forker.marker())
+                .is_ok()
+        {
+            // SAFETY: it uses no memory.
+            unsafe { syscall(SYS_KILL, [pid as u64, SIGKILL, 0, 0, 0, 0]) };
+        }
+        is_child
+    }
+
     /// Replaces the channel, which cuts off the old host, and waits for the first request of a mover.
     /// Returns false if the process must die. All signals must be blocked.
     #[cfg_attr(test, allow(dead_code))]
     pub extern "C" fn await_mover(self, channel: u64) -> bool {
+        if self.cancel_fork() {
+            return false;
+        }
         // SAFETY: these syscalls write only to `pair` and `poll`.
         let call = |nr, a, b, c, d| unsafe { syscall(nr, [a, b, c, d, 0, 0]) };
         self.word(WAITER)

@@ -1,0 +1,65 @@
+//! Forks of a protected process.
+//!
+//! The fork is a logged request. A child of `vfork` is then *provisional*: until it calls exec or has
+//! an effect, it exits silently when its channel ends, and the parent's recovery repeats the fork.
+//! Any other child starts unprotected.
+
+use std::io;
+
+use super::classify::{self, Need};
+use crate::guest::host::Syscall;
+use crate::guest::rollback;
+use crate::guest::task::Current;
+use crate::image::store::journal::{FORKS, Mode};
+use crate::sys::abi;
+use crate::sys::stub::stage::journal::{FORKER, Forker};
+use crate::syscall::fork::{CLONE_PARENT_SETTID, CLONE_PIDFD, CLONE_THREAD, CLONE_VFORK, Fork};
+use crate::syscall::table;
+use crate::syscall::traces::{self, Trace};
+
+pub(super) fn classify_fork(current: &mut Current, fork: &Fork, mode: Mode) -> io::Result<Need> {
+    let has = |flags| fork.flags & flags != 0;
+    Ok(if has(CLONE_THREAD) {
+        Need::Point((0, 0))
+    } else if has(CLONE_PIDFD | CLONE_PARENT_SETTID)
+        || mode == Mode::Requested && !has(CLONE_VFORK)
+        || current.deputy().ask_warden(FORKS, 0, 0)? != 1
+    {
+        Need::Home("forks under --survive")
+    } else {
+        Need::Log
+    })
+}
+
+/// Call between the point and the fork. Returns false if the journal cannot be written.
+pub fn prepare_fork(current: &mut Current) -> io::Result<bool> {
+    let (first, base) = (current.stub(), current.deputy().base);
+    let forker = Forker::new(current.home_pid().0, first, base);
+    current.set_stub_word(FORKER, forker.0)?;
+    // The child must be able to write this even if the disk fills.
+    let stored = current.deputy().append(&[0; 4], forker.marker(), None)?;
+    Ok(stored.is_ok())
+}
+
+/// For a syscall of a provisional child.
+pub fn classify_in_child(current: &mut Current, call: &Syscall, mode: Mode) -> io::Result<Need> {
+    if call.is_exec() {
+        return classify::before_exec(current, mode);
+    }
+    let is_private = match table::find(call.nr).map_or("", |row| row.name) {
+        "chdir" | "close" | "close_range" | "dup" | "dup2" | "dup3" | "fchdir" | "getdents64"
+        | "setpgid" | "setsid" | "umask" => true,
+        "fcntl" if matches!(call.args[1], abi::F_SETFD | abi::F_DUPFD_CLOEXEC) => true,
+        // It commits and takes effect in one request.
+        "exit_group" => return Ok(Need::Exit),
+        _ => match traces::trace(call.nr, &call.args) {
+            Trace::Nothing => true,
+            Trace::Descriptor(_) => rollback::is_invisible_open(current, call)?,
+            _ => false,
+        },
+    };
+    Ok(match is_private {
+        true => Need::Nothing,
+        false => Need::Home("has an effect between vfork and exec under --survive"),
+    })
+}

@@ -1,0 +1,51 @@
+//! Decides whether a fork since the last recovery point stands, or is to be repeated.
+
+use std::fs::File;
+use std::io;
+use std::net::{Shutdown, TcpStream};
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use super::state::{has_point, word};
+use crate::image::format::calls::Calls;
+use crate::migrate::deputy::Deputy;
+use crate::sys::stub::Snapshot;
+use crate::sys::stub::stage::journal::{FORKER, Forker};
+use crate::sys::{abi, procfs, tracked};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Waits until `child` is no longer provisional. Returns false, after reaping it, if it has exited
+/// without an effect. `deputy` is the thread that has forked.
+pub(super) fn settle(
+    (pid, first): (i32, u64),
+    deputy: &mut Deputy,
+    child: i32,
+    journal: &File,
+) -> io::Result<bool> {
+    let forker = Forker::new(pid, first, deputy.base);
+    while is_provisional(child, first, forker) {
+        // Its host may be behind a partition. It may also have exited by now.
+        let _ = disconnect(child, first);
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    let mut marker = [0; 4];
+    journal.read_exact_at(&mut marker, forker.marker())?;
+    if i32::from_le_bytes(marker) != child {
+        return Ok(true);
+    }
+    // An earlier mover may have reaped it.
+    deputy.raw_call(abi::SYS_WAIT4, [child as u64, 0, abi::WALL, 0, 0, 0])?;
+    Ok(false)
+}
+
+fn is_provisional(child: i32, first: u64, forker: Forker) -> bool {
+    procfs::stat(child).is_ok_and(|it| it.ppid == forker.pid())
+        && word(child, first + FORKER).is_ok_and(|it| it == forker.0)
+        && has_point(child)
+}
+
+fn disconnect(child: i32, first: u64) -> io::Result<()> {
+    let fd = Snapshot::read(child, first)?.channel();
+    TcpStream::from(tracked::copy_of_descriptor(child, fd)?).shutdown(Shutdown::Both)
+}

@@ -1,0 +1,80 @@
+// last_steps CASE: loses its node after the steps of a case, and prints what they have left.
+// It can be seen at that point by the offset of its standard input, which needs no recovery point.
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/resource.h>
+#include <sys/sendfile.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+static char buffer[1 << 20];
+static volatile int signals;
+
+static void on_signal(int signo) { signals++; }
+
+static void await_loss(void) {
+    lseek(0, 1, SEEK_SET);
+    while (access("stop", F_OK)) usleep(10000);
+}
+
+static long record_lock(void) {
+    struct flock lock = {F_WRLCK};
+    fcntl(open("db", O_RDWR | O_CREAT, 0600), F_SETLK, &lock);
+    int second = open("db", O_RDONLY);
+    await_loss();
+    fcntl(second, F_OFD_GETLK, &lock);
+    return lock.l_type;
+}
+
+static long memory_limit(void) {
+    setrlimit(RLIMIT_AS, &(struct rlimit){200 << 20, 200 << 20});
+    await_loss();
+    return malloc(1 << 30) == NULL;
+}
+
+static long short_sendfile(void) {
+    int file = open("data", O_RDWR | O_CREAT, 0600), ends[2];
+    write(file, buffer, sizeof buffer), pipe(ends);
+    long sent = sendfile(ends[1], file, &(off_t){0}, sizeof buffer);
+    await_loss();
+    return sent;
+}
+
+static long short_peek(void) {
+    int ends[2];
+    socketpair(AF_UNIX, SOCK_STREAM, 0, ends), write(ends[1], "abc", 3), close(ends[1]);
+    long received = recv(ends[0], buffer, 100, MSG_WAITALL | MSG_PEEK);
+    await_loss();
+    return received;
+}
+
+static long interrupted_wait(void) {
+    signal(SIGALRM, on_signal);
+    alarm(1);
+    int result = poll(NULL, 0, 5000);
+    await_loss();
+    return result + 10 * signals;
+}
+
+static long discarded_signal(void) {
+    sigset_t set;
+    sigemptyset(&set), sigaddset(&set, SIGUSR1), sigprocmask(SIG_BLOCK, &set, NULL);
+    raise(SIGUSR1), sigpending(&set), signal(SIGUSR1, SIG_IGN);
+    await_loss();
+    return sigismember(&set, SIGUSR1);
+}
+
+int main(int count, char **words) {
+#define CASE(name) if (!strcmp(words[1], #name)) printf("%ld\n", name())
+    CASE(record_lock);
+    CASE(memory_limit);
+    CASE(short_sendfile);
+    CASE(short_peek);
+    CASE(interrupted_wait);
+    CASE(discarded_signal);
+}
