@@ -1,4 +1,7 @@
-"""jobs.py KIND works until the file `stop` exists, and checks that each effect happened once."""
+"""jobs.py KIND works until the file `stop` exists, and checks that each effect happened once.
+
+Each task of a pool also sleeps for $PAUSE seconds.
+"""
 
 import concurrent.futures
 import fcntl
@@ -19,6 +22,7 @@ MAKEFILE = """%.o:
 MCLAPPLY = """
 task <- function(n) {
     for (i in 1:2000000) n + i
+    Sys.sleep(as.numeric(Sys.getenv("PAUSE", "0")))
     cat(paste0(n, "\n"), file = "effects", append = TRUE)
     while (!dir.create("lock", showWarnings = FALSE)) Sys.sleep(0.2)
     writeLines(format(scan("counter", quiet = TRUE) + 1), "counter")
@@ -38,6 +42,7 @@ counter = None
 
 def task(n):
     sum(range(3_000_000))
+    time.sleep(float(os.getenv("PAUSE", 0)))
     with open("effects", "a") as file:
         file.write(f"{n}\n")
     with open("counter", "r+") as file, mmap.mmap(file.fileno(), 8) as digits:
@@ -49,6 +54,13 @@ def task(n):
     return n * n
 
 
+def task_in_child(n):
+    script = "echo $0 >>effects; flock counter sh -c 'read n <counter; printf %08d $(expr $n + 1) 1<>counter'"
+    sum(range(3_000_000))
+    time.sleep(float(os.getenv("PAUSE", 0)))
+    return int(subprocess.check_output(["sh", "-c", script + "; echo $(($0 * $0))", str(n)]))
+
+
 def batches():
     for start in itertools.count(0, BATCH):
         yield range(start, start + BATCH)
@@ -56,7 +68,7 @@ def batches():
             return
 
 
-def run(parallel_map):
+def run(parallel_map, task=task):
     for batch in batches():
         assert list(parallel_map(task, batch)) == [n * n for n in batch]
     assert counter is None or counter.value == batch.stop
@@ -73,6 +85,11 @@ def forking():
 def pool():
     with forking().Pool(2) as workers:
         return run(workers.map)
+
+
+def commands():
+    with multiprocessing.get_context("fork").Pool(2) as workers:
+        return run(workers.map, task_in_child)
 
 
 def executor():

@@ -1,2 +1,2 @@
-kinds="threads pool executor joblib"
+kinds="threads pool executor joblib commands"
 . "${scenario%/*}/survive.sh"

@@ -1,0 +1,3 @@
+kinds="pool executor joblib commands" survive= losses=3
+export PAUSE=1
+. "${scenario%/*}/survive.sh"
