@@ -21,8 +21,8 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(4);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 
-/// Seconds that implied protection has for large points only. Imports and new data need a few of those,
-/// whereas a process whose small points are too frequent stays that way.
+/// Seconds that implied protection starts with for large points only. Imports and new data need a few
+/// of those, whereas a process whose small points are too frequent stays that way.
 const RESERVE: f64 = 5.0;
 const LARGE_BYTES: u64 = 1 << 20;
 
@@ -67,10 +67,11 @@ impl Limit {
 #[derive(Clone)]
 pub struct Budget {
     mode: Mode,
-    /// The seconds that were left for points at `since`.
+    /// The seconds that were left at `since`: for any point, and for large ones only.
     credit: f64,
-    since: Instant,
     reserve: f64,
+    since: Instant,
+    cpu: Duration,
     speed: Speed,
     longest: Duration,
     /// When the next optional point is affordable.
@@ -86,6 +87,7 @@ impl Budget {
             mode,
             credit: initial_credit(mode),
             since: now,
+            cpu: Duration::ZERO,
             reserve: if mode == Mode::Implied { RESERVE } else { 0.0 },
             speed: Speed::LAN,
             longest: Duration::ZERO,
@@ -104,6 +106,7 @@ impl Budget {
     pub fn on_fork(&self, now: Instant) -> Budget {
         Budget {
             credit: 0.0,
+            reserve: 0.0,
             ..Budget::new(self.mode, now)
         }
     }
@@ -112,14 +115,30 @@ impl Budget {
         self.mode
     }
 
-    fn credit(&self, now: Instant) -> f64 {
-        let earned = (now - self.since).as_secs_f64() * credit_per_second(self.mode);
-        (self.credit + earned).min(MAX_CREDIT)
+    /// Adds what the time until `now` has earned. Under implied protection, a worker that has only
+    /// waited cannot spend that on a flood of trivial tasks.
+    fn earn(&mut self, now: Instant) {
+        let rate = credit_per_second(self.mode);
+        let max = match self.mode {
+            Mode::Requested => MAX_CREDIT,
+            Mode::Implied => {
+                MAX_CREDIT.min(initial_credit(self.mode) + rate * self.cpu.as_secs_f64())
+            }
+        };
+        let sum = self.credit + rate * (now - self.since).as_secs_f64();
+        (self.credit, self.since) = (sum.min(max), now);
+        self.reserve = (self.reserve + sum - self.credit).min(MAX_CREDIT - max);
+    }
+
+    /// Call before a point, with the process's CPU time on this node.
+    pub fn set_cpu_time(&mut self, cpu: Duration) {
+        self.cpu = cpu;
     }
 
     /// For a point that starts now.
-    pub fn limit(&self, now: Instant) -> Limit {
-        let credit = self.credit(now);
+    pub fn limit(&mut self, now: Instant) -> Limit {
+        self.earn(now);
+        let credit = self.credit;
         let deadline = match self.mode {
             Mode::Requested if credit + DEBT_FACTOR * self.longest.as_secs_f64() > 0.0 => None,
             _ if credit > 0.0 => Some(now + Duration::from_secs_f64(credit + self.reserve)),
@@ -133,13 +152,14 @@ impl Budget {
 
     /// Accounts for a point, complete or not, that has sent this many bytes.
     pub fn charge(&mut self, start: Instant, end: Instant, bytes: u64) {
+        self.earn(start);
         let (cost, mut from_reserve) = (end - start, 0.0);
         if bytes >= LARGE_BYTES {
             self.speed = Speed(bytes as f64 / cost.as_secs_f64());
             from_reserve = self.reserve.min(cost.as_secs_f64());
         }
         self.reserve -= from_reserve;
-        self.credit = self.credit(start) + from_reserve - cost.as_secs_f64();
+        self.credit += from_reserve - cost.as_secs_f64();
         self.since = end;
         self.longest = self.longest.max(cost);
         let pause = (cost * OPTIONAL_DIVISOR).min(MAX_INTERVAL);
@@ -147,8 +167,8 @@ impl Budget {
         self.optional_at = latest.min(self.optional_at.max(start) + pause);
     }
 
-    pub fn on_point(&mut self, cpu: Duration) {
-        self.last_cpu = cpu;
+    pub fn on_point(&mut self) {
+        self.last_cpu = self.cpu;
     }
 
     /// A point was too expensive, or could not be stored.
@@ -172,15 +192,16 @@ impl Budget {
 
     /// Whether to protect a process of this size again now. Schedules the next attempt.
     pub fn begin_renewal(&mut self, now: Instant, bytes: u64) -> bool {
-        let (needed, credit) = (self.speed.time_for(bytes).as_secs_f64(), self.credit(now));
-        let missing = needed.min(MAX_CREDIT) - credit;
+        self.earn(now);
+        let needed = self.speed.time_for(bytes).as_secs_f64();
+        let missing = needed.min(MAX_CREDIT - 1.0) - self.credit - self.reserve;
         if missing > 0.0 {
             // The process may shrink.
             let wait = Duration::from_secs_f64(missing / credit_per_second(self.mode));
             self.renew_at = now + wait.min(BACKOFF_AFTER_FAILURE);
             return false;
         }
-        (self.credit, self.since) = (credit.min(needed + initial_credit(self.mode)), now);
+        self.credit = self.credit.min(needed + initial_credit(self.mode));
         self.backoff = match now > self.renew_at + 2 * self.backoff {
             true => MIN_BACKOFF,
             false => MAX_BACKOFF.min(2 * self.backoff),
@@ -247,6 +268,22 @@ mod tests {
     }
 
     #[test]
+    fn only_computation_pays_for_a_burst_of_small_implied_points() {
+        for (cpu_ms, expected) in [(0, 4), (10_000, 24)] {
+            let start = Instant::now();
+            let mut budget = Budget::new(Mode::Implied, start);
+            budget.set_cpu_time(ms(cpu_ms));
+            let times = (0..).map(|index| start + ms(60_000 + 125 * index));
+            let points = times.take_while(|&now| {
+                let is_allowed = budget.limit(now).allows(now, 0);
+                budget.charge(now, now + ms(125), 0);
+                is_allowed
+            });
+            assert_eq!(points.count(), expected);
+        }
+    }
+
+    #[test]
     fn only_large_points_use_the_reserve() {
         assert_eq!(affordable_points(Mode::Implied, 1000, 0, 0), Some(1));
         assert_eq!(affordable_points(Mode::Implied, 1000, 0, 1 << 26), Some(5));
@@ -287,6 +324,6 @@ mod tests {
             }
             renews
         }));
-        assert_eq!(renewals, [7, 11, 19, 35, 67, 131, 259]);
+        assert_eq!(renewals, [0, 4, 12, 28, 60, 124, 252]);
     }
 }

@@ -54,15 +54,15 @@ impl Recovery {
     ) -> io::Result<bool> {
         let start = Instant::now();
         let mut held = Vec::new();
+        if let Some(budget) = &mut self.budget {
+            budget.set_cpu_time(Duration::from_nanos(cpu.local_ns()));
+        }
         self.logged
             .retain(|tid, _| current.thread_with_tid(*tid).is_some());
         let image = current
             .pause(&mut held)
             .and_then(|()| capture(current, mm, cpu));
         let is_stored = self.store(current, mm, image, purpose, start)?;
-        if is_stored && let Some(budget) = &mut self.budget {
-            budget.on_point(Duration::from_nanos(cpu.local_ns()));
-        }
         for index in held {
             current.current(index).resume()?;
         }
@@ -92,6 +92,7 @@ impl Recovery {
         log::debug!(target: "mos::recovery", "process {pid}: point of {bytes} bytes in {cost:?}: {result:?}");
         match result {
             Ok(()) => {
+                budget.on_point();
                 current.on_point();
                 self.appends.on_point();
                 (self.has_opened, self.caught) = (false, caught_signals(current));
@@ -127,7 +128,7 @@ impl Recovery {
         if let Some(why) = obstacle(current, &image.program.areas) {
             return Err(PointError::Unsupported(why));
         }
-        let (Some(log), Some(budget)) = (&mut self.log, &self.budget) else {
+        let (Some(log), Some(budget)) = (&mut self.log, &mut self.budget) else {
             return Err(io::Error::from(io::ErrorKind::NotFound).into());
         };
         (image.journey.home_has, image.journey.home_marks) = (None, None);

@@ -48,6 +48,9 @@ impl Warden {
     pub(crate) fn on_unprotected(&mut self, pid: Pid, why: &str, bytes: u64) {
         if !why.is_empty() && self.tree.is(pid, |it| it.settings().survives) {
             self.on_unprotectable(pid, why);
+        } else if !why.is_empty() {
+            // The notice waits until the gap has lasted.
+            self.note_unprotected(why);
         }
         self.survivors.on_side_effect(&self.tree, pid, why, bytes);
     }
@@ -74,8 +77,14 @@ impl Warden {
         {
             tell_user(&self.tree, pid, &format!("process {pid} {text}"));
         }
-        self.summarize(|it| it.note(format!("a process was unprotected: {why}")));
+        self.note_unprotected(why);
         Event::of(pid, Change::Warning(text)).report();
+    }
+
+    fn note_unprotected(&mut self, why: &str) {
+        if self.survivors.is_first_note() {
+            self.summarize(|it| it.note(format!("a process was unprotected: {why}")));
+        }
     }
 }
 

@@ -38,6 +38,7 @@ pub struct Survivors {
     /// The job runs under `--workers`, without `--no-survive`.
     is_implied: bool,
     has_given_notice: bool,
+    has_note: bool,
 }
 
 impl Survivors {
@@ -86,6 +87,11 @@ impl Survivors {
 
     pub fn is_first_notice(&mut self) -> bool {
         !std::mem::replace(&mut self.has_given_notice, true)
+    }
+
+    /// The same for the summary.
+    pub fn is_first_note(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_note, true)
     }
 
     /// For mosps: whether and why a process under `--survive` would be lost with its node.
