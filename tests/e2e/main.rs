@@ -51,6 +51,7 @@ mod private;
 mod private_mounts;
 mod queue_safety;
 mod queues;
+mod recovery_home;
 mod remote_state;
 mod restart_safety;
 mod scale;

@@ -27,10 +27,15 @@ impl Snapshot {
         word32(&self.0, offset_of!(Page, channel)) as i32
     }
 
+    /// How many signals it has caught, modulo 2¹⁶.
+    pub(crate) fn signal_count(&self) -> u16 {
+        word32(&self.0, offset_of!(Page, tail)) as u16
+    }
+
     /// The `siginfo_t` of each signal caught after the first `count`, unless one was overwritten that
     /// would not have merged with a later one.
     pub(crate) fn signals_since(&self, count: u16) -> Option<Vec<Vec<u8>>> {
-        let tail = word32(&self.0, offset_of!(Page, tail)) as u16;
+        let tail = self.signal_count();
         let (first, len) = (usize::from(count), usize::from(tail.wrapping_sub(count)));
         let info = |index: usize| {
             let slot = &self.0[offset_of!(Page, queue) + index % QUEUE * QUEUED_LEN..];

@@ -9,6 +9,7 @@ mod forks;
 mod memory;
 mod resume;
 mod rewind;
+mod signals;
 mod state;
 
 use std::io;

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use super::RecoveryError;
 use super::rewind::Rewound;
+use super::signals::{self, Recipient};
 use crate::home::mover::capture::process::Process;
 use crate::home::mover::capture::shared::Views;
 use crate::home::mover::depart::{offer, peer_address};
@@ -55,6 +56,18 @@ pub(super) fn at_home(pid: i32, rewound: Rewound, warden: &mut UnixStream) -> io
         return Err(error);
     }
     arrival.restore(&mut deputies, Vdso::Unchanged)?;
+    // A return would queue them without a record, and the next mover again.
+    let program = &mut arrival.meta.program;
+    for (thread, deputy) in program.threads.iter_mut().zip(&mut deputies) {
+        let (pending, to) = (std::mem::take(&mut thread.pending), (deputy, thread.tid));
+        signals::requeue(
+            (pid, program.stub),
+            thread.stub,
+            &pending,
+            to,
+            Recipient::Thread,
+        )?;
+    }
     // The process resumes even if its warden was killed.
     let _ = report_return(&arrival.meta, warden);
     arrival.resume(deputies)

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
 use super::memory::SavedMemory;
+use super::signals::{self, Recipient};
 use super::state::{has_point, set_word, word};
 use super::{RecoveryError, appends, fence, forks};
 use crate::home::mover::restore::reconcile;
@@ -20,8 +21,7 @@ use crate::sys::limits::{self, RLIMIT_AS, RLIMIT_DATA, RLIMIT_STACK};
 use crate::sys::mem::{self, word64};
 use crate::sys::regs::Regs;
 use crate::sys::stub::stage::journal;
-use crate::sys::stub::{self, Snapshot};
-use crate::sys::{abi, procfs, tracked};
+use crate::sys::{abi, procfs, stub, tracked};
 use crate::syscall::interrupted::codes::{give_result, waiting_code};
 use crate::syscall::saved::Completion;
 use crate::syscall::{GuestMemory, Resume};
@@ -45,7 +45,7 @@ pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
         (read(journal::START)?, read(journal::END)?),
     )?;
     let mut point = reader.point()?;
-    let (mut deputies, exited) = match_threads(pid, &mut point, deputies)?;
+    let (mut deputies, exited) = match_threads(pid, first, &mut point, deputies)?;
     appends::truncate(pid, first, file)?;
     undo(
         pid,
@@ -101,13 +101,11 @@ fn announce_repetition(pid: i32, first: u64) -> io::Result<()> {
 /// deputies in the point's order, and the threads that have exited, which it removes from the point.
 fn match_threads(
     pid: i32,
+    first: u64,
     point: &mut Point,
     mut found: HashMap<i32, Deputy>,
 ) -> io::Result<(Vec<Deputy>, Vec<Thread>)> {
-    let signals = |stub, count| {
-        let signals = Snapshot::read(pid, stub)?.signals_since(count);
-        signals.ok_or_else(|| io::Error::from(RecoveryError::TooManySignals))
-    };
+    let process = (pid, first);
     let (threads, mut deputies, mut exited) =
         (&mut point.image.program.threads, Vec::new(), Vec::new());
     let mut orphaned = Vec::new();
@@ -115,7 +113,8 @@ fn match_threads(
         .into_iter()
         .zip(std::mem::take(&mut point.threads))
     {
-        thread.pending.extend(signals(thread.stub, state.0)?);
+        let at_point = (std::mem::take(&mut thread.pending), state.0);
+        thread.pending = signals::unseen(process, thread.stub, at_point)?;
         if let Some(deputy) = found.remove(&thread.tid) {
             threads.push(thread);
             point.threads.push(state);
@@ -124,19 +123,28 @@ fn match_threads(
             .interrupted
             .is_some_and(|(nr, _)| nr == abi::SYS_EXIT)
         {
-            orphaned.append(&mut thread.pending);
+            orphaned.push((thread.stub, std::mem::take(&mut thread.pending)));
             exited.push(thread);
         } else {
             return Err(RecoveryError::MissingThread.into());
         }
     }
-    for (tid, mut deputy) in found {
-        // The kernel keeps these, because another mover would no longer find the thread.
-        if let (Some(thread), Some(heir)) = (threads.first(), deputies.first_mut()) {
-            for info in signals(deputy.base, 0)? {
-                heir.queue_signal(pid, thread.tid, &info)?;
-            }
+    for Deputy { base, .. } in found.values() {
+        orphaned.push((*base, signals::unseen(process, *base, (Vec::new(), 0))?));
+    }
+    if let (Some(thread), Some(heir)) = (threads.first(), deputies.first_mut()) {
+        // Every remaining thread may block them until the program creates the new one again.
+        for (base, signals) in orphaned {
+            signals::requeue(
+                process,
+                base,
+                &signals,
+                (heir, thread.tid),
+                Recipient::Process,
+            )?;
         }
+    }
+    for (tid, mut deputy) in found {
         deputy.send(
             &Request {
                 flags: END_THREAD,
@@ -147,9 +155,6 @@ fn match_threads(
         while procfs::threads(pid)?.contains(&tid) {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
-    }
-    if let Some(thread) = threads.first_mut() {
-        thread.pending.append(&mut orphaned);
     }
     Ok((deputies, exited))
 }

@@ -31,6 +31,8 @@ pub(crate) const APPENDED: u64 = FD + 64;
 pub(crate) const SIZE: u64 = FD + 72;
 /// One more than its migration count, if its host renews its protection.
 pub(crate) const RENEWS: u64 = FD + 80;
+/// How many points it has committed.
+pub(crate) const POINTS: u64 = FD + 88;
 
 /// The [`Forker`] of a fork since the last point, or 0. The child inherits it.
 pub(crate) const FORKER: u64 = FD + 120;
@@ -43,6 +45,9 @@ pub(crate) const REPLY_LEN: u64 = FD + 40;
 pub(crate) const WAITER: u64 = FD + 48;
 /// One more than the fd of the other end of its new channel, or 0.
 pub(crate) const PEER: u64 = FD + 56;
+/// Which signals a mover has returned to the kernel: those of the point whose [`POINTS`] is in the
+/// upper 48 bits, and those caught afterwards, up to the count in the lower 16 bits.
+pub(crate) const REQUEUED: u64 = FD + 96;
 
 /// The journal is a sparse file. Its records follow a slot for each thread's reply.
 pub(crate) const FIRST_RECORD: u64 = 1 << 39;

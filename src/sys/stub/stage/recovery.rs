@@ -96,6 +96,7 @@ impl Base {
         let first = self.first();
         first.word(START).store(start, SeqCst);
         first.word(END).store(offset + len, SeqCst);
+        first.word(POINTS).fetch_add(1, SeqCst);
         first.word(TERMINAL).store(0, SeqCst);
         first.word(APPENDED).store(0, SeqCst);
         first.word(FORKER).store(0, SeqCst);

@@ -1,0 +1,54 @@
+//! The home node's part in a recovery: the stub, the mover and the warden.
+
+use crate::support::scripts::{faulty, playground};
+use crate::support::source;
+
+/// `hosts` and `warden` print pids. `catches` sends `$p` a signal, and waits until a deputy has it.
+const PRELUDE: &str = r#"
+cd $MOSIX_ROOT
+export FREEZE_DIR=$PWD XDG_CACHE_HOME=$PWD/cache
+hosts() { pgrep -f '^mos-host' -P $(pgrep -d, -P $PPID); }
+warden() { pgrep -f '^mos-warden' -P $(pgrep -d, -f '^mos-warden' -P $(pgrep -d, -P $PPID)); }
+node_dies() { kill -9 $(hosts); }
+build() { gcc -pthread -o $1 $data/$1.c || fail gcc; }
+catches() { kill -RTMIN $p; until_ok grep '^ShdPnd:.0*$' /proc/$p/status; }
+"#;
+
+fn script(text: &str) -> String {
+    format!("data={:?}{PRELUDE}{text}", source("recovery"))
+}
+
+#[test]
+fn a_signal_survives_the_new_thread_that_caught_it() {
+    let text = r#"
+        build count_signals
+        for case in "-l 3" "-L here"; do
+            set -- $case; rm -rf ready stop
+            mosrun --survive $1 -2 ./count_signals thread >out & p=$!
+            until_ok test -e ready; until_ok at_node $p 2; catches
+            node_dies; until_ok at_node $p $2; touch stop
+            wait $p && [ "$(cat out)" = 1 ] || fail "$case: handled $(cat out) times"
+        done
+        "#;
+    playground(3, &script(text));
+}
+
+/// The first mover works at home, and the second one there or for the third node.
+#[test]
+fn a_killed_mover_does_not_duplicate_signals() {
+    let text = r#"
+        build count_signals
+        has_stopped() { mover=$(pgrep -r T -f '^mos-mover' -P $(warden | paste -sd,)) && [ $mover != "$killed" ]; }
+        has_resumed() { has_stopped && kill -CONT $mover; at_node $p $1; }
+        for case in "noblock 3" "noblock 3 thread" "block here" "block here thread"; do
+            set -- $case; rm -rf ready stop; mos at 2 mosctl noblock; mos at 3 mosctl $1
+            mosrun --survive -L -2 ./count_signals $3 >out & p=$!
+            until_ok test -e ready; until_ok at_node $p 2; catches; catches
+            mos at 2 mosctl block; node_dies
+            until_ok has_stopped; killed=$mover; kill -9 $mover
+            until_ok has_resumed $2; touch stop
+            wait $p && [ "$(cat out)" = 2 ] || fail "$case: 2 were sent, $(cat out) handled"
+        done
+        "#;
+    faulty("mos-mover/target.prepared:stop", &script(text));
+}
