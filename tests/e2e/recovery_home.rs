@@ -52,3 +52,21 @@ fn a_killed_mover_does_not_duplicate_signals() {
         "#;
     faulty("mos-mover/target.prepared:stop", &script(text));
 }
+
+#[test]
+fn a_failed_departure_does_not_shorten_a_write() {
+    let text = r#"
+        build long_write; mkfifo pipe; ./long_write >native
+        for vector in "" vector; do
+            mosrun --survive -h ./long_write $vector >pipe & p=$!
+            exec 3<pipe; until_ok grep -E '^(1|20) 0x1 ' /proc/$p/syscall
+            until_ok grep '^Name:.long_write' /proc/$p/status
+            mosmigrate --wait $p 2; until_ok at_node $p here
+            cat <&3 >out; exec 3<&-
+            wait $p && cmp native out || fail "$vector: it wrote $(wc -c <out) bytes"
+        done
+        "#;
+    for fault in ["mos-host/target.start:die", "source.stub"] {
+        faulty(fault, &script(text));
+    }
+}

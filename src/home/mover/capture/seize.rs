@@ -13,8 +13,9 @@ use crate::home::mover::capture::stop::{self, GoesOn};
 use crate::home::mover::error::MoverError;
 use crate::home::mover::inject::stubs;
 use crate::home::mover::interrupted::begun::Begun;
-use crate::home::mover::interrupted::{lasting, times, transfers, waits};
+use crate::home::mover::interrupted::{lasting, times, transfers, transfers_back, waits};
 use crate::image::capture::{self, check};
+use crate::image::format::areas;
 use crate::image::format::error::InvalidImage;
 use crate::image::{Area, Thread};
 use crate::migrate::deputy::Deputy;
@@ -24,7 +25,7 @@ use crate::sys::process::random;
 use crate::sys::socket::{AbstractListener, peer_pid};
 use crate::sys::stub;
 use crate::sys::{mem, tracked};
-use crate::syscall::Fds;
+use crate::syscall::{Fds, Resume};
 use crate::wire::channel::{DATA, FRAME, FRAME_SIZE, stub_of};
 use crate::wire::refusal::Refusal;
 
@@ -75,20 +76,34 @@ pub fn seize_as(
         _ if given > 0 => check::why_not_alone,
         _ => check::why_not,
     };
+    let mut is_eligible = false;
     let entered = stop::stop(pid, &mut tids, warden, &mut begun, goes_on).and_then(|mut areas| {
         if goes_on == GoesOn::Itself {
             super::shared::mark(pid, &mut areas, filters);
         }
         match may_not(pid, &areas, filters) {
             Some(why) => Err(Refusal::lasting(why)),
-            None => enter(pid, &tids, areas, (lost, goes_on), &begun),
+            None => {
+                is_eligible = true;
+                enter(pid, &tids, areas, (lost, goes_on), &begun)
+            }
         }
     });
     match entered {
         Ok(entry) => accept(entry),
         Err(why) => {
+            // In any other process, the stubs may be in use, or a seccomp filter may forbid mapping them.
+            let cut = match is_eligible && given == 0 {
+                true => stubs_for_transfers(pid, &tids).unwrap_or_default(),
+                false => Vec::new(),
+            };
             // Detaching lets them run on; from what died meanwhile, or is on its way already, there is nothing to detach.
             for tid in tids.into_iter().skip(given) {
+                if let Some(thread) = cut.iter().find(|it| it.tid == tid)
+                    && transfers_back::goes_on(pid, thread.stub, thread).is_ok()
+                {
+                    continue;
+                }
                 let _ = match waits::into_call(pid, tid) {
                     // It is let go when this mover ends, which is soon.
                     Ok(Some(task)) => waits::enter(task),
@@ -98,6 +113,39 @@ pub fn seize_as(
             Err(why)
         }
     }
+}
+
+/// The threads whose transfers the stop has cut short, each with a stub in which it can make the rest.
+fn stubs_for_transfers(pid: i32, tids: &[i32]) -> Result<Vec<Thread>, Refusal> {
+    let mut areas = areas::areas(pid)?;
+    let (base, fresh) = stubs::place(pid, &areas)?;
+    stubs::mark_ours(base, &mut areas)?;
+    let (mut cut, mut last) = (Vec::new(), 0);
+    for (at, tid) in (0..).zip(tids) {
+        if stub::is_inside(tracee::regs(*tid)?.rip) {
+            // It is about to roll back, so its stub must not be replaced.
+            return Ok(Vec::new());
+        }
+        if transfers::is_cut(pid, *tid)? {
+            let mut thread = capture::thread_state(*tid, &areas)?;
+            transfers::leaves(pid, &mut thread)?;
+            (thread.stub, last) = (stub_of(base, at), at);
+            cut.push(thread);
+        }
+    }
+    if !cut.is_empty() {
+        map_stubs(
+            &capture::thread_state(tids[0], &areas)?,
+            base,
+            fresh,
+            last,
+            &areas,
+        )?;
+    }
+    for thread in &cut {
+        stubs::write_code(pid, thread.stub)?;
+    }
+    Ok(cut)
 }
 
 struct Entry {
@@ -214,6 +262,15 @@ pub fn write_stub(
     for range in stub::RECOVERY_STATE {
         mem::write_all(pid, at + range.start, &vec![0; range.count()])?;
     }
+    // Requests overwrite the staging area, so the arguments for the rest of a transfer follow the frame.
+    let room = at + FRAME + (frame.len() as u64).next_multiple_of(8)..at + FRAME + FRAME_SIZE;
+    let rest = match thread.resume {
+        Resume::Written { .. } => transfers_back::comes_with(pid, at, thread, room)?,
+        _ => None,
+    };
+    let frame = rest.map_or(frame, |regs| {
+        self::frame(thread, &regs.to_array(), at + FRAME)
+    });
     mem::write_all(pid, at + FRAME, &frame)?;
     Ok(())
 }

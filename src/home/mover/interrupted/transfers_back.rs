@@ -2,6 +2,7 @@
 //! taken out of there when it is stopped.
 
 use std::io;
+use std::ops::Range;
 
 use crate::home::mover::error::MoverError;
 use crate::home::mover::inject::stubs;
@@ -25,6 +26,16 @@ const LIST: u64 = PARKING - 0x5000;
 /// What a thread goes on with that comes home in the middle of a transfer: in its stub at `base` if the rest can be made there, else
 /// behind the call, with the part. `None` for other threads.
 pub fn comes(pid: i32, base: u64, thread: &Thread) -> io::Result<Option<Regs>> {
+    comes_with(pid, base, thread, base + LIST..base + PARKING)
+}
+
+/// As [`comes`], with this `room` for the `iovec` array and the `msghdr` of the rest.
+pub(crate) fn comes_with(
+    pid: i32,
+    base: u64,
+    thread: &Thread,
+    room: Range<u64>,
+) -> io::Result<Option<Regs>> {
     let regs = Regs::from_array(thread.registers()?);
     let kept = |rest: &Rest| keep(pid, base, rest);
     let Resume::Written { nr, bytes } = thread.resume else {
@@ -44,9 +55,8 @@ pub fn comes(pid: i32, base: u64, thread: &Thread) -> io::Result<Option<Regs>> {
         rsp: regs.rsp,
         ..Rest::default()
     };
-    let staging = base + LIST;
-    let memory = ProcessMemory(pid);
-    let Some(call) = memory.rest_of_transfer(nr, &regs.args(), bytes, staging) else {
+    let call = ProcessMemory(pid).rest_of_transfer(nr, &regs.args(), bytes, room.start);
+    let Some(call) = call.filter(|it| room.start + it.input.len() as u64 <= room.end) else {
         kept(&Rest::default())?;
         return Ok(Some(Regs::from_array(transfers::ends(thread)?)));
     };
@@ -54,7 +64,7 @@ pub fn comes(pid: i32, base: u64, thread: &Thread) -> io::Result<Option<Regs>> {
         "thread {} resumes syscall {nr} after {bytes} bytes",
         thread.tid
     );
-    mem::write_all(pid, staging, &call.input)?;
+    mem::write_all(pid, room.start, &call.input)?;
     kept(&rest)?;
     Ok(Some(Regs {
         rax: nr,

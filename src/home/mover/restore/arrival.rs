@@ -5,6 +5,8 @@ use std::io::{self, Read};
 
 use crate::home::clocks;
 use crate::home::mover::capture::unprotect::protect;
+use crate::home::mover::inject::stubs;
+use crate::home::mover::interrupted::transfers_back;
 use crate::home::mover::restore::reconcile::{self, Reconciliation};
 use crate::home::mover::restore::space::Space;
 use crate::home::mover::restore::{flags, merge, resume};
@@ -159,6 +161,13 @@ impl Arrival {
         self.grow_stack(deputy)?;
         let mut before = areas::areas(pid)?;
         self.marks.name(&mut before);
+        // A thread that left in the middle of a transfer may have exited since. Its record would keep
+        // the process's children from migrating.
+        for base in stubs::all(self.meta.program.stub, &before) {
+            if !self.meta.program.threads.iter().any(|it| it.stub == base) {
+                transfers_back::close(pid, base)?;
+            }
+        }
         let plan = self.update_vmas(deputy, &before)?;
         let flags = flags::undo(deputy, &self.meta, &self.marks, &plan)?;
         if vdso == Vdso::Unchanged {
