@@ -70,3 +70,30 @@ fn a_failed_departure_does_not_shorten_a_write() {
         faulty(fault, &script(text));
     }
 }
+
+#[test]
+fn a_process_without_free_fds_is_recovered() {
+    let text = r#"
+        [ $(ulimit -Hn) -ge 256 ] || skip "a hard limit of 256 fds"
+        for case in "-l 3" "-L here"; do
+            set -- $case; rm -rf ready stop
+            (ulimit -Sn 64; exec mosrun --survive $1 -2 $(python) -S $data/use_all_fds.py >out) & p=$!
+            until_ok test -e ready; until_ok at_node $p 2; node_dies
+            has_settled() { at_node $p $1 || ! kill -0 $p; }
+            until_ok has_settled $2; touch stop
+            wait $p && [ "$(cat out)" = 64 ] || fail "$case: status $?, limit $(cat out)"
+        done
+        "#;
+    playground(3, &script(text));
+}
+
+#[test]
+fn a_loss_at_the_hard_fd_limit_says_why() {
+    let text = r#"
+        needs prlimit; [ $(ulimit -Hn) -ge 256 ] || skip "a hard limit of 256 fds"
+        (ulimit -Sn 64; exec mosrun --survive -2 $(python) -S $data/use_all_fds.py 2>errors) & p=$!
+        until_ok test -e ready; until_ok at_node $p 2; prlimit --pid $p --nofile=64:64; node_dies; wait $p
+        [ $? = 137 ] && [ $(grep -c "cannot be recovered.*ulimit" errors) = 1 ] || fail "$(cat errors)"
+        "#;
+    playground(2, &script(text));
+}

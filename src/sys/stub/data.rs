@@ -132,7 +132,8 @@ pub(super) struct Page {
     pub last_caught: [u32; 64],
 }
 
-const _: () = assert!(size_of::<Page>() as u64 <= journal::FD - DATA && journal::REQUEUED < FRAME);
+const _: () =
+    assert!(size_of::<Page>() as u64 <= journal::FD - DATA && journal::LIMIT_LOCK < FRAME);
 const _: () = assert!(journal::DECIDED == DECIDED && journal::UNDO == UNDO);
 const _: () = assert!(journal::DECISION == DATA + offset_of!(Page, decision) as u64);
 

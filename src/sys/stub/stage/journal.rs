@@ -33,6 +33,8 @@ pub(crate) const SIZE: u64 = FD + 72;
 pub(crate) const RENEWS: u64 = FD + 80;
 /// How many points it has committed.
 pub(crate) const POINTS: u64 = FD + 88;
+/// 1 while a thread replaces its channel, for which it may raise `RLIMIT_NOFILE`.
+pub(crate) const LIMIT_LOCK: u64 = FD + 104;
 
 /// The [`Forker`] of a fork since the last point, or 0. The child inherits it.
 pub(crate) const FORKER: u64 = FD + 120;

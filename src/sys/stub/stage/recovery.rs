@@ -7,27 +7,35 @@ use super::journal::*;
 use super::machine::syscall;
 use super::request::ACCESS_DONE;
 
+const SYS_WRITE: u64 = 1;
 const SYS_OPEN: u64 = 2;
 const SYS_CLOSE: u64 = 3;
 const SYS_POLL: u64 = 7;
 const SYS_MUNMAP: u64 = 11;
 const SYS_PWRITE64: u64 = 18;
+const SYS_SCHED_YIELD: u64 = 24;
 const SYS_GETPID: u64 = 39;
 const SYS_SOCKETPAIR: u64 = 53;
 const SYS_KILL: u64 = 62;
+const SYS_GETRLIMIT: u64 = 97;
+const SYS_SETRLIMIT: u64 = 160;
 const SYS_GETTID: u64 = 186;
 const SYS_DUP3: u64 = 292;
+const RLIMIT_NOFILE: u64 = 7;
 const AF_UNIX: u64 = 1;
 const SOCK_STREAM: u64 = 1;
 const O_CLOEXEC: u64 = 0o2_000_000;
 const POLLIN: u64 = 1;
 const SIGKILL: u64 = 9;
 const EINTR: i64 = 4;
+const EMFILE: i64 = 24;
 const ENOSPC: i64 = 28;
 const ENOSYS: i64 = 38;
 const ECANCELED: i64 = 125;
 /// The warden may be busy with the process, or be restarted.
 const REPEAT_MS: u64 = 100;
+const NO_FDS: &str =
+    "mosrun: a process cannot be recovered: it has too many open files (ulimit -Hn)\n";
 
 /// The address of a stub of this process.
 #[repr(transparent)]
@@ -139,6 +147,27 @@ impl Base {
         is_child
     }
 
+    /// Repeats `open` under the hard limit on fds if it fails under the soft one. Threads take turns, so
+    /// that none mistakes the raised limit for the program's.
+    fn with_room(self, open: impl Fn() -> Result<u64, i64>) -> Result<u64, i64> {
+        // SAFETY: these syscalls write no memory.
+        let call = |nr, a, b| unsafe { syscall(nr, [a, b, 0, 0, 0, 0]) };
+        let lock = self.first().word(LIMIT_LOCK);
+        while lock.swap(1, SeqCst) != 0 {
+            call(SYS_SCHED_YIELD, 0, 0);
+        }
+        let result = open().or_else(|_| {
+            let own @ [_, hard] = limit(RLIMIT_NOFILE)?;
+            let raised = [hard, hard];
+            call(SYS_SETRLIMIT, RLIMIT_NOFILE, &raw const raised as u64);
+            let result = open();
+            call(SYS_SETRLIMIT, RLIMIT_NOFILE, &raw const own as u64);
+            result
+        });
+        lock.store(0, SeqCst);
+        result
+    }
+
     /// Replaces the channel, which cuts off the old host, and waits for the first request of a mover.
     /// Returns false if the process must die. All signals must be blocked.
     #[cfg_attr(test, allow(dead_code))]
@@ -146,18 +175,23 @@ impl Base {
         if self.cancel_fork() {
             return false;
         }
-        // SAFETY: these syscalls write only to `pair` and `poll`.
+        // SAFETY: these syscalls write only to `poll`.
         let call = |nr, a, b, c, d| unsafe { syscall(nr, [a, b, c, d, 0, 0]) };
         self.word(WAITER)
             .store(call(SYS_GETTID, 0, 0, 0, 0) as u64, SeqCst);
-        let (mut pair, kind) = ([0u32; 2], SOCK_STREAM | O_CLOEXEC);
-        if call(SYS_SOCKETPAIR, AF_UNIX, kind, 0, &raw mut pair as u64) < 0
-            || call(SYS_DUP3, pair[0].into(), channel, O_CLOEXEC, 0) < 0
-        {
-            return false;
+        match self.with_room(|| replace_channel(channel)) {
+            Ok(peer) => self.word(PEER).store(peer + 1, SeqCst),
+            Err(errno) => {
+                let decided = self.decided();
+                let is_first = decided
+                    .compare_exchange(JOURNALED, COMMITTED, SeqCst, SeqCst)
+                    .is_ok();
+                if is_first && errno == -EMFILE {
+                    call(SYS_WRITE, 2, NO_FDS.as_ptr() as u64, NO_FDS.len() as u64, 0);
+                }
+                return false;
+            }
         }
-        call(SYS_CLOSE, pair[0].into(), 0, 0, 0);
-        self.word(PEER).store(u64::from(pair[1]) + 1, SeqCst);
         let path = c"/proc/self/mosrecover".as_ptr() as u64;
         while self.decided().load(SeqCst) == JOURNALED && call(SYS_OPEN, path, 0, 0, 0) != -ENOSYS {
             let mut poll = channel | POLLIN << 32;
@@ -167,4 +201,31 @@ impl Base {
         }
         false
     }
+}
+
+/// The soft and hard limit, or `-errno`.
+fn limit(resource: u64) -> Result<[u64; 2], i64> {
+    let mut limit = [0; 2];
+    // SAFETY: it writes only `limit`.
+    match unsafe { syscall(SYS_GETRLIMIT, [resource, &raw mut limit as u64, 0, 0, 0, 0]) } {
+        0 => Ok(limit),
+        errno => Err(errno),
+    }
+}
+
+/// Makes `channel` one end of a new socket pair. Returns the other end, or `-errno`.
+fn replace_channel(channel: u64) -> Result<u64, i64> {
+    // SAFETY: these syscalls write only to `pair`.
+    let call = |nr, a, b, c, d| unsafe { syscall(nr, [a, b, c, d, 0, 0]) };
+    let (mut pair, kind) = ([0u32; 2], SOCK_STREAM | O_CLOEXEC);
+    if let errno @ ..0 = call(SYS_SOCKETPAIR, AF_UNIX, kind, 0, &raw mut pair as u64) {
+        return Err(errno);
+    }
+    let result = call(SYS_DUP3, pair[0].into(), channel, O_CLOEXEC, 0);
+    call(SYS_CLOSE, pair[0].into(), 0, 0, 0);
+    if result < 0 {
+        call(SYS_CLOSE, pair[1].into(), 0, 0, 0);
+        return Err(result);
+    }
+    Ok(pair[1].into())
 }
