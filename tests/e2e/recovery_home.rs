@@ -97,3 +97,19 @@ fn a_loss_at_the_hard_fd_limit_says_why() {
         "#;
     playground(2, &script(text));
 }
+
+#[test]
+fn a_new_file_size_limit_ends_only_the_protection() {
+    let text = r#"
+        needs prlimit; mkfifo in; exec 3<>in
+        mosrun --workers -h mosrun -L -2 perl -pe '$| = 1; exit if /end/' <in >out 2>errors & p=$!
+        echo 1 >&3; until_ok grep 1 out
+        is_protected() { at_node $p 2 && ! mosps -w | grep unprotected; }
+        until_ok is_protected; prlimit --pid $p --fsize=10000000000
+        has_answered() { grep $1 out || ! kill -0 $p; }
+        for line in 2 3; do echo $line >&3; until_ok has_answered $line; done
+        at_node $p 2 && mosps -w | grep -q unprotected || fail "$(mosps -w; cat errors)"
+        echo end >&3; wait $p || fail "status $?: $(cat errors)"
+        "#;
+    playground(2, &script(text));
+}

@@ -21,6 +21,7 @@ const SYS_GETRLIMIT: u64 = 97;
 const SYS_SETRLIMIT: u64 = 160;
 const SYS_GETTID: u64 = 186;
 const SYS_DUP3: u64 = 292;
+const RLIMIT_FSIZE: u64 = 1;
 const RLIMIT_NOFILE: u64 = 7;
 const AF_UNIX: u64 = 1;
 const SOCK_STREAM: u64 = 1;
@@ -29,6 +30,7 @@ const POLLIN: u64 = 1;
 const SIGKILL: u64 = 9;
 const EINTR: i64 = 4;
 const EMFILE: i64 = 24;
+const EFBIG: i64 = 27;
 const ENOSPC: i64 = 28;
 const ENOSYS: i64 = 38;
 const ECANCELED: i64 = 125;
@@ -71,6 +73,10 @@ impl Base {
             let fd = self.first().word(FD).load(SeqCst);
             if fd == 0 {
                 return Err(-ECANCELED);
+            }
+            // Another process can lower the limit, and the kernel would then raise SIGXFSZ.
+            if offset + len > limit(RLIMIT_FSIZE)?[0] {
+                return Err(-EFBIG);
             }
             let args = [fd, data + done, len - done, offset + done, 0, 0];
             // SAFETY: it only reads memory.
