@@ -113,3 +113,19 @@ fn a_new_file_size_limit_ends_only_the_protection() {
         "#;
     playground(2, &script(text));
 }
+
+/// The warden is stopped first, so that it cannot notice the loss. Its successor does not know which
+/// node has failed.
+#[test]
+fn a_new_warden_recovers_a_blocked_process_whose_host_is_gone() {
+    let text = r#"
+        mkfifo in; exec 3<>in
+        mosrun --survive -2 perl -pe '$| = 1; exit if /end/' <in >out & p=$!
+        echo 1 >&3; until_ok grep 1 out; until_ok at_node $p 2
+        until_ok grep '^0 0x0 ' /proc/$p/syscall
+        mos at 2 mosctl block; old=$(warden); kill -STOP $old; node_dies; kill -9 $old
+        until_ok at_node $p 3; printf '2\nend\n' >&3
+        wait $p && seq 2 | cmp - out || fail "$(cat out)"
+        "#;
+    playground(3, &script(text));
+}

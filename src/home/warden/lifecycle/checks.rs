@@ -40,7 +40,10 @@ impl Warden {
                 self.wake_deputy(pid);
             }
         }
-        if !self.tree.is(pid, |it| !it.is_home()) && !self.leases.has(pid) {
+        if !self.tree.is(pid, |it| !it.is_home())
+            && !self.leases.has(pid)
+            && !recovery::has_point(pid.0)
+        {
             self.stop_checking(pid);
         }
     }
@@ -50,7 +53,7 @@ impl Warden {
         self.detect_rollback(pid);
         if self
             .tree
-            .is(pid, |it| it.lacks_host() && !it.is_guest_stopped())
+            .is(pid, |it| it.host().is_none() && !it.is_guest_stopped())
             && !self.recoveries.is_pending(pid)
             && recovery::has_point(pid.0)
         {
@@ -72,6 +75,15 @@ impl Warden {
 
     pub(crate) fn check_soon(&mut self, pid: Pid) {
         self.polling.invalidate(pid, Instant::now());
+    }
+
+    /// A new warden takes every process to be at home until its host reports, which a dead one never does.
+    pub(crate) fn check_protected(&mut self) {
+        for pid in self.tree.pids() {
+            if recovery::has_point(pid.0) {
+                self.check_soon(pid);
+            }
+        }
     }
 
     pub(super) fn stop_checking(&mut self, pid: Pid) {

@@ -179,6 +179,7 @@ impl Warden {
     fn start(&mut self, pinned: bool) -> io::Result<()> {
         if self.launcher.fd().is_none() {
             self.refresh();
+            self.check_protected();
             self.cpu_times.find_waiters(&self.tree);
             self.listener.release_all()?;
         }
