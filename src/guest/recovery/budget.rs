@@ -19,6 +19,8 @@ const MIN_BACKOFF: Duration = Duration::from_millis(50);
 /// A shorter backoff only counts the renewals.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(4);
+/// Each new attempt spends the whole budget again if the process has not changed.
+const BACKOFF_AFTER_OVERRUN: Duration = Duration::from_secs(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 
 /// Seconds that implied protection starts with for large points only. Imports and new data need a few
@@ -172,10 +174,14 @@ impl Budget {
     }
 
     /// A point was too expensive, or could not be stored.
-    pub fn on_failure(&mut self, now: Instant) {
+    pub fn on_failure(&mut self, now: Instant, is_overrun: bool) {
+        let backoff = match is_overrun {
+            true => BACKOFF_AFTER_OVERRUN,
+            false => BACKOFF_AFTER_FAILURE,
+        };
         self.optional_at = self.optional_at.max(now + MIN_INTERVAL);
-        self.backoff = self.backoff.max(BACKOFF_AFTER_FAILURE);
-        self.renew_at = self.renew_at.max(now + BACKOFF_AFTER_FAILURE);
+        self.backoff = self.backoff.max(backoff);
+        self.renew_at = self.renew_at.max(now + backoff);
     }
 
     pub fn allows_optional(&self, now: Instant) -> bool {
@@ -320,10 +326,10 @@ mod tests {
             let now = start + ms(1000 * second);
             let renews = budget.is_renewal_due(now) && budget.begin_renewal(now, 200_000_000);
             if renews {
-                budget.on_failure(now);
+                budget.on_failure(now, true);
             }
             renews
         }));
-        assert_eq!(renewals, [0, 4, 12, 28, 60, 124, 252]);
+        assert_eq!(renewals, [0, 20, 60, 140]);
     }
 }

@@ -103,7 +103,7 @@ impl Recovery {
             Err(error) => {
                 // A guest that has been killed must keep its last point.
                 tracee::regs(current.tid().0)?;
-                budget.on_failure(end);
+                budget.on_failure(end, matches!(error, PointError::TooExpensive));
                 if !is_optional || matches!(error, PointError::Failed(_)) {
                     self.log = None;
                     rollback::commit_before_request(current, Some(&error.to_string()))?;
