@@ -257,7 +257,8 @@ fn settings(options: &Options) -> Settings {
     settings.checkpoint_limit = options.checkpoints.limit;
     settings.checkpoint_interval = options.checkpoints.interval;
     settings.checkpoint_tree = options.checkpoints.tree;
-    settings.survives = options.survives;
+    // A program that starts on another node leaves before `announce_workers`.
+    settings.survives = options.survives || settings.keeps_node && implies_survive();
     settings
 }
 

@@ -89,7 +89,7 @@ fn the_last_steps_before_a_loss_have_their_native_results() {
         3,
         r#"
         gcc -o steps $data/last_steps.c || fail gcc
-        for case in record_lock memory_limit short_sendfile short_peek interrupted_wait discarded_signal; do
+        for case in record_lock memory_limit short_sendfile short_peek interrupted_wait discarded_signal failed_spawn; do
             touch stop; ./steps $case <steps >native; rm stop
             mosrun --survive -l -2 ./steps $case <steps >out 2>&1 & p=$!
             until_ok grep '^pos:.1$' /proc/$p/fdinfo/0
@@ -104,7 +104,7 @@ const FORKS: &str = r#"
 gcc -pthread -o forks $data/forks.c || fail gcc
 start() { rm -rf effects exec interfere* stop; mosrun "$@" >out 2>errors & p=$!; }
 has_forked() { child=$(pgrep -P $p) && [ /proc/$child/fd/1 -ef effects ]; }
-interfere() { touch interfere; until_ok test -e interfered; }
+interfere() { touch interfere; }
 ends_well() {
     touch exec stop interfere; wait $p || fail "status $?: $(cat errors)"
     [ "$(cat out errors)" = "$(cat effects) 0" ] || fail "$(cat out errors effects)"
@@ -127,6 +127,17 @@ fn a_vfork_is_repeated_unless_its_child_has_called_exec() {
         done
         "#;
     script(&format!("{FORKS}{text}"));
+}
+
+#[test]
+fn a_program_under_workers_is_protected_from_its_remote_start() {
+    script(
+        r#"
+        : >limit; mosrun --workers -2 $python -S $data/logger.py a 1 & p=$!
+        run_to 1; node_dies; until_ok at_home $p; run_to 2; touch stop
+        wait $p && seq 2 | cmp - log || fail "$(cat log)"
+        "#,
+    );
 }
 
 #[test]

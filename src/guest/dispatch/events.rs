@@ -66,7 +66,7 @@ impl Guest {
         let is_blocked = |thread: &Thread| {
             matches!(
                 thread.phase(),
-                Phase::Forwarded(_) | Phase::Blocked(_, Wait::Sleep(_)) | Phase::Vfork { .. }
+                Phase::Forwarded(_) | Phase::Blocked(_, Wait::Sleep(_)) | Phase::Vfork(_)
             )
         };
         let migration = self.task.migration();

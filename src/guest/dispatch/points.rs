@@ -7,7 +7,7 @@ use crate::guest::host::Syscall;
 use crate::guest::recovery::{self, Need, Purpose};
 use crate::guest::shm::{self, Use};
 use crate::guest::task::{Action, Thread, ThreadIndex};
-use crate::guest::{Guest, rollback};
+use crate::guest::{Guest, lifecycle, rollback};
 use crate::image::store::journal::{Effect, FITS, Mode};
 use crate::sys::abi;
 use crate::sys::stub::stage::journal::LOGGED;
@@ -163,7 +163,7 @@ impl Guest {
 
     /// Takes the point that precedes a fork. That is logged if the process still has a journal.
     pub(in crate::guest) fn protect_fork(&mut self, index: ThreadIndex) -> io::Result<()> {
-        if self.take_point(index, Purpose::effect(Effect::Fork(None)))? {
+        if self.take_point(index, Purpose::effect(Effect::Fork))? {
             let current = &mut self.task.current(index);
             if !recovery::prepare_fork(current)? {
                 rollback::commit_before_request(current, Some("its journal cannot be written"))?;
@@ -183,8 +183,10 @@ impl Guest {
     }
 
     pub(super) fn take_point_if_due(&mut self) -> io::Result<()> {
-        let is_active =
-            self.recovery.mode().is_some() && !self.task.is_stopped() && !self.task.is_leaving();
+        let is_active = self.recovery.mode().is_some()
+            && !self.task.is_stopped()
+            && !self.task.is_leaving()
+            && self.task.find_thread(Thread::is_in_vfork).is_none();
         let Some(index) = self.task.idle_thread().filter(|_| is_active) else {
             return Ok(());
         };
@@ -227,6 +229,11 @@ impl Guest {
         index: ThreadIndex,
         purpose: Purpose,
     ) -> io::Result<bool> {
+        // The point would include what a child has written to the memory that it shares.
+        if self.task.has_journal() && !lifecycle::await_vforks(&mut self.task)? {
+            let why = Some("a child of vfork is slow to call exec");
+            rollback::commit_before_request(&mut self.task.current(index), why)?;
+        }
         let is_unsettled = |thread: &Thread| thread.forwarded().is_some_and(recovery::needs_undo);
         while self.task.has_journal()
             && let Some(other) = self.task.find_thread(is_unsettled)

@@ -7,6 +7,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use crate::guest::host::{Inbox, Syscall};
 use crate::guest::lifecycle::spawner::NewChannel;
@@ -129,7 +130,11 @@ impl Guest {
             }
             NewChannel::Later => return Ok(Action::Pending),
         };
-        self.protect_fork(index)?;
+        if current.has_journal() {
+            // The child's channel must outlast an outage, since the child has no recovery point.
+            current.deputy().extend_timeout(channel.1.arg())?;
+            self.protect_fork(index)?;
+        }
         let current = &mut self.task.current(index);
         if !current.stop_in(call)? {
             return Ok(Action::Pending);
@@ -152,10 +157,7 @@ impl Guest {
         let mut current = self.task.current(index);
         current.sync_mask()?;
         if is_vfork && result > 0 {
-            current.thread_mut().enter(Phase::Vfork {
-                child: Pid(result),
-                nr: call.nr,
-            });
+            current.thread_mut().enter(Phase::Vfork(Pid(result)));
             return Ok(Action::Pending);
         }
         Ok(Action::Resume(result.into()))
@@ -293,13 +295,35 @@ pub fn resume_after_vfork(task: &mut Task) -> io::Result<()> {
         return Ok(());
     }
     for child in task.inbox().take_vfork_done()? {
-        if let Some(index) = task.find_thread(|thread| thread.vfork_child() == Some(child)) {
+        if let Some(index) =
+            task.find_thread(|thread| matches!(thread.phase(), Phase::Vfork(pid) if *pid == child))
+        {
             let mut current = task.current(index);
             current.thread_mut().enter(Phase::Running);
             current.resume_with(child.0.into())?;
         }
     }
     Ok(())
+}
+
+/// Waits until no thread is in `vfork`. Returns false if that takes too long.
+pub fn await_vforks(task: &mut Task) -> io::Result<bool> {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    const POLL_INTERVAL: Duration = Duration::from_micros(200);
+    let (start, is_in_vfork) = (Instant::now(), |task: &Task| {
+        task.find_thread(Thread::is_in_vfork).is_some()
+    });
+    if !is_in_vfork(task) {
+        return Ok(true);
+    }
+    // The children must receive their own syscalls meanwhile.
+    task.host().mark_blocked(task.inbox());
+    while is_in_vfork(task) && start.elapsed() < TIMEOUT {
+        std::thread::sleep(POLL_INTERVAL);
+        resume_after_vfork(task)?;
+    }
+    task.host().mark_running(task.inbox())?;
+    Ok(!is_in_vfork(task))
 }
 
 fn can_store_pidfd(current: &Current, fork: &Fork) -> bool {

@@ -18,7 +18,7 @@ mod spawner;
 mod start;
 
 pub use arrive::{Arrival, become_user, receive_guest};
-pub use clone::resume_after_vfork;
+pub use clone::{await_vforks, resume_after_vfork};
 pub use exec::cancel_exec;
 pub use idle_host::IdleHost;
 pub use loader::Layout;

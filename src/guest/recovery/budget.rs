@@ -40,6 +40,13 @@ impl Speed {
     }
 }
 
+/// What a point has sent, and how long that part of it took.
+#[derive(Clone, Copy, Default)]
+pub struct Sent {
+    pub bytes: u64,
+    pub time: Duration,
+}
+
 /// The time that one point may take.
 #[derive(Clone, Copy)]
 pub struct Limit {
@@ -152,12 +159,12 @@ impl Budget {
         }
     }
 
-    /// Accounts for a point, complete or not, that has sent this many bytes.
-    pub fn charge(&mut self, start: Instant, end: Instant, bytes: u64) {
+    /// Accounts for a point, complete or not.
+    pub fn charge(&mut self, start: Instant, end: Instant, sent: Sent) {
         self.earn(start);
         let (cost, mut from_reserve) = (end - start, 0.0);
-        if bytes >= LARGE_BYTES {
-            self.speed = Speed(bytes as f64 / cost.as_secs_f64());
+        if sent.bytes >= LARGE_BYTES {
+            self.speed = Speed(sent.bytes as f64 / sent.time.as_secs_f64());
             from_reserve = self.reserve.min(cost.as_secs_f64());
         }
         self.reserve -= from_reserve;
@@ -208,6 +215,8 @@ impl Budget {
             return false;
         }
         self.credit = self.credit.min(needed + initial_credit(self.mode));
+        // Only an attempt can show that the link has become faster.
+        self.speed = Speed::LAN;
         self.backoff = match now > self.renew_at + 2 * self.backoff {
             true => MIN_BACKOFF,
             false => MAX_BACKOFF.min(2 * self.backoff),
@@ -251,7 +260,14 @@ mod tests {
         (0..10_000).find(|_| {
             let end = now + ms(cost_ms);
             let is_refused = budget.limit(now).is_exceeded((now, end), 1, 1);
-            budget.charge(now, end, bytes);
+            budget.charge(
+                now,
+                end,
+                Sent {
+                    bytes,
+                    time: end - now,
+                },
+            );
             now += ms(cost_ms + pause_ms);
             is_refused
         })
@@ -282,7 +298,7 @@ mod tests {
             let times = (0..).map(|index| start + ms(60_000 + 125 * index));
             let points = times.take_while(|&now| {
                 let is_allowed = budget.limit(now).allows(now, 0);
-                budget.charge(now, now + ms(125), 0);
+                budget.charge(now, now + ms(125), Sent::default());
                 is_allowed
             });
             assert_eq!(points.count(), expected);
@@ -304,7 +320,14 @@ mod tests {
         assert!(limit.allows(start, total));
         assert!(!limit.is_exceeded((start, now), total / 20, total));
         assert!(limit.is_exceeded((start, now), total / 50, total));
-        budget.charge(start, now, total / 50);
+        budget.charge(
+            start,
+            now,
+            Sent {
+                bytes: total / 50,
+                time: ms(250),
+            },
+        );
         assert!(!budget.limit(now).allows(now, total));
     }
 
@@ -312,7 +335,7 @@ mod tests {
     fn a_slow_point_delays_the_next_optional_one() {
         let start = Instant::now();
         let mut budget = Budget::new(Mode::Requested, start);
-        budget.charge(start, start + ms(2000), 0);
+        budget.charge(start, start + ms(2000), Sent::default());
         assert!(!budget.is_due(start + ms(90_000), ms(90_000)));
         assert!(budget.is_due(start + ms(100_000), ms(90_000)));
         assert!(!budget.is_due(start + ms(100_000), ms(1000)));

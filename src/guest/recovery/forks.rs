@@ -12,6 +12,7 @@ use crate::guest::rollback;
 use crate::guest::task::Current;
 use crate::image::store::journal::{FORKS, Mode};
 use crate::sys::abi;
+use crate::sys::mem::word64;
 use crate::sys::stub::stage::journal::{FORKER, Forker};
 use crate::syscall::fork::{CLONE_PARENT_SETTID, CLONE_PIDFD, CLONE_THREAD, CLONE_VFORK, Fork};
 use crate::syscall::table;
@@ -41,25 +42,30 @@ pub fn prepare_fork(current: &mut Current) -> io::Result<bool> {
     Ok(stored.is_ok())
 }
 
-/// For a syscall of a provisional child.
+/// For a syscall of a provisional child. It must not go home, where its parent would miss its writes.
 pub fn classify_in_child(current: &mut Current, call: &Syscall, mode: Mode) -> io::Result<Need> {
-    if call.is_exec() {
-        return classify::before_exec(current, mode);
-    }
     let is_private = match table::find(call.nr).map_or("", |row| row.name) {
+        "execve" | "execveat" => return classify::before_exec(current, mode),
+        "exit_group" => return cancel(current).map(|()| Need::Exit),
         "chdir" | "close" | "close_range" | "dup" | "dup2" | "dup3" | "fchdir" | "getdents64"
-        | "setpgid" | "setsid" | "umask" => true,
+        | "setpgid" | "setresgid" | "setresuid" | "setrlimit" | "setsid" | "umask" => true,
         "fcntl" if matches!(call.args[1], abi::F_SETFD | abi::F_DUPFD_CLOEXEC) => true,
-        // It commits and takes effect in one request.
-        "exit_group" => return Ok(Need::Exit),
-        _ => match traces::trace(call.nr, &call.args) {
-            Trace::Nothing => true,
-            Trace::Descriptor(_) => rollback::is_invisible_open(current, call)?,
-            _ => false,
-        },
+        "open" | "openat" => rollback::is_repeatable_open(current, call)?,
+        _ => traces::trace(call.nr, &call.args) == Trace::Nothing,
     };
     Ok(match is_private {
         true => Need::Nothing,
-        false => Need::Home("has an effect between vfork and exec under --survive"),
+        false => Need::Commit("it has an effect between vfork and exec"),
     })
+}
+
+/// Has a recovery repeat the fork of a child that exits instead of calling exec. Its parent would
+/// otherwise miss the error that `posix_spawn` leaves in their common memory.
+fn cancel(current: &mut Current) -> io::Result<()> {
+    let (stub, pid) = (current.stub(), current.home_pid().0);
+    let deputy = current.deputy();
+    let forker = Forker(word64(&deputy.read_memory(stub + FORKER, 8)?, 0));
+    // Without the marker, the fork stands.
+    let _ = deputy.append(&pid.to_le_bytes(), forker.marker(), None)?;
+    Ok(())
 }

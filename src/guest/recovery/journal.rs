@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Instant;
 
-use super::budget::Limit;
+use super::budget::{Limit, Sent};
 use crate::guest::mm::read_pages;
 use crate::guest::task::Current;
 use crate::image::format::ranges::{Range, minus, total};
@@ -41,8 +41,8 @@ pub struct Log {
     written: Range,
     committed: Range,
     check_space_at: u64,
-    /// The bytes sent since the last call of [`Log::take_sent`].
-    sent: u64,
+    /// Since the last call of [`Log::take_sent`].
+    sent: Sent,
     /// The pages whose contents the writer knows, unless they have been dirtied since.
     saved: Vec<Range>,
 }
@@ -56,12 +56,12 @@ impl Log {
             written: (end, end),
             committed: (FIRST_RECORD, end),
             check_space_at: end,
-            sent: 0,
+            sent: Sent::default(),
             saved: Vec::new(),
         })
     }
 
-    pub fn take_sent(&mut self) -> u64 {
+    pub fn take_sent(&mut self) -> Sent {
         std::mem::take(&mut self.sent)
     }
 
@@ -157,10 +157,12 @@ impl Log {
             }
             self.check_space_at = offset + SPACE_INTERVAL;
         }
+        let began = Instant::now();
         let stored = deputy.append(&self.writer.output[..len], offset, start)?;
         self.writer.output.drain(..len);
         self.written.1 += len as u64;
-        self.sent += len as u64;
+        self.sent.bytes += len as u64;
+        self.sent.time += began.elapsed();
         stored.map_err(|error| match error.raw_os_error() {
             Some(libc::ECANCELED) => PointError::Failed(error),
             _ => PointError::Storage(error),

@@ -86,8 +86,9 @@ impl Recovery {
             self.budget.as_mut().ok_or(io::ErrorKind::NotFound)?,
             Instant::now(),
         );
-        let (bytes, cost) = (self.log.as_mut().map_or(0, Log::take_sent), end - start);
-        budget.charge(start, end, bytes);
+        let sent = self.log.as_mut().map(Log::take_sent).unwrap_or_default();
+        let (bytes, cost) = (sent.bytes, end - start);
+        budget.charge(start, end, sent);
         current.load().count_bytes(bytes as usize);
         log::debug!(target: "mos::recovery", "process {pid}: point of {bytes} bytes in {cost:?}: {result:?}");
         match result {
@@ -137,7 +138,6 @@ impl Recovery {
         let threads = Vec::from_iter(current.threads().iter().map(|thread| {
             let sent = thread.forwarded().filter(|sent| classify::is_logged(sent));
             let sent = sent.map(|sent| Effect::Syscall(SavedRequest::of(&sent.forward)));
-            let sent = sent.or(thread.vfork_child().map(|it| Effect::Fork(Some(it.0))));
             let next = effect.take_if(|_| thread.tid() == current.tid());
             (thread.deputy().signal_count(), next.or(sent))
         }));

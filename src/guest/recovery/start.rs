@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Instant;
 
-use super::budget::Budget;
+use super::budget::{Budget, Sent};
 use super::journal::Log;
 use super::point::obstacle;
 use super::{Purpose, Recovery};
@@ -112,7 +112,7 @@ impl Recovery {
             current.on_point();
         }
         if let Some(budget) = &mut self.budget {
-            budget.charge(start, Instant::now(), 0);
+            budget.charge(start, Instant::now(), Sent::default());
         }
         Ok(is_created)
     }

@@ -303,37 +303,64 @@ pub fn restore_offset(current: &mut Current, fd: Fd, offset: u64) -> io::Result<
 
 /// Opening a FIFO, a device or a path of the program interface can have side effects.
 pub fn is_invisible_open(current: &mut Current, call: &Syscall) -> io::Result<bool> {
-    let path_arg = usize::from(call.nr == abi::SYS_OPENAT);
-    let flags = call.args[path_arg + 1];
+    let flags = call.args[path_index(call) + 1];
     if flags & (abi::O_TRUNC | libc::O_EXCL as u64) != 0 {
         return Ok(false);
     }
-    let Ok(path) = current.memory().read_cstr(call.args[path_arg], PATH_MAX) else {
+    let Ok(path) = current
+        .memory()
+        .read_cstr(call.args[path_index(call)], PATH_MAX)
+    else {
         return Ok(true);
     };
-    let directory = if path_arg == 0 {
-        abi::AT_FDCWD as u64
-    } else {
-        call.args[0]
+    Ok(match stat_for_open(current, call, &path)? {
+        Some(stat) if flags & abi::O_ACCMODE != 0 => stat.is_regular(),
+        Some(stat) => stat.is_plain(),
+        None => flags & abi::O_CREAT == 0 && !path.starts_with(b"/proc/"),
+    })
+}
+
+/// Whether an open that is repeated before any write leaves the same as a single one.
+pub fn is_repeatable_open(current: &mut Current, call: &Syscall) -> io::Result<bool> {
+    let Ok(path) = current
+        .memory()
+        .read_cstr(call.args[path_index(call)], PATH_MAX)
+    else {
+        return Ok(true);
     };
-    let stat = batched(
-        abi::SYS_NEWFSTATAT,
-        [
-            Given::Word(directory),
-            Given::Text(&path),
-            Given::Room(FileStat::LEN),
-        ],
-    );
-    let results = current.deputy().list(&[stat])?;
+    let is_fifo = |stat: FileStat| stat.mode & libc::S_IFMT == libc::S_IFIFO;
+    Ok(call.args[path_index(call) + 1] & libc::O_EXCL as u64 == 0
+        && !stat_for_open(current, call, &path)?.is_some_and(is_fifo))
+}
+
+/// The flags follow the path.
+fn path_index(call: &Syscall) -> usize {
+    usize::from(call.nr == abi::SYS_OPENAT)
+}
+
+fn stat_for_open(
+    current: &mut Current,
+    call: &Syscall,
+    path: &[u8],
+) -> io::Result<Option<FileStat>> {
+    let directory = match call.nr {
+        abi::SYS_OPENAT => call.args[0],
+        _ => abi::AT_FDCWD as u64,
+    };
+    let args = [
+        Given::Word(directory),
+        Given::Text(path),
+        Given::Room(FileStat::LEN),
+    ];
+    let results = current
+        .deputy()
+        .list(&[batched(abi::SYS_NEWFSTATAT, args)])?;
     if !current.has_journal() {
         // Otherwise the request follows at once, and any signal interrupts it.
         current.collect_signals()?;
     }
-    Ok(results.first().is_some_and(|(result, stat)| match result {
-        0.. if flags & abi::O_ACCMODE != 0 => FileStat::parse(stat).is_regular(),
-        0.. => FileStat::parse(stat).is_plain(),
-        _ => flags & abi::O_CREAT == 0 && !path.starts_with(b"/proc/"),
-    }))
+    let found = results.first().filter(|(result, _)| *result >= 0);
+    Ok(found.map(|(_, stat)| FileStat::parse(stat)))
 }
 
 /// Returns false if the list is full.

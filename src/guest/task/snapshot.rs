@@ -83,9 +83,7 @@ impl Thread {
     pub(crate) fn snapshot(&self, stub: u64, vmas: &[Area]) -> io::Result<image::Thread> {
         let emulated_rseq = self.cpu_number.capture(self.tid())?;
         let mut regs = tracee::regs(self.tid().0)?;
-        if let Phase::Vfork { nr, .. } = *self.phase() {
-            (regs.orig_rax, regs.rax) = (nr, unheard_code(nr, &regs.args()) as u64);
-        } else if self.is_in_seccomp_stop()? {
+        if self.is_in_seccomp_stop()? {
             // Once the stop has been reported, the number is in the upper half.
             if regs.orig_rax as u32 == u32::MAX {
                 regs.orig_rax >>= 32;

@@ -77,10 +77,7 @@ pub enum Phase {
     Forwarded(Box<Forwarded>),
     Blocked(Syscall, Wait),
     /// Suspended until the child with this home pid calls exec or exits.
-    Vfork {
-        child: Pid,
-        nr: u64,
-    },
+    Vfork(Pid),
     /// In `exit`, waiting for its deputy to exit first.
     Exiting(Syscall),
 }
@@ -267,14 +264,7 @@ impl Thread {
     }
 
     pub fn is_in_vfork(&self) -> bool {
-        self.vfork_child().is_some()
-    }
-
-    pub fn vfork_child(&self) -> Option<Pid> {
-        match self.phase {
-            Phase::Vfork { child, .. } => Some(child),
-            _ => None,
-        }
+        matches!(self.phase, Phase::Vfork(_))
     }
 
     pub fn has_idle_deputy(&self) -> bool {

@@ -96,8 +96,8 @@ pub(crate) enum Effect {
     Syscall(SavedRequest),
     /// A write to shared memory. Its reply has the registers that follow it.
     Store,
-    /// The child's pid is in the reply, unless the host already knows it.
-    Fork(Option<i32>),
+    /// Its reply is the child's pid.
+    Fork,
 }
 
 #[derive(Serialize, Deserialize)]

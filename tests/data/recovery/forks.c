@@ -1,5 +1,5 @@
 // Its vfork child waits for the file `exec`, and then appends a line to `effects`.
-// Meanwhile another thread has an effect, and thus a recovery point.
+// Another thread has an effect once `interfere` exists, whose recovery point must wait for the child.
 #define _GNU_SOURCE
 #include <assert.h>
 #include <errno.h>

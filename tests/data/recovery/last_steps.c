@@ -4,6 +4,7 @@
 #include <fcntl.h>
 #include <poll.h>
 #include <signal.h>
+#include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -69,6 +70,15 @@ static long discarded_signal(void) {
     return sigismember(&set, SIGUSR1);
 }
 
+static long failed_spawn(void) {
+    posix_spawn_file_actions_t actions;
+    posix_spawn_file_actions_init(&actions);
+    posix_spawn_file_actions_addopen(&actions, 1, "output", O_WRONLY | O_CREAT | O_TRUNC, 0600);
+    int error = posix_spawn(NULL, "./missing", &actions, NULL, (char *[]){"missing", NULL}, NULL);
+    await_loss();
+    return error;
+}
+
 int main(int count, char **words) {
 #define CASE(name) if (!strcmp(words[1], #name)) printf("%ld\n", name())
     CASE(record_lock);
@@ -77,4 +87,5 @@ int main(int count, char **words) {
     CASE(short_peek);
     CASE(interrupted_wait);
     CASE(discarded_signal);
+    CASE(failed_spawn);
 }

@@ -8,16 +8,33 @@ use std::time::Duration;
 
 use super::state::{has_point, word};
 use crate::image::format::calls::Calls;
+use crate::image::store::journal::Effect;
 use crate::migrate::deputy::Deputy;
 use crate::sys::stub::Snapshot;
-use crate::sys::stub::stage::journal::{FORKER, Forker};
+use crate::sys::stub::stage::journal::{FORKER, Forker, REPLY_VALUE};
 use crate::sys::{abi, procfs, tracked};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Waits until `child` is no longer provisional. Returns false, after reaping it, if it has exited
-/// without an effect. `deputy` is the thread that has forked.
-pub(super) fn settle(
+/// Takes the last effect of each thread. Returns the pids of the children that have exited without an
+/// effect, and reaps them.
+pub(super) fn settle<'a>(
+    process: (i32, u64),
+    threads: impl Iterator<Item = (Option<&'a Effect>, &'a mut Deputy)>,
+    journal: &File,
+) -> io::Result<Vec<i64>> {
+    let mut cancelled = Vec::new();
+    for (_, deputy) in threads.filter(|it| matches!(it.0, Some(Effect::Fork))) {
+        let child = word(process.0, deputy.base + REPLY_VALUE)? as i64;
+        if child > 0 && !stands(process, deputy, child as i32, journal)? {
+            cancelled.push(child);
+        }
+    }
+    Ok(cancelled)
+}
+
+/// Waits until `child` is no longer provisional. `deputy` is the thread that has forked.
+fn stands(
     (pid, first): (i32, u64),
     deputy: &mut Deputy,
     child: i32,

@@ -61,12 +61,13 @@ pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
         let _ = memory.write(thread.clear_tid, &[0; 4]);
     }
     let mut image = point.image;
-    let threads = image.program.threads.iter_mut().zip(&mut deputies);
-    for ((thread, deputy), (_, effect)) in threads.zip(point.threads) {
-        let Some(effect) = effect else { continue };
-        let reply = saved_reply(pid, file, first, thread.stub)?;
-        let stands = |child| forks::settle((pid, first), deputy, child, file);
-        complete(&memory, thread, effect, reply, stands)?;
+    let effects = point.threads.iter().map(|it| it.1.as_ref());
+    let cancelled = forks::settle((pid, first), effects.zip(&mut deputies), file)?;
+    for (thread, (_, effect)) in image.program.threads.iter_mut().zip(point.threads) {
+        if let Some(effect) = effect {
+            let reply = saved_reply(pid, file, first, thread.stub)?;
+            complete(&memory, thread, effect, reply, &cancelled)?;
+        }
     }
     read_limits(pid, &mut image.program)?;
     memory.check()?;
@@ -245,7 +246,7 @@ fn complete(
     thread: &mut Thread,
     effect: Effect,
     (value, output): (i64, Vec<u8>),
-    fork_stands: impl FnOnce(i32) -> io::Result<bool>,
+    cancelled: &[i64],
 ) -> io::Result<()> {
     let mut regs = thread.registers()?;
     let (nr, args) = (Regs::from_array(regs).rax, Regs::from_array(regs).args());
@@ -254,11 +255,13 @@ fn complete(
             thread.regs = after_store(value, &output).unwrap_or(regs).to_vec();
             return Ok(());
         }
+        // Another thread may have reaped the child of a fork that is repeated.
+        Effect::Syscall(_) if nr == abi::SYS_WAIT4 && cancelled.contains(&value) => {
+            Completion::NotStarted
+        }
         Effect::Syscall(request) => request.complete((nr, args), memory, value, &output),
-        Effect::Fork(child) => match child.or(i32::try_from(value).ok()) {
-            Some(child @ 1..) if fork_stands(child)? => Completion::Returns(child.into()),
-            _ => Completion::NotStarted,
-        },
+        Effect::Fork if value > 0 && !cancelled.contains(&value) => Completion::Returns(value),
+        Effect::Fork => Completion::NotStarted,
     };
     match completion {
         Completion::NotStarted => {}
