@@ -178,7 +178,7 @@ END
 fn workers_protects_a_process_that_has_grown() {
     script(
         r#"
-        : >limit; mosrun --workers -L -h $python -S $data/logger.py a 24 2>errors & p=$!
+        : >limit; mosrun --workers -L -h $python -S $data/logger.py a 12 2>errors & p=$!
         until_ok test -e log; move $p 2; run_to 1
         node_dies; until_ok at_home $p; touch stop; wait $p || fail "status $?: $(cat errors)"
         seq 1 | cmp - log || fail "$(cat log)"

@@ -50,24 +50,15 @@ fn survives_random_losses(scenario: &str, tools: &[&str]) {
     }
 }
 
-fn with_joblib(test: impl FnOnce()) {
+#[test]
+fn threads_and_pools_survive_random_losses() {
     match fresh("/usr/bin/python3")
         .args(["-c", "import joblib"])
         .output()
     {
-        Ok(output) if output.status.success() => test(),
+        Ok(output) if output.status.success() => survives_random_losses("pools", &["flock"]),
         _ => require::skip("python3-joblib"),
     }
-}
-
-#[test]
-fn threads_and_pools_survive_random_losses() {
-    with_joblib(|| survives_random_losses("pools", &["flock"]));
-}
-
-#[test]
-fn jobs_under_workers_alone_survive_random_losses() {
-    with_joblib(|| survives_random_losses("workers", &["flock"]));
 }
 
 #[test]

@@ -1,7 +1,4 @@
-"""jobs.py KIND works until the file `stop` exists, and checks that each effect happened once.
-
-Each task of a pool also sleeps for $PAUSE seconds.
-"""
+"""jobs.py KIND works until the file `stop` exists, and checks that each effect happened once."""
 
 import concurrent.futures
 import fcntl
@@ -22,7 +19,6 @@ MAKEFILE = """%.o:
 MCLAPPLY = """
 task <- function(n) {
     for (i in 1:2000000) n + i
-    Sys.sleep(as.numeric(Sys.getenv("PAUSE", "0")))
     cat(paste0(n, "\n"), file = "effects", append = TRUE)
     while (!dir.create("lock", showWarnings = FALSE)) Sys.sleep(0.2)
     writeLines(format(scan("counter", quiet = TRUE) + 1), "counter")
@@ -42,7 +38,6 @@ counter = None
 
 def task(n):
     sum(range(3_000_000))
-    time.sleep(float(os.getenv("PAUSE", 0)))
     with open("effects", "a") as file:
         file.write(f"{n}\n")
     with open("counter", "r+") as file, mmap.mmap(file.fileno(), 8) as digits:
@@ -57,7 +52,6 @@ def task(n):
 def task_in_child(n):
     script = "echo $0 >>effects; flock counter sh -c 'read n <counter; printf %08d $(expr $n + 1) 1<>counter'"
     sum(range(3_000_000))
-    time.sleep(float(os.getenv("PAUSE", 0)))
     return int(subprocess.check_output(["sh", "-c", script + "; echo $(($0 * $0))", str(n)]))
 
 

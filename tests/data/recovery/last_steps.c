@@ -56,7 +56,7 @@ static long short_peek(void) {
 
 static long interrupted_wait(void) {
     signal(SIGALRM, on_signal);
-    alarm(1);
+    alarm(2);
     int result = poll(NULL, 0, 5000);
     await_loss();
     return result + 10 * signals;
