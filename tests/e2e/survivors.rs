@@ -141,8 +141,8 @@ fn a_program_under_workers_is_protected_from_its_remote_start() {
 }
 
 #[test]
-fn a_host_may_die_during_a_vfork() {
-    for point in ["fork.home:die", "fork.here:die"] {
+fn a_host_may_die_or_fail_during_a_vfork() {
+    for point in ["fork.home:die", "fork.here:die", "fork.here"] {
         let text =
             "start --survive -L -2 ./forks; until_ok at_home $p; until_ok has_forked; ends_well";
         let data = source("recovery");

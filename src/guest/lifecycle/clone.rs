@@ -16,7 +16,7 @@ use crate::guest::lifecycle::start::{
 };
 use crate::guest::mm::Memory;
 use crate::guest::task::{Action, Current, Ending, Phase, Task, Thread, ThreadIndex, padded};
-use crate::guest::{Guest, rollback, signal};
+use crate::guest::{Guest, signal};
 use crate::image::Logbook;
 use crate::image::format::calls::{Calls, Question};
 use crate::image::restore::TRACED;
@@ -167,13 +167,10 @@ impl Guest {
         &mut self,
         index: ThreadIndex,
         fork: &Fork,
-        mut home: HomeChild,
+        home: HomeChild,
         serve: Serve,
     ) -> io::Result<()> {
         fault::point("fork.home")?;
-        if self.task.has_journal() && fork.flags & CLONE_VFORK == 0 {
-            home.deputy.commit()?;
-        }
         let inbox = Arc::new(Inbox::new()?);
         let flags = CLONE_PARENT | fork.flags & !(CLONE_VFORK | CLONE_PIDFD | CLONE_CLEAR_SIGHAND);
         let pid = self.spawner.clone_caller(
@@ -182,8 +179,15 @@ impl Guest {
             home.pid,
         )?;
         let thread = std::thread::Builder::new().name("guest".to_owned());
+        // The parent's next point makes the fork final, and only a child of vfork delays that.
+        let must_commit = self.task.has_journal() && fork.flags & CLONE_VFORK == 0;
         self.detach_child(index, fork, home, pid, &inbox)
-            .and_then(|child| thread.spawn(move || child.run(serve)))
+            .and_then(|mut child| {
+                if must_commit {
+                    child.guest.task.first().deputy().commit()?;
+                }
+                thread.spawn(move || child.run(serve))
+            })
             .map(drop)
             .inspect_err(|_| discard(self.task.host(), &inbox, pid))
     }
@@ -416,8 +420,10 @@ fn finish_fork(
         "process {}: cannot fork on this node: {error}",
         current.home_pid()
     );
-    // A recovery would take the fork for a success.
-    rollback::commit_before_request(current, Some("a fork has failed"))?;
+    if current.has_journal() {
+        // The guest may have been killed. Its recovery repeats the fork, on another node if possible.
+        return Err(error);
+    }
     current.try_home(abi::SYS_KILL, [pid.arg(), abi::SIGKILL as u64])?;
     current.try_home(abi::SYS_WAIT4, [pid.arg(), 0, abi::WALL])?;
     if let Some(fd) = pidfd {
