@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use crate::config;
 use crate::home::mover::inject::stubs;
+use crate::home::mover::recovery;
 use crate::home::warden::link::Hosts;
 use crate::home::warden::tree::{Tree, is_stopped};
 use crate::image::format::areas;
@@ -111,6 +112,8 @@ impl Outages {
     fn report(&mut self, tree: &Tree, pid: Pid, node: Ipv4Addr, state: State) {
         self.unreachable.remove(&pid);
         match state {
+            // Only the child of a protected vfork waits like this, until its parent is recovered.
+            State::Unreachable if recovery::has_point(pid.0) => {}
             State::Unreachable => {
                 let notice = config::outage::notice(node);
                 log::warn!("process {pid}: {notice}");
