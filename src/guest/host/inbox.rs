@@ -139,15 +139,15 @@ impl Inbox {
     }
 
     /// Call before [`Inbox::vfork_done`].
-    pub fn vfork_failed(&self) {
+    pub(crate) fn vfork_failed(&self) {
         lock(&self.queue).has_vfork_failed = true;
     }
 
-    pub fn take_vfork_done(&self) -> io::Result<Vec<Pid>> {
-        let mut queue = lock(&self.queue);
-        match queue.has_vfork_failed {
-            true => Err(io::Error::other("its child was lost before exec")),
-            false => Ok(std::mem::take(&mut queue.vfork_done)),
-        }
+    pub(crate) fn has_vfork_failed(&self) -> bool {
+        lock(&self.queue).has_vfork_failed
+    }
+
+    pub fn take_vfork_done(&self) -> Vec<Pid> {
+        std::mem::take(&mut lock(&self.queue).vfork_done)
     }
 }

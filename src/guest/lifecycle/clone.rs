@@ -298,7 +298,11 @@ pub fn resume_after_vfork(task: &mut Task) -> io::Result<()> {
     if task.find_thread(Thread::is_in_vfork).is_none() {
         return Ok(());
     }
-    for child in task.inbox().take_vfork_done()? {
+    let done = task.inbox().take_vfork_done();
+    if task.inbox().has_vfork_failed() {
+        return Err(io::Error::other("its child was lost before exec"));
+    }
+    for child in done {
         if let Some(index) =
             task.find_thread(|thread| matches!(thread.phase(), Phase::Vfork(pid) if *pid == child))
         {
