@@ -186,7 +186,7 @@ impl Guest {
         let is_active = self.recovery.mode().is_some()
             && !self.task.is_stopped()
             && !self.task.is_leaving()
-            && self.task.find_thread(Thread::is_in_vfork).is_none();
+            && !self.task.is_in_vfork();
         let Some(index) = self.task.idle_thread().filter(|_| is_active) else {
             return Ok(());
         };

@@ -295,7 +295,7 @@ impl Child {
 
 /// Resumes the threads whose vfork children have called exec or exited.
 pub fn resume_after_vfork(task: &mut Task) -> io::Result<()> {
-    if task.find_thread(Thread::is_in_vfork).is_none() {
+    if !task.is_in_vfork() {
         return Ok(());
     }
     let done = task.inbox().take_vfork_done();
@@ -318,20 +318,18 @@ pub fn resume_after_vfork(task: &mut Task) -> io::Result<()> {
 pub fn await_vforks(task: &mut Task) -> io::Result<bool> {
     const TIMEOUT: Duration = Duration::from_secs(5);
     const POLL_INTERVAL: Duration = Duration::from_micros(200);
-    let (start, is_in_vfork) = (Instant::now(), |task: &Task| {
-        task.find_thread(Thread::is_in_vfork).is_some()
-    });
-    if !is_in_vfork(task) {
+    if !task.is_in_vfork() {
         return Ok(true);
     }
+    let start = Instant::now();
     // The children must receive their own syscalls meanwhile.
     task.host().mark_blocked(task.inbox());
-    while is_in_vfork(task) && start.elapsed() < TIMEOUT {
+    while task.is_in_vfork() && start.elapsed() < TIMEOUT {
         std::thread::sleep(POLL_INTERVAL);
         resume_after_vfork(task)?;
     }
     task.host().mark_running(task.inbox())?;
-    Ok(!is_in_vfork(task))
+    Ok(!task.is_in_vfork())
 }
 
 fn can_store_pidfd(current: &Current, fork: &Fork) -> bool {

@@ -320,7 +320,7 @@ pub fn is_invisible_open(current: &mut Current, call: &Syscall) -> io::Result<bo
     })
 }
 
-/// Whether an open that is repeated before any write leaves the same as a single one.
+/// Whether the open can be repeated without harm, as long as the file has not been written.
 pub fn is_repeatable_open(current: &mut Current, call: &Syscall) -> io::Result<bool> {
     let Ok(path) = current
         .memory()
@@ -328,9 +328,8 @@ pub fn is_repeatable_open(current: &mut Current, call: &Syscall) -> io::Result<b
     else {
         return Ok(true);
     };
-    let is_fifo = |stat: FileStat| stat.mode & libc::S_IFMT == libc::S_IFIFO;
     Ok(call.args[path_index(call) + 1] & libc::O_EXCL as u64 == 0
-        && !stat_for_open(current, call, &path)?.is_some_and(is_fifo))
+        && !stat_for_open(current, call, &path)?.is_some_and(|it| it.is_pipe()))
 }
 
 /// The flags follow the path.

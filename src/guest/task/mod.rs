@@ -288,6 +288,11 @@ impl Task {
         self.maps.may_share()
     }
 
+    /// Whether a thread waits for its child to call exec or to exit.
+    pub(crate) fn is_in_vfork(&self) -> bool {
+        self.threads.iter().any(Thread::is_in_vfork)
+    }
+
     pub fn is_vfork_child(&self) -> bool {
         self.vfork_parent.is_some()
     }
@@ -316,7 +321,7 @@ impl Task {
         self.parent_journal.is_some()
     }
 
-    /// Has the parent of a provisional child recovered, as if it had been lost too.
+    /// Call when this guest is lost. If it is provisional, its parent fails too, and is recovered.
     pub(crate) fn fail_provisional_fork(&self) {
         if let Some(parent) = self.vfork_parent.as_ref().filter(|_| self.is_provisional()) {
             parent.vfork_failed();

@@ -134,6 +134,7 @@ pub(super) struct Page {
 
 const _: () =
     assert!(size_of::<Page>() as u64 <= journal::FD - DATA && journal::LIMIT_LOCK < FRAME);
+const _: () = assert!(journal::FORKER < FRAME);
 const _: () = assert!(journal::DECIDED == DECIDED && journal::UNDO == UNDO);
 const _: () = assert!(journal::DECISION == DATA + offset_of!(Page, decision) as u64);
 

@@ -78,15 +78,21 @@ fn disconnect(pid: i32, tid: i32) -> io::Result<()> {
     let mut regs = thread.regs()?;
     let base = regs.rsp & !(STUB_SIZE - 1);
     if word(pid, base + WAITER)? == 0 {
-        let channel = tracked::copy_of_descriptor(pid, Snapshot::read(pid, base)?.channel());
-        // It may have been reset, or closed by a thread that is exiting.
-        let _ = channel.and_then(|fd| TcpStream::from(fd).shutdown(Shutdown::Both));
+        shut_down_channel(pid, base)?;
         if let Some(changed) = stub::after_interrupt(regs.rip, regs.rax, regs.orig_rax, base) {
             (regs.rax, regs.orig_rax) = changed;
             thread.set_regs(&regs)?;
         }
     }
     thread.detach(0)
+}
+
+/// Fails only if the stub at `base` cannot be read.
+pub(super) fn shut_down_channel(pid: i32, base: u64) -> io::Result<()> {
+    let channel = tracked::copy_of_descriptor(pid, Snapshot::read(pid, base)?.channel());
+    // It may have been reset, or closed by a thread that is exiting.
+    let _ = channel.and_then(|fd| TcpStream::from(fd).shutdown(Shutdown::Both));
+    Ok(())
 }
 
 /// Afterwards, the thread asks for another mover if this one dies.

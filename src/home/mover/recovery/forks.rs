@@ -2,17 +2,16 @@
 
 use std::fs::File;
 use std::io;
-use std::net::{Shutdown, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
+use super::fence::shut_down_channel;
 use super::state::{has_point, word};
 use crate::image::format::calls::Calls;
 use crate::image::store::journal::Effect;
 use crate::migrate::deputy::Deputy;
-use crate::sys::stub::Snapshot;
 use crate::sys::stub::stage::journal::{FORKER, Forker, REPLY_VALUE};
-use crate::sys::{abi, procfs, tracked};
+use crate::sys::{abi, procfs};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -43,7 +42,7 @@ fn stands(
     let forker = Forker::new(pid, first, deputy.base);
     while is_provisional(child, first, forker) {
         // Its host may be behind a partition. It may also have exited by now.
-        let _ = disconnect(child, first);
+        let _ = shut_down_channel(child, first);
         std::thread::sleep(POLL_INTERVAL);
     }
     let mut marker = [0; 4];
@@ -60,9 +59,4 @@ fn is_provisional(child: i32, first: u64, forker: Forker) -> bool {
     procfs::stat(child).is_ok_and(|it| it.ppid == forker.pid())
         && word(child, first + FORKER).is_ok_and(|it| it == forker.0)
         && has_point(child)
-}
-
-fn disconnect(child: i32, first: u64) -> io::Result<()> {
-    let fd = Snapshot::read(child, first)?.channel();
-    TcpStream::from(tracked::copy_of_descriptor(child, fd)?).shutdown(Shutdown::Both)
 }
