@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::time::{Duration, Instant};
 
 use clap::Command;
 
@@ -14,13 +13,8 @@ use crate::home::summary::Cpus;
 use crate::wire::again::with_mosd;
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, Nodes, ToMosd};
-use crate::wire::events::Event;
-use crate::wire::extension::Features;
+use crate::wire::cpu::needs::{Limit, Needs};
 use crate::wire::load::Load;
-
-/// A node that has not reported its CPU features by then is counted.
-const FEATURES_TIMEOUT: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub fn command() -> Command {
     Command::new("nproc")
@@ -57,7 +51,7 @@ pub fn count(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<Cpus> 
         let incompatible = match portable.unwrap_or_else(bound::inherited) {
             true => Vec::new(),
             // An older mosd closes the connection.
-            false => incompatible_nodes(&mut client).unwrap_or_default(),
+            false => incompatible_nodes(&mut client, portable.is_some()).unwrap_or_default(),
         };
         let home = status.me.load.map_or(1, |(load, _)| usable(load));
         let mut cpus = Cpus {
@@ -81,23 +75,11 @@ pub fn count(needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<Cpus> 
     })
 }
 
-fn incompatible_nodes(client: &mut Client) -> io::Result<Vec<Nodes>> {
+fn incompatible_nodes(client: &mut Client, needs_all: bool) -> io::Result<Vec<Nodes>> {
     // This makes mosd query the nodes whose features it does not know.
-    let deadline = Instant::now() + FEATURES_TIMEOUT;
-    while matches!(
-        client.ask(&ToMosd::Common)?,
-        FromMosd::Common { unknown: 1.., .. }
-    ) && Instant::now() < deadline
-    {
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    client.send_frame(
-        Features::EXTENSIONS
-            .frame(&Event::IncompatibleNodes)
-            .unwrap_or_default(),
-    )?;
-    match client.answer()? {
-        FromMosd::World { own, .. } => Ok(own),
-        _ => Err(cluster::unexpected()),
-    }
+    let (here, _) = bound::cluster_cpus(Limit::Home)?;
+    client.nodes_lacking(match needs_all {
+        true => Needs::superset(&here),
+        false => Needs::baseline(&here),
+    })
 }

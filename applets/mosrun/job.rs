@@ -1,15 +1,17 @@
 //! Starts a job: finds its candidate nodes, waits in the queue, and runs it.
 
 use std::fs::File;
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 use std::net::Ipv4Addr;
 
 use crate::batch::cluster;
 use crate::config::Paths;
+use crate::home::bound;
 use crate::home::launch::{Location, Options};
 use crate::home::program::imply_survive;
 use crate::home::summary::{self, Format};
 use crate::wire::again::with_mosd;
+use crate::wire::cpu::needs::Limit;
 use crate::wire::queue::{Allowed, Ticket};
 
 use super::batch::{BatchOptions, Failure, Start, connect, exclude, not_started};
@@ -139,6 +141,7 @@ impl JobOptions {
         if self.workers.is_some() && !self.declines_survive {
             imply_survive();
         }
+        self.select_cpu_features(options);
         match self.workers {
             Some(workers) => leave_wrapper(options)
                 .and_then(|()| workers.export(options.needmem, options.portable)),
@@ -151,6 +154,21 @@ impl JobOptions {
         }
     }
 
+    fn select_cpu_features(&self, options: &Options) {
+        match options.portable {
+            // It uses the CPU of its own node, whatever an enclosing job has selected.
+            _ if self.is_batch_job() => bound::select(Limit::None),
+            None if self.workers.is_some() || options.start == Location::Best => {
+                let advises = self.workers.is_some() || io::stderr().is_terminal();
+                if let Some(advice) = bound::select_with_advice().filter(|_| advises) {
+                    let _ = writeln!(io::stderr(), "mosrun: {advice}");
+                }
+            }
+            // An option is applied when the job starts.
+            _ => {}
+        }
+    }
+
     /// Applies `--summary`. On a terminal, `--workers` alone asks for a hint.
     pub(super) fn request_summary(&self, options: &Options) -> io::Result<()> {
         let has_workers = self.workers.is_some();
@@ -158,7 +176,8 @@ impl JobOptions {
         let Some(format) = self.summary.or(hint) else {
             return Ok(());
         };
-        match nproc::count(options.needmem, options.portable) {
+        let needs_all = (!bound::has_selection()).then_some(false);
+        match nproc::count(options.needmem, options.portable.or(needs_all)) {
             Ok(cpus) => summary::Request {
                 format,
                 cpus,

@@ -339,6 +339,9 @@ impl Setup {
                 Ok(()) => show(member, "a test process migrated there and back"),
                 Err(why) => self.report(&member.host, &format!("migration failed: {why}")),
             }
+            if let Ok(Some(advice)) = verify::cpu_advice(&self.paths, member.address) {
+                show(member, &advice);
+            }
         }
         let healthy = verify::doctor(&self.paths)?;
         println!(

@@ -13,6 +13,7 @@ use crate::sys::terminal::printable;
 use crate::sys::{socket, timeout};
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, Outcome, Target, ToMosd};
+use crate::wire::cpu::needs::{AVX512_CORE, Needs};
 use crate::wire::frame::write_frame;
 use crate::wire::node::Opening;
 
@@ -92,10 +93,39 @@ pub fn doctor(paths: &Paths) -> io::Result<bool> {
     Ok(healthy)
 }
 
+/// Says which jobs need `--portable` to use `node`, if any do.
+pub fn cpu_advice(paths: &Paths, node: Ipv4Addr) -> io::Result<Option<String>> {
+    let mut client = client(paths)?;
+    let FromMosd::Common { here, .. } = client.ask(&ToMosd::Common)? else {
+        return Err(cluster::unexpected());
+    };
+    let (baseline, mut numerical) = (Needs::baseline(&here), Needs::baseline(&here));
+    numerical.require_if_relevant(AVX512_CORE);
+    for (needs, cause) in [
+        (
+            baseline,
+            "its CPU lacks basic features of this one, so all jobs",
+        ),
+        (
+            numerical,
+            "its CPU lacks AVX-512, so jobs with numpy, BLAS or PyTorch",
+        ),
+    ] {
+        if client.nodes_lacking(needs)?.iter().any(|it| it.0 == node) {
+            return Ok(Some(format!(
+                "{cause} need \"mosrun --portable\", which may change rounding"
+            )));
+        }
+    }
+    Ok(None)
+}
+
 /// Migrates a `cat` process to `node` and back, and checks that it works in both places.
 pub fn migration(paths: &Paths, node: Ipv4Addr) -> io::Result<()> {
     let mut mosrun = command(paths, "mosrun");
-    mosrun.args(["-h", "-L", "cat"]).current_dir("/");
+    mosrun
+        .args(["-h", "-L", "--portable", "cat"])
+        .current_dir("/");
     let mut cat = mosrun
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,18 +19,15 @@ use crate::home::program::{WORKERS, of_32_bits};
 use crate::home::{bound, filter, interception, summary};
 use crate::sys::abi::EHOSTDOWN;
 use crate::sys::launch::{self as start, interface_open, interface_tell, name_checkpoints};
-use crate::sys::{lent, numbers, process, procfs, seccomp, socket, unix};
+use crate::sys::{abilities, lent, numbers, process, procfs, seccomp, socket, unix};
 use crate::wire::again::{self, with_mosd};
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, Starter, ToMosd};
 use crate::wire::cpu::Cpu;
+use crate::wire::cpu::needs::Limit;
 use crate::wire::frame::{read_frame, to_frame};
 
 pub use crate::home::checkpoint::saved::options::Checkpoints;
-
-/// How long the nodes may take to say what their processors offer, and how often it is asked whether they have.
-const ALL_SAY: Duration = Duration::from_secs(3);
-const ASK_AGAIN: Duration = Duration::from_millis(20);
 
 /// Where the program starts (manual: location options).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -262,27 +259,20 @@ fn settings(options: &Options) -> Settings {
     settings
 }
 
-/// Has the program see no more than all nodes have, or everything, if that is wanted. What a portable program is bound to.
+/// Applies `--portable` or `--no-portable`. Returns what the program requires of a CPU, unless that
+/// is all that this one has.
 fn portable(wanted: Option<bool>, client: &mut Client) -> io::Result<Option<Cpu>> {
-    let Some(wanted) = wanted else {
+    match wanted {
+        Some(true) => bound::select(Limit::Portable),
+        Some(false) => bound::select(Limit::None),
+        None => {}
+    }
+    if !bound::has_selection() {
         return Ok(None);
-    };
-    let until = Instant::now() + ALL_SAY;
-    loop {
-        let FromMosd::Common {
-            here,
-            common,
-            unknown,
-        } = client.ask(&ToMosd::Common)?
-        else {
-            return Err(io::ErrorKind::InvalidData.into());
-        };
-        // A node that does not say what it has will refuse what it lacks.
-        if !wanted || unknown == 0 || Instant::now() > until {
-            let bound = bound::set(wanted.then_some(&common), &here);
-            return Ok(wanted.then_some(bound));
-        }
-        std::thread::sleep(ASK_AGAIN);
+    }
+    match client.ask(&ToMosd::Common)? {
+        FromMosd::Common { here, .. } => Ok(Some(bound::own_needs(&here).into())),
+        _ => Err(io::ErrorKind::InvalidData.into()),
     }
 }
 
@@ -530,6 +520,7 @@ fn outside(options: &Options, has_summary: bool) -> io::Result<UnixStream> {
     let has_workers = std::env::var_os(WORKERS).is_some();
     let optional = [strict, births, spreads || has_workers, stays];
     rules.extend(interception::rules(intercept, optional));
+    rules.extend(bound::seccomp_rule());
     rules.extend(has_summary.then(filter::attaching).unwrap_or_default());
     let rules = seccomp::program(&rules, seccomp::Verdict::Allow, seccomp::Verdict::Allow);
     // From its installation until somebody serves the listener, this process must make no call that is notified: not write, nor open a file.
@@ -538,10 +529,11 @@ fn outside(options: &Options, has_summary: bool) -> io::Result<UnixStream> {
         // An ordinary user may have filters only where set-user-ID programs gain nothing.
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
             process::set_no_new_privs()?;
-            seccomp::install(&rules)?
+            seccomp::install(&rules)
         }
-        other => other?,
+        other => other,
     };
+    let listener = listener.map_err(abilities::explain_listener_error)?;
     socket::send_with_fd(&ours, &to_frame(&Hello { filters }), None)?;
     socket::send_with_fd(&ours, b"L", Some(listener.as_fd()))?;
     drop(listener);

@@ -1,6 +1,6 @@
 //! What this machine's kernel allows, as far as mos makes a difference of it (`mos check`, and mosd's log).
 
-use std::fs;
+use std::{fs, io};
 
 use serde::Serialize;
 
@@ -134,7 +134,34 @@ pub fn all() -> Vec<Ability> {
         descriptors(),
         killable_waits(),
         syscalls(),
+        listener(),
     ]
+}
+
+const LISTENER_TAKEN: [&str; 2] = [
+    "mosrun cannot start programs, because another seccomp listener supervises this process, and Linux allows only one",
+    "in WSL2, set networkingMode=nat in .wslconfig and run \"wsl --shutdown\"; in a container or sandbox, turn off syscall interception",
+];
+
+fn listener() -> Ability {
+    has(
+        "seccomp listener available",
+        probe::can_have_listener(),
+        Presence::Needed,
+        LISTENER_TAKEN,
+    )
+}
+
+/// Gives an error of [`seccomp::install`] the cause and remedy that `mos check` shows.
+pub(crate) fn explain_listener_error(error: io::Error) -> io::Error {
+    let [cause, remedy] = LISTENER_TAKEN;
+    match error.kind() {
+        io::ErrorKind::ResourceBusy => io::Error::other(format!(
+            "{}; fix: {remedy}",
+            cause.trim_start_matches("mosrun ")
+        )),
+        _ => error,
+    }
 }
 
 fn notifications() -> Ability {

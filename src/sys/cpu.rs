@@ -115,7 +115,7 @@ fn xgetbv0() -> u64 {
     unsafe { _xgetbv(0) }
 }
 
-fn has_xsave() -> bool {
+pub(crate) fn has_xsave() -> bool {
     // The library remembers it: in a virtual machine each CPUID is a trap.
     std::arch::is_x86_feature_detected!("xsave")
         || __cpuid_count(LEAF_FEATURES, 0).ecx & OSXSAVE != 0

@@ -94,4 +94,5 @@ pub mod unseen;
 pub(crate) mod watchdog;
 pub(crate) mod writers;
 pub mod writes;
+pub(crate) mod xsave;
 pub mod zero_window;

@@ -9,7 +9,7 @@ use libc::{EBADF, EFAULT, EINVAL, ESRCH};
 
 use super::errno::check;
 use super::status::Status;
-use super::{limits, namespace, process, ptrace};
+use super::{launch, limits, namespace, process, ptrace, seccomp};
 
 /// A name, a syscall, and its first arguments.
 type Probe = (&'static str, i64, [i64; 2]);
@@ -68,6 +68,16 @@ fn is_permitted(&(_, nr, [first, second]): &Probe) -> bool {
 
 pub fn can_create_userfaultfd() -> bool {
     is_permitted(&("userfaultfd", libc::SYS_userfaultfd, [-1, 0]))
+}
+
+/// False if a filter of this process already has a seccomp listener other than a warden's.
+pub(super) fn can_have_listener() -> bool {
+    let program = seccomp::program(&[], seccomp::Verdict::Allow, seccomp::Verdict::Allow);
+    passes_in_child(&|| {
+        let installed = process::set_no_new_privs().and_then(|()| seccomp::install(&program));
+        !installed.is_err_and(|error| error.raw_os_error() == Some(libc::EBUSY))
+            || launch::interface_open("mosrun", 1, 1).is_ok()
+    })
 }
 
 pub fn can_create_user_namespace() -> bool {

@@ -35,6 +35,14 @@ const ALWAYS: u64 = libc::PTRACE_O_TRACESYSGOOD as u64;
 const PTRACE_GET_RSEQ_CONFIGURATION: libc::c_uint = 0x420f;
 const NT_X86_XSTATE: usize = 0x202;
 
+/// The register set that has all floating-point and vector registers.
+fn vector_regset() -> usize {
+    match cpu::has_xsave() {
+        true => NT_X86_XSTATE,
+        false => libc::NT_PRFPREG as usize,
+    }
+}
+
 /// What one request reads or writes.
 const WORD: usize = 8;
 
@@ -288,16 +296,19 @@ impl Stopped {
         request(
             libc::PTRACE_GETREGSET,
             self.pid,
-            NT_X86_XSTATE,
+            vector_regset(),
             &raw mut iov as usize,
         )?;
         area.truncate(iov.iov_len);
-        Ok(area)
+        match cpu::has_xsave() {
+            true => Ok(area),
+            false => Ok(super::xsave::to_local(&area)?),
+        }
     }
 
-    /// Sets the XSAVE area; shorter ones (of a CPU with fewer features) are filled up with zeros, longer ones are cut.
+    /// Sets the XSAVE area, which may be of another CPU. Fails if this one lacks registers that hold values.
     pub fn set_xsave(&self, area: &[u8]) -> io::Result<()> {
-        let mut area = area.to_vec();
+        let mut area = super::xsave::to_local(area)?;
         area.resize(cpu::xsave_size(), 0);
         let mut iov = libc::iovec {
             iov_base: area.as_mut_ptr().cast(),
@@ -306,7 +317,7 @@ impl Stopped {
         request(
             libc::PTRACE_SETREGSET,
             self.pid,
-            NT_X86_XSTATE,
+            vector_regset(),
             &raw mut iov as usize,
         )
         .map(drop)

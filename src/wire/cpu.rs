@@ -1,11 +1,11 @@
 //! What the processor and kernel of a node offer programs, as nodes tell each other, and what a process has come to depend on, which
 //! has the same form.
 //!
-//! A process may look at its processor at any time, by an instruction that cannot be watched everywhere. So it is bound to all that its
-//! home, where it was started, would have shown it, unless it was started so that it sees less (`mosrun --portable`). Sizes and places in
-//! the XSAVE area are part of that: they are in signal frames and in what the dynamic linker saves.
+//! `needs` decides which nodes can run a process.
 
+pub(crate) mod libraries;
 mod names;
+pub(crate) mod needs;
 
 use serde::{Deserialize, Serialize};
 
@@ -159,6 +159,11 @@ impl Cpu {
 
     /// What keeps a process bound to `needs` away, in words that follow the name of the node; `None`: it can come.
     pub fn lacks(&self, needs: &Cpu) -> Option<String> {
+        needs::Needs::from(*needs).unmet_by(self)
+    }
+
+    /// Like [`Cpu::lacks`], for instructions and registers only.
+    pub(crate) fn lacks_features(&self, needs: &Cpu) -> Option<String> {
         if self == needs {
             return None;
         }
@@ -182,6 +187,10 @@ impl Cpu {
                 self.xcr0
             ));
         }
+        None
+    }
+
+    fn differs_in_layout(&self, needs: &Cpu) -> Option<String> {
         for (at, component) in MOVABLE.iter().enumerate() {
             let (mine, other) = (self.offsets[at], needs.offsets[at]);
             if other != 0 && mine != other {

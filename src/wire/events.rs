@@ -3,14 +3,16 @@
 //! Each event is an extension on a connection of its own. An older mosd closes that connection,
 //! which affects nothing else, so no features are exchanged.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::net::Ipv4Addr;
 
 use mio::net::UnixStream;
 use serde::{Deserialize, Serialize};
 
-use super::client::with_short_path;
-use super::control::{Outcome, Target, ToMosd};
+use super::client::{Client, with_short_path};
+use super::control::{FromMosd, Nodes, Outcome, Target, ToMosd};
+use super::cpu::Cpu;
+use super::cpu::needs::Needs;
 use super::extension::{Features, Message};
 use super::frame::to_frame;
 use super::monitor::Process;
@@ -37,6 +39,13 @@ pub(crate) enum Event {
     BatchEnded { lost: bool, how: String },
     /// Asks which nodes lack CPU features of this one. They are `own` in a `FromMosd::World`.
     IncompatibleNodes,
+    /// The same for a process with these `cpu::needs::Needs`.
+    NodesLacking(Cpu),
+    /// Asks for a `FromMosd::Common` for each distinct CPU of the live nodes. This node's is the last.
+    CpuModels,
+    /// The requirements of the process in a warden's next `ToMosd::Starts`. It has them only if
+    /// mosd has answered `CpuModels`, and sends them on its own connection.
+    NextStartNeeds(Cpu),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -54,6 +63,21 @@ pub(crate) enum Change {
 impl Message for Event {
     fn requires(&self) -> Option<Features> {
         Some(Features::EXTENSIONS)
+    }
+}
+
+impl Client {
+    /// The nodes whose CPUs are known not to meet `needs`.
+    pub(crate) fn nodes_lacking(&mut self, needs: Needs) -> io::Result<Vec<Nodes>> {
+        self.send_event(&Event::NodesLacking(needs.into()))?;
+        match self.answer()? {
+            FromMosd::World { own, .. } => Ok(own),
+            _ => Err(io::ErrorKind::InvalidData.into()),
+        }
+    }
+
+    pub(crate) fn send_event(&mut self, event: &Event) -> io::Result<()> {
+        self.send_frame(Features::EXTENSIONS.frame(event).unwrap_or_default())
     }
 }
 

@@ -17,6 +17,7 @@ mod compare;
 mod containers;
 mod containment;
 mod control_characters;
+mod cpu_features;
 mod cpu_numbers;
 mod families;
 mod faults;

@@ -142,7 +142,7 @@ fn handlers_return_on_nodes_with_fewer_registers() {
         2,
         &format!(
             r#"
-        mos at 2 sh -c 'grep -m1 ^flags /proc/cpuinfo | grep -o "avx512[^ ]*" >$MOSIX_ROOT/etc/mosix/hidefeatures'
+        mos at 2 sh -c 'echo avx10 $(grep -m1 ^flags /proc/cpuinfo | grep -o "avx512[^ ]*") >$MOSIX_ROOT/etc/mosix/hidefeatures'
         mos at 2 mossetpe || fail mossetpe
         mosrun --portable {} $MOSIX_ROOT/enough & p=$!
         until_ok known $p

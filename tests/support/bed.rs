@@ -41,6 +41,17 @@ pub const AFTER_CUT: [&str; 6] = [
 impl Bed {
     /// Runs a scenario on the first machine, and compares what it prints, except for reports of migrations.
     pub fn expect(&self, scenario: &str, expected: &[impl AsRef<str>]) {
+        self.expect_with(scenario, &[], LIMIT, expected);
+    }
+
+    /// The same with further environment variables, and another time limit.
+    pub fn expect_with(
+        &self,
+        scenario: &str,
+        variables: &[(&str, &str)],
+        limit: Duration,
+        expected: &[impl AsRef<str>],
+    ) {
         if !require::namespaces() || !require::tools(&["ip", "tc"]) {
             return;
         }
@@ -77,8 +88,9 @@ impl Bed {
             .arg(dir)
             .arg(source(&format!("beds/{scenario}.sh")))
             .env("MOS_SEED", super::random::seed().to_string())
+            .envs(variables.iter().copied())
             .env_remove("MOS_PLAYGROUND");
-        let output = process::run(command, LIMIT);
+        let output = process::run(command, limit);
         let out = String::from_utf8_lossy(&output.stdout);
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(

@@ -14,8 +14,8 @@ use crate::support::{MOS, compile, process, release, require, source};
 const SHORT: &str = "node::security::required node::security::the_secret node::security::mosconf \
                      mail::other moves::a_second_thread batch_jobs::a_job_inherits";
 
-/// A command to which the program for the VM is appended. `MOS_VM_KERNEL` overrides `series`.
-pub fn vm(series: usize) -> Option<Command> {
+/// The kernel for `beds/vm.sh`, if that can run here.
+pub fn vm_kernel(series: usize) -> Option<std::path::PathBuf> {
     let chosen = std::env::var_os("MOS_VM_KERNEL").map(Into::into);
     let kernel = chosen.or(kernels()[series].take());
     let has_virtiofsd = |dir: &&str| Path::new(dir).join("virtiofsd").exists();
@@ -33,11 +33,16 @@ pub fn vm(series: usize) -> Option<Command> {
             "virtiofsd",
         )
         && require::that(kernel.is_some(), "kernels (.ci/fetch-kernels)");
+    kernel.filter(|_| can_run)
+}
+
+/// A command to which the program for the VM is appended. `MOS_VM_KERNEL` overrides `series`.
+pub fn vm(series: usize) -> Option<Command> {
     let programs = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let mut command = fresh("sh");
     command
         .arg(source("beds/vm.sh"))
-        .arg(kernel.filter(|_| can_run)?)
+        .arg(vm_kernel(series)?)
         .env("VM_SHARE", programs.parent().unwrap())
         .env("VM_COPY", programs);
     spawn::dies_with_us(&mut command, SIGTERM);

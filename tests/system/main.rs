@@ -6,6 +6,7 @@ mod support;
 mod api;
 mod cgroups;
 mod containment;
+mod cpus;
 mod encryption;
 mod installation;
 mod kernels;

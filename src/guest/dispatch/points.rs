@@ -69,7 +69,7 @@ impl Guest {
                 )?;
             }
             Need::Log => self.recovery.on_effect(call),
-            Need::Home(why) => return self.go_home_or_commit(index, why),
+            Need::Home(why) => return self.go_home_or_commit(index, call, why),
             Need::Commit(why) => rollback::commit(current, Some(why))?,
             Need::Exit => rollback::commit_with_next_request(current),
         }
@@ -80,13 +80,16 @@ impl Guest {
     fn go_home_or_commit(
         &mut self,
         index: ThreadIndex,
+        call: &Syscall,
         why: &'static str,
     ) -> io::Result<Option<Action>> {
         let current = &mut self.task.current(index);
         if self.recovery.mode() == Some(Mode::Requested) {
             self.recovery.report_size(current)?;
-            if current.deputy().ask_warden(FITS, 0, 0)? != 0 {
-                return Ok(Some(Action::GoHome(why)));
+            if current.deputy().ask_warden(FITS, 0, 0)? != 0
+                && let Some(action) = current.prefer_home(call, why)?
+            {
+                return Ok(Some(action));
             }
         }
         rollback::commit_before_request(current, Some(&format!("it {why}"))).map(|()| None)
@@ -111,8 +114,11 @@ impl Guest {
                 more: true,
                 ..
             } if current.is_regular_file(call.fd())? => {
-                return self
-                    .go_home_or_commit(index, "makes a very large transfer under --survive");
+                return self.go_home_or_commit(
+                    index,
+                    call,
+                    "makes a very large transfer under --survive",
+                );
             }
             Portion::Only
             | Portion::Piece {

@@ -82,6 +82,7 @@ impl Guest {
         if optional::is_denied(call.tid().0, call.nr, &call.args) {
             return deny(current, call);
         }
+        offer!(current.check_cpu_for(call)?);
         offer!(self.protect(index, call)?);
         let current = &mut self.task.current(index);
         if is_queue_call(call.nr, &call.args) {

@@ -141,6 +141,10 @@ impl Host {
         }
     }
 
+    pub(crate) fn cpu(&self) -> &Cpu {
+        &self.cpu
+    }
+
     pub fn cpu_mismatch(&self, needs: &Cpu, is_new: bool) -> Option<String> {
         cpu_mismatch(&self.cpu, self.node, (needs, is_new))
     }

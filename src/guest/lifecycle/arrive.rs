@@ -46,7 +46,7 @@ pub fn become_user(uid: u32) -> io::Result<()> {
 /// `cached_files` gets the mapped files that this node already has.
 fn receive_image(
     conn: &mut TcpStream,
-    offer: &Offer,
+    (offer, node): (&Offer, &Welcome),
     device: Option<&Device>,
     control: &Mutex<Control>,
     cached_files: &mut Vec<(FileArea, Backing)>,
@@ -69,6 +69,12 @@ fn receive_image(
                     is_last,
                 )?;
                 if is_last {
+                    // Its requirements may have grown since the offer.
+                    let needs = (&image.program.needs, false);
+                    if let Some(why) = cpu_mismatch(&node.cpu, node.address, needs) {
+                        return Err(io::Error::other(why));
+                    }
+                    image.program.check_altstacks()?;
                     recovery::prepare_host(offer, &image);
                     let built = builder.finish(|clock| filter::program(&image, clock))?;
                     return Ok((*image, built, mail));
@@ -205,7 +211,7 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
     let mut cached_files = Vec::new();
     let (image, built, mail) = match receive_image(
         &mut conn,
-        offer,
+        (offer, &node),
         device,
         &control,
         &mut cached_files,
@@ -245,6 +251,7 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
         .mm
         .start_paging(task, conn, sender)
         .and_then(|()| guest.recovery.on_arrival(&mut task.first(), &mut guest.mm))
+        .and_then(|()| task.first().adapt_to_cpu())
         .and_then(|()| start_threads(task, StartAt::Snapshot))
         .inspect_err(|_| guest.cpu.report_end(task))?;
     Ok(guest)

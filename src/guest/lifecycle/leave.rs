@@ -111,7 +111,13 @@ impl Guest {
             }
             ignore_disconnect(self.mm.discard_home_copy_now(&mut self.task.first()))?;
             // Give up on a guest that can never be captured.
-            self.capture().map_err(io::Error::other)?;
+            let mut image = self.capture().map_err(io::Error::other)?;
+            if let Err(why) = self.export_cpu_state(&mut image, true) {
+                return match self.task.migration().is_evicted() {
+                    true => Ok(Err(why)),
+                    false => Err(io::Error::other(format!("it cannot return home: {why}"))),
+                };
+            }
             self.task.shared_control().wait(&[], Some(backoff))?;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
@@ -122,6 +128,7 @@ impl Guest {
         current.migration_mut().cancel();
         current.report_attempt(request, Outcome::Stayed(why));
         if request.to == Target::Home {
+            current.migration_mut().on_return_failed();
             // Home may have restored part of the process.
             let actions = mirrored_all(&current.program().actions, current.stub());
             current.deputy().set_actions(&actions)?;
@@ -152,12 +159,8 @@ impl Guest {
         };
         let mail = self.write_back(to_home)?;
         let mut image = self.capture()?;
+        self.export_cpu_state(&mut image, to_home)?;
         let task = &mut self.task;
-        image.program.fit_frames(task.live_tid().0, !to_home)?;
-        match to_home {
-            true => image.program.cut_state(),
-            false => image.program.fit_state()?,
-        }
         // Post-copy needs this node to stay up.
         let stays_up = || {
             !task.migration().is_evicted()
@@ -188,6 +191,21 @@ impl Guest {
                 .map(|()| Vec::new()),
             false => Ok(self.ipc.mailboxes().capture(current)),
         }
+    }
+
+    fn export_cpu_state(&mut self, image: &mut Meta, to_home: bool) -> Result<(), Refusal> {
+        let program = &mut image.program;
+        let mut result = program.export_cpu_state(self.task.live_tid().0);
+        // It will use those registers again, so the balancer must know them.
+        self.task.image_mut().program.needs = program.needs;
+        if to_home {
+            let home_state = program.cpu_needs().home_state();
+            result = program
+                .check_registers(home_state)
+                .map_err(Refusal::lasting)
+                .and(result);
+        }
+        result
     }
 
     fn capture(&mut self) -> Result<Meta, Refusal> {

@@ -58,7 +58,9 @@ pub(super) fn load_program(
         &mut home_pages(current),
     )?;
     fault::point("exec.built")?;
-    Ok((current.exec(image)?, files))
+    let mut task = current.exec(image)?;
+    task.first().adapt_to_cpu()?;
+    Ok((task, files))
 }
 
 fn home_pages<'a>(current: &'a mut Current) -> Pages<'a> {

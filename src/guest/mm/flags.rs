@@ -110,7 +110,9 @@ impl Memory {
             current.image_mut().program.keys &= !(1 << (call.args[0] & 15));
             return Ok(Action::Native);
         }
-        if !cpu::has_keys() {
+        if !cpu::has_keys() && current.program().cpu_needs().is_subset() {
+            return Ok(Action::error(abi::ENOSPC));
+        } else if !cpu::has_keys() {
             return Ok(Action::GoHome("allocates a memory protection key"));
         }
         if !current.stop_in(call)? {

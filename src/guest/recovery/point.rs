@@ -196,8 +196,9 @@ fn capture(task: &Task, mm: &Memory, cpu: &CpuAccount) -> io::Result<Meta> {
         program.mm.brk = end;
     }
     mm.capture_vmas(task, vmas, program)?;
-    program.fit_frames(task.live_tid().0, true)?;
-    program.fit_state()?;
+    program
+        .export_cpu_state(task.live_tid().0)
+        .map_err(io::Error::other)?;
     program.sent = Moment::now(task.clock_offsets().0);
     Ok(image)
 }

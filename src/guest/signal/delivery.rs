@@ -8,7 +8,6 @@ use crate::migrate::deputy::SigInfo;
 use crate::migrate::tracee;
 use crate::sys::abi::{self, SI_ADDR, SI_CODE, SIG_DFL, SIG_IGN};
 use crate::sys::mem::{word32, word64};
-use crate::wire::ctl::FromHost;
 
 /// `is_spurious` says whether a memory fault occurred in mos's code, which the thread has since
 /// left.
@@ -57,13 +56,12 @@ fn on_fault(current: &mut Current, signo: i32, info: SigInfo) -> io::Result<()> 
     let is_caught = !matches!(current.sigaction(signo)[0], SIG_DFL | SIG_IGN)
         && current.thread().mask() & abi::bit(signo) == 0;
     let address = word64(&info, SI_ADDR);
+    if signo == abi::SIGILL
+        && let Some(why) = current.on_illegal_instruction(address)
+    {
+        return current.force_home(&why);
+    }
     let differs_at_home = match (signo, word32(&info, SI_CODE) as i32) {
-        // A portable program may have detected an instruction that only its home node has.
-        (abi::SIGILL, _) if current.program().needs.is_portable() => {
-            let pid = current.home().pid;
-            current.control().send(&FromHost::SawMore { pid });
-            true
-        }
         (abi::SIGSEGV, abi::SEGV_MAPERR) => is_readable_at_home(current, address)?,
         // Another thread's access to forwarded memory may have reset the handler.
         (abi::SIGBUS, _) if !current.forwarded_maps().is_empty() => true,

@@ -44,6 +44,7 @@ impl PreCopy {
 
 #[derive(Default)]
 pub struct Migration {
+    has_return_failed: bool,
     pre_copy: Option<PreCopy>,
     /// The connection of a completed pre-copy.
     pre_copied: Option<TcpStream>,
@@ -57,6 +58,14 @@ pub struct Migration {
 }
 
 impl Migration {
+    pub(crate) fn on_return_failed(&mut self) {
+        self.has_return_failed = true;
+    }
+
+    pub(super) fn has_return_failed(&self) -> bool {
+        self.has_return_failed
+    }
+
     pub(super) fn on_fork(&self) -> Migration {
         Migration {
             is_evicted: self.is_evicted,

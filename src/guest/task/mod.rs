@@ -11,6 +11,7 @@
 //! Fork and exec create a new task: see [`Task::inherit_on_fork`] and [`Task::inherit_on_exec`].
 //! Only the image migrates.
 
+mod cpu_features;
 mod current;
 mod fd_reserve;
 mod fd_table;

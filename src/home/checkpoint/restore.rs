@@ -111,12 +111,12 @@ fn try_restart(
 
 fn restart_one(
     pid: i32,
-    mut saved: Saved,
+    saved: Saved,
     warden: &mut UnixStream,
     here: &Cpu,
     report: &dyn Fn(io::Error) -> io::Error,
 ) -> io::Result<()> {
-    fit_to_cpu(here, &mut saved.program)?;
+    check_cpu(here, &saved.program)?;
     let kept: Vec<i32> = saved.head.files.iter().map(|file| file.fd).collect();
     let closed = all_but(pid, &kept)?;
     fault::point("restart.memory")?;
@@ -146,12 +146,12 @@ fn restart_one(
 /// None of them goes on before all are there.
 fn restart_tree(
     mosrun: i32,
-    mut saved: SavedTree,
+    saved: SavedTree,
     warden: &mut UnixStream,
     here: &Cpu,
 ) -> io::Result<()> {
-    for (program, _) in &mut saved.programs {
-        fit_to_cpu(here, program)?;
+    for (program, _) in &saved.programs {
+        check_cpu(here, program)?;
     }
     let (tree, mut stand) = (&saved.tree, Vec::new());
     for (at, (member, (program, _))) in tree.living().zip(&saved.programs).enumerate() {
@@ -193,15 +193,13 @@ fn restart_tree(
     write_frame(warden, &FromMover::Attends { pid: mosrun, first })
 }
 
-/// Drops the register state that this CPU lacks, or fails if the program may depend on it.
-fn fit_to_cpu(here: &Cpu, program: &mut Program) -> io::Result<()> {
-    let mut used = program
-        .threads
-        .iter()
-        .map(|it| cpu::xsave_in_use(&it.xsave));
-    match here.lacks(&program.needs) {
-        None if used.any(|state| state & !cpu::xfeatures() != 0) => program.fit_state(),
-        None => Ok(()),
+/// Fails if the program may depend on features or registers that this CPU lacks.
+fn check_cpu(here: &Cpu, program: &Program) -> io::Result<()> {
+    match program.cpu_needs().unmet_at_restart(here) {
+        None => {
+            Ok((program.check_registers(cpu::xfeatures()))
+                .and_then(|()| program.check_altstacks())?)
+        }
         Some(lacking) => Err(io::Error::other(format!(
             "this node {lacking}, which the process may depend on"
         ))),

@@ -104,7 +104,11 @@ pub(super) fn try_save(
         return Ok(Attempt::NeedsTree);
     }
     let mut checkpoint = Checkpoint::create(job, saving)?;
-    let mut running = Running::new(Process::new(job, welcome), warden, GoesOn::Another);
+    let mut running = Running::new(
+        Process::for_checkpoint(job, welcome),
+        warden,
+        GoesOn::Another,
+    );
     let mut memory = checkpoint.pre_copy(&mut running)?;
     let mut stopped = running.stop(LOST, |_, _| Ok(()))?;
     let Some(mut head) = checkpoint.describe(&mut stopped)? else {

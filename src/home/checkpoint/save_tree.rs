@@ -460,7 +460,7 @@ impl<'a> Taking<'a> {
                 (area.kind, area.shared) = (Kind::Common, false);
             }
         }
-        let process = Process::new(&job, &self.here);
+        let process = Process::for_checkpoint(&job, &self.here);
         Ok(process.image(&mut held.threads, areas, None)?.program)
     }
 }

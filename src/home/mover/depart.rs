@@ -62,8 +62,8 @@ fn migrate(
     client: &mut Client,
     program: &mut Option<Begins>,
 ) -> Result<(Outcome, Option<Rest>), Refusal> {
-    let process = Process::new(job, &register(client)?);
-    let (leases, bytes) = check_and_lease(job, warden)?;
+    let mut process = Process::new(job, &register(client)?);
+    let (leases, bytes) = check_and_lease(&mut process, warden)?;
     // The offer precedes a remote start's execve, so that mosrun can report a refusal.
     let target = offer(&process, process.required_cpu(), bytes, client)?;
     if job.start.is_some() {
@@ -81,7 +81,11 @@ fn migrate(
 
 /// Refuses a process that cannot migrate, and leases the data files that it maps. Also returns the
 /// size of its mappings.
-fn check_and_lease(job: &OutJob, warden: &mut UnixStream) -> Result<(Views, u64), Refusal> {
+fn check_and_lease(
+    process: &mut Process,
+    warden: &mut UnixStream,
+) -> Result<(Views, u64), Refusal> {
+    let job = process.job;
     let refuse = |obstacle: Option<String>| obstacle.map(Refusal::lasting).map_or(Ok(()), Err);
     refuse(probe::obstacle("the home node"))?;
     let mut leases = Views::default();
@@ -91,6 +95,7 @@ fn check_and_lease(job: &OutJob, warden: &mut UnixStream) -> Result<(Views, u64)
     refuse(lent::untraceable())?;
     stubs::must_be_here(job.pid)?;
     let mut vmas = areas::areas(job.pid)?;
+    process.require_libraries(&vmas);
     shared::mark(job.pid, &mut vmas, job.filters);
     // The warden has just checked a new worker. Every process is checked again once it has stopped.
     if !job.is_young {
@@ -237,16 +242,12 @@ impl<'a> Departure<'a> {
         let pid = self.process.job.pid;
         let mut stopped = running.stop(&stubs::lost(self.target), |vmas, warden| {
             // It may have just mapped another file.
-            self.leases.lease(pid, vmas, warden)?;
-            match self.process.requires_other_cpu() {
-                true => Err(MoverError::Executed.into()),
-                false => Ok(()),
-            }
+            self.leases.lease(pid, vmas, warden)
         })?;
         let program = &mut stopped.image.program;
         program.huge = std::mem::take(&mut self.huge_pages);
-        program.fit_frames(pid, true)?;
-        program.fit_state()?;
+        program.needs = self.process.final_cpu(&program.areas);
+        program.export_cpu_state_from_home(pid)?;
         Ok(stopped)
     }
 

@@ -13,8 +13,6 @@ pub(crate) enum MoverError {
     Stopped,
     #[error("it is busy in the kernel and cannot be stopped now")]
     InKernel,
-    #[error("it called exec during the migration")]
-    Executed,
     #[error("it is already at home")]
     AlreadyAtHome,
     #[error("it did not execute a program")]
@@ -64,7 +62,7 @@ impl From<MoverError> for io::Error {
 impl From<MoverError> for Refusal {
     fn from(error: MoverError) -> Self {
         match error {
-            MoverError::InKernel | MoverError::Executed => Refusal::passing(error),
+            MoverError::InKernel => Refusal::passing(error),
             _ => Refusal::lasting(error),
         }
     }

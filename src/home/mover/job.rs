@@ -87,7 +87,7 @@ pub struct OutJob {
     /// The thread that is to execute it, if that has said so itself.
     #[serde(default)]
     pub executor: Option<i32>,
-    /// The program that starts is to see no more than this.
+    /// What the process, or the program that starts, requires of a CPU; `None`: all of home's features.
     pub portable: Option<Cpu>,
     /// The process has used more than it was to see.
     pub saw_more: bool,

@@ -94,6 +94,12 @@ pub(crate) enum ImageError {
         "a signal handler interrupted it while it used register state {0}, a CPU feature hidden from it"
     )]
     HiddenRegistersInFrame(u32),
+    #[error("it uses {0} registers, which its home node does not have")]
+    RegistersMissingAtHome(String),
+    #[error("the dynamic linker is resolving a symbol")]
+    ResolvingSymbol,
+    #[error("its alternate signal stack is too small for this CPU")]
+    SmallAltstack,
     #[error("it has PROT_NONE memory")]
     ProtNone,
     #[error(

@@ -11,9 +11,9 @@ use crate::image::format::error::InvalidImage;
 use crate::image::format::ranges::{Range, ascend};
 use crate::image::format::shared_anonymous::Present;
 use crate::image::format::vma_flags::Marks;
-use crate::sys::cpu;
 use crate::sys::process::{monotonic_ns, realtime_ns};
 use crate::sys::regs::REGS;
+use crate::sys::{cpu, xsave};
 use crate::syscall::Resume;
 use crate::wire::channel::SIGINFO_LEN;
 use crate::wire::channel::{BIG, THREADS};
@@ -68,6 +68,7 @@ pub struct Program {
 
 impl Program {
     /// Takes register state out that the process does not depend on: the receiver may not have it.
+    /// Values in it are lost; see [`Program::fit_state`].
     pub fn cut_state(&mut self) {
         let keys = if self.keys == 0 { 0 } else { KERNELS };
         let state = self.needs.state() | keys;
@@ -83,10 +84,7 @@ impl Program {
     /// In words, when the process uses register state that it was not to see.
     pub fn fit_state(&mut self) -> io::Result<()> {
         let state = self.needs.state() | KERNELS;
-        let mut used = self
-            .threads
-            .iter()
-            .map(|thread| cpu::xsave_in_use(&thread.xsave));
+        let mut used = self.threads.iter().map(|thread| xsave::live(&thread.xsave));
         if let Some(more) = used.find(|used| used & !state != 0) {
             let component = (more & !state).trailing_zeros();
             return Err(ImageError::HiddenRegisters(component).into());

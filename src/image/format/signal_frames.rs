@@ -6,12 +6,11 @@ use std::io;
 use std::ops::Range;
 
 use crate::image::format::error::ImageError;
-use crate::image::format::program::KERNELS;
 use crate::image::{Area, Program};
 use crate::sys::abi::RED_ZONE;
 use crate::sys::regs::Regs;
 use crate::sys::regs::index::RSP;
-use crate::sys::{cpu, errand, mem};
+use crate::sys::{cpu, errand, mem, xsave};
 
 /// Offsets in the saved state, which is aligned to 64 bytes: the kernel's words about it, and which components are in use.
 const WORDS: usize = 464;
@@ -116,7 +115,7 @@ fn saved(regs: &Regs) -> Vec<u8> {
 }
 
 /// Where a thread may have frames.
-fn stacks(rsp: u64, altstack: (u64, i32, u64), areas: &[Area]) -> Vec<(u64, u64)> {
+pub(super) fn stacks(rsp: u64, altstack: (u64, i32, u64), areas: &[Area]) -> Vec<(u64, u64)> {
     let mut found = Vec::new();
     if let Some(area) = areas
         .iter()
@@ -147,7 +146,7 @@ fn changes(stack: &[u8], keep: u64, careful: bool) -> io::Result<Vec<Change>> {
         let Some(frame) = Frame::at(&stack[at..]) else {
             continue;
         };
-        let lost = frame.in_use & !(keep | KERNELS);
+        let lost = xsave::live(&stack[at..at + frame.size]) & !keep;
         if careful && lost != 0 {
             return Err(ImageError::HiddenRegistersInFrame(lost.trailing_zeros()).into());
         }

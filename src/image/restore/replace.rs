@@ -187,6 +187,7 @@ impl GuestBuilder {
         calls.extend(self.last_calls(replacement.closed)?);
         let stub = self.stub;
         run_list(self.injector()?, stub, &calls)?;
+        program.import_cpu_state(self.pid(), &mut |nr, args| self.injector()?.call(nr, args))?;
         if let Some(path) = &replacement.standing.executable
             && let Err(error) =
                 kernel_state::set_executable(self.injector()?, stub + SCRATCH, &program.mm, path)

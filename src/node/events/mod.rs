@@ -104,7 +104,10 @@ impl EventLog {
                     Change::Warning(text) => log::warn!("{process} {text}"),
                 }
             }
-            Event::IncompatibleNodes => {}
+            Event::IncompatibleNodes
+            | Event::NodesLacking(_)
+            | Event::CpuModels
+            | Event::NextStartNeeds(_) => {}
             Event::BatchStarted { node, command } => {
                 let part = node.map_or(Part::Local, |node| Part::Caller { node });
                 let command = command.chars().take(MAX_NAME).collect();

@@ -1,6 +1,6 @@
 //! A cache of the CPU features of other nodes, filled by queries over gossip.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
@@ -33,8 +33,11 @@ impl CpuFeatures {
         }
     }
 
-    pub fn reconfigure(&mut self, config: &Config) {
-        self.own = own(config);
+    /// Tells the other nodes of a change.
+    pub fn reconfigure(&mut self, config: &Config) -> Vec<Action> {
+        let old = std::mem::replace(&mut self.own, own(config));
+        let nodes = self.known.keys().filter(|_| old != self.own);
+        Vec::from_iter(nodes.map(|node| Action::Gossip(*node, Bargain::Cpu(self.own, false))))
     }
 
     pub fn own(&self) -> Cpu {
@@ -78,12 +81,12 @@ impl CpuFeatures {
             .collect()
     }
 
-    /// The nodes known to lack features that a process of this node may use.
-    pub(super) fn incompatible(&self) -> FromMosd {
+    /// The nodes known to lack features that a process needs.
+    pub(super) fn incompatible(&self, needs: &Cpu) -> FromMosd {
         let nodes = self
             .known
             .iter()
-            .filter(|(_, (cpu, _))| cpu.lacks(&self.own).is_some());
+            .filter(|(_, (cpu, _))| cpu.lacks(needs).is_some());
         FromMosd::World {
             own: nodes.map(|(node, _)| (*node, 1)).collect(),
             partners: Vec::new(),
@@ -92,16 +95,38 @@ impl CpuFeatures {
 
     /// Replies with the features that all live nodes of this cluster share.
     pub fn common(&mut self, cluster: &Cluster, client: ClientId) -> Vec<Action> {
+        self.reply(cluster, client, |own, known| {
+            vec![known.iter().fold(own, |all, cpu| all.common(cpu))]
+        })
+    }
+
+    /// Replies with each distinct CPU of these nodes, and then with this node's.
+    pub(super) fn models(&mut self, cluster: &Cluster, client: ClientId) -> Vec<Action> {
+        self.reply(cluster, client, |own, known| {
+            let others: HashSet<Cpu> = known.iter().copied().filter(|it| *it != own).collect();
+            others.into_iter().chain([own]).collect()
+        })
+    }
+
+    fn reply(
+        &mut self,
+        cluster: &Cluster,
+        client: ClientId,
+        select: fn(Cpu, &[Cpu]) -> Vec<Cpu>,
+    ) -> Vec<Action> {
         let is_peer = |node: &Ipv4Addr| *node != cluster.address() && cluster.is_alive(*node);
         let nodes: Vec<Ipv4Addr> = cluster.config().map.nodes().filter(is_peer).collect();
         let mut actions = self.query(nodes.iter().copied(), Instant::now());
         let known: Vec<Cpu> = nodes.iter().filter_map(|node| self.of(*node)).collect();
-        let reply = FromMosd::Common {
-            here: self.own,
-            common: known.iter().fold(self.own, |all, cpu| all.common(cpu)),
-            unknown: (nodes.len() - known.len()) as u32,
-        };
-        actions.push(Action::Send(Message::new(client, reply)));
+        let (here, unknown) = (self.own, (nodes.len() - known.len()) as u32);
+        for common in select(here, &known) {
+            let reply = FromMosd::Common {
+                here,
+                common,
+                unknown,
+            };
+            actions.push(Action::Send(Message::new(client, reply)));
+        }
         actions
     }
 }

@@ -118,7 +118,7 @@ impl Scheduler {
 
     pub fn reconfigure(&mut self, old: &Config, new: &Config) {
         self.meter.set_speed(new.speed);
-        self.features.reconfigure(new);
+        self.actions.extend(self.features.reconfigure(new));
         if new.freeze != old.freeze {
             self.freezing.retry();
         }
@@ -133,8 +133,12 @@ impl Scheduler {
         self.features.own()
     }
 
-    pub(crate) fn incompatible_nodes(&self) -> FromMosd {
-        self.features.incompatible()
+    pub(crate) fn incompatible_nodes(&self, needs: &Cpu) -> FromMosd {
+        self.features.incompatible(needs)
+    }
+
+    pub(crate) fn cpu_models(&mut self, cluster: &Cluster, client: ClientId) -> Vec<Action> {
+        self.features.models(cluster, client)
     }
 
     pub fn common_cpu(&mut self, cluster: &Cluster, client: ClientId) -> Vec<Action> {

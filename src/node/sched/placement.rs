@@ -1,6 +1,6 @@
 //! Chooses the node on which a program starts (`mosrun -b`, `mosbestnode`, and exec in a managed tree).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
@@ -10,6 +10,7 @@ use crate::node::clients::{ClientId, Clients, Message};
 use crate::sys::ids::Pid;
 use crate::wire::control::{Forecast, FromMosd, Frozen, Place, ProcInfo, Starter};
 use crate::wire::cpu::Cpu;
+use crate::wire::cpu::needs::Needs;
 use crate::wire::hints::Worker;
 
 /// The number of random nodes considered for a program.
@@ -72,6 +73,8 @@ pub struct Placements {
     last_id: u64,
     pending: BTreeMap<u64, Request>,
     resume_at: Option<Instant>,
+    /// The CPU requirements for each warden's next request.
+    next_needs: HashMap<ClientId, Cpu>,
 }
 
 impl Placements {
@@ -81,6 +84,7 @@ impl Placements {
 
     pub fn on_disconnect(&mut self, client: ClientId) {
         self.pending.retain(|_, request| request.client != client);
+        self.next_needs.remove(&client);
     }
 
     /// Queues the requests that wait for memory again.
@@ -103,7 +107,9 @@ impl Scheduler {
         wait: bool,
         starter: Starter,
     ) -> Vec<Action> {
-        let (needs, begins) = (needs.unwrap_or(self.cpu()), needs.is_none());
+        // The mosrun of an earlier release sends only the features of a portable program.
+        let begins = needs.is_none_or(|it| Needs::from(it).adopts_features() && !it.is_portable());
+        let needs = needs.unwrap_or(self.cpu());
         let request = Request {
             memory,
             wait,
@@ -111,6 +117,10 @@ impl Scheduler {
             ..Request::new(client, Bound { needs, begins })
         };
         self.enqueue(cx, request)
+    }
+
+    pub(crate) fn expect_needs(&mut self, warden: ClientId, needs: Cpu) {
+        self.placements.next_needs.insert(warden, needs);
     }
 
     /// Places a program of a warden's tree that is about to start, or has just started.
@@ -122,7 +132,8 @@ impl Scheduler {
         pid: Pid,
         forecast: Forecast,
     ) -> Vec<Action> {
-        let (needs, begins) = (self.cpu(), forecast.runs_with.is_none());
+        let needs = self.placements.next_needs.remove(&warden);
+        let (needs, begins) = (needs.unwrap_or(self.cpu()), forecast.runs_with.is_none());
         let may_migrate = self.auto_migrate && cx.cluster.modes().may_migrate().0;
         if !begins && !may_migrate {
             let node = cx.cluster.address();
@@ -136,6 +147,7 @@ impl Scheduler {
         self.balancer
             .pools
             .remove(pid.arg(), self.time(Instant::now()));
+        let begins = begins && Needs::from(needs).adopts_features();
         let mut request = Request::new(warden, Bound { needs, begins });
         request.memory = Worker::of_query(id).map_or(0, |it| it.needs_mb);
         request.exec = Some(Exec { id, pid, forecast });

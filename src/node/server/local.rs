@@ -47,7 +47,19 @@ impl Server {
                     self.send_all(reply);
                 }
                 Incoming::Extension(Event::IncompatibleNodes) => {
-                    self.send_all(Some(Message::new(client, self.sched.incompatible_nodes())));
+                    self.send(Message::new(
+                        client,
+                        self.sched.incompatible_nodes(&self.sched.cpu()),
+                    ));
+                }
+                Incoming::Extension(Event::NodesLacking(needs)) => {
+                    self.send(Message::new(client, self.sched.incompatible_nodes(&needs)));
+                }
+                Incoming::Extension(Event::CpuModels) => {
+                    self.schedule(|sched, cx| sched.cpu_models(cx.cluster, client));
+                }
+                Incoming::Extension(Event::NextStartNeeds(needs)) => {
+                    self.sched.expect_needs(client, needs)
                 }
                 Incoming::Extension(event) => {
                     if let Event::Process {

@@ -1,7 +1,11 @@
 //! A complete `rt_sigframe`: what `rt_sigreturn` needs to put a thread back exactly (kernel: `arch/x86/include/asm/sigframe.h`).
 //! FS and GS bases are not in it: whoever resumes a process sets them by `arch_prctl`.
 
+use std::sync::LazyLock;
+
 use crate::sys::cpu;
+use crate::sys::mem::{word32, word64};
+use crate::sys::xsave::FXSAVE_LEN;
 
 const UC_FP_XSTATE: u64 = 1;
 const UC_SIGCONTEXT_SS: u64 = 2;
@@ -71,7 +75,7 @@ pub fn build(
 }
 
 /// The extended state with the software bytes and the mark behind it by which the kernel knows that it is complete.
-fn xstate(xsave: &[u8]) -> Vec<u8> {
+pub(crate) fn xstate(xsave: &[u8]) -> Vec<u8> {
     if xsave.len() < LEGACY {
         return Vec::new();
     }
@@ -95,4 +99,37 @@ fn xstate(xsave: &[u8]) -> Vec<u8> {
     half(SW_BYTES + 16, size as u32);
     state.extend(FP_XSTATE_MAGIC2.to_le_bytes());
     state
+}
+
+/// Whether the kernel could have written these `uc_flags`.
+pub(crate) fn is_context_flags(flags: u64) -> bool {
+    flags & !UC_FP_XSTATE == UC_SIGCONTEXT_SS | UC_STRICT_RESTORE_SS
+}
+
+/// The inverse of [`xstate`], if `bytes` begin with the extended state of a frame of any CPU.
+pub(crate) fn area_of(bytes: &[u8]) -> Option<Vec<u8>> {
+    let legacy = bytes.get(..FXSAVE_LEN)?;
+    let size = word32(legacy, SW_BYTES + 16) as usize;
+    let is_complete = size == FXSAVE_LEN
+        || size >= LEGACY && bytes.get(size..size + 4)? == FP_XSTATE_MAGIC2.to_le_bytes();
+    (word32(legacy, SW_BYTES) == FP_XSTATE_MAGIC1 && is_complete).then(|| {
+        let mut area = bytes[..size].to_vec();
+        area.copy_within(SW_BYTES + 8..SW_BYTES + 16, SW_BYTES);
+        area
+    })
+}
+
+/// Whether this kernel restores all registers from the frame that has this area.
+pub(crate) fn is_native(area: &[u8]) -> bool {
+    let features = word64(area, SW_BYTES);
+    !cpu::has_xsave()
+        || features | TILE_DATA == cpu::xfeatures() | TILE_DATA
+            && area.len() == cpu::standard_size(features)
+}
+
+/// The smallest alternate stack that holds a frame of this CPU, and leaves a handler 512 bytes.
+pub(crate) fn min_stack_size() -> u64 {
+    static AREA: LazyLock<usize> =
+        LazyLock::new(|| cpu::standard_size(cpu::xfeatures() & !TILE_DATA));
+    (*AREA + XSTATE + 128 + 512) as u64
 }

@@ -7,7 +7,7 @@
 # a temporary disk. The exit status is the command's. Needs root.
 #
 # The VM's clock counts instructions, so that neither emulation nor load on this machine causes
-# timeouts. VM_OPTIONS replaces that qemu option, for example with "-smp 2".
+# timeouts. VM_OPTIONS replaces that qemu option, for example with "-smp 2", and VM_CPU the CPU model.
 set -eu
 if [ -z "${VM_DIR:-}" ]; then
     VM_DIR=$(mktemp -d)
@@ -37,7 +37,7 @@ add_module() { # after its dependencies, unless it is built in
     done
     echo "$1" >>"$root/order"
 }
-for module in virtio_pci virtio_blk virtiofs crc32c_generic tls chacha chacha_generic \
+for module in virtio_pci virtio_blk virtio_net virtiofs crc32c_generic tls chacha chacha_generic \
     poly1305_generic chacha20poly1305 unix_diag tcp_diag udp_diag veth tun bridge sch_tbf loop squashfs; do
     add_module $module
 done
@@ -94,7 +94,7 @@ done
 # With random addresses, qemu would translate each program again on every exec.
 fast="norandmaps mitigations=off tsc=reliable init_on_alloc=0"
 qemu-system-x86_64 -M q35,memory-backend=ram -accel tcg ${VM_OPTIONS--icount shift=1} -m 3G \
-    -cpu Westmere,+xsave,+xsaveopt,+rdtscp,+fsgsbase,+rdrand \
+    -cpu "${VM_CPU:-Westmere,+xsave,+xsaveopt,+rdtscp,+fsgsbase,+rdrand}" \
     -object memory-backend-memfd,id=ram,size=3G,share=on -nodefaults -display none -no-reboot \
     -serial stdio -serial "file:$VM_DIR/status" \
     -chardev "socket,id=fs,path=$VM_DIR/socket" -device vhost-user-fs-pci,chardev=fs,tag=host \

@@ -22,6 +22,7 @@ use crate::sys::smaps::Noted;
 use crate::sys::writes::WriteWatch;
 use crate::wire::client::Welcome;
 use crate::wire::cpu::Cpu;
+use crate::wire::cpu::needs::Needs;
 use crate::wire::refusal::Refusal;
 
 /// The process that a mover works on.
@@ -30,8 +31,8 @@ pub(in crate::home) struct Process<'a> {
     pub job: &'a OutJob,
     home: std::net::Ipv4Addr,
     home_cpu: Cpu,
-    /// The CPU features to which `mosrun --portable` restricted it when the mover began.
-    portable: Option<Cpu>,
+    /// What it was known to require of a CPU when the mover began.
+    needs: Needs,
 }
 
 impl<'a> Process<'a> {
@@ -40,8 +41,24 @@ impl<'a> Process<'a> {
             job,
             home: node.address,
             home_cpu: node.cpu,
-            portable: portable_cpu(job, &node.cpu),
+            needs: job.portable.map_or(Needs::superset(&node.cpu), Needs::from),
         }
+    }
+
+    pub fn for_checkpoint(job: &'a OutJob, node: &Welcome) -> Self {
+        let needs = match job.saw_more {
+            true => Needs::superset(&node.cpu),
+            false => bound::needs_for_restart(job.pid, &node.cpu),
+        };
+        Process {
+            needs,
+            ..Process::new(job, node)
+        }
+    }
+
+    /// Lets a node refuse the offer of a process whose libraries it cannot run.
+    pub fn require_libraries(&mut self, vmas: &[Area]) {
+        self.needs = bound::with_libraries(self.needs, vmas);
     }
 
     /// Read anew each time, because a running process can change its credentials.
@@ -57,18 +74,31 @@ impl<'a> Process<'a> {
     }
 
     pub fn required_cpu(&self) -> Cpu {
-        self.portable.unwrap_or(self.home_cpu)
+        self.needs.into()
     }
 
     /// Whether it has yet to start, and will then depend on the CPU features that it finds.
     pub fn adopts_target_cpu(&self) -> bool {
-        self.job.start.is_some() && self.portable.is_none()
+        self.job.start.is_some() && self.needs.adopts_features()
     }
 
-    /// Whether an `execve` has changed the CPU features that it requires.
-    pub fn requires_other_cpu(&self) -> bool {
-        let now = || portable_cpu(self.job, &self.home_cpu).unwrap_or(self.home_cpu);
-        self.job.start.is_none() && now() != self.required_cpu()
+    /// What it requires once it has stopped. It may have executed another program meanwhile.
+    pub fn final_cpu(&self, vmas: &[Area]) -> Cpu {
+        let (pid, home) = (self.job.pid, &self.home_cpu);
+        if self.needs == Needs::superset(home) {
+            return *home;
+        }
+        let mut now = bound::with_code(bound::needs(pid, home), pid, vmas);
+        match (self.needs.is_subset(), now.is_subset(), self.job.start) {
+            // The target may be of a release that would have refused a subset.
+            (false, true, _) => now = self.needs,
+            (true, false, Some(_)) => now = Needs::equal(home),
+            (true, true, _) if now.limit() == self.needs.limit() => {
+                now.require(self.needs.features().names())
+            }
+            _ => {}
+        }
+        now.into()
     }
 
     /// Its present memory layout, without thread state. `mark` chooses the forwarded mappings.
@@ -86,12 +116,6 @@ impl<'a> Process<'a> {
         let owner = (self.id()?, self.required_cpu());
         complete(self.job, owner, threads, vmas, vma_flags)
     }
-}
-
-fn portable_cpu(job: &OutJob, home: &Cpu) -> Option<Cpu> {
-    // A program that is about to start does not have its environment yet.
-    let from_environment = || bound::portable(job.pid, home).filter(|_| !job.saw_more);
-    job.start.and(job.portable).or_else(from_environment)
 }
 
 /// A process that runs, apart from the short stops that dirty tracking needs.

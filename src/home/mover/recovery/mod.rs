@@ -20,6 +20,7 @@ pub(in crate::home) use self::state::{Protection, abandon, has_point};
 use crate::config::Paths;
 use crate::home::mover::capture::process::Process;
 use crate::home::mover::{FromMover, OutJob, register};
+use crate::sys::cpu;
 use crate::sys::tracked;
 use crate::wire::client::Client;
 use crate::wire::control::Outcome;
@@ -93,6 +94,8 @@ fn recover(job: &OutJob, warden: &mut UnixStream) -> Result<Outcome, Refusal> {
     journey.nmigs = journey.nmigs.max(job.nmigs);
     journey.cpu_away_ns = journey.cpu_away_ns.max(job.cpu_away_ns);
     if job.node == AT_HOME {
+        // Another node may have them.
+        (rewound.image.program.check_registers(cpu::xfeatures())).map_err(Refusal::lasting)?;
         resume::at_home(pid, rewound, warden).inspect_err(give_up)?;
         return Ok(Outcome::Done);
     }

@@ -18,6 +18,7 @@ use crate::image::format::vma_flags::Marks;
 use crate::image::format::{areas, pages};
 use crate::image::{Area, Kind, Meta};
 use crate::migrate::deputy::Deputy;
+use crate::sys::cpu;
 use crate::sys::pagemap::{PAGE, Pagemap, Want};
 use crate::sys::{abi, advice, mem, tracked};
 use crate::wire::channel::{BIG, ROOM};
@@ -52,6 +53,7 @@ pub(crate) struct Arrival {
 impl Arrival {
     /// Begins a round, after the `previous` one of the same migration.
     pub(crate) fn new(pid: i32, meta: Meta, previous: Option<Arrival>) -> io::Result<Arrival> {
+        meta.program.check_registers(cpu::xfeatures())?;
         let waiting = previous.map(|it| it.waiting).unwrap_or_default();
         let (there, marks) = flags::there(pid, &meta)?;
         let mut plan = reconcile::plan(&there, &meta.program.areas, reserved(&meta));
@@ -180,6 +182,7 @@ impl Arrival {
         flags::set(deputy, &self.meta, &flags)?;
         flags::lock(deputy, pid, &self.meta.program.locked)?;
         merge::join(deputy, pid, &self.meta.program, &before)?;
+        (self.meta.program).import_cpu_state(pid, &mut |nr, args| deputy.call(nr, args))?;
         if let Err(error) = clocks::complete(pid, &self.meta, deputies) {
             // Its clocks go back, which is no reason to lose it.
             log::warn!("cannot add remote CPU time to the clocks of process {pid}: {error}");

@@ -18,7 +18,7 @@ use crate::sys::ptrace::{Now, Running, Stopped};
 use crate::sys::regs::Regs;
 use crate::sys::regs::index::{FS_BASE, GS_BASE, RIP};
 use crate::sys::status::Status;
-use crate::sys::{abi, mem, process, stub, tracked};
+use crate::sys::{abi, mem, process, stub, tracked, xsave};
 use crate::syscall::Resume;
 use crate::syscall::interrupted::codes::{give_result, in_call};
 use crate::wire::channel::{AT_HOME, CODE, FRAME, FRAME_SIZE};
@@ -396,7 +396,8 @@ fn set_altstack(thread: &Thread, deputy: &mut Deputy) -> io::Result<()> {
 
 /// The signal frame at address `at` by which a thread leaves its stub.
 fn frame(thread: &Thread, regs: &[u64; 27], at: u64) -> io::Result<Vec<u8>> {
-    let frame = stub::frame::build(regs, &thread.xsave, thread.mask, thread.altstack, at);
+    let area = xsave::to_local(&thread.xsave)?;
+    let frame = stub::frame::build(regs, &area, thread.mask, thread.altstack, at);
     if frame.len() as u64 > FRAME_SIZE {
         return Err(MoverError::CpuStateTooLarge.into());
     }

@@ -25,6 +25,7 @@ use crate::sys::regs::Regs;
 use crate::sys::status::{EVENT_STOP, Status};
 use crate::sys::{abi, errand, mem, process, stub};
 use crate::wire::channel::{ANSWER_LEN, PLACES, STUB_SIZE};
+use crate::wire::cpu::needs::Needs;
 use crate::wire::ctl::SUCCESSOR_AT;
 use crate::wire::frame::to_frame;
 
@@ -105,10 +106,11 @@ impl NewProgram {
         tree: &Tree,
     ) -> io::Result<[u8; ANSWER_LEN]> {
         let (cpu, unmasked) = (tree.job().cpu, tree.is(pid, Process::exceeded_cpu_mask));
-        let needs = |environment: &[u8]| {
-            let portable = bound::told(environment, &cpu).filter(|_| !unmasked);
-            (portable.unwrap_or(cpu), portable.is_none())
+        let needs = match unmasked {
+            true => Needs::superset(&cpu),
+            false => bound::needs_at_start(pid.0, &cpu, &self.areas),
         };
+        let needs = |_: &[u8]| (needs.into(), needs.adopts_features());
         let (base, lost) = (channel.stub_base, &channel.lost_message);
         seize::write_stub(pid.0, base, &self.thread, |data| data.lost(lost))
             .map_err(io::Error::other)?;

@@ -16,6 +16,12 @@ use crate::wire::events::{Change, Event};
 use crate::wire::monitor::Migration;
 
 impl Warden {
+    pub(crate) fn learn_cpu_needs(&mut self, pid: Pid, why: &str) {
+        if let Some(advice) = self.placement.learn_cpu_needs(&self.tree, pid, why) {
+            tell_user(&self.tree, pid, &advice);
+        }
+    }
+
     pub(crate) fn record_migration(
         &mut self,
         pid: Pid,
@@ -23,6 +29,9 @@ impl Warden {
         to: Ipv4Addr,
         outcome: Outcome,
     ) {
+        if let Outcome::Stayed(refusal) = &outcome {
+            self.learn_cpu_needs(pid, &refusal.why);
+        }
         // A process with a mailbox can move to and from a host on its home node.
         if from != to {
             self.summarize(|it| it.on_migration(&outcome));

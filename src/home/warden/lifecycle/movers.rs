@@ -76,7 +76,7 @@ impl Warden {
             start,
             executes: process.is_blocked_in_exec(),
             executor: exec.map(|call| call.pid),
-            portable: job.portable.filter(|_| pid == job.root),
+            portable: self.placement.cpu_needs(&self.tree, pid, start.is_some()),
             saw_more: process.exceeded_cpu_mask(),
             survives: self.survivors.mode(process).is_some(),
             private: self.storage.is_some(),

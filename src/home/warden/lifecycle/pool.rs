@@ -81,6 +81,8 @@ impl Warden {
         self.placement.sampler()?.on_worker(pid);
         let id = worker.query(self.next_id());
         self.pool_workers.add(pid, parent, id, Instant::now());
+        self.mosd
+            .send_needs(self.placement.cpu_needs(&self.tree, pid, false));
         self.mosd.send(&ToMosd::Starts {
             id,
             pid: pid.0,

@@ -179,6 +179,9 @@ impl Warden {
                     let (needs_mb, any_link) = (process.settings().needmem, false);
                     id = Worker { needs_mb, any_link }.query(id);
                 }
+                let (pid, executes) = (candidate.pid, candidate.call.is_some());
+                self.mosd
+                    .send_needs(self.placement.cpu_needs(&self.tree, pid, executes));
                 self.mosd.send(&self.placement.ask(id, candidate, forecast));
             } else if let Some(call) = candidate.call {
                 self.placement.throttle(candidate.pid);

@@ -11,6 +11,7 @@ use crate::wire::again::with_mosd;
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, ToMosd};
 use crate::wire::cpu::Cpu;
+use crate::wire::events::Event;
 use crate::wire::hints::Hint;
 
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
@@ -82,6 +83,14 @@ impl Mosd {
     /// Discards the message if mosd is gone: its successor does not wait for it.
     pub fn send(&mut self, message: &ToMosd) {
         self.client.take_if(|client| client.send(message).is_err());
+    }
+
+    /// Precedes a `ToMosd::Starts`.
+    pub(crate) fn send_needs(&mut self, needs: Option<Cpu>) {
+        if let Some(event) = needs.map(Event::NextStartNeeds) {
+            self.client
+                .take_if(|client| client.send_event(&event).is_err());
+        }
     }
 
     /// Call for any event that may change the load report.

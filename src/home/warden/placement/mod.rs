@@ -6,6 +6,7 @@
 //! Fork and exec each begin a new usage sample, and migration keeps it. A pin is inherited on fork,
 //! kept across exec, and cleared when the process is remote again.
 
+mod cpu_needs;
 mod holds;
 mod names;
 mod pins;
@@ -22,6 +23,7 @@ mod trials;
 use std::io;
 use std::time::{Duration, Instant};
 
+use self::cpu_needs::UsedFeatures;
 pub use self::holds::Holds;
 pub use self::pins::Pins;
 pub use self::pool::PoolWorkers;
@@ -49,6 +51,7 @@ pub struct Placement {
     /// Present under `mosrun -b`.
     sampler: Option<Sampler>,
     queue: Queue,
+    used_features: UsedFeatures,
 }
 
 impl Placement {
@@ -57,6 +60,7 @@ impl Placement {
         Ok(Placement {
             sampler: sampler.transpose()?,
             queue: Queue::default(),
+            used_features: UsedFeatures::default(),
         })
     }
 

@@ -4,7 +4,6 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use crate::home::bound;
 use crate::home::mover::Job;
 use crate::home::warden::Warden;
 use crate::home::warden::lifecycle::Reporter;
@@ -247,6 +246,7 @@ impl Warden {
                 self.tree.update(pid, Process::on_cpu_mask_exceeded);
             }
             FromHost::Returns { why, .. } => {
+                self.learn_cpu_needs(pid, &why);
                 if let Some(process) = self.tree.get_mut(pid) {
                     self.pins.on_forced_return(process, home);
                     self.checkpoints.on_forced_return(process);
@@ -294,8 +294,7 @@ impl Warden {
             bytes: 0,
             frozen: process.frozen(),
             freezable: settings.freezable && !process.has_request(),
-            needs: bound::portable(pid.0, &self.tree.job().cpu)
-                .filter(|_| !process.exceeded_cpu_mask()),
+            needs: self.placement.cpu_needs(&self.tree, pid, false),
             whole: self.placement.is_whole_script(pid),
         }
     }

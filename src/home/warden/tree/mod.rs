@@ -34,7 +34,7 @@ pub struct JobInfo {
     pub home: Ipv4Addr,
     /// The CPU features of the home node.
     pub cpu: Cpu,
-    /// The CPU features to which the first program is limited.
+    /// What the first program requires of a CPU, unless that is all of `cpu`.
     pub portable: Option<Cpu>,
 }
 
