@@ -35,6 +35,14 @@ fn main() {
         );
         return;
     }
+    println!(
+        "cargo::rustc-env=MOS_VERSION={} ({})",
+        env!("CARGO_PKG_VERSION"),
+        commit()
+            .as_deref()
+            .and_then(|it| it.get(..8))
+            .unwrap_or("unknown commit")
+    );
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
     if let Err(error) = write_scripts(&out)
         .and_then(|()| list_files(&out))
@@ -54,6 +62,38 @@ fn main() {
             out.join("no-unwind.ld").display()
         );
     }
+}
+
+/// The commit of this checkout or source archive.
+fn commit() -> Option<String> {
+    // git-archive(1) replaces this placeholder.
+    const ARCHIVED: &str = "$Format:%H$";
+    if !ARCHIVED.starts_with('$') {
+        return Some(ARCHIVED.into());
+    }
+    let git = |args: &[&str]| {
+        // Do not search the parent directories, which may belong to another project.
+        let mut git = Command::new("git");
+        let out = git
+            .args(["--git-dir=.git", "rev-parse"])
+            .args(args)
+            .output()
+            .ok()?;
+        out.status
+            .success()
+            .then(|| String::from_utf8_lossy(&out.stdout).trim().to_owned())
+    };
+    for name in [
+        "HEAD",
+        "logs/HEAD",
+        &git(&["--symbolic-full-name", "HEAD"])?,
+    ] {
+        // A missing file would count as changed in every build.
+        if let Some(file) = git(&["--git-path", name]).filter(|it| Path::new(it).exists()) {
+            println!("cargo::rerun-if-changed={file}");
+        }
+    }
+    git(&["HEAD"])
 }
 
 /// Compiles the library that mosrun preloads into MPICH processes.

@@ -12,7 +12,7 @@ use crate::applets::playground;
 pub fn command() -> Command {
     Command::new("at")
         .about("run a command on another node of the playground")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .arg(
             Arg::new("node")
                 .value_name("NODE")

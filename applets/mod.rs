@@ -306,7 +306,7 @@ fn about_all(args: &[OsString]) -> i32 {
             0
         }
         "--version" | "-V" => {
-            println!("mos {}", env!("CARGO_PKG_VERSION"));
+            println!("mos {}", env!("MOS_VERSION"));
             0
         }
         _ => {

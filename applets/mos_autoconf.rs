@@ -39,7 +39,7 @@ const LEAST_BITS: u32 = 16;
 pub fn command() -> Command {
     Command::new("mos_autoconf")
         .about("discover the nodes of a subnet and configure them as one cluster")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
 }
 
 pub fn run(args: &[OsString]) -> i32 {

@@ -23,7 +23,7 @@ const WORLD: &str = "world";
 pub fn command() -> Command {
     Command::new("mos_in_job")
         .about("configure this node at the start or end of a batch job")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .arg(
             Arg::new("A")
                 .short('A')

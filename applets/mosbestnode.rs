@@ -18,7 +18,7 @@ pub fn command() -> Command {
     };
     Command::new("mosbestnode")
         .about("print the best node for a new program")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .arg(flag(
             "number",
             'u',

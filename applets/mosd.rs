@@ -14,7 +14,7 @@ use crate::applets::common::{fail, parse};
 pub fn command() -> Command {
     Command::new("mosd")
         .about("run the daemon that makes this machine a cluster node")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .arg(
             Arg::new("foreground")
                 .short('f')

@@ -24,7 +24,7 @@ const NAMES: [&str; 31] = [
 pub fn command() -> Command {
     Command::new("moskillall")
         .about("signal all your processes started by mosrun on this node")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .override_usage("moskillall [-SIGNAL] [-J ID]")
         .arg(value("J", "ID", "Signal only the processes with this job ID (mosrun -J)"))
         .arg(

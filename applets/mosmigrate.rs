@@ -16,7 +16,7 @@ use crate::applets::job_ids::JobTable;
 pub fn command() -> Command {
     Command::new("mosmigrate")
         .about("migrate, freeze or checkpoint a running process")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .override_usage("mosmigrate [--wait] {PID | -j ID} TARGET")
         .arg(
             value("j", "ID", "Apply to all your processes with this job ID (mosrun -J)")

@@ -202,7 +202,7 @@ pub fn show_help(mut command: Command) -> i32 {
 }
 
 pub fn show_version(name: &str) -> i32 {
-    println!("{name} {}", env!("CARGO_PKG_VERSION"));
+    println!("{name} {}", env!("MOS_VERSION"));
     0
 }
 

@@ -16,7 +16,7 @@ use crate::applets::mosctl::order;
 pub fn command() -> Command {
     Command::new("mossetpe")
         .about("reload this node's configuration, or list the configured nodes")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .override_usage("mossetpe [-m FILE] [-p ADDRESS] [-A]\n       mossetpe -r | -R\n       mossetpe -off [-A]")
         .arg(
             Arg::new("m")

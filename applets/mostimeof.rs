@@ -15,7 +15,7 @@ use crate::applets::proc::Stat;
 pub fn command() -> Command {
     Command::new("mostimeof")
         .about("print the user CPU time of processes, including time on remote nodes")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .arg(
             Arg::new("pid")
                 .value_name("PID")

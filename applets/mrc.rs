@@ -24,7 +24,7 @@ pub fn command() -> Command {
     let text = |arg: Arg| arg.value_parser(value_parser!(OsString));
     let list = |letter, name, help| text(value(letter, name, help)).action(ArgAction::Append);
     Command::new(NAME)
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .about("Run a program on another machine through ssh, with local directories")
         .args([
             list("d", EXPORT, "Export DIR (default: the current directory)"),

@@ -19,7 +19,7 @@ use crate::wire::load::Load;
 pub fn command() -> Command {
     Command::new("nproc")
         .about("print the number of CPUs in the cluster")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
 }
 
 pub fn run(args: &[OsString]) -> i32 {

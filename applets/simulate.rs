@@ -19,7 +19,7 @@ use crate::applets::common::{announce, fail, parse};
 pub fn command() -> Command {
     Command::new("simulate")
         .about("simulate the gossip, load-balancing and queueing algorithms")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .arg(
             Arg::new("what")
                 .value_name("WHAT")

@@ -46,7 +46,7 @@ pub const INSIDE: &str = "mos-bench-inside";
 pub fn command() -> Command {
     Command::new("bench")
         .about("measure the performance of mos on this machine")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .args(Encoding::args(
             "Print the results in machine-readable form (RON)",
         ))

@@ -39,7 +39,7 @@ q - Exit";
 pub fn command() -> Command {
     Command::new("mosconf")
         .about("configure this node or a root image interactively")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
 }
 
 pub fn run(args: &[OsString]) -> i32 {

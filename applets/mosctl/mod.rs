@@ -106,7 +106,7 @@ pub fn command() -> Command {
     let names = FUNCTIONS.iter().map(|(name, ..)| *name);
     Command::new("mosctl")
         .about("control this node and query the status of any node")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .arg(
             Arg::new("function")
                 .value_name("FUNCTION")

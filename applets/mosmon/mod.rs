@@ -37,7 +37,7 @@ pub fn command() -> Command {
     };
     Command::new("mosmon")
         .about("monitor the load and resources of all nodes")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .disable_version_flag(true)
         .arg(exclusive(
             flag(

@@ -27,7 +27,7 @@ const ROOM: u64 = 1 << 20;
 pub fn command() -> Command {
     Command::new(NAME)
         .about("run a pipeline whose programs can be placed on different nodes")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .disable_help_flag(true)
         .override_usage(format!(
             "{NAME} [OPTION]... \"PROGRAM [ARG]...\" [-e] [OPTION]... \"PROGRAM [ARG]...\" ..."

@@ -30,7 +30,7 @@ use row::Row;
 pub fn command() -> Command {
     Command::new("mosps")
         .about("list processes started by mosrun and the nodes they run on")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .disable_help_flag(true)
         .disable_version_flag(true)
         .override_usage("mosps [OPTION]...\n       BSD-style ps options (no \"-\") are also accepted: a c e f g j l m n p t u w x T U")
@@ -84,7 +84,7 @@ pub fn run(args: &[OsString]) -> i32 {
                 .unwrap_or(0)
         }
         Ok(Wanted::Version) => {
-            println!("mosps {}", env!("CARGO_PKG_VERSION"));
+            println!("mosps {}", env!("MOS_VERSION"));
             0
         }
         Ok(Wanted::List(options)) => match show(&options) {

@@ -35,7 +35,7 @@ NODE is the job's home node (default: this node). -J ID can replace PID [NODE]."
 pub fn command() -> Command {
     Command::new("mosq")
         .about("list and control the jobs queued with mosrun -q")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .override_usage("mosq [-J ID] [--check] [--ron | --json] [COMMAND [ARG]...]")
         .arg(Arg::new("words").num_args(0..).hide(true))
         .arg(value("J", "ID", "Select the jobs with this job ID").value_parser(str::parse::<JobId>))

@@ -22,7 +22,7 @@ pub fn command_batch() -> Command {
 pub fn command_native() -> Command {
     Command::new("mosnative")
         .about("run a non-migratable program from within a program started by mosrun")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .arg(program())
 }
 
@@ -198,7 +198,7 @@ See mosrun(1) for details."
 fn describe(name: &'static str, about: &'static str) -> Command {
     Command::new(name)
         .about(about)
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .disable_help_flag(true)
         .disable_version_flag(true)
         .override_usage(usage(name))

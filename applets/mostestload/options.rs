@@ -76,7 +76,7 @@ pub fn command() -> Command {
     };
     Command::new("mostestload")
         .about("generate CPU, memory and syscall load to test a cluster")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .disable_help_flag(true)
         .args(of_time())
         .arg(value("mem", "MB", "Allocate and fill MB megabytes of memory").short('m'))

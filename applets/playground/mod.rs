@@ -50,7 +50,7 @@ fn disturbances() -> [Arg; 3] {
 pub fn command() -> Command {
     Command::new("playground")
         .about("run a command or a demo in a temporary cluster on this machine")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .arg(
             Arg::new("nodes")
                 .short('n')

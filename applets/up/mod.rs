@@ -113,7 +113,7 @@ pub fn command_up() -> Command {
     Command::new("up")
         .bin_name("mos up")
         .about("make a cluster of this machine and hosts that ssh reaches")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .arg(hosts(
             "Hosts to add, as for ssh. Existing nodes are started or upgraded",
         ))
@@ -143,7 +143,7 @@ pub fn command_down() -> Command {
     Command::new("down")
         .bin_name("mos down")
         .about("bring processes home and remove what mos up created")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .arg(hosts(
             "Hosts to remove, by name or node number [default: the whole cluster]",
         ))

@@ -127,6 +127,18 @@ fn both_names_of_the_option_show_the_version() {
 }
 
 #[test]
+fn the_version_names_the_commit() {
+    let mut git = fresh("git");
+    git.args(["--git-dir=.git", "rev-parse", "HEAD"]);
+    let head = git.output().map(|it| it.stdout).unwrap_or_default();
+    let commit = String::from_utf8_lossy(head.get(..8).unwrap_or_default());
+    let expected = format!(" {} ({commit}", env!("CARGO_PKG_VERSION"));
+    for args in [&["-V"][..], &["run", "-V"], &["up", "-V"]] {
+        assert!(mos(args).contains(&expected), "{args:?}: {expected}");
+    }
+}
+
+#[test]
 fn references_between_pages_lead_somewhere() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("man");
     for entry in std::fs::read_dir(&dir).unwrap() {

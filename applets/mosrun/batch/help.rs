@@ -56,7 +56,7 @@ pub fn mosbatch(mosrun: &Command) -> Command {
         .filter(|arg| SHARED.contains(&arg.get_id().as_str()));
     Command::new("mosbatch")
         .about("run a program natively on another node, with that node's files")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("MOS_VERSION"))
         .disable_help_flag(true)
         .override_usage("mosbatch [OPTION]... PROGRAM [ARG]...\n       mosbatch -SJOBS [OPTION]... COMMANDS-FILE[,FAILED-FILE]")
         .arg(flag("b", "Start on the best node that accepts batch jobs (default)"))
