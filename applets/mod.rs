@@ -79,7 +79,26 @@ impl Applet {
     }
 }
 
-/// All commands, in the order in which they are listed.
+/// The headings of `mos --help`, each with the names of its commands.
+const GROUPS: [(&str, &str); 6] = [
+    ("Getting started", "up mosrun down playground"),
+    (
+        "Watching and controlling jobs",
+        "mosps mosmon mosq mosmigrate moskillall mostimeof",
+    ),
+    (
+        "Other ways to run programs",
+        "mosbatch mospipe mrc mosrc mosenv mosnative",
+    ),
+    ("Information", "nproc mosbestnode check syscalls attributes"),
+    (
+        "Administration",
+        "mosctl mosd mosconf mossetpe mos_autoconf mos_in_job",
+    ),
+    ("Testing", "at mostestload bench simulate"),
+];
+
+/// All commands.
 const APPLETS: &[Applet] = &[
     Applet {
         name: "mosrun",
@@ -337,17 +356,20 @@ fn list() {
         "mos {}: migrate running processes between the nodes of a cluster",
         env!("CARGO_PKG_VERSION")
     );
-    println!();
-    println!("Commands (each can also be run as \"mos NAME\"; \"mos run\" is \"mosrun\"):");
-    for applet in APPLETS {
-        let about = (applet.command)()
-            .get_about()
-            .map(ToString::to_string)
-            .unwrap_or_default();
-        let prefix = if applet.has_own_name() { "" } else { "mos " };
-        println!("  {:<14} {about}", format!("{prefix}{}", applet.name));
+    for (heading, names) in GROUPS {
+        println!();
+        println!("{heading}:");
+        for applet in names.split(' ').filter_map(find) {
+            let about = (applet.command)()
+                .get_about()
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            let prefix = if applet.has_own_name() { "" } else { "mos " };
+            println!("  {:<14} {about}", format!("{prefix}{}", applet.name));
+        }
     }
     println!();
+    println!("Each command can also be run as \"mos NAME\"; \"mos run\" is \"mosrun\".");
     println!(
         "To install these commands in DIR (default: next to this binary): mos --install [DIR]"
     );
@@ -371,6 +393,15 @@ mod tests {
             );
             command.debug_assert();
         }
+    }
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let mut listed = Vec::from_iter(GROUPS.iter().flat_map(|it| it.1.split(' ')));
+        let mut all = Vec::from_iter(APPLETS.iter().map(|it| it.name));
+        listed.sort_unstable();
+        all.sort_unstable();
+        assert_eq!(listed, all);
     }
 
     #[test]

@@ -43,7 +43,24 @@ fn long(name: &'static str, help: &'static str) -> Arg {
         .help(help)
 }
 
-fn placement() -> [Arg; 6] {
+fn parallel_jobs() -> [Arg; 2] {
+    [
+        Arg::new("workers")
+            .long("workers")
+            .value_name("N")
+            .num_args(0..=1)
+            .require_equals(true)
+            .help("Spread process pools and builds over N CPUs (default: all nodes'); implies -b"),
+        Arg::new("summary")
+            .long("summary")
+            .value_name("text|json")
+            .num_args(0..=1)
+            .require_equals(true)
+            .help("When the job ends, report its use of the cluster and the main obstacle"),
+    ]
+}
+
+fn placement() -> [Arg; 5] {
     [
         flag("h", "Start on this node, the program's home (default)"),
         flag(
@@ -64,23 +81,11 @@ fn placement() -> [Arg; 6] {
             "MB",
             "Use only nodes with at least MB megabytes of free memory",
         ),
-        Arg::new("workers")
-            .long("workers")
-            .value_name("N")
-            .num_args(0..=1)
-            .require_equals(true)
-            .help("Like -b, and size process pools and builds for N CPUs (default: mos nproc)"),
     ]
 }
 
-fn migration() -> [Arg; 14] {
+fn migration() -> [Arg; 13] {
     [
-        Arg::new("summary")
-            .long("summary")
-            .value_name("text|json")
-            .num_args(0..=1)
-            .require_equals(true)
-            .help("When the job ends, report its use of the cluster and the main obstacle"),
         flag("L", "Disable automatic migration"),
         flag("l", "Enable automatic migration (undo -L)"),
         flag(
@@ -172,6 +177,7 @@ fn other_options() -> [Arg; 5] {
 
 fn usage(name: &str) -> String {
     let forms = [
+        "--workers [--summary] [OPTION]... PROGRAM [ARG]...",
         "[-h | -b | -rHOST | -A.B.C.D | -NUMBER] [OPTION]... PROGRAM [ARG]...",
         "-SJOBS [OPTION]... COMMANDS-FILE[,FAILED-FILE]",
         "-RFILE [-OFD=FILE,...] [--truncate] [-b | -rHOST | -NUMBER]",
@@ -183,6 +189,7 @@ fn usage(name: &str) -> String {
 fn examples(name: &str) -> String {
     format!(
         "Examples:
+  {name} --workers python3 job.py    Spread a process pool over the cluster
   {name} ./simulate                  Run a program with automatic migration
   {name} -L -2 ./simulate            Run it on node 2 and keep it there
   {name} -b make -j8                 Spread a build over the cluster
@@ -203,6 +210,8 @@ fn describe(name: &'static str, about: &'static str) -> Command {
         .disable_version_flag(true)
         .override_usage(usage(name))
         .arg(program())
+        .next_help_heading("Parallel jobs")
+        .args(parallel_jobs())
         .next_help_heading("Placement")
         .args(placement())
         .arg(super::batch::help::node_list())

@@ -139,6 +139,15 @@ fn the_version_names_the_commit() {
 }
 
 #[test]
+fn help_begins_with_the_main_commands_and_options() {
+    assert_eq!(applets()[..2], ["up", "mosrun"]);
+    let help = mos(&["run", "--help"]);
+    let lines = help.lines().filter_map(|it| it.trim().split('[').next());
+    let options = Vec::from_iter(lines.filter(|it| it.starts_with('-')));
+    assert_eq!(options[..2], ["--workers", "--summary"]);
+}
+
+#[test]
 fn references_between_pages_lead_somewhere() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("man");
     for entry in std::fs::read_dir(&dir).unwrap() {
