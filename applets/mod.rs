@@ -8,6 +8,7 @@ mod attributes;
 mod bench;
 mod check;
 mod checkpoint;
+mod cleanup;
 mod cluster;
 mod common;
 mod dialog;
@@ -374,7 +375,7 @@ fn list() {
         "To install these commands in DIR (default: next to this binary): mos --install [DIR]"
     );
     println!("To try mos without any setup: mos playground");
-    println!("To make a cluster of machines that ssh reaches: mos up HOST...");
+    println!("To spread a command over machines that ssh reaches: mos up HOST... -- COMMAND");
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 //! Two processes see to it that nothing stays behind: the one that runs the cluster, and its parent, which only waits. Both adopt
 //! orphans, so that each knows all that was started below it; whichever dies, the other cleans up.
 
-mod cleanup;
 mod cluster;
 mod cpus;
 mod dashboard;
@@ -19,6 +18,7 @@ use std::path::PathBuf;
 use crate::sys::unix::{self, Fork, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SignalFd};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
+use crate::applets::cleanup;
 use crate::applets::common::{fail, parse};
 use crate::applets::mosmon::web;
 use cluster::Cluster;

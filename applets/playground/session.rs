@@ -14,7 +14,8 @@ use crate::wire::control::ToMosd;
 
 use super::cluster::{Cluster, enter};
 use super::options::Options;
-use super::{cleanup, dashboard, demo};
+use super::{dashboard, demo};
+use crate::applets::cleanup;
 use crate::applets::common::fail;
 
 /// How long the command may take to end when the playground is told to.

@@ -5,21 +5,22 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use crate::ssh::timed::{self, Pipe};
-use crate::ssh::{self, is_refusal, sharing};
+use crate::ssh::{self, Session, is_refusal, sharing};
 use crate::sys::terminal::printable;
-use crate::sys::{timeout, unix};
+use crate::sys::{spawn, timeout, unix};
 use crate::wire::frame::{read_frame, write_frame};
 
 use super::login::SharedLogin;
 use super::protocol::{Facts, LIMIT, Request, Response};
-use super::{AGENT, Scope};
+use super::slurm::Host;
+use super::{AGENT, HOME, Scope, job};
 use crate::applets::common::announce;
 
 /// A jump host's sshd drops connections if more than ten are unauthenticated.
@@ -50,14 +51,34 @@ impl Link {
     pub fn local(scope: Scope) -> io::Result<Link> {
         let stderr = unix::memfd(c"stderr")?;
         let mut agent = Command::new("/proc/self/exe");
-        agent
-            .arg0("mos")
-            .args(arguments(scope))
+        // Not "mos", so that the agent can clean up after `pkill -f "mos up"`.
+        agent.arg0("mos-agent").args(arguments(scope)).arg(HOME);
+        if scope == Scope::Temporary {
+            spawn::in_new_session(&mut agent);
+        }
+        Link::new(Session::spawn(agent.stderr(stderr.try_clone()?))?, stderr)
+    }
+
+    /// Starts the agent of a temporary node in a Slurm job step.
+    pub fn step(host: &Host) -> io::Result<Link> {
+        let stderr = unix::memfd(c"stderr")?;
+        let mut srun = host.srun();
+        // Otherwise, Slurm holds output back until the end of a line.
+        srun.args(["--unbuffered", "--chdir=/"]);
+        srun.env_remove("SSH_CONNECTION")
             .stderr(stderr.try_clone()?);
-        let mut child = agent.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let stdin = child.stdin.take().expect("stdin is piped");
-        let stdout = child.stdout.take().expect("stdout is piped");
-        Link::new(child, (stdin, stdout), stderr, false)
+        spawn::in_new_session(&mut srun);
+        let (args, limit) = (arguments(Scope::Temporary), Some(timeout::scaled(TIMEOUT)));
+        let started = ssh::start_through(srun, &args, &mut progress(&host.name), limit);
+        let session = started.map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe => {
+                explain("the job step failed", &stderr)
+            }
+            _ => explain(&format!("the job step failed: {error}"), &stderr),
+        })?;
+        let link = Link::new(session, stderr)?;
+        link.ask(&Request::Limit(host.resources))?;
+        Ok(link)
     }
 
     /// Fails with `PermissionDenied` if a jump host refuses the login. `for_links`: the login is
@@ -76,6 +97,17 @@ impl Link {
         if let Some(shared) = &shared {
             shared.offer(&mut command);
         }
+        if scope == Scope::Temporary {
+            // The node ends with this session, which must outlast an outage and Ctrl-C.
+            command.arg("-oServerAliveInterval=0");
+            if interactive {
+                // SIGTERM ends a password prompt.
+                spawn::with_blocked(&mut command, &job::KEYBOARD_SIGNALS);
+                spawn::dies_with_us(&mut command, unix::SIGTERM);
+            } else {
+                spawn::with_blocked(&mut command, &job::SIGNALS);
+            }
+        }
         command.args([
             "-a",
             "-x",
@@ -88,12 +120,10 @@ impl Link {
             true => ssh::PROMPT_TIMEOUT,
             false => timeout::scaled(TIMEOUT),
         });
-        let mut progress =
-            |sent, total| announce(&format!("copying mos to {host}: {}%", sent * 100 / total));
-        let session = ssh::start_within(command, host, &arguments(scope), &mut progress, limit)
-            .map_err(|error| explain(&error.to_string(), &stderr))?;
-        let pipes = (session.stdin, session.stdout);
-        let mut link = Link::new(session.child, pipes, stderr, session.copied)?;
+        let session =
+            ssh::start_within(command, host, &arguments(scope), &mut progress(host), limit)
+                .map_err(|error| explain(&error.to_string(), &stderr))?;
+        let mut link = Link::new(session, stderr)?;
         link.shared = shared;
         Ok(link)
     }
@@ -102,21 +132,28 @@ impl Link {
     pub fn shared_ssh(&self) -> Option<Command> {
         let mut command = ssh::command();
         self.shared.as_ref()?.reuse(&mut command);
+        spawn::with_blocked(&mut command, &job::KEYBOARD_SIGNALS);
         Some(command)
     }
 
-    fn new(
-        child: Child,
-        pipes: (ChildStdin, ChildStdout),
-        stderr: File,
-        copied: bool,
-    ) -> io::Result<Link> {
+    /// Removes the control socket of a [`SharedLogin`]. Its sessions continue.
+    pub fn stop_sharing(&mut self) {
+        self.shared = None;
+    }
+
+    /// Why the agent, or the connection to it, has ended. `None` if it is running.
+    pub fn failure(&mut self) -> Option<io::Error> {
+        self.child.try_wait().ok()??;
+        Some(explain("the node was lost", &self.stderr))
+    }
+
+    fn new(session: Session, stderr: File) -> io::Result<Link> {
         let mut link = Link {
             facts: Facts::default(),
-            copied,
-            child,
+            copied: session.copied,
+            child: session.child,
             shared: None,
-            pipes: Mutex::new(Some(pipes)),
+            pipes: Mutex::new(Some((session.stdin, session.stdout))),
             stderr,
         };
         let facts: Result<Facts, String> = link.transfer(|_, stdout| read_frame(stdout, LIMIT))?;
@@ -172,17 +209,18 @@ impl Drop for Link {
         let pipes = self.pipes.get_mut().ok().and_then(Option::take);
         // At the end of its input, the agent removes its remaining files and exits.
         let limit = pipes.map_or(Duration::ZERO, |_| EXIT_TIMEOUT);
-        let _ = timed::wait(&mut self.child, limit);
+        if let Ok(None) = self.child.try_wait() {
+            let _ = timed::wait(&mut self.child, limit);
+        }
     }
 }
 
-fn arguments(scope: Scope) -> Vec<&'static OsStr> {
-    let system = (scope == Scope::System).then_some("--system");
-    ["up", AGENT]
-        .into_iter()
-        .chain(system)
-        .map(OsStr::new)
-        .collect()
+fn arguments(scope: Scope) -> [&'static OsStr; 3] {
+    ["up", AGENT, scope.name()].map(OsStr::new)
+}
+
+fn progress(host: &str) -> impl FnMut(u64, u64) {
+    move |sent, total| announce(&format!("copying mos to {host}: {}%", sent * 100 / total))
 }
 
 /// Adds the last line of `stderr`, where ssh gives its reason after any banner.

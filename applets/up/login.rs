@@ -15,6 +15,7 @@ use crate::sys::{spawn, unix};
 
 use super::Scope;
 use super::link::{Link, parallel, report_delay, waiting_for};
+use super::slurm::Host;
 use crate::applets::common::announce;
 
 /// The private directory of an ssh control socket, through which a link reuses a login that may
@@ -95,6 +96,14 @@ pub fn to_all(scope: Scope, hosts: &[&str], for_links: bool) -> Vec<io::Result<L
         .zip(rest)
         .filter_map(|(first, rest)| first.or(rest))
         .collect()
+}
+
+/// Starts an agent on each host, in a step of its own so that it can fail alone.
+pub fn to_allocated(hosts: &[Host]) -> Vec<io::Result<Link>> {
+    parallel("starting job steps", hosts.len(), &|at| {
+        let report = || waiting_for(&hosts[at].name, "srun");
+        report_delay(&report, || Link::step(&hosts[at]))
+    })
 }
 
 /// The first jump host, or the proxy command, that ssh would use for `host`.

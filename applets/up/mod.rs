@@ -3,10 +3,12 @@
 //! The command runs on node 1, which keeps the list of hosts (`roster`). It starts an `agent` on
 //! every machine, including its own, and sends it requests (`protocol`) over a `link`. Only agents
 //! install or remove a node. A host is listed before anything is installed on it and stays listed
-//! until it is clean, so an interrupted command can be repeated.
+//! until it is clean, so an interrupted command can be repeated. With a command to run (`job`), the
+//! nodes last only as long as their agents, which srun may start instead of ssh (`slurm`).
 
 mod agent;
 mod encryption;
+mod job;
 mod link;
 mod login;
 mod ports;
@@ -15,6 +17,7 @@ mod rejoin;
 mod roster;
 mod routes;
 mod setup;
+mod slurm;
 mod teardown;
 mod verify;
 
@@ -24,6 +27,7 @@ use std::io;
 use std::time::Duration;
 
 use crate::config::{self, Paths};
+use crate::ssh;
 use crate::sys::unix;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
@@ -31,6 +35,8 @@ use crate::applets::common::{announce, fail, named, parse};
 
 /// The first argument of `mos up` when it runs as an agent.
 const AGENT: &str = "--agent";
+/// The last argument of the agent on node 1.
+const HOME: &str = "--home";
 const LOCK_RETRY: Duration = Duration::from_millis(100);
 
 /// Whom a cluster serves.
@@ -40,13 +46,25 @@ enum Scope {
     Personal,
     /// All users, from `/etc/mosix`.
     System,
+    /// One command, from a directory that each agent creates.
+    Temporary,
 }
 
 impl Scope {
+    /// As an argument of an agent.
+    fn name(self) -> &'static str {
+        match self {
+            Scope::Personal => "--personal",
+            Scope::System => "--system",
+            Scope::Temporary => "--temporary",
+        }
+    }
+
     fn paths(self) -> io::Result<Paths> {
         match self {
             Scope::Personal => Paths::personal()
                 .ok_or_else(|| io::Error::other("HOME is not set to an absolute path")),
+            Scope::Temporary => Err(io::Error::other("a temporary node has no fixed directory")),
             Scope::System if unix::euid() == 0 => Ok(Paths::under("/")),
             Scope::System => Err(io::Error::other(
                 "--system needs root on every machine; run it as root, and log in as root@HOST",
@@ -57,7 +75,7 @@ impl Scope {
     /// What follows `mos up` or `mos down` in a suggested command.
     fn option(self) -> &'static str {
         match self {
-            Scope::Personal => "",
+            Scope::Personal | Scope::Temporary => "",
             Scope::System => " --system",
         }
     }
@@ -65,7 +83,7 @@ impl Scope {
     /// The node's directory may not exist yet.
     fn lock_file(self) -> io::Result<File> {
         let dir = match self {
-            Scope::Personal => std::env::var_os("HOME").unwrap_or_default(),
+            Scope::Personal | Scope::Temporary => std::env::var_os("HOME").unwrap_or_default(),
             Scope::System => "/etc".into(),
         };
         File::open(&dir).map_err(|error| named(dir.as_ref(), error))
@@ -110,9 +128,50 @@ fn hosts(help: &'static str) -> Arg {
 }
 
 pub fn command_up() -> Command {
+    let summary = switch(
+        "summary",
+        "When COMMAND ends, report its use of the cluster",
+    );
+    without_command()
+        .arg(summary.requires("COMMAND"))
+        .arg(
+            Arg::new("COMMAND")
+                .last(true)
+                .num_args(1..)
+                .value_parser(value_parser!(OsString))
+                .conflicts_with_all(["system", "rejoin"])
+                .help("Run this under mosrun --workers on a temporary cluster"),
+        )
+        .after_help(
+            "Examples:
+  mos up beta gamma -- python3 job.py  Use two more machines for one command
+  mos up -- python3 job.py             In sbatch or salloc: use the job's nodes
+  mos up beta gamma                    Keep a cluster until mos down",
+        )
+}
+
+/// Whether `--` only ends the options, as in `mos up -- beta`, and no command follows.
+fn has_only_hosts(args: &[OsString]) -> bool {
+    let mut parts = args.splitn(2, |it| it == "--");
+    let (Some(options), Some([first, ..])) = (parts.next(), parts.next()) else {
+        return false;
+    };
+    let [Ok(before), Ok(_)] = [options, args].map(|it| without_command().try_get_matches_from(it))
+    else {
+        return false;
+    };
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let word = first.to_string_lossy();
+    let is_program = word.contains('/') && !word.starts_with("ssh://")
+        || std::env::split_paths(&path).any(|dir| dir.join(first).is_file());
+    let is_standing = before.get_flag("system") || before.contains_id("rejoin");
+    !is_program && (is_standing || !before.contains_id("HOST") && !slurm::is_in_job())
+}
+
+fn without_command() -> Command {
     Command::new("up")
         .bin_name("mos up")
-        .about("make a cluster of this machine and hosts that ssh reaches")
+        .about("make a cluster over ssh or in a Slurm job, and optionally run a command on it")
         .version(env!("MOS_VERSION"))
         .arg(hosts(
             "Hosts to add, as for ssh. Existing nodes are started or upgraded",
@@ -156,12 +215,14 @@ pub fn command_down() -> Command {
 
 pub fn run_up(args: &[OsString]) -> i32 {
     if args.get(1).is_some_and(|arg| arg == AGENT) {
-        let system = args.get(2).is_some_and(|arg| arg == "--system");
-        let served = agent::serve(if system {
-            Scope::System
-        } else {
-            Scope::Personal
-        });
+        let has = |word| args.iter().any(|arg| arg == word);
+        let scope = [Scope::System, Scope::Temporary]
+            .into_iter()
+            .find(|it| has(it.name()));
+        let served = match has(ssh::BUILD_OPTION) {
+            true => ssh::build_id().map(|id| println!("{id}")),
+            false => agent::serve(scope.unwrap_or(Scope::Personal), has(HOME)),
+        };
         return served.map_or_else(|error| fail("mos up", error), |()| 0);
     }
     if let [_, first, address] = args
@@ -170,7 +231,11 @@ pub fn run_up(args: &[OsString]) -> i32 {
     {
         return rejoin::run(address).unwrap_or_else(|error| fail("mos up", error));
     }
-    run(command_up(), args, |scope, hosts, matches| {
+    let command = match has_only_hosts(args) {
+        true => without_command(),
+        false => command_up(),
+    };
+    run(command, args, |scope, hosts, matches| {
         if scope == Scope::Personal {
             refuse_in_mrc_job()?;
         }
@@ -214,6 +279,11 @@ fn run(command: Command, args: &[OsString], action: Action) -> i32 {
         .cloned()
         .collect();
     unix::heed_children();
+    if let Ok(Some(words)) = matches.try_get_many::<OsString>("COMMAND") {
+        let summary = matches.get_flag("summary").then(|| "--summary".into());
+        let words = Vec::from_iter(summary.into_iter().chain(words.cloned()));
+        return job::run(&hosts, matches.get_one("port").copied(), &words);
+    }
     let locked = scope.paths().and_then(|_| scope.lock());
     let done = locked.and_then(|_lock| action(scope, &hosts, &matches));
     announce("");

@@ -36,7 +36,7 @@ impl Port {
         });
         let Some(file) = existing.map(Paths::ports).filter(|file| file.exists()) else {
             return Ok(match (wanted, scope) {
-                (None, Scope::Personal) => Port::Automatic(random()),
+                (None, Scope::Personal | Scope::Temporary) => Port::Automatic(random()),
                 _ => Port::Fixed(wanted.unwrap_or_default()),
             });
         };
@@ -106,6 +106,10 @@ impl Port {
                               reachable and no job is running";
                 (port, remedy.into())
             }
+        };
+        let remedy = match scope {
+            Scope::Temporary => "choose another with --port",
+            _ => &remedy,
         };
         let checked = link.ask(&Request::CheckPort(member.address, port));
         checked

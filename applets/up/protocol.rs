@@ -1,9 +1,12 @@
 //! Messages between the command and its agents. Both are the same build, so there are no versions.
 
+use std::ffi::OsStr;
 use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::ffi::OsStrExt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::Paths;
 use crate::config::links::Route;
 
 /// The limit for one message, in bytes.
@@ -16,6 +19,8 @@ pub type Files = Vec<(String, String)>;
 #[derive(Default, Serialize, Deserialize)]
 pub struct Facts {
     pub hostname: String,
+    /// The node's root directory.
+    pub root: Vec<u8>,
     /// All but loopback addresses. The one that ssh connected to is first.
     pub addresses: Vec<Ipv4Addr>,
     /// The address that ssh connected to, of either family.
@@ -45,7 +50,18 @@ pub enum DaemonState {
     Rebooted,
 }
 
+/// The part of a machine that a batch system has allocated.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Resources {
+    pub cpus: u16,
+    pub memory_mb: Option<u32>,
+}
+
 impl Facts {
+    pub fn paths(&self) -> Paths {
+        Paths::under(OsStr::from_bytes(&self.root))
+    }
+
     pub fn has_address(&self, address: Ipv4Addr) -> bool {
         address.is_loopback() || self.addresses.contains(&address)
     }
@@ -71,6 +87,10 @@ pub enum Request {
     Create(Files),
     /// Writes files that follow from the list of nodes.
     Update(Files),
+    /// Limits the node that `Start` creates.
+    Limit(Resources),
+    /// Waits briefly for the jobs of a temporary node. The note names the processes that remain.
+    AwaitJobs,
     /// Installs this build, and starts, restarts or reloads mosd.
     Start,
     /// Has a running mosd reread its files.

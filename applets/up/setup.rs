@@ -16,11 +16,12 @@ use super::ports::Port;
 use super::protocol::{Facts, Files, Request};
 use super::roster::{FIRST, MAX_NODES, Member, Roster};
 use super::routes::loopback_address;
+use super::slurm::Allocation;
 use super::{Scope, encryption, login, verify};
 
-struct Node {
-    member: Member,
-    link: Link,
+pub struct Node {
+    pub member: Member,
+    pub link: Link,
 }
 
 impl Node {
@@ -33,6 +34,8 @@ struct Setup {
     scope: Scope,
     paths: Paths,
     roster: Roster,
+    /// Replaces ssh and the list of hosts.
+    allocation: Option<Allocation>,
     /// The nodes without a failure so far, this machine first.
     nodes: Vec<Node>,
     /// Kept until the end, because an exiting agent may remove a binary that others share.
@@ -47,38 +50,63 @@ pub fn run(
     port: Option<u16>,
     rejoin: Option<bool>,
 ) -> io::Result<bool> {
-    let paths = scope.paths()?;
-    let mut setup = Setup {
-        scope,
-        roster: Roster::load(&paths, false)?,
-        paths,
-        nodes: Vec::new(),
-        failed: Vec::new(),
-        complete: true,
-    };
-    let existing = setup.roster.get(FIRST).map(|_| &setup.paths);
-    let mut ports = Port::initial(scope, existing, port)?;
-    setup.connect(hosts)?;
-    if setup.nodes.len() == setup.roster.members().len() {
-        let nodes: Vec<_> = setup
-            .nodes
-            .iter()
-            .map(|it| (&it.member, &it.link))
-            .collect();
-        ports = ports.avoid_conflicts(&nodes);
-    }
-    let started = setup.require_hosts().and_then(|()| setup.start(ports));
-    if started.is_err() && setup.nodes[0].is_new() && setup.roster.remote().next().is_none() {
-        setup.nodes[0].link.ask(&Request::Remove)?;
-    }
-    started?;
+    let mut setup = Setup::create(scope, hosts, None, port)?;
     if let Some(is_enabled) = rejoin {
         setup.set_rejoin(is_enabled)?;
     }
     setup.finish()
 }
 
+/// Starts nodes, this machine first, that last until they are dropped.
+pub fn temporary(
+    hosts: &[String],
+    allocation: Option<Allocation>,
+    port: Option<u16>,
+) -> io::Result<Vec<Node>> {
+    let mut setup = Setup::create(Scope::Temporary, hosts, allocation, port)?;
+    if !setup.finish()? {
+        eprintln!("mos up: continuing with {} nodes", setup.nodes.len());
+    }
+    setup.nodes.iter_mut().for_each(|it| it.link.stop_sharing());
+    Ok(setup.nodes)
+}
+
 impl Setup {
+    fn create(
+        scope: Scope,
+        hosts: &[String],
+        allocation: Option<Allocation>,
+        port: Option<u16>,
+    ) -> io::Result<Setup> {
+        let local = Link::local(scope)?;
+        let paths = local.facts.paths();
+        let mut setup = Setup {
+            scope,
+            roster: Roster::load(&paths, false)?,
+            paths,
+            allocation,
+            nodes: Vec::new(),
+            failed: Vec::new(),
+            complete: true,
+        };
+        let existing = setup.roster.get(FIRST).map(|_| &setup.paths);
+        let mut ports = Port::initial(scope, existing, port)?;
+        setup.connect(local, hosts)?;
+        if setup.nodes.len() == setup.roster.members().len() {
+            let nodes: Vec<_> = setup
+                .nodes
+                .iter()
+                .map(|it| (&it.member, &it.link))
+                .collect();
+            ports = ports.avoid_conflicts(&nodes);
+        }
+        let started = setup.require_hosts().and_then(|()| setup.start(ports));
+        if started.is_err() && setup.nodes[0].is_new() && setup.roster.remote().next().is_none() {
+            setup.nodes[0].link.ask(&Request::Remove)?;
+        }
+        started.map(|()| setup)
+    }
+
     fn report(&mut self, host: &str, why: &dyn Display) {
         eprintln!("mos up: {host}: {why}");
         self.complete = false;
@@ -100,7 +128,8 @@ impl Setup {
     }
 
     fn require_hosts(&self) -> io::Result<()> {
-        match self.nodes[0].is_new() && self.nodes.len() == 1 {
+        let may_be_alone = self.scope == Scope::Temporary && self.complete;
+        match self.nodes[0].is_new() && self.nodes.len() == 1 && !may_be_alone {
             true => Err(io::Error::other(
                 "no cluster was created: no other host is usable",
             )),
@@ -111,7 +140,8 @@ impl Setup {
     /// The existing hosts, then the new ones.
     fn destinations(&self, added: &[String]) -> io::Result<Vec<String>> {
         let mut hosts: Vec<String> = self.roster.remote().map(|it| it.host.clone()).collect();
-        for host in added {
+        let allocated = self.allocation.iter().flat_map(|it| &it.others);
+        for host in added.iter().chain(allocated.map(|it| &it.name)) {
             if !hosts.contains(host) {
                 hosts.push(host.clone());
             }
@@ -121,7 +151,7 @@ impl Setup {
                 )));
             }
         }
-        if hosts.is_empty() && self.roster.members().is_empty() {
+        if hosts.is_empty() && self.roster.members().is_empty() && self.allocation.is_none() {
             return Err(io::Error::other(
                 "this machine manages no cluster yet; name its hosts: mos up HOST...",
             ));
@@ -130,19 +160,26 @@ impl Setup {
     }
 
     /// Starts the agents, and decides which hosts become nodes.
-    fn connect(&mut self, added: &[String]) -> io::Result<()> {
+    fn connect(&mut self, local: Link, added: &[String]) -> io::Result<()> {
         let hosts = self.destinations(added)?;
         let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
-        let local = Link::local(self.scope)?;
         self.check_identity(FIRST, None, &local.facts)?;
         local.ask(&Request::Check)?;
-        let links = login::to_all(self.scope, &hosts, true);
+        let (name, links) = match &self.allocation {
+            Some(Allocation { home, others }) => {
+                local.ask(&Request::Limit(home.resources))?;
+                (home.name.clone(), login::to_allocated(others))
+            }
+            None => (
+                local.facts.hostname.clone(),
+                login::to_all(self.scope, &hosts, true),
+            ),
+        };
         let checks = parallel("checking", links.len(), &|at| match &links[at] {
             Ok(link) => link.ask(&Request::Check),
             Err(error) => Err(io::Error::other(error.to_string())),
         });
-        let (name, address) = (local.facts.hostname.clone(), own_address(&links));
-        self.add(FIRST, &name, local, address);
+        self.add(FIRST, &name, local, own_address(&links));
         for ((host, link), check) in hosts.into_iter().zip(links).zip(checks) {
             if let Err(why) = check.and(link).and_then(|link| self.admit(host, link)) {
                 self.report(host, &why);
@@ -179,7 +216,11 @@ impl Setup {
             node.link.facts.hostname == facts.hostname && node.link.facts.machine == facts.machine
         };
         if let Some(node) = self.nodes.iter().find(is_same) {
-            println!("{host} is the same machine as node {}", node.member.number);
+            let what = format!("is the same machine as node {}", node.member.number);
+            if self.allocation.is_some() {
+                return Err(io::Error::other(what));
+            }
+            println!("{host} {what}");
             return Ok(());
         }
         let known = self.roster.remote().find(|it| {
@@ -300,7 +341,9 @@ impl Setup {
                 }
                 Err(why) => {
                     self.report(&node.member.host, &why);
-                    if node.is_new() && node.link.ask(&Request::Remove).is_ok() {
+                    if self.scope == Scope::Temporary
+                        || node.is_new() && node.link.ask(&Request::Remove).is_ok()
+                    {
                         self.roster.remove(node.member.number);
                         self.roster.save()?;
                         show(&node.member, "removed");
@@ -330,7 +373,7 @@ impl Setup {
     }
 
     /// Tests the running cluster, and tells the user how to use it.
-    fn finish(mut self) -> io::Result<bool> {
+    fn finish(&mut self) -> io::Result<bool> {
         let hosts: Vec<Member> = self.nodes[1..].iter().map(|it| it.member.clone()).collect();
         let migrate = |at: usize| verify::migration(&self.paths, hosts[at].address);
         let results = parallel("testing migration", hosts.len(), &migrate);
@@ -343,14 +386,17 @@ impl Setup {
                 show(member, &advice);
             }
         }
+        if self.scope == Scope::Temporary {
+            return Ok(self.complete);
+        }
         let healthy = verify::doctor(&self.paths)?;
         println!(
             "{}",
             encryption::summary(&self.facts(), &self.unencrypted())
         );
         match self.scope {
-            Scope::Personal => println!("{}", self.nodes[0].link.ask(&Request::LinkCommands)?),
             Scope::System => println!("All users can use mosrun. For batch jobs, see mosbatch(1)."),
+            _ => println!("{}", self.nodes[0].link.ask(&Request::LinkCommands)?),
         }
         if Paths::from_env() != self.paths {
             println!(

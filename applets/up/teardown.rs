@@ -28,8 +28,8 @@ pub fn run(scope: Scope, hosts: &[String], force: bool) -> io::Result<bool> {
         println!(
             "Nothing to remove: {}",
             match scope {
-                Scope::Personal => "you have no personal cluster here (see also --system)",
                 Scope::System => "mos up --system has not set up this machine",
+                _ => "you have no personal cluster here (see also --system)",
             }
         );
         return Ok(true);

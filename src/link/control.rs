@@ -69,6 +69,8 @@ pub(crate) enum Request {
     Failed(Ipv4Addr, Failure),
     /// Answered by the [`Backlog`] of the socket with this local and peer address.
     Backlog(SocketAddr, SocketAddr),
+    /// The node will not return, so its connections are reset.
+    Lost(Ipv4Addr),
 }
 
 /// What the socket of a relayed connection does not show, because loopback acknowledges at once.
@@ -220,6 +222,11 @@ fn is_absent(error: &io::Error) -> bool {
 /// Sends `Status` or `Open`. Without a link process, there are no links.
 pub(crate) fn ask(paths: &Paths, request: &Request) -> io::Result<Status> {
     query(paths, request)
+}
+
+/// Ends the wait for a node that no longer exists. Older link processes do not support this.
+pub(crate) fn report_lost(paths: &Paths, node: Ipv4Addr) -> io::Result<()> {
+    Control::connect(paths)?.send(&Request::Lost(node), None)
 }
 
 /// Empty for a direct connection, or if the link process does not respond.

@@ -13,7 +13,8 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::os::unix::fs::MetadataExt;
+use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use crate::sys::spawn;
@@ -25,6 +26,8 @@ use timed::Pipe;
 
 const BINARY: &str = "/proc/self/exe";
 const LOGIN_COMMAND: &str = r#"exec /bin/sh -c 'read -r mos_script && eval "$mos_script"'"#;
+/// With this as its last argument, the remote command prints the [`build_id`].
+pub(crate) const BUILD_OPTION: &str = "--build-id";
 const PREFIX: &str = "mos-bootstrap: ";
 /// Limit in bytes for the output of shell startup files.
 const MAX_SKIPPED: u64 = 1 << 20;
@@ -99,6 +102,41 @@ pub fn start_within(
     )
 }
 
+/// Like [`start_within`], through a `launcher` such as srun that executes its arguments on another
+/// machine. Nothing is copied if this build has the same pathname there.
+pub(crate) fn start_through(
+    mut launcher: Command,
+    args: &[&OsStr],
+    progress: &mut dyn FnMut(u64, u64),
+    timeout: Option<Duration>,
+) -> io::Result<Session> {
+    let (build, size) = (build_id()?, std::fs::metadata(BINARY)?.len());
+    // In a directory such as /tmp, the pathname may belong to another user.
+    let shared = format!(
+        r#"[ "$(stat -Lc %u "$0")" = {owner} ] && [ "$("$0" "$@" {BUILD_OPTION} </dev/null)" = {build} ]"#,
+        owner = std::fs::metadata(BINARY)?.uid()
+    );
+    let code = format!(
+        r#"if {{ {shared}; }} 2>/dev/null; then read -r mos_script; echo {PREFIX}ready; exec "$0" "$@"; fi
+        {LOGIN_COMMAND}"#
+    );
+    launcher.args(["/bin/sh", "-c", &code]);
+    let mut session = Session::spawn(launcher.arg(std::env::current_exe()?).args(args))?;
+    let script = script(&build, size, args);
+    match bootstrap(
+        &mut session,
+        &script,
+        &mut |sent| progress(sent, size),
+        timeout,
+    ) {
+        Ok(copied) => Ok(Session { copied, ..session }),
+        Err(error) => {
+            let _ = session.close();
+            Err(error)
+        }
+    }
+}
+
 /// Whether ssh's message is about a failure that a prompt could have avoided.
 pub(crate) fn is_refusal(text: &str) -> bool {
     [
@@ -129,19 +167,12 @@ fn run(
     timeout: Option<Duration>,
 ) -> io::Result<Session> {
     ssh.args(["--", host, LOGIN_COMMAND]);
-    let spawned = ssh.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-    let mut child = spawned.map_err(|error| {
+    let mut session = Session::spawn(&mut ssh).map_err(|error| {
         let program = ssh.get_program().display();
         io::Error::other(format!(
             "cannot run {program}: {error}; install the OpenSSH client"
         ))
     })?;
-    let mut session = Session {
-        stdin: child.stdin.take().expect("stdin is piped"),
-        stdout: child.stdout.take().expect("stdout is piped"),
-        child,
-        copied: false,
-    };
     match bootstrap(&mut session, script, progress, timeout) {
         Ok(copied) => Ok(Session { copied, ..session }),
         Err(error) => Err(session.abort(error)),
@@ -182,12 +213,29 @@ fn send_binary(stdin: &mut dyn Write, progress: &mut dyn FnMut(u64)) -> io::Resu
 }
 
 impl Session {
-    /// Reaps ssh. If it ended by itself, its exit status says more than `error`.
-    fn abort(mut self, error: io::Error) -> io::Error {
-        use io::ErrorKind::{BrokenPipe, TimedOut, UnexpectedEof};
+    pub(crate) fn spawn(command: &mut Command) -> io::Result<Session> {
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        Ok(Session {
+            stdin: child.stdin.take().expect("stdin is piped"),
+            stdout: child.stdout.take().expect("stdout is piped"),
+            child,
+            copied: false,
+        })
+    }
+
+    fn close(mut self) -> io::Result<ExitStatus> {
         drop((self.stdin, self.stdout));
+        timed::wait(&mut self.child, timed::EXIT_TIMEOUT)
+    }
+
+    /// Reaps ssh. If it ended by itself, its exit status says more than `error`.
+    fn abort(self, error: io::Error) -> io::Error {
+        use io::ErrorKind::{BrokenPipe, TimedOut, UnexpectedEof};
         let ended = matches!(error.kind(), BrokenPipe | UnexpectedEof);
-        match timed::wait(&mut self.child, timed::EXIT_TIMEOUT) {
+        match self.close() {
             Ok(status) if ended => io::Error::other(match status.code() {
                 Some(255) | None => "the ssh connection failed".to_owned(),
                 Some(code) => format!(

@@ -45,12 +45,18 @@ pub fn in_new_session(command: &mut Command) {
 /// Adds to `command`: the child can use the terminal, but blocks a hangup and Ctrl-Z. Ignoring
 /// them would not do, because ssh installs handlers when it shares a connection.
 pub(crate) fn without_terminal_signals(command: &mut Command) {
-    let hook = || {
+    with_blocked(command, &[libc::SIGHUP, libc::SIGTSTP]);
+}
+
+/// Adds to `command`: the child also blocks `signals`.
+pub(crate) fn with_blocked(command: &mut Command, signals: &'static [i32]) {
+    let hook = move || {
         // SAFETY: a zeroed set is empty, and it outlives the calls.
         check(unsafe {
             let mut set = std::mem::zeroed();
-            libc::sigaddset(&raw mut set, libc::SIGHUP);
-            libc::sigaddset(&raw mut set, libc::SIGTSTP);
+            for &signal in signals {
+                libc::sigaddset(&raw mut set, signal);
+            }
             libc::sigprocmask(libc::SIG_BLOCK, &raw const set, std::ptr::null_mut())
         })
         .map(drop)

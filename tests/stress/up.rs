@@ -136,3 +136,16 @@ fn hosts_evacuate_at_shutdown_and_rejoin_after_a_reboot() {
     ];
     expect("reboots", &lines);
 }
+
+#[test]
+fn a_cluster_lasts_for_one_command() {
+    let lines = [
+        "a standing cluster is not affected",
+        "failures are reported",
+        "each signal arrives once",
+        "SIGKILL leaves nothing",
+        "a lost node is survived",
+        "full disks are avoided",
+    ];
+    expect("command", &lines);
+}

@@ -1,4 +1,4 @@
-//! The prolog and epilog scripts under a real Slurm.
+//! `mos up`, and the prolog and epilog scripts, under a real Slurm.
 
 use std::time::Duration;
 
@@ -6,7 +6,22 @@ use mos::sys::spawn::fresh;
 
 use crate::support::process;
 use crate::support::require;
-use crate::support::source;
+use crate::support::{source, up};
+
+#[test]
+fn a_command_is_spread_over_an_allocation() {
+    if require::root() && require::tools(&["slurmctld", "slurmd", "srun", "munged"]) {
+        let lines = [
+            "eight nodes",
+            "resources are those of the job",
+            "jobs share nodes",
+            "failures are reported",
+            "a lost node is survived",
+            "nothing is left",
+        ];
+        up::expect("slurm", &lines);
+    }
+}
 
 /// With SLURM itself, where root has it (`slurm-wlm`).
 #[test]

@@ -26,6 +26,9 @@ pub fn install(scope: Scope, paths: &Paths, manifest: &mut Manifest) -> io::Resu
     let bin = paths.root().join("bin");
     manifest.add(&bin)?;
     fs::create_dir_all(&bin).map_err(|error| named(&bin, error))?;
+    if scope == Scope::Temporary {
+        return install::links(&std::env::current_exe()?, &bin).map(|_| bin);
+    }
     let installed = install_into(&fs::canonicalize(&bin)?).map_err(|error| named(&bin, error));
     manifest::tree(&bin)?
         .iter()
@@ -36,7 +39,7 @@ pub fn install(scope: Scope, paths: &Paths, manifest: &mut Manifest) -> io::Resu
 /// A command that runs mos in a login on this machine, whatever its `PATH`.
 pub fn for_login(scope: Scope, paths: &Paths) -> io::Result<String> {
     let installed = match scope {
-        Scope::Personal => paths.root().join("bin/mos"),
+        Scope::Personal | Scope::Temporary => paths.root().join("bin/mos"),
         Scope::System => Path::new(SYSTEM_BIN).join("mos"),
     };
     let program = match installed.exists() {

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use crate::config::{Config, Paths, read_ports, read_text, save};
 use crate::ssh::{build_id, timed};
-use crate::sys::{procfs, shutdown, socket, unix};
+use crate::sys::{procfs, shutdown, socket, spawn, unix};
 use crate::wire::client::connect_unix;
 use crate::wire::control::{Admin, FromMosd, Outcome, ToMosd};
 
@@ -18,7 +18,7 @@ use crate::applets::common::named;
 use crate::applets::up::Scope;
 use crate::applets::up::link::{PROGRAM_TIMEOUT, report_delay};
 use crate::applets::up::ports::Port;
-use crate::applets::up::protocol::DaemonState;
+use crate::applets::up::protocol::{DaemonState, Resources};
 use crate::applets::up::verify::{client, wait_until};
 
 /// In `var`: the build of the mosd that was started last.
@@ -145,6 +145,17 @@ impl<'a> Daemon<'a> {
             true => format!("{done}; without systemd, install mosix.init to start mosd at boot"),
             false => done,
         })
+    }
+
+    /// Starts a mosd that remains a descendant of the agent.
+    pub fn start_temporary(&self, bin: &Path, resources: Option<Resources>) -> io::Result<()> {
+        let mut mosd = Command::new(bin.join("mosd"));
+        spawn::with_signal_mask(&mut mosd, unix::SignalMask::empty());
+        if let Some(Resources { cpus, memory_mb }) = resources {
+            mosd.arg(format!("--cpus={cpus}"));
+            mosd.args(memory_mb.map(|it| format!("--memory={it}")));
+        }
+        run(mosd.env("MOSIX_ROOT", self.paths.root()))
     }
 
     /// A restarted mosd delays its report until it has rediscovered the running processes.

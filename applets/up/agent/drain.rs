@@ -159,7 +159,7 @@ impl<'a> Drain<'a> {
         let jobs = local_jobs(self.paths)?;
         // The commands of a personal node need not be in PATH.
         let bin = match self.scope {
-            Scope::Personal => format!("{}/bin/", self.paths.root().display()),
+            Scope::Personal | Scope::Temporary => format!("{}/bin/", self.paths.root().display()),
             Scope::System => String::new(),
         };
         let problem = if let Some(it) = processes.iter().find(|it| it.frozen.is_frozen()) {

@@ -7,6 +7,7 @@ mod logind;
 mod manifest;
 mod network;
 mod settings;
+mod temporary;
 mod unencrypted;
 
 use std::fs::{self, File, Permissions};
@@ -20,7 +21,7 @@ use crate::sys::abilities::{self, Presence};
 use crate::sys::{ktls, process, unix};
 use crate::wire::frame::{read_frame, to_frame};
 
-use super::protocol::{Facts, LIMIT, Reply, Request, Response};
+use super::protocol::{Facts, LIMIT, Reply, Request, Resources, Response};
 use super::{Scope, roster, verify};
 use crate::applets::common::named;
 use daemon::Daemon;
@@ -36,16 +37,25 @@ struct Agent {
     claimed: bool,
     /// See [`Request::Force`].
     force: bool,
+    resources: Option<Resources>,
     manifest: Manifest,
     /// To be removed on exit, when agents that share the home directory have finished too.
     garbage: Vec<PathBuf>,
 }
 
-pub fn serve(scope: Scope) -> io::Result<()> {
+/// `is_home`: the command runs on this machine.
+pub fn serve(scope: Scope, is_home: bool) -> io::Result<()> {
     // mosd must not keep the caller's pipes open. `Request::Check` reports a kernel without this.
     let _ = process::close_range(3, u32::MAX);
     unix::umask(0o022);
-    let opened = Agent::open(scope);
+    let mut node = None;
+    let paths = match scope {
+        Scope::Temporary => {
+            temporary::Node::create(is_home).map(|it| node.insert(it).paths.clone())
+        }
+        _ => scope.paths(),
+    };
+    let opened = paths.and_then(|paths| Agent::open(scope, paths));
     let greeting = opened.as_ref().map(|(_, facts)| facts);
     send(&greeting.map_err(ToString::to_string))?;
     let (mut agent, _) = opened?;
@@ -53,6 +63,9 @@ pub fn serve(scope: Scope) -> io::Result<()> {
         let reply: Reply = agent.handle(request).map_err(|error| error.to_string());
         if send(&Response::Done(reply)).is_err() {
             break;
+        }
+        if let Some(node) = &node {
+            node.await_request();
         }
     }
     agent
@@ -72,10 +85,10 @@ fn waiting_for(what: &str) -> io::Result<()> {
 }
 
 impl Agent {
-    fn open(scope: Scope) -> io::Result<(Agent, Facts)> {
-        let paths = scope.paths()?;
+    fn open(scope: Scope, paths: Paths) -> io::Result<(Agent, Facts)> {
         let facts = Facts {
             hostname: crate::config::host_name()?,
+            root: paths.root().as_os_str().as_encoded_bytes().into(),
             addresses: addresses()?,
             identity: read_text(&paths.etc().join(IDENTITY))?.map(|text| text.trim().into()),
             program: commands::for_login(scope, &paths)?,
@@ -90,6 +103,7 @@ impl Agent {
             scope,
             claimed: facts.identity.is_some(),
             force: false,
+            resources: None,
             manifest: Manifest::load(&paths)?,
             paths,
             garbage: Vec::new(),
@@ -101,7 +115,18 @@ impl Agent {
         let (paths, manifest) = (&self.paths, &mut self.manifest);
         let daemon = Daemon::new(self.scope, paths);
         let drain = Drain::new(self.scope, paths, self.force);
+        let is_temporary = self.scope == Scope::Temporary;
         match request {
+            // Other commands may be using the cached binary.
+            Request::AdoptBinary if is_temporary => {}
+            // The node is removed when the agent exits.
+            Request::Remove if is_temporary => {}
+            Request::Start if is_temporary => {
+                let bin = commands::install(self.scope, paths, manifest)?;
+                daemon.start_temporary(&bin, self.resources)?;
+            }
+            Request::Limit(resources) => self.resources = Some(resources),
+            Request::AwaitJobs => return Ok(temporary::await_jobs(paths)),
             Request::Force => self.force = true,
             Request::CheckPort(address, port) => daemon.check_port(address, port)?,
             Request::CheckIdle => drain.check_idle()?,
@@ -177,6 +202,11 @@ impl Agent {
         let (root, etc) = (self.paths.root(), self.paths.etc());
         let new: Vec<_> = etc.ancestors().take_while(|dir| !dir.exists()).collect();
         fs::create_dir_all(&etc).map_err(|error| named(&etc, error))?;
+        if self.scope == Scope::Temporary {
+            // Without an identity, mosd does not restart hosts, and no message suggests `mos up`.
+            self.claimed = true;
+            return Ok(());
+        }
         if self.scope == Scope::Personal {
             if fs::metadata(root)?.uid() != unix::euid() {
                 return Err(named(root, io::Error::other("belongs to another user")));

@@ -12,10 +12,14 @@ use crate::applets::up::routes::Reach;
 use crate::config::links::{self, LinksConf, Route};
 use crate::config::{Config, Paths};
 use crate::link::{control, probe};
+use crate::sys::socket;
 
-/// The address on which sshd accepted this login.
+/// The address on which sshd accepted this login, or that of the route to srun.
 pub fn server_address() -> Option<IpAddr> {
-    let connection = std::env::var("SSH_CONNECTION").ok()?;
+    let Ok(connection) = std::env::var("SSH_CONNECTION") else {
+        let srun = std::env::var("SLURM_LAUNCH_NODE_IPADDR").ok()?;
+        return socket::source_for(srun.parse().ok()?).ok().map(IpAddr::V4);
+    };
     let address: IpAddr = connection.split(' ').nth(2)?.parse().ok()?;
     Some(address.to_canonical())
 }
@@ -31,6 +35,7 @@ pub fn machine_id() -> String {
 pub fn carrier_command(scope: Scope, paths: &Paths) -> String {
     match scope {
         Scope::System => format!("{}/mosd --root / --stdio", commands::SYSTEM_BIN),
+        Scope::Temporary => format!("{0}/bin/mosd --root {0} --stdio", paths.root().display()),
         Scope::Personal => {
             let home = std::env::var_os("HOME").unwrap_or_default();
             let root = paths

@@ -66,7 +66,7 @@ pub fn create(
     manifest: &mut Manifest,
     mut files: Files,
 ) -> io::Result<()> {
-    if scope == Scope::Personal {
+    if scope != Scope::System {
         let batch = BatchConf {
             accept: true,
             root: unix::euid() == 0,

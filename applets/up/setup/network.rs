@@ -9,7 +9,7 @@ use crate::applets::up::Scope;
 use crate::applets::up::link::{PROGRAM_TIMEOUT, parallel};
 use crate::applets::up::protocol::Request;
 use crate::applets::up::roster::FIRST;
-use crate::applets::up::routes::{Reach, Survey, lacks_tls, loopback_address};
+use crate::applets::up::routes::{Path, Reach, Survey, lacks_tls, loopback_address};
 use crate::config::links::{LinksConf, Route};
 use crate::config::read_ports;
 use crate::link::attach;
@@ -24,7 +24,10 @@ impl Setup {
         self.on_hosts("preparing links", &|_, node| {
             node.link.ask(&Request::Listen)
         })?;
-        let survey = self.survey();
+        let mut survey = self.survey();
+        while self.allocation.is_some() && self.reject_unreachable(&survey)? {
+            survey = self.survey();
+        }
         let facts = self.facts();
         let may_move = self.scope == Scope::Personal
             && self.nodes[0].is_new()
@@ -58,10 +61,31 @@ impl Setup {
         self.log_in()
     }
 
+    /// Fails the hosts that only ssh could reach. Returns whether there were any.
+    fn reject_unreachable(&mut self, survey: &Survey) -> io::Result<bool> {
+        let hosts = (1..self.nodes.len()).filter(|at| survey.path(0, *at) == Path::Ssh);
+        let numbers = Vec::from_iter(hosts.map(|at| self.nodes[at].member.number));
+        let port = read_ports(&self.paths.ports())?.tcp;
+        self.on_hosts(
+            "probing the network",
+            &|_, node| match numbers.contains(&node.member.number) {
+                true => Err(io::Error::other(format!(
+                    "no connection on TCP port {port}; name an open port with --port"
+                ))),
+                false => Ok(String::new()),
+            },
+        )?;
+        Ok(!numbers.is_empty())
+    }
+
     fn survey(&self) -> Survey {
         let count = self.nodes.len();
         let targets = parallel("looking up addresses", count, &|at| {
-            (self.nodes[at].member.address, addresses(&self.nodes[at]))
+            let node = &self.nodes[at];
+            (
+                node.member.address,
+                addresses(node, self.allocation.is_none()),
+            )
         });
         let request = Request::Probe(targets);
         Survey(parallel("probing the network", count, &|at| {
@@ -125,9 +149,9 @@ fn is_leased(address: Ipv4Addr) -> bool {
 
 /// Where others may reach a node: at its own address, where its sshd listens, or at the address
 /// that ssh called, which differs on most cloud servers.
-fn addresses(node: &Node) -> Vec<IpAddr> {
+fn addresses(node: &Node, uses_ssh: bool) -> Vec<IpAddr> {
     let mut all = vec![IpAddr::from(node.member.address)];
-    if node.member.number != FIRST {
+    if uses_ssh && node.member.number != FIRST {
         all.extend(node.link.facts.server);
         all.extend(resolve(&node.member.host).unwrap_or_default());
     }

@@ -161,6 +161,7 @@ impl Server {
                         None => self.answer(transport, None)?,
                     }
                 }
+                Request::Lost(node) => self.links.retain(|_, link| link.node != node),
                 Request::Failed(node, failure) => self.on_failure(node, failure),
             }
         }

@@ -9,6 +9,7 @@
 #
 # For scenarios:
 #   machine N [SHELL [UID]]   starts machine N (2 to 9), with this login shell and uid of tester
+#   boot N [SHELL [UID]]      the same without sshd
 #   on N CMD...               runs a command there without ssh, with the right to mount
 #   as USER CMD...            runs a command here as one of $users
 # sshd logs to $D/sshd-N. Its banner is the machine's /run/home/banner, if that exists.
@@ -83,7 +84,7 @@ accounts() (
         for file in passwd group; do mount -n --bind /run/bed/$file-$0 /etc/$file; done' "$1" "$D"
 )
 
-machine() {
+boot() {
     # Process 1 is a shell, which reaps orphans.
     unshare --net --mount --uts --pid --fork --kill-child --mount-proc \
         sh -c ': >/run/bed/booted-$0; sleep infinity & wait' "$1" &
@@ -95,6 +96,10 @@ machine() {
     on "$1" sh -ec 'hostname host$0
         ip link set lo up; ip addr add 10.88.0.$0/24 dev lan; ip link set lan up
         for dir in /tmp /var/tmp /dev/shm; do mount -n -t tmpfs tmp $dir; done' "$1"
+}
+
+machine() {
+    boot "$@"
     on "$1" setpriv --inh-caps=-all --ambient-caps=-all /usr/sbin/sshd -D -e >"$D/sshd-$1" 2>&1 &
     waitfor grep -q "listening on 0.0.0.0" "$D/sshd-$1"
 }

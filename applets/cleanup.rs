@@ -63,7 +63,7 @@ fn kill_all(concerned: impl Fn(&i32) -> bool) {
 }
 
 /// Takes the end of all children that have ended.
-fn reap_all() {
+pub fn reap_all() {
     while matches!(unix::reap(-1, false), Ok(Some(_))) {}
 }
 

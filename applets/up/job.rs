@@ -1,0 +1,169 @@
+//! `mos up -- COMMAND`: runs one command on a temporary cluster.
+//!
+//! Each agent removes its node when its input ends, so this process may be killed at any time.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+use super::protocol::Request;
+use super::setup::{self, Node};
+use super::slurm::Allocation;
+use crate::applets::common::{announce, fail};
+use crate::config::Paths;
+use crate::link::control;
+use crate::sys::launch::{NOT_STARTED, interface_open};
+use crate::sys::unix::{
+    self, SIGCHLD, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SignalFd,
+};
+use crate::sys::{abi, job, procfs, socket, spawn};
+
+/// The signals that are passed to the command.
+pub const SIGNALS: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+pub const KEYBOARD_SIGNALS: [i32; 2] = [SIGINT, SIGQUIT];
+
+/// `words` are the arguments of `mosrun --workers`. Returns the exit status.
+pub fn run(hosts: &[String], port: Option<u16>, words: &[OsString]) -> i32 {
+    match run_on_cluster(hosts, port, words) {
+        Ok(status) => {
+            // A shell ends a loop only if the command was terminated by the signal.
+            if status.signal() == Some(SIGINT) {
+                job::raise_default(SIGINT);
+            }
+            status.code().unwrap_or(128 + status.signal().unwrap_or(0))
+        }
+        Err(error) => {
+            announce("");
+            fail("mos up", error);
+            NOT_STARTED
+        }
+    }
+}
+
+fn run_on_cluster(
+    hosts: &[String],
+    port: Option<u16>,
+    words: &[OsString],
+) -> io::Result<ExitStatus> {
+    if interface_open("needmem", 0, 0).is_ok() {
+        return Err(io::Error::other(
+            "this process already runs in a cluster; run the command without mos up",
+        ));
+    }
+    let allocation = hosts.is_empty().then(Allocation::enter).transpose()?;
+    let mut nodes = without_stdout(|| setup::temporary(hosts, allocation, port))?;
+    let status = execute(&mut nodes, words);
+    let remaining = nodes[0].link.ask(&Request::AwaitJobs).unwrap_or_default();
+    if !remaining.is_empty() {
+        eprintln!("mos up: killing the processes that outlived the command: {remaining}");
+    }
+    // Node 1 is first, so that it does not report the others as lost.
+    drop(nodes.remove(0));
+    std::thread::scope(|scope| {
+        for node in nodes {
+            let _ = std::thread::Builder::new().spawn_scoped(scope, || drop(node));
+        }
+    });
+    status
+}
+
+/// Discards what `work` prints on stdout, which is reserved for the command.
+fn without_stdout<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    let saved = io::stdout().as_fd().try_clone_to_owned()?;
+    unix::dup_onto(
+        File::options().write(true).open("/dev/null")?.as_raw_fd(),
+        1,
+    )?;
+    let result = work();
+    unix::dup_onto(saved.as_raw_fd(), 1)?;
+    result
+}
+
+fn execute(nodes: &mut [Node], words: &[OsString]) -> io::Result<ExitStatus> {
+    let mut signals = SignalFd::new(&[&SIGNALS[..], &[SIGCHLD]].concat())?;
+    let paths = nodes[0].link.facts.paths();
+    let mut mosrun = mosrun(&paths);
+    spawn::with_signal_mask(&mut mosrun, signals.before());
+    spawn::dies_with_us(&mut mosrun, SIGKILL);
+    let mut command = mosrun.args(words).spawn()?;
+    let mut group = GroupSignals::new();
+    let mut running = Vec::from_iter(nodes);
+    loop {
+        running.retain_mut(|Node { member, link }| {
+            let Some(why) = link.failure() else {
+                return true;
+            };
+            eprintln!("mos up: {member}: {why}");
+            // Without a link process, the node's kernel has closed the connections.
+            let _ = control::report_lost(&paths, member.address);
+            false
+        });
+        if let Some(status) = command.try_wait()? {
+            return Ok(status);
+        }
+        let _ = socket::wait_readable(&signals, Duration::from_secs(3600));
+        let pid = command.id() as i32;
+        let group_of = |pid| rustix::process::getpgid(rustix::process::Pid::from_raw(pid));
+        while let Some(signal) = signals.take() {
+            if signal != SIGCHLD && !(group.take(signal) && group_of(pid) == group_of(0)) {
+                let _ = unix::kill(pid, signal);
+            }
+        }
+    }
+}
+
+fn mosrun(paths: &Paths) -> Command {
+    let mut path = paths.root().join("bin").into_os_string();
+    path.push(":");
+    path.push(std::env::var_os("PATH").unwrap_or("/usr/bin:/bin".into()));
+    let mut mosrun = Command::new("/proc/self/exe");
+    mosrun.arg0("mosrun").arg("--workers");
+    mosrun.env("MOSIX_ROOT", paths.root()).env("PATH", path);
+    // A Slurm job may have inherited the count of the job that submitted it.
+    mosrun.env_remove("MOS_WORKERS");
+    mosrun
+}
+
+/// Detects signals that were sent to the whole process group, and so have reached the command
+/// already. They stay pending in an idle child that inherits the signal mask. The kernel signals
+/// the newest member of a group first.
+struct GroupSignals {
+    child: Option<Child>,
+    pending: u64,
+}
+
+impl GroupSignals {
+    fn new() -> GroupSignals {
+        let mut cat = Command::new("cat");
+        cat.stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        GroupSignals {
+            child: cat.spawn().ok(),
+            pending: 0,
+        }
+    }
+
+    fn take(&mut self, signal: i32) -> bool {
+        let old = std::mem::replace(self, GroupSignals::new());
+        let status = old
+            .child
+            .as_ref()
+            .and_then(|it| procfs::status(it.id() as i32).ok());
+        let pending = old.pending | status.map_or(0, |it| it.shared_pending);
+        self.pending = pending & !abi::bit(signal);
+        pending != self.pending
+    }
+}
+
+impl Drop for GroupSignals {
+    fn drop(&mut self) {
+        if let Some(child) = &mut self.child {
+            let _ = child.kill().and_then(|()| child.wait());
+        }
+    }
+}

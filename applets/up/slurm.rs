@@ -1,0 +1,233 @@
+//! Reads the Slurm allocation of this process, and starts job steps in it.
+
+use std::env;
+use std::io::{self, IsTerminal};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use super::link::{PROGRAM_TIMEOUT, report_delay, waiting_for};
+use super::protocol::Resources;
+use crate::ssh::timed;
+use crate::sys::launch::set_variable;
+
+const JOB_ID: &str = "SLURM_JOB_ID";
+const CPUS: &str = "SLURM_JOB_CPUS_PER_NODE";
+/// The prefix under which the job's variables are passed through srun.
+const SAVED: &str = "MOS_SAVED_";
+/// srun takes most other variables as options, which are meant for the user's own steps.
+const KEPT: [&str; 7] = [
+    JOB_ID,
+    "SLURM_CLUSTER_NAME",
+    "SLURM_CONF",
+    "SLURM_CONF_SERVER",
+    "SLURM_JWT",
+    "SLURM_THREADS_PER_CORE",
+    "SLURM_WORKING_CLUSTER",
+];
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("no hosts; name them, as in \"mos up HOST... -- COMMAND\", or use sbatch or salloc")]
+    NoJob,
+    #[error("heterogeneous Slurm jobs are not supported; request all nodes in one component")]
+    Heterogeneous,
+    #[error("srun has started this command more than once; run it without srun")]
+    SeveralTasks,
+    #[error("Slurm job {0} is not running")]
+    NotRunning(String),
+    #[error("cannot run {0}: {1}")]
+    Spawn(&'static str, io::Error),
+    #[error("scontrol failed: {0}")]
+    Query(String),
+    #[error(
+        "cannot determine the allocated CPUs and memory from {CPUS} and \"scontrol --details show job\""
+    )]
+    Format,
+}
+
+pub fn is_in_job() -> bool {
+    env::var_os(JOB_ID).is_some()
+}
+
+/// A node of the job.
+pub struct Host {
+    pub name: String,
+    pub resources: Resources,
+}
+
+pub struct Allocation {
+    /// The node of this process.
+    pub home: Host,
+    pub others: Vec<Host>,
+}
+
+impl Allocation {
+    /// Only a batch script is known to have all of the job's CPUs on its machine: the shell of
+    /// salloc may be on a login node. Any other caller is executed again in a step of its own.
+    pub fn enter() -> io::Result<Allocation> {
+        let own = env::var("SLURMD_NODENAME").unwrap_or_default();
+        let has_whole_node = restore_variables() || env::var_os("SLURM_STEP_ID").is_none();
+        let mut others = read_hosts().map_err(io::Error::other)?;
+        let position = others.iter().position(|it| it.name == own);
+        let home = others.remove(position.unwrap_or(0));
+        if position.is_some() && has_whole_node {
+            return Ok(Allocation { home, others });
+        }
+        let mut srun = home.srun();
+        srun.envs(variables().map(|(name, value)| (format!("{SAVED}{name}"), value)));
+        let is_terminal =
+            io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
+        srun.arg(if is_terminal {
+            "--pty"
+        } else {
+            "--disable-status"
+        });
+        let error = srun
+            .arg(env::current_exe()?)
+            .args(env::args_os().skip(1))
+            .exec();
+        Err(io::Error::other(Error::Spawn("srun", error)))
+    }
+}
+
+impl Host {
+    /// Starts one task with all that the job has on this node, without blocking other steps.
+    pub fn srun(&self) -> Command {
+        let mut srun = Command::new("srun");
+        for (name, _) in variables().filter(|it| !KEPT.contains(&it.0.as_str())) {
+            srun.env_remove(name);
+        }
+        srun.args(["--job-name=mos", "--nodes=1", "--ntasks=1", "--overlap"]);
+        srun.args(["--mem=0", "--mpi=none", "--export=ALL", "--quiet"]);
+        srun.arg(format!("--nodelist={}", self.name));
+        srun.arg(format!("--cpus-per-task={}", self.resources.cpus));
+        srun
+    }
+}
+
+fn variables() -> impl Iterator<Item = (String, std::ffi::OsString)> {
+    let all = env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
+    all.filter(|(name, _)| name.starts_with("SLURM_") || name.starts_with("SRUN_"))
+}
+
+/// Replaces the variables of the step that [`Allocation::enter`] has started with those of its
+/// caller. Returns whether this is such a step.
+fn restore_variables() -> bool {
+    if env::var_os(format!("{SAVED}{JOB_ID}")).is_none() {
+        return false;
+    }
+    variables().for_each(|(name, _)| set_variable(&name, None));
+    for (saved, value) in env::vars_os() {
+        let saved = saved.to_string_lossy();
+        if let Some(name) = saved.strip_prefix(SAVED) {
+            set_variable(name, Some(&value));
+            set_variable(&saved, None);
+        }
+    }
+    true
+}
+
+/// Returns at least one host.
+fn read_hosts() -> Result<Vec<Host>, Error> {
+    let id = env::var(JOB_ID).map_err(|_| Error::NoJob)?;
+    if env::var_os("SLURM_HET_SIZE").is_some() {
+        return Err(Error::Heterogeneous);
+    }
+    if env::var("SLURM_PROCID").is_ok_and(|rank| rank != "0") {
+        return Err(Error::SeveralTasks);
+    }
+    let details = scontrol(&["--details", "show", "job", &id])?;
+    let counts = env::var(CPUS).ok().and_then(|text| parse_counts(&text));
+    let mut counts = counts.ok_or(Error::Format)?.into_iter();
+    let mut hosts = Vec::new();
+    for (list, memory_mb) in parse_memory(&details, &id)? {
+        for name in scontrol(&["show", "hostnames", list])?.lines() {
+            let cpus = counts.next().ok_or(Error::Format)?;
+            hosts.push(Host {
+                name: name.into(),
+                resources: Resources { cpus, memory_mb },
+            });
+        }
+    }
+    match hosts.is_empty() || counts.next().is_some() {
+        true => Err(Error::Format),
+        false => Ok(hosts),
+    }
+}
+
+fn scontrol(args: &[&str]) -> Result<String, Error> {
+    let run = || timed::output(Command::new("scontrol").args(args), PROGRAM_TIMEOUT);
+    let output = report_delay(&|| waiting_for("mos up", "scontrol"), run);
+    let output = output.map_err(|error| Error::Spawn("scontrol", error))?;
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).into()),
+        false => Err(Error::Query(
+            String::from_utf8_lossy(&output.stderr).trim().into(),
+        )),
+    }
+}
+
+/// Expands a list such as `4(x2),1`.
+fn parse_counts(text: &str) -> Option<Vec<u16>> {
+    let mut counts = Vec::new();
+    for item in text.split(',') {
+        let (count, times) = item.split_once("(x").unwrap_or((item, "1)"));
+        let times: u16 = times.strip_suffix(')')?.parse().ok()?;
+        counts.extend(std::iter::repeat_n(
+            count.parse::<u16>().ok()?,
+            times.into(),
+        ));
+    }
+    Some(counts)
+}
+
+/// The node lists of job `id`, with the memory on each of their nodes. No variable has that for
+/// all ways of requesting it.
+fn parse_memory<'a>(details: &'a str, id: &str) -> Result<Vec<(&'a str, Option<u32>)>, Error> {
+    let field = |text: &'a str, key| text.split_whitespace().find_map(|it| it.strip_prefix(key));
+    // The ID of one task of an array selects all of them.
+    let mut jobs = details
+        .split("\nJobId=")
+        .map(|it| it.trim_start_matches("JobId="));
+    let job = jobs
+        .find(|it| it.split(' ').next() == Some(id))
+        .ok_or(Error::Format)?;
+    if field(job, "JobState=") != Some("RUNNING") {
+        return Err(Error::NotRunning(id.into()));
+    }
+    let parse = |line| {
+        let megabytes = field(line, "Mem=")?.parse().ok()?;
+        // 0: Slurm does not allocate memory. 1: the node's RealMemory is not configured.
+        Some((field(line, "Nodes=")?, (megabytes > 1).then_some(megabytes)))
+    };
+    let lines = job
+        .lines()
+        .filter(|it| it.trim_start().starts_with("Nodes="));
+    lines.map(|it| parse(it).ok_or(Error::Format)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_cpu_counts_are_expanded() {
+        assert_eq!(parse_counts("4(x2),1"), Some(vec![4, 4, 1]));
+        for text in ["", "4(x2", "4,", "x", "1(x99999999999)"] {
+            assert_eq!(parse_counts(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn only_the_own_task_of_an_array_counts() {
+        let details = "JobId=71 ArrayJobId=7\n JobState=COMPLETED\n Nodes=x Mem=9\n\n\
+            JobId=7 ArrayJobId=7\n JobState=RUNNING\n NumNodes=4\n Nodes=a[1-2] CPU_IDs=0 Mem=500\n \
+            Nodes=b CPU_IDs=0 Mem=0\n Nodes=c CPU_IDs=0 Mem=1\n";
+        let expected = [("a[1-2]", Some(500)), ("b", None), ("c", None)];
+        assert_eq!(parse_memory(details, "7").unwrap(), expected);
+        assert!(matches!(
+            parse_memory(details, "71"),
+            Err(Error::NotRunning(_))
+        ));
+    }
+}

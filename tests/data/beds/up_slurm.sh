@@ -1,0 +1,127 @@
+# mos up in Slurm jobs. Machine 1 is the controller and login node. Machines 2 to 9 run only slurmd,
+# and share the home directory. Needs root.
+. "${scenario%/*}/up_jobs.sh"
+nodes="2 3 4 5 6 7 8 9"
+dir=/run/slurm
+mkdir $dir
+export SLURM_CONF=$dir/slurm.conf MOS_SSH=false
+cat >$SLURM_CONF <<END
+ClusterName=bed
+SlurmctldHost=$(hostname -s)(10.88.0.1)
+AuthInfo=socket=$dir/munge
+StateSaveLocation=$dir/state
+SlurmdSpoolDir=$dir/%n
+SlurmdPidFile=$dir/%n.pid
+SlurmdParameters=config_overrides
+SchedulerParameters=batch_sched_delay=0
+ProctrackType=proctrack/linuxproc
+TaskPlugin=task/none
+TaskProlog=$dir/prolog
+SelectType=select/cons_tres
+SelectTypeParameters=CR_CPU_Memory
+DefMemPerCPU=500
+NodeName=host[2-3] CPUs=4 RealMemory=4000
+NodeName=host[4-9] CPUs=1 RealMemory=1500
+PartitionName=all Nodes=ALL Default=YES
+END
+printf '#!/bin/sh\n[ ! -e /tmp/broken ]\n' >$dir/prolog
+chmod 755 $dir/prolog
+(umask 077; head -c 128 /dev/urandom >$dir/key)
+munged --foreground --force --socket=$dir/munge --key-file=$dir/key --pid-file=$dir/munge.pid \
+    --seed-file=$dir/munge.seed >"$D/munged" 2>&1 &
+waitfor test -S $dir/munge
+slurmctld -D >"$D/slurmctld" 2>&1 &
+for m in $nodes; do
+    ln -s home-1 "$D/home-$m"
+    boot $m /bin/sh 2001
+    on $m slurmd -D >"$D/slurmd-$m" 2>&1 &
+done
+all_idle() { [ "$(sinfo -h -o %T)" = idle ]; }
+waitfor all_idle
+
+# submit NAME SCRIPT OPTION...: starts a batch job. finished NAME STATE: for says and lacks.
+submit() (
+    name=$1 script=$2
+    shift 2
+    me sbatch --quiet -J $name -o $name.out "$@" --wrap "$script"
+)
+has_ended() { [ -z "$(squeue -h -n "$1")" ]; }
+finished() {
+    waitfor has_ended "$1"
+    cp "$1.out" "$D/out"
+    [ "$(squeue -h -t all -n "$1" -o %T)" = "$2" ] || fail "$1 is not $2"
+}
+cat >sizes <<'END'
+for node; do
+    mosctl status $node --json | /usr/bin/python3 -c 'import json, sys
+it = json.load(sys.stdin)["status"]
+print(sys.argv[1] + ":", it["cpus"], "CPUs,", it["memory_total_bytes"] >> 20, "MB")' $node
+done
+echo "$MOS_WORKERS workers on $(hostname), $SLURM_NTASKS tasks"
+END
+
+exits 0 salloc -Q -N8 -n8 mos up -- sh sizes
+says "8 workers on host2, 8 tasks"
+lacks "mos up"
+[ ! -e .cache/mos/bin ] || fail "a shared binary was copied"
+echo "eight nodes"
+
+# Slurm checks time limits every 30 s, so other jobs run meanwhile.
+submit late "mos up -- -L $pool late" -w 'host[8-9]' -t 5
+place late 8 host9
+scontrol update "JobId=$(squeue -h -n late -o %i)" TimeLimit=0
+
+submit uneven "SLURM_LABELIO=1 mos up -- sh sizes host2 host4" -w host2,host4 -N2 -n4 --mem-per-cpu=300
+finished uneven COMPLETED
+says "4 workers on host2"
+says "host2: 3 CPUs, 900 MB"
+says "host4: 1 CPUs, 300 MB"
+exits 0 salloc -Q -w host2,host4 --exclusive --mem=0 mos up -- sh sizes host2 host4
+says "host2: 4 CPUs, 4000 MB"
+says "host4: 1 CPUs, 1500 MB"
+echo input | exits 7 salloc -Q -N1 mos up -- sh -c 'cat; srun echo own step; exit 7'
+says input
+says "own step"
+echo "resources are those of the job"
+
+for name in one two; do submit $name "mos up -- -L $pool $name" -w 'host[2-3]'; done
+for name in one two; do place $name 2 host3; done
+scancel -n one
+finished one CANCELLED
+touch two.end
+finished two COMPLETED
+[ "$(cat "$D/out")" = "sum 2470" ] || fail "output"
+echo "jobs share nodes"
+
+# Only the first node has this binary.
+on 2 cp /run/bed/bin/mos /tmp/mos
+on 4 touch /tmp/broken
+on 5 ip rule add dport 24000 prohibit
+on 2 ip rule add to 10.88.0.5 dport 24000 prohibit
+submit broken "/tmp/mos up --port 24000 -- sh sizes" -w 'host[2-5]'
+finished broken COMPLETED
+says "^mos up: host4: the job step failed (.*)"
+says "^mos up: host5: no connection on TCP port 24000"
+says "^2 workers"
+on 4 rm /tmp/broken
+exits 127 salloc -Q -n1 env SLURM_HET_SIZE=2 mos up -- true
+says heterogeneous
+exits 127 srun -N1 -n2 mos up -- true
+says "run it without srun"
+echo "failures are reported"
+
+submit lost "mos up -- -L --survive $pool lost" -w host2,host7 --no-kill
+place lost 2 host7
+scontrol update NodeName=host7 State=DOWN Reason=test
+waitfor grep "node 2 (host7.*was lost" lost.out
+touch lost.end
+finished lost COMPLETED
+says "sum 2470"
+echo "a lost node is survived"
+
+finished late TIMEOUT
+for m in 1 $nodes; do waitfor has_no_process $m; done
+# Slurm's SIGKILL can leave a directory, which the next job removes.
+exits 0 salloc -Q -N7 mos up -- true
+for m in 2 3 4 5 6 8 9; do has_no_node $m; done
+echo "nothing is left"
