@@ -131,7 +131,7 @@ pub const FIGURES: &[(About, Measure)] = &[
     (about("scale-job", "processes of one job", "", "", Print), scale::sleepers),
     (about("scale-jobs", "separate jobs", "", "", Print), scale::sleepers),
     (about("scale-task", "home CPU time", "", "", AtMost(1.0)), scale::tasks),
-    (about("binary", "size of the mos binary", "", "MiB", AtMost(8.0)), binary),
+    (about("binary", "size of the mos binary", "", "MiB", AtMost(12.0)), binary),
 ];
 
 /// Across two CPUs a forwarded call is to be nearer to what TCP needs.

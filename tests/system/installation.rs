@@ -7,7 +7,7 @@ use std::time::Duration;
 use mos::sys::spawn::fresh;
 
 use crate::kernels::kernels;
-use crate::support::{MOS, Scratch, process, require, source};
+use crate::support::{MOS, Scratch, process, require, source, up};
 
 /// A directory with a stripped copy of mos.
 fn scratch(name: &str) -> Scratch {
@@ -35,6 +35,17 @@ fn packages_are_installed_upgraded_and_removed() {
     bed.args(["-mnpf", "--kill-child", "--mount-proc", "sh"]);
     bed.arg(source("beds/packages.sh")).arg(scratch.path());
     assert_passes(bed);
+}
+
+#[test]
+fn the_wheel_works_without_rust() {
+    let python = fresh("/usr/bin/python3")
+        .args(["-c", "import ensurepip"])
+        .output();
+    let has_venv = python.is_ok_and(|it| it.status.success());
+    if require::tools(&["musl-gcc"]) && require::that(has_venv, "python3-venv") {
+        up::expect("wheel", &["installed", "the example runs"]);
+    }
 }
 
 #[test]

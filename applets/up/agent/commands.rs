@@ -118,8 +118,12 @@ pub fn link_into_path(paths: &Paths) -> io::Result<String> {
             }
         }
     }
+    let build = build_id()?;
+    let is_current = |file: &Path| build_id_of(file).is_ok_and(|it| it == build);
+    // The mosrun of a wheel executes the mos in its directory.
+    let mosrun = mosrun().and_then(|file| fs::canonicalize(file).ok());
     Ok(
-        match mosrun().and_then(|file| build_id_of(&file).ok()) == Some(build_id()?) {
+        match mosrun.is_some_and(|it| is_current(&it) || is_current(&it.with_file_name("mos"))) {
             true => "Start programs with: mosrun PROGRAM".into(),
             false => format!(
                 "Start programs with \"mos run PROGRAM\", or with mosrun after: export PATH=\"{}:$PATH\"",
