@@ -27,3 +27,24 @@ pub(crate) fn is_enabled(paths: &Paths) -> bool {
 pub(crate) fn reboot_file(paths: &Paths, node: Ipv4Addr) -> PathBuf {
     paths.var().join(format!("rebooted-{node}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn a_stored_file_disables_rejoining() {
+        let name = format!("mos-rejoin-{}", std::process::id());
+        let paths = Paths::under(std::env::temp_dir().join(name));
+        let stored = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/stored");
+        fs::create_dir_all(paths.etc()).unwrap();
+        fs::write(paths.etc().join("up.node"), "node 1 of cluster 5f\n").unwrap();
+        let enabled = ["up.hosts", "up.no-rejoin"].map(|name| {
+            fs::copy(stored.join(name), paths.etc().join(name)).unwrap();
+            is_enabled(&paths)
+        });
+        fs::remove_dir_all(paths.root()).unwrap();
+        assert_eq!(enabled, [true, false]);
+    }
+}

@@ -9,9 +9,6 @@ use mos::sys::spawn::fresh;
 
 use super::require;
 
-/// The latest release.
-pub const PREVIOUS: &str = "6e22cbd";
-
 /// The stdout of a command that must succeed.
 pub fn output(command: &mut Command) -> String {
     let out = command.output().unwrap();
@@ -55,16 +52,17 @@ pub fn package(commit: &str) -> Option<PathBuf> {
     Some(dir)
 }
 
-/// `MOS_PREVIOUS`, or else a development build of [`PREVIOUS`].
-pub fn previous_binary() -> Option<PathBuf> {
+/// `MOS_PREVIOUS`, or else a development build of `commit`.
+pub fn binary(commit: &str) -> Option<PathBuf> {
     if let Some(binary) = std::env::var_os("MOS_PREVIOUS") {
         return Some(binary.into());
     }
-    let (package, name) = (package(PREVIOUS)?, format!("mos-{PREVIOUS}"));
+    let (package, name) = (package(commit)?, format!("mos-{commit}"));
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
     let mut cargo = fresh(env!("CARGO"));
     cargo.current_dir(&package).env("CARGO_TARGET_DIR", target);
     cargo.env("CARGO_INCREMENTAL", "0");
+    cargo.arg(format!("--config=profile.dev.package.{name}.debug=0"));
     output(cargo.args(["build", "--locked", "--bin", &name]));
     // The name of the binary selects the command.
     let binary = package.join("mos");

@@ -9,7 +9,7 @@ use mos::sys::spawn::fresh;
 use crate::support::release::{self, output};
 use crate::support::{Scratch, check_all, source};
 
-const RELEASES: [&str; 2] = ["05a173a", release::PREVIOUS];
+const RELEASES: [&str; 3] = ["05a173a", "6e22cbd", "f1c443a3"];
 const JSON: [&str; 3] = [
     "-Zunstable-options",
     "--output-format=json",

@@ -116,10 +116,19 @@ fn guests_use_encrypted_sockets_themselves() {
     assert!(vm.status().unwrap().success());
 }
 
-/// Runs on this machine.
 #[test]
-fn a_rolling_upgrade_loses_no_process() {
-    let Some(previous) = release::previous_binary() else {
+fn a_rolling_upgrade_of_6e22cbd_loses_no_process() {
+    upgrade("6e22cbd");
+}
+
+#[test]
+fn a_rolling_upgrade_of_f1c443a3_loses_no_process() {
+    upgrade("f1c443a3");
+}
+
+/// Runs on this machine.
+fn upgrade(commit: &str) {
+    let Some(previous) = release::binary(commit) else {
         return;
     };
     let mut command = fresh(previous);
