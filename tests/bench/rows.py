@@ -10,6 +10,8 @@ from pathlib import Path
 from cluster import HOME, PYTHON, TIMEOUT, Cluster, finish, has_output, read_line, received_mb, sent_mb, shell, wait_until
 
 SAMPLE_SECONDS = 0.1
+# For a few seconds and for a minute on one CPU. Later tasks of the first two take longer.
+TASKS = {"primes": (15, 60), "joblib": (10, 60), "make": (12, 140), "xargs": (12, 210)}
 
 
 def progress(step):
@@ -31,12 +33,12 @@ def timed(cluster, command):
     return output, time.monotonic() - began, sum(it - before.get(pid, 0) for pid, it in after.items())
 
 
-def speed(options, link, job):
+def speed(options, link, job, tasks):
     """Elapsed seconds on two nodes with one real CPU each. A first run has no history and empty caches.
     Dask's cluster is already running. "% remote" is the job's CPU time on the server, per elapsed time.
-    At scale 2, speed-primes is the README's example."""
+    At scale 2, speed-primes is the README's example. The minute rows are sized for a minute at home."""
     cluster, row, outputs = Cluster(link), {}, []
-    count = max(2, round(options.scale * {"primes": 15, "joblib": 10, "make": 12, "xargs": 12}[job]))
+    count = max(2, round(options.scale * tasks))
     command = {
         "primes": f"{PYTHON} primes.py {count}",
         "joblib": f"{PYTHON} primes_with.py joblib {count}",
@@ -227,7 +229,8 @@ def imports(options, link, module):
 
 
 ROWS = {
-    **{f"speed-{it}": (speed, it) for it in ("primes", "joblib", "make", "xargs")},
+    **{f"speed-{job}": (speed, job, short) for job, (short, _) in TASKS.items()},
+    **{f"minute-{job}": (speed, job, long) for job, (_, long) in TASKS.items()},
     **{f"rate-{it}": (rate, it) for it in ("pool", "executor", "joblib")},
     "survive-python": (survive, "python", "pool"),
     "survive-sort": (survive, "sort", "executor"),
