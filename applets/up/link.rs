@@ -229,8 +229,12 @@ fn explain(what: &str, stderr: &File) -> io::Error {
     let mut tail = [0; STDERR_TAIL as usize];
     let count = stderr.read_at(&mut tail, size.saturating_sub(STDERR_TAIL));
     let tail = String::from_utf8_lossy(&tail[..count.unwrap_or(0)]);
-    let mut lines = tail.trim().lines();
-    let Some(last) = lines.next_back() else {
+    // srun reports the exit status after the reason.
+    let mut lines = tail
+        .trim()
+        .lines()
+        .filter(|it| !it.contains("task 0: Exited with"));
+    let Some(last) = lines.next_back().or(tail.trim().lines().last()) else {
         return io::Error::other(what.to_owned());
     };
     match lines.rfind(|line| is_refusal(line)) {

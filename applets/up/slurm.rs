@@ -100,7 +100,8 @@ impl Host {
         srun.args(["--job-name=mos", "--nodes=1", "--ntasks=1", "--overlap"]);
         srun.args(["--mem=0", "--mpi=none", "--export=ALL", "--quiet"]);
         srun.arg(format!("--nodelist={}", self.name));
-        srun.arg(format!("--cpus-per-task={}", self.resources.cpus));
+        // A step has all CPUs by default. With --cpus-per-task, it may get fewer if nodes differ.
+        srun.arg("--cpu-bind=none");
         srun
     }
 }
@@ -137,10 +138,11 @@ fn read_hosts() -> Result<Vec<Host>, Error> {
         return Err(Error::SeveralTasks);
     }
     let details = scontrol(&["--details", "show", "job", &id])?;
+    let groups = parse_memory(&details, &id)?;
     let counts = env::var(CPUS).ok().and_then(|text| parse_counts(&text));
     let mut counts = counts.ok_or(Error::Format)?.into_iter();
     let mut hosts = Vec::new();
-    for (list, memory_mb) in parse_memory(&details, &id)? {
+    for (list, memory_mb) in groups {
         for name in scontrol(&["show", "hostnames", list])?.lines() {
             let cpus = counts.next().ok_or(Error::Format)?;
             hosts.push(Host {

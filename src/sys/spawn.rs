@@ -65,6 +65,19 @@ pub(crate) fn with_blocked(command: &mut Command, signals: &'static [i32]) {
     unsafe { command.pre_exec(hook) };
 }
 
+/// Adds to `command`: the child ignores `signals`.
+pub(crate) fn with_ignored(command: &mut Command, signals: &'static [i32]) {
+    let hook = move || {
+        for &signal in signals {
+            // SAFETY: SIG_IGN runs no code.
+            unsafe { libc::signal(signal, libc::SIG_IGN) };
+        }
+        Ok(())
+    };
+    // SAFETY: the hook makes system calls only.
+    unsafe { command.pre_exec(hook) };
+}
+
 /// Adds to `command`: the child gets `signal` when this thread ends.
 pub fn dies_with_us(command: &mut Command, signal: i32) {
     let parent = std::process::id() as i32;

@@ -15,6 +15,7 @@ fn a_command_is_spread_over_an_allocation() {
             "eight nodes",
             "resources are those of the job",
             "jobs share nodes",
+            "signals end the command",
             "failures are reported",
             "a lost node is survived",
             "nothing is left",

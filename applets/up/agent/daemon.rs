@@ -15,11 +15,11 @@ use crate::wire::control::{Admin, FromMosd, Outcome, ToMosd};
 use super::{logind, waiting_for};
 use crate::applets::cluster;
 use crate::applets::common::named;
-use crate::applets::up::Scope;
 use crate::applets::up::link::{PROGRAM_TIMEOUT, report_delay};
 use crate::applets::up::ports::Port;
 use crate::applets::up::protocol::{DaemonState, Resources};
 use crate::applets::up::verify::{client, wait_until};
+use crate::applets::up::{Scope, job};
 
 /// In `var`: the build of the mosd that was started last.
 const STARTED: &str = "up.started";
@@ -152,6 +152,8 @@ impl<'a> Daemon<'a> {
         let mut mosd = Command::new(bin.join("mosd"));
         spawn::with_signal_mask(&mut mosd, unix::SignalMask::empty());
         if let Some(Resources { cpus, memory_mb }) = resources {
+            // Slurm signals all processes, and a job needs its warden to handle the signal.
+            spawn::with_ignored(&mut mosd, &job::SIGNALS);
             mosd.arg(format!("--cpus={cpus}"));
             mosd.args(memory_mb.map(|it| format!("--memory={it}")));
         }

@@ -37,7 +37,10 @@ struct Agent {
     claimed: bool,
     /// See [`Request::Force`].
     force: bool,
+    /// Set in a Slurm job.
     resources: Option<Resources>,
+    /// The address of node 1, once this host has reached it.
+    first: Option<Ipv4Addr>,
     manifest: Manifest,
     /// To be removed on exit, when agents that share the home directory have finished too.
     garbage: Vec<PathBuf>,
@@ -64,8 +67,9 @@ pub fn serve(scope: Scope, is_home: bool) -> io::Result<()> {
         if send(&Response::Done(reply)).is_err() {
             break;
         }
-        if let Some(node) = &node {
-            node.await_request();
+        let first = agent.first.filter(|_| agent.resources.is_some());
+        if node.as_ref().is_some_and(|it| !it.await_request(first)) {
+            break;
         }
     }
     agent
@@ -104,6 +108,7 @@ impl Agent {
             claimed: facts.identity.is_some(),
             force: false,
             resources: None,
+            first: None,
             manifest: Manifest::load(&paths)?,
             paths,
             garbage: Vec::new(),
@@ -155,7 +160,10 @@ impl Agent {
             Request::Listen => network::listen(paths, manifest, &daemon)?,
             Request::Probe(targets) => return network::probe(paths, &targets),
             Request::Route(routes) => network::set_routes(paths, manifest, &daemon, routes)?,
-            Request::Reach(node) => verify::reach(paths, node)?,
+            Request::Reach(node) => {
+                verify::reach(paths, node)?;
+                self.first = Some(node);
+            }
             Request::Unencrypted(nodes) => return unencrypted::processes(paths, &nodes),
             Request::Recall => {
                 // Processes outlive mosd, and only a new one can bring them home.

@@ -4,8 +4,10 @@
 //! descendants. If one of the two is killed, the other removes the node. If both are, the next
 //! temporary node of the machine removes the directory.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -13,7 +15,8 @@ use std::time::{Duration, Instant};
 use crate::applets::common::named;
 use crate::applets::up::{job, verify};
 use crate::applets::{cleanup, cluster};
-use crate::config::{Paths, host_name};
+use crate::config::links::{LinksConf, Route};
+use crate::config::{Paths, host_name, read_ports};
 use crate::sys::unix::{self, Fork, SIGCHLD, SIGKILL, SIGSTOP, SIGTERM, SignalFd};
 use crate::sys::{procfs, socket, tracked};
 
@@ -69,11 +72,33 @@ impl Node {
         }
     }
 
-    /// Reaps orphans until stdin is readable.
-    pub fn await_request(&self) {
+    /// Reaps orphans until stdin is readable. Returns false if this node or node 1, at `first`,
+    /// ends instead. The input of a job step stays open after srun has been killed.
+    pub fn await_request(&self, first: Option<Ipv4Addr>) -> bool {
         while let Ok(false) = socket::wait_readable(&io::stdin(), REAP_INTERVAL) {
             cleanup::reap_all();
+            let has_children = unix::reap(-1, false).is_ok();
+            if first.is_some_and(|it| !has_children || self.has_ended(it).unwrap_or(false)) {
+                return false;
+            }
         }
+        true
+    }
+
+    /// Whether `node` is silent, and its machine refuses connections that it used to accept.
+    fn has_ended(&self, node: Ipv4Addr) -> io::Result<bool> {
+        let nodes = cluster::status(&mut verify::client(&self.paths)?)?.nodes;
+        if nodes.iter().any(|it| it.address == node && it.alive) {
+            return Ok(false);
+        }
+        let address = match LinksConf::read(&self.paths)?.routes.get(&node) {
+            None => node.into(),
+            Some(Route::Tcp(address)) => *address,
+            Some(_) => return Ok(false),
+        };
+        let address = SocketAddr::new(address, read_ports(&self.paths.ports())?.tcp);
+        let connected = TcpStream::connect_timeout(&address, REAP_INTERVAL);
+        Ok(connected.is_err_and(|it| it.kind() == io::ErrorKind::ConnectionRefused))
     }
 }
 
@@ -141,10 +166,23 @@ fn remove_stale(parent: &Path, prefix: &str) {
 }
 
 /// The processes whose home is this node. They are not descendants of the agent.
-fn jobs(paths: &Paths) -> Vec<i32> {
+fn jobs(paths: &Paths) -> BTreeSet<i32> {
     let listed = verify::client(paths).and_then(|mut it| cluster::list(&mut it, true, false));
-    let pids = listed.into_iter().flatten().map(|it| it.pid);
-    pids.filter(|pid| *pid > 0 && tracked::alive(*pid))
+    let listed = BTreeSet::from_iter(listed.into_iter().flatten().map(|it| it.pid));
+    // mosd may have exited, and does not list the programs of mosnative.
+    let filters = |pid| procfs::status(pid).map_or(0, |it| it.filters);
+    let own_filters = filters(std::process::id() as i32);
+    let variable = format!("MOSIX_ROOT={}", paths.root().display());
+    let is_unlisted_job = |pid: i32| {
+        filters(pid) > own_filters
+            && procfs::comm(pid).is_ok_and(|name| !name.starts_with("mos-"))
+            && fs::read(format!("/proc/{pid}/environ")).is_ok_and(|all| {
+                all.split(|byte| *byte == 0)
+                    .any(|it| it == variable.as_bytes())
+            })
+    };
+    let all = procfs::processes().into_iter().flatten();
+    all.filter(|pid| (listed.contains(pid) || is_unlisted_job(*pid)) && tracked::alive(*pid))
         .collect()
 }
 

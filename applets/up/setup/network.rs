@@ -114,6 +114,9 @@ impl Setup {
     /// Replaces all ssh carriers. The link process cannot ask for a password, and may not have
     /// noticed yet that a carrier has failed.
     fn log_in(&mut self) -> io::Result<()> {
+        if self.allocation.is_some() {
+            return Ok(());
+        }
         let conf = LinksConf::read(&self.paths)?;
         let terminal = io::stdin().is_terminal().then(|| std::sync::Mutex::new(()));
         self.on_hosts("opening ssh links", &|setup, node| {

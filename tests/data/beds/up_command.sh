@@ -36,7 +36,8 @@ exits 0 mos down
 is_removed
 echo "a standing cluster is not affected"
 
-exits 0 mos up --summary unknown host2 -- sh -c 'setsid tail -f /dev/null & mos up host3 -- true; :'
+exits 0 mos up --summary unknown host2 -- sh -c 'setsid tail -f /dev/null & mosnative tail -f /dev/null &
+    mos up host3 -- true; :'
 says "^mos up: unknown: .*Could not resolve"
 says "continuing with 2 nodes"
 says "already runs in a cluster"

@@ -76,4 +76,7 @@ echo "one prompt for each login"
 with_password mos down
 end_job
 is_clean 1 2 3
+with_password mos up host3 -- sh -c 'trap "" INT; kill -INT 0; mosbatch -2 hostname'
+says "host3.$"
+lacks lost
 echo removed

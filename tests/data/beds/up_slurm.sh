@@ -13,9 +13,9 @@ StateSaveLocation=$dir/state
 SlurmdSpoolDir=$dir/%n
 SlurmdPidFile=$dir/%n.pid
 SlurmdParameters=config_overrides
-SchedulerParameters=batch_sched_delay=0
+SchedulerParameters=batch_sched_delay=0,sched_interval=1
 ProctrackType=proctrack/linuxproc
-TaskPlugin=task/none
+TaskPlugin=task/affinity
 TaskProlog=$dir/prolog
 SelectType=select/cons_tres
 SelectTypeParameters=CR_CPU_Memory
@@ -79,6 +79,12 @@ says "host4: 1 CPUs, 300 MB"
 exits 0 salloc -Q -w host2,host4 --exclusive --mem=0 mos up -- sh sizes host2 host4
 says "host2: 4 CPUs, 4000 MB"
 says "host4: 1 CPUs, 1500 MB"
+# A batch script is bound to all of the job's CPUs on its node, and so is the command.
+bound="grep Cpus_allowed_list /proc/self/status"
+submit bound "$bound" -w host2,host4 -N2 -n3
+finished bound COMPLETED
+exits 0 salloc -Q -w host2,host4 -N2 -n3 mos up -- mosnative $bound
+says "^$(cat bound.out)$"
 echo input | exits 7 salloc -Q -N1 mos up -- sh -c 'cat; srun echo own step; exit 7'
 says input
 says "own step"
@@ -93,6 +99,29 @@ finished two COMPLETED
 [ "$(cat "$D/out")" = "sum 2470" ] || fail "output"
 echo "jobs share nodes"
 
+cat >saves <<'END'
+trap 'while pgrep -x mosd >/dev/null; do :; done; /bin/echo saved; exit' TERM
+echo started
+while :; do sleep 1; done
+END
+submit saves "exec mos up -- sh saves" -w host6
+waitfor grep started saves.out
+scancel -n saves
+finished saves CANCELLED
+says saved
+submit signalled "mos up -- -L $pool signalled" -w 'host[2-3]'
+waitfor test -s signalled.pids
+scancel -s USR1 -n signalled
+waitfor grep "node 2 (host3.*was lost" signalled.out
+scancel -n signalled
+# Without both processes of srun, Slurm does not end the step or its input.
+submit killed "mos up -- -L $pool killed; sleep infinity" -w 'host[2-3]'
+place killed 2 host3
+on 2 sh -c 'pids="$0 $(pgrep -x srun)"; kill -STOP $pids; kill -KILL $pids' "$(cat killed.up)"
+for m in 2 3; do waitfor has_no_process $m; done
+scancel -n killed
+echo "signals end the command"
+
 # Only the first node has this binary.
 on 2 cp /run/bed/bin/mos /tmp/mos
 on 4 touch /tmp/broken
@@ -100,7 +129,7 @@ on 5 ip rule add dport 24000 prohibit
 on 2 ip rule add to 10.88.0.5 dport 24000 prohibit
 submit broken "/tmp/mos up --port 24000 -- sh sizes" -w 'host[2-5]'
 finished broken COMPLETED
-says "^mos up: host4: the job step failed (.*)"
+says "^mos up: host4: the job step failed (.*TaskProlog"
 says "^mos up: host5: no connection on TCP port 24000"
 says "^2 workers"
 on 4 rm /tmp/broken
