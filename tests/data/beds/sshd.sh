@@ -9,7 +9,7 @@
 #
 # For scenarios:
 #   machine N [SHELL [UID]]   starts machine N (2 to 9), with this login shell and uid of tester
-#   boot N [SHELL [UID]]      the same without sshd
+#   bare_machine N ...        the same without sshd
 #   on N CMD...               runs a command there without ssh, with the right to mount
 #   as USER CMD...            runs a command here as one of $users
 # sshd logs to $D/sshd-N. Its banner is the machine's /run/home/banner, if that exists.
@@ -84,7 +84,7 @@ accounts() (
         for file in passwd group; do mount -n --bind /run/bed/$file-$0 /etc/$file; done' "$1" "$D"
 )
 
-boot() {
+bare_machine() {
     # Process 1 is a shell, which reaps orphans.
     unshare --net --mount --uts --pid --fork --kill-child --mount-proc \
         sh -c ': >/run/bed/booted-$0; sleep infinity & wait' "$1" &
@@ -99,7 +99,7 @@ boot() {
 }
 
 machine() {
-    boot "$@"
+    bare_machine "$@"
     on "$1" setpriv --inh-caps=-all --ambient-caps=-all /usr/sbin/sshd -D -e >"$D/sshd-$1" 2>&1 &
     waitfor grep -q "listening on 0.0.0.0" "$D/sshd-$1"
 }

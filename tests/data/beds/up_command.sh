@@ -28,7 +28,7 @@ exits 0 mos up -- host2
 start_job
 migrate_job 2
 echo input | exits 7 mos up host2 host3 -- sh -c 'cat; mosbatch -rhost3 hostname; echo $MOS_WORKERS; exit 7'
-[ "$(xargs <"$D/out")" = "input host3 $((3 * $(me mos nproc) / 2))" ] || fail "output"
+says_only "input host3 $((3 * $(me mos nproc) / 2))"
 nodes_are 1 2
 job_works still
 end_job
@@ -83,7 +83,7 @@ echo "SIGKILL leaves nothing"
 crash() { on 3 sh -c 'pids=$(pgrep "^(mos|python)"); kill -STOP $pids; kill -KILL $pids || :'; }
 me mos up host3 -- --no-survive -L -rhost3 /usr/bin/python3 -uc 'import signal; print(); signal.pause()' >plain.out 2>&1 &
 name=plain shell=$!
-waitfor test -s plain.out
+waitfor grep -x "" plain.out
 crash
 waitfor grep "Lost communication" plain.out
 ends_with 137
@@ -98,7 +98,7 @@ echo "a lost node is survived"
 fill() { on 2 sh -c 'mount -n -t tmpfs -o size=4k full $0; echo >$0/file' "$1"; }
 fill /tmp
 exits 0 mos up host2 -- true
-lacks .
+says_only ""
 fill /var/tmp
 fill /dev/shm
 exits 0 mos up host2 host3 -- true

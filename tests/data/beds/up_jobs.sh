@@ -12,5 +12,8 @@ place() {
         mosmigrate --wait "$(head -n 1 "$1.pids")" "$3" >"$D/out" 2>&1 || fail "migration of $1"
 }
 
+# says_only TEXT: compares all output, except for the notices of a slow step.
+says_only() { [ "$(grep -v '^[^:]*: waiting for ' "$D/out" | xargs)" = "$1" ] || fail "not only: $1"; }
+
 has_no_process() { ! on "$1" pgrep '^(mos|exe$|python|srun$|ssh$|cat$)' 2>/dev/null; }
 has_no_node() { ! on "$1" find /run/home /tmp /var/tmp /dev/shm -name 'mos-up-*' | grep .; }

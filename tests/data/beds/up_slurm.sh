@@ -33,7 +33,7 @@ waitfor test -S $dir/munge
 slurmctld -D >"$D/slurmctld" 2>&1 &
 for m in $nodes; do
     ln -s home-1 "$D/home-$m"
-    boot $m /bin/sh 2001
+    bare_machine $m /bin/sh 2001
     on $m slurmd -D >"$D/slurmd-$m" 2>&1 &
 done
 all_idle() { [ "$(sinfo -h -o %T)" = idle ]; }
@@ -61,8 +61,7 @@ echo "$MOS_WORKERS workers on $(hostname), $SLURM_NTASKS tasks"
 END
 
 exits 0 salloc -Q -N8 -n8 mos up -- sh sizes
-says "8 workers on host2, 8 tasks"
-lacks "mos up"
+says_only "8 workers on host2, 8 tasks"
 [ ! -e .cache/mos/bin ] || fail "a shared binary was copied"
 echo "eight nodes"
 
@@ -96,7 +95,7 @@ scancel -n one
 finished one CANCELLED
 touch two.end
 finished two COMPLETED
-[ "$(cat "$D/out")" = "sum 2470" ] || fail "output"
+says_only "sum 2470"
 echo "jobs share nodes"
 
 cat >saves <<'END'
