@@ -116,8 +116,11 @@ fn connect(stages: Vec<Stage>) -> io::Result<i32> {
         }
         // Children that were here before this program was are not its own.
         while let Some((pid, how)) = unix::reap(-1, false).unwrap_or_default() {
+            // This is how a lost process ends. Its reader cannot tell that the output is incomplete.
+            let killed = Ended::Killed(unix::SIGKILL);
+            let is_lost = how == killed && running.contains(&pid);
             running.retain(|one| *one != pid);
-            if Some(pid) == last {
+            if is_lost || Some(pid) == last && status != killed {
                 status = how;
             }
         }

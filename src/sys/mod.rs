@@ -8,6 +8,7 @@ pub mod affinity;
 pub mod ancestry;
 pub mod anonymous;
 pub mod backing;
+pub(crate) mod blocked;
 pub mod bypass;
 pub mod cgroup;
 mod compat;

@@ -10,3 +10,34 @@ fn the_cause_is_reported_and_pools_fail() {
         include_str!("../data/losses/pools.sh"),
     );
 }
+
+fn run(name: &str, nodes: &str, variables: &[(&str, &str)]) {
+    let data = source("losses");
+    let script = format!("data={data:?}; . $data/common.sh; . $data/{name}.sh");
+    scripts::with_all(variables, &["-n", nodes, "--no-balance"], &script);
+}
+
+#[test]
+fn a_loss_is_reported_on_the_original_standard_error() {
+    run("reports", "2", &[]);
+}
+
+#[test]
+fn a_shell_never_takes_incomplete_output_for_complete() {
+    run("pipelines", "2", &[]);
+}
+
+#[test]
+fn a_program_may_handle_the_loss_of_its_child() {
+    run("handled", "2", &[]);
+}
+
+#[test]
+fn a_stuck_job_ends_and_one_that_waits_for_input_does_not() {
+    run("stuck", "3", &[("MOS_NETWORK_TIMEOUT", "9")]);
+}
+
+#[test]
+fn data_that_the_job_has_read_is_not_undone() {
+    run("followers", "2", &[]);
+}

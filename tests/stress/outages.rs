@@ -24,6 +24,16 @@ fn jobs_do_the_same_on_relayed_links() {
 }
 
 #[test]
+fn jobs_do_not_wait_for_a_removed_node() {
+    let expected = [
+        "removed 137 removed from the cluster",
+        "batch 255 removed from the cluster",
+        "kept 0",
+    ];
+    SWITCH.expect("outage/removed", &expected);
+}
+
+#[test]
 fn post_copy_continues_after_an_outage() {
     if require::userfaultfd() {
         SWITCH.expect("outage/paging", &["direct 0 20000000", "onward 0 20000000"]);

@@ -2,15 +2,16 @@
 //!
 //! The journal has the size of each file at its first such write since the last point, and the stub
 //! counts the bytes written. The two show whether another process has written too, in which case
-//! the process cannot be recovered.
+//! the process cannot be recovered. Neither can it if the job has read the new bytes, so the
+//! warden watches the file.
 
 use std::collections::HashMap;
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::guest::rollback;
 use crate::guest::task::{Current, FileStat, batched};
-use crate::image::store::journal::{APPENDS, Append};
+use crate::image::store::journal::{APPENDS, Append, FOLLOWED};
 use crate::migrate::deputy::listed::Given;
 use crate::sys::abi;
 use crate::sys::ids::Fd;
@@ -21,6 +22,8 @@ const MAX_PATH: usize = 255;
 const SLOW_POINT: Duration = Duration::from_millis(100);
 /// A file that others may append to counts as private after this many slow points without that.
 const SLOW_POINTS: u32 = 2;
+/// Between two points, the warden is asked for readers at most this often.
+const READER_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub struct Appends {
@@ -36,6 +39,8 @@ struct History {
     surprises: u32,
     slow_points: u32,
     has_shared_offset: bool,
+    /// When the warden last found no reader.
+    unread_at: Option<Instant>,
 }
 
 /// The file of a write that is about to be sent.
@@ -110,12 +115,27 @@ impl Appends {
         Ok(!history.has_shared_offset)
     }
 
+    fn is_followed(&mut self, current: &mut Current, target: &Target) -> io::Result<bool> {
+        let is_clean = !self.has(target);
+        let unread_at = &mut self.history.entry(target.id).or_default().unread_at;
+        if is_clean || unread_at.is_none_or(|at| at.elapsed() > READER_INTERVAL) {
+            let reply = current
+                .deputy()
+                .ask_warden(FOLLOWED, is_clean.into(), target.fd.arg())?;
+            *unread_at = (reply != 1).then(Instant::now);
+        }
+        Ok(unread_at.is_none())
+    }
+
     fn has(&self, target: &Target) -> bool {
         self.since_point.iter().any(|it| it.id == target.id)
     }
 
     /// Returns false if the write needs a point after all.
     pub fn prepare_undo(&mut self, current: &mut Current, target: &Target) -> io::Result<bool> {
+        if self.is_followed(current, target)? {
+            return Ok(false);
+        }
         if !self.has(target) {
             let path = current.deputy().file_behind(target.fd.0)?;
             if path.len() > MAX_PATH

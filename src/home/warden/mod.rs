@@ -38,6 +38,8 @@ pub struct Warden {
     hosts: link::Hosts,
     outages: outage::Outages,
     losses: losses::Losses,
+    aftermath: losses::Aftermath,
+    followers: fs::followers::Followers,
     polling: polling::Polling,
     home_copies: mm::HomeCopies,
     tree: tree::Tree,

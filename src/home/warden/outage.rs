@@ -15,14 +15,15 @@ use crate::config;
 use crate::home::mover::inject::stubs;
 use crate::home::mover::recovery;
 use crate::home::warden::link::Hosts;
-use crate::home::warden::tree::{Tree, is_stopped};
+use crate::home::warden::tree::{Tree, is_stopped, lineage};
 use crate::image::format::areas;
 use crate::link::control;
 use crate::sys::ids::Pid;
 use crate::sys::outage::{self, Monitor};
 use crate::sys::stub::Snapshot;
 use crate::sys::unix::{self, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
-use crate::sys::{ktls, socket, tracked};
+use crate::sys::{ktls, tracked};
+use crate::wire::client::Client;
 
 /// A host that is not blocked reports every second.
 const REPORT_OVERDUE: Duration = Duration::from_secs(2);
@@ -132,12 +133,14 @@ impl Watched {
     fn update(&mut self, tree: &Tree, pid: Pid, node: Ipv4Addr) -> io::Result<()> {
         let timeout = outage::at_home(config::outage::timeout());
         let (mut monitors, mut is_open, mut is_cancelled) = (HashMap::new(), false, false);
+        let is_removed = self.state == State::Unreachable
+            && Client::is_removed(&config::Paths::from_env(), node);
         self.is_doubtful = false;
         for channel in channels(pid)? {
             let port = channel.stream.local_addr()?.port();
             let mut monitor = self.monitors.remove(&port).unwrap_or_default();
             let info = monitor.update(&channel.stream)?;
-            if info.is_established && monitor.silence() >= timeout {
+            if info.is_established && (is_removed || monitor.silence() >= timeout) {
                 log::warn!("process {pid}: gave up waiting for {node}");
                 outage::abandon(&channel.stream);
             }
@@ -198,13 +201,11 @@ fn channels(pid: Pid) -> io::Result<impl Iterator<Item = Channel>> {
     }))
 }
 
-/// Prefers the job's standard error, because a program may parse that of its child. Never waits
-/// for a full pipe.
+/// Uses the job's own standard error, because a program may parse or discard that of its child.
 pub(super) fn tell_user(tree: &Tree, pid: Pid, what: &str) {
-    let root = tree.job().root;
-    let Pid(to) = if tree.is_alive(root) { root } else { pid };
-    let stderr = tracked::copy_of_descriptor(to, 2);
-    if stderr.is_ok_and(|fd| socket::wait_writable(&fd, Duration::ZERO).unwrap_or(false)) {
-        tracked::say(to, &format!("mosrun: {what}\n"));
-    }
+    let mut processes = vec![tree.job().root];
+    processes.extend(lineage(pid));
+    processes.retain(|it| *it == pid || tree.is_alive(*it));
+    tree.stderr()
+        .write(&processes, &format!("mosrun: {what}\n"));
 }

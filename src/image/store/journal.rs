@@ -32,6 +32,8 @@ pub(crate) const MODE: &str = "mosprotect";
 pub(crate) const SPACE: &str = "mosspace";
 pub(crate) const FITS: &str = "mosfits";
 pub(crate) const FORKS: &str = "mosforks";
+/// Whether the job reads the file behind an fd. Mode 1 says that a recovery would not truncate it yet.
+pub(crate) const FOLLOWED: &str = "mosfollowed";
 /// The file offset of the table of [`Append`]s.
 pub(crate) const APPENDS: u64 = FIRST_RECORD - MAX_REPLY;
 

@@ -92,9 +92,9 @@
 
 /* Back to where the program was, if there is a way back. All threads of a process go the same way: the first one's choice counts, and
    it gives the actions back before any other goes on. */
-1:  cmp qword ptr [r15 + {rollback}], 0
+1:  call .Lstub_block_all
+    cmp qword ptr [r15 + {rollback}], 0
     je .Lstub_die
-    call .Lstub_block_all
     mov eax, [r15 + {kept}]
     mov [r15 + {head}], eax
     xor r12d, r12d

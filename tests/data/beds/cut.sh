@@ -1,6 +1,6 @@
 # The cable is cut while a process is on its way, another runs elsewhere and a third sleeps elsewhere.
 for node in 1 2; do echo 0s >"$D/node-$node/etc/mosix/outage-timeout"; done
-errors() { sed '/is unreachable; waiting/d' "$1"; }
+errors() { sed '/is unreachable; waiting/d; / was lost on /d' "$1"; }
 count() { mosrun "$D/counter" "$D/$1" "$D/stop" "$2" 2>"$D/$1.err" & }
 count big 200
 big=$!

@@ -41,7 +41,7 @@ done
 touch "$D/stop"
 for point in $out $back; do
     wait "$(cat "$D/$point.pid")" && true
-    echo "$point $?: $(sed '/is unreachable; waiting/d' "$D/$point.err")"
+    echo "$point $?: $(sed '/is unreachable; waiting/d; / was lost on /d' "$D/$point.err")"
     seq "$(wc -l <"$D/$point")" | cmp - "$D/$point"
 done
 # Nobody there waits for what does not come.

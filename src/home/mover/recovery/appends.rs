@@ -8,9 +8,20 @@ use rustix::fs::{OFlags, fcntl_getfl};
 
 use super::RecoveryError;
 use super::state::{set_word, word};
+use crate::home::mover::inject::stubs;
 use crate::image::store::journal::Append;
-use crate::sys::stub::stage::journal::APPENDED;
+use crate::sys::stub::stage::journal::{APPENDED, FD};
 use crate::sys::tracked;
+
+/// The files that a recovery of `pid` would truncate.
+pub(in crate::home) fn appended_files(pid: i32) -> io::Result<Vec<Append>> {
+    let first = stubs::deputy(pid)?.ok_or(RecoveryError::Unprotected)?;
+    if word(pid, first + APPENDED)? == 0 {
+        return Ok(Vec::new());
+    }
+    let journal = tracked::copy_of_descriptor(pid, word(pid, first + FD)? as i32)?;
+    Append::read(&journal.into())
+}
 
 /// Changes nothing unless all new bytes are the process's own.
 pub(super) fn truncate(pid: i32, first: u64, journal: &File) -> io::Result<()> {

@@ -16,6 +16,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
 
+pub(in crate::home) use self::appends::appended_files;
 pub(in crate::home) use self::state::{Protection, abandon, has_point};
 use crate::config::Paths;
 use crate::home::mover::capture::process::Process;

@@ -1,9 +1,11 @@
-//! Questions about open files: the size limit of private files (`mosrun -X`), and exclusive use.
+//! Questions about open files: the size limit of private files (`mosrun -X`), exclusive use, and
+//! readers.
 //!
-//! There is no per-process state. Answers come from `/proc` and from the job's storage, so fork,
-//! exec and migration need no handling.
+//! Only `followers` has per-process state, which lasts until exit. Other answers come from `/proc`
+//! and from the job's storage, so fork, exec and migration need no handling.
 
 pub mod exclusive;
+pub(crate) mod followers;
 
 use std::ffi::OsStr;
 use std::fs::Metadata;

@@ -281,7 +281,7 @@ impl Warden {
     }
 
     /// Brings a process home without ending its pinning.
-    fn recall(&mut self, pid: Pid) {
+    pub(super) fn recall(&mut self, pid: Pid) {
         if let Some(process) = self.tree.get(pid) {
             self.pins.on_forced_return(process, self.tree.job().home);
         }

@@ -8,6 +8,7 @@
 mod checkpoint;
 mod checks;
 mod location;
+mod loss;
 mod monitor;
 mod movers;
 mod pool;
@@ -69,6 +70,7 @@ impl Warden {
         self.stop_checking(pid);
         self.leases.forget(pid);
         self.readers.forget(pid);
+        self.followers.forget(pid);
         self.pins.forget(pid);
         self.holds.forget(pid);
         self.pool_workers.forget(pid);

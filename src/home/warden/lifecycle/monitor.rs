@@ -12,7 +12,6 @@ use crate::sys::ids::Pid;
 use crate::sys::procfs;
 use crate::wire::control::{Outcome, Target, ToMosd};
 use crate::wire::ctl_ext::ToHostExt;
-use crate::wire::events::{Change, Event};
 use crate::wire::monitor::Migration;
 
 impl Warden {
@@ -49,25 +48,6 @@ impl Warden {
         if let Some(pid) = self.hosts.get(host).map(|it| it.pid()) {
             self.losses.on_report(&self.tree, host, pid, cause);
             self.hosts.send(host, &ToHostExt::LossRecorded);
-        }
-    }
-
-    /// A thread of `pid` is about to kill it, because its channel has failed.
-    pub(crate) fn record_loss(&mut self, pid: Pid) {
-        self.register(pid);
-        if self.tree.mark_lost(pid) {
-            let node = self.tree.get(pid).and_then(Process::node);
-            if let Some(node) = node {
-                self.summarize(|it| it.note(format!("processes were lost with node {node}")));
-            }
-            let cause = self.tree.get(pid).and_then(|it| self.losses.add(it));
-            let change = node.zip(cause).map_or(Change::Lost(node), |(node, cause)| {
-                let name = procfs::comm(pid.0).unwrap_or_default();
-                let what = format!("process {pid} ({name}) was lost on {node}: {cause}");
-                tell_user(&self.tree, pid, &what);
-                Change::LostOn(node, cause)
-            });
-            Event::of(pid, change).report();
         }
     }
 

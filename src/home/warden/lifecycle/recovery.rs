@@ -8,6 +8,7 @@ use crate::home::mover::Job;
 use crate::home::mover::recovery::{self, Protection};
 use crate::home::warden::Warden;
 use crate::home::warden::link::nodes;
+use crate::home::warden::losses::Command;
 use crate::home::warden::migration::{Departure, Task};
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::placement::recovery::{Cluster, GiveUp, Loss};
@@ -81,8 +82,20 @@ impl Warden {
         };
         match self.recoveries.next(pid, &cluster, now)? {
             None if has_termination_request(pid) => Err(GiveUp::Cancelled),
-            choice => Ok(choice),
+            None => Ok(None),
+            choice => self.check_followers(pid).map(|()| choice),
         }
+    }
+
+    fn check_followers(&mut self, pid: Pid) -> Result<(), GiveUp> {
+        // The mover reports a journal that cannot be read.
+        for file in recovery::appended_files(pid.0).unwrap_or_default() {
+            self.refresh_active();
+            if !self.followers.may_truncate(&self.tree, pid, &file) {
+                return Err(GiveUp::Followed(file.path));
+            }
+        }
+        Ok(())
     }
 
     fn start_recovery(&mut self, pid: Pid, node: Ipv4Addr) {
@@ -117,6 +130,11 @@ impl Warden {
     pub(super) fn on_recovered(&mut self, pid: Pid, node: Ipv4Addr) {
         if let Some(loss) = self.recoveries.finish(pid) {
             self.report_recovery(pid, loss.node, node);
+        }
+        if !self.followers.on_recovered(&self.tree, pid) {
+            let why =
+                format!("it may have read data that the recovery of process {pid} has undone");
+            self.kill_command(&Command::of(&self.tree, pid), &why);
         }
     }
 

@@ -24,6 +24,7 @@ use crate::home::warden::exec::IdleHosts;
 use crate::home::warden::fs::may_exceed_limit;
 use crate::home::warden::ipc::BridgeId;
 use crate::home::warden::link::{Launcher, Mosd, Notifications};
+use crate::home::warden::losses::Aftermath;
 use crate::home::warden::migration::{Mover, MoverId};
 use crate::home::warden::mm::FileLeases;
 use crate::home::warden::placement::sampler::Sampler;
@@ -64,6 +65,7 @@ enum Source {
     Sampler,
     Exit(Pid),
     Exits,
+    WriterExit(Pid),
     Readers,
     Interrupt(u64),
     Mover(MoverId),
@@ -133,7 +135,7 @@ impl Warden {
                 reclaim_at: Instant::now(),
                 load_report_at: Instant::now(),
             },
-            tree: Tree::new(info, kept.sessions),
+            tree: Tree::new(info, kept.sessions, kept.stderr),
             leases: FileLeases::new(kept.leases),
             storage: kept.private,
             placement: Placement::new(job)?,
@@ -145,6 +147,8 @@ impl Warden {
             hosts: Default::default(),
             outages: Default::default(),
             losses: Default::default(),
+            aftermath: Aftermath::new(job.inherited.clone()),
+            followers: Default::default(),
             polling: Polling::new(Instant::now()),
             home_copies: Default::default(),
             movers: Default::default(),
@@ -210,6 +214,7 @@ impl Warden {
         all.extend(sampler.map(|sampler| (Source::Sampler, sampler.fd())));
         all.extend(self.cpu_times.fd().map(|fd| (Source::Exits, fd)));
         all.extend(self.execs.fds().map(tag(Source::Exit)));
+        all.extend(self.aftermath.fds().map(tag(Source::WriterExit)));
         all.extend(self.readers.fd().map(|fd| (Source::Readers, fd)));
         all.extend(self.movers.interrupt_fds().map(tag(Source::Interrupt)));
         all.extend(movers.map(|(id, mover)| (Source::Mover(id), mover.fd())));
@@ -274,6 +279,7 @@ impl Warden {
                     self.check_soon(pid);
                 }
             }
+            Source::WriterExit(pid) => self.on_writer_exit(pid),
             Source::Exits => self.collect_exits(),
             Source::Exit(pid) => {
                 self.on_exit(pid);
@@ -348,6 +354,7 @@ impl Warden {
         self.mosd.close();
         self.hosts.close_all();
         self.streams.drain();
+        self.tree.stderr().flush();
         Ok(())
     }
 }

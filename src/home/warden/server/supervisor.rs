@@ -12,7 +12,7 @@ use crate::home::launch::{Hello, Introduction, WardenJob};
 use crate::home::private::storage::Storage;
 use crate::home::warden::link::Notifications;
 use crate::home::warden::mm::keeper::{LeaseKeeper, LeaseRegistry};
-use crate::home::warden::tree::{self, Sessions};
+use crate::home::warden::tree::{self, Sessions, Stderr};
 use crate::sys::ids::Pid;
 use crate::sys::poll::{self, Interest};
 use crate::sys::unix::{self, Ended, Fork};
@@ -51,6 +51,7 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
     let mut keeper = LeaseKeeper::default();
     let record = unix::memfd(c"received")?;
     let sessions = (unix::memfd(c"sessions")?, tree::ancestors(Pid(job.pid)));
+    let stderr = Stderr::of(Pid(job.pid));
     loop {
         let (ours, theirs) = UnixStream::pair()?;
         match unix::fork()? {
@@ -68,6 +69,7 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
                         &sessions,
                         private.clone(),
                     ),
+                    stderr,
                 )
             }
             Fork::Parent { child } => {
@@ -101,6 +103,7 @@ fn warden(
     calls: io::Result<Notifications>,
     launch: Option<UnixStream>,
     (leases, (record, ancestors), private): Preserved<'_>,
+    stderr: Stderr,
 ) -> ! {
     let sessions = record
         .try_clone()
@@ -110,6 +113,7 @@ fn warden(
             leases,
             sessions,
             private,
+            stderr,
         };
         super::serve(job, hello, calls?, launch, persistent)
     });
@@ -127,5 +131,6 @@ fn warden(
 pub struct Persistent {
     pub(super) leases: LeaseRegistry,
     pub(super) sessions: Sessions,
+    pub(super) stderr: Stderr,
     pub(super) private: Option<Arc<Storage>>,
 }

@@ -47,7 +47,8 @@ struct Open<'a> {
 
 /// Requests of hosts that are slow or have side effects. Those that start a program are absent:
 /// they need to trace the caller, and recognize a repetition themselves.
-const HELD_HOST_REQUESTS: [&str; 18] = [
+const HELD_HOST_REQUESTS: [&str; 19] = [
+    journal::FOLLOWED,
     ctl::AWAY_TIME,
     ctl::USED,
     ctl::LEGACY,
@@ -287,6 +288,10 @@ impl Warden {
             }
             journal::MODE | journal::SPACE | journal::FITS | journal::FORKS | journal::RECOVER => {
                 returns(self.on_journal_request(pid, name, value))
+            }
+            journal::FOLLOWED => {
+                self.refresh_active();
+                returns(self.followers.is_followed(&self.tree, pid, fd, mode == 1))
             }
             ctl::DEVICE => mm::lend_device(call, &self.listener),
             ctl::ONLOOKERS => {

@@ -29,6 +29,7 @@ impl Warden {
             self.next_check(),
             self.home_copies.any().then_some(self.wakeups.reclaim_at),
             self.mosd.deadline(),
+            self.aftermath.deadline(),
             self.cpu_times.deadline(),
             self.checkpoints.deadlines().map(|(_, at)| at).min(),
             self.survivors.deadlines().map(|(_, at)| at).min(),
@@ -92,6 +93,9 @@ impl Warden {
         }
         for pid in due(self.survivors.deadlines(), now) {
             self.renew_protection(pid, now);
+        }
+        if self.aftermath.deadline().is_some_and(|at| now >= at) {
+            self.check_stalls();
         }
         self.run_placement(now);
         self.sample_job(now);

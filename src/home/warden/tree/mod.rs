@@ -8,6 +8,7 @@
 mod process;
 mod request;
 mod sessions;
+mod stderr;
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant};
 pub use self::process::Process;
 pub use self::request::{Forwarded, OwnRequest, OwnStep, Request};
 pub use self::sessions::{Inherited, Sessions, ancestors};
+pub(crate) use self::stderr::Stderr;
 use crate::home::interface::Settings;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
@@ -42,19 +44,25 @@ pub struct Tree {
     job: JobInfo,
     processes: HashMap<Pid, Process>,
     sessions: Sessions,
+    stderr: Stderr,
 }
 
 impl Tree {
-    pub fn new(job: JobInfo, sessions: Sessions) -> Tree {
+    pub(crate) fn new(job: JobInfo, sessions: Sessions, stderr: Stderr) -> Tree {
         Tree {
             job,
             processes: HashMap::new(),
             sessions,
+            stderr,
         }
     }
 
     pub fn job(&self) -> &JobInfo {
         &self.job
+    }
+
+    pub(crate) fn stderr(&self) -> &Stderr {
+        &self.stderr
     }
 
     pub fn get(&self, pid: Pid) -> Option<&Process> {
@@ -304,7 +312,8 @@ mod tests {
             portable: None,
         };
         let record = unix::memfd(c"sessions").unwrap();
-        let mut tree = Tree::new(job, Sessions::new(record, Vec::new(), &settings).unwrap());
+        let sessions = Sessions::new(record, Vec::new(), &settings).unwrap();
+        let mut tree = Tree::new(job, sessions, Stderr::default());
         tree.add(pid, settings.clone());
         let reports = [tree.mark_lost(pid), tree.mark_lost(pid)];
         child.kill().unwrap();

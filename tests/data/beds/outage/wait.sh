@@ -1,7 +1,7 @@
 # Jobs of all kinds during an outage that is longer than the network timeout. Machine 3 also loses its route.
 counts='$| = 1; until (-e "stop") { print ++$n, "\n"; select undef, undef, undef, .1 }'
 catches='$| = 1; $SIG{INT} = $SIG{TERM} = sub { print "caught\n" }; print "1\n"; sleep 1 until -e "stop"'
-report() { for name; do finish $name; echo "$name $status" $(sed 's/10.87.0.//; s/is unreachable; waiting up to 40 minutes for it/waits/; s/: Connection reset.*//' $name.err); done; }
+report() { for name; do finish $name; echo "$name $status" $(sed 's/10.87.0.//; s/is unreachable; waiting up to 40 minutes for it/waits/; s/: Connection reset.*//; s/process .* was \(lost on .\):.*/\1/' $name.err); done; }
 
 job plain mosrun -L -2 perl -e "$counts"
 job family mosrun -L -2 sh -c 'perl -e "$0" | cat' "$counts"

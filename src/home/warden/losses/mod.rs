@@ -1,15 +1,26 @@
-//! Why processes were lost, as far as that is known. A new warden starts without this knowledge.
+//! Why processes were lost, as far as that is known, and what that means for the rest of the job.
+//! A new warden starts without this knowledge.
+
+mod aftermath;
+mod command;
+mod pipelines;
+mod stall;
+mod waits;
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::{Duration, Instant};
 
+pub(super) use self::aftermath::Aftermath;
+pub(super) use self::command::Command;
+pub(super) use self::stall::Verdict;
 use crate::config::links::LinksConf;
 use crate::config::{Paths, read_ports, rejoin};
 use crate::home::warden::link::HostId;
 use crate::home::warden::tree::{Process, Tree};
 use crate::sys::ids::Pid;
+use crate::wire::client::Client;
 use crate::wire::ctl_ext::OUT_OF_MEMORY;
 
 /// The time within which all processes on a failed node are found to be lost.
@@ -66,6 +77,9 @@ impl Losses {
     }
 
     fn node_failure(&mut self, node: Ipv4Addr) -> Option<&'static str> {
+        if Client::is_removed(&Paths::from_env(), node) {
+            return Some("that node has been removed from the cluster");
+        }
         let paths = Some(Paths::from_env()).filter(rejoin::is_personal)?;
         let found = rejoin::reboot_file(&paths, node).metadata();
         let age = found.ok().and_then(|it| it.modified().ok()?.elapsed().ok());

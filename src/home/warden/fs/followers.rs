@@ -1,0 +1,199 @@
+//! Finds out whether the job reads a file that a recovery may have to truncate.
+//!
+//! inotify(7) reports each read, but not the reader. A read is attributed to the job unless none of
+//! its other processes has read anything since the watch began.
+
+use std::collections::HashMap;
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::time::{Duration, Instant};
+
+use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+
+use crate::home::warden::tree::Tree;
+use crate::image::store::journal::Append;
+use crate::sys::ids::{Fd, Pid};
+use crate::sys::{procfs, tracked};
+
+/// A file counts as followed for this long after a read.
+const MEMORY: Duration = Duration::from_secs(60);
+/// For each process. This is more than it can extend between two points.
+const MAX_FILES: usize = 256;
+
+/// Device and inode number.
+type FileId = (u64, u64);
+
+#[derive(Default)]
+pub(crate) struct Followers {
+    /// Closed while unused, because a user may have only a few instances.
+    inotify: Option<OwnedFd>,
+    /// By writer, with the most recently used last.
+    watches: HashMap<Pid, Vec<Watch>>,
+}
+
+struct Watch {
+    id: i32,
+    file: FileId,
+    /// The result of [`bytes_read`] when the watch began. `None` once the job is known to read.
+    baseline: Option<(usize, u64)>,
+    read_at: Option<Instant>,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Writing,
+    Recovering,
+    /// Later reads see only data that stays.
+    Truncated,
+}
+
+impl Watch {
+    fn is_read(&mut self, tree: &Tree, writer: Pid) -> bool {
+        if self.read_at.is_some() {
+            self.baseline.take_if(|it| *it != bytes_read(tree, writer));
+        }
+        self.baseline.is_none()
+    }
+}
+
+impl Followers {
+    /// Whether writes to `fd` need points, as they do if the file cannot be watched. `is_clean` means
+    /// that it has no data that a recovery would undo.
+    pub(crate) fn is_followed(&mut self, tree: &Tree, pid: Pid, fd: Fd, is_clean: bool) -> bool {
+        self.read_events();
+        let file = tracked::file_of(pid.0, fd.0);
+        // A reader that maps the file causes only the second event.
+        let events = WatchFlags::ACCESS | WatchFlags::CLOSE_NOWRITE;
+        let (Ok(file), Ok(id)) = (file, self.add(&fd_path(pid, fd.0), events)) else {
+            return true;
+        };
+        let watches = self.watches.entry(pid).or_default();
+        let is_outdated =
+            |it: &Watch| is_clean && it.read_at.is_some_and(|at| at.elapsed() > MEMORY);
+        let known = watches.extract_if(.., |it| it.file == file).next();
+        let known = known.filter(|it| it.id == id && !is_outdated(it));
+        let mut watch = known.unwrap_or_else(|| {
+            let is_open = is_open_for_reading(tree, pid, file);
+            Watch {
+                id,
+                file,
+                baseline: (!is_open).then(|| bytes_read(tree, pid)),
+                read_at: is_open.then(Instant::now),
+                phase: Phase::Writing,
+            }
+        });
+        let is_read = watch.is_read(tree, pid);
+        watches.push(watch);
+        let oldest = Vec::from_iter(watches.drain(..watches.len().saturating_sub(MAX_FILES)));
+        self.remove(&oldest);
+        is_read
+    }
+
+    /// Call before a recovery truncates `file`. Returns false if the job may have read its new data.
+    pub(crate) fn may_truncate(&mut self, tree: &Tree, pid: Pid, file: &Append) -> bool {
+        self.read_events();
+        // A host of an earlier release asks for no watch.
+        if is_open_for_reading(tree, pid, file.id) {
+            return false;
+        }
+        let mut watches = self.watches.get_mut(&pid).into_iter().flatten();
+        let Some(watch) = watches.find(|it| it.file == file.id) else {
+            return true;
+        };
+        let is_read = watch.is_read(tree, pid);
+        if !is_read && watch.phase == Phase::Writing {
+            (watch.phase, watch.read_at) = (Phase::Recovering, None);
+            let is_open = tracked::file_of(pid.0, file.fd).is_ok_and(|it| it == file.id);
+            let path = if is_open {
+                &fd_path(pid, file.fd)
+            } else {
+                &file.path
+            };
+            // Without this event, later reads count too.
+            let _ = self.add(path, WatchFlags::MODIFY);
+        }
+        !is_read
+    }
+
+    /// Call after a recovery. Returns false if the job has read a file just before its truncation.
+    pub(crate) fn on_recovered(&mut self, tree: &Tree, pid: Pid) -> bool {
+        self.read_events();
+        let mut is_intact = true;
+        for watch in self.watches.get_mut(&pid).into_iter().flatten() {
+            if std::mem::replace(&mut watch.phase, Phase::Writing) != Phase::Writing {
+                is_intact &= !watch.is_read(tree, pid);
+            }
+        }
+        is_intact
+    }
+
+    pub(crate) fn forget(&mut self, pid: Pid) {
+        if let Some(watches) = self.watches.remove(&pid) {
+            self.remove(&watches);
+            self.inotify.take_if(|_| self.watches.is_empty());
+        }
+    }
+
+    fn add(&mut self, path: &str, events: WatchFlags) -> io::Result<i32> {
+        let fd = match &mut self.inotify {
+            Some(fd) => fd,
+            none => none.insert(inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?),
+        };
+        Ok(inotify::add_watch(fd, path, events | WatchFlags::MASK_ADD)?)
+    }
+
+    fn remove(&self, watches: &[Watch]) {
+        let Some(fd) = &self.inotify else { return };
+        for watch in watches {
+            if !self.watches.values().flatten().any(|it| it.id == watch.id) {
+                // The file may have been deleted.
+                let _ = inotify::remove_watch(fd, watch.id);
+            }
+        }
+    }
+
+    fn read_events(&mut self) {
+        let Some(fd) = &self.inotify else { return };
+        let mut buffer = [MaybeUninit::uninit(); 4096];
+        let mut reader = inotify::Reader::new(fd, &mut buffer);
+        while let Ok(event) = reader.next() {
+            let is_overflow = event.events().contains(ReadFlags::QUEUE_OVERFLOW);
+            let watches = self.watches.values_mut().flatten();
+            for watch in watches.filter(|it| it.id == event.wd() || is_overflow) {
+                match (event.events().contains(ReadFlags::MODIFY), watch.phase) {
+                    (true, Phase::Recovering) => watch.phase = Phase::Truncated,
+                    (true, _) | (_, Phase::Truncated) => {}
+                    (false, _) => watch.read_at = Some(Instant::now()),
+                }
+            }
+        }
+    }
+}
+
+fn fd_path(pid: Pid, fd: i32) -> String {
+    format!("/proc/{}/fd/{fd}", procfs::living(pid.0))
+}
+
+fn others(tree: &Tree, writer: Pid) -> impl Iterator<Item = Pid> {
+    tree.iter()
+        .map(|it| it.pid())
+        .filter(move |it| *it != writer)
+}
+
+/// The number of other processes, and what they and their reaped children have read.
+fn bytes_read(tree: &Tree, writer: Pid) -> (usize, u64) {
+    let counts = others(tree, writer).flat_map(|pid| tracked::carried(pid.0));
+    counts.fold((0, 0), |(count, sum), (read, _)| (count + 1, sum + read))
+}
+
+fn is_open_for_reading(tree: &Tree, writer: Pid, file: FileId) -> bool {
+    others(tree, writer).any(|Pid(pid)| {
+        let is_readable = |(flags, _)| flags as i32 & libc::O_ACCMODE != libc::O_WRONLY;
+        procfs::descriptors(pid).into_iter().flatten().any(|fd| {
+            tracked::file_of(pid, fd).is_ok_and(|it| it == file)
+                && procfs::open_file(pid, fd).is_ok_and(is_readable)
+        })
+    })
+}

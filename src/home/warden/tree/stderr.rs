@@ -1,0 +1,83 @@
+//! The standard error that a job was started with.
+//!
+//! The warden does not keep it open, or the reader of a pipe would wait for a job that has closed
+//! it. It keeps an `O_PATH` fd, which identifies the file.
+
+use std::fs::{File, OpenOptions};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::sync::Mutex;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use rustix::fs::{OFlags, fcntl_setfl};
+
+use crate::sys::ids::Pid;
+use crate::sys::{openers, procfs, socket, terminal, tracked};
+
+#[derive(Default)]
+pub(crate) struct Stderr {
+    path: Option<File>,
+    /// Threads that wait for room in a full pipe.
+    writers: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl Stderr {
+    /// Call before mosrun executes the program.
+    pub(crate) fn of(mosrun: Pid) -> Stderr {
+        let mut options = OpenOptions::new();
+        options.read(true).custom_flags(libc::O_PATH);
+        Stderr {
+            path: options.open(format!("/proc/{mosrun}/fd/2")).ok(),
+            writers: Mutex::default(),
+        }
+    }
+
+    /// Writes through an fd of one of `processes` if possible, so that their later output does not
+    /// overwrite the text. The last resort is their present standard error. Never blocks.
+    pub(crate) fn write(&self, processes: &[Pid], text: &str) {
+        let present = |pid: &Pid| tracked::copy_of_descriptor(pid.0, 2).ok();
+        let file = (processes.iter().find_map(|pid| self.find_in(*pid)))
+            .or_else(|| self.reopen())
+            .or_else(|| processes.iter().find_map(present).map(File::from));
+        let Some(mut file) = file else { return };
+        let has_room = socket::wait_writable(&file, Duration::ZERO).unwrap_or(false);
+        let text = terminal::printable(text).to_string();
+        let mut write = move || {
+            if file.write_all(text.as_bytes()).is_err() {
+                log::info!("{}", text.trim_end());
+            }
+        };
+        if has_room {
+            write();
+        } else if let Ok(mut writers) = self.writers.lock() {
+            writers.extend(std::thread::Builder::new().spawn(write));
+        }
+    }
+
+    /// Waits until all text has been written, or its reader has gone.
+    pub(crate) fn flush(&self) {
+        while let Some(writer) = self.writers.lock().ok().and_then(|mut it| it.pop()) {
+            let _ = writer.join();
+        }
+    }
+
+    fn find_in(&self, Pid(pid): Pid) -> Option<File> {
+        let status = self.path.as_ref()?.metadata().ok()?;
+        let is_it = |fd: &i32| {
+            tracked::file_of(pid, *fd).is_ok_and(|id| id == (status.dev(), status.ino()))
+                && procfs::writes(pid, *fd).unwrap_or(false)
+        };
+        let mut fds = [2].into_iter().chain(procfs::descriptors(pid).ok()?);
+        let fd = fds.find(is_it)?;
+        tracked::copy_of_descriptor(pid, fd).ok().map(File::from)
+    }
+
+    fn reopen(&self) -> Option<File> {
+        let file = (OpenOptions::new().append(true))
+            .custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY)
+            .open(openers::own_path(self.path.as_ref()?))
+            .ok()?;
+        fcntl_setfl(&file, OFlags::APPEND).ok().map(|()| file)
+    }
+}

@@ -1,0 +1,18 @@
+works() { start "$@"; lose; ends 0; until_ok grep 2 out; prints "1 2"; says "was lost"; }
+retry='until tool >part; do :; done; cat part'
+works sh -c "$retry"
+works perl -e 'do { $text = `tool && true` } while $?; print $text'
+works bash -c 'exec > >(uniq); until tool; do :; done'
+
+# An interactive shell outlives its pipeline.
+rm -r waiting lost
+printf '%s\n' 'tool | wc -l >count' 'echo $? >out; exit 0' >typed
+$python -c 'import os, pty
+pid, terminal = pty.fork()
+pid or os.execvp("mosrun", "mosrun bash --norc --noediting +o history".split())
+os.write(terminal, open("typed", "rb").read())
+exit(os.wait()[1] != 0)' & p=$!
+lose; ends 0; prints 137; [ ! -s count ] || fail "wc has counted"
+
+printf '6.15\n%s\n' $(uname -r) | sort -CV || skip "Linux 6.15"
+works sh -c "($retry) | cat"
