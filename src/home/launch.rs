@@ -16,7 +16,7 @@ use crate::home::mover::start::no_way;
 use crate::home::private::{self, Directories};
 use crate::home::program::{Announcement, implies_survive, is_parent_of_workers};
 use crate::home::program::{WORKERS, of_32_bits};
-use crate::home::{bound, filter, interception, summary};
+use crate::home::{bound, filter, interception, mark, summary};
 use crate::sys::abi::EHOSTDOWN;
 use crate::sys::launch::{self as start, interface_open, interface_tell, name_checkpoints};
 use crate::sys::{abilities, lent, numbers, process, procfs, seccomp, socket, unix};
@@ -215,6 +215,7 @@ pub fn exec_native(program: &[OsString]) -> (i32, String) {
 pub fn exec_native_with(options: &Options) -> (i32, String) {
     // Outside of mosrun there is nothing to leave.
     let _ = interface_open("mosnative", 1, 1);
+    mark::set(None);
     become_program(options)
 }
 
@@ -523,6 +524,7 @@ fn outside(options: &Options, has_summary: bool) -> io::Result<UnixStream> {
     rules.extend(bound::seccomp_rule());
     rules.extend(has_summary.then(filter::attaching).unwrap_or_default());
     let rules = seccomp::program(&rules, seccomp::Verdict::Allow, seccomp::Verdict::Allow);
+    mark::set(Some(tree));
     // From its installation until somebody serves the listener, this process must make no call that is notified: not write, nor open a file.
     let filters = procfs::status(pid)?.filters + 1;
     let listener = match seccomp::install(&rules) {

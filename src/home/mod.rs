@@ -10,6 +10,7 @@ mod interception;
 pub mod interface;
 mod interruptible;
 pub mod launch;
+mod mark;
 pub mod mover;
 mod mover_main;
 pub mod private;

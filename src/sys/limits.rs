@@ -102,6 +102,7 @@ fn parse(text: &str, resource: u32) -> Option<(u64, u64)> {
         RLIMIT_NOFILE => "Max open files",
         RLIMIT_NPROC => "Max processes",
         RLIMIT_MEMLOCK => "Max locked memory",
+        libc::RLIMIT_LOCKS => "Max file locks",
         _ => return None,
     };
     values(text.lines().find_map(|line| line.strip_prefix(name))?)

@@ -227,3 +227,9 @@ END
         "#;
     playground(2, script);
 }
+
+/// The two jobs share a session and a process group.
+#[test]
+fn background_programs_migrate_after_their_shell_has_exited() {
+    playground(2, include_str!("../data/orphans.sh"));
+}

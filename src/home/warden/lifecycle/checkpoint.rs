@@ -16,6 +16,9 @@ use crate::wire::refusal::Refusal;
 
 impl Warden {
     pub(super) fn start_local_mover(&mut self, pid: Pid, job: &Job) {
+        if matches!(job, Job::Save(..) | Job::SaveTree(..)) {
+            self.tree.distrust_mark();
+        }
         self.checkpoints.on_mover_start(pid, job);
         if let Err(error) = self.spawn_mover(pid, job, None) {
             self.checkpoints.cancel_exit(pid);

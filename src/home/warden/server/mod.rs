@@ -182,6 +182,7 @@ impl Warden {
     /// Takes over from a previous warden, if there was one, and starts the helper threads.
     fn start(&mut self, pinned: bool) -> io::Result<()> {
         if self.launcher.fd().is_none() {
+            self.tree.distrust_mark();
             self.refresh();
             self.check_protected();
             self.cpu_times.find_waiters(&self.tree);

@@ -20,6 +20,7 @@ pub use self::request::{Forwarded, OwnRequest, OwnStep, Request};
 pub use self::sessions::{Inherited, Sessions, ancestors};
 pub(crate) use self::stderr::Stderr;
 use crate::home::interface::Settings;
+use crate::home::mark;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
 use crate::sys::{procfs, tracked, unix};
@@ -45,6 +46,8 @@ pub struct Tree {
     processes: HashMap<Pid, Process>,
     sessions: Sessions,
     stderr: Stderr,
+    /// The children of the job's ancestors that lack its mark. `None` if the mark proves nothing.
+    unmarked: Option<HashSet<Pid>>,
 }
 
 impl Tree {
@@ -54,6 +57,7 @@ impl Tree {
             processes: HashMap::new(),
             sessions,
             stderr,
+            unmarked: Some(HashSet::new()),
         }
     }
 
@@ -221,8 +225,41 @@ impl Tree {
         Ok(())
     }
 
-    /// Adds and returns the orphans in the job's sessions, and forgets empty sessions.
+    /// Call once the job may have a checkpoint: a restart gives its mark to another job's processes.
+    pub(crate) fn distrust_mark(&mut self) {
+        self.unmarked = None;
+    }
+
+    /// Adds and returns the job's orphans.
     pub fn adopt_orphans(&mut self) -> Vec<Pid> {
+        [self.adopt_by_session(), self.adopt_by_mark()].concat()
+    }
+
+    fn adopt_by_mark(&mut self) -> Vec<Pid> {
+        // This saves the scan for each of the many plain programs that one shell may have started.
+        let has_no_orphans = self.processes.len() == 1
+            && procfs::stat(self.job.root.0).is_ok_and(|it| !it.exiting && it.child_faults == 0);
+        let Some(known) = self.unmarked.take_if(|_| !has_no_orphans) else {
+            return Vec::new();
+        };
+        let children = self
+            .sessions
+            .ancestors
+            .iter()
+            .flat_map(|it| children_of(*it));
+        let (marked, unmarked): (HashSet<_>, _) = children
+            .filter(|it| !self.contains(*it))
+            .partition(|it| !known.contains(it) && mark::is_on(*it, self.job.id));
+        self.unmarked = Some(unmarked);
+        let inherited = self.sessions.initial();
+        let adopt = |pid: &Pid| {
+            tracked::alive(pid.0) && self.may_contain(*pid) && self.add_child(*pid, &inherited)
+        };
+        marked.into_iter().filter(adopt).collect()
+    }
+
+    /// Also forgets empty sessions.
+    fn adopt_by_session(&mut self) -> Vec<Pid> {
         let mut added = Vec::new();
         if self.sessions.by_sid.is_empty() {
             return added;
