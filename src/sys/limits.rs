@@ -33,6 +33,16 @@ pub(crate) fn max_fds() -> usize {
     own(RLIMIT_NOFILE).map_or(0, |(soft, _)| soft as usize)
 }
 
+/// The number of fds that this process has open.
+pub(crate) fn open_fds() -> io::Result<usize> {
+    const DIRECTORY: &str = "/proc/thread-self/fd";
+    // The size is 0 before Linux 6.2.
+    Ok(match fs::metadata(DIRECTORY)?.len() {
+        0 => fs::read_dir(DIRECTORY)?.count(),
+        count => count as usize,
+    })
+}
+
 /// Sets soft and hard limit of this process.
 pub fn set_own(resource: u32, (soft, hard): (u64, u64)) -> io::Result<()> {
     let new = libc::rlimit64 {

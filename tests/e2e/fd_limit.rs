@@ -13,3 +13,8 @@ fn fork_does_not_hang_without_a_free_descriptor() {
     let program = compile::gcc("files/fd_limit.c", &["-pthread"]);
     scripts::playground(2, &format!("program='{}'{script}", program.display()));
 }
+
+#[test]
+fn a_host_that_is_short_of_descriptors_lets_home_fork() {
+    scripts::playground(2, include_str!("../data/files/host_fds.sh"));
+}

@@ -190,6 +190,10 @@ impl Host {
         drop(waited.unwrap_or_else(PoisonError::into_inner));
     }
 
+    pub(crate) fn count_guests(&self) -> usize {
+        lock(&self.registry).guests
+    }
+
     pub fn has_other_guests(&self) -> bool {
         lock(&self.registry).guests > 1
     }

@@ -31,7 +31,7 @@ use crate::sys::regs::Regs;
 use crate::sys::seccomp::Response;
 use crate::sys::status::Status;
 use crate::sys::stub::stage::journal::LOGGED;
-use crate::sys::{mem, tracked};
+use crate::sys::{limits, mem, tracked};
 use crate::syscall::fork::{
     self, CLONE_CLEAR_SIGHAND, CLONE_PARENT, CLONE_PIDFD, CLONE_VFORK, Fork,
 };
@@ -87,6 +87,12 @@ impl Guest {
         if current.program().code_is_fixed {
             // Its stub would be new executable memory.
             return Ok(Action::GoHome("creates a thread under PR_SET_MDWE"));
+        }
+        if !has_spare_fds(current) {
+            return go_home_to_fork(
+                current,
+                "creates a thread near the remote node's limit on open files",
+            );
         }
         if let Some(action) = current.reserve_fds_for_thread()? {
             return Ok(action);
@@ -340,6 +346,15 @@ fn can_store_pidfd(current: &Current, fork: &Fork) -> bool {
         .is_ok()
 }
 
+/// Whether this host has fds for another guest or thread. Each guest opens more of them later, to
+/// connect to its warden and to migrate.
+fn has_spare_fds(task: &Task) -> bool {
+    const RESERVE: usize = 32;
+    const RESERVE_PER_GUEST: usize = 8;
+    let reserve = RESERVE + RESERVE_PER_GUEST * task.host().count_guests();
+    limits::open_fds().is_ok_and(|open| open + reserve <= limits::max_fds())
+}
+
 fn fork_obstacle(
     task: &mut Current,
     mm: &mut Memory,
@@ -347,6 +362,8 @@ fn fork_obstacle(
 ) -> io::Result<Option<&'static str>> {
     Ok(if !mm.fetch_for_fork()? {
         Some("forks before its mapped files have been transferred")
+    } else if !has_spare_fds(task) {
+        Some("forks near the remote node's limit on open files")
     } else if task.fds().has_procfs() {
         Some("forks with its own /proc files open")
     } else if mm.release_unmapped(task)? {
