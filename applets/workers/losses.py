@@ -9,11 +9,17 @@ import os
 from collections import deque
 from errno import EOWNERDEAD
 from functools import partial, wraps
-from select import POLLIN, poll
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 SIGKILL = 9
 RECHECK_SECONDS = 1
 HEADER_BYTES = 4
+WAS_LOST = b"/proc/self/moslost"
+# The second is sys::launch::OWN_REQUEST.
+SYS_OPEN, OWN_REQUEST = 2, 0x6D6F7321
 
 
 class WorkerLostError(RuntimeError):
@@ -29,18 +35,39 @@ def kill(worker):
         pass
 
 
+def was_lost(pid: int) -> bool:
+    try:
+        os.open(WAS_LOST, os.O_CREAT, pid)
+    except OSError as error:
+        if error.errno == EOWNERDEAD:
+            return True
+    # Under --no-intercept, only a marked syscall reaches the warden.
+    try:
+        import ctypes
+
+        ctypes.CDLL(None, use_errno=True).syscall(SYS_OPEN, WAS_LOST, os.O_CREAT, pid, OWN_REQUEST)
+    except (AttributeError, ImportError, OSError):
+        return False
+    return ctypes.get_errno() == EOWNERDEAD
+
+
+def require(function: "Callable[..., object]", first: str = "", last: str = "", uses: str = "") -> None:
+    """Raises TypeError unless a function has these first and last parameters, and uses these names."""
+    while hasattr(function, "__wrapped__"):
+        function = function.__wrapped__
+    code = function.__code__
+    parameters = " ".join(code.co_varnames[: code.co_argcount])
+    if not (parameters.startswith(first) and parameters.endswith(last) and set(uses.split()) <= set(code.co_names)):
+        raise TypeError(function.__qualname__ + " has changed")
+
+
 def check(workers):
     """Kills all workers and raises WorkerLostError if one of them was lost."""
     for worker in workers:
-        try:
-            if worker.exitcode == -SIGKILL:
-                os.open("/proc/self/moslost", os.O_CREAT, worker.pid)
-        except OSError as error:
-            if error.errno == EOWNERDEAD:
-                for other in workers:
-                    kill(other)
-                message = "mos lost process %d, a worker of this pool, on a remote node"
-                raise WorkerLostError(message % worker.pid) from None
+        if worker.exitcode == -SIGKILL and was_lost(worker.pid):
+            for other in workers:
+                kill(other)
+            raise WorkerLostError(f"mos lost process {worker.pid}, a worker of this pool, on a remote node")
 
 
 def fail(jobs, error):
@@ -95,17 +122,20 @@ def patch_cache(cls):
 
 def patch_executor(cls):
     """An executor notices the end of a worker by itself, except in the middle of a message."""
+    from multiprocessing.connection import Connection
+
     run = cls.run
+    require(cls.__init__, uses="result_queue processes")
+    require(Connection._recv, last="read")
 
     def run_and_check(self):
-        reader, poller = self.result_queue._reader, poll()
+        reader = self.result_queue._reader
 
         def read(fd, size):
-            while size > HEADER_BYTES and not poller.poll(RECHECK_SECONDS * 1000):
+            while size > HEADER_BYTES and not reader.poll(RECHECK_SECONDS):
                 check(list(self.processes.values()))
             return os.read(fd, size)
 
-        poller.register(reader, POLLIN)
         reader._recv = partial(reader._recv, read=read)
         try:
             run(self)
@@ -120,6 +150,14 @@ def patch_pool(module):
     reap, join = cls._join_exited_workers, cls.join
     supervise, terminate = cls._handle_workers.__func__, cls._terminate_pool.__func__
     drain = cls._help_stuff_finish
+    require(reap, first="pool", last="pool")
+    require(supervise, first="cls cache")
+    require(terminate, first="cls taskqueue inqueue outqueue pool", last="cache")
+    require(drain, first="inqueue", uses="_rlock")
+    require(join, uses="_state _pool _worker_handler CLOSE RUN")
+    require(module.wait)
+    require(module.ApplyResult.__init__, uses="_cache _event _error_callback")
+    require(module.IMapIterator.__init__, uses="_cond _items")
 
     def reap_and_check(workers):
         before = list(workers)

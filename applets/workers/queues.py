@@ -29,7 +29,7 @@ MAX_TIMEOUT = 1e6
 # Until when the process is taken to be at home.
 UNKNOWN, REMOTE = -1.0, -2.0
 home_until = UNKNOWN
-spare_buffers = []
+spare_buffers: "list[bytearray]" = []
 
 
 def request(vector):
@@ -372,7 +372,7 @@ PATCHES = {
     "multiprocessing.pool": [("", "worker", worker)],
     "multiprocessing.queues": QUEUES + WRITERS,
 }
-connection_types = set()
+connection_types: "set[object]" = set()
 
 
 def patch(module):

@@ -11,6 +11,12 @@ by it. Only the size of a pool depends on who creates it.
 import os
 import sys
 
+# Python 2 must be able to compile this file, so types are in comments.
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable  # noqa: F401
+    from types import ModuleType  # noqa: F401
+
 DIRECTORY = os.path.dirname(__file__)
 # A barrier has a party for each CPU, so even a nested pool needs that many processes.
 has_full_barrier = False
@@ -122,11 +128,15 @@ def before(cls, name, change):
 
     @functools.wraps(method)
     def wrapper(*args, **kwargs):
-        import inspect
+        try:
+            import inspect
 
-        call = inspect.signature(method).bind(*args, **kwargs)
-        change(call.arguments)
-        return method(*call.args, **call.kwargs)
+            call = inspect.signature(method).bind(*args, **kwargs)
+            change(call.arguments)
+            args, kwargs = call.args, call.kwargs
+        except Exception:  # The method itself accepts or rejects such arguments.
+            pass
+        return method(*args, **kwargs)
 
     setattr(cls, name, wrapper)
 
@@ -273,7 +283,7 @@ def has_fast_queues():
         return False
     return (
         sys.implementation.name == "cpython"
-        and (3, 8) <= sys.version_info < (3, 15)
+        and sys.version_info >= (3, 8)
         and (int(libc[0]), int(libc[1])) >= (2, 21)
         and sys.maxsize > 1 << 32
         and not disabled & {"all", "pool-queues"}
@@ -315,6 +325,8 @@ class Finder:
     def find_spec(self, name, path=None, target=None):
         if name not in ALWAYS_PATCHED and not (self.count and name in PATCHES):
             return None
+        if self not in sys.meta_path:  # The program has wrapped the finders.
+            return None
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
             spec = hasattr(finder, "find_spec") and finder.find_spec(name, path, target)
             if spec:
@@ -324,29 +336,46 @@ class Finder:
         return None
 
 
+def attempt(module, change, feature=""):
+    # type: (ModuleType, Callable[[], object], str) -> None
+    """If change() fails, restores the module and its classes, and warns that the feature is missing."""
+    classes = [it for it in list(vars(module).values()) if issubclass(type(it), type)]
+    saved = [(owner, dict(vars(owner))) for owner in [module] + classes]
+    try:
+        change()
+    except Exception as error:
+        for owner, attributes in saved:
+            for name in set(vars(owner)) - set(attributes):
+                delattr(owner, name)
+            for name, value in attributes.items():
+                if vars(owner).get(name) is not value:
+                    setattr(owner, name, value)
+        try:
+            if feature:
+                message = "mosrun: warning: %s does not support this version of %s: %s\n"
+                sys.stderr.write(message % (feature, module.__name__, error))
+        except (AttributeError, OSError, ValueError):  # It is closed.
+            pass
+
+
 def patch(module, count):
-    if module.__name__ in QUEUE_MODULES and has_fast_queues():
-        patch_with("_mos_queues", module)
-    if module.__name__ in POOL_MODULES and sys.version_info < (3, 15):
-        patch_with("_mos_losses", module)
-    try:
-        if module.__name__ in ANNOUNCERS:
-            ANNOUNCERS[module.__name__](module)
-    except AttributeError:  # Its workers are placed by their measured CPU time.
-        pass
-    try:
-        if count and module.__name__ in PATCHES:
-            PATCHES[module.__name__](module, count)
-    except AttributeError as error:
-        message = "mosrun: warning: --workers does not support this version of %s: %s\n"
-        sys.stderr.write(message % (module.__name__, error))
+    name = module.__name__
+    if name in QUEUE_MODULES:
+        attempt(module, lambda: has_fast_queues() and patch_with("_mos_queues", module))
+    if name in POOL_MODULES:
+        attempt(module, lambda: patch_with("_mos_losses", module), "the detection of lost workers")
+    if name in ANNOUNCERS:  # Otherwise its workers are placed by their measured CPU time.
+        attempt(module, lambda: ANNOUNCERS[name](module))
+    if count and name in PATCHES:
+        attempt(module, lambda: PATCHES[name](module, count), "--workers")
 
 
 def install(count):
     sys.meta_path.insert(0, Finder(count))
     # A .pth file may have imported some already.
     for name in (PATCHES.keys() | ALWAYS_PATCHED) & sys.modules.keys():
-        patch(sys.modules[name], count)
+        if sys.modules[name]:
+            patch(sys.modules[name], count)
 
 
 def import_hidden_module():

@@ -41,3 +41,8 @@ fn a_stuck_job_ends_and_one_that_waits_for_input_does_not() {
 fn data_that_the_job_has_read_is_not_undone() {
     run("followers", "2", &[]);
 }
+
+#[test]
+fn pools_fail_without_interception_too() {
+    run("no_intercept", "2", &[]);
+}

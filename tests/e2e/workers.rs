@@ -192,3 +192,12 @@ fn instances_of_an_unknown_program_are_taken_for_workers() {
     "#,
     );
 }
+
+#[test]
+fn the_hook_never_breaks_an_import() {
+    run(r#"
+        for case in no_poll changed_module wrapped_finders; do
+            prints ok mosrun --workers=3 ${PYTHON:-python3} $data/hook.py $case
+        done
+    "#);
+}

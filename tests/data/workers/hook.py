@@ -1,0 +1,82 @@
+"""hook.py CASE checks the Python hook under mosrun --workers=3."""
+
+import importlib
+import os
+import sys
+
+
+def no_poll():
+    """eventlet removes this function."""
+    import select
+
+    del select.poll
+    import multiprocessing.pool
+
+    assert multiprocessing.pool.ApplyResult.mos_error is None
+
+
+def changed_module():
+    """The patch for this module fails after its first change."""
+    import tempfile
+
+    with tempfile.TemporaryDirectory() as directory:
+        os.mkdir(directory + "/joblib")
+        open(directory + "/joblib/__init__.py", "w").close()
+        with open(directory + "/joblib/_parallel_backends.py", "w") as file:
+            file.write("def cpu_count(): pass\nclass LokyBackend: effective_n_jobs = cpu_count\n")
+            file.write("ThreadingBackend = MultiprocessingBackend = LokyBackend\n")
+        sys.path.insert(0, directory)
+        module = importlib.import_module("joblib._parallel_backends")
+    assert module.LokyBackend.effective_n_jobs is module.cpu_count
+
+
+def wrapped_finders():
+    from types import SimpleNamespace
+
+    sys.meta_path[:] = [SimpleNamespace(find_spec=it.find_spec) for it in sys.meta_path]
+    importlib.import_module("multiprocessing.pool")
+
+
+def eventlet():
+    importlib.import_module("eventlet").monkey_patch()
+    assert importlib.import_module("joblib").effective_n_jobs(-1) == 3
+
+
+def gevent():
+    importlib.import_module("gevent.monkey").patch_all()
+    from concurrent.futures import ProcessPoolExecutor
+
+    with ProcessPoolExecutor() as executor:
+        assert executor.submit(abs, -1).result() == 1
+
+
+def remote_task(marker):
+    """The first call kills its own guest."""
+    import subprocess
+
+    os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2)
+    node = os.open("/proc/self/whereami", os.O_CREAT)
+    if not os.path.exists(marker):
+        os.mkdir(marker)
+        listing = subprocess.check_output("mosnative mos at 2 mosps -V".split(), text=True)
+        rows = [line.split() for line in listing.splitlines()]
+        subprocess.run(["kill", "-9"] + [row[0] for row in rows if row[3] == str(os.getpid())])
+        raise AssertionError("it has survived")
+    return node
+
+
+def dask():
+    import dask.multiprocessing
+    from dask.distributed import Client
+
+    sizes, executor = [], dask.multiprocessing.ProcessPoolExecutor
+    dask.multiprocessing.ProcessPoolExecutor = lambda size, **rest: sizes.append(size) or executor(size, **rest)
+    assert dask.delayed(abs)(-1).compute(scheduler="processes") == 1 and sizes == [3]
+    with Client(host="127.0.0.1", dashboard_address="127.0.0.1:0") as client:
+        assert list(client.nthreads().values()) == [1] * 3
+        assert client.submit(remote_task, os.environ["MOSIX_ROOT"] + "/killed").result() == 2
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]]()
+    print("ok")
