@@ -22,11 +22,17 @@ pub(crate) enum FromHostExt {
     Traffic(TcpCounters),
     /// Its guest has ended for this reason, and its channels are about to close.
     Lost(String),
+    /// It will run again only at home, and so needs no leases.
+    LeasesExpired,
 }
 
 /// A cause in [`FromHostExt::Lost`] that the warden acts on.
 pub(crate) const OUT_OF_MEMORY: &str =
     "it was killed there, probably by the OOM killer (out of memory)";
+
+/// What the deputy of a `vfork` child opens to have its parent's leases expire. The result is whether
+/// any remain. With the value 0, it only shows that the warden knows the name.
+pub(crate) const EXPIRE_PARENT: &str = "expireparent";
 
 /// From the warden to the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +43,9 @@ pub(crate) enum ToHostExt {
     DisabledOptimizations(u16),
     /// The reply to [`FromHostExt::Lost`].
     LossRecorded,
+    /// A writer waits for a guest that cannot migrate, because it is stopped or the writer is its
+    /// `vfork` child. The reply, if any, is [`FromHostExt::LeasesExpired`].
+    ExpireLeases { for_child: bool },
 }
 
 impl Message for FromHostExt {
@@ -44,6 +53,7 @@ impl Message for FromHostExt {
         Some(match self {
             FromHostExt::Hold => Features::HOLDS,
             FromHostExt::Traffic(_) => Features::TRAFFIC,
+            FromHostExt::LeasesExpired => Features::LEASE_EXPIRY,
             FromHostExt::Lost(_) => Features::LOSS_CAUSES,
         })
     }
@@ -54,6 +64,7 @@ impl Message for ToHostExt {
         Some(match self {
             ToHostExt::Features(_) => Features::EXTENSIONS,
             ToHostExt::DisabledOptimizations(_) => Features::DISABLED_OPTIMIZATIONS,
+            ToHostExt::ExpireLeases { .. } => Features::LEASE_EXPIRY,
             ToHostExt::LossRecorded => Features::LOSS_CAUSES,
         })
     }

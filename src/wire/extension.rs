@@ -32,12 +32,15 @@ impl Features {
     pub(crate) const TRAFFIC: Features = Features(1 << 8);
     /// The warden accepts the cause of a loss.
     pub(crate) const LOSS_CAUSES: Features = Features(1 << 12);
+    /// A guest that cannot migrate can give up its leases.
+    pub(crate) const LEASE_EXPIRY: Features = Features(1 << 17);
 
     /// What this build announces.
     pub(crate) const SUPPORTED: Features = Features(
         Self::EXTENSIONS.0
             | Self::DISABLED_OPTIMIZATIONS.0
             | Self::HOLDS.0
+            | Self::LEASE_EXPIRY.0
             | Self::OPEN_FILES.0
             | Self::TRAFFIC.0
             | Self::LOSS_CAUSES.0,

@@ -93,3 +93,8 @@ fn writes_to_another_users_file_are_seen() {
     let view = compile::gcc("files/view.c", &[]);
     scripts::as_root(2, &format!("view='{}'{script}", view.display()));
 }
+
+#[test]
+fn a_lease_hinders_neither_a_command_nor_the_writer_of_a_stopped_job() {
+    scripts::playground(2, include_str!("../data/files/leases.sh"));
+}

@@ -83,6 +83,8 @@ pub struct Control {
     /// The connection to the warden has failed since that was last checked.
     lost: bool,
     is_loss_recorded: bool,
+    /// The warden has asked for the guest's leases, and whether for its `vfork` child.
+    expiry_request: Option<bool>,
     home: HomeId,
     guest: Option<GuestInfo>,
     /// The home process is stopped, so the guest must not run.
@@ -128,6 +130,7 @@ impl Control {
             warden: WardenLink::new(),
             lost: false,
             is_loss_recorded: false,
+            expiry_request: None,
             home,
             guest: None,
             stopped: false,
@@ -374,6 +377,9 @@ impl Control {
             match message {
                 Incoming::Base(message) => self.on_warden_message(message),
                 Incoming::Extension(ToHostExt::LossRecorded) => self.is_loss_recorded = true,
+                Incoming::Extension(ToHostExt::ExpireLeases { for_child }) => {
+                    self.expiry_request = Some(for_child)
+                }
                 // The link has recorded them.
                 Incoming::Extension(ToHostExt::Features(_)) => {}
                 Incoming::Extension(ToHostExt::DisabledOptimizations(bits)) => {

@@ -7,6 +7,7 @@ use crate::sys::timeout::scaled;
 use crate::sys::watchdog;
 use crate::wire::control::Target;
 use crate::wire::ctl::ToHost;
+use crate::wire::ctl_ext::FromHostExt;
 
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Well below the default of `fs.lease-break-time`.
@@ -71,6 +72,20 @@ impl Control {
             self.leases = Leases::Expired;
             self.interrupt_threads();
         }
+    }
+
+    /// Lets a waiting writer proceed, unless a `vfork` child still uses the copies. Must not be called
+    /// during a migration, which could take them to another node.
+    pub(crate) fn serve_expiry_request(&mut self, is_in_vfork: bool) {
+        if self.expiry_request.take() == Some(is_in_vfork) {
+            self.leases = Leases::Expired;
+            self.interrupt_threads();
+            self.try_send(&FromHostExt::LeasesExpired);
+        }
+    }
+
+    pub(crate) fn has_expired_leases(&self) -> bool {
+        self.leases == Leases::Expired
     }
 
     /// Whether the guest is paused, and can only continue at home.

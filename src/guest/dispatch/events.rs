@@ -297,6 +297,11 @@ impl Guest {
             self.task.on_deputies_interrupted(|_| true);
             self.mm.on_warden_lost();
         }
+        if !self.task.migration().has_begun() {
+            self.task
+                .control()
+                .serve_expiry_request(self.task.is_in_vfork());
+        }
         let must_return = self.task.control().must_return();
         if must_return && !self.task.migration().has_begun() {
             self.task

@@ -366,7 +366,7 @@ fn fork_obstacle(
         Some("forks near the remote node's limit on open files")
     } else if task.fds().has_procfs() {
         Some("forks with its own /proc files open")
-    } else if mm.release_unmapped(task)? {
+    } else if mm.leases_prevent_fork(task, is_vfork)? {
         Some("forks with a leased copy of a mapped file")
     } else {
         mm.would_share_with_child(task, is_vfork)?

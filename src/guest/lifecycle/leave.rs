@@ -39,6 +39,13 @@ impl Guest {
             task.report_outcome(&request, outcome);
             return Ok(());
         }
+        if !task.is_return_home(request.to) && task.control().has_expired_leases() {
+            let why = Refusal::passing(
+                "it must return home, because a file that it maps may have changed",
+            );
+            task.report_outcome(&request, Outcome::Stayed(why));
+            return Ok(());
+        }
         let awaits_peer =
             !request.is_forced && self.ipc.mailboxes().delays_migration_until().is_some();
         if is_next || self.mm.is_in_post_copy() || awaits_peer || !task.try_unpatch()? {

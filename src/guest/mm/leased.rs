@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::guest::host::Syscall;
 use crate::guest::mm::Memory;
+use crate::guest::rollback;
 use crate::guest::task::{Action, Current, FileStat, batched};
 use crate::image::format::areas;
 use crate::image::format::ranges::Range;
@@ -20,6 +21,7 @@ use crate::sys::mem::word64;
 use crate::syscall::GuestMemory;
 use crate::wire::control::HomeFile;
 use crate::wire::ctl::{COPY_PRIVATE, COPY_SHARED, RELEASE_ALL, RELEASE_UNMAPPED, UNLEASED};
+use crate::wire::ctl_ext::EXPIRE_PARENT;
 
 const KEEP_TIME: Duration = Duration::from_secs(1);
 /// Each holds an fd open.
@@ -119,7 +121,7 @@ impl Memory {
         const PATH_MAX: usize = 4096;
         let cwd = abi::AT_FDCWD as u64;
         let (directory, path, flags) = match (call.nr, call.args) {
-            _ if !self.may_have_leases => return Ok(None),
+            _ if !self.may_have_leases && !self.uses_parent_leases => return Ok(None),
             (abi::SYS_OPEN, [path, flags, ..]) => (cwd, path, flags),
             (abi::SYS_OPENAT, [directory, path, flags, ..]) => (directory, path, flags),
             (abi::SYS_OPENAT2, [directory, path, how, ..]) => {
@@ -154,7 +156,21 @@ impl Memory {
             .iter()
             .flat_map(|it| &it.file)
             .any(|it| it.inode == inode);
+        if is_mapped && self.uses_parent_leases {
+            expire_parent_leases(current)?;
+        }
         Ok(is_mapped.then_some(Action::GoHome("writes to a file that it has mapped")))
+    }
+
+    /// A parent cannot migrate during a `vfork`, so its leases then cover the child.
+    pub(crate) fn leases_prevent_fork(
+        &mut self,
+        current: &mut Current,
+        is_vfork: bool,
+    ) -> io::Result<bool> {
+        Ok(self.uses_parent_leases
+            || self.release_unmapped(current)?
+                && !(is_vfork && current.deputy().ask_warden(EXPIRE_PARENT, 0, 0)? == 0))
     }
 
     /// Releases the leases on files that the deputy no longer maps. Returns whether any remain.
@@ -170,4 +186,17 @@ impl Memory {
     pub fn release_on_exit(&mut self, current: &mut Current) -> io::Result<bool> {
         Ok(self.may_have_leases && current.deputy().ask_warden(RELEASE_ALL, 0, 0)? == 0)
     }
+}
+
+/// Has the parent of a `vfork` child pause until it is home. If that is already migrating, the child's
+/// open waits for the kernel to break the lease.
+fn expire_parent_leases(current: &mut Current) -> io::Result<()> {
+    const TIMEOUT: Duration = Duration::from_secs(20);
+    const POLL_INTERVAL: Duration = Duration::from_millis(5);
+    rollback::commit(current, Some("it writes to a file that its parent maps"))?;
+    let start = Instant::now();
+    while current.deputy().ask_warden(EXPIRE_PARENT, 0, 1)? == 1 && start.elapsed() < TIMEOUT {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    current.collect_signals()
 }

@@ -74,6 +74,8 @@ pub struct Memory {
     installed: Option<InstalledCopy>,
     at_home: HomeMappings,
     may_have_leases: bool,
+    /// It is a `vfork` child whose copies are covered by the leases of its parent.
+    uses_parent_leases: bool,
     leased: LeasedCopies,
     new_mappings: NewMappings,
     flags: VmaFlags,
@@ -107,6 +109,7 @@ impl Memory {
             at_home: HomeMappings::new(&task.program().areas),
             may_have_leases,
             leased: LeasedCopies::default(),
+            uses_parent_leases: false,
             new_mappings: NewMappings::default(),
             flags: VmaFlags::new(task.program()),
             paging,
@@ -125,6 +128,7 @@ impl Memory {
             flags: self.flags.on_fork(),
             at_home: self.at_home.clone(),
             may_have_leases: false,
+            uses_parent_leases: self.may_have_leases,
             ..self.on_exec(child, Vec::new())
         };
         child.control().on_leases_released();

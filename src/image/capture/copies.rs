@@ -2,7 +2,8 @@
 //!
 //! Departure and `mmap` both ask [`treatment`], and for data the warden asks [`without_lease`] if it
 //! gets no lease. What is not copied is forwarded if possible, and otherwise needs the process at
-//! home. A lease covers one process: `fork`, `execve` or an `open` for writing brings that home.
+//! home. A lease covers one process and its `vfork` child: `fork`, `execve` or an `open` for writing
+//! brings that process home.
 
 use std::collections::HashMap;
 

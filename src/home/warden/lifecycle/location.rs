@@ -18,6 +18,7 @@ use crate::sys::stub::Snapshot;
 use crate::sys::{procfs, stub, tracked, unix};
 use crate::wire::control::Target;
 use crate::wire::ctl::ToHost;
+use crate::wire::ctl_ext::ToHostExt;
 
 /// The node to which the deputy that makes `call` is connected.
 pub(super) fn channel_node(pid: Pid, call: &Notification) -> Option<Ipv4Addr> {
@@ -304,9 +305,35 @@ impl Warden {
     }
 
     pub(crate) fn recall_for_writer(&mut self, pid: Pid) {
-        if self.tree.is(pid, |it| self.leases.must_return(it)) {
+        let Some(process) = self.tree.get(pid).filter(|it| self.leases.must_return(it)) else {
+            return;
+        };
+        // A stopped process cannot migrate.
+        if let Some(host) = process.host().filter(|_| process.is_guest_stopped()) {
+            self.hosts
+                .send(host, &ToHostExt::ExpireLeases { for_child: false });
+        } else {
             log::debug!("recalling process {pid}: a file that it maps is being written");
             self.recall(pid);
+        }
+    }
+
+    /// Returns whether the parent of `child` still has leases.
+    pub(crate) fn expire_leases_of_parent(&mut self, child: Pid) -> bool {
+        let parent = Pid(procfs::stat(child.0).map_or(0, |it| it.ppid));
+        let has_leases = self.leases.has(parent);
+        if has_leases && let Some(host) = self.tree.get(parent).and_then(Process::host) {
+            self.hosts
+                .send(host, &ToHostExt::ExpireLeases { for_child: true });
+        }
+        has_leases
+    }
+
+    pub(crate) fn on_leases_expired(&mut self, host: HostId) {
+        if let Some(pid) = self.hosts.get(host).map(|it| it.pid())
+            && self.tree.is(pid, |it| it.host() == Some(host))
+        {
+            self.leases.release(pid);
         }
     }
 }

@@ -182,6 +182,7 @@ impl Warden {
                     }
                 }
                 Incoming::Extension(FromHostExt::Lost(cause)) => self.on_guest_lost(host, &cause),
+                Incoming::Extension(FromHostExt::LeasesExpired) => self.on_leases_expired(host),
                 Incoming::Extension(FromHostExt::Hold) => {
                     if let Some(host) = self.hosts.get(host) {
                         self.hold_at_home(host.pid());

@@ -24,6 +24,7 @@ use crate::sys::{abi, locks, mem, optional, procfs, stub, tracked, unix};
 use crate::syscall::{GROWING, strict, table};
 use crate::wire::control::{After, Target, ToMosd};
 use crate::wire::ctl;
+use crate::wire::ctl_ext::EXPIRE_PARENT;
 use crate::wire::mail::Plug;
 use crate::wire::system_time::Account;
 
@@ -293,6 +294,7 @@ impl Warden {
                 self.refresh_active();
                 returns(self.followers.is_followed(&self.tree, pid, fd, mode == 1))
             }
+            EXPIRE_PARENT => returns(value != 0 && self.expire_leases_of_parent(pid)),
             ctl::DEVICE => mm::lend_device(call, &self.listener),
             ctl::ONLOOKERS => {
                 self.locate(pid, call);
