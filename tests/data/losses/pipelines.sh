@@ -1,4 +1,4 @@
-fails() { start "$@"; lose; ends 137; prints ""; says "a shell would take"; }
+fails() { start "$@"; lose; ends 137; prints ""; says "a shell would take"; says "Lost communication"; }
 for shell in sh bash; do
     fails $shell -c 'tool | wc -l'
     fails $shell -c 'n=$(tool; :); echo $n'

@@ -48,7 +48,12 @@ impl Warden {
         }
         let change = (node.zip(cause)).map(|(node, cause)| Change::LostOn(node, cause));
         Event::of(pid, change.unwrap_or(Change::Lost(node))).report();
-        if let Some(command) = self.aftermath.on_loss(&self.tree, pid) {
+        let command = self.aftermath.on_loss(&self.tree, pid);
+        // Scripts look for this line. The stub prints it too, unless it is killed first.
+        if node.is_some() && (command.is_some() || !self.tree.stderr().is_behind(pid, 2)) {
+            tell_user(&self.tree, pid, &format!("Lost communication with {place}"));
+        }
+        if let Some(command) = command {
             let why = format!("a shell would take the output of {who} for complete");
             self.kill_command(&command, &why);
         }

@@ -62,15 +62,17 @@ impl Stderr {
         }
     }
 
-    fn find_in(&self, Pid(pid): Pid) -> Option<File> {
-        let status = self.path.as_ref()?.metadata().ok()?;
-        let is_it = |fd: &i32| {
-            tracked::file_of(pid, *fd).is_ok_and(|id| id == (status.dev(), status.ino()))
-                && procfs::writes(pid, *fd).unwrap_or(false)
-        };
-        let mut fds = [2].into_iter().chain(procfs::descriptors(pid).ok()?);
-        let fd = fds.find(is_it)?;
-        tracked::copy_of_descriptor(pid, fd).ok().map(File::from)
+    /// Whether `fd` of a process writes to it.
+    pub(crate) fn is_behind(&self, Pid(pid): Pid, fd: i32) -> bool {
+        let status = self.path.as_ref().and_then(|it| it.metadata().ok());
+        status.is_some_and(|it| tracked::file_of(pid, fd).ok() == Some((it.dev(), it.ino())))
+            && procfs::writes(pid, fd).unwrap_or(false)
+    }
+
+    fn find_in(&self, pid: Pid) -> Option<File> {
+        let mut fds = [2].into_iter().chain(procfs::descriptors(pid.0).ok()?);
+        let fd = fds.find(|fd| self.is_behind(pid, *fd))?;
+        tracked::copy_of_descriptor(pid.0, fd).ok().map(File::from)
     }
 
     fn reopen(&self) -> Option<File> {
