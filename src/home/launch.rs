@@ -472,6 +472,7 @@ fn outside(options: &Options, has_summary: bool) -> io::Result<UnixStream> {
         return Err(io::Error::other(why));
     }
     let tree = unix::random_u64();
+    mark::set(Some(tree));
     // The warden looks up programs outside the mount namespace of private directories.
     let spreads =
         options.start == Location::Best && options.private.are_none() && !options.no_learning;
@@ -524,7 +525,6 @@ fn outside(options: &Options, has_summary: bool) -> io::Result<UnixStream> {
     rules.extend(bound::seccomp_rule());
     rules.extend(has_summary.then(filter::attaching).unwrap_or_default());
     let rules = seccomp::program(&rules, seccomp::Verdict::Allow, seccomp::Verdict::Allow);
-    mark::set(Some(tree));
     // From its installation until somebody serves the listener, this process must make no call that is notified: not write, nor open a file.
     let filters = procfs::status(pid)?.filters + 1;
     let listener = match seccomp::install(&rules) {

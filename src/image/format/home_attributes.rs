@@ -11,8 +11,9 @@ use crate::sys::inject::Injector;
 use crate::sys::limits::{self, RLIMIT_NOFILE, RLIMIT_STACK};
 use crate::sys::{abi, mem, mounts, process, procfs};
 
-/// Limits that are saved even if inherited: the process may already exceed the default.
-const ALWAYS_SAVED: [u32; 2] = [RLIMIT_NOFILE, RLIMIT_STACK];
+/// Limits that are saved even if inherited: the process may already exceed the default of the first two,
+/// and the third differs for each job.
+const ALWAYS_SAVED: [u32; 3] = [RLIMIT_NOFILE, RLIMIT_STACK, libc::RLIMIT_LOCKS];
 const PR_SET_PDEATHSIG: u64 = 1;
 const PR_GET_PDEATHSIG: u64 = 2;
 const PR_SET_CHILD_SUBREAPER: u64 = 36;
