@@ -9,10 +9,12 @@ import os
 from collections import deque
 from errno import EOWNERDEAD
 from functools import partial, wraps
+from importlib import import_module
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from typing import Any
 
 SIGKILL = 9
 RECHECK_SECONDS = 1
@@ -120,29 +122,29 @@ def patch_cache(cls):
     cls.mos_error, cls.__setitem__ = None, add
 
 
-def patch_executor(cls):
-    """An executor notices the end of a worker by itself, except in the middle of a message."""
-    from multiprocessing.connection import Connection
+def checking_reads(run: "Callable[..., None]", parts: "Callable[..., tuple[Any, Any]]") -> "Callable[..., None]":
+    """An executor notices the end of a worker by itself, except in the middle of a message.
 
-    run = cls.run
-    require(cls.__init__, uses="result_queue processes")
-    require(Connection._recv, last="read")
+    run is its manager thread, in whose arguments parts finds the result queue and the workers.
+    """
+    require(import_module("multiprocessing.connection").Connection._recv, last="read")
 
-    def run_and_check(self):
-        reader = self.result_queue._reader
+    def run_and_check(*args: object) -> None:
+        results, workers = parts(*args)
+        reader = results._reader
 
-        def read(fd, size):
+        def read(fd: int, size: int) -> bytes:
             while size > HEADER_BYTES and not reader.poll(RECHECK_SECONDS):
-                check(list(self.processes.values()))
+                check(list(workers.values()))
             return os.read(fd, size)
 
         reader._recv = partial(reader._recv, read=read)
         try:
-            run(self)
+            run(*args)
         finally:
             del reader._recv
 
-    cls.run = run_and_check
+    return run_and_check
 
 
 def patch_pool(module):
@@ -217,4 +219,10 @@ def patch(module):
     if hasattr(module, "_PoolCache"):
         patch_pool(module)
     elif hasattr(module, "_ExecutorManagerThread"):
-        patch_executor(module._ExecutorManagerThread)
+        cls = module._ExecutorManagerThread
+        require(cls.__init__, uses="result_queue processes")
+        cls.run = checking_reads(cls.run, lambda it: (it.result_queue, it.processes))
+    elif module.__name__ == "concurrent.futures.process":  # Before Python 3.9.
+        run = module._queue_management_worker
+        require(run, first="executor_reference processes pending_work_items work_ids_queue call_queue result_queue")
+        module._queue_management_worker = checking_reads(run, lambda *args: (args[5], args[1]))

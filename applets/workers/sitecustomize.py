@@ -271,7 +271,7 @@ QUEUE_MODULES = {
     "multiprocessing.pool",
     "multiprocessing.queues",
 }
-ALWAYS_PATCHED = ANNOUNCERS.keys() | POOL_MODULES | QUEUE_MODULES
+ALWAYS_PATCHED = set(ANNOUNCERS) | POOL_MODULES | QUEUE_MODULES
 
 
 def has_fast_queues():

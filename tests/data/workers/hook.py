@@ -3,6 +3,7 @@
 import importlib
 import os
 import sys
+import time
 
 
 def no_poll():
@@ -51,18 +52,12 @@ def gevent():
 
 
 def remote_task(marker):
-    """The first call kills its own guest."""
-    import subprocess
-
+    """The first call waits to be killed."""
     os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2)
-    node = os.open("/proc/self/whereami", os.O_CREAT)
     if not os.path.exists(marker):
         os.mkdir(marker)
-        listing = subprocess.check_output("mosnative mos at 2 mosps -V".split(), text=True)
-        rows = [line.split() for line in listing.splitlines()]
-        subprocess.run(["kill", "-9"] + [row[0] for row in rows if row[3] == str(os.getpid())])
-        raise AssertionError("it has survived")
-    return node
+        time.sleep(600)
+    return os.open("/proc/self/whereami", os.O_CREAT)
 
 
 def dask():
@@ -74,7 +69,12 @@ def dask():
     assert dask.delayed(abs)(-1).compute(scheduler="processes") == 1 and sizes == [3]
     with Client(host="127.0.0.1", dashboard_address="127.0.0.1:0") as client:
         assert list(client.nthreads().values()) == [1] * 3
-        assert client.submit(remote_task, os.environ["MOSIX_ROOT"] + "/killed").result() == 2
+        marker = os.environ["MOSIX_ROOT"] + "/waiting"
+        future = client.submit(remote_task, marker)
+        while not os.path.exists(marker):
+            time.sleep(0.02)
+        os.kill(int(os.popen("mosnative mos at 2 mosps").readlines()[1].split()[0]), 9)
+        assert future.result() == 2
 
 
 if __name__ == "__main__":
