@@ -10,4 +10,6 @@ lose; until_ok grep "was lost" patient
 for kind in pool manager; do
     start $python $data/stuck.py $kind; lose; ends 137; says "stuck after the loss"
 done
+start perl -e 'pipe R, W; fork or <R>, exit; exec "tool"'; lose; ends 137
+until_ok grep "(perl) is killed.* stuck after the loss" said
 echo >&3; wait $patient || fail "$(cat patient)"

@@ -60,14 +60,21 @@ impl Aftermath {
                 }
             }
         }
+        self.follow(command, &ancestors);
+        // They leave the command, but can keep its pipes open.
+        let orphans = Vec::from_iter(children_of(pid));
+        self.follow(Command::led_by(&orphans), &orphans);
+        None
+    }
+
+    fn follow(&mut self, command: Command, relatives: &[Pid]) {
         let known = self.stalls.iter().position(|it| it.0 == command);
         let index = known.unwrap_or_else(|| {
             let stall = Stall::new(scaled(PERIOD), Instant::now());
             self.stalls.push((command, stall));
             self.stalls.len() - 1
         });
-        self.stalls[index].1.on_loss(&ancestors);
-        None
+        self.stalls[index].1.on_loss(relatives);
     }
 
     /// The pidfds of the writers.

@@ -55,9 +55,13 @@ impl Command {
             }
             _ => vec![top],
         };
+        Command::led_by(&leaders)
+    }
+
+    pub(super) fn led_by(leaders: &[Pid]) -> Command {
         let identify = |pid: Pid| Some((pid, procfs::stat(pid.0).ok()?.start_time));
         Command {
-            leaders: leaders.into_iter().filter_map(identify).collect(),
+            leaders: leaders.iter().copied().filter_map(identify).collect(),
         }
     }
 

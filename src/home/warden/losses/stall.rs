@@ -2,8 +2,8 @@
 //!
 //! It is stuck if it is idle and its threads wait only for each other. Libraries have threads that
 //! wake up regularly or accept local connections, so only *essential* threads must wait without a
-//! timeout: the main threads of the lost process's ancestors, and of processes whose parent waits for
-//! a child.
+//! timeout: the main threads of the lost process's *relatives* (its ancestors or children), and of
+//! processes whose parent waits for a child.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -71,7 +71,7 @@ pub(crate) enum Verdict {
 
 pub(super) struct Stall {
     period: Duration,
-    ancestors: HashSet<Pid>,
+    relatives: HashSet<Pid>,
     idle_since: Instant,
     /// At that time.
     usage: Vec<Usage>,
@@ -87,7 +87,7 @@ impl Stall {
     pub(super) fn new(period: Duration, now: Instant) -> Stall {
         Stall {
             period,
-            ancestors: HashSet::new(),
+            relatives: HashSet::new(),
             idle_since: now,
             usage: Vec::new(),
             wakeups: HashMap::new(),
@@ -97,8 +97,8 @@ impl Stall {
         }
     }
 
-    pub(super) fn on_loss(&mut self, ancestors: &[Pid]) {
-        self.ancestors.extend(ancestors);
+    pub(super) fn on_loss(&mut self, relatives: &[Pid]) {
+        self.relatives.extend(relatives);
     }
 
     /// Returns whether the command has been idle for long enough to be examined.
@@ -120,20 +120,20 @@ impl Stall {
             HashSet::<Pid>::from_iter(members.iter().filter(waits_for_child).map(|it| it.pid));
         let (mut is_blocked, mut periods, mut unknown) = (true, CERTAIN, None);
         for member in members {
-            let is_ancestor = self.ancestors.contains(&member.pid);
+            let is_relative = self.relatives.contains(&member.pid);
             for thread in &member.threads {
                 let is_main = thread.tid == member.pid;
-                let is_essential = is_main && (is_ancestor || parents.contains(&member.parent));
+                let is_essential = is_main && (is_relative || parents.contains(&member.parent));
                 let before = *self.wakeups.entry(thread.tid).or_insert(thread.wakeups);
                 let is_polling = thread.wakeups >= before + MIN_WAKEUPS;
                 is_blocked &= !member.awaits_signal;
                 match thread.wait {
                     Wait::Child | Wait::Inside => continue,
-                    Wait::Remote if is_main || is_ancestor => unknown = Some(member.pid),
+                    Wait::Remote if is_main || is_relative => unknown = Some(member.pid),
                     Wait::Remote => {}
                     Wait::Timed => is_blocked &= is_polling && !is_essential,
                     Wait::TimedLock => is_blocked &= is_polling,
-                    Wait::LocalClient => is_blocked &= !is_main && !is_ancestor,
+                    Wait::LocalClient => is_blocked &= !is_main && !is_relative,
                     Wait::Outside => is_blocked = false,
                 }
                 periods = LIKELY;
