@@ -4,7 +4,7 @@ use std::process::Output;
 
 use crate::support::arrivals::Arrivals;
 use crate::support::guests::{self, Guest};
-use crate::support::{check_all, random, require};
+use crate::support::{check_all, random, require, scripts};
 
 /// Guests that check all of their memory.
 const CHECK_MEMORY: [&str; 6] = ["itself", "late", "live", "memory", "remaps", "stamps"];
@@ -64,4 +64,26 @@ fn every_guest_follows_the_route() {
     check_all(guests::names(), |name| {
         guests::follows_route(&Guest::new(&name, "pie"), &[])
     });
+}
+
+fn run_protected(kills: bool) {
+    let delay = random::Random::new(random::seed()).below(200);
+    check_all(guests::names(), |name| {
+        let program = Guest::new(&name, "pie").program();
+        let script = include_str!("../data/recovery/guest.sh");
+        scripts::playground(
+            3,
+            &format!("program={program:?} kills={kills} delay=0.{delay:03}\n{script}"),
+        );
+    });
+}
+
+#[test]
+fn protected_guests_follow_the_route() {
+    run_protected(false);
+}
+
+#[test]
+fn protected_guests_survive_a_kill_or_report_it() {
+    run_protected(true);
 }

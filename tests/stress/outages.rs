@@ -72,6 +72,11 @@ fn threads_and_pools_survive_random_losses() {
 }
 
 #[test]
+fn jobs_under_workers_alone_survive_random_losses_or_fail_clearly() {
+    survives_random_losses("workers", &["flock"]);
+}
+
+#[test]
 fn builds_survive_random_losses() {
     survives_random_losses("make", &["make", "flock"]);
 }

@@ -1,5 +1,7 @@
 # Jobs under --survive lose their servers at random moments, and check their own effects.
-# The caller sets $kinds, and may set $losses per job. Machine 4 lacks dirty tracking, and all else that Linux 5.14 lacks.
+# The caller sets $kinds, and may set $losses per job. With $implied, jobs have --workers alone.
+# Their protection then depends on the speed of the machine, so they may also fail with a message.
+# Machine 4 lacks dirty tracking, and all else that Linux 5.14 lacks.
 state=$(echo "$MOS_SEED" | cksum | cut -d ' ' -f 1)
 # Sets $pick to a number from 1 to $1.
 draw() { state=$(((state * 1103515245 + 12345) % 2147483648)); pick=$((state / 65536 % $1 + 1)); }
@@ -55,11 +57,18 @@ for round in $(seq "${MOS_ROUNDS:-1}"); do for kind in $kinds; do
     case $kind in threads) set -- ./threads ;; *) set -- /usr/bin/python3 "$programs/jobs.py" $kind ;; esac
     # Each command of the build starts remotely.
     [ $kind != make ] || set -- -L -2 -F "$@"
-    FREEZE_DIR=$D mosrun --survive --workers=2 "$@" >job.out 2>job.err </dev/null &
+    FREEZE_DIR=$D mosrun $([ "${implied:-}" ] || echo --survive) --workers=2 "$@" >job.out 2>job.err </dev/null &
     echo $! >job.pid
     waitfor test -s effects
     for loss in $(seq "${losses:-4}"); do lose_server; done
     touch stop
+    if [ "${implied:-}" ] && grep "was lost on" job.err >&2; then
+        finish job
+        [ $status != 0 ] || [ "$(cat job.out)" = ok ] || fail "$kind has hidden a loss"
+        [ -z "$(sort effects | uniq -d)" ] || fail "$kind has repeated an effect"
+        kill -9 $(processes "") 2>/dev/null || :
+        continue
+    fi
     [ ! -s job.err ] || fail "$kind printed errors"
     finish job
     [ "$status $(cat job.out job.err)" = "0 ok" ] || fail "$kind: status $status"
