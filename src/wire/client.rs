@@ -123,16 +123,6 @@ impl Client {
         }
     }
 
-    /// Whether `node` has been taken out of the map, or this node has been removed with its map.
-    pub(crate) fn is_removed(paths: &Paths, node: impl Into<std::net::IpAddr>) -> bool {
-        let Ok(mut client) = Client::connect(paths) else {
-            return matches!(paths.map().try_exists(), Ok(false));
-        };
-        client.set_timeout(Some(SOON)).is_ok()
-            && (client.resolve(&node.into().to_string()))
-                .is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
-    }
-
     /// The node that a user names: number, address or host name.
     ///
     /// # Errors

@@ -28,6 +28,7 @@ pub(crate) mod noise;
 pub mod queue;
 pub mod refusal;
 pub mod release;
+pub(crate) mod removal;
 pub mod report;
 pub mod shortcut;
 pub mod system_time;

@@ -16,7 +16,7 @@ use crate::sys::abi::bit;
 use crate::sys::outage::{self, Monitor};
 use crate::sys::unix::{SIGINT, SIGQUIT, SIGTERM};
 use crate::sys::{procfs, socket};
-use crate::wire::client::Client;
+use crate::wire::removal;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The precision of the kernel's times.
@@ -76,7 +76,7 @@ fn watch(stream: &TcpStream, signals: &mpsc::Receiver<(i32, Instant)>) -> io::Re
             outage::abandon(stream);
             return Ok(Some(signal));
         }
-        if Client::is_removed(&config::Paths::from_env(), node) {
+        if removal::is_removed(&config::Paths::from_env(), node) {
             tell_user(&format!("{node} has been removed from the cluster"));
             break;
         }

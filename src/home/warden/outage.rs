@@ -23,7 +23,7 @@ use crate::sys::outage::{self, Monitor};
 use crate::sys::stub::Snapshot;
 use crate::sys::unix::{self, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 use crate::sys::{ktls, tracked};
-use crate::wire::client::Client;
+use crate::wire::removal;
 
 /// A host that is not blocked reports every second.
 const REPORT_OVERDUE: Duration = Duration::from_secs(2);
@@ -134,7 +134,7 @@ impl Watched {
         let timeout = outage::at_home(config::outage::timeout());
         let (mut monitors, mut is_open, mut is_cancelled) = (HashMap::new(), false, false);
         let is_removed = self.state == State::Unreachable
-            && Client::is_removed(&config::Paths::from_env(), node);
+            && removal::is_removed(&config::Paths::from_env(), node);
         self.is_doubtful = false;
         for channel in channels(pid)? {
             let port = channel.stream.local_addr()?.port();

@@ -20,8 +20,8 @@ use crate::config::{Paths, read_ports, rejoin};
 use crate::home::warden::link::HostId;
 use crate::home::warden::tree::{Process, Tree};
 use crate::sys::ids::Pid;
-use crate::wire::client::Client;
 use crate::wire::ctl_ext::OUT_OF_MEMORY;
+use crate::wire::removal;
 
 /// The time within which all processes on a failed node are found to be lost.
 const RECENT: Duration = Duration::from_secs(60);
@@ -77,7 +77,7 @@ impl Losses {
     }
 
     fn node_failure(&mut self, node: Ipv4Addr) -> Option<&'static str> {
-        if Client::is_removed(&Paths::from_env(), node) {
+        if removal::is_removed(&Paths::from_env(), node) {
             return Some("that node has been removed from the cluster");
         }
         let paths = Some(Paths::from_env()).filter(rejoin::is_personal)?;
