@@ -88,10 +88,13 @@ pub fn of_guest(pid: i32, built_from: &[Area]) -> io::Result<Vec<Area>> {
     let mut areas = areas(pid)?;
     let is_special = |it: &&Area| matches!(it.kind, Kind::Vdso | Kind::Vvar | Kind::Droppable);
     let special: Vec<&Area> = built_from.iter().filter(is_special).collect();
+    for vvar in special.iter().filter(|it| it.kind == Kind::Vvar) {
+        name_reserved(&mut areas, vvar);
+    }
     for area in &mut areas {
         let named = |known: &&Area| known.start <= area.start && area.end <= known.end;
         match (area.kind, special.iter().copied().find(named)) {
-            (Kind::Normal, Some(known)) if matches!(known.kind, Kind::Vdso | Kind::Vvar) => {
+            (Kind::Normal, Some(known)) if known.kind == Kind::Vdso => {
                 area.kind = known.kind;
             }
             (Kind::Normal, Some(known)) if known.kind == Kind::Droppable && !advice::drops() => {
@@ -102,6 +105,20 @@ pub fn of_guest(pid: i32, built_from: &[Area]) -> io::Result<Vec<Area>> {
         }
     }
     Ok(areas)
+}
+
+/// Replaces the mapping that reserves the range of `vvar`. It may have merged with its neighbours.
+fn name_reserved(areas: &mut Vec<Area>, vvar: &Area) {
+    let reserves = |it: &Area| {
+        (it.kind, it.prot, &it.file) == (Kind::Normal, 0, &None)
+            && it.start <= vvar.start
+            && vvar.end <= it.end
+    };
+    if let Some(at) = areas.iter().position(reserves) {
+        let mut parts = [areas[at].clone(), vvar.clone(), areas[at].clone()];
+        (parts[0].end, parts[2].start) = (vvar.start, vvar.end);
+        areas.splice(at..=at, parts.into_iter().filter(|it| it.start < it.end));
+    }
 }
 
 /// The files that areas map, each once.

@@ -336,6 +336,9 @@ impl GuestBuilder {
         if !has_own {
             let vdso = program.areas.iter().find(|area| area.kind == Kind::Vdso);
             self.copy = vdso.map(|area| (area.start, vec![0; area.len() as usize]));
+            // What the program mapped in place of home's vvar pages could not return home.
+            let vvar = self.places.iter().filter(|place| place.kind == Kind::Vvar);
+            calls.extend(vvar.map(|place| mapping(place, abi::PROT_NONE as u32, |_| -1)));
         }
         let program = self
             .places

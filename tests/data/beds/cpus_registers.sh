@@ -18,8 +18,8 @@ says "mosrun --portable"
 gives "4 4 3 0 ok;" 2 "mosrun --portable -L probe signal 4 bind altstack 3 0"
 gives "2 2 3 0 0 ok;" 4 "$job probe signal 2 bind altstack 3 0 bind"
 # This machine may have XSAVEC, and another layout.
-exits 0 $job probe ymm signal 2 bind altstack 3 bind
-says "^2 2 3 3 ok;"
+exits 0 $job probe ymm signal 2 bind vvar altstack 3 bind vvar 0
+says "^2 2 3 3 0 ok;"
 echo "registers and frames are translated"
 
 gives "2 0 ok;refused 0 ok;" 3 "$job probe twice 2 sse4a"

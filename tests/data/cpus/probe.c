@@ -9,12 +9,15 @@
  *   checkpoint  takes one
  *   wait        prints "waiting", and reads from standard input
  *   bind        calls a function for the first time (up to four times)
+ *   vvar        checks that nothing can be mapped directly below the vDSO
  *   sse4a       executes such an instruction, with a SIGILL handler
  *   twice       performs the following steps in two children, one after the other
  *   ./FILE      loads a library */
 #include "../guests/t.h"
 #include <dlfcn.h>
 #include <math.h>
+#include <sys/auxv.h>
+#include <sys/mman.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
 
@@ -90,6 +93,9 @@ static void run(int signo) {
         } else if (!strcmp(name, "bind")) {
             bind_next();
             print_node();
+        } else if (!strcmp(name, "vvar")) {
+            char *page = (char *)getauxval(AT_SYSINFO_EHDR) - 4096;
+            CHECK(mmap(page, 4096, PROT_READ, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0) != page);
         } else if (!strcmp(name, "sse4a")) {
             double value = 0;
             signal(SIGILL, _exit);
