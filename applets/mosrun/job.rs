@@ -145,7 +145,9 @@ impl JobOptions {
         match self.workers {
             Some(workers) => leave_wrapper(options)
                 .and_then(|()| workers.export(options.needmem, options.portable)),
-            None if (options.start == Location::Best || options.survives)
+            None if (options.start == Location::Best
+                || options.survives
+                || options.portable == Some(true))
                 && !self.is_batch_job() =>
             {
                 leave_wrapper(options).map(|()| workers::export_fast_queues())

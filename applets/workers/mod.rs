@@ -99,7 +99,8 @@ pub fn inherited() -> Option<NonZeroU32> {
     env::var(WORKERS).ok()?.parse().ok()
 }
 
-/// Enables the fast path for Python's queues under `-b`. A job runs correctly without it.
+/// Enables the fast path for Python's queues under `-b`. A job runs correctly without it, but
+/// numpy may then warn about the CPU features that mos has disabled.
 pub fn export_fast_queues() {
     if Disabled::from_env().is_ok_and(|disabled| disabled.allows(Feature::PoolQueues))
         && let Err(error) = export_python_hook()

@@ -318,11 +318,23 @@ class Loader:
         patch(module, self.count)
 
 
+def ignore_numpy_feature_warning():
+    # type: () -> None
+    """mosrun disables CPU features by the names of all numpy versions, and numpy warns about the
+    others. The filter is added just before that, so that it precedes the program's own."""
+    if "NPY_DISABLE_CPU_FEATURES" in os.environ.get("MOS_CPU", ""):
+        import warnings
+
+        warnings.filterwarnings("ignore", ".*NPY_DISABLE_CPU_FEATURES")
+
+
 class Finder:
     def __init__(self, count):
         self.count = count
 
     def find_spec(self, name, path=None, target=None):
+        if name.endswith("._multiarray_umath"):
+            ignore_numpy_feature_warning()
         if name not in ALWAYS_PATCHED and not (self.count and name in PATCHES):
             return None
         if self not in sys.meta_path:  # The program has wrapped the finders.

@@ -98,6 +98,17 @@ fn an_instruction_that_would_not_fault_is_required() {
 }
 
 #[test]
+fn numpy_accepts_its_limits_without_a_warning() {
+    run(r#"
+        /usr/bin/python3 -c "import numpy" || skip python3-numpy
+        hides 2 rdrand avx512_vbmi2
+        for option in --workers --portable; do
+            gives 4.0 mosrun $option /usr/bin/python3 -W error -c "import numpy; print(numpy.ones(4).sum())"
+        done
+    "#);
+}
+
+#[test]
 fn a_portable_job_binds_lazily() {
     run(r#"
         hides 2 rdrand
