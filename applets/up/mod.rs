@@ -153,7 +153,7 @@ pub fn command_up() -> Command {
 /// Whether `--` only ends the options, as in `mos up -- beta`, and no command follows.
 fn has_only_hosts(args: &[OsString]) -> bool {
     let mut parts = args.splitn(2, |it| it == "--");
-    let (Some(options), Some([first, ..])) = (parts.next(), parts.next()) else {
+    let (Some(options), Some([first, rest @ ..])) = (parts.next(), parts.next()) else {
         return false;
     };
     let [Ok(before), Ok(_)] = [options, args].map(|it| without_command().try_get_matches_from(it))
@@ -163,9 +163,16 @@ fn has_only_hosts(args: &[OsString]) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let word = first.to_string_lossy();
     let is_program = word.contains('/') && !word.starts_with("ssh://")
-        || std::env::split_paths(&path).any(|dir| dir.join(first).is_file());
+        || std::env::split_paths(&path).any(|dir| dir.join(first).is_file())
+        || rest
+            .iter()
+            .chain([first])
+            .any(|it| std::path::Path::new(it).is_file());
     let is_standing = before.get_flag("system") || before.contains_id("rejoin");
-    !is_program && (is_standing || !before.contains_id("HOST") && !slurm::is_in_job())
+    match before.contains_id("HOST") {
+        true => is_standing && !is_program,
+        false => is_standing || !is_program && !slurm::is_in_job(),
+    }
 }
 
 fn without_command() -> Command {

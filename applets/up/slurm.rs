@@ -134,7 +134,11 @@ fn read_hosts() -> Result<Vec<Host>, Error> {
     if env::var_os("SLURM_HET_SIZE").is_some() {
         return Err(Error::Heterogeneous);
     }
-    if env::var("SLURM_PROCID").is_ok_and(|rank| rank != "0") {
+    // Batch and interactive steps have reserved IDs, which are negative or above this range.
+    let in_step =
+        env::var("SLURM_STEP_ID").is_ok_and(|id| id.parse::<i32>().is_ok_and(|id| id >= 0));
+    let has_siblings = in_step && env::var("SLURM_STEP_NUM_TASKS").is_ok_and(|count| count != "1");
+    if has_siblings || env::var("SLURM_PROCID").is_ok_and(|rank| rank != "0") {
         return Err(Error::SeveralTasks);
     }
     let details = scontrol(&["--details", "show", "job", &id])?;

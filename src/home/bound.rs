@@ -82,7 +82,9 @@ pub(crate) fn select_with_advice() -> Option<String> {
 }
 
 fn select_for_cluster(limit: Limit) -> Option<(Cpu, Vec<Cpu>)> {
-    if inherited() || limit == Limit::Home && has_selection() {
+    // Outside a job, the variables may be those of another machine, as after sbatch.
+    let is_in_job = || launch::interface_open("whereami", 0, 0).is_ok();
+    if (inherited() || limit == Limit::Home && has_selection()) && is_in_job() {
         return None;
     }
     // If mosd is down or of an earlier release, the job requires all features.

@@ -134,7 +134,8 @@ says "^2 workers"
 on 4 rm /tmp/broken
 exits 127 salloc -Q -n1 env SLURM_HET_SIZE=2 mos up -- true
 says heterogeneous
-exits 127 srun -N1 -n2 mos up -- true
+exits 127 srun -N1 -n2 mos up -- echo it ran
+lacks "^it ran"
 says "run it without srun"
 echo "failures are reported"
 
