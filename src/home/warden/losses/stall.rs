@@ -3,7 +3,7 @@
 //! It is stuck if it is idle and its threads wait only for each other. Libraries have threads that
 //! wake up regularly or accept local connections, so only *essential* threads must wait without a
 //! timeout: the main threads of the lost process's *relatives* (its ancestors or children), and of
-//! processes whose parent waits for a child.
+//! processes whose parent waits for a child. The latter may poll a shared lock, as idle workers do.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -19,6 +19,8 @@ const CERTAIN: u32 = 5;
 const LIKELY: u32 = 20;
 /// After this many, the user is told of an idle command that may have other reasons to wait.
 const DOUBTFUL: u32 = 60;
+/// After this many busy periods the loss may have been handled, so only certainty ends the command.
+const HANDLED: u32 = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
@@ -72,6 +74,8 @@ pub(crate) enum Verdict {
 pub(super) struct Stall {
     period: Duration,
     relatives: HashSet<Pid>,
+    /// Since the last loss.
+    busy_periods: u32,
     idle_since: Instant,
     /// At that time.
     usage: Vec<Usage>,
@@ -88,6 +92,7 @@ impl Stall {
         Stall {
             period,
             relatives: HashSet::new(),
+            busy_periods: 0,
             idle_since: now,
             usage: Vec::new(),
             wakeups: HashMap::new(),
@@ -99,6 +104,7 @@ impl Stall {
 
     pub(super) fn on_loss(&mut self, relatives: &[Pid]) {
         self.relatives.extend(relatives);
+        self.busy_periods = 0;
     }
 
     /// Returns whether the command has been idle for long enough to be examined.
@@ -110,6 +116,7 @@ impl Stall {
         if usage.len() != self.usage.len() || !self.usage.iter().zip(&usage).all(is_idle) {
             (self.usage, self.idle_since, self.was_blocked) = (usage, now, false);
             self.wakeups.clear();
+            self.busy_periods += 1;
         }
         now - self.idle_since >= CERTAIN * self.period
     }
@@ -132,7 +139,7 @@ impl Stall {
                     Wait::Remote if is_main || is_relative => unknown = Some(member.pid),
                     Wait::Remote => {}
                     Wait::Timed => is_blocked &= is_polling && !is_essential,
-                    Wait::TimedLock => is_blocked &= is_polling,
+                    Wait::TimedLock => is_blocked &= is_polling && !(is_main && is_relative),
                     Wait::LocalClient => is_blocked &= !is_main && !is_relative,
                     Wait::Outside => is_blocked = false,
                 }
@@ -142,8 +149,11 @@ impl Stall {
         // The threads are not all read at the same instant.
         let is_blocked = std::mem::replace(&mut self.was_blocked, is_blocked) && is_blocked;
         let idle = now - self.idle_since;
+        let is_conclusive = periods == CERTAIN || self.busy_periods < HANDLED;
         match unknown {
-            None if is_blocked && idle >= periods * self.period => Some(Verdict::Stuck),
+            None if is_blocked && is_conclusive && idle >= periods * self.period => {
+                Some(Verdict::Stuck)
+            }
             Some(pid) if is_blocked && self.recalled.insert(pid) => Some(Verdict::Recall(pid)),
             _ => (idle >= DOUBTFUL * self.period && !std::mem::replace(&mut self.has_warned, true))
                 .then_some(Verdict::Idle),
@@ -161,10 +171,20 @@ mod tests {
     /// The first verdict on the parent of a lost process and its other child, and its time. Each
     /// second adds `wakeups` and `bytes`.
     fn verdict(waits: [&[Wait]; 2], wakeups: u64, bytes: u64) -> Option<(Verdict, u32)> {
+        verdict_after(0, waits, wakeups, bytes)
+    }
+
+    /// The same for a command that first works for `busy` seconds.
+    fn verdict_after(
+        busy: u32,
+        waits: [&[Wait]; 2],
+        wakeups: u64,
+        bytes: u64,
+    ) -> Option<(Verdict, u32)> {
         let start = Instant::now();
         let mut stall = Stall::new(SECOND, start);
         stall.on_loss(&[Pid(10)]);
-        (0..100).find_map(|second| {
+        (0..busy + 100).find_map(|second| {
             let now = start + second * SECOND;
             let [wakeups, bytes] = [wakeups, bytes].map(|it| it * u64::from(second));
             let thread = |(tid, &wait)| Thread { tid, wait, wakeups };
@@ -174,7 +194,7 @@ mod tests {
                 awaits_signal: false,
                 threads: (pid..).map(Pid).zip(waits).map(thread).collect(),
             });
-            let (pid, cpu) = (Pid(10), SECOND);
+            let (pid, cpu) = (Pid(10), (1 + second.min(busy)) * SECOND);
             let is_idle = stall.on_usage(vec![Usage { pid, cpu, bytes }], now);
             Some((is_idle.then(|| stall.judge(&members, now))??, second))
         })
@@ -199,5 +219,13 @@ mod tests {
         assert_eq!(verdict([&[Timed], &[Inside]], 1, 0), idle);
         assert_eq!(verdict([&[Inside, Timed], &[Inside]], 0, 0), idle);
         assert_eq!(verdict([&[Inside, LocalClient], &[Inside]], 0, 0), idle);
+        assert_eq!(verdict([&[TimedLock], &[Inside]], 1, 0), idle);
+    }
+
+    #[test]
+    fn a_command_that_has_worked_since_the_loss_may_poll() {
+        let verdict = |wait| verdict_after(100, [&[Child], &[wait]], 1, 0);
+        assert_eq!(verdict(TimedLock), Some((Verdict::Idle, 160)));
+        assert_eq!(verdict(Inside), Some((Verdict::Stuck, 106)));
     }
 }
