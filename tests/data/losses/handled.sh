@@ -3,6 +3,9 @@ retry='until tool >part; do :; done; cat part'
 works sh -c "$retry"
 works perl -e 'do { $text = `tool && true` } while $?; print $text'
 works bash -c 'exec > >(uniq); until tool; do :; done'
+# Only the shell of a pipeline is killed.
+works perl -e '1 while system "tool | sort"'
+works perl -e 'do { $text = `exec bash -o pipefail -c "tool | cat"` } while $?; print $text'
 
 # An interactive shell outlives its pipeline.
 rm -r waiting lost

@@ -7,6 +7,8 @@ fails bash -c 'wc -l <(tool)'
 fails perl -e 'print `tool 2>&1 | wc -l`'
 # The shell ignores the status of a process that passes the failure on.
 fails sh -c 'xargs tool </dev/null | wc -l'
+fails sh -c 'xargs sh -c "tool | cat" </dev/null | wc -l'
+fails bash -o pipefail -c 'wc -l <(tool | cat)'
 
 printf '%s\n' 'tool | wc -l' 'echo next' >commands
 start -S1 commands,failed; lose; ends 1; prints next

@@ -33,7 +33,7 @@ impl Aftermath {
         }
     }
 
-    /// Call while `pid` still has its fds. Returns its command if that would take incomplete output
+    /// Call while `pid` still has its fds. Returns the processes that would take incomplete output
     /// for complete.
     pub(crate) fn on_loss(&mut self, tree: &Tree, pid: Pid) -> Option<Command> {
         let command = Command::of(tree, pid);
@@ -43,18 +43,17 @@ impl Aftermath {
         let is_lost_too = |child: &Pid| {
             node(*child) == node(pid) && Protection::of(child.0).is_some_and(|it| !it.has_point())
         };
-        if output(pid).is_some()
-            || is_shell(pid) && children_of(pid).any(|it| is_lost_too(&it) && output(it).is_some())
-        {
-            return Some(command);
-        }
+        let is_cut = output(pid).is_some()
+            || is_shell(pid) && children_of(pid).any(|it| is_lost_too(&it) && output(it).is_some());
+        let failed = is_cut.then(|| Command::around_writer(tree, pid));
+        let doomed = failed.as_ref().map(Command::members).unwrap_or_default();
         let ancestors = Vec::from_iter(lineage(pid).skip(1).take_while(|it| tree.is_alive(*it)));
         for &ancestor in &ancestors {
-            if !self.writers.iter().any(|it| it.pid == ancestor)
+            if !doomed.contains(&ancestor)
+                && !self.writers.iter().any(|it| it.pid == ancestor)
                 && let Some(fd) = output(ancestor)
             {
-                let command = Command::of(tree, ancestor);
-                match Writer::watch(ancestor, fd, &command) {
+                match Writer::watch(ancestor, fd, &Command::around_writer(tree, ancestor)) {
                     Ok(writer) => self.writers.push(writer),
                     Err(_) => return Some(command),
                 }
@@ -64,7 +63,7 @@ impl Aftermath {
         // They leave the command, but can keep its pipes open.
         let orphans = Vec::from_iter(children_of(pid));
         self.follow(Command::led_by(&orphans), &orphans);
-        None
+        failed
     }
 
     fn follow(&mut self, command: Command, relatives: &[Pid]) {

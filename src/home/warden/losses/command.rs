@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use super::pipelines::may_ignore_status;
 use crate::home::warden::tree::{Tree, children_of, lineage};
 use crate::sys::ids::Pid;
 use crate::sys::{abi, ancestry, procfs, tracked, unix};
@@ -22,6 +23,10 @@ pub(super) fn is_shell(pid: Pid) -> bool {
     is_one_of(pid, &SHELLS) || is_one_of(pid, &["busybox"])
 }
 
+fn is_make(pid: Pid) -> bool {
+    is_one_of(pid, &["make", "gmake"])
+}
+
 /// Whether the children of `pid` are independent commands: it is `mosrun -S`, or an interactive shell.
 fn runs_commands(pid: Pid) -> bool {
     let has_job_control = |it: procfs::ProcStatus| it.ignored & abi::bit(libc::SIGTTOU) != 0;
@@ -34,7 +39,8 @@ fn runs_commands(pid: Pid) -> bool {
     })
 }
 
-/// The whole job, one line of a command list, or one command of an interactive shell.
+/// The whole job, one line of a command list, one command of an interactive shell, or a script that
+/// one of these runs.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Command {
     /// The processes whose parents are outside it, with their start times.
@@ -56,6 +62,21 @@ impl Command {
             _ => vec![top],
         };
         Command::led_by(&leaders)
+    }
+
+    /// What must be killed if the output of `pid` is cut short: its command, or only the part below
+    /// the nearest ancestor that may retry.
+    pub(super) fn around_writer(tree: &Tree, pid: Pid) -> Command {
+        let pairs = lineage(pid).zip(lineage(pid).skip(1));
+        pairs
+            .take_while(|&(_, parent)| tree.is_alive(parent) && !runs_commands(parent))
+            .find(|&(child, parent)| {
+                !is_shell(parent) && !is_make(parent) && !may_ignore_status(parent, child)
+            })
+            .map_or_else(
+                || Command::of(tree, pid),
+                |(top, _)| Command::led_by(&[top]),
+            )
     }
 
     pub(super) fn led_by(leaders: &[Pid]) -> Command {
@@ -88,7 +109,7 @@ impl Command {
         }
         for pid in &members {
             // make deletes its unfinished targets, which it would later take to be up to date.
-            if is_one_of(*pid, &["make", "gmake"]) {
+            if is_make(*pid) {
                 send(pid, libc::SIGTERM);
                 send(pid, libc::SIGCONT);
             } else {

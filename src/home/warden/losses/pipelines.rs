@@ -45,6 +45,23 @@ pub(super) fn unchecked_output(tree: &Tree, inherited: &[String], pid: Pid) -> O
     fds.find(is_output).map(|(fd, _)| Fd(fd))
 }
 
+/// Whether `parent` captures the output of `child`, as backticks do, with no sign that it checks the
+/// status. Asking for `pipefail` is such a sign.
+pub(super) fn may_ignore_status(parent: Pid, child: Pid) -> bool {
+    let arguments = std::fs::read(format!("/proc/{child}/cmdline")).unwrap_or_default();
+    let has_pipefail = String::from_utf8_lossy(&arguments).contains("pipefail");
+    // A shell moves its output to another fd during a redirection.
+    let mut outputs = procfs::fds(child.0).unwrap_or_default();
+    outputs.retain(|(fd, name)| {
+        *fd != 2 && name.starts_with("pipe:") && procfs::writes(child.0, *fd).unwrap_or(false)
+    });
+    let is_captured = |(fd, name): &(i32, String)| {
+        outputs.iter().any(|it| it.1 == *name) && !procfs::writes(parent.0, *fd).unwrap_or(true)
+    };
+    is_substituted(child, parent)
+        || !has_pipefail && procfs::fds(parent.0).is_ok_and(|it| it.iter().any(is_captured))
+}
+
 /// Whether `pid` writes to a `<(...)` of a bash that has since executed `reader` without a fork. bash
 /// allocates those fds downwards from 63, far above the others.
 fn is_substituted(pid: Pid, reader: Pid) -> bool {
