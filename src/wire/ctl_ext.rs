@@ -31,7 +31,7 @@ pub(crate) const OUT_OF_MEMORY: &str =
     "it was killed there, probably by the OOM killer (out of memory)";
 
 /// What the deputy of a `vfork` child opens to have its parent's leases expire. The result is whether
-/// any remain. With the value 0, it only shows that the warden knows the name.
+/// any remain. With the value 0, it is whether the caller's own leases prevent a remote `vfork`.
 pub(crate) const EXPIRE_PARENT: &str = "expireparent";
 
 /// From the warden to the host.

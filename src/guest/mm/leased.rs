@@ -162,7 +162,8 @@ impl Memory {
         Ok(is_mapped.then_some(Action::GoHome("writes to a file that it has mapped")))
     }
 
-    /// A parent cannot migrate during a `vfork`, so its leases then cover the child.
+    /// A parent cannot migrate during a `vfork`, so its leases then cover the child. The warden
+    /// allows that only for installed assets.
     pub(crate) fn leases_prevent_fork(
         &mut self,
         current: &mut Current,

@@ -17,7 +17,7 @@ use crate::image::format::areas;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::ptrace::exit_trap;
 use crate::sys::writers::{self, MappedId};
-use crate::sys::{procfs, unix};
+use crate::sys::{openers, procfs, unix};
 use crate::wire::control::FileName;
 use crate::wire::ctl::UNLEASED;
 
@@ -298,6 +298,18 @@ impl FileLeases {
         self.by_process
             .get(&pid)
             .is_some_and(|held| !held.leases.is_empty())
+    }
+
+    /// Whether `pid` has a lease on a file that a command of its own might write. With `O_NONBLOCK`,
+    /// that could fail.
+    pub(crate) fn has_job_data(&self, pid: Pid) -> bool {
+        let is_asset = |it: &Grant| {
+            std::fs::read_link(openers::own_path(it.lease.file()))
+                .is_ok_and(|path| copies::is_installed_asset(&path.to_string_lossy()))
+        };
+        self.by_process
+            .get(&pid)
+            .is_some_and(|held| !held.leases.iter().all(is_asset))
     }
 
     pub(crate) fn count(&self) -> usize {

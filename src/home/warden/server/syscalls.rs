@@ -294,7 +294,8 @@ impl Warden {
                 self.refresh_active();
                 returns(self.followers.is_followed(&self.tree, pid, fd, mode == 1))
             }
-            EXPIRE_PARENT => returns(value != 0 && self.expire_leases_of_parent(pid)),
+            EXPIRE_PARENT if value == 0 => returns(self.leases.has_job_data(pid)),
+            EXPIRE_PARENT => returns(self.expire_leases_of_parent(pid)),
             ctl::DEVICE => mm::lend_device(call, &self.listener),
             ctl::ONLOOKERS => {
                 self.locate(pid, call);
