@@ -19,3 +19,5 @@ lose; ends 0; prints 137; [ ! -s count ] || fail "wc has counted"
 
 printf '6.15\n%s\n' $(uname -r) | sort -CV || skip "Linux 6.15"
 works sh -c "($retry) | cat"
+# The writer closes its output, and waits for the reader to finish.
+works sh -c "($retry; exec >&-; until [ -e go ]; do sleep 0.1; done) | (cat; touch go)"

@@ -92,7 +92,7 @@ impl Aftermath {
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        (!self.stalls.is_empty()).then_some(self.check_at)
+        (!self.stalls.is_empty() || !self.writers.is_empty()).then_some(self.check_at)
     }
 
     pub(crate) fn check(&mut self, remote_ns: impl Fn(Pid) -> u64) -> Vec<(Command, Verdict)> {
@@ -102,6 +102,7 @@ impl Aftermath {
             cpu: Duration::from_nanos(tracked::cpu_ns(pid).unwrap_or(0) + remote_ns(pid)),
             bytes: procfs::transfers(pid.0).map_or(0, |(_, bytes)| bytes),
         };
+        self.writers.iter_mut().for_each(Writer::check_pipe);
         self.stalls.retain_mut(|(command, stall)| {
             let pids = command.members();
             if stall.on_usage(pids.iter().map(usage).collect(), now)

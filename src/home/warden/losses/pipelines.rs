@@ -83,7 +83,10 @@ pub(crate) struct Writer {
     pub command: Command,
     pidfd: OwnedFd,
     /// Keeps the reader from seeing the end of the output until the writer's status is known.
-    _pipe: OwnedFd,
+    pipe: Option<OwnedFd>,
+    pipe_name: String,
+    /// At the previous check.
+    was_closed: bool,
 }
 
 impl Writer {
@@ -93,8 +96,25 @@ impl Writer {
             name: procfs::comm(pid.0)?,
             command: command.clone(),
             pidfd: process::pidfd_open(pid.0)?,
-            _pipe: tracked::copy_of_descriptor(pid.0, output.0)?,
+            pipe: Some(tracked::copy_of_descriptor(pid.0, output.0)?),
+            pipe_name: procfs::descriptor(pid.0, output.0)?,
+            was_closed: false,
         })
+    }
+
+    /// Releases the pipe if the process has closed it and keeps running. That takes two checks,
+    /// because many programs close their output just before they exit with a failure.
+    pub(super) fn check_pipe(&mut self) {
+        let Pid(pid) = self.pid;
+        let is_output = |(fd, name): &(i32, String)| {
+            *name == self.pipe_name && procfs::writes(pid, *fd).unwrap_or(true)
+        };
+        let is_closed = self.pipe.is_some()
+            && procfs::fds(pid).is_ok_and(|it| !it.iter().any(is_output))
+            && procfs::stat(procfs::living(pid)).is_ok_and(|it| !it.exiting);
+        if std::mem::replace(&mut self.was_closed, is_closed) && is_closed {
+            self.pipe = None;
+        }
     }
 
     /// Becomes readable when the process has exited.
