@@ -382,6 +382,10 @@ fn inside(options: &Options) -> io::Result<()> {
     // A warden of an earlier release lacks this setting.
     let keeps_node = matches!(options.start, Location::Node(_));
     let _ = interface_open("moskeepnode", 1, keeps_node.into());
+    if keeps_node || changes.iter().any(|(_, value)| value.is_some()) {
+        // A marked orphan would be adopted with the settings of the outermost mosrun.
+        mark::set(None);
+    }
     announce_workers(options);
     let wanted = options
         .portable
