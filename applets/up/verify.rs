@@ -126,6 +126,8 @@ pub fn migration(paths: &Paths, node: Ipv4Addr) -> io::Result<()> {
     mosrun
         .args(["-h", "-L", "--portable", "cat"])
         .current_dir("/");
+    // This keeps the Python hook out of the user's cache.
+    mosrun.env("MOS_DISABLE", "pool-queues");
     let mut cat = mosrun
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

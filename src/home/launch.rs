@@ -387,6 +387,9 @@ fn inside(options: &Options) -> io::Result<()> {
         mark::set(None);
     }
     announce_workers(options);
+    if options.portable == Some(false) {
+        bound::select(Limit::None);
+    }
     let wanted = options
         .portable
         .filter(|wanted| *wanted != bound::inherited());
