@@ -85,6 +85,8 @@ pub struct Control {
     is_loss_recorded: bool,
     /// The warden has asked for the guest's leases, and whether for its `vfork` child.
     expiry_request: Option<bool>,
+    /// A child or another node may be getting the copies that the leases cover.
+    shares_leases: bool,
     home: HomeId,
     guest: Option<GuestInfo>,
     /// The home process is stopped, so the guest must not run.
@@ -131,6 +133,7 @@ impl Control {
             lost: false,
             is_loss_recorded: false,
             expiry_request: None,
+            shares_leases: false,
             home,
             guest: None,
             stopped: false,
@@ -378,7 +381,7 @@ impl Control {
                 Incoming::Base(message) => self.on_warden_message(message),
                 Incoming::Extension(ToHostExt::LossRecorded) => self.is_loss_recorded = true,
                 Incoming::Extension(ToHostExt::ExpireLeases { for_child }) => {
-                    self.expiry_request = Some(for_child)
+                    self.on_expiry_request(for_child)
                 }
                 // The link has recorded them.
                 Incoming::Extension(ToHostExt::Features(_)) => {}

@@ -74,18 +74,29 @@ impl Control {
         }
     }
 
+    /// The event loop does not run while the host waits for a stopped deputy.
+    pub(super) fn on_expiry_request(&mut self, for_child: bool) {
+        self.expiry_request = Some(for_child);
+        if !for_child && !self.shares_leases {
+            self.serve_expiry_request(false);
+        }
+    }
+
+    /// Call before the copies pass to a child or another node. Returns false if they may be stale.
+    pub(crate) fn share_leases(&mut self) -> bool {
+        self.shares_leases = true;
+        self.leases != Leases::Expired
+    }
+
     /// Lets a waiting writer proceed, unless a `vfork` child still uses the copies. Must not be called
     /// during a migration, which could take them to another node.
     pub(crate) fn serve_expiry_request(&mut self, is_in_vfork: bool) {
+        self.shares_leases = is_in_vfork;
         if self.expiry_request.take() == Some(is_in_vfork) {
             self.leases = Leases::Expired;
             self.interrupt_threads();
             self.try_send(&FromHostExt::LeasesExpired);
         }
-    }
-
-    pub(crate) fn has_expired_leases(&self) -> bool {
-        self.leases == Leases::Expired
     }
 
     /// Whether the guest is paused, and can only continue at home.

@@ -39,7 +39,7 @@ impl Guest {
             task.report_outcome(&request, outcome);
             return Ok(());
         }
-        if !task.is_return_home(request.to) && task.control().has_expired_leases() {
+        if !task.is_return_home(request.to) && !task.control().share_leases() {
             let why = Refusal::passing(
                 "it must return home, because a file that it maps may have changed",
             );

@@ -169,7 +169,9 @@ impl Memory {
         current: &mut Current,
         is_vfork: bool,
     ) -> io::Result<bool> {
+        let may_be_stale = !current.control().share_leases();
         Ok(self.uses_parent_leases
+            || may_be_stale
             || self.release_unmapped(current)?
                 && !(is_vfork && current.deputy().ask_warden(EXPIRE_PARENT, 0, 0)? == 0))
     }
