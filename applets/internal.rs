@@ -153,11 +153,13 @@ fn warden(args: &[OsString]) -> io::Result<i32> {
 /// Descriptor 3: the warden; 4: the connection on which the process comes home, or its memory is to follow it, for those jobs.
 fn mover(args: &[OsString]) -> io::Result<i32> {
     Disabled::from_env().unwrap_or_default().apply();
+    if let [first, rest @ ..] = args
+        && first == mover::recovery::RecoveryJob::ARGUMENT
+    {
+        return mover::recovery::run(&job(rest)?, unix::inherited_fd(3)?.into()).map(|()| 0);
+    }
     let job: mover::Job = job(args)?;
     let connection = match &job {
-        mover::Job::Out(job) if mover::recovery::is_recovery(job) => {
-            return mover::recovery::run(job, unix::inherited_fd(3)?.into()).map(|()| 0);
-        }
         mover::Job::Back { .. } | mover::Job::Follow { .. } => {
             Some(TcpStream::from(unix::inherited_fd(4)?))
         }

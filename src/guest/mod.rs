@@ -37,7 +37,8 @@ pub struct Guest {
     fs: fs::Files,
     ipc: ipc::Ipc,
     mm: mm::Memory,
-    recovery: recovery::Recovery,
+    /// `None` if the process is never protected on this host.
+    protection: Option<recovery::Protection>,
     shm: shm::SharedMemory,
     spawner: lifecycle::Spawner,
     idle_host: lifecycle::IdleHost,

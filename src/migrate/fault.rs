@@ -84,6 +84,10 @@ pub const RELEASED_POINT: &str = "target.released";
 /// The deputy has a userfaultfd open, for the pages that its host is about to stash.
 pub(crate) const STASH_POINT: &str = "stash.registered";
 
+/// A provisional child is about to get its first recovery point; a logged batch of stores has been made.
+pub(crate) const CHILD_POINT: &str = "recovery.child";
+pub(crate) const BATCH_POINT: &str = "recovery.batch";
+
 /// The link of a shortcut breaks, with bytes on it.
 pub const LINK_POINT: &str = "shortcut.link";
 
@@ -160,7 +164,13 @@ pub fn point(name: &'static str) -> io::Result<()> {
             FREEZE_POINTS,
             LATE_POINTS,
             SAVE_POINTS,
-            &[LINK_POINT, RELEASED_POINT, STASH_POINT]
+            &[
+                LINK_POINT,
+                RELEASED_POINT,
+                STASH_POINT,
+                CHILD_POINT,
+                BATCH_POINT
+            ]
         ]
         .iter()
         .any(|points| points.contains(&name)),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! source                       target
-//! Offer with ANNOUNCED    -->
+//! Offer with has_inherited-->
 //!                         <--  Describe
 //! Summary                 -->
 //!                         <--  SendPages, if the node lacks them
@@ -31,17 +31,15 @@ use crate::migrate::error::ProtocolError;
 use crate::migrate::outgoing::Stage;
 use crate::migrate::route::Route;
 use crate::migrate::source::{self, FRAME_LIMIT, Takes};
-use crate::migrate::{fault, libraries, pool_snapshot};
+use crate::migrate::{fault, pool_snapshot};
 use crate::sys::pagemap::MIN_INHERITED;
 use crate::wire::codec;
 use crate::wire::extension::{Features, Incoming, Message};
 use crate::wire::frame::{read_payload, write_frame};
-use crate::wire::node::{Offer, Opening, Verdict};
+use crate::wire::node::{Opening, Verdict};
+use crate::wire::offer::Terms;
 use crate::wire::refusal::Refusal;
 
-/// A bit of `Offer::bytes`, which is otherwise a multiple of the page size. Bit 0 announced an
-/// earlier form of this extension, and must not be reused.
-const ANNOUNCED: u64 = 1 << 10;
 /// On a LAN, less is sent in the time that sharing takes to set up.
 const MIN_ON_NETWORK: u64 = 256 << 10;
 
@@ -85,11 +83,6 @@ impl Message for ToTarget {
     }
 }
 
-/// Whether the process has inherited memory, and its source understands [`ToSource`].
-pub(crate) fn is_announced(offer: &Offer) -> bool {
-    offer.bytes & ANNOUNCED != 0
-}
-
 /// An offer that has not been refused so far.
 pub(crate) enum Offered {
     Accepted(Takes),
@@ -117,15 +110,15 @@ pub(crate) fn offer(
         _ => MIN_ON_NETWORK,
     };
     if let Opening::Migrate(offer) = &mut opening {
-        offer.bytes |= libraries::ANNOUNCED;
+        Terms::update(offer, |it| it.has_libraries = true);
     }
     // A program that has yet to start has no size.
     if let Opening::Migrate(offer) = &mut opening
-        && offer.bytes > libraries::ANNOUNCED
+        && Terms::of(offer).bytes > 0
         && Optimization::WorkerTemplates.is_enabled()
         && let Ok(Some(inherited)) = Inherited::find(pid, min_bytes)
     {
-        offer.bytes |= ANNOUNCED;
+        Terms::update(offer, |it| it.has_inherited = true);
         fault::point("source.offer")?;
         write_frame(conn, &opening)?;
         return match receive(conn)? {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! source                                      target
-//! Offer with ANNOUNCED                   -->
+//! Offer with has_libraries               -->
 //! Stage::Files, programs by name         -->
 //!                                        <--  which of them it has or wants
 //! `cache::protocol`, for the wanted ones <->
@@ -25,10 +25,6 @@ use crate::migrate::fault;
 use crate::migrate::outgoing::Stage;
 use crate::wire::extension::{Features, Incoming, Message};
 use crate::wire::frame::{LIMIT, read_payload, write_frame};
-use crate::wire::node::Offer;
-
-/// A bit of `Offer::bytes`, which is otherwise a multiple of the page size. 2 has had another meaning.
-pub(super) const ANNOUNCED: u64 = 256;
 
 /// Append variants only.
 #[derive(Serialize, Deserialize)]
@@ -47,10 +43,6 @@ impl ToSource {
     pub(crate) fn send(&self, conn: &mut impl Write) -> io::Result<()> {
         conn.write_all(&Features::EXTENSIONS.frame(self).unwrap_or_default())
     }
-}
-
-pub(crate) fn is_announced(offer: &Offer) -> bool {
-    offer.bytes & ANNOUNCED != 0
 }
 
 /// The files of a process that a cache can hold.

@@ -13,12 +13,12 @@ use crate::config::links;
 use crate::image::transfer::copier::Copier;
 use crate::image::transfer::inherited::{Inherited, Summary};
 use crate::migrate::inherited::ToSource;
-use crate::migrate::libraries;
 use crate::migrate::route::Route;
 use crate::migrate::source::FRAME_LIMIT;
 use crate::sys::room;
 use crate::wire::frame::{read_frame, write_frame};
 use crate::wire::node::Offer;
+use crate::wire::offer::Terms;
 
 /// Less is not worth a round trip. More takes too long to copy, and too much memory.
 const SIZES: RangeInclusive<u64> = 2 << 20..=512 << 20;
@@ -58,7 +58,7 @@ pub(crate) fn request(
     let is_remote = matches!(links::peer_node(conn)?,
         std::net::IpAddr::V4(node) if Route::estimate(node, Instant::now()) != Route::Loopback);
     let fits = SIZES.contains(&bytes) && room::available().is_ok_and(|free| free > 4 * bytes);
-    if !(is_remote && fits && libraries::is_announced(offer)) {
+    if !(is_remote && fits && Terms::of(offer).has_libraries) {
         return Ok(None);
     }
     ToSource::SendSnapshot { tree: offer.tree }.send(conn)?;

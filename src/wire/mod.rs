@@ -25,6 +25,7 @@ pub mod mail;
 pub mod monitor;
 pub mod node;
 pub(crate) mod noise;
+pub(crate) mod offer;
 pub mod queue;
 pub mod refusal;
 pub mod release;

@@ -50,6 +50,7 @@ mod pool_queues;
 mod prefetch;
 mod private;
 mod private_mounts;
+mod protection;
 mod queue_safety;
 mod queues;
 mod recovery_home;

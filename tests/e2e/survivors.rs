@@ -11,6 +11,7 @@ export FREEZE_DIR=$PWD XDG_CACHE_HOME=$PWD/cache
 hosts() { pgrep -d "$1" -f '^mos-host' -P $(pgrep -d, -P $PPID); }
 node_dies() { kill -9 $(hosts ' '); }
 at_home() { at_node $1 here; }
+is_protected() { at_node $1 2 && ! mosps -w | grep unprotected; }
 has_lines() { [ $(wc -l <log) -ge $1 ]; }
 run_to() { truncate -s $1 limit; until_ok has_lines $1; }
 migrations() { mosps -n | awk -v p=$1 '$1 == p { print $6 }'; }
@@ -134,7 +135,7 @@ fn a_program_under_workers_is_protected_from_its_remote_start() {
     script(
         r#"
         : >limit; mosrun --workers -2 $python -S $data/logger.py a 1 & p=$!
-        run_to 1; node_dies; until_ok at_home $p; run_to 2; touch stop
+        run_to 1; until_ok is_protected $p; node_dies; until_ok at_home $p; run_to 2; touch stop
         wait $p && seq 2 | cmp - log || fail "$(cat log)"
         "#,
     );
@@ -179,7 +180,7 @@ fn workers_protects_a_process_that_has_grown() {
     script(
         r#"
         : >limit; mosrun --workers -L -h $python -S $data/logger.py a 12 2>errors & p=$!
-        until_ok test -e log; move $p 2; run_to 1
+        until_ok test -e log; move $p 2; run_to 1; until_ok is_protected $p
         node_dies; until_ok at_home $p; touch stop; wait $p || fail "status $?: $(cat errors)"
         seq 1 | cmp - log || fail "$(cat log)"
         "#,
@@ -218,9 +219,9 @@ fn a_log_is_truncated_if_its_lines_cannot_have_points() {
     with_nodes(
         3,
         r#"
-        for mode in w reopen; do
-            rm -f log stop; : >limit
-            mosrun --survive $python -S $data/logger.py $mode 48 2>errors & p=$!
+        for case in "w --survive" "reopen --workers"; do
+            set -- $case; mode=$1; rm -f log stop; : >limit
+            mosrun $2 $python -S $data/logger.py $mode 48 2>errors & p=$!
             until_ok test -e log; move $p 2; run_to 12
             : >limit; node_dies; until_ok at_node $p 3
             ! has_lines 12 || fail "$mode: nothing was undone"
@@ -309,8 +310,7 @@ fn a_full_disk_suspends_the_protection_visibly() {
         FREEZE_DIR=$PWD/small unshare -m sh -c 'mount -t tmpfs -o size=64m none small && fallocate -l 64m small/full && exec "$@"' - \
             mosrun --survive --summary -2 perl -e '$| = 1; until (-e "stop") { print ++$n, "\n"; select undef, undef, undef, .1 }' >>log 2>errors & p=$!
         is_shown() { mosps -w | grep "unprotected: .*disk is nearly full"; }
-        is_protected() { ! is_shown; }
-        until_ok is_shown; rm /proc/$p/cwd/small/full; until_ok is_protected
+        until_ok is_shown; rm /proc/$p/cwd/small/full; until_ok is_protected $p
         [ $(migrations $p) = 1 ] || fail "it has been at home"
         node_dies; until_ok at_home $p; touch stop; wait $p || fail "status $?: $(cat errors)"
         until_ok grep "was unprotected" errors
@@ -324,9 +324,9 @@ fn a_full_disk_suspends_the_protection_visibly() {
 fn the_loss_of_an_unprotected_process_says_why() {
     script(
         r#"
-        mosrun --survive -2 perl -e 'open F, "/proc/self/status"; <F>; mkdir "ready"; sleep 600' 2>errors & p=$!
+        mosrun --survive -2 perl -e 'open F, "/proc/mosix/mybox"; mkdir "ready"; sleep 600' 2>errors & p=$!
         until_ok test -e ready; node_dies; wait $p; [ $? = 137 ] || fail "it goes on: $(cat errors)"
-        grep -A1 "Lost communication with" errors | grep -q "^It cannot resume at home: .*/proc files" || fail "$(cat errors)"
+        grep -A1 "Lost communication with" errors | grep -q "^It cannot resume at home: .*mailbox" || fail "$(cat errors)"
         "#,
     );
 }

@@ -7,7 +7,7 @@ use crate::guest::control::{ControlEvent, IdleTimer, MigrationRequest};
 use crate::guest::fastpath::SocketOwner;
 use crate::guest::host::{Activity, ignore_esrch};
 use crate::guest::ipc::PolledConnection;
-use crate::guest::task::{Ending, Phase, Thread, ThreadIndex, Wait};
+use crate::guest::task::{Ending, Phase, Thread, ThreadIndex, Wait, ignore_disconnect};
 use crate::guest::{Guest, attributes, lifecycle, shm, signal};
 use crate::migrate::deputy::{Deputy, Meanwhile};
 use crate::migrate::tracee;
@@ -119,7 +119,8 @@ impl Guest {
             [_, Source::NONE, _] => self.cpu.deadline(),
             _ => idle.postpone(self.cpu.deadline()),
         };
-        let deadline = self.mm.deadline().map_or(report_at, |at| at.min(report_at));
+        let timers = [self.mm.deadline(), self.protection_deadline()];
+        let deadline = timers.into_iter().flatten().fold(report_at, Instant::min);
         let timeout = match self.fastpath.timeout() {
             // Sockets are reclaimed before any other timer is due.
             Some(timeout) if !task.has_buffered_frame() => timeout,
@@ -163,7 +164,7 @@ impl Guest {
         let tids = Vec::from_iter(readable.map(Thread::tid));
         for (position, tid) in tids.into_iter().enumerate() {
             // A recovery point for an earlier thread may have read this one's frame.
-            let is_ready = position == 0 || self.recovery.mode().is_none();
+            let is_ready = position == 0 || self.protection.is_none();
             if self
                 .task
                 .patches()
@@ -220,9 +221,10 @@ impl Guest {
                 };
                 self.fastpath.end_burst();
                 let may_proceed = self.ipc.mailboxes().is_delivered();
-                self.protect_access(index)?;
+                let logging = self.before_access(index)?;
                 let current = &mut self.task.current(index);
-                self.shm.on_fault(current, address, may_proceed, &self.cpu)
+                self.shm
+                    .on_fault(current, (address, logging), may_proceed, &self.cpu)
             }
             Status::Event(..) | Status::GroupStop(_) if tracee::has_fault(tid).unwrap_or(false) => {
                 // Take the pending fault first, and request this stop again.
@@ -349,19 +351,14 @@ impl Guest {
         self.ipc.streams().retry_blocked(&mut self.task);
         self.dispatch_all()?;
         let task = &mut self.task;
-        if self.cpu.report_if_due(task) && !task.is_leaving() && !task.has_ended() {
+        let has_computed = self.cpu.report_if_due(task) && !task.is_leaving() && !task.has_ended();
+        if has_computed {
             self.fs.keeping_fds(task, attributes::sync_scheduling)?;
             if self.fs.private().exceeds_quota(task) {
                 task.force_home("exceeds the remote node's limit on private files")?;
             }
-            self.take_point_if_due()?;
-            self.dispatch_all()?;
-        } else if !task.has_ended()
-            && (self.mm.discard_awaits_point(task) || self.recovery.is_renewal_due(task))
-        {
-            self.take_point_if_due()?;
-            self.dispatch_all()?;
         }
+        ignore_disconnect(self.run_protection_timers(has_computed))?;
         if self.task.has_ended() {
             return Ok(());
         }

@@ -4,6 +4,7 @@
 //! `docs/internals/guest.md` explains.
 
 mod events;
+mod gate;
 mod points;
 mod replies;
 mod syscalls;

@@ -1,232 +1,214 @@
 //! The steps around a recovery point that involve other subsystems.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use crate::guest::host::Syscall;
-use crate::guest::recovery::{self, Need, Purpose};
-use crate::guest::shm::{self, Use};
-use crate::guest::task::{Action, Thread, ThreadIndex};
+use crate::guest::recovery::{self, Parts, Priority, Protection, Purpose};
+use crate::guest::task::{Thread, ThreadIndex};
 use crate::guest::{Guest, lifecycle, rollback};
-use crate::image::store::journal::{Effect, FITS, Mode};
-use crate::sys::abi;
-use crate::sys::stub::stage::journal::LOGGED;
-use crate::syscall::queue::is_queue_call;
-use crate::syscall::saved::SavedRequest;
-use crate::syscall::{Forward, Portion};
+use crate::image::store::journal::Mode;
+use crate::migrate::deputy::Meanwhile;
+use crate::migrate::fault;
+use crate::sys::poll::Interest;
 
-const MAY_END_PROTECTION: [u64; 5] = [
-    abi::SYS_EXIT_GROUP,
-    abi::SYS_CLONE,
-    abi::SYS_CLONE3,
-    abi::SYS_FORK,
-    abi::SYS_VFORK,
-];
+/// A syscall that has blocked for this long is interrupted for a renewal.
+const LONG_WAIT: Duration = Duration::from_millis(200);
+/// How long a blocked process may be kept from its input, to send its memory or to interrupt it.
+const MAX_DELAY: Duration = Duration::from_millis(500);
 
 impl Guest {
-    /// Keeps the process recoverable through a syscall.
-    pub(super) fn protect(
-        &mut self,
-        index: ThreadIndex,
-        call: &Syscall,
-    ) -> io::Result<Option<Action>> {
-        let Some(mode) = self.recovery.mode() else {
-            return Ok(None);
+    /// Call before the threads of a migrated process run.
+    pub(in crate::guest) fn protect_arrival(&mut self) -> io::Result<()> {
+        let parts = Parts {
+            proc_files: self.fs.procfs().capture(&self.task),
+            mm: &mut self.mm,
+            cpu: &self.cpu,
         };
-        if self.task.has_journal() && self.recovery.is_urgent(&self.task) {
-            self.take_point(index, Purpose::default())?;
-        } else if !call.is_exec() && !MAY_END_PROTECTION.contains(&call.nr) {
-            self.renew_protection(index)?;
-        }
-        let current = &mut self.task.current(index);
-        match call.nr {
-            // A point has interrupted a futex wait.
-            abi::SYS_RESTART_SYSCALL => return Ok(Some(Action::Native)),
-            abi::SYS_SIGALTSTACK => current.track_altstack(call)?,
-            _ => {}
-        }
-        let need = if current.is_provisional() {
-            recovery::classify_in_child(current, call, mode)?
-        } else if current.has_journal() {
-            let usage = match is_queue_call(call.nr, &call.args) {
-                true => Use::None,
-                false => shm::classify(current, call),
-            };
-            recovery::classify(current, call, usage, (&self.mm, mode))?
-        } else {
-            return Ok(None);
-        };
-        match need {
-            Need::Nothing => {}
-            Need::Open => self.recovery.before_open(current)?,
-            Need::Point(replaced) => {
-                self.take_point(
-                    index,
-                    Purpose {
-                        replaced,
-                        ..Purpose::default()
-                    },
-                )?;
-            }
-            Need::Log => self.recovery.on_effect(call),
-            Need::Home(why) => return self.go_home_or_commit(index, call, why),
-            Need::Commit(why) => rollback::commit(current, Some(why))?,
-            Need::Exit => rollback::commit_with_next_request(current),
-        }
-        self.task.current(index).collect_signals().map(|()| None)
-    }
-
-    /// For a syscall that no point can protect.
-    fn go_home_or_commit(
-        &mut self,
-        index: ThreadIndex,
-        call: &Syscall,
-        why: &'static str,
-    ) -> io::Result<Option<Action>> {
-        let current = &mut self.task.current(index);
-        if self.recovery.mode() == Some(Mode::Requested) {
-            self.recovery.report_size(current)?;
-            if current.deputy().ask_warden(FITS, 0, 0)? != 0
-                && let Some(action) = current.prefer_home(call, why)?
-            {
-                return Ok(Some(action));
-            }
-        }
-        rollback::commit_before_request(current, Some(&format!("it {why}"))).map(|()| None)
-    }
-
-    /// Takes the point that precedes a request with an effect.
-    pub(super) fn protect_request(
-        &mut self,
-        index: ThreadIndex,
-        call: &Syscall,
-        forward: &mut Forward,
-    ) -> io::Result<Option<Action>> {
-        let current = &mut self.task.current(index);
-        self.recovery.classify_open(current, call)?;
-        if !self.recovery.logs(current, call) {
-            return Ok(None);
-        }
-        let output = match forward.step {
-            // A recovery might return a short count.
-            Portion::Piece {
-                done: 0,
-                more: true,
-                ..
-            } if current.is_regular_file(call.fd())? => {
-                return self.go_home_or_commit(
-                    index,
-                    call,
-                    "makes a very large transfer under --survive",
-                );
-            }
-            Portion::Only
-            | Portion::Piece {
-                done: 0,
-                more: false,
-                ..
-            } if self.mm.has_point() => self.recovery.as_output(current, call)?,
-            _ => None,
-        };
-        if let Some(output) = output {
-            let (start, is_optional) = (
-                Instant::now(),
-                self.recovery.may_omit_point(current, &output)?,
-            );
-            if (!is_optional || self.recovery.allows_optional_point())
-                && self.log_request(index, forward, is_optional)?
-            {
-                self.recovery.on_point_before(&output, start.elapsed());
-                return Ok(None);
-            }
-            let current = &mut self.task.current(index);
-            if !current.has_journal() || self.recovery.omit_point(current, &output, forward)? {
-                return Ok(None);
-            }
-        }
-        self.log_request(index, forward, false).map(|_| None)
-    }
-
-    fn log_request(
-        &mut self,
-        index: ThreadIndex,
-        forward: &mut Forward,
-        is_optional: bool,
-    ) -> io::Result<bool> {
-        let purpose = Purpose::effect(Effect::Syscall(SavedRequest::of(forward)));
-        let is_stored = self.take_point(
-            index,
-            Purpose {
-                is_optional,
-                ..purpose
-            },
-        )?;
-        if is_stored {
-            forward.request.flags |= LOGGED;
-        }
-        Ok(is_stored)
-    }
-
-    /// Takes the point that precedes a fork. That is logged if the process still has a journal.
-    pub(in crate::guest) fn protect_fork(&mut self, index: ThreadIndex) -> io::Result<()> {
-        if self.take_point(index, Purpose::effect(Effect::Fork))? {
-            let current = &mut self.task.current(index);
-            if !recovery::prepare_fork(current)? {
-                rollback::commit_before_request(current, Some("its journal cannot be written"))?;
-            }
-        }
+        self.protection = Protection::on_arrival(&mut self.task.first(), parts)?;
         Ok(())
     }
 
-    /// Call at a fault in forwarded memory.
-    pub(super) fn protect_access(&mut self, index: ThreadIndex) -> io::Result<()> {
-        let current = &mut self.task.current(index);
-        if current.has_journal() && !current.is_leaving() && shm::is_store(current)? {
-            current.thread_mut().mark_stopped();
-            self.take_point(index, Purpose::effect(Effect::Store))?;
-        }
-        Ok(())
-    }
-
-    pub(super) fn take_point_if_due(&mut self) -> io::Result<()> {
-        let is_active = self.recovery.mode().is_some()
-            && !self.task.is_stopped()
-            && !self.task.is_leaving()
-            && !self.task.is_in_vfork();
-        let Some(index) = self.task.idle_thread().filter(|_| is_active) else {
+    /// Call before a new child or program runs. The provisional child of a `fork` gets its first point.
+    pub(in crate::guest) fn protect_start(&mut self) -> io::Result<()> {
+        let current = &mut self.task.first();
+        let Some(protection) = self
+            .protection
+            .as_mut()
+            .filter(|_| !current.is_vfork_child())
+        else {
             return Ok(());
         };
-        if self.mm.discard_awaits_point(&self.task) {
-            self.save_home_copy(index)?;
-        } else if self.recovery.is_due(&self.task, &self.cpu) {
-            self.take_point(index, Purpose::OPTIONAL)?;
-        } else if self.task.has_journal() {
-            self.recovery.report_size(&mut self.task.current(index))?;
-        } else {
-            self.renew_protection(index)?;
+        self.mm.start_dirty_tracking(current);
+        if !current.is_provisional() {
+            return Ok(());
         }
-        self.task.current(index).collect_signals()
+        if !protection.adopt(current)? {
+            return rollback::commit_before_request(current, Some("it has no journal"));
+        }
+        fault::point(fault::CHILD_POINT)?;
+        self.take_first_point(ThreadIndex::FIRST)
     }
 
-    /// Takes a point that does not need the copy of the memory at home.
-    pub(in crate::guest) fn save_home_copy(&mut self, index: ThreadIndex) -> io::Result<()> {
-        self.mm.forget_home_copy();
-        self.take_point(index, Purpose::default()).map(drop)
+    /// Whether the provisional child of a `fork` gets a point before its parent continues.
+    pub(in crate::guest) fn protects_children(&self) -> bool {
+        (self.protection.as_ref()).is_some_and(|it| it.mode() == Mode::Requested)
     }
 
-    fn renew_protection(&mut self, index: ThreadIndex) -> io::Result<()> {
-        // Direct socket I/O has patched the program's code.
-        if !self.fastpath.is_mapped()
-            && self
-                .recovery
-                .renew(&mut self.task.current(index), &self.mm)?
+    /// Closes a journal that the stub does not know, before the deputies get another owner.
+    pub(in crate::guest) fn close_detached_journal(&mut self) -> io::Result<()> {
+        match self
+            .protection
+            .as_mut()
+            .filter(|_| !self.task.has_journal())
         {
-            self.mm.on_new_journal();
-            if self.take_point(index, Purpose::default())? {
-                rollback::shorten_timeouts(&mut self.task.current(index))?;
+            Some(protection) => protection.close_journal(&mut self.task.first()),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn protection_deadline(&self) -> Option<Instant> {
+        self.protection.as_ref()?.deadline(&self.task)
+    }
+
+    fn may_pause(&self) -> bool {
+        !self.task.has_ended()
+            && !self.task.is_stopped()
+            && !self.task.is_leaving()
+            && !self.task.is_in_vfork()
+    }
+
+    /// `has_computed` is true about once a second while the process runs.
+    pub(super) fn run_protection_timers(&mut self, has_computed: bool) -> io::Result<()> {
+        let may_pause = self.may_pause();
+        let Some(protection) = &mut self.protection else {
+            return Ok(());
+        };
+        protection.observe(&self.task, &self.cpu);
+        let Some(index) = self.task.idle_thread().filter(|_| may_pause) else {
+            return self.advance_while_blocked();
+        };
+        let current = &mut self.task.current(index);
+        if has_computed {
+            protection.report_usage(current, &self.cpu)?;
+            if current.has_journal() {
+                protection.report_size(current)?;
+            }
+        }
+        if self.mm.is_about_to_discard(current) {
+            self.save_home_copy(index)?;
+        } else if has_computed && protection.has_new_signal_state(current) {
+            self.take_point(index, Purpose::default().with(Priority::Optional))?;
+        } else {
+            self.advance_protection(index)?;
+        }
+        self.task.current(index).collect_signals()?;
+        self.dispatch_all()
+    }
+
+    fn is_protection_due(&self) -> bool {
+        (self.protection_deadline()).is_some_and(|at| at <= Instant::now())
+    }
+
+    /// Takes the next step towards a renewal or a periodic point, if one is due.
+    pub(super) fn advance_protection(&mut self, index: ThreadIndex) -> io::Result<()> {
+        if !self.is_protection_due() {
+            return Ok(());
+        }
+        let may_advance = self.may_pause()
+            && self.task.migration().is_idle()
+            && !self.mm.is_in_post_copy()
+            // Direct socket I/O has patched the program's code.
+            && !self.fastpath.is_mapped();
+        let protection = self.protection.as_mut().expect("it has a deadline");
+        protection.observe(&self.task, &self.cpu);
+        if !may_advance {
+            protection.postpone();
+            return Ok(());
+        }
+        if !protection.advance(&mut self.task.current(index), &mut self.mm)? {
+            return Ok(());
+        }
+        if self.task.has_journal() {
+            self.take_point(index, Purpose::default().with(Priority::Preferred))?;
+        } else {
+            self.restart_waits()?;
+            let protection = self.protection.as_mut().expect("it has a deadline");
+            if protection.renew(&mut self.task.current(index))? {
+                self.take_first_point(index)?;
             }
         }
         Ok(())
+    }
+
+    fn take_first_point(&mut self, index: ThreadIndex) -> io::Result<()> {
+        match self.take_point(index, Purpose::default())? {
+            true => rollback::shorten_timeouts(&mut self.task.current(index)),
+            false => Ok(()),
+        }
+    }
+
+    /// An unprotected process may wait for its next task for hours.
+    fn advance_while_blocked(&mut self) -> io::Result<()> {
+        if !self.is_protection_due() {
+            return Ok(());
+        }
+        let is_long = |it: &Thread| {
+            it.forwarded()
+                .is_some_and(|it| it.sent_at.elapsed() > LONG_WAIT)
+        };
+        let waiting = (self.task).find_thread(|it| recovery::waits_for_input(it) && is_long(it));
+        let may_renew =
+            self.may_pause() && self.task.migration().is_idle() && !self.fastpath.is_mapped();
+        let protection = self.protection.as_mut().expect("it has a deadline");
+        let Some(index) = waiting.filter(|_| may_renew && !self.task.can_roll_back()) else {
+            protection.postpone();
+            protection.postpone_interruption(false);
+            return Ok(());
+        };
+        self.restart_waits()?;
+        let end = Instant::now() + MAX_DELAY;
+        while self.task.current(index).thread().has_idle_deputy()
+            && self.is_protection_due()
+            && Instant::now() < end
+        {
+            self.advance_protection(index)?;
+        }
+        if let Some(protection) = self
+            .protection
+            .as_mut()
+            .filter(|_| !self.task.has_journal())
+        {
+            protection.postpone_interruption(true);
+        }
+        self.task.collect_all_signals()
+    }
+
+    /// Makes the threads that wait for input repeat their syscalls, which then pass the gate.
+    fn restart_waits(&mut self) -> io::Result<()> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(100);
+        let (end, control) = (Instant::now() + MAX_DELAY, self.task.shared_control());
+        while let Some(index) = self.task.find_thread(recovery::waits_for_input)
+            && Instant::now() < end
+        {
+            let current = &mut self.task.current(index);
+            current.request_restart();
+            let channel = [(current.deputy().raw_fd(), Interest::Read)];
+            if current.deputy().has_frame() || control.wait(&channel, Some(POLL_INTERVAL))?[0] {
+                self.read_channel(index)?;
+            }
+            if self.task.has_ended() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the protection independent of the copy of the memory at home.
+    pub(in crate::guest) fn save_home_copy(&mut self, index: ThreadIndex) -> io::Result<()> {
+        if let Some(protection) = &mut self.protection {
+            protection.save_home_copy(&mut self.task.current(index), &mut self.mm)?;
+        }
+        self.take_point(index, Purpose::default()).map(drop)
     }
 
     /// Returns whether a point was stored. The thread's deputy must be idle.
@@ -249,18 +231,22 @@ impl Guest {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        if !self.task.has_journal() {
-            return Ok(false);
-        }
-        self.spawner.await_exits();
         let current = &mut self.task.current(index);
-        self.fs.drop_readahead(current)?;
+        let Some(protection) = self.protection.as_mut().filter(|_| current.has_journal()) else {
+            return Ok(false);
+        };
+        self.spawner.await_exits();
+        self.fs.correct_offsets(current)?;
         for thread in current.threads_mut() {
             if thread.has_idle_deputy() && thread.deputy().later_due().is_some() {
                 thread.deputy_mut().make_later()?;
             }
         }
-        self.recovery
-            .take_point(current, (&mut self.mm, &self.cpu), purpose)
+        let parts = Parts {
+            proc_files: self.fs.procfs().capture(current),
+            mm: &mut self.mm,
+            cpu: &self.cpu,
+        };
+        protection.take_point(current, parts, purpose)
     }
 }

@@ -82,6 +82,7 @@ impl Guest {
 
     /// Lets the subsystems track a syscall that home has completed.
     fn complete(&mut self, index: ThreadIndex, call: &Syscall, result: i64) -> io::Result<Action> {
+        let is_logged = self.is_logged(call);
         let (current, mailboxes) = (&mut self.task.current(index), self.ipc.mailboxes());
         lifecycle::cancel_exec(current)?;
         if mailboxes.is_parked() {
@@ -96,7 +97,7 @@ impl Guest {
                 ));
             }
             if let Change::Opened(fd) = change {
-                if !self.recovery.logs(current, call) {
+                if !is_logged {
                     rollback::after_open(current, Fd(fd))?;
                 }
                 self.ipc.streams().after_open(current, call, Fd(fd))?;

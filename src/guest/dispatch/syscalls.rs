@@ -78,12 +78,12 @@ impl Guest {
         let current = &mut self.task.current(index);
         current.thread_mut().begin_syscall(call.nr);
         self.fs.begin_syscall(current, call)?;
-        self.mm.poll_unwatched(current)?;
         if optional::is_denied(call.tid().0, call.nr, &call.args) {
             return deny(current, call);
         }
         offer!(current.check_cpu_for(call)?);
-        offer!(self.protect(index, call)?);
+        offer!(self.before_syscall(index, call)?);
+        let is_logged = self.is_logged(call);
         let current = &mut self.task.current(index);
         if is_queue_call(call.nr, &call.args) {
             return self.route_queue(index, call);
@@ -100,7 +100,6 @@ impl Guest {
 
         // 2. Mailbox and stream fds. Any other syscall is ordered after their data.
         let mut server = current.fds().server(call.nr, &call.args);
-        let is_logged = self.recovery.logs(current, call);
         if is_logged && server == Server::Cache {
             server = Server::Home;
         }
@@ -305,10 +304,8 @@ impl Guest {
         let current = &mut self.task.current(index);
         match plan {
             Plan::Forward(mut request) => {
-                if current.has_journal() {
-                    offer!(self.protect_request(index, call, &mut request)?);
-                    progress.migrating |= self.task.is_leaving();
-                }
+                offer!(self.before_request(index, call, &mut request)?);
+                progress.migrating |= self.task.is_leaving();
                 let current = &mut self.task.current(index);
                 self.cpu.on_forward();
                 self.forwarder.start(current, call, request, progress)

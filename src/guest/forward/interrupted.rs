@@ -39,7 +39,7 @@ pub fn on_interrupted(current: &mut Current, sent: Forwarded, value: i64) -> io:
             None => Action::Reply(restart_code(current, &call)?),
         });
     }
-    if current.is_leaving() {
+    if current.is_leaving() || progress.migrating {
         save_progress(current, &sent)?;
         return restart_code(current, &call).map(Action::Reply);
     }

@@ -104,12 +104,7 @@ fn send(
     } else {
         ABORTABLE
     };
-    // The stub discards its rollback state on a request marked as the program's.
-    let program = if current.can_roll_back() || current.is_provisional() {
-        0
-    } else {
-        PROGRAM
-    };
+    let program = current.program_flag();
     let flags = &mut sent.forward.request.flags;
     *flags &= !(PROGRAM | u64::from(u16::MAX) << HEARD_SHIFT);
     *flags |= program | abortable | current.deputy().heard();

@@ -106,7 +106,9 @@ impl Files {
         Ok(())
     }
 
-    pub fn drop_readahead(&mut self, current: &mut Current) -> io::Result<()> {
+    /// Sets the file offsets at home to those that the program knows.
+    pub fn correct_offsets(&mut self, current: &mut Current) -> io::Result<()> {
+        self.procfs.flush_offset(current)?;
         self.cache.drop_readahead(current)
     }
 

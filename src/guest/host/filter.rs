@@ -117,11 +117,16 @@ fn equal(at: usize, equals: u32) -> Arg {
 /// Builds the BPF program. `clock` is the address from which the patched vDSO reads the process CPU
 /// clock.
 pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
+    program_for(meta, clock, false)
+}
+
+/// The same for a host that may have to take recovery points.
+pub(crate) fn program_for(meta: &Meta, clock: Option<u64>, takes_points: bool) -> Vec<u8> {
     let mut rules = local_rules(meta, clock);
     RULES.get_or_init(|| rules.clone());
     // 32-bit syscalls are intercepted too, and force the process home.
     let [mut native, mut foreign] = [Verdict::Notify; 2];
-    if traced::is_enabled() {
+    if traced::is_enabled(takes_points) {
         [native, foreign] = SeccompStop::VERDICTS;
         rules.push(Rule {
             nr: PARK.0,

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
-use crate::guest::host::{Syscall, ignore_esrch, lock, traced};
+use crate::guest::host::{Origin, Syscall, ignore_esrch, lock, traced};
 use crate::sys::ids::Pid;
 use crate::sys::poll::{self, Source};
 use crate::sys::seccomp::Notification;
@@ -25,7 +25,7 @@ pub struct Inbox {
 
 #[derive(Default)]
 struct Queue {
-    notifications: Vec<Notification>,
+    syscalls: Vec<Syscall>,
     awaited: bool,
     stopped: bool,
     /// The home pids of vfork children that have released the guest's memory.
@@ -97,9 +97,9 @@ impl Inbox {
             && std::mem::take(&mut lock(&self.queue).stopped)
     }
 
-    pub(super) fn put(&self, notification: Notification) {
+    pub(super) fn put(&self, call: Syscall) {
         let mut queue = lock(&self.queue);
-        queue.notifications.push(notification);
+        queue.syscalls.push(call);
         if queue.awaited {
             self.arrived.notify_all();
         }
@@ -107,30 +107,28 @@ impl Inbox {
 
     /// Queues the syscall of a thread whose seccomp stop has been reported.
     pub fn on_seccomp_stop(&self, tid: Pid) -> io::Result<()> {
-        ignore_esrch(traced::receive(tid).map(|call| self.put(call)))
+        ignore_esrch(traced::receive(tid).map(|call| self.put(Syscall::new(call, Origin::Stop))))
     }
 
     /// Queues postponed syscalls to be dispatched again.
     pub fn requeue(&self, calls: impl IntoIterator<Item = Syscall>) {
-        lock(&self.queue)
-            .notifications
-            .extend(calls.into_iter().map(|call| call.notification));
+        lock(&self.queue).syscalls.extend(calls);
     }
 
     pub fn take(&self) -> Option<Syscall> {
-        lock(&self.queue).notifications.pop().map(Syscall::new)
+        lock(&self.queue).syscalls.pop()
     }
 
     pub(super) fn wait_for(&self, tid: i32, limit: Duration) -> Option<Notification> {
-        let matches = |notification: &Notification| notification.pid == tid;
-        let is_absent = |queue: &mut Queue| !queue.notifications.iter().any(matches);
+        let matches = |call: &Syscall| call.notification.pid == tid;
+        let is_absent = |queue: &mut Queue| !queue.syscalls.iter().any(matches);
         let mut queue = lock(&self.queue);
         queue.awaited = true;
         let waited = self.arrived.wait_timeout_while(queue, limit, is_absent);
         let (mut queue, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
         queue.awaited = false;
-        let at = queue.notifications.iter().position(matches)?;
-        Some(queue.notifications.remove(at))
+        let at = queue.syscalls.iter().position(matches)?;
+        Some(queue.syscalls.remove(at).notification)
     }
 
     pub fn vfork_done(&self, child: Pid) {

@@ -23,9 +23,6 @@ pub use filter::is_local;
 pub use inbox::Inbox;
 pub use router::{Activity, Host, cpu_mismatch};
 pub use traced::PARK;
-pub(in crate::guest) use traced::{
-    is_required as requires_ptrace_stops, require as require_ptrace_stops,
-};
 
 /// An intercepted syscall, whose thread is blocked until the host responds.
 #[derive(Clone, Copy, Debug)]
@@ -33,14 +30,25 @@ pub struct Syscall {
     pub nr: u64,
     pub args: [u64; 6],
     notification: Notification,
+    origin: Origin,
+}
+
+/// How a syscall has reached the host.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Origin {
+    Notification,
+    /// A notification to a host that otherwise uses stops.
+    Park,
+    Stop,
 }
 
 impl Syscall {
-    fn new(notification: Notification) -> Syscall {
+    fn new(notification: Notification, origin: Origin) -> Syscall {
         Syscall {
             nr: notification.nr as u64,
             args: notification.args,
             notification,
+            origin,
         }
     }
 
@@ -61,11 +69,11 @@ impl Syscall {
 
     /// Whether the caller may have left the syscall, so that it must not be served.
     pub fn is_interruptible(&self) -> bool {
-        traced::is_enabled() && !self.is_traced()
+        self.origin == Origin::Park
     }
 
     fn is_traced(&self) -> bool {
-        traced::is_stopped_in(&self.notification)
+        self.origin == Origin::Stop
     }
 
     pub fn is_64_bit(&self) -> bool {

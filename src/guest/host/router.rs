@@ -13,7 +13,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::guest::host::inbox::Inbox;
-use crate::guest::host::{Syscall, ignore_esrch, lock, traced};
+use crate::guest::host::{Origin, Syscall, ignore_esrch, lock, traced};
 use crate::image::restore::sandbox::Numbers;
 use crate::sys::abi::ENOSYS;
 use crate::sys::ids::{Fd, Pid};
@@ -47,6 +47,8 @@ pub struct Host {
     sources: [Source; 2],
     node: Ipv4Addr,
     port: u16,
+    /// Its filter was built for guests with recovery points.
+    takes_points: bool,
     pids: Mutex<Option<Numbers>>,
 
     cpu: Cpu,
@@ -121,6 +123,7 @@ impl Host {
             listener,
             node: here.address,
             port: here.port,
+            takes_points: false,
             cpu: here.cpu,
             minimal_elf,
             pids: Mutex::new(pids),
@@ -288,7 +291,7 @@ impl Host {
             let unknown = Response::Error(ENOSYS);
             return self.listener.send(notification.id, unknown).map(|_| true);
         };
-        inbox.put(notification);
+        inbox.put(self.notified(notification));
         if !own.is_some_and(|own| std::ptr::eq(own, &*inbox)) {
             inbox.wake();
         }
@@ -352,16 +355,34 @@ impl Host {
         nr: u64,
         args: [u64; 6],
     ) -> io::Result<u64> {
-        match traced::is_enabled() {
+        match traced::is_enabled(self.takes_points) {
             true => injector.call_traced(nr, args),
             false => injector.call_through(nr, args, &GuestListener(self, inbox)),
+        }
+    }
+
+    pub(crate) fn with_points(self, takes_points: bool) -> Host {
+        Host {
+            takes_points,
+            ..self
+        }
+    }
+
+    pub(crate) fn takes_points(&self) -> bool {
+        self.takes_points
+    }
+
+    fn notified(&self, notification: Notification) -> Syscall {
+        match traced::is_enabled(self.takes_points) {
+            true => Syscall::new(notification, Origin::Park),
+            false => Syscall::new(notification, Origin::Notification),
         }
     }
 
     pub fn next_syscall(&self, inbox: &Inbox, tid: Pid) -> io::Result<Option<Syscall>> {
         Ok(GuestListener(self, inbox)
             .next_of(tid.0, NOTIFICATION_WAIT)?
-            .map(Syscall::new))
+            .map(|it| self.notified(it)))
     }
 }
 

@@ -7,7 +7,7 @@
 //! Only [`PARK`] is still notified. It has no effect and may be repeated.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::sys::abi::{EFAULT, ENOENT, ESRCH, SIGSTOP, SYSCALL};
@@ -16,7 +16,7 @@ use crate::sys::inject::Notified;
 use crate::sys::mem;
 use crate::sys::ptrace::{self, SeccompStop, Stopped};
 use crate::sys::regs::Regs;
-use crate::sys::seccomp::{self, NATIVE, Notification, Response};
+use crate::sys::seccomp::{self, Notification, Response};
 use crate::sys::status::{EVENT_SECCOMP, Status};
 
 /// The number and first argument of a nonexistent syscall, in which a thread waits for its host.
@@ -25,25 +25,10 @@ pub const PARK: (u64, u64) = (0xfff, 0x006d_6f73);
 /// How often to check whether [`PARK`] was interrupted before its notification was received.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-static IS_REQUIRED: AtomicBool = AtomicBool::new(false);
-
-/// Uses ptrace stops on any kernel: recovery points need the registers of threads in syscalls.
-pub fn require() {
-    IS_REQUIRED.store(true, Ordering::Relaxed);
-}
-
-pub fn is_required() -> bool {
-    IS_REQUIRED.load(Ordering::Relaxed)
-}
-
-pub fn is_enabled() -> bool {
-    !seccomp::can_wait_killable() || is_required()
-}
-
-/// Whether the caller is in a seccomp stop.
-pub fn is_stopped_in(call: &Notification) -> bool {
-    let first = u64::from(call.args[0] as u32);
-    is_enabled() && (call.arch != NATIVE || (call.nr as u64, first) != PARK)
+/// Whether a host intercepts with ptrace stops. One that `takes_points` does on any kernel, because
+/// recovery points need the registers of threads in syscalls.
+pub fn is_enabled(takes_points: bool) -> bool {
+    takes_points || !seccomp::can_wait_killable()
 }
 
 /// The syscall of a thread whose seccomp stop has just been reported.

@@ -12,7 +12,7 @@ use crate::guest::lifecycle::libraries::Libraries;
 use crate::guest::lifecycle::start::{StartAt, StartFrom, start_threads};
 use crate::guest::mm::{Memory, Paging};
 use crate::guest::task::{Task, Thread};
-use crate::guest::{Guest, recovery, rollback};
+use crate::guest::{Guest, rollback};
 use crate::image::restore::backing::AtHand;
 use crate::image::restore::seed;
 use crate::image::restore::{Built, GuestBuilder};
@@ -21,7 +21,7 @@ use crate::image::transfer::{cached_files, layout};
 use crate::image::{FileArea, HomeId, Meta, Moment};
 use crate::migrate::error::ProtocolError;
 use crate::migrate::incoming::{Incoming, Part};
-use crate::migrate::{fault, libraries, limit_silence, target};
+use crate::migrate::{fault, limit_silence, target};
 use crate::sys::backing::Backing;
 use crate::sys::errno::is_gone;
 use crate::sys::ids::Pid;
@@ -32,6 +32,7 @@ use crate::wire::client::{Client, Welcome};
 use crate::wire::control::ToMosd;
 use crate::wire::frame::write_frame;
 use crate::wire::node::{Built as BuildResult, HOST_GID, Offer, Started, Verdict};
+use crate::wire::offer::Terms;
 use crate::wire::unreached;
 
 /// Drops root for the user who sent the process. Groups are not authenticated, so the host gets
@@ -75,8 +76,9 @@ fn receive_image(
                         return Err(io::Error::other(why));
                     }
                     image.program.check_altstacks()?;
-                    recovery::prepare_host(offer, &image);
-                    let built = builder.finish(|clock| filter::program(&image, clock))?;
+                    let takes_points = takes_points(offer, &image);
+                    let built =
+                        builder.finish(|clock| filter::program_for(&image, clock, takes_points))?;
                     return Ok((*image, built, mail));
                 }
                 restored = Some((builder, image));
@@ -90,7 +92,7 @@ fn receive_image(
                     can_page,
                     has_siblings,
                 };
-                *cached_files = match libraries::is_announced(offer) {
+                *cached_files = match Terms::of(offer).has_libraries {
                     true => cache.obtain(conn, asked)?,
                     false => cached_files::take(conn, (asked, home), &mut &*control)?,
                 };
@@ -108,6 +110,10 @@ fn offer_home(offer: &Offer) -> HomeId {
         uid: offer.uid,
         gid: offer.gid,
     }
+}
+
+fn takes_points(offer: &Offer, image: &Meta) -> bool {
+    image.journey.way_back.is_some() || Terms::of(offer).wants_points
 }
 
 fn receive_round(
@@ -231,7 +237,7 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
     if !built.late.is_empty() {
         Memory::expect_post_copy(&conn, sender, offer.home)?;
     }
-    let (task, origin) = create_task(&mut conn, control, &node, image, built, sigchld)?;
+    let (task, origin) = create_task(&mut conn, control, (offer, &node), image, built, sigchld)?;
     drop(cached_files);
     let mut guest = Guest::assemble(task, ipc, origin);
     let task = &mut guest.task;
@@ -247,13 +253,12 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
     }
     // The process is ours even if the sender is gone.
     let _ = write_frame(&mut conn, &Started::Yes);
-    guest
-        .mm
-        .start_paging(task, conn, sender)
-        .and_then(|()| guest.recovery.on_arrival(&mut task.first(), &mut guest.mm))
-        .and_then(|()| task.first().adapt_to_cpu())
-        .and_then(|()| start_threads(task, StartAt::Snapshot))
-        .inspect_err(|_| guest.cpu.report_end(task))?;
+    let started = guest.mm.start_paging(task, conn, sender);
+    started
+        .and_then(|()| guest.protect_arrival())
+        .and_then(|()| guest.task.first().adapt_to_cpu())
+        .and_then(|()| start_threads(&mut guest.task, StartAt::Snapshot))
+        .inspect_err(|_| guest.cpu.report_end(&guest.task))?;
     Ok(guest)
 }
 
@@ -265,7 +270,7 @@ pub(super) fn refuse<T>(conn: &mut TcpStream, why: String) -> io::Result<T> {
 fn create_task(
     conn: &mut TcpStream,
     mut control: Arc<Mutex<Control>>,
-    node: &Welcome,
+    (offer, node): (&Offer, &Welcome),
     mut image: Meta,
     built: Built,
     sigchld: SignalFd,
@@ -284,12 +289,10 @@ fn create_task(
         .has_own_vdso
         .then(|| seed::program(image.program.stub))
         .transpose()?;
-    let host = Arc::new(Host::new(
-        (built.listener, sigchld),
-        node,
-        built.numbers,
-        elf,
-    ));
+    let host = Arc::new(
+        Host::new((built.listener, sigchld), node, built.numbers, elf)
+            .with_points(takes_points(offer, &image)),
+    );
     let task = Task::new(
         host,
         Arc::new(Inbox::new()?),

@@ -7,6 +7,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use crate::guest::host::{Inbox, Syscall};
@@ -15,13 +16,14 @@ use crate::guest::lifecycle::start::{
     Connections, StartAt, StartFrom, discard, prepare_to_park, start_threads, wait_until_parked,
 };
 use crate::guest::mm::Memory;
+use crate::guest::recovery::Protection;
 use crate::guest::task::{Action, Current, Ending, Phase, Task, Thread, ThreadIndex, padded};
-use crate::guest::{Guest, signal};
+use crate::guest::{Guest, rollback, signal};
 use crate::image::Logbook;
 use crate::image::format::calls::{Calls, Question};
 use crate::image::restore::TRACED;
 use crate::image::restore::successor::actions_after;
-use crate::migrate::deputy::{Deputy, checked};
+use crate::migrate::deputy::{Deputy, Meanwhile, checked};
 use crate::migrate::{fault, tracee};
 use crate::sys::abi::{self, EAGAIN, EFAULT};
 use crate::sys::errno::gone;
@@ -136,11 +138,7 @@ impl Guest {
             }
             NewChannel::Later => return Ok(Action::Pending),
         };
-        if current.has_journal() {
-            // The child's channel must outlast an outage, since the child has no recovery point.
-            current.deputy().extend_timeout(channel.1.arg())?;
-            self.protect_fork(index)?;
-        }
+        let is_logged = self.before_fork(index, channel.1.arg())?;
         let current = &mut self.task.current(index);
         if !current.stop_in(call)? {
             return Ok(Action::Pending);
@@ -152,10 +150,14 @@ impl Guest {
         self.cpu.before_fork(current)?;
         current.fds_mut().share_all();
         current.load().count_syscalls(FORK_COST);
-        let result = match fork_deputy(current, fork, channel)? {
+        let result = match fork_deputy(current, fork, channel, is_logged)? {
             Ok(child) => {
                 let (pid, pidfd) = (child.pid, child.pidfd);
                 let spawned = self.spawn_child(index, fork, child, serve);
+                if is_logged && let Err(error) = spawned {
+                    // The guest may have been killed. Its recovery repeats the fork, on another node if possible.
+                    return Err(error);
+                }
                 finish_fork(&mut self.task.current(index), pid, pidfd, spawned)?
             }
             Err(errno) => -errno,
@@ -184,18 +186,27 @@ impl Guest {
             &Fork { flags, ..*fork },
             home.pid,
         )?;
-        let thread = std::thread::Builder::new().name("guest".to_owned());
-        // The parent's next point makes the fork final, and only a child of vfork delays that.
-        let must_commit = self.task.has_journal() && fork.flags & CLONE_VFORK == 0;
-        self.detach_child(index, fork, home, pid, &inbox)
+        let (thread, (ready, is_ready)) = (std::thread::Builder::new(), mpsc::channel());
+        let protects_child = self.protects_children();
+        let must_wait = self
+            .detach_child(index, fork, home, pid, &inbox)
             .and_then(|mut child| {
-                if must_commit {
-                    child.guest.task.first().deputy().commit()?;
+                // The parent's next point makes the fork final, and only a child of vfork delays that.
+                let current = &mut child.guest.task.first();
+                let must_settle = current.is_provisional() && !current.is_vfork_child();
+                if must_settle && !protects_child {
+                    rollback::commit_before_request(current, None)?;
                 }
-                thread.spawn(move || child.run(serve))
+                thread
+                    .name("guest".to_owned())
+                    .spawn(move || child.run(serve, ready))?;
+                Ok(must_settle && protects_child)
             })
-            .map(drop)
-            .inspect_err(|_| discard(self.task.host(), &inbox, pid))
+            .inspect_err(|_| discard(self.task.host(), &inbox, pid))?;
+        match must_wait {
+            true => await_child(&self.task, &is_ready),
+            false => Ok(()),
+        }
     }
 
     fn detach_child(
@@ -234,6 +245,11 @@ impl Guest {
             .filter(|fd| !kept.contains(fd));
         let fds_to_close = channels
             .chain(self.ipc.mailboxes().own_fds(&parent))
+            .chain(
+                self.protection
+                    .as_ref()
+                    .and_then(Protection::detached_journal),
+            )
             .collect();
         let thread = |deputy| parent.thread().on_clone(fork, pid, home.pid, deputy);
         let (task, ipc) = Connections::new(image.seat.home.clone(), home.deputy)?
@@ -256,14 +272,17 @@ impl Guest {
 }
 
 impl Child {
-    fn run(mut self, serve: Serve) {
+    fn run(mut self, serve: Serve, ready: Sender<()>) {
         let task = &self.guest.task;
         let (pid, home_pid) = (task.pid(), task.home_pid());
         let (host, inbox) = (Arc::clone(task.host()), Arc::clone(task.inbox()));
         let attached = self.attach();
-        if attached.is_err() {
-            self.guest.task.fail_provisional_fork();
+        match attached {
+            // Most parents do not wait.
+            Ok(()) => drop(ready.send(())),
+            Err(_) => self.guest.task.fail_provisional_fork(),
         }
+        drop(ready);
         if let Err(error) = attached.and_then(|()| serve(self.guest)) {
             crate::migrate::log_host_error(&format!("process {home_pid}"), &error);
             discard(&host, &inbox, pid);
@@ -295,7 +314,29 @@ impl Child {
             }
         }
         tracee::set_regs(pid, &self.regs)?;
-        start_threads(current, StartAt::Entry)
+        self.guest.protect_start()?;
+        start_threads(&mut self.guest.task, StartAt::Entry)
+    }
+}
+
+/// Waits until a new child is no longer provisional.
+fn await_child(task: &Task, is_ready: &Receiver<()>) -> io::Result<()> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(20);
+    // The child must receive its own syscalls meanwhile.
+    task.host().mark_blocked(task.inbox());
+    loop {
+        match is_ready.recv_timeout(POLL_INTERVAL) {
+            Ok(()) => return task.host().mark_running(task.inbox()),
+            Err(RecvTimeoutError::Timeout) => drop(
+                task.shared_control()
+                    .wait(&[], Some(Duration::from_millis(1)))?,
+            ),
+            Err(RecvTimeoutError::Disconnected) => {
+                return Err(io::Error::other(
+                    "its child was lost before its first point",
+                ));
+            }
+        }
     }
 }
 
@@ -391,6 +432,7 @@ fn fork_deputy(
     current: &mut Current,
     fork: &Fork,
     (channel, fd): (OwnedFd, Fd),
+    is_logged: bool,
 ) -> io::Result<Result<HomeChild, i32>> {
     let (stub, buffer, pidfd_flag) = (
         current.stub(),
@@ -398,12 +440,7 @@ fn fork_deputy(
         fork.flags & CLONE_PIDFD,
     );
     let request = Request {
-        flags: FORK
-            | if current.has_journal() {
-                LOGGED
-            } else {
-                PROGRAM
-            },
+        flags: FORK | if is_logged { LOGGED } else { PROGRAM },
         nr: abi::SYS_CLONE,
         args: [pidfd_flag | fork.exit_signal, 0, buffer, 0, 0, stub],
         mask: fd.arg(),
@@ -439,10 +476,6 @@ fn finish_fork(
         "process {}: cannot fork on this node: {error}",
         current.home_pid()
     );
-    if current.has_journal() {
-        // The guest may have been killed. Its recovery repeats the fork, on another node if possible.
-        return Err(error);
-    }
     current.try_home(abi::SYS_KILL, [pid.arg(), abi::SIGKILL as u64])?;
     current.try_home(abi::SYS_WAIT4, [pid.arg(), 0, abi::WALL])?;
     if let Some(fd) = pidfd {

@@ -89,6 +89,7 @@ impl Guest {
         )?;
         let next = Guest::assemble(task, self.ipc.on_exec(), StartFrom::Exec(self, files));
         std::mem::replace(self, next).fs.on_program_end();
+        self.protect_start()?;
         start_threads(&mut self.task, StartAt::Entry)
     }
 }
@@ -100,8 +101,7 @@ pub(super) fn is_replaceable(task: &Task, mm: &Memory) -> bool {
         && task.is_single_threaded()
         && !task.migration().has_begun()
         && !mm.is_in_post_copy()
-        && !task.has_journal()
-        && !task.is_provisional()
+        && task.may_bypass_gate()
         && !task.image().seat.private
         && !task.program().code_is_fixed
         && !fds.has_procfs()

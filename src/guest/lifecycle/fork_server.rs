@@ -33,6 +33,7 @@ use crate::wire::client::Client;
 use crate::wire::codec;
 use crate::wire::frame::{LIMIT_BEFORE_AUTH, read_frame, write_frame};
 use crate::wire::node::Offer;
+use crate::wire::offer::Terms;
 
 /// The most servers for forks of one program, each with different data.
 const SLOTS: u32 = 8;
@@ -69,7 +70,7 @@ type HostMain<'a> = &'a dyn Fn(Arrival) -> io::Result<()>;
 /// Has a fork server run `host` for a process with inherited memory. Returns the arrival if the
 /// caller, which must be single-threaded, is to host it after all.
 pub fn delegate(mut arrival: Arrival, host: HostMain) -> io::Result<Option<Arrival>> {
-    if !inherited::is_announced(&arrival.offer) {
+    if !Terms::of(&arrival.offer).has_inherited {
         return Ok(Some(arrival));
     }
     ToSource::Describe.send(&mut arrival.conn)?;

@@ -114,10 +114,11 @@ impl Guest {
         let (call, cache) = (wait_until_parked(&blank)?, self.mm.cache());
         let (task, files) = load_program(&mut blank.first(), &call, cache, &next.program)?;
         let mut guest = Guest::assemble(task, ipc, StartFrom::IdleHost(self, files));
-        if guest.recovery.mode().is_some() {
+        if guest.protection.is_some() {
             // The previous user of the channel may have been protected.
             rollback::extend_timeouts(&mut guest.task.first())?;
         }
+        guest.protect_start()?;
         start_threads(&mut guest.task, StartAt::Entry)?;
         guest.task.control().register();
         Ok(guest)

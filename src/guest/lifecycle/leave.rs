@@ -113,7 +113,7 @@ impl Guest {
                 };
             }
             // Several returning guests could otherwise fill home's memory with partial images.
-            if self.mm.needs_home_copy(current) {
+            if current.needs_home_copy() {
                 self.save_home_copy(ThreadIndex::FIRST)?;
             }
             ignore_disconnect(self.mm.discard_home_copy_now(&mut self.task.first()))?;
@@ -185,6 +185,7 @@ impl Guest {
     /// Returns to the home node all state that does not migrate. The result is the mailbox state
     /// that does.
     fn write_back(&mut self, to_home: bool) -> Result<Vec<u8>, Refusal> {
+        self.close_detached_journal()?;
         let current = &mut self.task.first();
         self.mm.unstash(current)?;
         self.ipc.streams().end_all(current)?;

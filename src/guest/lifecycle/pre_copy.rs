@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use crate::guest::control::{MigrationRequest, STOPPED};
 use crate::guest::host::lock;
 use crate::guest::mm::{FileMaps, Memory, program_vmas};
+use crate::guest::rollback;
 use crate::guest::task::{PreCopy, Task, Thread, ThreadIndex};
-use crate::guest::{recovery, rollback};
 use crate::image::format::areas;
 use crate::image::{self, Area, HomeId, Meta, Moment};
 use crate::migrate::inherited::{self, Offered};
@@ -25,6 +25,7 @@ use crate::sys::procfs;
 use crate::sys::writes::WriteWatch;
 use crate::wire::control::{Outcome, Target};
 use crate::wire::node::{Offer, Opening};
+use crate::wire::offer::Terms;
 use crate::wire::refusal::Refusal;
 
 /// A thread that takes longer to stop is blocked or preempted, and cannot start another syscall.
@@ -61,16 +62,13 @@ impl Outbound {
             inherited::offer(&mut conn, opening(task, to_home)?, task.live_tid().0, route)?;
         // Memory at home is overwritten from now on. If all deputies are busy, rollback has already
         // ended.
-        if to_home
-            && !task.has_journal()
-            && let Some(index) = task.idle_thread()
-        {
+        if to_home && let Some(index) = task.idle_thread() {
             let current = &mut task.current(index);
-            rollback::commit(current, Some("it was migrating home"))?;
+            rollback::before_final_effect(current, "it was migrating home")?;
             current.collect_signals()?;
         }
         let post_copy = Late::beyond(PATIENCE_AWAY)
-            .only_if(!task.migration().is_evicted() && !task.has_journal());
+            .only_if(!task.migration().is_evicted() && task.may_bypass_gate());
         Ok(Outbound {
             conn,
             tid: task.live_tid(),
@@ -105,7 +103,7 @@ fn opening(task: &Task, to_home: bool) -> io::Result<Opening> {
         uid,
         gid,
     } = *task.home();
-    let offer = Offer {
+    let mut offer = Offer {
         home: node,
         home_pid: pid,
         tree,
@@ -116,8 +114,11 @@ fn opening(task: &Task, to_home: bool) -> io::Result<Opening> {
         begins: false,
         nmigs: task.image().journey.nmigs,
     };
+    Terms::update(&mut offer, |it| {
+        it.wants_points = !to_home && task.host().takes_points()
+    });
     Ok(match to_home {
-        false => Opening::Migrate(recovery::mark_offer(offer)),
+        false => Opening::Migrate(offer),
         true if task.migration().is_evicted() => Opening::Evacuated { tree, pid, offer },
         true => Opening::Return { tree, pid, offer },
     })
@@ -126,7 +127,7 @@ fn opening(task: &Task, to_home: bool) -> io::Result<Opening> {
 pub(super) fn should_pre_copy(task: &Task, mm: &Memory, target: Target) -> bool {
     let home_is_busy = task.uses_home_memory() || mm.is_stashed() && task.idle_thread().is_none();
     // Recovery points use the same dirty bits.
-    !task.has_journal()
+    task.may_bypass_gate()
         && lock(mm.sender()).is_watched()
         && !(task.is_return_home(target) && home_is_busy)
         && worthwhile(task.live_tid().0).unwrap_or(false)

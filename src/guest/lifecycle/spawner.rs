@@ -18,7 +18,7 @@ use crate::sys::ptrace::{Stopped, wait_stop};
 use crate::sys::seccomp::Response;
 use crate::sys::{mem, stub};
 use crate::syscall::fork::{self, CLONE_PARENT, Fork};
-use crate::wire::channel::{CODE, DATA, PROGRAM, Request, STACK_TOP, STUB_SIZE, THREAD, stub_of};
+use crate::wire::channel::{CODE, DATA, Request, STACK_TOP, STUB_SIZE, THREAD, stub_of};
 
 /// What deputy threads share, whatever flags the program uses.
 const DEPUTY_FLAGS: u64 = fork::CLONE_VM
@@ -149,7 +149,7 @@ impl Spawner {
         let base = self.free_stub(current)?;
         write_stub(current, base, fd)?;
         let request = Request {
-            flags: THREAD | if current.has_journal() { 0 } else { PROGRAM },
+            flags: THREAD | current.program_flag(),
             nr: abi::SYS_CLONE,
             args: padded([DEPUTY_FLAGS, base + STACK_TOP - 8]),
             ..Request::default()
@@ -333,7 +333,7 @@ fn write_stub(current: &mut Current, base: u64, channel: Fd) -> io::Result<()> {
     // A stub without a rollback frame dies with its channel. After a recovery point none is used.
     let data = stub::Data::new(channel.0)
         .follows(current.stub())
-        .rollback(current.has_journal().into())
+        .rollback(current.can_roll_back().into())
         .encode();
     let deputy = current.deputy();
     // The data follows the first page, so one request writes both.

@@ -25,6 +25,7 @@ use crate::guest::lifecycle::idle_host::IdleHost;
 use crate::guest::lifecycle::loader::MappedFiles;
 use crate::guest::lifecycle::spawner::Spawner;
 use crate::guest::mm::Memory;
+use crate::guest::recovery::Protection;
 use crate::guest::shm::SharedMemory;
 use crate::guest::task::{Task, Thread, padded};
 use crate::image::{HomeId, Meta, restore};
@@ -63,11 +64,13 @@ impl Guest {
     pub(super) fn assemble(mut task: Task, mut ipc: Ipc, origin: StartFrom) -> Guest {
         let fastpath = FastPath::default();
         let shm = SharedMemory::default();
-        let recovery = match &origin {
-            StartFrom::Migration { .. } => Default::default(),
-            StartFrom::Fork(parent, _) => parent.recovery.on_fork(),
-            StartFrom::Exec(old, _) => old.recovery.on_exec(),
-            StartFrom::IdleHost(previous, _) => previous.recovery.on_reuse(),
+        let protection = match &origin {
+            StartFrom::Migration { .. } => None,
+            StartFrom::Fork(parent, _) => parent.protection.as_ref().map(Protection::for_sibling),
+            StartFrom::Exec(old, _) => old.protection.as_ref().map(Protection::on_exec),
+            StartFrom::IdleHost(previous, _) => {
+                previous.protection.as_ref().map(Protection::for_sibling)
+            }
         };
         match origin {
             StartFrom::Migration {
@@ -85,7 +88,7 @@ impl Guest {
                 task,
                 ipc,
                 fastpath,
-                recovery,
+                protection,
                 shm,
             },
             StartFrom::Fork(parent, fork) => {
@@ -103,7 +106,7 @@ impl Guest {
                     task,
                     ipc,
                     fastpath,
-                    recovery,
+                    protection,
                 }
             }
             StartFrom::Exec(old, files) => {
@@ -120,7 +123,7 @@ impl Guest {
                     task,
                     ipc,
                     fastpath,
-                    recovery,
+                    protection,
                 }
             }
             StartFrom::IdleHost(previous, files) => Guest {
@@ -134,7 +137,7 @@ impl Guest {
                 task,
                 ipc,
                 fastpath,
-                recovery,
+                protection,
                 shm,
             },
         }

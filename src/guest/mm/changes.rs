@@ -2,40 +2,26 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use crate::guest::host::{filter, lock};
-use crate::guest::mm::unmap::overlaps;
 use crate::guest::mm::{Memory, pages};
 use crate::guest::rollback;
-use crate::guest::task::{Current, Task};
+use crate::guest::task::{Current, Task, padded};
 use crate::image::Program;
 use crate::image::format::areas;
 use crate::image::format::digest::{Digest, Key};
-use crate::image::format::ranges::{self, Range, common, minus, sorted, union};
+use crate::image::format::ranges::{self, Range, common, minus, overlaps, sorted, union};
 use crate::image::transfer::copier::changes::Changes;
 use crate::sys::abi::{self, PAGE};
 use crate::sys::ids::Pid;
 use crate::sys::mem::ProcMem;
-
-#[derive(Default)]
-pub(super) struct LastPoint {
-    baseline: Option<Baseline>,
-    /// The deputy's pages and file mappings that it needs. `None` before this host's first point.
-    needed: Option<Vec<Range>>,
-    home_copy: HomeCopyUse,
-}
-
-#[derive(Clone, Copy, Default, PartialEq)]
-enum HomeCopyUse {
-    #[default]
-    Needed,
-    /// The next point will save all pages, so that the copy can be discarded.
-    Unwanted,
-    Unneeded,
-}
+use crate::sys::tracked;
+use crate::sys::writes::{self, WriteWatch};
 
 /// Pages without dirty tracking that are still as the deputy has them.
-struct Baseline {
+pub(super) struct Baseline {
     key: Key,
     ranges: Vec<Range>,
     digests: HashMap<u64, Digest>,
@@ -76,6 +62,16 @@ pub fn read_pages<E: From<io::Error>>(
     Ok(())
 }
 
+/// Only the stopped guest itself can create one for its memory.
+fn open_userfaultfd(current: &Current) -> io::Result<OwnedFd> {
+    let (mut injector, (nr, flags)) = (current.injector(current.tid())?, writes::OPEN);
+    let fd = (current.host()).call_through(current.inbox(), &mut injector, nr, padded([flags]))?;
+    let copy = tracked::copy_of_descriptor(current.pid().0, fd as i32);
+    injector.call(abi::SYS_CLOSE, padded([fd]))?;
+    injector.finish()?;
+    copy
+}
+
 impl Memory {
     /// Call before an arriving guest runs.
     pub(crate) fn record_baseline(&mut self, task: &Task, max_bytes: u64) -> io::Result<()> {
@@ -97,10 +93,7 @@ impl Memory {
             ranges,
             digests: HashMap::new(),
         };
-        self.last_point
-            .baseline
-            .insert(baseline)
-            .update(task.live_tid())
+        self.baseline.insert(baseline).update(task.live_tid())
     }
 
     /// The deputy is about to lose the `replaced` range. No thread may be running.
@@ -114,7 +107,7 @@ impl Memory {
         let mut changes = lock(&self.sender)
             .copier()
             .take_changes(tid.0, program, replaced)?;
-        if let Some(baseline) = &mut self.last_point.baseline {
+        if let Some(baseline) = &mut self.baseline {
             baseline.ranges = minus(&common(&baseline.ranges, &changes.not_at_home), &[replaced]);
             baseline.update(tid)?;
             changes.at_home = union(&changes.at_home, &baseline.ranges);
@@ -123,41 +116,32 @@ impl Memory {
         Ok(changes)
     }
 
-    pub(crate) fn on_point(&mut self, needed: Vec<Range>) {
-        self.last_point.needed = Some(needed);
-        if self.last_point.home_copy == HomeCopyUse::Unwanted {
-            self.last_point.home_copy = HomeCopyUse::Unneeded;
-        }
-    }
-
     /// The deputy's memory may have changed in any way while the process was unprotected.
-    pub(crate) fn on_new_journal(&mut self) {
-        (self.last_point.baseline, self.last_point.needed) = (None, None);
-    }
-
-    pub(crate) fn has_point(&self) -> bool {
-        self.last_point.needed.is_some()
-    }
-
-    /// Whether the last point may need anything that the deputy has in this range.
-    pub(crate) fn is_needed_at_home(&self, range: Range) -> bool {
-        self.last_point
-            .needed
-            .as_ref()
-            .is_none_or(|it| overlaps(it, range))
-    }
-
-    /// Whether the copy at home must stay until the next point.
-    pub(crate) fn needs_home_copy(&self, task: &Task) -> bool {
-        task.has_journal() && self.last_point.home_copy != HomeCopyUse::Unneeded
+    pub(crate) fn forget_baseline(&mut self) {
+        self.baseline = None;
     }
 
     /// Makes the next point save all pages.
     pub(crate) fn forget_home_copy(&mut self) {
         lock(&self.sender).forget_home();
-        self.last_point.baseline = None;
-        if self.last_point.home_copy == HomeCopyUse::Needed {
-            self.last_point.home_copy = HomeCopyUse::Unwanted;
+        self.baseline = None;
+        self.home_copy.is_forgotten = true;
+    }
+
+    /// Call before a new child or program runs. Without dirty tracking, each point reads all its memory.
+    pub(crate) fn start_dirty_tracking(&mut self, current: &Current) {
+        match open_userfaultfd(current)
+            .and_then(WriteWatch::new)
+            .map(Arc::new)
+        {
+            Ok(watch) => {
+                lock(&self.sender).copier().set_watch(Arc::clone(&watch));
+                self.paging.dirty = Some(watch);
+            }
+            Err(error) => log::debug!(
+                "process {} has no dirty tracking: {error}",
+                current.home_pid()
+            ),
         }
     }
 
@@ -165,12 +149,8 @@ impl Memory {
     /// a range that the program has freed but the last point needs.
     pub(super) fn inject_mmap(&self, current: &Current, mut args: [u64; 6]) -> io::Result<u64> {
         let (start, end) = pages(current.inject(abi::SYS_MMAP, args)?, args[1]);
-        let needed = self.last_point.needed.as_ref();
-        let Some(needed) = needed.filter(|it| current.has_journal() && overlaps(it, (start, end)))
-        else {
-            return Ok(start);
-        };
-        if args[3] & abi::MAP_FIXED_NOREPLACE != 0 {
+        let needed = current.needed_at_home();
+        if !overlaps(needed, (start, end)) || args[3] & abi::MAP_FIXED_NOREPLACE != 0 {
             return Ok(start);
         }
         current.inject(abi::SYS_MUNMAP, [start, end - start])?;
@@ -200,10 +180,7 @@ impl Memory {
         len: u64,
         flags: u64,
     ) -> io::Result<()> {
-        if current.has_journal()
-            && flags & abi::MAP_FIXED == 0
-            && self.is_needed_at_home(pages(start, len))
-        {
+        if flags & abi::MAP_FIXED == 0 && current.is_needed_at_home(pages(start, len)) {
             rollback::commit(current, Some("it mapped a file over existing memory"))?;
         }
         self.new_mappings.add(current, start, len)

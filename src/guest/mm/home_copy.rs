@@ -21,6 +21,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub struct HomeCopy {
     at: Option<Instant>,
     rest: Option<Vec<Range>>,
+    /// Later recovery points do not need it.
+    pub(super) is_forgotten: bool,
 }
 
 impl HomeCopy {
@@ -52,8 +54,9 @@ impl Memory {
         self.home_copy.schedule();
     }
 
-    pub(crate) fn discard_awaits_point(&self, task: &Task) -> bool {
-        self.home_copy.at.is_some() && self.needs_home_copy(task)
+    /// Whether the copy is to be discarded, and recovery points may still depend on it.
+    pub(crate) fn is_about_to_discard(&self, task: &Task) -> bool {
+        self.home_copy.at.is_some() && (!self.home_copy.is_forgotten || task.needs_home_copy())
     }
 
     /// Discards all of it while the guest is stopped.
@@ -71,7 +74,7 @@ impl Memory {
         if self.home_copy.at.is_some_and(|at| at <= Instant::now()) {
             match self
                 .maintenance_thread(task)
-                .filter(|_| !self.needs_home_copy(task))
+                .filter(|_| !task.needs_home_copy())
             {
                 Some(index) => self.discard_piece(&mut task.current(index))?,
                 None => self.home_copy.at = Some(Instant::now() + RETRY_INTERVAL),

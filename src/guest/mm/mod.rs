@@ -24,7 +24,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use crate::guest::mm::changes::LastPoint;
+use crate::guest::mm::changes::Baseline;
 use crate::guest::mm::downloads::Downloads;
 use crate::guest::mm::flags::VmaFlags;
 use crate::guest::mm::home_copy::HomeCopy;
@@ -84,7 +84,7 @@ pub struct Memory {
     /// Locked by the pre-copy thread while that runs.
     sender: Arc<Mutex<Outgoing>>,
     home_copy: HomeCopy,
-    last_point: LastPoint,
+    baseline: Option<Baseline>,
     stash: Stash,
 }
 
@@ -116,7 +116,7 @@ impl Memory {
             post_copy: None,
             sender: Arc::new(Mutex::new(sender)),
             home_copy: HomeCopy::default(),
-            last_point: LastPoint::default(),
+            baseline: None,
             stash: Stash::scheduled(),
         }
     }
@@ -201,8 +201,12 @@ impl Memory {
     pub fn run_timers(&mut self, task: &mut Task) -> io::Result<()> {
         self.leased.expire();
         self.downloads.expire();
-        if let Some(index) = self.maintenance_thread(task) {
-            ignore_disconnect(self.poll_unwatched(&mut task.current(index)))?;
+        // Otherwise the next recovery point releases them.
+        if let Some(index) = self
+            .maintenance_thread(task)
+            .filter(|_| task.may_bypass_gate())
+        {
+            ignore_disconnect(self.release_unwatched(&mut task.current(index)))?;
         }
         ignore_disconnect(self.discard_if_due(task))?;
         ignore_disconnect(self.stash_if_due(task))
@@ -219,9 +223,7 @@ impl Memory {
 
     /// Without the copy at home, rollback is impossible and a return must send every page.
     fn on_home_copy_lost(&mut self, current: &mut Current) -> io::Result<()> {
-        if !current.has_journal() || self.needs_home_copy(current) {
-            rollback::commit(current, Some("the home node was low on memory"))?;
-        }
+        rollback::before_losing_home_copy(current)?;
         self.forget_home_copy();
         Ok(())
     }

@@ -14,7 +14,7 @@ use crate::guest::task::{Action, Current, Task, padded};
 use crate::image::Area;
 use crate::image::capture::copies;
 use crate::image::format::areas;
-use crate::image::format::ranges::{self, Range};
+use crate::image::format::ranges::{self, Range, overlaps};
 use crate::image::transfer::pull::Puller;
 use crate::sys::abi::{self, PAGE};
 use crate::syscall;
@@ -75,11 +75,6 @@ pub fn free_range(current: &Current, len: u64) -> io::Result<Option<std::ops::Ra
     }))
 }
 
-pub(super) fn overlaps(ranges: &[Range], (start, end): Range) -> bool {
-    let next = ranges.get(ranges.partition_point(|it| it.1 <= start));
-    next.is_some_and(|it| it.0 < end)
-}
-
 /// Whether this is `munmap` or a plain anonymous `mmap`.
 fn maps_no_file(call: &Syscall) -> bool {
     matches!(call.nr, abi::SYS_MUNMAP | abi::SYS_MMAP) && syscall::is_allowed(call.nr, &call.args)
@@ -133,14 +128,6 @@ impl Memory {
         )))
     }
 
-    /// The last recovery point may need the mappings, so the next one releases them.
-    pub fn poll_unwatched(&mut self, current: &mut Current) -> io::Result<()> {
-        match current.has_journal() {
-            true => Ok(()),
-            false => self.release_unwatched(current),
-        }
-    }
-
     pub(crate) fn release_unwatched(&mut self, current: &mut Current) -> io::Result<()> {
         for (start, end) in self.at_home.unwatched.clone() {
             if !is_returning(current) && matches!(current.maps_file(start, end - start), Ok(false))
@@ -152,8 +139,9 @@ impl Memory {
     }
 
     fn unmap_at_home(&mut self, current: &mut Current, range: Range) -> io::Result<()> {
-        if overlaps(&self.at_home.original, range) && !current.has_journal() {
-            rollback::commit(current, Some("it unmapped a file"))?;
+        if overlaps(&self.at_home.original, range)
+            && rollback::before_final_effect(current, "it unmapped a file")?
+        {
             self.at_home.original.clear();
         }
         let parts = ranges::common(&self.at_home.all, &[range]);

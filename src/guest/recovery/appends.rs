@@ -9,47 +9,56 @@ use std::collections::HashMap;
 use std::io;
 use std::time::{Duration, Instant};
 
+use super::Priority;
 use crate::guest::rollback;
 use crate::guest::task::{Current, FileStat, batched};
-use crate::image::store::journal::{APPENDS, Append, FOLLOWED};
+use crate::image::store::journal::{APPENDS, Append, Close, FOLLOWED, FileChanges, REOPENS};
 use crate::migrate::deputy::listed::Given;
 use crate::sys::abi;
+use crate::sys::filesystems::STATFS_LEN;
 use crate::sys::ids::Fd;
+use crate::sys::mem::word64;
 
 const MAX_FILES: usize = 64;
 /// A longer path may have been cut off.
 const MAX_PATH: usize = 255;
-const SLOW_POINT: Duration = Duration::from_millis(100);
-/// A file that others may append to counts as private after this many slow points without that.
-const SLOW_POINTS: u32 = 2;
-/// Between two points, the warden is asked for readers at most this often.
-const READER_INTERVAL: Duration = Duration::from_millis(100);
+/// The offset of `f_blocks` in `struct statfs`.
+const TOTAL_BLOCKS: usize = 16;
+/// Between two points, a file is checked for readers and other writers at most this often, and once in
+/// this many round trips. A recovery checks again.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const CHECK_ROUND_TRIPS: u32 = 16;
 
 #[derive(Default)]
 pub struct Appends {
     /// By device and inode number.
     history: HashMap<(u64, u64), History>,
-    since_point: Vec<Append>,
+    since_point: FileChanges,
+    /// The fds among those whose offset no other process shares.
+    exclusive: Vec<Fd>,
+    /// How the last write through one of them should have left its file.
+    last: Option<Target>,
 }
 
 #[derive(Default)]
 struct History {
     expected_size: Option<u64>,
-    /// How often the size was a different one, and the slow points since then.
-    surprises: u32,
-    slow_points: u32,
+    /// Another process has changed its size.
+    is_shared: bool,
     has_shared_offset: bool,
-    /// When the warden last found no reader.
-    unread_at: Option<Instant>,
 }
 
 /// The file of a write that is about to be sent.
+#[derive(Clone, Copy)]
 pub struct Target {
     fd: Fd,
     id: (u64, u64),
     size: u64,
     offset: u64,
     has_append_flag: bool,
+    len: u64,
+    /// When the warden last found no reader.
+    unread_at: Option<Instant>,
 }
 
 impl Appends {
@@ -57,16 +66,36 @@ impl Appends {
     pub fn examine(
         &mut self,
         current: &mut Current,
-        fd: Fd,
-        len: u64,
+        (fd, len): (Fd, u64),
+        round_trip: Duration,
     ) -> io::Result<Option<Target>> {
+        let interval = CHECK_INTERVAL.max(CHECK_ROUND_TRIPS * round_trip);
+        let is_recent = |it: &Target| it.unread_at.is_some_and(|at| at.elapsed() < interval);
+        if let Some(last) = self.last.take().filter(|it| it.fd == fd && is_recent(it)) {
+            let size = last.size.saturating_add(last.len);
+            let expected = Some(size.saturating_add(len));
+            self.history.entry(last.id).or_default().expected_size = expected;
+            return Ok(Some(Target {
+                size,
+                offset: size,
+                len,
+                ..last
+            }));
+        }
         let [file, zero] = [fd.arg(), 0].map(Given::Word);
         let results = current.deputy().list(&[
             batched(abi::SYS_FSTAT, [file, Given::Room(FileStat::LEN)]),
             batched(abi::SYS_LSEEK, [file, zero, Given::Word(abi::SEEK_CUR)]),
             batched(abi::SYS_FCNTL, [file, Given::Word(abi::F_GETFL)]),
+            batched(abi::SYS_FSTATFS, [file, Given::Room(STATFS_LEN)]),
         ])?;
-        let [(0, ref stat), (offset @ 0.., _), (flags @ 0.., _)] = results[..] else {
+        let [
+            (0, ref stat),
+            (offset @ 0.., _),
+            (flags @ 0.., _),
+            (0, ref statfs),
+        ] = results[..]
+        else {
             return Ok(None);
         };
         let stat = FileStat::parse(stat);
@@ -76,8 +105,10 @@ impl Appends {
             size: stat.size,
             offset: offset as u64,
             has_append_flag: flags as i32 & libc::O_APPEND != 0,
+            len,
+            unread_at: None,
         };
-        if self.history.len() > 16 * MAX_FILES && self.since_point.is_empty() {
+        if self.history.len() > 16 * MAX_FILES && self.since_point.appends.is_empty() {
             self.history.clear();
         }
         let history = self.history.entry(target.id).or_default();
@@ -89,58 +120,61 @@ impl Appends {
         let expected = history
             .expected_size
             .replace(target.size.max(start.saturating_add(len)));
-        if expected.is_some_and(|size| size != target.size) {
-            (history.surprises, history.slow_points) = (history.surprises + 1, 0);
-            return Ok(None);
-        }
+        history.is_shared |= expected.is_some_and(|size| size != target.size);
         // A file of procfs or sysfs has no blocks, and cannot be truncated.
-        Ok((start == target.size && stat.blocks > 0).then_some(target))
+        let is_stored = stat.blocks > 0 || stat.size == 0 && word64(statfs, TOTAL_BLOCKS) > 0;
+        Ok((start == target.size && is_stored).then_some(target))
     }
 
-    /// Whether no other process is likely to write to the file. Only a process that would otherwise
-    /// lose its protection relies on the file's history.
-    pub fn is_private(&mut self, current: &mut Current, target: &Target) -> io::Result<bool> {
+    /// A write needs a point the more, the likelier it is that another process writes to the file too.
+    pub fn priority_of(&mut self, current: &mut Current, target: &Target) -> io::Result<Priority> {
         let history = self.history.entry(target.id).or_default();
-        if history.slow_points >= SLOW_POINTS << history.surprises.min(16) {
-            return Ok(true);
-        }
-        if history.surprises > 0 || history.has_shared_offset || target.has_append_flag {
-            return Ok(false);
-        }
-        if !current.fds().get(target.fd).is_exclusive {
-            history.has_shared_offset =
-                current.fds().has_sent() || !current.deputy().has_alone(target.fd.0)?;
+        if !history.is_shared
+            && !target.has_append_flag
+            && !current.fds().get(target.fd).is_exclusive
+        {
+            history.has_shared_offset = history.has_shared_offset
+                || current.fds().has_sent()
+                || !current.deputy().has_alone(target.fd.0)?;
             current.fds_mut().get_mut(target.fd).is_exclusive = !history.has_shared_offset;
         }
-        Ok(!history.has_shared_offset)
-    }
-
-    fn is_followed(&mut self, current: &mut Current, target: &Target) -> io::Result<bool> {
-        let is_clean = !self.has(target);
-        let unread_at = &mut self.history.entry(target.id).or_default().unread_at;
-        if is_clean || unread_at.is_none_or(|at| at.elapsed() > READER_INTERVAL) {
-            let reply = current
-                .deputy()
-                .ask_warden(FOLLOWED, is_clean.into(), target.fd.arg())?;
-            *unread_at = (reply != 1).then(Instant::now);
-        }
-        Ok(unread_at.is_none())
+        Ok(if history.is_shared {
+            Priority::Required
+        } else if target.has_append_flag || history.has_shared_offset {
+            Priority::Preferred
+        } else {
+            Priority::Optional
+        })
     }
 
     fn has(&self, target: &Target) -> bool {
-        self.since_point.iter().any(|it| it.id == target.id)
+        self.since_point.appends.iter().any(|it| it.id == target.id)
     }
 
     /// Returns false if the write needs a point after all.
     pub fn prepare_undo(&mut self, current: &mut Current, target: &Target) -> io::Result<bool> {
-        if self.is_followed(current, target)? {
+        let (is_clean, fd) = (!self.has(target), target.fd);
+        if target.unread_at.is_none()
+            && current
+                .deputy()
+                .ask_warden(FOLLOWED, is_clean.into(), fd.arg())?
+                == 1
+        {
             return Ok(false);
         }
-        if !self.has(target) {
+        if current.fds().get(fd).is_exclusive && !target.has_append_flag {
+            let unread_at = target.unread_at.or(Some(Instant::now()));
+            self.last = Some(Target {
+                unread_at,
+                ..*target
+            });
+            self.exclusive.extend(is_clean.then_some(fd));
+        }
+        if is_clean {
             let path = current.deputy().file_behind(target.fd.0)?;
             if path.len() > MAX_PATH
                 || path.contains(char::REPLACEMENT_CHARACTER)
-                || self.since_point.len() == MAX_FILES
+                || self.since_point.appends.len() == MAX_FILES
             {
                 return Ok(false);
             }
@@ -150,21 +184,40 @@ impl Appends {
                 size,
                 ..
             } = *target;
-            self.since_point.push(Append { fd, path, id, size });
-            let table = Append::encode(&self.since_point);
-            if current.deputy().append(&table, APPENDS, None)?.is_err() {
+            self.since_point.appends.push(Append { fd, path, id, size });
+            if !self.save_table(current)? {
                 return Ok(false);
             }
         }
         rollback::restore_offset(current, target.fd, target.offset)
     }
 
-    /// The point before a write to the file has taken this long.
-    pub fn record_cost(&mut self, target: &Target, cost: Duration) {
-        self.history.entry(target.id).or_default().slow_points += u32::from(cost > SLOW_POINT);
+    fn save_table(&self, current: &mut Current) -> io::Result<bool> {
+        let table = self.since_point.encode();
+        Ok(current.deputy().write_journal(&table, APPENDS)?.is_ok())
+    }
+
+    /// Call for every syscall but a write, which may move an offset or reuse an fd.
+    pub fn on_other_syscall(&mut self, nr: u64, fd: Fd) {
+        self.last.take_if(|it| it.fd == fd || nr == abi::SYS_LSEEK);
+    }
+
+    /// Whether the first file that has been extended through this fd since the last point is still
+    /// open, and no other process has it.
+    pub fn may_reopen(&self, fd: Fd) -> bool {
+        self.exclusive.contains(&fd) && self.since_point.closes.iter().all(|it| it.fd != fd.0)
+    }
+
+    /// Lets a recovery open that file again. Returns false if closing it needs a point.
+    pub fn prepare_reopen(&mut self, current: &mut Current, fd: Fd) -> io::Result<bool> {
+        let Ok(flags) = u32::try_from(current.deputy().ask_warden(REOPENS, 0, fd.arg())?) else {
+            return Ok(false);
+        };
+        self.since_point.closes.push(Close { fd: fd.0, flags });
+        self.save_table(current)
     }
 
     pub fn on_point(&mut self) {
-        self.since_point.clear();
+        (self.since_point, self.exclusive, self.last) = Default::default();
     }
 }

@@ -1,248 +1,223 @@
-//! How much time recovery points may take, and when one is due. No I/O.
+//! What a process may spend on recovery points. No I/O.
+//!
+//! Under `--workers`, a process earns little by itself and borrows the rest from its job, whose
+//! warden also accounts for the link. Costs are computed from CPU time, requests and bytes, so that a
+//! busy CPU does not make points look expensive.
 
 use std::time::{Duration, Instant};
 
-use crate::image::store::journal::Mode;
+use crate::image::store::journal::{Cost, Mode};
 
-/// Seconds. A long quiet phase must not pay for a long wasteful one.
-const MAX_CREDIT: f64 = 120.0;
 /// Requested protection may save all memory this often in a row, however long that takes.
 const DEBT_FACTOR: f64 = 4.0;
-/// Points that can be omitted take one part in this many of the time.
-const OPTIONAL_DIVISOR: u32 = 50;
-const OPTIONAL_BURST: Duration = Duration::from_secs(1);
-/// A point may have been slow only because the process was stopped.
-const MAX_INTERVAL: Duration = Duration::from_secs(3600);
-/// The CPU time after which a process without effects gets a point.
-const MIN_INTERVAL: Duration = Duration::from_secs(10);
-const MIN_BACKOFF: Duration = Duration::from_millis(50);
-/// A shorter backoff only counts the renewals.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(4);
-/// Each new attempt spends the whole budget again if the process has not changed.
-const BACKOFF_AFTER_OVERRUN: Duration = Duration::from_secs(20);
-const MAX_BACKOFF: Duration = Duration::from_secs(600);
+/// The most that is borrowed beyond the need. It is lost if the process exits.
+const MAX_ADVANCE: Cost = Cost::new(0.25, 0.1);
+const MIN_ADVANCE: Cost = Cost::new(0.01, 0.005);
+/// Ending or renewing the protection takes about this many requests.
+const SWITCH_REQUESTS: f64 = 12.0;
+/// Seconds of CPU time to compare a byte, and to encode and compress a new one.
+const COMPARE_TIME: f64 = 0.5e-9;
+const ENCODE_TIME: f64 = 5e-9;
+/// What compression is assumed to leave of new memory.
+const RATIO: f64 = 0.3;
+/// In bytes per second: below these, compression saves more time than it takes, and is worth its
+/// time for the sake of the link.
+const SLOW_LINK: f64 = 40e6;
+const FAST_LINK: f64 = 300e6;
+const LARGE_BYTES: u64 = 256 << 10;
 
-/// Seconds that implied protection starts with for large points only. Imports and new data need a few
-/// of those, whereas a process whose small points are too frequent stays that way.
-const RESERVE: f64 = 5.0;
-const LARGE_BYTES: u64 = 1 << 20;
-
-/// In bytes per second.
-#[derive(Clone, Copy)]
-struct Speed(f64);
-
-impl Speed {
-    const LAN: Speed = Speed(100e6);
-
-    fn time_for(self, bytes: u64) -> Duration {
-        Duration::from_secs_f64(0.01 + bytes as f64 / self.0)
-    }
-}
-
-/// What a point has sent, and how long that part of it took.
+/// The path to home, as the fastest recent requests show it.
 #[derive(Clone, Copy, Default)]
-pub struct Sent {
+struct Link {
+    round_trip: Option<f64>,
+    speed: Option<f64>,
+}
+
+impl Link {
+    fn on_request(&mut self, bytes: u64, elapsed: Duration) {
+        const MIN_SAMPLE: u64 = 32 << 10;
+        let elapsed = elapsed.as_secs_f64();
+        let round_trip = self.round_trip.map_or(elapsed, |it| it.min(elapsed));
+        self.round_trip = Some(round_trip);
+        if bytes >= MIN_SAMPLE {
+            let sample = bytes as f64 / (elapsed - round_trip).max(elapsed / 8.0);
+            let decayed = self.speed.map_or(0.0, |it| 0.9 * it + 0.1 * sample);
+            self.speed = Some(sample.max(decayed));
+        }
+    }
+
+    fn round_trip(self) -> f64 {
+        self.round_trip.unwrap_or(0.0)
+    }
+
+    fn speed(self) -> f64 {
+        let is_distant = self.round_trip() > 0.005;
+        self.speed.unwrap_or(if is_distant { 5e6 } else { 100e6 })
+    }
+}
+
+/// The memory that a point has yet to examine, in bytes.
+#[derive(Clone, Copy, Default)]
+pub struct Pending {
+    /// The journal has no version of it.
+    pub new: u64,
+    pub changed: u64,
+}
+
+/// Work that has been done for the journal.
+#[derive(Clone, Copy, Default)]
+pub struct Work {
+    pub cpu: Duration,
+    pub requests: u64,
     pub bytes: u64,
-    pub time: Duration,
-}
-
-/// The time that one point may take.
-#[derive(Clone, Copy)]
-pub struct Limit {
-    deadline: Option<Instant>,
-    speed: Speed,
-}
-
-impl Limit {
-    /// Whether there is time to send this much, at the speed of the last large point.
-    pub fn allows(self, now: Instant, bytes: u64) -> bool {
-        self.deadline
-            .is_none_or(|it| now + self.speed.time_for(bytes) < it)
-    }
-
-    /// Whether work that has progressed this far since `start` will end too late. Other processes may
-    /// share the link, so only its own progress tells.
-    pub fn is_exceeded(self, (start, now): (Instant, Instant), done: u64, total: u64) -> bool {
-        const MIN_SAMPLE: Duration = Duration::from_millis(200);
-        let end = match now - start {
-            elapsed if elapsed < MIN_SAMPLE || done == 0 => now,
-            elapsed => start + elapsed.mul_f64(total as f64 / done as f64),
-        };
-        self.deadline.is_some_and(|it| it < end)
-    }
 }
 
 #[derive(Clone)]
 pub struct Budget {
     mode: Mode,
-    /// The seconds that were left at `since`: for any point, and for large ones only.
-    credit: f64,
-    reserve: f64,
+    /// Whether the warden has a budget, once it has been asked.
+    pub has_job: Option<bool>,
+    /// What was left at `since`.
+    credit: Cost,
     since: Instant,
-    cpu: Duration,
-    speed: Speed,
-    longest: Duration,
-    /// When the next optional point is affordable.
-    optional_at: Instant,
-    last_cpu: Duration,
-    renew_at: Instant,
-    backoff: Duration,
+    borrowed: Cost,
+    link: Link,
+    /// The time of the longest point, and of a usual one with little new memory.
+    longest: f64,
+    usual: Option<f64>,
 }
 
 impl Budget {
     pub fn new(mode: Mode, now: Instant) -> Budget {
+        let time = if mode == Mode::Requested { 10.0 } else { 0.0 };
         Budget {
             mode,
-            credit: initial_credit(mode),
+            has_job: None,
+            credit: Cost::new(time, 0.0),
             since: now,
-            cpu: Duration::ZERO,
-            reserve: if mode == Mode::Implied { RESERVE } else { 0.0 },
-            speed: Speed::LAN,
-            longest: Duration::ZERO,
-            optional_at: if mode == Mode::Implied {
-                now + MIN_INTERVAL
-            } else {
-                now
-            },
-            last_cpu: Duration::ZERO,
-            renew_at: now,
-            backoff: MIN_BACKOFF,
+            borrowed: Cost::ZERO,
+            link: Link::default(),
+            longest: 0.0,
+            usual: None,
         }
     }
 
-    /// Most children exit before they could pay for a point.
-    pub fn on_fork(&self, now: Instant) -> Budget {
+    /// For another process of the same job and node.
+    pub fn for_sibling(&self, now: Instant) -> Budget {
         Budget {
-            credit: 0.0,
-            reserve: 0.0,
+            has_job: self.has_job,
+            link: self.link,
             ..Budget::new(self.mode, now)
         }
+    }
+
+    /// A process that has a point from its migration may spend what it would cost to give that up.
+    pub fn on_arrival(&mut self) {
+        self.credit.time += self.switch_cost().time;
     }
 
     pub fn mode(&self) -> Mode {
         self.mode
     }
 
-    /// Adds what the time until `now` has earned. Under implied protection, a worker that has only
-    /// waited cannot spend that on a flood of trivial tasks.
+    /// The share of its time that a process can spend on points in the long run.
+    pub fn share(&self) -> f64 {
+        match self.mode {
+            Mode::Requested => 0.5,
+            Mode::Implied => 0.1,
+        }
+    }
+
+    fn borrows(&self) -> bool {
+        self.mode == Mode::Implied && self.has_job != Some(false)
+    }
+
+    /// A long quiet phase must not pay for a long wasteful one.
     fn earn(&mut self, now: Instant) {
-        let rate = credit_per_second(self.mode);
-        let max = match self.mode {
-            Mode::Requested => MAX_CREDIT,
-            Mode::Implied => {
-                MAX_CREDIT.min(initial_credit(self.mode) + rate * self.cpu.as_secs_f64())
-            }
+        let (rate, max) = match self.mode {
+            Mode::Requested => (self.share(), 120.0),
+            Mode::Implied if self.borrows() => (0.02, 0.5),
+            Mode::Implied => (self.share(), 10.0),
         };
-        let sum = self.credit + rate * (now - self.since).as_secs_f64();
-        (self.credit, self.since) = (sum.min(max), now);
-        self.reserve = (self.reserve + sum - self.credit).min(MAX_CREDIT - max);
+        let earned = self.credit.time + rate * (now - self.since).as_secs_f64();
+        (self.credit.time, self.since) = (earned.min(max).max(self.credit.time), now);
     }
 
-    /// Call before a point, with the process's CPU time on this node.
-    pub fn set_cpu_time(&mut self, cpu: Duration) {
-        self.cpu = cpu;
-    }
-
-    /// For a point that starts now.
-    pub fn limit(&mut self, now: Instant) -> Limit {
+    /// What is missing to pay for `need`, if anything.
+    pub fn shortfall(&mut self, now: Instant, need: Cost) -> Option<Cost> {
         self.earn(now);
-        let credit = self.credit;
-        let deadline = match self.mode {
-            Mode::Requested if credit + DEBT_FACTOR * self.longest.as_secs_f64() > 0.0 => None,
-            _ if credit > 0.0 => Some(now + Duration::from_secs_f64(credit + self.reserve)),
-            _ => Some(now),
+        let missing = match self.mode {
+            Mode::Requested => Cost::new(-self.credit.time - DEBT_FACTOR * self.longest, 0.0),
+            Mode::Implied if self.borrows() => need - self.credit,
+            Mode::Implied => Cost::new(need.time - self.credit.time, 0.0),
         };
-        Limit {
-            deadline,
-            speed: self.speed,
-        }
+        Some(missing.max(Cost::ZERO)).filter(|it| *it != Cost::ZERO)
     }
 
-    /// Accounts for a point, complete or not.
-    pub fn charge(&mut self, start: Instant, end: Instant, sent: Sent) {
-        self.earn(start);
-        let (cost, mut from_reserve) = (end - start, 0.0);
-        if sent.bytes >= LARGE_BYTES {
-            self.speed = Speed(sent.bytes as f64 / sent.time.as_secs_f64());
-            from_reserve = self.reserve.min(cost.as_secs_f64());
-        }
-        self.reserve -= from_reserve;
-        self.credit += from_reserve - cost.as_secs_f64();
-        self.since = end;
-        self.longest = self.longest.max(cost);
-        let pause = (cost * OPTIONAL_DIVISOR).min(MAX_INTERVAL);
-        let latest = self.optional_at.max(end + pause.max(MIN_INTERVAL));
-        self.optional_at = latest.min(self.optional_at.max(start) + pause);
+    /// What to ask the job for. A process that keeps borrowing asks less and less often.
+    pub fn loan_for(&self, shortfall: Cost) -> Option<Cost> {
+        let wanted = self.borrowed.max(MIN_ADVANCE).min(MAX_ADVANCE);
+        let advance = (wanted - self.credit.max(Cost::ZERO)).max(Cost::ZERO);
+        self.borrows().then_some(shortfall + advance)
     }
 
-    pub fn on_point(&mut self) {
-        self.last_cpu = self.cpu;
+    pub fn on_loan(&mut self, loan: Cost) {
+        (self.credit, self.borrowed) = (self.credit + loan, self.borrowed + loan);
     }
 
-    /// A point was too expensive, or could not be stored.
-    pub fn on_failure(&mut self, now: Instant, is_overrun: bool) {
-        let backoff = match is_overrun {
-            true => BACKOFF_AFTER_OVERRUN,
-            false => BACKOFF_AFTER_FAILURE,
-        };
-        self.optional_at = self.optional_at.max(now + MIN_INTERVAL);
-        self.backoff = self.backoff.max(backoff);
-        self.renew_at = self.renew_at.max(now + backoff);
+    pub fn on_request(&mut self, bytes: u64, elapsed: Duration) {
+        self.link.on_request(bytes, elapsed);
     }
 
-    pub fn allows_optional(&self, now: Instant) -> bool {
-        self.optional_at <= now + OPTIONAL_BURST
+    /// A process that `is_paused` waits for the link too.
+    pub fn cost_of(&self, work: Work, is_paused: bool) -> Cost {
+        let link = work.bytes as f64 / self.link.speed();
+        let waited = link + work.requests as f64 * self.link.round_trip();
+        let time = work.cpu.as_secs_f64() + if is_paused { waited } else { 0.0 };
+        Cost::new(time, link)
     }
 
-    pub fn is_due(&self, now: Instant, cpu: Duration) -> bool {
-        cpu > self.last_cpu + MIN_INTERVAL && self.allows_optional(now)
-    }
-
-    pub fn is_renewal_due(&self, now: Instant) -> bool {
-        self.renew_at <= now
-    }
-
-    /// Whether to protect a process of this size again now. Schedules the next attempt.
-    pub fn begin_renewal(&mut self, now: Instant, bytes: u64) -> bool {
+    pub fn charge(&mut self, now: Instant, cost: Cost) {
         self.earn(now);
-        let needed = self.speed.time_for(bytes).as_secs_f64();
-        let missing = needed.min(MAX_CREDIT - 1.0) - self.credit - self.reserve;
-        if missing > 0.0 {
-            // The process may shrink.
-            let wait = Duration::from_secs_f64(missing / credit_per_second(self.mode));
-            self.renew_at = now + wait.min(BACKOFF_AFTER_FAILURE);
-            return false;
+        self.credit = self.credit - cost;
+    }
+
+    pub fn on_point(&mut self, cost: Cost, pending: Pending) {
+        self.longest = self.longest.max(cost.time);
+        if pending.new < LARGE_BYTES {
+            let usual = self.usual.unwrap_or(cost.time);
+            self.usual = Some(0.75 * usual + 0.25 * cost.time);
         }
-        self.credit = self.credit.min(needed + initial_credit(self.mode));
-        // Only an attempt can show that the link has become faster.
-        self.speed = Speed::LAN;
-        self.backoff = match now > self.renew_at + 2 * self.backoff {
-            true => MIN_BACKOFF,
-            false => MAX_BACKOFF.min(2 * self.backoff),
-        };
-        // A parent that waits for its child has no later chance.
-        self.renew_at = if self.backoff < FIRST_PAUSE {
-            now
-        } else {
-            now + self.backoff
-        };
-        true
     }
-}
 
-fn initial_credit(mode: Mode) -> f64 {
-    match mode {
-        Mode::Requested => 10.0,
-        Mode::Implied => 0.5,
+    /// The time of a point with little new memory.
+    pub fn usual_time(&self) -> f64 {
+        self.usual.unwrap_or(0.001 + self.link.round_trip())
     }
-}
 
-/// For each second between points.
-fn credit_per_second(mode: Mode) -> f64 {
-    match mode {
-        Mode::Requested => 0.5,
-        Mode::Implied => 0.25,
+    /// The cost of saving this memory, without that of the point itself.
+    pub fn estimate(&self, pending: Pending, is_paused: bool) -> Cost {
+        let seconds = pending.new as f64 * ENCODE_TIME + pending.changed as f64 * COMPARE_TIME;
+        let work = Work {
+            cpu: Duration::from_secs_f64(seconds),
+            requests: 1,
+            bytes: (pending.new as f64 * RATIO) as u64,
+        };
+        self.cost_of(work, is_paused)
+    }
+
+    pub fn round_trip(&self) -> Duration {
+        Duration::from_secs_f64(self.link.round_trip())
+    }
+
+    pub fn switch_cost(&self) -> Cost {
+        Cost::new(0.005 + SWITCH_REQUESTS * self.link.round_trip(), 0.0)
+    }
+
+    pub fn should_compress(&self, pending: Pending) -> bool {
+        let is_large = pending.new >= LARGE_BYTES || pending.changed >= 32 * LARGE_BYTES;
+        self.has_job == Some(true)
+            && self.link.speed() < if is_large { FAST_LINK } else { SLOW_LINK }
     }
 }
 
@@ -254,105 +229,77 @@ mod tests {
         Duration::from_millis(count)
     }
 
-    fn affordable_points(mode: Mode, cost_ms: u64, pause_ms: u64, bytes: u64) -> Option<usize> {
-        let mut now = Instant::now();
-        let mut budget = Budget::new(mode, now);
+    /// How many points fit without a loan.
+    fn affordable_points(mut budget: Budget, cost_ms: u64, pause_ms: u64) -> Option<usize> {
+        let (mut now, cost) = (budget.since, Cost::new(ms(cost_ms).as_secs_f64(), 0.0));
         (0..10_000).find(|_| {
-            let end = now + ms(cost_ms);
-            let is_refused = budget.limit(now).is_exceeded((now, end), 1, 1);
-            budget.charge(
-                now,
-                end,
-                Sent {
-                    bytes,
-                    time: end - now,
-                },
-            );
-            now += ms(cost_ms + pause_ms);
+            now += ms(pause_ms);
+            let is_refused = budget.shortfall(now, cost).is_some();
+            budget.charge(now, cost);
+            budget.on_point(cost, Pending::default());
             is_refused
         })
     }
 
-    #[test]
-    fn requested_points_may_take_a_third_of_the_time() {
-        assert_eq!(affordable_points(Mode::Requested, 125, 250, 0), None);
-        assert_eq!(affordable_points(Mode::Requested, 125, 125, 0), Some(168));
-        assert_eq!(
-            affordable_points(Mode::Requested, 60_000, 20_000, 0),
-            Some(5)
-        );
+    fn laptop(mode: Mode) -> Budget {
+        let mut budget = Budget::new(mode, Instant::now());
+        budget.has_job = Some(true);
+        budget.on_request(0, ms(25));
+        budget.on_request(450_000, ms(100));
+        budget
     }
 
     #[test]
-    fn implied_points_may_take_a_fifth_of_the_time() {
-        assert_eq!(affordable_points(Mode::Implied, 249, 1000, 0), None);
-        assert_eq!(affordable_points(Mode::Implied, 125, 0, 0), Some(4));
+    fn requested_points_may_take_half_as_long_as_the_work() {
+        let budget = || Budget::new(Mode::Requested, Instant::now());
+        assert_eq!(affordable_points(budget(), 125, 250), None);
+        assert_eq!(affordable_points(budget(), 125, 125), Some(169));
+        assert_eq!(affordable_points(budget(), 60_000, 20_000), Some(6));
+        assert_eq!(budget().loan_for(Cost::new(1.0, 1.0)), None);
     }
 
     #[test]
-    fn only_computation_pays_for_a_burst_of_small_implied_points() {
-        for (cpu_ms, expected) in [(0, 4), (10_000, 24)] {
-            let start = Instant::now();
-            let mut budget = Budget::new(Mode::Implied, start);
-            budget.set_cpu_time(ms(cpu_ms));
-            let times = (0..).map(|index| start + ms(60_000 + 125 * index));
-            let points = times.take_while(|&now| {
-                let is_allowed = budget.limit(now).allows(now, 0);
-                budget.charge(now, now + ms(125), Sent::default());
-                is_allowed
-            });
-            assert_eq!(points.count(), expected);
-        }
+    fn a_process_earns_a_fiftieth_or_without_a_job_a_tenth() {
+        let mut budget = Budget::new(Mode::Implied, Instant::now());
+        assert_eq!(affordable_points(budget.clone(), 19, 1000), None);
+        assert_eq!(affordable_points(budget.clone(), 21, 1000), Some(0));
+        budget.has_job = Some(false);
+        assert_eq!(affordable_points(budget.clone(), 99, 1000), None);
+        assert_eq!(affordable_points(budget, 101, 1000), Some(0));
     }
 
     #[test]
-    fn only_large_points_use_the_reserve() {
-        assert_eq!(affordable_points(Mode::Implied, 1000, 0, 0), Some(1));
-        assert_eq!(affordable_points(Mode::Implied, 1000, 0, 1 << 26), Some(5));
-        assert_eq!(affordable_points(Mode::Implied, 6000, 0, 1 << 30), Some(0));
+    fn a_new_program_has_no_credit_of_its_own() {
+        let mut budget = laptop(Mode::Implied);
+        budget.on_loan(Cost::new(9.0, 9.0));
+        let (now, need) = (budget.since, Cost::new(0.5, 0.25));
+        assert_eq!(budget.shortfall(now, need), None);
+        assert_eq!(budget.for_sibling(now).shortfall(now, need), Some(need));
     }
 
     #[test]
-    fn a_slow_link_is_noticed_early_and_remembered() {
-        let (start, total) = (Instant::now(), 100_000_000);
-        let mut budget = Budget::new(Mode::Implied, start);
-        let (limit, now) = (budget.limit(start), start + ms(250));
-        assert!(limit.allows(start, total));
-        assert!(!limit.is_exceeded((start, now), total / 20, total));
-        assert!(limit.is_exceeded((start, now), total / 50, total));
-        budget.charge(
-            start,
-            now,
-            Sent {
-                bytes: total / 50,
-                time: ms(250),
-            },
-        );
-        assert!(!budget.limit(now).allows(now, total));
+    fn delays_from_a_busy_cpu_do_not_raise_the_cost() {
+        let mut budget = laptop(Mode::Implied);
+        let work = Work {
+            cpu: ms(5),
+            requests: 2,
+            bytes: 600_000,
+        };
+        assert!((budget.cost_of(work, true).time - 0.155).abs() < 1e-9);
+        assert_eq!(budget.cost_of(work, false).time, 0.005);
+        budget.on_request(0, ms(900));
+        budget.on_request(450_000, ms(900));
+        assert!(budget.cost_of(work, true).time < 0.17);
     }
 
     #[test]
-    fn a_slow_point_delays_the_next_optional_one() {
-        let start = Instant::now();
-        let mut budget = Budget::new(Mode::Requested, start);
-        budget.charge(start, start + ms(2000), Sent::default());
-        assert!(!budget.is_due(start + ms(90_000), ms(90_000)));
-        assert!(budget.is_due(start + ms(100_000), ms(90_000)));
-        assert!(!budget.is_due(start + ms(100_000), ms(1000)));
-    }
-
-    #[test]
-    fn futile_renewals_become_rare() {
-        let start = Instant::now();
-        let mut budget = Budget::new(Mode::Implied, start);
-        let renewals = Vec::from_iter((0..300).filter(|second| {
-            let now = start + ms(1000 * second);
-            let renews = budget.is_renewal_due(now) && budget.begin_renewal(now, 200_000_000);
-            if renews {
-                budget.on_failure(now, true);
-            }
-            renews
-        }));
-        assert_eq!(renewals, [0, 20, 60, 140]);
+    fn small_points_are_compressed_only_for_a_slow_link() {
+        let [small, large] = [4096, 1 << 20].map(|new| Pending { new, changed: 0 });
+        let mut budget = laptop(Mode::Implied);
+        assert!(budget.should_compress(small));
+        budget.on_request(9_000_000, ms(100));
+        assert!(!budget.should_compress(small) && budget.should_compress(large));
+        budget.has_job = Some(false);
+        assert!(!budget.should_compress(large));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::budget::Budget;
 use super::forks::classify_fork;
 use crate::guest::host::Syscall;
 use crate::guest::mm::{Memory, pages};
@@ -12,6 +13,7 @@ use crate::image::capture::forwarded::has_robust_mutex;
 use crate::image::format::ranges::Range;
 use crate::image::store::journal::Mode;
 use crate::migrate::deputy::sockets;
+use crate::sys::ids::Fd;
 use crate::sys::stub::stage::journal::{COUNTED, LOGGED};
 use crate::sys::{abi, limits, process};
 use crate::syscall::queue::is_queue_call;
@@ -37,11 +39,11 @@ pub enum Need {
     Exit,
 }
 
-pub fn classify(
+pub(super) fn classify(
     current: &mut Current,
     call: &Syscall,
     usage: Use,
-    (mm, mode): (&Memory, Mode),
+    (mm, budget): (&Memory, &Budget),
 ) -> io::Result<Need> {
     const UNSUPPORTED: Need = Need::Home("makes a syscall that --survive cannot repeat");
     let is_blocked =
@@ -50,7 +52,7 @@ pub fn classify(
         // It would be returned to the deputy, and be queued again by a recovery.
         return Ok(Need::Home("blocks a real-time signal under --survive"));
     }
-    let [first, second, third, ..] = call.args;
+    let ([first, second, third, ..], mode) = (call.args, budget.mode());
     let name = table::find(call.nr).map_or("", |row| row.name);
     Ok(match (name, usage) {
         _ if is_queue_call(call.nr, &call.args) && third == 0 => Need::Nothing,
@@ -62,7 +64,7 @@ pub fn classify(
         ("msync", Use::Mapping) | (_, Use::Unsupported(_)) => Need::Nothing,
         (_, Use::Buffer | Use::Mapping) => UNSUPPORTED,
         _ if mm.allows(call) => Need::Nothing,
-        ("mmap" | "munmap", _) => before_mapping(call, mm),
+        ("mmap" | "munmap", _) => before_mapping(current, call),
         // A recovery would complete a short datagram with the next one.
         ("recvfrom" | "recvmsg", _)
             if syscall::whole_transfer(call.nr, &call.args, &current.memory()).is_some()
@@ -72,7 +74,7 @@ pub fn classify(
         }
         ("clone" | "clone3" | "fork" | "vfork", _) => {
             match fork::parse(call.nr, &call.args, &current.memory()) {
-                Ok(fork) => classify_fork(current, &fork, mode)?,
+                Ok(fork) => classify_fork(current, &fork, budget)?,
                 Err(_) => Need::Nothing,
             }
         }
@@ -103,6 +105,10 @@ pub fn classify(
             Trace::Descriptor(_) => Need::Open,
             _ if !races_with_log(current, call) && rollback::prepare_undo(current, call)? => {
                 Need::Nothing
+            }
+            // The host serves it, and moves the offset at home without a logged request.
+            Trace::Position(fd) if current.fds().get(Fd(fd)).procfs().is_some() => {
+                Need::Commit("it reads a /proc file that it shares")
             }
             _ => Need::Log,
         },
@@ -135,7 +141,7 @@ fn may_discard_signal(current: &Current, call: &Syscall) -> bool {
 }
 
 /// A recovery removes new file mappings, but cannot restore what they have replaced.
-fn before_mapping(call: &Syscall, mm: &Memory) -> Need {
+fn before_mapping(current: &Current, call: &Syscall) -> Need {
     let [start, len, _, flags, ..] = call.args;
     let is_unmap = call.nr == abi::SYS_MUNMAP;
     let replaced = match is_unmap || flags & (abi::MAP_FIXED | abi::MAP_FIXED_NOREPLACE) != 0 {
@@ -143,7 +149,7 @@ fn before_mapping(call: &Syscall, mm: &Memory) -> Need {
         false => (0, 0),
     };
     // Forwarded mappings take no care to avoid what the last point needs.
-    match !is_unmap && flags & abi::MAP_SHARED != 0 || mm.is_needed_at_home(replaced) {
+    match !is_unmap && flags & abi::MAP_SHARED != 0 || current.is_needed_at_home(replaced) {
         true => Need::Point(replaced),
         false => Need::Nothing,
     }

@@ -1,11 +1,13 @@
 //! Forks of a protected process.
 //!
-//! The fork is a logged request. A child of `vfork` is then *provisional*: until it calls exec or has
-//! an effect, it exits silently when its channel ends, and the parent's recovery repeats the fork.
-//! Any other child starts unprotected.
+//! The fork is a logged request. Its child is then *provisional*: it exits silently when its channel
+//! ends, and the parent's recovery repeats the fork. A child of `vfork` stays so until it calls exec or
+//! has an effect. Under `--survive`, any other does until its first point, for which the parent waits.
+//! Otherwise it starts unprotected.
 
 use std::io;
 
+use super::budget::Budget;
 use super::classify::{self, Need};
 use crate::guest::host::Syscall;
 use crate::guest::rollback;
@@ -18,13 +20,18 @@ use crate::syscall::fork::{CLONE_PARENT_SETTID, CLONE_PIDFD, CLONE_THREAD, CLONE
 use crate::syscall::table;
 use crate::syscall::traces::{self, Trace};
 
-pub(super) fn classify_fork(current: &mut Current, fork: &Fork, mode: Mode) -> io::Result<Need> {
+pub(super) fn classify_fork(
+    current: &mut Current,
+    fork: &Fork,
+    budget: &Budget,
+) -> io::Result<Need> {
     let has = |flags| fork.flags & flags != 0;
     Ok(if has(CLONE_THREAD) {
         Need::Point((0, 0))
     } else if has(CLONE_PIDFD | CLONE_PARENT_SETTID)
-        || mode == Mode::Requested && !has(CLONE_VFORK)
-        || current.deputy().ask_warden(FORKS, 0, 0)? != 1
+        || budget.has_job != Some(true)
+            && (budget.mode() == Mode::Requested && !has(CLONE_VFORK)
+                || current.deputy().ask_warden(FORKS, 0, 0)? != 1)
     {
         Need::Home("forks under --survive")
     } else {
@@ -38,7 +45,7 @@ pub fn prepare_fork(current: &mut Current) -> io::Result<bool> {
     let forker = Forker::new(current.home_pid().0, first, base);
     current.set_stub_word(FORKER, forker.0)?;
     // The child must be able to write this even if the disk fills.
-    let stored = current.deputy().append(&[0; 4], forker.marker(), None)?;
+    let stored = current.deputy().write_journal(&[0; 4], forker.marker())?;
     Ok(stored.is_ok())
 }
 
@@ -66,6 +73,6 @@ fn cancel(current: &mut Current) -> io::Result<()> {
     let deputy = current.deputy();
     let forker = Forker(word64(&deputy.read_memory(stub + FORKER, 8)?, 0));
     // Without the marker, the fork stands.
-    let _ = deputy.append(&pid.to_le_bytes(), forker.marker(), None)?;
+    let _ = deputy.write_journal(&pid.to_le_bytes(), forker.marker())?;
     Ok(())
 }

@@ -1,13 +1,15 @@
-//! Appends recovery points to the journal at home.
+//! Appends pages and recovery points to the journal at home.
 
 use std::io;
-use std::time::Instant;
 
-use super::budget::{Limit, Sent};
+use super::account::Account;
+use super::budget::Pending;
 use crate::guest::mm::read_pages;
 use crate::guest::task::Current;
-use crate::image::format::ranges::{Range, minus, total};
-use crate::image::store::journal::{Point, SPACE, Writer};
+use crate::image::format::ranges::{Range, common, minus, total, union};
+use crate::image::store::journal::{Cost, Point, SPACE, Writer};
+use crate::image::transfer::copier::changes::Changes;
+use crate::migrate::deputy::journal::Records;
 use crate::migrate::tracee;
 use crate::sys::ids::Fd;
 use crate::sys::stub::stage::journal::FIRST_RECORD;
@@ -19,6 +21,8 @@ const MIN_LIMIT: u64 = 32 << 20;
 const LIMIT_FACTOR: u64 = 2;
 /// The free space at home is checked each time that this much has been written.
 const SPACE_INTERVAL: u64 = 2 << 20;
+/// The budget is checked each time that this much memory has been examined.
+const PIECE: u64 = 1 << 20;
 const PUNCH_HOLE: u64 = (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE) as u64;
 
 #[derive(Debug, thiserror::Error)]
@@ -35,95 +39,163 @@ pub enum PointError {
 }
 
 pub struct Log {
-    fd: Fd,
+    pub fd: Fd,
+    /// The stub does not know `fd`, and so will not close it.
+    pub is_detached: bool,
     writer: Writer,
     /// The file offsets of the writer's records, and of those that the last point needs.
     written: Range,
     committed: Range,
     check_space_at: u64,
-    /// Since the last call of [`Log::take_sent`].
-    sent: Sent,
-    /// The pages whose contents the writer knows, unless they have been dirtied since.
-    saved: Vec<Range>,
+    /// The pages of which the writer has a version, and those of them that have not been dirtied since.
+    known: Vec<Range>,
+    clean: Vec<Range>,
+    /// The pages that the next point needs and `clean` lacks, as far as they have not been tried.
+    queue: Vec<Range>,
+    /// The size of all that it needs.
+    size: u64,
 }
 
 impl Log {
     /// The records before `end` stay valid until the first point is complete.
-    pub fn new(fd: Fd, end: u64) -> io::Result<Log> {
+    pub fn new(fd: Fd, end: u64, is_detached: bool) -> io::Result<Log> {
         Ok(Log {
             fd,
+            is_detached,
             writer: Writer::new()?,
             written: (end, end),
             committed: (FIRST_RECORD, end),
             check_space_at: end,
-            sent: Sent::default(),
-            saved: Vec::new(),
+            known: Vec::new(),
+            clean: Vec::new(),
+            queue: Vec::new(),
+            size: 0,
         })
     }
 
-    pub fn take_sent(&mut self) -> Sent {
-        std::mem::take(&mut self.sent)
+    /// Call with the result of every [`take_changes`](crate::guest::mm::Memory::take_changes).
+    pub fn on_changes(&mut self, changes: &Changes) -> Pending {
+        let needed = &changes.not_at_home;
+        self.known = common(&self.known, needed);
+        self.clean = common(&minus(&self.clean, &changes.dirty), needed);
+        (self.queue, self.size) = (minus(needed, &self.clean), total(needed));
+        self.pending()
     }
 
-    /// `dirty` covers the pages that may have changed since the last call.
-    /// After a failure, the previous point is still valid.
+    fn pending(&self) -> Pending {
+        let new = total(&minus(&self.queue, &self.known));
+        let changed = total(&self.queue) - new;
+        Pending { new, changed }
+    }
+
+    pub fn has_queue(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// Call before the queue is saved. Starts anew if the journal has grown too long, and that is affordable.
+    pub fn prepare(&mut self, current: &mut Current, account: &mut Account) -> io::Result<()> {
+        let all = Pending {
+            new: self.size,
+            changed: 0,
+        };
+        if total(&[self.written]) > MIN_LIMIT + LIMIT_FACTOR * self.size
+            && account.affords(current, account.budget.estimate(all, account.is_paused()))?
+        {
+            self.restart(current)?;
+        }
+        self.writer.compresses = account.budget.should_compress(self.pending());
+        Ok(())
+    }
+
+    /// Saves the queue, and then `point`. After a failure, the previous point is still valid.
     pub fn write(
         &mut self,
         current: &mut Current,
+        account: &mut Account,
         point: Point,
-        dirty: &[Range],
-        limit: Limit,
     ) -> Result<(), PointError> {
-        let fits = |bytes| limit.allows(Instant::now(), bytes);
-        let (size, new) = (
-            total(&point.saved),
-            total(&minus(&point.saved, &self.saved)),
-        );
-        self.saved = minus(&self.saved, dirty);
-        if !fits(new) {
+        let estimate = account.budget.estimate(self.pending(), true);
+        if !account.affords(current, estimate)? {
             return Err(PointError::TooExpensive);
         }
-        if total(&[self.written]) > MIN_LIMIT + LIMIT_FACTOR * size && fits(size) {
-            self.restart(current)?;
-        }
-        let result = self.append(current, point, limit);
-        if let Err(PointError::Storage(_)) = result {
-            self.restart(current)?;
-        }
-        result
-    }
-
-    fn append(
-        &mut self,
-        current: &mut Current,
-        point: Point,
-        limit: Limit,
-    ) -> Result<(), PointError> {
-        let changed = minus(&point.saved, &self.saved);
-        let (start, size, mut done) = (Instant::now(), total(&changed), 0);
-        read_pages(current.tid(), &changed, |address, pages| {
-            if limit.is_exceeded((start, Instant::now()), done, size) {
+        self.prepare(current, account)?;
+        while self.has_queue() {
+            self.save_piece(current, account, false)?;
+            if self.has_queue() && !account.affords(current, Cost::ZERO)? {
                 return Err(PointError::TooExpensive);
             }
-            done += pages.len() as u64;
-            self.writer.add_pages(address, pages);
-            self.send_full_requests(current)
-        })?;
-        self.saved.clone_from(&point.saved);
+        }
         self.writer.add_point(point);
-        self.send_full_requests(current)?;
+        self.send_down_to(MAX_REQUEST, current, account)?;
         // A guest that has been killed appears to have no memory.
         tracee::regs(current.tid().0)?;
-        self.send(current, self.writer.output.len(), Some(self.written.0))?;
+        let len = self.writer.output.len();
+        self.send(current, account, len, Some(self.written.0))?;
         let obsolete = (self.committed.0, self.written.0);
-        self.committed = self.written;
+        (self.committed, self.is_detached) = (self.written, false);
         Ok(self.free(current, obsolete)?)
     }
 
+    /// Saves the next part of the queue. A process that `is_running` may have unmapped it.
+    pub fn save_piece(
+        &mut self,
+        current: &mut Current,
+        account: &mut Account,
+        is_running: bool,
+    ) -> Result<(), PointError> {
+        let mut left = PIECE;
+        let piece = Vec::from_iter(self.queue.iter().map_while(|&(start, end)| {
+            let len = left.min(end - start);
+            left -= len;
+            (len > 0).then_some((start, start + len))
+        }));
+        self.queue = minus(&self.queue, &piece);
+        let read = read_pages(current.tid(), &piece, |address, pages| {
+            self.writer.add_pages(address, pages);
+            io::Result::Ok(())
+        });
+        match read {
+            Ok(()) => self.on_saved(&piece),
+            Err(_) if is_running => {}
+            Err(error) => return Err(error.into()),
+        }
+        let is_last = is_running && !self.has_queue();
+        self.send_down_to(if is_last { 0 } else { MAX_REQUEST }, current, account)
+    }
+
+    /// Has the deputy write pages that it still has from the departure. They must be readable.
+    pub fn save_at_home(
+        &mut self,
+        current: &mut Current,
+        account: &mut Account,
+        pages: &[Range],
+    ) -> Result<(), PointError> {
+        const MAX_EXTENT: u64 = 16 << 20;
+        for &(start, end) in pages {
+            for start in (start..end).step_by(MAX_EXTENT as usize) {
+                let extent = (start, end.min(start + MAX_EXTENT));
+                self.writer.add_extent(extent);
+                self.send_down_to(0, current, account)?;
+                self.append(current, Records::AtHome(extent), None)?;
+            }
+        }
+        self.on_saved(pages);
+        self.size += total(pages);
+        Ok(())
+    }
+
+    fn on_saved(&mut self, pages: &[Range]) {
+        (self.known, self.clean) = (union(&self.known, pages), union(&self.clean, pages));
+    }
+
     /// Makes the next point independent of all earlier records.
-    fn restart(&mut self, current: &mut Current) -> io::Result<()> {
+    pub fn restart(&mut self, current: &mut Current) -> io::Result<()> {
         self.free(current, (self.committed.1, self.written.1))?;
-        *self = Log::new(self.fd, self.committed.1)?;
+        *self = Log {
+            queue: union(&self.queue, &self.clean),
+            size: self.size,
+            ..Log::new(self.fd, self.committed.1, self.is_detached)?
+        };
         Ok(())
     }
 
@@ -135,9 +207,16 @@ impl Log {
         Ok(())
     }
 
-    fn send_full_requests(&mut self, current: &mut Current) -> Result<(), PointError> {
-        while self.writer.output.len() > MAX_REQUEST {
-            self.send(current, MAX_REQUEST, None)?;
+    /// Sends the writer's output until at most `rest` bytes are left.
+    fn send_down_to(
+        &mut self,
+        rest: usize,
+        current: &mut Current,
+        account: &mut Account,
+    ) -> Result<(), PointError> {
+        while self.writer.output.len() > rest {
+            let len = self.writer.output.len().min(MAX_REQUEST);
+            self.send(current, account, len, None)?;
         }
         Ok(())
     }
@@ -145,24 +224,40 @@ impl Log {
     fn send(
         &mut self,
         current: &mut Current,
+        account: &mut Account,
         len: usize,
         start: Option<u64>,
     ) -> Result<(), PointError> {
-        let (deputy, offset) = (current.deputy(), self.written.1);
-        if offset >= self.check_space_at {
-            if deputy.ask_warden(SPACE, 0, self.fd.arg())? == 0 {
-                return Err(PointError::Storage(io::Error::other(
-                    "the disk is nearly full",
-                )));
+        self.check_space(current)?;
+        let records = Vec::from_iter(self.writer.output.drain(..len));
+        current.load().count_bytes(len);
+        account.send(len as u64, || {
+            self.append(current, Records::Sent(&records), start)
+        })
+    }
+
+    fn check_space(&mut self, current: &mut Current) -> Result<(), PointError> {
+        if self.written.1 >= self.check_space_at {
+            if current.deputy().ask_warden(SPACE, 0, self.fd.arg())? == 0 {
+                let full = io::Error::other("the disk is nearly full");
+                return Err(PointError::Storage(full));
             }
-            self.check_space_at = offset + SPACE_INTERVAL;
+            self.check_space_at = self.written.1 + SPACE_INTERVAL;
         }
-        let began = Instant::now();
-        let stored = deputy.append(&self.writer.output[..len], offset, start)?;
-        self.writer.output.drain(..len);
-        self.written.1 += len as u64;
-        self.sent.bytes += len as u64;
-        self.sent.time += began.elapsed();
+        Ok(())
+    }
+
+    fn append(
+        &mut self,
+        current: &mut Current,
+        records: Records,
+        start: Option<u64>,
+    ) -> Result<(), PointError> {
+        // The stub's own fd is invalid once it has closed the journal, whereas this one may be reused.
+        let fd = if self.is_detached { self.fd } else { Fd(0) };
+        let offset = self.written.1;
+        self.written.1 += records.len();
+        let stored = current.deputy().append(fd, records, offset, start)?;
         stored.map_err(|error| match error.raw_os_error() {
             Some(libc::ECANCELED) => PointError::Failed(error),
             _ => PointError::Storage(error),

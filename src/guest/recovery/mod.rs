@@ -1,49 +1,67 @@
-//! Recovery points of a guest under `mosrun --survive` (`docs/internals/recovery.md`).
+//! Recovery points of a guest under `mosrun --survive` or `--workers` (`docs/internals/recovery.md`).
 //!
 //! - Every request with an effect follows a point that shows its thread about to send it.
 //! - Whatever else has changed at home since the last point can be undone (`rollback`, `appends`).
-//! - If a required point fails, the protection ends until `start` renews it.
+//! - If a required point fails, the protection ends until `transfer` and `start` renew it.
 //!
-//! A child (`forks`) and a program executed in place inherit only the budget. On migration, the next
-//! host continues the same journal.
+//! A child (`forks`) inherits no credit, and a program executed in place only that. On migration, the
+//! next host continues the same journal.
 
+mod account;
 mod appends;
 mod budget;
 mod classify;
 mod forks;
 mod journal;
 mod point;
+mod schedule;
 mod start;
+mod transfer;
+mod usage;
 
 use std::collections::HashMap;
 use std::io;
 use std::time::{Duration, Instant};
 
+use self::account::Account;
+pub use self::account::Priority;
 use self::appends::{Appends, Target};
 use self::budget::Budget;
-pub use self::classify::{Need, classify, needs_undo};
+pub use self::classify::{Need, needs_undo};
 pub use self::forks::{classify_in_child, prepare_fork};
 use self::journal::Log;
-pub use self::point::Purpose;
-pub use self::start::{mark_offer, prepare_host};
+pub use self::point::{Parts, Purpose};
+use self::schedule::Schedule;
+pub use self::start::waits_for_input;
+use self::transfer::Transfer;
+use self::usage::UsageReport;
 use crate::guest::cputime::CpuAccount;
 use crate::guest::host::Syscall;
+use crate::guest::mm::Memory;
 use crate::guest::rollback;
-use crate::guest::task::{Current, Task, padded};
+use crate::guest::shm::{Logging, Use};
+use crate::guest::task::{Current, Medium, Task, padded};
 use crate::image::format::calls::Calls;
 use crate::image::store::journal::Mode;
 use crate::sys::abi;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::stub::stage::journal::{COUNTED, LOGGED, TERMINAL};
-use crate::syscall::traces::TCGETS;
+use crate::syscall::queue::is_queue_call;
+use crate::syscall::traces::{self, TCGETS, Trace};
 use crate::syscall::{self, Forward};
 
-#[derive(Default)]
-pub struct Recovery {
-    /// `None` if the process cannot have a journal.
-    budget: Option<Budget>,
+/// The state of a process that is to be protected, whether it is now or not.
+pub struct Protection {
+    account: Account,
+    schedule: Schedule,
     log: Option<Log>,
+    /// The task had a journal when it was last observed.
+    is_active: bool,
+    transfer: Transfer,
     appends: Appends,
+    usage: UsageReport,
+    /// The CPU time on this node, as of the last point or second.
+    cpu: Duration,
     /// The ID of each thread's last syscall with an effect.
     logged: HashMap<Pid, u64>,
     /// It has opened a file for reading since the last point.
@@ -58,36 +76,116 @@ pub struct Recovery {
     size: u64,
 }
 
-/// Output that can do without a point.
+/// An effect that can do without a point.
 pub enum Output {
     Terminal(Fd),
     File(Target),
+    /// The close of a file that has been extended since the last point.
+    Close(Fd),
 }
 
-impl Recovery {
-    pub fn on_fork(&self) -> Recovery {
-        self.inherited(|it| it.on_fork(Instant::now()))
-    }
-
-    pub fn on_exec(&self) -> Recovery {
-        self.inherited(Budget::clone)
-    }
-
-    /// For the next guest of an idle host.
-    pub fn on_reuse(&self) -> Recovery {
-        self.inherited(|it| Budget::new(it.mode(), Instant::now()))
-    }
-
-    fn inherited(&self, budget: impl FnOnce(&Budget) -> Budget) -> Recovery {
-        Recovery {
-            budget: self.budget.as_ref().map(budget),
-            ..Recovery::default()
+impl Protection {
+    fn new(budget: Budget) -> Protection {
+        Protection {
+            schedule: Schedule::new(budget.mode(), Instant::now()),
+            account: Account::new(budget),
+            log: None,
+            is_active: false,
+            transfer: Transfer::default(),
+            appends: Appends::default(),
+            usage: UsageReport::default(),
+            cpu: Duration::ZERO,
+            logged: HashMap::new(),
+            has_opened: false,
+            caught: 0,
+            blocked: 0,
+            is_unlocked: None,
+            size: 0,
         }
     }
 
-    /// `None` if the process is never protected on this host.
-    pub fn mode(&self) -> Option<Mode> {
-        self.budget.as_ref().map(Budget::mode)
+    /// For a child, or the next guest of an idle host.
+    pub fn for_sibling(&self) -> Protection {
+        let mut sibling = Protection::new(self.account.budget.for_sibling(Instant::now()));
+        sibling.usage.is_unwanted = self.usage.is_unwanted;
+        sibling
+    }
+
+    pub fn on_exec(&self) -> Protection {
+        Protection {
+            usage: self.usage.on_exec(),
+            ..Protection::new(self.account.budget.clone())
+        }
+    }
+
+    pub fn mode(&self) -> Mode {
+        self.account.budget.mode()
+    }
+
+    /// The fd of a journal that a child must close.
+    pub fn detached_journal(&self) -> Option<Fd> {
+        self.log
+            .as_ref()
+            .filter(|it| it.is_detached)
+            .map(|it| it.fd)
+    }
+
+    /// Call before any other method when the protection may have ended, which any subsystem can cause.
+    pub fn observe(&mut self, task: &Task, cpu: &CpuAccount) {
+        self.usage.observe(task.can_roll_back(), || cpu.local_ns());
+        if self.is_active && !task.has_journal() {
+            self.is_active = false;
+            self.log.take_if(|it| !it.is_detached);
+            (self.transfer, self.is_unlocked) = (Transfer::default(), None);
+            self.schedule.on_end(Instant::now());
+        }
+    }
+
+    /// Call about once a second of CPU time, and at the end of the program.
+    pub fn report_usage(&mut self, current: &mut Current, cpu: &CpuAccount) -> io::Result<()> {
+        self.cpu = Duration::from_nanos(cpu.local_ns());
+        self.usage
+            .send(current, self.cpu.as_nanos() as u64, self.account.bytes)
+    }
+
+    pub fn classify(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        usage: Use,
+        mm: &Memory,
+    ) -> io::Result<Need> {
+        if !matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) {
+            self.appends.on_other_syscall(call.nr, call.fd());
+        }
+        classify::classify(current, call, usage, (mm, &self.account.budget))
+    }
+
+    /// Estimates, without a request, whether a syscall would have needed a point.
+    pub fn on_unprotected_syscall(&mut self, task: &Task, call: &Syscall) {
+        let medium = || task.fds().get(call.fd()).medium;
+        let is_final = match traces::trace(call.nr, &call.args) {
+            _ if is_queue_call(call.nr, &call.args) => true,
+            Trace::Seen if matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) => {
+                medium() != Some(Medium::File)
+            }
+            Trace::Position(_) => medium() == Some(Medium::Stream),
+            trace => trace == Trace::Seen,
+        };
+        if is_final {
+            self.on_unprotected_effect();
+        }
+    }
+
+    pub fn on_unprotected_effect(&mut self) {
+        self.schedule.on_unprotected_effect();
+    }
+
+    pub fn store_logging(&self) -> Logging {
+        match self.account.budget.has_job {
+            Some(true) => Logging::Batches,
+            _ => Logging::SingleStores,
+        }
     }
 
     /// Has the requests of a syscall logged.
@@ -139,12 +237,18 @@ impl Recovery {
         current: &mut Current,
         call: &Syscall,
     ) -> io::Result<Option<Output>> {
+        if call.nr == abi::SYS_CLOSE {
+            let may_undo = self.appends.may_reopen(call.fd()) && current.is_single_threaded();
+            return Ok(may_undo.then_some(Output::Close(call.fd())));
+        }
         let len = matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV)
             .then(|| syscall::whole_transfer(call.nr, &call.args, &current.memory()));
         Ok(match (len.flatten(), call.fd()) {
             (None, _) => None,
             (Some(len), fd @ Fd(0..)) if current.is_regular_file(fd)? => {
-                let target = self.appends.examine(current, fd, len)?;
+                let target =
+                    self.appends
+                        .examine(current, (fd, len), self.account.budget.round_trip())?;
                 target
                     .filter(|_| !classify::races_with_log(current, call))
                     .map(Output::File)
@@ -154,62 +258,56 @@ impl Recovery {
         })
     }
 
-    pub fn may_omit_point(&mut self, current: &mut Current, output: &Output) -> io::Result<bool> {
+    /// How much depends on a point before this output.
+    pub fn priority_of(&mut self, current: &mut Current, output: &Output) -> io::Result<Priority> {
         match output {
+            Output::Terminal(_) => Ok(Priority::Optional),
             // A recovery delivers these all at once, so that standard signals merge.
-            Output::File(_) if rollback::has_signals(current) => Ok(false),
-            Output::File(target) => self.appends.is_private(current, target),
-            Output::Terminal(_) => Ok(true),
+            _ if rollback::has_signals(current) => Ok(Priority::Required),
+            Output::File(target) => self.appends.priority_of(current, target),
+            Output::Close(_) => Ok(Priority::Optional),
         }
     }
 
-    pub fn allows_optional_point(&self) -> bool {
-        self.budget
-            .as_ref()
-            .is_some_and(|it| it.allows_optional(Instant::now()))
+    pub fn should_try(&self, priority: Priority) -> bool {
+        match priority {
+            Priority::Optional => self.schedule.allows_optional(Instant::now()),
+            _ => self.schedule.allows_preferred(Instant::now()),
+        }
     }
 
     /// Prepares for output without a point. Returns false if that is impossible.
     pub fn omit_point(
         &mut self,
         current: &mut Current,
-        output: &Output,
+        (output, priority): (&Output, Priority),
         forward: &mut Forward,
     ) -> io::Result<bool> {
         match output {
             Output::Terminal(fd) => current.set_stub_word(TERMINAL, fd.arg())?,
             Output::File(target) if self.appends.prepare_undo(current, target)? => {
                 forward.request.flags |= LOGGED | COUNTED;
+                self.transfer.is_wanted |= priority == Priority::Preferred;
             }
             Output::File(_) => return Ok(false),
+            Output::Close(fd) => return self.appends.prepare_reopen(current, *fd),
         }
         Ok(true)
     }
 
-    pub fn on_point_before(&mut self, output: &Output, cost: Duration) {
-        if let Output::File(target) = output {
-            self.appends.record_cost(target, cost);
-        }
-    }
-
     /// Whether to take an optional point. After a recovery, a signal must find its handler installed,
     /// or be blocked.
-    pub fn is_due(&self, task: &Task, cpu: &CpuAccount) -> bool {
-        let budget = self
-            .budget
-            .as_ref()
-            .filter(|_| task.has_journal() && !task.fds().has_procfs());
-        budget.is_some_and(|it| {
-            it.is_due(Instant::now(), Duration::from_nanos(cpu.local_ns()))
-                || (self.has_new_handler(task) || blocked_signals(task) & !self.blocked != 0)
-                    && self.allows_optional_point()
-        })
+    pub fn has_new_signal_state(&self, task: &Task) -> bool {
+        task.has_journal()
+            && (self.has_new_handler(task) || blocked_signals(task) & !self.blocked != 0)
+            && self.should_try(Priority::Optional)
     }
 
     /// Whether a point must precede the next syscall. A recovery delivers signals at once, so a wait
     /// that one of them has ended must not be repeated.
     pub fn is_urgent(&self, task: &Task) -> bool {
-        (rollback::is_nearly_full(task) || task.was_woken()) && !task.fds().has_procfs()
+        rollback::is_nearly_full(task)
+            || task.was_woken()
             || rollback::has_signals(task) && self.has_new_handler(task)
     }
 

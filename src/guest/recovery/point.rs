@@ -3,20 +3,28 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::journal::{Log, PointError};
-use super::{Recovery, blocked_signals, caught_signals, classify};
+use super::account::Priority;
+use super::budget::Pending;
+use super::journal::PointError;
+use super::{Protection, blocked_signals, caught_signals, classify};
 use crate::guest::cputime::CpuAccount;
 use crate::guest::mm::{Memory, program_vmas};
 use crate::guest::rollback;
-use crate::guest::task::{Current, Task};
-use crate::image::format::ranges::Range;
-use crate::image::store::journal::{Effect, Point};
-use crate::image::{Area, Kind, Meta, Moment};
+use crate::guest::task::{Current, HIGH_FDS, Task};
+use crate::image::format::ranges::{Range, sorted, total, union};
+use crate::image::store::journal::{Cost, Effect, Point};
+use crate::image::transfer::copier::changes::Changes;
+use crate::image::{Area, Kind, Meta, Moment, OwnFile, Program};
 use crate::migrate::tracee;
+use crate::sys::errno::gone;
+use crate::sys::ids::Fd;
 use crate::sys::stub::stage::journal::SIZE;
-use crate::sys::{abi, procfs};
+use crate::sys::{abi, procfs, tracked};
 use crate::syscall::saved::SavedRequest;
 use crate::wire::channel::BIG_AREAS;
+
+/// Shared memory has no dirty tracking, so each point reads all of it.
+const MAX_SHARED: u64 = 64 << 20;
 
 /// What a point precedes.
 #[derive(Default)]
@@ -25,44 +33,46 @@ pub struct Purpose {
     pub effect: Option<Effect>,
     /// What that thread will unmap or map over.
     pub replaced: Range,
-    /// If the point fails, the previous one still protects the process.
-    pub is_optional: bool,
+    /// Unless it is required, the previous point still protects the process if this one fails.
+    pub priority: Priority,
 }
 
 impl Purpose {
-    pub const OPTIONAL: Purpose = Purpose {
-        effect: None,
-        replaced: (0, 0),
-        is_optional: true,
-    };
-
     pub fn effect(effect: Effect) -> Purpose {
         Purpose {
             effect: Some(effect),
             ..Purpose::default()
         }
     }
+
+    pub fn with(self, priority: Priority) -> Purpose {
+        Purpose { priority, ..self }
+    }
 }
 
-impl Recovery {
+/// The parts of a process that other subsystems have.
+pub struct Parts<'a> {
+    pub mm: &'a mut Memory,
+    pub cpu: &'a CpuAccount,
+    pub proc_files: Vec<OwnFile>,
+}
+
+impl Protection {
     /// Returns whether the point was stored.
     pub fn take_point(
         &mut self,
         current: &mut Current,
-        (mm, cpu): (&mut Memory, &CpuAccount),
+        parts: Parts,
         purpose: Purpose,
     ) -> io::Result<bool> {
-        let start = Instant::now();
         let mut held = Vec::new();
-        if let Some(budget) = &mut self.budget {
-            budget.set_cpu_time(Duration::from_nanos(cpu.local_ns()));
-        }
+        self.account.begin(current, purpose.priority);
         self.logged
             .retain(|tid, _| current.thread_with_tid(*tid).is_some());
         let image = current
             .pause(&mut held)
-            .and_then(|()| capture(current, mm, cpu));
-        let is_stored = self.store(current, mm, image, purpose, start)?;
+            .and_then(|()| capture(current, parts.mm, parts.cpu));
+        let is_stored = self.store(current, parts, image, purpose)?;
         for index in held {
             current.current(index).resume()?;
         }
@@ -73,47 +83,123 @@ impl Recovery {
     pub(super) fn store(
         &mut self,
         current: &mut Current,
-        mm: &mut Memory,
+        Parts {
+            mm,
+            cpu,
+            proc_files,
+        }: Parts,
         image: io::Result<Meta>,
         purpose: Purpose,
-        start: Instant,
     ) -> io::Result<bool> {
-        let (pid, is_optional) = (current.home_pid(), purpose.is_optional);
-        let result = image
-            .map_err(PointError::Failed)
-            .and_then(|image| self.write(current, mm, image, purpose, start));
-        let (budget, end) = (
-            self.budget.as_mut().ok_or(io::ErrorKind::NotFound)?,
-            Instant::now(),
-        );
-        let sent = self.log.as_mut().map(Log::take_sent).unwrap_or_default();
-        let (bytes, cost) = (sent.bytes, end - start);
-        budget.charge(start, end, sent);
-        current.load().count_bytes(bytes as usize);
-        log::debug!(target: "mos::recovery", "process {pid}: point of {bytes} bytes in {cost:?}: {result:?}");
+        let (pid, priority) = (current.home_pid(), purpose.priority);
+        let before = self.account.bytes;
+        let result = image.map_err(PointError::Failed).and_then(|mut image| {
+            image.seat.looks = proc_files;
+            self.write(current, mm, image, purpose)
+        });
+        let (cost, bytes) = (self.account.settle(current), self.account.bytes - before);
+        log::debug!(target: "mos::recovery", "process {pid}: point of {bytes} bytes for {:.2} ms: {:?}",
+            cost.time * 1e3, result.as_ref().map(drop));
         match result {
-            Ok(()) => {
-                budget.on_point();
-                current.on_point();
-                self.appends.on_point();
-                (self.has_opened, self.caught) = (false, caught_signals(current));
-                self.blocked = blocked_signals(current);
-                self.report_size(current)?;
+            Ok(pending) => {
+                self.on_stored(current, cpu, cost, pending)?;
                 mm.release_unwatched(current).map(|()| true)
             }
             Err(error) => {
                 // A guest that has been killed must keep its last point.
                 tracee::regs(current.tid().0)?;
-                budget.on_failure(end, matches!(error, PointError::TooExpensive));
-                if !is_optional || matches!(error, PointError::Failed(_)) {
-                    self.log = None;
-                    rollback::commit_before_request(current, Some(&error.to_string()))?;
-                }
-                Ok(false)
+                self.schedule.invest(cost);
+                self.on_error(current, &error, priority == Priority::Required)
+                    .map(|()| false)
             }
         }
     }
 
+    fn on_stored(
+        &mut self,
+        current: &mut Current,
+        cpu: &CpuAccount,
+        cost: Cost,
+        pending: Pending,
+    ) -> io::Result<()> {
+        self.cpu = Duration::from_nanos(cpu.local_ns());
+        self.account.budget.on_point(cost, pending);
+        self.schedule.on_point(Instant::now(), self.cpu, cost);
+        self.appends.on_point();
+        self.transfer = Default::default();
+        (self.has_opened, self.caught) = (false, caught_signals(current));
+        self.blocked = blocked_signals(current);
+        match pending.new {
+            0 if self.size > 0 => Ok(()),
+            _ => self.report_size(current),
+        }
+    }
+
+    /// Ends the protection if a point `is_required`, or if the last one is no longer valid.
+    pub(super) fn on_error(
+        &mut self,
+        current: &mut Current,
+        error: &PointError,
+        is_required: bool,
+    ) -> io::Result<()> {
+        if tracked::ends(current.pid().0) {
+            return Err(gone());
+        }
+        let now = Instant::now();
+        self.transfer = Default::default();
+        match (error, &mut self.log) {
+            (PointError::TooExpensive, _) => self.postpone(),
+            (PointError::Storage(_), Some(log)) => {
+                log.restart(current)?;
+                self.schedule.on_failure(now);
+            }
+            _ => self.schedule.on_failure(now),
+        }
+        if !is_required && !matches!(error, PointError::Failed(_)) {
+            self.schedule.on_refusal(now);
+            return Ok(());
+        }
+        match error {
+            PointError::TooExpensive => self.detach_journal(current)?,
+            _ => self.close_journal(current)?,
+        }
+        if current.can_roll_back() || current.is_provisional() {
+            rollback::commit_before_request(current, Some(&error.to_string()))?;
+        }
+        if let Some(fd) = self.detached_journal() {
+            current.fds_mut().hide(fd);
+        }
+        Ok(())
+    }
+
+    /// Keeps the journal open under another fd, so that a renewal sends only what has changed.
+    fn detach_journal(&mut self, current: &mut Current) -> io::Result<()> {
+        let may_keep = self.account.budget.has_job == Some(true);
+        let Some(log) = self.log.as_mut().filter(|it| !it.is_detached) else {
+            return Ok(());
+        };
+        for min in HIGH_FDS.into_iter().filter(|_| may_keep) {
+            let args = [log.fd.arg(), abi::F_DUPFD_CLOEXEC, min];
+            if let fd @ 0.. = current.try_home(abi::SYS_FCNTL, args)? {
+                (log.fd, log.is_detached) = (Fd::from_arg(fd as u64), true);
+                return Ok(());
+            }
+        }
+        self.log = None;
+        Ok(())
+    }
+
+    /// Gives the journal up. Unless it is detached, the stub closes it when the protection ends.
+    pub fn close_journal(&mut self, current: &mut Current) -> io::Result<()> {
+        self.transfer = Default::default();
+        if let Some(log) = self.log.take().filter(|it| it.is_detached) {
+            current.fds_mut().unhide(log.fd);
+            current.close_at_home(log.fd)?;
+        }
+        Ok(())
+    }
+
+    /// Returns what the point had to save.
     fn write(
         &mut self,
         current: &mut Current,
@@ -124,17 +210,9 @@ impl Recovery {
             replaced,
             ..
         }: Purpose,
-        start: Instant,
-    ) -> Result<(), PointError> {
-        if let Some(why) = obstacle(current, &image.program.areas) {
-            return Err(PointError::Unsupported(why));
-        }
-        let (Some(log), Some(budget)) = (&mut self.log, &mut self.budget) else {
-            return Err(io::Error::from(io::ErrorKind::NotFound).into());
-        };
+    ) -> Result<Pending, PointError> {
+        let (changes, pending) = self.take_changes(current, mm, &image.program, replaced)?;
         (image.journey.home_has, image.journey.home_marks) = (None, None);
-        image.seat.looks.clear();
-        let changes = mm.take_changes(current, &image.program, replaced)?;
         let threads = Vec::from_iter(current.threads().iter().map(|thread| {
             let sent = thread.forwarded().filter(|sent| classify::is_logged(sent));
             let sent = sent.map(|sent| Effect::Syscall(SavedRequest::of(&sent.forward)));
@@ -148,10 +226,31 @@ impl Recovery {
             unchanged: changes.at_home,
             saved: changes.not_at_home,
         };
-        let needed = point.needed_at_home();
-        log.write(current, point, &changes.dirty, budget.limit(start))?;
-        mm.on_point(needed);
-        Ok(())
+        let (needed, needs_copy) = (point.needed_at_home(), !point.unchanged.is_empty());
+        let log = self.log.as_mut().ok_or_else(no_journal)?;
+        log.write(current, &mut self.account, point)?;
+        current.on_point(needed, needs_copy);
+        Ok(pending)
+    }
+
+    /// Finds what the next point has to save. No thread may be running.
+    pub(super) fn take_changes(
+        &mut self,
+        task: &Task,
+        mm: &mut Memory,
+        program: &Program,
+        replaced: Range,
+    ) -> Result<(Changes, Pending), PointError> {
+        if let Some(why) = obstacle(task, &program.areas) {
+            return Err(PointError::Unsupported(why));
+        }
+        let log = self.log.as_mut().ok_or_else(no_journal)?;
+        let mut changes = mm.take_changes(task, program, replaced)?;
+        let shared = unshared_memory(&program.areas);
+        changes.not_at_home = union(&changes.not_at_home, &shared);
+        changes.dirty = union(&changes.dirty, &shared);
+        let pending = log.on_changes(&changes);
+        Ok((changes, pending))
     }
 
     /// Tells home how much memory the process needs wherever it is recovered.
@@ -165,18 +264,27 @@ impl Recovery {
     }
 }
 
+fn no_journal() -> io::Error {
+    io::ErrorKind::NotFound.into()
+}
+
+/// The shared memory that no other process maps, and that has therefore migrated.
+fn unshared_memory(vmas: &[Area]) -> Vec<Range> {
+    let own = vmas
+        .iter()
+        .filter(|it| it.kind == Kind::Common && !it.is_forwarded());
+    sorted(own.map(|it| (it.start, it.end)).collect())
+}
+
 /// The state that a point cannot hold, if the process has any.
 pub(super) fn obstacle(task: &Task, vmas: &[Area]) -> Option<&'static str> {
-    Some(if task.fds().has_procfs() {
-        "it has its own /proc files open"
-    } else if task.threads().len() as u64 >= BIG_AREAS {
+    if task.threads().len() as u64 >= BIG_AREAS {
         // Further deputies would use the program's memory at home as their buffers.
-        "it has too many threads"
+        Some("it has too many threads")
     } else {
-        vmas.iter()
-            .find(|it| it.kind == Kind::Common && !it.is_forwarded())?;
-        "it has shared memory that no other process maps"
-    })
+        (total(&unshared_memory(vmas)) > MAX_SHARED)
+            .then_some("it has much shared memory that no other process maps")
+    }
 }
 
 fn capture(task: &Task, mm: &Memory, cpu: &CpuAccount) -> io::Result<Meta> {

@@ -3,78 +3,78 @@
 use std::io;
 use std::time::Instant;
 
-use super::budget::{Budget, Sent};
+use super::account::Priority;
+use super::budget::Budget;
 use super::journal::Log;
-use super::point::obstacle;
-use super::{Purpose, Recovery};
-use crate::guest::host::{require_ptrace_stops, requires_ptrace_stops};
-use crate::guest::mm::Memory;
+use super::point::{Parts, obstacle};
+use super::schedule::Schedule;
+use super::{Protection, Purpose};
 use crate::guest::rollback;
 use crate::guest::task::{Current, Phase, Task, Thread, Wait};
-use crate::image::Meta;
-use crate::image::store::journal::{CREATE, MODE, Mode};
+use crate::image::store::journal::{CREATE, Cost, MODE, Mode};
 use crate::migrate::deputy::checked;
+use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word64;
-use crate::sys::procfs;
 use crate::sys::stub::stage::journal::{END, FD, FIRST_RECORD, RENEWS};
+use crate::syscall::queue::is_queue_call;
 use crate::syscall::traces::{self, Trace};
-use crate::syscall::{Resume, futex};
-use crate::wire::node::Offer;
+use crate::syscall::{self, Resume, futex};
 
 /// Every point reads the pages that have no dirty tracking.
 const MAX_IMPLIED_BASELINE: u64 = 128 << 20;
+/// The first point is a part of the migration, and is not charged.
+const ARRIVAL_CREDIT: Cost = Cost::new(0.5, 0.25);
 
-/// A bit of `Offer::bytes`: the process is to be protected, even if it is not now.
-const WANTS_POINTS: u64 = 512;
-
-/// For an onward migration.
-pub fn mark_offer(mut offer: Offer) -> Offer {
-    if requires_ptrace_stops() {
-        offer.bytes |= WANTS_POINTS;
-    }
-    offer
-}
-
-/// Call before the guest's filter is installed.
-pub fn prepare_host(offer: &Offer, image: &Meta) {
-    if image.journey.way_back.is_some() || offer.bytes & WANTS_POINTS != 0 {
-        require_ptrace_stops();
-    }
-}
-
-impl Recovery {
+impl Protection {
     /// Call before the threads run. Without a journal, the process can only roll back to its departure.
-    pub fn on_arrival(&mut self, current: &mut Current, mm: &mut Memory) -> io::Result<()> {
-        if !requires_ptrace_stops() {
-            return Ok(());
+    /// Returns `None` if it is never protected on this host.
+    pub fn on_arrival(current: &mut Current, parts: Parts) -> io::Result<Option<Protection>> {
+        if !current.host().takes_points() {
+            return Ok(None);
         }
-        let stub = current.stub();
+        let (stub, start) = (current.stub(), Instant::now());
         let words = current.deputy().read_memory(stub + FD, END + 8 - FD)?;
+        let round_trip = start.elapsed();
         let (fd, end) = (word64(&words, 0), word64(&words, (END - FD) as usize));
         let mode = Mode::of(current.deputy().ask_warden(MODE, 0, 0)?);
         // A new warden may not know the mode yet.
         let Some(mode) = mode.or((fd != 0).then_some(Mode::Implied)) else {
-            return Ok(());
+            return Ok(None);
         };
-        self.budget = Some(Budget::new(mode, Instant::now()));
+        let mut protection = Protection::new(Budget::new(mode, Instant::now()));
+        protection.account.budget.on_request(0, round_trip);
         if fd != 0 && current.can_roll_back() {
-            self.open(current, Fd::from_arg(fd), end.max(FIRST_RECORD))?;
+            let fd = Fd::from_arg(fd);
+            protection.log = Some(Log::new(fd, end.max(FIRST_RECORD), false)?);
+            announce(current, fd)?;
             rollback::on_onward_migration(current)?;
+            // The next effect would have to wait for all of its memory.
+            protection.transfer.is_wanted = mode == Mode::Implied;
         } else if !current.can_roll_back()
-            || mm.is_in_post_copy()
+            || parts.mm.is_in_post_copy()
             || obstacle(current, &current.program().areas).is_some()
             // The stub may be of an earlier release.
-            || current.deputy().append(&[], 0, None)?.is_err()
-            || !self.create(current)?
+            || current.deputy().write_journal(&[], 0)?.is_err()
+            || !protection.create(current)?
         {
-            return Ok(());
+            return Ok(Some(protection));
+        } else {
+            protection.attach(current)?;
         }
-        let max_bytes = match mode {
+        protection.begin(current, parts)?;
+        Ok(Some(protection))
+    }
+
+    fn begin(&mut self, current: &mut Current, parts: Parts) -> io::Result<()> {
+        let max_bytes = match self.mode() {
             Mode::Requested => u64::MAX,
             Mode::Implied => MAX_IMPLIED_BASELINE,
         };
-        mm.record_baseline(current, max_bytes)?;
+        parts.mm.record_baseline(current, max_bytes)?;
+        self.is_active = true;
+        self.account.begin(current, Priority::Required);
+        self.account.has_job(current)?;
         if current.image().journey.home_has.is_none() {
             // Home has all its memory, so this is cheap. A rollback could only resume it there.
             let mut image = current.image().clone();
@@ -83,70 +83,86 @@ impl Recovery {
                     thread.resume = Resume::Nothing;
                 }
             }
-            self.store(current, mm, Ok(image), Purpose::OPTIONAL, Instant::now())?;
-            // It was a part of the migration.
-            self.budget = Some(Budget::new(mode, Instant::now()));
+            let budget = self.account.budget.clone();
+            self.account.budget.on_loan(ARRIVAL_CREDIT);
+            let purpose = Purpose::default().with(Priority::Preferred);
+            self.store(current, parts, Ok(image), purpose)?;
+            self.account.budget = budget;
+            self.schedule = Schedule::new(self.mode(), Instant::now());
         }
+        self.account.budget.on_arrival();
         Ok(())
     }
 
-    pub fn is_renewal_due(&self, task: &Task) -> bool {
-        self.budget
-            .as_ref()
-            .is_some_and(|it| it.is_renewal_due(Instant::now()))
-            && is_renewable(task)
+    /// Protects a process again, for which [`Protection::advance`] has returned true. A required point
+    /// must follow.
+    pub fn renew(&mut self, current: &mut Current) -> io::Result<bool> {
+        self.account.begin(current, Priority::Required);
+        let is_renewed = is_renewable(current)
+            && current.threads().iter().all(has_no_effect_in_flight)
+            && rollback::prepare_stubs(current)?;
+        if is_renewed {
+            self.attach(current)?;
+            current.forget_undo();
+            self.is_active = true;
+        } else {
+            self.postpone();
+        }
+        let cost = self.account.settle(current);
+        self.schedule.invest(cost);
+        self.schedule.on_renewal(Instant::now());
+        Ok(is_renewed)
     }
 
-    /// Gives an unprotected process a new journal, if it is time for that. A point must then follow.
-    pub fn renew(&mut self, current: &mut Current, mm: &Memory) -> io::Result<bool> {
-        let start = Instant::now();
-        let is_due = self.is_renewal_due(current) && !mm.is_in_post_copy();
-        let Some(budget) = self.budget.as_mut().filter(|_| is_due) else {
-            return Ok(false);
-        };
-        if !budget.begin_renewal(start, procfs::own_bytes(current.live_tid().0)?) {
+    /// Gives a provisional child a journal of its own, which replaces its parent's at its first point.
+    pub fn adopt(&mut self, current: &mut Current) -> io::Result<bool> {
+        if !self.create(current)? {
             return Ok(false);
         }
-        let is_created = rollback::prepare_stubs(current)? && self.create(current)?;
-        if is_created {
-            current.on_point();
-        }
-        if let Some(budget) = &mut self.budget {
-            budget.charge(start, Instant::now(), Sent::default());
-        }
-        Ok(is_created)
+        let fd = self.log.as_ref().expect("it was created").fd;
+        current.forget_undo();
+        self.is_active = true;
+        announce(current, fd).map(|()| true)
     }
 
-    fn create(&mut self, current: &mut Current) -> io::Result<bool> {
-        // The warden reports a failure.
+    /// Opens a detached journal. The warden reports a failure.
+    pub(super) fn create(&mut self, current: &mut Current) -> io::Result<bool> {
         let Ok(Some(fd)) = current.open_high(|deputy| checked(deputy.ask_warden(CREATE, 0, 0)?))
         else {
+            self.schedule.on_failure(Instant::now());
             return Ok(false);
         };
-        current.set_stub_word(FD, fd.arg())?;
-        self.open(current, fd, FIRST_RECORD).map(|()| true)
+        current.fds_mut().hide(fd);
+        self.log = Some(Log::new(fd, FIRST_RECORD, true)?);
+        Ok(true)
     }
 
-    fn open(&mut self, current: &mut Current, fd: Fd, end: u64) -> io::Result<()> {
-        current.set_journal(Some(fd));
-        self.log = Some(Log::new(fd, end)?);
-        current.set_stub_word(RENEWS, u64::from(current.image().journey.nmigs) + 1)
+    fn attach(&mut self, current: &mut Current) -> io::Result<()> {
+        let log = self.log.as_mut().ok_or(io::ErrorKind::NotFound)?;
+        current.set_stub_word(FD, log.fd.arg())?;
+        log.is_detached = false;
+        announce(current, log.fd)
     }
 }
 
-/// Whether everything that the process does from now on passes through `classify`.
-fn is_renewable(task: &Task) -> bool {
+fn announce(current: &mut Current, journal: Fd) -> io::Result<()> {
+    current.set_journal(Some(journal));
+    current.set_stub_word(RENEWS, u64::from(current.image().journey.nmigs) + 1)
+}
+
+/// Whether everything that the process does from now on can pass through the gate.
+pub(super) fn is_renewable(task: &Task) -> bool {
+    let may_settle = |it: &Thread| has_no_effect_in_flight(it) || waits_for_input(it);
     !task.can_roll_back()
-        && task.threads().iter().all(has_no_effect_in_flight)
-        && task.migration().is_idle()
+        && task.threads().iter().all(may_settle)
         && !task.is_vfork_child()
         && !task.fds().has_ipc()
-        && task.fds().shared_memory().is_empty()
         && obstacle(task, &task.program().areas).is_none()
 }
 
 fn has_no_effect_in_flight(thread: &Thread) -> bool {
     match thread.phase() {
+        _ if thread.has_partial_transfer() => false,
         Phase::Running | Phase::Blocked(_, Wait::Sleep(_)) => true,
         Phase::Forwarded(sent) => {
             let (nr, args) = (sent.call.nr, &sent.call.args);
@@ -154,4 +170,34 @@ fn has_no_effect_in_flight(thread: &Thread) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether a thread is in a syscall that may block for long, and that can be interrupted and repeated
+/// until it has its effect.
+pub fn waits_for_input(thread: &Thread) -> bool {
+    const WAITS: [&str; 13] = [
+        "accept",
+        "accept4",
+        "epoll_pwait",
+        "epoll_pwait2",
+        "epoll_wait",
+        "futex",
+        "pause",
+        "read",
+        "readv",
+        "recvfrom",
+        "recvmsg",
+        "rt_sigsuspend",
+        "rt_sigtimedwait",
+    ];
+    thread.forwarded().is_some_and(|sent| {
+        let (nr, args) = (sent.call.nr, &sent.call.args);
+        let is_wait = syscall::table::find(nr).is_some_and(|row| WAITS.contains(&row.name))
+            || syscall::waits_for_child(nr)
+            || is_queue_call(nr, args);
+        is_wait
+            && sent.progress.done == 0
+            && sent.forward.request.nr != abi::SYS_RESTART_SYSCALL
+            && !has_no_effect_in_flight(thread)
+    })
 }

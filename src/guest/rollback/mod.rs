@@ -61,13 +61,11 @@ pub(crate) fn extend_timeouts(current: &mut Current) -> io::Result<()> {
 
 /// Without a journal: records how to undo a syscall, or commits if others could see it.
 pub fn before_syscall(current: &mut Current, call: &Syscall) -> io::Result<()> {
-    let has_journal = current.has_journal();
-    let Some(state) = state(current) else {
+    let applies = current.rolls_back_to_departure();
+    let Some(state) = state(current).filter(|_| applies) else {
         return Ok(());
     };
-    if has_journal {
-        Ok(())
-    } else if state.signals > MAX_SIGNALS {
+    if state.signals > MAX_SIGNALS {
         commit(current, Some("it received too many signals"))
     } else if call.nr == abi::SYS_EXIT_GROUP {
         commit(current, None)
@@ -75,6 +73,24 @@ pub fn before_syscall(current: &mut Current, call: &Syscall) -> io::Result<()> {
         Ok(())
     } else {
         commit(current, Some(&traces::told(call.nr, &call.args)))
+    }
+}
+
+/// Declares an effect that cannot be undone, and that the gate has given a point if the process has a
+/// journal. Returns whether it has committed instead.
+pub fn before_final_effect(current: &mut Current, why: &str) -> io::Result<bool> {
+    let commits = !current.has_journal();
+    if commits {
+        commit(current, Some(why))?;
+    }
+    Ok(commits)
+}
+
+/// Declares that the deputy's copy of the pages is lost, or about to be.
+pub fn before_losing_home_copy(current: &mut Current) -> io::Result<()> {
+    match current.has_journal() && !current.needs_home_copy() {
+        true => Ok(()),
+        false => commit(current, Some("the home node was low on memory")),
     }
 }
 
@@ -119,7 +135,7 @@ pub fn has_signals(task: &Task) -> bool {
 pub fn prepare_stubs(current: &mut Current) -> io::Result<bool> {
     let bases = Vec::from_iter(current.threads().iter().map(|it| it.deputy().base));
     let (first, deputy) = (current.stub(), current.deputy());
-    if deputy.append(&[], 0, None)?.is_err() {
+    if deputy.write_journal(&[], 0)?.is_err() {
         return Ok(false);
     }
     for base in bases {
@@ -258,7 +274,7 @@ pub struct NewMappings(Vec<Range>);
 impl NewMappings {
     /// Call before mapping a file at home. That can be undone only where nothing was mapped.
     pub fn add(&mut self, current: &mut Current, start: u64, len: u64) -> io::Result<()> {
-        if !current.can_roll_back() || current.has_journal() {
+        if !current.rolls_back_to_departure() {
             return Ok(());
         }
         let end = start

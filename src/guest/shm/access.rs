@@ -26,6 +26,15 @@ use crate::syscall::{Fault, GuestMemory};
 const DIRECTION_FLAG: u64 = 1 << 10;
 const UNRECOVERABLE: AccessError = AccessError::Unsupported("a write that --survive cannot log");
 
+/// Whether a store follows a recovery point, so that its reply must tell how the thread continues.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Logging {
+    Off,
+    /// The home node is of a release that cannot log a copy loop.
+    SingleStores,
+    Batches,
+}
+
 /// Except after `Io`, the thread is still before the instruction, and can repeat it at home.
 pub enum AccessError {
     /// Completes "uses … on shared memory".
@@ -50,13 +59,13 @@ impl From<Fault> for AccessError {
 }
 
 /// Completes the instruction that has faulted at `address`. Returns the bytes transferred.
-pub fn execute(current: &mut Current, address: u64) -> Result<u64, AccessError> {
+pub fn execute(current: &mut Current, address: u64, logging: Logging) -> Result<u64, AccessError> {
     let tid = current.tid().0;
     let regs = tracee::regs(tid)?;
     check_thread(current, &regs)?;
     let (decoded, scratch) = decode(current, &regs);
     match decoded {
-        Some(Decoded::String(string)) => execute_string(current, &string, regs),
+        Some(Decoded::String(string)) => execute_string(current, &string, regs, logging),
         Some(Decoded::Operand(operand)) if address.wrapping_sub(operand.address) < operand.len => {
             let mut cpu = Cpu {
                 injector: current.injector(current.tid())?,
@@ -64,11 +73,11 @@ pub fn execute(current: &mut Current, address: u64) -> Result<u64, AccessError> 
                 before: regs,
                 after: regs,
             };
-            let len = match execute_loop(current, &operand, &mut cpu)? {
+            let len = match execute_loop(current, &operand, &mut cpu, logging)? {
                 Some(len) => len,
                 None => {
                     ptrace::poke(tid, scratch.code, &operand.code)?;
-                    match current.has_journal() && operand.effect != Effect::Load {
+                    match logging != Logging::Off && operand.effect != Effect::Load {
                         true => execute_logged(current, &operand, &mut cpu)?,
                         false => execute_operand(current, &operand, &mut cpu)?,
                     }
@@ -198,10 +207,11 @@ fn execute_loop(
     current: &mut Current,
     first: &Operand,
     cpu: &mut Cpu,
+    logging: Logging,
 ) -> Result<Option<u64>, AccessError> {
     if first.effect != Effect::Store
         || first.len < 16
-        || current.has_journal()
+        || logging == Logging::SingleStores
         || !current.deputy().may_scatter()
     {
         return Ok(None);
@@ -210,13 +220,22 @@ fn execute_loop(
     let Some(batch) = bulk::interpret(regs, &current.memory(), &mut thread) else {
         return Ok(None);
     };
-    if !current.deputy().scatter(&batch.extents, &batch.data)?? {
-        return Ok(None);
-    }
+    let thread = Stopped::known(current.tid().0);
+    let before = thread.xsave()?;
     for vector in &batch.vectors {
         if let Some(load) = &vector.load {
             cpu.run_other(load, &vector.bytes)?;
         }
+    }
+    let (deputy, extents) = (current.deputy(), &batch.extents);
+    let stored = match logging {
+        Logging::Off => deputy.scatter(extents, &batch.data)?,
+        _ => deputy.scatter_logged(extents, &batch.data, (&batch.regs, &thread.xsave()?))?,
+    };
+    if !matches!(stored, Ok(true)) {
+        thread.set_xsave(&before)?;
+        cpu.after = cpu.before;
+        return Ok(stored.map(|_| None)?);
     }
     cpu.after = batch.regs;
     Ok(Some(batch.data.len() as u64))
@@ -335,6 +354,7 @@ fn execute_string(
     current: &mut Current,
     string: &StringOp,
     mut regs: Regs,
+    logging: Logging,
 ) -> Result<u64, AccessError> {
     let descends = regs.eflags & DIRECTION_FLAG != 0;
     let left = if string.repeats { regs.rcx } else { 1 };
@@ -364,7 +384,7 @@ fn execute_string(
     if count == left {
         regs.rip = string.next_ip;
     }
-    if current.has_journal() && current.forwarded_maps().overlaps(destination, len) {
+    if logging != Logging::Off && current.forwarded_maps().overlaps(destination, len) {
         store_logged(current, destination, &data, None, &regs)?;
     } else {
         current.full_memory().write(destination, &data)?;

@@ -122,8 +122,8 @@ impl SharedMemory {
 
     /// Others can see what the guest does from now on, so it can no longer be rolled back.
     pub(super) fn commit(&mut self, current: &mut Current) -> io::Result<()> {
-        if !current.has_journal() && !std::mem::replace(&mut self.is_committed, true) {
-            rollback::commit(current, Some("it used shared memory"))?;
+        if !self.is_committed {
+            self.is_committed = rollback::before_final_effect(current, "it used shared memory")?;
         }
         Ok(())
     }

@@ -35,7 +35,7 @@ use crate::sys::mem::{word32, word64};
 use crate::syscall;
 use crate::wire::ctl_ext::FromHostExt;
 
-pub use access::is_store;
+pub use access::{Logging, is_store};
 pub use syscalls::{Use, classify};
 
 #[derive(Default)]
@@ -75,14 +75,14 @@ impl SharedMemory {
     pub fn on_fault(
         &mut self,
         current: &mut Current,
-        address: u64,
+        access: (u64, Logging),
         may_proceed: bool,
         cpu: &CpuAccount,
     ) -> io::Result<()> {
         current.thread_mut().mark_stopped();
         let mut serve = || {
             let why = match may_proceed && !current.is_leaving() && !current.is_stopped() {
-                true => self.access(current, address, cpu)?,
+                true => self.access(current, access, cpu)?,
                 false => None,
             };
             restore_signals(current)?;
@@ -100,7 +100,7 @@ impl SharedMemory {
     fn access(
         &mut self,
         current: &mut Current,
-        address: u64,
+        (address, logging): (u64, Logging),
         cpu: &CpuAccount,
     ) -> io::Result<Option<String>> {
         self.commit(current)?;
@@ -114,7 +114,7 @@ impl SharedMemory {
             .rate
             .get_or_insert_with(|| RateLimit::new(start, cpu_time()));
         let _scratch = lock(&self.scratch);
-        let what = match access::execute(current, address) {
+        let what = match access::execute(current, address, logging) {
             Ok(bytes) => {
                 current.load().count_syscalls(1);
                 current.load().count_bytes(bytes as usize);

@@ -265,6 +265,17 @@ impl Task {
 }
 
 impl Current<'_> {
+    /// Has the forwarded syscall interrupted, and then repeated by the thread, as after a failed migration.
+    pub(crate) fn request_restart(&mut self) {
+        let thread = self.thread_mut();
+        if let Some(sent) = thread.forwarded_mut() {
+            sent.progress.migrating = true;
+            thread.is_interrupting = true;
+            let pid = thread.home_tid().0;
+            self.control().send(&FromHost::Interrupt { pid });
+        }
+    }
+
     pub(super) fn interrupt_deputy_if_due(&mut self) {
         let is_needed = self.is_leaving() && self.thread().forwarded().is_some();
         let thread = self.thread_mut();

@@ -24,6 +24,7 @@ mod observe;
 mod overruns;
 mod patch;
 mod pending;
+mod protection;
 mod reply;
 mod restart;
 mod snapshot;
@@ -41,6 +42,7 @@ use crate::guest::task::fd_reserve::FdReserve;
 use crate::guest::task::fd_table::FdTable;
 use crate::guest::task::getcpu::CpuNumbers;
 use crate::guest::task::observe::Observed;
+use crate::guest::task::protection::PointNeeds;
 use crate::image::{HomeId, Meta, Program, restore};
 use crate::sys::abi;
 use crate::sys::errno::is_cut;
@@ -102,6 +104,8 @@ pub struct Task {
     overruns: overruns::Overruns,
     /// The deputy's fd for recovery points.
     journal: Option<Fd>,
+    /// What its last point on this host needs of the deputy's memory.
+    last_point: Option<PointNeeds>,
     /// The undo list closes every fd that the file cache may open.
     are_fds_covered: bool,
     /// The parent's journal, which a provisional child has instead (`guest::recovery::forks`).
@@ -159,6 +163,7 @@ impl Task {
             vfork_parent: None,
             ending: None,
             journal: None,
+            last_point: None,
             are_fds_covered: false,
             parent_journal: None,
             was_woken: false,
@@ -176,7 +181,7 @@ impl Task {
         self.migration = parent.migration.on_fork();
         self.load = parent.load.on_fork();
         self.vfork_parent = is_vfork.then(|| Arc::clone(&parent.inbox));
-        self.parent_journal = parent.journal.filter(|_| is_vfork);
+        self.parent_journal = parent.journal;
         if let Some(fd) = self.parent_journal {
             self.fds.hide(fd);
         }
@@ -308,59 +313,6 @@ impl Task {
         self.control().is_stopped()
     }
 
-    /// Whether home can still resume the process from its departure or its last recovery point.
-    pub fn can_roll_back(&self) -> bool {
-        self.image.journey.way_back.is_some()
-    }
-
-    pub(crate) fn has_journal(&self) -> bool {
-        self.journal.is_some()
-    }
-
-    /// Whether the recovery of its parent would repeat its fork.
-    pub(crate) fn is_provisional(&self) -> bool {
-        self.parent_journal.is_some()
-    }
-
-    /// Call when this guest is lost. If it is provisional, its parent fails too, and is recovered.
-    pub(crate) fn fail_provisional_fork(&self) {
-        if let Some(parent) = self.vfork_parent.as_ref().filter(|_| self.is_provisional()) {
-            parent.vfork_failed();
-        }
-    }
-
-    pub(crate) fn set_journal(&mut self, journal: Option<Fd>) {
-        if let Some(fd) =
-            std::mem::replace(&mut self.journal, journal).or(self.parent_journal.take())
-        {
-            self.fds.unhide(fd);
-        }
-        if let Some(fd) = journal {
-            self.fds.hide(fd);
-        }
-        for thread in &mut self.threads {
-            thread.deputy_mut().is_protected = journal.is_some();
-        }
-    }
-
-    pub(crate) fn set_fds_covered(&mut self) {
-        self.are_fds_covered = true;
-    }
-
-    pub(crate) fn was_woken(&self) -> bool {
-        self.was_woken
-    }
-
-    pub(crate) fn on_point(&mut self) {
-        self.image.journey.way_back = Some(Default::default());
-        (self.are_fds_covered, self.was_woken) = (false, false);
-    }
-
-    /// Whether the file cache may open files at home.
-    pub(crate) fn may_batch_opens(&self) -> bool {
-        !self.can_roll_back() || self.are_fds_covered
-    }
-
     pub fn has_ended(&self) -> bool {
         self.ending.is_some()
     }
@@ -422,7 +374,7 @@ impl Task {
     }
 
     pub fn add_thread(&mut self, mut thread: Thread) -> ThreadIndex {
-        thread.deputy_mut().is_protected = self.has_journal();
+        thread.deputy_mut().is_protected = self.journal.is_some();
         self.host.add_thread(thread.tid(), &self.inbox);
         self.fds.hide(thread.channel_fd());
         self.threads.push(thread);

@@ -287,6 +287,11 @@ impl Thread {
         }
     }
 
+    /// Whether the syscall that it is about to repeat has already transferred some bytes.
+    pub(crate) fn has_partial_transfer(&self) -> bool {
+        matches!(self.resume, Resume::Written { .. })
+    }
+
     /// How an interrupted syscall continues when the thread repeats it.
     pub fn continuation(&mut self) -> &mut Resume {
         &mut self.resume

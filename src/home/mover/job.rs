@@ -16,8 +16,7 @@ use crate::wire::refusal::Refusal;
 /// What a mover is to do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Job {
-    /// Take process `pid` from home to `node`. One that has lost its host resumes there from its last
-    /// recovery point.
+    /// Take process `pid` from home to `node`.
     Out(OutJob),
     /// Receive process `pid` back; the connection is descriptor 4.
     Back { pid: i32, tree: u64 },

@@ -56,6 +56,7 @@ pub struct Warden {
     holds: placement::Holds,
     pins: placement::Pins,
     survivors: placement::Survivors,
+    point_budget: placement::PointBudget,
     recoveries: placement::recovery::Recoveries,
     shaker: placement::Shaker,
     checkpoints: checkpoint::Checkpoints,

@@ -104,6 +104,11 @@ pub fn total(list: &[Range]) -> u64 {
     list.iter().map(|(start, end)| end - start).sum()
 }
 
+pub(crate) fn overlaps(ranges: &[Range], (start, end): Range) -> bool {
+    let next = ranges.get(ranges.partition_point(|it| it.1 <= start));
+    next.is_some_and(|it| it.0 < end)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

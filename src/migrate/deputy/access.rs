@@ -52,6 +52,19 @@ impl Update {
     }
 }
 
+/// The operation and input of a scatter whose input is at this aligned address.
+pub(super) fn scatter_at(address: u64, extents: &[Extent], data: &[u8]) -> (Operation, Vec<u8>) {
+    let words = extents.as_flattened().iter();
+    let mut input = Vec::from_iter(words.flat_map(|it| it.to_le_bytes()));
+    let operation = Operation::Scatter {
+        extents: address,
+        count: extents.len() as u64,
+        data: address + input.len() as u64,
+    };
+    input.extend_from_slice(data);
+    (operation, input)
+}
+
 impl Deputy {
     /// The stubs of earlier releases ignore these requests.
     pub(crate) fn can_access(&mut self) -> io::Result<bool> {
@@ -80,18 +93,7 @@ impl Deputy {
         extents: &[Extent],
         data: &[u8],
     ) -> io::Result<Result<bool, Fault>> {
-        let mut input = Vec::from_iter(
-            extents
-                .as_flattened()
-                .iter()
-                .flat_map(|it| it.to_le_bytes()),
-        );
-        let operation = Operation::Scatter {
-            extents: self.base + INLINE_IN,
-            count: extents.len() as u64,
-            data: self.base + INLINE_IN + input.len() as u64,
-        };
-        input.extend_from_slice(data);
+        let (operation, input) = scatter_at(self.base + INLINE_IN, extents, data);
         let request = Request {
             in_len: input.len() as u64,
             ..Request::of(operation)

@@ -75,8 +75,7 @@ impl FileCache {
             .files
             .get(current, fd)
             .map_or(0, |file| file.sequential);
-        if run < MIN_RUN && read.len < MIN_FILE || current.can_roll_back() && !current.has_journal()
-        {
+        if run < MIN_RUN && read.len < MIN_FILE || current.rolls_back_to_departure() {
             return Ok(None);
         }
         let file = self.files.get_or_add(current, fd);

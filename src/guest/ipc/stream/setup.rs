@@ -37,7 +37,7 @@ impl Streams {
         current: &mut Current,
         transfer: Transfer,
     ) -> io::Result<bool> {
-        if !Optimization::DirectStreams.is_enabled() || current.has_journal() {
+        if !Optimization::DirectStreams.is_enabled() || !current.may_bypass_gate() {
             return Ok(false);
         }
         let fd = Fd(transfer.fd);

@@ -13,8 +13,9 @@ mod signals;
 mod state;
 
 use std::io;
-use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
+
+use serde::{Deserialize, Serialize};
 
 pub(in crate::home) use self::appends::appended_files;
 pub(in crate::home) use self::state::{Protection, abandon, has_point};
@@ -27,8 +28,6 @@ use crate::wire::client::Client;
 use crate::wire::control::Outcome;
 use crate::wire::frame::write_frame;
 use crate::wire::refusal::Refusal;
-
-const AT_HOME: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
 #[derive(Debug, thiserror::Error)]
 enum RecoveryError {
@@ -54,31 +53,32 @@ impl From<RecoveryError> for io::Error {
     }
 }
 
-/// Turns a departure into a recovery. `OutJob` is public and cannot get a field for that.
-pub(in crate::home) fn mark(job: &mut OutJob, home: Ipv4Addr) {
-    (job.start, job.executes, job.executor) = (None, false, Some(0));
-    if job.node == home {
-        job.node = AT_HOME;
-    }
+/// The job of a mover that resumes a process. It follows [`RecoveryJob::ARGUMENT`] on the command line.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RecoveryJob {
+    pub process: OutJob,
+    /// Its node is the home node. That needs no mosd.
+    pub is_at_home: bool,
 }
 
-pub(crate) fn is_recovery(job: &OutJob) -> bool {
-    job.executor == Some(0)
+impl RecoveryJob {
+    pub const ARGUMENT: &str = "recover";
 }
 
-/// The entry of a mover that resumes a process on `job.node`. At home, that needs no mosd.
-pub(crate) fn run(job: &OutJob, mut warden: UnixStream) -> io::Result<()> {
+/// The entry of that mover.
+pub(crate) fn run(job: &RecoveryJob, mut warden: UnixStream) -> io::Result<()> {
+    let pid = job.process.pid;
     let outcome = match recover(job, &mut warden) {
         Ok(outcome) => outcome,
-        Err(_) if tracked::ends(job.pid) => Outcome::Gone,
+        Err(_) if tracked::ends(pid) => Outcome::Gone,
         Err(why) => Outcome::Stayed(why),
     };
-    log::debug!("recovery of process {}: {outcome:?}", job.pid);
+    log::debug!("recovery of process {pid}: {outcome:?}");
     write_frame(&mut warden, &FromMover::Result(outcome))
 }
 
-fn recover(job: &OutJob, warden: &mut UnixStream) -> Result<Outcome, Refusal> {
-    let pid = job.pid;
+fn recover(recovery: &RecoveryJob, warden: &mut UnixStream) -> Result<Outcome, Refusal> {
+    let (job, pid) = (&recovery.process, recovery.process.pid);
     let give_up = |error: &io::Error| {
         if error.kind() != io::ErrorKind::OutOfMemory && !tracked::ends(pid) {
             tracked::say(
@@ -94,7 +94,7 @@ fn recover(job: &OutJob, warden: &mut UnixStream) -> Result<Outcome, Refusal> {
     let journey = &mut rewound.image.journey;
     journey.nmigs = journey.nmigs.max(job.nmigs);
     journey.cpu_away_ns = journey.cpu_away_ns.max(job.cpu_away_ns);
-    if job.node == AT_HOME {
+    if recovery.is_at_home {
         // Another node may have them.
         (rewound.image.program.check_registers(cpu::xfeatures())).map_err(Refusal::lasting)?;
         resume::at_home(pid, rewound, warden).inspect_err(give_up)?;

@@ -16,12 +16,12 @@ use crate::image::format::areas;
 use crate::image::format::calls::Calls;
 use crate::image::format::ranges::{Range, common, minus, sorted};
 use crate::image::transfer::copier::is_anonymous;
-use crate::image::{Area, FileArea, Kind, Moment};
+use crate::image::{Area, FileArea, Kind, Moment, OwnFile};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::deputy::mirror::mirrored_all;
 use crate::migrate::outgoing::{Late, Outgoing};
 use crate::migrate::source;
-use crate::sys::abi;
+use crate::sys::{abi, own_text};
 use crate::wire::client::Client;
 use crate::wire::control::Figures;
 use crate::wire::refusal::Refusal;
@@ -56,6 +56,9 @@ pub(super) fn at_home(pid: i32, rewound: Rewound, warden: &mut UnixStream) -> io
         return Err(error);
     }
     arrival.restore(&mut deputies, Vdso::Unchanged)?;
+    for file in &arrival.meta.seat.looks {
+        translate_offset(file, &mut deputies[0])?;
+    }
     // A return would queue them without a record, and the next mover again.
     let program = &mut arrival.meta.program;
     for (thread, deputy) in program.threads.iter_mut().zip(&mut deputies) {
@@ -71,6 +74,20 @@ pub(super) fn at_home(pid: i32, rewound: Rewound, warden: &mut UnixStream) -> io
     // The process resumes even if its warden was killed.
     let _ = report_return(&arrival.meta, warden);
     arrival.resume(deputies)
+}
+
+/// Moves the offset of a procfs file from the text that the host has shown to that line of the real one.
+fn translate_offset(file: &OwnFile, deputy: &mut Deputy) -> io::Result<()> {
+    let seek = |offset, whence| [file.fd as u64, offset, whence, 0, 0, 0];
+    if file.read > 0
+        && !file.text.is_empty()
+        && deputy.raw_call(abi::SYS_LSEEK, seek(0, abi::SEEK_CUR))? == file.read as i64
+    {
+        let real = deputy.read_all(file.fd)?.unwrap_or_default();
+        let offset = own_text::same_place(&file.text, file.read, &real);
+        deputy.raw_call(abi::SYS_LSEEK, seek(offset, abi::SEEK_SET))?;
+    }
+    Ok(())
 }
 
 pub(super) fn on_node(

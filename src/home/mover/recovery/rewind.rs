@@ -13,7 +13,7 @@ use crate::home::mover::restore::reconcile;
 use crate::image::format::calls::Calls;
 use crate::image::format::rollback::WayBack;
 use crate::image::format::{areas, ranges};
-use crate::image::store::journal::{Effect, Point, Reader};
+use crate::image::store::journal::{Effect, FileChanges, Point, Reader};
 use crate::image::{Area, Kind, Meta, Program, Thread};
 use crate::migrate::deputy::Deputy;
 use crate::migrate::deputy::journal::after_store;
@@ -46,12 +46,9 @@ pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
     )?;
     let mut point = reader.point()?;
     let (mut deputies, exited) = match_threads(pid, first, &mut point, deputies)?;
-    appends::truncate(pid, first, file)?;
-    undo(
-        pid,
-        first,
-        deputies.first_mut().ok_or(RecoveryError::MissingThread)?,
-    )?;
+    let files = appends::truncate(pid, first, file)?;
+    let deputy = deputies.first_mut().ok_or(RecoveryError::MissingThread)?;
+    undo(pid, first, deputy, &files)?;
     announce_repetition(pid, first)?;
     reserve_replaced(pid, &mut point)?;
 
@@ -70,6 +67,9 @@ pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
         }
     }
     read_limits(pid, &mut image.program)?;
+    // The last effect may have closed one.
+    let is_open = |fd| procfs::descriptor(pid, fd).is_ok_and(|it| it.starts_with("/proc/"));
+    image.seat.looks.retain(|it| is_open(it.fd));
     memory.check()?;
     image.journey.way_back = Some(WayBack::default());
     Ok(Rewound {
@@ -161,7 +161,7 @@ fn match_threads(
 }
 
 /// Restores the stashed pages, and the fds and file offsets as of the point.
-fn undo(pid: i32, first: u64, deputy: &mut Deputy) -> io::Result<()> {
+fn undo(pid: i32, first: u64, deputy: &mut Deputy, files: &FileChanges) -> io::Result<()> {
     // The host may have died while it stashed pages. A remote program has no userfaultfd of its own.
     for (fd, path) in procfs::fds(pid)? {
         if path == "anon_inode:[userfaultfd]" {
@@ -176,18 +176,24 @@ fn undo(pid: i32, first: u64, deputy: &mut Deputy) -> io::Result<()> {
         return Err(RecoveryError::MissingMemory.into());
     }
     let list @ 1.. = word(pid, first + stub::UNDO)? else {
-        return Ok(());
+        return appends::finish(pid, first);
     };
     let entries = mem::read_vec(pid, list, UNDO_LEN as usize)?;
-    for entry in entries.chunks_exact(LISTED_LEN).rev() {
-        if word64(entry, 0) != u64::MAX {
-            deputy.raw_call(
-                word64(entry, 0),
-                std::array::from_fn(|index| word64(entry, 8 + 8 * index)),
-            )?;
-        }
-    }
+    let run = |deputy: &mut Deputy, is_wanted: fn(u64) -> bool| {
+        let entries = entries.chunks_exact(LISTED_LEN).rev();
+        entries
+            .filter(|it| is_wanted(word64(it, 0)))
+            .try_for_each(|entry| {
+                let args = std::array::from_fn(|index| word64(entry, 8 + 8 * index));
+                deputy.raw_call(word64(entry, 0), args).map(drop)
+            })
+    };
+    // Offsets belong to the files that were open at the point.
+    run(deputy, |nr| ![abi::SYS_LSEEK, u64::MAX].contains(&nr))?;
+    appends::reopen(pid, files, deputy)?;
+    run(deputy, |nr| nr == abi::SYS_LSEEK)?;
     set_word(pid, first + stub::UNDO, 0)?;
+    appends::finish(pid, first)?;
     deputy
         .call(abi::SYS_MUNMAP, [list, UNDO_LEN, 0, 0, 0, 0])
         .map(drop)
@@ -252,7 +258,11 @@ fn complete(
     let (nr, args) = (Regs::from_array(regs).rax, Regs::from_array(regs).args());
     let completion = match effect {
         Effect::Store => {
-            thread.regs = after_store(value, &output).unwrap_or(regs).to_vec();
+            let (regs, xsave) = after_store(value, &output).unwrap_or((regs, &[]));
+            thread.regs = regs.to_vec();
+            if !xsave.is_empty() {
+                thread.xsave = xsave.to_vec();
+            }
             return Ok(());
         }
         // Another thread may have reaped the child of a fork that is repeated.

@@ -155,6 +155,8 @@ impl Warden {
         let before = self.cpu_times.remote_ns(pid);
         self.accounting().record(pid, ns);
         let added = self.cpu_times.remote_ns(pid).saturating_sub(before);
+        self.point_budget
+            .add_remote_time(std::time::Duration::from_nanos(added));
         self.attribute_time(pid, added, from);
     }
 

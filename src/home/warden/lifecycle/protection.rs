@@ -1,7 +1,8 @@
 //! `mosrun --survive`: provides journals, and reports unprotected processes.
 
 use std::fs::File;
-use std::io::{self, IsTerminal};
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::time::Instant;
 
 use super::recovery::home_room_mb;
@@ -10,9 +11,9 @@ use crate::home::warden::Warden;
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::placement::Renewal;
 use crate::home::warden::tree::Request;
-use crate::image::store::journal;
+use crate::image::store::journal::{self, Cost, Usage};
 use crate::sys::ids::Pid;
-use crate::sys::{limits, nameless, procfs, room, tracked};
+use crate::sys::{limits, locks, nameless, procfs, room, tracked};
 use crate::wire::control::Target;
 use crate::wire::events::{Change, Event};
 
@@ -25,13 +26,31 @@ impl Warden {
         })
     }
 
-    pub(crate) fn on_journal_request(&mut self, pid: Pid, name: &str, value: u64) -> i64 {
+    pub(crate) fn on_journal_request(
+        &mut self,
+        pid: Pid,
+        name: &str,
+        mode: u32,
+        value: u64,
+    ) -> i64 {
         match name {
             journal::RECOVER => {
                 self.recover(pid);
                 0
             }
             journal::FORKS => 1,
+            journal::BUDGET => {
+                let (now, wanted) = (Instant::now(), Cost::unpack(value));
+                self.point_budget.lend(now, wanted, mode == 1).pack() as i64
+            }
+            journal::USAGE => {
+                let summary = self.summary.as_mut().filter(|it| !it.is_hint());
+                summary
+                    .map(|it| it.protection.add(Usage::unpack(value)))
+                    .is_some()
+                    .into()
+            }
+            journal::REOPENS => reopen_flags(pid, value as i32).map_or(-1, i64::from),
             journal::SPACE => may_grow(pid, value).unwrap_or(true).into(),
             journal::FITS => Protection::of(pid.0)
                 .is_some_and(|it| it.size >> 20 <= home_room_mb(pid))
@@ -66,17 +85,13 @@ impl Warden {
         }
     }
 
-    /// Tells the user, once for the job. Unless that has `--survive`, only a terminal gets the notice.
+    /// Tells the user, once for the job.
     pub(super) fn on_unprotectable(&mut self, pid: Pid, why: &str) {
         if !self.survivors.is_first_notice() {
             return;
         }
         let text = format!("would not survive the loss of its node: {why}");
-        let stderr = tracked::copy_of_descriptor(self.tree.job().root.0, 2);
-        if self.tree.is(pid, |it| it.settings().survives) || stderr.is_ok_and(|it| it.is_terminal())
-        {
-            tell_user(&self.tree, pid, &format!("process {pid} {text}"));
-        }
+        tell_user(&self.tree, pid, &format!("process {pid} {text}"));
         self.note_unprotected(why);
         Event::of(pid, Change::Warning(text)).report();
     }
@@ -86,6 +101,30 @@ impl Warden {
             self.summarize(|it| it.note(format!("a process was unprotected: {why}")));
         }
     }
+}
+
+/// The flags of `fd`, if it has no duplicate, closing it releases no lock, and a recovery could open its
+/// file by name.
+fn reopen_flags(pid: Pid, fd: i32) -> Option<u32> {
+    let (tid, has_appended) = (procfs::living(pid.0), Protection::of(pid.0)?.has_appended);
+    let (facts, path) = (
+        procfs::facts(tid, fd).ok()?,
+        procfs::descriptor(tid, fd).ok()?,
+    );
+    let file = std::fs::metadata(path).ok()?;
+    let (flags, _) = procfs::how_open(&facts).ok()?;
+    let has_file =
+        |fd: &i32| tracked::file_of(tid, *fd).is_ok_and(|it| it == (file.dev(), file.ino()));
+    let may_reopen = has_appended
+        && !facts.contains("lock:")
+        && locks::is_unlocked(pid.0)
+        && procfs::descriptors(tid)
+            .ok()?
+            .into_iter()
+            .filter(has_file)
+            .eq([fd])
+        && (file.uid(), file.mode() & 0o600) == (procfs::status(pid.0).ok()?.uid, 0o600);
+    may_reopen.then_some(flags)
 }
 
 /// Journals must not take the space that programs need, nor much of the memory behind a tmpfs.

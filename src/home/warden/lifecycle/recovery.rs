@@ -4,15 +4,16 @@ use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use crate::config;
-use crate::home::mover::Job;
-use crate::home::mover::recovery::{self, Protection};
+use crate::home::mover::OutJob;
+use crate::home::mover::recovery::{self, Protection, RecoveryJob};
 use crate::home::warden::Warden;
 use crate::home::warden::link::nodes;
 use crate::home::warden::losses::Command;
-use crate::home::warden::migration::{Departure, Task};
+use crate::home::warden::migration::MoverId;
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::placement::recovery::{Cluster, GiveUp, Loss};
 use crate::sys::ids::Pid;
+use crate::sys::ptrace::exit_trap;
 use crate::sys::{abi, pagemap, procfs, room};
 use crate::wire::events::{Change, Event};
 
@@ -99,21 +100,22 @@ impl Warden {
     }
 
     fn start_recovery(&mut self, pid: Pid, node: Ipv4Addr) {
-        let Some(mut job) = self.mover_job(pid, node, None) else {
+        let Some(job) = self.mover_job(pid, node, None) else {
             return;
         };
         // The mover must not block on pages that were about to be stashed.
         self.readers.release(pid);
-        recovery::mark(&mut job, self.home());
-        let task = match node == self.home() {
-            true => Task::Inbound,
-            false => Task::Recovery(Departure {
-                node,
-                nmigs: job.nmigs,
-            }),
+        let job = RecoveryJob {
+            process: OutJob {
+                executes: false,
+                executor: None,
+                ..job
+            },
+            is_at_home: node == self.home(),
         };
-        match self.spawn_mover(pid, &Job::Out(job), None) {
-            Ok(id) => self.movers.set_task(id, task),
+        let id = MoverId(self.next_id());
+        match exit_trap::yield_to(pid, || self.movers.spawn_recovery(id, &job)) {
+            Ok(()) => self.summarize(|it| it.traffic.watch(id, None)),
             Err(error) => log::warn!("cannot recover process {pid} yet: {error}"),
         }
     }

@@ -15,6 +15,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
 pub use self::interrupt::Interruption;
+use crate::home::mover::recovery::RecoveryJob;
 use crate::home::mover::{FromMover, Job, OutJob};
 use crate::home::warden::link::read_once;
 use crate::sys::ids::Pid;
@@ -120,34 +121,57 @@ impl Movers {
         job: &Job,
         fd: Option<OwnedFd>,
     ) -> io::Result<()> {
+        let task = match *job {
+            Job::Out(OutJob { node, nmigs, .. }) => Task::Outbound(Departure { node, nmigs }),
+            Job::Back { .. } | Job::Restart { .. } | Job::Follow { .. } => Task::Inbound,
+            Job::Freeze(..) | Job::Thaw { .. } | Job::Save(..) | Job::SaveTree(..) => Task::Local,
+        };
+        let text = ron::to_string(job).map_err(io::Error::other)?;
+        let mover = self.start(id, (pid, task), &[&text], fd)?;
+        if let Job::SaveTree(.., others) = job {
+            mover.others = others.iter().map(|other| Pid(other.pid)).collect();
+        }
+        // A post-copy mover never holds the process and reports nothing.
+        mover.succeeded = matches!(job, Job::Follow { .. }).then_some(true);
+        Ok(())
+    }
+
+    pub(crate) fn spawn_recovery(&mut self, id: MoverId, job: &RecoveryJob) -> io::Result<()> {
+        let OutJob {
+            pid, node, nmigs, ..
+        } = job.process;
+        let task = match job.is_at_home {
+            true => Task::Inbound,
+            false => Task::Recovery(Departure { node, nmigs }),
+        };
+        let text = ron::to_string(job).map_err(io::Error::other)?;
+        self.start(id, (Pid(pid), task), &[RecoveryJob::ARGUMENT, &text], None)
+            .map(drop)
+    }
+
+    fn start(
+        &mut self,
+        id: MoverId,
+        (pid, task): (Pid, Task),
+        args: &[&str],
+        fd: Option<OwnedFd>,
+    ) -> io::Result<&mut Mover> {
         let (stream, theirs) = UnixStream::pair()?;
         stream.set_nonblocking(true)?;
-        let text = ron::to_string(job).map_err(io::Error::other)?;
         let mut fds = vec![OwnedFd::from(theirs)];
         fds.extend(fd);
         let _scan = Looking::begin();
         let mover = Mover {
-            child: spawn::same_binary("mos-mover", &[&text], fds)?,
+            child: spawn::same_binary("mos-mover", args, fds)?,
             stream,
             buffer: FrameBuffer::new(1 << 16),
             pid,
-            others: match job {
-                Job::SaveTree(.., others) => others.iter().map(|other| Pid(other.pid)).collect(),
-                _ => Vec::new(),
-            },
-            task: match *job {
-                Job::Out(OutJob { node, nmigs, .. }) => Task::Outbound(Departure { node, nmigs }),
-                Job::Back { .. } | Job::Restart { .. } | Job::Follow { .. } => Task::Inbound,
-                Job::Freeze(..) | Job::Thaw { .. } | Job::Save(..) | Job::SaveTree(..) => {
-                    Task::Local
-                }
-            },
-            // A post-copy mover never holds the process and reports nothing.
-            succeeded: matches!(job, Job::Follow { .. }).then_some(true),
+            others: Vec::new(),
+            task,
+            succeeded: None,
             _scan,
         };
-        self.running.insert(id, mover);
-        Ok(())
+        Ok(self.running.entry(id).or_insert(mover))
     }
 
     pub fn get(&self, id: MoverId) -> Option<&Mover> {
@@ -190,11 +214,6 @@ impl Movers {
         {
             log::debug!("the mover of {} is gone: {error}", mover.pid);
         }
-    }
-
-    /// Corrects the task that was assumed from its job.
-    pub fn set_task(&mut self, id: MoverId, task: Task) {
-        self.running.entry(id).and_modify(|it| it.task = task);
     }
 
     /// Records that a mover also holds `pid`.

@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, HashMap};
 
 pub use self::leases::FileLeases;
 pub use self::readers::{ExternalReaders, ReaderAction, Readers, lend_device, set_device};
-use crate::home::mover::recovery::has_point;
 use crate::home::warden::link::HostId;
 use crate::home::warden::tree::Tree;
 use crate::sys::cgroup::Cgroups;
@@ -60,10 +59,7 @@ impl HomeCopies {
             // Memory that it shares with its parent would not be freed.
             let own_bytes =
                 || bytes.saturating_sub(pagemap::estimate_inherited(pid.0).unwrap_or(*bytes));
-            let is_unneeded = has_workers
-                && *bytes >= LARGE_BYTES
-                && !tree.is(*pid, |it| it.settings().survives)
-                && !has_point(pid.0);
+            let is_unneeded = has_workers && *bytes >= LARGE_BYTES;
             is_unneeded && own_bytes() >= LARGE_BYTES
                 || room::is_short(pid.0, *bytes).unwrap_or(false)
         };

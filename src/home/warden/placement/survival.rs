@@ -22,8 +22,10 @@ const BYTES_PER_SECOND: f64 = (256 << 20) as f64;
 /// A process stays remote at least this many times as long as a round trip takes.
 const TRIP_FACTOR: u32 = 20;
 const MAX_DOUBLINGS: u32 = 6;
-/// A shorter gap in implied protection is not reported.
-const NOTICE_DELAY: Duration = Duration::from_secs(10);
+/// Gaps in implied protection are reported once a process has been found unprotected this many times
+/// more often than protected. Those of a young job are shorter.
+const NOTICE_SAMPLES: u32 = 8;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub enum Renewal {
     /// Migrate the process home and back to this node.
@@ -46,6 +48,10 @@ impl Survivors {
         self.is_implied = true;
     }
 
+    pub fn is_implied(&self) -> bool {
+        self.is_implied
+    }
+
     /// Learns from a process that had left under an earlier warden whether protection is implied.
     pub fn adopt(&mut self, tree: &Tree, pid: Pid, nmigs: u32) {
         self.is_implied |= tree.is(pid, |it| self.mode(it).is_none())
@@ -66,7 +72,7 @@ impl Survivors {
             let (survival, now) = (self.processes.entry(pid).or_default(), Instant::now());
             match mode {
                 Mode::Requested => survival.on_departure(now),
-                Mode::Implied => survival.due = Some(now + NOTICE_DELAY),
+                Mode::Implied => survival.due = Some(now + SAMPLE_INTERVAL),
             }
         }
     }
@@ -80,7 +86,7 @@ impl Survivors {
             if tree.is(pid, |it| it.settings().survives) {
                 survival.on_side_effect(Instant::now(), bytes);
             } else {
-                survival.due.get_or_insert(Instant::now() + NOTICE_DELAY);
+                survival.due.get_or_insert(Instant::now() + SAMPLE_INTERVAL);
             }
         }
     }
@@ -131,13 +137,7 @@ impl Survivors {
         let node = process.node()?;
         let protection = Protection::of(pid.0)?;
         if !process.settings().survives {
-            let why = survival
-                .why
-                .as_deref()
-                .unwrap_or("it has no recovery point yet");
-            return protection
-                .has_ended()
-                .then(|| Renewal::Overdue(why.to_owned()));
+            return survival.on_sample(now, protection.has_ended());
         }
         if protection.is_renewed_by_host(process.settings().nmigs) {
             return None;
@@ -161,9 +161,24 @@ struct Survival {
     doublings: u32,
     /// What last ended its protection.
     why: Option<String>,
+    /// The samples in which it was unprotected, minus the later ones in which it was not.
+    exposure: u32,
 }
 
 impl Survival {
+    fn on_sample(&mut self, now: Instant, is_exposed: bool) -> Option<Renewal> {
+        self.exposure = (self.exposure + 2 * u32::from(is_exposed)).saturating_sub(1);
+        if self.exposure < NOTICE_SAMPLES {
+            self.due = (self.exposure > 0).then_some(now + SAMPLE_INTERVAL);
+            return None;
+        }
+        let why = self
+            .why
+            .as_deref()
+            .unwrap_or("it has no recovery point yet");
+        Some(Renewal::Overdue(why.to_owned()))
+    }
+
     fn on_departure(&mut self, now: Instant) {
         if let Some(recalled) = self.recalled.take() {
             self.round_trip = now - recalled;
@@ -227,6 +242,19 @@ mod tests {
         now += Duration::from_secs(10);
         one.on_side_effect(now, 0);
         assert_eq!(one.due, Some(now + UNPROTECTED));
+    }
+
+    #[test]
+    fn only_a_process_that_is_mostly_unprotected_is_reported() {
+        let first_notice = |pattern: &[bool]| {
+            let (mut one, samples) = (Survival::default(), pattern.iter().cycle());
+            samples
+                .take(100)
+                .position(|it| one.on_sample(Instant::now(), *it).is_some())
+        };
+        assert_eq!(first_notice(&[true]), Some(7));
+        assert_eq!(first_notice(&[true, true, false]), Some(19));
+        assert_eq!(first_notice(&[true, false]), None);
     }
 
     #[test]

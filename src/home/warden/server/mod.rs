@@ -27,6 +27,7 @@ use crate::home::warden::link::{Launcher, Mosd, Notifications};
 use crate::home::warden::losses::Aftermath;
 use crate::home::warden::migration::{Mover, MoverId};
 use crate::home::warden::mm::FileLeases;
+use crate::home::warden::placement::PointBudget;
 use crate::home::warden::placement::sampler::Sampler;
 use crate::home::warden::placement::{Pins, Placement};
 use crate::home::warden::polling::Polling;
@@ -158,6 +159,7 @@ impl Warden {
             streams: Default::default(),
             execs: Default::default(),
             survivors: Default::default(),
+            point_budget: PointBudget::new(Instant::now()),
             recoveries: Default::default(),
             shaker: Default::default(),
             launcher: Default::default(),

@@ -287,8 +287,8 @@ impl Warden {
                 let file = self.create_journal(pid);
                 self.return_file(call, file)
             }
-            journal::MODE | journal::SPACE | journal::FITS | journal::FORKS | journal::RECOVER => {
-                returns(self.on_journal_request(pid, name, value))
+            _ if journal::QUERIES.contains(&name) => {
+                returns(self.on_journal_request(pid, name, mode, value))
             }
             journal::FOLLOWED => {
                 self.refresh_active();

@@ -80,10 +80,10 @@ impl Warden {
         }
         if self.home_copies.any() && now >= self.wakeups.reclaim_at {
             let begun = Instant::now();
-            self.send_hosts(
-                self.home_copies
-                    .reclaim(&self.tree, self.placement.expects_workers()),
-            );
+            self.send_hosts(self.home_copies.reclaim(
+                &self.tree,
+                self.placement.expects_workers() || self.survivors.is_implied(),
+            ));
             self.wakeups.reclaim_at = next_scan(begun, RECLAIM_INTERVAL);
         }
         for pid in due(self.checkpoints.deadlines(), now) {

@@ -6,6 +6,7 @@
 
 mod home_time;
 mod obstacle;
+mod protection;
 mod report;
 mod traffic;
 
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use self::home_time::{HomeTime, Reading};
 use self::obstacle::{Activity, Facts, Kind};
+use self::protection::ProtectionTotals;
 use self::report::{NodeTime, Report, rounded};
 use self::traffic::Traffic;
 use crate::home::summary::{Format, Request};
@@ -58,6 +60,7 @@ pub struct Summary {
     activity: Activity,
     samples: usize,
     pub traffic: Traffic,
+    pub protection: ProtectionTotals,
     migrations: u64,
     notes: Vec<String>,
 }
@@ -84,6 +87,7 @@ impl Summary {
             activity: Activity::default(),
             samples: 0,
             traffic: Traffic::default(),
+            protection: ProtectionTotals::default(),
             migrations: 0,
             notes: Vec::new(),
         })
@@ -248,6 +252,7 @@ impl Summary {
             migrations: self.migrations,
             bytes_sent: traffic.sent,
             bytes_received: traffic.received,
+            recovery: self.protection.report(),
             obstacle: obstacle::choose(&facts),
             notes: self.notes.clone(),
         }

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use serde::Serialize;
 
 use super::obstacle::Obstacle;
+use super::protection::ProtectionReport;
 
 /// The text gives one total for any further nodes.
 const MAX_NODES: usize = 8;
@@ -20,6 +21,7 @@ pub struct Report {
     pub migrations: u64,
     pub bytes_sent: u64,
     pub bytes_received: u64,
+    pub recovery: Option<ProtectionReport>,
     pub obstacle: Option<Obstacle>,
     pub notes: Vec<String>,
 }
@@ -78,6 +80,9 @@ impl fmt::Display for Report {
             "network:",
             &format!("{sent:.1} MB sent, {received:.1} MB received, {count} migration{plural}"),
         )?;
+        if let Some(recovery) = &self.recovery {
+            line("recovery:", &recovery.to_string())?;
+        }
         match &self.obstacle {
             Some(it) => line("obstacle:", &it.cause).and_then(|()| line("remedy:", it.remedy))?,
             None => line("obstacle:", "none")?,

@@ -1,12 +1,15 @@
 //! Recovery points: what a stopped guest has changed since the last one, and sending one to a node.
 
 use std::io::{self, Write};
+use std::sync::Arc;
 
 use super::{Copier, Survey, is_anonymous, watched};
 use crate::image::format::ranges::{Range, common, minus, push, sorted, union};
+use crate::image::format::shared_anonymous::Present;
 use crate::image::format::vma_flags::Mark;
-use crate::image::{Area, Program};
+use crate::image::{Area, Kind, Program};
 use crate::sys::pagemap::{Pagemap, Want};
+use crate::sys::writes::WriteWatch;
 
 pub(crate) struct Changes {
     /// Pages that are as they were at the departure from home.
@@ -32,14 +35,25 @@ impl Copier {
         saved: &dyn SavedPages,
         out: &mut impl Write,
     ) -> io::Result<u64> {
+        let shared = areas.iter().filter(|it| it.kind == Kind::Common);
+        let shared = sorted(shared.map(|it| (it.start, it.end)).collect());
         let pages = Survey {
             send: saved.ranges(),
+            common: Present {
+                contents: common(&shared, &saved.ranges()),
+                inside: shared,
+            },
             ..Survey::default()
         };
         self.send_rest(areas, &pages, Some(saved), out)
     }
 
-    /// Home is about to lose its copy of the `replaced` range. No pre-copy may come between two calls.
+    /// For a process whose home has none of its pages.
+    pub(crate) fn set_watch(&mut self, watch: Arc<WriteWatch>) {
+        self.watch = Some(watch);
+    }
+
+    /// Home is about to lose its copy of the `replaced` range.
     pub(crate) fn take_changes(
         &mut self,
         pid: i32,
@@ -55,7 +69,7 @@ impl Copier {
         for vma in program
             .areas
             .iter()
-            .filter(|it| it.is_program() && !it.shared)
+            .filter(|it| it.is_program() && !it.is_shared())
         {
             if is_anonymous(vma) {
                 dirty.extend(
@@ -78,7 +92,11 @@ impl Copier {
         Ok(Changes {
             at_home: self.home.clone(),
             not_at_home: minus(&present, &self.home),
-            dirty,
+            dirty: if std::mem::take(&mut self.has_begun) {
+                present
+            } else {
+                dirty
+            },
         })
     }
 }

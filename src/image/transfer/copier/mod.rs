@@ -102,6 +102,8 @@ pub struct Copier {
     /// Files of which the receiver needs nothing, whatever becomes of the layout.
     shelved: Vec<Candidate>,
     rounds: u32,
+    /// A migration may have reset dirty bits since the last recovery point.
+    has_begun: bool,
     /// The receiver can have contents of files come when they are needed.
     fetches: bool,
     /// What may be missing here itself.
@@ -128,6 +130,7 @@ impl Copier {
             known: Vec::new(),
             shelved: Vec::new(),
             rounds: 0,
+            has_begun: false,
             fetches: false,
             parts: Parts::default(),
             room: USED,
@@ -181,7 +184,7 @@ impl Copier {
 
     /// Another receiver, of process `pid`. Home needs nothing of files, and has what was not written since.
     pub fn begin(&mut self, pid: i32, files: Files) {
-        (self.pid, self.files) = (pid, files);
+        (self.pid, self.files, self.has_begun) = (pid, files, true);
         self.forget();
         self.shelved.clear();
         if files == Files::There {
@@ -338,9 +341,10 @@ impl Copier {
         let mut sender = Sender::new(self.pid, out, squeeze.as_mut());
         self.forget_changed();
         self.send_files(areas, &mut sender)?;
+        sender.saved = saved;
         self.send_common(areas, &look.common, &mut sender)?;
         let inherited = self.inherited.take();
-        (sender.inherited, sender.saved) = (inherited.as_ref(), saved);
+        sender.inherited = inherited.as_ref();
         for area in areas.iter().filter(|area| !area.shared) {
             if area.kind == Kind::Vdso {
                 sender.range(area.start, area.end, Provenance::Own)?;

@@ -66,11 +66,14 @@ impl Base {
         unsafe { AtomicU32::from_ptr((self.first().0 + DECIDED) as *mut u32) }
     }
 
-    /// The error is `-errno`.
-    fn write(self, data: u64, len: u64, offset: u64) -> Result<(), i64> {
+    /// Writes to the stub's journal, unless `other` is an fd. The error is `-errno`.
+    fn write(self, other: u64, (data, len): (u64, u64), offset: u64) -> Result<(), i64> {
         let mut done = 0;
         while done < len {
-            let fd = self.first().word(FD).load(SeqCst);
+            let fd = match other {
+                0 => self.first().word(FD).load(SeqCst),
+                fd => fd,
+            };
             if fd == 0 {
                 return Err(-ECANCELED);
             }
@@ -91,8 +94,8 @@ impl Base {
     }
 
     /// Serves `Operation::Append`.
-    pub fn append(self, data: u64, len: u64, offset: u64, start: u64) -> i64 {
-        if let Err(errno) = self.write(data, len, offset) {
+    pub fn append(self, fd: u64, (data, len): (u64, u64), offset: u64, start: u64) -> i64 {
+        if let Err(errno) = self.write(fd, (data, len), offset) {
             return errno;
         }
         if start == 0 {
@@ -108,6 +111,13 @@ impl Base {
             return -ECANCELED;
         }
         let first = self.first();
+        if fd != 0
+            && let old @ 1.. = first.word(FD).swap(fd, SeqCst)
+            && old != fd
+        {
+            // SAFETY: it uses no memory.
+            unsafe { syscall(SYS_CLOSE, [old, 0, 0, 0, 0, 0]) };
+        }
         first.word(START).store(start, SeqCst);
         first.word(END).store(offset + len, SeqCst);
         first.word(POINTS).fetch_add(1, SeqCst);
@@ -129,7 +139,7 @@ impl Base {
                 .fetch_add(value.max(0) as u64, SeqCst);
             return;
         }
-        let saved = self.write(output, len, reply_offset(self.first().0, self.0));
+        let saved = self.write(0, (output, len), reply_offset(self.first().0, self.0));
         self.word(REPLY_VALUE).store(value as u64, SeqCst);
         self.word(REPLY_LEN)
             .store(saved.map_or(u64::MAX, |()| len), SeqCst);
@@ -144,7 +154,7 @@ impl Base {
         let is_child = forker.0 != 0 && forker.pid() != pid;
         if is_child
             && self
-                .write(&raw const pid as u64, 4, forker.marker())
+                .write(0, (&raw const pid as u64, 4), forker.marker())
                 .is_ok()
         {
             // SAFETY: it uses no memory.

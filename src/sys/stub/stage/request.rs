@@ -33,12 +33,14 @@ pub(crate) enum Operation {
     /// Stores consecutive parts of `data` in `count` [`Extent`]s, in order.
     Scatter { extents: u64, count: u64, data: u64 },
     /// Writes the input of the stub at `base` to the journal. Unless `start` is 0, the records from
-    /// there on become the recovery point.
+    /// there on become the recovery point. An `fd` other than 0 names the journal, which then replaces
+    /// the stub's own; stubs up to f1c443a3 ignore it.
     Append {
         base: u64,
         len: u64,
         offset: u64,
         start: u64,
+        fd: u64,
     },
     /// Runs the entries from `first` to `key`, with a reply from `out_ptr` to at most `limit`.
     Script { first: u64, key: u64, limit: u64 },
@@ -71,7 +73,8 @@ impl Operation {
                 len,
                 offset,
                 start,
-            } => (APPEND, [base, len, offset, start, 0, 0], 0),
+                fd,
+            } => (APPEND, [base, len, offset, start, fd, 0], 0),
             Operation::Copy { to, from, len } => (COPY, [to, from, len, 0, 0, 0], 0),
             Operation::Update {
                 address,
@@ -114,11 +117,12 @@ impl Operation {
     pub fn decode(header: &Header) -> Option<Operation> {
         Some(
             match ((header.flags & (ACCESS | THREAD), header.nr), header.args) {
-                (APPEND, [base, len, offset, start, ..]) => Operation::Append {
+                (APPEND, [base, len, offset, start, fd, _]) => Operation::Append {
                     base,
                     len,
                     offset,
                     start,
+                    fd,
                 },
                 (COPY, [to, from, len, ..]) => Operation::Copy { to, from, len },
                 (UPDATE, [address, changed, compared, expected, and, xor]) => Operation::Update {

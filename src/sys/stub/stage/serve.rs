@@ -55,9 +55,10 @@ pub unsafe fn serve(machine: &impl Machine, header: &Header) -> Answer {
             len,
             offset,
             start,
+            fd,
         }) => {
             // SAFETY: see above.
-            unsafe { Base::new(base) }.append(header.in_ptr, len, offset, start)
+            unsafe { Base::new(base) }.append(fd, (header.in_ptr, len), offset, start)
         }
         Some(Operation::Copy { to, from, len }) => access(|| machine.copy(to, from, len)),
         Some(Operation::Update { address, update }) => access(|| {

@@ -1,0 +1,248 @@
+//! The gate: everything that a guest does to its home passes here first, and is classified as having no
+//! effect, one that can be undone, or a final one, which needs a recovery point.
+
+use std::io;
+
+use crate::guest::host::Syscall;
+use crate::guest::recovery::{self, Need, Output, Priority, Purpose};
+use crate::guest::shm::{self, Logging, Use};
+use crate::guest::task::{Action, ThreadIndex};
+use crate::guest::{Guest, rollback};
+use crate::image::store::journal::{Effect, FITS, Mode};
+use crate::sys::abi;
+use crate::sys::stub::stage::journal::LOGGED;
+use crate::syscall::queue::is_queue_call;
+use crate::syscall::saved::SavedRequest;
+use crate::syscall::{Forward, Portion};
+
+const MAY_END_PROTECTION: [u64; 5] = [
+    abi::SYS_EXIT_GROUP,
+    abi::SYS_CLONE,
+    abi::SYS_CLONE3,
+    abi::SYS_FORK,
+    abi::SYS_VFORK,
+];
+
+impl Guest {
+    /// Keeps the process recoverable through a syscall.
+    pub(super) fn before_syscall(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+    ) -> io::Result<Option<Action>> {
+        self.prepare_for(index, call)?;
+        let current = &mut self.task.current(index);
+        if !current.has_journal() {
+            // Otherwise the last point may need the mappings, and the next one releases them.
+            self.mm.release_unwatched(current)?;
+        }
+        let Some(protection) = &mut self.protection else {
+            return Ok(None);
+        };
+        match call.nr {
+            // A point has interrupted a futex wait.
+            abi::SYS_RESTART_SYSCALL => return Ok(Some(Action::Native)),
+            abi::SYS_SIGALTSTACK => current.track_altstack(call)?,
+            _ => {}
+        }
+        let need = if current.is_provisional() {
+            recovery::classify_in_child(current, call, protection.mode())?
+        } else if current.has_journal() {
+            let usage = match is_queue_call(call.nr, &call.args) {
+                true => Use::None,
+                false => shm::classify(current, call),
+            };
+            protection.classify(current, call, usage, &self.mm)?
+        } else {
+            protection.on_unprotected_syscall(current, call);
+            return Ok(None);
+        };
+        match need {
+            Need::Nothing => {}
+            Need::Open => protection.before_open(current)?,
+            Need::Point(replaced) => {
+                let purpose = Purpose::default();
+                self.take_point(
+                    index,
+                    Purpose {
+                        replaced,
+                        ..purpose
+                    },
+                )?;
+            }
+            Need::Log => protection.on_effect(call),
+            Need::Home(why) => return self.go_home_or_commit(index, call, why),
+            Need::Commit(why) => rollback::commit(current, Some(why))?,
+            Need::Exit => rollback::commit_with_next_request(current),
+        }
+        self.task.current(index).collect_signals().map(|()| None)
+    }
+
+    /// Takes a point that cannot wait, or renews the protection.
+    fn prepare_for(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<()> {
+        let Some(protection) = &mut self.protection else {
+            return Ok(());
+        };
+        let current = &mut self.task.current(index);
+        protection.observe(current, &self.cpu);
+        if call.nr == abi::SYS_EXIT_GROUP || call.is_exec() {
+            protection.report_usage(current, &self.cpu)?;
+        }
+        if current.has_journal() {
+            if protection.is_urgent(current) {
+                self.take_point(index, Purpose::default())?;
+            }
+        } else if !call.is_exec() && !MAY_END_PROTECTION.contains(&call.nr) {
+            self.advance_protection(index)?;
+        }
+        Ok(())
+    }
+
+    /// For a syscall that no point can protect.
+    fn go_home_or_commit(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        why: &'static str,
+    ) -> io::Result<Option<Action>> {
+        let current = &mut self.task.current(index);
+        if let Some(protection) = self
+            .protection
+            .as_mut()
+            .filter(|it| it.mode() == Mode::Requested)
+        {
+            protection.report_size(current)?;
+            if current.deputy().ask_warden(FITS, 0, 0)? != 0
+                && let Some(action) = current.prefer_home(call, why)?
+            {
+                return Ok(Some(action));
+            }
+        }
+        rollback::commit_before_request(current, Some(&format!("it {why}"))).map(|()| None)
+    }
+
+    /// Whether the requests of a syscall have a final effect, so that no cache may serve it.
+    pub(super) fn is_logged(&self, call: &Syscall) -> bool {
+        (self.protection.as_ref()).is_some_and(|it| it.logs(&self.task, call))
+    }
+
+    /// Takes the point that precedes a request with an effect, or prepares to undo that.
+    pub(super) fn before_request(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        forward: &mut Forward,
+    ) -> io::Result<Option<Action>> {
+        let current = &mut self.task.current(index);
+        let Some(protection) = self.protection.as_mut().filter(|_| current.has_journal()) else {
+            return Ok(None);
+        };
+        protection.classify_open(current, call)?;
+        if !protection.logs(current, call) {
+            return Ok(None);
+        }
+        let output = match forward.step {
+            // A recovery might return a short count.
+            Portion::Piece {
+                done: 0,
+                more: true,
+                ..
+            } if current.is_regular_file(call.fd())? => {
+                let why = "makes a very large transfer under --survive";
+                return self.go_home_or_commit(index, call, why);
+            }
+            Portion::Only
+            | Portion::Piece {
+                done: 0,
+                more: false,
+                ..
+            } if current.has_point() => protection.as_output(current, call)?,
+            _ => None,
+        };
+        match output {
+            Some(output) if self.before_output(index, &output, forward)? => {}
+            _ => drop(self.log_request(index, forward, Priority::Required)?),
+        }
+        Ok(None)
+    }
+
+    /// Returns false if the output needs a point after all.
+    fn before_output(
+        &mut self,
+        index: ThreadIndex,
+        output: &Output,
+        forward: &mut Forward,
+    ) -> io::Result<bool> {
+        let protection = self.protection.as_mut().expect("it has a journal");
+        let priority = protection.priority_of(&mut self.task.current(index), output)?;
+        if priority == Priority::Required {
+            return Ok(false);
+        }
+        if protection.should_try(priority) && self.log_request(index, forward, priority)? {
+            return Ok(true);
+        }
+        let current = &mut self.task.current(index);
+        match self.protection.as_mut().filter(|_| current.has_journal()) {
+            Some(protection) => protection.omit_point(current, (output, priority), forward),
+            None => Ok(true),
+        }
+    }
+
+    fn log_request(
+        &mut self,
+        index: ThreadIndex,
+        forward: &mut Forward,
+        priority: Priority,
+    ) -> io::Result<bool> {
+        let purpose = Purpose::effect(Effect::Syscall(SavedRequest::of(forward)));
+        let is_stored = self.take_point(index, purpose.with(priority))?;
+        if is_stored {
+            forward.request.flags |= LOGGED;
+        }
+        Ok(is_stored)
+    }
+
+    /// Takes the point that precedes a fork, whose child will use `channel`. Returns whether the fork
+    /// is logged, and its child thus provisional.
+    pub(in crate::guest) fn before_fork(
+        &mut self,
+        index: ThreadIndex,
+        channel: u64,
+    ) -> io::Result<bool> {
+        let current = &mut self.task.current(index);
+        if !current.has_journal() {
+            return Ok(false);
+        }
+        // It must outlast an outage, since the child has no recovery point.
+        current.deputy().extend_timeout(channel)?;
+        if self.take_point(index, Purpose::effect(Effect::Fork))? {
+            let current = &mut self.task.current(index);
+            if !recovery::prepare_fork(current)? {
+                rollback::commit_before_request(current, Some("its journal cannot be written"))?;
+            }
+        }
+        Ok(self.task.has_journal())
+    }
+
+    /// Call at a fault in forwarded memory. Returns how a store is to be made.
+    pub(super) fn before_access(&mut self, index: ThreadIndex) -> io::Result<Logging> {
+        let current = &mut self.task.current(index);
+        let Some(protection) = &mut self.protection else {
+            return Ok(Logging::Off);
+        };
+        let logging = protection.store_logging();
+        if !current.is_leaving() && shm::is_store(current)? {
+            if current.has_journal() {
+                current.thread_mut().mark_stopped();
+                self.take_point(index, Purpose::effect(Effect::Store))?;
+            } else {
+                protection.on_unprotected_effect();
+            }
+        }
+        Ok(if self.task.has_journal() {
+            logging
+        } else {
+            Logging::Off
+        })
+    }
+}

@@ -1,0 +1,58 @@
+//! Tells the warden what the protection has cost and covered, for `mosrun --summary`.
+
+use std::io;
+
+use crate::guest::task::Current;
+use crate::image::store::journal::{USAGE, Usage};
+
+#[derive(Clone, Default)]
+pub struct UsageReport {
+    /// The warden has no use for it.
+    pub is_unwanted: bool,
+    was_protected: bool,
+    /// In nanoseconds of CPU time on this node: up to when `protected` is counted, and when the last
+    /// report was sent.
+    counted: u64,
+    reported: u64,
+    protected: u64,
+    reported_bytes: u64,
+}
+
+impl UsageReport {
+    /// The CPU clock runs on.
+    pub fn on_exec(&self) -> UsageReport {
+        UsageReport {
+            reported_bytes: 0,
+            ..self.clone()
+        }
+    }
+
+    /// Call whenever the protection may have begun or ended.
+    pub fn observe(&mut self, is_protected: bool, cpu_ns: impl FnOnce() -> u64) {
+        if is_protected != self.was_protected && !self.is_unwanted {
+            self.count(cpu_ns());
+            self.was_protected = is_protected;
+        }
+    }
+
+    fn count(&mut self, cpu_ns: u64) {
+        let elapsed = cpu_ns.saturating_sub(self.counted);
+        self.counted += elapsed;
+        self.protected += if self.was_protected { elapsed } else { 0 };
+    }
+
+    /// `bytes` is all that the process has sent to its journals.
+    pub fn send(&mut self, current: &mut Current, cpu_ns: u64, bytes: u64) -> io::Result<()> {
+        if self.is_unwanted {
+            return Ok(());
+        }
+        self.count(cpu_ns);
+        let usage = Usage {
+            bytes: bytes - std::mem::replace(&mut self.reported_bytes, bytes),
+            protected_ns: std::mem::take(&mut self.protected),
+            cpu_ns: self.counted - std::mem::replace(&mut self.reported, self.counted),
+        };
+        self.is_unwanted = current.deputy().ask_warden(USAGE, 0, usage.pack())? != 1;
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! The budget from which a job's hosts borrow for recovery points under `--workers`. No I/O.
+//!
+//! It grows with the work that a loss would destroy, so a young job can afford only cheap points.
+
+use std::time::{Duration, Instant};
+
+use crate::image::store::journal::Cost;
+
+const INITIAL: Cost = Cost::new(0.1, 0.05);
+/// Between these ages, the shares rise from their minimum to their maximum.
+const YOUNG: Duration = Duration::from_secs(4);
+const MATURE: Duration = Duration::from_secs(10);
+/// The share of the job's remote CPU time. Each process has a fiftieth of its own time besides.
+const CPU_SHARE: f64 = 0.08;
+/// A job that waits, or computes at home, gains this share of its elapsed time, up to a limit.
+const ELAPSED_SHARE: f64 = 0.02;
+const MAX_FROM_ELAPSED: f64 = 2.0;
+/// The share of the link's time.
+const MIN_LINK_SHARE: f64 = 0.05;
+const MAX_LINK_SHARE: f64 = 0.33;
+/// A long quiet phase must not pay for a long wasteful one.
+const MAX_CREDIT: Cost = Cost::new(30.0, 5.0);
+/// What background transfers leave for the points of protected processes.
+const RESERVE: Cost = Cost::new(0.05, 0.03);
+
+pub struct PointBudget {
+    started_at: Instant,
+    credit: Cost,
+    since: Instant,
+    /// Seconds of remote CPU time, and what they have added to the credit.
+    cpu: f64,
+    earned: f64,
+}
+
+impl PointBudget {
+    pub fn new(now: Instant) -> PointBudget {
+        PointBudget {
+            started_at: now,
+            credit: INITIAL,
+            since: now,
+            cpu: 0.0,
+            earned: 0.0,
+        }
+    }
+
+    pub fn add_remote_time(&mut self, time: Duration) {
+        self.cpu += time.as_secs_f64();
+    }
+
+    /// Takes as much of `wanted` as there is.
+    pub fn lend(&mut self, now: Instant, wanted: Cost, is_background: bool) -> Cost {
+        self.earn(now);
+        let reserve = if is_background { RESERVE } else { Cost::ZERO };
+        let loan = wanted.min(self.credit - reserve).max(Cost::ZERO);
+        self.credit = self.credit - loan;
+        loan
+    }
+
+    /// From 0 for a young job to 1.
+    fn maturity(&self, at: Instant) -> f64 {
+        let age = (at - self.started_at).saturating_sub(YOUNG);
+        age.div_duration_f64(MATURE - YOUNG).min(1.0)
+    }
+
+    fn earn(&mut self, now: Instant) {
+        let elapsed = now - self.since;
+        let middle = self.maturity(self.since + elapsed / 2);
+        let link_share = MIN_LINK_SHARE + (MAX_LINK_SHARE - MIN_LINK_SHARE) * middle;
+        let room = (MAX_FROM_ELAPSED - self.credit.time).max(0.0);
+        let from_elapsed = (ELAPSED_SHARE * elapsed.as_secs_f64()).min(room);
+        // The CPU time of its youth counts too, later.
+        let earned = CPU_SHARE * self.maturity(now) * self.cpu;
+        let time = from_elapsed + earned - std::mem::replace(&mut self.earned, earned);
+        let income = Cost::new(time, link_share * elapsed.as_secs_f64());
+        (self.credit, self.since) = ((self.credit + income).min(MAX_CREDIT), now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALL: Cost = Cost::new(1e9, 1e9);
+
+    /// What a job with this many busy remote workers can borrow up to this age.
+    fn total(workers: u64, seconds: u64) -> Cost {
+        let start = Instant::now();
+        let mut budget = PointBudget::new(start);
+        (1..=seconds).fold(Cost::ZERO, |sum, second| {
+            budget.add_remote_time(Duration::from_secs(workers));
+            sum + budget.lend(start + Duration::from_secs(second), ALL, false)
+        })
+    }
+
+    #[test]
+    fn a_young_job_gets_little_however_many_processes_it_has() {
+        let cost = total(128, 4);
+        assert!(cost.time < 0.2 && cost.link < 0.3, "{cost:?}");
+    }
+
+    #[test]
+    fn time_grows_with_the_workers_and_the_link_does_not() {
+        let (few, many) = (total(4, 100), total(128, 100));
+        assert!((32.0..35.0).contains(&few.time), "{few:?}");
+        assert!((0.075..0.081).contains(&(many.time / 12_800.0)), "{many:?}");
+        assert!(few.link == many.link && (30.0..33.0).contains(&many.link));
+    }
+
+    #[test]
+    fn a_background_transfer_leaves_a_reserve_and_idle_time_buys_little() {
+        let start = Instant::now();
+        let (mut budget, now) = (PointBudget::new(start), start + Duration::from_secs(86_400));
+        assert!(budget.lend(now, ALL, true).time < MAX_FROM_ELAPSED);
+        assert!(budget.lend(now, ALL, true).time < 1e-9);
+        assert!((budget.lend(now, ALL, false).time - RESERVE.time).abs() < 1e-9);
+    }
+}

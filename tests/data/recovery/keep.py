@@ -1,0 +1,118 @@
+"""keep.py CASE does something that a recovery point must cope with, between the files `away` and `stop`.
+
+It creates the directory `ready` before the first and `done` before the second, and then prints `ok`.
+"""
+
+import hashlib
+import mmap
+import os
+import sys
+import threading
+import time
+
+
+def wait_for(name):
+    while not os.path.exists(name):
+        time.sleep(0.02)
+
+
+def leave():
+    os.mkdir("ready")
+    wait_for("away")
+
+
+def pause():
+    os.mkdir("done")
+    wait_for("stop")
+
+
+def text(megabytes):
+    return bytearray(b"".join(b"%15d\n" % n for n in range(4096))) * (16 * megabytes)
+
+
+def compiler():
+    output = open("output", "w", 1)
+    leave()
+    heap = text(40)
+    for line in range(1, 6):
+        print(line, file=output)
+    output.close()
+    # This takes the same fd. The script watches `output` instead of `done`, which would need a point.
+    with open(__file__) as source:
+        wait_for("stop")
+        assert source.read().startswith('"""keep.py') and heap == text(40)
+
+
+def burst():
+    lines = []
+    with open("input") as fifo:
+        reader = threading.Thread(target=lambda: lines.extend(fifo))
+        reader.start()
+        leave()
+        while not os.path.exists("calm"):
+            os.mkdir("effect")
+            os.rmdir("effect")
+        os.mkdir("done")
+        assert os.read(0, 9) == b"go\n"
+        reader.join()
+    assert lines == ["line\n"]
+
+
+def growth():
+    leave()
+    heap = text(4)
+    pause()
+    assert heap == text(4)
+
+
+def proc_file():
+    leave()
+    status = os.open("/proc/self/status", os.O_RDONLY)
+    start = os.read(status, 40)
+    pause()
+    lines = (start + os.read(status, 1 << 16)).decode().splitlines()
+    names = [line.split(":")[0] for line in lines]
+    assert names[:4] == ["Name", "Umask", "State", "Tgid"] and len(set(names)) == len(names), lines
+
+
+def shared_page():
+    pages = mmap.mmap(-1, 3 * mmap.PAGESIZE)
+    pages[0], pages[-1] = 1, 2
+    leave()
+    pages[0], pages[mmap.PAGESIZE], pages[-1] = 3, 4, 0
+    pause()
+    assert (pages[0], pages[mmap.PAGESIZE], pages[-1]) == (3, 4, 0)
+
+
+def fork():
+    leave()
+    secret = os.urandom(8)
+    reader, writer = os.pipe()
+    if os.fork() == 0:
+        wait_for("stop")
+        os.write(writer, secret)
+        os._exit(0)
+    pause()
+    assert os.read(reader, 16) == secret and os.wait()[1] == 0
+    assert sorted(map(int, os.listdir("/proc/self/fd"))) == list(range(6))
+
+
+def shared_log():
+    leave()
+    for line in range(1, 5):
+        heap = bytearray([line]) * (12 << 20)
+        with open("output", "a") as output:
+            print(heap[-1], file=output)
+    wait_for("stop")
+
+
+def home_copy():
+    heap = text(72)
+    digest = hashlib.md5(heap).digest()
+    leave()
+    pause()
+    assert hashlib.md5(heap).digest() == digest
+
+
+globals()[sys.argv[1]]()
+print("ok")

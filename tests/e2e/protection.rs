@@ -1,0 +1,130 @@
+//! What recovery points cost, and that ordinary processes keep or regain their protection.
+
+use crate::support::scripts::{faulty, playground};
+use crate::support::source;
+
+/// `start CASE OPTION...` runs `keep.py` and migrates it. `survives` kills its node, and checks the result.
+const PRELUDE: &str = r#"
+cd $MOSIX_ROOT
+export FREEZE_DIR=$PWD XDG_CACHE_HOME=$PWD/cache
+start() {
+    rm -rf ready away done stop output; case=$1; shift
+    mosrun "$@" $(python) -S $data/keep.py $case <${input:-/dev/null} >out 2>errors & p=$!
+    until_ok test -e ready; move $p 2; touch away
+}
+is_protected() { at_node $p 2 && ! mosps -w | grep unprotected; }
+node_dies() { kill -9 $(pgrep -f '^mos-host' -P $(pgrep -d, -P $PPID)); }
+has_left() { ! at_node $p 2; }
+ends_well() { touch stop; wait $p && [ "$(cat out)" = ok ] || fail "$case: $(cat out errors)"; }
+survives() { is_protected || fail "$case: $(mosps -w)"; node_dies; until_ok has_left; ends_well; }
+has_lines() { [ $(wc -l <output) = $1 ]; }
+sent_bytes() { until_ok grep protected_share errors; sed -n 's/.*"recovery":{"bytes":\([0-9]*\).*/\1/p' errors; }
+journal_kb() { du -Lk $(find /proc/$p/fd -lname "$PWD/*(deleted)") | cut -f1; }
+"#;
+
+fn script(text: &str) -> String {
+    format!("data={:?}{PRELUDE}{text}", source("recovery"))
+}
+
+#[test]
+fn a_compiler_restarts_instead_of_saving_its_heap() {
+    let text = r#"
+        has_closed() { has_lines 5 && [ /proc/$p/fd/3 -ef $data/keep.py ]; }
+        start compiler --workers -L -h; until_ok has_closed
+        [ $(journal_kb) -lt 2000 ] || fail "its journal has $(journal_kb) kB"
+        survives; seq 5 | cmp - output || fail "$(cat output)"
+        "#;
+    playground(2, &script(text));
+}
+
+/// Both threads wait for input after the burst, so only an interruption can renew the protection.
+#[test]
+fn a_process_is_protected_again_after_a_burst_of_effects() {
+    let text = r#"
+        mkfifo input commands; exec 7<>input 8<>commands
+        input=commands start burst --workers -L -h 7>&-
+        until_ok sh -c 'mosps -w | grep "unprotected: .*too much time"'; touch calm
+        is_blocked() { [ $(cat /proc/$p/task/*/syscall | grep -c '^0 ') = 2 ]; }
+        has_settled() { is_protected && is_blocked && is_protected; }
+        until_ok test -e done; until_ok has_settled; node_dies; until_ok has_left
+        echo line >&7; echo go >&8; exec 7>&-; ends_well
+        "#;
+    playground(2, &script(text));
+}
+
+#[test]
+fn a_young_job_postpones_a_large_point_and_then_compresses_it() {
+    let text = r#"
+        start growth --workers -L -h; until_ok test -e done; until_ok is_protected
+        [ $(journal_kb) -lt 2500 ] || fail "4 MB of text take $(journal_kb) kB"
+        survives
+        "#;
+    playground(2, &script(text));
+}
+
+#[test]
+fn an_open_proc_file_and_unshared_memory_are_recovered_on_any_node() {
+    let text = r#"
+        for case in proc_file shared_page; do for lock in -L -l; do
+            start $case --survive $lock; until_ok test -e done; survives
+        done; done
+        "#;
+    playground(3, &script(text));
+}
+
+#[test]
+fn a_fork_stays_remote_and_its_child_is_protected_at_once() {
+    let text = r#"
+        start fork --survive -L; until_ok test -e done; child=$(pgrep -P $p)
+        until_ok at_node $child 2; survives
+        "#;
+    playground(2, &script(text));
+}
+
+#[test]
+fn a_fork_is_repeated_if_its_child_is_lost_before_its_first_point() {
+    let text = "start fork --survive -L; until_ok test -e done; until_ok has_left; ends_well";
+    faulty("recovery.child:die", &script(text));
+}
+
+#[test]
+fn another_writer_of_a_log_does_not_prevent_the_recovery() {
+    let text = r#"
+        start shared_log --survive -L; until_ok has_lines 4; echo 5 >>output
+        survives; seq 5 | cmp - output || fail "$(cat output)"
+        "#;
+    playground(2, &script(text));
+}
+
+#[test]
+fn the_memory_of_a_protected_worker_leaves_the_ram_of_its_home() {
+    let text = r#"
+        is_small() { [ $(awk '/^RssAnon/ { print $2 }' /proc/$p/status) -lt 20000 ]; }
+        start home_copy --workers -L -h --summary=json; until_ok test -e done
+        until_ok is_small; until_ok is_protected; survives
+        [ $(sent_bytes) -lt 5000000 ] || fail "it has sent its memory home: $(cat errors)"
+        "#;
+    playground(2, &script(text));
+}
+
+#[test]
+fn a_copy_loop_continues_after_its_last_batch() {
+    let text = r#"
+        gcc -o copy $data/copy_loop.c || fail gcc
+        mosrun --survive -L --summary ./copy >out 2>errors && [ $(cat out) = ok ] || fail "$(cat out errors)"
+        grep -q "was recovered" errors || fail "no batch was stored: $(cat errors)"
+        "#;
+    faulty("recovery.batch:die", &script(text));
+}
+
+#[test]
+fn the_summary_has_the_bytes_and_the_protected_share() {
+    let text = r#"
+        count='$sum += $_ for 1 .. 3e6; mkdir "effect"; rmdir "effect"'
+        mosrun --survive -L -2 --summary perl -e "$count" 2>errors
+        grep -E "recovery: (9.|100)% of the remote CPU time was protected, for [0-9.]* MB" errors || fail "$(cat errors)"
+        (ulimit -f 9999; mosrun --workers -h --summary=json mosrun -L -2 perl -e "mkdir 'first'; $count" 2>errors)
+        grep '"recovery":{"bytes":0,"protected_share":0.[0-4]' errors || fail "$(cat errors)"
+        "#;
+    playground(2, &script(text));
+}
