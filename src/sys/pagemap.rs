@@ -68,6 +68,7 @@ struct Region {
 const PAGEMAP_SCAN: u64 = 0xc060_6610;
 const PROTECT_MATCHING: u64 = 1 << 0;
 const CHECK_WATCHED: u64 = 1 << 1;
+const IS_WATCHED: u64 = 1 << 0;
 const IS_WRITTEN: u64 = 1 << 1;
 const IS_FILE: u64 = 1 << 2;
 const IS_PRESENT: u64 = 1 << 3;
@@ -195,6 +196,22 @@ impl Pagemap {
             Err(error) if error.raw_os_error() == Some(libc::EPERM) => Ok(None),
             result => result.map(Some),
         }
+    }
+
+    /// The private pages of watched file mappings that are in memory, and have not been written since
+    /// [`Pagemap::protect_own`].
+    pub(crate) fn unchanged_own(&self, start: u64, end: u64) -> io::Result<Ranges> {
+        let kind = (IS_WATCHED | IS_PRESENT, IS_WRITTEN | IS_FILE | IS_PFNZERO);
+        self.scan_for(start, end, kind, 0)
+    }
+
+    /// Makes the private pages of watched file mappings count as not written. Skips other mappings.
+    pub(crate) fn protect_own(&self, start: u64, end: u64) -> io::Result<()> {
+        let (_looking, kind) = (
+            Looking::begin(),
+            (IS_WRITTEN | IS_PRESENT, IS_FILE | IS_PFNZERO),
+        );
+        self.scan_for(start, end, kind, PROTECT_MATCHING).map(drop)
     }
 
     /// Whether the area that a page is in is watched, or there is none.

@@ -63,9 +63,9 @@ fn a_young_job_postpones_a_large_point_and_then_compresses_it() {
 }
 
 #[test]
-fn an_open_proc_file_and_unshared_memory_are_recovered_on_any_node() {
+fn proc_files_shared_memory_and_private_mappings_are_recovered_on_any_node() {
     let text = r#"
-        for case in proc_file shared_page; do for lock in -L -l; do
+        for case in proc_file shared_page private_file; do for lock in -L -l; do
             start $case --survive $lock; until_ok test -e done; survives
         done; done
         "#;

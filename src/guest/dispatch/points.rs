@@ -160,7 +160,8 @@ impl Guest {
         let may_renew =
             self.may_pause() && self.task.migration().is_idle() && !self.fastpath.is_mapped();
         let protection = self.protection.as_mut().expect("it has a deadline");
-        let Some(index) = waiting.filter(|_| may_renew && !self.task.can_roll_back()) else {
+        let Some(index) = waiting.filter(|_| may_renew && recovery::is_renewable(&self.task))
+        else {
             protection.postpone();
             protection.postpone_interruption(false);
             return Ok(());

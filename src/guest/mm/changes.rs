@@ -20,7 +20,7 @@ use crate::sys::mem::ProcMem;
 use crate::sys::tracked;
 use crate::sys::writes::{self, WriteWatch};
 
-/// Pages without dirty tracking that are still as the deputy has them.
+/// Pages that are still as the deputy has them, although their dirty bits do not show it.
 pub(super) struct Baseline {
     key: Key,
     ranges: Vec<Range>,
@@ -28,19 +28,23 @@ pub(super) struct Baseline {
 }
 
 impl Baseline {
-    /// Drops the pages that have changed since the first call.
-    fn update(&mut self, tid: Pid) -> io::Result<()> {
-        read_pages(tid, &std::mem::take(&mut self.ranges), |start, pages| {
+    /// Drops those of the `dirty` pages that have changed since the first call.
+    fn update(&mut self, tid: Pid, dirty: &[Range]) -> io::Result<()> {
+        let (suspect, mut same) = (common(&self.ranges, dirty), Vec::new());
+        self.ranges = minus(&self.ranges, dirty);
+        read_pages(tid, &suspect, |start, pages| {
             for (page, digest) in (start..)
                 .step_by(PAGE as usize)
                 .zip(self.key.digests(pages))
             {
                 if *self.digests.entry(page).or_insert(digest) == digest {
-                    ranges::push(&mut self.ranges, (page, page + PAGE));
+                    ranges::push(&mut same, (page, page + PAGE));
                 }
             }
-            Ok(())
-        })
+            io::Result::Ok(())
+        })?;
+        self.ranges = union(&self.ranges, &same);
+        Ok(())
     }
 }
 
@@ -51,6 +55,9 @@ pub fn read_pages<E: From<io::Error>>(
     mut visit: impl FnMut(u64, &[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
     const PIECE: usize = 64 << 10;
+    if ranges.is_empty() {
+        return Ok(());
+    }
     let (memory, mut buffer) = (ProcMem::open(tid.0)?, vec![0; PIECE]);
     for &(start, end) in ranges {
         for address in (start..end).step_by(PIECE) {
@@ -93,7 +100,9 @@ impl Memory {
             ranges,
             digests: HashMap::new(),
         };
-        self.baseline.insert(baseline).update(task.live_tid())
+        self.baseline
+            .insert(baseline)
+            .update(task.live_tid(), &untracked)
     }
 
     /// The deputy is about to lose the `replaced` range. No thread may be running.
@@ -109,7 +118,7 @@ impl Memory {
             .take_changes(tid.0, program, replaced)?;
         if let Some(baseline) = &mut self.baseline {
             baseline.ranges = minus(&common(&baseline.ranges, &changes.not_at_home), &[replaced]);
-            baseline.update(tid)?;
+            baseline.update(tid, &changes.dirty)?;
             changes.at_home = union(&changes.at_home, &baseline.ranges);
             changes.not_at_home = minus(&changes.not_at_home, &baseline.ranges);
         }

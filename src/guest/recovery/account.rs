@@ -8,6 +8,8 @@ use crate::guest::task::Current;
 use crate::image::store::journal::{BUDGET, Cost};
 use crate::sys::process;
 
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+
 /// How much depends on a piece of work.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub enum Priority {
@@ -28,6 +30,9 @@ pub struct Account {
     /// The thread's CPU time and the deputy's request count when work was last charged.
     mark: (i64, u64),
     uncharged_bytes: u64,
+    /// When background work may ask a job that was short again, and the pause until then.
+    ask_at: Instant,
+    pause: Duration,
     /// Since [`Account::begin`].
     spent: Cost,
     /// All that it has sent.
@@ -41,6 +46,8 @@ impl Account {
             priority: Priority::default(),
             mark: (0, 0),
             uncharged_bytes: 0,
+            ask_at: Instant::now(),
+            pause: Duration::ZERO,
             spent: Cost::ZERO,
             bytes: 0,
         }
@@ -87,7 +94,11 @@ impl Account {
         let Some(shortfall) = self.budget.shortfall(Instant::now(), need) else {
             return Ok(true);
         };
-        let may_borrow = self.priority != Priority::Optional || shortfall.time == 0.0;
+        let may_borrow = match self.priority {
+            Priority::Optional => shortfall.time == 0.0,
+            Priority::Background => self.ask_at <= Instant::now(),
+            Priority::Required | Priority::Preferred => true,
+        };
         if let Some(loan) = self.budget.loan_for(shortfall).filter(|_| may_borrow) {
             self.borrow(current, loan)?;
         }
@@ -108,7 +119,13 @@ impl Account {
         let reply = self.send(0, || current.deputy().ask_warden(BUDGET, mode, loan.pack()))?;
         // The stub keeps what it can do, even if its warden is being restarted.
         self.budget.has_job.get_or_insert(reply >= 0);
-        self.budget.on_loan(Cost::unpack(reply.max(0) as u64));
+        let granted = Cost::unpack(reply.max(0) as u64);
+        self.budget.on_loan(granted);
+        self.pause = match granted.min(loan) == loan {
+            true => Duration::ZERO,
+            false => (2 * self.pause).clamp(MAX_PAUSE / 8, MAX_PAUSE),
+        };
+        self.ask_at = Instant::now() + self.pause;
         Ok(())
     }
 }

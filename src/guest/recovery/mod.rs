@@ -32,7 +32,7 @@ pub use self::forks::{classify_in_child, prepare_fork};
 use self::journal::Log;
 pub use self::point::{Parts, Purpose};
 use self::schedule::Schedule;
-pub use self::start::waits_for_input;
+pub use self::start::{is_renewable, waits_for_input};
 use self::transfer::Transfer;
 use self::usage::UsageReport;
 use crate::guest::cputime::CpuAccount;

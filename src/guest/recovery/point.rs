@@ -208,10 +208,14 @@ impl Protection {
         Purpose {
             mut effect,
             replaced,
-            ..
+            priority,
         }: Purpose,
     ) -> Result<Pending, PointError> {
         let (changes, pending) = self.take_changes(current, mm, &image.program, replaced)?;
+        let cost = self.account.budget.estimate(pending, true);
+        if priority == Priority::Optional && !self.schedule.is_worthwhile(self.cpu, cost) {
+            return Err(PointError::TooExpensive);
+        }
         (image.journey.home_has, image.journey.home_marks) = (None, None);
         let threads = Vec::from_iter(current.threads().iter().map(|thread| {
             let sent = thread.forwarded().filter(|sent| classify::is_logged(sent));

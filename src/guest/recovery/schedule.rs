@@ -93,6 +93,12 @@ impl Schedule {
         self.is_periodic_due(cpu)
     }
 
+    /// Whether an optional point is cheap, or cheap against the work since the last one.
+    pub fn is_worthwhile(&self, cpu: Duration, cost: Cost) -> bool {
+        const CHEAP: f64 = 0.05;
+        cost.time <= CHEAP + cpu.saturating_sub(self.last_cpu).as_secs_f64() / OPTIONAL_DIVISOR
+    }
+
     pub fn next_at(&self) -> Instant {
         self.next_at
     }

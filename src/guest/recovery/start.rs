@@ -151,7 +151,7 @@ fn announce(current: &mut Current, journal: Fd) -> io::Result<()> {
 }
 
 /// Whether everything that the process does from now on can pass through the gate.
-pub(super) fn is_renewable(task: &Task) -> bool {
+pub fn is_renewable(task: &Task) -> bool {
     let may_settle = |it: &Thread| has_no_effect_in_flight(it) || waits_for_input(it);
     !task.can_roll_back()
         && task.threads().iter().all(may_settle)

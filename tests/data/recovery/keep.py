@@ -84,6 +84,25 @@ def shared_page():
     assert (pages[0], pages[mmap.PAGESIZE], pages[-1]) == (3, 4, 0)
 
 
+def private_file():
+    with open("file", "wb+") as file:
+        file.write(b"f" * 4 * mmap.PAGESIZE)
+        file.flush()
+    os.chmod("file", 0o444)
+    with open("file", "rb") as file:
+        pages = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY)
+    pages[:: mmap.PAGESIZE] = b"aaaa"
+    leave()
+    for step in b"bc":
+        pages[0] = pages[mmap.PAGESIZE] = pages[2 * mmap.PAGESIZE] = step
+        os.close(os.dup(0))
+    pages[0] = ord("d")
+    pages.madvise(mmap.MADV_DONTNEED, mmap.PAGESIZE, mmap.PAGESIZE)
+    pause()
+    assert pages[:: mmap.PAGESIZE] == b"dfca", pages[:: mmap.PAGESIZE]
+    os.unlink("file")
+
+
 def fork():
     leave()
     secret = os.urandom(8)

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use super::{Copier, Survey, is_anonymous, watched};
-use crate::image::format::ranges::{Range, common, minus, push, sorted, union};
+use crate::image::format::ranges::{Range, common, minus, overlaps, push, sorted, union};
 use crate::image::format::shared_anonymous::Present;
 use crate::image::format::vma_flags::Mark;
 use crate::image::{Area, Kind, Program};
@@ -48,6 +48,29 @@ impl Copier {
         self.send_rest(areas, &pages, Some(saved), out)
     }
 
+    /// Which of these private pages of adjacent file mappings may have changed since the last call.
+    fn take_changed_own(
+        &self,
+        map: &Pagemap,
+        vmas: &[Area],
+        own: &[Range],
+    ) -> io::Result<Vec<Range>> {
+        let (Some(watch), Some(first), Some(last)) = (&self.watch, own.first(), own.last()) else {
+            return Ok(own.to_vec());
+        };
+        let changed = minus(own, &map.unchanged_own(first.0, last.1)?);
+        let vmas = vmas[vmas.partition_point(|it| it.end <= first.0)..].iter();
+        for vma in vmas.take_while(|it| it.start < last.1) {
+            // A mapping whose pages come on demand cannot be watched too.
+            if overlaps(&changed, (vma.start, vma.end))
+                && (map.is_watched(vma.start)? || watch.add(vma.start, vma.end).is_ok())
+            {
+                map.protect_own(vma.start, vma.end)?;
+            }
+        }
+        Ok(changed)
+    }
+
     /// For a process whose home has none of its pages.
     pub(crate) fn set_watch(&mut self, watch: Arc<WriteWatch>) {
         self.watch = Some(watch);
@@ -83,8 +106,9 @@ impl Copier {
         }
         // Most VMAs are segments of adjacent libraries, which one scan covers.
         for (start, end) in files {
-            dirty.push((start, end));
-            present.extend(map.ranges(start, end, Want::Own)?);
+            let own = map.ranges(start, end, Want::Own)?;
+            dirty.extend(self.take_changed_own(&map, &program.areas, &own)?);
+            present.extend(own);
         }
         let present = minus(&sorted(present), program.marks.at(Mark::Guarded));
         let dirty = union(&sorted(dirty), &[replaced]);
