@@ -26,6 +26,7 @@ pub struct JobOptions {
     pub(super) batch: BatchOptions,
     pub(super) queued: QueueOptions,
     pub(super) workers: Option<Workers>,
+    pub(super) has_local_counts: bool,
     /// `--no-survive`
     pub(super) declines_survive: bool,
     pub(super) summary: Option<Format>,
@@ -140,6 +141,9 @@ impl JobOptions {
     pub(super) fn export_workers(&self, options: &mut Options) -> io::Result<()> {
         if self.workers.is_some() && !self.declines_survive {
             imply_survive();
+        }
+        if self.has_local_counts {
+            workers::keep_counts_local();
         }
         self.select_cpu_features(options);
         match self.workers {

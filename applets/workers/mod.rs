@@ -2,14 +2,16 @@
 //!
 //! The CPU count that the kernel reports is left alone, because it also sizes thread pools, whose
 //! threads all run on one node. Each tool is given its own setting instead: in the job's
-//! environment here, or by [`tool`] when it is executed.
+//! environment here, by [`tool`] when it is executed, or by the Python hook.
 
 mod cache;
+mod counters;
 mod go;
 mod mpi;
 pub mod tool;
 
 use std::env;
+use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::num::NonZeroU32;
@@ -30,6 +32,17 @@ const VARIABLES: [(&str, &str); 5] = [
     ("MC_CORES", ""),
 ];
 
+/// Variables that replace a program's count of CPUs.
+const JULIA: &str = "JULIA_CPU_THREADS";
+const GNU_PARALLEL: &str = "PARALLEL_CPUINFO";
+
+/// Set by `--local-counts`: only pools and builds get the job's count, not programs that count CPUs.
+const LOCAL_COUNTS: &str = "MOS_LOCAL_COUNTS";
+/// The hook sets this in a process whose pools stay sized for one node.
+const IN_WORKER: &str = "MOS_IN_WORKER";
+/// The pid of a GNU parallel that has started the job, which is therefore not one of its workers.
+const OUTER_PARALLEL: &str = "MOS_OUTER_PARALLEL";
+
 /// R's future package takes the least of several counts. This list omits those of the local machine.
 const R_METHODS: (&str, &str) = (
     "R_PARALLELLY_AVAILABLECORES_METHODS",
@@ -46,27 +59,67 @@ pub enum Workers {
 impl Workers {
     /// Changes the environment that the job will inherit.
     pub fn export(self, needs_mb: Option<u32>, portable: Option<bool>) -> io::Result<()> {
-        let outer = inherited();
-        let count = match (self, outer) {
-            (Workers::Exactly(count), _) | (_, Some(count)) => count.get(),
-            (Workers::OnePerCpu, None) => nproc::count(needs_mb, portable)?.total().max(1),
-        };
-        set_variable(WORKERS, Some(count.to_string().as_ref()));
-        for (name, prefix) in VARIABLES {
-            let of_outer_job = outer.map(|count| format!("{prefix}{count}").into());
-            let current = env::var_os(name);
-            if current.is_none() || current == of_outer_job {
-                let value = (!would_override_user(name)).then(|| format!("{prefix}{count}"));
-                set_variable(name, value.as_ref().map(AsRef::as_ref));
+        let count = match (self, inherited()) {
+            (Workers::Exactly(count), _) | (_, Some(count)) => count,
+            (Workers::OnePerCpu, None) => {
+                let total = nproc::count(needs_mb, portable)?.total();
+                NonZeroU32::new(total).unwrap_or(NonZeroU32::MIN)
             }
+        };
+        if matches!(self, Workers::Exactly(_)) || inherited().is_none() {
+            set_variable(IN_WORKER, None);
+            set_variable(OUTER_PARALLEL, env::var_os("PARALLEL_PID").as_deref());
         }
-        go::export(count, outer);
+        export_count(count);
         if env::var_os(R_METHODS.0).is_none() {
             set_variable(R_METHODS.0, Some(R_METHODS.1.as_ref()));
         }
         set_parent_of_workers();
         export_python_hook()
     }
+}
+
+/// Applies `--local-counts`.
+pub fn keep_counts_local() {
+    set_variable(LOCAL_COUNTS, Some("1".as_ref()));
+}
+
+fn has_local_counts() -> bool {
+    env::var_os(LOCAL_COUNTS).is_some_and(|it| !it.is_empty())
+}
+
+/// The variables that hold a count, and their values.
+fn values(count: NonZeroU32) -> impl Iterator<Item = (&'static str, OsString)> {
+    let of_pools = VARIABLES.map(|(name, prefix)| (name, format!("{prefix}{count}")));
+    let of_cpus = [
+        (JULIA, count.to_string()),
+        (GNU_PARALLEL, counters::for_gnu_parallel(count.get())),
+    ];
+    (of_pools.into_iter().chain(of_cpus)).map(|(name, value)| (name, value.into()))
+}
+
+/// Removes the count of the enclosing job from the environment. The user's own values stay.
+pub fn forget_count() {
+    for (name, value) in inherited().into_iter().flat_map(values) {
+        if env::var_os(name) == Some(value) {
+            set_variable(name, None);
+        }
+    }
+    go::forget(inherited());
+    set_variable(WORKERS, None);
+}
+
+/// Puts `count` in the environment, in place of that of the enclosing job.
+pub fn export_count(count: NonZeroU32) {
+    forget_count();
+    set_variable(WORKERS, Some(count.to_string().as_ref()));
+    for (name, value) in values(count) {
+        let is_declined = [JULIA, GNU_PARALLEL].contains(&name) && has_local_counts();
+        if env::var_os(name).is_none() && !is_declined && !would_override_user(name) {
+            set_variable(name, Some(&value));
+        }
+    }
+    go::export(count.get());
 }
 
 /// Whether this variable would take precedence over a count that the user has set elsewhere.
@@ -109,9 +162,11 @@ pub fn export_fast_queues() {
     }
 }
 
-fn export_python_hook() -> io::Result<()> {
+pub fn export_python_hook() -> io::Result<()> {
     let directory = cache::store(&[
         ("sitecustomize.py", include_bytes!("sitecustomize.py")),
+        ("_mos_counts.py", include_bytes!("_mos_counts.py")),
+        ("_mos_sizes.py", include_bytes!("_mos_sizes.py")),
         ("_mos_queues.py", include_bytes!("queues.py")),
         ("_mos_losses.py", include_bytes!("losses.py")),
     ])?;

@@ -1,11 +1,6 @@
-"""Sizes Python's process pools for `mosrun --workers`, announces their workers, and loads the
-fast path for their queues.
+"""Patches modules as the program imports them, and announces the workers of process pools.
 
-os.cpu_count() is not changed, because libraries size their thread pools by it. Each pool's default
-is replaced instead, when the program imports its module.
-
-A count that the program can ask for is the same in every process, because it may divide its input
-by it. Only the size of a pool depends on who creates it.
+The other patches are in the _mos modules, which are not on the program's search path.
 """
 
 import os
@@ -18,8 +13,6 @@ if TYPE_CHECKING:
     from types import ModuleType  # noqa: F401
 
 DIRECTORY = os.path.dirname(__file__)
-# A barrier has a party for each CPU, so even a nested pool needs that many processes.
-has_full_barrier = False
 # The values of home::program::Announcement.
 PARENT, FORKED, SPAWNED, FINISHED, HELPER = range(1, 6)
 WORKER_FUNCTIONS = ".pool.worker", ".process._process_worker", ".process_executor._process_worker"
@@ -27,6 +20,8 @@ HELPER_COMMANDS = b"resource_tracker import main", b"forkserver import main"
 # Pools that follow each other within this many seconds are left to measurement.
 MIN_POOL_INTERVAL = 0.5
 starting_role = None
+# For each module, the patches that --workers needs.
+patches = {}  # type: dict[str, list[Callable[[ModuleType], None]]]
 
 
 def announce(what):
@@ -114,139 +109,6 @@ def patch_helper(cls, name):
     setattr(cls, name, announce_and_call)
 
 
-def is_worker():
-    """A pool within a worker keeps its usual size, or a job would have N * N processes."""
-    modules = map(sys.modules.get, ["multiprocessing.process", "multiprocess.process"])
-    return any(it and it.current_process().name != "MainProcess" for it in modules)
-
-
-def before(cls, name, change):
-    """Lets change(arguments) edit the arguments that were passed to a method, by name."""
-    import functools
-
-    method = getattr(cls, name)
-
-    @functools.wraps(method)
-    def wrapper(*args, **kwargs):
-        try:
-            import inspect
-
-            call = inspect.signature(method).bind(*args, **kwargs)
-            change(call.arguments)
-            args, kwargs = call.args, call.kwargs
-        except Exception:  # The method itself accepts or rejects such arguments.
-            pass
-        return method(*args, **kwargs)
-
-    setattr(cls, name, wrapper)
-
-
-def default(arguments, name, value):
-    if arguments.get(name) is None and (has_full_barrier or not is_worker()):
-        arguments[name] = value
-
-
-def patch_context(module, count):
-    def cpu_count(self):
-        return count
-
-    def on_barrier(arguments):
-        global has_full_barrier
-        has_full_barrier |= arguments["parties"] in (count - 1, count, count + 1)
-
-    module.BaseContext.cpu_count = cpu_count
-    before(module.BaseContext, "Barrier", on_barrier)
-
-
-def patch_popen(module, count):
-    """A new interpreter needs this module too, even if the program has replaced its environment."""
-    from _thread import RLock
-
-    launch, locks = module.Popen._launch, {}
-
-    def launch_with_hook(self, process):
-        # A forked child must not wait for a thread of its parent.
-        with locks.setdefault(os.getpid(), RLock()):
-            path, workers = os.environ.get("PYTHONPATH"), os.environ.get("MOS_WORKERS")
-            if not path or path.split(":")[0] != DIRECTORY or workers != str(count):
-                os.environ.update(PYTHONPATH=DIRECTORY + (":" + path if path else ""), MOS_WORKERS=str(count))
-                try:
-                    return launch(self, process)
-                finally:
-                    for name, value in ("PYTHONPATH", path), ("MOS_WORKERS", workers):
-                        os.environ.pop(name, None) if value is None else os.environ.update({name: value})
-        return launch(self, process)
-
-    module.Popen._launch = launch_with_hook
-
-
-def patch_pool(module, count):
-    def change(arguments):
-        if not isinstance(arguments["self"], module.ThreadPool):
-            default(arguments, "processes", count)
-
-    before(module.Pool, "__init__", change)
-
-
-def patch_executor(module, count):
-    before(module.ProcessPoolExecutor, "__init__", lambda it: default(it, "max_workers", count))
-
-
-def patch_joblib(module, count):
-    node_cpus, threading = module.cpu_count, module.ThreadingBackend
-
-    def job_cpus():
-        return min(count, int(os.environ.get("LOKY_MAX_CPU_COUNT", count)))
-
-    def resolve(arguments, cpus):
-        if (arguments.get("n_jobs") or 0) < 0:
-            arguments["n_jobs"] = max(cpus() + 1 + arguments["n_jobs"], 1)
-
-    def size_pool(arguments):
-        # n_jobs is only an upper limit, so a nested pool may be smaller.
-        if is_worker() and arguments.get("n_jobs") == job_cpus() > node_cpus():
-            arguments["n_jobs"] = -1
-        if is_worker() or isinstance(arguments["self"], threading):
-            resolve(arguments, node_cpus)
-
-    for backend in module.LokyBackend, module.MultiprocessingBackend, threading:
-        before(backend, "effective_n_jobs", lambda it: resolve(it, job_cpus))
-        before(backend, "configure", size_pool)
-
-
-def patch_dask(module, count):
-    setting = module.config.get
-    before(module, "get", lambda it: default(it, "num_workers", setting("num_workers", 0) or count))
-
-
-def patch_local_cluster(module, count):
-    node_cpus, with_process = module.CPU_COUNT, module.Nanny
-
-    def change(arguments):
-        processes = arguments.get("processes")
-        if processes is None:
-            processes = issubclass(arguments.get("worker_class") or with_process, with_process)
-        if processes and arguments.get("n_workers") is None and not is_worker():
-            threads = arguments["threads_per_worker"] = arguments.get("threads_per_worker") or 1
-            arguments["n_workers"] = max(count // threads, 1)
-            # Dask would divide the memory of one node among all workers.
-            share = min(threads / min(count, node_cpus), 1.0)
-            arguments.setdefault("worker_kwargs", {}).setdefault("memory_limit", share)
-
-    before(module.LocalCluster, "__init__", change)
-
-
-PATCHES = {
-    "multiprocessing.context": patch_context,
-    "multiprocessing.pool": patch_pool,
-    "multiprocessing.popen_forkserver": patch_popen,
-    "multiprocessing.popen_spawn_posix": patch_popen,
-    "joblib.externals.loky.backend.popen_loky_posix": patch_popen,
-    "concurrent.futures.process": patch_executor,
-    "joblib._parallel_backends": patch_joblib,
-    "dask.multiprocessing": patch_dask,
-    "distributed.deploy.local": patch_local_cluster,
-}
 ANNOUNCERS = {
     "multiprocess.process": patch_process,
     "multiprocessing.process": patch_process,
@@ -290,24 +152,32 @@ def has_fast_queues():
     )
 
 
-def patch_with(name, module):
+def load(name):
+    # type: (str) -> ModuleType | None
     from importlib.machinery import SourceFileLoader
 
     if name not in sys.modules:
         patcher = type(sys)(name)
+        patcher.__file__ = os.path.join(DIRECTORY, name + ".py")
         try:
-            SourceFileLoader(name, os.path.join(DIRECTORY, name + ".py")).exec_module(patcher)
+            SourceFileLoader(name, patcher.__file__).exec_module(patcher)
         except OSError:  # The cache directory has been cleared.
-            return
+            return None
         sys.modules.setdefault(name, patcher)
-    sys.modules[name].patch(module)
+    return sys.modules[name]
+
+
+def patch_with(name, module):
+    patcher = load(name)
+    if patcher:
+        patcher.patch(module)
 
 
 class Loader:
     """Runs a module with its real loader, then patches it."""
 
-    def __init__(self, loader, count):
-        self.loader, self.count = loader, count
+    def __init__(self, loader):
+        self.loader = loader
 
     def __getattr__(self, name):
         return getattr(self.loader, name)
@@ -315,7 +185,7 @@ class Loader:
     def exec_module(self, module):
         module.__loader__ = module.__spec__.loader = self.loader
         self.loader.exec_module(module)
-        patch(module, self.count)
+        patch(module)
 
 
 def ignore_numpy_feature_warning():
@@ -329,13 +199,10 @@ def ignore_numpy_feature_warning():
 
 
 class Finder:
-    def __init__(self, count):
-        self.count = count
-
     def find_spec(self, name, path=None, target=None):
         if name.endswith("._multiarray_umath"):
             ignore_numpy_feature_warning()
-        if name not in ALWAYS_PATCHED and not (self.count and name in PATCHES):
+        if name not in ALWAYS_PATCHED and name not in patches:
             return None
         if self not in sys.meta_path:  # The program has wrapped the finders.
             return None
@@ -343,7 +210,7 @@ class Finder:
             spec = hasattr(finder, "find_spec") and finder.find_spec(name, path, target)
             if spec:
                 if hasattr(spec.loader, "exec_module"):
-                    spec.loader = Loader(spec.loader, self.count)
+                    spec.loader = Loader(spec.loader)
                 return spec
         return None
 
@@ -370,7 +237,7 @@ def attempt(module, change, feature=""):
             pass
 
 
-def patch(module, count):
+def patch(module):
     name = module.__name__
     if name in QUEUE_MODULES:
         attempt(module, lambda: has_fast_queues() and patch_with("_mos_queues", module))
@@ -378,16 +245,24 @@ def patch(module, count):
         attempt(module, lambda: patch_with("_mos_losses", module), "the detection of lost workers")
     if name in ANNOUNCERS:  # Otherwise its workers are placed by their measured CPU time.
         attempt(module, lambda: ANNOUNCERS[name](module))
-    if count and name in PATCHES:
-        attempt(module, lambda: PATCHES[name](module, count), "--workers")
+    for change in patches.get(name, []):
+        attempt(module, lambda: change(module), "--workers")
 
 
 def install(count):
-    sys.meta_path.insert(0, Finder(count))
+    patchers = []
+    counts = count and load("_mos_counts")
+    if counts:
+        counts.count = count
+        patchers += [load("_mos_sizes")] + ([] if counts.is_local else [counts])
+    for patcher in filter(None, patchers):
+        for name, change in patcher.PATCHES.items():
+            patches.setdefault(name, []).append(change)
+    sys.meta_path.insert(0, Finder())
     # A .pth file may have imported some already.
-    for name in (PATCHES.keys() | ALWAYS_PATCHED) & sys.modules.keys():
+    for name in (patches.keys() | ALWAYS_PATCHED) & sys.modules.keys():
         if sys.modules[name]:
-            patch(sys.modules[name], count)
+            patch(sys.modules[name])
 
 
 def import_hidden_module():

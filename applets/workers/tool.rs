@@ -5,7 +5,7 @@ use std::env;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use super::{inherited, mpi};
+use super::{counters, has_local_counts, inherited, mpi};
 use crate::applets::common::fail;
 use crate::home::launch::{Location, Options};
 use crate::home::program::{TOOL_WRAPPER, Tool};
@@ -18,9 +18,16 @@ pub fn run(args: &[OsString]) -> i32 {
     let [_, file, name, arguments @ ..] = args else {
         return fail(TOOL_WRAPPER, "missing program");
     };
-    let mut argv = vec![name.clone()];
-    argv.extend(prepare(file, arguments, true).unwrap_or_default());
-    argv.extend_from_slice(arguments);
+    if let Some(count) = getconf_answer(file, arguments) {
+        println!("{count}");
+        return 0;
+    }
+    let changed = prepare(file, arguments, true);
+    let argv = [
+        std::slice::from_ref(name),
+        changed.as_deref().unwrap_or(arguments),
+    ]
+    .concat();
     let error = exec(file, &argv);
     eprintln!("mosrun: {}: {}", file.display(), plain(&error));
     CANNOT_EXECUTE
@@ -29,22 +36,40 @@ pub fn run(args: &[OsString]) -> i32 {
 /// Adds the defaults of the program that mosrun is about to execute.
 pub fn prepare_job(options: &mut Options) {
     let first = 1 + usize::from(options.args_from_zero);
+    if let Some(arguments) = options.program.get(first..)
+        && let Some(count) = getconf_answer(&options.program[0], arguments)
+    {
+        options.program = vec!["echo".into(), count.to_string().into()];
+        options.args_from_zero = false;
+        return;
+    }
     let may_spread =
         (options.start == Location::Best || inherited().is_some()) && options.lock != Some(true);
     if let Some(arguments) = options.program.get(first..)
         // Files must not be opened with a wrapper's group. If this fails, so does the start.
         && (!options.wrapped || process::give_up_group().is_ok())
-        && let Some(added) = prepare(&options.program[0], arguments, may_spread)
+        && let Some(changed) = prepare(&options.program[0], arguments, may_spread)
     {
-        options.program.splice(first..first, added);
+        options.program.splice(first.., changed);
     }
 }
 
-/// Changes the environment for `file`. Returns what to insert before `arguments`.
+/// The count for programs that ask for the number of CPUs.
+fn cpus() -> Option<u32> {
+    Some(inherited().filter(|_| !has_local_counts())?.get())
+}
+
+/// getconf has no setting, so it is not run at all.
+fn getconf_answer(file: &OsStr, arguments: &[OsString]) -> Option<u32> {
+    cpus().filter(|_| Tool::run_by(Path::new(file), || arguments.to_vec()) == Some(Tool::Getconf))
+}
+
+/// Changes the environment for `file`. Returns its arguments, if they change too.
 fn prepare(file: &OsStr, arguments: &[OsString], may_spread: bool) -> Option<Vec<OsString>> {
-    match Tool::named(Path::new(file))? {
+    let after = |added: &[OsString]| Some([added, arguments].concat());
+    match Tool::run_by(Path::new(file), || arguments.to_vec())? {
         Tool::Mpirun if may_spread => match mpi::export(file, arguments) {
-            Ok(ranks) => return Some(vec!["-n".into(), ranks?.to_string().into()]),
+            Ok(ranks) => return after(&["-n".into(), ranks?.to_string().into()]),
             Err(error) => {
                 eprintln!("mosrun: warning: MPI is not configured for the cluster: {error}")
             }
@@ -60,7 +85,12 @@ fn prepare(file: &OsStr, arguments: &[OsString], may_spread: bool) -> Option<Vec
         Tool::Ninja
             if !env::var("MAKEFLAGS").is_ok_and(|it| it.contains("--jobserver-auth=fifo")) =>
         {
-            return Some(vec![format!("-j{}", inherited()?).into()]);
+            return after(&[format!("-j{}", inherited()?).into()]);
+        }
+        Tool::Grep => {
+            let mut changed = arguments.to_vec();
+            counters::replace_cpuinfo(&mut changed, cpus()?).ok()?;
+            return Some(changed);
         }
         _ => {}
     }

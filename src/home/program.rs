@@ -1,6 +1,6 @@
 //! What the name of a program leads to, as `execvp` finds it.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
@@ -17,6 +17,7 @@ const ELF_OF_32_BITS: &[u8] = b"\x7fELF\x01";
 
 /// The variable that holds the count of `mosrun --workers`.
 pub(crate) const WORKERS: &str = "MOS_WORKERS";
+pub(crate) const CPUINFO: &str = "/proc/cpuinfo";
 /// The `argv[0]` with which this binary runs a [`Tool`].
 pub(crate) const TOOL_WRAPPER: &str = "mos-tool";
 
@@ -84,6 +85,8 @@ pub(crate) enum Tool {
     Mpirun,
     Ninja,
     Nproc,
+    Getconf,
+    Grep,
 }
 
 impl Tool {
@@ -91,9 +94,33 @@ impl Tool {
         match (path.file_name()?.as_bytes(), path.file_stem()?.as_bytes()) {
             (b"ninja" | b"ninja-build", _) => Some(Tool::Ninja),
             (b"nproc", _) => Some(Tool::Nproc),
+            (b"getconf", _) => Some(Tool::Getconf),
+            (b"grep", _) => Some(Tool::Grep),
             (_, b"mpirun" | b"mpiexec" | b"orterun") => Some(Tool::Mpirun),
             _ => None,
         }
+    }
+
+    /// Like [`Tool::named`], but getconf and grep qualify only with arguments that count CPUs.
+    pub(crate) fn run_by(path: &Path, arguments: impl FnOnce() -> Vec<OsString>) -> Option<Tool> {
+        let tool = Tool::named(path)?;
+        if !matches!(tool, Tool::Getconf | Tool::Grep) {
+            return Some(tool);
+        }
+        let arguments = arguments();
+        let words = Vec::from_iter(arguments.iter().map(|it| it.to_str().unwrap_or_default()));
+        let counts_cpus = match (tool, &words[..]) {
+            (Tool::Getconf, [name]) => name.trim_start_matches('_') == "NPROCESSORS_ONLN",
+            (Tool::Grep, [options @ .., pattern, CPUINFO]) => {
+                let is_harmless = |it: &&str| {
+                    let letters = it.strip_prefix('-');
+                    letters.is_some_and(|it| it.chars().all(|it| "ciwEP".contains(it)))
+                };
+                pattern.trim_start_matches('^') == "processor" && options.iter().all(is_harmless)
+            }
+            _ => false,
+        };
+        counts_cpus.then_some(tool)
     }
 }
 

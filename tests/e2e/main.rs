@@ -72,4 +72,5 @@ mod trees;
 mod up;
 mod usage;
 mod whole;
+mod worker_counts;
 mod workers;

@@ -96,7 +96,7 @@ fn build_tools_get_the_count_unless_they_have_one() {
 fn python_process_pools_grow_and_thread_pools_do_not() {
     run(r#"
         mkdir site; echo 'print("own site")' >site/sitecustomize.py
-        PYTHONPATH=site mosrun --workers=5 python3 $data/pools.py >sizes || fail python
+        PYTHONPATH=site mosrun --workers=5 --local-counts python3 $data/pools.py >sizes || fail python
         prints '5 5 5' cat sizes
         prints 'own site' cat sizes
         prints "$(python3 $data/pools.py | tail -1)" cat sizes

@@ -20,8 +20,8 @@ def pool_for_barrier():
 def joblib_counts():
     count = joblib.effective_n_jobs(-1)
     for size in -1, count:
-        assert joblib.Parallel(size)._initialize_backend() <= joblib.cpu_count(), "nested pool"
-    return {count, multiprocessing.cpu_count()}
+        assert joblib.Parallel(size)._initialize_backend() <= len(os.sched_getaffinity(0)), "nested pool"
+    return {count, joblib.cpu_count(), multiprocessing.cpu_count()}
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@
 //! Instead, the new program executes `mos-tool` before its first instruction. If that fails, the
 //! program runs as it is.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
@@ -41,7 +41,7 @@ impl ToolExec {
     pub(crate) fn of(call: &Notification) -> Option<ToolExec> {
         let name = mem::read_string(call.pid, call.args[0], PATH_MAX).ok()?;
         let name = Path::new(OsStr::from_bytes(&name));
-        let tool = Tool::named(name)?;
+        let tool = Tool::run_by(name, || short_arguments(call).unwrap_or_default())?;
         let has_workers = has_variable(call, WORKERS);
         if tool != Tool::Mpirun && !has_workers {
             return None;
@@ -136,6 +136,22 @@ fn is_ordinary_binary(path: &Path) -> bool {
 
 fn word(pid: i32, address: u64) -> io::Result<u64> {
     mem::read_vec(pid, address, WORD as usize).map(|bytes| mem::word64(&bytes, 0))
+}
+
+/// The arguments of an execve(2), without the program's name, unless they are many or long.
+fn short_arguments(call: &Notification) -> Option<Vec<OsString>> {
+    const MAX_COUNT: u64 = 6;
+    const MAX_LENGTH: usize = 64;
+    let mut arguments = Vec::new();
+    for index in 1..=MAX_COUNT {
+        let address = word(call.pid, call.args[1].checked_add(index * WORD)?).ok()?;
+        if address == 0 {
+            return Some(arguments);
+        }
+        let text = mem::read_string(call.pid, address, MAX_LENGTH).ok()?;
+        arguments.push(OsStr::from_bytes(&text).into());
+    }
+    None
 }
 
 /// Whether the environment that an execve(2) passes has this variable.
