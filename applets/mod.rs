@@ -16,6 +16,7 @@ mod encoding;
 mod install;
 mod internal;
 mod job_ids;
+mod jupyter;
 mod mos_autoconf;
 mod mos_in_job;
 mod mosbestnode;
@@ -82,7 +83,7 @@ impl Applet {
 
 /// The headings of `mos --help`, each with the names of its commands.
 const GROUPS: [(&str, &str); 6] = [
-    ("Getting started", "up mosrun down playground"),
+    ("Getting started", "up mosrun jupyter down playground"),
     (
         "Watching and controlling jobs",
         "mosps mosmon mosq mosmigrate moskillall mostimeof",
@@ -217,6 +218,11 @@ const APPLETS: &[Applet] = &[
         run: up::run_down,
     },
     Applet {
+        name: "jupyter",
+        command: jupyter::command,
+        run: jupyter::run,
+    },
+    Applet {
         name: "playground",
         command: playground::command,
         run: playground::run,
@@ -273,6 +279,7 @@ pub fn main() -> ! {
 const INTERNAL: &[(&str, Run)] = &[
     (playground::spin::NAME, playground::spin::run),
     (crate::home::program::TOOL_WRAPPER, workers::tool::run),
+    (jupyter::recount::NAME, jupyter::recount::run),
     (bench::INSIDE, bench::run_inside),
     (bench::worker::NAME, bench::worker::run),
     (bench::makespan::OUTSIDE, bench::makespan::run_outside),

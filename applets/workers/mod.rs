@@ -167,6 +167,7 @@ pub fn export_python_hook() -> io::Result<()> {
         ("sitecustomize.py", include_bytes!("sitecustomize.py")),
         ("_mos_counts.py", include_bytes!("_mos_counts.py")),
         ("_mos_sizes.py", include_bytes!("_mos_sizes.py")),
+        ("_mos_kernel.py", include_bytes!("_mos_kernel.py")),
         ("_mos_queues.py", include_bytes!("queues.py")),
         ("_mos_losses.py", include_bytes!("losses.py")),
     ])?;

@@ -20,7 +20,7 @@ HELPER_COMMANDS = b"resource_tracker import main", b"forkserver import main"
 # Pools that follow each other within this many seconds are left to measurement.
 MIN_POOL_INTERVAL = 0.5
 starting_role = None
-# For each module, the patches that --workers needs.
+# For each module, the patches that --workers and a Jupyter kernel need.
 patches = {}  # type: dict[str, list[Callable[[ModuleType], None]]]
 
 
@@ -250,7 +250,7 @@ def patch(module):
 
 
 def install(count):
-    patchers = []
+    patchers = [load("_mos_kernel")] if "MOS_KERNEL" in os.environ else []
     counts = count and load("_mos_counts")
     if counts:
         counts.count = count

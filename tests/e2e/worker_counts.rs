@@ -67,3 +67,13 @@ fn gnu_parallel_counts_the_cluster() {
         gives $n mosrun --workers=$n parallel --number-of-threads
     "#);
 }
+
+#[test]
+fn jupyter_explains_why_it_cannot_install_a_kernel() {
+    run(r#"
+        gives 'mos jupyter: ./none: No such file or directory' mos jupyter --python ./none
+        mos jupyter --name ../up 2>&1 | grep -q 'expected a letter' || fail name
+        echo 'raise ImportError("missing")' >ipykernel.py
+        mos jupyter 2>&1 | grep -q 'pip install ipykernel' || fail ipykernel
+    "#);
+}

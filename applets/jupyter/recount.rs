@@ -1,0 +1,65 @@
+//! `mos-recount [FAILURE]`: tells a kernel about the cluster as it is now.
+//!
+//! `FAILURE` is the reason why the kernel was started without mosrun.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::num::NonZeroU32;
+use std::{env, io, thread};
+
+use serde::Serialize;
+
+use crate::applets::{nproc, workers};
+use crate::config::Paths;
+use crate::home::summary::Cpus;
+use crate::wire::client::Client;
+
+pub const NAME: &str = "mos-recount";
+
+#[derive(Serialize)]
+struct State {
+    /// The changes to the kernel's environment.
+    variables: BTreeMap<String, String>,
+    /// Empty if pools use the cluster.
+    notice: String,
+}
+
+pub fn run(args: &[OsString]) -> i32 {
+    // A cell must not wait for mosd to restart.
+    let cpus = Client::connect(&Paths::from_env()).and_then(|_| nproc::count(None, None));
+    let failure = args.get(1).map(|it| it.to_string_lossy());
+    let state = State {
+        notice: notice(&cpus, failure.as_deref()),
+        variables: match failure {
+            Some(_) => BTreeMap::new(),
+            None => variables(&cpus),
+        },
+    };
+    println!("{}", serde_json::json!(state));
+    0
+}
+
+fn notice(cpus: &io::Result<Cpus>, failure: Option<&str>) -> String {
+    let why = match (cpus, failure) {
+        (Ok(_), Some(failure)) => format!(
+            "restart it to use the cluster, which was not available when it started ({failure})"
+        ),
+        (Err(error), _) => error.to_string(),
+        (Ok(cpus), None) if cpus.remote > 0 => return String::new(),
+        (Ok(cpus), None) if cpus.incompatible > 0 => {
+            "the other nodes lack features of this CPU".to_owned()
+        }
+        (Ok(_), None) => "no other node is available; run \"mosctl doctor\"".to_owned(),
+    };
+    format!("this kernel runs on this machine only: {why}")
+}
+
+fn variables(cpus: &io::Result<Cpus>) -> BTreeMap<String, String> {
+    let own = || thread::available_parallelism().map_or(1, |it| it.get() as u32);
+    let count = cpus.as_ref().map_or_else(|_| own(), |it| it.total());
+    let before = BTreeMap::from_iter(env::vars_os());
+    workers::export_count(NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN));
+    (env::vars_os().filter(|(name, value)| before.get(name) != Some(value)))
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}

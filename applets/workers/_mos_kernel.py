@@ -1,0 +1,74 @@
+"""In a kernel of `mos jupyter`, counts the cluster's CPUs before each cell, and says if it has none."""
+
+import os
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import ModuleType
+    from typing import Any
+
+# The argv[0] of applets::jupyter::recount.
+RECOUNT = "mos-recount"
+TIMEOUT_SECONDS = 5
+
+
+class Kernel:
+    def __init__(self, mos: str, failure: "str | None") -> None:
+        """failure says why the kernel does not run under mosrun."""
+        self.mos, self.failure, self.last_notice = mos, failure, ""
+
+    def before_cell(self, *_: object) -> None:
+        import json
+        import subprocess
+
+        command = [RECOUNT, self.failure] if self.failure else [RECOUNT]
+        try:
+            output = subprocess.check_output(
+                command,
+                executable=self.mos,
+                stdin=subprocess.DEVNULL,
+                timeout=TIMEOUT_SECONDS,
+            )
+            state = json.loads(output)
+        except (OSError, ValueError, subprocess.SubprocessError) as error:
+            state = {
+                "variables": {},
+                "notice": f"cannot count the cluster's CPUs: {error}",
+            }
+        os.environ.update(state["variables"])
+        if "MOS_WORKERS" in state["variables"]:
+            set_count(int(state["variables"]["MOS_WORKERS"]))
+        if state["notice"] and state["notice"] != self.last_notice:
+            print("mos:", state["notice"], file=sys.stderr, flush=True)
+        self.last_notice = state["notice"]
+
+
+def set_count(count: int) -> None:
+    if "_mos_counts" in sys.modules:
+        vars(sys.modules["_mos_counts"])["count"] = count
+    # The idle workers of loky have the old count. It replaces them if its settings seem to have changed.
+    for module, settings in (
+        ("joblib.executor", "_executor_args"),
+        ("loky.reusable_executor", "_executor_kwargs"),
+    ):
+        if getattr(sys.modules.get(module), settings, None):
+            setattr(sys.modules[module], settings, {})
+
+
+def patch_shell(module: "ModuleType") -> None:
+    # Another kernel that a cell starts is not one of ours.
+    kernel = Kernel(
+        os.environ.pop("MOS_KERNEL"), os.environ.pop("MOS_KERNEL_FAILURE", None)
+    )
+    init_events = module.ZMQInteractiveShell.init_events
+
+    def init_and_register(self: "Any") -> None:
+        init_events(self)
+        self.events.register("pre_run_cell", kernel.before_cell)
+
+    module.ZMQInteractiveShell.init_events = init_and_register
+
+
+PATCHES: "dict[str, Callable[[ModuleType], None]]" = {"ipykernel.zmqshell": patch_shell}

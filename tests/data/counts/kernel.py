@@ -1,0 +1,128 @@
+"""Tests mos jupyter with a real kernel. Run it in a playground of three nodes with one CPU each."""
+
+import os
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+
+from jupyter_client.manager import start_new_kernel
+
+TIMEOUT = 200
+ROOT = os.environ["MOSIX_ROOT"]
+NOTICE = "mos: this kernel runs on this machine only: "
+POOL = """
+import multiprocessing, os
+def node(_):
+    barrier.wait()
+    return os.open("/proc/self/whereami", os.O_CREAT)
+barrier = multiprocessing.Barrier(os.cpu_count())
+with multiprocessing.get_context("fork").Pool() as pool:
+    print(*sorted(pool.map(node, range(os.cpu_count()), 1)))
+"""
+JOBLIB = """
+import joblib, os
+print(*set(joblib.Parallel(2)(joblib.delayed(os.cpu_count)() for _ in range(4))), os.environ["MC_CORES"])
+"""
+
+
+def set_node(node, command, cpus):
+    subprocess.run(["mos", "at", str(node), "mosctl", command], check=True)
+    deadline = time.monotonic() + TIMEOUT
+    while int(subprocess.check_output(["mos", "nproc"])) != cpus:
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+
+
+@contextmanager
+def kernel(name, root):
+    command = ["mos", "jupyter", "--python", sys.executable, "--name", name]
+    subprocess.run(command, env=dict(os.environ, MOSIX_ROOT=root), check=True)
+    manager, client = start_new_kernel(kernel_name=name, startup_timeout=TIMEOUT)
+    try:
+        yield manager, client
+    finally:
+        client.stop_channels()
+        manager.shutdown_kernel()
+
+
+def run(client, code, on_output=lambda text: None):
+    """Returns what a notebook shows: the standard output, the standard error, and the exception's name."""
+    shown = {"stdout": "", "stderr": ""}
+
+    def collect(message):
+        if message["msg_type"] == "stream":
+            shown[message["content"]["name"]] += message["content"]["text"]
+            on_output(message["content"]["text"])
+
+    reply = client.execute_interactive(
+        code, output_hook=collect, timeout=TIMEOUT, stop_on_error=False
+    )
+    return shown["stdout"].strip(), shown["stderr"], reply["content"].get("ename")
+
+
+def expect(client, code, output):
+    shown = run(client, code)
+    assert shown == (output, "", None), shown
+
+
+def interrupt_and_restart(manager, client):
+    code = """
+import multiprocessing, time
+with multiprocessing.get_context("fork").Pool() as pool:
+    result = pool.map_async(time.sleep, [1000] * 3, 1)
+    print("started", flush=True)
+    result.get()
+"""
+    shown = run(
+        client, code, lambda text: "started" in text and manager.interrupt_kernel()
+    )
+    assert shown[2] == "KeyboardInterrupt", shown
+    assert run(client, "print(len(multiprocessing.active_children()))")[0] == "0"
+    manager.restart_kernel()
+    client.wait_for_ready(TIMEOUT)
+    assert run(client, "pool")[2] == "NameError"
+
+
+def with_cluster():
+    set_node(3, "block", 2)
+    with kernel("cluster", ROOT) as (manager, client):
+        expect(client, POOL, "0 2")
+        expect(client, JOBLIB, "2 2")
+        set_node(3, "noblock", 3)
+        expect(client, POOL, "0 2 3")
+        expect(client, JOBLIB, "3 3")
+        interrupt_and_restart(manager, client)
+        expect(client, POOL, "0 2 3")
+        set_node(2, "block", 2)
+        set_node(3, "block", 1)
+        output, errors, _ = run(client, POOL)
+        assert output == "0" and errors.startswith(NOTICE + "no other node"), (
+            output,
+            errors,
+        )
+        expect(client, POOL, "0")
+
+
+def without_cluster():
+    root = ROOT + "/later"
+    with kernel("down", root) as (manager, client):
+        output, errors, _ = run(client, "import os; print(os.cpu_count())")
+        assert output == str(os.cpu_count()) and errors.startswith(
+            NOTICE + "mos is not running"
+        ), (output, errors)
+        expect(client, "print(1)", "1")
+        interrupt_and_restart(manager, client)
+        os.symlink(ROOT, root)
+        assert run(client, "1")[1].startswith(NOTICE + "restart it")
+
+
+if __name__ == "__main__":
+    os.environ.update(
+        JUPYTER_DATA_DIR=ROOT + "/jupyter",
+        IPYTHONDIR=ROOT + "/ipython",
+        MOS_PROGRAMS="",
+    )
+    with_cluster()
+    without_cluster()
+    print("ok")
