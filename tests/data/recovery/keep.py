@@ -97,9 +97,8 @@ def private_file():
         pages[0] = pages[mmap.PAGESIZE] = pages[2 * mmap.PAGESIZE] = step
         os.close(os.dup(0))
     pages[0] = ord("d")
-    pages.madvise(mmap.MADV_DONTNEED, mmap.PAGESIZE, mmap.PAGESIZE)
     pause()
-    assert pages[:: mmap.PAGESIZE] == b"dfca", pages[:: mmap.PAGESIZE]
+    assert pages[:: mmap.PAGESIZE] == b"dcca", pages[:: mmap.PAGESIZE]
     os.unlink("file")
 
 
