@@ -14,6 +14,7 @@ use super::protocol::Request;
 use super::setup::{self, Node};
 use super::slurm::Allocation;
 use crate::applets::common::{announce, fail};
+use crate::applets::workers;
 use crate::config::Paths;
 use crate::link::control;
 use crate::sys::launch::{NOT_STARTED, interface_open};
@@ -54,6 +55,8 @@ fn run_on_cluster(
             "this process already runs in a cluster; run the command without mos up",
         ));
     }
+    // A Slurm job may have inherited the count of the job that submitted it.
+    workers::forget_count();
     let allocation = hosts.is_empty().then(Allocation::enter).transpose()?;
     let mut nodes = without_stdout(|| setup::temporary(hosts, allocation, port))?;
     let status = execute(&mut nodes, words);
@@ -123,8 +126,6 @@ fn mosrun(paths: &Paths) -> Command {
     let mut mosrun = Command::new("/proc/self/exe");
     mosrun.arg0("mosrun").arg("--workers");
     mosrun.env("MOSIX_ROOT", paths.root()).env("PATH", path);
-    // A Slurm job may have inherited the count of the job that submitted it.
-    mosrun.env_remove("MOS_WORKERS");
     mosrun
 }
 

@@ -64,7 +64,7 @@ pub fn temporary(
     port: Option<u16>,
 ) -> io::Result<Vec<Node>> {
     let mut setup = Setup::create(Scope::Temporary, hosts, allocation, port)?;
-    if !setup.finish()? {
+    if !setup.complete {
         eprintln!("mos up: continuing with {} nodes", setup.nodes.len());
     }
     setup.nodes.iter_mut().for_each(|it| it.link.stop_sharing());
@@ -302,6 +302,10 @@ impl Setup {
             node.link
                 .ask(&Request::Reach(setup.nodes[0].member.address))
         })?;
+        if self.scope == Scope::Temporary {
+            // The command starts at once, and must not size its pools for a host that it cannot use.
+            self.on_hosts("testing migration", &Setup::test_migration)?;
+        }
         self.require_hosts()?;
         if self.roster.members().len() < listed {
             self.distribute_roster(ports)?;
@@ -372,22 +376,27 @@ impl Setup {
         parallel("checking running jobs", self.nodes.len(), &list).concat()
     }
 
-    /// Tests the running cluster, and tells the user how to use it.
+    /// Returns a note for the user.
+    fn test_migration(&self, node: &Node) -> io::Result<String> {
+        match verify::migration(&self.paths, node.member.address) {
+            Ok(()) => Ok("a test process migrated there and back".into()),
+            Err(why) => Err(io::Error::other(format!("migration failed: {why}"))),
+        }
+    }
+
+    /// Tests a standing cluster, and tells the user how to use it.
     fn finish(&mut self) -> io::Result<bool> {
         let hosts: Vec<Member> = self.nodes[1..].iter().map(|it| it.member.clone()).collect();
-        let migrate = |at: usize| verify::migration(&self.paths, hosts[at].address);
+        let migrate = |at: usize| self.test_migration(&self.nodes[at + 1]);
         let results = parallel("testing migration", hosts.len(), &migrate);
         for (member, result) in hosts.iter().zip(results) {
             match result {
-                Ok(()) => show(member, "a test process migrated there and back"),
-                Err(why) => self.report(&member.host, &format!("migration failed: {why}")),
+                Ok(note) => show(member, &note),
+                Err(why) => self.report(&member.host, &why),
             }
             if let Ok(Some(advice)) = verify::cpu_advice(&self.paths, member.address) {
                 show(member, &advice);
             }
-        }
-        if self.scope == Scope::Temporary {
-            return Ok(self.complete);
         }
         let healthy = verify::doctor(&self.paths)?;
         println!(

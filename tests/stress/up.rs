@@ -149,3 +149,13 @@ fn a_cluster_lasts_for_one_command() {
     ];
     expect("command", &lines);
 }
+
+#[test]
+fn a_temporary_cluster_is_independent_and_counts_only_working_hosts() {
+    let lines = [
+        "a binary in use is kept",
+        "inherited counts are replaced",
+        "a host that cannot take processes is removed",
+    ];
+    expect("overlap", &lines);
+}

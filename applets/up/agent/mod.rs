@@ -3,6 +3,7 @@
 mod commands;
 mod daemon;
 mod drain;
+mod in_use;
 mod logind;
 mod manifest;
 mod network;
@@ -72,10 +73,8 @@ pub fn serve(scope: Scope, is_home: bool) -> io::Result<()> {
             break;
         }
     }
-    agent
-        .garbage
-        .iter()
-        .try_for_each(|path| manifest::remove(path))
+    let mut unused = agent.garbage.iter().filter(|it| !in_use::is_marked(it));
+    unused.try_for_each(|path| manifest::remove(path))
 }
 
 fn send(message: &impl serde::Serialize) -> io::Result<()> {
@@ -183,8 +182,9 @@ impl Agent {
                 if drain.helpers(&["mos-relay", "mos-warden"])?.is_empty() {
                     logind::restore(paths);
                 }
-                self.remove()?;
-                return Ok(note);
+                let mut notes = self.remove()?;
+                notes.extend((!note.is_empty()).then_some(note));
+                return Ok(notes.join("; "));
             }
         }
         Ok(String::new())
@@ -234,12 +234,16 @@ impl Agent {
         new.iter().rev().try_for_each(|dir| self.manifest.add(dir))
     }
 
-    fn remove(&mut self) -> io::Result<()> {
+    /// Returns a note for each file that is kept.
+    fn remove(&mut self) -> io::Result<Vec<String>> {
         manifest::remove_tree(&self.paths.cache())?;
         manifest::remove_tree(&self.paths.var())?;
-        let own = std::env::current_exe()?;
+        let (own, mut notes) = (std::env::current_exe()?, Vec::new());
         for path in self.manifest.newest_first() {
-            if path.is_dir() || *path == own {
+            if in_use::is_marked(path) {
+                let path = path.display();
+                notes.push(format!("{path} is kept: a temporary cluster is using it"));
+            } else if path.is_dir() || *path == own {
                 self.garbage.push(path.clone());
             } else {
                 manifest::remove(path)?;
@@ -256,7 +260,8 @@ impl Agent {
         }
         self.claimed = false;
         let mut dirs = self.garbage.iter().filter(|path| path.is_dir());
-        dirs.try_for_each(|dir| manifest::remove(dir))
+        dirs.try_for_each(|dir| manifest::remove(dir))?;
+        Ok(notes)
     }
 }
 

@@ -12,6 +12,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use super::in_use;
 use crate::applets::common::named;
 use crate::applets::up::{job, verify};
 use crate::applets::{cleanup, cluster};
@@ -36,6 +37,7 @@ pub struct Node {
     pub paths: Paths,
     is_home: bool,
     _lock: File,
+    _binary: File,
 }
 
 impl Node {
@@ -44,12 +46,14 @@ impl Node {
         unix::heed_children();
         let signals = SignalFd::new(&[&job::SIGNALS[..], &[SIGCHLD]].concat())?;
         unix::become_subreaper()?;
+        let _binary = in_use::mark()?;
         let (root, _lock) = create_directory()?;
         let paths = Paths::under(root);
         let node = Node {
             paths,
             is_home,
             _lock,
+            _binary,
         };
         if let Fork::Parent { child } = unix::fork()? {
             node.supervise(child, signals);
