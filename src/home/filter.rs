@@ -9,7 +9,10 @@ use crate::wire::channel::{PLACES, ROOM};
 
 const O_ACCMODE: u32 = 0o3;
 const O_WRONLY: u32 = 1;
+const O_RDWR: u32 = 2;
 const O_CREAT: u32 = 0o100;
+const O_EXCL: u32 = 0o200;
+const O_NONBLOCK: u32 = 0o4000;
 const O_LARGEFILE: u32 = 0o100_000;
 const O_CLOEXEC: u32 = 0o2_000_000;
 /// Flags with which the program interface is opened (manual, mosix(7)): none to read, `O_CREAT` and an access mode to write. Each is the bits
@@ -21,6 +24,11 @@ const INTERFACE: [(u32, u32); 3] = [
     (!(O_ACCMODE | O_LARGEFILE | O_CLOEXEC), O_CREAT),
     (!(O_LARGEFILE | O_CLOEXEC), O_WRONLY),
 ];
+/// The same for opens that a lease would make fail: of an existing file, for writing, without blocking.
+const NONBLOCKING_WRITE: [(u32, u32); 2] = {
+    let mask = O_ACCMODE | O_EXCL | O_NONBLOCK | abi::O_PATH as u32;
+    [(mask, O_WRONLY | O_NONBLOCK), (mask, O_RDWR | O_NONBLOCK)]
+};
 const AT_FDCWD: u32 = -100i32 as u32;
 /// CLOCK_PROCESS_CPUTIME_ID and CLOCK_THREAD_CPUTIME_ID.
 const OWN_CPU_CLOCKS: [u32; 2] = [2, 3];
@@ -45,6 +53,17 @@ pub fn may_ask(nr: u64, args: &[u64; 6]) -> bool {
     INTERFACE.iter().any(asks)
 }
 
+/// The directory fd and the address of the path, if a lease could make this syscall fail.
+pub(crate) fn nonblocking_write(nr: u64, args: &[u64; 6]) -> Option<(i32, u64)> {
+    let (directory, path, flags) = match nr {
+        abi::SYS_OPEN => (AT_FDCWD, args[0], args[1]),
+        abi::SYS_OPENAT => (args[0] as u32, args[1], args[2]),
+        _ => return None,
+    };
+    let matches = |(mask, equals): &(u32, u32)| flags as u32 & mask == *equals;
+    (NONBLOCKING_WRITE.iter().any(matches)).then_some((directory as i32, path))
+}
+
 /// The rules of a tree that has the program interface and sees its remote CPU time at home.
 ///
 /// A signal interrupts a syscall until the warden has received its notification. The syscall then
@@ -66,6 +85,12 @@ pub fn rules(options: [bool; 4], offsets: &[usize]) -> Vec<Rule> {
             tests: vec![is(0, AT_FDCWD), flags(2)],
             verdict: Verdict::Notify,
         });
+    }
+    for (mask, equals) in NONBLOCKING_WRITE {
+        for (nr, at) in [(abi::SYS_OPEN, 1), (abi::SYS_OPENAT, 2)] {
+            let (tests, verdict) = (vec![Arg { at, mask, equals }], Verdict::Notify);
+            rules.push(Rule { nr, tests, verdict });
+        }
     }
     cpu_time(&mut rules, offsets);
     process_tracking(&mut rules, options);

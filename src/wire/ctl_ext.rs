@@ -31,8 +31,12 @@ pub(crate) const OUT_OF_MEMORY: &str =
     "it was killed there, probably by the OOM killer (out of memory)";
 
 /// What the deputy of a `vfork` child opens to have its parent's leases expire. The result is whether
-/// any remain. With the value 0, it is whether the caller's own leases prevent a remote `vfork`.
+/// any remain. The value is 1.
 pub(crate) const EXPIRE_PARENT: &str = "expireparent";
+
+/// What a deputy opens with `O_WRONLY | O_NONBLOCK` to learn whether the warden delays such opens of
+/// leased files. The result is then 0. Otherwise the job's filter lets the open fail.
+pub(crate) const DELAYS_WRITERS: &str = "delayswriters";
 
 /// From the warden to the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

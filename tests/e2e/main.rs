@@ -43,6 +43,7 @@ mod node;
 mod observers;
 mod old_kernel;
 mod optimizations;
+mod own_writers;
 mod path_search;
 mod places;
 mod playground;

@@ -21,7 +21,7 @@ use crate::sys::mem::word64;
 use crate::syscall::GuestMemory;
 use crate::wire::control::HomeFile;
 use crate::wire::ctl::{COPY_PRIVATE, COPY_SHARED, RELEASE_ALL, RELEASE_UNMAPPED, UNLEASED};
-use crate::wire::ctl_ext::EXPIRE_PARENT;
+use crate::wire::ctl_ext::{DELAYS_WRITERS, EXPIRE_PARENT};
 
 const KEEP_TIME: Duration = Duration::from_secs(1);
 /// Each holds an fd open.
@@ -162,8 +162,7 @@ impl Memory {
         Ok(is_mapped.then_some(Action::GoHome("writes to a file that it has mapped")))
     }
 
-    /// A parent cannot migrate during a `vfork`, so its leases then cover the child. The warden
-    /// allows that only for installed assets.
+    /// A parent cannot migrate during a `vfork`, so its leases then cover the child.
     pub(crate) fn leases_prevent_fork(
         &mut self,
         current: &mut Current,
@@ -172,8 +171,7 @@ impl Memory {
         let may_be_stale = !current.control().share_leases();
         Ok(self.uses_parent_leases
             || may_be_stale
-            || self.release_unmapped(current)?
-                && !(is_vfork && current.deputy().ask_warden(EXPIRE_PARENT, 0, 0)? == 0))
+            || self.release_unmapped(current)? && !(is_vfork && are_writers_delayed(current)?))
     }
 
     /// Releases the leases on files that the deputy no longer maps. Returns whether any remain.
@@ -189,6 +187,12 @@ impl Memory {
     pub fn release_on_exit(&mut self, current: &mut Current) -> io::Result<bool> {
         Ok(self.may_have_leases && current.deputy().ask_warden(RELEASE_ALL, 0, 0)? == 0)
     }
+}
+
+/// If not, the parent's leases could make a command's nonblocking open fail with `EAGAIN`.
+fn are_writers_delayed(current: &mut Current) -> io::Result<bool> {
+    let flags = libc::O_WRONLY as u64 | abi::O_NONBLOCK;
+    Ok(current.deputy().ask_warden(DELAYS_WRITERS, flags, 0)? == 0)
 }
 
 /// Has the parent of a `vfork` child pause until it is home. If that is already migrating, the child's

@@ -2,7 +2,7 @@
 //!
 //! Departure and `mmap` both ask [`treatment`], and for data the warden asks [`without_lease`] if it
 //! gets no lease. What is not copied is forwarded if possible, and otherwise needs the process at
-//! home. A lease covers one process, and for an installed asset its `vfork` child too: `fork`, `execve`
+//! home. A lease covers one process and its `vfork` child: `fork`, `execve`
 //! or an `open` for writing brings that process home.
 
 use std::collections::HashMap;
@@ -83,12 +83,6 @@ pub(crate) fn is_runtime_data(path: &str) -> bool {
             Some("lib") => name == "modules",
             _ => false,
         }
-}
-
-/// Whether a file is a font or part of a Python package, which a job is not expected to overwrite.
-pub(crate) fn is_installed_asset(path: &str) -> bool {
-    const DIRECTORIES: [&str; 4] = ["/fonts/", "/.fonts/", "/site-packages/", "/dist-packages/"];
-    DIRECTORIES.iter().any(|it| path.contains(it))
 }
 
 /// The file mappings of a process that are not forwarded, with their treatment.

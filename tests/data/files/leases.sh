@@ -7,7 +7,6 @@ data = mmap.mmap(os.open("data", os.O_RDONLY), 0, mmap.MAP_PRIVATE, mmap.PROT_RE
 os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2)
 assert os.system("truncate -s 3 data") == 0 and data[3] == 0' || fail "the file was not truncated"
 
-mkdir fonts; cd fonts
 cat >maps.py <<'END'
 import mmap, os
 data = mmap.mmap(os.open("data", os.O_RDONLY), 0, mmap.MAP_PRIVATE, mmap.PROT_READ)

@@ -122,7 +122,10 @@ pub fn woken<'t>(
         let mut regs = thread.registers()?;
         let waits = |(nr, _): &(u64, i64)| {
             let is_transfer = matches!(thread.resume, Resume::Written { .. });
-            !is_transfer && !filter::may_ask(*nr, &Regs::from_array(regs).args())
+            let args = Regs::from_array(regs).args();
+            !is_transfer
+                && !filter::may_ask(*nr, &args)
+                && filter::nonblocking_write(*nr, &args).is_none()
         };
         let Some((_, code)) = thread.interrupted.filter(waits) else {
             continue;

@@ -17,6 +17,7 @@ mod recovery;
 mod requests;
 mod start;
 mod summary;
+mod writers;
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;

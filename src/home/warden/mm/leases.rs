@@ -3,6 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
+use std::time::Instant;
 
 use crate::home::mover::inject::stubs;
 use crate::home::mover::{Leases, View};
@@ -11,13 +12,14 @@ use crate::home::warden::migration::{MoverId, Movers};
 use crate::home::warden::mm::keeper::{Lease, LeaseRegistry, LeasedFile};
 use crate::home::warden::mm::mapped_file::{MappedFile, NoCopy};
 use crate::home::warden::mm::released::ReleasedFiles;
+use crate::home::warden::mm::writer::Writer;
 use crate::home::warden::tree::{Process, Tree};
 use crate::image::capture::copies::{self, Treatment};
 use crate::image::format::areas;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::ptrace::exit_trap;
 use crate::sys::writers::{self, MappedId};
-use crate::sys::{openers, procfs, unix};
+use crate::sys::{procfs, unix};
 use crate::wire::control::FileName;
 use crate::wire::ctl::UNLEASED;
 
@@ -27,6 +29,7 @@ pub struct FileLeases {
     /// Leases of processes that have not left yet.
     by_mover: HashMap<MoverId, (Pid, Vec<Grant>)>,
     released: ReleasedFiles,
+    writers: Vec<Writer>,
 }
 
 #[derive(Default)]
@@ -68,6 +71,7 @@ impl FileLeases {
             by_process: HashMap::new(),
             by_mover: HashMap::new(),
             released: ReleasedFiles::default(),
+            writers: Vec::new(),
         }
     }
 
@@ -99,6 +103,12 @@ impl FileLeases {
             return (!grant.lease.has_writer())
                 .then_some(grant.version)
                 .ok_or(NoCopy::Written);
+        }
+        let is_awaited = |it: &Writer| {
+            (mapped.file.metadata()).is_ok_and(|file| (file.dev(), file.ino()) == it.file)
+        };
+        if self.writers.iter().any(is_awaited) {
+            return Err(NoCopy::Written);
         }
         if !mapped.lease(pid)? {
             return Ok(UNLEASED);
@@ -300,16 +310,38 @@ impl FileLeases {
             .is_some_and(|held| !held.leases.is_empty())
     }
 
-    /// Whether `pid` has a lease on a file that a command of its own might write. With `O_NONBLOCK`,
-    /// that could fail.
-    pub(crate) fn has_job_data(&self, pid: Pid) -> bool {
-        let is_asset = |it: &Grant| {
-            std::fs::read_link(openers::own_path(it.lease.file()))
-                .is_ok_and(|path| copies::is_installed_asset(&path.to_string_lossy()))
-        };
-        self.by_process
-            .get(&pid)
-            .is_some_and(|held| !held.leases.iter().all(is_asset))
+    /// The processes that have a lease on `file`, or whose movers have.
+    fn holders_of(&self, file: FileName) -> impl Iterator<Item = Pid> {
+        let held = self.by_process.iter().map(|(pid, it)| (*pid, &it.leases));
+        let is_on_file = move |it: &Grant| it.lease.name().is_ok_and(|name| name == file);
+        held.chain(self.by_mover.values().map(|(pid, all)| (*pid, all)))
+            .filter_map(move |(pid, all)| all.iter().any(is_on_file).then_some(pid))
+    }
+
+    /// Returns whether `writer` has to wait. The holders of its file must then be recalled.
+    pub(crate) fn delay(&mut self, writer: Writer) -> bool {
+        let (file, holders) = (writer.file, Vec::from_iter(self.holders_of(writer.file)));
+        // A process cannot return while it waits, so that could deadlock.
+        let is_waiting =
+            |pid: &Pid| *pid == writer.pid || self.writers.iter().any(|it| it.pid == *pid);
+        if holders.is_empty() || holders.iter().any(is_waiting) {
+            return false;
+        }
+        self.writers.push(writer);
+        self.on_wanted(file);
+        true
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.writers.iter().map(|it| it.deadline).min()
+    }
+
+    /// Removes and returns the writers that need not wait any longer.
+    pub(crate) fn take_ready_writers(&mut self, now: Instant) -> Vec<Writer> {
+        let (ready, waiting) = (std::mem::take(&mut self.writers).into_iter())
+            .partition(|it| it.deadline <= now || self.holders_of(it.file).next().is_none());
+        self.writers = waiting;
+        ready
     }
 
     pub(crate) fn count(&self) -> usize {

@@ -10,11 +10,13 @@ mod leases;
 mod mapped_file;
 mod readers;
 mod released;
+mod writer;
 
 use std::collections::{BTreeMap, HashMap};
 
 pub use self::leases::FileLeases;
 pub use self::readers::{ExternalReaders, ReaderAction, Readers, lend_device, set_device};
+pub(crate) use self::writer::Writer;
 use crate::home::warden::link::HostId;
 use crate::home::warden::tree::Tree;
 use crate::sys::cgroup::Cgroups;

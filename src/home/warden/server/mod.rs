@@ -14,8 +14,8 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+pub(super) use self::syscalls::MAX_NAME;
 pub use self::timers::RECLAIM_INTERVAL;
-use crate::home::interface;
 use crate::home::launch::{Hello, Ready, WardenJob};
 use crate::home::warden::Warden;
 use crate::home::warden::checkpoint::Checkpoints;
@@ -33,6 +33,7 @@ use crate::home::warden::placement::{Pins, Placement};
 use crate::home::warden::polling::Polling;
 use crate::home::warden::server::supervisor::Persistent;
 use crate::home::warden::tree::{JobInfo, Request, Tree};
+use crate::home::{filter, interface};
 use crate::mail::names;
 use crate::sys::abi::{self, SYS_EXECVE};
 use crate::sys::ids::Pid;
@@ -366,6 +367,7 @@ impl Warden {
 pub fn concerns_warden(notification: &Notification) -> bool {
     let path = match notification.nr as u64 {
         nr if optional::is_candidate(nr, &notification.args) => return true,
+        nr if filter::nonblocking_write(nr, &notification.args).is_some() => return true,
         abi::SYS_OPEN => notification.args[0],
         abi::SYS_OPENAT => notification.args[1],
         _ => return true,

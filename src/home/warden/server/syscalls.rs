@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 
 use crate::config::Disabled;
+use crate::home::filter;
 use crate::home::interface::{self, Ask, Wanted};
 use crate::home::program::Announcement;
 use crate::home::summary::{self, SYS_PTRACE};
@@ -29,7 +30,7 @@ use crate::wire::mail::Plug;
 use crate::wire::system_time::Account;
 
 /// Longer paths do not belong to the program interface.
-pub(super) const MAX_NAME: usize = 64;
+pub(in crate::home::warden) const MAX_NAME: usize = 64;
 
 /// What a stub opens before it kills a process that cannot continue (`sys/stub/life.s`).
 const LOST: &str = "lost";
@@ -115,6 +116,9 @@ impl Warden {
                 self.complete_departure(Pid(call.pid), to, outcome);
             }
             return Ok(None);
+        }
+        if let Some((directory, path)) = filter::nonblocking_write(call.nr as u64, &call.args) {
+            return Ok(self.on_nonblocking_write(call, directory, path));
         }
         let [a, b, c, d, ..] = call.args;
         if call.nr as u64 == SYS_PTRACE {
@@ -294,8 +298,7 @@ impl Warden {
                 self.refresh_active();
                 returns(self.followers.is_followed(&self.tree, pid, fd, mode == 1))
             }
-            EXPIRE_PARENT if value == 0 => returns(self.leases.has_job_data(pid)),
-            EXPIRE_PARENT => returns(self.expire_leases_of_parent(pid)),
+            EXPIRE_PARENT if value == 1 => returns(self.expire_leases_of_parent(pid)),
             ctl::DEVICE => mm::lend_device(call, &self.listener),
             ctl::ONLOOKERS => {
                 self.locate(pid, call);

@@ -36,6 +36,7 @@ impl Warden {
             self.placement.deadline(),
             self.pool_workers.deadline(),
             self.mailboxes.deadline(),
+            self.leases.deadline(),
             self.summary.as_ref().map(|it| it.deadline()),
         ];
         let next = deadlines.into_iter().flatten().min();
@@ -100,6 +101,7 @@ impl Warden {
         self.run_placement(now);
         self.sample_job(now);
         self.leases.report_changes(&mut self.mosd);
+        self.resume_writers(now);
         if self.mailboxes.deadline().is_some_and(|at| now >= at) {
             self.scan_mailboxes(now);
         }

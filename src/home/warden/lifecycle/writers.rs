@@ -1,0 +1,46 @@
+//! Delays the nonblocking opens that the job's own leases would make fail.
+
+use std::time::Instant;
+
+use crate::home::interface;
+use crate::home::warden::Warden;
+use crate::home::warden::mm::Writer;
+use crate::home::warden::server::MAX_NAME;
+use crate::home::warden::tree::caller;
+use crate::sys::seccomp::{Notification, Response};
+use crate::sys::{mem, stub};
+use crate::wire::ctl_ext::DELAYS_WRITERS;
+
+impl Warden {
+    /// `directory` and `path` are the arguments of openat(2). `None` leaves the caller blocked.
+    pub(crate) fn on_nonblocking_write(
+        &mut self,
+        call: &Notification,
+        directory: i32,
+        path: u64,
+    ) -> Option<Response> {
+        let Some(pid) = caller(call) else {
+            return Some(Response::Continue);
+        };
+        let is_query = |path: Vec<u8>| interface::name_of(&path, pid.0) == Some(DELAYS_WRITERS);
+        if stub::is_inside(call.ip)
+            && mem::read_string(call.pid, path, MAX_NAME).is_ok_and(is_query)
+        {
+            return Some(Response::Value(0));
+        }
+        if self.leases.count() > 0
+            && let Some(writer) = Writer::of(call, pid, directory, path)
+            && self.leases.delay(writer)
+        {
+            self.recall_for_writers();
+            return None;
+        }
+        Some(Response::Continue)
+    }
+
+    pub(crate) fn resume_writers(&mut self, now: Instant) {
+        for writer in self.leases.take_ready_writers(now) {
+            self.listener.reply(&writer.call, Response::Continue);
+        }
+    }
+}
