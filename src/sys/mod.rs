@@ -70,6 +70,7 @@ mod receive;
 pub mod reflink;
 pub mod regs;
 pub mod room;
+pub(crate) mod run_times;
 pub mod sched;
 pub mod scheduling;
 pub mod seccomp;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::control::Outcome;
 use super::ctl::{FromHost, ToHost};
 use super::extension::{Features, Message};
+use crate::sys::run_times::RunTimes;
 use crate::sys::tcp_counters::TcpCounters;
 
 /// Set in the request ID of a greeting. Wardens number their requests from 1.
@@ -24,6 +25,8 @@ pub(crate) enum FromHostExt {
     Lost(String),
     /// It will run again only at home, and so needs no leases.
     LeasesExpired,
+    /// The reply to [`ToHostExt::Probe`]: the totals of its guest, and of the thread that serves it.
+    RunTimes { guest: RunTimes, host: RunTimes },
 }
 
 /// A cause in [`FromHostExt::Lost`] that the warden acts on.
@@ -50,11 +53,14 @@ pub(crate) enum ToHostExt {
     /// A writer waits for a guest that cannot migrate, because it is stopped or the writer is its
     /// `vfork` child. The reply, if any, is [`FromHostExt::LeasesExpired`].
     ExpireLeases { for_child: bool },
+    /// A measurement for `mosrun --summary`.
+    Probe,
 }
 
 impl Message for FromHostExt {
     fn requires(&self) -> Option<Features> {
         Some(match self {
+            FromHostExt::RunTimes { .. } => Features::PROBES,
             FromHostExt::Hold => Features::HOLDS,
             FromHostExt::Traffic(_) => Features::TRAFFIC,
             FromHostExt::LeasesExpired => Features::LEASE_EXPIRY,
@@ -66,6 +72,7 @@ impl Message for FromHostExt {
 impl Message for ToHostExt {
     fn requires(&self) -> Option<Features> {
         Some(match self {
+            ToHostExt::Probe => Features::PROBES,
             ToHostExt::Features(_) => Features::EXTENSIONS,
             ToHostExt::DisabledOptimizations(_) => Features::DISABLED_OPTIMIZATIONS,
             ToHostExt::ExpireLeases { .. } => Features::LEASE_EXPIRY,

@@ -34,12 +34,15 @@ impl Features {
     pub(crate) const LOSS_CAUSES: Features = Features(1 << 12);
     /// A guest that cannot migrate can give up its leases.
     pub(crate) const LEASE_EXPIRY: Features = Features(1 << 17);
+    /// The host reports on request how its guest was scheduled.
+    pub(crate) const PROBES: Features = Features(1 << 29);
 
     /// What this build announces.
     pub(crate) const SUPPORTED: Features = Features(
         Self::EXTENSIONS.0
             | Self::DISABLED_OPTIMIZATIONS.0
             | Self::HOLDS.0
+            | Self::PROBES.0
             | Self::LEASE_EXPIRY.0
             | Self::OPEN_FILES.0
             | Self::TRAFFIC.0

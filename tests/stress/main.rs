@@ -29,6 +29,7 @@ mod mail;
 mod mospipe;
 mod moves;
 mod mrc;
+mod obstacles;
 mod old_kernel;
 mod outages;
 mod phases;

@@ -31,12 +31,14 @@ use crate::sys::errno::gone;
 use crate::sys::ids::Pid;
 use crate::sys::outage::set_timeout;
 use crate::sys::poll::Source;
+use crate::sys::process::gettid;
+use crate::sys::run_times::RunTimes;
 use crate::sys::tracked::CpuClock;
 use crate::wire::channel::Token;
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, Frozen, HomeFile, Place, ProcInfo, Target, ToMosd, Weighed};
 use crate::wire::ctl::{FromHost, ToHost};
-use crate::wire::ctl_ext::ToHostExt;
+use crate::wire::ctl_ext::{FromHostExt, ToHostExt};
 use crate::wire::extension::{Features, Incoming, Message};
 
 pub(crate) use idle::IdleTimer;
@@ -375,6 +377,14 @@ impl Control {
         }
     }
 
+    fn answer_probe(&mut self) {
+        if let Some(guest) = &self.guest {
+            let guest = RunTimes::of_process(guest.pid.0, guest.cpu.nanoseconds());
+            let host = RunTimes::of_thread(gettid());
+            self.try_send(&FromHostExt::RunTimes { guest, host });
+        }
+    }
+
     fn read_warden(&mut self) {
         for message in self.warden.receive_all() {
             match message {
@@ -383,6 +393,7 @@ impl Control {
                 Incoming::Extension(ToHostExt::ExpireLeases { for_child }) => {
                     self.on_expiry_request(for_child)
                 }
+                Incoming::Extension(ToHostExt::Probe) => self.answer_probe(),
                 // The link has recorded them.
                 Incoming::Extension(ToHostExt::Features(_)) => {}
                 Incoming::Extension(ToHostExt::DisabledOptimizations(bits)) => {

@@ -25,6 +25,9 @@ impl Warden {
         pid: Pid,
         value: u64,
     ) -> Option<Response> {
+        if let Some(what) = Announcement::of(value) {
+            self.summarize(|it| it.on_announcement(pid, what));
+        }
         if Announcement::of(value) == Some(Announcement::Survive) {
             self.survivors.imply();
         }

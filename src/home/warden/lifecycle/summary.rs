@@ -11,8 +11,10 @@ use crate::home::warden::migration::MoverId;
 use crate::home::warden::summary::Summary;
 use crate::sys::abi::EINVAL;
 use crate::sys::ids::Pid;
+use crate::sys::run_times::RunTimes;
 use crate::sys::seccomp::{Notification, Response};
 use crate::wire::control::Outcome;
+use crate::wire::ctl_ext::ToHostExt;
 
 /// Where a report of remote CPU time has come from.
 #[derive(Clone, Copy)]
@@ -55,8 +57,20 @@ impl Warden {
             self.refresh_active();
             self.summary = self.summary.take().and_then(|mut summary| {
                 summary.sample(&self.tree, &self.movers, |pid| self.is_held(pid));
+                for host in summary.meters.begin_probes(Instant::now()) {
+                    self.hosts.send(host, &ToHostExt::Probe);
+                }
                 (!summary.is_hint() || !summary.try_hint()).then_some(summary)
             });
+        }
+    }
+
+    pub(crate) fn on_probe_reply(&mut self, id: HostId, guest: RunTimes, host: RunTimes) {
+        let process = self.hosts.get(id).and_then(|it| self.tree.get(it.pid()));
+        if let Some(summary) = &mut self.summary
+            && let Some(process) = process.filter(|it| it.host() == Some(id))
+        {
+            summary.meters.on_reply(process, guest, host);
         }
     }
 

@@ -183,6 +183,9 @@ impl Warden {
                 }
                 Incoming::Extension(FromHostExt::Lost(cause)) => self.on_guest_lost(host, &cause),
                 Incoming::Extension(FromHostExt::LeasesExpired) => self.on_leases_expired(host),
+                Incoming::Extension(FromHostExt::RunTimes { guest, host: own }) => {
+                    self.on_probe_reply(host, guest, own);
+                }
                 Incoming::Extension(FromHostExt::Hold) => {
                     if let Some(host) = self.hosts.get(host) {
                         self.hold_at_home(host.pid());

@@ -11,11 +11,12 @@ use crate::sys::{procfs, tracked};
 
 #[derive(Clone, Copy)]
 pub struct Reading {
-    pid: Pid,
+    pub pid: Pid,
     start_time: u64,
-    parent: Pid,
-    is_runnable: bool,
-    own_ns: u64,
+    pub parent: Pid,
+    pub is_runnable: bool,
+    pub threads: u32,
+    pub own_ns: u64,
     /// Of the children that it has waited for.
     waited_ns: u64,
 }
@@ -28,6 +29,7 @@ impl Reading {
             start_time: stat.start_time,
             parent: Pid(stat.ppid),
             is_runnable: stat.state == b'R',
+            threads: stat.threads,
             own_ns: tracked::cpu_ns(pid)?,
             waited_ns: stat.child_utime_ns + stat.child_stime_ns,
         })
@@ -67,18 +69,15 @@ impl HomeTime {
         }
     }
 
-    /// Takes the readings of all processes. Returns those that are runnable, or have computed for
-    /// half of `interval`.
-    pub fn update(&mut self, readings: Vec<Reading>, interval: Duration) -> Vec<Pid> {
-        let (mut gone, mut busy) = (std::mem::take(&mut self.accounts), Vec::new());
-        for last in readings {
+    /// Takes the readings of all processes.
+    pub fn update(&mut self, readings: &[Reading]) {
+        let mut gone = std::mem::take(&mut self.accounts);
+        for &last in readings {
             let is_same = gone
                 .get(&last.pid)
                 .is_some_and(|it| it.last.start_time == last.start_time);
             let known = is_same.then(|| gone.remove(&last.pid)).flatten();
-            let (own_ns, exited_ns) = known.map_or((0, 0), |it| (it.last.own_ns, it.exited_ns));
-            let used = Duration::from_nanos(last.own_ns.saturating_sub(own_ns));
-            busy.extend((last.is_runnable || used > interval / 2).then_some(last.pid));
+            let exited_ns = known.map_or(0, |it| it.exited_ns);
             self.accounts.insert(last.pid, Account { last, exited_ns });
         }
         for account in gone.values() {
@@ -90,7 +89,6 @@ impl HomeTime {
                 None => self.orphans_ns += account.total_ns(),
             }
         }
-        busy
     }
 
     pub fn total(&self) -> Duration {
@@ -110,6 +108,7 @@ mod tests {
             start_time: 0,
             parent,
             is_runnable: false,
+            threads: 1,
             own_ns,
             waited_ns,
         }
@@ -119,7 +118,7 @@ mod tests {
     fn each_process_counts_once_whether_or_not_it_is_waited_for() {
         let mut time = HomeTime::new(Some(reading(&(2, 1, 1, 100))));
         let mut total = |all: &[_]| {
-            time.update(all.iter().map(reading).collect(), Duration::ZERO);
+            time.update(&Vec::from_iter(all.iter().map(reading)));
             time.total().as_nanos()
         };
         assert_eq!(

@@ -5,10 +5,13 @@
 //! The totals are per job, and outlive fork, exec and migration, but not the warden.
 
 mod home_time;
+mod hook;
+mod meters;
 mod obstacle;
 mod protection;
 mod report;
 mod traffic;
+mod unused;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -18,18 +21,23 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
 use self::home_time::{HomeTime, Reading};
-use self::obstacle::{Activity, Facts, Kind};
 use self::protection::ProtectionTotals;
+use self::meters::Meters;
+use self::obstacle::{Facts, Kind};
 use self::report::{NodeTime, Report, rounded};
 use self::traffic::Traffic;
+use self::unused::{Period, Unused};
+use crate::home::program::Announcement;
 use crate::home::summary::{Format, Request};
 use crate::home::warden::link::{HostId, nodes};
 use crate::home::warden::migration::{Movers, admission};
 use crate::home::warden::tree::{Process, Tree};
 use crate::sys::ids::Pid;
 use crate::sys::ptrace::exit_trap;
+use crate::sys::tcp_counters::TcpCounters;
 use crate::sys::{mem, process, socket, terminal, tracked};
 use crate::wire::control::Outcome;
+use crate::wire::load::Load;
 
 /// The job is sampled at a fraction of its age, within these bounds.
 const AGE_DIVISOR: u32 = 20;
@@ -57,7 +65,15 @@ pub struct Summary {
     home_time: HomeTime,
     remote_time: BTreeMap<Ipv4Addr, Duration>,
     host_nodes: HashMap<HostId, Ipv4Addr>,
-    activity: Activity,
+    pub meters: Meters,
+    unused: Unused,
+    /// The counters of the channels at the last sample.
+    last_traffic: TcpCounters,
+    /// The last result of [`free_cpus`], and its time.
+    free_cpus: Option<(Option<f64>, Instant)>,
+    /// The Python hook has announced a pool.
+    has_hook: bool,
+    hook_disabled_by: Option<String>,
     samples: usize,
     pub traffic: Traffic,
     pub protection: ProtectionTotals,
@@ -84,7 +100,12 @@ impl Summary {
             home_time: HomeTime::new(Reading::of(root)),
             remote_time: BTreeMap::new(),
             host_nodes: HashMap::new(),
-            activity: Activity::default(),
+            meters: Meters::default(),
+            unused: Unused::default(),
+            last_traffic: TcpCounters::default(),
+            free_cpus: None,
+            has_hook: false,
+            hook_disabled_by: None,
             samples: 0,
             traffic: Traffic::default(),
             protection: ProtectionTotals::default(),
@@ -146,30 +167,55 @@ impl Summary {
         self.migrations += u64::from(outcome.is_done());
     }
 
+    pub fn on_announcement(&mut self, pid: Pid, what: Announcement) {
+        self.meters.on_announcement(pid, what);
+        match what {
+            Announcement::Parent => (self.has_hook, self.hook_disabled_by) = (true, None),
+            Announcement::Spawned => self.unused.on_spawned_worker(),
+            _ => {}
+        }
+    }
+
     /// `is_held` tells whether shared memory keeps a process from leaving again.
     pub fn sample(&mut self, tree: &Tree, movers: &Movers, is_held: impl Fn(Pid) -> bool) {
         let now = Instant::now();
-        let interval = now - std::mem::replace(&mut self.sampled_at, now);
-        let mut busy = self.read_times(tree, interval);
-        busy.retain(|pid| tree.is(*pid, Process::is_home));
-        let mut remote = 0;
-        for process in tree.iter().filter(|it| !it.is_home()) {
-            self.traffic.read_channels(process.pid());
-            remote += 1;
-        }
+        let seconds = (now - std::mem::replace(&mut self.sampled_at, now)).as_secs_f64();
+        let readings = self.read_times(tree);
+        (tree.iter().filter(|it| !it.is_home()))
+            .for_each(|it| self.traffic.read_channels(it.pid()));
         self.traffic.prune(tree);
-        // Examining a process is slow, so they take turns to stand for all.
+        let total = self.traffic.of_channels();
+        let traffic = total.since(std::mem::replace(&mut self.last_traffic, total));
+        let mut period = Period {
+            seconds,
+            round_trips: traffic.round_trips as f64 / seconds,
+            bytes: (traffic.sent + traffic.received) as f64 / seconds,
+            ..Period::default()
+        };
+        let found = self.meters.sample(tree, &readings, &mut period);
+        if let Some(parent) = found.parent.filter(|it| tree.contains(*it))
+            && !self.has_hook
+            && self.hook_disabled_by.is_none()
+        {
+            self.hook_disabled_by = hook::disabled_by(parent);
+        }
         self.samples += 1;
-        let examined = (self.samples.checked_rem(busy.len())).and_then(|it| tree.get(busy[it]));
-        let reason = examined.and_then(|it| reason_to_stay(it, tree, movers, is_held(it.pid())));
-        self.activity
-            .add(interval, busy.len() as u32, remote, reason);
+        let busy = found.busy_at_home;
+        if busy.len() > self.request.cpus.home as usize {
+            // Examining a process is slow, so they take turns to stand for all.
+            let examined = tree.get(busy[self.samples % busy.len()]);
+            period.reason =
+                examined.and_then(|it| reason_to_stay(it, tree, movers, is_held(it.pid())));
+            self.free_cpus.take_if(|(_, at)| now - *at >= MAX_INTERVAL);
+            period.free_cpus = self.free_cpus.get_or_insert_with(|| (free_cpus(), now)).0;
+        }
+        log::trace!("{period:.2?}");
+        self.unused.add(self.request.cpus, &period);
         let pause = ((now - self.started_at) / AGE_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL);
         self.next_at = now + pause.max(COST_FACTOR * now.elapsed());
     }
 
-    /// Returns the processes that are computing.
-    fn read_times(&mut self, tree: &Tree, interval: Duration) -> Vec<Pid> {
+    fn read_times(&mut self, tree: &Tree) -> Vec<Reading> {
         // A child that is read before its parent could be counted in both.
         let mut order = Vec::from_iter(tree.iter().map(|it| (it.start_time(), it.pid())));
         order.retain(|(_, pid)| *pid != self.root);
@@ -177,8 +223,9 @@ impl Summary {
         let pids = [self.root]
             .into_iter()
             .chain(order.into_iter().map(|it| it.1));
-        self.home_time
-            .update(pids.filter_map(Reading::of).collect(), interval)
+        let readings = Vec::from_iter(pids.filter_map(Reading::of));
+        self.home_time.update(&readings);
+        readings
     }
 
     pub fn elapsed(&self) -> Duration {
@@ -186,14 +233,18 @@ impl Summary {
     }
 
     fn facts(&self, elapsed: Duration) -> Facts<'_> {
+        let traffic = self.traffic.total();
         Facts {
             cpus: self.request.cpus,
             has_workers: self.request.has_workers,
             elapsed: elapsed.as_secs_f64(),
             home_time: self.home_time.total().as_secs_f64(),
             remote_time: self.remote_time.values().map(Duration::as_secs_f64).sum(),
-            round_trips: self.traffic.round_trips(),
-            activity: &self.activity,
+            round_trips: self.traffic.of_channels().round_trips,
+            bytes: traffic.sent + traffic.received,
+            has_pool: self.has_hook,
+            hook_disabled_by: self.hook_disabled_by.as_deref(),
+            unused: &self.unused,
         }
     }
 
@@ -207,7 +258,8 @@ impl Summary {
             return self.migrations > 0;
         }
         let found = obstacle::choose(&self.facts(self.elapsed()));
-        let Some(found) = found.filter(|it| it.kind != Kind::Waiting) else {
+        let Some(found) = found.filter(|it| !matches!(it.kind, Kind::Waiting | Kind::Unknown))
+        else {
             return false;
         };
         let (cause, remedy) = (found.cause, found.remedy);
@@ -217,7 +269,7 @@ impl Summary {
 
     /// Prints the summary, and lets the parent see the end of the first process.
     pub fn finish(mut self, tree: &Tree, elapsed: Duration) {
-        self.read_times(tree, Duration::ZERO);
+        self.read_times(tree);
         (tree.iter().filter(|it| !it.is_home()))
             .for_each(|it| self.traffic.read_channels(it.pid()));
         let report = self.report(tree.job().home, elapsed);
@@ -243,6 +295,10 @@ impl Summary {
         let mut nodes = Vec::from_iter(times.into_iter().map(entry));
         nodes.sort_by_key(|it| !it.home);
         let traffic = self.traffic.total();
+        log::debug!(
+            "unused CPU seconds: {:.1?}",
+            self.unused.by_cause(facts.cpus)
+        );
         Report {
             elapsed_seconds: rounded(facts.elapsed),
             cpu_seconds: rounded(facts.home_time + facts.remote_time),
@@ -264,6 +320,19 @@ impl Summary {
                 .write_all(terminal::printable(text).as_bytes())
                 .is_ok()
     }
+}
+
+/// The idle CPUs of the other nodes.
+fn free_cpus() -> Option<f64> {
+    let free = |(_, load): (_, Load)| f64::from(load.cpus) - f64::from(load.running()) / 100.0;
+    let servers = nodes::servers().ok()?;
+    Some(
+        servers
+            .into_iter()
+            .filter(|(_, load)| !load.full())
+            .map(|it| free(it).max(0.0))
+            .sum(),
+    )
 }
 
 /// What keeps a process at home, other than the load balancer's choice.

@@ -92,8 +92,8 @@ impl Traffic {
             .retain(|pid, it| tree.contains(*pid) || is_recent(it));
     }
 
-    pub fn round_trips(&self) -> u64 {
-        self.of_channels.round_trips
+    pub fn of_channels(&self) -> TcpCounters {
+        self.of_channels
     }
 
     pub fn total(&self) -> TcpCounters {
