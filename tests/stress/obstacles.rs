@@ -62,3 +62,8 @@ fn a_saturated_home() {
 fn a_saturated_link() {
     expect("link");
 }
+
+#[test]
+fn recovery_traffic() {
+    expect("recovery");
+}

@@ -3,7 +3,6 @@
 import multiprocessing
 import os
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 CASE, IS_FIXED = sys.argv[1], len(sys.argv) > 2
@@ -25,12 +24,11 @@ def write(steps):
             IS_FIXED or os.fstat(file.fileno())
 
 
-def allocate(steps):
-    """Each task rewrites memory, which the next recovery point has to carry."""
-    data = os.urandom(1 << 20) * 1
-    for _ in range(6):
-        data += os.urandom(1 << 20)
-    return compute(steps), time.monotonic(), len(data)
+def keep(steps):
+    """Changes memory, which the next recovery point has to carry."""
+    global kept
+    kept = os.urandom(1_000_000)
+    return compute(steps)
 
 
 def spread(function=compute, size=None, tasks=64, steps=STEPS, extra=(), method="fork"):
@@ -63,6 +61,7 @@ if __name__ == "__main__":
         "threads": spread if IS_FIXED else threads,
         "size": lambda: spread(size=None if IS_FIXED else 1),
         "start": lambda: spread(method="spawn", steps=STEPS // 4),
+        "memory": lambda: spread(keep, tasks=96),
         "writes": lambda: spread(write, steps=STEPS // 4),
         "data": lambda: spread(extra=[b"" if IS_FIXED else os.urandom(1_000_000)], tasks=96),
     }[CASE]()

@@ -21,10 +21,11 @@ waitfor takes_workers
 echo 0 >online
 case $CASE in option | path) mount -n --bind online /sys/devices/system/cpu/online ;; esac
 
+protection=--no-survive
 run() {
     name=$1
     shift
-    mosrun --workers --summary=json "$@" 2>"$name.log" || { cat "$name.log"; exit 1; }
+    mosrun --workers --summary=json $protection "$@" 2>"$name.log" || { cat "$name.log"; exit 1; }
 }
 
 # expect WORDS MEASURE: only the first run has these words in its obstacle, and the second does better.
@@ -71,14 +72,14 @@ unlike)
     run after --portable python3 "$job" plain
     expect "with --portable" remote_seconds ;;
 servers)
-    on2 mosrun -L -h nice sh -c 'for _ in $(seq $0); do while :; do :; done & done; wait' $((cpus * 2)) &
-    is_busy() { [ "$(on2 pgrep -cx sh)" -gt $((cpus * 2)) ]; }
+    on2 mosrun -L -h sh -c 'for _ in $(seq $0); do while :; do :; done & done; wait' $cpus &
+    is_busy() { [ "$(on2 pgrep -cx sh)" -gt $cpus ]; }
     waitfor is_busy
     run before python3 "$job" plain
     on2 pkill -P "$(on2 pgrep -of 'while :')"
     waitfor takes_workers
     run after python3 "$job" plain
-    expect "other nodes were busy" remote_seconds ;;
+    expect "other nodes were busy" average_cpus ;;
 home)
     run before python3 "$job" writes
     run after python3 "$job" writes fixed
@@ -88,4 +89,11 @@ link)
     run before python3 "$job" data
     run after python3 "$job" data fixed
     expect "link was saturated" average_cpus ;;
+recovery)
+    on2 tc qdisc add dev cable root tbf rate 20mbit burst 16k latency 200ms
+    protection=--survive
+    run before python3 "$job" memory
+    protection=--no-survive
+    run after python3 "$job" memory
+    expect "recovery points" average_cpus ;;
 esac

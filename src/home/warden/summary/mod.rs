@@ -21,9 +21,9 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
 use self::home_time::{HomeTime, Reading};
-use self::protection::ProtectionTotals;
 use self::meters::Meters;
 use self::obstacle::{Facts, Kind};
+use self::protection::ProtectionTotals;
 use self::report::{NodeTime, Report, rounded};
 use self::traffic::Traffic;
 use self::unused::{Period, Unused};
@@ -43,7 +43,7 @@ use crate::wire::load::Load;
 const AGE_DIVISOR: u32 = 20;
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause is at least this many times as long as the sample took.
+/// The pause is at least this many times as long as the CPU time of the sample.
 const COST_FACTOR: u32 = 30;
 /// How long a job computes at home before it gets a hint.
 const HINT_DELAY: Duration = Duration::from_secs(10);
@@ -178,7 +178,7 @@ impl Summary {
 
     /// `is_held` tells whether shared memory keeps a process from leaving again.
     pub fn sample(&mut self, tree: &Tree, movers: &Movers, is_held: impl Fn(Pid) -> bool) {
-        let now = Instant::now();
+        let (now, cpu_before) = (Instant::now(), own_cpu_time());
         let seconds = (now - std::mem::replace(&mut self.sampled_at, now)).as_secs_f64();
         let readings = self.read_times(tree);
         (tree.iter().filter(|it| !it.is_home()))
@@ -212,7 +212,7 @@ impl Summary {
         log::trace!("{period:.2?}");
         self.unused.add(self.request.cpus, &period);
         let pause = ((now - self.started_at) / AGE_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL);
-        self.next_at = now + pause.max(COST_FACTOR * now.elapsed());
+        self.next_at = now + pause.max(COST_FACTOR * own_cpu_time().saturating_sub(cpu_before));
     }
 
     fn read_times(&mut self, tree: &Tree) -> Vec<Reading> {
@@ -242,6 +242,7 @@ impl Summary {
             remote_time: self.remote_time.values().map(Duration::as_secs_f64).sum(),
             round_trips: self.traffic.of_channels().round_trips,
             bytes: traffic.sent + traffic.received,
+            recovery: self.protection.report(),
             has_pool: self.has_hook,
             hook_disabled_by: self.hook_disabled_by.as_deref(),
             unused: &self.unused,
@@ -320,6 +321,10 @@ impl Summary {
                 .write_all(terminal::printable(text).as_bytes())
                 .is_ok()
     }
+}
+
+fn own_cpu_time() -> Duration {
+    Duration::from_nanos(tracked::clock_ns(libc::CLOCK_THREAD_CPUTIME_ID).unwrap_or(0))
 }
 
 /// The idle CPUs of the other nodes.

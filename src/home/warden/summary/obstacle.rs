@@ -3,8 +3,11 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
+use super::protection::ProtectionReport;
 use super::unused::{Cause, FULL, Unused};
 use crate::home::summary::Cpus;
 
@@ -40,6 +43,7 @@ pub struct Facts<'a> {
     pub round_trips: u64,
     /// Sent and received by the home node.
     pub bytes: u64,
+    pub recovery: Option<ProtectionReport>,
     /// The Python hook has announced a pool.
     pub has_pool: bool,
     /// What has disabled the Python hook in the parent of the workers.
@@ -69,6 +73,7 @@ pub enum Kind {
     StartUp,
     Home,
     Transfers,
+    Recovery,
     Unknown,
 }
 
@@ -104,11 +109,30 @@ pub fn choose(facts: &Facts) -> Option<Obstacle> {
         let cause = "the job was too short to spread";
         return Some(found(Kind::ShortJob, cause, "give each job more work"));
     }
-    let causes = facts.unused.by_cause(facts.cpus);
+    let causes = causes(facts);
     let unused = capacity - useful + causes.get(&Cause::Excluded).unwrap_or(&0.0);
     let main = causes.into_iter().max_by(|a, b| a.1.total_cmp(&b.1));
     let main = main.filter(|(_, amount)| *amount >= SIGNIFICANT * unused);
     Some(describe(main.map_or(Cause::Unknown, |it| it.0), facts))
+}
+
+/// The unused CPU seconds. If recovery points were most of the traffic, they caused its delays.
+fn causes(facts: &Facts) -> BTreeMap<Cause, f64> {
+    use Cause::{BusyDeputies, BusyHome, Congestion, Copying, Latency, Recovery, ShortTasks};
+    let mut all = facts.unused.by_cause(facts.cpus);
+    let mut rename = |from: &[Cause], to| {
+        let amount: f64 = from.iter().flat_map(|it| all.remove(it)).sum();
+        *all.entry(to).or_default() += amount;
+    };
+    if let Some(recovery) = facts.recovery.filter(|it| it.bytes > facts.bytes / 2) {
+        rename(&[Congestion, Copying], Recovery);
+        // The round trips of an unprotected process are its own.
+        if recovery.protected_share >= FULL {
+            rename(&[BusyDeputies, Latency, ShortTasks], Recovery);
+        }
+    }
+    rename(&[BusyDeputies], BusyHome);
+    all
 }
 
 fn excluded_nodes(cpus: Cpus) -> Option<Obstacle> {
@@ -130,24 +154,30 @@ fn excluded_nodes(cpus: Cpus) -> Option<Obstacle> {
 }
 
 fn describe(cause: Cause, facts: &Facts) -> Obstacle {
-    const LARGER_TASKS: &str = "use larger tasks or chunks, and fewer small reads and writes";
-    const LESS_DATA: &str = "give tasks smaller arguments and results, or more work for their data";
-    let task_ms = 1000.0 * facts.remote_time / facts.round_trips.max(1) as f64;
-    let per_trip = format!("{task_ms:.2} ms of CPU time per round trip");
-    let rate = format!("{:.1} MB/s", facts.bytes as f64 / 1e6 / facts.elapsed);
     let (kind, cause, remedy) = match cause {
         Cause::Excluded => return excluded_nodes(facts.cpus).unwrap_or_else(unknown),
         Cause::Unknown => return unknown(),
         Cause::KeptHome(reason) => return kept_home(&reason),
         Cause::OneProcess | Cause::SmallPool => return few_workers(facts),
+        Cause::ShortTasks => return short_tasks("", facts),
+        Cause::Latency => return short_tasks(" for the link", facts),
+        Cause::Congestion => return transfers("the link was saturated", facts),
+        Cause::Copying => {
+            return transfers("the workers waited while mos copied their data", facts);
+        }
+        Cause::Recovery => (
+            Kind::Recovery,
+            "the workers waited while their recovery points were sent home",
+            "use larger tasks that change less memory, or give up protection with --no-survive",
+        ),
         Cause::Threads => (
             Kind::FewWorkers,
-            "the job computed in the threads of one process, which share one node".into(),
+            "the job computed in the threads of one process, which share one node",
             "use processes instead of threads",
         ),
         Cause::NoGain => (
             Kind::NoGain,
-            "busy processes stayed at home, because mos expected no gain from migration".into(),
+            "busy processes stayed at home, because mos expected no gain from migration",
             match facts.has_workers {
                 true => "give each process more work and less I/O",
                 false => "use --workers, or give each process more work and less I/O",
@@ -155,58 +185,53 @@ fn describe(cause: Cause, facts: &Facts) -> Obstacle {
         ),
         Cause::BusyServers => (
             Kind::Contention,
-            "the CPUs of the other nodes were busy with other processes".into(),
-            "find their load with mosmon; wait for free CPUs with -q, or add nodes",
+            "the CPUs of the other nodes were busy with other processes",
+            "find their load with mosmon; run the job when they are free, or add nodes",
         ),
-        Cause::BusyHome => (
+        Cause::BusyHome | Cause::BusyDeputies => (
             Kind::Home,
-            "the CPUs of this node, which serves all system calls, were saturated".into(),
+            "the CPUs of this node, which serves all system calls, were saturated",
             "stop other programs here, or use larger tasks and fewer reads and writes",
         ),
         Cause::StartUp => (
             Kind::StartUp,
-            "the workers spent much of the job migrating and importing modules".into(),
+            "the workers spent much of the job migrating and importing modules",
             "give each pool more work, or import less in its workers",
-        ),
-        Cause::ShortTasks => (
-            Kind::ShortTasks,
-            format!("tasks were too short ({per_trip})"),
-            LARGER_TASKS,
-        ),
-        Cause::Latency => (
-            Kind::ShortTasks,
-            format!("tasks were too short for the link ({per_trip})"),
-            LARGER_TASKS,
-        ),
-        Cause::Congestion => (
-            Kind::Transfers,
-            format!("the link was saturated ({rate} on average)"),
-            LESS_DATA,
-        ),
-        Cause::Copying => (
-            Kind::Transfers,
-            format!("the workers waited while mos copied their data ({rate} on average)"),
-            LESS_DATA,
         ),
         Cause::Serial => (
             Kind::Serial,
-            "only part of the job was parallel: its parent or a few processes computed alone"
-                .into(),
+            "only part of the job was parallel: its parent or a few processes computed alone",
             "shorten the serial steps, or move them into the workers",
         ),
         Cause::Uneven => (
             Kind::Serial,
-            "only part of the job was parallel: some workers were idle while others computed"
-                .into(),
+            "only part of the job was parallel: some workers were idle while others computed",
             "divide the work into more and smaller tasks, unless they wait for I/O",
         ),
         Cause::Waiting => (
             Kind::Waiting,
-            "the job mostly waited, for I/O, locks or timers".into(),
+            "the job mostly waited, for I/O, locks or timers",
             "more CPUs will not help; reduce the waiting",
         ),
     };
     found(kind, cause, remedy)
+}
+
+fn short_tasks(what_for: &str, facts: &Facts) -> Obstacle {
+    let ms = 1000.0 * facts.remote_time / facts.round_trips.max(1) as f64;
+    let cause = format!("tasks were too short{what_for} ({ms:.2} ms of CPU time per round trip)");
+    let remedy = "use larger tasks or chunks, and fewer small reads and writes";
+    found(Kind::ShortTasks, cause, remedy)
+}
+
+fn transfers(what: &str, facts: &Facts) -> Obstacle {
+    let rate = facts.bytes as f64 / 1e6 / facts.elapsed;
+    let remedy = "give tasks smaller arguments and results, or more work for their data";
+    found(
+        Kind::Transfers,
+        format!("{what} ({rate:.1} MB/s on average)"),
+        remedy,
+    )
 }
 
 fn unknown() -> Obstacle {

@@ -91,13 +91,18 @@ pub enum Cause {
     /// Processes could have migrated to idle nodes.
     NoGain,
     BusyServers,
+    /// The processes at home waited for its CPUs.
     BusyHome,
+    /// The deputies did.
+    BusyDeputies,
     StartUp,
     ShortTasks,
     Latency,
     Congestion,
     /// mos needed CPU time for large transfers.
     Copying,
+    /// Assigned afterwards, from the totals of the job.
+    Recovery,
     Serial,
     Uneven,
     Waiting,
@@ -241,15 +246,18 @@ impl Period {
         (slots - demand - f64::from(self.starting)).max(0.0)
     }
 
-    /// The delays that are certainly those of the link.
+    /// The delays that are certainly those of the link. Those of a scheduler vary more.
     fn link_delays(&self) -> Link {
-        let link = self.link.unwrap_or_default();
-        let is_real = |delay, noise| !self.is_home_saturated || delay >= noise;
-        let real = |delay: f64, noise| if is_real(delay, noise) { delay } else { 0.0 };
-        Link {
-            round_trip: real(link.round_trip, SCHEDULING_DELAY.round_trip),
-            queueing: real(link.queueing, SCHEDULING_DELAY.queueing),
+        let mut link = self.link.unwrap_or_default();
+        if self.is_home_saturated {
+            if link.round_trip < SCHEDULING_DELAY.round_trip.max(2.0 * link.queueing) {
+                link.round_trip = 0.0;
+            }
+            if link.queueing < SCHEDULING_DELAY.queueing {
+                link.queueing = 0.0;
+            }
         }
+        link
     }
 
     fn why_workers_wait(&self) -> Cause {
@@ -278,7 +286,7 @@ impl Period {
         } else if serving + in_transit >= waiting / 4.0 {
             match (has_short_tasks, has_bulk_data) {
                 _ if lacks_cpus && self.deputies.demand >= self.hosts.demand / 4.0 => {
-                    Cause::BusyHome
+                    Cause::BusyDeputies
                 }
                 (true, _) => Cause::ShortTasks,
                 (false, true) => Cause::Copying,

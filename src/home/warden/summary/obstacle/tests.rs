@@ -76,6 +76,7 @@ fn explain_with(
         remote_time,
         round_trips: 1000,
         bytes: 100_000_000,
+        recovery: None,
         has_pool: false,
         hook_disabled_by: None,
         unused: &unused,
@@ -191,6 +192,27 @@ fn only_a_measured_link_is_blamed() {
     expect(&[(10, over_link(0.025, 0.2, pool(0.1)))], "mostly waited");
     bulk.hosts = using(4.0, 4.0);
     expect(&[(10, bulk)], "copied their data");
+}
+
+#[test]
+fn recovery_points_are_blamed_for_the_traffic_that_they_dominate() {
+    let explain = |period: &Period, bytes, protected_share| {
+        explain_with(&[(10, period.clone())], Unused::default(), CPUS, |it| {
+            it.recovery = Some(ProtectionReport {
+                bytes,
+                protected_share,
+            });
+        })
+    };
+    let mut bulk = over_link(0.025, 0.2, pool(0.1));
+    bulk.bytes = 6e6;
+    assert!(explain(&bulk, 90_000_000, 0.5).contains("--no-survive"));
+    assert!(explain(&bulk, 10_000_000, 1.0).contains("link was saturated"));
+    let mut short = over_link(0.025, 0.0, pool(0.1));
+    short.round_trips = 300.0;
+    assert!(explain(&short, 90_000_000, 1.0).contains("--no-survive"));
+    assert!(explain(&short, 90_000_000, 0.1).contains("too short for the link"));
+    assert!(explain(&at_home(2), 90_000_000, 1.0).contains("too few workers"));
 }
 
 #[test]
