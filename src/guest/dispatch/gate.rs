@@ -85,7 +85,7 @@ impl Guest {
         };
         let current = &mut self.task.current(index);
         protection.observe(current, &self.cpu);
-        if call.nr == abi::SYS_EXIT_GROUP || call.is_exec() {
+        if call.nr == abi::SYS_EXIT_GROUP || call.is_exec() || protection.is_report_due() {
             protection.report_usage(current, &self.cpu)?;
         }
         if current.has_journal() {

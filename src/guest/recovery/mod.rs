@@ -141,6 +141,10 @@ impl Protection {
         }
     }
 
+    pub fn is_report_due(&self) -> bool {
+        self.usage.is_due(self.account.bytes)
+    }
+
     /// Call about once a second of CPU time, and at the end of the program.
     pub fn report_usage(&mut self, current: &mut Current, cpu: &CpuAccount) -> io::Result<()> {
         self.cpu = Duration::from_nanos(cpu.local_ns());

@@ -41,6 +41,12 @@ impl UsageReport {
         self.protected += if self.was_protected { elapsed } else { 0 };
     }
 
+    /// A signal ends most workers, so much of their traffic must not be left for the last report.
+    pub fn is_due(&self, bytes: u64) -> bool {
+        const MAX_UNREPORTED: u64 = 512 << 10;
+        !self.is_unwanted && bytes > self.reported_bytes + MAX_UNREPORTED
+    }
+
     /// `bytes` is all that the process has sent to its journals.
     pub fn send(&mut self, current: &mut Current, cpu_ns: u64, bytes: u64) -> io::Result<()> {
         if self.is_unwanted {

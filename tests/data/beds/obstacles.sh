@@ -2,6 +2,9 @@
 # Home declares one CPU, and the server six or more.
 cd "$D"
 export XDG_CACHE_HOME="$D/cache" MOS_PROGRAMS=
+# A wrapper in PATH would add a serial part.
+python=$(python3 -c 'import sys; print(sys.executable)')
+PATH=${python%/*}:$PATH
 job="${scenario%/*}/obstacle_job.py"
 cpus=$(($(nproc --all) * 3 + 3))
 
@@ -10,7 +13,9 @@ sh -c "$stop"
 on2 sh -c "$stop"
 [ "$CASE" != unlike ] || echo avx2 >node-2/etc/mosix/hidefeatures
 mosd -f --cpus 1 >mosd-1 2>&1 &
-on2 mosd -f --cpus $cpus >mosd-2 2>&1 &
+# The server's own load must not slow down home.
+[ "$CASE" != servers ] || pin="taskset -c $(python3 -c 'import os; print(max(os.sched_getaffinity(0)))')"
+on2 ${pin-} mosd -f --cpus $cpus >mosd-2 2>&1 &
 takes_workers() {
     mosrun --workers=3 --portable python3 -c 'import multiprocessing as mp, os, sys, time
 def node(_): time.sleep(0.2); return os.open("/proc/self/whereami", os.O_CREAT)
@@ -72,7 +77,7 @@ unlike)
     run after --portable python3 "$job" plain
     expect "with --portable" remote_seconds ;;
 servers)
-    on2 mosrun -L -h sh -c 'for _ in $(seq $0); do while :; do :; done & done; wait' $cpus &
+    on2 $pin mosrun -L -h sh -c 'for _ in $(seq $0); do while :; do :; done & done; wait' $cpus &
     is_busy() { [ "$(on2 pgrep -cx sh)" -gt $cpus ]; }
     waitfor is_busy
     run before python3 "$job" plain

@@ -23,7 +23,7 @@ const MIN_BYTE_RATE: f64 = 20e3;
 /// On a saturated home, shorter delays may come from the scheduler. In seconds.
 const SCHEDULING_DELAY: Link = Link {
     round_trip: 0.01,
-    queueing: 0.05,
+    queueing: 0.025,
 };
 const MAX_CAUSES: usize = 64;
 
