@@ -11,6 +11,7 @@ mod idle;
 pub(crate) mod loss;
 mod mosd;
 mod outage;
+mod probe;
 mod requests;
 mod stop;
 mod wait;
@@ -31,14 +32,12 @@ use crate::sys::errno::gone;
 use crate::sys::ids::Pid;
 use crate::sys::outage::set_timeout;
 use crate::sys::poll::Source;
-use crate::sys::process::gettid;
-use crate::sys::run_times::RunTimes;
 use crate::sys::tracked::CpuClock;
 use crate::wire::channel::Token;
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, Frozen, HomeFile, Place, ProcInfo, Target, ToMosd, Weighed};
 use crate::wire::ctl::{FromHost, ToHost};
-use crate::wire::ctl_ext::{FromHostExt, ToHostExt};
+use crate::wire::ctl_ext::ToHostExt;
 use crate::wire::extension::{Features, Incoming, Message};
 
 pub(crate) use idle::IdleTimer;
@@ -374,14 +373,6 @@ impl Control {
         self.send(&running);
         if why.is_some() {
             self.send(&FromHost::Stays { pid, why });
-        }
-    }
-
-    fn answer_probe(&mut self) {
-        if let Some(guest) = &self.guest {
-            let guest = RunTimes::of_process(guest.pid.0, guest.cpu.nanoseconds());
-            let host = RunTimes::of_thread(gettid());
-            self.try_send(&FromHostExt::RunTimes { guest, host });
         }
     }
 

@@ -87,6 +87,7 @@ impl Guest {
         protection.observe(current, &self.cpu);
         if call.nr == abi::SYS_EXIT_GROUP || call.is_exec() || protection.is_report_due() {
             protection.report_usage(current, &self.cpu)?;
+            current.collect_signals()?;
         }
         if current.has_journal() {
             if protection.is_urgent(current) {

@@ -63,5 +63,7 @@ if __name__ == "__main__":
         "start": lambda: spread(method="spawn", steps=STEPS // 4),
         "memory": lambda: spread(keep, tasks=96),
         "writes": lambda: spread(write, steps=STEPS // 4),
-        "data": lambda: spread(extra=[b"" if IS_FIXED else os.urandom(1_000_000)], tasks=96),
+        "data": lambda: spread(
+            extra=[b"" if IS_FIXED else os.urandom(1_000_000)], tasks=96
+        ),
     }[CASE]()

@@ -14,8 +14,14 @@ def node():
 
 def map_and_leave():
     if not IS_INTERCEPTED:
-        subprocess.run(["mosmigrate", "--wait", str(os.getpid()), "2"], check=True, stdout=subprocess.DEVNULL)
-    data = mmap.mmap(os.open("dir/data", os.O_RDONLY), 0, mmap.MAP_PRIVATE, mmap.PROT_READ)
+        subprocess.run(
+            ["mosmigrate", "--wait", str(os.getpid()), "2"],
+            check=True,
+            stdout=subprocess.DEVNULL,
+        )
+    data = mmap.mmap(
+        os.open("dir/data", os.O_RDONLY), 0, mmap.MAP_PRIVATE, mmap.PROT_READ
+    )
     if IS_INTERCEPTED:
         os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2)
         assert node() == 2
@@ -30,7 +36,10 @@ def reset():
 def overwrite_for_others(command, expected):
     reset()
     arguments = [sys.executable, "-S", __file__, "reader"]
-    readers = [subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE) for _ in range(2)]
+    readers = [
+        subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        for _ in range(2)
+    ]
     assert [it.stdout.readline() for it in readers] == [b"old\n"] * 2
     subprocess.run(command, check=True)
     assert [it.communicate(b"\n")[0] for it in readers] == [expected + b"\n"] * 2
