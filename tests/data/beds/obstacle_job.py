@@ -57,6 +57,7 @@ if __name__ == "__mp_main__" and not IS_FIXED:
 if __name__ == "__main__":
     {
         "plain": spread,
+        "long": lambda: spread(tasks=192, steps=3 * STEPS),
         "serial": serial,
         "threads": spread if IS_FIXED else threads,
         "size": lambda: spread(size=None if IS_FIXED else 1),

@@ -80,17 +80,17 @@ servers)
     on2 $pin mosrun -L -h sh -c 'for _ in $(seq $0); do while :; do :; done & done; wait' $cpus &
     is_busy() { [ "$(on2 pgrep -cx sh)" -gt $cpus ]; }
     waitfor is_busy
-    run before python3 "$job" plain
+    run before python3 "$job" long
     on2 pkill -P "$(on2 pgrep -of 'while :')"
     waitfor takes_workers
-    run after python3 "$job" plain
+    run after python3 "$job" long
     expect "other nodes were busy" average_cpus ;;
 home)
     run before python3 "$job" writes
     run after python3 "$job" writes fixed
     expect "CPUs of this node" average_cpus ;;
 link)
-    tc qdisc add dev cable root tbf rate 30mbit burst 16k latency 200ms
+    tc qdisc add dev cable root tbf rate 15mbit burst 16k latency 200ms
     run before python3 "$job" data
     run after python3 "$job" data fixed
     expect "link was saturated" average_cpus ;;
