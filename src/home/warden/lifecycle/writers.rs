@@ -5,11 +5,13 @@ use std::time::Instant;
 use crate::home::interface;
 use crate::home::warden::Warden;
 use crate::home::warden::mm::Writer;
-use crate::home::warden::server::MAX_NAME;
 use crate::home::warden::tree::caller;
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{mem, stub};
 use crate::wire::ctl_ext::DELAYS_WRITERS;
+
+/// Longer than the path of the query.
+const MAX_NAME: usize = 64;
 
 impl Warden {
     /// `directory` and `path` are the arguments of openat(2). `None` leaves the caller blocked.

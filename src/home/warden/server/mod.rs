@@ -14,7 +14,6 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-pub(super) use self::syscalls::MAX_NAME;
 pub use self::timers::RECLAIM_INTERVAL;
 use crate::home::launch::{Hello, Ready, WardenJob};
 use crate::home::warden::Warden;

@@ -30,7 +30,7 @@ use crate::wire::mail::Plug;
 use crate::wire::system_time::Account;
 
 /// Longer paths do not belong to the program interface.
-pub(in crate::home::warden) const MAX_NAME: usize = 64;
+pub(super) const MAX_NAME: usize = 64;
 
 /// What a stub opens before it kills a process that cannot continue (`sys/stub/life.s`).
 const LOST: &str = "lost";
