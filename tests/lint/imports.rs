@@ -60,7 +60,7 @@ fn paths(module: &str, text: &str, texts: &Texts) -> Paths {
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
         let (before, after) = line.split_once("use ").unwrap_or((line, ""));
-        let hands_on = before.starts_with("pub");
+        let hands_on = before.starts_with("pub") && before.ends_with(' ');
         if after.is_empty() || !hands_on && !before.trim().is_empty() {
             // The names of its own modules are no paths.
             if !line.ends_with(';') || !line.contains("mod ") {
