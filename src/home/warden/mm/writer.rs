@@ -34,7 +34,7 @@ impl Writer {
         let path = mem::read_string(call.pid, address, PATH_MAX).ok()?;
         let start = match path.first()? {
             b'/' => "root".to_owned(),
-            _ if directory == abi::AT_FDCWD as i32 => "cwd".to_owned(),
+            _ if directory == abi::AT_FDCWD => "cwd".to_owned(),
             _ => format!("fd/{directory}"),
         };
         let path = [format!("/proc/{}/{start}/", call.pid).into_bytes(), path].concat();
