@@ -24,6 +24,7 @@ pub fn run(name: &str, args: &[OsString]) -> Option<i32> {
         "mos-foster" => foster,
         "mos-warden" => warden,
         "mos-mover" => mover,
+        "mos-software" => software,
         "mos-relay" => relay,
         "mos-link" => link,
         _ => return None,
@@ -92,6 +93,11 @@ fn host(_: &[OsString]) -> io::Result<i32> {
         Opening::Migrate(offer) => guest::arrive::run(conn, offer, client()?, device).map(|_| 0),
         other => Err(io::Error::other(format!("unexpected request: {other:?}"))),
     }
+}
+
+/// Descriptor 3: the warden, which passes the connections of hosts.
+fn software(_: &[OsString]) -> io::Result<i32> {
+    crate::home::software::serve(&unix::inherited_fd(3)?.into()).map(|()| 0)
 }
 
 /// Descriptor 3: the connection of a batch job. The argument is the user for whom it was opened.

@@ -13,6 +13,7 @@ pub(crate) mod provider;
 pub(crate) mod receiver;
 pub(crate) mod service;
 pub(crate) mod snapshot;
+pub(crate) mod software;
 pub(crate) mod stream;
 
 use std::time::Duration;

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::Arc;
 use std::time::Instant;
 
 use crate::cache::content::{self, CHUNK, Content, Digest, Kind, MIN_DATA};
@@ -23,7 +24,7 @@ pub(crate) struct Provider<'a> {
     conn: &'a TcpStream,
     squeeze: Option<&'a mut Squeeze>,
     service: Option<Service>,
-    files: Vec<(Offered, File)>,
+    files: Vec<(Offered, Arc<File>)>,
     last_keepalive: Instant,
     bytes_sent: u64,
 }
@@ -43,10 +44,29 @@ impl<'a> Provider<'a> {
     /// Adds a file of this node, unless it has changed or is not worth caching. A data file must
     /// have no writer for as long as the receiver uses it.
     pub(crate) fn add_file(&mut self, mapped: cached_files::Candidate, kind: Kind, opened: File) {
+        if self.files.len() < MAX_FILES
+            && let Some(offered) = self.describe(mapped, kind, &opened)
+        {
+            self.add(offered, Arc::new(opened));
+        }
+    }
+
+    /// The caller must stay within `MAX_FILES`.
+    pub(crate) fn add(&mut self, offered: Offered, file: Arc<File>) {
+        self.files.push((offered, file));
+    }
+
+    /// What [`Provider::add_file`] would offer.
+    pub(crate) fn describe(
+        &mut self,
+        mapped: cached_files::Candidate,
+        kind: Kind,
+        opened: &File,
+    ) -> Option<Offered> {
         let cached_files::Candidate { area, file, end } = mapped;
         let end = end
             .min(file.size)
-            .max(content::loadable_len(&opened).unwrap_or(0));
+            .max(content::loadable_len(opened).unwrap_or(0));
         let len = end
             .checked_next_multiple_of(PAGE)
             .unwrap_or(end)
@@ -54,25 +74,22 @@ impl<'a> Provider<'a> {
         let is_sparse = opened
             .metadata()
             .is_ok_and(|it| it.blocks() * 512 < len / 8);
-        if self.files.len() == MAX_FILES || kind == Kind::Data && (len < MIN_DATA || is_sparse) {
-            return;
-        }
         let is_unchanged = || {
-            let path = own_path(&opened);
+            let path = own_path(opened);
             let key = |it| cached_files::cache_key(&path.to_string_lossy(), &it, file.home);
             opened.metadata().is_ok_and(|it| key(it) == file)
         };
-        if is_unchanged()
-            && let Some(digest) = self.digest((&file, kind, len), &opened, is_unchanged)
-        {
-            let content = Content {
-                file,
-                kind,
-                len,
-                digest,
-            };
-            self.files.push((Offered { area, content }, opened));
+        if kind == Kind::Data && (len < MIN_DATA || is_sparse) || !is_unchanged() {
+            return None;
         }
+        let digest = self.digest((&file, kind, len), opened, is_unchanged)?;
+        let content = Content {
+            file,
+            kind,
+            len,
+            digest,
+        };
+        Some(Offered { area, content })
     }
 
     /// Adds the copy with this inode number, if it is in this node's cache and extends to `end`.
@@ -92,7 +109,7 @@ impl<'a> Provider<'a> {
                 len,
                 digest,
             };
-            self.files.push((Offered { area, content }, copy));
+            self.add(Offered { area, content }, Arc::new(copy));
         }
     }
 

@@ -16,6 +16,7 @@ mod mover_main;
 pub mod private;
 pub mod program;
 pub mod shake;
+pub(crate) mod software;
 pub(crate) mod summary;
 pub mod warden;
 

@@ -1,5 +1,6 @@
 //! Operations on whole filesystems.
 
+use std::collections::HashSet;
 use std::fs;
 use std::mem::offset_of;
 use std::os::fd::AsRawFd;
@@ -42,6 +43,18 @@ pub(crate) fn disk_mounts() -> Vec<(PathBuf, bool)> {
         .lines()
         .filter_map(parse)
         .collect()
+}
+
+/// The mount points of the lines that only one of two `mountinfo` tables has. The root stands for
+/// any that is not valid UTF-8.
+pub(crate) fn changed_mount_points(old: &[u8], new: &[u8]) -> Vec<PathBuf> {
+    let [old, new] =
+        [old, new].map(|it| HashSet::<&[u8]>::from_iter(it.split(|byte| *byte == b'\n')));
+    let point = |line: &&[u8]| {
+        let field = line.split(|byte| *byte == b' ').nth(4)?;
+        Some(unescape(str::from_utf8(field).unwrap_or("/")))
+    };
+    old.symmetric_difference(&new).filter_map(point).collect()
 }
 
 /// Decodes a path in `/proc/PID/mountinfo`.
@@ -107,6 +120,19 @@ impl Filesystem {
             kind: word64(statfs, offset_of!(StatFs, f_type)),
             flags: word64(statfs, offset_of!(StatFs, f_flags)),
         }
+    }
+
+    pub(crate) fn of(file: &fs::File) -> std::io::Result<Filesystem> {
+        let status = rustix::fs::fstatfs(file)?;
+        Ok(Filesystem {
+            kind: status.f_type as u64,
+            flags: status.f_flags as u64,
+        })
+    }
+
+    pub(crate) fn follows_links(self) -> bool {
+        const ST_NOSYMFOLLOW: u64 = 0x2000;
+        self.flags & ST_NOSYMFOLLOW == 0
     }
 
     /// Checks that an `fstatfs` in a script reports the same mount flags.

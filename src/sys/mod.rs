@@ -20,6 +20,7 @@ pub mod credentials;
 pub mod errand;
 pub mod errno;
 pub mod file_ops;
+pub(crate) mod file_status;
 pub mod filesystems;
 pub mod holes;
 pub mod ids;

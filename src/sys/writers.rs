@@ -74,6 +74,18 @@ pub(crate) fn has_mapped_writer(id: MappedId) -> io::Result<bool> {
     Ok(false)
 }
 
+/// The inode numbers of the files of which visible processes have shared mappings.
+pub(crate) fn shared_inodes() -> io::Result<Vec<u64>> {
+    let mut inodes = Vec::new();
+    for pid in procfs::processes()? {
+        let maps = if_visible(procfs::maps(pid))?.into_iter();
+        inodes.extend(maps.filter(|it| it.shared).map(|it| it.inode));
+    }
+    inodes.sort_unstable();
+    inodes.dedup();
+    Ok(inodes)
+}
+
 /// inotify watches, each of which ends when its file is modified or closed by a writer. They keep
 /// neither the file nor its filesystem busy.
 pub(crate) struct WriterWatches(OwnedFd);

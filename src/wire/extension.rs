@@ -28,6 +28,8 @@ impl Features {
     pub(crate) const HOLDS: Features = Features(1 << 2);
     /// The warden's movers answer `cache::protocol::OpenFile`.
     pub(crate) const OPEN_FILES: Features = Features(1 << 3);
+    /// The warden passes connections to `mos-software`.
+    pub(crate) const SOFTWARE: Features = Features(1 << 5);
     /// The warden accepts the final counters of a guest's channels.
     pub(crate) const TRAFFIC: Features = Features(1 << 8);
     /// The warden accepts the cause of a loss.
@@ -45,6 +47,7 @@ impl Features {
             | Self::PROBES.0
             | Self::LEASE_EXPIRY.0
             | Self::OPEN_FILES.0
+            | Self::SOFTWARE.0
             | Self::TRAFFIC.0
             | Self::LOSS_CAUSES.0,
     );

@@ -61,6 +61,7 @@ mod scale;
 mod shared_memory;
 mod shortcuts;
 mod sites;
+mod software;
 mod start_node;
 mod starts;
 mod summary;

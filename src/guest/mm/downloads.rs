@@ -124,17 +124,21 @@ impl Downloads {
 }
 
 fn connect(task: &Task) -> io::Result<TcpStream> {
+    let (mut conn, route) = connect_to_warden(task, task.home().pid)?;
+    write_frame(&mut conn, &OPEN_FILES[..])?;
+    write_frame(&mut conn, &route)?;
+    Ok(conn)
+}
+
+/// Opens a connection with `Opening::Follow`.
+pub fn connect_to_warden(task: &Task, pid: i32) -> io::Result<(TcpStream, Route)> {
     let began = Instant::now();
-    let HomeId {
-        node, tree, pid, ..
-    } = *task.home();
+    let HomeId { node, tree, .. } = *task.home();
     let mut connecting = task.control().client()?.begin_to_connect(node)?;
     let reply = [(connecting.as_raw_fd(), Interest::Read)];
     task.shared_control().wait(&reply, Some(CONNECT_TIMEOUT))?;
     let (mut conn, _) = connecting.wait(Duration::ZERO)?;
     limit_silence(&conn)?;
     write_frame(&mut conn, &Opening::Follow { tree, pid })?;
-    write_frame(&mut conn, &OPEN_FILES[..])?;
-    write_frame(&mut conn, &Route::estimate(node, began))?;
-    Ok(conn)
+    Ok((conn, Route::estimate(node, began)))
 }

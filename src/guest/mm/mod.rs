@@ -47,6 +47,7 @@ use crate::sys::ids::Pid;
 use crate::sys::writes::WriteWatch;
 
 pub use changes::read_pages;
+pub use downloads::connect_to_warden;
 pub use file_cache::MappedFileCache;
 pub use file_maps::FileMaps;
 pub use mmap::{CachedStat, mapped_fd};

@@ -40,6 +40,7 @@ pub struct Warden {
     losses: losses::Losses,
     aftermath: losses::Aftermath,
     followers: fs::followers::Followers,
+    software: fs::software::SoftwareService,
     polling: polling::Polling,
     home_copies: mm::HomeCopies,
     tree: tree::Tree,

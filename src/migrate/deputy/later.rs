@@ -93,6 +93,37 @@ impl Later {
         }
     }
 
+    /// Adds an open that yields `fd`, of the first of two paths that works. `fd` and `next` must be the
+    /// lowest free numbers, and closing the file must have no effect.
+    pub(super) fn open(&mut self, paths: [Vec<u8>; 2], flags: u64, [fd, next]: [u64; 2]) -> bool {
+        self.begin();
+        // The second path may lead to a FIFO by now.
+        let extras = [0, abi::O_NONBLOCK | abi::O_NOCTTY];
+        for (mut path, extra) in paths.into_iter().zip(extras) {
+            path.push(0);
+            self.calls.push(Left {
+                nr: abi::SYS_OPEN,
+                args: [0, flags | extra, 0, 0, 0, fd],
+                input: Some((0, path)),
+            });
+        }
+        self.calls.push(closing(next));
+        self.push(Left::plain(
+            abi::SYS_FCNTL,
+            [fd, abi::F_SETFL, flags, 0, 0, 0],
+        ))
+    }
+
+    /// Withdraws the [`Later::open`] of `fd` if nothing but a seek has followed it.
+    pub(super) fn cancel_open(&mut self, fd: u64) -> bool {
+        const CALLS: usize = 4;
+        let seeks = self.calls.last().and_then(Left::seeks) == Some(fd);
+        let is_it = |call: &Left| (call.nr, call.args[5]) == (abi::SYS_OPEN, fd);
+        let start = self.calls.len().checked_sub(CALLS + usize::from(seeks));
+        let start = start.filter(|it| self.calls[*it..][..2].iter().all(is_it));
+        start.map(|it| self.calls.truncate(it)).is_some()
+    }
+
     /// Adds one; false: there are many now.
     pub(super) fn add(&mut self, call: Left) -> bool {
         self.begin();

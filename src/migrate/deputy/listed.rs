@@ -175,6 +175,22 @@ impl Deputy {
         self.make_room(has_room)
     }
 
+    /// Defers an open of the first of `paths` that works. `fds` are the two lowest free numbers.
+    pub(crate) fn open_later(
+        &mut self,
+        paths: [Vec<u8>; 2],
+        flags: u64,
+        fds: [u64; 2],
+    ) -> io::Result<()> {
+        let has_room = self.later.open(paths, flags, fds);
+        self.make_room(has_room)
+    }
+
+    /// Withdraws such an open instead of closing `fd`. Returns false if that is impossible.
+    pub(crate) fn cancel_open(&mut self, fd: u64) -> bool {
+        self.later.cancel_open(fd)
+    }
+
     /// Takes the deferred syscalls, as a list at the address `place`.
     pub(super) fn take_deferred(&mut self, place: u64) -> Vec<u8> {
         let left = self.later.take();

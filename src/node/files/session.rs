@@ -12,6 +12,7 @@ use std::time::Instant;
 use crate::cache::content::{self, Content, Kind};
 use crate::cache::protocol::MAX_FILES;
 use crate::cache::service::{self, Reply, Request};
+use crate::cache::software;
 use crate::cache::{Error, STALL_TIMEOUT};
 use crate::node::clients::ClientId;
 use crate::node::files::cache::{Shared, State, max_entries};
@@ -219,7 +220,8 @@ impl<'a> Session<'a> {
             state.claims.finish(&Work::Fetch(name.clone()));
             state.insert(name, entry);
         });
-        let is_code = content.kind == Kind::Program && content::loadable_len(&file).is_some();
+        let is_code = content.kind == Kind::Program
+            && (content::loadable_len(&file).is_some() || software::is_pack(&file));
         if is_downloaded && is_code && self.to_save.len() < MAX_FILES {
             self.to_save.push((content, Arc::downgrade(&file)));
         }

@@ -161,6 +161,12 @@ impl FreeFds {
         }
     }
 
+    /// Gives the program the lowest free number, if the next one is known too. Returns both.
+    pub fn take_with_next(&mut self) -> Option<(Fd, Fd)> {
+        let next = *self.free.iter().nth(1)?;
+        Some((self.free.pop_first()?, next))
+    }
+
     /// Gives the program the lowest free number from `min` on.
     pub fn take(&mut self, min: Fd) -> Option<Fd> {
         let fd = *self.free.range(min..).next()?;

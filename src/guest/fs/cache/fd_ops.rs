@@ -7,7 +7,8 @@ use super::open_file::{FileOp, FileType, FirstRead, Read, View};
 use crate::config::Optimization;
 use crate::guest::fs::deferred::record_success;
 use crate::guest::host::Syscall;
-use crate::guest::task::{Action, Current, FileStat, padded};
+use crate::guest::mm::mapped_fd;
+use crate::guest::task::{Action, Current, FileStat, Stamp, padded};
 use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::syscall::GuestMemory;
@@ -15,6 +16,14 @@ use crate::syscall::GuestMemory;
 impl FileCache {
     /// Dispatches on the open file in the first argument, which must be served by home.
     pub fn on_fd(&mut self, current: &mut Current, call: &Syscall) -> io::Result<Option<Action>> {
+        if call.nr == abi::SYS_MMAP
+            && call.args[3] & abi::MAP_ANONYMOUS == 0
+            && self.is_usable(current)
+            && let Some(status) = self.software.status(current, mapped_fd(call))?
+        {
+            let known = Some((status, Stamp::new(current.version())));
+            self.files.get_or_add(current, mapped_fd(call)).mapped_stat = known;
+        }
         let fd = call.fd();
         let file_type = self
             .files
@@ -73,6 +82,11 @@ impl FileCache {
         op: FileOp,
     ) -> io::Result<Option<i64>> {
         let (fd, may_defer) = (call.fd(), Optimization::DeferredSyscalls.is_enabled());
+        if op != FileOp::Close
+            && let Some(result) = self.software.on_fd(current, fd, op)?
+        {
+            return Ok(Some(result));
+        }
         if matches!(
             op,
             FileOp::Read(_) | FileOp::Stat { .. } | FileOp::Seek { .. }
@@ -119,14 +133,21 @@ impl FileCache {
             FileOp::Defer if may_defer => defer(current, call, 0)?,
             FileOp::Duplicate { min } if current.may_defer() => self.duplicate(current, call, min),
             // Closing releases locks, for which others may be waiting.
-            FileOp::Close if may_defer && !self.uses_locks => {
-                let result = defer(current, call, 0)?;
+            FileOp::Close => {
+                if !current.deputy().cancel_open(fd.arg()) {
+                    if !may_defer || self.uses_locks {
+                        return Ok(None);
+                    }
+                    current.deputy().call_later(call.nr, call.args)?;
+                }
+                record_success(current, call, 0);
+                self.software.on_close(fd);
                 self.free_fds.on_close(fd);
                 self.batch.forget(fd);
                 self.files.collect(current);
-                result
+                Some(0)
             }
-            FileOp::Defer | FileOp::Duplicate { .. } | FileOp::Close => None,
+            FileOp::Defer | FileOp::Duplicate { .. } => None,
         })
     }
 

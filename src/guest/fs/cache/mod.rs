@@ -20,6 +20,7 @@ mod query;
 mod readahead;
 mod scan;
 mod segment;
+mod software;
 mod store;
 
 use std::io;
@@ -37,6 +38,7 @@ use self::predict::Predictor;
 use self::query::{CWD, Kind, Query, read_path};
 use self::readahead::Readahead;
 use self::scan::Scan;
+use self::software::{Served, Software};
 use self::store::key;
 use crate::guest::host::Syscall;
 use crate::guest::mm::{CachedStat, mapped_fd};
@@ -54,6 +56,7 @@ const MAX_STREAK: u32 = 8 * MIN_STREAK;
 const MAX_LATENCY: Duration = Duration::from_millis(30);
 
 pub struct FileCache {
+    software: Software,
     batch: Batch,
     files: OpenFiles,
     predictor: Predictor,
@@ -84,6 +87,7 @@ impl FileCache {
 
     fn with_history(history: Arc<History>, program: u64) -> FileCache {
         FileCache {
+            software: Software::default(),
             batch: Batch::default(),
             files: OpenFiles::default(),
             predictor: Predictor::new(history, program),
@@ -109,7 +113,10 @@ impl FileCache {
     }
 
     pub fn on_exec(&self, program: &str) -> FileCache {
-        self.successor(key(program))
+        FileCache {
+            software: self.software.on_exec(),
+            ..self.successor(key(program))
+        }
     }
 
     fn successor(&self, program: u64) -> FileCache {
@@ -171,8 +178,17 @@ impl FileCache {
             return Ok(None);
         }
         if let Some(query) = Query::decode_open(call.nr, &call.args, &current.memory()) {
-            let query = self.locate(current, query);
-            return self.open(current, call, &query);
+            return match self.software.on_path(current, call, &query)? {
+                Some(Served::Answer(answer)) => Ok(Some(Action::Reply(answer.value))),
+                Some(Served::Opened(fd, file_type)) => {
+                    self.files.get_or_add(current, fd).file_type = file_type;
+                    Ok(Some(Action::ReplyCheckingFds(fd.0.into())))
+                }
+                None => {
+                    let query = self.locate(current, query);
+                    self.open(current, call, &query)
+                }
+            };
         }
         if let Some(query) = program_lookup(current, call) {
             return Ok(self
@@ -182,8 +198,13 @@ impl FileCache {
         let Some((query, buffer)) = Query::decode(call.nr, &call.args, &current.memory()) else {
             return Ok(None);
         };
-        let query = self.locate(current, query);
-        let answer = self.answer(current, &query)?;
+        let answer = match self.software.on_path(current, call, &query)? {
+            Some(Served::Answer(answer)) => Some(answer),
+            _ => {
+                let query = self.locate(current, query);
+                self.answer(current, &query)?
+            }
+        };
         Ok(answer
             .and_then(|it| it.store(&buffer, &current.memory()))
             .map(Action::Reply))
@@ -223,14 +244,17 @@ impl FileCache {
     }
 
     pub fn keeping_fds<T>(&mut self, task: &mut Task, poll: impl FnOnce(&mut Task) -> T) -> T {
-        let latest = self
-            .batch
-            .stamp()
-            .map(Stamp::version)
-            .filter(|it| task.version_since(*it) == Some(*it));
+        let [batch, software] = [
+            self.batch.stamp().map(Stamp::version),
+            self.software.version(),
+        ]
+        .map(|last| last.filter(|it| task.version_since(*it) == Some(*it)));
         let result = poll(task);
-        if let Some(now) = latest.and_then(|it| task.version_since(it)) {
+        if let Some(now) = batch.and_then(|it| task.version_since(it)) {
             self.batch.expire(now);
+        }
+        if let Some(now) = software.and_then(|it| task.version_since(it)) {
+            self.software.carry_over(now);
         }
         result
     }

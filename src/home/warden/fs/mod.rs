@@ -6,6 +6,7 @@
 
 pub mod exclusive;
 pub(crate) mod followers;
+pub(crate) mod software;
 
 use std::ffi::OsStr;
 use std::fs::Metadata;

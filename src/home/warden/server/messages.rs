@@ -4,6 +4,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
+use crate::cache::software;
 use crate::home::mover::Job;
 use crate::home::warden::Warden;
 use crate::home::warden::lifecycle::Reporter;
@@ -137,6 +138,9 @@ impl Warden {
             Opening::Return { pid, .. } | Opening::Evacuated { pid, .. } => {
                 self.accept_return(Pid(pid), peer.into())
             }
+            Opening::Follow { pid: pid @ ..0, .. } => {
+                self.on_software_request(Pid(software::opening_pid(pid)), &peer)
+            }
             Opening::Follow { pid, .. } => self.on_post_copy(Pid(pid), peer),
             Opening::Letters { pid, stream, from } => {
                 if self.mailboxes.add_lookup(Pid(pid), stream, from, peer) {
@@ -168,6 +172,15 @@ impl Warden {
                 }
             }
             _ => log::info!("process {pid} is not on the node that requested its memory"),
+        }
+    }
+
+    fn on_software_request(&mut self, pid: Pid, peer: &TcpStream) {
+        if let Some(node) = self.tree.get(pid).and_then(Process::node)
+            && matches!(peer.peer_addr(), Ok(SocketAddr::V4(from)) if nodes::is_same(*from.ip(), node))
+            && let Err(error) = self.software.pass(peer)
+        {
+            log::warn!("process {pid}: cannot reach mos-software: {error}");
         }
     }
 

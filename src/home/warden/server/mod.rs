@@ -150,6 +150,7 @@ impl Warden {
             losses: Default::default(),
             aftermath: Aftermath::new(job.inherited.clone()),
             followers: Default::default(),
+            software: Default::default(),
             polling: Polling::new(Instant::now()),
             home_copies: Default::default(),
             movers: Default::default(),
@@ -340,6 +341,7 @@ impl Warden {
     }
 
     fn shut_down(&mut self) -> io::Result<()> {
+        self.software.stop()?;
         self.finish_summary();
         if let Some(sampler) = self.placement.sampler() {
             sampler.finish();

@@ -1,0 +1,334 @@
+//! Serves syscalls on installed software from the job's manifest. See `docs/internals/software.md`.
+//!
+//! The session survives exec and the reuse of the host. A child or a migrated process makes its own.
+
+mod files;
+mod manifest;
+mod session;
+mod validity;
+
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use self::files::LocalFile;
+use self::manifest::{Gap, Manifest, Node, Resolved, parent};
+use self::session::Session;
+use self::validity::{HOLD, Validity};
+use super::open_file::{FileOp, FileType};
+use super::query::{Answer, CWD, Kind, Query};
+use crate::cache::software::{EntryKind, is_software};
+use crate::config::{Feature, Optimization};
+use crate::guest::fs::deferred::record_success;
+use crate::guest::host::Syscall;
+use crate::guest::task::{Current, FileStat, Medium, Version};
+use crate::sys::abi::{self, AT_SYMLINK_NOFOLLOW, EINVAL, ENOENT};
+use crate::sys::ids::Fd;
+use crate::syscall::PAST_WARDEN;
+use crate::wire::extension::Features;
+
+/// The requests for software that justify a connection. Each failure doubles the number.
+const MIN_REQUESTS: u32 = 8;
+
+#[derive(Default)]
+struct Shared {
+    session: Option<Session>,
+    requests: u32,
+    failures: u32,
+}
+
+#[derive(Default)]
+pub struct Software {
+    shared: Arc<Mutex<Shared>>,
+    /// The last one obtained. It is kept after it has ended, to predict the next.
+    validity: Option<Validity>,
+    /// Those opened under `validity`, or under an earlier one that has only expired.
+    files: Vec<LocalFile>,
+    /// The version at the last lookup of software.
+    last_lookup: Option<Version>,
+}
+
+pub enum Served {
+    Answer(Answer),
+    Opened(Fd, FileType),
+}
+
+/// What the manifest says about a query.
+enum Known {
+    Answer(Answer),
+    Open(Arc<Node>),
+    /// It does not have that kind of information.
+    Nothing,
+}
+
+fn is_enabled(current: &Current) -> bool {
+    use Optimization::{DeferredSyscalls, LookupCache, LookupPrefetch, OpenBatching, Readahead};
+    let needed = [
+        DeferredSyscalls,
+        LookupCache,
+        LookupPrefetch,
+        OpenBatching,
+        Readahead,
+    ];
+    needed.into_iter().all(Optimization::is_enabled)
+        && Feature::SharedReads.is_enabled()
+        && current.host().node() != current.home().node
+        && current.control().warden_has(Features::SOFTWARE)
+}
+
+impl Shared {
+    fn on_failure(&mut self, error: &io::Error) {
+        log::debug!("continuing without the manifest: {error}");
+        (self.session, self.requests) = (None, 0);
+        self.failures = (self.failures + 1).min(16);
+    }
+}
+
+impl Software {
+    pub fn on_exec(&self) -> Software {
+        Software {
+            shared: Arc::clone(&self.shared),
+            ..Software::default()
+        }
+    }
+
+    /// Serves a lookup or an open.
+    pub fn on_path(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        query: &Query,
+    ) -> io::Result<Option<Served>> {
+        let is_valid = self.is_valid(current);
+        if query.kind == Kind::Getcwd {
+            let cwd = self.validity.as_ref().filter(|_| is_valid);
+            return Ok(cwd.and_then(|it| Some(Served::Answer(it.cwd.as_ref()?.0.clone()))));
+        }
+        let is_software = is_software(&query.path);
+        // Other paths are served only amid software, lest they end the batch that predicts them.
+        let is_latest = self.version() == Some(current.version());
+        if query.fd != CWD || query.kind == Kind::Fstatfs || !is_latest && !is_software {
+            return Ok(None);
+        }
+        let shared = Arc::clone(&self.shared);
+        let Ok(mut shared) = shared.try_lock() else {
+            return Ok(None);
+        };
+        self.connect_if_due(current, &mut shared);
+        let Some(session) = &mut shared.session else {
+            return Ok(None);
+        };
+        let mut known = self.look_up(&session.manifest, query);
+        if known.is_err() {
+            log::trace!("not in the manifest: {}", query.path.escape_ascii());
+        }
+        // Directories such as that of a script are not named like software.
+        let min_misses = if is_software { 1 } else { 2 };
+        let wanted = match &mut known {
+            Ok(Known::Nothing) => return Ok(None),
+            Ok(_) => (!is_valid).then_some(&[][..]),
+            Err(_) if !is_software && query.kind != Kind::Stat => return Ok(None),
+            Err(Gap(path)) => {
+                match session.is_worth_asking(Gap(std::mem::take(path)), min_misses) {
+                    true => Some(&query.path[..]),
+                    false => return Ok(None),
+                }
+            }
+        };
+        if let Some(wanted) = wanted {
+            self.renew(current, &mut shared, wanted)?;
+        }
+        let Some(session) = &shared.session else {
+            return Ok(None);
+        };
+        if wanted.is_some() {
+            known = self.look_up(&session.manifest, query);
+        }
+        match known {
+            Ok(Known::Answer(answer)) => Ok(Some(Served::Answer(answer))),
+            Ok(Known::Open(node)) => self.open(current, session, call, (query, node)),
+            Ok(Known::Nothing) | Err(_) => Ok(None),
+        }
+    }
+
+    fn is_valid(&self, current: &Current) -> bool {
+        let validity = self.validity.as_ref();
+        validity.is_some_and(|it| it.holds(current.version()))
+    }
+
+    fn connect_if_due(&mut self, current: &Current, shared: &mut Shared) {
+        let now = Some(current.version());
+        if shared.session.is_some() || std::mem::replace(&mut self.last_lookup, now) == now {
+            return;
+        }
+        shared.requests = shared.requests.saturating_add(1);
+        if shared.requests >= MIN_REQUESTS << shared.failures && is_enabled(current) {
+            match Session::connect(current) {
+                Ok(session) => shared.session = Some(session),
+                Err(error) => shared.on_failure(&error),
+            }
+        }
+    }
+
+    /// Afterwards, either the manifest is valid or there is no session.
+    fn renew(
+        &mut self,
+        current: &mut Current,
+        shared: &mut Shared,
+        wanted: &[u8],
+    ) -> io::Result<()> {
+        let before = self.validity.take().map(|it| it.version);
+        let mut files = std::mem::take(&mut self.files);
+        files.retain(|_| before == Some(current.version()));
+        // If the deputy fails, the session's reply stays unread.
+        let Some(mut session) = shared.session.take() else {
+            return Ok(());
+        };
+        match Validity::obtain(current, &mut session, wanted)? {
+            Ok(validity) => {
+                files.retain(|it| session.manifest.holds(&it.node));
+                (self.validity, self.files) = (Some(validity), files);
+                shared.session = Some(session);
+            }
+            Err(error) => shared.on_failure(&error),
+        }
+        Ok(())
+    }
+
+    fn look_up(&self, manifest: &Manifest, query: &Query) -> Result<Known, Gap> {
+        let path = match &self.validity {
+            _ if query.path.starts_with(b"/") => query.path.clone(),
+            Some(validity) => validity.complete(manifest, &query.path)?,
+            None => return Err(Gap(Vec::new())),
+        };
+        let follows = match query.kind {
+            Kind::Readlink => false,
+            Kind::Open if !query.is_plain_open() => return Ok(Known::Nothing),
+            Kind::Open => !query.has_flags(abi::O_NOFOLLOW),
+            Kind::Access if query.mask > 7 => return Ok(Known::Nothing),
+            _ => !query.has_flags(AT_SYMLINK_NOFOLLOW),
+        };
+        match manifest.resolve(&path, follows)? {
+            Resolved::Missing => Ok(reply(-i64::from(ENOENT), &[])),
+            Resolved::Found(node) => describe(manifest, query, node),
+        }
+    }
+
+    fn open(
+        &mut self,
+        current: &mut Current,
+        session: &Session,
+        call: &Syscall,
+        (query, node): (&Query, Arc<Node>),
+    ) -> io::Result<Option<Served>> {
+        let (source, file_type, is_mappable) = match node.entry.kind {
+            EntryKind::File(Some(head)) => (head.fd, FileType::Regular, head.is_mappable),
+            EntryKind::Listing(fd, _) => (fd, FileType::Directory, false),
+            _ => return Ok(None),
+        };
+        let Some(validity) = self.validity.as_mut().filter(|_| current.may_batch_opens()) else {
+            return Ok(None);
+        };
+        let Some((fd, spare)) = validity.free_fds.take_with_next() else {
+            return Ok(None);
+        };
+        log::trace!("fd {fd} is opened from the manifest");
+        let (flags, paths) = (
+            query.flags.into(),
+            [session.path_of(source), node.entry.path.clone()],
+        );
+        current.deputy().hold_deferred(validity.expires + HOLD);
+        current
+            .deputy()
+            .open_later(paths, flags | PAST_WARDEN, [fd.arg(), spare.arg()])?;
+        record_success(current, call, fd.0.into());
+        if file_type == FileType::Regular {
+            let info = current.fds_mut().get_mut(fd);
+            (info.medium, info.is_mappable) = (Some(Medium::File), is_mappable);
+        }
+        self.files.push(LocalFile {
+            fd,
+            node,
+            flags,
+            position: 0,
+        });
+        Ok(Some(Served::Opened(fd, file_type)))
+    }
+
+    /// The file behind `fd`, if the manifest is valid for it. Renews one that has only expired.
+    fn file(&mut self, current: &mut Current, fd: Fd) -> io::Result<Option<&mut LocalFile>> {
+        if !self.has(current, fd) {
+            return Ok(None);
+        }
+        if !self.is_valid(current) {
+            let shared = Arc::clone(&self.shared);
+            match shared.try_lock() {
+                Ok(mut shared) => self.renew(current, &mut shared, &[])?,
+                Err(_) => self.files.clear(),
+            }
+        }
+        Ok(self.files.iter_mut().find(|it| it.fd == fd))
+    }
+
+    /// Whether `fd` was opened from the manifest, and nothing else has used it.
+    fn has(&self, current: &Current, fd: Fd) -> bool {
+        self.files.iter().any(|it| it.fd == fd) && self.version() == Some(current.version())
+    }
+
+    pub fn on_fd(&mut self, current: &mut Current, fd: Fd, op: FileOp) -> io::Result<Option<i64>> {
+        match self.file(current, fd)? {
+            Some(file) => file.serve(current, op),
+            None => Ok(None),
+        }
+    }
+
+    pub fn status(&mut self, current: &mut Current, fd: Fd) -> io::Result<Option<FileStat>> {
+        Ok(self.file(current, fd)?.map(|it| it.status()))
+    }
+
+    /// Keeps the manifest valid through requests that have told the program nothing.
+    pub fn carry_over(&mut self, version: Version) {
+        if let Some(validity) = &mut self.validity {
+            validity.version = version;
+        }
+    }
+
+    pub fn version(&self) -> Option<Version> {
+        self.validity.as_ref().map(|it| it.version)
+    }
+
+    /// Call for each close that makes no request.
+    pub fn on_close(&mut self, fd: Fd) {
+        self.files.retain(|it| it.fd != fd);
+        if let Some(validity) = &mut self.validity {
+            validity.free_fds.on_close(fd);
+        }
+    }
+}
+
+fn reply(value: i64, output: &[u8]) -> Known {
+    let output = output.to_vec();
+    Known::Answer(Answer { value, output })
+}
+
+/// Answers a query whose path has led to `node`.
+fn describe(manifest: &Manifest, query: &Query, node: &Arc<Node>) -> Result<Known, Gap> {
+    const R_OK: u16 = libc::R_OK as u16;
+    const W_OK: u16 = libc::W_OK as u16;
+    let (path, lists) = (&node.entry.path, query.has_flags(abi::O_DIRECTORY));
+    Ok(match (query.kind, &node.entry.kind) {
+        (Kind::Stat, EntryKind::Directory) => reply(0, &manifest.listing(path)?.entry.stat),
+        (Kind::Stat, _) => reply(0, &node.entry.stat),
+        (Kind::Readlink, EntryKind::Link(target)) => reply(target.len() as i64, target),
+        (Kind::Readlink, _) => reply(-i64::from(EINVAL), &[]),
+        (Kind::Access, EntryKind::Directory) if query.mask & W_OK == 0 => reply(0, &[]),
+        (Kind::Access, EntryKind::File(_)) if query.mask & !R_OK == 0 => reply(0, &[]),
+        // The deputy opens the file through a link in `/proc`.
+        (Kind::Open, _) if query.has_flags(abi::O_NOFOLLOW) => Known::Nothing,
+        (Kind::Open, EntryKind::Directory) if super::opening::is_listed(query) => {
+            Known::Open(Arc::clone(manifest.listing(path)?))
+        }
+        (Kind::Open, EntryKind::File(Some(_))) if !lists => Known::Open(Arc::clone(node)),
+        (Kind::Open, EntryKind::File(None)) => return Err(Gap(parent(path).to_vec())),
+        _ => Known::Nothing,
+    })
+}

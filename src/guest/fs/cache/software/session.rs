@@ -1,0 +1,123 @@
+//! A connection to the job's `mos-software`, and the manifest that it has sent.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::net::TcpStream;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::manifest::{Gap, Manifest};
+use crate::cache::receiver;
+use crate::cache::software::{Entry, Request, ServiceFd, Update, Welcome, opening_pid};
+use crate::guest::mm::connect_to_warden;
+use crate::guest::task::Task;
+use crate::migrate::deputy::Meanwhile;
+use crate::sys::poll::Interest;
+use crate::wire::codec;
+use crate::wire::frame::{LIMIT, read_frame, write_frame};
+
+const MAX_GAPS: usize = 4096;
+
+pub struct Session {
+    conn: TcpStream,
+    welcome: Welcome,
+    pub manifest: Manifest,
+    /// How often each gap was met.
+    gaps: HashMap<Gap, u32>,
+}
+
+/// Reads a frame. The host serves its other connections until that begins.
+fn receive<T: serde::de::DeserializeOwned>(task: &Task, mut conn: &TcpStream) -> io::Result<T> {
+    let source = [(conn.as_raw_fd(), Interest::Read)];
+    match task.shared_control().wait(&source, conn.read_timeout()?)?[0] {
+        true => read_frame(&mut conn, LIMIT),
+        false => Err(io::ErrorKind::TimedOut.into()),
+    }
+}
+
+impl Session {
+    pub fn connect(task: &Task) -> io::Result<Session> {
+        let (mut conn, route) = connect_to_warden(task, opening_pid(task.home().pid))?;
+        write_frame(&mut conn, &(task.home().node, route))?;
+        Ok(Session {
+            welcome: receive(task, &conn)?,
+            conn,
+            manifest: Manifest::default(),
+            gaps: HashMap::new(),
+        })
+    }
+
+    /// The path by which the deputy reaches an fd of the service.
+    pub fn path_of(&self, fd: ServiceFd) -> Vec<u8> {
+        format!("/proc/{}/fd/{}", self.welcome.pid, fd.0).into_bytes()
+    }
+
+    /// Such a path, and the inode number behind it.
+    pub fn probe(&self) -> (Vec<u8>, u64) {
+        (self.path_of(self.welcome.probe.0), self.welcome.probe.1)
+    }
+
+    /// Counts a miss. Returns whether to ask for a survey, which gets ever rarer after `min` misses.
+    pub fn is_worth_asking(&mut self, gap: Gap, min: u32) -> bool {
+        if self.gaps.len() == MAX_GAPS {
+            self.gaps.clear();
+        }
+        let count = self.gaps.entry(gap).or_default();
+        *count = count.saturating_add(1);
+        *count >= min && count.is_power_of_two()
+    }
+
+    pub fn send(&mut self, request: &Request) -> io::Result<()> {
+        write_frame(&mut self.conn, request)
+    }
+
+    /// Applies the reply to [`Session::send`], and returns when that arrived. Fails if the manifest
+    /// does not apply to the thread.
+    pub fn receive_update(&mut self, task: &Task) -> io::Result<Instant> {
+        let update: Update = receive(task, &self.conn)?;
+        let (arrived, changes) = (Instant::now(), update.changes.len());
+        log::trace!(
+            "update with {changes} changes, {} packs",
+            update.packs.len()
+        );
+        if !update.applies {
+            return Err(io::Error::other(
+                "the process has another view of the files",
+            ));
+        }
+        for change in update.changes {
+            self.manifest.apply(change);
+        }
+        let (control, mut service, mut files) = (task.shared_control(), None, HashMap::new());
+        let poll: receiver::Poll = &|fds, timeout| control.wait(fds, timeout);
+        for _ in 0..update.offers {
+            // Libraries stay in the node's cache, where `mmap` finds them.
+            for (it, copy) in receiver::receive(&self.conn, task.home().node, &mut service, poll)? {
+                if it.area.path.is_empty() {
+                    files.insert(it.content.digest, (Arc::new(copy.file()?), it.content.len));
+                }
+            }
+        }
+        for pack in update.packs {
+            // The node may have had no room.
+            let Some((table, len)) = files.get(&pack.table) else {
+                continue;
+            };
+            let contents = pack.contents.and_then(|it| files.get(&it));
+            for entry in read_table(table, *len)? {
+                let contents = contents.map(|it| Arc::clone(&it.0));
+                self.manifest.add(entry, contents);
+            }
+        }
+        Ok(arrived)
+    }
+}
+
+fn read_table(file: &File, len: u64) -> io::Result<Vec<Entry>> {
+    let mut bytes = vec![0; len as usize];
+    file.read_exact_at(&mut bytes, 0)?;
+    Ok(codec::decode(&bytes)?)
+}

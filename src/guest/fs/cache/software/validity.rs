@@ -1,0 +1,118 @@
+//! Brings the manifest up to date, and learns from the deputy what else a lookup or an open needs.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::super::ahead::FreeFds;
+use super::super::fetch::Fetch;
+use super::super::query::{Answer, CWD, Kind, Query};
+use super::manifest::{Gap, Manifest, Resolved};
+use super::session::Session;
+use crate::cache::software::Request;
+use crate::guest::task::{Current, FileStat, Version, padded};
+use crate::migrate::deputy::script::{Arg, Step};
+use crate::sys::abi;
+use crate::syscall::PAST_WARDEN;
+use crate::wire::ctl::UNLOCKED;
+
+/// Bounds the staleness that a program could detect with its clock alone.
+const LIFETIME: Duration = Duration::from_millis(250);
+/// How much longer deferred syscalls wait, since the next renewal would carry them.
+pub const HOLD: Duration = Duration::from_secs(1);
+/// The free fd numbers to find. An open needs one besides its own.
+const FREE_FDS: usize = 4;
+
+/// The manifest is valid under the rule of [`crate::guest::task::Stamp`], but in any order: all of its
+/// entries were true at the same time.
+pub struct Validity {
+    pub version: Version,
+    pub expires: Instant,
+    /// The result of `getcwd`, and the status of that directory.
+    pub cwd: Option<(Answer, FileStat)>,
+    /// Empty if the process holds a record lock, which a close could release.
+    pub free_fds: FreeFds,
+}
+
+impl Validity {
+    /// Asks the service and the deputy at the same time. The inner error is that of the session.
+    pub fn obtain(
+        current: &mut Current,
+        session: &mut Session,
+        wanted: &[u8],
+    ) -> io::Result<io::Result<Validity>> {
+        let (tid, wanted) = (current.thread().home_tid().0, wanted.to_vec());
+        if let Err(error) = session.send(&Request { tid, wanted }) {
+            return Ok(Err(error));
+        }
+        let (mut fetch, (probe, inode)) = (Fetch::new(&Arc::default()), session.probe());
+        let [getcwd, cwd, probe] = [
+            (Kind::Getcwd, Vec::new()),
+            (Kind::Stat, b".".into()),
+            (Kind::Stat, probe),
+        ]
+        .map(|(kind, path)| Query::new(kind, CWD, path).ask(&mut fetch));
+        let opens = current.may_batch_opens().then(|| ask_free_fds(&mut fetch));
+        let fetched = fetch.run(current.deputy(), None)?;
+        let (version, mut free_fds) = (current.version(), FreeFds::default());
+        let updated = session.receive_update(current);
+        let expires = *updated.as_ref().unwrap_or(&Instant::now()) + LIFETIME;
+        current.deputy().hold_deferred(expires + HOLD);
+        if let Some((unlocked, opens)) = opens {
+            for fd in opens.into_iter().filter_map(|it| fetched.fd(it)) {
+                let deputy = current.deputy();
+                deputy.call_later(abi::SYS_CLOSE, padded([fd.arg()]))?;
+                if fetched.value(unlocked) == Some(1) {
+                    free_fds.on_allocated(fd);
+                }
+            }
+        }
+        let status = |step| fetched.output(step).map(FileStat::parse);
+        // Landlock and other users' processes fail this.
+        if status(probe.step).is_none_or(|it| it.inode != inode) {
+            return Ok(Err(io::Error::other(
+                "the process cannot reach the service",
+            )));
+        }
+        let path = getcwd
+            .answer(&fetched)
+            .filter(|it| it.output.starts_with(b"/"));
+        Ok(updated.map(|_| Validity {
+            version,
+            expires,
+            cwd: path.zip(status(cwd.step)),
+            free_fds,
+        }))
+    }
+
+    pub fn holds(&self, version: Version) -> bool {
+        self.version == version && Instant::now() < self.expires
+    }
+
+    /// Makes a relative path absolute.
+    pub fn complete(&self, manifest: &Manifest, path: &[u8]) -> Result<Vec<u8>, Gap> {
+        let (answer, status) = self.cwd.as_ref().ok_or(Gap(Vec::new()))?;
+        let cwd = &answer.output[..answer.output.len() - 1];
+        // A mount may hide the working directory.
+        match manifest.resolve(cwd, false)? {
+            Resolved::Found(node)
+                if node.entry.path == cwd
+                    && FileStat::parse(&node.entry.stat).version()[1..3]
+                        == [status.dev, status.inode] =>
+            {
+                Ok([cwd, b"/", path].concat())
+            }
+            _ => Err(Gap(cwd.to_vec())),
+        }
+    }
+}
+
+/// Asks the warden about locks, and opens the lowest free fds.
+fn ask_free_fds(fetch: &mut Fetch) -> (Step, [Step; FREE_FDS]) {
+    let script = &mut fetch.script;
+    let question = script.input(format!("/proc/self/{UNLOCKED}").as_bytes());
+    let unlocked = script.call(abi::SYS_OPEN, &[question]);
+    let args = [script.input(b"/"), Arg::Word(abi::O_PATH | PAST_WARDEN)];
+    let opens = std::array::from_fn(|_| script.open(abi::SYS_OPEN, &args));
+    (unlocked, opens)
+}

@@ -1,0 +1,335 @@
+//! Watches every entry of the manifest, and records when it stops being true.
+//!
+//! A file has a watch of its own, because that of its directory misses changes through other hard
+//! links. inotify does not report stores through a mapping, but it reports the open that precedes
+//! them. A file that has been opened is therefore checked for writers.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+
+use crate::cache::software::{Change, EntryId, ServiceFd};
+use crate::sys::file_status::{encode_stat, have_mounts_changed};
+use crate::sys::openers::own_path;
+use crate::sys::{filesystems, lease, limits};
+
+const MOUNTS: &str = "/proc/self/mountinfo";
+/// A new host receives all changes in one frame.
+const MAX_ENTRIES: u32 = 200_000;
+const MAX_TOUCHES: usize = 20_000;
+const FREE_RENEWALS: u32 = 8;
+const RENEWAL_DELAY: Duration = Duration::from_millis(100);
+/// The share of the user's inotify watches that one job may take.
+const WATCH_DIVISOR: usize = 4;
+
+const ON_ITSELF: WatchFlags = WatchFlags::ATTRIB
+    .union(WatchFlags::MOVE_SELF)
+    .union(WatchFlags::DELETE_SELF)
+    .union(WatchFlags::MASK_ADD);
+const ON_NAMES: WatchFlags = WatchFlags::CREATE
+    .union(WatchFlags::DELETE)
+    .union(WatchFlags::MOVE);
+const ON_DATA: WatchFlags = WatchFlags::MODIFY
+    .union(WatchFlags::CLOSE_WRITE)
+    .union(WatchFlags::OPEN)
+    .union(WatchFlags::ACCESS);
+
+struct Watched {
+    id: EntryId,
+    watch: i32,
+    state: State,
+}
+
+enum State {
+    /// With the ID of its listing, and whether that has been touched.
+    Directory(Option<(EntryId, bool)>),
+    /// A file whose contents were sent, and its status then.
+    Open(Arc<File>, Vec<u8>),
+    /// A link, or a file of which only the status was sent.
+    Closed,
+}
+
+pub(super) struct Registry {
+    inotify: OwnedFd,
+    mounts: File,
+    /// The contents of `mounts` at the last check.
+    mount_table: Vec<u8>,
+    entries: BTreeMap<PathBuf, Watched>,
+    paths: HashMap<i32, Vec<PathBuf>>,
+    max_watches: usize,
+    /// How many entries each path has had, and when the last was made.
+    added: HashMap<PathBuf, (u32, Instant)>,
+    /// The watches of files that have been opened or read since they were last checked.
+    used: BTreeSet<i32>,
+    /// The files behind all [`ServiceFd`]s.
+    kept: Vec<Arc<File>>,
+    changes: Vec<Change>,
+    touches: usize,
+    next_id: u32,
+}
+
+/// Whether nobody has a file open for writing. Another user's file has no lease, and passes if this
+/// user cannot write it.
+pub(super) fn has_no_writer(file: &File) -> bool {
+    match lease::take(file) {
+        Ok(()) => lease::give_back(file).is_ok(),
+        Err(error) => {
+            error.kind() == ErrorKind::PermissionDenied
+                && access(own_path(file), Access::WRITE_OK).is_err()
+        }
+    }
+}
+
+impl Registry {
+    pub(super) fn new() -> io::Result<Registry> {
+        let limit = fs::read_to_string("/proc/sys/fs/inotify/max_user_watches")?;
+        Ok(Registry {
+            inotify: inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?,
+            mounts: File::open(MOUNTS)?,
+            mount_table: fs::read(MOUNTS)?,
+            entries: BTreeMap::new(),
+            paths: HashMap::new(),
+            max_watches: limit.trim().parse().unwrap_or(0) / WATCH_DIVISOR,
+            added: HashMap::new(),
+            used: BTreeSet::new(),
+            kept: Vec::new(),
+            changes: Vec::new(),
+            touches: 0,
+            next_id: 0,
+        })
+    }
+
+    pub(super) fn events_fd(&self) -> RawFd {
+        self.inotify.as_raw_fd()
+    }
+
+    pub(super) fn changes(&self) -> &[Change] {
+        &self.changes
+    }
+
+    pub(super) fn has(&self, path: &Path) -> bool {
+        self.entries.contains_key(path)
+    }
+
+    pub(super) fn has_contents(&self, path: &Path) -> bool {
+        matches!(self.state(path), Some(State::Open(..)))
+    }
+
+    pub(super) fn has_listing(&self, path: &Path) -> bool {
+        matches!(self.state(path), Some(State::Directory(Some((_, false)))))
+    }
+
+    pub(super) fn has_directory(&self, path: &Path) -> bool {
+        matches!(self.state(path), Some(State::Directory(_)))
+    }
+
+    fn state(&self, path: &Path) -> Option<&State> {
+        Some(&self.entries.get(path)?.state)
+    }
+
+    /// The `add` functions start to watch. What the caller reads afterwards holds until it is revoked.
+    pub(super) fn add_directory(&mut self, path: &Path, opened: &File) -> Option<EntryId> {
+        self.add(path, &own_path(opened), ON_NAMES, State::Directory(None))
+    }
+
+    pub(super) fn add_link(&mut self, path: &Path) -> Option<EntryId> {
+        let flags = WatchFlags::DONT_FOLLOW | WatchFlags::MODIFY;
+        self.add(path, path, flags, State::Closed)
+    }
+
+    pub(super) fn add_file(&mut self, path: &Path, opened: &File) -> Option<EntryId> {
+        self.add(path, &own_path(opened), ON_DATA, State::Closed)
+    }
+
+    pub(super) fn add_listing(&mut self, path: &Path, opened: &File) -> Option<EntryId> {
+        // A new modification time alone is reported like a write.
+        let flags = WatchFlags::MODIFY | ON_ITSELF;
+        let watch = inotify::add_watch(&self.inotify, own_path(opened), flags).ok()?;
+        let id = self.new_id(&path.join(".listing"))?;
+        let entry = self.entries.get_mut(path).filter(|it| it.watch == watch)?;
+        let old = std::mem::replace(&mut entry.state, State::Directory(Some((id, false))));
+        if let State::Directory(Some((old, _))) = old {
+            self.changes.push(Change::Revoked(old));
+        }
+        Some(id)
+    }
+
+    fn add(&mut self, path: &Path, via: &Path, on: WatchFlags, state: State) -> Option<EntryId> {
+        self.revoke(path);
+        let has_parent = path.parent().is_none_or(|it| self.has_directory(it));
+        if !has_parent || self.paths.len() >= self.max_watches {
+            return None;
+        }
+        let id = self.new_id(path)?;
+        let watch = inotify::add_watch(&self.inotify, via, on | ON_ITSELF).ok()?;
+        self.paths.entry(watch).or_default().push(path.to_owned());
+        self.entries
+            .insert(path.to_owned(), Watched { id, watch, state });
+        Some(id)
+    }
+
+    /// A path that keeps changing gets a new entry ever more rarely.
+    fn new_id(&mut self, path: &Path) -> Option<EntryId> {
+        let now = Instant::now();
+        let (count, last) = self.added.entry(path.to_owned()).or_insert((0, now));
+        let delay = count.checked_sub(FREE_RENEWALS);
+        let is_due = delay.is_none_or(|it| now >= *last + RENEWAL_DELAY * (1 << it.min(16)));
+        (is_due && self.next_id < MAX_ENTRIES).then(|| {
+            (*count, *last) = (*count + 1, now);
+            self.next_id += 1;
+            EntryId(self.next_id)
+        })
+    }
+
+    /// Keeps a file open for good.
+    pub(super) fn keep(&mut self, file: &Arc<File>) -> Option<ServiceFd> {
+        (self.kept.len() < limits::max_fds() / 2).then(|| {
+            self.kept.push(Arc::clone(file));
+            ServiceFd(file.as_raw_fd())
+        })
+    }
+
+    /// Lets an added file's entry outlast opens for reading.
+    pub(super) fn set_open(&mut self, path: &Path, file: Arc<File>, stat: Vec<u8>) {
+        if let Some(entry) = self.entries.get_mut(path) {
+            entry.state = State::Open(file, stat);
+        }
+    }
+
+    /// Revokes a path and everything below it.
+    pub(super) fn revoke(&mut self, root: &Path) {
+        let later = self.entries.range(root.to_owned()..).map(|it| it.0);
+        for path in Vec::from_iter(later.take_while(|it| it.starts_with(root)).cloned()) {
+            let Some(Watched { id, watch, state }) = self.entries.remove(&path) else {
+                continue;
+            };
+            self.changes.push(Change::Revoked(id));
+            if let State::Directory(Some((listing, _))) = state {
+                self.changes.push(Change::Revoked(listing));
+            }
+            let others = self.paths.entry(watch).or_default();
+            others.retain(|it| *it != path);
+            if others.is_empty() {
+                self.paths.remove(&watch);
+                // It has ended if the file is gone.
+                let _ = inotify::remove_watch(&self.inotify, watch);
+            }
+        }
+    }
+
+    /// Call after adding entries. A mount may have come and gone meanwhile.
+    pub(super) fn end_survey(&mut self) {
+        if have_mounts_changed(&self.mounts) {
+            self.on_mount_change();
+            self.revoke("/".as_ref());
+        }
+    }
+
+    fn on_mount_change(&mut self) {
+        let table = fs::read(MOUNTS).unwrap_or_default();
+        if table.is_empty() || self.mount_table.is_empty() {
+            self.revoke("/".as_ref());
+        }
+        let old = std::mem::replace(&mut self.mount_table, table);
+        for point in filesystems::changed_mount_points(&old, &self.mount_table) {
+            self.revoke(&point);
+        }
+    }
+
+    /// Records every change that was complete when this was called.
+    pub(super) fn synchronize(&mut self) {
+        if have_mounts_changed(&self.mounts) {
+            self.on_mount_change();
+        }
+        self.read_events();
+        for watch in std::mem::take(&mut self.used) {
+            for path in self.paths.get(&watch).cloned().unwrap_or_default() {
+                let is_unchanged = matches!(self.state(&path), Some(State::Open(file, stat))
+                    if has_no_writer(file) && file.metadata().is_ok_and(|it| encode_stat(&it) == *stat));
+                if !is_unchanged {
+                    self.revoke(&path);
+                }
+            }
+        }
+        // A writer may have closed its file just before the check.
+        self.read_events();
+    }
+
+    pub(super) fn read_events(&mut self) {
+        let (mut buffer, mut events) = ([MaybeUninit::uninit(); 16 << 10], Vec::new());
+        // Files may be used faster than this loop runs.
+        let queued = rustix::io::ioctl_fionread(&self.inotify).unwrap_or(u64::MAX);
+        let mut reader = inotify::Reader::new(&self.inotify, &mut buffer);
+        let mut is_complete = true;
+        while (events.len() as u64) < queued / size_of::<libc::inotify_event>() as u64
+            || !reader.is_buffer_empty()
+        {
+            match reader.next() {
+                Ok(event) => {
+                    is_complete &= !event.events().contains(ReadFlags::QUEUE_OVERFLOW);
+                    let name = event.file_name().map(|it| it.to_bytes().to_vec());
+                    events.push((event.wd(), event.events(), name));
+                }
+                Err(errno) => {
+                    is_complete &= errno == Errno::AGAIN;
+                    break;
+                }
+            }
+        }
+        if !is_complete {
+            log::info!("inotify has lost events");
+            self.revoke("/".as_ref());
+        }
+        for (watch, flags, name) in events {
+            self.on_event(watch, flags, name.as_deref());
+        }
+    }
+
+    fn on_event(&mut self, watch: i32, flags: ReadFlags, name: Option<&[u8]>) {
+        if (ReadFlags::OPEN | ReadFlags::ACCESS).contains(flags) {
+            self.used.insert(watch);
+            return;
+        }
+        if name.is_some() && flags.bits() & ON_NAMES.bits() == 0 {
+            // If that file is an entry, it has its own watch.
+            return;
+        }
+        for path in self.paths.get(&watch).cloned().unwrap_or_default() {
+            match name {
+                Some(name) => {
+                    self.revoke(&path.join(OsStr::from_bytes(name)));
+                    self.touch(&path, name);
+                }
+                None => self.revoke(&path),
+            }
+        }
+    }
+
+    fn touch(&mut self, directory: &Path, name: &[u8]) {
+        let state = self.entries.get_mut(directory).map(|it| &mut it.state);
+        let Some(State::Directory(listing)) = state else {
+            return;
+        };
+        let Some((id, _)) = listing.take() else {
+            return;
+        };
+        self.touches += 1;
+        if self.touches > MAX_TOUCHES {
+            self.changes.push(Change::Revoked(id));
+        } else {
+            *listing = Some((id, true));
+            self.changes.push(Change::Touched(id, name.to_vec()));
+        }
+    }
+}

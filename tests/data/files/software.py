@@ -1,0 +1,249 @@
+"""software.py SCENARIO NODE: a child on NODE (0: native) uses a package that its parent has read."""
+
+import ctypes
+import fcntl
+import mmap
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+COUNT = 200
+NODE = int(sys.argv[2])
+libc = ctypes.CDLL(None)
+
+
+def path(n):
+    return f"lib/package/{n % 10}/{n}"
+
+
+def read(name):
+    try:
+        with open(name, "rb") as file:
+            return file.read()
+    except OSError as error:
+        return error.strerror
+
+
+def migrate(node):
+    if NODE:
+        assert libc.open(b"/proc/self/migrate", os.O_WRONLY | os.O_CREAT, node) == 0
+
+
+def logged(text):
+    return Path(os.environ["MOS_LOG_FILE"]).read_text(errors="replace").count(text)
+
+
+def opens():
+    return logged("opened from the manifest")
+
+
+def wait_until(condition):
+    while not condition():
+        time.sleep(0.005)
+
+
+def compile_library(name, value):
+    source = f"int value(void) {{ return {value}; }}".encode()
+    subprocess.run(["gcc", "-shared", "-fPIC", "-xc", "-o", name, "-"], input=source, check=True)
+
+
+def install():
+    for n in range(COUNT):
+        Path(path(n)).parent.mkdir(parents=True, exist_ok=True)
+        Path(path(n)).write_text(f"{n}\n" * n)
+    Path("lib/package/index").write_text("index")
+    os.symlink("../package/./3/", "lib/package/link")
+    os.symlink("nowhere", "lib/package/dangling")
+    os.symlink("loop", "lib/package/loop")
+    names = [it for it in Path("lib").rglob("*") if it.is_file()]
+    # A read shows only once the clock has advanced.
+    wait_until(lambda: all(read(it) is not None and is_marked(it.stat()) for it in names))
+
+
+def is_marked(status):
+    return status.st_atime_ns > status.st_ctime_ns or os.statvfs(".").f_flag & os.ST_NOATIME
+
+
+def warm_up():
+    """Makes enough requests for the host to connect."""
+    for _ in range(20):
+        os.getppid()
+        read("lib/package/index")
+    for n in range(COUNT):
+        read(path(n))
+
+
+def start(work):
+    """Runs `work` in a remote child, which must still be remote when it begins."""
+    if pid := os.fork():
+        return pid
+    migrate(NODE)
+    warm_up()
+    assert not NODE or libc.open(b"/proc/self/whereami", 0) == NODE
+    work()
+    sys.stdout.flush()
+    os._exit(0)
+
+
+def finish(pid):
+    assert os.waitpid(pid, 0)[1] == 0
+    assert not NODE or opens() >= COUNT, "the manifest was not used"
+
+
+def describe():
+    """The results depend on inode numbers and times, so they are compared within one run."""
+    results = []
+    names = "index index/ index/x link link/ link/3 link/../4/4 dangling loop none none/x INDEX . .. 3//3"
+    for name in [f"lib/package/{it}" for it in names.split()] + [path(n) for n in range(0, COUNT, 23)]:
+        for call in (os.stat, os.lstat, os.readlink, os.listdir, read):
+            try:
+                result = call(name)
+            except OSError as error:
+                result = error.errno
+            if isinstance(result, os.stat_result):
+                result = (*result[:7], result.st_mtime_ns, result.st_ctime_ns, result.st_blocks)
+            results.append(result)
+        results += [os.access(name, mode) for mode in (os.F_OK, os.R_OK, os.W_OK, os.X_OK)]
+    fds = [os.open(path(n), os.O_RDONLY) for n in range(100, 106)]
+    results += [(fd, os.read(fd, 5), os.lseek(fd, -3, os.SEEK_END)) for fd in fds]
+    os.close(fds.pop(1))
+    fds.append(os.open(path(110), os.O_RDONLY | os.O_NONBLOCK))
+    results.append(os.read(fds[-1], 7))
+    os.getppid()
+    for fd in fds:
+        results += [fd, os.read(fd, 9), fcntl.fcntl(fd, fcntl.F_GETFL), os.get_inheritable(fd)]
+        os.close(fd)
+    return results
+
+
+def package():
+    install()
+    expected = describe()
+    finish(start(lambda: print([it for it in zip(expected, describe()) if it[0] != it[1]])))
+
+
+def replaced():
+    os.makedirs("lib/package")
+    compile_library("lib/package/a.so", 1)
+    compile_library("new.so", 2)
+    install()
+    is_replaced = []
+    signal.signal(signal.SIGUSR1, lambda *_: is_replaced.append(True))
+    ready, tell = os.pipe()
+
+    def work():
+        os.write(tell, b"x")
+        os.read(go, 1)
+        library = ctypes.CDLL("lib/package/a.so")
+        fd = os.open(path(100), os.O_RDONLY)
+        first = os.read(fd, 4)
+        if not NODE:
+            os.write(tell, b"x")
+        # A request would make the deputy open the files.
+        while not is_replaced:
+            pass
+        migrate(1)
+        print(first, os.read(fd, 4), library.value(), read(path(100)))
+
+    go, release = os.pipe()
+    pid = start(work)
+    os.read(ready, 1)
+    before = opens() if NODE else 0
+    os.write(release, b"x")
+    wait_until(lambda: opens() >= before + 2 if NODE else os.read(ready, 1))
+    Path("new").write_text("new")
+    os.rename("new", path(100))
+    os.rename("new.so", "lib/package/a.so")
+    os.kill(pid, signal.SIGUSR1)
+    finish(pid)
+
+
+def in_turns(changes, look):
+    """The child calls `look` before and after each of the parent's changes."""
+    (ready, tell), (go, release) = os.pipe(), os.pipe()
+
+    def work():
+        for _ in changes:
+            print(look(), flush=True)
+            os.write(tell, b"x")
+            os.read(go, 1)
+        print(look())
+
+    pid = start(work)
+    for change in changes:
+        os.read(ready, 1)
+        change()
+        os.write(release, b"x")
+    finish(pid)
+
+
+def mapped():
+    install()
+    mappings = {}
+
+    def store(n, value):
+        if n not in mappings:
+            with open(path(n), "r+b") as file:
+                mappings[n] = mmap.mmap(file.fileno(), 0)
+        mappings[n][0] = value
+
+    # One file is mapped before the survey, and one after it.
+    store(1, 64)
+    wait_until(lambda: read(path(1)) and is_marked(os.stat(path(1))))
+    changes = [lambda n=n, value=value: store(n, value) for value in b"abc" for n in (1, 2)]
+    in_turns(changes, lambda: [read(path(n)) for n in (1, 2, 1, 2)])
+
+
+def locked():
+    install()
+
+    def is_free():
+        probe = f"import fcntl; fcntl.lockf(open('{path(5)}', 'r+'), fcntl.LOCK_EX | fcntl.LOCK_NB)"
+        return subprocess.run([sys.executable, "-c", probe], stderr=subprocess.DEVNULL).returncode == 0
+
+    files = []
+
+    def look():
+        if files:
+            return read(path(5))
+        files.append(open(path(5), "rb"))
+        return fcntl.lockf(files[0], fcntl.LOCK_SH)
+
+    # Opening the file for writing ends its entry, so the first probe comes after the second open.
+    in_turns([lambda: None, lambda: print(is_free(), flush=True)], look)
+
+
+def killed():
+    install()
+
+    def kill_service():
+        root = f"MOSIX_ROOT={os.environ['MOSIX_ROOT']}\0".encode()
+        pids = subprocess.run(["pgrep", "-x", "mos-software"], capture_output=True).stdout.split()
+        environments = {int(it): read(f"/proc/{int(it)}/environ") for it in pids}
+        ours = [pid for pid, it in environments.items() if isinstance(it, bytes) and root in it]
+        assert bool(ours) == bool(NODE)
+        for pid in ours:
+            os.kill(pid, signal.SIGKILL)
+        Path(path(7)).write_text("changed")
+
+    in_turns([kill_service], lambda: (warm_up(), read(path(7)), read(path(8))))
+
+
+def credentials():
+    os.makedirs("lib/package/3", 0o700)
+    install()
+
+    def work():
+        print(read(path(3)))
+        os.seteuid(65534)
+        print(read(path(3)), os.path.exists(path(13)))
+        os.seteuid(0)
+        print(read(path(3)))
+
+    finish(start(work))
+
+
+globals()[sys.argv[1]]()
