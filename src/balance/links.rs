@@ -198,6 +198,25 @@ impl Links {
         })
     }
 
+    /// The speed of a worker at `site`, whose load includes it, from its start to its end. It shares
+    /// this node's uplink with `others`, which are assumed to transfer as much.
+    pub(super) fn worker_speed(
+        &self,
+        process: &Process,
+        site: &Site,
+        others: f64,
+        default: Costs,
+    ) -> f64 {
+        let link = self.get(site.node).unwrap_or(Link {
+            round_trip_s: default.call_s,
+            mb_per_s: default.call_mb_per_s,
+        });
+        let alone = 1.0 / site.rate(0.0) + link.forwarding_s(process.calls, process.call_mb);
+        let shared = link.forwarding_s(0.0, process.call_mb * (others + 1.0));
+        let start = link.forwarding_s(START_TRIPS, 0.0) / process.work.unwrap_or(TYPICAL_JOB_S);
+        1.0 / (alone.max(shared) + start)
+    }
+
     /// Like [`Process::started`]. Programs that might lose start at home, and can migrate later.
     pub(super) fn started(&self, process: &Process, at: &Site, rate: f64, default: Costs) -> f64 {
         let costs = self.costs(at.node, default);

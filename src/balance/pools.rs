@@ -49,11 +49,12 @@ pub(crate) struct Pools {
 }
 
 impl Pools {
-    /// The least loaded of `sites` that has `needs_mb` to spare. Idle CPUs at `home` come first.
+    /// The one of `sites` that has `needs_mb` to spare and the highest `speed`, with this worker and
+    /// the earlier ones. Idle CPUs at `home` come first.
     pub(super) fn choose(
         &mut self,
         sites: &[Site],
-        home: Ipv4Addr,
+        (home, speed): (Ipv4Addr, impl Fn(&Site) -> f64),
         needs_mb: f64,
         now: Time,
     ) -> Option<Ipv4Addr> {
@@ -65,7 +66,7 @@ impl Pools {
             let baseline = self.baseline(site, used, now);
             let running = baseline.running + used.count + 1.0;
             let has_memory = needs_mb == 0.0 || used.needs_mb + needs_mb <= baseline.room_mb;
-            let speed = Site { running, ..*site }.rate(0.0);
+            let speed = speed(&Site { running, ..*site });
             let is_home = site.node == home;
             let rank = (
                 is_home && running <= site.cpus,
@@ -80,6 +81,10 @@ impl Pools {
             .filter_map(rate)
             .reduce(|a, b| if b.0 > a.0 { b } else { a });
         best.map(|(_, node)| node)
+    }
+
+    pub(super) fn count_remote(&self, home: Ipv4Addr) -> f64 {
+        self.workers.values().filter(|it| it.node != home).count() as f64
     }
 
     /// For a worker that [`Pools::choose`] has found no memory for.

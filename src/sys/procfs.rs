@@ -296,13 +296,18 @@ fn scheduled(pid: i32) -> io::Result<[u64; 3]> {
 ///
 /// Where the process is gone or is another user's.
 pub fn transfers(pid: i32) -> io::Result<(u64, u64)> {
+    reads_and_writes(pid).map(|([reads, writes], bytes)| (reads + writes, bytes))
+}
+
+/// The same with separate counts.
+pub(crate) fn reads_and_writes(pid: i32) -> io::Result<([u64; 2], u64)> {
     let text = text(pid, "io")?;
     let value = |name: &str| -> u64 {
         let line = text.lines().find_map(|line| line.strip_prefix(name));
         line.and_then(|value| value.trim().parse().ok())
             .unwrap_or(0)
     };
-    let calls = value("syscr:") + value("syscw:");
+    let calls = ["syscr:", "syscw:"].map(value);
     Ok((calls, value("rchar:") + value("wchar:")))
 }
 

@@ -31,23 +31,23 @@ pub(crate) fn split(id: u64) -> (u64, Option<Pid>) {
 pub(crate) struct Worker {
     /// From `mosrun -m`.
     pub(crate) needs_mb: u32,
-    /// It may start behind a slow link.
-    pub(crate) any_link: bool,
+    /// It is expected to work for as long as its job.
+    pub(crate) is_lasting: bool,
 }
 
 impl Worker {
-    const ANY_LINK: u64 = 1 << 62;
+    const LASTING: u64 = 1 << 62;
     const MAX_MB: u32 = (1 << 22) - 1;
 
     pub(crate) fn query(self, id: u64) -> u64 {
-        let link = if self.any_link { Self::ANY_LINK } else { 0 };
-        HINT | link | u64::from(self.needs_mb.min(Self::MAX_MB)) << PID_SHIFT | id
+        let lasting = if self.is_lasting { Self::LASTING } else { 0 };
+        HINT | lasting | u64::from(self.needs_mb.min(Self::MAX_MB)) << PID_SHIFT | id
     }
 
     pub(crate) fn of_query(id: u64) -> Option<Worker> {
         (id & HINT != 0).then_some(Worker {
             needs_mb: (id >> PID_SHIFT) as u32 & Self::MAX_MB,
-            any_link: id & Self::ANY_LINK != 0,
+            is_lasting: id & Self::LASTING != 0,
         })
     }
 }

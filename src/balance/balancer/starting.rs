@@ -18,7 +18,8 @@ const HEARD: Time = 1000;
 /// What a place at home is worth where somebody would be frozen for it.
 const FROZEN: f64 = 0.01;
 
-/// A worker does not start on a node where its syscalls would leave it less of its speed.
+/// If its syscalls would leave a worker less of its speed even on a LAN, they cost home as much as
+/// running it would.
 const MIN_EFFICIENCY: f64 = 0.5;
 
 impl Heard {
@@ -42,25 +43,33 @@ impl Balancer {
         }
     }
 
-    /// Chooses the node of a pool's worker. `here` lacks the load of the worker's own job. Nodes
-    /// behind slow links are used only with `any_link`, or for their memory.
+    /// Chooses the node on which a worker finishes first. `here` lacks the load of the worker's own
+    /// job. If a sibling's return has deterred it, it crosses a slow link only for memory.
     pub(crate) fn place_worker(
         &mut self,
         here: &Site,
         process: &Process,
         view: &[Site],
-        any_link: bool,
+        is_deterred: bool,
         now: Time,
     ) -> Ipv4Addr {
         let usable = view
             .iter()
             .filter(|it| it.cluster == 0 && self.takes(it, process));
         let (mut good, poor): (Vec<Site>, Vec<Site>) = usable.partition(|site| {
-            (any_link || self.links.get(site.node).is_none())
-                && process.away(site, &self.links.costs(site.node, self.costs)) >= MIN_EFFICIENCY
+            !(is_deterred && self.links.get(site.node).is_some())
+                && process.away(site, &self.costs) >= MIN_EFFICIENCY
         });
         good.push(*here);
-        let choose = |sites: &Vec<Site>| self.pools.choose(sites, here.node, process.needs, now);
+        let (links, costs, remote) = (&self.links, self.costs, self.pools.count_remote(here.node));
+        let speed = |site: &Site| match site.node == here.node {
+            true => site.rate(0.0),
+            false => links.worker_speed(process, site, remote, costs),
+        };
+        let choose = |sites: &Vec<Site>| {
+            self.pools
+                .choose(sites, (here.node, speed), process.needs, now)
+        };
         let mut node = [&good, &poor].into_iter().find_map(choose);
         if node.is_none() && process.needs > 0.0 {
             node = self.pools.roomiest(&[good, poor].concat(), process.needs);

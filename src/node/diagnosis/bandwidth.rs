@@ -30,26 +30,47 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_write_timeout(Some(TIMEOUT))
 }
 
-/// Returns megabytes per second. Blocks, and must not be called on mosd's main thread.
-pub(crate) fn measure(paths: &Paths, node: Ipv4Addr, round_trip_s: f64) -> io::Result<f64> {
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Bandwidth {
+    pub mb_per_s: f64,
+    /// Other traffic has used part of the link.
+    pub is_lower_bound: bool,
+}
+
+/// The bytes that this node has sent and received, except over loopback.
+fn network_bytes() -> u64 {
+    let table = std::fs::read_to_string("/proc/net/dev").unwrap_or_default();
+    let interfaces = table.lines().filter_map(|line| line.split_once(':'));
+    let counters = interfaces.filter(|it| it.0.trim() != "lo");
+    // Each direction has eight counters.
+    let bytes = counters.flat_map(|it| it.1.split_whitespace().step_by(8));
+    bytes.filter_map(|it| it.parse::<u64>().ok()).sum()
+}
+
+/// Blocks, and must not be called on mosd's main thread.
+pub(crate) fn measure(paths: &Paths, node: Ipv4Addr, round_trip_s: f64) -> io::Result<Bandwidth> {
     let mut stream = Client::connect(paths)?.connect_node(node)?;
     prepare(&stream)?;
     write_frame(&mut stream, &Opening::Diagnose)?;
     let _: Diagnosis = read_frame(&mut stream, LIMIT)?;
     let mut block = vec![0; BLOCK];
     unix::random(&mut block);
-    let mut rate = 0.0;
+    let (mut rate, mut is_lower_bound) = (0.0, false);
     for blocks in (0..BURSTS).map(|burst| 1usize << burst) {
-        let started = Instant::now();
+        let (before, started) = (network_bytes(), Instant::now());
         (0..blocks).try_for_each(|_| stream.write_all(&block))?;
         stream.read_exact(&mut vec![0; blocks])?;
         let elapsed = started.elapsed().as_secs_f64();
         rate = (blocks * BLOCK) as f64 / 1e6 / (elapsed - round_trip_s).max(elapsed / 2.0);
+        is_lower_bound = network_bytes().saturating_sub(before) > (blocks * BLOCK * 3 / 2) as u64;
         if elapsed > SUFFICIENT_S + 4.0 * round_trip_s {
             break;
         }
     }
-    Ok(rate)
+    Ok(Bandwidth {
+        mb_per_s: rate,
+        is_lower_bound,
+    })
 }
 
 /// Fails when the caller closes the connection, which is the usual end.

@@ -214,11 +214,15 @@ impl Scheduler {
         }
         let node = if let Some(worker) = request.exec.and_then(|it| Worker::of_query(it.id)) {
             let running = (site.running - self.workload.running_of(request.client)).max(0.0);
-            let any_link = worker.any_link && !self.deterred.contains(&request.client);
+            let process = Process {
+                work: process.work.filter(|_| !worker.is_lasting),
+                ..process
+            };
+            let is_deterred = self.deterred.contains(&request.client);
             let (here, others) = (Site { running, ..site }, &request.candidates);
             Some(
                 self.balancer
-                    .place_worker(&here, &process, others, any_link, time),
+                    .place_worker(&here, &process, others, is_deterred, time),
             )
         } else if request.starter == Starter::Nobody {
             self.balancer.best_for(&site, &process, &request.candidates)

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::Action;
 use crate::balance::{Ask, Bargain, Costs, Link, Links, Process, Site};
 use crate::config::Paths;
-use crate::node::diagnosis::bandwidth;
+use crate::node::diagnosis::bandwidth::{self, Bandwidth};
 
 /// A shorter round trip is that of a LAN.
 const NEAR_S: f64 = 0.001;
@@ -23,6 +23,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval after a lost ping, or a result that needs confirmation.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 const BANDWIDTH_INTERVAL: Duration = Duration::from_secs(600);
+const DISTURBED_INTERVAL: Duration = Duration::from_secs(120);
 /// The megabytes per round trip that are assumed until the bandwidth is known.
 const WINDOW_MB: f64 = 0.064;
 /// A LAN's bandwidth is measured only if a process has this many megabytes.
@@ -43,11 +44,27 @@ struct Peer {
     mb_per_s: Option<f64>,
     /// The time of the last bandwidth test, and the round trip then.
     tested: Option<(Instant, f64)>,
+    /// That test has shared the link with other traffic.
+    was_disturbed: bool,
 }
 
 impl Peer {
     fn round_trip_s(&self) -> Option<f64> {
         self.shortest_s.into_iter().flatten().reduce(f64::min)
+    }
+
+    /// The measured bandwidth, or else the assumed one.
+    fn mb_per_s(&self) -> f64 {
+        let assumed = WINDOW_MB / self.round_trip_s().unwrap_or_default();
+        let lan = Costs::default().move_mb_per_s;
+        self.mb_per_s.unwrap_or(assumed).min(lan)
+    }
+
+    fn on_bandwidth(&mut self, result: Bandwidth) {
+        self.was_disturbed = result.is_lower_bound;
+        if !result.is_lower_bound || result.mb_per_s > self.mb_per_s() {
+            self.mb_per_s = Some(result.mb_per_s);
+        }
     }
 
     /// `None` unless the link is known to be slow.
@@ -60,7 +77,7 @@ impl Peer {
             }
             false => !is_near(node, round_trip_s) || self.mb_per_s.is_some_and(|it| it < lan / 4.0),
         };
-        let mb_per_s = self.mb_per_s.unwrap_or(WINDOW_MB / round_trip_s).min(lan);
+        let mb_per_s = self.mb_per_s();
         is_slow.then_some(Link {
             round_trip_s,
             mb_per_s,
@@ -92,7 +109,7 @@ pub struct Probes {
     peers: HashMap<Ipv4Addr, Peer>,
     /// Counts down, whereas the IDs of real requests count up.
     last_id: u32,
-    test: Option<(Ipv4Addr, JoinHandle<io::Result<f64>>)>,
+    test: Option<(Ipv4Addr, JoinHandle<io::Result<Bandwidth>>)>,
     next_test: Option<Instant>,
 }
 
@@ -166,10 +183,12 @@ impl Probes {
         if let Some((node, thread)) = self.test.take_if(|it| it.1.is_finished()) {
             let peer = self.peers.entry(node).or_default();
             match thread.join() {
-                Ok(Ok(rate)) => {
+                Ok(Ok(result)) => {
                     let ms = peer.round_trip_s().unwrap_or_default() * 1e3;
-                    log::info!("link to {node}: {ms:.1} ms, {:.0} Mbit/s", rate * 8.0);
-                    peer.mb_per_s = Some(rate);
+                    let busy = if result.is_lower_bound { "busy " } else { "" };
+                    let mbit = result.mb_per_s * 8.0;
+                    log::info!("{busy}link to {node}: {ms:.1} ms, {mbit:.0} Mbit/s");
+                    peer.on_bandwidth(result);
                 }
                 failure => log::debug!("cannot measure the bandwidth to {node}: {failure:?}"),
             }
@@ -186,9 +205,12 @@ impl Probes {
             let peer = self.peers.get(&node)?;
             let round_trip_s = peer.round_trip_s()?;
             let matters = peer.link(node).is_some() || largest >= LARGE_MB && !is_local(node);
-            let is_due = |(at, then): (Instant, f64)| {
-                now > at + BANDWIDTH_INTERVAL || differ(then, round_trip_s)
+            let interval = match peer.was_disturbed {
+                true => DISTURBED_INTERVAL,
+                false => BANDWIDTH_INTERVAL,
             };
+            let is_due =
+                |(at, then): (Instant, f64)| now > at + interval || differ(then, round_trip_s);
             (matters && peer.pending.is_none() && peer.tested.is_none_or(is_due))
                 .then_some((node, round_trip_s))
         });
@@ -208,6 +230,29 @@ impl Probes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_test_beside_other_traffic_never_lowers_the_rating() {
+        let mut peer = Peer {
+            shortest_s: [Some(0.0002); 2],
+            ..Peer::default()
+        };
+        let results = [
+            (18.0, true),
+            (11.0, false),
+            (2.0, true),
+            (12.0, true),
+            (40.0, true),
+        ];
+        let ratings = results.map(|(mb_per_s, is_lower_bound)| {
+            peer.on_bandwidth(Bandwidth {
+                mb_per_s,
+                is_lower_bound,
+            });
+            peer.link(Ipv4Addr::new(10, 0, 0, 2)).map(|it| it.mb_per_s)
+        });
+        assert_eq!(ratings, [None, Some(11.0), Some(11.0), Some(12.0), None]);
+    }
 
     #[test]
     fn a_longer_round_trip_counts_once_it_is_confirmed() {

@@ -11,6 +11,9 @@ use crate::wire::control::Weighed;
 
 /// The minimum time constant of the averages. It grows with the cost of returning home.
 const MIN_WINDOW_S: f64 = 2.0;
+/// A guest's first syscalls and megabytes are those of its imports, and predict nothing.
+const START_CALLS: f64 = 400.0;
+const START_MB: f64 = 8.0;
 /// Keeps the rates per CPU second finite.
 const MIN_CPU_S: f64 = 1e-3;
 /// A process with less CPU demand does not migrate, and is not examined.
@@ -40,8 +43,8 @@ impl Traffic {
             let counters = [
                 process.stayed,
                 process.used / speed,
-                sample.calls as f64,
-                sample.bytes as f64 / 1e6,
+                (sample.calls as f64 - START_CALLS).max(0.0),
+                (sample.bytes as f64 / 1e6 - START_MB).max(0.0),
             ];
             self.update(process, counters, link);
         } else if sample.home.is_none()
@@ -64,6 +67,7 @@ impl Traffic {
         *last = counters;
         let [elapsed, cpu, calls, megabytes] = *sums;
         let predicted = link.forwarding_s(calls, megabytes);
+        (process.calls, process.call_mb) = (0.0, 0.0);
         if elapsed > 0.0 && predicted > 0.0 {
             // Not every counted syscall takes a round trip.
             let waited = predicted.min(elapsed - cpu).max(0.0);

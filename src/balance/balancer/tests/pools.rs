@@ -16,14 +16,14 @@ fn spread(
     sites: [Site; 3],
     count: u64,
     needs: f64,
-    any_link: bool,
+    is_deterred: bool,
 ) -> [usize; 3] {
     let nodes = Vec::from_iter((0..count).map(|id| {
         let worker = Process {
             needs,
             ..process(id, 0.0)
         };
-        balancer.place_worker(&sites[0], &worker, &sites[1..], any_link, 0)
+        balancer.place_worker(&sites[0], &worker, &sites[1..], is_deterred, 0)
     }));
     [A, B, C].map(|node| nodes.iter().filter(|it| **it == node).count())
 }
@@ -53,11 +53,11 @@ fn workers_follow_the_idle_cpus_and_the_memory() {
 }
 
 #[test]
-fn a_slow_link_is_used_on_request_or_for_memory() {
-    for (needs, any_link, expected) in [
-        (0.0, true, [1, 1, 1]),
-        (0.0, false, [2, 0, 1]),
-        (500.0, false, [1, 1, 1]),
+fn a_deterred_job_uses_a_slow_link_only_for_memory() {
+    for (needs, is_deterred, expected) in [
+        (0.0, false, [1, 1, 1]),
+        (0.0, true, [2, 0, 1]),
+        (500.0, true, [1, 1, 1]),
     ] {
         let mut balancer = Balancer::new(Costs::default());
         balancer.links.set(
@@ -73,7 +73,7 @@ fn a_slow_link_is_used_on_request_or_for_memory() {
                 [A, B, C].map(|it| place(it, 0.0)),
                 3,
                 needs,
-                any_link
+                is_deterred
             ),
             expected
         );
@@ -81,6 +81,45 @@ fn a_slow_link_is_used_on_request_or_for_memory() {
             [(A, B), (B, C), (A, C), (B, B)]
                 .map(|(home, node)| balancer.links.speed_for(home, node, 100)),
             [85, 85, 100, 100]
+        );
+    }
+}
+
+#[test]
+fn workers_leave_as_far_as_the_link_makes_them_finish_sooner() {
+    for (round_trip_s, work, calls, call_mb, remote) in [
+        (0.002, None, 0.0, 0.0, 8),
+        (0.025, None, 0.0, 0.0, 8),
+        (0.002, Some(2.0), 300.0, 1.0, 8),
+        (0.025, Some(1.0), 0.0, 0.0, 7),
+        (0.025, Some(2.0), 100.0, 1.0, 5),
+        (0.025, Some(2.0), 1000.0, 1.0, 0),
+        // The uplink is full.
+        (0.002, Some(2.0), 0.0, 11.0, 3),
+    ] {
+        let mut balancer = Balancer::new(Costs::default());
+        let mb_per_s = 6.0;
+        balancer.links.set(
+            B,
+            Some(Link {
+                round_trip_s,
+                mb_per_s,
+            }),
+        );
+        let (home, server) = (place(A, 0.0), [wide(B, 8.0, 0.0)]);
+        let nodes = (0..9).map(|id| {
+            let worker = Process {
+                work,
+                calls,
+                call_mb,
+                ..process(id, 0.0)
+            };
+            balancer.place_worker(&home, &worker, &server, false, 0)
+        });
+        let count = nodes.filter(|it| *it == B).count();
+        assert_eq!(
+            count, remote,
+            "{round_trip_s} s, {calls} syscalls, {call_mb} MB"
         );
     }
 }

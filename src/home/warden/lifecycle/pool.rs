@@ -51,7 +51,7 @@ impl Warden {
                     return Some(RESTART);
                 }
                 if !self.pool_workers.has(pid) {
-                    self.ask_for_worker(pid, what);
+                    self.ask_for_worker(pid);
                 }
                 return (!self.pool_workers.block(pid, call)).then_some(DONE);
             }
@@ -60,7 +60,7 @@ impl Warden {
     }
 
     /// Returns `None` if the worker must stay at home.
-    fn ask_for_worker(&mut self, pid: Pid, what: Announcement) -> Option<()> {
+    fn ask_for_worker(&mut self, pid: Pid) -> Option<()> {
         let parent = Pid(procfs::stat(pid.0)
             .ok()
             .filter(|_| self.may_place(pid))?
@@ -78,8 +78,7 @@ impl Warden {
         )?;
         let worker = Worker {
             needs_mb: self.tree.get(pid)?.settings().needmem,
-            // A spawned worker has yet to import its modules.
-            any_link: what == Announcement::Forked && self.placement.expects_workers(),
+            is_lasting: self.placement.expects_workers(),
         };
         self.placement.sampler()?.on_worker(pid);
         let id = worker.query(self.next_id());

@@ -176,8 +176,12 @@ impl Warden {
             if let Some(forecast) = forecast {
                 let mut id = self.next_id();
                 if let Some(process) = self.tree.get(candidate.pid).filter(|_| is_worker) {
-                    let (needs_mb, any_link) = (process.settings().needmem, false);
-                    id = Worker { needs_mb, any_link }.query(id);
+                    let (needs_mb, is_lasting) = (process.settings().needmem, false);
+                    id = Worker {
+                        needs_mb,
+                        is_lasting,
+                    }
+                    .query(id);
                 }
                 let (pid, executes) = (candidate.pid, candidate.call.is_some());
                 self.mosd

@@ -18,6 +18,9 @@ const MAX_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL: Duration = Duration::from_secs(20);
 /// The same for detailed samples, which also count syscalls.
 const DETAIL_DIVISOR: u32 = 2;
+/// A program's first reads at home are assumed to be of installed software, which needs no requests.
+/// A remote run shows the true number.
+const SOFTWARE_READS: u64 = 400;
 
 pub struct Sample {
     pub program: Vec<u8>,
@@ -151,8 +154,14 @@ impl Sample {
 
     /// The kernel counts only reads and writes. Other syscalls are estimated from system time.
     fn count_syscalls(&mut self, pid: Pid) {
-        let (Ok((calls, bytes)), Ok(stat)) = (procfs::transfers(pid.0), procfs::stat(pid.0)) else {
+        let (Ok(([reads, writes], bytes)), Ok(stat)) =
+            (procfs::reads_and_writes(pid.0), procfs::stat(pid.0))
+        else {
             return;
+        };
+        let calls = match self.begins {
+            Begins::There => reads + writes,
+            _ => reads.saturating_sub(SOFTWARE_READS) + writes,
         };
         self.has_syscall_count = true;
         let mostly_system =
