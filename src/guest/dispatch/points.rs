@@ -132,6 +132,7 @@ impl Guest {
             self.take_point(index, Purpose::default().with(Priority::Preferred))?;
         } else {
             self.restart_waits()?;
+            self.cpu.report_children(&mut self.task.current(index))?;
             let protection = self.protection.as_mut().expect("it has a deadline");
             if protection.renew(&mut self.task.current(index))? {
                 self.take_first_point(index)?;

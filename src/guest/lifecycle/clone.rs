@@ -147,7 +147,10 @@ impl Guest {
         self.ipc.mailboxes().before_fork(current)?;
         // The warden knows this only for the parent, so the child must inherit the answer.
         current.keeps_programs()?;
-        self.cpu.before_fork(current)?;
+        if !is_logged {
+            // A recovery would lose the times that it collects for its children.
+            self.cpu.before_fork(current)?;
+        }
         current.fds_mut().share_all();
         current.load().count_syscalls(FORK_COST);
         let result = match fork_deputy(current, fork, channel, is_logged)? {

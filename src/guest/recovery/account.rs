@@ -27,8 +27,8 @@ pub enum Priority {
 pub struct Account {
     pub budget: Budget,
     priority: Priority,
-    /// The thread's CPU time and the deputy's request count when work was last charged.
-    mark: (i64, u64),
+    /// The thread's CPU time, the deputy's request count and the time when work was last charged.
+    mark: (i64, u64, Instant),
     uncharged_bytes: u64,
     /// When background work may ask a job that was short again, and the pause until then.
     ask_at: Instant,
@@ -44,7 +44,7 @@ impl Account {
         Account {
             budget,
             priority: Priority::default(),
-            mark: (0, 0),
+            mark: (0, 0, Instant::now()),
             uncharged_bytes: 0,
             ask_at: Instant::now(),
             pause: Duration::ZERO,
@@ -55,7 +55,7 @@ impl Account {
 
     /// Starts a piece of work, which uses only the current thread's deputy.
     pub fn begin(&mut self, current: &mut Current, priority: Priority) {
-        self.mark = (process::thread_ns(), current.deputy().requests);
+        self.mark = mark(current);
         (self.priority, self.spent) = (priority, Cost::ZERO);
     }
 
@@ -65,11 +65,12 @@ impl Account {
 
     /// Charges the work so far. Returns its cost since [`Account::begin`].
     pub fn settle(&mut self, current: &mut Current) -> Cost {
-        let now = (process::thread_ns(), current.deputy().requests);
+        let now = mark(current);
         let before = std::mem::replace(&mut self.mark, now);
         let work = Work {
             cpu: Duration::from_nanos((now.0 - before.0) as u64),
             requests: now.1 - before.1,
+            elapsed: now.2 - before.2,
             bytes: std::mem::take(&mut self.uncharged_bytes),
         };
         let cost = self.budget.cost_of(work, self.is_paused());
@@ -128,4 +129,12 @@ impl Account {
         self.ask_at = Instant::now() + self.pause;
         Ok(())
     }
+}
+
+fn mark(current: &mut Current) -> (i64, u64, Instant) {
+    (
+        process::thread_ns(),
+        current.deputy().requests,
+        Instant::now(),
+    )
 }

@@ -2,7 +2,7 @@
 //!
 //! Under `--workers`, a process earns little by itself and borrows the rest from its job, whose
 //! warden also accounts for the link. Costs are computed from CPU time, requests and bytes, so that a
-//! busy CPU does not make points look expensive.
+//! busy CPU does not make points look expensive, unless it slows them down several times.
 
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,10 @@ const MAX_ADVANCE: Cost = Cost::new(0.25, 0.1);
 const MIN_ADVANCE: Cost = Cost::new(0.01, 0.005);
 /// Ending or renewing the protection takes about this many requests.
 const SWITCH_REQUESTS: f64 = 12.0;
+/// A pause counts with this part of its real length if that is more, but only up to this multiple of its
+/// computed cost: the process may have been stopped.
+const TOLERATED_DELAY: f64 = 3.0;
+const MAX_DELAY_FACTOR: f64 = 10.0;
 /// Seconds of CPU time to compare a byte, and to encode and compress a new one.
 const COMPARE_TIME: f64 = 0.5e-9;
 const ENCODE_TIME: f64 = 5e-9;
@@ -70,6 +74,7 @@ pub struct Work {
     pub cpu: Duration,
     pub requests: u64,
     pub bytes: u64,
+    pub elapsed: Duration,
 }
 
 #[derive(Clone)]
@@ -172,9 +177,12 @@ impl Budget {
     /// A process that `is_paused` waits for the link too.
     pub fn cost_of(&self, work: Work, is_paused: bool) -> Cost {
         let link = work.bytes as f64 / self.link.speed();
-        let waited = link + work.requests as f64 * self.link.round_trip();
-        let time = work.cpu.as_secs_f64() + if is_paused { waited } else { 0.0 };
-        Cost::new(time, link)
+        if !is_paused {
+            return Cost::new(work.cpu.as_secs_f64(), link);
+        }
+        let time = work.cpu.as_secs_f64() + link + work.requests as f64 * self.link.round_trip();
+        let delayed = work.elapsed.as_secs_f64() / TOLERATED_DELAY;
+        Cost::new(delayed.clamp(time, MAX_DELAY_FACTOR * time), link)
     }
 
     pub fn charge(&mut self, now: Instant, cost: Cost) {
@@ -202,6 +210,7 @@ impl Budget {
             cpu: Duration::from_secs_f64(seconds),
             requests: 1,
             bytes: (pending.new as f64 * RATIO) as u64,
+            elapsed: Duration::ZERO,
         };
         self.cost_of(work, is_paused)
     }
@@ -278,15 +287,28 @@ mod tests {
     }
 
     #[test]
-    fn delays_from_a_busy_cpu_do_not_raise_the_cost() {
+    fn only_extreme_delays_raise_the_cost() {
         let mut budget = laptop(Mode::Implied);
         let work = Work {
             cpu: ms(5),
             requests: 2,
             bytes: 600_000,
+            elapsed: ms(400),
         };
         assert!((budget.cost_of(work, true).time - 0.155).abs() < 1e-9);
         assert_eq!(budget.cost_of(work, false).time, 0.005);
+        let after = |millis| {
+            budget
+                .cost_of(
+                    Work {
+                        elapsed: ms(millis),
+                        ..work
+                    },
+                    true,
+                )
+                .time
+        };
+        assert!((after(1500) - 0.5).abs() < 1e-9 && (after(3_600_000) - 1.55).abs() < 1e-9);
         budget.on_request(0, ms(900));
         budget.on_request(450_000, ms(900));
         assert!(budget.cost_of(work, true).time < 0.17);
