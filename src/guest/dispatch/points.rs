@@ -94,7 +94,8 @@ impl Guest {
                 protection.report_size(current)?;
             }
         }
-        if self.mm.is_about_to_discard(current) {
+        // Pre-copy holds the memory sender, and needs the dirty bits.
+        if self.mm.is_about_to_discard(current) && !current.migration().has_begun() {
             self.save_home_copy(index)?;
         } else if has_computed && protection.has_new_signal_state(current) {
             self.take_point(index, Purpose::default().with(Priority::Optional))?;

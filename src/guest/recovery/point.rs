@@ -245,7 +245,9 @@ impl Protection {
         program: &Program,
         replaced: Range,
     ) -> Result<(Changes, Pending), PointError> {
-        if let Some(why) = obstacle(task, &program.areas) {
+        let is_home_older = self.account.budget.has_job != Some(true);
+        let older = is_home_older.then(|| obstacle_for_older_home(task, &program.areas));
+        if let Some(why) = obstacle(task, &program.areas).or(older.flatten()) {
             return Err(PointError::Unsupported(why));
         }
         let log = self.log.as_mut().ok_or_else(no_journal)?;
@@ -288,6 +290,16 @@ pub(super) fn obstacle(task: &Task, vmas: &[Area]) -> Option<&'static str> {
     } else {
         (total(&unshared_memory(vmas)) > MAX_SHARED)
             .then_some("it has much shared memory that no other process maps")
+    }
+}
+
+/// The state that the movers of f1c443a3 would not restore.
+fn obstacle_for_older_home(task: &Task, vmas: &[Area]) -> Option<&'static str> {
+    if task.fds().has_procfs() {
+        Some("it has its own /proc files open")
+    } else {
+        (!unshared_memory(vmas).is_empty())
+            .then_some("it has shared memory that no other process maps")
     }
 }
 

@@ -76,7 +76,7 @@ impl Protection {
         }
         let is_small = procfs::own_bytes(current.live_tid().0)? <= SMALL_PROCESS;
         let is_urgent = !is_protected && self.mode() == Mode::Requested;
-        if is_small || is_urgent || !self.account.has_job(current)? {
+        if !self.account.has_job(current)? || is_small || is_urgent {
             return Ok(true);
         }
         let (_, pending) = self.survey(current, mm)?;
