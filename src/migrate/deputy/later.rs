@@ -108,6 +108,13 @@ impl Later {
             });
         }
         self.calls.push(closing(next));
+        // If both have failed, this keeps a later open from taking the number. Its use fails with `EBADF`.
+        self.calls.push(Left {
+            nr: abi::SYS_OPEN,
+            args: [0, abi::O_PATH | flags & libc::O_CLOEXEC as u64, 0, 0, 0, 0],
+            input: Some((0, b"/\0".to_vec())),
+        });
+        self.calls.push(closing(next));
         self.push(Left::plain(
             abi::SYS_FCNTL,
             [fd, abi::F_SETFL, flags, 0, 0, 0],
@@ -116,7 +123,7 @@ impl Later {
 
     /// Withdraws the [`Later::open`] of `fd` if nothing but a seek has followed it.
     pub(super) fn cancel_open(&mut self, fd: u64) -> bool {
-        const CALLS: usize = 4;
+        const CALLS: usize = 6;
         let seeks = self.calls.last().and_then(Left::seeks) == Some(fd);
         let is_it = |call: &Left| (call.nr, call.args[5]) == (abi::SYS_OPEN, fd);
         let start = self.calls.len().checked_sub(CALLS + usize::from(seeks));
