@@ -15,12 +15,13 @@ if TYPE_CHECKING:
 
 # Packages and modules that use a count for threads, or whose process pools _mos_sizes handles.
 NODE_SIZED = """
-    _mos_sizes blosc blosc2 concurrent.futures dask distributed faiss ipykernel jax
-    joblib._parallel_backends lightgbm multiprocess.pool multiprocessing.pool numba
+    blosc blosc2 dask distributed faiss ipykernel jax
+    joblib._parallel_backends lightgbm multiprocess.pool numba
     numcodecs numexpr optuna pandas psutil pyarrow pyfftw scipy sklearn tables torch
     tornado.ioloop xgboost zarr
 """
 NODE_PREFIXES = tuple(name + "." for name in NODE_SIZED.split())
+BUILT_IN_PREFIXES = "_mos_sizes.", "concurrent.futures.", "multiprocessing.pool."
 # These ask only for the default size of a process pool.
 LOKY_EXECUTORS = "loky.process_executor", "loky.reusable_executor"
 POOLS = "Pool", "ProcessPoolExecutor", "Parallel"
@@ -58,8 +59,11 @@ def wants_node_count(frame: "FrameType | None") -> bool:
     """Examines the code that asks. A library's own cpu_count() asks on behalf of its caller."""
     while frame:
         module, function = str(frame.f_globals.get("__name__")), frame.f_code.co_name
-        is_for_threads = is_installed(frame) and "thread" in (module + function).lower()
-        if is_for_threads or (module + ".").startswith(NODE_PREFIXES):
+        is_for_threads = is_installed(frame) and (
+            "thread" in (module + function).lower()
+            or (module + ".").startswith(NODE_PREFIXES)
+        )
+        if is_for_threads or (module + ".").startswith(BUILT_IN_PREFIXES):
             return True
         if module.endswith(LOKY_EXECUTORS):
             return is_nested()
@@ -129,12 +133,20 @@ def outline(code: "CodeType", start: int = 0, end: int = sys.maxsize) -> str:
     return "".join(" " + word for word in words) + " "
 
 
-def passes_to_pool(code: "CodeType", variable: str) -> bool:
-    text = outline(code)
-    inner = (it for it in code.co_consts if isinstance(it, type(code)))
-    return any(f" {it} {variable} " in text for it in POOLS) or any(
-        passes_to_pool(it, variable) for it in inner
-    )
+def uses(code: "CodeType", variable: str) -> "list[str]":
+    """The word before each use of a variable, also in inner functions."""
+    words = ["", *outline(code).split()]
+    found = [words[at - 1] for at, it in enumerate(words) if it == variable]
+    found = [it for it in found if it != "="]
+    for it in code.co_consts:
+        found += uses(it, variable) if isinstance(it, type(code)) else []
+    return found
+
+
+def only_sizes_pools(code: "CodeType", variable: str) -> bool:
+    """Any other use might divide the input, and disagree with a real mask elsewhere in the program."""
+    found = uses(code, variable)
+    return bool(found) and all(it in POOLS for it in found)
 
 
 def counts_for_processes(frame: "FrameType") -> bool:
@@ -154,7 +166,7 @@ def counts_for_processes(frame: "FrameType") -> bool:
         return False
     if call.group(1) in POOLS:
         return True
-    if use.group(2) and passes_to_pool(frame.f_code, use.group(2)):
+    if use.group(2) and only_sizes_pools(frame.f_code, use.group(2)):
         return True
     # A library usually has a function for this.
     return is_installed(frame) and not PROCESS_MODULES.isdisjoint(frame.f_globals)

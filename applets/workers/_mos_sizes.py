@@ -144,6 +144,25 @@ def patch_popen(module: "ModuleType") -> None:
     module.Popen._launch = launch_with_hook
 
 
+def patch_subprocess(module: "ModuleType") -> None:
+    """A child that divides its input by the count must get the same one, whatever its PYTHONPATH."""
+    import functools
+
+    init = module.Popen.__init__
+
+    @functools.wraps(init)
+    def init_with_hook(self: object, *args: object, **kwargs: "Any") -> None:
+        env = os.environ if kwargs.get("env") is None else kwargs["env"]
+        if counts.was_told and len(args) < 2 and "MOS_WORKERS" in list(env):
+            path = os.fsdecode(env.get("PYTHONPATH", ""))
+            if DIRECTORY not in path.split(":"):
+                path = DIRECTORY + (":" + path if path else "")
+                kwargs["env"] = {**env, "PYTHONPATH": path}
+        init(self, *args, **kwargs)
+
+    module.Popen.__init__ = init_with_hook
+
+
 def patch_pool(module: "ModuleType") -> None:
     def change(arguments: "Arguments") -> None:
         if not isinstance(arguments["self"], module.ThreadPool):
@@ -230,6 +249,7 @@ PATCHES: "dict[str, Callable[[ModuleType], None]]" = {
     "joblib._parallel_backends": patch_joblib,
     "joblib.externals.loky.backend.popen_loky_posix": patch_popen,
     "loky.backend.popen_loky_posix": patch_popen,
+    "subprocess": patch_subprocess,
 }
 for package in "multiprocessing", "multiprocess":
     PATCHES[package + ".context"] = patch_context

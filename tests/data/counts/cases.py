@@ -67,7 +67,9 @@ def affinity():
         == N
     )
     cpus = len(os.sched_getaffinity(0))
-    assert ProcessPoolExecutor(cpus)._max_workers == cpus == N
+    assert ProcessPoolExecutor(cpus)._max_workers == N
+    parts = len(os.sched_getaffinity(0))
+    assert ProcessPoolExecutor(parts)._max_workers == parts == NODE
     assert ThreadPoolExecutor(len(os.sched_getaffinity(0)))._max_workers == NODE
     mask = os.sched_getaffinity(0)
     assert ProcessPoolExecutor(len(mask))._max_workers == NODE
@@ -85,6 +87,10 @@ def unknown_library():
         forks, computes = map(importlib.import_module, ["forks", "computes"])
     assert (forks.jobs(), computes.jobs()) == (N, NODE)
     assert forks.num_threads() in DEFAULT_SIZES
+    assert eval("os.cpu_count()", {"os": os, "__name__": "tables"}) == N
+    command = [sys.executable, "-c", "import os; print(os.cpu_count())"]
+    environment = dict(os.environ, PYTHONPATH="elsewhere")
+    assert int(subprocess.check_output(command, env=environment)) == N
 
 
 def report(results, done):
