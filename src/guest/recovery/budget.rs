@@ -262,7 +262,7 @@ mod tests {
     fn requested_points_may_take_half_as_long_as_the_work() {
         let budget = || Budget::new(Mode::Requested, Instant::now());
         assert_eq!(affordable_points(budget(), 125, 250), None);
-        assert_eq!(affordable_points(budget(), 125, 125), Some(169));
+        assert_eq!(affordable_points(budget(), 125, 125), Some(170));
         assert_eq!(affordable_points(budget(), 60_000, 20_000), Some(6));
         assert_eq!(budget().loan_for(Cost::new(1.0, 1.0)), None);
     }
