@@ -324,7 +324,7 @@ fn a_full_disk_suspends_the_protection_visibly() {
 fn the_loss_of_an_unprotected_process_says_why() {
     script(
         r#"
-        mosrun --survive -2 perl -e 'sysopen F, "/proc/mosix/mybox", 0100 or die; mkdir "ready"; sleep 600' 2>errors & p=$!
+        mosrun --survive -2 perl -e 'syscall(2, $path = "/proc/mosix/mybox", 0100, 0) >= 0 or die; mkdir "ready"; sleep 600' 2>errors & p=$!
         until_ok test -e ready; node_dies; wait $p; [ $? = 137 ] || fail "it goes on: $(cat errors)"
         grep -A1 "Lost communication with" errors | grep -q "^It cannot resume at home: .*mailbox" || fail "$(cat errors)"
         "#,
