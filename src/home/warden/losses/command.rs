@@ -1,6 +1,7 @@
 //! The part of a job that fails together with a lost process.
 
 use std::collections::HashSet;
+use std::time::{Duration, Instant};
 
 use super::pipelines::may_ignore_status;
 use crate::home::warden::tree::{Tree, children_of, lineage};
@@ -10,6 +11,9 @@ use crate::sys::{abi, ancestry, procfs, tracked, unix};
 const SHELLS: [&str; 12] = [
     "sh", "ash", "bash", "dash", "ksh", "ksh93", "mksh", "yash", "zsh", "csh", "tcsh", "fish",
 ];
+
+/// How long the death of the other processes is delayed for make to receive its signal.
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A script's process has the name of the script, and a restarted one may have mos as its executable.
 fn is_one_of(pid: Pid, names: &[&str]) -> bool {
@@ -25,6 +29,11 @@ pub(super) fn is_shell(pid: Pid) -> bool {
 
 fn is_make(pid: Pid) -> bool {
     is_one_of(pid, &["make", "gmake"])
+}
+
+fn is_pending(pid: Pid, signal: i32) -> bool {
+    tracked::alive(pid.0)
+        && procfs::status(pid.0).is_ok_and(|it| it.shared_pending & abi::bit(signal) != 0)
 }
 
 /// Whether the children of `pid` are independent commands: it is `mosrun -S`, or an interactive shell.
@@ -107,11 +116,16 @@ impl Command {
             new.for_each(|it| send(it, libc::SIGSTOP));
             members = self.members();
         }
+        let deadline = Instant::now() + SIGNAL_TIMEOUT;
         for pid in &members {
             // make deletes its unfinished targets, which it would later take to be up to date.
             if is_make(*pid) {
                 send(pid, libc::SIGTERM);
                 send(pid, libc::SIGCONT);
+                // Its handler exits with status 2 if the interrupted `wait` has just reaped a child.
+                while is_pending(*pid, libc::SIGTERM) && Instant::now() < deadline {
+                    std::thread::sleep(Duration::from_millis(1));
+                }
             } else {
                 send(pid, libc::SIGKILL);
             }
