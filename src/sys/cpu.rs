@@ -84,10 +84,12 @@ pub fn component_offset(component: u32) -> u32 {
 
 /// Bytes of an uncompacted XSAVE area with every component that this CPU supports in user space.
 pub fn xsave_size() -> usize {
-    if !has_xsave() {
-        return LEGACY;
-    }
-    (__cpuid_count(LEAF_XSAVE, 0).ecx as usize).clamp(LEGACY, MAX_XSAVE)
+    // CPUID traps in a virtual machine.
+    static SIZE: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| match has_xsave() {
+        true => (__cpuid_count(LEAF_XSAVE, 0).ecx as usize).clamp(LEGACY, MAX_XSAVE),
+        false => LEGACY,
+    });
+    *SIZE
 }
 
 /// Bytes of an uncompacted XSAVE area that ends with the outermost of `components`, which need not have the highest number.

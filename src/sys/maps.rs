@@ -162,28 +162,40 @@ fn parse_swapped(smaps: &str) -> Vec<(u64, u64)> {
     found
 }
 
+/// Removes a number and the separator after it. Every recovery point parses hundreds of lines.
+fn take_number(rest: &mut &[u8], radix: u32, separator: u8) -> Option<u64> {
+    let (mut value, mut len) = (0u64, 0);
+    while let Some(&byte) = rest.get(len).filter(|it| **it != separator) {
+        let digit = char::from(byte).to_digit(radix)?;
+        value = value.checked_mul(radix.into())?.checked_add(digit.into())?;
+        len += 1;
+    }
+    *rest = rest.get(len + 1..).unwrap_or_default();
+    (len > 0).then_some(value)
+}
+
 pub(super) fn parse_mapping(line: &str) -> Option<Mapping> {
-    let mut fields = line.splitn(6, ' ');
-    let (start, end) = fields.next()?.split_once('-')?;
-    let perms = fields.next()?.as_bytes();
-    let hex = |text: &str| u64::from_str_radix(text, 16).ok();
-    let offset = hex(fields.next()?)?;
-    let (major, minor) = fields.next()?.split_once(':')?;
-    let inode = fields.next()?.parse().ok()?;
+    let mut rest = line.as_bytes();
+    let start = take_number(&mut rest, 16, b'-')?;
+    let end = take_number(&mut rest, 16, b' ')?;
+    let (&[read, write, exec, shared, b' '], mut rest) = rest.split_first_chunk()? else {
+        return None;
+    };
+    let offset = take_number(&mut rest, 16, b' ')?;
+    let major = take_number(&mut rest, 16, b':')?.try_into().ok()?;
+    let minor = take_number(&mut rest, 16, b' ')?.try_into().ok()?;
+    let inode = take_number(&mut rest, 10, b' ')?;
     Some(Mapping {
-        start: hex(start)?,
-        end: hex(end)?,
-        read: perms.first() == Some(&b'r'),
-        write: perms.get(1) == Some(&b'w'),
-        exec: perms.get(2) == Some(&b'x'),
-        shared: perms.get(3) == Some(&b's'),
+        start,
+        end,
+        read: read == b'r',
+        write: write == b'w',
+        exec: exec == b'x',
+        shared: shared == b's',
         offset,
-        dev: libc::makedev(
-            u32::from_str_radix(major, 16).ok()?,
-            u32::from_str_radix(minor, 16).ok()?,
-        ),
+        dev: libc::makedev(major, minor),
         inode,
-        name: fields.next().unwrap_or("").trim_start().to_owned(),
+        name: line[line.len() - rest.trim_ascii_start().len()..].to_owned(),
     })
 }
 

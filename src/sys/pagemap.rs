@@ -78,8 +78,8 @@ const IS_HUGE: u64 = 1 << 6;
 const IS_GUARD: u64 = 1 << 8;
 /// Memory is looked at by several threads if each has so many bytes.
 const SHARE: u64 = 512 << 20;
-/// Regions of one scan.
-const REGIONS: usize = 512;
+/// Regions of one scan. The kernel allocates and clears a buffer for them each time.
+const REGIONS: usize = 128;
 
 /// Bits of a word of `/proc/PID/pagemap`.
 const MAP_PRESENT: u64 = 1 << 63;
@@ -136,8 +136,10 @@ impl Pagemap {
         start: u64,
         end: u64,
     ) -> io::Result<Option<(Ranges, Ranges)>> {
-        let processors = allowed().map_or(1, |cpus| cpus.len() as u64);
-        let lookers = ((end - start) / SHARE).clamp(1, processors);
+        let lookers = match (end - start) / SHARE {
+            ..=1 => 1,
+            shares => shares.min(allowed().map_or(1, |cpus| cpus.len() as u64)),
+        };
         if lookers == 1 {
             return self.written_and_present_in(start, end);
         }
@@ -198,11 +200,23 @@ impl Pagemap {
         }
     }
 
-    /// The private pages of watched file mappings that are in memory, and have not been written since
+    /// The private pages of file mappings, and those of them that may have been written since
     /// [`Pagemap::protect_own`].
-    pub(crate) fn unchanged_own(&self, start: u64, end: u64) -> io::Result<Ranges> {
-        let kind = (IS_WATCHED | IS_PRESENT, IS_WRITTEN | IS_FILE | IS_PFNZERO);
-        self.scan_for(start, end, kind, 0)
+    pub(crate) fn own_and_changed(&self, start: u64, end: u64) -> io::Result<(Ranges, Ranges)> {
+        let kind = Kind {
+            inverted: IS_FILE | IS_PFNZERO,
+            all: IS_FILE | IS_PFNZERO,
+            any: IS_PRESENT | IS_SWAPPED,
+        };
+        let (mut own, mut changed) = (Vec::new(), Vec::new());
+        let returned = IS_WATCHED | IS_PRESENT | IS_WRITTEN;
+        self.each_region((start, end), kind, (returned, 0), |region| {
+            push(&mut own, region.start, region.end);
+            if region.categories != IS_WATCHED | IS_PRESENT {
+                push(&mut changed, region.start, region.end);
+            }
+        })?;
+        Ok((own, changed))
     }
 
     /// Makes the private pages of watched file mappings count as not written. Skips other mappings.

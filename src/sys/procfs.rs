@@ -133,7 +133,9 @@ const RECORDS: [&str; 4] = ["stat", "status", "syscall", "comm"];
 
 /// A file of a process; names in it need not be UTF-8. A process that ended is `ESRCH` or `ENOENT`.
 pub(super) fn text(pid: i32, file: &str) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&bytes(pid, file)?).into_owned())
+    // The strict conversion is many times faster.
+    let text = String::from_utf8(bytes(pid, file)?);
+    Ok(text.unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
 }
 
 pub(super) fn bytes(pid: i32, file: &str) -> io::Result<Vec<u8>> {

@@ -61,7 +61,9 @@ pub fn noted_up_to(pid: i32, end: u64) -> io::Result<Vec<Noted>> {
 
 fn parse(smaps: &str) -> Vec<Noted> {
     let mut found: Vec<Noted> = Vec::new();
-    for line in smaps.lines() {
+    // Most lines are sizes.
+    let is_size = |line: &&str| line.ends_with(" kB") && line.as_bytes()[0].is_ascii_uppercase();
+    for line in smaps.lines().filter(|it| !is_size(it)) {
         if let Some((start, end)) = range(line) {
             found.push(Noted {
                 start,

@@ -142,29 +142,33 @@ impl Guest {
         if !protection.logs(current, call) {
             return Ok(None);
         }
-        let output = match forward.step {
-            // A recovery might return a short count.
-            Portion::Piece {
-                done: 0,
-                more: true,
-                ..
-            } if current.is_regular_file(call.fd())? => {
-                let why = "makes a very large transfer under --survive";
-                return self.go_home_or_commit(index, call, why);
-            }
-            Portion::Only
-            | Portion::Piece {
-                done: 0,
-                more: false,
-                ..
-            } if current.has_point() => protection.as_output(current, call)?,
-            _ => None,
+        let (is_first, is_last) = match forward.step {
+            Portion::Only => (true, true),
+            Portion::Piece { done, more, .. } => (done == 0, !more),
+            _ => (false, false),
         };
-        match output {
-            Some(output) if self.before_output(index, &output, forward)? => {}
-            _ => drop(self.log_request(index, forward, Priority::Required)?),
+        // A recovery might return a short count.
+        if is_first && !is_last && current.is_regular_file(call.fd())? {
+            let why = "makes a very large transfer under --survive";
+            return self.go_home_or_commit(index, call, why);
         }
-        Ok(None)
+        if is_first && is_last && current.has_point() {
+            let was_in_gap = protection.is_in_gap();
+            if was_in_gap && protection.skips_point(current, call)? {
+                return Ok(None);
+            }
+            if let Some(output) = protection.as_output(current, call)?
+                && self.before_output(index, &output, forward)?
+            {
+                return Ok(None);
+            }
+            let (protection, current) = (self.protection.as_mut(), &mut self.task.current(index));
+            if !was_in_gap && protection.map_or(Ok(false), |it| it.skips_point(current, call))? {
+                return Ok(None);
+            }
+        }
+        self.log_request(index, forward, Priority::Required)
+            .map(|_| None)
     }
 
     /// Returns false if the output needs a point after all.

@@ -54,8 +54,12 @@ impl Guest {
         (self.protection.as_ref()).is_some_and(|it| it.mode() == Mode::Requested)
     }
 
-    /// Closes a journal that the stub does not know, before the deputies get another owner.
-    pub(in crate::guest) fn close_detached_journal(&mut self) -> io::Result<()> {
+    /// Closes a journal that protects nothing, before the deputies get another owner.
+    pub(in crate::guest) fn close_unused_journal(&mut self) -> io::Result<()> {
+        if self.protection.as_ref().is_some_and(Protection::is_in_gap) {
+            let why = Some("it has migrated in a burst of effects");
+            rollback::commit_before_request(&mut self.task.first(), why)?;
+        }
         match self
             .protection
             .as_mut()
@@ -75,6 +79,14 @@ impl Guest {
             && !self.task.is_stopped()
             && !self.task.is_leaving()
             && !self.task.is_in_vfork()
+    }
+
+    fn may_advance(&self) -> bool {
+        self.may_pause()
+            && self.task.migration().is_idle()
+            && !self.mm.is_in_post_copy()
+            // Direct socket I/O has patched the program's code.
+            && !self.fastpath.is_mapped()
     }
 
     /// `has_computed` is true about once a second while the process runs.
@@ -115,11 +127,7 @@ impl Guest {
         if !self.is_protection_due() {
             return Ok(());
         }
-        let may_advance = self.may_pause()
-            && self.task.migration().is_idle()
-            && !self.mm.is_in_post_copy()
-            // Direct socket I/O has patched the program's code.
-            && !self.fastpath.is_mapped();
+        let may_advance = self.may_advance();
         let protection = self.protection.as_mut().expect("it has a deadline");
         protection.observe(&self.task, &self.cpu);
         if !may_advance {
@@ -129,7 +137,9 @@ impl Guest {
         if !protection.advance(&mut self.task.current(index), &mut self.mm)? {
             return Ok(());
         }
-        if self.task.has_journal() {
+        if protection.is_in_gap() {
+            self.take_point(index, Purpose::default())?;
+        } else if self.task.has_journal() {
             self.take_point(index, Purpose::default().with(Priority::Preferred))?;
         } else {
             self.restart_waits()?;
@@ -159,8 +169,7 @@ impl Guest {
                 .is_some_and(|it| it.sent_at.elapsed() > LONG_WAIT)
         };
         let waiting = (self.task).find_thread(|it| recovery::waits_for_input(it) && is_long(it));
-        let may_renew =
-            self.may_pause() && self.task.migration().is_idle() && !self.fastpath.is_mapped();
+        let may_renew = self.may_advance();
         let protection = self.protection.as_mut().expect("it has a deadline");
         let Some(index) = waiting.filter(|_| may_renew && recovery::is_renewable(&self.task))
         else {
@@ -214,6 +223,13 @@ impl Guest {
         self.take_point(index, Purpose::default()).map(drop)
     }
 
+    /// A thread whose request a point could neither repeat nor undo.
+    fn unsettled_thread(&self) -> Option<ThreadIndex> {
+        let protection = (self.protection.as_ref()).filter(|_| self.task.has_journal())?;
+        let is_unsettled = |sent: &_| recovery::needs_undo(sent) || protection.has_skipped(sent);
+        (self.task).find_thread(|it| it.forwarded().is_some_and(is_unsettled))
+    }
+
     /// Returns whether a point was stored. The thread's deputy must be idle.
     pub(in crate::guest) fn take_point(
         &mut self,
@@ -225,10 +241,7 @@ impl Guest {
             let why = Some("a child of vfork is slow to call exec");
             rollback::commit_before_request(&mut self.task.current(index), why)?;
         }
-        let is_unsettled = |thread: &Thread| thread.forwarded().is_some_and(recovery::needs_undo);
-        while self.task.has_journal()
-            && let Some(other) = self.task.find_thread(is_unsettled)
-        {
+        while let Some(other) = self.unsettled_thread() {
             self.read_channel(other)?;
             if self.task.has_ended() {
                 return Err(io::ErrorKind::UnexpectedEof.into());

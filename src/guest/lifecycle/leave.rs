@@ -185,7 +185,7 @@ impl Guest {
     /// Returns to the home node all state that does not migrate. The result is the mailbox state
     /// that does.
     fn write_back(&mut self, to_home: bool) -> Result<Vec<u8>, Refusal> {
-        self.close_detached_journal()?;
+        self.close_unused_journal()?;
         let current = &mut self.task.first();
         self.mm.unstash(current)?;
         self.ipc.streams().end_all(current)?;

@@ -19,6 +19,8 @@ use crate::wire::channel::{BIG, DATA};
 #[derive(Clone)]
 pub struct VmaFlags {
     may_have_flags: bool,
+    /// It has arrived with flags that affect only speed, as those of thread stacks do.
+    has_hints: bool,
     may_have_locks: bool,
     /// Syscall numbers and operations that the home kernel is known to support.
     supported: Vec<(u64, u64)>,
@@ -28,7 +30,8 @@ impl VmaFlags {
     pub(super) fn new(program: &Program) -> VmaFlags {
         let has_droppable = program.areas.iter().any(|vma| vma.kind == Kind::Droppable);
         VmaFlags {
-            may_have_flags: has_droppable || program.keys != 0 || !program.marks.is_empty(),
+            may_have_flags: has_droppable || program.keys != 0 || !program.marks.are_hints(),
+            has_hints: !program.marks.is_empty(),
             may_have_locks: !program.locked.is_empty(),
             supported: Vec::new(),
         }
@@ -148,25 +151,40 @@ impl Memory {
         Ok(Action::Native)
     }
 
-    /// Like [`Memory::capture_vmas`], and finds the pages of shared memory that migrates.
+    /// Like [`Memory::capture_vmas`], with exact hints and the pages of shared memory that migrates.
     pub fn capture(&self, task: &Task, vmas: Vec<Area>, program: &mut Program) -> io::Result<()> {
-        self.capture_vmas(task, vmas, program)?;
+        let reads_flags = self.flags.may_have_flags || self.flags.has_hints;
+        self.store_vmas(task, vmas, program, reads_flags)?;
         let tid = task.live_tid();
         let mut calls = Injected::new(task.injector(tid)?, task.stub() + DATA);
         program.common = shared_anonymous::present(&mut calls, tid.0, &program.areas)?;
         Ok(())
     }
 
-    /// Stores the VMAs of the stopped guest in `program`, with their flags and locks.
+    /// Stores the VMAs of the stopped guest in `program`, with their flags and locks. Reading the flags
+    /// takes longer than all else, so mere hints stay as they were on arrival.
     pub fn capture_vmas(
+        &self,
+        task: &Task,
+        vmas: Vec<Area>,
+        program: &mut Program,
+    ) -> io::Result<()> {
+        self.store_vmas(task, vmas, program, self.flags.may_have_flags)
+    }
+
+    fn store_vmas(
         &self,
         task: &Task,
         mut vmas: Vec<Area>,
         program: &mut Program,
+        reads_flags: bool,
     ) -> io::Result<()> {
         let (tid, arrived) = (task.live_tid(), task.program());
-        program.marks = Marks::default();
-        if self.flags.may_have_flags {
+        program.marks = match self.flags.has_hints {
+            true => arrived.marks.inside(&vmas),
+            false => Marks::default(),
+        };
+        if reads_flags {
             program.marks = Marks::look(tid.0, &mut vmas, arrived.keys)?;
             if !advice::is_known(abi::MADV_GUARD_INSTALL) {
                 program

@@ -203,6 +203,18 @@ impl Budget {
         self.usual.unwrap_or(0.001 + self.link.round_trip())
     }
 
+    /// Usual points fit the budget if they are this far apart.
+    pub fn affordable_interval(&self) -> Duration {
+        Duration::from_secs_f64(self.usual_time() / self.share())
+    }
+
+    /// What it takes to stay protected for a few effects, and one of each thread, and then to give up.
+    pub fn reserve(&self, threads: usize) -> Cost {
+        const SPARE_POINTS: usize = 4;
+        let points = (threads + SPARE_POINTS) as f64;
+        self.switch_cost() + Cost::new(points * self.usual_time(), 0.002)
+    }
+
     /// The cost of saving this memory, without that of the point itself.
     pub fn estimate(&self, pending: Pending, is_paused: bool) -> Cost {
         let seconds = pending.new as f64 * ENCODE_TIME + pending.changed as f64 * COMPARE_TIME;

@@ -193,8 +193,13 @@ fn logged_calls<'a>(current: &'a Current) -> impl Iterator<Item = &'a Syscall> {
 
 /// Whether a logged request in flight may create an fd, which the undo list must not close.
 pub fn may_allocate_fd(current: &Current) -> bool {
+    #[rustfmt::skip]
+    const ALLOCATE_NONE: [&str; 13] = [
+        "epoll_pwait", "epoll_pwait2", "epoll_wait", "futex", "pause", "read", "readv", "recvfrom",
+        "rt_sigsuspend", "rt_sigtimedwait", "sendto", "write", "writev",
+    ];
     logged_calls(current).any(|it| {
-        !matches!(it.nr, abi::SYS_READ | abi::SYS_RECVFROM | abi::SYS_WRITEV)
+        !table::find(it.nr).is_some_and(|row| ALLOCATE_NONE.contains(&row.name))
             && !syscall::waits_for_child(it.nr)
     })
 }

@@ -1,6 +1,7 @@
 //! Recovery points of a guest under `mosrun --survive` or `--workers` (`docs/internals/recovery.md`).
 //!
-//! - Every request with an effect follows a point that shows its thread about to send it.
+//! - Every request with an effect follows a point that shows its thread about to send it, except
+//!   in a `gap`, during which home cannot recover the process.
 //! - Whatever else has changed at home since the last point can be undone (`rollback`, `appends`).
 //! - If a required point fails, the protection ends until `transfer` and `start` renew it.
 //!
@@ -12,6 +13,7 @@ mod appends;
 mod budget;
 mod classify;
 mod forks;
+mod gap;
 mod journal;
 mod point;
 mod schedule;
@@ -29,6 +31,7 @@ use self::appends::{Appends, Target};
 use self::budget::Budget;
 pub use self::classify::{Need, needs_undo};
 pub use self::forks::{classify_in_child, prepare_fork};
+use self::gap::Gap;
 use self::journal::Log;
 pub use self::point::{Parts, Purpose};
 use self::schedule::Schedule;
@@ -57,6 +60,7 @@ pub struct Protection {
     log: Option<Log>,
     /// The task had a journal when it was last observed.
     is_active: bool,
+    gap: Option<Gap>,
     transfer: Transfer,
     appends: Appends,
     usage: UsageReport,
@@ -91,6 +95,7 @@ impl Protection {
             account: Account::new(budget),
             log: None,
             is_active: false,
+            gap: None,
             transfer: Transfer::default(),
             appends: Appends::default(),
             usage: UsageReport::default(),
@@ -132,9 +137,10 @@ impl Protection {
 
     /// Call before any other method when the protection may have ended, which any subsystem can cause.
     pub fn observe(&mut self, task: &Task, cpu: &CpuAccount) {
-        self.usage.observe(task.can_roll_back(), || cpu.local_ns());
+        let is_protected = task.can_roll_back() && !self.is_in_gap();
+        self.usage.observe(is_protected, || cpu.local_ns());
         if self.is_active && !task.has_journal() {
-            self.is_active = false;
+            (self.is_active, self.gap) = (false, None);
             self.log.take_if(|it| !it.is_detached);
             (self.transfer, self.is_unlocked) = (Transfer::default(), None);
             self.schedule.on_end(Instant::now());
@@ -162,7 +168,11 @@ impl Protection {
         if !matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) {
             self.appends.on_other_syscall(call.nr, call.fd());
         }
-        classify::classify(current, call, usage, (mm, &self.account.budget))
+        let need = classify::classify(current, call, usage, (mm, &self.account.budget))?;
+        Ok(match need {
+            Need::Nothing if self.is_in_gap() && gap::may_block_deputy(call) => Need::Point((0, 0)),
+            need => need,
+        })
     }
 
     /// Estimates, without a request, whether a syscall would have needed a point.

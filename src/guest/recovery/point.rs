@@ -65,18 +65,13 @@ impl Protection {
         parts: Parts,
         purpose: Purpose,
     ) -> io::Result<bool> {
-        let mut held = Vec::new();
         self.account.begin(current, purpose.priority);
         self.logged
             .retain(|tid, _| current.thread_with_tid(*tid).is_some());
-        let image = current
-            .pause(&mut held)
-            .and_then(|()| capture(current, parts.mm, parts.cpu));
-        let is_stored = self.store(current, parts, image, purpose)?;
-        for index in held {
-            current.current(index).resume()?;
-        }
-        Ok(is_stored)
+        while_paused(current, |current, paused| {
+            let image = paused.and_then(|()| capture(current, parts.mm, parts.cpu));
+            self.store(current, parts, image, purpose)
+        })?
     }
 
     /// No thread may have run since `image` was captured.
@@ -97,6 +92,9 @@ impl Protection {
             image.seat.looks = proc_files;
             self.write(current, mm, image, purpose)
         });
+        if result.is_ok() && self.gap.take().is_some() {
+            rollback::shorten_timeouts(current)?;
+        }
         let (cost, bytes) = (self.account.settle(current), self.account.bytes - before);
         log::debug!(target: "mos::recovery", "process {pid}: point of {bytes} bytes for {:.2} ms: {:?}",
             cost.time * 1e3, result.as_ref().map(drop));
@@ -126,6 +124,7 @@ impl Protection {
         self.account.budget.on_point(cost, pending);
         self.schedule.on_point(Instant::now(), self.cpu, cost);
         self.appends.on_point();
+        self.observe(current, cpu);
         self.transfer = Default::default();
         (self.has_opened, self.caught) = (false, caught_signals(current));
         self.blocked = blocked_signals(current);
@@ -268,6 +267,20 @@ impl Protection {
         }
         Ok(())
     }
+}
+
+/// Stops all threads, and passes `work` the result of that. Fails if they cannot be resumed.
+pub(super) fn while_paused<T, E>(
+    current: &mut Current,
+    work: impl FnOnce(&mut Current, io::Result<()>) -> Result<T, E>,
+) -> io::Result<Result<T, E>> {
+    let mut held = Vec::new();
+    let paused = current.pause(&mut held);
+    let result = work(current, paused);
+    for index in held {
+        current.current(index).resume()?;
+    }
+    Ok(result)
 }
 
 fn no_journal() -> io::Error {

@@ -8,6 +8,11 @@ use crate::image::store::journal::{Cost, Mode};
 const OPTIONAL_DIVISOR: f64 = 50.0;
 const OPTIONAL_BURST: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: f64 = 3600.0;
+/// A point in a burst protects only a moment. Such points take this share of the time, and this many
+/// can be saved up.
+const BURST_SHARE: f64 = 0.04;
+const MAX_BURST_POINTS: f64 = 128.0;
+const INITIAL_BURST_CREDIT: f64 = 0.05;
 /// The CPU time after which a process without effects gets a point.
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause before an attempt is repeated, and the time over which effects are counted.
@@ -22,6 +27,9 @@ pub struct Schedule {
     /// When the next optional point is affordable, and when a preferred one is tried again.
     optional_at: Instant,
     preferred_at: Instant,
+    /// The seconds that were left for points in bursts at that time.
+    burst_credit: (f64, Instant),
+    point_at: Instant,
     /// The CPU time at the last point, and that at which the next one is considered.
     last_cpu: Duration,
     due_cpu: Duration,
@@ -47,6 +55,8 @@ impl Schedule {
                 Mode::Implied => now + MIN_INTERVAL,
             },
             preferred_at: now,
+            burst_credit: (INITIAL_BURST_CREDIT, now),
+            point_at: now,
             last_cpu: Duration::ZERO,
             due_cpu: MIN_INTERVAL,
             next_at: now,
@@ -61,10 +71,25 @@ impl Schedule {
     }
 
     pub fn on_point(&mut self, now: Instant, cpu: Duration, cost: Cost) {
-        let pause = Duration::from_secs_f64((cost.time * OPTIONAL_DIVISOR).min(MAX_INTERVAL));
+        let pause = optional_interval(cost.time);
         let latest = self.optional_at.max(now + pause.max(MIN_INTERVAL));
         self.optional_at = latest.min(self.optional_at.max(now) + pause);
         (self.last_cpu, self.due_cpu) = (cpu, cpu + MIN_INTERVAL);
+        self.point_at = now;
+    }
+
+    pub fn since_point(&self, now: Instant) -> Duration {
+        now - self.point_at
+    }
+
+    /// Whether a point of this many seconds may be taken in a burst. If so, it is charged.
+    pub fn claim_burst_point(&mut self, now: Instant, time: f64) -> bool {
+        let (credit, since) = self.burst_credit;
+        let earned = BURST_SHARE * (now - since).as_secs_f64();
+        let credit = (credit + earned).min(MAX_BURST_POINTS * time);
+        let is_allowed = time <= credit;
+        self.burst_credit = (if is_allowed { credit - time } else { credit }, now);
+        is_allowed
     }
 
     /// A point was not stored, and the previous one stays.
@@ -88,15 +113,14 @@ impl Schedule {
 
     /// Whether a periodic point is worth this cost. If not, it is postponed.
     pub fn justifies(&mut self, cpu: Duration, cost: Cost) -> bool {
-        let seconds = (cost.time * OPTIONAL_DIVISOR).min(MAX_INTERVAL);
-        self.due_cpu = self.last_cpu + Duration::from_secs_f64(seconds);
+        self.due_cpu = self.last_cpu + optional_interval(cost.time);
         self.is_periodic_due(cpu)
     }
 
     /// Whether an optional point is cheap, or cheap against the work since the last one.
     pub fn is_worthwhile(&self, cpu: Duration, cost: Cost) -> bool {
         const CHEAP: f64 = 0.05;
-        cost.time <= CHEAP + cpu.saturating_sub(self.last_cpu).as_secs_f64() / OPTIONAL_DIVISOR
+        self.last_cpu + optional_interval((cost.time - CHEAP).max(0.0)) <= cpu.max(self.last_cpu)
     }
 
     pub fn next_at(&self) -> Instant {
@@ -164,6 +188,11 @@ impl Schedule {
     }
 }
 
+/// The time that pays for an optional point of this many seconds.
+fn optional_interval(time: f64) -> Duration {
+    Duration::from_secs_f64((time * OPTIONAL_DIVISOR).min(MAX_INTERVAL))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -179,6 +208,21 @@ mod tests {
         schedule.on_point(start, seconds(0), Cost::new(2.0, 0.0));
         assert!(!schedule.allows_optional(start + seconds(90)));
         assert!(schedule.allows_optional(start + seconds(100)));
+    }
+
+    #[test]
+    fn only_rare_bursts_get_all_their_points() {
+        let points_in_last_burst = |interval| {
+            let start = Instant::now();
+            let mut schedule = Schedule::new(Mode::Implied, start);
+            let bursts = (1..9).map(|n| {
+                let now = start + seconds(n * interval);
+                let allowed = (0..35).take_while(|_| schedule.claim_burst_point(now, 0.004));
+                allowed.count()
+            });
+            Vec::from_iter(bursts)[7]
+        };
+        assert_eq!((points_in_last_burst(1), points_in_last_burst(4)), (10, 35));
     }
 
     #[test]

@@ -8,7 +8,9 @@ use std::time::Instant;
 use super::Protection;
 use super::account::Priority;
 use super::budget::Pending;
+use super::gap::Gap;
 use super::journal::PointError;
+use super::point::while_paused;
 use super::schedule::RETRY_INTERVAL;
 use super::start::is_renewable;
 use crate::guest::mm::{Memory, program_vmas};
@@ -37,6 +39,7 @@ impl Protection {
             || self.transfer.is_wanted
             || self.schedule.is_periodic_due(self.cpu);
         match (task.has_journal(), task.idle_thread()) {
+            (true, idle) if self.is_in_gap() => idle.and(self.gap.as_ref()).map(Gap::deadline),
             (false, None) => Some(self.schedule.interrupt_at()),
             (false, Some(_)) => Some(self.schedule.next_at()),
             (true, idle) => idle.filter(|_| has_work).map(|_| self.schedule.next_at()),
@@ -50,11 +53,19 @@ impl Protection {
     }
 
     pub fn postpone(&mut self) {
-        self.schedule.retry_in(Instant::now(), RETRY_INTERVAL);
+        let now = Instant::now();
+        self.schedule.retry_in(now, RETRY_INTERVAL);
+        if let Some(gap) = &mut self.gap {
+            gap.postpone(now + RETRY_INTERVAL);
+        }
     }
 
-    /// Takes one step towards a renewal or a periodic point. Returns true if that is to follow now.
+    /// Takes one step towards a renewal, a periodic point or the end of a gap. Returns true if that is
+    /// to follow now.
     pub fn advance(&mut self, current: &mut Current, mm: &mut Memory) -> io::Result<bool> {
+        if let Some(gap) = &mut self.gap {
+            return Ok(gap.is_over(Instant::now(), self.account.budget.affordable_interval()));
+        }
         self.account.begin(current, Priority::Background);
         let result = self.step(current, mm);
         let cost = self.account.settle(current);
@@ -100,11 +111,9 @@ impl Protection {
 
     /// What a renewal needs besides the memory: each thread's next effect is soon to follow.
     fn margin(&self, task: &Task) -> Cost {
-        const SPARE_POINTS: usize = 4;
-        let (budget, points) = (&self.account.budget, task.threads().len() + SPARE_POINTS);
         match task.has_journal() {
             true => Cost::ZERO,
-            false => budget.switch_cost() + Cost::new(points as f64 * budget.usual_time(), 0.002),
+            false => self.account.budget.reserve(task.threads().len()),
         }
     }
 
@@ -147,18 +156,13 @@ impl Protection {
         current: &mut Current,
         mm: &mut Memory,
     ) -> Result<(Vec<Range>, Pending), PointError> {
-        let (mut held, mut program) = (Vec::new(), current.program().clone());
-        let found = current.pause(&mut held).and_then(|()| {
+        let mut program = current.program().clone();
+        let (changes, pending) = while_paused(current, |current, paused| {
+            paused?;
             let vmas = program_vmas(current.live_tid(), &program)?;
-            mm.capture_vmas(current, vmas, &mut program)
-        });
-        let found = found
-            .map_err(PointError::Failed)
-            .and_then(|()| self.take_changes(current, mm, &program, (0, 0)));
-        for index in held {
-            current.current(index).resume()?;
-        }
-        let (changes, pending) = found?;
+            mm.capture_vmas(current, vmas, &mut program)?;
+            self.take_changes(current, mm, &program, (0, 0))
+        })??;
         let vmas = program.areas.iter();
         let readable =
             vmas.filter(|it| is_anonymous(it) && u64::from(it.prot) & abi::PROT_READ != 0);

@@ -22,6 +22,7 @@ use crate::migrate::deputy::access::Update;
 use crate::migrate::deputy::listed::Given;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word32;
+use crate::sys::stub::stage::journal::JOURNALED;
 use crate::sys::{abi, outage, procfs, socket, stub};
 use crate::syscall::GuestMemory;
 use crate::syscall::traces::{self, Trace};
@@ -52,9 +53,8 @@ pub fn on_arrival(task: &Task) -> io::Result<()> {
 pub(crate) fn extend_timeouts(current: &mut Current) -> io::Result<()> {
     let threads = current.threads().iter();
     let live = threads.filter(|thread| !matches!(thread.phase(), Phase::Exiting(_)));
-    for fd in Vec::from_iter(live.map(|thread| thread.channel_fd())) {
-        current.deputy().extend_timeout(fd.arg())?;
-    }
+    let fds = Vec::from_iter(live.map(|thread| thread.channel_fd()));
+    current.deputy().extend_timeouts(&fds)?;
     let mut ends = current.threads().iter().map(|thread| thread.deputy().end());
     ends.try_for_each(|end| outage::set_timeout(&end, config::outage::timeout()))
 }
@@ -154,9 +154,23 @@ pub fn prepare_stubs(current: &mut Current) -> io::Result<bool> {
 /// Reverses [`extend_timeouts`] for a process that is protected again.
 pub fn shorten_timeouts(current: &mut Current) -> io::Result<()> {
     on_arrival(current)?;
-    for fd in Vec::from_iter(current.threads().iter().map(|it| it.channel_fd())) {
-        current.deputy().shorten_timeout(fd.arg())?;
-    }
+    let threads = current.threads().iter();
+    let live = threads.filter(|thread| !matches!(thread.phase(), Phase::Exiting(_)));
+    let fds = Vec::from_iter(live.map(|thread| thread.channel_fd()));
+    current.deputy().shorten_timeouts(&fds)
+}
+
+/// Makes the process die with its channel until its next recovery point, but keeps the journal.
+pub fn begin_gap(current: &mut Current) -> io::Result<()> {
+    let (address, pid) = (current.stub() + stub::DECIDED, current.home().pid);
+    let commit = Update::replace(JOURNALED.into(), stub::COMMITTED.into());
+    let old = current.deputy().update(address, 4, commit)?;
+    old.map_err(|_| io::ErrorKind::InvalidData)?;
+    extend_timeouts(current)?;
+    let why = "it is in a burst of effects".to_owned();
+    current
+        .control()
+        .send(&FromHost::Seen { pid, why, bytes: 0 });
     Ok(())
 }
 

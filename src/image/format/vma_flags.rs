@@ -143,8 +143,8 @@ impl Marks {
             }
         }
         let map = Pagemap::open(pid)?;
-        for area in areas.iter().filter(|area| area.is_program()) {
-            let guarded = map.guards(area.start, area.end)?.into_iter();
+        for (start, end) in program_ranges(areas) {
+            let guarded = map.guards(start, end)?.into_iter();
             guarded.for_each(|range| marks.add(Mark::Guarded, range));
         }
         Ok(marks)
@@ -156,6 +156,10 @@ impl Marks {
     }
 
     fn add_noted(&mut self, noted: &Noted, range: Range, area: &mut Area, keys: u16) {
+        let is_usual = |flag| matches!(flag, "rd" | "wr" | "ex" | "mr" | "mw" | "me" | "ac" | "uw");
+        if noted.key == 0 && noted.flags().all(is_usual) {
+            return;
+        }
         let droppable = noted.has("dp");
         if droppable {
             area.kind = Kind::Droppable;
@@ -214,6 +218,20 @@ impl Marks {
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Whether all are advice that affects only speed, and that a guest changes without its host.
+    pub(crate) fn are_hints(&self) -> bool {
+        let is_hint = |mark| {
+            let mut hints = ROWS.iter().filter(|row| row.notes == FORGOTTEN);
+            hints.any(|row| matches!(row.fate, Fate::Advised(set, _) if Mark::Advised(set) == mark))
+        };
+        self.0.iter().all(|(mark, _)| is_hint(*mark))
+    }
+
+    /// These, as far as they lie in the program's VMAs.
+    pub(crate) fn inside(&self, vmas: &[Area]) -> Marks {
+        self.outside(&ranges::minus(&[(0, u64::MAX)], &program_ranges(vmas)))
     }
 
     /// Where a mark is, ascending.
@@ -293,6 +311,11 @@ impl Marks {
             .map(|(mark, list)| (*mark, ranges::minus(list, gone)));
         Marks(rest.filter(|(_, list)| !list.is_empty()).collect())
     }
+}
+
+fn program_ranges(vmas: &[Area]) -> Vec<Range> {
+    let own = vmas.iter().filter(|it| it.is_program());
+    ranges::sorted(own.map(|it| (it.start, it.end)).collect())
 }
 
 /// The part of an area between two addresses, if there is one.

@@ -9,6 +9,7 @@ use crate::image::format::calls::Calls;
 use crate::migrate::deputy::listed::{Given, ListedCall};
 use crate::migrate::deputy::ticket::Ticket;
 use crate::migrate::deputy::{Deputy, Spare, StubFrame, checked};
+use crate::sys::ids::Fd;
 use crate::sys::ktls::Keys;
 use crate::sys::socket::tcp_options;
 use crate::sys::{abi, outage, stub};
@@ -45,26 +46,41 @@ impl Deputy {
 
     /// Lets the deputy's end of a channel outlast a network outage.
     pub(crate) fn extend_timeout(&mut self, fd: u64) -> io::Result<()> {
-        self.set_socket_option(fd, outage_option())
+        self.extend_timeouts(&[Fd::from_arg(fd)])
     }
 
-    /// Reverses [`Deputy::extend_timeout`].
-    pub(crate) fn shorten_timeout(&mut self, fd: u64) -> io::Result<()> {
+    /// The same for several channels.
+    pub(crate) fn extend_timeouts(&mut self, fds: &[Fd]) -> io::Result<()> {
+        self.set_socket_option(fds, outage_option())
+    }
+
+    /// Reverses [`Deputy::extend_timeouts`].
+    pub(crate) fn shorten_timeouts(&mut self, fds: &[Fd]) -> io::Result<()> {
         let (level, name, _) = outage_option();
         let mut defaults = tcp_options()
             .into_iter()
             .filter(|it| (it.0, it.1) == (level, name));
-        defaults.try_for_each(|option| self.set_socket_option(fd, option))
+        defaults.try_for_each(|option| self.set_socket_option(fds, option))
     }
 
     fn set_socket_option(
         &mut self,
-        fd: u64,
+        fds: &[Fd],
         (level, name, value): (i32, i32, i32),
     ) -> io::Result<()> {
-        let args = [fd, level as u64, name as u64, 0, 4, 0];
-        self.call_with(abi::SYS_SETSOCKOPT, args, 3, &value.to_le_bytes())
-            .map(drop)
+        const MAX_BATCH: usize = 128;
+        let value = value.to_le_bytes();
+        let call = |fd: &Fd| {
+            let mut args = [fd.arg(), level as u64, name as u64, 0, 4, 0].map(Given::Word);
+            args[3] = Given::Text(&value);
+            (abi::SYS_SETSOCKOPT, args)
+        };
+        for fds in fds.chunks(MAX_BATCH) {
+            for (result, _) in self.list(&Vec::from_iter(fds.iter().map(call)))? {
+                checked(result)?;
+            }
+        }
+        Ok(())
     }
 
     /// [`Deputy::open_channel`] by one request, where the descriptor is to be at `least`; the deputy is in process `pid`. `None`: it cannot be so.

@@ -20,6 +20,7 @@ use miniz_oxide::deflate::compress_to_vec;
 use miniz_oxide::inflate::decompress_to_vec_with_limit;
 
 use super::{Point, damaged, with_length};
+use crate::image::Area;
 use crate::image::format::digest::{Digest, Key};
 use crate::image::format::ranges::Range;
 use crate::sys::mem::word64;
@@ -52,6 +53,8 @@ pub(crate) struct Writer {
     key: Key,
     pages: HashMap<u64, Known>,
     copies: usize,
+    /// Those of the last point, and their encoding.
+    vmas: Option<(Vec<Area>, Vec<u8>)>,
     /// The page records that are not yet in `output`.
     block: Vec<u8>,
     blocks_to_skip: u32,
@@ -66,6 +69,7 @@ impl Writer {
             key: Key::new()?,
             pages: HashMap::new(),
             copies: 0,
+            vmas: None,
             block: Vec::new(),
             blocks_to_skip: 0,
             compresses: false,
@@ -120,7 +124,12 @@ impl Writer {
     pub fn add_point(&mut self, mut point: Point) {
         // The VMAs are the largest part and rarely change, so nothing of variable size precedes them.
         let vmas = std::mem::take(&mut point.image.program.areas);
-        let mut bytes = with_length(&codec::encode(&(vmas, point)));
+        if self.vmas.as_ref().is_none_or(|it| it.0 != vmas) {
+            let encoded = codec::encode(&vmas);
+            self.vmas = Some((vmas, encoded));
+        }
+        let vmas = self.vmas.as_ref().map_or(&[][..], |it| &it.1);
+        let mut bytes = with_length(&[vmas, &codec::encode(&point)].concat());
         bytes.resize(bytes.len().next_multiple_of(PAGE), 0);
         self.add_pages(POINT_ADDRESS, &bytes);
         self.end_block();

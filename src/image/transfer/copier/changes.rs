@@ -4,12 +4,20 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use super::{Copier, Survey, is_anonymous, watched};
-use crate::image::format::ranges::{Range, common, minus, overlaps, push, sorted, union};
+use crate::image::format::ranges::{Range, common, minus, overlaps, push, sorted, union, within};
 use crate::image::format::shared_anonymous::Present;
 use crate::image::format::vma_flags::Mark;
 use crate::image::{Area, Kind, Program};
 use crate::sys::pagemap::{Pagemap, Want};
 use crate::sys::writes::WriteWatch;
+
+/// Walking the page tables of this much memory takes about as long as another ioctl.
+const CLUSTER_DISTANCE: u64 = 2 << 20;
+
+struct Scan {
+    dirty: Vec<Range>,
+    present: Vec<Range>,
+}
 
 pub(crate) struct Changes {
     /// Pages that are as they were at the departure from home.
@@ -48,27 +56,49 @@ impl Copier {
         self.send_rest(areas, &pages, Some(saved), out)
     }
 
-    /// Which of these private pages of adjacent file mappings may have changed since the last call.
-    fn take_changed_own(
-        &self,
-        map: &Pagemap,
-        vmas: &[Area],
-        own: &[Range],
-    ) -> io::Result<Vec<Range>> {
-        let (Some(watch), Some(first), Some(last)) = (&self.watch, own.first(), own.last()) else {
-            return Ok(own.to_vec());
+    /// Scans adjacent file mappings, most of which are the segments of libraries.
+    fn scan_files(&self, map: &Pagemap, vmas: &[Area], (start, end): Range) -> io::Result<Scan> {
+        let Some(watch) = &self.watch else {
+            let present = map.ranges(start, end, Want::Own)?;
+            let dirty = present.clone();
+            return Ok(Scan { dirty, present });
         };
-        let changed = minus(own, &map.unchanged_own(first.0, last.1)?);
-        let vmas = vmas[vmas.partition_point(|it| it.end <= first.0)..].iter();
-        for vma in vmas.take_while(|it| it.start < last.1) {
+        let (present, dirty) = map.own_and_changed(start, end)?;
+        let vmas = vmas[vmas.partition_point(|it| it.end <= start)..].iter();
+        for vma in vmas.take_while(|it| it.start < end) {
             // A mapping whose pages come on demand cannot be watched too.
-            if overlaps(&changed, (vma.start, vma.end))
+            if overlaps(&dirty, (vma.start, vma.end))
                 && (map.is_watched(vma.start)? || watch.add(vma.start, vma.end).is_ok())
             {
                 map.protect_own(vma.start, vma.end)?;
             }
         }
-        Ok(changed)
+        Ok(Scan { dirty, present })
+    }
+
+    /// Scans an anonymous VMA. The usual one is already tracked and has few dirty pages, so its page
+    /// tables are walked only once.
+    fn scan_anonymous(&mut self, pid: i32, map: &Pagemap, vma: &Area) -> io::Result<Scan> {
+        let whole = (vma.start, vma.end);
+        if self.watch.is_some()
+            && !overlaps(&self.marked, whole)
+            && let Some((written, present)) = map.written_and_present(whole.0, whole.1)?
+        {
+            let mut dirty = Vec::new();
+            for cluster in written.chunk_by(|a, b| b.0 - a.1 < CLUSTER_DISTANCE) {
+                let (start, end) = (cluster[0].0, cluster[cluster.len() - 1].1);
+                dirty.extend(map.take_written(start, end)?.unwrap_or(vec![(start, end)]));
+            }
+            return Ok(Scan { dirty, present });
+        }
+        if let Some(watch) = &self.watch {
+            watched::widen(watch, pid, std::slice::from_ref(vma))?;
+            self.take_added();
+        }
+        let mut dirty = Vec::from_iter(within(&self.marked, whole.0, whole.1));
+        dirty.extend(self.written(vma, map)?.unwrap_or(vec![whole]));
+        let present = map.ranges(whole.0, whole.1, Want::Contents)?;
+        Ok(Scan { dirty, present })
     }
 
     /// For a process whose home has none of its pages.
@@ -83,32 +113,22 @@ impl Copier {
         program: &Program,
         replaced: Range,
     ) -> io::Result<Changes> {
-        if let Some(watch) = &self.watch {
-            watched::widen(watch, pid, &program.areas)?;
-        }
         self.take_added();
         let (map, mut dirty, mut present) = (Pagemap::open(pid)?, self.marked.clone(), Vec::new());
-        let mut files = Vec::new();
-        for vma in program
-            .areas
-            .iter()
-            .filter(|it| it.is_program() && !it.is_shared())
-        {
-            if is_anonymous(vma) {
-                dirty.extend(
-                    self.written(vma, &map)?
-                        .unwrap_or_else(|| vec![(vma.start, vma.end)]),
-                );
-                present.extend(map.ranges(vma.start, vma.end, Want::Contents)?);
-            } else {
-                push(&mut files, (vma.start, vma.end));
+        let (mut files, mut scans) = (Vec::new(), Vec::new());
+        let vmas = program.areas.iter();
+        for vma in vmas.filter(|it| it.is_program() && !it.is_shared()) {
+            match is_anonymous(vma) {
+                true => scans.push(self.scan_anonymous(pid, &map, vma)?),
+                false => push(&mut files, (vma.start, vma.end)),
             }
         }
-        // Most VMAs are segments of adjacent libraries, which one scan covers.
-        for (start, end) in files {
-            let own = map.ranges(start, end, Want::Own)?;
-            dirty.extend(self.take_changed_own(&map, &program.areas, &own)?);
-            present.extend(own);
+        for range in files {
+            scans.push(self.scan_files(&map, &program.areas, range)?);
+        }
+        for scan in scans {
+            dirty.extend(scan.dirty);
+            present.extend(scan.present);
         }
         let present = minus(&sorted(present), program.marks.at(Mark::Guarded));
         let dirty = union(&sorted(dirty), &[replaced]);

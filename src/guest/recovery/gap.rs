@@ -1,0 +1,123 @@
+//! Omits the points in a burst of effects that the budget cannot afford, such as a database transaction.
+//!
+//! During such a *gap*, the stub treats the process as unprotected, but everything else stays in place.
+//! The next point therefore ends the gap, without a renewal.
+
+use std::collections::HashMap;
+use std::io;
+use std::time::{Duration, Instant};
+
+use super::journal::PointError;
+use super::{Priority, Protection};
+use crate::guest::host::Syscall;
+use crate::guest::rollback;
+use crate::guest::task::{Current, Forwarded};
+use crate::image::store::journal::Mode;
+use crate::sys::abi;
+use crate::sys::ids::Pid;
+use crate::syscall::table;
+
+/// A longer burst ends the protection, since the process is faster without it.
+const MAX_EFFECTS: u32 = 2048;
+
+#[derive(Default)]
+pub struct Gap {
+    effects: u32,
+    /// The ID of each thread's last syscall without a point.
+    skipped: HashMap<Pid, u64>,
+    /// `None` until a deputy is idle after the last of them.
+    ends_at: Option<Instant>,
+}
+
+impl Gap {
+    pub fn deadline(&self) -> Instant {
+        self.ends_at.unwrap_or_else(Instant::now)
+    }
+
+    /// Whether the burst has paused for this long. Call when a deputy is idle.
+    pub fn is_over(&mut self, now: Instant, pause: Duration) -> bool {
+        *self.ends_at.get_or_insert(now + pause) <= now
+    }
+
+    pub fn postpone(&mut self, until: Instant) {
+        self.ends_at = Some(until);
+    }
+}
+
+impl Protection {
+    pub fn is_in_gap(&self) -> bool {
+        self.gap.is_some()
+    }
+
+    /// Whether the next point must wait for the reply to this request.
+    pub fn has_skipped(&self, sent: &Forwarded) -> bool {
+        let id = (self.gap.as_ref()).and_then(|it| it.skipped.get(&sent.call.tid()));
+        id == Some(&sent.call.id()) && !super::classify::is_logged(sent)
+    }
+
+    /// Call before the only request of a syscall with an effect. Returns true if it is to have no point.
+    pub fn skips_point(&mut self, current: &mut Current, call: &Syscall) -> io::Result<bool> {
+        let (now, budget) = (Instant::now(), &self.account.budget);
+        let is_burst = self.schedule.since_point(now) < budget.affordable_interval();
+        let (time, reserve) = (budget.usual_time(), budget.reserve(1));
+        if self.mode() == Mode::Requested
+            || !current.has_point()
+            || !(is_burst || self.is_in_gap())
+            || !is_brief(current, call)?
+        {
+            return Ok(false);
+        }
+        if !self.is_in_gap() {
+            self.account.begin(current, Priority::Required);
+            if self.schedule.claim_burst_point(now, time)
+                && self.account.affords(current, reserve)?
+            {
+                return Ok(false);
+            }
+            rollback::begin_gap(current)?;
+            self.account.settle(current);
+            log::debug!(target: "mos::recovery", "process {}: gap", current.home_pid());
+        }
+        let gap = self.gap.get_or_insert_default();
+        gap.skipped.insert(call.tid(), call.id());
+        (gap.effects, gap.ends_at) = (gap.effects + 1, None);
+        if gap.effects > MAX_EFFECTS {
+            self.on_error(current, &PointError::TooExpensive, true)?;
+        }
+        Ok(true)
+    }
+}
+
+/// Whether a syscall waits for no other thread or process. Pipes and sockets are excluded even if it does
+/// not, because heavy traffic is to end the protection, and use direct streams.
+fn is_brief(current: &mut Current, call: &Syscall) -> io::Result<bool> {
+    #[rustfmt::skip]
+    const BRIEF: [&str; 35] = [
+        "chmod", "close", "dup", "dup2", "dup3", "epoll_create1", "epoll_ctl", "fallocate", "fchmod",
+        "fchmodat", "fchown", "fdatasync", "fsync", "ftruncate", "getdents64", "link", "linkat", "lseek",
+        "mkdir", "mkdirat", "pipe", "pipe2", "pwrite64", "pwritev", "rename", "renameat", "renameat2",
+        "rmdir", "setxattr", "symlink", "symlinkat", "umask", "unlink", "unlinkat", "utimensat",
+    ];
+    const CREATES: i32 = libc::O_CREAT | libc::O_EXCL;
+    let [_, second, third, ..] = call.args.map(|it| it as i32);
+    // A FIFO may be waiting for another thread.
+    let opens_at_once = |flags: i32| {
+        flags & libc::O_ACCMODE == libc::O_RDWR
+            || flags & libc::O_NONBLOCK != 0
+            || flags & CREATES == CREATES
+    };
+    Ok(match table::find(call.nr).map_or("", |row| row.name) {
+        "read" | "readv" | "write" | "writev" => current.is_regular_file(call.fd())?,
+        "open" => current.is_single_threaded() || opens_at_once(second),
+        "openat" => current.is_single_threaded() || opens_at_once(third),
+        "fcntl" => !matches!(second, libc::F_SETLKW | libc::F_OFD_SETLKW),
+        "flock" => second & (libc::LOCK_NB | libc::LOCK_UN) != 0,
+        "ioctl" => [libc::FIOCLEX, libc::FIONCLEX].contains(&(second as _)),
+        name => BRIEF.contains(&name),
+    })
+}
+
+/// Whether a gap must end before a syscall without an effect, since it may keep the deputy busy for long.
+pub fn may_block_deputy(call: &Syscall) -> bool {
+    crate::syscall::traces::waits(call.nr) && call.nr != abi::SYS_CLOCK_NANOSLEEP
+}
