@@ -84,9 +84,11 @@ pub const RELEASED_POINT: &str = "target.released";
 /// The deputy has a userfaultfd open, for the pages that its host is about to stash.
 pub(crate) const STASH_POINT: &str = "stash.registered";
 
-/// A provisional child is about to get its first recovery point; a logged batch of stores has been made.
+/// A provisional child is about to get its first recovery point; a logged batch of stores has been made;
+/// an effect without a point has been made.
 pub(crate) const CHILD_POINT: &str = "recovery.child";
 pub(crate) const BATCH_POINT: &str = "recovery.batch";
+pub(crate) const GAP_POINT: &str = "recovery.gap";
 
 /// The link of a shortcut breaks, with bytes on it.
 pub const LINK_POINT: &str = "shortcut.link";
@@ -169,7 +171,8 @@ pub fn point(name: &'static str) -> io::Result<()> {
                 RELEASED_POINT,
                 STASH_POINT,
                 CHILD_POINT,
-                BATCH_POINT
+                BATCH_POINT,
+                GAP_POINT
             ]
         ]
         .iter()

@@ -1,7 +1,7 @@
 //! What recovery points cost, and that ordinary processes keep or regain their protection.
 
-use crate::support::scripts::{faulty, playground};
-use crate::support::source;
+use crate::support::scripts::{faulty, playground, with_all};
+use crate::support::{Scratch, source};
 
 /// `start CASE OPTION...` runs `keep.py` and migrates it. `survives` kills its node, and checks the result.
 const PRELUDE: &str = r#"
@@ -24,6 +24,17 @@ journal_kb() { du -Lk $(find /proc/$p/fd -lname "$PWD/*(deleted)") | cut -f1; }
 
 fn script(text: &str) -> String {
     format!("data={:?}{PRELUDE}{text}", source("recovery"))
+}
+
+fn with_log(variables: &[(&str, &str)], text: &str) {
+    let scratch = Scratch::new("gaps");
+    let log = scratch.path().join("log");
+    let log = [
+        ("MOS_LOG", "mos::recovery=debug,mos::guest::rollback=info"),
+        ("MOS_LOG_FILE", log.to_str().unwrap()),
+    ];
+    let options = ["-n", "2", "--no-balance"];
+    with_all(&[&log, variables].concat(), &options, &script(text));
 }
 
 #[test]
@@ -50,6 +61,26 @@ fn a_process_is_protected_again_after_a_burst_of_effects() {
         echo line >&7; echo go >&8; exec 7>&-; ends_well
         "#;
     playground(2, &script(text));
+}
+
+#[test]
+fn a_short_burst_is_a_gap_after_which_the_process_is_protected() {
+    let text = r#"
+        start transactions --workers -L -h; until_ok grep -q 1000 output; until_ok is_protected
+        grep -q ': gap$' $MOS_LOG_FILE && ! grep 'too much time' $MOS_LOG_FILE || fail "$(cat $MOS_LOG_FILE)"
+        survives
+        "#;
+    with_log(&[], text);
+}
+
+#[test]
+fn a_loss_in_a_gap_is_reported_and_repeats_nothing() {
+    let text = r#"
+        start transactions --workers -L -h; wait $p; status=$?
+        [ $status = 137 ] && grep -q "was lost on" errors || fail "status $status: $(cat out errors)"
+        ! grep -i assert errors || fail "it has resumed from before its effects"
+        "#;
+    with_log(&[("MOS_FAULT", "recovery.gap:die")], text);
 }
 
 #[test]

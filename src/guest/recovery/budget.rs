@@ -215,6 +215,11 @@ impl Budget {
         self.switch_cost() + Cost::new(points * self.usual_time(), 0.002)
     }
 
+    /// What a point in a burst must leave, above all for the point that ends the burst.
+    pub fn burst_reserve(&self) -> Cost {
+        self.reserve(1) + Cost::new(self.longest.min(MAX_ADVANCE.time), 0.0)
+    }
+
     /// The cost of saving this memory, without that of the point itself.
     pub fn estimate(&self, pending: Pending, is_paused: bool) -> Cost {
         let seconds = pending.new as f64 * ENCODE_TIME + pending.changed as f64 * COMPARE_TIME;

@@ -13,12 +13,14 @@ use crate::guest::host::Syscall;
 use crate::guest::rollback;
 use crate::guest::task::{Current, Forwarded};
 use crate::image::store::journal::Mode;
+use crate::migrate::fault;
 use crate::sys::abi;
 use crate::sys::ids::Pid;
 use crate::syscall::table;
 
 /// A longer burst ends the protection, since the process is faster without it.
 const MAX_EFFECTS: u32 = 2048;
+const SYNCS: [&str; 2] = ["fsync", "fdatasync"];
 
 #[derive(Default)]
 pub struct Gap {
@@ -59,7 +61,7 @@ impl Protection {
     pub fn skips_point(&mut self, current: &mut Current, call: &Syscall) -> io::Result<bool> {
         let (now, budget) = (Instant::now(), &self.account.budget);
         let is_burst = self.schedule.since_point(now) < budget.affordable_interval();
-        let (time, reserve) = (budget.usual_time(), budget.reserve(1));
+        let (time, reserve) = (budget.usual_time(), budget.burst_reserve());
         if self.mode() == Mode::Requested
             || !current.has_point()
             || !(is_burst || self.is_in_gap())
@@ -67,18 +69,23 @@ impl Protection {
         {
             return Ok(false);
         }
+        let is_sync = SYNCS.contains(&table::find(call.nr).map_or("", |row| row.name));
+        self.account.begin(current, Priority::Required);
+        if (is_sync || !self.is_in_gap())
+            && self.schedule.claim_burst_point(now, time, is_sync)
+            && self.account.affords(current, reserve)?
+        {
+            return Ok(false);
+        }
         if !self.is_in_gap() {
-            self.account.begin(current, Priority::Required);
-            if self.schedule.claim_burst_point(now, time)
-                && self.account.affords(current, reserve)?
-            {
-                return Ok(false);
-            }
             rollback::begin_gap(current)?;
             self.account.settle(current);
             log::debug!(target: "mos::recovery", "process {}: gap", current.home_pid());
         }
         let gap = self.gap.get_or_insert_default();
+        if gap.effects > 0 {
+            fault::point(fault::GAP_POINT)?;
+        }
         gap.skipped.insert(call.tid(), call.id());
         (gap.effects, gap.ends_at) = (gap.effects + 1, None);
         if gap.effects > MAX_EFFECTS {

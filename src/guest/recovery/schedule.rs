@@ -12,7 +12,8 @@ const MAX_INTERVAL: f64 = 3600.0;
 /// can be saved up.
 const BURST_SHARE: f64 = 0.04;
 const MAX_BURST_POINTS: f64 = 128.0;
-const INITIAL_BURST_CREDIT: f64 = 0.05;
+const POINTS_FOR_WAITS: f64 = 16.0;
+const INITIAL_BURST_CREDIT: f64 = 0.1;
 /// The CPU time after which a process without effects gets a point.
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause before an attempt is repeated, and the time over which effects are counted.
@@ -82,12 +83,18 @@ impl Schedule {
         now - self.point_at
     }
 
-    /// Whether a point of this many seconds may be taken in a burst. If so, it is charged.
-    pub fn claim_burst_point(&mut self, now: Instant, time: f64) -> bool {
+    /// Whether a point of this many seconds may be taken in a burst. If so, it is charged. The points that
+    /// precede a wait for the disk protect the most, so the others leave some credit for them.
+    pub fn claim_burst_point(&mut self, now: Instant, time: f64, is_before_wait: bool) -> bool {
         let (credit, since) = self.burst_credit;
         let earned = BURST_SHARE * (now - since).as_secs_f64();
         let credit = (credit + earned).min(MAX_BURST_POINTS * time);
-        let is_allowed = time <= credit;
+        let reserve = if is_before_wait {
+            0.0
+        } else {
+            POINTS_FOR_WAITS
+        };
+        let is_allowed = (reserve + 1.0) * time <= credit;
         self.burst_credit = (if is_allowed { credit - time } else { credit }, now);
         is_allowed
     }
@@ -160,6 +167,7 @@ impl Schedule {
     }
 
     pub fn on_renewal(&mut self, now: Instant) {
+        self.burst_credit = (0.0, now);
         self.pays_off_at = now + Duration::from_secs_f64(MIN_YIELD * self.invested);
     }
 
@@ -212,17 +220,28 @@ mod tests {
 
     #[test]
     fn only_rare_bursts_get_all_their_points() {
-        let points_in_last_burst = |interval| {
+        let points_in_last_burst = |interval: u64| {
             let start = Instant::now();
             let mut schedule = Schedule::new(Mode::Implied, start);
-            let bursts = (1..9).map(|n| {
+            let bursts = (1..9u64).map(|n| {
                 let now = start + seconds(n * interval);
-                let allowed = (0..35).take_while(|_| schedule.claim_burst_point(now, 0.004));
+                let allowed =
+                    (0..35).take_while(|_| schedule.claim_burst_point(now, 0.0039, false));
                 allowed.count()
             });
             Vec::from_iter(bursts)[7]
         };
-        assert_eq!((points_in_last_burst(1), points_in_last_burst(4)), (10, 35));
+        assert!((10..=11).contains(&points_in_last_burst(1)));
+        assert_eq!(points_in_last_burst(4), 35);
+    }
+
+    #[test]
+    fn a_burst_leaves_points_for_its_waits() {
+        let now = Instant::now();
+        let mut schedule = Schedule::new(Mode::Implied, now);
+        while schedule.claim_burst_point(now, 0.0039, false) {}
+        let waits = (0..99).take_while(|_| schedule.claim_burst_point(now, 0.0039, true));
+        assert_eq!(waits.count(), 16);
     }
 
     #[test]

@@ -58,6 +58,17 @@ def burst():
     assert lines == ["line\n"]
 
 
+def transactions():
+    fd = os.open("output", os.O_CREAT | os.O_RDWR)
+    leave()
+    for count in range(1, 1001):
+        assert os.pread(fd, 4, 0) in (b"%4d" % (count - 1), b"")
+        os.pwrite(fd, b"%4d" % count, 0)
+    # Only a timer can end the gap.
+    wait_for("stop")
+    assert os.pread(fd, 4, 0) == b"1000"
+
+
 def growth():
     leave()
     heap = text(4)
