@@ -134,10 +134,16 @@ impl Service {
                 write_frame(&mut conn, &Update::default())?;
                 continue;
             }
-            let mut manifest = self.manifest();
-            if !wanted.is_empty() {
+            let wanted = (!wanted.is_empty()).then(|| {
                 let cwd = fs::read_link(process.join("cwd")).unwrap_or_default();
-                manifest.add(&cwd.join(OsStr::from_bytes(&wanted)), home);
+                let path = cwd.join(OsStr::from_bytes(&wanted));
+                // A dead file server must block only this host, and so not under the lock.
+                drop(path.metadata());
+                path
+            });
+            let mut manifest = self.manifest();
+            if let Some(path) = wanted {
+                manifest.add(&path, home);
             }
             manifest.registry.synchronize();
             let changes = manifest.registry.changes()[sent_changes..].to_vec();
