@@ -27,6 +27,24 @@ pub(crate) enum FromHostExt {
     LeasesExpired,
     /// The reply to [`ToHostExt::Probe`]: the totals of its guest, and of the thread that serves it.
     RunTimes { guest: RunTimes, host: RunTimes },
+    /// Asks whether its copies of mapped files are current, and optionally for another guard.
+    CheckCopies(Option<Guard>),
+}
+
+/// What keeps a guest from using a stale copy of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Guard {
+    /// Writers wait until it has returned.
+    Lease,
+    /// Writers proceed, so its host must check the copies whenever it lets a thread run.
+    Watch,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Copies {
+    /// They are current. This is [`Guard::Watch`] if any of them is watched.
+    Guarded(Guard),
+    Stale,
 }
 
 /// A cause in [`FromHostExt::Lost`] that the warden acts on.
@@ -55,12 +73,15 @@ pub(crate) enum ToHostExt {
     ExpireLeases { for_child: bool },
     /// A measurement for `mosrun --summary`.
     Probe,
+    /// The reply to [`FromHostExt::CheckCopies`].
+    Copies(Copies),
 }
 
 impl Message for FromHostExt {
     fn requires(&self) -> Option<Features> {
         Some(match self {
             FromHostExt::RunTimes { .. } => Features::PROBES,
+            FromHostExt::CheckCopies(_) => Features::WATCHES,
             FromHostExt::Hold => Features::HOLDS,
             FromHostExt::Traffic(_) => Features::TRAFFIC,
             FromHostExt::LeasesExpired => Features::LEASE_EXPIRY,
@@ -73,6 +94,7 @@ impl Message for ToHostExt {
     fn requires(&self) -> Option<Features> {
         Some(match self {
             ToHostExt::Probe => Features::PROBES,
+            ToHostExt::Copies(_) => Features::WATCHES,
             ToHostExt::Features(_) => Features::EXTENSIONS,
             ToHostExt::DisabledOptimizations(_) => Features::DISABLED_OPTIMIZATIONS,
             ToHostExt::ExpireLeases { .. } => Features::LEASE_EXPIRY,

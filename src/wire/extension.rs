@@ -36,6 +36,8 @@ impl Features {
     pub(crate) const LOSS_CAUSES: Features = Features(1 << 12);
     /// A guest that cannot migrate can give up its leases.
     pub(crate) const LEASE_EXPIRY: Features = Features(1 << 17);
+    /// The warden can watch the files that a guest has copied, in place of leasing them.
+    pub(crate) const WATCHES: Features = Features(1 << 18);
     /// The host reports on request how its guest was scheduled.
     pub(crate) const PROBES: Features = Features(1 << 29);
 
@@ -46,6 +48,7 @@ impl Features {
             | Self::HOLDS.0
             | Self::PROBES.0
             | Self::LEASE_EXPIRY.0
+            | Self::WATCHES.0
             | Self::OPEN_FILES.0
             | Self::SOFTWARE.0
             | Self::TRAFFIC.0

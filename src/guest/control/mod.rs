@@ -7,6 +7,7 @@
 //! A forked child gets its own endpoint, which connects only if the child lives long enough. Exec
 //! keeps the endpoint. After a migration, the destination opens a new one.
 
+pub(crate) mod copies;
 mod idle;
 pub(crate) mod loss;
 mod mosd;
@@ -25,6 +26,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::config::{self, Disabled, Paths};
+use crate::guest::control::copies::CopyChecks;
 use crate::guest::control::outage::Leases;
 use crate::guest::control::requests::Requester;
 use crate::image::HomeId;
@@ -93,6 +95,7 @@ pub struct Control {
     /// The home process is stopped, so the guest must not run.
     stopped: bool,
     leases: Leases,
+    copies: CopyChecks,
     /// Pages of the stopped guest that a process at home is reading.
     wanted_pages: Vec<u64>,
     events: VecDeque<ControlEvent>,
@@ -139,6 +142,7 @@ impl Control {
             guest: None,
             stopped: false,
             leases: Leases::None,
+            copies: CopyChecks::new(),
             wanted_pages: Vec::new(),
             events: VecDeque::new(),
             unanswered: BTreeMap::new(),
@@ -384,6 +388,7 @@ impl Control {
                 Incoming::Extension(ToHostExt::ExpireLeases { for_child }) => {
                     self.on_expiry_request(for_child)
                 }
+                Incoming::Extension(ToHostExt::Copies(reply)) => self.copies.reply = Some(reply),
                 Incoming::Extension(ToHostExt::Probe) => self.answer_probe(),
                 // The link has recorded them.
                 Incoming::Extension(ToHostExt::Features(_)) => {}

@@ -24,7 +24,8 @@ pub(super) enum Leases {
 }
 
 impl Control {
-    pub(crate) fn on_lease_granted(&mut self) {
+    pub(crate) fn on_lease_granted(&mut self, is_shared: bool) {
+        self.copies.on_lease_granted(is_shared);
         if self.leases == Leases::None {
             self.leases = Leases::Held(None);
         }
@@ -67,11 +68,15 @@ impl Control {
         if let Leases::Held(since) = self.leases
             && (since.is_some_and(is_overdue) || watchdog::is_home_unreachable())
         {
-            let pid = self.home.pid;
-            log::info!("process {pid} is paused: a file that it maps could change at home");
-            self.leases = Leases::Expired;
-            self.interrupt_threads();
+            self.expire_leases();
         }
+    }
+
+    pub(super) fn expire_leases(&mut self) {
+        let pid = self.home.pid;
+        log::info!("process {pid} is paused: a file that it maps could change at home");
+        self.leases = Leases::Expired;
+        self.interrupt_threads();
     }
 
     /// The event loop does not run while the host waits for a stopped deputy.
@@ -82,8 +87,7 @@ impl Control {
         }
     }
 
-    /// Call before the copies pass to a child or another node. Returns false if they may be stale.
-    pub(crate) fn share_leases(&mut self) -> bool {
+    pub(super) fn share_leases(&mut self) -> bool {
         self.shares_leases = true;
         self.leases != Leases::Expired
     }

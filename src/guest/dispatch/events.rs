@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::guest::control::{ControlEvent, IdleTimer, MigrationRequest};
+use crate::guest::control::{ControlEvent, IdleTimer, MigrationRequest, copies};
 use crate::guest::fastpath::SocketOwner;
 use crate::guest::host::{Activity, ignore_esrch};
 use crate::guest::ipc::PolledConnection;
@@ -119,7 +119,11 @@ impl Guest {
             [_, Source::NONE, _] => self.cpu.deadline(),
             _ => idle.postpone(self.cpu.deadline()),
         };
-        let timers = [self.mm.deadline(), self.protection_deadline()];
+        let timers = [
+            self.mm.deadline(),
+            self.protection_deadline(),
+            self.watch_at(),
+        ];
         let deadline = timers.into_iter().flatten().fold(report_at, Instant::min);
         let timeout = match self.fastpath.timeout() {
             // Sockets are reclaimed before any other timer is due.
@@ -144,6 +148,13 @@ impl Guest {
                 .map(Deputy::source),
         );
         Ok(ready)
+    }
+
+    /// When the guest's leases are to be replaced by watches.
+    fn watch_at(&self) -> Option<Instant> {
+        let at = self.task.control().watch_at()?;
+        let passes_host = !self.task.fds().has_ipc() && !self.fastpath.is_active();
+        (passes_host && !self.task.migration().has_begun()).then_some(at)
     }
 
     /// The next timer of CPU time reporting and memory management.
@@ -303,6 +314,9 @@ impl Guest {
             self.task
                 .control()
                 .serve_expiry_request(self.task.is_in_vfork());
+        }
+        if self.watch_at().is_some() {
+            copies::watch(&self.task.shared_control())?;
         }
         let must_return = self.task.control().must_return();
         if must_return && !self.task.migration().has_begun() {

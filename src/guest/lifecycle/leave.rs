@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use crate::config;
 use crate::guest::Guest;
 use crate::guest::control::MigrationRequest;
+use crate::guest::control::copies;
 use crate::guest::host::{ignore_esrch, lock};
 use crate::guest::lifecycle::pre_copy::{Outbound, should_pre_copy, start_pre_copy};
 use crate::guest::mm::program_vmas;
@@ -39,7 +40,7 @@ impl Guest {
             task.report_outcome(&request, outcome);
             return Ok(());
         }
-        if !task.is_return_home(request.to) && !task.control().share_leases() {
+        if !task.is_return_home(request.to) && !copies::share(&task.shared_control())? {
             let why = Refusal::passing(
                 "it must return home, because a file that it maps may have changed",
             );

@@ -7,6 +7,7 @@ use std::io;
 use std::ops::Range as Offsets;
 use std::time::{Duration, Instant};
 
+use crate::guest::control::copies;
 use crate::guest::host::Syscall;
 use crate::guest::mm::Memory;
 use crate::guest::rollback;
@@ -109,7 +110,7 @@ impl Memory {
             };
             if version != UNLEASED {
                 self.may_have_leases = true;
-                current.control().on_lease_granted();
+                current.control().on_lease_granted(is_shared);
             }
             return Ok(Some((version, FileStat::parse(stat))));
         }
@@ -168,7 +169,7 @@ impl Memory {
         current: &mut Current,
         is_vfork: bool,
     ) -> io::Result<bool> {
-        let may_be_stale = !current.control().share_leases();
+        let may_be_stale = !copies::share(&current.shared_control())?;
         Ok(self.uses_parent_leases
             || may_be_stale
             || self.release_unmapped(current)? && !(is_vfork && are_writers_delayed(current)?))

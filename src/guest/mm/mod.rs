@@ -99,7 +99,7 @@ impl Memory {
             .unwrap_or_default();
         let may_have_leases = !copies::to_lease(&task.program().areas, |_| false).is_empty();
         if may_have_leases {
-            task.control().on_lease_granted();
+            task.control().on_lease_granted(false);
         }
         let sender = Outgoing::of_guest(task.pid().0, task.image(), paging.dirty.clone(), parts);
         Memory {

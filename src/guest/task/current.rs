@@ -6,6 +6,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::guest::control::copies;
 use crate::guest::host::{Syscall, ignore_esrch};
 use crate::guest::task::observe::Freshness;
 use crate::guest::task::thread::{Phase, Thread};
@@ -195,6 +196,7 @@ impl Current<'_> {
             && !self.is_vfork_child()
             && !self.program().code_is_fixed
             && self.forwarded_maps.is_empty()
+            && !self.control().has_watched_copies()
     }
 
     /// Executes a syscall in the stopped thread. The filter must allow it from the host's page.
@@ -286,6 +288,7 @@ impl Current<'_> {
     }
 
     pub(super) fn prepare_to_run(&mut self) -> io::Result<()> {
+        copies::check(&self.control)?;
         if self.is_stopped()
             || self.is_leaving() && self.thread().grace.is_none()
             || self.has_stale_cpu_number()

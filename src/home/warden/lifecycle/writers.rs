@@ -1,14 +1,16 @@
-//! Delays the nonblocking opens that the job's own leases would make fail.
+//! Keeps leases from making nonblocking opens fail: delays those of the job, and lets hosts do without
+//! leases for the sake of the others.
 
 use std::time::Instant;
 
 use crate::home::interface;
 use crate::home::warden::Warden;
+use crate::home::warden::link::HostId;
 use crate::home::warden::mm::Writer;
 use crate::home::warden::tree::caller;
 use crate::sys::seccomp::{Notification, Response};
 use crate::sys::{mem, stub};
-use crate::wire::ctl_ext::DELAYS_WRITERS;
+use crate::wire::ctl_ext::{DELAYS_WRITERS, Guard, ToHostExt};
 
 /// Longer than the path of the query.
 const MAX_NAME: usize = 64;
@@ -38,6 +40,18 @@ impl Warden {
             return None;
         }
         Some(Response::Continue)
+    }
+
+    pub(crate) fn check_copies(&mut self, host: HostId, guard: Option<Guard>) {
+        let Some(pid) = self.hosts.get(host).map(|it| it.pid()) else {
+            return;
+        };
+        let copies = match guard {
+            // A mosd that runs as root delays the writers that a lease would fail.
+            Some(Guard::Watch) if self.mosd.is_root() => self.leases.check_copies(pid, None),
+            _ => self.leases.check_copies(pid, guard),
+        };
+        self.hosts.send(host, &ToHostExt::Copies(copies));
     }
 
     pub(crate) fn resume_writers(&mut self, now: Instant) {

@@ -72,6 +72,11 @@ impl Mosd {
         self.client.is_some()
     }
 
+    pub(crate) fn is_root(&self) -> bool {
+        let peer = self.client.as_ref().map(crate::sys::socket::peer);
+        peer.is_some_and(|it| it.is_ok_and(|peer| peer.uid == 0))
+    }
+
     pub fn fd(&self) -> Option<RawFd> {
         self.client.as_ref().map(AsRawFd::as_raw_fd)
     }

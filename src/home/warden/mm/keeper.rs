@@ -11,6 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 
+use super::watches::{Watch, Watches};
 use crate::sys::ids::Pid;
 use crate::sys::{lease, socket};
 use crate::wire::control::{FileName, ToMosd};
@@ -125,6 +126,7 @@ impl LeaseRegistry {
     fn lease(&self, id: u64, file: File) -> Lease {
         let lease = Lease {
             open_blocked: false,
+            watch: None,
             file,
             id,
             supervisor: Rc::clone(&self.supervisor),
@@ -137,8 +139,10 @@ impl LeaseRegistry {
 
 /// A lease that the supervisor also holds. Dropping it releases it.
 pub struct Lease {
-    /// mosd has blocked an open of the file.
+    /// mosd has blocked an open of the file, or a watch has found a writer.
     open_blocked: bool,
+    /// It replaces the kernel's lease.
+    watch: Option<Watch>,
     file: File,
     id: u64,
     supervisor: Rc<UnixStream>,
@@ -146,9 +150,34 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Whether a writer is waiting.
+    /// Whether a writer is waiting, or may have written to a watched file.
     pub fn has_writer(&self) -> bool {
-        self.open_blocked || lease::is_wanted(&self.file)
+        self.open_blocked
+            || match &self.watch {
+                Some(watch) => watch.has_had_writer(&self.file),
+                None => lease::is_wanted(&self.file),
+            }
+    }
+
+    pub(super) fn is_watched(&self) -> bool {
+        self.watch.is_some()
+    }
+
+    /// Lets writers proceed from now on, unless one is waiting.
+    pub(super) fn start_watching(&mut self, watches: &mut Watches) -> io::Result<()> {
+        let watch = watches.add(&self.file)?;
+        if !self.has_writer() {
+            lease::give_back(&self.file)?;
+            self.watch = Some(watch);
+        }
+        Ok(())
+    }
+
+    /// Blocks writers again. If it is too late for that, [`Lease::has_writer`] stays true.
+    pub(super) fn stop_watching(&mut self) {
+        if let Some(watch) = self.watch.take() {
+            self.open_blocked |= lease::take(&self.file).is_err() || watch.has_had_closed_writer();
+        }
     }
 
     /// Records that a writer waits for `file`.

@@ -12,16 +12,19 @@ use crate::home::warden::migration::{MoverId, Movers};
 use crate::home::warden::mm::keeper::{Lease, LeaseRegistry, LeasedFile};
 use crate::home::warden::mm::mapped_file::{MappedFile, NoCopy};
 use crate::home::warden::mm::released::ReleasedFiles;
+use crate::home::warden::mm::watches::Watches;
 use crate::home::warden::mm::writer::Writer;
 use crate::home::warden::tree::{Process, Tree};
+use crate::image::Area;
 use crate::image::capture::copies::{self, Treatment};
 use crate::image::format::areas;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::ptrace::exit_trap;
 use crate::sys::writers::{self, MappedId};
-use crate::sys::{procfs, unix};
+use crate::sys::{abi, lease, procfs, unix};
 use crate::wire::control::FileName;
 use crate::wire::ctl::UNLEASED;
+use crate::wire::ctl_ext::{Copies, Guard};
 
 pub struct FileLeases {
     registry: LeaseRegistry,
@@ -30,6 +33,7 @@ pub struct FileLeases {
     by_mover: HashMap<MoverId, (Pid, Vec<Grant>)>,
     released: ReleasedFiles,
     writers: Vec<Writer>,
+    watches: Watches,
 }
 
 #[derive(Default)]
@@ -48,6 +52,21 @@ pub struct Grant {
 }
 
 impl Grant {
+    /// Whether a watch could replace the lease, and would let any writer succeed. A truncation would
+    /// discard the pages that the process has written, so there must be none.
+    fn may_watch(&self, vmas: &[Area]) -> bool {
+        let file = self.lease.file();
+        let is_read_only = |vma: &Area| {
+            vma.file.as_ref().map(|it| (it.dev, it.inode)) != self.id
+                || !vma.is_shared() && u64::from(vma.prot) & abi::PROT_WRITE == 0
+        };
+        !self.is_shared
+            && vmas.iter().all(is_read_only)
+            && file.metadata().is_ok_and(|it| !it.permissions().readonly())
+            && writers::is_stacked(file).is_ok_and(|it| !it)
+            && !lease::needs_delegation(file)
+    }
+
     /// Files of different Btrfs subvolumes can have the same ID.
     fn covers(&self, mapped: &MappedFile) -> bool {
         let has_name = |name| self.lease.name().is_ok_and(|it| it == name);
@@ -72,6 +91,7 @@ impl FileLeases {
             by_mover: HashMap::new(),
             released: ReleasedFiles::default(),
             writers: Vec::new(),
+            watches: Watches::default(),
         }
     }
 
@@ -217,6 +237,34 @@ impl FileLeases {
             held.leases.extend(leases);
         }
         held.was_home = false;
+    }
+
+    /// Serves [`FromHostExt::CheckCopies`](crate::wire::ctl_ext::FromHostExt::CheckCopies).
+    pub(crate) fn check_copies(&mut self, pid: Pid, guard: Option<Guard>) -> Copies {
+        self.on_host_request(pid);
+        let grants = &mut self.by_process.entry(pid).or_default().leases;
+        match guard {
+            Some(Guard::Watch) => {
+                let vmas = areas::areas(pid.0);
+                for grant in grants.iter_mut().filter(|it| !it.lease.is_watched()) {
+                    if vmas.as_ref().is_ok_and(|vmas| grant.may_watch(vmas))
+                        && let Err(error) = grant.lease.start_watching(&mut self.watches)
+                    {
+                        log::debug!("cannot watch a file of process {pid}: {error}");
+                    }
+                }
+            }
+            Some(Guard::Lease) => grants.iter_mut().for_each(|it| it.lease.stop_watching()),
+            None => {}
+        }
+        // A new warden finds no lease on a file that was watched, which counts as a writer too.
+        if grants.iter().any(|it| it.lease.has_writer()) {
+            Copies::Stale
+        } else if grants.iter().any(|it| it.lease.is_watched()) {
+            Copies::Guarded(Guard::Watch)
+        } else {
+            Copies::Guarded(Guard::Lease)
+        }
     }
 
     /// Releases the leases on files that a deputy no longer maps as data. Only its host knows when

@@ -10,6 +10,7 @@ mod leases;
 mod mapped_file;
 mod readers;
 mod released;
+mod watches;
 mod writer;
 
 use std::collections::{BTreeMap, HashMap};

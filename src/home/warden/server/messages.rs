@@ -196,6 +196,9 @@ impl Warden {
                 }
                 Incoming::Extension(FromHostExt::Lost(cause)) => self.on_guest_lost(host, &cause),
                 Incoming::Extension(FromHostExt::LeasesExpired) => self.on_leases_expired(host),
+                Incoming::Extension(FromHostExt::CheckCopies(guard)) => {
+                    self.check_copies(host, guard);
+                }
                 Incoming::Extension(FromHostExt::RunTimes { guest, host: own }) => {
                     self.on_probe_reply(host, guest, own);
                 }

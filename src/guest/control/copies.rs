@@ -1,0 +1,142 @@
+//! Does without leases on the files of which the guest has copies, while that is cheap.
+//!
+//! A lease makes another program's nonblocking open fail, unless a root mosd delays it. The warden can
+//! watch the file instead. A thread that may have learned of a write then runs only after the warden
+//! has confirmed that there was none, which takes a round trip. A guest with many syscalls, and one
+//! whose copies pass to a child or another node, therefore gets its leases back.
+
+use std::io;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use super::Control;
+use super::outage::Leases;
+use crate::guest::host::lock;
+use crate::migrate::deputy::Meanwhile;
+use crate::sys::watchdog;
+use crate::wire::ctl_ext::{Copies, FromHostExt, Guard};
+use crate::wire::extension::Features;
+
+/// Checks take one part in this many of the time, and that much of `MAX_CREDIT` can be saved up.
+const TIME_DIVISOR: u32 = 32;
+const MAX_CREDIT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) struct CopyChecks {
+    guard: Guard,
+    /// It has leases that the warden has not refused to replace.
+    may_watch: bool,
+    /// When the time of all checks so far will have been earned.
+    paid_at: Instant,
+    pub reply: Option<Copies>,
+}
+
+impl CopyChecks {
+    pub fn new() -> CopyChecks {
+        CopyChecks {
+            guard: Guard::Lease,
+            may_watch: false,
+            paid_at: Instant::now(),
+            reply: None,
+        }
+    }
+
+    /// The warden watches only files that are mapped privately.
+    pub fn on_lease_granted(&mut self, is_shared: bool) {
+        self.may_watch |= !is_shared;
+    }
+
+    fn charge(&mut self, start: Instant) {
+        self.paid_at = self.paid_at.max(start) + start.elapsed() * TIME_DIVISOR;
+    }
+
+    fn is_exhausted(&self) -> bool {
+        self.paid_at > Instant::now() + MAX_CREDIT
+    }
+}
+
+impl Control {
+    pub(crate) fn has_watched_copies(&self) -> bool {
+        self.copies.guard == Guard::Watch && matches!(self.leases, Leases::Held(_))
+    }
+
+    /// When [`watch`] has work.
+    pub(crate) fn watch_at(&self) -> Option<Instant> {
+        let may_watch = self.copies.may_watch
+            && self.leases == Leases::Held(None)
+            && !self.shares_leases
+            && !self.stopped
+            && self.warden_has(Features::WATCHES);
+        let pause = match self.copies.guard {
+            Guard::Watch => MAX_CREDIT,
+            Guard::Lease => MAX_CREDIT / 2,
+        };
+        may_watch.then(|| {
+            self.copies
+                .paid_at
+                .checked_sub(pause)
+                .unwrap_or_else(Instant::now)
+        })
+    }
+}
+
+/// Gives up the leases if that is due. No thread may be able to do I/O without its host.
+pub(crate) fn watch(control: &Mutex<Control>) -> io::Result<()> {
+    let is_due = lock(control)
+        .watch_at()
+        .is_some_and(|at| at <= Instant::now());
+    if is_due {
+        lock(control).copies.may_watch = false;
+        ask(control, Some(Guard::Watch))?;
+    }
+    Ok(())
+}
+
+/// Call before a thread runs. If a copy may be stale, the guest counts as stopped afterwards.
+pub(crate) fn check(control: &Mutex<Control>) -> io::Result<()> {
+    let locked = lock(control);
+    let (is_watched, is_exhausted) = (locked.has_watched_copies(), locked.copies.is_exhausted());
+    drop(locked);
+    match (is_watched, is_exhausted) {
+        (false, _) => Ok(()),
+        (true, false) => ask(control, None),
+        (true, true) => lease(control),
+    }
+}
+
+/// Call before the copies pass to a child or another node. Returns false if they may be stale.
+pub(crate) fn share(control: &Mutex<Control>) -> io::Result<bool> {
+    if lock(control).has_watched_copies() {
+        lease(control)?;
+    }
+    Ok(lock(control).share_leases())
+}
+
+fn lease(control: &Mutex<Control>) -> io::Result<()> {
+    lock(control).copies.may_watch = true;
+    ask(control, Some(Guard::Lease))
+}
+
+fn ask(control: &Mutex<Control>, guard: Option<Guard>) -> io::Result<()> {
+    let (start, mut locked) = (Instant::now(), lock(control));
+    locked.copies.reply = None;
+    let is_sent = locked.try_send(&FromHostExt::CheckCopies(guard));
+    let [warden, _] = locked.sources();
+    while is_sent
+        && locked.copies.reply.is_none()
+        && locked.sources()[0] == warden
+        && locked.has_warden()
+        && !watchdog::is_home_unreachable()
+    {
+        drop(locked);
+        let is_ready = control.wait(&[warden.to_read()], Some(POLL_INTERVAL))?[0];
+        locked = lock(control);
+        locked.serve(|source| is_ready && source == warden);
+    }
+    locked.copies.charge(start);
+    match locked.copies.reply {
+        Some(Copies::Guarded(guard)) => locked.copies.guard = guard,
+        Some(Copies::Stale) | None => locked.expire_leases(),
+    }
+    Ok(())
+}
