@@ -112,7 +112,8 @@ pub(crate) fn share(control: &Mutex<Control>) -> io::Result<bool> {
     Ok(lock(control).share_leases())
 }
 
-fn lease(control: &Mutex<Control>) -> io::Result<()> {
+/// Gets the leases back.
+pub(crate) fn lease(control: &Mutex<Control>) -> io::Result<()> {
     lock(control).copies.may_watch = true;
     ask(control, Some(Guard::Lease))
 }

@@ -153,8 +153,12 @@ impl Guest {
     /// When the guest's leases are to be replaced by watches.
     fn watch_at(&self) -> Option<Instant> {
         let at = self.task.control().watch_at()?;
-        let passes_host = !self.task.fds().has_ipc() && !self.fastpath.is_active();
-        (passes_host && !self.task.migration().has_begun()).then_some(at)
+        (self.learns_only_by_replies() && !self.task.migration().has_begun()).then_some(at)
+    }
+
+    /// Whether no data reaches the guest from other hosts, or from the pager of mapped files.
+    fn learns_only_by_replies(&self) -> bool {
+        !self.task.fds().has_ipc() && !self.fastpath.is_active() && !self.mm.may_page_files()
     }
 
     /// The next timer of CPU time reporting and memory management.
@@ -317,6 +321,8 @@ impl Guest {
         }
         if self.watch_at().is_some() {
             copies::watch(&self.task.shared_control())?;
+        } else if self.task.has_watched_copies() && !self.learns_only_by_replies() {
+            copies::lease(&self.task.shared_control())?;
         }
         let must_return = self.task.control().must_return();
         if must_return && !self.task.migration().has_begun() {

@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::ControlFlow;
 
+use crate::guest::control::copies;
 use crate::guest::host::Syscall;
 use crate::guest::task::{Action, Ending, ExecBy, Forwarded, Phase, ThreadIndex, may_kill};
 use crate::guest::{Guest, forward, lifecycle, rollback};
@@ -69,6 +70,10 @@ impl Guest {
             current.deputy().reuse(output);
             self.cpu.on_forward();
             return forward::on_interrupted(current, sent, value);
+        }
+        if !output.is_empty() && !current.is_single_threaded() {
+            // Another thread can see the output before this one runs.
+            copies::check(&current.shared_control())?;
         }
         let unpacked = self.fs.unpack(current, &mut sent, value, output);
         let Some(value) = current.unless_disconnected(unpacked)? else {

@@ -81,6 +81,11 @@ impl LeasedCopies {
 }
 
 impl Memory {
+    /// Whether parts of its copies may be fetched later, and so show a later state of their files.
+    pub(crate) fn may_page_files(&self) -> bool {
+        self.paging.files.is_some()
+    }
+
     /// Asks the warden whether a file may be copied. If so, returns its version and final status.
     pub(super) fn lease(
         &mut self,

@@ -196,7 +196,7 @@ impl Current<'_> {
             && !self.is_vfork_child()
             && !self.program().code_is_fixed
             && self.forwarded_maps.is_empty()
-            && !self.control().has_watched_copies()
+            && !self.has_watched_copies()
     }
 
     /// Executes a syscall in the stopped thread. The filter must allow it from the host's page.

@@ -309,6 +309,10 @@ impl Task {
     }
 
     /// Whether the home process is stopped by a signal.
+    pub(crate) fn has_watched_copies(&self) -> bool {
+        self.control().has_watched_copies()
+    }
+
     pub fn is_stopped(&self) -> bool {
         self.control().is_stopped()
     }

@@ -16,7 +16,9 @@ def node():
 
 def reader(how):
     def map_file():
-        return mmap.mmap(os.open("dir/data", os.O_RDONLY), 0, mmap.MAP_PRIVATE, mmap.PROT_READ)
+        return mmap.mmap(
+            os.open("dir/data", os.O_RDONLY), 0, mmap.MAP_PRIVATE, mmap.PROT_READ
+        )
 
     data = map_file() if how != "remote_map" else None
     os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2)
@@ -42,12 +44,17 @@ def reader(how):
 
 
 def is_waiting(pid):
-    return any(it.read_text().startswith("0 0x0 ") for it in Path(f"/proc/{pid}/task").glob("*/syscall"))
+    return any(
+        it.read_text().startswith("0 0x0 ")
+        for it in Path(f"/proc/{pid}/task").glob("*/syscall")
+    )
 
 
 def is_leased():
     with open("/proc/locks") as locks:
-        return any("LEASE" in it and f":{os.stat('dir/data').st_ino} " in it for it in locks)
+        return any(
+            "LEASE" in it and f":{os.stat('dir/data').st_ino} " in it for it in locks
+        )
 
 
 def write(reader):
@@ -82,7 +89,9 @@ def check(how, writer, *options):
     with open("dir/data", "wb") as file:
         file.write(b"old")
     command = ["mosrun", *options, sys.executable, "-S", __file__, how]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as process:
         try:
             assert process.stdout.readline() == b"2 old\n", how
             deadline = time.monotonic() + 30
