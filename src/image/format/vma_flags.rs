@@ -143,7 +143,8 @@ impl Marks {
             }
         }
         let map = Pagemap::open(pid)?;
-        for (start, end) in program_ranges(areas) {
+        let own = areas.iter().filter(|it| it.is_program());
+        for (start, end) in ranges::sorted(own.map(|it| (it.start, it.end)).collect()) {
             let guarded = map.guards(start, end)?.into_iter();
             guarded.for_each(|range| marks.add(Mark::Guarded, range));
         }
@@ -229,9 +230,14 @@ impl Marks {
         self.0.iter().all(|(mark, _)| is_hint(*mark))
     }
 
-    /// These, as far as they lie in the program's VMAs.
+    /// These, for the VMAs that have them throughout. Setting one for a part would split the VMA.
     pub(crate) fn inside(&self, vmas: &[Area]) -> Marks {
-        self.outside(&ranges::minus(&[(0, u64::MAX)], &program_ranges(vmas)))
+        let mut marks = Marks::default();
+        for (mark, list) in &self.0 {
+            let has_it = |it: &&Area| it.is_program() && ranges::holds(list, it.start, it.end);
+            (vmas.iter().filter(has_it)).for_each(|it| marks.add(*mark, (it.start, it.end)));
+        }
+        marks
     }
 
     /// Where a mark is, ascending.
@@ -311,11 +317,6 @@ impl Marks {
             .map(|(mark, list)| (*mark, ranges::minus(list, gone)));
         Marks(rest.filter(|(_, list)| !list.is_empty()).collect())
     }
-}
-
-fn program_ranges(vmas: &[Area]) -> Vec<Range> {
-    let own = vmas.iter().filter(|it| it.is_program());
-    ranges::sorted(own.map(|it| (it.start, it.end)).collect())
 }
 
 /// The part of an area between two addresses, if there is one.
@@ -473,6 +474,22 @@ mod tests {
         assert!(wanted.can_be());
         let unknown = Marks(vec![(Mark::Advised(9), vec![(0, 1)])]);
         assert!(!unknown.can_be());
+    }
+
+    #[test]
+    fn a_hint_stays_only_with_the_vmas_that_it_covers() {
+        let vmas = [(10, 20), (20, 50)].map(|(start, end)| Area {
+            start,
+            end,
+            ..Area::default()
+        });
+        let hint = |ranges| Marks(vec![(Mark::Advised(15), ranges)]);
+        assert_eq!(
+            hint(vec![(0, 30), (60, 70)]).inside(&vmas),
+            hint(vec![(10, 20)])
+        );
+        assert!(hint(vec![(0, 1)]).are_hints());
+        assert!(!Marks(vec![(Mark::Advised(10), vec![(0, 1)])]).are_hints());
     }
 
     #[test]
