@@ -27,10 +27,13 @@ fn script(text: &str) -> String {
 }
 
 fn with_log(variables: &[(&str, &str)], text: &str) {
-    let scratch = Scratch::new("gaps");
+    let scratch = Scratch::new("protection");
     let log = scratch.path().join("log");
     let log = [
-        ("MOS_LOG", "mos::recovery=debug,mos::guest::rollback=info"),
+        (
+            "MOS_LOG",
+            "mos::recovery=debug,mos::guest::traffic=trace,mos::guest::rollback=info",
+        ),
         ("MOS_LOG_FILE", log.to_str().unwrap()),
     ];
     let options = ["-n", "2", "--no-balance"];
@@ -66,9 +69,9 @@ fn a_process_is_protected_again_after_a_burst_of_effects() {
 #[test]
 fn a_short_burst_is_a_gap_after_which_the_process_is_protected() {
     let text = r#"
-        start transactions --workers -L -h; until_ok grep -q 1000 output; until_ok is_protected
-        grep -q ': gap$' $MOS_LOG_FILE && ! grep 'too much time' $MOS_LOG_FILE || fail "$(cat $MOS_LOG_FILE)"
-        survives
+        has_ended_gap() { grep -A1 ': gap$' $MOS_LOG_FILE | grep 'point of .*Ok'; }
+        start transactions --workers -L -h; until_ok has_ended_gap; touch calm
+        until_ok test -e done; until_ok is_protected; survives
         "#;
     with_log(&[], text);
 }
@@ -76,11 +79,20 @@ fn a_short_burst_is_a_gap_after_which_the_process_is_protected() {
 #[test]
 fn a_loss_in_a_gap_is_reported_and_repeats_nothing() {
     let text = r#"
-        start transactions --workers -L -h; wait $p; status=$?
+        start transactions --workers -L -h; until_ok has_left; touch calm stop; wait $p; status=$?
         [ $status = 137 ] && grep -q "was lost on" errors || fail "status $status: $(cat out errors)"
         ! grep -i assert errors || fail "it has resumed from before its effects"
         "#;
     with_log(&[("MOS_FAULT", "recovery.gap:die")], text);
+}
+
+#[test]
+fn a_process_is_protected_again_after_socket_io_in_the_guest() {
+    let text = r#"
+        start stream --workers -L -h; until_ok grep "traffic.*$p" $MOS_LOG_FILE; touch calm
+        until_ok test -e done; until_ok is_protected; survives
+        "#;
+    with_log(&[], text);
 }
 
 #[test]

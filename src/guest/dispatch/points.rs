@@ -85,8 +85,7 @@ impl Guest {
         self.may_pause()
             && self.task.migration().is_idle()
             && !self.mm.is_in_post_copy()
-            // Direct socket I/O has patched the program's code.
-            && !self.fastpath.is_mapped()
+            && !self.fastpath.is_active()
     }
 
     /// `has_computed` is true about once a second while the process runs.
@@ -141,6 +140,9 @@ impl Guest {
             self.take_point(index, Purpose::default())?;
         } else if self.task.has_journal() {
             self.take_point(index, Purpose::default().with(Priority::Preferred))?;
+        } else if !self.task.try_unpatch()? {
+            // A point must have the program's original code.
+            protection.postpone();
         } else {
             self.restart_waits()?;
             self.cpu.report_children(&mut self.task.current(index))?;

@@ -217,6 +217,12 @@ impl Appends {
         self.save_table(current)
     }
 
+    /// The writes in a gap are not examined, and must not be taken for those of another process.
+    pub fn forget_sizes(&mut self) {
+        (self.history.values_mut()).for_each(|it| it.expected_size = None);
+        self.last = None;
+    }
+
     pub fn on_point(&mut self) {
         (self.since_point, self.exclusive, self.last) = Default::default();
     }

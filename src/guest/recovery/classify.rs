@@ -99,7 +99,7 @@ pub(super) fn classify(
         ("personality", _) if is_mirrored(call) => UNSUPPORTED,
         _ if is_mirrored(call) => Need::Point((0, 0)),
         ("rt_sigaction", _) if may_discard_signal(current, call) => Need::Point((0, 0)),
-        _ if opens_mailbox(current, call) => Need::Commit("it uses a mailbox"),
+        _ if opens_below(current, call, b"/proc/mosix/m") => Need::Commit("it uses a mailbox"),
         _ => match traces::trace(call.nr, &call.args) {
             Trace::Nothing => Need::Nothing,
             Trace::Descriptor(_) => Need::Open,
@@ -162,12 +162,11 @@ fn is_plain_exit(current: &Current) -> io::Result<bool> {
         && !has_robust_mutex(tid, process::robust_list(tid)?.0, |at| at != 0))
 }
 
-fn opens_mailbox(current: &Current, call: &Syscall) -> bool {
-    const PREFIX: &[u8] = b"/proc/mosix/m";
-    let start = |(path, _)| current.memory().read_vec(path, PREFIX.len()).ok();
+pub(super) fn opens_below(current: &Current, call: &Syscall, prefix: &[u8]) -> bool {
+    let start = |(path, _)| current.memory().read_vec(path, prefix.len()).ok();
     call.as_open()
         .and_then(start)
-        .is_some_and(|it| it == PREFIX)
+        .is_some_and(|it| it == prefix)
 }
 
 pub fn is_logged(sent: &Forwarded) -> bool {

@@ -8,7 +8,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::journal::PointError;
-use super::{Priority, Protection};
+use super::{Priority, Protection, classify};
 use crate::guest::host::Syscall;
 use crate::guest::rollback;
 use crate::guest::task::{Current, Forwarded};
@@ -54,7 +54,7 @@ impl Protection {
     /// Whether the next point must wait for the reply to this request.
     pub fn has_skipped(&self, sent: &Forwarded) -> bool {
         let id = (self.gap.as_ref()).and_then(|it| it.skipped.get(&sent.call.tid()));
-        id == Some(&sent.call.id()) && !super::classify::is_logged(sent)
+        id == Some(&sent.call.id()) && !classify::is_logged(sent)
     }
 
     /// Call before the only request of a syscall with an effect. Returns true if it is to have no point.
@@ -82,6 +82,9 @@ impl Protection {
             self.account.settle(current);
             log::debug!(target: "mos::recovery", "process {}: gap", current.home_pid());
         }
+        if matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) {
+            self.appends.forget_sizes();
+        }
         let gap = self.gap.get_or_insert_default();
         if gap.effects > 0 {
             fault::point(fault::GAP_POINT)?;
@@ -107,7 +110,7 @@ fn is_brief(current: &mut Current, call: &Syscall) -> io::Result<bool> {
     ];
     const CREATES: i32 = libc::O_CREAT | libc::O_EXCL;
     let [_, second, third, ..] = call.args.map(|it| it as i32);
-    // A FIFO may be waiting for another thread.
+    // Even if the file is a FIFO.
     let opens_at_once = |flags: i32| {
         flags & libc::O_ACCMODE == libc::O_RDWR
             || flags & libc::O_NONBLOCK != 0
@@ -115,8 +118,11 @@ fn is_brief(current: &mut Current, call: &Syscall) -> io::Result<bool> {
     };
     Ok(match table::find(call.nr).map_or("", |row| row.name) {
         "read" | "readv" | "write" | "writev" => current.is_regular_file(call.fd())?,
-        "open" => current.is_single_threaded() || opens_at_once(second),
-        "openat" => current.is_single_threaded() || opens_at_once(third),
+        // The program interface, whose replies may depend on this host.
+        "open" | "openat" if classify::opens_below(current, call, b"/proc/") => false,
+        "open" if opens_at_once(second) => true,
+        "openat" if opens_at_once(third) => true,
+        "open" | "openat" => rollback::is_repeatable_open(current, call)?,
         "fcntl" => !matches!(second, libc::F_SETLKW | libc::F_OFD_SETLKW),
         "flock" => second & (libc::LOCK_NB | libc::LOCK_UN) != 0,
         "ioctl" => [libc::FIOCLEX, libc::FIONCLEX].contains(&(second as _)),

@@ -6,6 +6,7 @@ It creates the directory `ready` before the first and `done` before the second, 
 import hashlib
 import mmap
 import os
+import socket
 import sys
 import threading
 import time
@@ -59,14 +60,40 @@ def burst():
 
 
 def transactions():
-    fd = os.open("output", os.O_CREAT | os.O_RDWR)
+    fd, count = os.open("output", os.O_CREAT | os.O_RDWR), 0
+    os.pwrite(fd, b"%9d" % count, 0)
     leave()
-    for count in range(1, 1001):
-        assert os.pread(fd, 4, 0) in (b"%4d" % (count - 1), b"")
-        os.pwrite(fd, b"%4d" % count, 0)
-    # Only a timer can end the gap.
-    wait_for("stop")
-    assert os.pread(fd, 4, 0) == b"1000"
+    while not os.path.exists("calm"):
+        for _ in range(50):
+            assert os.pread(fd, 9, 0) == b"%9d" % count
+            count += 1
+            os.pwrite(fd, b"%9d" % count, 0)
+        # Only a timer can end the gap.
+        time.sleep(0.5)
+    pause()
+    assert os.pread(fd, 9, 0) == b"%9d" % count
+
+
+def stream():
+    ours, theirs = socket.socketpair()
+    if os.fork() == 0:
+        ours.close()
+        os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2)
+        while theirs.recv(1):
+            theirs.send(b"b")
+        os._exit(0)
+    theirs.close()
+    leave()
+    while not os.path.exists("calm"):
+        for _ in range(2000):
+            ours.send(b"a")
+            assert ours.recv(1) == b"b"
+    ours.close()
+    os.wait()
+    pause()
+    # The C library must have its own code again.
+    ours, theirs = socket.socketpair()
+    assert ours.send(b"a") == 1 and theirs.recv(1) == b"a"
 
 
 def growth():
