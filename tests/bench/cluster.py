@@ -17,6 +17,7 @@ Link = namedtuple("Link", "round_trip bits_per_second mtu")
 LINKS = {"lan": Link(0.2e-3, 1e9, 9000), "laptop": Link(25e-3, 50e6, 1500)}
 HOME, USER, TIMEOUT = "10.87.0.1", 4711, 600
 PYTHON = shlex.quote(sys.executable)
+DASK_WORKER = PYTHON + " -m distributed.cli.dask_worker --no-nanny --no-dashboard --nthreads {threads}"
 CPUS = sorted(os.sched_getaffinity(0))
 # The shell stays as init, to reap orphans.
 NEW_PIDS = [*"unshare --pid --fork --kill-child --mount-proc sh -c".split(), '"$@"; exit', "init"]
@@ -59,6 +60,18 @@ def sent_mb():
 
 def received_mb():
     return int(Path("/proc/net/dev").read_text().split("cable:")[1].split()[0]) / 1e6
+
+
+def home_overhead():
+    """The CPU seconds of mos's own processes at home, by PID. Those of movers count for their warden."""
+    found = {}
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError), open(f"/proc/{pid}/stat") as file:
+            name, _, fields = file.read().partition("(")[2].rpartition(")")
+            if name.startswith("mos") and name != "mos-mover" and os.sched_getaffinity(int(pid)) == {CPUS[0]}:
+                ticks = fields.split()[11 : 15 if name == "mos-warden" else 13]
+                found[int(pid)] = sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
+    return found
 
 
 class Cluster:
@@ -140,6 +153,18 @@ class Cluster:
             finish(job)
 
     @contextlib.contextmanager
+    def distcc(self):
+        """Runs distccd, without encryption, on the first server."""
+        server = self.servers[0]
+        os.environ.update(DISTCC_HOSTS=f"localhost/1 {server}/2", DISTCC_FALLBACK="0")
+        job = self.start(f"distccd --daemon --no-detach --enable-tcp-insecure --listen {server} --allow {HOME}", server)
+        listens = ["ss", "-N", "servers", "-Hltn", "sport = 3632"]
+        wait_until(lambda: subprocess.check_output(listens), "distccd")
+        yield
+        os.killpg(job.pid, signal.SIGKILL)
+        job.wait()
+
+    @contextlib.contextmanager
     def dask(self, nodes, threads):
         """Runs a Dask cluster with TLS: the scheduler at home, and one worker on each of the nodes."""
         finish(self.start("openssl req -x509 -newkey ed25519 -nodes -subj /CN=dask -keyout key -out cert"))
@@ -148,8 +173,7 @@ class Cluster:
         for role in "SCHEDULER", "WORKER", "CLIENT":
             os.environ.update({f"{tls}__{role}__CERT": "cert", f"{tls}__{role}__KEY": "key"})
         jobs = [self.start(f"{PYTHON} -m distributed.cli.dask_scheduler --host {address} --no-dashboard")]
-        worker = f"{PYTHON} -m distributed.cli.dask_worker --no-nanny --no-dashboard --nthreads {threads}"
-        jobs += [self.start(worker, it) for it in nodes]
+        jobs += [self.start(DASK_WORKER.format(threads=threads), it) for it in nodes]
         finish(self.start(f"{PYTHON} -c 'import distributed; distributed.Client().wait_for_workers({len(nodes)})'"))
         yield
         for job in jobs:

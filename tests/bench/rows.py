@@ -7,7 +7,8 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from cluster import HOME, PYTHON, TIMEOUT, Cluster, finish, has_output, read_line, received_mb, sent_mb, shell, wait_until
+from cluster import DASK_WORKER, HOME, PYTHON, TIMEOUT, Cluster, finish, has_output, home_overhead, read_line
+from cluster import received_mb, sent_mb, shell, wait_until
 
 SAMPLE_SECONDS = 0.1
 # For a few seconds and for a minute on one CPU. Later tasks of the first two take longer.
@@ -23,19 +24,25 @@ def compare(outputs):
 
 
 def timed(cluster, command):
-    """Returns the output of a command, its elapsed time, and a lower bound of its remote CPU time."""
-    before, after = cluster.remote_programs(), {}
+    """Returns the output of a command, its elapsed time, and lower bounds of its remote CPU time and of
+    that of mos at home."""
+    samplers = cluster.remote_programs, home_overhead
+    before, after = [it() for it in samplers], [{}, {}]
     began, job = time.monotonic(), cluster.start(command)
     while not has_output(job, SAMPLE_SECONDS):
         assert time.monotonic() < began + TIMEOUT, f"timed out: {command}"
-        after.update(cluster.remote_programs())
+        for sample, seconds in zip(samplers, after):
+            seconds.update(sample())
     output = finish(job)
-    return output, time.monotonic() - began, sum(it - before.get(pid, 0) for pid, it in after.items())
+    used = (sum(it - old.get(pid, 0) for pid, it in new.items()) for old, new in zip(before, after))
+    return output, time.monotonic() - began, *used
 
 
 def speed(options, link, job, tasks):
     """Elapsed seconds on two nodes with one real CPU each. A first run has no history and empty caches.
     Dask's cluster is already running. "% remote" is the job's CPU time on the server, per elapsed time.
+    "MB" (both directions) and "home ms" are per second of that CPU time in the later run. The latter is the
+    CPU time of mos's own processes, without the deputies.
     At scale 2, speed-primes is the README's example. The minute rows are sized for a minute at home."""
     cluster, row, outputs = Cluster(link), {}, []
     count = max(2, round(options.scale * tasks))
@@ -49,7 +56,10 @@ def speed(options, link, job, tasks):
 
     def run(side, command):
         progress(side)
-        output, row[side], remote = timed(cluster, command)
+        before = sent_mb() + received_mb()
+        output, row[side], remote, overhead = timed(cluster, command)
+        if side == "mos later" and remote:
+            row["MB"], row["home ms"] = (sent_mb() + received_mb() - before) / remote, 1000 * overhead / remote
         outputs.append(output)
         if side != "home alone":
             row[f"% remote, {side}"] = 100 * remote / row[side]
@@ -60,12 +70,45 @@ def speed(options, link, job, tasks):
         elif side == "mos":
             run("mos first", f"{options.mosrun} --workers {command}")
             run("mos later", f"{options.mosrun} --workers {command}")
+        elif job == "make":
+            with cluster.distcc():
+                run("distcc", f"{command} -j3 CC='distcc gcc'")
         elif with_dask:
             with cluster.dask([HOME, *cluster.servers], threads=1):
                 run(side, f"{PYTHON} primes_with.py {with_dask} {count}")
     compare(outputs)
     row["speed-up, later"] = row["home alone"] / row["mos later"]
     return dict(sorted(row.items(), key=lambda it: it[0].startswith("%")))
+
+
+def start(options, link, kind):
+    """Seconds until eight remote workers have each done a task that needs scikit-learn (joblib) or pandas
+    (spawn). Dask's scheduler is running, and its workers read their own copy of the software.
+    Emulated: two servers share one real CPU, so that the imports run in turn."""
+    cluster, row, outputs = Cluster(link, servers=2, cpus=4), {}, []
+    os.environ["HOME_ROOT"] = os.path.abspath(HOME)
+    command = f"{PYTHON} start.py {kind} {cluster.cpus - 1}"
+
+    def run(side, command, others=()):
+        progress(side)
+        began, before = time.monotonic(), sent_mb()
+        jobs = [cluster.start(command), *(cluster.start(*it) for it in others)]
+        outputs.append(read_line(jobs[0]))
+        row[side], row[f"MB sent, {side}"] = time.monotonic() - began, sent_mb() - before
+        for job in jobs:
+            os.killpg(job.pid, signal.SIGKILL)
+            job.wait()
+        wait_until(lambda: not cluster.remote_programs(), "the end of the workers")
+
+    for side in ["mos", "Dask"][:: options.direction]:
+        if side == "mos":
+            run("mos first", f"{options.mosrun} --workers {command}")
+            run("mos later", f"{options.mosrun} --workers {command}")
+        else:
+            with cluster.dask([HOME], threads=1):
+                run(side, f"{command} dask", [(DASK_WORKER.format(threads=1), it) for it in cluster.servers * 4])
+    compare(outputs)
+    return dict(sorted(row.items(), key=lambda it: it[0].startswith("MB")))
 
 
 def ask(job):
@@ -231,6 +274,7 @@ def imports(options, link, module):
 ROWS = {
     **{f"speed-{job}": (speed, job, short) for job, (short, _) in TASKS.items()},
     **{f"minute-{job}": (speed, job, long) for job, (_, long) in TASKS.items()},
+    **{f"start-{it}": (start, it) for it in ("joblib", "spawn")},
     **{f"rate-{it}": (rate, it) for it in ("pool", "executor", "joblib")},
     "survive-python": (survive, "python", "pool"),
     "survive-sort": (survive, "sort", "executor"),

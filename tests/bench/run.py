@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures mos against home alone and Dask, and prints Markdown tables.
 
-Run it as root on two idle CPUs; the nodes and jobs belong to an ordinary user. It needs gcc, make,
+Run it as root on two idle CPUs; the nodes and jobs belong to an ordinary user. It needs gcc, make, distcc,
 iproute2, openssl, and a Python with distributed, joblib, pandas and scikit-learn that all users can run.
 MOS_* variables are passed on.
 """
@@ -22,7 +22,7 @@ from pathlib import Path
 from cluster import CPUS, LINKS, NEW_PIDS
 from rows import ROWS, progress
 
-DEFAULT = "speed:lan minute:lan speed-primes:laptop rate-pool survive:lan fill:lan fill-pool:laptop bytes:lan import-numpy"
+DEFAULT = "speed:lan minute:lan speed-primes:laptop start rate-pool survive:lan fill:lan fill-pool:laptop bytes:lan import-numpy"
 SELF = Path(__file__).resolve()
 
 

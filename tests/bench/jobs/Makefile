@@ -1,5 +1,7 @@
+CC = gcc
+
 all: $(shell seq -f %g.o $(UNITS))
 	cat $^ | cksum
 
 %.o: unit.c
-	gcc -O2 -DUNIT=$* -c -o $@ $<
+	$(CC) -O2 -DUNIT=$* -c -o $@ $<
