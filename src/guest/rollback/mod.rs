@@ -18,6 +18,7 @@ use crate::guest::task::{Current, FileStat, Phase, Task, batched, padded};
 use crate::image::format::areas::TASK_END;
 use crate::image::format::ranges::{self, Range};
 use crate::image::format::rollback::WayBack;
+use crate::image::store::journal::IN_BURST;
 use crate::migrate::deputy::access::Update;
 use crate::migrate::deputy::listed::Given;
 use crate::sys::ids::Fd;
@@ -167,7 +168,7 @@ pub fn begin_gap(current: &mut Current) -> io::Result<()> {
     let old = current.deputy().update(address, 4, commit)?;
     old.map_err(|_| io::ErrorKind::InvalidData)?;
     extend_timeouts(current)?;
-    let why = "it is in a burst of effects".to_owned();
+    let why = IN_BURST.to_owned();
     current
         .control()
         .send(&FromHost::Seen { pid, why, bytes: 0 });

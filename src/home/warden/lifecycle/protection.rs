@@ -67,8 +67,8 @@ impl Warden {
     pub(crate) fn on_unprotected(&mut self, pid: Pid, why: &str, bytes: u64) {
         if !why.is_empty() && self.tree.is(pid, |it| it.settings().survives) {
             self.on_unprotectable(pid, why);
-        } else if !why.is_empty() {
-            // The notice waits until the gap has lasted.
+        } else if !why.is_empty() && why != journal::IN_BURST {
+            // The notice waits until the gap has lasted. The only note must not go to a burst.
             self.note_unprotected(why);
         }
         self.survivors.on_side_effect(&self.tree, pid, why, bytes);

@@ -37,6 +37,8 @@ pub(crate) const USAGE: &str = "mosusage";
 pub(crate) const REOPENS: &str = "mosreopens";
 /// The requests whose reply is a number, and that may be repeated.
 pub(crate) const QUERIES: [&str; 8] = [RECOVER, MODE, SPACE, FITS, FORKS, BUDGET, USAGE, REOPENS];
+/// Why a process is unprotected for a moment.
+pub(crate) const IN_BURST: &str = "it is in a burst of effects";
 /// The file offset of the [`FileChanges`].
 pub(crate) const APPENDS: u64 = FIRST_RECORD - MAX_REPLY;
 
