@@ -3,6 +3,7 @@
 //! Load reports cannot do that: they lag, and do not show a worker that is migrating or waits for its
 //! first task. A node's workers are counted here instead, so no reservation is needed.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
@@ -38,6 +39,8 @@ struct Baseline {
 struct Usage {
     count: f64,
     needs_mb: f64,
+    /// That of the newest worker.
+    unreported_until: Time,
 }
 
 #[derive(Default)]
@@ -73,6 +76,8 @@ impl Pools {
                 speed,
                 is_home,
                 site.cpus / running,
+                // The workers of an earlier pool may be idle.
+                Reverse(used.unreported_until),
             );
             (has_memory && running <= site.most).then_some((rank, site.node))
         };
@@ -106,6 +111,7 @@ impl Pools {
             let usage = nodes.entry(worker.node).or_default();
             usage.count += f64::from(!worker.is_idle);
             usage.needs_mb += worker.needs_mb;
+            usage.unreported_until = usage.unreported_until.max(worker.unreported_until);
         }
         nodes
     }

@@ -136,3 +136,16 @@ fn a_placed_worker_is_not_moved_for_outdated_reports() {
     };
     assert_eq!([moves(1000), moves(9000)], [0, 1]);
 }
+
+#[test]
+fn a_pool_is_spread_evenly_beside_the_workers_of_an_earlier_one() {
+    for servers in [[B, C], [C, B]] {
+        let mut balancer = Balancer::new(Costs::default());
+        let (home, servers) = (place(A, 0.0), servers.map(|it| place(it, 0.0)));
+        let mut start = |id, servers: &[Site]| {
+            balancer.place_worker(&home, &process(id, 0.0), servers, false, 100 * id)
+        };
+        assert_eq!([0, 1].map(|id| start(id, &[place(B, 0.0)])), [A, B]);
+        assert_eq!([2, 3, 4].map(|id| start(id, &servers)), [C, A, B]);
+    }
+}
