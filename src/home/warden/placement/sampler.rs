@@ -213,12 +213,12 @@ impl Sampler {
         };
         let is_alone =
             || sample.used().seconds < MAX_SETUP_SECONDS && !state.running.iter().any(is_peer);
+        let is_serving = || sample.used().seconds < sample.seconds_at_fork + MAX_SERVING_SECONDS;
         match sample.has_children {
             _ if sample.is_helper => true,
-            true => {
-                (sample.has_pool || sample.forked_at.is_some())
-                    && sample.used().seconds < sample.seconds_at_fork + MAX_SERVING_SECONDS
-            }
+            true => (sample.has_pool || sample.forked_at.is_some()) && is_serving(),
+            // If it left between two pools, it would fork the next one on a single node.
+            false if state.trials.is_some() && sample.has_pool && is_serving() => true,
             false => state.trials.is_some() && sample.begins == Begins::Unasked && is_alone(),
         }
     }
