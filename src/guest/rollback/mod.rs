@@ -43,6 +43,12 @@ fn state(task: &mut Task) -> Option<&mut WayBack> {
     task.image_mut().journey.way_back.as_mut()
 }
 
+fn live_channel_fds(task: &Task) -> Vec<Fd> {
+    let threads = task.threads().iter();
+    let live = threads.filter(|thread| !matches!(thread.phase(), Phase::Exiting(_)));
+    Vec::from_iter(live.map(|thread| thread.channel_fd()))
+}
+
 /// Shortens the network timeout, so that the guest stops before home resumes the process.
 pub fn on_arrival(task: &Task) -> io::Result<()> {
     let mut threads = task.threads().iter().filter(|_| task.can_roll_back());
@@ -52,9 +58,7 @@ pub fn on_arrival(task: &Task) -> io::Result<()> {
 /// Lets the channels of a process that will not be rolled back outlast a network outage. Home comes
 /// first, so that it never gives up before this host does.
 pub(crate) fn extend_timeouts(current: &mut Current) -> io::Result<()> {
-    let threads = current.threads().iter();
-    let live = threads.filter(|thread| !matches!(thread.phase(), Phase::Exiting(_)));
-    let fds = Vec::from_iter(live.map(|thread| thread.channel_fd()));
+    let fds = live_channel_fds(current);
     current.deputy().extend_timeouts(&fds)?;
     let mut ends = current.threads().iter().map(|thread| thread.deputy().end());
     ends.try_for_each(|end| outage::set_timeout(&end, config::outage::timeout()))
@@ -155,9 +159,7 @@ pub fn prepare_stubs(current: &mut Current) -> io::Result<bool> {
 /// Reverses [`extend_timeouts`] for a process that is protected again.
 pub fn shorten_timeouts(current: &mut Current) -> io::Result<()> {
     on_arrival(current)?;
-    let threads = current.threads().iter();
-    let live = threads.filter(|thread| !matches!(thread.phase(), Phase::Exiting(_)));
-    let fds = Vec::from_iter(live.map(|thread| thread.channel_fd()));
+    let fds = live_channel_fds(current);
     current.deputy().shorten_timeouts(&fds)
 }
 

@@ -308,11 +308,11 @@ impl Task {
         self.migration.is_leaving()
     }
 
-    /// Whether the home process is stopped by a signal.
     pub(crate) fn has_watched_copies(&self) -> bool {
         self.control().has_watched_copies()
     }
 
+    /// Whether the home process is stopped by a signal.
     pub fn is_stopped(&self) -> bool {
         self.control().is_stopped()
     }
