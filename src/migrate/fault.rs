@@ -84,6 +84,9 @@ pub const RELEASED_POINT: &str = "target.released";
 /// The deputy has a userfaultfd open, for the pages that its host is about to stash.
 pub(crate) const STASH_POINT: &str = "stash.registered";
 
+/// The deputy has mapped the undo list, which the stub does not know yet.
+pub(crate) const UNDO_LIST_POINT: &str = "rollback.list";
+
 /// A provisional child is about to get its first recovery point; a logged batch of stores has been made;
 /// an effect without a point has been made.
 pub(crate) const CHILD_POINT: &str = "recovery.child";
@@ -170,6 +173,7 @@ pub fn point(name: &'static str) -> io::Result<()> {
                 LINK_POINT,
                 RELEASED_POINT,
                 STASH_POINT,
+                UNDO_LIST_POINT,
                 CHILD_POINT,
                 BATCH_POINT,
                 GAP_POINT

@@ -358,6 +358,19 @@ fn a_host_may_die_while_the_deputy_has_a_userfaultfd() {
     }
 }
 
+/// A mapping that stayed in the range of the stubs would keep it at home for good.
+#[test]
+fn a_process_migrates_again_after_its_host_died_with_an_unregistered_undo_list() {
+    let text = r#"
+        touch first
+        mosrun --survive -L perl -e 'mkdir "ready"; select undef, undef, undef, .02 while -e "first";
+            open F, "/bin/sh"; mkdir "opened"; sleep 1 while 1' & p=$!
+        until_ok test -e ready; move $p 2; rm first; until_ok test -e opened; until_ok at_home $p
+        move $p 3; kill $p
+        "#;
+    faulty("rollback.list:die", &format!("{PRELUDE}{text}"));
+}
+
 #[test]
 fn a_new_mapping_may_replace_memory() {
     script(

@@ -14,7 +14,7 @@ use crate::image::{Area, Kind, Program};
 use crate::sys::pagemap::PAGE;
 use crate::sys::{abi, advice, cpu, limits, locked};
 use crate::syscall;
-use crate::wire::channel::{BIG, DATA};
+use crate::wire::channel::{ASIDE, DATA};
 
 #[derive(Clone)]
 pub struct VmaFlags {
@@ -224,7 +224,7 @@ fn probe_home(current: &mut Current, nr: u64, operation: u64) -> io::Result<i64>
         return current.try_home(nr, [0, 0, operation]);
     }
     let (unused, flags) = (
-        current.stub() + BIG - PAGE,
+        current.stub() + ASIDE - PAGE,
         operation | abi::MAP_ANONYMOUS | abi::MAP_FIXED,
     );
     let result = current.try_home(nr, [unused, PAGE, abi::PROT_NONE, flags, u64::MAX])?;

@@ -21,6 +21,7 @@ use crate::image::format::rollback::WayBack;
 use crate::image::store::journal::IN_BURST;
 use crate::migrate::deputy::access::Update;
 use crate::migrate::deputy::listed::Given;
+use crate::migrate::fault;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word32;
 use crate::sys::stub::stage::journal::JOURNALED;
@@ -423,6 +424,7 @@ fn add_undos(current: &mut Current, calls: &[(u64, [u64; 6])]) -> io::Result<boo
         let prot = abi::PROT_READ | abi::PROT_WRITE;
         let flags = abi::MAP_PRIVATE | abi::MAP_ANONYMOUS | abi::MAP_FIXED;
         deputy.call(abi::SYS_MMAP, [address, UNDO_LEN, prot, flags, u64::MAX, 0])?;
+        fault::point(fault::UNDO_LIST_POINT)?;
         // Every unused entry is a terminator.
         entries.resize(UNDO_LEN as usize, 0xff);
         deputy.write_memory(address, &entries)?;

@@ -20,8 +20,8 @@ use crate::image::{Area, Kind, Meta};
 use crate::migrate::deputy::Deputy;
 use crate::sys::cpu;
 use crate::sys::pagemap::{PAGE, Pagemap, Want};
-use crate::sys::{abi, advice, mem, tracked};
-use crate::wire::channel::{BIG, ROOM};
+use crate::sys::{abi, advice, mem, stub, tracked};
+use crate::wire::channel::{BIG, ROOM, UNDO_LIST};
 
 /// PROT_READ | PROT_WRITE
 const READ_WRITE: u32 = 3;
@@ -197,12 +197,7 @@ impl Arrival {
 
     fn update_vmas(&self, deputy: &mut Deputy, before: &[Area]) -> io::Result<Reconciliation> {
         let plan = reconcile::plan(before, &self.meta.program.areas, reserved(&self.meta));
-        // The larger staging areas, which lie behind all stubs.
-        for area in areas::areas(self.pid)? {
-            if reserved(&self.meta).0 + BIG <= area.start && area.end <= reserved(&self.meta).1 {
-                deputy.call(abi::SYS_MUNMAP, [area.start, area.len(), 0, 0, 0, 0])?;
-            }
-        }
+        self.unmap_temporary(deputy, before)?;
         for (start, end) in &plan.unmap {
             deputy.call(abi::SYS_MUNMAP, [*start, end - start, 0, 0, 0, 0])?;
         }
@@ -215,6 +210,18 @@ impl Arrival {
             }
         }
         Ok(plan)
+    }
+
+    /// Unmaps the large staging areas, and whatever else a host that died has left beside the stubs.
+    fn unmap_temporary(&self, deputy: &mut Deputy, vmas: &[Area]) -> io::Result<()> {
+        let (base, end) = reserved(&self.meta);
+        let registered = mem::word64(&mem::read_vec(self.pid, base + stub::UNDO, 8)?, 0);
+        for vma in vmas.iter().filter(|it| it.start != registered) {
+            if vma.start == base + UNDO_LIST || (base + BIG..end).contains(&vma.start) {
+                deputy.call(abi::SYS_MUNMAP, [vma.start, vma.len(), 0, 0, 0, 0])?;
+            }
+        }
+        Ok(())
     }
 
     /// Discards the pages that the image lacks, and writes those that had to wait for their VMAs.
