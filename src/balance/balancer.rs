@@ -252,15 +252,21 @@ impl Balancer {
     /// What a process must be worth there at least, for its move to make sense, being worth `stay` here. Its calls will travel, or do no
     /// longer; when this node has no memory left, that is the lesser evil.
     fn least_worth(&self, stay: f64, here: &Site, process: &Process, there: &Site) -> f64 {
-        let ratio = if swaps(here) {
-            1.0
-        } else if self.links.affects(process, there) {
-            // `Links::gain` has compared the two nodes.
-            0.0
-        } else {
-            process.away(here, &self.costs) / process.away(there, &self.costs)
+        let ratio = match swaps(here) {
+            true => 1.0,
+            false => self.efficiency(process, here, here) / self.efficiency(process, here, there),
         };
         stay * ratio * BETTER
+    }
+
+    fn costs_for(&self, process: &Process, here: &Site, at: &Site) -> Costs {
+        self.links
+            .costs_for(process, (here.node, at.node), self.costs)
+    }
+
+    /// The share of its speed that a process, which runs `here`, keeps `at` a node.
+    fn efficiency(&self, process: &Process, here: &Site, at: &Site) -> f64 {
+        process.away(at, &self.costs_for(process, here, at))
     }
 
     /// The process and the place with the greatest gain.
@@ -268,14 +274,11 @@ impl Balancer {
         let short = MEMORY_RESERVE * here.mem_total - here.mem_free;
         // Logarithms are taken once, however many processes there are.
         let stay = self.worth_here(here);
-        let backlog_s = self.backlog_s();
         let worths: Vec<f64> = view.iter().map(|place| place.worth(0.0)).collect();
         let mut best: Option<((bool, f64), usize, usize)> = None;
         for (at, process) in candidates.iter().enumerate() {
             for (to, place) in view.iter().enumerate() {
-                let Some(mut gain) =
-                    self.gain((here, stay), process, (place, worths[to]), backlog_s)
-                else {
+                let Some(mut gain) = self.gain((here, stay), process, (place, worths[to])) else {
                     continue;
                 };
                 let mut suffices = false;
@@ -304,37 +307,26 @@ impl Balancer {
         (here, stay): (&Site, f64),
         process: &Process,
         (place, go): (&Site, f64),
-        backlog_s: f64,
     ) -> Option<f64> {
         let swapping = swaps(here);
-        if !swapping && self.links.affects(process, place) {
-            let may = process.demand >= LEAST_DEMAND
-                && place.node != here.node
-                && self.takes(place, process);
-            return self
-                .links
-                .gain(
-                    &self.sharing.towards(process, place.node),
-                    (here, place),
-                    backlog_s,
-                )
-                .filter(|_| may);
-        }
         if go < self.least_worth(stay, here, process, place)
-            || process.busy(here, &self.costs) < LEAST_DEMAND && !swapping
+            || process.busy(here, &self.costs_for(process, here, here)) < LEAST_DEMAND && !swapping
             || place.node == here.node
             || !self.takes(place, process)
         {
             return None;
         }
-        let memory = self.sharing.towards(process, place.node).memory;
-        let cost = self.costs.of_moving(memory);
-        if process.stayed < min_stay(process, here, cost) {
+        let sent = self.sharing.towards(process, place.node);
+        let costs = self.costs_for(process, here, place);
+        let is_safe = swapping
+            || place.node == process.home
+            || self.links.affords_migration(&sent, &costs, &self.costs);
+        if !is_safe || process.stayed < min_stay(process, here, self.costs.of_moving(sent.memory)) {
             return None;
         }
-        let left = process.left();
-        let stay = left / (stay * process.away(here, &self.costs));
-        let gain = stay - cost - left / (go * process.away(place, &self.costs));
+        let (left, cost) = (process.left(), costs.of_moving(sent.memory));
+        let stay = left / (stay * self.efficiency(process, here, here));
+        let gain = stay - cost - left / (go * process.away(place, &costs));
         if swapping {
             // Whatever it gains itself: the others gain.
             return Some(gain.max(LEAST_GAIN));

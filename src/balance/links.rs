@@ -1,7 +1,8 @@
-//! Placement and migration over links that are slower than the LAN which [`Costs::default`] assumes.
+//! The costs of the paths to other nodes, and the risk that these add to a decision.
 //!
-//! A wrong decision costs seconds there. A process is therefore judged by its own speed instead of
-//! its marginal utility, and leaves only once that cost is small compared with the time it has run.
+//! The balancer has one rule for all links. A node without a measurement costs what [`Costs::default`]
+//! says. What a link costs beyond that is lost if a prediction is wrong, so a job must have run long
+//! enough to afford it.
 
 use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
@@ -19,7 +20,7 @@ const UNCOUNTED: f64 = 3.0;
 const TOLERANCE: f64 = 0.1;
 /// A start may always be delayed by this many seconds.
 const NEGLIGIBLE_S: f64 = 0.25;
-/// The limit on a remote start's overhead, relative to the program's predicted CPU time.
+/// The limit on what a link adds to a remote start, relative to the program's predicted CPU time.
 const MAX_OVERHEAD: f64 = 0.5;
 /// Rates a node that should be used only if no other has the memory.
 const LAST_RESORT: f64 = 1e-6;
@@ -42,11 +43,6 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    const LOCAL: Link = Link {
-        round_trip_s: 0.0,
-        mb_per_s: f64::INFINITY,
-    };
-
     /// The seconds that forwarding these syscalls takes.
     pub fn forwarding_s(self, calls: f64, megabytes: f64) -> f64 {
         calls * self.round_trip_s + megabytes / self.mb_per_s
@@ -64,7 +60,7 @@ impl Link {
     }
 }
 
-/// This node's slow links, and the state of the policy for them.
+/// The links that were measured to be slower than the default, and recent departures over them.
 #[derive(Default)]
 pub(crate) struct Links {
     slow: HashMap<Ipv4Addr, Link>,
@@ -140,54 +136,7 @@ impl Links {
         self.departures.remove(&process);
     }
 
-    /// Whether [`Links::gain`] decides on this migration.
-    pub(super) fn affects(&self, process: &Process, to: &Site) -> bool {
-        self.slow.contains_key(&to.node) || self.slow.contains_key(&process.home)
-    }
-
-    /// The seconds that a process gains by migrating, if it should. Other migrations occupy the
-    /// uplink for `backlog_s`.
-    pub(super) fn gain(
-        &self,
-        process: &Process,
-        (here, to): (&Site, &Site),
-        backlog_s: f64,
-    ) -> Option<f64> {
-        let (leaves, returns) = (process.home == here.node, process.home == to.node);
-        let to_home = self.get(process.home).unwrap_or(Link::LOCAL);
-        let link = self.get(to.node).unwrap_or(Link {
-            mb_per_s: Costs::default().move_mb_per_s,
-            ..Link::LOCAL
-        });
-        let cost = link.migration_s(process.memory) + backlog_s;
-        let pause = link.migration_s(0.0);
-        let min_stay = match self.uncertain.contains(&process.id) {
-            _ if returns => OBSERVATION_S,
-            // It may have to come back at once.
-            true => (cost + OBSERVATION_S + pause) / TOLERANCE,
-            false => cost.max(pause / TOLERANCE - (cost - pause)),
-        };
-        let is_held = self.is_held(process.id) || self.deterred.contains(&process.id);
-        if process.stayed < min_stay || leaves && is_held {
-            return None;
-        }
-        let calls = process.calls * if leaves { UNCOUNTED } else { 1.0 };
-        let remaining_s = |site: &Site, more: f64, to_home: Link| {
-            let waiting = to_home.forwarding_s(calls, process.call_mb) / here.speed;
-            process.left() * (1.0 / site.rate(more) + waiting) / process.abroad(site)
-        };
-        // The path from a third node to the home is at worst the one through this node.
-        let from_target = if returns {
-            Link::LOCAL
-        } else {
-            to_home.followed_by(link)
-        };
-        let staying = remaining_s(here, 0.0, to_home);
-        let gain = staying - cost - remaining_s(to, 1.0, from_target);
-        (gain > TOLERANCE * staying).then_some(gain)
-    }
-
-    /// The costs of starting a program on `node`.
+    /// The costs of `node` for a process whose home is this node.
     pub(super) fn costs(&self, node: Ipv4Addr, default: Costs) -> Costs {
         self.get(node).map_or(default, |link| Costs {
             move_s: link.migration_s(0.0),
@@ -196,6 +145,44 @@ impl Links {
             call_s: UNCOUNTED * link.round_trip_s,
             call_mb_per_s: link.mb_per_s,
         })
+    }
+
+    /// The same for any process that runs `here`. A guest's syscalls are all counted, and their path
+    /// from a third node is at worst the one through this node.
+    pub(super) fn costs_for(
+        &self,
+        process: &Process,
+        (here, node): (Ipv4Addr, Ipv4Addr),
+        default: Costs,
+    ) -> Costs {
+        let costs = self.costs(node, default);
+        let path = [process.home, node].into_iter().flat_map(|it| self.get(it));
+        match path.reduce(Link::followed_by) {
+            Some(path) if process.home != here => Costs {
+                call_s: path.round_trip_s,
+                call_mb_per_s: path.mb_per_s,
+                ..costs
+            },
+            _ => costs,
+        }
+    }
+
+    /// Whether a process can afford that a migration with these `costs` turns out to be wrong.
+    pub(super) fn affords_migration(
+        &self,
+        process: &Process,
+        costs: &Costs,
+        default: &Costs,
+    ) -> bool {
+        let added_s = |megabytes| costs.of_moving(megabytes) - default.of_moving(megabytes);
+        let mut risk_s = added_s(0.0);
+        if self.uncertain.contains(&process.id) {
+            // It may do nothing but wait for syscalls, and then come back.
+            let waiting = (1.0 - default.call_s / costs.call_s).max(0.0);
+            risk_s += added_s(process.memory) + OBSERVATION_S * waiting;
+        }
+        let is_held = || self.is_held(process.id) || self.deterred.contains(&process.id);
+        risk_s <= 0.0 || risk_s <= TOLERANCE * process.stayed && !is_held()
     }
 
     /// The speed of a worker at `site`, whose load includes it, from its start to its end. It shares
@@ -221,13 +208,10 @@ impl Links {
     pub(super) fn started(&self, process: &Process, at: &Site, rate: f64, default: Costs) -> f64 {
         let costs = self.costs(at.node, default);
         let rate = process.started(at, rate, &costs);
-        let Some(link) = self.get(at.node) else {
-            return rate;
-        };
-        // A prediction can be wrong. The job's age is unknown, so that of the load stands in.
+        // The job's age is unknown, so that of the load stands in.
         let busy_s = self.now.saturating_sub(self.idle_at) as f64 / 1000.0;
-        let delay = process.way(&costs);
-        let waiting = link.forwarding_s(UNCOUNTED * process.calls, process.call_mb);
+        let delay = process.way(&costs) - process.way(&default);
+        let waiting = process.stretched(&costs) - process.stretched(&default);
         let is_safe = delay <= NEGLIGIBLE_S.max(TOLERANCE * busy_s)
             && process.work.map_or(delay <= NEGLIGIBLE_S, |work| {
                 delay / work + waiting <= MAX_OVERHEAD

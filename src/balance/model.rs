@@ -236,7 +236,7 @@ impl Process {
     }
 
     /// How many times longer it takes when its calls travel.
-    fn stretched(&self, costs: &Costs) -> f64 {
+    pub(super) fn stretched(&self, costs: &Costs) -> f64 {
         1.0 + self.calls * costs.call_s + self.call_mb / costs.call_mb_per_s
     }
 

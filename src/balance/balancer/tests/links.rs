@@ -37,8 +37,10 @@ fn a_process_leaves_only_if_it_gains_and_the_pause_is_a_tenth_of_its_age() {
         for (calls, call_mb, leaves) in [
             (0.0, 0.0, true),
             (0.6, 0.1, true),
-            (12.0, 0.0, false),
-            (1.0, 7.0, false),
+            // It stays as fast, and the other process becomes twice as fast.
+            (12.0, 0.0, true),
+            (35.0, 0.0, false),
+            (1.0, 20.0, false),
         ] {
             let model = Process {
                 memory,
@@ -70,6 +72,25 @@ fn a_process_that_has_returned_or_may_return_waits_longer() {
 }
 
 #[test]
+fn a_departure_is_delayed_gradually_as_the_round_trip_grows() {
+    let model = Process {
+        memory: 1.0,
+        calls: 5.0,
+        ..process(1, 0.0)
+    };
+    let seconds = [None, Some(0.001), Some(0.008), Some(0.03)].map(|round_trip_s| {
+        let mut balancer = Balancer::new(Costs::default());
+        let link = round_trip_s.map(|round_trip_s| Link {
+            round_trip_s,
+            mb_per_s: 100.0,
+        });
+        balancer.links.set(B, link);
+        departure(&mut balancer, model)
+    });
+    assert_eq!(seconds, [1, 1, 3, 11].map(Some));
+}
+
+#[test]
 fn the_nearer_of_two_idle_nodes_wins() {
     let old = [Process {
         stayed: 100.0,
@@ -85,13 +106,18 @@ fn the_nearer_of_two_idle_nodes_wins() {
 }
 
 #[test]
-fn a_guest_that_waits_for_the_link_returns_to_a_busy_home() {
-    for (calls, expected) in [(4.0, vec![]), (100.0, vec![A])] {
+fn a_guest_that_waits_for_the_link_returns_if_it_gains_more_than_others_lose() {
+    for (calls, at_home, expected) in [
+        (4.0, 1.0, vec![]),
+        (100.0, 1.0, vec![]),
+        (100.0, 0.0, vec![A]),
+        (300.0, 1.0, vec![A]),
+    ] {
         let guest = [Process {
             calls,
             ..process(1, 5.0)
         }];
-        let view = [place(A, 1.0), place(C, 0.0)];
+        let view = [place(A, at_home), place(C, 0.0)];
         let asked = far_from(A).consider(&place(B, 1.0), &guest, &view, 0);
         assert_eq!(Vec::from_iter(asked.iter().map(|it| it.to)), expected);
         assert!(
