@@ -167,6 +167,19 @@ fn workers_are_spread_evenly_before_their_first_task() {
 }
 
 #[test]
+fn workers_are_spread_evenly_after_a_slow_start_of_the_interpreter() {
+    run_balanced(
+        "4000",
+        r#"
+        echo 'import multiprocessing.spawn, time
+while time.process_time() < 0.25: pass' >$MOSIX_ROOT/usercustomize.py
+        export PYTHONPATH=$MOSIX_ROOT
+        prints 'nodes 0 2 3 migrations 1 parent 0' mosrun --workers $(python) $data/placed.py spawn 3 0
+    "#,
+    );
+}
+
+#[test]
 fn workers_allocate_only_where_their_memory_fits() {
     run_balanced(
         "100,4000,4000",

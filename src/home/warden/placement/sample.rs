@@ -10,6 +10,8 @@ use crate::wire::control::{Begins, Forecast};
 
 /// A process that has used more CPU time is left to the balancer.
 const MAX_SECONDS: f64 = 1.0;
+/// The CPU time that Python may need before it can announce itself.
+const INTERPRETER_START_SECONDS: f64 = 0.5;
 /// A program is sampled at a fraction of its age, within these bounds.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 const AGE_DIVISOR: u32 = 8;
@@ -98,7 +100,7 @@ impl Sample {
     pub fn is_starting_in_pool(&self) -> bool {
         const MAX_AGE: Duration = Duration::from_secs(20);
         self.is_in_pool
-            && self.used().seconds < MAX_SECONDS / 2.0
+            && self.used().seconds < INTERPRETER_START_SECONDS
             && self.started_at.elapsed() < MAX_AGE
     }
 
@@ -229,6 +231,11 @@ impl Sample {
         self.begins != Begins::There
             && (self.threshold..MAX_SECONDS).contains(&self.used().seconds)
             && self.started_at.elapsed() < MAX_INTERVAL
+    }
+
+    /// Keeps it from being placed by its usage while it may still announce itself.
+    pub fn await_announcement(&mut self) {
+        self.threshold = INTERPRETER_START_SECONDS;
     }
 
     pub fn set_placed_for(&mut self, seconds: f64) {

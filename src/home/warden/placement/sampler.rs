@@ -44,8 +44,6 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_SETUP_SECONDS: f64 = 30.0;
 /// A parent that uses more after starting its workers has work of its own.
 const MAX_SERVING_SECONDS: f64 = 5.0;
-/// The CPU time that Python may need before it can announce itself.
-const INTERPRETER_START_SECONDS: f64 = 0.1;
 
 #[derive(Clone)]
 pub struct Sampler(Arc<Shared>);
@@ -129,7 +127,7 @@ impl Sampler {
         let mut sample = Sample::on_exec(program, previous.as_ref(), expected);
         sample.is_in_pool = state.is_spawned_by_pool(pid, &sample.program);
         if sample.is_in_pool {
-            sample.set_placed_for(INTERPRETER_START_SECONDS);
+            sample.await_announcement();
         }
         state.consider_trial(&sample, now);
         if state.wake_at.is_none_or(|wake_at| wake_at > sample.next_at) {
@@ -503,7 +501,7 @@ impl State {
             sample.seconds_at_fork = sample.used().seconds;
             let mut new = sample.on_fork(pid);
             if sample.is_helper {
-                new.set_placed_for(INTERPRETER_START_SECONDS);
+                new.await_announcement();
             }
             self.consider_trial(&new, now);
             let expected = match self.is_worker(&new) {
