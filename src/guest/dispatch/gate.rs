@@ -10,6 +10,7 @@ use crate::guest::task::{Action, ThreadIndex};
 use crate::guest::{Guest, rollback};
 use crate::image::store::journal::{Effect, FITS, Mode};
 use crate::sys::abi;
+use crate::sys::ids::Fd;
 use crate::sys::stub::stage::journal::LOGGED;
 use crate::syscall::queue::is_queue_call;
 use crate::syscall::saved::SavedRequest;
@@ -219,7 +220,7 @@ impl Guest {
             return Ok(false);
         }
         // It must outlast an outage, since the child has no recovery point.
-        current.deputy().extend_timeout(channel)?;
+        current.deputy().extend_timeouts(&[Fd::from_arg(channel)])?;
         if self.take_point(index, Purpose::effect(Effect::Fork))? {
             let current = &mut self.task.current(index);
             if !recovery::prepare_fork(current)? {

@@ -180,17 +180,16 @@ impl Memory {
         reads_flags: bool,
     ) -> io::Result<()> {
         let (tid, arrived) = (task.live_tid(), task.program());
-        program.marks = match self.flags.has_hints {
-            true => arrived.marks.inside(&vmas),
-            false => Marks::default(),
+        program.marks = if reads_flags {
+            Marks::look(tid.0, &mut vmas, arrived.keys)?
+        } else if self.flags.has_hints {
+            arrived.marks.inside(&vmas)
+        } else {
+            Marks::default()
         };
-        if reads_flags {
-            program.marks = Marks::look(tid.0, &mut vmas, arrived.keys)?;
-            if !advice::is_known(abi::MADV_GUARD_INSTALL) {
-                program
-                    .marks
-                    .uncover(&mut vmas, &arrived.areas, arrived.marks.at(Mark::Guarded));
-            }
+        if reads_flags && !advice::is_known(abi::MADV_GUARD_INSTALL) {
+            let guarded = arrived.marks.at(Mark::Guarded);
+            program.marks.uncover(&mut vmas, &arrived.areas, guarded);
         }
         self.files.label(&mut vmas)?;
         program.locked = match self.flags.may_have_locks {

@@ -37,19 +37,14 @@ impl Deputy {
         let fd = self.open_socket()?;
         let opened = self
             .connect_and_greet(fd, node, port, ticket.into())
-            .and_then(|()| self.extend_timeout(fd));
+            .and_then(|()| self.extend_timeouts(&[Fd::from_arg(fd)]));
         if opened.is_err() {
             self.close(fd)?;
         }
         opened.map(|()| fd)
     }
 
-    /// Lets the deputy's end of a channel outlast a network outage.
-    pub(crate) fn extend_timeout(&mut self, fd: u64) -> io::Result<()> {
-        self.extend_timeouts(&[Fd::from_arg(fd)])
-    }
-
-    /// The same for several channels.
+    /// Lets the deputy's ends of these channels outlast a network outage.
     pub(crate) fn extend_timeouts(&mut self, fds: &[Fd]) -> io::Result<()> {
         self.set_socket_option(fds, outage_option())
     }
