@@ -125,25 +125,6 @@
     syscall
     jmp 1b
 
-/* Run the undo list. Then unmap the host's temporary mappings: it may have died before it could register or unmap one.
-   rbp and what calls take are used. */
-.Lstub_undo:
-    xor ebp, ebp
-    mov rcx, [r15 + {decision}]
-    xchg rbp, [rcx + {undo}]
-    test rbp, rbp
-    jz 1f
-    call .Lstub_make_calls
-1:  mov edi, {undo_list}
-    mov esi, {undo_len}
-    call 2f
-    mov edi, {big}
-    movabs rsi, {big_len}
-2:  add rdi, [r15 + {decision}]
-    mov eax, {munmap}
-    syscall
-    ret
-
 /* Home, together with the other threads. The mover sends a thread here that it is to put back into a call. */
 .Lstub_land_here:
     lea r15, [rip + mos_stub_begin]

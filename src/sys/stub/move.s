@@ -48,6 +48,21 @@
 4:  mov eax, r9d
     ret
 
+/* Put back what was changed at home, by the list of calls for that, and unmap that list. rbp and what calls take are used. */
+.Lstub_undo:
+    xor ebp, ebp
+    mov rcx, [r15 + {decision}]
+    xchg rbp, [rcx + {undo}]
+    test rbp, rbp
+    jz 1f
+    push rbp
+    call .Lstub_make_calls
+    pop rdi
+    mov esi, {undo_len}
+    mov eax, {munmap}
+    syscall
+1:  ret
+
 /* Receive rdx > 0 bytes to rdi. */
 .Lstub_receive_all:
     mov rsi, rdi

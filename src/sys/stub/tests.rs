@@ -222,7 +222,15 @@ fn what_was_changed_is_put_back_on_the_way_back_alone() {
     const TEXT: usize = 2048;
     for comes_back in [true, false] {
         let mut child = start();
-        let place = map(&mut child, BASE + UNDO_LIST, UNDO_LEN);
+        let map = [
+            0,
+            UNDO_LEN,
+            3,
+            (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS) as u64,
+            u64::MAX,
+            0,
+        ];
+        let place = child.call(libc::SYS_mmap, map) as u64;
         let mut bytes = vec![0xff; UNDO_LEN as usize];
         let mut put = |at: usize, word: u64| bytes[at..at + 8].copy_from_slice(&word.to_le_bytes());
         let calls = [place + TEXT as u64, place + TEXT as u64 + 3];
@@ -253,30 +261,6 @@ fn what_was_changed_is_put_back_on_the_way_back_alone() {
         let mut said = String::new();
         std::io::Read::read_to_string(&mut stderr, &mut said).unwrap();
         assert_eq!(said, if comes_back { "onetwo" } else { "" });
-    }
-}
-
-/// The rollback frame is moved into each range, so the child crashes if that has been unmapped.
-#[test]
-fn a_rollback_unmaps_temporary_mappings_and_keeps_the_stubs() {
-    for (offset, is_kept) in [
-        (THREADS, true),
-        (UNDO_LIST, false),
-        (BIG, false),
-        (ASIDE, false),
-    ] {
-        let mut child = start();
-        let place = map(&mut child, BASE + offset, UNDO_LEN);
-        let frame = landing::frame(landing::CODE_BACK, 0, place);
-        for (in_ptr, bytes) in [(place, &frame[..]), (BASE + ROLLBACK, &place.to_le_bytes())] {
-            let write = Request {
-                flags: NO_CALL,
-                in_ptr,
-                ..Request::default()
-            };
-            child.ask(&write, bytes);
-        }
-        assert_eq!(child.end() == CAME_BACK, is_kept, "{offset:#x}");
     }
 }
 
@@ -403,14 +387,13 @@ fn set_spare(child: &mut Child, number: u32, opened: u32) {
     assert_eq!(child.ask(&request, &words).0, 0);
 }
 
-fn map(child: &mut Child, at: u64, len: u64) -> u64 {
-    let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS) as u64;
-    let flags = flags | if at == 0 { 0 } else { libc::MAP_FIXED as u64 };
-    child.call(libc::SYS_mmap, [at, len, 3, flags, u64::MAX, 0]) as u64
-}
-
 /// Puts two areas of a child aside, of which one cannot be: gives their addresses, and that of the first's new place.
 fn put_aside(child: &mut Child) -> [u64; 3] {
+    let map = |child: &mut Child, at: u64, len: u64| {
+        let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS) as u64;
+        let flags = flags | if at == 0 { 0 } else { libc::MAP_FIXED as u64 };
+        child.call(libc::SYS_mmap, [at, len, 3, flags, u64::MAX, 0]) as u64
+    };
     let (first, second) = (map(child, 0, 0x2000), map(child, 0, 0x1000));
     let write = Request {
         flags: NO_CALL,
