@@ -274,11 +274,14 @@ impl Balancer {
         let short = MEMORY_RESERVE * here.mem_total - here.mem_free;
         // Logarithms are taken once, however many processes there are.
         let stay = self.worth_here(here);
+        let backlog_s = self.backlog_s();
         let worths: Vec<f64> = view.iter().map(|place| place.worth(0.0)).collect();
         let mut best: Option<((bool, f64), usize, usize)> = None;
         for (at, process) in candidates.iter().enumerate() {
             for (to, place) in view.iter().enumerate() {
-                let Some(mut gain) = self.gain((here, stay), process, (place, worths[to])) else {
+                let Some(mut gain) =
+                    self.gain((here, stay), process, (place, worths[to]), backlog_s)
+                else {
                     continue;
                 };
                 let mut suffices = false;
@@ -307,6 +310,7 @@ impl Balancer {
         (here, stay): (&Site, f64),
         process: &Process,
         (place, go): (&Site, f64),
+        backlog_s: f64,
     ) -> Option<f64> {
         let swapping = swaps(here);
         if go < self.least_worth(stay, here, process, place)
@@ -324,7 +328,9 @@ impl Balancer {
         if !is_safe || process.stayed < min_stay(process, here, self.costs.of_moving(sent.memory)) {
             return None;
         }
-        let (left, cost) = (process.left(), costs.of_moving(sent.memory));
+        // The limit on the backlog suffices for the time that it would take on a LAN.
+        let queued_s = backlog_s * (1.0 - costs.move_mb_per_s / self.costs.move_mb_per_s);
+        let (left, cost) = (process.left(), costs.of_moving(sent.memory) + queued_s);
         let stay = left / (stay * self.efficiency(process, here, here));
         let gain = stay - cost - left / (go * process.away(place, &costs));
         if swapping {

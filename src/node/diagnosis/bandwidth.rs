@@ -21,7 +21,6 @@ const BLOCK: usize = 64 << 10;
 const BURSTS: u32 = 8;
 /// A burst that takes this long, and several round trips, is the last.
 const SUFFICIENT_S: f64 = 0.2;
-const MIN_LIMITED: usize = 512 << 10;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn prepare(stream: &TcpStream) -> io::Result<()> {
@@ -56,36 +55,22 @@ pub(crate) fn measure(paths: &Paths, node: Ipv4Addr, round_trip_s: f64) -> io::R
     let _: Diagnosis = read_frame(&mut stream, LIMIT)?;
     let mut block = vec![0; BLOCK];
     unix::random(&mut block);
-    let mut bursts = Vec::new();
+    let (mut rate, mut is_lower_bound) = (0.0, false);
     for blocks in (0..BURSTS).map(|burst| 1usize << burst) {
         let (before, started) = (network_bytes(), Instant::now());
         (0..blocks).try_for_each(|_| stream.write_all(&block))?;
         stream.read_exact(&mut vec![0; blocks])?;
         let elapsed = started.elapsed().as_secs_f64();
-        let (bytes, all_bytes) = (blocks * BLOCK, network_bytes().saturating_sub(before));
-        let result = Bandwidth {
-            mb_per_s: bytes as f64 / 1e6 / (elapsed - round_trip_s).max(elapsed / 2.0),
-            is_lower_bound: all_bytes > (bytes * 3 / 2) as u64,
-        };
-        bursts.push((bytes, result));
+        rate = (blocks * BLOCK) as f64 / 1e6 / (elapsed - round_trip_s).max(elapsed / 2.0);
+        is_lower_bound = network_bytes().saturating_sub(before) > (blocks * BLOCK * 3 / 2) as u64;
         if elapsed > SUFFICIENT_S + 4.0 * round_trip_s {
             break;
         }
     }
-    Ok(rating(&bursts))
-}
-
-/// A busy CPU at either end slows down long bursts, and a traffic shaper lets short ones pass. The
-/// result is thus the fastest of the last burst and those that a shaper would have limited.
-fn rating(bursts: &[(usize, Bandwidth)]) -> Bandwidth {
-    let (last, earlier) = bursts.split_last().expect("there is a first burst");
-    let limited = earlier.iter().filter(|it| it.0 >= MIN_LIMITED);
-    Bandwidth {
-        mb_per_s: limited
-            .map(|it| it.1.mb_per_s)
-            .fold(last.1.mb_per_s, f64::max),
-        ..last.1
-    }
+    Ok(Bandwidth {
+        mb_per_s: rate,
+        is_lower_bound,
+    })
 }
 
 /// Fails when the caller closes the connection, which is the usual end.
@@ -97,30 +82,4 @@ pub(super) fn acknowledge(stream: &mut TcpStream) -> io::Result<()> {
         stream.write_all(&[0])?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn neither_a_busy_cpu_nor_a_shaper_decides_the_rating() {
-        for (rates, expected) in [
-            (&[40.0, 70.0, 90.0, 110.0, 60.0, 25.0, 17.0][..], 110.0),
-            (&[90.0, 50.0, 9.0, 7.0, 6.0], 7.0),
-            (&[30.0, 0.5], 0.5),
-        ] {
-            let bursts = rates.iter().enumerate().map(|(burst, &mb_per_s)| {
-                let is_lower_bound = false;
-                (
-                    BLOCK << burst,
-                    Bandwidth {
-                        mb_per_s,
-                        is_lower_bound,
-                    },
-                )
-            });
-            assert_eq!(rating(&Vec::from_iter(bursts)).mb_per_s, expected);
-        }
-    }
 }

@@ -91,6 +91,21 @@ fn a_departure_is_delayed_gradually_as_the_round_trip_grows() {
 }
 
 #[test]
+fn large_processes_do_not_fill_the_uplink_together() {
+    let processes = Vec::from_iter((0..8).map(|id| Process {
+        memory: 100.0,
+        stayed: 16.0,
+        ..process(id, 2.0)
+    }));
+    let server = Site {
+        cpus: 8.0,
+        ..place(B, 0.0)
+    };
+    let asked = far_from(B).consider(&place(A, 8.0), &processes, &[server], 0);
+    assert_eq!(asked.len(), 1);
+}
+
+#[test]
 fn the_nearer_of_two_idle_nodes_wins() {
     let old = [Process {
         stayed: 100.0,
