@@ -94,8 +94,8 @@ fn a_departure_is_delayed_gradually_as_the_round_trip_grows() {
 fn large_processes_do_not_fill_the_uplink_together() {
     let processes = Vec::from_iter((0..8).map(|id| Process {
         memory: 100.0,
-        stayed: 16.0,
-        ..process(id, 2.0)
+        stayed: 24.0,
+        ..process(id, 3.0)
     }));
     let server = Site {
         cpus: 8.0,
