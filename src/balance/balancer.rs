@@ -211,12 +211,17 @@ impl Balancer {
             };
             let process = candidates.swap_remove(at);
             let place = view[to];
-            let least = self
-                .least_worth(self.worth_here(&here), &here, process, &place)
-                .max(place.worth(0.0) * AS_REPORTED);
+            let [staying, going] = self.costs_for(process, &here, &place);
+            let least = least_worth(
+                self.worth_here(&here),
+                process,
+                (&here, &staying),
+                (&place, &going),
+            )
+            .max(place.worth(0.0) * AS_REPORTED);
             asking.push(self.ask(Subject::Move(process.id), &place, process, least, now));
             let sent_mb = self.sharing.towards(process, place.node).memory;
-            let seconds = sent_mb / self.links.costs(place.node, self.costs).move_mb_per_s;
+            let seconds = sent_mb / going.move_mb_per_s;
             self.transfers
                 .insert(process.id, seconds.max(MIN_TRANSFER_S));
             view[to].running += process.demand;
@@ -249,24 +254,12 @@ impl Balancer {
         here.worth(-1.0) * share
     }
 
-    /// What a process must be worth there at least, for its move to make sense, being worth `stay` here. Its calls will travel, or do no
-    /// longer; when this node has no memory left, that is the lesser evil.
-    fn least_worth(&self, stay: f64, here: &Site, process: &Process, there: &Site) -> f64 {
-        let ratio = match swaps(here) {
-            true => 1.0,
-            false => self.efficiency(process, here, here) / self.efficiency(process, here, there),
-        };
-        stay * ratio * BETTER
-    }
-
-    fn costs_for(&self, process: &Process, here: &Site, at: &Site) -> Costs {
-        self.links
-            .costs_for(process, (here.node, at.node), self.costs)
-    }
-
-    /// The share of its speed that a process, which runs `here`, keeps `at` a node.
-    fn efficiency(&self, process: &Process, here: &Site, at: &Site) -> f64 {
-        process.away(at, &self.costs_for(process, here, at))
+    /// The costs for a process if it stays `here`, and if it migrates `there`.
+    fn costs_for(&self, process: &Process, here: &Site, there: &Site) -> [Costs; 2] {
+        [here, there].map(|at| {
+            self.links
+                .costs_for(process, (here.node, at.node), self.costs)
+        })
     }
 
     /// The process and the place with the greatest gain.
@@ -313,26 +306,26 @@ impl Balancer {
         backlog_s: f64,
     ) -> Option<f64> {
         let swapping = swaps(here);
-        if go < self.least_worth(stay, here, process, place)
-            || process.busy(here, &self.costs_for(process, here, here)) < LEAST_DEMAND && !swapping
+        let [staying, going] = self.costs_for(process, here, place);
+        if go < least_worth(stay, process, (here, &staying), (place, &going))
+            || process.busy(here, &staying) < LEAST_DEMAND && !swapping
             || place.node == here.node
             || !self.takes(place, process)
         {
             return None;
         }
         let sent = self.sharing.towards(process, place.node);
-        let costs = self.costs_for(process, here, place);
         let is_safe = swapping
             || place.node == process.home
-            || self.links.affords_migration(&sent, &costs, &self.costs);
+            || self.links.affords_migration(&sent, &going, &self.costs);
         if !is_safe || process.stayed < min_stay(process, here, self.costs.of_moving(sent.memory)) {
             return None;
         }
-        // The limit on the backlog suffices for the time that it would take on a LAN.
-        let queued_s = backlog_s * (1.0 - costs.move_mb_per_s / self.costs.move_mb_per_s);
-        let (left, cost) = (process.left(), costs.of_moving(sent.memory) + queued_s);
-        let stay = left / (stay * self.efficiency(process, here, here));
-        let gain = stay - cost - left / (go * process.away(place, &costs));
+        // Only what a slower link adds to the backlog counts: `MAX_BACKLOG_S` bounds the rest.
+        let queued_s = backlog_s * (1.0 - going.move_mb_per_s / self.costs.move_mb_per_s);
+        let (left, cost) = (process.left(), going.of_moving(sent.memory) + queued_s);
+        let stay = left / (stay * process.away(here, &staying));
+        let gain = stay - cost - left / (go * process.away(place, &going));
         if swapping {
             // Whatever it gains itself: the others gain.
             return Some(gain.max(LEAST_GAIN));
@@ -469,6 +462,21 @@ impl Balancer {
         self.forget(now);
         lost
     }
+}
+
+/// The least utility `there` for which a process with the utility `stay` migrates. The cost of its
+/// syscalls on each node counts, unless this node is out of memory.
+fn least_worth(
+    stay: f64,
+    process: &Process,
+    (here, staying): (&Site, &Costs),
+    (there, going): (&Site, &Costs),
+) -> f64 {
+    let ratio = match swaps(here) {
+        true => 1.0,
+        false => process.away(here, staying) / process.away(there, going),
+    };
+    stay * ratio * BETTER
 }
 
 /// The seconds for which a process must have been here before a migration that takes `cost`. A pause
