@@ -119,6 +119,11 @@ pub fn read_vec(pid: i32, addr: u64, len: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Reads a 64-bit word of a process.
+pub(crate) fn read_word(pid: i32, addr: u64) -> io::Result<u64> {
+    Ok(word64(&read_vec(pid, addr, 8)?, 0))
+}
+
 /// Writes `data` into memory of `pid` that is writable to it; gives how much could be written.
 pub fn write(pid: i32, addr: u64, data: &[u8]) -> io::Result<usize> {
     noted(|| write_once(pid, addr, data))

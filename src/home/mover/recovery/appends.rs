@@ -7,27 +7,27 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use rustix::fs::{OFlags, fcntl_getfl};
 
 use super::RecoveryError;
-use super::state::{set_word, word};
+use super::state::set_word;
 use crate::home::mover::inject::stubs;
 use crate::image::store::journal::{Append, FileChanges};
 use crate::migrate::deputy::Deputy;
 use crate::sys::stub::stage::journal::{APPENDED, FD};
-use crate::sys::{abi, tracked};
+use crate::sys::{abi, mem, tracked};
 
 /// The files that a recovery of `pid` would truncate.
 pub(in crate::home) fn appended_files(pid: i32) -> io::Result<Vec<Append>> {
     let first = stubs::deputy(pid)?.ok_or(RecoveryError::Unprotected)?;
-    if word(pid, first + APPENDED)? == 0 {
+    if mem::read_word(pid, first + APPENDED)? == 0 {
         return Ok(Vec::new());
     }
-    let journal = tracked::copy_of_descriptor(pid, word(pid, first + FD)? as i32)?;
+    let journal = tracked::copy_of_descriptor(pid, mem::read_word(pid, first + FD)? as i32)?;
     Ok(FileChanges::read(&journal.into())?.appends)
 }
 
 /// Changes nothing unless all new bytes are the process's own. A later mover repeats this and
 /// [`reopen`], until [`finish`] has been called.
 pub(super) fn truncate(pid: i32, first: u64, journal: &File) -> io::Result<FileChanges> {
-    let appended @ 1.. = word(pid, first + APPENDED)? else {
+    let appended @ 1.. = mem::read_word(pid, first + APPENDED)? else {
         return Ok(FileChanges::default());
     };
     let changes = FileChanges::read(journal)?;

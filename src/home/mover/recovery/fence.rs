@@ -6,7 +6,6 @@ use std::io;
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
-use super::state::word;
 use crate::home::mover::inject::stubs;
 use crate::image::format::areas;
 use crate::migrate::deputy::Deputy;
@@ -26,14 +25,14 @@ pub(super) fn claim(pid: i32) -> io::Result<Option<(u64, File)>> {
     let Some(first) = stubs::deputy(pid)? else {
         return Ok(None);
     };
-    let fd @ 1.. = word(pid, first + FD)? else {
+    let fd @ 1.. = mem::read_word(pid, first + FD)? else {
         return Ok(None);
     };
     let journal = File::from(tracked::copy_of_descriptor(pid, fd as i32)?);
     if let Err(error) = nameless::have(&journal) {
         log::debug!("cannot lock the journal of process {pid}: {error}");
     }
-    let is_waiting = |base| word(pid, base + PEER).is_ok_and(|peer| peer != 0);
+    let is_waiting = |base| mem::read_word(pid, base + PEER).is_ok_and(|peer| peer != 0);
     Ok(stubs::all(first, &areas::areas(pid)?)
         .any(is_waiting)
         .then_some((first, journal)))
@@ -45,8 +44,8 @@ pub(super) fn take_deputies(pid: i32, first: u64) -> io::Result<HashMap<i32, Dep
     let waiting = loop {
         let mut waiting = HashMap::new();
         for base in stubs::all(first, &areas::areas(pid)?) {
-            if word(pid, base + PEER)? != 0 {
-                waiting.insert(word(pid, base + WAITER)? as i32, base);
+            if mem::read_word(pid, base + PEER)? != 0 {
+                waiting.insert(mem::read_word(pid, base + WAITER)? as i32, base);
             }
         }
         let mut busy = procfs::threads(pid)?;
@@ -77,7 +76,7 @@ fn disconnect(pid: i32, tid: i32) -> io::Result<()> {
         .ok_or_else(gone)?;
     let mut regs = thread.regs()?;
     let base = regs.rsp & !(STUB_SIZE - 1);
-    if word(pid, base + WAITER)? == 0 {
+    if mem::read_word(pid, base + WAITER)? == 0 {
         shut_down_channel(pid, base)?;
         if let Some(changed) = stub::after_interrupt(regs.rip, regs.rax, regs.orig_rax, base) {
             (regs.rax, regs.orig_rax) = changed;
@@ -97,7 +96,7 @@ pub(super) fn shut_down_channel(pid: i32, base: u64) -> io::Result<()> {
 
 /// Afterwards, the thread asks for another mover if this one dies.
 fn take(pid: i32, base: u64) -> io::Result<Deputy> {
-    let peer = word(pid, base + PEER)? - 1;
+    let peer = mem::read_word(pid, base + PEER)? - 1;
     let channel = tracked::copy_of_descriptor(pid, peer as i32)?;
     let mut deputy = Deputy::new(channel, base, Snapshot::read(pid, base)?.channel());
     deputy.close_recorded(peer, WAITER, PEER + 8 - WAITER)?;

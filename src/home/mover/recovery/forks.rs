@@ -6,12 +6,12 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use super::fence::shut_down_channel;
-use super::state::{has_point, word};
+use super::state::has_point;
 use crate::image::format::calls::Calls;
 use crate::image::store::journal::Effect;
 use crate::migrate::deputy::Deputy;
 use crate::sys::stub::stage::journal::{FORKER, Forker, REPLY_VALUE};
-use crate::sys::{abi, procfs};
+use crate::sys::{abi, mem, procfs};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -24,7 +24,7 @@ pub(super) fn settle<'a>(
 ) -> io::Result<Vec<i64>> {
     let mut cancelled = Vec::new();
     for (_, deputy) in threads.filter(|it| matches!(it.0, Some(Effect::Fork))) {
-        let child = word(process.0, deputy.base + REPLY_VALUE)? as i64;
+        let child = mem::read_word(process.0, deputy.base + REPLY_VALUE)? as i64;
         if child > 0 && !stands(process, deputy, child as i32, journal)? {
             cancelled.push(child);
         }
@@ -57,6 +57,6 @@ fn stands(
 
 fn is_provisional(child: i32, first: u64, forker: Forker) -> bool {
     procfs::stat(child).is_ok_and(|it| it.ppid == forker.pid())
-        && word(child, first + FORKER).is_ok_and(|it| it == forker.0)
+        && mem::read_word(child, first + FORKER).is_ok_and(|it| it == forker.0)
         && has_point(child)
 }

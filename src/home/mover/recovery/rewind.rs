@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 
 use super::memory::SavedMemory;
 use super::signals::{self, Recipient};
-use super::state::{has_point, set_word, word};
+use super::state::{has_point, set_word};
 use super::{RecoveryError, appends, fence, forks};
 use crate::home::mover::restore::reconcile;
 use crate::image::format::calls::Calls;
@@ -39,7 +39,7 @@ pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
     if !has_point(pid) {
         return Err(RecoveryError::Unprotected.into());
     }
-    let read = |offset| word(pid, first + offset);
+    let read = |offset| mem::read_word(pid, first + offset);
     let reader = Reader::new(
         file.try_clone()?,
         (read(journal::START)?, read(journal::END)?),
@@ -88,7 +88,7 @@ fn read_limits(pid: i32, program: &mut Program) -> io::Result<()> {
 }
 
 fn announce_repetition(pid: i32, first: u64) -> io::Result<()> {
-    if let fd @ 1.. = word(pid, first + journal::TERMINAL)? {
+    if let fd @ 1.. = mem::read_word(pid, first + journal::TERMINAL)? {
         let notice =
             format!("\nmosrun: process {pid} has lost its node; its output may repeat from here\n");
         // The terminal may have hung up.
@@ -175,7 +175,7 @@ fn undo(pid: i32, first: u64, deputy: &mut Deputy, files: &FileChanges) -> io::R
     if deputy.rpc(&request, &[])?.0 != 0 {
         return Err(RecoveryError::MissingMemory.into());
     }
-    let list @ 1.. = word(pid, first + stub::UNDO)? else {
+    let list @ 1.. = mem::read_word(pid, first + stub::UNDO)? else {
         return appends::finish(pid, first);
     };
     let entries = mem::read_vec(pid, list, UNDO_LEN as usize)?;
@@ -238,12 +238,15 @@ fn reserve_replaced(pid: i32, point: &mut Point) -> io::Result<()> {
 }
 
 fn saved_reply(pid: i32, file: &File, first: u64, base: u64) -> io::Result<(i64, Vec<u8>)> {
-    let len @ ..=journal::MAX_REPLY = word(pid, base + journal::REPLY_LEN)? else {
+    let len @ ..=journal::MAX_REPLY = mem::read_word(pid, base + journal::REPLY_LEN)? else {
         return Err(RecoveryError::MissingReply.into());
     };
     let mut output = vec![0; len as usize];
     file.read_exact_at(&mut output, journal::reply_offset(first, base))?;
-    Ok((word(pid, base + journal::REPLY_VALUE)? as i64, output))
+    Ok((
+        mem::read_word(pid, base + journal::REPLY_VALUE)? as i64,
+        output,
+    ))
 }
 
 /// Moves a thread past its request, as far as the deputy has executed that.

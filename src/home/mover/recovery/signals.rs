@@ -3,7 +3,6 @@
 use std::io;
 
 use super::RecoveryError;
-use super::state::word;
 use crate::migrate::deputy::Deputy;
 use crate::sys::stub::Snapshot;
 use crate::sys::stub::stage::journal::{POINTS, REQUEUED};
@@ -26,8 +25,8 @@ pub(super) fn unseen(
     base: u64,
     (mut pending, mut count): (Vec<Vec<u8>>, u16),
 ) -> io::Result<Vec<Vec<u8>>> {
-    let requeued = word(pid, base + REQUEUED)?;
-    if requeued >> 16 == word(pid, first + POINTS)? {
+    let requeued = mem::read_word(pid, base + REQUEUED)?;
+    if requeued >> 16 == mem::read_word(pid, first + POINTS)? {
         (pending, count) = (Vec::new(), requeued as u16);
     }
     let caught = Snapshot::read(pid, base)?.signals_since(count);
@@ -62,7 +61,7 @@ pub(super) fn requeue(
         calls.extend(u64::MAX.to_le_bytes());
         mem::write_all(pid, list, &[calls, batch.concat()].concat())?;
         let count = Snapshot::read(pid, base)?.signal_count();
-        let requeued = word(pid, first + POINTS)? << 16 | u64::from(count);
+        let requeued = mem::read_word(pid, first + POINTS)? << 16 | u64::from(count);
         let request = Request {
             flags: LIST,
             nr: abi::SYS_GETPID,

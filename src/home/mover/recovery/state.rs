@@ -3,7 +3,7 @@
 use std::io;
 
 use crate::home::mover::inject::stubs;
-use crate::sys::mem::{self, word64};
+use crate::sys::mem;
 use crate::sys::stub;
 use crate::sys::stub::stage::journal::{self, JOURNALED};
 
@@ -21,7 +21,7 @@ impl Protection {
     /// `None` unless the process is a deputy.
     pub fn of(pid: i32) -> Option<Protection> {
         let first = stubs::deputy(pid).ok()??;
-        let read = |offset| word(pid, first + offset).ok();
+        let read = |offset| mem::read_word(pid, first + offset).ok();
         Some(Protection {
             decided: read(stub::DECIDED)? as u32,
             renews: read(journal::RENEWS)?,
@@ -55,10 +55,6 @@ pub(in crate::home) fn abandon(pid: i32) {
         // It may have been killed.
         let _ = mem::write_all(pid, first + stub::DECIDED, &stub::COMMITTED.to_le_bytes());
     }
-}
-
-pub(super) fn word(pid: i32, address: u64) -> io::Result<u64> {
-    Ok(word64(&mem::read_vec(pid, address, 8)?, 0))
 }
 
 pub(super) fn set_word(pid: i32, address: u64, value: u64) -> io::Result<()> {

@@ -215,7 +215,7 @@ impl Arrival {
     /// Unmaps the large staging areas, and whatever else a host that died has left beside the stubs.
     fn unmap_temporary(&self, deputy: &mut Deputy, vmas: &[Area]) -> io::Result<()> {
         let (base, end) = reserved(&self.meta);
-        let registered = mem::word64(&mem::read_vec(self.pid, base + stub::UNDO, 8)?, 0);
+        let registered = mem::read_word(self.pid, base + stub::UNDO)?;
         for vma in vmas.iter().filter(|it| it.start != registered) {
             if vma.start == base + UNDO_LIST || (base + BIG..end).contains(&vma.start) {
                 deputy.call(abi::SYS_MUNMAP, [vma.start, vma.len(), 0, 0, 0, 0])?;
