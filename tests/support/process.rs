@@ -63,8 +63,8 @@ pub fn run_in(cwd: &Path, mut command: Command, limit: Duration) -> Output {
         .unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let (status, late) = wait(child, limit);
     let mut stderr = std::fs::read(scratch.path().join("err")).unwrap();
-    if late {
-        stderr.extend(format!("\n(ended by the test after {limit:?})\n").bytes());
+    if let Some(processes) = late {
+        stderr.extend(format!("\n{processes}(ended by the test after {limit:?})\n").bytes());
     }
     Output {
         status,
@@ -73,22 +73,39 @@ pub fn run_in(cwd: &Path, mut command: Command, limit: Duration) -> Output {
     }
 }
 
-/// The end of this child, and whether it had to be brought about. A playground gets the chance to clean up.
-fn wait(mut child: Child, limit: Duration) -> (ExitStatus, bool) {
+/// The exit status of this child, and its processes at the time limit if it reached that. A playground
+/// gets the chance to clean up.
+fn wait(mut child: Child, limit: Duration) -> (ExitStatus, Option<String>) {
     let begin = Instant::now();
-    let mut asked = false;
+    let mut late = None;
     loop {
         if let Some(status) = child.try_wait().unwrap() {
-            return (status, asked);
+            return (status, late);
         }
         if begin.elapsed() > limit + Duration::from_secs(15) {
             let _ = child.kill();
-        } else if begin.elapsed() > limit && !asked {
-            asked = true;
+        } else if begin.elapsed() > limit && late.is_none() {
+            late = Some(subtree(child.id()));
             signal(&child.id().to_string(), "TERM");
         }
         std::thread::sleep(Duration::from_millis(3));
     }
+}
+
+/// A line for `root` and for each of its descendants, with the kernel function in which it waits.
+fn subtree(root: u32) -> String {
+    let columns = "pid=,ppid=,stat=,wchan:24=,time=,comm=";
+    let listing = fresh("ps").args(["-eH", "-o", columns]).output();
+    let listing = listing.map(|it| it.stdout).unwrap_or_default();
+    let (mut pids, mut lines) = (vec![root.to_string()], String::new());
+    for line in String::from_utf8_lossy(&listing).lines() {
+        let ids = Vec::from_iter(line.split_whitespace().take(2).map(str::to_owned));
+        if ids.iter().any(|id| pids.contains(id)) {
+            pids.push(ids[0].clone());
+            lines.extend([line, "\n"]);
+        }
+    }
+    lines
 }
 
 /// Sends a signal by name, to a process, or to a group with a minus sign before its number.
