@@ -79,9 +79,8 @@ fn attempt(
         first: meta.program.threads.first().map_or(0, |thread| thread.tid),
     };
     let mut numbers = Numbers::Anchor(asks);
-    let helper = process::fork(|| exit_code(help(&plan, &writer, &mut numbers, &serves)))?;
+    let helper = process::fork(|| exit_code(help(&plan, &writer, &mut numbers, serves)))?;
     drop(writer);
-    drop(serves);
     let (started, ready) = await_start(reader);
     wait_for(helper)?;
     let Some((pid, anchor, clocks)) = started else {
@@ -179,7 +178,7 @@ fn help(
     plan: &Plan<'_>,
     pipe: &PipeWriter,
     numbers: &mut Numbers,
-    serves: &UnixStream,
+    serves: UnixStream,
 ) -> io::Result<()> {
     if plan.own_users {
         if namespace::is_root() {
@@ -211,10 +210,12 @@ fn help(
     };
     advise(Advice::DontFork)?;
     let anchor = if own_pids {
-        fork_sibling(|| exit_code(anchor(serves, last.as_ref())))?
+        fork_sibling(|| exit_code(anchor(&serves, last.as_ref())))?
     } else {
         0
     };
+    // The anchor dies with the host. This process must notice that: it holds the host's connections.
+    drop(serves);
     advise(Advice::DoFork)?;
     if own_pids {
         numbers.next(plan.first)?;
