@@ -81,7 +81,9 @@ const SHARING_POINTS: &[&str] = &[
 /// The target has closed the previous owner's channels.
 pub const RELEASED_POINT: &str = "target.released";
 
-/// The deputy has a userfaultfd open, for the pages that its host is about to stash.
+/// The deputy has a userfaultfd open, for the pages that its host is about to stash; the warden has
+/// registered those pages with it.
+pub(crate) const STASH_OPEN_POINT: &str = "stash.opened";
 pub(crate) const STASH_POINT: &str = "stash.registered";
 
 /// The deputy has mapped the undo list, which the stub does not know yet.
@@ -172,6 +174,7 @@ pub fn point(name: &'static str) -> io::Result<()> {
             &[
                 LINK_POINT,
                 RELEASED_POINT,
+                STASH_OPEN_POINT,
                 STASH_POINT,
                 UNDO_LIST_POINT,
                 CHILD_POINT,

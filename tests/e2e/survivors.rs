@@ -354,6 +354,26 @@ fn a_host_may_die_while_the_deputy_has_a_userfaultfd() {
         ! ls -l /proc/$p/fd | grep -F '[userfaultfd]' || fail "it has kept the fd"
         touch stop; wait $p || fail "status $?"
         "#;
+        for fault in ["stash.opened:die", "stash.registered:die"] {
+            faulty(fault, &format!("{PRELUDE}{text}"));
+        }
+    }
+}
+
+/// Without a journal, the stub alone rolls it back. A registered userfaultfd that stayed open in the
+/// process would block its next page fault.
+#[test]
+fn a_rollback_during_stashing_leaves_the_process_running_and_migratable() {
+    if require::userfaultfd() {
+        let text = r#"
+        ulimit -f 100000
+        mosrun --survive -L perl -e '$SIG{TERM} = sub { @a = 1 .. 1e5; mkdir "done"; sleep 1 while 1 };
+            mkdir "ready"; select undef, undef, undef, .02 while 1' 2>errors & p=$!
+        until_ok test -e ready; move $p 2; until_ok at_home $p
+        ! ls -l /proc/$p/fd | grep -F '[userfaultfd]' || fail "it has kept the fd"
+        kill $p; until_ok test -e done
+        move $p 3; kill -9 $p
+        "#;
         faulty("stash.registered:die", &format!("{PRELUDE}{text}"));
     }
 }
@@ -368,7 +388,10 @@ fn a_process_migrates_again_after_its_host_died_with_an_unregistered_undo_list()
         until_ok test -e ready; move $p 2; rm first; until_ok test -e opened; until_ok at_home $p
         move $p 3; kill $p
         "#;
-    faulty("rollback.list:die", &format!("{PRELUDE}{text}"));
+    // The file size limit rules out a journal.
+    for limit in ["", "ulimit -f 100000"] {
+        faulty("rollback.list:die", &format!("{PRELUDE}{limit}{text}"));
+    }
 }
 
 #[test]

@@ -7,9 +7,10 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::guest::mm::Memory;
-use crate::guest::task::{Current, Task, Thread, padded};
+use crate::guest::task::{Current, Task, Thread, batched, padded};
 use crate::image::format::calls::Calls;
 use crate::migrate::deputy::Deputy;
+use crate::migrate::deputy::listed::{Given, ListedCall};
 use crate::migrate::fault;
 use crate::sys::missing::Device;
 use crate::sys::pagemap::PAGE;
@@ -120,16 +121,11 @@ fn stash_pages(current: &mut Current) -> io::Result<Stash> {
     let flags = abi::MAP_PRIVATE | abi::MAP_ANONYMOUS | abi::MAP_FIXED | abi::MAP_NORESERVE;
     deputy.call(abi::SYS_MMAP, [list, ASIDE_LIST, prot, flags, u64::MAX, 0])?;
     deputy.write_memory(list, &excluded)?;
-    let (fd, mut count) = (open_userfaultfd(deputy)?, 0);
-    if fd >= 0 {
-        count = deputy.ask_warden(ONLOOKERS, 0, fd as u64)?;
-        fault::point(fault::STASH_POINT)?;
-        deputy.call(abi::SYS_CLOSE, padded([fd as u64]))?;
-    }
+    let count = register(deputy)?;
     if count <= 0 {
         deputy.call(abi::SYS_MUNMAP, padded([list, ASIDE_LIST]))?;
         // Without a privileged mosd, the warden has only a placeholder for the device.
-        return Ok(match [abi::EPERM, abi::ENOTTY].contains(&(-fd as i32)) {
+        return Ok(match [abi::EPERM, abi::ENOTTY].contains(&(-count as i32)) {
             true => Stash::Impossible,
             false => Stash::DueAt(Instant::now() + RETRY_INTERVAL),
         });
@@ -148,6 +144,36 @@ fn stash_pages(current: &mut Current) -> io::Result<Stash> {
     Ok(Stash::Stashed)
 }
 
+/// Has the warden register the pages with a new userfaultfd. Returns the number of ranges, or `-errno`
+/// if no userfaultfd can be opened.
+fn register(deputy: &mut Deputy) -> io::Result<i64> {
+    let path = format!("/proc/self/{ONLOOKERS}\0");
+    loop {
+        let fd = match open_userfaultfd(deputy)? {
+            error @ ..0 => return Ok(error),
+            fd => fd as u64,
+        };
+        fault::point(fault::STASH_OPEN_POINT)?;
+        let args = [
+            Given::Text(path.as_bytes()),
+            Given::Word(0),
+            Given::Word(fd),
+        ];
+        let count = use_and_close(deputy, batched(abi::SYS_OPEN, args), fd)?;
+        fault::point(fault::STASH_POINT)?;
+        if count != -i64::from(abi::EINTR) {
+            return Ok(count.max(0));
+        }
+    }
+}
+
+/// One request does both, since this host may die between two. A process that rolled back with a
+/// registered userfaultfd open would block on its next page fault for good.
+fn use_and_close(deputy: &mut Deputy, call: ListedCall<'_>, fd: u64) -> io::Result<i64> {
+    let close = batched(abi::SYS_CLOSE, [Given::Word(fd)]);
+    Ok(deputy.list(&[call, close])?[0].0)
+}
+
 /// Opens a userfaultfd that handles kernel faults, through the warden's device if necessary.
 fn open_userfaultfd(deputy: &mut Deputy) -> io::Result<i64> {
     let (nr, flags) = writes::OPEN_FOR_ALL;
@@ -160,9 +186,7 @@ fn open_userfaultfd(deputy: &mut Deputy) -> io::Result<i64> {
         return Ok(fd);
     }
     let (nr, args) = Device::call_by(device as i32);
-    let fd = deputy.raw_call(nr, args)?;
-    deputy.call(abi::SYS_CLOSE, padded([device as u64]))?;
-    Ok(fd)
+    use_and_close(deputy, (nr, args.map(Given::Word)), device as u64)
 }
 
 /// The rseq areas, arguments and environment, encoded for the warden.

@@ -9,7 +9,9 @@ use crate::home::mover::error::MoverError;
 use crate::image::format::areas;
 use crate::image::{Area, Kind};
 use crate::sys::{abi, mem, procfs, stub, tracked};
-use crate::wire::channel::{BIG, CODE, DATA, PLACES, ROOM, STAGE_SIZE, STUB_SIZE, THREADS};
+use crate::wire::channel::{
+    ASIDE, BIG, BIG_SIZE, CODE, DATA, PLACES, ROOM, STAGE_SIZE, STUB_SIZE, THREADS, UNDO_LIST,
+};
 use crate::wire::refusal::Refusal;
 
 /// Why a deputy is left alone.
@@ -131,12 +133,20 @@ pub fn mark_ours(base: u64, areas: &mut [Area]) -> Result<(), Refusal> {
         let first = base <= area.start && area.end <= base + STUB_SIZE;
         let others = base + THREADS <= area.start && area.end <= base + BIG;
         let part = divided && (is_code(area) || is_own(area, abi::PROT_READ | abi::PROT_WRITE));
-        if !(is_like_stub(area) || part) || !(first || others) {
+        let is_stub = (is_like_stub(area) || part) && (first || others);
+        if !is_stub && !is_temporary(base, area) {
             return Err(MoverError::StubRangeInUse.into());
         }
         area.kind = Kind::Stub;
     }
     Ok(())
+}
+
+/// Whether a host has mapped this as a buffer or a list. A rollback may leave those behind.
+fn is_temporary(base: u64, area: &Area) -> bool {
+    let offset = area.start - base;
+    let is_slot = (BIG..=ASIDE).contains(&offset) && offset.is_multiple_of(BIG_SIZE);
+    (is_slot || offset == UNDO_LIST) && is_own(area, abi::PROT_READ | abi::PROT_WRITE)
 }
 
 fn is_like_stub(area: &Area) -> bool {
