@@ -19,6 +19,8 @@ WORKER_FUNCTIONS = ".pool.worker", ".process._process_worker", ".process_executo
 HELPER_COMMANDS = b"resource_tracker import main", b"forkserver import main"
 # Pools that follow each other within this many seconds are left to measurement.
 MIN_POOL_INTERVAL = 0.5
+# The C library serves a larger buffer with mmap and mremap.
+READ_SIZE = 120 << 10
 starting_role = None
 # For each module, the patches that --workers and a Jupyter kernel need.
 patches = {}  # type: dict[str, list[Callable[[ModuleType], None]]]
@@ -249,6 +251,28 @@ def patch(module):
         attempt(module, lambda: change(module), "--workers")
 
 
+def read_modules_directly():
+    # type: () -> None
+    """Reads a module with four syscalls instead of nine. A remote process waits for its host in each."""
+    from importlib.machinery import SourceFileLoader
+
+    # The program may replace these later.
+    get_data, open_file, read, close = SourceFileLoader.get_data, os.open, os.read, os.close
+
+    def read_file(self, path):
+        try:
+            fd = open_file(path, os.O_RDONLY)
+            try:
+                return b"".join(iter(lambda: read(fd, READ_SIZE), b""))
+            finally:
+                close(fd)
+        except (OSError, TypeError, ValueError):
+            pass
+        return get_data(self, path)  # It raises the usual error.
+
+    setattr(SourceFileLoader, "get_data", read_file)
+
+
 def install(count):
     patchers = [load("_mos_kernel")] if "MOS_KERNEL" in os.environ else []
     counts = count and load("_mos_counts")
@@ -259,6 +283,7 @@ def install(count):
         for name, change in patcher.PATCHES.items():
             patches.setdefault(name, []).append(change)
     sys.meta_path.insert(0, Finder())
+    read_modules_directly()
     # A .pth file may have imported some already.
     for name in (patches.keys() | ALWAYS_PATCHED) & sys.modules.keys():
         if sys.modules[name]:

@@ -133,7 +133,7 @@ impl Guest {
             protection.postpone();
             return Ok(());
         }
-        if !protection.advance(&mut self.task.current(index), &mut self.mm)? {
+        if !protection.advance(&mut self.task.current(index), &mut self.mm, &self.cpu)? {
             return Ok(());
         }
         if protection.is_in_gap() {
@@ -179,6 +179,7 @@ impl Guest {
             protection.postpone_interruption(false);
             return Ok(());
         };
+        protection.on_blocked();
         self.restart_waits()?;
         let end = Instant::now() + MAX_DELAY;
         while self.task.current(index).thread().has_idle_deputy()

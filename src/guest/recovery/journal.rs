@@ -82,7 +82,8 @@ impl Log {
         self.pending()
     }
 
-    fn pending(&self) -> Pending {
+    /// What is left of the last changes.
+    pub fn pending(&self) -> Pending {
         let new = total(&minus(&self.queue, &self.known));
         let changed = total(&self.queue) - new;
         Pending { new, changed }

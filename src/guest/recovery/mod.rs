@@ -14,6 +14,7 @@ mod budget;
 mod classify;
 mod forks;
 mod gap;
+mod growth;
 mod journal;
 mod point;
 mod schedule;
@@ -32,6 +33,7 @@ use self::budget::Budget;
 pub use self::classify::{Need, needs_undo};
 pub use self::forks::{classify_in_child, prepare_fork};
 use self::gap::Gap;
+use self::growth::Growth;
 use self::journal::Log;
 pub use self::point::{Parts, Purpose};
 use self::schedule::Schedule;
@@ -61,6 +63,7 @@ pub struct Protection {
     /// The task had a journal when it was last observed.
     is_active: bool,
     gap: Option<Gap>,
+    growth: Growth,
     transfer: Transfer,
     appends: Appends,
     usage: UsageReport,
@@ -96,6 +99,7 @@ impl Protection {
             log: None,
             is_active: false,
             gap: None,
+            growth: Growth::default(),
             transfer: Transfer::default(),
             appends: Appends::default(),
             usage: UsageReport::default(),

@@ -3,16 +3,17 @@
 //! As in pre-copy, each round sends what the previous one has left dirty.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Protection;
 use super::account::Priority;
 use super::budget::Pending;
 use super::gap::Gap;
-use super::journal::PointError;
+use super::journal::{Log, PointError};
 use super::point::while_paused;
 use super::schedule::RETRY_INTERVAL;
 use super::start::is_renewable;
+use crate::guest::cputime::CpuAccount;
 use crate::guest::mm::{Memory, program_vmas};
 use crate::guest::task::{Current, Task};
 use crate::image::format::ranges::{Range, common, sorted};
@@ -23,6 +24,8 @@ use crate::sys::{abi, procfs};
 /// A process of this size, or a point of this many seconds, needs no rounds.
 const SMALL_PROCESS: u64 = 1 << 20;
 const SHORT_POINT: f64 = 0.02;
+/// A renewal with less new memory does not wait for the process to stop growing.
+const MIN_AWAITED: u64 = 4 << 20;
 
 #[derive(Default)]
 pub struct Transfer {
@@ -52,6 +55,11 @@ impl Protection {
             .postpone_interruption(Instant::now(), was_interrupted);
     }
 
+    /// A blocked process is about to be interrupted for its renewal.
+    pub fn on_blocked(&mut self) {
+        self.growth.on_blocked();
+    }
+
     pub fn postpone(&mut self) {
         let now = Instant::now();
         self.schedule.retry_in(now, RETRY_INTERVAL);
@@ -62,12 +70,17 @@ impl Protection {
 
     /// Takes one step towards a renewal, a periodic point or the end of a gap. Returns true if that is
     /// to follow now.
-    pub fn advance(&mut self, current: &mut Current, mm: &mut Memory) -> io::Result<bool> {
+    pub fn advance(
+        &mut self,
+        current: &mut Current,
+        mm: &mut Memory,
+        cpu: &CpuAccount,
+    ) -> io::Result<bool> {
         if let Some(gap) = &mut self.gap {
             return Ok(gap.is_over(Instant::now(), self.account.budget.affordable_interval()));
         }
         self.account.begin(current, Priority::Background);
-        let result = self.step(current, mm);
+        let result = self.step(current, mm, cpu);
         let cost = self.account.settle(current);
         if !current.has_journal() {
             self.schedule.invest(cost);
@@ -75,8 +88,19 @@ impl Protection {
         result.or_else(|error| self.on_error(current, &error, false).map(|()| false))
     }
 
-    fn step(&mut self, current: &mut Current, mm: &mut Memory) -> Result<bool, PointError> {
+    fn step(
+        &mut self,
+        current: &mut Current,
+        mm: &mut Memory,
+        cpu: &CpuAccount,
+    ) -> Result<bool, PointError> {
         let is_protected = current.has_journal();
+        let size = procfs::own_bytes(current.live_tid().0)?;
+        if !is_protected && self.awaits_growth(size, cpu) {
+            self.transfer.round = None;
+            self.postpone();
+            return Ok(false);
+        }
         let has_queue = self.log.as_ref().is_some_and(|it| it.has_queue());
         if has_queue && self.transfer.round.is_some() {
             return self.send_piece(current).map(|()| false);
@@ -85,13 +109,20 @@ impl Protection {
             self.postpone();
             return Ok(false);
         }
-        let is_small = procfs::own_bytes(current.live_tid().0)? <= SMALL_PROCESS;
         let is_urgent = !is_protected && self.mode() == Mode::Requested;
-        if !self.account.has_job(current)? || is_small || is_urgent {
+        if !self.account.has_job(current)? || size <= SMALL_PROCESS || is_urgent {
             return Ok(true);
         }
         let (_, pending) = self.survey(current, mm)?;
         self.plan_round(current, pending)
+    }
+
+    fn awaits_growth(&mut self, size: u64, cpu: &CpuAccount) -> bool {
+        let cpu = Duration::from_nanos(cpu.local_ns());
+        let is_large = |log: &Log| log.pending().new >= MIN_AWAITED;
+        self.growth.is_fast(Instant::now(), cpu, size)
+            && self.mode() == Mode::Implied
+            && self.log.as_ref().is_some_and(is_large)
     }
 
     /// Whether the protection is likely to last. If so, the process has a journal afterwards.
