@@ -164,6 +164,11 @@ impl Filesystem {
         self.flags & (libc::ST_NOATIME | libc::ST_RDONLY) != 0
     }
 
+    /// Whether access times fail to show what has been read. overlayfs keeps none for its lower layers.
+    pub(crate) fn lacks_access_times(self) -> bool {
+        self.is_noatime() || self.kind as i64 == libc::OVERLAYFS_SUPER_MAGIC
+    }
+
     pub(crate) fn is_relatime(self) -> bool {
         self.flags & libc::ST_RELATIME != 0
     }

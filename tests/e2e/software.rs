@@ -1,5 +1,7 @@
 //! Installed software is served from the job's manifest, and is never stale.
 
+use std::process::Command;
+
 use mos::sys::spawn::fresh;
 
 use crate::support::fixtures::coherence;
@@ -9,17 +11,22 @@ const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/files/sof
 
 /// Compares a scenario of `software.py` with its native run.
 fn compare(scenario: &str) {
+    compare_in(fresh(MOS), scenario, "");
+}
+
+/// In a playground that `command` starts. `between` runs between the two runs.
+fn compare_in(mut command: Command, scenario: &str, between: &str) {
     let scratch = Scratch::new("software");
     let script = format!(
         r#"
-        cd $MOSIX_ROOT; mkdir native remote
+        cd $MOSIX_ROOT; mkdir native remote; : >>$MOS_LOG_FILE
         case $(stat -fc %T .) in nfs|fuse*|v9fs) skip "a local temporary directory";; esac
         (cd native; python3 '{PROGRAM}' {scenario} 0) >expected || fail natively
+        {between}
         (cd remote; mosrun python3 '{PROGRAM}' {scenario} 2) >actual || fail remotely
         diff expected actual || fail "different results"
         "#
     );
-    let mut command = fresh(MOS);
     command
         .env("MOS_LOG", "info,mos::guest::fs::cache::software=trace")
         .env("MOS_LOG_FILE", scratch.path().join("log"));
@@ -34,6 +41,33 @@ fn random_changes_are_seen_as_natively() {
 #[test]
 fn a_package_looks_as_it_does_at_home() {
     compare("package");
+}
+
+#[test]
+fn sources_that_python_checks_by_their_hash_arrive_in_bulk() {
+    compare("imported");
+}
+
+#[test]
+fn a_package_arrives_in_bulk_where_access_times_do_not_show_its_use() {
+    let probe = fresh("unshare").args(["-m", "true"]).output();
+    let may_mount = probe.is_ok_and(|it| it.status.success());
+    if !require::that(may_mount, "a mount namespace") {
+        return;
+    }
+    for mount in [
+        "mount --bind native remote && mount -o remount,bind,noatime remote",
+        "mount -t tmpfs none top && mkdir top/{u,w} &&
+         mount -t overlay -o lowerdir=native,upperdir=top/u,workdir=top/w none remote",
+    ] {
+        let mut command = fresh("unshare");
+        command.args(["-m", MOS]);
+        let between = format!(
+            "find native -type f -exec touch -a -d 2020-01-01 {{}} +; mkdir top
+            {mount} || skip mounts; trap 'umount -l remote top 2>/dev/null' EXIT"
+        );
+        compare_in(command, "imported", &between);
+    }
 }
 
 #[test]

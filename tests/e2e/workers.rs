@@ -104,6 +104,22 @@ fn python_process_pools_grow_and_thread_pools_do_not() {
 }
 
 #[test]
+fn the_hook_reads_modules_and_their_data_as_python_does() {
+    run(r#"
+        head -c 1000000 /dev/urandom >large; touch empty
+        cat >load.py <<'END'
+import pathlib, sys, zlib
+for path in "large", pathlib.Path("empty"), "missing", ".", "a\0", None:
+    try: print(zlib.crc32(__loader__.get_data(path)))
+    except Exception as error: print(repr(error), getattr(error, "filename", None))
+print(__loader__.get_data.__module__, file=sys.stderr)
+END
+        python3 load.py >expected 2>/dev/null; mosrun --workers python3 load.py >actual 2>owner
+        diff expected actual && grep -qx sitecustomize owner || fail "$(cat owner)"
+    "#);
+}
+
+#[test]
 fn every_python_process_gets_the_same_count() {
     run("prints '{77}' mosrun --workers=77 python3 $data/counts.py");
 }

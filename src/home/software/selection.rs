@@ -5,6 +5,7 @@
 //! survey nor a guest's read of the copy makes a difference there.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 use crate::cache::software::{self, is_installed};
 use crate::image::transfer::cached_files;
 
+pub(super) const BYTECODE: &str = "__pycache__";
 /// `relatime` allows a day.
 const MAX_AGE_S: u64 = 23 * 3600;
 /// The directory entries that one search examines.
@@ -36,7 +38,11 @@ pub(super) struct CompiledSources(bool);
 
 impl CompiledSources {
     pub(super) fn of(directory: &Path) -> CompiledSources {
-        CompiledSources(directory.join("__pycache__").symlink_metadata().is_ok())
+        CompiledSources(directory.join(BYTECODE).symlink_metadata().is_ok())
+    }
+
+    pub(super) fn unless(self, are_read: impl FnOnce() -> bool) -> CompiledSources {
+        CompiledSources(self.0 && !are_read())
     }
 
     pub(super) fn contain(&self, name: &[u8]) -> bool {
@@ -52,8 +58,13 @@ pub(super) struct Selection {
 
 impl Selection {
     /// The directories below `root` that lead to recently read files of the same package, parents
-    /// first.
-    pub(super) fn subdirectories(&mut self, root: &Path, device: u64) -> BTreeSet<PathBuf> {
+    /// first. Without access times, all of a package's bytecode counts, except for that of its tests.
+    pub(super) fn subdirectories(
+        &mut self,
+        root: &Path,
+        device: u64,
+        has_no_times: bool,
+    ) -> BTreeSet<PathBuf> {
         let mut found = BTreeSet::new();
         self.searched.retain(|_, at| at.elapsed() < SEARCH_INTERVAL);
         let mut package = root.ancestors().take_while(|it| !holds_packages(it));
@@ -72,11 +83,20 @@ impl Selection {
                 let Ok(kind) = entry.file_type() else {
                     continue;
                 };
+                if has_no_times
+                    && ["test", "tests"]
+                        .map(OsStr::new)
+                        .contains(&&*entry.file_name())
+                {
+                    continue;
+                }
                 if kind.is_dir() {
                     let is_same_device = entry.metadata().is_ok_and(|it| it.dev() == device);
                     queue.extend(
                         Some(entry.path()).filter(|it| is_same_device && !holds_packages(it)),
                     );
+                } else if has_no_times {
+                    is_used = directory.ends_with(BYTECODE);
                 } else if kind.is_file() && !is_used {
                     is_used = !sources.contain(entry.file_name().as_bytes())
                         && entry.metadata().is_ok_and(|it| was_read_recently(&it));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rustix::fs::{Access, access};
 
 use super::registry::{Registry, has_no_writer};
-use super::selection::{CompiledSources, Selection, holds_packages, was_read_recently};
+use super::selection::{BYTECODE, CompiledSources, Selection, holds_packages, was_read_recently};
 use crate::cache::content::loadable_len;
 use crate::cache::software::{Entry, EntryId, EntryKind, Head, MAGIC, is_installed, is_software};
 use crate::sys::abi::{PROT_EXEC, PROT_READ, PROT_WRITE};
@@ -29,6 +29,8 @@ const MAX_LIBRARY: u64 = 8 << 20;
 /// The limits of one survey.
 const MAX_CONTENTS: usize = 32 << 20;
 const MAX_LIBRARIES: u64 = 96 << 20;
+/// Without access times, a survey adds no further directory beyond this size.
+const MAX_GUESSED: u64 = 16 << 20;
 
 pub(super) struct Found {
     pub entries: Vec<Entry>,
@@ -90,6 +92,27 @@ fn open(path: &Path, flags: i32) -> Option<(File, Filesystem)> {
     Some((file, filesystem))
 }
 
+/// Whether a read would leave a file's access time as it is, or that time means little anyway.
+fn keeps_access_time(filesystem: &Filesystem, status: &Metadata) -> bool {
+    filesystem.lacks_access_times() || filesystem.is_relatime() && was_read_recently(status)
+}
+
+/// Whether Python reads the sources in `directory` to validate their bytecode (PEP 552), as it does for
+/// conda's packages. One compiled file stands for all.
+fn checks_sources(directory: &Path, has_no_times: bool) -> bool {
+    const CHECKED_HASH: [u8; 4] = 3u32.to_le_bytes();
+    let read_flags = |entry: fs::DirEntry| {
+        let is_used = |it: &Metadata| it.is_file() && (has_no_times || was_read_recently(it));
+        let status = entry.metadata().ok().filter(is_used)?;
+        let (file, _) = open(&entry.path(), 0).filter(|it| keeps_access_time(&it.1, &status))?;
+        let mut flags = [0; 4];
+        file.read_exact_at(&mut flags, 4).ok().map(|()| flags)
+    };
+    let compiled = fs::read_dir(directory.join(BYTECODE));
+    let compiled = compiled.into_iter().flatten().flatten();
+    compiled.take(MAX_LISTING / 32).find_map(read_flags) == Some(CHECKED_HASH)
+}
+
 impl Survey<'_> {
     /// Adds each directory and link on the way.
     fn resolve(&mut self, path: &Path) -> Option<End> {
@@ -127,12 +150,11 @@ impl Survey<'_> {
         selection: &mut Selection,
     ) -> Option<()> {
         let (opened, filesystem) = open(root, libc::O_DIRECTORY)?;
+        let has_no_times = filesystem.lacks_access_times();
         // Without access times, all files beside a wanted one are assumed to be needed.
-        let has_no_times = filesystem.is_noatime();
-        self.add_files(
-            root,
-            has_no_times && wanted.is_some() && !holds_packages(root),
-        );
+        let is_needed = wanted.is_some() || root.join(BYTECODE).symlink_metadata().is_ok();
+        let takes_all = has_no_times && is_needed && !holds_packages(root);
+        self.add_files(root, takes_all, has_no_times);
         if let Some(file) = wanted.filter(|it| !self.registry.has_contents(it))
             && (has_no_times
                 || file
@@ -141,18 +163,23 @@ impl Survey<'_> {
         {
             self.add_file(file, true);
         }
-        for directory in selection.subdirectories(root, opened.metadata().ok()?.dev()) {
+        let device = opened.metadata().ok()?.dev();
+        for directory in selection.subdirectories(root, device, has_no_times) {
+            if has_no_times && self.found.contents.len() as u64 + self.library_bytes > MAX_GUESSED {
+                break;
+            }
             if self.add_directory(&directory).is_some() {
-                self.add_files(&directory, false);
+                self.add_files(&directory, has_no_times, has_no_times);
             }
             self.registry.read_events();
         }
         Some(())
     }
 
-    fn add_files(&mut self, directory: &Path, takes_all: bool) {
+    fn add_files(&mut self, directory: &Path, takes_all: bool, has_no_times: bool) {
         self.add_listing(directory);
-        let sources = CompiledSources::of(directory);
+        let sources =
+            CompiledSources::of(directory).unless(|| checks_sources(directory, has_no_times));
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         for entry in entries.take(MAX_LISTING / 32) {
             let path = entry.path();
@@ -242,10 +269,9 @@ impl Survey<'_> {
             if writers::is_stacked(&file).unwrap_or(true) {
                 self.stacked.push((path.to_owned(), status.ino()));
             }
-            let keeps_access_time =
-                filesystem.is_noatime() || filesystem.is_relatime() && was_read_recently(&status);
+            let may_read = keeps_access_time(&filesystem, &status);
             let head = match with_contents {
-                true => Some(keeps_access_time.then(|| self.read(path, &file, &status))??),
+                true => Some(may_read.then(|| self.read(path, &file, &status))??),
                 false => None,
             };
             Some((status, EntryKind::File(head)))

@@ -1,9 +1,12 @@
 """software.py SCENARIO NODE: a child on NODE (0: native) uses a package that its parent has read."""
 
+import compileall
 import ctypes
 import fcntl
+import importlib
 import mmap
 import os
+import py_compile
 import signal
 import subprocess
 import sys
@@ -242,6 +245,29 @@ def credentials():
         print(read(path(3)), os.path.exists(path(13)))
         os.seteuid(0)
         print(read(path(3)))
+
+    finish(start(work))
+
+
+def imported():
+    """Python reads the source of each module too, as in a conda environment. A second run installs nothing."""
+    root = Path("lib/site-packages").absolute()
+    modules = [f"big.part{n % 20}.module{n}" for n in range(COUNT)]
+    if not root.exists():
+        for n, name in enumerate(modules):
+            source = root / f"{name.replace('.', '/')}.py"
+            source.parent.mkdir(parents=True, exist_ok=True)
+            source.write_text(f"value = {n}")
+            for directory in source.parents[0], source.parents[1]:
+                (directory / "__init__.py").touch()
+        compileall.compile_dir(root, quiet=1, invalidation_mode=py_compile.PycInvalidationMode.CHECKED_HASH)
+        install()
+
+    def work():
+        sys.path.insert(0, str(root))
+        print(sum(importlib.import_module(name).value for name in modules))
+        misses = logged(f"not in the manifest: {root}")
+        assert misses < 10, f"{misses} misses"
 
     finish(start(work))
 
