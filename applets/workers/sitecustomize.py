@@ -260,15 +260,15 @@ def read_modules_directly():
     get_data, open_file, read, close = SourceFileLoader.get_data, os.open, os.read, os.close
 
     def read_file(self, path):
-        try:
+        if type(path) is str:
             fd = open_file(path, os.O_RDONLY)
             try:
                 return b"".join(iter(lambda: read(fd, READ_SIZE), b""))
+            except IsADirectoryError:  # It lacks the name.
+                pass
             finally:
                 close(fd)
-        except (OSError, TypeError, ValueError):
-            pass
-        return get_data(self, path)  # It raises the usual error.
+        return get_data(self, path)
 
     setattr(SourceFileLoader, "get_data", read_file)
 

@@ -15,8 +15,10 @@ const IDLE_SAMPLES: u32 = 20;
 
 #[derive(Default)]
 pub struct Growth {
-    /// Its size and CPU time when it had last gained a step.
-    step: (u64, Duration),
+    /// Its size when it had last gained a step, or was found idle.
+    size: u64,
+    /// The CPU time by which it must gain the next step.
+    due_cpu: Duration,
     /// Its CPU time at the last sample.
     sample: Option<(Duration, Instant)>,
     idle_samples: u32,
@@ -25,15 +27,16 @@ pub struct Growth {
 impl Growth {
     /// Takes a sample of its private memory, in bytes.
     pub fn is_fast(&mut self, now: Instant, cpu: Duration, size: u64) -> bool {
-        if size > self.step.0 + self.step.0 / STEP_DIVISOR {
-            self.step = (size, cpu);
-        }
-        let last = self.sample.replace((cpu, now));
-        self.idle_samples = match last {
+        self.idle_samples = match self.sample.replace((cpu, now)) {
             Some((used, at)) if cpu > used + (now - at) / IDLE_DIVISOR => 0,
             _ => self.idle_samples.saturating_add(1),
         };
-        self.idle_samples < IDLE_SAMPLES && cpu < self.step.1 + STEP_TIME
+        if self.idle_samples >= IDLE_SAMPLES {
+            (self.size, self.due_cpu) = (size, cpu);
+        } else if size > self.size + self.size / STEP_DIVISOR {
+            (self.size, self.due_cpu) = (size, cpu + STEP_TIME);
+        }
+        cpu < self.due_cpu
     }
 
     /// The process has been waiting for input.
@@ -75,8 +78,15 @@ mod tests {
     #[test]
     fn a_waiting_process_is_not_awaited() {
         assert_eq!(ends_at(0.001, |_| 100.0), 0.005);
-        let mut growth = Growth::default();
+    }
+
+    #[test]
+    fn the_steps_of_a_renewal_do_not_make_a_blocked_process_look_busy() {
+        let (mut growth, start) = (Growth::default(), Instant::now());
+        assert!(growth.is_fast(start, Duration::ZERO, 1 << 29));
         growth.on_blocked();
-        assert!(!growth.is_fast(Instant::now(), Duration::ZERO, 1 << 30));
+        for time in (1..4).map(Duration::from_millis) {
+            assert!(!growth.is_fast(start + time, time / 10, 1 << 30));
+        }
     }
 }

@@ -20,6 +20,9 @@ pub(super) const BYTECODE: &str = "__pycache__";
 const MAX_AGE_S: u64 = 23 * 3600;
 /// The directory entries that one search examines.
 const MAX_EXAMINED: usize = 16 << 10;
+/// Without access times, no further subdirectory is added beyond this size, by one survey and by all.
+const MAX_GUESS: u64 = 16 << 20;
+const MAX_GUESSES: u64 = 128 << 20;
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn was_read_recently(status: &Metadata) -> bool {
@@ -54,9 +57,19 @@ impl CompiledSources {
 pub(super) struct Selection {
     /// When each directory was last searched.
     searched: HashMap<PathBuf, Instant>,
+    guessed_bytes: u64,
 }
 
 impl Selection {
+    /// Whether a survey without access times may go on after this many bytes.
+    pub(super) fn may_guess(&self, bytes: u64) -> bool {
+        bytes < MAX_GUESS && self.guessed_bytes + bytes < MAX_GUESSES
+    }
+
+    pub(super) fn on_guessed(&mut self, bytes: u64) {
+        self.guessed_bytes += bytes;
+    }
+
     /// The directories below `root` that lead to recently read files of the same package, parents
     /// first. Without access times, all of a package's bytecode counts, except for that of its tests.
     pub(super) fn subdirectories(

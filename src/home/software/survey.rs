@@ -29,8 +29,6 @@ const MAX_LIBRARY: u64 = 8 << 20;
 /// The limits of one survey.
 const MAX_CONTENTS: usize = 32 << 20;
 const MAX_LIBRARIES: u64 = 96 << 20;
-/// Without access times, a survey adds no further directory beyond this size.
-const MAX_GUESSED: u64 = 16 << 20;
 
 pub(super) struct Found {
     pub entries: Vec<Entry>,
@@ -164,8 +162,9 @@ impl Survey<'_> {
             self.add_file(file, true);
         }
         let device = opened.metadata().ok()?.dev();
+        let before = self.bytes();
         for directory in selection.subdirectories(root, device, has_no_times) {
-            if has_no_times && self.found.contents.len() as u64 + self.library_bytes > MAX_GUESSED {
+            if has_no_times && !selection.may_guess(self.bytes() - before) {
                 break;
             }
             if self.add_directory(&directory).is_some() {
@@ -173,7 +172,14 @@ impl Survey<'_> {
             }
             self.registry.read_events();
         }
+        if has_no_times {
+            selection.on_guessed(self.bytes() - before);
+        }
         Some(())
+    }
+
+    fn bytes(&self) -> u64 {
+        self.found.contents.len() as u64 + self.library_bytes
     }
 
     fn add_files(&mut self, directory: &Path, takes_all: bool, has_no_times: bool) {

@@ -10,7 +10,8 @@ use crate::image::format::areas;
 use crate::image::{Area, Kind};
 use crate::sys::{abi, mem, procfs, stub, tracked};
 use crate::wire::channel::{
-    ASIDE, BIG, BIG_SIZE, CODE, DATA, PLACES, ROOM, STAGE_SIZE, STUB_SIZE, THREADS, UNDO_LIST,
+    ASIDE, ASIDE_LIST, BIG, BIG_SIZE, CODE, DATA, PLACES, ROOM, STAGE_SIZE, STUB_SIZE, THREADS,
+    UNDO_LEN, UNDO_LIST,
 };
 use crate::wire::refusal::Refusal;
 
@@ -144,9 +145,13 @@ pub fn mark_ours(base: u64, areas: &mut [Area]) -> Result<(), Refusal> {
 
 /// Whether a host has mapped this as a buffer or a list. A rollback may leave those behind.
 fn is_temporary(base: u64, area: &Area) -> bool {
-    let offset = area.start - base;
-    let is_slot = (BIG..=ASIDE).contains(&offset) && offset.is_multiple_of(BIG_SIZE);
-    (is_slot || offset == UNDO_LIST) && is_own(area, abi::PROT_READ | abi::PROT_WRITE)
+    let fits = match area.start - base {
+        UNDO_LIST => area.len() == UNDO_LEN,
+        ASIDE => area.len() == ASIDE_LIST,
+        offset @ BIG..ASIDE => offset.is_multiple_of(BIG_SIZE) && area.len() <= BIG_SIZE,
+        _ => false,
+    };
+    fits && is_own(area, abi::PROT_READ | abi::PROT_WRITE)
 }
 
 fn is_like_stub(area: &Area) -> bool {
