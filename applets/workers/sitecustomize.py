@@ -260,7 +260,7 @@ def read_modules_directly():
     get_data, open_file, read, close = SourceFileLoader.get_data, os.open, os.read, os.close
 
     def read_file(self, path):
-        if type(path) is str:
+        if type(path) is str and "\0" not in path:
             fd = open_file(path, os.O_RDONLY)
             try:
                 return b"".join(iter(lambda: read(fd, READ_SIZE), b""))
