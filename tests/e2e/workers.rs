@@ -1,6 +1,6 @@
 //! `mos nproc`, `mosrun --workers`, and the defaults of MPI launchers.
 
-use crate::support::scripts;
+use crate::support::{Scratch, scripts};
 
 const PRELUDE: &str = concat!(
     "data=",
@@ -168,9 +168,20 @@ fn mpi_uses_tcp_if_it_exceeds_home_and_the_user_has_not_chosen() {
 /// Three nodes of one CPU, with these megabytes of memory. Only home balances.
 fn run_balanced(memory: &str, script: &str) {
     let options = ["-n", "3", "--cpus", "0", "--memory", memory];
+    // A failure shows why a worker has returned home.
+    let scratch = Scratch::new("balanced");
+    let log = scratch.path().join("log");
+    let variables = [
+        (
+            "MOS_LOG",
+            "info,mos::guest::task::migration=debug,mos::home::warden::lifecycle=debug",
+        ),
+        ("MOS_LOG_FILE", log.to_str().unwrap()),
+    ];
     let ready = "export MOS_PROGRAMS=; mosrun --portable true
+        trap '[ $? = 0 ] || tail -n 20 $MOS_LOG_FILE etc/mosix/var/mosd.log' EXIT
         mos at 2 mosctl stay; mos at 3 mosctl stay";
-    scripts::balanced(&options, &format!("{PRELUDE}{ready}\n{script}"));
+    scripts::with_all(&variables, &options, &format!("{PRELUDE}{ready}\n{script}"));
 }
 
 #[test]
