@@ -251,11 +251,7 @@ fn a_read_only_mount_says_nothing_about_access_times_in_another() {
 }
 
 fn with_own_mounts(script: &str) {
-    let probe = fresh("unshare").args(["-m", "true"]).output();
-    if require::that(
-        probe.is_ok_and(|it| it.status.success()),
-        "a mount namespace",
-    ) {
+    if require::mount_namespace() {
         let mut command = fresh("unshare");
         command.args(["-m", MOS]);
         traced(command, script);

@@ -50,9 +50,7 @@ fn sources_that_python_checks_by_their_hash_arrive_in_bulk() {
 
 #[test]
 fn a_package_arrives_in_bulk_where_access_times_do_not_show_its_use() {
-    let probe = fresh("unshare").args(["-m", "true"]).output();
-    let may_mount = probe.is_ok_and(|it| it.status.success());
-    if !require::that(may_mount, "a mount namespace") {
+    if !require::mount_namespace() {
         return;
     }
     for mount in [

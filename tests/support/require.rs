@@ -66,3 +66,13 @@ pub fn namespaces() -> bool {
         "user namespaces",
     )
 }
+
+/// Permission to create a mount namespace without a user namespace.
+#[must_use]
+pub fn mount_namespace() -> bool {
+    let probe = fresh("unshare").args(["-m", "true"]).output();
+    that(
+        probe.is_ok_and(|out| out.status.success()),
+        "a mount namespace",
+    )
+}
