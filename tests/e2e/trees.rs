@@ -154,6 +154,27 @@ fn a_restart_under_another_mosrun_leaves_the_owner_of_a_pid_alone() {
     );
 }
 
+/// The pid is free when mosrun looks, and then goes to one of the processes that mosrun starts.
+#[test]
+fn a_pid_taken_by_a_helper_of_mosrun_is_restored_in_a_namespace() {
+    script(
+        r#"
+        needs_namespaces
+        job=': >mark; until [ -e go ]; do :; done; exit 7'
+        mosrun --tree -C $PWD/keep sh -c "$job" </dev/null &>/dev/null & p=$!
+        until_ok test -e mark; saved $p chkexit; wait $p; touch go
+        for ahead in 1 2 3 4 5; do
+            restart="echo $((p - ahead - 1)) >/proc/sys/kernel/ns_last_pid; mosrun -R keep.1"
+            unshare -Urpf --mount-proc sh -c "$restart; echo \$? >status$ahead" 2>>errors &
+        done
+        for ahead in 1 2 3 4 5; do
+            until_ok test -s status$ahead
+            [ $(cat status$ahead) = 7 ] || fail "$ahead pids ahead: $(cat errors)"
+        done
+        "#,
+    );
+}
+
 #[test]
 fn what_cannot_be_kept_is_named() {
     script(

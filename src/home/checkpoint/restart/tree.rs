@@ -297,9 +297,9 @@ impl<'a> Nursery<'a> {
     fn create(self) -> io::Result<Created> {
         let tree = self.tree;
         let mut orphans = (1..tree.members.len()).filter(|at| tree.members[*at].parent == 0);
-        let made = self
-            .make(0)
-            .and_then(|()| orphans.try_for_each(|at| self.make_orphan(at)));
+        let first = self.make(0);
+        let has_first = first.is_ok();
+        let made = first.and_then(|()| orphans.try_for_each(|at| self.make_orphan(at)));
         let reset = self.pids.finish();
         // A pipe of which they have closed one end must be so when they go on.
         let made = made.and(reset).and(close_reopened(tree));
@@ -315,8 +315,10 @@ impl<'a> Nursery<'a> {
         };
         drop(created.says_on);
         io::copy(&mut created.hears, &mut io::sink())?;
-        // This fails if the first one was not created.
-        let _ = unix::reap(tree.members[0].pid, true);
+        // Otherwise its pid may belong to another child of mosrun, the standby.
+        if has_first {
+            let _ = unix::reap(tree.members[0].pid, true);
+        }
         Err(why)
     }
 }
