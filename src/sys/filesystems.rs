@@ -159,6 +159,14 @@ impl Filesystem {
         .contains(&(self.kind as i64))
     }
 
+    /// Whether stat(2) is known to report the same device for its files as `/proc/PID/maps`.
+    pub(crate) fn has_one_device(self) -> bool {
+        match self.kind as i64 {
+            libc::BTRFS_SUPER_MAGIC | libc::OVERLAYFS_SUPER_MAGIC => false,
+            kind => self.is_local() || kind == libc::NFS_SUPER_MAGIC,
+        }
+    }
+
     /// Whether reads never update access times.
     pub(crate) fn is_noatime(self) -> bool {
         self.flags & (libc::ST_NOATIME | libc::ST_RDONLY) != 0

@@ -174,7 +174,7 @@ fn take_number(rest: &mut &[u8], radix: u32, separator: u8) -> Option<u64> {
     (len > 0).then_some(value)
 }
 
-pub(super) fn parse_mapping(line: &str) -> Option<Mapping> {
+pub(crate) fn parse_mapping(line: &str) -> Option<Mapping> {
     let mut rest = line.as_bytes();
     let start = take_number(&mut rest, 16, b'-')?;
     let end = take_number(&mut rest, 16, b' ')?;

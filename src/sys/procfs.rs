@@ -11,6 +11,7 @@ use std::os::unix::fs::MetadataExt;
 
 use super::abi::PAGE;
 use super::errno::gone;
+pub(crate) use super::maps::parse_mapping;
 pub use super::maps::{Mapping, Maps, file_mapping, maps, swapped_shared};
 use super::turn;
 pub use descriptors::{

@@ -103,6 +103,21 @@ cases!(mappings, 1, {
     a_read_only_copy_in_dev_shm_sees_later_writes: "later_write /dev/shm/$OBJECT",
 });
 
+#[test]
+fn files_of_different_filesystems_with_one_inode_number_are_distinct() {
+    script(
+        r#"
+        needs_namespaces; mkdir a b
+        [ $(id -u) = 0 ] && unshare=-m || unshare=-Urm
+        for order in shared_first private_first; do
+            unshare $unshare sh -c 'mount -t tmpfs a a && mount -t tmpfs b b && exec "$@"' - \
+                mosrun $bin/mappings same_inode $order || fail "$order: $(tail $MOS_LOG_FILE)"
+        done
+        forwarded 2
+        "#,
+    );
+}
+
 cases!(signals, 1, {
     sigsegv_handled: "handled",
     sigsegv_blocked: "blocked",

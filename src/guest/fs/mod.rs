@@ -22,10 +22,9 @@ use crate::guest::fs::private::PrivateFiles;
 use crate::guest::fs::proc_files::ProcFiles;
 use crate::guest::host::Syscall;
 use crate::guest::mm::{CachedStat, FileMaps, mapped_fd};
-use crate::guest::task::{Action, Current, Descriptor, Forwarded, Server, Task, padded};
-use crate::image::format::calls::Calls;
+use crate::guest::task::{Action, Current, Descriptor, Forwarded, Server, Task};
 use crate::sys::abi;
-use crate::sys::filesystems::{Filesystem, PROCFS, STATFS_LEN};
+use crate::sys::filesystems::PROCFS;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word64;
 use crate::syscall::{Change, GuestMemory};
@@ -234,10 +233,9 @@ fn finish_cached(
 }
 
 fn is_in_procfs(current: &mut Current, fd: Fd) -> io::Result<bool> {
-    let (args, len) = (padded([fd.arg()]), STATFS_LEN as u64);
-    let (result, statfs) = current.deputy().call_out(abi::SYS_FSTATFS, args, 1, len)?;
+    let filesystem = current.filesystem(fd)?;
     current.collect_signals()?;
-    Ok(result == 0 && Filesystem::parse(&statfs).kind == PROCFS)
+    Ok(filesystem.is_some_and(|it| it.kind == PROCFS))
 }
 
 /// The path pointer and flags of `open`, `openat` or `openat2`.

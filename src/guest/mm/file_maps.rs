@@ -31,11 +31,6 @@ impl FileMaps {
         }
     }
 
-    /// Whether the guest has mapped a copy of a file with this inode number.
-    pub(crate) fn may_have_copy(&self, inode: u64) -> bool {
-        self.files.values().any(|file| file.inode == inode)
-    }
-
     pub fn has_shared_memory(&self, areas: &[Area]) -> bool {
         let maps_file = |vma: &Area| {
             let file = vma.file.as_ref();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::guest::control::copies;
 use crate::guest::host::Syscall;
-use crate::guest::mm::Memory;
+use crate::guest::mm::{Memory, Named};
 use crate::guest::rollback;
 use crate::guest::task::{Action, Current, FileStat, batched};
 use crate::image::format::areas;
@@ -151,17 +151,16 @@ impl Memory {
         let results = current
             .deputy()
             .list(&[batched(abi::SYS_NEWFSTATAT, args)])?;
-        current.collect_signals()?;
-        let inode = match &results[..] {
-            [(0, stat)] if FileStat::parse(stat).is_regular() => FileStat::parse(stat).inode,
-            _ => return Ok(None),
+        let is_mapped = match &results[..] {
+            [(0, stat)] if FileStat::parse(stat).is_regular() => {
+                let mut vmas = areas::areas(current.tid().0)?;
+                self.files.label_known(&mut vmas);
+                let files = vmas.iter().flat_map(|it| &it.file);
+                Named::At(directory, &path).may_be_among(current, FileStat::parse(stat), files)?
+            }
+            _ => false,
         };
-        let mut vmas = areas::areas(current.tid().0)?;
-        self.files.label_known(&mut vmas);
-        let is_mapped = vmas
-            .iter()
-            .flat_map(|it| &it.file)
-            .any(|it| it.inode == inode);
+        current.collect_signals()?;
         if is_mapped && self.uses_parent_leases {
             expire_parent_leases(current)?;
         }

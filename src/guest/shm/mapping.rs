@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 
 use crate::config::Feature;
 use crate::guest::host::{Syscall, filter};
-use crate::guest::mm::{Memory, free_range};
+use crate::guest::mm::{Memory, Named, free_range, mapped_fd};
 use crate::guest::rollback;
 use crate::guest::shm::SharedMemory;
 use crate::guest::task::{Action, Current, batched, padded};
@@ -16,7 +16,6 @@ use crate::image::format::calls::Calls;
 use crate::migrate::deputy::listed::Given;
 use crate::sys::abi::{self, PAGE};
 use crate::sys::backing::Backing;
-use crate::sys::ids::Fd;
 use crate::sys::ipc;
 use crate::sys::mem::word64;
 use crate::syscall::strict;
@@ -60,8 +59,11 @@ impl SharedMemory {
         let mut inode = 0;
         if call.nr == abi::SYS_MMAP && call.args[3] & abi::MAP_ANONYMOUS == 0 {
             // A copy of the same file would not show the writes.
-            match current.fstat(Fd::from_arg(call.args[4]))? {
-                Ok(stat) if !mm.files().may_have_copy(stat.inode) => inode = stat.inode,
+            let fd = mapped_fd(call);
+            match current.fstat(fd)? {
+                Ok(stat) if !Named::Open(fd).may_be_copied(current, stat, mm)? => {
+                    inode = stat.inode
+                }
                 _ => return Ok(None),
             }
         }

@@ -17,6 +17,7 @@ use crate::migrate::deputy::listed::{Given, ListedCall};
 use crate::migrate::deputy::{Deputy, checked};
 use crate::migrate::tracee;
 use crate::sys::abi;
+use crate::sys::filesystems::{Filesystem, STATFS_LEN};
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::seccomp::Response;
 use crate::sys::status::Status;
@@ -158,6 +159,13 @@ impl Current<'_> {
     /// Executes a syscall at home that must succeed.
     pub fn call_home<const N: usize>(&mut self, nr: u64, args: [u64; N]) -> io::Result<u64> {
         checked(self.try_home(nr, args)?)
+    }
+
+    /// The filesystem of an fd at home.
+    pub(crate) fn filesystem(&mut self, fd: Fd) -> io::Result<Option<Filesystem>> {
+        let (args, len) = (padded([fd.arg()]), STATFS_LEN as u64);
+        let (result, statfs) = self.deputy().call_out(abi::SYS_FSTATFS, args, 1, len)?;
+        Ok((result == 0).then(|| Filesystem::parse(&statfs)))
     }
 
     pub fn close_at_home(&mut self, fd: Fd) -> io::Result<()> {

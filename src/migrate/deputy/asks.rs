@@ -1,5 +1,6 @@
 //! What a deputy is asked for besides calls: its memory, what its descriptors are, and what the warden knows.
 
+use std::ffi::CStr;
 use std::io;
 use std::net::Ipv4Addr;
 
@@ -93,6 +94,18 @@ impl Deputy {
         };
         let (_, target) = self.rpc(&request, path.as_bytes())?;
         Ok(String::from_utf8_lossy(&target).into_owned())
+    }
+
+    /// The contents of a file at home, if it can be read.
+    pub(crate) fn read_file(&mut self, path: &CStr) -> io::Result<Option<Vec<u8>>> {
+        let args = [0, abi::O_CLOEXEC, 0, 0, 0, 0];
+        let fd = self.try_call_with(abi::SYS_OPEN, args, 0, path.to_bytes_with_nul())?;
+        if fd < 0 {
+            return Ok(None);
+        }
+        let contents = self.read_all(fd as i32)?;
+        self.raw_call(abi::SYS_CLOSE, [fd as u64, 0, 0, 0, 0, 0])?;
+        Ok(contents.ok())
     }
 
     /// All of a file behind a descriptor, from its beginning; its position stays. Or `-errno`.

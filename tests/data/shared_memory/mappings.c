@@ -313,6 +313,22 @@ static void also_private(void) {
     EQ(*private, 7);
 }
 
+/* The directories "a" and "b" are new filesystems, whose files get the same inode numbers. */
+static void same_inode(void) {
+    int private = new_file("a/file", PAGE), shared = new_file("b/file", PAGE);
+    struct stat a, b;
+    CHECK(!fstat(private, &a) && !fstat(shared, &b) && a.st_ino == b.st_ino);
+    close(private), close(shared);
+    private = open("a/file", O_RDONLY);
+    migrate(2);
+    for (int is_shared = !strcmp(argument, "shared_first"), n = 0; n < 2; n++, is_shared ^= 1)
+        if (is_shared)
+            *(volatile char *)map(open("b/file", O_RDWR), PAGE, RW) = 1;
+        else
+            EQ(*(volatile char *)mmap(NULL, PAGE, PROT_READ, MAP_PRIVATE, private, 0), 0);
+    CHECK(stayed());
+}
+
 /* A mapping extends to the end of its last page. */
 static void partial_page(void) {
     int fd = new_file("array", 4 * PAGE);
@@ -364,6 +380,7 @@ int main(int argc, char **argv) {
     CASE(read_only);
     CASE(later_write);
     CASE(also_private);
+    CASE(same_inode);
     CASE(partial_page);
     CASE(thread_blocks_sigbus);
     NO_SUCH_CASE;

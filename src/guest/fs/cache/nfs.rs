@@ -108,14 +108,8 @@ impl NfsFile {
 }
 
 fn home_mounts(current: &mut Current) -> io::Result<Vec<NfsMount>> {
-    let (deputy, path) = (current.deputy(), b"/proc/thread-self/mountinfo\0");
-    let fd = deputy.try_call_with(abi::SYS_OPEN, padded([0, abi::O_CLOEXEC]), 0, path)?;
-    if fd < 0 {
-        return Ok(Vec::new());
-    }
-    let table = deputy.read_all(fd as i32)?.unwrap_or_default();
-    deputy.close_later(fd as u64)?;
-    Ok(nfs_mounts(&table))
+    let table = current.deputy().read_file(c"/proc/thread-self/mountinfo")?;
+    Ok(nfs_mounts(&table.unwrap_or_default()))
 }
 
 fn home_handle(current: &mut Current, fd: Fd) -> io::Result<Option<FileHandle>> {
