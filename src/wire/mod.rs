@@ -26,6 +26,7 @@ pub mod monitor;
 pub mod node;
 pub(crate) mod noise;
 pub(crate) mod offer;
+pub(crate) mod pid_counter;
 pub mod queue;
 pub mod refusal;
 pub mod release;

@@ -319,6 +319,46 @@ fn a_limit_on_open_files_that_prevents_a_restart_is_reported() {
 }
 
 #[test]
+fn root_without_capabilities_restarts_a_tree_whose_pids_are_in_use() {
+    script(
+        r#"
+        needs_namespaces
+        start --tree sh -c "$pause; exit 7" &>out; move $p chkstop; resume
+        $unprivileged mosrun -R c.1 2>said; [ $? = 7 ] || fail "$(cat out said)"
+        kill -9 $p
+        "#,
+    );
+}
+
+/// The playground has a pid namespace, so that nothing else moves the counter.
+#[test]
+fn a_restart_leaves_the_pid_counter_ahead() {
+    script(
+        r#"
+        [ $(id -u) = 0 ] || skip root
+        cat >job.py <<'END'
+import os, threading, time
+def wait():
+    while not os.path.exists("go"): time.sleep(0.02)
+if os.fork():
+    os.wait()
+else:
+    threading.Thread(target=wait).start(); os.mknod("ready")
+END
+        cat >inside <<'END'
+mosrun --tree -C c $1 -S job.py </dev/null & p=$!
+while [ ! -e ready ]; do sleep 0.05; done
+mosmigrate --wait $p chkexit; wait; touch go
+echo 20000 >/proc/sys/kernel/ns_last_pid
+$2 mosrun -R c.1 && cat /proc/sys/kernel/ns_last_pid >last
+END
+        unshare -pf --mount-proc mos playground -n 1 -- sh inside $(python) "$unprivileged" &>said
+        [ $(cat last) -gt 20000 ] || fail "$(cat last said)"
+        "#,
+    );
+}
+
+#[test]
 fn a_restart_releases_the_checkpoint_file() {
     script(
         r#"

@@ -47,7 +47,7 @@ fn each_program_runs_where_it_was_put() {
         where='sh -c while\ :;\ do\ :;\ done;\ echo'
         mospipe -2 -L "$where" -h "$where" -3 -L "$where" & p=$!
         children() { [ $(pgrep -P $p | wc -l) = 3 ]; }
-        until_ok children; set -- $(pgrep -P $p | sort -n)
+        until_ok children; set -- $(cat /proc/$p/task/$p/children)
         until_ok at_node $1 2; until_ok at_node $3 3; until_ok at_node $2 here
         mosps --ron | grep -c "locked: true" | grep -q 2 || fail "which are locked"
         # Who ends mospipe ends them all.

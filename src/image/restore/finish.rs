@@ -26,6 +26,7 @@ use crate::sys::{abi, process};
 
 const SYS_MMAP: u64 = 9;
 use crate::wire::channel::STUB_SIZE;
+use crate::wire::pid_counter::PidCounter;
 
 const SYS_MPROTECT: u64 = 10;
 const SYS_CLOSE: u64 = 3;
@@ -121,6 +122,8 @@ impl GuestBuilder {
         let number = match self.numbered_thread(wanted)? {
             Some(number) => number,
             None => {
+                let is_shared = matches!(self.empty.numbers, Some(Numbers::Here));
+                let _counter = is_shared.then(PidCounter::save).transpose()?;
                 if let Some(numbers) = &mut self.empty.numbers {
                     numbers.next(wanted)?;
                 }

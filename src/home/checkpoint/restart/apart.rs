@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 
 use super::attend::Attendant;
 use crate::home::checkpoint::saved::tree::Tree;
+use crate::sys::credentials::Credentials;
 use crate::sys::launch::NOT_STARTED;
 use crate::sys::poll::{self, Interest};
 use crate::sys::unix::{SIGCHLD, SignalFd};
 use crate::sys::{namespace, numbers, process, procfs, unix};
-use crate::wire::again::next_number;
+use crate::wire::pid_counter::PidCounter;
 
 /// How often the first process of the namespace looks whether it is alone.
 const LOOK: Duration = Duration::from_millis(200);
@@ -19,9 +20,9 @@ const OURS: i32 = 300;
 
 /// Their numbers must not be others' here, or not for long.
 pub fn must_be_free(tree: &Tree) -> io::Result<()> {
-    // Only root, and its mosd, can give them.
-    if !namespace::is_root() {
-        next_number(process::last_number()? + 1)?;
+    // Without the capability, it takes a mosd that has it.
+    if !Credentials::of(process::pid())?.may_restore() {
+        PidCounter::save()?.restore()?;
     }
     const SOON: Duration = Duration::from_secs(3);
     let pids = || tree.members.iter().map(|member| member.pid);
@@ -73,11 +74,12 @@ pub fn spawn(
     parent: Parent,
     restart: impl FnOnce() -> io::Result<i32>,
 ) -> io::Result<(i32, PipeWriter)> {
-    let as_user = !namespace::is_root();
+    // Root may lack the capability too, as in a container.
+    let as_user = namespace::unshare(namespace::NEW_PID).is_err();
     if as_user {
         namespace::unshare_user()?;
+        namespace::unshare(namespace::NEW_PID)?;
     }
-    namespace::unshare(namespace::NEW_PID)?;
     let (mut begins, until_then) = io::pipe()?;
     parent.fork(|| i32::from(adopt_orphans(&begins).is_err()))?;
     let mut until_then = Some(until_then);

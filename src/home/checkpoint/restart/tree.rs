@@ -17,7 +17,7 @@ use super::standby::Standby;
 use crate::home::checkpoint::restore::ARE_THERE;
 use crate::home::checkpoint::saved::options::Overrides;
 use crate::home::checkpoint::saved::relocation::Relocation;
-use crate::home::checkpoint::saved::tree::pids::{self, Pids};
+use crate::home::checkpoint::saved::tree::pids;
 use crate::home::checkpoint::saved::tree::record::SavedTree;
 use crate::home::checkpoint::saved::tree::{Member, Tree, What, reopen, restorable};
 use crate::home::interface::{DONE_AT_HOME, INSIDE, RESTART};
@@ -169,7 +169,6 @@ struct Nursery<'a> {
     tree: &'a Tree,
     /// The soft limit of open files that they are to have.
     files: u64,
-    pids: Pids,
     groups: restorable::Groups<'a>,
     says: PipeWriter,
     hears: PipeReader,
@@ -189,7 +188,6 @@ impl<'a> Nursery<'a> {
         Ok(Nursery {
             tree,
             files,
-            pids: Pids::default(),
             groups: restorable::Groups::of(tree),
             says,
             hears,
@@ -200,7 +198,7 @@ impl<'a> Nursery<'a> {
 
     /// Makes one of them, with all that it has made.
     fn make(&self, at: usize) -> io::Result<()> {
-        self.pids.fork(self.tree.members[at].pid, || self.live(at))
+        pids::fork(self.tree.members[at].pid, || self.live(at))
     }
 
     /// Makes one whose parent has ended before.
@@ -300,9 +298,8 @@ impl<'a> Nursery<'a> {
         let first = self.make(0);
         let has_first = first.is_ok();
         let made = first.and_then(|()| orphans.try_for_each(|at| self.make_orphan(at)));
-        let reset = self.pids.finish();
         // A pipe of which they have closed one end must be so when they go on.
-        let made = made.and(reset).and(close_reopened(tree));
+        let made = made.and(close_reopened(tree));
         drop((self.says, self.hears_on));
         let mut created = Created {
             count: tree.members.len(),

@@ -8,7 +8,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
-use super::pids::Pids;
+use super::pids;
 use super::{Socket, Tree};
 use crate::sys::connections::{self, DATAGRAM, UNIX};
 use crate::sys::{abi, process, socket, unix};
@@ -25,9 +25,7 @@ fn peer(tree: &Tree, socket: &Socket) -> Option<i32> {
 fn call_as(pid: Option<i32>, call: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let Some(pid) = pid else { return call() };
     let errno = |error: io::Error| error.raw_os_error().unwrap_or(abi::EINVAL);
-    let pids = Pids::default();
-    let forked = pids.fork(pid, || call().map_or_else(errno, |()| 0));
-    forked.and(pids.finish())?;
+    pids::fork(pid, || call().map_or_else(errno, |()| 0))?;
     match unix::reap(pid, true)? {
         Some((_, unix::Ended::Exited(0))) => Ok(()),
         Some((_, unix::Ended::Exited(errno))) => Err(io::Error::from_raw_os_error(errno)),
