@@ -171,7 +171,11 @@ impl<'a> Checkpoint<'a> {
             &mut self.record,
             running.warden,
             file_error(self.saving),
-            || Ok(process.running_image(|_| ())?.program.areas),
+            || {
+                let job = process.job;
+                let why_not = |it: &mut [_]| check::why_not_alone(job.pid, it, job.filters);
+                Ok(process.running_image(why_not)?.program.areas)
+            },
         )?;
         self.record.share_no_more();
         Ok(memory)

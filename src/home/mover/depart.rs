@@ -96,10 +96,15 @@ fn check_and_lease(
     stubs::must_be_here(job.pid)?;
     let mut vmas = areas::areas(job.pid)?;
     process.require_libraries(&vmas);
-    shared::mark(job.pid, &mut vmas, job.filters);
     // The warden has just checked a new worker. Every process is checked again once it has stopped.
-    if !job.is_young {
-        refuse(check::why_not_alone(job.pid, &vmas, job.filters))?;
+    match job.is_young {
+        true => shared::mark(job.pid, &mut vmas, job.filters),
+        false => refuse(shared::mark_and_check(
+            job.pid,
+            &mut vmas,
+            job.filters,
+            check::why_not_alone,
+        ))?,
     }
     leases.lease(job.pid, &mut vmas, warden)?;
     leases.release_private(&vmas, warden)?;
@@ -227,8 +232,8 @@ impl<'a> Departure<'a> {
         running.read_vma_flags()?;
         let image = || {
             let mut image = self.process.running_image(|vmas| {
-                shared::mark(job.pid, vmas, job.filters);
                 self.leases.mark_refused(vmas);
+                shared::mark_and_check(job.pid, vmas, job.filters, check::why_not_alone)
             })?;
             image.program.huge.clone_from(&self.huge_pages);
             Ok(image)

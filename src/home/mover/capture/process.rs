@@ -101,9 +101,13 @@ impl<'a> Process<'a> {
         now.into()
     }
 
-    /// Its present memory layout, without thread state. `mark` chooses the forwarded mappings.
-    pub fn running_image(&self, mark: impl FnOnce(&mut [Area])) -> Result<Meta, Refusal> {
-        tracking::running_image(self.job, self.id()?, self.required_cpu(), mark)
+    /// Its present memory layout, without thread state. `check` marks the forwarded mappings,
+    /// and returns any obstacle.
+    pub fn running_image(
+        &self,
+        check: impl FnOnce(&mut [Area]) -> Option<String>,
+    ) -> Result<Meta, Refusal> {
+        tracking::running_image(self.job, self.id()?, self.required_cpu(), check)
     }
 
     /// Its image. `vma_flags` are read now if they were not read before it stopped.

@@ -78,10 +78,11 @@ pub fn seize_as(
     };
     let mut is_eligible = false;
     let entered = stop::stop(pid, &mut tids, warden, &mut begun, goes_on).and_then(|mut areas| {
-        if goes_on == GoesOn::Itself {
-            super::shared::mark(pid, &mut areas, filters);
-        }
-        match may_not(pid, &areas, filters) {
+        let obstacle = match goes_on {
+            GoesOn::Itself => super::shared::mark_and_check(pid, &mut areas, filters, may_not),
+            _ => may_not(pid, &areas, filters),
+        };
+        match obstacle {
             Some(why) => Err(Refusal::lasting(why)),
             None => {
                 is_eligible = true;

@@ -12,7 +12,7 @@ use crate::config::{Feature, Paths};
 use crate::home::mover::{FromMover, Leases, View};
 use crate::image::capture::{copies, forwarded};
 use crate::image::format::areas;
-use crate::image::{Area, FileArea};
+use crate::image::{Area, FileArea, Kind};
 use crate::migrate::libraries::MappedFiles;
 use crate::migrate::source::FRAME_LIMIT;
 use crate::sys::{openers, procfs, tracked};
@@ -26,6 +26,25 @@ pub(in crate::home) fn mark(pid: i32, areas: &mut [Area], filters: u32) {
     if Feature::RemoteShm.is_enabled() {
         forwarded::mark(pid, areas, filters);
     }
+}
+
+/// Marks as [`mark`] does, and returns what `why_not` has against the result.
+///
+/// Both look for other users of nameless memory among all processes, and must suspect any that they
+/// cannot inspect. If only `why_not` finds one, that memory is forwarded after all.
+pub(in crate::home) fn mark_and_check(
+    pid: i32,
+    areas: &mut [Area],
+    filters: u32,
+    why_not: impl Fn(i32, &[Area], u32) -> Option<String>,
+) -> Option<String> {
+    mark(pid, areas, filters);
+    let why = why_not(pid, areas, filters)?;
+    if !Feature::RemoteShm.is_enabled() {
+        return Some(why);
+    }
+    forwarded::mark_files(areas, |area, _| area.kind == Kind::Common);
+    why_not(pid, areas, filters)
 }
 
 /// The mappings of a process, for a quick check of whether it could migrate: all that can be

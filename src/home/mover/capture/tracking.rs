@@ -12,7 +12,7 @@ use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::interrupted::{times, transfers, transfers_back, waits};
 use crate::home::mover::{FromMover, OutJob};
 use crate::image::Moment;
-use crate::image::capture::{self, check};
+use crate::image::capture;
 use crate::image::format::clocks::Clocks;
 use crate::image::format::ranges::Range;
 use crate::image::format::{areas, vdso};
@@ -263,16 +263,15 @@ pub fn noted(
 }
 
 /// The image of a process that runs, as far as it can be seen from outside.
-/// `mark` chooses the forwarded mappings.
+/// `check` marks the forwarded mappings, and returns any obstacle.
 pub(crate) fn running_image(
     job: &OutJob,
     home: HomeId,
     needs: Cpu,
-    mark: impl FnOnce(&mut [Area]),
+    check: impl FnOnce(&mut [Area]) -> Option<String>,
 ) -> Result<Meta, Refusal> {
     let mut areas = areas::ascending(areas::areas(job.pid)?);
-    mark(&mut areas);
-    if let Some(why) = check::why_not_alone(job.pid, &areas, job.filters) {
+    if let Some(why) = check(&mut areas) {
         return Err(Refusal::lasting(why));
     }
     let (stub, _) = stubs::place(job.pid, &areas)?;
