@@ -195,7 +195,7 @@ impl Balancer {
         }
         let mut here = self.expected(here);
         let mut view: Vec<Site> = view.to_vec();
-        self.pools.update(processes, here.node, now);
+        self.pools.update(processes, here.node, &view, now);
         let mut candidates: Vec<&Process> = processes
             .iter()
             .filter(|process| self.may_move(process, &here))

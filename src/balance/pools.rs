@@ -23,7 +23,7 @@ struct Worker {
     /// Until then, its node's report may lack it.
     unreported_until: Time,
     has_left: bool,
-    /// It was counted at home, but uses no CPU there.
+    /// It uses no CPU, like those that an earlier pool keeps for later.
     is_idle: bool,
 }
 
@@ -117,7 +117,7 @@ impl Pools {
     }
 
     fn baseline(&mut self, site: &Site, used: Usage, now: Time) -> Baseline {
-        let running = (site.running + 1.0 - BUSY).floor();
+        let running = busy_cpus(site);
         let baseline = self.baselines.entry(site.node).or_insert_with(|| {
             let exited = self.exited.iter().filter(|it| it.0 == site.node).count();
             let usable_mb = site.mem_total * (1.0 - MEMORY_RESERVE);
@@ -153,19 +153,26 @@ impl Pools {
         }
     }
 
-    /// Takes the processes that are on this node, `home`.
-    pub(super) fn update(&mut self, local: &[Process], home: Ipv4Addr, now: Time) {
+    /// Takes the processes that are on this node, `home`, and the reports of the others.
+    pub(super) fn update(&mut self, local: &[Process], home: Ipv4Addr, others: &[Site], now: Time) {
         if self.workers.is_empty() {
             return;
         }
         let local: HashMap<u64, &Process> = local.iter().map(|it| (it.id, it)).collect();
         // A pool hands out no task until all its workers exist.
         let is_starting = self.are_leaving(home, now);
+        let mut busy = HashMap::<_, _>::from_iter(others.iter().map(|it| (it.node, busy_cpus(it))));
         for (id, worker) in &mut self.workers {
             let is_reported = now >= worker.unreported_until;
             match local.get(id) {
                 None if worker.node == home => worker.is_idle = is_reported,
-                None => worker.has_left = true,
+                None => {
+                    worker.has_left = true;
+                    if let Some(left) = busy.get_mut(&worker.node).filter(|_| is_reported) {
+                        worker.is_idle = *left < 1.0 && (worker.is_idle || !is_starting);
+                        *left -= 1.0;
+                    }
+                }
                 Some(it) if worker.node != home && !worker.has_left && !it.movable => {
                     worker.unreported_until = now + REPORT_DELAY;
                 }
@@ -199,4 +206,8 @@ impl Pools {
             site.running = site.running.max(count);
         }
     }
+}
+
+fn busy_cpus(site: &Site) -> f64 {
+    (site.running + 1.0 - BUSY).floor()
 }

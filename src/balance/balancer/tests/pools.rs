@@ -149,3 +149,18 @@ fn a_pool_is_spread_evenly_beside_the_workers_of_an_earlier_one() {
         assert_eq!([2, 3, 4].map(|id| start(id, &servers)), [C, A, B]);
     }
 }
+
+#[test]
+fn remote_workers_count_only_while_their_node_reports_a_load() {
+    for (running, expected) in [(0.0, [A, C, B]), (1.0, [A, C, A])] {
+        let mut balancer = Balancer::new(Costs::default());
+        let (home, servers) = (place(A, 0.0), [place(B, running), place(C, 0.0)]);
+        let first = [0, 1]
+            .map(|id| balancer.place_worker(&home, &process(id, 0.0), &[place(B, 0.0)], false, 0));
+        assert_eq!(first, [A, B]);
+        balancer.consider(&home, &[], &servers, 6000);
+        let second = [2, 3, 4]
+            .map(|id| balancer.place_worker(&home, &process(id, 0.0), &servers, false, 6000));
+        assert_eq!(second, expected);
+    }
+}
