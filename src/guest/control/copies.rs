@@ -46,8 +46,10 @@ impl CopyChecks {
         self.may_watch |= !is_shared;
     }
 
+    /// One stall must not bring the leases back for minutes.
     fn charge(&mut self, start: Instant) {
-        self.paid_at = self.paid_at.max(start) + start.elapsed() * TIME_DIVISOR;
+        let paid_at = self.paid_at.max(start) + start.elapsed() * TIME_DIVISOR;
+        self.paid_at = paid_at.min(Instant::now() + 3 * MAX_CREDIT);
     }
 
     fn is_exhausted(&self) -> bool {
