@@ -54,6 +54,8 @@ pub struct Log {
     queue: Vec<Range>,
     /// The size of all that it needs.
     size: u64,
+    /// A point has been begun with compression. A new rating of the link does not change that.
+    is_compressing: bool,
 }
 
 impl Log {
@@ -70,6 +72,7 @@ impl Log {
             clean: Vec::new(),
             queue: Vec::new(),
             size: 0,
+            is_compressing: false,
         })
     }
 
@@ -104,7 +107,8 @@ impl Log {
         {
             self.restart(current)?;
         }
-        self.writer.compresses = account.budget.should_compress(self.pending());
+        self.is_compressing |= account.budget.should_compress(self.pending());
+        self.writer.compresses = self.is_compressing;
         Ok(())
     }
 
@@ -133,7 +137,7 @@ impl Log {
         let len = self.writer.output.len();
         self.send(current, account, len, Some(self.written.0))?;
         let obsolete = (self.committed.0, self.written.0);
-        (self.committed, self.is_detached) = (self.written, false);
+        (self.committed, self.is_detached, self.is_compressing) = (self.written, false, false);
         Ok(self.free(current, obsolete)?)
     }
 
