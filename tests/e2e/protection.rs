@@ -155,7 +155,8 @@ fn a_copy_loop_continues_after_its_last_batch() {
     let text = r#"
         gcc -o copy $data/copy_loop.c || fail gcc
         mosrun --survive -L --summary ./copy >out 2>errors && [ $(cat out) = ok ] || fail "$(cat out errors)"
-        grep -q "was recovered" errors || fail "no batch was stored: $(cat errors)"
+        # The summary follows the exit if the program ends while its mover is still at work.
+        until_ok grep "was recovered" errors
         "#;
     faulty("recovery.batch:die", &script(text));
 }

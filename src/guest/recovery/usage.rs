@@ -9,7 +9,8 @@ use crate::image::store::journal::{USAGE, Usage};
 pub struct UsageReport {
     /// The warden has no use for it.
     pub is_unwanted: bool,
-    was_protected: bool,
+    /// The first observation also holds for the time before it.
+    was_protected: Option<bool>,
     /// In nanoseconds of CPU time on this node: up to when `protected` is counted, and when the last
     /// report was sent.
     counted: u64,
@@ -29,16 +30,20 @@ impl UsageReport {
 
     /// Call whenever the protection may have begun or ended.
     pub fn observe(&mut self, is_protected: bool, cpu_ns: impl FnOnce() -> u64) {
-        if is_protected != self.was_protected && !self.is_unwanted {
+        if self.was_protected == Some(!is_protected) && !self.is_unwanted {
             self.count(cpu_ns());
-            self.was_protected = is_protected;
         }
+        self.was_protected = Some(is_protected);
     }
 
     fn count(&mut self, cpu_ns: u64) {
         let elapsed = cpu_ns.saturating_sub(self.counted);
         self.counted += elapsed;
-        self.protected += if self.was_protected { elapsed } else { 0 };
+        self.protected += if self.was_protected == Some(true) {
+            elapsed
+        } else {
+            0
+        };
     }
 
     /// A signal ends most workers, so much of their traffic must not be left for the last report.

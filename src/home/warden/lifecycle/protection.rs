@@ -68,7 +68,7 @@ impl Warden {
         if !why.is_empty() && self.tree.is(pid, |it| it.settings().survives) {
             self.on_unprotectable(pid, why);
         } else if !why.is_empty() && why != journal::IN_BURST {
-            // The notice waits until the gap has lasted. The only note must not go to a burst.
+            // The notice waits until the gap has lasted, and so does the note of a burst.
             self.note_unprotected(why);
         }
         self.survivors.on_side_effect(&self.tree, pid, why, bytes);
@@ -97,7 +97,7 @@ impl Warden {
     }
 
     fn note_unprotected(&mut self, why: &str) {
-        if self.survivors.is_first_note() {
+        if self.survivors.is_first_note(why) {
             self.summarize(|it| it.note(format!("a process was unprotected: {why}")));
         }
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::tree::{Process, Tree};
-use crate::image::store::journal::Mode;
+use crate::image::store::journal::{IN_BURST, Mode};
 use crate::sys::ids::Pid;
 
 /// The minimum remote time while rollback is possible, and after a side effect has ruled it out.
@@ -41,6 +41,7 @@ pub struct Survivors {
     is_implied: bool,
     has_given_notice: bool,
     has_note: bool,
+    has_burst_note: bool,
 }
 
 impl Survivors {
@@ -95,9 +96,12 @@ impl Survivors {
         !std::mem::replace(&mut self.has_given_notice, true)
     }
 
-    /// The same for the summary.
-    pub fn is_first_note(&mut self) -> bool {
-        !std::mem::replace(&mut self.has_note, true)
+    /// The same for the summary. A burst does not hide the reason for which the protection ends later.
+    pub fn is_first_note(&mut self, why: &str) -> bool {
+        match why {
+            IN_BURST => !self.has_note && !std::mem::replace(&mut self.has_burst_note, true),
+            _ => !std::mem::replace(&mut self.has_note, true),
+        }
     }
 
     /// For mosps: whether and why a process under `--survive` would be lost with its node.
@@ -255,6 +259,14 @@ mod tests {
         assert_eq!(first_notice(&[true]), Some(7));
         assert_eq!(first_notice(&[true, true, false]), Some(19));
         assert_eq!(first_notice(&[true, false]), None);
+    }
+
+    #[test]
+    fn a_long_burst_leaves_the_note_for_what_follows() {
+        let mut survivors = Survivors::default();
+        let reasons = [IN_BURST, IN_BURST, "too slow", "disk full", IN_BURST];
+        let noted = reasons.map(|why| survivors.is_first_note(why));
+        assert_eq!(noted, [true, false, true, false, false]);
     }
 
     #[test]
