@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use rustix::fs::{FlockOperation, flock};
@@ -32,6 +33,12 @@ impl PidCounter {
         Ok(PidCounter { file, last })
     }
 
+    /// The child must not drop it.
+    pub(crate) fn close_in_child(&self) {
+        let fd = self.file.as_raw_fd() as u32;
+        let _ = process::close_range(fd, fd);
+    }
+
     /// Fails if neither this process nor mosd may write the counter.
     pub(crate) fn restore(&self) -> io::Result<()> {
         next_number(self.last + 1)
@@ -41,7 +48,7 @@ impl PidCounter {
 impl Drop for PidCounter {
     fn drop(&mut self) {
         let _ = self.restore();
-        // Closing is not enough: a child has inherited the fd.
+        // Closing is not enough: a child may still have the fd.
         let _ = flock(&self.file, FlockOperation::Unlock);
     }
 }

@@ -325,7 +325,7 @@ fn root_without_capabilities_restarts_a_tree_whose_pids_are_in_use() {
         needs_namespaces
         start --tree sh -c "$pause; exit 7" &>out; move $p chkstop; resume
         $unprivileged mosrun -R c.1 2>said; [ $? = 7 ] || fail "$(cat out said)"
-        kill -9 $p
+        kill -9 $p; [ $(id -u) != 0 ] || said "lacks root's privileges"
         "#,
     );
 }
@@ -335,7 +335,8 @@ fn root_without_capabilities_restarts_a_tree_whose_pids_are_in_use() {
 fn a_restart_leaves_the_pid_counter_ahead() {
     script(
         r#"
-        [ $(id -u) = 0 ] || skip root
+        unshare -pf --mount-proc true || skip root
+        needs python3
         cat >job.py <<'END'
 import os, threading, time
 def wait():

@@ -178,7 +178,9 @@ fn the_monotonic_clock_does_not_go_backward() {
         $ahead true || skip "time namespaces"
         for tree in "" --tree; do
             mosrun() { $ahead sh -c 'echo $$ >pid; exec mosrun "$@"' sh "$@"; }
-            start_python "$tree" "before = time.monotonic()" "assert 0 < time.monotonic() - before < 3600"
+            # Restoring a socket's peer takes a pid before any other process does.
+            sockets=${tree:+"; import _socket; pair = _socket.socketpair()"}
+            start_python "$tree" "before = time.monotonic()$sockets" "assert 0 < time.monotonic() - before < 3600"
             unset -f mosrun; move $(cat pid) chkexit; wait $p
             mosrun -R c.1 & p=$!; until_ok known $p; move $p 2
             resume; until_ok test ! -e /proc/$p; completes

@@ -108,7 +108,7 @@ fn files_of_different_filesystems_with_one_inode_number_are_distinct() {
     script(
         r#"
         needs_namespaces; mkdir a b
-        [ $(id -u) = 0 ] && unshare=-m || unshare=-Urm
+        unshare -m true && unshare=-m || unshare=-Urm
         for order in shared_first private_first; do
             unshare $unshare sh -c 'mount -t tmpfs a a && mount -t tmpfs b b && exec "$@"' - \
                 mosrun $bin/mappings same_inode $order || fail "$order: $(tail $MOS_LOG_FILE)"

@@ -5,6 +5,7 @@ use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use super::attend::Attendant;
+use super::preflight::warn;
 use crate::home::checkpoint::saved::tree::Tree;
 use crate::sys::credentials::Credentials;
 use crate::sys::launch::NOT_STARTED;
@@ -20,8 +21,8 @@ const OURS: i32 = 300;
 
 /// Their numbers must not be others' here, or not for long.
 pub fn must_be_free(tree: &Tree) -> io::Result<()> {
-    // Without the capability, it takes a mosd that has it.
-    if !Credentials::of(process::pid())?.may_restore() {
+    // Others need a mosd that has the capability. That of their own user namespace is of no use.
+    if !(namespace::is_root() && Credentials::of(process::pid())?.may_restore()) {
         PidCounter::save()?.restore()?;
     }
     const SOON: Duration = Duration::from_secs(3);
@@ -79,6 +80,11 @@ pub fn spawn(
     if as_user {
         namespace::unshare_user()?;
         namespace::unshare(namespace::NEW_PID)?;
+        if namespace::is_root() {
+            warn(
+                "without CAP_SYS_ADMIN, the job restarts in a user namespace, where it lacks root's privileges",
+            );
+        }
     }
     let (mut begins, until_then) = io::pipe()?;
     parent.fork(|| i32::from(adopt_orphans(&begins).is_err()))?;

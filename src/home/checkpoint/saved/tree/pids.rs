@@ -39,7 +39,10 @@ pub(crate) fn fork(pid: i32, child: impl Fn() -> i32) -> io::Result<()> {
 fn fork_by_counter(pid: i32, child: impl Fn() -> i32) -> io::Result<bool> {
     let counter = PidCounter::save()?;
     next_number(pid)?;
-    let created = process::fork(|| if process::pid() == pid { child() } else { 0 })?;
+    let created = process::fork(|| {
+        counter.close_in_child();
+        if process::pid() == pid { child() } else { 0 }
+    })?;
     drop(counter);
     if created != pid {
         unix::reap(created, true)?;

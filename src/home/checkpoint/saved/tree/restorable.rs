@@ -33,7 +33,7 @@ pub fn creates_session(tree: &Tree, member: &Member) -> bool {
 /// A message if the hard limit on open files is too low for a restart, which keeps all the files of
 /// the tree, and some of its own, above the tree's highest descriptor.
 pub(crate) fn descriptor_shortage(tree: &Tree) -> Option<String> {
-    const OWN: u64 = 12;
+    const OWN: u64 = 13;
     let needed = tree.opened_at(tree.opened.len()) as u64 + OWN;
     let (_, hard) = limits::own(RLIMIT_NOFILE).ok()?;
     (hard < needed).then(|| {
