@@ -161,7 +161,12 @@ impl Pools {
         let local: HashMap<u64, &Process> = local.iter().map(|it| (it.id, it)).collect();
         // A pool hands out no task until all its workers exist.
         let is_starting = self.are_leaving(home, now);
-        let mut busy = HashMap::<_, _>::from_iter(others.iter().map(|it| (it.node, busy_cpus(it))));
+        // The load of each node that its newest workers do not account for.
+        let unreported = self.usage(|it| now < it.unreported_until);
+        let mut busy = HashMap::<_, _>::from_iter(others.iter().map(|it| {
+            let newest = unreported.get(&it.node).map_or(0.0, |it| it.count);
+            (it.node, busy_cpus(it) - newest)
+        }));
         for (id, worker) in &mut self.workers {
             let is_reported = now >= worker.unreported_until;
             match local.get(id) {

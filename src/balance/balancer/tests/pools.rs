@@ -164,3 +164,22 @@ fn remote_workers_count_only_while_their_node_reports_a_load() {
         assert_eq!(second, expected);
     }
 }
+
+#[test]
+fn the_load_of_new_workers_does_not_make_old_ones_busy() {
+    let mut balancer = Balancer::new(Costs::default());
+    let home = place(A, 9.0);
+    let mut round = |servers: &[Site], ids: std::ops::Range<u64>, now| {
+        balancer.consider(&home, &[], servers, now);
+        Vec::from_iter(
+            ids.map(|id| balancer.place_worker(&home, &process(id, 0.0), servers, false, now)),
+        )
+    };
+    let both = |running| [B, C].map(|it| wide(it, 4.0, running));
+    assert_eq!(round(&both(0.0)[..1], 0..4, 0), [B; 4]);
+    for (running, ids, now) in [(0.0, 4..8, 6000), (2.0, 8..12, 6100)] {
+        let mut nodes = round(&both(running), ids, now);
+        nodes.sort();
+        assert_eq!(nodes, [B, B, C, C]);
+    }
+}
