@@ -1,5 +1,7 @@
 //! Locks that a process has on files, as `/proc/PID/fdinfo` tells of them, and how another one gets them.
 
+use std::io::ErrorKind;
+
 use serde::{Deserialize, Serialize};
 
 use super::{abi, procfs};
@@ -58,11 +60,13 @@ pub fn locked_inodes(pid: i32) -> std::io::Result<Vec<u64>> {
 pub(crate) fn is_unlocked(pid: i32) -> bool {
     let tid = procfs::living(pid);
     let is_safe = |line: &str| one(line).is_some_and(|lock| lock.owner != Owner::Process);
-    let is_unlocked = |fd| {
-        procfs::text(tid, &format!("fdinfo/{fd}")).is_ok_and(|info| {
+    let is_unlocked = |fd| match procfs::text(tid, &format!("fdinfo/{fd}")) {
+        Ok(info) => {
             let mut locks = info.lines().filter_map(|line| line.strip_prefix("lock:"));
             locks.all(is_safe)
-        })
+        }
+        // Another thread has closed it, unless this one has exited.
+        Err(error) => error.kind() == ErrorKind::NotFound && procfs::living(pid) == tid,
     };
     procfs::descriptors(pid).is_ok_and(|fds| !fds.is_empty() && fds.into_iter().all(is_unlocked))
 }

@@ -67,12 +67,13 @@ pub fn inode(name: &str) -> Option<u64> {
     number.parse().ok()
 }
 
-/// A live process that cannot be inspected is assumed to share the files of its session.
+/// A live process that cannot be inspected is assumed to share the files of its session. One that is
+/// exiting cannot be inspected either, but will not use them.
 pub fn may_share(other: Pid, pid: Pid) -> bool {
     let session = |Pid(pid)| {
-        procfs::stat(pid)
+        procfs::stat(procfs::living(pid))
             .ok()
-            .filter(|stat| !stat.is_over())
+            .filter(|stat| !stat.exiting)
             .map(|stat| stat.session)
     };
     session(other).is_some_and(|sid| session(pid).is_none_or(|own| own == sid))
