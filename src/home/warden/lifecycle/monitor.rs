@@ -58,7 +58,7 @@ impl Warden {
             && self.survivors.mode(process).is_some()
             && process.settings().nmigs > 0
             && process.lacks_host()
-            && self.movers.of(pid).next().is_none()
+            && self.movers.of(pid).all(|it| it.has_departed())
             && procfs::stat(pid.0).is_ok_and(|stat| !stat.exiting)
         {
             self.report_recovery(pid, Some(node), self.home());

@@ -87,6 +87,11 @@ impl Mover {
         matches!(self.task, Task::Recovery(_)) && self.succeeded.is_none()
     }
 
+    /// It has handed the process over to another node, and only has to exit.
+    pub(crate) fn has_departed(&self) -> bool {
+        matches!(self.task, Task::Outbound(_)) && self.succeeded == Some(true)
+    }
+
     pub fn is_working_locally(&self) -> bool {
         self.is_local() && self.succeeded.is_none()
     }
