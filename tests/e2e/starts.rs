@@ -33,7 +33,7 @@ fn a_library_that_has_been_changed_is_had_anew() {
         r#"
         cd $MOSIX_ROOT
         made() { echo "int many[20000] = {$1}; int answer(void) { return many[0]; }" >lib.c; gcc -shared -fPIC -o new.so lib.c || fail gcc; }
-        made 1; cp new.so libanswer.so
+        made 1; mv new.so libanswer.so
         echo 'int answer(void); int main(void) { return answer(); }' >main.c
         gcc -o main main.c -L. -lanswer -Wl,-rpath,$PWD || fail gcc
         is_old() { [ $(($(date +%s) - $(stat -c %Z libanswer.so))) -gt 3 ]; }
@@ -45,7 +45,8 @@ fn a_library_that_has_been_changed_is_had_anew() {
         before=$(kept); [ $before -gt 0 ] || fail "nothing is kept"
         mosrun -2 ./main; [ $? = 1 ] || fail "the second time"
         [ $(kept) = $before ] || fail "it was had again"
-        made 2; cat new.so >libanswer.so
+        # A library beside it would be sent along.
+        made 2; cat new.so >libanswer.so; rm new.so
         mosrun -2 ./main; [ $? = 2 ] || fail "it is still the former one"
         until_ok is_old; mosrun -2 ./main; [ $? = 2 ] || fail "later"
         [ $(kept) = $((before + 1)) ] || fail "the new one is not kept"

@@ -437,7 +437,7 @@ print("seen", flush=True)
 while not os.path.exists("go"): pass
 print("ends")' >out 2>errors & p=$!
         until_ok grep -q seen out
-        back() { [ $(migrations $1) -ge 3 ] && at_node $1 2; }
+        back() { [ $(migrations $1) -ge 3 ] && is_protected $1; }
         until_ok back $p; node_dies; until_ok at_home $p; touch go
         wait $p || fail "status $?: $(cat errors)"
         [ "$(tr '\n' ' ' <out)" = "seen ends " ] || fail "$(cat out)"
