@@ -23,6 +23,8 @@ const LIMIT_FACTOR: u64 = 2;
 const SPACE_INTERVAL: u64 = 2 << 20;
 /// The budget is checked each time that this much memory has been examined.
 const PIECE: u64 = 1 << 20;
+/// Less new memory than this is finished with compression, however the link is rated meanwhile.
+const SMALL_REST: u64 = 8 << 20;
 const PUNCH_HOLE: u64 = (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE) as u64;
 
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +56,7 @@ pub struct Log {
     queue: Vec<Range>,
     /// The size of all that it needs.
     size: u64,
-    /// A point has been begun with compression. A new rating of the link does not change that.
+    /// The next point has been begun with compression.
     is_compressing: bool,
 }
 
@@ -107,9 +109,16 @@ impl Log {
         {
             self.restart(current)?;
         }
-        self.is_compressing |= account.budget.should_compress(self.pending());
-        self.writer.compresses = self.is_compressing;
+        self.choose_compression(account);
         Ok(())
+    }
+
+    /// The first requests of a transfer may show that the link is faster than was assumed.
+    fn choose_compression(&mut self, account: &Account) {
+        let pending = self.pending();
+        self.is_compressing = account.budget.should_compress(pending)
+            || self.is_compressing && pending.new < SMALL_REST;
+        self.writer.compresses = self.is_compressing;
     }
 
     /// Saves the queue, and then `point`. After a failure, the previous point is still valid.
@@ -148,6 +157,7 @@ impl Log {
         account: &mut Account,
         is_running: bool,
     ) -> Result<(), PointError> {
+        self.choose_compression(account);
         let mut left = PIECE;
         let piece = Vec::from_iter(self.queue.iter().map_while(|&(start, end)| {
             let len = left.min(end - start);
