@@ -146,6 +146,26 @@ fn memory_with_a_single_user_migrates_with_it() {
     script("passes $bin/mappings single_user; not_forwarded");
 }
 
+/// Sandboxed services have seccomp filters too. No other test uses this uid.
+#[test]
+fn another_users_filtered_process_is_not_taken_for_a_second_user() {
+    crate::support::scripts::as_root(
+        1,
+        r#"
+        needs /usr/bin/python3
+        mosrun sleep 300 & all=$!; until_ok known $all
+        cd $(mktemp -d -p /tmp); trap 'rm -r $PWD' EXIT; chown 4713 .
+        job='import mmap, os
+memory = mmap.mmap(-1, 4096); os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2)
+memory[0] = 1; print("on node", os.open("/proc/self/whereami", os.O_CREAT))'
+        setpriv --reuid 4713 --regid 4713 --clear-groups \
+            env -i PATH=$PATH HOME=$PWD MOS_LOG=mos::shm=debug MOS_LOG_FILE=$PWD/log \
+            mos playground -n 2 --no-balance -- mosrun /usr/bin/python3 -Sc "$job" &>out
+        grep "on node 2" out && ! grep -s "forwards accesses" log || fail "$(cat out log)"
+        "#,
+    );
+}
+
 #[test]
 fn read_only_files_are_copied() {
     script(
