@@ -1,7 +1,7 @@
 //! Finds out whether the job reads a file that a recovery may have to truncate.
 //!
-//! inotify(7) reports each read, but not the reader. A read is attributed to the job unless none of
-//! its other processes has read anything since the watch began.
+//! inotify(7) reports each read, but not the reader. A read is attributed to the job unless all
+//! its other processes can be inspected, and none has read anything since the watch began.
 
 use std::collections::HashMap;
 use std::io;
@@ -52,7 +52,10 @@ enum Phase {
 impl Watch {
     fn is_read(&mut self, tree: &Tree, writer: Pid) -> bool {
         if self.read_at.is_some() {
-            self.baseline.take_if(|it| *it != bytes_read(tree, writer));
+            let is_hidden = |Pid(pid)| tracked::carried(pid).is_err() && !tracked::ends(pid);
+            self.baseline.take_if(|it| {
+                *it != bytes_read(tree, writer) || others(tree, writer).any(is_hidden)
+            });
         }
         self.baseline.is_none()
     }
