@@ -63,7 +63,9 @@ pub(crate) fn has_mapped_writer(id: MappedId) -> io::Result<bool> {
                 it.start,
                 it.end
             );
-            fs::symlink_metadata(link).is_ok_and(|link| link.permissions().readonly())
+            // It may have been unmapped meanwhile.
+            fs::symlink_metadata(link)
+                .map_or_else(|error| is_absent(&error), |it| it.permissions().readonly())
         };
         let mut maps = if_visible(procfs::maps(pid))?.into_iter();
         if maps.any(|it| it.shared && (it.dev, it.inode) == id && (it.write || !is_read_only(&it)))
