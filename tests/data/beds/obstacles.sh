@@ -77,7 +77,8 @@ unlike)
     run after --portable python3 "$job" plain
     expect "with --portable" remote_seconds ;;
 servers)
-    on2 $pin mosrun -L -h sh -c 'for _ in $(seq $0); do while :; do :; done & done; wait' $cpus &
+    # With autogroups, all processes of one session together get only the share of one worker.
+    on2 $pin mosrun -L -h sh -c 'for _ in $(seq $0); do setsid sh -c "while :; do :; done" & done; wait' $cpus &
     is_busy() { [ "$(on2 pgrep -cx sh)" -gt $cpus ]; }
     waitfor is_busy
     run before python3 "$job" long

@@ -24,6 +24,10 @@ JOBLIB = """
 import joblib, os
 print(*set(joblib.Parallel(2)(joblib.delayed(os.cpu_count)() for _ in range(4))), os.environ["MC_CORES"])
 """
+STOP_JOBLIB = """
+from joblib.externals.loky import get_reusable_executor
+get_reusable_executor(reuse=True).shutdown(wait=True)
+"""
 
 
 def set_node(node, command, cpus):
@@ -69,8 +73,13 @@ def expect(client, code, output):
 def interrupt_and_restart(manager, client):
     code = """
 import multiprocessing, time
-with multiprocessing.get_context("fork").Pool() as pool:
-    result = pool.map_async(time.sleep, [1000] * 3, 1)
+def task(seconds):
+    barrier.wait()
+    time.sleep(seconds)
+barrier = multiprocessing.Barrier(4)
+with multiprocessing.get_context("fork").Pool(3) as pool:
+    result = pool.map_async(task, [1000] * 3, 1)
+    barrier.wait()
     print("started", flush=True)
     result.get()
 """
@@ -92,6 +101,8 @@ def with_cluster():
         set_node(3, "noblock", 3)
         expect(client, POOL, "0 2 3")
         expect(client, JOBLIB, "3 3")
+        # joblib keeps its workers, which would count as children after the interrupt.
+        expect(client, STOP_JOBLIB, "")
         interrupt_and_restart(manager, client)
         expect(client, POOL, "0 2 3")
         set_node(2, "block", 2)
