@@ -207,6 +207,13 @@ pub fn ends(pid: i32) -> bool {
     !alive(pid) || !exists_with(procfs::living(pid), |stat| !stat.exiting)
 }
 
+/// Whether a process may belong to this user's job, to which mosrun gave `filters` seccomp filters.
+/// Under those, only root can change its uid.
+pub(crate) fn may_be_in_job(pid: i32, filters: u32) -> bool {
+    let user = super::unix::euid();
+    procfs::status(pid).is_ok_and(|it| it.filters >= filters && (user == 0 || it.uid == user))
+}
+
 /// Bytes that a process has read and written so far, sockets included.
 pub fn carried(pid: i32) -> io::Result<(u64, u64)> {
     let text = fs::read_to_string(format!("/proc/{pid}/io"))?;

@@ -21,7 +21,6 @@ use crate::sys::nameless;
 use crate::sys::pagemap::PAGE;
 use crate::sys::procfs;
 use crate::sys::tracked;
-use crate::sys::unix;
 use crate::sys::unseen;
 
 /// What there is of a process's common memory.
@@ -99,12 +98,9 @@ pub(crate) fn open_elsewhere(pid: i32, areas: &[Area], filters: u32) -> Option<S
     Some(format!("process {with} has its shared memory open"))
 }
 
-/// Not even its own user may look into some processes. A fork has at least the filters that mosrun made,
-/// and under those only root can change its uid.
+/// For a process that cannot be inspected, as some cannot even by their own user.
 fn may_be_fork(pid: i32, filters: u32) -> bool {
-    let user = unix::euid();
-    let is_alike = |it: procfs::ProcStatus| it.filters >= filters && (user == 0 || it.uid == user);
-    procfs::status(pid).is_ok_and(is_alike) && !tracked::ends(pid)
+    tracked::may_be_in_job(pid, filters) && !tracked::ends(pid)
 }
 
 /// The descriptors by which process `pid` itself has its common memory open.

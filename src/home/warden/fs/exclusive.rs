@@ -68,7 +68,7 @@ pub fn inode(name: &str) -> Option<u64> {
 }
 
 /// A live process that cannot be inspected is assumed to share the files of its session. One that is
-/// exiting cannot be inspected either, but will not use them.
+/// exiting may be closed to inspection too, but will not use them.
 pub fn may_share(other: Pid, pid: Pid) -> bool {
     let session = |Pid(pid)| {
         procfs::stat(procfs::living(pid))

@@ -23,7 +23,7 @@ use crate::home::interface::Settings;
 use crate::home::mark;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
-use crate::sys::{procfs, tracked, unix};
+use crate::sys::{procfs, tracked};
 use crate::wire::cpu::Cpu;
 
 /// Facts that do not change while the warden runs.
@@ -196,11 +196,7 @@ impl Tree {
 
     /// Whether a pid named by another node can belong to the job.
     pub fn may_contain(&self, pid: Pid) -> bool {
-        let user = unix::euid();
-        self.is_alive(pid)
-            || procfs::status(pid.0).is_ok_and(|status| {
-                status.filters >= self.job.filters && (user == 0 || status.uid == user)
-            })
+        self.is_alive(pid) || tracked::may_be_in_job(pid.0, self.job.filters)
     }
 
     /// Maps a mosrun that waits for a restarted program to that program.
@@ -348,7 +344,7 @@ mod tests {
             cpu: Cpu::default(),
             portable: None,
         };
-        let record = unix::memfd(c"sessions").unwrap();
+        let record = crate::sys::unix::memfd(c"sessions").unwrap();
         let sessions = Sessions::new(record, Vec::new(), &settings).unwrap();
         let mut tree = Tree::new(job, sessions, Stderr::default());
         tree.add(pid, settings.clone());
