@@ -56,8 +56,6 @@ pub struct Log {
     queue: Vec<Range>,
     /// The size of all that it needs.
     size: u64,
-    /// The next point has been begun with compression.
-    is_compressing: bool,
 }
 
 impl Log {
@@ -74,7 +72,6 @@ impl Log {
             clean: Vec::new(),
             queue: Vec::new(),
             size: 0,
-            is_compressing: false,
         })
     }
 
@@ -116,9 +113,8 @@ impl Log {
     /// The first requests of a transfer may show that the link is faster than was assumed.
     fn choose_compression(&mut self, account: &Account) {
         let pending = self.pending();
-        self.is_compressing = account.budget.should_compress(pending)
-            || self.is_compressing && pending.new < SMALL_REST;
-        self.writer.compresses = self.is_compressing;
+        self.writer.compresses = account.budget.should_compress(pending)
+            || self.writer.compresses && pending.new < SMALL_REST;
     }
 
     /// Saves the queue, and then `point`. After a failure, the previous point is still valid.
@@ -146,7 +142,9 @@ impl Log {
         let len = self.writer.output.len();
         self.send(current, account, len, Some(self.written.0))?;
         let obsolete = (self.committed.0, self.written.0);
-        (self.committed, self.is_detached, self.is_compressing) = (self.written, false, false);
+        (self.committed, self.is_detached) = (self.written, false);
+        // The next point chooses anew.
+        self.writer.compresses = false;
         Ok(self.free(current, obsolete)?)
     }
 
