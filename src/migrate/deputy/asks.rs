@@ -104,7 +104,7 @@ impl Deputy {
             return Ok(None);
         }
         let contents = self.read_all(fd as i32)?;
-        self.raw_call(abi::SYS_CLOSE, [fd as u64, 0, 0, 0, 0, 0])?;
+        self.close_later(fd as u64)?;
         Ok(contents.ok())
     }
 
