@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::guest::control::copies;
 use crate::guest::host::Syscall;
-use crate::guest::mm::{Memory, Named};
+use crate::guest::mm::{FileAtHome, Memory};
 use crate::guest::rollback;
 use crate::guest::task::{Action, Current, FileStat, batched};
 use crate::image::format::areas;
@@ -156,7 +156,11 @@ impl Memory {
                 let mut vmas = areas::areas(current.tid().0)?;
                 self.files.label_known(&mut vmas);
                 let files = vmas.iter().flat_map(|it| &it.file);
-                Named::At(directory, &path).may_be_among(current, FileStat::parse(stat), files)?
+                FileAtHome::At(directory, &path).may_be_among(
+                    current,
+                    FileStat::parse(stat),
+                    files,
+                )?
             }
             _ => false,
         };

@@ -10,7 +10,7 @@ use crate::guest::mm::downloads::Claims;
 use crate::guest::mm::file_cache::{MAP_DENYWRITE, cache_key, is_worth_caching};
 use crate::guest::mm::leased::KeptCopy;
 use crate::guest::mm::unmap::{free_range, pages};
-use crate::guest::mm::{Memory, Named};
+use crate::guest::mm::{FileAtHome, Memory};
 use crate::guest::task::{Action, Current, FileStat, Stamp, Task};
 use crate::image::FileArea;
 use crate::image::capture::copies::{self, Access, RUNTIME_DATA, Treatment};
@@ -110,7 +110,7 @@ impl Memory {
         if len == 0 || offset % PAGE != 0 {
             return Ok(Action::error(EINVAL));
         }
-        if flags & abi::MAP_SHARED == 0 && Named::Open(fd).may_be_forwarded(current, stat)? {
+        if flags & abi::MAP_SHARED == 0 && FileAtHome::Open(fd).may_be_forwarded(current, stat)? {
             return Ok(Action::GoHome("maps shared memory privately"));
         }
         if is_returning(current) {

@@ -53,7 +53,7 @@ pub use file_cache::MappedFileCache;
 pub use file_maps::FileMaps;
 pub use mmap::{CachedStat, mapped_fd};
 pub use post_copy::PostCopy;
-pub use same_file::Named;
+pub use same_file::FileAtHome;
 pub use unmap::{free_range, pages};
 
 /// A fork fetches at most this much of mapped files, since nobody would handle the child's faults.

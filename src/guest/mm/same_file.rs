@@ -13,15 +13,15 @@ use crate::sys::filesystems::Filesystem;
 use crate::sys::ids::Fd;
 use crate::sys::{abi, procfs};
 
-/// A file at home.
+/// How the program names a file.
 #[derive(Clone, Copy)]
-pub enum Named<'a> {
+pub enum FileAtHome<'a> {
     Open(Fd),
     /// A directory fd and a path.
     At(u64, &'a [u8]),
 }
 
-impl Named<'_> {
+impl FileAtHome<'_> {
     pub(super) fn may_be_among<'a>(
         self,
         current: &mut Current,
@@ -66,12 +66,12 @@ impl Named<'_> {
 
     fn has_one_device(self, current: &mut Current) -> io::Result<bool> {
         let (directory, path) = match self {
-            Named::Open(fd) => {
+            FileAtHome::Open(fd) => {
                 return Ok(current
                     .filesystem(fd)?
                     .is_some_and(Filesystem::has_one_device));
             }
-            Named::At(directory, path) => (Given::Word(directory), Given::Text(path)),
+            FileAtHome::At(directory, path) => (Given::Word(directory), Given::Text(path)),
         };
         let flags = Given::Word(abi::O_PATH | abi::O_CLOEXEC);
         let open = batched(abi::SYS_OPENAT, [directory, path, flags]);
@@ -79,7 +79,7 @@ impl Named<'_> {
             return Ok(false);
         };
         let fd = Fd::from_arg(fd as u64);
-        let result = Named::Open(fd).has_one_device(current)?;
+        let result = FileAtHome::Open(fd).has_one_device(current)?;
         current.close_at_home(fd).map(|()| result)
     }
 }

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 
 use crate::config::Feature;
 use crate::guest::host::{Syscall, filter};
-use crate::guest::mm::{Memory, Named, free_range, mapped_fd};
+use crate::guest::mm::{FileAtHome, Memory, free_range, mapped_fd};
 use crate::guest::rollback;
 use crate::guest::shm::SharedMemory;
 use crate::guest::task::{Action, Current, batched, padded};
@@ -61,7 +61,7 @@ impl SharedMemory {
             // A copy of the same file would not show the writes.
             let fd = mapped_fd(call);
             match current.fstat(fd)? {
-                Ok(stat) if !Named::Open(fd).may_be_copied(current, stat, mm)? => {
+                Ok(stat) if !FileAtHome::Open(fd).may_be_copied(current, stat, mm)? => {
                     inode = stat.inode
                 }
                 _ => return Ok(None),
