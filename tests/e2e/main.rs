@@ -26,6 +26,7 @@ mod freeze;
 mod guests;
 mod habits;
 mod interception;
+mod isolation;
 mod itself;
 mod kills;
 mod lanes;

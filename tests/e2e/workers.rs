@@ -1,5 +1,6 @@
 //! `mos nproc`, `mosrun --workers`, and the defaults of MPI launchers.
 
+use crate::support::isolation::FixedLoad;
 use crate::support::{Scratch, scripts};
 
 const PRELUDE: &str = concat!(
@@ -171,7 +172,9 @@ fn run_balanced(memory: &str, script: &str) {
     // A failure shows why a worker has returned home.
     let scratch = Scratch::new("balanced");
     let log = scratch.path().join("log");
+    let load = FixedLoad::overloaded();
     let variables = [
+        load.variable(),
         (
             "MOS_LOG",
             "info,mos::guest::task::migration=debug,mos::home::warden::lifecycle=debug",

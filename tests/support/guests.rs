@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use mos::sys::spawn::fresh;
-
 use super::arrivals::Arrivals;
+use super::isolation::isolated;
 use super::{MOS, compile, process, require, source};
 
 const LIMIT: Duration = Duration::from_secs(180);
@@ -54,7 +53,7 @@ impl Guest {
 
     /// Runs it without mos with the argument that `t.h` describes, and asserts that it succeeds.
     pub fn run_natively(&self, argument: &str) -> Output {
-        let mut command = fresh(self.program());
+        let mut command = isolated(self.program());
         command.arg(argument);
         let output = process::run(command, LIMIT);
         let finished = output
@@ -67,13 +66,18 @@ impl Guest {
 
     /// The command that runs it under mosrun in a playground with these options.
     pub fn in_playground(&self, options: &[&str], argument: &str) -> Command {
-        let mut command = fresh(MOS);
+        let mut command = isolated(MOS);
+        self.add_playground_args(&mut command, options, argument);
+        command
+    }
+
+    /// Appends the arguments of [`Guest::in_playground`] to a command that runs mos.
+    pub fn add_playground_args(&self, command: &mut Command, options: &[&str], argument: &str) {
         command
             .arg("playground")
             .args(options)
             .args(["--", "mosrun"]);
         command.arg(self.program()).arg(argument);
-        command
     }
 
     /// Asserts that `command` has the output and exit status of the `native` run.

@@ -8,6 +8,7 @@ pub mod compile;
 pub mod counter;
 pub mod fixtures;
 pub mod guests;
+pub mod isolation;
 pub mod parts;
 pub mod process;
 pub mod random;

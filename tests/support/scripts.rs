@@ -3,10 +3,9 @@
 use std::process::Command;
 use std::time::Duration;
 
-use mos::sys::spawn::fresh;
-
 use crate::support::MOS;
 use crate::support::arrivals::Arrivals;
+use crate::support::isolation::isolated;
 use crate::support::process;
 use crate::support::{Scratch, random, require};
 
@@ -66,7 +65,7 @@ pub fn with(variable: (&str, &str), options: &[&str], script: &str) {
 
 /// The same with several.
 pub fn with_all(variables: &[(&str, &str)], options: &[&str], script: &str) {
-    let mut command = fresh(MOS);
+    let mut command = isolated(MOS);
     command.envs(variables.iter().copied());
     run_by(command, options, script);
 }
@@ -82,17 +81,18 @@ pub fn as_root(nodes: u32, script: &str) {
 pub fn for_all_users(nodes: u32, script: &str) {
     let scratch = Scratch::new("users");
     run_by(
-        fresh(scratch.copy_mos()),
+        isolated(scratch.copy_mos()),
         &["-n", &nodes.to_string(), "--no-balance"],
         script,
     );
 }
 
 fn run(options: &[&str], script: &str) {
-    run_by(fresh(MOS), options, script);
+    run_by(isolated(MOS), options, script);
 }
 
-/// In a playground that `command`, a mos binary, starts.
+/// In a playground that `command`, a mos binary, starts. It shares the machine's namespaces unless
+/// the command comes from [`isolated`].
 pub fn run_by(mut command: Command, options: &[&str], script: &str) {
     command.arg("playground").args(options);
     let shaken = options.contains(&"--shake").then(|| {

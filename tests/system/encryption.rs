@@ -74,7 +74,8 @@ fn build_e2e() -> String {
 fn e2e_passes_with_encryption_required() {
     let Some(mut vm) = vm(1) else { return };
     let tests = std::env::var("MOS_VM_TESTS").unwrap_or(SHORT.into());
-    vm.args(["env", "MOS_PLAYGROUND_ENCRYPTION=required", &build_e2e()]);
+    vm.args(["env", "MOS_PLAYGROUND_ENCRYPTION=required"]);
+    vm.args(["MOS_NO_ISOLATION=1", &build_e2e()]);
     assert!(
         vm.args(tests.split_whitespace())
             .status()

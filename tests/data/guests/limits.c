@@ -107,7 +107,10 @@ static void credentials(void) {
             EQ(seteuid(0), 0); /* the saved one still allows it */
             EQ(setresuid(1234, 1234, 1234), 0);
         }
-        FAILS(setuid(0), EPERM);
+        /* In the user namespace of an isolated test, root has no uid. */
+        struct stat of_root;
+        EQ(stat("/etc", &of_root), 0);
+        FAILS(setuid(0), of_root.st_uid == 0 ? EPERM : EINVAL);
         EQ(setfsuid((uid_t)-1), geteuid());
         _exit(0);
     }
