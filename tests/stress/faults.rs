@@ -38,8 +38,9 @@ fn faults() -> Vec<(String, bool)> {
             points.flat_map(|point| [format!("{who}/{point}"), format!("{who}/{point}:die")]),
         );
     }
-    // There the new host has taken over for good, and the memory dies with it.
-    faults.retain(|fault| fault != "node-3/target.running:die");
+    // There the handover is final, and the outcome depends on whether the program has printed since
+    // it left home. The e2e test `a_failure_after_the_final_handover` asserts both outcomes.
+    faults.retain(|fault| !fault.starts_with("node-3/target.running"));
     let live = LIVE
         .iter()
         .flat_map(|point| [point.to_string(), format!("{point}:die")]);
