@@ -47,13 +47,13 @@ def tokenize(lines):
 
 
 class Interface:
-    def __init__(self, file, directory, earlier=None):
+    def __init__(self, file, directory, preferred=()):
         self.directory = Path(directory)
         with open(file, encoding="utf-8") as text:
             self.crate = json.load(text)
         self.index = {item["id"]: item for item in self.crate["index"].values()}
         self.exports = sorted(self.walk(self.crate["root"], ""))
-        self.preferred = set(earlier.names.values()) if earlier else set()
+        self.preferred = set(preferred)
         self.names = {}
         for path, key in sorted(self.exports, key=lambda it: (it[0] not in self.preferred, len(it[0]))):
             self.names.setdefault(key, path)
@@ -201,11 +201,14 @@ class Interface:
         return facts
 
 
-def main(old_file, old_dir, new_file, new_dir):
-    old = Interface(old_file, old_dir)
-    before, after = old.facts(), Interface(new_file, new_dir, old).facts()
+def print_differences(before, after):
     for fact in sorted(before ^ after):
         print("-" if fact in before else "+", fact)
+
+
+def main(old_file, old_dir, new_file, new_dir):
+    old = Interface(old_file, old_dir)
+    print_differences(old.facts(), Interface(new_file, new_dir, old.names.values()).facts())
 
 
 if __name__ == "__main__":
