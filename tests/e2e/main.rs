@@ -65,6 +65,7 @@ mod sites;
 mod software;
 mod start_node;
 mod starts;
+mod stored_kernel;
 mod summary;
 mod survivors;
 mod syscall_edges;

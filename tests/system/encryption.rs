@@ -127,6 +127,11 @@ fn a_rolling_upgrade_of_f1c443a3_loses_no_process() {
     upgrade("f1c443a3");
 }
 
+#[test]
+fn a_rolling_upgrade_of_097d6fa3_loses_no_process() {
+    upgrade("097d6fa3");
+}
+
 /// Runs on this machine.
 fn upgrade(commit: &str) {
     let Some(previous) = release::binary(commit) else {
