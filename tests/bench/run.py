@@ -53,7 +53,7 @@ def parse_arguments():
     return options
 
 
-def measure(options, name, link):
+def measure(options, name, link, script=SELF):
     """Measures a row in new namespaces, whose processes end with it. Returns None if that fails."""
     with tempfile.TemporaryDirectory(prefix="mos-bench-") as scratch:
         work, programs = shutil.copytree(SELF.parent / "jobs", Path(scratch, "work")), Path(scratch, "bin")
@@ -66,7 +66,7 @@ def measure(options, name, link):
         # Real servers would not have home's files.
         env.setdefault("MOS_NO_LOCAL_FILES", "1")
         isolated = ["setpriv", "--pdeathsig=KILL", "unshare", "--net", *NEW_PIDS]
-        command = [*isolated, sys.executable, SELF, "--inside", name, link, json.dumps(vars(options))]
+        command = [*isolated, sys.executable, script, "--inside", name, link, json.dumps(vars(options))]
         (work / "log").touch()
         result = subprocess.run(command, cwd=work, env=env, stdout=subprocess.PIPE, start_new_session=True)
         if options.logs:
