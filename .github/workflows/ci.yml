@@ -8,12 +8,10 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
         with:
-          # The compatibility tests build earlier releases.
-          fetch-depth: 0
           persist-credentials: false
       - name: Allow user namespaces
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
@@ -24,6 +22,32 @@ jobs:
           git config --global safe.directory /mos;
           rustup component add clippy rustfmt;
           .ci/run'
+
+  release:
+    if: github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [user, shared, seeded, python, upgrades, services, packages, vms, compare, stress, system]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The compatibility tests build earlier releases.
+          fetch-depth: 0
+          persist-credentials: false
+      - if: matrix.stage == 'python'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: ${{ github.workspace }}/target/tools/bin/micromamba
+      - name: Allow user namespaces
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - name: Check
+        run: >
+          docker run --rm --init --privileged -v "$PWD:/mos" -w /mos rust:1-bookworm sh -ec '
+          git config --global safe.directory /mos;
+          PATH=$PATH:/mos/target/tools/bin .ci/release ${{ matrix.stage }}'
 
   package:
     runs-on: ubuntu-24.04
