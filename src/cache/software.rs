@@ -16,7 +16,10 @@ use std::os::unix::fs::FileExt;
 use serde::{Deserialize, Serialize};
 
 use crate::cache::content::Digest;
-use crate::wire::bytes;
+use crate::wire::{bytes, codec};
+
+/// The limit for an encoded [`Request`], in bytes.
+pub(crate) const REQUEST_LIMIT: usize = 8 << 10;
 
 /// The start of a pack's contents.
 pub(crate) const MAGIC: &[u8] = b"mos-pack";
@@ -56,8 +59,7 @@ pub(crate) fn holds_packages(directory: &[u8]) -> bool {
     }
 }
 
-/// Whether a path leads through a directory into which packages are installed.
-pub(crate) fn is_installed(path: &[u8]) -> bool {
+fn has_software_directory(path: &[u8]) -> bool {
     let path = path.strip_prefix(b"/var/lib").unwrap_or(path);
     let mut names = path.split(|byte| *byte == b'/');
     names.any(|name| is_collection(name) || name == b"include")
@@ -66,7 +68,7 @@ pub(crate) fn is_installed(path: &[u8]) -> bool {
 /// Whether a path belongs in the manifest. This affects only speed.
 pub(crate) fn is_software(path: &[u8]) -> bool {
     let extension = path.rsplit(|byte| *byte == b'.').next();
-    is_installed(path)
+    has_software_directory(path)
         || path == b"/etc/ld.so.cache"
         || extension.is_some_and(|it| it != path && EXTENSIONS.contains(&it))
 }
@@ -96,9 +98,46 @@ pub(crate) struct Welcome {
 pub(crate) struct Request {
     /// The thread's ID at home.
     pub tid: i32,
-    /// A path to add to the manifest, with its neighbors; or empty.
+    /// A path to add to the manifest, with its neighbors; or empty. A NUL and an encoded
+    /// `Vec<OpenedFile>` may follow, which an earlier release takes for part of a missing name.
     #[serde(with = "bytes")]
-    pub wanted: Vec<u8>,
+    wanted: Vec<u8>,
+}
+
+/// A file that a process has opened for reading, and whose contents may therefore leave home.
+#[derive(PartialEq, Serialize, Deserialize)]
+pub(crate) struct OpenedFile {
+    #[serde(with = "bytes")]
+    pub path: Vec<u8>,
+    /// Its size, device, inode number and change time. The path may lead elsewhere by now.
+    pub version: [u64; 5],
+}
+
+impl Request {
+    /// A request for a survey takes as many of the `opened` files as fit.
+    pub(crate) fn new(tid: i32, path: &[u8], opened: &mut Vec<OpenedFile>) -> Request {
+        /// More than the fixed part of a request or of a file.
+        const OVERHEAD: usize = 48;
+        let (mut wanted, mut len) = (path.to_vec(), path.len() + OVERHEAD);
+        let fits = |file: &&OpenedFile| {
+            len += file.path.len() + OVERHEAD;
+            len <= REQUEST_LIMIT
+        };
+        let count = opened.iter().take_while(fits).count();
+        if !path.is_empty() && count > 0 {
+            wanted.push(0);
+            codec::encode_into(&Vec::from_iter(opened.drain(..count)), &mut wanted);
+        }
+        Request { tid, wanted }
+    }
+
+    /// The path to survey and the opened files, unless it asks only for changes.
+    pub(crate) fn survey(&self) -> Option<(&[u8], Vec<OpenedFile>)> {
+        let mut parts = self.wanted.splitn(2, |byte| *byte == 0);
+        let path = parts.next().filter(|it| !it.is_empty())?;
+        let opened = parts.next().and_then(|it| codec::decode(it).ok());
+        Some((path, opened.unwrap_or_default()))
+    }
 }
 
 /// What has happened between the previous update and the arrival of the request.

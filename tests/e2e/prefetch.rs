@@ -300,6 +300,8 @@ fn a_tree_is_read_with_few_requests() {
         mkdir -p tree/{1..4}; for file in tree/{1..4}/{1..100}; do echo $file >$file; done
         at_most() { remotely "${@:2}"; [ $requests -le $1 ] || fail "$requests requests: $*"; }
         opens_ahead() { [ $(grep -ac 'opened ahead' $MOS_LOG_FILE) -ge 100 ] || fail "few were opened ahead"; }
+        at_most 1000 grep -r 77 tree
+        # Only files that the node already has are opened ahead.
         at_most 1000 grep -r 77 tree; opens_ahead
         at_most 400 du -b tree
         mkdir -p empty/{1..400}; remotely find empty; opens_ahead

@@ -50,6 +50,25 @@ fn sources_that_python_checks_by_their_hash_arrive_in_bulk() {
 
 #[test]
 fn a_package_arrives_in_bulk_where_access_times_do_not_show_its_use() {
+    compare_without_access_times("imported");
+}
+
+#[test]
+fn unopened_files_of_a_project_stay_at_home() {
+    compare("unopened");
+}
+
+#[test]
+fn unopened_files_stay_at_home_without_access_times() {
+    compare_without_access_times("unopened");
+}
+
+#[test]
+fn a_wrong_prediction_of_an_open_sends_no_contents() {
+    compare("skipped");
+}
+
+fn compare_without_access_times(scenario: &str) {
     if !require::mount_namespace() {
         return;
     }
@@ -64,7 +83,7 @@ fn a_package_arrives_in_bulk_where_access_times_do_not_show_its_use() {
             "find native -type f -exec touch -a -d 2020-01-01 {{}} +; mkdir top
             {mount} || skip mounts; trap 'umount -l remote top 2>/dev/null' EXIT"
         );
-        compare_in(command, "imported", &between);
+        compare_in(command, scenario, &between);
     }
 }
 

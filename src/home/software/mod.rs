@@ -4,6 +4,7 @@
 //! The warden starts it for the first host that asks, and passes it each connection. It has a thread
 //! for each, and one that keeps the inotify queue short.
 
+mod installed;
 mod packs;
 mod registry;
 mod selection;
@@ -24,16 +25,16 @@ use std::time::Duration;
 use self::packs::Packs;
 use self::registry::Registry;
 use self::selection::Selection;
+use self::survey::Wanted;
 use crate::cache::protocol::MAX_FILES;
 use crate::cache::provider::Provider;
-use crate::cache::software::{Request, ServiceFd, Update, Welcome};
+use crate::cache::software::{REQUEST_LIMIT, Request, ServiceFd, Update, Welcome};
 use crate::migrate::limit_silence;
 use crate::migrate::route::Route;
 use crate::sys::poll::{self, Interest};
 use crate::sys::{socket, unix};
 use crate::wire::frame::{read_frame, write_frame};
 
-const REQUEST_LIMIT: usize = 8 << 10;
 /// Events are read in batches, since each open of a watched file at home causes some.
 const EVENT_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -128,22 +129,30 @@ impl Service {
         let (mut squeeze, mut sent_changes, mut sent_packs) = (route.compression(), 0, 0);
         loop {
             poll::wait(&[(conn.as_raw_fd(), Interest::Read)], None)?;
-            let Request { tid, wanted } = read_frame(&mut conn, REQUEST_LIMIT)?;
-            let process = Path::new("/proc").join(tid.to_string());
+            let request: Request = read_frame(&mut conn, REQUEST_LIMIT)?;
+            let process = Path::new("/proc").join(request.tid.to_string());
             if !View::of(&process).is_ok_and(|it| it == self.view) {
                 write_frame(&mut conn, &Update::default())?;
                 continue;
             }
-            let wanted = (!wanted.is_empty()).then(|| {
+            let wanted = request.survey().map(|(path, opened)| {
                 let cwd = fs::read_link(process.join("cwd")).unwrap_or_default();
-                let path = cwd.join(OsStr::from_bytes(&wanted));
-                // A dead file server must block only this host, and so not under the lock.
-                drop(path.metadata());
-                path
+                let complete = |path: &[u8]| {
+                    let path = cwd.join(OsStr::from_bytes(path));
+                    // A dead file server must block only this host, and so not under the lock.
+                    drop(path.metadata());
+                    path
+                };
+                Wanted {
+                    path: complete(path),
+                    opened: Vec::from_iter(
+                        opened.iter().map(|it| (complete(&it.path), it.version)),
+                    ),
+                }
             });
             let mut manifest = self.manifest();
-            if let Some(path) = wanted {
-                manifest.add(&path, home);
+            if let Some(wanted) = wanted {
+                manifest.add(&wanted, home);
             }
             manifest.registry.synchronize();
             let changes = manifest.registry.changes()[sent_changes..].to_vec();
@@ -168,15 +177,15 @@ impl Service {
 }
 
 impl Manifest {
-    fn add(&mut self, path: &Path, home: Ipv4Addr) {
-        if !path.is_absolute() || self.packs.is_full() {
+    fn add(&mut self, wanted: &Wanted, home: Ipv4Addr) {
+        if self.packs.is_full() {
             return;
         }
         self.registry.synchronize();
-        let found = survey::run(&mut self.registry, &mut self.selection, path);
+        let found = survey::run(&mut self.registry, &mut self.selection, wanted);
         log::debug!(
             "{}: {} entries, {} bytes, {} libraries",
-            path.display(),
+            wanted.path.display(),
             found.entries.len(),
             found.contents.len(),
             found.libraries.len()

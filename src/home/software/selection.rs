@@ -1,4 +1,4 @@
-//! Predicts which files a job will read, from their access times.
+//! Predicts which files of installed packages a job will read, from their access times.
 //!
 //! Under `relatime`, a file that was read within the last day shows it. That includes all that the
 //! parent of a pool has imported. Another read would not change its access time, so neither the
@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::cache::software::{self, is_installed};
+use crate::cache::software;
 use crate::image::transfer::cached_files;
 
 pub(super) const BYTECODE: &str = "__pycache__";
@@ -81,10 +81,7 @@ impl Selection {
         let mut found = BTreeSet::new();
         self.searched.retain(|_, at| at.elapsed() < SEARCH_INTERVAL);
         let mut package = root.ancestors().take_while(|it| !holds_packages(it));
-        if holds_packages(root)
-            || !is_installed(root.as_os_str().as_bytes())
-            || package.any(|it| self.searched.contains_key(it))
-        {
+        if holds_packages(root) || package.any(|it| self.searched.contains_key(it)) {
             return found;
         }
         let (mut queue, mut budget) = (VecDeque::from([root.to_owned()]), MAX_EXAMINED);

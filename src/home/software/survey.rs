@@ -1,4 +1,4 @@
-//! Makes the entries for a path, and for the files that are likely to be read with it.
+//! Makes the entries for a path, and for the installed files that are likely to be read with it.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use rustix::fs::{Access, access};
 
+use super::installed::{is_installed, is_private};
 use super::registry::{Registry, has_no_writer};
 use super::selection::{BYTECODE, CompiledSources, Selection, holds_packages, was_read_recently};
 use crate::cache::content::loadable_len;
-use crate::cache::software::{Entry, EntryId, EntryKind, Head, MAGIC, is_installed, is_software};
+use crate::cache::software::{Entry, EntryId, EntryKind, Head, MAGIC, is_software};
 use crate::sys::abi::{PROT_EXEC, PROT_READ, PROT_WRITE};
 use crate::sys::file_status::{can_map, encode_stat, read_dirents};
 use crate::sys::filesystems::Filesystem;
@@ -29,6 +30,35 @@ const MAX_LIBRARY: u64 = 8 << 20;
 /// The limits of one survey.
 const MAX_CONTENTS: usize = 32 << 20;
 const MAX_LIBRARIES: u64 = 96 << 20;
+
+pub(super) struct Wanted {
+    pub path: PathBuf,
+    /// See [`crate::cache::software::OpenedFile`].
+    pub opened: Vec<(PathBuf, [u64; 5])>,
+}
+
+/// Whether a file's entry has its contents, and why they may leave home.
+#[derive(Clone, Copy)]
+enum Contents {
+    Omitted,
+    Installed,
+    /// The job has opened this version.
+    Opened([u64; 5]),
+}
+
+impl Contents {
+    fn may_be_sent(self, path: &Path, file: &Metadata) -> bool {
+        match self {
+            Contents::Omitted => false,
+            Contents::Installed => (path.parent().and_then(|it| it.metadata().ok()))
+                .is_some_and(|directory| !is_private(file, &directory)),
+            Contents::Opened(version) => {
+                let (seconds, nanos) = (file.ctime() as u64, file.ctime_nsec() as u64);
+                version == [file.len(), file.dev(), file.ino(), seconds, nanos]
+            }
+        }
+    }
+}
 
 pub(super) struct Found {
     pub entries: Vec<Entry>,
@@ -51,8 +81,7 @@ enum End {
     File(PathBuf),
 }
 
-/// `path` must be absolute.
-pub(super) fn run(registry: &mut Registry, selection: &mut Selection, path: &Path) -> Found {
+pub(super) fn run(registry: &mut Registry, selection: &mut Selection, wanted: &Wanted) -> Found {
     let mut survey = Survey {
         registry,
         found: Found {
@@ -63,16 +92,27 @@ pub(super) fn run(registry: &mut Registry, selection: &mut Selection, path: &Pat
         library_bytes: 0,
         stacked: Vec::new(),
     };
-    match survey.resolve(path) {
-        Some(End::Directory(it))
-            if is_installed(it.as_os_str().as_bytes()) && !holds_packages(&it) =>
+    for (path, version) in &wanted.opened {
+        if let Some(End::File(file)) = survey.resolve(path)
+            && !survey.registry.has_contents(&file)
         {
+            survey.add_file(&file, Contents::Opened(*version));
+        }
+    }
+    match survey.resolve(&wanted.path) {
+        Some(End::Directory(it)) if is_installed(&it) && !holds_packages(&it) => {
             survey.add_package(&it, None, selection);
         }
         Some(End::Directory(directory)) => drop(survey.add_listing(&directory)),
-        Some(End::File(file)) if is_software(path.as_os_str().as_bytes()) => {
+        Some(End::File(file)) if is_software(wanted.path.as_os_str().as_bytes()) => {
             let directory = file.parent().unwrap_or(&file);
-            survey.add_package(directory, Some(&file), selection);
+            if is_installed(directory) {
+                survey.add_package(directory, Some(&file), selection);
+            } else {
+                survey.add_listing(directory);
+                survey.add_status(&file);
+                survey.add_compiled_sources(directory);
+            }
         }
         Some(End::File(_)) | None => {}
     }
@@ -114,6 +154,9 @@ fn checks_sources(directory: &Path, has_no_times: bool) -> bool {
 impl Survey<'_> {
     /// Adds each directory and link on the way.
     fn resolve(&mut self, path: &Path) -> Option<End> {
+        if !path.is_absolute() {
+            return None;
+        }
         let reversed = |path: &Path| Vec::from_iter(path.iter().rev().map(OsStr::to_owned));
         let (mut names, mut directory, mut links) = (reversed(path), PathBuf::new(), 0);
         while let Some(name) = names.pop() {
@@ -159,7 +202,7 @@ impl Survey<'_> {
                     .symlink_metadata()
                     .is_ok_and(|it| was_read_recently(&it)))
         {
-            self.add_file(file, true);
+            self.add_file(file, Contents::Installed);
         }
         let device = opened.metadata().ok()?.dev();
         let before = self.bytes();
@@ -195,9 +238,9 @@ impl Survey<'_> {
             match entry.file_type() {
                 Ok(kind) if kind.is_symlink() => drop(self.add_link(&path)),
                 Ok(kind) if !kind.is_file() => {}
-                _ if sources.contain(entry.file_name().as_bytes()) => self.add_file(&path, false),
+                _ if sources.contain(entry.file_name().as_bytes()) => self.add_status(&path),
                 _ if takes_all || entry.metadata().is_ok_and(|it| was_read_recently(&it)) => {
-                    self.add_file(&path, true);
+                    self.add_file(&path, Contents::Installed);
                 }
                 _ => {}
             }
@@ -262,7 +305,25 @@ impl Survey<'_> {
         self.finish(id, path, read())
     }
 
-    fn add_file(&mut self, path: &Path, with_contents: bool) {
+    fn add_compiled_sources(&mut self, directory: &Path) {
+        let sources = CompiledSources::of(directory);
+        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+        for entry in entries.take(MAX_LISTING / 32) {
+            if sources.contain(entry.file_name().as_bytes())
+                && entry.file_type().is_ok_and(|it| it.is_file())
+            {
+                self.add_status(&entry.path());
+            }
+        }
+    }
+
+    fn add_status(&mut self, path: &Path) {
+        if !self.registry.has(path) {
+            self.add_file(path, Contents::Omitted);
+        }
+    }
+
+    fn add_file(&mut self, path: &Path, contents: Contents) {
         let Some((file, filesystem)) = open(path, 0) else {
             return;
         };
@@ -276,7 +337,7 @@ impl Survey<'_> {
                 self.stacked.push((path.to_owned(), status.ino()));
             }
             let may_read = keeps_access_time(&filesystem, &status);
-            let head = match with_contents {
+            let head = match contents.may_be_sent(path, &status) {
                 true => Some(may_read.then(|| self.read(path, &file, &status))??),
                 false => None,
             };

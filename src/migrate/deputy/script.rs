@@ -9,8 +9,8 @@ use std::sync::LazyLock;
 use super::Deputy;
 use crate::sys::abi;
 use crate::sys::stub::script::{
-    COUNTED, Call, ENTRY_LEN, Entry, Key, OPENS_FD, PROBES_MAPPING, RECORD_LEN, Record, SLACK,
-    Test, USES_FD,
+    CONFIRMS, COUNTED, Call, ENTRY_LEN, Entry, Key, OPENS_FD, PROBES_MAPPING, RECORD_LEN, Record,
+    SLACK, Test, USES_FD,
 };
 use crate::sys::stub::stage::lz77;
 use crate::sys::stub::stage::request::Operation;
@@ -132,6 +132,13 @@ impl Script {
         if let (Entry::Call(call), [_, ..]) = (&mut self.entries[step.0], output) {
             call.cached = Some((output.len() as u32, KEY.digest(output)));
             self.needs_key = true;
+        }
+    }
+
+    /// Makes `step` fail instead of sending an output other than the expected one.
+    pub(crate) fn confirm_only(&mut self, step: Step) {
+        if let Entry::Call(call) = &mut self.entries[step.0] {
+            call.flags |= CONFIRMS;
         }
     }
 

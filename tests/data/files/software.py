@@ -7,6 +7,7 @@ import importlib
 import mmap
 import os
 import py_compile
+import re
 import signal
 import subprocess
 import sys
@@ -54,6 +55,7 @@ def compile_library(name, value):
 
 
 def install():
+    Path("conda-meta").mkdir()
     for n in range(COUNT):
         Path(path(n)).parent.mkdir(parents=True, exist_ok=True)
         Path(path(n)).write_text(f"{n}\n" * n)
@@ -61,7 +63,11 @@ def install():
     os.symlink("../package/./3/", "lib/package/link")
     os.symlink("nowhere", "lib/package/dangling")
     os.symlink("loop", "lib/package/loop")
-    names = [it for it in Path("lib").rglob("*") if it.is_file()]
+    mark_as_read("lib")
+
+
+def mark_as_read(directory):
+    names = [it for it in Path(directory).rglob("*") if it.is_file()]
     # A read shows only once the clock has advanced.
     wait_until(lambda: all(read(it) is not None and is_marked(it.stat()) for it in names))
 
@@ -270,6 +276,70 @@ def imported():
         assert misses < 10, f"{misses} misses"
 
     finish(start(work))
+
+
+def stored_markers():
+    """The markers in the memory of the server's cache, from which it also fills its disk."""
+    pid = int(Path(os.environ["MOS_PLAYGROUND"], f"node-{NODE}/etc/mosix/var/mosd.pid").read_text())
+    contents = (read(it) for it in Path(f"/proc/{pid}/fd").iterdir() if it.is_file())
+    found = (re.findall(rb"<marker ([\w./-]+)>", it) for it in contents if isinstance(it, bytes))
+    return {name.decode() for names in found for name in names}
+
+
+def write_marked(name, suffix=""):
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
+    Path(name).write_text(f"<marker {name}{suffix}>")
+
+
+def unopened():
+    """A second run installs nothing."""
+    directories = ["project", "project/lib", "project/lib/a", "project/include", "editable"]
+    used = [f"{it}/used.py" for it in directories]
+    if not Path("project").exists():
+        for directory in directories:
+            for name in "used.py", "examined.py", "other.py", "b/__pycache__/other.pyc":
+                write_marked(f"{directory}/{name}")
+        write_marked("lib/package/private.py")
+        os.chmod("lib/package/private.py", 0o600)
+        os.chmod("lib/package", 0o755)
+        os.symlink("../../editable", "lib/package/editable")
+        os.symlink("../../project/other.py", "lib/package/other.py")
+        install()
+        mark_as_read(".")
+
+    def work():
+        os.stat("lib/package/other.py")
+        read("lib/package/editable/used.py")
+        for _ in range(20):
+            for directory in directories:
+                os.stat(f"{directory}/examined.py")
+                read(f"{directory}/used.py")
+        before = opens()
+        print([read(it) for it in used])
+        assert not NODE or opens() >= before + len(used), "used files are not in the manifest"
+
+    finish(start(work))
+    assert not NODE or stored_markers() == set(used), stored_markers()
+
+
+def skipped():
+    """Processes stop early in a directory, and in a sequence that an earlier one has completed."""
+    install()
+    for n in range(60):
+        write_marked(f"data/{n}")
+
+    def scan(count):
+        for name in os.listdir("data")[:count]:
+            read(f"data/{name}")
+
+    names = [f"data/{it}" for it in os.listdir("data")]
+    for count in 40, 41:
+        finish(start(lambda count=count: scan(count)))
+    for name in names[30:]:
+        write_marked(name, ".new")
+    for count in 30, 29:
+        finish(start(lambda count=count: scan(count)))
+    assert not NODE or set() < stored_markers() <= set(names[:41]), stored_markers() - set(names[:41])
 
 
 globals()[sys.argv[1]]()

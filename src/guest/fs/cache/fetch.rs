@@ -18,6 +18,13 @@ struct Cached {
     values: BTreeMap<u64, Option<Vec<u8>>>,
 }
 
+impl Cached {
+    fn load(&mut self, store: &Store, key: u64) -> Option<&[u8]> {
+        let entry = self.values.entry(key);
+        entry.or_insert_with(|| store.get(key)).as_deref()
+    }
+}
+
 pub struct Fetch {
     pub script: Script,
     store: Arc<Store>,
@@ -44,10 +51,14 @@ impl Fetch {
             return None;
         }
         self.cached.keys.insert(step, key);
-        let entry = self.cached.values.entry(key);
-        let value = entry.or_insert_with(|| self.store.get(key)).as_ref()?;
+        let value = self.cached.load(&self.store, key)?;
         self.script.expect(step, value);
         Some(value)
+    }
+
+    /// Whether [`Fetch::cache`] would return a value.
+    pub fn has_cached(&mut self, key: u64) -> bool {
+        Feature::SharedReads.is_enabled() && self.cached.load(&self.store, key).is_some()
     }
 
     pub fn run(self, deputy: &mut Deputy, area: Option<Range<u64>>) -> io::Result<Fetched> {

@@ -123,7 +123,8 @@ impl AskedOpen {
         }
     }
 
-    /// A predicted open. The script ends there unless the open is safe and succeeds.
+    /// A predicted open. The script ends there unless the open is safe and succeeds. The program may
+    /// never open the file, so home only confirms contents that this node already has.
     pub fn ahead(
         fetch: &mut Fetch,
         query: &Query,
@@ -135,7 +136,13 @@ impl AskedOpen {
         let cached = cached.filter(|it| it.len() == FileStat::LEN);
         let file_type = choice.map_or(FileStat::S_IFDIR, |_| FileStat::S_IFREG);
         let has_type = Test::equals(FileStat::MODE, FileStat::S_IFMT.into(), file_type.into());
-        let guard = ahead.guard(cached.map(FileStat::parse).as_ref())?;
+        let status = cached.map(FileStat::parse);
+        let guard = ahead.guard(status.as_ref())?;
+        let len = choice.map_or(0, head_len);
+        let has_data = len > 0 && status.is_none_or(|it| it.size > 0);
+        if has_data && !fetch.has_cached(contents_key(query, len)) {
+            return None;
+        }
         let (is_safe, no_atime) = match guard {
             Guard::Unchanged(_) => (Test::UNCHANGED, 0),
             Guard::Device(device) => (Test::equals(FileStat::DEV, !0, device), O_NOATIME),
@@ -154,6 +161,9 @@ impl AskedOpen {
             fetch.script.require(mount.same_flags());
         }
         let contents = Contents::ask(fetch, query, choice);
+        if let Contents::File { read, .. } = contents {
+            fetch.script.confirm_only(read);
+        }
         Some(AskedOpen {
             lookup: Some(lookup),
             open,
@@ -254,7 +264,7 @@ impl Contents {
             let args = [Arg::Opened, Arg::Counted(len), Arg::Word(len as u64)];
             let step = fetch.script.call(nr, &args);
             if len > 0 {
-                fetch.cache(step, key((query.path_key(), len)));
+                fetch.cache(step, contents_key(query, len));
             }
             step
         };
@@ -283,6 +293,10 @@ impl Contents {
 /// handle do not.
 pub fn is_listed(open: &Query) -> bool {
     open.has_flags(abi::O_DIRECTORY | abi::O_NONBLOCK) && Optimization::Readahead.is_enabled()
+}
+
+fn contents_key(open: &Query, len: usize) -> u64 {
+    key((open.path_key(), len))
 }
 
 fn head_len(choice: Choice) -> usize {

@@ -175,6 +175,7 @@ impl FileCache {
             file.search_at = u64::MAX;
         }
         if let Some(choice) = opened.choice {
+            self.software.on_open(query, &status);
             file.file_type = FileType::Regular;
             file.mapped_stat = self.batch.stamp().map(|stamp| (status, stamp));
             self.head_size.learn(self.predictor.history());

@@ -181,6 +181,8 @@ pub(crate) mod script {
     /// An `mmap` of the same fd as with [`USES_FD`], which is undone at once. Older stubs ignore
     /// this flag, so the entry must have an invalid fd.
     pub const PROBES_MAPPING: u8 = 8;
+    /// An output that the host lacks is not sent, and the result is `ESTALE`. Older stubs send it.
+    pub const CONFIRMS: u8 = 16;
     /// In place of a length.
     pub const NONE: u32 = u32::MAX;
 }

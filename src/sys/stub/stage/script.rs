@@ -5,10 +5,11 @@ use core::{ptr, slice};
 use super::digest::{CHUNK, Key};
 use super::machine::syscall;
 use super::request::script::{
-    COUNTED, ENTRY_LEN, NONE, OPENS_FD, PROBES_MAPPING, RECORD_LEN, USES_FD,
+    CONFIRMS, COUNTED, ENTRY_LEN, NONE, OPENS_FD, PROBES_MAPPING, RECORD_LEN, USES_FD,
 };
 
 const SYS_MUNMAP: u64 = 11;
+const ESTALE: i64 = 116;
 
 #[repr(C)]
 struct Call {
@@ -110,6 +111,10 @@ unsafe fn execute(call: *mut Call, record: u64, opened: &mut u64, key: *const Ke
             && chunks.iter().fold(0, |sum, it| (*key).add(sum, it)) == call.digest;
         let (len, end) = if is_cached {
             (NONE, output)
+        } else if call.flags & CONFIRMS != 0 && len > 0 {
+            value = -ESTALE;
+            ptr::write_bytes(output as *mut u8, 0, CHUNK);
+            (0, output)
         } else {
             (len, end)
         };

@@ -16,7 +16,7 @@ use self::session::Session;
 use self::validity::{HOLD, Validity};
 use super::open_file::{FileOp, FileType};
 use super::query::{Answer, CWD, Kind, Query};
-use crate::cache::software::{EntryKind, is_software};
+use crate::cache::software::{EntryKind, OpenedFile, is_software};
 use crate::config::{Feature, Optimization};
 use crate::guest::fs::deferred::record_success;
 use crate::guest::host::Syscall;
@@ -147,6 +147,18 @@ impl Software {
             Ok(Known::Answer(answer)) => Ok(Some(Served::Answer(answer))),
             Ok(Known::Open(node)) => self.open(current, session, call, (query, node)),
             Ok(Known::Nothing) | Err(_) => Ok(None),
+        }
+    }
+
+    /// Call when the program has opened a regular file through the file cache.
+    pub fn on_open(&mut self, query: &Query, status: &FileStat) {
+        if query.fd == CWD
+            && is_software(&query.path)
+            && let Ok(mut shared) = self.shared.try_lock()
+            && let Some(session) = &mut shared.session
+        {
+            let (path, version) = (query.path.clone(), status.version());
+            session.on_open(OpenedFile { path, version });
         }
     }
 

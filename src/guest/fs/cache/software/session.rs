@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use super::manifest::{Gap, Manifest};
 use crate::cache::receiver;
-use crate::cache::software::{Entry, Request, ServiceFd, Update, Welcome, opening_pid};
+use crate::cache::software::{Entry, OpenedFile, Request, ServiceFd, Update, Welcome, opening_pid};
 use crate::guest::mm::connect_to_warden;
 use crate::guest::task::Task;
 use crate::migrate::deputy::Meanwhile;
@@ -20,6 +20,7 @@ use crate::wire::codec;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
 
 const MAX_GAPS: usize = 4096;
+const MAX_OPENED: usize = 256;
 
 pub struct Session {
     conn: TcpStream,
@@ -27,6 +28,8 @@ pub struct Session {
     pub manifest: Manifest,
     /// How often each gap was met.
     gaps: HashMap<Gap, u32>,
+    /// The files that were opened without the manifest. The next survey adds them.
+    opened: Vec<OpenedFile>,
 }
 
 /// Reads a frame. The host serves its other connections until that begins.
@@ -47,6 +50,7 @@ impl Session {
             conn,
             manifest: Manifest::default(),
             gaps: HashMap::new(),
+            opened: Vec::new(),
         })
     }
 
@@ -70,8 +74,15 @@ impl Session {
         *count >= min && count.is_power_of_two()
     }
 
-    pub fn send(&mut self, request: &Request) -> io::Result<()> {
-        write_frame(&mut self.conn, request)
+    pub fn on_open(&mut self, file: OpenedFile) {
+        if self.opened.len() < MAX_OPENED && !self.opened.contains(&file) {
+            self.opened.push(file);
+        }
+    }
+
+    /// Asks for the changes, and for a survey of `wanted` unless that is empty.
+    pub fn send(&mut self, tid: i32, wanted: &[u8]) -> io::Result<()> {
+        write_frame(&mut self.conn, &Request::new(tid, wanted, &mut self.opened))
     }
 
     /// Applies the reply to [`Session::send`], and returns when that arrived. Fails if the manifest

@@ -9,7 +9,6 @@ use super::super::fetch::Fetch;
 use super::super::query::{Answer, CWD, Kind, Query};
 use super::manifest::{Gap, Manifest, Resolved};
 use super::session::Session;
-use crate::cache::software::Request;
 use crate::guest::task::{Current, FileStat, Version, padded};
 use crate::migrate::deputy::script::{Arg, Step};
 use crate::sys::abi;
@@ -41,8 +40,7 @@ impl Validity {
         session: &mut Session,
         wanted: &[u8],
     ) -> io::Result<io::Result<Validity>> {
-        let (tid, wanted) = (current.thread().home_tid().0, wanted.to_vec());
-        if let Err(error) = session.send(&Request { tid, wanted }) {
+        if let Err(error) = session.send(current.thread().home_tid().0, wanted) {
             return Ok(Err(error));
         }
         let (mut fetch, (probe, inode)) = (Fetch::new(&Arc::default()), session.probe());
