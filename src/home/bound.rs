@@ -17,9 +17,9 @@ use crate::sys::seccomp::{Rule, Verdict};
 use crate::sys::{abi, cpu, launch, procfs};
 use crate::wire::client::Client;
 use crate::wire::control::FromMosd;
-use crate::wire::cpu::Cpu;
 use crate::wire::cpu::libraries::Library;
 use crate::wire::cpu::needs::{LZCNT, Limit, Needs};
+use crate::wire::cpu::{Cpu, numpy};
 use crate::wire::events::Event;
 
 /// A node that has not reported its features by then is treated as one that joins later.
@@ -194,6 +194,26 @@ pub(crate) fn with_code(needs: Needs, pid: i32, vmas: &[Area]) -> Needs {
         true => with_lzcnt,
         false => needs,
     }
+}
+
+/// Whether a process may have mapped numpy without the Python hook, and not yet initialized it. It
+/// would select the instructions of the node on which it continues.
+pub(crate) fn is_loading_unlimited_numpy(pid: i32, vmas: &[Area]) -> bool {
+    let files = || vmas.iter().filter_map(|it| it.file.as_ref());
+    let has = |name| files().any(|it| it.path.contains(name));
+    // Every import of numpy loads the second library later.
+    if !has(numpy::LIBRARY) || has("_umath_linalg") {
+        return false;
+    }
+    let (environment, arguments) = (read(pid, "environ"), read(pid, "cmdline"));
+    let environment = Block(&environment);
+    let skips_hook =
+        |word: &[u8]| word.starts_with(b"-") && word.iter().any(|it| b"EIS".contains(it));
+    let mut path = std::env::split_paths(environment.value("PYTHONPATH").unwrap_or_default());
+    let first = path.find(|it| it.join("sitecustomize.py").exists());
+    let has_hook = first.is_some_and(|it| it.join("_mos_queues.py").exists())
+        && !arguments.split(|byte| *byte == 0).any(skips_hook);
+    environment.value(numpy::VARIABLE).is_some() && !has_hook
 }
 
 /// The requirements of a new program whose libraries may be mapped, but have not run.

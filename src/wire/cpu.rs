@@ -6,6 +6,7 @@
 pub(crate) mod libraries;
 mod names;
 pub(crate) mod needs;
+pub(crate) mod numpy;
 
 use serde::{Deserialize, Serialize};
 

@@ -103,8 +103,31 @@ fn numpy_accepts_its_limits_without_a_warning() {
         /usr/bin/python3 -c "import numpy" || skip python3-numpy
         hides 2 rdrand avx512_vbmi2
         for option in --workers --portable; do
-            gives 4.0 mosrun $option /usr/bin/python3 -W error -c "import numpy; print(numpy.ones(4).sum())"
+            for python in /usr/bin/python3 "/usr/bin/python3 -I" "env PYTHONPATH=src /usr/bin/python3"; do
+                gives 4.0 mosrun $option $python -W error -c "import numpy; print(numpy.ones(4).sum())"
+            done
         done
+    "#);
+}
+
+#[test]
+fn numpy_is_limited_by_the_hook_or_else_selects_as_at_home() {
+    run(r#"
+        /usr/bin/python3 -c "import numpy" || skip python3-numpy
+        hides 2 rdrand; hides 3 movbe
+        until_ok sh -c 'mosrun --portable printenv MOS_NUMPY_DISABLE | grep AVX2'
+        export OPENBLAS_NUM_THREADS=1
+        job='import ctypes, numpy, sys
+core = sys.modules.get("numpy._core._multiarray_umath") or sys.modules["numpy.core._multiarray_umath"]
+has = core.__cpu_features__
+print(ctypes.CDLL(None).open(b"/proc/self/whereami", 0), has.get("X86_V3", has["AVX2"]))'
+        gives "3 False" mosrun --portable -3 /usr/bin/python3 -W error -c "$job"
+        gives "2 True" mosrun --portable -2 /usr/bin/python3 -I -W error -c "$job"
+        gives "0 True" mosrun --portable -3 /usr/bin/python3 -I -W error -c "$job"
+        # It has not selected yet.
+        library _multiarray_umath.so ""; cp _multiarray_umath.so _umath_linalg.so
+        gives "0 refused 0 2 ok;" mosrun --portable env -u PYTHONPATH $probe ./_multiarray_umath.so 2 ./_umath_linalg.so 2
+        gives "0 2 ok;" mosrun --portable $probe ./_multiarray_umath.so 2
     "#);
 }
 

@@ -12,7 +12,7 @@ use crate::sys::stub::frame;
 use crate::sys::{abi, mem};
 use crate::syscall::GuestMemory;
 use crate::wire::cpu::libraries::Library;
-use crate::wire::cpu::{Cpu, FEATURES};
+use crate::wire::cpu::{Cpu, FEATURES, numpy};
 use crate::wire::ctl::FromHost;
 
 const MAX_INSTRUCTION_LEN: usize = 15;
@@ -104,11 +104,19 @@ impl Current<'_> {
         if let Some(lacking) = cpu.lacks_features(&Cpu::of_names(required)) {
             self.go_home(call, &format!("loads {name} on a node that {lacking}"))?;
             Ok(Some(Action::Pending))
-        } else if needs.must_load_at_home(library, &cpu) {
+        } else if needs.must_load_at_home(library, &cpu) || self.is_unlimited_numpy(&path) {
             self.prefer_home(call, "loads a library that examines the CPU")
         } else {
             Ok(None)
         }
+    }
+
+    /// Whether `path` is a numpy that would select other instructions here than at home.
+    fn is_unlimited_numpy(&self, path: &str) -> bool {
+        let environment = || std::fs::read(format!("/proc/{}/environ", self.tid().0));
+        self.program().cpu_needs().is_subset()
+            && numpy::bypasses_hook(path)
+            && !environment().is_ok_and(|it| numpy::needs_no_hook(&it, self.host().cpu()))
     }
 
     /// Returns home for a syscall that could also run here. The process may turn out to have

@@ -112,7 +112,7 @@ impl Selection {
 pub(super) struct Block<'a>(pub &'a [u8]);
 
 impl Block<'_> {
-    fn value(&self, name: &str) -> Option<&str> {
+    pub fn value(&self, name: &str) -> Option<&str> {
         let mut variables = self.0.split(|byte| *byte == 0);
         let value = variables.find_map(|it| it.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
         str::from_utf8(value?).ok()

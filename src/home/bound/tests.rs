@@ -78,7 +78,7 @@ fn only_portable_jobs_lower_the_numerical_libraries() {
         assert_eq!(value(&all, "OPENBLAS_CORETYPE"), blas);
         assert_eq!(value(&all, "ATEN_CPU_CAPABILITY"), torch);
         assert_eq!(
-            value(&all, "NPY_DISABLE_CPU_FEATURES").contains("X86_V4"),
+            value(&all, numpy::VARIABLE).contains("X86_V4"),
             torch == "avx2"
         );
         assert_eq!(

@@ -4,7 +4,7 @@
 //! same choice on a better node.
 
 use crate::wire::cpu::needs::{AVX512_CORE, Limit};
-use crate::wire::cpu::{Cpu, FEATURES};
+use crate::wire::cpu::{Cpu, FEATURES, numpy};
 
 pub(super) const TUNABLES: &str = "GLIBC_TUNABLES";
 pub(super) const HWCAPS: &str = "glibc.cpu.hwcaps=";
@@ -55,7 +55,8 @@ const NUMERICAL: [(&str, Option<&str>, Choices); 7] = [
         (&["amx_bf16"], "AVX512_CORE_AMX"), (&["avx512_bf16"], "AVX512_CORE_BF16"), (&["avx512_vnni"], "AVX512_CORE_VNNI"),
         (V4, "AVX512_CORE"), (&["avx_vnni"], "AVX2_VNNI"), (V3, "AVX2"), (&["avx"], "AVX"), (&[], "SSE41"),
     ]),
-    ("NUMBA_CPU_NAME", Some("NUMBA_CPU_FEATURES"), &[(V4, "x86-64-v4"), (V3, "x86-64-v3"), (V2, "x86-64-v2"), (&[], "x86-64")]),
+    // LLVM 11, which numba 0.56 uses, aborts on names such as "x86-64-v3".
+    ("NUMBA_CPU_NAME", Some("NUMBA_CPU_FEATURES"), &[(V4, "skylake-avx512"), (V3, "haswell"), (V2, "nehalem"), (&[], "x86-64")]),
     // Without it, numba adds all features of the current CPU.
     ("NUMBA_CPU_FEATURES", Some("NUMBA_CPU_NAME"), &[(&[], "+sse2")]),
 ];
@@ -73,18 +74,7 @@ const EXACT: [(&str, Option<&str>, Choices); 3] = [
     ("ARROW_USER_SIMD_LEVEL", None, &[(V4, ""), (V3, "AVX2"), (V2, "SSE4_2"), (&[], "NONE")]),
 ];
 
-/// In the next two tables, every value applies whose features are not all present. numpy 2.4 has
-/// replaced most of its names by `X86_V3` and `X86_V4`.
-#[rustfmt::skip]
-const NUMPY: Choices = &[
-    (&["avx"], "AVX"),
-    (V3, "F16C FMA3 AVX2 X86_V3"),
-    (V4, "AVX512F AVX512CD AVX512_SKX X86_V4"),
-    (&["avx512_vnni"], "AVX512_CLX"),
-    (&["avx512_vbmi2"], "AVX512_CNL AVX512_ICL"),
-    (&["avx512_fp16", "avx512_vbmi2"], "AVX512_SPR"),
-];
-
+/// Every value applies whose features are not all present.
 #[rustfmt::skip]
 const JAVA: Choices = &[
     // The extensions of AVX-512 cannot be disabled separately.
@@ -129,11 +119,16 @@ pub(super) fn all(home: &Cpu, shared: &Cpu, limit: Limit) -> Vec<Variable> {
             );
         }
     }
-    let enable = Some("NPY_ENABLE_CPU_FEATURES");
+    // numpy refuses to disable a feature for which it was compiled, which may be any of home's.
+    let for_numpy = if limit == Limit::Portable {
+        shared
+    } else {
+        home
+    };
     add(
-        "NPY_DISABLE_CPU_FEATURES",
-        disabled(NUMPY, &numerical),
-        Merge::Keep(enable),
+        numpy::VARIABLE,
+        numpy::disabled(for_numpy),
+        Merge::Keep(None),
     );
     add("OPENSSL_ia32cap", openssl(shared), Merge::Keep(None));
     add("GODEBUG", go(shared), Merge::Prepend(","));

@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
+use crate::home::bound;
 use crate::home::mover::capture::process::{Process, Running, Stopped};
 use crate::home::mover::capture::shared::{self, Views};
 use crate::home::mover::capture::stop::GoesOn;
@@ -250,6 +251,9 @@ impl<'a> Departure<'a> {
             self.leases.lease(pid, vmas, warden)
         })?;
         let program = &mut stopped.image.program;
+        if bound::is_loading_unlimited_numpy(pid, &program.areas) {
+            return Err(Refusal::passing("it is loading numpy"));
+        }
         program.huge = std::mem::take(&mut self.huge_pages);
         program.needs = self.process.final_cpu(&program.areas);
         program.export_cpu_state_from_home(pid)?;
