@@ -10,8 +10,10 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use libc::{SIGALRM, SIGURG, SIGXCPU};
+
 use super::protocol::Request;
-use super::setup::{self, Node};
+use super::setup::{self, Node, Options};
 use super::slurm::Allocation;
 use crate::applets::common::{announce, fail};
 use crate::applets::workers;
@@ -24,12 +26,14 @@ use crate::sys::unix::{
 use crate::sys::{abi, job, procfs, socket, spawn};
 
 /// The signals that are passed to the command.
-pub const SIGNALS: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+pub const SIGNALS: [i32; 9] = [
+    SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM, SIGURG, SIGXCPU,
+];
 pub const KEYBOARD_SIGNALS: [i32; 2] = [SIGINT, SIGQUIT];
 
 /// `words` are the arguments of `mosrun --workers`. Returns the exit status.
-pub fn run(hosts: &[String], port: Option<u16>, words: &[OsString]) -> i32 {
-    match run_on_cluster(hosts, port, words) {
+pub fn run(options: &Options, words: &[OsString]) -> i32 {
+    match run_on_cluster(options, words) {
         Ok(status) => {
             // A shell ends a loop only if the command was terminated by the signal.
             if status.signal() == Some(SIGINT) {
@@ -45,11 +49,7 @@ pub fn run(hosts: &[String], port: Option<u16>, words: &[OsString]) -> i32 {
     }
 }
 
-fn run_on_cluster(
-    hosts: &[String],
-    port: Option<u16>,
-    words: &[OsString],
-) -> io::Result<ExitStatus> {
+fn run_on_cluster(options: &Options, words: &[OsString]) -> io::Result<ExitStatus> {
     if interface_open("needmem", 0, 0).is_ok() {
         return Err(io::Error::other(
             "this process already runs in a cluster; run the command without mos up",
@@ -57,8 +57,12 @@ fn run_on_cluster(
     }
     // A Slurm job may have inherited the count of the job that submitted it.
     workers::forget_count();
-    let allocation = hosts.is_empty().then(Allocation::enter).transpose()?;
-    let mut nodes = without_stdout(|| setup::temporary(hosts, allocation, port))?;
+    let allocation = options
+        .hosts
+        .is_empty()
+        .then(Allocation::enter)
+        .transpose()?;
+    let mut nodes = without_stdout(|| setup::temporary(options, allocation))?;
     let status = execute(&mut nodes, words);
     let remaining = nodes[0].link.ask(&Request::AwaitJobs).unwrap_or_default();
     if !remaining.is_empty() {

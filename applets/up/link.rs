@@ -68,6 +68,8 @@ impl Link {
         srun.env_remove("SSH_CONNECTION")
             .stderr(stderr.try_clone()?);
         spawn::in_new_session(&mut srun);
+        // Within a step, srun gets the job's signals too.
+        spawn::with_ignored(&mut srun, &job::SIGNALS);
         let (args, limit) = (arguments(Scope::Temporary), Some(timeout::scaled(TIMEOUT)));
         let started = ssh::start_through(srun, &args, &mut progress(&host.name), limit);
         let session = started.map_err(|error| match error.kind() {

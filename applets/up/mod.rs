@@ -8,6 +8,7 @@
 
 mod agent;
 mod encryption;
+mod interface;
 mod job;
 mod link;
 mod login;
@@ -24,12 +25,14 @@ mod verify;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::config::{self, Paths};
 use crate::ssh;
 use crate::sys::unix;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use rustix::fs::{Access, access};
 
 use crate::applets::common::{announce, fail, named, parse};
 
@@ -150,29 +153,39 @@ pub fn command_up() -> Command {
         )
 }
 
-/// Whether `--` only ends the options, as in `mos up -- beta`, and no command follows.
-fn has_only_hosts(args: &[OsString]) -> bool {
+/// Whether a temporary cluster would find a program of this name.
+fn is_program(word: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_executable = |file: PathBuf| file.is_file() && access(&file, Access::EXEC_OK).is_ok();
+    word.contains('/') && !word.starts_with("ssh://")
+        || std::env::split_paths(&path).any(|dir| is_executable(dir.join(word)))
+        || word == "mos"
+        || super::APPLETS
+            .iter()
+            .any(|it| it.name == word && it.has_own_name())
+}
+
+/// The word after `--`, if that only ends the options and no command follows, as in
+/// `mos up beta -- gamma`.
+fn host_after_options(args: &[OsString]) -> Option<String> {
     let mut parts = args.splitn(2, |it| it == "--");
     let (Some(options), Some([first, rest @ ..])) = (parts.next(), parts.next()) else {
-        return false;
+        return None;
     };
     let [Ok(before), Ok(_)] = [options, args].map(|it| without_command().try_get_matches_from(it))
     else {
-        return false;
+        return None;
     };
-    let path = std::env::var_os("PATH").unwrap_or_default();
     let word = first.to_string_lossy();
-    let is_program = word.contains('/') && !word.starts_with("ssh://")
-        || std::env::split_paths(&path).any(|dir| dir.join(first).is_file())
-        || rest
-            .iter()
-            .chain([first])
-            .any(|it| std::path::Path::new(it).is_file());
+    // The name of a script can also be a valid domain name.
+    let is_script = |it: &OsString| Path::new(it).extension().is_some() && Path::new(it).is_file();
+    let is_command = is_program(&word) || rest.iter().chain([first]).any(is_script);
     let is_standing = before.get_flag("system") || before.contains_id("rejoin");
-    match before.contains_id("HOST") {
-        true => is_standing && !is_program,
-        false => is_standing || !is_program && !slurm::is_in_job(),
-    }
+    let is_host = match before.contains_id("HOST") {
+        true => !is_command,
+        false => is_standing || !is_command && !slurm::is_in_job(),
+    };
+    is_host.then(|| word.into_owned())
 }
 
 fn without_command() -> Command {
@@ -193,6 +206,13 @@ fn without_command() -> Command {
                 .value_name("PORT")
                 .value_parser(value_parser!(u16).range(1..))
                 .help("TCP and UDP port of a new cluster"),
+        )
+        .arg(
+            Arg::new("interface")
+                .long("interface")
+                .value_name("NAME")
+                .value_parser(interface::Interfaces::parse)
+                .help("Network interface of a new cluster, or alternatives: ib0,ibs1"),
         )
         .arg(
             Arg::new("rejoin")
@@ -238,17 +258,35 @@ pub fn run_up(args: &[OsString]) -> i32 {
     {
         return rejoin::run(address).unwrap_or_else(|error| fail("mos up", error));
     }
-    let command = match has_only_hosts(args) {
-        true => without_command(),
-        false => command_up(),
+    let ambiguous = host_after_options(args);
+    let command = match ambiguous {
+        Some(_) => without_command(),
+        None => command_up(),
     };
     run(command, args, |scope, hosts, matches| {
         if scope == Scope::Personal {
             refuse_in_mrc_job()?;
         }
         let rejoin = matches.get_one::<String>("rejoin").map(|it| it == "yes");
-        setup::run(scope, hosts, matches.get_one("port").copied(), rejoin)
+        let ambiguous = ambiguous.as_deref().filter(|it| !is_program(it));
+        setup::run(
+            scope,
+            &setup::Options {
+                ambiguous,
+                ..options(hosts, matches)
+            },
+            rejoin,
+        )
     })
+}
+
+fn options<'a>(hosts: &'a [String], matches: &'a ArgMatches) -> setup::Options<'a> {
+    setup::Options {
+        hosts,
+        ambiguous: None,
+        port: matches.get_one("port").copied(),
+        interfaces: matches.get_one("interface"),
+    }
 }
 
 fn refuse_in_mrc_job() -> io::Result<()> {
@@ -267,10 +305,12 @@ pub fn run_down(args: &[OsString]) -> i32 {
     })
 }
 
-/// Returns whether it succeeded on all hosts.
-type Action = fn(Scope, &[String], &ArgMatches) -> io::Result<bool>;
-
-fn run(command: Command, args: &[OsString], action: Action) -> i32 {
+/// `action` returns whether it succeeded on all hosts.
+fn run(
+    command: Command,
+    args: &[OsString],
+    action: impl FnOnce(Scope, &[String], &ArgMatches) -> io::Result<bool>,
+) -> i32 {
     let name = format!("mos {}", command.get_name());
     let matches = match parse(command, args) {
         Ok(matches) => matches,
@@ -289,7 +329,7 @@ fn run(command: Command, args: &[OsString], action: Action) -> i32 {
     if let Ok(Some(words)) = matches.try_get_many::<OsString>("COMMAND") {
         let summary = matches.get_flag("summary").then(|| "--summary".into());
         let words = Vec::from_iter(summary.into_iter().chain(words.cloned()));
-        return job::run(&hosts, matches.get_one("port").copied(), &words);
+        return job::run(&options(&hosts, &matches), &words);
     }
     let locked = scope.paths().and_then(|_| scope.lock());
     let done = locked.and_then(|_lock| action(scope, &hosts, &matches));

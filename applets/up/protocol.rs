@@ -23,6 +23,8 @@ pub struct Facts {
     pub root: Vec<u8>,
     /// All but loopback addresses. The one that ssh connected to is first.
     pub addresses: Vec<Ipv4Addr>,
+    /// Each IPv4 address, after the name of its interface.
+    pub interfaces: Vec<(String, Ipv4Addr)>,
     /// The address that ssh connected to, of either family.
     pub server: Option<IpAddr>,
     /// Equal for two logins to one machine.

@@ -11,6 +11,7 @@ use crate::config::{Paths, Secret, read_text};
 use crate::sys::socket;
 use crate::sys::terminal::printable;
 
+use super::interface::{self, Interfaces};
 use super::link::{Link, parallel};
 use super::ports::Port;
 use super::protocol::{Facts, Files, Request};
@@ -30,12 +31,22 @@ impl Node {
     }
 }
 
+/// What the command line says about the cluster.
+pub struct Options<'a> {
+    pub hosts: &'a [String],
+    /// One of the hosts, which may be a misspelled command.
+    pub ambiguous: Option<&'a str>,
+    pub port: Option<u16>,
+    pub interfaces: Option<&'a Interfaces>,
+}
+
 struct Setup {
     scope: Scope,
     paths: Paths,
     roster: Roster,
     /// Replaces ssh and the list of hosts.
     allocation: Option<Allocation>,
+    interfaces: Option<Interfaces>,
     /// The nodes without a failure so far, this machine first.
     nodes: Vec<Node>,
     /// Kept until the end, because an exiting agent may remove a binary that others share.
@@ -44,13 +55,8 @@ struct Setup {
 }
 
 /// Returns whether all hosts work.
-pub fn run(
-    scope: Scope,
-    hosts: &[String],
-    port: Option<u16>,
-    rejoin: Option<bool>,
-) -> io::Result<bool> {
-    let mut setup = Setup::create(scope, hosts, None, port)?;
+pub fn run(scope: Scope, options: &Options, rejoin: Option<bool>) -> io::Result<bool> {
+    let mut setup = Setup::create(scope, options, None)?;
     if let Some(is_enabled) = rejoin {
         setup.set_rejoin(is_enabled)?;
     }
@@ -58,12 +64,8 @@ pub fn run(
 }
 
 /// Starts nodes, this machine first, that last until they are dropped.
-pub fn temporary(
-    hosts: &[String],
-    allocation: Option<Allocation>,
-    port: Option<u16>,
-) -> io::Result<Vec<Node>> {
-    let mut setup = Setup::create(Scope::Temporary, hosts, allocation, port)?;
+pub fn temporary(options: &Options, allocation: Option<Allocation>) -> io::Result<Vec<Node>> {
+    let mut setup = Setup::create(Scope::Temporary, options, allocation)?;
     if !setup.complete {
         eprintln!("mos up: continuing with {} nodes", setup.nodes.len());
     }
@@ -74,9 +76,8 @@ pub fn temporary(
 impl Setup {
     fn create(
         scope: Scope,
-        hosts: &[String],
+        options: &Options,
         allocation: Option<Allocation>,
-        port: Option<u16>,
     ) -> io::Result<Setup> {
         let local = Link::local(scope)?;
         let paths = local.facts.paths();
@@ -85,13 +86,15 @@ impl Setup {
             roster: Roster::load(&paths, false)?,
             paths,
             allocation,
+            interfaces: None,
             nodes: Vec::new(),
             failed: Vec::new(),
             complete: true,
         };
         let existing = setup.roster.get(FIRST).map(|_| &setup.paths);
-        let mut ports = Port::initial(scope, existing, port)?;
-        setup.connect(local, hosts)?;
+        let mut ports = Port::initial(scope, existing, options.port)?;
+        setup.interfaces = Interfaces::of_cluster(existing, options.interfaces)?;
+        setup.connect(local, options)?;
         if setup.nodes.len() == setup.roster.members().len() {
             let nodes: Vec<_> = setup
                 .nodes
@@ -159,13 +162,21 @@ impl Setup {
         Ok(hosts)
     }
 
+    fn on_chosen_network(&self, mut link: Link) -> io::Result<Link> {
+        if let Some(interfaces) = &self.interfaces {
+            interfaces.restrict(&mut link.facts)?;
+        }
+        Ok(link)
+    }
+
     /// Starts the agents, and decides which hosts become nodes.
-    fn connect(&mut self, local: Link, added: &[String]) -> io::Result<()> {
-        let hosts = self.destinations(added)?;
+    fn connect(&mut self, local: Link, options: &Options) -> io::Result<()> {
+        let local = self.on_chosen_network(local)?;
+        let hosts = self.destinations(options.hosts)?;
         let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
         self.check_identity(FIRST, None, &local.facts)?;
         local.ask(&Request::Check)?;
-        let (name, links) = match &self.allocation {
+        let (name, mut links) = match &self.allocation {
             Some(Allocation { home, others }) => {
                 local.ask(&Request::Limit(home.resources))?;
                 (home.name.clone(), login::to_allocated(others))
@@ -175,6 +186,10 @@ impl Setup {
                 login::to_all(self.scope, &hosts, true),
             ),
         };
+        if let Some(word) = options.ambiguous {
+            explain_ambiguous(word, &hosts, &mut links)?;
+        }
+        let links = Vec::from_iter(links.into_iter().map(|it| self.on_chosen_network(it?)));
         let checks = parallel("checking", links.len(), &|at| match &links[at] {
             Ok(link) => link.ask(&Request::Check),
             Err(error) => Err(io::Error::other(error.to_string())),
@@ -263,6 +278,8 @@ impl Setup {
         let generate = || format!("{}\n", String::from_utf8_lossy(&Secret::generate().0));
         let secret = read_text(&self.paths.secret())?.unwrap_or_else(generate);
         let mut files = vec![("secret".into(), secret), ("ports".into(), ports.text())];
+        files
+            .extend((self.interfaces.iter()).map(|it| (interface::FILE.into(), format!("{it}\n"))));
         let complete = self.nodes.len() == self.roster.members().len();
         if let Some(setting) = encryption::setting(&self.facts(), complete) {
             files.push(("encryption".into(), format!("{setting}\n")));
@@ -415,6 +432,29 @@ impl Setup {
         }
         Ok(self.complete && healthy)
     }
+}
+
+/// Says that `word` is no command either if its login has failed. Fails if there is no such host,
+/// so that a misspelled command creates no cluster.
+fn explain_ambiguous(word: &str, hosts: &[&str], links: &mut [io::Result<Link>]) -> io::Result<()> {
+    let Some(Err(why)) = hosts
+        .iter()
+        .position(|it| *it == word)
+        .map(|at| &mut links[at])
+    else {
+        return Ok(());
+    };
+    let both = format!("no such command, and no usable host: {why}");
+    if !both.contains("Could not resolve") {
+        *why = io::Error::other(both);
+        return Ok(());
+    }
+    // An agent without a node then removes its copy.
+    links
+        .iter()
+        .flatten()
+        .for_each(|it| drop(it.adopt_binary()));
+    Err(io::Error::other(format!("{word}: {both}")))
 }
 
 fn show(member: &Member, note: &str) {

@@ -49,6 +49,13 @@ pub fn is_in_job() -> bool {
     env::var_os(JOB_ID).is_some()
 }
 
+/// Whether this process is in a job that is not known to be ending.
+pub fn is_job_running() -> bool {
+    env::var(JOB_ID).is_ok_and(|id| {
+        !scontrol(&["show", "job", &id]).is_ok_and(|it| running_job(&it, &id).is_err())
+    })
+}
+
 /// A node of the job.
 pub struct Host {
     pub name: String,
@@ -66,11 +73,14 @@ impl Allocation {
     /// salloc may be on a login node. Any other caller is executed again in a step of its own.
     pub fn enter() -> io::Result<Allocation> {
         let own = env::var("SLURMD_NODENAME").unwrap_or_default();
-        let has_whole_node = restore_variables() || env::var_os("SLURM_STEP_ID").is_none();
-        let mut others = read_hosts().map_err(io::Error::other)?;
+        let is_own_step = restore_variables();
+        let Job {
+            hosts: mut others,
+            is_batch_script,
+        } = Job::read().map_err(io::Error::other)?;
         let position = others.iter().position(|it| it.name == own);
         let home = others.remove(position.unwrap_or(0));
-        if position.is_some() && has_whole_node {
+        if position.is_some() && (is_own_step || is_batch_script) {
             return Ok(Allocation { home, others });
         }
         let mut srun = home.srun();
@@ -128,25 +138,53 @@ fn restore_variables() -> bool {
     true
 }
 
-/// Returns at least one host.
-fn read_hosts() -> Result<Vec<Host>, Error> {
-    let id = env::var(JOB_ID).map_err(|_| Error::NoJob)?;
-    if env::var_os("SLURM_HET_SIZE").is_some() {
-        return Err(Error::Heterogeneous);
+struct Job {
+    /// At least one.
+    hosts: Vec<Host>,
+    /// Whether this process is part of the job's batch script, and not of a step.
+    is_batch_script: bool,
+}
+
+impl Job {
+    fn read() -> Result<Job, Error> {
+        let id = env::var(JOB_ID).map_err(|_| Error::NoJob)?;
+        if env::var_os("SLURM_HET_SIZE").is_some() {
+            return Err(Error::Heterogeneous);
+        }
+        let details = scontrol(&["--details", "show", "job", &id])?;
+        let job = running_job(&details, &id)?;
+        // sbatch and salloc pass on the variables of the step in which they were run.
+        let is_running = |step| {
+            scontrol(&["show", "step", &format!("{id}.{step}")])
+                .is_ok_and(|it| it.contains("StepId="))
+        };
+        let is_in_step = env::var("SLURM_STEP_ID").is_ok_and(is_running);
+        if is_in_step && is_one_of_several_tasks() {
+            return Err(Error::SeveralTasks);
+        }
+        Ok(Job {
+            hosts: read_hosts(job)?,
+            is_batch_script: !is_in_step && field(job, "BatchFlag=") != Some("0"),
+        })
     }
-    // Batch and interactive steps have reserved IDs, which are negative or above this range.
-    let in_step =
-        env::var("SLURM_STEP_ID").is_ok_and(|id| id.parse::<i32>().is_ok_and(|id| id >= 0));
-    let has_siblings = in_step && env::var("SLURM_STEP_NUM_TASKS").is_ok_and(|count| count != "1");
-    if has_siblings || env::var("SLURM_PROCID").is_ok_and(|rank| rank != "0") {
-        return Err(Error::SeveralTasks);
-    }
-    let details = scontrol(&["--details", "show", "job", &id])?;
-    let groups = parse_memory(&details, &id)?;
-    let counts = env::var(CPUS).ok().and_then(|text| parse_counts(&text));
+}
+
+/// What the first task starts may run only once, like a command in the shell of `srun --pty`.
+fn is_one_of_several_tasks() -> bool {
+    let differs = |name, value| env::var(name).is_ok_and(|it| it != value);
+    let is_task = env::var("SLURM_TASK_PID") == Ok(std::process::id().to_string());
+    differs("SLURM_PROCID", "0")
+        || is_task && differs("SLURM_STEP_NUM_TASKS", "1") && !io::stdin().is_terminal()
+}
+
+fn read_hosts(job: &str) -> Result<Vec<Host>, Error> {
+    // `srun --jobid` may set only a name with a suffix.
+    let names = ["", "_HET_GROUP_0", "_PACK_GROUP_0"].map(|it| format!("{CPUS}{it}"));
+    let counts = names.iter().find_map(|it| env::var(it).ok());
+    let counts = counts.and_then(|text| parse_counts(&text));
     let mut counts = counts.ok_or(Error::Format)?.into_iter();
     let mut hosts = Vec::new();
-    for (list, memory_mb) in groups {
+    for (list, memory_mb) in parse_memory(job)? {
         for name in scontrol(&["show", "hostnames", list])?.lines() {
             let cpus = counts.next().ok_or(Error::Format)?;
             hosts.push(Host {
@@ -187,10 +225,12 @@ fn parse_counts(text: &str) -> Option<Vec<u16>> {
     Some(counts)
 }
 
-/// The node lists of job `id`, with the memory on each of their nodes. No variable has that for
-/// all ways of requesting it.
-fn parse_memory<'a>(details: &'a str, id: &str) -> Result<Vec<(&'a str, Option<u32>)>, Error> {
-    let field = |text: &'a str, key| text.split_whitespace().find_map(|it| it.strip_prefix(key));
+fn field<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    text.split_whitespace().find_map(|it| it.strip_prefix(key))
+}
+
+/// The part of scontrol's output that describes job `id`.
+fn running_job<'a>(details: &'a str, id: &str) -> Result<&'a str, Error> {
     // The ID of one task of an array selects all of them.
     let mut jobs = details
         .split("\nJobId=")
@@ -201,6 +241,12 @@ fn parse_memory<'a>(details: &'a str, id: &str) -> Result<Vec<(&'a str, Option<u
     if field(job, "JobState=") != Some("RUNNING") {
         return Err(Error::NotRunning(id.into()));
     }
+    Ok(job)
+}
+
+/// The node lists of a job, with the memory on each of their nodes. No variable has that for all
+/// ways of requesting it.
+fn parse_memory(job: &str) -> Result<Vec<(&str, Option<u32>)>, Error> {
     let parse = |line| {
         let megabytes = field(line, "Mem=")?.parse().ok()?;
         // 0: Slurm does not allocate memory. 1: the node's RealMemory is not configured.
@@ -230,9 +276,12 @@ mod tests {
             JobId=7 ArrayJobId=7\n JobState=RUNNING\n NumNodes=4\n Nodes=a[1-2] CPU_IDs=0 Mem=500\n \
             Nodes=b CPU_IDs=0 Mem=0\n Nodes=c CPU_IDs=0 Mem=1\n";
         let expected = [("a[1-2]", Some(500)), ("b", None), ("c", None)];
-        assert_eq!(parse_memory(details, "7").unwrap(), expected);
+        assert_eq!(
+            running_job(details, "7").and_then(parse_memory).unwrap(),
+            expected
+        );
         assert!(matches!(
-            parse_memory(details, "71"),
+            running_job(details, "71"),
             Err(Error::NotRunning(_))
         ));
     }

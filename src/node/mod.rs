@@ -25,6 +25,7 @@ use daemon::Side;
 pub use diagnosis::diagnose;
 use net::outgoing;
 pub use policy::read_report;
+pub(crate) use server::IGNORE_SIGNALS;
 
 /// The environment variable that holds the log filter. Not `RUST_LOG`, which users' programs may read.
 pub const LOG_FILTER: &str = "MOS_LOG";

@@ -159,3 +159,12 @@ fn a_temporary_cluster_is_independent_and_counts_only_working_hosts() {
     ];
     expect("overlap", &lines);
 }
+
+#[test]
+fn the_nodes_use_the_chosen_interface() {
+    let lines = [
+        "a standing cluster keeps its network",
+        "no other network is used",
+    ];
+    expect("interface", &lines);
+}

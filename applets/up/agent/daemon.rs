@@ -152,7 +152,8 @@ impl<'a> Daemon<'a> {
         let mut mosd = Command::new(bin.join("mosd"));
         spawn::with_signal_mask(&mut mosd, unix::SignalMask::empty());
         if let Some(Resources { cpus, memory_mb }) = resources {
-            // Slurm signals all processes, and a job needs its warden to handle the signal.
+            // Slurm sends a signal for the job to all processes of its steps.
+            mosd.env(crate::node::IGNORE_SIGNALS, "1");
             spawn::with_ignored(&mut mosd, &job::SIGNALS);
             mosd.arg(format!("--cpus={cpus}"));
             mosd.args(memory_mb.map(|it| format!("--memory={it}")));

@@ -93,6 +93,7 @@ impl Agent {
             hostname: crate::config::host_name()?,
             root: paths.root().as_os_str().as_encoded_bytes().into(),
             addresses: addresses()?,
+            interfaces: unix::interface_addresses()?,
             identity: read_text(&paths.etc().join(IDENTITY))?.map(|text| text.trim().into()),
             program: commands::for_login(scope, &paths)?,
             server: network::server_address(),

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::in_use;
 use crate::applets::common::named;
-use crate::applets::up::{job, verify};
+use crate::applets::up::{job, slurm, verify};
 use crate::applets::{cleanup, cluster};
 use crate::config::links::{LinksConf, Route};
 use crate::config::{Paths, host_name, read_ports};
@@ -70,8 +70,12 @@ impl Node {
             // Slurm signals all processes. At home, the command may need time to save its work.
             if signals.take() == Some(SIGTERM) && !self.is_home {
                 // SIGKILL may follow at once, and would leave only the files.
-                let _ = fs::remove_dir_all(self.paths.root());
-                return;
+                let _ = fs::remove_dir_all(self.paths.cache());
+                // While the job is running, the signal is only a warning.
+                if !slurm::is_job_running() {
+                    let _ = fs::remove_dir_all(self.paths.root());
+                    return;
+                }
             }
         }
     }

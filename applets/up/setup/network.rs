@@ -20,12 +20,17 @@ use crate::ssh::timed;
 const MAX_ADDRESSES: usize = 4;
 
 impl Setup {
+    /// Whether links may use ssh, and the addresses that it has connected to.
+    fn may_use_ssh(&self) -> bool {
+        self.allocation.is_none() && self.interfaces.is_none()
+    }
+
     pub(super) fn choose_paths(&mut self) -> io::Result<()> {
         self.on_hosts("preparing links", &|_, node| {
             node.link.ask(&Request::Listen)
         })?;
         let mut survey = self.survey();
-        while self.allocation.is_some() && self.reject_unreachable(&survey)? {
+        while !self.may_use_ssh() && self.reject_unreachable(&survey)? {
             survey = self.survey();
         }
         let facts = self.facts();
@@ -66,11 +71,13 @@ impl Setup {
         let hosts = (1..self.nodes.len()).filter(|at| survey.path(0, *at) == Path::Ssh);
         let numbers = Vec::from_iter(hosts.map(|at| self.nodes[at].member.number));
         let port = read_ports(&self.paths.ports())?.tcp;
+        let through =
+            (self.interfaces.as_ref()).map_or(String::new(), |it| format!(" through {it}"));
         self.on_hosts(
             "probing the network",
             &|_, node| match numbers.contains(&node.member.number) {
                 true => Err(io::Error::other(format!(
-                    "no connection on TCP port {port}; name an open port with --port"
+                    "no connection on TCP port {port}{through}; name an open port with --port"
                 ))),
                 false => Ok(String::new()),
             },
@@ -82,10 +89,7 @@ impl Setup {
         let count = self.nodes.len();
         let targets = parallel("looking up addresses", count, &|at| {
             let node = &self.nodes[at];
-            (
-                node.member.address,
-                addresses(node, self.allocation.is_none()),
-            )
+            (node.member.address, addresses(node, self.may_use_ssh()))
         });
         let request = Request::Probe(targets);
         Survey(parallel("probing the network", count, &|at| {
@@ -114,7 +118,7 @@ impl Setup {
     /// Replaces all ssh carriers. The link process cannot ask for a password, and may not have
     /// noticed yet that a carrier has failed.
     fn log_in(&mut self) -> io::Result<()> {
-        if self.allocation.is_some() {
+        if !self.may_use_ssh() {
             return Ok(());
         }
         let conf = LinksConf::read(&self.paths)?;

@@ -74,6 +74,16 @@ pub struct Server {
     shutdown: Shutdown,
 }
 
+/// Set for a mosd that is started with its signals ignored, and must leave them so.
+pub(crate) const IGNORE_SIGNALS: &str = "MOS_IGNORE_SIGNALS";
+
+fn handled_signals() -> &'static [i32] {
+    match std::env::var_os(IGNORE_SIGNALS) {
+        Some(_) => &[SIGCHLD],
+        None => &[SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1],
+    }
+}
+
 /// Binds the ports and sockets. An error is a message for the user.
 pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Server, String> {
     let cannot = |error: io::Error| format!("cannot start: {error}");
@@ -90,7 +100,7 @@ pub fn start(settings: Settings, options: &Options, lock: &Lock) -> Result<Serve
     unix::become_subreaper().map_err(cannot)?;
     let mut server = Server {
         poll,
-        signals: SignalFd::new(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1]).map_err(cannot)?,
+        signals: SignalFd::new(handled_signals()).map_err(cannot)?,
         next_accept: Instant::now(),
         lends_device: options.lends_device,
         routes: Routes::new(),

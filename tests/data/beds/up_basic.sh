@@ -4,6 +4,10 @@ machine 2
 machine 3
 echo "Authorized users only" >"$D/home-3/banner"
 
+exits 1 mos up host2 -- unknown
+says "^mos up: unknown: no such command, and no usable host: .*Could not resolve"
+is_clean 1 2
+
 exits 0 mos up host2
 says "node 2 (host2, 10.88.0.2): a test process migrated"
 says "No fault found"
@@ -14,7 +18,7 @@ start_job
 migrate_job 2
 echo created
 
-exits 1 mos up unknown host3
+exits 1 mos up unknown -- host3
 says "^mos up: unknown: .*Could not resolve"
 says "node 2 .*: running"
 nodes_are 1 2 3

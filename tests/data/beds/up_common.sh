@@ -55,3 +55,13 @@ is_clean() {
         lacks .
     done
 }
+
+# second_network N...: gives each machine the address 10.99.0.N on an interface ib0.
+second_network() {
+    ip link add ib0 address 02:00:00:00:01:01 up type bridge
+    for machine; do
+        [ "$machine" = 1 ] ||
+            ip link add "fast$machine" up master ib0 type veth peer name ib0 netns "$(cat "/run/bed/pid-$machine")"
+        on "$machine" sh -ec 'ip addr add 10.99.0.$0/24 dev ib0; ip link set ib0 up' "$machine"
+    done
+}

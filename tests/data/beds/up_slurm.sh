@@ -99,7 +99,7 @@ says_only "sum 2470"
 echo "jobs share nodes"
 
 cat >saves <<'END'
-trap 'while pgrep -x mosd >/dev/null; do :; done; /bin/echo saved; exit' TERM
+trap '/bin/echo saved; exit' TERM
 echo started
 while :; do sleep 1; done
 END
@@ -108,11 +108,6 @@ waitfor grep started saves.out
 scancel -n saves
 finished saves CANCELLED
 says saved
-submit signalled "mos up -- -L $pool signalled" -w 'host[2-3]'
-waitfor test -s signalled.pids
-scancel -s USR1 -n signalled
-waitfor grep "node 2 (host3.*was lost" signalled.out
-scancel -n signalled
 # Without both processes of srun, Slurm does not end the step or its input.
 submit killed "mos up -- -L $pool killed; sleep infinity" -w 'host[2-3]'
 place killed 2 host3
@@ -120,6 +115,44 @@ on 2 sh -c 'pids="$0 $(pgrep -x srun)"; kill -STOP $pids; kill -KILL $pids' "$(c
 for m in 2 3; do waitfor has_no_process $m; done
 scancel -n killed
 echo "signals end the command"
+
+cp "${scenario%/*}/warned_job.py" /run/bed
+warned="-L -2 /usr/bin/python3 /run/bed/warned_job.py"
+signals="USR1 USR2 HUP INT QUIT TERM ALRM URG XCPU"
+submit warned "exec mos up -- $warned $signals" -w 'host[2-3]'
+waitfor grep "on 2" warned.out
+for signal in $signals; do
+    scancel -s $signal -n warned
+    scancel --batch -s $signal -n warned
+    waitfor grep -x $signal warned.out
+done
+touch warned.end
+finished warned COMPLETED
+sed -i /^slurmstepd/d "$D/out"
+says_only "on 2 $signals on 2"
+echo "warning signals leave the nodes"
+
+cat >typed <<'END'
+[ $SLURM_PROCID = 0 ] || exit 0
+mos up -- sh sizes
+sbatch --quiet -J inner -o inner.out -N2 -n2 --wrap 'exec mos up -- sh sizes'
+END
+exits 0 srun -w 'host[2-3]' -n4 sh typed
+says "^4 workers on host2"
+finished inner COMPLETED
+says "^2 workers"
+submit idle "echo running; sleep infinity" -w 'host[2-3]' -n3
+waitfor grep running idle.out
+exits 0 srun --jobid "$(squeue -h -n idle -o %i)" --overlap -N1 -n1 mos up -- sh sizes
+says "^3 workers"
+scancel -n idle
+echo "a shell in a step can start it"
+
+second_network 2 3
+exits 0 salloc -Q -w 'host[2-3]' mos up --interface ib0 -- mossetpe -r
+says 10.99.0.3
+lacks 10.88
+echo "the network can be chosen"
 
 # Only the first node has this binary.
 on 2 cp /run/bed/bin/mos /tmp/mos
