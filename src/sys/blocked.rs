@@ -1,7 +1,7 @@
 //! Decodes the syscall in which a thread of another process is blocked.
 
 use super::mem::{self, word32};
-use super::procfs;
+use super::{procfs, tracked};
 
 const POLLFD_LEN: usize = 8;
 const MAX_FDS: u64 = 1 << 16;
@@ -9,9 +9,8 @@ const MAX_FDS: u64 = 1 << 16;
 pub(crate) enum Object {
     Child,
     PrivateFutex,
-    SharedFutex,
-    /// On this listening socket.
-    Connection(i32),
+    /// At this address.
+    SharedFutex(u64),
     Fds(Vec<i32>),
 }
 
@@ -23,8 +22,7 @@ pub(crate) fn on(pid: i32, tid: i32) -> Option<(Object, bool)> {
         libc::SYS_futex if b as i32 & libc::FUTEX_PRIVATE_FLAG != 0 => {
             (Object::PrivateFutex, d != 0)
         }
-        libc::SYS_futex => (Object::SharedFutex, d != 0),
-        libc::SYS_accept | libc::SYS_accept4 => (Object::Connection(a as i32), false),
+        libc::SYS_futex => (Object::SharedFutex(a), d != 0),
         libc::SYS_read
         | libc::SYS_readv
         | libc::SYS_recvfrom
@@ -38,10 +36,25 @@ pub(crate) fn on(pid: i32, tid: i32) -> Option<(Object, bool)> {
         libc::SYS_select | libc::SYS_pselect6 => (selected(tid, a, [b, c, d])?, e != 0),
         libc::SYS_epoll_wait | libc::SYS_epoll_pwait => {
             let entries = procfs::listed(&procfs::facts(pid, a as i32).ok()?)?;
-            let fds = entries.iter().map(|it| it.fd).collect();
+            // An entry outlives its fd if the file is still open elsewhere.
+            let fd = |it: &procfs::Listed| {
+                (tracked::file_of(pid, it.fd).ok()?.1 == it.inode).then_some(it.fd)
+            };
+            let fds = entries.iter().map(fd).collect::<Option<_>>()?;
             (Object::Fds(fds), d as i32 >= 0)
         }
         _ => return None,
+    })
+}
+
+/// Whether a thread that [`on`] has found waiting can be interrupted without causing a short transfer.
+pub(crate) fn is_restartable(pid: i32, tid: i32) -> bool {
+    let call = procfs::waits_in(pid, tid).ok().flatten();
+    call.is_some_and(|(nr, args)| match nr as i64 {
+        libc::SYS_write | libc::SYS_writev | libc::SYS_sendto | libc::SYS_sendmsg => false,
+        libc::SYS_recvfrom => args[3] as i32 & libc::MSG_WAITALL == 0,
+        libc::SYS_recvmsg => args[2] as i32 & libc::MSG_WAITALL == 0,
+        _ => true,
     })
 }
 

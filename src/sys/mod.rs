@@ -75,6 +75,7 @@ pub(crate) mod run_times;
 pub mod sched;
 pub mod scheduling;
 pub mod seccomp;
+pub(crate) mod sharers;
 pub(crate) mod shutdown;
 pub mod smaps;
 pub mod socket;

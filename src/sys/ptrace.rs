@@ -4,6 +4,7 @@
 //! [`Stopped::cont`]. A thread that was killed meanwhile answers `ESRCH` (see [`is_gone`](super::errno::is_gone)); its end is then
 //! reported by the next wait.
 
+pub(crate) mod alarm;
 pub(crate) mod exit_trap;
 mod holds;
 mod seccomp_stop;
@@ -132,7 +133,7 @@ pub fn poke(pid: i32, addr: u64, data: &[u8]) -> io::Result<()> {
 impl Running {
     /// Attaches to `pid` without stopping it. The calling thread becomes its tracer.
     pub fn seize(pid: i32, options: u64) -> io::Result<Running> {
-        exit_trap::yield_to(pid.into(), || Running::attach(pid, options))
+        exit_trap::yield_if(|it| it == pid, || Running::attach(pid, options))
     }
 
     fn attach(pid: i32, options: u64) -> io::Result<Running> {

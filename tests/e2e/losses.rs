@@ -38,6 +38,16 @@ fn a_stuck_job_ends_and_one_that_waits_for_input_does_not() {
 }
 
 #[test]
+fn a_job_that_could_continue_gets_only_a_warning() {
+    run("patient", "2", &[("MOS_NETWORK_TIMEOUT", "9")]);
+}
+
+#[test]
+fn a_lost_recipe_leaves_no_target() {
+    run("recipes", "2", &[]);
+}
+
+#[test]
 fn data_that_the_job_has_read_is_not_undone() {
     run("followers", "2", &[]);
 }

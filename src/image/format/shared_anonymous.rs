@@ -126,7 +126,7 @@ fn is_of(pid: i32, (fd, target): &(i32, String), files: &[FileArea]) -> bool {
 
 /// Whether a file that looks as if it were in memory and had no name is that. One that was removed may have been given another name
 /// before, as `sem_open` does.
-fn is_nameless(file: &FileArea) -> io::Result<bool> {
+pub(crate) fn is_nameless(file: &FileArea) -> io::Result<bool> {
     if file.path == ANONYMOUS {
         return Ok(true);
     }

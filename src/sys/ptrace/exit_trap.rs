@@ -1,9 +1,10 @@
-//! Keeps the parent of one process from seeing its end, whatever the cause: the kernel reports a
+//! Keeps the parent of a process from seeing its end, whatever the cause: the kernel reports a
 //! traced zombie only to its tracer.
 //!
 //! The tracer is a thread of its own, because its exit detaches without stopping the process.
 //! [`Running::seize`] removes the trap, so other tracers in this process need not know of it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -15,10 +16,15 @@ use super::{Running, Stopped};
 use crate::sys::abi::{EINTR, ERESTARTNOHAND, SYS_CLOSE};
 use crate::sys::ids::Pid;
 use crate::sys::status::Status;
-use crate::sys::{process, procfs, tracked};
+use crate::sys::{ancestry, process, procfs, tracked};
 
-static TRAP: Mutex<Option<Trap>> = Mutex::new(None);
-/// The process for which a trap was set. Others are seized without the lock, also after a fork.
+/// By pid. An entry stays while its trap has made way for another tracer.
+static TRAPS: Mutex<BTreeMap<i32, Option<Trap>>> = Mutex::new(BTreeMap::new());
+/// The processes whose traps take precedence over optional tracing.
+static ESSENTIAL: Mutex<BTreeSet<Pid>> = Mutex::new(BTreeSet::new());
+/// The process that has set traps. Its forked children must not take the lock.
+static OWNER: AtomicI32 = AtomicI32::new(0);
+/// The process that was last passed to [`set`].
 static TARGET: AtomicI32 = AtomicI32::new(0);
 
 struct Trap {
@@ -81,14 +87,18 @@ fn pass_signal(pid: i32) -> io::Result<bool> {
     Ok(true)
 }
 
-fn lock() -> MutexGuard<'static, Option<Trap>> {
-    TRAP.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock() -> MutexGuard<'static, BTreeMap<i32, Option<Trap>>> {
+    TRAPS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Does nothing if the process is stopped or has a tracer.
-pub(crate) fn set(Pid(pid): Pid) {
-    TARGET.store(pid, Ordering::SeqCst);
-    let mut trap = lock();
+fn essential() -> MutexGuard<'static, BTreeSet<Pid>> {
+    ESSENTIAL.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn arm(pid: i32) {
+    OWNER.store(process::pid(), Ordering::SeqCst);
+    let mut traps = lock();
+    let trap = traps.entry(pid).or_default();
     if trap.is_none()
         && procfs::status(pid).is_ok_and(|it| it.tracer == 0)
         && procfs::stat(pid).is_ok_and(|it| !b"TZ".contains(&it.state))
@@ -97,32 +107,80 @@ pub(crate) fn set(Pid(pid): Pid) {
     }
 }
 
-pub(crate) fn is_set(Pid(pid): Pid) -> bool {
-    lock().as_ref().is_some_and(|it| it.pid == pid)
-}
-
-/// Call after each `SIGCHLD`: the process waits for this to receive a signal.
-pub(crate) fn serve() {
-    let has_ended = |it: &mut Trap| it.requests.send(()).is_err() || it.replies.recv().is_err();
-    if let Some(trap) = lock().take_if(has_ended) {
+fn disarm(pid: i32) {
+    if let Some(trap) = lock().remove(&pid).flatten() {
         trap.detach();
     }
+}
+
+/// Sets the trap that [`remove`] removes. Does nothing if the process is stopped or has a tracer.
+pub(crate) fn set(Pid(pid): Pid) {
+    TARGET.store(pid, Ordering::SeqCst);
+    arm(pid);
 }
 
 pub(crate) fn remove() {
-    if let Some(trap) = lock().take() {
+    disarm(TARGET.load(Ordering::SeqCst));
+}
+
+/// The trap of a further process. It is removed when this is dropped.
+pub(crate) struct Guard(Pid);
+
+impl Guard {
+    pub(crate) fn new(pid: Pid, is_essential: bool) -> Guard {
+        essential().extend(is_essential.then_some(pid));
+        Guard(pid)
+    }
+
+    /// Does nothing if the process is stopped or has a tracer.
+    pub(crate) fn set(&self) {
+        arm(self.0.0);
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        essential().remove(&self.0);
+        disarm(self.0.0);
+    }
+}
+
+pub(crate) fn is_essential(pid: Pid) -> bool {
+    essential().contains(&pid)
+}
+
+/// Returns false if `pid` is available for optional tracing.
+pub(crate) fn set_if_essential(pid: Pid) -> bool {
+    is_essential(pid).then(|| arm(pid.0)).is_some()
+}
+
+pub(crate) fn is_set(Pid(pid): Pid) -> bool {
+    lock().get(&pid).is_some_and(Option::is_some)
+}
+
+/// Call after each `SIGCHLD`: a process waits for this to receive a signal.
+pub(crate) fn serve() {
+    let has_ended = |it: &mut Trap| it.requests.send(()).is_err() || it.replies.recv().is_err();
+    for trap in lock().values_mut().filter_map(|it| it.take_if(has_ended)) {
         trap.detach();
     }
 }
 
-/// Frees `pid` for another tracer, unless it is exiting. No trap is set while `attach` runs.
+/// Frees `pid` for another tracer, and also its descendants, which a checkpoint may include.
 pub(crate) fn yield_to<T>(Pid(pid): Pid, attach: impl FnOnce() -> T) -> T {
-    if TARGET.load(Ordering::SeqCst) != pid {
+    yield_if(|it| ancestry::lineage(it).any(|it| it == pid), attach)
+}
+
+/// Frees the matching processes, unless they are exiting. They get no trap while `attach` runs.
+pub(super) fn yield_if<T>(is_wanted: impl Fn(i32) -> bool, attach: impl FnOnce() -> T) -> T {
+    let traps = (OWNER.load(Ordering::SeqCst) == process::pid()).then(lock);
+    let Some(mut traps) = traps.filter(|it| it.keys().any(|pid| is_wanted(*pid))) else {
         return attach();
-    }
-    let mut slot = lock();
-    if let Some(trap) = slot.take_if(|_| !tracked::ends(pid)) {
-        trap.detach();
+    };
+    for (&pid, slot) in traps.iter_mut() {
+        if let Some(trap) = slot.take_if(|_| is_wanted(pid) && !tracked::ends(pid)) {
+            trap.detach();
+        }
     }
     attach()
 }

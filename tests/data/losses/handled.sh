@@ -6,6 +6,8 @@ works bash -c 'exec > >(uniq); until tool; do :; done'
 # Only the shell of a pipeline is killed.
 works perl -e '1 while system "tool | sort"'
 works perl -e 'do { $text = `exec bash -o pipefail -c "tool | cat"` } while $?; print $text'
+works perl -e 'do { $text = `tool | cat` } while $?; print $text'
+works sh -c 'until sh -c "tool | sort"; do :; done'
 
 # An interactive shell outlives its pipeline.
 rm -r waiting lost
@@ -17,7 +19,6 @@ os.write(terminal, open("typed", "rb").read())
 exit(os.wait()[1] != 0)' & p=$!
 lose; ends 0; prints 137; [ ! -s count ] || fail "wc has counted"
 
-printf '6.15\n%s\n' $(uname -r) | sort -CV || skip "Linux 6.15"
 works sh -c "($retry) | cat"
 # The writer closes its output, and waits for the reader to finish.
 works sh -c "($retry; exec >&-; until [ -e go ]; do sleep 0.1; done) | (cat; touch go)"

@@ -9,7 +9,7 @@ use crate::home::interruptible;
 use crate::home::warden::cputime::{CpuTimes, FINAL_REPORT_TIMEOUT, Query};
 use crate::migrate::tracee;
 use crate::sys::ids::Pid;
-use crate::sys::ptrace::{Running, Stopped};
+use crate::sys::ptrace::{Running, Stopped, exit_trap};
 use crate::sys::seccomp::Notification;
 use crate::sys::status::Status;
 use crate::syscall::ProcessMemory;
@@ -59,6 +59,10 @@ impl TracedCall {
 impl CpuTimes {
     /// Returns false if the thread cannot be traced.
     pub(super) fn trace(&mut self, call: Notification, pid: Pid, whose: Whose) -> bool {
+        // It could exit between the end of this tracing and the return of its trap.
+        if exit_trap::set_if_essential(Pid(call.pid)) {
+            return false;
+        }
         let Ok(thread) = Running::seize(call.pid, 0) else {
             return false;
         };

@@ -1,15 +1,17 @@
 //! Reports a process that cannot be recovered, and ends a job that would hide the loss or hang.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::recovery::home_room_mb;
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::Warden;
-use crate::home::warden::losses::{Command, Verdict};
+use crate::home::warden::losses::{Command, Verdict, incomplete_files};
+use crate::home::warden::migration::Mover;
 use crate::home::warden::outage::tell_user;
-use crate::home::warden::tree::children_of;
+use crate::home::warden::tree::{children_of, lineage};
 use crate::sys::ids::Pid;
 use crate::sys::procfs;
+use crate::sys::ptrace::exit_trap;
 use crate::wire::ctl_ext::OUT_OF_MEMORY;
 use crate::wire::events::{Change, Event};
 
@@ -38,46 +40,80 @@ impl Warden {
         let place = node.map_or("its node".to_owned(), |it| it.to_string());
         let why = cause.as_deref().unwrap_or("the connection to it has ended");
         let remedy = remedy(cause.as_deref(), process.settings().survives);
+        let files = incomplete_files(&self.tree, &[pid]);
         tell_user(
             &self.tree,
             pid,
-            &format!("{who} was lost on {place}: {why}; {remedy}"),
+            &format!("{who} was lost on {place}: {why}{files}; {remedy}"),
         );
         if let Some(node) = node {
             self.summarize(|it| it.note(format!("processes were lost with node {node}")));
         }
         let change = (node.zip(cause)).map(|(node, cause)| Change::LostOn(node, cause));
         Event::of(pid, change.unwrap_or(Change::Lost(node))).report();
-        let command = self.aftermath.on_loss(&self.tree, pid);
+        let failure = self.aftermath.on_loss(&self.tree, pid);
+        self.interrupt_traced_waits(pid);
+        self.trap_watched();
         // Scripts look for this line. The stub prints it too, unless it is killed first.
-        if node.is_some() && (command.is_some() || !self.tree.stderr().is_behind(pid, 2)) {
+        if node.is_some() && (failure.is_some() || !self.tree.stderr().is_behind(pid, 2)) {
             tell_user(&self.tree, pid, &format!("Lost communication with {place}"));
         }
-        if let Some(command) = command {
-            let why = format!("a shell would take the output of {who} for complete");
-            self.kill_command(&command, &why);
+        if let Some(failure) = failure {
+            let why = format!("{who} has died, and {}", failure.harm);
+            self.kill_command(&failure.command, &why);
         }
     }
 
+    /// An ancestor that is traced for its CPU time gets its trap when it restarts its wait. It must
+    /// leave that wait before the lost process dies.
+    fn interrupt_traced_waits(&mut self, lost: Pid) {
+        let deadline = Instant::now() + Duration::from_secs(2);
+        for pid in lineage(lost).filter(|it| exit_trap::is_essential(*it)) {
+            self.cpu_times.release(pid);
+            while self.cpu_times.is_tracing(pid)
+                && procfs::stat(pid.0).is_ok_and(|it| !b"tZ".contains(&it.state))
+                && Instant::now() < deadline
+            {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
+    }
+
+    fn trap_watched(&mut self) {
+        self.aftermath.set_traps(|pid| {
+            self.movers.holds(pid)
+                || lineage(pid).any(|it| self.movers.of(it).any(Mover::is_working_locally))
+                || self.execs.is_pending(pid)
+                || self.cpu_times.is_tracing(pid)
+        });
+    }
+
+    /// A watched ancestor of a lost process has exited.
     pub(crate) fn on_writer_exit(&mut self, pid: Pid) {
-        let Some(writer) = self.aftermath.take_writer(pid) else {
+        let Some(watch) = self.aftermath.take_watch(pid) else {
             return;
         };
-        let what = match writer.status() {
-            // After SIGPIPE, the reader has had all that it wanted.
-            Some(0 | libc::SIGPIPE) => return,
-            Some(_) => "has failed",
-            None => "may have failed",
-        };
-        let why = format!(
-            "process {pid} ({}) {what} after the loss, and a shell would take its output for complete",
-            writer.name
-        );
-        self.kill_command(&writer.command, &why);
+        let (command, harm) = (&watch.failure.command, watch.failure.harm);
+        let who = format!("process {pid} ({})", watch.name);
+        match watch.has_failed() {
+            Some(false) => {}
+            Some(true) if !command.members().is_empty() => {
+                self.kill_command(
+                    command,
+                    &format!("{who} has failed after the loss, and {harm}"),
+                );
+            }
+            _ => {
+                let text = format!("{who} may have failed after the loss; if so, {harm}");
+                tell_user(&self.tree, pid, &text);
+            }
+        }
     }
 
     pub(crate) fn check_stalls(&mut self) {
-        for (command, verdict) in self.aftermath.check(|pid| self.cpu_times.remote_ns(pid)) {
+        self.trap_watched();
+        let remote_ns = |pid| self.cpu_times.remote_ns(pid);
+        for (command, verdict) in self.aftermath.check(&self.tree, remote_ns) {
             match verdict {
                 Verdict::Stuck => {
                     self.kill_command(&command, "it is stuck after the loss of a process")
@@ -85,21 +121,30 @@ impl Warden {
                 Verdict::Idle => {
                     self.report_on(&command, "is idle, and may be waiting for a lost process")
                 }
-                Verdict::Recall(pid) => {
-                    if Protection::of(pid.0).is_some_and(|it| it.size >> 20 <= home_room_mb(pid)) {
-                        // It must stay at home until it has been examined.
-                        self.holds.begin(pid, Instant::now());
-                        self.recall(pid);
-                    }
-                }
+                Verdict::Recall(pids) => self.recall_if_all_fit(&pids),
+            }
+        }
+    }
+
+    fn recall_if_all_fit(&mut self, pids: &[Pid]) {
+        let sizes = pids.iter().map(|pid| Some(Protection::of(pid.0)?.size));
+        let fits = |total: u64| pids.iter().all(|pid| total >> 20 <= home_room_mb(*pid));
+        if sizes.sum::<Option<u64>>().is_some_and(fits) {
+            for &pid in pids {
+                // It must stay at home until it has been examined.
+                self.holds.begin(pid, Instant::now());
+                self.recall(pid);
             }
         }
     }
 
     pub(super) fn kill_command(&mut self, command: &Command, why: &str) {
-        self.report_on(command, &format!("is killed with its descendants: {why}"));
-        command.kill();
-        self.aftermath.on_killed(command);
+        let files = incomplete_files(&self.tree, &command.members());
+        self.report_on(
+            command,
+            &format!("is killed with its descendants: {why}{files}"),
+        );
+        self.aftermath.kill(command);
     }
 
     fn report_on(&self, command: &Command, text: &str) {

@@ -3,33 +3,15 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use super::pipelines::may_ignore_status;
+use super::pipelines::unchecked_output;
+use super::programs::{arguments, is_build_tool, is_shell};
 use crate::home::warden::tree::{Tree, children_of, lineage};
 use crate::sys::ids::Pid;
+use crate::sys::ptrace::exit_trap;
 use crate::sys::{abi, ancestry, procfs, tracked, unix};
-
-const SHELLS: [&str; 12] = [
-    "sh", "ash", "bash", "dash", "ksh", "ksh93", "mksh", "yash", "zsh", "csh", "tcsh", "fish",
-];
 
 /// How long the death of the other processes is delayed for make to receive its signal.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A script's process has the name of the script, and a restarted one may have mos as its executable.
-fn is_one_of(pid: Pid, names: &[&str]) -> bool {
-    let program = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-    let name = program.file_name().unwrap_or_default().to_string_lossy();
-    names.contains(&name.trim_end_matches(" (deleted)"))
-        || procfs::comm(pid.0).is_ok_and(|it| names.contains(&it.as_str()))
-}
-
-pub(super) fn is_shell(pid: Pid) -> bool {
-    is_one_of(pid, &SHELLS) || is_one_of(pid, &["busybox"])
-}
-
-fn is_make(pid: Pid) -> bool {
-    is_one_of(pid, &["make", "gmake"])
-}
 
 fn is_pending(pid: Pid, signal: i32) -> bool {
     tracked::alive(pid.0)
@@ -37,7 +19,7 @@ fn is_pending(pid: Pid, signal: i32) -> bool {
 }
 
 /// Whether the children of `pid` are independent commands: it is `mosrun -S`, or an interactive shell.
-fn runs_commands(pid: Pid) -> bool {
+pub(super) fn runs_commands(pid: Pid) -> bool {
     let has_job_control = |it: procfs::ProcStatus| it.ignored & abi::bit(libc::SIGTTOU) != 0;
     procfs::stat(pid.0).is_ok_and(|stat| {
         matches!(stat.comm.as_str(), "mos" | "mosrun")
@@ -73,14 +55,17 @@ impl Command {
         Command::led_by(&leaders)
     }
 
-    /// What must be killed if the output of `pid` is cut short: its command, or only the part below
-    /// the nearest ancestor that may retry.
-    pub(super) fn around_writer(tree: &Tree, pid: Pid) -> Command {
+    /// What must be killed if the output of `pid` is cut short: the script that has made the pipe, and
+    /// the build of which that is a recipe. Any other caller gets the script's status, and may retry.
+    pub(super) fn around_writer(tree: &Tree, inherited: &[String], pid: Pid) -> Command {
         let pairs = lineage(pid).zip(lineage(pid).skip(1));
         pairs
             .take_while(|&(_, parent)| tree.is_alive(parent) && !runs_commands(parent))
             .find(|&(child, parent)| {
-                !is_shell(parent) && !is_make(parent) && !may_ignore_status(parent, child)
+                let is_subshell = is_shell(parent) && arguments(child) == arguments(parent);
+                !is_subshell
+                    && !is_build_tool(parent)
+                    && unchecked_output(tree, inherited, child).is_none()
             })
             .map_or_else(
                 || Command::of(tree, pid),
@@ -95,6 +80,10 @@ impl Command {
         }
     }
 
+    pub(super) fn is_among(&self, pids: &[Pid]) -> bool {
+        self.leaders.iter().all(|it| pids.contains(&it.0))
+    }
+
     /// Its running processes, parents first.
     pub(crate) fn members(&self) -> Vec<Pid> {
         let leaders = self.leaders.iter().filter(|(pid, start_time)| {
@@ -105,7 +94,8 @@ impl Command {
     }
 
     /// Stops the processes first, so that none reads the end of a pipe from one that died before it.
-    pub(crate) fn kill(&self) {
+    /// `terminated` has the build tools that are cleaning up, which a second signal would interrupt.
+    pub(super) fn kill(&self, terminated: &mut Vec<Command>) {
         // A process may have exited.
         let send = |pid: &Pid, signal| drop(unix::kill(pid.0, signal));
         // A shell with job control would report the stop of a leader instead of its death.
@@ -119,11 +109,16 @@ impl Command {
         let deadline = Instant::now() + SIGNAL_TIMEOUT;
         for pid in &members {
             // make deletes its unfinished targets, which it would later take to be up to date.
-            if is_make(*pid) {
-                send(pid, libc::SIGTERM);
+            if is_build_tool(*pid) {
+                let tool = Command::led_by(&[*pid]);
+                if !terminated.contains(&tool) {
+                    terminated.push(tool);
+                    send(pid, libc::SIGTERM);
+                }
                 send(pid, libc::SIGCONT);
                 // Its handler exits with status 2 if the interrupted `wait` has just reaped a child.
                 while is_pending(*pid, libc::SIGTERM) && Instant::now() < deadline {
+                    exit_trap::serve();
                     std::thread::sleep(Duration::from_millis(1));
                 }
             } else {

@@ -3,9 +3,13 @@
 
 mod aftermath;
 mod command;
+mod outputs;
 mod pipelines;
+mod programs;
+mod recipes;
 mod stall;
 mod waits;
+mod watch;
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -14,6 +18,7 @@ use std::time::{Duration, Instant};
 
 pub(super) use self::aftermath::Aftermath;
 pub(super) use self::command::Command;
+pub(super) use self::outputs::incomplete_files;
 pub(super) use self::stall::Verdict;
 use crate::config::links::LinksConf;
 use crate::config::{Paths, read_ports, rejoin};

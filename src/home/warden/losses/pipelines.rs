@@ -3,13 +3,10 @@
 //! A shell ignores the status of a command that writes to a pipeline or a command substitution. Any
 //! other parent is trusted to act on a status, but may then fail in such a place itself.
 
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-
-use super::command::{Command, is_shell};
+use super::programs::is_shell;
 use crate::home::warden::tree::{Tree, lineage};
 use crate::sys::ids::{Fd, Pid};
-use crate::sys::job::exit;
-use crate::sys::{process, procfs, tracked};
+use crate::sys::procfs;
 
 /// The fd with which `pid` writes to a pipe that a shell of the job has made for its output.
 /// `inherited` has the names of the pipes that the job was started with.
@@ -45,21 +42,24 @@ pub(super) fn unchecked_output(tree: &Tree, inherited: &[String], pid: Pid) -> O
     fds.find(is_output).map(|(fd, _)| Fd(fd))
 }
 
-/// Whether `parent` captures the output of `child`, as backticks do, with no sign that it checks the
-/// status. Asking for `pipefail` is such a sign.
-pub(super) fn may_ignore_status(parent: Pid, child: Pid) -> bool {
-    let arguments = std::fs::read(format!("/proc/{child}/cmdline")).unwrap_or_default();
-    let has_pipefail = String::from_utf8_lossy(&arguments).contains("pipefail");
-    // A shell moves its output to another fd during a redirection.
-    let mut outputs = procfs::fds(child.0).unwrap_or_default();
-    outputs.retain(|(fd, name)| {
-        *fd != 2 && name.starts_with("pipe:") && procfs::writes(child.0, *fd).unwrap_or(false)
-    });
-    let is_captured = |(fd, name): &(i32, String)| {
-        outputs.iter().any(|it| it.1 == *name) && !procfs::writes(parent.0, *fd).unwrap_or(true)
+/// The fd with which `child` writes to a pipe that `parent` only reads, unlike that of a jobserver.
+pub(super) fn captured_output(parent: Pid, child: Pid) -> Option<Fd> {
+    let pipes = |Pid(pid), is_output| {
+        let mut fds = procfs::fds(pid).unwrap_or_default();
+        fds.retain(|(fd, name)| {
+            name.starts_with("pipe:") && procfs::writes(pid, *fd).is_ok_and(|it| it == is_output)
+        });
+        fds
     };
-    is_substituted(child, parent)
-        || !has_pipefail && procfs::fds(parent.0).is_ok_and(|it| it.iter().any(is_captured))
+    let (inputs, outputs) = (pipes(parent, false), pipes(parent, true));
+    // A shell moves its output to another fd during a redirection.
+    let is_captured = |(_, name): &(i32, String)| {
+        inputs.iter().any(|it| it.1 == *name) && !outputs.iter().any(|it| it.1 == *name)
+    };
+    pipes(child, true)
+        .into_iter()
+        .find(is_captured)
+        .map(|it| Fd(it.0))
 }
 
 /// Whether `pid` writes to a `<(...)` of a bash that has since executed `reader` without a fork. bash
@@ -74,57 +74,4 @@ fn is_substituted(pid: Pid, reader: Pid) -> bool {
             name(reader, fd) == name(pid, 1)
                 && procfs::open_file(reader.0, fd).is_ok_and(is_inherited_input)
         })
-}
-
-/// An ancestor of a lost process that has unchecked output. It may yet handle the loss.
-pub(crate) struct Writer {
-    pub pid: Pid,
-    pub name: String,
-    pub command: Command,
-    pidfd: OwnedFd,
-    /// Keeps the reader from seeing the end of the output until the writer's status is known.
-    pipe: Option<OwnedFd>,
-    pipe_name: String,
-    /// At the previous check.
-    was_closed: bool,
-}
-
-impl Writer {
-    pub(super) fn watch(pid: Pid, output: Fd, command: &Command) -> std::io::Result<Writer> {
-        Ok(Writer {
-            pid,
-            name: procfs::comm(pid.0)?,
-            command: command.clone(),
-            pidfd: process::pidfd_open(pid.0)?,
-            pipe: Some(tracked::copy_of_descriptor(pid.0, output.0)?),
-            pipe_name: procfs::descriptor(pid.0, output.0)?,
-            was_closed: false,
-        })
-    }
-
-    /// Releases the pipe if the process has closed it and keeps running. That takes two checks,
-    /// because many programs close their output just before they exit with a failure.
-    pub(super) fn check_pipe(&mut self) {
-        let Pid(pid) = self.pid;
-        let is_output = |(fd, name): &(i32, String)| {
-            *name == self.pipe_name && procfs::writes(pid, *fd).unwrap_or(true)
-        };
-        let is_closed = self.pipe.is_some()
-            && procfs::fds(pid).is_ok_and(|it| !it.iter().any(is_output))
-            && procfs::stat(procfs::living(pid)).is_ok_and(|it| !it.exiting);
-        if std::mem::replace(&mut self.was_closed, is_closed) && is_closed {
-            self.pipe = None;
-        }
-    }
-
-    /// Becomes readable when the process has exited.
-    pub(super) fn fd(&self) -> RawFd {
-        self.pidfd.as_raw_fd()
-    }
-
-    /// Its wait status. Before Linux 6.15, that is unknown once it has been reaped.
-    pub(crate) fn status(&self) -> Option<i32> {
-        let zombie = procfs::stat(self.pid.0).ok().filter(procfs::Stat::is_over);
-        exit::status_of(&self.pidfd).or(zombie.map(|it| it.exit_status))
-    }
 }

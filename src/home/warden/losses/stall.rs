@@ -1,58 +1,25 @@
-//! Decides whether a command is stuck after a loss. No I/O.
+//! Decides when to examine a command that is idle after a loss, and what follows. No I/O.
 //!
-//! It is stuck if it is idle and its threads wait only for each other. Libraries have threads that
-//! wake up regularly or accept local connections, so only *essential* threads must wait without a
-//! timeout: the main threads of the lost process's *relatives* (its ancestors or children), and of
-//! processes whose parent waits for a child. The latter may poll a shared lock, as idle workers do.
+//! Only a deadlock ends a command. One that could continue, however unlikely that is, gets a warning.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use crate::sys::ids::Pid;
 
 /// An idle process uses less than one part in this many of a CPU.
 const IDLE_DIVISOR: u32 = 100;
-/// A thread that has woken up this often without any result is polling, not waiting for a deadline.
-const MIN_WAKEUPS: u64 = 2;
-/// The idle periods after which a command is stuck: if no thread has a timeout, and otherwise.
-const CERTAIN: u32 = 5;
-const LIKELY: u32 = 20;
-/// After this many, the user is told of an idle command that may have other reasons to wait.
-const DOUBTFUL: u32 = 60;
-/// After this many busy periods the loss may have been handled, so only certainty ends the command.
-const HANDLED: u32 = 60;
+/// In idle periods.
+const EXAMINE_AFTER: u32 = 5;
+const WARN_AFTER: u32 = 20;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wait {
-    Child,
-    /// For a futex, pipe or socket of the command, without a timeout.
-    Inside,
-    /// The same with a timeout.
-    Timed,
-    /// For a futex in shared memory, with a timeout.
-    TimedLock,
-    /// For a connection to a UNIX domain socket.
-    LocalClient,
-    /// Only its host knows.
-    Remote,
-    /// For anything else, or for nothing.
-    Outside,
-}
-
-#[derive(Debug)]
-pub(super) struct Thread {
-    pub tid: Pid,
-    pub wait: Wait,
-    pub wakeups: u64,
-}
-
-#[derive(Debug)]
-pub(super) struct Member {
-    pub pid: Pid,
-    pub parent: Pid,
-    /// It is stopped, or may have a timer.
-    pub awaits_signal: bool,
-    pub threads: Vec<Thread>,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    MayContinue,
+    /// That depends on these remote processes.
+    Unknown(Vec<Pid>),
+    /// All threads wait for each other. Each has been scheduled this many times.
+    Blocked(Vec<(Pid, u64)>),
 }
 
 /// What a process has used so far.
@@ -67,22 +34,18 @@ pub(super) struct Usage {
 pub(crate) enum Verdict {
     Stuck,
     Idle,
-    /// This process must be examined at home.
-    Recall(Pid),
+    /// These processes must be examined at home.
+    Recall(Vec<Pid>),
 }
 
 pub(super) struct Stall {
     period: Duration,
-    relatives: HashSet<Pid>,
-    /// Since the last loss.
-    busy_periods: u32,
     idle_since: Instant,
     /// At that time.
     usage: Vec<Usage>,
-    /// When each thread was first examined since then.
-    wakeups: HashMap<Pid, u64>,
-    /// The previous examination found no thread that could continue.
-    was_blocked: bool,
+    previous: State,
+    /// A deadlock has been ruled out since then.
+    is_refuted: bool,
     recalled: HashSet<Pid>,
     has_warned: bool,
 }
@@ -91,141 +54,92 @@ impl Stall {
     pub(super) fn new(period: Duration, now: Instant) -> Stall {
         Stall {
             period,
-            relatives: HashSet::new(),
-            busy_periods: 0,
             idle_since: now,
             usage: Vec::new(),
-            wakeups: HashMap::new(),
-            was_blocked: false,
+            previous: State::MayContinue,
+            is_refuted: false,
             recalled: HashSet::new(),
             has_warned: false,
         }
     }
 
-    pub(super) fn on_loss(&mut self, relatives: &[Pid]) {
-        self.relatives.extend(relatives);
-        self.busy_periods = 0;
-    }
-
     /// Returns whether the command has been idle for long enough to be examined.
     pub(super) fn on_usage(&mut self, usage: Vec<Usage>, now: Instant) -> bool {
-        let allowed = (now - self.idle_since).max(CERTAIN * self.period) / IDLE_DIVISOR;
+        let allowed = (now - self.idle_since).max(EXAMINE_AFTER * self.period) / IDLE_DIVISOR;
         let is_idle = |(old, new): (&Usage, &Usage)| {
             (old.pid, old.bytes) == (new.pid, new.bytes) && new.cpu <= old.cpu + allowed
         };
         if usage.len() != self.usage.len() || !self.usage.iter().zip(&usage).all(is_idle) {
-            (self.usage, self.idle_since, self.was_blocked) = (usage, now, false);
-            self.wakeups.clear();
-            self.busy_periods += 1;
+            (self.usage, self.idle_since) = (usage, now);
+            (self.previous, self.is_refuted) = (State::MayContinue, false);
         }
-        now - self.idle_since >= CERTAIN * self.period
+        now - self.idle_since >= EXAMINE_AFTER * self.period
     }
 
-    pub(super) fn judge(&mut self, members: &[Member], now: Instant) -> Option<Verdict> {
-        let waits_for_child = |it: &&Member| it.threads.iter().any(|it| it.wait == Wait::Child);
-        let parents =
-            HashSet::<Pid>::from_iter(members.iter().filter(waits_for_child).map(|it| it.pid));
-        let (mut is_blocked, mut periods, mut unknown) = (true, CERTAIN, None);
-        for member in members {
-            let is_relative = self.relatives.contains(&member.pid);
-            for thread in &member.threads {
-                let is_main = thread.tid == member.pid;
-                let is_essential = is_main && (is_relative || parents.contains(&member.parent));
-                let before = *self.wakeups.entry(thread.tid).or_insert(thread.wakeups);
-                let is_polling = thread.wakeups >= before + MIN_WAKEUPS;
-                is_blocked &= !member.awaits_signal;
-                match thread.wait {
-                    Wait::Child | Wait::Inside => continue,
-                    Wait::Remote if is_main || is_relative => unknown = Some(member.pid),
-                    Wait::Remote => {}
-                    Wait::Timed => is_blocked &= is_polling && !is_essential,
-                    Wait::TimedLock => is_blocked &= is_polling && !(is_main && is_relative),
-                    Wait::LocalClient => is_blocked &= !is_main && !is_relative,
-                    Wait::Outside => is_blocked = false,
-                }
-                periods = LIKELY;
-            }
-        }
+    /// `confirm` makes the expensive checks of a deadlock. It is called at most once while idle.
+    pub(super) fn judge(
+        &mut self,
+        state: State,
+        now: Instant,
+        confirm: impl FnOnce() -> bool,
+    ) -> Option<Verdict> {
         // The threads are not all read at the same instant.
-        let is_blocked = std::mem::replace(&mut self.was_blocked, is_blocked) && is_blocked;
-        let idle = now - self.idle_since;
-        let is_conclusive = periods == CERTAIN || self.busy_periods < HANDLED;
-        match unknown {
-            None if is_blocked && is_conclusive && idle >= periods * self.period => {
-                Some(Verdict::Stuck)
+        let is_stable = std::mem::replace(&mut self.previous, state.clone()) == state;
+        match state {
+            State::Blocked(_) if is_stable && !self.is_refuted => {
+                if confirm() {
+                    return Some(Verdict::Stuck);
+                }
+                self.is_refuted = true;
             }
-            Some(pid) if is_blocked && self.recalled.insert(pid) => Some(Verdict::Recall(pid)),
-            _ => (idle >= DOUBTFUL * self.period && !std::mem::replace(&mut self.has_warned, true))
-                .then_some(Verdict::Idle),
+            State::Unknown(mut pids) if is_stable => {
+                pids.retain(|it| self.recalled.insert(*it));
+                if !pids.is_empty() {
+                    return Some(Verdict::Recall(pids));
+                }
+            }
+            _ => {}
         }
+        // A late check must not warn of a command that the next one finds stuck.
+        let is_due = is_stable && now - self.idle_since >= WARN_AFTER * self.period;
+        (is_due && !std::mem::replace(&mut self.has_warned, true)).then_some(Verdict::Idle)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Wait::*;
     use super::*;
 
-    const SECOND: Duration = Duration::from_secs(1);
-
-    /// The first verdict on the parent of a lost process and its other child, and its time. Each
-    /// second adds `wakeups` and `bytes`.
-    fn verdict(waits: [&[Wait]; 2], wakeups: u64, bytes: u64) -> Option<(Verdict, u32)> {
-        verdict_after(0, waits, wakeups, bytes)
+    /// The first verdict and its time, for a command that transfers `rate` bytes each second.
+    fn verdict(state: fn(u64) -> State, rate: u64, is_confirmed: bool) -> Option<(Verdict, u64)> {
+        let start = Instant::now();
+        let mut stall = Stall::new(Duration::from_secs(1), start);
+        (0..100).find_map(|second| {
+            let now = start + Duration::from_secs(second);
+            let (pid, cpu, bytes) = (Pid(10), Duration::ZERO, rate * second);
+            let is_idle = stall.on_usage(vec![Usage { pid, cpu, bytes }], now);
+            let verdict = is_idle.then(|| stall.judge(state(second), now, || is_confirmed));
+            Some((verdict??, second))
+        })
     }
 
-    /// The same for a command that first works for `busy` seconds.
-    fn verdict_after(
-        busy: u32,
-        waits: [&[Wait]; 2],
-        wakeups: u64,
-        bytes: u64,
-    ) -> Option<(Verdict, u32)> {
-        let start = Instant::now();
-        let mut stall = Stall::new(SECOND, start);
-        stall.on_loss(&[Pid(10)]);
-        (0..busy + 100).find_map(|second| {
-            let now = start + second * SECOND;
-            let [wakeups, bytes] = [wakeups, bytes].map(|it| it * u64::from(second));
-            let thread = |(tid, &wait)| Thread { tid, wait, wakeups };
-            let members = [(10, waits[0]), (20, waits[1])].map(|(pid, waits)| Member {
-                pid: Pid(pid),
-                parent: Pid(pid - 10),
-                awaits_signal: false,
-                threads: (pid..).map(Pid).zip(waits).map(thread).collect(),
-            });
-            let (pid, cpu) = (Pid(10), (1 + second.min(busy)) * SECOND);
-            let is_idle = stall.on_usage(vec![Usage { pid, cpu, bytes }], now);
-            Some((is_idle.then(|| stall.judge(&members, now))??, second))
-        })
+    fn blocked(wakeups: u64) -> State {
+        State::Blocked(vec![(Pid(10), wakeups)])
     }
 
     #[test]
     fn threads_that_wait_for_each_other_are_stuck() {
-        let stuck = |second| Some((Verdict::Stuck, second));
-        assert_eq!(verdict([&[Child], &[Inside]], 0, 0), stuck(6));
-        assert_eq!(verdict([&[Child], &[TimedLock, Remote]], 1, 0), stuck(20));
-        assert_eq!(verdict([&[Inside], &[Timed, LocalClient]], 1, 0), stuck(20));
-        assert_eq!(verdict([&[Child], &[Inside]], 0, 1), None);
-        let recall = Some((Verdict::Recall(Pid(10)), 6));
-        assert_eq!(verdict([&[Remote], &[Inside]], 0, 0), recall);
+        assert_eq!(verdict(|_| blocked(0), 0, true), Some((Verdict::Stuck, 6)));
+        assert_eq!(verdict(|_| blocked(0), 1, true), None);
+        assert_eq!(verdict(blocked, 0, true), None);
+        let recall = Some((Verdict::Recall(vec![Pid(10)]), 6));
+        assert_eq!(verdict(|_| State::Unknown(vec![Pid(10)]), 0, true), recall);
     }
 
     #[test]
     fn a_command_that_could_continue_gets_only_a_notice() {
-        let idle = Some((Verdict::Idle, 60));
-        assert_eq!(verdict([&[Child], &[Outside]], 0, 0), idle);
-        assert_eq!(verdict([&[Child], &[Timed]], 1, 0), idle);
-        assert_eq!(verdict([&[Timed], &[Inside]], 1, 0), idle);
-        assert_eq!(verdict([&[Inside, Timed], &[Inside]], 0, 0), idle);
-        assert_eq!(verdict([&[Inside, LocalClient], &[Inside]], 0, 0), idle);
-        assert_eq!(verdict([&[TimedLock], &[Inside]], 1, 0), idle);
-    }
-
-    #[test]
-    fn a_command_that_has_worked_since_the_loss_may_poll() {
-        let verdict = |wait| verdict_after(100, [&[Child], &[wait]], 1, 0);
-        assert_eq!(verdict(TimedLock), Some((Verdict::Idle, 160)));
-        assert_eq!(verdict(Inside), Some((Verdict::Stuck, 106)));
+        let idle = Some((Verdict::Idle, 20));
+        assert_eq!(verdict(|_| State::MayContinue, 0, true), idle);
+        assert_eq!(verdict(|_| blocked(0), 0, false), idle);
     }
 }
