@@ -48,6 +48,11 @@ fn a_lost_recipe_leaves_no_target() {
 }
 
 #[test]
+fn data_that_the_job_has_mapped_is_not_undone() {
+    run("mappers", "2", &[]);
+}
+
+#[test]
 fn data_that_the_job_has_read_is_not_undone() {
     run("followers", "2", &[]);
 }

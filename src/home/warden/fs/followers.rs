@@ -2,16 +2,21 @@
 //!
 //! inotify(7) reports each read, but not the reader. A read is attributed to the job unless all
 //! its other processes can be inspected, and none has read anything since the watch began.
+//!
+//! A read through a mapping causes no event. A mapping that still exists is found in `/proc`. One
+//! that is gone has left an open or a close, and a page fault in the reader.
 
 use std::collections::HashMap;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
 use crate::home::warden::tree::Tree;
+use crate::image::format::areas;
 use crate::image::store::journal::Append;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::{procfs, tracked};
@@ -38,7 +43,19 @@ struct Watch {
     /// The result of [`bytes_read`] when the watch began. `None` once the job is known to read.
     baseline: Option<(usize, u64)>,
     read_at: Option<Instant>,
+    /// The result of [`page_faults`] when the watch began.
+    faults: u64,
+    /// Since the file last had no data that a recovery would undo.
+    opens: Opens,
     phase: Phase,
+}
+
+#[derive(Default)]
+struct Opens {
+    /// The file was opened, or closed by a reader.
+    has_any: bool,
+    /// One of them may be the writer's own.
+    writable_closes: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,7 +67,25 @@ enum Phase {
 }
 
 impl Watch {
+    fn on_event(&mut self, event: ReadFlags) {
+        match (event, self.phase) {
+            (ReadFlags::MODIFY, Phase::Recovering) => self.phase = Phase::Truncated,
+            (ReadFlags::OPEN, Phase::Writing) => self.opens.has_any = true,
+            (ReadFlags::CLOSE_WRITE, Phase::Writing) => self.opens.writable_closes += 1,
+            // A recovery opens the file itself.
+            (ReadFlags::MODIFY | ReadFlags::OPEN | ReadFlags::CLOSE_WRITE, _)
+            | (_, Phase::Truncated) => {}
+            _ => {
+                self.opens.has_any |= event != ReadFlags::ACCESS;
+                self.read_at = Some(Instant::now());
+            }
+        }
+    }
+
     fn is_read(&mut self, tree: &Tree, writer: Pid) -> bool {
+        if std::mem::take(&mut self.opens.has_any) && self.faults != page_faults(tree, writer) {
+            (self.baseline, self.read_at) = (None, Some(Instant::now()));
+        }
         if self.read_at.is_some() {
             let is_hidden = |Pid(pid)| tracked::carried(pid).is_err() && !tracked::ends(pid);
             self.baseline.take_if(|it| {
@@ -67,8 +102,10 @@ impl Followers {
     pub(crate) fn is_followed(&mut self, tree: &Tree, pid: Pid, fd: Fd, is_clean: bool) -> bool {
         self.read_events();
         let file = tracked::file_of(pid.0, fd.0);
-        // A reader that maps the file causes only the second event.
-        let events = WatchFlags::ACCESS | WatchFlags::CLOSE_NOWRITE;
+        let events = WatchFlags::ACCESS
+            | WatchFlags::OPEN
+            | WatchFlags::CLOSE_NOWRITE
+            | WatchFlags::CLOSE_WRITE;
         let (Ok(file), Ok(id)) = (file, self.add(&fd_path(pid, fd.0), events)) else {
             return true;
         };
@@ -78,15 +115,23 @@ impl Followers {
         let known = watches.extract_if(.., |it| it.file == file).next();
         let known = known.filter(|it| it.id == id && !is_outdated(it));
         let mut watch = known.unwrap_or_else(|| {
-            let is_open = is_open_for_reading(tree, pid, file);
+            // Mappings take long to read, and those of an empty file can be left to a recovery.
+            let has_data = std::fs::metadata(fd_path(pid, fd.0)).is_ok_and(|it| it.len() > 0);
+            let is_open =
+                is_open_for_reading(tree, pid, file) || has_data && is_mapped(tree, pid, file);
             Watch {
                 id,
                 file,
                 baseline: (!is_open).then(|| bytes_read(tree, pid)),
                 read_at: is_open.then(Instant::now),
+                faults: page_faults(tree, pid),
+                opens: Opens::default(),
                 phase: Phase::Writing,
             }
         });
+        if is_clean {
+            watch.opens = Opens::default();
+        }
         let is_read = watch.is_read(tree, pid);
         watches.push(watch);
         let oldest = Vec::from_iter(watches.drain(..watches.len().saturating_sub(MAX_FILES)));
@@ -98,17 +143,18 @@ impl Followers {
     pub(crate) fn may_truncate(&mut self, tree: &Tree, pid: Pid, file: &Append) -> bool {
         self.read_events();
         // A host of an earlier release asks for no watch.
-        if is_open_for_reading(tree, pid, file.id) {
+        if is_open_for_reading(tree, pid, file.id) || is_mapped(tree, pid, file.id) {
             return false;
         }
         let mut watches = self.watches.get_mut(&pid).into_iter().flatten();
         let Some(watch) = watches.find(|it| it.file == file.id) else {
             return true;
         };
+        let is_open = tracked::file_of(pid.0, file.fd).is_ok_and(|it| it == file.id);
+        watch.opens.has_any |= watch.opens.writable_closes > usize::from(!is_open);
         let is_read = watch.is_read(tree, pid);
         if !is_read && watch.phase == Phase::Writing {
             (watch.phase, watch.read_at) = (Phase::Recovering, None);
-            let is_open = tracked::file_of(pid.0, file.fd).is_ok_and(|it| it == file.id);
             let path = if is_open {
                 &fd_path(pid, file.fd)
             } else {
@@ -165,11 +211,7 @@ impl Followers {
             let is_overflow = event.events().contains(ReadFlags::QUEUE_OVERFLOW);
             let watches = self.watches.values_mut().flatten();
             for watch in watches.filter(|it| it.id == event.wd() || is_overflow) {
-                match (event.events().contains(ReadFlags::MODIFY), watch.phase) {
-                    (true, Phase::Recovering) => watch.phase = Phase::Truncated,
-                    (true, _) | (_, Phase::Truncated) => {}
-                    (false, _) => watch.read_at = Some(Instant::now()),
-                }
+                watch.on_event(event.events());
             }
         }
     }
@@ -199,4 +241,28 @@ fn is_open_for_reading(tree: &Tree, writer: Pid, file: FileId) -> bool {
                 && procfs::open_file(pid, fd).is_ok_and(is_readable)
         })
     })
+}
+
+/// Those of the other processes and their reaped children.
+fn page_faults(tree: &Tree, writer: Pid) -> u64 {
+    let count = |pid: Pid| {
+        let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        // From minflt to cmajflt in proc_pid_stat(5).
+        let fields = stat.rsplit_once(')')?.1.split_whitespace().skip(7).take(4);
+        Some(fields.flat_map(str::parse::<u64>).sum::<u64>())
+    };
+    others(tree, writer).filter_map(count).sum()
+}
+
+fn is_mapped(tree: &Tree, writer: Pid, file: FileId) -> bool {
+    // On overlayfs and Btrfs, stat(2) gives another device, and other high bits of the inode number.
+    let is_file = |map: &procfs::Mapping| {
+        let is_other = |it: std::fs::Metadata| (it.dev(), it.ino()) != file;
+        (map.dev, map.inode) == file
+            || map.inode as u32 == file.1 as u32
+                && !areas::is_common(&map.name)
+                && !std::fs::metadata(&map.name).is_ok_and(is_other)
+    };
+    others(tree, writer).any(|pid| procfs::maps(pid.0).is_ok_and(|it| it.iter().any(is_file)))
 }
