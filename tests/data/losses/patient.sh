@@ -5,7 +5,7 @@ for kind in $kinds; do
 done
 for kind in $kinds; do until_ok test -e $kind/waiting; done
 node_dies
-for kind in $kinds; do until_ok grep "is idle\|is killed" $kind/said; done
+for kind in $kinds; do until_ok test -s $kind/pid; until_ok grep "is idle\|is killed" $kind/said; done
 killed=$(grep -l "is killed" */said)
 kill -USR1 $(cat */pid); wait
 [ -z "$killed" ] || fail "killed: $killed"

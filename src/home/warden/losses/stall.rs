@@ -44,8 +44,8 @@ pub(super) struct Stall {
     /// At that time.
     usage: Vec<Usage>,
     previous: State,
-    /// A deadlock has been ruled out since then.
-    is_refuted: bool,
+    /// The earliest time for another attempt to confirm a deadlock.
+    confirm_at: Instant,
     recalled: HashSet<Pid>,
     has_warned: bool,
 }
@@ -57,7 +57,7 @@ impl Stall {
             idle_since: now,
             usage: Vec::new(),
             previous: State::MayContinue,
-            is_refuted: false,
+            confirm_at: now,
             recalled: HashSet::new(),
             has_warned: false,
         }
@@ -71,12 +71,12 @@ impl Stall {
         };
         if usage.len() != self.usage.len() || !self.usage.iter().zip(&usage).all(is_idle) {
             (self.usage, self.idle_since) = (usage, now);
-            (self.previous, self.is_refuted) = (State::MayContinue, false);
+            (self.previous, self.confirm_at) = (State::MayContinue, now);
         }
         now - self.idle_since >= EXAMINE_AFTER * self.period
     }
 
-    /// `confirm` makes the expensive checks of a deadlock. It is called at most once while idle.
+    /// `confirm` makes the expensive checks of a deadlock. It is repeated ever more rarely.
     pub(super) fn judge(
         &mut self,
         state: State,
@@ -86,11 +86,11 @@ impl Stall {
         // The threads are not all read at the same instant.
         let is_stable = std::mem::replace(&mut self.previous, state.clone()) == state;
         match state {
-            State::Blocked(_) if is_stable && !self.is_refuted => {
+            State::Blocked(_) if is_stable && now >= self.confirm_at => {
                 if confirm() {
                     return Some(Verdict::Stuck);
                 }
-                self.is_refuted = true;
+                self.confirm_at = now + (now - self.idle_since) / 2;
             }
             State::Unknown(mut pids) if is_stable => {
                 pids.retain(|it| self.recalled.insert(*it));
