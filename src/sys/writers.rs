@@ -1,6 +1,6 @@
 //! Finds the writers of a file that a lease does not reveal.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -50,42 +50,6 @@ pub(crate) fn if_visible<T: Default>(result: io::Result<T>) -> io::Result<T> {
         }
         other => other,
     }
-}
-
-/// Whether a visible process has a shared mapping of the file that is or could become writable.
-pub(crate) fn has_mapped_writer(id: MappedId) -> io::Result<bool> {
-    for pid in procfs::processes()? {
-        // The link has the access mode of the fd that was mapped.
-        let is_read_only = |it: &procfs::Mapping| {
-            let link = format!(
-                "/proc/{}/map_files/{:x}-{:x}",
-                procfs::living(pid),
-                it.start,
-                it.end
-            );
-            // It may have been unmapped meanwhile.
-            fs::symlink_metadata(link)
-                .map_or_else(|error| is_absent(&error), |it| it.permissions().readonly())
-        };
-        let mut maps = if_visible(procfs::maps(pid))?.into_iter();
-        if maps.any(|it| it.shared && (it.dev, it.inode) == id && (it.write || !is_read_only(&it)))
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// The inode numbers of the files of which visible processes have shared mappings.
-pub(crate) fn shared_inodes() -> io::Result<Vec<u64>> {
-    let mut inodes = Vec::new();
-    for pid in procfs::processes()? {
-        let maps = if_visible(procfs::maps(pid))?.into_iter();
-        inodes.extend(maps.filter(|it| it.shared).map(|it| it.inode));
-    }
-    inodes.sort_unstable();
-    inodes.dedup();
-    Ok(inodes)
 }
 
 /// inotify watches, each of which ends when its file is modified or closed by a writer. They keep

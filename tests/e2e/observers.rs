@@ -229,3 +229,14 @@ fn the_memory_of_ordinary_users_processes_is_read_as_it_is() {
         "#,
     );
 }
+
+/// The script's shell is in the job's session and cannot be inspected, like su.
+#[test]
+fn another_users_process_shares_only_inherited_offsets() {
+    scripts::as_root(2, include_str!("../data/files/other_user.sh"));
+}
+
+#[test]
+fn an_idle_process_among_many_is_found_once_it_receives_a_file() {
+    playground(2, include_str!("../data/files/passed_out.sh"));
+}

@@ -18,6 +18,7 @@ use crate::sys::abi::{PROT_EXEC, PROT_READ, PROT_WRITE};
 use crate::sys::file_status::{can_map, encode_stat, read_dirents};
 use crate::sys::filesystems::Filesystem;
 use crate::sys::openers::own_path;
+use crate::sys::sharers::SharedMappings;
 use crate::sys::writers;
 
 const MAX_LINKS: usize = 40;
@@ -386,11 +387,13 @@ impl Survey<'_> {
         if self.stacked.is_empty() {
             return;
         }
-        let mapped = writers::shared_inodes();
+        let mapped = SharedMappings::read();
         for (path, inode) in &self.stacked {
-            // overlayfs may store the number of the layer in the high bits.
-            let is_it = |other: &u64| *other as u32 == *inode as u32;
-            if !mapped.as_ref().is_ok_and(|all| !all.iter().any(is_it)) {
+            let file = || Some(open(path, 0)?.0);
+            if !mapped
+                .as_ref()
+                .is_ok_and(|it| !it.may_include(*inode, file))
+            {
                 self.registry.revoke(path);
             }
         }

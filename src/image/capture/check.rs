@@ -328,11 +328,7 @@ pub(crate) fn shares_common(pid: i32, areas: &[Area], filters: u32) -> bool {
 /// Common memory that others map. Who shares it is most often next of kin: a family of a thousand must not look at each other a million
 /// times.
 fn common(pid: i32, areas: &[Area], filters: u32) -> Option<String> {
-    shared_anonymous::mapped_elsewhere(pid, areas, filters, || {
-        let everybody = std::iter::once_with(|| procfs::processes().unwrap_or_default()).flatten();
-        let others = kin(pid).chain(everybody);
-        Box::new(others.filter(move |other| *other != pid))
-    })
+    shared_anonymous::mapped_elsewhere(pid, areas, filters, || kin(pid).collect())
 }
 
 #[cfg(test)]

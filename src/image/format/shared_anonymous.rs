@@ -20,6 +20,7 @@ use crate::sys::mem::ProcMem;
 use crate::sys::nameless;
 use crate::sys::pagemap::PAGE;
 use crate::sys::procfs;
+use crate::sys::sharers;
 use crate::sys::tracked;
 use crate::sys::unseen;
 
@@ -55,13 +56,13 @@ fn files(pid: i32, areas: &[Area]) -> Vec<FileArea> {
     files
 }
 
-/// Why common memory cannot go with process `pid`: it can be reached by a name, or `others` map it too. `filters`: as for
-/// [`why_not`](crate::image::capture::check::why_not).
+/// Why common memory cannot go with process `pid`: it can be reached by a name, or others map it too. `relatives` are tried first.
+/// `filters`: as for [`why_not`](crate::image::capture::check::why_not).
 pub(crate) fn mapped_elsewhere(
     pid: i32,
     areas: &[Area],
     filters: u32,
-    others: impl FnOnce() -> Box<dyn Iterator<Item = i32>>,
+    relatives: impl FnOnce() -> Vec<i32>,
 ) -> Option<String> {
     let own = files(pid, areas);
     if own.is_empty() {
@@ -70,15 +71,17 @@ pub(crate) fn mapped_elsewhere(
     if let Some(file) = own.iter().find(|file| !is_nameless(file).unwrap_or(false)) {
         return Some(format!("it shares memory: {}", file.path));
     }
-    let is_own = |map: procfs::Mapping| {
-        let same = |file: &FileArea| (file.dev, file.inode) == (map.dev, map.inode);
-        own.iter().any(same)
+    let is_own = |id| own.iter().any(|file| (file.dev, file.inode) == id);
+    let shares = |other: &i32| {
+        procfs::maps(*other).is_ok_and(|all| all.iter().any(|it| is_own((it.dev, it.inode))))
     };
-    let shares = |other: &i32| match procfs::maps(*other) {
-        Ok(all) => all.into_iter().any(is_own),
-        Err(_) => may_be_fork(*other, filters),
+    let with = match relatives().into_iter().find(shares) {
+        Some(relative) => relative,
+        None => match sharers::with_mapping(|it| is_own(it.id)) {
+            Ok(all) => all.possible(filters).find(|it| it.0 != pid)?.0,
+            Err(error) => return Some(format!("it may share memory: {error}")),
+        },
     };
-    let with = others().find(shares)?;
     Some(format!("it shares memory with process {with}"))
 }
 
@@ -89,18 +92,12 @@ pub(crate) fn open_elsewhere(pid: i32, areas: &[Area], filters: u32) -> Option<S
     if own.is_empty() {
         return None;
     }
-    let has = |other: &i32| match procfs::fds(*other) {
-        Ok(fds) => fds.iter().any(|fd| is_of(*other, fd, &own)),
-        Err(_) => may_be_fork(*other, filters),
+    let is_own = |id| own.iter().any(|file| (file.dev, file.inode) == id);
+    let with = match sharers::with_memory_fd(is_own) {
+        Ok(all) => all.possible(filters).find(|it| it.0 != pid)?,
+        Err(error) => return Some(format!("it may share memory: {error}")),
     };
-    let everybody = procfs::processes().unwrap_or_default().into_iter();
-    let with = everybody.filter(|other| *other != pid).find(has)?;
     Some(format!("process {with} has its shared memory open"))
-}
-
-/// For a process that cannot be inspected, as some cannot even by their own user.
-fn may_be_fork(pid: i32, filters: u32) -> bool {
-    tracked::may_be_in_job(pid, filters) && !tracked::ends(pid)
 }
 
 /// The descriptors by which process `pid` itself has its common memory open.

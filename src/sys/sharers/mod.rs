@@ -3,14 +3,18 @@
 //! An fd can be passed over a socket, or opened through `/proc`, without leaving a trace in the job.
 //! All processes that can be inspected are therefore considered. The others are called *hidden*.
 
+mod mappings;
+mod offsets;
 mod scan;
 
 use std::io;
 
+pub(crate) use self::mappings::{SharedMappings, has_mapped_writer};
+pub(crate) use self::offsets::{is_sole_owner, record_inherited};
 use self::scan::{Scanner, Table, is_of_other_user};
 use super::ids::{Fd, Pid};
 use super::writers::MappedId;
-use super::{procfs, tracked};
+use super::{limits, procfs, tracked};
 
 static FDS: Scanner<(Fd, String)> = Scanner::new(fd_table);
 static MAPS: Scanner<Mapped> = Scanner::new(mapped_files);
@@ -87,4 +91,55 @@ pub(crate) fn with_mapping(mut test: impl FnMut(Mapped) -> bool) -> io::Result<S
 /// A process that is exiting is hidden too, but will not use its files.
 fn may_be_in_job(pid: Pid, filters: u32) -> bool {
     !is_of_other_user(pid) && tracked::may_be_in_job(pid.0, filters) && !tracked::ends(pid.0)
+}
+
+/// Whether a hidden process may be in the same job as `pid`. One that has left the session still has
+/// the soft `RLIMIT_LOCKS` that marks the job.
+fn is_in_job_of(hidden: Pid, pid: Pid) -> bool {
+    let mark = |Pid(pid)| Some(limits::of(pid, libc::RLIMIT_LOCKS).ok()?.0);
+    let has_mark =
+        || mark(hidden).is_some_and(|it| it != libc::RLIM_INFINITY && mark(pid) == Some(it));
+    may_be_in_job(hidden, 1) && (is_in_session_of(hidden, pid) || has_mark())
+}
+
+fn is_in_session_of(hidden: Pid, pid: Pid) -> bool {
+    // SAFETY: no pointers. rustix cannot return the 0 of a session outside the pid namespace.
+    let session = |Pid(pid)| unsafe { libc::getsid(pid) };
+    let sessions = [hidden, pid].map(session);
+    (sessions[0] == sessions[1] || sessions.contains(&-1)) && !tracked::ends(hidden.0)
+}
+
+/// The other processes that have one of these pipes or sockets of `pid`, or `None` if a hidden one may.
+/// Hidden processes that are older, such as the shell that ran su(1), are assumed to have none.
+pub(crate) fn of_stream(pid: Pid, names: [&str; 2]) -> Option<Vec<Pid>> {
+    let sharers = with_fd(|other, _, name| other != pid && names.contains(&name)).ok()?;
+    let start_time = |Pid(pid)| procfs::stat(pid).map(|it| it.start_time).ok();
+    let may_share = |&other: &Pid| {
+        is_in_job_of(other, pid)
+            || is_in_session_of(other, pid) && start_time(other) >= start_time(pid)
+    };
+    (!sharers.hidden.iter().any(may_share)).then_some(sharers.found)
+}
+
+/// The processes that may have this file open. Unlike [`with_fd`], this allows for a changed path.
+pub(crate) fn with_path(path: &str) -> io::Result<Vec<Pid>> {
+    let has_path = |pid: Pid, fd: Fd, former: &str| {
+        may_be_renamed(former) && procfs::descriptor(pid.0, fd.0).is_ok_and(|it| it == path)
+    };
+    Ok(with_fd(|pid, fd, name| name == path || has_path(pid, fd, name))?.found)
+}
+
+fn may_be_renamed(name: &str) -> bool {
+    name.starts_with('/') && name != "/dev/null" && !name.starts_with("/dev/pts/")
+}
+
+/// The processes that have one of these memfds or files of `/dev/shm` open.
+pub(crate) fn with_memory_fd(is_wanted: impl Fn(MappedId) -> bool) -> io::Result<Sharers> {
+    with_fd(|pid, fd, name| {
+        // On other filesystems, stat(2) can block.
+        ["/memfd:", "/dev/shm/", "/dev/zero"]
+            .iter()
+            .any(|it| name.starts_with(it))
+            && tracked::file_of(pid.0, fd.0).is_ok_and(&is_wanted)
+    })
 }

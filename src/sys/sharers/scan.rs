@@ -59,6 +59,7 @@ impl<T> Scanner<T> {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                     tables.push((pid, None))
                 }
+                Err(_) if tracked::ends(pid.0) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use crate::config::{Named, Paths};
 use crate::home::mover::inject::stubs;
-use crate::home::warden::fs::exclusive::{FdTable, fd_table, inode, may_share, other_processes};
 use crate::sys::abi::{EPERM, O_ACCMODE, O_ASYNC, O_DIRECT, O_NONBLOCK};
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::procfs::Listed;
+use crate::sys::sharers::{self, FdTable, fd_table, inode};
 use crate::sys::{connections, pipe, plug, procfs, tracked};
 use crate::syscall::epoll::UNUSUAL;
 use crate::syscall::streams::POLLIN;
@@ -137,20 +137,13 @@ fn peer_socket(pid: Pid, fd: Fd, name: &str) -> Option<(String, u64)> {
     Some((format!("socket:[{peer}]"), capacity))
 }
 
-/// The other process, if any, that has one of these files. `None` if there may be several. Older processes
-/// that cannot be inspected, such as the shell that ran `su`, are assumed to have none.
+/// The other process, if any, that has one of these files. `None` if there may be several.
 fn sole_peer(pid: Pid, names: [&str; 2]) -> Option<Option<(Pid, FdTable)>> {
-    let start_time = |pid: Pid| procfs::stat(pid.0).map(|stat| stat.start_time).ok();
-    let mut found = None;
-    for peer in other_processes(pid).ok()? {
-        match fd_table(peer) {
-            Ok(table) if !table.iter().any(|(_, name)| names.contains(&&**name)) => {}
-            Ok(table) if found.is_none() => found = Some((peer, table)),
-            Err(_) if !may_share(peer, pid) || start_time(peer) < start_time(pid) => {}
-            _ => return None,
-        }
+    match sharers::of_stream(pid, names)?[..] {
+        [] => Some(None),
+        [peer] => Some(Some((peer, fd_table(peer).ok()?))),
+        _ => None,
     }
-    Some(found)
 }
 
 fn fds_for(table: &FdTable, name: &str) -> Vec<Fd> {

@@ -149,15 +149,11 @@ impl Waits {
     /// Completes the proof for a job with this many seccomp filters. It stops each process briefly.
     pub(super) fn is_deadlock(&self, filters: u32) -> bool {
         let is_inside = |it: Sharers| it.possible(filters).all(|pid| self.pids.contains(&pid));
-        let is_awaited = |Pid(pid), fd, name: &str| {
-            self.endpoints.contains(name)
-                || areas::is_common(name)
-                    && tracked::file_of(pid, fd).is_ok_and(|it| self.memory.contains(&it))
-        };
         let has_not_run = |&(Pid(tid), count): &(Pid, u64)| {
             blocked::on(tid, tid).is_some() && procfs::turns(tid).is_ok_and(|it| it == count)
         };
-        sharers::with_fd(|pid, fd, name| is_awaited(pid, fd.0, name)).is_ok_and(is_inside)
+        sharers::with_fd(|_, _, name| self.endpoints.contains(name)).is_ok_and(is_inside)
+            && sharers::with_memory_fd(|id| self.memory.contains(&id)).is_ok_and(is_inside)
             && sharers::with_mapping(|it| self.memory.contains(&it.id)).is_ok_and(is_inside)
             && self.threads.iter().all(has_not_run)
             && self

@@ -21,7 +21,7 @@ use crate::image::format::areas;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::ptrace::exit_trap;
 use crate::sys::writers::{self, MappedId};
-use crate::sys::{abi, lease, procfs, unix};
+use crate::sys::{abi, lease, procfs, sharers, unix};
 use crate::wire::control::FileName;
 use crate::wire::ctl::UNLEASED;
 use crate::wire::ctl_ext::{Copies, Guard};
@@ -148,7 +148,7 @@ impl FileLeases {
             is_shared,
             ..
         } = mapped;
-        if known.is_none() && writers::is_stacked(&file)? && writers::has_mapped_writer(id)? {
+        if known.is_none() && writers::is_stacked(&file)? && sharers::has_mapped_writer(id)? {
             return Err(NoCopy::Written);
         }
         let start_time = tree.get(pid).map_or(0, Process::start_time);

@@ -13,7 +13,7 @@ use crate::image::transfer::cached_files;
 use crate::image::{Area, FileArea};
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::writers::{self, MappedId};
-use crate::sys::{lease, openers, procfs, unix, unseen};
+use crate::sys::{lease, openers, procfs, sharers, unix, unseen};
 
 /// Why a file may not be copied. The text completes "it maps a file …".
 #[derive(Debug)]
@@ -101,20 +101,26 @@ impl MappedFile {
         {
             return Ok(Some(found));
         }
-        for holder in [pid.0].into_iter().chain(procfs::processes()?) {
-            for (fd, target) in writers::if_visible(procfs::fds(holder))? {
-                if target == *path
-                    && let Some(found) = open(fd_link(holder, fd))?
-                {
-                    return Ok(Some(found));
-                }
+        let open_in = |Pid(holder)| {
+            let fds = writers::if_visible(procfs::fds(holder))?.into_iter();
+            let mut links = fds
+                .filter(|it| it.1 == *path)
+                .map(|it| fd_link(holder, it.0));
+            links.find_map(|it| open(it).transpose()).transpose()
+        };
+        if let Some(found) = open_in(pid)? {
+            return Ok(Some(found));
+        }
+        for holder in sharers::with_path(path)? {
+            if let Some(found) = open_in(holder)? {
+                return Ok(Some(found));
             }
         }
         // It could have another name, so forwarding is safer.
         if area.is_shared() || !path.ends_with(areas::DELETED) {
             return Err(io::Error::from(ErrorKind::NotFound).into());
         }
-        match writers::has_mapped_writer(id)? {
+        match sharers::has_mapped_writer(id)? {
             true => Err(NoCopy::Written),
             false => Ok(None),
         }

@@ -16,7 +16,7 @@ use crate::home::warden::tree::{self, Sessions, Stderr};
 use crate::sys::ids::Pid;
 use crate::sys::poll::{self, Interest};
 use crate::sys::unix::{self, Ended, Fork};
-use crate::sys::{lent, process, socket};
+use crate::sys::{lent, process, sharers, socket};
 use crate::wire::events::{Change, Event};
 use crate::wire::frame::{read_frame, write_frame};
 
@@ -51,6 +51,7 @@ pub fn run(job: &WardenJob, mut launch: UnixStream) -> io::Result<()> {
     let mut keeper = LeaseKeeper::default();
     let record = unix::memfd(c"received")?;
     let sessions = (unix::memfd(c"sessions")?, tree::ancestors(Pid(job.pid)));
+    sharers::record_inherited(Pid(job.pid));
     let stderr = Stderr::of(Pid(job.pid));
     loop {
         let (ours, theirs) = UnixStream::pair()?;

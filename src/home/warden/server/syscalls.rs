@@ -11,7 +11,7 @@ use crate::home::interface::{self, Ask, Wanted};
 use crate::home::program::Announcement;
 use crate::home::summary::{self, SYS_PTRACE};
 use crate::home::warden::cputime::HostQuery;
-use crate::home::warden::fs::{PendingWrite, exclusive, is_private_path, may_lend};
+use crate::home::warden::fs::{PendingWrite, is_private_path, may_lend};
 use crate::home::warden::lifecycle::Reporter;
 use crate::home::warden::link::{nodes, response};
 use crate::home::warden::migration::{admission, yama};
@@ -21,6 +21,7 @@ use crate::image::store::journal;
 use crate::mail::names;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::seccomp::{Notification, Response};
+use crate::sys::sharers::is_sole_owner;
 use crate::sys::{abi, locks, mem, optional, procfs, stub, tracked, unix};
 use crate::syscall::{GROWING, strict, table};
 use crate::wire::control::{After, Target, ToMosd};
@@ -268,7 +269,7 @@ impl Warden {
             }
             ctl::LEGACY => self.on_child_time(call, pid, value),
             ctl::ADDRESS_OF => returns(u32::from(nodes::address(node))),
-            ctl::HAS_ALONE => returns(exclusive::is_sole_owner(pid, fd)),
+            ctl::HAS_ALONE => returns(is_sole_owner(pid, fd)),
             ctl::UNLOCKED => returns(locks::is_unlocked(pid.0)),
             ctl::COPY_SHARED | ctl::COPY_PRIVATE | ctl::RELEASE_UNMAPPED | ctl::RELEASE_ALL => {
                 self.locate(pid, call);
