@@ -13,8 +13,7 @@ open("rows", "w").close()
 if os.fork() == 0:
     with open("rows", "w", buffering=1) as rows:
         os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, 2)
-        for _ in range(3):
-            rows.write(os.urandom(4).hex() + "\n")
+        rows.writelines(os.urandom(4).hex() + "\n" for _ in range(3))
         while not os.path.exists("go"):
             time.sleep(0.02)
     os._exit(0)
