@@ -29,6 +29,11 @@ pub fn is_short(pid: i32, bytes: u64) -> io::Result<bool> {
     Ok(node.available < node.total / 4 || without_swap(pid)? < bytes)
 }
 
+/// What must stay free when a process gets `bytes` at once, for the kernel, its mover and others.
+pub(crate) fn reserve_for(bytes: u64) -> u64 {
+    (bytes / 4).min(64 << 20)
+}
+
 fn left_with(cgroups: &Cgroups, swap: u64) -> io::Result<u64> {
     let machine = available_memory()?.saturating_add(swap);
     Ok(machine.min(cgroups.memory().with_swap(swap)))

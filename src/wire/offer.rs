@@ -40,3 +40,31 @@ impl Terms {
             | bit(terms.has_inherited, INHERITED);
     }
 }
+
+/// What the offer of a return announces in [`Offer::bytes`]. Earlier releases ignore that field.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct ReturnTerms {
+    /// The resident anonymous memory.
+    pub bytes: u64,
+    /// The process cannot continue where it is, so its host will repeat the offer.
+    pub is_forced: bool,
+}
+
+impl ReturnTerms {
+    const PRESENT: u64 = 1 << 11;
+    const FORCED: u64 = 1 << 12;
+    const UNIT: u64 = 1 << 13;
+
+    /// `None` for the host of an earlier release.
+    pub fn of(offer: &Offer) -> Option<ReturnTerms> {
+        (offer.bytes & Self::PRESENT != 0).then_some(ReturnTerms {
+            bytes: offer.bytes / Self::UNIT * Self::UNIT,
+            is_forced: offer.bytes & Self::FORCED != 0,
+        })
+    }
+
+    pub fn store(self, offer: &mut Offer) {
+        let forced = if self.is_forced { Self::FORCED } else { 0 };
+        offer.bytes = self.bytes.next_multiple_of(Self::UNIT) | Self::PRESENT | forced;
+    }
+}

@@ -1,5 +1,7 @@
 //! Nodes and jobs in cgroups, and under a container's seccomp filter.
 
+mod memory;
+
 use crate::support::{compile, scripts};
 
 /// Runs a script in a playground whose cgroup v2 is an ordinary directory, which is the current one.

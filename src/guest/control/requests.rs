@@ -2,7 +2,7 @@
 
 use crate::guest::control::{Control, ControlEvent, STOPPED};
 use crate::wire::control::{Outcome, Target, ToMosd};
-use crate::wire::ctl::FromHost;
+use crate::wire::ctl::{FromHost, ToHost};
 use crate::wire::refusal::Refusal;
 
 impl Control {
@@ -11,6 +11,28 @@ impl Control {
             self.unanswered.insert(id, request.to);
         }
         self.events.push_back(ControlEvent::Migrate(request));
+    }
+
+    /// Takes a queued request to migrate to a node other than home.
+    pub(crate) fn take_onward_request(&mut self) -> Option<MigrationRequest> {
+        let is_onward = |to| matches!(to, Target::Node(node) if node != self.home.node);
+        let (at, request) = self
+            .events
+            .iter()
+            .enumerate()
+            .find_map(|(at, it)| match it {
+                ControlEvent::Migrate(request) if is_onward(request.to) => Some((at, *request)),
+                _ => None,
+            })?;
+        self.events.remove(at);
+        Some(request)
+    }
+
+    /// Takes the queued requests to discard the copy of the memory at home.
+    pub(crate) fn take_discard_request(&mut self) -> bool {
+        let before = self.events.len();
+        (self.events).retain(|it| !matches!(it, ControlEvent::Warden(ToHost::FreeCopy { .. })));
+        self.events.len() < before
     }
 
     /// The outcome of a request that is already satisfied or cannot be attempted.

@@ -89,15 +89,15 @@ impl Guest {
         Ok(())
     }
 
-    /// Repeats a forced return for as long as the deputy lives. The outer error is fatal to the
-    /// guest.
+    /// Repeats a forced return for as long as the deputy lives; the warden ends a wait for memory.
+    /// The outer error is fatal to the guest.
     fn send_with_retries(
         &mut self,
         request: &MigrationRequest,
     ) -> io::Result<Result<Figures, Refusal>> {
         let mut backoff = MIN_BACKOFF;
         loop {
-            let result = self.send(request.to);
+            let result = self.send(request);
             let current = &mut self.task.first();
             if result.is_ok()
                 || !request.is_forced
@@ -113,11 +113,21 @@ impl Guest {
                     false => Err(io::Error::other(why)),
                 };
             }
-            // Several returning guests could otherwise fill home's memory with partial images.
-            if current.needs_home_copy() {
-                self.save_home_copy(ThreadIndex::FIRST)?;
+            if current.migration().is_evicted() && !current.migration().has_postponed() {
+                let onward = current.control().take_onward_request();
+                if let Some(onward) = onward {
+                    current.migration_mut().postpone(onward);
+                    return Ok(result);
+                }
             }
-            ignore_disconnect(self.mm.discard_home_copy_now(&mut self.task.first()))?;
+            // Several returning guests could otherwise fill home's memory with partial images.
+            let is_partial = current.migration_mut().take_return_accepted();
+            if current.control().take_discard_request() || is_partial {
+                if current.needs_home_copy() {
+                    self.save_home_copy(ThreadIndex::FIRST)?;
+                }
+                ignore_disconnect(self.mm.discard_home_copy_now(&mut self.task.first()))?;
+            }
             // Give up on a guest that can never be captured.
             let mut image = self.capture().map_err(io::Error::other)?;
             if let Err(why) = self.export_cpu_state(&mut image, true) {
@@ -142,7 +152,9 @@ impl Guest {
             current.deputy().set_actions(&actions)?;
             self.fs.procfs().translate_offsets(current, false)?;
             current.image_mut().journey.home_marks = None;
-            self.mm.discard_home_copy();
+            if current.migration_mut().take_return_accepted() {
+                self.mm.discard_home_copy();
+            }
         }
         self.ipc.mailboxes().resume(current)?;
         for index in self.task.thread_indices() {
@@ -151,7 +163,8 @@ impl Guest {
         self.retry_postponed_migration()
     }
 
-    fn send(&mut self, target: Target) -> Result<Figures, Refusal> {
+    fn send(&mut self, request: &MigrationRequest) -> Result<Figures, Refusal> {
+        let target = request.to;
         let to_home = self.task.is_return_home(target);
         let mut conn = match self.task.migration_mut().take_pre_copied() {
             Some(_) if !to_home && self.mm.files().has_newer_copy(&self.task)? => {
@@ -161,7 +174,7 @@ impl Guest {
             }
             Some(conn) => conn,
             None => {
-                let outbound = Outbound::connect(&mut self.task, &mut self.mm, target)?;
+                let outbound = Outbound::connect(&mut self.task, &mut self.mm, request)?;
                 outbound.begin(&mut lock(self.mm.sender()))?
             }
         };

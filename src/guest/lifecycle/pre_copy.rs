@@ -25,7 +25,7 @@ use crate::sys::procfs;
 use crate::sys::writes::WriteWatch;
 use crate::wire::control::{Outcome, Target};
 use crate::wire::node::{Offer, Opening};
-use crate::wire::offer::Terms;
+use crate::wire::offer::{ReturnTerms, Terms};
 use crate::wire::refusal::Refusal;
 
 /// A thread that takes longer to stop is blocked or preempted, and cannot start another syscall.
@@ -46,8 +46,12 @@ pub struct Outbound {
 }
 
 impl Outbound {
-    pub fn connect(task: &mut Task, mm: &mut Memory, target: Target) -> Result<Outbound, Refusal> {
-        let (node, to_home) = (task.node_of(target), task.is_return_home(target));
+    pub fn connect(
+        task: &mut Task,
+        mm: &mut Memory,
+        request: &MigrationRequest,
+    ) -> Result<Outbound, Refusal> {
+        let (node, to_home) = (task.node_of(request.to), task.is_return_home(request.to));
         if to_home {
             mm.unstash(&mut task.current(task.idle_thread().unwrap_or(ThreadIndex::FIRST)))?;
         }
@@ -59,7 +63,10 @@ impl Outbound {
         let route = Route::estimate(node, began);
         limit_silence(&conn)?;
         let offered =
-            inherited::offer(&mut conn, opening(task, to_home)?, task.live_tid().0, route)?;
+            inherited::offer(&mut conn, opening(task, request)?, task.live_tid().0, route)?;
+        if to_home {
+            task.migration_mut().on_return_accepted();
+        }
         // Memory at home is overwritten from now on. If all deputies are busy, rollback has already
         // ended.
         if to_home && let Some(index) = task.idle_thread() {
@@ -95,7 +102,8 @@ impl Outbound {
     }
 }
 
-fn opening(task: &Task, to_home: bool) -> io::Result<Opening> {
+fn opening(task: &Task, request: &MigrationRequest) -> io::Result<Opening> {
+    let to_home = task.is_return_home(request.to);
     let HomeId {
         node,
         pid,
@@ -114,9 +122,14 @@ fn opening(task: &Task, to_home: bool) -> io::Result<Opening> {
         begins: false,
         nmigs: task.image().journey.nmigs,
     };
-    Terms::update(&mut offer, |it| {
-        it.wants_points = !to_home && task.host().takes_points()
-    });
+    if to_home {
+        let (bytes, is_forced) = (procfs::own_bytes(task.live_tid().0)?, request.is_forced);
+        ReturnTerms { bytes, is_forced }.store(&mut offer);
+    } else {
+        Terms::update(&mut offer, |it| {
+            it.wants_points = task.host().takes_points()
+        });
+    }
     Ok(match to_home {
         false => Opening::Migrate(offer),
         true if task.migration().is_evicted() => Opening::Evacuated { tree, pid, offer },
@@ -138,7 +151,7 @@ pub(super) fn start_pre_copy(
     mm: &mut Memory,
     request: MigrationRequest,
 ) -> Result<(), Refusal> {
-    let outbound = Outbound::connect(task, mm, request.to)?;
+    let outbound = Outbound::connect(task, mm, &request)?;
     let (conn, tid, clock_offset) = (
         outbound.conn.try_clone()?,
         outbound.tid,

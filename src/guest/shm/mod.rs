@@ -38,6 +38,15 @@ use crate::wire::ctl_ext::FromHostExt;
 pub use access::{Logging, is_store};
 pub use syscalls::{Use, classify};
 
+/// How often a process that would be faster at home asks to return.
+const RETURN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Why a process returns home.
+enum Return {
+    Required(String),
+    Preferred(String),
+}
+
 #[derive(Default)]
 pub struct SharedMemory {
     /// The empty file behind the mappings that were made on this node.
@@ -45,6 +54,8 @@ pub struct SharedMemory {
     is_committed: bool,
     /// Present from the first access.
     rate: Option<RateLimit>,
+    /// The rate limit does not apply before this time.
+    next_return: Option<Instant>,
     /// Protects the scratch space, which a vfork child shares with its parent.
     scratch: Arc<Mutex<()>>,
 }
@@ -88,7 +99,8 @@ impl SharedMemory {
             restore_signals(current)?;
             current.collect_signals()?;
             match why {
-                Some(why) => current.force_home(&why),
+                Some(Return::Required(why)) => current.force_home(&why),
+                Some(Return::Preferred(why)) => current.try_return(&why),
                 None => current.resume(),
             }
         };
@@ -96,13 +108,13 @@ impl SharedMemory {
         current.unless_disconnected(result).map(drop)
     }
 
-    /// Returns a reason if the process must go home.
+    /// Returns a reason if the process is to go home.
     fn access(
         &mut self,
         current: &mut Current,
         (address, logging): (u64, Logging),
         cpu: &CpuAccount,
-    ) -> io::Result<Option<String>> {
+    ) -> io::Result<Option<Return>> {
         self.commit(current)?;
         current.observe_outside()?;
         if self.rate.is_none() && log::log_enabled!(target: "mos::shm", log::Level::Debug) {
@@ -114,12 +126,21 @@ impl SharedMemory {
             .rate
             .get_or_insert_with(|| RateLimit::new(start, cpu_time()));
         let _scratch = lock(&self.scratch);
-        let what = match access::execute(current, address, logging) {
+        let result = access::execute(current, address, logging);
+        let kind = if result.is_ok() {
+            Return::Preferred
+        } else {
+            Return::Required
+        };
+        let what = match result {
             Ok(bytes) => {
                 current.load().count_syscalls(1);
                 current.load().count_bytes(bytes as usize);
                 match limit.record((start, Instant::now()), bytes, cpu_time) {
-                    Some(rate) if Feature::ShmRateLimit.is_enabled() => {
+                    Some(rate)
+                        if Feature::ShmRateLimit.is_enabled() && self.next_return < Some(start) =>
+                    {
+                        self.next_return = Some(start + RETURN_INTERVAL);
                         format!("makes {rate} accesses/s to")
                     }
                     _ => return Ok(None),
@@ -131,7 +152,7 @@ impl SharedMemory {
         };
         let why = format!("{what} shared memory {}", mapping::name(current, address)?);
         current.control().try_send(&FromHostExt::Hold);
-        Ok(Some(why))
+        Ok(Some(kind(why)))
     }
 
     /// Serves a syscall that uses forwarded memory.

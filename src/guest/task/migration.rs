@@ -45,6 +45,8 @@ impl PreCopy {
 #[derive(Default)]
 pub struct Migration {
     has_return_failed: bool,
+    /// Home has accepted a return, and so may have a part of the image.
+    is_return_accepted: bool,
     pre_copy: Option<PreCopy>,
     /// The connection of a completed pre-copy.
     pre_copied: Option<TcpStream>,
@@ -58,6 +60,14 @@ pub struct Migration {
 }
 
 impl Migration {
+    pub(crate) fn on_return_accepted(&mut self) {
+        self.is_return_accepted = true;
+    }
+
+    pub(crate) fn take_return_accepted(&mut self) -> bool {
+        std::mem::take(&mut self.is_return_accepted)
+    }
+
     pub(crate) fn on_return_failed(&mut self) {
         self.has_return_failed = true;
     }
@@ -198,6 +208,12 @@ impl Task {
     pub fn force_home(&mut self, why: &str) -> io::Result<()> {
         self.report_return(why);
         self.stop_for(MigrationRequest::HOME)
+    }
+
+    /// Like [`Task::force_home`], but the process stays if home has no room for it.
+    pub(crate) fn try_return(&mut self, why: &str) -> io::Result<()> {
+        self.report_return(why);
+        self.stop_for(MigrationRequest::TRY_HOME)
     }
 
     pub(super) fn report_return(&self, why: &str) {

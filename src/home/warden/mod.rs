@@ -13,6 +13,7 @@ mod ipc;
 mod lifecycle;
 mod link;
 mod losses;
+mod memory;
 mod migration;
 mod mm;
 mod outage;
@@ -43,6 +44,8 @@ pub struct Warden {
     software: fs::software::SoftwareService,
     polling: polling::Polling,
     home_copies: mm::HomeCopies,
+    memory: memory::Account,
+    returns: memory::Returns,
     tree: tree::Tree,
     movers: migration::Movers,
     cpu_times: cputime::CpuTimes,

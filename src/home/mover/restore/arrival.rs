@@ -1,6 +1,5 @@
 //! Restores an image into its own deputy, when a process returns home or is thawed.
 
-use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use crate::home::clocks;
@@ -9,6 +8,7 @@ use crate::home::mover::inject::stubs;
 use crate::home::mover::interrupted::transfers_back;
 use crate::home::mover::restore::reconcile::{self, Reconciliation};
 use crate::home::mover::restore::space::Space;
+use crate::home::mover::restore::staged::StagedPages;
 use crate::home::mover::restore::{flags, merge, resume};
 use crate::image::format::calls::Calls;
 use crate::image::format::error::InvalidImage;
@@ -25,6 +25,7 @@ use crate::wire::channel::{BIG, ROOM, UNDO_LIST};
 
 /// PROT_READ | PROT_WRITE
 const READ_WRITE: u32 = 3;
+const EVERYWHERE: Range = (0, u64::MAX);
 
 /// Which vDSO a restored process gets.
 #[derive(Clone, Copy, PartialEq)]
@@ -40,7 +41,7 @@ pub(crate) struct Arrival {
     pub(crate) meta: Meta,
     plan: Reconciliation,
     /// Contents of areas that do not exist at home yet, page by page.
-    waiting: BTreeMap<u64, Vec<u8>>,
+    waiting: StagedPages,
     /// What of `plan.kept` maps no file.
     anonymous: Vec<Range>,
     space: Space,
@@ -102,23 +103,22 @@ impl Arrival {
             match self.plan.kept.get(next).copied() {
                 Some(((start, stop), file)) if start <= at => {
                     let to = stop.min(end);
-                    self.space.write((at, to), file, self.held())?;
-                    while let Some(page) = self.waiting.range(at..to).next().map(|(at, _)| *at) {
-                        self.waiting.remove(&page);
+                    self.space.write((at, to), file)?;
+                    self.waiting.discard((at, to));
+                    for (page, data) in write_home(self.pid, at, slice(to))? {
+                        self.space.hold(data.len())?;
+                        self.waiting.insert(page, &data)?;
                     }
-                    let closed = write_home(self.pid, at, slice(to))?;
-                    self.space.hold(closed.len() * PAGE as usize, self.held())?;
-                    self.waiting.extend(closed);
                     at = to;
                 }
                 other => {
                     let to = other.map_or(end, |((start, _), _)| start.min(end));
-                    self.space.hold((to - at) as usize, self.held())?;
+                    self.space.hold((to - at) as usize)?;
                     for (page, data) in (at..)
                         .step_by(PAGE as usize)
                         .zip(slice(to).chunks(PAGE as usize))
                     {
-                        self.waiting.insert(page, data.to_vec());
+                        self.waiting.insert(page, data)?;
                     }
                     at = to;
                 }
@@ -128,16 +128,11 @@ impl Arrival {
         Ok(())
     }
 
-    /// Bytes that wait for their areas.
-    fn held(&self) -> usize {
-        self.waiting.len() * PAGE as usize
-    }
-
     /// What it has not written while it was away is still here; or it came in an earlier stage.
     fn kept(&mut self, addr: u64, len: u64) -> io::Result<()> {
         let end = addr + len;
         for (from, to) in ranges::minus(&[(addr, end)], &self.anonymous) {
-            let waiting = self.waiting.range(from..to).count() as u64;
+            let waiting = self.waiting.count((from, to));
             if waiting != (to - from) / PAGE {
                 return Err(InvalidImage::MissingPages.into());
             }
@@ -174,8 +169,7 @@ impl Arrival {
         let flags = flags::undo(deputy, &self.meta, &self.marks, &plan)?;
         if vdso == Vdso::Unchanged {
             for area in before.iter().filter(|area| area.kind == Kind::Vdso) {
-                self.waiting
-                    .retain(|at, _| !(area.start..area.end).contains(at));
+                self.waiting.discard((area.start, area.end));
             }
         }
         self.update_pages(deputy)?;
@@ -228,38 +222,42 @@ impl Arrival {
     fn update_pages(&mut self, deputy: &mut Deputy) -> io::Result<()> {
         let listed = ranges::sorted(std::mem::take(&mut self.right));
         self.forget_stale(&listed, deputy)?;
-        self.waiting
-            .retain(|at, _| ranges::holds(&listed, *at, *at + 1));
-        self.write_closed(deputy)?;
-        self.waiting
-            .iter()
-            .try_for_each(|(addr, data)| self.write_late(*addr, data))
+        let mut waiting = std::mem::take(&mut self.waiting);
+        for unlisted in ranges::minus(&[EVERYWHERE], &listed) {
+            waiting.discard(unlisted);
+        }
+        self.write_closed(&mut waiting, deputy)?;
+        waiting.drain(EVERYWHERE, |addr, data| {
+            self.write_late(addr, data).map(|()| true)
+        })
     }
 
     /// Writes what waits for memory that the program may not write (now): common memory, which nobody can write by force, and where the
     /// kernel lets nobody do so (`proc_mem.force_override`) any other.
-    fn write_closed(&mut self, deputy: &mut Deputy) -> io::Result<()> {
+    fn write_closed(&self, waiting: &mut StagedPages, deputy: &mut Deputy) -> io::Result<()> {
         let closed = |area: &&Area| area.prot & READ_WRITE != READ_WRITE;
         for area in self.meta.program.areas.iter().filter(closed) {
             let (start, end) = (area.start, area.end);
-            let mut rest = self.waiting.split_off(&start);
-            let mut behind = rest.split_off(&end);
-            self.waiting.append(&mut behind);
             let common = area.kind == Kind::Common;
             if !common {
-                rest.retain(|addr, data| force(self.pid, *addr, data).is_err());
+                waiting.drain((start, end), |addr, data| {
+                    Ok(force(self.pid, addr, data).is_ok())
+                })?;
             }
-            if rest.is_empty() {
+            if waiting.count((start, end)) == 0 {
                 continue;
             }
             match protect(deputy, start, end, READ_WRITE) {
                 // What never could be written is as it was.
-                Err(_) if common => continue,
+                Err(_) if common => {
+                    waiting.discard((start, end));
+                    continue;
+                }
                 opened => opened?,
             }
-            let written = rest
-                .iter()
-                .try_for_each(|(addr, data)| self.write_late(*addr, data));
+            let written = waiting.drain((start, end), |addr, data| {
+                self.write_late(addr, data).map(|()| true)
+            });
             protect(deputy, start, end, area.prot)?;
             written?;
         }

@@ -6,3 +6,4 @@ pub(super) mod merge;
 pub(crate) mod reconcile;
 pub(crate) mod resume;
 pub(super) mod space;
+mod staged;

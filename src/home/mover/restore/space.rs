@@ -13,8 +13,6 @@ use crate::sys::{room, unix};
 const MOST: u64 = 16 << 20;
 /// Of what is left, no more than this part is taken without another look.
 const PART: u64 = 16;
-/// So many bytes are left to others by processes that take as much: the kernel, and movers themselves, need some for each that comes home.
-const RESERVE: u64 = 64 << 20;
 
 /// How long memory is waited for at most. Of several that have a part of what they need, those that wait less give theirs up for the others.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -41,13 +39,12 @@ impl Space {
         }
     }
 
-    /// Contents are about to be written to these addresses, which map a `file` or nothing; so many bytes are `held` that are to be written
-    /// when all have come.
+    /// Contents are about to be written to these addresses, which map a `file` or nothing.
     ///
     /// # Errors
     ///
     /// `OutOfMemory`, when there is not enough.
-    pub fn write(&mut self, (start, end): (u64, u64), file: bool, held: usize) -> io::Result<()> {
+    pub fn write(&mut self, (start, end): (u64, u64), file: bool) -> io::Result<()> {
         if self.spend(end - start) {
             return Ok(());
         }
@@ -55,10 +52,10 @@ impl Space {
         let want = if file { Want::Own } else { Want::Contents };
         let map = Pagemap::open(self.pid)?;
         if map.has_inherited(start, end)? {
-            return self.take(end - start, held);
+            return self.take(end - start);
         }
         let there = map.ranges(start, end, want)?;
-        self.take((end - start).saturating_sub(ranges::total(&there)), held)
+        self.take((end - start).saturating_sub(ranges::total(&there)))
     }
 
     /// So many more bytes will be held.
@@ -66,15 +63,15 @@ impl Space {
     /// # Errors
     ///
     /// As for `write`.
-    pub fn hold(&mut self, bytes: usize, held: usize) -> io::Result<()> {
-        self.take(bytes as u64, held)
+    pub fn hold(&mut self, bytes: usize) -> io::Result<()> {
+        self.take(bytes as u64)
     }
 
-    fn take(&mut self, bytes: u64, held: usize) -> io::Result<()> {
+    fn take(&mut self, bytes: u64) -> io::Result<()> {
         if self.spend(bytes) {
             return Ok(());
         }
-        let others = RESERVE.min(self.taken).saturating_add(held as u64);
+        let others = room::reserve_for(self.taken);
         let wanted = bytes.saturating_add(others);
         loop {
             // Where the kernel does not tell, it is as before.

@@ -15,6 +15,7 @@ mod pool;
 mod protection;
 mod recovery;
 mod requests;
+mod returns;
 mod start;
 mod summary;
 mod writers;
@@ -74,6 +75,7 @@ impl Warden {
         self.followers.forget(pid);
         self.pins.forget(pid);
         self.holds.forget(pid);
+        self.returns.forget(pid);
         self.pool_workers.forget(pid);
         self.survivors.forget(pid);
         self.recoveries.forget(pid);

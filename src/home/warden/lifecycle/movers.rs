@@ -238,7 +238,11 @@ impl Warden {
     }
 
     fn on_mover_result(&mut self, id: MoverId, pid: Pid, outcome: Outcome) {
-        match self.movers.on_result(id, &outcome) {
+        let task = self.movers.on_result(id, &outcome);
+        if let Some(Task::Inbound) = task {
+            self.on_return_outcome(pid, &outcome);
+        }
+        match task {
             None => {}
             Some(Task::Local) => self.on_local_outcome(pid, outcome),
             Some(Task::Outbound(departure)) => {

@@ -78,7 +78,7 @@ impl Warden {
         }
         let cluster = Cluster {
             home: self.home(),
-            home_room_mb: home_room_mb(pid),
+            home_room_mb: home_room_mb(pid).min(self.memory.unused_share(&self.tree) >> 20),
             servers: &nodes::servers().unwrap_or_default(),
         };
         match self.recoveries.next(pid, &cluster, now)? {
@@ -152,7 +152,7 @@ impl Warden {
     }
 }
 
-/// The size up to which `pid` may return. A mover holds the pages of new mappings a second time.
+/// The size up to which `pid` may return.
 pub(super) fn home_room_mb(pid: Pid) -> u64 {
     const RESERVE: u64 = 64 << 20;
     let free = room::without_swap(pid.0)
@@ -160,7 +160,7 @@ pub(super) fn home_room_mb(pid: Pid) -> u64 {
         .saturating_sub(RESERVE);
     // Its stale pages are reused, except for those that it shares with its parent.
     let stale = procfs::own_bytes(pid.0).unwrap_or(0);
-    (free / 2 + stale.saturating_sub(pagemap::estimate_inherited(pid.0).unwrap_or(stale))) >> 20
+    (free + stale.saturating_sub(pagemap::estimate_inherited(pid.0).unwrap_or(stale))) >> 20
 }
 
 /// A deputy blocks all signals while it waits.

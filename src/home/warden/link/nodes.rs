@@ -72,6 +72,16 @@ pub fn servers() -> io::Result<Vec<(Ipv4Addr, Load)>> {
         .collect())
 }
 
+/// The load of this node.
+pub(crate) fn own_load() -> Option<Load> {
+    let mut client = Client::connect(&Paths::from_env()).ok()?;
+    client.set_timeout(Some(Duration::from_secs(2))).ok()?;
+    let FromMosd::Status { me, .. } = client.ask(&ToMosd::Status).ok()? else {
+        return None;
+    };
+    me.load.map(|(load, _)| load)
+}
+
 /// Creates the contents of the program interface's priority file.
 pub fn priority() -> io::Result<File> {
     let mut client = Client::connect(&Paths::from_env())?;

@@ -19,11 +19,14 @@ pub use self::leases::FileLeases;
 pub use self::readers::{ExternalReaders, ReaderAction, Readers, lend_device, set_device};
 pub(crate) use self::writer::Writer;
 use crate::home::warden::link::HostId;
+use crate::home::warden::memory::private_bytes;
 use crate::home::warden::tree::Tree;
 use crate::sys::cgroup::Cgroups;
 use crate::sys::ids::Pid;
-use crate::sys::{pagemap, procfs, room};
+use crate::sys::{procfs, room};
 use crate::wire::ctl::ToHost;
+
+const LARGE_BYTES: u64 = 64 << 20;
 
 /// The sizes of the large home copies, by the cgroups that they are charged to.
 #[derive(Default)]
@@ -57,22 +60,30 @@ impl HomeCopies {
     /// Asks hosts to give up home copies, which only speed up a return, if memory is short. With
     /// `has_workers`, which rarely return, large copies go at once.
     pub(crate) fn reclaim(&self, tree: &Tree, has_workers: bool) -> Vec<(HostId, ToHost)> {
-        const LARGE_BYTES: u64 = 64 << 20;
-        let is_short = |(pid, bytes): (&Pid, &u64)| {
-            // Memory that it shares with its parent would not be freed.
-            let own_bytes =
-                || bytes.saturating_sub(pagemap::estimate_inherited(pid.0).unwrap_or(*bytes));
-            let is_unneeded = has_workers && *bytes >= LARGE_BYTES;
-            is_unneeded && own_bytes() >= LARGE_BYTES
-                || room::is_short(pid.0, *bytes).unwrap_or(false)
-        };
-        let request = |pid: Pid| Some((tree.get(pid)?.host()?, ToHost::FreeCopy { pid: pid.0 }));
-        self.0
-            .values()
-            .filter(|sizes| sizes.iter().max_by_key(|it| it.1).is_some_and(is_short))
-            .flatten()
-            .filter(|copy| is_short(*copy))
-            .filter_map(|(pid, _)| request(*pid))
-            .collect()
+        let mut requests = Vec::new();
+        for sizes in self.0.values() {
+            let is_unwanted = |(pid, bytes): (&Pid, &u64)| {
+                has_workers && *bytes >= LARGE_BYTES
+                    || room::is_short(pid.0, *bytes).unwrap_or(false)
+            };
+            if sizes.iter().max_by_key(|it| it.1).is_some_and(is_unwanted) {
+                let unwanted = sizes.iter().filter(|it| is_unwanted(*it));
+                requests.extend(unwanted.filter_map(|it| discard(tree, it)));
+            }
+        }
+        requests
     }
+
+    /// The same for all copies.
+    pub(crate) fn reclaim_all(&self, tree: &Tree) -> Vec<(HostId, ToHost)> {
+        Vec::from_iter(self.0.values().flatten().filter_map(|it| discard(tree, it)))
+    }
+}
+
+/// A copy that is mostly its parent's memory is kept: little would be freed, and a return would then
+/// need room for all of it.
+fn discard(tree: &Tree, (pid, bytes): (&Pid, &u64)) -> Option<(HostId, ToHost)> {
+    let host = tree.get(*pid)?.host()?;
+    (private_bytes(*pid) >= LARGE_BYTES.min(bytes / 2))
+        .then_some((host, ToHost::FreeCopy { pid: pid.0 }))
 }

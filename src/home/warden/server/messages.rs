@@ -20,6 +20,7 @@ use crate::wire::ctl_ext::FromHostExt;
 use crate::wire::extension::Incoming;
 use crate::wire::hints;
 use crate::wire::node::Opening;
+use crate::wire::offer::ReturnTerms;
 use crate::wire::shortcut::Note;
 
 impl Warden {
@@ -135,8 +136,9 @@ impl Warden {
                 let id = HostId(self.next_id());
                 self.hosts.add(id, Pid(pid), peer);
             }
-            Opening::Return { pid, .. } | Opening::Evacuated { pid, .. } => {
-                self.accept_return(Pid(pid), peer.into())
+            Opening::Return { pid, ref offer, .. } | Opening::Evacuated { pid, ref offer, .. } => {
+                let is_evicted = matches!(opening, Opening::Evacuated { .. });
+                self.on_return_offer(Pid(pid), ReturnTerms::of(offer), is_evicted, peer);
             }
             Opening::Follow { pid: pid @ ..0, .. } => {
                 self.on_software_request(Pid(software::opening_pid(pid)), &peer)
@@ -342,6 +344,7 @@ impl Warden {
                 .node()
                 .and(self.outages.describe(pid))
                 .or_else(|| self.recoveries.describe(pid))
+                .or_else(|| self.returns.describe(pid, Instant::now()))
                 .or_else(|| admission::obstacle(&self.tree, &self.movers, pid)),
             locked: settings.locked,
             cpu_away_ns: self.cpu_times.remote_ns(pid),

@@ -153,6 +153,8 @@ impl Warden {
             software: Default::default(),
             polling: Polling::new(Instant::now()),
             home_copies: Default::default(),
+            memory: Default::default(),
+            returns: Default::default(),
             movers: Default::default(),
             cpu_times: Default::default(),
             readers: Default::default(),

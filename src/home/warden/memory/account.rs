@@ -1,0 +1,113 @@
+//! Measures the memory that the machine, the cgroups and the node's share leave to a job.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use crate::home::warden::link::nodes;
+use crate::home::warden::tree::Tree;
+use crate::sys::cgroup::Cgroups;
+use crate::sys::ids::Pid;
+use crate::sys::{load, pagemap, procfs};
+
+/// How long an estimate of the memory that a process shares with its parent is used.
+const ESTIMATE_AGE: Duration = Duration::from_secs(5);
+
+/// Amounts in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Room {
+    pub limit: u64,
+    pub free: u64,
+    /// The free swap space that may be used besides.
+    pub swap: u64,
+    /// The limit is not that of the machine, whose other programs may exit at any time.
+    pub is_dedicated: bool,
+}
+
+impl Room {
+    /// What the kernel allows `pid`.
+    pub fn of(pid: Pid) -> Room {
+        let budget = Cgroups::of(procfs::living(pid.0)).memory();
+        let [total, available, swap] = load::memory()
+            .map_or([u32::MAX; 3], |it| [it.total, it.available, it.swap_free])
+            .map(|megabytes| u64::from(megabytes) << 20);
+        Room {
+            limit: budget.limit.min(total),
+            free: budget.available.min(available),
+            swap: budget.swap_free.min(swap),
+            is_dedicated: budget.available < available,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Account {
+    /// The result of [`Account::share`], once mosd has been asked.
+    share: Option<u64>,
+    shared: HashMap<Pid, (u64, Instant)>,
+}
+
+impl Account {
+    /// Like [`Room::of`], but within the node's share.
+    pub fn room(&mut self, tree: &Tree, pid: Pid) -> Room {
+        let (room, unused) = (Room::of(pid), self.unused_share(tree));
+        match unused < room.free {
+            true => Room {
+                limit: self.share(),
+                free: unused,
+                swap: 0,
+                is_dedicated: true,
+            },
+            false => room,
+        }
+    }
+
+    /// The limit of `mosd --memory`, or `u64::MAX` if the kernel has one that is as low. Slurm
+    /// enforces such a limit by polling.
+    fn share(&mut self) -> u64 {
+        *self.share.get_or_insert_with(|| {
+            let enforced = Room::of(Pid(crate::sys::process::pid())).limit >> 20;
+            let total = nodes::own_load().map(|it| u64::from(it.mem_total));
+            total
+                .filter(|it| (1..enforced).contains(it))
+                .map_or(u64::MAX, |it| it << 20)
+        })
+    }
+
+    pub fn unused_share(&mut self, tree: &Tree) -> u64 {
+        match self.share() {
+            u64::MAX => u64::MAX,
+            share => share.saturating_sub(self.used_by(tree.pids())),
+        }
+    }
+
+    /// The anonymous memory of these processes at home, without what they share with their parents.
+    pub fn used_by(&mut self, pids: impl IntoIterator<Item = Pid>) -> u64 {
+        let now = Instant::now();
+        self.shared.retain(|_, (_, at)| now < *at + ESTIMATE_AGE);
+        let used = |pid: Pid| {
+            let all = procfs::own_bytes(pid.0).unwrap_or(0);
+            let (shared, _) = self
+                .shared
+                .entry(pid)
+                .or_insert_with(|| (shared_bytes(pid, all), now));
+            all.saturating_sub(*shared)
+        };
+        pids.into_iter().map(used).sum()
+    }
+}
+
+/// The anonymous memory that home would gain without a process.
+pub(crate) fn private_bytes(pid: Pid) -> u64 {
+    let all = procfs::own_bytes(pid.0).unwrap_or(0);
+    all.saturating_sub(shared_bytes(pid, all))
+}
+
+/// The part of `all` that `pid` shares with its parent. It may share more with its children.
+fn shared_bytes(pid: Pid, all: u64) -> u64 {
+    const NEGLIGIBLE: u64 = 2 << 20;
+    let estimate = || {
+        let of_parent = procfs::own_bytes(procfs::stat(pid.0).ok()?.ppid).ok()?;
+        Some(pagemap::estimate_inherited(pid.0).ok()?.min(of_parent))
+    };
+    (all > NEGLIGIBLE).then(estimate).flatten().unwrap_or(0)
+}

@@ -1,0 +1,283 @@
+//! Decides whether a process may send its memory home now, later or never. This module does no I/O.
+
+use std::collections::HashMap;
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use super::Room;
+use crate::sys::ids::Pid;
+use crate::sys::room::reserve_for;
+
+/// How long an offer is held before it is refused and repeated, and a wait goes unreported.
+const HOLD: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A process whose offer is not repeated within this time has stopped waiting.
+const EXPIRY: Duration = Duration::from_secs(10);
+/// How often room is made for one process.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a process waits on an idle home for memory that the job cannot free.
+const HOPELESS_WAIT: Duration = Duration::from_secs(20);
+/// A process's first turn at home, and the pause after its first failed transfer. Both double.
+const TURN: Duration = Duration::from_secs(2);
+const MAX_DOUBLINGS: u32 = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Urgency {
+    /// The process can continue where it is.
+    Optional,
+    /// It can continue on any other node.
+    Evicted,
+    Required,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Demand {
+    /// In bytes; 0 if its host does not tell.
+    pub size: u64,
+    pub urgency: Urgency,
+}
+
+impl Demand {
+    /// The free memory that it needs if home has `present` bytes of it.
+    pub fn needed(self, present: u64) -> u64 {
+        let missing = self.size.saturating_sub(present);
+        missing.saturating_add(reserve_for(missing))
+    }
+}
+
+/// The state of home while a process waits. Amounts are in bytes.
+pub(crate) struct Shortage {
+    pub needed: u64,
+    pub room: Room,
+    /// What the job's other processes have, except for the ancestors, which wait for this one.
+    pub releasable: u64,
+    /// Something computes there, and may finish.
+    pub is_busy: bool,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) enum Decision {
+    Wait,
+    /// The wait has lasted long enough to be reported.
+    Report,
+    GiveUp,
+}
+
+struct Wait {
+    since: Instant,
+    offered_at: Instant,
+    review_at: Instant,
+    idle_since: Instant,
+    /// The state as mosps shows it.
+    text: String,
+}
+
+/// An event that has happened `count` times, and when the period after the last one ends.
+#[derive(Clone, Copy, Default)]
+struct Backoff {
+    count: u32,
+    until: Option<Instant>,
+}
+
+impl Backoff {
+    fn begin(&mut self, now: Instant) {
+        self.until = Some(now + TURN * (1 << self.count.min(MAX_DOUBLINGS)));
+        self.count += 1;
+    }
+}
+
+/// An offer that has no reply yet.
+pub(crate) struct Offer {
+    pub pid: Pid,
+    pub demand: Demand,
+    pub connection: TcpStream,
+    pub received_at: Instant,
+}
+
+#[derive(Default)]
+pub(crate) struct Returns {
+    held: Vec<Offer>,
+    poll_at: Option<Instant>,
+    waits: HashMap<Pid, Wait>,
+    /// The sizes of the processes that were last admitted.
+    admitted: HashMap<Pid, Demand>,
+    failures: HashMap<Pid, Backoff>,
+    turns: HashMap<Pid, Backoff>,
+    reported_at: Option<Instant>,
+}
+
+impl Returns {
+    pub fn deadline(&self) -> Option<Instant> {
+        self.poll_at
+    }
+
+    /// Keeps an offer until the next poll, or returns it if it must be refused.
+    pub fn hold(&mut self, offer: Offer, now: Instant) -> Option<Offer> {
+        // An evicted guest may be running, and needs its host.
+        if offer.demand.urgency != Urgency::Required || now >= offer.received_at + HOLD {
+            return Some(offer);
+        }
+        self.poll_at.get_or_insert(now + POLL_INTERVAL);
+        self.held.push(offer);
+        None
+    }
+
+    /// The held offers, longest wait first, if they are to be examined again.
+    pub fn take_due(&mut self, now: Instant) -> Vec<Offer> {
+        if self.poll_at.take_if(|at| *at <= now).is_none() {
+            return Vec::new();
+        }
+        self.held
+            .sort_by_key(|it| self.waits.get(&it.pid).map(|it| it.since));
+        std::mem::take(&mut self.held)
+    }
+
+    pub fn admitted(&self, pid: Pid) -> Option<Demand> {
+        self.admitted.get(&pid).copied()
+    }
+
+    pub fn on_admitted(&mut self, pid: Pid, demand: Demand) {
+        self.admitted.insert(pid, demand);
+    }
+
+    /// A transfer has run out of memory, although it seemed to fit.
+    pub fn on_out_of_memory(&mut self, pid: Pid, now: Instant) {
+        self.failures.entry(pid).or_default().begin(now);
+    }
+
+    pub fn has_failed(&self, pid: Pid) -> bool {
+        self.failures.contains_key(&pid)
+    }
+
+    pub fn is_paused(&self, pid: Pid, now: Instant) -> bool {
+        self.failures
+            .get(&pid)
+            .is_some_and(|it| it.until > Some(now))
+    }
+
+    pub fn on_returned(&mut self, pid: Pid, now: Instant) {
+        self.waits.remove(&pid);
+        self.failures.remove(&pid);
+        self.admitted.remove(&pid);
+        // Processes that need home all the time must not spend it on migrations.
+        self.turns.entry(pid).or_default().begin(now);
+        self.waits.values_mut().for_each(|it| it.idle_since = now);
+    }
+
+    /// Whether `pid` may be sent away to make room. An idle process needs no whole turn.
+    pub fn may_displace(&self, pid: Pid, is_running: bool, now: Instant) -> bool {
+        !is_running || self.turns.get(&pid).is_none_or(|it| it.until <= Some(now))
+    }
+
+    /// Records an offer that cannot wait elsewhere. Returns whether [`Returns::review`] is due.
+    pub fn on_shortage(&mut self, pid: Pid, text: String, now: Instant) -> bool {
+        self.waits.retain(|_, it| now < it.offered_at + EXPIRY);
+        let wait = self.waits.entry(pid).or_insert(Wait {
+            since: now,
+            offered_at: now,
+            review_at: now + POLL_INTERVAL,
+            idle_since: now,
+            text: String::new(),
+        });
+        (wait.offered_at, wait.text) = (now, text);
+        now >= wait.review_at
+    }
+
+    /// `timeout` limits any wait during which nothing computes at home.
+    pub fn review(
+        &mut self,
+        (pid, demand): (Pid, Demand),
+        shortage: &Shortage,
+        timeout: Duration,
+        now: Instant,
+    ) -> Decision {
+        const REPORT_INTERVAL: Duration = Duration::from_secs(300);
+        // All reviews together take about as long as that of one process.
+        let pause = REVIEW_INTERVAL * (1 + self.waits.len() as u32 / 8);
+        let Some(wait) = self.waits.get_mut(&pid) else {
+            return Decision::Wait;
+        };
+        wait.review_at = now + pause;
+        if shortage.is_busy {
+            wait.idle_since = now;
+        }
+        let Shortage { needed, room, .. } = *shortage;
+        let patience = match demand.urgency {
+            Urgency::Required if demand.size > room.limit + room.swap => Duration::ZERO,
+            Urgency::Required
+                if room.is_dedicated && needed > room.free + room.swap + shortage.releasable =>
+            {
+                HOPELESS_WAIT
+            }
+            _ => timeout.max(HOPELESS_WAIT),
+        };
+        if now >= wait.idle_since + patience {
+            Decision::GiveUp
+        } else if now >= wait.since + HOLD
+            && self
+                .reported_at
+                .is_none_or(|at| now >= at + REPORT_INTERVAL)
+        {
+            self.reported_at = Some(now);
+            Decision::Report
+        } else {
+            Decision::Wait
+        }
+    }
+
+    pub fn describe(&self, pid: Pid, now: Instant) -> Option<String> {
+        let wait = self
+            .waits
+            .get(&pid)
+            .filter(|it| now < it.offered_at + EXPIRY)?;
+        Some(format!("it waits to return home: {}", wait.text))
+    }
+
+    pub fn forget(&mut self, pid: Pid) {
+        self.held.retain(|it| it.pid != pid);
+        self.waits.remove(&pid);
+        self.admitted.remove(&pid);
+        self.failures.remove(&pid);
+        self.turns.remove(&pid);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_ends_only_if_nothing_can_free_the_memory() {
+        for (size, urgency, releasable, is_busy, expected) in [
+            (101, Urgency::Required, 90, true, Some(0)),
+            (50, Urgency::Required, 0, false, Some(20)),
+            (50, Urgency::Required, 0, true, None),
+            (50, Urgency::Required, 90, false, Some(60)),
+            (101, Urgency::Evicted, 0, false, Some(60)),
+        ] {
+            let room = Room {
+                limit: 100,
+                free: 10,
+                swap: 0,
+                is_dedicated: true,
+            };
+            let shortage = Shortage {
+                needed: size,
+                room,
+                releasable,
+                is_busy,
+            };
+            let (mut returns, start) = (Returns::default(), Instant::now());
+            let end = (0..100).find(|second| {
+                let (now, timeout) = (
+                    start + Duration::from_secs(*second),
+                    Duration::from_secs(60),
+                );
+                returns.on_shortage(Pid(1), String::new(), now);
+                returns.review((Pid(1), Demand { size, urgency }), &shortage, timeout, now)
+                    == Decision::GiveUp
+            });
+            assert_eq!(end, expected, "{size} {urgency:?} {releasable} {is_busy}");
+        }
+    }
+}

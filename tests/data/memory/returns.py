@@ -1,0 +1,77 @@
+"""Usage: returns.py CASE MEGABYTES
+
+Allocates on node 2, gives mos a reason to bring the process home, and prints where it then runs.
+"""
+
+import mmap
+import os
+import signal
+import sys
+import time
+
+
+def ask(name, value=None):
+    if value is None:
+        return os.open("/proc/self/" + name, os.O_CREAT)
+    return os.open("/proc/self/" + name, os.O_CREAT | os.O_WRONLY, value)
+
+
+def wait_for(name):
+    while not os.path.exists(name):
+        time.sleep(0.05)
+
+
+def require_home():
+    signal.setitimer(signal.ITIMER_VIRTUAL, 1000)
+    signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+    print(ask("whereami"), flush=True)
+
+
+def allocate():
+    ask("migrate", 2)
+    return b"x" * size
+
+
+def first():
+    require_home()
+    ask("lock", 1)
+    os.mkdir("first")
+    wait_for("unlock")
+    ask("lock", 0)
+    wait_for("second")
+
+
+def second():
+    wait_for("first")
+    require_home()
+    os.mkdir("second")
+
+
+def use_shared_memory():
+    while not os.path.exists("stop"):
+        for _ in range(1000):
+            shared[0] = 1
+    print(ask("whereami"))
+
+
+def idle():
+    open("ready", "w").close()
+    wait_for("stop")
+    print(ask("whereami"))
+
+
+def run(step):
+    data = allocate()
+    step()
+    sys.exit(data.count(b"x") != size)
+
+
+case, size = sys.argv[1], int(sys.argv[2]) << 20
+if case == "turns":
+    children = [os.fork() or run(step) for step in (first, second)]
+    sys.exit(any([os.waitpid(child, 0)[1] for child in children]))
+if case == "shared":
+    with open("shared", "w+b") as file:
+        file.truncate(4096)
+        shared = mmap.mmap(file.fileno(), 0)
+run({"syscall": require_home, "shared": use_shared_memory, "idle": idle}[case])

@@ -1,0 +1,80 @@
+//! Jobs that need more memory than their home has.
+
+use crate::support::scripts;
+
+/// `limit_home MB` creates a memory cgroup, in which `small COMMAND &` runs a job.
+const PRELUDE: &str = concat!(
+    "data=",
+    env!("CARGO_MANIFEST_DIR"),
+    r#"/tests/data/memory
+    cd $MOSIX_ROOT; python=$(python)
+    export XDG_CACHE_HOME=$PWD/cache MOS_PROGRAMS=
+    limit_home() {
+        group=/sys/fs/cgroup/memory$(sed -n 's/^[0-9]*:memory://p' /proc/self/cgroup) file=memory.limit_in_bytes
+        [ -d $group ] || group=/sys/fs/cgroup/memory
+        [ -d $group ] || group=/sys/fs/cgroup file=memory.max
+        group=$group/mos-small-$$
+        mkdir $group 2>/dev/null || skip "a memory cgroup (root)"
+        remove_group() { kill -9 $(cat $group/cgroup.procs); rmdir $group; }
+        trap 'until_ok remove_group' EXIT
+        echo $1M >$group/$file || skip "a memory cgroup (root)"
+        [ ! -e $group/memory.swap.max ] || echo 0 >$group/memory.swap.max
+        [ ! -e $group/memory.memsw.limit_in_bytes ] || echo $1M >$group/memory.memsw.limit_in_bytes
+    }
+    small() { echo $BASHPID >$group/cgroup.procs && exec "$@"; }
+    ends() { until_ok test ! -e /proc/$1; wait $1; }
+    "#
+);
+
+fn run(script: &str) {
+    scripts::playground(3, &format!("{PRELUDE}{script}"));
+}
+
+#[test]
+fn a_return_that_can_never_fit_fails_with_its_reason() {
+    run(r#"
+        limit_home 64
+        small mosrun $python $data/returns.py syscall 80 2>errors &
+        ends $!; [ $? = 137 ] || fail "$(cat errors)"
+        grep -q 'cannot return home (.*timer.*): it needs [0-9]* MB of memory.* of 64 MB' errors || fail "$(cat errors)"
+    "#);
+}
+
+/// Each needs more than half of the memory.
+#[test]
+fn processes_take_turns_at_home() {
+    run(r#"
+        limit_home 200
+        small mosrun $python $data/returns.py turns 100 >out 2>errors & job=$!
+        until_ok grep 'waits to return home (.*timer.*): it needs' errors
+        mosps -w | grep -q 'waits to return home' || fail "$(mosps -w)"
+        touch unlock
+        ends $job && [ "$(xargs <out)" = '0 0' ] || fail "$(cat out errors)"
+    "#);
+}
+
+#[test]
+fn a_process_that_would_only_be_faster_at_home_stays() {
+    run(r#"
+        limit_home 64
+        small mosrun $python $data/returns.py shared 80 >out & job=$!
+        has_asked() { mosps -w | grep accesses/s; }
+        until_ok has_asked; touch stop
+        ends $job && grep -qx 2 out || fail "$(cat out)"
+    "#);
+}
+
+#[test]
+fn an_evicted_process_that_does_not_fit_goes_to_another_server() {
+    run(r#"
+        limit_home 64
+        for option in -l --survive; do
+            rm -f ready stop; mos at 2 mosctl noblock
+            small mosrun $option $python $data/returns.py idle 80 >out & job=$!
+            until_ok test -e ready
+            mos at 2 mosctl expel & expel=$!
+            until_ok at_node $job 3; wait $expel; touch stop
+            ends $job && grep -qx 3 out || fail "$(cat out)"
+        done
+    "#);
+}
