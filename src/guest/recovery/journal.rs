@@ -252,7 +252,9 @@ impl Log {
     fn check_space(&mut self, current: &mut Current) -> Result<(), PointError> {
         if self.written.1 >= self.check_space_at {
             if current.deputy().ask_warden(SPACE, 0, self.fd.arg())? == 0 {
-                let full = io::Error::other("the disk is nearly full");
+                let full = io::Error::other(
+                    "the disk is nearly full, or is a tmpfs whose memory the job needs",
+                );
                 return Err(PointError::Storage(full));
             }
             self.check_space_at = self.written.1 + SPACE_INTERVAL;

@@ -45,6 +45,7 @@ pub struct Warden {
     polling: polling::Polling,
     home_copies: mm::HomeCopies,
     memory: memory::Account,
+    journals: memory::Journals,
     returns: memory::Returns,
     tree: tree::Tree,
     movers: migration::Movers,

@@ -78,3 +78,32 @@ fn an_evicted_process_that_does_not_fit_goes_to_another_server() {
         done
     "#);
 }
+
+#[test]
+fn journals_are_in_tmpdir_unless_that_is_memory() {
+    run(r#"
+        [ $(stat -fc %T .) != tmpfs -a $(stat -fc %T /var/tmp) != tmpfs ] || skip "temporary files on a disk"
+        mkdir scratch; unset FREEZE_DIR
+        has_journal_in() { ls -l /proc/$job/fd | grep " $1/[^/]* (deleted)"; }
+        for pair in $PWD/scratch:$PWD/scratch /dev/shm:/var/tmp /missing:/var/tmp; do
+            TMPDIR=${pair%:*} mosrun --survive -2 sleep 1000 & job=$!
+            until_ok has_journal_in ${pair#*:}
+            kill $job; wait $job
+        done
+    "#);
+}
+
+#[test]
+fn a_journal_in_memory_yields_to_the_program() {
+    run(r#"
+        limit_home 200
+        FREEZE_DIR=/dev/shm small mosrun --survive $python $data/journal.py 2>errors & job=$!
+        until_ok test -s child
+        is_below() { [ $(awk '$1 == "shmem" { print $2 }' $group/memory.stat) -lt $(($1 << 20)) ]; }
+        is_above() { ! is_below $1; }
+        until_ok is_above 20
+        touch grow; until_ok is_below 4; until_ok grep 'would not survive.*free memory' errors
+        kill -9 $(mos at 2 mosps -V | awk '$1 ~ /^[0-9]+$/ { print $1 }')
+        ends $job && grep -q 'cannot be recovered.*discarded' errors || fail "$(cat errors)"
+    "#);
+}

@@ -11,6 +11,8 @@ use crate::sys::stub::stage::journal::{self, JOURNALED};
 pub(in crate::home) struct Protection {
     decided: u32,
     renews: u64,
+    /// The fd of its journal.
+    pub journal: u64,
     /// The memory that the process needs, in bytes.
     pub size: u64,
     /// A recovery will have to truncate files.
@@ -25,6 +27,7 @@ impl Protection {
         Some(Protection {
             decided: read(stub::DECIDED)? as u32,
             renews: read(journal::RENEWS)?,
+            journal: read(journal::FD)?,
             size: read(journal::SIZE)?,
             has_appended: read(journal::APPENDED)? != 0,
         })

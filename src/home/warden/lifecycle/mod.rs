@@ -75,6 +75,7 @@ impl Warden {
         self.followers.forget(pid);
         self.pins.forget(pid);
         self.holds.forget(pid);
+        self.journals.forget(pid);
         self.returns.forget(pid);
         self.pool_workers.forget(pid);
         self.survivors.forget(pid);

@@ -8,20 +8,19 @@ use std::time::Instant;
 use super::recovery::home_room_mb;
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::Warden;
+use crate::home::warden::memory::Journals;
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::placement::Renewal;
 use crate::home::warden::tree::Request;
 use crate::image::store::journal::{self, Cost, Usage};
 use crate::sys::ids::Pid;
-use crate::sys::{limits, locks, nameless, procfs, room, tracked};
+use crate::sys::{locks, procfs, tracked};
 use crate::wire::control::Target;
 use crate::wire::events::{Change, Event};
 
-const DIRECTORY: &str = "/var/tmp";
-
 impl Warden {
     pub(crate) fn create_journal(&mut self, pid: Pid) -> io::Result<File> {
-        create_journal(pid).inspect_err(|error| {
+        Journals::create(pid).inspect_err(|error| {
             self.on_unprotectable(pid, &format!("its journal cannot be created: {error}"));
         })
     }
@@ -51,7 +50,13 @@ impl Warden {
                     .into()
             }
             journal::REOPENS => reopen_flags(pid, value as i32).map_or(-1, i64::from),
-            journal::SPACE => may_grow(pid, value).unwrap_or(true).into(),
+            journal::SPACE => {
+                let room = || self.memory.room(&self.tree, pid);
+                self.journals
+                    .may_grow(pid, value, room)
+                    .unwrap_or(true)
+                    .into()
+            }
             journal::FITS => Protection::of(pid.0)
                 .is_some_and(|it| it.size >> 20 <= home_room_mb(pid))
                 .into(),
@@ -60,6 +65,26 @@ impl Warden {
                 .get(pid)
                 .and_then(|it| self.survivors.mode(it))
                 .map_or(0, |it| it as i64),
+        }
+    }
+
+    pub(crate) fn check_journals(&mut self) {
+        let begun = Instant::now();
+        let room = self
+            .journals
+            .any_owner()
+            .map(|pid| self.memory.room(&self.tree, pid));
+        if self.journals.on_check(room, begun) {
+            self.discard_journals();
+        }
+    }
+
+    /// Frees the journals that are in memory.
+    pub(super) fn discard_journals(&mut self) {
+        const WHY: &str = "its recovery point was discarded to free memory; set TMPDIR to a disk";
+        let is_in_use = |pid| self.recoveries.is_pending(pid);
+        for pid in self.journals.discard(is_in_use) {
+            self.on_unprotectable(pid, WHY);
         }
     }
 
@@ -125,30 +150,4 @@ fn reopen_flags(pid: Pid, fd: i32) -> Option<u32> {
             .eq([fd])
         && (file.uid(), file.mode() & 0o600) == (procfs::status(pid.0).ok()?.uid, 0o600);
     may_reopen.then_some(flags)
-}
-
-/// Journals must not take the space that programs need, nor much of the memory behind a tmpfs.
-fn may_grow(pid: Pid, fd: u64) -> io::Result<bool> {
-    const MIN_MEMORY: u64 = 128 << 20;
-    const MAX_RESERVE: u64 = 4 << 30;
-    let status = rustix::fs::statfs(format!("/proc/{}/fd/{fd}", procfs::living(pid.0)))?;
-    let [total, free] = [status.f_blocks, status.f_bavail].map(|it| it * status.f_bsize as u64);
-    Ok(match status.f_type {
-        libc::TMPFS_MAGIC => free > total / 2 && !room::is_short(pid.0, MIN_MEMORY)?,
-        _ => free >= MAX_RESERVE.min(total / 20),
-    })
-}
-
-fn create_journal(pid: Pid) -> io::Result<File> {
-    if limits::of(pid.0, limits::RLIMIT_FSIZE)?.0 != u64::MAX {
-        return Err(io::Error::other("the file size is limited (ulimit -f)"));
-    }
-    let environment = std::fs::read(format!("/proc/{}/environ", procfs::living(pid.0)))?;
-    let mut variables = environment.split(|byte| *byte == 0);
-    let chosen = variables.find_map(|it| str::from_utf8(it.strip_prefix(b"FREEZE_DIR=")?).ok());
-    let directory = chosen.filter(|it| it.starts_with('/')).unwrap_or(DIRECTORY);
-    nameless::as_user(procfs::status(pid.0)?.uid, || {
-        nameless::create(directory.as_ref())
-    })
-    .map_err(|error| io::Error::other(format!("{directory}: {error}")))
 }

@@ -9,6 +9,7 @@ use crate::home::mover::recovery::{self, Protection, RecoveryJob};
 use crate::home::warden::Warden;
 use crate::home::warden::link::nodes;
 use crate::home::warden::losses::Command;
+use crate::home::warden::memory::Journals;
 use crate::home::warden::migration::MoverId;
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::placement::recovery::{Cluster, GiveUp, Loss};
@@ -62,6 +63,9 @@ impl Warden {
         protection: Protection,
         now: Instant,
     ) -> Result<Option<Ipv4Addr>, GiveUp> {
+        if Journals::is_discarded(pid, protection.journal) {
+            return Err(GiveUp::Discarded);
+        }
         if let Some(process) = self
             .tree
             .get(pid)

@@ -112,7 +112,7 @@ impl Warden {
         let shortage = Shortage {
             needed,
             room,
-            releasable: self.memory.used_by(others),
+            releasable: self.memory.used_by(others) + self.journals.bytes(),
             is_busy: promised > 0 || nodes::own_load().is_some_and(|it| it.running() >= 50),
         };
         let timeout = config::outage::timeout();
@@ -136,6 +136,7 @@ impl Warden {
             Decision::Wait => {
                 self.send_hosts(self.home_copies.reclaim_all(&self.tree));
                 if needed <= room.free + room.swap + shortage.releasable {
+                    self.discard_journals();
                     self.displace_one(now);
                 }
             }

@@ -1,10 +1,12 @@
 //! The job's memory at home: how much is left, and who gets it (`docs/internals/home-memory.md`).
 //!
 //! Nothing here is inherited on fork. A new warden needs none of the state, because hosts repeat
-//! their offers.
+//! their offers and their requests for space.
 
 mod account;
+mod journals;
 mod returns;
 
 pub(super) use self::account::{Account, Room, private_bytes};
+pub(super) use self::journals::Journals;
 pub(super) use self::returns::{Decision, Demand, Offer, Returns, Shortage, Urgency};

@@ -46,6 +46,8 @@ pub enum GiveUp {
     NoNode(u64),
     #[error("it was told to terminate while it had no node")]
     Cancelled,
+    #[error("its recovery point was discarded to free memory at home")]
+    Discarded,
     #[error("its last writes cannot be undone, because the job may have read them from {0}")]
     Followed(String),
 }

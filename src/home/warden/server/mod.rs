@@ -154,6 +154,7 @@ impl Warden {
             polling: Polling::new(Instant::now()),
             home_copies: Default::default(),
             memory: Default::default(),
+            journals: Default::default(),
             returns: Default::default(),
             movers: Default::default(),
             cpu_times: Default::default(),

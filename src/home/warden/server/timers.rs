@@ -29,6 +29,7 @@ impl Warden {
             self.next_check(),
             self.home_copies.any().then_some(self.wakeups.reclaim_at),
             self.mosd.deadline(),
+            self.journals.deadline(),
             self.returns.deadline(),
             self.aftermath.deadline(),
             self.cpu_times.deadline(),
@@ -98,6 +99,9 @@ impl Warden {
         }
         if self.aftermath.deadline().is_some_and(|at| now >= at) {
             self.check_stalls();
+        }
+        if self.journals.deadline().is_some_and(|at| now >= at) {
+            self.check_journals();
         }
         for offer in self.returns.take_due(now) {
             self.answer_offer(offer, now);
