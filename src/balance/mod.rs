@@ -9,6 +9,7 @@
 
 mod balancer;
 mod freezing;
+mod headroom;
 mod links;
 mod model;
 mod pools;

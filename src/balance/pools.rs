@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
+use super::headroom::{self, Headroom};
 use super::model::{MEMORY_RESERVE, Process, Site};
 use crate::gossip::Time;
 
@@ -20,6 +21,9 @@ const BUSY: f64 = 0.75;
 struct Worker {
     node: Ipv4Addr,
     needs_mb: f64,
+    /// Its size when it was placed, and what it has added since, if it is at home.
+    initial_mb: f64,
+    grown_mb: f64,
     /// Until then, its node's report may lack it.
     unreported_until: Time,
     has_left: bool,
@@ -38,6 +42,9 @@ struct Baseline {
 #[derive(Clone, Copy, Default)]
 struct Usage {
     count: f64,
+    /// The same including idle workers.
+    present: f64,
+    largest_mb: f64,
     needs_mb: f64,
     /// That of the newest worker.
     unreported_until: Time,
@@ -49,6 +56,8 @@ pub(crate) struct Pools {
     /// The nodes of exited workers, and until when reports may include those.
     exited: Vec<(Ipv4Addr, Time)>,
     baselines: HashMap<Ipv4Addr, Baseline>,
+    /// The room that each node had before its workers came, in MB.
+    capacities: HashMap<Ipv4Addr, f64>,
 }
 
 impl Pools {
@@ -64,11 +73,15 @@ impl Pools {
         self.baselines.retain(|_, it| now < it.until);
         self.exited.retain(|(_, until)| now < *until);
         let usage = self.usage(|_| true);
-        let rate = |site: &Site| {
+        let eligible = self.eligible(sites, home, &usage);
+        let rate = |(site, is_eligible): (&Site, bool)| {
             let used = usage.get(&site.node).copied().unwrap_or_default();
             let baseline = self.baseline(site, used, now);
             let running = baseline.running + used.count + 1.0;
-            let has_memory = needs_mb == 0.0 || used.needs_mb + needs_mb <= baseline.room_mb;
+            let has_memory = match needs_mb > 0.0 {
+                true => used.needs_mb + needs_mb <= baseline.room_mb,
+                false => is_eligible,
+            };
             let speed = speed(&Site { running, ..*site });
             let is_home = site.node == home;
             let rank = (
@@ -77,15 +90,49 @@ impl Pools {
                 is_home,
                 site.cpus / running,
                 // The workers of an earlier pool may be idle.
+                Reverse(used.present / site.cpus),
                 Reverse(used.unreported_until),
             );
             (has_memory && running <= site.most).then_some((rank, site.node))
         };
         let best = sites
             .iter()
+            .zip(eligible)
             .filter_map(rate)
             .reduce(|a, b| if b.0 > a.0 { b } else { a });
         best.map(|(_, node)| node)
+    }
+
+    /// Which of `sites` have the memory for a worker of unknown size.
+    fn eligible(
+        &mut self,
+        sites: &[Site],
+        home: Ipv4Addr,
+        usage: &HashMap<Ipv4Addr, Usage>,
+    ) -> Vec<bool> {
+        self.capacities.retain(|node, _| {
+            usage.contains_key(node) || self.exited.iter().any(|it| it.0 == *node)
+        });
+        let describe = |site: &Site| {
+            let used = usage.get(&site.node).copied().unwrap_or_default();
+            let capacity = self.capacities.entry(site.node).or_default();
+            *capacity = capacity.max(site.room());
+            Headroom {
+                is_home: site.node == home,
+                cpus: site.cpus,
+                capacity: capacity.min(site.mem_total * (1.0 - MEMORY_RESERVE)),
+                workers: used.present,
+                largest: used.largest_mb,
+            }
+        };
+        headroom::eligible(&Vec::from_iter(sites.iter().map(describe)))
+    }
+
+    /// Whether a node reports a load that no worker explains.
+    pub(crate) fn doubts(&self, site: &Site) -> bool {
+        site.cluster == 0
+            && busy_cpus(site) > 0.0
+            && !self.workers.values().any(|it| it.node == site.node)
     }
 
     pub(super) fn count_remote(&self, home: Ipv4Addr) -> f64 {
@@ -110,6 +157,8 @@ impl Pools {
         for worker in self.workers.values().filter(|it| counts(it)) {
             let usage = nodes.entry(worker.node).or_default();
             usage.count += f64::from(!worker.is_idle);
+            usage.present += 1.0;
+            usage.largest_mb = usage.largest_mb.max(worker.grown_mb);
             usage.needs_mb += worker.needs_mb;
             usage.unreported_until = usage.unreported_until.max(worker.unreported_until);
         }
@@ -132,13 +181,15 @@ impl Pools {
         *baseline
     }
 
-    pub(super) fn add(&mut self, id: u64, node: Ipv4Addr, needs_mb: f64, now: Time) {
+    pub(super) fn add(&mut self, process: &Process, node: Ipv4Addr, now: Time) {
         let unreported_until = now + REPORT_DELAY;
         self.workers.insert(
-            id,
+            process.id,
             Worker {
                 node,
-                needs_mb,
+                needs_mb: process.needs,
+                initial_mb: process.memory,
+                grown_mb: 0.0,
                 unreported_until,
                 has_left: false,
                 is_idle: false,
@@ -169,6 +220,9 @@ impl Pools {
         }));
         for (id, worker) in &mut self.workers {
             let is_reported = now >= worker.unreported_until;
+            worker.grown_mb = local
+                .get(id)
+                .map_or(0.0, |it| it.memory - worker.initial_mb);
             match local.get(id) {
                 None if worker.node == home => worker.is_idle = is_reported,
                 None => {

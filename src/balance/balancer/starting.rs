@@ -75,7 +75,7 @@ impl Balancer {
             node = self.pools.roomiest(&[good, poor].concat(), process.needs);
         }
         let node = node.unwrap_or(here.node);
-        self.pools.add(process.id, node, process.needs, now);
+        self.pools.add(process, node, now);
         self.links.on_departure(process.id, node);
         node
     }

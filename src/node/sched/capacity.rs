@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
+use crate::balance::Site;
 use crate::sys::cgroup::Cgroups;
+use crate::sys::ids::Pid;
 use crate::sys::load::NodeMemory;
-use crate::sys::{affinity, load};
+use crate::sys::{affinity, load, pagemap, procfs};
 
 #[derive(Clone, Copy)]
 pub struct CpuCapacity {
@@ -96,6 +98,25 @@ pub fn memory() -> NodeMemory {
         available: cap(machine.available, budget.available),
         swap_total: cap(machine.swap_total, budget.swap_limit),
         swap_free: cap(machine.swap_free, budget.swap_free.min(budget.swap_limit)),
+    }
+}
+
+/// This node as it would be without `worker`, whose job may be in a smaller cgroup than mosd.
+pub fn home_for(worker: Pid, site: Site) -> Site {
+    let megabytes = |bytes: u64| (bytes >> 20) as f64;
+    let budget = Cgroups::of(worker.0).unthrottled_memory();
+    let own = match procfs::own_bytes(worker.0) {
+        Ok(all @ pagemap::MIN_INHERITED..) => {
+            all.saturating_sub(pagemap::estimate_inherited(worker.0).unwrap_or(all))
+        }
+        _ => 0,
+    };
+    let mem_total = site.mem_total.min(megabytes(budget.limit));
+    let mem_free = site.mem_free.min(megabytes(budget.available)) + megabytes(own);
+    Site {
+        mem_total,
+        mem_free: mem_free.min(mem_total),
+        ..site
     }
 }
 

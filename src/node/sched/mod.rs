@@ -9,6 +9,7 @@ mod capacity;
 mod evacuation;
 mod features;
 mod freeze;
+mod fresh_loads;
 mod load;
 mod meter;
 mod placement;
@@ -36,6 +37,7 @@ use crate::wire::cpu::Cpu;
 use features::CpuFeatures;
 use freeze::Freezing;
 pub use freeze::create_freeze_file;
+use fresh_loads::FreshLoads;
 use meter::Meter;
 use placement::Placements;
 use probes::Probes;
@@ -68,6 +70,7 @@ pub struct Scheduler {
     auto_migrate: bool,
     balancer: Balancer,
     probes: Probes,
+    fresh_loads: FreshLoads,
     traffic: Traffic,
     meter: Meter,
     features: CpuFeatures,
@@ -99,6 +102,7 @@ impl Scheduler {
             auto_migrate: options.balance,
             balancer,
             probes: Probes::default(),
+            fresh_loads: FreshLoads::default(),
             traffic: Traffic::default(),
             meter: Meter::new(config.speed, options.cpus, options.memory),
             features: CpuFeatures::new(config),
@@ -352,6 +356,9 @@ impl Scheduler {
                 self.features.record(from, cpu, now);
                 let reply = Action::Gossip(from, Bargain::Cpu(self.cpu(), false));
                 self.actions.extend(wants_reply.then_some(reply));
+            }
+            Ok(Bargain::Answer(answer)) if self.fresh_loads.on_reply(from, &answer) => {
+                self.place_queued(cx, now)
             }
             Ok(Bargain::Answer(answer)) => {
                 let links = &mut self.balancer.links;

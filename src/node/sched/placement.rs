@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use super::{Action, Context, Scheduler};
+use super::{Action, Context, Scheduler, capacity};
 use crate::balance::{Bound, Choice, Granted, Process, Site};
 use crate::node::clients::{ClientId, Clients, Message};
 use crate::sys::ids::Pid;
@@ -52,6 +52,10 @@ struct Request {
 }
 
 impl Request {
+    fn worker(&self) -> Option<Worker> {
+        Worker::of_query(self.exec?.id)
+    }
+
     fn new(client: ClientId, bound: Bound) -> Request {
         Request {
             client,
@@ -178,7 +182,26 @@ impl Scheduler {
                 return;
             }
             self.collect_exits(now);
-            let candidates = self.candidates(cx.cluster, CANDIDATES, now);
+            let is_worker = self
+                .placements
+                .pending
+                .get(&id)
+                .and_then(Request::worker)
+                .is_some();
+            if is_worker && self.placements.resume_at.is_some() {
+                continue;
+            }
+            let mut candidates = self.candidates(cx.cluster, CANDIDATES, now);
+            if is_worker {
+                let doubtful = candidates
+                    .iter_mut()
+                    .filter(|it| self.balancer.pools.doubts(it));
+                self.placements.resume_at =
+                    self.fresh_loads.refresh(doubtful, &mut self.actions, now);
+                if self.placements.resume_at.is_some() {
+                    continue;
+                }
+            }
             if let Some(request) = self.placements.pending.get_mut(&id) {
                 (request.candidates, request.attempts) = (candidates, 0);
             }
@@ -212,14 +235,15 @@ impl Scheduler {
         if self.workers.add(&process, now) {
             self.balancer.sharing = self.workers.sharing();
         }
-        let node = if let Some(worker) = request.exec.and_then(|it| Worker::of_query(it.id)) {
+        let node = if let Some(worker) = request.worker() {
             let running = (site.running - self.workload.running_of(request.client)).max(0.0);
             let process = Process {
                 work: process.work.filter(|_| !worker.is_lasting),
                 ..process
             };
             let is_deterred = self.deterred.contains(&request.client);
-            let (here, others) = (Site { running, ..site }, &request.candidates);
+            let here = capacity::home_for(Pid::from_arg(process.id), Site { running, ..site });
+            let others = &request.candidates;
             Some(
                 self.balancer
                     .place_worker(&here, &process, others, is_deterred, time),

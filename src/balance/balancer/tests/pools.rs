@@ -183,3 +183,21 @@ fn the_load_of_new_workers_does_not_make_old_ones_busy() {
         assert_eq!(nodes, [B, B, C, C]);
     }
 }
+
+#[test]
+fn workers_of_unknown_size_spare_a_node_with_little_memory() {
+    for (cpus, megabytes, count, expected) in [
+        ([4.0, 16.0, 16.0], [1e3, 64e3, 64e3], 33, [1, 16, 16]),
+        ([1.0; 3], [1e3, 6e3, 6e3], 32, [2, 15, 15]),
+        ([2.0; 3], [450.0, 600.0, 600.0], 6, [2, 2, 2]),
+        ([4.0, 64.0, 4.0], [16e3, 16e3, 1e6], 72, [4, 64, 4]),
+    ] {
+        let sites = [0, 1, 2].map(|at| Site {
+            mem_total: megabytes[at],
+            mem_free: megabytes[at],
+            ..wide([A, B, C][at], cpus[at], 0.0)
+        });
+        let mut balancer = Balancer::new(Costs::default());
+        assert_eq!(spread(&mut balancer, sites, count, 0.0, false), expected);
+    }
+}
