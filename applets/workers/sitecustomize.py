@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 DIRECTORY = os.path.dirname(__file__)
 # The values of home::program::Announcement.
 PARENT, FORKED, SPAWNED, FINISHED, HELPER = range(1, 6)
+CHILD = 7
 WORKER_FUNCTIONS = ".pool.worker", ".process._process_worker", ".process_executor._process_worker"
 HELPER_COMMANDS = b"resource_tracker import main", b"forkserver import main"
 # Pools that follow each other within this many seconds are left to measurement.
@@ -66,6 +67,7 @@ def patch_process(module):
     def bootstrap_where_placed(self, *args, **kwargs):
         role = vars(self).get("_mos_role")
         if not role:
+            announce(CHILD)
             return bootstrap(self, *args, **kwargs)
         # The warden ignores a worker's second announcement.
         announce(FORKED if role == SPAWNED else role)
@@ -82,8 +84,7 @@ def patch_spawn(module):
     get_data, prepare = module.get_preparation_data, module.prepare
 
     def announce_and_prepare(data):
-        if data.get("mos_role"):
-            announce(data["mos_role"])
+        announce(data.get("mos_role") or CHILD)
         return prepare(data)
 
     module.get_preparation_data = lambda *args, **kwargs: dict(get_data(*args, **kwargs), mos_role=starting_role)

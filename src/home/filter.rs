@@ -144,6 +144,18 @@ pub(super) fn attaching() -> Vec<Rule> {
         .into()
 }
 
+/// The rules for set_robust_list(2), which glibc calls first in the child of a fork. Notifying the fork
+/// itself would let a signal make it fail, and could not hold the child.
+pub(super) fn new_children() -> Vec<Rule> {
+    let (nr, verdict) = (abi::SYS_SET_ROBUST_LIST, Verdict::Allow);
+    let of_deputies = PLACES.into_iter().map(|place| Rule {
+        nr,
+        tests: vec![deputy(place)],
+        verdict,
+    });
+    of_deputies.chain([notify_if(nr, &[])]).collect()
+}
+
 fn notify_if(nr: u64, args: &[(usize, u32)]) -> Rule {
     let tests = args.iter().map(|&(at, value)| is(at, value)).collect();
     let verdict = Verdict::Notify;

@@ -529,6 +529,9 @@ fn outside(options: &Options, has_summary: bool) -> io::Result<UnixStream> {
     let has_workers = std::env::var_os(WORKERS).is_some();
     let optional = [strict, births, spreads || has_workers, stays];
     rules.extend(interception::rules(intercept, optional));
+    if intercept && self::has_workers(options) && seccomp::can_wait_killable() {
+        rules.extend(filter::new_children());
+    }
     rules.extend(bound::seccomp_rule());
     rules.extend(has_summary.then(filter::attaching).unwrap_or_default());
     let rules = seccomp::program(&rules, seccomp::Verdict::Allow, seccomp::Verdict::Allow);

@@ -38,6 +38,8 @@ pub(crate) enum Announcement {
     Helper = 5,
     /// The job is to survive the loss of nodes, as far as that is cheap.
     Survive = 6,
+    /// It may be short-lived, and waits only if home is short of memory.
+    Child = 7,
 }
 
 impl Announcement {
@@ -52,6 +54,7 @@ impl Announcement {
             Self::Finished,
             Self::Helper,
             Self::Survive,
+            Self::Child,
         ];
         all.into_iter().find(|it| *it as u64 == value)
     }

@@ -58,6 +58,7 @@ pub struct Warden {
     idle_hosts: exec::IdleHosts,
     pool_workers: placement::PoolWorkers,
     placement: placement::Placement,
+    slots: placement::slots::Slots,
     holds: placement::Holds,
     pins: placement::Pins,
     survivors: placement::Survivors,

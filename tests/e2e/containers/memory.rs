@@ -1,6 +1,8 @@
 //! Jobs that need more memory than their home has.
 
-use crate::support::scripts;
+use mos::sys::abilities::is_at_least;
+
+use crate::support::{require, scripts};
 
 /// `limit_home MB` creates a memory cgroup, in which `small COMMAND &` runs a job.
 const PRELUDE: &str = concat!(
@@ -106,4 +108,42 @@ fn a_journal_in_memory_yields_to_the_program() {
         kill -9 $(mos at 2 mosps -V | awk '$1 ~ /^[0-9]+$/ { print $1 }')
         ends $job && grep -q 'cannot be recovered.*discarded' errors || fail "$(cat errors)"
     "#);
+}
+
+/// Six workers of 60 MB exist at once. The second run has a history of little CPU time.
+fn fits_in_a_small_home(command: &str) {
+    let script = format!(
+        r#"{PRELUDE}
+        limit_home 200; mosrun --portable true; MOS_PROGRAMS=$PWD/history
+        for run in 1 2; do
+            rm -rf started; mkdir started
+            small mosrun --workers --no-survive {command} >out &
+            is_over() {{ [ ! -e /proc/$! ] || grep '^oom_kill [1-9]' $group/memory.{{oom_control,events}} -qs; }}
+            until_ok is_over
+            [ $(grep -c '^[23]$' out) -ge 5 ] && wait $! || fail "run $run: $(cat out)"
+        done"#
+    );
+    scripts::balanced(&["-n", "3", "--cpus", "0", "--memory", "4000"], &script);
+}
+
+#[test]
+fn a_pool_spares_a_small_home() {
+    fits_in_a_small_home("$python $data/workers.py pool 6 60");
+}
+
+#[test]
+fn workers_with_a_task_limit_leave_before_they_allocate() {
+    fits_in_a_small_home("$python $data/workers.py limited 6 60");
+}
+
+#[test]
+fn forked_children_leave_before_they_allocate() {
+    if require::that(is_at_least(5, 19), "Linux 5.19") {
+        fits_in_a_small_home("$python $data/workers.py fork 6 60");
+    }
+}
+
+#[test]
+fn programs_leave_before_they_allocate() {
+    fits_in_a_small_home("xargs -a <(seq 6) -P6 -n1 $python $data/workers.py single 6 60");
 }

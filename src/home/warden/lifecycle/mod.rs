@@ -16,6 +16,7 @@ mod protection;
 mod recovery;
 mod requests;
 mod returns;
+mod slots;
 mod start;
 mod summary;
 mod writers;

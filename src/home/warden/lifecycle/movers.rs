@@ -227,6 +227,7 @@ impl Warden {
             .placement
             .withdraw(pid)
             .or_else(|| self.pool_workers.withdraw(pid))
+            .or_else(|| Some(self.slots.release(pid)?.call))
         {
             self.listener.reply(&call, RESTART);
         }

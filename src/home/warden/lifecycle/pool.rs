@@ -6,6 +6,7 @@ use std::time::Instant;
 use crate::home::program::Announcement;
 use crate::home::warden::Warden;
 use crate::home::warden::link::RESTART;
+use crate::home::warden::placement::slots::Siblings;
 use crate::home::warden::placement::{Candidate, WORKER_MS, complete_forecast};
 use crate::home::warden::tree::Process;
 use crate::sys::ids::Pid;
@@ -16,6 +17,14 @@ use crate::wire::hints::Worker;
 
 /// What the kernel would reply. Any other result would pass for an fd.
 const DONE: Response = Response::Error(abi::ENOENT);
+
+/// The reply that lets a blocked worker continue.
+pub(super) fn resumption(call: &Notification) -> Response {
+    match call.nr as u64 {
+        abi::SYS_SET_ROBUST_LIST => Response::Continue,
+        _ => DONE,
+    }
+}
 
 impl Warden {
     /// `None` leaves the caller blocked.
@@ -46,12 +55,23 @@ impl Warden {
                 }
             }
             _ if stub::is_inside(call.ip) => {}
+            Announcement::Child => {
+                if sampler.expects_workers()
+                    && call.pid == pid.0
+                    && !self.slots.has(pid)
+                    && let Ok(stat) = procfs::stat(pid.0)
+                {
+                    self.slots
+                        .on_start(pid, Siblings::ChildrenOf(Pid(stat.ppid)), false);
+                }
+                return self.on_start(call);
+            }
             Announcement::Forked | Announcement::Spawned => {
                 if self.mover_awaits(pid, call) {
                     return Some(RESTART);
                 }
                 if !self.pool_workers.has(pid) {
-                    self.ask_for_worker(pid);
+                    self.ask_for_worker(pid, self.placement.expects_workers());
                 }
                 return (!self.pool_workers.block(pid, call)).then_some(DONE);
             }
@@ -60,7 +80,7 @@ impl Warden {
     }
 
     /// Returns `None` if the worker must stay at home.
-    fn ask_for_worker(&mut self, pid: Pid) -> Option<()> {
+    pub(super) fn ask_for_worker(&mut self, pid: Pid, is_lasting: bool) -> Option<()> {
         let parent = Pid(procfs::stat(pid.0)
             .ok()
             .filter(|_| self.may_place(pid))?
@@ -78,7 +98,7 @@ impl Warden {
         )?;
         let worker = Worker {
             needs_mb: self.tree.get(pid)?.settings().needmem,
-            is_lasting: self.placement.expects_workers(),
+            is_lasting,
         };
         self.placement.sampler()?.on_worker(pid);
         let id = worker.query(self.next_id());
@@ -102,7 +122,7 @@ impl Warden {
 
     pub(super) fn release_worker(&mut self, pid: Pid) {
         if let Some(call) = self.pool_workers.release(pid) {
-            self.listener.reply(&call, DONE);
+            self.listener.reply(&call, resumption(&call));
         }
     }
 }

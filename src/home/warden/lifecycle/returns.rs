@@ -84,6 +84,9 @@ impl Warden {
     }
 
     fn find_room(&mut self, pid: Pid, demand: Demand, now: Instant) -> Result<(), String> {
+        if demand.urgency == Urgency::Optional && self.might_fill_home(pid, demand.size) {
+            return Err("its home node has too little memory for another worker".to_owned());
+        }
         let needed = demand.needed(resident(pid));
         let is_paused = demand.urgency != Urgency::Optional && self.returns.is_paused(pid, now);
         if needed < SMALL && !self.returns.has_failed(pid) {
@@ -199,7 +202,7 @@ impl Warden {
     }
 
     /// Sends the largest worker that can migrate to a server, unless a process is leaving already.
-    pub(super) fn displace_one(&mut self, now: Instant) {
+    fn displace_one(&mut self, now: Instant) {
         if self.movers.iter().any(|(_, it)| it.departure().is_some()) {
             return;
         }

@@ -157,7 +157,9 @@ impl Warden {
         for pid in self.pool_workers.take_overdue(now) {
             self.release_worker(pid);
         }
-        while let Some(candidate) = self.placement.next_overdue(now, self.movers.is_saturated()) {
+        while let Some(candidate) = self.placement.next_overdue(now, || {
+            self.movers.is_saturated() || self.slots.has_workers()
+        }) {
             self.place(candidate, self.home());
         }
         while !self.movers.is_saturated()
@@ -166,6 +168,10 @@ impl Warden {
         {
             let is_worker = self.placement.expects_workers()
                 && forecast.is_some_and(|it| it.milliseconds >= WORKER_MS);
+            let is_placed = |pid| self.slots.is_held(pid) || self.pool_workers.has(pid);
+            if candidate.call.is_none() && is_placed(candidate.pid) {
+                continue;
+            }
             let forecast = forecast
                 .filter(|_| {
                     self.may_place(candidate.pid) && !self.placement.is_coordinator(candidate.pid)

@@ -43,6 +43,7 @@ impl Room {
 pub(crate) struct Account {
     /// The result of [`Account::share`], once mosd has been asked.
     share: Option<u64>,
+    last_free: Option<(u64, Instant)>,
     shared: HashMap<Pid, (u64, Instant)>,
 }
 
@@ -59,6 +60,14 @@ impl Account {
             },
             false => room,
         }
+    }
+
+    /// The free part of [`Account::room`], for frequent callers.
+    pub fn recent_free(&mut self, tree: &Tree, pid: Pid) -> u64 {
+        const MAX_AGE: Duration = Duration::from_millis(50);
+        let last = self.last_free.filter(|(_, at)| at.elapsed() < MAX_AGE);
+        let current = last.unwrap_or_else(|| (self.room(tree, pid).free, Instant::now()));
+        self.last_free.insert(current).0
     }
 
     /// The limit of `mosd --memory`, or `u64::MAX` if the kernel has one that is as low. Slurm

@@ -18,6 +18,7 @@ mod sample;
 pub mod sampler;
 pub mod scripts;
 mod shake;
+pub mod slots;
 mod survival;
 mod trials;
 
@@ -131,6 +132,10 @@ impl Placement {
         }
     }
 
+    pub fn is_queued_at_exec(&self, pid: Pid) -> bool {
+        self.queue.is_blocked(pid)
+    }
+
     /// Removes `pid` from the queue, and returns its blocked execve(2).
     pub fn withdraw(&mut self, pid: Pid) -> Option<Notification> {
         self.queue.leave(pid)
@@ -145,8 +150,12 @@ impl Placement {
     }
 
     /// Takes a candidate for which mosd has not replied in time.
-    pub fn next_overdue(&mut self, now: Instant, lacks_movers: bool) -> Option<Candidate> {
-        self.queue.late(now, || lacks_movers || load::is_crowded())
+    pub fn next_overdue(
+        &mut self,
+        now: Instant,
+        may_wait: impl FnOnce() -> bool,
+    ) -> Option<Candidate> {
+        self.queue.late(now, || may_wait() || load::is_crowded())
     }
 
     /// Takes the next candidate, with a forecast if it may gain from another node.

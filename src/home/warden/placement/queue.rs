@@ -52,6 +52,11 @@ impl Queue {
         all.any(|(one, _)| one.pid == pid)
     }
 
+    pub fn is_blocked(&self, pid: Pid) -> bool {
+        let mut all = self.waiting.iter().chain(self.asked.values());
+        all.any(|(one, _)| one.pid == pid && one.call.is_some())
+    }
+
     /// Takes the first candidate, if another query may be sent.
     pub fn next_to_ask(&mut self) -> Option<Candidate> {
         if self.asked.len() == MAX_QUERIES || self.paused_until.is_some() {

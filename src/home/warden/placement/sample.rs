@@ -42,6 +42,8 @@ pub struct Sample {
     /// Its parent has such a pool, so no prediction applies to it.
     pub is_in_pool: bool,
     pub is_helper: bool,
+    /// It is placed as a worker whatever its history, because home is short of memory.
+    pub is_assumed_worker: bool,
     /// The CPU seconds that it had used when it last started a child.
     pub seconds_at_fork: f64,
     started_at: Instant,
@@ -76,6 +78,7 @@ impl Sample {
             has_pool: false,
             is_in_pool: false,
             is_helper: false,
+            is_assumed_worker: false,
             seconds_at_fork: 0.0,
             started_at: now,
             sampled_at: now,

@@ -1,6 +1,8 @@
 //! A thread that samples the job's programs at growing intervals and maintains the usage history. It needs
 //! no notification of forks or exits.
 
+mod starts;
+
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -107,10 +109,11 @@ impl Sampler {
     /// Records an execve(2). Returns true if it must wait for placement: the program may gain from another
     /// node, or several instances of it are being measured. A [`ToolExec`] waits too.
     pub fn on_exec(&self, call: &Notification) -> bool {
+        name(call).is_some_and(|program| self.record_exec(call, program))
+    }
+
+    fn record_exec(&self, call: &Notification, program: Vec<u8>) -> bool {
         let (pid, now) = (Pid(call.pid), Instant::now());
-        let Some(program) = name(call) else {
-            return false;
-        };
         let is_wrapped = Tool::named(Path::new(OsStr::from_bytes(&program))).is_some()
             && ToolExec::of(call).is_some();
         let mut state = self.state();
@@ -391,11 +394,12 @@ impl State {
     }
 
     fn is_worker(&self, sample: &Sample) -> bool {
-        !sample.is_in_pool
-            && self
-                .trials
-                .as_ref()
-                .is_some_and(|it| it.is_worker(&sample.program))
+        sample.is_assumed_worker
+            || !sample.is_in_pool
+                && self
+                    .trials
+                    .as_ref()
+                    .is_some_and(|it| it.is_worker(&sample.program))
     }
 
     /// Offers the running instances of each program that has passed its trial.

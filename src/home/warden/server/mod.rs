@@ -142,6 +142,7 @@ impl Warden {
             placement: Placement::new(job)?,
             idle_hosts: IdleHosts::default(),
             pool_workers: Default::default(),
+            slots: Default::default(),
             holds: Default::default(),
             pins: Pins::new(job.stays),
             checkpoints: Checkpoints::new(job.inherited.clone()),
@@ -196,9 +197,13 @@ impl Warden {
         }
         let (storage, sampler) = (self.storage.clone(), self.placement.sampler().cloned());
         sampler.as_ref().map_or(Ok(()), Sampler::spawn)?;
+        let slots = self.slots.clone();
         self.listener
             .begin(move |call| match (call.nr as u64, &sampler, &storage) {
-                (SYS_EXECVE, Some(sampler), _) => sampler.on_exec(call) || pinned,
+                (SYS_EXECVE, Some(sampler), _) => sampler.holds_exec(call, &slots, pinned),
+                (abi::SYS_SET_ROBUST_LIST, sampler, _) => sampler
+                    .as_ref()
+                    .is_some_and(|it| it.holds_fork(Pid(call.pid), &slots)),
                 (nr, _, Some(storage)) if GROWING.contains(&nr) => may_exceed_limit(storage, call),
                 _ => concerns_warden(call),
             })

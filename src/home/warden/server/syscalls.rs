@@ -134,7 +134,7 @@ impl Warden {
             }
             abi::SYS_OPEN => self.on_open(call, a, b, c),
             abi::SYS_OPENAT => self.on_open(call, b, c, d),
-            abi::SYS_EXECVE => self.on_execve(call),
+            abi::SYS_EXECVE | abi::SYS_SET_ROBUST_LIST => self.on_start(call),
             abi::SYS_SETSID => {
                 if let Some(pid) = caller(call) {
                     self.register(pid);

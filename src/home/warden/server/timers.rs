@@ -36,6 +36,7 @@ impl Warden {
             self.checkpoints.deadlines().map(|(_, at)| at).min(),
             self.survivors.deadlines().map(|(_, at)| at).min(),
             self.placement.deadline(),
+            self.slots.deadline(),
             self.pool_workers.deadline(),
             self.mailboxes.deadline(),
             self.leases.deadline(),
@@ -106,6 +107,7 @@ impl Warden {
         for offer in self.returns.take_due(now) {
             self.answer_offer(offer, now);
         }
+        self.run_slots(now);
         self.run_placement(now);
         self.sample_job(now);
         self.leases.report_changes(&mut self.mosd);
