@@ -29,6 +29,16 @@ pub(crate) enum FromHostExt {
     RunTimes { guest: RunTimes, host: RunTimes },
     /// Asks whether its copies of mapped files are current, and optionally for another guard.
     CheckCopies(Option<Guard>),
+    /// A further reply to [`ToHostExt::Probe`].
+    Size(Resident),
+}
+
+/// The resident anonymous memory of a guest, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Resident {
+    pub private: u64,
+    /// Shared copy-on-write with other processes.
+    pub shared: u64,
 }
 
 /// What keeps a guest from using a stale copy of a file.
@@ -82,6 +92,7 @@ impl Message for FromHostExt {
         Some(match self {
             FromHostExt::RunTimes { .. } => Features::PROBES,
             FromHostExt::CheckCopies(_) => Features::WATCHES,
+            FromHostExt::Size(_) => Features::SIZES,
             FromHostExt::Hold => Features::HOLDS,
             FromHostExt::Traffic(_) => Features::TRAFFIC,
             FromHostExt::LeasesExpired => Features::LEASE_EXPIRY,

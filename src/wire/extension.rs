@@ -40,6 +40,8 @@ impl Features {
     pub(crate) const WATCHES: Features = Features(1 << 18);
     /// The host reports on request how its guest was scheduled.
     pub(crate) const PROBES: Features = Features(1 << 29);
+    /// The warden accepts the size of a guest with the reply to a probe.
+    pub(crate) const SIZES: Features = Features(1 << 41);
 
     /// What this build announces.
     pub(crate) const SUPPORTED: Features = Features(
@@ -47,6 +49,7 @@ impl Features {
             | Self::DISABLED_OPTIMIZATIONS.0
             | Self::HOLDS.0
             | Self::PROBES.0
+            | Self::SIZES.0
             | Self::LEASE_EXPIRY.0
             | Self::WATCHES.0
             | Self::OPEN_FILES.0

@@ -147,3 +147,15 @@ fn forked_children_leave_before_they_allocate() {
 fn programs_leave_before_they_allocate() {
     fits_in_a_small_home("xargs -a <(seq 6) -P6 -n1 $python $data/workers.py single 6 60");
 }
+
+#[test]
+fn the_summary_shows_peak_memory_and_names_a_shortage() {
+    run(r#"
+        limit_home 200
+        small mosrun --summary $python $data/returns.py turns 100 >out 2>errors & job=$!
+        until_ok grep 'waits to return home' errors; touch unlock; ends $job
+        grep -q 'memory: *peak of 1[0-9][0-9] MB at home, [12][0-9][0-9] MB on node 2' errors || fail "$(cat errors)"
+        small mosrun --summary $python $data/returns.py syscall 210 2>errors &
+        ends $!; grep -q 'obstacle:.*lacked the memory' errors || fail "$(cat errors)"
+    "#);
+}

@@ -10,6 +10,7 @@ use crate::home::warden::link::nodes;
 use crate::home::warden::memory::{Decision, Demand, Offer, Room, Shortage, Urgency};
 use crate::home::warden::migration::admission;
 use crate::home::warden::outage::tell_user;
+use crate::home::warden::summary;
 use crate::home::warden::tree::{Process, Request, children_of, lineage};
 use crate::image::format::error::ImageError;
 use crate::sys::ids::Pid;
@@ -101,6 +102,11 @@ impl Warden {
         }
         room.free = room.free.saturating_sub(promised);
         let text = describe(needed, room);
+        if demand.urgency == Urgency::Optional {
+            self.summarize(|it| {
+                it.note("a process stayed remote for lack of memory at home".into())
+            });
+        }
         if demand.urgency == Urgency::Optional || !self.returns.on_shortage(pid, text.clone(), now)
         {
             return Err(text);
@@ -188,6 +194,7 @@ impl Warden {
         if let Some(host) = self.tree.get(pid).and_then(Process::host) {
             self.on_guest_lost(host, NO_ROOM);
         }
+        self.summarize(|it| it.memory.on_kill(summary::Shortage::Home));
         self.record_loss(pid);
         // It may have been killed with its command.
         let _ = unix::kill(pid.0, abi::SIGKILL);

@@ -56,6 +56,12 @@ impl Warden {
         if self.summary.as_ref().is_some_and(|it| now >= it.deadline()) {
             self.refresh_active();
             self.summary = self.summary.take().and_then(|mut summary| {
+                if !summary.is_hint() {
+                    let bytes = self.memory.used_by(self.tree.pids()) + self.journals.bytes();
+                    summary
+                        .memory
+                        .on_home(self.home(), bytes, self.returns.has_waiting(now));
+                }
                 summary.sample(&self.tree, &self.movers, |pid| self.is_held(pid));
                 for host in summary.meters.begin_probes(Instant::now()) {
                     self.hosts.send(host, &ToHostExt::Probe);

@@ -225,6 +225,10 @@ impl Returns {
         }
     }
 
+    pub fn has_waiting(&self, now: Instant) -> bool {
+        self.waits.values().any(|it| now < it.offered_at + EXPIRY)
+    }
+
     pub fn describe(&self, pid: Pid, now: Instant) -> Option<String> {
         let wait = self
             .waits

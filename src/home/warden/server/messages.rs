@@ -10,13 +10,14 @@ use crate::home::warden::Warden;
 use crate::home::warden::lifecycle::Reporter;
 use crate::home::warden::link::{HostId, nodes};
 use crate::home::warden::migration::admission;
+use crate::home::warden::summary::Shortage;
 use crate::home::warden::tree::{Process, Request, is_stopped, lineage, next_scan};
 use crate::image::capture::copies;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::{procfs, tracked, unix};
 use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd, Weighed};
 use crate::wire::ctl::{FromHost, ToHost};
-use crate::wire::ctl_ext::FromHostExt;
+use crate::wire::ctl_ext::{FromHostExt, OUT_OF_MEMORY};
 use crate::wire::extension::Incoming;
 use crate::wire::hints;
 use crate::wire::node::Opening;
@@ -196,7 +197,15 @@ impl Warden {
                         self.summarize(|it| it.traffic.on_final_report(pid, counters));
                     }
                 }
-                Incoming::Extension(FromHostExt::Lost(cause)) => self.on_guest_lost(host, &cause),
+                Incoming::Extension(FromHostExt::Lost(cause)) => {
+                    if cause == OUT_OF_MEMORY {
+                        self.summarize(|it| it.memory.on_kill(Shortage::Server));
+                    }
+                    self.on_guest_lost(host, &cause);
+                }
+                Incoming::Extension(FromHostExt::Size(size)) => {
+                    self.summarize(|it| it.on_size(host, size))
+                }
                 Incoming::Extension(FromHostExt::LeasesExpired) => self.on_leases_expired(host),
                 Incoming::Extension(FromHostExt::CheckCopies(guard)) => {
                     self.check_copies(host, guard);

@@ -6,6 +6,17 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use crate::sys::ids::Pid;
+use crate::sys::{process, procfs};
+
+pub const CONTAINER: &str = "a container";
+
+/// The value of `SLURM_CPUS_PER_TASK`, by which scripts often size their pools.
+pub fn slurm_cpus(pid: Pid) -> Option<u32> {
+    let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
+    let value = (environment.split(|it| *it == 0))
+        .find_map(|it| it.strip_prefix(b"SLURM_CPUS_PER_TASK="))?;
+    str::from_utf8(value).ok()?.parse().ok()
+}
 
 /// What has disabled the hook in `pid`. `None` for other programs.
 pub fn disabled_by(pid: Pid) -> Option<String> {
@@ -18,15 +29,21 @@ pub fn disabled_by(pid: Pid) -> Option<String> {
         return Some(format!("Python's option -{option}"));
     }
     let has_hook = |it: &[u8]| {
-        Path::new(OsStr::from_bytes(it))
-            .join("_mos_losses.py")
-            .exists()
+        Path::new(OsStr::from_bytes(
+            &[format!("/proc/{pid}/root/").as_bytes(), it].concat(),
+        ))
+        .join("_mos_losses.py")
+        .exists()
     };
     let environment = read("environ")?;
     let path = (environment.split(|it| *it == 0)).find_map(|it| it.strip_prefix(b"PYTHONPATH="));
     // Python loads only the first sitecustomize, but most directories have none.
     let is_enabled = path.is_some_and(|it| it.split(|it| *it == b':').any(has_hook));
-    (!is_enabled).then(|| "a changed PYTHONPATH".into())
+    let mounts = |pid| procfs::namespace(pid, "mnt").ok();
+    (!is_enabled).then(|| match mounts(pid.0) == mounts(process::pid()) {
+        true => "a changed PYTHONPATH".into(),
+        false => CONTAINER.into(),
+    })
 }
 
 /// The option with which Python ignores `PYTHONPATH` or sitecustomize.

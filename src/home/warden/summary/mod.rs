@@ -6,6 +6,7 @@
 
 mod home_time;
 mod hook;
+mod memory;
 mod meters;
 mod obstacle;
 mod protection;
@@ -21,6 +22,8 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
 use self::home_time::{HomeTime, Reading};
+use self::memory::MemoryUse;
+pub use self::memory::Shortage;
 use self::meters::Meters;
 use self::obstacle::{Facts, Kind};
 use self::protection::ProtectionTotals;
@@ -37,6 +40,7 @@ use crate::sys::ptrace::exit_trap;
 use crate::sys::tcp_counters::TcpCounters;
 use crate::sys::{mem, process, socket, terminal, tracked};
 use crate::wire::control::Outcome;
+use crate::wire::ctl_ext::Resident;
 use crate::wire::load::Load;
 
 /// The job is sampled at a fraction of its age, within these bounds.
@@ -66,6 +70,8 @@ pub struct Summary {
     remote_time: BTreeMap<Ipv4Addr, Duration>,
     host_nodes: HashMap<HostId, Ipv4Addr>,
     pub meters: Meters,
+    pub memory: MemoryUse,
+    slurm_cpus: Option<u32>,
     unused: Unused,
     /// The counters of the channels at the last sample.
     last_traffic: TcpCounters,
@@ -101,6 +107,8 @@ impl Summary {
             remote_time: BTreeMap::new(),
             host_nodes: HashMap::new(),
             meters: Meters::default(),
+            memory: MemoryUse::default(),
+            slurm_cpus: hook::slurm_cpus(root),
             unused: Unused::default(),
             last_traffic: TcpCounters::default(),
             free_cpus: None,
@@ -152,6 +160,13 @@ impl Summary {
 
     pub fn on_host_closed(&mut self, host: HostId) {
         self.host_nodes.remove(&host);
+        self.memory.on_host_closed(host);
+    }
+
+    pub fn on_size(&mut self, host: HostId, size: Resident) {
+        if let Some(node) = self.node_of(host) {
+            self.memory.on_guest(host, node, size);
+        }
     }
 
     pub fn node_of(&self, host: HostId) -> Option<Ipv4Addr> {
@@ -180,6 +195,7 @@ impl Summary {
     pub fn sample(&mut self, tree: &Tree, movers: &Movers, is_held: impl Fn(Pid) -> bool) {
         let (now, cpu_before) = (Instant::now(), own_cpu_time());
         let seconds = (now - std::mem::replace(&mut self.sampled_at, now)).as_secs_f64();
+        self.memory.on_period(seconds);
         let readings = self.read_times(tree);
         (tree.iter().filter(|it| !it.is_home()))
             .for_each(|it| self.traffic.read_channels(it.pid()));
@@ -245,6 +261,8 @@ impl Summary {
             recovery: self.protection.report(),
             has_pool: self.has_hook,
             hook_disabled_by: self.hook_disabled_by.as_deref(),
+            shortage: self.memory.shortage(elapsed.as_secs_f64()),
+            slurm_cpus: self.slurm_cpus,
             unused: &self.unused,
         }
     }
@@ -292,7 +310,9 @@ impl Summary {
         for (node, time) in &self.remote_time {
             *times.entry(nodes::number(*node)).or_default() += time.as_secs_f64();
         }
-        let entry = |(node, seconds)| NodeTime::new(node, node == home, seconds);
+        let peaks = BTreeMap::from_iter(self.memory.peaks().map(|it| (nodes::number(it.0), it.1)));
+        let entry =
+            |(node, seconds)| NodeTime::new(node, node == home, seconds, peaks.get(&node).copied());
         let mut nodes = Vec::from_iter(times.into_iter().map(entry));
         nodes.sort_by_key(|it| !it.home);
         let traffic = self.traffic.total();

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::hook::CONTAINER;
+use super::memory::Shortage;
 use super::protection::ProtectionReport;
 use super::unused::{Cause, FULL, Unused};
 use crate::home::summary::Cpus;
@@ -17,7 +19,7 @@ const SIGNIFICANT: f64 = 0.35;
 const MIN_SECONDS: f64 = 1.0;
 
 /// Words in a reason to stay at home, and its remedy.
-const REMEDIES: [(&str, &str); 7] = [
+const REMEDIES: [(&str, &str); 9] = [
     (LOCKED, "start the job without -L"),
     ("mosnative", "run the program without mosnative"),
     ("io_uring", "disable io_uring in the program"),
@@ -28,6 +30,14 @@ const REMEDIES: [(&str, &str); 7] = [
     (
         "maps a file",
         "close the file's writers, or remove its write permission",
+    ),
+    (
+        "pid namespace",
+        "start the container without a pid namespace: omit --pid and --containall",
+    ),
+    (
+        "not enough memory",
+        "use fewer or smaller workers, or give the servers more memory",
     ),
     ("traced", "detach the debugger"),
     (" lacks ", "start the job with --portable"),
@@ -48,6 +58,9 @@ pub struct Facts<'a> {
     pub has_pool: bool,
     /// What has disabled the Python hook in the parent of the workers.
     pub hook_disabled_by: Option<&'a str>,
+    pub shortage: Option<Shortage>,
+    /// The value of `SLURM_CPUS_PER_TASK`.
+    pub slurm_cpus: Option<u32>,
     pub unused: &'a Unused,
 }
 
@@ -74,6 +87,7 @@ pub enum Kind {
     Home,
     Transfers,
     Recovery,
+    Memory,
     Unknown,
 }
 
@@ -95,6 +109,9 @@ fn found(kind: Kind, cause: impl Into<String>, remedy: &'static str) -> Obstacle
 
 /// `None` if the job has filled the cluster.
 pub fn choose(facts: &Facts) -> Option<Obstacle> {
+    if let Some(shortage) = facts.shortage {
+        return Some(lack_of_memory(shortage));
+    }
     let has_left = facts.remote_time > 0.0;
     if facts.cpus.remote == 0 && !has_left {
         let (cause, remedy) = ("no other node was available", "run \"mosctl doctor\"");
@@ -133,6 +150,20 @@ fn causes(facts: &Facts) -> BTreeMap<Cause, f64> {
     }
     rename(&[BusyDeputies], BusyHome);
     all
+}
+
+fn lack_of_memory(shortage: Shortage) -> Obstacle {
+    let (cause, remedy) = match shortage {
+        Shortage::Home => (
+            "processes had to return home, which lacked the memory for them",
+            "give this node more memory, or avoid the cause of the returns (mosps -w)",
+        ),
+        Shortage::Server => (
+            "a server ran out of memory",
+            "declare the memory of a worker with -m, or use fewer workers",
+        ),
+    };
+    found(Kind::Memory, cause, remedy)
 }
 
 fn excluded_nodes(cpus: Cpus) -> Option<Obstacle> {
@@ -260,9 +291,19 @@ fn few_workers(facts: &Facts) -> Obstacle {
         _ if !facts.has_workers => "use --workers, or start $(mos nproc) processes",
         Some(what) => {
             cause += &format!(": {what} has disabled the hook that sizes pools");
-            "run Python without -E, -I or -S, and append to PYTHONPATH instead of replacing it"
+            match what {
+                CONTAINER => {
+                    "pass PYTHONPATH and MOS_WORKERS into the container, and bind ~/.cache/mos"
+                }
+                _ => {
+                    "run Python without -E, -I or -S, and append to PYTHONPATH instead of replacing it"
+                }
+            }
         }
         None if peak == 1 && !facts.has_pool => "divide the work among a pool of processes",
+        None if facts.slurm_cpus == Some(peak) => {
+            "size the pool by os.cpu_count() or $(nproc): SLURM_CPUS_PER_TASK covers one node"
+        }
         None => "replace the fixed pool size with the default, os.cpu_count() or $(nproc)",
     };
     found(Kind::FewWorkers, cause, remedy)

@@ -31,11 +31,13 @@ pub struct NodeTime {
     node: String,
     pub home: bool,
     cpu_seconds: f64,
+    /// `None` if the job was never sampled there.
+    peak_memory_bytes: Option<u64>,
 }
 
 impl NodeTime {
     /// `number` is an address if the node has no number.
-    pub fn new(number: u32, home: bool, seconds: f64) -> NodeTime {
+    pub fn new(number: u32, home: bool, seconds: f64, peak_memory_bytes: Option<u64>) -> NodeTime {
         let node = match number {
             0..=0xffff => number.to_string(),
             _ => Ipv4Addr::from(number).to_string(),
@@ -44,12 +46,34 @@ impl NodeTime {
             node,
             home,
             cpu_seconds: rounded(seconds),
+            peak_memory_bytes,
         }
     }
 }
 
 pub fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
+}
+
+impl Report {
+    fn describe_memory(&self) -> Option<String> {
+        let megabytes = |it: &NodeTime| Some(it.peak_memory_bytes? >> 20);
+        let (home, servers) = self.nodes.split_first()?;
+        let mut text = format!("peak of {} MB at home", megabytes(home)?);
+        let peaks = Vec::from_iter(
+            servers
+                .iter()
+                .filter_map(|it| Some((megabytes(it)?, &it.node))),
+        );
+        if let Some((most, node)) = peaks.iter().max() {
+            text += &format!(", {most} MB on node {node}");
+        }
+        if peaks.len() > 1 {
+            let total: u64 = peaks.iter().map(|it| it.0).sum();
+            text += &format!(", {total} MB on all {} servers", peaks.len());
+        }
+        Some(text)
+    }
 }
 
 impl fmt::Display for Report {
@@ -74,6 +98,9 @@ impl fmt::Display for Report {
             "CPU time:",
             &format!("{:.2} s ({})", self.cpu_seconds, parts.join(", ")),
         )?;
+        if let Some(text) = self.describe_memory() {
+            line("memory:", &text)?;
+        }
         let [sent, received] = [self.bytes_sent, self.bytes_received].map(|it| it as f64 / 1e6);
         let (count, plural) = (self.migrations, if self.migrations == 1 { "" } else { "s" });
         line(

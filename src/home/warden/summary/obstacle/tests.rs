@@ -79,6 +79,8 @@ fn explain_with(
         recovery: None,
         has_pool: false,
         hook_disabled_by: None,
+        shortage: None,
+        slurm_cpus: None,
         unused: &unused,
     };
     change(&mut facts);
@@ -119,6 +121,8 @@ fn too_few_processes_have_several_causes() {
     expect(&small, "at most 2 busy, for 10 CPUs); replace the fixed");
     let explain = |change: fn(&mut Facts)| explain_with(&small, Unused::default(), CPUS, change);
     assert!(explain(|it| it.has_workers = false).contains("use --workers"));
+    assert!(explain(|it| it.slurm_cpus = Some(2)).contains("SLURM_CPUS_PER_TASK"));
+    assert!(explain(|it| it.hook_disabled_by = Some(CONTAINER)).contains("into the container"));
     assert!(explain(|it| it.hook_disabled_by = Some("-I")).contains("-I has disabled the hook"));
 }
 
