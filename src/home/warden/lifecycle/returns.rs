@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::net::{Ipv4Addr, TcpStream};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::config;
 use crate::home::warden::Warden;
@@ -122,6 +122,9 @@ impl Warden {
             needed,
             room,
             releasable: self.memory.used_by(others) + self.journals.bytes(),
+            remote_time: (self.tree.iter())
+                .map(|it| Duration::from_nanos(self.cpu_times.remote_ns(it.pid())))
+                .sum(),
             is_busy: promised > 0 || nodes::own_load().is_some_and(|it| it.running() >= 50),
         };
         let timeout = config::outage::timeout();
@@ -231,6 +234,7 @@ impl Warden {
             && let Some(node) = server_for(resident(pid), None)
         {
             log::debug!("process {pid} leaves for {node} to make room at home");
+            self.returns.on_displaced(pid, now);
             self.send_to(pid, Target::Node(node));
         }
     }

@@ -53,6 +53,8 @@ pub(crate) struct Shortage {
     pub releasable: u64,
     /// Something computes there, and may finish.
     pub is_busy: bool,
+    /// The remote CPU time of the job. While that grows, a parent may yet get results and free memory.
+    pub remote_time: Duration,
 }
 
 #[derive(Debug, PartialEq)]
@@ -68,21 +70,27 @@ struct Wait {
     offered_at: Instant,
     review_at: Instant,
     idle_since: Instant,
+    remote_time: Duration,
     /// The state as mosps shows it.
     text: String,
 }
 
-/// An event that has happened `count` times, and when the period after the last one ends.
+/// An event that has happened `count` times, and when it last did.
 #[derive(Clone, Copy, Default)]
 struct Backoff {
     count: u32,
-    until: Option<Instant>,
+    since: Option<Instant>,
 }
 
 impl Backoff {
     fn begin(&mut self, now: Instant) {
-        self.until = Some(now + TURN * (1 << self.count.min(MAX_DOUBLINGS)));
-        self.count += 1;
+        (self.since, self.count) = (Some(now), self.count + 1);
+    }
+
+    /// Whether this fraction of the period after the last event is over.
+    fn has_passed(self, divisor: u32, now: Instant) -> bool {
+        let period = TURN * (1 << self.count.saturating_sub(1).min(MAX_DOUBLINGS));
+        self.since.is_none_or(|at| now >= at + period / divisor)
     }
 }
 
@@ -103,6 +111,8 @@ pub(crate) struct Returns {
     admitted: HashMap<Pid, Demand>,
     failures: HashMap<Pid, Backoff>,
     turns: HashMap<Pid, Backoff>,
+    /// When each process was last sent away to make room.
+    displaced: HashMap<Pid, Instant>,
     reported_at: Option<Instant>,
 }
 
@@ -152,24 +162,38 @@ impl Returns {
     pub fn is_paused(&self, pid: Pid, now: Instant) -> bool {
         self.failures
             .get(&pid)
-            .is_some_and(|it| it.until > Some(now))
+            .is_some_and(|it| !it.has_passed(1, now))
     }
 
     pub fn on_returned(&mut self, pid: Pid, now: Instant) {
-        self.waits.remove(&pid);
+        let asked_at = self.waits.remove(&pid).map_or(now, |it| it.since);
         self.failures.remove(&pid);
         self.admitted.remove(&pid);
         // Processes that need home all the time must not spend it on migrations.
+        if self
+            .displaced
+            .remove(&pid)
+            .is_none_or(|at| asked_at > at + EXPIRY)
+        {
+            self.turns.remove(&pid);
+        }
         self.turns.entry(pid).or_default().begin(now);
         self.waits.values_mut().for_each(|it| it.idle_since = now);
     }
 
-    /// Whether `pid` may be sent away to make room. An idle process needs no whole turn.
+    /// Whether `pid` may be sent away to make room. A sleeping process gets only a part of its turn.
     pub fn may_displace(&self, pid: Pid, is_running: bool, now: Instant) -> bool {
-        !is_running || self.turns.get(&pid).is_none_or(|it| it.until <= Some(now))
+        let divisor = if is_running { 1 } else { 32 };
+        self.turns
+            .get(&pid)
+            .is_none_or(|it| it.has_passed(divisor, now))
     }
 
-    /// Records an offer that cannot wait elsewhere. Returns whether [`Returns::review`] is due.
+    pub fn on_displaced(&mut self, pid: Pid, now: Instant) {
+        self.displaced.insert(pid, now);
+    }
+
+    /// Records a return that is not optional. Returns whether [`Returns::review`] is due.
     pub fn on_shortage(&mut self, pid: Pid, text: String, now: Instant) -> bool {
         self.waits.retain(|_, it| now < it.offered_at + EXPIRY);
         let wait = self.waits.entry(pid).or_insert(Wait {
@@ -177,13 +201,14 @@ impl Returns {
             offered_at: now,
             review_at: now + POLL_INTERVAL,
             idle_since: now,
+            remote_time: Duration::ZERO,
             text: String::new(),
         });
         (wait.offered_at, wait.text) = (now, text);
         now >= wait.review_at
     }
 
-    /// `timeout` limits any wait during which nothing computes at home.
+    /// `timeout` limits a wait during which nothing computes.
     pub fn review(
         &mut self,
         (pid, demand): (Pid, Demand),
@@ -198,20 +223,19 @@ impl Returns {
             return Decision::Wait;
         };
         wait.review_at = now + pause;
-        if shortage.is_busy {
+        let before = std::mem::replace(&mut wait.remote_time, shortage.remote_time);
+        if shortage.is_busy || shortage.remote_time > before + pause / 10 {
             wait.idle_since = now;
         }
         let Shortage { needed, room, .. } = *shortage;
-        let patience = match demand.urgency {
-            Urgency::Required if demand.size > room.limit + room.swap => Duration::ZERO,
-            Urgency::Required
-                if room.is_dedicated && needed > room.free + room.swap + shortage.releasable =>
-            {
-                HOPELESS_WAIT
-            }
-            _ => timeout.max(HOPELESS_WAIT),
+        let patience = if demand.size > room.limit + room.swap {
+            Duration::ZERO
+        } else if room.is_dedicated && needed > room.free + room.swap + shortage.releasable {
+            HOPELESS_WAIT
+        } else {
+            timeout.max(HOPELESS_WAIT)
         };
-        if now >= wait.idle_since + patience {
+        if demand.urgency == Urgency::Required && now >= wait.idle_since + patience {
             Decision::GiveUp
         } else if now >= wait.since + HOLD
             && self
@@ -243,6 +267,7 @@ impl Returns {
         self.admitted.remove(&pid);
         self.failures.remove(&pid);
         self.turns.remove(&pid);
+        self.displaced.remove(&pid);
     }
 }
 
@@ -257,7 +282,7 @@ mod tests {
             (50, Urgency::Required, 0, false, Some(20)),
             (50, Urgency::Required, 0, true, None),
             (50, Urgency::Required, 90, false, Some(60)),
-            (101, Urgency::Evicted, 0, false, Some(60)),
+            (101, Urgency::Evicted, 0, false, None),
         ] {
             let room = Room {
                 limit: 100,
@@ -270,6 +295,7 @@ mod tests {
                 room,
                 releasable,
                 is_busy,
+                remote_time: Duration::ZERO,
             };
             let (mut returns, start) = (Returns::default(), Instant::now());
             let end = (0..100).find(|second| {
