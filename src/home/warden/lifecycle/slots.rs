@@ -73,13 +73,19 @@ impl Warden {
     }
 
     fn judge_start(&mut self, pid: Pid, siblings: &Siblings) -> Verdict {
-        let (group, free) = (
+        let (mut group, free) = (
             self.slots.group(siblings),
             self.memory.recent_free(&self.tree, pid),
         );
         let (mut occupants, mut unplaced) = (Vec::new(), Vec::new());
         for &(other, age, is_worker) in &group.members {
-            if let Some(occupant) = self.as_occupant(other, age) {
+            // One that was already running keeps growing at home until it has left.
+            let is_away = |it: &Process| {
+                !it.is_home() || it.starts_remotely() || is_worker && it.has_request()
+            };
+            if self.tree.is(other, is_away) {
+                group.is_spread = true;
+            } else if let Some(occupant) = self.as_occupant(other, age) {
                 occupants.push(occupant);
                 unplaced.extend((!is_worker).then_some(other));
             }
@@ -100,9 +106,7 @@ impl Warden {
     }
 
     fn as_occupant(&mut self, pid: Pid, age: Duration) -> Option<Occupant> {
-        if self.tree.is(pid, |it| !it.is_home() || it.has_request())
-            || children_of(pid).next().is_some()
-        {
+        if children_of(pid).next().is_some() {
             return None;
         }
         let stat = procfs::stat(pid.0).ok().filter(|it| !it.is_over())?;
@@ -145,8 +149,6 @@ impl Warden {
             true => size.max(ASSUMED_BYTES),
             false => size,
         };
-        workers > 0
-            && expected.saturating_mul(workers + 1)
-                > self.memory.room(&self.tree, pid).limit / 4 * 3
+        expected.saturating_mul(workers + 1) > self.memory.room(&self.tree, pid).limit / 4 * 3
     }
 }

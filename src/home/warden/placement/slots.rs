@@ -77,6 +77,8 @@ pub enum Verdict {
 pub struct Group {
     /// Those that have started, their ages, and whether they have been placed as workers.
     pub members: Vec<(Pid, Duration, bool)>,
+    /// One is on another node, or on its way there.
+    pub is_spread: bool,
     /// One has just ended early.
     is_brief: bool,
 }
@@ -89,12 +91,11 @@ impl Group {
             false => 2 * it.bytes,
         };
         let growth: u64 = occupants.iter().map(|it| expected(it) - it.bytes).sum();
-        let has_workers = self.members.iter().any(|it| it.2);
         let needed = occupants
             .iter()
             .map(expected)
             .max()
-            .unwrap_or(u64::from(has_workers) * ASSUMED_BYTES);
+            .unwrap_or(u64::from(self.is_spread) * ASSUMED_BYTES);
         let is_lasting = |it: &Occupant| {
             it.age >= MAX_DELAY || it.age >= BRIEF && (it.is_asleep || it.cpu_time >= BRIEF)
         };
@@ -250,6 +251,7 @@ impl Slots {
         });
         Group {
             members: started.collect(),
+            is_spread: false,
             is_brief: state.early_ends.contains_key(siblings),
         }
     }
