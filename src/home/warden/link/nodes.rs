@@ -8,7 +8,8 @@ use std::time::Duration;
 use crate::config::Hosts;
 use crate::config::{Named, Paths, UserView};
 use crate::link::control;
-use crate::sys::unix;
+use crate::sys::ids::Pid;
+use crate::sys::{socket, unix};
 use crate::wire::client::Client;
 use crate::wire::control::{FromMosd, ToMosd};
 use crate::wire::load::Load;
@@ -70,6 +71,11 @@ pub fn servers() -> io::Result<Vec<(Ipv4Addr, Load)>> {
     Ok(others
         .filter_map(|it| Some((it.name, it.load_if_available()?)))
         .collect())
+}
+
+/// The pid of this node's mosd.
+pub(crate) fn mosd_pid() -> io::Result<Pid> {
+    socket::peer_pid(&Client::connect(&Paths::from_env())?).map(Pid)
 }
 
 /// The load of this node.

@@ -7,7 +7,7 @@ use crate::home::warden::link::nodes;
 use crate::home::warden::tree::Tree;
 use crate::sys::cgroup::Cgroups;
 use crate::sys::ids::Pid;
-use crate::sys::{load, pagemap, procfs};
+use crate::sys::{load, pagemap, process, procfs};
 
 /// How long an estimate of the memory that a process shares with its parent is used.
 const ESTIMATE_AGE: Duration = Duration::from_secs(5);
@@ -74,7 +74,10 @@ impl Account {
     /// enforces such a limit by polling.
     fn share(&mut self) -> u64 {
         *self.share.get_or_insert_with(|| {
-            let enforced = Room::of(Pid(crate::sys::process::pid())).limit >> 20;
+            // The cgroup of mosd also lowers its total, but need not contain the job.
+            let of_mosd =
+                nodes::mosd_pid().map_or(0, |it| Cgroups::of(it.0).unthrottled_memory().limit);
+            let enforced = Room::of(Pid(process::pid())).limit.min(of_mosd) >> 20;
             let total = nodes::own_load().map(|it| u64::from(it.mem_total));
             total
                 .filter(|it| (1..enforced).contains(it))

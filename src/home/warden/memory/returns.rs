@@ -184,9 +184,14 @@ impl Returns {
     /// Whether `pid` may be sent away to make room. A sleeping process gets only a part of its turn.
     pub fn may_displace(&self, pid: Pid, is_running: bool, now: Instant) -> bool {
         let divisor = if is_running { 1 } else { 32 };
-        self.turns
+        // If its departure has failed, the others are tried first.
+        self.displaced
             .get(&pid)
-            .is_none_or(|it| it.has_passed(divisor, now))
+            .is_none_or(|at| now >= *at + EXPIRY)
+            && self
+                .turns
+                .get(&pid)
+                .is_none_or(|it| it.has_passed(divisor, now))
     }
 
     pub fn on_displaced(&mut self, pid: Pid, now: Instant) {

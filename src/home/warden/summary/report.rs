@@ -70,7 +70,7 @@ impl Report {
         }
         if peaks.len() > 1 {
             let total: u64 = peaks.iter().map(|it| it.0).sum();
-            text += &format!(", {total} MB on all {} servers", peaks.len());
+            text += &format!(", {total} MB on {} servers together", peaks.len());
         }
         Some(text)
     }
