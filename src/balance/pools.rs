@@ -29,6 +29,8 @@ struct Worker {
     has_left: bool,
     /// It uses no CPU, like those that an earlier pool keeps for later.
     is_idle: bool,
+    /// It was placed at home, and has migrated since.
+    is_absent: bool,
 }
 
 /// A node without the workers that were placed on it.
@@ -157,7 +159,7 @@ impl Pools {
         for worker in self.workers.values().filter(|it| counts(it)) {
             let usage = nodes.entry(worker.node).or_default();
             usage.count += f64::from(!worker.is_idle);
-            usage.present += 1.0;
+            usage.present += f64::from(!worker.is_absent);
             usage.largest_mb = usage.largest_mb.max(worker.grown_mb);
             usage.needs_mb += worker.needs_mb;
             usage.unreported_until = usage.unreported_until.max(worker.unreported_until);
@@ -193,6 +195,7 @@ impl Pools {
                 unreported_until,
                 has_left: false,
                 is_idle: false,
+                is_absent: false,
             },
         );
     }
@@ -223,6 +226,7 @@ impl Pools {
             worker.grown_mb = local
                 .get(id)
                 .map_or(0.0, |it| it.memory - worker.initial_mb);
+            worker.is_absent = is_reported && worker.node == home && !local.contains_key(id);
             match local.get(id) {
                 None if worker.node == home => worker.is_idle = is_reported,
                 None => {
