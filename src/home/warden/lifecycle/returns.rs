@@ -75,6 +75,7 @@ impl Warden {
         }
         if let Err(why) = self.find_room(pid, demand, now) {
             if let Some(mut offer) = self.returns.hold(offer, now) {
+                let why = format!("{}: {why}", ImageError::HomeOutOfMemory);
                 // Otherwise the host sees the connection end.
                 let _ = write_frame(&mut offer.connection, &Verdict::Refuse(why));
             }
@@ -86,7 +87,7 @@ impl Warden {
 
     fn find_room(&mut self, pid: Pid, demand: Demand, now: Instant) -> Result<(), String> {
         if demand.urgency == Urgency::Optional && self.might_fill_home(pid, demand.size) {
-            return Err("its home node has too little memory for another worker".to_owned());
+            return Err("another worker might fill it".to_owned());
         }
         let needed = demand.needed(resident(pid));
         let is_paused = demand.urgency != Urgency::Optional && self.returns.is_paused(pid, now);
