@@ -17,19 +17,29 @@ impl Warden {
     /// Serves an execve(2), or the first syscall of a child. `None` leaves it blocked.
     pub(crate) fn on_start(&mut self, call: &Notification) -> Option<Response> {
         let pid = Pid(call.pid);
-        let Some(start) = self.slots.hold(pid, *call) else {
+        if !self.slots.hold(pid, *call) {
             return self.continue_start(Start {
                 pid,
                 call: *call,
                 needs_warden: true,
             });
-        };
+        }
         let is_leader = tracked::tgid(pid.0).is_ok_and(|it| it == pid.0);
-        if is_leader && !self.execs.is_pending(pid) && self.may_place(pid) {
+        // The sampler can find a child, and have it placed, before its first syscall.
+        let awaits_mover = call.nr as u64 != SYS_EXECVE
+            && !self.mover_awaits(pid, call)
+            && self.is_being_placed(pid);
+        if is_leader && !self.execs.is_pending(pid) && (awaits_mover || self.may_place(pid)) {
             return None;
         }
-        self.slots.release(pid);
+        // Handling a mover's message may have restarted the syscall already.
+        let start = self.slots.release(pid)?;
         self.continue_start(start)
+    }
+
+    fn is_being_placed(&self, pid: Pid) -> bool {
+        self.tree
+            .is(pid, |it| it.request().is_some_and(|it| it.is_worker))
     }
 
     fn continue_start(
@@ -51,6 +61,10 @@ impl Warden {
     pub(crate) fn run_slots(&mut self, now: Instant) {
         let mut verdicts = HashMap::new();
         for (pid, siblings) in self.slots.due(now) {
+            if matches!(siblings, Siblings::ChildrenOf(_)) && self.is_being_placed(pid) {
+                self.slots.poll_again();
+                continue;
+            }
             let verdict = match verdicts.remove(&siblings) {
                 None | Some(Verdict::Continue) => self.judge_start(pid, &siblings),
                 Some(same) => same,

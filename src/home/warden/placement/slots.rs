@@ -183,21 +183,21 @@ impl Slots {
         waits
     }
 
-    /// Returns `None` if the process need not wait.
-    pub fn hold(&self, pid: Pid, call: Notification) -> Option<Start> {
+    /// Returns false if the process need not wait.
+    pub fn hold(&self, pid: Pid, call: Notification) -> bool {
         let mut state = self.state();
-        let member = state.members.get_mut(&pid)?;
-        let Phase::Notified { needs_warden } = member.phase else {
-            return None;
-        };
-        let start = Start {
-            pid,
-            call,
-            needs_warden,
-        };
-        member.phase = Phase::Held(start);
-        state.poll_at = Some(Instant::now());
-        Some(start)
+        if let Some(member) = state.members.get_mut(&pid)
+            && let Phase::Notified { needs_warden } = member.phase
+        {
+            member.phase = Phase::Held(Start {
+                pid,
+                call,
+                needs_warden,
+            });
+            state.poll_at = Some(Instant::now());
+            return true;
+        }
+        false
     }
 
     pub fn has(&self, pid: Pid) -> bool {
