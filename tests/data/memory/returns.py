@@ -29,12 +29,14 @@ def require_home():
 
 def allocate():
     ask("migrate", 2)
-    return b"x" * size
+    data.append(b"x" * size)
 
 
 def first():
     require_home()
     ask("lock", 1)
+    if case == "regrow":
+        data.clear()
     os.mkdir("first")
     wait_for("unlock")
     ask("lock", 0)
@@ -61,13 +63,14 @@ def idle():
 
 
 def run(step):
-    data = allocate()
+    allocate()
     step()
-    sys.exit(data.count(b"x") != size)
+    sys.exit(any(it.count(b"x") != size for it in data))
 
 
 case, size = sys.argv[1], int(sys.argv[2]) << 20
-if case == "turns":
+data = []
+if case in ("turns", "regrow"):
     children = [os.fork() or run(step) for step in (first, second)]
     sys.exit(any([os.waitpid(child, 0)[1] for child in children]))
 if case == "shared":

@@ -56,6 +56,16 @@ fn processes_take_turns_at_home() {
 }
 
 #[test]
+fn a_worker_between_two_tasks_keeps_its_room() {
+    run(r#"
+        limit_home 200
+        small mosrun $python $data/returns.py regrow 100 >out 2>errors & job=$!
+        until_ok grep 'waits to return home' errors; touch unlock
+        ends $job || fail "$(cat out errors)"
+    "#);
+}
+
+#[test]
 fn a_process_that_would_only_be_faster_at_home_stays() {
     run(r#"
         limit_home 64

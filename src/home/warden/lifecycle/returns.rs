@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::config;
 use crate::home::warden::Warden;
 use crate::home::warden::link::nodes;
-use crate::home::warden::memory::{Decision, Demand, Offer, Room, Shortage, Urgency};
+use crate::home::warden::memory::{Decision, Demand, Offer, Room, Shortage, Urgency, below_peak};
 use crate::home::warden::migration::admission;
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::summary;
@@ -15,7 +15,7 @@ use crate::home::warden::tree::{Process, Request, children_of, lineage};
 use crate::image::format::error::ImageError;
 use crate::sys::ids::Pid;
 use crate::sys::{abi, procfs, unix};
-use crate::wire::control::{Outcome, Target};
+use crate::wire::control::{Frozen, Outcome, Target};
 use crate::wire::events::{Change, Event};
 use crate::wire::frame::write_frame;
 use crate::wire::load::Load;
@@ -29,6 +29,10 @@ pub(super) const NO_ROOM: &str = "it had to return home, which lacks the memory"
 
 fn resident(pid: Pid) -> u64 {
     procfs::own_bytes(pid.0).unwrap_or(0)
+}
+
+fn is_running(pid: Pid) -> bool {
+    procfs::stat(pid.0).is_ok_and(|it| matches!(it.state, b'R' | b'D'))
 }
 
 fn describe(needed: u64, room: Room) -> String {
@@ -94,8 +98,13 @@ impl Warden {
         if needed < SMALL && !self.returns.has_failed(pid) {
             return Ok(());
         }
-        let promised = self.promised_bytes(pid);
+        let is_patient =
+            demand.urgency != Urgency::Optional && !self.returns.has_waited_long(pid, now);
+        // A worker may free or allocate its memory between the two measurements.
+        let before = self.regrowth(is_patient);
+        let arriving = self.promised_bytes(pid);
         let mut room = self.memory.room(&self.tree, pid);
+        let promised = arriving.saturating_add(before.max(self.regrowth(is_patient)));
         let fits =
             |room: Room| !is_paused && needed.saturating_add(promised) <= room.free + room.swap;
         if fits(room) {
@@ -122,7 +131,7 @@ impl Warden {
         let shortage = Shortage {
             needed,
             room,
-            releasable: self.memory.used_by(others) + self.journals.bytes(),
+            releasable: self.memory.used_by(others) + self.journals.bytes() + before,
             remote_time: (self.tree.iter())
                 .map(|it| Duration::from_nanos(self.cpu_times.remote_ns(it.pid())))
                 .sum(),
@@ -155,6 +164,19 @@ impl Warden {
             }
         }
         Err(text)
+    }
+
+    /// What the workers at home have freed, and may allocate again for their next tasks. Those that
+    /// sleep count only `with_idle`, since they may be waiting for the returning process.
+    fn regrowth(&self, with_idle: bool) -> u64 {
+        let local = self
+            .tree
+            .iter()
+            .filter(|it| it.is_home() && it.frozen() == Frozen::No)
+            .map(Process::pid);
+        let workers = local
+            .filter(|pid| (with_idle || is_running(*pid)) && children_of(*pid).next().is_none());
+        workers.map(below_peak).filter(|it| *it >= SMALL).sum()
     }
 
     /// What the other returns in progress have yet to allocate.
@@ -221,18 +243,18 @@ impl Warden {
             it.is_home() && !it.is_native() && !it.is_busy() && !it.settings().locked
         };
         let local = self.tree.iter().filter(is_free).map(Process::pid);
-        let mut sizes = Vec::from_iter(local.map(|pid| (self.memory.used_by([pid]), pid)));
+        let mut sizes =
+            Vec::from_iter(local.map(|pid| (self.memory.used_by([pid]) + below_peak(pid), pid)));
         sizes.sort_unstable_by_key(|it| Reverse(it.0));
         let may_leave = |pid: &Pid| {
-            let is_running = procfs::stat(pid.0).is_ok_and(|it| it.state == b'R');
-            self.returns.may_displace(*pid, is_running, now)
+            self.returns.may_displace(*pid, is_running(*pid), now)
                 && children_of(*pid).next().is_none()
                 && admission::obstacle(&self.tree, &self.movers, *pid).is_none()
         };
         let mut large = sizes.into_iter().filter(|it| it.0 >= SMALL).map(|it| it.1);
         if !self.checkpoints.is_gathering()
             && let Some(pid) = large.find(may_leave)
-            && let Some(node) = server_for(resident(pid), None)
+            && let Some(node) = server_for(resident(pid) + below_peak(pid), None)
         {
             log::debug!("process {pid} leaves for {node} to make room at home");
             self.returns.on_displaced(pid, now);

@@ -114,6 +114,20 @@ pub(crate) fn private_bytes(pid: Pid) -> u64 {
     all.saturating_sub(shared_bytes(pid, all))
 }
 
+/// How far a process is below its peak size.
+pub(crate) fn below_peak(pid: Pid) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let [peak, present] = ["VmHWM:", "VmRSS:"].map(|key| {
+        let value = status
+            .lines()
+            .find_map(|it| it.strip_prefix(key)?.strip_suffix("kB"));
+        value
+            .and_then(|it| it.trim().parse::<u64>().ok())
+            .unwrap_or(0)
+    });
+    peak.saturating_sub(present) << 10
+}
+
 /// The part of `all` that `pid` shares with its parent. It may share more with its children.
 fn shared_bytes(pid: Pid, all: u64) -> u64 {
     const NEGLIGIBLE: u64 = 2 << 20;

@@ -7,6 +7,6 @@ mod account;
 mod journals;
 mod returns;
 
-pub(super) use self::account::{Account, Room, private_bytes};
+pub(super) use self::account::{Account, Room, below_peak, private_bytes};
 pub(super) use self::journals::Journals;
 pub(super) use self::returns::{Decision, Demand, Offer, Returns, Shortage, Urgency};

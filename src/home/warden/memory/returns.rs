@@ -254,6 +254,12 @@ impl Returns {
         }
     }
 
+    pub fn has_waited_long(&self, pid: Pid, now: Instant) -> bool {
+        self.waits
+            .get(&pid)
+            .is_some_and(|it| now >= it.since + EXPIRY)
+    }
+
     pub fn has_waiting(&self, now: Instant) -> bool {
         self.waits.values().any(|it| now < it.offered_at + EXPIRY)
     }
