@@ -346,7 +346,7 @@ impl Guest {
                 ToHost::Stop { .. } => task.on_home_stopped(),
                 ToHost::Continue { .. } => task.on_home_continued()?,
                 ToHost::Settings { .. } => task.load().configure(&message),
-                ToHost::FreeCopy { .. } => self.mm.discard_home_copy(),
+                ToHost::FreeCopy { .. } => self.free_home_copy()?,
                 // Only hosts of older releases ask for this.
                 ToHost::View { .. } => {}
                 ToHost::Letters { stream, from, .. } => {

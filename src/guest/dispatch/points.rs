@@ -4,7 +4,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::guest::recovery::{self, Parts, Priority, Protection, Purpose};
-use crate::guest::task::{Thread, ThreadIndex};
+use crate::guest::task::{Thread, ThreadIndex, ignore_disconnect};
 use crate::guest::{Guest, lifecycle, rollback};
 use crate::image::store::journal::Mode;
 use crate::migrate::deputy::Meanwhile;
@@ -216,6 +216,35 @@ impl Guest {
             }
         }
         Ok(())
+    }
+
+    /// Discards the copy of the memory at home. That needs a deputy, so a long wait for input is
+    /// interrupted: the input may depend on a process that needs the room.
+    pub(super) fn free_home_copy(&mut self) -> io::Result<()> {
+        self.mm.discard_home_copy();
+        let is_long = |it: &Thread| {
+            it.forwarded()
+                .is_some_and(|it| it.sent_at.elapsed() > LONG_WAIT)
+        };
+        let waiting = (self.task).find_thread(|it| recovery::waits_for_input(it) && is_long(it));
+        if waiting.is_none() || self.task.idle_thread().is_some() || !self.may_advance() {
+            return Ok(());
+        }
+        ignore_disconnect(self.discard_while_blocked())
+    }
+
+    fn discard_while_blocked(&mut self) -> io::Result<()> {
+        self.restart_waits()?;
+        if let Some(index) = self.task.idle_thread().filter(|_| self.may_advance()) {
+            if self.mm.is_about_to_discard(&self.task) {
+                self.save_home_copy(index)?;
+            }
+            if !self.task.needs_home_copy() {
+                self.mm
+                    .discard_home_copy_now(&mut self.task.current(index))?;
+            }
+        }
+        self.task.collect_all_signals()
     }
 
     /// Makes the protection independent of the copy of the memory at home.

@@ -40,13 +40,13 @@ def first():
     os.mkdir("first")
     wait_for("unlock")
     ask("lock", 0)
-    wait_for("second")
+    os.read(reader, 1)
 
 
 def second():
     wait_for("first")
     require_home()
-    os.mkdir("second")
+    os.write(writer, b"x")
 
 
 def use_shared_memory():
@@ -71,6 +71,7 @@ def run(step):
 case, size = sys.argv[1], int(sys.argv[2]) << 20
 data = []
 if case in ("turns", "regrow"):
+    reader, writer = os.pipe()
     children = [os.fork() or run(step) for step in (first, second)]
     sys.exit(any([os.waitpid(child, 0)[1] for child in children]))
 if case == "shared":
