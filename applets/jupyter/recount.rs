@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::num::NonZeroU32;
-use std::{env, io, thread};
+use std::{env, io};
 
 use serde::Serialize;
 
@@ -54,11 +54,16 @@ fn notice(cpus: &io::Result<Cpus>, failure: Option<&str>) -> String {
     format!("this kernel runs on this machine only: {why}")
 }
 
+/// The count never changes. Pools do not shrink below it, since they may need a worker for each CPU.
 fn variables(cpus: &io::Result<Cpus>) -> BTreeMap<String, String> {
-    let own = || thread::available_parallelism().map_or(1, |it| it.get() as u32);
-    let count = cpus.as_ref().map_or_else(|_| own(), |it| it.total());
     let before = BTreeMap::from_iter(env::vars_os());
-    workers::export_count(NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN));
+    if let Some(count) = workers::inherited() {
+        let now = cpus
+            .as_ref()
+            .ok()
+            .and_then(|it| NonZeroU32::new(it.total()));
+        workers::export_count(count, now.unwrap_or(count).max(count));
+    }
     (env::vars_os().filter(|(name, value)| before.get(name) != Some(value)))
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect()

@@ -1,4 +1,4 @@
-"""In a kernel of `mos jupyter`, counts the cluster's CPUs before each cell, and says if it has none."""
+"""In a kernel of `mos jupyter`, updates the default pool size before each cell, and says if there is no cluster."""
 
 import os
 import sys
@@ -38,23 +38,9 @@ class Kernel:
                 "notice": f"cannot count the cluster's CPUs: {error}",
             }
         os.environ.update(state["variables"])
-        if "MOS_WORKERS" in state["variables"]:
-            set_count(int(state["variables"]["MOS_WORKERS"]))
         if state["notice"] and state["notice"] != self.last_notice:
             print("mos:", state["notice"], file=sys.stderr, flush=True)
         self.last_notice = state["notice"]
-
-
-def set_count(count: int) -> None:
-    if "_mos_counts" in sys.modules:
-        vars(sys.modules["_mos_counts"])["count"] = count
-    # The idle workers of loky have the old count. It replaces them if its settings seem to have changed.
-    for module, settings in (
-        ("joblib.executor", "_executor_args"),
-        ("loky.reusable_executor", "_executor_kwargs"),
-    ):
-        if getattr(sys.modules.get(module), settings, None):
-            setattr(sys.modules[module], settings, {})
 
 
 def patch_shell(module: "ModuleType") -> None:

@@ -1,6 +1,7 @@
-"""Gives process pools the job's size by default, and keeps nested pools from multiplying it."""
+"""Gives process pools the job's size by default, and passes the count on to new processes."""
 
 import os
+import sys
 
 import _mos_counts as counts
 
@@ -13,8 +14,32 @@ if TYPE_CHECKING:
     Arguments = dict[str, Any]
 
 DIRECTORY = os.path.dirname(__file__)
-# A barrier has a party for each CPU, so even a nested pool needs that many processes.
-has_full_barrier = False
+IN_WORKER = "MOS_IN_WORKER"
+# _mos_growth knows the pools of Python 3.8 and later.
+CAN_GROW = sys.hexversion >= 0x03080000
+
+
+class DefaultSize(int):
+    """A pool size that the program has not chosen."""
+
+    # The threads that a ThreadPool starts with.
+    threads = 0
+
+
+def pool_size() -> int:
+    """In a notebook, this includes the nodes that have joined since the count was taken."""
+    size = os.environ.get("MOS_POOL_SIZE", "")
+    return max(counts.count, int(size) if size.isdecimal() else 0)
+
+
+def is_in_worker() -> bool:
+    return IN_WORKER in os.environ
+
+
+def thread_pool_size(threads: int, most: int) -> int:
+    size = DefaultSize(max(threads, most))
+    size.threads = threads
+    return size
 
 
 def before(owner: object, name: str, change: "Callable[[Arguments], None]") -> None:
@@ -38,79 +63,49 @@ def before(owner: object, name: str, change: "Callable[[Arguments], None]") -> N
     setattr(owner, name, wrapper)
 
 
-def is_from_count(size: int) -> bool:
-    """Programs often leave one CPU free."""
-    return counts.was_told and counts.count - 1 <= size <= counts.count
-
-
 def size_pool(arguments: "Arguments", name: str) -> None:
-    """Other sizes are obeyed, because tasks may wait for each other."""
-    size = arguments.get(name)
-    if has_full_barrier or not counts.is_nested():
-        arguments[name] = counts.count if size is None else size
-    elif size and is_from_count(size) and not counts.is_local:
-        arguments[name] = min(size, len(os.sched_getaffinity(0)))
-
-
-def note_barrier(parties: int) -> None:
-    global has_full_barrier
-    has_full_barrier |= abs(parties - counts.count) <= 1
+    if arguments.get(name) is None:
+        is_large = CAN_GROW or not is_in_worker()
+        arguments[name] = DefaultSize(
+            pool_size() if is_large else len(counts.home_cpus)
+        )
 
 
 def patch_context(module: "ModuleType") -> None:
-    if counts.is_local and module.__name__ == "multiprocessing.context":
-        module.BaseContext.cpu_count = lambda self: counts.tell()
-    before(module.BaseContext, "Barrier", lambda it: note_barrier(it["parties"]))
+    if counts.is_local:
+        module.BaseContext.cpu_count = counts.cpu_count
 
 
-def patch_managers(module: "ModuleType") -> None:
-    before(
-        module.SyncManager,
-        "Barrier",
-        lambda it: note_barrier(it.get("kwds", {}).get("parties") or it["args"][0]),
-    )
+def task_queue(process: "Any") -> "Any":
+    """Returns None unless the process is a worker of a pool, and has not been started."""
+    target, args = getattr(process, "_target", None), getattr(process, "_args", ())
+    if type(target) is not type(task_queue) or not args:
+        return None
+    name = f"{target.__module__}.{target.__name__}"
+    is_worker = name.endswith(sys.modules["_mos_hook"].WORKER_FUNCTIONS)
+    return args[0] if is_worker and hasattr(args[0], "_reader") else None
 
 
 def patch_process(module: "ModuleType") -> None:
-    """Tells a new process whether it is one of many. A fork server's own state may be out of date."""
     cls = module.BaseProcess
     start, bootstrap = cls.start, cls._bootstrap
 
-    def is_one_of_many(process: "Any") -> bool:
-        target, args = getattr(process, "_target", None), getattr(process, "_args", ())
-        name = getattr(target, "__qualname__", type(target).__name__)
-        kind = process._mos_kind = f"{type(process).__name__} {name}"
-        if name == "_process_worker" and args:
-            # An executor's queue has one more slot than it has workers.
-            return getattr(args[0], "_maxsize", 0) != 2
-        if name == "worker" and str(getattr(target, "__module__", "")).endswith(
-            ".pool"
-        ):
-            return True
-        return any(
-            vars(it).get("_mos_kind") == kind and it.exitcode is None
-            for it in list(module._children)
-        )
-
-    def start_with_state(self: "Any") -> object:
-        self._mos_state = (
-            counts.count,
-            counts.was_told,
-            has_full_barrier,
-            is_one_of_many(self) or counts.is_nested(),
-        )
+    def start_on_demand(self: "Any") -> object:
+        demand = getattr(task_queue(self), "_mos_demand", None)
+        if demand and "_mos_is_clone" not in vars(self):
+            demand.before_start(self)
         return start(self)
 
-    def bootstrap_with_state(self: "Any", *args: object, **kwargs: object) -> object:
-        global has_full_barrier
-        if "_mos_state" in vars(self):
-            counts.count, counts.was_told, has_full_barrier, is_nested = self._mos_state
-            if is_nested:
-                os.environ[counts.IN_WORKER] = "1"
+    def bootstrap_worker(self: "Any", *args: object, **kwargs: object) -> object:
+        if task_queue(self):
+            os.environ[IN_WORKER] = "1"
+        if "_mos_template" in vars(self):
+            import _mos_template
+
+            _mos_template.restore(*self._mos_template)
         return bootstrap(self, *args, **kwargs)
 
-    iter(module._children)  # Fails now, rather than in start(), if this has changed.
-    cls.start, cls._bootstrap = start_with_state, bootstrap_with_state
+    cls.start, cls._bootstrap = start_on_demand, bootstrap_worker
 
 
 def patch_popen(module: "ModuleType") -> None:
@@ -153,7 +148,7 @@ def patch_subprocess(module: "ModuleType") -> None:
     @functools.wraps(init)
     def init_with_hook(self: object, *args: object, **kwargs: "Any") -> None:
         env = os.environ if kwargs.get("env") is None else kwargs["env"]
-        if counts.was_told and len(args) < 2 and "MOS_WORKERS" in list(env):
+        if len(args) < 2 and "MOS_WORKERS" in list(env):
             path = os.fsdecode(env.get("PYTHONPATH", ""))
             if DIRECTORY not in path.split(":"):
                 path = DIRECTORY + (":" + path if path else "")
@@ -167,43 +162,72 @@ def patch_pool(module: "ModuleType") -> None:
     def change(arguments: "Arguments") -> None:
         if not isinstance(arguments["self"], module.ThreadPool):
             size_pool(arguments, "processes")
+        elif arguments.get("processes") is None and not counts.is_local:
+            from _mos_thread_pools import native_cpus
+
+            arguments["processes"] = thread_pool_size(native_cpus(), counts.count)
 
     before(module.Pool, "__init__", change)
+    if CAN_GROW:
+        import _mos_growth
+
+        _mos_growth.patch_pool(module)
 
 
 def patch_executor(module: "ModuleType") -> None:
-    before(
-        module.ProcessPoolExecutor, "__init__", lambda it: size_pool(it, "max_workers")
-    )
+    def change(arguments: "Arguments") -> None:
+        if "loky" not in module.__name__:
+            size_pool(arguments, "max_workers")
+        elif arguments.get("max_workers") is None and not counts.is_local:
+            arguments["max_workers"] = DefaultSize(counts.loky_limit(pool_size()))
+
+    before(module.ProcessPoolExecutor, "__init__", change)
+    if CAN_GROW:
+        import _mos_growth
+
+        _mos_growth.patch_executor(module)
+
+
+def patch_thread_executor(module: "ModuleType") -> None:
+    import _mos_thread_pools
+
+    _mos_thread_pools.patch(module)
 
 
 def patch_joblib(module: "ModuleType") -> None:
-    node_cpus, threading = module.cpu_count, module.ThreadingBackend
+    threading = module.ThreadingBackend
 
-    def limited(cpus: int) -> int:
-        return min(cpus, int(os.environ.get("LOKY_MAX_CPU_COUNT", cpus)))
+    def node_cpus() -> int:
+        return counts.loky_limit(len(counts.home_cpus))
 
-    def resolve(arguments: "Arguments", cpus: "Callable[[], int]") -> None:
-        if (arguments.get("n_jobs") or 0) < 0:
-            arguments["n_jobs"] = max(cpus() + 1 + arguments["n_jobs"], 1)
+    def resolve(n_jobs: "int | None", cpus: int) -> "Any":
+        is_relative = n_jobs is not None and n_jobs < 0
+        return (
+            max(counts.loky_limit(cpus) + 1 + (n_jobs or 0), 1)
+            if is_relative
+            else n_jobs
+        )
+
+    def count(arguments: "Arguments") -> None:
+        arguments["n_jobs"] = resolve(arguments["n_jobs"], counts.count)
 
     def configure(arguments: "Arguments") -> None:
-        is_nested = counts.is_nested()
-        if is_nested or isinstance(arguments["self"], threading):
-            # n_jobs is only an upper limit, so such a pool may be smaller.
-            if (is_nested or counts.was_told) and arguments.get("n_jobs") == limited(
-                counts.count
-            ) > node_cpus():
-                arguments["n_jobs"] = -1
-            resolve(arguments, node_cpus)
+        n_jobs = arguments["n_jobs"]
+        if not isinstance(arguments["self"], threading):
+            if n_jobs < 0:
+                arguments["n_jobs"] = DefaultSize(resolve(n_jobs, pool_size()))
+        # scikit-learn resolves -1 before it gets here.
+        elif n_jobs < 0 or n_jobs == resolve(-1, counts.count) > node_cpus():
+            threads = resolve(min(n_jobs, -1), node_cpus())
+            arguments["n_jobs"] = thread_pool_size(
+                threads, resolve(n_jobs, counts.count)
+            )
 
     for backend in module.LokyBackend, module.MultiprocessingBackend, threading:
-        before(
-            backend,
-            "effective_n_jobs",
-            lambda it: resolve(it, lambda: limited(counts.tell())),
-        )
+        before(backend, "effective_n_jobs", count)
         before(backend, "configure", configure)
+    # Its remaining use is to divide one node's CPUs among the workers' compute threads.
+    vars(module)["cpu_count"] = node_cpus
 
 
 def patch_dask(module: "ModuleType") -> None:
@@ -216,6 +240,13 @@ def patch_dask(module: "ModuleType") -> None:
     before(module, "get", change)
 
 
+def may_fill_cluster() -> bool:
+    """For a default pool that cannot grow later."""
+    from _mos_growth import claim
+
+    return not is_in_worker() and claim(counts.count)
+
+
 def patch_local_cluster(module: "ModuleType") -> None:
     node_cpus, with_process = module.CPU_COUNT, module.Nanny
 
@@ -225,12 +256,14 @@ def patch_local_cluster(module: "ModuleType") -> None:
             processes = issubclass(
                 arguments.get("worker_class") or with_process, with_process
             )
-        if processes and arguments.get("n_workers") is None and not counts.is_nested():
+        if processes and arguments.get("n_workers") is None and may_fill_cluster():
             threads = arguments["threads_per_worker"] = (
                 arguments.get("threads_per_worker") or 1
             )
-            arguments["n_workers"] = max(counts.count // threads, 1)
-        elif not processes or not is_from_count(arguments.get("n_workers") or -1):
+            arguments["n_workers"] = max(pool_size() // threads, 1)
+        elif not processes or not counts.is_cluster_sized(
+            arguments.get("n_workers") or 0
+        ):
             return
         # Dask would divide the memory of one node among all workers.
         share = min(
@@ -244,16 +277,18 @@ def patch_local_cluster(module: "ModuleType") -> None:
 
 PATCHES: "dict[str, Callable[[ModuleType], None]]" = {
     "concurrent.futures.process": patch_executor,
+    "concurrent.futures.thread": patch_thread_executor,
     "dask.multiprocessing": patch_dask,
     "distributed.deploy.local": patch_local_cluster,
     "joblib._parallel_backends": patch_joblib,
     "joblib.externals.loky.backend.popen_loky_posix": patch_popen,
+    "joblib.externals.loky.process_executor": patch_executor,
     "loky.backend.popen_loky_posix": patch_popen,
+    "loky.process_executor": patch_executor,
+    "multiprocessing.context": patch_context,
     "subprocess": patch_subprocess,
 }
 for package in "multiprocessing", "multiprocess":
-    PATCHES[package + ".context"] = patch_context
-    PATCHES[package + ".managers"] = patch_managers
     PATCHES[package + ".pool"] = patch_pool
     PATCHES[package + ".popen_forkserver"] = PATCHES[package + ".popen_spawn_posix"] = (
         patch_popen

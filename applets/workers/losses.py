@@ -11,6 +11,8 @@ from errno import EOWNERDEAD
 from functools import partial, wraps
 from importlib import import_module
 
+from _mos_warden import ask
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -19,9 +21,6 @@ if TYPE_CHECKING:
 SIGKILL = 9
 RECHECK_SECONDS = 1
 HEADER_BYTES = 4
-WAS_LOST = b"/proc/self/moslost"
-# The second is sys::launch::OWN_REQUEST.
-SYS_OPEN, OWN_REQUEST = 2, 0x6D6F7321
 
 
 class WorkerLostError(RuntimeError):
@@ -38,19 +37,7 @@ def kill(worker):
 
 
 def was_lost(pid: int) -> bool:
-    try:
-        os.open(WAS_LOST, os.O_CREAT, pid)
-    except OSError as error:
-        if error.errno == EOWNERDEAD:
-            return True
-    # Under --no-intercept, only a marked syscall reaches the warden.
-    try:
-        import ctypes
-
-        ctypes.CDLL(None, use_errno=True).syscall(SYS_OPEN, WAS_LOST, os.O_CREAT, pid, OWN_REQUEST)
-    except (AttributeError, ImportError, OSError):
-        return False
-    return ctypes.get_errno() == EOWNERDEAD
+    return ask("moslost", pid) == EOWNERDEAD
 
 
 def require(function: "Callable[..., object]", first: str = "", last: str = "", uses: str = "") -> None:

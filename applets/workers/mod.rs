@@ -8,6 +8,7 @@ mod cache;
 mod counters;
 mod go;
 mod mpi;
+mod taskset;
 pub mod tool;
 
 use std::env;
@@ -20,6 +21,7 @@ use std::path::PathBuf;
 use crate::applets::nproc;
 use crate::config::{Disabled, Feature};
 use crate::home::program::{WORKERS, set_parent_of_workers};
+use crate::sys::affinity;
 use crate::sys::launch::set_variable;
 
 /// Variables that set a number of processes, and the text before the number. make reads
@@ -38,10 +40,12 @@ const GNU_PARALLEL: &str = "PARALLEL_CPUINFO";
 
 /// Set by `--local-counts`: only pools and builds get the job's count, not programs that count CPUs.
 const LOCAL_COUNTS: &str = "MOS_LOCAL_COUNTS";
-/// The hook sets this in a process whose pools stay sized for one node.
+/// The hook sets this in the workers of pools.
 const IN_WORKER: &str = "MOS_IN_WORKER";
-/// The pid of a GNU parallel that has started the job, which is therefore not one of its workers.
-const OUTER_PARALLEL: &str = "MOS_OUTER_PARALLEL";
+/// The affinity mask with which the job has started, as a list of numbers.
+const HOME_CPUS: &str = "MOS_HOME_CPUS";
+/// The default size of new pools. It exceeds the job's count if a notebook's cluster has grown.
+const POOL_SIZE: &str = "MOS_POOL_SIZE";
 
 /// R's future package takes the least of several counts. This list omits those of the local machine.
 const R_METHODS: (&str, &str) = (
@@ -68,9 +72,11 @@ impl Workers {
         };
         if matches!(self, Workers::Exactly(_)) || inherited().is_none() {
             set_variable(IN_WORKER, None);
-            set_variable(OUTER_PARALLEL, env::var_os("PARALLEL_PID").as_deref());
+            let cpus = affinity::allowed().unwrap_or_default();
+            let cpus = Vec::from_iter(cpus.iter().map(usize::to_string)).join(",");
+            set_variable(HOME_CPUS, Some(cpus.as_ref()));
         }
-        export_count(count);
+        export_count(count, count);
         if env::var_os(R_METHODS.0).is_none() {
             set_variable(R_METHODS.0, Some(R_METHODS.1.as_ref()));
         }
@@ -89,8 +95,10 @@ fn has_local_counts() -> bool {
 }
 
 /// The variables that hold a count, and their values.
-fn values(count: NonZeroU32) -> impl Iterator<Item = (&'static str, OsString)> {
-    let of_pools = VARIABLES.map(|(name, prefix)| (name, format!("{prefix}{count}")));
+fn values(
+    (count, pool_size): (NonZeroU32, NonZeroU32),
+) -> impl Iterator<Item = (&'static str, OsString)> {
+    let of_pools = VARIABLES.map(|(name, prefix)| (name, format!("{prefix}{pool_size}")));
     let of_cpus = [
         (JULIA, count.to_string()),
         (GNU_PARALLEL, counters::for_gnu_parallel(count.get())),
@@ -100,26 +108,30 @@ fn values(count: NonZeroU32) -> impl Iterator<Item = (&'static str, OsString)> {
 
 /// Removes the count of the enclosing job from the environment. The user's own values stay.
 pub fn forget_count() {
-    for (name, value) in inherited().into_iter().flat_map(values) {
+    let pool_size = number(POOL_SIZE).or(inherited());
+    for (name, value) in inherited().zip(pool_size).into_iter().flat_map(values) {
         if env::var_os(name) == Some(value) {
             set_variable(name, None);
         }
     }
-    go::forget(inherited());
+    go::forget(pool_size);
+    set_variable(POOL_SIZE, None);
     set_variable(WORKERS, None);
 }
 
-/// Puts `count` in the environment, in place of that of the enclosing job.
-pub fn export_count(count: NonZeroU32) {
+/// Puts the number of CPUs and the default size of pools in the environment, in place of those of
+/// the enclosing job.
+pub fn export_count(count: NonZeroU32, pool_size: NonZeroU32) {
     forget_count();
+    set_variable(POOL_SIZE, Some(pool_size.to_string().as_ref()));
     set_variable(WORKERS, Some(count.to_string().as_ref()));
-    for (name, value) in values(count) {
+    for (name, value) in values((count, pool_size)) {
         let is_declined = [JULIA, GNU_PARALLEL].contains(&name) && has_local_counts();
         if env::var_os(name).is_none() && !is_declined && !would_override_user(name) {
             set_variable(name, Some(&value));
         }
     }
-    go::export(count.get());
+    go::export(pool_size.get());
 }
 
 /// Whether this variable would take precedence over a count that the user has set elsewhere.
@@ -149,7 +161,11 @@ fn cargo_config_sets_jobs() -> bool {
 
 /// The worker count of the job that this process belongs to.
 pub fn inherited() -> Option<NonZeroU32> {
-    env::var(WORKERS).ok()?.parse().ok()
+    number(WORKERS)
+}
+
+fn number(variable: &str) -> Option<NonZeroU32> {
+    env::var(variable).ok()?.parse().ok()
 }
 
 /// Enables the fast path for Python's queues under `-b`. A job runs correctly without it, but
@@ -167,6 +183,15 @@ pub fn export_python_hook() -> io::Result<()> {
         ("sitecustomize.py", include_bytes!("sitecustomize.py")),
         ("_mos_counts.py", include_bytes!("_mos_counts.py")),
         ("_mos_sizes.py", include_bytes!("_mos_sizes.py")),
+        ("_mos_threads.py", include_bytes!("_mos_threads.py")),
+        (
+            "_mos_thread_pools.py",
+            include_bytes!("_mos_thread_pools.py"),
+        ),
+        ("_mos_demand.py", include_bytes!("_mos_demand.py")),
+        ("_mos_growth.py", include_bytes!("_mos_growth.py")),
+        ("_mos_template.py", include_bytes!("_mos_template.py")),
+        ("_mos_warden.py", include_bytes!("_mos_warden.py")),
         ("_mos_kernel.py", include_bytes!("_mos_kernel.py")),
         ("_mos_queues.py", include_bytes!("queues.py")),
         ("_mos_losses.py", include_bytes!("losses.py")),

@@ -157,17 +157,20 @@ def has_fast_queues():
 
 def load(name):
     # type: (str) -> ModuleType | None
-    from importlib.machinery import SourceFileLoader
+    try:
+        return __import__(name)
+    except (ImportError, OSError):  # The cache directory has been cleared.
+        return None
 
-    if name not in sys.modules:
-        patcher = type(sys)(name)
-        patcher.__file__ = os.path.join(DIRECTORY, name + ".py")
-        try:
-            SourceFileLoader(name, patcher.__file__).exec_module(patcher)
-        except OSError:  # The cache directory has been cleared.
-            return None
-        sys.modules.setdefault(name, patcher)
-    return sys.modules[name]
+
+def own_spec(name):
+    # type: (str) -> object
+    from importlib.machinery import ModuleSpec, SourceFileLoader
+
+    path = os.path.join(DIRECTORY, name + ".py")
+    spec = ModuleSpec(name, SourceFileLoader(name, path), origin=path)
+    spec.has_location = True
+    return spec
 
 
 def patch_with(name, module):
@@ -203,6 +206,8 @@ def ignore_numpy_feature_warning():
 
 class Finder:
     def find_spec(self, name, path=None, target=None):
+        if name.startswith("_mos_"):
+            return own_spec(name)
         if name.endswith("._multiarray_umath"):
             ignore_numpy_feature_warning()
         if name not in ALWAYS_PATCHED and name not in patches:
@@ -275,15 +280,16 @@ def read_modules_directly():
 
 
 def install(count):
+    sys.modules["_mos_hook"] = sys.modules[__name__]
+    sys.meta_path.insert(0, Finder())
     patchers = [load("_mos_kernel")] if "MOS_KERNEL" in os.environ else []
     counts = count and load("_mos_counts")
     if counts:
         counts.count = count
-        patchers += [load("_mos_sizes")] + ([] if counts.is_local else [counts])
+        patchers += [load("_mos_sizes"), load("_mos_threads")] + ([] if counts.is_local else [counts])
     for patcher in filter(None, patchers):
         for name, change in patcher.PATCHES.items():
             patches.setdefault(name, []).append(change)
-    sys.meta_path.insert(0, Finder())
     read_modules_directly()
     # A .pth file may have imported some already.
     for name in (patches.keys() | ALWAYS_PATCHED) & sys.modules.keys():

@@ -5,7 +5,7 @@ use std::env;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use super::{counters, has_local_counts, inherited, mpi};
+use super::{counters, has_local_counts, inherited, mpi, taskset};
 use crate::applets::common::fail;
 use crate::home::launch::{Location, Options};
 use crate::home::program::{TOOL_WRAPPER, Tool};
@@ -87,6 +87,7 @@ fn prepare(file: &OsStr, arguments: &[OsString], may_spread: bool) -> Option<Vec
         {
             return after(&[format!("-j{}", inherited()?).into()]);
         }
+        Tool::Taskset => return taskset::with_real_cpus(arguments, inherited()?.get() as usize),
         Tool::Grep => {
             let mut changed = arguments.to_vec();
             counters::replace_cpuinfo(&mut changed, cpus()?).ok()?;

@@ -90,6 +90,7 @@ pub(crate) enum Tool {
     Nproc,
     Getconf,
     Grep,
+    Taskset,
 }
 
 impl Tool {
@@ -98,6 +99,7 @@ impl Tool {
             (b"ninja" | b"ninja-build", _) => Some(Tool::Ninja),
             (b"nproc", _) => Some(Tool::Nproc),
             (b"getconf", _) => Some(Tool::Getconf),
+            (b"taskset", _) => Some(Tool::Taskset),
             (b"grep", _) => Some(Tool::Grep),
             (_, b"mpirun" | b"mpiexec" | b"orterun") => Some(Tool::Mpirun),
             _ => None,

@@ -19,23 +19,57 @@ fn run(script: &str) {
 }
 
 #[test]
-fn python_counts_the_cluster_except_for_threads_and_masks() {
+fn python_counts_the_cluster_but_limits_compute_threads() {
     run(r#"
         for case in same_everywhere like_builtins threads affinity unknown_library; do
             gives ok mosrun --workers=$n $python $data/cases.py $case
         done
+        OMP_NUM_THREADS=$n gives ok mosrun --workers=$n $python $data/cases.py thread_variables
     "#);
 }
 
 #[test]
-fn python_pools_are_large_in_a_child_but_not_in_a_worker() {
+fn python_pools_have_the_same_size_in_any_process() {
+    run("gives ok mosrun --workers=$n $python $data/cases.py child");
+}
+
+/// Runs a case of `growth.py` as on a home with one of the cluster's six CPUs.
+fn grow(python: &str, case: &str) {
+    run(&format!(
+        r#"cpu=$($python -c 'import os; print(min(os.sched_getaffinity(0)))')
+        {python}
+        gives ok taskset -c $cpu mosrun --workers=6 $python $data/growth.py {case}"#
+    ));
+}
+
+#[test]
+fn python_pools_in_a_worker_start_their_workers_on_demand() {
+    grow("", "default_sizes");
+}
+
+#[test]
+fn python_pools_reach_their_explicit_size_but_not_all_at_once() {
+    grow("", "explicit_sizes");
+}
+
+#[test]
+fn joblib_tasks_may_wait_for_each_other() {
+    let python = "python=/usr/bin/python3; $python -c 'import joblib' || skip python3-joblib";
+    grow(python, "joblib_pools");
+}
+
+#[test]
+fn python_threads_of_a_default_pool_may_wait_for_each_other() {
+    run("gives ok mosrun --workers=$n $python $data/growth.py threads");
+}
+
+#[test]
+fn taskset_accepts_every_counted_cpu() {
     run(r#"
-        gives ok mosrun --workers=$n $python $data/cases.py child
-        gives ok mosrun --workers=$n $python $data/cases.py nested
-        size='import concurrent.futures as it; print(it.ProcessPoolExecutor()._max_workers)'
-        job="env PARALLEL_PID=7 PARALLEL_JOBSLOT=2"
-        gives $($python -c "$size") mosrun --workers=$n $job $python -c "$size"
-        gives $n $job mosrun --workers=$n $python -c "$size"
+        for cpus in "-c $((n - 1))" "--cpu-list $((n - 2))-$((n - 1)):2" 0x10000000000; do
+            gives 1 mosrun --workers=$n sh -c "taskset $cpus env -i nproc; true"
+        done
+        ! mosrun --workers=$n taskset -c $n true 2>/dev/null || fail "beyond the count"
     "#);
 }
 

@@ -19,6 +19,7 @@ mod mm;
 mod outage;
 mod placement;
 mod polling;
+mod pools;
 mod server;
 mod summary;
 mod tree;
@@ -43,6 +44,7 @@ pub struct Warden {
     followers: fs::followers::Followers,
     software: fs::software::SoftwareService,
     polling: polling::Polling,
+    pools: pools::Pools,
     home_copies: mm::HomeCopies,
     memory: memory::Account,
     journals: memory::Journals,

@@ -1,23 +1,22 @@
 """cases.py CASE checks the counts and pool sizes under mosrun --workers=N. N must exceed the node's CPUs by 3."""
 
+import ctypes
 import importlib
 import multiprocessing
 import multiprocessing.pool
 import os
 import pickle
+import posix
 import subprocess
 import sys
 import tempfile
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 
 N = int(os.environ["MOS_WORKERS"])
-MASK = os.sched_getaffinity(0)
+MASK = posix.sched_getaffinity(0)
 NODE = len(MASK)
 DEFAULT_SIZES = {NODE, os.sysconf("SC_NPROCESSORS_ONLN")}
 AT_IMPORT = os.cpu_count()
-PRINT_SIZE = (
-    "import concurrent.futures as it; print(it.ProcessPoolExecutor()._max_workers)"
-)
 
 
 def size(workers=None):
@@ -30,6 +29,7 @@ def counts():
         os.cpu_count(),
         getattr(os, "process_cpu_count", os.cpu_count)(),
         multiprocessing.cpu_count(),
+        len(os.sched_getaffinity(0)),
     }
 
 
@@ -54,27 +54,34 @@ def threads():
         min(32, it + 4) for it in DEFAULT_SIZES
     }
     with multiprocessing.pool.ThreadPool() as pool:
-        assert pool._processes in DEFAULT_SIZES
+        assert len(pool._pool) in DEFAULT_SIZES
 
 
 def affinity():
-    assert len(os.sched_getaffinity(0)) == NODE < N
-    assert ProcessPoolExecutor(len(os.sched_getaffinity(0)))._max_workers == N
-    assert (
-        ProcessPoolExecutor(
-            max_workers=len(os.sched_getaffinity(os.getpid()))
-        )._max_workers
-        == N
-    )
-    cpus = len(os.sched_getaffinity(0))
-    assert ProcessPoolExecutor(cpus)._max_workers == N
-    parts = len(os.sched_getaffinity(0))
-    assert ProcessPoolExecutor(parts)._max_workers == parts == NODE
-    assert ThreadPoolExecutor(len(os.sched_getaffinity(0)))._max_workers == NODE
-    mask = os.sched_getaffinity(0)
-    assert ProcessPoolExecutor(len(mask))._max_workers == NODE
-    os.sched_setaffinity(0, {os.cpu_count() - 1})
-    assert len(os.sched_getaffinity(0)) == 1 and os.sched_getaffinity(0) <= MASK
+    cpus = sorted(os.sched_getaffinity(0))
+    assert len(cpus) == N and MASK <= set(cpus)
+    for cpu in *cpus, N - 1:
+        os.sched_setaffinity(0, {cpu})
+        (real,) = posix.sched_getaffinity(0)
+        assert os.sched_getaffinity(os.getpid()) == {cpu}
+        assert real == cpu if cpu in MASK else real in MASK
+    os.sched_setaffinity(0, cpus)
+    assert posix.sched_getaffinity(0) == MASK
+
+
+def variable():
+    """The values for Python code and for a native library."""
+    getenv = ctypes.CDLL(None).getenv
+    getenv.restype = ctypes.c_char_p
+    return int(os.environ["OMP_NUM_THREADS"]), int(getenv(b"OMP_NUM_THREADS"))
+
+
+def thread_variables():
+    assert variable() == (N, NODE)
+    for value, limited in (N - 1, NODE), (NODE, NODE), (3, 3):
+        os.environ["OMP_NUM_THREADS"] = str(value)
+        with multiprocessing.get_context("spawn").Pool(1) as pool:
+            assert variable() == pool.apply(variable) == (value, limited)
 
 
 def unknown_library():
@@ -85,55 +92,28 @@ def unknown_library():
                 file.write(prefix + source)
         sys.path.insert(0, directory)
         forks, computes = map(importlib.import_module, ["forks", "computes"])
-    assert (forks.jobs(), computes.jobs()) == (N, NODE)
-    assert forks.num_threads() in DEFAULT_SIZES
+    assert forks.jobs() == computes.jobs() == forks.num_threads() == N
     assert eval("os.cpu_count()", {"os": os, "__name__": "tables"}) == N
     command = [sys.executable, "-c", "import os; print(os.cpu_count())"]
     environment = dict(os.environ, PYTHONPATH="elsewhere")
     assert int(subprocess.check_output(command, env=environment)) == N
 
 
-def report(results, done):
+def report(results):
     results.put(size())
-    done.wait()
-
-
-def other_stage(results, done):
-    report(results, done)
 
 
 def child():
-    """Only a process that has a sibling of its own kind is taken for a worker."""
     for method in multiprocessing.get_all_start_methods():
         context = multiprocessing.get_context(method)
-        results, done, sizes = context.Queue(), context.Event(), []
-        for target in report, other_stage, report:
-            context.Process(target=target, args=(results, done)).start()
-            sizes.append(results.get())
-        done.set()
-        for process in multiprocessing.active_children():
-            process.join()
-        assert sizes[:2] == [N, N] and sizes[2] in DEFAULT_SIZES, (method, sizes)
-    with ProcessPoolExecutor(1) as pool:
-        assert pool.submit(size).result() == N
-
-
-def nested_sizes():
-    default, of_program = (
-        size(),
-        int(subprocess.check_output([sys.executable, "-c", PRINT_SIZE])),
-    )
-    assert {default, of_program} <= DEFAULT_SIZES
-    assert size(os.cpu_count()) == size(os.cpu_count() - 1) == NODE
-    assert size(N + 5) == N + 5
-    with multiprocessing.Manager() as manager:
-        manager.Barrier(N)
-    assert size(os.cpu_count()) == N
-
-
-def nested():
+        results = context.Queue()
+        process = context.Process(target=report, args=(results,))
+        process.start()
+        assert results.get() == N, method
+        process.join()
     with ProcessPoolExecutor(2) as pool:
-        pool.submit(nested_sizes).result()
+        sizes = [3, N - 1, N, N + 5]
+        assert list(pool.map(size, [None, *sizes])) == [N, *sizes]
 
 
 if __name__ == "__main__":

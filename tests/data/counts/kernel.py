@@ -16,9 +16,10 @@ import multiprocessing, os
 def node(_):
     barrier.wait()
     return os.open("/proc/self/whereami", os.O_CREAT)
-barrier = multiprocessing.Barrier(os.cpu_count())
+size = int(os.environ["MC_CORES"])
+barrier = multiprocessing.Barrier(size)
 with multiprocessing.get_context("fork").Pool() as pool:
-    print(*sorted(pool.map(node, range(os.cpu_count()), 1)))
+    print(*sorted(pool.map(node, range(size), 1)))
 """
 JOBLIB = """
 import joblib, os
@@ -100,7 +101,7 @@ def with_cluster():
         expect(client, JOBLIB, "2 2")
         set_node(3, "noblock", 3)
         expect(client, POOL, "0 2 3")
-        expect(client, JOBLIB, "3 3")
+        expect(client, JOBLIB, "2 3")
         # joblib keeps its workers, which would count as children after the interrupt.
         expect(client, STOP_JOBLIB, "")
         interrupt_and_restart(manager, client)
@@ -108,11 +109,11 @@ def with_cluster():
         set_node(2, "block", 2)
         set_node(3, "block", 1)
         output, errors, _ = run(client, POOL)
-        assert output == "0" and errors.startswith(NOTICE + "no other node"), (
+        assert output == "0 0 0" and errors.startswith(NOTICE + "no other node"), (
             output,
             errors,
         )
-        expect(client, POOL, "0")
+        expect(client, POOL, "0 0 0")
 
 
 def without_cluster():

@@ -2,20 +2,25 @@
 
 import multiprocessing
 import os
+import posix
 
 import dask.system
 import joblib
 import loky
 import multiprocess
+import numba
+import numexpr
 import pathos.pools
 import pebble
 import psutil
 import pylint.lint.run
+import sklearn.cluster  # noqa: F401
 import snakemake.cli
 import snakemake.utils
+import threadpoolctl
 
 N = int(os.environ["MOS_WORKERS"])
-NODE = len(os.sched_getaffinity(0))
+NODE = len(posix.sched_getaffinity(0))
 
 
 def counts():
@@ -31,9 +36,30 @@ def counts():
 
 
 def in_worker():
-    assert loky.ProcessPoolExecutor()._max_workers <= NODE
+    with loky.ProcessPoolExecutor() as nested:
+        assert nested.submit(abs, -1).result() == 1 and len(nested._processes) == NODE
     assert int(os.environ["OMP_NUM_THREADS"]) <= NODE
     return counts()
+
+
+@numba.njit
+def set_threads(threads):
+    numba.set_num_threads(threads)
+
+
+def compute_threads():
+    for setter in numba.set_num_threads, set_threads:
+        for threads, expected in (1, 1), (N, NODE):
+            setter(threads)
+            assert numba.get_num_threads() == expected
+    numexpr.set_num_threads(N)
+    assert numexpr.get_num_threads() == NODE
+    with threadpoolctl.threadpool_limits(N):
+        info = threadpoolctl.threadpool_info()
+    assert {(it["user_api"], it["num_threads"]) for it in info} == {
+        ("blas", NODE),
+        ("openmp", NODE),
+    }
 
 
 if __name__ == "__main__":
@@ -48,11 +74,15 @@ if __name__ == "__main__":
         assert len(multiprocess.active_children()) == N
     assert dask.system.CPU_COUNT <= NODE
     assert (
-        pebble.ThreadPool()._context.workers == pathos.pools.ThreadPool().nthreads < N
+        pebble.ThreadPool()._context.workers == pathos.pools.ThreadPool().nthreads == N
     )
+    with joblib.Parallel(joblib.cpu_count(), prefer="threads") as threads:
+        assert len(threads._backend._get_pool()._pool) == NODE
+    compute_threads()
     assert (
-        joblib.Parallel(joblib.cpu_count(), prefer="threads")._initialize_backend()
-        <= NODE
+        len(psutil.cpu_percent(percpu=True))
+        == len(psutil.Process().cpu_affinity())
+        == N
     )
     psutil.Process().cpu_affinity([multiprocessing.cpu_count() - 1])
     assert len(psutil.Process().cpu_affinity()) == 1
@@ -60,5 +90,5 @@ if __name__ == "__main__":
     assert snakemake.utils.available_cpu_count() == N
     assert loky.ProcessPoolExecutor()._max_workers == N
     assert snakemake.cli.parse_cores("all") == N
-    assert loky.ProcessPoolExecutor()._max_workers <= NODE
+    assert loky.ProcessPoolExecutor()._max_workers == N
     print("ok")

@@ -1,6 +1,7 @@
 """Usage: counts.py [joblib]. Prints the set of CPU counts that a parent and its workers see."""
 import multiprocessing
 import os
+import posix
 import sys
 
 AT_IMPORT = multiprocessing.cpu_count()
@@ -20,7 +21,8 @@ def pool_for_barrier():
 def joblib_counts():
     count = joblib.effective_n_jobs(-1)
     for size in -1, count:
-        assert joblib.Parallel(size)._initialize_backend() <= len(os.sched_getaffinity(0)), "nested pool"
+        with joblib.Parallel(size) as nested:
+            assert len(nested._backend._get_pool()._pool) <= len(posix.sched_getaffinity(0)), "nested pool"
     return {count, joblib.cpu_count(), multiprocessing.cpu_count()}
 
 

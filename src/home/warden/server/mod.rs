@@ -153,6 +153,7 @@ impl Warden {
             followers: Default::default(),
             software: Default::default(),
             polling: Polling::new(Instant::now()),
+            pools: Default::default(),
             home_copies: Default::default(),
             memory: Default::default(),
             journals: Default::default(),

@@ -16,7 +16,7 @@ use crate::home::warden::lifecycle::Reporter;
 use crate::home::warden::link::{nodes, response};
 use crate::home::warden::migration::{admission, yama};
 use crate::home::warden::tree::{Process, caller};
-use crate::home::warden::{Warden, mm};
+use crate::home::warden::{Warden, mm, pools};
 use crate::image::store::journal;
 use crate::mail::names;
 use crate::sys::ids::{Fd, Pid};
@@ -222,6 +222,10 @@ impl Warden {
                     self.record_loss(pid);
                     Some(Response::Error(abi::ENOENT))
                 }
+                _ if name == pools::ADMIT => Some(
+                    self.pools
+                        .admit(pid, value, |it| self.cpu_times.remote_ns(it)),
+                ),
                 _ if name == WAS_LOST => match self.losses.contains(Pid::from_arg(value)) {
                     true => Some(Response::Error(libc::EOWNERDEAD)),
                     false => Some(Response::Error(abi::ENOENT)),

@@ -1,0 +1,33 @@
+"""Requests to the job's warden, and messages to the user."""
+
+import os
+from errno import ENOENT
+
+# The second is sys::launch::OWN_REQUEST.
+SYS_OPEN, OWN_REQUEST = 2, 0x6D6F7321
+
+
+def ask(name: str, value: int) -> int:
+    """Returns an errno, which is ENOENT if the warden does not know the request."""
+    path = b"/proc/self/" + name.encode()
+    try:
+        os.open(path, os.O_CREAT, value)
+    except OSError as error:
+        if error.errno and error.errno != ENOENT:
+            return error.errno
+    # Under --no-intercept, only a marked syscall reaches the warden.
+    try:
+        import ctypes
+
+        libc = ctypes.CDLL(None, use_errno=True)
+        libc.syscall(SYS_OPEN, path, os.O_CREAT, value, OWN_REQUEST)
+    except (AttributeError, ImportError, OSError):
+        return ENOENT
+    return ctypes.get_errno()
+
+
+def tell_user(text: str) -> None:
+    try:
+        os.write(2, f"mosrun: {text}\n".encode(errors="replace"))
+    except OSError:
+        pass

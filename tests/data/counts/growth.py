@@ -1,0 +1,112 @@
+"""growth.py CASE checks pools that start their workers on demand, under mosrun --workers=N."""
+
+import multiprocessing
+import multiprocessing.pool
+import os
+import queue
+import sys
+import threading
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+
+N = os.cpu_count()
+NODE = len(os.environ["MOS_HOME_CPUS"].split(","))
+FORK = multiprocessing.get_context("fork")
+barrier = None
+
+
+def started():
+    return len(multiprocessing.active_children())
+
+
+def threads():
+    for items in queue.Queue(), queue.SimpleQueue():
+        with ThreadPoolExecutor() as pool:
+            sums = [pool.submit(sum, iter(items.get, None)) for _ in range(N)]
+            pool.submit(list, map(items.put, [*range(100), *[None] * N]))
+        assert all(it.done() for it in sums)
+        assert sum(it.result() for it in sums) == 4950
+    with multiprocessing.pool.ThreadPool() as pool:
+        assert sorted(pool.map(threading.Barrier(N).wait, [None] * N)) == [*range(N)]
+
+
+def set_barrier(value):
+    global barrier
+    barrier = value
+
+
+def meet(_):
+    barrier.wait()
+    return os.environ["PHASE"], os.getcwd(), os.getppid()
+
+
+def late_workers(method):
+    """Workers that start late have the state from when their pool was made."""
+    context = multiprocessing.get_context(method)
+    os.environ["PHASE"], directory = "before", os.getcwd()
+    with context.Pool(None, set_barrier, [context.Barrier(N)]) as pool:
+        assert started() == NODE
+        os.environ["PHASE"] = "after"
+        os.chdir("/")
+        (state,) = set(pool.map(meet, range(N)))
+        assert state[:2] == ("before", directory) and started() == N
+    os.chdir(directory)
+
+
+def late_executor():
+    set_barrier(FORK.Barrier(N))
+    os.environ["PHASE"] = "before"
+    with ProcessPoolExecutor(None, FORK) as pool:
+        assert pool.submit(abs, -1).result() == 1 and started() == NODE
+        set_barrier(None)
+        results = pool.map(meet, range(N))
+    assert set(results) == {("before", os.getcwd(), os.getpid())}
+    with open(f"/proc/self/task/{os.getpid()}/children") as children:
+        assert not children.read()
+
+
+def default_sizes():
+    with ProcessPoolExecutor(1, FORK) as outer:
+        outer.submit(late_executor).result()
+        for method in multiprocessing.get_all_start_methods():
+            outer.submit(late_workers, method).result()
+
+
+def inner_pool(size):
+    """All inner pools exist at the same time, and each needs all of its workers."""
+    all_pools = barrier
+    set_barrier(FORK.Barrier(size))
+    with FORK.Pool(size) as pool:
+        at_first = started()
+        all_pools.wait()
+        pool.map(meet, range(size))
+        all_pools.wait()
+    return at_first
+
+
+def explicit_sizes():
+    os.environ["PHASE"] = "before"
+    for size, expected in (3, [3] * 3), (N - 1, [NODE, N - 1, N - 1]):
+        set_barrier(FORK.Barrier(3))
+        with ProcessPoolExecutor(3, FORK) as outer:
+            at_first = sorted(outer.map(inner_pool, [size] * 3))
+        assert at_first == expected, at_first
+
+
+def joblib_pools():
+    import joblib
+
+    wait = threading.Barrier(N).wait
+    for size in -1, N:
+        run = joblib.Parallel(size, prefer="threads")
+        assert sorted(run(joblib.delayed(wait)() for _ in range(N))) == [*range(N)]
+    os.environ["MOS_IN_WORKER"] = "1"
+    with joblib.Parallel(-1) as run:
+        assert run([joblib.delayed(abs)(-1)]) == [1] and started() == NODE
+    with FORK.Manager() as manager, joblib.Parallel(-1, batch_size=1) as run:
+        wait = manager.Barrier(N).wait
+        assert sorted(run(joblib.delayed(wait)() for _ in range(N))) == [*range(N)]
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]]()
+    print("ok")
