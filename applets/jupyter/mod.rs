@@ -7,7 +7,7 @@ pub mod recount;
 use std::ffi::{OsStr, OsString};
 use std::{env, io};
 
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use crate::applets::common::{fail, parse};
 use crate::applets::{mosrun, workers};
@@ -40,6 +40,12 @@ pub fn command() -> Command {
                 .value_name("NAME")
                 .value_parser(kernel_name)
                 .help("The kernel's name [default: mos-ENVIRONMENT]"),
+        )
+        .arg(
+            Arg::new("retry-tasks")
+                .long("retry-tasks")
+                .action(ArgAction::SetTrue)
+                .help("Repeat the tasks of lost workers, even if they write"),
         )
         .arg(
             Arg::new("start")
@@ -76,10 +82,16 @@ pub fn run(args: &[OsString]) -> i32 {
         Err(error) => return fail(NAME, format!("cannot find this program: {error}")),
     };
     let (program, error) = match matches.get_many::<OsString>("start") {
-        Some(words) => start(&mos, Vec::from_iter(words.cloned())),
+        Some(words) => start(&mos, &matches, Vec::from_iter(words.cloned())),
         None => install(mos, &matches),
     };
     fail(NAME, format!("{}: {}", program.display(), plain(&error)))
+}
+
+fn mosrun_option(matches: &ArgMatches) -> Option<OsString> {
+    matches
+        .get_flag("retry-tasks")
+        .then(|| "--retry-tasks".into())
 }
 
 /// Becomes the Python that installs the kernel. Returns the program that it could not execute.
@@ -88,20 +100,24 @@ fn install(mos: OsString, matches: &ArgMatches) -> (OsString, io::Error) {
     let name: String = matches.get_one("name").cloned().unwrap_or_default();
     let mut words = vec![python.clone()];
     words.extend(["-c", include_str!("install.py"), &name].map(OsString::from));
-    words.extend([mos, "jupyter".into(), "--start".into()]);
+    words.extend([mos, "jupyter".into()]);
+    words.extend(mosrun_option(matches));
+    words.push("--start".into());
     let error = exec(&python, &words);
     (python, error)
 }
 
 /// Becomes the kernel, so that Jupyter's signals reach it. Returns as [`install`] does.
-fn start(mos: &OsStr, kernel: Vec<OsString>) -> (OsString, io::Error) {
+fn start(mos: &OsStr, matches: &ArgMatches, kernel: Vec<OsString>) -> (OsString, io::Error) {
     set_variable(KERNEL, Some(mos));
     // Jupyter itself may run in a job.
     workers::forget_count();
     let failure = match Client::connect(&Paths::from_env()).map(drop) {
         Ok(()) => {
-            let options = ["mosrun", "--workers", "--"].map(OsString::from);
-            mosrun::run(&[&options[..], &kernel].concat());
+            let mut words = vec!["mosrun".into(), "--workers".into()];
+            words.extend(mosrun_option(matches));
+            words.push("--".into());
+            mosrun::run(&[&words[..], &kernel].concat());
             workers::forget_count();
             "mosrun has failed; see the log of Jupyter".to_owned()
         }

@@ -88,7 +88,7 @@ fn placement() -> [Arg; 5] {
     ]
 }
 
-fn migration() -> [Arg; 13] {
+fn migration() -> [Arg; 14] {
     [
         flag("L", "Disable automatic migration"),
         flag("l", "Enable automatic migration (undo -L)"),
@@ -111,7 +111,14 @@ fn migration() -> [Arg; 13] {
             "survive",
             "Resume processes elsewhere when their remote node fails",
         ),
-        long("no-survive", "Take no recovery points under --workers"),
+        long(
+            "no-survive",
+            "Neither take recovery points nor repeat tasks under --workers",
+        ),
+        long(
+            "retry-tasks",
+            "Under --workers, repeat the tasks of lost Python workers, even if they write",
+        ),
         long("portable", "Use only CPU features that all nodes have"),
         long(
             "no-portable",

@@ -27,6 +27,8 @@ pub struct JobOptions {
     pub(super) queued: QueueOptions,
     pub(super) workers: Option<Workers>,
     pub(super) has_local_counts: bool,
+    /// `--retry-tasks`
+    pub(super) retries_tasks: bool,
     /// `--no-survive`
     pub(super) declines_survive: bool,
     pub(super) summary: Option<Format>,
@@ -141,6 +143,12 @@ impl JobOptions {
     pub(super) fn export_workers(&self, options: &mut Options) -> io::Result<()> {
         if self.workers.is_some() && !self.declines_survive {
             imply_survive();
+        }
+        if self.retries_tasks && self.workers.is_none() {
+            return Err(io::Error::other("--retry-tasks needs --workers"));
+        }
+        if self.workers.is_some() {
+            workers::export_retries(self.retries_tasks, !self.declines_survive);
         }
         if self.has_local_counts {
             workers::keep_counts_local();

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 SIGKILL, SIGTERM = 9, 15
 # The exit code of a worker whose template has been killed, as with a fork server.
 UNKNOWN_EXIT = 255
+# The workers of a pool differ only in these.
+OWN_ATTRIBUTES = "_identity", "_mos_first_pid", "_mos_policy", "_name"
 # Connections that a forked child closes, so that their peers see when this process ends.
 private: "WeakSet[Any]" = WeakSet()
 
@@ -36,6 +38,7 @@ def clone(process: "Any") -> "Any":
     """Copies a process that has not been started. The hook starts a clone unchanged."""
     other = object.__new__(type(process))
     vars(other).update(vars(process), _parent_pid=os.getpid(), _mos_is_clone=True)
+    vars(other).pop("_Popen", None)
     return other
 
 
@@ -112,7 +115,8 @@ class Template:
         private.add(writer)
         with self.lock, writer:
             ends = [writer, channel] if channel else [writer]
-            self.socket.send((process._name, process._identity, len(ends)))
+            attributes = {it: vars(process).get(it) for it in OWN_ATTRIBUTES}
+            self.socket.send((attributes, len(ends)))
             for end in ends:
                 self.reduction.send_handle(self.socket, end.fileno(), self.pid)
             try:
@@ -167,16 +171,14 @@ class Template:
     def start_requested(
         self, process: "Any", workers: "dict[int, tuple[Any, Any]]"
     ) -> None:
-        name, identity, count = self.socket.recv()
+        attributes, count = self.socket.recv()
         fds = [self.reduction.recv_handle(self.socket) for _ in range(count)]
         for fd in fds:
             os.set_inheritable(fd, False)
         status, channel, *_ = *map(self.connections.Connection, fds), None
         private.add(status)
         try:
-            popen = start_clone(
-                process, _name=name, _identity=identity, _mos_channel=channel
-            )
+            popen = start_clone(process, _mos_channel=channel, **attributes)
         except Exception as error:  # noqa: BLE001
             self.socket.send(str(error))
         else:

@@ -1,10 +1,12 @@
 """Requests to the job's warden, and messages to the user."""
 
 import os
-from errno import ENOENT
+from errno import ENOENT, EOWNERDEAD
 
 # The second is sys::launch::OWN_REQUEST.
 SYS_OPEN, OWN_REQUEST = 2, 0x6D6F7321
+# The requests about a worker, as in src/home/warden/pools/mod.rs.
+EXEMPT, REVOKE, WATCH, REPEATED, ASK = range(5)
 
 
 def ask(name: str, value: int) -> int:
@@ -31,3 +33,8 @@ def tell_user(text: str) -> None:
         os.write(2, f"mosrun: {text}\n".encode(errors="replace"))
     except OSError:
         pass
+
+
+def about_worker(pid: int, request: int = ASK) -> bool:
+    """Returns whether the worker was lost, and may be replaced."""
+    return ask("mosworker", pid << 3 | request) == EOWNERDEAD

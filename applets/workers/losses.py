@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 SIGKILL = 9
 RECHECK_SECONDS = 1
 HEADER_BYTES = 4
+REMEDY = "see --retry-tasks in mosrun(1)"
 
 
 class WorkerLostError(RuntimeError):
@@ -29,6 +30,7 @@ class WorkerLostError(RuntimeError):
 
 def kill(worker):
     """The processes of loky have no such method."""
+    getattr(worker._popen, "stop_replacing", lambda: None)()
     try:
         if worker.exitcode is None:
             os.kill(worker.pid, SIGKILL)
@@ -53,10 +55,12 @@ def require(function: "Callable[..., object]", first: str = "", last: str = "", 
 def check(workers):
     """Kills all workers and raises WorkerLostError if one of them was lost."""
     for worker in workers:
-        if worker.exitcode == -SIGKILL and was_lost(worker.pid):
+        failure = getattr(worker, "_mos_failure", None)
+        if failure or worker.exitcode == -SIGKILL and was_lost(worker.pid):
             for other in workers:
                 kill(other)
-            raise WorkerLostError(f"mos lost process {worker.pid}, a worker of this pool, on a remote node")
+            message = f"mos lost process {worker.pid}, a worker of this pool, on a remote node"
+            raise WorkerLostError(f"{message}; {failure or REMEDY}")
 
 
 def fail(jobs, error):

@@ -90,6 +90,16 @@ pub fn keep_counts_local() {
     set_variable(LOCAL_COUNTS, Some("1".as_ref()));
 }
 
+/// Tells the hook which tasks of lost workers to repeat. An enclosing `--retry-tasks` still applies.
+pub fn export_retries(retries_all: bool, survives: bool) {
+    const VARIABLE: &str = "MOS_RETRY_TASKS";
+    let value = match retries_all || env::var_os(VARIABLE).is_some_and(|it| it == "all") {
+        true => Some("all"),
+        false => survives.then_some("safe"),
+    };
+    set_variable(VARIABLE, value.map(AsRef::as_ref));
+}
+
 fn has_local_counts() -> bool {
     env::var_os(LOCAL_COUNTS).is_some_and(|it| !it.is_empty())
 }
@@ -192,6 +202,10 @@ pub fn export_python_hook() -> io::Result<()> {
         ("_mos_growth.py", include_bytes!("_mos_growth.py")),
         ("_mos_template.py", include_bytes!("_mos_template.py")),
         ("_mos_warden.py", include_bytes!("_mos_warden.py")),
+        ("_mos_retry.py", include_bytes!("_mos_retry.py")),
+        ("_mos_broker.py", include_bytes!("_mos_broker.py")),
+        ("_mos_tasks.py", include_bytes!("_mos_tasks.py")),
+        ("_mos_effects.py", include_bytes!("_mos_effects.py")),
         ("_mos_kernel.py", include_bytes!("_mos_kernel.py")),
         ("_mos_queues.py", include_bytes!("queues.py")),
         ("_mos_losses.py", include_bytes!("losses.py")),

@@ -114,11 +114,12 @@ class Transfer:
 
 class Write(Transfer):
     kind, next_read = WRITE, None
+    # Other workers hold the lock briefly, but this one must not wait here for a task.
+    read_timeout = 0.002
 
     def vector(self, timeout):
         vector = super().vector(timeout)
-        # Other workers hold the lock briefly, but this one must not wait here for a task.
-        return vector + self.next_read.vector(0.002) if self.next_read else vector
+        return vector + self.next_read.vector(self.read_timeout) if self.next_read else vector
 
     def absorb(self):
         if self.words[DONE]:

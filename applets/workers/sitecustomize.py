@@ -23,6 +23,7 @@ MIN_POOL_INTERVAL = 0.5
 # The C library serves a larger buffer with mmap and mremap.
 READ_SIZE = 120 << 10
 starting_role = None
+repeats_tasks = sys.version_info >= (3, 8) and bool(os.environ.get("MOS_RETRY_TASKS"))
 # For each module, the patches that --workers and a Jupyter kernel need.
 patches = {}  # type: dict[str, list[Callable[[ModuleType], None]]]
 
@@ -136,7 +137,13 @@ QUEUE_MODULES = {
     "multiprocessing.pool",
     "multiprocessing.queues",
 }
-ALWAYS_PATCHED = set(ANNOUNCERS) | POOL_MODULES | QUEUE_MODULES
+RETRY_MODULES = POOL_MODULES | {
+    "loky.process_executor",
+    "multiprocess.process",
+    "multiprocessing.process",
+    "multiprocessing.spawn",
+}
+ALWAYS_PATCHED = set(ANNOUNCERS) | RETRY_MODULES | QUEUE_MODULES
 
 
 def has_fast_queues():
@@ -251,6 +258,8 @@ def patch(module):
         attempt(module, lambda: has_fast_queues() and patch_with("_mos_queues", module))
     if name in POOL_MODULES:
         attempt(module, lambda: patch_with("_mos_losses", module), "the detection of lost workers")
+    if name in RETRY_MODULES and repeats_tasks:  # Before the next, so that it applies to placed workers.
+        attempt(module, lambda: patch_with("_mos_retry", module), "the repetition of lost tasks")
     if name in ANNOUNCERS:  # Otherwise its workers are placed by their measured CPU time.
         attempt(module, lambda: ANNOUNCERS[name](module))
     for change in patches.get(name, []):

@@ -72,12 +72,10 @@ impl QueueCall {
     }
 
     pub fn semaphores(&self) -> impl Iterator<Item = u64> {
-        let slots = self
-            .0
-            .iter()
-            .map(|part| part.transfer.slots)
-            .filter(|at| *at != 0);
-        self.0.iter().map(|part| part.transfer.lock).chain(slots)
+        let transfers = self.0.iter().map(|part| part.transfer);
+        transfers
+            .flat_map(|it| [it.lock, it.slots])
+            .filter(|at| *at != 0)
     }
 
     /// The size of the buffer that it needs at home.

@@ -34,4 +34,5 @@ pub(crate) mod removal;
 pub mod report;
 pub mod shortcut;
 pub mod system_time;
+pub(crate) mod tasks;
 pub mod unreached;

@@ -57,6 +57,7 @@ mod queue_safety;
 mod queues;
 mod recovery_home;
 mod remote_state;
+mod repeats;
 mod restart_safety;
 mod scale;
 mod shared_memory;

@@ -31,6 +31,11 @@ impl Guest {
         index: ThreadIndex,
         call: &Syscall,
     ) -> io::Result<Option<Action>> {
+        if let Some(protection) = &mut self.protection
+            && let Some(result) = protection.watch_syscall(&mut self.task.current(index), call)?
+        {
+            return Ok(Some(Action::Reply(result)));
+        }
         self.prepare_for(index, call)?;
         let current = &mut self.task.current(index);
         if !current.has_journal() {
@@ -238,6 +243,7 @@ impl Guest {
         };
         let logging = protection.store_logging();
         if !current.is_leaving() && shm::is_store(current)? {
+            protection.watch_store(current)?;
             if current.has_journal() {
                 current.thread_mut().mark_stopped();
                 self.take_point(index, Purpose::effect(Effect::Store))?;

@@ -25,7 +25,10 @@ impl Guest {
             cpu: &self.cpu,
         };
         self.protection = Protection::on_arrival(&mut self.task.first(), parts)?;
-        Ok(())
+        match &mut self.protection {
+            Some(protection) => protection.watch_arrival(&mut self.task.first()),
+            None => Ok(()),
+        }
     }
 
     /// Call before a new child or program runs. The provisional child of a `fork` gets its first point.
@@ -56,6 +59,9 @@ impl Guest {
 
     /// Closes a journal that protects nothing, before the deputies get another owner.
     pub(in crate::guest) fn close_unused_journal(&mut self) -> io::Result<()> {
+        if let Some(protection) = &mut self.protection {
+            protection.watch_departure(&mut self.task.first())?;
+        }
         if self.protection.as_ref().is_some_and(Protection::is_in_gap) {
             let why = Some("it has migrated in a burst of effects");
             rollback::commit_before_request(&mut self.task.first(), why)?;

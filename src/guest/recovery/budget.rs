@@ -13,6 +13,7 @@ const DEBT_FACTOR: f64 = 4.0;
 /// The most that is borrowed beyond the need. It is lost if the process exits.
 const MAX_ADVANCE: Cost = Cost::new(0.25, 0.1);
 const MIN_ADVANCE: Cost = Cost::new(0.01, 0.005);
+const TASK_CREDIT: Cost = Cost::new(20.0, 4.0);
 /// Ending or renewing the protection takes about this many requests.
 const SWITCH_REQUESTS: f64 = 12.0;
 /// A pause counts with this part of its real length if that is more, but only up to this multiple of its
@@ -86,6 +87,7 @@ pub struct Budget {
     credit: Cost,
     since: Instant,
     borrowed: Cost,
+    has_task_credit: bool,
     link: Link,
     /// The time of the longest point, and of a usual one with little new memory.
     longest: f64,
@@ -101,6 +103,7 @@ impl Budget {
             credit: Cost::new(time, 0.0),
             since: now,
             borrowed: Cost::ZERO,
+            has_task_credit: false,
             link: Link::default(),
             longest: 0.0,
             usual: None,
@@ -119,6 +122,18 @@ impl Budget {
     /// A process that has a point from its migration may spend what it would cost to give that up.
     pub fn on_arrival(&mut self) {
         self.credit.time += self.switch_cost().time;
+    }
+
+    /// A task that has run at home cannot be repeated, since no host has seen its effects. It gets
+    /// credit until it ends.
+    pub fn lend_for_task(&mut self) {
+        (self.credit, self.has_task_credit) = (TASK_CREDIT, true);
+    }
+
+    pub fn end_task_credit(&mut self) {
+        if std::mem::take(&mut self.has_task_credit) {
+            self.credit = self.credit.min(MIN_ADVANCE);
+        }
     }
 
     pub fn mode(&self) -> Mode {

@@ -12,6 +12,7 @@ mod account;
 mod appends;
 mod budget;
 mod classify;
+mod effects;
 mod forks;
 mod gap;
 mod growth;
@@ -19,6 +20,7 @@ mod journal;
 mod point;
 mod schedule;
 mod start;
+mod tasks;
 mod transfer;
 mod usage;
 
@@ -38,6 +40,7 @@ use self::journal::Log;
 pub use self::point::{Parts, Purpose};
 use self::schedule::Schedule;
 pub use self::start::{is_renewable, waits_for_input};
+use self::tasks::Tasks;
 use self::transfer::Transfer;
 use self::usage::UsageReport;
 use crate::guest::cputime::CpuAccount;
@@ -66,6 +69,7 @@ pub struct Protection {
     growth: Growth,
     transfer: Transfer,
     appends: Appends,
+    tasks: Tasks,
     usage: UsageReport,
     /// The CPU time on this node, as of the last point or second.
     cpu: Duration,
@@ -102,6 +106,7 @@ impl Protection {
             growth: Growth::default(),
             transfer: Transfer::default(),
             appends: Appends::default(),
+            tasks: Tasks::default(),
             usage: UsageReport::default(),
             cpu: Duration::ZERO,
             logged: HashMap::new(),
@@ -141,7 +146,7 @@ impl Protection {
 
     /// Call before any other method when the protection may have ended, which any subsystem can cause.
     pub fn observe(&mut self, task: &Task, cpu: &CpuAccount) {
-        let is_protected = task.can_roll_back() && !self.is_in_gap();
+        let is_protected = task.can_roll_back() && !self.is_in_gap() || self.tasks.is_repeatable();
         self.usage.observe(is_protected, || cpu.local_ns());
         if self.is_active && !task.has_journal() {
             (self.is_active, self.gap) = (false, None);
@@ -157,6 +162,7 @@ impl Protection {
 
     /// Call about once a second of CPU time, and at the end of the program.
     pub fn report_usage(&mut self, current: &mut Current, cpu: &CpuAccount) -> io::Result<()> {
+        self.tasks.on_computed();
         self.cpu = Duration::from_nanos(cpu.local_ns());
         self.usage
             .send(current, self.cpu.as_nanos() as u64, self.account.bytes)

@@ -42,6 +42,7 @@ impl Protection {
             || self.transfer.is_wanted
             || self.schedule.is_periodic_due(self.cpu);
         match (task.has_journal(), task.idle_thread()) {
+            (false, _) if self.tasks.replaces_points() => None,
             (true, idle) if self.is_in_gap() => idle.and(self.gap.as_ref()).map(Gap::deadline),
             (false, None) => Some(self.schedule.interrupt_at()),
             (false, Some(_)) => Some(self.schedule.next_at()),

@@ -15,9 +15,12 @@ use crate::sys::ptrace::exit_trap;
 use crate::wire::ctl_ext::OUT_OF_MEMORY;
 use crate::wire::events::{Change, Event};
 
-fn remedy(cause: Option<&str>, has_survive: bool) -> &'static str {
+fn remedy(cause: Option<&str>, has_survive: bool, is_worker: bool) -> &'static str {
     match (cause, has_survive) {
         (Some(OUT_OF_MEMORY), _) => "declare its memory with mosrun -m",
+        (_, false) if is_worker => {
+            "use mosrun --survive to resume such processes, or --retry-tasks to repeat their tasks"
+        }
         (_, false) => "use mosrun --survive to resume such processes",
         (_, true) => "see NODE FAILURE in mosrun(1), or take checkpoints with mosrun -A",
     }
@@ -39,8 +42,18 @@ impl Warden {
         );
         let place = node.map_or("its node".to_owned(), |it| it.to_string());
         let why = cause.as_deref().unwrap_or("the connection to it has ended");
-        let remedy = remedy(cause.as_deref(), process.settings().survives);
-        let files = incomplete_files(&self.tree, &[pid]);
+        let is_replaced = self.pools.workers.on_loss(pid, process.settings().nmigs);
+        let (has_survive, is_worker) = (
+            process.settings().survives,
+            self.pools.workers.contains(pid),
+        );
+        let (files, remedy) = match is_replaced {
+            true => (String::new(), "its pool can replace it"),
+            false => (
+                incomplete_files(&self.tree, &[pid]),
+                remedy(cause.as_deref(), has_survive, is_worker),
+            ),
+        };
         tell_user(
             &self.tree,
             pid,
@@ -51,7 +64,15 @@ impl Warden {
         }
         let change = (node.zip(cause)).map(|(node, cause)| Change::LostOn(node, cause));
         Event::of(pid, change.unwrap_or(Change::Lost(node))).report();
-        let failure = self.aftermath.on_loss(&self.tree, pid);
+        let failure = self
+            .aftermath
+            .on_loss(&self.tree, pid)
+            .filter(|_| !is_replaced);
+        if is_replaced {
+            // They would compete with those of the repeated task.
+            self.aftermath
+                .kill(&Command::led_by(&Vec::from_iter(children_of(pid))));
+        }
         self.interrupt_traced_waits(pid);
         self.trap_watched();
         // Scripts look for this line. The stub prints it too, unless it is killed first.

@@ -17,6 +17,7 @@ use crate::sys::ids::Pid;
 use crate::sys::{locks, procfs, tracked};
 use crate::wire::control::Target;
 use crate::wire::events::{Change, Event};
+use crate::wire::tasks::AWAITS_NEXT_TASK;
 
 impl Warden {
     pub(crate) fn create_journal(&mut self, pid: Pid) -> io::Result<File> {
@@ -64,7 +65,10 @@ impl Warden {
                 .tree
                 .get(pid)
                 .and_then(|it| self.survivors.mode(it))
-                .map_or(0, |it| it as i64),
+                .map_or(0, |it| match self.pools.workers.awaits_next_task(pid) {
+                    true => it as i64 | value as i64 & AWAITS_NEXT_TASK,
+                    false => it as i64,
+                }),
         }
     }
 
@@ -92,7 +96,7 @@ impl Warden {
     pub(crate) fn on_unprotected(&mut self, pid: Pid, why: &str, bytes: u64) {
         if !why.is_empty() && self.tree.is(pid, |it| it.settings().survives) {
             self.on_unprotectable(pid, why);
-        } else if !why.is_empty() && why != journal::IN_BURST {
+        } else if !why.is_empty() && why != journal::IN_BURST && !self.is_replaceable(pid) {
             // The notice waits until the gap has lasted, and so does the note of a burst.
             self.note_unprotected(why);
         }
@@ -112,13 +116,20 @@ impl Warden {
 
     /// Tells the user, once for the job.
     pub(super) fn on_unprotectable(&mut self, pid: Pid, why: &str) {
-        if !self.survivors.is_first_notice() {
+        if self.is_replaceable(pid) || !self.survivors.is_first_notice() {
             return;
         }
         let text = format!("would not survive the loss of its node: {why}");
         tell_user(&self.tree, pid, &format!("process {pid} {text}"));
         self.note_unprotected(why);
         Event::of(pid, Change::Warning(text)).report();
+    }
+
+    /// Whether its pool would replace it after a loss.
+    pub(crate) fn is_replaceable(&self, pid: Pid) -> bool {
+        self.tree.is(pid, |it| {
+            self.pools.workers.is_replaceable(pid, it.settings().nmigs)
+        })
     }
 
     fn note_unprotected(&mut self, why: &str) {

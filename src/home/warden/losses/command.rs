@@ -73,7 +73,7 @@ impl Command {
             )
     }
 
-    pub(super) fn led_by(leaders: &[Pid]) -> Command {
+    pub(crate) fn led_by(leaders: &[Pid]) -> Command {
         let identify = |pid: Pid| Some((pid, procfs::stat(pid.0).ok()?.start_time));
         Command {
             leaders: leaders.iter().copied().filter_map(identify).collect(),

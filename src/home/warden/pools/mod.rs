@@ -1,10 +1,12 @@
 //! Serves the Python hook's requests about process pools. A new warden starts without this state.
 
 mod admission;
+mod workers;
 
 use std::time::{Duration, Instant};
 
 use self::admission::{Admission, Request, Usage};
+use self::workers::{Role, Workers};
 use crate::home::warden::tree::children_of;
 use crate::sys::ids::Pid;
 use crate::sys::procfs;
@@ -13,13 +15,37 @@ use crate::sys::seccomp::Response;
 /// Fails with `EAGAIN` if a pool must not start all of its workers yet, and otherwise with `EEXIST`
 /// (`applets/workers/_mos_growth.py`).
 pub(super) const ADMIT: &str = "mosadmit";
+/// The mode is a worker's pid, followed by three bits for one of the next requests
+/// (`applets/workers/_mos_warden.py`). Fails with `EOWNERDEAD` if the worker was lost and may be replaced.
+pub(super) const WORKER: &str = "mosworker";
+const EXEMPT: u64 = 0;
+const REVOKE: u64 = 1;
+const WATCH: u64 = 2;
+const REPEATED: u64 = 3;
 
 #[derive(Default)]
 pub(super) struct Pools {
     admission: Admission,
+    pub(super) workers: Workers,
 }
 
 impl Pools {
+    /// Also returns whether the caller has repeated a task.
+    pub(super) fn on_worker_request(&mut self, value: u64) -> (Response, bool) {
+        let (worker, request) = (Pid::from_arg(value >> 3), value & 7);
+        match request {
+            EXEMPT => self.workers.set_role(worker, Role::Exempt),
+            REVOKE => self.workers.set_role(worker, Role::Plain),
+            WATCH => self.workers.set_role(worker, Role::Watched),
+            _ => {}
+        }
+        let errno = match self.workers.is_replaced(worker) {
+            true => libc::EOWNERDEAD,
+            false => libc::EEXIST,
+        };
+        (Response::Error(errno), request == REPEATED)
+    }
+
     pub(super) fn admit(
         &mut self,
         pid: Pid,

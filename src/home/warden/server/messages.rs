@@ -359,10 +359,11 @@ impl Warden {
             cpu_away_ns: self.cpu_times.remote_ns(pid),
             returns: process.returns().cloned(),
             expected: self.placement.sampler().and_then(|it| it.prediction(pid)),
-            unsaved: self
-                .checkpoints
-                .failure(pid)
-                .or_else(|| self.survivors.describe(process)),
+            unsaved: self.checkpoints.failure(pid).or_else(|| {
+                self.survivors
+                    .describe(process)
+                    .filter(|_| !self.is_replaceable(pid))
+            }),
         }
     }
 }

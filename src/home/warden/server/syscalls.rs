@@ -25,10 +25,10 @@ use crate::sys::sharers::is_sole_owner;
 use crate::sys::{abi, locks, mem, optional, procfs, stub, tracked, unix};
 use crate::syscall::{GROWING, strict, table};
 use crate::wire::control::{After, Target, ToMosd};
-use crate::wire::ctl;
 use crate::wire::ctl_ext::EXPIRE_PARENT;
 use crate::wire::mail::Plug;
 use crate::wire::system_time::Account;
+use crate::wire::{ctl, tasks};
 
 /// Longer paths do not belong to the program interface.
 pub(super) const MAX_NAME: usize = 64;
@@ -226,6 +226,18 @@ impl Warden {
                     self.pools
                         .admit(pid, value, |it| self.cpu_times.remote_ns(it)),
                 ),
+                _ if name == pools::WORKER => {
+                    let (response, is_repeated) = self.pools.on_worker_request(value);
+                    self.summarize(|it| it.repeated_tasks += u64::from(is_repeated));
+                    Some(response)
+                }
+                true if name == tasks::REPORT => {
+                    let channel = self
+                        .pools
+                        .workers
+                        .on_report(pid, tasks::Report::unpack(value));
+                    Some(channel.map_or(Response::Error(abi::ENOENT), |it| returns(it.0)))
+                }
                 _ if name == WAS_LOST => match self.losses.contains(Pid::from_arg(value)) {
                     true => Some(Response::Error(libc::EOWNERDEAD)),
                     false => Some(Response::Error(abi::ENOENT)),

@@ -85,6 +85,7 @@ pub struct Summary {
     pub protection: ProtectionTotals,
     migrations: u64,
     notes: Vec<String>,
+    pub repeated_tasks: u64,
 }
 
 impl Summary {
@@ -119,6 +120,7 @@ impl Summary {
             protection: ProtectionTotals::default(),
             migrations: 0,
             notes: Vec::new(),
+            repeated_tasks: 0,
         })
     }
 
@@ -332,6 +334,7 @@ impl Summary {
             recovery: self.protection.report(),
             obstacle: obstacle::choose(&facts),
             notes: self.notes.clone(),
+            repeated_tasks: self.repeated_tasks,
         }
     }
 

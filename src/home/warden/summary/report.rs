@@ -24,6 +24,7 @@ pub struct Report {
     pub recovery: Option<ProtectionReport>,
     pub obstacle: Option<Obstacle>,
     pub notes: Vec<String>,
+    pub repeated_tasks: u64,
 }
 
 #[derive(Serialize)]
@@ -113,6 +114,11 @@ impl fmt::Display for Report {
         match &self.obstacle {
             Some(it) => line("obstacle:", &it.cause).and_then(|()| line("remedy:", it.remedy))?,
             None => line("obstacle:", "none")?,
+        }
+        match self.repeated_tasks {
+            0 => {}
+            1 => line("repeated:", "1 task of a lost worker")?,
+            count => line("repeated:", &format!("{count} tasks of lost workers"))?,
         }
         self.notes.iter().try_for_each(|note| line("note:", note))
     }

@@ -99,13 +99,15 @@ fn perform(machine: &impl Machine, transfer: &mut Transfer, buffer: u64) -> Resu
         Semaphore(transfer.lock),
         Deadline::after(transfer.timeout_ns),
     );
-    if !lock.has_known_layout(machine) {
+    // A connection with a single user has no lock.
+    let has_lock = transfer.lock != 0;
+    if has_lock && !lock.has_known_layout(machine) {
         return Err(Status::Failed);
     }
-    if transfer.is_locked == 0 {
+    if has_lock && transfer.is_locked == 0 {
         lock.wait(machine, &mut deadline)?;
-        transfer.is_locked = 1;
     }
+    transfer.is_locked = 1;
     let result = match transfer.kind {
         Transfer::READ => read_message(machine, transfer, buffer, &mut deadline),
         Transfer::WRITE => write_message(machine, transfer, buffer),
@@ -115,7 +117,9 @@ fn perform(machine: &impl Machine, transfer: &mut Transfer, buffer: u64) -> Resu
         Semaphore(transfer.slots).post(machine)?;
     }
     if result.is_ok() || transfer.remaining + transfer.done == 0 {
-        lock.post(machine)?;
+        if has_lock {
+            lock.post(machine)?;
+        }
         transfer.is_locked = 0;
     }
     result

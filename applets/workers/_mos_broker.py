@@ -1,0 +1,458 @@
+"""Passes tasks and results between a pool's queues and its replaceable workers.
+
+Each worker has a socket of its own, so a lost one holds no lock and leaves no partial message in a queue.
+The broker keeps a task until its result is complete. The pool sees a lost worker and its replacement as
+one process.
+"""
+
+import _thread
+import os
+import select
+import signal
+import sys
+from collections import deque
+
+import _mos_retry as retry
+import _mos_tasks  # noqa: F401 - Forked workers need it.
+import _mos_warden as warden
+from _mos_template import Template, clone, private, sibling, start_clone
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+MAX_LOSSES, MAX_IDLE_LOSSES = 3, 10
+# Tasks beyond this many bytes in all are kept in files.
+MAX_KEPT = 64 << 20
+LOCK_SECONDS, REPLACEMENT_SECONDS = 0.005, 0.02
+# The pickled None with which a pool ends a worker is shorter than this, and every task is longer.
+MIN_TASK = 16
+SIMPLE_TYPES = bool, bytes, float, int, str, type(None)
+# The threads that are starting a worker.
+starting: "set[int]" = set()
+
+
+def is_starting() -> bool:
+    return _thread.get_ident() in starting
+
+
+def read_exactly(fd: int, size: int) -> memoryview:
+    data = rest = memoryview(bytearray(size))
+    while rest:
+        count = os.readv(fd, [rest])
+        if not count:
+            raise EOFError
+        rest = rest[count:]
+    return data
+
+
+def receive(connection: "Any") -> memoryview:
+    """Like recv_bytes(), with fewer copies."""
+    fd = connection.fileno()
+    size = int.from_bytes(read_exactly(fd, 4), "big", signed=True)
+    return read_exactly(
+        fd, size if size >= 0 else int.from_bytes(read_exactly(fd, 8), "big")
+    )
+
+
+def inherited_state() -> object:
+    return dict(os.environ), os.stat(".")[1:3], list(sys.path), list(sys.argv)
+
+
+class Task:
+    def __init__(self, data: memoryview) -> None:
+        self.data: memoryview | None = data
+        self.size, self.losses = len(data), 0
+        self.file: Any = None
+
+    def move_to_file(self) -> None:
+        """If the disk is full, the task cannot be repeated."""
+        import tempfile
+
+        data, self.data = self.data or memoryview(b""), None
+        try:
+            self.file = tempfile.TemporaryFile(
+                buffering=0, dir=os.environ.get("TMPDIR") or "/var/tmp"
+            )  # noqa: SIM115
+            private.add(self.file)
+            while data:
+                data = data[self.file.write(data) :]
+        except OSError:
+            self.close()
+
+    def load(self) -> memoryview:
+        if self.data is None:
+            self.file.seek(0)
+            self.data = read_exactly(self.file.fileno(), self.size)
+            self.close()
+        return self.data
+
+    def close(self) -> None:
+        if self.file:
+            self.file.close()
+        self.file = None
+
+
+class Worker:
+    """Stands in for the Popen of a pool's process. Its sentinel is not ready until it is released."""
+
+    def __init__(
+        self, process: "Any", prototype: "Any", channel: "Any", epoll: "Any"
+    ) -> None:
+        self.process, self.prototype, self.channel = process, prototype, channel
+        self.popen, self.epoll = process._popen, epoll
+        self.first_pid, self.sentinel = self.popen.pid, epoll.fileno()
+        self.task: Task | None = None
+        self.idle_losses, self.lock = 0, _thread.RLock()
+        self.is_exempt = self.is_final = False
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self.popen, name)
+
+    def visible(self, popen: "Any", code: "int | None") -> "int | None":
+        is_hidden = (
+            code == -signal.SIGKILL
+            and not self.is_final
+            and warden.about_worker(popen.pid)
+        )
+        return None if is_hidden or popen is not self.popen else code
+
+    def poll(self) -> "int | None":
+        popen = self.popen
+        return self.visible(popen, popen.poll())
+
+    def wait(self, timeout: "float | None" = None) -> "int | None":
+        while True:
+            popen = self.popen
+            real = popen.wait(timeout)
+            code = self.visible(popen, real)
+            if code == real or timeout is not None:
+                return code
+            select.select([], [], [], REPLACEMENT_SECONDS)
+
+    def stop_replacing(self) -> None:
+        """Call before ending the process. Its pid no longer changes."""
+        with self.lock:
+            self.is_final = True
+
+    def terminate(self) -> None:
+        self.stop_replacing()
+        self.popen.terminate()
+
+    def kill(self) -> None:
+        self.stop_replacing()
+        self.popen.kill()
+
+
+class Broker:
+    def __init__(self) -> None:
+        self.lock = _thread.RLock()
+        self.is_enabled = False
+        self.relay: Relay | None = None
+
+    def enable(self) -> None:
+        """Call once the first workers have been forked, which is safer without a thread."""
+        with self.lock:
+            self.is_enabled = True
+            if self.relay:
+                self.relay.wake()
+
+    def start(self, process: "Any", start: "Callable[[Any], object]") -> None:
+        with self.lock:
+            try:
+                self.relay = self.relay or Relay(self, process)
+                self.relay.add(process, start)
+            except OSError:
+                if process._popen is not None or "_mos_channel" in vars(process):
+                    raise
+                start(
+                    process
+                )  # The fds or processes may suffice for an ordinary worker.
+            finally:
+                if self.is_enabled:
+                    self.enable()
+
+
+class Relay:
+    """The state of a broker while it has workers. Only add() and wake() run outside its thread."""
+
+    def __init__(self, broker: Broker, process: "Any") -> None:
+        self.broker, self.policy = broker, retry.Policy(process)
+        self.tasks, self.results = process._args[:2]
+        self.connections = sibling(process, "connection")
+        # The pool may close its ends before the workers are done.
+        ends = self.tasks._reader, self.results._writer
+        self.reader, self.writer = (
+            self.connections.Connection(os.dup(it.fileno())) for it in ends
+        )
+        self.woken, self.waker = self.connections.Pipe(False)
+        os.set_blocking(self.waker.fileno(), False)
+        self.own = self.reader, self.writer, self.woken, self.waker
+        private.update(self.own)
+        self.poller, self.task_poller = select.poll(), select.poll()
+        self.poller.register(self.woken, select.POLLIN)
+        self.task_poller.register(self.reader, select.POLLIN)
+        self.new: deque[Worker] = deque()
+        self.by_fd: dict[int, Worker] = {}
+        self.idle: deque[Worker] = deque()
+        self.repeats: deque[Task] = deque()
+        self.kept, self.is_running = 0, False
+        self.state = inherited_state() if self.policy.starts_at_once else None
+        process._mos_policy = self.policy
+        # The program's state has changed since its first workers, if this is not its first relay.
+        may_fork = self.policy.has_template and not broker.is_enabled
+        self.template = Template(process) if may_fork else None
+        self.is_late = broker.is_enabled
+
+    def pipe(self) -> "tuple[Any, Any]":
+        near, far = self.connections.Pipe()
+        if far.fileno() > os.sysconf("SC_OPEN_MAX") * 5 // 8:
+            raise OSError("too many open files")
+        private.add(near)
+        return near, far
+
+    def add(self, process: "Any", start: "Callable[[Any], object]") -> None:
+        process._mos_policy = self.policy
+        prototype, epoll, (channel, far) = clone(process), select.epoll(), self.pipe()
+        with far:
+            process._mos_channel = far
+            starting.add(_thread.get_ident())
+            try:
+                start(process)
+            finally:
+                starting.discard(_thread.get_ident())
+        worker = Worker(process, prototype, channel, epoll)
+        self.announce(worker)
+        process._popen, process._sentinel = worker, worker.sentinel
+        self.new.append(worker)
+
+    def announce(self, worker: Worker) -> None:
+        worker.is_exempt = (
+            self.policy.scope == retry.DESPITE_EFFECTS
+            or not self.policy.has_startup_code
+        )
+        warden.about_worker(
+            worker.popen.pid, warden.EXEMPT if worker.is_exempt else warden.REVOKE
+        )
+
+    def wake(self) -> None:
+        try:
+            if self.is_running:
+                os.write(self.waker.fileno(), b".")
+            else:
+                _thread.start_new_thread(self.run, ())
+                self.is_running = True
+        except BlockingIOError:
+            pass
+        except RuntimeError:  # No thread can be started.
+            self.close()
+
+    def run(self) -> None:
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPIPE])
+        try:
+            while self.has_workers():
+                self.step()
+        except BaseException as error:  # noqa: BLE001
+            warden.tell_user(f"a pool of process {os.getpid()} has failed: {error!r}")
+            for worker in set(self.by_fd.values()):
+                worker.process._mos_failure = repr(error)
+                worker.terminate()
+            self.close()
+
+    def has_workers(self) -> bool:
+        while self.new:
+            self.watch(self.new.popleft())
+        if self.by_fd:
+            return True
+        with self.broker.lock:
+            if not self.new:
+                self.close()
+        return bool(self.new)
+
+    def close(self) -> None:
+        with self.broker.lock:
+            self.broker.relay = None
+            while self.new:
+                self.watch(self.new.popleft())
+            for worker in set(self.by_fd.values()):
+                self.release(worker)
+            for connection in self.own:
+                connection.close()
+            if self.template:
+                self.template.release()
+
+    def watch(self, worker: Worker) -> None:
+        for fd in worker.channel.fileno(), worker.popen.sentinel:
+            self.by_fd[fd] = worker
+            self.poller.register(fd, select.POLLIN)
+
+    def disconnect(self, worker: Worker) -> None:
+        if not worker.channel.closed:
+            for fd in worker.channel.fileno(), worker.popen.sentinel:
+                del self.by_fd[fd]
+                self.poller.unregister(fd)
+            worker.channel.close()
+        if worker in self.idle:
+            self.idle.remove(worker)
+
+    def release(self, worker: Worker) -> None:
+        """From now on, the pool sees the process itself."""
+        self.disconnect(worker)
+        self.finish(worker)
+        if worker.is_exempt:
+            warden.about_worker(worker.popen.pid, warden.REVOKE)
+        worker.is_final = True
+        worker.process._sentinel = worker.popen.sentinel
+        worker.process = worker.prototype = None
+        worker.epoll.register(worker.popen.sentinel, select.EPOLLIN)
+
+    def step(self) -> None:
+        while self.idle and self.repeats:
+            self.send(self.repeats.popleft())
+        self.poller.register(self.reader, select.POLLIN)
+        if not self.idle:
+            self.poller.unregister(self.reader)
+        # A replacement may reuse the fds of a worker.
+        for fd, worker in [(it, self.by_fd.get(it)) for it, _ in self.poller.poll()]:
+            if fd == self.woken.fileno():
+                os.read(fd, 4096)
+            elif worker and not worker.channel.closed and not self.serve(worker, fd):
+                with worker.lock:
+                    self.on_exit(worker)
+                break
+            self.dispatch()
+
+    def dispatch(self) -> None:
+        """Workers that have been released compete for the lock."""
+        if self.repeats or not self.idle or not self.task_poller.poll(0):
+            return
+        if not self.tasks._rlock.acquire(True, LOCK_SECONDS):
+            return
+        try:
+            if not self.task_poller.poll(0):
+                return
+            task = Task(receive(self.reader))
+            if hasattr(self.tasks, "_sem"):
+                self.tasks._sem.release()
+        except EOFError:
+            self.release(self.idle[0])
+            return
+        finally:
+            self.tasks._rlock.release()
+        self.send(task)
+
+    def send(self, task: Task) -> None:
+        worker, data = self.idle.popleft(), task.load()
+        if worker.is_exempt and self.policy.scope != retry.DESPITE_EFFECTS:
+            worker.is_exempt = False
+            request = warden.WATCH if self.policy.is_transient else warden.REVOKE
+            warden.about_worker(worker.popen.pid, request)
+        worker.task = task
+        try:
+            worker.channel.send_bytes(data)
+        except ConnectionError:  # Its exit is the next event.
+            pass
+        if self.kept + task.size > MAX_KEPT:
+            task.move_to_file()
+        else:
+            self.kept += task.size
+
+    def take_task(self, worker: Worker) -> "Task | None":
+        task, worker.task = worker.task, None
+        if task and task.data is not None:
+            self.kept -= task.size
+        return task
+
+    def finish(self, worker: Worker) -> None:
+        task = self.take_task(worker)
+        if task:
+            task.close()
+
+    def serve(self, worker: Worker, ready: int) -> bool:
+        """Handles one message. Returns False if the worker has exited."""
+        try:
+            if ready != worker.channel.fileno() and not worker.channel.poll():
+                return False
+            message = receive(worker.channel)
+            if message[0] & retry.WITHDRAWS and worker in self.idle:
+                self.idle.remove(worker)
+                worker.channel.send_bytes(b"")
+        except (EOFError, ConnectionError):
+            return False
+        flags = message[0]
+        if flags & retry.HAS_RESULT:
+            self.finish(worker)
+            worker.idle_losses = 0
+        if flags & retry.WANTS_TASK:
+            self.idle.append(worker)
+            self.dispatch()
+        if flags & retry.HAS_RESULT:
+            try:
+                with self.results._wlock:
+                    self.writer.send_bytes(message[1:])
+            except ConnectionError:  # The pool has been shut down.
+                pass
+        if flags & retry.IS_LAST:
+            self.release(worker)
+        return True
+
+    def on_exit(self, worker: Worker) -> None:
+        pid, task = worker.popen.pid, worker.task
+        if worker.is_final or not warden.about_worker(pid):
+            self.release(worker)
+            return
+        self.disconnect(worker)
+        worker.popen.wait()
+        if task:
+            task.losses += 1
+        else:
+            worker.idle_losses += 1
+        try:
+            obstacle = self.obstacle(worker)
+            if not obstacle:
+                self.replace(worker)
+        except Exception as error:  # noqa: BLE001
+            obstacle = f"no new worker can be started: {error}"
+        if obstacle:
+            warden.tell_user(f"process {pid} is not replaced: {obstacle}")
+            worker.process._mos_failure = obstacle
+            self.release(worker)
+        elif task:
+            self.take_task(worker)
+            self.repeats.append(task)
+            if task.size >= MIN_TASK:
+                warden.about_worker(pid, warden.REPEATED)
+                warden.tell_user(f"repeating the task of process {pid}")
+
+    def obstacle(self, worker: Worker) -> "str | None":
+        task = worker.task
+        if task and task.losses >= MAX_LOSSES:
+            return f"its task was lost {MAX_LOSSES} times"
+        if worker.idle_losses >= MAX_IDLE_LOSSES:
+            return f"{MAX_IDLE_LOSSES} workers in a row were lost without a task"
+        if task and task.data is None and not task.file:
+            return "its task could not be stored in $TMPDIR or /var/tmp"
+        if self.policy.starts_at_once and not self.template:
+            is_constant = all(
+                type(it) in SIMPLE_TYPES for it in worker.prototype._args[3]
+            )
+            if self.is_late or not is_constant or self.state != inherited_state():
+                return "a new worker might inherit other data; use mosrun --retry-tasks"
+        return None
+
+    def replace(self, worker: Worker) -> None:
+        channel, far = self.pipe()
+        worker.prototype._mos_first_pid = worker.first_pid
+        starting.add(_thread.get_ident())
+        with far:
+            try:
+                if self.template:
+                    popen = self.template.start(worker.prototype, far)
+                else:
+                    popen = start_clone(worker.prototype, _mos_channel=far)
+            finally:
+                starting.discard(_thread.get_ident())
+        worker.popen, worker.channel = popen, channel
+        self.announce(worker)
+        self.watch(worker)

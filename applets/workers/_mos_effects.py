@@ -1,0 +1,186 @@
+"""Tells a worker's host where its tasks begin and end, and finds output that the host cannot see yet."""
+
+import _thread
+import functools
+import os
+import sys
+from weakref import WeakSet
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+# The fd and the steps of src/guest/recovery/tasks.rs.
+FD = -0x6D6F74
+BEGIN, END, STOP, PAUSE, RESUME, BEGIN_EXEMPT, ASK = range(7)
+# wire::tasks::Report::NEW_WORKER
+NEW_WORKER = 1 << 20
+STANDARD_LIBRARY = os.path.dirname(os.__file__) + "/"
+# What a worker does for itself, rather than for a task: a module, a class if any, and a function.
+HOUSEKEEPING = [
+    ("_frozen_importlib_external", "SourceFileLoader", "set_data"),
+    ("ctypes.util", "", "find_library"),
+    ("joblib._memmapping_reducer", "", "_log_and_unlink"),
+    ("warnings", "", "_showwarnmsg_impl"),
+]
+
+# The process that is being watched. A fork inherits the patches, but not the watch.
+watched_pid = 0
+paused: "set[int]" = set()
+unpatched = list(HOUSEKEEPING)
+has_exit_handler = False
+written_files: "WeakSet[Any]" = WeakSet()
+
+
+def tell_host(step: int, channel: int = NEW_WORKER) -> bool:
+    """Returns whether the process has been remote, and has had no effect, since BEGIN."""
+    try:
+        return os.lseek(FD, channel, step) == 1
+    except OSError:
+        return False
+
+
+def pause() -> None:
+    """Until resume(), what this thread does is not an effect."""
+    paused.add(_thread.get_ident())
+    tell_host(PAUSE)
+
+
+def resume() -> None:
+    tell_host(RESUME)
+    paused.discard(_thread.get_ident())
+    patch_housekeeping()
+
+
+def is_installed(module: object) -> bool:
+    path = str(getattr(module, "__file__", ""))
+    return "-packages/" in path or path.startswith(STANDARD_LIBRARY)
+
+
+def unwatched(
+    function: "Callable[..., Any]", applies: "Callable[..., bool] | None" = None
+) -> "Callable[..., Any]":
+    def call(*args: object, **kwargs: object) -> object:
+        thread = _thread.get_ident()
+        if not watched_pid or thread in paused or applies and not applies(*args):
+            return function(*args, **kwargs)
+        pause()
+        try:
+            return function(*args, **kwargs)
+        finally:
+            resume()
+
+    # Warnings and tracebacks skip the frames of the import system.
+    call.__code__ = call.__code__.replace(
+        co_filename="<frozen importlib._bootstrap_external>"
+    )
+    return functools.wraps(function)(call)
+
+
+def patch_housekeeping() -> None:
+    global unpatched
+    missing = []
+    for module, cls, name in unpatched:
+        owner = (
+            getattr(sys.modules.get(module), cls, None)
+            if cls
+            else sys.modules.get(module)
+        )
+        if hasattr(owner, name):
+            setattr(owner, name, unwatched(getattr(owner, name)))
+        else:
+            missing.append((module, cls, name))
+    unpatched = missing
+
+
+def is_programs(function: object) -> bool:
+    """In a worker of loky, the main module is loky's, but its functions are the program's."""
+    module = getattr(function, "__module__", "")
+    return module == "__main__" or not is_installed(sys.modules.get(module))
+
+
+@functools.lru_cache(None)
+def patch_once() -> None:
+    import atexit
+    from importlib.machinery import SourceFileLoader
+
+    # Every worker imports the packages that it needs, so their effects do not belong to a task.
+    run = unwatched(SourceFileLoader.exec_module, lambda _, it=None: is_installed(it))
+    setattr(SourceFileLoader, "exec_module", run)  # noqa: B010
+    register = atexit.register
+
+    @functools.wraps(register)
+    def register_and_note(*args: "Any", **kwargs: object) -> object:
+        global has_exit_handler
+        has_exit_handler |= _thread.get_ident() not in paused and any(
+            map(is_programs, args[:1])
+        )
+        return register(*args, **kwargs)
+
+    vars(atexit)["register"] = register_and_note
+    patch_housekeeping()
+
+
+def watch_start() -> None:
+    """Call before any of the program's code runs in a worker."""
+    global watched_pid
+    if watched_pid != os.getpid():
+        watched_pid = os.getpid()
+        paused.clear()
+        patch_once()
+        tell_host(BEGIN)
+
+
+def stop_watching() -> None:
+    global watched_pid
+    watched_pid = 0
+    tell_host(STOP)
+
+
+def track_files() -> None:
+    """Under --retry-tasks, nothing else knows of the files that stay open from one task to the next."""
+    import builtins
+    import io
+
+    import _mos_counts
+
+    def open_and_note(
+        original: "Callable[..., Any]", *args: object, **kwargs: object
+    ) -> object:
+        file = original(*args, **kwargs)
+        if file.writable() and file.name not in (1, 2, os.devnull):
+            written_files.add(file)
+        return file
+
+    written_files.clear()
+    _mos_counts.replace(io, "open", open_and_note)
+    vars(builtins)["open"] = io.open
+
+
+@functools.lru_cache(None)
+def libc() -> "Any":
+    import ctypes
+
+    return ctypes.CDLL(None)
+
+
+def flush_output(util: "Any", is_forked: bool) -> bool:
+    """Call after a task. Returns False if some of its output may still be in this process."""
+    try:
+        files = [it for it in written_files if not it.closed] if written_files else []
+        # A new worker would truncate any other file, and a binary one may have a compressor before it.
+        if any(it.mode not in ("a", "at", "a+") for it in files):
+            return False
+        for file in sys.stdout, sys.stderr, sys.__stdout__, *files:
+            if file:
+                file.flush()
+        # A forked worker never flushes these, and they may hold its parent's output.
+        if not is_forked:
+            libc().fflush(None)
+    except Exception:  # noqa: BLE001
+        return False
+    finalizers = list(util._finalizer_registry.values())
+    return not has_exit_handler and not any(
+        is_programs(it._callback) for it in finalizers
+    )

@@ -1,0 +1,195 @@
+"""The side of a replaceable worker: gets tasks from the broker, and returns their results."""
+
+import os
+import signal
+import sys
+import threading
+from struct import pack
+from time import monotonic
+
+import _mos_effects as effects
+import _mos_queues as queues
+import _mos_retry as retry
+import _mos_warden as warden
+from _mos_template import private, sibling
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+# Under --retry-tasks, the host is told of a new task at most this often.
+NOTICE_SECONDS = 0.2
+# How long a worker waits for its next task in the request that has sent a result.
+BRIEF_SECONDS = 0.02
+MAX_FAST_MESSAGE = (1 << 31) - 2
+
+
+class NoLock:
+    handle = 0
+
+    def acquire(self, *_: object) -> bool:
+        return True
+
+    def release(self) -> None:
+        pass
+
+
+class Client:
+    """Once the channel is closed, the worker is an ordinary one, and uses the pool's queues."""
+
+    def __init__(self, process: "Any", tasks: "Any", results: "Any") -> None:
+        self.tasks, self.results = tasks, results
+        self.channel, self.policy = process._mos_channel, process._mos_policy
+        self.first_pid = vars(process).get("_mos_first_pid")
+        self.loads = sibling(process, "reduction").ForkingPickler.loads
+        self.util = sibling(process, "util")
+        self.is_exempt = self.policy.scope == retry.DESPITE_EFFECTS
+        self.is_fast = sys.modules["_mos_hook"].has_fast_queues()
+        self.is_replaceable, self.has_started = True, False
+        self.notice_at = 0.0
+        # The read of a task that has been asked for.
+        self.next_read: Any = None
+        self.fd = self.channel.fileno()
+        os.set_inheritable(self.fd, False)
+        private.add(self.channel)
+
+    def start(self) -> None:
+        if self.first_pid:  # The broker's thread blocks it.
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGPIPE])
+        effects.watch_start()
+        effects.resume()
+        if self.is_exempt:
+            effects.tell_host(effects.STOP)
+            effects.track_files()
+            self.begin()
+
+    def begin(self) -> None:
+        if not self.is_replaceable:
+            return
+        if not self.is_exempt:
+            effects.tell_host(effects.BEGIN, self.fd)
+        elif monotonic() >= self.notice_at:
+            self.notice_at = monotonic() + NOTICE_SECONDS
+            effects.tell_host(effects.BEGIN_EXEMPT)
+
+    def end(self) -> None:
+        """Once its result is sent, a task is not repeated, so none of its output may be left here."""
+        others = threading.enumerate()[1:]
+        has_writer = any(
+            not self.is_exempt or it.name == "QueueFeederThread" for it in others
+        )
+        is_replaceable = not has_writer and effects.flush_output(
+            self.util, self.policy.is_forked
+        )
+        if is_replaceable != self.is_replaceable:
+            self.is_replaceable = is_replaceable
+            effects.tell_host(effects.STOP)
+            if self.is_exempt:
+                warden.about_worker(
+                    os.getpid(), warden.EXEMPT if is_replaceable else warden.REVOKE
+                )
+        if not self.is_exempt:
+            effects.tell_host(effects.END, self.fd)
+
+    def close(self) -> None:
+        effects.stop_watching()
+        self.channel.close()
+
+    def send(
+        self, flags: int, data: bytes = b"", timeout: "float | None" = BRIEF_SECONDS
+    ) -> None:
+        """A remote worker reads the task that it asks for in the same request."""
+        if flags & retry.WANTS_TASK:
+            self.next_read = queues.Read(NoLock(), self.channel)
+        if self.is_fast and queues.is_remote() and len(data) < MAX_FAST_MESSAGE:
+            write = queues.Write(NoLock(), self.channel)
+            write.buffer = memoryview(pack("!iB", len(data) + 1, flags) + data)
+            write.next_read, write.read_timeout = self.next_read, timeout
+            write.run()
+        else:
+            self.channel.send_bytes(bytes([flags]) + data)
+
+    def receive(self, timeout: "float | None") -> "Any":
+        """Returns an empty message after the timeout."""
+        timeout = timeout and min(timeout, queues.MAX_TIMEOUT)
+        deadline = queues.deadline_of(True, timeout)
+        if not self.next_read:
+            self.send(retry.WANTS_TASK, timeout=timeout)
+        read, self.next_read = self.next_read, None
+        if self.is_fast:
+            message = read.message(deadline)
+        else:
+            message = self.channel.recv_bytes() if self.channel.poll(timeout) else None
+        if message is None:
+            # A task may be on its way.
+            self.send(retry.WITHDRAWS)
+            return self.channel.recv_bytes()
+        return message
+
+    def had_startup_effect(self) -> bool:
+        is_relevant = (
+            not self.has_started and not self.is_exempt and self.policy.has_startup_code
+        )
+        self.has_started = True
+        return bool(is_relevant) and not effects.tell_host(effects.ASK)
+
+    def get(self, **kwargs: "Any") -> object:
+        if self.channel.closed:
+            return self.tasks.get(**kwargs)
+        try:
+            if self.had_startup_effect():
+                self.send(retry.IS_LAST)
+                raise EOFError
+            self.begin()
+            message = self.receive(kwargs.get("timeout"))
+        except (EOFError, ConnectionError):
+            self.close()
+            return self.get(**kwargs)
+        if not message:
+            raise sys.modules["queue"].Empty
+        # It may have migrated while it waited.
+        self.begin()
+        return self.loads(message)
+
+    def put(self, item: "Any") -> None:
+        # An executor's worker announces its exit with the pid by which the executor knows it.
+        exits = type(item) is int or getattr(item, "exit_pid", None) is not None
+        if exits and self.first_pid:
+            if type(item) is int:
+                item = self.first_pid
+            else:
+                item.exit_pid = self.first_pid
+        if self.channel.closed:
+            self.results.put(item)
+            return
+        flags, pickled = retry.HAS_RESULT, []  # type: int, list[bytes]
+        writer = queues.View(None, send_bytes=pickled.append)
+        type(self.results).put(
+            queues.View(self.results, _wlock=None, _writer=writer), item
+        )
+        if self.policy.scope != retry.FIRST_TASK:
+            self.end()
+        if exits or self.policy.scope == retry.FIRST_TASK:
+            flags |= retry.IS_LAST
+        elif not self.policy.is_transient:
+            flags |= retry.WANTS_TASK
+        self.send(flags, pickled.pop())
+        if flags & retry.IS_LAST:
+            self.close()
+
+
+def runner(process: "Any") -> "Callable[..., object]":
+    """Returns the worker's main function, changed to use the broker."""
+    target = process._target
+
+    def run(tasks: object, results: object, *args: object) -> object:
+        client = Client(process, tasks, results)
+        client.start()
+        return target(
+            queues.View(tasks, get=client.get),
+            queues.View(results, put=client.put),
+            *args,
+        )
+
+    return run

@@ -1,0 +1,94 @@
+//! Decides whether a syscall of a pool's worker leaves anything that outlasts the worker.
+//!
+//! This is narrower than what needs a recovery point, because a new worker has its own fds and threads.
+
+use std::collections::HashSet;
+use std::io;
+
+use crate::guest::host::Syscall;
+use crate::guest::shm::{self, Use};
+use crate::guest::task::Current;
+use crate::sys::abi;
+use crate::sys::ids::Fd;
+use crate::syscall::queue::{QueueCall, is_queue_call};
+use crate::syscall::traces::{self, Trace};
+use crate::syscall::{fork, futex, table};
+
+/// These only read, or change the process itself. A store to a shared mapping is seen when it faults.
+#[rustfmt::skip]
+const PRIVATE: [&str; 31] = [
+    "alarm", "chdir", "dup", "epoll_create1", "eventfd2", "exit", "fchdir", "get_mempolicy", "getcpu",
+    "getdents64", "getpeername", "getsockname", "mbind", "memfd_create", "mlock", "mmap", "mprotect",
+    "mremap", "munlock", "munmap", "pause", "pipe", "pipe2", "restart_syscall", "rt_sigreturn",
+    "set_mempolicy", "setitimer", "sigaltstack", "socket", "socketpair", "umask",
+];
+
+pub(super) struct Effects {
+    /// The socket on which the worker gets tasks and returns results.
+    pub channel: Fd,
+    /// The warden has found that no other process shares their offsets.
+    unshared: HashSet<Fd>,
+}
+
+impl Effects {
+    pub(super) fn new(channel: Fd) -> Effects {
+        Effects {
+            channel,
+            unshared: HashSet::new(),
+        }
+    }
+
+    pub(super) fn is_lasting(&mut self, current: &mut Current, call: &Syscall) -> io::Result<bool> {
+        if is_queue_call(call.nr, &call.args) {
+            let queue = QueueCall::parse(&call.args, &current.memory());
+            return Ok(queue.is_some_and(|it| it.semaphores().next().is_some()));
+        }
+        match shm::classify(current, call) {
+            Use::None => {}
+            Use::Futex => return Ok(!futex::is_repeatable(call.nr, &call.args)),
+            _ => return Ok(!matches!(call.nr, abi::SYS_MUNMAP | abi::SYS_MPROTECT)),
+        }
+        let command = call.args[1] as i32;
+        Ok(match table::find(call.nr).map_or("", |row| row.name) {
+            "read" | "write" if call.fd() == self.channel => false,
+            "clone" | "clone3" => !fork::parse(call.nr, &call.args, &current.memory())
+                .is_ok_and(|it| it.flags & libc::CLONE_THREAD as u64 != 0),
+            "fcntl"
+                if matches!(
+                    command,
+                    libc::F_SETFD | libc::F_DUPFD | libc::F_DUPFD_CLOEXEC
+                ) =>
+            {
+                false
+            }
+            "ioctl" if [libc::FIOCLEX, libc::FIONCLEX].contains(&(command as _)) => false,
+            "prctl" if call.args[0] == libc::PR_SET_NAME as u64 => false,
+            "sched_setaffinity" if call.args[0] == 0 => false,
+            name if PRIVATE.contains(&name) => false,
+            _ => match traces::trace(call.nr, &call.args) {
+                Trace::Nothing | Trace::Descriptor(_) => false,
+                Trace::Position(fd) => !self.has_own_offset(current, Fd(fd))?,
+                Trace::Closed(fd) => {
+                    self.unshared.remove(&Fd(fd));
+                    false
+                }
+                Trace::End | Trace::Seen => true,
+            },
+        })
+    }
+
+    fn has_own_offset(&mut self, current: &mut Current, fd: Fd) -> io::Result<bool> {
+        let known = current.fds().get(fd);
+        if known.procfs().is_some()
+            || known.is_exclusive && known.file.is_some()
+            || self.unshared.contains(&fd)
+        {
+            return Ok(true);
+        }
+        let is_own = fd.0 >= 0
+            && current.is_regular_file(fd)?
+            && (known.is_exclusive || current.deputy().has_alone(fd.0)?);
+        self.unshared.extend(is_own.then_some(fd));
+        Ok(is_own)
+    }
+}

@@ -1,0 +1,145 @@
+//! Knows which workers their pools may replace after a loss (`docs/internals/tasks.md`).
+
+use std::collections::HashMap;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::{fs, io};
+
+use crate::home::warden::tree::children_of;
+use crate::sys::ids::{Fd, Pid};
+use crate::sys::{process, procfs};
+use crate::wire::tasks::{Event, Report};
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Role {
+    #[default]
+    Plain,
+    /// It has begun its tasks, and will tell its host where each begins.
+    Watched,
+    /// Its effects do not matter: it has run none of the program's code, or has `--retry-tasks`.
+    Exempt,
+}
+
+#[derive(Default)]
+struct Worker {
+    start_time: u64,
+    role: Role,
+    /// The last report, unless that was of an effect.
+    report: Option<Report>,
+    is_replaced: bool,
+}
+
+impl Worker {
+    fn is_replaceable(&self, nmigs: u32) -> bool {
+        let is_watched = |it: Report| it.event == Event::Watching && it.nmigs == nmigs as u16;
+        self.role == Role::Exempt || self.report.is_some_and(is_watched)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Workers {
+    workers: HashMap<Pid, Worker>,
+    /// The number of entries at which those of exited workers are removed.
+    prune_at: usize,
+}
+
+fn start_time(pid: Pid) -> Option<u64> {
+    procfs::stat(pid.0).ok().map(|it| it.start_time)
+}
+
+impl Workers {
+    fn get(&self, pid: Pid) -> Option<&Worker> {
+        self.workers
+            .get(&pid)
+            .filter(|it| Some(it.start_time) == start_time(pid))
+    }
+
+    fn entry(&mut self, pid: Pid) -> &mut Worker {
+        if self.workers.len() >= self.prune_at {
+            self.workers
+                .retain(|pid, it| it.is_replaced || start_time(*pid).is_some());
+            self.prune_at = 2 * self.workers.len() + 64;
+        }
+        let worker = self.workers.entry(pid).or_default();
+        if let Some(start_time) = start_time(pid).filter(|it| *it != worker.start_time) {
+            *worker = Worker {
+                start_time,
+                ..Worker::default()
+            };
+        }
+        worker
+    }
+
+    pub(super) fn set_role(&mut self, pid: Pid, role: Role) {
+        self.entry(pid).role = role;
+    }
+
+    /// Whether only its current task keeps it from being replaceable.
+    pub(crate) fn awaits_next_task(&self, pid: Pid) -> bool {
+        self.get(pid).is_some_and(|it| it.role == Role::Watched)
+    }
+
+    /// Returns the worker's channel if it is being watched from now on.
+    pub(crate) fn on_report(&mut self, pid: Pid, report: Report) -> Option<Fd> {
+        let worker = self.entry(pid);
+        worker.report = match report.event {
+            Event::Effect => None,
+            Event::Watching if report.channel == Report::NEW_WORKER => Some(report),
+            Event::Watching => (!may_hold_output(pid, report).unwrap_or(true)).then_some(report),
+            Event::Leaving => worker.report.and(Some(report)),
+            // A signal can make the deputy repeat its request.
+            Event::Arrived => (worker.report)
+                .filter(|it| report.nmigs.wrapping_sub(it.nmigs) <= 1)
+                .map(|it| Report {
+                    event: Event::Watching,
+                    channel: it.channel,
+                    ..report
+                }),
+        };
+        worker
+            .report
+            .filter(|it| it.event == Event::Watching)
+            .map(|it| it.channel)
+    }
+
+    pub(crate) fn contains(&self, pid: Pid) -> bool {
+        self.get(pid).is_some()
+    }
+
+    pub(crate) fn is_replaceable(&self, pid: Pid, nmigs: u32) -> bool {
+        self.get(pid).is_some_and(|it| it.is_replaceable(nmigs))
+    }
+
+    /// Returns whether its pool will replace it.
+    pub(crate) fn on_loss(&mut self, pid: Pid, nmigs: u32) -> bool {
+        let is_replaced = self.is_replaceable(pid, nmigs);
+        self.workers
+            .entry(pid)
+            .and_modify(|it| it.is_replaced = is_replaced);
+        is_replaced
+    }
+
+    pub(super) fn is_replaced(&self, pid: Pid) -> bool {
+        self.workers.get(&pid).is_some_and(|it| it.is_replaced)
+    }
+}
+
+/// Whether a worker has a child, or a file or connection of its own, for which finished tasks may have
+/// left data in a buffer.
+fn may_hold_output(pid: Pid, report: Report) -> io::Result<bool> {
+    let parent = procfs::stat(pid.0)?.ppid;
+    for fd in procfs::descriptors(pid.0)? {
+        let path = format!("/proc/{pid}/fd/{fd}");
+        let (link, file) = (fs::symlink_metadata(&path)?, fs::metadata(&path)?);
+        let is_output = match file.file_type() {
+            // The hook flushes the standard streams.
+            _ if fd <= 2 || link.mode() & libc::S_IWUSR == 0 => false,
+            kind if kind.is_socket() => fd != report.channel.0 && fd < report.first_hidden.0,
+            kind if kind.is_fifo() => fs::read_link(&path)?.is_absolute(),
+            kind => kind.is_file() && file.nlink() > 0,
+        };
+        if is_output && process::same_open_file((pid.0, fd), (parent, fd)) != Some(true) {
+            return Ok(true);
+        }
+    }
+    Ok(children_of(pid).next().is_some())
+}

@@ -1,0 +1,58 @@
+cd $MOSIX_ROOT
+# Without a journal, no recovery point can save a worker.
+export XDG_CACHE_HOME=$PWD/cache FREEZE_DIR=$PWD/missing PYTHONPATH=$data/site
+unset PYTHONUNBUFFERED
+python=$(python) options=
+
+# gives OUTCOME REPEATS POOL KIND
+gives() {
+    want=$1 repeats=$2; shift 2; case=$*
+    rm -rf job; mkdir job
+    (cd job; timeout 200 mosrun --workers=2 -L -h $options $python $data/job.py "$@") >out 2>said
+    [ "$(tail -n 1 out)" = "$want" ] && [ $(grep -c 'repeating the task' said) = $repeats ] ||
+        fail "$case: $(cat out said)"
+}
+says() { grep -qe "$1" said || fail "$case: no '$1' in: $(cat said)"; }
+wrote() { [ "$(echo $(cat job/log))" = "$1" ] || fail "$case: $(cat job/log)"; }
+
+by_default() {
+    for pool in pool executor spawn_pool; do gives right 1 $pool first; done
+    gives right 1 pool quiet_initializer
+    gives right 1 limited_pool moves
+    gives right 1 limited_pool printed
+    [ $(grep -c finished out) = 1 ] || fail "$(cat out)"
+    options=--summary gives right 1 limited_pool wrote_before
+    wrote 0; says 'repeated: 1 task'
+}
+
+with_joblib() {
+    python=/usr/bin/python3; $python -c 'import joblib' || skip python3-joblib
+    gives right 1 joblib later
+    gives right 1 loky later
+    gives TerminatedWorkerError 0 loky exit_handler
+}
+
+refusals() {
+    gives WorkerLostError 0 pool later; says --retry-tasks
+    gives BrokenProcessPool 0 executor later; says --retry-tasks
+    for kind in writes writes_at_home initializer; do
+        gives WorkerLostError 0 limited_pool $kind; wrote 1
+    done
+    for kind in stores reads_pipe buffered; do gives WorkerLostError 0 limited_pool $kind; done
+}
+
+on_request() {
+    options=--retry-tasks
+    for pool in pool executor spawn_pool; do gives right 1 $pool writes; wrote '1 1'; done
+    gives right 1 pool buffered; wrote 0
+    gives right 1 pool half_sent
+    gives right 1 pool large
+    mosrun --retry-tasks true 2>&1 | grep -q 'needs --workers' || fail "without --workers"
+}
+
+failures() {
+    options=--retry-tasks
+    gives WorkerLostError 2 pool always; says 'lost 3 times'
+    gives BrokenProcessPool 0 executor crashes
+    TMPDIR=$PWD/missing gives WorkerLostError 0 pool large; says 'could not be stored'
+}

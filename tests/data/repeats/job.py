@@ -1,0 +1,175 @@
+"""job.py POOL KIND loses a worker during task 1, and prints "right" or the pool's exception."""
+
+import atexit
+import multiprocessing
+import multiprocessing.util
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ProcessPoolExecutor
+
+POOL, KIND = sys.argv[1:]
+TOP = os.getcwd()
+FACTOR = 2
+kept = []
+
+
+def migrate(node):
+    os.open("/proc/self/migrate", os.O_WRONLY | os.O_CREAT, node)
+
+
+def log(text):
+    with open(TOP + "/log", "a") as file:
+        print(text, file=file)
+
+
+def earlier_task():
+    if KIND == "printed":
+        print("finished")
+    elif KIND == "wrote_before":
+        log(0)
+    elif KIND == "buffered":
+        kept.append(open("log", "a"))  # noqa: SIM115
+        print(0, file=kept[0])
+    elif KIND == "exit_handler":
+        atexit.register(log, 0)
+
+
+def lost_task():
+    is_lost = not os.path.exists(TOP + "/lost") or KIND == "always"
+    if KIND == "writes":
+        log(1)
+    elif KIND == "writes_at_home":
+        wait_for("at_home")
+        log(1)
+        wait_for("away")
+        os.pipe()  # It can no longer be rolled back to its departure.
+    elif KIND == "stores":
+        shared.value += 1
+    elif KIND == "reads_pipe":
+        os.read(pipe[0], 1)
+    elif KIND == "crashes":
+        os.kill(os.getpid(), signal.SIGKILL)
+    elif KIND == "half_sent" and is_lost:
+        os.write(multiprocessing.current_process()._mos_channel.fileno(), b"\0\0\1\0\1")
+    if is_lost:
+        wait_for("loss")
+
+
+def wait_for(event):
+    """The working directory shows where the task is, without being an effect."""
+    os.chdir(f"{TOP}/{event}")
+    while not os.path.exists("done"):
+        time.sleep(0.02)
+
+
+def task(item):
+    number, data = item
+    if number == 0:
+        earlier_task()
+    elif number == 1:
+        lost_task()
+    return FACTOR * number + len(data)
+
+
+def waiting_worker(event):
+    while True:
+        for worker in multiprocessing.active_children():
+            try:
+                pid = worker.pid
+                if (
+                    os.readlink(f"/proc/{pid}/cwd") == f"{TOP}/{event}"
+                    and pid not in kept
+                ):
+                    return pid
+            except OSError:
+                pass
+        time.sleep(0.02)
+
+
+def move(pid, node):
+    subprocess.run(
+        ["mosmigrate", "--wait", str(pid), node], check=True, stdout=subprocess.DEVNULL
+    )
+
+
+def guests(node):
+    listing = subprocess.check_output(["mosnative", "mos", "at", node, "mosps"])
+    return [int(it.split()[0]) for it in listing.splitlines()[1:]]
+
+
+def lose_workers():
+    node = "3" if KIND == "moves" else "2"
+    if KIND == "writes_at_home":
+        for event, place in ("at_home", "home"), ("away", node):
+            move(waiting_worker(event), place)
+            os.mkdir(event + "/done")
+    for _ in range(3 if KIND == "always" else 1):
+        pid = waiting_worker("loss")
+        kept.append(pid)
+        if KIND == "moves":
+            move(pid, node)
+        os.makedirs("lost", exist_ok=True)
+        while len(listed := guests(node)) < (2 if POOL == "joblib" else 1):
+            time.sleep(0.02)
+        for guest in listed:
+            os.kill(guest, signal.SIGKILL)
+
+
+def make_pool():
+    """Returns it with its map function."""
+    if POOL == "joblib":
+        import joblib
+
+        pool = joblib.Parallel(2)
+        pool([joblib.delayed(abs)(0)])
+        return pool, lambda f, items: pool(map(joblib.delayed(f), items))
+    if POOL == "loky":
+        from joblib.externals import loky
+
+        pool = loky.ProcessPoolExecutor(1)
+        pool.submit(abs, 0).result()
+        return pool, pool.map
+    context = multiprocessing.get_context("spawn" if POOL == "spawn_pool" else "fork")
+    if POOL == "executor":
+        pool = ProcessPoolExecutor(1, context)
+        return pool, pool.map
+    initializer = {"initializer": log, "quiet_initializer": abs}.get(KIND)
+    pool = context.Pool(1, initializer, [1], 9 if POOL == "limited_pool" else None)
+    return pool, pool.imap
+
+
+def main():
+    global FACTOR
+    for event in "at_home", "away", "loss":
+        os.mkdir(event)
+    multiprocessing.util.register_after_fork(main, lambda _: migrate(2))
+    pool, run = make_pool()
+    if POOL in ("joblib", "loky"):
+        for worker in multiprocessing.active_children():
+            move(worker.pid, "2")
+    if POOL == "pool":
+        FACTOR = "not what the pool has inherited"
+    with pool:
+        if KIND not in ("first", "quiet_initializer"):
+            assert list(run(task, [(0, b"")])) == [0]
+        size = 65 << 20 if KIND == "large" else 0
+        killer = threading.Thread(target=lose_workers, daemon=True)
+        killer.start()
+        assert list(run(task, [(1, bytes(size))])) == [2 + size]
+        killer.join()
+        assert list(run(task, [(2, b""), (3, b"")])) == [4, 6]
+    return "right"
+
+
+if __name__ == "__main__":
+    shared = multiprocessing.RawValue("i") if KIND == "stores" else None
+    pipe = os.pipe()
+    os.write(pipe[1], b"12")
+    try:
+        print(main())
+    except RuntimeError as error:
+        print(type(error).__name__)
