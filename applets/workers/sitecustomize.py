@@ -22,6 +22,7 @@ HELPER_COMMANDS = b"resource_tracker import main", b"forkserver import main"
 MIN_POOL_INTERVAL = 0.5
 # The C library serves a larger buffer with mmap and mremap.
 READ_SIZE = 120 << 10
+NUMPY_DISABLE = os.environ.get("MOS_NUMPY_DISABLE", "")
 starting_role = None
 repeats_tasks = sys.version_info >= (3, 8) and bool(os.environ.get("MOS_RETRY_TASKS"))
 # For each module, the patches that --workers and a Jupyter kernel need.
@@ -201,30 +202,54 @@ class Loader:
         patch(module)
 
 
-def ignore_numpy_feature_warning():
-    # type: () -> None
-    """mosrun disables CPU features by the names of all numpy versions, and numpy warns about the
-    others. The filter is added just before that, so that it precedes the program's own."""
-    if "NPY_DISABLE_CPU_FEATURES" in os.environ.get("MOS_CPU", ""):
+class NumpyLoader(Loader):
+    """Limits the CPU features that numpy selects; see src/wire/cpu/numpy.rs."""
+
+    def create_module(self, spec):
+        origin = spec.origin
+        # This path tells a remote node that the limit applies.
+        spec.origin = "/./././".join(os.path.split(origin))
+        try:
+            module = self.call_with_limit(self.loader.create_module, spec)
+        finally:
+            spec.origin = origin
+        module.__file__ = origin
+        return module
+
+    def exec_module(self, module):
+        module.__loader__ = module.__spec__.loader = self.loader
+        self.call_with_limit(self.loader.exec_module, module)
+
+    def call_with_limit(self, function, argument):
         import warnings
 
-        warnings.filterwarnings("ignore", ".*NPY_DISABLE_CPU_FEATURES")
+        name = "NPY_DISABLE_CPU_FEATURES"
+        if name in os.environ or "NPY_ENABLE_CPU_FEATURES" in os.environ:
+            return function(argument)
+        # The value has the names of all numpy versions, and numpy warns about those of the others.
+        warnings.filterwarnings("ignore", ".*" + name)
+        os.putenv(name, NUMPY_DISABLE)
+        try:
+            return function(argument)
+        finally:
+            os.unsetenv(name)
 
 
 class Finder:
     def find_spec(self, name, path=None, target=None):
         if name.startswith("_mos_"):
             return own_spec(name)
-        if name.endswith("._multiarray_umath"):
-            ignore_numpy_feature_warning()
-        if name not in ALWAYS_PATCHED and name not in patches:
+        is_numpy = NUMPY_DISABLE and name.endswith("._multiarray_umath")
+        if name not in ALWAYS_PATCHED and name not in patches and not is_numpy:
             return None
         if self not in sys.meta_path:  # The program has wrapped the finders.
             return None
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
             spec = hasattr(finder, "find_spec") and finder.find_spec(name, path, target)
             if spec:
-                if hasattr(spec.loader, "exec_module"):
+                if is_numpy and (spec.origin or "").endswith(".so"):
+                    spec.loader = NumpyLoader(spec.loader)
+                elif hasattr(spec.loader, "exec_module"):
                     spec.loader = Loader(spec.loader)
                 return spec
         return None
