@@ -138,6 +138,13 @@ pub fn command_up() -> Command {
     without_command()
         .arg(summary.requires("COMMAND"))
         .arg(
+            switch(
+                "retry-tasks",
+                "Repeat the tasks of lost Python workers, even if they write",
+            )
+            .requires("COMMAND"),
+        )
+        .arg(
             Arg::new("COMMAND")
                 .last(true)
                 .num_args(1..)
@@ -327,8 +334,14 @@ fn run(
         .collect();
     unix::heed_children();
     if let Ok(Some(words)) = matches.try_get_many::<OsString>("COMMAND") {
-        let summary = matches.get_flag("summary").then(|| "--summary".into());
-        let words = Vec::from_iter(summary.into_iter().chain(words.cloned()));
+        let given = ["summary", "retry-tasks"]
+            .into_iter()
+            .filter(|it| matches.get_flag(it));
+        let words = Vec::from_iter(
+            given
+                .map(|it| format!("--{it}").into())
+                .chain(words.cloned()),
+        );
         return job::run(&options(&hosts, &matches), &words);
     }
     let locked = scope.paths().and_then(|_| scope.lock());

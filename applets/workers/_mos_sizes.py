@@ -99,10 +99,6 @@ def patch_process(module: "ModuleType") -> None:
     def bootstrap_worker(self: "Any", *args: object, **kwargs: object) -> object:
         if task_queue(self):
             os.environ[IN_WORKER] = "1"
-        if "_mos_template" in vars(self):
-            import _mos_template
-
-            _mos_template.restore(*self._mos_template)
         return bootstrap(self, *args, **kwargs)
 
     cls.start, cls._bootstrap = start_on_demand, bootstrap_worker

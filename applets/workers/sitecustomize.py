@@ -67,6 +67,8 @@ def patch_process(module):
         return start(self)
 
     def bootstrap_where_placed(self, *args, **kwargs):
+        if "_mos_template" in vars(self):
+            load("_mos_template").restore(*self._mos_template)
         role = vars(self).get("_mos_role")
         if not role:
             announce(CHILD)
@@ -178,7 +180,7 @@ def own_spec(name):
     path = os.path.join(DIRECTORY, name + ".py")
     spec = ModuleSpec(name, SourceFileLoader(name, path), origin=path)
     spec.has_location = True
-    return spec
+    return spec if os.path.exists(path) else None
 
 
 def patch_with(name, module):
