@@ -11,11 +11,13 @@ import select
 import signal
 import sys
 from collections import deque
+from contextlib import suppress
 
 import _mos_retry as retry
 import _mos_tasks  # noqa: F401 - Forked workers need it.
 import _mos_warden as warden
-from _mos_template import Template, clone, private, sibling, start_clone
+from _mos_messages import PATIENCE_MS, Task, receive, write_message
+from _mos_template import Template, clone, close, private, sibling, start_clone
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -37,61 +39,8 @@ def is_starting() -> bool:
     return _thread.get_ident() in starting
 
 
-def read_exactly(fd: int, size: int) -> memoryview:
-    data = rest = memoryview(bytearray(size))
-    while rest:
-        count = os.readv(fd, [rest])
-        if not count:
-            raise EOFError
-        rest = rest[count:]
-    return data
-
-
-def receive(connection: "Any") -> memoryview:
-    """Like recv_bytes(), with fewer copies."""
-    fd = connection.fileno()
-    size = int.from_bytes(read_exactly(fd, 4), "big", signed=True)
-    return read_exactly(
-        fd, size if size >= 0 else int.from_bytes(read_exactly(fd, 8), "big")
-    )
-
-
 def inherited_state() -> object:
     return dict(os.environ), os.stat(".")[1:3], list(sys.path), list(sys.argv)
-
-
-class Task:
-    def __init__(self, data: memoryview) -> None:
-        self.data: memoryview | None = data
-        self.size, self.losses = len(data), 0
-        self.file: Any = None
-
-    def move_to_file(self) -> None:
-        """If the disk is full, the task cannot be repeated."""
-        import tempfile
-
-        data, self.data = self.data or memoryview(b""), None
-        try:
-            self.file = tempfile.TemporaryFile(
-                buffering=0, dir=os.environ.get("TMPDIR") or "/var/tmp"
-            )  # noqa: SIM115
-            private.add(self.file)
-            while data:
-                data = data[self.file.write(data) :]
-        except OSError:
-            self.close()
-
-    def load(self) -> memoryview:
-        if self.data is None:
-            self.file.seek(0)
-            self.data = read_exactly(self.file.fileno(), self.size)
-            self.close()
-        return self.data
-
-    def close(self) -> None:
-        if self.file:
-            self.file.close()
-        self.file = None
 
 
 class Worker:
@@ -106,6 +55,8 @@ class Worker:
         self.task: Task | None = None
         self.idle_losses, self.lock = 0, _thread.RLock()
         self.is_exempt = self.is_final = False
+        # It has inherited the program's state from when the pool was made.
+        self.needs_first_state = False
 
     def __getattr__(self, name: str) -> object:
         return getattr(self.popen, name)
@@ -131,6 +82,11 @@ class Worker:
                 return code
             select.select([], [], [], REPLACEMENT_SECONDS)
 
+    def reveal(self) -> None:
+        """Makes the sentinel ready when the current process has exited."""
+        with suppress(FileExistsError):
+            self.epoll.register(self.popen.sentinel, select.EPOLLIN)
+
     def stop_replacing(self) -> None:
         """Call before ending the process. Its pid no longer changes."""
         with self.lock:
@@ -149,6 +105,8 @@ class Broker:
     def __init__(self) -> None:
         self.lock = _thread.RLock()
         self.is_enabled = False
+        # How many workers the pool has yet to start.
+        self.unstarted = 0
         self.relay: Relay | None = None
 
     def enable(self) -> None:
@@ -158,20 +116,29 @@ class Broker:
             if self.relay:
                 self.relay.wake()
 
+    def check_fds(self, process: "Any") -> None:
+        """Even an ordinary worker takes two fds, and the program needs some."""
+        lowest_free = os.dup(process._args[0]._reader.fileno())
+        os.close(lowest_free)
+        if lowest_free + 2 * self.unstarted > os.sysconf("SC_OPEN_MAX") * 3 // 4:
+            raise OSError("too many open files")
+
     def start(self, process: "Any", start: "Callable[[Any], object]") -> None:
         with self.lock:
+            self.unstarted = max(self.unstarted - 1, 0)
             try:
+                self.check_fds(process)
                 self.relay = self.relay or Relay(self, process)
                 self.relay.add(process, start)
+                return
             except OSError:
                 if process._popen is not None or "_mos_channel" in vars(process):
                     raise
-                start(
-                    process
-                )  # The fds or processes may suffice for an ordinary worker.
             finally:
                 if self.is_enabled:
                     self.enable()
+        # The fds or processes may suffice for an ordinary worker.
+        start(process)
 
 
 class Relay:
@@ -182,9 +149,10 @@ class Relay:
         self.tasks, self.results = process._args[:2]
         self.connections = sibling(process, "connection")
         # The pool may close its ends before the workers are done.
-        ends = self.tasks._reader, self.results._writer
-        self.reader, self.writer = (
-            self.connections.Connection(os.dup(it.fileno())) for it in ends
+        self.reader = self.connections.Connection(os.dup(self.tasks._reader.fileno()))
+        path = f"/proc/self/fd/{self.results._writer.fileno()}"
+        self.writer = self.connections.Connection(
+            os.open(path, os.O_WRONLY | os.O_NONBLOCK)
         )
         self.woken, self.waker = self.connections.Pipe(False)
         os.set_blocking(self.waker.fileno(), False)
@@ -207,8 +175,6 @@ class Relay:
 
     def pipe(self) -> "tuple[Any, Any]":
         near, far = self.connections.Pipe()
-        if far.fileno() > os.sysconf("SC_OPEN_MAX") * 5 // 8:
-            raise OSError("too many open files")
         private.add(near)
         return near, far
 
@@ -223,6 +189,8 @@ class Relay:
             finally:
                 starting.discard(_thread.get_ident())
         worker = Worker(process, prototype, channel, epoll)
+        is_successor = self.policy.is_transient and self.broker.is_enabled
+        worker.needs_first_state = self.policy.starts_at_once and not is_successor
         self.announce(worker)
         process._popen, process._sentinel = worker, worker.sentinel
         self.new.append(worker)
@@ -278,7 +246,7 @@ class Relay:
             for worker in set(self.by_fd.values()):
                 self.release(worker)
             for connection in self.own:
-                connection.close()
+                close(connection)
             if self.template:
                 self.template.release()
 
@@ -292,7 +260,7 @@ class Relay:
             for fd in worker.channel.fileno(), worker.popen.sentinel:
                 del self.by_fd[fd]
                 self.poller.unregister(fd)
-            worker.channel.close()
+            close(worker.channel)
         if worker in self.idle:
             self.idle.remove(worker)
 
@@ -305,7 +273,7 @@ class Relay:
         worker.is_final = True
         worker.process._sentinel = worker.popen.sentinel
         worker.process = worker.prototype = None
-        worker.epoll.register(worker.popen.sentinel, select.EPOLLIN)
+        worker.reveal()
 
     def step(self) -> None:
         while self.idle and self.repeats:
@@ -388,14 +356,30 @@ class Relay:
             self.idle.append(worker)
             self.dispatch()
         if flags & retry.HAS_RESULT:
-            try:
-                with self.results._wlock:
-                    self.writer.send_bytes(message[1:])
-            except ConnectionError:  # The pool has been shut down.
-                pass
+            self.deliver(worker, message[1:])
         if flags & retry.IS_LAST:
+            # Its later results must not overtake this one.
+            with suppress(ConnectionError):
+                worker.channel.send_bytes(b"")
             self.release(worker)
         return True
+
+    def deliver(self, worker: Worker, result: memoryview) -> None:
+        """A pool that has ended its workers may never read again, or leave the lock taken."""
+        while not self.results._wlock.acquire(True, PATIENCE_MS / 1000):
+            if worker.is_final:
+                return
+            self.reveal_exits()
+        try:
+            write_message(self.writer.fileno(), result, lambda: worker.is_final)
+        finally:
+            self.results._wlock.release()
+
+    def reveal_exits(self) -> None:
+        """The holder of the lock may be among them. Only the pool can end the wait."""
+        for worker in {*self.by_fd.values(), *self.new.copy()}:
+            if worker.poll() is not None:
+                worker.reveal()
 
     def on_exit(self, worker: Worker) -> None:
         pid, task = worker.popen.pid, worker.task
@@ -433,7 +417,7 @@ class Relay:
             return f"{MAX_IDLE_LOSSES} workers in a row were lost without a task"
         if task and task.data is None and not task.file:
             return "its task could not be stored in $TMPDIR or /var/tmp"
-        if self.policy.starts_at_once and not self.template:
+        if worker.needs_first_state and not self.template:
             is_constant = all(
                 type(it) in SIMPLE_TYPES for it in worker.prototype._args[3]
             )
@@ -447,7 +431,7 @@ class Relay:
         starting.add(_thread.get_ident())
         with far:
             try:
-                if self.template:
+                if self.template and worker.needs_first_state:
                     popen = self.template.start(worker.prototype, far)
                 else:
                     popen = start_clone(worker.prototype, _mos_channel=far)

@@ -4,7 +4,7 @@ import _thread
 import functools
 import os
 import sys
-from weakref import WeakSet
+from weakref import WeakSet, finalize
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,12 +24,24 @@ HOUSEKEEPING = [
     ("joblib._memmapping_reducer", "", "_log_and_unlink"),
     ("warnings", "", "_showwarnmsg_impl"),
 ]
+# The exit handlers and finalizers of these only release resources.
+CLEANING_PACKAGES = (
+    "joblib",
+    "llvmlite",
+    "loky",
+    "multiprocess",
+    "multiprocessing",
+    "numba",
+    "tempfile",
+    "weakref",
+)
 
 # The process that is being watched. A fork inherits the patches, but not the watch.
 watched_pid = 0
 paused: "set[int]" = set()
 unpatched = list(HOUSEKEEPING)
 has_exit_handler = False
+weak_finalizers: "set[Any]" = set()
 written_files: "WeakSet[Any]" = WeakSet()
 
 
@@ -94,10 +106,9 @@ def patch_housekeeping() -> None:
     unpatched = missing
 
 
-def is_programs(function: object) -> bool:
-    """In a worker of loky, the main module is loky's, but its functions are the program's."""
-    module = getattr(function, "__module__", "")
-    return module == "__main__" or not is_installed(sys.modules.get(module))
+def may_write(handler: object) -> bool:
+    package = str(getattr(handler, "__module__", "")).split(".")[0]
+    return package not in CLEANING_PACKAGES
 
 
 @functools.lru_cache(None)
@@ -108,17 +119,28 @@ def patch_once() -> None:
     # Every worker imports the packages that it needs, so their effects do not belong to a task.
     run = unwatched(SourceFileLoader.exec_module, lambda _, it=None: is_installed(it))
     setattr(SourceFileLoader, "exec_module", run)  # noqa: B010
-    register = atexit.register
+    register: Any = atexit.register
+    init: Any = finalize.__init__
+
+    def init_and_note(*args: "Any", **kwargs: object) -> None:
+        init(*args, **kwargs)
+        if (
+            watched_pid
+            and _thread.get_ident() not in paused
+            and any(map(may_write, args[2:3]))
+        ):
+            weak_finalizers.add(args[0])
 
     @functools.wraps(register)
     def register_and_note(*args: "Any", **kwargs: object) -> object:
         global has_exit_handler
         has_exit_handler |= _thread.get_ident() not in paused and any(
-            map(is_programs, args[:1])
+            map(may_write, args[:1])
         )
         return register(*args, **kwargs)
 
     vars(atexit)["register"] = register_and_note
+    setattr(finalize, "__init__", init_and_note)  # noqa: B010
     patch_housekeeping()
 
 
@@ -128,6 +150,7 @@ def watch_start() -> None:
     if watched_pid != os.getpid():
         watched_pid = os.getpid()
         paused.clear()
+        weak_finalizers.clear()
         patch_once()
         tell_host(BEGIN)
 
@@ -181,6 +204,11 @@ def flush_output(util: "Any", is_forked: bool) -> bool:
     except Exception:  # noqa: BLE001
         return False
     finalizers = list(util._finalizer_registry.values())
-    return not has_exit_handler and not any(
-        is_programs(it._callback) for it in finalizers
+    weak_finalizers.difference_update(
+        [it for it in list(weak_finalizers) if not it.alive]
+    )
+    return (
+        not has_exit_handler
+        and not weak_finalizers
+        and not any(may_write(it._callback) for it in finalizers)
     )

@@ -48,9 +48,7 @@ class Policy:
         # An initializer, or the import of the main module.
         self.has_startup_code = args[2] is not None or method not in ("fork", "loky")
         # Otherwise the pool may start a worker at any time, with the program's state of that time.
-        self.starts_at_once = not self.is_transient and (
-            method == "fork" or module.endswith(".pool")
-        )
+        self.starts_at_once = method == "fork" or module.endswith(".pool")
         # A program that avoids fork is forked only at the user's request.
         self.has_template = self.starts_at_once and (method == "fork" or retries_all)
 
@@ -130,6 +128,7 @@ def patch_pool(module: "ModuleType") -> None:
     def populate_with_broker(self: "Any") -> None:
         if "_mos_broker" in vars(self) and hasattr(self._inqueue, "_reader"):
             self._inqueue._mos_broker = self._mos_broker
+            self._mos_broker.unstarted = self._processes
         populate(self)
 
     cls.__init__, cls._repopulate_pool = init_with_broker, populate_with_broker
@@ -146,6 +145,7 @@ def patch_executor(module: "ModuleType") -> None:
         from _mos_broker import Broker
 
         broker = vars(queue).setdefault("_mos_broker", Broker())
+        broker.unstarted = args[0]._max_workers
         try:
             return submit(*args, **kwargs)
         finally:

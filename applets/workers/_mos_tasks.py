@@ -4,6 +4,7 @@ import os
 import signal
 import sys
 import threading
+from contextlib import suppress
 from struct import pack
 from time import monotonic
 
@@ -48,7 +49,7 @@ class Client:
         self.is_fast = sys.modules["_mos_hook"].has_fast_queues()
         self.is_replaceable, self.has_started = True, False
         self.notice_at = 0.0
-        # The read of a task that has been asked for.
+        # The read of an answer that the broker owes.
         self.next_read: Any = None
         self.fd = self.channel.fileno()
         os.set_inheritable(self.fd, False)
@@ -99,8 +100,8 @@ class Client:
     def send(
         self, flags: int, data: bytes = b"", timeout: "float | None" = BRIEF_SECONDS
     ) -> None:
-        """A remote worker reads the task that it asks for in the same request."""
-        if flags & retry.WANTS_TASK:
+        """A remote worker reads the answer in the same request."""
+        if flags & (retry.WANTS_TASK | retry.IS_LAST):
             self.next_read = queues.Read(NoLock(), self.channel)
         if self.is_fast and queues.is_remote() and len(data) < MAX_FAST_MESSAGE:
             write = queues.Write(NoLock(), self.channel)
@@ -127,6 +128,13 @@ class Client:
             return self.channel.recv_bytes()
         return message
 
+    def leave(self, result: bytes = b"") -> None:
+        """Returns when the pool has all of this worker's results."""
+        with suppress(EOFError, ConnectionError):
+            self.send(retry.IS_LAST | retry.HAS_RESULT * bool(result), result, None)
+            self.receive(None)
+        self.close()
+
     def had_startup_effect(self) -> bool:
         is_relevant = (
             not self.has_started and not self.is_exempt and self.policy.has_startup_code
@@ -139,8 +147,8 @@ class Client:
             return self.tasks.get(**kwargs)
         try:
             if self.had_startup_effect():
-                self.send(retry.IS_LAST)
-                raise EOFError
+                self.leave()
+                return self.get(**kwargs)
             self.begin()
             message = self.receive(kwargs.get("timeout"))
         except (EOFError, ConnectionError):
@@ -163,7 +171,7 @@ class Client:
         if self.channel.closed:
             self.results.put(item)
             return
-        flags, pickled = retry.HAS_RESULT, []  # type: int, list[bytes]
+        pickled: list[bytes] = []
         writer = queues.View(None, send_bytes=pickled.append)
         type(self.results).put(
             queues.View(self.results, _wlock=None, _writer=writer), item
@@ -171,25 +179,26 @@ class Client:
         if self.policy.scope != retry.FIRST_TASK:
             self.end()
         if exits or self.policy.scope == retry.FIRST_TASK:
-            flags |= retry.IS_LAST
-        elif not self.policy.is_transient:
-            flags |= retry.WANTS_TASK
-        self.send(flags, pickled.pop())
-        if flags & retry.IS_LAST:
-            self.close()
+            self.leave(pickled.pop())
+        elif self.policy.is_transient:  # It may exit instead of taking another task.
+            self.send(retry.HAS_RESULT, pickled.pop())
+        else:
+            self.send(retry.HAS_RESULT | retry.WANTS_TASK, pickled.pop())
 
 
 def runner(process: "Any") -> "Callable[..., object]":
     """Returns the worker's main function, changed to use the broker."""
     target = process._target
 
-    def run(tasks: object, results: object, *args: object) -> object:
+    def run(tasks: object, results: object, *args: object) -> None:
         client = Client(process, tasks, results)
         client.start()
-        return target(
+        target(
             queues.View(tasks, get=client.get),
             queues.View(results, put=client.put),
             *args,
         )
+        if not client.channel.closed:
+            client.leave()
 
     return run

@@ -7,6 +7,7 @@ workers as its own children and reports their exit codes.
 
 import os
 import sys
+from contextlib import suppress
 from importlib import import_module
 from weakref import WeakSet
 
@@ -23,9 +24,28 @@ OWN_ATTRIBUTES = "_identity", "_mos_first_pid", "_mos_policy", "_name"
 private: "WeakSet[Any]" = WeakSet()
 
 
+def close(file: "Any") -> None:
+    """Connection.close() forgets the fd last, so that a fork in another thread could close it again."""
+    if getattr(file, "_handle", None) is None:
+        file.close()
+    else:
+        fd, file._handle = file._handle, None
+        os.close(fd)
+
+
 def close_private() -> None:
-    for connection in list(private):
-        connection.close()
+    for file in list(private):
+        with suppress(OSError):
+            close(file)
+
+
+def as_socket(connection: "Any") -> "Any":
+    """A default timeout for sockets must not leave the connection nonblocking."""
+    import socket
+
+    duplicate = socket.socket(fileno=os.dup(connection.fileno()))
+    duplicate.setblocking(True)
+    return duplicate
 
 
 def sibling(process: "Any", name: str) -> "Any":
@@ -117,14 +137,14 @@ class Template:
             ends = [writer, channel] if channel else [writer]
             attributes = {it: vars(process).get(it) for it in OWN_ATTRIBUTES}
             self.socket.send((attributes, len(ends)))
-            for end in ends:
-                self.reduction.send_handle(self.socket, end.fileno(), self.pid)
+            with as_socket(self.socket) as socket:
+                self.reduction.sendfds(socket, [it.fileno() for it in ends])
             try:
                 reply = self.socket.recv()
             except EOFError:
                 reply = "the process that starts workers has ended"
             if not isinstance(reply, int):
-                raise OSError(reply)  # noqa: TRY004
+                raise OSError(reply)
             self.users += 1
         return Popen(self, reply, status)
 
@@ -133,7 +153,7 @@ class Template:
         with self.lock:
             self.users -= 1
             if not self.users:
-                self.socket.close()
+                close(self.socket)
                 try:
                     if not os.waitpid(self.pid, os.WNOHANG)[0]:
                         os.kill(self.pid, SIGKILL)
@@ -172,7 +192,8 @@ class Template:
         self, process: "Any", workers: "dict[int, tuple[Any, Any]]"
     ) -> None:
         attributes, count = self.socket.recv()
-        fds = [self.reduction.recv_handle(self.socket) for _ in range(count)]
+        with as_socket(self.socket) as socket:
+            fds = self.reduction.recvfds(socket, count)
         for fd in fds:
             os.set_inheritable(fd, False)
         status, channel, *_ = *map(self.connections.Connection, fds), None
@@ -215,16 +236,17 @@ def become_starter(process: "Any") -> None:
     hook.announce(hook.HELPER)
 
 
-def restore(template: int, parent: int, collects: bool, mask: "list[int]") -> None:
+def restore(process: "Any") -> None:
     """Call in a template's worker, to undo what it has inherited from the template."""
     import gc
     import signal
 
+    template, parent, collects, mask = process._mos_template
     if collects:
         gc.enable()
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     # Workers watch and signal the process of their pool.
-    getppid = os.getppid
+    process._parent_pid, getppid = parent, os.getppid
     os.getppid = lambda: parent if getppid() == template else getppid()
 
 

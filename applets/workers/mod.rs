@@ -178,8 +178,7 @@ fn number(variable: &str) -> Option<NonZeroU32> {
     env::var(variable).ok()?.parse().ok()
 }
 
-/// Enables the fast path for Python's queues under `-b`. A job runs correctly without it, but
-/// numpy may then warn about the CPU features that mos has disabled.
+/// Enables the fast path for Python's queues under `-b`. A job runs correctly without it.
 pub fn export_fast_queues() {
     if Disabled::from_env().is_ok_and(|disabled| disabled.allows(Feature::PoolQueues))
         && let Err(error) = export_python_hook()
@@ -206,6 +205,7 @@ pub fn export_python_hook() -> io::Result<()> {
         ("_mos_broker.py", include_bytes!("_mos_broker.py")),
         ("_mos_tasks.py", include_bytes!("_mos_tasks.py")),
         ("_mos_effects.py", include_bytes!("_mos_effects.py")),
+        ("_mos_messages.py", include_bytes!("_mos_messages.py")),
         ("_mos_kernel.py", include_bytes!("_mos_kernel.py")),
         ("_mos_queues.py", include_bytes!("queues.py")),
         ("_mos_losses.py", include_bytes!("losses.py")),

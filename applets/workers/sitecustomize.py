@@ -68,7 +68,7 @@ def patch_process(module):
 
     def bootstrap_where_placed(self, *args, **kwargs):
         if "_mos_template" in vars(self):
-            load("_mos_template").restore(*self._mos_template)
+            load("_mos_template").restore(self)
         role = vars(self).get("_mos_role")
         if not role:
             announce(CHILD)

@@ -5,7 +5,7 @@ use std::env;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use super::{counters, has_local_counts, inherited, mpi, taskset};
+use super::{HOME_CPUS, counters, has_local_counts, inherited, mpi, taskset};
 use crate::applets::common::fail;
 use crate::home::launch::{Location, Options};
 use crate::home::program::{TOOL_WRAPPER, Tool};
@@ -80,6 +80,16 @@ fn prepare(file: &OsStr, arguments: &[OsString], may_spread: bool) -> Option<Vec
                 .contains(&env::var_os("OMP_NUM_THREADS")) =>
         {
             set_variable("OMP_NUM_THREADS", Some(inherited()?.to_string().as_ref()));
+        }
+        // The hook has lowered the variable for the sake of threads.
+        Tool::Nproc => {
+            let home_cpus = env::var(HOME_CPUS).ok()?.split(',').count().to_string();
+            if env::var("OMP_NUM_THREADS") == Ok(home_cpus) {
+                set_variable(
+                    "OMP_NUM_THREADS",
+                    Some(&env::var_os("MOS_REQUESTED_OMP_NUM_THREADS")?),
+                );
+            }
         }
         // The last -j counts, but any -j makes ninja ignore a jobserver.
         Tool::Ninja

@@ -32,3 +32,8 @@ fn retry_tasks_repeats_any_task() {
 fn a_crash_or_a_third_loss_fails_the_pool() {
     run("failures");
 }
+
+#[test]
+fn pools_behave_natively_without_a_loss() {
+    run("without_a_loss");
+}

@@ -77,7 +77,7 @@ def variable():
 
 
 def thread_variables():
-    assert variable() == (N, NODE)
+    assert variable() == (N, NODE) and int(subprocess.check_output("nproc")) == N
     for value, limited in (N - 1, NODE), (NODE, NODE), (3, 3):
         os.environ["OMP_NUM_THREADS"] = str(value)
         with multiprocessing.get_context("spawn").Pool(1) as pool:

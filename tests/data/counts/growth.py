@@ -4,6 +4,7 @@ import multiprocessing
 import multiprocessing.pool
 import os
 import queue
+import socket
 import sys
 import threading
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
@@ -36,7 +37,12 @@ def set_barrier(value):
 
 def meet(_):
     barrier.wait()
-    return os.environ["PHASE"], os.getcwd(), os.getppid()
+    return (
+        os.environ["PHASE"],
+        os.getcwd(),
+        os.getppid(),
+        multiprocessing.parent_process().pid,
+    )
 
 
 def late_workers(method):
@@ -59,12 +65,13 @@ def late_executor():
         assert pool.submit(abs, -1).result() == 1 and started() == NODE
         set_barrier(None)
         results = pool.map(meet, range(N))
-    assert set(results) == {("before", os.getcwd(), os.getpid())}
+    assert set(results) == {("before", os.getcwd(), os.getpid(), os.getpid())}
     with open(f"/proc/self/task/{os.getpid()}/children") as children:
         assert not children.read()
 
 
 def default_sizes():
+    socket.setdefaulttimeout(600)
     with ProcessPoolExecutor(1, FORK) as outer:
         outer.submit(late_executor).result()
         for method in multiprocessing.get_all_start_methods():

@@ -29,7 +29,7 @@ with_joblib() {
     python=/usr/bin/python3; $python -c 'import joblib' || skip python3-joblib
     gives right 1 joblib later
     gives right 1 loky later
-    gives TerminatedWorkerError 0 loky exit_handler
+    for kind in exit_handler finalizer; do gives TerminatedWorkerError 0 loky $kind; done
 }
 
 refusals() {
@@ -55,4 +55,11 @@ failures() {
     gives WorkerLostError 2 pool always; says 'lost 3 times'
     gives BrokenProcessPool 0 executor crashes
     TMPDIR=$PWD/missing gives WorkerLostError 0 pool large; says 'could not be stored'
+}
+
+without_a_loss() {
+    for options in '' --retry-tasks; do
+        timeout 200 mosrun --workers=2 -L -h $options $python $data/native.py >out 2>&1 && [ ! -s out ] ||
+            fail "$options: $(cat out)"
+    done
 }

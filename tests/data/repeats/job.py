@@ -1,6 +1,7 @@
 """job.py POOL KIND loses a worker during task 1, and prints "right" or the pool's exception."""
 
 import atexit
+import functools
 import multiprocessing
 import multiprocessing.util
 import os
@@ -9,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+import weakref
 from concurrent.futures import ProcessPoolExecutor
 
 POOL, KIND = sys.argv[1:]
@@ -35,7 +37,9 @@ def earlier_task():
         kept.append(open("log", "a"))  # noqa: SIM115
         print(0, file=kept[0])
     elif KIND == "exit_handler":
-        atexit.register(log, 0)
+        atexit.register(functools.partial(log, 0))
+    elif KIND == "finalizer":
+        weakref.finalize(sys, log, 0)
 
 
 def lost_task():
@@ -151,7 +155,7 @@ def main():
     if POOL in ("joblib", "loky"):
         for worker in multiprocessing.active_children():
             move(worker.pid, "2")
-    if POOL == "pool":
+    if POOL in ("pool", "limited_pool"):
         FACTOR = "not what the pool has inherited"
     with pool:
         if KIND not in ("first", "quiet_initializer"):
