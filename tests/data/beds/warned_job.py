@@ -11,7 +11,10 @@ import time
 
 libc = ctypes.CDLL(None)
 for name in sys.argv[1:]:
-    signal.signal(signal.Signals[f"SIG{name}"], lambda *_, name=name: os.write(1, f"{name}\n".encode()))
+    signal.signal(
+        signal.Signals[f"SIG{name}"],
+        lambda *_, name=name: os.write(1, f"{name}\n".encode()),
+    )
 print("on", libc.open(b"/proc/self/whereami", 0), flush=True)
 while not os.path.exists("warned.end"):
     time.sleep(0.05)

@@ -21,7 +21,9 @@ while os.path.getsize("rows") < SIZE:
     time.sleep(0.02)
 # The mmap module would keep a duplicate of the fd.
 with open("rows", sys.argv[1]) as rows:
-    address = libc.mmap(None, SIZE, mmap.PROT_READ, mmap.MAP_SHARED, rows.fileno(), None)
+    address = libc.mmap(
+        None, SIZE, mmap.PROT_READ, mmap.MAP_SHARED, rows.fileno(), None
+    )
 os.write(1, ctypes.string_at(address, SIZE))
 if sys.argv[2] == "unmap":
     libc.munmap(ctypes.c_void_p(address), SIZE)

@@ -73,7 +73,7 @@ data = []
 if case in ("turns", "regrow"):
     reader, writer = os.pipe()
     children = [os.fork() or run(step) for step in (first, second)]
-    sys.exit(any([os.waitpid(child, 0)[1] for child in children]))
+    sys.exit(any([os.waitpid(child, 0)[1] for child in children]))  # noqa: C419
 if case == "shared":
     with open("shared", "w+b") as file:
         file.truncate(4096)

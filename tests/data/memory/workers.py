@@ -22,9 +22,11 @@ if kind == "single":
     work()
 elif kind == "fork":
     children = [os.fork() or os._exit(not work()) for _ in range(count)]
-    sys.exit(any([os.waitpid(child, 0)[1] for child in children]))
+    sys.exit(any([os.waitpid(child, 0)[1] for child in children]))  # noqa: C419
 else:
     import multiprocessing
 
-    with multiprocessing.get_context("fork").Pool(count, maxtasksperchild=1 if kind == "limited" else None) as pool:
+    with multiprocessing.get_context("fork").Pool(
+        count, maxtasksperchild=1 if kind == "limited" else None
+    ) as pool:
         pool.map(work, range(count), 1)

@@ -17,6 +17,9 @@ use crate::wire::events::{Change, Event};
 
 fn remedy(cause: Option<&str>, has_survive: bool, is_worker: bool) -> &'static str {
     match (cause, has_survive) {
+        (Some(super::returns::NO_ROOM), _) => {
+            "give this node more memory, or avoid the cause of the return"
+        }
         (Some(OUT_OF_MEMORY), _) => "declare its memory with mosrun -m",
         (_, false) if is_worker => {
             "use mosrun --survive to resume such processes, or --retry-tasks to repeat their tasks"
