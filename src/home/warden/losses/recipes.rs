@@ -8,9 +8,10 @@ use std::path::Path;
 
 use super::command::Command;
 use super::pipelines::captured_output;
-use super::programs::{arguments, is_build_tool, is_make, is_shell};
+use super::programs::{arguments, is_build_tool, is_compiler_driver, is_make, is_shell};
 use super::watch::{Failure, Harm};
 use crate::sys::ids::Pid;
+use crate::sys::tracked;
 
 /// A script needs one of these words, or one of the operators, to handle a failure.
 const KEYWORDS: [&str; 14] = [
@@ -57,7 +58,15 @@ pub(super) fn failures(lineage: &[Pid]) -> Vec<Failure> {
         }
     };
     let tools = (1..lineage.len()).filter(|index| is_build_tool(lineage[*index]));
-    tools.map(failure).collect()
+    let needs_help =
+        |index: &usize| *index == 1 || !deletes_own_target(lineage[index - 1], lineage[*index]);
+    tools.filter(needs_help).map(failure).collect()
+}
+
+/// Whether a recipe is only a compiler whose standard output is the build's.
+fn deletes_own_target(recipe: Pid, tool: Pid) -> bool {
+    let output = |Pid(pid)| tracked::file_of(pid, libc::STDOUT_FILENO).ok();
+    is_compiler_driver(recipe) && output(recipe) == output(tool)
 }
 
 fn may_handle_failure(pid: Pid) -> bool {
