@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 MAX_LOSSES, MAX_IDLE_LOSSES = 3, 10
 # Tasks beyond this many bytes in all are kept in files.
 MAX_KEPT = 64 << 20
-LOCK_SECONDS, REPLACEMENT_SECONDS = 0.005, 0.02
+LOCK_SECONDS, REPLACEMENT_SECONDS, EXIT_SECONDS = 0.005, 0.02, 2
 # The pickled None with which a pool ends a worker is shorter than this, and every task is longer.
 MIN_TASK = 16
 SIMPLE_TYPES = bool, bytes, float, int, str, type(None)
@@ -37,6 +37,21 @@ starting: "set[int]" = set()
 
 def is_starting() -> bool:
     return _thread.get_ident() in starting
+
+
+def start_thread(function: "Callable[[], None]", util: "Any") -> None:
+    """The thread may drop the last references to queues, so an exit must wait for their finalizers."""
+    functions, running = [function], _thread.allocate_lock()
+    running.acquire()
+    # A negative priority runs after the workers have been joined.
+    wait = util.Finalize(None, running.acquire, (True, EXIT_SECONDS), exitpriority=-1)
+
+    def run() -> None:
+        functions.pop()()
+        wait.cancel()
+        running.release()
+
+    _thread.start_new_thread(run, ())
 
 
 def inherited_state() -> object:
@@ -148,6 +163,7 @@ class Relay:
         self.broker, self.policy = broker, retry.Policy(process)
         self.tasks, self.results = process._args[:2]
         self.connections = sibling(process, "connection")
+        self.util = sibling(process, "util")
         # The pool may close its ends before the workers are done.
         self.reader = self.connections.Connection(os.dup(self.tasks._reader.fileno()))
         path = f"/proc/self/fd/{self.results._writer.fileno()}"
@@ -209,7 +225,7 @@ class Relay:
             if self.is_running:
                 os.write(self.waker.fileno(), b".")
             else:
-                _thread.start_new_thread(self.run, ())
+                start_thread(self.run, self.util)
                 self.is_running = True
         except BlockingIOError:
             pass

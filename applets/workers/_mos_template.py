@@ -217,6 +217,8 @@ def block_signals() -> "list[int]":
 
 
 def prepare_to_fork(process: "Any") -> None:
+    hook = sys.modules["_mos_hook"]
+    hook.announce(hook.PARENT)
     sibling(process, "util")._flush_std_streams()
     if start_method(process) == "forkserver":
         sibling(process, "forkserver").ensure_running()

@@ -117,7 +117,11 @@ def lose_workers():
         if KIND == "moves":
             move(pid, node)
         os.makedirs("lost", exist_ok=True)
-        while len(listed := guests(node)) < (2 if POOL == "joblib" else 1):
+        # Another worker on that node could take the task, and lose it again.
+        for other in multiprocessing.active_children():
+            if other.pid != pid:
+                move(other.pid, "3")
+        while len(listed := guests(node)) != 1:
             time.sleep(0.02)
         for guest in listed:
             os.kill(guest, signal.SIGKILL)

@@ -48,7 +48,10 @@ impl Warden {
             Announcement::Job => sampler.expect_workers(),
             Announcement::Survive => {}
             Announcement::Parent => sampler.on_pool(pid),
-            Announcement::Helper => sampler.on_helper(pid),
+            Announcement::Helper => {
+                sampler.on_helper(pid);
+                self.slots.on_helper(pid);
+            }
             Announcement::Finished => {
                 for sibling in self.pool_workers.waiting_siblings(pid) {
                     self.release_worker(sibling);

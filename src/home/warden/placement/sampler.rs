@@ -174,10 +174,9 @@ impl Sampler {
     pub(crate) fn on_pool(&self, parent: Pid) {
         let mut state = self.state();
         state.has_pools = true;
-        state
-            .running
-            .entry(parent)
-            .and_modify(|it| (it.has_pool, it.seconds_at_fork) = (true, it.used().seconds));
+        if let Some(it) = state.find_or_add(parent) {
+            (it.has_pool, it.seconds_at_fork) = (true, it.used().seconds);
+        }
     }
 
     /// A worker has announced itself, and is not to be placed again.

@@ -159,6 +159,11 @@ impl Slots {
         }
     }
 
+    /// A helper stays at home, and does not grow like its siblings.
+    pub fn on_helper(&self, pid: Pid) {
+        self.state().members.remove(&pid);
+    }
+
     /// Records a new process or program. Returns whether its syscall must go to [`Slots::hold`].
     pub fn on_start(&self, pid: Pid, siblings: Siblings, needs_warden: bool) -> bool {
         let (mut state, since) = (self.state(), Instant::now());
