@@ -98,6 +98,8 @@ pub struct MigrationRequest {
     pub may_wait: bool,
     /// The guest cannot continue on this node.
     pub is_forced: bool,
+    /// It is to stay only if the return really fails, and not on an estimate of home's memory.
+    pub(crate) needs_attempt: bool,
 }
 
 impl MigrationRequest {
@@ -106,10 +108,15 @@ impl MigrationRequest {
         to: Target::Home,
         may_wait: false,
         is_forced: true,
+        needs_attempt: false,
     };
     pub const TRY_HOME: Self = Self {
         is_forced: false,
         ..Self::HOME
+    };
+    pub(crate) const ATTEMPT_HOME: Self = Self {
+        needs_attempt: true,
+        ..Self::TRY_HOME
     };
 
     pub(super) fn by(requester: Requester, to: Target, may_wait: bool) -> Self {
@@ -118,6 +125,7 @@ impl MigrationRequest {
             to,
             may_wait,
             is_forced: false,
+            needs_attempt: false,
         }
     }
 }

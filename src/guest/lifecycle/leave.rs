@@ -146,7 +146,9 @@ impl Guest {
         current.migration_mut().cancel();
         current.report_attempt(request, Outcome::Stayed(why));
         if request.to == Target::Home {
-            current.migration_mut().on_return_failed();
+            if request.needs_attempt {
+                current.migration_mut().on_return_failed();
+            }
             // Home may have restored part of the process.
             let actions = mirrored_all(&current.program().actions, current.stub());
             current.deputy().set_actions(&actions)?;

@@ -123,7 +123,11 @@ fn opening(task: &Task, request: &MigrationRequest) -> io::Result<Opening> {
         nmigs: task.image().journey.nmigs,
     };
     if to_home {
-        let (bytes, is_forced) = (procfs::own_bytes(task.live_tid().0)?, request.is_forced);
+        let bytes = match request.needs_attempt {
+            true => 0,
+            false => procfs::own_bytes(task.live_tid().0)?,
+        };
+        let is_forced = request.is_forced;
         ReturnTerms { bytes, is_forced }.store(&mut offer);
     } else {
         Terms::update(&mut offer, |it| {

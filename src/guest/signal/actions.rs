@@ -182,7 +182,7 @@ pub fn sigreturn(current: &mut Current, call: &Syscall) -> io::Result<Action> {
     }
     if is_starved(current, sp) {
         let (restart, why) = (-abi::ERESTARTNOINTR, "receives signals too often");
-        current.reply_and_leave(call, restart, MigrationRequest::TRY_HOME, why)?;
+        current.reply_and_leave(call, restart, MigrationRequest::ATTEMPT_HOME, why)?;
         return Ok(Action::Pending);
     }
     // The handler's `ret` has popped the return address.

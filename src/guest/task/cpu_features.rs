@@ -131,9 +131,12 @@ impl Current<'_> {
             self.migration().has_return_failed(),
         ) {
             (false, _) => return Ok(Some(Action::GoHome(why))),
-            (true, false) => {
-                self.reply_and_leave(call, -abi::ERESTARTNOINTR, MigrationRequest::TRY_HOME, why)?
-            }
+            (true, false) => self.reply_and_leave(
+                call,
+                -abi::ERESTARTNOINTR,
+                MigrationRequest::ATTEMPT_HOME,
+                why,
+            )?,
             (true, true) => return Ok(None),
         }
         Ok(Some(Action::Pending))

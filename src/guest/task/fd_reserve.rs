@@ -139,7 +139,7 @@ impl Current<'_> {
             let is_low = self.is_low_on_fds(fd, self.threads.len())?;
             self.collect_signals()?;
             if is_low && !self.is_leaving() {
-                return self.reply_and_leave(call, result, MigrationRequest::TRY_HOME, LOW);
+                return self.reply_and_leave(call, result, MigrationRequest::ATTEMPT_HOME, LOW);
             }
         }
         self.reply(call, result)

@@ -59,7 +59,9 @@ impl Warden {
                     .into()
             }
             journal::FITS => Protection::of(pid.0)
-                .is_some_and(|it| it.size >> 20 <= home_room_mb(pid))
+                .is_some_and(|it| {
+                    it.size >> 20 <= home_room_mb(pid) && self.has_ample_room(pid, it.size)
+                })
                 .into(),
             _ => self
                 .tree

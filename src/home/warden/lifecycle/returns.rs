@@ -54,7 +54,7 @@ impl Warden {
         connection: TcpStream,
     ) {
         let is_forced = terms.map_or(self.returns.has_failed(pid), |it| it.is_forced);
-        let urgency = match is_forced || self.tree.is(pid, |it| self.leases.must_return(it)) {
+        let urgency = match is_forced || self.leases.has_writer(pid) {
             _ if is_evicted => Urgency::Evicted,
             true => Urgency::Required,
             false => Urgency::Optional,
@@ -104,7 +104,11 @@ impl Warden {
         let before = self.regrowth(is_patient);
         let arriving = self.promised_bytes(pid);
         let mut room = self.memory.room(&self.tree, pid);
-        let promised = arriving.saturating_add(before.max(self.regrowth(is_patient)));
+        let promised = match self.returns.is_overdue(pid, now) {
+            // A worker may be spinning until this one has returned.
+            true => arriving,
+            false => arriving.saturating_add(before.max(self.regrowth(is_patient))),
+        };
         let fits =
             |room: Room| !is_paused && needed.saturating_add(promised) <= room.free + room.swap;
         if fits(room) {
@@ -179,6 +183,17 @@ impl Warden {
         workers.map(below_peak).filter(|it| *it >= SMALL).sum()
     }
 
+    /// Whether a process that could also stay may count on returning.
+    pub(super) fn has_ample_room(&mut self, pid: Pid, size: u64) -> bool {
+        let promised = self.promised_bytes(pid).saturating_add(self.regrowth(true));
+        let free = self
+            .memory
+            .room(&self.tree, pid)
+            .free
+            .saturating_sub(promised);
+        size.saturating_sub(resident(pid)) <= free / 2
+    }
+
     /// What the other returns in progress have yet to allocate.
     fn promised_bytes(&self, except: Pid) -> u64 {
         let movers = self.movers.iter().map(|(_, it)| it);
@@ -206,7 +221,7 @@ impl Warden {
         };
         let reason = match process.returns() {
             _ if demand.urgency == Urgency::Evicted => "its node has evicted it",
-            _ if self.leases.must_return(process) => "a file that it maps is being written",
+            _ if self.leases.has_writer(pid) => "a file that it maps is being written",
             Some(last) => &last.why,
             None => "it cannot continue on its node",
         };

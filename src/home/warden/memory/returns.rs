@@ -260,6 +260,14 @@ impl Returns {
             .is_some_and(|it| now >= it.since + EXPIRY)
     }
 
+    /// Whether estimates of what other processes will allocate no longer keep it waiting.
+    pub fn is_overdue(&self, pid: Pid, now: Instant) -> bool {
+        const MAX_WAIT: Duration = Duration::from_secs(120);
+        self.waits
+            .get(&pid)
+            .is_some_and(|it| now >= it.since + MAX_WAIT)
+    }
+
     pub fn has_waiting(&self, now: Instant) -> bool {
         self.waits.values().any(|it| now < it.offered_at + EXPIRY)
     }

@@ -403,10 +403,12 @@ impl FileLeases {
 
     /// Whether a writer waits for a remote process that has no request in progress.
     pub fn must_return(&self, process: &Process) -> bool {
-        let held = self.by_process.get(&process.pid());
-        !process.has_request()
-            && !process.is_home()
-            && held.is_some_and(|held| held.leases.iter().any(|it| it.lease.has_writer()))
+        !process.has_request() && !process.is_home() && self.has_writer(process.pid())
+    }
+
+    pub(crate) fn has_writer(&self, pid: Pid) -> bool {
+        let held = self.by_process.get(&pid);
+        held.is_some_and(|held| held.leases.iter().any(|it| it.lease.has_writer()))
     }
 
     /// Releases the leases of a process that has exited or rolled back. The latter must be untraced
