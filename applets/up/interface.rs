@@ -68,3 +68,24 @@ impl fmt::Display for Interfaces {
         f.write_str(&self.0)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn a_stored_choice_is_read() {
+        let name = format!("mos-interface-{}", std::process::id());
+        let paths = Paths::under(std::env::temp_dir().join(name));
+        fs::create_dir_all(paths.etc()).unwrap();
+        fs::write(
+            paths.etc().join(FILE),
+            include_str!("../../tests/data/stored/up.interface"),
+        )
+        .unwrap();
+        let stored = Interfaces::of_cluster(Some(&paths), None);
+        fs::remove_dir_all(paths.root()).unwrap();
+        assert_eq!(stored.unwrap().unwrap().to_string(), "ib0,ibs1");
+    }
+}
