@@ -195,7 +195,7 @@ def flush_output(util: "Any", is_forked: bool) -> bool:
         # A new worker would truncate any other file, and a binary one may have a compressor before it.
         if any(it.mode not in ("a", "at", "a+") for it in files):
             return False
-        for file in sys.stdout, sys.stderr, sys.__stdout__, *files:
+        for file in [sys.stdout, sys.stderr, sys.__stdout__, *files]:
             if file:
                 file.flush()
         # A forked worker never flushes these, and they may hold its parent's output.

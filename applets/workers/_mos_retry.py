@@ -24,6 +24,8 @@ KNOWN_QUEUES = (
     "multiprocess.queues",
     "multiprocessing.queues",
 )
+# Returns None if the hook's files can no longer be read, as after setuid().
+load = sys.modules["_mos_hook"].load
 retries_all = os.environ.get("MOS_RETRY_TASKS") == "all"
 
 
@@ -114,12 +116,10 @@ def patch_pool(module: "ModuleType") -> None:
 
     @functools.wraps(init)
     def init_with_broker(self: "Any", *args: object, **kwargs: object) -> None:
-        if isinstance(self, module.ThreadPool):
+        if isinstance(self, module.ThreadPool) or not load("_mos_broker"):
             init(self, *args, **kwargs)
             return
-        from _mos_broker import Broker
-
-        broker = self._mos_broker = Broker()
+        broker = self._mos_broker = load("_mos_broker").Broker()
         try:
             init(self, *args, **kwargs)
         finally:
@@ -140,11 +140,9 @@ def patch_executor(module: "ModuleType") -> None:
     @functools.wraps(submit)
     def submit_with_broker(*args: "Any", **kwargs: object) -> object:
         queue = args[0]._call_queue
-        if queue is None or "_mos_broker" in vars(queue):
+        if queue is None or "_mos_broker" in vars(queue) or not load("_mos_broker"):
             return submit(*args, **kwargs)
-        from _mos_broker import Broker
-
-        broker = vars(queue).setdefault("_mos_broker", Broker())
+        broker = vars(queue).setdefault("_mos_broker", load("_mos_broker").Broker())
         broker.unstarted = args[0]._max_workers
         try:
             return submit(*args, **kwargs)

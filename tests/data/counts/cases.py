@@ -60,7 +60,7 @@ def threads():
 def affinity():
     cpus = sorted(os.sched_getaffinity(0))
     assert len(cpus) == N and MASK <= set(cpus)
-    for cpu in *cpus, N - 1:
+    for cpu in [*cpus, N - 1]:
         os.sched_setaffinity(0, {cpu})
         (real,) = posix.sched_getaffinity(0)
         assert os.sched_getaffinity(os.getpid()) == {cpu}
