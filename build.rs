@@ -121,7 +121,7 @@ fn build_stage(out: &Path) -> io::Result<()> {
             "--emit=obj",
             "--cfg=stage",
         ])
-        .args(["-Copt-level=2", "-Ccodegen-units=1", "-Cpanic=abort"])
+        .args(["-Copt-level=s", "-Ccodegen-units=1", "-Cpanic=abort"])
         // With RELRO, calls would go through a GOT.
         .args(["-Crelocation-model=pie", "-Crelro-level=off", "--target"])
         .arg(from_cargo("TARGET"))

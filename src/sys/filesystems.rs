@@ -159,6 +159,16 @@ impl Filesystem {
         .contains(&(self.kind as i64))
     }
 
+    /// Whether a buffered write to one of its regular files fails only for lack of space, or for a fault of
+    /// the storage. A FUSE server can refuse anything.
+    pub(crate) fn accepts_any_write(self) -> bool {
+        const BEEGFS: u64 = 0x1983_0326;
+        const CEPH: u64 = 0x00c3_6400;
+        const GPFS: u64 = 0x4750_4653;
+        const LUSTRE: u64 = 0x0bd0_0bd0;
+        self.is_local() || [NFS, BEEGFS, CEPH, GPFS, LUSTRE].contains(&self.kind)
+    }
+
     /// Whether stat(2) is known to report the same device for its files as `/proc/PID/maps`.
     pub(crate) fn has_one_device(self) -> bool {
         match self.kind as i64 {

@@ -57,6 +57,8 @@ pub(crate) enum Copies {
     Stale,
 }
 
+/// The start of a cause in [`FromHostExt::Lost`]. The file and the error follow.
+pub(crate) const WRITE_FAILED: &str = "a deferred write has failed";
 /// A cause in [`FromHostExt::Lost`] that the warden acts on.
 pub(crate) const OUT_OF_MEMORY: &str =
     "it was killed there, probably by the OOM killer (out of memory)";

@@ -79,3 +79,4 @@ mod usage;
 mod whole;
 mod worker_counts;
 mod workers;
+mod writes;

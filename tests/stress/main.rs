@@ -45,4 +45,5 @@ mod stops;
 mod trees;
 mod up;
 mod whole;
+mod writes;
 mod zero_window;

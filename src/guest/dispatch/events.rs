@@ -389,6 +389,7 @@ impl Guest {
             self.retry_postponed_migration()?;
         }
         self.mm.run_timers(&mut self.task)?;
+        self.task.advance_writes()?;
         self.task
             .flush_deferred(|deadline| deadline <= Instant::now())?;
         self.task.run_timers()

@@ -71,6 +71,8 @@ pub fn serve(mut guest: Guest) -> io::Result<Ending> {
     loop {
         let ending = guest.event_loop();
         if let Some(cause) = cause_of_loss(&guest.task, &ending) {
+            // The last lines of a log may explain the loss.
+            let _ = guest.task.finish_writes();
             // Home notices the loss in any case.
             let _ = loss::report(&guest.task.shared_control(), cause);
         }

@@ -150,6 +150,8 @@ impl Guest {
             // A point must have the program's original code.
             protection.postpone();
         } else {
+            // The batches of an unprotected process would end the protection of their stubs.
+            self.task.flush_all()?;
             self.restart_waits()?;
             self.cpu.report_children(&mut self.task.current(index))?;
             let protection = self.protection.as_mut().expect("it has a deadline");
@@ -292,7 +294,7 @@ impl Guest {
         self.spawner.await_exits();
         self.fs.correct_offsets(current)?;
         for thread in current.threads_mut() {
-            if thread.has_idle_deputy() && thread.deputy().later_due().is_some() {
+            if thread.has_idle_deputy() {
                 thread.deputy_mut().make_later()?;
             }
         }

@@ -24,6 +24,9 @@ impl Guest {
                 current.observe_outside()
             }
             Ok(StubFrame::Reply { .. }) if current.deputy().was_unheeded() => Ok(()),
+            Ok(StubFrame::Reply { value, out }) if current.deputy().awaits_writes() => {
+                current.deputy().on_writes_reply(value, &out)
+            }
             Ok(StubFrame::Reply { value, out }) => {
                 let Phase::Forwarded(sent) = current.thread_mut().enter(Phase::Running) else {
                     return Err(io::Error::new(
@@ -86,7 +89,12 @@ impl Guest {
     }
 
     /// Lets the subsystems track a syscall that home has completed.
-    fn complete(&mut self, index: ThreadIndex, call: &Syscall, result: i64) -> io::Result<Action> {
+    pub(super) fn complete(
+        &mut self,
+        index: ThreadIndex,
+        call: &Syscall,
+        result: i64,
+    ) -> io::Result<Action> {
         let is_logged = self.is_logged(call);
         let (current, mailboxes) = (&mut self.task.current(index), self.ipc.mailboxes());
         lifecycle::cancel_exec(current)?;

@@ -308,6 +308,12 @@ impl Guest {
                 progress.migrating |= self.task.is_leaving();
                 let current = &mut self.task.current(index);
                 self.cpu.on_forward();
+                let deferred = self.fs.on_request(current, call, &mut request);
+                match current.unless_disconnected(deferred)? {
+                    Some(Some(result)) => return self.complete(index, call, result),
+                    Some(None) => {}
+                    None => return Ok(Action::Pending),
+                }
                 self.forwarder.start(current, call, request, progress)
             }
             Plan::NeedBig(len) => forward::grow_staging(current, call, len, progress),

@@ -84,7 +84,7 @@ fn send(
 ) -> io::Result<Action> {
     if !current.is_single_threaded() && current.deputy().has_deferred_mapping() {
         // Another thread's request, which may need the mapping, could overtake this one.
-        current.flush_deferred(|_| true)?;
+        current.flush_all()?;
     }
     let mut sent = Box::new(Forwarded {
         call: *call,

@@ -1,5 +1,5 @@
-//! File syscalls that are answered without a round trip: caches, deferred syscalls, emulated procfs
-//! files and private files.
+//! File syscalls that are answered without a round trip: caches, deferred syscalls and writes,
+//! emulated procfs files and private files.
 //!
 //! Every fd stays open at home. Before a syscall is forwarded, home is given any file offset, size
 //! or contents that it depends on.
@@ -11,6 +11,7 @@
 mod cache;
 mod close_range;
 mod deferred;
+mod outputs;
 mod private;
 mod proc_files;
 
@@ -18,22 +19,24 @@ use std::io;
 
 use crate::guest::cputime::CpuAccount;
 use crate::guest::fs::cache::FileCache;
+use crate::guest::fs::outputs::Outputs;
 use crate::guest::fs::private::PrivateFiles;
 use crate::guest::fs::proc_files::ProcFiles;
 use crate::guest::host::Syscall;
 use crate::guest::mm::{CachedStat, FileMaps, mapped_fd};
-use crate::guest::task::{Action, Current, Descriptor, Forwarded, Server, Task};
+use crate::guest::task::{Action, Current, Descriptor, Forwarded, Server, Task, ignore_disconnect};
 use crate::sys::abi;
 use crate::sys::filesystems::PROCFS;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word64;
-use crate::syscall::{Change, GuestMemory};
+use crate::syscall::{Change, Forward, GuestMemory};
 
 pub use close_range::close_range;
 pub use private::revoke_permits;
 
 pub struct Files {
     cache: FileCache,
+    outputs: Outputs,
     procfs: ProcFiles,
     private: PrivateFiles,
 }
@@ -50,6 +53,7 @@ impl Files {
     fn with_cache(cache: FileCache) -> Files {
         Files {
             cache,
+            outputs: Outputs::default(),
             procfs: ProcFiles::default(),
             private: PrivateFiles::default(),
         }
@@ -77,7 +81,9 @@ impl Files {
 
     /// Must precede anything else that is done for a syscall.
     pub fn begin_syscall(&mut self, current: &mut Current, call: &Syscall) -> io::Result<()> {
-        self.cache.begin_syscall(current, call)
+        self.cache.begin_syscall(current, call)?;
+        let begun = self.outputs.begin_syscall(current, call);
+        ignore_disconnect(begun)
     }
 
     /// Answers a syscall on an open file from the cache. Otherwise corrects the file offsets at
@@ -89,6 +95,9 @@ impl Files {
         server: Server,
     ) -> io::Result<Option<Action>> {
         self.procfs.before_syscall(current, call)?;
+        if self.outputs.expects(call) {
+            return Ok(None);
+        }
         if server == Server::Cache {
             let served = self.cache.on_fd(current, call);
             if let Some(action) = finish_cached(current, served)? {
@@ -144,6 +153,10 @@ impl Files {
         let action = match server {
             Server::Procfs(id) => self.procfs.on_syscall(current, call, id, maps, cpu)?,
             Server::Private => self.private.on_fd(current, call)?,
+            Server::Cache if self.outputs.has(call.fd()) => {
+                let served = self.outputs.on_query(current, call);
+                finish_cached(current, served)?
+            }
             Server::Cache if !has_private => match deferred::try_defer(current, call)? {
                 None => {
                     let served = self.cache.on_path(current, call);
@@ -159,6 +172,16 @@ impl Files {
         }
     }
 
+    /// Call when a request has passed the gate. Returns the result if it need not be sent.
+    pub(crate) fn on_request(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        forward: &mut Forward,
+    ) -> io::Result<Option<i64>> {
+        self.outputs.on_request(current, call, forward)
+    }
+
     /// Stores the output of a reply in the guest, keeps what was read ahead, and returns the
     /// result.
     pub fn unpack(
@@ -168,6 +191,7 @@ impl Files {
         value: i64,
         output: Vec<u8>,
     ) -> io::Result<i64> {
+        self.outputs.on_reply(&sent.call, &output);
         let unpack = &mut sent.forward.unpack;
         if unpack.hides_entries(value, &output) && !is_in_procfs(current, sent.call.fd())? {
             unpack.keep_all_entries();
@@ -186,6 +210,7 @@ impl Files {
             None
         };
         self.cache.on_result(current, call, result);
+        self.outputs.on_result(current, call);
         change
     }
 
@@ -210,7 +235,7 @@ impl Files {
     /// Brings all files at home up to date for a migration.
     pub fn write_back(&mut self, current: &mut Current, to_home: bool) -> io::Result<()> {
         if !current.is_single_threaded() {
-            current.flush_deferred(|_| true)?;
+            current.flush_all()?;
         }
         self.procfs.flush_offset(current)?;
         self.procfs.translate_offsets(current, to_home)?;

@@ -10,6 +10,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::Priority;
+use crate::guest::host::Syscall;
 use crate::guest::rollback;
 use crate::guest::task::{Current, FileStat, batched};
 use crate::image::store::journal::{APPENDS, Append, Close, FOLLOWED, FileChanges, REOPENS};
@@ -36,8 +37,8 @@ pub struct Appends {
     since_point: FileChanges,
     /// The fds among those whose offset no other process shares.
     exclusive: Vec<Fd>,
-    /// How the last write through one of them should have left its file.
-    last: Option<Target>,
+    /// The last write to each of those files.
+    last: Vec<Target>,
 }
 
 #[derive(Default)]
@@ -71,7 +72,8 @@ impl Appends {
     ) -> io::Result<Option<Target>> {
         let interval = CHECK_INTERVAL.max(CHECK_ROUND_TRIPS * round_trip);
         let is_recent = |it: &Target| it.unread_at.is_some_and(|at| at.elapsed() < interval);
-        if let Some(last) = self.last.take().filter(|it| it.fd == fd && is_recent(it)) {
+        let last = self.last.extract_if(.., |it| it.fd == fd).next();
+        if let Some(last) = last.filter(is_recent) {
             let size = last.size.saturating_add(last.len);
             let expected = Some(size.saturating_add(len));
             self.history.entry(last.id).or_default().expected_size = expected;
@@ -108,6 +110,7 @@ impl Appends {
             len,
             unread_at: None,
         };
+        self.last.retain(|it| it.id != target.id);
         if self.history.len() > 16 * MAX_FILES && self.since_point.appends.is_empty() {
             self.history.clear();
         }
@@ -162,12 +165,12 @@ impl Appends {
         {
             return Ok(false);
         }
+        let unread_at = target.unread_at.or(Some(Instant::now()));
+        self.last.push(Target {
+            unread_at,
+            ..*target
+        });
         if current.fds().get(fd).is_exclusive && !target.has_append_flag {
-            let unread_at = target.unread_at.or(Some(Instant::now()));
-            self.last = Some(Target {
-                unread_at,
-                ..*target
-            });
             self.exclusive.extend(is_clean.then_some(fd));
         }
         if is_clean {
@@ -198,8 +201,13 @@ impl Appends {
     }
 
     /// Call for every syscall but a write, which may move an offset or reuse an fd.
-    pub fn on_other_syscall(&mut self, nr: u64, fd: Fd) {
-        self.last.take_if(|it| it.fd == fd || nr == abi::SYS_LSEEK);
+    pub fn on_other_syscall(&mut self, call: &Syscall) {
+        match call.nr {
+            abi::SYS_LSEEK if call.args[1..3] == [0, abi::SEEK_CUR] => {}
+            // It may be a duplicate.
+            abi::SYS_LSEEK | abi::SYS_DUP2 | abi::SYS_DUP3 => self.last.clear(),
+            _ => self.last.retain(|it| it.fd != call.fd()),
+        }
     }
 
     /// Whether the first file that has been extended through this fd since the last point is still
@@ -220,7 +228,7 @@ impl Appends {
     /// The writes in a gap are not examined, and must not be taken for those of another process.
     pub fn forget_sizes(&mut self) {
         (self.history.values_mut()).for_each(|it| it.expected_size = None);
-        self.last = None;
+        self.last.clear();
     }
 
     pub fn on_point(&mut self) {

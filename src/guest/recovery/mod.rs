@@ -176,7 +176,7 @@ impl Protection {
         mm: &Memory,
     ) -> io::Result<Need> {
         if !matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) {
-            self.appends.on_other_syscall(call.nr, call.fd());
+            self.appends.on_other_syscall(call);
         }
         let need = classify::classify(current, call, usage, (mm, &self.account.budget))?;
         Ok(match need {

@@ -169,7 +169,24 @@ impl Task {
     /// a signal or by IPC. Invalidates the file caches and flushes deferred syscalls.
     pub fn observe_outside(&mut self) -> io::Result<()> {
         self.invalidate_caches();
-        self.flush_deferred(|_| true)
+        self.flush_all()
+    }
+
+    /// Completes all deferred syscalls and writes.
+    pub(crate) fn flush_all(&mut self) -> io::Result<()> {
+        let mut idle = self.threads.iter_mut().filter(|it| it.has_idle_deputy());
+        idle.try_for_each(|it| ignore_disconnect(it.deputy_mut().make_later()))
+    }
+
+    pub(crate) fn finish_writes(&mut self) -> io::Result<()> {
+        let mut all = self.threads.iter_mut();
+        all.try_for_each(|it| it.deputy_mut().finish_writes())
+    }
+
+    /// Sends the writes that are due, without waiting for them. Fails if an earlier one has.
+    pub(crate) fn advance_writes(&mut self) -> io::Result<()> {
+        let mut all = self.threads.iter_mut();
+        all.try_for_each(|it| ignore_disconnect(it.deputy_mut().advance_writes()))
     }
 
     /// The present version of the thread that had `earlier`, if only requests have changed it.

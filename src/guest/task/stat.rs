@@ -69,6 +69,11 @@ impl FileStat {
         self.version() == other.version()
     }
 
+    /// Files differ if this does. It omits what overlayfs changes: the device, and the upper bits.
+    pub(crate) fn short_inode(&self) -> u32 {
+        self.inode as u32
+    }
+
     pub fn is_pipe(&self) -> bool {
         self.mode & Self::S_IFMT == 0o010_000
     }
@@ -112,15 +117,17 @@ impl Current<'_> {
 
     /// Asks home once for each open fd.
     pub fn is_regular_file(&mut self, fd: Fd) -> io::Result<bool> {
-        if self.fds.get(fd).medium.is_none()
-            && let Ok(stat) = self.fstat(fd)?
-        {
-            self.fds.get_mut(fd).medium = Some(match (stat.is_regular(), stat.is_pipe()) {
-                (true, _) => Medium::File,
-                (_, true) => Medium::Stream,
-                _ => Medium::Other,
-            });
+        if self.fds.get(fd).medium.is_none() {
+            self.identify(fd)?;
         }
         Ok(self.fds.get(fd).medium == Some(Medium::File))
+    }
+
+    /// Adds the file's type and inode to the fd table, if the fd is open.
+    pub(crate) fn identify(&mut self, fd: Fd) -> io::Result<()> {
+        if let Ok(stat) = self.fstat(fd)? {
+            self.fds.get_mut(fd).identify(&stat);
+        }
+        Ok(())
     }
 }

@@ -8,6 +8,7 @@ use super::Deputy;
 use super::later::Left;
 use crate::image::format::calls::{Calls, Question, Reply, words};
 use crate::sys::abi;
+use crate::sys::stub::stage::request::Operation;
 use crate::wire::channel::{self, LISTED_LEN, Request};
 
 /// Bytes of a [`Reply`]'s words.
@@ -245,7 +246,10 @@ impl Deputy {
 
     /// When calls are to be made at last that were left for later.
     pub fn later_due(&self) -> Option<Instant> {
-        self.later.due()
+        match self.has_writes() {
+            true => self.writes_due(),
+            false => self.later.due(),
+        }
     }
 
     /// Has it make them now. The program cannot learn anything by them: what it has been told before still holds.
@@ -254,6 +258,7 @@ impl Deputy {
     ///
     /// Those of the channel.
     pub fn make_later(&mut self) -> io::Result<()> {
+        self.finish_writes()?;
         if self.later.is_empty() {
             return Ok(());
         }
@@ -270,14 +275,18 @@ impl Deputy {
         input: &[u8],
     ) -> Option<(Request, Vec<u8>)> {
         let is_plain = request.flags & !PLAIN & ((1 << channel::UNIT_SHIFT) - 1) == 0;
-        if !is_plain || request.in_ptr != 0 || request.mask != 0 || input.len() > SHORT {
+        let flag = match Operation::takes_list(request.nr) {
+            true => 0,
+            false => is_plain.then_some(channel::LIST)?,
+        };
+        if request.in_ptr != 0 || request.mask != 0 || input.len() > SHORT {
             return None;
         }
         let mut all = vec![0; input.len().next_multiple_of(8) - input.len()];
         let mask = self.base + channel::INLINE_IN + (input.len() + all.len()) as u64;
         all.extend(self.take_deferred(mask));
         let joined = Request {
-            flags: request.flags | channel::LIST,
+            flags: request.flags | flag,
             in_len: (input.len() + all.len()) as u64,
             mask,
             ..request.clone()

@@ -17,6 +17,7 @@ pub(crate) mod sockets;
 #[cfg(test)]
 mod tests;
 pub(crate) mod ticket;
+pub(crate) mod writes;
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
@@ -28,6 +29,7 @@ use std::time::Duration;
 use crate::image::format::calls::{Calls, Question, Reply};
 use crate::migrate::deputy::answers::Answers;
 use crate::migrate::deputy::later::Later;
+use crate::migrate::deputy::writes::Writes;
 use crate::sys::poll::{self, Interest, Source};
 use crate::sys::socket::{self, wait_readable};
 use crate::sys::{abi, connections, ktls, watchdog};
@@ -91,6 +93,8 @@ pub struct Deputy {
     /// Most bytes that the answer under way carries.
     expected: usize,
     later: Later,
+    /// These precede `later`.
+    writes: Writes,
     /// Nobody waits any more for the answer that is under way.
     is_unheeded: bool,
     /// With it, nothing on the channel waits for longer than `SOON` by itself.
@@ -120,6 +124,7 @@ impl Deputy {
             answers: Arc::default(),
             expected: 0,
             later: Later::default(),
+            writes: Writes::default(),
             is_unheeded: false,
             meanwhile: None,
             may_scatter: true,
@@ -216,6 +221,7 @@ impl Deputy {
         if self.was_unheeded() {
             self.answer()?;
         }
+        self.finish_writes()?;
         if !self.later.is_empty() {
             if let Some((request, list)) = self.with_later(request, input) {
                 return self.send_now(&request, input, &list);
@@ -318,7 +324,7 @@ impl Deputy {
 
     /// As [`Deputy::rpc`] of an attended deputy, for an owner who cannot wait. `None`: the answer does not come soon, or something else would have to be waited for.
     pub fn rpc_briefly(&mut self, request: &Request, input: &[u8]) -> io::Result<Option<i64>> {
-        if self.is_unheeded || !self.later.is_empty() {
+        if self.is_unheeded || !self.later.is_empty() || self.has_writes() {
             return Ok(None);
         }
         self.send_now(request, input, &[])?;

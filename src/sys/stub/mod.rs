@@ -15,6 +15,7 @@
 pub mod aside;
 mod code;
 mod data;
+pub(crate) mod file_state;
 pub mod frame;
 pub mod layout;
 pub mod rest;

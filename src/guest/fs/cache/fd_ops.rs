@@ -46,6 +46,10 @@ impl FileCache {
         };
         if let (Some(FileOp::Read(_)), Some(count)) = (op, result) {
             self.files.get_or_add(current, fd).sequential += count as u64;
+            // A program that polls a file would read the same bytes again, or none.
+            if count > 0 && self.batch.is_valid(current.version()) {
+                self.batch.renew();
+            }
         }
         Ok(result.map(Action::Reply))
     }

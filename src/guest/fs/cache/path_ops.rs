@@ -12,7 +12,7 @@ use super::{FileCache, blocks};
 use crate::config::Optimization;
 use crate::guest::fs::deferred::record_success;
 use crate::guest::host::Syscall;
-use crate::guest::task::{Action, Current, FileStat, Medium, padded};
+use crate::guest::task::{Action, Current, FileStat, padded};
 use crate::migrate::deputy::script::{Arg, Step};
 use crate::sys::abi::{self, EINTR, ENOENT};
 use crate::sys::ids::Fd;
@@ -181,7 +181,7 @@ impl FileCache {
             self.head_size.learn(self.predictor.history());
             self.head_size.on_open(fd, choice, status.size);
             let info = current.fds_mut().get_mut(fd);
-            info.medium = Some(Medium::File);
+            info.identify(&status);
             info.is_mappable = opened.is_mappable;
             if let Some(proven) = &mut info.proven {
                 proven.seeks = true;

@@ -11,7 +11,7 @@ use crate::guest::ipc::connection::Connection;
 use crate::guest::ipc::mailbox::lookup::connect_to_host;
 use crate::guest::ipc::stream::Streams;
 use crate::guest::ipc::stream::link::DirectStream;
-use crate::guest::task::{Current, FdKind, Task, padded};
+use crate::guest::task::{Current, FdKind, Medium, Task, padded};
 use crate::migrate::deputy::checked;
 use crate::sys::errno::is_cut;
 use crate::sys::ids::{Fd, Pid};
@@ -45,7 +45,9 @@ impl Streams {
         if let Some(invitation) = invitation {
             return self.accept(current, fd, &invitation).map(|()| true);
         }
-        if transfer.reads || !current.fds().get(fd).is_at_home() || !(0..Fds::END).contains(&fd.0) {
+        let info = current.fds().get(fd);
+        let is_candidate = info.is_at_home() && info.medium != Some(Medium::File);
+        if transfer.reads || !is_candidate || !(0..Fds::END).contains(&fd.0) {
             return Ok(false);
         }
         let rate = &mut current.fds_mut().get_mut(fd).writes;

@@ -2,6 +2,7 @@
 
 use super::FdTable;
 use super::write_rate::WriteRate;
+use crate::guest::task::FileStat;
 use crate::sys::abi::*;
 use crate::sys::ids::Fd;
 use crate::syscall::foregone::Shown;
@@ -37,6 +38,8 @@ pub enum Medium {
 pub struct Descriptor {
     pub(super) kind: FdKind,
     pub medium: Option<Medium>,
+    /// See [`FileStat::short_inode`].
+    pub(crate) inode: Option<u32>,
     /// The ID of its open file description in the file cache.
     pub file: Option<u64>,
     /// No other fd in any process shares its file offset.
@@ -55,6 +58,16 @@ pub struct Descriptor {
 impl Descriptor {
     /// Those of a library's code and data.
     pub const PROTECTIONS: [u64; 2] = [PROT_READ | PROT_EXEC, PROT_READ | PROT_WRITE];
+
+    pub(crate) fn identify(&mut self, stat: &FileStat) {
+        self.inode = Some(stat.short_inode());
+        self.medium
+            .get_or_insert(match (stat.is_regular(), stat.is_pipe()) {
+                (true, _) => Medium::File,
+                (_, true) => Medium::Stream,
+                _ => Medium::Other,
+            });
+    }
 
     pub fn is_at_home(&self) -> bool {
         self.kind == FdKind::Home

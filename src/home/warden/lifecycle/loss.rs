@@ -12,7 +12,7 @@ use crate::home::warden::tree::{children_of, lineage};
 use crate::sys::ids::Pid;
 use crate::sys::procfs;
 use crate::sys::ptrace::exit_trap;
-use crate::wire::ctl_ext::OUT_OF_MEMORY;
+use crate::wire::ctl_ext::{OUT_OF_MEMORY, WRITE_FAILED};
 use crate::wire::events::{Change, Event};
 
 fn remedy(cause: Option<&str>, has_survive: bool, is_worker: bool) -> &'static str {
@@ -21,6 +21,9 @@ fn remedy(cause: Option<&str>, has_survive: bool, is_worker: bool) -> &'static s
             "give this node more memory, or avoid the cause of the return"
         }
         (Some(OUT_OF_MEMORY), _) => "declare its memory with mosrun -m",
+        (Some(cause), _) if cause.starts_with(WRITE_FAILED) => {
+            "correct that, and run the program again"
+        }
         (_, false) if is_worker => {
             "use mosrun --survive to resume such processes, or --retry-tasks to repeat their tasks"
         }

@@ -5,6 +5,9 @@
 //! link fails if it does. The library compiles the formats too, and its unit tests everything.
 
 pub(crate) mod digest;
+pub(crate) mod file_format;
+#[cfg(any(stage, test))]
+mod files;
 pub(crate) mod journal;
 pub(crate) mod lz77;
 #[cfg(any(stage, test))]

@@ -54,6 +54,18 @@ pub(crate) enum Operation {
     /// Performs the `count` [`Transfer`]s at `out_ptr` until one is incomplete. The reply has them,
     /// followed by what was read. Writes take their bytes from `data`.
     Queue { count: u64, data: u64 },
+    /// Performs `count` `FileStep`s for the stub at `base`, and answers with a `StepsDone`. The steps
+    /// are followed by the fds of `files` files, whose `FileState`s it stores at `out_ptr`.
+    Write {
+        base: u64,
+        data: u64,
+        steps: u64,
+        count: u64,
+        files: u64,
+    },
+    /// Runs the list at `mask`, if any, and makes an abortable syscall. If that succeeds, the reply has
+    /// the `FileState` of the fd that it has opened or used.
+    Describe { nr: u64, args: [u64; 4] },
 }
 
 // The flags and `nr` of each operation.
@@ -64,8 +76,15 @@ const APPEND: (u64, u64) = (0, 16 << 32);
 const SCATTER: (u64, u64) = (0, 1 << 32);
 const QUEUE: (u64, u64) = (0, 2 << 32);
 const COMPRESSED_SCRIPT: (u64, u64) = (0, 3 << 32);
+const WRITE: (u64, u64) = (0, 4 << 32);
+const DESCRIBE: (u64, u64) = (0, 5 << 32);
 
 impl Operation {
+    /// Whether the operation with this `nr` runs the list at `mask` itself.
+    pub fn takes_list(nr: u64) -> bool {
+        nr == DESCRIBE.1
+    }
+
     pub fn encode(self) -> Header {
         let ((flags, nr), args, mask) = match self {
             Operation::Append {
@@ -103,6 +122,17 @@ impl Operation {
                 list,
             } => (COMPRESSED_SCRIPT, [first, key, limit, list, 0, 0], 0),
             Operation::Queue { count, data } => (QUEUE, [count, data, 0, 0, 0, 0], 0),
+            Operation::Write {
+                base,
+                data,
+                steps,
+                count,
+                files,
+            } => (WRITE, [base, data, steps, count, files, 0], 0),
+            Operation::Describe {
+                nr,
+                args: [a, b, c, d],
+            } => (DESCRIBE, [nr, a, b, c, d, 0], 0),
         };
         Header {
             flags: flags | NO_CALL,
@@ -149,6 +179,17 @@ impl Operation {
                     list,
                 },
                 (QUEUE, [count, data, ..]) => Operation::Queue { count, data },
+                (WRITE, [base, data, steps, count, files, _]) => Operation::Write {
+                    base,
+                    data,
+                    steps,
+                    count,
+                    files,
+                },
+                (DESCRIBE, [nr, a, b, c, d, _]) => Operation::Describe {
+                    nr,
+                    args: [a, b, c, d],
+                },
                 _ => return None,
             },
         )

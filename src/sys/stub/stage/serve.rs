@@ -3,12 +3,16 @@
 use core::slice;
 
 use super::super::layout::LISTED_LEN;
+use super::file_format::{FileState, FileStep};
+use super::journal::COUNTED;
 use super::machine::{Fault, Machine, syscall};
 use super::recovery::Base;
 use super::request::{ACCESS_DONE, Extent, Header, Operation, Transfer, WordUpdate};
-use super::{lz77, queue, script};
+use super::{files, lz77, queue, script};
 
+const SYS_OPEN: u64 = 2;
 const SYS_RT_SIGPROCMASK: u64 = 14;
+const SYS_OPENAT: u64 = 257;
 const SIG_SETMASK: u64 = 2;
 const SIGBUS: u64 = 7;
 const SIGSEGV: u64 = 11;
@@ -107,7 +111,51 @@ pub unsafe fn serve(machine: &impl Machine, header: &Header) -> Answer {
             len = queue::run(machine, transfers, data, out + len) - out;
             0
         }
+        Some(Operation::Write {
+            base,
+            data,
+            steps,
+            count,
+            files,
+        }) => {
+            // SAFETY: see above.
+            unsafe {
+                let steps = slice::from_raw_parts(steps as *const FileStep, count as usize);
+                let count = |written| Base::new(base).save_reply(written, 0, 0, COUNTED);
+                let (done, fds) = (files::run(steps, data, count), steps.as_ptr_range().end);
+                for index in 0..files as usize {
+                    let state = &mut *(out as *mut FileState).add(index);
+                    files::describe(*fds.cast::<u64>().add(index), state);
+                }
+                done.0
+            }
+        }
+        // SAFETY: see above.
+        Some(Operation::Describe { nr, args }) => {
+            return unsafe { describe(machine, header, nr, args) };
+        }
     };
+    Answer { value, len }
+}
+
+/// # Safety
+///
+/// As for [`serve`].
+unsafe fn describe(machine: &impl Machine, header: &Header, nr: u64, args: [u64; 4]) -> Answer {
+    if header.mask != 0 {
+        // SAFETY: see above.
+        unsafe { run_list(header.mask as *mut ListEntry) };
+    }
+    let [a, b, c, d] = args;
+    let value = machine.abortable(nr, [a, b, c, d, 0, 0]);
+    let fd = match nr {
+        _ if value < 0 => return Answer { value, len: 0 },
+        SYS_OPEN | SYS_OPENAT => value as u64,
+        _ => a,
+    };
+    // SAFETY: see above.
+    files::describe(fd, unsafe { &mut *(header.out_ptr as *mut FileState) });
+    let len = size_of::<FileState>() as u64;
     Answer { value, len }
 }
 

@@ -1,0 +1,418 @@
+//! Regular files that the guest is writing. See `docs/internals/writes.md`.
+//!
+//! An open for writing, or a repeated write, returns the state of its file. If that shows that further
+//! writes cannot fail, they are deferred. Any syscall through which the program could tell or learn
+//! something first waits for them, and discards all states.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::io;
+use std::time::{Duration, Instant};
+
+use rustix::fs::OFlags;
+
+use crate::config::Optimization;
+use crate::guest::forward;
+use crate::guest::host::Syscall;
+use crate::guest::task::{
+    Action, Current, FileStat, Medium, Stamp, Thread, Version, may_open_interface,
+};
+use crate::migrate::deputy::writes::{Deferred, MAX_BATCH, MAX_INLINE, STEP_OVERHEAD};
+use crate::sys::abi;
+use crate::sys::ids::Fd;
+use crate::sys::stub::file_state::FileState;
+use crate::sys::stub::stage::file_format::FileStep;
+use crate::sys::stub::stage::journal::{COUNTED, LOGGED};
+use crate::syscall::{self, Change, Forward, GuestMemory, Portion};
+
+/// Writes are deferred for this long after home has reported this much free space. That outlasts two
+/// batches of each of 128 guests, and other writers of 2 GiB a second.
+const MIN_ROOM: u64 = 1 << 30;
+const LIFETIME: Duration = Duration::from_millis(250);
+/// All supported filesystems allow files of this size.
+const MAX_OFFSET: u64 = 16 << 30;
+const MAX_FILES: usize = 256;
+
+struct Output {
+    inode: u32,
+    size: u64,
+    /// `None` if anything but this fd can move it.
+    offset: Option<u64>,
+    /// The end of the time in which writes are deferred, if they are at all.
+    expires: Option<Instant>,
+}
+
+#[derive(Default)]
+pub(super) struct Outputs {
+    files: BTreeMap<Fd, Output>,
+    /// As of the last change to `files`.
+    version: Option<Version>,
+    /// The `struct stat` of the last file, until a write is deferred.
+    status: Option<(Fd, Vec<u8>, Stamp)>,
+    /// The ID of the last write that was deferred.
+    deferred_id: Option<u64>,
+    /// The writes to files since the last unrelated syscall.
+    run: u32,
+    /// The ID of the syscall that has asked for a state, and that state.
+    asked: Option<(u64, Option<FileState>)>,
+    /// Writes do not ask again before this time, because a file has proved unsuitable.
+    retry_at: Option<Instant>,
+    /// The file cache may have results that deferred writes have outdated.
+    has_deferred: bool,
+}
+
+impl Outputs {
+    /// Call after the file cache has seen the syscall, and before anything serves it.
+    pub(super) fn begin_syscall(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+    ) -> io::Result<()> {
+        self.check_version(current);
+        let fd = call.fd();
+        let is_unknown = |current: &Current| current.fds().get(fd).inode.is_none();
+        let is_worth_asking = match is_write(call) {
+            true => self.run > 1 && current.fds().get(fd).medium.is_none(),
+            false => self.run > 0 && is_input(call) && is_unknown(current),
+        };
+        if is_worth_asking && fd.0 >= 0 && current.fds().is_plain(fd) {
+            current.identify(fd)?;
+            current.collect_signals()?;
+        }
+        let medium = current.fds().get(fd).medium;
+        let is_related = if is_write(call) {
+            medium == Some(Medium::File) && current.fds().is_plain(fd)
+        } else {
+            self.is_unrelated_input(current, call)
+                || self.has(fd) && (call.nr == abi::SYS_CLOSE || Query::of(current, call).is_some())
+                || is_private(call)
+        };
+        match is_write(call) && matches!(medium, None | Some(Medium::File)) {
+            true => self.run = self.run.saturating_add(1),
+            false if is_related && call.nr != abi::SYS_CLOSE => {}
+            false => self.run = 0,
+        }
+        if is_related {
+            return Ok(());
+        }
+        self.clear();
+        if std::mem::take(&mut self.has_deferred) {
+            current.observe_outside()?;
+            current.collect_signals()?;
+        }
+        Ok(())
+    }
+
+    fn clear(&mut self) {
+        self.files.clear();
+        self.asked = None;
+    }
+
+    /// A signal, shared memory or another thread may have told the program that a disk is full.
+    fn check_version(&mut self, current: &Current) {
+        let now = current.version();
+        if !self
+            .version
+            .replace(now)
+            .is_some_and(|it| it.has_same_epoch(now))
+        {
+            self.clear();
+        }
+    }
+
+    /// Whether a syscall reads or seeks in a regular file that is not being written.
+    fn is_unrelated_input(&self, current: &Current, call: &Syscall) -> bool {
+        let info = current.fds().get(call.fd());
+        let is_other = |inode| self.files.values().all(|it| it.inode != inode);
+        is_input(call) && info.medium == Some(Medium::File) && info.inode.is_some_and(is_other)
+    }
+
+    /// Whether a syscall is likely to be deferred. It then leaves the file cache alone.
+    pub(super) fn expects(&self, call: &Syscall) -> bool {
+        is_write(call) && self.has(call.fd())
+    }
+
+    pub(super) fn has(&self, fd: Fd) -> bool {
+        self.files.contains_key(&fd)
+    }
+
+    /// Answers a syscall from the state of its file.
+    pub(super) fn on_query(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+    ) -> io::Result<Option<Action>> {
+        self.check_version(current);
+        let fd = call.fd();
+        let (Some(file), Some(query)) = (self.files.get(&fd), Query::of(current, call)) else {
+            return Ok(None);
+        };
+        let result = match query {
+            Query::IsTerminal => Some(-i64::from(abi::ENOTTY)),
+            Query::Status { buffer } => (self.status.as_ref())
+                .filter(|(of, _, stamp)| *of == fd && stamp.is_valid(current.version()))
+                .and_then(|(_, status, _)| current.memory().write(buffer, status).ok())
+                .map(|()| 0),
+            Query::Seek { offset, whence } => {
+                let target = file.offset.and_then(|now| match whence {
+                    abi::SEEK_SET => u64::try_from(offset).ok(),
+                    abi::SEEK_CUR => now.checked_add_signed(offset),
+                    _ => None,
+                });
+                match target {
+                    Some(target) if file.offset == Some(target) => Some(target as i64),
+                    Some(target) => self
+                        .defer(current, FileStep::seek(fd.0, target), &[])?
+                        .then_some(target as i64),
+                    None => None,
+                }
+            }
+        };
+        Ok(result.map(Action::Reply))
+    }
+
+    /// Call when a request has passed the gate. Returns the result if it need not be sent.
+    pub(super) fn on_request(
+        &mut self,
+        current: &mut Current,
+        call: &Syscall,
+        forward: &mut Forward,
+    ) -> io::Result<Option<i64>> {
+        self.check_version(current);
+        let (fd, flags) = (call.fd(), forward.request.flags);
+        if forward.step != Portion::Only {
+            return Ok(None);
+        }
+        if flags & (LOGGED | COUNTED) != LOGGED && self.has(fd) {
+            if call.nr == abi::SYS_CLOSE && current.deputy().has_unsent_writes_to(fd) {
+                return current.deputy().close_after_writes(fd).map(Some);
+            }
+            if let Some(data) = data_of(current, call, forward) {
+                let offset = (call.nr == abi::SYS_PWRITE64).then_some(call.args[3]);
+                let step = FileStep::write(fd.0, data.len() as u64, offset, flags & COUNTED != 0);
+                if self.defer(current, step, &data)? {
+                    current.load().count_bytes(data.len());
+                    self.deferred_id = Some(call.id());
+                    return Ok(Some(data.len() as i64));
+                }
+            }
+        }
+        if self.wants_state(current, call) && current.deputy().supports_writes()? {
+            forward.request = current.deputy().with_file_state(&forward.request);
+            self.asked = Some((call.id(), None));
+        }
+        Ok(None)
+    }
+
+    fn wants_state(&self, current: &Current, call: &Syscall) -> bool {
+        let is_wanted = match (call.nr, call.args) {
+            (abi::SYS_OPEN, [_, flags, ..]) | (abi::SYS_OPENAT, [_, _, flags, ..]) => {
+                flags & abi::O_ACCMODE != 0 && !may_open_interface(call)
+            }
+            (abi::SYS_LSEEK, _) => self.has(call.fd()),
+            _ => {
+                is_write(call)
+                    && self.run > 1
+                    && current.fds().get(call.fd()).medium == Some(Medium::File)
+                    && self.retry_at.is_none_or(|at| at <= Instant::now())
+            }
+        };
+        is_wanted
+            && Optimization::DeferredSyscalls.is_enabled()
+            && !current.image().seat.private
+            && !current.is_vfork_child()
+            && !current.is_provisional()
+            && !current.rolls_back_to_departure()
+    }
+
+    /// Returns false if the step must wait for its result.
+    fn defer(&mut self, current: &mut Current, step: FileStep, data: &[u8]) -> io::Result<bool> {
+        let (fd, len) = (Fd(step.fd), data.len() + STEP_OVERHEAD);
+        if len > MAX_BATCH || !self.may_defer(current, &step) {
+            return Ok(false);
+        }
+        let mut area = None;
+        if current.deputy().unsent_len() + len > MAX_INLINE {
+            area = forward::staging_area(current, MAX_BATCH as u64)?;
+            let capacity = area.map_or(MAX_INLINE, |_| MAX_BATCH);
+            if current.deputy().unsent_len() + len > capacity {
+                current.deputy().send_writes()?;
+            }
+            if len > capacity || !self.may_defer(current, &step) {
+                return Ok(false);
+            }
+        }
+        let file = self.files.get_mut(&fd).expect("it may be deferred");
+        let may_merge = file.offset.is_some();
+        file.offset = file.offset.map(|offset| match step.nr {
+            FileStep::SEEK => step.offset,
+            FileStep::WRITE => offset + step.len,
+            _ => offset,
+        });
+        (self.status, self.has_deferred) = (None, true);
+        let flags = current.program_flag();
+        current.deputy().write_later(&Deferred {
+            step,
+            data,
+            may_merge,
+            flags,
+            area,
+        })?;
+        Ok(true)
+    }
+
+    fn may_defer(&mut self, current: &mut Current, step: &FileStep) -> bool {
+        if let Some((states, at)) = current.deputy().take_file_states() {
+            for state in states {
+                if let Some(file) = self.files.get_mut(&Fd::from_arg(state.fd)) {
+                    file.size = FileStat::parse(&state.status()).size;
+                    file.expires = file.expires.and(expiry(&state, at));
+                }
+            }
+        }
+        let fd = Fd(step.fd);
+        self.files.get(&fd).is_some_and(|file| {
+            // On a slow link, the next state takes longer.
+            let is_fresh = |at| Instant::now() < at || current.deputy().is_writing_to(fd);
+            step.offset <= file.size.max(MAX_OFFSET) && file.expires.is_some_and(is_fresh)
+        })
+    }
+
+    /// Takes the output of a forwarded syscall.
+    pub(super) fn on_reply(&mut self, call: &Syscall, output: &[u8]) {
+        if let Some((_, state)) = self.asked.as_mut().filter(|(id, _)| *id == call.id()) {
+            *state = output.try_into().ok().map(FileState::decode);
+        }
+    }
+
+    /// Call after a syscall of any thread that home has executed, once the fd table is up to date.
+    pub(super) fn on_result(&mut self, current: &mut Current, call: &Syscall) {
+        self.check_version(current);
+        let asked = self.asked.take_if(|(id, _)| *id == call.id());
+        match asked.and_then(|(_, state)| state) {
+            Some(state) if state.is_regular() && !is_in_use(current, Fd::from_arg(state.fd)) => {
+                self.add(current, &state)
+            }
+            _ if self.deferred_id == Some(call.id()) || self.is_unrelated_input(current, call) => {}
+            _ => self.clear(),
+        }
+    }
+
+    fn add(&mut self, current: &mut Current, state: &FileState) {
+        let (fd, status, now) = (Fd::from_arg(state.fd), state.status(), Instant::now());
+        let stat = FileStat::parse(&status);
+        current.fds_mut().get_mut(fd).identify(&stat);
+        // Those of the batches that this request has waited for are older.
+        current.deputy().take_file_states();
+        let expires = expiry(state, now);
+        if expires.is_none() {
+            self.retry_at = Some(now + LIFETIME);
+        }
+        if expires.is_none() || self.files.len() == MAX_FILES {
+            self.clear();
+        }
+        self.files.remove(&fd);
+        let (inode, is_appending) = (
+            stat.short_inode(),
+            state.open_flags().contains(OFlags::APPEND),
+        );
+        let mut is_exclusive = current.fds().get(fd).is_exclusive && !is_appending;
+        for other in self.files.values_mut().filter(|it| it.inode == inode) {
+            (other.offset, is_exclusive) = (None, false);
+        }
+        let file = Output {
+            inode,
+            size: stat.size,
+            offset: u64::try_from(state.offset).ok().filter(|_| is_exclusive),
+            expires,
+        };
+        self.files.insert(fd, file);
+        self.status = Some((fd, status, Stamp::new(current.version())));
+    }
+}
+
+fn expiry(state: &FileState, at: Instant) -> Option<Instant> {
+    let is_near = state.offset as u64 <= FileStat::parse(&state.status()).size.max(MAX_OFFSET);
+    (is_near && state.room_for_buffered_writes() >= MIN_ROOM).then(|| at + LIFETIME)
+}
+
+/// Whether another thread has a syscall in flight that may close an fd, or move its offset.
+fn is_in_use(current: &Current, fd: Fd) -> bool {
+    let mut in_flight = current.threads().iter().filter_map(Thread::forwarded);
+    in_flight.any(|it| {
+        let Syscall { nr, args, .. } = it.call;
+        syscall::descriptors(nr, &args).any(|other| other == fd.0)
+            || Change::intended(nr, &args).is_some()
+    })
+}
+
+fn is_write(call: &Syscall) -> bool {
+    matches!(
+        call.nr,
+        abi::SYS_WRITE | abi::SYS_PWRITE64 | abi::SYS_WRITEV
+    )
+}
+
+fn is_input(call: &Syscall) -> bool {
+    matches!(call.nr, abi::SYS_READ | abi::SYS_PREAD64 | abi::SYS_LSEEK)
+}
+
+/// Whether a syscall concerns no file and no other process.
+fn is_private(call: &Syscall) -> bool {
+    match call.nr {
+        abi::SYS_MMAP => call.args[3] & abi::MAP_ANONYMOUS != 0,
+        abi::SYS_MUNMAP | abi::SYS_MREMAP | abi::SYS_MADVISE => true,
+        nr => matches!(nr, abi::SYS_GETPID | abi::SYS_GETTID),
+    }
+}
+
+/// The bytes of a write, if it has some and all can be read.
+fn data_of<'a>(current: &Current, call: &Syscall, forward: &'a Forward) -> Option<Cow<'a, [u8]>> {
+    let [_, address, len, ..] = call.args;
+    let data = match call.nr {
+        abi::SYS_WRITE | abi::SYS_PWRITE64 => Cow::Borrowed(forward.input.get(..len as usize)?),
+        abi::SYS_WRITEV if len <= libc::UIO_MAXIOV as u64 => {
+            let (memory, mut data) = (current.memory(), Vec::new());
+            for (address, len) in syscall::segments(&memory, address, len)? {
+                let start = data.len();
+                data.resize(
+                    start
+                        .checked_add(len as usize)
+                        .filter(|end| *end <= MAX_BATCH)?,
+                    0,
+                );
+                memory.read(address, &mut data[start..]).ok()?;
+            }
+            Cow::Owned(data)
+        }
+        _ => return None,
+    };
+    (!data.is_empty()).then_some(data)
+}
+
+/// What a program usually asks about a file that it has opened.
+enum Query {
+    IsTerminal,
+    Status { buffer: u64 },
+    Seek { offset: i64, whence: u64 },
+}
+
+impl Query {
+    fn of(current: &Current, call: &Syscall) -> Option<Query> {
+        let [_, b, c, d, ..] = call.args;
+        Some(match call.nr {
+            abi::SYS_IOCTL if b == abi::TCGETS => Query::IsTerminal,
+            abi::SYS_FSTAT => Query::Status { buffer: b },
+            abi::SYS_NEWFSTATAT
+                if d == abi::AT_EMPTY_PATH && current.memory().read_cstr(b, 1).is_ok() =>
+            {
+                Query::Status { buffer: c }
+            }
+            abi::SYS_LSEEK => Query::Seek {
+                offset: b as i64,
+                whence: c,
+            },
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,105 @@
+//! Interprets the [`FileState`] that a deputy reports.
+
+use std::mem::offset_of;
+
+use rustix::fs::{OFlags, StatFs};
+
+pub(crate) use super::stage::file_format::FileState;
+use crate::sys::filesystems::Filesystem;
+use crate::sys::mem::word64;
+
+/// The unit of the limits in a `struct if_dqblk`.
+const QUOTA_BLOCK: u64 = 1024;
+
+impl FileState {
+    pub(crate) const LEN: usize = size_of::<FileState>();
+
+    pub(crate) fn decode(bytes: &[u8; FileState::LEN]) -> FileState {
+        // SAFETY: the struct consists of words, without padding, and any value is valid for them.
+        unsafe { std::mem::transmute(*bytes) }
+    }
+
+    /// As a `struct stat`.
+    pub(crate) fn status(&self) -> Vec<u8> {
+        self.stat.map(u64::to_le_bytes).concat()
+    }
+
+    pub(crate) fn open_flags(&self) -> OFlags {
+        OFlags::from_bits_retain(self.flags as u32)
+    }
+
+    /// How many bytes can be written before the filesystem or a quota is full. It is 0 if a write may
+    /// fail for another reason, or has to wait for the storage.
+    pub(crate) fn room_for_buffered_writes(&self) -> u64 {
+        let statfs = self.statfs.map(u64::to_le_bytes).concat();
+        let field = |offset| word64(&statfs, offset);
+        let flags = self.open_flags();
+        let is_buffered = self.flags >= 0
+            && flags.intersects(OFlags::WRONLY | OFlags::RDWR)
+            && !flags.intersects(OFlags::SYNC | OFlags::DIRECT | OFlags::PATH)
+            && field(offset_of!(StatFs, f_flags)) & libc::ST_SYNCHRONOUS == 0;
+        if !is_buffered
+            || self.size_limit[0] != libc::RLIM_INFINITY
+            || !Filesystem::parse(&statfs).accepts_any_write()
+        {
+            return 0;
+        }
+        let free =
+            field(offset_of!(StatFs, f_bavail)).saturating_mul(field(offset_of!(StatFs, f_frsize)));
+        let quotas = self.quotas.iter().flat_map(|&[hard, soft, used, ..]| {
+            let limits = [hard, soft].into_iter().filter(|limit| *limit != 0);
+            limits.map(move |limit| limit.saturating_mul(QUOTA_BLOCK).saturating_sub(used))
+        });
+        quotas.fold(free, u64::min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A file that is open for writing on an ext4 with 1,000 free blocks of 4 KiB.
+    fn state() -> FileState {
+        let mut state = FileState::decode(&[0; FileState::LEN]);
+        (state.flags, state.size_limit) = (libc::O_WRONLY.into(), [libc::RLIM_INFINITY; 2]);
+        state.statfs[0] = libc::EXT4_SUPER_MAGIC as u64;
+        state.statfs[offset_of!(StatFs, f_bavail) / 8] = 1000;
+        state.statfs[offset_of!(StatFs, f_frsize) / 8] = 4096;
+        state
+    }
+
+    fn room(change: impl FnOnce(&mut FileState)) -> u64 {
+        let mut state = state();
+        change(&mut state);
+        state.room_for_buffered_writes()
+    }
+
+    #[test]
+    fn the_nearest_limit_counts() {
+        assert_eq!(room(|_| {}), 4_096_000);
+        assert_eq!(
+            room(|it| it.quotas[0][..3].copy_from_slice(&[9, 0, 24])),
+            9192
+        );
+        assert_eq!(
+            room(|it| it.quotas[1][..3].copy_from_slice(&[9, 1, 24])),
+            1000
+        );
+        assert_eq!(
+            room(|it| it.quotas[1][..3].copy_from_slice(&[9, 1, 2000])),
+            0
+        );
+        assert_eq!(room(|it| it.size_limit[0] = 1 << 40), 0);
+    }
+
+    #[test]
+    fn writes_that_wait_or_may_fail_have_no_room() {
+        for flag in [libc::O_DSYNC, libc::O_SYNC, libc::O_DIRECT] {
+            assert_eq!(room(|it| it.flags |= i64::from(flag)), 0);
+        }
+        assert_eq!(room(|it| it.flags = libc::O_RDONLY.into()), 0);
+        assert_eq!(room(|it| it.statfs[0] = libc::FUSE_SUPER_MAGIC as u64), 0);
+        let flags = offset_of!(StatFs, f_flags) / 8;
+        assert_eq!(room(|it| it.statfs[flags] = libc::ST_SYNCHRONOUS), 0);
+    }
+}

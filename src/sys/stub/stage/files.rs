@@ -1,0 +1,75 @@
+//! Performs deferred writes, and reports the state of their files.
+
+use super::file_format::{FileState, FileStep, StepsDone};
+use super::machine::syscall;
+
+const SYS_FSTAT: u64 = 5;
+const SYS_FCNTL: u64 = 72;
+const SYS_GETRLIMIT: u64 = 97;
+const SYS_FSTATFS: u64 = 138;
+const SYS_QUOTACTL_FD: u64 = 443;
+const SEEK_CUR: u64 = 1;
+const F_GETFL: u64 = 3;
+const RLIMIT_FSIZE: u64 = 1;
+/// `QCMD(Q_GETQUOTA, USRQUOTA)`. The next number is that for a group.
+const GET_USER_QUOTA: u64 = 0x80_0007 << 8;
+const EINTR: i64 = 4;
+const ENOSPC: i64 = 28;
+
+/// Performs the steps until one fails. Writes take their bytes from `data`, and `count` is told of those
+/// that a recovery has to remove.
+pub fn run(steps: &[FileStep], mut data: u64, count: impl Fn(i64)) -> StepsDone {
+    for (index, step) in steps.iter().enumerate() {
+        let (mut left, mut offset) = (step.len, step.offset);
+        loop {
+            let fd = step.fd as u64;
+            let args = match step.nr {
+                FileStep::SEEK => [fd, offset, 0, 0, 0, 0],
+                _ => [fd, data, left, offset, 0, 0],
+            };
+            // SAFETY: none of these syscalls writes memory.
+            let errno = match unsafe { syscall(step.nr.into(), args) } {
+                0.. if left == 0 => break,
+                0 => ENOSPC,
+                written @ 1.. => {
+                    if step.is_counted != 0 {
+                        count(written);
+                    }
+                    let written = written as u64;
+                    (data, left, offset) = (data + written, left - written, offset + written);
+                    match left {
+                        0 => break,
+                        _ => continue,
+                    }
+                }
+                error if error == -EINTR && left > 0 => continue,
+                error => -error,
+            };
+            return StepsDone::new(index, errno);
+        }
+    }
+    StepsDone::new(steps.len(), 0)
+}
+
+/// Whatever a syscall cannot report stays zero.
+pub fn describe(fd: u64, state: &mut FileState) {
+    // SAFETY: the struct consists of integers.
+    unsafe { core::ptr::write_bytes(state, 0, 1) };
+    state.fd = fd;
+    // SAFETY: each of these syscalls writes only the field whose address it gets.
+    let call = |nr, a, b, c| unsafe { syscall(nr, [fd, a, b, c, 0, 0]) };
+    call(SYS_FSTAT, &raw mut state.stat as u64, 0, 0);
+    if !state.is_regular() {
+        return;
+    }
+    state.flags = call(SYS_FCNTL, F_GETFL, 0, 0);
+    state.offset = call(FileStep::SEEK.into(), 0, SEEK_CUR, 0);
+    call(SYS_FSTATFS, &raw mut state.statfs as u64, 0, 0);
+    for (kind, owner) in state.owners().into_iter().enumerate() {
+        let quota = &raw mut state.quotas[kind] as u64;
+        call(SYS_QUOTACTL_FD, GET_USER_QUOTA + kind as u64, owner, quota);
+    }
+    let args = [RLIMIT_FSIZE, &raw mut state.size_limit as u64, 0, 0, 0, 0];
+    // SAFETY: it writes only that field.
+    unsafe { syscall(SYS_GETRLIMIT, args) };
+}

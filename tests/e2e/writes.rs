@@ -1,0 +1,133 @@
+//! Writes to regular files do not wait for home, and have their native results.
+
+use crate::support::fixtures::writers::{compare_with_native, run};
+
+#[test]
+fn a_reader_sees_all_that_it_is_told_of() {
+    compare_with_native(40, "", "2 3");
+}
+
+#[test]
+fn a_reader_at_home_sees_all_that_a_protected_writer_tells_it_of() {
+    compare_with_native(24, "--workers -L -h", "2 0");
+}
+
+/// Each mode has at least 2,000 writes, or 1,400 syscalls on small files. On a slow machine, timeouts
+/// add up to one request for each 10 ms.
+fn needs_few_requests(options: &str, limits: &str) {
+    run(&format!(
+        r#"
+        for case in {limits}; do
+            mode=${{case%:*}}; rm -rf native remote; mkdir native remote
+            seq 1400000 | tee native/input >remote/input
+            (cd native; $w $mode) || fail "$mode natively"
+            before=$(requests); began=$(date +%s%3N)
+            (cd remote; mosrun {options} -L -2 $w $mode) && diff -r native remote || fail "$mode remotely"
+            made=$(($(requests) - before))
+            allowed=$((${{case#*:}} + ($(date +%s%3N) - began) / 10))
+            [ $made -gt 0 -a $made -le $allowed ] || fail "$mode: $made requests"
+        done
+        "#
+    ));
+}
+
+#[test]
+fn output_needs_few_requests() {
+    needs_few_requests("", "lines:100 append:100 spread:100 copy:200 small:500");
+}
+
+#[test]
+fn protected_output_needs_few_requests() {
+    needs_few_requests("--survive", "lines:300");
+}
+
+#[test]
+fn records_of_several_processes_stay_whole() {
+    run(r#"
+        mosrun -L -2 $w records 5000 a & mosrun -L -3 $w records 5000 b & $w records 5000 c; wait
+        for tag in a b c; do
+            grep "^$tag " out | awk 'length != 127 || $2 != NR - 1 { exit 1 } END { exit NR != 5000 }' || fail "records of $tag"
+        done
+        [ $(requests) -lt 2000 ] || fail "$(requests) requests"
+        "#);
+}
+
+#[test]
+fn a_file_size_limit_fails_the_same_write() {
+    run(r#"
+        fill() { (ulimit -f 3000; "$@" $w fill); }
+        [ "$(fill)" = "$(fill mosrun -L -2)" ] || fail "$(fill), but $(fill mosrun -L -2)"
+        "#);
+}
+
+/// `on_disk SCRIPT` runs it in a tmpfs of 2 GiB, which `shrink` limits to the present use and so many KiB.
+const SMALL_DISK: &str = r#"
+unshare -Urm true || skip "user namespaces"
+shrink() { mount -o remount,size=$(($(df -k --output=used . | tail -1) + $1))k $PWD || fail remount; }
+on_disk() {
+    mkdir -p disk
+    w=$w unshare $([ $UID = 0 ] || echo -Ur) -m bash -c "$(declare -f)
+        mount -t tmpfs -o size=2g none disk && cd disk && { $1; }"
+}
+"#;
+
+#[test]
+fn a_full_disk_fails_the_same_write() {
+    let script = r#"
+        fill() { shrink 3000; "$@" $w fill; }
+        fill_when_told() { { until_ok test -e ready; shrink 100; echo; } | "$@" $w fill told; }
+        for case in fill fill_when_told; do
+            native=$(on_disk $case); remote=$(on_disk "$case mosrun -L -2")
+            [[ $native = *"errno 28"* && $remote = "$native" ]] || fail "$case: $native, but $remote"
+        done
+        [ $(batches) -gt 2 ] || fail "nothing was deferred"
+        "#;
+    run(&format!("{SMALL_DISK}{script}"));
+}
+
+/// The disk fills while the process is stopped. It rarely has no deferred writes then, and gets the error.
+const LATE_FAILURE: &str = r#"
+is_stopped() { grep -q '^State:.T' /proc/$p/status; }
+fail_late() {
+    mosrun "$@" -L -2 $w records 1000000 - >../output 2>../errors & p=$!
+    until_ok has_size 100000; kill -STOP $p; until_ok is_stopped; shrink 0; kill -CONT $p
+    wait $p; echo $? $(cat ../output) $(ls)
+    awk '$2 != NR - 1 { exit 1 }' out || echo "wrong contents"
+}
+"#;
+
+#[test]
+fn a_late_failure_ends_the_process_before_its_next_effect() {
+    let script = r#"
+        for attempt in $(seq 20); do
+            result=$(on_disk fail_late)
+            [ "$result" = "3 errno 28 out" ] || break
+        done
+        [ "$result" = "137 out" ] || fail "$result"
+        until_ok grep "deferred write has failed: .*/out: No space left" errors
+        "#;
+    run(&format!("{SMALL_DISK}{LATE_FAILURE}{script}"));
+}
+
+#[test]
+fn a_protected_process_gets_the_error_of_a_late_failure() {
+    let script = r#"
+        for attempt in $(seq 20); do
+            result=$(on_disk "fail_late --survive")
+            [ "$result" = "3 errno 28 out" ] || fail "$result $(cat errors)"
+            grep -aq "deferred write has failed" $MOS_LOG_FILE && break
+        done || fail "no write has failed late"
+        "#;
+    run(&format!("{SMALL_DISK}{LATE_FAILURE}{script}"));
+}
+
+#[test]
+fn a_protected_writer_survives_its_node() {
+    run(r#"
+        $w records 40000 -; mv out expected; rmdir done
+        mosrun --survive -l -2 $w records 40000 - & p=$!
+        until_ok has_size 200000; node_dies
+        wait $p && cmp expected out || fail "status $?"
+        [ $(batches) -gt 1 ] || fail "nothing was deferred"
+        "#);
+}
