@@ -47,7 +47,7 @@ pub(super) struct Outputs {
     files: BTreeMap<Fd, Output>,
     /// As of the last change to `files`.
     version: Option<Version>,
-    /// The `struct stat` of the last file, until a write is deferred.
+    /// The `struct stat` of the file that was just opened, until a write is deferred.
     status: Option<(Fd, Vec<u8>, Stamp)>,
     /// The ID of the last write that was deferred.
     deferred_id: Option<u64>,
@@ -291,7 +291,10 @@ impl Outputs {
         let asked = self.asked.take_if(|(id, _)| *id == call.id());
         match asked.and_then(|(_, state)| state) {
             Some(state) if state.is_regular() && !is_in_use(current, Fd::from_arg(state.fd)) => {
-                self.add(current, &state)
+                self.add(current, &state);
+                let is_new = matches!(call.nr, abi::SYS_OPEN | abi::SYS_OPENAT);
+                let (fd, stamp) = (Fd::from_arg(state.fd), Stamp::new(current.version()));
+                self.status = is_new.then(|| (fd, state.status(), stamp));
             }
             _ if self.deferred_id == Some(call.id()) || self.is_unrelated_input(current, call) => {}
             _ => self.clear(),
@@ -299,8 +302,8 @@ impl Outputs {
     }
 
     fn add(&mut self, current: &mut Current, state: &FileState) {
-        let (fd, status, now) = (Fd::from_arg(state.fd), state.status(), Instant::now());
-        let stat = FileStat::parse(&status);
+        let (fd, now) = (Fd::from_arg(state.fd), Instant::now());
+        let stat = FileStat::parse(&state.status());
         current.fds_mut().get_mut(fd).identify(&stat);
         // Those of the batches that this request has waited for are older.
         current.deputy().take_file_states();
@@ -327,7 +330,6 @@ impl Outputs {
             expires,
         };
         self.files.insert(fd, file);
-        self.status = Some((fd, status, Stamp::new(current.version())));
     }
 }
 

@@ -77,6 +77,7 @@ impl StepsDone {
 #[derive(Clone, Copy)]
 pub(crate) struct FileState {
     pub fd: u64,
+    /// Except after an open, it has only the type, mode, owners, inode number and size.
     pub stat: [u64; 18],
     /// The results of `F_GETFL` and of `lseek`.
     pub flags: i64,

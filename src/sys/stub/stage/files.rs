@@ -7,6 +7,7 @@ const SYS_FSTAT: u64 = 5;
 const SYS_FCNTL: u64 = 72;
 const SYS_GETRLIMIT: u64 = 97;
 const SYS_FSTATFS: u64 = 138;
+const SYS_STATX: u64 = 332;
 const SYS_QUOTACTL_FD: u64 = 443;
 const SEEK_CUR: u64 = 1;
 const F_GETFL: u64 = 3;
@@ -51,14 +52,40 @@ pub fn run(steps: &[FileStep], mut data: u64, count: impl Fn(i64)) -> StepsDone 
     StepsDone::new(steps.len(), 0)
 }
 
-/// Whatever a syscall cannot report stays zero.
-pub fn describe(fd: u64, state: &mut FileState) {
+/// The type, owners, inode number and size in the layout of `struct stat`. Unlike fstat(2), this does not
+/// make NFS write the file back.
+fn read_cached_status(fd: u64, stat: &mut [u64; 18]) {
+    const AT_EMPTY_PATH: u64 = 0x1000;
+    const AT_STATX_DONT_SYNC: u64 = 0x4000;
+    const FIELDS: u64 = 0x31b;
+    let (mut statx, flags) = ([0u64; 32], AT_EMPTY_PATH | AT_STATX_DONT_SYNC);
+    let args = [
+        fd,
+        c"".as_ptr() as u64,
+        flags,
+        FIELDS,
+        &raw mut statx as u64,
+        0,
+    ];
+    // SAFETY: it writes only `statx`.
+    unsafe { syscall(SYS_STATX, args) };
+    let [_, _, links_and_user, group_and_mode, inode, size, ..] = statx;
+    stat[3] = links_and_user >> 32 << 32 | group_and_mode >> 32 & 0xffff;
+    (stat[1], stat[4], stat[6]) = (inode, group_and_mode & 0xffff_ffff, size);
+}
+
+/// Only a file that `is_new` gets its whole status. Whatever a syscall cannot report stays zero.
+pub fn describe(fd: u64, is_new: bool, state: &mut FileState) {
     // SAFETY: the struct consists of integers.
     unsafe { core::ptr::write_bytes(state, 0, 1) };
     state.fd = fd;
     // SAFETY: each of these syscalls writes only the field whose address it gets.
     let call = |nr, a, b, c| unsafe { syscall(nr, [fd, a, b, c, 0, 0]) };
-    call(SYS_FSTAT, &raw mut state.stat as u64, 0, 0);
+    if is_new {
+        call(SYS_FSTAT, &raw mut state.stat as u64, 0, 0);
+    } else {
+        read_cached_status(fd, &mut state.stat);
+    }
     if !state.is_regular() {
         return;
     }

@@ -125,7 +125,7 @@ pub unsafe fn serve(machine: &impl Machine, header: &Header) -> Answer {
                 let (done, fds) = (files::run(steps, data, count), steps.as_ptr_range().end);
                 for index in 0..files as usize {
                     let state = &mut *(out as *mut FileState).add(index);
-                    files::describe(*fds.cast::<u64>().add(index), state);
+                    files::describe(*fds.cast::<u64>().add(index), false, state);
                 }
                 done.0
             }
@@ -148,13 +148,14 @@ unsafe fn describe(machine: &impl Machine, header: &Header, nr: u64, args: [u64;
     }
     let [a, b, c, d] = args;
     let value = machine.abortable(nr, [a, b, c, d, 0, 0]);
-    let fd = match nr {
-        _ if value < 0 => return Answer { value, len: 0 },
-        SYS_OPEN | SYS_OPENAT => value as u64,
-        _ => a,
-    };
+    if value < 0 {
+        return Answer { value, len: 0 };
+    }
+    let is_new = matches!(nr, SYS_OPEN | SYS_OPENAT);
+    let fd = if is_new { value as u64 } else { a };
     // SAFETY: see above.
-    files::describe(fd, unsafe { &mut *(header.out_ptr as *mut FileState) });
+    let state = unsafe { &mut *(header.out_ptr as *mut FileState) };
+    files::describe(fd, is_new, state);
     let len = size_of::<FileState>() as u64;
     Answer { value, len }
 }

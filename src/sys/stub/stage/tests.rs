@@ -6,10 +6,11 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
+use super::file_format::{FileState, FileStep};
 use super::machine::{Fault, Machine, syscall};
-use super::queue;
 use super::request::{ACCESS_DONE, Header, Operation, Status, Transfer, WordUpdate};
 use super::serve::{run_list, serve};
+use super::{files, queue};
 use crate::sys::stub::layout::{ABORTED, LISTED_LEN};
 
 const MESSAGE: &[u8] = b"\0\0\0\x05hello";
@@ -256,4 +257,35 @@ fn a_list_continues_after_an_error() {
     unsafe { run_list(list.as_mut_ptr().cast()) };
     let results = list.map(|entry| entry[7] as i32);
     assert_eq!(results, [-libc::EBADF, std::process::id() as i32, -1]);
+}
+
+#[test]
+fn no_step_follows_a_failed_one() {
+    let (mut reader, writer) = std::io::pipe().unwrap();
+    let (fd, counted) = (writer.as_raw_fd(), Cell::new(0));
+    let steps = [
+        FileStep::write(fd, 4, None, false),
+        FileStep::write(fd, 2, None, true),
+        FileStep::seek(fd, 1),
+        FileStep::write(fd, 3, None, true),
+    ];
+    let count = |written| counted.set(counted.get() + written);
+    let done = files::run(&steps, MESSAGE.as_ptr() as u64, count);
+    assert_eq!((done.parts(), counted.get()), ((2, libc::ESPIPE.into()), 2));
+    drop(writer);
+    let mut written = Vec::new();
+    reader.read_to_end(&mut written).unwrap();
+    assert_eq!(written, MESSAGE[..6]);
+}
+
+#[test]
+fn the_cached_status_agrees_with_the_whole_one() {
+    let file = std::fs::File::open("/etc/passwd").unwrap();
+    let [whole, cached] = [true, false].map(|is_new| {
+        let mut state = FileState::decode(&[0xff; FileState::LEN]);
+        files::describe(file.as_raw_fd() as u64, is_new, &mut state);
+        assert!(state.is_regular() && state.statfs[0] != 0 && state.offset == 0);
+        [1, 3, 4, 6].map(|word| state.stat[word])
+    });
+    assert_eq!(whole, cached);
 }
