@@ -18,16 +18,21 @@ use mio::Registry;
 use mio::event::Event;
 use rustix::process::{Signal, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
-use snow::{Builder, HandshakeState, TransportState};
+use snow::{Builder, HandshakeState};
 
+use super::cipher::Algorithm;
 use super::poller::{self, Input, unless_blocked};
+use super::records::{Reader, Writer};
 use crate::sys::{outage, pipe, socket};
 use crate::wire::auth::AuthError;
 use crate::wire::keys::Key;
 use crate::wire::{codec, noise};
 
 pub(crate) const MAGIC: &[u8; 8] = b"MOSLINK1";
-pub const MAX_RECORD: usize = u16::MAX as usize;
+/// Less is collected for one write.
+const MIN_WRITE: usize = 32 << 10;
+/// If at least this much of a record is missing, the kernel is told to wait for all of it.
+const MIN_AWAITED: usize = 16 << 10;
 /// With the default size, ssh and the link process would take turns for each record.
 const PIPE_SIZE: u64 = 256 << 10;
 
@@ -103,69 +108,24 @@ impl Drop for Transport {
     }
 }
 
-enum Cipher {
+/// The message that is awaited.
+enum State {
     /// With the first record.
     Initiating(Box<HandshakeState>, Vec<u8>),
+    Magic(Vec<Key>),
     Responding(Vec<Key>),
-    Ready(TransportState),
+    Ready,
     Failed,
 }
 
 pub struct Carrier {
     transport: Transport,
-    cipher: Cipher,
-    expects_magic: bool,
+    state: State,
     readiness: Input,
-    input: Buffer,
-    output: Buffer,
-}
-
-/// Has room for a record after any part of one.
-struct Buffer {
-    bytes: Vec<u8>,
-    start: usize,
-    end: usize,
-}
-
-impl Buffer {
-    fn new() -> Buffer {
-        let bytes = vec![0; 4 * (2 + MAX_RECORD)];
-        Buffer {
-            bytes,
-            start: 0,
-            end: 0,
-        }
-    }
-
-    fn data(&self) -> &[u8] {
-        &self.bytes[self.start..self.end]
-    }
-
-    fn space(&mut self) -> &mut [u8] {
-        if self.start == self.end || self.bytes.len() - self.end < 2 + MAX_RECORD {
-            self.bytes.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
-        }
-        &mut self.bytes[self.end..]
-    }
-
-    fn push(
-        &mut self,
-        write: impl FnOnce(&mut [u8]) -> Result<usize, snow::Error>,
-    ) -> io::Result<()> {
-        let (prefix, space) = self.space().split_at_mut(2);
-        let len = write(space).map_err(invalid)?;
-        prefix.copy_from_slice(&(len as u16).to_le_bytes());
-        self.end += 2 + len;
-        Ok(())
-    }
-
-    fn pop(&mut self) -> Option<&[u8]> {
-        let (len, rest) = self.bytes[self.start..self.end].split_first_chunk()?;
-        let message = rest.get(..usize::from(u16::from_le_bytes(*len)))?;
-        self.start += 2 + message.len();
-        Some(message)
-    }
+    /// The socket's `SO_RCVLOWAT`.
+    low_water: usize,
+    input: Reader,
+    output: Writer,
 }
 
 impl Carrier {
@@ -174,9 +134,9 @@ impl Carrier {
             .and_then(Builder::build_initiator)
             .map_err(invalid)?;
         let mut carrier = Carrier::respond(transport, &[], false);
-        carrier.output.end = carrier.output.space().write(MAGIC)?;
-        carrier.output.push(|out| noise.write_message(&[], out))?;
-        carrier.cipher = Cipher::Initiating(Box::new(noise), codec::encode(hello));
+        carrier.output = Writer::starting_with(MAGIC);
+        carrier.push_handshake(&mut noise)?;
+        carrier.state = State::Initiating(Box::new(noise), codec::encode(hello));
         Ok(carrier)
     }
 
@@ -184,17 +144,28 @@ impl Carrier {
     pub fn respond(transport: Transport, keys: &[Key], expects_magic: bool) -> Carrier {
         Carrier {
             transport,
-            cipher: Cipher::Responding(keys.to_vec()),
-            expects_magic,
+            state: match expects_magic {
+                true => State::Magic(keys.to_vec()),
+                false => State::Responding(keys.to_vec()),
+            },
             readiness: Input::Drained,
-            input: Buffer::new(),
-            output: Buffer::new(),
+            low_water: 1,
+            input: Reader::default(),
+            output: Writer::default(),
         }
     }
 
+    fn fds(&self) -> impl Iterator<Item = &File> {
+        self.transport.writer.iter().chain([&self.transport.reader])
+    }
+
     pub fn watch(&self, registry: &Registry, key: poller::Key, id: u64) -> io::Result<()> {
-        let mut fds = self.transport.writer.iter().chain([&self.transport.reader]);
-        fds.try_for_each(|fd| poller::watch(registry, fd, key, id))
+        self.fds()
+            .try_for_each(|fd| poller::watch(registry, fd, key, id))
+    }
+
+    pub fn unwatch(&self, registry: &Registry) -> io::Result<()> {
+        self.fds().try_for_each(|fd| poller::unwatch(registry, fd))
     }
 
     pub fn on_event(&mut self, event: &Event) {
@@ -205,64 +176,75 @@ impl Carrier {
         self.readiness != Input::Drained
     }
 
-    /// Reads once, and returns whether anything arrived. Take all records first.
-    pub fn fill(&mut self) -> io::Result<bool> {
-        match self
-            .readiness
-            .read(&self.transport.reader, self.input.space())?
-        {
-            Some(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Some(count) => self.input.end += count,
-            None => return Ok(false),
+    /// Asks for the next event only when a long record is complete, instead of for each packet.
+    /// Take all records first.
+    pub fn await_record(&mut self) -> io::Result<()> {
+        let missing = self.input.missing();
+        let wanted = if missing < MIN_AWAITED { 1 } else { missing };
+        if self.is_readable() || self.transport.writer.is_some() || wanted == self.low_water {
+            return Ok(());
         }
-        Ok(true)
+        self.low_water = wanted;
+        socket::set_low_water(&self.transport.reader, wanted as i32)
     }
 
-    /// Decrypts the next buffered record into `plain`, and returns its length.
-    pub fn next_record(&mut self, plain: &mut [u8]) -> io::Result<Option<usize>> {
-        if self.expects_magic {
-            match self.input.data().first_chunk() {
+    /// Has the next [`Carrier::fill`] read the part of a record that has caused no event.
+    pub fn check_for_input(&mut self) {
+        if self.low_water > 1 {
+            self.readiness = self.readiness.max(Input::Readable);
+        }
+    }
+
+    /// Reads once, and returns whether anything arrived. Take all records first.
+    pub fn fill(&mut self) -> io::Result<bool> {
+        if !self.is_readable() {
+            return Ok(false);
+        }
+        match (self.readiness).read(&self.transport.reader, self.input.space())? {
+            Some(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+            count => Ok(count.is_some()),
+        }
+    }
+
+    /// The plaintext of the next buffered record.
+    pub fn next_record(&mut self) -> io::Result<Option<&[u8]>> {
+        if let State::Magic(keys) = &mut self.state {
+            match self.input.take().as_ref() {
                 None => return Ok(None),
-                Some(MAGIC) => self.input.start += MAGIC.len(),
+                Some(MAGIC) => self.state = State::Responding(std::mem::take(keys)),
                 Some(_) => return Err(AuthError::NotMos.into()),
             }
-            self.expects_magic = false;
         }
-        while let Some(message) = self.input.pop() {
-            if let Cipher::Ready(cipher) = &mut self.cipher {
-                return cipher
-                    .read_message(message, plain)
-                    .map(Some)
-                    .map_err(invalid);
-            }
-            let message = message.to_vec();
+        if !matches!(self.state, State::Ready) {
+            let Some(message) = self.input.pop()?.map(<[u8]>::to_vec) else {
+                return Ok(None);
+            };
             self.on_handshake(&message)?;
         }
-        Ok(None)
+        Ok(self.input.pop()?)
     }
 
     /// Continues the handshake, and returns the peer's first record once it is there.
     pub fn greeting<T: serde::de::DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
-        let mut plain = [0; 1024];
         self.flush()?;
         while self.fill()? {
-            if let Some(len) = self.next_record(&mut plain)? {
-                return Ok(Some(codec::decode(&plain[..len])?));
+            if let Some(record) = self.next_record()? {
+                return Ok(Some(codec::decode(record)?));
             }
         }
         self.flush().map(|_| None)
     }
 
     fn on_handshake(&mut self, message: &[u8]) -> io::Result<()> {
-        match std::mem::replace(&mut self.cipher, Cipher::Failed) {
-            Cipher::Initiating(mut noise, hello) => {
+        match std::mem::replace(&mut self.state, State::Failed) {
+            State::Initiating(mut noise, hello) => {
                 noise
                     .read_message(message, &mut [])
                     .map_err(|_| AuthError::Secret)?;
-                self.cipher = Cipher::Ready(noise.into_transport_mode().map_err(invalid)?);
+                self.set_keys(noise.dangerously_get_raw_split());
                 self.push(&hello)
             }
-            Cipher::Responding(keys) => {
+            State::Responding(keys) => {
                 let verify = |key| {
                     let mut noise = noise::builder(key, MAGIC)
                         .and_then(Builder::build_responder)
@@ -270,26 +252,43 @@ impl Carrier {
                     noise.read_message(message, &mut []).ok().map(|_| noise)
                 };
                 let Some(mut noise) = keys.iter().find_map(verify) else {
-                    self.output.push(|_| Ok(0))?;
+                    self.output.push(&[])?;
                     return self.flush().and(Err(AuthError::Secret.into()));
                 };
-                self.output.push(|out| noise.write_message(&[], out))?;
-                self.cipher = Cipher::Ready(noise.into_transport_mode().map_err(invalid)?);
+                self.push_handshake(&mut noise)?;
+                let (receive, send) = noise.dangerously_get_raw_split();
+                self.set_keys((send, receive));
                 Ok(())
             }
             _ => Err(io::ErrorKind::NotConnected.into()),
         }
     }
 
-    /// Small records are collected for one write.
+    fn push_handshake(&mut self, noise: &mut HandshakeState) -> io::Result<()> {
+        let mut message = [0; 64];
+        let len = noise.write_message(&[], &mut message).map_err(invalid)?;
+        Ok(self.output.push(&message[..len])?)
+    }
+
+    fn set_keys(&mut self, (send, receive): (Key, Key)) {
+        self.output.set_key(send);
+        self.input.set_key(receive);
+        self.state = State::Ready;
+    }
+
+    /// Changes to the cipher that both ends have offered, which also allows long records.
+    pub fn upgrade(&mut self, algorithm: Algorithm) {
+        self.output.upgrade(algorithm);
+    }
+
     pub fn has_room(&self) -> bool {
-        self.output.data().len() < MAX_RECORD / 2
+        self.output.unwritten().len() < MIN_WRITE
     }
 
     /// Needs [`Carrier::has_room`].
     pub fn push(&mut self, plain: &[u8]) -> io::Result<()> {
-        match &mut self.cipher {
-            Cipher::Ready(cipher) => self.output.push(|out| cipher.write_message(plain, out)),
+        match self.state {
+            State::Ready => Ok(self.output.push(plain)?),
             _ => Err(io::ErrorKind::NotConnected.into()),
         }
     }
@@ -301,9 +300,9 @@ impl Carrier {
             .writer
             .as_ref()
             .unwrap_or(&self.transport.reader);
-        while !self.output.data().is_empty() {
-            match unless_blocked(writer.write(self.output.data()))? {
-                Some(count) => self.output.start += count,
+        while !self.output.unwritten().is_empty() {
+            match unless_blocked(writer.write(self.output.unwritten()))? {
+                Some(count) => self.output.on_written(count),
                 None => return Ok(false),
             }
         }
@@ -314,6 +313,6 @@ impl Carrier {
 fn invalid(error: snow::Error) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("invalid record: {error}"),
+        format!("invalid handshake: {error}"),
     )
 }

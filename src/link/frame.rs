@@ -7,7 +7,12 @@
 use std::net::Ipv4Addr;
 use std::{fmt, io};
 
+use super::cipher::Offer;
+
+pub const HEADER_LEN: usize = 29;
 pub const MAX_PAYLOAD: usize = 60 << 10;
+/// For the data of a stream, once both ends have sent an [`Offer`].
+pub const MAX_LONG_PAYLOAD: usize = 256 << 10;
 /// Stream IDs are never reused. Those of the node that created the link are odd.
 pub type StreamId = u64;
 pub const STREAM_BITS: u32 = 40;
@@ -18,6 +23,8 @@ pub enum Frame<'a> {
     Ping {
         is_busy: bool,
     },
+    /// Older link processes take it for a ping.
+    Offer(Offer),
     Datagram {
         onward: Option<Ipv4Addr>,
         bytes: &'a [u8],
@@ -65,13 +72,17 @@ impl From<Violation> for io::Error {
 impl<'a> Frame<'a> {
     /// Other frames have the sequence number 0, and may be lost with their carrier.
     pub fn is_reliable(&self) -> bool {
-        !matches!(self, Frame::Ping { .. } | Frame::Datagram { .. })
+        !matches!(
+            self,
+            Frame::Ping { .. } | Frame::Offer(_) | Frame::Datagram { .. }
+        )
     }
 
     /// Leaves the acknowledgment to be filled in.
     pub fn encode(self, sequence: u64) -> Vec<u8> {
         let (kind, id, value, payload): (u8, u64, u32, &[u8]) = match self {
             Frame::Ping { is_busy } => (0, 0, is_busy.into(), &[]),
+            Frame::Offer(offer) => (0, offer.0, 0, &[]),
             Frame::Datagram { onward, bytes } => (1, 0, onward.map_or(0, u32::from), bytes),
             Frame::Open { id, onward } => (2, id, onward.map_or(0, u32::from), &[]),
             Frame::Data(id, bytes) => (3, id, 0, bytes),
@@ -99,10 +110,11 @@ impl<'a> Frame<'a> {
         let value = u32::from_le_bytes(*value);
         let onward = (value != 0).then(|| value.into());
         let frame = match kind {
+            0 if id != 0 => Frame::Offer(Offer(id)),
             0 => Frame::Ping {
                 is_busy: value != 0,
             },
-            1 => Frame::Datagram { onward, bytes },
+            1 if bytes.len() <= MAX_PAYLOAD => Frame::Datagram { onward, bytes },
             2 if id != 0 && id >> STREAM_BITS == 0 => Frame::Open { id, onward },
             3 => Frame::Data(id, bytes),
             4 => Frame::Credit(id, value),

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use mio::Registry;
 use mio::event::Event;
 
-use super::carrier::{Carrier, Identity};
+use super::carrier::Carrier;
+use super::cipher::{Algorithm, Offer};
 use super::control::Backlog;
 use super::frame::{Frame, StreamId, Violation};
 use super::poller::{self, Key};
@@ -27,20 +28,21 @@ const CARRIER: StreamId = 0;
 
 /// What the server must act on.
 pub enum Arrival {
+    /// The link receives nothing more until [`Link::answer`] is called.
     Stream(StreamId, Option<Ipv4Addr>),
     Datagram(Vec<u8>, Option<Ipv4Addr>),
     Refusal,
     CarrierLost(io::Error),
+    /// The link receives nothing more, and must be closed.
+    Violation(Violation),
 }
 
 pub struct Link {
-    /// The same at both ends.
-    pub id: u64,
-    /// The peer's address in this node's map.
-    pub node: Ipv4Addr,
-    pub remote: Identity,
     key: Key,
-    carrier: Option<Carrier>,
+    carrier: Option<Box<Carrier>>,
+    /// What the two ends have agreed on, for this carrier and all later ones.
+    algorithm: Option<Algorithm>,
+    awaits_server: bool,
     session: Session,
     streams: BTreeMap<StreamId, Stream>,
     next_stream: StreamId,
@@ -53,13 +55,12 @@ pub struct Link {
 }
 
 impl Link {
-    pub fn new(key: Key, id: u64, (node, remote): (Ipv4Addr, Identity), is_creator: bool) -> Link {
+    pub fn new(key: Key, is_creator: bool) -> Link {
         Link {
-            id,
-            node,
-            remote,
             key,
             carrier: None,
+            algorithm: None,
+            awaits_server: false,
             session: Session::default(),
             streams: BTreeMap::new(),
             next_stream: if is_creator { 1 } else { 2 },
@@ -68,10 +69,6 @@ impl Link {
             heard: Instant::now(),
             used: Instant::now(),
         }
-    }
-
-    pub fn key(&self) -> Key {
-        self.key
     }
 
     pub fn is_up(&self) -> bool {
@@ -107,10 +104,15 @@ impl Link {
         })
     }
 
-    pub fn attach(&mut self, carrier: Carrier, registry: &Registry) -> io::Result<()> {
+    pub fn attach(&mut self, mut carrier: Carrier, registry: &Registry) -> io::Result<()> {
         carrier.watch(registry, self.key, CARRIER)?;
-        self.carrier = Some(carrier);
         self.session.on_new_carrier();
+        self.session.send(Frame::Offer(Offer::of_this_cpu()));
+        // The kept frames may be long, and are sent before the peer's offer arrives.
+        if let Some(algorithm) = self.algorithm {
+            carrier.upgrade(algorithm);
+        }
+        self.carrier = Some(Box::new(carrier));
         (self.heard, self.used) = (Instant::now(), Instant::now());
         self.set_muted(false);
         Ok(())
@@ -124,8 +126,16 @@ impl Link {
         self.accept(id, socket, registry);
     }
 
-    /// Answers [`Arrival::Stream`].
-    pub fn accept(&mut self, id: StreamId, socket: TcpStream, registry: &Registry) {
+    /// Answers [`Arrival::Stream`] with a socket, or with the frame that ends the stream.
+    pub fn answer(&mut self, id: StreamId, socket: Result<TcpStream, Frame>, registry: &Registry) {
+        self.awaits_server = false;
+        match socket {
+            Ok(socket) => self.accept(id, socket, registry),
+            Err(frame) => self.send(frame),
+        }
+    }
+
+    fn accept(&mut self, id: StreamId, socket: TcpStream, registry: &Registry) {
         if poller::watch(registry, &socket, self.key, id).is_err() {
             return self.send(Frame::Reset(id));
         }
@@ -160,6 +170,9 @@ impl Link {
             self.used = Instant::now();
         }
         self.session.send(Frame::Ping { is_busy });
+        if let Some(carrier) = &mut self.carrier {
+            carrier.check_for_input();
+        }
         self.set_muted(self.silence() >= scaled(SILENT_AFTER));
     }
 
@@ -171,43 +184,62 @@ impl Link {
 
     /// Handles received frames, up to the next one that concerns the server. Reads the carrier
     /// once if `may_read`, and clears that.
-    pub fn receive(
-        &mut self,
-        buffer: &mut [u8],
-        may_read: &mut bool,
-    ) -> Result<Option<Arrival>, Violation> {
-        loop {
-            let len = match self.next_record(buffer, may_read) {
-                Ok(Some(len)) => len,
-                Ok(None) => return Ok(None),
-                Err(error) => return Ok(Some(self.lose_carrier(error))),
-            };
-            if let Some(frame) = self.session.receive(&buffer[..len], self.heard)?
-                && let Some(arrival) = self.on_frame(frame)?
-            {
-                return Ok(Some(arrival));
+    pub fn receive(&mut self, may_read: &mut bool) -> Option<Arrival> {
+        let mut carrier = self.carrier.take_if(|_| !self.awaits_server)?;
+        match self.receive_from(&mut carrier, may_read) {
+            Ok(arrival) => {
+                self.awaits_server =
+                    matches!(arrival, Some(Arrival::Stream(..) | Arrival::Violation(_)));
+                self.carrier = Some(carrier);
+                arrival
             }
+            Err(error) => Some(Arrival::CarrierLost(error)),
         }
     }
 
-    fn next_record(&mut self, buffer: &mut [u8], may_read: &mut bool) -> io::Result<Option<usize>> {
-        while let Some(carrier) = &mut self.carrier {
-            let record = carrier.next_record(buffer)?;
-            if record.is_some() || !std::mem::take(may_read) || !carrier.fill()? {
-                return Ok(record);
+    fn receive_from(
+        &mut self,
+        carrier: &mut Carrier,
+        may_read: &mut bool,
+    ) -> io::Result<Option<Arrival>> {
+        loop {
+            while let Some(record) = carrier.next_record()? {
+                let arrival =
+                    (self.on_record(record)).unwrap_or_else(|it| Some(Arrival::Violation(it)));
+                if let Some(algorithm) = self.algorithm {
+                    carrier.upgrade(algorithm);
+                }
+                if arrival.is_some() {
+                    return Ok(arrival);
+                }
+            }
+            if !std::mem::take(may_read) || !carrier.fill()? {
+                return carrier.await_record().map(|()| None);
             }
             // A part of a record counts, because a whole one may take long on a slow network.
             self.heard = Instant::now();
             self.set_muted(false);
         }
-        Ok(None)
     }
 
-    fn on_frame(&mut self, frame: Frame<'_>) -> Result<Option<Arrival>, Violation> {
+    fn on_record(&mut self, record: &[u8]) -> Result<Option<Arrival>, Violation> {
+        let Some(frame) = self.session.receive(record, self.heard)? else {
+            return Ok(None);
+        };
         Ok(match frame {
             Frame::Ping { is_busy } => {
                 if is_busy {
                     self.used = self.heard;
+                }
+                None
+            }
+            Frame::Offer(offer) => {
+                if let (None, Some(algorithm)) =
+                    (self.algorithm, Offer::of_this_cpu().choose(offer))
+                {
+                    log::debug!("link {} uses {algorithm:?}", self.key);
+                    self.algorithm = Some(algorithm);
+                    self.session.allow_long_records();
                 }
                 None
             }
@@ -234,7 +266,7 @@ impl Link {
     }
 
     /// Gives each ready stream one turn, and writes to the carrier.
-    pub fn transfer(&mut self, buffer: &mut [u8]) -> Option<Arrival> {
+    pub fn transfer(&mut self) -> Option<Arrival> {
         let (streams, now) = (&mut self.streams, Instant::now());
         self.ready
             .sort_unstable_by_key(|id| (streams.get(id).map(Stream::last_sequence), *id));
@@ -244,7 +276,7 @@ impl Link {
                 let Some(stream) = streams.get_mut(id) else {
                     return false;
                 };
-                if !stream.transfer(&mut self.session, buffer, now) {
+                if !stream.transfer(&mut self.session, now) {
                     return stream.is_waiting();
                 }
                 streams.remove(id);
@@ -252,7 +284,8 @@ impl Link {
             });
         }
         let error = self.transmit(now).err()?;
-        Some(self.lose_carrier(error))
+        self.carrier = None;
+        Some(Arrival::CarrierLost(error))
     }
 
     fn transmit(&mut self, now: Instant) -> io::Result<()> {
@@ -268,15 +301,10 @@ impl Link {
         Ok(())
     }
 
-    fn lose_carrier(&mut self, error: io::Error) -> Arrival {
-        self.carrier = None;
-        Arrival::CarrierLost(error)
-    }
-
     /// Whether it can make progress without another event.
     pub fn has_work(&self) -> bool {
         let mut ready = self.ready.iter().filter_map(|id| self.streams.get(id));
-        self.carrier.as_ref().is_some_and(Carrier::is_readable)
+        !self.awaits_server && self.carrier.as_deref().is_some_and(Carrier::is_readable)
             || !self.is_muted && ready.any(|stream| stream.can_send(&self.session))
     }
 }

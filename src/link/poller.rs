@@ -1,11 +1,12 @@
 //! Edge-triggered readiness for the objects of the link process.
 
-use std::io::{self, Read};
-use std::os::fd::AsRawFd;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
 
 use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
+use rustix::buffer::spare_capacity;
 
 use super::frame::{STREAM_BITS, StreamId};
 
@@ -13,16 +14,14 @@ use super::frame::{STREAM_BITS, StreamId};
 pub type Key = u32;
 pub const MAX_KEY: Key = (1 << (u64::BITS - STREAM_BITS)) - 1;
 
-/// Watches `fd`, or changes its token.
 pub fn watch(registry: &Registry, fd: &impl AsRawFd, key: Key, id: StreamId) -> io::Result<()> {
     let token = Token(((key as usize) << STREAM_BITS) | id as usize);
     let (fd, interest) = (fd.as_raw_fd(), Interest::READABLE | Interest::WRITABLE);
-    match registry.register(&mut SourceFd(&fd), token, interest) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            registry.reregister(&mut SourceFd(&fd), token, interest)
-        }
-        result => result,
-    }
+    registry.register(&mut SourceFd(&fd), token, interest)
+}
+
+pub fn unwatch(registry: &Registry, fd: &impl AsRawFd) -> io::Result<()> {
+    registry.deregister(&mut SourceFd(&fd.as_raw_fd()))
 }
 
 pub fn owner(event: &Event) -> (Key, StreamId) {
@@ -51,13 +50,11 @@ impl Input {
         }
     }
 
-    /// Returns `None` if the read would block.
-    pub fn read(&mut self, mut from: impl Read, buffer: &mut [u8]) -> io::Result<Option<usize>> {
-        if *self == Input::Drained {
-            return Ok(None);
-        }
-        let count = unless_blocked(from.read(buffer))?;
-        if count.is_none_or(|count| count < buffer.len() && *self == Input::Readable) {
+    /// Reads into the spare capacity of `buffer`. Returns `None` if that would block.
+    pub fn read(&mut self, from: impl AsFd, buffer: &mut Vec<u8>) -> io::Result<Option<usize>> {
+        let result = rustix::io::read(from, spare_capacity(buffer));
+        let count = unless_blocked(result.map_err(io::Error::from))?;
+        if count.is_none() || buffer.len() < buffer.capacity() && *self == Input::Readable {
             *self = Input::Drained;
         }
         Ok(count)

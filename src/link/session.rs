@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use super::frame::{Frame, MAX_PAYLOAD, StreamId, Violation};
+use super::frame::{Frame, MAX_LONG_PAYLOAD, MAX_PAYLOAD, StreamId, Violation};
 use super::window::Window;
 
 /// Fewer bytes than this are acknowledged only with the next frame.
@@ -30,6 +30,7 @@ pub struct Session {
     received: u64,
     bytes_to_ack: usize,
     window: Window,
+    has_long_records: bool,
 }
 
 impl Session {
@@ -41,16 +42,41 @@ impl Session {
             }
             return 0;
         }
-        let sequence = self.acked + self.kept.len() as u64 + 1;
-        let record = frame.encode(sequence);
+        self.keep(frame.encode(self.next_sequence()))
+    }
+
+    /// The start of a data frame, with a spare capacity of `limit` bytes for its payload.
+    pub fn begin_data(&self, id: StreamId, limit: usize) -> Vec<u8> {
+        let mut record = Frame::Data(id, &[]).encode(self.next_sequence());
+        record.reserve_exact(limit);
+        record
+    }
+
+    /// Sends a frame that has the next sequence number, and returns that.
+    pub fn keep(&mut self, mut record: Vec<u8>) -> u64 {
+        let sequence = self.next_sequence();
+        record.shrink_to_fit();
         self.kept_bytes += record.len();
         self.kept.push_back((record, None));
         sequence
     }
 
+    fn next_sequence(&self) -> u64 {
+        self.acked + self.kept.len() as u64 + 1
+    }
+
+    /// All further carriers must take them.
+    pub fn allow_long_records(&mut self) {
+        self.has_long_records = true;
+    }
+
     /// How many bytes a stream may send now, whose last frame had the sequence number `last`.
     pub fn allowance(&self, last: u64) -> usize {
         match self.kept_bytes < self.window.size() {
+            // A syscall waits for the record before it, which takes long on a slow link.
+            true if self.has_long_records => {
+                (self.window.size() / 4).clamp(MAX_PAYLOAD, MAX_LONG_PAYLOAD)
+            }
             true => MAX_PAYLOAD,
             false if last <= self.acked => INTERACTIVE,
             false => 0,

@@ -137,11 +137,11 @@ impl Stream {
     }
 
     /// Moves data in both directions, with at most one read. Returns whether the stream has ended.
-    pub fn transfer(&mut self, session: &mut Session, buffer: &mut [u8], now: Instant) -> bool {
+    pub fn transfer(&mut self, session: &mut Session, now: Instant) -> bool {
         if self.output != Output::Broken && self.deliver(session).is_err() {
             self.output = Output::Broken;
         }
-        if self.forward(session, buffer).is_err() {
+        if self.forward(session).is_err() {
             (self.input, self.output) = (None, Output::Broken);
         }
         match (self.input, self.output) {
@@ -173,16 +173,18 @@ impl Stream {
         Ok(())
     }
 
-    fn forward(&mut self, session: &mut Session, buffer: &mut [u8]) -> io::Result<()> {
+    fn forward(&mut self, session: &mut Session) -> io::Result<()> {
         // The remote process may be blocked in a write, and never read the rest.
         if self.may_send == 0 && self.output == Output::Broken {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
         let limit = session.allowance(self.last_sequence).min(self.may_send);
-        let Some(input) = self.input.as_mut().filter(|_| limit > 0) else {
+        let is_due = |input: &&mut Input| limit > 0 && **input != Input::Drained;
+        let Some(input) = self.input.as_mut().filter(is_due) else {
             return Ok(());
         };
-        match input.read(&self.socket, &mut buffer[..limit])? {
+        let mut record = session.begin_data(self.id, limit);
+        match input.read(&self.socket, &mut record)? {
             None => {}
             Some(0) if self.output == Output::Broken => self.input = None,
             Some(0) => {
@@ -191,7 +193,7 @@ impl Stream {
             }
             Some(count) => {
                 self.may_send -= count;
-                self.last_sequence = session.send(Frame::Data(self.id, &buffer[..count]));
+                self.last_sequence = session.keep(record);
             }
         }
         Ok(())

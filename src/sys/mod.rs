@@ -22,6 +22,7 @@ pub mod errno;
 pub mod file_ops;
 pub(crate) mod file_status;
 pub mod filesystems;
+pub(crate) mod heap;
 pub mod holes;
 pub mod ids;
 pub mod inject;

@@ -223,6 +223,12 @@ pub fn keep_little(socket: &impl AsRawFd) -> io::Result<()> {
     set_option(fd, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, LITTLE)
 }
 
+/// Makes a TCP socket readable only with `bytes` of data, at its end, or when its buffer is full.
+pub(crate) fn set_low_water(socket: &impl AsRawFd, bytes: i32) -> io::Result<()> {
+    let fd = socket.as_raw_fd();
+    set_option(fd, libc::SOL_SOCKET, libc::SO_RCVLOWAT, bytes)
+}
+
 /// What [`tune_tcp`] sets, for those who have another process set it: level, option, value (an `int`).
 #[must_use]
 pub fn tcp_options() -> [(i32, i32, i32); 6] {

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use mio::event::Event;
 use mio::net::TcpListener;
 
+use super::threads::SharedLink;
 use super::{LISTENERS, Server};
 use crate::config::links::Route;
 use crate::link::attach;
 use crate::link::carrier::{Carrier, Hello, Identity, Transport, Welcome};
 use crate::link::control::{Control, Failure, Request};
-use crate::link::mux::Link;
 use crate::link::poller::{self, MAX_KEY};
 use crate::sys::unix;
 use crate::wire::codec;
@@ -49,7 +49,10 @@ impl Server {
             return;
         };
         let is_wanted = self.permanent.contains(&node) || peer.waiting_since.is_some();
-        let needs_carrier = |link: &Link| peer.is_rerouted || link.is_busy() && !link.is_up();
+        let needs_carrier = |link: &SharedLink| {
+            let link = link.state();
+            peer.is_rerouted || link.is_busy() && !link.is_up()
+        };
         if (is_wanted && self.usable_link(node).is_none() || self.links_to(node).any(needs_carrier))
             && peer.next_call <= Instant::now()
             && !self.handshakes.values().any(|it| it.calls(node))
@@ -90,9 +93,10 @@ impl Server {
     pub(super) fn call(&mut self, transport: Transport, node: Ipv4Addr) -> io::Result<()> {
         // Two calls at once would create two links.
         self.handshakes.retain(|_, it| !it.calls(node));
-        let neediest = self
-            .links_to(node)
-            .max_by_key(|it| (!it.is_up(), it.is_busy()));
+        let neediest = self.links_to(node).max_by_key(|it| {
+            let link = it.state();
+            (!link.is_up(), link.is_busy())
+        });
         let hello = Hello {
             from: self.identity(),
             to: node,
@@ -180,7 +184,7 @@ impl Server {
         if !self.is_own(hello.to) {
             return Err(io::Error::other(format!("it is meant for {}", hello.to)));
         }
-        let is_meant = |it: &&Link| Some(it.id) == hello.resume && it.remote == hello.from;
+        let is_meant = |it: &&SharedLink| Some(it.id) == hello.resume && it.remote == hello.from;
         let resumed = self.links.values().find(is_meant);
         let link = resumed.map_or_else(unix::random_u64, |it| it.id);
         let from = self.identity();
@@ -207,33 +211,33 @@ impl Server {
         self.close_lost(|it| {
             it.node == node && it.remote.address == remote.address && it.remote != remote
         });
-        let existing = self
-            .links
-            .values()
-            .find(|link| link.id == id)
-            .map(Link::key);
-        let mut keys = (self.last_key + 1..=MAX_KEY).chain(1..=self.last_key);
-        let key = existing.or_else(|| keys.find(|key| !self.links.contains_key(key)));
-        let key = key.ok_or(io::ErrorKind::OutOfMemory)?;
-        let link = self.links.entry(key).or_insert_with(|| {
-            self.last_key = key;
-            Link::new(key, id, (node, remote), is_caller)
-        });
-        link.attach(carrier, self.poll.registry())?;
-        if link.has_streams() {
+        let key = match self.links.values().find(|link| link.id == id) {
+            Some(link) => link.key,
+            None => {
+                let mut keys = (self.last_key + 1..=MAX_KEY).chain(1..=self.last_key);
+                let key = keys.find(|key| !self.links.contains_key(key));
+                let key = key.ok_or(io::ErrorKind::OutOfMemory)?;
+                let link = self.threads.add((key, id), (node, remote), is_caller)?;
+                self.links.insert(key, link);
+                self.last_key = key;
+                key
+            }
+        };
+        carrier.unwatch(self.poll.registry())?;
+        let link = &self.links[&key];
+        if link.update(|it, registry| it.attach(carrier, registry).map(|()| it.has_streams()))? {
             self.clients.notice(format!("link to {node} resumed"));
         }
-        self.active.insert(key);
         self.attend(node);
         Ok(())
     }
 
     /// Resets the streams of the links that the other end no longer has.
-    fn close_lost(&mut self, is_lost: impl Fn(&Link) -> bool) {
+    fn close_lost(&mut self, is_lost: impl Fn(&SharedLink) -> bool) {
         for link in self
             .links
             .values()
-            .filter(|it| is_lost(it) && it.has_streams())
+            .filter(|it| is_lost(it) && it.state().has_streams())
         {
             let node = link.node;
             self.clients.notice(format!(

@@ -129,7 +129,10 @@ impl Server {
             match request {
                 Request::Status(node) => self.reply(id, &self.status(node))?,
                 Request::Backlog(local, peer) => {
-                    let backlog = self.links.values().find_map(|it| it.backlog(local, peer));
+                    let backlog = self
+                        .links
+                        .values()
+                        .find_map(|it| it.state().backlog(local, peer));
                     self.reply(id, &backlog.unwrap_or_default())?;
                 }
                 _ if !is_owner(client.uid) => return Err(io::ErrorKind::PermissionDenied.into()),

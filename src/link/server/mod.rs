@@ -1,9 +1,10 @@
-//! The event loop of `mos-link`. mosd starts it on demand. It outlives mosd while it has streams.
+//! The main thread of `mos-link`. mosd starts it on demand. It outlives mosd while it has streams.
 
 mod calls;
 mod clients;
 mod peer;
 mod routing;
+mod threads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,27 +14,33 @@ use std::time::{Duration, Instant};
 
 use mio::event::Event;
 use mio::net::TcpListener;
-use mio::{Events, Poll};
+use mio::{Events, Poll, Token, Waker};
 
-use super::carrier::{Identity, MAX_RECORD};
+use super::carrier::Identity;
 use super::control::{self, Control, Request, Settings};
-use super::mux::{Link, PING_INTERVAL};
+use super::mux::PING_INTERVAL;
 use super::poller::{self, Key};
 use crate::config::Paths;
 use crate::config::links::Route;
 use crate::sys::ids::Pid;
 use crate::sys::timeout::scaled;
-use crate::sys::{outage, process, shutdown, unix};
+use crate::sys::{heap, outage, process, shutdown, unix};
 use calls::Handshake;
 use clients::Clients;
 use peer::{Peer, Proxy};
+use threads::{SharedLink, Threads};
 
 /// How long a link and this process are kept without being used.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// `mos up` logs in itself when it has changed the settings.
 const FIRST_LOGIN: Duration = Duration::from_secs(2);
+/// Each frame has its own allocation, and an acknowledgment frees several.
+const REUSED_BLOCK: i32 = 2 << 20;
 /// The token of the control socket and of the `listen` addresses.
 const LISTENERS: u64 = 0;
+/// The token that announces arrivals from the threads.
+const ARRIVALS: u64 = 1;
+const FIRST_CLIENT: u64 = 2;
 
 struct Server {
     paths: Paths,
@@ -49,9 +56,8 @@ struct Server {
     peers: BTreeMap<Ipv4Addr, Peer>,
     handshakes: BTreeMap<u64, Handshake>,
     /// Two nodes have more than one link if both called at once.
-    links: BTreeMap<Key, Link>,
-    /// The links that need a turn.
-    active: BTreeSet<Key>,
+    links: BTreeMap<Key, SharedLink>,
+    threads: Threads,
     last_needed: Instant,
     /// Hosts may share a jump host, which blocks a client after a burst of logins.
     next_login: Instant,
@@ -65,22 +71,25 @@ pub(crate) fn serve(paths: Paths, listener: UnixListener) -> io::Result<()> {
     let (Request::Configure(settings), _) = mosd.receive()? else {
         return Err(io::ErrorKind::InvalidData.into());
     };
+    heap::reuse_blocks_up_to(REUSED_BLOCK);
     Proxy::remove_stale(&paths);
     let poll = Poll::new()?;
+    let waker = Waker::new(poll.registry(), Token(ARRIVALS as usize))?;
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let mut server = Server {
-        clients: Clients::new(listener, (1, mosd), poll.registry())?,
+        clients: Clients::new(listener, (FIRST_CLIENT, mosd), poll.registry())?,
         paths,
         permanent: permanent_nodes(&settings),
         settings,
         instance: unix::random_u64(),
         poll,
-        last_id: 1,
+        last_id: FIRST_CLIENT,
         last_key: 0,
         listeners: Vec::new(),
         peers: BTreeMap::new(),
         handshakes: BTreeMap::new(),
         links: BTreeMap::new(),
-        active: BTreeSet::new(),
+        threads: Threads::new(cpus, waker),
         last_needed: Instant::now(),
         next_login: Instant::now() + FIRST_LOGIN,
     };
@@ -89,7 +98,7 @@ pub(crate) fn serve(paths: Paths, listener: UnixListener) -> io::Result<()> {
 
 impl Server {
     fn run(&mut self) -> io::Result<()> {
-        let (mut events, mut buffer) = (Events::with_capacity(1024), vec![0; MAX_RECORD]);
+        let mut events = Events::with_capacity(1024);
         let mut next_tick = Instant::now();
         while self.clients.has_mosd() || self.is_needed_without_mosd() {
             let now = Instant::now();
@@ -100,19 +109,15 @@ impl Server {
                     break;
                 }
             }
-            let wake_at = if self.active.is_empty() {
-                next_tick
-            } else {
-                now
-            };
-            match self.poll.poll(&mut events, Some(wake_at - now)) {
+            match self.poll.poll(&mut events, Some(next_tick - now)) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result?,
             }
-            events.iter().for_each(|event| self.on_event(event));
-            for key in std::mem::take(&mut self.active) {
-                self.turn(key, &mut buffer);
+            // First, so that a client that has seen its connection close learns the reason.
+            for (key, arrival) in self.threads.take_arrivals() {
+                self.on_arrival(key, arrival);
             }
+            events.iter().for_each(|event| self.on_event(event));
         }
         Ok(())
     }
@@ -120,31 +125,29 @@ impl Server {
     /// A node that was removed or shuts down does not wait for the end of an outage.
     fn is_needed_without_mosd(&self) -> bool {
         let exists = || control::socket_path(&self.paths).exists();
-        self.links.values().any(|link| match link.is_up() {
-            true => link.is_busy(),
-            false => {
-                link.has_streams() && exists() && !shutdown::was_signalled(Pid(process::pid()))
-            }
-        })
+        self.links
+            .values()
+            .map(SharedLink::state)
+            .any(|link| match link.is_up() {
+                true => link.is_busy(),
+                false => {
+                    link.has_streams() && exists() && !shutdown::was_signalled(Pid(process::pid()))
+                }
+            })
     }
 
     fn on_event(&mut self, event: &Event) {
-        match poller::owner(event) {
-            (0, LISTENERS) => self.accept(),
-            (0, id) if self.handshakes.contains_key(&id) => self.on_handshake(id, event),
-            (0, id) => match self.peers.iter_mut().find(|(_, peer)| peer.id == id) {
+        match poller::owner(event).1 {
+            LISTENERS => self.accept(),
+            ARRIVALS => {}
+            id if self.handshakes.contains_key(&id) => self.on_handshake(id, event),
+            id => match self.peers.iter_mut().find(|(_, peer)| peer.id == id) {
                 Some((&node, peer)) => {
                     peer.waiting_since.get_or_insert_with(Instant::now);
                     self.attend(node);
                 }
                 None => self.on_client(id),
             },
-            (key, id) => {
-                if let Some(link) = self.links.get_mut(&key) {
-                    link.on_event(id, event);
-                    self.active.insert(key);
-                }
-            }
         }
     }
 
@@ -174,14 +177,15 @@ impl Server {
         // The processes at both ends have given up by then.
         let limit = outage::at_home(Duration::from_secs(self.settings.outage_seconds));
         let has_mosd = self.clients.has_mosd();
-        self.links.retain(|_, link| {
-            let is_needed = self.permanent.contains(&link.node) && link.has_carrier();
-            link.tick(is_needed);
-            link.silence() < limit + IDLE_TIMEOUT
-                && link.idle_time() < IDLE_TIMEOUT
-                && (has_mosd || is_needed || link.is_busy())
+        self.links.retain(|_, shared| {
+            shared.update(|link, _| {
+                let is_needed = self.permanent.contains(&shared.node) && link.has_carrier();
+                link.tick(is_needed);
+                link.silence() < limit + IDLE_TIMEOUT
+                    && link.idle_time() < IDLE_TIMEOUT
+                    && (has_mosd || is_needed || link.is_busy())
+            })
         });
-        self.active.extend(self.links.keys());
     }
 
     fn configure(&mut self, mut settings: Settings) {
@@ -234,7 +238,7 @@ impl Server {
         Ok(peer)
     }
 
-    fn links_to(&self, node: Ipv4Addr) -> impl Iterator<Item = &Link> {
+    fn links_to(&self, node: Ipv4Addr) -> impl Iterator<Item = &SharedLink> {
         self.links.values().filter(move |link| link.node == node)
     }
 

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use super::Server;
 use super::clients::is_owner;
+use super::threads::SharedLink;
 use crate::config::links::Route;
 use crate::link::carrier::Transport;
 use crate::link::control::{Event, Failure};
 use crate::link::frame::{Frame, MAX_PAYLOAD, StreamId};
-use crate::link::mux::{Arrival, Link};
+use crate::link::mux::Arrival;
 use crate::link::poller::{Key, unless_blocked};
 use crate::sys::loopback;
 
@@ -23,25 +24,23 @@ const ACCEPT_BATCH: usize = 1024;
 impl Server {
     /// The link for new streams. During an outage, they wait with the existing ones.
     pub(super) fn usable_link(&self, node: Ipv4Addr) -> Option<Key> {
-        let is_fresh = |link: &&Link| link.is_up() && link.idle_time() < STALE_AFTER;
-        let waiting = || self.links_to(node).find(|link| link.has_streams());
-        self.links_to(node)
-            .find(is_fresh)
-            .or_else(waiting)
-            .map(Link::key)
+        let is_fresh = |link: &&SharedLink| {
+            let link = link.state();
+            link.is_up() && link.idle_time() < STALE_AFTER
+        };
+        let waiting = || self.links_to(node).find(|it| it.state().has_streams());
+        let link = self.links_to(node).find(is_fresh).or_else(waiting)?;
+        Some(link.key)
     }
 
     /// Relays the connections that wait for `node`, and calls it if necessary.
     pub(super) fn attend(&mut self, node: Ipv4Addr) {
-        let link = self
-            .usable_link(node)
-            .and_then(|key| self.links.get_mut(&key));
+        let link = self.usable_link(node).and_then(|key| self.links.get(&key));
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
         };
         match (peer.waiting_since, link) {
             (Some(_), Some(link)) => {
-                self.active.insert(link.key());
                 for _ in 0..ACCEPT_BATCH {
                     let socket = match unless_blocked(peer.proxy.listener.accept()) {
                         Ok(Some((socket, _))) => socket,
@@ -54,7 +53,7 @@ impl Server {
                     let is_allowed = !self.settings.is_single_user
                         || loopback::peer_uid(&socket).is_some_and(is_owner);
                     if is_allowed && socket.set_nonblocking(true).is_ok() {
-                        link.open(socket, None, self.poll.registry());
+                        link.update(|it, registry| it.open(socket, None, registry));
                     }
                 }
             }
@@ -78,47 +77,30 @@ impl Server {
         node: Ipv4Addr,
         onward: Ipv4Addr,
     ) -> io::Result<TcpStream> {
-        let link = self
-            .usable_link(node)
-            .and_then(|key| self.links.get_mut(&key));
-        let (Some(link), Some(peer)) = (link.filter(|it| it.is_up()), self.peers.get(&node)) else {
+        let link = self.usable_link(node).and_then(|key| self.links.get(&key));
+        let (Some(link), Some(peer)) =
+            (link.filter(|it| it.state().is_up()), self.peers.get(&node))
+        else {
             return Err(io::Error::other(format!("the link to {node} is down")));
         };
         let (ours, theirs) = peer.proxy.pair()?;
-        link.open(ours, Some(onward), self.poll.registry());
-        self.active.insert(link.key());
+        link.update(|it, registry| it.open(ours, Some(onward), registry));
         Ok(theirs)
     }
 
     pub(super) fn send_datagram(&mut self, node: Ipv4Addr, onward: Option<Ipv4Addr>, bytes: &[u8]) {
         if bytes.len() <= MAX_PAYLOAD
-            && let Some(link) = self
-                .usable_link(node)
-                .and_then(|key| self.links.get_mut(&key))
+            && let Some(link) = self.usable_link(node).and_then(|key| self.links.get(&key))
         {
-            link.send(Frame::Datagram { onward, bytes });
-            self.active.insert(link.key());
+            link.update(|it, _| it.send(Frame::Datagram { onward, bytes }));
         }
     }
 
-    /// Does a bounded amount of a link's work.
-    pub(super) fn turn(&mut self, key: Key, buffer: &mut [u8]) {
-        let mut may_read = true;
-        while let Some(link) = self.links.get_mut(&key) {
-            let (node, received) = (link.node, link.receive(buffer, &mut may_read));
-            match received.map(|arrival| arrival.or_else(|| link.transfer(buffer))) {
-                Ok(Some(arrival)) => self.on_arrival(key, node, arrival),
-                Ok(None) => return self.active.extend(link.has_work().then_some(key)),
-                Err(violation) => {
-                    self.clients
-                        .notice(format!("link to {node} closed: {violation}"));
-                    self.links.remove(&key);
-                }
-            }
-        }
-    }
-
-    fn on_arrival(&mut self, key: Key, node: Ipv4Addr, arrival: Arrival) {
+    pub(super) fn on_arrival(&mut self, key: Key, arrival: Arrival) {
+        let Some(link) = self.links.get(&key) else {
+            return;
+        };
+        let node = link.node;
         match arrival {
             Arrival::Stream(id, onward) => self.on_stream(key, id, node, onward),
             Arrival::Datagram(bytes, Some(onward)) => self.send_datagram(onward, None, &bytes),
@@ -129,11 +111,16 @@ impl Server {
                 }
             }
             Arrival::CarrierLost(error) => {
-                if self.links.get(&key).is_some_and(Link::has_streams) {
+                if link.state().has_streams() {
                     self.clients
                         .notice(format!("link to {node} interrupted: {error}"));
                 }
                 self.call_if_needed(node);
+            }
+            Arrival::Violation(violation) => {
+                self.clients
+                    .notice(format!("link to {node} closed: {violation}"));
+                self.links.remove(&key);
             }
         }
     }
@@ -144,10 +131,8 @@ impl Server {
             None if !self.clients.has_mosd() => Err(Frame::Refuse(id)),
             None => self.connect_to_mosd(node).map_err(|_| Frame::Reset(id)),
         };
-        match (self.links.get_mut(&key), socket) {
-            (Some(link), Ok(socket)) => link.accept(id, socket, self.poll.registry()),
-            (Some(link), Err(frame)) => link.send(frame),
-            (None, _) => {}
+        if let Some(link) = self.links.get(&key) {
+            link.update(|it, registry| it.answer(id, socket, registry));
         }
     }
 
