@@ -105,7 +105,7 @@ class Client:
             self.next_read = queues.Read(NoLock(), self.channel)
         if self.is_fast and queues.is_remote() and len(data) < MAX_FAST_MESSAGE:
             write = queues.Write(NoLock(), self.channel)
-            write.buffer = memoryview(pack("!iB", len(data) + 1, flags) + data)
+            write.set_message(pack("!iB", len(data) + 1, flags), data)
             write.next_read, write.read_timeout = self.next_read, timeout
             write.run()
         else:

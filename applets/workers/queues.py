@@ -117,18 +117,29 @@ class Write(Transfer):
     # Other workers hold the lock briefly, but this one must not wait here for a task.
     read_timeout = 0.002
 
+    def set_message(self, prefix, data):
+        """Data that takes several requests anyway is not copied to join its prefix."""
+        data = memoryview(data)
+        joined = MIN_BUFFER if len(data) > MAX_BUFFER else len(data)
+        self.buffer, self.rest = memoryview(prefix + data[:joined]), data[joined:]
+
     def vector(self, timeout):
         vector = super().vector(timeout)
         return vector + self.next_read.vector(self.read_timeout) if self.next_read else vector
 
     def absorb(self):
         if self.words[DONE]:
-            self.buffer = self.buffer[self.words[DONE] :]
-            self.words[REMAINING], self.words[DONE] = len(self.buffer), 0
+            self.advance(self.words[DONE])
+            self.words[REMAINING], self.words[DONE] = len(self.buffer) + len(self.rest), 0
+
+    def advance(self, count):
+        self.buffer = self.buffer[count:]
+        if not self.buffer:
+            self.buffer, self.rest = self.rest, b""
 
     def finish_natively(self, deadline):
         while self.buffer:
-            self.buffer = self.buffer[write(self.connection.fileno(), self.buffer) :]
+            self.advance(write(self.connection.fileno(), self.buffer))
         return True
 
 
@@ -239,7 +250,7 @@ def send_bytes(lock, connection, message):
         with lock:
             return connection.send_bytes(message)
     transfer = Write(lock, connection)
-    transfer.buffer = memoryview(pack("!i", len(message)) + message)
+    transfer.set_message(pack("!i", len(message)), message)
     if connection is loop.writer and not loop.has_started:
         transfer.next_read, loop.has_started = loop.next_read, True
     transfer.run()

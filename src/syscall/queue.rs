@@ -109,7 +109,10 @@ impl QueueCall {
             transfers.extend_from_slice(transfer.to_words().map(u64::to_le_bytes).as_flattened());
             output(start, address, TRANSFER_LEN as u64, Count::All);
             if transfer.kind == Transfer::WRITE {
-                input.append(&mut memory.read_vec(buffer, transfer.capacity as usize)?);
+                let end = input.len();
+                input.reserve(transfer.capacity as usize + self.0.len() * TRANSFER_LEN + 8);
+                input.resize(end + transfer.capacity as usize, 0);
+                memory.read(buffer, &mut input[end..])?;
             } else {
                 let offset = start + offset_of!(Transfer, done);
                 out_max = transfer.capacity;
