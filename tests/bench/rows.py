@@ -1,4 +1,5 @@
 """The measurements. Each creates a cluster and returns one row of a table, whose caption is its docstring."""
+import contextlib
 import os
 import signal
 import statistics
@@ -271,6 +272,42 @@ def imports(options, link, module):
     return row
 
 
+def data(options, link, kind):
+    """MB/s of inputs and results with two workers, which mosmigrate has placed. "home s/GB" is the CPU time
+    of all processes at home, and "requests/MB" counts those to deputies. text: 20 MB, line by line.
+    thumbnails: of 2,000 JPEG files. send, return: arrays of 20 MB. read, write: files of 50 and 100 MB."""
+    trace = Path("trace").absolute()
+    trace.touch()
+    os.environ.update(MOS_LOG="mos::migrate::deputy=trace/request", MOS_LOG_FILE=str(trace))
+    cluster, row, outputs = Cluster(link, cpus=2), {}, []
+
+    def counters():
+        seconds = sum(it.cpu_seconds for it in cluster.processes() if it.node == HOME)
+        return seconds, trace.read_bytes().count(b"] request ")
+
+    for side in ["home alone", "mos", "Dask"][:: options.direction]:
+        progress(side)
+        prefix = f"{options.mosrun} --workers -L -h" if side == "mos" else ""
+        with cluster.dask(cluster.servers * 2, threads=1) if side == "Dask" else contextlib.nullcontext():
+            job = cluster.start(f"{prefix} {PYTHON} data.py {kind} {'dask' if side == 'Dask' else 'pool'}")
+            pids = read_line(job).split()
+            if side == "mos":
+                cluster.migrate(pids)
+            before, elapsed = counters(), float(ask(job))
+            seconds, requests = (new - old for old, new in zip(before, counters()))
+            if side == "mos":
+                expect_remote(cluster, 2)
+            outputs.append(finish(job))
+        megabytes = float(outputs[-1].split()[0])
+        row[side] = megabytes / elapsed
+        if side != "home alone":
+            row[f"home s/GB, {side}"] = 1000 * seconds / megabytes
+        if side == "mos":
+            row["requests/MB"] = requests / megabytes
+    compare(outputs)
+    return dict(sorted(row.items(), key=lambda it: "/" in it[0]))
+
+
 ROWS = {
     **{f"speed-{job}": (speed, job, short) for job, (short, _) in TASKS.items()},
     **{f"minute-{job}": (speed, job, long) for job, (_, long) in TASKS.items()},
@@ -283,4 +320,5 @@ ROWS = {
     **{f"bytes-{it}": (traffic, "numpy", it, [8]) for it in (1, 8)},
     "bytes-pandas": (traffic, "pandas", 1, [1, 1, 1]),
     **{f"import-{it}": (imports, it) for it in ("numpy", "pandas")},
+    **{f"data-{it}": (data, it) for it in ("text", "thumbnails", "send", "return", "read", "write")},
 }

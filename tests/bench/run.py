@@ -2,8 +2,8 @@
 """Measures mos against home alone and Dask, and prints Markdown tables.
 
 Run it as root on two idle CPUs; the nodes and jobs belong to an ordinary user. It needs gcc, make, distcc,
-iproute2, openssl, and a Python with distributed, joblib, pandas and scikit-learn that all users can run.
-MOS_* variables are passed on.
+iproute2, openssl, and a Python with distributed, joblib, pandas, Pillow and scikit-learn that all users
+can run. MOS_* variables are passed on.
 """
 import argparse
 import inspect
