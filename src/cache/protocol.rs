@@ -17,9 +17,10 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cache::content::Content;
+use crate::cache::content::{Content, Kind};
 use crate::image::FileArea;
 use crate::image::format::ranges::Range;
+use crate::wire::compression::Compressor;
 use crate::wire::control::HomeFile;
 use crate::wire::extension::{Features, Message};
 
@@ -64,7 +65,34 @@ impl Message for ToPeer {
     }
 }
 
-/// After `Opening::Follow`, this invalid list of ranges announces a `Route` and a series of [`OpenFile`].
+/// The digest of an empty [`Content`] that asks a peer for zstd. An older mosd sends nothing for it.
+const WANTS_ZSTD: [u8; 32] = [b'z'; 32];
+
+/// The list that follows [`ToPeer::Open`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PeerRequest(pub Vec<Content>);
+
+impl PeerRequest {
+    pub fn new(mut wanted: Vec<Content>) -> PeerRequest {
+        let marker = wanted.first().map(|first| Content {
+            file: first.file.clone(),
+            kind: Kind::Data,
+            len: 0,
+            digest: WANTS_ZSTD,
+        });
+        wanted.extend(marker);
+        PeerRequest(wanted)
+    }
+
+    pub fn compressor(&self) -> Compressor {
+        match self.0.last() {
+            Some(last) if last.digest == WANTS_ZSTD => Compressor::Zstd,
+            _ => Compressor::Deflate,
+        }
+    }
+}
+
+/// After `Opening::Follow`, this invalid list of ranges announces a `Delivery` and a series of [`OpenFile`].
 pub(crate) const OPEN_FILES: [Range; 1] = [(0, 0)];
 
 /// Asks a mover to offer a file that the deputy has open.

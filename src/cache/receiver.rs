@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::cache::content::{self, CHUNK, PartialCopy};
 use crate::cache::local::{self, LocalFiles};
-use crate::cache::protocol::{MAX_FILES, Offered, ToPeer, ToProvider, ToReceiver};
+use crate::cache::protocol::{MAX_FILES, Offered, PeerRequest, ToPeer, ToProvider, ToReceiver};
 use crate::cache::service::{Reply, Request, Service};
 use crate::cache::{Error, KEEPALIVE, STALL_TIMEOUT, stream};
 use crate::config::Paths;
@@ -206,8 +206,8 @@ impl Receiver<'_> {
                 .frame(&ToPeer::Open)
                 .unwrap_or_default(),
         )?;
-        let contents = claims.iter().map(|it| &self.offer[it.index].content);
-        write_frame(&mut conn, &Vec::from_iter(contents))?;
+        let contents = claims.iter().map(|it| self.offer[it.index].content.clone());
+        write_frame(&mut conn, &PeerRequest::new(contents.collect()))?;
         claims.iter().try_for_each(|it| self.download(&conn, it))
     }
 

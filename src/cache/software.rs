@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! host                                   mos-software
-//! Opening::Follow, home, Route      -->
+//! Opening::Follow, home, Delivery   -->
 //!                                   <--  Welcome
 //! Request                           -->
 //!                                   <--  Update, and its offers (`protocol`)

@@ -3,16 +3,14 @@
 use std::io::{self, Read, Write};
 use std::time::Instant;
 
-use miniz_oxide::deflate::compress_to_vec;
-use miniz_oxide::inflate::decompress_to_vec_with_limit;
 use serde::{Deserialize, Serialize};
 
 use crate::cache::Error;
 use crate::cache::content::{CHUNK, is_zero};
 pub(crate) use crate::image::transfer::compression::Squeeze;
+use crate::wire::compression::decompress;
 use crate::wire::frame::{read_frame, write_frame};
 
-const FASTEST_LEVEL: u8 = 1;
 const HEADER_LIMIT: usize = 16;
 
 /// Append variants only.
@@ -21,7 +19,7 @@ pub(crate) enum Header {
     /// The chunk follows.
     Plain,
     /// This many bytes follow.
-    Deflated(u32),
+    Compressed(u32),
     Zeros,
     /// A keepalive: the sender is itself waiting for the chunk.
     Wait,
@@ -39,10 +37,12 @@ pub(crate) fn send(
         return write_frame(out, &Header::Zeros).map(|()| 0);
     }
     let began = Instant::now();
-    let compresses = squeeze.as_mut().is_some_and(|it| it.packs());
-    let deflated = compresses.then(|| compress_to_vec(chunk, FASTEST_LEVEL));
-    let (header, bytes) = match &deflated {
-        Some(it) if it.len() < chunk.len() => (Header::Deflated(it.len() as u32), &it[..]),
+    let compressor = squeeze
+        .as_mut()
+        .and_then(|it| it.packs().then_some(it.compressor));
+    let compressed = compressor.map(|it| it.compress(chunk));
+    let (header, bytes) = match &compressed {
+        Some(it) if it.len() < chunk.len() => (Header::Compressed(it.len() as u32), &it[..]),
         _ => (Header::Plain, chunk),
     };
     let compressing = began.elapsed();
@@ -51,7 +51,9 @@ pub(crate) fn send(
     let sending = began.elapsed() - compressing;
     // A short chunk fits in the socket's buffer, and says nothing about the link.
     match squeeze.filter(|_| chunk.len() == CHUNK) {
-        Some(it) if compresses => it.sent_packed(CHUNK, bytes.len(), compressing, sending),
+        Some(it) if compressed.is_some() => {
+            it.sent_packed(CHUNK, bytes.len(), compressing, sending)
+        }
         Some(it) => it.sent(CHUNK, sending),
         None => {}
     }
@@ -66,12 +68,12 @@ pub(super) fn receive(conn: &mut impl Read, chunk: &mut [u8]) -> Result<bool, Er
             Header::Unavailable => return Ok(false),
             Header::Zeros => chunk.fill(0),
             Header::Plain => conn.read_exact(chunk)?,
-            Header::Deflated(len) => {
+            Header::Compressed(len) => {
                 let limit = chunk.len();
-                let deflated = chunk.get_mut(..len as usize).ok_or(Error::InvalidChunk)?;
-                conn.read_exact(deflated)?;
-                match decompress_to_vec_with_limit(deflated, limit) {
-                    Ok(plain) if plain.len() == limit => chunk.copy_from_slice(&plain),
+                let compressed = chunk.get_mut(..len as usize).ok_or(Error::InvalidChunk)?;
+                conn.read_exact(compressed)?;
+                match decompress(compressed, limit) {
+                    Some(plain) if plain.len() == limit => chunk.copy_from_slice(&plain),
                     _ => return Err(Error::InvalidChunk),
                 }
             }

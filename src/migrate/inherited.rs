@@ -3,6 +3,7 @@
 //! ```text
 //! source                       target
 //! Offer with has_inherited-->
+//!                         <--  Features, also without inherited memory
 //!                         <--  Describe
 //! Summary                 -->
 //!                         <--  SendPages, if the node lacks them
@@ -19,8 +20,6 @@ use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Read, Write};
 use std::net::TcpStream;
 
-use miniz_oxide::deflate::compress_to_vec;
-use miniz_oxide::inflate::decompress_to_vec_with_limit;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Optimization;
@@ -30,13 +29,14 @@ use crate::image::transfer::inherited::{Digests, Inherited};
 use crate::migrate::error::ProtocolError;
 use crate::migrate::outgoing::Stage;
 use crate::migrate::route::Route;
-use crate::migrate::source::{self, FRAME_LIMIT, Takes};
+use crate::migrate::source::{FRAME_LIMIT, Takes};
 use crate::migrate::{fault, pool_snapshot};
 use crate::sys::pagemap::MIN_INHERITED;
 use crate::wire::codec;
+use crate::wire::compression::{Compressor, decompress};
 use crate::wire::extension::{Features, Incoming, Message};
 use crate::wire::frame::{read_payload, write_frame};
-use crate::wire::node::{Opening, Verdict};
+use crate::wire::node::{Offer, Opening, Verdict};
 use crate::wire::offer::Terms;
 use crate::wire::refusal::Refusal;
 
@@ -56,6 +56,8 @@ pub(crate) enum ToSource {
     SendSnapshot {
         tree: u64,
     },
+    /// The first reply to an offer with `reads_features`, unless that is refused at once.
+    Features(Features),
 }
 
 impl Message for ToSource {
@@ -73,7 +75,7 @@ impl ToSource {
 /// Append variants only.
 #[derive(Serialize, Deserialize)]
 enum ToTarget {
-    /// A deflated [`Stage`]. An image repeats the path of a library for each of its VMAs.
+    /// A compressed [`Stage`]. An image repeats the path of a library for each of its VMAs.
     Compressed(#[serde(with = "crate::wire::bytes")] Vec<u8>),
 }
 
@@ -84,7 +86,13 @@ impl Message for ToTarget {
 }
 
 /// An offer that has not been refused so far.
-pub(crate) enum Offered {
+pub(crate) struct Offered {
+    reply: Reply,
+    /// What the target reads.
+    pub(crate) compressor: Compressor,
+}
+
+enum Reply {
     Accepted(Takes),
     /// The target wants to know about this memory first.
     Pending(Inherited),
@@ -98,7 +106,7 @@ pub(super) struct Accepted {
     pub(super) shares: bool,
 }
 
-/// Like [`source::offer`], and announces the extensions and the inherited memory of local process `pid`.
+/// Like [`source::offer`](super::source::offer), and announces the extensions and the inherited memory of local process `pid`.
 pub(crate) fn offer(
     conn: &mut TcpStream,
     mut opening: Opening,
@@ -110,24 +118,39 @@ pub(crate) fn offer(
         _ => MIN_ON_NETWORK,
     };
     if let Opening::Migrate(offer) = &mut opening {
-        Terms::update(offer, |it| it.has_libraries = true);
+        Terms::update(offer, |it| {
+            (it.has_libraries, it.reads_features) = (true, true)
+        });
     }
+    let mut inherited = None;
     // A program that has yet to start has no size.
     if let Opening::Migrate(offer) = &mut opening
         && Terms::of(offer).bytes > 0
         && Optimization::WorkerTemplates.is_enabled()
-        && let Ok(Some(inherited)) = Inherited::find(pid, min_bytes)
     {
-        Terms::update(offer, |it| it.has_inherited = true);
-        fault::point("source.offer")?;
-        write_frame(conn, &opening)?;
-        return match receive(conn)? {
-            Incoming::Base(verdict) => Takes::of(verdict).map(Offered::Accepted),
-            Incoming::Extension(ToSource::Describe) => Ok(Offered::Pending(inherited)),
-            Incoming::Extension(_) => Err(unexpected()),
-        };
+        inherited = Inherited::find(pid, min_bytes).unwrap_or_default();
+        Terms::update(offer, |it| it.has_inherited = inherited.is_some());
     }
-    source::offer(conn, &opening).map(Offered::Accepted)
+    fault::point("source.offer")?;
+    write_frame(conn, &opening)?;
+    let (compressor, message) = match receive(conn)? {
+        Incoming::Extension(ToSource::Features(it)) => (Compressor::for_peer(it), receive(conn)?),
+        message => (Compressor::Deflate, message),
+    };
+    let reply = match (message, inherited) {
+        (Incoming::Base(verdict), _) => Reply::Accepted(Takes::of(verdict)?),
+        (Incoming::Extension(ToSource::Describe), Some(inherited)) => Reply::Pending(inherited),
+        _ => return Err(unexpected()),
+    };
+    Ok(Offered { reply, compressor })
+}
+
+/// The target's first reply to `offer`.
+pub(crate) fn announce_features(conn: &mut impl Write, offer: &Offer) -> io::Result<()> {
+    match Terms::of(offer).reads_features {
+        true => ToSource::Features(Features::SUPPORTED).send(conn),
+        false => Ok(()),
+    }
 }
 
 impl Offered {
@@ -138,9 +161,9 @@ impl Offered {
         copier: &mut Copier,
     ) -> Result<Accepted, Refusal> {
         let mut accepted = Accepted::default();
-        let inherited = match self {
-            Offered::Accepted(takes) => return Ok(Accepted { takes, ..accepted }),
-            Offered::Pending(inherited) => inherited,
+        let inherited = match self.reply {
+            Reply::Accepted(takes) => return Ok(Accepted { takes, ..accepted }),
+            Reply::Pending(inherited) => inherited,
         };
         write_frame(conn, &inherited.summary)?;
         let mut digests = DigestRuns::new(inherited.summary.fingerprint.max_pages);
@@ -167,7 +190,9 @@ impl Offered {
                     copier.set_inherited(Digests { key, runs });
                     accepted.shares = true;
                 }
-                ToSource::Describe | ToSource::Key(_) => return Err(unexpected()),
+                ToSource::Describe | ToSource::Key(_) | ToSource::Features(_) => {
+                    return Err(unexpected());
+                }
             }
         }
     }
@@ -207,9 +232,12 @@ pub(crate) fn send_digests(conn: &mut TcpStream, digests: Digests) -> io::Result
 }
 
 /// Only for a target that [shares](Accepted::shares).
-pub(super) fn send_compressed(conn: &mut impl Write, stage: &Stage) -> io::Result<()> {
-    const FASTEST: u8 = 1;
-    let bytes = compress_to_vec(&codec::encode(stage), FASTEST);
+pub(super) fn send_compressed(
+    conn: &mut impl Write,
+    stage: &Stage,
+    compressor: Compressor,
+) -> io::Result<()> {
+    let bytes = compressor.compress(&codec::encode(stage));
     send(conn, &ToTarget::Compressed(bytes))
 }
 
@@ -218,8 +246,8 @@ pub(super) fn receive_stage(conn: &mut impl Read) -> io::Result<Stage> {
     match Incoming::decode(&read_payload(conn, FRAME_LIMIT)?)? {
         Incoming::Base(stage) => Ok(stage),
         Incoming::Extension(ToTarget::Compressed(bytes)) => {
-            let bytes = decompress_to_vec_with_limit(&bytes, FRAME_LIMIT);
-            Ok(codec::decode(&bytes.or(Err(io::ErrorKind::InvalidData))?)?)
+            let bytes = decompress(&bytes, FRAME_LIMIT);
+            Ok(codec::decode(&bytes.ok_or(io::ErrorKind::InvalidData)?)?)
         }
     }
 }
@@ -240,6 +268,43 @@ fn unexpected() -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zstd_needs_a_source_that_asks_and_a_target_that_answers() {
+        use crate::sys::loopback;
+        use crate::wire::frame::read_frame;
+        let original = Offer {
+            home: std::net::Ipv4Addr::LOCALHOST,
+            home_pid: 1,
+            tree: 1,
+            uid: 0,
+            gid: 0,
+            bytes: 0,
+            needs: Default::default(),
+            begins: true,
+            nmigs: 0,
+        };
+        let mut reply = Vec::new();
+        announce_features(&mut reply, &original).unwrap();
+        assert!(reply.is_empty());
+        for expected in [Compressor::Deflate, Compressor::Zstd] {
+            let listener = loopback::listen(original.home, 0).unwrap();
+            let (mut source, mut target) = loopback::pair(&listener).unwrap();
+            source.set_nonblocking(false).unwrap();
+            target.set_nonblocking(false).unwrap();
+            let target = std::thread::spawn(move || {
+                let opening = read_frame(&mut target, FRAME_LIMIT).unwrap();
+                if let (Opening::Migrate(offer), Compressor::Zstd) = (opening, expected) {
+                    announce_features(&mut target, &offer).unwrap();
+                }
+                write_frame(&mut target, &Verdict::Accept).unwrap();
+            });
+            let opening = Opening::Migrate(original.clone());
+            let offered = offer(&mut source, opening, 1, Route::Network).unwrap();
+            assert_eq!(offered.compressor, expected);
+            target.join().unwrap();
+        }
+    }
 
     #[test]
     fn a_target_cannot_send_digests_without_end() {

@@ -23,6 +23,7 @@ use crate::migrate::source::{Toll, reason};
 use crate::migrate::{fault, libraries};
 use crate::sys::writes::WriteWatch;
 use crate::sys::{procfs, socket};
+use crate::wire::compression::Compressor;
 use crate::wire::control::Figures;
 use crate::wire::frame::write_frame;
 use crate::wire::refusal::Refusal;
@@ -126,6 +127,7 @@ pub struct Outgoing {
     late: Late,
     /// The receiver has a store of the process's inherited memory.
     shares: bool,
+    compressor: Compressor,
     is_distant: bool,
 }
 
@@ -142,6 +144,7 @@ impl Outgoing {
             rounds: fresh(),
             late: Late::Never,
             shares: false,
+            compressor: Compressor::default(),
             is_distant: false,
         }
     }
@@ -171,6 +174,7 @@ impl Outgoing {
             rounds: fresh(),
             late: Late::Never,
             shares: false,
+            compressor: Compressor::default(),
             is_distant: false,
         }
     }
@@ -239,6 +243,8 @@ impl Outgoing {
             Route::Network => self.copier.set_distant(true),
             Route::ProbablySlow => self.copier.assume_slow_link(),
         }
+        self.compressor = offered.compressor;
+        self.copier.set_compressor(self.compressor);
         let accepted = offered.complete(conn, &mut self.copier)?;
         self.sent.bytes += accepted.bytes_sent;
         self.shares = accepted.shares;
@@ -249,7 +255,7 @@ impl Outgoing {
 
     fn send_image(&self, conn: &mut TcpStream, stage: &Stage) -> io::Result<()> {
         match self.shares {
-            true => inherited::send_compressed(conn, stage),
+            true => inherited::send_compressed(conn, stage, self.compressor),
             false => write_frame(conn, stage),
         }
     }

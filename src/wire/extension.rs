@@ -38,6 +38,8 @@ impl Features {
     pub(crate) const LEASE_EXPIRY: Features = Features(1 << 17);
     /// The warden can watch the files that a guest has copied, in place of leasing them.
     pub(crate) const WATCHES: Features = Features(1 << 18);
+    /// The peer reads zstd wherever it reads DEFLATE from a connection or a journal.
+    pub(crate) const ZSTD: Features = Features(1 << 23);
     /// The host reports on request how its guest was scheduled.
     pub(crate) const PROBES: Features = Features(1 << 29);
     /// The warden accepts the size of a guest with the reply to a probe.
@@ -48,6 +50,7 @@ impl Features {
         Self::EXTENSIONS.0
             | Self::DISABLED_OPTIMIZATIONS.0
             | Self::HOLDS.0
+            | Self::ZSTD.0
             | Self::PROBES.0
             | Self::SIZES.0
             | Self::LEASE_EXPIRY.0

@@ -9,6 +9,7 @@ pub mod bytes;
 pub mod channel;
 pub mod client;
 pub mod codec;
+pub(crate) mod compression;
 pub mod connecting;
 pub mod control;
 pub mod cpu;

@@ -7,6 +7,7 @@ use super::node::Offer;
 const LIBRARIES: u64 = 1 << 8;
 const POINTS: u64 = 1 << 9;
 const INHERITED: u64 = 1 << 10;
+const FEATURES: u64 = 1 << 11;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Terms {
@@ -18,15 +19,18 @@ pub(crate) struct Terms {
     pub wants_points: bool,
     /// It has inherited memory, which the source can describe (`migrate::inherited`).
     pub has_inherited: bool,
+    /// The source reads the target's features before the verdict.
+    pub reads_features: bool,
 }
 
 impl Terms {
     pub fn of(offer: &Offer) -> Terms {
         Terms {
-            bytes: offer.bytes & !(LIBRARIES | POINTS | INHERITED),
+            bytes: offer.bytes & !(LIBRARIES | POINTS | INHERITED | FEATURES),
             has_libraries: offer.bytes & LIBRARIES != 0,
             wants_points: offer.bytes & POINTS != 0,
             has_inherited: offer.bytes & INHERITED != 0,
+            reads_features: offer.bytes & FEATURES != 0,
         }
     }
 
@@ -37,7 +41,8 @@ impl Terms {
         offer.bytes = terms.bytes
             | bit(terms.has_libraries, LIBRARIES)
             | bit(terms.wants_points, POINTS)
-            | bit(terms.has_inherited, INHERITED);
+            | bit(terms.has_inherited, INHERITED)
+            | bit(terms.reads_features, FEATURES);
     }
 }
 

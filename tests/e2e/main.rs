@@ -14,6 +14,7 @@ mod checkpoints;
 mod cluster_queue;
 mod clusters;
 mod compare;
+mod compression;
 mod containers;
 mod containment;
 mod control_characters;

@@ -37,6 +37,7 @@ use crate::sys::poll::Source;
 use crate::sys::tracked::CpuClock;
 use crate::wire::channel::Token;
 use crate::wire::client::Client;
+use crate::wire::compression::Compressor;
 use crate::wire::control::{FromMosd, Frozen, HomeFile, Place, ProcInfo, Target, ToMosd, Weighed};
 use crate::wire::ctl::{FromHost, ToHost};
 use crate::wire::ctl_ext::ToHostExt;
@@ -260,6 +261,11 @@ impl Control {
 
     pub(crate) fn warden_has(&self, feature: Features) -> bool {
         self.warden.features.contains(feature)
+    }
+
+    /// For what the warden's movers and services read, and for what they may be asked to send.
+    pub(crate) fn home_compressor(&self) -> Compressor {
+        Compressor::for_peer(self.warden.features)
     }
 
     pub fn has_warden(&self) -> bool {

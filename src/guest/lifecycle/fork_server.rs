@@ -67,9 +67,10 @@ enum Reply {
 /// Restores and serves a guest.
 type HostMain<'a> = &'a dyn Fn(Arrival) -> io::Result<()>;
 
-/// Has a fork server run `host` for a process with inherited memory. Returns the arrival if the
-/// caller, which must be single-threaded, is to host it after all.
+/// Begins the reply to an offer, and has a fork server run `host` for a process with inherited memory.
+/// Returns the arrival if the caller, which must be single-threaded, is to host it after all.
 pub fn delegate(mut arrival: Arrival, host: HostMain) -> io::Result<Option<Arrival>> {
+    inherited::announce_features(&mut arrival.conn, &arrival.offer)?;
     if !Terms::of(&arrival.offer).has_inherited {
         return Ok(Some(arrival));
     }

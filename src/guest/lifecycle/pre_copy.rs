@@ -62,9 +62,10 @@ impl Outbound {
         }?;
         let route = Route::estimate(node, began);
         limit_silence(&conn)?;
-        let offered =
+        let mut offered =
             inherited::offer(&mut conn, opening(task, request)?, task.live_tid().0, route)?;
         if to_home {
+            offered.compressor = task.control().home_compressor();
             task.migration_mut().on_return_accepted();
         }
         // Memory at home is overwritten from now on. If all deputies are busy, rollback has already

@@ -13,7 +13,7 @@ use crate::guest::task::{Current, Task};
 use crate::image::HomeId;
 use crate::migrate::deputy::Meanwhile;
 use crate::migrate::limit_silence;
-use crate::migrate::route::Route;
+use crate::migrate::route::{Delivery, Route};
 use crate::sys::backing::Backing;
 use crate::sys::poll::Interest;
 use crate::sys::room;
@@ -131,7 +131,7 @@ fn connect(task: &Task) -> io::Result<TcpStream> {
 }
 
 /// Opens a connection with `Opening::Follow`.
-pub fn connect_to_warden(task: &Task, pid: i32) -> io::Result<(TcpStream, Route)> {
+pub fn connect_to_warden(task: &Task, pid: i32) -> io::Result<(TcpStream, Delivery)> {
     let began = Instant::now();
     let HomeId { node, tree, .. } = *task.home();
     let mut connecting = task.control().client()?.begin_to_connect(node)?;
@@ -140,5 +140,6 @@ pub fn connect_to_warden(task: &Task, pid: i32) -> io::Result<(TcpStream, Route)
     let (mut conn, _) = connecting.wait(Duration::ZERO)?;
     limit_silence(&conn)?;
     write_frame(&mut conn, &Opening::Follow { tree, pid })?;
-    Ok((conn, Route::estimate(node, began)))
+    let compressor = task.control().home_compressor();
+    Ok((conn, Route::estimate(node, began).delivery(compressor)))
 }

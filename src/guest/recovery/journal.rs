@@ -106,6 +106,7 @@ impl Log {
         {
             self.restart(current)?;
         }
+        self.writer.compressor = current.control().home_compressor();
         self.choose_compression(account);
         Ok(())
     }

@@ -13,7 +13,7 @@ use crate::image::format::ranges::{self, Range};
 use crate::image::transfer::demand_paging;
 use crate::image::transfer::push;
 use crate::migrate::limit_silence;
-use crate::migrate::route::Route;
+use crate::migrate::route::Delivery;
 use crate::migrate::source::FRAME_LIMIT;
 use crate::sys::pagemap::PAGE;
 use crate::wire::frame::read_frame;
@@ -37,8 +37,8 @@ fn try_follow(pid: i32, mut conn: TcpStream) -> io::Result<u64> {
         return demand_paging::serve(pid, &conn);
     }
     if wanted == OPEN_FILES {
-        let route: Route = read_frame(&mut conn, FRAME_LIMIT)?;
-        return Ok(open_files::serve(pid, &conn, route.compression())?);
+        let delivery: Delivery = read_frame(&mut conn, FRAME_LIMIT)?;
+        return Ok(open_files::serve(pid, &conn, delivery.compression())?);
     }
     if !are_pages(&wanted) {
         return Err(InvalidImage::InvalidRanges.into());

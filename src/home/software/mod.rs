@@ -30,7 +30,7 @@ use crate::cache::protocol::MAX_FILES;
 use crate::cache::provider::Provider;
 use crate::cache::software::{REQUEST_LIMIT, Request, ServiceFd, Update, Welcome};
 use crate::migrate::limit_silence;
-use crate::migrate::route::Route;
+use crate::migrate::route::Delivery;
 use crate::sys::poll::{self, Interest};
 use crate::sys::{socket, unix};
 use crate::wire::frame::{read_frame, write_frame};
@@ -125,7 +125,7 @@ impl Service {
         limit_silence(conn)?;
         socket::keep_little(conn)?;
         write_frame(&mut conn, &self.welcome)?;
-        let (home, route): (Ipv4Addr, Route) = read_frame(&mut conn, REQUEST_LIMIT)?;
+        let (home, route): (Ipv4Addr, Delivery) = read_frame(&mut conn, REQUEST_LIMIT)?;
         let (mut squeeze, mut sent_changes, mut sent_packs) = (route.compression(), 0, 0);
         loop {
             poll::wait(&[(conn.as_raw_fd(), Interest::Read)], None)?;

@@ -4,7 +4,7 @@
 //! batch   0 pieces:u32 (0: the end)   4 bytes:u32   8 pieces × { addr:u64 len:u32 what:u32 }   then `bytes` bytes
 //! ```
 //!
-//! With the highest bit of `pieces` set, the contents are packed (raw deflate): their packed length:u32 and so many bytes follow instead.
+//! With the highest bit of `pieces` set, the contents are packed (raw deflate or zstd): their packed length:u32 and so many bytes follow instead.
 //!
 //! `what` is 0 for contents, which follow in the order of the pieces, and 1 for zeros, which do not. In areas that map files, those are
 //! the process's own; 2 and 3 are the same for what is the file's. That comes first, and mentions all up to the file's end, so that the
@@ -16,9 +16,8 @@
 
 use std::io::{self, Read};
 
-use miniz_oxide::inflate::decompress_to_vec_with_limit;
-
 use crate::image::format::error::InvalidImage;
+use crate::wire::compression::decompress;
 
 /// Most bytes of contents in a batch.
 pub const BATCH_BYTES: usize = 1 << 21;
@@ -98,7 +97,7 @@ impl Head {
         };
         let mut bytes = vec![0; packed];
         conn.read_exact(&mut bytes)?;
-        *buffer = decompress_to_vec_with_limit(&bytes, self.bytes).map_err(|_| bad())?;
+        *buffer = decompress(&bytes, self.bytes).ok_or_else(bad)?;
         match buffer.len() == self.bytes {
             true => Ok(()),
             false => Err(bad()),

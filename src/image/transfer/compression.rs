@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::wire::compression::Compressor;
+
 /// No packing is faster than this, in nanoseconds for a byte: where the link is, it is not even tried.
 const FASTEST: f64 = 3.0;
 /// Packing is to be this much faster than to send what there is.
@@ -28,6 +30,7 @@ pub struct Squeeze {
     in_vain: u32,
     /// This batch tries the other way.
     tries: bool,
+    pub(crate) compressor: Compressor,
 }
 
 impl Squeeze {
@@ -37,6 +40,10 @@ impl Squeeze {
             link: 80.0,
             ..Squeeze::default()
         }
+    }
+
+    pub(crate) fn using(self, compressor: Compressor) -> Squeeze {
+        Squeeze { compressor, ..self }
     }
 
     /// Whether the next batch is to be packed.

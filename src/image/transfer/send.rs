@@ -5,8 +5,6 @@ use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-use miniz_oxide::deflate::compress_to_vec;
-
 use crate::image::format::pages::{BATCH_BYTES, BATCH_PIECES, HEADER, PACKED, PIECE, Piece};
 use crate::image::format::ranges::Range;
 use crate::image::transfer::compression::Squeeze;
@@ -15,9 +13,8 @@ use crate::image::transfer::inherited::Digests;
 use crate::sys::errno::EFAULT;
 use crate::sys::mem::{self, Buffer, ProcMem};
 use crate::sys::pagemap::{PAGE, Pagemap};
+use crate::wire::compression::Compressor;
 
-/// Of the levels of packing, the fastest.
-const LEVEL: u8 = 1;
 /// Contents of files go in smaller batches, as the receiver has to copy them: so both work at the same time, and in few pages of their own.
 const SMALL_BATCH: usize = 256 << 10;
 /// So do the first so many batches of any kind: a small process is gone before a larger buffer has paid for its pages.
@@ -286,9 +283,9 @@ impl<'a, W: Write> Sender<'a, W> {
         for chunk in pieces.chunks(BATCH_PIECES) {
             let contents = chunk.iter().filter(|(piece, _)| piece.follows());
             let bytes: usize = contents.clone().map(|(piece, _)| piece.len as usize).sum();
-            let (packed, packing) = match self.is_to_pack(bytes) {
-                true => pack(contents.clone(), &self.buffer),
-                false => (None, Duration::ZERO),
+            let (packed, packing) = match self.compressor_for(bytes) {
+                Some(compressor) => pack(compressor, contents.clone(), &self.buffer),
+                None => (None, Duration::ZERO),
             };
             let mark = packed.as_ref().map_or(0, |_| PACKED);
             let mut head = Vec::with_capacity(HEADER + chunk.len() * PIECE + 4);
@@ -315,9 +312,9 @@ impl<'a, W: Write> Sender<'a, W> {
         Ok(())
     }
 
-    fn is_to_pack(&mut self, bytes: usize) -> bool {
-        let squeeze = self.squeeze.as_deref_mut();
-        bytes >= LEAST_PACKED && squeeze.is_some_and(Squeeze::packs)
+    fn compressor_for(&mut self, bytes: usize) -> Option<Compressor> {
+        let squeeze = self.squeeze.as_deref_mut()?;
+        (bytes >= LEAST_PACKED && squeeze.packs()).then_some(squeeze.compressor)
     }
 
     fn note(&mut self, bytes: usize, sent: usize, packing: Duration, sending: Duration) {
@@ -341,13 +338,14 @@ impl<'a, W: Write> Sender<'a, W> {
 
 /// The contents packed, if that makes them smaller; and how long that took.
 fn pack<'a>(
+    compressor: Compressor,
     contents: impl Iterator<Item = &'a (Piece, usize)>,
     buffer: &[u8],
 ) -> (Option<Vec<u8>>, Duration) {
     let begin = Instant::now();
     let parts = contents.map(|(piece, at)| &buffer[*at..at + piece.len as usize]);
     let all = parts.collect::<Vec<&[u8]>>().concat();
-    let packed = compress_to_vec(&all, LEVEL);
+    let packed = compressor.compress(&all);
     let smaller = Some(packed).filter(|packed| packed.len() < all.len());
     (smaller, begin.elapsed())
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::cache::content::{self, CHUNK, Content};
+use crate::cache::protocol::PeerRequest;
 use crate::cache::service::MAX_REQUEST;
 use crate::cache::stream::{self, Header, Squeeze};
 use crate::cache::{KEEPALIVE, STALL_TIMEOUT};
@@ -23,15 +24,16 @@ pub(super) fn serve(shared: &Shared, uid: u32, mut conn: TcpStream) -> io::Resul
     conn.set_read_timeout(Some(STALL_TIMEOUT))?;
     conn.set_write_timeout(Some(STALL_TIMEOUT))?;
     socket::keep_little(&conn)?;
-    let squeeze = (!links::peer_node(&conn)?.is_loopback()).then(Squeeze::default);
-    let wanted: Vec<Content> = read_frame(&mut conn, MAX_REQUEST)?;
+    let wanted: PeerRequest = read_frame(&mut conn, MAX_REQUEST)?;
+    let is_remote = !links::peer_node(&conn)?.is_loopback();
+    let squeeze = is_remote.then(|| Squeeze::default().using(wanted.compressor()));
     let mut peer = Peer {
         shared,
         uid,
         conn,
         squeeze,
     };
-    wanted.iter().try_for_each(|it| peer.send(it))
+    wanted.0.iter().try_for_each(|it| peer.send(it))
 }
 
 struct Peer<'a> {

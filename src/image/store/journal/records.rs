@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! page     address:u64       lines:u64    64 bytes for each bit set in `lines`
-//! block    2:u64             len:u64      `len` bytes: page records, deflated
+//! block    2:u64             len:u64      `len` bytes: page records, compressed
 //! extent   address + 4:u64   len:u64      `len` bytes: whole pages
 //! ```
 //!
@@ -16,15 +16,13 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 
-use miniz_oxide::deflate::compress_to_vec;
-use miniz_oxide::inflate::decompress_to_vec_with_limit;
-
 use super::{Point, damaged, with_length};
 use crate::image::Area;
 use crate::image::format::digest::{Digest, Key};
 use crate::image::format::ranges::Range;
 use crate::sys::mem::word64;
 use crate::wire::codec;
+use crate::wire::compression::{Compressor, decompress};
 
 const PAGE: usize = 4096;
 const LINE: usize = PAGE / 64;
@@ -59,6 +57,7 @@ pub(crate) struct Writer {
     block: Vec<u8>,
     blocks_to_skip: u32,
     pub compresses: bool,
+    pub compressor: Compressor,
     /// The records that have yet to be appended.
     pub output: Vec<u8>,
 }
@@ -73,6 +72,7 @@ impl Writer {
             block: Vec::new(),
             blocks_to_skip: 0,
             compresses: false,
+            compressor: Compressor::default(),
             output: Vec::new(),
         })
     }
@@ -140,10 +140,10 @@ impl Writer {
             if self.blocks_to_skip > 0 {
                 self.blocks_to_skip -= 1;
             } else {
-                let deflated = compress_to_vec(&self.block, 1);
-                if deflated.len() < self.block.len() / 8 * 7 {
-                    self.output.extend(header(BLOCK, deflated.len() as u64));
-                    self.block = deflated;
+                let compressed = self.compressor.compress(&self.block);
+                if compressed.len() < self.block.len() / 8 * 7 {
+                    self.output.extend(header(BLOCK, compressed.len() as u64));
+                    self.block = compressed;
                 } else {
                     self.blocks_to_skip = SKIPPED_BLOCKS;
                 }
@@ -169,7 +169,7 @@ fn encode(address: u64, old: &[u8], new: &[u8], output: &mut Vec<u8>) {
     output[start..start + HEADER].copy_from_slice(&header(address, lines));
 }
 
-/// The file offset and length of deflated data.
+/// The file offset and length of compressed data.
 type Block = (u64, usize);
 
 /// Where the lines of a record are: at an offset in the file, or in an inflated block.
@@ -273,10 +273,10 @@ impl Reader {
             Some(index) => cache.remove(index),
             None if block.1 > 2 * BLOCK_LEN => return Err(damaged()),
             None => {
-                let mut deflated = vec![0; block.1];
-                self.file.read_exact_at(&mut deflated, block.0)?;
-                let records = decompress_to_vec_with_limit(&deflated, 2 * BLOCK_LEN);
-                (block, records.map_err(|_| damaged())?)
+                let mut compressed = vec![0; block.1];
+                self.file.read_exact_at(&mut compressed, block.0)?;
+                let records = decompress(&compressed, 2 * BLOCK_LEN);
+                (block, records.ok_or_else(damaged)?)
             }
         };
         let result = read(&entry.1);
@@ -365,6 +365,7 @@ mod tests {
                 *byte ^= 0x20;
             }
             writer.compresses = round % 3 != 1;
+            writer.compressor = [Compressor::Deflate, Compressor::Zstd][round % 2];
             writer.add_pages(START + (round * PAGE) as u64, &memory[round * PAGE..]);
             writer.end_block();
         }

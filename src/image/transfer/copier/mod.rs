@@ -27,6 +27,7 @@ use crate::image::{Area, FileArea, Kind, Meta};
 use crate::sys::abi;
 use crate::sys::pagemap::{Pagemap, Want};
 use crate::sys::writes::WriteWatch;
+use crate::wire::compression::Compressor;
 
 /// What the receiver needs of areas that map files, besides what the process has changed in its copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +157,11 @@ impl Copier {
     /// Compresses from the first batch on, until the link has been measured.
     pub(crate) fn assume_slow_link(&mut self) {
         self.squeeze = Some(Squeeze::for_slow_link());
+    }
+
+    /// Call after the link is described, which restores the default.
+    pub(crate) fn set_compressor(&mut self, compressor: Compressor) {
+        self.squeeze = self.squeeze.map(|it| it.using(compressor));
     }
 
     /// Returns the bytes sent.
