@@ -139,6 +139,9 @@ class Broker:
             raise OSError("too many open files")
 
     def start(self, process: "Any", start: "Callable[[Any], object]") -> None:
+        if not retry.is_supported(process):
+            start(process)
+            return
         with self.lock:
             self.unstarted = max(self.unstarted - 1, 0)
             try:

@@ -5,7 +5,6 @@ import os
 import sys
 
 from _mos_counts import replace
-from _mos_sizes import task_queue
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -62,26 +61,6 @@ def is_supported(process: "Any") -> bool:
     return not is_green and all(
         type(it).__module__.endswith(KNOWN_QUEUES) for it in queues
     )
-
-
-def patch_process(module: "ModuleType") -> None:
-    cls = module.BaseProcess
-    start, bootstrap = cls.start, cls._bootstrap
-
-    def start_replaceable(self: "Any") -> object:
-        broker = getattr(task_queue(self), "_mos_broker", None)
-        if broker and "_mos_is_clone" not in vars(self) and is_supported(self):
-            return broker.start(self, start)
-        return start(self)
-
-    def bootstrap_replaceable(self: "Any", *args: object, **kwargs: object) -> object:
-        if vars(self).get("_mos_channel"):
-            import _mos_tasks
-
-            self._target = _mos_tasks.runner(self)
-        return bootstrap(self, *args, **kwargs)
-
-    cls.start, cls._bootstrap = start_replaceable, bootstrap_replaceable
 
 
 def patch_spawn(module: "ModuleType") -> None:
@@ -160,9 +139,7 @@ def patch_executor(module: "ModuleType") -> None:
 
 
 def patch(module: "ModuleType") -> None:
-    if hasattr(module, "BaseProcess"):
-        patch_process(module)
-    elif hasattr(module, "ProcessPoolExecutor"):
+    if hasattr(module, "ProcessPoolExecutor"):
         patch_executor(module)
     elif hasattr(module, "ThreadPool"):
         patch_pool(module)

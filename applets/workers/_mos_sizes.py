@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     Arguments = dict[str, Any]
 
 DIRECTORY = os.path.dirname(__file__)
-IN_WORKER = "MOS_IN_WORKER"
+IN_WORKER: str = sys.modules["_mos_hook"].IN_WORKER
 # _mos_growth knows the pools of Python 3.8 and later.
 CAN_GROW = sys.hexversion >= 0x03080000
 
@@ -74,34 +74,6 @@ def size_pool(arguments: "Arguments", name: str) -> None:
 def patch_context(module: "ModuleType") -> None:
     if counts.is_local:
         module.BaseContext.cpu_count = counts.cpu_count
-
-
-def task_queue(process: "Any") -> "Any":
-    """Returns None unless the process is a worker of a pool, and has not been started."""
-    target, args = getattr(process, "_target", None), getattr(process, "_args", ())
-    if type(target) is not type(task_queue) or not args:
-        return None
-    name = f"{target.__module__}.{target.__name__}"
-    is_worker = name.endswith(sys.modules["_mos_hook"].WORKER_FUNCTIONS)
-    return args[0] if is_worker and hasattr(args[0], "_reader") else None
-
-
-def patch_process(module: "ModuleType") -> None:
-    cls = module.BaseProcess
-    start, bootstrap = cls.start, cls._bootstrap
-
-    def start_on_demand(self: "Any") -> object:
-        demand = getattr(task_queue(self), "_mos_demand", None)
-        if demand and "_mos_is_clone" not in vars(self):
-            demand.before_start(self)
-        return start(self)
-
-    def bootstrap_worker(self: "Any", *args: object, **kwargs: object) -> object:
-        if task_queue(self):
-            os.environ[IN_WORKER] = "1"
-        return bootstrap(self, *args, **kwargs)
-
-    cls.start, cls._bootstrap = start_on_demand, bootstrap_worker
 
 
 def patch_popen(module: "ModuleType") -> None:
@@ -289,4 +261,3 @@ for package in "multiprocessing", "multiprocess":
     PATCHES[package + ".popen_forkserver"] = PATCHES[package + ".popen_spawn_posix"] = (
         patch_popen
     )
-    PATCHES[package + ".process"] = patch_process

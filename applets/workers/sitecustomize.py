@@ -23,6 +23,7 @@ MIN_POOL_INTERVAL = 0.5
 # The C library serves a larger buffer with mmap and mremap.
 READ_SIZE = 120 << 10
 NUMPY_DISABLE = os.environ.get("MOS_NUMPY_DISABLE", "")
+IN_WORKER = "MOS_IN_WORKER"
 starting_role = None
 repeats_tasks = sys.version_info >= (3, 8) and bool(os.environ.get("MOS_RETRY_TASKS"))
 # For each module, the patches that --workers and a Jupyter kernel need.
@@ -37,48 +38,60 @@ def announce(what):
         pass
 
 
+def task_queue(process):
+    """Returns None unless the process is a worker of a pool, and has not been started."""
+    target, args = getattr(process, "_target", None), getattr(process, "_args", ())
+    if type(target) is not type(task_queue) or not args:
+        return None
+    is_worker = ("%s.%s" % (target.__module__, target.__name__)).endswith(WORKER_FUNCTIONS)
+    return args[0] if is_worker and hasattr(args[0], "_reader") else None
+
+
 def patch_process(module):
+    """_mos_growth and _mos_retry take part by giving a pool's queue a demand and a broker."""
     from time import monotonic
 
     cls, last_pool = module.BaseProcess, [float("-inf")]
     start, bootstrap = cls.start, cls._bootstrap
 
-    def is_lasting_worker(process):
-        target, args = getattr(process, "_target", None), getattr(process, "_args", ())
-        if type(target) is not type(start):
-            return False
-        name = "%s.%s" % (target.__module__, target.__name__)
-        if not name.endswith(WORKER_FUNCTIONS) or not args or not hasattr(args[0], "_reader"):
-            return False
-        queue, now = args[0], monotonic()
+    def role_of(process, queue):
+        if not queue:
+            is_manager = getattr(getattr(process, "_target", None), "__name__", None) == "_run_server"
+            return HELPER if is_manager else None
         if not hasattr(queue, "_mos_is_lasting"):
-            max_tasks = "loky" not in name and len(args) > 4 and args[4]
-            queue._mos_is_lasting = not max_tasks and now - last_pool[0] > MIN_POOL_INTERVAL
-            last_pool[0] = now
-        return queue._mos_is_lasting
+            max_tasks = "loky" not in process._target.__module__ and any(process._args[4:5])
+            queue._mos_is_lasting = not max_tasks and monotonic() - last_pool[0] > MIN_POOL_INTERVAL
+            last_pool[0] = monotonic()
+        return SPAWNED if queue._mos_is_lasting else None
 
     def start_and_announce(self):
         global starting_role
-        is_manager = getattr(getattr(self, "_target", None), "__name__", None) == "_run_server"
-        role = starting_role = HELPER if is_manager else SPAWNED if is_lasting_worker(self) else None
+        queue = task_queue(self)
+        state = vars(queue) if queue and "_mos_is_clone" not in vars(self) else {}
+        demand, broker = state.get("_mos_demand"), state.get("_mos_broker")
+        if demand:
+            demand.before_start(self)
+        role = starting_role = role_of(self, queue)
         if role:
             self._mos_role = role
             announce(PARENT)
-        return start(self)
+        return broker.start(self, start) if broker else start(self)
 
     def bootstrap_where_placed(self, *args, **kwargs):
+        if job_count and task_queue(self):
+            os.environ[IN_WORKER] = "1"
         if "_mos_template" in vars(self):
             load("_mos_template").restore(self)
         role = vars(self).get("_mos_role")
-        if not role:
-            announce(CHILD)
-            return bootstrap(self, *args, **kwargs)
         # The warden ignores a worker's second announcement.
-        announce(FORKED if role == SPAWNED else role)
+        announce(FORKED if role == SPAWNED else role or CHILD)
         try:
+            if vars(self).get("_mos_channel"):
+                self._target = __import__("_mos_tasks").runner(self)
             return bootstrap(self, *args, **kwargs)
         finally:
-            announce(FINISHED)
+            if role:
+                announce(FINISHED)
 
     cls.start, cls._bootstrap = start_and_announce, bootstrap_where_placed
 
@@ -140,12 +153,7 @@ QUEUE_MODULES = {
     "multiprocessing.pool",
     "multiprocessing.queues",
 }
-RETRY_MODULES = POOL_MODULES | {
-    "loky.process_executor",
-    "multiprocess.process",
-    "multiprocessing.process",
-    "multiprocessing.spawn",
-}
+RETRY_MODULES = POOL_MODULES | {"loky.process_executor", "multiprocessing.spawn"}
 ALWAYS_PATCHED = set(ANNOUNCERS) | RETRY_MODULES | QUEUE_MODULES
 
 
@@ -355,5 +363,6 @@ def worker_count():
 
 if sys.version_info >= (3, 6):
     announce_role()
-    install(worker_count())
+    job_count = worker_count()
+    install(job_count)
 import_hidden_module()
