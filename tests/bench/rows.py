@@ -41,7 +41,7 @@ def timed(cluster, command):
 
 def speed(options, link, job, tasks):
     """Elapsed seconds on two nodes with one real CPU each. A first run has no history and empty caches.
-    Dask's cluster is already running. "% remote" is the job's CPU time on the server, per elapsed time.
+    Dask's cluster is already running. make has -j3 on all sides. "% remote" is the job's CPU time on the server, per elapsed time.
     "MB" (both directions) and "home ms" are per second of that CPU time in the later run. The latter is the
     CPU time of mos's own processes, without the deputies.
     At scale 2, speed-primes is the README's example. The minute rows are sized for a minute at home."""
@@ -50,7 +50,7 @@ def speed(options, link, job, tasks):
     command = {
         "primes": f"{PYTHON} primes.py {count}",
         "joblib": f"{PYTHON} primes_with.py joblib {count}",
-        "make": f"make -srB UNITS={count}",
+        "make": f"make -srB -j3 UNITS={count}",
         "xargs": f"sh xargs.sh {count}",
     }[job]
     with_dask = {"primes": "dask", "joblib": "joblib-dask"}.get(job)
@@ -73,7 +73,7 @@ def speed(options, link, job, tasks):
             run("mos later", f"{options.mosrun} --workers {command}")
         elif job == "make":
             with cluster.distcc():
-                run("distcc", f"{command} -j3 CC='distcc gcc'")
+                run("distcc", f"{command} CC='distcc gcc'")
         elif with_dask:
             with cluster.dask([HOME, *cluster.servers], threads=1):
                 run(side, f"{PYTHON} primes_with.py {with_dask} {count}")
