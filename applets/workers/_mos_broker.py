@@ -215,12 +215,11 @@ class Relay:
         self.new.append(worker)
 
     def announce(self, worker: Worker) -> None:
-        worker.is_exempt = (
-            self.policy.scope == retry.DESPITE_EFFECTS
-            or not self.policy.has_startup_code
-        )
+        policy = self.policy
+        worker.is_exempt = policy.starts_exempt or not policy.has_startup_code
+        role = warden.EXEMPT if policy.starts_exempt else warden.NEW
         warden.about_worker(
-            worker.popen.pid, warden.EXEMPT if worker.is_exempt else warden.REVOKE
+            worker.popen.pid, role if worker.is_exempt else warden.REVOKE
         )
 
     def wake(self) -> None:
@@ -403,6 +402,9 @@ class Relay:
     def on_exit(self, worker: Worker) -> None:
         pid, task = worker.popen.pid, worker.task
         if worker.is_final or not warden.about_worker(pid):
+            if self.repeats and not task and pid != worker.first_pid:
+                # No other worker may ever ask for that task.
+                self.give_up(worker, "it has exited instead of repeating a task")
             self.release(worker)
             return
         self.disconnect(worker)
@@ -414,12 +416,13 @@ class Relay:
         try:
             obstacle = self.obstacle(worker)
             if not obstacle:
-                self.replace(worker)
+                # A worker that the pool forks meanwhile would keep the new channel open.
+                with self.broker.lock:
+                    self.replace(worker)
         except Exception as error:  # noqa: BLE001
             obstacle = f"no new worker can be started: {error}"
         if obstacle:
-            warden.tell_user(f"process {pid} is not replaced: {obstacle}")
-            worker.process._mos_failure = obstacle
+            self.give_up(worker, obstacle)
             self.release(worker)
         elif task:
             self.take_task(worker)
@@ -427,6 +430,11 @@ class Relay:
             if task.size >= MIN_TASK:
                 warden.about_worker(pid, warden.REPEATED)
                 warden.tell_user(f"repeating the task of process {pid}")
+
+    def give_up(self, worker: Worker, why: str) -> None:
+        """Makes the pool fail once the worker is released."""
+        warden.tell_user(f"process {worker.popen.pid} is not replaced: {why}")
+        worker.process._mos_failure = why
 
     def obstacle(self, worker: Worker) -> "str | None":
         task = worker.task

@@ -4,7 +4,10 @@ import _thread
 import functools
 import os
 import sys
+from contextlib import suppress
 from weakref import WeakSet, finalize
+
+from _mos_retry import retries_all
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -13,7 +16,7 @@ if TYPE_CHECKING:
 
 # The fd and the steps of src/guest/recovery/tasks.rs.
 FD = -0x6D6F74
-BEGIN, END, STOP, PAUSE, RESUME, BEGIN_EXEMPT, ASK = range(7)
+BEGIN, END, STOP, PAUSE, RESUME, EXEMPT, ASK = range(7)
 # wire::tasks::Report::NEW_WORKER
 NEW_WORKER = 1 << 20
 STANDARD_LIBRARY = os.path.dirname(os.__file__) + "/"
@@ -26,12 +29,17 @@ HOUSEKEEPING = [
 ]
 # The exit handlers and finalizers of these only release resources.
 CLEANING_PACKAGES = (
+    "PIL",
+    "certifi",
+    "h5py",
     "joblib",
     "llvmlite",
     "loky",
+    "matplotlib",
     "multiprocess",
     "multiprocessing",
     "numba",
+    "pyarrow",
     "tempfile",
     "weakref",
 )
@@ -46,7 +54,7 @@ written_files: "WeakSet[Any]" = WeakSet()
 
 
 def tell_host(step: int, channel: int = NEW_WORKER) -> bool:
-    """Returns whether the process has been remote, and has had no effect, since BEGIN."""
+    """Returns whether the process is remote, and its task could be repeated."""
     try:
         return os.lseek(FD, channel, step) == 1
     except OSError:
@@ -55,6 +63,10 @@ def tell_host(step: int, channel: int = NEW_WORKER) -> bool:
 
 def pause() -> None:
     """Until resume(), what this thread does is not an effect."""
+    with suppress(
+        Exception
+    ):  # A warning would take the task's unfinished line with it.
+        sys.stderr.flush()
     paused.add(_thread.get_ident())
     tell_host(PAUSE)
 
@@ -65,9 +77,11 @@ def resume() -> None:
     patch_housekeeping()
 
 
-def is_installed(module: object) -> bool:
+def imports_installed(_: object, module: object = None) -> bool:
+    """A reload is not an import: a task may use one to run a module for its effects."""
     path = str(getattr(module, "__file__", ""))
-    return "-packages/" in path or path.startswith(STANDARD_LIBRARY)
+    is_import = getattr(getattr(module, "__spec__", None), "_initializing", False)
+    return is_import and ("-packages/" in path or path.startswith(STANDARD_LIBRARY))
 
 
 def unwatched(
@@ -107,8 +121,14 @@ def patch_housekeeping() -> None:
 
 
 def may_write(handler: object) -> bool:
-    package = str(getattr(handler, "__module__", "")).split(".")[0]
-    return package not in CLEANING_PACKAGES
+    module = str(getattr(handler, "__module__", ""))
+    # has_buffered_records() covers logging.shutdown().
+    return module != "logging" and module.split(".")[0] not in CLEANING_PACKAGES
+
+
+def is_relevant(handler: object) -> bool:
+    """Whether a new exit handler may write what tasks have left. --retry-tasks trusts installed packages."""
+    return may_write(handler) and not (retries_all and _thread.get_ident() in paused)
 
 
 @functools.lru_cache(None)
@@ -117,26 +137,20 @@ def patch_once() -> None:
     from importlib.machinery import SourceFileLoader
 
     # Every worker imports the packages that it needs, so their effects do not belong to a task.
-    run = unwatched(SourceFileLoader.exec_module, lambda _, it=None: is_installed(it))
+    run = unwatched(SourceFileLoader.exec_module, imports_installed)
     setattr(SourceFileLoader, "exec_module", run)  # noqa: B010
     register: Any = atexit.register
     init: Any = finalize.__init__
 
     def init_and_note(*args: "Any", **kwargs: object) -> None:
         init(*args, **kwargs)
-        if (
-            watched_pid
-            and _thread.get_ident() not in paused
-            and any(map(may_write, args[2:3]))
-        ):
+        if watched_pid and any(map(is_relevant, args[2:3])):
             weak_finalizers.add(args[0])
 
     @functools.wraps(register)
     def register_and_note(*args: "Any", **kwargs: object) -> object:
         global has_exit_handler
-        has_exit_handler |= _thread.get_ident() not in paused and any(
-            map(may_write, args[:1])
-        )
+        has_exit_handler |= any(map(is_relevant, args[:1]))
         return register(*args, **kwargs)
 
     vars(atexit)["register"] = register_and_note
@@ -144,7 +158,7 @@ def patch_once() -> None:
     patch_housekeeping()
 
 
-def watch_start() -> None:
+def watch_start(is_exempt: bool) -> None:
     """Call before any of the program's code runs in a worker."""
     global watched_pid
     if watched_pid != os.getpid():
@@ -152,7 +166,7 @@ def watch_start() -> None:
         paused.clear()
         weak_finalizers.clear()
         patch_once()
-        tell_host(BEGIN)
+        tell_host(EXEMPT if is_exempt else BEGIN)
 
 
 def stop_watching() -> None:
@@ -162,7 +176,7 @@ def stop_watching() -> None:
 
 
 def track_files() -> None:
-    """Under --retry-tasks, nothing else knows of the files that stay open from one task to the next."""
+    """Under --retry-tasks, a file in append mode may stay open from one task to the next."""
     import builtins
     import io
 
@@ -188,12 +202,23 @@ def libc() -> "Any":
     return ctypes.CDLL(None)
 
 
+def has_buffered_records() -> bool:
+    """A MemoryHandler may write them at exit, and need not have a file until then."""
+    handlers = sys.modules.get("logging.handlers")
+    return handlers is not None and any(
+        isinstance(it, handlers.BufferingHandler) and it.buffer
+        for it in [ref() for ref in list(handlers.logging._handlerList)]
+    )
+
+
 def flush_output(util: "Any", is_forked: bool) -> bool:
     """Call after a task. Returns False if some of its output may still be in this process."""
     try:
         files = [it for it in written_files if not it.closed] if written_files else []
         # A new worker would truncate any other file, and a binary one may have a compressor before it.
         if any(it.mode not in ("a", "at", "a+") for it in files):
+            return False
+        if has_buffered_records():
             return False
         for file in [sys.stdout, sys.stderr, sys.__stdout__, *files]:
             if file:

@@ -48,6 +48,10 @@ class Policy:
         self.is_forked = method in ("fork", "forkserver")
         # An initializer, or the import of the main module.
         self.has_startup_code = args[2] is not None or method not in ("fork", "loky")
+        # Nothing that it does before its first task matters, and home has none of its memory.
+        self.starts_exempt = (
+            retries_all or method == "loky" and not self.has_startup_code
+        )
         # Otherwise the pool may start a worker at any time, with the program's state of that time.
         self.starts_at_once = method == "fork" or module.endswith(".pool")
         # A program that avoids fork is forked only at the user's request.
@@ -73,7 +77,7 @@ def patch_spawn(module: "ModuleType") -> None:
             return
         import _mos_effects as effects
 
-        effects.watch_start()
+        effects.watch_start(retries_all)
         prepare(data)
         # Next, it opens the pool's queues.
         effects.pause()

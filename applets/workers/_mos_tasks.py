@@ -19,7 +19,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-# Under --retry-tasks, the host is told of a new task at most this often.
+# The result of a shorter task may wait until its worker asks for the next one.
+SHORT_SECONDS = 0.05
+# The host is told of the task after such a one at most this often.
 NOTICE_SECONDS = 0.2
 # How long a worker waits for its next task in the request that has sent a result.
 BRIEF_SECONDS = 0.02
@@ -48,7 +50,12 @@ class Client:
         self.is_exempt = self.policy.scope == retry.DESPITE_EFFECTS
         self.is_fast = sys.modules["_mos_hook"].has_fast_queues()
         self.is_replaceable, self.has_started = True, False
-        self.notice_at = 0.0
+        self.is_last_task = self.policy.scope == retry.FIRST_TASK
+        self.began_at = self.told_at = 0.0
+        # The current task is kept until its result has been sent.
+        self.task: object = None
+        # A result and its pickle.
+        self.unsent: tuple[object, bytes] | None = None
         # The read of an answer that the broker owes.
         self.next_read: Any = None
         self.fd = self.channel.fileno()
@@ -58,40 +65,40 @@ class Client:
     def start(self) -> None:
         if self.first_pid:  # The broker's thread blocks it.
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGPIPE])
-        effects.watch_start()
+        effects.watch_start(self.policy.starts_exempt)
         effects.resume()
         if self.is_exempt:
-            effects.tell_host(effects.STOP)
             effects.track_files()
-            self.begin()
 
     def begin(self) -> None:
-        if not self.is_replaceable:
-            return
-        if not self.is_exempt:
+        if self.is_replaceable and not self.is_exempt:
             effects.tell_host(effects.BEGIN, self.fd)
-        elif monotonic() >= self.notice_at:
-            self.notice_at = monotonic() + NOTICE_SECONDS
-            effects.tell_host(effects.BEGIN_EXEMPT)
+            self.told_at = monotonic()
 
-    def end(self) -> None:
-        """Once its result is sent, a task is not repeated, so none of its output may be left here."""
-        others = threading.enumerate()[1:]
-        has_writer = any(
-            not self.is_exempt or it.name == "QueueFeederThread" for it in others
-        )
+    def may_write(self, thread: threading.Thread) -> bool:
+        """A worker waits for these threads before it exits."""
+        is_awaited = not thread.daemon or thread.name == "QueueFeederThread"
+        return is_awaited or not self.is_exempt
+
+    def end(self) -> bool:
+        """Once its result is sent, a task is not repeated, so none of its output may be left here.
+
+        Returns whether the worker is remote, and stays replaceable without another step.
+        """
+        has_writer = any(map(self.may_write, threading.enumerate()[1:]))
         is_replaceable = not has_writer and effects.flush_output(
             self.util, self.policy.is_forked
         )
         if is_replaceable != self.is_replaceable:
             self.is_replaceable = is_replaceable
-            effects.tell_host(effects.STOP)
             if self.is_exempt:
                 warden.about_worker(
                     os.getpid(), warden.EXEMPT if is_replaceable else warden.REVOKE
                 )
-        if not self.is_exempt:
-            effects.tell_host(effects.END, self.fd)
+            effects.tell_host(effects.STOP)
+        if self.is_exempt:
+            return is_replaceable and effects.tell_host(effects.EXEMPT)
+        return effects.tell_host(effects.END, self.fd)
 
     def close(self) -> None:
         effects.stop_watching()
@@ -142,23 +149,39 @@ class Client:
         self.has_started = True
         return bool(is_relevant) and not effects.tell_host(effects.ASK)
 
+    def send_unsent(self, flags: int = 0) -> None:
+        """Destructors follow the result, as they do natively. Those of joblib's arrays must not run twice."""
+        unsent, self.unsent = self.unsent, None
+        if unsent:
+            self.send(retry.HAS_RESULT | flags, unsent[1])
+            self.task = None
+
     def get(self, **kwargs: "Any") -> object:
         if self.channel.closed:
             return self.tasks.get(**kwargs)
+        is_watched = bool(self.unsent)
         try:
+            self.send_unsent(retry.WANTS_TASK)
             if self.had_startup_effect():
-                self.leave()
-                return self.get(**kwargs)
-            self.begin()
+                if not self.first_pid:
+                    self.leave()
+                    return self.get(**kwargs)
+                # The broker may have no other worker for the lost task.
+                self.is_replaceable, self.is_last_task = False, True
+            if not self.next_read:
+                self.begin()
             message = self.receive(kwargs.get("timeout"))
         except (EOFError, ConnectionError):
             self.close()
             return self.get(**kwargs)
         if not message:
             raise sys.modules["queue"].Empty
-        # It may have migrated while it waited.
-        self.begin()
-        return self.loads(message)
+        self.began_at = monotonic()
+        # It may have migrated while it waited. Otherwise the watch continues from the previous task.
+        if not is_watched or self.began_at > self.told_at + NOTICE_SECONDS:
+            self.begin()
+        self.task = self.loads(message)
+        return self.task
 
     def put(self, item: "Any") -> None:
         # An executor's worker announces its exit with the pid by which the executor knows it.
@@ -171,19 +194,24 @@ class Client:
         if self.channel.closed:
             self.results.put(item)
             return
+        self.send_unsent()
         pickled: list[bytes] = []
         writer = queues.View(None, send_bytes=pickled.append)
         type(self.results).put(
             queues.View(self.results, _wlock=None, _writer=writer), item
         )
-        if self.policy.scope != retry.FIRST_TASK:
-            self.end()
-        if exits or self.policy.scope == retry.FIRST_TASK:
+        is_watched = not self.is_last_task and self.end()
+        is_short = monotonic() < self.began_at + SHORT_SECONDS
+        if exits or self.is_last_task:
             self.leave(pickled.pop())
-        elif self.policy.is_transient:  # It may exit instead of taking another task.
-            self.send(retry.HAS_RESULT, pickled.pop())
-        else:
+        elif not self.policy.is_transient:
             self.send(retry.HAS_RESULT | retry.WANTS_TASK, pickled.pop())
+        elif is_watched and is_short:  # It may exit instead of taking another task.
+            self.unsent = item, pickled.pop()
+            return
+        else:
+            self.send(retry.HAS_RESULT, pickled.pop())
+        self.task = None
 
 
 def runner(process: "Any") -> "Callable[..., object]":
@@ -193,11 +221,15 @@ def runner(process: "Any") -> "Callable[..., object]":
     def run(tasks: object, results: object, *args: object) -> None:
         client = Client(process, tasks, results)
         client.start()
-        target(
-            queues.View(tasks, get=client.get),
-            queues.View(results, put=client.put),
-            *args,
-        )
+        try:
+            target(
+                queues.View(tasks, get=client.get),
+                queues.View(results, put=client.put),
+                *args,
+            )
+        finally:
+            with suppress(ConnectionError):
+                client.send_unsent()
         if not client.channel.closed:
             client.leave()
 

@@ -6,7 +6,7 @@ from errno import ENOENT, EOWNERDEAD
 # The second is sys::launch::OWN_REQUEST.
 SYS_OPEN, OWN_REQUEST = 2, 0x6D6F7321
 # The requests about a worker, as in src/home/warden/pools/mod.rs.
-EXEMPT, REVOKE, WATCH, REPEATED, ASK = range(5)
+EXEMPT, REVOKE, WATCH, REPEATED, ASK, NEW = range(6)
 
 
 def ask(name: str, value: int) -> int:

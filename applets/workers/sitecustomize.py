@@ -24,6 +24,8 @@ MIN_POOL_INTERVAL = 0.5
 READ_SIZE = 120 << 10
 NUMPY_DISABLE = os.environ.get("MOS_NUMPY_DISABLE", "")
 IN_WORKER = "MOS_IN_WORKER"
+words = getattr(sys, "argv", [])
+is_loky_worker = words[1:2] == ["--process-name"] and "LokyProcess" in str(words)
 starting_role = None
 repeats_tasks = sys.version_info >= (3, 8) and bool(os.environ.get("MOS_RETRY_TASKS"))
 # For each module, the patches that --workers and a Jupyter kernel need.
@@ -109,8 +111,7 @@ def patch_spawn(module):
 
 
 def announce_role():
-    words = getattr(sys, "argv", [])
-    if words[1:2] == ["--process-name"] and "LokyProcess" in str(words):
+    if is_loky_worker:
         announce(SPAWNED)
     elif words[:1] == ["-c"] and os.path.exists("/proc/self/cmdline"):
         with open("/proc/self/cmdline", "rb") as file:
@@ -339,6 +340,9 @@ def install(count):
     for name in (patches.keys() | ALWAYS_PATCHED) & sys.modules.keys():
         if sys.modules[name]:
             patch(sys.modules[name])
+    if is_loky_worker and repeats_tasks and load("_mos_effects"):
+        # It imports its initializer's module before it knows its pool, and that may register an exit handler.
+        load("_mos_effects").patch_once()
 
 
 def import_hidden_module():

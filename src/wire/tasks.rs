@@ -5,9 +5,11 @@ use crate::sys::ids::Fd;
 /// The name that a deputy opens in `/proc/self`, with a packed [`Report`] as the mode. The result is
 /// the worker's channel if the warden regards its task as repeatable, and otherwise negative.
 pub(crate) const REPORT: &str = "mostask";
-/// A host passes this when it asks for its guest's mode of protection. The warden adds it to the result
-/// if the guest is a worker whose next task will be watched.
+/// A host passes these when it asks for its guest's mode of protection. The warden adds one to the result
+/// if the guest is a worker whose next task will be watched, or whose effects do not matter.
+pub(crate) const ROLES: i64 = AWAITS_NEXT_TASK | IS_EXEMPT;
 pub(crate) const AWAITS_NEXT_TASK: i64 = 1 << 8;
+pub(crate) const IS_EXEMPT: i64 = 1 << 9;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
@@ -17,7 +19,7 @@ pub(crate) enum Event {
     Watching,
     /// The worker is about to migrate, and has had no effect.
     Leaving,
-    /// It has come from another host.
+    /// It has come from another host, or has failed to leave.
     Arrived,
 }
 
@@ -37,6 +39,8 @@ const FD_MASK: u64 = (1 << 22) - 1;
 impl Report {
     /// In place of the channel, before any of the program's code has run.
     pub(crate) const NEW_WORKER: Fd = Fd(1 << 20);
+    /// In place of the channel, while its effects do not matter. The host reports none of them.
+    pub(crate) const EXEMPT: Fd = Fd(1 << 21);
 
     pub(crate) fn pack(self) -> u64 {
         let [channel, hidden] = [self.channel, self.first_hidden].map(|it| it.arg().min(FD_MASK));

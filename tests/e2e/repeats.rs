@@ -2,10 +2,12 @@
 
 use crate::support::{scripts, source};
 
+fn script(name: &str) -> String {
+    format!("data={:?}; . $data/cases.sh; {name}", source("repeats"))
+}
+
 fn run(name: &str) {
-    let data = source("repeats");
-    let script = format!("data={data:?}; . $data/cases.sh; {name}");
-    scripts::with_all(&[], &["-n", "3", "--no-balance"], &script);
+    scripts::playground(3, &script(name));
 }
 
 #[test]
@@ -21,6 +23,30 @@ fn joblib_replaces_its_workers() {
 #[test]
 fn no_effect_happens_twice_and_no_output_is_lost() {
     run("refusals");
+}
+
+#[test]
+fn an_import_hides_no_effect_of_its_task() {
+    run("hidden_effects");
+}
+
+#[test]
+fn a_worker_that_may_hold_output_is_not_replaced() {
+    run("hidden_output");
+}
+
+#[test]
+fn an_effect_after_a_failed_migration_is_not_repeated() {
+    let (fault, options) = (
+        ("MOS_FAULT", "node-4/target.ready"),
+        ["-n", "4", "--no-balance"],
+    );
+    scripts::with(fault, &options, &script("failed_migration"));
+}
+
+#[test]
+fn a_lost_task_is_never_left_without_a_worker() {
+    run("replacements");
 }
 
 #[test]

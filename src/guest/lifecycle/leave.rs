@@ -159,6 +159,9 @@ impl Guest {
             }
         }
         self.ipc.mailboxes().resume(current)?;
+        if let Some(protection) = &mut self.protection {
+            protection.watch_stay(current)?;
+        }
         for index in self.task.thread_indices() {
             self.task.current(index).resume_after_failed_migration()?;
         }

@@ -23,6 +23,30 @@ const PRIVATE: [&str; 31] = [
     "set_mempolicy", "setitimer", "sigaltstack", "socket", "socketpair", "umask",
 ];
 
+/// Something in which a task can leave output that has yet to reach its destination.
+pub(super) enum Holder {
+    File,
+    Socket,
+    /// A child, or another fd for a standard stream.
+    Other,
+}
+
+/// What a syscall may create.
+pub(super) fn new_holder(call: &Syscall) -> Option<Holder> {
+    let is_standard = matches!(call.fd(), Fd(1 | 2));
+    let duplicates = matches!(call.args[1] as i32, libc::F_DUPFD | libc::F_DUPFD_CLOEXEC);
+    match table::find(call.nr)?.name {
+        "creat" | "open" | "openat" | "openat2" => {
+            (traces::trace(call.nr, &call.args) == Trace::Seen).then_some(Holder::File)
+        }
+        "socket" => Some(Holder::Socket),
+        "clone" | "clone3" | "fork" | "vfork" => Some(Holder::Other),
+        "dup" | "dup2" | "dup3" if is_standard => Some(Holder::Other),
+        "fcntl" if is_standard && duplicates => Some(Holder::Other),
+        _ => None,
+    }
+}
+
 pub(super) struct Effects {
     /// The socket on which the worker gets tasks and returns results.
     pub channel: Fd,

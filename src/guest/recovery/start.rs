@@ -20,7 +20,7 @@ use crate::sys::stub::stage::journal::{END, FD, FIRST_RECORD, RENEWS};
 use crate::syscall::queue::is_queue_call;
 use crate::syscall::traces::{self, Trace};
 use crate::syscall::{self, Resume, futex};
-use crate::wire::tasks::AWAITS_NEXT_TASK;
+use crate::wire::tasks::{AWAITS_NEXT_TASK, IS_EXEMPT, ROLES};
 
 /// Every point reads the pages that have no dirty tracking.
 const MAX_IMPLIED_BASELINE: u64 = 128 << 20;
@@ -38,11 +38,8 @@ impl Protection {
         let words = current.deputy().read_memory(stub + FD, END + 8 - FD)?;
         let round_trip = start.elapsed();
         let (fd, end) = (word64(&words, 0), word64(&words, (END - FD) as usize));
-        let reply = current
-            .deputy()
-            .ask_warden(MODE, 0, AWAITS_NEXT_TASK as u64)?
-            .max(0);
-        let mode = Mode::of(reply & !AWAITS_NEXT_TASK);
+        let reply = current.deputy().ask_warden(MODE, 0, ROLES as u64)?.max(0);
+        let mode = Mode::of(reply & !ROLES);
         // A new warden may not know the mode yet.
         let Some(mode) = mode.or((fd != 0).then_some(Mode::Implied)) else {
             return Ok(None);
@@ -51,6 +48,9 @@ impl Protection {
         protection.account.budget.on_request(0, round_trip);
         if reply & AWAITS_NEXT_TASK != 0 && mode == Mode::Implied {
             protection.account.budget.lend_for_task();
+        }
+        if reply & IS_EXEMPT != 0 && fd == 0 && protection.exempt_arrival(current)? {
+            return Ok(Some(protection));
         }
         if fd != 0 && current.can_roll_back() {
             let fd = Fd::from_arg(fd);

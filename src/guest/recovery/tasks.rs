@@ -5,10 +5,10 @@
 
 use std::collections::HashSet;
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::Protection;
-use super::effects::Effects;
+use super::effects::{self, Effects, Holder};
 use crate::guest::host::Syscall;
 use crate::guest::rollback;
 use crate::guest::task::Current;
@@ -21,12 +21,12 @@ use crate::wire::tasks::{Event, REPORT, Report};
 
 /// The hook calls lseek(2) on this fd, with its channel as the offset and a [`Step`] as `whence`.
 const FD: Fd = Fd(-0x6d6f74);
-/// A longer task gets recovery points.
+/// A task that computes for longer gets recovery points.
 const LONG_TASK: Duration = Duration::from_secs(60);
 /// Each task with an effect multiplies the number of tasks without one that must precede the end of points.
 const DOUBT_FACTOR: u32 = 4;
 
-/// `applets/workers/_mos_tasks.py` has the same numbers.
+/// `applets/workers/_mos_effects.py` has the same numbers.
 #[derive(Clone, Copy)]
 enum Step {
     /// The worker could be replaced now.
@@ -38,16 +38,17 @@ enum Step {
     /// The calling thread does what every new worker does, until `Resume`.
     Pause,
     Resume,
-    /// A task begins under `--retry-tasks`.
-    BeginExempt,
-    /// Only returns whether it has had no effect since `Begin`, as all steps do.
+    /// Its effects do not matter until the next `Begin` or `Stop`. Under `--retry-tasks`, this precedes
+    /// each result.
+    Exempt,
+    /// Only returns whether its task could be repeated, as all steps do.
     Ask,
 }
 
 impl Step {
     fn of(call: &Syscall) -> Option<Step> {
         use Step::*;
-        let all = [Begin, End, Stop, Pause, Resume, BeginExempt, Ask];
+        let all = [Begin, End, Stop, Pause, Resume, Exempt, Ask];
         let step = all.get(call.args[2] as u32 as usize).copied();
         step.filter(|_| call.nr == abi::SYS_LSEEK && call.fd() == FD)
     }
@@ -55,13 +56,17 @@ impl Step {
 
 #[derive(Default)]
 pub(super) struct Tasks {
-    /// Present while the warden relies on this host to report the next effect.
+    /// Present while the warden relies on this host to report that the task cannot be repeated.
     watched: Option<Effects>,
-    is_exempt: bool,
     paused: HashSet<Pid>,
-    /// A paused thread may have opened something since the warden's last check.
+    /// Since the warden's last check, it may have gained something that holds output.
     needs_check: bool,
-    began_at: Option<Instant>,
+    /// The same, unless it has closed all new files again.
+    has_opened: bool,
+    /// The warden expects it on another host.
+    is_leaving: bool,
+    /// For how long the current task has computed. `None` if it has not begun on this host.
+    computed: Option<Duration>,
     is_long: bool,
     /// The tasks with an effect, and those without one since the last of them.
     with_effect: u32,
@@ -72,19 +77,21 @@ pub(super) struct Tasks {
 
 impl Tasks {
     pub(super) fn is_repeatable(&self) -> bool {
-        self.is_exempt || self.watched.is_some()
+        self.watched.is_some()
+    }
+
+    fn is_exempt(&self) -> bool {
+        (self.watched.as_ref()).is_some_and(|it| it.channel == Report::EXEMPT)
     }
 
     pub(super) fn replaces_points(&self) -> bool {
         self.replaces_points && self.is_repeatable()
     }
 
-    /// Call about once a second of CPU time.
+    /// Call about once a second while the process computes.
     pub(super) fn on_computed(&mut self) {
-        if self
-            .began_at
-            .is_some_and(|it| it.elapsed() > scaled(LONG_TASK))
-        {
+        self.computed = self.computed.map(|it| it + Duration::from_secs(1));
+        if self.computed > Some(scaled(LONG_TASK)) {
             (self.is_long, self.replaces_points) = (true, false);
         }
     }
@@ -99,7 +106,9 @@ impl Tasks {
         };
         let reply = current.deputy().ask_warden(REPORT, 1, report.pack())?;
         self.watched = (reply >= 0).then(|| Effects::new(Fd(reply as i32)));
-        self.needs_check = false;
+        // No other event makes the warden check.
+        self.needs_check = event != Event::Watching;
+        current.fds_mut().take_new_files();
         Ok(())
     }
 
@@ -110,42 +119,62 @@ impl Tasks {
         }
     }
 
+    /// Has the warden look for anything new that could hold the output of the task that ends.
+    fn check_output(&mut self, current: &mut Current) -> io::Result<()> {
+        self.needs_check |=
+            std::mem::take(&mut self.has_opened) && current.fds_mut().take_new_files();
+        match self.watched.as_ref().map(|it| it.channel) {
+            Some(channel) if self.needs_check => self.report(current, Event::Watching, channel),
+            _ => Ok(()),
+        }
+    }
+
+    fn begin(&mut self, current: &mut Current, channel: Fd) -> io::Result<()> {
+        self.computed = Some(Duration::ZERO);
+        match &mut self.watched {
+            Some(watched) if watched.channel != Report::EXEMPT => {
+                watched.channel = channel;
+                Ok(())
+            }
+            // Data on a direct stream would not pass the gate.
+            _ if current.fds().has_ipc() => self.stop_watching(current, Event::Effect),
+            _ => self.report(current, Event::Watching, channel),
+        }
+    }
+
+    fn end(&mut self, current: &mut Current) -> io::Result<()> {
+        self.check_output(current)?;
+        if self.watched.is_some() {
+            self.without_effect = self.without_effect.saturating_add(1);
+        } else if self.computed.is_some() {
+            (self.with_effect, self.without_effect) = (self.with_effect.saturating_add(1), 0);
+        }
+        self.replaces_points = !std::mem::take(&mut self.is_long)
+            && self.without_effect >= DOUBT_FACTOR.saturating_pow(self.with_effect);
+        Ok(())
+    }
+
+    fn exempt(&mut self, current: &mut Current) -> io::Result<()> {
+        self.computed = Some(Duration::ZERO);
+        self.replaces_points = !std::mem::take(&mut self.is_long);
+        match self.is_exempt() {
+            true => self.check_output(current),
+            false => self.report(current, Event::Watching, Report::EXEMPT),
+        }
+    }
+
     fn on_step(&mut self, current: &mut Current, step: Step, channel: Fd) -> io::Result<()> {
         match step {
-            Step::Begin => {
-                self.began_at = Some(Instant::now());
-                if let Some(watched) = &mut self.watched {
-                    watched.channel = channel;
-                } else if !current.fds().has_ipc() {
-                    // Data on a direct stream would not pass the gate.
-                    self.report(current, Event::Watching, channel)?;
-                }
-            }
-            Step::End => {
-                if self.watched.is_some() && self.needs_check {
-                    self.report(current, Event::Watching, channel)?;
-                }
-                (self.with_effect, self.without_effect) = match self.watched {
-                    Some(_) => (self.with_effect, self.without_effect.saturating_add(1)),
-                    None => (self.with_effect.saturating_add(1), 0),
-                };
-                self.replaces_points = !std::mem::take(&mut self.is_long)
-                    && self.without_effect >= DOUBT_FACTOR.saturating_pow(self.with_effect);
-            }
-            Step::Stop => {
-                self.is_exempt = false;
-                self.stop_watching(current, Event::Effect)?;
-            }
+            Step::Begin => self.begin(current, channel)?,
+            Step::End => self.end(current)?,
+            Step::Stop => self.stop_watching(current, Event::Effect)?,
             Step::Pause => {
                 self.paused.insert(current.tid());
             }
             Step::Resume => {
                 self.paused.remove(&current.tid());
             }
-            Step::BeginExempt => {
-                (self.is_exempt, self.began_at) = (true, Some(Instant::now()));
-                self.replaces_points = !std::mem::take(&mut self.is_long);
-            }
+            Step::Exempt => self.exempt(current)?,
             Step::Ask => {}
         }
         Ok(())
@@ -155,10 +184,17 @@ impl Tasks {
         let Some(watched) = &mut self.watched else {
             return Ok(());
         };
-        if self.paused.contains(&call.tid()) && !call.is_exec() {
-            let trace = traces::trace(call.nr, &call.args);
-            self.needs_check |= trace == traces::Trace::Seen && call.nr != abi::SYS_WRITE;
-        } else if watched.is_lasting(current, call)? {
+        // The buffer of the standard output may also hold what the task has printed.
+        let is_output = matches!(call.nr, abi::SYS_WRITE | abi::SYS_WRITEV) && call.fd() == Fd(1);
+        let is_paused = self.paused.contains(&call.tid()) && !is_output;
+        match effects::new_holder(call) {
+            Some(Holder::File) => self.has_opened = true,
+            Some(Holder::Socket) => self.needs_check |= is_paused,
+            Some(Holder::Other) => self.needs_check = true,
+            None => {}
+        }
+        let is_ignored = (is_paused || watched.channel == Report::EXEMPT) && !call.is_exec();
+        if !is_ignored && watched.is_lasting(current, call)? {
             log::debug!(target: "mos::tasks", "process {}: {}", current.home_pid(), traces::told(call.nr, &call.args));
             self.stop_watching(current, Event::Effect)?;
         }
@@ -196,11 +232,7 @@ impl Protection {
                 if matches!(step, Step::Begin | Step::Stop) {
                     self.account.budget.end_task_credit();
                 }
-                self.tasks.replaces_points &= self.mode() == Mode::Implied;
-                if self.tasks.replaces_points() && (current.can_roll_back() || self.log.is_some()) {
-                    rollback::commit_before_request(current, None)?;
-                    self.close_journal(current)?;
-                }
+                self.drop_replaced_points(current)?;
             }
             None => self.tasks.before_syscall(current, call)?,
         }
@@ -211,9 +243,18 @@ impl Protection {
         Ok(step.map(|_| self.tasks.watched.is_some().into()))
     }
 
+    fn drop_replaced_points(&mut self, current: &mut Current) -> io::Result<()> {
+        self.tasks.replaces_points &= self.mode() == Mode::Implied;
+        if self.tasks.replaces_points() && (current.can_roll_back() || self.log.is_some()) {
+            rollback::commit_before_request(current, None)?;
+            self.close_journal(current)?;
+        }
+        Ok(())
+    }
+
     /// Call before a store to shared memory.
     pub fn watch_store(&mut self, current: &mut Current) -> io::Result<()> {
-        match self.tasks.paused.contains(&current.tid()) {
+        match self.tasks.is_exempt() || self.tasks.paused.contains(&current.tid()) {
             true => Ok(()),
             false => self.tasks.stop_watching(current, Event::Effect),
         }
@@ -221,13 +262,36 @@ impl Protection {
 
     /// Call before the deputies get another owner.
     pub fn watch_departure(&mut self, current: &mut Current) -> io::Result<()> {
+        self.tasks.is_leaving |= self.tasks.is_repeatable();
         self.tasks.stop_watching(current, Event::Leaving)
+    }
+
+    /// Call after a failed migration, before the threads run. Otherwise the next host would continue a
+    /// watch that has missed effects.
+    pub(crate) fn watch_stay(&mut self, current: &mut Current) -> io::Result<()> {
+        match std::mem::take(&mut self.tasks.is_leaving) {
+            true => self.tasks.report(current, Event::Arrived, Fd(0)),
+            false => Ok(()),
+        }
+    }
+
+    /// For a worker whose effects do not matter. Returns whether it needs no journal.
+    pub(super) fn exempt_arrival(&mut self, current: &mut Current) -> io::Result<bool> {
+        if current.image().journey.home_has.is_none() {
+            self.tasks.exempt(current)?;
+            self.drop_replaced_points(current)?;
+        }
+        Ok(self.tasks.replaces_points())
     }
 
     /// Call before the threads of a migrated process run. What it has done at home is unknown.
     pub fn watch_arrival(&mut self, current: &mut Current) -> io::Result<()> {
         if current.image().journey.home_has.is_some() {
             self.tasks.report(current, Event::Arrived, Fd(0))?;
+            if self.tasks.is_repeatable() {
+                self.tasks.computed = Some(Duration::ZERO);
+                self.tasks.replaces_points = self.mode() == Mode::Implied && !current.has_journal();
+            }
         }
         if self.tasks.is_repeatable() {
             self.account.budget.end_task_credit();

@@ -28,6 +28,8 @@ pub struct FdTable {
     has_sent: bool,
     /// The fd opened last, and whether it has been duplicated, until any other syscall succeeds.
     newest: Option<(Fd, bool)>,
+    /// The files that have been opened or duplicated since [`FdTable::take_new_files`], and are still open.
+    new_files: BTreeSet<Fd>,
     /// One more than the highest fd obtained under the present `RLIMIT_NOFILE`.
     proven_limit: u32,
     pub(super) installs: u64,
@@ -138,6 +140,11 @@ impl FdTable {
         self.installs
     }
 
+    /// Whether a file has been opened or duplicated since the last call, and is still open.
+    pub(crate) fn take_new_files(&mut self) -> bool {
+        !std::mem::take(&mut self.new_files).is_empty()
+    }
+
     pub fn has_sent(&self) -> bool {
         self.has_sent
     }
@@ -201,15 +208,22 @@ impl FdTable {
                     self.entries.remove(fd);
                 }
                 self.local.retain(|fd| !range.contains(&fd.0));
+                while let Some(&fd) = self.new_files.range(Fd(*range.start())..).next()
+                    && range.contains(&fd.0)
+                {
+                    self.new_files.remove(&fd);
+                }
             }
             Change::Opened(fd) => {
                 self.set_kind(Fd(fd), FdKind::Home);
                 self.get_mut(Fd(fd)).is_exclusive = true;
+                self.new_files.insert(Fd(fd));
             }
             Change::Copied { from, to } => {
                 self.get_mut(Fd(from)).is_exclusive = false;
                 self.get_mut(Fd(to)).file = self.get(Fd(from)).file;
                 self.set_kind(Fd(to), self.get(Fd(from)).kind);
+                self.new_files.insert(Fd(to));
             }
             Change::Sent => {}
         }

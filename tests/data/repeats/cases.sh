@@ -8,7 +8,7 @@ python=$(python) options=
 gives() {
     want=$1 repeats=$2; shift 2; case=$*
     rm -rf job; mkdir job
-    (cd job; timeout 200 mosrun --workers=2 -L -h $options $python $data/job.py "$@") >out 2>said
+    (cd job; timeout 200 mosrun --workers=2 -L -h $options $python -B $data/job.py "$@") >out 2>said
     [ "$(tail -n 1 out)" = "$want" ] && [ $(grep -c 'repeating the task' said) = $repeats ] ||
         fail "$case: $(cat out said)"
 }
@@ -41,11 +41,32 @@ refusals() {
     for kind in stores reads_pipe buffered; do gives WorkerLostError 0 limited_pool $kind; done
 }
 
+hidden_effects() {
+    gives WorkerLostError 0 limited_pool reloads; wrote '1 1'
+    gives WorkerLostError 0 limited_pool flushed_by_import
+    [ $(grep -c unfinished out) = 1 ] || fail "$(cat out)"
+}
+
+hidden_output() {
+    for kind in installed_handler log_records duplicate; do gives WorkerLostError 0 limited_pool $kind; done
+    options=--retry-tasks
+    for kind in native_file child thread; do gives WorkerLostError 0 pool $kind; done
+}
+
+failed_migration() {
+    gives WorkerLostError 0 limited_pool writes_after_staying; wrote 1
+}
+
+replacements() {
+    gives right 1 pool replacement_at_home
+    gives WorkerLostError 1 pool replacement_exits; says 'instead of repeating'
+}
+
 on_request() {
     options=--retry-tasks
     for pool in pool executor spawn_pool; do gives right 1 $pool writes; wrote '1 1'; done
     gives right 1 pool buffered; wrote 0
-    gives right 1 pool half_sent
+    for kind in half_sent writes_before_loss installed_handler; do gives right 1 pool $kind; done
     gives right 1 pool large
     mosrun --retry-tasks true 2>&1 | grep -q 'needs --workers' || fail "without --workers"
 }
@@ -55,6 +76,17 @@ failures() {
     gives WorkerLostError 2 pool always; says 'lost 3 times'
     gives BrokenProcessPool 0 executor crashes
     TMPDIR=$PWD/missing gives WorkerLostError 0 pool large; says 'could not be stored'
+}
+
+# Node 2 stops answering, and so sends nothing that would end its connections.
+silence() {
+    nft 'add table t; add chain t c { type filter hook input priority 0; }' || fail nft
+    node=$(address 2)
+    mosrun --workers=2 -L -h --retry-tasks $python $data/any_cluster.py 2 >out 2>said & job=$!
+    until_ok grep waiting out
+    nft "add rule t c ip saddr $node drop; add rule t c ip daddr $node drop"
+    until_ok grep 'sum 3' out; wait $job || fail "$(cat said)"
+    says 'repeating the task'; nft delete table t
 }
 
 without_a_loss() {

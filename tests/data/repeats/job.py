@@ -2,6 +2,8 @@
 
 import atexit
 import functools
+import importlib
+import logging.handlers
 import multiprocessing
 import multiprocessing.util
 import os
@@ -16,6 +18,8 @@ from concurrent.futures import ProcessPoolExecutor
 POOL, KIND = sys.argv[1:]
 TOP = os.getcwd()
 FACTOR = 2
+# These have an initializer without effects.
+QUIET = "quiet_initializer", "replacement_at_home", "replacement_exits"
 kept = []
 
 
@@ -40,6 +44,26 @@ def earlier_task():
         atexit.register(functools.partial(log, 0))
     elif KIND == "finalizer":
         weakref.finalize(sys, log, 0)
+    elif KIND in ("installed_handler", "reloads"):
+        import_installed(KIND)
+    elif KIND == "log_records":
+        file = logging.FileHandler("log", delay=True)
+        logging.root.addHandler(logging.handlers.MemoryHandler(9, target=file))
+        logging.warning("0")  # noqa: LOG015
+    elif KIND == "duplicate":
+        kept.append(os.fdopen(os.dup(1), "w"))
+        print("finished", file=kept[0])
+    elif KIND == "native_file":
+        kept.append(os.open("log", os.O_WRONLY | os.O_CREAT))
+    elif KIND == "child":
+        kept.append(subprocess.Popen(["sleep", "999"]))
+    elif KIND == "thread":
+        threading.Thread(target=threading.Event().wait).start()
+
+
+def import_installed(name):
+    sys.path.append(os.path.dirname(__file__) + "/site-packages")
+    return importlib.import_module(name)
 
 
 def lost_task():
@@ -51,6 +75,16 @@ def lost_task():
         log(1)
         wait_for("away")
         os.pipe()  # It can no longer be rolled back to its departure.
+    elif KIND == "writes_after_staying":
+        wait_for("at_home")
+        log(1)
+    elif KIND == "writes_before_loss":
+        kept.append(os.open("log", os.O_WRONLY | os.O_CREAT))
+    elif KIND == "reloads":
+        importlib.reload(import_installed(KIND))
+    elif KIND == "flushed_by_import":
+        print("unfinished")
+        import_installed("flushes")
     elif KIND == "stores":
         shared.value += 1
     elif KIND == "reads_pipe":
@@ -106,7 +140,12 @@ def guests(node):
 
 
 def lose_workers():
-    node = "3" if KIND == "moves" else "2"
+    node = "3" if KIND in ("moves", "writes_after_staying") else "2"
+    if KIND == "writes_after_staying":
+        # MOS_FAULT makes this fail after the worker has stopped.
+        command = ["mosmigrate", "--wait", str(waiting_worker("at_home")), "4"]
+        assert subprocess.run(command, check=False).returncode
+        os.mkdir("at_home/done")
     if KIND == "writes_at_home":
         for event, place in ("at_home", "home"), ("away", node):
             move(waiting_worker(event), place)
@@ -114,14 +153,14 @@ def lose_workers():
     for _ in range(3 if KIND == "always" else 1):
         pid = waiting_worker("loss")
         kept.append(pid)
-        if KIND == "moves":
+        if node == "3":
             move(pid, node)
         os.makedirs("lost", exist_ok=True)
         # Another worker on that node could take the task, and lose it again.
         for other in multiprocessing.active_children():
             if other.pid != pid:
                 move(other.pid, "3")
-        while len(listed := guests(node)) != 1:
+        while len(listed := guests(node)) != 1 + (KIND == "child"):
             time.sleep(0.02)
         for guest in listed:
             os.kill(guest, signal.SIGKILL)
@@ -145,16 +184,24 @@ def make_pool():
     if POOL == "executor":
         pool = ProcessPoolExecutor(1, context)
         return pool, pool.map
-    initializer = {"initializer": log, "quiet_initializer": abs}.get(KIND)
+    initializer = log if KIND == "initializer" else abs if KIND in QUIET else None
     pool = context.Pool(1, initializer, [1], 9 if POOL == "limited_pool" else None)
     return pool, pool.imap
+
+
+def place_worker(_):
+    is_replacement = os.path.exists("lost")
+    if is_replacement and KIND == "replacement_exits":
+        os._exit(1)
+    if not is_replacement or KIND != "replacement_at_home":
+        migrate(2)
 
 
 def main():
     global FACTOR
     for event in "at_home", "away", "loss":
         os.mkdir(event)
-    multiprocessing.util.register_after_fork(main, lambda _: migrate(2))
+    multiprocessing.util.register_after_fork(main, place_worker)
     pool, run = make_pool()
     if POOL in ("joblib", "loky"):
         for worker in multiprocessing.active_children():
@@ -162,7 +209,7 @@ def main():
     if POOL in ("pool", "limited_pool"):
         FACTOR = "not what the pool has inherited"
     with pool:
-        if KIND not in ("first", "quiet_initializer"):
+        if KIND not in ("first", *QUIET):
             assert list(run(task, [(0, b"")])) == [0]
         size = 65 << 20 if KIND == "large" else 0
         killer = threading.Thread(target=lose_workers, daemon=True)

@@ -17,7 +17,6 @@ use crate::sys::ids::Pid;
 use crate::sys::{locks, procfs, tracked};
 use crate::wire::control::Target;
 use crate::wire::events::{Change, Event};
-use crate::wire::tasks::AWAITS_NEXT_TASK;
 
 impl Warden {
     pub(crate) fn create_journal(&mut self, pid: Pid) -> io::Result<File> {
@@ -67,9 +66,8 @@ impl Warden {
                 .tree
                 .get(pid)
                 .and_then(|it| self.survivors.mode(it))
-                .map_or(0, |it| match self.pools.workers.awaits_next_task(pid) {
-                    true => it as i64 | value as i64 & AWAITS_NEXT_TASK,
-                    false => it as i64,
+                .map_or(0, |it| {
+                    it as i64 | value as i64 & self.pools.workers.role_flag(pid)
                 }),
         }
     }

@@ -22,6 +22,7 @@ const EXEMPT: u64 = 0;
 const REVOKE: u64 = 1;
 const WATCH: u64 = 2;
 const REPEATED: u64 = 3;
+const NEW: u64 = 5;
 
 #[derive(Default)]
 pub(super) struct Pools {
@@ -37,6 +38,7 @@ impl Pools {
             EXEMPT => self.workers.set_role(worker, Role::Exempt),
             REVOKE => self.workers.set_role(worker, Role::Plain),
             WATCH => self.workers.set_role(worker, Role::Watched),
+            NEW => self.workers.set_role(worker, Role::New),
             _ => {}
         }
         let errno = match self.workers.is_replaced(worker) {

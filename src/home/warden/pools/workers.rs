@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::Path;
 use std::{fs, io};
 
 use crate::home::warden::tree::children_of;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::{process, procfs};
-use crate::wire::tasks::{Event, Report};
+use crate::wire::tasks::{AWAITS_NEXT_TASK, Event, IS_EXEMPT, Report};
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Role {
@@ -15,7 +16,10 @@ pub(super) enum Role {
     Plain,
     /// It has begun its tasks, and will tell its host where each begins.
     Watched,
-    /// Its effects do not matter: it has run none of the program's code, or has `--retry-tasks`.
+    /// It has run none of the program's code.
+    New,
+    /// Its effects do not matter, and it needs no recovery points: it has `--retry-tasks`, or is a new
+    /// worker of loky.
     Exempt,
 }
 
@@ -29,9 +33,14 @@ struct Worker {
 }
 
 impl Worker {
-    fn is_replaceable(&self, nmigs: u32) -> bool {
+    fn is_replaceable(&self, pid: Pid, nmigs: u32) -> bool {
         let is_watched = |it: Report| it.event == Event::Watching && it.nmigs == nmigs as u16;
-        self.role == Role::Exempt || self.report.is_some_and(is_watched)
+        match (self.report.filter(|it| is_watched(*it)), self.role) {
+            (_, Role::New) | (Some(_), Role::Exempt | Role::Watched) => true,
+            // No host knows whether its files and children are those of its current task.
+            (None, Role::Exempt) => !may_hold_output(pid, None).unwrap_or(true),
+            (report, _) => report.is_some_and(|it| it.channel != Report::EXEMPT),
+        }
     }
 }
 
@@ -73,9 +82,13 @@ impl Workers {
         self.entry(pid).role = role;
     }
 
-    /// Whether only its current task keeps it from being replaceable.
-    pub(crate) fn awaits_next_task(&self, pid: Pid) -> bool {
-        self.get(pid).is_some_and(|it| it.role == Role::Watched)
+    /// What a new host needs to know of its role.
+    pub(crate) fn role_flag(&self, pid: Pid) -> i64 {
+        match self.get(pid).map(|it| it.role) {
+            Some(Role::Watched) => AWAITS_NEXT_TASK,
+            Some(Role::Exempt) => IS_EXEMPT,
+            _ => 0,
+        }
     }
 
     /// Returns the worker's channel if it is being watched from now on.
@@ -84,7 +97,10 @@ impl Workers {
         worker.report = match report.event {
             Event::Effect => None,
             Event::Watching if report.channel == Report::NEW_WORKER => Some(report),
-            Event::Watching => (!may_hold_output(pid, report).unwrap_or(true)).then_some(report),
+            Event::Watching => {
+                let strict = Some(report).filter(|it| it.channel != Report::EXEMPT);
+                (!may_hold_output(pid, strict).unwrap_or(true)).then_some(report)
+            }
             Event::Leaving => worker.report.and(Some(report)),
             // A signal can make the deputy repeat its request.
             Event::Arrived => (worker.report)
@@ -106,7 +122,8 @@ impl Workers {
     }
 
     pub(crate) fn is_replaceable(&self, pid: Pid, nmigs: u32) -> bool {
-        self.get(pid).is_some_and(|it| it.is_replaceable(nmigs))
+        self.get(pid)
+            .is_some_and(|it| it.is_replaceable(pid, nmigs))
     }
 
     /// Returns whether its pool will replace it.
@@ -124,22 +141,36 @@ impl Workers {
 }
 
 /// Whether a worker has a child, or a file or connection of its own, for which finished tasks may have
-/// left data in a buffer.
-fn may_hold_output(pid: Pid, report: Report) -> io::Result<bool> {
+/// left data in a buffer. One that is exempt has no `report`, and may keep connections, and files in append
+/// mode, which the hook flushes.
+fn may_hold_output(pid: Pid, report: Option<Report>) -> io::Result<bool> {
     let parent = procfs::stat(pid.0)?.ppid;
-    for fd in procfs::descriptors(pid.0)? {
-        let path = format!("/proc/{pid}/fd/{fd}");
+    let path_of = |fd: i32| format!("/proc/{pid}/fd/{fd}");
+    let standard = [1, 2].map(|fd| fs::read_link(path_of(fd)).ok());
+    // The hook flushes the standard streams.
+    for fd in procfs::descriptors(pid.0)?.into_iter().filter(|fd| *fd > 2) {
+        let path = path_of(fd);
         let (link, file) = (fs::symlink_metadata(&path)?, fs::metadata(&path)?);
-        let is_output = match file.file_type() {
-            // The hook flushes the standard streams.
-            _ if fd <= 2 || link.mode() & libc::S_IWUSR == 0 => false,
-            kind if kind.is_socket() => fd != report.channel.0 && fd < report.first_hidden.0,
-            kind if kind.is_fifo() => fs::read_link(&path)?.is_absolute(),
-            kind => kind.is_file() && file.nlink() > 0,
+        let is_output = match (file.file_type(), report) {
+            _ if link.mode() & libc::S_IWUSR == 0 => false,
+            (kind, None) if kind.is_file() => file.nlink() > 0 && !is_appending(pid, fd)?,
+            (_, None) => false,
+            (kind, Some(it)) if kind.is_socket() => fd != it.channel.0 && fd < it.first_hidden.0,
+            (kind, _) if kind.is_file() => file.nlink() > 0,
+            // Of the files without a name, only another fd for a standard stream has a reader outside.
+            _ => match fs::read_link(&path)? {
+                name if name.is_absolute() => name != Path::new("/dev/null"),
+                name => standard.contains(&Some(name)),
+            },
         };
         if is_output && process::same_open_file((pid.0, fd), (parent, fd)) != Some(true) {
             return Ok(true);
         }
     }
     Ok(children_of(pid).next().is_some())
+}
+
+fn is_appending(pid: Pid, fd: i32) -> io::Result<bool> {
+    let (flags, _) = procfs::how_open(&procfs::facts(pid.0, fd)?)?;
+    Ok(flags & libc::O_APPEND as u32 != 0)
 }
