@@ -36,6 +36,7 @@ mod phases;
 mod places;
 mod private;
 mod queues;
+mod repeats;
 mod shared_memory;
 mod shortcuts;
 mod simulations;

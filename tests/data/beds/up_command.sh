@@ -93,6 +93,14 @@ waitfor grep "node 3 (host3.*was lost" lost.out
 touch lost.end
 ends_with 0
 says "sum 2470"
+cp "${scenario%/*}/../repeats/any_cluster.py" .
+me mos up --retry-tasks host3 -- -L -h /usr/bin/python3 any_cluster.py 2 >retried.out 2>&1 &
+name=retried shell=$!
+waitfor grep -x waiting retried.out
+crash
+ends_with 0
+says "repeating the task"
+says "sum 3"
 echo "a lost node is survived"
 
 fill() { on 2 sh -c 'mount -n -t tmpfs -o size=4k full $0; echo >$0/file' "$1"; }

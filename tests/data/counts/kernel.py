@@ -1,6 +1,7 @@
 """Tests mos jupyter with a real kernel. Run it in a playground of three nodes with one CPU each."""
 
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -40,8 +41,8 @@ def set_node(node, command, cpus):
 
 
 @contextmanager
-def kernel(name, root):
-    command = ["mos", "jupyter", "--python", sys.executable, "--name", name]
+def kernel(name, root, *options):
+    command = ["mos", "jupyter", "--python", sys.executable, "--name", name, *options]
     subprocess.run(command, env=dict(os.environ, MOSIX_ROOT=root), check=True)
     manager, client = start_new_kernel(kernel_name=name, startup_timeout=TIMEOUT)
     try:
@@ -116,6 +117,19 @@ def with_cluster():
         expect(client, POOL, "0 0 0")
 
 
+def with_retries():
+    def lose_worker(text):
+        if "waiting" in text:
+            listing = subprocess.check_output(["mos", "at", "2", "mosps"])
+            for line in listing.splitlines()[1:]:
+                os.kill(int(line.split()[0]), signal.SIGKILL)
+
+    job = os.path.dirname(os.path.abspath(__file__)) + "/../repeats/any_cluster.py"
+    with kernel("retries", ROOT, "--retry-tasks") as (_, client):
+        output, _, error = run(client, f"%run {job} 2", lose_worker)
+        assert output.startswith("waiting") and output.endswith("sum 3"), error
+
+
 def without_cluster():
     root = ROOT + "/later"
     with kernel("down", root) as (manager, client):
@@ -135,6 +149,7 @@ if __name__ == "__main__":
         IPYTHONDIR=ROOT + "/ipython",
         MOS_PROGRAMS="",
     )
+    with_retries()
     with_cluster()
     without_cluster()
     print("ok")
