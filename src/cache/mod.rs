@@ -15,6 +15,7 @@ pub(crate) mod service;
 pub(crate) mod snapshot;
 pub(crate) mod software;
 pub(crate) mod stream;
+pub(crate) mod tally;
 
 use std::time::Duration;
 use std::{fmt, io};

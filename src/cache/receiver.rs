@@ -13,7 +13,7 @@ use crate::cache::content::{self, CHUNK, PartialCopy};
 use crate::cache::local::{self, LocalFiles};
 use crate::cache::protocol::{MAX_FILES, Offered, PeerRequest, ToPeer, ToProvider, ToReceiver};
 use crate::cache::service::{Reply, Request, Service};
-use crate::cache::{Error, KEEPALIVE, STALL_TIMEOUT, stream};
+use crate::cache::{Error, KEEPALIVE, STALL_TIMEOUT, stream, tally};
 use crate::config::Paths;
 use crate::config::links::{LinksConf, Route};
 use crate::sys::backing::Backing;
@@ -134,12 +134,16 @@ impl Receiver<'_> {
 
     fn copy_local(&mut self, index: usize, local: &LocalFiles) -> bool {
         let Offered { area, content } = &self.offer[index];
-        local
+        let is_copied = local
             .open(&area.path, content.file.size)
             .is_some_and(|file| {
                 local::may_compare(&file, content.file.size, content.len)
                     && self.copy(index, &file).unwrap_or(false)
-            })
+            });
+        if is_copied {
+            tally::add_direct(content.len);
+        }
+        is_copied
     }
 
     /// Does not use the claim's file, since other nodes must not see a local file that differs.

@@ -31,6 +31,16 @@ pub(crate) enum FromHostExt {
     CheckCopies(Option<Guard>),
     /// A further reply to [`ToHostExt::Probe`].
     Size(Resident),
+    /// What the host has read since its last such message, for any of its guests.
+    Reads(Reads),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Reads {
+    /// The bytes from the node's own mounts.
+    pub direct: u64,
+    /// The host's end of its connections to `mos-software`.
+    pub software: TcpCounters,
 }
 
 /// The resident anonymous memory of a guest, in bytes.
@@ -95,6 +105,7 @@ impl Message for FromHostExt {
             FromHostExt::RunTimes { .. } => Features::PROBES,
             FromHostExt::CheckCopies(_) => Features::WATCHES,
             FromHostExt::Size(_) => Features::SIZES,
+            FromHostExt::Reads(_) => Features::READS,
             FromHostExt::Hold => Features::HOLDS,
             FromHostExt::Traffic(_) => Features::TRAFFIC,
             FromHostExt::LeasesExpired => Features::LEASE_EXPIRY,

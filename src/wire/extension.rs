@@ -44,6 +44,8 @@ impl Features {
     pub(crate) const PROBES: Features = Features(1 << 29);
     /// The warden accepts the size of a guest with the reply to a probe.
     pub(crate) const SIZES: Features = Features(1 << 41);
+    /// The warden accepts counts of the software and the direct reads of a host.
+    pub(crate) const READS: Features = Features(1 << 53);
 
     /// What this build announces.
     pub(crate) const SUPPORTED: Features = Features(
@@ -57,6 +59,7 @@ impl Features {
             | Self::WATCHES.0
             | Self::OPEN_FILES.0
             | Self::SOFTWARE.0
+            | Self::READS.0
             | Self::TRAFFIC.0
             | Self::LOSS_CAUSES.0,
     );

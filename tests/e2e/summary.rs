@@ -41,3 +41,24 @@ assert 8e6 < it["bytes_sent"] < 16e6 and 4e6 < it["bytes_received"] < 4.5e6, it
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/workers/tour.c");
     playground(3, &format!("cd $MOSIX_ROOT; gcc -o tour {source}{script}"));
 }
+
+#[test]
+fn installed_software_counts_as_traffic() {
+    let script = r#"
+        cd $MOSIX_ROOT; mkdir -p site-packages/big
+        python3 -c '
+import os
+for n in range(100):
+    print(f"x = {os.urandom(50000)}", file=open(f"site-packages/big/m{n}.py", "w"))
+    print(f"from . import m{n}", file=open("site-packages/big/__init__.py", "a"))'
+        export PYTHONPATH=$PWD/site-packages; unset PYTHONDONTWRITEBYTECODE
+        sent() {
+            mosrun --summary=json -L -2 $(python) -c "$1" 2>&1 |
+                python3 -c 'import json; print(json.loads(input())["bytes_sent"])'
+        }
+        python3 -c 'import big'; python3 -c 'import big'
+        sent 'import json' >/dev/null; small=$(sent 'import json') large=$(sent 'import big')
+        [ $((large - small)) -gt 4500000 ] || fail "$small bytes, and $large with 5 MB of modules"
+    "#;
+    playground(2, script);
+}

@@ -231,6 +231,7 @@ impl Control {
 
     /// Sends to the warden if it is connected. A new warden is brought up to date separately.
     pub fn send(&mut self, message: &FromHost) {
+        self.report_reads();
         self.try_send(message);
     }
 

@@ -40,6 +40,7 @@ use self::readahead::Readahead;
 use self::scan::Scan;
 use self::software::{Served, Software};
 use self::store::key;
+use crate::cache::tally;
 use crate::guest::host::Syscall;
 use crate::guest::mm::{CachedStat, mapped_fd};
 use crate::guest::task::{Action, Current, Stamp, Task, Thread};
@@ -143,6 +144,9 @@ impl FileCache {
         self.uses_locks |= call.nr == abi::SYS_FLOCK;
         if call.nr == abi::SYS_MMAP && call.args[2] & abi::PROT_EXEC != 0 {
             self.head_size.on_library(mapped_fd(call));
+        }
+        if tally::is_due() {
+            current.control().report_reads();
         }
         self.is_cacheable = false;
         let caller = current.tid();

@@ -10,6 +10,7 @@ use crate::home::warden::link::read_once;
 use crate::sys::ids::Pid;
 use crate::sys::outage::TcpInfo;
 use crate::sys::poll::{Member, ReadSet};
+use crate::sys::tcp_counters::TcpCounters;
 use crate::sys::{connections, tracked};
 use crate::wire::ctl::FromHost;
 use crate::wire::ctl_ext::{FromHostExt, ToHostExt, announced};
@@ -74,6 +75,8 @@ impl HostConnection {
 pub struct Hosts {
     all: HashMap<HostId, HostConnection>,
     set: ReadSet,
+    /// The traffic of the connections that were removed.
+    closed: TcpCounters,
 }
 
 impl Hosts {
@@ -115,7 +118,15 @@ impl Hosts {
     }
 
     pub fn remove(&mut self, id: HostId) -> Option<HostConnection> {
-        self.all.remove(&id)
+        let host = self.all.remove(&id)?;
+        self.closed = (self.closed).plus(TcpCounters::of(&*host.stream).unwrap_or_default());
+        Some(host)
+    }
+
+    /// What all connections have carried, including closed ones.
+    pub(crate) fn traffic(&self) -> TcpCounters {
+        let open = (self.all.values()).filter_map(|it| TcpCounters::of(&*it.stream));
+        open.fold(self.closed, TcpCounters::plus)
     }
 
     pub(crate) fn fd(&self) -> Option<RawFd> {

@@ -197,6 +197,9 @@ impl Warden {
                         self.summarize(|it| it.traffic.on_final_report(pid, counters));
                     }
                 }
+                Incoming::Extension(FromHostExt::Reads(reads)) => {
+                    self.summarize(|it| it.traffic.on_reads(reads));
+                }
                 Incoming::Extension(FromHostExt::Lost(cause)) => {
                     if cause == OUT_OF_MEMORY {
                         self.summarize(|it| it.memory.on_kill(Shortage::Server));

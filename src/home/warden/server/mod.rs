@@ -344,7 +344,8 @@ impl Warden {
                 None => break,
             }
         }
-        if let Some(summary) = self.summary.take() {
+        if let Some(mut summary) = self.summary.take() {
+            summary.traffic.of_hosts = self.hosts.traffic();
             summary.finish(&self.tree, elapsed);
         }
     }

@@ -331,6 +331,7 @@ impl Summary {
             migrations: self.migrations,
             bytes_sent: traffic.sent,
             bytes_received: traffic.received,
+            bytes_read_directly: self.traffic.direct_bytes(),
             recovery: self.protection.report(),
             obstacle: obstacle::choose(&facts),
             notes: self.notes.clone(),

@@ -10,6 +10,8 @@ use super::protection::ProtectionReport;
 
 /// The text gives one total for any further nodes.
 const MAX_NODES: usize = 8;
+/// Fewer bytes would be printed as zero.
+const MIN_DIRECT: u64 = 50_000;
 
 #[derive(Serialize)]
 pub struct Report {
@@ -21,6 +23,7 @@ pub struct Report {
     pub migrations: u64,
     pub bytes_sent: u64,
     pub bytes_received: u64,
+    pub bytes_read_directly: u64,
     pub recovery: Option<ProtectionReport>,
     pub obstacle: Option<Obstacle>,
     pub notes: Vec<String>,
@@ -108,6 +111,13 @@ impl fmt::Display for Report {
             "network:",
             &format!("{sent:.1} MB sent, {received:.1} MB received, {count} migration{plural}"),
         )?;
+        if self.bytes_read_directly >= MIN_DIRECT {
+            let size = self.bytes_read_directly as f64 / 1e6;
+            line(
+                "direct:",
+                &format!("{size:.1} MB read by servers from their own mounts"),
+            )?;
+        }
         if let Some(recovery) = &self.recovery {
             line("recovery:", &recovery.to_string())?;
         }

@@ -1,7 +1,8 @@
 //! The job's traffic with other nodes, from the kernel's counters for its connections.
 //!
 //! The connection of a mover is kept until the mover exits. A channel must close with its deputy,
-//! so it is sampled, and its host reports the final values.
+//! so it is sampled, and its host reports the final values. Hosts also report their traffic with
+//! `mos-software`, and what they have read directly.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -14,6 +15,7 @@ use crate::sys::ids::Pid;
 use crate::sys::stub::Snapshot;
 use crate::sys::tcp_counters::TcpCounters;
 use crate::sys::tracked;
+use crate::wire::ctl_ext::Reads;
 
 /// An idle host keeps a channel for ten seconds, which are at most 100 samples.
 const MAX_UNUSED_SAMPLES: u32 = 200;
@@ -22,6 +24,10 @@ const MAX_UNUSED_SAMPLES: u32 = 200;
 pub struct Traffic {
     of_movers: TcpCounters,
     of_channels: TcpCounters,
+    of_software: TcpCounters,
+    /// The control connections of all hosts so far. Set at the end.
+    pub of_hosts: TcpCounters,
+    direct_bytes: u64,
     movers: HashMap<MoverId, OwnedFd>,
     /// By inode: the last reading, and the number of samples since then.
     channels: HashMap<u64, (TcpCounters, u32)>,
@@ -81,6 +87,15 @@ impl Traffic {
         self.of_channels = self.of_channels.plus(at_host.reversed().since(last));
     }
 
+    pub fn on_reads(&mut self, reads: Reads) {
+        self.of_software = self.of_software.plus(reads.software.reversed());
+        self.direct_bytes = self.direct_bytes.saturating_add(reads.direct);
+    }
+
+    pub fn direct_bytes(&self) -> u64 {
+        self.direct_bytes
+    }
+
     /// Call after each sample.
     pub fn prune(&mut self, tree: &Tree) {
         let is_recent = |(_, age): &mut (TcpCounters, u32)| {
@@ -98,7 +113,8 @@ impl Traffic {
 
     pub fn total(&self) -> TcpCounters {
         let open = self.movers.values().filter_map(TcpCounters::of);
-        open.fold(self.of_movers.plus(self.of_channels), TcpCounters::plus)
+        open.chain([self.of_channels, self.of_software, self.of_hosts])
+            .fold(self.of_movers, TcpCounters::plus)
     }
 }
 

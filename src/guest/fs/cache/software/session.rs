@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::manifest::{Gap, Manifest};
-use crate::cache::receiver;
 use crate::cache::software::{Entry, OpenedFile, Request, ServiceFd, Update, Welcome, opening_pid};
+use crate::cache::{receiver, tally};
 use crate::guest::mm::connect_to_warden;
 use crate::guest::task::Task;
 use crate::migrate::deputy::Meanwhile;
 use crate::sys::poll::Interest;
+use crate::sys::tcp_counters::TcpCounters;
 use crate::wire::codec;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
 
@@ -30,6 +31,8 @@ pub struct Session {
     gaps: HashMap<Gap, u32>,
     /// The files that were opened without the manifest. The next survey adds them.
     opened: Vec<OpenedFile>,
+    /// The counters of `conn` that the tally has.
+    counted: TcpCounters,
 }
 
 /// Reads a frame. The host serves its other connections until that begins.
@@ -51,6 +54,7 @@ impl Session {
             manifest: Manifest::default(),
             gaps: HashMap::new(),
             opened: Vec::new(),
+            counted: TcpCounters::default(),
         })
     }
 
@@ -111,6 +115,9 @@ impl Session {
                     files.insert(it.content.digest, (Arc::new(copy.file()?), it.content.len));
                 }
             }
+        }
+        if let Some(now) = TcpCounters::of(&self.conn) {
+            tally::add_software(now.since(std::mem::replace(&mut self.counted, now)));
         }
         for pack in update.packs {
             // The node may have had no room.
