@@ -7,6 +7,7 @@
 
 pub(crate) mod content;
 pub(crate) mod local;
+pub(crate) mod mounted;
 pub(crate) mod open_files;
 pub(crate) mod protocol;
 pub(crate) mod provider;

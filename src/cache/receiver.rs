@@ -10,8 +10,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::cache::content::{self, CHUNK, PartialCopy};
-use crate::cache::local::{self, LocalFiles};
 use crate::cache::protocol::{MAX_FILES, Offered, PeerRequest, ToPeer, ToProvider, ToReceiver};
+use crate::cache::local::LocalFiles;
 use crate::cache::service::{Reply, Request, Service};
 use crate::cache::{Error, KEEPALIVE, STALL_TIMEOUT, stream, tally};
 use crate::config::Paths;
@@ -31,6 +31,9 @@ pub(crate) const MOMENT: Duration = Duration::from_micros(100);
 /// Like `sys::poll::wait`. The host answers its warden and mosd meanwhile.
 pub(crate) type Poll<'a> =
     &'a dyn Fn(&[(RawFd, Interest)], Option<Duration>) -> io::Result<Vec<bool>>;
+
+/// Takes the next part of a file.
+type Append<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
 /// Answers one offer of files from `home`. Returns the files that this node has afterwards.
 ///
@@ -127,7 +130,9 @@ impl Receiver<'_> {
             .service
             .ask(&Request::Find(self.offer[index].content.digest))
         {
-            Some((Reply::Found, Some(file))) => self.copy(index, &file).unwrap_or(false),
+            Some((Reply::Found, Some(file))) => self.copy(index, |len, append| {
+                content::read_chunks(&file, len, append)
+            }),
             _ => false,
         }
     }
@@ -136,10 +141,8 @@ impl Receiver<'_> {
         let Offered { area, content } = &self.offer[index];
         let is_copied = local
             .open(&area.path, content.file.size)
-            .is_some_and(|file| {
-                local::may_compare(&file, content.file.size, content.len)
-                    && self.copy(index, &file).unwrap_or(false)
-            });
+            .filter(|file| file.may_compare(content.len))
+            .is_some_and(|file| self.copy(index, |len, append| file.read_chunks(len, append)));
         if is_copied {
             tally::add_direct(content.len);
         }
@@ -147,11 +150,14 @@ impl Receiver<'_> {
     }
 
     /// Does not use the claim's file, since other nodes must not see a local file that differs.
-    fn copy(&mut self, index: usize, from: &File) -> io::Result<bool> {
-        let mut copy = PartialCopy::new(Backing::new()?)?;
+    fn copy(&mut self, index: usize, read: impl FnOnce(u64, Append) -> io::Result<()>) -> bool {
         let len = self.offer[index].content.len;
-        content::read_chunks(from, len, |chunk| self.append(&mut copy, chunk))?;
-        self.insert(index, copy, false)
+        let attempt = || {
+            let mut copy = PartialCopy::new(Backing::new()?)?;
+            read(len, &mut |chunk| self.append(&mut copy, chunk))?;
+            self.insert(index, copy, false)
+        };
+        attempt().unwrap_or(false)
     }
 
     /// The provider's files are read first, so that two nodes never wait for each other.

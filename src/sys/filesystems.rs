@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use rustix::fs::StatFs;
 
+use super::errno::check;
 use super::mem::word64;
 use super::stub::script::Test;
 
@@ -30,19 +31,8 @@ pub fn type_of(device: u64) -> Option<String> {
 
 /// Each mount point, and whether its filesystem is on a disk of this machine.
 pub(crate) fn disk_mounts() -> Vec<(PathBuf, bool)> {
-    const TYPES: &str = "bcachefs btrfs erofs ext2 ext3 ext4 f2fs overlay squashfs xfs zfs";
-    let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let parse = |line: &str| {
-        let kind = line.split_once(" - ")?.1.split(' ').next()?;
-        Some((
-            unescape(line.split(' ').nth(4)?),
-            TYPES.split(' ').any(|it| it == kind),
-        ))
-    };
-    String::from_utf8_lossy(&table)
-        .lines()
-        .filter_map(parse)
-        .collect()
+    let mounts = super::mount_table::own().into_iter();
+    Vec::from_iter(mounts.map(|it| (it.point.clone(), it.is_disk())))
 }
 
 /// The mount points of the lines that only one of two `mountinfo` tables has. The root stands for
@@ -104,7 +94,6 @@ pub(crate) fn bind_mounts() -> Vec<(PathBuf, PathBuf)> {
 
 /// The size of `struct statfs`, whose first word is one of these types.
 pub(crate) const STATFS_LEN: usize = 120;
-pub(crate) const NFS: u64 = libc::NFS_SUPER_MAGIC as u64;
 pub(crate) const PROCFS: u64 = libc::PROC_SUPER_MAGIC as u64;
 
 /// The type and mount flags in a `struct statfs`.
@@ -112,6 +101,7 @@ pub(crate) const PROCFS: u64 = libc::PROC_SUPER_MAGIC as u64;
 pub(crate) struct Filesystem {
     pub(crate) kind: u64,
     flags: u64,
+    has_blocks: bool,
 }
 
 impl Filesystem {
@@ -119,6 +109,7 @@ impl Filesystem {
         Filesystem {
             kind: word64(statfs, offset_of!(StatFs, f_type)),
             flags: word64(statfs, offset_of!(StatFs, f_flags)),
+            has_blocks: word64(statfs, offset_of!(StatFs, f_blocks)) > 0,
         }
     }
 
@@ -127,6 +118,7 @@ impl Filesystem {
         Ok(Filesystem {
             kind: status.f_type as u64,
             flags: status.f_flags as u64,
+            has_blocks: status.f_blocks > 0,
         })
     }
 
@@ -167,6 +159,11 @@ impl Filesystem {
         const GPFS: u64 = 0x4750_4653;
         const LUSTRE: u64 = 0x0bd0_0bd0;
         self.is_local() || [NFS, BEEGFS, CEPH, GPFS, LUSTRE].contains(&self.kind)
+    }
+
+    /// Whether it stores ordinary files that other machines may change. Generated files take no space.
+    pub(crate) fn is_shared(self) -> bool {
+        self.has_blocks && !self.is_local()
     }
 
     /// Whether stat(2) is known to report the same device for its files as `/proc/PID/maps`.
@@ -215,7 +212,7 @@ pub(crate) fn empty_handle() -> FileHandle {
     })
 }
 
-/// On NFS, this contains the server's handle.
+/// On a network filesystem, this contains the server's name for the file.
 pub(crate) fn handle_of(file: &fs::File) -> Option<FileHandle> {
     let (mut handle, mut mount) = (empty_handle(), 0i32);
     let (nr, fd, to) = (
@@ -237,35 +234,9 @@ pub(crate) fn handle_of(file: &fs::File) -> Option<FileHandle> {
     (result == 0).then_some(handle)
 }
 
-pub(crate) struct NfsMount {
-    pub(crate) device: u64,
-    /// The server's network address.
-    pub(crate) server: String,
-    /// The mounted directory, as the server names it.
-    pub(crate) export: PathBuf,
-    pub(crate) point: PathBuf,
-}
-
-/// The NFS mounts in the text of a `/proc/PID/mountinfo`.
-pub(crate) fn nfs_mounts(table: &[u8]) -> Vec<NfsMount> {
-    let parse = |line: &str| {
-        let (mount, filesystem) = line.split_once(" - ")?;
-        let ["nfs" | "nfs4", source, options] = Vec::from_iter(filesystem.split(' '))[..] else {
-            return None;
-        };
-        let (major, minor) = mount.split(' ').nth(2)?.split_once(':')?;
-        Some(NfsMount {
-            device: libc::makedev(major.parse().ok()?, minor.parse().ok()?),
-            server: options
-                .split(',')
-                .find_map(|it| it.strip_prefix("addr="))?
-                .to_owned(),
-            export: unescape(&source[source.find(":/")? + 1..]),
-            point: unescape(mount.split(' ').nth(4)?),
-        })
-    };
-    String::from_utf8_lossy(table)
-        .lines()
-        .filter_map(parse)
-        .collect()
+/// Gives the calling thread an fd table of its own, without any fd. It must not use an earlier one.
+pub(crate) fn use_empty_fd_table() -> std::io::Result<()> {
+    let flags = libc::CLOSE_RANGE_UNSHARE;
+    // SAFETY: takes no pointers, and the other threads keep their fds.
+    check(unsafe { libc::syscall(libc::SYS_close_range, 0, u32::MAX, flags) }).map(drop)
 }

@@ -47,6 +47,7 @@ pub mod mem;
 pub mod missing;
 pub mod mount_id;
 pub mod mount_points;
+pub(crate) mod mount_table;
 pub mod mounts;
 #[doc(hidden)]
 pub mod named;

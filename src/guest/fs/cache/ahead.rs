@@ -107,6 +107,10 @@ impl OpenAhead {
         self.device
     }
 
+    pub fn is_shared(&self, device: u64) -> bool {
+        (self.filesystems.get(&device)).is_some_and(|it| it.is_shared())
+    }
+
     pub fn on_filesystem(&mut self, device: u64, filesystem: Filesystem) {
         if self.filesystems.len() == MAX_DEVICES {
             self.filesystems.clear();

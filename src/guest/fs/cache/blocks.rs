@@ -1,23 +1,27 @@
-//! Sequential reads of large files from this node: from its cache, or from an NFS server.
+//! Large reads from this node: from its cache, or from its own mount of the file.
 //!
 //! Each request confirms a *window* of the file, which is read forwards while the batch is valid.
-//! Home compares cached data with the file. For data from the server, it reports the file's version.
+//! Home compares the data with the file. If the file is proven to be the same, its version is enough.
 
+use std::ffi::OsStr;
 use std::io;
 use std::ops::Range;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 
 use super::FileCache;
+use super::direct::DirectFile;
 use super::fetch::{Fetch, Fetched};
-use super::nfs::NfsFile;
-use super::open_file::{FileType, Read, View};
-use super::query::Asked;
+use super::open_file::{FileOp, FileType, Read, View};
+use super::query::{Asked, MAX_PATH};
 use super::segment::{BLOCK, Extents, Lookup};
+use crate::cache::tally;
 use crate::config::{Feature, Optimization};
 use crate::guest::forward;
-use crate::guest::task::{Current, FileStat};
+use crate::guest::task::{Current, FileStat, Thread};
 use crate::migrate::deputy::script::{Arg, Step};
 use crate::sys::abi;
-use crate::sys::filesystems::{Filesystem, NFS};
+use crate::sys::filesystems::Filesystem;
 use crate::sys::ids::Fd;
 use crate::syscall::GuestMemory;
 
@@ -25,6 +29,10 @@ use crate::syscall::GuestMemory;
 pub const MIN_FILE: u64 = 255 << 10;
 /// The bytes after which reads count as sequential.
 const MIN_RUN: u64 = 128 << 10;
+/// A direct read of fewer bytes saves home less than it delays the program.
+const MIN_DIRECT: u64 = 16 << 10;
+/// A file of this node is given up once this many windows have differed from home's.
+const MAX_DIFFERENCES: u32 = 3;
 /// Each file has a buffer and an fd in the host.
 const MAX_FILES: usize = 16;
 const MAX_WINDOW: u64 = 4 * BLOCK;
@@ -33,27 +41,39 @@ const PIECE: usize = 128 << 10;
 /// Room for a script, its deferred syscalls and a window. Home touches only what it sends.
 const AREA: u64 = (64 << 10) + MAX_WINDOW;
 
+#[derive(Clone, Copy, PartialEq)]
+enum Sources {
+    All,
+    /// The node's cache would fetch a whole block.
+    Direct,
+}
+
 pub struct Blocks {
     version: FileStat,
-    server: Option<NfsFile>,
+    direct: Option<DirectFile>,
+    differences: u32,
     extents: Extents,
     /// The file offset of `data`.
     start: u64,
     data: Vec<u8>,
+    /// All of `data` has come from `direct`.
+    is_direct: bool,
     /// The file offsets in `data` that the program has read. Earlier ones may be outdated.
     used: Range<u64>,
 }
 
 impl Blocks {
-    /// Returns false if the server is not, or no longer, used.
-    fn read_directly(&mut self, offset: u64, len: u64) -> bool {
-        // Its data stays valid as long as the file's version does.
-        if self.server.is_some() && self.at(offset).is_empty() {
-            (self.start, self.used) = (offset, offset..offset);
-            self.server
-                .take_if(|file| !file.read(offset, len as usize, &mut self.data));
+    /// Returns false if the node's own file is not, or no longer, used.
+    fn read_directly(&mut self, offset: u64, len: usize) -> bool {
+        let Some(direct) = &mut self.direct else {
+            return false;
+        };
+        self.data.resize(len, 0);
+        match direct.file.read(offset, std::mem::take(&mut self.data)) {
+            Some(data) => self.data = data,
+            None => self.direct = None,
         }
-        self.server.is_some()
+        self.direct.is_some()
     }
 
     /// The rest of the window.
@@ -64,6 +84,12 @@ impl Blocks {
     }
 }
 
+pub fn is_enabled(current: &Current) -> bool {
+    Feature::SharedReads.is_enabled()
+        && Optimization::Readahead.is_enabled()
+        && current.host().node() != current.home().node
+}
+
 impl FileCache {
     pub(super) fn read_blocks(
         &mut self,
@@ -71,11 +97,51 @@ impl FileCache {
         fd: Fd,
         read: Read,
     ) -> io::Result<Option<i64>> {
-        let run = self
-            .files
-            .get(current, fd)
-            .map_or(0, |file| file.sequential);
-        if run < MIN_RUN && read.len < MIN_FILE || current.rolls_back_to_departure() {
+        let file = self.files.get(current, fd);
+        let (run, is_shared) = file.map_or((0, false), |it| (it.sequential, it.is_shared));
+        if run >= MIN_RUN || read.len >= MIN_FILE {
+            self.read_from(current, fd, read, Sources::All)
+        } else if is_shared && run.max(read.len) >= MIN_DIRECT {
+            self.read_from(current, fd, read, Sources::Direct)
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Serves a direct read although other threads are active, as they are in a Parquet reader. They
+    /// may learn anything at any time, so no result is reused.
+    pub(super) fn read_beside_threads(
+        &mut self,
+        current: &mut Current,
+        fd: Fd,
+        op: Option<FileOp>,
+    ) -> io::Result<Option<i64>> {
+        let Some(FileOp::Read(read)) = op else {
+            return Ok(None);
+        };
+        let has_offset =
+            read.offset.is_some() || current.threads().iter().all(Thread::has_idle_deputy);
+        if read.len < MIN_DIRECT
+            || !has_offset
+            || !self.may_run_script(current)
+            || !self.mounts.has_shared()
+        {
+            return Ok(None);
+        }
+        current.invalidate_caches();
+        let count = self.read_from(current, fd, read, Sources::Direct)?;
+        current.invalidate_caches();
+        Ok(count)
+    }
+
+    fn read_from(
+        &mut self,
+        current: &mut Current,
+        fd: Fd,
+        read: Read,
+        sources: Sources,
+    ) -> io::Result<Option<i64>> {
+        if current.rolls_back_to_departure() {
             return Ok(None);
         }
         let file = self.files.get_or_add(current, fd);
@@ -85,6 +151,10 @@ impl FileCache {
             blocks = self.find_source(current, fd, read)?;
         }
         let copied = match &mut blocks {
+            Some(it) if sources == Sources::Direct && it.direct.is_none() => {
+                self.files.set_blocks(current, fd, blocks);
+                return Ok(None);
+            }
             Some(blocks) => self.copy_out(current, fd, blocks, read)?,
             None => return Ok(None),
         };
@@ -101,14 +171,10 @@ impl FileCache {
         fd: Fd,
         read: Read,
     ) -> io::Result<Option<Blocks>> {
-        if !Feature::SharedReads.is_enabled()
-            || !Optimization::Readahead.is_enabled()
-            || current.host().node() == current.home().node
-            || self.files.attached() >= MAX_FILES
-        {
+        if !is_enabled(current) || self.files.attached() >= MAX_FILES {
             return Ok(None);
         }
-        let Some((version, filesystem, offset)) = self.identify(current, fd)? else {
+        let Some((version, offset, shared_path)) = self.identify(current, fd)? else {
             self.files.get_or_add(current, fd).search_at = u64::MAX;
             return Ok(None);
         };
@@ -118,12 +184,15 @@ impl FileCache {
             }
             current.fds_mut().get_mut(fd).is_exclusive = true;
         }
+        self.files.get_or_add(current, fd).is_shared = shared_path.is_some();
         Ok(Some(Blocks {
             version,
-            server: match filesystem.kind {
-                NFS => NfsFile::open(current, fd, version)?,
-                _ => None,
+            direct: match shared_path {
+                Some(path) => self.mounts.open(current, (fd, &path), version)?,
+                None => None,
             },
+            differences: 0,
+            is_direct: false,
             extents: Extents::new(version.identity(current.home().node)),
             start: offset,
             data: Vec::new(),
@@ -131,18 +200,22 @@ impl FileCache {
         }))
     }
 
-    /// Finds the file's type. If it may have a source, returns its status, filesystem and offset.
+    /// Finds the file's type. If it may have a source, returns its status and offset, and its path
+    /// if it is on shared storage.
     fn identify(
         &mut self,
         current: &mut Current,
         fd: Fd,
-    ) -> io::Result<Option<(FileStat, Filesystem, u64)>> {
+    ) -> io::Result<Option<(FileStat, u64, Option<PathBuf>)>> {
         self.predictor.end_run();
         let mut fetch = self.begin(current);
         let [offset, stat] = ask_state(&mut fetch, fd);
         let script = &mut fetch.script;
         let statfs = Asked::fstatfs(script, Arg::Word(fd.arg())).step;
         let flags = script.call(abi::SYS_FCNTL, &[fd.arg(), abi::F_GETFL].map(Arg::Word));
+        let link = script.input(format!("/proc/thread-self/fd/{fd}").as_bytes());
+        let args = [link, Arg::Counted(MAX_PATH), Arg::Word(MAX_PATH as u64)];
+        let path = script.call(abi::SYS_READLINK, &args);
         let fetched = self.request(current, fetch, None)?;
         let (Some(stat), Some(statfs), Some(flags)) = (
             fetched.output(stat),
@@ -157,10 +230,11 @@ impl FileCache {
         if !is_plain {
             self.files.get_or_add(current, fd).file_type = FileType::Other;
         }
-        let is_supported = filesystem.kind == NFS || filesystem.is_local();
+        let is_supported = filesystem.is_local() || filesystem.is_shared();
         let offset = fetched.value(offset).unwrap_or(0) as u64;
-        Ok((is_plain && is_supported && stat.size >= MIN_FILE)
-            .then_some((stat, filesystem, offset)))
+        let path = fetched.output(path).filter(|_| filesystem.is_shared());
+        let path = path.map(|it| OsStr::from_bytes(it).into());
+        Ok((is_plain && is_supported && stat.size >= MIN_FILE).then_some((stat, offset, path)))
     }
 
     /// Returns the offset and the number of the bytes read, or `None` to give up the source.
@@ -203,6 +277,9 @@ impl FileCache {
             if current.memory().write(address, data).is_err() {
                 return Ok(None);
             }
+            if blocks.is_direct {
+                tally::add_direct(data.len() as u64);
+            }
             offset += data.len() as u64;
             blocks.used.end = offset;
         }
@@ -219,52 +296,78 @@ impl FileCache {
         len: u64,
     ) -> io::Result<bool> {
         let (version, rest) = (blocks.version, blocks.version.size.saturating_sub(offset));
-        if rest == 0 {
+        let len = len.min(MAX_WINDOW).min(rest) as usize;
+        (blocks.start, blocks.used) = (offset, offset..offset);
+        if len == 0 {
             blocks.data.clear();
         }
-        if rest == 0 || blocks.read_directly(offset, len.clamp(BLOCK, MAX_WINDOW).min(rest)) {
+        blocks.is_direct = len > 0 && blocks.read_directly(offset, len);
+        if len == 0 || blocks.direct.as_ref().is_some_and(|it| it.is_proven) {
             let fetch = self.begin(current);
             return Ok(self.validate(current, fd, &version, fetch, None)?.is_some());
         }
-        (blocks.start, blocks.used) = (offset, offset..offset);
-        let (len, data) = (len.min(MAX_WINDOW).min(rest) as usize, &mut blocks.data);
-        let (Some(area), Some(lookup)) = (
-            forward::staging_area(current, AREA)?,
-            blocks.extents.read(current, offset, len, data),
-        ) else {
+        let (data, window) = (&mut blocks.data, (fd, &version));
+        if blocks.is_direct {
+            let sent = self.confirm(current, window, (offset, data), None)?;
+            // A few differences may be writes that have not left home yet.
+            blocks.is_direct = sent == Some(0);
+            blocks.differences += u32::from(!blocks.is_direct);
+            (blocks.direct).take_if(|_| blocks.differences == MAX_DIFFERENCES);
+            return Ok(sent.is_some());
+        }
+        let Some(lookup) = blocks.extents.read(current, offset, len, data) else {
             return Ok(false);
         };
-        let is_hit = matches!(lookup, Lookup::Hit(_));
-        if !is_hit {
+        if matches!(lookup, Lookup::Miss(_)) {
             blocks.start -= offset % BLOCK;
             data.resize(BLOCK.min(version.size - blocks.start) as usize, 0);
         }
-        let (mut fetch, offsets) = (self.begin(current), (blocks.start..).step_by(PIECE));
+        let sent = self.confirm(current, window, (blocks.start, data), Some(&lookup))?;
+        if sent.is_some() {
+            lookup.finish();
+        }
+        Ok(sent.is_some())
+    }
+
+    /// Makes `data`, and its block in the node's cache, equal to the file at home from `start` on.
+    /// Returns how many bytes that took, or `None` if the file has another version.
+    fn confirm(
+        &mut self,
+        current: &mut Current,
+        (fd, version): (Fd, &FileStat),
+        (start, data): (u64, &mut [u8]),
+        lookup: Option<&Lookup>,
+    ) -> io::Result<Option<usize>> {
+        let Some(area) = forward::staging_area(current, AREA)? else {
+            return Ok(None);
+        };
+        let (mut fetch, offsets) = (self.begin(current), (start..).step_by(PIECE));
         let reads = Vec::from_iter(data.chunks(PIECE).zip(offsets).map(|(piece, offset)| {
             let [fd, len, at] = [fd.arg(), piece.len() as u64, offset].map(Arg::Word);
             let args = [fd, Arg::Counted(piece.len()), len, at];
             let step = fetch.script.call(abi::SYS_PREAD64, &args);
-            if is_hit {
+            if !matches!(lookup, Some(Lookup::Miss(_))) {
                 fetch.script.expect(step, piece);
             }
             (step, offset)
         }));
-        let Some(fetched) = self.validate(current, fd, &version, fetch, Some(area..area + AREA))?
+        let Some(fetched) = self.validate(current, fd, version, fetch, Some(area..area + AREA))?
         else {
-            return Ok(false);
+            return Ok(None);
         };
+        let mut total = 0;
         for (piece, (step, offset)) in data.chunks_mut(PIECE).zip(reads) {
             if fetched.value(step) != Some(piece.len() as i64) {
-                return Ok(false);
+                return Ok(None);
             }
             if let Some(sent) = fetched.results.sent(step) {
                 piece.copy_from_slice(sent);
-                lookup.write(offset, sent);
+                lookup.inspect(|it| it.write(offset, sent));
+                total += sent.len();
             }
         }
-        lookup.finish();
         current.deputy().reuse(fetched.results.into_buffer());
-        Ok(true)
+        Ok(Some(total))
     }
 
     /// Runs a script and renews the file's view. Returns `None` if the file has another version.

@@ -40,7 +40,7 @@ impl FileCache {
                 self.drop_readahead(current)?;
                 match op.filter(|_| self.is_usable(current)) {
                     Some(op) => self.serve(current, call, op)?,
-                    None => None,
+                    None => self.read_beside_threads(current, fd, op)?,
                 }
             }
         };

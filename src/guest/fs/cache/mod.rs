@@ -7,11 +7,11 @@
 mod ahead;
 mod batch;
 mod blocks;
+mod direct;
 mod fd_ops;
 mod fetch;
 mod head_size;
 mod history;
-mod nfs;
 mod open_file;
 mod opening;
 mod path_ops;
@@ -30,6 +30,7 @@ use std::time::{Duration, Instant};
 
 use self::ahead::{FreeFds, OpenAhead};
 use self::batch::Batch;
+use self::direct::{Heads, Mounts};
 use self::fetch::{Fetch, Fetched};
 use self::head_size::HeadSize;
 use self::history::History;
@@ -65,6 +66,8 @@ pub struct FileCache {
     scan: Scan,
     ahead: OpenAhead,
     readahead: Readahead,
+    mounts: Mounts,
+    heads: Heads,
     /// The thread that has made most of the recent syscalls, and their number.
     streak: (Pid, u32),
     last_caller: Pid,
@@ -96,6 +99,8 @@ impl FileCache {
             scan: Scan::default(),
             ahead: OpenAhead::default(),
             readahead: Readahead::default(),
+            mounts: Mounts::default(),
+            heads: Heads::default(),
             streak: (Pid(0), 0),
             last_caller: Pid(0),
             is_cacheable: false,
@@ -121,7 +126,11 @@ impl FileCache {
     }
 
     fn successor(&self, program: u64) -> FileCache {
-        FileCache::with_history(Arc::clone(self.predictor.history()), program)
+        FileCache {
+            mounts: self.mounts.clone(),
+            heads: self.heads.clone(),
+            ..FileCache::with_history(Arc::clone(self.predictor.history()), program)
+        }
     }
 
     pub fn on_program_end(&mut self) {
@@ -169,8 +178,11 @@ impl FileCache {
             || self.streak.0 == current.tid()
                 && self.streak.1 >= MIN_STREAK
                 && current.threads().iter().all(Thread::has_idle_deputy);
-        is_alone
-            && !self.scripts_fail
+        is_alone && self.may_run_script(current)
+    }
+
+    fn may_run_script(&self, current: &Current) -> bool {
+        !self.scripts_fail
             && !current.thread().has_signals()
             && !current.is_leaving()
             && !current.image().seat.private

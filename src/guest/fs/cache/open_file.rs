@@ -66,6 +66,8 @@ pub struct OpenFile {
     pub mapped_stat: CachedStat,
     /// The node's own source of the contents.
     pub blocks: Option<Blocks>,
+    /// It is known to be on shared storage.
+    pub is_shared: bool,
     pub can_read_ahead: Option<bool>,
     /// The bytes read since the last seek, and where the next `pread64` would continue.
     pub sequential: u64,

@@ -295,11 +295,11 @@ pub fn is_listed(open: &Query) -> bool {
     open.has_flags(abi::O_DIRECTORY | abi::O_NONBLOCK) && Optimization::Readahead.is_enabled()
 }
 
-fn contents_key(open: &Query, len: usize) -> u64 {
+pub fn contents_key(open: &Query, len: usize) -> u64 {
     key((open.path_key(), len))
 }
 
-fn head_len(choice: Choice) -> usize {
+pub fn head_len(choice: Choice) -> usize {
     match Optimization::Readahead.is_enabled() {
         true => choice.usage.bytes() as usize,
         false => 0,

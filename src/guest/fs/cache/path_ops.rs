@@ -5,10 +5,11 @@ use std::io;
 use super::fetch::{Fetch, Fetched};
 use super::head_size::Choice;
 use super::open_file::{FileType, View};
-use super::opening::{AskedOpen, Opened, is_listed};
+use super::opening::{AskedOpen, Opened, contents_key, head_len, is_listed};
 use super::predict::{Anchor, MAX_RUN};
 use super::query::{Answer, Asked, CWD, Kind, Query, STATUS_FLAGS};
 use super::{FileCache, blocks};
+use crate::cache::tally;
 use crate::config::Optimization;
 use crate::guest::fs::deferred::record_success;
 use crate::guest::host::Syscall;
@@ -101,12 +102,23 @@ impl FileCache {
         {
             self.ahead.on_unlocked();
         }
-        let asked = AskedOpen::now(&mut fetch, query, self.choose_head(query), &self.ahead);
+        let choice = self.choose_head(query);
+        let direct = choice.and_then(|it| self.read_head_directly(query, head_len(it)));
+        let getcwd = (self.heads.wants_cwd(query))
+            .then(|| Query::new(Kind::Getcwd, CWD, Vec::new()).ask(&mut fetch));
+        let asked = AskedOpen::now(&mut fetch, query, choice, &self.ahead);
         let (mut predictions, fetched) = self.request_ahead(current, fetch, query)?;
+        if let Some(cwd) = getcwd.and_then(|it| it.answer(&fetched)) {
+            self.heads.on_cwd(&cwd);
+        }
         let action = if let Some(fd) = fetched.fd(asked.step()) {
             self.free_fds.on_allocated(fd);
             self.free_fds.take(fd);
             let opened = asked.finish(query, &fetched, &mut self.batch, &mut self.ahead);
+            let head = opened.as_ref().and_then(|it| it.head.as_ref());
+            if let Some(data) = direct.filter(|it| head.is_some_and(|head| head.data == *it)) {
+                tally::add_direct(data.len() as u64);
+            }
             self.on_open(current, call, query, (fd, opened))?;
             Some(Action::ReplyCheckingFds(fd.0.into()))
         } else if asked.value(&fetched) == Some(-i64::from(ENOENT)) {
@@ -119,6 +131,15 @@ impl FileCache {
         };
         self.keep(current, predictions, fetched);
         Ok(action)
+    }
+
+    /// Stores the start of this node's own file as the data that the open expects, and returns it.
+    fn read_head_directly(&self, open: &Query, len: usize) -> Option<Vec<u8>> {
+        let (store, key) = (&self.predictor.history().store, contents_key(open, len));
+        let is_wanted = len > 0 && self.heads.may_read(open) && store.get(key).is_none();
+        let data = is_wanted.then(|| self.heads.read(open, len))??;
+        store.put(key, &data);
+        Some(data)
     }
 
     /// Gives the program a file that home has opened ahead.
@@ -177,6 +198,8 @@ impl FileCache {
         if let Some(choice) = opened.choice {
             self.software.on_open(query, &status);
             file.file_type = FileType::Regular;
+            file.is_shared = self.ahead.is_shared(status.dev) && blocks::is_enabled(current);
+            (self.heads).on_open(&mut self.mounts, query, status, file.is_shared);
             file.mapped_stat = self.batch.stamp().map(|stamp| (status, stamp));
             self.head_size.learn(self.predictor.history());
             self.head_size.on_open(fd, choice, status.size);
