@@ -17,6 +17,7 @@ use crate::image::FileArea;
 use crate::image::transfer::cached_files;
 use crate::sys::openers::own_path;
 use crate::sys::pagemap::PAGE;
+use crate::sys::{unix, writers};
 use crate::wire::control::HomeFile;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
 
@@ -162,6 +163,10 @@ impl<'a> Provider<'a> {
                 Reply::Busy => {}
                 _ => break,
             }
+        }
+        // Without a lease, only the change time guards a remembered digest.
+        if kind == Kind::Data && opened.metadata().ok()?.uid() != unix::euid() {
+            writers::write_back(opened).ok()?;
         }
         let mut hasher = blake3::Hasher::new();
         let read = content::read_chunks(opened, len, |chunk| {

@@ -38,6 +38,15 @@ pub(crate) fn stores_update_ctime(file: &File) -> bool {
     fstatfs(file).is_ok_and(|it| it.f_type != libc::TMPFS_MAGIC)
 }
 
+/// Writes back the dirty pages of a file, so that the next store through any mapping faults.
+pub(crate) fn write_back(file: &File) -> io::Result<()> {
+    match file.sync_data() {
+        // A read-only filesystem need not implement it.
+        Err(it) if matches!(it.raw_os_error(), Some(libc::EINVAL | libc::EROFS)) => Ok(()),
+        result => result,
+    }
+}
+
 pub(crate) fn is_sealed(file: &File) -> bool {
     fcntl_get_seals(file).is_ok_and(|it| it.contains(SealFlags::WRITE | SealFlags::SHRINK))
 }

@@ -69,6 +69,10 @@ pub(crate) enum Copies {
 
 /// The start of a cause in [`FromHostExt::Lost`]. The file and the error follow.
 pub(crate) const WRITE_FAILED: &str = "a deferred write has failed";
+/// Set in the version of a mapped file that has [`Guard::Watch`] for good, because the kernel has no
+/// lease for it. A host that understands this also sets it in the fd of its request.
+pub(crate) const WATCHED: i64 = 1 << 62;
+
 /// A cause in [`FromHostExt::Lost`] that the warden acts on.
 pub(crate) const OUT_OF_MEMORY: &str =
     "it was killed there, probably by the OOM killer (out of memory)";

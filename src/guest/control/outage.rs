@@ -32,6 +32,7 @@ impl Control {
     }
 
     pub(crate) fn on_leases_released(&mut self) {
+        self.copies.on_leases_released();
         if self.leases != Leases::Expired {
             self.leases = Leases::None;
         }

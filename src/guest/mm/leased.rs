@@ -22,7 +22,7 @@ use crate::sys::mem::word64;
 use crate::syscall::GuestMemory;
 use crate::wire::control::HomeFile;
 use crate::wire::ctl::{COPY_PRIVATE, COPY_SHARED, RELEASE_ALL, RELEASE_UNMAPPED, UNLEASED};
-use crate::wire::ctl_ext::{DELAYS_WRITERS, EXPIRE_PARENT};
+use crate::wire::ctl_ext::{DELAYS_WRITERS, EXPIRE_PARENT, WATCHED};
 
 const KEEP_TIME: Duration = Duration::from_secs(1);
 /// Each holds an fd open.
@@ -94,11 +94,12 @@ impl Memory {
         is_shared: bool,
     ) -> io::Result<Option<(i64, FileStat)>> {
         let name = if is_shared { COPY_SHARED } else { COPY_PRIVATE };
+        let value = Given::Word(fd.arg() | WATCHED as u64);
         let (path, fd) = (format!("/proc/self/{name}\0"), Given::Word(fd.arg()));
         let calls = [
             batched(
                 abi::SYS_OPEN,
-                [Given::Text(path.as_bytes()), Given::Word(0), fd],
+                [Given::Text(path.as_bytes()), Given::Word(0), value],
             ),
             batched(abi::SYS_FSTAT, [fd, Given::Room(FileStat::LEN)]),
         ];
@@ -116,6 +117,9 @@ impl Memory {
             if version != UNLEASED {
                 self.may_have_leases = true;
                 current.control().on_lease_granted(is_shared);
+            }
+            if version & WATCHED != 0 {
+                current.control().on_watch_granted();
             }
             return Ok(Some((version, FileStat::parse(stat))));
         }
@@ -177,7 +181,8 @@ impl Memory {
         current: &mut Current,
         is_vfork: bool,
     ) -> io::Result<bool> {
-        let may_be_stale = !copies::share(&current.shared_control())?;
+        let may_be_stale =
+            !copies::share(&current.shared_control())? || current.has_watched_copies();
         Ok(self.uses_parent_leases
             || may_be_stale
             || self.release_unmapped(current)? && !(is_vfork && are_writers_delayed(current)?))

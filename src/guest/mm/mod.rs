@@ -99,9 +99,14 @@ impl Memory {
             .as_ref()
             .map(Missing::parts)
             .unwrap_or_default();
-        let may_have_leases = !copies::to_lease(&task.program().areas, |_| false).is_empty();
+        let leased = copies::to_lease(&task.program().areas, |_| false);
+        let may_have_leases = !leased.is_empty();
         if may_have_leases {
             task.control().on_lease_granted(false);
+        }
+        let shared = areas::files(task.program().areas.iter().filter(|it| it.is_shared()));
+        if (leased.iter()).any(|file| shared.iter().any(|it| it.is_of(file))) {
+            task.control().on_guard_unknown();
         }
         let sender = Outgoing::of_guest(task.pid().0, task.image(), paging.dirty.clone(), parts);
         Memory {

@@ -296,7 +296,9 @@ impl Current<'_> {
     }
 
     pub(super) fn prepare_to_run(&mut self) -> io::Result<()> {
-        copies::check(&self.control)?;
+        let (thread, version) = (self.thread(), self.version());
+        let news = (thread.has_idle_deputy()).then(|| (version, thread.deputy().heard()));
+        copies::check_after(&self.control, news, self.fds.has_ipc())?;
         if self.is_stopped()
             || self.is_leaving() && self.thread().grace.is_none()
             || self.has_stale_cpu_number()

@@ -14,12 +14,15 @@ use crate::cache::protocol::MAX_FILES;
 use crate::cache::service::{self, Reply, Request};
 use crate::cache::software;
 use crate::cache::{Error, STALL_TIMEOUT};
+use crate::image::transfer::cached_files;
 use crate::node::clients::ClientId;
 use crate::node::files::cache::{Shared, State, max_entries};
 use crate::node::files::claims::{Download, Work};
 use crate::node::files::directory::Version;
 use crate::node::files::store::{Class, Entry, Name};
 use crate::sys::backing::Backing;
+use crate::sys::filesystems::Filesystem;
+use crate::sys::writers;
 
 type Answer = (Reply, Option<Arc<File>>);
 
@@ -140,9 +143,9 @@ impl<'a> Session<'a> {
         let (work, mut watch) = (Work::Hash(name.clone()), None);
         if kind == Kind::Data {
             let watches = self.shared.state().directory.watches(Instant::now());
-            // Another user's file has no lease, so it may have a writer that inotify does not report.
-            let can_lease = self.uid == 0 || file.metadata().is_ok_and(|it| it.uid() == self.uid);
-            watch = watches.filter(|_| can_lease).and_then(|it| it.add(file));
+            watch = watches
+                .filter(|_| self.shows_changes(file))
+                .and_then(|it| it.add(file));
             if watch.is_none() {
                 return Reply::Granted;
             }
@@ -153,6 +156,16 @@ impl<'a> Session<'a> {
         }
         self.hashing = Some(version);
         self.lock(&mut state, work)
+    }
+
+    /// Whether each change to a data file will end its watch or alter its change time. Without a lease,
+    /// or on another machine, it may have a writer that inotify does not report.
+    fn shows_changes(&self, file: &File) -> bool {
+        file.metadata().is_ok_and(|status| {
+            let is_leased = (self.uid == 0 || status.uid() == self.uid)
+                && Filesystem::of(file).is_ok_and(Filesystem::is_local);
+            is_leased || cached_files::is_settled(&status) && writers::stores_update_ctime(file)
+        })
     }
 
     /// Claims all files at once, so that one process receives them in one batch.

@@ -11,7 +11,9 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 
+use super::unleased::Status;
 use super::watches::{Watch, Watches};
+use crate::sys::filesystems::Filesystem;
 use crate::sys::ids::Pid;
 use crate::sys::{lease, socket};
 use crate::wire::control::{FileName, ToMosd};
@@ -124,7 +126,10 @@ impl LeaseRegistry {
     }
 
     fn lease(&self, id: u64, file: File) -> Lease {
+        let is_shared = Filesystem::of(&file).is_ok_and(Filesystem::is_shared);
         let lease = Lease {
+            shared_status: is_shared.then(|| Status::of(&file).ok()).flatten(),
+            unleased: None,
             open_blocked: false,
             watch: None,
             file,
@@ -143,6 +148,10 @@ pub struct Lease {
     open_blocked: bool,
     /// It replaces the kernel's lease.
     watch: Option<Watch>,
+    /// For a file that the kernel does not lease: a watch, and the status when that began.
+    unleased: Option<(Watch, Status)>,
+    /// On shared storage, only the status shows the writes of other machines.
+    shared_status: Option<Status>,
     file: File,
     id: u64,
     supervisor: Rc<UnixStream>,
@@ -152,7 +161,12 @@ pub struct Lease {
 impl Lease {
     /// Whether a writer is waiting, or may have written to a watched file.
     pub fn has_writer(&self) -> bool {
+        if let Some((watch, status)) = &self.unleased {
+            return watch.has_had_closed_writer() || Status::of(&self.file).ok() != Some(*status);
+        }
+        let is_current = |then| Status::of(&self.file).is_ok_and(|it| it.has_data_of(&then));
         self.open_blocked
+            || !self.shared_status.is_none_or(is_current)
             || match &self.watch {
                 Some(watch) => watch.has_had_writer(&self.file),
                 None => lease::is_wanted(&self.file),
@@ -160,7 +174,16 @@ impl Lease {
     }
 
     pub(super) fn is_watched(&self) -> bool {
-        self.watch.is_some()
+        self.watch.is_some() || self.is_unleased()
+    }
+
+    pub(super) fn is_unleased(&self) -> bool {
+        self.unleased.is_some()
+    }
+
+    /// Records that the kernel has granted no lease, and what stands in for one.
+    pub(super) fn set_unleased(&mut self, watch: Watch, status: Status) {
+        self.unleased = Some((watch, status));
     }
 
     /// Lets writers proceed from now on, unless one is waiting.

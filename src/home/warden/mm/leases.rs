@@ -10,8 +10,9 @@ use crate::home::mover::{Leases, View};
 use crate::home::warden::link::Mosd;
 use crate::home::warden::migration::{MoverId, Movers};
 use crate::home::warden::mm::keeper::{Lease, LeaseRegistry, LeasedFile};
-use crate::home::warden::mm::mapped_file::{MappedFile, NoCopy};
+use crate::home::warden::mm::mapped_file::{MappedFile, NoCopy, Protection};
 use crate::home::warden::mm::released::ReleasedFiles;
+use crate::home::warden::mm::unleased::CleanFiles;
 use crate::home::warden::mm::watches::Watches;
 use crate::home::warden::mm::writer::Writer;
 use crate::home::warden::tree::{Process, Tree};
@@ -24,7 +25,7 @@ use crate::sys::writers::{self, MappedId};
 use crate::sys::{abi, lease, procfs, sharers, unix};
 use crate::wire::control::FileName;
 use crate::wire::ctl::UNLEASED;
-use crate::wire::ctl_ext::{Copies, Guard};
+use crate::wire::ctl_ext::{Copies, Guard, WATCHED};
 
 pub struct FileLeases {
     registry: LeaseRegistry,
@@ -34,6 +35,7 @@ pub struct FileLeases {
     released: ReleasedFiles,
     writers: Vec<Writer>,
     watches: Watches,
+    clean: CleanFiles,
 }
 
 #[derive(Default)]
@@ -80,7 +82,7 @@ impl Grant {
 
 /// Random, so that it differs from those of previous wardens.
 fn new_version() -> i64 {
-    UNLEASED + 1 + (unix::random_u64() >> 2) as i64
+    UNLEASED + 1 + (unix::random_u64() >> 3) as i64
 }
 
 impl FileLeases {
@@ -92,6 +94,7 @@ impl FileLeases {
             released: ReleasedFiles::default(),
             writers: Vec::new(),
             watches: Watches::default(),
+            clean: CleanFiles::default(),
         }
     }
 
@@ -130,33 +133,34 @@ impl FileLeases {
         if self.writers.iter().any(is_awaited) {
             return Err(NoCopy::Written);
         }
-        if !mapped.lease(pid)? {
-            return Ok(UNLEASED);
-        }
+        let (watched, known) = match mapped.lease(pid)? {
+            Protection::None => return Ok(UNLEASED),
+            Protection::Lease => (None, self.leased_version(&mapped)?),
+            Protection::Watch(cause) => {
+                let watch = self.watches.add(&mapped.file)?;
+                let (status, version) =
+                    self.clean.add(&mapped.file, new_version())?.ok_or(cause)?;
+                (Some((watch, status)), Some(version | WATCHED))
+            }
+        };
         if self.count() >= limit {
             return Err(NoCopy::NoFds);
         }
-        let other = self
-            .all()
-            .find(|it| it.covers(&mapped) && !it.lease.has_writer());
-        let known = other
-            .map(|it| it.version)
-            .or_else(|| self.released.version(&mapped.file));
         let MappedFile {
             file,
             id,
             is_shared,
             ..
         } = mapped;
-        if known.is_none() && writers::is_stacked(&file)? && sharers::has_mapped_writer(id)? {
-            return Err(NoCopy::Written);
-        }
         let start_time = tree.get(pid).map_or(0, Process::start_time);
-        let lease = self.registry.register(LeasedFile {
+        let mut lease = self.registry.register(LeasedFile {
             pid,
             start_time,
             file,
         });
+        if let Some((watch, status)) = watched {
+            lease.set_unleased(watch, status);
+        }
         let (id, version) = (Some(id), known.unwrap_or_else(new_version));
         held.push(Grant {
             lease,
@@ -165,6 +169,22 @@ impl FileLeases {
             is_shared,
         });
         Ok(version)
+    }
+
+    /// The version of a file that has just been leased, if an earlier copy of it is still valid.
+    fn leased_version(&mut self, mapped: &MappedFile) -> Result<Option<i64>, NoCopy> {
+        let is_current = |it: &&mut Grant| {
+            it.covers(mapped) && !it.lease.is_unleased() && !it.lease.has_writer()
+        };
+        let other = self.all().find(is_current).map(|it| it.version);
+        let known = other.or_else(|| self.released.version(&mapped.file));
+        if known.is_none()
+            && writers::is_stacked(&mapped.file)?
+            && sharers::has_mapped_writer(mapped.id)?
+        {
+            return Err(NoCopy::Written);
+        }
+        Ok(known)
     }
 
     /// Replaces the leases of a mover.
@@ -212,20 +232,24 @@ impl FileLeases {
     }
 
     /// Returns the version of a file that a guest is about to map, or 0 if it may not be copied.
+    /// `value` is the fd, and may have [`WATCHED`].
     pub fn acquire_for_guest(
         &mut self,
         tree: &Tree,
         pid: Pid,
-        fd: Fd,
+        value: u64,
         is_shared: bool,
         limit: usize,
     ) -> i64 {
+        let (fd, knows_watches) = (Fd::from_arg(value), value as i64 & WATCHED != 0);
         let mut held = self.by_process.remove(&pid).unwrap_or_default();
         let version = MappedFile::of_fd(pid, fd, is_shared)
             .and_then(|mapped| self.acquire(tree, pid, mapped, &mut held.leases, limit));
         self.by_process.insert(pid, held);
         version
             .inspect_err(|cause| log::debug!("process {pid} maps a file {cause}"))
+            .ok()
+            .filter(|version| knows_watches || version & WATCHED == 0)
             .unwrap_or(0)
     }
 
@@ -285,7 +309,7 @@ impl FileLeases {
         let mapped = HashSet::<_>::from_iter(ids);
         let is_unmapped = |it: &mut Grant| it.id.is_some_and(|id| !mapped.contains(&id));
         for grant in held.leases.extract_if(.., is_unmapped) {
-            if grant.is_shared && !grant.lease.has_writer() {
+            if grant.is_shared && !grant.lease.is_unleased() && !grant.lease.has_writer() {
                 self.released.add(grant.lease.file(), grant.version);
             }
         }
@@ -361,7 +385,9 @@ impl FileLeases {
     /// The processes that have a lease on `file`, or whose movers have.
     fn holders_of(&self, file: FileName) -> impl Iterator<Item = Pid> {
         let held = self.by_process.iter().map(|(pid, it)| (*pid, &it.leases));
-        let is_on_file = move |it: &Grant| it.lease.name().is_ok_and(|name| name == file);
+        let is_on_file = move |it: &Grant| {
+            !it.lease.is_unleased() && it.lease.name().is_ok_and(|name| name == file)
+        };
         held.chain(self.by_mover.values().map(|(pid, all)| (*pid, all)))
             .filter_map(move |(pid, all)| all.iter().any(is_on_file).then_some(pid))
     }

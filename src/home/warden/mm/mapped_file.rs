@@ -49,6 +49,15 @@ impl fmt::Display for NoCopy {
     }
 }
 
+/// What keeps a copy from becoming stale.
+pub(super) enum Protection {
+    Lease,
+    /// A watch and the file's status. Without those, this is why there is no copy.
+    Watch(NoCopy),
+    /// The file is not expected to change.
+    None,
+}
+
 pub(super) struct MappedFile {
     pub file: File,
     pub id: MappedId,
@@ -126,16 +135,16 @@ impl MappedFile {
         }
     }
 
-    /// Takes a lease. Returns false if `pid` may have a copy without one.
-    pub(super) fn lease(&self, pid: Pid) -> Result<bool, NoCopy> {
+    /// Takes a lease, unless `pid` may have a copy without one.
+    pub(super) fn lease(&self, pid: Pid) -> Result<Protection, NoCopy> {
         if self.path.starts_with(areas::MEMORY_FILE) {
             // A lease would ignore the fd that memfd_create(2) has returned.
             return writers::is_sealed(&self.file)
-                .then_some(false)
+                .then_some(Protection::None)
                 .ok_or(NoCopy::Reachable);
         }
         let cause = match lease::take(&self.file).map_err(|error| (error.kind(), error)) {
-            Ok(()) => return Ok(true),
+            Ok(()) => return Ok(Protection::Lease),
             Err((ErrorKind::WouldBlock, _)) if lease::needs_delegation(&self.file) => {
                 NoCopy::NoDelegation
             }
@@ -155,7 +164,16 @@ impl MappedFile {
             is_read_only: self.file.metadata()?.permissions().readonly(),
             is_built: self.file.read_at(&mut start, 0).is_ok() && cached_files::is_built(&start),
         };
-        copies::without_lease(file).then_some(false).ok_or(cause)
+        if copies::without_lease(file) {
+            Ok(Protection::None)
+        } else if !self.is_shared || !writers::stores_update_ctime(&self.file) {
+            Err(cause)
+        } else if file.is_writable && sharers::has_mapped_writer(self.id)? {
+            // That may be the very mapping, which mprotect(2) could make writable.
+            Err(NoCopy::Written)
+        } else {
+            Ok(Protection::Watch(cause))
+        }
     }
 }
 

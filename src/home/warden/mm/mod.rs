@@ -10,6 +10,7 @@ mod leases;
 mod mapped_file;
 mod readers;
 mod released;
+mod unleased;
 mod watches;
 mod writer;
 

@@ -5,6 +5,8 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::time::{Duration, Instant};
 
+use crate::image::transfer::cached_files;
+use crate::sys::filesystems::Filesystem;
 use crate::sys::writers::WriterWatches;
 
 /// Longer than a host keeps an unmapped copy.
@@ -22,6 +24,13 @@ pub(super) struct ReleasedFiles {
 impl ReleasedFiles {
     /// Call while the old lease is still held.
     pub(super) fn add(&mut self, file: &File, version: i64) {
+        // inotify does not report the writers of other machines.
+        let is_recent = !file
+            .metadata()
+            .is_ok_and(|it| cached_files::is_settled(&it));
+        if is_recent && Filesystem::of(file).is_ok_and(Filesystem::is_shared) {
+            return;
+        }
         self.watches = self.watches.take().or_else(|| WriterWatches::new().ok());
         if self.files.len() < MAX_FILES
             && let Some(Ok(id)) = self.watches.as_ref().map(|it| it.add(file))

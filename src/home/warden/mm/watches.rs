@@ -51,7 +51,7 @@ impl Instance {
 pub(super) struct Watches(Weak<RefCell<Instance>>);
 
 impl Watches {
-    /// Call while `file` is leased.
+    /// Call while `file` is leased, or else before its status is checked.
     pub(super) fn add(&mut self, file: &File) -> io::Result<Watch> {
         let shared = match self.0.upgrade() {
             Some(shared) => shared,

@@ -289,7 +289,7 @@ impl Warden {
             ctl::UNLOCKED => returns(locks::is_unlocked(pid.0)),
             ctl::COPY_SHARED | ctl::COPY_PRIVATE | ctl::RELEASE_UNMAPPED | ctl::RELEASE_ALL => {
                 self.locate(pid, call);
-                returns(self.on_lease_request(pid, name, fd))
+                returns(self.on_lease_request(pid, name, value))
             }
             ctl::LENDS if self.storage.as_ref().is_some_and(|it| it.has(pid.0, fd.0)) => {
                 self.refresh();
@@ -349,7 +349,7 @@ impl Warden {
         })
     }
 
-    fn on_lease_request(&mut self, pid: Pid, name: &str, fd: Fd) -> i64 {
+    fn on_lease_request(&mut self, pid: Pid, name: &str, value: u64) -> i64 {
         self.leases.on_host_request(pid);
         let reply = match name {
             ctl::RELEASE_ALL => {
@@ -365,7 +365,7 @@ impl Warden {
                 let (is_shared, limit) = (name == ctl::COPY_SHARED, self.max_leases());
                 self.check_soon(pid);
                 self.leases
-                    .acquire_for_guest(&self.tree, pid, fd, is_shared, limit)
+                    .acquire_for_guest(&self.tree, pid, value, is_shared, limit)
             }
         };
         self.leases.report_changes(&mut self.mosd);
