@@ -19,7 +19,7 @@ stage_setup() {
     can_install || return 0
     apt-get update -qq
     install_packages gcc libc6-dev python3 perl procps \
-        bc btrfs-progs bzip2 dc e2fsprogs fuse3 gawk git iproute2 lua5.4 m4 make mandoc musl-tools \
+        bc bindfs btrfs-progs bzip2 dc e2fsprogs fuse3 gawk git iproute2 lua5.4 m4 make mandoc musl-tools \
         nftables ninja-build openssh-client openssh-server parallel python3-joblib python3-numpy python3-venv \
         socat sqlite3 squashfs-tools systemd xz-utils zstd
 }

@@ -5,6 +5,7 @@
 //! coordinate with other processes through the [`service`] of their mosd, which `node::files`
 //! implements. The receiver verifies everything, and its caller has another way to get each file.
 
+pub(crate) mod assembly;
 pub(crate) mod content;
 pub(crate) mod local;
 pub(crate) mod mounted;

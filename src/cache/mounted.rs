@@ -5,7 +5,7 @@
 
 use std::fs::{File, Metadata};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -25,6 +25,25 @@ fn stalled() -> MutexGuard<'static, Vec<Weak<()>>> {
     let mut threads = STALLED.lock().unwrap_or_else(PoisonError::into_inner);
     threads.retain(|it| it.strong_count() > 0);
     threads
+}
+
+/// What a local file must share with one at home before anything that depends on its contents leaves
+/// this node. A user could otherwise examine files that they cannot reach from home.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Status {
+    pub size: u64,
+    pub mtime: [u64; 2],
+    pub ctime: [u64; 2],
+}
+
+impl Status {
+    pub(crate) fn of(local: &Metadata) -> Status {
+        Status {
+            size: local.len(),
+            mtime: [local.mtime(), local.mtime_nsec()].map(|it| it as u64),
+            ctime: [local.ctime(), local.ctime_nsec()].map(|it| it as u64),
+        }
+    }
 }
 
 type Job = Box<dyn FnOnce(&mut Option<File>) + Send>;

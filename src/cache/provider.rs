@@ -21,11 +21,14 @@ use crate::sys::{unix, writers};
 use crate::wire::control::HomeFile;
 use crate::wire::frame::{LIMIT, read_frame, write_frame};
 
+/// Opens an offered file when it is to be sent.
+type Opener = Box<dyn Fn() -> io::Result<Arc<File>>>;
+
 pub(crate) struct Provider<'a> {
     conn: &'a TcpStream,
     squeeze: Option<&'a mut Squeeze>,
     service: Option<Service>,
-    files: Vec<(Offered, Arc<File>)>,
+    files: Vec<(Offered, Opener)>,
     last_keepalive: Instant,
     bytes_sent: u64,
 }
@@ -54,7 +57,16 @@ impl<'a> Provider<'a> {
 
     /// The caller must stay within `MAX_FILES`.
     pub(crate) fn add(&mut self, offered: Offered, file: Arc<File>) {
-        self.files.push((offered, file));
+        self.add_unopened(offered, move || Ok(Arc::clone(&file)));
+    }
+
+    /// The same for a file that is opened only if the receiver asks for it.
+    pub(crate) fn add_unopened(
+        &mut self,
+        offered: Offered,
+        open: impl Fn() -> io::Result<Arc<File>> + 'static,
+    ) {
+        self.files.push((offered, Box::new(open)));
     }
 
     /// What [`Provider::add_file`] would offer.
@@ -206,7 +218,10 @@ impl<'a> Provider<'a> {
     }
 
     fn send(&mut self, index: usize) -> io::Result<()> {
-        let ((offered, file), mut buffer) = (&self.files[index], vec![0; CHUNK]);
+        let Ok(file) = self.files[index].1() else {
+            return write_frame(&mut self.conn, &Header::Unavailable);
+        };
+        let (offered, mut buffer) = (&self.files[index].0, vec![0; CHUNK]);
         for (offset, len) in content::chunks(offered.content.len) {
             let chunk = &mut buffer[..len];
             if file.read_exact_at(chunk, offset).is_err() {

@@ -1,7 +1,7 @@
 //! Gets each offered file from the nearest place that has it, and adds it to the node's cache.
 
 use std::cell::{Cell, LazyCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -9,9 +9,10 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::cache::content::{self, CHUNK, PartialCopy};
-use crate::cache::protocol::{MAX_FILES, Offered, PeerRequest, ToPeer, ToProvider, ToReceiver};
+use crate::cache::assembly::{self, Part};
+use crate::cache::content::{self, CHUNK, Digest, PartialCopy};
 use crate::cache::local::LocalFiles;
+use crate::cache::protocol::{MAX_FILES, Offered, PeerRequest, ToPeer, ToProvider, ToReceiver};
 use crate::cache::service::{Reply, Request, Service};
 use crate::cache::{Error, KEEPALIVE, STALL_TIMEOUT, stream, tally};
 use crate::config::Paths;
@@ -41,10 +42,21 @@ type Append<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 ///
 /// If the connection to the provider is no longer usable. Other failures only omit files.
 pub(crate) fn receive(
+    provider: &TcpStream,
+    home: Ipv4Addr,
+    service: &mut Option<Service>,
+    poll: Poll,
+) -> Result<Vec<(Offered, Backing)>, Error> {
+    receive_packs(provider, home, service, poll, &HashMap::new())
+}
+
+/// Like [`receive`], for an offer with files that consist of these `parts`.
+pub(crate) fn receive_packs(
     mut provider: &TcpStream,
     home: Ipv4Addr,
     service: &mut Option<Service>,
     poll: Poll,
+    parts: &HashMap<Digest, Vec<Part>>,
 ) -> Result<Vec<(Offered, Backing)>, Error> {
     let waiter = Waiter {
         provider,
@@ -67,6 +79,7 @@ pub(crate) fn receive(
         waiter: &waiter,
         service: service.get_or_insert_with(Service::connect),
         offer: &offer,
+        parts,
         copies: offer.iter().map(|_| None).collect(),
     };
     receiver.run()?;
@@ -88,6 +101,7 @@ struct Receiver<'a> {
     waiter: &'a Waiter<'a>,
     service: &'a mut Service,
     offer: &'a [Offered],
+    parts: &'a HashMap<Digest, Vec<Part>>,
     copies: Vec<Option<Backing>>,
 }
 
@@ -139,10 +153,12 @@ impl Receiver<'_> {
 
     fn copy_local(&mut self, index: usize, local: &LocalFiles) -> bool {
         let Offered { area, content } = &self.offer[index];
-        let is_copied = local
-            .open(&area.path, content.file.size)
-            .filter(|file| file.may_compare(content.len))
-            .is_some_and(|file| self.copy(index, |len, append| file.read_chunks(len, append)));
+        let is_copied = match self.parts.get(&content.digest) {
+            Some(parts) => self.copy(index, |len, append| assembly::read(parts, len, append)),
+            None => (local.open(&area.path, content.file.size))
+                .filter(|file| file.may_compare(content.len))
+                .is_some_and(|file| self.copy(index, |len, append| file.read_chunks(len, append))),
+        };
         if is_copied {
             tally::add_direct(content.len);
         }

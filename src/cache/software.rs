@@ -84,8 +84,13 @@ pub(crate) struct EntryId(pub u32);
 
 /// An fd of the service. It stays open, so that a deputy can open the same file through `/proc`
 /// after it has been replaced.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ServiceFd(pub i32);
+
+impl ServiceFd {
+    /// For a file on shared storage, which the deputy opens by its path.
+    pub(crate) const NONE: ServiceFd = ServiceFd(-1);
+}
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Welcome {

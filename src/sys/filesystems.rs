@@ -158,12 +158,17 @@ impl Filesystem {
         const CEPH: u64 = 0x00c3_6400;
         const GPFS: u64 = 0x4750_4653;
         const LUSTRE: u64 = 0x0bd0_0bd0;
+        const NFS: u64 = libc::NFS_SUPER_MAGIC as u64;
         self.is_local() || [NFS, BEEGFS, CEPH, GPFS, LUSTRE].contains(&self.kind)
     }
 
     /// Whether it stores ordinary files that other machines may change. Generated files take no space.
     pub(crate) fn is_shared(self) -> bool {
         self.has_blocks && !self.is_local()
+    }
+
+    pub(crate) fn is_automounter(self) -> bool {
+        self.kind as i64 == libc::AUTOFS_SUPER_MAGIC
     }
 
     /// Whether stat(2) is known to report the same device for its files as `/proc/PID/maps`.
@@ -177,11 +182,6 @@ impl Filesystem {
     /// Whether reads never update access times.
     pub(crate) fn is_noatime(self) -> bool {
         self.flags & (libc::ST_NOATIME | libc::ST_RDONLY) != 0
-    }
-
-    /// Whether access times fail to show what has been read. overlayfs keeps none for its lower layers.
-    pub(crate) fn lacks_access_times(self) -> bool {
-        self.is_noatime() || self.kind as i64 == libc::OVERLAYFS_SUPER_MAGIC
     }
 
     pub(crate) fn is_relatime(self) -> bool {

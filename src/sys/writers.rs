@@ -1,8 +1,10 @@
 //! Finds the writers of a file that a lease does not reveal.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::time::UNIX_EPOCH;
 
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::fs::{SealFlags, fcntl_get_seals, fstatfs};
@@ -36,6 +38,13 @@ pub(crate) fn is_stacked(file: &File) -> io::Result<bool> {
 /// Whether the first store through a new mapping always updates the change time.
 pub(crate) fn stores_update_ctime(file: &File) -> bool {
     fstatfs(file).is_ok_and(|it| it.f_type != libc::TMPFS_MAGIC)
+}
+
+/// Whether the next change to a file will give it another change time, even one in whole seconds.
+pub(crate) fn is_settled(status: &Metadata) -> bool {
+    const MIN_AGE_S: u64 = 2;
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    now > (status.ctime() as u64).saturating_add(MIN_AGE_S)
 }
 
 /// Writes back the dirty pages of a file, so that the next store through any mapping faults.

@@ -62,6 +62,7 @@ mod repeats;
 mod restart_safety;
 mod scale;
 mod shared_memory;
+mod shared_storage;
 mod shortcuts;
 mod sites;
 mod software;

@@ -80,7 +80,9 @@ fn images_with_equal_timestamps_are_cached_separately() {
 fn writes_to_another_users_file_are_seen() {
     let script = r#"
         needs setpriv
-        dir=$(mktemp -d); trap 'rm -r $dir' EXIT; cd $dir
+        # On tmpfs, a store does not show in the file's status.
+        dir=$(mktemp -d); trap 'umount -l $dir; rmdir $dir' EXIT
+        mount -t tmpfs none $dir || skip tmpfs; cd $dir
         cp "$view" view; echo old >data; chmod 755 . view; chmod 644 data; mkfifo in
         setpriv --reuid 65534 --regid 65534 --clear-groups mosrun -L -2 ./view data <in >out &
         p=$!; exec 3>in
@@ -92,6 +94,23 @@ fn writes_to_another_users_file_are_seen() {
     "#;
     let view = compile::gcc("files/view.c", &[]);
     scripts::as_root(2, &format!("view='{}'{script}", view.display()));
+}
+
+#[test]
+fn another_users_file_is_copied_until_it_changes() {
+    let script = r#"
+        needs setpriv
+        dir=$(mktemp -d); trap 'rm -r $dir' EXIT; cd $dir
+        [ $(stat -fc %T .) != tmpfs ] || skip "a temporary directory on a disk"
+        cp "$view" view; chmod 755 . view
+        python3 "$driver" || fail "status $?"
+    "#;
+    let view = compile::gcc("files/view.c", &[]);
+    let driver = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/files/colleague.py");
+    scripts::as_root(
+        2,
+        &format!("view='{}' driver='{driver}'{script}", view.display()),
+    );
 }
 
 #[test]

@@ -64,6 +64,21 @@ fn unopened_files_stay_at_home_without_access_times() {
 }
 
 #[test]
+fn the_selection_follows_imports_and_not_access_times() {
+    compare("selected");
+}
+
+#[test]
+fn the_metadata_of_all_distributions_arrives_in_bulk() {
+    compare("metadata");
+}
+
+#[test]
+fn home_keeps_no_copy_of_installed_files() {
+    compare("uncopied");
+}
+
+#[test]
 fn a_wrong_prediction_of_an_open_sends_no_contents() {
     compare("skipped");
 }

@@ -11,6 +11,7 @@ mod encryption;
 mod installation;
 mod kernels;
 mod monitor;
+mod moosefs;
 mod mpi;
 mod nfs;
 mod shared_memory;

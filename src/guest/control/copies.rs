@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use super::Control;
 use super::outage::Leases;
 use crate::guest::host::lock;
-use crate::guest::task::Version;
 use crate::migrate::deputy::Meanwhile;
+use crate::sys::ids::Pid;
 use crate::sys::watchdog;
 use crate::wire::ctl_ext::{Copies, FromHostExt, Guard};
 use crate::wire::extension::Features;
@@ -30,9 +30,9 @@ const GREETING_INTERVAL: Duration = Duration::from_micros(500);
 /// Bounds the staleness that a program which makes syscalls could detect with its clock alone.
 const MAX_AGE: Duration = Duration::from_millis(250);
 
-/// Changes whenever a thread may have learned something: its version, and the signals that its deputy
-/// has sent. `None` during a request.
-type News = Option<(Version, u64)>;
+/// Changes whenever a thread may have learned something: the counters of its version, and the signals
+/// that its deputy has sent. `None` during a request.
+type News = Option<((Pid, u64, u64), u64)>;
 
 pub(super) struct CopyChecks {
     guard: Guard,

@@ -296,7 +296,7 @@ impl Current<'_> {
     }
 
     pub(super) fn prepare_to_run(&mut self) -> io::Result<()> {
-        let (thread, version) = (self.thread(), self.version());
+        let (thread, version) = (self.thread(), self.version().counters());
         let news = (thread.has_idle_deputy()).then(|| (version, thread.deputy().heard()));
         copies::check_after(&self.control, news, self.fds.has_ipc())?;
         if self.is_stopped()

@@ -66,6 +66,10 @@ pub struct Version {
 }
 
 impl Version {
+    pub(crate) fn counters(self) -> (Pid, u64, u64) {
+        (self.tid, self.requests, self.epoch)
+    }
+
     /// Whether the two differ by requests only.
     pub fn has_same_epoch(self, other: Version) -> bool {
         self.epoch == other.epoch

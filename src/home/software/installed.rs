@@ -3,8 +3,11 @@
 //! A name such as `lib` or `include` proves nothing, because projects have such directories too.
 
 use std::fs::Metadata;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+
+use crate::cache::software;
 
 #[rustfmt::skip]
 const SYSTEM_DIRECTORIES: [&str; 15] = [
@@ -34,6 +37,10 @@ fn is_installation(directory: &Path) -> bool {
         Some(name) if name.starts_with("python") => has("os.py") && has("encodings"),
         _ => false,
     }
+}
+
+pub(super) fn holds_packages(directory: &Path) -> bool {
+    software::holds_packages(directory.as_os_str().as_bytes())
 }
 
 /// Whether fewer users may read a file than its directory. Installers create no such files.

@@ -4,8 +4,10 @@
 //! The warden starts it for the first host that asks, and passes it each connection. It has a thread
 //! for each, and one that keeps the inotify queue short.
 
+mod imports;
 mod installed;
 mod packs;
+mod polling;
 mod registry;
 mod selection;
 mod survey;
@@ -22,6 +24,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use self::installed::is_installed;
 use self::packs::Packs;
 use self::registry::Registry;
 use self::selection::Selection;
@@ -160,14 +163,16 @@ impl Service {
             drop(manifest);
             sent_changes += changes.len();
             sent_packs += packs.len();
+            let (late, early): (Vec<_>, _) = files.into_iter().partition(|it| it.follows_table);
+            let offers = Vec::from_iter(early.chunks(MAX_FILES).chain(late.chunks(MAX_FILES)));
             let update = Update {
                 applies: true,
                 changes,
                 packs,
-                offers: files.len().div_ceil(MAX_FILES),
+                offers: offers.len(),
             };
             write_frame(&mut conn, &update)?;
-            for offer in files.chunks(MAX_FILES) {
+            for offer in offers {
                 let mut provider = Provider::new(conn, squeeze.as_mut());
                 offer.iter().for_each(|it| it.add_to(&mut provider));
                 provider.serve()?;
@@ -178,20 +183,23 @@ impl Service {
 
 impl Manifest {
     fn add(&mut self, wanted: &Wanted, home: Ipv4Addr) {
-        if self.packs.is_full() {
+        if self.packs.is_full() || self.registry.polls_many() && !is_installed(&wanted.path) {
             return;
         }
         self.registry.synchronize();
-        let found = survey::run(&mut self.registry, &mut self.selection, wanted);
+        let found = survey::run(&mut self.registry, &mut self.selection, wanted, home);
         log::debug!(
             "{}: {} entries, {} bytes, {} libraries",
             wanted.path.display(),
-            found.entries.len(),
-            found.contents.len(),
+            found.shared.entries.len() + found.others.entries.len(),
+            found.shared.size() + found.others.size(),
             found.libraries.len()
         );
-        if let Err(error) = self.packs.add(found, home) {
-            log::info!("cannot store a pack: {error}");
+        let (mut libraries, packs) = (found.libraries, &mut self.packs);
+        for (draft, is_shared) in [(found.shared, true), (found.others, false)] {
+            if !draft.entries.is_empty() {
+                packs.add(draft, is_shared, std::mem::take(&mut libraries), home);
+            }
         }
     }
 }

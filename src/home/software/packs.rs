@@ -1,39 +1,123 @@
 //! The results of all surveys, as files to offer to hosts.
+//!
+//! The contents of installed files are not kept. They are read again for a node that needs them.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use super::survey::Found;
 use crate::cache::content::{Content, Digest, Kind};
 use crate::cache::protocol::Offered;
 use crate::cache::provider::Provider;
-use crate::cache::software::{MAGIC, Pack};
+use crate::cache::software::{Entry, MAGIC, Pack};
 use crate::image::FileArea;
 use crate::image::transfer::cached_files::{self, Candidate};
 use crate::sys::mem::word64;
 use crate::sys::openers::own_path;
-use crate::sys::unix;
+use crate::sys::{unix, unseen};
 use crate::wire::codec;
 use crate::wire::control::HomeFile;
 
-/// Each takes up to two fds here and in mosd, and one in each host.
+/// Each takes up to two fds in mosd, and one in each host.
 const MAX_PACKS: usize = 512;
-const MAX_BYTES: usize = 256 << 20;
+const MAX_BYTES: u64 = 256 << 20;
+
+/// A file at home. One on shared storage is not kept open, since NFS could not remove it then.
+#[derive(Clone)]
+pub(super) enum Origin {
+    Open(Arc<File>),
+    Path(PathBuf),
+}
+
+impl Origin {
+    fn open(&self) -> io::Result<File> {
+        match self {
+            Origin::Open(file) => unseen::open_plainly(&own_path(file)),
+            Origin::Path(path) => unseen::open_plainly(path),
+        }
+    }
+}
+
+enum Part {
+    Bytes(Vec<u8>),
+    /// The start of a file.
+    File(Origin, u64),
+}
+
+/// A pack that is being made.
+pub(super) struct Draft {
+    pub entries: Vec<Entry>,
+    parts: Vec<Part>,
+    hasher: blake3::Hasher,
+}
+
+impl Default for Draft {
+    fn default() -> Draft {
+        let mut draft = Draft {
+            entries: Vec::new(),
+            parts: Vec::new(),
+            hasher: blake3::Hasher::new(),
+        };
+        draft.append(MAGIC.to_vec(), None);
+        draft
+    }
+}
+
+impl Draft {
+    /// The size of the contents.
+    pub(super) fn size(&self) -> u64 {
+        self.hasher.count()
+    }
+
+    /// Keeps `data`, unless it can be read again from `origin`.
+    pub(super) fn append(&mut self, data: Vec<u8>, origin: Option<Origin>) {
+        self.hasher.update(&data);
+        self.parts.push(match origin {
+            Some(origin) => Part::File(origin, data.len() as u64),
+            None => Part::Bytes(data),
+        });
+    }
+}
+
+/// Fails if a file has changed, whose new contents must not leave home.
+fn assemble(parts: &[Part], digest: Digest) -> io::Result<File> {
+    let (mut copy, mut hasher) = (unix::memfd(c"mos-software")?, blake3::Hasher::new());
+    let mut buffer = Vec::new();
+    for part in parts {
+        let data = match part {
+            Part::Bytes(data) => data,
+            Part::File(origin, len) => {
+                buffer.clear();
+                origin.open()?.take(*len).read_to_end(&mut buffer)?;
+                &buffer
+            }
+        };
+        hasher.update(data);
+        copy.write_all(data)?;
+    }
+    match hasher.finalize() == digest {
+        true => Ok(copy),
+        false => Err(io::ErrorKind::InvalidData.into()),
+    }
+}
 
 pub(super) struct PackFile {
-    file: Arc<File>,
-    /// A library, whose digest is computed for the first offer.
-    library: Option<Candidate>,
+    source: Source,
     offered: OnceLock<Option<Offered>>,
+    /// A host may be able to make it from its own mounts, once it has the pack's table.
+    pub follows_table: bool,
+}
+
+enum Source {
+    Parts(Vec<Part>, Digest),
+    /// Its digest is computed for the first offer.
+    Library(Origin, Candidate),
 }
 
 impl PackFile {
-    fn in_memory(bytes: &[u8], home: Ipv4Addr) -> io::Result<(Digest, PackFile)> {
-        let mut file = unix::memfd(c"mos-software")?;
-        file.write_all(bytes)?;
-        let (digest, len): (Digest, _) = (blake3::hash(bytes).into(), bytes.len() as u64);
+    fn of_parts(parts: Vec<Part>, (digest, len): (Digest, u64), home: Ipv4Addr) -> PackFile {
         let content = Content {
             // No device has this number.
             file: HomeFile {
@@ -47,36 +131,54 @@ impl PackFile {
             digest,
         };
         let area = FileArea::default();
-        let file = PackFile {
-            file: Arc::new(file),
-            library: None,
+        PackFile {
+            source: Source::Parts(parts, digest),
             offered: OnceLock::from(Some(Offered { area, content })),
-        };
-        Ok((digest, file))
+            follows_table: false,
+        }
     }
 
     /// `None` unless its change time identifies its contents.
-    fn library(path: String, file: Arc<File>, home: Ipv4Addr) -> Option<PackFile> {
+    pub(super) fn library(
+        path: &Path,
+        file: &File,
+        origin: Origin,
+        home: Ipv4Addr,
+    ) -> Option<Self> {
         let status = file.metadata().ok()?;
-        let name = cached_files::cache_key(&own_path(&file).to_string_lossy(), &status, home);
-        cached_files::is_past(&name, cached_files::now()).then(|| PackFile {
-            file,
-            library: Some(Candidate {
-                area: FileArea {
-                    path,
-                    ..FileArea::default()
-                },
-                file: name,
-                end: 0,
-            }),
+        let name = cached_files::cache_key(&own_path(file).to_string_lossy(), &status, home);
+        let candidate = Candidate {
+            area: FileArea {
+                path: path.to_string_lossy().into_owned(),
+                ..FileArea::default()
+            },
+            file: name,
+            end: 0,
+        };
+        cached_files::is_past(&candidate.file, cached_files::now()).then(|| PackFile {
+            source: Source::Library(origin, candidate),
             offered: OnceLock::new(),
+            follows_table: false,
         })
     }
 
-    pub(super) fn add_to(&self, provider: &mut Provider) {
-        let describe = || provider.describe(self.library.clone()?, Kind::Program, &self.file);
+    fn open(&self) -> io::Result<File> {
+        match &self.source {
+            Source::Parts(parts, digest) => assemble(parts, *digest),
+            Source::Library(origin, _) => origin.open(),
+        }
+    }
+
+    pub(super) fn add_to(self: &Arc<Self>, provider: &mut Provider) {
+        let describe = || match &self.source {
+            Source::Library(_, it) => {
+                provider.describe(it.clone(), Kind::Program, &self.open().ok()?)
+            }
+            Source::Parts(..) => None,
+        };
         if let Some(offered) = self.offered.get_or_init(describe) {
-            provider.add(offered.clone(), Arc::clone(&self.file));
+            let this = Arc::clone(self);
+            provider.add_unopened(offered.clone(), move || this.open().map(Arc::new));
         }
     }
 }
@@ -84,7 +186,7 @@ impl PackFile {
 #[derive(Default)]
 pub(super) struct Packs {
     packs: Vec<(Pack, Vec<Arc<PackFile>>)>,
-    bytes: usize,
+    bytes: u64,
 }
 
 impl Packs {
@@ -92,26 +194,29 @@ impl Packs {
         self.packs.len() >= MAX_PACKS || self.bytes >= MAX_BYTES
     }
 
-    pub(super) fn add(&mut self, found: Found, home: Ipv4Addr) -> io::Result<()> {
-        if found.entries.is_empty() {
-            return Ok(());
-        }
-        let table = codec::encode(&found.entries);
-        self.bytes += table.len() + found.contents.len();
-        let (table, table_file) = PackFile::in_memory(&table, home)?;
-        let (contents, contents_file) = (found.contents != MAGIC)
-            .then(|| PackFile::in_memory(&found.contents, home))
-            .transpose()?
-            .unzip();
-        let libraries = found.libraries.into_iter();
-        let libraries = libraries.filter_map(|(path, file)| PackFile::library(path, file, home));
-        let files = [table_file]
-            .into_iter()
-            .chain(contents_file)
-            .chain(libraries);
-        let pack = Pack { table, contents };
-        self.packs.push((pack, files.map(Arc::new).collect()));
-        Ok(())
+    /// `is_shared` says that all its contents are on shared storage.
+    pub(super) fn add(
+        &mut self,
+        draft: Draft,
+        is_shared: bool,
+        mut files: Vec<PackFile>,
+        home: Ipv4Addr,
+    ) {
+        let (bytes, size) = (codec::encode(&draft.entries), draft.size());
+        let (table, len) = (blake3::hash(&bytes).into(), bytes.len() as u64);
+        self.bytes += len + size;
+        files.push(PackFile::of_parts(
+            vec![Part::Bytes(bytes)],
+            (table, len),
+            home,
+        ));
+        let contents = (size > MAGIC.len() as u64).then(|| draft.hasher.finalize().into());
+        files.extend(contents.map(|digest| PackFile {
+            follows_table: is_shared,
+            ..PackFile::of_parts(draft.parts, (digest, size), home)
+        }));
+        let files = files.into_iter().map(Arc::new).collect();
+        self.packs.push((Pack { table, contents }, files));
     }
 
     /// All but the first `count` packs, and their files.

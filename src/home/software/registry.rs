@@ -2,11 +2,12 @@
 //!
 //! A file has a watch of its own, because that of its directory misses changes through other hard
 //! links. inotify does not report stores through a mapping, but it reports the open that precedes
-//! them. A file that has been opened is therefore checked for writers.
+//! them. A file that has been opened is therefore checked for writers. Entries on shared storage are
+//! also polled.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -19,6 +20,7 @@ use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
+use super::polling::{Outdated, Polling};
 use crate::cache::software::{Change, EntryId, ServiceFd};
 use crate::sys::file_status::{encode_stat, have_mounts_changed};
 use crate::sys::openers::own_path;
@@ -40,10 +42,8 @@ const ON_ITSELF: WatchFlags = WatchFlags::ATTRIB
 const ON_NAMES: WatchFlags = WatchFlags::CREATE
     .union(WatchFlags::DELETE)
     .union(WatchFlags::MOVE);
-const ON_DATA: WatchFlags = WatchFlags::MODIFY
-    .union(WatchFlags::CLOSE_WRITE)
-    .union(WatchFlags::OPEN)
-    .union(WatchFlags::ACCESS);
+const ON_WRITES: WatchFlags = WatchFlags::MODIFY.union(WatchFlags::CLOSE_WRITE);
+const ON_DATA: WatchFlags = ON_WRITES.union(WatchFlags::OPEN).union(WatchFlags::ACCESS);
 
 struct Watched {
     id: EntryId,
@@ -56,6 +56,8 @@ enum State {
     Directory(Option<(EntryId, bool)>),
     /// A file whose contents were sent, and its status then.
     Open(Arc<File>, Vec<u8>),
+    /// A file on shared storage whose contents were sent.
+    Sent,
     /// A link, or a file of which only the status was sent.
     Closed,
 }
@@ -74,6 +76,7 @@ pub(super) struct Registry {
     used: BTreeSet<i32>,
     /// The files behind all [`ServiceFd`]s.
     kept: Vec<Arc<File>>,
+    polling: Polling,
     changes: Vec<Change>,
     touches: usize,
     next_id: u32,
@@ -104,6 +107,7 @@ impl Registry {
             added: HashMap::new(),
             used: BTreeSet::new(),
             kept: Vec::new(),
+            polling: Polling::default(),
             changes: Vec::new(),
             touches: 0,
             next_id: 0,
@@ -123,7 +127,7 @@ impl Registry {
     }
 
     pub(super) fn has_contents(&self, path: &Path) -> bool {
-        matches!(self.state(path), Some(State::Open(..)))
+        matches!(self.state(path), Some(State::Open(..) | State::Sent))
     }
 
     pub(super) fn has_listing(&self, path: &Path) -> bool {
@@ -148,8 +152,15 @@ impl Registry {
         self.add(path, path, flags, State::Closed)
     }
 
-    pub(super) fn add_file(&mut self, path: &Path, opened: &File) -> Option<EntryId> {
-        self.add(path, &own_path(opened), ON_DATA, State::Closed)
+    /// On shared storage, no lease shows whether an open was that of a writer.
+    pub(super) fn add_file(
+        &mut self,
+        path: &Path,
+        opened: &File,
+        is_shared: bool,
+    ) -> Option<EntryId> {
+        let events = if is_shared { ON_WRITES } else { ON_DATA };
+        self.add(path, &own_path(opened), events, State::Closed)
     }
 
     pub(super) fn add_listing(&mut self, path: &Path, opened: &File) -> Option<EntryId> {
@@ -207,6 +218,30 @@ impl Registry {
         }
     }
 
+    pub(super) fn set_sent(&mut self, path: &Path) {
+        if let Some(entry) = self.entries.get_mut(path) {
+            entry.state = State::Sent;
+        }
+    }
+
+    /// See [`Polling::add`].
+    pub(super) fn poll(&mut self, path: &Path, status: &Metadata, has_version: bool) {
+        self.polling.add(path, status, has_version);
+    }
+
+    /// See [`Polling::is_full`].
+    pub(super) fn polls_many(&self) -> bool {
+        self.polling.is_full()
+    }
+
+    fn revoke_listing(&mut self, directory: &Path) {
+        if let Some(State::Directory(listing)) =
+            self.entries.get_mut(directory).map(|it| &mut it.state)
+        {
+            (self.changes).extend(listing.take().map(|(id, _)| Change::Revoked(id)));
+        }
+    }
+
     /// Revokes a path and everything below it.
     pub(super) fn revoke(&mut self, root: &Path) {
         let later = self.entries.range(root.to_owned()..).map(|it| it.0);
@@ -215,6 +250,7 @@ impl Registry {
                 continue;
             };
             self.changes.push(Change::Revoked(id));
+            self.polling.remove(&path);
             if let State::Directory(Some((listing, _))) = state {
                 self.changes.push(Change::Revoked(listing));
             }
@@ -251,6 +287,12 @@ impl Registry {
     pub(super) fn synchronize(&mut self) {
         if have_mounts_changed(&self.mounts) {
             self.on_mount_change();
+        }
+        for outdated in self.polling.compare() {
+            match outdated {
+                Outdated::Entry(path) => self.revoke(&path),
+                Outdated::Listing(path) => self.revoke_listing(&path),
+            }
         }
         self.read_events();
         for watch in std::mem::take(&mut self.used) {

@@ -1,7 +1,9 @@
 //! Makes the entries for a path, and for the installed files that are likely to be read with it.
 
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
+use std::net::Ipv4Addr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -9,17 +11,18 @@ use std::sync::Arc;
 
 use rustix::fs::{Access, access};
 
-use super::installed::{is_installed, is_private};
+use super::installed::{holds_packages, is_installed, is_private};
+use super::packs::{Draft, Origin, PackFile};
 use super::registry::{Registry, has_no_writer};
-use super::selection::{BYTECODE, CompiledSources, Selection, holds_packages, was_read_recently};
+use super::selection::{Selection, is_compiled};
 use crate::cache::content::loadable_len;
-use crate::cache::software::{Entry, EntryId, EntryKind, Head, MAGIC, is_software};
+use crate::cache::software::{Entry, EntryId, EntryKind, Head, ServiceFd, is_software};
 use crate::sys::abi::{PROT_EXEC, PROT_READ, PROT_WRITE};
 use crate::sys::file_status::{can_map, encode_stat, read_dirents};
 use crate::sys::filesystems::Filesystem;
 use crate::sys::openers::own_path;
 use crate::sys::sharers::SharedMappings;
-use crate::sys::writers;
+use crate::sys::writers::{self, is_settled};
 
 const MAX_LINKS: usize = 40;
 const MAX_LISTING: usize = 512 << 10;
@@ -29,8 +32,10 @@ const SHORT_HEAD: u64 = 2 << 10;
 /// A larger library is sent only when it is mapped.
 const MAX_LIBRARY: u64 = 8 << 20;
 /// The limits of one survey.
-const MAX_CONTENTS: usize = 32 << 20;
+const MAX_CONTENTS: u64 = 32 << 20;
 const MAX_LIBRARIES: u64 = 96 << 20;
+/// The survey's own reads must not fill the inotify queue.
+const FILES_PER_DRAIN: usize = 256;
 
 pub(super) struct Wanted {
     pub path: PathBuf,
@@ -61,16 +66,23 @@ impl Contents {
     }
 }
 
+/// The new entries, and the libraries among them.
+#[derive(Default)]
 pub(super) struct Found {
-    pub entries: Vec<Entry>,
-    pub contents: Vec<u8>,
-    pub libraries: Vec<(String, Arc<File>)>,
+    /// The files on shared storage, which a host may be able to read itself.
+    pub shared: Draft,
+    pub others: Draft,
+    pub libraries: Vec<PackFile>,
 }
 
-struct Survey<'a> {
+pub(super) struct Survey<'a> {
     registry: &'a mut Registry,
+    home: Ipv4Addr,
     found: Found,
     library_bytes: u64,
+    files: usize,
+    /// The results of [`is_installed`].
+    installed: HashMap<PathBuf, bool>,
     /// The files on overlayfs, with their inode numbers.
     stacked: Vec<(PathBuf, u64)>,
 }
@@ -82,15 +94,19 @@ enum End {
     File(PathBuf),
 }
 
-pub(super) fn run(registry: &mut Registry, selection: &mut Selection, wanted: &Wanted) -> Found {
+pub(super) fn run(
+    registry: &mut Registry,
+    selection: &mut Selection,
+    wanted: &Wanted,
+    home: Ipv4Addr,
+) -> Found {
     let mut survey = Survey {
         registry,
-        found: Found {
-            entries: Vec::new(),
-            contents: MAGIC.to_vec(),
-            libraries: Vec::new(),
-        },
+        home,
+        found: Found::default(),
         library_bytes: 0,
+        files: 0,
+        installed: HashMap::new(),
         stacked: Vec::new(),
     };
     for (path, version) in &wanted.opened {
@@ -101,16 +117,18 @@ pub(super) fn run(registry: &mut Registry, selection: &mut Selection, wanted: &W
         }
     }
     match survey.resolve(&wanted.path) {
-        Some(End::Directory(it)) if is_installed(&it) && !holds_packages(&it) => {
-            survey.add_package(&it, None, selection);
+        Some(End::Directory(directory)) => {
+            survey.add_listing(&directory);
+            if is_installed(&directory) {
+                selection.on_directory(&mut survey, &directory);
+            }
         }
-        Some(End::Directory(directory)) => drop(survey.add_listing(&directory)),
         Some(End::File(file)) if is_software(wanted.path.as_os_str().as_bytes()) => {
             let directory = file.parent().unwrap_or(&file);
+            survey.add_listing(directory);
             if is_installed(directory) {
-                survey.add_package(directory, Some(&file), selection);
+                selection.on_file(&mut survey, &file);
             } else {
-                survey.add_listing(directory);
                 survey.add_status(&file);
                 survey.add_compiled_sources(directory);
             }
@@ -127,32 +145,52 @@ fn open(path: &Path, flags: i32) -> Option<(File, Filesystem)> {
     let flags = flags | libc::O_NOFOLLOW | libc::O_NONBLOCK | libc::O_NOCTTY;
     let file = File::options().read(true).custom_flags(flags).open(path);
     let file = file.ok()?;
-    let filesystem = Filesystem::of(&file).ok().filter(|it| it.is_local())?;
+    let is_supported = |it: &Filesystem| it.is_local() || it.is_shared() || it.is_automounter();
+    let filesystem = Filesystem::of(&file).ok().filter(is_supported)?;
     Some((file, filesystem))
 }
 
-/// Whether a read would leave a file's access time as it is, or that time means little anyway.
-fn keeps_access_time(filesystem: &Filesystem, status: &Metadata) -> bool {
-    filesystem.lacks_access_times() || filesystem.is_relatime() && was_read_recently(status)
-}
-
-/// Whether Python reads the sources in `directory` to validate their bytecode (PEP 552), as it does for
-/// conda's packages. One compiled file stands for all.
-fn checks_sources(directory: &Path, has_no_times: bool) -> bool {
-    const CHECKED_HASH: [u8; 4] = 3u32.to_le_bytes();
-    let read_flags = |entry: fs::DirEntry| {
-        let is_used = |it: &Metadata| it.is_file() && (has_no_times || was_read_recently(it));
-        let status = entry.metadata().ok().filter(is_used)?;
-        let (file, _) = open(&entry.path(), 0).filter(|it| keeps_access_time(&it.1, &status))?;
-        let mut flags = [0; 4];
-        file.read_exact_at(&mut flags, 4).ok().map(|()| flags)
-    };
-    let compiled = fs::read_dir(directory.join(BYTECODE));
-    let compiled = compiled.into_iter().flatten().flatten();
-    compiled.take(MAX_LISTING / 32).find_map(read_flags) == Some(CHECKED_HASH)
-}
-
 impl Survey<'_> {
+    pub(super) fn has(&self, path: &Path) -> bool {
+        self.registry.has(path)
+    }
+
+    /// Adds the file at `path` if it is installed, and the listing of its directory. Returns whether
+    /// the manifest has the file.
+    pub(super) fn add_installed(&mut self, path: &Path, has_contents: bool) -> bool {
+        let Some(End::File(file)) = self.resolve(path) else {
+            return false;
+        };
+        let directory = file.parent().unwrap_or(&file);
+        let size = self.found.shared.size() + self.found.others.size();
+        if size > MAX_CONTENTS || !self.is_installed(directory) {
+            return false;
+        }
+        // Python opens bytecode without a search.
+        if file.extension().is_none_or(|it| it != "pyc") {
+            self.add_listing(directory);
+        }
+        if !has_contents {
+            self.add_status(&file);
+        } else if !self.registry.has_contents(&file) {
+            self.add_file(&file, Contents::Installed);
+        }
+        self.registry.has(&file)
+    }
+
+    pub(super) fn add_installed_listing(&mut self, path: &Path) {
+        if let Some(End::Directory(directory)) = self.resolve(path)
+            && self.is_installed(&directory)
+        {
+            self.add_listing(&directory);
+        }
+    }
+
+    fn is_installed(&mut self, directory: &Path) -> bool {
+        let known = self.installed.entry(directory.to_owned());
+        *known.or_insert_with(|| is_installed(directory))
+    }
+
     /// Adds each directory and link on the way.
     fn resolve(&mut self, path: &Path) -> Option<End> {
         if !path.is_absolute() {
@@ -168,6 +206,10 @@ impl Survey<'_> {
                 continue;
             }
             let next = directory.join(name);
+            if self.registry.has_directory(&next) {
+                directory = next;
+                continue;
+            }
             match next.symlink_metadata() {
                 Ok(status) if status.is_dir() => {
                     self.add_directory(&next)?;
@@ -185,71 +227,23 @@ impl Survey<'_> {
         Some(End::Directory(directory))
     }
 
-    fn add_package(
+    fn push(
         &mut self,
-        root: &Path,
-        wanted: Option<&Path>,
-        selection: &mut Selection,
-    ) -> Option<()> {
-        let (opened, filesystem) = open(root, libc::O_DIRECTORY)?;
-        let has_no_times = filesystem.lacks_access_times();
-        // Without access times, all files beside a wanted one are assumed to be needed.
-        let is_needed = wanted.is_some() || root.join(BYTECODE).symlink_metadata().is_ok();
-        let takes_all = has_no_times && is_needed && !holds_packages(root);
-        self.add_files(root, takes_all, has_no_times);
-        if let Some(file) = wanted.filter(|it| !self.registry.has_contents(it))
-            && (has_no_times
-                || file
-                    .symlink_metadata()
-                    .is_ok_and(|it| was_read_recently(&it)))
-        {
-            self.add_file(file, Contents::Installed);
+        id: EntryId,
+        path: &Path,
+        status: &Metadata,
+        kind: EntryKind,
+        on: Filesystem,
+    ) {
+        if !on.is_local() {
+            let has_version = !matches!(kind, EntryKind::Directory);
+            self.registry.poll(path, status, has_version);
         }
-        let device = opened.metadata().ok()?.dev();
-        let before = self.bytes();
-        for directory in selection.subdirectories(root, device, has_no_times) {
-            if has_no_times && !selection.may_guess(self.bytes() - before) {
-                break;
-            }
-            if self.add_directory(&directory).is_some() {
-                self.add_files(&directory, has_no_times, has_no_times);
-            }
-            self.registry.read_events();
-        }
-        if has_no_times {
-            selection.on_guessed(self.bytes() - before);
-        }
-        Some(())
-    }
-
-    fn bytes(&self) -> u64 {
-        self.found.contents.len() as u64 + self.library_bytes
-    }
-
-    fn add_files(&mut self, directory: &Path, takes_all: bool, has_no_times: bool) {
-        self.add_listing(directory);
-        let sources =
-            CompiledSources::of(directory).unless(|| checks_sources(directory, has_no_times));
-        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-        for entry in entries.take(MAX_LISTING / 32) {
-            let path = entry.path();
-            if self.registry.has(&path) || !is_software(path.as_os_str().as_bytes()) {
-                continue;
-            }
-            match entry.file_type() {
-                Ok(kind) if kind.is_symlink() => drop(self.add_link(&path)),
-                Ok(kind) if !kind.is_file() => {}
-                _ if sources.contain(entry.file_name().as_bytes()) => self.add_status(&path),
-                _ if takes_all || entry.metadata().is_ok_and(|it| was_read_recently(&it)) => {
-                    self.add_file(&path, Contents::Installed);
-                }
-                _ => {}
-            }
-        }
-    }
-
-    fn push(&mut self, id: EntryId, path: &Path, status: &Metadata, kind: EntryKind) {
-        self.found.entries.push(Entry {
+        let draft = match kind {
+            EntryKind::File(_) if on.is_shared() => &mut self.found.shared,
+            _ => &mut self.found.others,
+        };
+        draft.entries.push(Entry {
             id,
             path: path.as_os_str().as_bytes().to_vec(),
             stat: encode_stat(status),
@@ -260,36 +254,38 @@ impl Survey<'_> {
     /// Completes an entry that is being watched, or revokes it.
     fn finish(
         &mut self,
-        id: EntryId,
-        path: &Path,
+        (id, path, on): (EntryId, &Path, Filesystem),
         it: Option<(Metadata, EntryKind)>,
     ) -> Option<()> {
         if it.is_none() {
             self.registry.revoke(path);
         }
-        it.map(|(status, kind)| self.push(id, path, &status, kind))
+        it.map(|(status, kind)| self.push(id, path, &status, kind, on))
     }
 
     fn add_directory(&mut self, path: &Path) -> Option<()> {
-        if self.registry.has_directory(path) {
-            return Some(());
-        }
-        let (opened, _) = open(path, libc::O_DIRECTORY)?;
+        let (opened, on) = open(path, libc::O_DIRECTORY)?;
         let id = self.registry.add_directory(path, &opened)?;
         let is_allowed = access(own_path(&opened), Access::READ_OK | Access::EXEC_OK).is_ok();
         let status = opened.metadata().ok().filter(|_| is_allowed);
-        self.finish(id, path, status.map(|it| (it, EntryKind::Directory)))
+        self.finish((id, path, on), status.map(|it| (it, EntryKind::Directory)))
     }
 
     fn add_listing(&mut self, path: &Path) -> Option<()> {
         if self.registry.has_listing(path) || !self.registry.has_directory(path) {
             return None;
         }
-        let opened = Arc::new(open(path, libc::O_DIRECTORY)?.0);
+        // An automounter has names that it does not list.
+        let (opened, on) = open(path, libc::O_DIRECTORY).filter(|it| !it.1.is_automounter())?;
+        if on.is_shared() && !is_settled(&opened.metadata().ok()?) {
+            return None;
+        }
+        let opened = Arc::new(opened);
         let id = self.registry.add_listing(path, &opened)?;
         let dirents = read_dirents(&opened, MAX_LISTING).ok()?;
-        let (status, fd) = (opened.metadata().ok()?, self.registry.keep(&opened)?);
-        self.push(id, path, &status, EntryKind::Listing(fd, dirents));
+        let status = (opened.metadata().ok()).filter(|it| on.is_local() || is_settled(it))?;
+        let kind = EntryKind::Listing(self.registry.keep(&opened)?, dirents);
+        self.push(id, path, &status, kind, on);
         Some(())
     }
 
@@ -297,20 +293,26 @@ impl Survey<'_> {
         if self.registry.has(path) {
             return Some(());
         }
+        let (parent, on) = open(path.parent()?, libc::O_DIRECTORY)?;
         let id = self.registry.add_link(path)?;
         let read = || {
             let target = fs::read_link(path).ok()?.into_os_string().into_vec();
             let status = path.symlink_metadata().ok()?;
-            may_follow(path, &status).then_some((status, EntryKind::Link(target)))
+            (may_follow(&status, &parent, on) && (on.is_local() || is_settled(&status)))
+                .then_some((status, EntryKind::Link(target)))
         };
-        self.finish(id, path, read())
+        self.finish((id, path, on), read())
     }
 
+    /// Python needs only the status of a source file that has been compiled.
     fn add_compiled_sources(&mut self, directory: &Path) {
-        let sources = CompiledSources::of(directory);
+        let is_local = open(directory, libc::O_DIRECTORY).is_some_and(|it| it.1.is_local());
+        if !is_local || !is_compiled(directory) {
+            return;
+        }
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         for entry in entries.take(MAX_LISTING / 32) {
-            if sources.contain(entry.file_name().as_bytes())
+            if entry.file_name().as_bytes().ends_with(b".py")
                 && entry.file_type().is_ok_and(|it| it.is_file())
             {
                 self.add_status(&entry.path());
@@ -324,59 +326,105 @@ impl Survey<'_> {
         }
     }
 
-    fn add_file(&mut self, path: &Path, contents: Contents) {
-        let Some((file, filesystem)) = open(path, 0) else {
-            return;
-        };
-        let Some(id) = self.registry.add_file(path, &file) else {
-            return;
-        };
-        let file = Arc::new(file);
-        let status = has_no_writer(&file).then(|| file.metadata().ok()).flatten();
-        let entry = status.filter(Metadata::is_file).and_then(|status| {
-            if writers::is_stacked(&file).unwrap_or(true) {
-                self.stacked.push((path.to_owned(), status.ino()));
-            }
-            let may_read = keeps_access_time(&filesystem, &status);
-            let head = match contents.may_be_sent(path, &status) {
-                true => Some(may_read.then(|| self.read(path, &file, &status))??),
-                false => None,
-            };
-            Some((status, EntryKind::File(head)))
-        });
-        self.finish(id, path, entry);
+    fn add_file(&mut self, path: &Path, contents: Contents) -> Option<()> {
+        self.files += 1;
+        if self.files.is_multiple_of(FILES_PER_DRAIN) {
+            self.registry.read_events();
+        }
+        let (file, on) = open(path, 0)?;
+        // Another machine's change to a project's file must be seen at once, as in the file cache.
+        if on.is_shared()
+            && !(self.is_installed(path.parent()?) && is_settled(&file.metadata().ok()?))
+        {
+            return None;
+        }
+        let id = self.registry.add_file(path, &file, on.is_shared())?;
+        let entry = self.describe(path, Arc::new(file), contents, on);
+        self.finish((id, path, on), entry)
     }
 
-    fn read(&mut self, path: &Path, file: &Arc<File>, status: &Metadata) -> Option<Head> {
-        let (loadable, offset) = (loadable_len(file), self.found.contents.len());
-        let len = match loadable.is_some() || status.len() > MAX_FILE {
-            true => status.len().min(SHORT_HEAD),
-            false => status.len(),
+    fn describe(
+        &mut self,
+        path: &Path,
+        file: Arc<File>,
+        contents: Contents,
+        on: Filesystem,
+    ) -> Option<(Metadata, EntryKind)> {
+        if on.is_local() && !has_no_writer(&file) {
+            return None;
+        }
+        let status = file.metadata().ok().filter(Metadata::is_file)?;
+        if on.is_shared() && !is_settled(&status) {
+            return None;
+        }
+        if on.is_local() && writers::is_stacked(&file).unwrap_or(true) {
+            self.stacked.push((path.to_owned(), status.ino()));
+        }
+        if !contents.may_be_sent(path, &status) {
+            return Some((status, EntryKind::File(None)));
+        }
+        // Otherwise each read must update the access time.
+        if on.is_local() && !on.is_noatime() && !on.is_relatime() {
+            return None;
+        }
+        let head = self.read(path, &file, (status.len(), on))?;
+        if on.is_shared() {
+            self.registry.set_sent(path);
+            return Some((status, EntryKind::File(Some(head))));
+        }
+        // The read may have updated it.
+        let status = file.metadata().ok()?;
+        self.registry.set_open(path, file, encode_stat(&status));
+        Some((status, EntryKind::File(Some(head))))
+    }
+
+    fn read(
+        &mut self,
+        path: &Path,
+        file: &Arc<File>,
+        (size, on): (u64, Filesystem),
+    ) -> Option<Head> {
+        let loadable = loadable_len(file);
+        let len = match loadable.is_some() || size > MAX_FILE {
+            true if on.is_shared() => 0,
+            true => size.min(SHORT_HEAD),
+            false => size,
         };
-        if offset > MAX_CONTENTS {
+        if self.found.shared.size() + self.found.others.size() > MAX_CONTENTS {
             return None;
         }
         let mut data = vec![0; len as usize];
         file.read_exact_at(&mut data, 0).ok()?;
-        let fd = self.registry.keep(file)?;
-        self.found.contents.append(&mut data);
-        self.registry
-            .set_open(path, Arc::clone(file), encode_stat(status));
+        let is_installed = self.is_installed(path.parent()?);
+        let (fd, origin, draft) = match on.is_shared() {
+            true => (
+                ServiceFd::NONE,
+                Origin::Path(path.to_owned()),
+                &mut self.found.shared,
+            ),
+            false => (
+                self.registry.keep(file)?,
+                Origin::Open(Arc::clone(file)),
+                &mut self.found.others,
+            ),
+        };
+        let offset = draft.size();
+        // A project's files are few, and may well change before another node asks.
+        draft.append(data, is_installed.then(|| origin.clone()));
         let is_mappable = loadable.is_some()
             && [PROT_EXEC, PROT_WRITE].map(|it| can_map(file, PROT_READ | it)) == [true; 2];
-        let name = path.to_string_lossy();
         if let Some(bytes @ ..=MAX_LIBRARY) = loadable.filter(|_| is_mappable)
-            && name.contains(".so")
+            && path.to_string_lossy().contains(".so")
             && !path.parent().is_some_and(holds_packages)
             && self.library_bytes < MAX_LIBRARIES
         {
             self.library_bytes += bytes;
-            let library = (name.into_owned(), Arc::clone(file));
-            self.found.libraries.push(library);
+            let library = PackFile::library(path, file, origin, self.home);
+            self.found.libraries.extend(library);
         }
         Some(Head {
             fd,
-            offset: offset as u64,
+            offset,
             len,
             is_mappable,
         })
@@ -402,13 +450,9 @@ impl Survey<'_> {
 
 /// `fs.protected_symlinks` and `nosymfollow` can forbid it. The target may be on a dead file server,
 /// so it is not looked up.
-fn may_follow(link: &Path, status: &Metadata) -> bool {
-    let Some((parent, filesystem)) = link.parent().and_then(|it| open(it, libc::O_DIRECTORY))
-    else {
-        return false;
-    };
-    let is_public = |it: &Metadata| it.mode() & 0o1002 == 0o1002 && it.uid() != status.uid();
-    filesystem.follows_links()
-        && (status.uid() == crate::sys::unix::euid()
+fn may_follow(link: &Metadata, parent: &File, on: Filesystem) -> bool {
+    let is_public = |it: &Metadata| it.mode() & 0o1002 == 0o1002 && it.uid() != link.uid();
+    on.follows_links()
+        && (link.uid() == crate::sys::unix::euid()
             || parent.metadata().is_ok_and(|it| !is_public(&it)))
 }

@@ -182,11 +182,6 @@ pub fn is_past(file: &HomeFile, now: u64) -> bool {
     !is_ambiguous(file) && now > file.changed[0].saturating_add(PAST)
 }
 
-/// Whether the next change to a file will give it another change time, even one in whole seconds.
-pub(crate) fn is_settled(status: &Metadata) -> bool {
-    now() > (status.ctime() as u64).saturating_add(PAST)
-}
-
 /// Whether a file that begins so is one that is replaced whole.
 pub fn is_built(beginning: &[u8]) -> bool {
     BUILT.iter().any(|mark| beginning.starts_with(mark))

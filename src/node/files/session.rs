@@ -14,7 +14,6 @@ use crate::cache::protocol::MAX_FILES;
 use crate::cache::service::{self, Reply, Request};
 use crate::cache::software;
 use crate::cache::{Error, STALL_TIMEOUT};
-use crate::image::transfer::cached_files;
 use crate::node::clients::ClientId;
 use crate::node::files::cache::{Shared, State, max_entries};
 use crate::node::files::claims::{Download, Work};
@@ -164,7 +163,7 @@ impl<'a> Session<'a> {
         file.metadata().is_ok_and(|status| {
             let is_leased = (self.uid == 0 || status.uid() == self.uid)
                 && Filesystem::of(file).is_ok_and(Filesystem::is_local);
-            is_leased || cached_files::is_settled(&status) && writers::stores_update_ctime(file)
+            is_leased || writers::is_settled(&status) && writers::stores_update_ctime(file)
         })
     }
 

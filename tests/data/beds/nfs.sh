@@ -17,7 +17,7 @@ cd /tmp
 # The server grants no delegation, and the client therefore no lease, although nobody writes.
 echo 0 >/proc/sys/fs/leases-enable
 echo old >/export/data; mkfifo in
-MOS_DISABLE=remote-shm mosrun view /nfs/data <in >out &
+MOS_DISABLE=remote-shm mosrun view /nfs/data private <in >out &
 exec 3>in; echo >&3
 until grep -q old out; do kill -0 $!; usleep 50000; done
 mosmigrate --wait $! 2 2>&1 | tee said
@@ -27,6 +27,15 @@ chmod a-w /nfs/data; mount -o remount,bind,ro /nfs
 mosmigrate --wait $! 2
 exec 3>&-; wait $!
 mount -o remount,bind,rw /nfs
+# A shared mapping needs none either once the file's change time is reliable, and shows a write.
+echo old >/nfs/shared
+until [ $(date +%s) -gt $(($(stat -c %Z /nfs/shared) + 2)) ]; do usleep 100000; done
+MOS_DISABLE=remote-shm mosrun view /nfs/shared <in >out2 &
+exec 3>in; echo >&3
+until grep -q old out2; do kill -0 $!; usleep 50000; done
+mosmigrate --wait $! 2
+echo new 1<>/nfs/shared; echo >&3
+exec 3>&-; wait $!; grep -q new out2
 echo 1 >/proc/sys/fs/leases-enable
 
 for how in "unlinked open" "--tree unlinked open" "--tree unlinked map"; do

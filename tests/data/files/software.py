@@ -229,10 +229,7 @@ def killed():
     install()
 
     def kill_service():
-        root = f"MOSIX_ROOT={os.environ['MOSIX_ROOT']}\0".encode()
-        pids = subprocess.run(["pgrep", "-x", "mos-software"], capture_output=True).stdout.split()
-        environments = {int(it): read(f"/proc/{int(it)}/environ") for it in pids}
-        ours = [pid for pid, it in environments.items() if isinstance(it, bytes) and root in it]
+        ours = services()
         assert bool(ours) == bool(NODE)
         for pid in ours:
             os.kill(pid, signal.SIGKILL)
@@ -320,6 +317,68 @@ def unopened():
 
     finish(start(work))
     assert not NODE or stored_markers() == set(used), stored_markers()
+
+
+def selected():
+    """A backup has read the files that the job does not use, and nothing has read the others."""
+    root = Path("lib/site-packages").absolute()
+    install()
+    used = ["app/__init__.py", "other.py", *(f"app/part{n % 5}/m{n}.py" for n in range(40))]
+    unused = ["app/lazy.py", "app/tests/test_all.py", "app/part1/table.dat", "unrelated.py"]
+    texts = {f"app/part{n}/__init__.py": "".join(f"from . import m{m}\n" for m in range(n, 40, 5)) for n in range(5)}
+    texts["app/__init__.py"] = "import other\nfrom . import (part0, part1,\n part2, part3, part4)\ndef f():\n from . import lazy\n"
+    for name in {*used, *unused, *texts}:
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(f"{texts.get(name, '')}text = '<marker {name}>'")
+    wait_until(lambda: all(read(root / it) and is_marked((root / it).stat()) for it in unused))
+
+    def work():
+        sys.dont_write_bytecode = True
+        sys.path.insert(0, str(root))
+        print(importlib.import_module("app").part4.m39.text)
+        misses = logged(f"not in the manifest: {root}/")
+        assert misses < 5, f"{misses} misses"
+
+    finish(start(work))
+    assert not NODE or stored_markers() == {*used, *texts}, stored_markers() ^ {*used, *texts}
+
+
+def metadata():
+    for n in range(50):
+        write_marked(f"lib/site-packages/p{n}.dist-info/METADATA")
+        write_marked(f"lib/site-packages/p{n}.dist-info/RECORD")
+    install()
+    names = [f"lib/site-packages/p{n}.dist-info/METADATA" for n in range(50)]
+
+    def work():
+        print([(sorted(os.listdir(os.path.dirname(it))), read(it)) for it in names])
+        misses = logged("not in the manifest: lib/site-packages")
+        assert misses < 8, f"{misses} misses"
+
+    finish(start(work))
+    assert not NODE or stored_markers() == set(names)
+
+
+def services():
+    root = f"MOSIX_ROOT={os.environ['MOSIX_ROOT']}\0".encode()
+    pids = subprocess.run(["pgrep", "-x", "mos-software"], capture_output=True).stdout.split()
+    environments = {int(it): read(f"/proc/{int(it)}/environ") for it in pids}
+    return [pid for pid, it in environments.items() if isinstance(it, bytes) and root in it]
+
+
+def uncopied():
+    names = [f"lib/package/large/{n}.dat" for n in range(100)]
+    os.makedirs("lib/package/large")
+    for name in names:
+        Path(name).write_bytes(os.urandom(100 << 10))
+    install()
+    finish(start(lambda: print(sum(len(read(it)) for it in names))))
+    if NODE:
+        [pid] = services()
+        files = [it for it in Path(f"/proc/{pid}/fd").iterdir() if "memfd:" in os.readlink(it)]
+        assert sum(it.stat().st_size for it in files) < 1 << 20
+        anonymous = re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
+        assert int(anonymous[1]) < 6 << 10, anonymous[0]
 
 
 def skipped():

@@ -231,8 +231,8 @@ impl FileCache {
         Ok(())
     }
 
-    /// Revalidates the view that came with an open if it has expired, at most once. That request
-    /// replaces one for each further syscall on the file.
+    /// Revalidates the view that came with an open if it has expired: once, or on shared storage
+    /// until the first read. That request replaces one for each further syscall on the file.
     pub(super) fn revalidate(&mut self, current: &mut Current, fd: Fd) -> io::Result<()> {
         let view = self.files.get(current, fd).and_then(|it| it.view.as_mut());
         let Some((query, choice)) = view
@@ -255,6 +255,10 @@ impl FileCache {
                 .map(|stamp| (FileStat::parse(&opened.stat), stamp));
             (view.position, view.stat, view.head) = (opened.position, opened.stat, opened.head);
             view.has_access_time = true;
+            // A forwarded read would have home send what this node has read itself.
+            if file.is_shared && view.offset == Some(0) {
+                view.origin = Some((query, choice));
+            }
         }
         // The open is already recorded.
         predictions.anchor = None;

@@ -5,9 +5,8 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::time::{Duration, Instant};
 
-use crate::image::transfer::cached_files;
 use crate::sys::filesystems::Filesystem;
-use crate::sys::writers::WriterWatches;
+use crate::sys::writers::{WriterWatches, is_settled};
 
 /// Longer than a host keeps an unmapped copy.
 const LIFETIME: Duration = Duration::from_secs(2);
@@ -25,9 +24,7 @@ impl ReleasedFiles {
     /// Call while the old lease is still held.
     pub(super) fn add(&mut self, file: &File, version: i64) {
         // inotify does not report the writers of other machines.
-        let is_recent = !file
-            .metadata()
-            .is_ok_and(|it| cached_files::is_settled(&it));
+        let is_recent = !file.metadata().is_ok_and(|it| is_settled(&it));
         if is_recent && Filesystem::of(file).is_ok_and(Filesystem::is_shared) {
             return;
         }

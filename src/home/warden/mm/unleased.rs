@@ -8,7 +8,6 @@ use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
-use crate::image::transfer::cached_files;
 use crate::sys::writers;
 
 /// A full table is cleared.
@@ -58,7 +57,7 @@ impl CleanFiles {
         if let Some(version) = self.0.get(&status) {
             return Ok(Some((status, *version)));
         }
-        if !cached_files::is_settled(&metadata) {
+        if !writers::is_settled(&metadata) {
             return Ok(None);
         }
         writers::write_back(file)?;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use self::heads::Heads;
-use crate::cache::mounted::MountedFile;
+use crate::cache::mounted::{MountedFile, Status};
 use crate::guest::task::{Current, FileStat};
 use crate::sys::filesystems::handle_of;
 use crate::sys::ids::Fd;
@@ -41,12 +41,16 @@ pub struct Mounts {
     home: HashMap<u64, Arc<[MountEntry]>>,
 }
 
-/// Whether a local file has the size and times of one at home. The user could otherwise have the
-/// host send digests of files that they cannot reach.
+pub fn status_of(home: &FileStat) -> Status {
+    Status {
+        size: home.size,
+        mtime: home.mtime,
+        ctime: home.ctime,
+    }
+}
+
 fn has_status(local: &Metadata, home: &FileStat) -> bool {
-    let mtime = [local.mtime(), local.mtime_nsec()].map(|it| it as u64);
-    let ctime = [local.ctime(), local.ctime_nsec()].map(|it| it as u64);
-    (local.len(), mtime, ctime) == (home.size, home.mtime, home.ctime)
+    Status::of(local) == status_of(home)
 }
 
 impl Mounts {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::super::open_file::{FileOp, Read};
 use super::super::query::STATUS_FLAGS;
 use super::manifest::Node;
-use crate::cache::software::EntryKind;
+use crate::cache::software::{EntryKind, ServiceFd};
 use crate::guest::task::{Current, FileStat, padded};
 use crate::sys::abi;
 use crate::sys::file_status::dirents;
@@ -63,6 +63,10 @@ impl LocalFile {
         };
         let start = read.offset.unwrap_or(self.position);
         let len = read.len.min(self.status().size.saturating_sub(start));
+        // The deputy could open a newer file for the rest.
+        if head.fd == ServiceFd::NONE && len > 0 && len < head.len {
+            return None;
+        }
         if len > 0 {
             let mut data = (start + len <= head.len).then(|| vec![0; len as usize])?;
             let (contents, offset) = (

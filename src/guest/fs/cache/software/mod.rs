@@ -16,7 +16,7 @@ use self::session::Session;
 use self::validity::{HOLD, Validity};
 use super::open_file::{FileOp, FileType};
 use super::query::{Answer, CWD, Kind, Query};
-use crate::cache::software::{EntryKind, OpenedFile, is_software};
+use crate::cache::software::{EntryKind, OpenedFile, ServiceFd, is_software};
 use crate::config::{Feature, Optimization};
 use crate::guest::fs::deferred::record_success;
 use crate::guest::host::Syscall;
@@ -338,6 +338,12 @@ fn describe(manifest: &Manifest, query: &Query, node: &Arc<Node>) -> Result<Know
         (Kind::Open, _) if query.has_flags(abi::O_NOFOLLOW) => Known::Nothing,
         (Kind::Open, EntryKind::Directory) if super::opening::is_listed(query) => {
             Known::Open(Arc::clone(manifest.listing(path)?))
+        }
+        // The deputy could open a newer file, so the host must have all of this one.
+        (Kind::Open, EntryKind::File(Some(head)))
+            if head.fd == ServiceFd::NONE && head.len < FileStat::parse(&node.entry.stat).size =>
+        {
+            Known::Nothing
         }
         (Kind::Open, EntryKind::File(Some(_))) if !lists => Known::Open(Arc::clone(node)),
         (Kind::Open, EntryKind::File(None)) => return Err(Gap(parent(path).to_vec())),

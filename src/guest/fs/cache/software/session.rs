@@ -1,19 +1,25 @@
 //! A connection to the job's `mos-software`, and the manifest that it has sent.
 
 use std::collections::HashMap;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::net::TcpStream;
 use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::super::direct::status_of;
 use super::manifest::{Gap, Manifest};
-use crate::cache::software::{Entry, OpenedFile, Request, ServiceFd, Update, Welcome, opening_pid};
+use crate::cache::assembly::Part;
+use crate::cache::software::{
+    Entry, EntryKind, OpenedFile, Request, ServiceFd, Update, Welcome, opening_pid,
+};
 use crate::cache::{receiver, tally};
 use crate::guest::mm::connect_to_warden;
-use crate::guest::task::Task;
+use crate::guest::task::{FileStat, Task};
 use crate::migrate::deputy::Meanwhile;
 use crate::sys::poll::Interest;
 use crate::sys::tcp_counters::TcpCounters;
@@ -108,11 +114,22 @@ impl Session {
         }
         let (control, mut service, mut files) = (task.shared_control(), None, HashMap::new());
         let poll: receiver::Poll = &|fds, timeout| control.wait(fds, timeout);
+        let (home, mut tables, mut parts) = (task.home().node, HashMap::new(), HashMap::new());
         for _ in 0..update.offers {
             // Libraries stay in the node's cache, where `mmap` finds them.
-            for (it, copy) in receiver::receive(&self.conn, task.home().node, &mut service, poll)? {
+            for (it, copy) in receiver::receive_packs(&self.conn, home, &mut service, poll, &parts)?
+            {
                 if it.area.path.is_empty() {
                     files.insert(it.content.digest, (Arc::new(copy.file()?), it.content.len));
+                }
+            }
+            for pack in &update.packs {
+                if let Some((file, len)) = files.get(&pack.table)
+                    && !tables.contains_key(&pack.table)
+                {
+                    let table = read_table(file, *len)?;
+                    parts.extend(pack.contents.zip(shared_parts(&table)));
+                    tables.insert(pack.table, table);
                 }
             }
         }
@@ -121,17 +138,32 @@ impl Session {
         }
         for pack in update.packs {
             // The node may have had no room.
-            let Some((table, len)) = files.get(&pack.table) else {
+            let Some(table) = tables.remove(&pack.table) else {
                 continue;
             };
             let contents = pack.contents.and_then(|it| files.get(&it));
-            for entry in read_table(table, *len)? {
+            for entry in table {
                 let contents = contents.map(|it| Arc::clone(&it.0));
                 self.manifest.add(entry, contents);
             }
         }
         Ok(arrived)
     }
+}
+
+/// The parts of a pack's contents, if all are on shared storage.
+fn shared_parts(table: &[Entry]) -> Option<Vec<Part>> {
+    let heads = table.iter().filter_map(|entry| match entry.kind {
+        EntryKind::File(Some(head)) if head.len > 0 => Some((entry, head)),
+        _ => None,
+    });
+    Option::from_iter(heads.map(|(entry, head)| {
+        (head.fd == ServiceFd::NONE && entry.stat.len() == FileStat::LEN).then(|| Part {
+            path: OsStr::from_bytes(&entry.path).into(),
+            status: status_of(&FileStat::parse(&entry.stat)),
+            len: head.len,
+        })
+    }))
 }
 
 fn read_table(file: &File, len: u64) -> io::Result<Vec<Entry>> {
