@@ -282,7 +282,8 @@ impl Survey<'_> {
         }
         let opened = Arc::new(opened);
         let id = self.registry.add_listing(path, &opened)?;
-        let dirents = read_dirents(&opened, MAX_LISTING).ok()?;
+        // MooseFS answers lookups from a listing for as long as its fd is open.
+        let dirents = read_dirents(&File::open(own_path(&opened)).ok()?, MAX_LISTING).ok()?;
         let status = (opened.metadata().ok()).filter(|it| on.is_local() || is_settled(it))?;
         let kind = EntryKind::Listing(self.registry.keep(&opened)?, dirents);
         self.push(id, path, &status, kind, on);
