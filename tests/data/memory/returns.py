@@ -5,6 +5,7 @@ Allocates on node 2, gives mos a reason to bring the process home, and prints wh
 
 import mmap
 import os
+import resource
 import signal
 import sys
 import time
@@ -49,6 +50,30 @@ def second():
     os.write(writer, b"x")
 
 
+def spin_after_freeing():
+    require_home()
+    data.clear()
+    os.mkdir("first")
+    while not os.path.exists("done"):
+        pass
+
+
+def use_all_fds():
+    wait_for("first")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (40, 40))
+    try:
+        while os.dup(0) < 39:
+            pass
+        print(ask("whereami"), flush=True)
+    finally:
+        os.mkdir("done")
+
+
+def end_protection():
+    resource.setrlimit(resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY,) * 2)
+    print(ask("whereami"))
+
+
 def use_shared_memory():
     while not os.path.exists("stop"):
         for _ in range(1000):
@@ -70,12 +95,22 @@ def run(step):
 
 case, size = sys.argv[1], int(sys.argv[2]) << 20
 data = []
-if case in ("turns", "regrow"):
+pairs = {
+    "turns": (first, second),
+    "regrow": (first, second),
+    "fds": (spin_after_freeing, use_all_fds),
+}
+if case in pairs:
     reader, writer = os.pipe()
-    children = [os.fork() or run(step) for step in (first, second)]
+    children = [os.fork() or run(step) for step in pairs[case]]
     sys.exit(any([os.waitpid(child, 0)[1] for child in children]))  # noqa: C419
 if case == "shared":
     with open("shared", "w+b") as file:
         file.truncate(4096)
         shared = mmap.mmap(file.fileno(), 0)
-run({"syscall": require_home, "shared": use_shared_memory, "idle": idle}[case])
+if case == "mapped":
+    table = mmap.mmap(
+        os.open("table", os.O_RDONLY), 0, mmap.MAP_PRIVATE, mmap.PROT_READ
+    )
+steps = {"syscall": require_home, "shared": use_shared_memory, "limit": end_protection}
+run(steps.get(case, idle))

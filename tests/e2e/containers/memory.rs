@@ -77,6 +77,39 @@ fn a_process_that_would_only_be_faster_at_home_stays() {
 }
 
 #[test]
+fn a_recall_for_a_writer_is_not_optional() {
+    run(r#"
+        limit_home 64; echo old >table
+        small mosrun $python $data/returns.py mapped 80 2>errors & job=$!
+        until_ok test -e ready
+        echo new 1<>table
+        grep -q 'cannot return home (a file that it maps is being written)' errors || fail "$(cat errors)"
+        ends $job; [ $? = 137 ] || fail "$(cat errors)"
+    "#);
+}
+
+/// A sibling at home has freed its memory, and spins until the process has run out of fds.
+#[test]
+fn a_last_chance_to_return_is_not_refused_on_an_estimate() {
+    run(r#"
+        limit_home 200
+        small mosrun $python $data/returns.py fds 100 >out 2>errors &
+        ends $! && [ "$(xargs <out)" = '0 0' ] || fail "$(cat out errors)"
+    "#);
+}
+
+#[test]
+fn a_process_returns_to_keep_its_protection_only_if_home_has_ample_room() {
+    run(r#"
+        limit_home 300
+        for pair in 20:0 170:2; do
+            small mosrun --survive $python $data/returns.py limit ${pair%:*} >out 2>errors &
+            ends $! && grep -qx ${pair#*:} out || fail "$pair: $(cat out errors)"
+        done
+    "#);
+}
+
+#[test]
 fn an_evicted_process_that_does_not_fit_goes_to_another_server() {
     run(r#"
         limit_home 64
@@ -144,6 +177,18 @@ fn a_pool_spares_a_small_home() {
 #[test]
 fn workers_with_a_task_limit_leave_before_they_allocate() {
     fits_in_a_small_home("$python $data/workers.py limited 6 60");
+}
+
+/// A sibling fills home's only slot.
+#[test]
+fn the_template_of_a_pool_stays_in_a_small_home() {
+    let script = r#"
+        limit_home 200
+        small mosrun --workers $python $data/template.py >out 2>errors &
+        ends $! && [ "$(cat out)" = here ] || fail "$(cat out errors)"
+    "#;
+    let options = ["-n", "3", "--cpus", "0", "--memory", "4000"];
+    scripts::balanced(&options, &format!("{PRELUDE}{script}"));
 }
 
 #[test]

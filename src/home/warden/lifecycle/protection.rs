@@ -5,7 +5,6 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::time::Instant;
 
-use super::recovery::home_room_mb;
 use crate::home::mover::recovery::Protection;
 use crate::home::warden::Warden;
 use crate::home::warden::memory::Journals;
@@ -58,9 +57,7 @@ impl Warden {
                     .into()
             }
             journal::FITS => Protection::of(pid.0)
-                .is_some_and(|it| {
-                    it.size >> 20 <= home_room_mb(pid) && self.has_ample_room(pid, it.size)
-                })
+                .is_some_and(|it| self.has_ample_room(pid, it.size))
                 .into(),
             _ => self
                 .tree

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use crate::config;
 use crate::home::warden::Warden;
 use crate::home::warden::link::nodes;
-use crate::home::warden::memory::{Decision, Demand, Offer, Room, Shortage, Urgency, below_peak};
+use crate::home::warden::memory::{
+    Decision, Demand, Offer, Regrowth, Room, Shortage, Urgency, below_peak, private_bytes,
+};
 use crate::home::warden::migration::admission;
 use crate::home::warden::outage::tell_user;
 use crate::home::warden::summary;
@@ -98,17 +100,12 @@ impl Warden {
         if needed < SMALL && !self.returns.has_failed(pid) {
             return Ok(());
         }
-        let is_patient =
-            demand.urgency != Urgency::Optional && !self.returns.has_waited_long(pid, now);
+        let whose = self.returns.regrowth(pid, demand.urgency, now);
         // A worker may free or allocate its memory between the two measurements.
-        let before = self.regrowth(is_patient);
+        let before = self.regrowth(whose);
         let arriving = self.promised_bytes(pid);
         let mut room = self.memory.room(&self.tree, pid);
-        let promised = match self.returns.is_overdue(pid, now) {
-            // A worker may be spinning until this one has returned.
-            true => arriving,
-            false => arriving.saturating_add(before.max(self.regrowth(is_patient))),
-        };
+        let promised = arriving.saturating_add(before.max(self.regrowth(whose)));
         let fits =
             |room: Room| !is_paused && needed.saturating_add(promised) <= room.free + room.swap;
         if fits(room) {
@@ -170,28 +167,34 @@ impl Warden {
         Err(text)
     }
 
-    /// What the workers at home have freed, and may allocate again for their next tasks. Those that
-    /// sleep count only `with_idle`, since they may be waiting for the returning process.
-    fn regrowth(&self, with_idle: bool) -> u64 {
+    /// What the workers at home have freed, and may allocate again for their next tasks.
+    fn regrowth(&self, whose: Regrowth) -> u64 {
+        let counts = |pid| match whose {
+            Regrowth::All => true,
+            Regrowth::Running => is_running(pid),
+            Regrowth::Nobody => false,
+        };
         let local = self
             .tree
             .iter()
             .filter(|it| it.is_home() && it.frozen() == Frozen::No)
             .map(Process::pid);
-        let workers = local
-            .filter(|pid| (with_idle || is_running(*pid)) && children_of(*pid).next().is_none());
+        let workers = local.filter(|pid| counts(*pid) && children_of(*pid).next().is_none());
         workers.map(below_peak).filter(|it| *it >= SMALL).sum()
     }
 
     /// Whether a process that could also stay may count on returning.
     pub(super) fn has_ample_room(&mut self, pid: Pid, size: u64) -> bool {
-        let promised = self.promised_bytes(pid).saturating_add(self.regrowth(true));
+        let promised = self
+            .promised_bytes(pid)
+            .saturating_add(self.regrowth(Regrowth::All));
         let free = self
             .memory
             .room(&self.tree, pid)
             .free
             .saturating_sub(promised);
-        size.saturating_sub(resident(pid)) <= free / 2
+        // Its stale pages are reused, except for those that it shares with its parent.
+        size.saturating_sub(private_bytes(pid)) <= free / 2
     }
 
     /// What the other returns in progress have yet to allocate.

@@ -9,4 +9,4 @@ mod returns;
 
 pub(super) use self::account::{Account, Room, below_peak, private_bytes};
 pub(super) use self::journals::Journals;
-pub(super) use self::returns::{Decision, Demand, Offer, Returns, Shortage, Urgency};
+pub(super) use self::returns::{Decision, Demand, Offer, Regrowth, Returns, Shortage, Urgency};

@@ -45,6 +45,14 @@ impl Demand {
     }
 }
 
+/// The workers at home that are expected to allocate again what they have freed.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Regrowth {
+    All,
+    Running,
+    Nobody,
+}
+
 /// The state of home while a process waits. Amounts are in bytes.
 pub(crate) struct Shortage {
     pub needed: u64,
@@ -254,18 +262,20 @@ impl Returns {
         }
     }
 
-    pub fn has_waited_long(&self, pid: Pid, now: Instant) -> bool {
-        self.waits
-            .get(&pid)
-            .is_some_and(|it| now >= it.since + EXPIRY)
-    }
-
-    /// Whether estimates of what other processes will allocate no longer keep it waiting.
-    pub fn is_overdue(&self, pid: Pid, now: Instant) -> bool {
+    /// Whose regrowth keeps `pid` from returning. The others may be waiting for it, asleep or spinning.
+    pub fn regrowth(&self, pid: Pid, urgency: Urgency, now: Instant) -> Regrowth {
         const MAX_WAIT: Duration = Duration::from_secs(120);
-        self.waits
+        let waited = self
+            .waits
             .get(&pid)
-            .is_some_and(|it| now >= it.since + MAX_WAIT)
+            .map_or(Duration::ZERO, |it| now - it.since);
+        if waited >= MAX_WAIT {
+            Regrowth::Nobody
+        } else if waited >= EXPIRY || urgency == Urgency::Optional {
+            Regrowth::Running
+        } else {
+            Regrowth::All
+        }
     }
 
     pub fn has_waiting(&self, now: Instant) -> bool {
@@ -293,6 +303,23 @@ impl Returns {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_former_sizes_of_other_workers_delay_a_return_only_for_a_while() {
+        let (mut returns, start) = (Returns::default(), Instant::now());
+        assert_eq!(
+            returns.regrowth(Pid(1), Urgency::Optional, start),
+            Regrowth::Running
+        );
+        let each_second = Vec::from_iter((0..=120).map(|second| {
+            let now = start + Duration::from_secs(second);
+            returns.on_shortage(Pid(1), String::new(), now);
+            returns.regrowth(Pid(1), Urgency::Required, now)
+        }));
+        assert_eq!(each_second[..10], [Regrowth::All; 10]);
+        assert_eq!(each_second[10..120], [Regrowth::Running; 110]);
+        assert_eq!(each_second[120], Regrowth::Nobody);
+    }
 
     #[test]
     fn a_wait_ends_only_if_nothing_can_free_the_memory() {

@@ -301,6 +301,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_helper_is_no_sibling_of_the_workers() {
+        let (helper, worker) = (Pid(process::pid()), Pid(1));
+        let (slots, siblings) = (Slots::default(), Siblings::ChildrenOf(Pid(2)));
+        slots.on_start(helper, siblings.clone(), false);
+        assert_eq!(slots.group(&siblings).members.len(), 1);
+        slots.on_helper(helper);
+        assert!(slots.group(&siblings).members.is_empty());
+        assert!(!slots.on_start(worker, siblings, false));
+    }
+
+    #[test]
     fn a_process_is_placed_only_if_its_siblings_last_and_may_fill_home() {
         for (age_ms, cpu_ms, megabytes, free_mb, is_brief, expected) in [
             (1, 1, 1, 2000, false, Verdict::Continue),
