@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
+use super::estimate::{Estimate, Offer, has_room};
 use super::links::Links;
-use super::model::{Costs, MEMORY_RESERVE, Process, Site};
+use super::model::{Costs, Process, Site};
 use super::pools::Pools;
 use super::promises::{Answer, Ask, Promises};
 use super::sharing::Sharing;
@@ -12,16 +13,9 @@ use super::stream::Stream;
 use crate::gossip::Time;
 use crate::wire::refusal::Retry;
 
+mod migrating;
 mod starting;
 
-/// The most transfer time, in seconds, of the migrations in progress. All share this node's uplink.
-const MAX_BACKLOG_S: f64 = 4.0;
-/// The least that one of them counts, for the CPU time that it takes.
-const MIN_TRANSFER_S: f64 = 0.02;
-/// This many are allowed whatever their size, because the link may be faster than assumed.
-const MIN_CONCURRENT: usize = 4;
-/// Bounds the time that one round takes from the event loop.
-const MAX_COMPARISONS: usize = 1_000_000;
 /// After it has said that it takes none from there, a node is not asked again for so many milliseconds.
 const SHUT: Time = 10_000;
 /// A question without answer is given up after so many milliseconds.
@@ -32,21 +26,10 @@ const MOVE_WAIT: Time = 60_000;
 const REST: Time = 30_000;
 /// The same after a refusal whose reason passes.
 const SHORT_REST: Time = 2000;
-/// A process must have been here for so many times of what its move costs.
-const STAY_FACTOR: f64 = 3.0;
-/// The gain must be so many times the cost of the move, and such a share of the time that is left.
-const GAIN_FACTOR: f64 = 1.0;
-const GAIN_SHARE: f64 = 0.1;
-/// A process must be worth so much more elsewhere.
+/// Another node must be this many times as fast.
 const BETTER: f64 = 1.1;
 /// What a target must offer, of what its report made one expect.
 const AS_REPORTED: f64 = 0.95;
-/// Seconds that a process is taken to gain at least when this node has no memory left.
-const LEAST_GAIN: f64 = 0.1;
-/// Processes that compute less of their time than this stay: they wait for something else.
-const LEAST_DEMAND: f64 = 0.3;
-/// What a node without memory is worth: it swaps.
-const SWAPPING: f64 = 0.1;
 
 /// What an open question is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -180,165 +163,12 @@ impl Balancer {
         place
     }
 
-    /// What to ask others, some processes being better off with them. `view`: other nodes, by fresh reports.
-    pub fn consider(
-        &mut self,
-        here: &Site,
-        processes: &[Process],
-        view: &[Site],
-        now: Time,
-    ) -> Vec<Asking> {
-        self.forget(now);
-        self.links.begin_round(here, now);
-        if self.unaware {
-            return Vec::new();
-        }
-        let mut here = self.expected(here);
-        let mut view: Vec<Site> = view.to_vec();
-        self.pools.update(processes, here.node, &view, now);
-        let mut candidates: Vec<&Process> = processes
-            .iter()
-            .filter(|process| self.may_move(process, &here))
-            .filter(|it| swaps(&here) || !self.pools.is_settling(it.id, here.node, now))
-            .collect();
-        let mut asking = Vec::new();
-        let most = (MAX_COMPARISONS / (candidates.len() * view.len()).max(1)).max(MIN_CONCURRENT);
-        while asking.len() < most
-            && (self.transfers.len() < MIN_CONCURRENT || self.backlog_s() < MAX_BACKLOG_S)
-        {
-            let Some((at, to)) = self.best(&here, &candidates, &view) else {
-                break;
-            };
-            let process = candidates.swap_remove(at);
-            let place = view[to];
-            let [staying, going] = self.costs_for(process, &here, &place);
-            let least = least_worth(
-                self.worth_here(&here),
-                process,
-                (&here, &staying),
-                (&place, &going),
-            )
-            .max(place.worth(0.0) * AS_REPORTED);
-            asking.push(self.ask(Subject::Move(process.id), &place, process, least, now));
-            let sent_mb = self.sharing.towards(process, place.node).memory;
-            let seconds = sent_mb / going.move_mb_per_s;
-            self.transfers
-                .insert(process.id, seconds.max(MIN_TRANSFER_S));
-            view[to].running += process.demand;
-            view[to].mem_free -= self.sharing.towards(process, place.node).size();
-            here.running -= process.demand;
-            here.mem_free += self.sharing.freed_by(process);
-        }
-        asking
-    }
-
-    fn backlog_s(&self) -> f64 {
-        self.transfers.values().sum()
-    }
-
-    fn may_move(&self, process: &Process, here: &Site) -> bool {
-        let asked = self
-            .asked
-            .iter()
-            .any(|open| open.what == Subject::Move(process.id));
-        let busy = asked
-            || self.leaving.contains_key(&process.id)
-            || self.resting.contains_key(&process.id);
-        let least_cost = self.costs.of_moving(self.sharing.freed_by(process));
-        process.movable && !busy && process.stayed >= min_stay(process, here, least_cost)
-    }
-
-    /// What one of the processes is worth at this node; next to nothing when memory is exhausted.
-    fn worth_here(&self, here: &Site) -> f64 {
-        let share = if swaps(here) { SWAPPING } else { 1.0 };
-        here.worth(-1.0) * share
-    }
-
-    /// The costs for a process if it stays `here`, and if it migrates `there`.
-    fn costs_for(&self, process: &Process, here: &Site, there: &Site) -> [Costs; 2] {
-        [here, there].map(|at| {
-            self.links
-                .costs_for(process, (here.node, at.node), self.costs)
-        })
-    }
-
-    /// The process and the place with the greatest gain.
-    fn best(&self, here: &Site, candidates: &[&Process], view: &[Site]) -> Option<(usize, usize)> {
-        let short = MEMORY_RESERVE * here.mem_total - here.mem_free;
-        // Logarithms are taken once, however many processes there are.
-        let stay = self.worth_here(here);
-        let backlog_s = self.backlog_s();
-        let worths: Vec<f64> = view.iter().map(|place| place.worth(0.0)).collect();
-        let mut best: Option<((bool, f64), usize, usize)> = None;
-        for (at, process) in candidates.iter().enumerate() {
-            for (to, place) in view.iter().enumerate() {
-                let Some(mut gain) =
-                    self.gain((here, stay), process, (place, worths[to]), backlog_s)
-                else {
-                    continue;
-                };
-                let mut suffices = false;
-                if here.mem_total > 0.0 && short > 0.0 {
-                    // Memory first: the smallest that suffices, else the largest.
-                    let relief = self.sharing.freed_by(process) / short;
-                    suffices = relief >= 1.0;
-                    gain *= if suffices {
-                        1.0 / relief
-                    } else {
-                        relief * relief
-                    };
-                }
-                let value = (suffices, gain);
-                if best.is_none_or(|(other, ..)| value > other) {
-                    best = Some((value, at, to));
-                }
-            }
-        }
-        best.map(|(_, at, to)| (at, to))
-    }
-
-    /// Seconds that a process gains by a move, if that is worth it. Each place comes with what the process is worth there.
-    fn gain(
-        &self,
-        (here, stay): (&Site, f64),
-        process: &Process,
-        (place, go): (&Site, f64),
-        backlog_s: f64,
-    ) -> Option<f64> {
-        let swapping = swaps(here);
-        let [staying, going] = self.costs_for(process, here, place);
-        if go < least_worth(stay, process, (here, &staying), (place, &going))
-            || process.busy(here, &staying) < LEAST_DEMAND && !swapping
-            || place.node == here.node
-            || !self.takes(place, process)
-        {
-            return None;
-        }
-        let sent = self.sharing.towards(process, place.node);
-        let is_safe = swapping
-            || place.node == process.home
-            || self.links.affords_migration(&sent, &going, &self.costs);
-        if !is_safe || process.stayed < min_stay(process, here, self.costs.of_moving(sent.memory)) {
-            return None;
-        }
-        // Only what a slower link adds to the backlog counts: `MAX_BACKLOG_S` bounds the rest.
-        let queued_s = backlog_s * (1.0 - going.move_mb_per_s / self.costs.move_mb_per_s);
-        let (left, cost) = (process.left(), going.of_moving(sent.memory) + queued_s);
-        let stay = left / (stay * process.away(here, &staying));
-        let gain = stay - cost - left / (go * process.away(place, &going));
-        if swapping {
-            // Whatever it gains itself: the others gain.
-            return Some(gain.max(LEAST_GAIN));
-        }
-        (gain > GAIN_FACTOR * cost && gain > GAIN_SHARE * stay).then_some(gain)
-    }
-
     fn ask(
         &mut self,
         what: Subject,
         place: &Site,
         process: &Process,
-        worth: f64,
+        least_speed: f64,
         now: Time,
     ) -> Asking {
         let process = &self.sharing.towards(process, place.node);
@@ -359,7 +189,7 @@ impl Balancer {
                 memory: process.size().ceil() as u32,
                 start: matches!(what, Subject::Start(_)) && !process.is_young(),
                 home: process.home,
-                worth: (worth * 1000.0) as u32,
+                worth: (least_speed * 1000.0) as u32,
             },
         }
     }
@@ -370,7 +200,8 @@ impl Balancer {
         (self.shut.is_empty() || !shut())
             && !place.blocked
             && process.may_go(place)
-            && fits(place, &self.sharing.towards(process, place.node))
+            && has_room(place, &self.sharing.towards(process, place.node))
+            && (process.home == place.node || place.suits(process.bound.as_ref()))
             && place.below_mark(process.demand)
     }
 
@@ -464,39 +295,11 @@ impl Balancer {
     }
 }
 
-/// The least utility `there` for which a process with the utility `stay` migrates. The cost of its
-/// syscalls on each node counts, unless this node is out of memory.
-fn least_worth(
-    stay: f64,
-    process: &Process,
-    (here, staying): (&Site, &Costs),
-    (there, going): (&Site, &Costs),
-) -> f64 {
-    let ratio = match swaps(here) {
-        true => 1.0,
-        false => process.away(here, staying) / process.away(there, going),
-    };
-    stay * ratio * BETTER
-}
-
-/// The seconds for which a process must have been here before a migration that takes `cost`. A pause
-/// costs it less where it gets under half of a CPU.
-fn min_stay(process: &Process, here: &Site, cost: f64) -> f64 {
-    match process.home == here.node {
-        true => STAY_FACTOR * cost * (2.0 * here.rate(-1.0) / here.speed).min(1.0),
-        false => STAY_FACTOR * cost,
-    }
-}
-
-/// Memory is as good as used up.
-fn swaps(here: &Site) -> bool {
-    here.mem_total > 0.0 && here.mem_free < MEMORY_RESERVE / 2.0 * here.mem_total
-}
-
-/// It can be there, and the memory suffices, as far as it is known.
-fn fits(place: &Site, process: &Process) -> bool {
-    let room = place.mem_total == 0.0 || process.size() <= place.room();
-    room && (process.home == place.node || place.suits(process.bound.as_ref()))
+/// The speed that a reservation asks of a node: about what its report has promised, and enough to be
+/// better than an alternative that takes `other_s`.
+fn least_speed(estimate: Estimate, offer: &Offer, other_s: f64) -> f64 {
+    let needed = estimate.least_speed(offer, other_s / BETTER);
+    needed.max(offer.rated() * AS_REPORTED)
 }
 
 #[cfg(test)]

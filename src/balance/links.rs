@@ -1,12 +1,12 @@
-//! The costs of the paths to other nodes, and the risk that these add to a decision.
+//! Turns measurements into the [`Costs`] of a path, and limits what a wrong prediction can lose.
 //!
-//! The balancer has one rule for all links. A node without a measurement costs what [`Costs::default`]
-//! says. What a link costs beyond that is lost if a prediction is wrong, so a job must have run long
-//! enough to afford it.
+//! Every link adds its round trips to the fixed costs, and has its own bandwidth. What it adds is
+//! lost if a prediction is wrong, so a job must have run long enough to afford it.
 
 use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 
+use super::estimate::TYPICAL_WORK;
 use super::model::{Costs, Process, Site};
 use crate::gossip::Time;
 
@@ -14,26 +14,20 @@ use crate::gossip::Time;
 const MIGRATION_TRIPS: f64 = 35.0;
 /// The same for a remote start, including the dynamic loader's syscalls.
 const START_TRIPS: f64 = 70.0;
-/// Forwarded operations for each read or write, which are all that the kernel counts at home.
+/// Round trips for each read or write, which are all that the kernel counts at home.
 const UNCOUNTED: f64 = 3.0;
 /// The share of its run time that a job may lose by a wrong decision.
 const TOLERANCE: f64 = 0.1;
-/// A start may always be delayed by this many seconds.
+/// A job can always afford to lose this many seconds.
 const NEGLIGIBLE_S: f64 = 0.25;
 /// The limit on what a link adds to a remote start, relative to the program's predicted CPU time.
 const MAX_OVERHEAD: f64 = 0.5;
-/// Rates a node that should be used only if no other has the memory.
-const LAST_RESORT: f64 = 1e-6;
-/// Seconds until a guest's syscall rate is known.
-const OBSERVATION_S: f64 = 1.5;
-/// The minimum time between a process's first two departures. It doubles with each one.
+/// The migrations that are lost on a process that does nothing but wait for syscalls, and returns.
+const FUTILE_MIGRATIONS: f64 = 4.0;
+/// The time between a process's first two departures, if their round trips take a second or more.
+/// It doubles with each one.
 const BACKOFF: Time = 60_000;
 const MAX_DOUBLINGS: u32 = 6;
-/// The load per CPU from which a node counts as busy.
-const BUSY: f64 = 0.75;
-
-/// The run time that is assumed for a job that has no prediction.
-const TYPICAL_JOB_S: f64 = 10.0;
 
 /// The path from this node to another.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -42,62 +36,103 @@ pub(crate) struct Link {
     pub mb_per_s: f64,
 }
 
-impl Link {
-    /// The seconds that forwarding these syscalls takes.
-    pub fn forwarding_s(self, calls: f64, megabytes: f64) -> f64 {
-        calls * self.round_trip_s + megabytes / self.mb_per_s
-    }
-
-    pub fn migration_s(self, megabytes: f64) -> f64 {
-        Costs::default().move_s + self.forwarding_s(MIGRATION_TRIPS, megabytes)
-    }
-
-    fn followed_by(self, next: Link) -> Link {
-        Link {
-            round_trip_s: self.round_trip_s + next.round_trip_s,
-            mb_per_s: self.mb_per_s.min(next.mb_per_s),
-        }
-    }
+/// The recent I/O of a guest, as measured.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Observed {
+    /// The time that it has waited for home, divided by what its link predicts.
+    pub scale: f64,
+    /// The standard CPU seconds that it has used since it began to wait noticeably, if it does.
+    pub work: Option<f64>,
 }
 
-/// The links that were measured to be slower than the default, and recent departures over them.
+/// What was measured of the links and of their use, and recent departures over them.
 #[derive(Default)]
 pub(crate) struct Links {
-    slow: HashMap<Ipv4Addr, Link>,
+    measured: HashMap<Ipv4Addr, Link>,
+    best_mb_per_s: f64,
+    pub observed: HashMap<u64, Observed>,
     /// Processes whose system time suggests many uncounted syscalls.
-    uncertain: HashSet<u64>,
-    /// How often a process has left home over a slow link, and when it may do so again.
+    pub uncertain: HashSet<u64>,
+    /// Processes that cross no costly link, because a sibling has returned.
+    pub deterred: HashSet<u64>,
+    /// How often a process has left, and when it may do so again.
     departures: HashMap<u64, (u32, Time)>,
-    deterred: HashSet<u64>,
     /// When this node last had spare CPU time.
     idle_at: Time,
     now: Time,
 }
 
 impl Links {
-    /// `None` means that the default costs apply.
+    /// `None` means that only the fixed costs apply.
     pub fn set(&mut self, node: Ipv4Addr, link: Option<Link>) {
+        self.best_mb_per_s = link.map_or(0.0, |it| it.mb_per_s).max(self.best_mb_per_s);
         match link {
-            Some(link) => self.slow.insert(node, link),
-            None => self.slow.remove(&node),
+            Some(link) => self.measured.insert(node, link),
+            None => self.measured.remove(&node),
         };
     }
 
-    pub fn get(&self, node: Ipv4Addr) -> Option<Link> {
-        self.slow.get(&node).copied()
+    /// The highest bandwidth that any link has had, and at least the fixed one.
+    pub(super) fn best_mb_per_s(&self, fixed: Costs) -> f64 {
+        self.best_mb_per_s.max(fixed.move_mb_per_s)
     }
 
     pub fn is_empty(&self) -> bool {
-        self.slow.is_empty()
+        self.measured.is_empty()
     }
 
-    pub fn set_uncertain(&mut self, processes: HashSet<u64>) {
-        self.uncertain = processes;
+    /// 0 without a measurement.
+    pub fn round_trip_s(&self, node: Ipv4Addr) -> f64 {
+        self.measured.get(&node).map_or(0.0, |it| it.round_trip_s)
+    }
+
+    /// The costs of `node` for a process whose syscalls are all counted.
+    pub fn costs(&self, node: Ipv4Addr, fixed: Costs) -> Costs {
+        self.measured.get(&node).map_or(fixed, |link| Costs {
+            move_s: fixed.move_s + MIGRATION_TRIPS * link.round_trip_s,
+            start_s: fixed.start_s + START_TRIPS * link.round_trip_s,
+            move_mb_per_s: link.mb_per_s,
+            call_s: fixed.call_s + link.round_trip_s,
+            call_mb_per_s: link.mb_per_s,
+        })
+    }
+
+    /// The costs of `node` for a process that runs `here`. The path from a third node to a guest's
+    /// home is taken to be like the worse of this node's links to the two.
+    pub(super) fn costs_for(
+        &self,
+        process: &Process,
+        (here, node): (Ipv4Addr, Ipv4Addr),
+        fixed: Costs,
+    ) -> Costs {
+        let costs = self.costs(node, fixed);
+        if process.home == here {
+            let call_s = fixed.call_s + UNCOUNTED * self.round_trip_s(node);
+            return Costs { call_s, ..costs };
+        }
+        let home = self.costs(process.home, fixed);
+        let onward = if node == here { home } else { costs };
+        let scale = self.observed.get(&process.id).map_or(1.0, |it| it.scale);
+        Costs {
+            call_s: home.call_s.max(onward.call_s) * scale,
+            call_mb_per_s: home.call_mb_per_s.min(onward.call_mb_per_s) / scale,
+            ..costs
+        }
+    }
+
+    /// The `speed` of `node` for a typical job of `home`, its start included. Between two other
+    /// nodes, the round trip is at least the difference of those from this node.
+    pub fn speed_for(&self, home: Ipv4Addr, node: Ipv4Addr, speed: u32) -> u32 {
+        let start_s = START_TRIPS * (self.round_trip_s(home) - self.round_trip_s(node)).abs();
+        match start_s > NEGLIGIBLE_S {
+            true => (f64::from(speed) * TYPICAL_WORK / (TYPICAL_WORK + start_s)) as u32,
+            false => speed,
+        }
     }
 
     pub(super) fn begin_round(&mut self, here: &Site, now: Time) {
         self.now = now;
-        if here.running < BUSY * here.cpus {
+        if here.running < Site::BUSY * here.cpus {
             self.idle_at = now;
         }
         self.departures
@@ -105,117 +140,60 @@ impl Links {
     }
 
     pub(super) fn on_departure(&mut self, process: u64, to: Ipv4Addr) {
-        if self.slow.contains_key(&to) {
+        let backoff = (BACKOFF as f64 * self.trips_s(to).min(1.0)) as Time;
+        if backoff > 0 {
             let (count, until) = self.departures.entry(process).or_default();
-            *until = self.now + (BACKOFF << MAX_DOUBLINGS.min(*count));
+            *until = self.now + (backoff << MAX_DOUBLINGS.min(*count));
             *count += 1;
         }
-    }
-
-    /// Whether a process has left over a slow link so recently that it may not leave again.
-    pub(crate) fn is_held(&self, process: u64) -> bool {
-        self.departures
-            .get(&process)
-            .is_some_and(|it| self.now < it.1)
-    }
-
-    /// Sets the processes that may not leave over a slow link, because a sibling has returned.
-    pub(crate) fn set_deterred(&mut self, processes: HashSet<u64>) {
-        self.deterred = processes;
-    }
-
-    /// The `speed` of `node` for a typical job of `home`, its start included. Between two other
-    /// nodes, the path is taken to be slow if this node has a slow link to only one.
-    pub(crate) fn speed_for(&self, home: Ipv4Addr, node: Ipv4Addr, speed: u32) -> u32 {
-        let link = self.get(home).xor(self.get(node));
-        let start_s = link.map_or(0.0, |it| it.forwarding_s(START_TRIPS, 0.0));
-        (f64::from(speed) * TYPICAL_JOB_S / (TYPICAL_JOB_S + start_s)) as u32
     }
 
     pub(super) fn on_failure(&mut self, process: u64) {
         self.departures.remove(&process);
     }
 
-    /// The costs of `node` for a process whose home is this node.
-    pub(super) fn costs(&self, node: Ipv4Addr, default: Costs) -> Costs {
-        self.get(node).map_or(default, |link| Costs {
-            move_s: link.migration_s(0.0),
-            start_s: default.start_s + START_TRIPS * link.round_trip_s,
-            move_mb_per_s: link.mb_per_s,
-            call_s: UNCOUNTED * link.round_trip_s,
-            call_mb_per_s: link.mb_per_s,
-        })
+    /// Whether a process has left so recently that it may not leave again.
+    pub fn is_held(&self, process: u64) -> bool {
+        self.departures
+            .get(&process)
+            .is_some_and(|it| self.now < it.1)
     }
 
-    /// The same for any process that runs `here`. A guest's syscalls are all counted, and their path
-    /// from a third node is at worst the one through this node.
-    pub(super) fn costs_for(
-        &self,
-        process: &Process,
-        (here, node): (Ipv4Addr, Ipv4Addr),
-        default: Costs,
-    ) -> Costs {
-        let costs = self.costs(node, default);
-        let path = [process.home, node].into_iter().flat_map(|it| self.get(it));
-        match path.reduce(Link::followed_by) {
-            Some(path) if process.home != here => Costs {
-                call_s: path.round_trip_s,
-                call_mb_per_s: path.mb_per_s,
-                ..costs
-            },
-            _ => costs,
-        }
+    /// What the round trips add to a migration.
+    fn trips_s(&self, node: Ipv4Addr) -> f64 {
+        MIGRATION_TRIPS * self.round_trip_s(node)
     }
 
-    /// Whether a process can afford that a migration with these `costs` turns out to be wrong.
+    /// Whether a job should not try `node` again after one of its processes has returned.
+    pub(super) fn is_costly(&self, node: Ipv4Addr) -> bool {
+        START_TRIPS * self.round_trip_s(node) > NEGLIGIBLE_S
+    }
+
+    /// Whether a process can afford that its migration to `node` turns out to be wrong.
     pub(super) fn affords_migration(
         &self,
         process: &Process,
-        costs: &Costs,
-        default: &Costs,
+        node: Ipv4Addr,
+        fixed: Costs,
     ) -> bool {
-        let added_s = |megabytes| costs.of_moving(megabytes) - default.of_moving(megabytes);
-        let mut risk_s = added_s(0.0);
+        let mut risk_s = self.trips_s(node);
         if self.uncertain.contains(&process.id) {
-            // It may do nothing but wait for syscalls, and then come back.
-            let waiting = (1.0 - default.call_s / costs.call_s).max(0.0);
-            risk_s += added_s(process.memory) + OBSERVATION_S * waiting;
+            let pause_s = self.costs(node, fixed).of_moving(process.memory);
+            risk_s = FUTILE_MIGRATIONS * risk_s + pause_s - fixed.of_moving(process.memory);
         }
-        let is_held = || self.is_held(process.id) || self.deterred.contains(&process.id);
-        risk_s <= 0.0 || risk_s <= TOLERANCE * process.stayed && !is_held()
+        let is_deterred = self.deterred.contains(&process.id) && self.is_costly(node);
+        risk_s <= 0.0
+            || risk_s <= TOLERANCE * process.stayed && !self.is_held(process.id) && !is_deterred
     }
 
-    /// The speed of a worker at `site`, whose load includes it, from its start to its end. It shares
-    /// this node's uplink with `others`, which are assumed to transfer as much.
-    pub(super) fn worker_speed(
-        &self,
-        process: &Process,
-        site: &Site,
-        others: f64,
-        default: Costs,
-    ) -> f64 {
-        let link = self.get(site.node).unwrap_or(Link {
-            round_trip_s: default.call_s,
-            mb_per_s: default.call_mb_per_s,
-        });
-        let alone = 1.0 / site.rate(0.0) + link.forwarding_s(process.calls, process.call_mb);
-        let shared = link.forwarding_s(0.0, process.call_mb * (others + 1.0));
-        let start = link.forwarding_s(START_TRIPS, 0.0) / process.work.unwrap_or(TYPICAL_JOB_S);
-        1.0 / (alone.max(shared) + start)
-    }
-
-    /// Like [`Process::started`]. Programs that might lose start at home, and can migrate later.
-    pub(super) fn started(&self, process: &Process, at: &Site, rate: f64, default: Costs) -> f64 {
-        let costs = self.costs(at.node, default);
-        let rate = process.started(at, rate, &costs);
+    /// The same for a remote start with these `costs`. A program that stays can migrate later.
+    pub(super) fn affords_start(&self, process: &Process, costs: &Costs, fixed: &Costs) -> bool {
         // The job's age is unknown, so that of the load stands in.
         let busy_s = self.now.saturating_sub(self.idle_at) as f64 / 1000.0;
-        let delay = process.way(&costs) - process.way(&default);
-        let waiting = process.stretched(&costs) - process.stretched(&default);
-        let is_safe = delay <= NEGLIGIBLE_S.max(TOLERANCE * busy_s)
-            && process.work.map_or(delay <= NEGLIGIBLE_S, |work| {
-                delay / work + waiting <= MAX_OVERHEAD
-            });
-        if is_safe { rate } else { rate * LAST_RESORT }
+        let delay_s = process.way(costs) - process.way(fixed);
+        let work = process.work.unwrap_or(0.0);
+        let added_s = delay_s + work * (process.stretched(costs) - process.stretched(fixed));
+        delay_s <= NEGLIGIBLE_S.max(TOLERANCE * busy_s)
+            && added_s <= NEGLIGIBLE_S.max(MAX_OVERHEAD * work)
     }
 }

@@ -38,6 +38,11 @@ impl Costs {
     pub fn of_moving(&self, memory_mb: f64) -> f64 {
         self.move_s + memory_mb / self.move_mb_per_s
     }
+
+    /// The seconds that forwarding these syscalls takes.
+    pub(crate) fn forwarding_s(&self, calls: f64, megabytes: f64) -> f64 {
+        calls * self.call_s + megabytes / self.call_mb_per_s
+    }
 }
 
 /// A node as the policy sees it.
@@ -67,6 +72,9 @@ pub struct Site {
 pub const MEMORY_RESERVE: f64 = Load::MEMORY_RESERVE;
 
 impl Site {
+    /// A CPU counts as taken from this use.
+    pub(super) const BUSY: f64 = 0.75;
+
     pub fn new(node: Ipv4Addr, load: &Load) -> Site {
         Site {
             node,
@@ -81,6 +89,10 @@ impl Site {
             cluster: 0,
             ours: true,
         }
+    }
+
+    pub(super) fn busy_cpus(&self) -> f64 {
+        (self.running + 1.0 - Site::BUSY).floor()
     }
 
     /// Standard processor seconds that each process gets in a second, with `more` processes than there are.
@@ -169,6 +181,25 @@ const ABROAD: f64 = 0.8;
 const MOST_WORK: f64 = 600.0;
 
 impl Process {
+    /// A new process that only computes.
+    pub(crate) fn unknown(home: Ipv4Addr) -> Process {
+        Process {
+            id: 0,
+            home,
+            cluster: 0,
+            used: 0.0,
+            demand: 1.0,
+            memory: 0.0,
+            needs: 0.0,
+            calls: 0.0,
+            call_mb: 0.0,
+            stayed: 0.0,
+            movable: true,
+            bound: None,
+            work: None,
+        }
+    }
+
     /// Work that is left, as expected: as much as was done.
     pub fn left(&self) -> f64 {
         self.used.clamp(LEAST_WORK, MOST_WORK)
@@ -179,43 +210,13 @@ impl Process {
         self.work.is_some() && self.memory > 0.0
     }
 
-    /// By what a place is chosen for it, if `more` processes run there, itself included. One that runs already counts what the others lose, as all
-    /// that move do: else it would rather halve another's speed than stand still for its memory.
-    pub fn finds(&self, at: &Site, more: f64) -> f64 {
-        match self.is_young() {
-            true => at.worth(more - 1.0),
-            false => at.rate(more),
-        }
-    }
-
     pub fn size(&self) -> f64 {
         self.memory.max(self.needs)
-    }
-
-    /// What a program gets at that place, from when it is told to start there to its end: a short one loses more by the start.
-    pub fn started(&self, at: &Site, rate: f64, costs: &Costs) -> f64 {
-        let rate = rate * self.abroad(at);
-        self.work
-            .map_or(rate, |work| work / (work / rate + self.delay(work, costs)))
     }
 
     /// Seconds until a program computes elsewhere: for the start, and for memory that it has already.
     pub fn way(&self, costs: &Costs) -> f64 {
         costs.start_s + self.memory / costs.move_mb_per_s
-    }
-
-    /// Seconds that so much work takes longer elsewhere: for its way there, and for its calls.
-    fn delay(&self, work: f64, costs: &Costs) -> f64 {
-        self.way(costs) + work * (self.stretched(costs) - 1.0)
-    }
-
-    /// The rate that a program must find at a place, so that it gets so much.
-    pub fn must_find(&self, at: &Site, gets: f64, costs: &Costs) -> f64 {
-        let rate = match self.work {
-            Some(work) => work / (work / gets - self.delay(work, costs)).max(f64::MIN_POSITIVE),
-            None => gets,
-        };
-        rate / self.abroad(at)
     }
 
     /// What is left of a rate where other clusters' processes may need the place.
@@ -237,7 +238,7 @@ impl Process {
 
     /// How many times longer it takes when its calls travel.
     pub(super) fn stretched(&self, costs: &Costs) -> f64 {
-        1.0 + self.calls * costs.call_s + self.call_mb / costs.call_mb_per_s
+        1.0 + costs.forwarding_s(self.calls, self.call_mb)
     }
 
     /// Share of its time that it would compute if its calls did not travel: one that waits for these is not idle.

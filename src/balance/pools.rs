@@ -15,8 +15,8 @@ use crate::gossip::Time;
 const REPORT_DELAY: Time = 5000;
 /// How long one estimate of a node's other load is used.
 const BASELINE_AGE: Time = 10_000;
-/// A CPU counts as taken by other work from this use.
-const BUSY: f64 = 0.75;
+/// Nodes whose times differ by a smaller factor are equal, so that jitter does not skew a pool.
+const EQUAL: f64 = 1.05;
 
 struct Worker {
     node: Ipv4Addr,
@@ -63,12 +63,12 @@ pub(crate) struct Pools {
 }
 
 impl Pools {
-    /// The one of `sites` that has `needs_mb` to spare and the highest `speed`, with this worker and
-    /// the earlier ones. Idle CPUs at `home` come first.
+    /// The one of `sites` that has `needs_mb` to spare and takes the fewest `seconds` beside the
+    /// earlier workers. Idle CPUs at `home` come first.
     pub(super) fn choose(
         &mut self,
         sites: &[Site],
-        (home, speed): (Ipv4Addr, impl Fn(&Site) -> f64),
+        (home, seconds): (Ipv4Addr, impl Fn(&Site) -> f64),
         needs_mb: f64,
         now: Time,
     ) -> Option<Ipv4Addr> {
@@ -84,25 +84,28 @@ impl Pools {
                 true => used.needs_mb + needs_mb <= baseline.room_mb,
                 false => is_eligible,
             };
-            let speed = speed(&Site { running, ..*site });
+            let seconds = seconds(&Site {
+                running: running - 1.0,
+                ..*site
+            });
             let is_home = site.node == home;
             let rank = (
                 is_home && running <= site.cpus,
-                speed,
-                is_home,
                 site.cpus / running,
+                is_home,
                 // The workers of an earlier pool may be idle.
                 Reverse(used.present / site.cpus),
                 Reverse(used.unreported_until),
             );
-            (has_memory && running <= site.most).then_some((rank, site.node))
+            (has_memory && running <= site.most).then_some((seconds, rank, site.node))
         };
-        let best = sites
-            .iter()
-            .zip(eligible)
-            .filter_map(rate)
-            .reduce(|a, b| if b.0 > a.0 { b } else { a });
-        best.map(|(_, node)| node)
+        let rated = Vec::from_iter(sites.iter().zip(eligible).filter_map(rate));
+        let least_s = rated.iter().map(|it| it.0).reduce(f64::min)?;
+        let best = rated
+            .into_iter()
+            .filter(|(seconds, (is_idle_home, ..), _)| *is_idle_home || *seconds <= least_s * EQUAL)
+            .reduce(|a, b| if b.1 > a.1 { b } else { a });
+        best.map(|(.., node)| node)
     }
 
     /// Which of `sites` have the memory for a worker of unknown size.
@@ -133,8 +136,13 @@ impl Pools {
     /// Whether a node reports a load that no worker explains.
     pub(crate) fn doubts(&self, site: &Site) -> bool {
         site.cluster == 0
-            && busy_cpus(site) > 0.0
+            && site.busy_cpus() > 0.0
             && !self.workers.values().any(|it| it.node == site.node)
+    }
+
+    pub(super) fn count_at(&self, node: Ipv4Addr) -> f64 {
+        let active = self.workers.values().filter(|it| !it.is_idle);
+        active.filter(|it| it.node == node).count() as f64
     }
 
     pub(super) fn count_remote(&self, home: Ipv4Addr) -> f64 {
@@ -168,7 +176,7 @@ impl Pools {
     }
 
     fn baseline(&mut self, site: &Site, used: Usage, now: Time) -> Baseline {
-        let running = busy_cpus(site);
+        let running = site.busy_cpus();
         let baseline = self.baselines.entry(site.node).or_insert_with(|| {
             let exited = self.exited.iter().filter(|it| it.0 == site.node).count();
             let usable_mb = site.mem_total * (1.0 - MEMORY_RESERVE);
@@ -219,7 +227,7 @@ impl Pools {
         let unreported = self.usage(|it| now < it.unreported_until);
         let mut busy = HashMap::<_, _>::from_iter(others.iter().map(|it| {
             let newest = unreported.get(&it.node).map_or(0.0, |it| it.count);
-            (it.node, busy_cpus(it) - newest)
+            (it.node, it.busy_cpus() - newest)
         }));
         for (id, worker) in &mut self.workers {
             let is_reported = now >= worker.unreported_until;
@@ -240,7 +248,7 @@ impl Pools {
                     worker.unreported_until = now + REPORT_DELAY;
                 }
                 Some(it) if is_reported && !is_starting => {
-                    (worker.node, worker.is_idle) = (home, it.demand < 1.0 - BUSY)
+                    (worker.node, worker.is_idle) = (home, it.demand < 1.0 - Site::BUSY)
                 }
                 Some(_) => {}
             }
@@ -269,8 +277,4 @@ impl Pools {
             site.running = site.running.max(count);
         }
     }
-}
-
-fn busy_cpus(site: &Site) -> f64 {
-    (site.running + 1.0 - BUSY).floor()
 }

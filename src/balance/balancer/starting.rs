@@ -1,9 +1,9 @@
 //! Where programs start.
 
-use std::cmp::Reverse;
 use std::net::Ipv4Addr;
 
-use super::{AS_REPORTED, BETTER, Balancer, Choice, Heard, Subject, fits};
+use super::{BETTER, Balancer, Choice, Heard, Subject, least_speed};
+use crate::balance::estimate::{Estimate, Offer, Plan, Step, TYPICAL_WORK, estimate};
 use crate::balance::model::{Process, Site};
 use crate::balance::promises::{Answer, Ask};
 use crate::gossip::Time;
@@ -15,12 +15,10 @@ const QUESTIONS: u32 = 40;
 const ENOUGH: u32 = 2;
 /// What a node has answered is taken to be newer than its report for so many milliseconds.
 const HEARD: Time = 1000;
-/// What a place at home is worth where somebody would be frozen for it.
-const FROZEN: f64 = 0.01;
-
-/// If its syscalls would leave a worker less of its speed even on a LAN, they cost home as much as
-/// running it would.
-const MIN_EFFICIENCY: f64 = 0.5;
+/// The penalty of home if a process would be frozen there.
+const FROZEN: f64 = 100.0;
+/// The penalty of a node that should be used only if no other has the memory.
+const LAST_RESORT: f64 = 1e6;
 
 impl Heard {
     fn upon(&self, place: &Site) -> Site {
@@ -35,16 +33,37 @@ impl Heard {
 impl Balancer {
     /// The best node for a program by what is known, this one if it is as good; nobody is asked.
     pub fn best_for(&self, here: &Site, process: &Process, view: &[Site]) -> Option<Ipv4Addr> {
-        let home = self.expected(here);
-        let at_home = rate_at_home(&home, process, 0.0);
-        match self.best_start(here, process, view) {
-            Some(place) if self.start_rate(place, process) > at_home * BETTER => Some(place.node),
-            _ => (at_home > 0.0).then_some(here.node),
+        let home = offer_for(process, &self.expected(here));
+        let home_s = self.home_s(process, &home);
+        let usable = view
+            .iter()
+            .filter(|it| it.node != here.node && self.takes(it, process));
+        let rated = usable.map(|it| {
+            let start = self.remote_start(process, &offer_for(process, it), &home);
+            (start.total_s(), it.node)
+        });
+        // Of equal nodes, the last one wins.
+        match rated.rev().min_by(|a, b| a.0.total_cmp(&b.0)) {
+            Some((seconds, node)) if seconds * BETTER < home_s => Some(node),
+            _ => home_s.is_finite().then_some(here.node),
         }
     }
 
+    /// The best of `view`, home aside, for a guest that must leave this node.
+    pub(crate) fn refuge(&self, here: Ipv4Addr, guest: &Process, view: &[Site]) -> Option<usize> {
+        let seconds = |site: &Site| {
+            let costs = self.links.costs_for(guest, (here, site.node), self.costs);
+            let plan = Plan::new(Step::Migrate, TYPICAL_WORK, costs);
+            let (at, home) = (Offer::effective(site), Offer::idle_like(site));
+            estimate(guest, &plan, &at, &home).total_s()
+        };
+        let usable = (0..view.len())
+            .filter(|at| view[*at].node != guest.home && self.takes(&view[*at], guest));
+        usable.min_by(|a, b| seconds(&view[*a]).total_cmp(&seconds(&view[*b])))
+    }
+
     /// Chooses the node on which a worker finishes first. `here` lacks the load of the worker's own
-    /// job. If a sibling's return has deterred it, it crosses a slow link only for memory.
+    /// job. If a sibling's return has deterred it, it crosses a costly link only for memory.
     pub(crate) fn place_worker(
         &mut self,
         here: &Site,
@@ -56,19 +75,37 @@ impl Balancer {
         let usable = view
             .iter()
             .filter(|it| it.cluster == 0 && self.takes(it, process));
-        let (mut good, poor): (Vec<Site>, Vec<Site>) = usable.partition(|site| {
-            !(is_deterred && self.links.get(site.node).is_some())
-                && process.away(site, &self.costs) >= MIN_EFFICIENCY
-        });
+        let (mut good, poor): (Vec<Site>, Vec<Site>) =
+            usable.partition(|it| !(is_deterred && self.links.is_costly(it.node)));
         good.push(*here);
-        let (links, costs, remote) = (&self.links, self.costs, self.pools.count_remote(here.node));
-        let speed = |site: &Site| match site.node == here.node {
-            true => site.rate(0.0),
-            false => links.worker_speed(process, site, remote, costs),
+        let home = Offer::effective(&Site {
+            running: here.running + self.pools.count_at(here.node),
+            ..*here
+        });
+        // `Pools` accounts for its memory. Others take the tasks while that is being sent.
+        let worker = Process {
+            memory: 0.0,
+            needs: 0.0,
+            ..*process
+        };
+        let (links, fixed) = (&self.links, self.costs);
+        let (work, sharers) = (work_of(process), self.pools.count_remote(here.node));
+        let seconds = |site: &Site| {
+            let plan = Plan {
+                step: if site.node == here.node {
+                    Step::Stay
+                } else {
+                    Step::Start
+                },
+                work,
+                costs: links.costs(site.node, fixed),
+                sharers,
+            };
+            estimate(&worker, &plan, &Offer::effective(site), &home).total_s()
         };
         let choose = |sites: &Vec<Site>| {
             self.pools
-                .choose(sites, (here.node, speed), process.needs, now)
+                .choose(sites, (here.node, seconds), process.needs, now)
         };
         let mut node = [&good, &poor].into_iter().find_map(choose);
         if node.is_none() && process.needs > 0.0 {
@@ -80,29 +117,21 @@ impl Balancer {
         node
     }
 
-    /// Where a program gets most, of other nodes.
-    fn best_start<'a>(&self, here: &Site, process: &Process, view: &'a [Site]) -> Option<&'a Site> {
-        let usable = view
-            .iter()
-            .filter(|place| place.node != here.node && self.takes(place, process));
-        let rate = |place: &Site| self.start_rate(place, process);
-        usable.max_by(|a, b| rate(a).total_cmp(&rate(b)))
-    }
-
-    /// The node that may turn out to be best for a program, if it may be better than home, and what the program may get there.
+    /// The node that may turn out to be best for a program, if it may be better than home, and the speed to ask of it.
     ///
     /// A process may have ended since a node told how many run there: that is often so, and cheap to ask. So while `hopes` is true, nodes
     /// that may be idle come before those that are said to be full. Else only those count that have answered for this program.
     fn most_promising(
         &self,
         start: u64,
-        at_home: f64,
+        home: &Offer,
         process: &Process,
         (view, hopes): (&[Site], bool),
     ) -> Option<(Site, f64)> {
         // Of those that promise the same, who has not been asked for the longest time.
-        type Key = (f64, f64, Reverse<Time>);
-        let mut best: Option<(Site, Key)> = None;
+        type Key = (f64, f64, Time);
+        let mut best: Option<(Offer, Estimate, Key)> = None;
+        let home_s = self.home_s(process, home);
         for place in view {
             let heard = self.heard.get(&place.node);
             let place = heard.map_or(*place, |heard| heard.upon(place));
@@ -111,20 +140,22 @@ impl Balancer {
             if out || !self.takes(&place, process) {
                 continue;
             }
-            let surely = self.start_rate(&place, process);
-            let hoped = if answer.is_some() {
-                surely
-            } else {
-                let process = self.sharing.towards(process, place.node);
-                self.links
-                    .started(&process, &place, process.finds(&place, 0.0), self.costs)
+            let start_with = |running| {
+                let offer = offer_for(process, &Site { running, ..place });
+                (offer, self.remote_start(process, &offer, home))
             };
-            let key = (hoped, surely, Reverse(heard.map_or(0, |heard| heard.until)));
-            if hoped > at_home * BETTER && best.is_none_or(|(_, other)| key > other) {
-                best = Some((place, key));
+            let surely = start_with(place.running);
+            let (offer, hoped) = answer.map_or_else(|| start_with(place.running - 1.0), |_| surely);
+            let key = (
+                hoped.total_s(),
+                surely.1.total_s(),
+                heard.map_or(0, |it| it.until),
+            );
+            if key.0 * BETTER < home_s && best.is_none_or(|(.., other)| key < other) {
+                best = Some((offer, hoped, key));
             }
         }
-        best.map(|(place, (hoped, ..))| (place, hoped))
+        best.map(|(offer, hoped, _)| (offer.site, least_speed(hoped, &offer, home_s)))
     }
 
     /// A node answers for a program.
@@ -148,11 +179,25 @@ impl Balancer {
         }
     }
 
-    /// What a program that starts gets at another node.
-    fn start_rate(&self, place: &Site, process: &Process) -> f64 {
-        let process = self.sharing.towards(process, place.node);
-        self.links
-            .started(&process, place, process.finds(place, 1.0), self.costs)
+    fn remote_start(&self, process: &Process, at: &Offer, home: &Offer) -> Estimate {
+        let process = self.sharing.towards(process, at.site.node);
+        let costs = (self.links).costs_for(&process, (process.home, at.site.node), self.costs);
+        let plan = Plan::new(Step::Start, work_of(&process), costs);
+        let mut start = estimate(&process, &plan, at, home);
+        if !self.links.affords_start(&process, &costs, &self.costs) {
+            start.cpu_s *= LAST_RESORT;
+        }
+        start
+    }
+
+    /// The time that a program takes at home, which is infinite if it does not fit.
+    fn home_s(&self, process: &Process, home: &Offer) -> f64 {
+        let plan = Plan::new(Step::Start, work_of(process), self.costs);
+        let seconds = estimate(process, &plan, home, home).total_s();
+        match home.site.below_mark(process.demand) {
+            true => seconds,
+            false => seconds * FROZEN,
+        }
     }
 
     /// Where a program is best started; `process` is what is known of it, `view` leaves this node out, and so many were asked already.
@@ -173,18 +218,18 @@ impl Balancer {
             true => self.stream.burden(&home, now),
             false => 0.0,
         };
-        let at_home = rate_at_home(&home, process, burden);
+        let running = home.running + burden;
+        let mut offer = offer_for(process, &Site { running, ..home });
+        // The burden freezes no process.
+        offer.site = home;
         // After so many questions everybody wants the same nodes.
         let chosen = (asked < QUESTIONS)
-            .then(|| self.most_promising(start, at_home, process, (view, asked < HOPES)))
+            .then(|| self.most_promising(start, &offer, process, (view, asked < HOPES)))
             .flatten();
-        if let Some((place, rate)) = chosen {
-            let gets = (at_home * BETTER).max(rate * AS_REPORTED);
-            let charged = self.sharing.towards(process, place.node);
-            let least = charged.must_find(&place, gets, &self.links.costs(place.node, self.costs));
+        if let Some((place, least)) = chosen {
             return Choice::Ask(self.ask(Subject::Start(start), &place, process, least, now));
         }
-        if at_home == 0.0 {
+        if self.home_s(process, &offer).is_infinite() {
             return Choice::Nowhere;
         }
         if process.work.is_some() {
@@ -205,13 +250,15 @@ impl Balancer {
     }
 }
 
-/// What it gets at its home: nothing where its memory is not, next to nothing where it, or another, would be frozen. `burden`: what runs there
-/// besides what is counted.
-fn rate_at_home(home: &Site, process: &Process, burden: f64) -> f64 {
-    let rate = process.finds(home, 1.0 + burden);
-    match (fits(home, process), home.below_mark(process.demand)) {
-        (false, _) => 0.0,
-        (true, false) => rate * FROZEN,
-        (true, true) => rate,
+fn work_of(process: &Process) -> f64 {
+    process.work.unwrap_or(TYPICAL_WORK)
+}
+
+/// A process that is already running is rated like any that migrates. Otherwise it would halve
+/// another's speed to avoid a pause.
+fn offer_for(process: &Process, site: &Site) -> Offer {
+    match process.is_young() {
+        true => Offer::marginal(site),
+        false => Offer::effective(site),
     }
 }

@@ -83,7 +83,7 @@ pub struct Scheduler {
     next_round: Instant,
     /// The unfrozen processes of the last round, with their owners.
     processes: HashMap<Pid, (ClientId, Process)>,
-    /// The wardens of which a process has just come back over a slow link.
+    /// The wardens of which a process has just come back.
     deterred: HashSet<ClientId>,
     /// Migrations in progress, by request ID.
     migrations: HashMap<u64, Pid>,
@@ -248,20 +248,22 @@ impl Scheduler {
             self.balancer.arrived();
         }
         let profiles = self.workload.profiles();
-        let speed = self.own_site(cx).speed;
-        let mut processes = HashMap::new();
+        let site = self.own_site(cx);
+        let (speed, mut processes) = (site.speed, HashMap::new());
         for (owner, mut sample) in self.workload.samples() {
             sample.needs.get_or_insert(self.cpu());
             if !sample.frozen.is_frozen()
                 && let Some(mut it) = profiles.process(&sample, cx.cluster.address(), speed, now)
             {
                 it.cluster = cx.cluster.cluster_of(it.home);
-                self.traffic
-                    .sample(&mut it, &sample, speed, &self.balancer.links);
+                let libraries = || traffic::library_kb(Pid(sample.pid));
+                self.traffic.count(&it, &sample, speed, libraries);
                 processes.insert(Pid(sample.pid), (owner, it));
             }
         }
-        self.traffic.end_round(&mut self.balancer.links);
+        let sampled = processes.values_mut().map(|(_, it)| it);
+        self.traffic
+            .end_round(sampled, &site, &mut self.balancer.links);
         for pid in self.processes.keys() {
             if !processes.contains_key(pid) {
                 self.balancer.left(pid.arg());
@@ -292,7 +294,7 @@ impl Scheduler {
         (self.workload.profiles().memory() - self.balancer.sharing.duplicated(ids)).max(0.0)
     }
 
-    /// Keeps a job off slow links while one of its processes may not repeat its trip over one.
+    /// Keeps a job off costly links while one of its processes may not leave again.
     fn deter_siblings(&mut self) {
         let (links, processes) = (&mut self.balancer.links, self.processes.values());
         let returned = processes
@@ -300,7 +302,7 @@ impl Scheduler {
             .filter(|(_, it)| it.movable && links.is_held(it.id));
         self.deterred = returned.map(|(warden, _)| *warden).collect();
         let siblings = processes.filter(|(warden, _)| self.deterred.contains(warden));
-        links.set_deterred(siblings.map(|(_, it)| it.id).collect());
+        links.deterred = siblings.map(|(_, it)| it.id).collect();
     }
 
     fn balance(&mut self, cx: Context, site: &Site, now: Instant) {

@@ -372,17 +372,12 @@ fn estimate(home: Ipv4Addr, request: &Request, speed: f64) -> Process {
     let rate = |sum: u32| work.map_or(0.0, |work| f64::from(sum) / work);
     Process {
         id: request.exec.map_or(0, |exec| exec.pid.arg()),
-        home,
-        cluster: 0,
-        used: 0.0,
-        demand: 1.0,
         memory: f64::from(forecast.runs_with.unwrap_or(0)) / 1000.0,
         needs: f64::from(request.memory),
         calls: rate(forecast.calls),
         call_mb: rate(forecast.kilobytes) / 1000.0,
-        stayed: 0.0,
-        movable: true,
         bound: Some(request.bound),
         work,
+        ..Process::unknown(home)
     }
 }

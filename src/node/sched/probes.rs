@@ -13,11 +13,11 @@ use crate::balance::{Ask, Bargain, Costs, Link, Links, Process, Site};
 use crate::config::Paths;
 use crate::node::diagnosis::bandwidth::{self, Bandwidth};
 
-/// A shorter round trip is that of a LAN.
-const NEAR_S: f64 = 0.001;
-/// The same within one machine, where short delays come from CPU scheduling.
-const LOOPBACK_NEAR_S: f64 = 0.01;
-/// The length of a series of pings, of which the fastest counts.
+/// Within one machine, delays up to this length come from CPU scheduling.
+const SCHEDULING_S: f64 = 0.01;
+/// Round trips that differ by less are the same.
+const JITTER_S: f64 = 0.0005;
+/// The most pings in a series, of which the fastest counts.
 const PINGS: u32 = 8;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval after a lost ping, or a result that needs confirmation.
@@ -26,8 +26,8 @@ const BANDWIDTH_INTERVAL: Duration = Duration::from_secs(600);
 const DISTURBED_INTERVAL: Duration = Duration::from_secs(120);
 /// The megabytes per round trip that are assumed until the bandwidth is known.
 const WINDOW_MB: f64 = 0.064;
-/// A LAN's bandwidth is measured only if a process has this many megabytes.
-const LARGE_MB: f64 = 64.0;
+/// The bandwidth is measured only if a process or its data would take this many seconds.
+const LONG_TRANSFER_S: f64 = 0.5;
 /// The time between bandwidth tests, divided by the number of known nodes. This bounds the
 /// traffic of the whole cluster.
 const SPACING: Duration = Duration::from_millis(250);
@@ -57,7 +57,7 @@ impl Peer {
     fn mb_per_s(&self) -> f64 {
         let assumed = WINDOW_MB / self.round_trip_s().unwrap_or_default();
         let lan = Costs::default().move_mb_per_s;
-        self.mb_per_s.unwrap_or(assumed).min(lan)
+        self.mb_per_s.unwrap_or(assumed.min(lan))
     }
 
     fn on_bandwidth(&mut self, result: Bandwidth) {
@@ -67,20 +67,13 @@ impl Peer {
         }
     }
 
-    /// `None` unless the link is known to be slow.
+    /// `None` until it is measured, and for a node on this machine that is not behind a tunnel.
     fn link(&self, node: Ipv4Addr) -> Option<Link> {
-        let (round_trip_s, lan) = (self.round_trip_s()?, Costs::default().move_mb_per_s);
-        let is_slow = match is_local(node) {
-            true => {
-                !is_near(node, round_trip_s)
-                    && (self.replies == PINGS || self.shortest_s[1].is_some())
-            }
-            false => !is_near(node, round_trip_s) || self.mb_per_s.is_some_and(|it| it < lan / 4.0),
-        };
-        let mb_per_s = self.mb_per_s();
-        is_slow.then_some(Link {
+        let round_trip_s = self.round_trip_s()?;
+        let is_certain = self.replies == PINGS || self.shortest_s[1].is_some();
+        (!is_local(node) || round_trip_s > SCHEDULING_S && is_certain).then(|| Link {
             round_trip_s,
-            mb_per_s,
+            mb_per_s: self.mb_per_s(),
         })
     }
 }
@@ -90,18 +83,9 @@ fn is_local(node: Ipv4Addr) -> bool {
     node.is_loopback() && !matches!(node.octets(), [127, 0, 64..128, _])
 }
 
-fn is_near(node: Ipv4Addr, round_trip_s: f64) -> bool {
-    round_trip_s
-        < if is_local(node) {
-            LOOPBACK_NEAR_S
-        } else {
-            NEAR_S
-        }
-}
-
 /// Whether two round-trip times suggest different paths.
 fn differ(a: f64, b: f64) -> bool {
-    a.max(b) > 2.0 * a.min(b) + NEAR_S
+    a.max(b) > 2.0 * a.min(b) + JITTER_S
 }
 
 #[derive(Default)]
@@ -162,11 +146,13 @@ impl Probes {
         peer.shortest_s[0] = Some(shortest);
         peer.replies += 1;
         links.set(node, peer.link(node));
-        let is_near = is_near(node, shortest);
-        if !is_near && peer.replies < PINGS {
+        let before = peer.shortest_s[1];
+        let is_settled = shortest < before.unwrap_or(0.0) + JITTER_S
+            || is_local(node) && shortest < SCHEDULING_S;
+        if !is_settled && peer.replies < PINGS {
             return Some(self.send(node, now));
         }
-        if is_near || peer.shortest_s[1].is_some_and(|it| !differ(it, shortest)) {
+        if is_settled || before.is_some_and(|it| !differ(it, shortest)) {
             peer.next_series = Some(now + PING_INTERVAL);
         }
         None
@@ -195,7 +181,8 @@ impl Probes {
             links.set(node, peer.link(node));
         }
         let movable = processes.iter().filter(|it| it.movable);
-        let Some(largest) = movable.map(|it| it.memory).reduce(f64::max) else {
+        let sizes = movable.map(|it| it.memory.max(it.call_mb * it.left()));
+        let Some(largest) = sizes.reduce(f64::max) else {
             return;
         };
         if self.test.is_some() || self.next_test.is_some_and(|at| now < at) {
@@ -204,7 +191,7 @@ impl Probes {
         let due = sites.iter().find_map(|&Site { node, .. }| {
             let peer = self.peers.get(&node)?;
             let round_trip_s = peer.round_trip_s()?;
-            let matters = peer.link(node).is_some() || largest >= LARGE_MB && !is_local(node);
+            let matters = largest / peer.link(node)?.mb_per_s >= LONG_TRANSFER_S;
             let interval = match peer.was_disturbed {
                 true => DISTURBED_INTERVAL,
                 false => BANDWIDTH_INTERVAL,
@@ -242,16 +229,16 @@ mod tests {
             (11.0, false),
             (2.0, true),
             (12.0, true),
-            (40.0, true),
+            (900.0, true),
         ];
         let ratings = results.map(|(mb_per_s, is_lower_bound)| {
             peer.on_bandwidth(Bandwidth {
                 mb_per_s,
                 is_lower_bound,
             });
-            peer.link(Ipv4Addr::new(10, 0, 0, 2)).map(|it| it.mb_per_s)
+            peer.link(Ipv4Addr::new(10, 0, 0, 2)).unwrap().mb_per_s
         });
-        assert_eq!(ratings, [None, Some(11.0), Some(11.0), Some(12.0), None]);
+        assert_eq!(ratings, [100.0, 11.0, 11.0, 12.0, 900.0]);
     }
 
     #[test]
@@ -266,10 +253,8 @@ mod tests {
                 now += Duration::from_micros(micros);
                 ping = probes.on_reply(node, ask.id, now, &mut links);
             }
-            links
-                .get(node)
-                .map(|it| (it.round_trip_s * 1e3).round() as u32)
+            (links.round_trip_s(node) * 1e6).round() as u32
         });
-        assert_eq!(results, [None, None, Some(30), Some(30), None]);
+        assert_eq!(results, [200, 200, 30_000, 30_000, 200]);
     }
 }

@@ -14,6 +14,11 @@ fn far_from(node: Ipv4Addr) -> Balancer {
     balancer
 }
 
+fn pause_s(megabytes: f64) -> f64 {
+    let costs = far_from(B).links.costs(B, Costs::default());
+    costs.of_moving(megabytes)
+}
+
 /// The second in which one of two equal processes leaves the only CPU of A for B.
 fn departure(balancer: &mut Balancer, model: Process) -> Option<u64> {
     (1..1000).find(|&second| {
@@ -51,9 +56,11 @@ fn a_process_leaves_only_if_it_gains_and_the_pause_is_a_tenth_of_its_age() {
             let second = departure(&mut far_from(B), model);
             assert_eq!(second.is_some(), leaves, "{model:?}");
             if let Some(second) = second {
-                let arrival = second as f64 + LINK.migration_s(memory);
-                assert!(LINK.migration_s(0.0) <= 0.1 * arrival, "{model:?}");
-                assert!(second <= 12 || memory > 14.0, "{model:?}");
+                let arrival = second as f64 + pause_s(memory);
+                assert!(pause_s(0.0) <= 0.1 * arrival, "{model:?}");
+                // A smaller gain takes longer to outweigh the pause.
+                let latest = if calls < 1.0 { 12 } else { 17 };
+                assert!(second <= latest || memory > 14.0, "{model:?}");
             }
         }
     }
@@ -67,7 +74,7 @@ fn a_process_that_has_returned_or_may_return_waits_longer() {
         (seconds[1] - seconds[0], seconds[2] - seconds[1]),
         (60, 120)
     );
-    balancer.links.set_uncertain([2].into());
+    balancer.links.uncertain.insert(2);
     assert!(departure(&mut balancer, process(2, 0.0)).unwrap() > 4 * seconds[0]);
 }
 
@@ -121,10 +128,11 @@ fn the_nearer_of_two_idle_nodes_wins() {
 }
 
 #[test]
-fn a_guest_that_waits_for_the_link_returns_if_it_gains_more_than_others_lose() {
+fn a_guest_that_waits_for_the_link_returns_if_it_is_faster_at_home() {
     for (calls, at_home, expected) in [
         (4.0, 1.0, vec![]),
-        (100.0, 1.0, vec![]),
+        (30.0, 1.0, vec![]),
+        (100.0, 1.0, vec![A]),
         (100.0, 0.0, vec![A]),
         (300.0, 1.0, vec![A]),
     ] {
@@ -170,4 +178,57 @@ fn only_long_programs_of_a_long_job_start_remotely() {
     assert!(!starts_remotely(Some(2.0), 900.0, 30_000));
     assert!(!starts_remotely(None, 900.0, 30_000));
     assert!(starts_remotely(None, 60.0, 0));
+}
+
+#[test]
+fn a_faster_link_lets_a_large_process_leave_sooner() {
+    let model = Process {
+        memory: 800.0,
+        ..process(1, 0.0)
+    };
+    let seconds = [20.0, 100.0, 1000.0].map(|mb_per_s| {
+        let mut balancer = Balancer::new(Costs::default());
+        let link = Link {
+            round_trip_s: 0.0001,
+            mb_per_s,
+        };
+        balancer.links.set(B, Some(link));
+        departure(&mut balancer, model).unwrap()
+    });
+    assert!(seconds.is_sorted_by(|a, b| *a > 2 * b), "{seconds:?}");
+}
+
+#[test]
+fn a_process_whose_io_would_cost_home_more_than_running_it_stays() {
+    for (call_mb, leaves) in [(100.0, true), (400.0, false)] {
+        let mut balancer = Balancer::new(Costs::default());
+        let link = Link {
+            round_trip_s: 0.0,
+            mb_per_s: 1e4,
+        };
+        balancer.links.set(B, Some(link));
+        let reader = [Process {
+            call_mb,
+            ..process(1, 50.0)
+        }];
+        let asked = balancer.consider(&place(A, 20.0), &reader, &[place(B, 0.0)], 0);
+        assert_eq!(!asked.is_empty(), leaves);
+    }
+}
+
+#[test]
+fn an_evacuated_guest_goes_where_it_finishes_first() {
+    let guest = Process {
+        memory: 100.0,
+        ..process(1, 5.0)
+    };
+    let (here, far) = (Ipv4Addr::new(10, 0, 0, 4), Ipv4Addr::new(10, 0, 0, 5));
+    let small = Site {
+        mem_free: 100.0,
+        ..place(B, 0.0)
+    };
+    for (running, expected) in [(1.0, 2), (3.0, 3)] {
+        let view = [place(A, 0.0), small, place(C, running), place(far, 0.0)];
+        assert_eq!(far_from(far).refuge(here, &guest, &view), Some(expected));
+    }
 }

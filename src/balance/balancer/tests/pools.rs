@@ -201,3 +201,17 @@ fn workers_of_unknown_size_spare_a_node_with_little_memory() {
         assert_eq!(spread(&mut balancer, sites, count, 0.0, false), expected);
     }
 }
+
+#[test]
+fn small_differences_between_links_do_not_skew_a_pool() {
+    let mut balancer = Balancer::new(Costs::default());
+    for (node, round_trip_s) in [(B, 0.0002), (C, 0.0009)] {
+        let link = Link {
+            round_trip_s,
+            mb_per_s: 100.0,
+        };
+        balancer.links.set(node, Some(link));
+    }
+    let sites = [place(A, 0.0), wide(B, 8.0, 0.0), wide(C, 8.0, 0.0)];
+    assert_eq!(spread(&mut balancer, sites, 9, 0.0, false), [1, 4, 4]);
+}

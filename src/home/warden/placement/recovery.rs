@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use crate::balance::{Site, typical_s};
 use crate::sys::ids::Pid;
 use crate::wire::load::Load;
 
@@ -190,11 +191,12 @@ impl Recoveries {
                 self.failures.contains_key(node) == has_failed
                     && suits(*node, load.room_mb().into())
             });
-            let best = servers.min_by_key(|(node, load)| {
-                let running = load.running() + 100 * (placed(*node).count() as u32 + 1);
-                Load::standardized(running, load.speed, load.cpus)
+            let rated = servers.map(|(node, load)| {
+                let mut site = Site::new(*node, load);
+                site.running += placed(*node).count() as f64;
+                (typical_s(&site), *node)
             });
-            best.map(|it| it.0)
+            rated.min_by(|a, b| a.0.total_cmp(&b.0)).map(|it| it.1)
         };
         // What has exhausted the memory of a server would exhaust that of a smaller home.
         let is_smaller = |(node, load): &(_, Load)| {
