@@ -1,6 +1,7 @@
 //! Writes to regular files do not wait for home, and have their native results.
 
 use crate::support::fixtures::writers::{compare_with_native, run};
+use crate::support::{compile, scripts};
 
 #[test]
 fn a_reader_sees_all_that_it_is_told_of() {
@@ -50,6 +51,22 @@ fn records_of_several_processes_stay_whole() {
         done
         [ $(requests) -lt 2000 ] || fail "$(requests) requests"
         "#);
+}
+
+/// The file is another user's, so it has no lease that the open would break.
+#[test]
+fn a_writer_sees_its_data_in_its_copy_of_a_mapped_file() {
+    let script = r#"
+        needs setpriv
+        dir=$(mktemp -d); trap 'rm -r $dir' EXIT; cd $dir
+        [ $(stat -fc %T .) != tmpfs ] || skip "a temporary directory on a disk"
+        cp $w w; echo old >out; chmod 755 . w; chmod 666 out
+        is_settled() { [ $(date +%s) -gt $(($(stat -c %Z out) + 2)) ]; }; until_ok is_settled
+        seen=$(MOS_DISABLE=remote-shm setpriv --reuid 65534 --regid 65534 --clear-groups mosrun -L -2 ./w mapped)
+        [ "$seen" = new ] || fail "it has seen: $seen"
+        "#;
+    let program = compile::gcc("files/writers.c", &["-pthread"]);
+    scripts::as_root(2, &format!("w={program:?}{script}"));
 }
 
 #[test]

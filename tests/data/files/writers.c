@@ -4,6 +4,7 @@
  *   lines|append|copy|spread    8 MB in pieces of 4 kB: to one file, with O_APPEND, from "input", or to eight files.
  *   small                       200 small files, as Python writes them.
  *   fill [told]                 Writes "out" until that fails. With "told", it first writes a little and waits for a line.
+ *   mapped                      Maps "out" on node 2, writes to it, and prints the mapping.
  *   records COUNT TAG           Appends numbered records to "out", and then makes the directory "done". */
 #include "../guests/t.h"
 #include <linux/futex.h>
@@ -250,6 +251,14 @@ static void records(long count, char tag) {
     EQ(mkdir("done", 0755) && errno != EEXIST, 0);
 }
 
+static void write_mapped(void) {
+    char *mapping = mmap(0, 4, PROT_READ, MAP_SHARED, open("out", O_RDONLY), 0);
+    CHECK(!memcmp(mapping, "old\n", 4) && open("/proc/self/whereami", 0) == 2);
+    EQ(write(open("out", O_WRONLY), "new\n", 4), 4);
+    /* Any syscall would send the write. */
+    puts(*(volatile char *)mapping == 'n' ? "new" : "old");
+}
+
 int main(int argc, char **argv) {
     for (long i = 0; i < LARGE; i++)
         data[i] = 'a' + i * i / 7 % 26;
@@ -257,6 +266,8 @@ int main(int argc, char **argv) {
         tell_all(argv + 2);
     else if (!strcmp(argv[1], "small"))
         small();
+    else if (!strcmp(argv[1], "mapped"))
+        write_mapped();
     else if (!strcmp(argv[1], "fill"))
         fill(argc > 2);
     else if (!strcmp(argv[1], "records"))
