@@ -130,8 +130,8 @@ pub unsafe fn serve(machine: &impl Machine, header: &Header) -> Answer {
                 done.0
             }
         }
-        // SAFETY: see above.
         Some(Operation::Describe { nr, args }) => {
+            // SAFETY: see above.
             return unsafe { describe(machine, header, nr, args) };
         }
     };

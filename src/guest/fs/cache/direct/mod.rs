@@ -73,13 +73,13 @@ impl Mounts {
         if self.home.len() == MAX_DEVICES {
             self.home.clear();
         }
-        if !self.home.contains_key(&device) {
-            let table = current.deputy().read_file(c"/proc/thread-self/mountinfo")?;
-            let all = mount_table::parse(&table.unwrap_or_default()).into_iter();
-            let mounts = all.filter(|it| it.device == device).collect();
-            self.home.insert(device, mounts);
+        if let Some(mounts) = self.home.get(&device) {
+            return Ok(Arc::clone(mounts));
         }
-        Ok(Arc::clone(&self.home[&device]))
+        let table = current.deputy().read_file(c"/proc/thread-self/mountinfo")?;
+        let all = mount_table::parse(&table.unwrap_or_default()).into_iter();
+        let mounts = all.filter(|it| it.device == device).collect();
+        Ok(Arc::clone(self.home.entry(device).or_insert(mounts)))
     }
 
     /// Finds a candidate for `fd`, which home has at `path`.
