@@ -2,11 +2,14 @@
 
 import _thread
 import functools
+import io
 import os
+import stat
 import sys
 from contextlib import suppress
-from weakref import WeakSet, finalize
+from weakref import WeakSet, finalize, ref
 
+import _mos_warden as warden
 from _mos_retry import retries_all
 
 TYPE_CHECKING = False
@@ -51,6 +54,11 @@ unpatched = list(HOUSEKEEPING)
 has_exit_handler = False
 weak_finalizers: "set[Any]" = set()
 written_files: "WeakSet[Any]" = WeakSet()
+# The process that has opened them, and those of which the warden knows.
+tracking_pid = 0
+declared_files: "list[ref[Any]]" = []
+# The names of the modules that are not installed, and were imported here.
+own_modules = {"__mp_main__"}
 
 
 def tell_host(step: int, channel: int = NEW_WORKER) -> bool:
@@ -78,10 +86,13 @@ def resume() -> None:
 
 
 def imports_installed(_: object, module: object = None) -> bool:
-    """A reload is not an import: a task may use one to run a module for its effects."""
+    """Notes the other modules. A reload is not an import: a task may use one for its effects."""
     path = str(getattr(module, "__file__", ""))
     is_import = getattr(getattr(module, "__spec__", None), "_initializing", False)
-    return is_import and ("-packages/" in path or path.startswith(STANDARD_LIBRARY))
+    is_installed = "-packages/" in path or path.startswith(STANDARD_LIBRARY)
+    if not is_installed:
+        own_modules.add(getattr(module, "__name__", ""))
+    return is_import and is_installed
 
 
 def unwatched(
@@ -89,7 +100,7 @@ def unwatched(
 ) -> "Callable[..., Any]":
     def call(*args: object, **kwargs: object) -> object:
         thread = _thread.get_ident()
-        if not watched_pid or thread in paused or applies and not applies(*args):
+        if applies and not applies(*args) or not watched_pid or thread in paused:
             return function(*args, **kwargs)
         pause()
         try:
@@ -156,6 +167,8 @@ def patch_once() -> None:
     vars(atexit)["register"] = register_and_note
     setattr(finalize, "__init__", init_and_note)  # noqa: B010
     patch_housekeeping()
+    if retries_all:
+        track_files()
 
 
 def watch_start(is_exempt: bool) -> None:
@@ -177,8 +190,8 @@ def stop_watching() -> None:
 
 def track_files() -> None:
     """Under --retry-tasks, a file in append mode may stay open from one task to the next."""
+    global tracking_pid
     import builtins
-    import io
 
     import _mos_counts
 
@@ -190,9 +203,24 @@ def track_files() -> None:
             written_files.add(file)
         return file
 
-    written_files.clear()
-    _mos_counts.replace(io, "open", open_and_note)
-    vars(builtins)["open"] = io.open
+    if not tracking_pid:
+        _mos_counts.replace(io, "open", open_and_note)
+        vars(builtins)["open"] = io.open
+    if tracking_pid != os.getpid():
+        tracking_pid = os.getpid()
+        written_files.clear()
+        declared_files.clear()
+
+
+def declare_files() -> "list[Any]":
+    """Returns the tracked files that are open. The warden refuses a worker that has more in append mode."""
+    files = [it for it in written_files if not it.closed] if written_files else []
+    if list(map(ref, files)) != declared_files:
+        statuses = {it.fileno(): os.fstat(it.fileno()) for it in files}.values()
+        count = sum(stat.S_ISREG(it.st_mode) and it.st_nlink > 0 for it in statuses)
+        warden.about_worker(os.getpid(), warden.FLUSHES, count)
+        declared_files[:] = map(ref, files)
+    return files
 
 
 @functools.lru_cache(None)
@@ -207,14 +235,26 @@ def has_buffered_records() -> bool:
     handlers = sys.modules.get("logging.handlers")
     return handlers is not None and any(
         isinstance(it, handlers.BufferingHandler) and it.buffer
-        for it in [ref() for ref in list(handlers.logging._handlerList)]
+        for it in [weak() for weak in list(handlers.logging._handlerList)]
     )
+
+
+def other_standard_streams() -> "list[Any]":
+    """The further buffers for standard output and error in the globals of the program's own modules."""
+    modules = [sys.modules.get(it) for it in list(own_modules)]
+    values = [it for module in modules if module for it in list(vars(module).values())]
+    streams = []
+    for value in values:
+        if type(value) in (io.TextIOWrapper, io.BufferedWriter):
+            with suppress(OSError, ValueError):  # It has no fd, or is closed.
+                streams += [value] if value.fileno() in (1, 2) else []
+    return streams
 
 
 def flush_output(util: "Any", is_forked: bool) -> bool:
     """Call after a task. Returns False if some of its output may still be in this process."""
     try:
-        files = [it for it in written_files if not it.closed] if written_files else []
+        files = declare_files()
         # A new worker would truncate any other file, and a binary one may have a compressor before it.
         if any(it.mode not in ("a", "at", "a+") for it in files):
             return False
@@ -225,6 +265,8 @@ def flush_output(util: "Any", is_forked: bool) -> bool:
                 file.flush()
         # A forked worker never flushes these, and they may hold its parent's output.
         if not is_forked:
+            for file in other_standard_streams():
+                file.flush()
             libc().fflush(None)
     except Exception:  # noqa: BLE001
         return False

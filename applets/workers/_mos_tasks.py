@@ -146,6 +146,9 @@ class Client:
         is_relevant = (
             not self.has_started and not self.is_exempt and self.policy.has_startup_code
         )
+        if self.is_exempt and not self.has_started:
+            with suppress(OSError, ValueError):
+                effects.declare_files()
         self.has_started = True
         return bool(is_relevant) and not effects.tell_host(effects.ASK)
 

@@ -6,7 +6,8 @@ from errno import ENOENT, EOWNERDEAD
 # The second is sys::launch::OWN_REQUEST.
 SYS_OPEN, OWN_REQUEST = 2, 0x6D6F7321
 # The requests about a worker, as in src/home/warden/pools/mod.rs.
-EXEMPT, REVOKE, WATCH, REPEATED, ASK, NEW = range(6)
+EXEMPT, REVOKE, WATCH, REPEATED, ASK, NEW, FLUSHES = range(7)
+MAX_COUNT = 63
 
 
 def ask(name: str, value: int) -> int:
@@ -35,6 +36,7 @@ def tell_user(text: str) -> None:
         pass
 
 
-def about_worker(pid: int, request: int = ASK) -> bool:
+def about_worker(pid: int, request: int = ASK, count: int = 0) -> bool:
     """Returns whether the worker was lost, and may be replaced."""
-    return ask("mosworker", pid << 3 | request) == EOWNERDEAD
+    value = min(count, MAX_COUNT) << 25 | pid << 3 | request
+    return ask("mosworker", value) == EOWNERDEAD

@@ -7,7 +7,7 @@ use std::io;
 
 use crate::guest::host::Syscall;
 use crate::guest::shm::{self, Use};
-use crate::guest::task::Current;
+use crate::guest::task::{Current, Medium};
 use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::syscall::queue::{QueueCall, is_queue_call};
@@ -104,13 +104,15 @@ impl Effects {
     fn has_own_offset(&mut self, current: &mut Current, fd: Fd) -> io::Result<bool> {
         let known = current.fds().get(fd);
         if known.procfs().is_some()
-            || known.is_exclusive && known.file.is_some()
+            || known.is_exclusive && known.medium == Some(Medium::File)
             || self.unshared.contains(&fd)
         {
             return Ok(true);
         }
+        // A read from a FIFO or a device may consume data, however it was opened.
         let is_own = fd.0 >= 0
-            && current.is_regular_file(fd)?
+            && known.medium != Some(Medium::Stream)
+            && current.fstat(fd)?.is_ok_and(|it| it.is_plain())
             && (known.is_exclusive || current.deputy().has_alone(fd.0)?);
         self.unshared.extend(is_own.then_some(fd));
         Ok(is_own)

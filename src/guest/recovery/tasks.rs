@@ -106,8 +106,8 @@ impl Tasks {
         };
         let reply = current.deputy().ask_warden(REPORT, 1, report.pack())?;
         self.watched = (reply >= 0).then(|| Effects::new(Fd(reply as i32)));
-        // No other event makes the warden check.
-        self.needs_check = event != Event::Watching;
+        // No other report makes the warden check.
+        self.needs_check = event != Event::Watching || channel == Report::NEW_WORKER;
         current.fds_mut().take_new_files();
         Ok(())
     }

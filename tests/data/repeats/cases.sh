@@ -29,7 +29,7 @@ with_joblib() {
     python=/usr/bin/python3; $python -c 'import joblib' || skip python3-joblib
     gives right 1 joblib later
     gives right 1 loky later
-    for kind in exit_handler finalizer; do gives TerminatedWorkerError 0 loky $kind; done
+    for kind in exit_handler finalizer initializer_module; do gives TerminatedWorkerError 0 loky $kind; done
 }
 
 refusals() {
@@ -38,7 +38,7 @@ refusals() {
     for kind in writes writes_at_home initializer; do
         gives WorkerLostError 0 limited_pool $kind; wrote 1
     done
-    for kind in stores reads_pipe buffered; do gives WorkerLostError 0 limited_pool $kind; done
+    for kind in stores reads_pipe reads_fifo buffered; do gives WorkerLostError 0 limited_pool $kind; done
 }
 
 hidden_effects() {
@@ -50,7 +50,10 @@ hidden_effects() {
 hidden_output() {
     for kind in installed_handler log_records duplicate; do gives WorkerLostError 0 limited_pool $kind; done
     options=--retry-tasks
-    for kind in native_file child thread; do gives WorkerLostError 0 pool $kind; done
+    for kind in native_file compressed child thread; do gives WorkerLostError 0 pool $kind; done
+    gives right 1 spawn_pool opened_by_import; wrote finished
+    gives right 1 spawn_pool second_buffer
+    [ $(grep -c finished out) = 1 ] || fail "$(cat out)"
 }
 
 failed_migration() {

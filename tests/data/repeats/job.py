@@ -1,6 +1,7 @@
 """job.py POOL KIND loses a worker during task 1, and prints "right" or the pool's exception."""
 
 import atexit
+import bz2
 import functools
 import importlib
 import logging.handlers
@@ -21,6 +22,10 @@ FACTOR = 2
 # These have an initializer without effects.
 QUIET = "quiet_initializer", "replacement_at_home", "replacement_exits"
 kept = []
+if __name__ == "__mp_main__" and KIND == "opened_by_import":
+    opened = open("log", "a")  # noqa: SIM115
+elif __name__ == "__mp_main__" and KIND == "second_buffer":
+    opened = open(1, "w", closefd=False)  # noqa: SIM115
 
 
 def migrate(node):
@@ -40,6 +45,16 @@ def earlier_task():
     elif KIND == "buffered":
         kept.append(open("log", "a"))  # noqa: SIM115
         print(0, file=kept[0])
+    elif KIND in ("opened_by_import", "second_buffer"):
+        print("finished", file=opened)
+    elif KIND == "initializer_module":
+        print(0, file=sys.modules["keeps_log"].LOG)
+    elif KIND == "compressed":
+        kept.append(bz2.open("log", "at"))  # noqa: SIM115
+        print(0, file=kept[0])
+    elif KIND == "reads_fifo":
+        kept.append(os.open("fifo", os.O_RDONLY))
+        os.read(kept[0], 1)
     elif KIND == "exit_handler":
         atexit.register(functools.partial(log, 0))
     elif KIND == "finalizer":
@@ -89,6 +104,8 @@ def lost_task():
         shared.value += 1
     elif KIND == "reads_pipe":
         os.read(pipe[0], 1)
+    elif KIND == "reads_fifo":
+        os.read(kept[0], 1)
     elif KIND == "crashes":
         os.kill(os.getpid(), signal.SIGKILL)
     elif KIND == "half_sent" and is_lost:
@@ -177,7 +194,9 @@ def make_pool():
     if POOL == "loky":
         from joblib.externals import loky
 
-        pool = loky.ProcessPoolExecutor(1)
+        has_module = KIND == "initializer_module"
+        initializer = __import__("keeps_log").initialize if has_module else None
+        pool = loky.ProcessPoolExecutor(1, initializer=initializer)
         pool.submit(abs, 0).result()
         return pool, pool.map
     context = multiprocessing.get_context("spawn" if POOL == "spawn_pool" else "fork")
@@ -203,7 +222,7 @@ def main():
         os.mkdir(event)
     multiprocessing.util.register_after_fork(main, place_worker)
     pool, run = make_pool()
-    if POOL in ("joblib", "loky"):
+    if POOL in ("joblib", "loky") and KIND != "initializer_module":
         for worker in multiprocessing.active_children():
             move(worker.pid, "2")
     if POOL in ("pool", "limited_pool"):
@@ -224,6 +243,9 @@ if __name__ == "__main__":
     shared = multiprocessing.RawValue("i") if KIND == "stores" else None
     pipe = os.pipe()
     os.write(pipe[1], b"12")
+    if KIND == "reads_fifo":
+        os.mkfifo("fifo")
+        os.write(os.open("fifo", os.O_RDWR), b"123")
     try:
         print(main())
     except RuntimeError as error:

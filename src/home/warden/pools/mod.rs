@@ -15,7 +15,7 @@ use crate::sys::seccomp::Response;
 /// Fails with `EAGAIN` if a pool must not start all of its workers yet, and otherwise with `EEXIST`
 /// (`applets/workers/_mos_growth.py`).
 pub(super) const ADMIT: &str = "mosadmit";
-/// The mode is a worker's pid, followed by three bits for one of the next requests
+/// The mode is a count, 22 bits for a worker's pid, and three bits for one of the next requests
 /// (`applets/workers/_mos_warden.py`). Fails with `EOWNERDEAD` if the worker was lost and may be replaced.
 pub(super) const WORKER: &str = "mosworker";
 const EXEMPT: u64 = 0;
@@ -23,6 +23,8 @@ const REVOKE: u64 = 1;
 const WATCH: u64 = 2;
 const REPEATED: u64 = 3;
 const NEW: u64 = 5;
+const FLUSHES: u64 = 6;
+const PID_MASK: u64 = (1 << 22) - 1;
 
 #[derive(Default)]
 pub(super) struct Pools {
@@ -33,12 +35,13 @@ pub(super) struct Pools {
 impl Pools {
     /// Also returns whether the caller has repeated a task.
     pub(super) fn on_worker_request(&mut self, value: u64) -> (Response, bool) {
-        let (worker, request) = (Pid::from_arg(value >> 3), value & 7);
+        let (worker, request) = (Pid::from_arg(value >> 3 & PID_MASK), value & 7);
         match request {
             EXEMPT => self.workers.set_role(worker, Role::Exempt),
             REVOKE => self.workers.set_role(worker, Role::Plain),
             WATCH => self.workers.set_role(worker, Role::Watched),
             NEW => self.workers.set_role(worker, Role::New),
+            FLUSHES => (self.workers).set_flushed_files(worker, (value >> 25) as usize),
             _ => {}
         }
         let errno = match self.workers.is_replaced(worker) {

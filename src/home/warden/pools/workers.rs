@@ -29,6 +29,8 @@ struct Worker {
     role: Role,
     /// The last report, unless that was of an effect.
     report: Option<Report>,
+    /// How many of its files in append mode the hook flushes after each task.
+    flushed_files: usize,
     is_replaced: bool,
 }
 
@@ -38,9 +40,46 @@ impl Worker {
         match (self.report.filter(|it| is_watched(*it)), self.role) {
             (_, Role::New) | (Some(_), Role::Exempt | Role::Watched) => true,
             // No host knows whether its files and children are those of its current task.
-            (None, Role::Exempt) => !may_hold_output(pid, None).unwrap_or(true),
+            (None, Role::Exempt) => !self.may_hold_output(pid, None).unwrap_or(true),
             (report, _) => report.is_some_and(|it| it.channel != Report::EXEMPT),
         }
+    }
+
+    /// Whether it has a child, or a file or connection of its own, for which finished tasks may have
+    /// left data in a buffer. One that is exempt has no `report`, and may keep connections, and the files
+    /// that the hook flushes.
+    fn may_hold_output(&self, pid: Pid, report: Option<Report>) -> io::Result<bool> {
+        let parent = procfs::stat(pid.0)?.ppid;
+        let path_of = |fd: i32| format!("/proc/{pid}/fd/{fd}");
+        let standard = [1, 2].map(|fd| fs::read_link(path_of(fd)).ok());
+        let mut appended_files = 0;
+        // The hook flushes the standard streams. loky closes fd 0, so any file may have that.
+        let fds = procfs::descriptors(pid.0)?.into_iter();
+        for fd in fds.filter(|fd| !matches!(fd, 1 | 2)) {
+            let path = path_of(fd);
+            let (link, file) = (fs::symlink_metadata(&path)?, fs::metadata(&path)?);
+            let is_output = match (file.file_type(), report) {
+                _ if link.mode() & libc::S_IWUSR == 0 => false,
+                (kind, None) if kind.is_file() => file.nlink() > 0,
+                (_, None) => false,
+                (kind, Some(it)) if kind.is_socket() => {
+                    fd != it.channel.0 && fd < it.first_hidden.0
+                }
+                (kind, _) if kind.is_file() => file.nlink() > 0,
+                // Of the files without a name, only another fd for a standard stream has a reader outside.
+                _ => match fs::read_link(&path)? {
+                    name if name.is_absolute() => name != Path::new("/dev/null"),
+                    name => standard.contains(&Some(name)),
+                },
+            };
+            if is_output && process::same_open_file((pid.0, fd), (parent, fd)) != Some(true) {
+                if report.is_some() || !is_appending(pid, fd)? {
+                    return Ok(true);
+                }
+                appended_files += 1;
+            }
+        }
+        Ok(appended_files > self.flushed_files || children_of(pid).next().is_some())
     }
 }
 
@@ -82,6 +121,10 @@ impl Workers {
         self.entry(pid).role = role;
     }
 
+    pub(super) fn set_flushed_files(&mut self, pid: Pid, count: usize) {
+        self.entry(pid).flushed_files = count;
+    }
+
     /// What a new host needs to know of its role.
     pub(crate) fn role_flag(&self, pid: Pid) -> i64 {
         match self.get(pid).map(|it| it.role) {
@@ -99,7 +142,7 @@ impl Workers {
             Event::Watching if report.channel == Report::NEW_WORKER => Some(report),
             Event::Watching => {
                 let strict = Some(report).filter(|it| it.channel != Report::EXEMPT);
-                (!may_hold_output(pid, strict).unwrap_or(true)).then_some(report)
+                (!worker.may_hold_output(pid, strict).unwrap_or(true)).then_some(report)
             }
             Event::Leaving => worker.report.and(Some(report)),
             // A signal can make the deputy repeat its request.
@@ -138,36 +181,6 @@ impl Workers {
     pub(super) fn is_replaced(&self, pid: Pid) -> bool {
         self.workers.get(&pid).is_some_and(|it| it.is_replaced)
     }
-}
-
-/// Whether a worker has a child, or a file or connection of its own, for which finished tasks may have
-/// left data in a buffer. One that is exempt has no `report`, and may keep connections, and files in append
-/// mode, which the hook flushes.
-fn may_hold_output(pid: Pid, report: Option<Report>) -> io::Result<bool> {
-    let parent = procfs::stat(pid.0)?.ppid;
-    let path_of = |fd: i32| format!("/proc/{pid}/fd/{fd}");
-    let standard = [1, 2].map(|fd| fs::read_link(path_of(fd)).ok());
-    // The hook flushes the standard streams.
-    for fd in procfs::descriptors(pid.0)?.into_iter().filter(|fd| *fd > 2) {
-        let path = path_of(fd);
-        let (link, file) = (fs::symlink_metadata(&path)?, fs::metadata(&path)?);
-        let is_output = match (file.file_type(), report) {
-            _ if link.mode() & libc::S_IWUSR == 0 => false,
-            (kind, None) if kind.is_file() => file.nlink() > 0 && !is_appending(pid, fd)?,
-            (_, None) => false,
-            (kind, Some(it)) if kind.is_socket() => fd != it.channel.0 && fd < it.first_hidden.0,
-            (kind, _) if kind.is_file() => file.nlink() > 0,
-            // Of the files without a name, only another fd for a standard stream has a reader outside.
-            _ => match fs::read_link(&path)? {
-                name if name.is_absolute() => name != Path::new("/dev/null"),
-                name => standard.contains(&Some(name)),
-            },
-        };
-        if is_output && process::same_open_file((pid.0, fd), (parent, fd)) != Some(true) {
-            return Ok(true);
-        }
-    }
-    Ok(children_of(pid).next().is_some())
 }
 
 fn is_appending(pid: Pid, fd: i32) -> io::Result<bool> {
