@@ -16,7 +16,15 @@ from contextlib import suppress
 import _mos_retry as retry
 import _mos_tasks  # noqa: F401 - Forked workers need it.
 import _mos_warden as warden
-from _mos_messages import PATIENCE_MS, Task, receive, write_message
+from _mos_messages import (
+    LARGE_PIPE,
+    PATIENCE_MS,
+    Stream,
+    Task,
+    enlarge_pipe,
+    receive,
+    write_message,
+)
 from _mos_template import Template, clone, close, private, sibling, start_clone
 
 TYPE_CHECKING = False
@@ -27,6 +35,8 @@ if TYPE_CHECKING:
 MAX_LOSSES, MAX_IDLE_LOSSES = 3, 10
 # Tasks beyond this many bytes in all are kept in files.
 MAX_KEPT = 64 << 20
+# While this many bytes are in transit, tasks wait, and so do results that are not small.
+MAX_IN_TRANSIT, MAX_SMALL = 32 << 20, 64 << 10
 LOCK_SECONDS, REPLACEMENT_SECONDS, EXIT_SECONDS = 0.005, 0.02, 2
 # The pickled None with which a pool ends a worker is shorter than this, and every task is longer.
 MIN_TASK = 16
@@ -66,6 +76,7 @@ class Worker:
     ) -> None:
         self.process, self.prototype, self.channel = process, prototype, channel
         self.popen, self.epoll = process._popen, epoll
+        self.stream = Stream(channel.fileno())
         self.first_pid, self.sentinel = self.popen.pid, epoll.fileno()
         self.task: Task | None = None
         self.idle_losses, self.lock = 0, _thread.RLock()
@@ -184,6 +195,9 @@ class Relay:
         self.by_fd: dict[int, Worker] = {}
         self.idle: deque[Worker] = deque()
         self.repeats: deque[Task] = deque()
+        # The workers with a message in transit, and those whose result waits for that.
+        self.in_transit: set[Worker] = set()
+        self.delayed: deque[Worker] = deque()
         self.kept, self.is_running = 0, False
         self.state = inherited_state() if self.policy.starts_at_once else None
         process._mos_policy = self.policy
@@ -279,8 +293,24 @@ class Relay:
                 del self.by_fd[fd]
                 self.poller.unregister(fd)
             close(worker.channel)
-        if worker in self.idle:
-            self.idle.remove(worker)
+        for workers in self.idle, self.delayed, self.in_transit:
+            if worker in workers:
+                workers.remove(worker)
+        worker.stream.unsent.clear()
+
+    def has_room(self) -> bool:
+        sizes = (it.stream.bytes_in_transit() for it in self.in_transit)
+        return not self.in_transit or sum(sizes) < MAX_IN_TRANSIT
+
+    def update_events(self, worker: Worker) -> None:
+        stream = worker.stream
+        if stream.bytes_in_transit():
+            self.in_transit.add(worker)
+        else:
+            self.in_transit.discard(worker)
+        events = select.POLLOUT if stream.unsent else 0
+        reads = worker not in self.delayed
+        self.poller.modify(stream.fd, events | select.POLLIN * reads)
 
     def release(self, worker: Worker) -> None:
         """From now on, the pool sees the process itself."""
@@ -294,24 +324,60 @@ class Relay:
         worker.reveal()
 
     def step(self) -> None:
-        while self.idle and self.repeats:
+        if self.delayed and self.has_room():
+            self.on_ready(self.delayed[0], False)
+            return
+        while self.idle and self.repeats and self.has_room():
             self.send(self.repeats.popleft())
         self.poller.register(self.reader, select.POLLIN)
-        if not self.idle:
+        if not self.idle or not self.has_room():
             self.poller.unregister(self.reader)
-        # A replacement may reuse the fds of a worker.
-        for fd, worker in [(it, self.by_fd.get(it)) for it, _ in self.poller.poll()]:
+        ready = [(*it, self.by_fd.get(it[0])) for it in self.poller.poll()]
+        for fd, events, worker in ready:
             if fd == self.woken.fileno():
                 os.read(fd, 4096)
-            elif worker and not worker.channel.closed and not self.serve(worker, fd):
-                with worker.lock:
-                    self.on_exit(worker)
-                break
+            elif worker and not worker.channel.closed:
+                has_exited = fd != worker.stream.fd or bool(events & select.POLLHUP)
+                # A replacement may reuse the fds of a worker.
+                if not self.on_ready(worker, has_exited):
+                    break
             self.dispatch()
+
+    def on_ready(self, worker: Worker, has_exited: bool) -> bool:
+        """Returns False if the worker has exited, and has no message left."""
+        try:
+            message = self.receive(worker, has_exited)
+        except BlockingIOError:
+            message = None
+        except (EOFError, ConnectionError):
+            message, has_exited = None, True
+        if not message and has_exited:
+            with worker.lock:
+                self.on_exit(worker)
+            return False
+        self.update_events(worker)
+        if message:
+            self.serve(worker, message)
+        return True
+
+    def receive(self, worker: Worker, has_exited: bool) -> "memoryview | None":
+        stream = worker.stream
+        stream.flush()
+        is_large = not stream.data and stream.next_size() > MAX_SMALL
+        if is_large and not has_exited:
+            if worker not in self.delayed:
+                self.delayed.append(worker)
+            if worker is not self.delayed[0] or not self.has_room():
+                return None
+        if worker in self.delayed:
+            self.delayed.remove(worker)
+        return stream.receive()
 
     def dispatch(self) -> None:
         """Workers that have been released compete for the lock."""
-        if self.repeats or not self.idle or not self.task_poller.poll(0):
+        if self.repeats or not self.idle or self.delayed or not self.has_room():
+            return
+        if not self.task_poller.poll(0):
             return
         if not self.tasks._rlock.acquire(True, LOCK_SECONDS):
             return
@@ -326,6 +392,8 @@ class Relay:
             return
         finally:
             self.tasks._rlock.release()
+        if task.size > LARGE_PIPE:
+            enlarge_pipe(self.reader.fileno())
         self.send(task)
 
     def send(self, task: Task) -> None:
@@ -335,10 +403,8 @@ class Relay:
             request = warden.WATCH if self.policy.is_transient else warden.REVOKE
             warden.about_worker(worker.popen.pid, request)
         worker.task = task
-        try:
-            worker.channel.send_bytes(data)
-        except ConnectionError:  # Its exit is the next event.
-            pass
+        worker.stream.send(data)
+        self.update_events(worker)
         if self.kept + task.size > MAX_KEPT:
             task.move_to_file()
         else:
@@ -355,18 +421,11 @@ class Relay:
         if task:
             task.close()
 
-    def serve(self, worker: Worker, ready: int) -> bool:
-        """Handles one message. Returns False if the worker has exited."""
-        try:
-            if ready != worker.channel.fileno() and not worker.channel.poll():
-                return False
-            message = receive(worker.channel)
-            if message[0] & retry.WITHDRAWS and worker in self.idle:
-                self.idle.remove(worker)
-                worker.channel.send_bytes(b"")
-        except (EOFError, ConnectionError):
-            return False
+    def serve(self, worker: Worker, message: memoryview) -> None:
         flags = message[0]
+        if flags & retry.WITHDRAWS and worker in self.idle:
+            self.idle.remove(worker)
+            worker.stream.send(memoryview(b""))
         if flags & retry.HAS_RESULT:
             self.finish(worker)
             worker.idle_losses = 0
@@ -377,10 +436,9 @@ class Relay:
             self.deliver(worker, message[1:])
         if flags & retry.IS_LAST:
             # Its later results must not overtake this one.
-            with suppress(ConnectionError):
-                worker.channel.send_bytes(b"")
+            os.set_blocking(worker.stream.fd, True)
+            worker.stream.send(memoryview(b""))
             self.release(worker)
-        return True
 
     def deliver(self, worker: Worker, result: memoryview) -> None:
         """A pool that has ended its workers may never read again, or leave the lock taken."""
@@ -389,6 +447,8 @@ class Relay:
                 return
             self.reveal_exits()
         try:
+            if len(result) > LARGE_PIPE:
+                enlarge_pipe(self.writer.fileno())
             write_message(self.writer.fileno(), result, lambda: worker.is_final)
         finally:
             self.results._wlock.release()
@@ -465,5 +525,6 @@ class Relay:
             finally:
                 starting.discard(_thread.get_ident())
         worker.popen, worker.channel = popen, channel
+        worker.stream = Stream(channel.fileno())
         self.announce(worker)
         self.watch(worker)

@@ -36,6 +36,30 @@ def finish_later():
     barrier.wait()
 
 
+def send_slowly():
+    """Its message to the broker has no flags, and is complete only after the other worker's tasks."""
+    fd = multiprocessing.current_process()._mos_channel.fileno()
+    os.write(fd, b"\0\0\0\2\0")
+    barrier.wait()
+    barrier.wait()
+    os.write(fd, b"\0")
+
+
+def a_slow_transfer_delays_no_other():
+    with FORK.Pool(2) as pool:
+        slow = pool.apply_async(send_slowly)
+        barrier.wait()
+        assert pool.map(abs, [-1] * 9) == [1] * 9
+        barrier.wait()
+        slow.get()
+
+
+def large_messages_take_turns():
+    items = [bytes([n]) * (n % 3 * 12 << 20) for n in range(12)]
+    with FORK.Pool(6, maxtasksperchild=9) as pool:
+        assert pool.map(bytes, items, 1) == items
+
+
 def many_workers_fit():
     gc.collect()
     resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100))
@@ -50,6 +74,8 @@ with ProcessPoolExecutor(2, FORK) as executor:
     futures = [executor.submit(it) for it in (crash_with_lock, finish_later)]
     assert all(isinstance(it.exception(), BrokenExecutor) for it in futures)
 executor = futures = None
+a_slow_transfer_delays_no_other()
+large_messages_take_turns()
 many_workers_fit()
 while resources() != before:
     time.sleep(0.02)
