@@ -74,6 +74,7 @@ impl Warden {
             let loss = Loss {
                 node: process.node(),
                 is_out_of_memory: self.losses.is_out_of_memory(process),
+                has_failed_write: self.losses.has_failed_write(process),
                 is_locked: process.settings().locked,
                 needs_mb: (protection.size >> 20).max(process.settings().needmem.into()),
             };

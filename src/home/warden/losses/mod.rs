@@ -25,7 +25,7 @@ use crate::config::{Paths, read_ports, rejoin};
 use crate::home::warden::link::HostId;
 use crate::home::warden::tree::{Process, Tree};
 use crate::sys::ids::Pid;
-use crate::wire::ctl_ext::OUT_OF_MEMORY;
+use crate::wire::ctl_ext::{OUT_OF_MEMORY, WRITE_FAILED};
 use crate::wire::removal;
 
 /// The time within which all processes on a failed node are found to be lost.
@@ -62,8 +62,17 @@ impl Losses {
     }
 
     pub(super) fn is_out_of_memory(&self, process: &Process) -> bool {
-        let report = self.reports.get(&process.pid());
-        report.is_some_and(|it| it.nmigs == process.settings().nmigs && it.cause == OUT_OF_MEMORY)
+        self.cause(process) == Some(OUT_OF_MEMORY)
+    }
+
+    pub(super) fn has_failed_write(&self, process: &Process) -> bool {
+        self.cause(process)
+            .is_some_and(|it| it.starts_with(WRITE_FAILED))
+    }
+
+    fn cause(&self, process: &Process) -> Option<&str> {
+        let report = self.reports.get(&process.pid())?;
+        (report.nmigs == process.settings().nmigs).then_some(&report.cause)
     }
 
     pub(super) fn contains(&self, pid: Pid) -> bool {

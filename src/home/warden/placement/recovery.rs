@@ -15,6 +15,7 @@ const MAX_LOSSES: usize = 10;
 const LOSS_WINDOW: Duration = Duration::from_secs(600);
 /// In its whole life, since it may take long to grow again.
 const MAX_OOM_KILLS: u32 = 3;
+const MAX_FAILED_WRITES: u32 = 3;
 /// How long load reports may miss a failure or a recovered process.
 const REPORT_DELAY: Duration = Duration::from_secs(15);
 /// The pause after every node has been tried.
@@ -25,6 +26,8 @@ const RETRY: Duration = Duration::from_secs(2);
 pub struct Loss {
     pub node: Option<Ipv4Addr>,
     pub is_out_of_memory: bool,
+    /// A deferred write has failed, and would again on any server.
+    pub has_failed_write: bool,
     pub is_locked: bool,
     pub needs_mb: u64,
 }
@@ -67,6 +70,7 @@ pub struct Recoveries {
 struct History {
     losses: Vec<Instant>,
     oom_kills: u32,
+    failed_writes: u32,
 }
 
 struct Pending {
@@ -116,20 +120,24 @@ impl Recoveries {
         now: Instant,
         timeout: Duration,
     ) -> Result<(), GiveUp> {
-        self.failures.extend(loss.node.map(|node| (node, now)));
+        let failed = loss.node.filter(|_| !loss.has_failed_write);
+        self.failures.extend(failed.map(|node| (node, now)));
         let history = self.histories.entry(pid).or_default();
         history.losses.retain(|at| now - *at < LOSS_WINDOW);
         history.losses.push(now);
         history.oom_kills += u32::from(loss.is_out_of_memory);
+        history.failed_writes += u32::from(loss.has_failed_write);
         if history.oom_kills > MAX_OOM_KILLS {
             return Err(GiveUp::OutOfMemory);
-        } else if history.losses.len() > MAX_LOSSES {
+        } else if history.losses.len() > MAX_LOSSES || history.failed_writes > MAX_FAILED_WRITES {
             return Err(GiveUp::TooOften);
         }
         let pending = Pending {
             loss,
             // It may be unable to run as a guest at all.
-            prefers_home: loss.is_locked || history.losses.len() > MAX_LOSSES / 2,
+            prefers_home: loss.is_locked
+                || loss.has_failed_write
+                || history.losses.len() > MAX_LOSSES / 2,
             tried: Vec::new(),
             retry_at: None,
             // The node has just freed all that the process could get.
@@ -231,6 +239,7 @@ mod tests {
     const LOSS: Loss = Loss {
         node: Some(node(2)),
         is_out_of_memory: false,
+        has_failed_write: false,
         is_locked: false,
         needs_mb: 400,
     };
@@ -296,6 +305,19 @@ mod tests {
             next(&mut recoveries, 8, now + TIMEOUT),
             Err(GiveUp::NoNode(400))
         );
+    }
+
+    #[test]
+    fn a_failed_write_is_repeated_at_home_and_not_for_ever() {
+        let loss = Loss {
+            has_failed_write: true,
+            ..LOSS
+        };
+        assert_eq!(attempts(loss), [1, 2, 3, 4]);
+        let (mut recoveries, now) = (Recoveries::default(), Instant::now());
+        let results =
+            [0, 1, 2, 3].map(|n| recoveries.begin(Pid(1), loss, now + n * LOSS_WINDOW, TIMEOUT));
+        assert_eq!(results, [Ok(()), Ok(()), Ok(()), Err(GiveUp::TooOften)]);
     }
 
     #[test]
