@@ -39,6 +39,25 @@ pub fn staging_area(current: &mut Current, len: u64) -> io::Result<Option<u64>> 
         .map(|(address, _)| address))
 }
 
+/// Like [`staging_area`], while a request is planned: the buffer that it may use stays where it is.
+pub(crate) fn extend_staging(current: &mut Current, len: u64) -> io::Result<Option<u64>> {
+    let slot = reserved_slot(current.stub(), current.deputy().base);
+    let staging = *current.thread_mut().staging();
+    let Some((address, size)) = staging.area else {
+        return staging_area(current, len);
+    };
+    if staging.is_pinned || size < len && slot != Some(address) {
+        return Ok(None);
+    }
+    if size >= len || map(current, len)? {
+        return Ok(Some(address));
+    }
+    match map(current, size)? {
+        true => Ok(None),
+        false => Err(io::ErrorKind::OutOfMemory.into()),
+    }
+}
+
 fn map(current: &mut Current, len: u64) -> io::Result<bool> {
     let slot = reserved_slot(current.stub(), current.deputy().base).filter(|_| len < BIG_SIZE);
     // Pinned pages stay valid for the kernel after they are unmapped.

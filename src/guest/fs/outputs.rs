@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::OFlags;
 
+use super::cache::{FileOp, FileType, seek_target};
 use crate::config::Optimization;
 use crate::guest::forward;
 use crate::guest::host::Syscall;
@@ -51,8 +52,8 @@ pub(super) struct Outputs {
     status: Option<(Fd, Vec<u8>, Stamp)>,
     /// The ID of the last write that was deferred.
     deferred_id: Option<u64>,
-    /// The writes to files since the last unrelated syscall.
-    run: u32,
+    /// The writes to files since the last syscall that has discarded the states.
+    recent_writes: u32,
     /// The ID of the syscall that has asked for a state, and that state.
     asked: Option<(u64, Option<FileState>)>,
     /// Writes do not ask again before this time, because a file has proved unsuitable.
@@ -72,27 +73,27 @@ impl Outputs {
         let fd = call.fd();
         let is_unknown = |current: &Current| current.fds().get(fd).inode.is_none();
         let is_worth_asking = match is_write(call) {
-            true => self.run > 1 && current.fds().get(fd).medium.is_none(),
-            false => self.run > 0 && is_input(call) && is_unknown(current),
+            true => self.recent_writes > 1 && current.fds().get(fd).medium.is_none(),
+            false => self.recent_writes > 0 && is_input(call) && is_unknown(current),
         };
         if is_worth_asking && fd.0 >= 0 && current.fds().is_plain(fd) {
             current.identify(fd)?;
             current.collect_signals()?;
         }
         let medium = current.fds().get(fd).medium;
-        let is_related = if is_write(call) {
+        let keeps_states = if is_write(call) {
             medium == Some(Medium::File) && current.fds().is_plain(fd)
         } else {
-            self.is_unrelated_input(current, call)
-                || self.has(fd) && (call.nr == abi::SYS_CLOSE || Query::of(current, call).is_some())
-                || is_private(call)
+            self.reads_other_file(current, call)
+                || self.has(fd) && (call.nr == abi::SYS_CLOSE || as_query(current, call).is_some())
+                || is_unobservable(call)
         };
         match is_write(call) && matches!(medium, None | Some(Medium::File)) {
-            true => self.run = self.run.saturating_add(1),
-            false if is_related && call.nr != abi::SYS_CLOSE => {}
-            false => self.run = 0,
+            true => self.recent_writes = self.recent_writes.saturating_add(1),
+            false if keeps_states && call.nr != abi::SYS_CLOSE => {}
+            false => self.recent_writes = 0,
         }
-        if is_related {
+        if keeps_states {
             return Ok(());
         }
         self.clear();
@@ -121,7 +122,7 @@ impl Outputs {
     }
 
     /// Whether a syscall reads or seeks in a regular file that is not being written.
-    fn is_unrelated_input(&self, current: &Current, call: &Syscall) -> bool {
+    fn reads_other_file(&self, current: &Current, call: &Syscall) -> bool {
         let info = current.fds().get(call.fd());
         let is_other = |inode| self.files.values().all(|it| it.inode != inode);
         is_input(call) && info.medium == Some(Medium::File) && info.inode.is_some_and(is_other)
@@ -144,21 +145,17 @@ impl Outputs {
     ) -> io::Result<Option<Action>> {
         self.check_version(current);
         let fd = call.fd();
-        let (Some(file), Some(query)) = (self.files.get(&fd), Query::of(current, call)) else {
+        let (Some(file), Some(query)) = (self.files.get(&fd), as_query(current, call)) else {
             return Ok(None);
         };
         let result = match query {
-            Query::IsTerminal => Some(-i64::from(abi::ENOTTY)),
-            Query::Status { buffer } => (self.status.as_ref())
+            FileOp::IsTerminal => Some(-i64::from(abi::ENOTTY)),
+            FileOp::Stat { buffer, .. } => (self.status.as_ref())
                 .filter(|(of, _, stamp)| *of == fd && stamp.is_valid(current.version()))
                 .and_then(|(_, status, _)| current.memory().write(buffer, status).ok())
                 .map(|()| 0),
-            Query::Seek { offset, whence } => {
-                let target = file.offset.and_then(|now| match whence {
-                    abi::SEEK_SET => u64::try_from(offset).ok(),
-                    abi::SEEK_CUR => now.checked_add_signed(offset),
-                    _ => None,
-                });
+            FileOp::Seek { offset, whence } => {
+                let target = file.offset.and_then(|now| seek_target(now, offset, whence));
                 match target {
                     Some(target) if file.offset == Some(target) => Some(target as i64),
                     Some(target) => self
@@ -167,6 +164,7 @@ impl Outputs {
                     None => None,
                 }
             }
+            _ => None,
         };
         Ok(result.map(Action::Reply))
     }
@@ -212,7 +210,7 @@ impl Outputs {
             (abi::SYS_LSEEK, _) => self.has(call.fd()),
             _ => {
                 is_write(call)
-                    && self.run > 1
+                    && self.recent_writes > 1
                     && current.fds().get(call.fd()).medium == Some(Medium::File)
                     && self.retry_at.is_none_or(|at| at <= Instant::now())
             }
@@ -233,7 +231,7 @@ impl Outputs {
         }
         let mut area = None;
         if current.deputy().unsent_len() + len > MAX_INLINE {
-            area = forward::staging_area(current, MAX_BATCH as u64)?;
+            area = forward::extend_staging(current, MAX_BATCH as u64)?;
             let capacity = area.map_or(MAX_INLINE, |_| MAX_BATCH);
             if current.deputy().unsent_len() + len > capacity {
                 current.deputy().send_writes()?;
@@ -296,7 +294,7 @@ impl Outputs {
                 let (fd, stamp) = (Fd::from_arg(state.fd), Stamp::new(current.version()));
                 self.status = is_new.then(|| (fd, state.status(), stamp));
             }
-            _ if self.deferred_id == Some(call.id()) || self.is_unrelated_input(current, call) => {}
+            _ if self.deferred_id == Some(call.id()) || self.reads_other_file(current, call) => {}
             _ => self.clear(),
         }
     }
@@ -360,7 +358,7 @@ fn is_input(call: &Syscall) -> bool {
 }
 
 /// Whether a syscall concerns no file and no other process.
-fn is_private(call: &Syscall) -> bool {
+fn is_unobservable(call: &Syscall) -> bool {
     match call.nr {
         abi::SYS_MMAP => call.args[3] & abi::MAP_ANONYMOUS != 0,
         abi::SYS_MUNMAP | abi::SYS_MREMAP | abi::SYS_MADVISE => true,
@@ -393,28 +391,12 @@ fn data_of<'a>(current: &Current, call: &Syscall, forward: &'a Forward) -> Optio
 }
 
 /// What a program usually asks about a file that it has opened.
-enum Query {
-    IsTerminal,
-    Status { buffer: u64 },
-    Seek { offset: i64, whence: u64 },
-}
-
-impl Query {
-    fn of(current: &Current, call: &Syscall) -> Option<Query> {
-        let [_, b, c, d, ..] = call.args;
-        Some(match call.nr {
-            abi::SYS_IOCTL if b == abi::TCGETS => Query::IsTerminal,
-            abi::SYS_FSTAT => Query::Status { buffer: b },
-            abi::SYS_NEWFSTATAT
-                if d == abi::AT_EMPTY_PATH && current.memory().read_cstr(b, 1).is_ok() =>
-            {
-                Query::Status { buffer: c }
-            }
-            abi::SYS_LSEEK => Query::Seek {
-                offset: b as i64,
-                whence: c,
-            },
-            _ => return None,
-        })
-    }
+fn as_query(current: &Current, call: &Syscall) -> Option<FileOp> {
+    let is_empty = |path| current.memory().read_cstr(path, 1).is_ok();
+    let op = FileType::Regular.dispatch(call.nr, &call.args);
+    op.filter(|op| match *op {
+        FileOp::Stat { path, .. } => path.is_none_or(is_empty),
+        FileOp::IsTerminal | FileOp::Seek { .. } => true,
+        _ => false,
+    })
 }

@@ -123,7 +123,7 @@ impl FileCache {
             }
             FileOp::Seek { offset, whence } => match self
                 .view(current, fd)
-                .and_then(|view| seek_target(view, offset, whence))
+                .and_then(|view| seek_within(view, offset, whence))
             {
                 Some(target) => self
                     .seek(current, fd, target)
@@ -262,15 +262,9 @@ impl FileCache {
 }
 
 /// Every filesystem accepts offsets up to the end of the file.
-fn seek_target(view: &View, offset: i64, whence: u64) -> Option<u64> {
-    let (now, size) = (view.offset?, FileStat::parse(&view.stat).size);
-    let base = match whence {
-        abi::SEEK_SET => 0,
-        abi::SEEK_CUR => now,
-        _ => return None,
-    };
-    base.checked_add_signed(offset)
-        .filter(|target| *target <= size)
+fn seek_within(view: &View, offset: i64, whence: u64) -> Option<u64> {
+    let size = FileStat::parse(&view.stat).size;
+    super::seek_target(view.offset?, offset, whence).filter(|target| *target <= size)
 }
 
 fn defer(current: &mut Current, call: &Syscall, result: i64) -> io::Result<Option<i64>> {

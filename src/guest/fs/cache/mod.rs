@@ -35,6 +35,7 @@ use self::fetch::{Fetch, Fetched};
 use self::head_size::HeadSize;
 use self::history::History;
 use self::open_file::OpenFiles;
+pub(super) use self::open_file::{FileOp, FileType, seek_target};
 use self::predict::Predictor;
 use self::query::{CWD, Kind, Query, read_path};
 use self::readahead::Readahead;

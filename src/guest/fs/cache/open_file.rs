@@ -173,6 +173,15 @@ pub enum FileOp {
     Close,
 }
 
+/// The result of an lseek(2) from the offset `now`, unless that depends on the file.
+pub fn seek_target(now: u64, offset: i64, whence: u64) -> Option<u64> {
+    match whence {
+        abi::SEEK_SET => u64::try_from(offset).ok(),
+        abi::SEEK_CUR => now.checked_add_signed(offset),
+        _ => None,
+    }
+}
+
 impl FileType {
     /// Classifies a syscall whose first argument is such a file. `None` leaves it to home.
     pub fn dispatch(self, nr: u64, args: &[u64; 6]) -> Option<FileOp> {

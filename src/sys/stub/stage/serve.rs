@@ -119,16 +119,7 @@ pub unsafe fn serve(machine: &impl Machine, header: &Header) -> Answer {
             files,
         }) => {
             // SAFETY: see above.
-            unsafe {
-                let steps = slice::from_raw_parts(steps as *const FileStep, count as usize);
-                let count = |written| Base::new(base).save_reply(written, 0, 0, COUNTED);
-                let (done, fds) = (files::run(steps, data, count), steps.as_ptr_range().end);
-                for index in 0..files as usize {
-                    let state = &mut *(out as *mut FileState).add(index);
-                    files::describe(*fds.cast::<u64>().add(index), false, state);
-                }
-                done.0
-            }
+            unsafe { write(base, data, (steps, count), (out, files)) }
         }
         Some(Operation::Describe { nr, args }) => {
             // SAFETY: see above.
@@ -136,6 +127,25 @@ pub unsafe fn serve(machine: &impl Machine, header: &Header) -> Answer {
         }
     };
     Answer { value, len }
+}
+
+/// Performs a batch, and stores the states of the files whose fds follow its steps.
+///
+/// # Safety
+///
+/// As for [`serve`].
+unsafe fn write(base: u64, data: u64, (steps, count): (u64, u64), (out, files): (u64, u64)) -> i64 {
+    // SAFETY: see above.
+    unsafe {
+        let steps = slice::from_raw_parts(steps as *const FileStep, count as usize);
+        let count = |written| Base::new(base).save_reply(written, 0, 0, COUNTED);
+        let (done, fds) = (files::run(steps, data, count), steps.as_ptr_range().end);
+        for index in 0..files as usize {
+            let state = &mut *(out as *mut FileState).add(index);
+            files::describe(*fds.cast::<u64>().add(index), false, state);
+        }
+        done.0
+    }
 }
 
 /// # Safety
