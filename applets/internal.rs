@@ -95,9 +95,9 @@ fn host(_: &[OsString]) -> io::Result<i32> {
     }
 }
 
-/// Descriptor 3: the warden, which passes the connections of hosts.
+/// Descriptor 3: the listening socket, to which wardens connect.
 fn software(_: &[OsString]) -> io::Result<i32> {
-    crate::home::software::serve(&unix::inherited_fd(3)?.into()).map(|()| 0)
+    crate::home::software::serve(unix::inherited_fd(3)?.into()).map(|()| 0)
 }
 
 /// Descriptor 3: the connection of a batch job. The argument is the user for whom it was opened.

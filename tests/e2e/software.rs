@@ -15,17 +15,26 @@ fn compare(scenario: &str) {
 }
 
 /// In a playground that `command` starts. `between` runs between the two runs.
-fn compare_in(mut command: Command, scenario: &str, between: &str) {
-    let scratch = Scratch::new("software");
+fn compare_in(command: Command, scenario: &str, between: &str) {
     let script = format!(
         r#"
-        cd $MOSIX_ROOT; mkdir native remote; : >>$MOS_LOG_FILE
-        case $(stat -fc %T .) in nfs|fuse*|v9fs) skip "a local temporary directory";; esac
+        mkdir native remote
         (cd native; python3 '{PROGRAM}' {scenario} 0) >expected || fail natively
         {between}
         (cd remote; mosrun python3 '{PROGRAM}' {scenario} 2) >actual || fail remotely
         diff expected actual || fail "different results"
         "#
+    );
+    run(command, &script);
+}
+
+fn run(mut command: Command, script: &str) {
+    let scratch = Scratch::new("software");
+    let script = format!(
+        r#"
+        cd $MOSIX_ROOT; : >>$MOS_LOG_FILE
+        case $(stat -fc %T .) in nfs|fuse*|v9fs) skip "a local temporary directory";; esac
+        {script}"#
     );
     command
         .env("MOS_LOG", "info,mos::guest::fs::cache::software=trace")
@@ -76,6 +85,37 @@ fn the_metadata_of_all_distributions_arrives_in_bulk() {
 #[test]
 fn home_keeps_no_copy_of_installed_files() {
     compare("uncopied");
+}
+
+#[test]
+fn jobs_share_their_watches_and_outlast_each_other() {
+    let script = r#"
+        mkdir job; mkfifo 3 4; cd job; python3 $program install 0
+        watches() { python3 $program watches 0; }
+        has_lines() { [ $(wc -l <../out$1) = $2 ]; }
+        # reads JOB TEXT
+        reads() {
+            lines=$(wc -l <../out$1); echo >&$1; until_ok has_lines $1 $((lines + 1))
+            [ "$(tail -1 ../out$1)" = "$2 True" ] || fail "job $1: $(cat ../out$1)"
+        }
+        : >../out3; : >../out4
+        mosrun python3 $program follow 2 <../3 >../out3 & first=$!
+        mosrun python3 $program follow 2 <../4 >../out4 & second=$!
+        exec 3>../3 4>../4; reads 3 7; reads 4 7
+        read services count < <(watches)
+        [ $services = 1 -a $count -gt 200 -a $count -lt 400 ] || fail "$services services, $count watches"
+        echo both >lib/package/7/7; reads 3 both; reads 4 both
+        exec 3>&-; wait $first || fail "the first job"
+        echo one >lib/package/7/7; reads 4 one
+        exec 4>&-; wait $second || fail "the second job"
+        has_ended() { [ "$(watches)" = "0 0" ]; }; until_ok has_ended
+    "#;
+    run(fresh(MOS), &format!("program='{PROGRAM}'{script}"));
+}
+
+#[test]
+fn a_name_that_a_filesystem_may_hide_is_looked_up_at_home() {
+    compare("unlisted");
 }
 
 #[test]

@@ -88,6 +88,7 @@ fn assemble(parts: &[Part], digest: Digest) -> io::Result<File> {
     for part in parts {
         let data = match part {
             Part::Bytes(data) => data,
+            Part::File(_, 0) => continue,
             Part::File(origin, len) => {
                 buffer.clear();
                 origin.open()?.take(*len).read_to_end(&mut buffer)?;

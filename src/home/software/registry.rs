@@ -9,18 +9,17 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+use rustix::fs::inotify::WatchFlags;
 use rustix::fs::{Access, access};
-use rustix::io::Errno;
 
 use super::polling::{Outdated, Polling};
+use super::watches::{ON_NAMES, Subscriber, Watch};
 use crate::cache::software::{Change, EntryId, ServiceFd};
 use crate::sys::file_status::{encode_stat, have_mounts_changed};
 use crate::sys::openers::own_path;
@@ -32,22 +31,16 @@ const MAX_ENTRIES: u32 = 200_000;
 const MAX_TOUCHES: usize = 20_000;
 const FREE_RENEWALS: u32 = 8;
 const RENEWAL_DELAY: Duration = Duration::from_millis(100);
-/// The share of the user's inotify watches that one job may take.
-const WATCH_DIVISOR: usize = 4;
 
 const ON_ITSELF: WatchFlags = WatchFlags::ATTRIB
     .union(WatchFlags::MOVE_SELF)
-    .union(WatchFlags::DELETE_SELF)
-    .union(WatchFlags::MASK_ADD);
-const ON_NAMES: WatchFlags = WatchFlags::CREATE
-    .union(WatchFlags::DELETE)
-    .union(WatchFlags::MOVE);
+    .union(WatchFlags::DELETE_SELF);
 const ON_WRITES: WatchFlags = WatchFlags::MODIFY.union(WatchFlags::CLOSE_WRITE);
 const ON_DATA: WatchFlags = ON_WRITES.union(WatchFlags::OPEN).union(WatchFlags::ACCESS);
 
 struct Watched {
     id: EntryId,
-    watch: i32,
+    watch: Watch,
     state: State,
 }
 
@@ -63,17 +56,16 @@ enum State {
 }
 
 pub(super) struct Registry {
-    inotify: OwnedFd,
+    watches: Subscriber,
     mounts: File,
     /// The contents of `mounts` at the last check.
     mount_table: Vec<u8>,
     entries: BTreeMap<PathBuf, Watched>,
-    paths: HashMap<i32, Vec<PathBuf>>,
-    max_watches: usize,
+    paths: HashMap<Watch, Vec<PathBuf>>,
     /// How many entries each path has had, and when the last was made.
     added: HashMap<PathBuf, (u32, Instant)>,
     /// The watches of files that have been opened or read since they were last checked.
-    used: BTreeSet<i32>,
+    used: BTreeSet<Watch>,
     /// The files behind all [`ServiceFd`]s.
     kept: Vec<Arc<File>>,
     polling: Polling,
@@ -95,15 +87,13 @@ pub(super) fn has_no_writer(file: &File) -> bool {
 }
 
 impl Registry {
-    pub(super) fn new() -> io::Result<Registry> {
-        let limit = fs::read_to_string("/proc/sys/fs/inotify/max_user_watches")?;
+    pub(super) fn new(watches: Subscriber) -> io::Result<Registry> {
         Ok(Registry {
-            inotify: inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?,
+            watches,
             mounts: File::open(MOUNTS)?,
             mount_table: fs::read(MOUNTS)?,
             entries: BTreeMap::new(),
             paths: HashMap::new(),
-            max_watches: limit.trim().parse().unwrap_or(0) / WATCH_DIVISOR,
             added: HashMap::new(),
             used: BTreeSet::new(),
             kept: Vec::new(),
@@ -112,10 +102,6 @@ impl Registry {
             touches: 0,
             next_id: 0,
         })
-    }
-
-    pub(super) fn events_fd(&self) -> RawFd {
-        self.inotify.as_raw_fd()
     }
 
     pub(super) fn changes(&self) -> &[Change] {
@@ -166,7 +152,7 @@ impl Registry {
     pub(super) fn add_listing(&mut self, path: &Path, opened: &File) -> Option<EntryId> {
         // A new modification time alone is reported like a write.
         let flags = WatchFlags::MODIFY | ON_ITSELF;
-        let watch = inotify::add_watch(&self.inotify, own_path(opened), flags).ok()?;
+        let watch = self.watches.add(&own_path(opened), flags)?;
         let id = self.new_id(&path.join(".listing"))?;
         let entry = self.entries.get_mut(path).filter(|it| it.watch == watch)?;
         let old = std::mem::replace(&mut entry.state, State::Directory(Some((id, false))));
@@ -178,12 +164,11 @@ impl Registry {
 
     fn add(&mut self, path: &Path, via: &Path, on: WatchFlags, state: State) -> Option<EntryId> {
         self.revoke(path);
-        let has_parent = path.parent().is_none_or(|it| self.has_directory(it));
-        if !has_parent || self.paths.len() >= self.max_watches {
+        if path.parent().is_some_and(|it| !self.has_directory(it)) {
             return None;
         }
         let id = self.new_id(path)?;
-        let watch = inotify::add_watch(&self.inotify, via, on | ON_ITSELF).ok()?;
+        let watch = self.watches.add(via, on | ON_ITSELF)?;
         self.paths.entry(watch).or_default().push(path.to_owned());
         self.entries
             .insert(path.to_owned(), Watched { id, watch, state });
@@ -203,9 +188,9 @@ impl Registry {
         })
     }
 
-    /// Keeps a file open for good.
+    /// Keeps a file open until the job ends, unless the service has used half of its fds.
     pub(super) fn keep(&mut self, file: &Arc<File>) -> Option<ServiceFd> {
-        (self.kept.len() < limits::max_fds() / 2).then(|| {
+        ((file.as_raw_fd() as usize) < limits::max_fds() / 2).then(|| {
             self.kept.push(Arc::clone(file));
             ServiceFd(file.as_raw_fd())
         })
@@ -234,6 +219,11 @@ impl Registry {
         self.polling.is_full()
     }
 
+    /// See [`Polling::is_blocked`].
+    pub(super) fn is_storage_blocked(&self) -> bool {
+        self.polling.is_blocked()
+    }
+
     fn revoke_listing(&mut self, directory: &Path) {
         if let Some(State::Directory(listing)) =
             self.entries.get_mut(directory).map(|it| &mut it.state)
@@ -258,8 +248,7 @@ impl Registry {
             others.retain(|it| *it != path);
             if others.is_empty() {
                 self.paths.remove(&watch);
-                // It has ended if the file is gone.
-                let _ = inotify::remove_watch(&self.inotify, watch);
+                self.watches.remove(watch);
             }
         }
     }
@@ -309,44 +298,18 @@ impl Registry {
     }
 
     pub(super) fn read_events(&mut self) {
-        let (mut buffer, mut events) = ([MaybeUninit::uninit(); 16 << 10], Vec::new());
-        // Files may be used faster than this loop runs.
-        let queued = rustix::io::ioctl_fionread(&self.inotify).unwrap_or(u64::MAX);
-        let mut reader = inotify::Reader::new(&self.inotify, &mut buffer);
-        let mut is_complete = true;
-        while (events.len() as u64) < queued / size_of::<libc::inotify_event>() as u64
-            || !reader.is_buffer_empty()
-        {
-            match reader.next() {
-                Ok(event) => {
-                    is_complete &= !event.events().contains(ReadFlags::QUEUE_OVERFLOW);
-                    let name = event.file_name().map(|it| it.to_bytes().to_vec());
-                    events.push((event.wd(), event.events(), name));
-                }
-                Err(errno) => {
-                    is_complete &= errno == Errno::AGAIN;
-                    break;
-                }
-            }
-        }
-        if !is_complete {
+        let events = self.watches.take_events();
+        if events.are_incomplete {
             log::info!("inotify has lost events");
             self.revoke("/".as_ref());
         }
-        for (watch, flags, name) in events {
-            self.on_event(watch, flags, name.as_deref());
+        self.used.extend(events.used);
+        for (watch, name) in events.changes {
+            self.on_change(watch, name.as_deref());
         }
     }
 
-    fn on_event(&mut self, watch: i32, flags: ReadFlags, name: Option<&[u8]>) {
-        if (ReadFlags::OPEN | ReadFlags::ACCESS).contains(flags) {
-            self.used.insert(watch);
-            return;
-        }
-        if name.is_some() && flags.bits() & ON_NAMES.bits() == 0 {
-            // If that file is an entry, it has its own watch.
-            return;
-        }
+    fn on_change(&mut self, watch: Watch, name: Option<&[u8]>) {
         for path in self.paths.get(&watch).cloned().unwrap_or_default() {
             match name {
                 Some(name) => {

@@ -366,6 +366,38 @@ def services():
     return [pid for pid, it in environments.items() if isinstance(it, bytes) and root in it]
 
 
+def watches():
+    """Prints the number of services, and that of their watches."""
+    infos = [it for pid in services() for it in Path(f"/proc/{pid}/fdinfo").iterdir()]
+    lines = [line for it in infos for line in read(it).splitlines()]
+    print(len(services()), sum(it[:7] == b"inotify" for it in lines))
+
+
+def follow():
+    """For each line of input, prints a file and whether the manifest was used."""
+
+    def work():
+        while sys.stdin.readline():
+            before = opens()
+            warm_up()
+            print(read(path(7)).split()[0].decode(), opens() > before + COUNT // 2, flush=True)
+
+    finish(start(work))
+
+
+def unlisted():
+    """Some filesystems have such names in every directory, and list none of them."""
+    install()
+
+    def work():
+        for name, is_known in ("none", True), (".snap", False), ("~snapshot", False):
+            warm_up()
+            print(os.path.exists(f"lib/package/3/{name}"))
+            assert not NODE or is_known != bool(logged(f"not in the manifest: lib/package/3/{name}")), name
+
+    finish(start(work))
+
+
 def uncopied():
     names = [f"lib/package/large/{n}.dat" for n in range(100)]
     os.makedirs("lib/package/large")

@@ -351,7 +351,7 @@ impl Warden {
     }
 
     fn shut_down(&mut self) -> io::Result<()> {
-        self.software.stop()?;
+        self.software.stop();
         self.finish_summary();
         if let Some(sampler) = self.placement.sampler() {
             sampler.finish();

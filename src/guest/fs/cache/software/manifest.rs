@@ -132,12 +132,13 @@ impl Manifest {
     fn find_name(&self, directory: &[u8], name: &[u8]) -> Option<Option<bool>> {
         let (listing, name) = (self.listings.get(directory)?, name.to_ascii_lowercase());
         let id = listing.node.entry.id;
-        // Filesystems may normalize other names, and ZFS does not list its snapshots.
+        let found = listing.names.get(&name).copied();
+        // Filesystems may normalize other names, and do not list those such as `.snap` or `.zfs`.
         let is_known = name.is_ascii()
             && name.len() <= NAME_MAX
-            && name != b".zfs"
+            && (found.is_some() || !matches!(name.first(), Some(b'.' | b'~')))
             && !self.revoked.contains(&id)
             && !self.touched.get(&id).is_some_and(|it| it.contains(&name));
-        is_known.then(|| listing.names.get(&name).copied())
+        is_known.then_some(found)
     }
 }
