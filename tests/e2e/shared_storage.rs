@@ -36,6 +36,18 @@ fn software_that_another_machine_changes_is_seen() {
 }
 
 #[test]
+fn a_mapped_file_that_another_machine_changes_is_given_up_at_once() {
+    let checks = "at_home mosrun $python $job remapped 2 || fail remapped";
+    run("ln -s data served", checks);
+}
+
+#[test]
+fn a_hung_mount_at_home_does_not_block_local_software() {
+    let checks = "at_home mosrun $python $job blocked 2 >/dev/null || fail blocked";
+    run("ln -s data served", checks);
+}
+
+#[test]
 fn another_file_with_the_same_path_and_status_is_not_used() {
     let prepare = r#"
         cp -a data served

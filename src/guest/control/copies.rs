@@ -96,6 +96,11 @@ impl Control {
         self.copies.is_unleased = true;
     }
 
+    /// Data from another host would then send the guest home.
+    pub(crate) fn has_unleased_copies(&self) -> bool {
+        self.copies.is_unleased && self.has_watched_copies()
+    }
+
     pub(crate) fn has_watched_copies(&self) -> bool {
         self.copies.guard == Guard::Watch && matches!(self.leases, Leases::Held(_))
     }
@@ -136,7 +141,7 @@ pub(crate) fn watch(control: &Mutex<Control>) -> io::Result<()> {
 /// cost would have no bound. Data from other hosts would bypass the checks, so `has_ipc` then fails them.
 pub(crate) fn check_after(control: &Mutex<Control>, news: News, has_ipc: bool) -> io::Result<()> {
     let mut locked = lock(control);
-    if locked.copies.is_unleased && locked.has_watched_copies() {
+    if locked.has_unleased_copies() {
         let is_covered =
             |(last, at): (News, Instant)| news.is_some() && last == news && at.elapsed() < MAX_AGE;
         if has_ipc {

@@ -12,7 +12,7 @@ trap 'end_all 2>/dev/null' EXIT
 attach() { client $PWD/$1 >>clients.log 2>&1 & daemon=$! daemons="$! $daemons"; until_ok mountpoint $1; }
 # Mounts for the job, in a namespace that has only the earlier mounts.
 attach_home() {
-    mkdir home; attach home
+    mkdir home; attach home; export CLIENT=$daemon
     unshare -m sh -c 'mount --bind home shared; touch ready; exec sleep 999' & home=$! daemons="$! $daemons"
     until_ok test -e ready; umount home
 }

@@ -5,6 +5,7 @@ import ctypes
 import importlib
 import mmap
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -173,6 +174,34 @@ def upgraded():
             time.sleep(0.05)
 
 
+def remapped():
+    """Another machine changes a mapped file of this user."""
+    view = mmap.mmap(os.open("mapped", os.O_RDONLY), 0, access=mmap.ACCESS_READ)
+    other = Path(os.environ["OTHER"], "mapped")
+    request = at_home(lambda text: os.pwrite(os.open(other, os.O_WRONLY), b"new", 0))
+    migrate()
+    request("change")
+    assert libc.open(b"/proc/self/whereami", 0) != NODE, "it has kept its copy"
+    view.close()
+    migrate()
+
+
+def blocked():
+    """$CLIENT is home's client of the filesystem. It stops, and the process reads local software."""
+    software()
+    os.chdir("/")
+    # The host then has no more files on the mount to tell the service about.
+    importlib.import_module("json.tool")
+    os.kill(int(os.environ["CLIENT"]), signal.SIGSTOP)
+    try:
+        for path in sorted(Path(os.__file__).parent.glob("a*.py")):
+            path.read_bytes()
+    finally:
+        os.kill(int(os.environ["CLIENT"]), signal.SIGCONT)
+    assert logged("shared storage does not answer")
+    assert not logged("continuing without the manifest")
+
+
 def logged(text):
     return Path(os.environ["MOS_LOG_FILE"]).read_text(errors="replace").count(text)
 
@@ -185,7 +214,7 @@ def migrate():
 
 
 scenario = globals()[sys.argv[1]]
-if scenario not in (written, upgraded):
+if scenario not in (written, upgraded, remapped):
     migrate()
 scenario()
 assert not NODE or libc.open(b"/proc/self/whereami", 0) == NODE, "it has returned home"

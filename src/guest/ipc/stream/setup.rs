@@ -37,7 +37,10 @@ impl Streams {
         current: &mut Current,
         transfer: Transfer,
     ) -> io::Result<bool> {
-        if !Optimization::DirectStreams.is_enabled() || !current.may_bypass_gate() {
+        if !Optimization::DirectStreams.is_enabled()
+            || !current.may_bypass_gate()
+            || current.control().has_unleased_copies()
+        {
             return Ok(false);
         }
         let fd = Fd(transfer.fd);

@@ -11,6 +11,7 @@ use crate::image::capture::forwarded;
 use crate::image::format::areas;
 use crate::image::transfer::cached_files;
 use crate::image::{Area, FileArea};
+use crate::sys::filesystems::Filesystem;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::writers::{self, MappedId};
 use crate::sys::{lease, openers, procfs, sharers, unix, unseen};
@@ -144,6 +145,11 @@ impl MappedFile {
                 .ok_or(NoCopy::Reachable);
         }
         let cause = match lease::take(&self.file).map_err(|error| (error.kind(), error)) {
+            // A shared mapping can show the writes of other machines, which break no lease.
+            Ok(()) if self.is_shared && Filesystem::of(&self.file)?.is_shared() => {
+                lease::give_back(&self.file)?;
+                return self.watch(NoCopy::Written, true);
+            }
             Ok(()) => return Ok(Protection::Lease),
             Err((ErrorKind::WouldBlock, _)) if lease::needs_delegation(&self.file) => {
                 NoCopy::NoDelegation
@@ -168,11 +174,16 @@ impl MappedFile {
             Ok(Protection::None)
         } else if !self.is_shared || !writers::stores_update_ctime(&self.file) {
             Err(cause)
-        } else if file.is_writable && sharers::has_mapped_writer(self.id)? {
-            // That may be the very mapping, which mprotect(2) could make writable.
-            Err(NoCopy::Written)
         } else {
-            Ok(Protection::Watch(cause))
+            self.watch(cause, file.is_writable)
+        }
+    }
+
+    fn watch(&self, cause: NoCopy, is_writable: bool) -> Result<Protection, NoCopy> {
+        // That may be the very mapping, which mprotect(2) could make writable.
+        match is_writable && sharers::has_mapped_writer(self.id)? {
+            true => Err(NoCopy::Written),
+            false => Ok(Protection::Watch(cause)),
         }
     }
 }
