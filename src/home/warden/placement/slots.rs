@@ -150,6 +150,8 @@ impl Slots {
     /// Call at each execve(2), before [`Slots::on_start`].
     pub fn on_exec(&self, pid: Pid) {
         let mut state = self.state();
+        // The children of a wrapper script say nothing about those of its program.
+        state.early_ends.remove(&Siblings::ChildrenOf(pid));
         if let Some(Member {
             siblings: siblings @ Siblings::ChildrenOf(_),
             ..
@@ -169,9 +171,11 @@ impl Slots {
         let (mut state, since) = (self.state(), Instant::now());
         state.members.remove(&pid);
         state.prune(&siblings, since);
-        // The children of a shell are judged at their exec.
+        // The children of a shell are judged at their exec. But any program may have run a command
+        // just before it forks its workers.
         let will_exec = state.early_ends.get(&siblings).is_some_and(|it| it.1);
-        let waits = !will_exec && state.members.values().any(|it| it.siblings == siblings);
+        let mut others = state.members.values().filter(|it| it.siblings == siblings);
+        let waits = others.nth(will_exec.into()).is_some();
         let phase = if waits {
             Phase::Notified { needs_warden }
         } else {
@@ -309,6 +313,24 @@ mod tests {
         slots.on_helper(helper);
         assert!(slots.group(&siblings).members.is_empty());
         assert!(!slots.on_start(worker, siblings, false));
+    }
+
+    #[test]
+    fn an_earlier_command_does_not_let_a_pool_start_at_home() {
+        let (parent, command) = (Pid(2), Pid(3));
+        // Members must exist.
+        let workers = [1, process::pid(), 0].map(Pid);
+        for (was_wrapper, expected) in [(false, [false, false, true]), (true, [false, true, true])]
+        {
+            let (slots, siblings) = (Slots::default(), Siblings::ChildrenOf(parent));
+            slots.on_start(command, siblings.clone(), false);
+            slots.on_exec(command);
+            if was_wrapper {
+                slots.on_exec(parent);
+            }
+            let waits = workers.map(|it| slots.on_start(it, siblings.clone(), false));
+            assert_eq!(waits, expected);
+        }
     }
 
     #[test]
