@@ -64,7 +64,8 @@ pub(crate) struct Pools {
 
 impl Pools {
     /// The one of `sites` that has `needs_mb` to spare and takes the fewest `seconds` beside the
-    /// earlier workers. Idle CPUs at `home` come first.
+    /// earlier workers. Idle CPUs at `home` come first, and no server gets more workers than CPUs while
+    /// another has an idle one.
     pub(super) fn choose(
         &mut self,
         sites: &[Site],
@@ -97,13 +98,19 @@ impl Pools {
                 Reverse(used.present / site.cpus),
                 Reverse(used.unreported_until),
             );
-            (has_memory && running <= site.most).then_some((seconds, rank, site.node))
+            let is_full = (!is_home).then_some(running > site.cpus);
+            (has_memory && running <= site.most).then_some((seconds, rank, is_full, site.node))
         };
-        let rated = Vec::from_iter(sites.iter().zip(eligible).filter_map(rate));
+        let mut rated = Vec::from_iter(sites.iter().zip(eligible).filter_map(rate));
+        if rated.iter().any(|it| it.2 == Some(false)) {
+            rated.retain(|it| it.2 != Some(true));
+        }
         let least_s = rated.iter().map(|it| it.0).reduce(f64::min)?;
         let best = rated
             .into_iter()
-            .filter(|(seconds, (is_idle_home, ..), _)| *is_idle_home || *seconds <= least_s * EQUAL)
+            .filter(|(seconds, (is_idle_home, ..), ..)| {
+                *is_idle_home || *seconds <= least_s * EQUAL
+            })
             .reduce(|a, b| if b.1 > a.1 { b } else { a });
         best.map(|(.., node)| node)
     }

@@ -215,3 +215,23 @@ fn small_differences_between_links_do_not_skew_a_pool() {
     let sites = [place(A, 0.0), wide(B, 8.0, 0.0), wide(C, 8.0, 0.0)];
     assert_eq!(spread(&mut balancer, sites, 9, 0.0, false), [1, 4, 4]);
 }
+
+#[test]
+fn a_slow_ping_does_not_overfill_the_other_servers() {
+    let mut balancer = Balancer::new(Costs::default());
+    let link = Link {
+        round_trip_s: 0.01,
+        mb_per_s: 100.0,
+    };
+    balancer.links.set(C, Some(link));
+    let servers = [B, C].map(|it| wide(it, 8.0, 0.0));
+    let nodes = Vec::from_iter((0..17).map(|id| {
+        let worker = Process {
+            work: Some(1.0),
+            ..process(id, 0.0)
+        };
+        balancer.place_worker(&place(A, 0.0), &worker, &servers, false, 0)
+    }));
+    let counts = [A, B, C].map(|node| nodes.iter().filter(|it| **it == node).count());
+    assert_eq!(counts, [1, 8, 8]);
+}
