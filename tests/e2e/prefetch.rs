@@ -273,7 +273,7 @@ fn load_balancing_counts_only_the_syscalls_that_go_home() {
         [ $count -ge 500 ] && [ $count -lt 3000 ] || fail "$count syscalls"
         "#;
     let variables = [
-        ("MOS_LOG", "mos::guest::task::load=trace"),
+        ("MOS_LOG", "mos::guest::control=trace"),
         ("MOS_LOG_FILE", log.to_str().unwrap()),
     ];
     scripts::with_all(&variables, &["-n", "2", "--no-balance"], script);

@@ -24,14 +24,24 @@ use crate::wire::channel::DATA;
 
 /// The initial stack size on Linux. Later growth cannot be observed in a guest.
 const INITIAL_STACK: u64 = 132 << 10;
+const MAX_SKIPPED_POLLS: u8 = 9;
 
 #[derive(Clone, Copy, Default)]
 pub struct Attributes {
     /// The results of `getuid` and related syscalls.
     ids: [Option<i64>; IDS.len()],
+    skipped_polls: u8,
 }
 
 impl Attributes {
+    /// Call once a second. [`sync_scheduling`] waits for all deferred writes, and so leaves the link idle.
+    pub(crate) fn is_poll_due(&mut self, task: &Task) -> bool {
+        let is_writing = task.threads().iter().any(|it| it.deputy().has_writes());
+        let is_due = !is_writing || self.skipped_polls == MAX_SKIPPED_POLLS;
+        self.skipped_polls = if is_due { 0 } else { self.skipped_polls + 1 };
+        is_due
+    }
+
     pub fn cached_id(&self, call: &Syscall) -> Option<Action> {
         self.ids[IDS.iter().position(|nr| *nr == call.nr)?].map(Action::Reply)
     }

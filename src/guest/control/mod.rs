@@ -438,6 +438,9 @@ impl Control {
                 Ok((FromMosd::Weigh { id }, _)) => {
                     let guest = self.guest.as_ref();
                     let load = guest.and_then(|guest| guest.load);
+                    if let Some(Weighed { calls, bytes, .. }) = load {
+                        log::trace!("sent home: {calls} syscalls, {bytes} bytes");
+                    }
                     let procs = load.map(|load| Weighed {
                         movable: load.movable && !self.stopped,
                         ..load

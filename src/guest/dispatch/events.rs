@@ -289,9 +289,8 @@ impl Guest {
 
     fn serve_control(&mut self, ready: &Ready, idle: &mut IdleTimer) -> io::Result<()> {
         let [_, mosd] = self.task.control().sources();
-        if ready.has(mosd) {
-            self.task.publish_load(self.mm.is_in_post_copy());
-        }
+        // On a slow link, mosd's query usually comes while this host waits in a request.
+        self.task.publish_load(self.mm.is_in_post_copy());
         self.task.control().serve(|source| ready.has(source));
         let has_request = ready.has(mosd) && self.task.control().timeout() == Some(Duration::ZERO);
         if has_request && self.end_idle_period(idle) {
@@ -373,7 +372,9 @@ impl Guest {
         let task = &mut self.task;
         let has_computed = self.cpu.report_if_due(task) && !task.is_leaving() && !task.has_ended();
         if has_computed {
-            self.fs.keeping_fds(task, attributes::sync_scheduling)?;
+            if self.attributes.is_poll_due(task) {
+                self.fs.keeping_fds(task, attributes::sync_scheduling)?;
+            }
             if self.fs.private().exceeds_quota(task) {
                 task.force_home("exceeds the remote node's limit on private files")?;
             }

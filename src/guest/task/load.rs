@@ -67,7 +67,6 @@ impl LoadStats {
 impl Task {
     pub fn publish_load(&self, is_in_post_copy: bool) {
         let load = &self.load;
-        log::trace!("sent home: {} syscalls, {} bytes", load.calls, load.bytes);
         self.control().set_load(Weighed {
             frozen: Frozen::NotApplicable,
             freezable: false,
