@@ -18,6 +18,11 @@ fn guests_read_directly_from_the_server() {
     run("direct");
 }
 
+#[test]
+fn an_installation_elsewhere_is_seen_at_once_and_writes_are_deferred() {
+    run("traced");
+}
+
 fn run(scenario: &str) {
     if !require::tools(&["qemu-system-x86_64", "busybox", "cpio"]) {
         return;

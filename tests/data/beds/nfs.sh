@@ -1,6 +1,6 @@
 # Files on NFS, in a virtual machine that mounts its own export and has no network device. $1 is a
 # scratch directory with mos, unlinked, view and reader in $1/root/bin, $2 an unpacked kernel with
-# uncompressed modules, and $3 "scenario" or "direct". Prints "passed" on success.
+# uncompressed modules, and $3 "scenario", "direct" or "traced". Prints "passed" on success.
 set -eu
 cd "$1/root"
 mkdir -p proc sys dev tmp modules export nfs
@@ -91,7 +91,31 @@ nsenter -t 1 -m mount -o bind /nfs/other $file
 start; check "another file" "-ge 4096"; stop
 echo passed
 END
+
+# A write to /export is that of another machine, which the client's attribute cache hides from lstat(2).
+cat >traced <<'END'
+set -e
+cd /tmp; mkfifo in out
+mkdir -p /export/site-packages/old; for n in $(seq 40); do echo $n >/export/site-packages/old/$n.py; done
+until [ $(date +%s) -gt $(($(stat -c %Z /export/site-packages/old) + 3)) ]; do usleep 100000; done
+mosrun -L -2 sh -c 'while read line; do
+    for file in /nfs/site-packages/old/*; do read line <$file; done; echo /nfs/site-packages/*
+done' <in >out & exec 3>in 4<out
+for round in 1 2 3; do echo >&3; read names <&4; done
+grep -q 'opened from the manifest' $MOS_LOG_FILE
+mkdir /export/site-packages/new; echo >&3; read names <&4
+[ "$names" = "/nfs/site-packages/new /nfs/site-packages/old" ]
+exec 3>&-; wait $!
+
+head -c 16000 /dev/urandom >data; : >$MOS_LOG_FILE
+mosrun -L -2 dd if=data of=/nfs/copy bs=16
+cmp data /export/copy
+echo "$(grep -c 'request [0-9]' $MOS_LOG_FILE) requests"
+[ $(grep -c 'request [0-9]' $MOS_LOG_FILE) -lt 500 ]
+echo passed
+END
 cp "$3" chosen
+[ "$3" != traced ] || echo mos::guest::fs::cache::software=trace,mos::migrate::deputy=trace >filter
 
 cat >serve <<'END'
 # Fill the kernel's export caches, as mountd would. The flags are fsid and no_subtree_check.
@@ -110,7 +134,9 @@ export PATH=/bin HOME=/tmp
 mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
 ip link set lo up
 while read module; do insmod /modules/$module.ko; done </modules/order
-mount -t tmpfs export /export; mount -t nfsd nfsd /proc/fs/nfsd
+[ ! -e /filter ] || export MOS_LOG=$(cat /filter) MOS_LOG_FILE=/tmp/log
+# Writes are deferred only with 1 GiB free.
+mount -t tmpfs -o size=2g export /export; mount -t nfsd nfsd /proc/fs/nfsd
 sh /serve
 mount -t nfs4 -o vers=4.2,addr=127.0.0.1,clientaddr=127.0.0.1,sec=sys 127.0.0.1:/ /nfs &&
     mos playground -n 2 --no-balance -- sh /chosen
