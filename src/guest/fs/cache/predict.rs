@@ -4,7 +4,6 @@
 //! misses do not end it, since the next program may not have them. For each request within a run, the
 //! history records the rest of the run. For each open, it records the next run.
 
-use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use super::history::{History, decode, encode};
@@ -12,10 +11,6 @@ use super::query::{CWD, Kind, Query};
 use super::store::key;
 
 pub const MAX_RUN: usize = 96;
-const MAX_RECENT: usize = 128;
-const MAX_REPEATED: usize = 32;
-const MAX_SUCCESSORS: usize = 1024;
-const MAX_CHAIN: usize = 8;
 
 /// A request, and where its successors are recorded.
 pub struct Anchor {
@@ -34,12 +29,6 @@ pub struct Predictor {
     anchors: Vec<(Anchor, usize)>,
     run_key: u64,
     previous_key: u64,
-    /// With their keys, which compare faster.
-    recent: VecDeque<(u64, Query)>,
-    /// What has last followed a query in this process.
-    next_query: HashMap<u64, Query>,
-    /// The same for names within any one directory.
-    next_name: HashMap<u64, Vec<u8>>,
 }
 
 impl Predictor {
@@ -51,9 +40,6 @@ impl Predictor {
             anchors: Vec::new(),
             run_key: 0,
             previous_key: 0,
-            recent: VecDeque::new(),
-            next_query: HashMap::new(),
-            next_name: HashMap::new(),
         }
     }
 
@@ -77,7 +63,7 @@ impl Predictor {
         let known = rest
             .or_else(|| anchor.expected.clone())
             .or_else(|| self.recall(own));
-        let mut queries = known.unwrap_or_else(|| self.guess(query, by_predecessor));
+        let mut queries = known.unwrap_or_else(|| self.guess(by_predecessor));
         if queries.is_empty() {
             anchor.expected = Some(Vec::new());
         }
@@ -138,62 +124,10 @@ impl Predictor {
         Some(decode(&self.history.get(key)?).take(MAX_RUN).collect())
     }
 
-    /// Lookups that may follow a query without a history.
-    fn guess(&self, query: &Query, by_predecessor: u64) -> Vec<Query> {
-        let mut queries = match query.kind {
-            Kind::Open => self.chain(&query.lookup()),
-            _ => self.chain(query),
-        };
+    /// The lookups that have followed another query after the same predecessor.
+    fn guess(&self, by_predecessor: u64) -> Vec<Query> {
         let recorded = self.recall(by_predecessor).into_iter().flatten();
-        queries.extend(recorded.filter(|it| it.kind != Kind::Open));
-        queries.truncate(MAX_RUN);
-        queries.extend(self.repeated());
-        queries
-    }
-
-    /// Continues a search that the process has made before: through the same directories, or for
-    /// the same names in another directory.
-    fn chain(&self, query: &Query) -> Vec<Query> {
-        let next = |query: &Query| {
-            let (directory, name) = query.split();
-            self.next_query.get(&key(query)).cloned().or_else(|| {
-                let path = [directory, self.next_name.get(&key(name))?].concat();
-                Some(Query {
-                    path,
-                    ..query.clone()
-                })
-            })
-        };
-        std::iter::successors(next(query), next)
-            .take(MAX_CHAIN)
-            .collect()
-    }
-
-    fn note_successor(&mut self, query: &Query) {
-        let Some(previous) = self.run.last().filter(|it| it.fd == CWD && query.fd == CWD) else {
-            return;
-        };
-        if self.next_query.len() == MAX_SUCCESSORS {
-            self.next_query.clear();
-            self.next_name.clear();
-        }
-        self.next_query.insert(key(previous), query.clone());
-        let ((directory, first), (other, second)) = (previous.split(), query.split());
-        if directory == other {
-            self.next_name.insert(key(first), second.to_vec());
-        }
-    }
-
-    /// The recent queries that were repeated. Sorting puts them in the order of any path walk.
-    fn repeated(&self) -> Vec<Query> {
-        let mut all = Vec::from_iter(&self.recent);
-        all.sort_unstable_by_key(|(key, _)| *key);
-        let groups = all
-            .chunk_by(|a, b| a.0 == b.0)
-            .filter(|group| group.len() > 1);
-        let mut repeated = Vec::from_iter(groups.map(|group| &group[0].1));
-        repeated.sort_unstable();
-        repeated.into_iter().take(MAX_REPEATED).cloned().collect()
+        recorded.filter(|it| it.kind != Kind::Open).collect()
     }
 
     /// Records a query that the program has made.
@@ -204,12 +138,9 @@ impl Predictor {
         if self.run.len() == 2 * MAX_RUN {
             self.end_run();
         }
-        self.note_successor(query);
         self.run.push(query.clone());
         if query.fd == CWD {
             self.previous_key = key(query);
-            self.recent.truncate(MAX_RECENT - 1);
-            self.recent.push_front((self.previous_key, query.clone()));
         }
     }
 
@@ -306,17 +237,6 @@ mod tests {
         assert_eq!(run(&history, 1, "temporary", &["x"]), 3);
         assert_eq!(run(&history, 1, "a", &[]), 3);
         assert_eq!(run(&history, 1, "a", &[]), 0);
-    }
-
-    #[test]
-    fn a_search_is_continued_in_another_directory() {
-        let stat = |path: &str| Query::new(Kind::Stat, CWD, path.into());
-        let mut predictor = Predictor::new(Arc::default(), 1);
-        for path in ["a/x.so", "a/x.abi3.so", "a/x.py"] {
-            predictor.on_query(&stat(path));
-        }
-        let (predicted, _) = predictor.predict(&stat("b/x.so"), 0);
-        assert_eq!(predicted, ["b/x.abi3.so", "b/x.py"].map(stat));
     }
 
     #[test]
