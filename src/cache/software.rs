@@ -62,7 +62,7 @@ pub(crate) fn holds_packages(directory: &[u8]) -> bool {
 fn has_software_directory(path: &[u8]) -> bool {
     let path = path.strip_prefix(b"/var/lib").unwrap_or(path);
     let mut names = path.split(|byte| *byte == b'/');
-    names.any(|name| is_collection(name) || name == b"include")
+    names.any(|name| is_collection(name) || matches!(name, b"include" | b"zoneinfo"))
 }
 
 /// Whether a path belongs in the manifest. This affects only speed.

@@ -83,6 +83,14 @@ fn the_metadata_of_all_distributions_arrives_in_bulk() {
 }
 
 #[test]
+fn the_time_zones_arrive_in_bulk() {
+    let has_zones = std::path::Path::new("/usr/share/zoneinfo/Asia").exists();
+    if require::that(has_zones, "tzdata") {
+        compare("zones");
+    }
+}
+
+#[test]
 fn home_keeps_no_copy_of_installed_files() {
     compare("uncopied");
 }

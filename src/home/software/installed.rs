@@ -10,10 +10,10 @@ use std::path::Path;
 use crate::cache::software;
 
 #[rustfmt::skip]
-const SYSTEM_DIRECTORIES: [&str; 15] = [
+const SYSTEM_DIRECTORIES: [&str; 16] = [
     "/lib", "/lib32", "/lib64", "/usr/lib", "/usr/lib32", "/usr/lib64", "/usr/libexec", "/usr/include",
     "/usr/share/perl", "/usr/share/perl5", "/usr/local/lib", "/usr/local/lib64", "/usr/local/include",
-    "/nix/store", "/gnu/store",
+    "/usr/share/zoneinfo", "/nix/store", "/gnu/store",
 ];
 /// What conda, Spack and EasyBuild leave in an installation prefix.
 const PREFIX_MARKERS: [&str; 3] = ["conda-meta", ".spack/spec.json", "easybuild/reprod"];

@@ -295,7 +295,11 @@ impl Search<'_, '_> {
 }
 
 /// What a regular file takes of a guess.
+/// An absolute link is not followed, since it may well lead to another filesystem.
 fn cost(path: &Path) -> Option<u64> {
-    let status = path.symlink_metadata().ok().filter(|it| it.is_file())?;
+    if fs::read_link(path).is_ok_and(|it| it.is_absolute()) {
+        return None;
+    }
+    let status = path.metadata().ok().filter(|it| it.is_file())?;
     Some(status.len().saturating_add(ENTRY_COST))
 }

@@ -366,6 +366,19 @@ def services():
     return [pid for pid, it in environments.items() if isinstance(it, bytes) and root in it]
 
 
+def zones():
+    """Debian's pytz reads every time zone on import. A quarter of them are links."""
+    install()
+
+    def work():
+        count = len(importlib.import_module("zoneinfo").available_timezones())
+        print(count)
+        misses = logged("not in the manifest: /usr/share/zoneinfo")
+        assert misses < count // 5 and bool(misses) == bool(NODE), f"{misses} misses"
+
+    finish(start(work))
+
+
 def watches():
     """Prints the number of services, and that of their watches."""
     infos = [it for pid in services() for it in Path(f"/proc/{pid}/fdinfo").iterdir()]
