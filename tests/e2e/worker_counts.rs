@@ -74,6 +74,17 @@ fn taskset_accepts_every_counted_cpu() {
 }
 
 #[test]
+fn a_wrapped_tool_inherits_what_it_does_natively() {
+    run(r#"
+        state='grep -hE "^(Sig[BI]|Umask|Max)" /proc/self/status /proc/self/limits | grep -v locks; ls /proc/self/fd'
+        for setup in '' 'sigprocmask SIG_BLOCK, POSIX::SigSet->new(SIGUSR1); $SIG{PIPE} = $SIG{CHLD} = "IGNORE"' 'close STDIN'; do
+            set -- perl -MPOSIX -e "$setup; exec @ARGV" taskset 0xffffffff bash -c "$state"
+            gives "$("$@")" mosrun --workers=$n "$@"
+        done
+    "#);
+}
+
+#[test]
 fn shell_commands_count_the_cluster() {
     run(r#"
         for command in 'getconf _NPROCESSORS_ONLN' 'grep -c ^processor /proc/cpuinfo'; do

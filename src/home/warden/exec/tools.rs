@@ -82,9 +82,17 @@ impl ToolExec {
         let name = push(&[TOOL_WRAPPER.as_bytes(), b"\0"])?;
         let path = push(&[self.path.as_os_str().as_bytes(), b"\0"])?;
         let argv = push(&[&name.to_le_bytes(), &path.to_le_bytes(), &arguments])?;
-        // Unlike execve(2), this is not notified, so the wrapper stays at home.
-        let args = [abi::AT_FDCWD as u64, wrapper, argv, envp, 0, 0];
-        let code = errand::code(&regs, task.sigmask()?, &[(abi::SYS_EXECVEAT, args)]);
+        let mask = task.sigmask()?;
+        let mask_at = push(&[&mask.to_le_bytes()])?;
+        let set_mask = [abi::SIG_SETMASK as u64, mask_at, 0, WORD, 0, 0];
+        let execute = [abi::AT_FDCWD as u64, wrapper, argv, envp, 0, 0];
+        let calls = [
+            // The code blocks all signals first, and the wrapper would inherit that mask.
+            (abi::SYS_RT_SIGPROCMASK, set_mask),
+            // Unlike execve(2), this is not notified, so the wrapper stays at home.
+            (abi::SYS_EXECVEAT, execute),
+        ];
+        let code = errand::code(&regs, mask, &calls);
         let code_at = vdso_padding(&areas::areas(pid)?)
             .ok_or_else(|| io::Error::other("its vDSO has no free space"))?;
         mem::ProcMem::open(pid)?.write_all(code_at, &code)?;
