@@ -80,6 +80,7 @@ pub struct Rseq {
 
 /// A request whose last argument is a number.
 fn request(what: libc::c_uint, pid: i32, addr: usize, data: usize) -> io::Result<i64> {
+    seccomp_stop::forget_entry();
     // SAFETY: callers pass requests that read no memory of ours, or whose `data` points to a live buffer of the size that the
     // request (or `addr`) says.
     check(unsafe { libc::ptrace(what, pid, addr as *mut c_void, data as *mut c_void) })

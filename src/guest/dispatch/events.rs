@@ -207,6 +207,10 @@ impl Guest {
                     && let Some(status) = tracee::wait_nohang(self.task.current(index).tid().0)?
                 {
                     self.on_wait_status(index, status)?;
+                    // It stays in that stop. Its death would cause another `SIGCHLD`.
+                    if matches!(status, Status::Event(EVENT_SECCOMP, _)) {
+                        break;
+                    }
                 }
             }
             self.spawner.reap_threads();

@@ -300,7 +300,8 @@ impl Host {
 
     fn children_changed(&self, own: Option<&Inbox>) {
         let mut registry = lock(&self.registry);
-        while registry.children.take().is_some() {}
+        // Instances of this signal merge, and a further one leaves the fd readable.
+        registry.children.take();
         match own {
             Some(own) => registry.on_sigchld(own),
             None => registry.scan(),

@@ -34,11 +34,11 @@ pub fn is_enabled(takes_points: bool) -> bool {
 /// The syscall of a thread whose seccomp stop has just been reported.
 pub fn receive(tid: Pid) -> io::Result<Notification> {
     static NEXT_ID: AtomicU64 = AtomicU64::new(0);
-    SeccompStop::of(tid.0)?.describe(NEXT_ID.fetch_add(1, Ordering::Relaxed))
+    SeccompStop::reported(tid.0)?.describe(NEXT_ID.fetch_add(1, Ordering::Relaxed))
 }
 
 pub fn respond(tid: Pid, response: Response) -> io::Result<()> {
-    let stop = SeccompStop::of(tid.0)?;
+    let stop = SeccompStop::reported(tid.0)?;
     match response.result() {
         Some(result) => stop.finish(result),
         None => stop.allow()?.cont(0).map(drop),

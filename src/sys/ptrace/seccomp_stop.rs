@@ -4,6 +4,7 @@
 //! default, so every wait that reports the stop also invalidates the syscall number. The syscall
 //! then fails with `ENOSYS` unless the tracer calls [`SeccompStop::allow`].
 
+use std::cell::Cell;
 use std::io;
 
 use super::{Stopped, wait_stop};
@@ -16,6 +17,24 @@ const DATA_64: u16 = 0x6d40;
 const DATA_32: u16 = 0x6d20;
 const AUDIT_ARCH_I386: u32 = 0x4000_0003;
 
+/// What a wait has read from a thread in its seccomp stop.
+#[derive(Clone, Copy)]
+struct Entry {
+    tid: i32,
+    data: u16,
+    regs: Regs,
+}
+
+thread_local! {
+    /// That of this tracer's last wait, until its next ptrace request. It saves three of them.
+    static LAST: Cell<Option<Entry>> = const { Cell::new(None) };
+}
+
+/// Must precede every ptrace request that may change registers or resume a thread.
+pub(super) fn forget_entry() {
+    LAST.set(None);
+}
+
 /// The kernel reads only the lower half of `orig_rax`, so the upper half can keep the number.
 fn invalidated(regs: Regs) -> Regs {
     let orig_rax = regs.orig_rax << 32 | u64::from(u32::MAX);
@@ -25,21 +44,24 @@ fn invalidated(regs: Regs) -> Regs {
 /// Must be called once for each status that a wait consumes.
 pub(super) fn deny_by_default(tid: i32, status: Status) {
     let task = Stopped::known(tid);
+    forget_entry();
+    // These fail only for a killed thread, whose syscall the kernel skips.
     if matches!(status, Status::Event(EVENT_SECCOMP, _))
-        && let Ok(DATA_64 | DATA_32) = task.event_message().map(|data| data as u16)
+        && let Ok(data @ (DATA_64 | DATA_32)) = task.event_message().map(|data| data as u16)
+        && let Ok(regs) = task.regs()
+        && task.set_regs(&invalidated(regs)).is_ok()
     {
-        // This fails only for a killed thread, whose syscall the kernel skips.
-        let _ = task
-            .regs()
-            .and_then(|regs| task.set_regs(&invalidated(regs)));
+        LAST.set(Some(Entry { tid, data, regs }));
     }
 }
 
-/// A thread in a `PTRACE_EVENT_SECCOMP` stop. All methods fail with `ESRCH` if it was killed.
+/// A thread in a `PTRACE_EVENT_SECCOMP` stop. Resuming it fails with `ESRCH` if it was killed.
 pub struct SeccompStop {
     task: Stopped,
     /// As they were on entry to the syscall.
     regs: Regs,
+    /// That of the filter's verdict, if it is known.
+    data: Option<u16>,
 }
 
 impl SeccompStop {
@@ -51,16 +73,37 @@ impl SeccompStop {
         let task = Stopped::known(tid);
         let mut regs = task.regs()?;
         regs.orig_rax = (regs.orig_rax as i64 >> 32) as u64;
-        Ok(SeccompStop { task, regs })
+        let data = None;
+        Ok(SeccompStop { task, regs, data })
+    }
+
+    /// Like [`SeccompStop::of`], but may succeed for a thread that was killed since the wait.
+    pub(crate) fn reported(tid: i32) -> io::Result<SeccompStop> {
+        match LAST.get().filter(|it| it.tid == tid) {
+            Some(Entry { data, regs, .. }) => Ok(SeccompStop {
+                task: Stopped::known(tid),
+                // The kernel has passed only the lower half to the filter.
+                regs: Regs {
+                    orig_rax: i64::from(regs.orig_rax as i32) as u64,
+                    ..regs
+                },
+                data: Some(data),
+            }),
+            None => SeccompStop::of(tid),
+        }
     }
 
     /// The syscall as a listener would receive it. The arguments are those of the 64-bit ABI.
     pub fn describe(&self, id: u64) -> io::Result<Notification> {
+        let data = match self.data {
+            Some(data) => data,
+            None => self.task.event_message()? as u16,
+        };
         Ok(Notification {
             id,
             pid: self.task.pid(),
             nr: self.regs.orig_rax as i32,
-            arch: match self.task.event_message()? as u16 {
+            arch: match data {
                 DATA_64 => NATIVE,
                 _ => AUDIT_ARCH_I386,
             },
@@ -76,7 +119,7 @@ impl SeccompStop {
 
     /// Skips the syscall, and resumes the thread with a result, `-errno` or a restart code.
     pub fn finish(self, result: i64) -> io::Result<()> {
-        let SeccompStop { mut task, mut regs } = self;
+        let (mut task, mut regs) = (self.task, self.regs);
         regs.rax = result as u64;
         if is_to_repeat(result) {
             // A restart needs the syscall number, which can be restored only at syscall exit.
