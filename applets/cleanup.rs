@@ -1,10 +1,11 @@
 //! Ending everything that was started below this process.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::sys::procfs;
 use crate::sys::unix::{self, SIGKILL, SIGSTOP};
+use crate::sys::{ancestry, procfs};
 
 /// How long processes may take to die.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -26,9 +27,9 @@ pub fn kill_descendants() {
 
 /// Kills a process below this one, and its descendants. Returns false if there is no such process.
 pub fn kill_subtree(root: i32) -> bool {
-    let is_found = descendants().contains(&root) && unix::kill(root, SIGSTOP).is_ok();
+    let is_found = is_below(root, std::process::id() as i32) && unix::kill(root, SIGSTOP).is_ok();
     if is_found {
-        for pid in descendants_of(root).into_iter().chain([root]) {
+        for pid in scan_below(root).into_iter().chain([root]) {
             let _ = unix::kill(pid, SIGKILL);
         }
     }
@@ -72,33 +73,38 @@ fn descendants() -> Vec<i32> {
     descendants_of(std::process::id() as i32)
 }
 
+/// It can miss a process whose sibling is reaped meanwhile, but is empty only if there is none.
 fn descendants_of(root: i32) -> Vec<i32> {
-    let mut children: HashMap<i32, Vec<i32>> = HashMap::new();
-    for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let Some(pid) = entry
-            .file_name()
-            .to_str()
-            .and_then(|name| name.parse::<i32>().ok())
-        else {
-            continue;
-        };
-        if let Some(parent) = parent_of(pid) {
-            children.entry(parent).or_default().push(pid);
-        }
+    // The kernel lists children only with `CONFIG_PROC_CHILDREN`.
+    if !Path::new("/proc/thread-self/children").exists() {
+        return scan_below(root);
     }
-    let mut found = Vec::new();
-    let mut next = vec![root];
-    while let Some(pid) = next.pop() {
-        let below = children.remove(&pid).unwrap_or_default();
-        found.extend(&below);
-        next.extend(below);
-    }
-    found
+    // `hidepid` hides those of other users, which cannot be killed.
+    let is_visible = |pid: &i32| procfs::stat(*pid).is_ok();
+    ancestry::subtrees(vec![root], is_visible).skip(1).collect()
 }
 
-fn parent_of(pid: i32) -> Option<i32> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name, in parentheses, may hold anything.
-    let (_, rest) = stat.rsplit_once(')')?;
-    rest.split_whitespace().nth(1)?.parse().ok()
+/// Like [`descendants_of`], but reads all processes, and so misses none that exists throughout.
+fn scan_below(root: i32) -> Vec<i32> {
+    let all = procfs::processes().into_iter().flatten();
+    all.filter(|pid| is_below(*pid, root)).collect()
+}
+
+fn is_below(pid: i32, root: i32) -> bool {
+    ancestry::lineage(pid).skip(1).any(|it| it == root)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sys::trial::{Crowd, count_reads};
+
+    #[test]
+    fn only_descendants_are_read() {
+        let crowd = Crowd::start();
+        assert_eq!(descendants_of(crowd.parent().0).len(), Crowd::SIZE);
+        assert_eq!(scan_below(crowd.parent().0).len(), Crowd::SIZE);
+        let member = crowd.member().0;
+        assert!(count_reads(|| assert!(descendants_of(member).is_empty())) < Crowd::SIZE);
+    }
 }

@@ -1,5 +1,6 @@
-//! The ancestors and descendants of a process.
+//! The ancestors, descendants and session of a process.
 
+use super::ids::Pid;
 use super::procfs;
 
 /// Ends the walk if pids that are reused during it form a cycle.
@@ -19,4 +20,11 @@ pub fn subtrees(mut roots: Vec<i32>, include: impl Fn(&i32) -> bool) -> impl Ite
         roots.extend(procfs::children(pid).into_iter().flatten().filter(&include));
         Some(pid)
     })
+}
+
+/// The leader of a process's session, or 0 if that is outside the pid namespace.
+pub(crate) fn session(Pid(pid): Pid) -> Option<Pid> {
+    // SAFETY: no pointers. rustix cannot return the 0.
+    let leader = unsafe { libc::getsid(pid) };
+    (leader >= 0).then_some(Pid(leader))
 }

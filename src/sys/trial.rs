@@ -1,8 +1,11 @@
 //! For tests: system calls of this very process, with addresses as numbers.
 
 use std::arch::asm;
+use std::io::Read;
+use std::process::{Child, Stdio};
 
-use super::{mem, process};
+use super::ids::Pid;
+use super::{mem, process, procfs, spawn};
 
 /// Makes a system call; the kernel's raw result.
 pub fn call(nr: u64, args: [u64; 6]) -> i64 {
@@ -78,4 +81,53 @@ pub fn userfaultfd() -> Option<super::missing::Device> {
         std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
     }
     device
+}
+
+/// Idle processes that share their standard input with their parent.
+pub(crate) struct Crowd(Child);
+
+impl Crowd {
+    pub(crate) const SIZE: usize = 50;
+
+    pub(crate) fn start() -> Crowd {
+        let code = "for (1..shift) { fork or <STDIN>, exit } syswrite STDOUT, 1; 1 while wait > 0";
+        let mut perl = spawn::fresh("perl");
+        perl.args(["-e", code, &Crowd::SIZE.to_string()]);
+        let perl = perl.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = perl.spawn().unwrap();
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        Crowd(child)
+    }
+
+    pub(crate) fn parent(&self) -> Pid {
+        Pid(self.0.id() as i32)
+    }
+
+    pub(crate) fn member(&self) -> Pid {
+        Pid(procfs::children(self.parent().0).unwrap()[0])
+    }
+}
+
+impl Drop for Crowd {
+    fn drop(&mut self) {
+        // Another test's child may have inherited the pipe, so its end of file could be late.
+        for pid in
+            Vec::from_iter(super::ancestry::subtrees(vec![self.parent().0], |_| true).skip(1))
+        {
+            let _ = process::kill(pid, libc::SIGKILL);
+        }
+        let _ = self.0.wait();
+    }
+}
+
+/// The read(2) calls of this thread during `work`.
+pub(crate) fn count_reads(work: impl FnOnce()) -> usize {
+    let count = || -> usize {
+        let text = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        let count = text.lines().find_map(|it| it.strip_prefix("syscr: "));
+        count.unwrap().parse().unwrap()
+    };
+    let before = count();
+    work();
+    count() - before
 }

@@ -19,7 +19,7 @@ use crate::applets::{cleanup, cluster};
 use crate::config::links::{LinksConf, Route};
 use crate::config::{Paths, host_name, read_ports};
 use crate::sys::unix::{self, Fork, SIGCHLD, SIGKILL, SIGSTOP, SIGTERM, SignalFd};
-use crate::sys::{procfs, socket, tracked};
+use crate::sys::{procfs, sharers, socket, tracked};
 
 /// Tried after `TMPDIR`.
 const PARENTS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
@@ -182,7 +182,8 @@ fn jobs(paths: &Paths) -> BTreeSet<i32> {
     let own_filters = filters(std::process::id() as i32);
     let variable = format!("MOSIX_ROOT={}", paths.root().display());
     let is_unlisted_job = |pid: i32| {
-        filters(pid) > own_filters
+        !sharers::is_of_other_user(pid.into())
+            && filters(pid) > own_filters
             && procfs::comm(pid).is_ok_and(|name| !name.starts_with("mos-"))
             && fs::read(format!("/proc/{pid}/environ")).is_ok_and(|all| {
                 all.split(|byte| *byte == 0)
@@ -197,11 +198,13 @@ fn jobs(paths: &Paths) -> BTreeSet<i32> {
 /// Waits briefly for the node's jobs to exit, and names the processes that remain.
 pub fn await_jobs(paths: &Paths) -> String {
     let deadline = Instant::now() + EXIT_TIMEOUT;
-    while !jobs(paths).is_empty() && Instant::now() < deadline {
+    let mut remaining = jobs(paths);
+    while !remaining.is_empty() && Instant::now() < deadline {
         std::thread::sleep(POLL_INTERVAL);
+        remaining = jobs(paths);
     }
     let name = |pid| Some(format!("{pid} ({})", procfs::comm(pid).ok()?));
-    Vec::from_iter(jobs(paths).into_iter().filter_map(name)).join(", ")
+    Vec::from_iter(remaining.into_iter().filter_map(name)).join(", ")
 }
 
 fn kill_jobs(paths: &Paths) {

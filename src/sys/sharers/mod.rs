@@ -11,10 +11,11 @@ use std::io;
 
 pub(crate) use self::mappings::{SharedMappings, has_mapped_writer};
 pub(crate) use self::offsets::{is_sole_owner, record_inherited};
-use self::scan::{Scanner, Table, is_of_other_user};
+pub(crate) use self::scan::is_of_other_user;
+use self::scan::{Scanner, Table};
 use super::ids::{Fd, Pid};
 use super::writers::MappedId;
-use super::{limits, procfs, tracked};
+use super::{ancestry, limits, procfs, tracked};
 
 static FDS: Scanner<(Fd, String)> = Scanner::new(fd_table);
 static MAPS: Scanner<Mapped> = Scanner::new(mapped_files);
@@ -103,10 +104,8 @@ fn is_in_job_of(hidden: Pid, pid: Pid) -> bool {
 }
 
 fn is_in_session_of(hidden: Pid, pid: Pid) -> bool {
-    // SAFETY: no pointers. rustix cannot return the 0 of a session outside the pid namespace.
-    let session = |Pid(pid)| unsafe { libc::getsid(pid) };
-    let sessions = [hidden, pid].map(session);
-    (sessions[0] == sessions[1] || sessions.contains(&-1)) && !tracked::ends(hidden.0)
+    let sessions = [hidden, pid].map(ancestry::session);
+    (sessions[0] == sessions[1] || sessions.contains(&None)) && !tracked::ends(hidden.0)
 }
 
 /// The other processes that have one of these pipes or sockets of `pid`, or `None` if a hidden one may.

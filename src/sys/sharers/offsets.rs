@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use super::scan::Table;
 use super::{FDS, Sharers, fd_table, inode, is_in_job_of, is_in_session_of};
 use crate::sys::ids::{Fd, Pid};
-use crate::sys::{connections, process, procfs, tracked};
+use crate::sys::{ancestry, connections, process, procfs, tracked};
 
 /// The device and inode numbers of the files that this process's job was started with.
 static INHERITED: OnceLock<Vec<(u64, u64)>> = OnceLock::new();
@@ -36,7 +36,15 @@ pub(crate) fn is_sole_owner(pid: Pid, fd: Fd) -> bool {
     let is_same = |other: Pid, theirs: Fd| {
         process::same_open_file((pid.0, fd.0), (other.0, theirs.0)) == Some(true)
     };
-    // Check this first: an fd that is received meanwhile is found below.
+    // A worker usually shares its output with its parent, which saves the scan.
+    let has_it = |other: i32| {
+        let mut fds = procfs::descriptors(other).into_iter().flatten();
+        fds.any(|it| is_same(Pid(other), Fd(it)))
+    };
+    if ancestry::lineage(pid.0).nth(1).is_some_and(has_it) {
+        return false;
+    }
+    // Check this before the scan: an fd that is received meanwhile is found below.
     let peers = Peers::of(pid);
     if peers == Peers::Receiving || !is_same(pid, fd) {
         return false;
@@ -111,6 +119,16 @@ mod tests {
 
     use super::*;
     use crate::sys::spawn::{fresh, in_new_session};
+    use crate::sys::trial::Crowd;
+
+    #[test]
+    fn a_file_of_the_parent_needs_no_scan() {
+        let crowd = Crowd::start();
+        let member = crowd.member();
+        let before = super::super::scan::SCANS.get();
+        assert!(!is_sole_owner(member, Fd(0)));
+        assert_eq!(super::super::scan::SCANS.get(), before);
+    }
 
     #[test]
     fn a_file_that_a_child_has_inherited_is_shared() {

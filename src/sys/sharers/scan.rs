@@ -17,6 +17,9 @@ const CLOCK_LAG: Duration = Duration::from_millis(12);
 /// Fewer processes can be read again within that time.
 const MIN_CACHED: usize = 500;
 
+#[cfg(test)]
+thread_local!(pub(super) static SCANS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
+
 /// `None` for a process that may not be inspected.
 pub(crate) type Table<T> = Option<Arc<[T]>>;
 /// With the CPU time that each process had used before it was read.
@@ -36,6 +39,8 @@ impl<T> Scanner<T> {
     }
 
     pub(super) fn scan(&self) -> io::Result<Vec<(Pid, Table<T>)>> {
+        #[cfg(test)]
+        SCANS.set(SCANS.get() + 1);
         // After a fork, the lock may belong to a thread that does not exist.
         let mut slot = self.previous.try_lock().ok();
         let mut previous = slot.as_deref_mut().map(std::mem::take).unwrap_or_default();
@@ -70,6 +75,7 @@ impl<T> Scanner<T> {
     }
 }
 
-pub(super) fn is_of_other_user(Pid(pid): Pid) -> bool {
+/// Whether this process may not signal it, which takes only one syscall to find out.
+pub(crate) fn is_of_other_user(Pid(pid): Pid) -> bool {
     process::kill(pid, 0).is_err_and(|it| it.kind() == ErrorKind::PermissionDenied)
 }

@@ -23,7 +23,7 @@ use crate::home::interface::Settings;
 use crate::home::mark;
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
-use crate::sys::{procfs, tracked};
+use crate::sys::{ancestry, procfs, sharers, tracked};
 use crate::wire::cpu::Cpu;
 
 /// Facts that do not change while the warden runs.
@@ -243,9 +243,10 @@ impl Tree {
             .ancestors
             .iter()
             .flat_map(|it| children_of(*it));
+        let is_marked = |pid| !sharers::is_of_other_user(pid) && mark::is_on(pid, self.job.id);
         let (marked, unmarked): (HashSet<_>, _) = children
             .filter(|it| !self.contains(*it))
-            .partition(|it| !known.contains(it) && mark::is_on(*it, self.job.id));
+            .partition(|it| !known.contains(it) && is_marked(*it));
         self.unmarked = Some(unmarked);
         let inherited = self.sessions.initial();
         let adopt = |pid: &Pid| {
@@ -272,7 +273,9 @@ impl Tree {
             };
             self.sessions.ancestors.push(reaper);
             for child in children.into_iter().map(Pid) {
-                if let Ok(stat) = procfs::stat(child.0)
+                // A reaper can have thousands of other children.
+                if ancestry::session(child).is_none_or(|it| self.sessions.by_sid.contains_key(&it))
+                    && let Ok(stat) = procfs::stat(child.0)
                     && let Some(inherited) = self.sessions.by_sid.get(&Pid(stat.session)).cloned()
                     && !self.is_alive(child)
                     && !stat.is_over()
