@@ -95,6 +95,10 @@ pub(crate) const CHILD_POINT: &str = "recovery.child";
 pub(crate) const BATCH_POINT: &str = "recovery.batch";
 pub(crate) const GAP_POINT: &str = "recovery.gap";
 
+/// The deputy has an fd that nothing owns yet: a journal, or the channel of a new thread or child.
+pub(crate) const JOURNAL_POINT: &str = "recovery.journal";
+pub(crate) const CHANNEL_POINT: &str = "recovery.channel";
+
 /// The link of a shortcut breaks, with bytes on it.
 pub const LINK_POINT: &str = "shortcut.link";
 
@@ -179,7 +183,9 @@ pub fn point(name: &'static str) -> io::Result<()> {
                 UNDO_LIST_POINT,
                 CHILD_POINT,
                 BATCH_POINT,
-                GAP_POINT
+                GAP_POINT,
+                JOURNAL_POINT,
+                CHANNEL_POINT
             ]
         ]
         .iter()

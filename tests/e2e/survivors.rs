@@ -66,6 +66,36 @@ END
 }
 
 #[test]
+fn a_dead_host_leaves_none_of_its_fds_in_the_process() {
+    let text = r#"
+        cat >fds.py <<'END'
+import os, sys, threading, time
+def wait_for(name):
+    while not os.path.exists(name): time.sleep(0.02)
+before = os.listdir("/proc/self/fd")
+os.mkdir("ready"); wait_for("away")
+if sys.argv[1] == "thread":
+    thread = threading.Thread(); thread.start(); thread.join()
+else:
+    os.waitpid(os.fork() or os._exit(0), 0)
+wait_for("stop")
+assert os.listdir("/proc/self/fd") == before, os.listdir("/proc/self/fd")
+END
+        mosrun --survive -L $python fds.py $kind 2>errors & p=$!
+        until_ok test -e ready; mosmigrate --wait $p 2; touch away; until_ok at_home $p
+        touch stop; wait $p || fail "status $?: $(cat errors)"
+        "#;
+    for (point, kind) in [
+        ("journal", "fork"),
+        ("channel", "fork"),
+        ("channel", "thread"),
+    ] {
+        let fault = format!("recovery.{point}:die");
+        faulty(&fault, &format!("kind={kind}{PRELUDE}{text}"));
+    }
+}
+
+#[test]
 fn effects_of_threads_happen_once() {
     with_nodes(
         3,

@@ -451,7 +451,7 @@ fn fork_deputy(
         out_fixed: if pidfd_flag == 0 { 0 } else { PIDFD_LEN as u64 },
         ..Request::default()
     };
-    let (result, output) = current.deputy().rpc(&request, &[])?;
+    let (result, output) = current.deputy().rpc_taking_fd(request)?;
     Ok(match checked(result) {
         Ok(pid) => Ok(HomeChild {
             deputy: Deputy::new(channel, stub, fd.0),

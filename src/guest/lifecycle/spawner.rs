@@ -9,7 +9,7 @@ use crate::guest::task::{Action, Current, HIGH_FDS, Task, Thread, ThreadIndex, p
 use crate::migrate::deputy::ticket::Ticket;
 use crate::migrate::deputy::{Deputy, checked};
 use crate::migrate::target::{self, Reception};
-use crate::migrate::tracee;
+use crate::migrate::{fault, tracee};
 use crate::sys::abi::{self, EAGAIN, ESRCH};
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::ktls;
@@ -106,10 +106,7 @@ impl Spawner {
         };
         // The caller's own channel shows how high an fd may be.
         let own = current.thread().channel_fd().arg();
-        let slot = (
-            current.home().pid,
-            HIGH_FDS.into_iter().find(|min| *min <= own).unwrap_or(own),
-        );
+        let min = HIGH_FDS.into_iter().find(|min| *min <= own).unwrap_or(own);
         let encrypted = ktls::is_active(&current.deputy().end());
         let mut announce = || -> io::Result<_> {
             let token = target::announce_channel(&mut control)?;
@@ -117,10 +114,10 @@ impl Spawner {
             Ok((token, Ticket::parse(&ticket)?, keys))
         };
         let (mut token, mut ticket, mut keys) = announce()?;
-        let mut fd = current
-            .deputy()
-            .open_channel_at(slot, (address, port), ticket)?
-            .map(Fd::from_arg);
+        let mut fd = current.open_recorded(min, |current, min| {
+            let slot = (current.home().pid, min);
+            (current.deputy()).open_channel_at(slot, (address, port), ticket)
+        })?;
         if fd.is_none() {
             // The first ticket may have been used.
             (token, ticket, keys) = announce()?;
@@ -129,6 +126,7 @@ impl Spawner {
         let Some(fd) = fd else {
             return Ok(None);
         };
+        fault::point(fault::CHANNEL_POINT)?;
         let channel = control.channels(&[token]).and_then(|mut channels| {
             let (_, channel) = channels.pop_first().ok_or(io::ErrorKind::NotConnected)?;
             if let Some(keys) = keys {
@@ -136,7 +134,10 @@ impl Spawner {
             }
             Ok(Some((channel, fd)))
         });
-        channel.or_else(|error| current.close_at_home(fd).and(Err(error)))
+        channel.or_else(|error| {
+            current.deputy().close_on_loss(None)?;
+            current.close_at_home(fd).and(Err(error))
+        })
     }
 
     /// Creates a thread at home and then here, for a stopped caller. Returns the syscall's result.
@@ -154,7 +155,7 @@ impl Spawner {
             args: padded([DEPUTY_FLAGS, base + STACK_TOP - 8]),
             ..Request::default()
         };
-        let home_tid = match checked(current.deputy().rpc(&request, &[])?.0) {
+        let home_tid = match checked(current.deputy().rpc_taking_fd(request)?.0) {
             Ok(tid) => Pid::from_arg(tid),
             Err(error) => {
                 current.close_at_home(fd)?;

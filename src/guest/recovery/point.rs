@@ -17,7 +17,6 @@ use crate::image::transfer::copier::changes::Changes;
 use crate::image::{Area, Kind, Meta, Moment, OwnFile, Program};
 use crate::migrate::tracee;
 use crate::sys::errno::gone;
-use crate::sys::ids::Fd;
 use crate::sys::stub::stage::journal::SIZE;
 use crate::sys::{abi, procfs, tracked};
 use crate::syscall::saved::SavedRequest;
@@ -164,6 +163,7 @@ impl Protection {
         }
         if current.can_roll_back() || current.is_provisional() {
             rollback::commit_before_request(current, Some(&error.to_string()))?;
+            current.deputy().close_on_loss(None)?;
         }
         if let Some(fd) = self.detached_journal() {
             current.fds_mut().hide(fd);
@@ -177,10 +177,14 @@ impl Protection {
         let Some(log) = self.log.as_mut().filter(|it| !it.is_detached) else {
             return Ok(());
         };
+        let old = log.fd.arg();
+        let duplicate = |current: &mut Current, min| {
+            let fd = current.try_home(abi::SYS_FCNTL, [old, abi::F_DUPFD_CLOEXEC, min])?;
+            Ok(u64::try_from(fd).ok())
+        };
         for min in HIGH_FDS.into_iter().filter(|_| may_keep) {
-            let args = [log.fd.arg(), abi::F_DUPFD_CLOEXEC, min];
-            if let fd @ 0.. = current.try_home(abi::SYS_FCNTL, args)? {
-                (log.fd, log.is_detached) = (Fd::from_arg(fd as u64), true);
+            if let Some(fd) = current.open_recorded(min, duplicate)? {
+                (log.fd, log.is_detached) = (fd, true);
                 return Ok(());
             }
         }

@@ -10,9 +10,11 @@ use super::point::{Parts, obstacle};
 use super::schedule::Schedule;
 use super::{Protection, Purpose};
 use crate::guest::rollback;
-use crate::guest::task::{Current, Phase, Task, Thread, Wait};
+use crate::guest::task::{Current, HIGH_FDS, Phase, Task, Thread, Wait};
 use crate::image::store::journal::{CREATE, Cost, MODE, Mode};
 use crate::migrate::deputy::checked;
+use crate::migrate::deputy::script::{Arg, Script};
+use crate::migrate::fault;
 use crate::sys::abi;
 use crate::sys::ids::Fd;
 use crate::sys::mem::word64;
@@ -68,7 +70,9 @@ impl Protection {
         {
             return Ok(Some(protection));
         } else {
+            fault::point(fault::JOURNAL_POINT)?;
             protection.attach(current)?;
+            current.deputy().close_on_loss(None)?;
         }
         protection.begin(current, parts)?;
         Ok(Some(protection))
@@ -135,8 +139,8 @@ impl Protection {
 
     /// Opens a detached journal. The warden reports a failure.
     pub(super) fn create(&mut self, current: &mut Current) -> io::Result<bool> {
-        let Ok(Some(fd)) = current.open_high(|deputy| checked(deputy.ask_warden(CREATE, 0, 0)?))
-        else {
+        let open = |min| current.open_recorded(min, open_journal).transpose();
+        let Some(Ok(fd)) = HIGH_FDS.into_iter().find_map(open) else {
             self.schedule.on_failure(Instant::now());
             return Ok(false);
         };
@@ -150,6 +154,25 @@ impl Protection {
         current.set_stub_word(FD, log.fd.arg())?;
         log.is_detached = false;
         announce(current, log.fd)
+    }
+}
+
+/// Takes one request, so that the low fd cannot outlast this host. Returns `None` if no fd from `min`
+/// on is free.
+fn open_journal(current: &mut Current, min: u64) -> io::Result<Option<u64>> {
+    loop {
+        let mut script = Script::default();
+        let path = script.input(format!("/proc/self/{CREATE}").as_bytes());
+        let open = script.open_briefly(abi::SYS_OPEN, &[path]);
+        let args = [Arg::Opened, Arg::Word(abi::F_DUPFD_CLOEXEC), Arg::Word(min)];
+        let copy = script.call(abi::SYS_FCNTL, &args);
+        script.call(abi::SYS_CLOSE, &[Arg::Opened]);
+        let results = current.deputy().run(script, None)?;
+        let low = results.value(open).ok_or(io::ErrorKind::Unsupported)?;
+        if low != -i64::from(abi::EINTR) {
+            checked(low)?;
+            return Ok(results.value(copy).and_then(|fd| u64::try_from(fd).ok()));
+        }
     }
 }
 

@@ -190,6 +190,29 @@ impl Current<'_> {
         Ok(high.map(Fd::from_arg))
     }
 
+    /// Has `open` create the lowest free fd from the number that it is given, which is at least `min`.
+    /// A rollback or recovery closes that fd until the caller revokes [`Deputy::close_on_loss`].
+    pub(crate) fn open_recorded(
+        &mut self,
+        min: u64,
+        open: impl FnOnce(&mut Self, u64) -> io::Result<Option<u64>>,
+    ) -> io::Result<Option<Fd>> {
+        if !self.can_roll_back() {
+            return Ok(open(self, min)?.map(Fd::from_arg));
+        }
+        let is_unused = |fd: &u64| !self.fds().is_hidden(Fd::from_arg(*fd));
+        let next = (min..).find(is_unused).unwrap_or(min);
+        // This host may die before it gets the reply.
+        let expected = (self.try_home(abi::SYS_FCNTL, [next, abi::F_GETFD])? < 0).then_some(next);
+        self.deputy().close_on_loss(expected)?;
+        let opened = open(self, next);
+        let fd = opened.as_ref().ok().copied().flatten();
+        if fd != expected {
+            self.deputy().close_on_loss(fd)?;
+        }
+        Ok(opened?.map(Fd::from_arg))
+    }
+
     /// Stores a word at this offset in the first stub.
     pub(crate) fn set_stub_word(&mut self, offset: u64, value: u64) -> io::Result<()> {
         let address = self.stub() + offset;

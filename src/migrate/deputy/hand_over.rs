@@ -154,7 +154,7 @@ impl Deputy {
         ticket: impl Into<Ticket>,
     ) -> io::Result<u64> {
         let fd = self.with_room(Deputy::open_socket)?;
-        self.write_memory(self.base + stub::OPENED, &(fd as u32 + 1).to_le_bytes())?;
+        self.close_on_loss(Some(fd))?;
         let opened = self.connect_and_greet(fd, node, port, ticket.into());
         if opened.is_err() {
             self.close_next(fd)?;
@@ -164,8 +164,24 @@ impl Deputy {
 
     /// Undoes `open_next`.
     pub fn close_next(&mut self, fd: u64) -> io::Result<()> {
-        self.write_memory(self.base + stub::OPENED, &[0; 4])?;
+        self.close_on_loss(None)?;
         self.close(fd)
+    }
+
+    /// Has the stub close `fd`, which need not be open yet, if its channel ends. It remembers only one.
+    pub(crate) fn close_on_loss(&mut self, fd: Option<u64>) -> io::Result<()> {
+        let word = fd.map_or(0, |fd| fd as u32 + 1);
+        self.write_memory(self.base + stub::OPENED, &word.to_le_bytes())
+    }
+
+    /// Makes a request without input, which takes over the fd of [`Deputy::close_on_loss`].
+    pub(crate) fn rpc_taking_fd(&mut self, request: Request) -> io::Result<(i64, Vec<u8>)> {
+        let request = Request {
+            in_ptr: self.base + stub::OPENED,
+            in_len: 4,
+            ..request
+        };
+        self.rpc(&request, &[0; 4])
     }
 
     /// Opens a descriptor, even if the program has as many as it may: its soft limit gives way for a moment, as far as the hard one lets it.

@@ -94,6 +94,11 @@ impl Script {
         self.add(nr, args, OPENS_FD)
     }
 
+    /// An open that the script closes again, so that the stub may keep its rollback state.
+    pub(crate) fn open_briefly(&mut self, nr: u64, args: &[Arg]) -> Step {
+        self.add(nr, args, OPENS_FD)
+    }
+
     /// Returns 0 if the file that was opened last can be mapped privately with `prot`.
     pub(crate) fn probe_mapping(&mut self, prot: u64) -> Step {
         let args = [0, abi::PAGE, prot, abi::MAP_PRIVATE, u64::MAX];
