@@ -85,8 +85,11 @@ def resume() -> None:
     patch_housekeeping()
 
 
-def imports_installed(_: object, module: object = None) -> bool:
-    """Notes the other modules. A reload is not an import: a task may use one for its effects."""
+def on_module_start(_: object, module: object = None) -> bool:
+    """Returns whether an installed module is being imported, and notes the other modules.
+
+    A reload is not an import: a task may use one for its effects.
+    """
     path = str(getattr(module, "__file__", ""))
     is_import = getattr(getattr(module, "__spec__", None), "_initializing", False)
     is_installed = "-packages/" in path or path.startswith(STANDARD_LIBRARY)
@@ -148,7 +151,7 @@ def patch_once() -> None:
     from importlib.machinery import SourceFileLoader
 
     # Every worker imports the packages that it needs, so their effects do not belong to a task.
-    run = unwatched(SourceFileLoader.exec_module, imports_installed)
+    run = unwatched(SourceFileLoader.exec_module, on_module_start)
     setattr(SourceFileLoader, "exec_module", run)  # noqa: B010
     register: Any = atexit.register
     init: Any = finalize.__init__

@@ -142,15 +142,16 @@ class Client:
             self.receive(None)
         self.close()
 
-    def had_startup_effect(self) -> bool:
-        is_relevant = (
-            not self.has_started and not self.is_exempt and self.policy.has_startup_code
-        )
-        if self.is_exempt and not self.has_started:
+    def finish_startup(self) -> bool:
+        """Call before each task. Returns whether the startup code has just ended, and had an effect."""
+        if self.has_started:
+            return False
+        self.has_started = True
+        if self.is_exempt:
             with suppress(OSError, ValueError):
                 effects.declare_files()
-        self.has_started = True
-        return bool(is_relevant) and not effects.tell_host(effects.ASK)
+            return False
+        return bool(self.policy.has_startup_code) and not effects.tell_host(effects.ASK)
 
     def send_unsent(self, flags: int = 0) -> None:
         """Destructors follow the result, as they do natively. Those of joblib's arrays must not run twice."""
@@ -165,7 +166,7 @@ class Client:
         is_watched = bool(self.unsent)
         try:
             self.send_unsent(retry.WANTS_TASK)
-            if self.had_startup_effect():
+            if self.finish_startup():
                 if not self.first_pid:
                     self.leave()
                     return self.get(**kwargs)

@@ -52,6 +52,15 @@ struct Usage {
     unreported_until: Time,
 }
 
+/// A node that could take one more worker.
+struct Choice<Rank> {
+    node: Ipv4Addr,
+    seconds: f64,
+    has_idle_cpu: bool,
+    /// Decides between nodes that are about equally fast. Greater is better.
+    rank: Rank,
+}
+
 #[derive(Default)]
 pub(crate) struct Pools {
     workers: HashMap<u64, Worker>,
@@ -98,21 +107,23 @@ impl Pools {
                 Reverse(used.present / site.cpus),
                 Reverse(used.unreported_until),
             );
-            let is_full = (!is_home).then_some(running > site.cpus);
-            (has_memory && running <= site.most).then_some((seconds, rank, is_full, site.node))
+            (has_memory && running <= site.most).then_some(Choice {
+                node: site.node,
+                seconds,
+                has_idle_cpu: running <= site.cpus,
+                rank,
+            })
         };
         let mut rated = Vec::from_iter(sites.iter().zip(eligible).filter_map(rate));
-        if rated.iter().any(|it| it.2 == Some(false)) {
-            rated.retain(|it| it.2 != Some(true));
+        if rated.iter().any(|it| it.node != home && it.has_idle_cpu) {
+            rated.retain(|it| it.node == home || it.has_idle_cpu);
         }
-        let least_s = rated.iter().map(|it| it.0).reduce(f64::min)?;
+        let least_s = rated.iter().map(|it| it.seconds).reduce(f64::min)?;
         let best = rated
             .into_iter()
-            .filter(|(seconds, (is_idle_home, ..), ..)| {
-                *is_idle_home || *seconds <= least_s * EQUAL
-            })
-            .reduce(|a, b| if b.1 > a.1 { b } else { a });
-        best.map(|(.., node)| node)
+            .filter(|it| it.node == home && it.has_idle_cpu || it.seconds <= least_s * EQUAL)
+            .reduce(|a, b| if b.rank > a.rank { b } else { a });
+        best.map(|it| it.node)
     }
 
     /// Which of `sites` have the memory for a worker of unknown size.

@@ -128,20 +128,10 @@ fn address(arrival: &Arrival, summary: &Summary, slot: u32) -> io::Result<Socket
     SocketAddr::from_abstract_name(format!("mos-forkserver-{hex}-{slot}"))
 }
 
-/// Any user can bind the address, so the connection must not block before its peer is known.
 fn connect(address: &SocketAddr) -> io::Result<UnixStream> {
-    let server = UnixStream::from(mio::net::UnixStream::connect_addr(address)?);
-    check_peer(&server)?;
+    let server = socket::connect_to_same_user(address)?;
     server.set_nonblocking(false)?;
     Ok(server)
-}
-
-fn check_peer(stream: &UnixStream) -> io::Result<()> {
-    let peer = socket::peer(stream)?;
-    match (peer.uid, peer.gid) == (process::uid(), process::gid()) {
-        true => Ok(()),
-        false => Err(ErrorKind::PermissionDenied.into()),
-    }
 }
 
 /// Returns the server's reply, or `None` if it has exited or could not fork.
@@ -316,7 +306,9 @@ impl Server {
 
     /// `None` if the store is not for this process.
     fn read_request(&self, caller: &mut UnixStream) -> io::Result<Option<Offer>> {
-        check_peer(caller)?;
+        if !socket::is_same_user(caller) {
+            return Err(ErrorKind::PermissionDenied.into());
+        }
         caller.set_read_timeout(Some(REQUEST_TIMEOUT))?;
         let Request { offer, fingerprint } = read_frame(caller, LIMIT_BEFORE_AUTH)?;
         let suits = fingerprint.is_none_or(|it| self.store.suits(&it));

@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use self::job::{End, Job};
-pub(crate) use self::view::{is_same_user, service_name};
+pub(crate) use self::view::service_name;
 use self::watches::Watches;
 use crate::sys::poll::{self, Interest};
 use crate::sys::{limits, unix};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::config::Paths;
 use crate::sys::limits::{self, RLIMIT_AS, RLIMIT_CPU, RLIMIT_DATA, RLIMIT_FSIZE, RLIMIT_NOFILE};
-use crate::sys::{process, socket};
+use crate::sys::socket;
 
 /// What determines the result of a lookup, apart from the working directory.
 #[derive(Debug, PartialEq)]
@@ -86,10 +86,6 @@ pub(super) fn has_same_access(warden: &UnixStream) -> io::Result<bool> {
         let mounts = fs::read(process.join("mountinfo"))?;
         io::Result::Ok((Credentials::of(&process)?, mounts))
     };
-    Ok(is_same_user(warden) && access(&socket::peer_pid(warden)?.to_string())? == access("self")?)
-}
-
-/// Any user can bind an abstract address, or connect to it.
-pub(crate) fn is_same_user(other: &UnixStream) -> bool {
-    socket::peer(other).is_ok_and(|it| (it.uid, it.gid) == (process::uid(), process::gid()))
+    Ok(socket::is_same_user(warden)
+        && access(&socket::peer_pid(warden)?.to_string())? == access("self")?)
 }

@@ -7,7 +7,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::process::Child;
 
-use crate::home::software::{JOB_ENDED, NEW_HOST, is_same_user, service_name};
+use crate::home::software::{JOB_ENDED, NEW_HOST, service_name};
 use crate::sys::{lease, process, socket, spawn};
 
 #[derive(Default)]
@@ -49,10 +49,7 @@ impl SoftwareService {
     fn connect(&mut self, name: &str) -> io::Result<UnixStream> {
         let address = SocketAddr::from_abstract_name(name)?;
         let listener = UnixListener::bind_addr(&address);
-        let socket = UnixStream::from(mio::net::UnixStream::connect_addr(&address)?);
-        if !is_same_user(&socket) {
-            return Err(io::ErrorKind::PermissionDenied.into());
-        }
+        let socket = socket::connect_to_same_user(&address)?;
         if let Ok(listener) = listener {
             self.children.push(start(listener)?);
         }
