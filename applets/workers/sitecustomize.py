@@ -26,7 +26,8 @@ NUMPY_DISABLE = os.environ.get("MOS_NUMPY_DISABLE", "")
 IN_WORKER = "MOS_IN_WORKER"
 words = getattr(sys, "argv", [])
 is_loky_worker = words[1:2] == ["--process-name"] and "LokyProcess" in str(words)
-starting_role = None
+# Of the process that is being started: its role, and the signal mask that a template has replaced.
+starting_role = starting_mask = None
 repeats_tasks = sys.version_info >= (3, 8) and bool(os.environ.get("MOS_RETRY_TASKS"))
 # For each module, the patches that --workers and a Jupyter kernel need.
 patches = {}  # type: dict[str, list[Callable[[ModuleType], None]]]
@@ -67,13 +68,14 @@ def patch_process(module):
         return SPAWNED if queue._mos_is_lasting else None
 
     def start_and_announce(self):
-        global starting_role
+        global starting_role, starting_mask
         queue = task_queue(self)
         state = vars(queue) if queue and "_mos_is_clone" not in vars(self) else {}
         demand, broker = state.get("_mos_demand"), state.get("_mos_broker")
         if demand:
             demand.before_start(self)
         role = starting_role = role_of(self, queue)
+        starting_mask = vars(self).get("_mos_template", [None])[-1]
         if role:
             self._mos_role = role
             announce(PARENT)
@@ -103,11 +105,17 @@ def patch_spawn(module):
     get_data, prepare = module.get_preparation_data, module.prepare
 
     def announce_and_prepare(data):
+        if data.get("mos_mask") is not None:
+            import signal
+
+            signal.pthread_sigmask(signal.SIG_SETMASK, data["mos_mask"])
         announce(data.get("mos_role") or CHILD)
         return prepare(data)
 
-    module.get_preparation_data = lambda *args, **kwargs: dict(get_data(*args, **kwargs), mos_role=starting_role)
-    module.prepare = announce_and_prepare
+    def get_more_data(*args, **kwargs):
+        return dict(get_data(*args, **kwargs), mos_role=starting_role, mos_mask=starting_mask)
+
+    module.get_preparation_data, module.prepare = get_more_data, announce_and_prepare
 
 
 def announce_role():
@@ -132,6 +140,7 @@ def patch_helper(cls, name):
 
 ANNOUNCERS = {
     "multiprocess.process": patch_process,
+    "multiprocess.spawn": patch_spawn,
     "multiprocessing.process": patch_process,
     "multiprocessing.spawn": patch_spawn,
     "multiprocessing.pool": lambda it: patch_helper(it.Pool, "_setup_queues"),

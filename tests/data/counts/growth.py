@@ -4,6 +4,7 @@ import multiprocessing
 import multiprocessing.pool
 import os
 import queue
+import signal
 import socket
 import sys
 import threading
@@ -12,6 +13,7 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 N = os.cpu_count()
 NODE = len(os.environ["MOS_HOME_CPUS"].split(","))
 FORK = multiprocessing.get_context("fork")
+BLOCKED_AT_IMPORT = signal.pthread_sigmask(signal.SIG_BLOCK, [])
 barrier = None
 
 
@@ -37,6 +39,7 @@ def set_barrier(value):
 
 def meet(_):
     barrier.wait()
+    assert not BLOCKED_AT_IMPORT, BLOCKED_AT_IMPORT
     return (
         os.environ["PHASE"],
         os.getcwd(),
