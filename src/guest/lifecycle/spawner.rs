@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 
 use crate::guest::host::Syscall;
-use crate::guest::task::{Action, Current, HIGH_FDS, Task, Thread, ThreadIndex, padded};
+use crate::guest::task::{Action, Current, Task, Thread, ThreadIndex, padded};
 use crate::migrate::deputy::ticket::Ticket;
 use crate::migrate::deputy::{Deputy, checked};
 use crate::migrate::target::{self, Reception};
@@ -104,9 +104,6 @@ impl Spawner {
             Some(address) => address,
             None => *self.address.insert(current.deputy().channel_peer()?),
         };
-        // The caller's own channel shows how high an fd may be.
-        let own = current.thread().channel_fd().arg();
-        let min = HIGH_FDS.into_iter().find(|min| *min <= own).unwrap_or(own);
         let encrypted = ktls::is_active(&current.deputy().end());
         let mut announce = || -> io::Result<_> {
             let token = target::announce_channel(&mut control)?;
@@ -114,7 +111,7 @@ impl Spawner {
             Ok((token, Ticket::parse(&ticket)?, keys))
         };
         let (mut token, mut ticket, mut keys) = announce()?;
-        let mut fd = current.open_recorded(min, |current, min| {
+        let mut fd = current.open_recorded(current.high_fd(), |current, min| {
             let slot = (current.home().pid, min);
             (current.deputy()).open_channel_at(slot, (address, port), ticket)
         })?;

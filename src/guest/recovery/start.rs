@@ -139,8 +139,10 @@ impl Protection {
 
     /// Opens a detached journal. The warden reports a failure.
     pub(super) fn create(&mut self, current: &mut Current) -> io::Result<bool> {
+        let highest = current.high_fd().max(HIGH_FDS[HIGH_FDS.len() - 1]);
+        let mut places = HIGH_FDS.into_iter().filter(|min| *min <= highest);
         let open = |min| current.open_recorded(min, open_journal).transpose();
-        let Some(Ok(fd)) = HIGH_FDS.into_iter().find_map(open) else {
+        let Some(Ok(fd)) = places.find_map(open) else {
             self.schedule.on_failure(Instant::now());
             return Ok(false);
         };

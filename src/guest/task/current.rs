@@ -190,6 +190,12 @@ impl Current<'_> {
         Ok(high.map(Fd::from_arg))
     }
 
+    /// The first of [`HIGH_FDS`] that the limit on fds allows, as this thread's channel shows.
+    pub(crate) fn high_fd(&self) -> u64 {
+        let own = self.thread().channel_fd().arg();
+        HIGH_FDS.into_iter().find(|min| *min <= own).unwrap_or(own)
+    }
+
     /// Has `open` create the lowest free fd from the number that it is given, which is at least `min`.
     /// A rollback or recovery closes that fd until the caller revokes [`Deputy::close_on_loss`].
     pub(crate) fn open_recorded(
@@ -202,9 +208,13 @@ impl Current<'_> {
         }
         let is_unused = |fd: &u64| !self.fds().is_hidden(Fd::from_arg(*fd));
         let next = (min..).find(is_unused).unwrap_or(min);
-        // This host may die before it gets the reply.
-        let expected = (self.try_home(abi::SYS_FCNTL, [next, abi::F_GETFD])? < 0).then_some(next);
-        self.deputy().close_on_loss(expected)?;
+        // This host may die before it gets the reply. A syscall in flight could take the number first.
+        let is_certain = self.threads.iter().all(|it| it.forwarded().is_none())
+            && self.try_home(abi::SYS_FCNTL, [next, abi::F_GETFD])? < 0;
+        let expected = is_certain.then_some(next);
+        if is_certain {
+            self.deputy().close_on_loss(expected)?;
+        }
         let opened = open(self, next);
         let fd = opened.as_ref().ok().copied().flatten();
         if fd != expected {
