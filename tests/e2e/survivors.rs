@@ -278,23 +278,31 @@ fn a_recovery_never_truncates_the_lines_of_another_process() {
 /// The cgroup is a mock, which only the job sees.
 #[test]
 fn a_process_that_does_not_fit_at_home_waits_for_a_node() {
-    with_nodes(
-        3,
-        r#"
+    waits_for_a_node("a", 2);
+}
+
+#[test]
+fn the_wait_for_a_node_is_reported_although_a_file_must_be_truncated() {
+    waits_for_a_node("w", 12);
+}
+
+fn waits_for_a_node(mode: &str, lines: u32) {
+    let text = r#"
         unshare -m true && grep -q '^0::' /proc/self/cgroup || skip "root and cgroup v2"
         mkdir cgroup; : >limit
         unshare -m sh -c 'mount --bind cgroup /sys/fs/cgroup && exec "$@"' - \
-            mosrun --survive -2 $python -S $data/logger.py a 32 2>errors & p=$!
-        run_to 2
+            mosrun --survive -2 $python -S $data/logger.py $mode 32 2>errors & p=$!
+        run_to $lines
         echo $((100 << 20)) >cgroup/memory.current; echo $((120 << 20)) >cgroup/memory.max
-        for node in 2 3; do mos at $node mosctl block; done
+        cpus=$(mos nproc); has_no_servers() { [ $(mos nproc) = $((cpus / 3)) ]; }
+        for node in 2 3; do mos at $node mosctl block; done; until_ok has_no_servers
         node_dies; until_ok grep "waits for a node with [0-9]* MB" errors
         mosps -w | grep -q "waits for a node" || fail "$(mosps -w)"
-        mos at 3 mosctl noblock; until_ok at_node $p 3; run_to 3
+        mos at 3 mosctl noblock; until_ok at_node $p 3; run_to $((lines + 1))
         [ $(awk '/^VmHWM/ { print $2 }' /proc/$p/status) -lt 32000 ] || fail "its memory has been at home"
-        touch stop; wait $p && seq 3 | cmp - log || fail "$(cat log errors)"
-        "#,
-    );
+        touch stop; wait $p && seq $((lines + 1)) | cmp - log || fail "$(cat log errors)"
+        "#;
+    with_nodes(3, &format!("mode={mode} lines={lines}{text}"));
 }
 
 #[test]

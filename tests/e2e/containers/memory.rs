@@ -125,6 +125,19 @@ fn an_evicted_process_that_does_not_fit_goes_to_another_server() {
 }
 
 #[test]
+fn an_evicted_process_that_fits_nowhere_says_so_and_waits_for_a_server() {
+    run(r#"
+        limit_home 64; mos at 3 mosctl block
+        small mosrun --survive $python $data/returns.py idle 80 >out 2>errors & job=$!
+        until_ok test -e ready
+        mos at 2 mosctl expel & expel=$!
+        until_ok grep 'waits to return home (its node has evicted it): it needs [0-9]* MB' errors
+        mos at 3 mosctl noblock; until_ok at_node $job 3; wait $expel; touch stop
+        ends $job && grep -qx 3 out || fail "$(cat out errors)"
+    "#);
+}
+
+#[test]
 fn journals_are_in_tmpdir_unless_that_is_memory() {
     run(r#"
         [ $(stat -fc %T .) != tmpfs -a $(stat -fc %T /var/tmp) != tmpfs ] || skip "temporary files on a disk"

@@ -43,7 +43,7 @@ impl Warden {
                     .describe(pid)
                     .filter(|it| before.as_ref() != Some(it))
                 {
-                    self.report_wait(pid, protection, &state);
+                    self.report_wait(pid, &state);
                 }
             }
             Err(why) => {
@@ -125,10 +125,15 @@ impl Warden {
         }
     }
 
-    fn report_wait(&mut self, pid: Pid, protection: Protection, state: &str) {
+    fn report_wait(&mut self, pid: Pid, state: &str) {
         let text = format!("has lost its node; {state}");
         // Standard error may be one of the files that the recovery must truncate.
-        if !protection.has_appended && self.recoveries.count_waiting() == 1 {
+        let is_safe = recovery::appended_files(pid.0).is_ok_and(|files| {
+            files
+                .iter()
+                .all(|it| Some(it.id) != self.tree.stderr().id())
+        });
+        if is_safe && self.recoveries.count_waiting() == 1 {
             tell_user(&self.tree, pid, &format!("process {pid} {text}"));
         }
         Event::of(pid, Change::Warning(text)).report();

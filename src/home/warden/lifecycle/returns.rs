@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::{Duration, Instant};
 
+use crate::balance::{Site, typical_s};
 use crate::config;
 use crate::home::warden::Warden;
 use crate::home::warden::link::nodes;
@@ -155,7 +156,8 @@ impl Warden {
                 self.abandon_return(pid);
             }
             Decision::Report => self.report_shortage(pid, demand, "waits to return home", &text),
-            Decision::Wait if demand.urgency == Urgency::Evicted => self.send_onward(pid, demand),
+            Decision::Wait
+                if demand.urgency == Urgency::Evicted && self.send_onward(pid, demand) => {}
             Decision::Wait => {
                 self.send_hosts(self.home_copies.reclaim_all(&self.tree));
                 if needed <= room.free + room.swap + shortage.releasable {
@@ -244,12 +246,16 @@ impl Warden {
         let _ = unix::kill(pid.0, abi::SIGKILL);
     }
 
-    fn send_onward(&mut self, pid: Pid, demand: Demand) {
-        if let Some(process) = self.tree.get(pid).filter(|it| !it.has_request())
-            && let Some(node) = server_for(demand.size, process.node())
-        {
+    /// Returns false if no other server has room.
+    fn send_onward(&mut self, pid: Pid, demand: Demand) -> bool {
+        let Some(process) = self.tree.get(pid).filter(|it| !it.has_request()) else {
+            return true;
+        };
+        let server = server_for(demand.size, process.node());
+        if let Some(node) = server {
             self.submit(pid, Request::queued(Target::Node(node)));
         }
+        server.is_some()
     }
 
     /// Sends the largest worker that can migrate to a server, unless a process is leaving already.
@@ -281,15 +287,16 @@ impl Warden {
     }
 }
 
-/// A server with room for `bytes`, preferably on an idle CPU. The choice is random, because a node
-/// may refuse the process, and because its report does not show the latest arrivals.
+/// A server with room for `bytes`, preferably a fast one. The choice is random, because a node may
+/// refuse the process, and because its report does not show the latest arrivals.
 fn server_for(bytes: u64, except: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
     let has_room =
         |(node, load): &(_, Load)| Some(*node) != except && u64::from(load.room_mb()) > bytes >> 20;
-    let weight = |(_, load): &(_, Load)| {
-        let idle = (100 * u32::from(load.cpus)).saturating_sub(load.running());
-        unix::random_u64() % u64::from(idle + 25)
+    let rate = |(node, load)| {
+        let seconds = typical_s(&Site::new(node, &load));
+        (unix::chance() / seconds.powi(2), node)
     };
     let servers = nodes::servers().ok()?.into_iter().filter(has_room);
-    servers.max_by_key(weight).map(|it| it.0)
+    let best = servers.map(rate).max_by(|a, b| a.0.total_cmp(&b.0));
+    best.map(|it| it.1)
 }

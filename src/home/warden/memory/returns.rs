@@ -241,14 +241,17 @@ impl Returns {
             wait.idle_since = now;
         }
         let Shortage { needed, room, .. } = *shortage;
-        let patience = if demand.size > room.limit + room.swap {
+        let patience = if demand.urgency == Urgency::Evicted {
+            // A server may yet have room.
+            timeout.max(HOPELESS_WAIT)
+        } else if demand.size > room.limit + room.swap {
             Duration::ZERO
         } else if room.is_dedicated && needed > room.free + room.swap + shortage.releasable {
             HOPELESS_WAIT
         } else {
             timeout.max(HOPELESS_WAIT)
         };
-        if demand.urgency == Urgency::Required && now >= wait.idle_since + patience {
+        if now >= wait.idle_since + patience {
             Decision::GiveUp
         } else if now >= wait.since + HOLD
             && self
@@ -328,7 +331,8 @@ mod tests {
             (50, Urgency::Required, 0, false, Some(20)),
             (50, Urgency::Required, 0, true, None),
             (50, Urgency::Required, 90, false, Some(60)),
-            (101, Urgency::Evicted, 0, false, None),
+            (101, Urgency::Evicted, 0, false, Some(60)),
+            (101, Urgency::Evicted, 0, true, None),
         ] {
             let room = Room {
                 limit: 100,

@@ -45,7 +45,7 @@ impl Stderr {
         let text = terminal::printable(text).to_string();
         let mut write = move || {
             if file.write_all(text.as_bytes()).is_err() {
-                log::info!("{}", text.trim_end());
+                log::warn!("{}", text.trim_end());
             }
         };
         if has_room {
@@ -62,10 +62,15 @@ impl Stderr {
         }
     }
 
+    /// Its device and inode number.
+    pub(crate) fn id(&self) -> Option<(u64, u64)> {
+        let status = self.path.as_ref()?.metadata().ok()?;
+        Some((status.dev(), status.ino()))
+    }
+
     /// Whether `fd` of a process writes to it.
     pub(crate) fn is_behind(&self, Pid(pid): Pid, fd: i32) -> bool {
-        let status = self.path.as_ref().and_then(|it| it.metadata().ok());
-        status.is_some_and(|it| tracked::file_of(pid, fd).ok() == Some((it.dev(), it.ino())))
+        (self.id()).is_some_and(|id| tracked::file_of(pid, fd).ok() == Some(id))
             && procfs::writes(pid, fd).unwrap_or(false)
     }
 

@@ -138,6 +138,8 @@ fn processes_stay_at_home_for_several_reasons() {
         &stuck(Some("its node lacks avx512f"), Some(8.0)),
         "--portable",
     );
+    let hidden = stuck(Some("it is in another pid namespace"), Some(8.0));
+    expect(&hidden, "omit --pid");
     expect(&stuck(None, Some(0.5)), "other nodes were busy");
     expect(&stuck(None, Some(8.0)), "expected no gain");
     expect(&stuck(None, None), "unknown");
