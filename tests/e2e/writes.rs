@@ -121,7 +121,7 @@ fn a_late_failure_ends_the_process_before_its_next_effect() {
             [ "$result" = "3 errno 28 out" ] || break
         done
         [ "$result" = "137 out" ] || fail "$result"
-        until_ok grep "deferred write has failed: .*/out: No space left" errors
+        until_ok grep "deferred write has failed: No space left.*/out" errors
         "#;
     run(&format!("{SMALL_DISK}{LATE_FAILURE}{script}"));
 }

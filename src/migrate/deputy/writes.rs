@@ -240,7 +240,8 @@ impl Deputy {
             let error = io::Error::from_raw_os_error(errno as i32);
             self.writes.unsent = Batch::default();
             let path = self.file_behind(step.fd).unwrap_or_default();
-            let failure = format!("{WRITE_FAILED}: {path}: {error}");
+            // The warden cuts a long cause short.
+            let failure = format!("{WRITE_FAILED}: {error}: {path}");
             log::warn!("{failure}");
             self.writes.failure = Some(failure);
         }
