@@ -75,6 +75,9 @@ def put_variable(
 def patch_os(module: "ModuleType") -> None:
     """Only the C library gets the limited values. The program may use os.environ as a count."""
     counts.replace(module, "putenv", put_variable)
+    for environ in module.environ, module.environb:
+        if "putenv" in vars(environ):  # Python 3.8 keeps its own reference.
+            environ.putenv = module.putenv
     for name in VARIABLES:
         value, requested = os.environb.get(name), os.environb.pop(REQUESTED + name, b"")
         if value:

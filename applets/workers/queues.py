@@ -115,7 +115,7 @@ class Transfer:
 class Write(Transfer):
     kind, next_read = WRITE, None
     # Other workers hold the lock briefly, but this one must not wait here for a task.
-    read_timeout = 0.002
+    read_timeout: "float | None" = 0.002
 
     def set_message(self, prefix, data):
         """Data that takes several requests anyway is not copied to join its prefix."""
