@@ -9,6 +9,22 @@ use mos::sys::spawn::fresh;
 
 use super::require;
 
+/// cargo without the variables that it sets for a test. The build script of ring depends on them, so
+/// the next ordinary build would compile it and mos again.
+pub fn cargo() -> Command {
+    let mut cargo = fresh(env!("CARGO"));
+    for (name, _) in std::env::vars_os() {
+        let is_for_test = |it| name.to_string_lossy().starts_with(it);
+        if ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"]
+            .into_iter()
+            .any(is_for_test)
+        {
+            cargo.env_remove(&name);
+        }
+    }
+    cargo
+}
+
 /// The stdout of a command that must succeed.
 pub fn output(command: &mut Command) -> String {
     let out = command.output().unwrap();
@@ -59,7 +75,7 @@ pub fn binary(commit: &str) -> Option<PathBuf> {
     }
     let (package, name) = (package(commit)?, format!("mos-{commit}"));
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-    let mut cargo = fresh(env!("CARGO"));
+    let mut cargo = cargo();
     cargo.current_dir(&package).env("CARGO_TARGET_DIR", target);
     cargo.env("CARGO_INCREMENTAL", "0");
     cargo.arg(format!("--config=profile.dev.package.{name}.debug=0"));

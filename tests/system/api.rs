@@ -25,7 +25,7 @@ fn document(package: &Path, file: &Path) {
     let _guard = OUTPUT_FILE.lock().unwrap();
     // The dependencies that clippy has checked are reused.
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-    let mut cargo = fresh(env!("CARGO"));
+    let mut cargo = release::cargo();
     cargo.current_dir(package).env("CARGO_TARGET_DIR", target);
     cargo.env("RUSTDOC", source("api/rustdoc"));
     cargo

@@ -50,7 +50,7 @@ pub fn vm(series: usize) -> Option<Command> {
 }
 
 fn build_e2e() -> String {
-    let mut cargo = fresh(env!("CARGO"));
+    let mut cargo = release::cargo();
     cargo.args(["test", "--test", "e2e", "--no-run", "--message-format=json"]);
     if !cfg!(debug_assertions) {
         cargo.arg("--release");
