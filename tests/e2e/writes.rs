@@ -13,6 +13,23 @@ fn a_reader_at_home_sees_all_that_a_protected_writer_tells_it_of() {
     compare_with_native(24, "--workers -L -h", "2 0");
 }
 
+#[test]
+fn a_reader_sees_all_that_a_mailbox_tells_it_of() {
+    run(r#"
+        mosrun $w mail || fail "status $?"
+        [ $(batches) -ge 40 ] || fail "only $(batches) batches"
+        "#);
+}
+
+#[test]
+fn a_small_file_is_read_with_one_request() {
+    run(r#"
+        seq 200000 | split -l 1000 -d -a 3 - i
+        mosrun -L -2 $w peruse || fail "status $?"
+        [ $(requests) -ge 200 -a $(requests) -lt 400 ] || fail "$(requests) requests for 200 files"
+        "#);
+}
+
 /// Each mode has at least 2,000 writes, or 1,400 syscalls on small files. On a slow machine, timeouts
 /// add up to one request for each 10 ms.
 fn needs_few_requests(options: &str, limits: &str) {

@@ -3,6 +3,8 @@
  *   tell SEED STEPS NODE NODE   A writer changes files at random, and tells a reader in various ways. 0 means natively.
  *   lines|append|copy|spread    8 MB in pieces of 4 kB: to one file, with O_APPEND, from "input", or to eight files.
  *   small                       200 small files, as Python writes them.
+ *   peruse                      Reads the 200 small files "i000" to "i199", as Python does.
+ *   mail                        A writer on node 2 tells a reader on node 3 the size of "out", through a mailbox.
  *   fill [told]                 Writes "out" until that fails. With "told", it first writes a little and waits for a line.
  *   mapped                      Maps "out" on node 2, writes to it, and prints the mapping.
  *   records COUNT TAG           Appends numbered records to "out", and then makes the directory "done". */
@@ -227,6 +229,41 @@ static void small(void) {
     }
 }
 
+static void peruse(void) {
+    for (int i = 0; i < 200; i++) {
+        struct stat status;
+        sprintf(buffer, "i%03d", i);
+        int fd = open(buffer, O_RDONLY | O_CLOEXEC);
+        CHECK(!fstat(fd, &status) && !isatty(fd) && lseek(fd, 0, SEEK_CUR) == 0);
+        CHECK(read(fd, buffer, LARGE) == status.st_size && !read(fd, buffer, LARGE) && !close(fd));
+    }
+}
+
+/* In a long series of messages, the guest sends them without its host. */
+static void mail(void) {
+    int file = open("out", O_WRONLY | O_CREAT | O_TRUNC, 0644), box = open("/proc/mosix/mybox", O_CREAT, 0), writer;
+    long size = 0;
+    sprintf(buffer, "/proc/mosix/mbox/0.0.0.0/%d", getpid());
+    EQ(open("/proc/self/migrate", O_WRONLY | O_CREAT, (writer = fork()) ? 3 : 2), 0);
+    if (!writer) {
+        CHECK((box = open(buffer, O_WRONLY)) >= 0);
+        for (int round = 1; round <= 40; round++) {
+            for (int i = 0; i < 8; i++)
+                size += write(file, data, 100);
+            for (int i = 0; i < (round % 4 ? 1 : CHATTER); i++)
+                EQ(write(box, &size, sizeof size), sizeof size);
+            /* No syscall sends the writes meanwhile. */
+            for (double start = t_now(); t_now() < start + 0.02;) {}
+        }
+        _exit(0);
+    }
+    for (struct stat status = {0}; size < 40 * 800;) {
+        EQ(read(box, &size, sizeof size), sizeof size);
+        CHECK(status.st_size >= size || (!fstat(file, &status) && status.st_size >= size));
+    }
+    CHECK(wait(&writer) > 0 && writer == 0);
+}
+
 static void fill(int is_told) {
     int fd = open("out", O_WRONLY | O_CREAT | O_TRUNC, 0644);
     long total = 0, count;
@@ -266,6 +303,10 @@ int main(int argc, char **argv) {
         tell_all(argv + 2);
     else if (!strcmp(argv[1], "small"))
         small();
+    else if (!strcmp(argv[1], "peruse"))
+        peruse();
+    else if (!strcmp(argv[1], "mail"))
+        mail();
     else if (!strcmp(argv[1], "mapped"))
         write_mapped();
     else if (!strcmp(argv[1], "fill"))
