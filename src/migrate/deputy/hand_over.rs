@@ -46,7 +46,7 @@ impl Deputy {
 
     /// Lets the deputy's ends of these channels outlast a network outage.
     pub(crate) fn extend_timeouts(&mut self, fds: &[Fd]) -> io::Result<()> {
-        self.set_socket_option(fds, outage_option())
+        self.set_socket_options(fds, &[outage_option()])
     }
 
     /// Reverses [`Deputy::extend_timeouts`].
@@ -55,23 +55,22 @@ impl Deputy {
         let mut defaults = tcp_options()
             .into_iter()
             .filter(|it| (it.0, it.1) == (level, name));
-        defaults.try_for_each(|option| self.set_socket_option(fds, option))
+        defaults.try_for_each(|option| self.set_socket_options(fds, &[option]))
     }
 
-    fn set_socket_option(
-        &mut self,
-        fds: &[Fd],
-        (level, name, value): (i32, i32, i32),
-    ) -> io::Result<()> {
+    fn set_socket_options(&mut self, fds: &[Fd], options: &[(i32, i32, i32)]) -> io::Result<()> {
         const MAX_BATCH: usize = 128;
-        let value = value.to_le_bytes();
-        let call = |fd: &Fd| {
-            let mut args = [fd.arg(), level as u64, name as u64, 0, 4, 0].map(Given::Word);
-            args[3] = Given::Text(&value);
-            (abi::SYS_SETSOCKOPT, args)
-        };
-        for fds in fds.chunks(MAX_BATCH) {
-            for (result, _) in self.list(&Vec::from_iter(fds.iter().map(call)))? {
+        let values = Vec::from_iter(options.iter().map(|it| it.2.to_le_bytes()));
+        let mut calls = Vec::new();
+        for fd in fds {
+            for ((level, name, _), value) in options.iter().zip(&values) {
+                let (nr, mut args) = set_option(*level, *name, value);
+                args[0] = Given::Word(fd.arg());
+                calls.push((nr, args));
+            }
+        }
+        for calls in calls.chunks(MAX_BATCH) {
+            for (result, _) in self.list(calls)? {
                 checked(result)?;
             }
         }
@@ -94,7 +93,7 @@ impl Deputy {
         let socket = [word(abi::AF_INET), word(kind), none, none, none];
         let mut calls: Vec<ListedCall<'_>> = vec![call(abi::SYS_SOCKET, socket)];
         let long = outage_option();
-        let options = tcp_options().map(|it| {
+        let options = channel_options().map(|it| {
             if (it.0, it.1) == (long.0, long.1) && !self.is_protected {
                 long
             } else {
@@ -231,10 +230,7 @@ impl Deputy {
     ) -> io::Result<()> {
         let address = address(node, port);
         // A dead link ends the channel at both ends, also while nothing is said.
-        for (level, name, value) in tcp_options() {
-            let args = [fd, level as u64, name as u64, 0, 4, 0];
-            self.call_with(abi::SYS_SETSOCKOPT, args, 3, &value.to_le_bytes())?;
-        }
+        self.set_socket_options(&[Fd::from_arg(fd)], &channel_options())?;
         self.call_with(abi::SYS_CONNECT, [fd, 0, 16, 0, 0, 0], 1, &address)?;
         let greeting = greeting(&token);
         let sent = self.call_with(
@@ -379,6 +375,21 @@ impl Deputy {
             _ => Err(wrong("first answer")),
         }
     }
+}
+
+/// With `TCP_DEFER_ACCEPT`, the kernel completes the handshake only with the greeting. A mosd that is
+/// flooded would otherwise close the connection as an idle one.
+fn channel_options() -> [(i32, i32, i32); 7] {
+    let [a, b, c, d, e, f] = tcp_options();
+    [
+        a,
+        b,
+        c,
+        d,
+        e,
+        f,
+        (libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT, 1),
+    ]
 }
 
 fn outage_option() -> (i32, i32, i32) {
