@@ -79,7 +79,9 @@ needs ss
 for _ in range(100): one = threading.Thread(); one.start(); one.join()' || fail "threads"
         # These live until their warden has heard of them.
         mosrun -L -2 sh -c 'for i in $(seq 40); do sleep 301 & done; wait' & root=$!
-        all_told() { [ $(ss -Htn state established dst $(address 1) | wc -l) -gt 40 ]; }; until_ok all_told
+        # Each has a channel, and then a connection to the warden.
+        all_told() { [ $(pgrep -cP $root) = 40 -a $(ss -Htn state established dst $(address 1) | wc -l) -ge 80 ]; }
+        until_ok all_told
         pkill -P $root; wait $root
         [ $(($(kept 1) - home)) -lt 20 ] && [ $(($(kept 2) - there)) -lt 20 ] || fail "$(kept 1) to home, $(kept 2) to node 2"
         "#,

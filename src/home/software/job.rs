@@ -25,7 +25,7 @@ use crate::cache::software::{REQUEST_LIMIT, Request, ServiceFd, Update, Welcome}
 use crate::migrate::limit_silence;
 use crate::migrate::route::Delivery;
 use crate::sys::poll::{self, Interest};
-use crate::sys::socket;
+use crate::sys::{connections, socket};
 use crate::wire::frame::{read_frame, write_frame};
 
 struct Manifest {
@@ -92,6 +92,10 @@ impl Job {
         let thread = std::thread::Builder::new().spawn(move || {
             if let Err(error) = job.serve_host(&conn) {
                 log::debug!("the connection to a host has ended: {error}");
+                if error.kind() == io::ErrorKind::UnexpectedEof {
+                    // Otherwise the node would keep a port in TIME_WAIT for each former guest.
+                    connections::end_at_once(&*conn);
+                }
             }
         });
         Some((thread.ok()?, weak))
