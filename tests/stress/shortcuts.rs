@@ -66,10 +66,12 @@ fn others_may_move_stop_kill_and_write() {
         begin; echo "a third one" >/proc/$writer/fd/1; until_ok test -s read; end $'a third one\n'
         begin; kill -9 $(of_home mos-warden | tail -n 1); until_ok known $writer; until_ok known $reader; end
         # What a process has written before it is killed is read.
-        begin killed; end
+        is_killed() { wait $job; [ $? = 137 ] || fail "mospipe has hidden a killed program"; }
+        begin killed; touch stop; is_killed; cmp read written || fail "$(cat read) of $(cat written)"
         begin; kill -9 $reader; wait $job; [ ! -e /proc/$writer ] || fail "the writer has had no signal"
         # So is what had come from a node that has died.
-        begin; kill -9 $(mos at 2 mosps -A | awk '/counts/ { print $1 }'); wait $job || fail "the reader of a lost writer: $(cat read)"
+        begin 2>errors; kill -9 $(mos at 2 mosps -A | awk '/counts/ { print $1 }'); is_killed
+        ! grep "at checks line" errors || fail "the reader of a lost writer"
         "#;
     playground(3, &format!("{PRELUDE}{script}"));
 }

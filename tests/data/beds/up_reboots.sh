@@ -28,7 +28,12 @@ signal_all() {
 }
 logged() { waitfor grep "$1" "$(etc 1)/var/mosd.log"; }
 runs_on() { me mosps -p "$1" | grep -q "^ *$1  *[^ ]*  *$2 "; }
-rejoins() { waitfor me mosbatch "-$1" -E/ true; }
+# A node takes batch jobs before the login that has started it ends, and before home has its report.
+rejoins() {
+    waitfor me mosbatch "-$1" -E/ true
+    logged "node $1 .* has rebooted; mosd started"
+}
+are_all_up() { me mosctl localstatus | grep "3 of 3 nodes"; }
 
 boot 2
 boot 3
@@ -59,6 +64,7 @@ echo "guests return over a new ssh session"
 
 for m in 2 3; do boot $m; done
 for m in 2 3; do rejoins $m; done
+waitfor are_all_up
 echo "hosts rejoin"
 
 start_job 2>"$D/errors"
