@@ -84,7 +84,7 @@ impl ToolExec {
         let argv = push(&[&name.to_le_bytes(), &path.to_le_bytes(), &arguments])?;
         let mask = task.sigmask()?;
         let mask_at = push(&[&mask.to_le_bytes()])?;
-        let set_mask = [abi::SIG_SETMASK as u64, mask_at, 0, WORD, 0, 0];
+        let set_mask = [abi::SIG_SETMASK, mask_at, 0, WORD, 0, 0];
         let execute = [abi::AT_FDCWD as u64, wrapper, argv, envp, 0, 0];
         let calls = [
             // The code blocks all signals first, and the wrapper would inherit that mask.
