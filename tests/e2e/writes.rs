@@ -97,7 +97,7 @@ fn a_file_size_limit_fails_the_same_write() {
 /// `on_disk SCRIPT` runs it in a tmpfs of 2 GiB, which `shrink` limits to the present use and so many KiB.
 const SMALL_DISK: &str = r#"
 unshare -Urm true || skip "user namespaces"
-shrink() { mount -o remount,size=$(($(df -k --output=used . | tail -1) + $1))k $PWD || fail remount; }
+shrink() { mount --options-mode ignore -o remount,size=$(($(df -k --output=used . | tail -1) + $1))k $PWD || fail remount; }
 on_disk() {
     mkdir -p disk
     w=$w unshare $([ $UID = 0 ] || echo -Ur) -m bash -c "$(declare -f)
