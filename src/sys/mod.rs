@@ -74,6 +74,7 @@ pub mod reflink;
 pub mod regs;
 pub mod room;
 pub(crate) mod run_times;
+pub(crate) mod same_user;
 pub mod sched;
 pub mod scheduling;
 pub mod seccomp;

@@ -9,7 +9,6 @@ use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::time::{Duration, Instant};
 
 pub use super::compat::limit_receive;
-use super::process;
 pub use super::receive::{has_data, receive, receive_up_to};
 use super::unix::check;
 
@@ -19,21 +18,6 @@ pub struct Peer {
     pub pid: i32,
     pub uid: u32,
     pub gid: u32,
-}
-
-/// Whether the other end has this process's user and group. Any user can bind an abstract address, or
-/// connect to it.
-pub(crate) fn is_same_user(socket: &UnixStream) -> bool {
-    peer(socket).is_ok_and(|it| (it.uid, it.gid) == (process::uid(), process::gid()))
-}
-
-/// Connects to a process of this user. Neither that nor the socket blocks.
-pub(crate) fn connect_to_same_user(address: &SocketAddr) -> io::Result<UnixStream> {
-    let socket = UnixStream::from(mio::net::UnixStream::connect_addr(address)?);
-    match is_same_user(&socket) {
-        true => Ok(socket),
-        false => Err(io::ErrorKind::PermissionDenied.into()),
-    }
 }
 
 /// Asks the kernel who connected to a Unix socket.

@@ -28,7 +28,7 @@ use crate::migrate::source::FRAME_LIMIT;
 use crate::sys::namespace::fork_sibling;
 use crate::sys::pagemap::Pagemap;
 use crate::sys::poll::{self, Interest};
-use crate::sys::{process, room, socket};
+use crate::sys::{process, room, same_user, socket};
 use crate::wire::client::Client;
 use crate::wire::codec;
 use crate::wire::frame::{LIMIT_BEFORE_AUTH, read_frame, write_frame};
@@ -129,7 +129,7 @@ fn address(arrival: &Arrival, summary: &Summary, slot: u32) -> io::Result<Socket
 }
 
 fn connect(address: &SocketAddr) -> io::Result<UnixStream> {
-    let server = socket::connect_to_same_user(address)?;
+    let server = same_user::connect(address)?;
     server.set_nonblocking(false)?;
     Ok(server)
 }
@@ -306,7 +306,7 @@ impl Server {
 
     /// `None` if the store is not for this process.
     fn read_request(&self, caller: &mut UnixStream) -> io::Result<Option<Offer>> {
-        if !socket::is_same_user(caller) {
+        if !same_user::is_peer_of(caller) {
             return Err(ErrorKind::PermissionDenied.into());
         }
         caller.set_read_timeout(Some(REQUEST_TIMEOUT))?;

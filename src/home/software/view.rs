@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::config::Paths;
 use crate::sys::limits::{self, RLIMIT_AS, RLIMIT_CPU, RLIMIT_DATA, RLIMIT_FSIZE, RLIMIT_NOFILE};
-use crate::sys::socket;
+use crate::sys::{same_user, socket};
 
 /// What determines the result of a lookup, apart from the working directory.
 #[derive(Debug, PartialEq)]
@@ -86,6 +86,6 @@ pub(super) fn has_same_access(warden: &UnixStream) -> io::Result<bool> {
         let mounts = fs::read(process.join("mountinfo"))?;
         io::Result::Ok((Credentials::of(&process)?, mounts))
     };
-    Ok(socket::is_same_user(warden)
+    Ok(same_user::is_peer_of(warden)
         && access(&socket::peer_pid(warden)?.to_string())? == access("self")?)
 }

@@ -8,7 +8,7 @@ use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::process::Child;
 
 use crate::home::software::{JOB_ENDED, NEW_HOST, service_name};
-use crate::sys::{lease, process, socket, spawn};
+use crate::sys::{lease, process, same_user, socket, spawn};
 
 #[derive(Default)]
 pub(crate) struct SoftwareService {
@@ -49,7 +49,7 @@ impl SoftwareService {
     fn connect(&mut self, name: &str) -> io::Result<UnixStream> {
         let address = SocketAddr::from_abstract_name(name)?;
         let listener = UnixListener::bind_addr(&address);
-        let socket = socket::connect_to_same_user(&address)?;
+        let socket = same_user::connect(&address)?;
         if let Ok(listener) = listener {
             self.children.push(start(listener)?);
         }
