@@ -131,10 +131,7 @@ impl Spawner {
             }
             Ok(Some((channel, fd)))
         });
-        channel.or_else(|error| {
-            current.deputy().close_on_loss(None)?;
-            current.close_at_home(fd).and(Err(error))
-        })
+        channel.or_else(|error| current.deputy().close_next(fd.arg()).and(Err(error)))
     }
 
     /// Creates a thread at home and then here, for a stopped caller. Returns the syscall's result.

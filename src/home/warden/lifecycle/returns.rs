@@ -156,9 +156,10 @@ impl Warden {
                 self.abandon_return(pid);
             }
             Decision::Report => self.report_shortage(pid, demand, "waits to return home", &text),
-            Decision::Wait
-                if demand.urgency == Urgency::Evicted && self.send_onward(pid, demand) => {}
             Decision::Wait => {
+                if demand.urgency == Urgency::Evicted && self.send_onward(pid, demand) {
+                    return Err(text);
+                }
                 self.send_hosts(self.home_copies.reclaim_all(&self.tree));
                 if needed <= room.free + room.swap + shortage.releasable {
                     self.discard_journals();

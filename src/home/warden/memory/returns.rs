@@ -241,12 +241,12 @@ impl Returns {
             wait.idle_since = now;
         }
         let Shortage { needed, room, .. } = *shortage;
-        let patience = if demand.urgency == Urgency::Evicted {
-            // A server may yet have room.
-            timeout.max(HOPELESS_WAIT)
-        } else if demand.size > room.limit + room.swap {
+        let cannot_be_freed = needed > room.free + room.swap + shortage.releasable;
+        // For an evicted process, a server may yet have room.
+        let needs_home = demand.urgency != Urgency::Evicted;
+        let patience = if needs_home && demand.size > room.limit + room.swap {
             Duration::ZERO
-        } else if room.is_dedicated && needed > room.free + room.swap + shortage.releasable {
+        } else if needs_home && room.is_dedicated && cannot_be_freed {
             HOPELESS_WAIT
         } else {
             timeout.max(HOPELESS_WAIT)
