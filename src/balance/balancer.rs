@@ -110,6 +110,8 @@ pub struct Balancer {
     stream: Stream,
     /// An input, which the caller keeps current.
     pub(crate) sharing: Sharing,
+    /// [`ANSWER_WAIT`], unless the caller changes it.
+    pub(crate) answer_wait: Time,
     last: u32,
     /// Not all that runs here is known yet.
     unaware: bool,
@@ -130,6 +132,7 @@ impl Balancer {
             pools: Pools::default(),
             stream: Stream::default(),
             sharing: Sharing::default(),
+            answer_wait: ANSWER_WAIT,
             last: 0,
             unaware: false,
         }
@@ -178,7 +181,7 @@ impl Balancer {
             to: place.node,
             home: process.home,
             id: self.last,
-            until: now + ANSWER_WAIT,
+            until: now + self.answer_wait,
             way: process.is_young().then(|| process.way(&self.costs)),
         });
         Asking {

@@ -14,6 +14,7 @@ use self::environment::{Block, Environment, PORTABLE, SELECTION, Selection, to_b
 use crate::config::Paths;
 use crate::image::Area;
 use crate::sys::seccomp::{Rule, Verdict};
+use crate::sys::timeout::placement;
 use crate::sys::{abi, cpu, launch, procfs};
 use crate::wire::client::Client;
 use crate::wire::control::FromMosd;
@@ -34,12 +35,12 @@ const NATIVE_OPTIONS: [&[u8]; 4] = [b"arch=native", b"tune=native", b"cpu=native
 
 /// The CPU of this node, and the distinct ones of the other live nodes.
 pub(crate) fn cluster_cpus(limit: Limit) -> io::Result<(Cpu, Vec<Cpu>)> {
-    let timeout = match limit {
+    let timeout = placement(match limit {
         Limit::Portable => PORTABLE_TIMEOUT,
         _ => FEATURES_TIMEOUT,
-    };
+    });
     let (mut client, start) = (Client::connect(&Paths::from_env())?, Instant::now());
-    client.set_timeout(Some(PORTABLE_TIMEOUT))?;
+    client.set_timeout(Some(placement(PORTABLE_TIMEOUT)))?;
     loop {
         client.send_event(&Event::CpuModels)?;
         let mut others = Vec::new();

@@ -19,6 +19,14 @@ pub fn scaled(default: Duration) -> Duration {
     default * *SECONDS / DEFAULT_SECONDS
 }
 
+/// How long to wait for a placement decision. Tests that assert a decision lengthen this with
+/// `MOS_PLACEMENT_TIMEOUT=SECONDS`, so that the machine's speed does not change it.
+pub(crate) fn placement(default: Duration) -> Duration {
+    static SECONDS: LazyLock<Option<u16>> =
+        LazyLock::new(|| std::env::var("MOS_PLACEMENT_TIMEOUT").ok()?.parse().ok());
+    default.max(Duration::from_secs(SECONDS.unwrap_or(0).into()))
+}
+
 fn seconds(setting: Option<&str>) -> u32 {
     let seconds = setting.and_then(|text| text.parse().ok());
     seconds

@@ -66,7 +66,7 @@ fn workers_start_on_better_and_on_lesser_nodes() {
         "#,
         job.display()
     );
-    scripts::balanced(&["-n", "3", "--cpus", "0", "--memory", "4000"], &script);
+    scripts::placing(&["-n", "3", "--cpus", "0", "--memory", "4000"], &script);
 }
 
 #[test]
@@ -89,6 +89,7 @@ fn a_library_that_has_no_limit_is_loaded_at_home() {
 fn an_instruction_that_would_not_fault_is_required() {
     run(r#"
         hides 2 abm
+        until_ok sh -c 'mosrun --workers true 2>&1 | grep "lacks abm"'
         library own.so "int zeros(int x) { return __builtin_clz(x); }"; cp own.so libzstd.so
         gives "refused ok;" mosrun --workers $probe 2
         [ "$(grep -c 'lacks abm; mosrun --portable' errors)" = 1 ] || fail "$(cat errors)"

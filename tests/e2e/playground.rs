@@ -13,7 +13,7 @@ use crate::support::MOS;
 use crate::support::Scratch;
 use crate::support::process;
 use crate::support::process::{signal, wait_until};
-use crate::support::{compile, require};
+use crate::support::{compile, require, scripts};
 
 const LIMIT: Duration = Duration::from_secs(180);
 
@@ -290,8 +290,7 @@ fn an_ordinary_user_can_have_one() {
 /// Programs that compute, all started on node 1, and what mosps says of them until most are elsewhere.
 const SPREAD: &str = "
 for i in 1 2 3 4 5 6; do mosrun $START sh -c 'while :; do :; done' & done
-n=0
-while [ $(mosps -O | grep -c while) -lt 3 ]; do n=$((n + 1)); [ $n -lt 150 ] || exit 7; sleep 0.2; done
+until [ $(mosps | grep -c while) = 6 ] && [ $(mosps -O | grep -c while) -ge 3 ]; do sleep 0.2; done
 moskillall -KILL
 wait
 exit 0";
@@ -314,6 +313,7 @@ fn without_balancing_programs_stay() {
     // Some weighings long. No node has such a memory.
     let script = "
 for i in 1 2 3; do mosrun sh -c 'while :; do :; done' & done
+until [ $(mosps | grep -c while) = 3 ]; do sleep 0.1; done
 sleep 3
 mosps -O | grep -c while
 mosbestnode -nm 1000000
@@ -330,6 +330,7 @@ fn the_best_node_is_an_idle_one_and_is_promised_once() {
     let scratch = Scratch::new("best");
     // Node 1 computes; a node that was told to one is not told to the next.
     let script = "
+mosrun --portable true
 mosrun -L sh -c 'while :; do :; done' &
 until [ \"$(mosbestnode -nu)\" != 1 ]; do sleep 0.1; done
 a=$(mosbestnode -u)
@@ -338,7 +339,9 @@ b=$(mosbestnode -u)
 moskillall -KILL
 wait";
     let args = ["-n", "3", "--cpus", "0", "--", "sh", "-c", script];
-    let output = process::run(playground(scratch.path(), &args), LIMIT);
+    let mut command = playground(scratch.path(), &args);
+    command.envs([scripts::PLACEMENT_TIMEOUT]);
+    let output = process::run(command, LIMIT);
     assert_eq!(String::from_utf8_lossy(&output.stdout), "differ\n");
     nothing_left(scratch.path());
 }

@@ -5,7 +5,7 @@ use crate::support::scripts;
 /// Its commands say where they run. They compute for as long as they are told, and that is too short for a start of their own, or is not.
 #[test]
 fn a_script_of_short_commands_goes_as_a_whole() {
-    scripts::balanced(
+    scripts::placing(
         &["-n", "2", "--cpus", "0/0"],
         r#"
         cd $MOSIX_ROOT
@@ -26,7 +26,7 @@ END
         spread() {
             mosrun -b sh -c "for n in 1 2 3 4 5 6; do $1 15 \$n & done; wait"
             [ "$(cat where.? | wc -l)" = 120 ] || echo "$1" >lost
-            for n in where.?; do sort -u $n; done >places
+            for file in where.?; do sort -u $file; done >places
             [ $(wc -l <places) = 6 ] && grep -q 0 places && grep -q 2 places
         }
         until_ok starts Whole 15

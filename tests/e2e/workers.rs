@@ -175,6 +175,7 @@ fn run_balanced(memory: &str, script: &str) {
     let load = FixedLoad::overloaded();
     let variables = [
         load.variable(),
+        scripts::PLACEMENT_TIMEOUT,
         (
             "MOS_LOG",
             "info,mos::guest::task::migration=debug,mos::home::warden::lifecycle=debug",

@@ -10,6 +10,9 @@ use crate::support::process;
 use crate::support::{Scratch, random, require};
 
 const LIMIT: Duration = Duration::from_secs(300);
+pub const PLACEMENT_TIMEOUT: (&str, &str) = ("MOS_PLACEMENT_TIMEOUT", "30");
+/// After these errors, bash skips a command or the rest of a line, which may have assertions.
+const SHELL_ERRORS: [&str; 3] = ["syntax error", "bad substitution", "command not found"];
 
 /// Shell functions for all scripts:
 ///
@@ -22,7 +25,7 @@ const LIMIT: Duration = Duration::from_secs(300);
 const PRELUDE: &str = r#"
 for fd in /proc/$$/fd/*; do fd=${fd##*/}; [ $fd -le 2 ] || exec {fd}>&-; done
 fail() { echo "FAILED: $*"; mosps; mosctl localstatus; exit 1; }
-until_ok() { n=0; until "$@" >/dev/null 2>&1; do n=$((n+1)); [ $n -lt 1200 ] || fail "waited for: $*"; sleep 0.05; done; }
+until_ok() { local tries=0; until "$@" >/dev/null 2>&1; do [ $((++tries)) -lt 1200 ] || fail "waited for: $*"; sleep 0.05; done; }
 spin() { mosrun sh -c 'while :; do :; done' & pid=$!; all="$all $pid"; until_ok known $pid; }
 known() { mosps | grep -q "^ *$1 "; }
 at_node() { mosps | grep -q "^ *$1 .* $2 *here "; }
@@ -46,6 +49,11 @@ pub fn playground(nodes: u32, script: &str) {
 /// The same where processes are moved by themselves; `options` are the playground's.
 pub fn balanced(options: &[&str], script: &str) {
     run(options, script);
+}
+
+/// For a script that asserts where processes are placed. No decision times out on a slow machine.
+pub fn placing(options: &[&str], script: &str) {
+    with(PLACEMENT_TIMEOUT, options, script);
 }
 
 /// The same with three nodes, where all processes are moved every 10 ms.
@@ -104,6 +112,11 @@ pub fn run_by(mut command: Command, options: &[&str], script: &str) {
     let text = String::from_utf8_lossy(&out.stdout);
     let errors = String::from_utf8_lossy(&out.stderr);
     assert!(text.ends_with("passed\n"), "{text}{errors}");
+    let is_skipped = |line: &str| {
+        let is_of_script = line.starts_with("bash: ") || line.starts_with("environment: ");
+        is_of_script && SHELL_ERRORS.iter().any(|it| line.contains(it))
+    };
+    assert!(!errors.lines().any(is_skipped), "{errors}");
     let missing: Vec<&str> = text
         .lines()
         .filter_map(|line| line.strip_prefix("SKIPPED: "))

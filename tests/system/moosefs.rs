@@ -27,6 +27,7 @@ const SCRIPT: &str = r#"
     check_upgrades
     check_writes
     at_home sh -c 'for file in large mapped; do cp $file new; mv new $file; done'
+    until_ok is_settled
     check_stopped large mapped
 "#;
 

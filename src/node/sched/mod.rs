@@ -31,6 +31,7 @@ use crate::node::cluster::Cluster;
 use crate::node::daemon::Options;
 use crate::node::policy::Policy;
 use crate::sys::ids::Pid;
+use crate::sys::timeout;
 use crate::wire::codec;
 use crate::wire::control::{FromMosd, Outcome, Target, Weighed};
 use crate::wire::cpu::Cpu;
@@ -94,10 +95,12 @@ pub struct Scheduler {
 impl Scheduler {
     pub fn new(config: &Config, options: &Options, is_restart: bool) -> Scheduler {
         let (costs, now) = (Costs::default(), Instant::now());
-        let (balancer, recovery_ends) = match is_restart {
+        let (mut balancer, recovery_ends) = match is_restart {
             false => (Balancer::new(costs), now),
             true => (Balancer::taking_over(costs), now + RECOVERY_TIME),
         };
+        let answer_wait = timeout::placement(Duration::from_millis(balancer.answer_wait));
+        balancer.answer_wait = answer_wait.as_millis() as u64;
         Scheduler {
             auto_migrate: options.balance,
             balancer,

@@ -138,6 +138,20 @@ fn an_evicted_process_that_fits_nowhere_says_so_and_waits_for_a_server() {
 }
 
 #[test]
+fn an_evicted_process_that_fits_nowhere_fails_after_the_outage_timeout() {
+    run(r#"
+        limit_home 64; mos at 3 mosctl block
+        echo 0s >etc/mosix/outage-timeout
+        small mosrun $python $data/returns.py idle 80 >out 2>errors & job=$!
+        until_ok test -e ready
+        mos at 2 mosctl expel & expel=$!
+        ends $job; [ $? = 137 ] || fail "$(cat out errors)"
+        grep -q 'cannot return home (its node has evicted it): it needs' errors || fail "$(cat errors)"
+        wait $expel || fail "the eviction"
+    "#);
+}
+
+#[test]
 fn journals_are_in_tmpdir_unless_that_is_memory() {
     run(r#"
         [ $(stat -fc %T .) != tmpfs -a $(stat -fc %T /var/tmp) != tmpfs ] || skip "temporary files on a disk"
@@ -179,7 +193,7 @@ fn fits_in_a_small_home(command: &str) {
             [ $(grep -c '^[23]$' out) -ge 5 ] && wait $! || fail "run $run: $(cat out)"
         done"#
     );
-    scripts::balanced(&["-n", "3", "--cpus", "0", "--memory", "4000"], &script);
+    scripts::placing(&["-n", "3", "--cpus", "0", "--memory", "4000"], &script);
 }
 
 #[test]
@@ -201,7 +215,7 @@ fn the_template_of_a_pool_stays_in_a_small_home() {
         ends $! && [ "$(cat out)" = here ] || fail "$(cat out errors)"
     "#;
     let options = ["-n", "3", "--cpus", "0", "--memory", "4000"];
-    scripts::balanced(&options, &format!("{PRELUDE}{script}"));
+    scripts::placing(&options, &format!("{PRELUDE}{script}"));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
+use crate::sys::timeout;
 
 /// How long a worker waits for mosd.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,7 +41,8 @@ impl PoolWorkers {
                 is_released: false,
             },
         );
-        self.queries.insert(query, (pid, now + TIMEOUT));
+        self.queries
+            .insert(query, (pid, now + timeout::placement(TIMEOUT)));
     }
 
     /// Keeps `call` blocked, or returns false if the worker need not wait.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::sys::ids::Pid;
 use crate::sys::seccomp::Notification;
+use crate::sys::timeout;
 
 const MAX_QUERIES: usize = 4;
 /// How long a program waits for mosd.
@@ -132,7 +133,7 @@ impl Queue {
 
     fn late_at(&self) -> Option<Instant> {
         let (_, since) = self.longest()?;
-        Some(since + TIMEOUT).max(self.grace_until)
+        Some(since + timeout::placement(TIMEOUT)).max(self.grace_until)
     }
 
     /// Takes a candidate that has timed out.
