@@ -3,6 +3,7 @@
 use mos::sys::{affinity, unix};
 
 use crate::support::fixtures::queued::{Queued, scenario};
+use crate::support::isolation::isolate;
 use crate::support::scripts;
 
 /// `submit NODE ARG...` queues a job and sets `$job`; `is PID PRI` checks column 5 of its line.
@@ -133,6 +134,7 @@ fn users_control_only_their_own_jobs() {
 
 #[test]
 fn a_restarted_manager_keeps_order_and_reservations() {
+    isolate!();
     let mut queued = Queued::start(2, 64);
     queued.set_limit(1);
     let running = queued.submit(1, &["-h"], "exec sleep 1000");

@@ -17,6 +17,7 @@ use crate::support::cluster;
 use crate::support::cluster::{Cluster, wait_until};
 use crate::support::counter::{Counter, Ended};
 use crate::support::fixtures::freeze::{FREEZE, Program, done, frozen, list, order};
+use crate::support::isolation::isolate;
 use crate::support::parts;
 
 const SIGHUP: i32 = unix::SIGHUP;
@@ -48,6 +49,7 @@ fn rss_kb(pid: u32) -> u64 {
 
 #[test]
 fn a_frozen_process_uses_nothing_and_outlives_its_warden_and_its_mosd() {
+    isolate!();
     let mut cluster = Cluster::start(1);
     let counter = Counter::start(&cluster);
     let pid = counter.pid();
@@ -90,6 +92,7 @@ fn a_frozen_process_uses_nothing_and_outlives_its_warden_and_its_mosd() {
 
 #[test]
 fn an_order_that_comes_while_another_is_under_way_is_obeyed() {
+    isolate!();
     let cluster = Cluster::start(2);
     let large = "m = b'x' * 150000000\nprint('ready', flush=True)\nwhile 1: pass";
     let mut program = Program::start(&cluster, &["python3", "-c", large]);
@@ -139,6 +142,7 @@ time.sleep(100)
 
 #[test]
 fn signals_wait_end_or_stop_it() {
+    isolate!();
     const SIGUSR1: i32 = 10;
     let cluster = Cluster::start(1);
     let mut program = Program::start(&cluster, &["python3", "-c", HANDLER]);
@@ -169,6 +173,7 @@ fn signals_wait_end_or_stop_it() {
 
 #[test]
 fn whatever_fails_it_runs_or_is_frozen() {
+    isolate!();
     for point in FREEZE_POINTS {
         for fault in [point.to_string(), format!("{point}:die")] {
             let mut cluster = Cluster::files(1);

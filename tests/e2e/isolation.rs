@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::support::isolation::{self, FixedLoad, isolated};
+use crate::support::isolation::{self, FixedLoad, isolate, isolated};
 use crate::support::{process, require, scripts};
 
 #[test]
@@ -20,6 +20,16 @@ fn a_script_has_its_own_namespaces_and_load() {
         script += &format!("[ \"$(readlink {link})\" != {ours:?} ] || fail {kind}\n");
     }
     scripts::with(FixedLoad::overloaded().variable(), &["-n", "1"], &script);
+}
+
+#[test]
+fn an_isolated_test_sees_no_other_process() {
+    isolate!();
+    if !isolation::is_rerun() {
+        return require::report("isolation");
+    }
+    let own = std::process::id() as i32;
+    assert_eq!(mos::sys::procfs::processes().unwrap(), [1, own]);
 }
 
 #[test]

@@ -13,10 +13,12 @@ use crate::support::cluster::{Cluster, wait_until};
 use crate::support::compile;
 use crate::support::counter::Counter;
 use crate::support::fixtures::kills::{all_end_well, moved, place};
+use crate::support::isolation::isolate;
 use crate::support::parts;
 
 #[test]
 fn a_warden_that_takes_over_knows_what_is_away() {
+    isolate!();
     let cluster = Cluster::start(2);
     let counter = Counter::start(&cluster);
     let there = Place::Away(cluster.address(2));
@@ -49,6 +51,7 @@ impl Drop for Killed {
 
 #[test]
 fn a_call_that_a_killed_warden_held_goes_on() {
+    isolate!();
     let cluster = Cluster::start(2);
     let program = compile::gcc("kills/asks.c", &["-pthread"]);
     // A node that does not answer keeps the mover waiting, and so the program in its call.
@@ -76,6 +79,7 @@ fn a_call_that_a_killed_warden_held_goes_on() {
 
 #[test]
 fn writers_wait_for_a_process_whose_warden_was_killed() {
+    isolate!();
     let cluster = Cluster::start(2);
     let counter = Counter::start_with_view(&cluster);
     let there = Place::Away(cluster.address(2));
@@ -95,6 +99,7 @@ fn writers_wait_for_a_process_whose_warden_was_killed() {
 
 #[test]
 fn a_daemon_that_is_started_again_knows_every_process() {
+    isolate!();
     let mut cluster = Cluster::start(3);
     let counters: Vec<Counter> = (0..6).map(|_| Counter::start(&cluster)).collect();
     let at = |n: usize| 1 + n % 3;

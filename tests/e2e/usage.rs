@@ -10,6 +10,7 @@ use mos::wire::control::{Place, Target, ToMosd};
 use crate::support::cluster::{Cluster, wait_until};
 use crate::support::compile;
 use crate::support::fixtures::kills::place;
+use crate::support::isolation::isolate;
 use crate::support::parts;
 
 const WAIT4: u64 = 61;
@@ -92,10 +93,12 @@ fn leaves_before_its_parent(more: &[&str]) {
 
 #[test]
 fn a_parent_is_told_of_a_child_that_leaves_home_while_its_mover_comes() {
+    isolate!();
     leaves_before_its_parent(&[]);
 }
 
 #[test]
 fn a_parent_is_told_of_a_grandchild_that_leaves_home_while_its_mover_comes() {
+    isolate!();
     leaves_before_its_parent(&["grandchild"]);
 }

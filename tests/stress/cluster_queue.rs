@@ -7,12 +7,14 @@ use mos::wire::queue::{Reason, client};
 use crate::support::bed::{Bed, TWO_MACHINES};
 use crate::support::cluster::wait_until;
 use crate::support::fixtures::queued::{Queued, scenario};
+use crate::support::isolation::isolate;
 use crate::support::scripts;
 
 const JOBS: usize = 1000;
 
 #[test]
 fn killed_daemons_neither_lose_nor_repeat_nor_reorder_jobs() {
+    isolate!();
     let mut queued = Queued::start(3, 64);
     for number in 0..JOBS {
         let priority = format!("-q{}", 50 + number % 3);
@@ -34,6 +36,7 @@ fn killed_daemons_neither_lose_nor_repeat_nor_reorder_jobs() {
 
 #[test]
 fn jobs_outlast_the_daemon_of_their_target_node() {
+    isolate!();
     let mut queued = Queued::start(2, 64);
     for _ in 0..100 {
         queued.submit(1, &["-2"], "");
@@ -83,6 +86,7 @@ fn a_partition_neither_loses_nor_repeats_nor_reorders_jobs() {
 
 #[test]
 fn a_partner_gets_jobs_only_while_it_accepts_them() {
+    isolate!();
     let mut queued = Queued::start(2, 1);
     let configure = |queued: &Queued, node: u8, accepts: u8| {
         let (cluster, paths) = (&queued.cluster, queued.cluster.paths(node));

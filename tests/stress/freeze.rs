@@ -10,6 +10,7 @@ use mos::wire::control::{Outcome, Target, ToMosd};
 use crate::support::cluster::Cluster;
 use crate::support::counter::{Counter, Ended};
 use crate::support::fixtures::freeze::{FREEZE, Program, done, list, order};
+use crate::support::isolation::isolate;
 use crate::support::parts;
 use crate::support::random;
 use crate::support::random::Random;
@@ -70,6 +71,7 @@ fn freeze_at_random(cluster: &Cluster, program: &mut Program, random: &mut Rando
 
 #[test]
 fn programs_do_the_same_when_frozen_at_random_under_shake() {
+    isolate!();
     let seed = random::seed();
     let mut random = Random::new(seed);
     let mut frozen = 0;
@@ -124,6 +126,7 @@ fn orders_and_a_blow(cluster: &mut Cluster, counters: &[Counter], random: &mut R
 
 #[test]
 fn killed_movers_wardens_and_daemons_lose_no_frozen_process() {
+    isolate!();
     let mut cluster = Cluster::start(2);
     let mut random = Random::new(random::seed());
     let counters: Vec<Counter> = (0..3).map(|_| Counter::start(&cluster)).collect();

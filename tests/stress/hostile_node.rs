@@ -18,6 +18,7 @@ use mos::wire::node::{Built, Offer, Opening, Switching, Verdict};
 use crate::support::cluster::{Cluster, wait_until};
 use crate::support::counter::{Counter, Ended};
 use crate::support::fixtures::kills::place;
+use crate::support::isolation::isolate;
 use crate::support::parts;
 use crate::support::random::{self, Random};
 use crate::support::spoilt::spoil;
@@ -108,6 +109,7 @@ fn resident_kib(pid: u32) -> u64 {
 
 #[test]
 fn a_node_that_knows_the_secret_breaks_nothing_but_its_own() {
+    isolate!();
     let mut random = Random::new(random::seed());
     let mut cluster = Cluster::start(3);
     let counter = Counter::start(&cluster);

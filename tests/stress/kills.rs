@@ -7,6 +7,7 @@ use mos::wire::control::{Place, ToMosd};
 use crate::support::cluster::{Cluster, wait_until};
 use crate::support::counter::{Counter, Ended};
 use crate::support::fixtures::kills::{all_end_well, migrate, place, try_ask};
+use crate::support::isolation::isolate;
 use crate::support::parts;
 use crate::support::random;
 use crate::support::random::Random;
@@ -14,6 +15,7 @@ use crate::support::require;
 
 #[test]
 fn programs_outlive_wardens_guards_movers_and_daemons() {
+    isolate!();
     let mut cluster = Cluster::start(3);
     let seed = random::seed();
     let mut random = Random::new(seed);
@@ -69,6 +71,7 @@ const DEATHS: [&str; 4] = [
 
 #[test]
 fn a_mover_may_die_between_any_two_steps() {
+    isolate!();
     let cluster = Cluster::start(2);
     let start = |(at, death): (usize, &'static str)| {
         let fault = [("MOS_FAULT", death)];
@@ -93,6 +96,7 @@ fn a_mover_may_die_between_any_two_steps() {
 
 #[test]
 fn a_killed_host_ends_its_program_with_a_message_or_gives_it_back() {
+    isolate!();
     let cluster = Cluster::start(2);
     let seed = random::seed();
     let mut random = Random::new(seed);
@@ -140,6 +144,7 @@ fn a_killed_host_ends_its_program_with_a_message_or_gives_it_back() {
 /// never counts what it should not.
 #[test]
 fn whoever_is_killed_while_memory_is_to_come_the_program_ends_or_goes_on() {
+    isolate!();
     let cluster = Cluster::start(2);
     let seed = random::seed();
     let mut random = Random::new(seed);

@@ -17,6 +17,7 @@ use mos::sys::tracked::CpuClock;
 use mos::wire::keys::{Key, Purpose, derive};
 
 use crate::support::cluster::{Cluster, SECRET, wait_until};
+use crate::support::isolation::isolate;
 
 const NODES: usize = 10_000;
 
@@ -33,6 +34,7 @@ const WATCHED: Duration = Duration::from_secs(10);
 
 #[test]
 fn ten_thousand_nodes_take_little() {
+    isolate!();
     if std::env::var_os(ROOM).is_none() {
         let own = std::env::current_exe().unwrap();
         let status = fresh("sh")

@@ -9,6 +9,7 @@ use crate::support::cluster::Cluster;
 use crate::support::counter::{Counter, Ended};
 use crate::support::fixtures::kills::migrate;
 use crate::support::fixtures::phases::{VICTIMS, only, try_one};
+use crate::support::isolation::isolate;
 
 /// Where the mover stops on the way out: when it has just looked at the process, in a round, with the process stopped for the last one, and at
 /// the hand-over.
@@ -24,6 +25,7 @@ const BACK: [&str; 3] = ["target.round", "target.meta", "target.take"];
 
 #[test]
 fn a_process_with_threads_outlives_whoever_dies_in_any_phase() {
+    isolate!();
     let points = OUT.iter().chain(&BACK);
     let all = points.flat_map(|point| VICTIMS.map(|victim| (*point, victim)));
     let scenes = Mutex::new(all.collect::<Vec<_>>());
@@ -84,6 +86,7 @@ fn refuse_one(point: &str, late: &str) {
 
 #[test]
 fn a_process_with_threads_stays_where_it_is_when_its_receiver_fails() {
+    isolate!();
     let all = REFUSED.iter();
     let all = all.flat_map(|point| ["never", "always"].map(|late| (*point, late)));
     check_all(all, |(point, late)| refuse_one(point, late));

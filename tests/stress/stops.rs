@@ -9,6 +9,7 @@ use mos::wire::control::{FromMosd, Place, ProcInfo, ToMosd};
 use crate::support::cluster::{Cluster, errors, wait_until};
 use crate::support::counter::Counter;
 use crate::support::fixtures::kills::{all_end_well, place};
+use crate::support::isolation::isolate;
 use crate::support::parts;
 use crate::support::random::{self, Random};
 
@@ -116,15 +117,18 @@ fn is_stopped_anywhere(start: impl Fn(&Cluster) -> Counter) {
 
 #[test]
 fn a_program_is_stopped_wherever_it_is() {
+    isolate!();
     is_stopped_anywhere(Counter::start);
 }
 
 #[test]
 fn a_program_with_threads_is_stopped_wherever_it_is() {
+    isolate!();
     is_stopped_anywhere(|cluster| Counter::start_threads(cluster, &[]));
 }
 
 #[test]
 fn a_program_that_waits_is_stopped_wherever_it_is() {
+    isolate!();
     is_stopped_anywhere(|cluster| Counter::start_waiting(cluster, &[], "2"));
 }

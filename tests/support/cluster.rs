@@ -30,6 +30,8 @@ pub struct Cluster {
 impl Cluster {
     /// The files of `count` nodes; nothing runs yet.
     pub fn files(count: u8) -> Cluster {
+        let is_shared = super::isolation::is_available();
+        assert!(!is_shared, "the test must begin with isolate!()");
         let random = random_u64().to_le_bytes();
         let block = [random[0].max(1), random[1]];
         let port = 20_000 + u16::from_le_bytes([random[2], random[3]]) % 10_000;

@@ -2,13 +2,15 @@
 
 use std::ffi::OsStr;
 use std::fs;
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use mos::sys::spawn::fresh;
 
-use super::{Scratch, compile, require};
+use super::{Scratch, compile, process, require};
 
 /// The program of `isolate.c`, if it is wanted and works on this machine.
 static ISOLATE: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
@@ -38,6 +40,41 @@ pub fn isolated(program: impl AsRef<OsStr>) -> Command {
     let mut command = fresh(isolate);
     command.arg(program);
     command
+}
+
+/// The first statement of a test that itself connects to daemons or looks for processes. It runs the
+/// test in another process, which has new namespaces.
+#[allow(unused_macros, reason = "each suite uses a part of the harness")]
+macro_rules! isolate {
+    () => {
+        if $crate::support::isolation::is_available() {
+            return $crate::support::isolation::rerun_current_test();
+        }
+    };
+}
+#[allow(unused_imports, reason = "each suite uses a part of the harness")]
+pub(crate) use isolate;
+
+/// The value of `MOS_NO_ISOLATION` in the process that [`isolate`] has started.
+const RERUN: &str = "rerun";
+
+pub fn is_rerun() -> bool {
+    std::env::var_os("MOS_NO_ISOLATION").is_some_and(|it| it == RERUN)
+}
+
+pub fn rerun_current_test() {
+    // The test has its own, shorter limits.
+    const LIMIT: Duration = Duration::from_secs(4 * 3600);
+    let thread = std::thread::current();
+    let mut command = isolated(std::env::current_exe().unwrap());
+    command.args(["--exact", thread.name().unwrap()]);
+    command.env("MOS_NO_ISOLATION", RERUN);
+    let out = process::run(command, LIMIT);
+    // It has the `SKIPPED` lines.
+    std::io::stderr().write_all(&out.stderr).unwrap();
+    let report = String::from_utf8_lossy(&out.stdout);
+    let has_passed = out.status.success() && report.contains("test result: ok. 1 passed;");
+    assert!(has_passed, "{}{report}", out.status);
 }
 
 /// A constant `/proc/stat` for an isolated command.

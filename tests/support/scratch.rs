@@ -11,9 +11,8 @@ pub struct Scratch(PathBuf);
 
 impl Scratch {
     pub fn new(name: &str) -> Scratch {
-        static COUNT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
-        let number = COUNT.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let name = format!("mos-{name}-{}-{number}", std::process::id());
+        // Tests in different pid namespaces can have the same pid.
+        let name = format!("mos-{name}-{:x}", mos::sys::unix::random_u64() >> 24);
         let path = std::env::temp_dir().join(name);
         std::fs::create_dir_all(&path).unwrap();
         Scratch(path)

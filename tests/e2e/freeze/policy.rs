@@ -27,6 +27,7 @@ fn count(cluster: &Cluster, why: Frozen) -> usize {
 
 #[test]
 fn too_many_are_frozen_and_go_on_when_there_is_room() {
+    isolate!();
     let cluster = with_policy("1 0 2.6 1.4 -1 -1 0 -1 20 1000000");
     let kept = spin(&cluster, &["-g"]);
     let programs: Vec<Program> = (0..4).map(|_| spin(&cluster, &[])).collect();
@@ -59,6 +60,7 @@ fn too_many_are_frozen_and_go_on_when_there_is_room() {
 
 #[test]
 fn no_more_run_than_may() {
+    isolate!();
     let cluster = with_policy("1 1 -1 0.1 -1 -1 0 2 20 1000000");
     let programs: Vec<Program> = (0..4).map(|_| spin(&cluster, &[])).collect();
     wait_until("two are frozen", || count(&cluster, Frozen::Automatic) == 2);
@@ -67,6 +69,7 @@ fn no_more_run_than_may() {
 
 #[test]
 fn users_may_have_directories_of_their_own() {
+    isolate!();
     let cluster = Cluster::start(1);
     let home = cluster.root(1).join("home");
     let (mine, last) = (home.join("mine/freeze"), home.join("last/freeze"));

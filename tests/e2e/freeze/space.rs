@@ -7,6 +7,7 @@ use super::*;
 /// Nobody waits for what cannot be: an order that does not wait either is refused.
 #[test]
 fn without_a_directory_it_is_said_at_once() {
+    isolate!();
     let mut cluster = Cluster::files(1);
     let none = cluster.root(1).join("no-such-directory");
     fs::write(cluster.paths(1).freeze(), format!("{}\n", none.display())).unwrap();
@@ -29,6 +30,7 @@ fn without_a_directory_it_is_said_at_once() {
 
 #[test]
 fn without_space_it_runs_on() {
+    isolate!();
     let cluster = Cluster::start(1);
     let mut program = Program::start(&cluster, &["dash", "-c", "ulimit -f 8; exec sleep 100"]);
     // The limit is the program's; its warden and movers have none.

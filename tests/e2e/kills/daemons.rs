@@ -6,6 +6,7 @@ use mos::wire::control::{FromMosd, Place, ToMosd};
 use crate::support::cluster::{Cluster, wait_until};
 use crate::support::counter::Counter;
 use crate::support::fixtures::kills::{all_end_well, moved, try_ask};
+use crate::support::isolation::isolate;
 use crate::support::parts;
 
 /// Asks for the guests of a node, which their hosts tell.
@@ -30,6 +31,7 @@ fn comes_home(cluster: &Cluster, counter: Counter, when: &str) {
 
 #[test]
 fn a_guest_outlives_a_mosd_that_waits_for_its_host() {
+    isolate!();
     let mut cluster = Cluster::start(2);
     let counter = counts_away(&cluster, Counter::start(&cluster));
     let host = parts::find(&cluster, "mos-host")[0] as i32;
@@ -47,6 +49,7 @@ fn a_guest_outlives_a_mosd_that_waits_for_its_host() {
 
 #[test]
 fn a_guest_makes_threads_again_when_there_is_a_mosd() {
+    isolate!();
     let mut cluster = Cluster::start(2);
     let counter = counts_away(&cluster, Counter::start_making_threads(&cluster));
     for _ in 0..3 {
@@ -61,6 +64,7 @@ fn a_guest_makes_threads_again_when_there_is_a_mosd() {
 
 #[test]
 fn a_stopped_guest_goes_on_though_its_warden_was_killed() {
+    isolate!();
     let cluster = Cluster::start(2);
     let counter = counts_away(&cluster, Counter::start(&cluster));
     let pid = counter.pid() as i32;

@@ -9,6 +9,7 @@ use mos::wire::control::Place;
 use crate::support::cluster::{Cluster, wait_until};
 use crate::support::counter::{Counter, Ended};
 use crate::support::fixtures::kills::{migrate, moved, place};
+use crate::support::isolation::isolate;
 use crate::support::require;
 
 /// Much more than the limit.
@@ -73,6 +74,7 @@ fn is_refused(cluster: &Cluster, mut counter: Counter, (to, runs): (&str, Place)
 
 #[test]
 fn a_process_for_which_a_node_lacks_memory_runs_on_where_it_was() {
+    isolate!();
     let Some(group) = Group::limited() else {
         return;
     };
@@ -95,6 +97,7 @@ fn a_process_for_which_a_node_lacks_memory_runs_on_where_it_was() {
 
 #[test]
 fn a_process_for_which_home_lacks_memory_runs_on_where_it_is() {
+    isolate!();
     let Some(group) = Group::limited() else {
         return;
     };
@@ -113,6 +116,7 @@ fn a_process_for_which_home_lacks_memory_runs_on_where_it_is() {
 
 #[test]
 fn home_keeps_its_copy_of_a_process_only_while_it_has_memory_to_spare() {
+    isolate!();
     let Some(group) = Group::limited() else {
         return;
     };

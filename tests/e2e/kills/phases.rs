@@ -8,10 +8,12 @@ use crate::support::cluster::{Cluster, wait_until};
 use crate::support::counter::{Counter, Ended};
 use crate::support::fixtures::kills::{moved, place};
 use crate::support::fixtures::phases::{Halted, VICTIMS, Victim, kill, only, try_one};
+use crate::support::isolation::isolate;
 use crate::support::{parts, require};
 
 #[test]
 fn a_process_whose_memory_is_still_to_follow_says_so() {
+    isolate!();
     let cluster = Cluster::start(2);
     if !require::userfaultfd() {
         return;
@@ -37,6 +39,7 @@ fn a_process_whose_memory_is_still_to_follow_says_so() {
 
 #[test]
 fn memory_that_is_still_to_follow_is_sent_by_another_mover() {
+    isolate!();
     if !require::userfaultfd() {
         return;
     }
@@ -62,6 +65,7 @@ fn memory_that_is_still_to_follow_is_sent_by_another_mover() {
 /// What makes a node one that processes had better not need any more.
 #[test]
 fn no_memory_is_left_behind_at_a_node_that_is_to_be_left() {
+    isolate!();
     let mut cluster = Cluster::start(2);
     let lasts = |cluster: &Cluster| {
         mos::wire::client::Client::connect(&cluster.paths(1))
@@ -90,6 +94,7 @@ fn no_memory_is_left_behind_at_a_node_that_is_to_be_left() {
 
 #[test]
 fn a_process_with_threads_outlives_whoever_dies_during_pre_copy() {
+    isolate!();
     let mut cluster = Cluster::start_with(2, &[("MOS_LIVE_FROM", "0")]);
     for victim in VICTIMS {
         try_one(&mut cluster, "source.round", victim);
@@ -99,6 +104,7 @@ fn a_process_with_threads_outlives_whoever_dies_during_pre_copy() {
 /// A `SIGSTOP` at this point would otherwise reach no host.
 #[test]
 fn home_knows_the_new_host_once_the_previous_one_is_released() {
+    isolate!();
     let mut cluster = Cluster::files(3);
     cluster.start_node(1);
     cluster.start_node(2);

@@ -8,6 +8,7 @@ use mos::wire::control::{FromMosd, Frozen, Outcome, Place, ProcInfo, Target, ToM
 use mos::wire::refusal::Refusal;
 
 use crate::support::cluster::{Cluster, errors};
+use crate::support::isolation::isolate;
 
 pub fn info(pid: i32) -> ProcInfo {
     ProcInfo {
@@ -45,6 +46,7 @@ fn answer_list(client: &mut Client, procs: Vec<ProcInfo>) {
 
 #[test]
 fn lists_are_collected_and_the_mute_left_out() {
+    isolate!();
     let cluster = Cluster::start(1);
     let (mut one, mut two) = (warden(&cluster, 1), warden(&cluster, 2));
     let mut mute = warden(&cluster, 3);
@@ -68,6 +70,7 @@ fn lists_are_collected_and_the_mute_left_out() {
 
 #[test]
 fn an_order_finds_its_process_and_brings_back_the_outcome() {
+    isolate!();
     let cluster = Cluster::start(2);
     let mut owner = warden(&cluster, 1);
     let to = Target::Node(cluster.address(2));
@@ -108,6 +111,7 @@ fn an_order_finds_its_process_and_brings_back_the_outcome() {
 
 #[test]
 fn an_order_to_one_who_dies_is_answered() {
+    isolate!();
     let cluster = Cluster::start(2);
     let mut ended = fresh("true").spawn().unwrap();
     ended.wait().unwrap();
@@ -133,6 +137,7 @@ fn an_order_to_one_who_dies_is_answered() {
 
 #[test]
 fn orders_that_must_fail_say_why() {
+    isolate!();
     let mut cluster = Cluster::start(2);
     let says = |cluster: &Cluster, args: &[&str], what: &str| {
         let output = cluster.tool(1, args);
@@ -176,6 +181,7 @@ fn orders_that_must_fail_say_why() {
 
 #[test]
 fn a_warden_that_connects_again_takes_its_place() {
+    isolate!();
     let cluster = Cluster::start(1);
     let mut old = warden(&cluster, 5);
     let mut new = warden(&cluster, 5);
@@ -195,6 +201,7 @@ fn a_warden_that_connects_again_takes_its_place() {
 
 #[test]
 fn a_restarted_mosd_is_found_again() {
+    isolate!();
     let mut cluster = Cluster::start(1);
     let mut client = warden(&cluster, 9);
     cluster.kill_node(1);
@@ -226,6 +233,7 @@ fn a_restarted_mosd_is_found_again() {
 
 #[test]
 fn shaking_reaches_wardens_with_the_other_nodes() {
+    isolate!();
     let cluster = Cluster::start(3);
     let mut one = warden(&cluster, 1);
     let mut tool = cluster.client(1);

@@ -12,6 +12,7 @@ use mos::wire::frame::to_frame;
 use mos::wire::release::Release;
 
 use crate::support::cluster::Cluster;
+use crate::support::isolation::isolate;
 
 /// How often it is tried: `MOS_FRAMES` times if that is set.
 fn times(usual: u32) -> u32 {
@@ -65,6 +66,7 @@ fn well(cluster: &Cluster) {
 
 #[test]
 fn on_the_control_socket() {
+    isolate!();
     let cluster = Cluster::start(1);
     let mut random = Random(1);
     let good = [
@@ -105,6 +107,7 @@ fn on_the_control_socket() {
 
 #[test]
 fn on_the_tcp_port() {
+    isolate!();
     let cluster = Cluster::start(1);
     let mut random = Random(2);
     let mut kept = Vec::new();
@@ -130,6 +133,7 @@ fn on_the_tcp_port() {
 
 #[test]
 fn from_a_node_that_has_not_shown_the_secret() {
+    isolate!();
     let cluster = Cluster::start(1);
     let mut random = Random(3);
     let to = std::net::SocketAddrV4::new(cluster.address(1), cluster.port);
@@ -154,6 +158,7 @@ fn from_a_node_that_has_not_shown_the_secret() {
 
 #[test]
 fn on_the_udp_port() {
+    isolate!();
     let cluster = Cluster::start(2);
     let socket = UdpSocket::bind((cluster.address(2), 0)).unwrap();
     let mut random = Random(4);
@@ -171,6 +176,7 @@ fn on_the_udp_port() {
 
 #[test]
 fn after_the_secret_was_shown() {
+    isolate!();
     let cluster = Cluster::start(2);
     let mut random = Random(5);
     for _ in 0..times(500) {

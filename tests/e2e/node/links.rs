@@ -14,6 +14,7 @@ use mos::wire::report::Report;
 use mos::wire::unreached::{Unreached, Why};
 
 use crate::support::cluster::Cluster;
+use crate::support::isolation::isolate;
 
 fn connect_error(cluster: &Cluster, from: u8, to: u8) -> String {
     cluster
@@ -39,6 +40,7 @@ fn offer(home: std::net::Ipv4Addr) -> Offer {
 
 #[test]
 fn a_connection_for_a_tree_reaches_its_warden() {
+    isolate!();
     let cluster = Cluster::start(2);
     let mut warden = cluster.client(2);
     warden
@@ -68,6 +70,7 @@ fn a_connection_for_a_tree_reaches_its_warden() {
 
 #[test]
 fn a_connection_for_nobody_is_closed() {
+    isolate!();
     let cluster = Cluster::start(2);
     let mut conn = cluster.client(1).connect_node(cluster.address(2)).unwrap();
     write_frame(&mut conn, &Opening::Ctl { tree: 1, pid: 5 }).unwrap();
@@ -76,6 +79,7 @@ fn a_connection_for_nobody_is_closed() {
 
 #[test]
 fn a_guest_from_outside_the_map_is_refused_in_words() {
+    isolate!();
     let cluster = Cluster::start(2);
     let mut conn = cluster.client(1).connect_node(cluster.address(2)).unwrap();
     let stranger = std::net::Ipv4Addr::new(10, 1, 1, 1);
@@ -89,6 +93,7 @@ fn a_guest_from_outside_the_map_is_refused_in_words() {
 
 #[test]
 fn why_a_node_cannot_be_reached() {
+    isolate!();
     let mut cluster = Cluster::files(3);
     cluster.start_node(1);
     assert!(
@@ -119,6 +124,7 @@ fn why_a_node_cannot_be_reached() {
 
 #[test]
 fn versions_are_named_when_they_differ() {
+    isolate!();
     let cluster = Cluster::start(1);
     let mut conn = TcpStream::connect((cluster.address(1), cluster.port)).unwrap();
     let mut hello = b"MOSNODE1".to_vec();
@@ -143,6 +149,7 @@ fn versions_are_named_when_they_differ() {
 
 #[test]
 fn channels_go_to_those_who_expect_them() {
+    isolate!();
     let cluster = Cluster::start(1);
     let mut host = cluster.client(1);
     let welcome = host.register(&ToMosd::Mover).unwrap();
@@ -182,6 +189,7 @@ fn channels_go_to_those_who_expect_them() {
 
 #[test]
 fn dead_nodes_are_noticed_and_found_again() {
+    isolate!();
     let mut cluster = Cluster::start(2);
     cluster.kill_node(2);
     cluster.wait_alive(1, 2, false);
@@ -193,6 +201,7 @@ fn dead_nodes_are_noticed_and_found_again() {
 /// Node 2 is played: it knows the password, and says of itself what it should not.
 #[test]
 fn the_doctor_names_what_disagrees() {
+    isolate!();
     let mut cluster = Cluster::files(2);
     cluster.start_node(1);
     let played = TcpListener::bind((cluster.address(2), cluster.port)).unwrap();
@@ -230,6 +239,7 @@ fn the_doctor_names_what_disagrees() {
 
 #[test]
 fn the_doctor_names_what_is_wrong() {
+    isolate!();
     let mut cluster = Cluster::start(3);
     let doctor = |cluster: &Cluster| {
         let out = cluster.tool(1, &["mosctl", "doctor"]);

@@ -10,6 +10,7 @@ use mos::wire::release::Release;
 
 use super::control::info;
 use crate::support::cluster::Cluster;
+use crate::support::isolation::isolate;
 
 fn connect(cluster: &Cluster) -> UnixStream {
     let stream = UnixStream::connect(cluster.paths(1).socket()).unwrap();
@@ -21,6 +22,7 @@ fn connect(cluster: &Cluster) -> UnixStream {
 /// A warden that an upgrade has left speaks as it did.
 #[test]
 fn a_warden_of_the_release_before_is_heard() {
+    isolate!();
     let cluster = Cluster::start(1);
     let mut old = connect(&cluster);
     let say = |old: &mut UnixStream, message: &ToMosd| {
@@ -66,6 +68,7 @@ fn a_warden_of_the_release_before_is_heard() {
 
 #[test]
 fn one_that_is_too_far_away_is_told_both_versions() {
+    isolate!();
     let cluster = Cluster::start(1);
     let mut stream = connect(&cluster);
     let version = VERSION + 1;
@@ -83,6 +86,7 @@ fn one_that_is_too_far_away_is_told_both_versions() {
 /// Between nodes a connection is of the release of the program for which it was opened.
 #[test]
 fn a_node_is_asked_by_the_release_before() {
+    isolate!();
     let cluster = Cluster::start(2);
     let mut stream = connect(&cluster);
     let node = cluster.address(2);

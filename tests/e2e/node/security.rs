@@ -12,6 +12,7 @@ use mos::wire::node::Opening;
 use mos::wire::release::Release;
 
 use crate::support::cluster::{Cluster, errors, wait_until};
+use crate::support::isolation::isolate;
 use crate::support::scripts::playground;
 
 #[test]
@@ -52,6 +53,7 @@ fn mosconf_generates_a_secret_and_requires_encryption_if_it_can() {
 
 #[test]
 fn required_never_falls_back() {
+    isolate!();
     let cluster = Cluster::start(2);
     let set = |node, text: &str| {
         std::fs::write(cluster.paths(node).encryption(), text).unwrap();
@@ -89,6 +91,7 @@ fn required_never_falls_back() {
 
 #[test]
 fn a_connection_meant_for_another_node_is_closed() {
+    isolate!();
     let cluster = Cluster::start(1);
     let address = |port| SocketAddrV4::new(cluster.address(1), port);
     for target in [1, 2] {
@@ -114,6 +117,7 @@ fn complete(mut handshake: Handshake, stream: &mut TcpStream) -> io::Result<()> 
 /// The idle connections come from a member's address, and arrive in the middle of its handshakes.
 #[test]
 fn idle_connections_displace_no_member() {
+    isolate!();
     const ROUNDS: usize = 3;
     const PER_ROUND: usize = 400;
     let cluster = Cluster::start(1);

@@ -6,9 +6,11 @@ use mos::sys::unix::{self, SIGTERM};
 use mos::wire::client::Client;
 
 use crate::support::cluster::{Cluster, errors, mos, wait_until};
+use crate::support::isolation::isolate;
 
 #[test]
 fn one_mosd_for_each_root() {
+    isolate!();
     let mut cluster = Cluster::files(1);
     cluster.start_node(1);
     let second = cluster.tool(1, &["mosd"]);
@@ -23,6 +25,7 @@ fn one_mosd_for_each_root() {
 
 #[test]
 fn the_socket_of_a_dead_mosd_is_named_and_replaced() {
+    isolate!();
     let mut cluster = Cluster::files(1);
     let before = cluster.tool(1, &["mosctl", "status"]);
     assert!(
@@ -45,6 +48,7 @@ fn the_socket_of_a_dead_mosd_is_named_and_replaced() {
 
 #[test]
 fn in_the_background_it_tells_how_it_went() {
+    isolate!();
     let cluster = Cluster::files(1);
     assert!(
         cluster
@@ -79,6 +83,7 @@ fn in_the_background_it_tells_how_it_went() {
 
 #[test]
 fn wrong_files_are_named() {
+    isolate!();
     let cluster = Cluster::files(1);
     let says = |what: &str| {
         let output = cluster.tool(1, &["mosd", "-f"]);
@@ -102,6 +107,7 @@ fn wrong_files_are_named() {
 
 #[test]
 fn idle_it_takes_next_to_nothing() {
+    isolate!();
     let cluster = Cluster::start(3);
     let field = |name: &str| -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();

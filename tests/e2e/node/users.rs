@@ -11,6 +11,7 @@ use mos::wire::client::Client;
 use mos::wire::control::{FromMosd, Frozen, Outcome, Place, ProcInfo, ToMosd};
 
 use crate::support::cluster::{Cluster, errors};
+use crate::support::isolation::isolate;
 use crate::support::{Scratch, require};
 
 /// Somebody who is neither root nor whoever runs the tests.
@@ -89,6 +90,7 @@ fn with_list(warden: &mut Client, mut tool: Command, process: ProcInfo) -> Outpu
 
 #[test]
 fn processes_are_moved_by_their_owner_and_root() {
+    isolate!();
     if !require::root() {
         return;
     }
@@ -125,6 +127,7 @@ fn processes_are_moved_by_their_owner_and_root() {
 
 #[test]
 fn lists_are_for_everybody_but_not_the_secret() {
+    isolate!();
     if !require::root() {
         return;
     }
@@ -147,6 +150,7 @@ fn lists_are_for_everybody_but_not_the_secret() {
 /// As a strict umask of the administrator's makes them.
 #[test]
 fn directories_that_are_closed_to_users_are_named() {
+    isolate!();
     if !require::root() {
         return;
     }
