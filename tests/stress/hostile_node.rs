@@ -98,13 +98,14 @@ fn disappoint(random: &mut Random, conn: &mut TcpStream) {
     let _ = conn.write_all(&bytes);
 }
 
+/// The peak, without the executable's pages, which depend on the page cache.
 fn resident_kib(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status
-        .lines()
-        .find(|line| line.starts_with("VmHWM:"))
-        .unwrap();
-    line.split_whitespace().nth(1).unwrap().parse().unwrap()
+    let field = |name| -> u64 {
+        let line = status.lines().find(|line| line.starts_with(name)).unwrap();
+        line.split_whitespace().nth(1).unwrap().parse().unwrap()
+    };
+    field("VmHWM:").saturating_sub(field("RssFile:"))
 }
 
 #[test]
@@ -131,7 +132,7 @@ fn a_node_that_knows_the_secret_breaks_nothing_but_its_own() {
             cluster.client(node).ask(&ToMosd::Status),
             Ok(FromMosd::Status { .. })
         ));
-        assert!(resident_kib(cluster.pid(node)) < 32 << 10);
+        assert!(resident_kib(cluster.pid(node)) < 16 << 10);
     }
 }
 
@@ -274,5 +275,5 @@ fn as_host(random: &mut Random, cluster: &Cluster, counter: &Counter, sent: &Sen
         wardens,
         "no warden was lost"
     );
-    assert!(wardens.iter().all(|pid| resident_kib(*pid) < 32 << 10));
+    assert!(wardens.iter().all(|pid| resident_kib(*pid) < 16 << 10));
 }

@@ -81,7 +81,7 @@ fn ten_thousand_nodes_take_little() {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let resident = status
         .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))
+        .find_map(|line| line.strip_prefix("RssAnon:"))
         .and_then(|rest| rest.trim().strip_suffix(" kB"))
         .map(|number| number.parse::<u64>().unwrap() / 1024)
         .unwrap();
@@ -102,7 +102,7 @@ fn ten_thousand_nodes_take_little() {
         screen.contains(&count) && screen.ends_with("status 0"),
         "{screen:?}"
     );
-    assert!(resident <= 32, "{resident} MiB");
+    assert!(resident <= 16, "{resident} MiB");
     assert!(used <= MOST, "{:.2} % of a processor", used * 100.0);
     // It takes part: one message in each unit at least.
     assert!(

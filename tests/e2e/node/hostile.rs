@@ -45,11 +45,12 @@ impl Random {
     }
 }
 
+/// The resident pages of the executable depend on the page cache, and not on the input.
 fn resident_kib(cluster: &Cluster) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();
     let line = status
         .lines()
-        .find(|line| line.starts_with("VmRSS:"))
+        .find(|line| line.starts_with("RssAnon:"))
         .unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
@@ -58,7 +59,7 @@ fn well(cluster: &Cluster) {
     let status = cluster.client(1).ask(&ToMosd::Status);
     assert!(matches!(status, Ok(FromMosd::Status { .. })), "{status:?}");
     assert!(
-        resident_kib(cluster) < 32 << 10,
+        resident_kib(cluster) < 8 << 10,
         "{} KiB resident",
         resident_kib(cluster)
     );
