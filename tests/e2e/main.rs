@@ -78,6 +78,7 @@ mod tree_state;
 mod trees;
 mod up;
 mod usage;
+mod vdso;
 mod whole;
 mod worker_counts;
 mod workers;

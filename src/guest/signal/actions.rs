@@ -175,9 +175,9 @@ pub fn sigreturn(current: &mut Current, call: &Syscall) -> io::Result<Action> {
         }
     };
     let rip = read_word(current, sp.wrapping_add(CONTEXT_RIP));
-    if rip.is_some_and(|rip| current.replaced_getcpu_around(rip).is_some()) {
+    if rip.is_some_and(|rip| current.is_in_home_vdso(rip)) {
         return Ok(Action::GoHome(
-            "returns from a signal handler into the home node's getcpu",
+            "returns from a signal handler into the home node's vDSO",
         ));
     }
     if is_starved(current, sp) {

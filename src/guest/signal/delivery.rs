@@ -41,6 +41,7 @@ fn deliver(current: &mut Current, signo: i32, info: Box<SigInfo>) -> io::Result<
             current.resume()
         }
         _ => {
+            ignore_esrch(current.finish_vdso_call())?;
             ignore_esrch(tracee::set_siginfo(current.tid().0, &info))?;
             current.record_overrun(&info);
             current.thread_mut().prepare_handler()?;

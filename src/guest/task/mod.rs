@@ -32,6 +32,7 @@ mod starvation;
 mod stat;
 mod thread;
 mod trampoline;
+mod vdso;
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -7,11 +7,12 @@ pub(crate) mod forwarded;
 use std::io;
 
 use crate::image::format::calls::{Question, Reply};
+use crate::image::format::vdso::Replaced;
 use crate::image::format::{areas, vdso};
 use crate::image::{Area, Kind, MmLayout, Thread};
 use crate::sys::abi;
 use crate::sys::errno::gone;
-use crate::sys::mem;
+use crate::sys::mem::{self, word32};
 use crate::sys::process;
 use crate::sys::procfs;
 use crate::sys::ptrace::{Rseq, Stopped, wait_stop};
@@ -49,7 +50,11 @@ pub(crate) fn state_with(task: &Stopped, raw: Regs, areas: &[Area]) -> io::Resul
     let (mut regs, resume) = settled(&raw, &ProcessMemory(tid));
     let mut repeats = regs.rip != raw.rip;
     if let Some(begin) = call_in_vdso(tid, areas, regs.rip)? {
-        (regs.rip, repeats) = (begin, false);
+        match Replaced::at(tid, areas, regs.rip) {
+            Some(Replaced::Function { entry }) => vdso::restart(&mut regs, entry),
+            _ => regs.rip = begin,
+        }
+        repeats = false;
     }
     let rseq = task.rseq()?;
     leave_critical_section(task, &rseq, &mut regs)?;
@@ -162,7 +167,12 @@ pub(crate) fn leave_vdso(mut task: Stopped, areas: &[Area]) -> io::Result<Stoppe
             break;
         }
         task = step(task, &mut held)?;
-        if !is_in_vdso(pid, areas)? {
+        // The instruction faults again when the thread resumes.
+        let has_fault = matches!(
+            word32(&task.siginfo()?, 0) as i32,
+            abi::SIGSEGV | abi::SIGBUS
+        );
+        if has_fault || !is_in_vdso(pid, areas)? {
             break;
         }
     }

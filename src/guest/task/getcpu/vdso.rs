@@ -1,18 +1,13 @@
 //! Patches `getcpu` in the guest's vDSO. All threads share it, so it returns a constant if they
 //! have a CPU in common, and makes the syscall otherwise.
-//!
-//! The code can change while a signal handler runs, so no signal frame may point into a replacement.
 
 use std::io;
 use std::time::{Duration, Instant};
 
 use crate::guest::task::{Current, Thread};
-use crate::image::Kind;
 use crate::image::format::vdso;
 use crate::image::format::vdso::getcpu::{self, Emulation};
-use crate::migrate::tracee;
 use crate::sys::ids::Pid;
-use crate::sys::regs::NO_CALL;
 use crate::sys::{procfs, ptrace};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,25 +34,6 @@ impl Current<'_> {
         };
         ptrace::poke(self.tid().0, address, &code.code())?;
         self.cpu_numbers.vdso = Some(Patch { address, code });
-        Ok(())
-    }
-
-    /// The entry point of `getcpu`, if it has been replaced and `rip` is in the middle of it.
-    pub fn replaced_getcpu_around(&self, rip: u64) -> Option<u64> {
-        let mut areas = self.program().areas.iter();
-        let area = areas.rfind(|area| area.kind == Kind::Vdso)?;
-        let offset = rip.checked_sub(area.start).filter(|_| rip < area.end)?;
-        let (start, code) = vdso::read(self.tid().0, std::slice::from_ref(area)).ok()?;
-        getcpu::replacement_around(&code, offset as usize).map(|entry| start + entry as u64)
-    }
-
-    /// Moves a thread that is about to run a signal handler to the start of a replaced `getcpu`.
-    pub(in crate::guest::task) fn rewind_getcpu(&self) -> io::Result<()> {
-        let mut regs = tracee::regs(self.tid().0)?;
-        if let Some(entry) = self.replaced_getcpu_around(regs.rip) {
-            (regs.rip, regs.orig_rax) = (entry, NO_CALL);
-            tracee::set_regs(self.tid().0, &regs)?;
-        }
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use crate::image::format::error::InvalidImage;
 use crate::image::{Area, Kind};
 use crate::sys::abi::SYSCALL;
 use crate::sys::mem;
+use crate::sys::regs::{NO_CALL, Regs};
 
 /// No vDSO is larger.
 const MAX_LEN: u64 = 1 << 20;
@@ -86,25 +87,65 @@ pub fn find_syscall(pid: i32, areas: &[Area]) -> Option<u64> {
 
 /// Replaces the exported functions of a vDSO, mostly by syscalls, so that it runs with any kernel.
 pub fn patch(code: &mut [u8]) -> io::Result<()> {
-    let symbols = symbols(code).ok_or(InvalidImage::DamagedVdso)?;
-    for (name, offset) in symbols {
-        let plain = name.strip_prefix("__vdso_").unwrap_or(&name);
-        let Some((_, nr)) = FUNCTIONS.iter().find(|(known, _)| *known == plain) else {
-            continue;
-        };
-        let mut entry = entry(*nr).to_vec();
-        if *nr == GETRANDOM {
-            // Asked about the state that it wants to be given, it says that it wants none.
-            entry = [&NO_STATE[..], &entry].concat();
-        } else if *nr == GETCPU {
-            // A guest's host would intercept the syscall.
-            entry = getcpu::PORTABLE.to_vec();
-        }
+    for (offset, entry) in replacements(code).ok_or(InvalidImage::DamagedVdso)? {
         if let Some(place) = code.get_mut(offset..offset + entry.len()) {
             place.copy_from_slice(&entry);
         }
     }
     Ok(())
+}
+
+/// The offsets of the functions that [`patch`] replaces, and their new code.
+fn replacements(code: &[u8]) -> Option<Vec<(usize, Vec<u8>)>> {
+    let replacement = |(name, offset): (String, usize)| {
+        let plain = name.strip_prefix("__vdso_").unwrap_or(&name);
+        let (_, nr) = FUNCTIONS.iter().find(|(known, _)| *known == plain)?;
+        let code = match *nr {
+            // Asked about the state that it wants to be given, it says that it wants none.
+            GETRANDOM => [&NO_STATE[..], &entry(*nr)].concat(),
+            // A guest's host would intercept the syscall.
+            GETCPU => getcpu::PORTABLE.to_vec(),
+            _ => entry(*nr).to_vec(),
+        };
+        Some((offset, code))
+    };
+    Some(symbols(code)?.into_iter().filter_map(replacement).collect())
+}
+
+/// A place in a vDSO where mos has put code. It may hold other code on another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Replaced {
+    /// Past this entry point of a function, which can be restarted there.
+    Function { entry: u64 },
+    /// In the [`clock::Detour`].
+    Detour,
+}
+
+impl Replaced {
+    /// What is at `rip` in the process.
+    pub(crate) fn at(pid: i32, areas: &[Area], rip: u64) -> Option<Replaced> {
+        let area = areas.iter().rfind(|area| area.kind == Kind::Vdso)?;
+        let offset = rip.checked_sub(area.start).filter(|_| rip < area.end)? as usize;
+        let (start, code) = read(pid, std::slice::from_ref(area)).ok()?;
+        if offset >= end(&code)? {
+            return Some(Replaced::Detour);
+        }
+        let contains = |(at, new): &(usize, Vec<u8>)| {
+            (at + 1..at + new.len()).contains(&offset) && code[*at..].starts_with(new)
+        };
+        let patched = || Some(replacements(&code)?.into_iter().find(contains)?.0);
+        let entry = start + getcpu::replacement_around(&code, offset).or_else(patched)? as u64;
+        Some(Replaced::Function { entry })
+    }
+}
+
+/// Makes a thread call a replaced function again, in a way that the original accepts too.
+pub(crate) fn restart(regs: &mut Regs, entry: u64) {
+    (regs.rip, regs.orig_rax) = (entry, NO_CALL);
+    // A syscall overwrites the pointer to the state of getrandom. Without a length, it is not used.
+    if regs.r8 != u64::MAX {
+        (regs.rcx, regs.r8) = (0, 0);
+    }
 }
 
 const GETCPU: u32 = 309;
