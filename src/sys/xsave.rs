@@ -18,6 +18,7 @@ const MIN_LEN: usize = 576;
 const ENABLED: usize = 464;
 const IN_USE: usize = 512;
 const X87_AND_SSE: u64 = 3;
+const BNDCSR: usize = 4;
 const PKRU: usize = 9;
 /// Linux gives a new program access to protection key 0 only.
 const DEFAULT_PKRU: u32 = 0x5555_5554;
@@ -27,7 +28,7 @@ const COMPONENTS: usize = 32;
 const KNOWN: [(usize, usize, [usize; 2]); 10] = [
     (2, 256, [576, 576]),
     (3, 64, [960, 0]),
-    (4, 64, [1024, 0]),
+    (BNDCSR, 64, [1024, 0]),
     (5, 64, [1088, 832]),
     (6, 512, [1152, 896]),
     (7, 1024, [1664, 1408]),
@@ -146,8 +147,13 @@ pub(crate) fn is_known_layout(offsets: &[(usize, usize)]) -> bool {
 pub(crate) fn live(area: &[u8]) -> u64 {
     let layout = Layout::of_area(area);
     let is_zero = |registers: &[u8]| registers.iter().all(|byte| *byte == 0);
+    // XSAVE leaves the rest of that component unchanged, which in a signal frame is old stack data.
+    let saved = |number| match number {
+        BNDCSR => layout.get(area, number)?.get(..16),
+        _ => layout.get(area, number),
+    };
     extended(cpu::xsave_in_use(area) & !(1 << PKRU))
-        .filter(|number| !layout.get(area, *number).is_some_and(is_zero))
+        .filter(|number| !saved(*number).is_some_and(is_zero))
         .fold(0, |all, number| all | 1 << number)
 }
 
@@ -203,6 +209,18 @@ mod tests {
                 (11008, Ok(genoa(in_use)))
             );
         }
+    }
+
+    #[test]
+    fn the_padding_of_bndcsr_holds_no_value() {
+        let mut saved = area(
+            0x1f,
+            0x13,
+            &[(2, 576..832), (3, 960..1024), (4, 1024..1088)],
+        );
+        assert_eq!(live(&saved), 1 << BNDCSR);
+        saved[1024..1040].fill(0);
+        assert_eq!(live(&saved), 0);
     }
 
     #[test]
