@@ -3,8 +3,14 @@
 Barrier.test_thousand is left out. It makes hundreds of thousands of accesses, and --shake keeps its
 processes remote whatever their rate.
 """
+import functools
 import sys
+import time
+import types
 import unittest
+import unittest.mock
+
+from test import _test_multiprocessing as tests_module
 
 CLASSES = "Array Barrier Condition Event Heap Lock Pool Queue Semaphore SharedCTypes SharedMemory Value"
 
@@ -12,6 +18,27 @@ CLASSES = "Array Barrier Condition Event Heap Lock Pool Queue Semaphore SharedCT
 def flatten(suite):
     return [test for part in suite for test in flatten(part)] if isinstance(suite, unittest.TestSuite) else [suite]
 
+
+def make_late_until_broken(name):
+    """A process of these tests sleeps for a second, so that the others time out. On a slow machine, they
+    begin to wait only after that. Here it sleeps until they have timed out."""
+    original = getattr(tests_module._TestBarrier, name).__func__
+
+    @functools.wraps(original)
+    def party(cls, barrier, results):
+        def sleep(_seconds):
+            while not barrier.broken:
+                time.sleep(0.1)
+
+        with unittest.mock.patch.object(tests_module, "time", types.SimpleNamespace(sleep=sleep)):
+            original(cls, barrier, results)
+
+    setattr(tests_module._TestBarrier, name, classmethod(party))
+
+
+# Spawned processes run this too.
+make_late_until_broken("_test_timeout_f")
+make_late_until_broken("_test_default_timeout_f")
 
 if __name__ == "__main__":
     load = unittest.defaultTestLoader.loadTestsFromNames
