@@ -1,6 +1,7 @@
 /* How a program reads its own CPU clocks when other kernels have counted a part of them; cpu_clock.rs says more, and fills in what lies
    behind `mos_clock_data`. It comes from the vDSO's function in place of `mov eax, {clock_gettime}`, and goes back to the call that follows
-   there, or behind it. As that call does, it changes rax, rcx, r11 and the flags only. */
+   there, or behind it. As that call does, it changes rax, rcx, r11 and the flags only.
+   Only the clock of a thread, which guests do not read in this way, uses the stack: a signal can make them restart the function. */
 
     .pushsection .text.mos_clock, "ax", @progbits
     .globl mos_clock_begin, mos_clock_own, mos_clock_thread, mos_clock_data, mos_clock_process, mos_clock_end
@@ -54,22 +55,21 @@ mos_clock_thread:
 /* What rsi points to, and r11 nanoseconds. */
 6:  test eax, eax
     jnz 7f
-    lea rsp, [rsp - {red_zone}]
-    push rdx
+    mov rcx, rdx
     imul rax, qword ptr [rsi], {second}
     add rax, [rsi + 8]
     add rax, r11
     xor edx, edx
-    mov ecx, {second}
-    div rcx
+    div qword ptr [rip + .Lclock_second]
     mov [rsi], rax
     mov [rsi + 8], rdx
-    pop rdx
-    lea rsp, [rsp + {red_zone}]
+    mov rdx, rcx
     xor eax, eax
 7:  jmp qword ptr [rip + .Lclock_behind]
 
     .balign 8
+.Lclock_second:
+    .quad {second}
 mos_clock_data:
 .Lclock_call:
     .quad 0

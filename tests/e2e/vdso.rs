@@ -16,3 +16,8 @@ fn a_remote_frame_is_valid_at_home() {
 fn a_frame_from_home_is_valid_remotely() {
     run("leave");
 }
+
+#[test]
+fn a_guest_can_step_through_a_replaced_function() {
+    run("step");
+}

@@ -175,7 +175,7 @@ pub fn sigreturn(current: &mut Current, call: &Syscall) -> io::Result<Action> {
         }
     };
     let rip = read_word(current, sp.wrapping_add(CONTEXT_RIP));
-    if rip.is_some_and(|rip| current.is_in_home_vdso(rip)) {
+    if rip.is_some_and(|rip| current.is_replaced_vdso(rip)) {
         return Ok(Action::GoHome(
             "returns from a signal handler into the home node's vDSO",
         ));

@@ -4,6 +4,7 @@ use std::io;
 
 use crate::guest::host::ignore_esrch;
 use crate::guest::task::Current;
+use crate::image::{Area, Kind};
 use crate::migrate::deputy::SigInfo;
 use crate::migrate::tracee;
 use crate::sys::abi::{self, SI_ADDR, SI_CODE, SIG_DFL, SIG_IGN};
@@ -41,7 +42,6 @@ fn deliver(current: &mut Current, signo: i32, info: Box<SigInfo>) -> io::Result<
             current.resume()
         }
         _ => {
-            ignore_esrch(current.finish_vdso_call())?;
             ignore_esrch(tracee::set_siginfo(current.tid().0, &info))?;
             current.record_overrun(&info);
             current.thread_mut().prepare_handler()?;
@@ -62,8 +62,15 @@ fn on_fault(current: &mut Current, signo: i32, info: SigInfo) -> io::Result<()> 
     {
         return current.force_home(&why);
     }
+    let is_vvar = |it: &Area| it.kind == Kind::Vvar && (it.start..it.end).contains(&address);
     let differs_at_home = match (signo, word32(&info, SI_CODE) as i32) {
         (abi::SIGSEGV, abi::SEGV_MAPERR) => is_readable_at_home(current, address)?,
+        // A handler has returned into the original code of a copied vDSO.
+        (abi::SIGSEGV, _) if current.program().areas.iter().any(is_vvar) => true,
+        // The function would be restarted after each step.
+        (abi::SIGTRAP, libc::TRAP_TRACE) if current.is_replaced_vdso(address) => {
+            return current.cont(0);
+        }
         // Another thread's access to forwarded memory may have reset the handler.
         (abi::SIGBUS, _) if !current.forwarded_maps().is_empty() => true,
         // A page of a mapped file could not be fetched.

@@ -316,7 +316,7 @@ impl Current<'_> {
     pub fn cont(&mut self, signo: i32) -> io::Result<()> {
         if signo != 0 {
             self.abort_critical_section()?;
-            ignore_esrch(self.restart_vdso_call())?;
+            ignore_esrch(self.leave_replaced_vdso())?;
         } else if !self.update_cpu_number()? {
             return Ok(());
         }

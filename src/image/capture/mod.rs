@@ -7,7 +7,6 @@ pub(crate) mod forwarded;
 use std::io;
 
 use crate::image::format::calls::{Question, Reply};
-use crate::image::format::vdso::Replaced;
 use crate::image::format::{areas, vdso};
 use crate::image::{Area, Kind, MmLayout, Thread};
 use crate::sys::abi;
@@ -26,7 +25,9 @@ use crate::syscall::interrupted::resume::{code_of, settled};
 const VDSO_STEPS: usize = 20_000;
 const SIGTRAP_BIT: u64 = 1 << 4;
 /// The mask of a thread that is stepped, as the kernel then tells it: SIGKILL and SIGSTOP are never in one.
-const STEPPING: u64 = !(SIGTRAP_BIT | 1 << 8 | 1 << 18);
+/// A fault would reset the handler of a blocked signal.
+const STEPPING: u64 =
+    !(SIGTRAP_BIT | 1 << 8 | 1 << 18 | abi::bit(abi::SIGSEGV) | abi::bit(abi::SIGBUS));
 
 const SYS_BRK: u64 = 12;
 const SYS_GETRLIMIT: u64 = 97;
@@ -49,12 +50,11 @@ pub(crate) fn state_with(task: &Stopped, raw: Regs, areas: &[Area]) -> io::Resul
     let tid = task.pid();
     let (mut regs, resume) = settled(&raw, &ProcessMemory(tid));
     let mut repeats = regs.rip != raw.rip;
-    if let Some(begin) = call_in_vdso(tid, areas, regs.rip)? {
-        match Replaced::at(tid, areas, regs.rip) {
-            Some(Replaced::Function { entry }) => vdso::restart(&mut regs, entry),
-            _ => regs.rip = begin,
-        }
+    if let Some(entry) = vdso::replaced_around(tid, areas, regs.rip) {
+        vdso::restart(&mut regs, entry);
         repeats = false;
+    } else if let Some(begin) = call_in_vdso(tid, areas, regs.rip)? {
+        (regs.rip, repeats) = (begin, false);
     }
     let rseq = task.rseq()?;
     leave_critical_section(task, &rseq, &mut regs)?;
@@ -146,7 +146,7 @@ fn read_words<const N: usize>(pid: i32, addr: u64) -> io::Result<[u64; N]> {
 }
 
 /// Lets a thread that is inside the vDSO, which may differ elsewhere, finish there.
-pub(crate) fn leave_vdso(mut task: Stopped, areas: &[Area]) -> io::Result<Stopped> {
+pub(crate) fn leave_vdso(task: Stopped, areas: &[Area]) -> io::Result<Stopped> {
     let pid = task.pid();
     if !is_in_vdso(pid, areas)? {
         return Ok(task);
@@ -166,13 +166,7 @@ pub(crate) fn leave_vdso(mut task: Stopped, areas: &[Area]) -> io::Result<Stoppe
         if code[at..].starts_with(&abi::SYSCALL) {
             break;
         }
-        task = step(task, &mut held)?;
-        // The instruction faults again when the thread resumes.
-        let has_fault = matches!(
-            word32(&task.siginfo()?, 0) as i32,
-            abi::SIGSEGV | abi::SIGBUS
-        );
-        if has_fault || !is_in_vdso(pid, areas)? {
+        if !step(pid, &mut held)? || !is_in_vdso(pid, areas)? {
             break;
         }
     }
@@ -197,16 +191,19 @@ fn call_in_vdso(tid: i32, areas: &[Area], rip: u64) -> io::Result<Option<u64>> {
     Ok(begin.map(|begin| start + begin as u64))
 }
 
-fn step(task: Stopped, held: &mut i32) -> io::Result<Stopped> {
-    const SIGSTOP: i32 = 19;
-    let pid = task.step()?.pid();
+/// Returns false if the instruction faults, as it will again when the thread resumes.
+fn step(pid: i32, held: &mut i32) -> io::Result<bool> {
+    Stopped::known(pid).step()?;
+    let is_from_kernel =
+        || Ok::<_, io::Error>(word32(&Stopped::known(pid).siginfo()?, abi::SI_CODE) as i32 > 0);
     match wait_stop(pid)? {
-        // It cannot be blocked; it is sent again afterwards.
-        Status::SignalStop(SIGSTOP) => *held = SIGSTOP,
+        Status::SignalStop(libc::SIGSEGV | libc::SIGBUS) if is_from_kernel()? => return Ok(false),
+        // These are not blocked, and are sent again afterwards.
+        Status::SignalStop(signo @ (libc::SIGSTOP | libc::SIGSEGV | libc::SIGBUS)) => *held = signo,
         status if status.is_end() => return Err(gone()),
         _ => {}
     }
-    Ok(Stopped::known(pid))
+    Ok(true)
 }
 
 /// What only the process itself can tell.

@@ -1,4 +1,4 @@
-/* Usage: vdso_frames return|leave
+/* Usage: vdso_frames return|leave|step
  *
  * Migrates in a signal handler that has interrupted clock_gettime in the vDSO. */
 #include "../guests/t.h"
@@ -44,6 +44,24 @@ static void on_step(int signo, siginfo_t *info, void *context) {
     is_handled = 1;
 }
 
+static void on_fault(int signo, siginfo_t *info, void *context) { abort(); }
+
+static void on_remote_step(int signo, siginfo_t *info, void *context) {
+    if (is_handled) ((ucontext_t *)context)->uc_mcontext.gregs[REG_EFL] &= ~TRAP_FLAG;
+}
+
+static void set_trap_flag(void) { __asm__ volatile("pushf; orw %0, (%%rsp); popf" : : "i"(TRAP_FLAG)); }
+
+static void step_remotely(clockid_t clock) {
+    t_migrate(2);
+    t_handle(SIGTRAP, on_remote_step, 0);
+    is_handled = 0;
+    set_trap_flag();
+    check_clock(clock);
+    is_handled = 1;
+    expect_copy();
+}
+
 static void return_in_handler(clockid_t clock) {
     t_migrate(2);
     expect_copy();
@@ -54,7 +72,7 @@ static void return_in_handler(clockid_t clock) {
 static void leave_in_handler(int steps) {
     t_migrate(0);
     steps_left = steps, is_handled = 0;
-    __asm__ volatile("pushf; orw %0, (%%rsp); popf" : : "i"(TRAP_FLAG));
+    set_trap_flag();
     check_clock(CLOCK_MONOTONIC);
     CHECK(is_handled);
 }
@@ -65,8 +83,11 @@ int main(int argc, char **argv) {
     disguise_vdso();
     t_handle(SIGALRM, on_alarm, 0);
     t_handle(SIGTRAP, on_step, 0);
+    t_handle(SIGSEGV, on_fault, 0);
     for (int round = 0; round < 12; round++) {
+        clockid_t clock = round % 2 ? CLOCK_PROCESS_CPUTIME_ID : CLOCK_MONOTONIC;
         if (!strcmp(argv[1], "leave")) leave_in_handler(round);
-        else return_in_handler(round % 2 ? CLOCK_PROCESS_CPUTIME_ID : CLOCK_MONOTONIC);
+        else if (!strcmp(argv[1], "step")) step_remotely(clock);
+        else return_in_handler(clock);
     }
 }

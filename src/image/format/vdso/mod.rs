@@ -112,31 +112,20 @@ fn replacements(code: &[u8]) -> Option<Vec<(usize, Vec<u8>)>> {
     Some(symbols(code)?.into_iter().filter_map(replacement).collect())
 }
 
-/// A place in a vDSO where mos has put code. It may hold other code on another node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Replaced {
-    /// Past this entry point of a function, which can be restarted there.
-    Function { entry: u64 },
-    /// In the [`clock::Detour`].
-    Detour,
-}
-
-impl Replaced {
-    /// What is at `rip` in the process.
-    pub(crate) fn at(pid: i32, areas: &[Area], rip: u64) -> Option<Replaced> {
-        let area = areas.iter().rfind(|area| area.kind == Kind::Vdso)?;
-        let offset = rip.checked_sub(area.start).filter(|_| rip < area.end)? as usize;
-        let (start, code) = read(pid, std::slice::from_ref(area)).ok()?;
-        if offset >= end(&code)? {
-            return Some(Replaced::Detour);
-        }
-        let contains = |(at, new): &(usize, Vec<u8>)| {
-            (at + 1..at + new.len()).contains(&offset) && code[*at..].starts_with(new)
-        };
-        let patched = || Some(replacements(&code)?.into_iter().find(contains)?.0);
-        let entry = start + getcpu::replacement_around(&code, offset).or_else(patched)? as u64;
-        Some(Replaced::Function { entry })
-    }
+/// The entry point of the function, if `rip` is past it in code that mos has put in its place. Other
+/// nodes may have other code there.
+pub(crate) fn replaced_around(pid: i32, areas: &[Area], rip: u64) -> Option<u64> {
+    let area = areas.iter().rfind(|area| area.kind == Kind::Vdso)?;
+    let offset = rip.checked_sub(area.start).filter(|_| rip < area.end)? as usize;
+    let (start, code) = read(pid, std::slice::from_ref(area)).ok()?;
+    let is_in_detour = offset >= end(&code)?;
+    let contains = |(at, new): &(usize, Vec<u8>)| {
+        let is_inside = (at + 1..at + new.len()).contains(&offset)
+            || is_in_detour && *new == entry(CLOCK_GETTIME);
+        is_inside && code.get(*at..).is_some_and(|it| it.starts_with(new))
+    };
+    let patched = || Some(replacements(&code)?.into_iter().find(contains)?.0);
+    Some(start + getcpu::replacement_around(&code, offset).or_else(patched)? as u64)
 }
 
 /// Makes a thread call a replaced function again, in a way that the original accepts too.
