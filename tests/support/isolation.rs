@@ -67,7 +67,7 @@ pub fn rerun_current_test() {
     const LIMIT: Duration = Duration::from_secs(4 * 3600);
     let thread = std::thread::current();
     let mut command = isolated(std::env::current_exe().unwrap());
-    command.args(["--exact", thread.name().unwrap()]);
+    command.args(["--show-output", "--exact", thread.name().unwrap()]);
     command.env("MOS_NO_ISOLATION", RERUN);
     let out = process::run(command, LIMIT);
     // It has the `SKIPPED` lines.
@@ -75,6 +75,7 @@ pub fn rerun_current_test() {
     let report = String::from_utf8_lossy(&out.stdout);
     let has_passed = out.status.success() && report.contains("test result: ok. 1 passed;");
     assert!(has_passed, "{}{report}", out.status);
+    print!("{report}");
 }
 
 /// A constant `/proc/stat` for an isolated command.

@@ -12,7 +12,13 @@ use crate::support::{Scratch, random, require};
 const LIMIT: Duration = Duration::from_secs(300);
 pub const PLACEMENT_TIMEOUT: (&str, &str) = ("MOS_PLACEMENT_TIMEOUT", "30");
 /// After these errors, bash skips a command or the rest of a line, which may have assertions.
-const SHELL_ERRORS: [&str; 3] = ["syntax error", "bad substitution", "command not found"];
+const SHELL_ERRORS: [&str; 5] = [
+    "syntax error",
+    "error token",
+    "bad substitution",
+    "bad array subscript",
+    "command not found",
+];
 
 /// Shell functions for all scripts:
 ///
