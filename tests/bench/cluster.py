@@ -4,6 +4,7 @@ Home has one CPU. The servers share another, and one emulated link to home.
 """
 import contextlib
 import os
+import re
 import select
 import shlex
 import signal
@@ -72,6 +73,18 @@ def home_overhead():
                 ticks = fields.split()[11 : 15 if name == "mos-warden" else 13]
                 found[int(pid)] = sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
     return found
+
+
+def home_megabytes():
+    """The PSS of the job and of mos at home. The servers have pid namespaces of their own."""
+    home, kilobytes = os.readlink("/proc/self/ns/pid"), 0
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            is_users = f"\nUid:\t{USER}\t" in (process / "status").read_text()
+            if is_users and os.readlink(process / "ns/pid") == home:
+                text = (process / "smaps_rollup").read_text()
+                kilobytes += sum(map(int, re.findall(r"\nPss: *(\d+)", text)))
+    return kilobytes * 1024 / 1e6
 
 
 class Cluster:

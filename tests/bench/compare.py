@@ -6,10 +6,8 @@ can run. Times include logging each request. Home's memory is the sampled PSS of
 """
 
 import argparse
-import contextlib
 import json
 import os
-import re
 import sys
 import time
 from pathlib import Path
@@ -29,18 +27,6 @@ PROGRAMS = {
 COLUMNS = ["seconds", "remote CPU s", "requests", "MB sent", "MB received", "home MB"]
 
 
-def home_megabytes():
-    """The servers have pid namespaces of their own."""
-    home, kilobytes = os.readlink("/proc/self/ns/pid"), 0
-    for process in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            is_users = f"\nUid:\t{cluster.USER}\t" in (process / "status").read_text()
-            if is_users and os.readlink(process / "ns/pid") == home:
-                text = (process / "smaps_rollup").read_text()
-                kilobytes += sum(map(int, re.findall(r"\nPss: *(\d+)", text)))
-    return kilobytes * 1024 / 1e6
-
-
 def measure_inside(command, link):
     assert os.getppid() == 1, "not in a new PID namespace"
     trace, output = Path("trace").absolute(), Path("output")
@@ -53,7 +39,7 @@ def measure_inside(command, link):
     while job.poll() is None:
         assert time.monotonic() < began + cluster.TIMEOUT, f"timed out: {command}"
         remote.update(nodes.remote_programs())
-        peak = max(peak, home_megabytes())
+        peak = max(peak, cluster.home_megabytes())
         time.sleep(SAMPLE_SECONDS)
     cluster.finish(job)
     return {

@@ -9,7 +9,7 @@ from collections import Counter
 from pathlib import Path
 
 from cluster import DASK_WORKER, HOME, PYTHON, TIMEOUT, Cluster, finish, has_output, home_overhead, read_line
-from cluster import received_mb, sent_mb, shell, wait_until
+from cluster import home_megabytes, received_mb, sent_mb, shell, wait_until
 
 SAMPLE_SECONDS = 0.1
 # For a few seconds and for a minute on one CPU. Later tasks of the first two take longer.
@@ -308,6 +308,50 @@ def data(options, link, kind):
     return dict(sorted(row.items(), key=lambda it: "/" in it[0]))
 
 
+@contextlib.contextmanager
+def memory_cgroup(pids, megabytes):
+    """Moves these processes to a cgroup with this limit and no swap."""
+    is_v1 = os.path.isdir("/sys/fs/cgroup/memory")
+    group = Path("/sys/fs/cgroup", "memory" if is_v1 else "", Path.cwd().parent.name)
+    group.mkdir()
+    try:
+        (group / ("memory.limit_in_bytes" if is_v1 else "memory.max")).write_text(f"{megabytes}M")
+        (group / ("memory.swappiness" if is_v1 else "memory.swap.max")).write_text("0")
+        for pid in pids:
+            (group / "cgroup.procs").write_text(str(pid))
+        yield
+    finally:
+        while members := (group / "cgroup.procs").read_text().split():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(members[0]), signal.SIGKILL)
+        group.rmdir()
+
+
+def memory(options, link, kind):
+    """32 workers each hold 300 MB. Home's mosd and the job share a cgroup of 1 GiB; "home MB" is their sampled PSS,
+    at its peak and when all workers have their memory. Emulated: four servers of eight CPUs share one real CPU."""
+    cluster, workers, size, peak = Cluster(link, servers=4, cpus=8), 32, 300, 0
+    Path("tasks").write_text(f"{size}\n" * workers)
+    command = f"{PYTHON} hold.py {kind} {workers} {size}"
+    if kind == "xargs":
+        command = f"xargs -a tasks -n1 -P{workers} {PYTHON} hold.py single {workers}"
+    job = cluster.start(f"sh -c 'read go; exec {options.mosrun} --workers {command}'")
+
+    def is_holding():
+        nonlocal peak
+        assert job.poll() is None, f"status {job.returncode} from: {command}"
+        peak = max(peak, home_megabytes())
+        return len(list(Path().glob("holding/*"))) == workers
+
+    with memory_cgroup([cluster.daemons[-1].pid, job.pid], 1024):
+        print(file=job.stdin, flush=True)
+        wait_until(is_holding, "the workers")
+        row = {"remote workers": len(cluster.remote_programs()), "home MB, peak": peak, "home MB, then": home_megabytes()}
+        Path("release").touch()
+        compare([sum(map(int, finish(job).split())), workers * size])
+    return row
+
+
 ROWS = {
     **{f"speed-{job}": (speed, job, short) for job, (short, _) in TASKS.items()},
     **{f"minute-{job}": (speed, job, long) for job, (_, long) in TASKS.items()},
@@ -319,6 +363,7 @@ ROWS = {
     **{f"fill-{it}": (fill, it) for it in ("pool", "xargs")},
     **{f"bytes-{it}": (traffic, "numpy", it, [8]) for it in (1, 8)},
     "bytes-pandas": (traffic, "pandas", 1, [1, 1, 1]),
+    **{f"memory-{it}": (memory, it) for it in ("pool", "joblib", "xargs")},
     **{f"import-{it}": (imports, it) for it in ("numpy", "pandas")},
     **{f"data-{it}": (data, it) for it in ("text", "thumbnails", "send", "return", "read", "write")},
 }
