@@ -71,9 +71,13 @@ fn who_traces_others_stays_at_home() {
         cat >$MOSIX_ROOT/traces.py <<'END'
 import ctypes, os, signal
 libc = ctypes.CDLL(None, use_errno=True)
+ready, writer = os.pipe()
 child = os.fork()
 if child == 0:
-    signal.pause()
+    # A process that is migrating has mos as its tracer, and cannot have another.
+    os.dup2(writer, 1)
+    os.execvp("mosnative", ["mosnative", "sh", "-c", "echo; exec sleep 1000"])
+os.read(ready, 1)
 assert libc.ptrace(0x4206, child, None, None) == 0
 print("traces", flush=True)
 input()
