@@ -328,8 +328,8 @@ def memory_cgroup(pids, megabytes):
 
 
 def memory(options, link, kind):
-    """32 workers each hold 300 MB. Home's mosd and the job share a cgroup of 1 GiB; "home MB" is their sampled PSS,
-    at its peak and when all workers have their memory. Emulated: four servers of eight CPUs share one real CPU."""
+    """32 workers each hold 300 MB. Home's mosd and the job share a cgroup of 1 GiB; "home MB" is their sampled PSS.
+    Emulated: four servers of eight CPUs share one real CPU."""
     cluster, workers, size, peak = Cluster(link, servers=4, cpus=8), 32, 300, 0
     Path("tasks").write_text(f"{size}\n" * workers)
     command = f"{PYTHON} hold.py {kind} {workers} {size}"
@@ -346,7 +346,7 @@ def memory(options, link, kind):
     with memory_cgroup([cluster.daemons[-1].pid, job.pid], 1024):
         print(file=job.stdin, flush=True)
         wait_until(is_holding, "the workers")
-        row = {"remote workers": len(cluster.remote_programs()), "home MB, peak": peak, "home MB, then": home_megabytes()}
+        row = {"remote workers": len(cluster.remote_programs()), "home MB, peak": peak}
         Path("release").touch()
         compare([sum(map(int, finish(job).split())), workers * size])
     return row
