@@ -13,7 +13,7 @@ use crate::sys::poll::{self, Interest};
 use crate::sys::unix::{
     self, Ended, Fork, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SignalFd, SignalMask,
 };
-use crate::sys::{limits, pipe, process, procfs};
+use crate::sys::{limits, pipe, process};
 use clap::{Arg, Command};
 
 use crate::applets::common::{flag, value};
@@ -93,11 +93,7 @@ pub fn run(args: &[OsString]) -> i32 {
 
 /// Starts all programs and waits for them; the exit status, which is the last one's.
 fn connect(stages: Vec<Stage>) -> io::Result<i32> {
-    let ignored = procfs::status(std::process::id() as i32)?.ignored;
-    if ignored & 1 << (SIGCHLD - 1) != 0 {
-        // Nobody would be told how they end.
-        unix::heed_children();
-    }
+    unix::heed_children();
     let mut signals = SignalFd::new(&[SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM])?;
     let mut running = Vec::new();
     if let Err(error) = start(stages, signals.before(), &mut running) {

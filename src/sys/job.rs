@@ -28,10 +28,7 @@ impl Attributes {
     pub fn current() -> io::Result<Attributes> {
         let umask = unix::umask(0o077);
         unix::umask(umask);
-        let mut ignored_signals = procfs::status(process::pid())?.ignored;
-        if !launch::sigpipe_was_ignored() {
-            ignored_signals &= !bit(libc::SIGPIPE);
-        }
+        let ignored_signals = launch::initially_ignored(procfs::status(process::pid())?.ignored);
         let mut limits = limits::all(process::pid())?;
         // This limit counts all of the user's processes on one machine.
         limits.retain(|(resource, _)| *resource != limits::RLIMIT_NPROC);

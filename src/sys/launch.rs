@@ -4,15 +4,20 @@ use std::ffi::{CString, OsStr, OsString};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 
+use super::abi::bit;
 use super::{spawn, unix};
 
 /// Exit status of a program that was not started, as shells have it.
 pub const NOT_STARTED: i32 = 127;
 
-/// SIGPIPE's disposition when this process was started (the runtime ignores it).
-static SIGPIPE_WAS: AtomicUsize = AtomicUsize::new(libc::SIG_DFL);
+/// The runtime ignores SIGPIPE, and a process that waits for children must not ignore SIGCHLD.
+const CHANGED_SIGNALS: [i32; 2] = [libc::SIGPIPE, libc::SIGCHLD];
+/// Which of them were ignored when this process was started, as a signal set.
+static IGNORED_WERE: AtomicU64 = AtomicU64::new(0);
 /// Which of descriptors 0, 1 and 2 were closed then (the runtime opens them), as bits.
 static CLOSED_WERE: AtomicI32 = AtomicI32::new(0);
 
@@ -20,8 +25,12 @@ extern "C" fn remember() {
     // SAFETY: the calls take a live local variable or none; this runs before any other code of the program.
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
-        libc::sigaction(libc::SIGPIPE, std::ptr::null(), &raw mut action);
-        SIGPIPE_WAS.store(action.sa_sigaction, Ordering::Relaxed);
+        for signal in CHANGED_SIGNALS {
+            libc::sigaction(signal, std::ptr::null(), &raw mut action);
+            if action.sa_sigaction == libc::SIG_IGN {
+                IGNORED_WERE.fetch_or(bit(signal), Ordering::Relaxed);
+            }
+        }
         let closed = (0..3)
             .filter(|fd| libc::fcntl(*fd, libc::F_GETFD) == -1)
             .fold(0, |bits, fd| bits | 1 << fd);
@@ -39,7 +48,38 @@ pub const OWN_REQUEST: u32 = 0x6d6f_7321;
 
 /// Whether this process was started with SIGPIPE ignored.
 pub fn sigpipe_was_ignored() -> bool {
-    SIGPIPE_WAS.load(Ordering::Relaxed) == libc::SIG_IGN
+    was_ignored(libc::SIGPIPE)
+}
+
+fn was_ignored(signal: i32) -> bool {
+    IGNORED_WERE.load(Ordering::Relaxed) & bit(signal) != 0
+}
+
+/// The signals that this process was started with ignored, given those that it ignores now.
+pub(crate) fn initially_ignored(now: u64) -> u64 {
+    let changed = CHANGED_SIGNALS.map(bit).iter().sum::<u64>();
+    now & !changed | IGNORED_WERE.load(Ordering::Relaxed)
+}
+
+fn restore_dispositions() {
+    for signal in CHANGED_SIGNALS {
+        let disposition = match was_ignored(signal) {
+            true => libc::SIG_IGN,
+            false => libc::SIG_DFL,
+        };
+        // SAFETY: neither disposition runs code.
+        unsafe { libc::signal(signal, disposition) };
+    }
+}
+
+/// Gives a user's command this signal mask, and the dispositions that this process was started with.
+pub(crate) fn with_initial_signals(command: &mut Command, mask: unix::SignalMask) {
+    let hook = move || {
+        restore_dispositions();
+        mask.apply()
+    };
+    // SAFETY: the hook makes system calls only.
+    unsafe { command.pre_exec(hook) };
 }
 
 /// Opens a name of the program interface as programs do. The value, or `ENOENT` when this process is not under mosrun.
@@ -99,10 +139,10 @@ pub fn exec(file: &OsStr, args: &[OsString]) -> io::Error {
     };
     let mut pointers: Vec<*const libc::c_char> = args.iter().map(|arg| arg.as_ptr()).collect();
     pointers.push(std::ptr::null());
+    restore_dispositions();
     // SAFETY: all strings and the array of pointers to them outlive the call; descriptors 0 to 2 are not used any more
     // if the call succeeds, and are needed for the message only if they were open.
     unsafe {
-        libc::signal(libc::SIGPIPE, SIGPIPE_WAS.load(Ordering::Relaxed));
         for fd in (0..3).filter(|fd| CLOSED_WERE.load(Ordering::Relaxed) & 1 << fd != 0) {
             libc::close(fd);
         }

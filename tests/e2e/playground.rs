@@ -67,6 +67,30 @@ fn exit_status_is_that_of_the_command() {
     nothing_left(temp.path());
 }
 
+/// The playground, mospipe and `mosrun -S` each change both dispositions for themselves.
+#[test]
+fn commands_inherit_ignored_signals() {
+    let script = "
+show='grep SigIgn /proc/self/status'
+echo \"exec $show\" >$TMPDIR/list
+env --default-signal=CHLD,PIPE mospipe true \"$show\"
+env --ignore-signal=CHLD,PIPE mospipe true \"$show\"
+env --ignore-signal=CHLD,PIPE mosrun -S1 $TMPDIR/list
+rm $TMPDIR/list";
+    let (none, both) = ("SigIgn:\t0000000000000000\n", "SigIgn:\t0000000000011000\n");
+    let direct = (["grep", "SigIgn", "/proc/self/status"], both.to_owned());
+    for (words, expected) in [direct, (["sh", "-c", script], [none, both, both].concat())] {
+        let scratch = Scratch::new("ignored");
+        let mut command = fresh("env");
+        command.args(["--ignore-signal=CHLD,PIPE", MOS, "playground", "-n1", "--"]);
+        command.args(words).env("TMPDIR", scratch.path());
+        let output = process::run(command, LIMIT);
+        assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
+        assert!(output.status.success(), "{output:?}");
+        nothing_left(scratch.path());
+    }
+}
+
 #[test]
 fn the_command_gets_input_and_gives_output() {
     let out = fresh("sh")
