@@ -17,9 +17,9 @@ use crate::sys::procfs;
 use crate::sys::ptrace::{Rseq, Stopped, wait_stop};
 use crate::sys::regs::{Interrupted, Regs};
 use crate::sys::status::Status;
-use crate::syscall::ProcessMemory;
 use crate::syscall::interrupted::codes::fails_by_stop;
 use crate::syscall::interrupted::resume::{code_of, settled};
+use crate::syscall::{ProcessMemory, nr};
 
 /// Most instructions that a function of the vDSO may still need.
 const VDSO_STEPS: usize = 20_000;
@@ -159,11 +159,19 @@ pub(crate) fn leave_vdso(task: Stopped, areas: &[Area]) -> io::Result<Stopped> {
     task.set_sigmask(STEPPING)?;
     let mut held = 0;
     let (start, code) = vdso::read(pid, areas)?;
+    let detour = vdso::clock::Detour::find(&code);
     for _ in 0..VDSO_STEPS {
-        // A guest's calls wait for its host, which is here. What is in front of a call does not depend on the kernel. (What lies behind the
-        // vDSO's own code asks no host.)
-        let at = (task.regs()?.rip - start) as usize;
+        // A guest's syscall may wait for its host, which is this process. The code before a syscall
+        // does not depend on the kernel.
+        let regs = task.regs()?;
+        let at = (regs.rip - start) as usize;
         if code[at..].starts_with(&abi::SYSCALL) {
+            break;
+        }
+        let reads_clock = regs.rax == nr::CLOCK_GETTIME;
+        if reads_clock && let Some(from) = detour.and_then(|it| it.restart_of_call(at)) {
+            let rip = start + from as u64;
+            task.set_regs(&Regs { rip, ..regs })?;
             break;
         }
         if !step(pid, &mut held)? || !is_in_vdso(pid, areas)? {

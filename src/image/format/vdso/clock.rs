@@ -54,6 +54,11 @@ impl Detour {
         self.calls()[1]
     }
 
+    /// If `at` is the syscall that reads the process's clock, the offset from which to repeat it.
+    pub(crate) fn restart_of_call(&self, at: usize) -> Option<usize> {
+        (at + SYSCALL.len() == self.own_call()).then_some(self.from)
+    }
+
     /// Where the word is of what is added to the clock of the process.
     pub fn process_word(&self) -> usize {
         self.room.0 + cpu_clock::process_word()
@@ -103,6 +108,7 @@ pub fn begin_of_call(code: &[u8], at: usize) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::image::capture;
     use crate::image::format::{areas, vdso};
     use crate::sys::{mem, process, ptrace, status::Status, trial};
 
@@ -135,6 +141,37 @@ mod tests {
     /// Nanoseconds by the C library's function, which is the vDSO's.
     fn clock(id: i32) -> u64 {
         crate::sys::tracked::clock_ns(id).unwrap()
+    }
+
+    /// With its buffer in forwarded memory, the syscall would wait for the host that steps the thread.
+    #[test]
+    fn leaving_the_vdso_does_not_read_the_cpu_clock() {
+        let (start, code) = here();
+        let detour = Detour::find(&code).unwrap();
+        let pid = trial::child(|| {
+            loop {
+                clock(libc::CLOCK_PROCESS_CPUTIME_ID);
+            }
+        });
+        let stop = ptrace::Running::seize(pid, 0).unwrap().stop_past_signals();
+        let mut task = stop.unwrap().unwrap();
+        let elsewhere = Elsewhere {
+            process: 1,
+            ..Elsewhere::default()
+        };
+        for (addr, bytes) in detour.pieces(start, &elsewhere) {
+            ptrace::poke(pid, addr, &bytes).unwrap();
+        }
+        while task.regs().unwrap().rip != start + detour.room.0 as u64 {
+            task.step().unwrap();
+            ptrace::wait_stop(pid).unwrap();
+            task = ptrace::Stopped::known(pid);
+        }
+        let task = capture::leave_vdso(task, &areas::areas(pid).unwrap()).unwrap();
+        let rip = task.regs().unwrap().rip;
+        process::kill(pid, libc::SIGKILL).unwrap();
+        ptrace::wait_for(pid).unwrap();
+        assert_eq!(rip, start + detour.from as u64);
     }
 
     #[test]
