@@ -19,6 +19,7 @@ use crate::support::counter::{Counter, Ended};
 use crate::support::fixtures::freeze::{FREEZE, Program, done, frozen, list, order};
 use crate::support::isolation::isolate;
 use crate::support::parts;
+use crate::support::process::status_field;
 
 const SIGHUP: i32 = unix::SIGHUP;
 
@@ -41,10 +42,7 @@ fn images(pid: u32) -> usize {
 }
 
 fn rss_kb(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let number = line.unwrap().trim().split(' ').next().unwrap().to_owned();
-    number.parse().unwrap()
+    status_field(pid, "VmRSS")
 }
 
 #[test]

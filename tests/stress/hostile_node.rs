@@ -20,6 +20,7 @@ use crate::support::counter::{Counter, Ended};
 use crate::support::fixtures::kills::place;
 use crate::support::isolation::isolate;
 use crate::support::parts;
+use crate::support::process::status_field;
 use crate::support::random::{self, Random};
 use crate::support::spoilt::spoil;
 
@@ -100,12 +101,7 @@ fn disappoint(random: &mut Random, conn: &mut TcpStream) {
 
 /// The peak, without the executable's pages, which depend on the page cache.
 fn resident_kib(pid: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let field = |name| -> u64 {
-        let line = status.lines().find(|line| line.starts_with(name)).unwrap();
-        line.split_whitespace().nth(1).unwrap().parse().unwrap()
-    };
-    field("VmHWM:").saturating_sub(field("RssFile:"))
+    status_field(pid, "VmHWM").saturating_sub(status_field(pid, "RssFile"))
 }
 
 #[test]

@@ -12,17 +12,16 @@ use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 use mos::config::Secret;
 use mos::gossip::{Item, Load, MAX_DATAGRAM, Message, UNIT, WINDOW};
+use mos::sys::limits;
 use mos::sys::spawn::fresh;
 use mos::sys::tracked::CpuClock;
 use mos::wire::keys::{Key, Purpose, derive};
 
 use crate::support::cluster::{Cluster, SECRET, wait_until};
 use crate::support::isolation::isolate;
+use crate::support::process::status_field;
 
 const NODES: usize = 10_000;
-
-/// Set in the process that has room for as many sockets.
-const ROOM: &str = "MOS_TEST_ROOM";
 
 static KEY: LazyLock<Key> = LazyLock::new(|| derive(&Secret(SECRET.into()), Purpose::Gossip));
 
@@ -35,19 +34,8 @@ const WATCHED: Duration = Duration::from_secs(10);
 #[test]
 fn ten_thousand_nodes_take_little() {
     isolate!();
-    if std::env::var_os(ROOM).is_none() {
-        let own = std::env::current_exe().unwrap();
-        let status = fresh("sh")
-            .args(["-c", "ulimit -n $(ulimit -Hn); exec \"$@\"", "sh"])
-            .arg(own)
-            .args(["--exact", "large::ten_thousand_nodes_take_little"])
-            .arg("--nocapture")
-            .env(ROOM, "1")
-            .status()
-            .unwrap();
-        assert!(status.success());
-        return;
-    }
+    let (_, hard) = limits::own(limits::RLIMIT_NOFILE).unwrap();
+    limits::set_own(limits::RLIMIT_NOFILE, (hard, hard)).unwrap();
     // All of them within 127.0.0.0/8.
     let mut cluster = Cluster::files(1);
     while cluster.address(1).octets()[1] > 250 {
@@ -78,13 +66,7 @@ fn ten_thousand_nodes_take_little() {
     let before = (clock.nanoseconds(), Instant::now());
     std::thread::sleep(WATCHED);
     let used = (clock.nanoseconds() - before.0) as f64 / before.1.elapsed().as_nanos() as f64;
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let resident = status
-        .lines()
-        .find_map(|line| line.strip_prefix("RssAnon:"))
-        .and_then(|rest| rest.trim().strip_suffix(" kB"))
-        .map(|number| number.parse::<u64>().unwrap() / 1024)
-        .unwrap();
+    let resident = status_field(pid, "RssAnon") / 1024;
     let mosmon = cluster.tool(1, &["mosmon", "--ron"]);
     let alive = String::from_utf8_lossy(&mosmon.stdout)
         .matches("alive: true")

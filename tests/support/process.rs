@@ -129,3 +129,11 @@ pub fn wait_within(limit: Duration, what: &str, mut condition: impl FnMut() -> b
         std::thread::sleep(Duration::from_millis(10));
     }
 }
+
+/// A number from `/proc/PID/status`, such as `RssAnon` in KiB.
+pub fn status_field(pid: u32, name: &str) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let mut values = (status.lines()).filter_map(|it| it.strip_prefix(name)?.strip_prefix(':'));
+    let number = values.next().unwrap().split_whitespace().next();
+    number.unwrap().parse().unwrap()
+}

@@ -13,6 +13,7 @@ use mos::wire::release::Release;
 
 use crate::support::cluster::Cluster;
 use crate::support::isolation::isolate;
+use crate::support::process::status_field;
 
 /// How often it is tried: `MOS_FRAMES` times if that is set.
 fn times(usual: u32) -> u32 {
@@ -47,12 +48,7 @@ impl Random {
 
 /// The resident pages of the executable depend on the page cache, and not on the input.
 fn resident_kib(cluster: &Cluster) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();
-    let line = status
-        .lines()
-        .find(|line| line.starts_with("RssAnon:"))
-        .unwrap();
-    line.split_whitespace().nth(1).unwrap().parse().unwrap()
+    status_field(cluster.pid(1), "RssAnon")
 }
 
 fn well(cluster: &Cluster) {

@@ -7,6 +7,7 @@ use mos::wire::client::Client;
 
 use crate::support::cluster::{Cluster, errors, mos, wait_until};
 use crate::support::isolation::isolate;
+use crate::support::process::status_field;
 
 #[test]
 fn one_mosd_for_each_root() {
@@ -109,23 +110,11 @@ fn wrong_files_are_named() {
 fn idle_it_takes_next_to_nothing() {
     isolate!();
     let cluster = Cluster::start(3);
-    let field = |name: &str| -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();
-        let line = status
-            .lines()
-            .find(|line| line.starts_with(name))
-            .unwrap()
-            .to_string();
-        line.split_whitespace().nth(1).unwrap().parse().unwrap()
-    };
+    let field = |name| status_field(cluster.pid(1), name);
     // The rest of what is resident is the program itself, which all nodes of a machine share.
-    assert!(
-        field("RssAnon:") < 512,
-        "resident KiB: {}",
-        field("RssAnon:")
-    );
-    let before = field("voluntary_ctxt_switches:");
+    assert!(field("RssAnon") < 512, "resident KiB: {}", field("RssAnon"));
+    let before = field("voluntary_ctxt_switches");
     std::thread::sleep(std::time::Duration::from_secs(2));
-    let switches = field("voluntary_ctxt_switches:") - before;
+    let switches = field("voluntary_ctxt_switches") - before;
     assert!(switches < 60, "woken up {switches} times in two seconds");
 }
