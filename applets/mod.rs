@@ -271,6 +271,8 @@ pub fn main() -> ! {
         eprintln!("mos: cannot drop set-user-ID or set-group-ID privileges: {error}");
         std::process::exit(1)
     });
+    // An ignored SIGCHLD would make every wait fail. `sys::launch` restores it for the user's program.
+    unix::heed_children();
     let args: Vec<OsString> = std::env::args_os().collect();
     std::process::exit(dispatch(&args, is_set_id));
 }

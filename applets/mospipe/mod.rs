@@ -93,7 +93,6 @@ pub fn run(args: &[OsString]) -> i32 {
 
 /// Starts all programs and waits for them; the exit status, which is the last one's.
 fn connect(stages: Vec<Stage>) -> io::Result<i32> {
-    unix::heed_children();
     let mut signals = SignalFd::new(&[SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM])?;
     let mut running = Vec::new();
     if let Err(error) = start(stages, signals.before(), &mut running) {

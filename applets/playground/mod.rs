@@ -184,7 +184,6 @@ fn run_with(options: &Options) -> i32 {
 }
 
 fn prepare(options: &Options) -> std::io::Result<(Cluster, SignalFd)> {
-    unix::heed_children();
     // Keys of the terminal are for the command: it shares our process group and gets them as well.
     let signals = SignalFd::new(&[SIGCHLD, SIGINT, SIGQUIT, SIGTERM, SIGHUP])?;
     unix::become_subreaper()?;

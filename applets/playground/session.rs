@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::config::Paths;
 use crate::home::shake::SEED_VARIABLE;
 use crate::sys::unix::{self, Ended, SIGCHLD, SIGHUP, SIGKILL, SIGTERM, SignalFd, SignalMask};
-use crate::sys::{launch, socket};
+use crate::sys::{launch, socket, spawn};
 use crate::wire::client::Client;
 use crate::wire::control::ToMosd;
 
@@ -49,7 +49,8 @@ pub fn run(options: &Options, cluster: &Cluster, signals: SignalFd, mask: Signal
     if let Some(seed) = options.seed {
         command.env(SEED_VARIABLE, seed.to_string());
     }
-    launch::with_initial_signals(&mut command, mask);
+    spawn::with_signal_mask(&mut command, mask);
+    launch::with_initial_dispositions(&mut command);
     match command.spawn() {
         Ok(child) => Session::new(options, cluster, signals, child.id() as i32).wait(),
         Err(error) => {

@@ -45,7 +45,6 @@ pub fn run(name: &str, most: usize, mut options: Options, job: JobOptions) -> i3
         _registration = job.register_list(&options)?;
         let ignored = procfs::status(std::process::id() as i32)?.ignored;
         let ignores = |signal: &i32| ignored & 1 << (signal - 1) != 0;
-        unix::heed_children();
         let mut lines = Lines::open(commands).map_err(|error| about(commands, &error))?;
         let total = lines.check().map_err(|error| about(commands, &error))?;
         let failures = failures.map(|path| Failures::create(path, &lines));

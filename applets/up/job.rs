@@ -19,7 +19,7 @@ use crate::applets::common::{announce, fail};
 use crate::applets::workers;
 use crate::config::Paths;
 use crate::link::control;
-use crate::sys::launch::{NOT_STARTED, interface_open, with_initial_signals};
+use crate::sys::launch::{NOT_STARTED, interface_open, with_initial_dispositions};
 use crate::sys::unix::{
     self, SIGCHLD, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SignalFd,
 };
@@ -94,7 +94,8 @@ fn execute(nodes: &mut [Node], words: &[OsString]) -> io::Result<ExitStatus> {
     let mut signals = SignalFd::new(&[&SIGNALS[..], &[SIGCHLD]].concat())?;
     let paths = nodes[0].link.facts.paths();
     let mut mosrun = mosrun(&paths);
-    with_initial_signals(&mut mosrun, signals.before());
+    spawn::with_signal_mask(&mut mosrun, signals.before());
+    with_initial_dispositions(&mut mosrun);
     spawn::dies_with_us(&mut mosrun, SIGKILL);
     let mut command = mosrun.args(words).spawn()?;
     let mut group = GroupSignals::new();

@@ -332,7 +332,6 @@ fn run(
         .unwrap_or_default()
         .cloned()
         .collect();
-    unix::heed_children();
     if let Ok(Some(words)) = matches.try_get_many::<OsString>("COMMAND") {
         let given = ["summary", "retry-tasks"]
             .into_iter()

@@ -14,7 +14,7 @@ use super::{spawn, unix};
 /// Exit status of a program that was not started, as shells have it.
 pub const NOT_STARTED: i32 = 127;
 
-/// The runtime ignores SIGPIPE, and a process that waits for children must not ignore SIGCHLD.
+/// The runtime ignores SIGPIPE, and mos resets SIGCHLD.
 const CHANGED_SIGNALS: [i32; 2] = [libc::SIGPIPE, libc::SIGCHLD];
 /// Which of them were ignored when this process was started, as a signal set.
 static IGNORED_WERE: AtomicU64 = AtomicU64::new(0);
@@ -72,11 +72,11 @@ fn restore_dispositions() {
     }
 }
 
-/// Gives a user's command this signal mask, and the dispositions that this process was started with.
-pub(crate) fn with_initial_signals(command: &mut Command, mask: unix::SignalMask) {
-    let hook = move || {
+/// Gives a user's command the signal dispositions that this process was started with.
+pub(crate) fn with_initial_dispositions(command: &mut Command) {
+    let hook = || {
         restore_dispositions();
-        mask.apply()
+        Ok(())
     };
     // SAFETY: the hook makes system calls only.
     unsafe { command.pre_exec(hook) };

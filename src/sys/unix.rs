@@ -425,10 +425,9 @@ pub fn exec_with(
     let Some((program, args)) = words.split_first() else {
         return io::ErrorKind::InvalidInput.into();
     };
-    std::process::Command::new(program)
-        .args(args)
-        .env(variable, value)
-        .exec()
+    let mut command = std::process::Command::new(program);
+    super::launch::with_initial_dispositions(&mut command);
+    command.args(args).env(variable, value).exec()
 }
 
 /// Ends as programs usually do that write into a pipe which nobody reads any more; Rust's own way is an error.

@@ -67,7 +67,7 @@ fn exit_status_is_that_of_the_command() {
     nothing_left(temp.path());
 }
 
-/// The playground, mospipe and `mosrun -S` each change both dispositions for themselves.
+/// mos changes both dispositions for itself.
 #[test]
 fn commands_inherit_ignored_signals() {
     let script = "
@@ -76,10 +76,14 @@ echo \"exec $show\" >$TMPDIR/list
 env --default-signal=CHLD,PIPE mospipe true \"$show\"
 env --ignore-signal=CHLD,PIPE mospipe true \"$show\"
 env --ignore-signal=CHLD,PIPE mosrun -S1 $TMPDIR/list
+env --ignore-signal=CHLD,PIPE mos at 1 $show
 rm $TMPDIR/list";
     let (none, both) = ("SigIgn:\t0000000000000000\n", "SigIgn:\t0000000000011000\n");
     let direct = (["grep", "SigIgn", "/proc/self/status"], both.to_owned());
-    for (words, expected) in [direct, (["sh", "-c", script], [none, both, both].concat())] {
+    for (words, expected) in [
+        direct,
+        (["sh", "-c", script], [none, both, both, both].concat()),
+    ] {
         let scratch = Scratch::new("ignored");
         let mut command = fresh("env");
         command.args(["--ignore-signal=CHLD,PIPE", MOS, "playground", "-n1", "--"]);

@@ -27,7 +27,6 @@ impl QueueOptions {
         leave_wrapper(options)?;
         Session::open()?;
         super::feasible::require_extensions()?;
-        unix::heed_children();
         let ticket = Ticket(unix::random_u64());
         let old_size = self
             .output

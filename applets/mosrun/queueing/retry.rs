@@ -61,7 +61,6 @@ impl Retries {
         let Some(ticket) = self.ticket.filter(|_| self.any_left()) else {
             return Ok(Some(start));
         };
-        unix::heed_children();
         let (mut signals, parent) = (SignalFd::new(&HANDLED)?, process::pid());
         let Fork::Parent { child } = unix::fork()? else {
             unix::die_with_parent(parent, SIGKILL)?;

@@ -43,7 +43,6 @@ pub struct Node {
 impl Node {
     /// Returns in a child process. The calling process exits after that child.
     pub fn create(is_home: bool) -> io::Result<Node> {
-        unix::heed_children();
         let signals = SignalFd::new(&[&job::SIGNALS[..], &[SIGCHLD]].concat())?;
         unix::become_subreaper()?;
         let _binary = in_use::mark()?;

@@ -8,6 +8,7 @@ use mos::wire::client::Client;
 use crate::support::cluster::{Cluster, errors, mos, wait_until};
 use crate::support::isolation::isolate;
 use crate::support::process::status_field;
+use crate::support::scripts;
 
 #[test]
 fn one_mosd_for_each_root() {
@@ -117,4 +118,19 @@ fn idle_it_takes_next_to_nothing() {
     std::thread::sleep(std::time::Duration::from_secs(2));
     let switches = field("voluntary_ctxt_switches") - before;
     assert!(switches < 60, "woken up {switches} times in two seconds");
+}
+
+#[test]
+fn daemons_work_if_they_are_started_with_sigchld_ignored() {
+    let script = r#"
+        needs flock; ignoring="env --ignore-signal=CHLD"
+        file=$(mos at 2 printenv MOSIX_ROOT)/etc/mosix/var/mosd.pid
+        kill $(cat $file); until_ok flock -n $file true
+        mos at 2 $ignoring mosd || fail "mosd"
+        until_ok mosrun -L -2 true
+        # mosrun starts the warden itself for another user namespace.
+        needs_namespaces
+        $ignoring unshare -c mosrun true || fail "the warden"
+        "#;
+    scripts::playground(2, script);
 }
