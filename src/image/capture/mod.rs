@@ -7,6 +7,7 @@ pub(crate) mod forwarded;
 use std::io;
 
 use crate::image::format::calls::{Question, Reply};
+use crate::image::format::vdso::clock::{begin_of_call, begin_of_detoured_call};
 use crate::image::format::{areas, vdso};
 use crate::image::{Area, Kind, MmLayout, Thread};
 use crate::sys::abi;
@@ -17,9 +18,9 @@ use crate::sys::procfs;
 use crate::sys::ptrace::{Rseq, Stopped, wait_stop};
 use crate::sys::regs::{Interrupted, Regs};
 use crate::sys::status::Status;
+use crate::syscall::ProcessMemory;
 use crate::syscall::interrupted::codes::fails_by_stop;
 use crate::syscall::interrupted::resume::{code_of, settled};
-use crate::syscall::{ProcessMemory, nr};
 
 /// Most instructions that a function of the vDSO may still need.
 const VDSO_STEPS: usize = 20_000;
@@ -53,7 +54,7 @@ pub(crate) fn state_with(task: &Stopped, raw: Regs, areas: &[Area]) -> io::Resul
     if let Some(entry) = vdso::replaced_around(tid, areas, regs.rip) {
         vdso::restart(&mut regs, entry);
         repeats = false;
-    } else if let Some(begin) = call_in_vdso(tid, areas, regs.rip)? {
+    } else if let Some(begin) = call_in_vdso(tid, areas, &regs)? {
         (regs.rip, repeats) = (begin, false);
     }
     let rseq = task.rseq()?;
@@ -159,19 +160,14 @@ pub(crate) fn leave_vdso(task: Stopped, areas: &[Area]) -> io::Result<Stopped> {
     task.set_sigmask(STEPPING)?;
     let mut held = 0;
     let (start, code) = vdso::read(pid, areas)?;
-    let detour = vdso::clock::Detour::find(&code);
     for _ in 0..VDSO_STEPS {
         // A guest's syscall may wait for its host, which is this process. The code before a syscall
         // does not depend on the kernel.
         let regs = task.regs()?;
         let at = (regs.rip - start) as usize;
-        if code[at..].starts_with(&abi::SYSCALL) {
-            break;
-        }
-        let reads_clock = regs.rax == nr::CLOCK_GETTIME;
-        if reads_clock && let Some(from) = detour.and_then(|it| it.restart_of_call(at)) {
-            let rip = start + from as u64;
-            task.set_regs(&Regs { rip, ..regs })?;
+        if code[at..].starts_with(&abi::SYSCALL)
+            || begin_of_detoured_call(&code, at, regs.rax).is_some()
+        {
             break;
         }
         if !step(pid, &mut held)? || !is_in_vdso(pid, areas)? {
@@ -188,14 +184,15 @@ pub(crate) fn leave_vdso(task: Stopped, areas: &[Area]) -> io::Result<Stopped> {
     Ok(task)
 }
 
-/// Where a thread begins again that is about to ask for a clock in the vDSO, at `rip`.
-fn call_in_vdso(tid: i32, areas: &[Area], rip: u64) -> io::Result<Option<u64>> {
+/// Where a thread begins again that is about to ask for a clock in the vDSO.
+fn call_in_vdso(tid: i32, areas: &[Area], regs: &Regs) -> io::Result<Option<u64>> {
     let mut areas = areas.iter().filter(|area| area.kind == Kind::Vdso);
-    let Some(area) = areas.find(|area| (area.start..area.end).contains(&rip)) else {
+    let Some(area) = areas.find(|area| (area.start..area.end).contains(&regs.rip)) else {
         return Ok(None);
     };
     let (start, code) = vdso::read(tid, std::slice::from_ref(area))?;
-    let begin = vdso::clock::begin_of_call(&code, (rip - start) as usize);
+    let at = (regs.rip - start) as usize;
+    let begin = begin_of_call(&code, at).or_else(|| begin_of_detoured_call(&code, at, regs.rax));
     Ok(begin.map(|begin| start + begin as u64))
 }
 

@@ -54,11 +54,6 @@ impl Detour {
         self.calls()[1]
     }
 
-    /// If `at` is the syscall that reads the process's clock, the offset from which to repeat it.
-    pub(crate) fn restart_of_call(&self, at: usize) -> Option<usize> {
-        (at + SYSCALL.len() == self.own_call()).then_some(self.from)
-    }
-
     /// Where the word is of what is added to the clock of the process.
     pub fn process_word(&self) -> usize {
         self.room.0 + cpu_clock::process_word()
@@ -105,12 +100,18 @@ pub fn begin_of_call(code: &[u8], at: usize) -> Option<usize> {
     (plain || usual).then_some(begin)
 }
 
+/// Like [`begin_of_call`], if `at` is the syscall `nr` by which a detour reads the process's clock.
+pub(crate) fn begin_of_detoured_call(code: &[u8], at: usize, nr: u64) -> Option<usize> {
+    let detour = (nr == u64::from(CLOCK_GETTIME)).then(|| Detour::find(code))??;
+    (at + SYSCALL.len() == detour.own_call()).then_some(detour.from)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::image::capture;
     use crate::image::format::{areas, vdso};
-    use crate::sys::{mem, process, ptrace, status::Status, trial};
+    use crate::sys::{mem, process, ptrace, regs::Regs, status::Status, trial};
 
     fn here() -> (u64, Vec<u8>) {
         let pid = std::process::id() as i32;
@@ -145,7 +146,7 @@ mod tests {
 
     /// With its buffer in forwarded memory, the syscall would wait for the host that steps the thread.
     #[test]
-    fn leaving_the_vdso_does_not_read_the_cpu_clock() {
+    fn a_captured_thread_reads_the_cpu_clock_when_it_resumes() {
         let (start, code) = here();
         let detour = Detour::find(&code).unwrap();
         let pid = trial::child(|| {
@@ -167,8 +168,8 @@ mod tests {
             ptrace::wait_stop(pid).unwrap();
             task = ptrace::Stopped::known(pid);
         }
-        let task = capture::leave_vdso(task, &areas::areas(pid).unwrap()).unwrap();
-        let rip = task.regs().unwrap().rip;
+        let thread = capture::thread_state(pid, &areas::areas(pid).unwrap()).unwrap();
+        let rip = Regs::from_array(thread.regs.try_into().unwrap()).rip;
         process::kill(pid, libc::SIGKILL).unwrap();
         ptrace::wait_for(pid).unwrap();
         assert_eq!(rip, start + detour.from as u64);
