@@ -2,9 +2,8 @@
 
 use std::process::Command;
 
-use mos::sys::spawn::fresh;
-
 use crate::support::fixtures::coherence;
+use crate::support::isolation::isolated;
 use crate::support::{MOS, Scratch, compile, random, require, scripts};
 
 fn run(script: &str) {
@@ -50,7 +49,7 @@ fn only_procfs_listings_omit_the_number_of_the_channel() {
             prefix="env MOS_DISABLE=$disabled" remotely ls numbers /proc/self/fd
         done
         "#;
-    traced(fresh(MOS), script);
+    traced(isolated(MOS), script);
 }
 
 #[test]
@@ -75,7 +74,7 @@ fn open_ahead(mode: &str) {
         "#,
         program.display()
     );
-    traced(fresh(MOS), &script);
+    traced(isolated(MOS), &script);
 }
 
 #[test]
@@ -129,7 +128,7 @@ fn a_second_process_loads_modules_with_few_requests() {
         requests=$(sed -n '/request 110 /,/request 110 /p' $MOS_LOG_FILE | grep -ac 'reply of')
         [ $requests -gt 0 ] && [ $requests -lt 160 ] || fail "$requests requests"
         "#;
-    traced(fresh(MOS), &(modules() + script));
+    traced(isolated(MOS), &(modules() + script));
 }
 
 #[test]
@@ -185,7 +184,7 @@ fn only_the_changed_parts_of_a_large_file_are_sent_again() {
         [ $sent -lt 512 ] || fail "$sent KiB sent for one byte"
         echo end >&${COPROC[1]}; wait
         "#;
-    traced(fresh(MOS), script);
+    traced(isolated(MOS), script);
 }
 
 #[test]
@@ -200,7 +199,7 @@ fn a_small_file_is_shared_until_it_changes() {
         done
         echo end >&${COPROC[1]}; wait
         "#;
-    traced(fresh(MOS), script);
+    traced(isolated(MOS), script);
 }
 
 #[test]
@@ -217,7 +216,7 @@ fn other_jobs_reuse_attributes_links_and_listings() {
         ln -sfn other tree/d7/${long}7; mv tree/d8/{${long}8,new}
         remotely find tree -printf %f%s%l
         "#;
-    traced(fresh(MOS), script);
+    traced(isolated(MOS), script);
 }
 
 #[test]
@@ -252,7 +251,7 @@ fn a_read_only_mount_says_nothing_about_access_times_in_another() {
 
 fn with_own_mounts(script: &str) {
     if require::mount_namespace() {
-        let mut command = fresh("unshare");
+        let mut command = isolated("unshare");
         command.args(["-m", MOS]);
         traced(command, script);
     }
@@ -290,7 +289,7 @@ fn users_do_not_share_cached_data() {
         "#;
     if require::root() {
         let scratch = Scratch::new("users");
-        traced(fresh(scratch.copy_mos()), script);
+        traced(isolated(scratch.copy_mos()), script);
     }
 }
 
@@ -306,5 +305,5 @@ fn a_tree_is_read_with_few_requests() {
         at_most 400 du -b tree
         mkdir -p empty/{1..400}; remotely find empty; opens_ahead
         "#;
-    traced(fresh(MOS), script);
+    traced(isolated(MOS), script);
 }

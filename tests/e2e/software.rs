@@ -2,16 +2,15 @@
 
 use std::process::Command;
 
-use mos::sys::spawn::fresh;
-
 use crate::support::fixtures::coherence;
+use crate::support::isolation::isolated;
 use crate::support::{MOS, Scratch, require, scripts};
 
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/files/software.py");
 
 /// Compares a scenario of `software.py` with its native run.
 fn compare(scenario: &str) {
-    compare_in(fresh(MOS), scenario, "");
+    compare_in(isolated(MOS), scenario, "");
 }
 
 /// In a playground that `command` starts. `between` runs between the two runs.
@@ -118,7 +117,7 @@ fn jobs_share_their_watches_and_outlast_each_other() {
         exec 4>&-; wait $second || fail "the second job"
         has_ended() { [ "$(watches)" = "0 0" ]; }; until_ok has_ended
     "#;
-    run(fresh(MOS), &format!("program='{PROGRAM}'{script}"));
+    run(isolated(MOS), &format!("program='{PROGRAM}'{script}"));
 }
 
 #[test]
@@ -140,7 +139,7 @@ fn compare_without_access_times(scenario: &str) {
         "mount -t tmpfs none top && mkdir top/{u,w} &&
          mount -t overlay -o lowerdir=native,upperdir=top/u,workdir=top/w none remote",
     ] {
-        let mut command = fresh("unshare");
+        let mut command = isolated("unshare");
         command.args(["-m", MOS]);
         let between = format!(
             "find native -type f -exec touch -a -d 2020-01-01 {{}} +; mkdir top
