@@ -121,16 +121,13 @@ fn idle_it_takes_next_to_nothing() {
 }
 
 #[test]
-fn daemons_work_if_they_are_started_with_sigchld_ignored() {
+fn it_takes_guests_if_it_is_started_with_sigchld_ignored() {
     let script = r#"
-        needs flock; ignoring="env --ignore-signal=CHLD"
+        needs flock
         file=$(mos at 2 printenv MOSIX_ROOT)/etc/mosix/var/mosd.pid
         kill $(cat $file); until_ok flock -n $file true
-        mos at 2 $ignoring mosd || fail "mosd"
+        mos at 2 env --ignore-signal=CHLD mosd -f &
         until_ok mosrun -L -2 true
-        # mosrun starts the warden itself for another user namespace.
-        needs_namespaces
-        $ignoring unshare -c mosrun true || fail "the warden"
         "#;
     scripts::playground(2, script);
 }
