@@ -1,4 +1,7 @@
-//! mos: running processes move between the nodes of a cluster. One sentence a room:
+//! mos migrates running processes between the nodes of a cluster.
+//!
+//! This library is not the intended interface, although its published items keep working. Use the
+//! commands, their machine-readable output and the program interface.
 //!
 //! - `sys`: the kernel; every `unsafe`, every raw call and layout.
 //! - `wire`: what travels between processes and nodes: frames, codec, authentication, messages.
