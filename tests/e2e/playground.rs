@@ -78,7 +78,8 @@ env --ignore-signal=CHLD,PIPE mospipe true \"$show\"
 env --ignore-signal=CHLD,PIPE mosrun -S1 $TMPDIR/list
 env --ignore-signal=CHLD,PIPE mos at 1 $show
 rm $TMPDIR/list";
-    let (none, both) = ("SigIgn:\t0000000000000000\n", "SigIgn:\t0000000000011000\n");
+    // Signals 1 to 20. glibc's posix_spawn may leave its internal ones ignored.
+    let (none, both) = ("00000", "11000");
     let direct = (["grep", "SigIgn", "/proc/self/status"], both.to_owned());
     for (words, expected) in [
         direct,
@@ -89,7 +90,9 @@ rm $TMPDIR/list";
         command.args(["--ignore-signal=CHLD,PIPE", MOS, "playground", "-n1", "--"]);
         command.args(words).env("TMPDIR", scratch.path());
         let output = process::run(command, LIMIT);
-        assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
+        let text = String::from_utf8_lossy(&output.stdout);
+        let masks = text.lines().map(|line| &line[line.len() - both.len()..]);
+        assert_eq!(String::from_iter(masks), expected, "{output:?}");
         assert!(output.status.success(), "{output:?}");
         nothing_left(scratch.path());
     }

@@ -70,7 +70,7 @@ ends_with 0
 says "sum 2470"
 lacks lost
 exits 0 env --default-signal --ignore-signal=CHLD,PIPE mos up host2 -- grep SigIgn /proc/self/status
-says_only "SigIgn: 0000000000011000"
+says "^SigIgn:.*11000$"
 is_removed
 echo "each signal arrives once"
 
