@@ -67,6 +67,7 @@ pub use interrupted::sockets::{SocketWait, poll_input, socket_wait, until_ready}
 pub use interrupted::timeouts::{
     held_back, is_timed_futex, temporary_mask, time_out_ns, with_time_left,
 };
+pub(crate) use interrupted::transfers::receives_all;
 pub use interrupted::transfers::{SHORT_PIECE, copies, is_long_write, sends, whole_transfer};
 pub use memory::{Fault, Fds, GuestMemory, Home, MappedMemory, ProcessMemory, StrError};
 pub use pack::PIECE;

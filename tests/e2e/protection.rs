@@ -67,6 +67,17 @@ fn a_process_is_protected_again_after_a_burst_of_effects() {
 }
 
 #[test]
+fn a_renewal_does_not_shorten_a_receive_that_waits_for_all() {
+    let text = r#"
+        start whole --workers -L -h
+        until_ok sh -c 'mosps -w | grep "unprotected: .*too much time"'; touch calm
+        # Nothing shows that a renewal was due, and has been left out.
+        until_ok test -e done; sleep 3; ends_well
+        "#;
+    playground(2, &script(text));
+}
+
+#[test]
 fn a_short_burst_is_a_gap_after_which_the_process_is_protected() {
     let text = r#"
         has_ended_gap() { grep -A1 ': gap$' $MOS_LOG_FILE | grep 'point of .*Ok'; }

@@ -229,6 +229,7 @@ pub fn waits_for_input(thread: &Thread) -> bool {
             || syscall::waits_for_child(nr)
             || is_queue_call(nr, args);
         is_wait
+            && !syscall::receives_all(nr, args)
             && sent.progress.done == 0
             && sent.forward.request.nr != abi::SYS_RESTART_SYSCALL
             && !has_no_effect_in_flight(thread)

@@ -23,6 +23,15 @@ pub fn sends(nr: u64) -> bool {
     matches!(nr, nr::WRITE | nr::WRITEV | nr::SENDTO | nr::SENDMSG)
 }
 
+/// Whether a call has `MSG_WAITALL`, and so may have received a part while it waits.
+pub(crate) fn receives_all(nr: u64, args: &[u64; 6]) -> bool {
+    match nr {
+        nr::RECVFROM => args[3] & MSG_WAITALL != 0,
+        nr::RECVMSG => args[2] & MSG_WAITALL != 0,
+        _ => false,
+    }
+}
+
 /// Whether a call writes data of the program to a descriptor, its first argument, that may be longer than [`SHORT_PIECE`].
 pub fn is_long_write(nr: u64, args: &[u64; 6]) -> bool {
     match nr {

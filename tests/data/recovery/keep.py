@@ -44,6 +44,22 @@ def compiler():
         assert source.read().startswith('"""keep.py') and heap == text(40)
 
 
+def whole():
+    ours, theirs = socket.socketpair()
+    if os.fork() == 0:
+        wait_for("stop")
+        theirs.send(b"rest")
+        os._exit(0)
+    theirs.send(b"part")
+    leave()
+    while not os.path.exists("calm"):
+        os.mkdir("effect")
+        os.rmdir("effect")
+    os.mkdir("done")
+    received = ours.recv(8, socket.MSG_WAITALL)
+    assert received == b"partrest", received
+
+
 def burst():
     lines = []
     with open("input") as fifo:
