@@ -76,32 +76,20 @@ pub fn run_in(cwd: &Path, mut command: Command, limit: Duration) -> Output {
 /// The exit status of this child, and its processes at the time limit if it reached that. A playground
 /// gets the chance to clean up.
 fn wait(mut child: Child, limit: Duration) -> (ExitStatus, Option<String>) {
-    let (mut used, mut last, mut late) = (Duration::ZERO, Instant::now(), None);
+    let begin = Instant::now();
+    let mut late = None;
     loop {
         if let Some(status) = child.try_wait().unwrap() {
             return (status, late);
         }
-        let previous = std::mem::replace(&mut last, Instant::now());
-        used += (last - previous).div_f64(slowdown());
-        if used > limit + Duration::from_secs(15) {
+        if begin.elapsed() > limit + Duration::from_secs(15) {
             let _ = child.kill();
-        } else if used > limit && late.is_none() {
+        } else if begin.elapsed() > limit && late.is_none() {
             late = Some(subtree(child.id()));
             signal(&child.id().to_string(), "TERM");
         }
         std::thread::sleep(Duration::from_millis(3));
     }
-}
-
-/// Runnable threads per CPU, from 1 to 4. A time limit detects a hang, so time counts less while
-/// other tests compete for the CPUs.
-fn slowdown() -> f64 {
-    static CPU_COUNT: LazyLock<usize> =
-        LazyLock::new(|| std::thread::available_parallelism().unwrap().get());
-    let load = std::fs::read_to_string("/proc/loadavg").unwrap();
-    let runnable: f64 = load.split([' ', '/']).nth(3).unwrap().parse().unwrap();
-    // This thread is one of them.
-    ((runnable - 1.0) / *CPU_COUNT as f64).clamp(1.0, 4.0)
 }
 
 /// A line for `root` and for each of its descendants, with the kernel function in which it waits.

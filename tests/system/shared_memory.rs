@@ -11,11 +11,7 @@ fn cpython(suite: &str) {
     setup.run(&format!(
         r#"
         /usr/bin/python3 -B -c 'import test._test_multiprocessing' || skip libpython3.X-testsuite
-        # On a busy machine, fewer of the short processes are migrated in a run. Every run must pass.
-        for run in 1 2 3; do
-            TMPDIR=$PWD passes -b /usr/bin/python3 -B $data/cpython.py {suite}
-            [ $(forwarders /dev/shm/) -lt 10 ] || break
-        done
+        TMPDIR=$PWD passes -b /usr/bin/python3 -B $data/cpython.py {suite}
         forwarded 10 /dev/shm/
         used_queues
         "#

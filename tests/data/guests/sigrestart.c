@@ -109,10 +109,7 @@ static void interrupted(int which, int flags) {
 /* What is left is counted to the end of the timer's slack, natively too: it can be more than what was asked for. */
 #define SLACK 50000
 
-static int migrations(void) { return open("/proc/self/nmigs", O_CREAT, 0); }
-
 static void left_over(void) {
-    int migrations_before = migrations();
     t_handle(KNOCK, hit, 0);
     hits = 0;
     pid_t kid = pester(-1);
@@ -127,12 +124,10 @@ static void left_over(void) {
     }
     /* Each is a handler's doing; but signals may all have come before the first sleep began. */
     CHECK(interruptions <= hits && (hits - before < 2 || interruptions >= 1));
-    double elapsed = t_now() - begin;
+    CHECK(t_now() - begin >= total - 0.001);
+    CHECK(t_now() - begin < total + 2);
     t_handle(KNOCK, hit, SA_RESTART);
     t_wait(kid);
-    CHECK(elapsed >= total - 0.001);
-    /* An emulated machine takes seconds to migrate. The rest of an earlier sleep would be nearly 30. */
-    CHECK(elapsed < total + (migrations() == migrations_before ? 2 : 20));
 }
 
 int main(int argc, char **argv) {
