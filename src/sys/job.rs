@@ -120,12 +120,6 @@ pub fn set_credentials(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
     }
 }
 
-/// Stops ignoring SIGCHLD.
-pub(crate) fn keep_zombies() {
-    // SAFETY: SIG_DFL runs no code.
-    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
-}
-
 /// Performs a signal's default action on this process, even if the signal is blocked or ignored.
 pub fn raise_default(signal: i32) {
     // SAFETY: all-zero is an empty set, both sets outlive the calls, and SIG_DFL runs no code.

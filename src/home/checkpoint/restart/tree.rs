@@ -24,7 +24,7 @@ use crate::home::interface::{DONE_AT_HOME, INSIDE, RESTART};
 use crate::home::launch::{self, Options};
 use crate::sys::launch::{NOT_STARTED, interface_open};
 use crate::sys::limits::{self, RLIMIT_NOFILE};
-use crate::sys::{job, numbers, process, terminal, unix};
+use crate::sys::{numbers, process, terminal, unix};
 
 /// What a process says that is as far as the others are to be.
 const READY: &str = "";
@@ -45,7 +45,7 @@ pub fn restart(
         return Err(io::Error::other(why));
     }
     // If the caller ignores SIGCHLD, children could neither be waited for nor become zombies.
-    job::keep_zombies();
+    unix::heed_children();
     let beyond = saved.tree.opened_at(saved.tree.opened.len());
     let (files, hard) = limits::own(RLIMIT_NOFILE)?;
     limits::set_own(RLIMIT_NOFILE, (hard, hard))?;
