@@ -99,6 +99,9 @@ pub(crate) const GAP_POINT: &str = "recovery.gap";
 pub(crate) const JOURNAL_POINT: &str = "recovery.journal";
 pub(crate) const CHANNEL_POINT: &str = "recovery.channel";
 
+/// The warden is about to interrupt a deputy for its host. A failure skips the interruption.
+pub(crate) const INTERRUPT_POINT: &str = "warden.interrupt";
+
 /// The link of a shortcut breaks, with bytes on it.
 pub const LINK_POINT: &str = "shortcut.link";
 
@@ -185,7 +188,8 @@ pub fn point(name: &'static str) -> io::Result<()> {
                 BATCH_POINT,
                 GAP_POINT,
                 JOURNAL_POINT,
-                CHANNEL_POINT
+                CHANNEL_POINT,
+                INTERRUPT_POINT
             ]
         ]
         .iter()

@@ -82,18 +82,16 @@ impl SavedRequest {
 }
 
 /// Whether a short count can be final although the fd would block. The program may have received it
-/// already, and the rest of the transfer could wait for ever, or repeat data.
+/// already, and the rest of the transfer could wait for ever.
 fn may_end_early(nr: u64, args: &[u64; 6], memory: &dyn GuestMemory) -> bool {
     const CONTROL_LEN: u64 = std::mem::offset_of!(libc::msghdr, msg_controllen) as u64;
-    let peeks = |flags| flags & libc::MSG_PEEK as u64 != 0;
     let has_control = || {
         memory
             .read_vec(args[1] + CONTROL_LEN, 8)
             .is_ok_and(|it| it != [0; 8])
     };
     match nr {
-        nr::RECVFROM => peeks(args[3]),
-        nr::RECVMSG => peeks(args[2]) || has_control(),
+        nr::RECVMSG => has_control(),
         _ => copies(nr),
     }
 }

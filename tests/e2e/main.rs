@@ -27,6 +27,7 @@ mod freeze;
 mod guests;
 mod habits;
 mod interception;
+mod interruptions;
 mod isolation;
 mod itself;
 mod kills;

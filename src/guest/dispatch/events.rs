@@ -256,6 +256,7 @@ impl Guest {
             }
             Status::Event(..) | Status::GroupStop(_) => {
                 current.thread_mut().mark_stopped();
+                current.thread_mut().record_restart()?;
                 current.resume()
             }
             _ => Ok(()),
@@ -355,7 +356,7 @@ impl Guest {
                 ToHost::Letters { stream, from, .. } => {
                     self.ipc.mailboxes().on_new_sender(task, stream, from)
                 }
-                ToHost::Interrupted { pid } => task.on_deputies_interrupted(|tid| tid == Pid(pid)),
+                ToHost::Interrupted { pid } => task.on_interruption_confirmed(Pid(pid)),
                 // The control endpoint handles these itself.
                 ToHost::Move { .. } | ToHost::Show { .. } | ToHost::Note(_) => {}
             },

@@ -14,7 +14,6 @@ use crate::sys::abi::{self, EINTR, EINVAL};
 use crate::sys::ids::Fd;
 use crate::sys::optional;
 use crate::sys::seccomp::Response;
-use crate::syscall::interrupted::codes::unheard_code;
 use crate::syscall::queue::{QueueCall, is_queue_call};
 use crate::syscall::{HostCall, Plan};
 
@@ -74,6 +73,7 @@ impl Guest {
 
     fn route(&mut self, index: ThreadIndex, call: &Syscall) -> io::Result<Action> {
         // 1. Can the syscall run here and now?
+        self.task.current(index).thread_mut().match_restart(call);
         offer!(self.admit(index, call)?);
         let current = &mut self.task.current(index);
         current.thread_mut().begin_syscall(call.nr);
@@ -89,9 +89,11 @@ impl Guest {
             return self.route_queue(index, call);
         }
         match shm::classify(current, call) {
-            Use::None if self.mm.allows(call) => return Ok(Action::Native),
             Use::None => {}
             usage => return self.route_shared(index, call, usage),
+        }
+        if self.mm.allows(call) {
+            return Ok(Action::Native);
         }
         offer!(current.cpu_number_syscall(call));
         offer!(self.cpu.on_syscall(current, call)?);
@@ -221,7 +223,10 @@ impl Guest {
         if current.is_leaving() && !procfs.continues_read(current, call) {
             // The syscall is repeated on the destination.
             current.thread_mut().set_futex_deadline(None);
-            return Ok(Some(Action::Reply(unheard_code(call.nr, &call.args))));
+            return Ok(Some(Action::Reply(current.thread().code_before(call))));
+        }
+        if let Some(action) = current.hold_during_interruption(call) {
+            return Ok(Some(action));
         }
         // Missing pages cannot follow `mremap`, are not awaited on thread exit, and would falsify
         // procfs.
@@ -317,6 +322,7 @@ impl Guest {
                 self.forwarder.start(current, call, request, progress)
             }
             Plan::NeedBig(len) => forward::grow_staging(current, call, len, progress),
+            Plan::Errno(_) if progress.done > 0 => Ok(Action::Reply(progress.done as i64)),
             Plan::Errno(errno) => Ok(Action::error(errno)),
             Plan::GoHome(why) => Ok(Action::GoHome(why)),
             Plan::Host(kind) => self.host_syscall(index, call, kind),

@@ -9,7 +9,7 @@ use crate::guest::task::{Action, Current, Forwarded, Medium, Progress};
 use crate::migrate::deputy::sockets;
 use crate::sys::abi::{self, EINTR, ERESTARTNOHAND};
 use crate::sys::ids::Fd;
-use crate::syscall::interrupted::codes::{unheard_code, waiting_code};
+use crate::syscall::interrupted::codes::waiting_code;
 use crate::syscall::{self, Resume, SHORT_PIECE};
 use crate::wire::channel::{ABORTED, INTERRUPTED};
 
@@ -34,14 +34,17 @@ pub fn on_interrupted(current: &mut Current, sent: Forwarded, value: i64) -> io:
             Some(mask) => Action::Interrupt(mask),
             None if value == ABORTED => {
                 use_short_pieces(current, &sent)?;
-                Action::Reply(unheard_code(call.nr, &call.args))
+                Action::Reply(current.thread().code_before(&call))
             }
             None => Action::Reply(restart_code(current, &call)?),
         });
     }
     if current.is_leaving() || progress.migrating {
         save_progress(current, &sent)?;
-        return restart_code(current, &call).map(Action::Reply);
+        return Ok(Action::Reply(match value {
+            ABORTED => current.thread().code_before(&call),
+            _ => restart_code(current, &call)?,
+        }));
     }
     if value == -i64::from(EINTR) && !progress.signalled && sent.was_stopped {
         // Some syscalls fail like this natively after a stop.

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use crate::guest::forward::busy_poll::BusyPoll;
 use crate::guest::host::Syscall;
 use crate::guest::task::{Action, Current, Forwarded, Medium, Phase, Progress, Task};
+use crate::migrate::deputy::sockets;
 use crate::sys::{abi, load};
 use crate::syscall::{
     self, After, Forward, Home, PIECE, Plan, Portion, Resume, SHORT_PIECE, SocketWait,
@@ -273,4 +274,6 @@ fn is_cut_short(current: &mut Current, sent: &Forwarded, result: i64) -> bool {
         && syscall::whole_transfer(call.nr, &call.args, &current.full_memory())
             .is_some_and(|wanted| wanted > result as u64)
         && (!syscall::copies(call.nr) || current.is_regular_file(call.fd()).unwrap_or(false))
+        && (!syscall::receives_all(call.nr, &call.args)
+            || sockets::is_stream(current.deputy(), call.args[0]).unwrap_or(false))
 }

@@ -18,6 +18,7 @@ pub fn on_delivery_stop(
     is_spurious: impl FnOnce() -> bool,
 ) -> io::Result<()> {
     current.thread_mut().mark_stopped();
+    current.thread_mut().record_restart()?;
     if current.on_rseq_watchpoint(signo)? {
         return Ok(());
     }

@@ -4,20 +4,16 @@ use std::io;
 use std::net::{Ipv4Addr, Shutdown, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::guest::control::MigrationRequest;
 use crate::guest::task::thread::Thread;
-use crate::guest::task::{Current, Task, ThreadIndex};
+use crate::guest::task::{Task, ThreadIndex};
 use crate::migrate::source::Rest;
-use crate::sys::ids::Pid;
 use crate::sys::poll::Source;
 use crate::wire::control::{Outcome, Target};
 use crate::wire::ctl::FromHost;
 use crate::wire::refusal::Refusal;
-
-/// An interruption can arrive just before the syscall that it is for, so it is repeated.
-const INTERRUPT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A thread that sends memory while the guest runs.
 pub struct PreCopy {
@@ -267,43 +263,8 @@ impl Task {
     pub fn ready_to_leave(&self) -> Option<MigrationRequest> {
         let (request, _) = self.migration.stopping?;
         let is_ready = |thread: &Thread| {
-            thread.in_ptrace_stop && !thread.is_interrupting && !thread.is_in_vfork()
+            thread.in_ptrace_stop && thread.interruptions == 0 && !thread.is_in_vfork()
         };
         (!self.has_ended() && self.threads.iter().all(is_ready)).then_some(request)
-    }
-
-    /// The warden has interrupted the deputies with matching tids, or never will.
-    pub fn on_deputies_interrupted(&mut self, matches: impl Fn(Pid) -> bool) {
-        for thread in &mut self.threads {
-            thread.is_interrupting &= !matches(thread.home_tid());
-        }
-    }
-}
-
-impl Current<'_> {
-    /// Has the forwarded syscall interrupted, and then repeated by the thread, as after a failed migration.
-    pub(crate) fn request_restart(&mut self) {
-        let thread = self.thread_mut();
-        if let Some(sent) = thread.forwarded_mut() {
-            sent.progress.migrating = true;
-            thread.is_interrupting = true;
-            let pid = thread.home_tid().0;
-            self.control().send(&FromHost::Interrupt { pid });
-        }
-    }
-
-    pub(super) fn interrupt_deputy_if_due(&mut self) {
-        let is_needed = self.is_leaving() && self.thread().forwarded().is_some();
-        let thread = self.thread_mut();
-        if !is_needed {
-            thread.interrupt_at = None;
-        } else if !thread.is_interrupting
-            && thread.interrupt_at.is_none_or(|at| at <= Instant::now())
-        {
-            thread.interrupt_at = Some(Instant::now() + INTERRUPT_INTERVAL);
-            thread.is_interrupting = true;
-            let pid = thread.home_tid().0;
-            self.control().send(&FromHost::Interrupt { pid });
-        }
     }
 }

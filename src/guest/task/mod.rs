@@ -18,6 +18,7 @@ mod fd_table;
 mod forwarded;
 mod getcpu;
 mod grace;
+mod interrupt;
 mod load;
 mod migration;
 mod observe;

@@ -14,7 +14,6 @@ use crate::sys::mem::{self, word32};
 use crate::sys::process::tgkill;
 use crate::sys::seccomp::Response;
 use crate::sys::status::Status;
-use crate::syscall::interrupted::codes::unheard_code;
 use crate::syscall::{self, traces};
 
 /// The offset of the saved mask in `rt_sigframe`, after the return address, `uc_flags`, `uc_link`,
@@ -216,7 +215,7 @@ impl Current<'_> {
                 }
             }
             if self.is_leaving() || self.has_deliverable() {
-                return Ok(Some(Action::Reply(unheard_code(call.nr, &call.args))));
+                return Ok(Some(Action::Reply(self.thread().code_before(call))));
             }
             if !self.thread().has_extra_mask() {
                 self.sync_mask()?;

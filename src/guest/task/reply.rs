@@ -85,6 +85,7 @@ impl Task {
 impl Current<'_> {
     pub fn reply(&mut self, call: &Syscall, result: i64) -> io::Result<()> {
         self.clear_extra_mask()?;
+        let result = self.thread_mut().resume.conclude(call.nr, result);
         if is_to_repeat(result) {
             // The kernel restarts only after a signal or a stop. Otherwise the program would see
             // the code.

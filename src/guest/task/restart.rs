@@ -2,12 +2,13 @@
 //!
 //! When it starts a handler, the kernel chooses between `EINTR` and a restart from the code in
 //! `rax`. The host corrects that code if the syscall was interrupted before it was intercepted, or
-//! by a migration.
+//! by a migration. It also remembers the code while the thread is rewound to repeat the syscall,
+//! because the program must see a signal at that moment as an interruption.
 
 use std::io;
 use std::time::Instant;
 
-use crate::guest::host::Syscall;
+use crate::guest::host::{Syscall, ignore_esrch};
 use crate::guest::task::Current;
 use crate::guest::task::current::padded;
 use crate::guest::task::pending::ExtraMask;
@@ -23,6 +24,7 @@ use crate::sys::mem;
 use crate::sys::regs::{Interrupted, NO_CALL, Regs, SYSCALL_LEN};
 use crate::syscall::futex::{self, Operation};
 use crate::syscall::interrupted::codes::{result_of_repeated, unheard_code};
+use crate::syscall::interrupted::resume::code_of;
 use crate::syscall::interrupted::timeouts::remainder_pointer;
 use crate::syscall::{self, Resume};
 use crate::wire::channel::STUB_SIZE;
@@ -61,6 +63,10 @@ impl Repeated {
 pub struct Restart {
     /// Valid until the thread makes a syscall or runs a handler.
     repeated: Option<Repeated>,
+    /// Its arguments. The host does not see a local syscall, which thus leaves `repeated` set.
+    args: [u64; 6],
+    /// The ID under which the host has received it again, and its code.
+    received: Option<(u64, i64)>,
     /// The number and first argument of a syscall that had started to wait.
     waited: Option<(u64, u64)>,
     /// The end of a futex wait with a relative timeout, if that was the last syscall.
@@ -77,6 +83,7 @@ impl Restart {
         let Regs { rip, rsp, rdi, .. } = Regs::from_array(regs);
         Restart {
             repeated: Some(Repeated { nr, code, rip, rsp }),
+            args: Regs::from_array(regs).args(),
             waited: Some((nr, rdi)),
             ..Restart::default()
         }
@@ -87,18 +94,68 @@ impl Restart {
         self.repeated.filter(|call| call.is_next(regs))
     }
 
+    /// The number and code of the syscall to which the kernel or mos has rewound a stopped thread.
+    pub(super) fn rewound(&self, regs: &Regs) -> Option<(u64, i64)> {
+        // The kernel leaves the number in `orig_rax`.
+        let call = self.next(&Regs {
+            orig_rax: NO_CALL,
+            ..*regs
+        })?;
+        (regs.args() == self.args).then_some((call.nr, call.code))
+    }
+
+    fn record(&mut self, regs: &Regs) {
+        if let Interrupted::Repeat { nr } = regs.interrupted() {
+            let Regs { rip, rsp, .. } = regs.repeating(nr);
+            let code = self.corrected_code(nr, regs.rax as i64, regs);
+            (self.repeated, self.args) = (Some(Repeated { nr, code, rip, rsp }), regs.args());
+        }
+    }
+
     fn corrected_code(&self, nr: u64, code: i64, regs: &Regs) -> i64 {
         // No other syscall blocks in the guest's kernel.
         let may_wait = futex::operation(nr, &regs.args()) == Some(Operation::Wait)
             && !(nr == SYS_FUTEX && syscall::is_timed_futex(&regs.args()));
         match code == -ERESTARTSYS && !self.was_blocked && !may_wait {
-            true => unheard_code(nr, &regs.args()),
+            true => match self.rewound(&regs.repeating(nr)) {
+                Some((_, earlier)) => without_restart_block(earlier),
+                None => unheard_code(nr, &regs.args()),
+            },
             false => code,
         }
     }
 }
 
+/// The restart block of a sleep that began at home is in home's kernel.
+fn without_restart_block(code: i64) -> i64 {
+    code_of(code, &Resume::Nothing)
+}
+
 impl Thread {
+    /// Call at a ptrace stop. Resuming the thread or injecting a syscall erases the code in `rax`.
+    pub(crate) fn record_restart(&mut self) -> io::Result<()> {
+        ignore_esrch(tracee::regs(self.tid().0).map(|regs| self.restart.record(&regs)))
+    }
+
+    /// Notes whether an intercepted syscall repeats an interrupted one.
+    pub(crate) fn match_restart(&mut self, call: &Syscall) {
+        let restart = &mut self.restart;
+        if let Some(Repeated { nr, code, .. }) = restart.repeated.take()
+            && (nr, restart.args) == (call.nr, call.args)
+        {
+            restart.received = Some((call.id(), without_restart_block(code)));
+        }
+    }
+
+    /// The restart code of a syscall that is interrupted before it starts. If it repeats one that
+    /// had blocked, it counts as blocked.
+    pub(crate) fn code_before(&self, call: &Syscall) -> i64 {
+        match self.restart.received {
+            Some((id, code)) if id == call.id() => code,
+            _ => unheard_code(call.nr, &call.args),
+        }
+    }
+
     /// Discards restart state that does not belong to the new syscall.
     pub fn begin_syscall(&mut self, nr: u64) {
         self.restart.repeated = None;
@@ -137,9 +194,9 @@ impl Thread {
         let restart = std::mem::take(&mut self.restart);
         self.restart.futex_deadline = restart.futex_deadline;
         let mut regs = tracee::regs(tid)?;
-        if let Some(call) = restart.next(&regs) {
+        if let Some((nr, code)) = restart.rewound(&regs) {
             regs.rip += SYSCALL_LEN;
-            (regs.orig_rax, regs.rax) = (call.nr, call.code as u64);
+            (regs.orig_rax, regs.rax) = (nr, code as u64);
         } else if let Interrupted::Repeat { nr } = regs.interrupted() {
             regs.rax = restart.corrected_code(nr, regs.rax as i64, &regs) as u64;
         } else {
@@ -275,6 +332,7 @@ impl Current<'_> {
                 &[&timespec(left)[..], &regs.r10.to_le_bytes()].concat(),
             )?;
             regs.r10 = slot;
+            self.thread_mut().restart.args = regs.args();
             tracee::set_regs(tid, &regs)?;
         }
         Ok(())
@@ -285,7 +343,7 @@ impl Current<'_> {
         let regs = tracee::regs(self.tid().0)?;
         let nr = match regs.interrupted() {
             Interrupted::Repeat { nr } => Some(nr),
-            _ => self.thread().restart.next(&regs).map(|call| call.nr),
+            _ => self.thread().restart.rewound(&regs).map(|(nr, _)| nr),
         };
         let masks = nr.is_some_and(|nr| self.masked_by(nr, &regs.args()) != 0);
         if masks {
@@ -312,5 +370,33 @@ mod tests {
         assert_eq!(restart.next(&regs).unwrap().code, -ERESTARTNOHAND);
         regs.orig_rax = abi::SYS_PPOLL;
         assert!(restart.next(&regs).is_none());
+    }
+
+    #[test]
+    fn the_code_is_known_after_a_rewind() {
+        let (nr, code) = (abi::SYS_PPOLL, -ERESTARTNOHAND);
+        let (mut restart, mut regs) = (Restart::default(), Regs::default());
+        (regs.rax, regs.orig_rax, regs.rip) = (code as u64, nr, 0x1002);
+        restart.record(&regs);
+        assert_eq!(restart.rewound(&regs), None);
+        regs = regs.restarted();
+        assert_eq!(restart.rewound(&regs), Some((nr, code)));
+        regs.orig_rax = nr;
+        assert_eq!(restart.rewound(&regs), Some((nr, code)));
+        regs.rdi = 1;
+        assert_eq!(restart.rewound(&regs), None);
+    }
+
+    #[test]
+    fn the_code_outlasts_a_cancelled_notification() {
+        let (nr, code) = (abi::SYS_NANOSLEEP, -ERESTARTNOHAND);
+        let (mut restart, mut regs) = (Restart::default(), Regs::default());
+        (regs.rax, regs.orig_rax, regs.rip) = (code as u64, nr, 0x1002);
+        assert_eq!(
+            restart.corrected_code(nr, -ERESTARTSYS, &regs),
+            -ERESTARTNOINTR
+        );
+        restart.record(&regs);
+        assert_eq!(restart.corrected_code(nr, -ERESTARTSYS, &regs), code);
     }
 }

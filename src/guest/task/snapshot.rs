@@ -11,6 +11,7 @@ use crate::migrate::tracee;
 use crate::sys::errno::gone;
 use crate::sys::mem::{word32, word64};
 use crate::sys::ptrace::Stopped;
+use crate::sys::regs::Regs;
 use crate::sys::status::{EVENT_SECCOMP, Status};
 use crate::sys::{abi, procfs};
 use crate::syscall::interrupted::codes::{unheard_code, waiting_code};
@@ -125,6 +126,9 @@ impl Thread {
             mask: self.mask,
             pending: signals.map(|info| info.to_vec()).collect(),
             cpu_away_ns: self.remote_cpu_ns(),
+            interrupted: captured.interrupted.or(self
+                .restart
+                .rewound(&Regs::from_array(captured.registers()?))),
             resume,
             ..captured
         })

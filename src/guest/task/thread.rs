@@ -119,8 +119,10 @@ pub struct Thread {
     pub(crate) starvation: Starvation,
     /// When to ask the warden again to interrupt the deputy.
     pub(super) interrupt_at: Option<Instant>,
-    /// The warden has not yet confirmed the last such request.
-    pub(super) is_interrupting: bool,
+    /// The number of such requests that the warden has not confirmed yet.
+    pub(super) interruptions: u32,
+    /// A syscall that waits for these confirmations.
+    pub(super) held: Option<Syscall>,
     /// The ID of a syscall that may be dispatched repeatedly, and when it was first seen.
     first_seen: Option<(u64, Instant)>,
     staging: Staging,
@@ -156,7 +158,8 @@ impl Thread {
             grace: None,
             starvation: Starvation::default(),
             interrupt_at: None,
-            is_interrupting: false,
+            interruptions: 0,
+            held: None,
             first_seen: None,
             staging: Staging::default(),
             exec_by: None,

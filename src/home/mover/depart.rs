@@ -76,8 +76,10 @@ fn migrate(
     departure.check_room(client)?;
     departure.pre_copy(&mut running)?;
     let mut stopped = departure.stop(running)?;
-    let unsent = departure.send_last_round(&mut stopped, client)?;
-    departure.hand_over(&mut stopped, unsent)
+    departure
+        .send_last_round(&mut stopped, client)
+        .and_then(|unsent| departure.hand_over(&mut stopped, unsent))
+        .inspect_err(|_| stopped.end_signalled_waits())
 }
 
 /// Refuses a process that cannot migrate, and leases the data files that it maps. Also returns the

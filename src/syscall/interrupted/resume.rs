@@ -10,7 +10,7 @@ use crate::sys::abi::{
     SYS_RESTART_SYSCALL,
 };
 use crate::sys::process::realtime_ns;
-use crate::sys::regs::{Interrupted, Regs, SYSCALL_LEN};
+use crate::sys::regs::{Interrupted, Regs, SYSCALL_LEN, is_to_repeat};
 use crate::syscall::GuestMemory;
 
 /// Calls that the kernel continues from a restart block with a deadline in it.
@@ -56,6 +56,17 @@ impl Resume {
                 until.saturating_sub(realtime_ns().max(0) as u64),
             )),
             _ => None,
+        }
+    }
+
+    /// The result for the program. An error after a partial transfer becomes its byte count.
+    pub(crate) fn conclude(&mut self, nr: u64, result: i64) -> i64 {
+        match *self {
+            Resume::Written { nr: was, bytes } if was == nr && !is_to_repeat(result) => {
+                *self = Resume::Nothing;
+                result.max(bytes as i64)
+            }
+            _ => result,
         }
     }
 
@@ -147,6 +158,16 @@ fn begun_as(regs: &Regs, mem: &dyn GuestMemory) -> u64 {
 mod tests {
     use super::*;
     use crate::syscall::ProcessMemory;
+
+    #[test]
+    fn an_error_does_not_hide_a_partial_transfer() {
+        let (nr, again) = (abi::SYS_WRITE, -i64::from(abi::EAGAIN));
+        let mut resume = Resume::Written { nr, bytes: 7 };
+        assert_eq!(resume.clone().conclude(nr, 9), 9);
+        assert_eq!(resume.conclude(nr, -ERESTARTNOHAND), -ERESTARTNOHAND);
+        assert_eq!(resume.conclude(nr, again), 7);
+        assert_eq!(resume.conclude(nr, again), again);
+    }
 
     #[test]
     fn a_poll_of_nothing_is_no_sleep() {

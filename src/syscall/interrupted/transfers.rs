@@ -3,7 +3,7 @@
 use crate::syscall::memory::{GuestMemory, ProcessMemory, word64};
 use crate::syscall::nr;
 use crate::syscall::shapes::msghdr::{
-    CONTROL, CONTROL_LEN, IOV, IOV_LEN, MSG_WAITALL, MSG_ZEROCOPY, MSGHDR,
+    CONTROL, CONTROL_LEN, IOV, IOV_LEN, MSG_WAITALL, MSG_ZEROCOPY, MSGHDR, can_continue,
 };
 use crate::syscall::shapes::vectors::{self, IOV_MAX};
 
@@ -52,7 +52,7 @@ pub fn whole_transfer(nr: u64, args: &[u64; 6], mem: &dyn GuestMemory) -> Option
         _ => return None,
     };
     let receives = matches!(nr, nr::RECVFROM | nr::RECVMSG);
-    if flags & MSG_DONTWAIT != 0 || receives && flags & MSG_WAITALL == 0 {
+    if flags & MSG_DONTWAIT != 0 || receives && !can_continue(flags) {
         return None;
     }
     match nr {

@@ -29,6 +29,12 @@ const MESSAGES_MAX: u32 = 1024;
 pub const MSG_WAITALL: u64 = 0x100;
 pub const MSG_ZEROCOPY: u64 = 0x400_0000;
 
+/// Whether a receive with these flags may be completed by a second one. A second peek would return
+/// the same bytes again.
+pub(crate) fn can_continue(flags: u64) -> bool {
+    flags & (MSG_WAITALL | libc::MSG_PEEK as u64) == MSG_WAITALL
+}
+
 /// sendto.
 pub fn sendto(mut pack: Pack) -> Plan {
     pack.fd(0);
@@ -50,7 +56,7 @@ pub fn recvfrom(mut pack: Pack) -> Plan {
     let left = pack.args[2].saturating_sub(pack.done);
     let len = left.min(PIECE);
     pack.args[2] = len;
-    let waits_for_all = pack.args[3] & MSG_WAITALL != 0;
+    let waits_for_all = can_continue(pack.args[3]);
     set_step(&mut pack, len, waits_for_all && len < left);
     addr_out(&mut pack, 4, 5);
     pack.arg_stream(1, len);
@@ -211,7 +217,7 @@ pub fn recvmsg(mut pack: Pack) -> Plan {
                 let vector = scatter(&mut pack, &list, data, Scattered::ByResult);
                 pack.point_inside(header, IOV, vector, 0);
                 pack.set_word(header, IOV_LEN, list.len() as u64);
-                let waits_for_all = pack.args[2] & MSG_WAITALL != 0;
+                let waits_for_all = can_continue(pack.args[2]);
                 set_step(&mut pack, room, waits_for_all && more);
             }
         }

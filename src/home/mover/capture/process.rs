@@ -210,6 +210,11 @@ impl Stopped {
         self.image.seat.home.pid
     }
 
+    /// Call after a failure, before the process resumes at home.
+    pub fn end_signalled_waits(&mut self) {
+        seize::end_signalled_waits(self.pid(), &mut self.threads, &self.image.program.actions);
+    }
+
     /// Calls `read` while all memory is readable, telling it which was made so for this call.
     pub fn read_memory<T>(
         &mut self,

@@ -16,6 +16,7 @@ use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::interrupted::{lasting, times, transfers, transfers_back, waits};
 use crate::image::capture::{self, check};
 use crate::image::format::areas;
+use crate::image::format::calls::Calls;
 use crate::image::format::error::InvalidImage;
 use crate::image::{Area, Thread};
 use crate::migrate::deputy::Deputy;
@@ -24,7 +25,7 @@ use crate::migrate::tracee;
 use crate::sys::process::random;
 use crate::sys::socket::{AbstractListener, peer_pid};
 use crate::sys::stub;
-use crate::sys::{mem, tracked};
+use crate::sys::{abi, mem, tracked};
 use crate::syscall::{Fds, Resume};
 use crate::wire::channel::{DATA, FRAME, FRAME_SIZE, stub_of};
 use crate::wire::refusal::Refusal;
@@ -220,13 +221,24 @@ fn enter(
 
 /// Lets a process run on that has stood still for a checkpoint. If that fails, its threads go on as they stood.
 pub fn let_go(pid: i32, mut threads: Vec<HeldThread>) {
+    if let Ok(actions) = threads[0].deputy.actions() {
+        end_signalled_waits(pid, &mut threads, &actions);
+    }
+}
+
+/// Call before threads resume at home. A wait for which a signal has arrived then fails with `EINTR`.
+pub(crate) fn end_signalled_waits(pid: i32, threads: &mut [HeldThread], actions: &[[u64; 4]]) {
     let mut all = || {
-        let tids: Vec<i32> = threads.iter().map(|held| held.thread.tid).collect();
-        let actions = threads[0].deputy.actions()?;
-        let saved = threads.iter().map(|held| &held.thread);
-        for (thread, _, regs) in lasting::woken(pid, saved.zip(tids), &actions)? {
+        let saved = threads.iter().map(|held| (&held.thread, held.thread.tid));
+        let woken = lasting::woken(pid, saved, actions)?.into_iter();
+        let frames = Vec::from_iter(woken.map(|(thread, _, regs)| {
             let at = thread.stub + FRAME;
-            mem::write_all(pid, at, &frame(thread, &regs, at))?;
+            (at, frame(thread, &regs, at))
+        }));
+        for (at, frame) in frames {
+            // This fails if the stubs have resumed the program or have another owner.
+            threads[0].deputy.raw_call(abi::SYS_GETPID, [0; 6])?;
+            mem::write_all(pid, at, &frame)?;
         }
         Ok::<(), io::Error>(())
     };

@@ -3,12 +3,14 @@
 
 use std::{fs, io};
 
+use rustix::net::{SocketType, sockopt};
+
 use crate::image::Thread;
 use crate::migrate::tracee;
 use crate::sys::regs::SYSCALL_LEN;
 use crate::sys::regs::index::{RAX, RIP};
-use crate::sys::{abi, procfs};
-use crate::syscall::{ProcessMemory, Resume, copies, whole_transfer};
+use crate::sys::{abi, procfs, tracked};
+use crate::syscall::{ProcessMemory, Resume, copies, receives_all, whole_transfer};
 
 /// Whether the call of a stopped thread of process `pid` has ended with a part of what it was to transfer, because of the stop.
 pub fn is_cut(pid: i32, tid: i32) -> io::Result<bool> {
@@ -19,7 +21,10 @@ pub fn is_cut(pid: i32, tid: i32) -> io::Result<bool> {
     }
     let args = raw.args();
     let whole = whole_transfer(nr, &args, &ProcessMemory(pid));
-    if whole.is_none_or(|whole| bytes >= whole) || !procfs::blocks(pid, args[0] as i32)? {
+    if whole.is_none_or(|whole| bytes >= whole)
+        || !procfs::blocks(pid, args[0] as i32)?
+        || receives_packet(pid, nr, &args)
+    {
         return Ok(false);
     }
     if copies(nr) && !fs::metadata(format!("/proc/{tid}/fd/{}", args[0]))?.is_file() {
@@ -28,6 +33,13 @@ pub fn is_cut(pid: i32, tid: i32) -> io::Result<bool> {
     let signals = procfs::status(tid)?;
     // Where a handler comes, what was transferred before it is the result.
     Ok((signals.pending | signals.shared_pending) & !signals.blocked & signals.caught == 0)
+}
+
+/// Whether a syscall has `MSG_WAITALL` for a socket that ignores it. Continuing it would join two packets.
+pub(crate) fn receives_packet(pid: i32, nr: u64, args: &[u64; 6]) -> bool {
+    receives_all(nr, args)
+        && !tracked::copy_of_descriptor(pid, args[0] as i32)
+            .is_ok_and(|socket| sockopt::socket_type(socket) == Ok(SocketType::STREAM))
 }
 
 /// `thread` of a process that leaves is stopped here, its state as it was then.

@@ -13,6 +13,7 @@ use crate::home::warden::migration::admission;
 use crate::home::warden::summary::Shortage;
 use crate::home::warden::tree::{Process, Request, is_stopped, lineage, next_scan};
 use crate::image::capture::copies;
+use crate::migrate::fault;
 use crate::sys::ids::{Fd, Pid};
 use crate::sys::{procfs, tracked, unix};
 use crate::wire::control::{FromMosd, Frozen, Place, ProcInfo, Target, ToMosd, Weighed};
@@ -252,7 +253,9 @@ impl Warden {
             FromHost::Interrupt { .. } => {
                 let (id, waiter) = (self.next_id(), self.hosts.contains(host).then_some(host));
                 // A stopped process would appear to run for a moment. Its host asks again.
-                let allowed = self.tree.may_contain(pid) && !is_stopped(pid);
+                let allowed = self.tree.may_contain(pid)
+                    && !is_stopped(pid)
+                    && fault::point(fault::INTERRUPT_POINT).is_ok();
                 if !allowed || !self.movers.interrupt(id, waiter, pid, pid) {
                     self.send_host(host, &ToHost::Interrupted { pid: pid.0 });
                 }

@@ -1,0 +1,88 @@
+"""interrupted.py CASE blocks in a syscall, and checks its result after mos has interrupted it."""
+
+import os
+import signal
+import socket
+import sys
+import time
+
+DATA = b"".join(b"%7d\n" % n for n in range(25_000))
+
+
+class Signalled(Exception):
+    pass
+
+
+def raise_signalled(*_):
+    raise Signalled
+
+
+def until_signal(wait):
+    signal.signal(signal.SIGUSR1, raise_signalled)
+    try:
+        os.mkdir("ready")
+        wait()
+    except Signalled:
+        return
+    sys.exit("the wait has ended without a signal")
+
+
+def pause():
+    until_signal(signal.pause)
+
+
+def read():
+    until_signal(lambda: os.read(0, 1))
+
+
+def write():
+    signal.signal(signal.SIGUSR1, lambda *_: None)
+    os.mkdir("ready")
+    count = os.write(1, DATA)
+    assert count < len(DATA), "the signal has not interrupted the write"
+    sys.stdout.buffer.write(DATA[count:])
+
+
+def write_all():
+    os.mkdir("ready")
+    count = os.write(1, DATA)
+    assert count == len(DATA), count
+
+
+def read_then_write():
+    os.mkdir("ready")
+    while not os.path.exists("calm"):
+        os.mkdir("effect")
+        os.rmdir("effect")
+    os.read(0, 1)
+    count = os.write(1, DATA)
+    assert count == len(DATA), count
+
+
+def send_later(sender, data):
+    if os.fork() == 0:
+        os.read(0, 1)
+        sender.send(data)
+        os._exit(0)
+    os.mkdir("ready")
+
+
+def peek():
+    server = socket.create_server(("127.0.0.1", 0))
+    sender, receiver = socket.create_connection(server.getsockname()), server.accept()[0]
+    sender.send(b"part")
+    send_later(sender, b"rest")
+    received = receiver.recv(8, socket.MSG_WAITALL | socket.MSG_PEEK)
+    os.wait()
+    assert received in (b"part", b"partrest"), received
+
+
+def packets():
+    sender, receiver = socket.socketpair(type=socket.SOCK_DGRAM)
+    send_later(sender, b"first")
+    assert receiver.recv(100, socket.MSG_WAITALL) == b"first"
+    while not os.path.exists("stop"):
+        time.sleep(0.02)
+
+
+globals()[sys.argv[1]]()

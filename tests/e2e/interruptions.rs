@@ -1,0 +1,112 @@
+//! A syscall that mos interrupts for its own purposes has its native result.
+
+use crate::support::scripts::with_all;
+use crate::support::{Scratch, source};
+
+/// `start CASE OPTION...` runs `interrupted.py`. Its stdin is fd 7, and `has_written` reads its stdout.
+const PRELUDE: &str = r#"
+cd $MOSIX_ROOT
+export FREEZE_DIR=$PWD XDG_CACHE_HOME=$PWD/cache
+mkfifo in out; exec 7<>in
+READ=0 WRITE=1 PAUSE=34 RECVFROM=45
+start() {
+    rm -rf ready calm stop; case=$1; shift
+    mosrun "$@" $(python) -S $program $case <in >out 2>errors & p=$!
+    exec 8<out; until_ok test -e ready
+}
+is_in() { grep -q "^$1 $2" /proc/$p/syscall; }
+is_stopped() { stopped=$(pgrep -r T -f "^$1" | while read it; do grep -qsz "^MOS_LOG_FILE=$MOS_LOG_FILE" /proc/$it/environ && echo $it; done); [ -n "$stopped" ]; }
+ends_well() { until_ok test ! -e /proc/$p; wait $p || fail "$case: $(cat errors)"; }
+has_written() { cat <&8 >written; seq -f %7g 0 24999 | cmp - written || fail "$(wc -c written; cat errors)"; ends_well; }
+"#;
+
+fn with_fault(fault: &str, text: &str) {
+    let scratch = Scratch::new("interruptions");
+    let (log, program) = (scratch.path().join("log"), source("signals/interrupted.py"));
+    let variables = [
+        ("MOS_FAULT", fault),
+        ("MOS_LOG", "mos::guest::task::interrupt=debug"),
+        ("MOS_LOG_FILE", log.to_str().unwrap()),
+    ];
+    let script = format!("program={program:?}{PRELUDE}{text}");
+    with_all(&variables, &["-n", "3", "--no-balance"], &script);
+}
+
+fn signal_during_failed_migration(text: &str) {
+    let function = r#"
+        signal() {
+            mosmigrate --wait $p 3 2>/dev/null & migration=$!
+            until_ok is_stopped mos-host; kill -USR1 $p; kill -9 $stopped
+            ! wait $migration || fail "it has migrated"
+        }"#;
+    with_fault("node-3/target.ready:stop", &format!("{function}{text}"));
+}
+
+#[test]
+fn a_signal_during_a_failed_migration_repeats_no_bytes() {
+    signal_during_failed_migration(
+        "
+        start write -L -2; until_ok is_in $WRITE 0x1; signal; has_written",
+    );
+}
+
+#[test]
+fn a_signal_during_a_failed_migration_ends_a_wait() {
+    signal_during_failed_migration(
+        "
+        for node in -2 -h; do
+            start pause -L $node; until_ok is_in $PAUSE; signal; ends_well
+            start read -L $node; until_ok is_in $READ 0x0; signal; ends_well
+        done",
+    );
+}
+
+#[test]
+fn a_failed_return_does_not_shorten_a_write() {
+    let text = r#"
+        start write_all -L -2
+        for attempt in $(seq 10); do
+            until_ok is_in $WRITE 0x1
+            ! mosmigrate --wait $p home 2>/dev/null || fail "it has returned"
+        done
+        has_written
+        "#;
+    with_fault("mos-mover/target.verdict", text);
+}
+
+#[test]
+fn a_late_interruption_does_not_shorten_the_next_write() {
+    let text = r#"
+        has_called_write() { is_in $WRITE 0x1 || grep "holding syscall $WRITE " $MOS_LOG_FILE; }
+        start read_then_write --workers -L -h; move $p 2
+        until_ok sh -c 'mosps -w | grep "unprotected: .*too much time"'; touch calm
+        # The host has asked for the read to be interrupted, in order to renew the protection.
+        until_ok is_stopped mos-warden
+        echo >&7; until_ok has_called_write; kill -CONT $stopped
+        until_ok at_node $p 2; has_written
+        "#;
+    with_fault("warden.interrupt:stop", text);
+}
+
+#[test]
+fn a_peek_is_not_continued() {
+    let text = r#"
+        for route in "-h 2" "-2 3" "-2 home"; do
+            set -- $route; start peek -L $1; until_ok is_in $RECVFROM 0x5
+            move $p $2; echo >&7; ends_well
+        done
+        "#;
+    with_fault("", text);
+}
+
+#[test]
+fn a_packet_that_arrives_at_a_migration_is_complete() {
+    let text = r#"
+        has_received() { ! is_in $RECVFROM 0x4; }
+        start packets -L -h; until_ok is_in $RECVFROM 0x4; move $p 2; until_ok is_in $RECVFROM 0x4
+        mosmigrate $p 3 & until_ok is_stopped mos-warden
+        echo >&7; until_ok has_received; kill -CONT $stopped
+        until_ok at_node $p 3; touch stop; ends_well
+        "#;
+    with_fault("warden.interrupt:stop", text);
+}
