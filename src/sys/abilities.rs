@@ -107,7 +107,7 @@ pub fn all() -> Vec<Ability> {
             has_user_namespaces(),
             Presence::Lacking,
             [
-                "unless mosd runs as root, guests are confined by seccomp only",
+                "unless mosd runs as root, guests are confined by seccomp only, and their monotonic clock is slow to read",
                 "enable them with sysctl (user.max_user_namespaces, kernel.unprivileged_userns_clone, kernel.apparmor_restrict_unprivileged_userns); in a container, permit unshare",
             ],
         ),

@@ -73,6 +73,17 @@ pub fn keep_choice_of_numbers() -> io::Result<()> {
 /// Sets what the clocks of a new time namespace show beyond this one's, in nanoseconds. Before its first process is made.
 pub fn set_time_offsets(monotonic_ns: i64, boottime_ns: i64) -> io::Result<()> {
     const SECOND: i64 = 1_000_000_000;
+    // Offsets are relative to the initial namespace, not to the current one.
+    let text = fs::read_to_string("/proc/self/timens_offsets")?;
+    let parse = |line: &str| {
+        let mut numbers = line.split_whitespace().skip(1).map(str::parse::<i64>);
+        let (seconds, nanoseconds) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+        Some(seconds * SECOND + nanoseconds)
+    };
+    let offsets: Vec<i64> = text.lines().filter_map(parse).collect();
+    let [monotonic, boottime] = offsets[..] else {
+        return Err(io::ErrorKind::InvalidData.into());
+    };
     let line = |name: &str, ns: i64| {
         format!(
             "{name} {} {}\n",
@@ -80,26 +91,16 @@ pub fn set_time_offsets(monotonic_ns: i64, boottime_ns: i64) -> io::Result<()> {
             ns.rem_euclid(SECOND)
         )
     };
-    let text = line("monotonic", monotonic_ns) + &line("boottime", boottime_ns);
+    let text = line("monotonic", monotonic.saturating_add(monotonic_ns))
+        + &line("boottime", boottime.saturating_add(boottime_ns));
     fs::write("/proc/self/timens_offsets", text)
 }
 
 /// Moves the caller, which must be single-threaded, into a new time namespace whose monotonic and
 /// boot-time clocks are `ns` nanoseconds ahead of its current ones.
 pub fn advance_clocks(ns: i64) -> io::Result<()> {
-    // Offsets are relative to the initial namespace, not to the current one.
-    let text = fs::read_to_string("/proc/self/timens_offsets")?;
-    let advanced = |line: &str| {
-        let mut numbers = line.split_whitespace().skip(1).map(str::parse::<i64>);
-        let (seconds, nanoseconds) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
-        (seconds * 1_000_000_000 + nanoseconds).checked_add(ns)
-    };
-    let offsets: Vec<i64> = text.lines().filter_map(advanced).collect();
-    let [monotonic, boottime] = offsets[..] else {
-        return Err(io::ErrorKind::InvalidData.into());
-    };
     unshare(NEW_TIME)?;
-    set_time_offsets(monotonic, boottime)?;
+    set_time_offsets(ns, ns)?;
     let namespace = fs::File::open("/proc/self/ns/time_for_children")?;
     // SAFETY: takes no pointers.
     check(i64::from(unsafe {

@@ -11,6 +11,7 @@ mod bench;
 mod bridges;
 mod checkpoint_state;
 mod checkpoints;
+mod clocks;
 mod cluster_queue;
 mod clusters;
 mod compare;

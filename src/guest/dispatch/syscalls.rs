@@ -89,7 +89,7 @@ impl Guest {
             return self.route_queue(index, call);
         }
         match shm::classify(current, call) {
-            Use::None => {}
+            Use::None => offer!(signal::emulate_clocks(current, call)?),
             usage => return self.route_shared(index, call, usage),
         }
         if self.mm.allows(call) {

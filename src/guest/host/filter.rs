@@ -37,6 +37,16 @@ static RULES: OnceLock<Vec<Rule>> = OnceLock::new();
 
 static WATCHED: OnceLock<Vec<ranges::Range>> = OnceLock::new();
 
+static INTERCEPTS_CLOCKS: OnceLock<bool> = OnceLock::new();
+
+/// The clocks that differ between nodes.
+pub(crate) const MONOTONIC_CLOCKS: [i32; 4] = [
+    libc::CLOCK_MONOTONIC,
+    libc::CLOCK_MONOTONIC_RAW,
+    libc::CLOCK_MONOTONIC_COARSE,
+    libc::CLOCK_BOOTTIME,
+];
+
 /// Local if their second argument is null.
 const QUERIES: [u64; 2] = [abi::SYS_RT_SIGACTION, abi::SYS_RT_SIGPROCMASK];
 
@@ -75,7 +85,7 @@ pub(crate) fn shm_window(stub: u64) -> Range<u64> {
     stub + ROOM..stub + ROOM + (64 << 30)
 }
 
-/// Whether a syscall was intercepted only because it might use forwarded memory.
+/// Whether a syscall was intercepted only because it might use forwarded memory or a monotonic clock.
 pub(crate) fn allows(call: &Syscall) -> bool {
     let holds = |test: &Arg| {
         let word = match test.at {
@@ -117,13 +127,22 @@ fn equal(at: usize, equals: u32) -> Arg {
 /// Builds the BPF program. `clock` is the address from which the patched vDSO reads the process CPU
 /// clock.
 pub fn program(meta: &Meta, clock: Option<u64>) -> Vec<u8> {
-    program_for(meta, clock, false)
+    program_for(meta, clock, false, false)
 }
 
-/// The same for a host that may have to take recovery points.
-pub(crate) fn program_for(meta: &Meta, clock: Option<u64>, takes_points: bool) -> Vec<u8> {
+/// The same for a host that may have to take recovery points, or to emulate the monotonic clocks.
+pub(crate) fn program_for(
+    meta: &Meta,
+    clock: Option<u64>,
+    takes_points: bool,
+    emulates_clocks: bool,
+) -> Vec<u8> {
     let mut rules = local_rules(meta, clock);
     RULES.get_or_init(|| rules.clone());
+    INTERCEPTS_CLOCKS.get_or_init(|| emulates_clocks);
+    if emulates_clocks {
+        intercept_clocks(&mut rules);
+    }
     // 32-bit syscalls are intercepted too, and force the process home.
     let [mut native, mut foreign] = [Verdict::Notify; 2];
     if traced::is_enabled(takes_points) {
@@ -138,6 +157,24 @@ pub(crate) fn program_for(meta: &Meta, clock: Option<u64>, takes_points: bool) -
     let (args, watched) = (syscall::addresses::ARGS, watched_ranges(meta));
     seccomp::addresses::catch(&mut code, args, &watched, meta.program.stub, native);
     code
+}
+
+/// Whether this host's guests lack the time namespace that they need.
+pub(crate) fn intercepts_clocks() -> bool {
+    INTERCEPTS_CLOCKS.get() == Some(&true)
+}
+
+/// Removes from the local syscalls those that read a monotonic clock or may have a deadline on one.
+fn intercept_clocks(rules: &mut Vec<Rule>) {
+    let selector = |rule: &Rule| rule.tests.first().map_or(-1, |test| test.equals as i32);
+    rules.retain_mut(|rule| match rule.nr {
+        abi::SYS_CLOCK_GETTIME => !MONOTONIC_CLOCKS.contains(&selector(rule)),
+        abi::SYS_FUTEX if selector(rule) == libc::FUTEX_WAIT_BITSET => {
+            rule.tests.extend([equal(3, 0), equal(HIGH + 3, 0)]);
+            true
+        }
+        nr => nr != abi::SYS_FUTEX_WAIT,
+    });
 }
 
 fn local_rules(meta: &Meta, clock: Option<u64>) -> Vec<Rule> {

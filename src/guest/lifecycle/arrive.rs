@@ -4,6 +4,7 @@ use std::io;
 use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use crate::guest::control::Control;
 use crate::guest::host::{Host, Inbox, cpu_mismatch, filter};
@@ -13,6 +14,7 @@ use crate::guest::lifecycle::start::{StartAt, StartFrom, start_threads};
 use crate::guest::mm::{Memory, Paging};
 use crate::guest::task::{Task, Thread};
 use crate::guest::{Guest, rollback};
+use crate::image::format::clocks::Clocks;
 use crate::image::restore::backing::AtHand;
 use crate::image::restore::seed;
 use crate::image::restore::{Built, GuestBuilder};
@@ -57,6 +59,8 @@ fn receive_image(
     let has_siblings = forked.as_ref().is_some_and(|it| it.has_siblings);
     let mut store = forked.map(|it| it.store);
     let mut incoming = Incoming::default();
+    // The source reads its clock after it has received our last reply.
+    let mut replied_at = Instant::now();
     loop {
         target::await_word(conn, control)?;
         match incoming.next(conn)? {
@@ -68,6 +72,7 @@ fn receive_image(
                     offer,
                     &image,
                     is_last,
+                    replied_at,
                 )?;
                 if is_last {
                     // Its requirements may have grown since the offer.
@@ -77,8 +82,10 @@ fn receive_image(
                     }
                     image.program.check_altstacks()?;
                     let takes_points = takes_points(offer, &image);
-                    let built =
-                        builder.finish(|clock| filter::program_for(&image, clock, takes_points))?;
+                    let emulates_clocks = !builder.has_home_clocks();
+                    let built = builder.finish(|clock| {
+                        filter::program_for(&image, clock, takes_points, emulates_clocks)
+                    })?;
                     return Ok((*image, built, mail));
                 }
                 restored = Some((builder, image));
@@ -96,6 +103,7 @@ fn receive_image(
                     true => cache.obtain(conn, asked)?,
                     false => cached_files::take(conn, (asked, home), &mut &*control)?,
                 };
+                replied_at = Instant::now();
             }
             Part::Files(_) => return Err(ProtocolError::UnexpectedPart.into()),
         }
@@ -123,6 +131,7 @@ fn receive_round(
     offer: &Offer,
     meta: &Meta,
     last: bool,
+    replied_at: Instant,
 ) -> io::Result<GuestBuilder> {
     if meta.seat.home != offer_home(offer) {
         return Err(ProtocolError::WrongProcess.into());
@@ -135,19 +144,15 @@ fn receive_round(
         other => {
             drop(other);
             fault::point("target.build")?;
-            match store {
-                Some(store) => GuestBuilder::from_store(
-                    store,
-                    (meta, last),
-                    conn.as_fd(),
-                    device,
-                    cached_files,
-                )?,
-                None if last => {
-                    GuestBuilder::create(meta, Some(conn.as_fd()), device, cached_files)?
-                }
-                None => GuestBuilder::sketch(meta, Some(conn.as_fd()), device, cached_files)?,
-            }
+            let ahead = meta.ahead_within(&Clocks::here(), replied_at.elapsed());
+            GuestBuilder::for_arrival(
+                store,
+                (meta, last),
+                ahead,
+                conn.as_fd(),
+                device,
+                cached_files,
+            )?
         }
     };
     fault::point("target.pages")?;

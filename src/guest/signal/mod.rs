@@ -8,9 +8,11 @@
 //! migrate in the image.
 
 mod actions;
+mod clocks;
 mod delivery;
 mod sleep;
 
 pub use actions::{mirror_changes, reinstall, reset_handlers, sigaction, sigprocmask, sigreturn};
+pub(crate) use clocks::emulate_clocks;
 pub use delivery::on_delivery_stop;
 pub use sleep::{futex, nanosleep};

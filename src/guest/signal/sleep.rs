@@ -4,15 +4,14 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::guest::host::Syscall;
-use crate::guest::task::{Action, Current, Sleep, Task, Wait, padded};
+use crate::guest::signal::clocks::guest_time;
+use crate::guest::task::{Action, Current, Sleep, Wait, padded};
 use crate::sys::abi::{self, EFAULT, EINVAL};
 use crate::sys::mem::{self, word64};
-use crate::sys::tracked::clock_ns;
 use crate::syscall;
 
 const TIMER_ABSTIME: u64 = 1;
 const CLOCK_MONOTONIC: u64 = 1;
-const CLOCK_BOOTTIME: u64 = 7;
 
 /// `nanosleep` and `clock_nanosleep`.
 pub fn nanosleep(current: &mut Current, call: &Syscall) -> io::Result<Action> {
@@ -41,18 +40,6 @@ pub fn nanosleep(current: &mut Current, call: &Syscall) -> io::Result<Action> {
         until: Instant::now() + left.min(Duration::from_secs(1 << 32)),
         remainder: (!is_absolute && remainder != 0).then_some(remainder),
     })))
-}
-
-/// The guest's monotonic clocks are those of its home node.
-fn guest_time(task: &Task, clock: u64) -> io::Result<Duration> {
-    let offset = match clock {
-        CLOCK_MONOTONIC => task.clock_offsets().0,
-        CLOCK_BOOTTIME => task.clock_offsets().1,
-        _ => 0,
-    };
-    Ok(Duration::from_nanos(
-        clock_ns(clock as i32)?.saturating_add_signed(offset),
-    ))
 }
 
 /// A futex operation with a relative timeout, or one that modifies a futex word.

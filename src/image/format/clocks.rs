@@ -6,9 +6,8 @@ use crate::image::Meta;
 use crate::sys::process;
 use crate::syscall::Resume;
 
-/// How much later home's clock may be, by the clocks of the two nodes, than it must be for what has come from there; a difference beyond
-/// that is one of their times of day, not of the way.
-const TRUSTED_NS: i64 = 250_000_000;
+/// How much older an image may be than its receiver can account for.
+const UNMEASURED: Duration = Duration::from_millis(250);
 /// Clocks that differ by less are left alone.
 const SAME_NS: i64 = 1_000_000;
 /// Nobody waits longer for a clock.
@@ -49,12 +48,21 @@ impl Clocks {
 impl Meta {
     /// What home's monotonic and boot-time clocks are ahead of those here, in nanoseconds; nothing where it is too little to be seen.
     pub fn ahead(&self, here: &Clocks) -> (i64, i64) {
+        self.ahead_within(here, Duration::ZERO)
+    }
+
+    /// Like [`Meta::ahead`], for an image that may have been in transit for `max_transit`. Only a
+    /// larger difference shows that the real-time clocks disagree.
+    pub(crate) fn ahead_within(&self, here: &Clocks, max_transit: Duration) -> (i64, i64) {
+        // The guest's clock may lead by this much, for which its next migration has to wait.
+        let margin = (max_transit + UNMEASURED).min(LONGEST);
         let at_least = self.program.sent.home_ns.saturating_sub(here.monotonic);
         let difference = here.real.saturating_sub(here.monotonic);
         let by_day = self.journey.monotonic_offset_ns.saturating_add(difference);
         // Clocks that agree so well are the same, however long the way was.
         let same = seen(by_day) == 0 && at_least <= 0;
-        let trusted = same || (at_least..=at_least.saturating_add(TRUSTED_NS)).contains(&by_day);
+        let trusted = same
+            || (at_least..=at_least.saturating_add(margin.as_nanos() as i64)).contains(&by_day);
         let ahead = seen(if trusted { by_day } else { at_least });
         let slept = |boottime: i64, monotonic: i64| boottime.saturating_sub(monotonic);
         let more = slept(
@@ -166,6 +174,17 @@ mod tests {
                 .0,
             i64::MAX
         );
+    }
+
+    #[test]
+    fn a_slow_transfer_is_told_from_a_wrong_clock() {
+        let ahead = |wrong| {
+            meta()
+                .ahead_within(&node(2 * SECOND, wrong), Duration::from_secs(3))
+                .0
+        };
+        assert_eq!(ahead(0), 3_000 * SECOND);
+        assert_eq!(ahead(2 * SECOND), 2_998 * SECOND);
     }
 
     #[test]

@@ -32,9 +32,10 @@ pub(in crate::image) struct Inheritance {
 
 impl GuestBuilder {
     /// Like [`GuestBuilder::create`] if `is_last`, and otherwise like [`GuestBuilder::sketch`].
-    pub(crate) fn from_store(
+    pub(super) fn from_store(
         store: Store,
         (meta, is_last): (&Meta, bool),
+        ahead: (i64, i64),
         conn: BorrowedFd<'_>,
         device: Option<&Device>,
         files: &AtHand,
@@ -48,10 +49,11 @@ impl GuestBuilder {
         let mut builder;
         let mapped = if needed.any(|(start, end)| start < arena.1 && arena.0 < end) {
             store.arena.advise(arena, Advice::DontFork)?;
-            builder = GuestBuilder::sketch(meta, Some(conn), device, files)?;
+            builder = GuestBuilder::start(meta, ahead, Some(conn), device, files, None)?;
             Vec::new()
         } else {
-            builder = GuestBuilder::start(meta, Some(conn), device, files, Some(&store.arena))?;
+            builder =
+                GuestBuilder::start(meta, ahead, Some(conn), device, files, Some(&store.arena))?;
             builder.move_from_arena(&store)?
         };
         // They count as received in an earlier round.

@@ -41,6 +41,7 @@ use std::sync::Arc;
 
 use crate::image::format::areas::TASK_END;
 use crate::image::format::attributes::words::Words;
+use crate::image::format::clocks::Clocks;
 use crate::image::format::error::InvalidImage;
 use crate::image::format::gadget::{self, Chore, SCRATCH, run_list};
 use crate::image::format::ranges::{Range, minus};
@@ -51,6 +52,7 @@ use crate::image::restore::fd_passing::Gate;
 use crate::image::restore::inherited::Inheritance;
 use crate::image::restore::sandbox::{Empty, Numbers};
 use crate::image::transfer::demand_paging::Missing;
+use crate::image::transfer::inherited::Store;
 use crate::image::transfer::layout::{self, Backed, Plot};
 use crate::image::transfer::pull::Puller;
 use crate::image::{Area, FileArea, Kind, Meta, MmLayout, Program, Thread};
@@ -201,12 +203,33 @@ impl GuestBuilder {
         device: Option<&Device>,
         ready: &AtHand,
     ) -> io::Result<GuestBuilder> {
-        GuestBuilder::start(meta, conn, device, ready, None)
+        GuestBuilder::start(meta, meta.ahead(&Clocks::here()), conn, device, ready, None)
+    }
+
+    /// Like `create` if `is_last`, and otherwise like `sketch`. `ahead` has the offsets of home's clocks.
+    pub(crate) fn for_arrival(
+        store: Option<Store>,
+        (meta, is_last): (&Meta, bool),
+        ahead: (i64, i64),
+        conn: BorrowedFd<'_>,
+        device: Option<&Device>,
+        ready: &AtHand,
+    ) -> io::Result<GuestBuilder> {
+        if is_last {
+            check_whole(&meta.program)?;
+        }
+        match store {
+            Some(store) => {
+                GuestBuilder::from_store(store, (meta, is_last), ahead, conn, device, ready)
+            }
+            None => GuestBuilder::start(meta, ahead, Some(conn), device, ready, None),
+        }
     }
 
     /// As `sketch`. The process keeps its copy of the caller's `arena`.
     fn start(
         meta: &Meta,
+        ahead: (i64, i64),
         conn: Option<BorrowedFd<'_>>,
         device: Option<&Device>,
         ready: &AtHand,
@@ -219,13 +242,18 @@ impl GuestBuilder {
         kept.extend(conn.map(|fd| fd.as_raw_fd()));
         kept.push(gate.inner());
         kept.extend(device.map(AsRawFd::as_raw_fd));
-        let empty = sandbox::start_with(meta, &kept, arena)?;
+        let empty = sandbox::start_with(meta, ahead, &kept, arena)?;
         let mut builder = GuestBuilder::of(empty, &meta.program, places, (files, gate))?;
         builder.conn = conn.map(|fd| fd.as_raw_fd());
         builder.seize()?;
         builder.open_watch(device)?;
         builder.clear_and_map(&meta.program, arena.map(Arena::range))?;
         Ok(builder)
+    }
+
+    /// Whether its kernel shows it home's monotonic clocks.
+    pub(crate) fn has_home_clocks(&self) -> bool {
+        self.empty.clock_offsets == (0, 0)
     }
 
     /// With what an image says, for a process that is still to be emptied.
@@ -330,7 +358,7 @@ impl GuestBuilder {
     fn clear_and_map(&mut self, program: &Program, spared: Option<Range>) -> io::Result<()> {
         let own = areas::areas(self.empty.pid)?;
         let same_code = vdso::hash(self.empty.pid, &own)? == program.vdso_hash;
-        let taken = Some(&own).filter(|_| same_code && self.empty.clock_offsets == (0, 0));
+        let taken = Some(&own).filter(|_| same_code && self.has_home_clocks());
         let (mut calls, has_own) = cleared(taken, &program.areas, self.stub, spared);
         self.has_own_vdso = has_own;
         if !has_own {

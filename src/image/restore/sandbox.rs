@@ -42,23 +42,29 @@ pub struct Empty {
 /// Starts one; it keeps copies of these descriptors, under the same numbers. What the kernel does not permit is left out, but for what makes the
 /// process powerless.
 pub fn start(meta: &Meta, kept: Vec<RawFd>) -> io::Result<Empty> {
-    start_with(meta, &kept, None)
+    start_with(meta, meta.ahead(&Clocks::here()), &kept, None)
 }
 
-/// Like [`start`], for a caller with an `arena` that only the empty process may keep.
-pub(super) fn start_with(meta: &Meta, kept: &[RawFd], arena: Option<&Arena>) -> io::Result<Empty> {
-    attempt(meta, kept, arena, true).or_else(|_| attempt(meta, kept, arena, false))
+/// Like [`start`], with these clock `offsets`, for a caller with an `arena` that only the empty process may keep.
+pub(super) fn start_with(
+    meta: &Meta,
+    offsets: (i64, i64),
+    kept: &[RawFd],
+    arena: Option<&Arena>,
+) -> io::Result<Empty> {
+    attempt(meta, offsets, kept, arena, true)
+        .or_else(|_| attempt(meta, offsets, kept, arena, false))
 }
 
 fn attempt(
     meta: &Meta,
+    offsets: (i64, i64),
     kept: &[RawFd],
     arena: Option<&Arena>,
     own_users: bool,
 ) -> io::Result<Empty> {
     let (reader, writer) = io::pipe()?;
     let (asks, serves) = UnixStream::pair()?;
-    let offsets = meta.ahead(&Clocks::here());
     let plan = Plan {
         uid: if meta.seat.home.uid == 0 {
             NOBODY

@@ -126,6 +126,9 @@ pub(super) fn on_node(
     sender.set_distant(conn, target.is_distant)?;
     sender.negotiate(conn, target.reply, target.route, Late::Never)?;
     sender.share_files(conn, leases.cacheable(id.pid, id.node)?)?;
+    // The target sets the guest's clock from the image, which still has the time of the point.
+    std::thread::sleep(image.arrived(Moment::now(0)));
+    image.program.sent = Moment::now(0);
     sender.send_saved(conn, &image, &memory)?;
     let to = (peer_address(conn)?, image.program.stub);
     Ok(source::hand_over(

@@ -1,0 +1,56 @@
+//! Gives a guest home's monotonic clocks on a node that permits no time namespace.
+
+use std::io;
+use std::time::Duration;
+
+use libc::{CLOCK_BOOTTIME, CLOCK_MONOTONIC, CLOCK_MONOTONIC_COARSE, CLOCK_MONOTONIC_RAW};
+
+use crate::guest::host::{Syscall, filter};
+use crate::guest::task::{Action, Current, Task, timespec};
+use crate::sys::abi;
+use crate::sys::tracked::clock_ns;
+use crate::syscall::GuestMemory;
+
+/// A clock as the guest sees it.
+pub(super) fn guest_time(task: &Task, clock: u64) -> io::Result<Duration> {
+    let offset = match clock as i32 {
+        CLOCK_MONOTONIC | CLOCK_MONOTONIC_COARSE | CLOCK_MONOTONIC_RAW => task.clock_offsets().0,
+        CLOCK_BOOTTIME => task.clock_offsets().1,
+        _ => 0,
+    };
+    let ns = clock_ns(clock as i32)?.saturating_add_signed(offset);
+    Ok(Duration::from_nanos(ns))
+}
+
+/// Serves the syscalls for which the guest's kernel would use this node's monotonic clocks.
+pub(crate) fn emulate_clocks(current: &Current, call: &Syscall) -> io::Result<Option<Action>> {
+    if !filter::intercepts_clocks() {
+        return Ok(None);
+    }
+    let [clock, address, ..] = call.args;
+    if call.nr == abi::SYS_CLOCK_GETTIME && filter::MONOTONIC_CLOCKS.contains(&(clock as i32)) {
+        let time = timespec(guest_time(current, clock)?);
+        return Ok(Some(match current.memory().write(address, &time) {
+            Ok(()) => Action::Reply(0),
+            Err(_) => Action::error(abi::EFAULT),
+        }));
+    }
+    let why = "waits with a monotonic deadline on a node without time namespaces";
+    Ok(has_monotonic_deadline(call).then_some(Action::GoHome(why)))
+}
+
+fn has_monotonic_deadline(call: &Syscall) -> bool {
+    const ABSOLUTE: [i32; 3] = [
+        libc::FUTEX_WAIT_BITSET,
+        libc::FUTEX_WAIT_REQUEUE_PI,
+        libc::FUTEX_LOCK_PI2,
+    ];
+    match (call.nr, call.args) {
+        (abi::SYS_FUTEX, [_, operation, _, 1..=u64::MAX, ..]) => {
+            ABSOLUTE.contains(&(operation as i32 & !libc::FUTEX_PRIVATE_FLAG))
+        }
+        (abi::SYS_FUTEX_WAITV, [_, _, _, 1..=u64::MAX, clock, _])
+        | (abi::SYS_FUTEX_WAIT, [.., 1..=u64::MAX, clock]) => clock as i32 == CLOCK_MONOTONIC,
+        _ => false,
+    }
+}
