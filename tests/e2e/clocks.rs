@@ -13,8 +13,8 @@ ahead="unshare --time --fork --monotonic 86400 --boottime 86400"
 $ahead true || skip "time namespaces"
 pid_file() { echo $(mos at $1 printenv MOSIX_ROOT)/etc/mosix/var/mosd.pid; }
 kill $(cat $(pid_file 3)); until_ok flock -n $(pid_file 3) true
-mos at 3 $ahead ${deny:+"$deny" ptrace} mosd -f --no-balance &
-until_ok mosrun -L -3 true
+mos at 3 $ahead ${deny:+"$deny" ptrace} mosd -f --no-balance --cpus 2 &
+has_reported() { [ $(mos nproc) = 4 ]; }; until_ok has_reported
 cat >clock.py <<'END'
 import os, time
 def offset():

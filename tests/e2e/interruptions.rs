@@ -15,9 +15,10 @@ start() {
     exec 8<out; until_ok test -e ready
 }
 is_in() { grep -q "^$1 $2" /proc/$p/syscall; }
-is_stopped() { stopped=$(pgrep -r T -f "^$1" | while read it; do grep -qsz "^MOS_LOG_FILE=$MOS_LOG_FILE" /proc/$it/environ && echo $it; done); [ -n "$stopped" ]; }
+host_is_stopped() { stopped=$(pgrep -r T -f '^mos-host' -P $(pgrep -d, -P $PPID)); }
+warden_is_stopped() { stopped=$(pgrep -r T -f "^mos-warden .*pid:$p,"); }
 ends_well() { until_ok test ! -e /proc/$p; wait $p || fail "$case: $(cat errors)"; }
-has_written() { cat <&8 >written; seq -f %7g 0 24999 | cmp - written || fail "$(wc -c written; cat errors)"; ends_well; }
+has_written() { cat <&8 >>written; seq -f %7g 0 24999 | cmp - written || fail "$(wc -c written; cat errors)"; ends_well; }
 "#;
 
 fn with_fault(fault: &str, text: &str) {
@@ -25,6 +26,8 @@ fn with_fault(fault: &str, text: &str) {
     let (log, program) = (scratch.path().join("log"), source("signals/interrupted.py"));
     let variables = [
         ("MOS_FAULT", fault),
+        // During pre-copy, the guest stays in its syscall.
+        ("MOS_LIVE_FROM", "0"),
         ("MOS_LOG", "mos::guest::task::interrupt=debug"),
         ("MOS_LOG_FILE", log.to_str().unwrap()),
     ];
@@ -36,7 +39,7 @@ fn signal_during_failed_migration(text: &str) {
     let function = r#"
         signal() {
             mosmigrate --wait $p 3 2>/dev/null & migration=$!
-            until_ok is_stopped mos-host; kill -USR1 $p; kill -9 $stopped
+            until_ok host_is_stopped; kill -USR1 $p; kill -9 $stopped
             ! wait $migration || fail "it has migrated"
         }"#;
     with_fault("node-3/target.ready:stop", &format!("{function}{text}"));
@@ -66,7 +69,8 @@ fn a_failed_return_does_not_shorten_a_write() {
     let text = r#"
         start write_all -L -2
         for attempt in $(seq 10); do
-            until_ok is_in $WRITE 0x1
+            # The request in flight then has written a part.
+            until_ok is_in $WRITE 0x1; dd bs=4096 count=1 status=none <&8 >>written
             ! mosmigrate --wait $p home 2>/dev/null || fail "it has returned"
         done
         has_written
@@ -81,7 +85,7 @@ fn a_late_interruption_does_not_shorten_the_next_write() {
         start read_then_write --workers -L -h; move $p 2
         until_ok sh -c 'mosps -w | grep "unprotected: .*too much time"'; touch calm
         # The host has asked for the read to be interrupted, in order to renew the protection.
-        until_ok is_stopped mos-warden
+        until_ok warden_is_stopped
         echo >&7; until_ok has_called_write; kill -CONT $stopped
         until_ok at_node $p 2; has_written
         "#;
@@ -104,7 +108,7 @@ fn a_packet_that_arrives_at_a_migration_is_complete() {
     let text = r#"
         has_received() { ! is_in $RECVFROM 0x4; }
         start packets -L -h; until_ok is_in $RECVFROM 0x4; move $p 2; until_ok is_in $RECVFROM 0x4
-        mosmigrate $p 3 & until_ok is_stopped mos-warden
+        mosmigrate $p 3 & until_ok warden_is_stopped
         echo >&7; until_ok has_received; kill -CONT $stopped
         until_ok at_node $p 3; touch stop; ends_well
         "#;

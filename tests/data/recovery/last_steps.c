@@ -54,14 +54,6 @@ static long short_peek(void) {
     return received;
 }
 
-static long short_packet(void) {
-    int ends[2];
-    socketpair(AF_UNIX, SOCK_DGRAM, 0, ends), write(ends[1], "abc", 3), write(ends[1], "de", 2);
-    long received = recv(ends[0], buffer, 100, MSG_WAITALL);
-    await_loss();
-    return received;
-}
-
 static long interrupted_wait(void) {
     signal(SIGALRM, on_signal);
     alarm(2);
@@ -93,7 +85,6 @@ int main(int count, char **words) {
     CASE(memory_limit);
     CASE(short_sendfile);
     CASE(short_peek);
-    CASE(short_packet);
     CASE(interrupted_wait);
     CASE(discarded_signal);
     CASE(failed_spawn);

@@ -36,7 +36,7 @@ pub fn is_cut(pid: i32, tid: i32) -> io::Result<bool> {
 }
 
 /// Whether a syscall has `MSG_WAITALL` for a socket that ignores it. Continuing it would join two packets.
-pub(crate) fn receives_packet(pid: i32, nr: u64, args: &[u64; 6]) -> bool {
+fn receives_packet(pid: i32, nr: u64, args: &[u64; 6]) -> bool {
     receives_all(nr, args)
         && !tracked::copy_of_descriptor(pid, args[0] as i32)
             .is_ok_and(|socket| sockopt::socket_type(socket) == Ok(SocketType::STREAM))

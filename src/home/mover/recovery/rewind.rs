@@ -9,7 +9,6 @@ use super::memory::SavedMemory;
 use super::signals::{self, Recipient};
 use super::state::{has_point, set_word};
 use super::{RecoveryError, appends, fence, forks};
-use crate::home::mover::interrupted::transfers::receives_packet;
 use crate::home::mover::restore::reconcile;
 use crate::image::format::calls::Calls;
 use crate::image::format::rollback::WayBack;
@@ -64,7 +63,7 @@ pub(super) fn rewind(pid: i32, first: u64, file: &File) -> io::Result<Rewound> {
     for (thread, (_, effect)) in image.program.threads.iter_mut().zip(point.threads) {
         if let Some(effect) = effect {
             let reply = saved_reply(pid, file, first, thread.stub)?;
-            complete(pid, &memory, thread, effect, reply, &cancelled)?;
+            complete(&memory, thread, effect, reply, &cancelled)?;
         }
     }
     read_limits(pid, &mut image.program)?;
@@ -252,7 +251,6 @@ fn saved_reply(pid: i32, file: &File, first: u64, base: u64) -> io::Result<(i64,
 
 /// Moves a thread past its request, as far as the deputy has executed that.
 fn complete(
-    pid: i32,
     memory: &SavedMemory,
     thread: &mut Thread,
     effect: Effect,
@@ -274,12 +272,7 @@ fn complete(
         Effect::Syscall(_) if nr == abi::SYS_WAIT4 && cancelled.contains(&value) => {
             Completion::NotStarted
         }
-        Effect::Syscall(request) => match request.complete((nr, args), memory, value, &output) {
-            Completion::Partial(bytes) if receives_packet(pid, nr, &args) => {
-                Completion::Returns(bytes as i64)
-            }
-            completion => completion,
-        },
+        Effect::Syscall(request) => request.complete((nr, args), memory, value, &output),
         Effect::Fork if value > 0 && !cancelled.contains(&value) => Completion::Returns(value),
         Effect::Fork => Completion::NotStarted,
     };
