@@ -229,6 +229,9 @@ impl Guest {
         if let Status::Event(EVENT_SECCOMP, _) = status {
             return current.inbox().on_seccomp_stop(current.tid());
         }
+        if status == Status::SyscallStop {
+            return current.thread_mut().on_syscall_exit();
+        }
         ignore_esrch(self.fastpath.on_stop(current, status, &self.ipc))?;
         let tid = current.tid().0;
         match status {

@@ -10,6 +10,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::guest::host::filter;
 use crate::sys::abi::{EFAULT, ENOENT, ESRCH, SIGSTOP, SYSCALL};
 use crate::sys::ids::Pid;
 use crate::sys::inject::Notified;
@@ -26,9 +27,9 @@ pub const PARK: (u64, u64) = (0xfff, 0x006d_6f73);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Whether a host intercepts with ptrace stops. One that `takes_points` does on any kernel, because
-/// recovery points need the registers of threads in syscalls.
+/// recovery points need the registers of threads in syscalls. So does the conversion of deadlines.
 pub fn is_enabled(takes_points: bool) -> bool {
-    takes_points || !seccomp::can_wait_killable()
+    takes_points || filter::intercepts_clocks() || !seccomp::can_wait_killable()
 }
 
 /// The syscall of a thread whose seccomp stop has just been reported.

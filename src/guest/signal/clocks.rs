@@ -8,6 +8,7 @@ use libc::{CLOCK_BOOTTIME, CLOCK_MONOTONIC, CLOCK_MONOTONIC_COARSE, CLOCK_MONOTO
 use crate::guest::host::{Syscall, filter};
 use crate::guest::task::{Action, Current, Task, timespec};
 use crate::sys::abi;
+use crate::sys::mem::{self, word64};
 use crate::sys::tracked::clock_ns;
 use crate::syscall::GuestMemory;
 
@@ -23,7 +24,7 @@ pub(super) fn guest_time(task: &Task, clock: u64) -> io::Result<Duration> {
 }
 
 /// Serves the syscalls for which the guest's kernel would use this node's monotonic clocks.
-pub(crate) fn emulate_clocks(current: &Current, call: &Syscall) -> io::Result<Option<Action>> {
+pub(crate) fn emulate_clocks(current: &mut Current, call: &Syscall) -> io::Result<Option<Action>> {
     if !filter::intercepts_clocks() {
         return Ok(None);
     }
@@ -35,8 +36,36 @@ pub(crate) fn emulate_clocks(current: &Current, call: &Syscall) -> io::Result<Op
             Err(_) => Action::error(abi::EFAULT),
         }));
     }
-    let why = "waits with a monotonic deadline on a node without time namespaces";
-    Ok(has_monotonic_deadline(call).then_some(Action::GoHome(why)))
+    match has_monotonic_deadline(call) {
+        true => convert_deadline(current, call).map(Some),
+        false => Ok(None),
+    }
+}
+
+fn convert_deadline(current: &mut Current, call: &Syscall) -> io::Result<Action> {
+    if call.nr == abi::SYS_FUTEX_WAIT || !filter::allows(call) {
+        return Ok(Action::GoHome(
+            "makes a timed futex wait that needs a time namespace",
+        ));
+    }
+    let Ok(deadline) = read_timespec(current, call.args[3]) else {
+        // The kernel reports the error.
+        return Ok(Action::Native);
+    };
+    let ns = i64::try_from(deadline.as_nanos()).unwrap_or(i64::MAX);
+    let local = ns.saturating_sub(current.clock_offsets().0).max(0);
+    current.run_with_deadline(call, Duration::from_nanos(local as u64))
+}
+
+/// Fails with the kernel's errno.
+pub(super) fn read_timespec(current: &Current, address: u64) -> Result<Duration, i32> {
+    let mut bytes = [0; 16];
+    mem::read_exact(current.tid().0, address, &mut bytes).map_err(|_| abi::EFAULT)?;
+    let (seconds, nanos) = (word64(&bytes, 0), word64(&bytes, 8));
+    if seconds > i64::MAX as u64 || nanos >= 1_000_000_000 {
+        return Err(abi::EINVAL);
+    }
+    Ok(Duration::new(seconds, nanos as u32))
 }
 
 fn has_monotonic_deadline(call: &Syscall) -> bool {

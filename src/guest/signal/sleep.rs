@@ -4,10 +4,9 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::guest::host::Syscall;
-use crate::guest::signal::clocks::guest_time;
+use crate::guest::signal::clocks::{guest_time, read_timespec};
 use crate::guest::task::{Action, Current, Sleep, Wait, padded};
-use crate::sys::abi::{self, EFAULT, EINVAL};
-use crate::sys::mem::{self, word64};
+use crate::sys::{abi, mem};
 use crate::syscall;
 
 const TIMER_ABSTIME: u64 = 1;
@@ -19,18 +18,11 @@ pub fn nanosleep(current: &mut Current, call: &Syscall) -> io::Result<Action> {
         abi::SYS_NANOSLEEP => padded([CLOCK_MONOTONIC, 0, call.args[0], call.args[1]]),
         _ => call.args,
     };
-    let mut bytes = [0; 16];
-    if mem::read_exact(current.tid().0, request, &mut bytes).is_err() {
-        return Ok(Action::error(EFAULT));
-    }
-    let (seconds, nanos) = (word64(&bytes, 0), word64(&bytes, 8));
-    if seconds > i64::MAX as u64 || nanos >= 1_000_000_000 {
-        return Ok(Action::error(EINVAL));
-    }
-    let (wanted, is_absolute) = (
-        Duration::new(seconds, nanos as u32),
-        flags & TIMER_ABSTIME != 0,
-    );
+    let wanted = match read_timespec(current, request) {
+        Ok(time) => time,
+        Err(errno) => return Ok(Action::error(errno)),
+    };
+    let is_absolute = flags & TIMER_ABSTIME != 0;
     let left = match current.thread_mut().continuation().take_time(call.nr) {
         Some(left) => left,
         None if is_absolute => wanted.saturating_sub(guest_time(current, clock)?),

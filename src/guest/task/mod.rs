@@ -13,6 +13,7 @@
 
 mod cpu_features;
 mod current;
+mod deadline;
 mod fd_reserve;
 mod fd_table;
 mod forwarded;

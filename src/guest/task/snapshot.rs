@@ -84,6 +84,7 @@ impl Thread {
     pub(crate) fn snapshot(&self, stub: u64, vmas: &[Area]) -> io::Result<image::Thread> {
         let emulated_rseq = self.cpu_number.capture(self.tid())?;
         let mut regs = tracee::regs(self.tid().0)?;
+        regs.r10 = self.replaced_timeout.unwrap_or(regs.r10);
         if self.is_in_seccomp_stop()? {
             // Once the stop has been reported, the number is in the upper half.
             if regs.orig_rax as u32 == u32::MAX {

@@ -115,6 +115,8 @@ pub struct Thread {
     pub(super) suppressed: Vec<i32>,
     pub(super) restart: Restart,
     pub(super) resume: Resume,
+    /// The program's own timeout argument, while its syscall runs with another.
+    pub(super) replaced_timeout: Option<u64>,
     pub(super) grace: Option<GracePeriod>,
     pub(crate) starvation: Starvation,
     /// When to ask the warden again to interrupt the deputy.
@@ -155,6 +157,7 @@ impl Thread {
             suppressed: Vec::new(),
             restart: Restart::new(image),
             resume: image.resume.clone(),
+            replaced_timeout: None,
             grace: None,
             starvation: Starvation::default(),
             interrupt_at: None,
