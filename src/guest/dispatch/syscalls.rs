@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use crate::guest::control::MigrationRequest;
 use crate::guest::fastpath::IoOutcome;
-use crate::guest::host::Syscall;
+use crate::guest::host::{Syscall, filter};
 use crate::guest::ipc::Revealed;
 use crate::guest::shm::{self, Use};
 use crate::guest::task::{Action, Current, Progress, Server, ThreadIndex};
@@ -77,6 +77,10 @@ impl Guest {
         offer!(self.admit(index, call)?);
         let current = &mut self.task.current(index);
         current.thread_mut().begin_syscall(call.nr);
+        // The other subsystems do not see these syscalls on a node with time namespaces either.
+        if filter::intercepts_clocks() && shm::classify(current, call) == Use::None {
+            offer!(signal::emulate_clocks(current, call)?);
+        }
         self.fs.begin_syscall(current, call)?;
         if optional::is_denied(call.tid().0, call.nr, &call.args) {
             return deny(current, call);
@@ -89,11 +93,9 @@ impl Guest {
             return self.route_queue(index, call);
         }
         match shm::classify(current, call) {
-            Use::None => offer!(signal::emulate_clocks(current, call)?),
+            Use::None if self.mm.allows(call) => return Ok(Action::Native),
+            Use::None => {}
             usage => return self.route_shared(index, call, usage),
-        }
-        if self.mm.allows(call) {
-            return Ok(Action::Native);
         }
         offer!(current.cpu_number_syscall(call));
         offer!(self.cpu.on_syscall(current, call)?);

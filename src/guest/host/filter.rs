@@ -175,6 +175,15 @@ fn intercept_clocks(rules: &mut Vec<Rule>) {
         }
         nr => nr != abi::SYS_FUTEX_WAIT,
     });
+    let real_time = (libc::FUTEX_WAIT_BITSET | libc::FUTEX_CLOCK_REALTIME) as u32;
+    rules.push(Rule {
+        nr: abi::SYS_FUTEX,
+        tests: vec![Arg {
+            mask: !libc::FUTEX_PRIVATE_FLAG as u32,
+            ..equal(1, real_time)
+        }],
+        verdict: Verdict::Allow,
+    });
 }
 
 fn local_rules(meta: &Meta, clock: Option<u64>) -> Vec<Rule> {

@@ -54,13 +54,12 @@ fn receive_image(
     control: &Mutex<Control>,
     cached_files: &mut Vec<(FileArea, Backing)>,
     forked: Option<Forked>,
+    replied_at: Instant,
 ) -> io::Result<(Meta, Built, Vec<u8>)> {
     let (mut restored, mut mail) = (None, Vec::new());
     let has_siblings = forked.as_ref().is_some_and(|it| it.has_siblings);
     let mut store = forked.map(|it| it.store);
     let mut incoming = Incoming::default();
-    // The source reads its clock after it has received our last reply.
-    let mut replied_at = Instant::now();
     loop {
         target::await_word(conn, control)?;
         match incoming.next(conn)? {
@@ -103,7 +102,6 @@ fn receive_image(
                     true => cache.obtain(conn, asked)?,
                     false => cached_files::take(conn, (asked, home), &mut &*control)?,
                 };
-                replied_at = Instant::now();
             }
             Part::Files(_) => return Err(ProtocolError::UnexpectedPart.into()),
         }
@@ -217,6 +215,8 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
         },
         None => Verdict::Accept,
     };
+    // The source makes its image after this reply.
+    let replied_at = Instant::now();
     write_frame(&mut conn, &verdict)?;
     // mosd finds these by their fds, which must stay open until it has passed on the channels.
     let mut cached_files = Vec::new();
@@ -227,6 +227,7 @@ pub fn receive_guest(arrival: Arrival, device: Option<&Device>) -> io::Result<Gu
         &control,
         &mut cached_files,
         forked,
+        replied_at,
     ) {
         Ok(received) => received,
         Err(error) => {

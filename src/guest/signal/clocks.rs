@@ -25,9 +25,6 @@ pub(super) fn guest_time(task: &Task, clock: u64) -> io::Result<Duration> {
 
 /// Serves the syscalls for which the guest's kernel would use this node's monotonic clocks.
 pub(crate) fn emulate_clocks(current: &mut Current, call: &Syscall) -> io::Result<Option<Action>> {
-    if !filter::intercepts_clocks() {
-        return Ok(None);
-    }
     let [clock, address, ..] = call.args;
     if call.nr == abi::SYS_CLOCK_GETTIME && filter::MONOTONIC_CLOCKS.contains(&(clock as i32)) {
         let time = timespec(guest_time(current, clock)?);
@@ -54,7 +51,11 @@ fn convert_deadline(current: &mut Current, call: &Syscall) -> io::Result<Action>
     };
     let ns = i64::try_from(deadline.as_nanos()).unwrap_or(i64::MAX);
     let local = ns.saturating_sub(current.clock_offsets().0).max(0);
-    current.run_with_deadline(call, Duration::from_nanos(local as u64))
+    match current.run_with_deadline(call, Duration::from_nanos(local as u64)) {
+        // The event loop reports its death.
+        Err(error) if error.raw_os_error() == Some(abi::ESRCH) => Ok(Action::Pending),
+        result => result,
+    }
 }
 
 /// Fails with the kernel's errno.

@@ -46,8 +46,8 @@ int main(void) {
     dprintf(1, "%d\n", open("/proc/self/whereami", O_CREAT, 0));
     double last = now(CLOCK_MONOTONIC), boot = now(CLOCK_BOOTTIME);
     signal(SIGALRM, on_alarm);
-    ualarm(20000, 20000);
     while (access("stop", F_OK)) {
+        ualarm(2000, 0);
         for (int i = 0; i < 100; i++) {
             double time = now(CLOCK_MONOTONIC);
             // The nodes' own clocks differ by a day.
@@ -57,6 +57,7 @@ int main(void) {
         assert(now(CLOCK_BOOTTIME) >= boot && now(CLOCK_BOOTTIME) < boot + 3600);
     }
     pthread_join(waiter, NULL);
+    signal(SIGALRM, SIG_IGN);
     int migrations = open("/proc/self/nmigs", O_CREAT, 0);
     wait_for_deadline();
     assert(open("/proc/self/nmigs", O_CREAT, 0) == migrations);
