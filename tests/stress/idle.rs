@@ -26,11 +26,12 @@ fn run(script: &str) {
 #[test]
 fn a_guest_that_is_stopped_in_its_sleep_does_not_compute() {
     run(r#"
-        mosrun -L -2 perl -e 'sleep 20; 1 while 1' & pid=$!; all=$pid
+        # It takes 13 s to become idle, and each check of that takes 3 s more.
+        mosrun -L -2 perl -e 'sleep 40; 1 while 1' & pid=$!; all=$pid
         until_ok at_node $pid 2
         until_ok is_idle
         kill -STOP $pid
-        is_overdue() { [ $(ps -o etimes= -p $pid) -gt 23 ]; }
+        is_overdue() { [ $(ps -o etimes= -p $pid) -gt 43 ]; }
         until_ok is_overdue
         until_ok quiet $(guest perl)
         kill -CONT $pid

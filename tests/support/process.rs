@@ -29,7 +29,7 @@ thread_local! {
     static IS_ALONE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `test` while no other test is in [`run`], for programs that must keep up with a timer.
+/// Runs `test` while no other test is in [`run`], for programs that must keep up with a timer or need all CPUs.
 pub fn alone(test: impl FnOnce()) {
     let _exclusive = CPUS.write().unwrap_or_else(PoisonError::into_inner);
     IS_ALONE.set(true);
