@@ -1,6 +1,7 @@
 //! Races between migration and the syscalls of a program.
 
 use crate::support::guests::Guest;
+use crate::support::process::alone;
 use crate::support::scripts::{balanced, playground};
 
 /// Some are made away, and end while their parent has come home and is about to leave again.
@@ -79,7 +80,7 @@ sys.exit(first != child.pid or status != 0)
 END
         /usr/bin/python3 $MOSIX_ROOT/wait.py || fail wait
         "#;
-    playground(2, script);
+    alone(|| playground(2, script));
 }
 
 /// A shell looks whether the job that it has killed is over before it waits for it. At home it never is so soon; here the program has to wait for
