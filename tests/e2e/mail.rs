@@ -1,7 +1,7 @@
 //! Messages between processes: programs that are written by the manual page `direct_communication(7)`.
 
 use crate::support::fixtures::mail::programs;
-use crate::support::scripts::playground;
+use crate::support::scripts::{faulty, playground};
 
 #[test]
 fn all_is_as_the_manual_says() {
@@ -16,6 +16,25 @@ fn all_is_as_the_manual_says() {
         "#
         ),
     );
+}
+
+#[test]
+fn a_message_that_arrives_during_a_migration_raises_sigio() {
+    let script = r#"
+        cd $MOSIX_ROOT; mkfifo in; exec 7<>in
+        mosrun -L -2 perl -e '$SIG{IO} = sub { mkdir "signal" . ++$count };
+            syscall(2, $path = "/proc/mosix/mybox", 64, 16) >= 0 or die; mkdir "ready";
+            select undef, undef, undef, 0.05 while 1' & p=$!
+        until_ok test -e ready
+        mosrun -L -2 perl -e '$fd = syscall(2, $path = "/proc/mosix/mbox/0.0.0.0/$ARGV[0]", 1);
+            syscall(1, $fd, $_, 1), mkdir "sent$." while <STDIN>' $p <in & all="$p $!"
+        echo >&7; until_ok test -e signal1
+        is_stopped() { host=$(pgrep -r T -f '^mos-host' -P $(pgrep -d, -P $PPID)); }
+        mosmigrate $p 3; until_ok is_stopped
+        echo >&7; until_ok test -e sent2; kill -CONT $host
+        until_ok at_node $p 3; until_ok test -e signal2
+        "#;
+    faulty("node-3/target.verdict:stop", script);
 }
 
 /// Languages that add `O_CLOEXEC` to what they open.

@@ -11,7 +11,7 @@ use crate::migrate::deputy::checked;
 use crate::sys::ids::Fd;
 use crate::sys::plug;
 use crate::wire::codec;
-use crate::wire::ctl::MAIL_PARK;
+use crate::wire::ctl::{FromHost, MAIL_PARK};
 use crate::wire::mail::Plug;
 use crate::wire::refusal::Refusal;
 
@@ -117,6 +117,7 @@ impl Mailboxes {
 
     fn freeze(&self, task: &Task) -> Carried {
         let queues = self.transport.as_ref().map(|transport| transport.freeze());
+        self.send_last_signal(task);
         let nonblocking = self.files.iter().filter(|(_, file)| file.nonblocking);
         Carried {
             fds: task
@@ -132,6 +133,25 @@ impl Mailboxes {
             impatient: nonblocking.map(|(inode, _)| *inode).collect(),
             filter: self.filter,
             ..queues.unwrap_or_default()
+        }
+    }
+
+    /// Sends the `SIGIO` for a message that the event loop has not seen. The next host would not.
+    fn send_last_signal(&self, task: &Task) {
+        let is_due = self.transport.as_ref().is_some_and(|transport| {
+            let mut state = transport.state();
+            (state.reception.mailbox.as_ref()).is_some_and(|it| it.flags.signals())
+                && task.is_leaving()
+                && std::mem::take(&mut state.has_events)
+        });
+        if is_due {
+            task.control().send(&FromHost::Mail {
+                pid: task.home().pid,
+                // No thread polls at home now.
+                fd: -1,
+                turn: 0,
+                signal: true,
+            });
         }
     }
 
