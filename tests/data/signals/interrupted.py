@@ -50,12 +50,14 @@ def write_all():
 
 
 def read_then_write():
+    # The pipe then fills in the middle of a request.
+    first = os.write(1, DATA[:4096])
     os.mkdir("ready")
     while not os.path.exists("calm"):
         os.mkdir("effect")
         os.rmdir("effect")
     os.read(0, 1)
-    count = os.write(1, DATA)
+    count = first + os.write(1, DATA[first:])
     assert count == len(DATA), count
 
 
@@ -69,7 +71,8 @@ def send_later(sender, data):
 
 def peek():
     server = socket.create_server(("127.0.0.1", 0))
-    sender, receiver = socket.create_connection(server.getsockname()), server.accept()[0]
+    sender = socket.create_connection(server.getsockname())
+    receiver, _ = server.accept()
     sender.send(b"part")
     send_later(sender, b"rest")
     received = receiver.recv(8, socket.MSG_WAITALL | socket.MSG_PEEK)
