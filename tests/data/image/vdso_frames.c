@@ -65,8 +65,9 @@ static void step_remotely(clockid_t clock) {
 static void return_in_handler(clockid_t clock) {
     t_migrate(2);
     expect_copy();
+    is_handled = 0;
     setitimer(ITIMER_REAL, &(struct itimerval){.it_value = {0, 5000}}, NULL);
-    for (is_handled = 0; !is_handled;) check_clock(clock);
+    while (!is_handled) check_clock(clock);
 }
 
 static void leave_in_handler(int steps) {
