@@ -15,7 +15,7 @@ use crate::home::checkpoint::saved::{Head, earlier, files, stamp};
 use crate::home::filter;
 use crate::home::interface::Settings;
 use crate::home::mover::capture::process::{Process, Running, Stopped};
-use crate::home::mover::capture::seize::{self, HeldThread};
+use crate::home::mover::capture::seize::HeldThread;
 use crate::home::mover::capture::stop::GoesOn;
 use crate::home::mover::capture::tracking;
 use crate::home::mover::inject::stubs;
@@ -112,7 +112,6 @@ pub(super) fn try_save(
     let mut memory = checkpoint.pre_copy(&mut running)?;
     let mut stopped = running.stop(LOST, |_, _| Ok(()))?;
     let Some(mut head) = checkpoint.describe(&mut stopped)? else {
-        seize::let_go(job.pid, stopped.threads);
         return Ok(Attempt::NeedsTree);
     };
     let program = checkpoint.copy_last(&mut stopped, &mut memory)?;
@@ -298,7 +297,7 @@ fn release(
 ) -> Result<(), Refusal> {
     let pid = stopped.pid();
     if then == After::GoesOn {
-        seize::let_go(pid, stopped.threads);
+        drop(stopped.threads);
         let pause = stopped.since.elapsed().as_micros();
         log::info!("process {pid} was paused for {pause} us");
         return commit();
@@ -306,7 +305,7 @@ fn release(
     commit()?;
     match then.exit_status() {
         Some(status) => exit(&mut stopped.threads[0], status),
-        None => unix::kill(pid, abi::SIGSTOP)?,
+        None => stopped.threads.stop()?,
     }
     Ok(())
 }

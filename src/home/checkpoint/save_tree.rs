@@ -17,8 +17,9 @@ use crate::home::checkpoint::saved::tree::record::Record;
 use crate::home::checkpoint::saved::tree::{Member, Tree, restorable, under_way};
 use crate::home::checkpoint::saved::unfinished::Unfinished;
 use crate::home::interface::Settings;
+use crate::home::mover::capture::paused::Paused;
 use crate::home::mover::capture::process::Process;
-use crate::home::mover::capture::seize::{self, Held};
+use crate::home::mover::capture::seize;
 use crate::home::mover::capture::stop::GoesOn;
 use crate::home::mover::capture::tracking;
 use crate::home::mover::capture::unprotect::Unprotected;
@@ -34,7 +35,7 @@ use crate::image::{Area, FileArea, Kind, Program};
 use crate::migrate::fault;
 use crate::migrate::outgoing::worthwhile;
 use crate::sys::errno::gone;
-use crate::sys::{abi, connections, procfs, pty, room, tracked, unix};
+use crate::sys::{connections, procfs, pty, room, tracked, unix};
 use crate::wire::client::Welcome;
 use crate::wire::control::After;
 use crate::wire::refusal::Refusal;
@@ -99,7 +100,7 @@ pub(super) fn try_save(
         unfinished.finish(tree.earlier.as_deref()).map_err(cannot)
     };
     if goes_on {
-        let_go(still);
+        drop(still);
         let stood = since.elapsed().as_micros();
         log::info!("{count} processes were paused for {stood} us");
         return finish();
@@ -115,16 +116,16 @@ pub(super) fn try_save(
             Some(status) => save::exit(&mut held.threads[0], status),
             // Without --tree, one SIGCONT continues the job.
             None if *pid != job.pid && !saving.settings.checkpoint_tree => {}
-            None => unix::kill(*pid, abi::SIGSTOP)?,
+            None => held.threads.stop()?,
         }
     }
     Ok(())
 }
 
-fn let_go(still: impl IntoIterator<Item = (i32, Held)>) {
-    for (pid, held) in still {
-        seize::let_go(pid, held.threads);
-    }
+/// A process that is paused for the checkpoint.
+struct Held {
+    threads: Paused,
+    areas: Vec<Area>,
 }
 
 /// They may go on at once from where they are saved, with the same addresses.
@@ -258,7 +259,7 @@ impl<'a> Taking<'a> {
             {
                 break;
             }
-            let_go(takers.iter().filter_map(|pid| still.remove_entry(pid)));
+            still.retain(|pid, _| !takers.contains(pid));
             std::thread::sleep(time);
             time = A_WHILE.min(2 * time);
         }
@@ -307,7 +308,7 @@ impl<'a> Taking<'a> {
             std::mem::replace(&mut part.begun, Begun::of_sleeps())
         });
         let filters = self.job.filters;
-        seize::seize_as(
+        let seize::Held { threads, areas } = seize::seize_as(
             pid,
             Vec::new(),
             filters,
@@ -315,7 +316,9 @@ impl<'a> Taking<'a> {
             save::LOST,
             begun,
             GoesOn::Together,
-        )
+        )?;
+        let threads = Paused::new(pid, threads);
+        Ok(Held { threads, areas })
     }
 
     /// Refuses or records the state that a restart would not restore.

@@ -76,10 +76,8 @@ fn migrate(
     departure.check_room(client)?;
     departure.pre_copy(&mut running)?;
     let mut stopped = departure.stop(running)?;
-    departure
-        .send_last_round(&mut stopped, client)
-        .and_then(|unsent| departure.hand_over(&mut stopped, unsent))
-        .inspect_err(|_| stopped.end_signalled_waits())
+    let unsent = departure.send_last_round(&mut stopped, client)?;
+    departure.hand_over(&mut stopped, unsent)
 }
 
 /// Refuses a process that cannot migrate, and leases the data files that it maps. Also returns the
@@ -293,6 +291,7 @@ impl<'a> Departure<'a> {
         deputies[0].set_actions(&mirrored_all(&program.actions, program.stub))?;
         let (to, cost) = ((self.target, program.stub), self.memory.toll(stopped.since));
         let (figures, heard) = source::hand_over(&mut self.conn, &mut deputies, to, cost)?;
+        stopped.threads.disown();
         let post_copy = Rest {
             conn: self.conn,
             ranges: unsent,

@@ -59,12 +59,12 @@ fn try_freeze(
     let first = directories.next()?;
 
     let mut stopped = Running::new(process, warden, GoesOn::Itself).stop(LOST, |_, _| Ok(()))?;
-    let file = write_image(&mut stopped, first, &mut directories)
-        .and_then(|file| file.ok_or_else(|| no_space(job.pid, order)))
-        .inspect_err(|_| stopped.end_signalled_waits())?;
+    let file = write_image(&mut stopped, first, &mut directories)?
+        .ok_or_else(|| no_space(job.pid, order))?;
     block_handled_signals(&mut stopped)?;
     pass_file(&mut stopped, &file, order)?;
     // The process is frozen now, even if it keeps its memory.
+    stopped.threads.disown();
     if let Err(error) = release_memory(&mut stopped) {
         log::info!("process {}: {error}", job.pid);
     }

@@ -1,11 +1,11 @@
 //! The state of a running stub, read from another process.
 
-use std::io;
 use std::mem::offset_of;
+use std::{array, io};
 
 use super::data::{Page, QUEUE, QUEUED_LEN};
 use super::layout::DATA;
-use crate::sys::mem::{self, word32};
+use crate::sys::mem::{self, word32, word64};
 
 const FIRST_REALTIME: usize = 32;
 const HEADER_LEN: u32 = 16;
@@ -25,6 +25,12 @@ impl Snapshot {
 
     pub(crate) fn channel(&self) -> i32 {
         word32(&self.0, offset_of!(Page, channel)) as i32
+    }
+
+    /// The program's signal actions, which a rollback restores.
+    pub(crate) fn saved_actions(&self) -> [[u64; 4]; 64] {
+        let word = |index| word64(&self.0, offset_of!(Page, saved) + 8 * index);
+        array::from_fn(|signal| array::from_fn(|field| word(4 * signal + field)))
     }
 
     /// How many signals it has caught, modulo 2¹⁶.

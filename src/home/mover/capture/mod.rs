@@ -2,6 +2,7 @@
 
 pub(super) mod mail;
 pub(super) mod obstacles;
+pub(crate) mod paused;
 pub(super) mod proc_reads;
 pub(crate) mod process;
 pub(crate) mod seize;

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use crate::home::bound;
 use crate::home::mover::OutJob;
+use crate::home::mover::capture::paused::Paused;
 use crate::home::mover::capture::seize::{self, Held, HeldThread};
 use crate::home::mover::capture::state::complete;
 use crate::home::mover::capture::stop::GoesOn;
@@ -176,10 +177,7 @@ impl<'a> Running<'a> {
     ) -> Result<Stopped, Refusal> {
         let (job, since) = (self.process.job, Instant::now());
         let already_stopped = Vec::from_iter(job.start.map(|_| job.pid));
-        let Held {
-            mut threads,
-            mut areas,
-        } = seize::seize_as(
+        let Held { threads, mut areas } = seize::seize_as(
             job.pid,
             already_stopped,
             job.filters,
@@ -188,6 +186,7 @@ impl<'a> Running<'a> {
             self.interrupted,
             self.resumes_as,
         )?;
+        let mut threads = Paused::new(job.pid, threads);
         check(&mut areas, self.warden)?;
         Ok(Stopped {
             image: self.process.image(&mut threads, areas, self.vma_flags)?,
@@ -201,18 +200,13 @@ impl<'a> Running<'a> {
 /// when this is dropped or the mover dies.
 pub(in crate::home) struct Stopped {
     pub image: Meta,
-    pub threads: Vec<HeldThread>,
+    pub threads: Paused,
     pub since: Instant,
 }
 
 impl Stopped {
     pub fn pid(&self) -> i32 {
         self.image.seat.home.pid
-    }
-
-    /// Call after a failure, before the process resumes at home.
-    pub fn end_signalled_waits(&mut self) {
-        seize::end_signalled_waits(self.pid(), &mut self.threads, &self.image.program.actions);
     }
 
     /// Calls `read` while all memory is readable, telling it which was made so for this call.

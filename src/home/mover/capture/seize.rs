@@ -9,6 +9,7 @@ use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
+use crate::home::mover::capture::paused::Paused;
 use crate::home::mover::capture::stop::{self, GoesOn};
 use crate::home::mover::error::MoverError;
 use crate::home::mover::inject::stubs;
@@ -16,7 +17,6 @@ use crate::home::mover::interrupted::begun::Begun;
 use crate::home::mover::interrupted::{lasting, times, transfers, transfers_back, waits};
 use crate::image::capture::{self, check};
 use crate::image::format::areas;
-use crate::image::format::calls::Calls;
 use crate::image::format::error::InvalidImage;
 use crate::image::{Area, Thread};
 use crate::migrate::deputy::Deputy;
@@ -25,7 +25,7 @@ use crate::migrate::tracee;
 use crate::sys::process::random;
 use crate::sys::socket::{AbstractListener, peer_pid};
 use crate::sys::stub;
-use crate::sys::{abi, mem, tracked};
+use crate::sys::{mem, tracked};
 use crate::syscall::{Fds, Resume};
 use crate::wire::channel::{DATA, FRAME, FRAME_SIZE, stub_of};
 use crate::wire::refusal::Refusal;
@@ -220,31 +220,8 @@ fn enter(
 }
 
 /// Lets a process run on that has stood still for a checkpoint. If that fails, its threads go on as they stood.
-pub fn let_go(pid: i32, mut threads: Vec<HeldThread>) {
-    if let Ok(actions) = threads[0].deputy.actions() {
-        end_signalled_waits(pid, &mut threads, &actions);
-    }
-}
-
-/// Call before threads resume at home. A wait for which a signal has arrived then fails with `EINTR`.
-pub(crate) fn end_signalled_waits(pid: i32, threads: &mut [HeldThread], actions: &[[u64; 4]]) {
-    let mut all = || {
-        let saved = threads.iter().map(|held| (&held.thread, held.thread.tid));
-        let woken = lasting::woken(pid, saved, actions)?.into_iter();
-        let frames = Vec::from_iter(woken.map(|(thread, _, regs)| {
-            let at = thread.stub + FRAME;
-            (at, frame(thread, &regs, at))
-        }));
-        for (at, frame) in frames {
-            // This fails if the stubs have resumed the program or have another owner.
-            threads[0].deputy.raw_call(abi::SYS_GETPID, [0; 6])?;
-            mem::write_all(pid, at, &frame)?;
-        }
-        Ok::<(), io::Error>(())
-    };
-    if let Err(error) = all() {
-        log::debug!("cannot update the resume frames of process {pid}: {error}");
-    }
+pub fn let_go(pid: i32, threads: Vec<HeldThread>) {
+    drop(Paused::new(pid, threads));
 }
 
 /// The frame in the stub at `at` by which a thread goes on where it was, without us; `None`: it has no room there.
@@ -253,7 +230,7 @@ pub fn way_back(thread: &Thread, at: u64) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(frame).filter(|frame| frame.len() as u64 <= FRAME_SIZE))
 }
 
-fn frame(thread: &Thread, regs: &[u64; 27], place: u64) -> Vec<u8> {
+pub(super) fn frame(thread: &Thread, regs: &[u64; 27], place: u64) -> Vec<u8> {
     stub::frame::build(regs, &thread.xsave, thread.mask, KEEP_ALTSTACK, place)
 }
 

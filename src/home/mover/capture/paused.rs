@@ -1,0 +1,84 @@
+//! Resumes the threads that a mover has paused, however its work ends.
+
+use std::io;
+use std::ops::{Deref, DerefMut};
+
+use crate::home::mover::capture::seize::{self, HeldThread};
+use crate::home::mover::interrupted::lasting;
+use crate::image::format::calls::Calls;
+use crate::sys::stub::Snapshot;
+use crate::sys::{abi, mem, unix};
+use crate::wire::channel::FRAME;
+
+/// The threads of a process, waiting in their stubs. They resume when this is dropped, and a wait for
+/// which a signal has arrived meanwhile then fails with `EINTR`.
+pub(in crate::home) struct Paused {
+    pid: i32,
+    threads: Vec<HeldThread>,
+    is_ours: bool,
+}
+
+impl Paused {
+    pub fn new(pid: i32, threads: Vec<HeldThread>) -> Paused {
+        Paused {
+            pid,
+            threads,
+            is_ours: true,
+        }
+    }
+
+    /// Call once the process has migrated or is frozen. Whoever resumes it will deliver the signals.
+    pub fn disown(&mut self) {
+        self.is_ours = false;
+    }
+
+    /// Sends `SIGSTOP`, after which the stubs no longer answer.
+    pub fn stop(&mut self) -> io::Result<()> {
+        self.prepare_to_resume();
+        unix::kill(self.pid, abi::SIGSTOP)
+    }
+
+    fn prepare_to_resume(&mut self) {
+        if std::mem::take(&mut self.is_ours)
+            && let Err(error) = self.end_signalled_waits()
+        {
+            log::debug!("cannot update the resume frames of {}: {error}", self.pid);
+        }
+    }
+
+    fn end_signalled_waits(&mut self) -> io::Result<()> {
+        let actions = Snapshot::read(self.pid, self[0].thread.stub)?.saved_actions();
+        let saved = self.iter().map(|held| (&held.thread, held.thread.tid));
+        let woken = lasting::woken(self.pid, saved, &actions)?.into_iter();
+        let frames = Vec::from_iter(woken.map(|(thread, _, regs)| {
+            let at = thread.stub + FRAME;
+            (at, seize::frame(thread, &regs, at))
+        }));
+        for (at, frame) in frames {
+            // This fails if the stubs have resumed the program or have another owner.
+            self[0].deputy.raw_call(abi::SYS_GETPID, [0; 6])?;
+            mem::write_all(self.pid, at, &frame)?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Paused {
+    fn drop(&mut self) {
+        self.prepare_to_resume();
+    }
+}
+
+impl Deref for Paused {
+    type Target = [HeldThread];
+
+    fn deref(&self) -> &[HeldThread] {
+        &self.threads
+    }
+}
+
+impl DerefMut for Paused {
+    fn deref_mut(&mut self) -> &mut [HeldThread] {
+        &mut self.threads
+    }
+}
